@@ -3,5 +3,7 @@
 
 pub(crate) mod freeze;
 pub(crate) mod frozen;
+pub(crate) mod gate;
 pub(crate) mod image;
 pub(crate) mod manifest;
+pub(crate) mod outgoing;

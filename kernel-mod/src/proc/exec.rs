@@ -5,21 +5,17 @@
 //! process that already has a surrogate cannot be placed, so its exec waits until it has moved
 //! home.
 
-pub(crate) mod learn;
-pub(crate) mod place;
 pub(crate) mod retry;
-pub(crate) mod streams;
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{fmt::Display, time::Duration};
 
-use ckpt::{limits::ARGS_LEN_MAX, object::exec::Exec, Bytes};
+use ckpt::limits::ARGS_LEN_MAX;
 use kapi::{
     alloc::shared,
     clock,
-    fd::file_ref::FileRef,
     task::{
-        binfmt::{Bprm, Strings},
+        binfmt::Bprm,
         current::{self, Own},
         load, syscall_guard, Task,
     },
@@ -35,79 +31,37 @@ use sched_migrate::{
     Failure, Reason, Request,
 };
 
-use self::{place::Counted, streams::Streams};
 use super::{
-    events,
-    inspect::{
-        exclusion::unseen,
-        facts,
-        survey::{self, Outline},
-    },
-    jobs,
+    dump::outgoing::{is_moving, Leaving, Verdict, What, OUTGOING},
+    guard,
+    inspect::{facts, survey},
     migrate::{
-        driver, guard,
+        exclusion::unseen,
+        finish,
         homeward::{self, Need},
-        leaving::{Leaving, Verdict, What},
     },
-    state::{self, Done, Input, Proc, Tables},
+    placement::{
+        learn,
+        listed::{note_stayed, uncount_stayed, PLACEMENT},
+    },
+    restore::incoming::images_of,
+    runtime::{self, watches::watch, Input, Proc},
     surrogate::{
         self,
-        record::{Record, Role},
+        record::{Record, Role, RECORDS},
+    },
+    types::{
+        cause::ROOT,
+        file::is_plain,
+        outcome::Done,
+        saved_exec::{Counted, Kept},
+        streams::Streams,
     },
 };
-use crate::net;
-
-/// The saved state of a placed exec, from which it can be restarted if its node dies.
-pub(crate) struct Kept {
-    pub(crate) outline: Outline,
-    pub(crate) path: Vec<u8>,
-    /// The name it was invoked by. Empty for a script and for an exec through a descriptor.
-    pub(crate) name: Vec<u8>,
-    pub(crate) strings: Strings,
-    pub(crate) blocked: u64,
-    pub(crate) ignored: u64,
-    gives_rights: bool,
-    /// The program is not listed, so nobody has declared it safe to run twice.
-    pub(crate) is_learned: bool,
-    pub(crate) streams: Streams,
-    pub(crate) counted: Counted,
-}
-
-impl Kept {
-    /// Whether it is safe to restart. A set-ID program may already have used its privileges.
-    pub(crate) fn is_repeatable(&self) -> bool {
-        !self.is_learned && !self.gives_rights && !self.streams.may_be_used()
-    }
-
-    /// How many references to a file the saved descriptors hold.
-    pub(crate) fn refs_of(&self, file: &FileRef) -> u64 {
-        self.outline.fds.iter().filter(|fd| fd.file.identity() == file.identity()).count() as u64
-    }
-
-    /// The exec as the image describes it.
-    pub(crate) fn exec(&self) -> Result<Exec> {
-        let mut strings = self.strings.bytes.split(|byte| *byte == 0);
-        let argv = take(&mut strings, self.strings.argc)?;
-        let envp = take(&mut strings, self.strings.envc)?;
-        Ok(Exec {
-            path: Bytes::copy_of(&self.path)?,
-            name: Bytes::copy_of(&self.name)?,
-            argv,
-            envp,
-            blocked: self.blocked,
-            ignored: self.ignored,
-        })
-    }
-}
-
-fn take<'a>(strings: &mut impl Iterator<Item = &'a [u8]>, count: usize) -> Result<Vec<Bytes>> {
-    let mut list = Vec::new();
-    list.try_reserve_exact(count)?;
-    for _ in 0..count {
-        list.push(Bytes::copy_of(strings.next().ok_or(Errno::EINVAL)?)?);
-    }
-    Ok(list)
-}
+use crate::{
+    job::{self, events, list, Tables},
+    net,
+};
 
 /// How long an exec waits for its target if the daemon did not say.
 const WAIT_MS_DEFAULT: u32 = 2000;
@@ -130,9 +84,9 @@ struct Chosen {
 
 /// Handles the exec of an ELF binary. `ENOEXEC` passes it on to the ELF loader of this node.
 pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
-    let proc = state::get().map_err(|_| Errno::ENOEXEC)?;
+    let proc = runtime::get().map_err(|_| Errno::ENOEXEC)?;
     if bprm.is_helper() {
-        return surrogate::executes_helper(own, bprm, proc);
+        return surrogate::helper::executes_helper(own, bprm, proc);
     }
     let path = bprm.file()?.path().map_err(|_| Errno::ENOEXEC)?;
     // In a balanced job, file capabilities must work too, and a 32-bit program could never return.
@@ -157,7 +111,7 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
         let mut tables = proc.tables.lock();
         match chosen.is_learned {
             true => learn::stays(&mut tables, chosen.process, false),
-            false => tables.placement.end(chosen.target),
+            false => tables[&PLACEMENT].end(chosen.target),
         }
         falls_back(&mut tables, &chosen);
         return Err(stay);
@@ -185,7 +139,7 @@ fn falls_back(tables: &mut Tables, chosen: &Chosen) {
 fn choose(proc: &Proc, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Chosen> {
     let mut tables = proc.tables.lock();
     let (process, learns) = tables.jobs.current().map(|(job, process)| (process, job.learns()))?;
-    let Some(listing) = tables.placement.listing(called, path) else {
+    let Some(listing) = tables[&PLACEMENT].listing(called, path) else {
         drop(tables);
         return if learns { choose_learned(proc, bprm, process, path) } else { None };
     };
@@ -233,7 +187,7 @@ fn is_long(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid) -> bool {
 fn choose_listed(proc: &Proc, process: GlobalPid, may_leave: bool) -> Option<Chosen> {
     let own = net::own_slot()?;
     // Only reported work needs to be confirmed, which takes a walk of the task list.
-    let has_others = may_leave && proc.tables.lock().placement.has_others(own);
+    let has_others = may_leave && proc.tables.lock()[&PLACEMENT].has_others(own);
     let runnable = has_others.then(|| load::sample(0).ok()).flatten().map(|it| it.node.runnable);
     let mut tables = proc.tables.lock();
     if is_gathered(process, &tables) || !may_place(process, &tables) {
@@ -243,8 +197,8 @@ fn choose_listed(proc: &Proc, process: GlobalPid, may_leave: bool) -> Option<Cho
     let (init, requester) = (job.init.clone(), job.user);
     // The program replaces the one that executes it, or runs while a driver such as clang waits.
     let parent = learn::lineage(job).nth(1);
-    [Some(process), parent].into_iter().flatten().for_each(|it| tables.uncount_stayed(it));
-    let target = if may_leave { tables.placement.choose(own, None, runnable)? } else { own };
+    [Some(process), parent].into_iter().flatten().for_each(|it| uncount_stayed(&mut tables, it));
+    let target = if may_leave { tables[&PLACEMENT].choose(own, None, runnable)? } else { own };
     if target == own {
         note_stayed(&mut tables, process, own);
         return None;
@@ -275,7 +229,7 @@ fn choose_learned(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid, path: &[u8])
         may_place(process, &tables).then(|| learn::begin(&mut tables, process, pair))??
     };
     // The guard does not know the calls of 32-bit programs, and the target opens the file by path.
-    if bprm.is_compat() || !facts::is_plain(path) {
+    if bprm.is_compat() || !is_plain(path) {
         return None;
     }
     // This walks the task list, which costs little beside a program that is worth placing.
@@ -293,8 +247,8 @@ fn choose_learned(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid, path: &[u8])
 
 /// Whether placement is suspended for the process, because a migration needs it on this node.
 fn is_gathered(process: GlobalPid, tables: &Tables) -> bool {
-    let is_suspended = |job: &jobs::Job| clock::now_ns() < job.place_from_ns || job.is_relocating();
-    tables.jobs.get(process.job).is_ok_and(is_suspended) || tables.is_moving(process)
+    let is_suspended = |job: &list::Job| clock::now_ns() < job.place_from_ns || job.is_relocating();
+    tables.jobs.get(process.job).is_ok_and(is_suspended) || is_moving(tables, process)
 }
 
 struct SetId;
@@ -319,34 +273,24 @@ fn choose_home(proc: &Proc) -> Result<Option<Chosen>> {
 }
 
 fn begin(tables: &mut Tables, process: GlobalPid, init: Task, target: Slot) -> Chosen {
-    tables.placement.begin(target);
-    let (wait, requester) = (wait_time(tables), facts::ROOT);
+    tables[&PLACEMENT].begin(target);
+    let (wait, requester) = (wait_time(tables), ROOT);
     Chosen { process, init, target, wait, requester, gives_rights: false, is_learned: false }
 }
 
 fn wait_time(tables: &Tables) -> Duration {
-    let wait_ms = match tables.placement.timeout_ms {
+    let wait_ms = match tables[&PLACEMENT].timeout_ms {
         0 => WAIT_MS_DEFAULT,
         given => given,
     };
     Duration::from_millis(u64::from(wait_ms) * u64::from(net::timescale()))
 }
 
-/// Counts a program that was placed on this node in the local load until it exits.
-fn note_stayed(tables: &mut Tables, process: GlobalPid, own: Slot) {
-    let known = tables.stayed.contains(&process) || tables.stayed.try_reserve(1).is_err();
-    let Ok(task) = Task::current() else { return };
-    if !known && tables.watch(process, &task).is_ok() {
-        tables.stayed.push(process);
-        tables.placement.begin(own);
-    }
-}
-
 /// A process that has a surrogate, or is being moved, executes programs where it runs.
 fn may_place(process: GlobalPid, tables: &Tables) -> bool {
-    tables.records.get(process).is_none()
-        && tables.leaving.get(process).is_none()
-        && tables.images_of(process).next().is_none()
+    tables[&RECORDS].get(process).is_none()
+        && tables[&OUTGOING].get(process).is_none()
+        && images_of(tables, process).next().is_none()
 }
 
 fn stays(chosen: &Chosen, why: impl Display) -> Errno {
@@ -357,7 +301,7 @@ fn stays(chosen: &Chosen, why: impl Display) -> Errno {
 #[inline(never)]
 fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Kept> {
     let outline = survey::before_exec(&Task::current()?, &chosen.init)?;
-    let has_foreign_group = jobs::is_foreign_group(chosen.process.job, outline.facts.gid)?;
+    let has_foreign_group = job::is_foreign_group(chosen.process.job, outline.facts.gid)?;
     let privilege = facts::privilege(&outline.facts, has_foreign_group, chosen.requester);
     let reasons = facts::reasons_at_exec(&outline, privilege, chosen.gives_rights);
     if !reasons.is_empty() {
@@ -400,8 +344,8 @@ fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Le
         Leaving::new(chosen.process, task.clone(), chosen.init.clone(), id, What::Exec(kept))?;
     {
         let mut tables = unseen(proc, chosen.process).map_err(|_| Errno::EBUSY)?;
-        tables.watch(chosen.process, &task)?;
-        tables.leaving.insert(chosen.process, leaving.clone())?;
+        watch(&mut tables, chosen.process, &task)?;
+        tables[&OUTGOING].insert(chosen.process, leaving.clone())?;
     }
     let request = Request {
         request: RequestId(id),
@@ -416,7 +360,7 @@ fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Le
         None => Err(Errno::ENOTCONN),
     };
     if let Err(errno) = started {
-        driver::forget_leaving(proc, chosen.process);
+        finish::forget_leaving(proc, chosen.process);
         return Err(errno);
     }
     proc.look();
@@ -469,7 +413,7 @@ fn become_surrogate(
     let record =
         Record::new(leaving.process, leaving.task.clone(), Role::Surrogate, (slot, epoch), 0)?;
     record.change(|state| state.kept = leaving.kept.clone());
-    proc.tables.lock().records.insert(leaving.process, record.clone())?;
+    proc.tables.lock()[&RECORDS].insert(leaving.process, record.clone())?;
     let args = leaving.kept.as_ref().map_or(&[][..], |kept| kept.strings.arguments());
     let fd = surrogate::prepare(own, &record, args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;

@@ -15,26 +15,42 @@
 //!                         sched_migrate::Mover
 //! ```
 //!
-//! `exec` starts a migration from the kernel's binary format hook. `object` has the code for each
-//! kind of state, which both `dump` and `restore` call.
+//! Each module may use only those below it:
 //!
-//! Lock order, outermost first: the mover, the tables, an object's mutex, an object's spin lock.
+//! | module | job |
+//! |---|---|
+//! | `subsystem`, `file_hooks`, `ioctl` | entry points |
+//! | `driver` | the thread that runs the protocol and performs its effects |
+//! | `exec` | starts a migration from the kernel's binary format hook |
+//! | `terminal`, `guard` | job control and system calls away from home |
+//! | `migrate` | starts, admits and sends migrations |
+//! | `placement` | chooses the node for an exec |
+//! | `dump`, `restore` | turn a process tree into images, and back |
+//! | `inspect` | takes the snapshot of a tree, and finds its blockers |
+//! | `surrogate` | surrogates, bodies and the signals between them |
+//! | `object` | the dump and restore of each kind of kernel object |
+//! | `runtime` | the driver's input queue, the outbox, workers and exit watches |
+//! | `types` | shared data |
+//!
+//! Each table is declared by the module that owns it, and the lock of [`crate::job::Tables`]
+//! protects them all. The lock order, outermost first, is: the mover, the tables, an object's
+//! mutex, an object's spin lock.
 
-mod counters;
+mod driver;
 mod dump;
-pub(crate) mod events;
 mod exec;
+mod file_hooks;
+mod guard;
 mod inspect;
 mod ioctl;
-mod jobs;
-pub(crate) mod migrate;
+mod migrate;
 mod object;
-pub(crate) mod relatives;
+mod placement;
 mod restore;
-mod state;
+mod runtime;
 mod subsystem;
 mod surrogate;
-pub(crate) mod terminal;
+mod terminal;
+mod types;
 
-pub(crate) use jobs::{current_job, guest_may_be, init_of};
-pub(crate) use subsystem::{has_jobs, put_job_spaces, SUBSYSTEM};
+pub(crate) use subsystem::SUBSYSTEM;

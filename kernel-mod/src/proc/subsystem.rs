@@ -1,16 +1,13 @@
 //! Connects process migration to the rest of the module: loading and unloading, the hooks that it
 //! registers with the kernel, and the callbacks for messages and peer events.
 
-use alloc::vec::Vec;
-use core::sync::atomic::{AtomicBool, Ordering};
-
 use kapi::{
     lock_class,
     module::Unloading,
     sysctl::Table,
     task::{
         binfmt::{Bprm, Format, Loader},
-        current::{self, Own},
+        current::Own,
         exits, park, syscall_guard,
     },
     thread::KThread,
@@ -19,16 +16,22 @@ use kapi::{
 use netproto::{AttemptId, Class, Message, Slot};
 
 use super::{
-    counters, exec, ioctl,
-    migrate::{driver, guard::Guard},
-    restore::load as loader,
-    state::{self, Input, Proc},
+    driver::{self, counters, MIGRATE, SURROGATE},
+    dump::outgoing::{self, OUTGOING},
+    exec, file_hooks,
+    guard::{displaced, Guard},
+    ioctl,
+    migrate::{exclusion, homeward::pending},
+    placement::{learn, listed},
+    restore::{
+        incoming::{self, INCOMING},
+        load,
+    },
+    runtime::{self, residents, watches, Input, Proc},
+    surrogate::{self, helper::HELPER, record::RECORDS},
+    types::outcome::failure,
 };
-use crate::{base::subsystem::Subsystem, net::Down};
-
-/// The high byte of the message kinds that this area handles.
-const MIGRATE: u8 = 0x02;
-pub(super) const SURROGATE: u8 = 0x03;
+use crate::{base::subsystem::Subsystem, job, net::Down};
 
 /// The callbacks and ioctls of process migration.
 pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
@@ -42,7 +45,7 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     peer_down,
     writable,
     daemon_died,
-    ioctls: ioctl::RECORDS,
+    ioctls: ioctl::IOCTLS,
     ..Subsystem::NONE
 };
 
@@ -64,15 +67,15 @@ static LOADER: ImageLoader = ImageLoader;
 impl Loader for ImageLoader {
     fn image(&self, own: &Own, bprm: Bprm<'_>, image: u64) -> Result {
         let incoming = {
-            let tables = state::get().map_err(|_| Errno::ENOEXEC)?.tables.lock();
-            tables.incoming.get(AttemptId(image)).cloned().ok_or(Errno::ENOEXEC)?
+            let tables = runtime::get().map_err(|_| Errno::ENOEXEC)?.tables.lock();
+            tables[&INCOMING].get(AttemptId(image)).cloned().ok_or(Errno::ENOEXEC)?
         };
         let member = incoming.mine().ok_or(Errno::ENOEXEC)?;
-        loader::image(own, &bprm, &incoming, member).inspect_err(|errno| {
+        load::image(own, &bprm, &incoming, member).inspect_err(|errno| {
             log::debug!("{}: cannot recreate the address space: {errno}", member.process());
             let step = sched_migrate::Step::Layout;
             // Report the failure now, because the error may kill the task.
-            incoming.tell(Err(super::restore::incoming::failure(step, *errno)));
+            incoming.tell(Err(failure(step, *errno)));
         })
     }
 
@@ -82,7 +85,11 @@ impl Loader for ImageLoader {
 }
 
 fn load() -> Result {
-    let proc = state::global().set(Proc::new()?)?;
+    exclusion::load()?;
+    pending::load()?;
+    displaced::load()?;
+    let proc = runtime::global().set(Proc::new(job::load()?)?)?;
+    file_hooks::register()?;
     let doors = DOORS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
     let hook = exits::Hook::new(&proc.wake)?;
     let thread = KThread::spawn(c"holon-proc", move || driver::run(proc))?;
@@ -107,20 +114,39 @@ fn unload(token: &Unloading) {
     }
     park::quiesce();
     kapi::task::load::end(token);
-    state::global().clear(token);
+    // This waits for the workers, which may still use the tables.
+    runtime::global().clear(token);
+    if let Ok(mut tables) = job::lock() {
+        for clear in [
+            surrogate::clear,
+            outgoing::clear,
+            exclusion::clear,
+            incoming::clear,
+            watches::clear,
+            residents::clear,
+            listed::clear,
+            learn::clear,
+        ] {
+            clear(&mut tables);
+        }
+    }
+    job::unload(token);
+    displaced::unload(token);
+    pending::unload(token);
+    exclusion::unload(token);
     DOORS.clear(token);
 }
 
 fn held() -> u64 {
-    let Ok(proc) = state::get() else { return 0 };
+    let Ok(proc) = runtime::get() else { return 0 };
     let mut tables = proc.tables.lock();
     tables.jobs.forget_ended();
-    let count = tables.records.len() + tables.leaving.len() + tables.incoming.len();
+    let count = tables[&RECORDS].len() + tables[&OUTGOING].len() + tables[&INCOMING].len();
     count as u64 + park::outstanding()
 }
 
 fn push(input: Input) {
-    if let Ok(proc) = state::get() {
+    if let Ok(proc) = runtime::get() {
         proc.push(input);
     }
 }
@@ -134,49 +160,22 @@ fn peer_up(slot: Slot) {
 }
 
 fn peer_down(slot: Slot, _down: Down) {
-    if let Ok(proc) = state::get() {
+    if let Ok(proc) = runtime::get() {
         proc.outbox.forget(slot);
     }
     push(Input::PeerDown(slot));
 }
 
 fn writable(slot: Slot, _class: Class) {
-    if let Ok(proc) = state::get() {
+    if let Ok(proc) = runtime::get() {
         proc.outbox.writable(slot);
     }
 }
 
 /// Releases the helper's files. The open device would keep the module from being unloaded.
 fn daemon_died() {
-    if let Ok(proc) = state::get() {
-        let helper = proc.tables.lock().helper.take();
+    if let Ok(proc) = runtime::get() {
+        let helper = proc.tables.lock()[&HELPER].take();
         drop(helper);
-    }
-}
-
-/// Runs code that needs the calling task's own context. Only for use in ioctls.
-pub(super) fn with_own<T>(call: impl FnOnce(&Own) -> Result<T>) -> Result<T> {
-    current::in_control_call(call)
-}
-
-/// Whether this node has any job. If the tables are locked it returns the previous answer, because
-/// the holder of the lock may be waiting for memory that our caller has to reclaim.
-pub(crate) fn has_jobs() -> bool {
-    static HAD: AtomicBool = AtomicBool::new(false);
-    let Ok(state) = state::get() else { return false };
-    if let Some(tables) = state.tables.try_lock() {
-        HAD.store(tables.jobs.len() != 0, Ordering::Relaxed);
-    }
-    HAD.load(Ordering::Relaxed)
-}
-
-/// Fills a list, up to its capacity, with the [`kapi::task::PidNs::number`] of each job. Like
-/// [`has_jobs`] it never blocks, and leaves the list unchanged if the tables are locked.
-pub(crate) fn put_job_spaces(list: &mut Vec<u64>) {
-    let Ok(state) = state::get() else { return list.clear() };
-    if let Some(tables) = state.tables.try_lock() {
-        let room = list.capacity();
-        list.clear();
-        list.extend(tables.jobs.spaces().take(room));
     }
 }

@@ -2,8 +2,11 @@
 //! stub that loops in an ioctl. There it forwards signals, stops and exits when its body does, and
 //! executes the restore helper when the process returns.
 
+pub(crate) mod delegation;
 pub(crate) mod departures;
+pub(crate) mod helper;
 pub(crate) mod record;
+pub(crate) mod shutdown;
 pub(crate) mod signals;
 
 use alloc::{sync::Arc, vec::Vec};
@@ -12,28 +15,29 @@ use core::time::Duration;
 use ckpt::object::signal::GroupStop;
 use kapi::{
     alloc::{copied_vec, shared},
-    mm::Mm,
     task::{
-        binfmt::Bprm,
         control_file::{self, Ctl},
-        current::{ForSurrogate, Limits, Own, Stub, OOM_NEVER, STUB_ARGS_AT, STUB_ARGS_LEN_MAX},
-        park::{self, Parked, Then},
+        current::{ForSurrogate, Limits, Own, Stub, OOM_NEVER, STUB_ARGS_LEN_MAX},
     },
     uaccess,
     wait::Mode,
     Errno, Result,
 };
 use netproto::AttemptId;
-use sched_migrate::{Failure, Step};
+use sched_migrate::{table::Table, Failure};
 use zerocopy::IntoBytes;
 
-use self::record::{Ended, Helping, Record};
-use super::{
-    exec::retry,
-    object::{group_stop, usage},
-    state::{self, Proc},
+use self::{
+    departures::DEPARTURES,
+    helper::{came_back, exec_helper, give_up, helper_failed, EMPTY_AT, HELPER},
+    record::{Ended, Helping, Record, RECORDS},
+    signals::EXITED_GROUPS,
 };
-use crate::net;
+use super::{
+    object::{group_stop, usage},
+    types::ids::is_local,
+};
+use crate::{job::Tables, net};
 
 /// Turns the calling task into the surrogate of `record`. After an error the task is unusable, and
 /// the caller must make it exit.
@@ -205,7 +209,7 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
                 hide_stop(own, record);
                 // The driver does not act on a stop that came before the image did.
                 // Other interruptions, such as task work or the freezer, only delay the exec.
-                let is_interrupted = !retry::is_local(attempt) && forward(own, record).is_err();
+                let is_interrupted = !is_local(attempt) && forward(own, record).is_err();
                 if is_interrupted && record.state.lock().stopped {
                     give_up(record, attempt, Failure::Stopped);
                     return Err(Errno::ERESTARTNOINTR);
@@ -248,70 +252,6 @@ fn chore(own: &Own, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
         return Ok(None);
     };
     Ok(Some([number, first, second, third, 0, 0, 0, 0, 0, 0]))
-}
-
-/// If the stub was told to execute the helper, that exec has failed. Undoes the preparations and
-/// reports the failure.
-fn came_back(own: &Own, record: &Record) {
-    let helping = record.state.lock().helping;
-    let Some(Helping { attempt, fds, .. }) = helping else { return };
-    for fd in fds.into_iter().flatten() {
-        // It is harmless if the descriptor is already closed.
-        let _ = own.close(fd);
-    }
-    end_help(own, record);
-    confine(own, record);
-    helper_failed(record, attempt, Errno::ENOEXEC);
-}
-
-/// Handles an exec of the restore helper. A surrogate that was told to execute it gets what the
-/// helper needs at this point, where the program can no longer be substituted. `ENOEXEC` passes the
-/// exec on to the ELF loader.
-pub(super) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result {
-    let record = {
-        let tables = proc.tables.lock();
-        let process = tables.jobs.current().map(|(_, process)| process);
-        process.and_then(|process| tables.records.get(process).cloned())
-    };
-    let told =
-        |record: &Arc<Record>| record.task.is_current() && record.state.lock().helping.is_some();
-    // Any other caller gets nothing, and its helper will find no image.
-    let Some(record) = record.filter(told) else { return Err(Errno::ENOEXEC) };
-    // A tracer may have made it fork a child, which could pose as the helper of a descendant.
-    let left = own.leftovers();
-    if bprm.is_steered() || left.children != 0 || left.threads != 0 {
-        return Err(Errno::EPERM);
-    }
-    let memory = Mm::current().ok_or(Errno::EINVAL)?.identity();
-    park::request(&record.task, shared(Executed { record: record.clone(), memory })?)?;
-    bprm.hide();
-    let limits = own.lift_limits();
-    if let Some(before) = record.before.lock().as_mut() {
-        before.limits.get_or_insert(limits);
-    }
-    Err(Errno::ENOEXEC)
-}
-
-/// Runs after the helper's exec, before the return to user mode. The task is trusted only if the
-/// exec has succeeded, because otherwise code that a tracer has injected could still run.
-struct Executed {
-    record: Arc<Record>,
-    /// The identity of the old address space. The new one is allocated while the old one exists, so
-    /// the two differ.
-    memory: usize,
-}
-
-impl Parked for Executed {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
-        match Mm::current().map(|now| now.identity() != self.memory) {
-            _ if own.exiting() => {}
-            Some(true) => self.record.change(|state| {
-                state.helping.iter_mut().for_each(|helping| helping.trusted = true);
-            }),
-            _ => came_back(own, &self.record),
-        }
-        Then::GoOn
-    }
 }
 
 /// Takes a surrogate out of its stop before it becomes the helper.
@@ -412,90 +352,10 @@ fn release(own: &Own, record: &Record) {
     }
 }
 
-const O_CLOEXEC: u32 = 0o2000000;
-const EXECVEAT: u64 = 322;
-const AT_EMPTY_PATH: u64 = 0x1000;
-/// The layout of the stub's data page: a system call, an empty path, argv, envp and their strings.
-const EMPTY_AT: usize = 48;
-const ARGV_AT: usize = 56;
-const ENVP_AT: usize = ARGV_AT + 6 * 8;
-const STRINGS_AT: usize = 128;
-const STRING_LEN: usize = 32;
-const _: () = assert!(STRINGS_AT + 5 * STRING_LEN <= STUB_ARGS_AT);
-
-#[inline(never)]
-fn exec_helper(own: &Own, record: &Record, attempt: AttemptId, page: u64) -> Result {
-    let (exec, device) = {
-        let tables = state::get()?.tables.lock();
-        let helper = tables.helper.as_ref().ok_or(Errno::ENOENT)?;
-        (helper.exec.clone(), helper.device.clone())
-    };
-    let dumpable = own.set_dumpable(0);
-    if let Some(before) = record.before.lock().as_mut() {
-        before.dumpable.get_or_insert(dumpable);
-    }
-    let (exec_fd, device_fd) =
-        own.without_limits(|| Ok((own.install(&exec, O_CLOEXEC)?, own.install(&device, 0)?)))?;
-    let mut data = [0; STRINGS_AT + 5 * STRING_LEN];
-    let mut put = |at: usize, word: u64| data[at..at + 8].copy_from_slice(&word.to_ne_bytes());
-    let [path, argv, envp] = [EMPTY_AT, ARGV_AT, ENVP_AT].map(|at| page + at as u64);
-    let call = [EXECVEAT, exec_fd.into(), path, argv, envp, AT_EMPTY_PATH];
-    call.into_iter().enumerate().for_each(|(index, word)| put(index * 8, word));
-    for index in 0..5 {
-        put(ARGV_AT + index * 8, page + (STRINGS_AT + index * STRING_LEN) as u64);
-    }
-    let mut digits = [0; 16];
-    let number = decimal(device_fd);
-    let image = hex(attempt.0, &mut digits);
-    let strings: [&[u8]; 5] = [b"holon-restore", b"--image", image, b"--fd", &number];
-    for (index, string) in strings.iter().enumerate() {
-        let at = STRINGS_AT + index * STRING_LEN;
-        data[at..at + string.len()].copy_from_slice(string);
-    }
-    uaccess::UserSlice::new(page, data.len()).write(&data)?;
-    // Restore the OOM score here, because an unprivileged helper could not, and a returning process
-    // must not stay exempt. The exec also needs the original resource limits.
-    if let Some(before) = record.before.lock().as_mut() {
-        own.set_oom_score(before.oom_score);
-        if let Some(limits) = before.limits.take() {
-            own.set_limits(&limits);
-        }
-    }
-    record.change(|state| {
-        if let Some(helping) = &mut state.helping {
-            helping.fds = Some([exec_fd, device_fd]);
-        }
-    });
-    Ok(())
-}
-
-fn hex(number: u64, out: &mut [u8; 16]) -> &[u8] {
-    for (index, digit) in out.iter_mut().enumerate() {
-        let nibble = (number >> (60 - index * 4)) as usize & 15;
-        *digit = b"0123456789abcdef"[nibble];
-    }
-    out
-}
-
-fn decimal(number: u32) -> [u8; 10] {
-    let mut out = [b'0'; 10];
-    let mut left = number;
-    for digit in out.iter_mut().rev() {
-        *digit = b'0' + (left % 10) as u8;
-        left /= 10;
-    }
-    out
-}
-
-fn helper_failed(record: &Record, attempt: AttemptId, errno: Errno) {
-    give_up(record, attempt, super::restore::incoming::failure(Step::Fork, errno));
-}
-
-fn give_up(record: &Record, attempt: AttemptId, failure: Failure) {
-    record.change(|state| state.helping = None);
-    if retry::is_local(attempt) {
-        retry::not_run(record, attempt);
-    } else if let Ok(proc) = state::get() {
-        proc.push(state::Input::Target(attempt, Err(failure)));
-    }
+/// Frees this module's tables at unload.
+pub(crate) fn clear(tables: &mut Tables) {
+    tables[&RECORDS] = Table::new();
+    tables[&EXITED_GROUPS] = Default::default();
+    tables[&DEPARTURES] = Default::default();
+    tables[&HELPER] = None;
 }

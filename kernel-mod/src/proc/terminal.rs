@@ -17,8 +17,8 @@ use netproto::{
 };
 use sched_migrate::guard::Cause;
 
-use super::{migrate::guard, state};
-use crate::{net, remote_fd};
+use super::{guard, runtime::rpc, surrogate::record::RECORDS};
+use crate::{job, net};
 
 const SIGTTIN: u32 = 21;
 const SIGTTOU: u32 = 22;
@@ -40,8 +40,8 @@ impl<'a> Link<'a> {
             // A root that leads no session is restored into that of the job's init.
             0 | 1 => guard::root_of(task.clone()).ok().and_then(|(_, record)| record),
             _ => {
-                let tables = state::get()?.tables.lock();
-                let mut all = tables.records.iter().map(|(_, record)| record);
+                let tables = job::lock()?;
+                let mut all = tables[&RECORDS].iter().map(|(_, record)| record);
                 let is_in_job = |job| tables.jobs.get(job).is_ok_and(|it| task.pid_in(&it.ns) > 0);
                 all.find(|it| it.process.pid.0 == session && is_in_job(it.process.job)).cloned()
             }
@@ -53,7 +53,7 @@ impl<'a> Link<'a> {
     }
 
     fn call(&self, op: Op, arg: u32) -> Result<Option<Terminal>> {
-        remote_fd::call_terminal(self.origin, self.root, self.task, (op, arg))
+        rpc::call_terminal(self.origin, self.root, self.task, (op, arg))
     }
 }
 

@@ -7,6 +7,7 @@ pub mod current;
 pub mod exits;
 pub mod group_stop;
 mod handle;
+pub mod keyed;
 pub mod load;
 pub mod park;
 pub mod relatives;

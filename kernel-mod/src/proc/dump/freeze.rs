@@ -22,18 +22,19 @@ use kapi::{
 use netproto::{Epoch, GlobalPid, Slot};
 use sched_migrate::table::Table;
 
-use crate::proc::{
-    inspect::members::Members,
-    migrate::relocation,
-    object::{
-        address::JobAddress,
-        fd::sigio,
-        group_stop,
-        locks::{self, Detached},
-        thread,
+use crate::{
+    job::{self, address::JobAddress},
+    proc::{
+        object::{
+            fd::sigio,
+            group_stop,
+            locks::{self, Detached},
+            thread,
+        },
+        runtime::{self, Input},
+        surrogate::{self, record::Record, signals},
+        types::tree::Members,
     },
-    state::{self, Input},
-    surrogate::{self, record::Record, signals},
 };
 
 /// The interval for polling threads that are exiting or in a `vfork`, for which there is no event.
@@ -374,7 +375,7 @@ impl Request {
         drop(seats);
         // Before the tree was fully frozen, the kill may have come from another thread's exec.
         if command.is_none() && whole.is_some() && self.is_heads() {
-            state::get().ok()?.push(Input::Killed(stop.head));
+            runtime::get().ok()?.push(Input::Killed(stop.head));
         }
         command
     }
@@ -449,6 +450,6 @@ impl Request {
     /// The old home of a relocated job kills what is left of it, which may include this task. That
     /// signal must not reach the process on the new home.
     fn is_cleared_away(&self) -> bool {
-        fatal_signal_pending() && relocation::has_left(self.stop.head.job)
+        fatal_signal_pending() && job::has_left(self.stop.head.job)
     }
 }

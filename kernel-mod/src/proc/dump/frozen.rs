@@ -34,26 +34,28 @@ use vm_remote::run::{Run, RunSet};
 
 use super::{
     freeze::Stop,
-    image::{self, append, capture},
+    gate,
+    image::{self, append},
     manifest,
+    outgoing::{self, Leaving},
 };
 use crate::{
     net,
     postcopy::{pagemap, space},
     proc::{
-        inspect::{
-            facts::stored_to,
-            members::{Member, Members, Trouble},
-            survey::Survey,
-        },
-        migrate::{leaving::Leaving, relocation},
+        inspect::blockers,
         object::{
             address,
             fd::{dump, handle, sigio, terminal},
             group_stop, timers, usage,
         },
-        state::Done,
         surrogate::signals::SIGSTOP,
+        types::{
+            file::stored_to,
+            outcome::{capture, Done, Trouble},
+            process::Survey,
+            tree::{Member, Members},
+        },
     },
 };
 
@@ -81,7 +83,7 @@ fn recounted(
     let is_counted = |reason| matches!(reason, Reason::SharedMapping | Reason::FileLock);
     let mut recounts = 0;
     loop {
-        let trouble = members.trouble();
+        let trouble = blockers::first(&members);
         if recounts == RECOUNTS || !trouble.is_some_and(|it| it.reasons.iter().all(is_counted)) {
             return Ok((members, trouble));
         }
@@ -126,7 +128,7 @@ pub(crate) fn compare(
     stop: &Arc<Stop>,
     has_failed: bool,
 ) -> core::result::Result<Done, Failure> {
-    address::drain(stop, leaving.process.job, &leaving.task);
+    gate::drain(stop, leaving.process.job, &leaving.task);
     let members = stopped(leaving, stop)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
@@ -144,7 +146,7 @@ pub(crate) fn compare(
     trouble.map_or(Ok(()), |trouble| Err(leaving.stays(&trouble)))?;
     write_back(&members).map_err(capture)?;
     *stop.pairs.lock() = sigio::Pairs::of(&members).map_err(capture)?;
-    address::close(stop, &members).map_err(|trouble| leaving.stays(&trouble))?;
+    gate::close(stop, &members).map_err(|trouble| leaving.stays(&trouble))?;
     match image(leaving, stop, &members) {
         Err(Errno::ESTALE) => Ok(Done::Incompatible),
         Err(Errno::ECANCELED) => Err(Failure::Aborted),
@@ -224,7 +226,7 @@ fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
     (out.manifests, out.exported) = (manifests, exported);
     let (changes, tables, mut orphans) = changed?;
     // The inspection has found no such file, but a path may have changed since.
-    if leaving.is_relocation() && !relocation::is_self_contained(out) {
+    if leaving.is_relocation() && !outgoing::is_self_contained(out) {
         return Err(Errno::ESTALE);
     }
     let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables));

@@ -20,26 +20,27 @@ use kapi::{
 use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, Pid, Slot, SpaceId};
 use sched_migrate::Failure;
 
-use super::{freeze::Command, frozen, manifest};
+use super::{
+    freeze::Command,
+    frozen, gate, manifest,
+    outgoing::{Leaving, Out},
+};
 use crate::{
-    fs, net,
+    fs, job, net,
     postcopy::{pagemap, space},
     proc::{
-        inspect::{members::Members, paths::Opener},
-        migrate::{
-            driver, effects,
-            leaving::{Leaving, Out},
-        },
+        inspect::blockers,
         object::{
-            address,
             fd::{
                 dump::{self, Exported},
-                terminal,
+                opener::Opener,
+                replaced, terminal,
             },
-            file_pages, replaced, stores,
+            file_pages, stores,
+            vdso::kernel_build,
         },
-        state,
-        surrogate::record::Role,
+        surrogate::record::{self, Role, RECORDS},
+        types::{outcome::capture, tree::Members},
     },
 };
 
@@ -52,21 +53,6 @@ pub(crate) struct Plan {
     pub(crate) epoch: Epoch,
 }
 
-/// Converts an error on the source into the failure of the migration.
-pub(crate) fn capture(errno: Errno) -> Failure {
-    match errno {
-        Errno::ESRCH => Failure::Killed,
-        Errno::ENOMEM => Failure::NoMemory,
-        _ => Failure::Capture { errno: u16::try_from(-errno.code()).unwrap_or(0) },
-    }
-}
-
-/// A hash of the kernel release, which is equal on nodes that run the same one.
-pub(crate) fn kernel_build() -> u64 {
-    let release = kapi::module::kernel_release();
-    u64::from(netproto::wire::checksum(&[release.as_bytes()])) | (release.len() as u64) << 32
-}
-
 fn subject(
     leaving: &Leaving,
     plan: &Plan,
@@ -76,12 +62,12 @@ fn subject(
 ) -> Result<Subject> {
     let pid = |number: i32| Pid(u32::try_from(number).unwrap_or(0));
     // The surrogate keeps its user, even if the body has changed its own.
-    let record = effects::record(state::get()?, leaving.process);
+    let record = job::lock()?[&RECORDS].get(leaving.process).cloned();
     let body = record.filter(|record| record.role() == Role::Body);
     // A learned program must be able to return, which takes equal instruction sets.
     let runs_on_any_cpu = leaving.kept.as_ref().is_some_and(|kept| !kept.is_learned);
     let parent = match leaving.task.parent() {
-        Ok(parent) => parent.pid_in(&state::get()?.tables.lock().jobs.get(leaving.process.job)?.ns),
+        Ok(parent) => parent.pid_in(&job::lock()?.jobs.get(leaving.process.job)?.ns),
         Err(_) => 0,
     };
     Ok(Subject {
@@ -174,10 +160,11 @@ fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
         Ok(members)
     };
     if let Some(stop) = leaving.held() {
-        address::drain(&stop, leaving.process.job, &leaving.task);
+        gate::drain(&stop, leaving.process.job, &leaving.task);
         return frozen::look(leaving, &stop).and_then(reduced);
     }
-    let is_sure = |it: &Members| !it.is_partial && !it.sharing.is_unsure && it.trouble().is_none();
+    let is_sure =
+        |it: &Members| !it.is_partial && !it.sharing.is_unsure && blockers::first(it).is_none();
     if let Some(members) = leaving.members().ok().filter(is_sure) {
         return reduced(members);
     }
@@ -196,11 +183,11 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
     let stored = stores::Stored::of(members)?;
     let reads_ahead = stored.is_empty() && leaving.take_read_ahead();
     stored.write_back()?;
-    let home = state::get()?.tables.lock().jobs.get(leaving.process.job)?.home;
+    let home = job::lock()?.jobs.get(leaving.process.job)?.home;
     let mut out = Out::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
         let (process, request, survey) = (member.process, leaving.request, &member.survey);
-        let on_release = move |_: space::Release| driver::memory_released(process, request);
+        let on_release = move |_: space::Release| record::memory_released(process, request);
         let swappable = Process::of(&member.task);
         let space = space::create_source(survey.mm.share(), swappable, plan.target, on_release)?;
         out.spaces.push(space);

@@ -5,8 +5,6 @@ use alloc::{boxed::Box, vec::Vec};
 use ckpt::{
     manifest::{Body, Memory},
     object::{
-        attributes::Attributes,
-        audit::AuditIds,
         creds::{Caps, Creds, Ids},
         exec::Exec,
         fd::Files,
@@ -24,7 +22,7 @@ use kapi::{
     alloc::{boxed, collected},
     fd::file_ref::FileRef,
     mm::vm_flags,
-    task::{creds::Attributes as RawAttributes, Facts, Mapping, MmInfo},
+    task::{Facts, Mapping, MmInfo},
     Result,
 };
 use sched_migrate::table::Table;
@@ -32,14 +30,16 @@ use zerocopy::IntoBytes;
 
 use crate::{
     proc::{
-        inspect::{
-            members::{Member, Members},
-            sharing::Sharing,
-            survey::{Outline, Survey},
-        },
         object::{
-            fd::{handle, io_uring, path::inode},
-            replaced, seccomp, usage, vdso,
+            fd::{handle, io_uring, path::inode, replaced},
+            seccomp,
+            thread::dump_attributes,
+            usage, vdso,
+        },
+        types::{
+            process::{Outline, Survey},
+            sharing::{segment, Sharing},
+            tree::{Member, Members},
         },
     },
     remote_fd::HandOver,
@@ -112,30 +112,9 @@ fn whole(outline: &Outline, subject: Subject, body: Body, files: Files) -> Resul
             umask: facts.umask.unsigned_abs(),
         },
         files,
-        attributes: attributes(&facts.attributes),
+        attributes: dump_attributes(&facts.attributes),
         body,
     })
-}
-
-pub(crate) fn attributes(seen: &RawAttributes) -> Attributes {
-    Attributes {
-        policy: seen.policy,
-        reset_on_fork: seen.reset_on_fork != 0,
-        slice_ns: seen.slice_ns,
-        io_priority: seen.io_priority,
-        timer_slack_ns: seen.timer_slack_ns,
-        timer_slack_default_ns: seen.timer_slack_default_ns,
-        parent_death_signal: seen.parent_death_signal,
-        subreaper: seen.subreaper != 0,
-        is_fork: seen.is_fork != 0,
-        mm_flags: seen.mm_flags,
-        may_use_amx: [seen.may_use_amx != 0, seen.guests_may_use_amx != 0],
-        chooses_timer_ids: seen.chooses_timer_ids != 0,
-        audit: match seen.has_audit_ids {
-            0 => None,
-            _ => Some(AuditIds { login_uid: seen.login_uid, session: seen.audit_session }),
-        },
-    }
 }
 
 fn task(facts: &Facts) -> Result<ImageTask> {
@@ -228,12 +207,6 @@ fn flags(mapping: &Mapping) -> VmaFlags {
         mapping.flags & (vm_flags::ACCOUNT | vm_flags::WRITE | vm_flags::EXEC | vm_flags::MAYSHARE);
     flags.set(VmaFlags::WAS_WRITABLE, kind == vm_flags::ACCOUNT);
     flags
-}
-
-/// The kind of a mapping, if it is shared memory that moves with the tree.
-pub(crate) fn segment(mapping: &Mapping, sharing: &Sharing) -> Option<VmaKind> {
-    let file = mapping.file.as_ref().filter(|_| mapping.flags & vm_flags::SHARED != 0)?;
-    Some(VmaKind::Segment { segment: sharing.segment(file)?, page_offset: mapping.page_off })
 }
 
 fn vmas(survey: &Survey, tree: &Members) -> Result<Vmas> {

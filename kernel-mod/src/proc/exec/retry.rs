@@ -5,7 +5,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use ckpt::object::subject::{ImageKind as SubjectKind, Subject, TerminalRole};
 use kapi::{Errno, Result};
-use netproto::{AttemptId, Epoch, GlobalPid, Pid, RequestId, Slot, SpaceId};
+use netproto::{Epoch, GlobalPid, Pid, RequestId, Slot, SpaceId};
 use sched_migrate::{
     attempt::Maker,
     effect::{Arrival, Report},
@@ -13,25 +13,30 @@ use sched_migrate::{
     Failure, Request,
 };
 
-use super::{learn, Kept};
 use crate::{
+    job::events::{self, What},
     net,
     proc::{
         dump::{
-            image::{capture, kernel_build},
             manifest,
+            outgoing::{self, Leaving, OUTGOING},
         },
-        events::{self, What},
-        inspect::paths::Opener,
-        migrate::{
-            driver::{forget_leaving, with_mover},
-            effects,
-            leaving::{self, Leaving},
+        migrate::finish::forget_leaving,
+        object::{
+            fd::{
+                dump::{self, Exported},
+                opener::Opener,
+            },
+            vdso::kernel_build,
         },
-        object::fd::dump::{self, Exported},
-        restore::incoming::{Incoming, Parts},
-        state::{self, Proc, Tables},
-        surrogate::record::{Ended, Record},
+        placement::{
+            learn,
+            listed::{count, PLACEMENT},
+        },
+        restore::incoming::{Incoming, Parts, INCOMING},
+        runtime::{with_mover, Proc},
+        surrogate::record::{record, Ended, Record, RECORDS},
+        types::{ids::is_local, outcome::capture, saved_exec::Kept},
     },
 };
 
@@ -42,7 +47,7 @@ use crate::{
 pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_at: Slot) {
     let Some(own) = net::own_slot() else { return };
     // The record is created before any restart can be needed, so without one the process is gone.
-    let Some(record) = effects::record(proc, process) else { return };
+    let Some(record) = record(proc, process) else { return };
     // Hold signals back until the program's new node is known.
     record.change(|state| (state.slot, state.epoch) = (own, epoch));
     let is_learned = record.state.lock().kept.as_ref().is_some_and(|kept| kept.is_learned);
@@ -51,7 +56,7 @@ pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
     } else {
         let mut tables = proc.tables.lock();
         count(&mut tables, &record, None);
-        let target = tables.placement.choose(own, Some(not_at), None).filter(|it| *it != own);
+        let target = tables[&PLACEMENT].choose(own, Some(not_at), None).filter(|it| *it != own);
         count(&mut tables, &record, target);
         target
     };
@@ -71,14 +76,6 @@ pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
         log::error!("{process}: killed, cannot restart the placed program on this node: {errno}");
         let ended = Ended::with_status(9);
         record.change(|state| state.ended = Some(ended));
-    }
-}
-
-/// Counts a placed program in the load of a node, or of none. Ignores other surrogates.
-pub(crate) fn count(tables: &mut Tables, record: &Record, at: Option<Slot>) {
-    let kept = record.state.lock().kept.clone();
-    if let Some(kept) = kept {
-        tables.placement.change(&kept.counted, at);
     }
 }
 
@@ -115,9 +112,9 @@ fn begin_leaving(proc: &Proc, record: &Record, request: u64) -> Result {
         record.task.clone(),
         init,
         request,
-        leaving::What::Exec(kept),
+        outgoing::What::Exec(kept),
     )?;
-    Ok(tables.leaving.insert(record.process, leaving)?)
+    Ok(tables[&OUTGOING].insert(record.process, leaving)?)
 }
 
 /// Numbers the images that are restored on the node that made them.
@@ -169,14 +166,9 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
     // There is no commit to wait for, so it may run as soon as it is ready.
     incoming.keep_files(exported);
     incoming.release();
-    proc.tables.lock().incoming.insert(attempt, incoming)?;
+    proc.tables.lock()[&INCOMING].insert(attempt, incoming)?;
     record.change(|state| state.become_helper = Some(attempt));
     Ok(())
-}
-
-/// Whether an image never leaves this node.
-pub(crate) fn is_local(attempt: AttemptId) -> bool {
-    Maker::Module.made(attempt)
 }
 
 /// Handles the outcome of a placement. After an early failure the program runs on this node.
@@ -185,7 +177,7 @@ pub(crate) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
     let Err(failure) = report.result else {
         // A learned program is never restarted. Its saved descriptors would only keep a pipe open
         // after the program has closed it.
-        let record = effects::record(proc, report.process).filter(|_| is_learned);
+        let record = record(proc, report.process).filter(|_| is_learned);
         let saved = record.and_then(|record| record.state.lock().kept.take());
         return drop(saved);
     };
@@ -193,25 +185,9 @@ pub(crate) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
     let mut tables = proc.tables.lock();
     if is_learned {
         learn::stays(&mut tables, report.process, true);
-    } else if let (None, Some(kept)) = (tables.records.get(report.process), kept) {
-        tables.placement.change(&kept.counted, None);
+    } else if let (None, Some(kept)) = (tables[&RECORDS].get(report.process), kept) {
+        tables[&PLACEMENT].change(&kept.counted, None);
     }
-}
-
-/// The wait status of a program that cannot be executed.
-const STATUS_NOT_RUN: i32 = 126 << 8;
-
-/// Ends a surrogate that could not execute the restore helper for a restart on this node.
-pub(crate) fn not_run(record: &Record, attempt: AttemptId) {
-    let Ok(proc) = state::get() else { return };
-    let incoming = proc.tables.lock().incoming.remove(attempt);
-    drop(incoming);
-    log::error!(
-        "{}: cannot restart the placed program: no restore helper; is holond running?",
-        record.process
-    );
-    let ended = Ended::with_status(STATUS_NOT_RUN);
-    record.change(|state| state.ended = Some(ended));
 }
 
 /// Kills the process if its local restart has failed, since there is nowhere else to run it.

@@ -5,39 +5,15 @@ mod descriptors;
 mod mappings;
 
 use kapi::task::{control, Facts};
-pub(crate) use mappings::{is_writable_shared, stored_to};
-use sched_migrate::eligible::{Blocker, Blockers, Fact, Object, Purpose, Reasons};
+use sched_migrate::eligible::{Fact, Object, Purpose, Reasons};
 
-use super::{
-    members::{Member, Members},
-    survey::{Outline, Survey},
+use crate::proc::types::{
+    cause::ROOT,
+    file::is_plain,
+    outcome::Trouble,
+    process::{Outline, Survey},
+    tree::{Member, Members},
 };
-
-/// The UID that may move any process.
-pub(crate) const ROOT: u32 = 0;
-
-/// Everything that prevents one process from moving.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Trouble {
-    pub(crate) reasons: Reasons,
-    pub(crate) blockers: Blockers,
-    /// The descendant that it concerns, by its PID in the caller's namespace; else 0.
-    pub(crate) culprit: i32,
-}
-
-impl Trouble {
-    /// A single fact about a process as a whole.
-    pub(crate) fn of(fact: Fact, culprit: i32) -> Self {
-        let mut trouble = Self { culprit, ..Self::default() };
-        trouble.add(fact.about(Object::Process));
-        trouble
-    }
-
-    pub(crate) fn add(&mut self, blocker: Blocker) {
-        self.reasons.add(blocker.fact.reason());
-        self.blockers.add(blocker);
-    }
-}
 
 /// Collects the facts that matter for one operation.
 struct Findings<'a> {
@@ -131,11 +107,6 @@ pub(crate) fn reasons_at_exec(
         check_job(&outline.facts, SystemV::default(), &mut findings);
     }
     trouble.reasons
-}
-
-/// Whether another node could pass this path to `open`.
-pub(crate) fn is_plain(path: &[u8]) -> bool {
-    path.first() == Some(&b'/') && !path.ends_with(ckpt::object::fs::DELETED_SUFFIX)
 }
 
 fn check_outline(outline: &Outline, is_stuck: bool, findings: &mut Findings<'_>) {

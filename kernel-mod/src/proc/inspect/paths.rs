@@ -5,80 +5,23 @@
 //! the migration, unless a mapped file has merely been deleted.
 
 use kapi::{
-    fd::file_ref::{FileInfo, FileRef, Fresh, MAY_EXEC, MAY_READ},
-    task::Task,
-    Errno, Result,
+    fd::file_ref::{FileRef, Fresh, MAY_EXEC, MAY_READ},
+    Result,
 };
-use netproto::JobId;
-use sched_migrate::eligible::{Fact, Object};
+use sched_migrate::eligible::Object;
 
-use super::{
-    facts::{is_writable_shared, stored_to, Trouble},
-    members::{Member, Members},
-};
-use crate::{
-    net,
-    proc::{
-        object::fd::{handle, path, remote, terminal},
-        state,
+use crate::proc::{
+    object::fd::{
+        handle,
+        opener::{Opener, Unreachable},
+        path, terminal,
+    },
+    types::{
+        file::{is_proxy, is_writable_shared, stored_to},
+        outcome::Trouble,
+        tree::{Member, Members},
     },
 };
-
-/// Looks up paths as a process would, with its root directory and its current credentials.
-pub(crate) struct Opener<'a> {
-    task: &'a Task,
-    pub(crate) job: JobId,
-    /// This node is the job's home, and serves the files to the others.
-    pub(crate) is_at_home: bool,
-}
-
-/// Why a file cannot be reopened.
-#[derive(Clone, Copy)]
-enum Unreachable {
-    Fuse,
-    Deleted,
-    Denied,
-    Hidden,
-}
-
-impl<'a> Opener<'a> {
-    pub(crate) fn new(task: &'a Task, job: JobId) -> Result<Self> {
-        let home = state::get()?.tables.lock().jobs.get(job)?.home;
-        Ok(Self { task, job, is_at_home: Some(home) == net::own_slot() })
-    }
-
-    /// Whether the process could open this file again in the same mode. The path may lead to a
-    /// different file by now, or the process may have dropped the privileges that it used.
-    pub(crate) fn finds_open(&self, file: &FileRef, info: &FileInfo) -> bool {
-        self.check(file, path::may(info), Fresh::Now).is_none()
-    }
-
-    fn check(&self, file: &FileRef, may: u32, fresh: Fresh) -> Option<Unreachable> {
-        // A FUSE server belongs to a user and need not reply, so it is never asked.
-        if file.info().by_program != 0 {
-            return Some(Unreachable::Fuse);
-        }
-        Some(match file.found_by(self.task, may, fresh).err()? {
-            _ if file.info().unlinked != 0 => Unreachable::Deleted,
-            Errno::EACCES | Errno::EPERM => Unreachable::Denied,
-            _ => Unreachable::Hidden,
-        })
-    }
-}
-
-impl Unreachable {
-    fn fact(self, object: Object) -> Fact {
-        match (self, object) {
-            (Self::Fuse, _) => Fact::FuseFile,
-            (Self::Deleted, Object::Mapping(_)) => Fact::MappingDeleted,
-            (Self::Denied, Object::Mapping(_)) => Fact::MappingDenied,
-            (Self::Hidden, Object::Mapping(_)) => Fact::MappingHidden,
-            (Self::Deleted, _) => Fact::PathDeleted,
-            (Self::Denied, _) => Fact::PathDenied,
-            (Self::Hidden, _) => Fact::PathHidden,
-        }
-    }
-}
 
 /// Adds a blocker for each kind of file that cannot be reopened. May wait for a file server.
 #[inline(never)]
@@ -123,7 +66,7 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) -> R
             || fd.file.fifo().is_some()
             || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
-        if needs_path && !remote::is_proxy(&fd.file) {
+        if needs_path && !is_proxy(&fd.file) {
             check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Fresh::Now);
         }
     }

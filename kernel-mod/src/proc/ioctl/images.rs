@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 
 use holon_uapi::proc as uapi;
 use kapi::{
-    task::{syscall_guard, Task},
+    task::{current, syscall_guard, Task},
     thread::{capable, CAP_SYS_ADMIN},
     uaccess::{self, UserSlice},
     Errno, Result,
@@ -15,17 +15,21 @@ use sched_migrate::Failure;
 
 use crate::{
     base::ioctl::{must_be_zero, take, OpenFile},
+    job,
     proc::{
-        object::{creds, fd, usage},
-        restore::incoming::{Incoming, Member},
-        state,
-        subsystem::with_own,
+        exec::retry,
+        object::{creds, usage},
+        restore::{
+            files,
+            incoming::{Incoming, Member, INCOMING},
+        },
+        runtime::{self, watches::watch},
     },
 };
 
 fn incoming_of(image: u64) -> Result<Arc<Incoming>> {
-    let tables = state::get()?.tables.lock();
-    tables.incoming.get(AttemptId(image)).cloned().ok_or(Errno::ENOENT)
+    let tables = job::lock()?;
+    tables[&INCOMING].get(AttemptId(image)).cloned().ok_or(Errno::ENOENT)
 }
 
 /// The incoming tree, and the process in it whose helper is the caller.
@@ -39,7 +43,7 @@ fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
     let mut all =
         incoming.members.iter().flat_map(|it| it.memory()).flat_map(|it| &it.belongings.zombies);
     let zombie = all.find(|zombie| zombie.pid == pid).ok_or(Errno::EPERM)?;
-    with_own(|own| {
+    current::in_control_call(|own| {
         own.set_comm(&zombie.name);
         own.set_started(zombie.started_ns);
         usage::exit(own, zombie.status.into(), &zombie.usage);
@@ -50,7 +54,7 @@ fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
 pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageAttach = take(arg)?;
     let incoming = incoming_of(call.image)?;
-    let (task, tables) = (Task::current()?, &state::get()?.tables);
+    let (task, tables) = (Task::current()?, &runtime::get()?.tables);
     let (caller, hooked, relocation) = {
         let tables = tables.lock();
         let (job, caller) = tables.jobs.current().ok_or(Errno::EPERM)?;
@@ -65,14 +69,14 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     if !may {
         return Err(Errno::EPERM);
     }
-    if !relocation.admits(&incoming) {
+    if !incoming.is_allowed_during(relocation) {
         return Err(Errno::EBUSY);
     }
     hooked.map_or(Ok(()), syscall_guard::hook_current_job)?;
     let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
-    tables.lock().watch(caller, &task)?;
+    watch(&mut tables.lock(), caller, &task)?;
     incoming.attach(member, task)?;
-    with_own(|own| {
+    current::in_control_call(|own| {
         // If the helper is discarded, a subreaper would mistake its exit for that of the orphan.
         if caller != incoming.process && member.manifest.subject.parent_pid == ckpt::tree::INIT {
             own.pass_subreapers();
@@ -97,7 +101,7 @@ pub(crate) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
 pub(crate) fn files(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: uapi::ImageFiles = take(arg)?;
     let (incoming, member) = mine(call.image)?;
-    with_own(|own| fd::restore::open_ahead(own, &incoming, &member).map(|()| 0))
+    current::in_control_call(|own| files::open_ahead(own, &incoming, &member).map(|()| 0))
 }
 
 pub(crate) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
@@ -113,7 +117,7 @@ pub(crate) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
         return Err(Errno::EPERM);
     }
     incoming.tell(Err(failure));
-    crate::proc::exec::retry::failed_here(&incoming, failure);
+    retry::failed_here(&incoming, failure);
     if is_surrogate {
         incoming.turn_back()?;
     }
@@ -126,7 +130,7 @@ pub(crate) fn exec_go(_file: &OpenFile, arg: u64) -> Result<u64> {
     if !incoming.is_exec() {
         return Err(Errno::EINVAL);
     }
-    with_own(|own| {
+    current::in_control_call(|own| {
         incoming.wait_exec(own)?;
         creds::set_attributes(own, &incoming.head().manifest);
         Ok(0)

@@ -11,12 +11,15 @@ use kapi::{
 use netproto::{GlobalPid, Slot};
 use zerocopy::IntoBytes;
 
-use super::process_of;
 use crate::{
     base::ioctl::{take, OpenFile},
+    job::{self, Tables},
     proc::{
-        state::{self, Tables},
-        surrogate::record::{Record, Role},
+        dump::outgoing::OUTGOING,
+        restore::incoming::{images_of, INCOMING},
+        runtime::residents::{SPACES, WITHOUT_SURROGATE},
+        surrogate::record::{Record, Role, RECORDS},
+        types::ids::process_of,
     },
 };
 
@@ -42,10 +45,10 @@ fn nameless(process: GlobalPid, role: u32) -> uapi::ProcInfo {
 
 /// Adds whether the process is being moved, and how many of its pages are on which other node.
 fn tell_state(tables: &Tables, process: GlobalPid, entry: &mut uapi::ProcInfo) {
-    if tables.leaving.get(process).is_some() {
+    if tables[&OUTGOING].get(process).is_some() {
         entry.state |= uapi::PSTATE_MOVING;
     }
-    let Some(space) = tables.spaces.get(process) else { return };
+    let Some(space) = tables[&SPACES].get(process) else { return };
     entry.remote_pages = space.stat().outstanding;
     if entry.remote_pages != 0 {
         entry.remote_slot = u32::from(space.source().get());
@@ -70,21 +73,23 @@ fn recorded(tables: &Tables, process: GlobalPid, record: &Record) -> uapi::ProcI
 
 fn infos(tables: &Tables) -> Result<Vec<uapi::ProcInfo>> {
     let mut list = Vec::new();
-    list.try_reserve(tables.records.len() + tables.at_home.len())?;
-    for (process, record) in tables.records.iter() {
+    list.try_reserve(tables[&RECORDS].len() + tables[&WITHOUT_SURROGATE].len())?;
+    for (process, record) in tables[&RECORDS].iter() {
         list.push(recorded(tables, process, record));
     }
     // A process that has arrived here becomes a surrogate if one of its execs is placed.
-    for process in tables.at_home.iter().filter(|it| tables.records.get(**it).is_none()) {
+    for process in
+        tables[&WITHOUT_SURROGATE].iter().filter(|it| tables[&RECORDS].get(**it).is_none())
+    {
         let mut entry = nameless(*process, uapi::ROLE_HOME);
         tell_state(tables, *process, &mut entry);
         list.push(entry);
     }
-    for (_, incoming) in tables.incoming.iter() {
+    for (_, incoming) in tables[&INCOMING].iter() {
         let (slot, epoch) = (incoming.source, incoming.epoch.0);
         list.try_reserve(incoming.members.len())?;
         for member in
-            incoming.members.iter().filter(|it| tables.records.get(it.process()).is_none())
+            incoming.members.iter().filter(|it| tables[&RECORDS].get(it.process()).is_none())
         {
             let entry = |task| info(member.process(), &task, uapi::ROLE_RESTORING, slot, epoch);
             list.extend(member.task().map(entry));
@@ -95,7 +100,7 @@ fn infos(tables: &Tables) -> Result<Vec<uapi::ProcInfo>> {
 
 pub(crate) fn proc_list(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ProcList = take(arg)?;
-    let list = infos(&state::get()?.tables.lock())?;
+    let list = infos(&*job::lock()?)?;
     let room = call.count_max as usize;
     let fitting = list.len().min(room);
     let to = UserSlice::new(call.entries, room.saturating_mul(size_of::<uapi::ProcInfo>()));
@@ -108,12 +113,12 @@ pub(crate) fn proc_find(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: uapi::ProcInfo = take(arg)?;
     let process = process_of(call.job, call.pid)?;
     let entry = {
-        let tables = state::get()?.tables.lock();
-        match tables.records.get(process) {
+        let tables = job::lock()?;
+        match tables[&RECORDS].get(process) {
             Some(record) => recorded(&tables, process, record),
             None => {
                 let task = tables.jobs.find(process)?;
-                let is_coming = tables.images_of(process).next().is_some();
+                let is_coming = images_of(&tables, process).next().is_some();
                 let mut entry = nameless(process, if is_coming { uapi::ROLE_RESTORING } else { 0 });
                 (entry.host_pid, entry.comm) = (task.pid_here(), task.comm());
                 tell_state(&tables, process, &mut entry);

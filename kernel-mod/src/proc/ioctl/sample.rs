@@ -15,14 +15,15 @@ use zerocopy::IntoBytes;
 
 use crate::{
     base::ioctl::{take, OpenFile},
-    proc::state::{self, Tables},
+    job::{self, Tables},
+    proc::{restore::incoming::images_of, surrogate::record::is_surrogate},
 };
 
 pub(crate) fn load_list(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: LoadList = take(arg)?;
     let sample = load::sample(call.count_max.min(LOAD_ENTRIES_MAX))?;
     let entries = {
-        let tables = state::get()?.tables.lock();
+        let tables = job::lock()?;
         collected(sample.processes.iter().map(|process| Ok(entry(&tables, process))))?
     };
     let bytes = entries.as_bytes();
@@ -35,9 +36,9 @@ pub(crate) fn load_list(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 fn entry(tables: &Tables, load: &load::Process) -> ProcessLoad {
     let process = GlobalPid::new(load.job, load.pid);
-    let role = if tables.is_surrogate(process) {
+    let role = if is_surrogate(tables, process) {
         ROLE_SURROGATE
-    } else if tables.images_of(process).next().is_some() {
+    } else if images_of(tables, process).next().is_some() {
         ROLE_RESTORING
     } else {
         0

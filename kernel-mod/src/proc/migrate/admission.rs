@@ -2,72 +2,44 @@
 //! which the daemon sets and the module keeps, the available memory, and the credentials of a
 //! process that returns to its surrogate.
 
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, Ordering};
 
 use ckpt::Manifest;
 use holon_uapi::gate as uapi;
-use kapi::{alloc::Memory, task::Task, uaccess, Errno, Result};
-use netproto::{GlobalPid, Slot};
+use kapi::{
+    alloc::Memory,
+    task::{keyed::Keyed, Task},
+    uaccess, Errno, Result,
+};
+use netproto::GlobalPid;
 use sched_migrate::{Failure, Gate};
 use vm_remote::rswap::lending::Gate as Lends;
 
-use super::{driver::with_mover, relocation::Relocation};
 use crate::{
     base::ioctl::{take, OpenFile},
+    job::{list::Relocation, Tables},
     net,
     proc::{
         dump::manifest,
-        state::{self, Proc, Tables},
-        surrogate::record::{Ended, Role},
+        restore::incoming::INCOMING,
+        runtime::{self, residents::SPACES, with_mover, Proc},
+        surrogate::{
+            record::{Role, RECORDS},
+            shutdown::set_ending,
+        },
     },
     rswap,
 };
+
+/// The administrator's reason for the cordon, padded with NUL bytes.
+static CORDON_REASON: Keyed<[u8; uapi::WHY_LEN]> = Keyed::new([0; uapi::WHY_LEN]);
 
 /// Incoming processes must leave 1/`SPARE_PART` of the memory free.
 const SPARE_PART: u64 = 32;
 const PAGE_LEN: u64 = 4096;
 
-/// See [`uapi::GATE_ENDING`].
-static ENDING: AtomicBool = AtomicBool::new(false);
-/// A bit for each origin node that was not notified of an exit because of the shutdown.
-static UNTOLD: AtomicU64 = AtomicU64::new(0);
 /// See [`uapi::GATE_NO_GUESTS`].
 static NO_GUESTS: AtomicBool = AtomicBool::new(false);
-const SIGKILL: i32 = 9;
-
-/// Whether this node is shutting down and killing its remaining processes.
-pub(crate) fn is_ending() -> bool {
-    ENDING.load(Ordering::SeqCst)
-}
-
-/// Whether a process was killed by this node's shutdown. Its exit is then not reported: the origin
-/// learns of it when the session ends, as it would after a power failure.
-pub(crate) fn is_lost(origin: Slot, ended: &Ended) -> bool {
-    if !is_ending() || ended.status & 0x7f != SIGKILL {
-        return false;
-    }
-    UNTOLD.fetch_or(1 << origin.get(), Ordering::SeqCst);
-    // If the shutdown was cancelled just now, the bit may never be read.
-    is_ending()
-}
-
-/// Starts or cancels a shutdown. Cancelling ends the sessions with the origins in `UNTOLD`.
-fn set_ending(is_ending: bool) {
-    ENDING.store(is_ending, Ordering::SeqCst);
-    if !is_ending {
-        let untold = UNTOLD.swap(0, Ordering::SeqCst);
-        Slot::all().filter(|slot| untold & 1 << slot.get() != 0).for_each(net::end_session);
-    }
-}
-
-/// The administrator's reason for the cordon, padded with NUL bytes.
-pub(crate) struct Why(pub(crate) [u8; uapi::WHY_LEN]);
-
-impl Default for Why {
-    fn default() -> Self {
-        Self([0; uapi::WHY_LEN])
-    }
-}
 
 pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     let gate: uapi::Gate = take(arg)?;
@@ -82,7 +54,7 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
         bound => bound as usize,
     };
     let cordoned = flags & uapi::GATE_CORDONED != 0;
-    let proc = state::get()?;
+    let proc = runtime::get()?;
     let was = with_mover(proc, |mover, _| {
         let was = mover.gate();
         mover.set_gate(Gate { cordoned, bodies_max });
@@ -90,7 +62,7 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     })
     .ok_or(Errno::ENOTCONN)?;
     set_ending(gate.flags & uapi::GATE_ENDING != 0);
-    proc.tables.lock().why = Why(gate.why);
+    proc.tables.lock()[&CORDON_REASON] = gate.why;
     let no_guests = flags == uapi::GATE_NO_GUESTS;
     NO_GUESTS.store(no_guests, Ordering::Relaxed);
     rswap::set_gate(match (cordoned, flags & uapi::GATE_LEAVING != 0) {
@@ -106,7 +78,7 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let proc = state::get()?;
+    let proc = runtime::get()?;
     let gate = with_mover(proc, |mover, _| mover.gate()).unwrap_or(Gate::OPEN);
     let record = uapi::Gate {
         flags: match (gate.cordoned, rswap::gate()) {
@@ -117,7 +89,7 @@ pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
         },
         bodies_max: u32::try_from(gate.bodies_max).unwrap_or(0),
         reserved: 0,
-        why: proc.tables.lock().why.0,
+        why: proc.tables.lock()[&CORDON_REASON],
     };
     uaccess::write(arg, &record).map(|()| 0)
 }
@@ -136,7 +108,7 @@ pub(crate) fn admit(
     head: GlobalPid,
     members: &[Manifest],
 ) -> core::result::Result<(), Failure> {
-    let record = proc.tables.lock().records.get(head).cloned();
+    let record = proc.tables.lock()[&RECORDS].get(head).cloned();
     let surrogate = record.filter(|record| record.role() == Role::Surrogate);
     if NO_GUESTS.load(Ordering::Relaxed) && surrogate.is_none() {
         // An orphan of one of this node's jobs has no surrogate, but is no guest either.
@@ -182,9 +154,9 @@ fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u6
     let segments = memories().flat_map(|it| &it.belongings.segments);
     let shared: u64 = segments.map(|it| (it.len() as u64).div_ceil(PAGE_LEN)).sum();
     let pages = memories().fold(shared, |sum, it| sum.saturating_add(it.pagemap.pages()));
-    let others = tables.incoming.iter().filter(|(_, incoming)| incoming.process != process);
+    let others = tables[&INCOMING].iter().filter(|(_, incoming)| incoming.process != process);
     let coming: u64 = others.map(|(_, incoming)| incoming.pages()).sum();
-    let fetching: u64 = tables.spaces.iter().map(|(_, space)| space.stat().outstanding).sum();
+    let fetching: u64 = tables[&SPACES].iter().map(|(_, space)| space.stat().outstanding).sum();
     let memory = Memory::now();
     let wanted = pages.saturating_add(coming + fetching).saturating_sub(freed);
     let wanted = wanted.saturating_mul(PAGE_LEN);

@@ -2,8 +2,8 @@
 //! a system call or page fault waits for the migration on its return to user mode, where it holds
 //! no lock, and then restarts the call or the access.
 
+pub(crate) mod pending;
 mod start;
-mod ways;
 
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -19,12 +19,14 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId};
-use start::{Outcome, Start};
-pub(crate) use ways::Ways;
 
+use self::start::{Outcome, Start};
 use crate::{
     net,
-    proc::state::{self, Proc},
+    proc::{
+        dump::outgoing::move_of,
+        runtime::{self, Proc},
+    },
 };
 
 /// How long a process waits, times the time scale.
@@ -78,13 +80,13 @@ fn left(until_ns: u64) -> Duration {
 /// call with `ERESTARTNOINTR` or repeat its fault, and `false` if it cannot move and has to fail.
 pub(crate) fn restarts(need: impl Need) -> bool {
     let key = need.key();
-    let was_refused = || state::get().and_then(|proc| proc.ways.with_own(key, |way| way.stays));
+    let was_refused = || pending::get().and_then(|all| all.with_own(key, |way| way.stays));
     if need.is_optional() && was_refused() == Ok(true) {
         return false;
     }
     let request = || {
         let thread = Task::current_thread()?;
-        state::get()?.ways.with_own(key, |way| way.ask(&thread))??;
+        pending::get()?.with_own(key, |way| way.ask(&thread))??;
         park::request(&thread, shared(Waiter(need))?)
     };
     request().inspect_err(|_| forget(key)).is_ok()
@@ -92,13 +94,13 @@ pub(crate) fn restarts(need: impl Need) -> bool {
 
 /// Drops the caller's state for the need with this key, which has been resolved on this node.
 pub(crate) fn forget(need: u64) {
-    state::get().iter().for_each(|proc| proc.ways.forget(need));
+    pending::get().iter().for_each(|all| all.forget(need));
 }
 
 /// Starts the migrations of all processes that have a need, without waiting for them to finish.
 pub(crate) fn send(job: JobId, need: &dyn Need) -> Result {
-    let (proc, until_ns) = (state::get()?, clock::now_ns().saturating_add(wait_ns()));
-    let _turn = proc.ways.turn(job, until_ns)?;
+    let (proc, until_ns) = (runtime::get()?, clock::now_ns().saturating_add(wait_ns()));
+    let _turn = pending::get()?.turn(job, until_ns)?;
     Start { proc, job, need, until_ns }.all(&need.processes()?).map(drop)
 }
 
@@ -108,8 +110,8 @@ struct Waiter<N>(N);
 /// interrupts each wait, as a signal does.
 fn go(proc: &'static Proc, need: &dyn Need) -> Result {
     let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
-    let under_way = || proc.tables.lock().move_of(process).cloned();
-    let ways = &proc.ways;
+    let under_way = || move_of(&proc.tables.lock(), process).cloned();
+    let ways = pending::get()?;
     let Some(until_ns) = ways.arrive(need.key()) else { return Ok(()) };
     let Some(turn) = ways.turn(process.job, until_ns)? else { return Ok(()) };
     // Most of the wait is kept for the migration itself.
@@ -128,7 +130,7 @@ fn go(proc: &'static Proc, need: &dyn Need) -> Result {
 
 /// Starts the migration of the caller, or of an ancestor with the same need.
 fn begin(start: &Start<'_>) -> Result {
-    let (ways, key) = (&start.proc.ways, start.need.key());
+    let (ways, key) = (pending::get()?, start.need.key());
     if ways.with_own(key, |way| way.stays || way.tries == TRIES_MAX)? {
         return Err(Errno::EPERM);
     }
@@ -148,10 +150,11 @@ fn begin(start: &Start<'_>) -> Result {
 
 impl<N: Need> Parked for Waiter<N> {
     fn parked(self: Arc<Self>, own: &Own) -> Then {
-        if let Some(proc) = state::get().ok().filter(|_| !own.exiting()) {
+        if let Some(proc) = runtime::get().ok().filter(|_| !own.exiting()) {
             if go(proc, &self.0).is_err() {
                 // If this fails for lack of memory, the restarted call will fail for it too.
-                let _ = proc.ways.with_own(self.0.key(), |way| way.stays = true);
+                let _ = pending::get()
+                    .and_then(|all| all.with_own(self.0.key(), |way| way.stays = true));
             }
         }
         Then::GoOn

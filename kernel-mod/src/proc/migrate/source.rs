@@ -6,10 +6,13 @@ use core::time::Duration;
 use netproto::{msg::migrate, AttemptId, Class, Kind, Slot};
 use sched_migrate::Failure;
 
-use super::{leaving::Leaving, relocation};
+use super::relocation;
 use crate::{
     fs, net,
-    proc::dump::image::{self, Plan},
+    proc::dump::{
+        image::{self, Plan},
+        outgoing::Leaving,
+    },
 };
 
 /// The size of an image fragment. It is a quarter of the largest message, so that other traffic is

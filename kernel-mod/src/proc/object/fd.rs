@@ -8,19 +8,20 @@
 pub(crate) mod dump;
 mod epoll;
 mod eventfd;
-mod fifo;
+pub(crate) mod fifo;
 pub(crate) mod handle;
 pub(crate) mod io_uring;
+pub(crate) mod opener;
 pub(crate) mod path;
 mod pidfd;
-mod pipe;
+pub(crate) mod pipe;
 pub(crate) mod remote;
-pub(crate) mod restore;
+pub(crate) mod replaced;
 pub(crate) mod sigio;
 mod signalfd;
-mod socket;
+pub(crate) mod socket;
 pub(crate) mod terminal;
-mod timerfd;
+pub(crate) mod timerfd;
 
 use ckpt::object::fd::FileKind;
 use kapi::{
@@ -29,7 +30,10 @@ use kapi::{
 };
 use sched_migrate::eligible::{Fact, Object};
 
-use crate::proc::inspect::members::{Member, Members, Trouble};
+use crate::proc::types::{
+    outcome::Trouble,
+    tree::{Member, Members},
+};
 
 pub(crate) const O_PATH: u32 = 0o10_000_000;
 

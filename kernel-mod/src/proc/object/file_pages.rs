@@ -25,13 +25,7 @@ use kapi::{
 use sched_migrate::table::Table;
 use vm_remote::limits::HUGE_PAGES;
 
-use crate::{
-    net,
-    proc::{
-        inspect::survey::Survey,
-        restore::incoming::{Incoming, Phase},
-    },
-};
+use crate::{net, proc::types::process::Survey};
 
 /// The most address space that is examined for a process.
 const EXAMINED_MAX: u64 = 1 << 30;
@@ -92,10 +86,13 @@ fn add(list: &mut FilePages, page: u64) -> Result {
 /// Only leased files are read. The home finds stores to any other file by polling, so the process
 /// could resume with older data than it had already seen on the source.
 #[inline(never)]
-pub(crate) fn read_ahead(incoming: &Incoming, memory: &Memory, files: &[Option<FileRef>]) {
+pub(crate) fn read_ahead(
+    memory: &Memory,
+    files: &[Option<FileRef>],
+    is_cancelled: impl Fn() -> bool,
+) {
     let end_ns = clock::now_ns() + (TIME_MAX * net::timescale()).as_nanos() as u64;
-    let is_over =
-        || clock::now_ns() > end_ns || fatal_signal_pending() || incoming.phase() != Phase::Restore;
+    let is_over = || clock::now_ns() > end_ns || fatal_signal_pending() || is_cancelled();
     let mut room = PAGES_MAX;
     for (index, range) in memory.file_pages.in_files(&memory.vmas) {
         let Some(Some(file)) = files.get(index) else { continue };

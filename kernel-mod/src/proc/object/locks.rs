@@ -22,7 +22,10 @@ use sched_migrate::eligible::{Fact, Object};
 use super::fd::handle;
 use crate::{
     fs::{lock_owner, LockRef},
-    proc::inspect::members::{Member, Members, Trouble},
+    proc::types::{
+        outcome::Trouble,
+        tree::{Member, Members},
+    },
 };
 
 /// Adds a blocker for each lock of a process that cannot move.

@@ -7,7 +7,10 @@ use ckpt::{object::seccomp::Filter, Bytes};
 use kapi::{task::Task, Errno, Result};
 use sched_migrate::eligible::{Fact, Object};
 
-use crate::proc::inspect::members::{Member, Members, Trouble};
+use crate::proc::types::{
+    outcome::Trouble,
+    tree::{Member, Members},
+};
 
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 

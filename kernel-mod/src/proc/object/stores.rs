@@ -12,12 +12,9 @@ use kapi::{alloc::collected, fd::file_ref::FileRef, fs::client, mm::vm_flags, Re
 use sched_migrate::{eligible::Fact, table::Table};
 
 use super::fd::handle;
-use crate::proc::{
-    inspect::{
-        facts::stored_to,
-        members::{Member, Members},
-    },
-    restore::incoming::Incoming,
+use crate::proc::types::{
+    file::stored_to,
+    tree::{Member, Members},
 };
 
 const O_ACCMODE: u32 = 3;
@@ -111,9 +108,9 @@ impl Stored {
 
 /// Discards the pages that the target may have cached before the source's last stores, and returns
 /// the files.
-pub(crate) fn invalidate(incoming: &Incoming, memory: &Memory) -> Result<Vec<FileRef>> {
+pub(crate) fn invalidate(adopted: &handle::Adopted, memory: &Memory) -> Result<Vec<FileRef>> {
     let files = collected(memory.vmas.0.iter().filter_map(|vma| match vma.kind {
-        VmaKind::Held { file, .. } => incoming.adopted.lock().get(file.id.0).cloned().map(Ok),
+        VmaKind::Held { file, .. } => adopted.lock().get(file.id.0).cloned().map(Ok),
         _ => None,
     }))?;
     files.iter().filter_map(client::open_of).for_each(|open| open.invalidate());

@@ -7,6 +7,8 @@ use core::time::Duration;
 use ckpt::{
     object::{
         addresses::Addresses,
+        attributes::Attributes,
+        audit::AuditIds,
         regs::{Regs, Xstate},
         restart::{Deadline, Restart},
         signal::{AltStack, Pending},
@@ -17,6 +19,7 @@ use ckpt::{
 use kapi::{
     alloc::boxed,
     task::{
+        creds::Attributes as RawAttributes,
         current::{self, Own, SigInfo, ThreadState},
         Task,
     },
@@ -29,7 +32,6 @@ use super::{
     timers::{CLOCK_MONOTONIC, CLOCK_REALTIME},
     usage,
 };
-use crate::proc::dump::manifest;
 
 /// The kernel's internal flags of a futex wait.
 const FUTEX_CLOCKRT: u32 = 0x20;
@@ -54,7 +56,7 @@ pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
         is_in_vdso: own.is_in_vdso(),
         nice: attributes.nice,
         personality: attributes.personality,
-        attributes: manifest::attributes(&attributes),
+        attributes: dump_attributes(&attributes),
         affinity: Bytes::from(own.affinity()?),
         cpus_max: bounds.cpus,
         numa_nodes_max: bounds.nodes,
@@ -203,4 +205,25 @@ pub(crate) fn unblock(own: &Own, blocked: u64, idle: &WaitQueue) {
     let pause = || idle.wait(Mode::Killable, Some(Duration::from_millis(1)), || false).is_ok();
     (0..PAUSES_MAX).all(|_| own.signals_of_first() & !blocked != 0 && pause());
     own.set_mask(blocked);
+}
+
+pub(crate) fn dump_attributes(seen: &RawAttributes) -> Attributes {
+    Attributes {
+        policy: seen.policy,
+        reset_on_fork: seen.reset_on_fork != 0,
+        slice_ns: seen.slice_ns,
+        io_priority: seen.io_priority,
+        timer_slack_ns: seen.timer_slack_ns,
+        timer_slack_default_ns: seen.timer_slack_default_ns,
+        parent_death_signal: seen.parent_death_signal,
+        subreaper: seen.subreaper != 0,
+        is_fork: seen.is_fork != 0,
+        mm_flags: seen.mm_flags,
+        may_use_amx: [seen.may_use_amx != 0, seen.guests_may_use_amx != 0],
+        chooses_timer_ids: seen.chooses_timer_ids != 0,
+        audit: match seen.has_audit_ids {
+            0 => None,
+            _ => Some(AuditIds { login_uid: seen.login_uid, session: seen.audit_session }),
+        },
+    }
 }

@@ -1,22 +1,13 @@
 //! Carries start times and resource usage between the kernel and images, so that `/proc`,
 //! `getrusage` and `wait4` report the same on every node.
 
-use ckpt::{
-    limits::TIME_NS_MAX,
-    object::{
-        process_state::Zombie,
-        thread::Thread,
-        usage::{Times, Usage},
-    },
+use ckpt::object::{
+    process_state::Zombie,
+    thread::Thread,
+    usage::{Times, Usage},
 };
-use holon_uapi::proc::ShowCpuTime;
-use kapi::{
-    task::{current::Own, relatives::Relative, usage as raw, Facts, Task},
-    Result,
-};
-use netproto::{JobId, Pid};
-
-use crate::base::ioctl::{take, OpenFile};
+use kapi::task::{current::Own, relatives::Relative, usage as raw, Facts};
+use netproto::Pid;
 
 pub(crate) fn from_raw(usage: &raw::Usage) -> Usage {
     Usage { user_ns: usage.user_ns, system_ns: usage.system_ns, counters: usage.counters }
@@ -71,14 +62,4 @@ pub(crate) fn set_process(own: &Own, times: &Times) {
 pub(crate) fn exit(own: &Own, status: i32, usage: &Usage) {
     own.set_total_usage(&to_raw(usage));
     own.exit(status);
-}
-
-/// The ioctl `SHOW_CPU_TIME`. It only raises what is reported, and a process never has less CPU
-/// time than it had before, so a call that comes after the process has returned is harmless.
-pub(crate) fn show_cpu_time(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: ShowCpuTime = take(arg)?;
-    let tables = crate::proc::state::get()?.tables.lock();
-    let task = Task::find(&tables.jobs.get(JobId(call.job))?.ns, call.pid)?;
-    task.show_cpu_time(call.user_ns.min(TIME_NS_MAX), call.system_ns.min(TIME_NS_MAX));
-    Ok(0)
 }

@@ -10,7 +10,8 @@ use ckpt::{
 use kapi::{mm::vdso, task::current::Own, Errno, Result};
 use sched_migrate::Failure;
 
-use crate::proc::{dump::image::kernel_build, inspect::members::Member, restore::layout};
+use super::layout;
+use crate::proc::types::tree::Member;
 
 /// The image for a manifest.
 pub(crate) fn dump(member: &Member) -> Result<Bytes> {
@@ -85,4 +86,10 @@ pub(crate) fn can_resume(root: &Manifest, memory: &Memory, part: &Final) -> bool
     };
     !part.threads.0.iter().any(|it| it.is_in_vdso)
         && (foreign(root).is_none() || new_range(memory).is_some_and(is_free))
+}
+
+/// A hash of the kernel release, which is equal on nodes that run the same one.
+pub(crate) fn kernel_build() -> u64 {
+    let release = kapi::module::kernel_release();
+    u64::from(netproto::wire::checksum(&[release.as_bytes()])) | (release.len() as u64) << 32
 }

@@ -6,7 +6,7 @@ mod member;
 
 use alloc::{sync::Arc, vec::Vec};
 
-use ckpt::Manifest;
+use ckpt::{object::fs::HomeFile, Manifest};
 use kapi::{
     alloc::{collected, shared},
     fd::file_ref::FileRef,
@@ -14,6 +14,7 @@ use kapi::{
     module::Hold,
     task::{
         current::Own,
+        keyed::Keyed,
         park::{self, Parked, Then},
         Task,
     },
@@ -21,20 +22,27 @@ use kapi::{
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{AttemptId, Epoch, GlobalPid, Slot};
-use sched_migrate::{effect::Arrival, Failure, Step};
+use sched_migrate::{effect::Arrival, table::Table, Failure};
 
 pub(crate) use self::member::Member;
-use crate::proc::{
-    exec::retry,
-    object::{address::JobAddress, fd::dump::Exported, group_stop},
-    state::{self, Done, Input},
-    surrogate::{self, record::Record},
+use crate::{
+    job::{self, list::Relocation, Tables},
+    proc::{
+        object::{
+            fd::{dump::Exported, handle},
+            group_stop,
+        },
+        runtime::{self, residents::WITHOUT_SURROGATE, Input},
+        surrogate::{
+            self,
+            record::{Record, RECORDS},
+        },
+        types::{ids::is_local, outcome::Done},
+    },
 };
 
-/// Converts an error of the restore helper into the failure that is sent to the source.
-pub(crate) fn failure(step: Step, errno: Errno) -> Failure {
-    Failure::Helper { step, errno: u16::try_from(-errno.code()).unwrap_or(u16::MAX) }
-}
+/// The restores in progress.
+pub(crate) static INCOMING: Keyed<Table<AttemptId, Arc<Incoming>>> = Keyed::new(Table::new());
 
 /// Reports a restore that has run out of memory as [`Failure::Full`].
 fn named(failure: Failure) -> Failure {
@@ -83,8 +91,7 @@ pub(crate) struct Incoming {
     pub(crate) record: Option<Arc<Record>>,
     /// The shared memory segments, once the root has created them.
     pub(crate) segments: Mutex<Vec<FileRef>>,
-    /// By their IDs, the open files of the home that its processes share with the source.
-    pub(crate) adopted: Mutex<sched_migrate::table::Table<u64, FileRef>>,
+    pub(crate) adopted: handle::Adopted,
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
     state: SpinLock<State>,
@@ -159,6 +166,35 @@ impl Incoming {
         self.state.lock().phase
     }
 
+    /// Whether the tree may be restored in the namespaces of a job that is in this state.
+    pub(crate) fn is_allowed_during(&self, relocation: Relocation) -> bool {
+        let is_adopted = self.head().manifest.subject.parent_pid == ckpt::tree::INIT;
+        match relocation {
+            Relocation::Idle | Relocation::Outgoing => true,
+            Relocation::Left => false,
+            // The source knows another node as the home, so only a relocation is adopted here.
+            Relocation::Arriving => is_adopted && !self.is_exec(),
+        }
+    }
+
+    pub(super) fn open_home_file(&self, wanted: HomeFile) -> Result<FileRef> {
+        handle::open(self.process.job, &self.adopted, wanted)
+    }
+
+    /// Purges the job's address, unless another tree of the job is being restored too, which may
+    /// have its connections already.
+    pub(super) fn purge_address(&self) {
+        let id = self.process.job;
+        let is_alone = || {
+            job::lock().is_ok_and(|tables| {
+                tables[&INCOMING].iter().filter(|(_, it)| it.process.job == id).count() == 1
+            })
+        };
+        if let Some(address) = job::address_of(id).filter(|_| is_alone()) {
+            address.purge();
+        }
+    }
+
     /// Registers `task` as the restore helper of a process.
     pub(crate) fn attach(&self, member: &Member, task: Task) -> Result {
         let mut helper = member.helper.lock();
@@ -183,7 +219,7 @@ impl Incoming {
     }
 
     pub(crate) fn tell(&self, outcome: core::result::Result<Done, Failure>) {
-        if let Ok(proc) = state::get() {
+        if let Ok(proc) = runtime::get() {
             proc.push(Input::Target(self.attempt, outcome.map_err(named)));
         }
     }
@@ -282,7 +318,7 @@ impl Incoming {
         };
         if is_due && self.members.iter().all(|member| member.task().is_err()) {
             self.members.iter().for_each(|member| drop(member.space.lock().take()));
-            state::get().iter().for_each(|proc| proc.push(Input::Discarded(self.attempt)));
+            runtime::get().iter().for_each(|proc| proc.push(Input::Discarded(self.attempt)));
         }
     }
 
@@ -295,7 +331,7 @@ impl Incoming {
         // The driver learns of the exit from its watch.
         let Some(record) = self.surrogate_of(member) else { return own.exit(0) };
         // With `SO_LINGER`, closing a connection behind the closed gate would block.
-        JobAddress::purge_for_restore(self.process.job);
+        self.purge_address();
         let has_lent = self.state.lock().has_lent;
         // The user can trace the surrogate, so the lent capability must be revoked first.
         let back = surrogate::wait_alone(own, record)
@@ -314,7 +350,7 @@ impl Incoming {
     /// Turns a helper that has failed in user mode back into the surrogate when its ioctl returns.
     /// If this waited for the driver, the helper could exit first, which would kill the body.
     pub(crate) fn turn_back(self: &Arc<Self>) -> Result {
-        match self.record.as_ref().filter(|_| !retry::is_local(self.attempt)) {
+        match self.record.as_ref().filter(|_| !is_local(self.attempt)) {
             Some(record) => park::request(&record.task, self.clone()),
             None => Ok(()),
         }
@@ -329,14 +365,14 @@ impl Incoming {
         }
         self.files.lock().clear();
         // After a restart on this node, the task is no longer a surrogate.
-        if retry::is_local(self.attempt) {
-            let mut tables = state::get()?.tables.lock();
-            tables.incoming.remove(self.attempt);
-            if let Some(record) = tables.records.remove(self.process) {
+        if is_local(self.attempt) {
+            let mut tables = job::lock()?;
+            tables[&INCOMING].remove(self.attempt);
+            if let Some(record) = tables[&RECORDS].remove(self.process) {
                 group_stop::restore(own, record.state.lock().hidden_stop);
             }
-            if tables.at_home.try_reserve(1).is_ok() {
-                tables.at_home.push(self.process);
+            if tables[&WITHOUT_SURROGATE].try_reserve(1).is_ok() {
+                tables[&WITHOUT_SURROGATE].push(self.process);
             }
         }
         Ok(())
@@ -356,4 +392,19 @@ impl Parked for Incoming {
         }
         Then::GoOn
     }
+}
+
+/// The incoming trees that include a process.
+pub(crate) fn images_of(
+    tables: &Tables,
+    process: GlobalPid,
+) -> impl Iterator<Item = &Arc<Incoming>> + '_ {
+    let mine =
+        tables[&INCOMING].iter().filter(move |(_, incoming)| incoming.member(process).is_some());
+    mine.map(|(_, incoming)| incoming)
+}
+
+/// Frees this module's tables at unload.
+pub(crate) fn clear(tables: &mut Tables) {
+    tables[&INCOMING] = Table::new();
 }

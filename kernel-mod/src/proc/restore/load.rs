@@ -24,17 +24,20 @@ use kapi::{
 use sched_migrate::Step;
 
 use super::{
-    incoming::{failure, Incoming, Member},
-    layout, pages,
+    incoming::{Incoming, Member, Phase},
+    pages,
     restorer::Control,
 };
-use crate::proc::{
-    object::{
-        address::JobAddress,
-        fd::{handle, path},
-        file_pages, replaced, stores, vdso,
+use crate::{
+    job,
+    proc::{
+        object::{
+            fd::{path, replaced},
+            file_pages, layout, stores, vdso,
+        },
+        surrogate::{self, record::Record},
+        types::outcome::failure,
     },
-    surrogate::{self, record::Record},
 };
 
 const O_RDONLY: u32 = 0;
@@ -55,10 +58,10 @@ pub(crate) fn image(
     }
     share(own, incoming, member)?;
     if member.process() == incoming.process {
-        JobAddress::purge_for_restore(incoming.process.job);
+        incoming.purge_address();
     }
     let exe = match memory.exe.open {
-        Some(open) => handle::open(incoming, open)?,
+        Some(open) => incoming.open_home_file(open)?,
         None => open_same(&memory.exe.path, memory.exe.inode)?,
     };
     let files = open_mapped(incoming, memory)?;
@@ -69,7 +72,7 @@ pub(crate) fn image(
     bprm.begin(member.manifest.task.personality)?;
     bprm.keep_format(&format);
     let made = make(own, member, memory, (&exe, &files, &info))
-        .map(|()| file_pages::read_ahead(incoming, memory, &files))
+        .map(|()| file_pages::read_ahead(memory, &files, || incoming.phase() != Phase::Restore))
         .and_then(|()| enter_restorer(own, bprm, incoming, member));
     match (made, incoming.surrogate_of(member)) {
         (Err(errno), Some(record)) => back_to_surrogate(own, bprm, incoming, record, errno),
@@ -100,7 +103,7 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
             incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
         }
         VmaKind::Held { file, is_contested, .. } => {
-            let file = handle::open(incoming, file)?;
+            let file = incoming.open_home_file(file)?;
             // A lock that belongs to the open file would not be on the new one.
             let is_local = client::open_of(&file).is_none() && file.info().nameless == 0;
             let reopens = is_contested && is_local && file.locks_of(1).is_empty();
@@ -171,7 +174,7 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
             continue;
         };
         if let Some(open) = mapped.open {
-            files.push(Some(handle::open(incoming, open)?));
+            files.push(Some(incoming.open_home_file(open)?));
             continue;
         }
         let file = match &last {
@@ -238,7 +241,7 @@ fn enter_restorer(
 #[inline(never)]
 pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
     let memory = member.memory()?;
-    *member.stored.lock() = stores::invalidate(incoming, memory)?;
+    *member.stored.lock() = stores::invalidate(&incoming.adopted, memory)?;
     for span in &part.change.unmap {
         own.unmap(span.start, span.end - span.start)?;
     }
@@ -257,7 +260,7 @@ pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Fina
     }
     // Closing such a connection again leaves it to the kernel to send the rest.
     for orphan in part.contents.orphans.iter().flatten() {
-        JobAddress::of(incoming.process.job).ok_or(Errno::EINVAL)?.restore(orphan)?;
+        job::address_of(incoming.process.job).ok_or(Errno::EINVAL)?.restore(orphan)?;
     }
     Ok(())
 }

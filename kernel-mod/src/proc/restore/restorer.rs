@@ -27,14 +27,15 @@ use netproto::Pid;
 use sched_migrate::{Failure, Step};
 
 use super::{
-    incoming::{count_down, failure, Incoming, Member, Phase},
+    files,
+    incoming::{count_down, Incoming, Member, Phase},
     load,
     syscalls::{self, Ending},
 };
 use crate::proc::{
     object::{creds, fd, group_stop, stores, thread, timers, usage, vdso},
-    surrogate::signals,
-    terminal,
+    surrogate::{delegation, signals},
+    types::outcome::failure,
 };
 
 /// The control file on which the restorer reports the end of a list.
@@ -186,7 +187,7 @@ impl Seat {
     fn created(&self, own: &Own) -> Result<Then> {
         let Self { incoming, member, .. } = self;
         let (part, control) = (&*member.part()?, member.lists.lock().fd);
-        let control = fd::restore::finish(own, incoming, member, &part.files, control)
+        let control = files::finish(own, incoming, member, &part.files, control)
             .inspect_err(|errno| incoming.tell(Err(failure(Step::Files, *errno))))?;
         member.lists.lock().fd = control;
         let (made, late) = (&member.memory()?.belongings.threads, self.late_threads(own, part)?);
@@ -254,7 +255,7 @@ impl Seat {
         let stored = core::mem::take(&mut *member.stored.lock());
         stores::resume(stored);
         if let Some(record) = surrogate {
-            terminal::origin::pass_on_pending(own, record);
+            delegation::pass_on_pending(own, record);
         }
         if member.process() == incoming.process {
             let seen = surrogate.map_or(stop, |record| record.state.lock().hidden_stop);

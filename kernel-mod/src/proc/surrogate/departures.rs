@@ -2,10 +2,13 @@
 
 use alloc::collections::VecDeque;
 
+use kapi::task::keyed::Keyed;
 use netproto::{
     msg::surrogate::{Signal, SignalFlags},
     Epoch, GlobalPid, Slot,
 };
+
+pub(crate) static DEPARTURES: Keyed<Departures> = Keyed::new(Departures(VecDeque::new()));
 
 const LEN_MAX: usize = 256;
 

@@ -9,14 +9,24 @@ use kapi::{
     alloc::shared,
     lock_class,
     module::Hold,
-    task::{current::Stub, group_stop, Task},
+    task::{current::Stub, group_stop, keyed::Keyed, Task},
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
+use sched_migrate::table::Table;
 
-use super::Before;
-use crate::proc::{exec::Kept, state, terminal::origin::Delegation};
+use super::{delegation::Delegation, Before};
+use crate::{
+    job::{self, Tables},
+    proc::{
+        runtime::{self, Proc},
+        types::saved_exec::Kept,
+    },
+};
+
+/// The surrogates and bodies on this node.
+pub(crate) static RECORDS: Keyed<Table<GlobalPid, Arc<Record>>> = Keyed::new(Table::new());
 
 const SUSPEND_TRIES: usize = 100;
 const SUSPEND_PAUSE: Duration = Duration::from_millis(10);
@@ -201,11 +211,12 @@ impl Record {
     /// It may be only about to stop, or stop again for a pending `SIGSTOP`. The kernel reports
     /// neither to a module, so a worker repeats this until the work has been taken.
     pub(crate) fn suspend_stop_for_work(&self) {
-        let Some(proc) = state::get().ok().filter(|_| self.suspend_stop_once()) else { return };
+        let Some(proc) = runtime::get().ok().filter(|_| self.suspend_stop_once()) else { return };
         let process = self.process;
         // Without memory for that, the work waits for the `SIGCONT`.
         let _ = proc.spawn(move || {
-            let Some(record) = proc.tables.lock().records.get(process).cloned() else { return };
+            let found = job::lock().ok().and_then(|tables| tables[&RECORDS].get(process).cloned());
+            let Some(record) = found else { return };
             (0..SUSPEND_TRIES).all(|_| {
                 let _ = record.wake.wait(Mode::Idle, Some(SUSPEND_PAUSE), || false);
                 record.suspend_stop_once()
@@ -224,4 +235,30 @@ impl Record {
         }
         is_due
     }
+}
+
+pub(crate) fn record(proc: &Proc, process: GlobalPid) -> Option<Arc<Record>> {
+    proc.tables.lock()[&RECORDS].get(process).cloned()
+}
+
+/// Lets a surrogate unmap its old memory once post-copy has finished or was cancelled. Runs on a
+/// worker.
+pub(crate) fn memory_released(process: GlobalPid, request: u64) {
+    let Ok(proc) = runtime::get() else { return };
+    let record = proc.tables.lock()[&RECORDS].get(process).cloned();
+    let Some(record) = record.filter(|record| record.role() == Role::Surrogate) else {
+        return;
+    };
+    // Ignore the release of memory that an earlier migration had left.
+    if record.state.lock().left_with == request {
+        record.change(|state| {
+            state.keeps_memory = false;
+            state.release = true;
+        });
+    }
+}
+
+/// Whether the task with this ID is the surrogate of a process that runs elsewhere.
+pub(crate) fn is_surrogate(tables: &Tables, process: GlobalPid) -> bool {
+    tables[&RECORDS].get(process).is_some_and(|record| record.role() == Role::Surrogate)
 }

@@ -5,20 +5,23 @@ use alloc::collections::VecDeque;
 use core::ops::RangeInclusive;
 
 use ckpt::limits::TIME_NS_MAX;
-use kapi::task::{current::SigInfo, Task};
+use kapi::task::{current::SigInfo, keyed::Keyed, Task};
 use netproto::{
     msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped, Usage},
     Epoch, GlobalPid, Kind, Message, Slot,
 };
 
-use super::record::{Ended, Record, Role};
+use super::{
+    departures::DEPARTURES,
+    record::{Ended, Record, Role, RECORDS},
+    shutdown,
+};
 use crate::{
-    proc::{
-        migrate::{admission, driver},
-        state::Proc,
-    },
+    proc::runtime::{self, residents::SPACES, Proc},
     remote_fd,
 };
+
+pub(crate) static EXITED_GROUPS: Keyed<LeftGroups> = Keyed::new(LeftGroups(VecDeque::new()));
 
 const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
 pub(crate) const SIGHUP: u32 = 1;
@@ -127,7 +130,7 @@ fn send(
         member,
         value: value.map_or(0, |value| u64::from_ne_bytes(*value)),
     };
-    driver::send(slot, Signal::KIND, &message.encode());
+    runtime::send(slot, Signal::KIND, &message.encode());
 }
 
 /// Builds a signal that the user `sender` has sent to a process group.
@@ -189,7 +192,7 @@ pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch) {
 /// Forwards the kill of a task whose process has already moved. This is skipped on a node that is
 /// shutting down, which kills all its remaining tasks: the process has been evacuated.
 pub(crate) fn pass_on_kill(process: GlobalPid, member: u32, slot: Slot, epoch: Epoch) {
-    if !admission::is_ending() {
+    if !shutdown::is_ending() {
         forward_to(process, member, slot, epoch, &KILL);
     }
 }
@@ -255,9 +258,9 @@ fn receive(proc: &Proc, from: Slot, signal: &Signal) {
         let mover = proc.mover.lock();
         mover.as_ref().is_some_and(|mover| mover.takes_signal(signal.process, from, signal.epoch))
     };
-    let next = proc.tables.lock().departures.redirect(from, signal);
+    let next = proc.tables.lock()[&DEPARTURES].redirect(from, signal);
     if let Some((slot, signal)) = next.filter(|_| !is_for_it) {
-        return driver::send(slot, Signal::KIND, &signal.encode());
+        return runtime::send(slot, Signal::KIND, &signal.encode());
     }
     if signal.signo == SIGIO || POLL_CODES.contains(&signal.code) {
         remote_fd::wake_signalling();
@@ -270,14 +273,14 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
     let tables = proc.tables.lock();
     let Ok(job) = tables.jobs.get(process.job) else { return };
     // An adopted orphan has no directory entry, but its source may still forward late signals.
-    let is_late = tables.records.get(process).is_none()
-        && tables.spaces.get(process).is_some_and(|space| space.source() == from);
+    let is_late = tables[&RECORDS].get(process).is_none()
+        && tables[&SPACES].get(process).is_some_and(|space| space.source() == from);
     // If the root has exited, the signal may still be meant for the rest of its tree.
     if !is_for_it && !is_late && tables.jobs.find(process).is_ok_and(|head| !head.dead()) {
         log::debug!("{process}: dropped a stale signal from node {from}");
         return;
     }
-    let may = match tables.records.get(process) {
+    let may = match tables[&RECORDS].get(process) {
         Some(record) if record.role() == Role::Surrogate => return,
         record => record.is_none_or(|record| may_send(record, signal)),
     };
@@ -289,9 +292,9 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
         );
     }
     if signal.flags.contains(SignalFlags::GROUP) && signal.code >= SI_USER {
-        let (record, own) = (tables.records.get(process), process.pid.0);
+        let (record, own) = (tables[&RECORDS].get(process), process.pid.0);
         let of_record = record.and_then(|it| it.state.lock().group);
-        let former = of_record.or_else(|| tables.left_groups.of(process));
+        let former = of_record.or_else(|| tables[&EXITED_GROUPS].of(process));
         // The surrogate stays in its group when the body starts or joins another one.
         let not_leader = signal.flags.contains(SignalFlags::NOT_LEADER);
         let now = record.map(|it| it.task.group());
@@ -317,7 +320,7 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
     // If the task has just exited, its exit is about to be reported.
     let _ = Task::find_thread(&job.ns, id).and_then(|task| task.signal(&to_info(signal)));
     let ends_hangup = signal.signo.unsigned_abs() == SIGCONT && is_from_kernel(&to_info(signal));
-    if let Some(body) = tables.records.get(process).filter(|_| ends_hangup) {
+    if let Some(body) = tables[&RECORDS].get(process).filter(|_| ends_hangup) {
         body.state.lock().hangups += 1;
         body.wake.wake_all();
     }
@@ -331,11 +334,11 @@ fn speaks_for(proc: &Proc, process: GlobalPid, from: Slot, epoch: Epoch) -> bool
 
 fn body_exited(proc: &Proc, from: Slot, exited: &Exited) {
     let Exited { process, epoch, .. } = *exited;
-    driver::send(from, ExitedAck::KIND, &ExitedAck { process, epoch }.encode());
+    runtime::send(from, ExitedAck::KIND, &ExitedAck { process, epoch }.encode());
     if !speaks_for(proc, process, from, epoch) {
         return;
     }
-    let record = proc.tables.lock().records.get(process).cloned();
+    let record = proc.tables.lock()[&RECORDS].get(process).cloned();
     if let Some(record) = record {
         let usage = Usage {
             user_ns: exited.usage.user_ns.min(TIME_NS_MAX),
@@ -352,7 +355,7 @@ fn body_stopped(proc: &Proc, from: Slot, stopped: &Stopped) {
     if !speaks_for(proc, stopped.process, from, stopped.epoch) {
         return;
     }
-    let record = proc.tables.lock().records.get(stopped.process).cloned();
+    let record = proc.tables.lock()[&RECORDS].get(stopped.process).cloned();
     if let Some(record) = record {
         record.change(|state| {
             state.stop = (!state.stopped).then_some(stopped.signo.into());
@@ -365,7 +368,7 @@ fn body_continued(proc: &Proc, from: Slot, continued: &Continued) {
     if !speaks_for(proc, continued.process, from, continued.epoch) {
         return;
     }
-    let record = proc.tables.lock().records.get(continued.process).cloned();
+    let record = proc.tables.lock()[&RECORDS].get(continued.process).cloned();
     let Some(record) = record else { return };
     let was_stopped = {
         let mut state = record.state.lock();
@@ -382,7 +385,7 @@ fn body_continued(proc: &Proc, from: Slot, continued: &Continued) {
 /// Reports to the surrogate that the job's init has seen a child stop or continue. Returns whether
 /// the child is a body.
 pub(crate) fn body_state(proc: &Proc, process: GlobalPid, stopped: Option<u32>) -> bool {
-    let record = proc.tables.lock().records.get(process).cloned();
+    let record = proc.tables.lock()[&RECORDS].get(process).cloned();
     let Some(record) = record.filter(|record| record.role() == Role::Body) else {
         return false;
     };
@@ -390,9 +393,9 @@ pub(crate) fn body_state(proc: &Proc, process: GlobalPid, stopped: Option<u32>) 
     match stopped {
         Some(signo) => {
             let signo = u16::try_from(signo).unwrap_or(SIGSTOP as u16);
-            driver::send(slot, Stopped::KIND, &Stopped { process, epoch, signo }.encode());
+            runtime::send(slot, Stopped::KIND, &Stopped { process, epoch, signo }.encode());
         }
-        None => driver::send(slot, Continued::KIND, &Continued { process, epoch }.encode()),
+        None => runtime::send(slot, Continued::KIND, &Continued { process, epoch }.encode()),
     }
     record.change(|state| state.stopped = stopped.is_some());
     true
@@ -402,7 +405,7 @@ pub(crate) fn body_state(proc: &Proc, process: GlobalPid, stopped: Option<u32>) 
 /// reported. The origin waits for the loss of the node instead, so that a restarted program cannot
 /// overlap with what remains here.
 pub(crate) fn tell_exit(process: GlobalPid, slot: Slot, epoch: Epoch, ended: &Ended) {
-    if admission::is_lost(slot, ended) {
+    if shutdown::is_lost(slot, ended) {
         return;
     }
     let message = Exited {
@@ -411,5 +414,5 @@ pub(crate) fn tell_exit(process: GlobalPid, slot: Slot, epoch: Epoch, ended: &En
         status: ended.status.unsigned_abs() & 0xffff,
         usage: ended.usage.unwrap_or_default(),
     };
-    driver::send(slot, Exited::KIND, &message.encode());
+    runtime::send(slot, Exited::KIND, &message.encode());
 }

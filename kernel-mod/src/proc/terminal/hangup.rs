@@ -12,8 +12,8 @@ use netproto::msg::file::{Op, Terminal};
 
 use super::{Link, Proxy};
 use crate::{
-    net,
-    proc::{state, surrogate::record::Record},
+    job, net,
+    proc::surrogate::record::{Record, RECORDS},
 };
 
 /// The device number of `/dev/ptmx`, which every master has.
@@ -48,6 +48,6 @@ fn moved_leader(caller: &Task) -> Option<(Link<'_>, Arc<Record>)> {
         return None;
     }
     let link = Link::of(caller).ok()?;
-    let leader = state::get().ok()?.tables.lock().records.get(link.root).cloned()?;
+    let leader = job::lock().ok()?[&RECORDS].get(link.root).cloned()?;
     Some((link, leader))
 }

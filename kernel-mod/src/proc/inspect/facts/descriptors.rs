@@ -11,8 +11,8 @@ use sched_migrate::{
 
 use super::Findings;
 use crate::proc::{
-    inspect::survey::Outline,
-    object::fd::{self, dump, path, remote, sigio},
+    object::fd::{self, dump, path, sigio},
+    types::{file::is_proxy, process::Outline},
 };
 
 pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
@@ -55,7 +55,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
 /// What kind of file this is, if it cannot be used from another node.
 fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
     match info.kind {
-        _ if remote::is_proxy(file) => None,
+        _ if is_proxy(file) => None,
         file_ref::KIND_ANON => Some(anonymous(&file.name())),
         _ if dump::can_export(file, info) => None,
         _ if info.by_program != 0 => Some(Fact::FuseFile),

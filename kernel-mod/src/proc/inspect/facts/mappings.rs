@@ -2,7 +2,6 @@
 
 use kapi::{
     fd::file_ref::{self, FileRef},
-    fs::client,
     mm::vm_flags,
     task::Mapping,
 };
@@ -13,27 +12,14 @@ use sched_migrate::{
 
 use super::{Context, Findings};
 use crate::proc::{
-    dump::manifest,
-    inspect::survey::Survey,
     object::{
         fd::{handle, io_uring, path::TMPFS_MAGIC},
         stores,
     },
+    types::{file::is_writable_shared, process::Survey, sharing},
 };
 
 const DEVICE: u64 = vm_flags::PFNMAP | vm_flags::IO | vm_flags::MIXEDMAP;
-
-/// The holonfs file behind a writable shared mapping.
-pub(crate) fn stored_to(mapping: &Mapping) -> Option<&FileRef> {
-    let is_shared = mapping.flags & vm_flags::SHARED != 0;
-    mapping.file.as_ref().filter(|file| is_shared && client::open_of(file).is_some())
-}
-
-/// Whether the process can store to memory that others see, now or after an `mprotect`.
-pub(crate) fn is_writable_shared(mapping: &Mapping) -> bool {
-    mapping.flags & vm_flags::SHARED != 0
-        && mapping.flags & (vm_flags::WRITE | vm_flags::MAYWRITE) != 0
-}
 
 pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findings<'_>) {
     findings.note(Object::Process, &[(Fact::TooManyMappings, survey.too_many_mappings)]);
@@ -55,7 +41,7 @@ pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findin
             (Fact::DeviceMapping, has(DEVICE) && !is_ring),
         ];
         findings.note(Object::Mapping(index), &facts);
-        let is_carried = is_ring || manifest::segment(mapping, &tree.sharing).is_some();
+        let is_carried = is_ring || sharing::segment(mapping, &tree.sharing).is_some();
         // The file behind these two kinds adds nothing to what was just reported.
         let file =
             mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm_flags::HUGETLB));

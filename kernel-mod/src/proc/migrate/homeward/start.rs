@@ -7,9 +7,10 @@ use sched_migrate::{eligible::Reason, Failure};
 
 use super::Need;
 use crate::proc::{
-    ioctl::{start_if_movable, Stays},
-    migrate::leaving::Cause,
-    state::Proc,
+    dump::outgoing::is_moving,
+    migrate::start::{start_if_movable, Stays},
+    runtime::Proc,
+    types::cause::Cause,
 };
 
 /// The result of an attempt to start a migration home.
@@ -65,7 +66,7 @@ impl Start<'_> {
     /// Starts the migration of one task, with as many ancestors as share its memory.
     fn one(&self, task: &Task) -> Outcome {
         let Some((process, home)) = self.find(task) else { return Outcome::Stays };
-        if self.proc.tables.lock().is_moving(process) {
+        if is_moving(&self.proc.tables.lock(), process) {
             return Outcome::Goes;
         }
         let (mut head, mut at) = (process, task.clone());

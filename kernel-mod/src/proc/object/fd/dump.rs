@@ -14,16 +14,11 @@ use kapi::{
 use sched_migrate::{eligible::Object, table::Table};
 
 use super::{
-    fifo, handle, has_epoll, kind_of, path, pipe, remote, socket, terminal, Holder, Refusal, O_PATH,
+    fifo, handle, has_epoll, kind_of, opener::Opener, path, pipe, remote, replaced, socket,
+    terminal, Holder, Refusal, O_PATH,
 };
 use crate::{
-    proc::{
-        inspect::{
-            members::{Member, Members},
-            paths::Opener,
-        },
-        object::replaced,
-    },
+    proc::types::tree::{Member, Members},
     remote_fd::{hand_over, hand_over_inotify, HandOver},
 };
 

@@ -9,8 +9,8 @@ use ckpt::{
 use kapi::{fd::file_ref::FileRef, Errno, Result};
 use sched_migrate::table::Table;
 
-use super::{Holder, O_PATH};
-use crate::proc::inspect::{facts::is_plain, members::Members, paths::Opener};
+use super::{opener::Opener, Holder, O_PATH};
+use crate::proc::types::{file::is_plain, tree::Members};
 
 const S_IFIFO: u32 = 0o10_000;
 
@@ -50,6 +50,6 @@ impl Described {
 }
 
 /// Opens one end, without waiting for the other.
-pub(super) fn open(fifo: &Fifo) -> Result<FileRef> {
+pub(crate) fn open(fifo: &Fifo) -> Result<FileRef> {
     FileRef::open_exactly(&fifo.path, O_PATH, S_IFIFO)?.open_fifo(fifo.flags, &fifo.unread)
 }

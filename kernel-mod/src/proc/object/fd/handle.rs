@@ -11,17 +11,17 @@ use kapi::{
     fs::client,
     mm::vm_flags,
     task::Mapping,
-    Errno, Result,
+    Errno, Mutex, Result,
 };
-use netproto::FileId;
+use netproto::{FileId, JobId};
+use sched_migrate::table::Table;
 
-use super::{path, remote, O_PATH};
+use super::{path, O_PATH};
 use crate::{
-    net,
-    proc::{
-        inspect::members::{Member, Members},
-        restore::incoming::Incoming,
-        state,
+    job, net,
+    proc::types::{
+        file::is_proxy,
+        tree::{Member, Members},
     },
     remote_fd::{hand_over, take_over, HandOver},
 };
@@ -49,7 +49,7 @@ pub(crate) fn has_no_path(file: &FileRef) -> bool {
 
 fn is_open_regular(file: &FileRef) -> bool {
     let info = file.info();
-    info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH == 0 && !remote::is_proxy(file)
+    info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH == 0 && !is_proxy(file)
 }
 
 /// Whether a process can get this open file on any node during the freeze. It cannot if it is in
@@ -92,24 +92,27 @@ pub(super) fn describe(file: &FileRef) -> Result<(FileKind, Option<HandOver>)> {
     Ok((FileKind::Handle(Handle { file: id, flags, position: file.info().pos }), kept))
 }
 
+/// By their IDs, the open files of the home that a restored tree shares with the source.
+pub(crate) type Adopted = Mutex<Table<u64, FileRef>>;
+
 /// Opens the file for the calling process. All descriptors and mappings of a tree that had one open
 /// file on the source get one here too.
-pub(crate) fn open(incoming: &Incoming, wanted: HomeFile) -> Result<FileRef> {
-    let home = state::get()?.tables.lock().jobs.get(incoming.process.job)?.home;
+pub(crate) fn open(job: JobId, adopted: &Adopted, wanted: HomeFile) -> Result<FileRef> {
+    let home = job::lock()?.jobs.get(job)?.home;
     if Some(home) == net::own_slot() {
         let file = take_over(home, wanted.id, 0)?;
         let file = file.lent_segment().unwrap_or(file);
         // Away from home, the source could not tell what kind of file system it is on.
         return is_open_regular(&file).then_some(file).ok_or(Errno::EINVAL);
     }
-    let known = || incoming.adopted.lock().get(wanted.id.0).cloned();
+    let known = || adopted.lock().get(wanted.id.0).cloned();
     if let Some(file) = known() {
         return Ok(file);
     }
     // The lock is not held during the request, so another process may have been faster.
     let root = FileRef::open(b"/", O_PATH | O_DIRECTORY)?;
     let file = client::adopt(&root, wanted.id.0, wanted.flags & FLAGS_KEPT)?;
-    let mut adopted = incoming.adopted.lock();
+    let mut adopted = adopted.lock();
     if let Some(first) = adopted.get(wanted.id.0) {
         return Ok(first.clone());
     }

@@ -20,8 +20,8 @@ use sched_migrate::{eligible::Fact, table::Table};
 
 use super::{is_named, Holder, ObjectKind, Refusal};
 use crate::proc::{
-    inspect::survey::{Outline, Survey},
-    restore::layout,
+    object::layout,
+    types::process::{Outline, Survey},
 };
 
 /// `IORING_OFF_SQ_RING`, `IORING_OFF_CQ_RING` and `IORING_OFF_SQES`, in pages.
@@ -81,12 +81,12 @@ pub(crate) fn mapping(survey: &Survey, mapping: &Mapping) -> Option<VmaKind> {
 }
 
 /// Fills the instance that the restorer has created.
-pub(super) fn fill(file: FileRef, ring: &IoUring) -> Result<FileRef> {
+pub(crate) fn fill(file: FileRef, ring: &IoUring) -> Result<FileRef> {
     file.set_ring(ring.sq_head, ring.cq_tail, &ring.memory).map(|()| file)
 }
 
 /// Replaces the placeholders of the calling process's mappings of instances.
-pub(super) fn map_all(own: &Own, vmas: &[Vma]) -> Result {
+pub(crate) fn map_all(own: &Own, vmas: &[Vma]) -> Result {
     for vma in vmas {
         let VmaKind::IoUring { fd, page_offset } = vma.kind else { continue };
         let (file, len) = (FileRef::of_fd(fd as i32)?, vma.end - vma.start);

@@ -17,8 +17,11 @@ use kapi::{
     Errno, Result,
 };
 
-use super::{remote, O_PATH};
-use crate::proc::{inspect::facts::is_plain, migrate::relocation, object::replaced};
+use super::{replaced, O_PATH};
+use crate::{
+    job,
+    proc::types::file::{is_plain, is_proxy},
+};
 
 const O_ACCMODE: u32 = 3;
 /// The flags that apply to reopening: `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`,
@@ -88,7 +91,7 @@ pub(crate) fn inode(file: &FileRef) -> Result<Inode> {
 /// A portable job's new home shares only NFS files with the old one. Its other files are copies,
 /// whose content the daemons have compared while the job was frozen.
 pub(crate) fn is_same(file: &FileRef, wanted: Inode) -> Result<bool> {
-    Ok(inode(file)?.is_same(wanted) || !is_on_nfs(&file.info()) && relocation::arrives_to_copies())
+    Ok(inode(file)?.is_same(wanted) || !is_on_nfs(&file.info()) && job::arrives_to_copies())
 }
 
 /// The `MAY_*` permissions needed to reopen a file with the same flags.
@@ -112,7 +115,7 @@ pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<Option<FileKin
         let (path, flags) = (Bytes::copy_of(path)?, flags_of(info));
         return Ok(Some(FileKind::Device(Device { path, flags })));
     }
-    if !has_path(info) || remote::is_proxy(file) {
+    if !has_path(info) || is_proxy(file) {
         return Ok(None);
     }
     let path = file.path()?;
@@ -126,12 +129,12 @@ pub(crate) fn named(file: &FileRef, info: &FileInfo, path: Vec<u8>) -> Result<Fi
 }
 
 /// Opens the file with the caller's credentials. `ESTALE` if its path names another file by now.
-pub(super) fn open(wanted: &Path) -> Result<FileRef> {
+pub(crate) fn open(wanted: &Path) -> Result<FileRef> {
     let open = |path: &[u8]| FileRef::open_exactly(path, wanted.flags & FLAGS_KEPT, wanted.mode);
     let file = replaced::open(&wanted.path, wanted.inode, open)?;
     is_same(&file, wanted.inode)?.then_some(file).ok_or(Errno::ESTALE)
 }
 
-pub(super) fn open_device(wanted: &Device) -> Result<FileRef> {
+pub(crate) fn open_device(wanted: &Device) -> Result<FileRef> {
     FileRef::open_exactly(&wanted.path, wanted.flags & FLAGS_KEPT, S_IFCHR)
 }

@@ -6,7 +6,7 @@ use netproto::Pid;
 use sched_migrate::eligible::Fact;
 
 use super::{Holder, ObjectKind, Refusal};
-use crate::proc::inspect::members::Member;
+use crate::proc::types::tree::Member;
 
 const PID_FS_MAGIC: u64 = 0x5049_4446;
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK` and `O_LARGEFILE`. The other flags change its meaning.

@@ -10,7 +10,7 @@ use ckpt::{
 use kapi::{fd::file_ref::FileRef, Result};
 use sched_migrate::table::Table;
 
-use crate::proc::inspect::sharing::Sharing;
+use crate::proc::types::sharing::Sharing;
 
 /// The first end of each pipe that an image describes, by inode number.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Described {
 }
 
 /// Fills the pipe that the restorer has `created`, and opens its first end.
-pub(super) fn open(created: &FileRef, pipe: &Pipe) -> Result<FileRef> {
+pub(crate) fn open(created: &FileRef, pipe: &Pipe) -> Result<FileRef> {
     if !pipe.unread.is_empty() {
         created.fill_pipe(&pipe.unread)?;
     }
@@ -53,6 +53,6 @@ pub(super) fn open(created: &FileRef, pipe: &Pipe) -> Result<FileRef> {
 }
 
 /// Opens one more end of the pipe that `other` belongs to.
-pub(super) fn open_end(other: &FileRef, flags: u32) -> Result<FileRef> {
+pub(crate) fn open_end(other: &FileRef, flags: u32) -> Result<FileRef> {
     other.open_pipe(flags).inspect(|end| end.restore_pipe_end(flags))
 }

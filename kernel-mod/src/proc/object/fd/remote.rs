@@ -3,18 +3,9 @@
 use alloc::vec::Vec;
 
 use ckpt::object::fd::{remote::Remote, FileKind, Files};
-use kapi::{
-    alloc::collected,
-    fd::{file_ref::FileRef, proxy},
-    Result,
-};
+use kapi::{alloc::collected, fd::file_ref::FileRef, Result};
 
 use crate::remote_fd::{flags_of, take_over, take_over_all, HandOver, Wanted, NONBLOCK_CHANGED};
-
-/// Whether it is a proxy for a file on another node.
-pub(crate) fn is_proxy(file: &FileRef) -> bool {
-    proxy::operations_of(file).is_some()
-}
 
 /// Describes a file that has been handed over. Its flags may have changed since then.
 pub(super) fn describe(file: &FileRef, handed: &HandOver) -> FileKind {
@@ -23,13 +14,13 @@ pub(super) fn describe(file: &FileRef, handed: &HandOver) -> FileKind {
 }
 
 /// Makes a proxy, or finds the file itself if this node has it.
-pub(super) fn open(remote: &Remote) -> Result<FileRef> {
+pub(crate) fn open(remote: &Remote) -> Result<FileRef> {
     take_over(remote.holder, remote.file, remote.flags)
 }
 
 /// Opens the remote files of a freeze image that the manifest's table did not have, in their order.
 #[inline(never)]
-pub(super) fn open_late(files: &Files, manifest: &Files) -> Result<Vec<FileRef>> {
+pub(crate) fn open_late(files: &Files, manifest: &Files) -> Result<Vec<FileRef>> {
     let all = files.each().zip(files.watched_events()?);
     let wanted = all.filter_map(|((first, kind), events)| match *kind {
         FileKind::Remote(Remote { holder, file, flags }) if is_late(first.fd, kind, manifest) => {
@@ -41,12 +32,12 @@ pub(super) fn open_late(files: &Files, manifest: &Files) -> Result<Vec<FileRef>>
 }
 
 /// Whether [`open_late`] opens the remote file whose first descriptor is `fd`.
-pub(super) fn is_late(fd: u32, kind: &FileKind, manifest: &Files) -> bool {
+pub(crate) fn is_late(fd: u32, kind: &FileKind, manifest: &Files) -> bool {
     changes_flags(kind) || manifest.prepared(fd, kind).is_none()
 }
 
 /// Whether [`open`] may change the flags of the file itself. That has to wait for the freeze,
 /// because a running process can change them back.
-pub(super) fn changes_flags(kind: &FileKind) -> bool {
+pub(crate) fn changes_flags(kind: &FileKind) -> bool {
     matches!(kind, FileKind::Remote(it) if it.flags & NONBLOCK_CHANGED != 0)
 }

@@ -11,13 +11,11 @@ use kapi::{
 };
 use sched_migrate::{eligible::Fact, guard::O_ASYNC};
 
-use super::{kind_of, path, remote, socket};
-use crate::proc::inspect::members::Members;
-
-/// Whether it is set up to send signals.
-pub(crate) fn is_set_up(info: &FileInfo) -> bool {
-    info.flags & O_ASYNC != 0 || info.has_owner != 0
-}
+use super::{kind_of, path, socket};
+use crate::proc::types::{
+    file::{is_proxy, is_set_up},
+    tree::Members,
+};
 
 /// Whether [`blocker`] decides about its signals. Those of other files always prevent a move.
 pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
@@ -32,7 +30,7 @@ pub(super) fn blocker(tree: &Members, file: &FileRef, info: &FileInfo) -> Option
     if !is_set_up(info) || !applies_to(file, info) {
         return None;
     }
-    let can_move = if remote::is_proxy(file) {
+    let can_move = if is_proxy(file) {
         info.has_owner == 0
     } else {
         info.kind == file_ref::KIND_SOCKET && socket::is_private_pair(tree, file)

@@ -15,7 +15,7 @@ use kapi::{
 };
 use sched_migrate::{eligible::Fact, table::Table};
 
-use crate::proc::{inspect::members::Members, object::address};
+use crate::proc::{object::address, types::tree::Members};
 
 /// The ends of a pair that can be recreated, starting with `file`. While the tree runs, its system
 /// calls hold references too, so it is only checked that the tree has both ends.
@@ -108,7 +108,7 @@ fn dump(tree: &Members, file: &FileRef, end: &socket_pair::End) -> Result<End> {
 
 /// Creates both ends in the calling process.
 #[inline(never)]
-pub(super) fn create(pair: &Pair) -> Result<[FileRef; 2]> {
+pub(crate) fn create(pair: &Pair) -> Result<[FileRef; 2]> {
     let files = socket_pair::create(pair.socket_type)?;
     // The data comes first, because a shutdown would refuse it and `O_ASYNC` would report it.
     for (end, peer) in pair.ends.iter().zip(files.iter().rev()) {

@@ -12,7 +12,7 @@ use ckpt::{
 use holon_uapi::relocate::TERMINAL_PATH;
 use kapi::{fd::file_ref::FileRef, task::Task, Result};
 
-use crate::proc::inspect::members::{Member, Members};
+use crate::proc::types::tree::{Member, Members};
 
 /// Whether the file is the controlling terminal of the tree's root, under one of its usual names.
 #[inline(never)]

@@ -34,7 +34,7 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
 /// Corrects the flags that a restored timer shows. The restorer arms even a relative timer with
 /// an absolute time, so that the duration of the restore does not delay it.
 #[inline(never)]
-pub(super) fn restore_flags(file: FileRef, timer: &TimerFd) -> kapi::Result<FileRef> {
+pub(crate) fn restore_flags(file: FileRef, timer: &TimerFd) -> kapi::Result<FileRef> {
     let shown = || Status::parse(&file.fdinfo()?).map(|it| it.set_flags).ok_or(Errno::EINVAL);
     let (armed, wanted) = (shown()?, timer.set_flags);
     if armed != wanted && file.swap_timer_flags(timer.clock, armed, wanted) && shown()? != wanted {

@@ -1,0 +1,92 @@
+//! The IP address of a job that has its own.
+//!
+//! The address belongs to the node whose gate is open. It moves with a tree that consists of all of
+//! the job's processes there. The source closes its gate before the dump and reopens it only if the
+//! tree is thawed, and the target opens its own only after the commit. Two gates are therefore
+//! never open at once, for the same reason that the tree never runs twice. After a node failure,
+//! the home claims the address only when a node that is merely cut off has fenced itself.
+
+use alloc::sync::Arc;
+use core::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use ckpt::object::fd::inet::Inet;
+use kapi::{
+    alloc::shared,
+    fd::file_ref::FileRef,
+    net::address::{Address, Gate, Socket},
+    task::Task,
+    Result,
+};
+
+use crate::net;
+
+/// How long a node that has lost a job's home may still close the job's connections, times the time
+/// scale. It must be less than the daemon's `KILL_TIME`, after which the home claims the address.
+const CLOSING_TIME: Duration = Duration::from_secs(1);
+
+/// The address of a job on one node.
+pub(crate) struct JobAddress {
+    pub(crate) gate: Address,
+    /// This node has the address, even if a move has closed the gate for now.
+    is_here: AtomicBool,
+}
+
+impl JobAddress {
+    pub(crate) fn new(init: &Task, is_here: bool) -> Result<Arc<Self>> {
+        let gate = Address::new(init, if is_here { Gate::Open } else { Gate::Closed })?;
+        shared(Self { gate, is_here: is_here.into() })
+    }
+
+    pub(crate) fn is_here(&self) -> bool {
+        self.is_here.load(Ordering::Acquire)
+    }
+
+    /// Whether the file is one of its sockets.
+    pub(crate) fn has(&self, file: &FileRef) -> bool {
+        self.gate.has(file)
+    }
+
+    pub(crate) fn set_gate(&self, gate: Gate) {
+        self.gate.set_gate(gate);
+    }
+
+    /// Makes this node answer for the address, after a commit or a claim.
+    pub(crate) fn arrive(&self) {
+        self.is_here.store(true, Ordering::Release);
+        self.gate.expire(None);
+        self.gate.set_gate(Gate::Open);
+        self.gate.announce();
+    }
+
+    /// Gives the address up.
+    pub(crate) fn leave(&self) {
+        self.gate.set_gate(Gate::Closed);
+        self.is_here.store(false, Ordering::Release);
+    }
+
+    /// Gives the address up because the home is unreachable. This does not depend on the daemon.
+    pub(crate) fn fence(&self) {
+        if self.is_here.swap(false, Ordering::AcqRel) {
+            self.gate.expire(Some(CLOSING_TIME * net::timescale()));
+        }
+    }
+
+    /// Ends the connections that an earlier stay or an aborted move has left on this node.
+    pub(crate) fn purge(&self) {
+        if !self.is_here() {
+            self.gate.purge();
+        }
+    }
+
+    /// Recreates a socket, before the commit.
+    #[inline(never)]
+    pub(crate) fn restore(
+        &self,
+        Inet { state, options, unread, unsent, .. }: &Inet,
+    ) -> Result<FileRef> {
+        self.gate.restore(Socket { state, options, unread, unsent })
+    }
+}

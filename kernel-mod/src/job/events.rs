@@ -1,0 +1,73 @@
+//! The process events that the module sends to the daemon.
+
+use holon_uapi::proc as uapi;
+use netproto::{GlobalPid, Slot};
+use zerocopy::IntoBytes;
+
+use crate::{base::events::emit, net};
+
+/// The kind of a process event.
+#[derive(Clone, Copy)]
+pub(crate) enum What {
+    /// It exited on this node; the detail is its wait status.
+    Exited,
+    /// The node that it ran on was lost.
+    NodeLost,
+    /// The node that it started on was lost.
+    OriginLost,
+    /// Its exec was placed on the given node.
+    Placed,
+    /// Its placed exec was restarted on the given node.
+    PlacedAgain,
+    /// It was denied a writable mapping of a file of the given home.
+    MappingRefused,
+    /// It moves to the given home, because it maps a file that is also written elsewhere.
+    MappingAtHome,
+    /// It has made very many synchronous requests for a file of the given home.
+    FileSlow,
+    /// Its tree returns to the given home for a system call.
+    NeedsHome,
+    /// A system call failed, because the process could not return to the given home.
+    HomeRefused,
+    /// It is the first process of its job on this node whose listed program is to run elsewhere.
+    FirstListed,
+    /// Its job needs the capacity of other nodes for its learned programs.
+    WantsRoom,
+    /// Its tree is frozen for a relocation to the given node, and waits for the daemon.
+    Frozen,
+}
+
+pub(crate) fn own() -> u32 {
+    net::own_slot().map_or(u32::MAX, |slot| u32::from(slot.get()))
+}
+
+pub(crate) fn signed(pid: u32) -> i32 {
+    i32::try_from(pid).unwrap_or(0)
+}
+
+/// Reports an event about a process.
+pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
+    let what = match what {
+        What::Exited => uapi::PEV_EXITED,
+        What::NodeLost => uapi::PEV_NODE_LOST,
+        What::OriginLost => uapi::PEV_ORIGIN_LOST,
+        What::Placed => uapi::PEV_PLACED,
+        What::PlacedAgain => uapi::PEV_PLACED_AGAIN,
+        What::MappingRefused => uapi::PEV_MAPPING_REFUSED,
+        What::MappingAtHome => uapi::PEV_MAPPING_AT_HOME,
+        What::FileSlow => uapi::PEV_FILE_SLOW,
+        What::NeedsHome => uapi::PEV_NEEDS_HOME,
+        What::HomeRefused => uapi::PEV_HOME_REFUSED,
+        What::FirstListed => uapi::PEV_FIRST_LISTED,
+        What::WantsRoom => uapi::PEV_WANTS_ROOM,
+        What::Frozen => uapi::PEV_FROZEN,
+    };
+    let event = uapi::EvProcess {
+        job: process.job.0,
+        pid: signed(process.pid.0),
+        what,
+        slot: u32::from(slot.get()),
+        detail,
+    };
+    emit(uapi::EV_PROCESS as u16, own(), event.as_bytes());
+}

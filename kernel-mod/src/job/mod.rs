@@ -1,0 +1,11 @@
+//! The jobs that have processes on this node, and the lock for all tables of jobs and processes.
+
+pub(crate) mod address;
+pub(crate) mod events;
+pub(crate) mod list;
+mod tables;
+
+pub(crate) use self::tables::{
+    address_of, arrives_to_copies, current_job, guest_may_be, has_jobs, has_left, init_of,
+    is_arriving, is_foreign_group, load, lock, put_job_spaces, unload, Tables,
+};

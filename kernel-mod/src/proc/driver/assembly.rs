@@ -1,0 +1,307 @@
+//! Reassembles incoming manifests and freeze images from their fragments, and validates them before
+//! a restore uses them.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ckpt::{
+    limits::{IMAGE_LEN_MAX, THREADS_MAX},
+    object::subject::ImageKind as SubjectKind,
+    tree, Final, Manifest,
+};
+use kapi::{alloc::shared, clock, task::current, Result};
+use netproto::{
+    msg::migrate::{self, ImageKind},
+    AttemptId, Slot,
+};
+use sched_migrate::{effect::Arrival, table::Table, Failure, Offer};
+
+use crate::{
+    net,
+    proc::{
+        migrate::admission,
+        object::vdso,
+        restore::incoming::{Incoming, Parts, INCOMING},
+        runtime::{with_mover, Proc},
+        surrogate::record::{Role, RECORDS},
+    },
+};
+
+/// The most incomplete images of one kind that can exist at once.
+const ASSEMBLIES_MAX: usize = 256;
+/// The most bytes that one peer's incomplete images of one kind may occupy. A peer sends only a few
+/// images at once.
+const PEER_BYTES_MAX: usize = 2 * IMAGE_LEN_MAX;
+/// How long an incomplete image is kept after its last fragment, times the time scale. This is
+/// longer than the source waits to send a fragment.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
+struct Assembly {
+    from: Slot,
+    total: usize,
+    bytes: Vec<u8>,
+    touched_ns: u64,
+}
+
+impl Assembly {
+    fn new(from: Slot, total: u32) -> Option<Self> {
+        let total = usize::try_from(total).ok().filter(|total| *total <= IMAGE_LEN_MAX)?;
+        Some(Self { from, total, bytes: Vec::new(), touched_ns: 0 })
+    }
+
+    /// Appends a fragment, and returns whether the image is complete. Returns `None` if the
+    /// fragment is out of order, contradicts the announced length, or cannot be stored.
+    fn add(&mut self, total: u32, offset: u32, piece: &[u8]) -> Option<bool> {
+        let is_next = usize::try_from(offset).ok()? == self.bytes.len();
+        let is_same = usize::try_from(total).ok()? == self.total;
+        if !is_next || !is_same || piece.len() > self.total - self.bytes.len() {
+            return None;
+        }
+        self.touched_ns = clock::now_ns();
+        // Allocate only for the bytes received, so that a peer cannot choose the size.
+        self.bytes.try_reserve(piece.len()).ok()?;
+        self.bytes.extend_from_slice(piece);
+        Some(self.bytes.len() == self.total)
+    }
+}
+
+/// All images that have been received only in part.
+#[derive(Default)]
+pub(crate) struct Assemblies {
+    manifests: Table<AttemptId, Assembly>,
+    finals: Table<AttemptId, Assembly>,
+}
+
+fn grow(
+    table: &mut Table<AttemptId, Assembly>,
+    from: Slot,
+    key: (AttemptId, u32, u32),
+    piece: &[u8],
+) -> Option<Option<Vec<u8>>> {
+    let (attempt, total, offset) = key;
+    if offset == 0 {
+        drop_idle(table);
+        if table.len() >= ASSEMBLIES_MAX {
+            return None;
+        }
+        table.insert(attempt, Assembly::new(from, total)?).ok()?;
+    }
+    let of_peer = table.iter().filter(|(_, assembly)| assembly.from == from);
+    let bytes: usize = of_peer.map(|(_, assembly)| assembly.bytes.len()).sum();
+    let assembly = table.get_mut(attempt).filter(|assembly| assembly.from == from)?;
+    if bytes + piece.len() > PEER_BYTES_MAX {
+        table.remove(attempt);
+        return None;
+    }
+    match assembly.add(total, offset, piece) {
+        Some(true) => table.remove(attempt).map(|assembly| Some(assembly.bytes)),
+        Some(false) => Some(None),
+        None => {
+            table.remove(attempt);
+            None
+        }
+    }
+}
+
+/// Drops the images that have received no fragment for `IDLE_MAX`.
+fn drop_idle(table: &mut Table<AttemptId, Assembly>) {
+    let idle_ns = current::nanos(IDLE_MAX).saturating_mul(u64::from(net::timescale()));
+    let now_ns = clock::now_ns();
+    table.retain(|_, assembly| now_ns.saturating_sub(assembly.touched_ns) < idle_ns);
+}
+
+impl Assemblies {
+    /// Drops the incomplete images of an attempt that its source has aborted.
+    pub(crate) fn abort(&mut self, from: Slot, payload: &[u8]) {
+        let Ok(abort) = migrate::Abort::decode(payload) else { return };
+        for table in [&mut self.manifests, &mut self.finals] {
+            if table.get(abort.attempt).is_some_and(|assembly| assembly.from == from) {
+                table.remove(abort.attempt);
+            }
+        }
+    }
+
+    /// Drops the incomplete images of a peer whose session has ended.
+    pub(crate) fn forget(&mut self, slot: Slot) {
+        self.manifests.retain(|_, assembly| assembly.from != slot);
+        self.finals.retain(|_, assembly| assembly.from != slot);
+    }
+
+    /// Handles a fragment of a manifest.
+    pub(crate) fn prepare(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
+        let Ok((head, piece)) = migrate::Prepare::decode(payload) else {
+            log::warn!("invalid manifest fragment from node {from}");
+            return;
+        };
+        let attempt = head.attempt;
+        let offer = Offer {
+            attempt,
+            process: head.process,
+            kind: head.kind,
+            origin: head.origin,
+            epoch: head.epoch,
+            is_of_own_job: admission::is_of_own_job(proc, head.process),
+        };
+        if head.offset == 0 {
+            let refusal = with_mover(proc, |mover, _| mover.screen(from, &offer)).flatten();
+            if let Some(failure) = refusal {
+                with_mover(proc, |mover, now| mover.refuse(now, from, attempt, failure));
+                return;
+            }
+        } else if self.manifests.get(attempt).is_none() {
+            // This image was refused at an earlier fragment.
+            return;
+        }
+        let key = (attempt, head.total_len, head.offset);
+        match grow(&mut self.manifests, from, key, piece) {
+            Some(None) => {}
+            Some(Some(bytes)) => take_offer(proc, from, offer, bytes),
+            None => {
+                with_mover(proc, |mover, now| mover.refuse(now, from, attempt, Failure::BadImage));
+            }
+        }
+    }
+
+    /// Handles a fragment of a freeze image.
+    pub(crate) fn finish(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
+        let Ok((head, piece)) = migrate::Final::decode(payload) else {
+            log::warn!("invalid freeze image fragment from node {from}");
+            return;
+        };
+        let attempt = head.attempt;
+        let expected = {
+            let tables = proc.tables.lock();
+            tables[&INCOMING].get(attempt).is_some_and(|incoming| incoming.source == from)
+        };
+        if !expected {
+            // Let the state machine reply to the unknown attempt, but only once.
+            if head.offset == 0 {
+                with_mover(proc, |mover, now| mover.handle_final(now, from, attempt));
+            }
+            return;
+        }
+        let key = (attempt, head.total_len, head.offset);
+        let outcome = match grow(&mut self.finals, from, key, piece) {
+            Some(None) => return,
+            Some(Some(bytes)) => take_final(proc, from, attempt, &bytes),
+            None => Err(Failure::BadImage),
+        };
+        with_mover(proc, |mover, now| match outcome {
+            Ok(()) => mover.handle_final(now, from, attempt),
+            Err(failure) => mover.restore_failed(now, attempt, failure),
+        });
+    }
+}
+
+fn take_offer(proc: &'static Proc, from: Slot, offer: Offer, bytes: Vec<u8>) {
+    let attempt = offer.attempt;
+    if let Err(failure) = add_incoming(proc, from, &offer, bytes) {
+        with_mover(proc, |mover, now| mover.refuse(now, from, attempt, failure));
+        return;
+    }
+    let taken = with_mover(proc, |mover, now| {
+        mover.handle_offer(now, from, offer);
+        mover.target_phase(attempt).is_some()
+    });
+    if taken != Some(true) {
+        proc.tables.lock()[&INCOMING].remove(attempt);
+    }
+}
+
+#[inline(never)]
+fn add_incoming(
+    proc: &Proc,
+    from: Slot,
+    offer: &Offer,
+    bytes: Vec<u8>,
+) -> core::result::Result<(), Failure> {
+    let manifests = tree::decode(&bytes).map_err(|error| {
+        log::warn!("{}: invalid manifest from node {from}: {error}", offer.process);
+        Failure::BadImage
+    })?;
+    let subject = &manifests.first().ok_or(Failure::BadImage)?.subject;
+    let kind = match subject.kind {
+        SubjectKind::Live => ImageKind::Live,
+        SubjectKind::Exec => ImageKind::Exec,
+    };
+    let as_offered = subject.attempt == offer.attempt
+        && subject.process == offer.process
+        && subject.origin == offer.origin
+        && subject.source == from
+        && subject.epoch == offer.epoch
+        && kind == offer.kind;
+    if !as_offered {
+        return Err(Failure::BadImage);
+    }
+    vdso::admit(&manifests)?;
+    // A superset is refused too, because programs size their stacks by the vector state.
+    let needs_same_cpu = kind == ImageKind::Live || subject.xfeatures != 0;
+    if needs_same_cpu && subject.xfeatures != current::instruction_sets() {
+        return Err(Failure::Processor);
+    }
+    let into = match net::own_slot() {
+        Some(own) if own == offer.origin => Arrival::Home,
+        _ => Arrival::Guest,
+    };
+    admission::admit(proc, offer.process, &manifests)?;
+    insert(proc, from, offer, into, manifests, bytes).map_err(|_| Failure::NoMemory)
+}
+
+#[inline(never)]
+fn insert(
+    proc: &Proc,
+    source: Slot,
+    offer: &Offer,
+    into: Arrival,
+    manifests: Vec<Manifest>,
+    manifest_bytes: Vec<u8>,
+) -> Result {
+    let mut tables = proc.tables.lock();
+    let record = match into {
+        Arrival::Home => tables[&RECORDS].get(offer.process).cloned(),
+        Arrival::Guest => None,
+    };
+    let record = record.filter(|record| record.role() == Role::Surrogate);
+    let attempt = offer.attempt;
+    let incoming =
+        Incoming::new(Parts { attempt, source, into, manifests, manifest_bytes, record })?;
+    Ok(tables[&INCOMING].insert(attempt, incoming)?)
+}
+
+#[inline(never)]
+fn take_final(
+    proc: &Proc,
+    from: Slot,
+    attempt: AttemptId,
+    bytes: &[u8],
+) -> core::result::Result<(), Failure> {
+    let incoming = proc.tables.lock()[&INCOMING].get(attempt).cloned();
+    // The state machine replies to an unknown attempt.
+    let Some(incoming) = incoming.filter(|incoming| incoming.source == from) else {
+        return Ok(());
+    };
+    if incoming.is_exec() {
+        return Ok(());
+    }
+    let bad = |error| {
+        log::warn!("{}: invalid freeze image from node {from}: {error}", incoming.process);
+        Failure::BadImage
+    };
+    let parts = tree::parts(bytes).map_err(bad)?;
+    if parts.len() != incoming.members.len() {
+        return Err(Failure::BadImage);
+    }
+    let mut threads = 0;
+    for (member, bytes) in incoming.members.iter().zip(parts) {
+        let part = shared(Final::decode(bytes).map_err(bad)?).map_err(|_| Failure::NoMemory)?;
+        let about = (part.freeze.attempt, part.freeze.process, part.freeze.epoch);
+        threads += part.threads.0.len();
+        let fits = about == (attempt, member.process(), incoming.epoch) && threads <= THREADS_MAX;
+        // A source sends one freeze image, so a second must not replace the first.
+        if !fits || member.part().is_ok() {
+            return Err(Failure::BadImage);
+        }
+        *member.final_part.lock() = Some(part);
+    }
+    Ok(())
+}

@@ -1,0 +1,322 @@
+//! Carries out the effects that the migration state machines request. This runs on the driver
+//! thread, which must not block: slow work goes to a worker, and work that needs a task's own
+//! context is handed to that task.
+
+use alloc::sync::Arc;
+
+use kapi::{Errno, Result};
+use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, GlobalPid, Slot};
+use sched_migrate::{effect::Report, Effect, Failure, Work};
+
+use super::{forget_native, notify, target};
+use crate::{
+    job::{
+        events::{self, What},
+        list::Relocation,
+    },
+    postcopy::space,
+    proc::{
+        dump::{
+            freeze::Command,
+            frozen,
+            image::Plan,
+            outgoing::{Leaving, OUTGOING},
+        },
+        exec::retry,
+        migrate::{finish::forget_leaving, source},
+        runtime::{
+            self,
+            residents::{SPACES, WITHOUT_SURROGATE},
+            watches::WATCHES,
+            with_mover, Input, Proc,
+        },
+        surrogate::{
+            delegation,
+            departures::{Departure, DEPARTURES},
+            record::{record, Ended, Record, Role, RECORDS},
+            signals,
+        },
+        types::outcome::{capture, Done},
+    },
+};
+
+/// Carries out all pending effects.
+pub(crate) fn perform_all(proc: &'static Proc) {
+    while let Some(effect) = with_mover(proc, |mover, _| mover.poll_effect()).flatten() {
+        perform(proc, effect);
+    }
+}
+
+#[inline(never)]
+fn perform(proc: &'static Proc, effect: Effect) {
+    log::debug!("{effect:?}");
+    match effect {
+        Effect::Send { to, message } => {
+            let encoded = message.encode();
+            runtime::send(to, encoded.kind, encoded.payload());
+        }
+        Effect::Prepare { attempt, process, target, origin, epoch, .. } => {
+            prepare(proc, process, Plan { attempt, target, origin, epoch });
+        }
+        Effect::Freeze { attempt, process, has_failed } => {
+            freeze(proc, attempt, process, has_failed)
+        }
+        Effect::SendFinal { attempt, process, target } => {
+            send_final(proc, attempt, process, target)
+        }
+        Effect::DropImage { attempt } => drop_image(proc, attempt),
+        Effect::Thaw { process, epoch } => thaw(proc, process, epoch),
+        Effect::BecomeSurrogate { process, slot, epoch } => {
+            become_surrogate(proc, process, slot, epoch);
+        }
+        Effect::End { process, slot, epoch } => end(proc, process, slot, epoch),
+        Effect::PlaceAgain { process, epoch, not_at } => retry::place(proc, process, epoch, not_at),
+        Effect::Kill { process, failure } => kill(proc, process, failure),
+        Effect::Restore { attempt, arrival, .. } => target::restore(proc, attempt, arrival),
+        Effect::Apply { attempt, .. } => {
+            if let Some(incoming) = target::incoming(proc, attempt) {
+                incoming.begin_apply();
+            }
+        }
+        Effect::Release { attempt, origin, epoch, .. } => {
+            target::release(proc, attempt, origin, epoch)
+        }
+        Effect::Discard { attempt, .. } => target::discard(proc, attempt),
+        Effect::Moved { process, slot, epoch } => {
+            if let Some(record) = record(proc, process) {
+                record.change(|state| (state.slot, state.epoch) = (slot, epoch));
+            }
+        }
+        Effect::BodyLost { process, slot, epoch } => body_lost(proc, process, slot, epoch),
+        Effect::OriginLost { process } => origin_lost(proc, process),
+        Effect::KillBody { process, slot, epoch } => signals::pass_on_kill(process, 0, slot, epoch),
+        Effect::Report(outcome) => report(proc, &outcome),
+    }
+}
+
+fn leaving(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
+    proc.tables.lock()[&OUTGOING].get(process).cloned()
+}
+
+fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
+    let attempt = plan.attempt;
+    let fail = |failure| proc.push(Input::Source(attempt, Err(failure)));
+    let Some(leaving) = leaving(proc, process) else {
+        return fail(Failure::Aborted);
+    };
+    // Create the freeze here, so that a thaw finds it even if the worker has not started.
+    if let Some(Err(errno)) = leaving.is_relocation().then(|| leaving.stop()) {
+        return fail(capture(errno));
+    }
+    let work = move || {
+        if let Err(failure) = source::prepare(&leaving, &plan) {
+            proc.push(Input::Source(attempt, Err(failure)));
+        }
+    };
+    if proc.spawn(work).is_err() {
+        fail(Failure::NoMemory);
+    }
+}
+
+fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, has_failed: bool) {
+    let Some(leaving) = leaving(proc, process) else {
+        return;
+    };
+    if leaving.kind == ImageKind::Exec {
+        // The task of a restarted exec is already a surrogate, so there is nothing to freeze.
+        if record(proc, process).is_some() {
+            proc.push(Input::Source(attempt, Ok(Done::Frozen)));
+        } else if !leaving.go() {
+            proc.push(Input::Source(attempt, Err(Failure::Aborted)));
+        }
+        return;
+    }
+    // Create the freeze here, so that a thaw finds it even if the worker has not started.
+    let begun = leaving.stop().and_then(|stop| {
+        proc.spawn(move || {
+            proc.push(Input::Source(attempt, frozen::compare(&leaving, &stop, has_failed)))
+        })
+    });
+    if let Err(errno) = begun {
+        proc.push(Input::Source(attempt, Err(capture(errno))));
+    }
+}
+
+fn send_final(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, target: Slot) {
+    let Some(leaving) = leaving(proc, process) else {
+        return;
+    };
+    // If sending fails, the target never replies, and the source then asks the origin.
+    let work = move || {
+        if let Err(failure) = source::send_final(&leaving, attempt, target) {
+            log::warn!("{process}: cannot send the freeze image: {failure}");
+        }
+    };
+    if let Err(errno) = proc.finals.push(work) {
+        log::warn!("{process}: cannot queue the freeze image: {errno}");
+    }
+}
+
+fn next_leaving(proc: &Proc, last: Option<GlobalPid>) -> Option<(GlobalPid, Arc<Leaving>)> {
+    let tables = proc.tables.lock();
+    let mut all = tables[&OUTGOING].iter();
+    all.find(|(process, _)| last.is_none_or(|last| *process > last))
+        .map(|(process, leaving)| (process, leaving.clone()))
+}
+
+fn drop_image(proc: &Proc, attempt: AttemptId) {
+    let mut last = None;
+    // Drop the image outside the locks, because its destructors take locks of their own.
+    while let Some((process, leaving)) = next_leaving(proc, last) {
+        last = Some(process);
+        let mut out = leaving.out.lock();
+        let dropped = out.take_if(|out| out.attempt == attempt);
+        drop(out);
+        drop(dropped);
+    }
+}
+
+fn thaw(proc: &Proc, process: GlobalPid, epoch: Epoch) {
+    if let Some(record) = record(proc, process) {
+        record.change(|state| state.epoch = epoch);
+    }
+    if let Some(leaving) = leaving(proc, process) {
+        leaving.command(Command::Thaw);
+    }
+}
+
+/// Detaches the old address spaces from the attempt, so that they stay available to the target.
+/// Returns whether there were any.
+fn keep_memory(leaving: &Leaving) -> bool {
+    let spaces = leaving.out.lock().as_mut().map(|out| core::mem::take(&mut out.spaces));
+    spaces.into_iter().flatten().map(space::settle_source).count() != 0
+}
+
+fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
+    let Some(leaving) = leaving(proc, process) else {
+        return;
+    };
+    if leaving.is_adopted {
+        end(proc, process, slot, epoch);
+        return proc.push(Input::Adopted(process));
+    }
+    let keeps = keep_memory(&leaving);
+    if leaving.kind == ImageKind::Exec {
+        if let Some(record) = record(proc, process) {
+            record.change(|state| (state.slot, state.epoch) = (slot, epoch));
+            events::process(process, What::Placed, slot, 0);
+        }
+        return;
+    }
+    let record = new_surrogate(proc, &leaving, slot, epoch, keeps).inspect_err(|errno| {
+        log::error!("{process}: killed, because its surrogate cannot be created: {errno}");
+        signals::kill_body(process, slot, epoch);
+        leaving.task.kill();
+    });
+    leaving.command(Command::Left(slot, epoch, record.ok()));
+}
+
+#[inline(never)]
+fn new_surrogate(
+    proc: &Proc,
+    leaving: &Leaving,
+    slot: Slot,
+    epoch: Epoch,
+    keeps: bool,
+) -> Result<Arc<Record>> {
+    let process = leaving.process;
+    // Look the task up again, because an exec by another thread makes that the main thread.
+    let task = proc.tables.lock().jobs.find(process)?;
+    let record = Record::new(process, task, Role::Surrogate, (slot, epoch), 0)?;
+    record.change(|state| {
+        state.keeps_memory = keeps;
+        state.left_with = leaving.request;
+    });
+    let mut tables = proc.tables.lock();
+    // The process was killed during the handover. The handling of its exit would not remove a
+    // record that is created afterwards.
+    if record.task.dead() || tables[&WATCHES].get(process).is_none() {
+        return Err(Errno::ESRCH);
+    }
+    delegation::depart(&record);
+    tables[&WITHOUT_SURROGATE].retain(|one| *one != process);
+    tables[&RECORDS].insert(process, record.clone())?;
+    Ok(record)
+}
+
+fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
+    let Some(leaving) = leaving(proc, process) else {
+        return;
+    };
+    keep_memory(&leaving);
+    {
+        // The process continues elsewhere, so the exit of its task must not be reported.
+        let mut tables = proc.tables.lock();
+        if let Some(origin) = tables[&RECORDS].remove(process).map(|record| record.peer()) {
+            tables[&DEPARTURES].note(Departure { process, origin, target: (slot, epoch) });
+        }
+        tables[&WATCHES].remove(process);
+        tables[&SPACES].remove(process);
+        forget_native(&mut tables, process);
+        if let Some(job) = tables.jobs.get_mut(process.job).ok().filter(|_| leaving.is_relocation())
+        {
+            job.relocation = Relocation::Left;
+        }
+    }
+    leaving.command(Command::Left(slot, epoch, None));
+}
+
+fn kill(proc: &Proc, process: GlobalPid, failure: Failure) {
+    log::warn!("{process}: killed during a move: {failure}");
+    if let Some(leaving) = leaving(proc, process) {
+        leaving.command(Command::Kill);
+        leaving.task.kill();
+    }
+}
+
+/// The wait status of a surrogate whose body's node was lost.
+const STATUS_NODE_LOST: i32 = (holon_uapi::proc::EXIT_NODE_LOST << 8) as i32;
+
+fn body_lost(proc: &'static Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
+    let Some(record) = record(proc, process) else {
+        return;
+    };
+    let kept = {
+        let mut state = record.state.lock();
+        state.epoch = epoch;
+        state.kept.clone()
+    };
+    if kept.is_some_and(|kept| kept.is_repeatable()) {
+        retry::place(proc, process, epoch, slot);
+        return;
+    }
+    events::process(process, What::NodeLost, slot, 0);
+    let ended = Ended::with_status(STATUS_NODE_LOST);
+    record.change(|state| state.ended = Some(ended));
+}
+
+fn origin_lost(proc: &Proc, process: GlobalPid) {
+    let record = proc.tables.lock()[&RECORDS].remove(process);
+    if let Some(record) = record.filter(|record| record.role() == Role::Body) {
+        events::process(process, What::OriginLost, record.peer().0, 0);
+        record.task.kill();
+    }
+}
+
+fn report(proc: &Proc, report: &Report) {
+    let known = leaving(proc, report.process);
+    // If the exec has been restarted, the entry already belongs to the new request.
+    let known = known.filter(|leaving| leaving.request == report.request.0);
+    if known.is_some() {
+        forget_leaving(proc, report.process);
+    }
+    match report.work {
+        Work::Running => {
+            notify::report(report, known.as_deref());
+        }
+        // No request waits for the result of a placement.
+        Work::Exec | Work::PlacedAgain => {
+            retry::placed(proc, report, known.as_ref().and_then(|leaving| leaving.kept.as_deref()));
+        }
+    }
+}

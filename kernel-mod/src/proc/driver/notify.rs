@@ -1,0 +1,50 @@
+//! The events with which the driver asks the daemon for a restore helper and reports a migration.
+
+use core::sync::atomic::Ordering;
+
+use holon_uapi::proc as uapi;
+use sched_migrate::effect::Report;
+use zerocopy::IntoBytes;
+
+use crate::{
+    base::events::emit,
+    job::events::{own, signed},
+    proc::{dump::outgoing::Leaving, restore::incoming::Incoming},
+};
+
+/// Asks the daemon to start a restore helper.
+pub(super) fn restore(incoming: &Incoming) {
+    let event = uapi::EvRestore {
+        image: incoming.attempt.0,
+        job: incoming.process.job.0,
+        pid: signed(incoming.process.pid.0),
+        source: incoming.source.get().into(),
+        reserved: 0,
+    };
+    emit(uapi::EV_RESTORE as u16, own(), event.as_bytes());
+}
+
+/// Reports the outcome of a migration, with the blockers that were found in the freeze.
+pub(super) fn report(report: &Report, leaving: Option<&Leaving>) {
+    let trouble = leaving.map(Leaving::trouble).unwrap_or_default();
+    let held_ns = leaving.map_or(0, |leaving| leaving.held_ns.load(Ordering::Relaxed));
+    let (failure, epoch) = match report.result {
+        Ok(epoch) => (0, epoch.0),
+        Err(failure) => (u32::from(failure.number()), 0),
+    };
+    let event = uapi::EvMigrated {
+        attempt: report.request.0,
+        job: report.process.job.0,
+        pid: signed(report.process.pid.0),
+        from: own(),
+        to: u32::from(report.target.get()),
+        failure,
+        culprit: trouble.culprit,
+        reasons: trouble.reasons.bits(),
+        blockers: trouble.blockers.words(),
+        epoch,
+        freeze_us: (report.frozen.as_ns() + held_ns) / 1000,
+        total_us: report.total.as_ns() / 1000,
+    };
+    emit(uapi::EV_MIGRATED as u16, own(), event.as_bytes());
+}

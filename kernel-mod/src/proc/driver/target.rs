@@ -1,0 +1,146 @@
+//! The target side of a migration on the driver thread: starts a restore, and releases or discards
+//! the restored process tree when the protocol has decided.
+
+use alloc::sync::Arc;
+
+use kapi::{alloc::shared, task::Task, Errno, Result};
+use netproto::{AttemptId, Epoch, Slot};
+use sched_migrate::{effect::Arrival, Step};
+
+use super::notify;
+use crate::{
+    job,
+    postcopy::space,
+    proc::{
+        placement::listed,
+        restore::incoming::{Incoming, Member, INCOMING},
+        runtime::{
+            residents::{SPACES, WITHOUT_SURROGATE},
+            Input, Proc,
+        },
+        surrogate::{
+            delegation,
+            record::{HomeIds, Record, Role, RECORDS},
+        },
+        types::outcome::failure,
+    },
+};
+
+pub(crate) fn incoming(proc: &Proc, attempt: AttemptId) -> Option<Arc<Incoming>> {
+    proc.tables.lock()[&INCOMING].get(attempt).cloned()
+}
+
+pub(crate) fn restore(proc: &'static Proc, attempt: AttemptId, into: Arrival) {
+    let Some(incoming) = incoming(proc, attempt) else {
+        return;
+    };
+    if let Err(errno) = begin_restore(&incoming, into) {
+        proc.push(Input::Target(attempt, Err(failure(Step::Fork, errno))));
+    }
+}
+
+#[inline(never)]
+fn begin_restore(incoming: &Incoming, into: Arrival) -> Result {
+    for member in incoming.members.iter().filter(|_| !incoming.is_exec()) {
+        let target = space::create_target(incoming.source, member.manifest.subject.space)?;
+        *member.space.lock() = Some(target);
+    }
+    match (into, &incoming.record) {
+        (Arrival::Guest, _) => {
+            notify::restore(incoming);
+            Ok(())
+        }
+        (Arrival::Home, Some(record)) => {
+            record.change(|state| state.become_helper = Some(incoming.attempt));
+            Ok(())
+        }
+        (Arrival::Home, None) => Err(Errno::ESRCH),
+    }
+}
+
+pub(crate) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epoch: Epoch) {
+    let Some(incoming) = incoming(proc, attempt) else {
+        return;
+    };
+    for member in &incoming.members {
+        let Err(errno) = settle_in(proc, &incoming, member, origin, epoch) else { continue };
+        log::error!("{}: killed, because it cannot be registered here: {errno}", member.process());
+        member.task().iter().for_each(Task::kill);
+        if incoming.into == Arrival::Guest && member.process() == incoming.process {
+            // Queued, so that the exit is reported after the source has been told of the commit.
+            proc.push(Input::Stillborn(incoming.process, origin, epoch));
+        }
+    }
+    if incoming.head().part().is_ok_and(|part| part.contents.orphans.is_some()) {
+        job::address_of(incoming.process.job).inspect(|address| address.arrive());
+    }
+    incoming.release();
+    proc.tables.lock()[&INCOMING].remove(attempt);
+}
+
+#[inline(never)]
+fn settle_in(
+    proc: &Proc,
+    incoming: &Incoming,
+    member: &Member,
+    origin: Slot,
+    epoch: Epoch,
+) -> Result {
+    let process = member.process();
+    let space = member.space.lock().take();
+    if let Some(space) = &space {
+        // If the memory is already lost, the process finds out at its first missing page.
+        let _ = space.start();
+    }
+    let task = member.task()?;
+    let mut tables = proc.tables.lock();
+    if let Some(space) = space {
+        tables[&SPACES].insert(process, shared(space)?)?;
+    }
+    let is_guests_head = incoming.into == Arrival::Guest && process == incoming.process;
+    if is_guests_head && member.manifest.subject.parent_pid == ckpt::tree::INIT {
+        proc.push(Input::Adopted(process));
+    } else if is_guests_head {
+        let user = member.manifest.subject.surrogate_user;
+        let record = Record::new(process, task, Role::Body, (origin, epoch), user)?;
+        let all = incoming.members.iter().map(|it| &it.manifest);
+        let stayed = incoming
+            .members
+            .iter()
+            .find(|it| ckpt::tree::is_in_former_group(&it.manifest.subject, all.clone()));
+        let group = stayed.and_then(|it| it.task().ok()).as_ref().unwrap_or(&record.task).group();
+        let subject = &member.manifest.subject;
+        let is_from_home = tables.jobs.get(process.job)?.home == incoming.source;
+        let ids = HomeIds {
+            parent: subject.outside_parent.0,
+            group: subject.group_pid.0,
+            session: subject.session_pid.0,
+        };
+        let is_stopped = member.part().is_ok_and(|it| it.signals.stop.signal().is_some());
+        record.change(|state| {
+            state.stopped = is_stopped;
+            state.group = Some(group);
+            state.home_ids = is_from_home.then_some(ids);
+        });
+        return Ok(tables[&RECORDS].insert(process, record)?);
+    }
+    if let Some(surrogate) = tables[&RECORDS].remove(process) {
+        delegation::arrive(&surrogate);
+        listed::count(&mut tables, &surrogate, None);
+    }
+    tables[&WITHOUT_SURROGATE].try_reserve(1)?;
+    tables[&WITHOUT_SURROGATE].push(process);
+    Ok(())
+}
+
+pub(crate) fn discard(proc: &'static Proc, attempt: AttemptId) {
+    let Some(incoming) = incoming(proc, attempt) else {
+        proc.push(Input::Discarded(attempt));
+        return;
+    };
+    if let Some(record) = &incoming.record {
+        // The surrogate may not have started to become the helper yet.
+        record.state.lock().become_helper.take_if(|wanted| *wanted == attempt);
+    }
+    incoming.discard();
+}

@@ -1,0 +1,322 @@
+//! The state of a process tree, or of an exec, that is migrating away from this node.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ckpt::Manifest;
+use kapi::{
+    alloc::shared,
+    lock_class,
+    module::Hold,
+    task::{keyed::Keyed, Task},
+    wait::Mode,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
+};
+use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
+use sched_migrate::{table::Table, Failure};
+
+use super::freeze::{Command, Stop};
+use crate::{
+    job::{self, Tables},
+    postcopy::space,
+    proc::{
+        inspect::members,
+        object::fd::dump::Exported,
+        surrogate::record::RECORDS,
+        types::{
+            cause::{Cause, ROOT},
+            outcome::Trouble,
+            saved_exec::Kept,
+            tree::Members,
+        },
+    },
+    remote_fd::HandOver,
+};
+
+/// The migrations from this node, by the root of their tree.
+pub(crate) static OUTGOING: Keyed<Table<GlobalPid, Arc<Leaving>>> = Keyed::new(Table::new());
+
+/// What one migration attempt has dumped, and the references that it holds for the target.
+pub(crate) struct Out {
+    pub(crate) attempt: AttemptId,
+    /// One manifest for each process, starting with the root of the tree.
+    #[allow(clippy::vec_box, reason = "they are too large for the stack")]
+    pub(crate) manifests: Vec<Box<Manifest>>,
+    pub(crate) spaces: Vec<SpaceId>,
+    /// The identities of the address spaces that `spaces` keeps alive. They reveal an exec after
+    /// which everything else about the process is unchanged.
+    pub(crate) memories: Vec<usize>,
+    /// The open files by identity, so that the freeze describes each as the manifest did.
+    pub(crate) exported: Table<usize, Exported>,
+    /// By identity, the mapped files that the manifests name by ID, with their hand-overs at home.
+    pub(crate) mapped: Table<usize, Option<HandOver>>,
+    pub(crate) final_parts: Vec<u8>,
+}
+
+impl Out {
+    /// Reserves capacity for a tree of `members` processes.
+    pub(crate) fn new(attempt: AttemptId, members: usize) -> Result<Self> {
+        let (mut manifests, mut spaces, mut memories) = (Vec::new(), Vec::new(), Vec::new());
+        manifests.try_reserve_exact(members)?;
+        spaces.try_reserve_exact(members)?;
+        memories.try_reserve_exact(members)?;
+        let (exported, mapped, final_parts) = (Table::new(), Table::new(), Vec::new());
+        Ok(Self { attempt, manifests, spaces, memories, exported, mapped, final_parts })
+    }
+}
+
+impl Drop for Out {
+    fn drop(&mut self) {
+        // After a commit the list is empty, because the target still fetches pages from them.
+        self.spaces.drain(..).for_each(space::drop_source);
+    }
+}
+
+#[derive(Default)]
+struct Stopping {
+    stop: Option<Arc<Stop>>,
+    /// The target of a placed exec is ready, or the files of a relocation have been copied.
+    go: bool,
+    /// The migration has finished or was abandoned.
+    over: bool,
+}
+
+/// A migration from this node, over all its attempts.
+pub(crate) struct Leaving {
+    pub(crate) process: GlobalPid,
+    pub(crate) task: Task,
+    /// The job's init process, which has the job's namespaces.
+    pub(crate) init: Task,
+    pub(crate) kind: ImageKind,
+    pub(crate) request: u64,
+    pub(crate) kept: Option<Arc<Kept>>,
+    /// The root is a child of the job's init, and moves to the node that is or becomes the job's
+    /// home. No parent waits for it here, so it leaves no surrogate.
+    pub(crate) is_adopted: bool,
+    cause: Cause,
+    has_read_ahead: AtomicBool,
+    pub(crate) out: Mutex<Option<Out>>,
+    /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
+    patience_ns: AtomicU64,
+    /// The blockers that were found after the migration had started.
+    trouble: SpinLock<Trouble>,
+    /// The time for which the tree was frozen for inspections. The state machines do not know of
+    /// these freezes, so it is added to the downtime that they report.
+    pub(crate) held_ns: AtomicU64,
+    /// The identities of the locked and mapped files that only the tree was found to use. Since
+    /// then, this attempt and the targets of earlier ones may have added references to them.
+    pub(crate) private_files: Mutex<Table<usize, ()>>,
+    /// See [`Members::were_writers_counted`].
+    pub(crate) were_writers_counted: AtomicBool,
+    stopping: SpinLock<Stopping>,
+    wake: WaitQueue,
+    _hold: Hold,
+}
+
+/// Whether an exec is placed or a running process tree migrates.
+pub(crate) enum What {
+    Exec(Arc<Kept>),
+    Tree { is_adopted: bool, cause: Cause },
+}
+
+/// The outcome of [`Leaving::wait_go`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The task of an exec becomes the surrogate, or a relocation proceeds.
+    Go,
+    /// The program runs on this node.
+    Stay,
+}
+
+impl Leaving {
+    pub(crate) fn new(
+        process: GlobalPid,
+        task: Task,
+        init: Task,
+        request: u64,
+        what: What,
+    ) -> Result<Arc<Self>> {
+        let (kept, is_adopted, cause) = match what {
+            What::Exec(kept) => (Some(kept), false, Cause::Asked { by: ROOT }),
+            What::Tree { is_adopted, cause } => (None, is_adopted, cause),
+        };
+        let kind = if kept.is_some() { ImageKind::Exec } else { ImageKind::Live };
+        shared(Self {
+            process,
+            task,
+            init,
+            kind,
+            request,
+            kept,
+            is_adopted,
+            cause,
+            has_read_ahead: AtomicBool::new(false),
+            out: Mutex::new(lock_class!(c"holon-out"), None)?,
+            patience_ns: AtomicU64::new(u64::MAX),
+            trouble: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
+            held_ns: AtomicU64::new(0),
+            private_files: Mutex::new(lock_class!(c"holon-private-files"), Table::new())?,
+            were_writers_counted: AtomicBool::new(false),
+            stopping: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
+            wake: WaitQueue::new()?,
+            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+        })
+    }
+
+    pub(crate) fn is_relocation(&self) -> bool {
+        matches!(self.cause, Cause::Relocation { .. })
+    }
+
+    /// Whether the target may take time to read the tree's files, which is true at most once. That
+    /// time must not add to a freeze, or give a busy tree another chance to change. The balancer
+    /// and a call that needs the home want the move to end soon.
+    pub(crate) fn take_read_ahead(&self) -> bool {
+        let is_wanted = matches!(self.cause, Cause::Asked { .. }) && self.held().is_none();
+        is_wanted && !self.has_read_ahead.swap(true, Ordering::Relaxed)
+    }
+
+    /// Inspects the process tree without freezing it.
+    pub(crate) fn members(&self) -> Result<Members> {
+        inspect_tree(self.process, &self.task, &self.init, self.cause)
+    }
+
+    /// Sets the deadline at which the migration is aborted, if it still can be.
+    pub(crate) fn set_patience(&self, until_ns: u64) {
+        self.patience_ns.store(until_ns, Ordering::Release);
+    }
+
+    /// The deadline of the request in ns.
+    pub(crate) fn patience_ns(&self) -> u64 {
+        self.patience_ns.load(Ordering::Acquire)
+    }
+
+    /// Records the blockers for the requester, and returns the failure to report.
+    pub(crate) fn stays(&self, trouble: &Trouble) -> Failure {
+        *self.trouble.lock() = *trouble;
+        Failure::Ineligible
+    }
+
+    /// The blockers that have been recorded.
+    pub(crate) fn trouble(&self) -> Trouble {
+        *self.trouble.lock()
+    }
+
+    /// The current freeze, if there is one.
+    pub(crate) fn held(&self) -> Option<Arc<Stop>> {
+        self.stopping.lock().stop.clone()
+    }
+
+    /// Returns the current freeze or creates one, which lasts until [`Self::command`]. Fails with
+    /// `ESTALE` if the migration is over.
+    pub(crate) fn stop(&self) -> Result<Arc<Stop>> {
+        let fresh = Stop::new(self.process)?;
+        let mut stopping = self.stopping.lock();
+        if stopping.over {
+            return Err(Errno::ESTALE);
+        }
+        Ok(stopping.stop.get_or_insert_with(|| fresh.clone()).clone())
+    }
+
+    /// Ends the freeze, if there is one, and records a thread that has failed to park.
+    pub(crate) fn command(&self, command: Command) {
+        let Some(stop) = self.stopping.lock().stop.take() else { return };
+        if let Some(thread) = stop.straggler() {
+            self.trouble.lock().culprit = thread.id_here();
+        }
+        // Until now, the other processes of the group have received group signals directly.
+        self.task.forget_group_signals();
+        stop.command(command);
+    }
+
+    /// Ends [`Self::wait_go`] with [`Verdict::Go`]. Returns `false` if it is too late for that.
+    pub(crate) fn go(&self) -> bool {
+        let mut stopping = self.stopping.lock();
+        if stopping.over {
+            return false;
+        }
+        stopping.go = true;
+        drop(stopping);
+        self.wake.wake_all();
+        true
+    }
+
+    /// Ends [`Self::wait_go`] with [`Verdict::Stay`], unless it is too late for that.
+    pub(crate) fn cancel_wait(&self) {
+        let mut stopping = self.stopping.lock();
+        stopping.over |= !stopping.go;
+        drop(stopping);
+        self.wake.wake_all();
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.stopping.lock().over
+    }
+
+    /// Marks the migration as over, and wakes the tasks that wait for it.
+    pub(crate) fn over(&self) {
+        self.stopping.lock().over = true;
+        self.wake.wake_all();
+    }
+
+    /// Waits for [`Self::go`]. Called by the task of an exec, or by the worker of a relocation.
+    pub(crate) fn wait_go(&self, timeout: core::time::Duration) -> Verdict {
+        let decided = || {
+            let stopping = self.stopping.lock();
+            stopping.go || stopping.over
+        };
+        // However the wait ends, the exec can still run locally unless `go` is set.
+        let _ = self.wake.wait(Mode::Killable, Some(timeout), decided);
+        let mut stopping = self.stopping.lock();
+        if stopping.go {
+            Verdict::Go
+        } else {
+            stopping.over = true;
+            Verdict::Stay
+        }
+    }
+
+    /// Waits until the migration is over, or until a freeze or a signal interrupts the wait. Called
+    /// by a thread of the migrating tree.
+    pub(crate) fn wait_over(&self, timeout: core::time::Duration) {
+        // However the wait ends, the caller restarts its system call.
+        let _ = self.wake.wait(Mode::Interruptible, Some(timeout), || self.stopping.lock().over);
+    }
+}
+
+/// Whether an image refers to nothing that this node would have to serve.
+pub(crate) fn is_self_contained(out: &Out) -> bool {
+    out.mapped.is_empty() && out.exported.iter().all(|(_, it)| matches!(it, Exported::ByPath))
+}
+
+/// Inspects a tree without stopping it; `init` has the job's namespaces.
+pub(crate) fn inspect_tree(
+    root: GlobalPid,
+    task: &Task,
+    init: &Task,
+    cause: Cause,
+) -> Result<Members> {
+    members::snapshot(root, task, init, cause, |process| {
+        let tables = job::lock()?;
+        Ok(tables[&RECORDS].get(process).is_some() || tables[&OUTGOING].get(process).is_some())
+    })
+}
+
+/// Whether the process is migrating away, or a running ancestor or descendant of it is.
+pub(crate) fn is_moving(tables: &Tables, process: GlobalPid) -> bool {
+    move_of(tables, process).is_some()
+}
+
+/// The migration that [`is_moving`] refers to.
+pub(crate) fn move_of(tables: &Tables, process: GlobalPid) -> Option<&Arc<Leaving>> {
+    let task = tables.jobs.find(process).ok()?;
+    let found = tables[&OUTGOING].iter().find(|(head, it)| {
+        let is_related = || task.goes_with(&it.task) || it.task.goes_with(&task);
+        *head == process || head.job == process.job && it.kept.is_none() && is_related()
+    });
+    found.map(|(_, leaving)| leaving)
+}
+
+/// Frees this module's tables at unload.
+pub(crate) fn clear(tables: &mut Tables) {
+    tables[&OUTGOING] = Table::new();
+}

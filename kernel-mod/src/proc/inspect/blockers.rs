@@ -1,0 +1,55 @@
+//! Applies all eligibility rules to the snapshot of a process tree.
+
+use super::{
+    facts::{self, Context},
+    job_control, relocation,
+};
+use crate::proc::{
+    object::{fd, locks, seccomp},
+    types::{
+        outcome::Trouble,
+        tree::{Member, Members},
+    },
+};
+
+/// Why the requester may not move this process. No other blocker of it is then revealed.
+pub(crate) fn forbidden(tree: &Members, member: &Member) -> Option<Trouble> {
+    // A process may always send itself home, but takes along only those of its own user.
+    let requester = match (tree.requester, tree.all.first()) {
+        (Some(user), _) => user,
+        (None, Some(root)) if root.process != member.process => root.survey.outline.facts.euid,
+        (None, _) => return None,
+    };
+    let fact = facts::privilege(&member.survey.outline.facts, member.has_foreign_group, requester)?;
+    Some(Trouble::of(fact, member.culprit()))
+}
+
+/// Adds the blockers in the state of one process.
+pub(crate) fn check(tree: &Members, member: &Member, is_stuck: bool, trouble: &mut Trouble) {
+    facts::check_move(&member.survey, Context { tree, member, is_stuck }, trouble);
+    fd::check(tree, member, trouble);
+    locks::check(tree, member, trouble);
+    seccomp::check(tree, member, trouble);
+    job_control::check(tree, member, trouble);
+    if tree.is_relocation {
+        relocation::check(tree, member, trouble);
+    }
+}
+
+/// Why the tree cannot move even though each process could.
+pub(crate) fn shape(tree: &Members) -> Option<Trouble> {
+    let of_job = || tree.is_relocation.then(|| relocation::check_tree(tree)).flatten();
+    let found = tree.shape.or_else(|| of_job().map(|fact| (fact, 0)));
+    found.map(|(fact, culprit)| Trouble::of(fact, culprit))
+}
+
+/// The blockers of the first process that has any. Does not look up paths.
+pub(crate) fn first(tree: &Members) -> Option<Trouble> {
+    let own = |member: &Member| {
+        let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
+        check(tree, member, false, &mut trouble);
+        (!trouble.reasons.is_empty()).then_some(trouble)
+    };
+    let first = tree.all.iter().find_map(|it| forbidden(tree, it).or_else(|| own(it)));
+    first.or_else(|| shape(tree))
+}

@@ -1,0 +1,81 @@
+//! The additional eligibility rules for moving a job's home, which must leave nothing behind.
+
+use kapi::fd::file_ref::{self, FileRef};
+use sched_migrate::eligible::{Fact, Object};
+
+use crate::proc::{
+    object::fd::{self, handle, io_uring, path, replaced, terminal},
+    types::{
+        outcome::Trouble,
+        sharing,
+        tree::{Member, Members},
+    },
+};
+
+/// Adds a blocker for each file of a process that would remain on this node.
+#[inline(never)]
+pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
+    let survey = &member.survey;
+    for fd in &survey.outline.fds {
+        if tree.sharing.is_first_holder(member, &fd.file) {
+            // These are opened when the restored process is in its Landlock sandbox again.
+            let is_opened_late =
+                || fd.file.fifo().is_some() || terminal::is_carried(tree, &fd.file);
+            let is_denied = survey.outline.facts.sandboxed != 0 && is_opened_late()
+                || terminal::is_out_of_reach(tree, member, &fd.file);
+            let fact = descriptor(tree, &fd.file).or(is_denied.then_some(Fact::HomeFile));
+            fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
+        }
+    }
+    if is_deleted(&survey.exe) && !replaced::is_copied(tree, &survey.exe) {
+        trouble.add(Fact::HomeDeleted.about(Object::Executable));
+    }
+    for (index, mapping) in (0..).zip(&survey.mappings) {
+        let is_carried = sharing::segment(mapping, &tree.sharing).is_some()
+            || io_uring::mapping(survey, mapping).is_some()
+            || mapping.file.as_ref().is_some_and(|file| replaced::is_copied(tree, file));
+        let fact = match &mapping.file {
+            Some(file) if !is_carried && is_deleted(file) => Fact::HomeDeleted,
+            Some(_) if !is_carried && handle::is_mapped_by_id(mapping) => Fact::HomeMapping,
+            _ => continue,
+        };
+        trouble.add(fact.about(Object::Mapping(index)));
+    }
+}
+
+/// Finds a blocker that concerns the whole job instead of one process.
+pub(crate) fn check_tree(tree: &Members) -> Option<Fact> {
+    // The daemon refuses this too, but its list is older, and lacks a process whose main thread
+    // has exited. The old home's cleanup would kill whatever has stayed behind.
+    if tree.all.first()?.task.has_others_in_job() {
+        return Some(Fact::HomeSplit);
+    }
+    (tree.is_frozen && terminal::has_empty_foreground(tree)).then_some(Fact::HomeForeground)
+}
+
+/// This includes an open file that NFS has renamed instead of deleting it.
+fn is_deleted(file: &FileRef) -> bool {
+    let info = file.info();
+    info.nameless == 0 && info.unlinked != 0
+}
+
+fn descriptor(tree: &Members, file: &FileRef) -> Option<Fact> {
+    let info = file.info();
+    // The system calls of a running tree hold references too, so they cannot be counted.
+    let is_shared = tree.is_frozen && !tree.sharing.is_alone(file);
+    let is_copied = replaced::is_copied(tree, file);
+    match info.kind {
+        _ if info.tty_has_owner != 0 && terminal::is_carried(tree, file) => Some(Fact::HomeSignals),
+        _ if fd::is_recreated(tree, file) => None,
+        _ if file.pipe().is_some() => tree.is_frozen.then_some(Fact::HomeFile),
+        file_ref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
+        file_ref::KIND_SOCKET => Some(Fact::HomeSocket),
+        _ if is_deleted(file) && !is_copied => Some(Fact::HomeDeleted),
+        _ if tree.sharing.is_pinned(file) => Some(Fact::HomeLock),
+        _ if !path::applies_to(file, &info) && !is_copied => Some(Fact::HomeFile),
+        // A position in a directory has no meaning in a copy of it.
+        file_ref::KIND_DIR if info.pos != 0 && !path::is_on_nfs(&info) => Some(Fact::HomeDirectory),
+        file_ref::KIND_REGULAR if is_shared && !path::is_required(&info) => Some(Fact::HomeFile),
+        _ => None,
+    }
+}

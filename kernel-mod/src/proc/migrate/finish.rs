@@ -1,0 +1,45 @@
+//! Removes an outgoing migration from the tables.
+
+use alloc::sync::Arc;
+
+use netproto::GlobalPid;
+
+use crate::{
+    job::Tables,
+    proc::{
+        dump::outgoing::{Leaving, OUTGOING},
+        placement::{learn::LEARNING, listed::LOCAL_PROGRAMS},
+        restore::incoming::images_of,
+        runtime::{
+            residents::{SPACES, WITHOUT_SURROGATE},
+            watches::WATCHES,
+            Proc,
+        },
+        surrogate::record::RECORDS,
+    },
+};
+
+/// Removes the state of an outgoing migration that has ended, and wakes its waiters.
+pub(crate) fn forget_leaving(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
+    let mut tables = proc.tables.lock();
+    let leaving = tables[&OUTGOING].remove(process);
+    if let Some(leaving) = &leaving {
+        leaving.over();
+    }
+    drop_watch(&mut tables, process);
+    leaving
+}
+
+/// Stops watching for the exit of a process if no table refers to it any more.
+pub(crate) fn drop_watch(tables: &mut Tables, process: GlobalPid) {
+    let known = tables[&RECORDS].get(process).is_some()
+        || tables[&OUTGOING].get(process).is_some()
+        || tables[&SPACES].get(process).is_some()
+        || tables[&WITHOUT_SURROGATE].contains(&process)
+        || tables[&LOCAL_PROGRAMS].contains(&process)
+        || tables[&LEARNING].measures(process)
+        || images_of(tables, process).next().is_some();
+    if !known {
+        tables[&WATCHES].remove(process);
+    }
+}

@@ -1,0 +1,220 @@
+//! Checks that a process tree can move, and starts its migration.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::time::Duration;
+
+use kapi::{
+    alloc::collected,
+    clock,
+    task::{current, Task},
+    Result,
+};
+use netproto::{GlobalPid, RequestId, Slot};
+use sched_migrate::{eligible::Reason, source::Work, Failure, Request, Timing};
+
+use super::{
+    exclusion::{unseen, Look},
+    finish::forget_leaving,
+};
+use crate::{
+    job::{list::Relocation, Tables},
+    net, postcopy,
+    proc::{
+        dump::outgoing::{inspect_tree, is_moving, Leaving, What, OUTGOING},
+        inspect::{blockers, facts, paths},
+        object::stores::Stored,
+        runtime::{residents::SPACES, watches::watch, with_mover, Input, Proc},
+        surrogate::record::{is_surrogate, RECORDS},
+        types::{
+            cause::Cause,
+            outcome::{capture, Trouble},
+            tree::Member,
+        },
+    },
+};
+
+/// How long placement stays suspended after a move was refused because a descendant is on another
+/// node, times the time scale. The daemon retries within this time.
+const GATHERING: Duration = Duration::from_secs(2);
+
+/// Why a process was not moved.
+pub(crate) struct Stays {
+    pub(crate) failure: Failure,
+    pub(crate) trouble: Trouble,
+    /// The NUL-terminated path of each blocker's file.
+    pub(crate) paths: Vec<u8>,
+}
+
+impl Stays {
+    /// Adds the paths of the files that the blockers refer to, as far as memory allows.
+    fn with_paths(trouble: Trouble, member: &Member) -> Self {
+        let mut stays = Self::from(trouble);
+        for blocker in trouble.blockers.iter() {
+            let file = member.survey.file_of(blocker.object);
+            let path = file.and_then(|file| file.path().ok()).unwrap_or_default();
+            if stays.paths.try_reserve(path.len() + 1).is_err() {
+                break;
+            }
+            stays.paths.extend(path.iter().chain(&[0]));
+        }
+        stays
+    }
+}
+
+impl From<Trouble> for Stays {
+    fn from(trouble: Trouble) -> Self {
+        Self { failure: Failure::Ineligible, trouble, paths: Vec::new() }
+    }
+}
+
+impl From<Failure> for Stays {
+    fn from(failure: Failure) -> Self {
+        Self { failure, trouble: Trouble::default(), paths: Vec::new() }
+    }
+}
+
+/// The task of a process on this node, and its job's init.
+fn find(tables: &Tables, process: GlobalPid) -> Result<(Task, Task)> {
+    Ok((tables.jobs.find(process)?, tables.jobs.get(process.job)?.init.clone()))
+}
+
+/// Returns the process, its job's init and the files to write back first, if it runs on this node
+/// and its tree can move.
+#[inline(never)]
+pub(crate) fn movable(
+    proc: &Proc,
+    process: GlobalPid,
+    cause: Cause,
+) -> core::result::Result<(Task, Task, Stored), Stays> {
+    let (task, init) = {
+        let tables = proc.tables.lock();
+        if is_surrogate(&tables, process) {
+            return Err(Failure::NotHere.into());
+        }
+        let found = find(&tables, process).map_err(|_| Failure::Killed)?;
+        if is_moving(&tables, process) {
+            return Err(facts::being_moved().into());
+        }
+        found
+    };
+    // This takes a while but holds no file, so it need not keep migrations from starting.
+    let mut is_stuck = task.is_stuck(facts::STUCK_US);
+    let _look = Look::begin(proc, process).map_err(|failure| match failure {
+        Failure::BeingMoved => Stays::from(facts::being_moved()),
+        other => other.into(),
+    })?;
+    let members = inspect_tree(process, &task, &init, cause).map_err(capture)?;
+    for member in &members.all {
+        if let Some(trouble) = blockers::forbidden(&members, member) {
+            return Err(trouble.into());
+        }
+        let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
+        match paths::check(&members, member, &mut trouble) {
+            _ if member.process != process && member.task.dead() => continue,
+            checked => checked.map_err(capture)?,
+        }
+        // This comes second, because the lookups reveal files that were replaced at home.
+        blockers::check(&members, member, core::mem::take(&mut is_stuck), &mut trouble);
+        if !trouble.reasons.is_empty() {
+            return Err(Stays::with_paths(trouble, member));
+        }
+    }
+    let stored = Stored::of(&members).map_err(capture)?;
+    blockers::shape(&members).map_or(Ok((task, init, stored)), |trouble| Err(trouble.into()))
+}
+
+pub(crate) fn start_if_movable(
+    proc: &'static Proc,
+    process: GlobalPid,
+    (target, cause): (Slot, Cause),
+    until_ns: u64,
+) -> core::result::Result<u64, Stays> {
+    if is_moving(&proc.tables.lock(), process) {
+        return Err(Failure::BeingMoved.into());
+    }
+    let found = movable(proc, process, cause).inspect_err(|stays| {
+        if stays.trouble.reasons.contains(Reason::DescendantAway) {
+            let end_ns = clock::now_ns() + current::nanos(GATHERING * net::timescale());
+            proc.tables.lock().jobs.gather(process.job, end_ns);
+        }
+    })?;
+    Ok(start(proc, process, found, (target, cause), until_ns)?)
+}
+
+/// Starts a migration, and returns the number under which its outcome will be reported.
+fn start(
+    proc: &'static Proc,
+    process: GlobalPid,
+    (task, init, stored): (Task, Task, Stored),
+    (target, cause): (Slot, Cause),
+    until_ns: u64,
+) -> core::result::Result<u64, Failure> {
+    let id = proc.next_request();
+    let is_relocation = matches!(cause, Cause::Relocation { .. });
+    let is_adopted = {
+        let tables = proc.tables.lock();
+        let goes_home = tables.jobs.get(process.job).is_ok_and(|job| job.home == target);
+        (goes_home || is_relocation) && tables[&RECORDS].get(process).is_none() && task.is_orphan()
+    };
+    if is_relocation && !is_adopted {
+        return Err(Failure::NotHere);
+    }
+    let what = What::Tree { is_adopted, cause };
+    let leaving = Leaving::new(process, task.clone(), init, id, what).map_err(capture)?;
+    leaving.set_patience(until_ns);
+    let spaces = {
+        let mut tables = unseen(proc, process)?;
+        let needed = if is_relocation { Relocation::Outgoing } else { Relocation::Idle };
+        let may_leave = tables
+            .jobs
+            .get(process.job)
+            .is_ok_and(|job| job.relocation == needed && (is_relocation || !job.is_displaced));
+        if is_moving(&tables, process) || !may_leave {
+            return Err(Failure::BeingMoved);
+        }
+        let spaces = unfetched(&tables, &task).map_err(capture)?;
+        watch(&mut tables, process, &task).map_err(capture)?;
+        tables[&OUTGOING].insert(process, leaving.clone()).map_err(|_| Failure::NoMemory)?;
+        spaces
+    };
+    // The first writeback can exceed the preparation's time limit, so it runs beforehand. Its
+    // errors are ignored here, because the preparation repeats it and reports them.
+    let stored = Some(stored).filter(|it| matches!(cause, Cause::Asked { .. }) && !it.is_empty());
+    let fetching = !spaces.is_empty() || stored.is_some();
+    let request = RequestId(id);
+    let request = Request {
+        request,
+        process,
+        work: Work::Running,
+        target,
+        fetching,
+        freezes_first: is_relocation,
+    };
+    // Until this node has been configured, no peer is up.
+    let started = with_mover(proc, |mover, now| mover.start(now, request))
+        .unwrap_or(Err(Failure::TargetDown));
+    let attempt = started.inspect_err(|_| drop(forget_leaving(proc, process)))?;
+    if fetching {
+        // If the fetch fails or times out, the state machine's equal timeout ends the move.
+        let bound = Timing::standard().scaled(net::timescale()).fetch;
+        let bound = Duration::from_nanos(bound.as_ns());
+        let waits = proc.fetches.push(move || {
+            let _ = stored.map(Stored::write_back);
+            if spaces.iter().all(|it| it.wait_complete(bound).is_ok()) && !leaving.is_over() {
+                proc.push(Input::Fetched(process));
+            }
+        });
+        if let Err(errno) = waits {
+            proc.push(Input::Source(attempt, Err(capture(errno))));
+        }
+    }
+    proc.look();
+    Ok(id)
+}
+
+/// The address spaces in a tree that are still fetching pages after their previous move.
+fn unfetched(tables: &Tables, head: &Task) -> Result<Vec<Arc<postcopy::space::Target>>> {
+    let coming = tables[&SPACES].iter().filter(|(_, space)| space.stat().outstanding != 0);
+    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.goes_with(head));
+    collected(coming.filter(|(process, _)| is_member(*process)).map(|(_, it)| Ok(it.clone())))
+}

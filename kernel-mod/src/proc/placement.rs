@@ -1,0 +1,4 @@
+//! Chooses the node for an exec, and counts the placed programs on each node.
+
+pub(crate) mod learn;
+pub(crate) mod listed;

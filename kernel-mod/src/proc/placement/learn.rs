@@ -1,0 +1,282 @@
+//! Learned placement: measures each program that a balanced job runs at its home, and applies the
+//! decisions of [`sched_migrate::policy::learned`] and [`sched_migrate::policy::rooms`].
+//!
+//! A *run* lasts from an exec to the next exec or the exit. A surrogate exits with the usage of its
+//! body, so the home measures the runs on other nodes too.
+
+use alloc::vec::Vec;
+
+use holon_uapi::{
+    load::{Hold, HoldSet, RoomEntry, RoomSet, HOLDS_MAX},
+    proc::{EXIT_NODE_LOST, SLOTS},
+};
+use kapi::{
+    alloc::collected,
+    fd::file_ref::FileRef,
+    task::{binfmt::Bprm, keyed::Keyed, load, Task},
+    uaccess::UserSlice,
+    Errno, Result,
+};
+use netproto::{msg::surrogate, time::Duration, GlobalPid, JobId, Slot};
+use sched_migrate::{
+    policy::{
+        learned::{Course, Pair, Program, Thresholds, Usage},
+        rooms::{Home, Report},
+    },
+    table::Table,
+};
+use zerocopy::{FromBytes, IntoBytes};
+
+use crate::{
+    base::ioctl::{must_be_zero, take, OpenFile},
+    job::{
+        self,
+        events::{self, What},
+        list::Job,
+        Tables,
+    },
+    net,
+    proc::{
+        object::usage,
+        runtime::{residents::WITHOUT_SURROGATE, watches::watch},
+        surrogate::record::{is_surrogate, Ended, Role, RECORDS},
+        types::ids::slot_of,
+    },
+};
+
+pub(crate) static LEARNING: Keyed<Learning> = Keyed::new(Learning::EMPTY);
+
+/// The most runs that are measured at once. Further programs are neither measured nor placed.
+const RUNS_MAX: usize = 4096;
+/// How many ancestors of a process are examined.
+const GENERATIONS_MAX: usize = 1024;
+
+struct Run {
+    pair: Pair,
+    /// What the process had used before the exec.
+    before: Usage,
+    is_learned: bool,
+    /// The node that it was placed on.
+    target: Option<Slot>,
+}
+
+/// The state of learned placement that all jobs of this node share.
+pub(crate) struct Learning {
+    pub(crate) thresholds: Thresholds,
+    runs: Table<GlobalPid, Run>,
+    is_paused: bool,
+    pins: Vec<Hold>,
+}
+
+impl Learning {
+    const EMPTY: Self = Self {
+        thresholds: Thresholds { cpu_time: Duration::ZERO, round_trip: Duration::ZERO, runs: 0 },
+        runs: Table::new(),
+        is_paused: false,
+        pins: Vec::new(),
+    };
+
+    /// Whether the exit of a process must be reported.
+    pub(crate) fn measures(&self, process: GlobalPid) -> bool {
+        self.runs.get(process).is_some()
+    }
+
+    /// Drops the run of a process that is no longer on this node.
+    pub(crate) fn forget(&mut self, process: GlobalPid) {
+        self.runs.remove(process);
+    }
+}
+
+fn measured(usage: &surrogate::Usage) -> Usage {
+    // The indexes are those of `shim/linux/task/usage.c`, which ends with `struct
+    // task_io_accounting`.
+    let [pages, _, _, sleeps, _, _, _, _, _, reads, writes, ..] = usage.counters;
+    let cpu_ns = usage.user_ns.saturating_add(usage.system_ns);
+    Usage { cpu_ns, io_calls: reads.saturating_add(writes), sleeps, pages }
+}
+
+#[inline(never)]
+fn used_by(task: &Task) -> Usage {
+    measured(&usage::from_raw(&task.total_usage()))
+}
+
+/// The pair of an exec. The caller must not hold the tables, since this drops file references.
+#[inline(never)]
+pub(crate) fn pair_of(bprm: &Bprm<'_>) -> Result<Pair> {
+    let program = |file: FileRef| -> Program {
+        let info = file.info();
+        (info.dev, info.ino)
+    };
+    let parent = Task::current()?.parent()?.exe()?;
+    Ok(Pair { program: program(bprm.file()?), parent: program(parent) })
+}
+
+/// The calling process and its ancestors within the job.
+pub(crate) fn lineage(job: &Job) -> impl Iterator<Item = GlobalPid> + '_ {
+    let tasks = core::iter::successors(Task::current().ok(), |task| task.parent().ok());
+    let pids = tasks.map_while(|task| u32::try_from(task.pid_in(&job.ns)).ok());
+    pids.take_while(|pid| *pid > 1).take(GENERATIONS_MAX).map(|pid| GlobalPid::new(job.id.0, pid))
+}
+
+/// Notes that the calling process executes a listed program.
+#[inline(never)]
+pub(crate) fn starts_listed(tables: &mut Tables, process: GlobalPid) {
+    let Ok(job) = tables.jobs.get(process.job) else { return };
+    let runs = lineage(job).filter_map(|member| tables[&LEARNING].runs.get(member));
+    let pairs = collected(runs.map(|run| Ok(run.pair))).unwrap_or_default();
+    if let Ok(job) = tables.jobs.get_mut(process.job) {
+        pairs.into_iter().for_each(|pair| job.history.started_listed(pair));
+    }
+    tables[&LEARNING].forget(process);
+}
+
+/// Starts to measure the program that the calling process executes. Returns the pages that it is
+/// expected to need, if it is worth placing.
+#[inline(never)]
+pub(crate) fn begin(tables: &mut Tables, process: GlobalPid, pair: Pair) -> Option<u64> {
+    let task = Task::current().ok()?;
+    let before = used_by(&task);
+    finish(tables, process, before);
+    if tables[&LEARNING].runs.len() >= RUNS_MAX {
+        return None;
+    }
+    let pages =
+        tables.jobs.get(process.job).ok()?.history.learned(pair, &tables[&LEARNING].thresholds);
+    // A placed program starts with a resource usage of zero, which must be close to the truth.
+    let is_fresh = before.cpu_ns <= tables[&LEARNING].thresholds.cpu_time.as_ns() / 4;
+    let pages = pages.filter(|_| is_fresh);
+    watch(tables, process, &task).ok()?;
+    let run = Run { pair, before, is_learned: pages.is_some(), target: None };
+    tables[&LEARNING].runs.insert(process, run).ok()?;
+    pages
+}
+
+/// Counts the run of a process that has exited. Must be called before its record is removed.
+#[inline(never)]
+pub(crate) fn exited(tables: &mut Tables, process: GlobalPid, ended: &Ended) {
+    // A run that a signal or the loss of its node has cut short says nothing about the program.
+    let is_complete = ended.status & 0x7f == 0 && ended.status >> 8 != EXIT_NODE_LOST as i32;
+    if let Some(usage) = ended.usage.as_ref().filter(|_| is_complete) {
+        finish(tables, process, measured(usage));
+    }
+}
+
+fn finish(tables: &mut Tables, process: GlobalPid, total: Usage) {
+    let Some(run) = tables[&LEARNING].runs.remove(process) else { return };
+    // A placed program starts in a new task, whose usage starts at zero.
+    let (usage, course) = match run.target {
+        None => (total.since(run.before), Course::Local),
+        Some(_) if is_surrogate(tables, process) => (total, Course::Placed),
+        Some(_) => (total, Course::Returned),
+    };
+    if let Ok(job) = tables.jobs.get_mut(process.job) {
+        job.history.finished(run.pair, usage, course, &LEARNING.get(&tables.key).thresholds);
+    }
+}
+
+/// How many learned programs of all jobs run on each node, not counting `except`. This includes
+/// those that the balancer has moved, so that their CPUs count as free as soon as they exit.
+fn running(tables: &Tables, own: Slot, except: Option<GlobalPid>) -> [u16; SLOTS] {
+    let mut counts = [0; SLOTS];
+    let others = tables[&LEARNING].runs.iter().filter(|(process, _)| Some(*process) != except);
+    for (process, run) in others.filter(|(_, run)| run.is_learned) {
+        let surrogate = tables[&RECORDS].get(process).filter(|it| it.role() == Role::Surrogate);
+        let slot = match (surrogate, run.target) {
+            (Some(record), _) => record.peer().0,
+            (None, Some(target)) if !tables[&WITHOUT_SURROGATE].contains(&process) => target,
+            (None, _) => own,
+        };
+        if let Some(count) = counts.get_mut(slot.index()) {
+            *count += 1;
+        }
+    }
+    counts
+}
+
+fn count_at(counts: &[u16; SLOTS], slot: Slot) -> u32 {
+    counts.get(slot.index()).copied().unwrap_or(0).into()
+}
+
+fn is_held(learning: &Learning, job: &Job) -> bool {
+    let is_pinned = |process: GlobalPid| {
+        learning.pins.iter().any(|pin| GlobalPid::new(pin.job, pin.pid) == process)
+    };
+    learning.is_paused || !learning.pins.is_empty() && lineage(job).any(is_pinned)
+}
+
+/// Chooses a node for the learned program that the calling process executes, and counts it there.
+#[inline(never)]
+pub(crate) fn choose(
+    tables: &mut Tables,
+    process: GlobalPid,
+    pages: u64,
+    home: &load::Node,
+) -> Option<Slot> {
+    let (own, now) = (net::own_slot()?, net::now());
+    let counts = running(tables, own, Some(process));
+    let job = tables.jobs.get_mut(process.job).ok()?;
+    let home = Home { cpus: home.cpus, runnable: home.runnable, learned: count_at(&counts, own) };
+    if !home.is_full() || is_held(LEARNING.get(&tables.key), job) {
+        return None;
+    }
+    job.rooms.close(|slot| !net::is_up(slot));
+    let target = job.rooms.take(now, pages, home, |slot| count_at(&counts, slot));
+    if let Some(is_short) = job.rooms.ask(now) {
+        events::process(process, What::WantsRoom, own, is_short.into());
+    }
+    tables[&LEARNING].runs.get_mut(process)?.target = target;
+    target
+}
+
+/// The program runs at home after all. If its target was at fault, that gets no others for now.
+pub(crate) fn stays(tables: &mut Tables, process: GlobalPid, target_failed: bool) {
+    let target = tables[&LEARNING].runs.get_mut(process).and_then(|run| run.target.take());
+    if let (true, Ok(job)) = (target_failed, tables.jobs.get_mut(process.job)) {
+        job.rooms.close(|slot| Some(slot) == target);
+    }
+}
+
+/// Copies an array of at most `count_max` entries from the caller.
+fn read_array<T: FromBytes>(address: u64, count: u32, count_max: usize) -> Result<Vec<T>> {
+    let len = size_of::<T>();
+    let bytes = UserSlice::new(address, count as usize * len).read_all(count_max * len)?;
+    collected(bytes.chunks_exact(len).map(|it| T::read_from_bytes(it).map_err(|_| Errno::EINVAL)))
+}
+
+pub(crate) fn room_set(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: RoomSet = take(arg)?;
+    must_be_zero(&[call.reserved])?;
+    let mut entries: Vec<RoomEntry> = read_array(call.entries, call.count, SLOTS)?;
+    let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
+    let until = net::now().after(Duration::from_ms(call.valid_ms.into()));
+    {
+        let mut tables = job::lock()?;
+        let counts = running(&tables, own, None);
+        let rooms = &mut tables.jobs.get_mut(JobId(call.job))?.rooms;
+        rooms.close(|slot| entries.iter().all(|entry| entry.slot != u32::from(slot.get())));
+        for entry in &mut entries {
+            let slot = slot_of(entry.slot).ok().filter(|it| *it != own).ok_or(Errno::EINVAL)?;
+            let report =
+                Report { cpus: entry.cpus, busy: entry.busy, free_pages: entry.free_pages };
+            entry.limit = rooms.report(slot, report, count_at(&counts, slot), until);
+        }
+    }
+    let bytes = entries.as_bytes();
+    UserSlice::new(call.entries, bytes.len()).write(bytes).map(|()| 0)
+}
+
+pub(crate) fn hold_set(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: HoldSet = take(arg)?;
+    if call.paused > 1 {
+        return Err(Errno::EINVAL);
+    }
+    let pins = read_array(call.pins, call.count, HOLDS_MAX)?;
+    let mut tables = job::lock()?;
+    (tables[&LEARNING].is_paused, tables[&LEARNING].pins) = (call.paused != 0, pins);
+    Ok(0)
+}
+
+/// Frees this module's tables at unload.
+pub(crate) fn clear(tables: &mut Tables) {
+    tables[&LEARNING] = Learning::EMPTY;
+}

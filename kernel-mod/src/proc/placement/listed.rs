@@ -1,0 +1,168 @@
+//! The exec placement table: the program names and capacities that the daemon has set, and the
+//! number of placeable programs that this node has running on each node.
+
+use alloc::vec::Vec;
+
+use holon_uapi::proc::PlaceNode;
+use kapi::{
+    alloc::collected,
+    task::{keyed::Keyed, Task},
+    Errno, Result,
+};
+use netproto::{limits::SLOT_COUNT, GlobalPid, Slot};
+use sched_migrate::policy::{
+    exec_placement::{self, Candidate},
+    names::{self, Listing},
+};
+
+use crate::{
+    job::Tables,
+    net,
+    proc::{runtime::watches::watch, surrogate::record::Record, types::saved_exec::Counted},
+};
+
+pub(crate) static PLACEMENT: Keyed<Placement> = Keyed::new(Placement::EMPTY);
+
+/// Listed programs that placement has left on this node. They count as its load until they exit.
+pub(crate) static LOCAL_PROGRAMS: Keyed<Vec<GlobalPid>> = Keyed::new(Vec::new());
+
+const SLOTS: usize = SLOT_COUNT as usize;
+
+/// What the daemon has last reported about a node.
+struct Node {
+    cpus: u16,
+    speed: u16,
+    /// Its runnable threads that are not listed programs of this node.
+    others: u32,
+    /// The most listed programs of this node that have run there at once since the report.
+    peak: u32,
+}
+
+/// The daemon's placement policy and the current load.
+pub(crate) struct Placement {
+    /// The names of the programs to place, each terminated by a NUL.
+    names: Vec<u8>,
+    /// By slot. Empty until the daemon has set them.
+    nodes: Vec<Node>,
+    outstanding: [u32; SLOTS],
+    pub(crate) timeout_ms: u32,
+}
+
+impl Placement {
+    const EMPTY: Self =
+        Self { names: Vec::new(), nodes: Vec::new(), outstanding: [0; SLOTS], timeout_ms: 0 };
+
+    /// Sets the policy, and keeps the counts of running programs.
+    pub(crate) fn set(&mut self, names: Vec<u8>, nodes: &[PlaceNode], timeout_ms: u32) -> Result {
+        if names.last().is_some_and(|last| *last != 0) {
+            return Err(Errno::EINVAL);
+        }
+        let nodes = nodes.iter().zip(&self.outstanding).enumerate().map(|(index, (new, &peak))| {
+            // The report may include programs that have exited since.
+            let ours = self.nodes.get(index).map_or(peak, |old| old.peak);
+            let others = u32::from(new.busy).saturating_sub(ours);
+            Ok(Node { cpus: new.cpus, speed: new.speed, others, peak })
+        });
+        self.nodes = collected(nodes)?;
+        self.names = names;
+        self.timeout_ms = timeout_ms;
+        Ok(())
+    }
+
+    /// Whether any program is listed.
+    pub(crate) fn is_on(&self) -> bool {
+        names::has_programs(&self.names)
+    }
+
+    /// How the program at `path`, invoked as `called`, is listed, if it is.
+    pub(crate) fn listing(&self, called: &[u8], path: &[u8]) -> Option<Listing> {
+        names::listing(&self.names, called, path)
+    }
+
+    /// Whether a node was reported to have work besides the listed programs of this one.
+    pub(crate) fn has_others(&self, slot: Slot) -> bool {
+        self.nodes.get(slot.index()).is_some_and(|node| node.others > 0)
+    }
+
+    /// The best node that is up, other than `not_at`. `runnable` is the current number of runnable
+    /// threads on this node, if the caller has counted them.
+    pub(crate) fn choose(
+        &self,
+        own: Slot,
+        not_at: Option<Slot>,
+        runnable: Option<u32>,
+    ) -> Option<Slot> {
+        let all = Slot::all().zip(self.nodes.iter().zip(&self.outstanding));
+        let all = all.map(|(slot, (node, &running))| {
+            let others = match runnable.filter(|_| slot == own) {
+                Some(runnable) => exec_placement::others_at_home(node.others, runnable, running),
+                None => node.others,
+            };
+            Candidate { slot, cpus: node.cpus, speed: node.speed, running, others }
+        });
+        let usable = |it: &Candidate| {
+            it.cpus > 0 && Some(it.slot) != not_at && (it.slot == own || net::is_up(it.slot))
+        };
+        exec_placement::choose(all.filter(usable), own)
+    }
+
+    /// Counts a program on a node, which may be this one.
+    pub(crate) fn begin(&mut self, slot: Slot) {
+        let Some(count) = self.outstanding.get_mut(slot.index()) else { return };
+        *count = count.saturating_add(1);
+        if let Some(node) = self.nodes.get_mut(slot.index()) {
+            node.peak = node.peak.max(*count);
+        }
+    }
+
+    /// Counts a placed program on a different node from now on, or on none.
+    pub(crate) fn change(&mut self, counted: &Counted, to: Option<Slot>) {
+        if let Some(slot) = counted.replace(to) {
+            self.end(slot);
+        }
+        if let Some(slot) = to {
+            self.begin(slot);
+        }
+    }
+
+    /// A program that was counted on this node has exited.
+    pub(crate) fn end(&mut self, slot: Slot) {
+        if let Some(count) = self.outstanding.get_mut(slot.index()) {
+            *count = count.saturating_sub(1);
+        }
+    }
+}
+
+/// Counts a placed program in the load of a node, or of none. Ignores other surrogates.
+pub(crate) fn count(tables: &mut Tables, record: &Record, at: Option<Slot>) {
+    let kept = record.state.lock().kept.clone();
+    if let Some(kept) = kept {
+        tables[&PLACEMENT].change(&kept.counted, at);
+    }
+}
+
+/// Counts a program that was placed on this node in the local load until it exits.
+pub(crate) fn note_stayed(tables: &mut Tables, process: GlobalPid, own: Slot) {
+    let known = tables[&LOCAL_PROGRAMS].contains(&process)
+        || tables[&LOCAL_PROGRAMS].try_reserve(1).is_err();
+    let Ok(task) = Task::current() else { return };
+    if !known && watch(tables, process, &task).is_ok() {
+        tables[&LOCAL_PROGRAMS].push(process);
+        tables[&PLACEMENT].begin(own);
+    }
+}
+
+/// Takes a listed program that runs on this node out of its load. Ignores other processes.
+pub(crate) fn uncount_stayed(tables: &mut Tables, process: GlobalPid) {
+    let stayed = tables[&LOCAL_PROGRAMS].len();
+    tables[&LOCAL_PROGRAMS].retain(|one| *one != process);
+    if let (true, Some(own)) = (tables[&LOCAL_PROGRAMS].len() < stayed, net::own_slot()) {
+        tables[&PLACEMENT].end(own);
+    }
+}
+
+/// Frees this module's tables at unload.
+pub(crate) fn clear(tables: &mut Tables) {
+    tables[&PLACEMENT] = Placement::EMPTY;
+    tables[&LOCAL_PROGRAMS] = Vec::new();
+}

@@ -1,0 +1,180 @@
+//! Rebuilds the descriptor table of the calling process.
+
+use alloc::vec::{self, Vec};
+
+use ckpt::{
+    calls::FIRST_FREE_FD,
+    object::{
+        fd::{Earlier, FileKind, Files},
+        fs::HomeFile,
+    },
+};
+use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::Own, Errno, Result};
+
+use super::incoming::{Incoming, Member};
+use crate::{
+    job,
+    proc::object::{
+        creds,
+        fd::{fifo, io_uring, path, pipe, remote, socket, timerfd, O_PATH},
+        locks,
+    },
+};
+
+/// Opens the files of a manifest in its restore helper. A placed program gets them under their
+/// numbers. For a running process they are kept until the freeze image says which it still has.
+pub(crate) fn open_ahead(own: &Own, incoming: &Incoming, member: &Member) -> Result {
+    let files = &member.manifest.files;
+    let kinds = files.descriptions.iter();
+    if incoming.is_exec() {
+        let opened = collected(kinds.clone().map(|kind| open(incoming, kind)))?;
+        kinds.zip(&opened).try_for_each(|(kind, file)| adjust(file, kind))?;
+        return install(own, files, &opened);
+    }
+    let early = |kind| (!remote::changes_flags(kind)).then(|| open(incoming, kind)).transpose();
+    let opened = collected(kinds.map(early))?;
+    *member.prepared.lock() = opened;
+    Ok(())
+}
+
+/// Installs the table of the freeze image, once the restorer has created the kernel objects. The
+/// restorer's own descriptor `control` gets a number that is not in the table, which is returned.
+#[inline(never)]
+pub(crate) fn finish(
+    own: &Own,
+    incoming: &Incoming,
+    member: &Member,
+    files: &Files,
+    control: u32,
+) -> Result<u32> {
+    let mut table = Rebuilt {
+        incoming,
+        member,
+        prepared: core::mem::take(&mut *member.prepared.lock()),
+        remote: vec::IntoIter::default(),
+        next_created: FIRST_FREE_FD,
+        opened: Vec::new(),
+    };
+    table.opened.try_reserve_exact(files.descriptions.len())?;
+    // The exec of the image has given the helper its own credentials back.
+    own.with_creds(creds::make(own, &member.manifest.creds)?, || {
+        table.remote = remote::open_late(files, &member.manifest.files)?.into_iter();
+        files.each().try_for_each(|(first, kind)| table.add(first.fd, kind))
+    })?;
+    let (control, number) = (FileRef::of_fd(control as i32)?, files.first_unused());
+    own.close_all();
+    own.without_limits(|| {
+        own.install_at(&control, number, false)?;
+        install(own, files, &table.opened)
+    })?;
+    io_uring::map_all(own, &member.memory()?.vmas.0)?;
+    *member.locks.lock() = locks::claim(own, member.process(), &table.opened)?;
+    member.progress.lock().has_files = true;
+    member.wake.wake_all();
+    Ok(number)
+}
+
+/// The open files of a table that is being rebuilt.
+struct Rebuilt<'a> {
+    incoming: &'a Incoming,
+    member: &'a Member,
+    /// By their index in the manifest. Those that the process has closed since remain here.
+    prepared: Vec<Option<FileRef>>,
+    /// The remote files that were not opened ahead, and have yet to be added.
+    remote: vec::IntoIter<FileRef>,
+    /// The descriptor of the next object that the restorer has created.
+    next_created: u32,
+    opened: Vec<FileRef>,
+}
+
+impl Rebuilt<'_> {
+    /// Gets the next open file, whose first descriptor is `fd`.
+    fn add(&mut self, fd: u32, kind: &FileKind) -> Result {
+        let file = match kind {
+            FileKind::Shared(of) => self.earlier(*of)?,
+            FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
+            FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
+            FileKind::Fifo(it) => fifo::open(it)?,
+            FileKind::Inet(it) => {
+                job::address_of(self.incoming.process.job).ok_or(Errno::EINVAL)?.restore(it)?
+            }
+            FileKind::IoUring(it) => io_uring::fill(self.created()?, it)?,
+            FileKind::TimerFd(it) => timerfd::restore_flags(self.created()?, it)?,
+            FileKind::SocketPair(pair) => {
+                let [first, second] = socket::create(pair)?;
+                self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
+                first
+            }
+            FileKind::SocketPairEnd(end) => {
+                let creator = self.finished(end.of.member)?.unwrap_or(self.member);
+                let second = creator.second_ends.lock().remove(end.of.group);
+                second.ok_or(Errno::EINVAL)?
+            }
+            FileKind::Remote(_) if remote::is_late(fd, kind, &self.member.manifest.files) => {
+                self.remote.next().ok_or(Errno::EINVAL)?
+            }
+            _ if kind.is_created() => self.created()?,
+            _ => {
+                let index = self.member.manifest.files.prepared(fd, kind);
+                let prepared = index.and_then(|index| self.prepared.get_mut(index)?.take());
+                prepared.map_or_else(|| open(self.incoming, kind), Ok)?
+            }
+        };
+        adjust(&file, kind)?;
+        self.opened.push(file);
+        Ok(())
+    }
+
+    fn created(&mut self) -> Result<FileRef> {
+        self.next_created += 1;
+        FileRef::of_fd((self.next_created - 1) as i32)
+    }
+
+    /// A file that comes earlier in the image.
+    fn earlier(&self, of: Earlier) -> Result<FileRef> {
+        let Some(other) = self.finished(of.member)? else {
+            return self.opened.get(of.group as usize).cloned().ok_or(Errno::EINVAL);
+        };
+        other.task()?.file(other.part()?.files.number_of(of.group).ok_or(Errno::EBADF)?)
+    }
+
+    /// Waits until an earlier process has its descriptors; waiting for a later one could deadlock.
+    /// `None` if the index is this process's own.
+    fn finished(&self, index: u16) -> Result<Option<&Member>> {
+        let members = &self.incoming.members;
+        let own = members.iter().position(|it| it.process() == self.member.process());
+        if own == Some(index.into()) {
+            return Ok(None);
+        }
+        let before = members.get(..own.unwrap_or(0)).unwrap_or_default();
+        let other = before.get(usize::from(index)).ok_or(Errno::EINVAL)?;
+        self.incoming.wait(&other.wake, || other.progress.lock().has_files)?;
+        Ok(Some(other))
+    }
+}
+
+/// Opens a file that exists apart from the process.
+fn open(incoming: &Incoming, kind: &FileKind) -> Result<FileRef> {
+    match kind {
+        FileKind::Path(it) => path::open(it),
+        FileKind::Device(it) => path::open_device(it),
+        FileKind::Handle(it) => incoming.open_home_file(HomeFile { id: it.file, flags: it.flags }),
+        FileKind::Remote(it) => remote::open(it),
+        _ => Err(Errno::EINVAL),
+    }
+}
+
+/// Sets the flags that `fcntl` can change, and the position.
+fn adjust(file: &FileRef, kind: &FileKind) -> Result {
+    let Some((flags, position)) = kind.settings().filter(|(flags, _)| flags & O_PATH == 0) else {
+        return Ok(());
+    };
+    file.set_flags(flags);
+    position.filter(|it| *it != file.info().pos).map_or(Ok(()), |it| file.seek(it))
+}
+
+fn install(own: &Own, files: &Files, opened: &[FileRef]) -> Result {
+    files.fds.iter().try_for_each(|fd| {
+        own.install_at(opened.get(fd.group as usize).ok_or(Errno::EBADF)?, fd.fd, fd.cloexec)
+    })
+}

@@ -1,0 +1,21 @@
+//! The processes that have migrated to this node.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use kapi::task::keyed::Keyed;
+use netproto::GlobalPid;
+use sched_migrate::table::Table;
+
+use crate::{job::Tables, postcopy::space};
+
+/// The processes that have returned to their origin, or came as descendants.
+pub(crate) static WITHOUT_SURROGATE: Keyed<Vec<GlobalPid>> = Keyed::new(Vec::new());
+
+/// The post-copy state of each process, until it exits.
+pub(crate) static SPACES: Keyed<Table<GlobalPid, Arc<space::Target>>> = Keyed::new(Table::new());
+
+/// Frees this module's tables at unload.
+pub(crate) fn clear(tables: &mut Tables) {
+    tables[&SPACES] = Table::new();
+    tables[&WITHOUT_SURROGATE] = Vec::new();
+}

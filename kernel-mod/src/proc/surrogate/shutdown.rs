@@ -1,0 +1,41 @@
+//! Keeps the kills of this node's shutdown from being reported as ordinary exits.
+
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use netproto::Slot;
+
+use super::record::Ended;
+use crate::net;
+
+/// See [`holon_uapi::gate::GATE_ENDING`].
+static ENDING: AtomicBool = AtomicBool::new(false);
+
+/// A bit for each origin node that was not notified of an exit because of the shutdown.
+static UNTOLD: AtomicU64 = AtomicU64::new(0);
+
+const SIGKILL: i32 = 9;
+
+/// Whether this node is shutting down and killing its remaining processes.
+pub(crate) fn is_ending() -> bool {
+    ENDING.load(Ordering::SeqCst)
+}
+
+/// Whether a process was killed by this node's shutdown. Its exit is then not reported: the origin
+/// learns of it when the session ends, as it would after a power failure.
+pub(crate) fn is_lost(origin: Slot, ended: &Ended) -> bool {
+    if !is_ending() || ended.status & 0x7f != SIGKILL {
+        return false;
+    }
+    UNTOLD.fetch_or(1 << origin.get(), Ordering::SeqCst);
+    // If the shutdown was cancelled just now, the bit may never be read.
+    is_ending()
+}
+
+/// Starts or cancels a shutdown. Cancelling ends the sessions with the origins in `UNTOLD`.
+pub(crate) fn set_ending(is_ending: bool) {
+    ENDING.store(is_ending, Ordering::SeqCst);
+    if !is_ending {
+        let untold = UNTOLD.swap(0, Ordering::SeqCst);
+        Slot::all().filter(|slot| untold & 1 << slot.get() != 0).for_each(net::end_session);
+    }
+}

@@ -1,0 +1,101 @@
+//! The snapshot of a process tree.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use ckpt::object::process_state::Zombie;
+use kapi::{fd::file_ref::FileRef, fs::client, task::Task, Result};
+use netproto::{GlobalPid, Pid};
+use sched_migrate::eligible::Fact;
+
+use super::{process::Survey, sharing::Sharing};
+use crate::job::address::JobAddress;
+
+/// One process of a tree, with its threads and its zombie children.
+pub(crate) struct Member {
+    pub(crate) process: GlobalPid,
+    /// 0 for the root of the tree.
+    pub(crate) parent: Pid,
+    pub(crate) task: Task,
+    /// All its threads, by ascending ID.
+    pub(crate) threads: Vec<(Pid, Task)>,
+    pub(crate) zombies: Vec<Zombie>,
+    pub(crate) survey: Survey,
+    /// Its process group lies within the tree, and the leader has exited.
+    pub(crate) is_group_leaderless: bool,
+    /// Its GID is none of the groups of the job's user.
+    pub(crate) has_foreign_group: bool,
+}
+
+/// A snapshot of a process tree.
+#[derive(Default)]
+pub(crate) struct Members {
+    /// The root comes first, and parents come before their children.
+    pub(crate) all: Vec<Member>,
+    pub(crate) sharing: Sharing,
+    /// A descendant was forking, executing or exiting, so it is missing or incomplete.
+    pub(crate) is_partial: bool,
+    /// All threads were parked, so that they held no references and changed nothing.
+    pub(crate) is_frozen: bool,
+    /// An earlier freeze of this move has found no other writer of the files that the tree maps.
+    pub(crate) were_writers_counted: bool,
+    /// Nobody has asked for the move, so the processes must not notice it.
+    pub(crate) is_automatic: bool,
+    /// The target becomes the job's home, so nothing may stay behind.
+    pub(crate) is_relocation: bool,
+    /// A problem with the structure of the tree, and the descendant that it concerns.
+    pub(crate) shape: Option<(Fact, i32)>,
+    /// The user who asked for the move. None if the root of the tree itself needs to go home.
+    pub(crate) requester: Option<u32>,
+    /// It has to go home, where its writable mappings can follow it despite other writers.
+    pub(crate) takes_stores: bool,
+    /// This node is the job's home.
+    pub(crate) is_at_home: bool,
+    /// The job is balanced.
+    pub(crate) is_balanced: bool,
+    /// The root has come from another node, and has its surrogate there.
+    pub(crate) has_surrogate: bool,
+    /// The job's own IP address, and whether that moves with the tree.
+    pub(crate) address: Option<Arc<JobAddress>>,
+    pub(crate) takes_address: bool,
+    /// Away from home, the process group that stands for that of the root's surrogate.
+    pub(crate) former_group: Option<Pid>,
+}
+
+impl Member {
+    /// For [`Trouble::culprit`].
+    pub(crate) fn culprit(&self) -> i32 {
+        if self.parent == Pid(0) {
+            0
+        } else {
+            self.task.pid_here()
+        }
+    }
+}
+
+impl Members {
+    /// Marks the snapshot as that of a frozen tree.
+    pub(crate) fn frozen(self) -> Self {
+        Self { is_frozen: true, ..self }
+    }
+
+    /// Whether anything outside the tree uses an open file. While the tree runs, its own system
+    /// calls hold references too, so only the descriptors of the job's other processes count.
+    pub(crate) fn is_used_outside(&self, file: &FileRef) -> bool {
+        let is_found = || self.all.first().is_some_and(|head| file.is_open_outside(&head.task));
+        !self.sharing.is_alone(file) && (self.is_frozen || is_found())
+    }
+
+    /// Whether the root's task stays on the job's home, where it keeps its PID and its System V
+    /// semaphore adjustments, and becomes the process again after a return.
+    pub(crate) fn leaves_surrogate_at_home(&self) -> bool {
+        self.is_at_home && !self.is_relocation && !self.has_surrogate
+    }
+
+    /// Whether this node alone may store to a file of holonfs, and a process outside the tree does.
+    pub(crate) fn has_outside_storer(&self, file: &FileRef) -> Result<bool> {
+        let (Some(open), Some(head)) = (client::open_of(file), self.all.first()) else {
+            return Ok(false);
+        };
+        Ok(open.sole_storers()?.iter().any(|other| !other.goes_with(&head.task)))
+    }
+}
