@@ -1,14 +1,19 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /*
- * The seam for memory that lives on another node: a pool of pages that the
- * processor cannot reach, putting such pages where a process expects its own,
- * bringing them back, and reading the pages of a process that has left.
+ * The interface between Rust and the memory management shims. Included by kpi.h.
  *
- * A page of the pool carries a tag: what to ask for, and whom.  The shim keeps
- * it and hands it back; only the callers above know what it means.  Tag 0 is
- * "no page".
+ * A page whose data is on another node is represented by a "device page": a MEMORY_DEVICE_PRIVATE
+ * page from the module's pool, with no memory behind it. The kernel handles fork, mremap and munmap
+ * for it as for any anonymous page, and calls the module when it is accessed or freed. Post-copy
+ * inserts device pages into a restored process, and remote swap migrates resident pages to them.
+ * Both migrate them to RAM when the data arrives.
  *
- * Included by kpi.h, which has the integer types.
+ * Every device page has a 64-bit "tag", which tells the Rust code where the data is. The shims do
+ * not interpret tags, except that 0 means none. Callers hold no reference to a device page. They
+ * remember its PFN ("frame") and its tag, and the tag reveals whether the PFN has been reused.
+ *
+ * Unless noted otherwise, a function that is given an mm_struct needs an mm_users reference, takes
+ * the mmap lock itself and may sleep.
  */
 #ifndef HOLON_KPI_MM_H
 #define HOLON_KPI_MM_H
@@ -18,204 +23,205 @@ struct task_struct;
 struct page;
 
 #define KPI_PAGE_SIZE 4096
-/* Most pages in one call to insert, bring back or peek. */
+/* The maximum number of pages in a batch, which is also the size of a huge page. */
 #define KPI_MM_BATCH_MAX 512
 
-/* What a page of a process that has left turned out to be. */
-#define KPI_PEEK_DATA 0 /* its content is in the page returned */
-#define KPI_PEEK_ZERO 1 /* never written: reads as zeros */
-#define KPI_PEEK_UNAVAILABLE 2 /* not to be had, or not anonymous memory */
-#define KPI_PEEK_STABLE 3 /* as DATA; while referenced, only its own process's tasks change it */
-#define KPI_PEEK_PENDING 4 /* elsewhere, or on a disk: it is on its way */
+/* The results of kpi_mm_peek() for one page. */
+#define KPI_PEEK_DATA 0 /* the returned page holds the data */
+#define KPI_PEEK_ZERO 1 /* the shared zero page */
+#define KPI_PEEK_UNAVAILABLE 2 /* unreadable, or not in an ordinary private mapping */
+#define KPI_PEEK_STABLE 3 /* like DATA, but anonymous, and neither KSM nor pinned */
+#define KPI_PEEK_PENDING 4 /* being read from a disk or another node; retry later */
 
-/* One batch of pages to put into a process. */
+/* The arguments of kpi_mm_insert(). */
 struct kpi_insert {
 	struct mm_struct *mm;
 	u64 start;	/* user address, page aligned */
 	u64 pages;	/* at most KPI_MM_BATCH_MAX */
 	u64 tag_first;	/* page i gets tag_first + i */
-	u32 replace;	/* also where a private page is already */
-	u32 huge;	/* as one huge page, or not at all: KPI_MM_BATCH_MAX pages, aligned */
-	u32 pool_empty;	/* out: the pool ran empty, the rest was not tried */
+	u32 replace;	/* replace existing anonymous pages as well as holes */
+	u32 huge;	/* insert one huge page or nothing; needs a full, aligned batch */
+	u32 pool_empty;	/* out: the pool ran out before the end of the batch */
 	u64 *src, *dst;	/* scratch, KPI_MM_BATCH_MAX entries each */
-	u64 *pfn;	/* out: pool frame of page i, 0 if it did not go in */
-	u64 allocated;	/* out: pages taken out of the pool, each in place or given up */
+	u64 *pfn;	/* out: the PFN of device page i, or 0 if it was not inserted */
+	u64 allocated;	/* out: device pages allocated, including those freed again */
 };
 
-/* One batch of pool pages to replace by real ones. */
+/* The arguments of kpi_mm_swap_in(). */
 struct kpi_swap_in {
 	u64 pages;	/* at most KPI_MM_BATCH_MAX */
-	const u64 *pfn;	/* pool frames */
-	const u64 *tag;	/* what each frame must still be */
-	struct page **page; /* filled pages; taken (NULL) where used */
+	const u64 *pfn;	/* the device pages to replace */
+	const u64 *tag;	/* the expected tag of each */
+	struct page **page; /* the replacements; consumed entries are set to NULL */
 	u64 *src, *dst;	/* scratch, KPI_MM_BATCH_MAX entries each */
 };
 
-/* A huge page of the pool, and an ordinary one for it. */
+/* The arguments of kpi_mm_swap_in_huge() and kpi_mm_split(). */
 struct kpi_huge_args {
-	u64 pfn;	/* of its first frame */
-	u64 tag;	/* what that must still be */
-	struct page *page; /* the first of a filled huge page; taken (NULL) if used */
+	u64 pfn;	/* the head of a huge device page */
+	u64 tag;	/* its expected tag */
+	struct page *page; /* the replacement, for swap-in only; set to NULL if consumed */
 	u64 *src, *dst;	/* scratch, KPI_MM_BATCH_MAX entries each */
 };
 
-/* What a frame of the pool is the first of. */
-#define KPI_FRAME_SINGLE 0 /* a page */
-#define KPI_FRAME_HUGE 1   /* a huge page, whole wherever it is mapped */
-#define KPI_FRAME_PTE_MAPPED 2  /* a huge page of which parts are mapped */
+/* The results of kpi_frame_kind(). */
+#define KPI_FRAME_SINGLE 0 /* not the head of a huge page */
+#define KPI_FRAME_HUGE 1   /* a huge page that is mapped only by PMDs */
+#define KPI_FRAME_PTE_MAPPED 2  /* a huge page with at least one PTE mapping */
 
-/* Most pages in one batch that goes out. */
+/* The maximum number of pages in a batch for eviction or fault-around. */
 #define KPI_SWAP_MAX 32
 
-/* One batch of a process's pages that goes out, in ascending addresses. */
+/* A batch of pages to evict from one address space, sorted by address. */
 struct kpi_evict {
 	struct mm_struct *mm;
 	u64 pages;	/* at most KPI_SWAP_MAX */
 	u64 addr[KPI_SWAP_MAX];
-	void *copy[KPI_SWAP_MAX]; /* each a whole page: the content as it was looked at */
-	u64 tag[KPI_SWAP_MAX]; /* what page i is to carry; 0: it is not to go */
-	u32 drain;	/* also what each processor has to let go of first */
-	u32 evicted;	/* out: one bit per page that a pool page has replaced */
-	u64 pfn[KPI_SWAP_MAX]; /* out: the frame of that */
+	void *copy[KPI_SWAP_MAX]; /* page-sized buffers, filled by kpi_mm_copy_out() */
+	u64 tag[KPI_SWAP_MAX]; /* the tag for device page i, or 0 to skip the page */
+	u32 drain;	/* include pages that need lru_add_drain_all() */
+	u32 evicted;	/* out: bit i is set if page i was evicted */
+	u64 pfn[KPI_SWAP_MAX]; /* out: the device page that replaced it */
 	u64 src[KPI_SWAP_MAX], dst[KPI_SWAP_MAX]; /* scratch */
 };
 
-/* What is in 2 MiB of an address space: a bit per page. */
+/* The result of scanning an aligned range of 2 MiB, with one bit per page. */
 #define KPI_REGION_WORDS 8
 struct kpi_region {
 	u64 start;			/* user address */
-	u64 evictable[KPI_REGION_WORDS];	/* may go out */
-	u64 accessed[KPI_REGION_WORDS];	/* of these: since the last call */
+	u64 evictable[KPI_REGION_WORDS];
+	u64 accessed[KPI_REGION_WORDS];	/* evictable, and accessed since the last scan */
 };
 
-/* A process whose pages may go out. */
+/* A process that is eligible for remote swap. */
 struct kpi_process {
-	struct mm_struct *mm;	/* grabbed */
-	void *pid_ns;		/* to be compared, no more */
-	u32 pid;		/* in the first pid namespace */
+	struct mm_struct *mm;	/* holds an mmgrab() reference */
+	void *pid_ns;		/* holds no reference; only for comparison */
+	u32 pid;		/* in the initial PID namespace */
 	u32 pad;
 };
 
-/* A fault on a page of the pool, while it is being answered. */
+/* A fault on a device page. Valid for the duration of kapi_mm_page_fault(). */
 struct kpi_fault {
-	u64 tag;	/* what the page carries */
-	u64 addr;	/* user address */
-	u64 mm;		/* a number of the address space */
-	void *vmf;	/* the shim's */
-	u32 nowait;	/* the task must not wait: the access is tried again later */
+	u64 tag;	/* the tag of the device page */
+	u64 addr;	/* user address, page aligned */
+	u64 mm;		/* the address of the mm_struct, as an identifier */
+	void *vmf;	/* struct vm_fault */
+	u32 nowait;	/* FAULT_FLAG_RETRY_NOWAIT */
 	u32 unlocked;	/* kpi_fault_unlock() was called */
 };
 
-/* What came of putting a page in. */
-#define KPI_INSTALL_DONE 0 /* it is in place; its reference is used up */
-#define KPI_INSTALL_STALE 1 /* the pool's page is not there any more */
-#define KPI_INSTALL_BUSY 2 /* somebody refers to the pool's page, for a moment */
+/* The results of kpi_fault_install(). */
+#define KPI_INSTALL_DONE 0 /* the page is mapped, and the caller's reference is consumed */
+#define KPI_INSTALL_STALE 1 /* the address no longer maps the device page */
+#define KPI_INSTALL_BUSY 2 /* migration failed, usually because of a transient reference */
 
-/* Fault-around: pages beside one that was faulted on, in ascending addresses. */
+/* Pages to install near a faulting address, sorted by address. */
 struct kpi_fault_around {
 	u64 pages;	/* at most KPI_SWAP_MAX */
 	u64 addr[KPI_SWAP_MAX];
 	u64 tag[KPI_SWAP_MAX];
-	struct page *page[KPI_SWAP_MAX]; /* filled */
+	struct page *page[KPI_SWAP_MAX]; /* the replacements; consumed entries are set to NULL */
 };
 
-/* What the pool holds. */
 struct kpi_pool_stat {
 	u64 chunks;
 	u64 pages;
 	u64 used;
 };
 
-/* A mapping, as far as this seam needs to know. */
+/* The bounds of a VMA and the kind of memory behind it. */
 struct kpi_vma_range {
 	u64 start, end;	/* user addresses */
-	u32 anon;	/* plain anonymous memory */
-	u32 cow;	/* private file memory that may hold written pages */
-	u32 special;	/* neither is possible here (device, shared, huge) */
+	u32 anon;	/* private anonymous memory */
+	u32 cow;	/* a private file mapping that may contain COW copies */
+	u32 special;	/* shared, DAX, hugetlb or VM_SPECIAL */
 	u32 pad;
 };
 
-/* What is in a part of an address space. */
+/* The pages of a range that match a query. */
 struct kpi_page_bitmap {
-	u64 bits[KPI_MM_BATCH_MAX / 64]; /* one per page: an anonymous page is there */
-	u64 huge;	/* how many of these are of huge pages */
+	u64 bits[KPI_MM_BATCH_MAX / 64]; /* one bit per page */
+	u64 huge;	/* the number of matching pages that are PMD-mapped */
 };
 
-/* A run of pages. */
+/* A range of consecutive pages. */
 struct kpi_run {
 	u64 start;	/* user address */
 	u64 pages;
 };
 
-/* --- pool (mm/pool.c, mm/pool_chunk.c) --- */
-/* Adds a chunk of `bytes` (a multiple of 2 MiB).  May sleep. */
+/* --- the pool of device pages (mm/pool.c, mm/pool_chunk.c) --- */
+/* Adds a chunk that represents `bytes` of memory, a multiple of 2 MiB. May sleep. */
 int kpi_pool_grow(u64 bytes);
 void kpi_pool_stat(struct kpi_pool_stat *out);
-/* Gives all chunks back; -EBUSY while a page is in use. */
+/* Frees all chunks, or returns -EBUSY if a page is in use. Must not race with other pool calls. */
 int kpi_pool_exit(void);
-/* What a frame of the pool carries now; 0 if nothing, or not a frame of the pool. */
+/* Returns the current tag of a PFN, or 0 if it is free or outside the pool. */
 u64 kpi_frame_tag(u64 pfn);
-/* KPI_FRAME_...: as it seems now. */
+/* Returns a KPI_FRAME_* value. This is only a hint, as the page is not locked. */
 u32 kpi_frame_kind(u64 pfn);
 
-/* --- putting pages in (mm/insert.c) --- */
+/* --- inserting device pages (mm/insert.c) --- */
 /*
- * Works on the mapping at in->start and stops at its end.  Returns how many
- * pages it looked at (pfn[] says which went in), or -errno: -EINVAL where no
- * such page can live, -EINTR when killed.
+ * Inserts device pages from in->start on, and stops at the end of that VMA. Returns the number of
+ * valid entries in in->pfn, -EINVAL if the range cannot hold device pages, or -EINTR on a fatal
+ * signal.
  */
 long kpi_mm_insert(struct kpi_insert *in);
-/* Whether huge pages may be inserted: into the caller's own, if the kernel gives it one. */
+/* Must return true before huge pages are inserted. Fails unless `mm` is current->mm. */
 bool kpi_mm_prepare_huge(struct mm_struct *mm);
 /*
- * Gives a range of a private file mapping its own pages, in a process that is being restored. They
- * may be zero-filled, so the caller must replace them, even if only some could be created.
+ * Breaks COW in a range of a private file mapping, because migrate_vma cannot fill holes there. The
+ * new pages may be zero-filled instead of copied, so the caller must replace them, even if the call
+ * fails partway. Only for a process that is being restored. Returns `pages` or -errno.
  */
 long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages);
 
-/* --- bringing pages back (mm/swap_in.c) --- */
-/* Returns how many pages were replaced, or -errno. */
+/* --- swap-in without a fault (mm/swap_in.c) --- */
+/* Replaces order-0 device pages in all their mappings. Returns the number replaced, or -errno. */
 long kpi_mm_swap_in(struct kpi_swap_in *batch);
 /*
- * As kpi_mm_swap_in(), of a huge page: 1 if it was replaced, 0 if not, 2 if there
- * are other references to the ordinary one.
+ * Replaces a huge device page. Returns 1 on success, 0 if it could not be migrated, 2 if the
+ * caller's is not the only reference to huge->page, or -errno.
  */
 int kpi_mm_swap_in_huge(struct kpi_huge_args *huge);
 /*
- * Takes a huge page of the pool apart that is mapped here, so that its pages can
- * be replaced one by one.  0 if it was tried, -ENOENT if it is not here, -EAGAIN
- * if the address space is being changed.
+ * Splits a huge device page through its mappings in `mm`. Returns 0 if it is no longer huge
+ * afterwards, and -EAGAIN if the mmap lock is contended. Returns -ENOENT if the PFN and tag name no
+ * huge page, or if it could not be split, for example because `mm` does not map it.
  */
 int kpi_mm_split(struct mm_struct *mm, struct kpi_huge_args *huge);
 
-/* --- pages that go out (mm/evict.c, mm/evict_scan.c) --- */
+/* --- eviction (mm/evict.c, mm/evict_scan.c, mm/evict_tasks.c, mm/compress.c) --- */
 /*
- * Copies pages as they are now, while their process runs.  One bit for each
- * that was copied: an anonymous page of the process's own that nobody holds.
- * -EAGAIN if the address space is being changed.
+ * The first pass of eviction: copies the evictable pages of the batch without unmapping them.
+ * Returns a mask of the copied pages, or -EAGAIN if the mmap lock is contended.
  */
 long kpi_mm_copy_out(struct kpi_evict *batch);
 /*
- * Takes the pages away from their process that still are what was copied and
- * were not touched since.  With 0 the address space is locked
- * until kpi_mm_evict_end(), and nobody can have seen the pool's pages before.
- * -EAGAIN as above.
+ * The second pass: migrates to device pages those pages whose accessed bit is clear and that still
+ * equal their copies. Returns -EAGAIN if the mmap lock is contended.
+ *
+ * After a return of 0, the same task must call kpi_mm_evict_end(). Until then it holds the mmap
+ * read lock and the page locks, and the PTEs are migration entries. The caller can therefore record
+ * the result before any of the evicted pages is faulted on or freed.
  */
 int kpi_mm_evict_begin(struct kpi_evict *batch);
 void kpi_mm_evict_end(struct kpi_evict *batch);
 
-/* What packing needs to work with, in bytes; aligned as a u64. */
+/* The size in bytes of the compressor's workspace, which must be aligned like a u64. */
 #define KPI_LZ4_WORKSPACE_LEN 16416
 
-/* Packs a page into at most len bytes: how many it took; 0 if they are too few. */
+/* Returns the compressed length, or 0 if it would exceed `len` or the kernel lacks LZ4. */
 size_t kpi_page_compress(const u8 *page, u8 *out, size_t len, void *workspace);
-/* Makes the page again; false if that is not what the bytes are. */
+/* Returns false unless the data decompresses to exactly one page. */
 bool kpi_page_decompress(const u8 *data, size_t len, u8 *page);
 
 /*
- * Looks at up to `max` pieces of 2 MiB, aligned, from `start` on that have pages,
- * and forgets who was touched.  Returns how many; *next is where to go on, ~0 at
- * the end.  -EAGAIN as above.
+ * Reports up to `max` regions with evictable pages, from `start` on, and clears the accessed bits
+ * of those pages. Returns the number of regions, or -EAGAIN if the mmap lock is contended. Sets
+ * *next to the address at which to resume, or to ~0 at the end of the address space.
  */
 long kpi_mm_scan_regions(struct mm_struct *mm, u64 start, struct kpi_region *out, u64 max,
 			 u64 *next);
@@ -228,113 +234,122 @@ struct kpi_mm_owner {
 	u8 comm[16];
 };
 
-/* Describes the process that has this address space, or leaves `out` as it is if none has. */
+/* Describes a process that uses this address space. Leaves `out` unchanged if there is none. */
 void kpi_mm_find_owner(u64 mm, struct kpi_mm_owner *out);
 /* Fills `out` and returns true if the pages of the task's process may be swapped out. */
 bool kpi_process_get(struct task_struct *task, struct kpi_process *out);
-/* The processes of this machine, `max` at most: how many. */
+/* Lists up to `max` processes for which kpi_process_get() succeeds, and returns their number. */
 long kpi_processes(struct kpi_process *out, u64 max);
 
 /* --- out of memory (mm/oom.c) --- */
-/* From here to the end kapi_mm_oom() is called before a process is killed for memory. */
+/* Registers an OOM notifier that calls kapi_mm_oom(). Unregistering waits for running calls. */
 int kpi_oom_register(void);
 void kpi_oom_unregister(void);
 /* Whether an exited process still has its memory, because of a pin by kpi_mm_try_get(). */
 bool kpi_oom_is_exit_pending(void);
 void kpi_oom_clear_pins(void); /* at unload */
 
-/* --- reading the memory of a process that has left (mm/read_pages.c) --- */
+/* --- reading pages, and references to an mm_struct (mm/read_pages.c, mm/oom.c) --- */
 /*
- * Takes a reference on each page found: page[i] with KPI_PEEK_DATA or _STILL in what[i].
- * Waits for none.  Returns 0, or -errno if none could be looked at.
+ * Looks up pages without waiting for I/O, and stores a KPI_PEEK_* value in each kind[i]. For DATA
+ * and STABLE, the caller receives a reference to page[i]. Returns 0, or -EINTR on a fatal signal.
  */
 int kpi_mm_peek(struct mm_struct *mm, u64 start, u64 pages,
 		struct page **page, u8 *kind);
 void kpi_mm_get(struct mm_struct *mm);
 void kpi_mm_put(struct mm_struct *mm); /* may sleep */
-void kpi_mm_put_async(struct mm_struct *mm); /* its mappings go elsewhere, not here */
-/* Keeps the structure only, not the mappings; kpi_mm_try_get() fails when these are gone. */
+void kpi_mm_put_async(struct mm_struct *mm); /* undoes kpi_mm_try_get(); does not sleep */
+/* mmgrab(), mmdrop() and mmget_not_zero(). An mm_count reference is enough for these. */
 void kpi_mm_grab(struct mm_struct *mm);
 void kpi_mm_drop(struct mm_struct *mm);
 bool kpi_mm_try_get(struct mm_struct *mm);
 struct mm_struct *kpi_mm_current(void);
 
 /* --- faults (mm/page_fault.c) --- */
-/* A page for the content: at the access's first try NULL unless there is one at once. */
+/*
+ * Allocates a page under the VMA's NUMA policy, or returns NULL. Enters direct reclaim only if the
+ * fault is a retry and may wait.
+ */
 struct page *kpi_fault_alloc_page(const struct kpi_fault *fault);
-/* Has a filled page take the place of the pool's: KPI_PUT_... */
+/* Replaces the faulting device page with `page`. Returns a KPI_INSTALL_* value. */
 int kpi_fault_install(const struct kpi_fault *fault, struct page *page);
 /*
- * Lets go of the page's lock, and of the address space's where the kernel locks it
- * anew for another try.  From then on nothing else may be asked about the fault.
+ * Unlocks the device page, and drops the mmap lock if the fault has FAULT_FLAG_ALLOW_RETRY. The
+ * fault must not be passed to any function afterwards. Not allowed if fault->nowait is set, because
+ * the kernel then assumes that the mmap lock is still held.
  */
 void kpi_fault_unlock(struct kpi_fault *fault);
-/* Sleeps for a moment, but for who is to die. */
+/* Sleeps killably for one jiffy. */
 void kpi_fault_sleep_tick(void);
-/* Sleeps for some microseconds: others are to let go of the page. */
+/* Sleeps for 50 to 100 microseconds, so that other tasks can drop their page references. */
 void kpi_fault_backoff(void);
-/* Whether the calling task ends, and must not wait for memory. */
+/* Whether the current task has a fatal signal pending, is exiting or is dumping core. */
 bool kpi_fault_is_dying(void);
 
-/* --- fault-around: pages beside one that was faulted on (mm/fault_around.c) --- */
-/* What the pages of the pool at other addresses of the same mapping carry; 0: there is none. */
+/* --- fault-around (mm/fault_around.c) --- */
+/*
+ * Reads the tags at up to KPI_SWAP_MAX addresses. The tag is 0 for an address that is outside the
+ * faulting VMA or has no PTE for a device page.
+ */
 void kpi_fault_tags(const struct kpi_fault *fault, const u64 *addr, u64 *tag, u64 count);
 /*
- * Of pages of this address space, at most KPI_SWAP_MAX: one bit for each that
- * is here, and one for each of these that was touched since it was put in.
+ * Reads the present and accessed bits of up to KPI_SWAP_MAX PTEs in the faulting address space,
+ * without clearing them. Bit i of each mask describes addr[i].
  */
 void kpi_fault_accessed(const struct kpi_fault *fault, const u64 *addr, u64 count, u32 *present,
 			u32 *accessed);
 /*
- * Puts filled pages where pages of the pool with these tags are, in the mapping
- * of the fault.  Gives how many; those are NULL in `page` then.
+ * Replaces device pages in the faulting VMA, provided that they have the expected tags. Returns the
+ * number replaced, or -EINVAL if the batch is too large.
  */
 long kpi_fault_install_around(const struct kpi_fault *fault, struct kpi_fault_around *around);
 
 /* --- pages (mm/page.c) --- */
-/* NULL unless there is memory at once. */
+/* Does not enter direct reclaim. */
 struct page *kpi_page_alloc_nowait(void);
 struct page *kpi_page_alloc(void);
-/* Memory that nothing hangs on: others' is not paged out hard for it. */
+/* Allocates an unmovable page with __GFP_NORETRY, which never invokes the OOM killer. */
 struct page *kpi_page_alloc_noretry(void);
-/* The first of a huge page's pages: NULL unless there is a whole one without much ado. */
+/* Returns the head of a new huge page, or NULL if light reclaim and compaction yield none. */
 struct page *kpi_page_alloc_huge(void);
-/* One of its pages, with a reference. */
+/* Returns a subpage of a huge page, and takes a reference to the folio. */
 struct page *kpi_page_get_subpage(struct page *page, u64 index);
 void kpi_page_get(struct page *page);
 void kpi_page_put(struct page *page);
 void *kpi_page_addr(struct page *page);
 void kpi_page_zero(struct page *page);
 
-/* --- where a process has pages (mm/pagemap.c) --- */
-/* The first mapping that ends above addr: 1, or 0 if there is none. */
+/* --- page table queries (mm/pagemap.c) --- */
+/* Describes the first VMA that ends above `addr`. Returns 1, 0 if there is none, or -EINTR. */
 int kpi_mm_find_vma(struct mm_struct *mm, u64 addr, struct kpi_vma_range *out);
 /*
- * Runs within [start, end) whose page tables are not empty, `max` at most.
- * Returns their number; *next is where to go on (== end when done).
+ * Reports up to `max` runs in [start, end) whose PMD entries are not empty, within the VMA that
+ * contains `start`. Returns their number or -EINTR, and sets *next to the address at which the walk
+ * stopped, or to `end` if `start` is unmapped.
  */
 long kpi_mm_populated(struct mm_struct *mm, u64 start, u64 end,
 		      struct kpi_run *out, u64 max, u64 *next);
-/* At most KPI_MM_BATCH_MAX pages. */
+/* Finds the anonymous pages, resident or not, in a range of up to KPI_MM_BATCH_MAX pages. */
 int kpi_mm_anon_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_page_bitmap *out);
-/* Likewise for the pages of files. */
+/* Likewise for page cache pages that are mapped by PTEs. */
 int kpi_mm_file_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_page_bitmap *out);
-/* For each page the tag of the page of the pool that stands there, or 0. */
+/* Stores the tag of each device page in the range, and 0 for all other pages. */
 int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag);
-/* Nonzero if some of its pages are in swap. */
+/* Returns nonzero if the address space has pages in the kernel's own swap. */
 int kpi_mm_swapped(struct mm_struct *mm);
 
-/* --- called by the shim (kapi/src/mm/page.rs, rswap.rs) --- */
+/* --- callbacks into Rust (kapi/src/mm/page.rs, kapi/src/mm/evict.rs) --- */
 /*
- * A process needs this page now: puts it in, or lets go and has it come.  0: the
- * access is to be tried again.  Else -errno: the page is lost (-EIO), the task is to
- * die (-EINTR), it ends and there is no memory (-ENOMEM), or the page is on its way
- * and the task must not wait (-EAGAIN).  May sleep.
+ * Handles a fault on a device page: installs the data, or unlocks the fault and waits for it.
+ * Returns 0 to repeat the access, -EAGAIN if a nowait fault would have to wait, or -ENOMEM if a
+ * dying task finds no memory. Any other error, such as -EIO for a lost page or -EINTR for a fatal
+ * signal, becomes VM_FAULT_SIGBUS. The result is ignored if the mmap lock was dropped, since the
+ * fault must then be retried. May sleep.
  */
 int kapi_mm_page_fault(struct kpi_fault *fault);
-/* How many pages were made free; with none a process is killed.  May sleep. */
+/* Returns the number of pages freed. A nonzero result averts the OOM kill. May sleep. */
 u64 kapi_mm_oom(void);
-/* Pages of the pool were given up by their last user, page i with tag + i.  Must not sleep. */
+/* Reports that the device pages with tags [tag, tag + pages) were freed. Must not sleep. */
 void kapi_mm_pages_freed(u64 tag, u64 pages);
 
 #endif

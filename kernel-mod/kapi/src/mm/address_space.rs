@@ -1,4 +1,4 @@
-//! Address spaces: putting pages of the pool into them, reading them, and where they have pages.
+//! Address spaces: inserting device pages, reading pages and querying page tables.
 
 use core::ptr::NonNull;
 
@@ -10,99 +10,99 @@ use crate::{
     raw,
 };
 
-/// A process's address space, kept alive with all its mappings.
+/// A reference that keeps an address space and its mappings alive. Dropping it may sleep.
 ///
 /// # Invariants
-/// `raw` is an address space that we have a user's reference to.
+/// This value owns one `mm_users` reference to `raw`.
 pub struct Mm {
     raw: NonNull<raw::mm_struct>,
 }
 
-// SAFETY: address spaces have locks of their own; the reference may be given up by any task.
+// SAFETY: any task may call `mmput`.
 unsafe impl Send for Mm {}
-// SAFETY: as above.
+// SAFETY: the shims take the kernel's locks for every access that needs them.
 unsafe impl Sync for Mm {}
 
-/// A mapping.
+/// The bounds of a VMA and the kind of memory behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Area {
-    /// First address.
+    /// The start address.
     pub start: u64,
-    /// Address behind it.
+    /// The end address, exclusive.
     pub end: u64,
-    /// What it is.
+    /// The kind of memory.
     pub kind: AreaKind,
 }
 
-/// What kind of memory a mapping is.
+/// The kind of memory behind a VMA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AreaKind {
-    /// Anonymous.
+    /// Private anonymous memory.
     Anon,
-    /// A file's, private, with pages that may have been written.
+    /// A private file mapping that may contain copy-on-write pages.
     Written,
-    /// A file's, private, never written.
+    /// A private file mapping that was never written to.
     Clean,
-    /// Shared, of a device, of huge pages: no page of the pool can be there.
+    /// A shared, DAX, hugetlb or `VM_SPECIAL` mapping, which cannot hold device pages.
     Special,
 }
 
-/// A run of pages.
+/// A range of consecutive pages.
 pub type Run = raw::kpi_run;
 
-/// What a page of an address space is.
+/// The result of [`Mm::peek`] for one page.
 pub enum Peeked {
-    /// It has content.
+    /// The page is resident.
     Data(PeekedPage),
-    /// It was never written.
+    /// The address maps the shared zero page.
     Zero,
-    /// It is on its way here: it can be had later.
+    /// The page must first be read from a disk or another node. Retry later.
     Later,
-    /// It can't be had.
+    /// The page is unreadable, or not in an ordinary private mapping.
     Gone,
 }
 
-/// What is in a part of an address space.
+/// The pages of a range that match a query.
 pub struct Present {
     raw: raw::kpi_page_bitmap,
 }
 
 impl Present {
-    /// Whether the page at an offset is there, and anonymous.
+    /// Whether the page at `offset`, counted in pages from the start of the range, matches.
     pub fn has(&self, offset: u64) -> bool {
         let word = self.raw.bits.get((offset / 64) as usize);
         word.is_some_and(|word| (word >> (offset % 64)) & 1 != 0)
     }
 
-    /// How many pages are of huge ones.
+    /// The number of matching pages that are mapped as part of a huge page.
     pub fn huge(&self) -> u64 {
         self.raw.huge
     }
 }
 
-/// How pages of the pool are to be put in.
+/// Where [`Mm::insert`] inserts device pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
-    /// Over holes.
+    /// Fill holes only.
     Holes,
-    /// Over holes and private pages.
+    /// Fill holes and replace anonymous pages.
     Replace,
-    /// As one huge page, [`BATCH_MAX`] pages and aligned, where there is nothing; or not at all.
+    /// Fill an aligned hole of [`BATCH_MAX`] pages with one huge page, or insert nothing.
     Huge,
 }
 
-/// What came of putting one batch in.
+/// The result of [`Mm::insert`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inserted {
-    /// Pages that were looked at; less than asked for at the end of a mapping.
+    /// The number of pages examined, which is less than requested if the VMA ends first.
     pub looked_at: u64,
-    /// Pages that the pool gave for it: each is in place or was given up again.
+    /// The number of device pages allocated, including those that were freed again.
     pub taken: u64,
-    /// The pool ran empty: the rest was not tried.
+    /// Whether the pool ran out before the end of the batch.
     pub dry: bool,
 }
 
-/// Scratch memory for putting pages in.
+/// Scratch arrays for [`Mm::insert`], all of the same length.
 pub struct InsertBatch {
     src: Vec<u64>,
     dst: Vec<u64>,
@@ -110,7 +110,7 @@ pub struct InsertBatch {
 }
 
 impl InsertBatch {
-    /// Allocates room for `pages` pages, but at most for [`BATCH_MAX`].
+    /// Allocates arrays for `pages` pages, capped at [`BATCH_MAX`].
     pub fn new(pages: u64) -> Result<Self> {
         if crate::fault_injection::is_due() {
             return Err(Errno::ENOMEM);
@@ -123,7 +123,7 @@ impl InsertBatch {
         usize::try_from(pages).ok().filter(|len| *len <= self.src.len()).ok_or(Errno::EINVAL)
     }
 
-    /// Of the last batch: the pool's frame that is in place of each page, or 0.
+    /// The frame of each device page of the last insertion, or 0 where none was inserted.
     pub fn frames(&self, scanned: u64) -> &[u64] {
         let len = usize::try_from(scanned).map_or(BATCH_MAX, |len| len.min(BATCH_MAX));
         self.frames.get(..len).unwrap_or_default()
@@ -139,7 +139,7 @@ fn batch_len(pages: u64) -> Result<usize> {
 
 impl Mm {
     /// # Safety
-    /// `raw` is null or an address space with a user's reference, which is given up.
+    /// `raw` must be null, or the caller must transfer an `mm_users` reference to it.
     pub(crate) unsafe fn from_raw(raw: *mut raw::mm_struct) -> Option<Self> {
         NonNull::new(raw).map(|raw| Self { raw })
     }
@@ -148,30 +148,30 @@ impl Mm {
         self.raw.as_ptr()
     }
 
-    /// The calling task's; none for a kernel thread.
+    /// The current task's address space, or `None` if it has none.
     pub fn current() -> Option<Self> {
-        // SAFETY: no condition on the caller; it is a pointer that stays good while the task runs.
+        // SAFETY: this only reads `current->mm`.
         let raw = NonNull::new(unsafe { raw::kpi_mm_current() })?;
-        // SAFETY: the running task is a user of it.
+        // SAFETY: the current task keeps `mm_users` above zero.
         unsafe { raw::kpi_mm_get(raw.as_ptr()) };
         Some(Self { raw })
     }
 
-    /// A number that is this one's as long as it is referred to.
+    /// An identifier that is unique for as long as the address space is referenced.
     pub fn identity(&self) -> usize {
         self.raw.as_ptr() as usize
     }
 
-    /// Another reference.
+    /// Takes another reference.
     pub fn share(&self) -> Self {
-        // SAFETY: we have a reference.
+        // SAFETY: `self` holds an `mm_users` reference.
         unsafe { raw::kpi_mm_get(self.raw.as_ptr()) };
         Self { raw: self.raw }
     }
 
-    /// Puts pages of the pool in the place of `pages` pages from address `start` on, within one
-    /// mapping. Page `i` carries `tag + i`. `EINVAL` where no such page can be, `EINTR` for a task
-    /// that is killed.
+    /// Inserts up to `pages` device pages at `start`, stopping at the end of the VMA. Page `i` gets
+    /// `tag + i`. Fails with `EINVAL` if the range cannot hold device pages, and with `EINTR` on a
+    /// fatal signal.
     pub fn insert(
         &self,
         batch: &mut InsertBatch,
@@ -194,24 +194,27 @@ impl Mm {
             pfn: batch.frames.as_mut_ptr(),
             allocated: 0,
         };
-        // SAFETY: a live address space; the arrays have at least `pages` entries.
+        // SAFETY: `self` keeps the mm alive, and the array lengths were checked against `pages`.
         let scanned = Errno::check_len(unsafe { raw::kpi_mm_insert(&raw mut insert) })? as u64;
         Ok(Inserted { looked_at: scanned, taken: insert.allocated, dry: insert.pool_empty != 0 })
     }
 
-    /// Whether huge pages may be inserted. Only its own process can make that so.
+    /// Must return true before [`InsertMode::Huge`] is used. Fails unless this is the current
+    /// task's address space and the kernel can give it a huge page.
     pub fn prepare_huge(&self) -> bool {
-        // SAFETY: a live address space.
+        // SAFETY: `self` holds an `mm_users` reference.
         unsafe { raw::kpi_mm_prepare_huge(self.raw.as_ptr()) }
     }
 
-    /// Gives private file memory pages of its own. They may be blank, and must be replaced.
+    /// Breaks copy-on-write in a private file mapping. The new pages may be zero-filled, so the
+    /// caller must replace them.
     pub fn unshare(&self, start: u64, pages: u64) -> Result {
-        // SAFETY: a live address space.
+        // SAFETY: `self` holds an `mm_users` reference.
         Errno::check_len(unsafe { raw::kpi_mm_unshare(self.raw.as_ptr(), start, pages) }).map(drop)
     }
 
-    /// Looks at `pages` pages from address `start` on, gives each to `each` with its offset.
+    /// Looks up at most `N` pages at `start` without waiting for I/O, and calls `visit` with the
+    /// index and result of each.
     pub fn peek<const N: usize>(
         &self,
         start: u64,
@@ -223,7 +226,7 @@ impl Mm {
         if usize::try_from(pages).map_or(true, |pages| pages > N) {
             return Err(Errno::EINVAL);
         }
-        // SAFETY: a live address space; the arrays have `pages` entries at least.
+        // SAFETY: `self` keeps the mm alive, and the array lengths were checked against `pages`.
         Errno::check(unsafe {
             raw::kpi_mm_peek(self.raw.as_ptr(), start, pages, found.as_mut_ptr(), kind.as_mut_ptr())
         })?;
@@ -232,7 +235,8 @@ impl Mm {
             let is_stable = kind == raw::KPI_PEEK_STABLE;
             let peeked = match kind {
                 raw::KPI_PEEK_DATA | raw::KPI_PEEK_STABLE => {
-                    // SAFETY: with these the reference is ours now, and the shim vouches for STILL.
+                    // SAFETY: for these results the shim returns a page reference. It reports
+                    // STABLE only for anonymous pages that are not pinned.
                     let page = unsafe { PeekedPage::from_raw(page, is_stable) };
                     page.map_or(Peeked::Gone, Peeked::Data)
                 }
@@ -245,10 +249,10 @@ impl Mm {
         Ok(())
     }
 
-    /// The first mapping that ends above `addr`.
+    /// The first VMA that ends above `addr`.
     pub fn area(&self, addr: u64) -> Result<Option<Area>> {
         let mut vma = raw::kpi_vma_range { start: 0, end: 0, anon: 0, cow: 0, special: 0, pad: 0 };
-        // SAFETY: a live address space; writes one such structure.
+        // SAFETY: `self` keeps the mm alive, and the output pointer is valid for writes.
         let rc = unsafe { raw::kpi_mm_find_vma(self.raw.as_ptr(), addr, &raw mut vma) };
         let found = Errno::check(rc)?;
         let kind = match (vma.special, vma.anon, vma.cow) {
@@ -260,11 +264,11 @@ impl Mm {
         Ok((found != 0).then(|| Area { start: vma.start, end: vma.end, kind }))
     }
 
-    /// Runs of pages within `[start, end)` that have page tables, into `out`: their number, and
-    /// the address to go on at.
+    /// Fills `out` with the runs in `[start, end)` whose PMD entries are not empty, within the VMA
+    /// at `start`. Returns their number and the address at which to resume.
     pub fn populated(&self, start: u64, end: u64, out: &mut [Run]) -> Result<(usize, u64)> {
         let mut next = end;
-        // SAFETY: a live address space; `out` has that many entries.
+        // SAFETY: `self` keeps the mm alive, and the shim writes at most `out.len()` entries.
         let count = Errno::check_len(unsafe {
             raw::kpi_mm_populated(
                 self.raw.as_ptr(),
@@ -278,40 +282,39 @@ impl Mm {
         Ok((count, next))
     }
 
-    /// What `pages` pages from `start` on are.
+    /// Finds the anonymous pages, resident or not, in a range of up to [`BATCH_MAX`] pages.
     pub fn present(&self, start: u64, pages: u64) -> Result<Present> {
         batch_len(pages)?;
         let mut raw = raw::kpi_page_bitmap { bits: [0; BATCH_MAX / 64], huge: 0 };
-        // SAFETY: a live address space; writes one such structure.
+        // SAFETY: `self` keeps the mm alive, and the output pointer is valid for writes.
         let rc = unsafe { raw::kpi_mm_anon_pages(self.raw.as_ptr(), start, pages, &raw mut raw) };
         Errno::check(rc)?;
         Ok(Present { raw })
     }
 
-    /// Which of `pages` pages from `start` on map the page cache.
+    /// Finds the PTEs that map the page cache in a range of up to [`BATCH_MAX`] pages.
     pub fn file_pages(&self, start: u64, pages: u64) -> Result<Present> {
         batch_len(pages)?;
         let mut raw = raw::kpi_page_bitmap { bits: [0; BATCH_MAX / 64], huge: 0 };
-        // SAFETY: a live address space; writes one such structure.
+        // SAFETY: `self` keeps the mm alive, and the output pointer is valid for writes.
         let rc = unsafe { raw::kpi_mm_file_pages(self.raw.as_ptr(), start, pages, &raw mut raw) };
         Errno::check(rc).map(|_| Present { raw })
     }
 
-    /// For each of up to `N` pages from address `start` on: the tag of the page of the pool that
-    /// stands there, or 0.
+    /// Returns the tags of up to `N` pages at `start`, with 0 for all but device pages.
     pub fn tags<const N: usize>(&self, start: u64, pages: u64) -> Result<[u64; N]> {
         let mut tags = [0; N];
         if usize::try_from(pages).map_or(true, |pages| pages > N) {
             return Err(Errno::EINVAL);
         }
-        // SAFETY: a live address space; the array has `pages` entries at least.
+        // SAFETY: `self` keeps the mm alive, and the array length was checked against `pages`.
         Errno::check(unsafe {
             raw::kpi_mm_tags(self.raw.as_ptr(), start, pages, tags.as_mut_ptr())
         })?;
         Ok(tags)
     }
 
-    /// As [`Self::tags`], of up to [`BATCH_MAX`] pages.
+    /// Like [`Self::tags`], but stores the result in `batch` instead of on the stack.
     pub fn tags_of<'a>(
         &self,
         batch: &'a mut InsertBatch,
@@ -319,27 +322,27 @@ impl Mm {
         pages: u64,
     ) -> Result<&'a [u64]> {
         let len = batch.checked_len(pages)?;
-        // SAFETY: a live address space; the array has at least `pages` entries.
+        // SAFETY: `self` keeps the mm alive, and the array length was checked against `pages`.
         Errno::check(unsafe {
             raw::kpi_mm_tags(self.raw.as_ptr(), start, pages, batch.src.as_mut_ptr())
         })?;
         Ok(batch.src.get(..len).unwrap_or_default())
     }
 
-    /// Whether some of its pages are in swap.
+    /// Whether the address space has pages in the kernel's own swap.
     pub fn has_swapped(&self) -> bool {
-        // SAFETY: a live address space.
+        // SAFETY: `self` holds an `mm_users` reference.
         unsafe { raw::kpi_mm_swapped(self.raw.as_ptr()) != 0 }
     }
 
-    /// Bytes in a page, for addresses.
+    /// The page size as a `u64`, for address arithmetic.
     pub const PAGE: u64 = PAGE_LEN as u64;
 }
 
 impl Drop for Mm {
     fn drop(&mut self) {
-        // SAFETY: our reference is given up; by the kpi's contract this may sleep, so values of
-        // this type are not dropped in atomic context.
+        // SAFETY: `self` owns the reference. `mmput` may sleep, so an `Mm` is never dropped in
+        // atomic context.
         unsafe { raw::kpi_mm_put(self.raw.as_ptr()) }
     }
 }

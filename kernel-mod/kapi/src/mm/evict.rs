@@ -1,4 +1,4 @@
-//! Pages that go out of a process: which may, and taking them away.
+//! Page eviction: eligible processes, sampling of accessed bits, batches and the OOM notifier.
 
 use core::{mem::ManuallyDrop, ptr::NonNull};
 
@@ -14,45 +14,44 @@ use crate::{
     Global,
 };
 
-/// Most pages in one batch.
+/// The maximum number of pages in an [`EvictBatch`].
 pub const SWAP_MAX: usize = raw::KPI_SWAP_MAX as usize;
 
-/// What is in 2 MiB of an address space: a bit per page that may go, and of these a bit for each
-/// that was touched.
+/// Bitmaps of the evictable and the recently accessed pages in an aligned range of 2 MiB.
 pub type Region = raw::kpi_region;
 
 /// A region without pages.
 pub const NO_REGION: Region = Region { start: 0, evictable: [0; 8], accessed: [0; 8] };
 
-/// An address space that may end meanwhile: only its name is kept.
+/// A weak reference to an address space, which does not keep its mappings alive.
 ///
 /// # Invariants
-/// `raw` is an address space structure that we have a reference to.
+/// This value owns one `mm_count` reference to `raw`.
 pub struct MmName {
     raw: NonNull<raw::mm_struct>,
 }
 
-// SAFETY: the reference may be given up by any task.
+// SAFETY: any task may call `mmdrop`.
 unsafe impl Send for MmName {}
-// SAFETY: as above.
+// SAFETY: the methods only change atomic reference counts and the shim's locked table of pins.
 unsafe impl Sync for MmName {}
 
 impl MmName {
-    /// The name of an address space.
+    /// Creates a weak reference to `mm`.
     pub fn of(mm: &Mm) -> Self {
-        // SAFETY: never null, and alive.
+        // SAFETY: `Mm` wraps a non-null pointer.
         let raw = unsafe { NonNull::new_unchecked(mm.as_raw()) };
-        // SAFETY: alive.
+        // SAFETY: `mm` keeps the `mm_struct` alive.
         unsafe { raw::kpi_mm_grab(raw.as_ptr()) };
         Self { raw }
     }
 
-    /// The address space, unless it has ended.
+    /// Pins the mappings, or returns `None` if the address space has no users left.
     pub fn get(&self) -> Option<MmUse> {
-        // SAFETY: by the invariant.
+        // SAFETY: `self` holds an `mm_count` reference.
         let is_alive = unsafe { raw::kpi_mm_try_get(self.raw.as_ptr()) };
         let mm = if is_alive {
-            // SAFETY: with `true` we have a user's reference.
+            // SAFETY: `kpi_mm_try_get` succeeded, so we own an `mm_users` reference.
             unsafe { Mm::from_raw(self.raw.as_ptr()) }
         } else {
             None
@@ -60,7 +59,7 @@ impl MmName {
         mm.map(|mm| MmUse(ManuallyDrop::new(mm)))
     }
 
-    /// A number that is this address space's as long as it is named.
+    /// An identifier that is unique for as long as the address space is referenced.
     pub fn number(&self) -> u64 {
         self.raw.as_ptr() as u64
     }
@@ -68,7 +67,7 @@ impl MmName {
 
 impl Clone for MmName {
     fn clone(&self) -> Self {
-        // SAFETY: by the invariant; the new value's own reference.
+        // SAFETY: `self` holds an `mm_count` reference.
         unsafe { raw::kpi_mm_grab(self.raw.as_ptr()) };
         Self { raw: self.raw }
     }
@@ -76,12 +75,13 @@ impl Clone for MmName {
 
 impl Drop for MmName {
     fn drop(&mut self) {
-        // SAFETY: our reference is given up.
+        // SAFETY: `self` owns the reference and is not used again.
         unsafe { raw::kpi_mm_drop(self.raw.as_ptr()) }
     }
 }
 
-/// A user's reference that is given up without freeing the mappings here, should it be the last.
+/// A temporary [`Mm`] reference. If it is the last one, dropping it defers the teardown of the
+/// address space to a workqueue, so that `exit_mmap` never runs on the eviction path.
 pub struct MmUse(ManuallyDrop<Mm>);
 
 impl core::ops::Deref for MmUse {
@@ -94,23 +94,25 @@ impl core::ops::Deref for MmUse {
 
 impl Drop for MmUse {
     fn drop(&mut self) {
-        // SAFETY: the user's reference of the value, which is never dropped itself, is given up.
+        // SAFETY: the inner `Mm` is never dropped, so its reference is released only here.
         unsafe { raw::kpi_mm_put_async(self.0.as_raw()) }
     }
 }
 
 impl Mm {
-    /// The memory node of the page at an address, if it can be told now.
+    /// The NUMA node of the page at `addr`. `None` if there is no such page or the mmap lock is
+    /// contended.
     pub fn node_at(&self, addr: u64) -> Option<u32> {
-        // SAFETY: a live address space.
+        // SAFETY: `self` holds an `mm_users` reference.
         u32::try_from(unsafe { raw::kpi_mm_page_nid(self.as_raw(), addr) }).ok()
     }
 
-    /// Looks at the regions from `start` on that have pages, and forgets who was touched. How
-    /// many, and where to go on, if there is more. `EAGAIN` while it is being changed.
+    /// Fills `out` with regions that have evictable pages, from `start` on, and clears their
+    /// accessed bits. Returns their number and, unless the scan is complete, the address at which
+    /// to resume. Fails with `EAGAIN` if the mmap lock is contended.
     pub fn regions(&self, start: u64, out: &mut [Region]) -> Result<(usize, Option<u64>)> {
         let mut next = u64::MAX;
-        // SAFETY: a live address space; `out` has that many entries.
+        // SAFETY: `self` keeps the mm alive, and the shim writes at most `out.len()` entries.
         let count = Errno::check_len(unsafe {
             raw::kpi_mm_scan_regions(
                 self.as_raw(),
@@ -124,30 +126,33 @@ impl Mm {
     }
 }
 
-/// Pages of one process on their way out, and their contents.
+/// A batch of pages to evict from one address space, with buffers for their data.
+///
+/// Add addresses with [`Self::push`] and copy the pages with [`Self::copy_out`]. Once the holders
+/// have stored the copies, call [`Self::evict`] for the pages tagged with [`Self::set_tag`].
 ///
 /// # Invariants
-/// Each of `raw.copy` points to a page of `_contents` of its own.
+/// Each pointer in `raw.copy` refers to a distinct page-sized part of `_contents`.
 pub struct SwapBatch {
     raw: Box<raw::kpi_evict>,
     _contents: Vec<u8>,
     nodes: [u32; SWAP_MAX],
 }
 
-// SAFETY: the pointers are into memory that this value owns, but for `mm`, which is only used
-// during a call.
+// SAFETY: the batch owns the buffers that it points to. `raw.mm` is dereferenced only during calls
+// that borrow the `Mm`.
 unsafe impl Send for SwapBatch {}
 
-/// What of a batch has gone.
+/// The pages of a batch that were evicted.
 pub struct Gone<'a> {
-    /// A bit for each page.
+    /// Bit `i` is set if page `i` was evicted.
     pub mask: u32,
-    /// The frame of the pool that stands for each of them.
+    /// The frame of the device page that replaced each evicted page.
     pub frames: &'a [u64; SWAP_MAX],
 }
 
 impl SwapBatch {
-    /// Without pages, but with memory for all of them.
+    /// Allocates an empty batch with buffers for [`EVICT_BATCH_MAX`] pages.
     pub fn new() -> Result<Self> {
         let mut contents = zeroed_vec(SWAP_MAX * PAGE_LEN)?;
         let mut raw = Vec::new();
@@ -167,7 +172,7 @@ impl SwapBatch {
         let raw: Box<[raw::kpi_evict; 1]> =
             raw.into_boxed_slice().try_into().map_err(|_| Errno::EINVAL)?;
         let raw = Box::into_raw(raw).cast::<raw::kpi_evict>();
-        // SAFETY: an array of one is laid out as its element.
+        // SAFETY: the pointer comes from a `Box<[T; 1]>`, and `[T; 1]` has the layout of `T`.
         let mut raw = unsafe { Box::from_raw(raw) };
         for (copy, page) in raw.copy.iter_mut().zip(contents.chunks_exact_mut(PAGE_LEN)) {
             *copy = page.as_mut_ptr().cast();
@@ -175,17 +180,17 @@ impl SwapBatch {
         Ok(Self { raw, _contents: contents, nodes: [0; SWAP_MAX] })
     }
 
-    /// The memory node that a page lay on which the last call of [`Self::take_away`] took.
+    /// The NUMA node of a page that the last call of [`Self::evict`] evicted.
     pub fn node(&self, position: usize) -> u32 {
         self.nodes[position]
     }
 
-    /// Forgets all pages.
+    /// Empties the batch.
     pub fn clear(&mut self) {
         self.raw.pages = 0;
     }
 
-    /// Adds a page; addresses must ascend. False if it does not fit.
+    /// Adds a page. Returns false if the batch is full or `addr` is not above the last address.
     pub fn push(&mut self, addr: u64) -> bool {
         let index = self.len();
         let fits = index < SWAP_MAX && (index == 0 || self.raw.addr[index - 1] < addr);
@@ -196,21 +201,21 @@ impl SwapBatch {
         fits
     }
 
-    /// How many pages.
+    /// The number of pages.
     pub fn len(&self) -> usize {
         self.raw.pages as usize
     }
 
-    /// Whether there is none.
+    /// Whether the batch has no pages.
     pub fn is_empty(&self) -> bool {
         self.raw.pages == 0
     }
 
-    /// Copies the pages as they are now; those that can't go are left out from here on. `EAGAIN`
-    /// while the address space is being changed.
+    /// Copies the pages while they stay mapped. Pages that are not evictable are removed, which
+    /// changes the positions of the others. Fails with `EAGAIN` if the mmap lock is contended.
     pub fn copy_out(&mut self, mm: &Mm) -> Result {
         self.raw.mm = mm.as_raw();
-        // SAFETY: a live address space; by the invariant there is a page for each content.
+        // SAFETY: `mm` is referenced, and the buffers are valid by the type invariant.
         let copied = Errno::check_len(unsafe { raw::kpi_mm_copy_out(&raw mut *self.raw) })?;
         let mut to = 0;
         for from in 0..self.len() {
@@ -229,21 +234,24 @@ impl SwapBatch {
         self.raw.addr[position]
     }
 
-    /// A page's content as it was copied.
+    /// The copy of a page that [`Self::copy_out`] made.
     pub fn content(&self, position: usize) -> &[u8; PAGE_LEN] {
-        // SAFETY: by the invariant; the content is only written by `copy_out`.
+        // SAFETY: the buffer is valid by the type invariant, and writing it needs `&mut self`.
         unsafe { &*self.raw.copy[position].cast() }
     }
 
-    /// What a page is to carry when it has gone; a page without a tag does not go.
+    /// Sets the tag for a page's device page. Pages without a tag are not evicted.
     pub fn set_tag(&mut self, position: usize, tag: u64) {
         self.raw.tag[position] = tag;
     }
 
-    /// Takes the pages away whose content is still what was copied, and that were not touched
-    /// since. With `drain` those go as well that each processor has to let go of first, while who
-    /// touches others of the batch waits. Before anybody can see it `note` is told which; it must
-    /// not sleep for long. `EAGAIN` as above: nothing has gone, and `note` was not called.
+    /// Evicts the tagged pages that are idle and still equal their copies, and returns their mask.
+    /// `drain` includes pages in per-CPU LRU batches, at the cost of waiting for other CPUs while
+    /// pages are unmapped.
+    ///
+    /// `on_evicted` runs before the new device pages can be faulted on or freed. It must be brief,
+    /// because the mmap read lock and the page locks are held. If the mmap lock is contended, this
+    /// fails with `EAGAIN` without calling it.
     pub fn take_away(
         &mut self,
         mm: &Mm,
@@ -252,14 +260,14 @@ impl SwapBatch {
     ) -> Result<u32> {
         self.raw.mm = mm.as_raw();
         self.raw.drain = u32::from(drain);
-        // SAFETY: as for `copy_out`.
+        // SAFETY: `mm` is referenced, and the buffers are valid by the type invariant.
         Errno::check(unsafe { raw::kpi_mm_evict_begin(&raw mut *self.raw) })?;
         for (index, node) in self.nodes.iter_mut().enumerate().take(self.raw.pages as usize) {
-            // SAFETY: begun above, and not ended.
+            // SAFETY: `index` is within the batch, whose pages are referenced until the end call.
             *node = unsafe { raw::kpi_evict_nid(&raw const *self.raw, index as u64) };
         }
         on_evicted(Gone { mask: self.raw.evicted, frames: &self.raw.pfn });
-        // SAFETY: begun above.
+        // SAFETY: this task's `kpi_mm_evict_begin` succeeded, and `mm` is still borrowed.
         unsafe { raw::kpi_mm_evict_end(&raw mut *self.raw) };
         Ok(self.raw.evicted)
     }
@@ -270,14 +278,14 @@ impl SwapBatch {
 pub struct Process {
     /// Its address space.
     pub mm: MmName,
-    /// Its pid in the first namespace.
+    /// Its PID in the initial namespace.
     pub pid: u32,
-    /// A number that is its pid namespace's, see [`PidNs::number`](crate::task::PidNs::number).
+    /// The identifier of its [PID namespace](crate::task::PidNs).
     pub ns: u64,
 }
 
 impl Process {
-    /// The process of `task`, unless [`Processes::each`] would leave it out.
+    /// The process of `task`, unless [`Processes::for_each`] would skip it.
     pub fn of(task: &Task) -> Option<Self> {
         let mut process = NO_PROCESS;
         // SAFETY: the task is referenced, and the structure is writable.
@@ -292,14 +300,14 @@ impl Process {
     }
 }
 
-/// Looks at the processes of this machine, in room that was made once.
+/// A preallocated buffer for listing the processes that are eligible for remote swap.
 pub struct Processes(Vec<raw::kpi_process>);
 
 const NO_PROCESS: raw::kpi_process =
     raw::kpi_process { mm: core::ptr::null_mut(), pid_ns: core::ptr::null_mut(), pid: 0, pad: 0 };
 
 impl Processes {
-    /// For `most` processes.
+    /// Allocates a buffer for `capacity` processes.
     pub fn new(capacity: usize) -> Result<Self> {
         let mut entries = Vec::new();
         entries.try_reserve_exact(capacity)?;
@@ -307,11 +315,11 @@ impl Processes {
         Ok(Self(entries))
     }
 
-    /// Gives each to `take`, but for the kernel's, inits, and those that must not be killed for
-    /// memory; as many as there is room for. Allocates nothing.
+    /// Calls `visit` for as many processes as fit in the buffer, without allocating. Skips kernel
+    /// threads, exiting tasks, init processes and processes that are exempt from the OOM killer.
     pub fn each(&mut self, mut visit: impl FnMut(Process)) -> Result {
         let capacity = self.0.len() as u64;
-        // SAFETY: there are that many entries.
+        // SAFETY: the buffer has `capacity` entries.
         let count = Errno::check_len(unsafe { raw::kpi_processes(self.0.as_mut_ptr(), capacity) })?;
         for process in self.0.iter_mut().take(count) {
             if let Some(process) = Process::adopt(core::mem::replace(process, NO_PROCESS)) {
@@ -322,40 +330,40 @@ impl Processes {
     }
 }
 
-/// Makes memory free before a process is killed for it: gives how many pages. In the context of any
-/// task that allocates; it may sleep, but only for a few seconds.
+/// Tries to free memory before an OOM kill, and returns the number of pages freed. It runs in the
+/// allocating task, and may sleep for a few seconds at most.
 pub type LastCall = fn() -> u64;
 
 static LAST_CALL: Global<LastCall> = Global::new();
 
-/// While it lives, the last call is made.
+/// The registration of the OOM notifier. Dropping it waits for running calls.
 pub struct OutOfMemory(());
 
 impl OutOfMemory {
-    /// Begins; once in the module's life.
+    /// Registers `handler`. This can be done only once per load of the module.
     pub fn begin(handler: LastCall) -> Result<Self> {
         LAST_CALL.set(handler)?;
-        // SAFETY: ended when this is dropped.
+        // SAFETY: setting the handler succeeds only once, so the notifier is not yet registered.
         Errno::check(unsafe { raw::kpi_oom_register() }).map(|_| Self(()))
     }
 
-    /// Forgets whom to call.
+    /// Clears the handler and releases the references that track pinned address spaces.
     pub fn clear(token: &Unloading) {
         LAST_CALL.clear(token);
-        // SAFETY: no condition on the caller.
+        // SAFETY: the shim locks its table of pins.
         unsafe { raw::kpi_oom_clear_pins() }
     }
 
-    /// Whether a process has exited during an [`MmUse`], and its memory is yet to be freed.
+    /// Whether a process has exited while an [`MmPin`] existed, and its memory is yet to be freed.
     pub fn is_exit_pending() -> bool {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the shim locks its table of pins.
         unsafe { raw::kpi_oom_is_exit_pending() }
     }
 }
 
 impl Drop for OutOfMemory {
     fn drop(&mut self) {
-        // SAFETY: begun; waits until nobody calls.
+        // SAFETY: `self` exists only while the notifier is registered.
         unsafe { raw::kpi_oom_unregister() }
     }
 }

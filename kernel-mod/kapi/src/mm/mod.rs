@@ -1,4 +1,8 @@
 //! Address spaces, pages, page faults and reclaim.
+//!
+//! A page whose data is on another node is represented by a *device page*: a device-private page
+//! from the module's pool, which faults on every access. Its *frame* is its page frame number. Its
+//! *tag* is a nonzero value that tells the [`page::Pager`] where the data is.
 
 mod address_space;
 pub mod compress;

@@ -1,4 +1,4 @@
-//! Single pages of ordinary memory, and the pool of pages that the processor cannot reach.
+//! Pages in RAM, the pool of device pages, and migration from device pages to RAM.
 
 use core::ptr::NonNull;
 
@@ -12,45 +12,44 @@ use crate::{
     raw, Global,
 };
 
-/// Bytes in a page.
+/// The page size in bytes.
 pub const PAGE_LEN: usize = raw::KPI_PAGE_SIZE as usize;
 
-/// Most pages in one operation of a batch.
+/// The maximum number of pages in a batch, which is also the size of a huge page.
 pub const BATCH_MAX: usize = raw::KPI_MM_BATCH_MAX as usize;
 
-/// A page of ordinary memory that is to become a process's.
+/// An exclusively owned page in RAM that is not mapped into any process.
 ///
 /// # Invariants
-/// `raw` is a page that we have a reference to, and whose content nobody else uses before this
-/// value is given up.
+/// This value owns a reference to `raw` and has exclusive access to its data.
 #[repr(transparent)]
 pub struct Page {
     raw: NonNull<raw::page>,
 }
 
-// SAFETY: a page is memory; the reference to it may be given up by any task.
+// SAFETY: any task may access the page and release the reference.
 unsafe impl Send for Page {}
 
 impl Page {
-    /// A new page with any content, or `ENOMEM`.
+    /// Allocates a page without clearing it. May enter reclaim and invoke the OOM killer.
     pub fn new() -> Result<Self> {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the allocator takes no arguments, and returns null or a new reference.
         Self::got(|| unsafe { raw::kpi_page_alloc() }).ok_or(Errno::ENOMEM)
     }
 
-    /// A page that can be done without: `ENOMEM` before others are pressed hard.
+    /// Allocates an unmovable page with `__GFP_NORETRY`, which never invokes the OOM killer.
     pub fn spare() -> Result<Self> {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the allocator takes no arguments, and returns null or a new reference.
         Self::got(|| unsafe { raw::kpi_page_alloc_noretry() }).ok_or(Errno::ENOMEM)
     }
 
-    /// A page, but only if there is one at once.
+    /// Allocates a page without entering direct reclaim.
     pub fn new_easily() -> Option<Self> {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the allocator takes no arguments, and returns null or a new reference.
         Self::got(|| unsafe { raw::kpi_page_alloc_nowait() })
     }
 
-    /// What `alloc` gives: null, or a page with a reference that nobody else uses.
+    /// Calls `alloc`, subject to fault injection. It must return null or a newly allocated page.
     pub(crate) fn got(alloc: impl FnOnce() -> *mut raw::page) -> Option<Self> {
         if fault_injection::is_due() {
             return None;
@@ -58,68 +57,68 @@ impl Page {
         NonNull::new(alloc()).map(|raw| Self { raw })
     }
 
-    /// The page without its owner.
+    /// Transfers the reference to the caller.
     pub(crate) fn into_raw(self) -> *mut raw::page {
         core::mem::ManuallyDrop::new(self).raw.as_ptr()
     }
 
     /// # Safety
-    /// `raw` is null, or came from [`Self::into_raw`] and is given up.
+    /// `raw` must be null, or come from [`Self::into_raw`] with its reference not yet consumed.
     pub(crate) unsafe fn from_raw(raw: *mut raw::page) -> Option<Self> {
         NonNull::new(raw).map(|raw| Self { raw })
     }
 
-    /// Its content.
+    /// The page's data.
     pub fn bytes(&self) -> &[u8; PAGE_LEN] {
-        // SAFETY: all memory is mapped, and by the invariant nobody else changes this page.
+        // SAFETY: the page is in the direct map, and `self` has exclusive access to its data.
         unsafe { &*raw::kpi_page_addr(self.raw.as_ptr()).cast() }
     }
 
-    /// Its content, to be changed.
+    /// The page's data, for writing.
     pub fn bytes_mut(&mut self) -> &mut [u8; PAGE_LEN] {
-        // SAFETY: all memory is mapped, and by the invariant this page's content is only ours.
+        // SAFETY: the page is in the direct map, and `self` has exclusive access to its data.
         unsafe { &mut *raw::kpi_page_addr(self.raw.as_ptr()).cast() }
     }
 
-    /// Makes it all zeros.
+    /// Fills the page with zeros.
     pub fn zero(&mut self) {
-        // SAFETY: as above.
+        // SAFETY: the page is in the direct map, and `self` has exclusive access to its data.
         unsafe { raw::kpi_page_zero(self.raw.as_ptr()) }
     }
 }
 
 impl Drop for Page {
     fn drop(&mut self) {
-        // SAFETY: our reference is given up.
+        // SAFETY: `self` owns the reference and is not used again.
         unsafe { raw::kpi_page_put(self.raw.as_ptr()) }
     }
 }
 
-/// A huge page of ordinary memory that is to become a process's.
+/// A huge page in RAM that is not yet mapped into any process.
 ///
 /// # Invariants
-/// `raw` is the first of [`BATCH_MAX`] pages that are one, that we have a reference to, and whose
-/// content nobody else uses but through the [`Page`]s of [`Self::parts`].
+/// `raw` is the head of a folio of [`BATCH_MAX`] pages, and this value owns a reference to it. The
+/// data is accessed only through the [`Page`]s from [`Self::subpages`].
 pub struct HugePage {
     raw: NonNull<raw::page>,
     given: bool,
 }
 
-// SAFETY: as of a page.
+// SAFETY: any task may access the page and release the reference.
 unsafe impl Send for HugePage {}
 
 impl HugePage {
-    /// One with any content; none if it isn't to be had without much ado.
+    /// Allocates a huge page without clearing it. Fails if light reclaim and compaction yield none.
     pub fn new() -> Option<Self> {
-        // SAFETY: no condition on the caller.
+        // SAFETY: the allocator takes no arguments, and returns null or a new reference.
         let raw = NonNull::new(unsafe { raw::kpi_page_alloc_huge() })?;
         Some(Self { raw, given: false })
     }
 
-    /// Its pages in order, to be filled; once.
+    /// Returns the subpages in order. Later calls return none, so that no two [`Page`]s alias.
     pub fn parts(&mut self) -> impl Iterator<Item = Page> + '_ {
         let pages = if core::mem::replace(&mut self.given, true) { 0 } else { BATCH_MAX as u64 };
-        // SAFETY: by the invariant it has so many pages, and each is given once.
+        // SAFETY: `index` is within the folio, which `self` keeps alive.
         let subpage =
             |index| NonNull::new(unsafe { raw::kpi_page_get_subpage(self.raw.as_ptr(), index) });
         (0..pages).filter_map(subpage).map(|raw| Page { raw })
@@ -128,31 +127,31 @@ impl HugePage {
 
 impl Drop for HugePage {
     fn drop(&mut self) {
-        // SAFETY: our reference is given up.
+        // SAFETY: `self` owns the reference and is not used again.
         unsafe { raw::kpi_page_put(self.raw.as_ptr()) }
     }
 }
 
-/// What the pool holds.
+/// The size and usage of the device page pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolStat {
-    /// Chunks added so far.
+    /// The number of chunks.
     pub chunks: u64,
-    /// Pages in them.
+    /// The total number of device pages.
     pub pages: u64,
-    /// Those in use.
+    /// The number of allocated device pages.
     pub used: u64,
 }
 
-/// The pool's present state.
+/// Returns the pool's current size and usage.
 pub fn pool_stat() -> PoolStat {
     let mut stat = raw::kpi_pool_stat { chunks: 0, pages: 0, used: 0 };
-    // SAFETY: writes one such structure.
+    // SAFETY: `stat` is valid for writes.
     unsafe { raw::kpi_pool_stat(&raw mut stat) };
     PoolStat { chunks: stat.chunks, pages: stat.pages, used: stat.used }
 }
 
-/// Scratch memory for a batch.
+/// Allocates a scratch array of [`BATCH_MAX`] entries.
 pub(crate) fn words() -> Result<Vec<u64>> {
     if fault_injection::is_due() {
         return Err(Errno::ENOMEM);
@@ -163,41 +162,41 @@ pub(crate) fn words() -> Result<Vec<u64>> {
     Ok(words)
 }
 
-/// Adds a chunk of `bytes`, a multiple of 2 MiB. May sleep.
+/// Adds device pages that represent `bytes` of memory, a multiple of 2 MiB. May sleep.
 pub fn pool_grow(bytes: u64) -> Result {
     if fault_injection::is_due() {
         return Err(Errno::ENOMEM);
     }
-    // SAFETY: no condition on the caller but to be allowed to sleep.
+    // SAFETY: the call only requires a context that may sleep.
     Errno::check(unsafe { raw::kpi_pool_grow(bytes) }).map(drop)
 }
 
-/// Gives the pool back; `EBUSY` while a page of it is in use.
+/// Frees the pool. Fails with `EBUSY` if a device page is still in use.
 pub fn pool_release(_token: &Unloading) -> Result {
-    // SAFETY: the token says that nobody puts pages in any more.
+    // SAFETY: the module is unloading, so no other task uses the pool.
     Errno::check(unsafe { raw::kpi_pool_exit() }).map(drop)
 }
 
-/// What a frame of the pool carries now; 0 if nothing, or if it is no frame of the pool.
+/// The current tag of a frame, or 0 if it is free or outside the pool.
 pub fn frame_tag(frame: u64) -> u64 {
-    // SAFETY: the frame is checked.
+    // SAFETY: the shim checks that the frame belongs to the pool.
     unsafe { raw::kpi_frame_tag(frame) }
 }
 
-/// What a frame of the pool seems to be the first of.
+/// The kind of device page that starts at a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameKind {
-    /// A page.
+    /// Not the head of a huge page.
     Single,
-    /// A huge page, mapped whole.
+    /// A huge page that is mapped only by PMDs.
     Huge,
-    /// A huge page of which parts are mapped.
+    /// A huge page with at least one PTE mapping.
     Parts,
 }
 
-/// What a frame of the pool seems to be the first of now.
+/// Classifies a frame. The result is only a hint, because the page is not locked.
 pub fn frame_kind(frame: u64) -> FrameKind {
-    // SAFETY: the frame is checked.
+    // SAFETY: the shim checks that the frame belongs to the pool.
     match unsafe { raw::kpi_frame_kind(frame) } {
         raw::KPI_FRAME_HUGE => FrameKind::Huge,
         raw::KPI_FRAME_PTE_MAPPED => FrameKind::Parts,
@@ -205,20 +204,20 @@ pub fn frame_kind(frame: u64) -> FrameKind {
     }
 }
 
-/// Replaces pages of the pool by ordinary ones, wherever they are mapped.
+/// Scratch arrays for migrating device pages to RAM without a fault.
 pub struct BackBatch {
     src: Vec<u64>,
     dst: Vec<u64>,
 }
 
 impl BackBatch {
-    /// With its scratch memory, or `ENOMEM`.
+    /// Allocates arrays for [`BATCH_MAX`] pages.
     pub fn new() -> Result<Self> {
         Ok(Self { src: words()?, dst: words()? })
     }
 
-    /// Puts `pages[i]`, filled, where `frames[i]` is, if that still carries `tags[i]`. A page that
-    /// was used is taken out of `pages`. Gives the number of those.
+    /// Replaces the device page at `frames[i]` with `pages[i]` in all its mappings, if its tag is
+    /// still `tags[i]`. Sets the consumed entries of `pages` to `None`, and returns their number.
     pub fn run(
         &mut self,
         frames: &[u64],
@@ -235,13 +234,13 @@ impl BackBatch {
             pages: count as u64,
             pfn: frames.as_ptr(),
             tag: tags.as_ptr(),
-            // An Option<Page> is a pointer that is null for None.
+            // `Option<Page>` has the layout of a nullable page pointer.
             page: pages.as_mut_ptr().cast(),
             src: self.src.as_mut_ptr(),
             dst: self.dst.as_mut_ptr(),
         };
-        // SAFETY: all arrays have `pages` entries at least, and all pages are there; a reference
-        // that is used up is replaced by null, which is None.
+        // SAFETY: every array has at least `count` entries, and no page is null. The shim stores
+        // null, which is `None`, for each reference that it consumes.
         Errno::check_len(unsafe { raw::kpi_mm_swap_in(&raw mut args) })
     }
 
@@ -250,8 +249,8 @@ impl BackBatch {
         raw::kpi_huge_args { pfn: frame, tag, page, src, dst }
     }
 
-    /// Puts a filled huge page, all of whose parts were given up, where the one of `frame` is, if
-    /// that still carries `tag`. Gives it back if that can't be.
+    /// Replaces the huge device page at `frame` with `page`, if its tag is still `tag`. All
+    /// subpages must have been dropped. Returns the page on failure.
     pub fn run_huge(
         &mut self,
         frame: u64,
@@ -260,55 +259,58 @@ impl BackBatch {
     ) -> core::result::Result<(), HugePage> {
         let page = core::mem::ManuallyDrop::new(page);
         let mut args = self.huge(frame, tag, page.raw.as_ptr());
-        // SAFETY: the frame is checked; the arrays have BATCH_MAX entries; that nobody has a part
-        // of the page is checked by its references.
+        // SAFETY: the arrays have `BATCH_MAX` entries. The shim validates the frame, and checks by
+        // the reference count that no subpage is still in use.
         let rc = unsafe { raw::kpi_mm_swap_in_huge(&raw mut args) };
         if rc == 1 {
-            return Ok(()); // the reference was used up
+            return Ok(()); // The shim has consumed the reference.
         }
         let mut page = core::mem::ManuallyDrop::into_inner(page);
-        // Only then there might be parts still.
+        // The subpages may be handed out again unless the shim found other references.
         page.given = rc == 2;
         Err(page)
     }
 
-    /// Has the huge page of `frame`, if it is mapped in `mm`, become single pages.
+    /// Splits the huge device page at `frame`, if `mm` maps it and its tag is still `tag`.
     pub fn split(&mut self, mm: &crate::mm::Mm, frame: u64, tag: u64) -> Result {
         let mut huge = self.huge(frame, tag, core::ptr::null_mut());
-        // SAFETY: a live address space; the frame is checked; the arrays have BATCH_MAX entries.
+        // SAFETY: `mm` is referenced, the arrays have `BATCH_MAX` entries, and the shim validates
+        // the frame.
         Errno::check(unsafe { raw::kpi_mm_split(mm.as_raw(), &raw mut huge) }).map(drop)
     }
 }
 
-/// What pages of the pool stand for; the one pager of the module.
+/// The callbacks for device pages. The module registers one implementation.
 pub trait Pager: Sync {
-    /// A task needs a page: puts it in, or has it come and waits for that without the locks of the
-    /// fault; then the access is tried again. May sleep, but for a bounded time, and not against a
-    /// fatal signal. `EAGAIN` if the task must not wait, `ENOMEM` if it ends and there is no
-    /// memory; another error is SIGBUS to it.
+    /// Installs the page, or unlocks the fault and waits for the data. `Ok` repeats the access. Any
+    /// wait must be bounded and killable.
+    ///
+    /// Returns `EAGAIN` if the fault may not wait, and `ENOMEM` if a dying task finds no memory.
+    /// Other errors raise `SIGBUS`. If [`PageFault::unlock`] has dropped the mmap lock, the fault
+    /// is retried whatever the result.
     fn page_fault(&self, fault: PageFault<'_>) -> Result;
-    /// Pages of the pool were given up by their last user, page `i` with `tag + i`. Any context:
-    /// must not sleep.
+    /// Reports that the device pages with tags `tag..tag + pages` were freed. May be called in
+    /// atomic context.
     fn pages_freed(&self, tag: u64, pages: u64);
 }
 
 static PAGER: Global<&'static (dyn Pager + Send)> = Global::new();
 
-/// Names the pager. Before that the pool must not be used.
+/// Registers the pager. This must precede any use of the pool.
 pub fn set_pager(pager: &'static (dyn Pager + Send)) -> Result {
     PAGER.set(pager).map(drop)
 }
 
-/// Forgets the pager.
+/// Unregisters the pager.
 pub fn clear_pager(token: &Unloading) {
     PAGER.clear(token);
 }
 
 /// # Safety
-/// `fault` is the fault that the calling task is in, and lasts longer than the call.
+/// `fault` must describe the current task's fault, with its locks held, and outlive the call.
 #[no_mangle]
 unsafe extern "C" fn kapi_mm_page_fault(fault: *mut raw::kpi_fault) -> i32 {
-    // SAFETY: by the function's contract.
+    // SAFETY: the caller lends `fault` exclusively for the duration of the call.
     let fault = unsafe { fault.as_mut() };
     let (Some(pager), Some(fault)) = (PAGER.get(), fault) else { return Errno::EIO.code() };
     crate::errno::to_code(pager.page_fault(PageFault::new(fault)))
@@ -321,11 +323,10 @@ extern "C" fn kapi_mm_pages_freed(tag: u64, pages: u64) {
     }
 }
 
-/// A page that is a process's, and that we only read.
+/// A read-only reference to a page of a process.
 ///
 /// # Invariants
-/// `raw` is a page that we have a reference to. If it is stable, only tasks of that process change
-/// it.
+/// This value owns a reference to `raw`. If `is_stable`, only that process can write to the page.
 pub struct PeekedPage {
     raw: NonNull<raw::page>,
     is_stable: bool,
@@ -333,14 +334,14 @@ pub struct PeekedPage {
 
 impl PeekedPage {
     /// # Safety
-    /// `raw` is a page with a reference, which is given up. If `is_stable`, it is an anonymous one
-    /// that only tasks of its process change.
+    /// The caller must transfer a reference to `raw`, unless it is null. If `is_stable`, the page
+    /// must be anonymous, and writable only by its process.
     pub(crate) unsafe fn from_raw(raw: *mut raw::page, is_stable: bool) -> Option<Self> {
         NonNull::new(raw).map(|raw| Self { raw, is_stable })
     }
 
-    /// The page itself, if nobody changes it while the process's tasks do not run: that is the
-    /// caller's to know.
+    /// Converts the reference for use without a copy, if only the page's process can write to it.
+    /// The caller must ensure that the process does not run.
     pub fn into_stable(self) -> core::result::Result<StablePage, Self> {
         if !self.is_stable {
             return Err(self);
@@ -348,9 +349,10 @@ impl PeekedPage {
         Ok(StablePage::new(core::mem::ManuallyDrop::new(self).raw))
     }
 
-    /// Copies its content out: the process's own devices might still write to it.
+    /// Copies the data. It cannot be borrowed, because DMA or a write to the file may change it.
     pub fn copy_to(&self, to: &mut [u8; PAGE_LEN]) {
-        // SAFETY: all memory is mapped, and our reference keeps the page; `to` is as long.
+        // SAFETY: the page is referenced and in the direct map, and `to` is a separate buffer of
+        // the same size.
         unsafe {
             let from: *const u8 = raw::kpi_page_addr(self.raw.as_ptr()).cast();
             core::ptr::copy_nonoverlapping(from, to.as_mut_ptr(), PAGE_LEN);
@@ -360,7 +362,7 @@ impl PeekedPage {
 
 impl Drop for PeekedPage {
     fn drop(&mut self) {
-        // SAFETY: our reference is given up.
+        // SAFETY: `self` owns the reference and is not used again.
         unsafe { raw::kpi_page_put(self.raw.as_ptr()) }
     }
 }

@@ -1,4 +1,4 @@
-//! A fault on a page of the pool, and fault-around.
+//! Faults on device pages, and fault-around.
 
 use crate::{
     errno::{Errno, Result},
@@ -6,36 +6,36 @@ use crate::{
     raw,
 };
 
-/// The identity of the process that has an address space.
+/// The identity of a process that uses an address space.
 pub use crate::raw::kpi_mm_owner as Owner;
 
-/// Most pages that are looked at, or put in, in one call.
+/// The maximum number of pages that one fault-around call inspects or installs.
 pub const AROUND_MAX: usize = raw::KPI_SWAP_MAX as usize;
 
-/// A fault on a page of the pool, while it is being answered: the address space is locked, and so
-/// is the pool's page.
+/// A fault on a device page that is being handled.
 ///
 /// # Invariants
-/// `raw` is the fault that the calling task is in, and the locks were not let go.
+/// `raw` describes the current task's fault. The task holds the mmap read lock and the lock of the
+/// device page.
 pub struct PageFault<'a> {
     raw: &'a mut raw::kpi_fault,
 }
 
-/// The same after its locks were let go: all that may be done is to wait. The access faults again.
+/// A fault after [`PageFault::unlock`]. The task may wait for the data, and will then fault again.
 pub struct Apart(());
 
-/// What came of putting a page in.
+/// The result of [`PageFault::install`]. On failure, the caller gets its page back.
 pub enum Put {
-    /// It is where the pool's page was.
+    /// The page has replaced the device page.
     Done,
-    /// The pool's page is not there any more.
+    /// The address no longer maps the device page.
     Gone(Page),
-    /// Somebody refers to the pool's page, for a moment.
+    /// Migration failed, usually because of a transient reference to the device page.
     Held(Page),
 }
 
 impl<'a> PageFault<'a> {
-    /// Of the fault that the calling task is in.
+    /// Wraps the current task's fault, whose locks must still be held.
     pub(crate) fn new(raw: &'a mut raw::kpi_fault) -> Self {
         Self { raw }
     }
@@ -44,58 +44,58 @@ impl<'a> PageFault<'a> {
         &raw const *self.raw
     }
 
-    /// What the page carries.
+    /// The tag of the device page.
     pub fn tag(&self) -> u64 {
         self.raw.tag
     }
 
-    /// Its user address.
+    /// The faulting address, rounded down to a page boundary.
     pub fn address(&self) -> u64 {
         self.raw.addr
     }
 
-    /// A number of the address space, as [`crate::mm::evict::MmName::number`] has it.
+    /// The identifier of the address space, equal to [`crate::mm::evict::WeakMm::id`].
     pub fn space(&self) -> u64 {
         self.raw.mm
     }
 
-    /// The process that has the address space, or zeros if it has exited. If it is not the faulting
-    /// process, this searches all tasks.
+    /// The process that uses the address space, or zeros if it has exited. If it is not the
+    /// faulting process, this searches all tasks.
     pub fn owner(&self) -> Owner {
         let mut owner = Owner::default();
-        // SAFETY: a writable structure.
+        // SAFETY: `owner` is valid for writes, and the identifier is never dereferenced.
         unsafe { raw::kpi_mm_find_owner(self.raw.mm, &raw mut owner) };
         owner
     }
 
-    /// Whether the task may wait for the page. If not, `EAGAIN` has it try again later.
+    /// Whether the task may wait for the page. If not, the handler returns `EAGAIN` instead.
     pub fn may_wait(&self) -> bool {
         self.raw.nowait == 0
     }
 
-    /// Whether the task ends: it must not wait for memory, perhaps for its own.
+    /// Whether the task is killed, exiting or dumping core. It must not wait for free memory then,
+    /// because it may be the OOM victim whose exit would provide it.
     pub fn is_ending(&self) -> bool {
-        // SAFETY: no condition on the caller.
+        // SAFETY: this only reads the state of the current task.
         unsafe { raw::kpi_fault_is_dying() }
     }
 
-    /// A page for the content, near to where the mapping wants it. At the access's first try only
-    /// if there is one at once.
+    /// Allocates a page under the VMA's NUMA policy. Enters direct reclaim only if the fault is a
+    /// retry and may wait.
     pub fn page(&self) -> Option<Page> {
-        // SAFETY: by the invariant the mapping is there.
+        // SAFETY: the mmap lock is held by the type invariant, so the VMA is valid.
         Page::got(|| unsafe { raw::kpi_fault_alloc_page(self.raw()) })
     }
 
-    /// Has a filled page take the place of the pool's.
+    /// Replaces the device page with `page`, which must contain its data.
     pub fn put(&self, page: Page) -> Put {
         let raw = page.into_raw();
-        // SAFETY: by the invariant both locks are held; a filled page of ours, whose reference is
-        // used up only if it is in place.
+        // SAFETY: both locks are held by the type invariant, and we own the page's reference.
         let result = unsafe { raw::kpi_fault_install(self.raw(), raw) } as u32;
         if result == raw::KPI_INSTALL_DONE {
             return Put::Done;
         }
-        // SAFETY: from `into_raw`, and not used up.
+        // SAFETY: `raw` comes from `into_raw`, and the shim consumes it only on success.
         match unsafe { Page::from_raw(raw) } {
             Some(page) if result == raw::KPI_INSTALL_BUSY => Put::Held(page),
             Some(page) => Put::Gone(page),
@@ -103,30 +103,29 @@ impl<'a> PageFault<'a> {
         }
     }
 
-    /// Lets go of the locks that others may wait for: the task is going to wait. Of the address
-    /// space's only where the access can be tried again with a new one.
+    /// Unlocks the device page before a wait, and drops the mmap lock if the fault allows a retry.
+    /// Call this only if [`Self::may_wait`] is true.
     pub fn let_go(self) -> Apart {
-        // SAFETY: by the invariant both locks are held, and nobody uses this value again.
+        // SAFETY: both locks are held by the type invariant, and this consumes `self`.
         unsafe { raw::kpi_fault_unlock(self.raw) }
         Apart(())
     }
 
-    /// What the pages of the pool at other addresses of the same mapping carry; 0: there is none.
+    /// The tags at up to [`FAULT_AROUND_MAX`] addresses, with 0 where the faulting VMA has no PTE
+    /// for a device page.
     pub fn tags(&self, addresses: &[u64]) -> [u64; AROUND_MAX] {
         let mut tags = [0; AROUND_MAX];
         let count = addresses.len().min(AROUND_MAX) as u64;
-        // SAFETY: by the invariant the address space is locked, as the function needs it; both
-        // arrays have that many entries at least.
+        // SAFETY: the mmap lock is held, and both arrays have at least `count` entries.
         unsafe { raw::kpi_fault_tags(self.raw(), addresses.as_ptr(), tags.as_mut_ptr(), count) };
         tags
     }
 
-    /// Which pages of this address space are here, and which of these were touched since they were
-    /// put in: a bit each.
+    /// Returns the present bits and the accessed bits of the PTEs at `addresses`, as two masks.
     pub fn touched(&self, addresses: &[u64]) -> (u32, u32) {
         let (mut present, mut accessed) = (0, 0);
         let count = addresses.len().min(AROUND_MAX) as u64;
-        // SAFETY: as above.
+        // SAFETY: the mmap lock is held, and `addresses` has at least `count` entries.
         unsafe {
             raw::kpi_fault_accessed(
                 self.raw(),
@@ -139,31 +138,33 @@ impl<'a> PageFault<'a> {
         (present, accessed)
     }
 
-    /// Puts pages in where the pool's are. Gives how many; the others are left in `around`.
+    /// Replaces device pages in the faulting VMA, and returns their number. Pages that could not be
+    /// installed remain in `around`.
     pub fn place(&self, around: &mut FaultAround) -> Result<usize> {
-        // SAFETY: by the invariant of `FaultAround` each entry is a filled page with our reference;
-        // where it is used up it is replaced by null, which `FaultAround` heeds.
+        // SAFETY: the mmap lock is held, and `around` owns a reference to each of its pages. The
+        // shim stores null for each reference that it consumes.
         Errno::check_len(unsafe { raw::kpi_fault_install_around(self.raw(), &raw mut around.raw) })
     }
 }
 
-/// Sleeps for a moment, but for who is to die: there is no memory now.
+/// Sleeps killably for one jiffy, to wait for free memory.
 pub fn pause() {
-    // SAFETY: no condition on the caller but to be allowed to sleep.
+    // SAFETY: the call only requires a context that may sleep.
     unsafe { raw::kpi_fault_sleep_tick() }
 }
 
-/// Sleeps for some microseconds: others who have waited for the page are to let go of it.
+/// Sleeps for 50 to 100 µs, so that other tasks can drop their references to a device page.
 pub fn give_way() {
-    // SAFETY: as above.
+    // SAFETY: the call only requires a context that may sleep.
     unsafe { raw::kpi_fault_backoff() }
 }
 
-/// Fault-around: pages that are put in beside one that was faulted on.
+/// Pages to install near a faulting address. The shim does not accept null entries, so a batch must
+/// be installed at most once, and before any call of [`Self::take`].
 ///
 /// # Invariants
-/// Each of the first `raw.pages` pages is null, or a page that we have the reference of a [`Page`]
-/// to. There are at most [`AROUND_MAX`].
+/// `raw.pages` is at most [`FAULT_AROUND_MAX`]. That many entries of `raw.page` are either null or
+/// owned pointers from `Page::into_raw`.
 pub struct FaultAround {
     raw: raw::kpi_fault_around,
 }
@@ -175,12 +176,12 @@ impl Default for FaultAround {
 }
 
 impl FaultAround {
-    /// None.
+    /// Creates an empty batch.
     pub fn new() -> Self {
         Self { raw: raw::kpi_fault_around::default() }
     }
 
-    /// Adds one; it comes back if there are too many, or one with a higher address.
+    /// Adds a page. Returns it if the batch is full or `address` is not above the last address.
     pub fn push(&mut self, address: u64, tag: u64, page: Page) -> Option<Page> {
         let index = self.raw.pages as usize;
         if index >= AROUND_MAX || self.addresses().last().is_some_and(|last| *last >= address) {
@@ -192,20 +193,20 @@ impl FaultAround {
         None
     }
 
-    /// Takes one out again, by the order in which they were added; none if it was put in.
+    /// Removes the page at `index`. Returns `None` if it has been installed or taken.
     pub fn take(&mut self, index: usize) -> Option<Page> {
         let pages = self.raw.page.get_mut(..self.raw.pages as usize)?;
         let raw = core::mem::replace(pages.get_mut(index)?, core::ptr::null_mut());
-        // SAFETY: by the invariant.
+        // SAFETY: the entry was null or owned by the type invariant, and has been cleared.
         unsafe { Page::from_raw(raw) }
     }
 
-    /// Where they belong.
+    /// The addresses of all pages that were added.
     pub fn addresses(&self) -> &[u64] {
         &self.raw.addr[..self.raw.pages as usize]
     }
 
-    /// Whether there is none.
+    /// Whether no page was added.
     pub fn is_empty(&self) -> bool {
         self.raw.pages == 0
     }
@@ -214,7 +215,7 @@ impl FaultAround {
 impl Drop for FaultAround {
     fn drop(&mut self) {
         for page in &self.raw.page[..self.raw.pages as usize] {
-            // SAFETY: by the invariant.
+            // SAFETY: the entry is null or owned by the type invariant, and is not used again.
             drop(unsafe { Page::from_raw(*page) });
         }
     }

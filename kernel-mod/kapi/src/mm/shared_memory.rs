@@ -1,4 +1,4 @@
-//! Shared memory without a name that a job's home serves through holonfs.
+//! Anonymous shared memory, memfds and System V segments that a job's home serves through holonfs.
 
 use crate::{
     errno::{Errno, Result},
@@ -8,42 +8,43 @@ use crate::{
 };
 
 impl FileRef {
-    /// Whether it is anonymous shared memory, a memfd or a System V segment that holonfs can serve.
+    /// Whether this is shared memory that holonfs can serve.
     pub fn is_lendable_memory(&self) -> bool {
-        // SAFETY: a live file.
+        // SAFETY: `self` holds a reference to the file.
         unsafe { raw::kpi_shm_can_lend(self.as_raw()) }
     }
 
-    /// Whether it is what `shmat` has mapped.
+    /// Whether this is a file that `shmat` created to map a System V segment.
     pub fn is_attached_segment(&self) -> bool {
-        // SAFETY: a live file.
+        // SAFETY: `self` holds a reference to the file.
         unsafe { raw::kpi_shm_is_attached(self.as_raw()) }
     }
 
-    /// If it is such memory, makes it behave like an ordinary open file.
+    /// Enables large offsets and fsnotify events, if this is a file of the kernel's internal tmpfs.
     pub fn prepare_for_lending(&self) {
-        // SAFETY: a live file.
+        // SAFETY: `self` holds a reference to the file.
         unsafe { raw::kpi_shm_prepare(self.as_raw()) }
     }
 
-    /// The number of mappings of its inode on this node.
+    /// The number of VMAs on this node that map the file's inode.
     pub fn mappings(&self) -> u64 {
-        // SAFETY: a live file.
+        // SAFETY: `self` holds a reference to the file.
         unsafe { raw::kpi_shm_mappings(self.as_raw()) }
     }
 
-    /// The file through which a segment is served, and which keeps it attached. `user` maps it.
+    /// Returns a file through which this segment can be served, and which keeps it attached. `user`
+    /// is a task that maps the segment.
     pub fn lend_segment(&self, user: &Task) -> Result<Self> {
         let mut loan = core::ptr::null_mut();
-        // SAFETY: a live file, a live task and a writable pointer.
+        // SAFETY: the file and the task are referenced, and `loan` is valid for writes.
         Errno::check(unsafe { raw::kpi_shm_lend(self.as_raw(), user.as_raw(), &raw mut loan) })?;
-        // SAFETY: it comes with a reference.
+        // SAFETY: on success, the shim returns a new file reference.
         unsafe { Self::from_raw(loan) }.ok_or(Errno::EIO)
     }
 
-    /// The inverse of [`Self::lend_segment`], if this is such a file.
+    /// If this file came from [`Self::lend_segment`], returns the file that `shmat` mapped.
     pub fn lent_segment(&self) -> Option<Self> {
-        // SAFETY: a live file; the result is a reference.
+        // SAFETY: `self` keeps the file alive, and the shim returns null or a new reference.
         unsafe { Self::from_raw(raw::kpi_shm_attached_of(self.as_raw())) }
     }
 }

@@ -1,4 +1,4 @@
-//! Memory that the kernel may ask back when it needs some.
+//! Shrinkers, and queries about reclaim, memory cgroups and NUMA nodes.
 
 use core::{
     ffi::{c_void, CStr},
@@ -14,42 +14,41 @@ use crate::{
     raw,
 };
 
-/// Who has such memory. Called by any task that allocates, with any locks of its own held: must
-/// not sleep for a lock whose holder may allocate. A short wait for something else is no harm, but
-/// to kswapd.
+/// The callbacks of a shrinker. They run in kswapd or in any allocating task, which may hold
+/// arbitrary locks, so they must not block on a lock whose holder may allocate. Other short waits
+/// are acceptable, except in kswapd.
 pub trait Reclaim: Sync {
-    /// How many pages of a memory node could be given back.
+    /// The number of reclaimable pages on a NUMA node.
     fn count(&self, node: u32) -> u64;
-    /// Gives back about so many, and says how many of that node it did, which count as reclaimed;
-    /// `None` if it can't be done from here. After fewer than that it is not asked again in this
-    /// search.
+    /// Tries to free `pages` pages, and returns the number freed on `node`, or `None` if this
+    /// context cannot reclaim. `None` or a short count ends the current scan of this shrinker.
     fn scan(&self, node: u32, pages: u64) -> Option<u64>;
 }
 
 type Data = &'static (dyn Reclaim + Send);
 
-/// A registration; dropping it waits until nobody calls any more.
+/// A registered shrinker. Dropping it waits for running callbacks.
 ///
 /// # Invariants
-/// `raw` is a registered shrinker that only this value knows; its data is `data`.
+/// This value owns the shrinker `raw` and the box `data`, which is the shrinker's private data.
 pub struct Shrinker {
     raw: NonNull<raw::kpi_shrinker>,
     data: *mut Data,
 }
 
-// SAFETY: the kernel's shrinkers may be unregistered by any task.
+// SAFETY: any task may free a shrinker, and the callbacks are `Sync`.
 unsafe impl Send for Shrinker {}
 
 impl Shrinker {
-    /// Registers, or `ENOMEM`. The kernel asks for up to `batch` pages at a time.
+    /// Registers a shrinker that is asked for up to `batch` pages per call.
     pub fn new(name: &'static CStr, reclaim: Data, batch: u32) -> Result<Self> {
         let data: *mut Data = Box::into_raw(boxed(reclaim)?);
-        // SAFETY: the name is copied; `data` lives until the shrinker was freed.
+        // SAFETY: `name` is a C string, and `data` stays valid until the shrinker is freed.
         let raw = unsafe { raw::kpi_shrinker_new(name.as_ptr(), data.cast(), batch) };
         match NonNull::new(raw) {
             Some(raw) => Ok(Self { raw, data }),
             None => {
-                // SAFETY: nobody else knows it.
+                // SAFETY: registration failed, so this is the only pointer to the box.
                 drop(unsafe { Box::from_raw(data) });
                 Err(Errno::ENOMEM)
             }
@@ -57,47 +56,49 @@ impl Shrinker {
     }
 }
 
-/// Whether the calling task may wait for programs' pages to go, and would get what they leave.
+/// Whether the current task may wait for eviction. Kernel threads and `PF_MEMALLOC` tasks may not,
+/// because eviction could depend on them.
 pub fn may_make_room() -> bool {
-    // SAFETY: no condition on the caller.
+    // SAFETY: this only reads the state of the current task.
     unsafe { raw::kpi_may_wait_for_eviction() }
 }
 
-/// Whether the calling task has got as many pages by now as it looks for at a time.
+/// Whether shrinkers have freed enough pages for the current task's reclaim pass.
 pub fn is_reclaim_done() -> bool {
-    // SAFETY: no condition on the caller.
+    // SAFETY: this only reads the state of the current task.
     unsafe { raw::kpi_reclaim_is_done() }
 }
 
-/// Whether the caller is the kernel's thread that looks for memory ahead of need. While it waits,
-/// everybody who allocates has to look for memory.
+/// Whether the current task is kswapd. Blocking it forces other tasks into direct reclaim.
 pub fn is_kswapd() -> bool {
-    // SAFETY: no condition on the caller.
+    // SAFETY: this only reads the state of the current task.
     unsafe { raw::kpi_is_kswapd() }
 }
 
-/// Pages that the calling task's control group may have at most: what is elsewhere counts as well.
+/// The lowest `memory.max` of the current task's cgroup and its ancestors, in pages. Device pages
+/// are charged against it too.
 pub fn group_pages_max() -> u64 {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the shim reads the current task's cgroup under RCU.
     unsafe { raw::kpi_memcg_max_pages() }
 }
 
-/// The memory nodes that have hardly a page free: a bit each, those from 63 on sharing the last.
-/// All bits where there is only one.
+/// A mask of the NUMA nodes that have no zone above its high watermark. Nodes 63 and higher share
+/// the top bit. All bits are set if only one node has memory.
 pub fn nodes_short() -> u64 {
-    // SAFETY: no condition on the caller.
+    // SAFETY: this only reads zone counters.
     unsafe { raw::kpi_numa_low_nodes() }
 }
 
-/// The memory node that a page lies on.
+/// The NUMA node of a page.
 pub fn node_of(page: &Page) -> u32 {
-    // SAFETY: memory of the kernel's own mapping, as all pages are.
+    // SAFETY: `Page::bytes` returns an address in the direct map.
     unsafe { raw::kpi_virt_to_nid(page.bytes().as_ptr().cast()) }
 }
 
 impl Drop for Shrinker {
     fn drop(&mut self) {
-        // SAFETY: ours; after the first call nobody uses the data any more.
+        // SAFETY: `self` owns both. `shrinker_free` waits for running callbacks, so the box is
+        // unused when it is freed.
         unsafe {
             raw::kpi_shrinker_free(self.raw.as_ptr());
             drop(Box::from_raw(self.data));
@@ -106,25 +107,25 @@ impl Drop for Shrinker {
 }
 
 /// # Safety
-/// `data` is that of a registered shrinker.
+/// `data` must be the private data of a registered [`Shrinker`].
 unsafe fn reclaim<'a>(data: *mut c_void) -> &'a (dyn Reclaim + Send) {
-    // SAFETY: by the function's contract.
+    // SAFETY: the caller guarantees that `data` points to a live `Data`.
     unsafe { *data.cast::<Data>() }
 }
 
 /// # Safety
-/// `data` is that of a registered shrinker.
+/// `data` must be the private data of a registered [`Shrinker`].
 #[no_mangle]
 unsafe extern "C" fn kapi_shrinker_count(data: *mut c_void, node: u32) -> u64 {
-    // SAFETY: by the function's contract.
+    // SAFETY: the shrinker stays registered while its callback runs.
     unsafe { reclaim(data) }.count(node)
 }
 
 /// # Safety
-/// `data` is that of a registered shrinker.
+/// `data` must be the private data of a registered [`Shrinker`].
 #[no_mangle]
 unsafe extern "C" fn kapi_shrinker_scan(data: *mut c_void, node: u32, pages: u64) -> i64 {
-    // SAFETY: by the function's contract.
+    // SAFETY: the shrinker stays registered while its callback runs.
     let freed = unsafe { reclaim(data) }.scan(node, pages);
     freed.and_then(|freed| i64::try_from(freed).ok()).unwrap_or(-1)
 }

@@ -1,4 +1,4 @@
-//! Pages of a process that are referred to instead of being copied.
+//! References to pages of a stopped process, which can be sent without a copy.
 
 use core::{
     ptr::NonNull,
@@ -7,40 +7,42 @@ use core::{
 
 use crate::{mm::page::PAGE_LEN, raw};
 
-/// How many there are, clones and all.
+/// The number of live [`StablePage`] values, including clones.
 static COUNT: AtomicU64 = AtomicU64::new(0);
 
-/// A page whose content only the tasks of one address space could change; whoever has this knows
-/// that these do not run. (A debugger that writes to a stopped process, or the kernel as it ends a
-/// killed one, might still do so. Then the bytes read are of either time: they are only copied and
-/// summed, and no sum that was made before fits them.)
+/// An anonymous page that does not change, because the only process that can write to it is
+/// stopped.
+///
+/// A debugger can still write to it, and so can the kernel when the process is killed. A reader may
+/// then see a mix of old and new data. The bytes are only copied and checksummed, so the effect is
+/// a mismatch with any checksum computed earlier.
 ///
 /// # Invariants
-/// `raw` is an anonymous page that we have a reference to, counted in [`COUNT`].
+/// This value owns a reference to the anonymous page `raw`, and is counted in [`COUNT`].
 #[derive(Debug)]
 pub struct StablePage {
     raw: NonNull<raw::page>,
 }
 
-// SAFETY: a page is memory; the reference to it may be given up by any task.
+// SAFETY: any task may read the page and release the reference.
 unsafe impl Send for StablePage {}
 
 impl StablePage {
-    /// Of an anonymous page as above, whose reference is given up.
+    /// Takes over a reference to an anonymous page of a stopped process.
     pub(crate) fn new(raw: NonNull<raw::page>) -> Self {
         COUNT.fetch_add(1, Ordering::Relaxed);
         Self { raw }
     }
 
-    /// Its content.
+    /// The page's data.
     pub fn bytes(&self) -> &[u8; PAGE_LEN] {
-        // SAFETY: all memory is mapped, our reference keeps the page, and nobody changes it, as
-        // told above.
+        // SAFETY: the page is referenced and in the direct map. See the type's documentation for
+        // why it does not change.
         unsafe { &*raw::kpi_page_addr(self.raw.as_ptr()).cast() }
     }
 }
 
-/// How many references there are now.
+/// The counter of live [`StablePage`] values.
 pub fn count() -> &'static AtomicU64 {
     &COUNT
 }
@@ -53,7 +55,7 @@ impl AsRef<[u8]> for StablePage {
 
 impl Clone for StablePage {
     fn clone(&self) -> Self {
-        // SAFETY: we have a reference.
+        // SAFETY: `self` holds a reference to the page.
         unsafe { raw::kpi_page_get(self.raw.as_ptr()) };
         COUNT.fetch_add(1, Ordering::Relaxed);
         Self { raw: self.raw }
@@ -62,7 +64,7 @@ impl Clone for StablePage {
 
 impl Drop for StablePage {
     fn drop(&mut self) {
-        // SAFETY: our reference is given up.
+        // SAFETY: `self` owns the reference and is not used again.
         unsafe { raw::kpi_page_put(self.raw.as_ptr()) }
         COUNT.fetch_sub(1, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! The kernel's `VM_*`: flags of a mapping. The shim compares the numbers with the kernel's own.
+//! The kernel's `VM_*` flags. `shim/linux/mm/vma.c` checks their values at compile time.
 
 use crate::raw;
 
@@ -12,7 +12,7 @@ pub const READ: u64 = bit(raw::KPI_VMA_READ_BIT);
 pub const WRITE: u64 = bit(raw::KPI_VMA_WRITE_BIT);
 /// May be executed.
 pub const EXEC: u64 = bit(raw::KPI_VMA_EXEC_BIT);
-/// Others see what is written.
+/// Writes are visible to other mappings of the same object.
 pub const SHARED: u64 = bit(raw::KPI_VMA_SHARED_BIT);
 /// `mprotect` may make it writable.
 pub const MAYWRITE: u64 = bit(raw::KPI_VMA_MAYWRITE_BIT);
@@ -26,13 +26,13 @@ pub const DROPPABLE: u64 = bit(raw::KPI_VMA_DROPPABLE_BIT);
 pub const GROWSDOWN: u64 = bit(raw::KPI_VMA_GROWSDOWN_BIT);
 /// Pages without a `struct page`.
 pub const PFNMAP: u64 = bit(raw::KPI_VMA_PFNMAP_BIT);
-/// Has guard pages without a mapping of their own.
+/// May contain guard regions from `MADV_GUARD_INSTALL`.
 pub const MAYBE_GUARD: u64 = bit(raw::KPI_VMA_MAYBE_GUARD_BIT);
 /// `mlock`.
 pub const LOCKED: u64 = bit(raw::KPI_VMA_LOCKED_BIT);
 /// `MLOCK_ONFAULT`.
 pub const LOCKONFAULT: u64 = bit(raw::KPI_VMA_LOCKONFAULT_BIT);
-/// A device's memory.
+/// Memory-mapped I/O.
 pub const IO: u64 = bit(raw::KPI_VMA_IO_BIT);
 /// `MADV_SEQUENTIAL`.
 pub const SEQ_READ: u64 = bit(raw::KPI_VMA_SEQ_READ_BIT);
@@ -42,7 +42,7 @@ pub const RAND_READ: u64 = bit(raw::KPI_VMA_RAND_READ_BIT);
 pub const DONTCOPY: u64 = bit(raw::KPI_VMA_DONTCOPY_BIT);
 /// `MAP_NORESERVE`.
 pub const NORESERVE: u64 = bit(raw::KPI_VMA_NORESERVE_BIT);
-/// Explicit huge pages.
+/// A hugetlbfs mapping.
 pub const HUGETLB: u64 = bit(raw::KPI_VMA_HUGETLB_BIT);
 /// `MADV_WIPEONFORK`.
 pub const WIPEONFORK: u64 = bit(raw::KPI_VMA_WIPEONFORK_BIT);
@@ -56,18 +56,18 @@ pub const HUGEPAGE: u64 = bit(raw::KPI_VMA_HUGEPAGE_BIT);
 pub const NOHUGEPAGE: u64 = bit(raw::KPI_VMA_NOHUGEPAGE_BIT);
 /// `MADV_MERGEABLE`.
 pub const MERGEABLE: u64 = bit(raw::KPI_VMA_MERGEABLE_BIT);
-/// Return addresses, kept by the processor.
+/// A CET shadow stack.
 pub const SHADOW_STACK: u64 = bit(raw::KPI_VMA_SHADOW_STACK_BIT);
 /// `mseal`.
 pub const SEALED: u64 = bit(raw::KPI_VMA_SEALED_BIT);
-/// Bound to memory nodes: the one flag that is not the kernel's.
+/// Has a NUMA policy. The shim adds this flag; it is not one of the kernel's.
 pub const POLICY: u64 = bit(raw::KPI_VMA_POLICY_BIT);
-/// Its faults are a program's business.
+/// Registered with userfaultfd, in any mode.
 pub const UFFD: u64 = bit(raw::KPI_VMA_UFFD_MISSING_BIT)
     | bit(raw::KPI_VMA_UFFD_WP_BIT)
     | bit(raw::KPI_VMA_UFFD_MINOR_BIT)
     | bit(raw::KPI_VMA_UFFD_RWP_BIT);
-/// Its protection key.
+/// The bits of the memory protection key.
 pub const PKEY: u64 = bit(raw::KPI_VMA_PKEY_BIT0_BIT)
     | bit(raw::KPI_VMA_PKEY_BIT1_BIT)
     | bit(raw::KPI_VMA_PKEY_BIT2_BIT)

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Pages made shorter and whole again, by the kernel's LZ4. */
+/* Page compression with the kernel's LZ4 library. */
 #include <linux/kconfig.h>
 #include <linux/lz4.h>
 #include <linux/mm.h>
@@ -8,7 +8,7 @@
 
 static_assert(KPI_LZ4_WORKSPACE_LEN >= LZ4_MEM_COMPRESS);
 
-/* Without both halves nothing is packed: only who packed a page makes it whole. */
+/* A node must be able to read back its own pages, so compression needs both libraries. */
 #if IS_REACHABLE(CONFIG_LZ4_COMPRESS) && IS_REACHABLE(CONFIG_LZ4_DECOMPRESS)
 size_t kpi_page_compress(const u8 *page, u8 *out, size_t len, void *workspace)
 {

@@ -1,8 +1,17 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Takes pages away from a process, in two looks.  At the first they are copied
- * while the process runs.  At the second, when others keep the copies, each is
- * unmapped for the time of a comparison, and goes if it is still the same.
+ * Evicts pages in two passes, so that no page is unmapped during a network round trip.
+ *
+ * 1. kpi_mm_copy_out() copies the pages while the process keeps running. The caller sends the
+ *    copies to their holders and waits for the acknowledgements.
+ * 2. kpi_mm_evict_begin() unmaps each page, compares it with its copy, and migrates it to a device
+ *    page if they are equal. kpi_mm_evict_end() maps the device pages and remaps the rest.
+ *
+ * No lock or page reference is held between the passes. A copy may be torn or stale, and the
+ * address may even map another page by then. Only the comparison makes eviction correct; the
+ * accessed bit merely avoids unmapping pages that are in use.
+ *
+ * The mmap lock is only ever tried, because its holder may be in reclaim, waiting for eviction.
  */
 #include <linux/highmem.h>
 #include <linux/mm.h>
@@ -11,7 +20,10 @@
 
 #include "internal.h"
 
-/* The pages of one page table that the batch names, from i on; each with a reference. */
+/*
+ * Takes a reference to each evictable page of the batch, from index i to the end of its page table.
+ * Sets the other entries of `page` in that range to NULL. Returns the next index.
+ */
 static u64 evict_get_pte_pages(struct kpi_evict *batch, u64 i, struct page **page)
 {
 	u64 first = batch->addr[i], end = (first & PMD_MASK) + PMD_SIZE;
@@ -40,7 +52,7 @@ static u64 evict_get_pte_pages(struct kpi_evict *batch, u64 i, struct page **pag
 	return i;
 }
 
-/* A huge page's part: found by its directory entry. */
+/* Returns a reference to the subpage at `addr` of an unshared, PMD-mapped THP, or NULL. */
 static struct page *evict_get_thp_page(struct kpi_evict *batch, u64 addr)
 {
 	pmd_t *pmd = holon_find_pmd(batch->mm, addr);
@@ -90,15 +102,16 @@ long kpi_mm_copy_out(struct kpi_evict *batch)
 }
 
 /*
- * Is it on the kernel's lists?  For one that some processor has still to put there
- * migrate_vma_setup() waits for all of them, while the others of the batch are unmapped.
+ * For a folio that is still in another CPU's LRU batch, migrate_vma_setup() calls
+ * lru_add_drain_all(). That waits for other CPUs while pages of our batch are unmapped, so such
+ * folios are skipped unless the caller sets `drain`.
  */
 static bool evict_on_lru(struct page *page)
 {
 	return folio_test_lru(page_folio(page));
 }
 
-/* Not touched since it was last looked at. */
+/* Whether the page's accessed bit is clear, and it is on the LRU or draining is allowed. */
 static bool evict_is_idle(const struct kpi_evict *batch, u64 addr)
 {
 	struct mm_struct *mm = batch->mm;
@@ -132,7 +145,10 @@ static bool evict_is_candidate(const struct kpi_evict *batch, u64 i, struct vm_a
 	       evict_is_idle(batch, addr);
 }
 
-/* Unmaps pages from i on that lie side by side.  Gives the next position. */
+/*
+ * Locks and unmaps consecutive candidates in one VMA, from index i on. migrate_vma_setup() splits
+ * any THP among them. Returns the next index.
+ */
 static u64 evict_unmap_run(struct kpi_evict *batch, u64 i)
 {
 	struct vm_area_struct *vma = vma_lookup(batch->mm, batch->addr[i]);
@@ -159,7 +175,7 @@ static u64 evict_unmap_run(struct kpi_evict *batch, u64 i)
 	return end;
 }
 
-/* The same content as was copied?  The page is locked, and nobody has it mapped. */
+/* The page is locked, unmapped and not pinned, so its data cannot change any more. */
 static bool evict_matches_copy(struct page *page, const void *copy)
 {
 	const void *addr = kmap_local_page(page);
@@ -169,7 +185,7 @@ static bool evict_matches_copy(struct page *page, const void *copy)
 	return same;
 }
 
-/* Those for which the pool has no page stay. */
+/* Allocates a device page for each unchanged page. If the pool runs out, the rest stay resident. */
 static void evict_alloc_dst(struct kpi_evict *batch)
 {
 	struct page *page, *dpage;
@@ -177,12 +193,12 @@ static void evict_alloc_dst(struct kpi_evict *batch)
 
 	for (i = 0; i < batch->pages; i++) {
 		page = migrate_pfn_to_page(batch->src[i]);
-		/* Holes are not ours to fill. */
+		/* migrate_vma_setup() also offers holes and the zero page for migration. */
 		if (!page)
 			batch->src[i] = 0;
 		if (!page || !(batch->src[i] & MIGRATE_PFN_MIGRATE))
 			continue;
-		/* What was merged since the first look is others' page too, and KSM's. */
+		/* Check again under the page lock: KSM may have merged the page meanwhile. */
 		if (!PageAnon(page) || folio_test_ksm(page_folio(page)) ||
 		    !evict_matches_copy(page, batch->copy[i]))
 			continue;
@@ -193,7 +209,10 @@ static void evict_alloc_dst(struct kpi_evict *batch)
 	}
 }
 
-/* Which went.  The others' pool pages carry nothing that could be freed by name. */
+/*
+ * Records which pages were migrated. kpi_mm_evict_end() frees the unused device pages. Their tags
+ * are cleared first, because the caller still owns those swap entries.
+ */
 static void evict_record_results(struct kpi_evict *batch)
 {
 	u64 i;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Which pages of a process may go out, and which of them were touched lately. */
+/* Finds evictable pages and samples their accessed bits. Also has the page table helpers. */
 #include <linux/mm.h>
 #include <linux/mmap_lock.h>
 #include <linux/mmu_notifier.h>
@@ -9,14 +9,13 @@
 
 #include "internal.h"
 
-/* Memory that is not the process's alone, or must be here. */
+/* VMAs that are special or shared, must stay resident, or can simply be discarded by reclaim. */
 #define UNEVICTABLE_VM_FLAGS (VM_SPECIAL | VM_SHARED | VM_LOCKED | VM_DROPPABLE)
 
 /*
- * What is marked for merging stays too.  ksmd maps a merged page first and enters
- * the place in the page's list later; if migrate_vma_setup() unmaps the page in
- * between, the place is not found when it is to be mapped again, and whoever
- * touches it faults for ever.
+ * VM_MERGEABLE is excluded because of a race with ksmd, which maps a KSM page before it adds the
+ * mapping to the page's stable node. If migrate_vma_setup() unmaps the page in between, the rmap
+ * walk misses the migration entry. The entry is never removed, and an access faults forever.
  */
 bool holon_vma_evictable(struct vm_area_struct *vma)
 {
@@ -30,7 +29,6 @@ static bool range_overlaps_page(unsigned long start, unsigned long end, unsigned
 	return start < end && addr >= (start & PAGE_MASK) && addr < PAGE_ALIGN(end);
 }
 
-/* Arguments and environment. */
 bool holon_is_arg_page(struct mm_struct *mm, unsigned long addr)
 {
 	return range_overlaps_page(READ_ONCE(mm->arg_start), READ_ONCE(mm->arg_end), addr) ||
@@ -55,9 +53,9 @@ pmd_t *holon_find_pmd(struct mm_struct *mm, unsigned long addr)
 }
 
 /*
- * What the kernel's pte_offset_map_lock() does, which modules do not get.  A
- * table may be freed while the address space is locked for reading, but not
- * before an RCU grace period, and it is not the directory's any more then.
+ * Equivalent to pte_offset_map_lock(), which is not exported. A PTE table can be freed under the
+ * mmap read lock, but only an RCU grace period after it was detached from the PMD. RCU thus keeps
+ * its lock valid, and rereading the PMD under that lock shows that the table is still attached.
  */
 pte_t *holon_pte_lock(struct mm_struct *mm, pmd_t *pmd, unsigned long addr, spinlock_t **ptl)
 {
@@ -84,7 +82,7 @@ void holon_pte_unlock(spinlock_t *ptl)
 	rcu_read_unlock();
 }
 
-/* Pages that others use too, or that a device may write to, stay. */
+/* Only anonymous folios in RAM that are neither shared nor pinned for DMA are evicted. */
 static bool scan_folio_evictable(struct folio *folio)
 {
 	return folio_test_anon(folio) && !folio_test_ksm(folio) &&
@@ -102,7 +100,10 @@ struct page *holon_evictable_page(pte_t pte)
 	return scan_folio_evictable(page_folio(page)) ? page : NULL;
 }
 
-/* Reads and clears the accessed bit; the kernel's own ageing is told of it. */
+/*
+ * Tests and clears the accessed bit of a PTE or PMD, without a TLB flush. As in idle page tracking,
+ * the folio's young flag preserves the access for folio_referenced().
+ */
 static bool scan_clear_accessed(unsigned long *entry, struct folio *folio)
 {
 	if (!test_and_clear_bit(_PAGE_BIT_ACCESSED, entry))
@@ -155,7 +156,7 @@ static void scan_pmd_range(struct mm_struct *mm, unsigned long addr, unsigned lo
 	holon_pte_unlock(ptl);
 }
 
-/* One piece; false if it has nothing that may go out. */
+/* Scans one PMD-sized region, which may span VMAs. Returns whether it has evictable pages. */
 static bool scan_region(struct mm_struct *mm, u64 start, struct kpi_region *out)
 {
 	struct vm_area_struct *vma;
@@ -190,7 +191,9 @@ long kpi_mm_scan_regions(struct mm_struct *mm, u64 start, struct kpi_region *out
 			*next = start;
 			break;
 		}
-		/* Programs reserve terabytes that they never touch. */
+		/*
+		 * Skip empty upper levels at once: programs reserve terabytes that they never use.
+		 */
 		if (holon_pmd_populated(mm, start, &step))
 			n += scan_region(mm, start, &out[n]);
 		start = (start & ~(step - 1)) + step;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* The processes of this machine whose pages may go out. */
+/* Finds the processes that are eligible for remote swap, and the owner of an address space. */
 #include <linux/mm.h>
 #include <linux/oom.h>
 #include <linux/pid_namespace.h>
@@ -11,8 +11,8 @@
 #include "internal.h"
 
 /*
- * Not the kernel's own, and none that must not be killed for memory.  No init
- * either, of the machine or of a job: all of its processes would go with it.
+ * Losing a holder can kill a process. So this excludes processes that are exempt from the OOM
+ * killer, and the init of any PID namespace, whose death would kill the whole namespace.
  */
 static bool task_is_evictable(struct task_struct *task)
 {
@@ -22,7 +22,7 @@ static bool task_is_evictable(struct task_struct *task)
 	       task->signal->oom_score_adj != OOM_SCORE_ADJ_MIN;
 }
 
-/* The caller is in an RCU read section. The address space is only compared: it may be gone. */
+/* The caller holds the RCU read lock. `mm` is never dereferenced, so it may have been freed. */
 static struct task_struct *find_task_of_mm(u64 mm)
 {
 	struct task_struct *process, *task;

@@ -1,17 +1,16 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Other pages than the one that was faulted on, in the same address space and
- * mostly in the same mapping.  All of it while the fault is being answered: the
- * address space is locked for reading.
+ * Inspects and installs pages near a faulting address, for prefetching. Everything here runs in the
+ * fault handler, under the mmap read lock.
  */
 #include <linux/highmem.h>
 #include <linux/swap.h>
-/* Not before swap.h: it uses what that defines. */
+/* leafops.h depends on definitions in swap.h. */
 #include <linux/leafops.h>
 
 #include "internal.h"
 
-/* The entries of all addresses from i on that one page table has.  Gives the next. */
+/* Copies the PTEs of addr[i] and its successors in the same page table. Returns the next index. */
 static u64 around_read_ptes(struct mm_struct *mm, const u64 *addr, u64 i, u64 count, pte_t *out)
 {
 	u64 first = addr[i], table = first & PMD_MASK;
@@ -65,7 +64,7 @@ void kpi_fault_accessed(const struct kpi_fault *fault, const u64 *addr, u64 coun
 	}
 }
 
-/* Pages from i on that lie side by side.  Gives the next position. */
+/* Installs a run of consecutive pages, from index i on. Returns the next index. */
 static u64 around_install_run(struct vm_fault *vmf, struct kpi_fault_around *around, u64 i,
 			      long *installed)
 {
@@ -91,7 +90,7 @@ static u64 around_install_run(struct vm_fault *vmf, struct kpi_fault_around *aro
 		struct page *dpage = migrate_pfn_to_page(src[n]), *page = around->page[first + n];
 
 		dst[n] = 0;
-		/* Holes are not ours to fill. */
+		/* Skip holes, busy pages, and addresses that now map a different device page. */
 		if (!dpage || !(src[n] & MIGRATE_PFN_MIGRATE) ||
 		    holon_pool_tag(dpage) != around->tag[first + n])
 			continue;
@@ -103,7 +102,9 @@ static u64 around_install_run(struct vm_fault *vmf, struct kpi_fault_around *aro
 	for (n = 0; n < count; n++) {
 		if (!dst[n] || !(src[n] & MIGRATE_PFN_MIGRATE))
 			continue;
-		/* Ours; the page table has its own. */
+		/*
+		 * Consume the caller's reference. migrate_vma_finalize() drops the one taken above.
+		 */
 		put_page(around->page[first + n]);
 		around->page[first + n] = NULL;
 		++*installed;

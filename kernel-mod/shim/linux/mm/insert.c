@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Puts pool pages where a process expects its own. */
+/* Inserts device pages into a restored process, for the memory that post-copy will fetch. */
 #include <linux/mm.h>
 #include <linux/mman.h>
 #include <linux/mmap_lock.h>
@@ -7,7 +7,7 @@
 
 #include "internal.h"
 
-/* May page i of the batch be replaced by a pool page? */
+/* A hole is always filled. An existing page is replaced only on request. */
 static bool insert_wanted(const struct kpi_insert *in, u64 i)
 {
 	if (!(in->src[i] & MIGRATE_PFN_MIGRATE))
@@ -37,7 +37,7 @@ static void insert_alloc_dst(struct kpi_insert *in, u64 pages)
 		in->dst[i] = in->pfn[i] = 0;
 }
 
-/* Only where there is nothing, not even a page table. */
+/* Insertion needs an empty PMD or the huge zero page. Even an empty PTE table prevents it. */
 static void insert_alloc_dst_huge(struct kpi_insert *in)
 {
 	struct page *page;
@@ -53,7 +53,7 @@ static void insert_alloc_dst_huge(struct kpi_insert *in)
 	in->allocated = in->pages;
 }
 
-/* After the kernel has decided: which pages are in place now. */
+/* migrate_vma_pages() has cleared MIGRATE_PFN_MIGRATE for the pages that it did not insert. */
 static void insert_record_results(struct kpi_insert *in, u64 pages)
 {
 	u64 i;
@@ -118,9 +118,10 @@ long kpi_mm_insert(struct kpi_insert *in)
 }
 
 /*
- * A control group gets its list of huge pages to split with the first that a fault brings, and not
- * with one that is inserted. That one would go on the parent's list, and be taken off it under
- * another lock once the group has its own. So one is faulted in first.
+ * Faults in a temporary THP, so that the memcg has a deferred split list. The fault path allocates
+ * that list with folio_memcg_alloc_deferred(), but migrate_vma_pages() does not. An inserted THP
+ * would be queued on the parent's list, and removed under the wrong lock once the memcg has a list
+ * of its own.
  */
 bool kpi_mm_prepare_huge(struct mm_struct *mm)
 {
@@ -131,7 +132,7 @@ bool kpi_mm_prepare_huge(struct mm_struct *mm)
 
 	if (mm != current->mm)
 		return false;
-	/* Not readable, so that it joins no neighbour. */
+	/* A write-only VMA is unlikely to merge with a neighbour. */
 	addr = vm_mmap(NULL, 0, len, PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, 0);
 	if (IS_ERR_VALUE(addr))
 		return false;
@@ -145,8 +146,8 @@ bool kpi_mm_prepare_huge(struct mm_struct *mm)
 }
 
 /*
- * Names the task for whose write faults holonfs need not read the file. Each read could take a
- * round trip to the home, for a page that is replaced at once.
+ * Tells holonfs that it need not read the file for COW faults of `task` in this VMA. Each read
+ * could take a round trip to the home, for a page that is replaced at once.
  */
 static void unshare_mark(struct mm_struct *mm, u64 addr, struct task_struct *task)
 {

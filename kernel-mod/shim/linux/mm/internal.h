@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* What the mm_*.c files of this directory share. */
+/* Helpers shared by the memory management shims. kpi_mm.h explains device pages and tags. */
 #ifndef HOLON_MM_INTERNAL_H
 #define HOLON_MM_INTERNAL_H
 
@@ -11,44 +11,54 @@
 
 #include "kpi.h"
 
-/* Pages of a huge one. */
+/* The number of pages in a PMD-sized huge page. */
 #define HOLON_HUGE_NR (1UL << HOLON_HUGE_ORDER)
 #define HOLON_HUGE_ORDER (PMD_SHIFT - PAGE_SHIFT)
 
-/* The owner that identifies our device pages to the kernel. */
+/* The dev_pagemap owner of all chunks, by which migrate_vma selects our device pages. */
 void *holon_pool_owner(void);
 
-/* A locked page of the pool with this tag, or NULL when the pool is empty. */
+/* Returns a locked device page with one reference, or NULL if the pool is empty. */
 struct page *holon_pool_alloc(u64 tag);
-/* A huge one, whose page i has tag + i: NULL unless the pool has a whole aligned one. */
+/* Likewise for a huge page, whose subpage i gets tag + i. Needs a free, aligned block. */
 struct page *holon_pool_alloc_huge(u64 tag);
 u64 holon_pool_tag(const struct page *page);
-/* The tag of the page of the pool behind an entry, else 0.  With its table locked. */
+/*
+ * Returns the tag of the device page in a PTE, or 0 if it has none of ours. Unless the page table
+ * lock is held, the page may have been reused and the tag is only a hint.
+ */
 u64 holon_pte_tag(pte_t pte);
-/* As that, of the first page of a huge one. */
+/* Likewise for the head page in a PMD. */
 u64 holon_pmd_tag(pmd_t pmd);
 bool holon_pool_contains(unsigned long pfn);
 
-/* Gives a page up that nobody saw: its tag is forgotten, not freed. */
+/* Clears the tag of a page that was never mapped, so that freeing it reports tag 0. */
 void holon_pool_clear_tag(struct page *page);
 
-/* May pages of this mapping go out? */
+/* Whether remote swap may evict pages of this VMA. False for NULL. */
 bool holon_vma_evictable(struct vm_area_struct *vma);
-/* Does the page stay in any case?  What everybody reads who lists processes does. */
+/* True for argv and environment pages, which are never evicted because ps reads them. */
 bool holon_is_arg_page(struct mm_struct *mm, unsigned long addr);
 /*
- * Does the directory entry over an address have anything?  *step is how far the answer
- * reaches.  With the address space locked, and something mapped there.
+ * Whether the PMD entry for `addr` exists and is not empty. The result applies to the whole aligned
+ * block of *step bytes. The caller holds the mmap lock, and a VMA overlaps that PMD.
  */
 bool holon_pmd_populated(struct mm_struct *mm, u64 addr, u64 *step);
-/* The directory entry over an address, or NULL.  With the address space locked. */
+/*
+ * Returns the PMD entry for `addr`, or NULL. The caller holds the mmap lock, which keeps the upper
+ * page tables alive only for addresses within a VMA.
+ */
 pmd_t *holon_find_pmd(struct mm_struct *mm, unsigned long addr);
-/* The locked page table under a directory entry, at an address; NULL without one. */
+/*
+ * Returns the PTE for `addr` with the page table lock and the RCU read lock held. Returns NULL,
+ * with neither held, if the PMD does not point to a PTE table.
+ */
 pte_t *holon_pte_lock(struct mm_struct *mm, pmd_t *pmd, unsigned long addr, spinlock_t **ptl);
 void holon_pte_unlock(spinlock_t *ptl);
-/* The page behind an entry if it may go out, else NULL.  With its table locked. */
+/* Returns the PTE's page, without a reference, if it is evictable. Needs the page table lock. */
 struct page *holon_evictable_page(pte_t pte);
 
+/* The pool's migrate_to_ram callback. holond looks for this name in kernel stacks. */
 vm_fault_t holon_mm_fault(struct vm_fault *vmf);
 
 #endif

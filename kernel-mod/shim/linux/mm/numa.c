@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* On which memory node pages lie, and which nodes are short of them. */
+/* Finds the NUMA node of a page, and the NUMA nodes that are low on memory. */
 #include <linux/mm.h>
 #include <linux/mmap_lock.h>
 #include <linux/mmzone.h>
@@ -8,7 +8,7 @@
 
 #include "internal.h"
 
-/* Has the zone more free than it keeps for others, and for itself? */
+/* Free pages within the zone's largest lowmem reserve do not count. */
 static bool zone_above_high_wmark(struct zone *zone)
 {
 	long reserve = 0;
@@ -57,7 +57,7 @@ u32 kpi_evict_nid(const struct kpi_evict *batch, u64 i)
 	return page ? page_to_nid(page) : 0;
 }
 
-/* With the address space locked. */
+/* The caller holds the mmap lock. */
 static int user_page_nid(struct mm_struct *mm, unsigned long addr)
 {
 	pmd_t *pmd = holon_find_pmd(mm, addr);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* The OOM notifier, and the references to address spaces that it has to know about. */
+/* The OOM notifier, and tracking of the mm_users references that delay exit_mmap(). */
 #include <linux/notifier.h>
 #include <linux/oom.h>
 #include <linux/sched/mm.h>
@@ -7,10 +7,10 @@
 #include "kpi.h"
 
 /*
- * The address spaces that kpi_mm_try_get() has pinned, once for each pin. If a process exits
+ * The address spaces that kpi_mm_try_get() has pinned, with one entry per pin. If a process exits
  * meanwhile, it leaves the task list with its memory still allocated, and the OOM killer would
- * choose another victim. The entry of the last pin therefore stays until that memory is free.
- * Each entry holds an mmgrab() reference. A pin that finds no room is not tracked.
+ * choose another victim. The entry of the last pin therefore stays until that memory is free. Each
+ * entry holds an mmgrab() reference. If the table is full, a pin is not tracked.
  */
 static struct mm_struct *oom_pins[128];
 static DEFINE_SPINLOCK(oom_pins_lock);
@@ -22,7 +22,7 @@ static bool oom_is_freed(struct mm_struct *mm)
 	       (!atomic_read(&mm->mm_users) && !READ_ONCE(mm->map_count));
 }
 
-/* Replaces one entry of `old`. If that is NULL, an entry whose memory is free will do too. */
+/* Replaces one entry that equals `old`. NULL also matches an entry whose memory has been freed. */
 static void oom_pin_replace(struct mm_struct *old, struct mm_struct *new)
 {
 	if (new)

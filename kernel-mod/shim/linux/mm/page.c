@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Single pages of ordinary memory. */
+/* Allocation and reference counting of pages in RAM. */
 #include <linux/gfp.h>
 #include <linux/highmem.h>
 
@@ -48,7 +48,7 @@ void kpi_page_put(struct page *page)
 	put_page(page);
 }
 
-/* All memory is mapped on the machines that we support. */
+/* x86-64 has no highmem, so every page is in the direct map. */
 void *kpi_page_addr(struct page *page)
 {
 	return page_address(page);

@@ -1,10 +1,14 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * A process touched a page that lives elsewhere.  The kernel calls us with the
- * address space locked for reading, the pool page locked and referenced.  Whoever
- * has to wait for the content lets go of both locks, and the access faults again: so
- * nobody waits for another node but who needs a page from there.  Only when the
- * content is here the mapping is taken apart, and put together at once.
+ * Handles CPU faults on device pages.
+ *
+ * The kernel calls migrate_to_ram with the mmap read lock held (never a per-VMA lock), and with the
+ * device page locked and referenced. It unlocks and releases the page when the call returns.
+ *
+ * A task that must wait for the data first drops the page lock and, if the fault allows a retry,
+ * the mmap lock. Otherwise a slow peer would block tasks that do not need the page. The access then
+ * faults again. Migration starts only when the data is local, so no migration entry exists during a
+ * network round trip.
  */
 #include <linux/delay.h>
 #include <linux/gfp.h>
@@ -15,7 +19,7 @@
 
 #include "internal.h"
 
-/* What there is to replace the one page that was touched. */
+/* Returns the arguments for migrating only the faulting page. */
 static struct migrate_vma fault_args(struct vm_fault *vmf, unsigned long *src, unsigned long *dst)
 {
 	unsigned long addr = vmf->address & PAGE_MASK;
@@ -33,11 +37,16 @@ static struct migrate_vma fault_args(struct vm_fault *vmf, unsigned long *src, u
 }
 
 /*
- * Has a page table stand for a huge page.  The kernel takes one apart only behind a
- * page table: else it finds the fault's own reference one too many.  Asked to put
- * single pages in the place of the whole it first makes the table and then sees that
- * reference; ours makes sure of that, for `any`, which is offered for the first page,
- * must not go in.
+ * Turns the PMD mapping of a huge device page into PTE mappings.
+ *
+ * migrate_vma_setup() can split the faulting folio only if it is PTE-mapped. For a PMD it takes a
+ * reference in addition to the fault's, which makes split_folio() fail. Modules cannot split a PMD
+ * directly, so this function starts a migration that is bound to fail.
+ *
+ * Given a compound source and an order-0 destination, migrate_vma_pages() splits first the PMD and
+ * then the folio. The extra reference taken here ensures that the second step fails, so that
+ * `dummy`, which is uninitialized, is never mapped. migrate_vma_finalize() then remaps the device
+ * page with PTEs.
  */
 static void fault_force_pmd_split(struct vm_fault *vmf, struct page *dummy, unsigned long *pfns)
 {
@@ -57,7 +66,7 @@ static void fault_force_pmd_split(struct vm_fault *vmf, struct page *dummy, unsi
 		return;
 	get_page(vmf->page);
 	if (!migrate_vma_setup(&args)) {
-		/* Without a page it is an empty entry: who discarded it all was faster. */
+		/* A concurrent MADV_DONTNEED may have left a hole, which must not be filled. */
 		if ((args.src[0] & MIGRATE_PFN_COMPOUND) &&
 		    migrate_pfn_to_page(args.src[0]) == vmf->page) {
 			get_page(dummy);
@@ -70,7 +79,7 @@ static void fault_force_pmd_split(struct vm_fault *vmf, struct page *dummy, unsi
 	put_page(vmf->page);
 }
 
-/* False if there is no memory for it. */
+/* Returns false if out of memory. */
 static bool fault_split_pmd(struct vm_fault *vmf)
 {
 	unsigned long *pfns = kvmalloc_array(2 * HOLON_HUGE_NR, sizeof(*pfns), GFP_KERNEL);
@@ -90,8 +99,9 @@ void kpi_fault_sleep_tick(void)
 }
 
 /*
- * Who refers to the page needs its lock to leave, and gets that after a few of our tries at
- * the latest: a tick for each of these would add up.
+ * Other tasks that waited for the same page hold references that block its migration, and must
+ * retake the page lock before they can drop them. This can take several attempts, so sleeping for a
+ * jiffy each time would be too slow.
  */
 void kpi_fault_backoff(void)
 {
@@ -104,23 +114,25 @@ bool kpi_fault_is_dying(void)
 }
 
 /*
- * A part of a huge page does not come alone: the page becomes single ones, and the
- * access faults again.  Where the kernel itself touches the page (rseq, a signal's
- * frame), VM_FAULT_OOM would end the process: only one that ends anyway gets that.
+ * Faults are served one page at a time, so a huge device page is split and the access repeated.
+ * migrate_vma_setup() splits the folio as a side effect; nothing is migrated.
+ *
+ * Only a dying task gets VM_FAULT_OOM. If the kernel made the access, for rseq or a signal frame,
+ * that result would kill the process.
  */
 static vm_fault_t fault_split_folio(struct vm_fault *vmf)
 {
 	unsigned long src = 0, dst = 0;
 	struct migrate_vma args = fault_args(vmf, &src, &dst);
 
-	/* Without an entry it is mapped whole. */
+	/* do_huge_pmd_device_private() sets vmf->pte to NULL. */
 	if (!vmf->pte && !fault_split_pmd(vmf) && kpi_fault_is_dying())
 		return VM_FAULT_OOM;
 	if (!migrate_vma_setup(&args)) {
 		migrate_vma_pages(&args);
 		migrate_vma_finalize(&args);
 	}
-	/* Somebody refers to it, for a moment. */
+	/* A transient reference prevented the split. */
 	if (folio_test_large(page_folio(vmf->page)))
 		kpi_fault_backoff();
 	return 0;
@@ -131,7 +143,10 @@ struct page *kpi_fault_alloc_page(const struct kpi_fault *fault)
 	const struct vm_fault *vmf = fault->vmf;
 	gfp_t gfp = GFP_HIGHUSER_MOVABLE | __GFP_NOWARN;
 
-	/* What was made free for the last try may lie where the mapping's policy wants no page. */
+	/*
+	 * A retry may reclaim, because the pages that were evicted after the first attempt may be
+	 * on a NUMA node that the VMA's policy excludes.
+	 */
 	if (fault->nowait || !(vmf->flags & FAULT_FLAG_TRIED))
 		gfp &= ~__GFP_DIRECT_RECLAIM;
 	return alloc_page_vma(gfp, vmf->vma, vmf->address);
@@ -146,7 +161,7 @@ int kpi_fault_install(const struct kpi_fault *fault, struct page *page)
 
 	if (migrate_vma_setup(&args))
 		return KPI_INSTALL_STALE;
-	/* Holes are not ours to fill. */
+	/* The page may have been discarded since the fault. The hole must then read as zeros. */
 	if ((src & MIGRATE_PFN_MIGRATE) && migrate_pfn_to_page(src) != vmf->page)
 		result = KPI_INSTALL_STALE;
 	if ((src & MIGRATE_PFN_MIGRATE) && result != KPI_INSTALL_STALE) {
@@ -157,14 +172,16 @@ int kpi_fault_install(const struct kpi_fault *fault, struct page *page)
 	migrate_vma_pages(&args);
 	if (dst && (src & MIGRATE_PFN_MIGRATE)) {
 		result = KPI_INSTALL_DONE;
-		/* Ours; the page table has its own. */
+		/*
+		 * Consume the caller's reference. migrate_vma_finalize() drops the one taken above.
+		 */
 		put_page(page);
 	}
 	migrate_vma_finalize(&args);
 	return result;
 }
 
-/* Does the kernel lock the address space anew for another try? */
+/* Whether the handler may drop the mmap lock and return VM_FAULT_RETRY. */
 static bool fault_may_unlock(const struct vm_fault *vmf)
 {
 	return vmf->flags & FAULT_FLAG_ALLOW_RETRY;
@@ -192,7 +209,7 @@ static vm_fault_t fault_call_pager(struct vm_fault *vmf)
 	int rc = kapi_mm_page_fault(&fault);
 
 	if (fault.unlocked) {
-		/* Who called us unlocks it. */
+		/* The kernel expects the page locked. Its reference has kept the page alive. */
 		lock_page(vmf->page);
 		if (fault_may_unlock(vmf))
 			return VM_FAULT_RETRY;
@@ -205,9 +222,9 @@ static vm_fault_t fault_call_pager(struct vm_fault *vmf)
 }
 
 /*
- * khugepaged has the kernel bring back what is not there, to make a huge page of it.
- * It must not undo what memory was short for, nor wait for another node.  Other
- * threads of the kernel come in the name of somebody, by get_user_pages().
+ * Detects khugepaged, which swaps pages in to collapse them into a THP. It must neither undo
+ * evictions nor wait for a peer, and an error only makes it skip the range. Other kernel threads
+ * fault on behalf of a process, with kthread_use_mm() or get_user_pages_remote().
  */
 static bool fault_is_collapse(const struct vm_fault *vmf)
 {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Where a process has pages: read from its upper page tables, and page by page. */
+/* Page table walks that find the populated pages of an address space without faulting. */
 #include <linux/mm.h>
 #include <linux/mmap_lock.h>
 #include <linux/swap.h>
@@ -16,7 +16,7 @@ static void pagemap_describe_vma(struct vm_area_struct *vma, struct kpi_vma_rang
 	out->special = vma_is_dax(vma) ||
 		       (vma->vm_flags & (VM_SPECIAL | VM_SHARED | VM_HUGETLB));
 	out->anon = !out->special && vma_is_anonymous(vma);
-	/* Without an anon_vma no page of it was ever written. */
+	/* A VMA without an anon_vma has never had a COW fault. */
 	out->cow = !out->special && vma->vm_file && vma->anon_vma;
 }
 
@@ -55,7 +55,7 @@ bool holon_pmd_populated(struct mm_struct *mm, u64 addr, u64 *step)
 	return !pmd_none(pmdp_get_lockless(pmd_offset(pud, addr)));
 }
 
-/* Appends [start, end) to the runs; false if there is no room. */
+/* Appends [start, end), merging it with the last run if possible. False if `out` is full. */
 static bool run_add(struct kpi_run *out, u64 max, long *n, u64 start, u64 end)
 {
 	struct kpi_run *last = *n ? &out[*n - 1] : NULL;
@@ -79,7 +79,7 @@ long kpi_mm_populated(struct mm_struct *mm, u64 start, u64 end,
 
 	if (mmap_read_lock_killable(mm))
 		return -EINTR;
-	/* Only what is mapped now has page tables that stay while the lock is held. */
+	/* Stay within a VMA: munmap() frees page tables under the mmap read lock. */
 	vma = vma_lookup(mm, start);
 	if (!vma) {
 		mmap_read_unlock(mm);
@@ -100,10 +100,7 @@ long kpi_mm_populated(struct mm_struct *mm, u64 start, u64 end,
 	return n;
 }
 
-/*
- * Is the process's own page behind this entry, wherever its content is: in
- * memory, in swap, on another node?
- */
+/* Whether the PTE refers to an anonymous page: resident, swapped, migrating or device-private. */
 static bool pte_maps_anon(pte_t pte)
 {
 	softleaf_t entry;
@@ -118,7 +115,7 @@ static bool pte_maps_anon(pte_t pte)
 	return softleaf_is_swap(entry);
 }
 
-/* As own_page(), of a huge page; -EAGAIN if it is a page table by now. */
+/* Like pte_maps_anon(), for a huge PMD. Returns -EAGAIN if it now points to a PTE table. */
 static int pmd_maps_anon(struct mm_struct *mm, pmd_t *pmd)
 {
 	spinlock_t *ptl = pmd_lock(mm, pmd);
@@ -137,7 +134,6 @@ static int pmd_maps_anon(struct mm_struct *mm, pmd_t *pmd)
 	return anon;
 }
 
-/* The part of one page table from addr on; bit 0 of it is bit `at`. */
 static void pagemap_anon_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
 	pmd_t *pmd = holon_find_pmd(mm, addr);
@@ -166,7 +162,7 @@ static void pagemap_anon_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos,
 	holon_pte_unlock(ptl);
 }
 
-/* The tags of a huge page's part. */
+/* Stores the tags for [addr, end) if the PMD maps a huge device page. */
 static void pagemap_huge_tags(struct mm_struct *mm, pmd_t *pmd, u64 addr, u64 end, u64 *tag)
 {
 	spinlock_t *ptl = pmd_lock(mm, pmd);
@@ -177,7 +173,6 @@ static void pagemap_huge_tags(struct mm_struct *mm, pmd_t *pmd, u64 addr, u64 en
 		tag[i] = first + ((addr & ~PMD_MASK) >> PAGE_SHIFT) + i;
 }
 
-/* The part of one page table from addr on; what page `at` of the answer is. */
 static void pagemap_tags_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
 	pmd_t *pmd = holon_find_pmd(mm, addr);
@@ -195,7 +190,10 @@ static void pagemap_tags_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos,
 	holon_pte_unlock(ptl);
 }
 
-/* Shows all that is mapped to `table`, one page table at most at a time. */
+/*
+ * Calls `visit` under the mmap read lock for each part of the range that lies within one VMA and
+ * one PMD. `pos` is the offset of that part from `start`, in pages.
+ */
 static int pagemap_walk(struct mm_struct *mm, u64 start, u64 pages, void *out,
 			void (*visit)(struct mm_struct *, u64 addr, u64 end, u64 pos, void *out))
 {
@@ -205,7 +203,7 @@ static int pagemap_walk(struct mm_struct *mm, u64 start, u64 pages, void *out,
 	if (mmap_read_lock_killable(mm))
 		return -EINTR;
 	while (addr < end) {
-		/* Only what is mapped now has page tables that stay while the lock is held. */
+		/* Stay within a VMA: munmap() frees page tables under the mmap read lock. */
 		vma = find_vma(mm, addr);
 		if (!vma || vma->vm_start >= end)
 			break;
@@ -226,7 +224,7 @@ int kpi_mm_anon_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_pag
 	return pagemap_walk(mm, start, pages, out, pagemap_anon_range);
 }
 
-/* Files that are mapped with a huge page table entry are left out. */
+/* PMD-mapped file pages are not reported. */
 static void pagemap_file_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
 	pmd_t *pmd = holon_find_pmd(mm, addr);

@@ -1,21 +1,30 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * The pool of device-private pages.  Chunks are added and never given back
- * before the module goes.  A frame's tag is kept beside the chunk's map and is
- * written before the page gets its first reference, so that whoever got hold
- * of a page by its frame number can tell whether it is still the one meant.  A
- * huge page's frames have a tag each from the start: a split changes none.
+ * The allocator of device pages.
+ *
+ * The pool consists of chunks, each with its own dev_pagemap, allocation bitmap and array of tags.
+ * Chunks are freed only when the module is unloaded, so looking one up needs no lock.
+ *
+ * A tag is set before its page gets the first reference, and cleared after the last one is dropped.
+ * Code that obtains a reference by PFN can therefore check the tag to detect reuse. Every subpage
+ * of a huge page has its own tag, so a split needs no work here.
  */
 #include <linux/bitmap.h>
 #include <linux/swap.h>
 #include <linux/xarray.h>
-/* Not before swap.h: it uses what that defines. */
+/* leafops.h depends on definitions in swap.h. */
 #include <linux/leafops.h>
 
 #include "pool.h"
 #include "internal.h"
 
-/* What a chunk has free: a whole huge page, as far as is known, or single pages, or none. */
+/*
+ * Each chunk is on the list for its state:
+ * - CHUNK_HUGE: it has free pages, and may have a free block for a huge page. Order-0 allocations
+ *   do not check whether they broke the last block; pool_claim_huge() finds that out.
+ * - CHUNK_PARTIAL: it has free pages, but no such block.
+ * - CHUNK_FULL: it has no free page.
+ */
 enum { CHUNK_HUGE, CHUNK_PARTIAL, CHUNK_FULL };
 
 static struct list_head chunks[] = {
@@ -24,8 +33,8 @@ static struct list_head chunks[] = {
 	LIST_HEAD_INIT(chunks[CHUNK_FULL]),
 };
 static struct kpi_pool_stat pool;
-static DEFINE_SPINLOCK(pool_lock);	/* all of that, and the chunks' maps */
-static DEFINE_XARRAY(sections);		/* of memory: the chunk that has each */
+static DEFINE_SPINLOCK(pool_lock);	/* protects the above and each chunk's allocation state */
+static DEFINE_XARRAY(sections);		/* maps a memory section number to its chunk */
 static int owner;
 
 void *holon_pool_owner(void)
@@ -66,7 +75,7 @@ u64 holon_pmd_tag(pmd_t pmd)
 	return pmd_is_device_private_entry(pmd) ? leaf_tag(softleaf_from_pmd(pmd)) : 0;
 }
 
-/* Under pool_lock. */
+/* The caller holds pool_lock. */
 static void chunk_set_state(struct holon_chunk *chunk, u32 state)
 {
 	if (chunk->state == state)
@@ -75,7 +84,7 @@ static void chunk_set_state(struct holon_chunk *chunk, u32 state)
 	list_move_tail(&chunk->link, &chunks[state]);
 }
 
-/* Under pool_lock: is the huge page free that this page would be of? */
+/* Whether the aligned huge page block around `bit` is free. The caller holds pool_lock. */
 static bool chunk_block_is_free(const struct holon_chunk *chunk, unsigned long bit)
 {
 	unsigned long first = round_down(bit, HOLON_HUGE_NR);
@@ -111,7 +120,7 @@ const struct dev_pagemap_ops holon_pool_ops = {
 	.migrate_to_ram = holon_mm_fault,
 };
 
-/* Under pool_lock: `pages` from `bit` on are in use now.  Their first frame. */
+/* Marks a range as allocated and returns its first PFN. The caller holds pool_lock. */
 static unsigned long chunk_mark_used(struct holon_chunk *chunk, unsigned long bit,
 				     unsigned long pages)
 {
@@ -124,8 +133,8 @@ static unsigned long chunk_mark_used(struct holon_chunk *chunk, unsigned long bi
 }
 
 /*
- * Under pool_lock: the first free frame of a chunk that has one.  Chunks that have no huge
- * page free go first.
+ * Claims one page and returns its PFN, or 0. Prefers fragmented chunks, to preserve blocks for huge
+ * pages. The caller holds pool_lock.
  */
 static unsigned long pool_claim_page(struct holon_chunk **chunk)
 {
@@ -143,8 +152,8 @@ static unsigned long pool_claim_page(struct holon_chunk **chunk)
 }
 
 /*
- * As that, the first of a huge page's.  From the end, so that single pages, which
- * come from the start, leave whole ones for long.
+ * Likewise for a huge page. Searches from the end of a chunk, because order-0 pages are allocated
+ * from its start.
  */
 static unsigned long pool_claim_huge(struct holon_chunk **chunk)
 {
@@ -158,7 +167,7 @@ static unsigned long pool_claim_huge(struct holon_chunk **chunk)
 			if (chunk_block_is_free(from, bit))
 				return chunk_mark_used(from, bit, HOLON_HUGE_NR);
 		}
-		/* Single pages were taken of all.  It has one again when that is given back. */
+		/* No block is free. pool_free() moves the chunk back when one is. */
 		chunk_set_state(from, CHUNK_PARTIAL);
 	}
 	return 0;
@@ -212,7 +221,7 @@ void holon_pool_clear_tag(struct page *page)
 	WRITE_ONCE(*tag_of(chunk_of(page), page_to_pfn(page)), 0);
 }
 
-/* The chunk of a frame, NULL if the pool has no such frame. */
+/* Returns NULL if the PFN is outside the pool. */
 static struct holon_chunk *pfn_to_chunk(unsigned long pfn)
 {
 	struct holon_chunk *chunk = xa_load(&sections, pfn_to_section_nr(pfn));
@@ -274,7 +283,7 @@ u32 kpi_frame_kind(u64 pfn)
 
 	if (!IS_ALIGNED(pfn, HOLON_HUGE_NR) || !holon_pool_contains(pfn))
 		return KPI_FRAME_SINGLE;
-	/* Nobody keeps the page: who acts on the answer looks again. */
+	/* No reference is held, so the result is a hint that migration checks again. */
 	folio = (struct folio *)pfn_to_page(pfn);
 	if (!folio_test_large(folio) || !folio_ref_count(folio))
 		return KPI_FRAME_SINGLE;

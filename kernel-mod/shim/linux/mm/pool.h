@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* The pool's chunks: what pool.c and pool_chunk.c share. */
+/* A chunk of the device page pool. Shared by pool.c and pool_chunk.c. */
 #ifndef HOLON_MM_POOL_H
 #define HOLON_MM_POOL_H
 
@@ -9,21 +9,21 @@
 struct holon_chunk {
 	struct dev_pagemap pgmap;
 	struct resource *res;
-	struct list_head link;	/* with others that have as much free */
-	u32 state;		/* how much that is */
-	unsigned long first;	/* frame number */
+	struct list_head link;	/* in the list for `state` */
+	u32 state;		/* CHUNK_*, see pool.c */
+	unsigned long first;	/* the first PFN */
 	unsigned long pages;
-	unsigned long hint;	/* where to look for a free page */
+	unsigned long hint;	/* no page below this index is free */
 	unsigned long used;
-	unsigned long *map;	/* bit set: in use */
-	u64 *tags;		/* of each frame */
+	unsigned long *map;	/* allocation bitmap */
+	u64 *tags;		/* one per page */
 };
 
 extern const struct dev_pagemap_ops holon_pool_ops;
 
-/* The pool has a chunk more.  May sleep; 0 or -ENOMEM. */
+/* Makes a chunk available for allocation. Returns 0 or -ENOMEM. May sleep. */
 int holon_pool_add(struct holon_chunk *chunk);
-/* Takes a chunk out of the pool, of which no page is in use; NULL: there is none. */
+/* Unlinks any chunk, or returns NULL. Takes no lock: the pool must be unused, as at unload. */
 struct holon_chunk *holon_pool_remove(void);
 
 #endif

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Makes the pool's chunks and takes them down. */
+/* Creates and destroys the chunks of the device page pool. */
 #include <linux/ioport.h>
 #include <linux/sched/mm.h>
 #include <linux/slab.h>
@@ -17,11 +17,11 @@ static void chunk_free(struct holon_chunk *chunk)
 }
 
 /*
- * Nobody is to be killed for a chunk.  But without one no more pages can go or arrive, so it may
- * have some of what is kept back from others.
+ * Growing the pool must not invoke the OOM killer. It may use part of the reserves, because neither
+ * eviction nor post-copy can proceed without device pages.
  */
 #define CHUNK_GFP (GFP_KERNEL | __GFP_HIGH | __GFP_RETRY_MAYFAIL | __GFP_NOWARN)
-/* For page tables, and for what the kernel notes of a range besides. */
+/* An allowance for the vmemmap's page tables and other metadata of memremap_pages(). */
 #define CHUNK_EXTRA_PAGES 16
 
 static struct holon_chunk *chunk_alloc(u64 bytes)
@@ -34,7 +34,7 @@ static struct holon_chunk *chunk_alloc(u64 bytes)
 	chunk->pages = bytes >> PAGE_SHIFT;
 	chunk->map = kvzalloc(BITS_TO_LONGS(chunk->pages) * sizeof(long), CHUNK_GFP);
 	chunk->tags = kvcalloc(chunk->pages, sizeof(*chunk->tags), CHUNK_GFP);
-	/* The little that this takes is not to be had by a kill either. */
+	/* This small GFP_KERNEL allocation must not invoke the OOM killer either. */
 	noreclaim_flags = memalloc_noreclaim_save();
 	chunk->res = request_free_mem_region(&iomem_resource, bytes, "holon");
 	memalloc_noreclaim_restore(noreclaim_flags);
@@ -47,9 +47,9 @@ static struct holon_chunk *chunk_alloc(u64 bytes)
 }
 
 /*
- * Is there memory for the chunk's struct pages?  memremap_pages() warns, as of a bug, when
- * there is none: so it is allocated here first, and let go for it.  It wants them in one
- * piece, and complains once if it can't have that.
+ * Checks that there is memory for the chunk's vmemmap, by allocating and freeing that much.
+ * memremap_pages() triggers a WARN if it runs out of memory. It also logs a warning once if it
+ * cannot get a PMD-sized block, so try to produce one.
  */
 static bool chunk_probe_memory(const struct holon_chunk *chunk)
 {
@@ -97,7 +97,7 @@ int kpi_pool_grow(u64 bytes)
 	if (!chunk)
 		return err;
 	if (chunk_probe_memory(chunk)) {
-		/* If others took it meanwhile, it comes from the reserves, which kswapd fills. */
+		/* If the probed memory has been taken meanwhile, use the reserves. */
 		noreclaim_flags = memalloc_noreclaim_save();
 		err = chunk_map(chunk);
 		if (!err && holon_pool_add(chunk)) {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Reads the pages of a process that has left, for the node where it is now. */
+/* Reads the memory that a migrated process has left on its source, to serve post-copy. */
 #include <linux/mm.h>
 #include <linux/mmap_lock.h>
 #include <linux/oom.h>
@@ -7,16 +7,16 @@
 
 #include "internal.h"
 
-/* Never content of shared or device mappings: they did not move. */
+/* Post-copy does not transfer shared, special or hugetlb mappings. */
 static bool peek_allowed(struct vm_area_struct *vma)
 {
 	return vma && !(vma->vm_flags & (VM_SHARED | VM_SPECIAL | VM_HUGETLB));
 }
 
 /*
- * Who else could write to an anonymous page: a device or a kernel thread that has
- * it pinned.  One that a sibling has too since a fork is copied before it writes,
- * as we have a reference.  A page of a file belongs to others.
+ * A page is stable if it cannot change while its process is stopped. That excludes the page cache
+ * and pinned pages. Sharing after fork() is harmless: our reference prevents reuse of the page on a
+ * write fault, so the other process gets a copy.
  */
 static u8 peek_data(struct page *page)
 {
@@ -27,12 +27,12 @@ static u8 peek_data(struct page *page)
 	return KPI_PEEK_DATA;
 }
 
-/* What the page at `at` is.  With neither DATA nor STILL no reference is kept. */
+/* Classifies a page from GUP. Drops the reference if the result is KPI_PEEK_ZERO. */
 static u8 peek_kind(struct vm_area_struct *vma, struct page *page)
 {
 	if (PageAnon(page) || !vma_is_anonymous(vma))
 		return peek_data(page);
-	/* Nothing else than the zero page is in a hole of anonymous memory. */
+	/* In an anonymous VMA, only the zero page and the huge zero page are not PageAnon(). */
 	put_page(page);
 	return KPI_PEEK_ZERO;
 }
@@ -45,17 +45,17 @@ static u8 peek_one(struct mm_struct *mm, u64 addr, struct page **page)
 	if (!peek_allowed(vma))
 		return KPI_PEEK_UNAVAILABLE;
 	/*
-	 * Without FOLL_DUMP: that one says the same of a hole and of a page
-	 * that could not be read back, and the latter must not become zeros.
+	 * FOLL_DUMP would avoid mapping the zero page, but it returns -EFAULT both for a hole and
+	 * for a page that could not be read back. A lost page must never be reported as zeros.
 	 */
 	rc = get_user_pages_remote(mm, addr, 1, FOLL_FORCE | FOLL_NOWAIT, page, NULL);
 	if (rc == 1)
 		return peek_kind(vma, *page);
-	/* Too little memory to read it back, or a signal, says nothing of the page. */
+	/* 0 means that the fault would block. Neither that nor these errors imply a lost page. */
 	return !rc || rc == -ENOMEM || rc == -EINTR ? KPI_PEEK_PENDING : KPI_PEEK_UNAVAILABLE;
 }
 
-/* The out-of-memory killer takes pages away and leaves holes. */
+/* The OOM reaper leaves holes that would be mistaken for zero pages. Check after the lookup. */
 static bool peek_mm_is_unstable(struct mm_struct *mm)
 {
 	return check_stable_address_space(mm) != 0;

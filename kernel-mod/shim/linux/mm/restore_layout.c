@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Laying out the address space of a process that is made from an image. */
+/* Builds the address space of a process that is restored from an image. */
 #include <linux/file.h>
 #include <linux/fs.h>
 #include <linux/mm.h>
@@ -9,9 +9,10 @@
 #include "kpi.h"
 
 /*
- * The restorer, in user mode, for what only a system call can do, and to load the vector state as
- * any program may. It works through a list (ckpt::calls) at r12 and tells the control fd in ebx how
- * that ended. Uses no stack. That last call does not return here.
+ * The restorer runs in user mode. It makes the system calls that have no exported equivalent, and
+ * loads the FPU state without privileges. It executes the list of calls (ckpt::calls) at r12, and
+ * reports the result with an ioctl on the control descriptor in ebx. On success, that ioctl does
+ * not return here. The code uses no stack.
  */
 extern const u8 holon_restorer_start[], holon_restorer_end[];
 asm(".pushsection .rodata\n"
@@ -36,7 +37,7 @@ asm(".pushsection .rodata\n"
     "	cmpq	$435, -40(%r12)\n" /* 0 from clone3: a new thread */
     "	jne	1b\n"
     "	jmp	3f\n"
-    "2:	mov	$-1, %eax\n" /* all that the processor has */
+    "2:	mov	$-1, %eax\n" /* all enabled XSAVE components */
     "	mov	$-1, %edx\n"
     "	xrstor64 (%rdi)\n"
     "	jmp	1b\n"
@@ -48,7 +49,7 @@ asm(".pushsection .rodata\n"
     "	cmp	$-12, %rax\n" /* ENOMEM */
     "	je	4b\n"
     "	ud2\n"
-    "5:	mov	(%rdi), %eax\n" /* the fault handler in task/seccomp.c skips these two bytes */
+    "5:	mov	(%rdi), %eax\n" /* on a fault, task/seccomp.c skips these two bytes */
     "	jmp	1b\n"
     "holon_restorer_end:\n"
     ".popsection\n");
@@ -90,7 +91,7 @@ int kpi_restorer_map(u64 data_len, struct kpi_stub *out)
 	return kpi_poke(out->code, holon_restorer_start, holon_restorer_end - holon_restorer_start);
 }
 
-/* As exec does it, for the file that the image names instead of the image's own. */
+/* Replaces mm->exe_file, which exec set to the image file, with the process's real executable. */
 int kpi_exe_set(struct kpi_file *exe)
 {
 	struct mm_struct *mm = current->mm;

@@ -21,7 +21,7 @@
 struct shm_loan {
 	struct list_head link;
 	struct file *file; /* the loan itself, without a reference */
-	struct file *attached; /* as shmat(2) has mapped it */
+	struct file *attached; /* the file that shmat(2) mapped */
 	struct file *local_writer; /* see shm_note_attach() */
 	const struct vm_operations_struct *ops;
 	const struct ipc_namespace *ns; /* pinned by `attached` */
@@ -57,8 +57,8 @@ bool kpi_shm_is_attached(struct kpi_file *f)
 }
 
 /*
- * Only the file with which the memory was created qualifies, and only while nobody has opened it
- * again. It does not count in i_writecount, by which holonfs finds other writers.
+ * Only the file with which the memory was created qualifies, and only if the inode has no other
+ * open file. The original file does not count in i_writecount, by which holonfs detects writers.
  */
 bool kpi_shm_can_lend(struct kpi_file *f)
 {
@@ -81,9 +81,9 @@ void kpi_shm_prepare(struct kpi_file *f)
 	if (!shm_is_internal(file))
 		return;
 	guard(spinlock)(&file->f_lock);
-	/* The kernel never writes to the file of anonymous memory, and would stop at 2 GiB. */
+	/* The file behind anonymous memory lacks this flag, so writes would fail at 2 GiB. */
 	file->f_flags |= O_LARGEFILE;
-	/* holonfs learns from these events that a write or a truncation outdates a node's pages. */
+	/* holonfs needs fsnotify events to invalidate cached pages after a write or truncation. */
 	if (FMODE_FSNOTIFY_NONE(file->f_mode))
 		file_set_fsnotify_mode(file, FMODE_NONOTIFY_PERM);
 }
@@ -103,7 +103,7 @@ u64 kpi_shm_mappings(struct kpi_file *f)
 	return count;
 }
 
-/* The segment's open and close operations use nothing of a mapping but its file. */
+/* Adjusts shm_nattch. shm_open() and shm_close() use only vm_file, so a dummy VMA is enough. */
 static void shm_count_attachment(const struct shm_loan *loan, void (*op)(struct vm_area_struct *))
 {
 	struct vm_area_struct vma = { .vm_file = loan->attached };
@@ -111,7 +111,10 @@ static void shm_count_attachment(const struct shm_loan *loan, void (*op)(struct 
 	op(&vma);
 }
 
-/* An existing mapping shows the operations, and keeps the segment alive meanwhile. */
+/*
+ * shm_vm_ops is not exported, so take it from an existing VMA. While the i_mmap lock is held, that
+ * VMA also keeps the segment alive.
+ */
 static bool shm_attach(struct shm_loan *loan)
 {
 	struct address_space *mapping = loan->attached->f_mapping;
@@ -254,14 +257,14 @@ static struct file *shm_find_lent(int id)
 }
 
 /*
- * shmat(2) opens no file, so holonfs would not notice the new user of a segment that another node
- * stores to. Opening the file for writing has that node write its pages back and send its users
- * home, as for any mapped file.
+ * shmat(2) opens no file, so holonfs would not notice a new local user of a segment that another
+ * node writes to. Opening the file for writing makes that node write its pages back and send the
+ * segment's users home, as for any mapped file.
  */
 static int shm_note_attach(int id)
 {
 	struct file *attached __free(fput) = shm_find_lent(id);
-	/* Each caller opens it, because only the opener waits for the pages. */
+	/* Every caller opens the file, because it is the open that waits for the writeback. */
 	struct file *local_writer __free(fput) = attached ? shm_open_writer(attached) : NULL;
 	struct shm_loan *loan;
 
@@ -274,7 +277,7 @@ static int shm_note_attach(int id)
 	return 0;
 }
 
-/* The next part of the attachment that begins at `base`. The first call finds its file. */
+/* Finds the next VMA, from *end on, of the segment attached at `base`. Sets *file if NULL. */
 static bool shm_next_vma(unsigned long base, struct file **file, unsigned long *start,
 			 unsigned long *end)
 {
@@ -299,11 +302,11 @@ static bool shm_next_vma(unsigned long base, struct file **file, unsigned long *
 	return false;
 }
 
-/* shmdt(2) for a segment of the home, which the kernel would not recognize. */
+/* Emulates shmdt(2) for a segment mapped through holonfs, which the kernel would not recognize. */
 static bool shm_detach(unsigned long base, s64 *result)
 {
 	unsigned long start, end = base;
-	struct file *file = NULL; /* only compared */
+	struct file *file = NULL; /* holds no reference; only for comparison */
 
 	*result = 0;
 	while (!*result && shm_next_vma(base, &file, &start, &end))

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Memory that the kernel may ask back. */
+/* Shrinkers whose objects are whole pages. */
 #include <linux/shrinker.h>
 #include <linux/swap.h>
 
 #include "kpi.h"
 
-/* Pages that kswapd gets from shrinkers before it looks whether that is enough. */
+/* The number of pages to free for kswapd before it should check the watermarks again. */
 #define KSWAPD_RECLAIM_TARGET 512
 
 static unsigned long shrink_count(struct shrinker *shrinker, struct shrink_control *sc)
@@ -19,9 +19,9 @@ static unsigned long shrink_scan(struct shrinker *shrinker, struct shrink_contro
 
 	if (freed < 0)
 		return SHRINK_STOP;
-	/* Whole pages: who got some stops looking for files. */
+	/* Count them as reclaim progress, so that less page cache is evicted. */
 	mm_account_reclaimed_pages(freed);
-	/* There are no more now. */
+	/* A short batch means that no more pages can be freed for now. */
 	return (u64)freed < sc->nr_to_scan ? SHRINK_STOP : (unsigned long)freed;
 }
 
@@ -40,7 +40,7 @@ bool kpi_is_kswapd(void)
 
 bool kpi_may_wait_for_eviction(void)
 {
-	/* A thread of the kernel may be needed for pages to go. */
+	/* Eviction may itself depend on a kernel thread or a PF_MEMALLOC task. */
 	return !(current->flags & (PF_KTHREAD | PF_MEMALLOC));
 }
 

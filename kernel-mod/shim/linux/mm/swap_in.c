@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Brings pool pages back without a fault: by frame number, wherever they are
- * mapped.  A frame may have been given up, and even handed out again, since its
- * content was asked for; its tag tells.
+ * Migrates device pages to RAM by PFN, without a fault. The rmap finds all their mappings, even
+ * after fork() or mremap(). A device page may have been freed and reused since its data was
+ * requested, so its tag is checked once the page is locked.
  */
 #include <linux/mm.h>
 #include <linux/mmap_lock.h>
@@ -27,7 +27,10 @@ static void swap_in_set_dst(struct kpi_swap_in *batch)
 	}
 }
 
-/* Drops our own reference to each page that is in use now. */
+/*
+ * Consumes the caller's reference to each migrated page, and returns their number. The reference
+ * from swap_in_set_dst() lasts until migrate_device_finalize() has mapped the page.
+ */
 static long swap_in_consume_pages(struct kpi_swap_in *batch)
 {
 	long migrated = 0;
@@ -67,7 +70,7 @@ long kpi_mm_swap_in(struct kpi_swap_in *batch)
 	return migrated;
 }
 
-/* Still the one meant, and huge?  Locked. */
+/* Whether `old` is huge and has the expected tag. The caller's reference prevents a split. */
 static bool huge_matches(const struct kpi_huge_args *huge, struct page *old)
 {
 	return old && folio_nr_pages(page_folio(old)) == HOLON_HUGE_NR &&
@@ -97,7 +100,7 @@ int kpi_mm_swap_in_huge(struct kpi_huge_args *huge)
 	migrate_device_pages(src, dst, HOLON_HUGE_NR);
 	migrated = dst[0] && (src[0] & MIGRATE_PFN_MIGRATE);
 	if (migrated) {
-		/* Ours; the page tables have their own. */
+		/* Consume the caller's reference. Finalizing drops the one taken above. */
 		put_page(huge->page);
 		huge->page = NULL;
 	}
@@ -105,7 +108,7 @@ int kpi_mm_swap_in_huge(struct kpi_huge_args *huge)
 	return migrated;
 }
 
-/* The number of a huge page in its mappings, if it is the one meant. */
+/* Reads folio->index. Returns false if the huge page has been freed, reused or split. */
 static bool huge_index(const struct kpi_huge_args *huge, pgoff_t *index)
 {
 	struct folio *folio = (struct folio *)pfn_to_page(huge->pfn);
@@ -119,7 +122,10 @@ static bool huge_index(const struct kpi_huge_args *huge, pgoff_t *index)
 	return found;
 }
 
-/* Asks for the part of the huge page that this mapping could have, and leaves it. */
+/*
+ * Runs a migration without destination pages over the range in which this VMA could map the huge
+ * page. Without MIGRATE_VMA_SELECT_COMPOUND, migrate_vma_setup() splits the folios that it finds.
+ */
 static void huge_split_in_vma(struct vm_area_struct *vma, pgoff_t index, struct kpi_huge_args *huge)
 {
 	pgoff_t first = max(index, vma->vm_pgoff);
@@ -152,7 +158,7 @@ int kpi_mm_split(struct mm_struct *mm, struct kpi_huge_args *huge)
 		return -ENOENT;
 	if (!mmap_read_trylock(mm))
 		return -EAGAIN;
-	/* Wherever a mapping was moved to, it has kept its pages' numbers. */
+	/* mremap() preserves page offsets, so the index locates the page even in a moved VMA. */
 	for_each_vma(vmi, vma)
 		if (vma_is_anonymous(vma))
 			huge_split_in_vma(vma, index, huge);

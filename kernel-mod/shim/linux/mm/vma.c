@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Mappings and the numbers of an address space. */
+/* Reads and restores VMA attributes and the layout fields of an mm_struct. */
 #include <linux/file.h>
 #include <linux/mm.h>
 #include <linux/sched/mm.h>
 
 #include "kpi.h"
 
-/* A kernel without the feature has no such flag. */
+/* Checks our bit numbers against the kernel's. A flag is 0 if its feature is configured out. */
 #define ASSERT_VM_FLAG(name) static_assert(!VM_##name || VM_##name == BIT_ULL(KPI_VMA_##name##_BIT))
 ASSERT_VM_FLAG(READ);
 ASSERT_VM_FLAG(WRITE);
@@ -110,7 +110,7 @@ s64 kpi_mapped_file_end(u64 addr)
 	mmap_read_unlock(mm);
 	if (!file)
 		return -EINVAL;
-	/* The size in the inode may be outdated if the file is another node's. */
+	/* On a network file system, i_size may be stale. */
 	rc = vfs_getattr(&file->f_path, &stat, STATX_SIZE, AT_STATX_SYNC_AS_STAT);
 	fput(file);
 	if (rc)
