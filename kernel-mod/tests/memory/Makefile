@@ -1,4 +1,4 @@
-# Builds memtest and swaptest, which run in a guest of any kind: they need no library there.
+# Builds memtest and swaptest. They are linked statically, so that they run in any guest.
 #   make -C kernel-mod/tests/memory [OUT=DIR]
 # OUT    where the programs go (default: the crate's target directory)
 OUT ?= ../../../target/memtest

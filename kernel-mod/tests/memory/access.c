@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * Whatever a process does with memory that is not here yet: it reads and writes it, forks, moves
- * and drops its mappings, hands it to the kernel, ends.
- */
+/* Tests of a process's own operations on unfetched pages: access, fork, mremap, munmap, exit. */
 #include <fcntl.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -128,7 +125,7 @@ static void *reads(void *arg)
 	return NULL;
 }
 
-/* Starts it, and waits until the kernel has it wait for the page. */
+/* Starts a reader, and waits until it is blocked in the page fault. */
 static void start_reader(struct reader *reader, u64 *from)
 {
 	char name[64], text[512], *end = NULL;
@@ -150,8 +147,8 @@ static void start_reader(struct reader *reader, u64 *from)
 }
 
 /*
- * Two threads wait for a page.  Others map memory meanwhile, and what is discarded reads as
- * zeros from then on, also for those who wait.
+ * While two threads wait for a page, mmap() and MADV_DONTNEED must not block. The discarded page
+ * must then read as zeros, even for the waiting threads.
  */
 void discarded(int huge)
 {
@@ -180,7 +177,7 @@ void discarded(int huge)
 	finish(v);
 }
 
-/* A process ends amid all of it. */
+/* A process exits during the background fetch. */
 void exits(int huge)
 {
 	u64 n = huge ? 4096 : 1024, at = huge ? 900 : 0, t;
@@ -205,7 +202,7 @@ void exits(int huge)
 	close(p[1]);
 }
 
-/* The kernel itself reads and writes far pages, for their process and for another. */
+/* The kernel accesses unfetched pages, both through uaccess and through get_user_pages(). */
 void kernel_access(void)
 {
 	u64 n = 64;
@@ -238,7 +235,7 @@ void kernel_access(void)
 	close(mem);
 }
 
-/* Advice about far pages must not cost their content. */
+/* Non-destructive madvise() calls preserve the data of unfetched pages. */
 void advice(void)
 {
 	static const int all[] = { MADV_WILLNEED, MADV_COLD, MADV_PAGEOUT, MADV_MERGEABLE,

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * What all tests use: the self-test calls, memory with a known content, a source process, a target.
- */
+/* Shared test helpers: self-test ioctls, data patterns, and post-copy sources and targets. */
 #include <fcntl.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -118,7 +116,7 @@ void fill(char *p, u64 pages, u64 seed)
 			((u64 *)(p + i * PAGE))[j] = word(seed + i * PAGE_STEP, j);
 }
 
-/* Pages that are not as fill() made them. */
+/* Returns the number of pages that differ from the pattern of fill(). */
 u64 wrong(char *p, u64 pages, u64 seed)
 {
 	u64 bad = 0;
@@ -194,7 +192,7 @@ struct self_test stat_of(u64 t)
 	return call(STAT, t, 0, 0, 0, NULL);
 }
 
-/* All of a target's memory is given up: nothing of it may be left. */
+/* Waits for a target to finish, checks that it has no device pages left, and drops it. */
 void over(u64 t)
 {
 	call(WAIT, t, 10000, 0, 0, NULL);
@@ -206,7 +204,7 @@ struct moved moved_as(void (*make)(u64), u64 pages, int open, int over)
 {
 	struct moved m = { .pages = pages };
 
-	/* In this order, or the source inherits the mapping. */
+	/* Fork the source first, so that it does not inherit the target's mapping. */
 	m.source = source_of(make, pages, LOOP, open);
 	m.at = map(pages, over == AS_HUGE);
 	m.target = target_of(m.source.id, LOOP, pages, over, NULL);

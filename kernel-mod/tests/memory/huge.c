@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * Huge pages that are not here yet: they are fetched whole, unless their process does something to
- * a part of them before.
- */
+/* Post-copy of huge pages. They stay huge unless the process first uses or remaps a part. */
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
@@ -10,12 +7,14 @@
 
 #include "memtest.h"
 
-/* Pages of one. */
+/* The number of pages in a huge page. */
 #define HUGE 512ull
-/* Huge pages of most tests: five that huge_parts() damages, and one that it leaves whole. */
+/*
+ * The usual number of huge pages: five that huge_parts() modifies, and one that it leaves intact.
+ */
 #define UNITS 6ull
 
-/* Of the mappings from `from` on, as long as `pages`: huge pages. */
+/* Counts the huge pages in the VMAs that overlap the range. */
 static u64 huge_here(char *from, u64 pages)
 {
 	FILE *f = fopen("/proc/self/smaps", "r");
@@ -38,12 +37,12 @@ static struct moved moved_huge(u64 pages)
 	struct moved m = moved_as(make_filled_huge, pages, 1, AS_HUGE);
 
 	CHECK(stat_of(m.target).arg[2] == pages);
-	/* The kernel counts them before they are here. */
+	/* AnonHugePages includes huge device pages. */
 	CHECK(huge_here(m.at, pages) == pages / HUGE);
 	return m;
 }
 
-/* Nobody touches them: all come whole. Without huge pages here, none does, but all come. */
+/* Untouched huge pages arrive intact. With `none`, huge allocations fail and they arrive split. */
 void huge_back(int none)
 {
 	struct moved v = moved_huge(UNITS * HUGE);
@@ -57,7 +56,7 @@ void huge_back(int none)
 	finish(v);
 }
 
-/* A fault brings one page; the others come whole afterwards. */
+/* A fault fetches a single page. The huge pages without a fault still arrive intact. */
 void huge_fault(void)
 {
 	static const u64 touched[] = { 0, HUGE + 200, 3 * HUGE - 1, 3 * HUGE - 2 };
@@ -69,13 +68,13 @@ void huge_fault(void)
 	}
 	fetch_all(v.target);
 	CHECK(wrong(v.at, v.pages, SEED) == 0);
-	/* The kernel may have collapsed others since. */
+	/* khugepaged may have collapsed the split ones again. */
 	printf("  %lu of %llu are huge\n", huge_here(v.at, v.pages), UNITS);
 	CHECK(huge_here(v.at, v.pages) >= UNITS - 3);
 	finish(v);
 }
 
-/* Shared with a child: both have all of it, whoever touches or writes it first. */
+/* After fork(), both processes see the right data, whichever reads or writes first. */
 void huge_child(int late_write)
 {
 	struct moved v = moved_huge(UNITS * HUGE);
@@ -107,7 +106,7 @@ void huge_child(int late_write)
 	close(p[1]);
 }
 
-/* Parts are unmapped, discarded, protected; what is left is right, and all is counted. */
+/* Partial munmap(), MADV_DONTNEED and mprotect() preserve the other data and the page counts. */
 void huge_parts(void)
 {
 	struct moved v = moved_huge(UNITS * HUGE);
@@ -145,7 +144,7 @@ static u64 full_scans(void)
 	return scans;
 }
 
-/* The kernel does not fetch pages only to make a huge one of them and those that are here. */
+/* khugepaged must not fetch pages in order to collapse them. */
 void collapsed(void)
 {
 	u64 far = 32, before;
@@ -164,7 +163,7 @@ void collapsed(void)
 	finish(v);
 }
 
-/* What was unmapped of a huge page and is mapped anew is put in anew: not taken for there. */
+/* A part of a huge page that was unmapped and mapped again counts as missing on reinsertion. */
 void huge_anew(void)
 {
 	struct moved v = moved_huge(HUGE);
@@ -180,7 +179,7 @@ void huge_anew(void)
 	finish(v);
 }
 
-/* Moved by whole huge pages, and by less; then they come, also where no huge page can be had. */
+/* Fetches after mremap() to an address that is `by` pages off huge page alignment. */
 void huge_moved(u64 by, int none)
 {
 	struct moved v = moved_huge(UNITS * HUGE);
@@ -198,7 +197,7 @@ void huge_moved(u64 by, int none)
 	finish(v);
 }
 
-/* The kernel looks and writes; then a child, threads and the background are at it at once. */
+/* After accesses by the kernel, threads and a child race with the background fetch. */
 void huge_race(void)
 {
 	struct moved v = moved_huge(2 * UNITS * HUGE);

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * Much at once: threads, a child and the background in one memory; many processes.
- */
+/* Concurrency tests for post-copy, within one address space and across many. */
 #include <pthread.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -23,7 +21,7 @@ static void *toucher(void *arg)
 	return NULL;
 }
 
-/* Three threads, a child, and the background fault all at once. */
+/* Three threads and a child fault while the background fetch runs. */
 void all_at_once(struct moved v)
 {
 	pthread_t threads[3];
@@ -47,7 +45,7 @@ void all_at_once(struct moved v)
 	finish(v);
 }
 
-/* loss != 0: answers get lost. */
+/* A nonzero `loss` makes the module drop some replies. */
 void race(u64 pages, u64 loss)
 {
 	struct moved v = moved_from(make_filled, pages, 1);
@@ -56,7 +54,7 @@ void race(u64 pages, u64 loss)
 	all_at_once(v);
 }
 
-/* Several processes at once: more than the background has threads. */
+/* Runs more targets at once than there are threads for background fetches. */
 void crowd(int count)
 {
 	pid_t k[16];

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * Memory that can't be had: its source is dead, its space not open yet, its move called off.
- */
+/* Tests of unavailable pages: the source is down or not yet open, or the move is aborted. */
 #include <signal.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
@@ -41,7 +39,7 @@ void lost(int running)
 	close(p[1]);
 }
 
-/* A fault waits for a closed space; it ends when the space opens, or with the task. */
+/* A fault on a closed source waits until the source opens or the task is killed. */
 void closed(void)
 {
 	u64 n = 16;
@@ -70,7 +68,7 @@ void closed(void)
 	end(v.source);
 }
 
-/* A process that dies of lost pages leaves a core file, and does not hang in it. */
+/* A process that gets SIGBUS for a lost page must not hang while it dumps core. */
 void core_dump(void)
 {
 	u64 n = 64;
@@ -98,7 +96,7 @@ void core_dump(void)
 	end(v.source);
 }
 
-/* Called off before it ran: nothing may be left on either side. */
+/* A move that is aborted before it starts leaks nothing, which wait_empty() checks later. */
 void called_off(void)
 {
 	u64 n = 128;

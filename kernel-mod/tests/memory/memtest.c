@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Moves memory between two processes by the self-test calls of holon.ko (built with
- * FEATURES=selftest) and looks whether it is right afterwards, whatever is done meanwhile.
+ * Tests post-copy between two processes, through the self-test ioctls of holon.ko (built with
+ * FEATURES=selftest).
  *
- *   memtest loop                     all tests, source and target on this node
- *   memtest huge                     of these those of huge pages
- *   memtest source SLOT PAGES        prints the space's id; serves SLOT until it is killed
- *   memtest target SLOT ID PAGES     takes that memory over, by faults and in background
- *   memtest target-slow SLOT ID PAGES   page by page, until the source dies
+ *   memtest loop                       runs all tests, with source and target on this node
+ *   memtest huge                       runs only the huge page tests
+ *   memtest source SLOT PAGES          prints the source's ID, and serves SLOT until killed
+ *   memtest target SLOT ID PAGES       fetches that memory, by faults and in the background
+ *   memtest target-slow SLOT ID PAGES  reads it slowly, so that the source can die meanwhile
  */
 #include <fcntl.h>
 #include <stdlib.h>
@@ -56,7 +56,7 @@ static void huge(void)
 	RUN(wait_empty());
 }
 
-/* A lock that another task has is not taken. */
+/* A trylock fails while another task holds the lock. */
 static void contended(void)
 {
 	int file = open("/proc/sys/holon/try_lock", O_RDONLY);

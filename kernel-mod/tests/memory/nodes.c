@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * Source and target on two nodes.
- */
+/* Post-copy between two nodes. */
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -34,7 +32,7 @@ void take(int slot, u64 id, u64 pages)
 	over(t);
 }
 
-/* Touches a page every 20 ms until all is here or the source is gone: then SIGBUS, no zeros. */
+/* Reads a page every 20 ms. If the source dies, a missing page must raise SIGBUS. */
 void take_slowly(int slot, u64 id, u64 pages)
 {
 	char *m = map(pages, 0);

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * Which pages there are at the source, and where they go at the target.
- */
+/* Tests of finding populated pages on the source and inserting device pages on the target. */
 #include <fcntl.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -39,7 +37,7 @@ void holes(void)
 	finish(v);
 }
 
-/* Looking for pages: how long it takes, and again, when they are known. */
+/* Times the first and a repeated scan for populated pages. */
 void many_pages(int huge)
 {
 	u64 n = 16384;
@@ -53,7 +51,7 @@ void many_pages(int huge)
 	munmap(m, n * PAGE);
 }
 
-/* Where a page is already, none may go in unseen; the same page twice is no error. */
+/* Insertion over a resident page fails with EBUSY. Repeating an insertion has no effect. */
 void occupied(void)
 {
 	u64 n = 16, t;
@@ -76,7 +74,7 @@ void occupied(void)
 	end(s);
 }
 
-/* With swap in the machine: pages that are there when the process leaves, and come back. */
+/* Pages the source's memory out to the swap device, if the machine has one. */
 static void make_swapped(u64 pages)
 {
 	char *m = map(pages + 64, 0);
@@ -135,7 +133,7 @@ void written(void)
 	m = mmap(AT, 2 * n * PAGE, PROT_READ, MAP_PRIVATE | MAP_FIXED, fd, 0);
 	t = target_of(s.id, LOOP, n, 1, &ns);
 	CHECK(call(INSERT, t, (u64)AT, n, 1, NULL).arg[3] == 0);
-	/* Mapped anew: what was put in is gone, and has to be put in again. */
+	/* Replacing the mapping frees the device pages, so they must be inserted again. */
 	mmap(AT, 2 * n * PAGE, PROT_READ, MAP_PRIVATE | MAP_FIXED, fd, 0);
 	CHECK(call(INSERT, t, (u64)AT, n, 1, NULL).arg[3] == n);
 	printf("  replace %lu ns/page\n", ns);

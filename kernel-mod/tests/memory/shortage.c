@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Memory is moved again and again, and each time another of the module's allocations fails: those
- * of putting far pages in, of the faults on them and of the background.
+ * Repeats post-copy with each of the module's allocations failing in turn: those for insertion, for
+ * faults and for the background fetch.
  */
 #include <sys/mman.h>
 #include <sys/stat.h>
@@ -9,13 +9,13 @@
 
 #include "memtest.h"
 
-/* Each of them is allocated for, so this is about how often it is done. */
+/* Every page needs an allocation, so this is roughly the number of runs. */
 #define PAGES 48
 
 #define GROUPS "/sys/fs/cgroup/"
 #define GROUP GROUPS "memtest/"
 
-/* Called off, as who moves a process does when it can't be put in. */
+/* Aborts the move, as migration does when insertion fails. */
 static void call_off(struct source source, const u64 *target)
 {
 	if (target)
@@ -23,7 +23,7 @@ static void call_off(struct source source, const u64 *target)
 	call(DROP_SOURCE, source.id, 0, 0, 0, NULL);
 }
 
-/* Moves some memory while the n-th allocation fails. How many of n were not reached. */
+/* Runs post-copy with the nth allocation failing. Returns nonzero if that was never reached. */
 static u64 moved_short(u64 n)
 {
 	struct source source = source_of(make_filled, PAGES, LOOP, 1);
@@ -58,14 +58,14 @@ void short_of_memory(void)
 {
 	u64 n = 1;
 
-	/* A fork or an exec of others may take one: it is over when some are left twice. */
+	/* Other processes can affect the count, so stop only after two runs without a failure. */
 	while (!fails && (!moved_short(n) || !moved_short(n)))
 		n++;
 	printf("  each of %lu allocations failed\n", n - 1);
 	CHECK(n > PAGES);
 }
 
-/* More than the control group may have is not put in: the kernel would kill for it. */
+/* Insertion beyond memory.max is refused, because the charge would cause an OOM kill. */
 void limited(void)
 {
 	u64 pages = 4096, t;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Pages go and come back again and again, and each time another of the module's allocations fails:
- * those of faults, of what is fetched ahead, of pages called back, of room for pages that go.
- * Faults of the kernel's own are among them, which has no second try of its own.
+ * Repeats eviction and swap-in with each of the module's allocations failing in turn: those for
+ * faults, prefetching, recall and table growth. This includes faults in kernel mode, where a
+ * failure would surface as EFAULT instead of being retried.
  */
 #include <sys/mman.h>
 #include <sys/wait.h>
@@ -12,7 +12,7 @@
 
 #define PAGES 32ull
 
-/* All come back without being touched. */
+/* Swaps all pages in without accessing them. */
 static void recall(char *m)
 {
 	u64 end = now_ns() + 60000000000ull, far;
@@ -20,15 +20,15 @@ static void recall(char *m)
 	set("recall", 1);
 	while ((far = far_of(m, PAGES)) && now_ns() < end)
 		usleep(20000);
-	/* From here on they may go again. */
+	/* Allow eviction again. */
 	set("recall", 0);
 	CHECK(far == 0);
 }
 
-/* How often the kernel came to a page that was elsewhere. */
+/* The number of times that the page written to the pipe was swapped out. */
 static u64 piped_far;
 
-/* The kernel reads it for us. */
+/* Makes the kernel read the page. */
 static void sent_through_pipe(char *m, u64 at)
 {
 	static char copy[PAGE];
@@ -49,7 +49,7 @@ static void go_and_come(char *m)
 	int w;
 
 	CHECK(send_away(m, PAGES, PAGES * 3 / 4) >= PAGES * 3 / 4);
-	/* In order, so that it is fetched ahead. */
+	/* Sequential access triggers prefetching. */
 	CHECK(wrong(m, PAGES / 2, SEED) == 0);
 	k = fork();
 	if (!k)

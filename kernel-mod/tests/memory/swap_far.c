@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Memory that is elsewhere. */
+/* Helpers that evict pages and count the evicted ones. See swaptest.h. */
 #include <fcntl.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 #include "swaptest.h"
 
-/* Pages of [p, p + pages) that are not in memory. */
 u64 far_of(char *p, u64 pages)
 {
 	int fd = open("/proc/self/pagemap", O_RDONLY);
@@ -24,7 +23,6 @@ u64 far_of(char *p, u64 pages)
 	return n;
 }
 
-/* Asks until so many of these are elsewhere, for 30 s at most. Gives how many are. */
 u64 send_away(char *p, u64 pages, u64 wanted)
 {
 	u64 end = now_ns() + 30000000000ull, far = 0, before;
@@ -33,7 +31,7 @@ u64 send_away(char *p, u64 pages, u64 wanted)
 		before = far = far_of(p, pages);
 		if (far >= wanted)
 			break;
-		/* What came back a moment ago goes last: after the other cold pages here. */
+		/* Request extra pages, because recently fetched ones are evicted last. */
 		set("force_pages", 2 * pages + 1024);
 		for (int i = 0; i < 5 && far == before; i++) {
 			usleep(50000);
@@ -43,7 +41,6 @@ u64 send_away(char *p, u64 pages, u64 wanted)
 	return far;
 }
 
-/* Filled memory that is elsewhere, nearly all of it. */
 char *far_memory(u64 pages, int huge)
 {
 	char *m = map(pages, huge);

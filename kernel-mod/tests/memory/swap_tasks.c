@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Other tasks than the one whose pages are elsewhere: debuggers, children, who kills them. */
+/* Remote swap tests with several processes: core dumps, ptrace, fork and OOM kills. */
 #include <elf.h>
 #include <fcntl.h>
 #include <signal.h>
@@ -15,7 +15,7 @@
 
 #define CORE_PATTERN "/proc/sys/kernel/core_pattern"
 
-/* The content of [AT, AT + pages) in a core file. */
+/* Reads `pages` pages at AT from a core file. */
 static char *from_core(const char *name, u64 pages)
 {
 	char *m = malloc(pages * PAGE);
@@ -46,7 +46,7 @@ static char *from_core(const char *name, u64 pages)
 	return m;
 }
 
-/* Of a process that dies with pages elsewhere the core file has all. */
+/* A core dump includes swapped pages. */
 void far_dumps(void)
 {
 	struct rlimit unlimited = { RLIM_INFINITY, RLIM_INFINITY };
@@ -80,7 +80,7 @@ static long peek(pid_t k, char *at)
 	return ptrace(PTRACE_PEEKDATA, k, at, NULL);
 }
 
-/* A debugger reads and writes it. */
+/* A debugger reads and writes swapped pages. */
 void far_traces(void)
 {
 	int w;
@@ -109,7 +109,7 @@ void far_traces(void)
 	CHECK(waitpid(k, &w, 0) == k && w == 0);
 }
 
-/* Shared by fork while they are elsewhere; each writes its own, and both have theirs sent away. */
+/* Swapped pages are copied on write after fork(), and both copies can be evicted again. */
 void far_copies(void)
 {
 	char *m = far_memory(N, 0);
@@ -141,7 +141,7 @@ void far_copies(void)
 	drop(m);
 }
 
-/* What others map too stays, and is the same for all. */
+/* Pages that several processes map are not evicted, and stay consistent. */
 void far_shared(void)
 {
 	u64 some = N / 4;
@@ -196,7 +196,7 @@ static u64 entries(void)
 	return number("/proc/sys/holon/swap/owner", "entries ");
 }
 
-/* Killed for memory by the kernel: what was elsewhere is let go, by whoever takes the memory. */
+/* An OOM kill releases the victim's swap entries. */
 void far_killed(void)
 {
 	u64 end = now_ns() + 60000000000ull, before = 0;
@@ -225,7 +225,7 @@ void far_killed(void)
 	CHECK(waitpid(k, &w, 0) == k && WIFSIGNALED(w) && WTERMSIG(w) == SIGKILL);
 	CHECK(read(p[0], &before, sizeof(before)) == sizeof(before));
 	CHECK(number(GROUP "/memory.events", "oom_kill ") == 1);
-	/* Other processes' pages may have gone meanwhile, but not so many. */
+	/* The margin allows for pages of other processes that were evicted meanwhile. */
 	while (entries() + 2 * N > before && now_ns() < end)
 		usleep(50000);
 	CHECK(entries() + 2 * N <= before);
@@ -234,7 +234,7 @@ void far_killed(void)
 	close(p[1]);
 }
 
-/* Of a process's arguments and environment nothing goes: whoever lists processes reads them. */
+/* Argument and environment pages are never evicted, because ps reads them. */
 int names(void)
 {
 	volatile char cold[64 * PAGE];
@@ -247,7 +247,7 @@ int names(void)
 		cold[i] = 1;
 	CHECK(to - from > 32 * PAGE);
 	m = far_memory(N, 0);
-	/* Its stack goes, next to them. 31 pages are the most that a string may have. */
+	/* The adjacent stack pages are evicted. */
 	CHECK(send_away((char *)mine, 62, 32) >= 32);
 	CHECK(far_of((char *)from, (to - from) / PAGE + 1) == 0);
 	CHECK(wrong(m, N, SEED) == 0);

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * The kernel works on swapped pages for their own process: direct I/O, pins that last, merging,
- * locking, advice, faults that user space answers.
- */
+/* Remote swap combined with direct I/O, long-term pins, KSM, mlock, madvise and userfaultfd. */
 #include <fcntl.h>
 #include <linux/io_uring.h>
 #include <linux/userfaultfd.h>
@@ -41,7 +38,7 @@ void far_direct_io(void)
 	drop(m);
 }
 
-/* Has one read into a registered buffer done by the ring, and waits for it. */
+/* Submits one io_uring read into a registered buffer, and waits for its completion. */
 static void ring_reads(int ring, const struct io_uring_params *p, int fd, char *to, u64 bytes)
 {
 	u64 sq_len = p->sq_off.array + p->sq_entries * sizeof(unsigned int);
@@ -66,7 +63,7 @@ static void ring_reads(int ring, const struct io_uring_params *p, int fd, char *
 	munmap(sqe, PAGE);
 }
 
-/* Pages that are pinned for long come back before, and stay: what is written by the pin is seen. */
+/* A long-term pin swaps pages in and keeps them resident, so writes through it are visible. */
 void far_ring(void)
 {
 	u64 some = 64;
@@ -88,7 +85,7 @@ void far_ring(void)
 	CHECK(wrong(m + some * PAGE, N - some, SEED_AT(some)) == 0);
 	CHECK(syscall(SYS_io_uring_register, ring, IORING_UNREGISTER_BUFFERS, NULL, 0) == 0);
 	close(ring);
-	/* What was pinned may go again. */
+	/* Unpinned pages can be evicted again. */
 	CHECK(send_away(m, some, some / 2) >= some / 2);
 	CHECK(wrong(m, some, 77) == 0);
 	free(copy);
@@ -96,7 +93,7 @@ void far_ring(void)
 	drop(m);
 }
 
-/* Pages in a pipe are held for as long as nobody reads them. */
+/* vmsplice() holds page references, which prevent eviction until the pipe is read. */
 void far_splices(void)
 {
 	u64 some = 8;
@@ -123,7 +120,7 @@ void far_locks_all(void)
 	CHECK(mlock2(m, N / 2 * PAGE, MLOCK_ONFAULT) == 0);
 	CHECK(wrong(m, N / 4, SEED) == 0);
 	press(N);
-	/* What was touched under the lock stays. */
+	/* Pages that were faulted in under MLOCK_ONFAULT stay resident. */
 	CHECK(far_of(m, N / 4) == 0);
 	CHECK(mlockall(MCL_CURRENT) == 0);
 	CHECK(far_of(m, N) == 0);
@@ -144,7 +141,7 @@ static u64 merged(void)
 	return strtoull(text, NULL, 0);
 }
 
-/* What is elsewhere is not merged: pages that went for want of memory are brought back. */
+/* Waits until KSM has merged `pages` pages. KSM skips swapped pages, so keep faulting them in. */
 static void wait_merged(u64 pages, const char *from, u64 count)
 {
 	u64 end = now_ns() + 120000000000ull;
@@ -157,7 +154,7 @@ static void wait_merged(u64 pages, const char *from, u64 count)
 	CHECK(merged() >= pages);
 }
 
-/* They are merged, and written apart, while others are on their way out. */
+/* Merges pages and breaks COW repeatedly while eviction runs. */
 static void merge_meanwhile(char *twin, u64 some)
 {
 	for (u64 seed = 100; seed < 110; seed++) {
@@ -173,7 +170,7 @@ static void merge_meanwhile(char *twin, u64 some)
 	}
 }
 
-/* What is marked for merging stays, swapped pages are not merged, and both have their content. */
+/* Mergeable pages are not evicted, swapped pages are not merged, and both keep their data. */
 void far_merges(void)
 {
 	u64 some = N / 4, twins = 2 * some;
@@ -186,14 +183,14 @@ void far_merges(void)
 	CHECK(put("/sys/kernel/mm/ksm/pages_to_scan", "20000"));
 	CHECK(put("/sys/kernel/mm/ksm/sleep_millisecs", "20"));
 	CHECK(put("/sys/kernel/mm/ksm/run", "1"));
-	/* The same content, elsewhere: nothing of it is merged as long as it is there. */
+	/* These pages equal the twins, but must not be merged while they are swapped out. */
 	CHECK(madvise(m, some * PAGE, MADV_MERGEABLE) == 0);
 	CHECK(madvise(twin, twins * PAGE, MADV_MERGEABLE) == 0);
 	wait_merged(twins * 9 / 10, twin, twins);
 	CHECK(far_of(m, some) > some / 2);
 	press(N);
 	CHECK(far_of(twin, twins) == 0);
-	/* It comes back, and is merged; each is written apart. */
+	/* Once swapped in, they are merged, and a write unshares them again. */
 	CHECK(wrong(m, N, SEED) == 0);
 	wait_merged((twins + some) * 9 / 10, m, some);
 	CHECK(wrong(m, N, SEED) == 0);
@@ -219,7 +216,7 @@ struct watch {
 	u64 events;
 };
 
-/* Lets each page be written to that somebody wants to write to. */
+/* Counts write-protect faults, and resolves each by unprotecting the page. */
 static void *watcher(void *arg)
 {
 	struct watch *watch = arg;
@@ -241,8 +238,8 @@ static void *watcher(void *arg)
 }
 
 /*
- * Under a userfaultfd swapped pages are there, and not missing; that they are protected from
- * writing goes with them; and from then on none goes.
+ * userfaultfd does not report swapped pages as missing, and their write protection survives
+ * swap-in. Pages in a registered range are not evicted.
  */
 void far_watched(void)
 {
@@ -279,7 +276,7 @@ void far_watched(void)
 	drop(m);
 }
 
-/* Freed pages may be zeros; what is not has its content, and what is written then stays. */
+/* After MADV_FREE, a page reads as zeros or as its old data. Later writes are preserved. */
 void far_frees(void)
 {
 	char *m = far_memory(N, 0);
@@ -307,7 +304,7 @@ void far_frees(void)
 	drop(m);
 }
 
-/* Made into huge pages, as far as the kernel wants to. */
+/* MADV_COLLAPSE preserves the data of swapped pages, whether or not it succeeds. */
 void far_collapses(void)
 {
 	char *m = far_memory(N, 0);
@@ -317,7 +314,7 @@ void far_collapses(void)
 	made = madvise(m, N / 2 * PAGE, MADV_COLLAPSE) == 0;
 	CHECK(wrong(m, N / 2, SEED) == 0);
 	CHECK(wrong(m + N / 2 * PAGE, N / 2, SEED_AT(N / 2)) == 0);
-	/* Some of them are elsewhere again. */
+	/* Repeat with memory that has been evicted again. */
 	CHECK(send_away(m, N, N / 8) >= N / 8);
 	made += madvise(m, N * PAGE, MADV_COLLAPSE) == 0;
 	printf("  collapsed %d times\n", made);
@@ -329,7 +326,7 @@ void far_collapses(void)
 	drop(m);
 }
 
-/* The kernel's own page-out beside ours. */
+/* The kernel's own reclaim coexists with remote swap. */
 void far_pages_out(void)
 {
 	char *m = far_memory(N, 0);

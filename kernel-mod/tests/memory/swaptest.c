@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Has pages of its own sent to other nodes, does with them whatever a process may do with its
- * memory, and looks whether they are right. Needs a node that lends, and root.
+ * Tests remote swap: evicts its own pages, operates on them and verifies their data. Needs root,
+ * and another node that lends memory.
  *
- *   swaptest all          each test once
- *   swaptest NAME         one of them
- *   swaptest fails        each allocation fails once, of a module built with FEATURES=selftest
- *   swaptest speed PAGES  evicts, fetches in order and at random; times
- *   swaptest fill PAGES   more than there is memory: nothing is asked for, it has to go by itself
- *   swaptest keep PAGES   evicts, prints "far", and reads all when a line comes: 0, or 1 and
- *                         "SIGBUS" if some were lost; never other content
+ *   swaptest all          runs all tests
+ *   swaptest NAME         runs one test
+ *   swaptest fails        fails each allocation in turn; needs FEATURES=selftest
+ *   swaptest speed PAGES  times eviction, and sequential and random swap-in
+ *   swaptest fill PAGES   uses more memory than the node has, without forcing eviction
+ *   swaptest keep PAGES   evicts, prints "far", waits for a line of input and verifies the pages;
+ *                         prints "SIGBUS" and exits with 1 if some were lost
  */
 #include <fcntl.h>
 #include <signal.h>
@@ -38,7 +38,7 @@ static void far_huge_pages(void)
 	munmap(m, 4 * N * PAGE);
 }
 
-/* Huge pages of which parts are unmapped, moved, dropped and protected while all are elsewhere. */
+/* Unmaps, moves, discards and protects parts of evicted huge pages. */
 static void far_huge_parts(void)
 {
 	char *m = far_memory(4 * N, 1), *to = AT + (1ull << 32), *moved;
@@ -152,7 +152,7 @@ static void far_locks(void)
 	drop(m);
 }
 
-/* Terabytes that are reserved and never touched hold nothing up. */
+/* Terabytes of reserved but unused address space do not stall the scan for cold pages. */
 static void far_reserved(void)
 {
 	int flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE;
@@ -164,7 +164,7 @@ static void far_reserved(void)
 	munmap(all, len);
 }
 
-/* The kernel and others read and write it. */
+/* The kernel and another process access swapped pages. */
 static void far_accesses(void)
 {
 	char *m = far_memory(N, 0), name[32];
@@ -193,10 +193,10 @@ static void far_accesses(void)
 	drop(m);
 }
 
-/* Ends amid its fetches; the pages must be let go all the same. */
+/* Processes are killed while their children fetch the pages that they share. */
 static void far_exits(void)
 {
-	/* The children's children are to be waited for too. */
+	/* Become a subreaper, to wait for the grandchildren too. */
 	CHECK(prctl(PR_SET_CHILD_SUBREAPER, 1) == 0);
 	for (int i = 0; i < 4; i++) {
 		pid_t k = fork();
@@ -217,7 +217,7 @@ static void far_exits(void)
 		;
 }
 
-/* Writes all the time while pages go and come. */
+/* Writes race with eviction and swap-in. */
 static void far_races(void)
 {
 	char *m = map(N, 0);
@@ -294,7 +294,7 @@ static void fill_memory(u64 pages)
 	munmap(m, pages * PAGE);
 }
 
-/* Bytes that were sent for each page on the average, and the pages are right. */
+/* Evicts and verifies N pages. Returns the average number of bytes sent per page. */
 static u64 sent_for_a_page(void)
 {
 	u64 pages = get("pages_copied"), bytes = get("packed_bytes");
@@ -308,7 +308,7 @@ static u64 sent_for_a_page(void)
 	return pages ? bytes / pages : 0;
 }
 
-/* What can be packed goes packed, the rest as it is, unless nothing is to be packed. */
+/* Compressible pages are sent compressed, unless the sysctl swap/pack is 0. */
 static void far_packs(void)
 {
 	u64 sent = sent_for_a_page();

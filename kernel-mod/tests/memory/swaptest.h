@@ -1,30 +1,30 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* What the tests of pages that are swapped out to other nodes share. */
+/* Declarations for the remote swap tests. A "far" page is one that is swapped out. */
 #ifndef SWAPTEST_H
 #define SWAPTEST_H
 
 #include "memtest.h"
 
-/* Newer than some C libraries. */
+/* Older C libraries lack this. */
 #ifndef MADV_COLLAPSE
 #define MADV_COLLAPSE 25
 #endif
 
-/* Pages of most tests. */
+/* The number of pages that most tests use. */
 #define N 1024ull
 
-/* swap_far.c: pages of [p, p + pages) that are not in memory. */
+/* swap_far.c: counts the swapped pages in a range. */
 u64 far_of(char *p, u64 pages);
-/* Asks until so many of these are elsewhere, for 30 s at most. Gives how many are. */
+/* Forces eviction for up to 30 s, until `wanted` pages are swapped out. Returns their number. */
 u64 send_away(char *p, u64 pages, u64 wanted);
-/* Filled memory that is elsewhere, nearly all of it. */
+/* Maps and fills memory, and evicts at least 90% of it. */
 char *far_memory(u64 pages, int huge);
-/* Gives N pages of it back. */
+/* Unmaps N pages. */
 void drop(char *m);
-/* Has all that may go asked for, for long enough that it would be gone. */
+/* Evicts a new control mapping, so that older evictable pages would have been evicted too. */
 void press(u64 pages);
 
-/* swap_use.c: the kernel works on such pages for their own process. */
+/* swap_use.c: interaction with other memory management features. */
 void far_direct_io(void);
 void far_ring(void);
 void far_splices(void);
@@ -35,17 +35,17 @@ void far_frees(void);
 void far_collapses(void);
 void far_pages_out(void);
 
-/* swap_fail.c: needs a module built for tests. */
+/* swap_fail.c: allocation failures. Needs a module built with self-tests. */
 void far_fails(void);
 
-/* swap_tasks.c: other processes, and ends. */
+/* swap_tasks.c: tests with several processes. */
 void far_dumps(void);
 void far_traces(void);
 void far_copies(void);
 void far_shared(void);
 void far_killed(void);
 void far_names(void);
-/* What far_names() runs. */
+/* The part of far_names() that runs after execve(). */
 int names(void);
 
 #endif

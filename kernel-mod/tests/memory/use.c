@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/*
- * Others work on memory that is not here yet: devices, rings that pin it for long, debuggers, and
- * the kernel when it kills for memory.
- */
+/* Post-copy combined with direct I/O, long-term pins, ptrace and OOM kills. */
 #include <fcntl.h>
 #include <linux/io_uring.h>
 #include <signal.h>
@@ -17,7 +14,7 @@
 
 #include "memtest.h"
 
-/* A device reads from pages that are not here, and writes into others. */
+/* Direct I/O reads from and writes to unfetched pages. */
 void direct_io(void)
 {
 	u64 n = 512, some = n / 4;
@@ -37,7 +34,7 @@ void direct_io(void)
 	finish(v);
 }
 
-/* What is pinned for long is here before, and stays where it is while the rest comes. */
+/* A long-term pin fetches its pages, and does not block the fetch of the others. */
 void pinned(void)
 {
 	u64 n = 512, some = 64;
@@ -56,7 +53,7 @@ void pinned(void)
 	finish(v);
 }
 
-/* A debugger reads and writes pages that its child has not fetched; its own stay as they are. */
+/* A debugger reads and writes its child's unfetched pages, without changing its own copies. */
 void traced(void)
 {
 	u64 n = 64;
@@ -83,7 +80,7 @@ void traced(void)
 
 #define GROUP "/sys/fs/cgroup/memtest"
 
-/* Killed for memory by the kernel, while some of its own is not here: that is let go. */
+/* An OOM kill releases the victim's unfetched pages. */
 void killed(void)
 {
 	u64 n = 2048, t = 0;
@@ -92,7 +89,7 @@ void killed(void)
 	pid_t k;
 
 	CHECK(pipe(p) == 0);
-	/* It may be there already. */
+	/* The controller may already be enabled. */
 	put("/sys/fs/cgroup/cgroup.subtree_control", "+memory");
 	CHECK(mkdir(GROUP, 0755) == 0 && put(GROUP "/memory.max", "32M"));
 	k = fork();
@@ -110,7 +107,7 @@ void killed(void)
 		fill(m, (64ull << 20) / PAGE, 1);
 		_exit(1);
 	}
-	/* So that the read ends if it dies before. */
+	/* The read must see EOF if the child dies early. */
 	close(p[1]);
 	CHECK(read(p[0], &t, sizeof(t)) == sizeof(t));
 	CHECK(waitpid(k, &w, 0) == k && WIFSIGNALED(w) && WTERMSIG(w) == SIGKILL);

@@ -1,4 +1,4 @@
-//! What must be refused: malformed calls, and garbage at the port.
+//! Malformed ioctls and datagrams, which the module must reject.
 
 use std::{
     io,
@@ -11,7 +11,7 @@ use zerocopy::FromZeros;
 
 use crate::device::Device;
 
-/// All runs send the same.
+/// A fixed seed makes runs reproducible.
 const SEED: u64 = 1;
 
 fn expect(what: &str, got: io::Result<i32>, errno: i32) -> Result<(), String> {
@@ -21,7 +21,7 @@ fn expect(what: &str, got: io::Result<i32>, errno: i32) -> Result<(), String> {
     }
 }
 
-/// Makes calls that must fail, each with one certain error.
+/// Checks that each invalid ioctl fails with the expected error.
 pub(crate) fn ioctls(device: &Device) -> Result<(), String> {
     expect("unknown number", device.call_raw(0x4821, 0), libc::ENOTTY)?;
     for number in (0..=u16::MAX).map(|low| u32::from(low) | 0xc010_0000) {
@@ -52,7 +52,7 @@ pub(crate) fn ioctls(device: &Device) -> Result<(), String> {
     expect("stats with flags", device.call(base::STATS, &mut list), libc::EINVAL)
 }
 
-/// Sends `count` datagrams of all lengths to a port: random bytes, and some that begin well.
+/// Sends `count` random datagrams of various lengths. Half of them start like a Holon header.
 pub(crate) fn packets(ip: Ipv4Addr, port: u16, count: u64) -> io::Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     let mut rng = Rng::new(SEED);
@@ -69,7 +69,7 @@ pub(crate) fn packets(ip: Ipv4Addr, port: u16, count: u64) -> io::Result<()> {
             2 => 64,
             _ => rng.index(9000),
         };
-        // A full socket loses the datagram, which does not matter here.
+        // Send errors, such as a full socket buffer, do not matter here.
         let _ = socket.send_to(&bytes[..len], (ip, port));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Calls `/dev/holon` by hand: `holon-devtest COMMAND [ARGUMENT…]`.
+//! Calls the ioctls of `/dev/holon` without holond: `holon-devtest COMMAND [ARGUMENT…]`.
 
 mod abuse;
 mod device;
@@ -69,7 +69,7 @@ fn peers(device: &Device) -> Outcome {
     Ok(())
 }
 
-/// Waits until the peers that are up are this many.
+/// Waits until exactly `wanted` peers are up.
 fn wait_up(device: &Device, wanted: &str, seconds: &str) -> Outcome {
     let wanted: usize = number(wanted)?;
     let begin = Instant::now();
@@ -102,7 +102,7 @@ fn send(device: &Device, slot: &str, message: &[u8]) -> Outcome {
     device.call(base::SEND, &mut send).map(drop).map_err(os("send"))
 }
 
-/// Sends messages of a length that keep the queue full.
+/// Sends `count` messages of `len` bytes, retrying whenever the queue is full.
 fn flood(device: &Device, slot: &str, count: &str, len: &str) -> Outcome {
     let message = vec![0x5a; number(len)?];
     let begin = Instant::now();
@@ -120,7 +120,7 @@ fn flood(device: &Device, slot: &str, count: &str, len: &str) -> Outcome {
     Ok(())
 }
 
-/// Measures the transport; only with a module that has its self-tests.
+/// Runs a transport benchmark. Needs a module built with self-tests.
 fn measure(device: &Device, op: u64, arguments: &[&str]) -> Result<[u64; 6], String> {
     let mut test = base::NetTest { op, arg: [0; 6] };
     for (place, argument) in test.arg.iter_mut().zip(arguments) {
@@ -166,7 +166,7 @@ fn print_events(mut bytes: &[u8]) -> Result<u64, String> {
     Ok(count)
 }
 
-/// Becomes the daemon and prints events for some seconds.
+/// Attaches as the daemon and prints events for the given time.
 fn listen(device: &mut Device, seconds: &str) -> Outcome {
     device.call_raw(base::ATTACH_DAEMON, 0).map_err(os("attach"))?;
     let end = Instant::now() + Duration::from_secs(number(seconds)?);

@@ -1,4 +1,4 @@
-//! The test of moved memory needs a guest to run; here it is only built, so that it can be.
+//! Checks that the memory tests compile. Running them needs a virtual machine.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,10 +1,10 @@
-//! A node of the cluster that turns hostile: `holon-attack FROM TO PORT COUNT`, its address, that
-//! of the victim, Holon's port (and the next, for what is urgent), and how many datagrams to say.
+//! A protocol fuzzer for the testbed: `holon-attack FROM TO PORT COUNT`. The arguments are this
+//! node's address, that of the node under test, Holon's port (urgent traffic uses the next one),
+//! and the number of datagrams to send.
 //!
-//! It listens to what the module of its own node says to the victim, and says that again with one
-//! thing changed: so the session is a good one, and the checksum right. Messages of the daemon are
-//! let be: whoever may speak for it can have the cluster do anything, and that is no fault of the
-//! module's. Prints how many it said of each kind.
+//! It captures the local module's datagrams and resends them mutated, with a valid session and
+//! checksum. Daemon messages are skipped, because the cluster trusts them by design. It prints the
+//! number of datagrams sent for each kind.
 
 mod sys;
 
@@ -20,19 +20,19 @@ use netproto::{
 };
 use sys::{Ears, Mouth};
 
-/// What is said of each datagram that is heard.
+/// The number of mutations sent for each captured datagram.
 const VARIANTS: u64 = 8;
-/// Holon's part of a header that all kinds have, and where in it things are.
+/// The length of the common header. The following constants are offsets into it.
 const FRONT_LEN: usize = 40;
 const KIND: usize = 5;
 const PACKET: usize = 24;
 const BODY_LEN: usize = 32;
 const CHECKSUM: usize = 36;
-/// Places of header fields that are numbers.
+/// The offsets of numeric header fields.
 const FIELDS: [usize; 8] = [6, 7, 8, 16, 24, 34, 40, 44];
-/// A UDP datagram's header.
+/// The length of a UDP header.
 const UDP_LEN: usize = 8;
-/// Longer ones don't fit the path.
+/// Datagrams are truncated to this length to fit the path MTU.
 const SAID_MAX: usize = 1400;
 
 fn number(bytes: &[u8], at: usize, width: usize) -> Option<usize> {
@@ -40,8 +40,8 @@ fn number(bytes: &[u8], at: usize, width: usize) -> Option<usize> {
     Some(bytes.iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte)))
 }
 
-/// The first datagram of Holon's in an IP packet between these, and its port; bursts are heard as
-/// one packet.
+/// Returns the destination port and first Holon datagram of a matching IP packet. With GSO, one
+/// captured packet can contain several.
 fn first(packet: &[u8], from: Ipv4Addr, to: Ipv4Addr, port: u16) -> Option<(u16, &[u8])> {
     let udp = packet.get(usize::from(packet.first()? & 15) * 4..)?;
     let said_to = u16::from_be_bytes(udp.get(2..4)?.try_into().ok()?);
@@ -56,7 +56,7 @@ fn first(packet: &[u8], from: Ipv4Addr, to: Ipv4Addr, port: u16) -> Option<(u16,
     Some((said_to, said.get(..kind.header_len() + number(said, BODY_LEN, 2)?)?))
 }
 
-/// Whether it has a part of a message of the daemon, or frames that this does not know.
+/// Whether the datagram contains a fragment of a daemon message, or an unknown frame.
 fn is_daemons(datagram: &[u8]) -> bool {
     if datagram.get(KIND) != Some(&DatagramKind::Link.number()) {
         return false;
@@ -79,14 +79,14 @@ fn is_daemons(datagram: &[u8]) -> bool {
     false
 }
 
-/// As if it came next: what was said already is not looked at again.
+/// Advances the sequence numbers, so that the receiver does not drop the datagram as a duplicate.
 fn as_next(bytes: &mut [u8], rng: &mut Rng) {
     let body = DatagramKind::Link.header_len();
     if bytes.get(KIND) != Some(&DatagramKind::Link.number()) {
         return;
     }
     raise(bytes, PACKET, 1 + rng.below(64));
-    // A part of a message: its number.
+    // A message fragment has a sequence number too.
     if bytes.get(body) == Some(&1) {
         raise(bytes, body + 4, 1 + rng.below(3));
     }
@@ -97,7 +97,7 @@ fn raise(bytes: &mut [u8], at: usize, by: u64) {
     put(bytes, at, 8, before.wrapping_add(by));
 }
 
-/// One thing is changed: in what it says, or in its header; or nothing, so it is said twice.
+/// Mutates the header or the body, or leaves both unchanged to test duplicates.
 fn changed(good: &[u8], rng: &mut Rng) -> Vec<u8> {
     let mut bytes = good.to_vec();
     if rng.coin() {
@@ -127,7 +127,7 @@ fn changed(good: &[u8], rng: &mut Rng) -> Vec<u8> {
 
 fn udp(port: u16, said: &[u8]) -> Vec<u8> {
     let len = (UDP_LEN + said.len()) as u16;
-    // Without a checksum: that is allowed.
+    // The UDP checksum is optional in IPv4.
     let mut bytes: Vec<u8> = [port, port, len, 0].iter().flat_map(|n| n.to_be_bytes()).collect();
     bytes.extend(said);
     bytes
@@ -150,7 +150,7 @@ fn attack(words: &[String]) -> Result<BTreeMap<u8, u64>, String> {
         let heard = first(&packet[..len], from, to, port);
         let Some((port, good)) = heard.filter(|(_, good)| !is_daemons(good)) else { continue };
         for _ in 0..VARIANTS {
-            // A full queue is no reason to end.
+            // Keep going if the send queue is full.
             let _ = mouth.say(&udp(port, &changed(good, &mut rng)));
         }
         total += VARIANTS;

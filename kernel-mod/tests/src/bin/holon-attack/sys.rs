@@ -1,4 +1,4 @@
-//! Raw sockets: all that leaves this node, and packets whose source is what one says.
+//! Raw sockets for capturing and sending IP packets.
 
 use std::{
     io,
@@ -6,23 +6,23 @@ use std::{
     os::fd::{AsRawFd, FromRawFd, OwnedFd},
 };
 
-/// What tells our own packets from those that are listened to.
+/// Marks the fuzzer's own packets, so that it does not mutate them again.
 pub(crate) const TTL: u8 = 77;
 const IP_LEN: usize = 20;
-/// Nothing for so long: nobody speaks any more.
+/// Capturing fails after this many seconds without traffic.
 const PATIENCE_S: i64 = 60;
 
 fn socket(domain: i32, kind: i32, protocol: i32) -> io::Result<OwnedFd> {
-    // SAFETY: no condition on the caller.
+    // SAFETY: the call takes no pointers.
     let fd = unsafe { libc::socket(domain, kind | libc::SOCK_CLOEXEC, protocol) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: a new descriptor that nobody else has.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Hears what leaves this node.
+/// A packet socket that captures this node's outgoing traffic.
 pub(crate) struct Ears(OwnedFd);
 
 impl Ears {
@@ -30,7 +30,7 @@ impl Ears {
         let all = i32::from((libc::ETH_P_ALL as u16).to_be());
         let ears = socket(libc::AF_PACKET, libc::SOCK_DGRAM, all)?;
         let patience = libc::timeval { tv_sec: PATIENCE_S, tv_usec: 0 };
-        // SAFETY: a timeval of that length.
+        // SAFETY: the pointer and the length describe a live `timeval`.
         let rc = unsafe {
             libc::setsockopt(
                 ears.as_raw_fd(),
@@ -46,15 +46,15 @@ impl Ears {
         Ok(Self(ears))
     }
 
-    /// The next packet that leaves, from its IP header on. Gives its length, cut to what fits.
+    /// Receives the next outgoing IP packet, truncated to fit `to`, and returns its length.
     pub(crate) fn hear(&self, to: &mut [u8]) -> io::Result<usize> {
         loop {
-            // SAFETY: all zeros is an address of no kind.
+            // SAFETY: all zeros is a valid `sockaddr_ll`.
             let mut link: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
             let mut len = size_of::<libc::sockaddr_ll>() as u32;
             let (fd, room) = (self.0.as_raw_fd(), to.len());
             let at = (&raw mut link).cast();
-            // SAFETY: room for the packet and for an address of that length.
+            // SAFETY: both buffers are writable for the given lengths.
             let got = unsafe { libc::recvfrom(fd, to.as_mut_ptr().cast(), room, 0, at, &mut len) };
             let got = usize::try_from(got).map_err(|_| io::Error::last_os_error())?;
             if link.sll_pkttype == libc::PACKET_OUTGOING {
@@ -64,7 +64,7 @@ impl Ears {
     }
 }
 
-/// Says something to another node.
+/// A raw socket that sends to the node under test.
 pub(crate) struct Mouth {
     socket: OwnedFd,
     from: Ipv4Addr,
@@ -76,7 +76,7 @@ impl Mouth {
         Ok(Self { socket: socket(libc::AF_INET, libc::SOCK_RAW, libc::IPPROTO_RAW)?, from, to })
     }
 
-    /// As one packet. The kernel adds its length, number and checksum.
+    /// Sends one UDP datagram. The kernel fills in the IP length, ID and checksum.
     pub(crate) fn say(&self, udp: &[u8]) -> io::Result<()> {
         let mut packet = vec![0; IP_LEN];
         (packet[0], packet[8], packet[9]) = (0x45, TTL, 17);
@@ -91,7 +91,7 @@ impl Mouth {
         };
         let (fd, at) = (self.socket.as_raw_fd(), (&raw const address).cast());
         let len = size_of::<libc::sockaddr_in>() as u32;
-        // SAFETY: a packet and an address of these lengths.
+        // SAFETY: both buffers are readable for the given lengths.
         let sent = unsafe { libc::sendto(fd, packet.as_ptr().cast(), packet.len(), 0, at, len) };
         if sent < 0 {
             return Err(io::Error::last_os_error());

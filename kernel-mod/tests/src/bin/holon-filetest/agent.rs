@@ -1,4 +1,4 @@
-//! The node where the files stand: makes them, and does to their other ends what it is told.
+//! The agent, which creates and exports files, and operates on their other ends on request.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use crate::{
     Outcome,
 };
 
-/// One connection's files: all end with it.
+/// The files and tasks of one connection.
 struct Session {
     device: Option<Device>,
     files: BTreeMap<u32, Arc<OwnedFd>>,
@@ -25,7 +25,7 @@ struct Session {
     last: u32,
 }
 
-/// A child that is killed with the connection.
+/// A session leader that is killed when the connection closes.
 struct Leader(i32);
 
 impl Drop for Leader {
@@ -34,7 +34,7 @@ impl Drop for Leader {
     }
 }
 
-/// Answers connections, each in a thread.
+/// Serves each connection in its own thread.
 pub(crate) fn serve(port: &str) -> Outcome {
     let listener =
         TcpListener::bind(format!("0.0.0.0:{port}")).map_err(|error| format!("bind: {error}"))?;
@@ -90,7 +90,7 @@ impl Session {
         self.files.get(&number(handle)?).cloned().ok_or_else(|| bad("no such handle"))
     }
 
-    /// Exports `fd`; the answer: slot, number, handle of the other end, handle of the exported one.
+    /// Exports `fd`. The reply has the slot, the file ID, and the handles of `other` and `fd`.
     fn give(&mut self, fd: OwnedFd, other: Option<OwnedFd>) -> io::Result<String> {
         let device = self.device.as_ref().ok_or_else(|| bad("released"))?;
         let (slot, file) = device.export(&fd)?;
@@ -116,7 +116,8 @@ impl Session {
         }
     }
 
-    /// A terminal with a session of its own; the leader's pid comes last.
+    /// Exports the controlling terminal of a new session, and appends the leader's PID to the
+    /// reply.
     fn session(&mut self, master: OwnedFd, slave: OwnedFd) -> io::Result<String> {
         let leader = sys::session_leader(&slave)?;
         self.leaders.push(Leader(leader));
@@ -191,7 +192,7 @@ impl Session {
                     Ok(String::new())
                 }))
             }
-            // For when the connection is no more: says on this node's console when the end came.
+            // Reports EOF on standard output, because the client's node will be dead by then.
             ["say-end", handle] => {
                 let file = self.file(handle)?;
                 self.device = None;
@@ -218,7 +219,7 @@ impl Session {
             ["flags", handle] => sys::termios(&*self.file(handle)?)
                 .map(|termios| format!("{} {}", termios.c_lflag, termios.c_iflag)),
             ["size", handle] => {
-                // SAFETY: zeros are a valid structure.
+                // SAFETY: all zeros is a valid `winsize`.
                 let mut size: libc::winsize = unsafe { std::mem::zeroed() };
                 sys::ioctl(&*self.file(handle)?, libc::TIOCGWINSZ, &mut size)?;
                 Ok(format!("{} {}", size.ws_row, size.ws_col))
@@ -227,7 +228,7 @@ impl Session {
                 let stat = sys::stat(&*self.file(handle)?)?;
                 Ok(format!("{} {} {} {}", stat.st_mode, stat.st_ino, stat.st_rdev, stat.st_dev))
             }
-            // The file comes home: it must be the very same one.
+            // Opening an export on its own node must yield the original file.
             ["home", slot, file, handle] => {
                 let device = self.device.as_ref().ok_or_else(|| bad("released"))?;
                 let home = device.take(number(slot)?, number(file)?, libc::O_RDONLY)?;

@@ -1,4 +1,4 @@
-//! Reading, writing, and the ends of pipes and files.
+//! Tests of reading, writing and closing remote pipes and files.
 
 use std::{
     fs, io,
@@ -33,7 +33,7 @@ pub(crate) static ALL: &[Case] = &[
     ("refusals", refusals),
 ];
 
-/// What the agent read must be what we wrote.
+/// Checks that the agent has read exactly `sent`.
 fn check_read(peer: &mut Peer, sent: &[u8]) -> Outcome {
     let got: Vec<u64> = peer.ask("join")?;
     same("bytes and checksum", got, vec![sent.len() as u64, sys::hash(sent)])
@@ -59,7 +59,7 @@ fn pipe_write(peer: &mut Peer) -> Outcome {
         same("write", sys::write(&remote.fd, piece).map_err(told("write"))?, MIB)?;
     }
     peer.alone(&remote)?;
-    // The agent sees the end when our last descriptor is closed.
+    // The agent sees EOF when our last descriptor is closed.
     drop(remote);
     check_read(peer, &data)
 }
@@ -98,7 +98,7 @@ fn nonblock(peer: &mut Peer) -> Outcome {
     same("full", (written, end), (65_536, Some(libc::EAGAIN)))?;
     peer.tell(&format!("read {} 10000", writer.other))?;
     peer.tell("join")?;
-    // Two pages are free now: a longer write is taken in part.
+    // Two pages of the pipe are free now, so a longer write is partial.
     same("part", sys::write(&writer.fd, &[2; 60_000]).map_err(told("write"))?, 8192)
 }
 
@@ -108,7 +108,7 @@ fn interrupted(peer: &mut Peer) -> Outcome {
     sys::alarm(Duration::from_millis(300));
     fails("read", sys::read(&remote.fd, &mut [0; 16]), libc::EINTR)?;
     same("signals", sys::signals(), 1)?;
-    // Nothing was lost by the cancel.
+    // The cancelled read must not consume later data.
     peer.tell(&format!("byte {} 65", remote.other))?;
     same("after", sys::read(&remote.fd, &mut [0; 16]).map_err(told("read"))?, 1)?;
     let writer = peer.make("pipe-w", libc::O_WRONLY)?;
@@ -134,17 +134,17 @@ fn restarted(peer: &mut Peer) -> Outcome {
 
 fn killed(peer: &mut Peer) -> Outcome {
     let remote = peer.make("pipe-r", libc::O_RDONLY)?;
-    // SAFETY: the child only reads and ends.
+    // SAFETY: the child calls only `read` and `_exit`, which are async-signal-safe.
     let child = unsafe { libc::fork() };
     if child == 0 {
         let _ = sys::read(&remote.fd, &mut [0; 16]);
-        // SAFETY: ends the child at once.
+        // SAFETY: `_exit` has no preconditions.
         unsafe { libc::_exit(0) };
     }
     thread::sleep(Duration::from_millis(300));
     let begin = Instant::now();
     let mut status = 0;
-    // SAFETY: our child; room for the status.
+    // SAFETY: `status` is valid for writes.
     unsafe {
         libc::kill(child, libc::SIGKILL);
         libc::waitpid(child, &mut status, 0);
@@ -152,7 +152,7 @@ fn killed(peer: &mut Peer) -> Outcome {
     same("signal", libc::WTERMSIG(status), libc::SIGKILL)?;
     expect("killed at once", begin.elapsed() < Duration::from_secs(2))?;
     peer.tell(&format!("byte {} 66", remote.other))?;
-    // The dead reader's request must not take it.
+    // The killed reader's request must not consume the byte.
     let mut buffer = [0; 4];
     same("byte", sys::read(&remote.fd, &mut buffer).map_err(told("read"))?, 1)?;
     same("byte", buffer[0], 66)
@@ -164,7 +164,7 @@ fn broken_pipe(peer: &mut Peer) -> Outcome {
     peer.tell(&format!("close {}", remote.other))?;
     fails("write", sys::write(&remote.fd, b"x"), libc::EPIPE)?;
     same("signals", sys::signals(), 1)?;
-    // A writer that waits is told too.
+    // Closing the read end also wakes a blocked writer.
     let remote = peer.make("pipe-w", libc::O_WRONLY)?;
     peer.tell(&format!("close-after 1000 {}", remote.other))?;
     let len = sys::write(&remote.fd, &[0; 200_000]);
@@ -180,7 +180,7 @@ fn join_all(readers: Vec<thread::JoinHandle<io::Result<usize>>>) -> Outcome {
     Ok(())
 }
 
-/// More waiting readers than the holder has workers.
+/// Blocks more readers than the file's node has worker threads.
 fn many_readers(peer: &mut Peer) -> Outcome {
     let Remote { fd, other, .. } = peer.make("pipe-r", libc::O_RDONLY)?;
     let fd = Arc::new(fd);
@@ -194,7 +194,7 @@ fn many_readers(peer: &mut Peer) -> Outcome {
     join_all(readers)
 }
 
-/// A make's jobserver: processes that opened the same pipe each for itself take bytes of it.
+/// As with make's jobserver, readers take single bytes through separate opens of one pipe.
 fn tokens(peer: &mut Peer) -> Outcome {
     let reader = peer.make("pipe-r", libc::O_RDONLY)?;
     peer.tell(&format!("write {} 4 1", reader.other))?;
@@ -229,7 +229,7 @@ fn unlinked(peer: &mut Peer) -> Outcome {
     same("rest", sys::read_to(&remote.fd, 1 << 20).map_err(told("read"))?.len(), 99_000)?;
     same("pread", sys::pread(&remote.fd, &mut some[..5], 50).map_err(told("pread"))?, 5)?;
     same("written", &some[..5], b"holon")?;
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     same("fsync", unsafe { libc::fsync(remote.fd.as_raw_fd()) }, 0)
 }
 
@@ -260,7 +260,7 @@ fn reopen(peer: &mut Peer) -> Outcome {
     same("text", peer.tell(&format!("once {} 100", remote.other))?, "tty".to_owned())
 }
 
-/// On its own node it is the very same file; handed on from here it is still that node's.
+/// An export opens as the original file on its node, and exporting a proxy yields the same ID.
 fn home(peer: &mut Peer) -> Outcome {
     let remote = peer.make("pipe-r", libc::O_RDONLY)?;
     let Remote { slot, file, own, .. } = remote;
@@ -282,7 +282,7 @@ fn refusals(peer: &mut Peer) -> Outcome {
     fails("no such slot", peer.again(&bad, libc::O_RDONLY), libc::EINVAL)?;
     let stale = Remote { slot: own_slot, ..bad };
     fails("unknown file here", peer.again(&stale, libc::O_RDONLY), libc::ESTALE)?;
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     let locked = unsafe { libc::flock(stale.fd.as_raw_fd(), libc::LOCK_EX) };
     same("flock", (locked, io::Error::last_os_error().raw_os_error()), (-1, Some(libc::ENOLCK)))
 }

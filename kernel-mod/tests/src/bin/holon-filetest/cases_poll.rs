@@ -64,7 +64,7 @@ fn poll_ends(peer: &mut Peer) -> Outcome {
     same("error", poll(&writer.fd, 0, LONG)?, POLLERR)
 }
 
-/// What was ready when it was last told may have been taken by somebody else.
+/// Poll must not report stale readiness after another reader has consumed the data.
 fn poll_stolen(peer: &mut Peer) -> Outcome {
     let remote = peer.make("pipe-r", libc::O_RDONLY)?;
     peer.tell(&format!("byte {} 65", remote.other))?;
@@ -75,16 +75,16 @@ fn poll_stolen(peer: &mut Peer) -> Outcome {
 
 fn epoll(peer: &mut Peer) -> Outcome {
     let remote = peer.make("pipe-r", libc::O_RDONLY)?;
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     let set = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
     let mut event = libc::epoll_event { events: (libc::EPOLLIN | libc::EPOLLET) as u32, u64: 7 };
-    // SAFETY: a complete structure.
+    // SAFETY: `event` is initialized and outlives the call.
     let added =
         unsafe { libc::epoll_ctl(set, libc::EPOLL_CTL_ADD, remote.fd.as_raw_fd(), &mut event) };
     same("add", added, 0)?;
     let wait = |timeout_ms| {
         let mut event = libc::epoll_event { events: 0, u64: 0 };
-        // SAFETY: room for one event.
+        // SAFETY: the call writes at most one event.
         unsafe { libc::epoll_wait(set, &mut event, 1, timeout_ms) }
     };
     same("nothing", wait(100), 0)?;
@@ -94,12 +94,12 @@ fn epoll(peer: &mut Peer) -> Outcome {
         same("no second edge", wait(50), 0)?;
     }
     let got = sys::read_to(&remote.fd, 40).map_err(told("read"))?;
-    // SAFETY: ours.
+    // SAFETY: this function owns the descriptor and does not use it again.
     unsafe { libc::close(set) };
     same("bytes", got.len(), 40)
 }
 
-/// Keeps the only write end of a pipe there, until this node is killed.
+/// Holds the only write end of a remote pipe until this node is killed.
 pub(crate) fn hold(peer: &mut Peer) -> Outcome {
     let remote = peer.make("pipe-w", libc::O_WRONLY)?;
     sys::write_all(&remote.fd, b"last words").map_err(told("write"))?;
@@ -111,7 +111,7 @@ pub(crate) fn hold(peer: &mut Peer) -> Outcome {
     }
 }
 
-/// The agent's node is to be killed now: whoever waits must hear of it.
+/// Checks that blocked and later operations fail when the testbed kills the agent's node.
 pub(crate) fn wait_lost(peer: &mut Peer) -> Outcome {
     let reader = peer.make("pipe-r", libc::O_RDONLY)?;
     let polled = peer.again(&reader, libc::O_RDONLY).map_err(told("open"))?;

@@ -1,4 +1,4 @@
-//! Terminals.
+//! Tests of remote terminals.
 
 use std::{
     io::IsTerminal,
@@ -73,7 +73,7 @@ fn tty_lines(peer: &mut Peer) -> Outcome {
     same("echo", peer.tell(&format!("once {} 100", remote.other))?, "half line\\r\\n".to_owned())?;
     sys::write_all(&remote.fd, b"out\n").map_err(told("write"))?;
     same("output", peer.tell(&format!("once {} 100", remote.other))?, "out\\r\\n".to_owned())?;
-    // Ctrl-D alone is the end of the file, once.
+    // Ctrl-D on an empty line makes one read return EOF.
     peer.tell(&format!("byte {} 4", remote.other))?;
     same("end", sys::read(&remote.fd, &mut buffer).map_err(told("read"))?, 0)?;
     peer.tell(&format!("text-after 100 {} more\\n", remote.other))?;
@@ -99,7 +99,7 @@ fn tty_raw(peer: &mut Peer) -> Outcome {
     fails("nothing", sys::read(&remote.fd, &mut buffer), libc::EAGAIN)
 }
 
-/// Ctrl-S stops output, Ctrl-Q lets it go on; other requests still work meanwhile.
+/// Ctrl-S stops output and Ctrl-Q resumes it. Other requests still work meanwhile.
 fn tty_flow(peer: &mut Peer) -> Outcome {
     let remote = peer.make("pty-s", libc::O_RDWR)?;
     peer.tell(&format!("byte {} 19", remote.other))?;
@@ -115,7 +115,7 @@ fn tty_flow(peer: &mut Peer) -> Outcome {
         seen += &peer.tell(&format!("once {} 100", remote.other))?;
     }
     expect(&seen, seen.ends_with("held back"))?;
-    // More than the terminal takes at once.
+    // This exceeds the terminal's buffer.
     let data = vec![b'x'; 100_000];
     peer.tell(&format!("read {} {}", remote.other, data.len()))?;
     sys::write_all(&remote.fd, &data).map_err(told("write"))?;
@@ -148,7 +148,7 @@ fn tty_master(peer: &mut Peer) -> Outcome {
     expect("index", index >= 0)
 }
 
-/// The foreground group is one of the terminal's own node; only groups of its session can be.
+/// Process group IDs refer to the terminal's node. The foreground group must be in its session.
 fn tty_groups(peer: &mut Peer) -> Outcome {
     let remote = peer.make("session", libc::O_RDWR)?;
     let (mut session, mut group) = (0, 0);

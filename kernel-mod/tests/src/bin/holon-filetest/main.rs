@@ -1,8 +1,7 @@
-//! Remote files between two nodes, tried from a program's point of view.
+//! Tests remote file descriptors between two nodes, through system calls.
 //!
-//! `agent PORT` on the node where the files stand; `test ADDRESS:PORT [CASE…]` on another one;
-//! `run ADDRESS:PORT KIND FD -- CMD…` runs a command there with a remote file as one of its
-//! descriptors.
+//! Run `agent PORT` on the node that holds the files, and `test ADDRESS:PORT [CASE…]` on another.
+//! `run ADDRESS:PORT KIND FD -- CMD…` runs a command with a remote file as descriptor `FD`.
 
 mod agent;
 mod cases;
@@ -15,10 +14,10 @@ use std::{env, process::ExitCode, time::Instant};
 
 use peer::Peer;
 
-/// What a case gives.
+/// The result of a test case.
 pub(crate) type Outcome = Result<(), String>;
 
-/// A case: its name, and what it does.
+/// A test case's name and function.
 pub(crate) type Case = (&'static str, fn(&mut Peer) -> Outcome);
 
 fn test(address: &str, wanted: &[&str]) -> Outcome {
@@ -28,7 +27,7 @@ fn test(address: &str, wanted: &[&str]) -> Outcome {
             continue;
         }
         let begin = Instant::now();
-        // A connection each: what a case leaves behind ends with it.
+        // Each case has its own connection, so the agent closes its files afterwards.
         let outcome = Peer::connect(address).and_then(|mut peer| case(&mut peer));
         let ms = begin.elapsed().as_millis();
         match outcome {

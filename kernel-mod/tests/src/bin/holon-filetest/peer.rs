@@ -1,4 +1,4 @@
-//! The agent as the cases see it.
+//! The client of the agent, and assertions for test cases.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -23,28 +23,28 @@ pub(crate) struct Peer {
     device: Device,
 }
 
-/// A file that stands at the agent's node, opened here.
+/// A file on the agent's node that is open on this node.
 pub(crate) struct Remote {
-    /// Here.
+    /// The local proxy file.
     pub(crate) fd: OwnedFd,
-    /// The node's slot.
+    /// The slot of the agent's node.
     pub(crate) slot: u32,
-    /// Its number there.
+    /// The file's ID on that node.
     pub(crate) file: u64,
-    /// The agent's handle of its other end.
+    /// The agent's handle for the other end of the pipe or terminal.
     pub(crate) other: u32,
-    /// The agent's handle of it.
+    /// The agent's handle for the file itself.
     pub(crate) own: u32,
-    /// Pid there of the leader of its session, if it has one.
+    /// The PID of the terminal's session leader on the agent's node, or 0.
     pub(crate) leader: i32,
 }
 
-/// Adds what was done to an error.
+/// Prefixes an error with the name of the operation.
 pub(crate) fn told<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String + '_ {
     move |error| format!("{what}: {error}")
 }
 
-/// Fails with a message unless it is true.
+/// Fails with the message `what` unless the condition holds.
 pub(crate) fn expect(what: &str, truth: bool) -> Outcome {
     match truth {
         true => Ok(()),
@@ -52,7 +52,7 @@ pub(crate) fn expect(what: &str, truth: bool) -> Outcome {
     }
 }
 
-/// Fails unless both are the same.
+/// Fails unless the values are equal.
 pub(crate) fn same<T: PartialEq + std::fmt::Debug>(what: &str, got: T, wanted: T) -> Outcome {
     match got == wanted {
         true => Ok(()),
@@ -60,7 +60,7 @@ pub(crate) fn same<T: PartialEq + std::fmt::Debug>(what: &str, got: T, wanted: T
     }
 }
 
-/// Fails unless it failed with this error.
+/// Fails unless `got` is the error `errno`.
 pub(crate) fn fails<T: std::fmt::Debug>(
     what: &str,
     got: std::io::Result<T>,
@@ -73,7 +73,6 @@ pub(crate) fn fails<T: std::fmt::Debug>(
 }
 
 impl Peer {
-    /// Connects.
     pub(crate) fn connect(address: &str) -> Result<Self, String> {
         let commands = TcpStream::connect(address).map_err(told("connect"))?;
         commands.set_nodelay(true).map_err(told("connect"))?;
@@ -82,7 +81,7 @@ impl Peer {
         Ok(Self { commands, answers, device })
     }
 
-    /// Tells the agent to do something; its answer.
+    /// Sends a command to the agent and returns its reply.
     pub(crate) fn tell(&mut self, command: &str) -> Result<String, String> {
         self.commands.write_all(format!("{command}\n").as_bytes()).map_err(told(command))?;
         let mut answer = String::new();
@@ -94,14 +93,14 @@ impl Peer {
         }
     }
 
-    /// The words of an answer as numbers.
+    /// Sends a command and parses the reply as a list of numbers.
     pub(crate) fn ask<T: FromStr>(&mut self, command: &str) -> Result<Vec<T>, String> {
         let answer = self.tell(command)?;
         let numbers: Result<Vec<T>, _> = answer.split(' ').map(str::parse).collect();
         numbers.map_err(|_| format!("{command}: {answer}"))
     }
 
-    /// Makes a file there and opens it here.
+    /// Creates a file on the agent's node and opens a proxy for it.
     pub(crate) fn make(&mut self, kind: &str, flags: i32) -> Result<Remote, String> {
         let numbers: Vec<u64> = self.ask(&format!("make {kind}"))?;
         let [slot, file, other, own, ref more @ ..] = numbers[..] else {
@@ -113,23 +112,23 @@ impl Peer {
         Ok(Remote { fd, slot, file, other: other as u32, own: own as u32, leader })
     }
 
-    /// Opens it once more.
+    /// Opens another proxy for the same file.
     pub(crate) fn again(&self, remote: &Remote, flags: i32) -> std::io::Result<OwnedFd> {
         self.device.take(remote.slot, remote.file, flags)
     }
 
-    /// The agent's own references end: only we have the file now.
+    /// Drops the agent's references, so that only our proxy keeps the file open.
     pub(crate) fn alone(&mut self, remote: &Remote) -> Outcome {
         self.tell(&format!("close {}", remote.own))?;
         self.tell("release").map(drop)
     }
 
-    /// Makes a file of this node available.
+    /// Exports a local descriptor.
     pub(crate) fn export(&self, fd: &OwnedFd) -> std::io::Result<(u32, u64)> {
         self.device.export(fd)
     }
 
-    /// A file of this node, which it can hand out too.
+    /// Exports a new local pipe, and returns this node's slot and the file ID.
     pub(crate) fn local_number(&self) -> std::io::Result<(u32, u64)> {
         let (read, _write) = pipe()?;
         self.device.export(&read)
