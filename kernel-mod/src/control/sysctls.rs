@@ -7,7 +7,7 @@ use kapi::{
 
 use super::held;
 use crate::{
-    base::{log_level::LOG_LEVEL, node},
+    base::{log_level, node},
     net,
 };
 
@@ -33,6 +33,7 @@ static WIRE: TextFn = |out| {
 };
 
 pub(crate) fn table() -> Result<Table> {
+    let tunable = |name, value, min, max| Entry { name, value: Value::Knob(value, min, max) };
     Table::new(
         c"holon",
         &[
@@ -41,19 +42,13 @@ pub(crate) fn table() -> Result<Table> {
             Entry { name: c"slot", value: Value::Text(&SLOT) },
             Entry { name: c"syscall_probe", value: Value::Text(&SYSCALL_PROBE) },
             Entry { name: c"wire", value: Value::Text(&WIRE) },
-            Entry { name: c"log_level", value: Value::Knob(&LOG_LEVEL, 0, 5) },
+            tunable(c"log_level", &log_level::LOG_LEVEL, 0, 5),
             #[cfg(feature = "selftest")]
             Entry { name: c"try_lock", value: Value::Text(&super::selftest::TRY_LOCK) },
             #[cfg(feature = "selftest")]
-            Entry {
-                name: c"fail_program_in",
-                value: Value::Knob(&kapi::fault_injection::FAIL_PROGRAM_IN, 0, 1 << 32),
-            },
+            tunable(c"fail_program_in", &kapi::fault_injection::FAIL_PROGRAM_IN, 0, 1 << 32),
             #[cfg(feature = "selftest")]
-            Entry {
-                name: c"starve_killed",
-                value: Value::Knob(&kapi::fault_injection::STARVE_KILLED, 0, 1),
-            },
+            tunable(c"starve_killed", &kapi::fault_injection::STARVE_KILLED, 0, 1),
         ],
     )
 }
