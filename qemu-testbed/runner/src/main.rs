@@ -2,7 +2,8 @@
 //!
 //! `image` builds the guest image and `build` builds Holon for it. `instance` runs a cluster of
 //! guests (`node`) on a virtual Ethernet switch (`switch`). `test`, `demo`, `record` and `bench`
-//! use such clusters. `cli` defines the command line, and this file dispatches it.
+//! use such clusters through `support`, and `scenario` has the tests that run on them. `cli`
+//! defines the command line, and this file dispatches it.
 
 mod bench;
 mod build;
@@ -17,6 +18,7 @@ mod place;
 mod process;
 mod record;
 mod scenario;
+mod support;
 mod test;
 mod ui;
 

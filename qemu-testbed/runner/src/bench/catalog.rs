@@ -4,7 +4,7 @@ use anyhow::{bail, Result};
 
 use super::report::Report;
 use super::{balance, build, connections, drain, files, idle, migrate, paging, transport};
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 /// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
 /// the cluster's.

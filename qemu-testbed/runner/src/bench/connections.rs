@@ -4,7 +4,7 @@ use anyhow::{anyhow, Result};
 
 use super::guests::{self, SCRIPTS};
 use super::report::{median, Bar, Report};
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 const ROUNDS: usize = 3;
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::migrate::criu_once;
 use super::report::{median, Bar, Report};
-use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 const ROUNDS: usize = 3;
 /// The drained node has this many jobs, of this size each.

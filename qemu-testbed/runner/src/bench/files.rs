@@ -4,7 +4,7 @@ use anyhow::{ensure, Context, Result};
 
 use super::nfs;
 use super::report::{median, Bar, Report};
-use crate::scenario::cluster::{as_user, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{as_user, Cluster, PROGRAMS, SOON};
 
 const ROUNDS: usize = 3;
 const LENT: usize = 100_000;

@@ -8,7 +8,7 @@ use super::turns::Measured;
 use crate::image::extras;
 use crate::instance::cores::Pinned;
 use crate::place;
-use crate::scenario::cluster::{as_user, Cluster};
+use crate::support::cluster::{as_user, Cluster};
 
 /// Where the guests have the files of `qemu-testbed/scenario/bench`.
 pub(super) const SCRIPTS: &str = "/var/tmp/bench";

@@ -4,7 +4,7 @@
 use anyhow::{ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
-use crate::scenario::cluster::{Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{Cluster, PROGRAMS, SOON};
 
 /// Of each turn's loops.
 const SECONDS: u32 = 3;

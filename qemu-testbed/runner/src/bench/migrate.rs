@@ -3,7 +3,7 @@
 use anyhow::{ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
-use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 /// MB, threads, processes, open files.
 const SHAPES: [[u32; 4]; 7] = [

@@ -25,7 +25,7 @@ use anyhow::Result;
 use crate::host::Consent;
 use crate::image;
 use crate::instance::up::Size;
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 pub(crate) use catalog::names;
 use report::Report;
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 /// Where the clients mount the root file system of node1.
 pub(super) const MOUNT: &str = "/mnt/nfs";

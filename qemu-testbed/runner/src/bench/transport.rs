@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::report::{median, Bar, Report};
 use crate::build;
-use crate::scenario::cluster::{eventually, Cluster, Running, PROGRAMS, SOON};
-use crate::scenario::recall;
+use crate::support::cluster::{eventually, Cluster, Running, PROGRAMS, SOON};
+use crate::support::swap::recall;
 use crate::switch::Faults;
 
 /// Where the module that can measure is put.

@@ -3,7 +3,7 @@
 use anyhow::{anyhow, ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 const ROUNDS: usize = 3;
 /// Only the fastest scheduler counts for a target. One that is slower than that by this factor in

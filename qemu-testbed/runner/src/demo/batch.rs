@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::story::Story;
 use crate::instance::cores::Pinned;
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 /// About how much CPU time each of the four tasks takes, in seconds.
 const TASK_SECONDS: f64 = 15.0;

@@ -15,8 +15,8 @@ use crate::build;
 use crate::host::Consent;
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{Payload, Size, Spec};
-use crate::scenario::checks;
-use crate::scenario::cluster::Cluster;
+use crate::support::checks;
+use crate::support::cluster::Cluster;
 use story::Story;
 
 const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };

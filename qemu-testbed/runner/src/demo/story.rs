@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{bail, ensure, Result};
 
-use crate::scenario::cluster::{as_user, Cluster, Running};
+use crate::support::cluster::{as_user, Cluster, Running};
 
 /// How many lines of a command's output are shown.
 const SHOWN_LINES: usize = 12;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::story::{Begun, Story};
-use crate::scenario::cluster::{eventually, Event, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Event, PROGRAMS, SOON};
 
 /// How long a program may run under emulation, including its moves.
 const RUN: Duration = Duration::from_secs(300);

@@ -14,7 +14,7 @@ use picture::{Move, Recording};
 use crate::host::Consent;
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{Payload, Size, Spec};
-use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::ui::{self, Step};
 use crate::{build, cli, place};
 

@@ -1,15 +1,24 @@
 //! Scenarios for load balancing: processes move without a request, and do not notice.
 
+pub(super) mod desktop;
+pub(super) mod everyday;
+pub(super) mod files;
+pub(super) mod intercepted;
+pub(super) mod learned;
+pub(super) mod login;
+pub(super) mod ps;
+
 use std::collections::BTreeSet;
 
 use anyhow::{ensure, Context, Result};
 
-use super::cluster::{as_user, eventually, Cluster, Process, SOON};
-use super::suite::Resting;
-use super::{long, quick, Scenario};
 use crate::place;
+use crate::support::balancer::{forget_failures, timescale};
+use crate::support::cluster::{as_user, eventually, Cluster, Process, SOON};
+use crate::support::resting::Resting;
+use crate::support::scenario::{long, quick, Scenario};
 
-pub(super) const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     quick("balance-guard", guard),
     quick("balance-spread", spread),
     long("balance-holds", holds),
@@ -58,17 +67,6 @@ fn guarded_calls(cluster: &Cluster) -> Result<()> {
         ensure!(is_reported, "there is no event {kind} for {reason}");
     }
     job.finish().map(drop)
-}
-
-pub(super) fn timescale(cluster: &Cluster) -> Result<f64> {
-    Ok(cluster.sh(1, "sed -n 's/^timescale = //p' /etc/holon/nodes.toml")?.parse()?)
-}
-
-/// Makes node1 forget the nodes that earlier scenarios have switched off. Its balancer would send
-/// them no guests for ten minutes.
-pub(super) fn forget_failures(cluster: &Cluster) -> Result<()> {
-    cluster.sh(1, "systemctl restart holond")?;
-    cluster.sees_up(1, cluster.len())
 }
 
 /// Four tasks under `xargs` on a node with two CPUs. Each computes until `go` or `goN` exists.

@@ -5,13 +5,13 @@
 
 use anyhow::{ensure, Result};
 
-use super::cluster::Cluster;
-use super::everyday::unpack;
-use super::{long, Scenario};
 use crate::image::extras;
+use crate::support::cluster::Cluster;
+use crate::support::packages::unpack;
+use crate::support::scenario::{long, Scenario};
 use crate::{place, ui};
 
-pub(super) const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     long("compare-terminals", |cluster| cpython(cluster, TERMINALS, "1/1")),
     long("compare-files", |cluster| cpython(cluster, FILES, "1/1")),
     long("compare-directories-1", |cluster| cpython(cluster, DIRECTORIES, "1/2")),

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 
-use super::cluster::{as_user, eventually, Cluster, SOON};
 use crate::build;
 use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::node::console;
 use crate::process::quote;
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::ui::Step;
 
 /// The directories that hold Holon's packages, and those of a newer kernel.

@@ -1,6 +1,7 @@
 //! Checks that the quick set, which CI runs, has a scenario of every kind that fits into it.
 
-use super::{in_clear, Scenario, PLAIN, SEALED, WIDE};
+use super::order::{unencrypted, ENCRYPTED, PLAIN, WIDE};
+use crate::support::scenario::Scenario;
 
 /// The name prefixes of each kind of scenario: one entry per row of the table in
 /// `docs/internals/testing.md`.
@@ -35,7 +36,7 @@ const COMPARISONS: &[&str] = &["compare-"];
 /// All scenarios except those on plain machines, where DKMS compiles the module under emulation.
 /// That alone takes longer than all of CI may.
 fn candidates() -> impl Iterator<Item = &'static Scenario> {
-    in_clear().chain(WIDE).chain(SEALED)
+    unencrypted().chain(WIDE).chain(ENCRYPTED)
 }
 
 fn is_of(kind: &[&str], scenario: &Scenario) -> bool {

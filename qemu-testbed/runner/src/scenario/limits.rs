@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use anyhow::{ensure, Context, Result};
 
-use super::cluster::{as_user, eventually, Cluster, SOON};
-use super::{counting, long, quick, Scenario};
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::counting;
+use crate::support::scenario::{long, quick, Scenario};
 
 /// In the order in which they run.
-pub(super) const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     long("limits-long-commands", long_commands),
     long("limits-logs", logs),
     long("limits-out-of-memory", out_of_memory),

@@ -1,21 +1,20 @@
-//! Processes that compute are moved, and tell by themselves whether anything went wrong.
+//! Running programs move, and check their own memory, registers and output.
 
-use std::time::Duration;
+pub(super) mod kernels;
+pub(super) mod refused;
+pub(super) mod restored;
+pub(super) mod waits;
 
 use anyhow::{ensure, Context, Result};
 
-use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
-use super::counters;
-use super::counting;
-use super::swaps::Swapped;
-
-/// A program's run under emulation, with moves in it.
-const RUN: Duration = Duration::from_secs(240);
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::pattern::{Pattern, RUN};
+use crate::support::resting::{python, Resting};
+use crate::support::swap::Swapped;
+use crate::support::{counters, counting};
 
 /// The size of the pattern, and more rounds of rewriting it than any scenario lasts.
 const PATTERN_MIB: u64 = 96;
-const ROUNDS: u64 = 1_000_000;
-
 /// A huge page, and memory in such ones.
 const HUGE_PAGE_MIB: u64 = 2;
 const HUGE_MIB: u64 = 64;
@@ -57,52 +56,6 @@ pub(crate) fn pattern(cluster: &mut Cluster) -> Result<()> {
     cluster.migrate(id, 3)?;
     moved.goes_on(cluster)?;
     moved.is_right(cluster)
-}
-
-/// A program that checks all of its memory and changes it, round after round, on node1 at first.
-pub(super) struct Pattern {
-    pub(super) id: String,
-    job: u32,
-    output: &'static str,
-}
-
-impl Pattern {
-    /// With so much memory, filled once.
-    pub(super) fn begin(cluster: &Cluster, mib: u64, output: &'static str) -> Result<Self> {
-        let command = format!("-- sh -c 'exec {PROGRAMS}/pattern {mib} {ROUNDS} >{output}'");
-        let job = cluster.run(1, &command)?;
-        let pattern = Self { id: cluster.find(1, job, "pattern")?, job, output };
-        eventually("the first round", SOON, || {
-            Ok(pattern.said(cluster)?.contains("round 0").then_some(()))
-        })?;
-        Ok(pattern)
-    }
-
-    fn said(&self, cluster: &Cluster) -> Result<String> {
-        cluster.sh(1, &format!("cat {}", self.output))
-    }
-
-    /// It goes through all of its memory where it is now.
-    pub(super) fn goes_on(&self, cluster: &Cluster) -> Result<()> {
-        let rounds = || -> Result<usize> {
-            let said = self.said(cluster)?;
-            ensure!(!said.contains("bad"), "the program found: {said}");
-            Ok(said.lines().count())
-        };
-        // The one that it is in began elsewhere.
-        let whole = rounds()? + 2;
-        eventually("a whole round", RUN, || Ok((rounds()? >= whole).then_some(())))
-    }
-
-    /// It is told to end, and has found nothing wrong.
-    pub(super) fn is_right(&self, cluster: &Cluster) -> Result<()> {
-        // If it has ended by itself, what it said tells.
-        cluster.sh(1, &format!("clusterctl job kill {} -s USR1; true", self.job))?;
-        cluster.ended(1, self.job, RUN)?;
-        let said = self.said(cluster)?;
-        ensure!(said.ends_with("ok"), "the program found: {said}");
-        Ok(())
-    }
 }
 
 /// How pages of processes that left a node were sent, so far.
@@ -195,4 +148,21 @@ pub(crate) fn find(cluster: &mut Cluster) -> Result<()> {
     ensure!(moved > 0, "none of them was moved");
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)
+}
+
+/// A device node with the numbers of /dev/null is still the same file after a move and a return.
+pub(crate) fn device_node(cluster: &mut Cluster) -> Result<()> {
+    let prepare = "mkdir -m 777 /srv/nodes && cd /srv/nodes && \
+                   mknod -m 700 gone c 1 3 && mknod -m 666 named c 1 3 && chown user gone";
+    cluster.sh(1, prepare)?;
+    let setup = "fds = [os.open('/srv/nodes/' + it, os.O_RDWR) for it in ('gone', 'named')]\n\
+                 os.unlink('/srv/nodes/gone')\n\
+                 look = lambda: [(os.fstat(it)[:2], os.fstat(it).st_uid, os.write(it, b'x')) \
+                 for it in fds]\nbefore = look()";
+    let undo = "if look() != before: print('failed', before, look())";
+    let job = Resting::start(cluster, &python(setup, undo))?;
+    job.travel("2 1")?;
+    job.says(":>undo", "undone")?;
+    job.finish()?;
+    cluster.sh(1, "rm -r /srv/nodes").map(drop)
 }

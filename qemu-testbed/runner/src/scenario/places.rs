@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use anyhow::{ensure, Result};
 
-use super::builds::FILL_HOME;
-use super::cluster::{self, eventually, Cluster, PROGRAMS, SOON};
-use super::{counters, long, quick, Scenario};
 use crate::process::quote;
+use crate::support::builds::{all_on_node1, compilers, COMPILER, FILL_HOME, REPORT};
+use crate::support::cluster::{self, eventually, Cluster, PROGRAMS, SOON};
+use crate::support::counters;
+use crate::support::resting::Resting;
+use crate::support::scenario::{long, quick, Scenario};
 
 /// In the order in which they run.
-pub(super) const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     quick("places-replaced", replaced),
     long("places-looked-at", looked_at),
     long("places-given-up", given_up),
@@ -248,4 +250,26 @@ fn mounts(cluster: &Cluster) -> Result<()> {
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)?;
     cluster.sh(1, "umount -l /srv/later").map(drop)
+}
+
+/// Programs run at home until that is full. The next is placed, unless the job has IPC objects.
+pub(crate) fn at_home_first(cluster: &mut Cluster) -> Result<()> {
+    // That one is executed by a process that has moved before, and is listed where it runs.
+    let script = format!(
+        "(until [ -e busy ]; do sleep 1; done; exec ./cc1 -c 'echo placed; {REPORT}') & \
+         echo ready; until [ -e back ]; do sleep 1; done; {COMPILER}; {FILL_HOME}; :>busy; wait"
+    );
+    let job = Resting::start(cluster, &script)?;
+    job.travel("2 1")?;
+    job.says(":>back", "placed")?;
+    let nodes = compilers(cluster, job.job)?;
+    ensure!(nodes.len() == 2 && nodes[0] == "node1", "the programs run on {nodes:?}");
+    job.says(":>go", "ok")?;
+    cluster.ended(1, job.job, SOON)?;
+    let job = Resting::start(
+        cluster,
+        &format!("ipcmk -Q; {COMPILER}; {FILL_HOME}; ./cc1 -c '{REPORT}'"),
+    )?;
+    all_on_node1(cluster, job.job)?;
+    job.finish().map(drop)
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{ensure, Result};
 
-use super::builds::{local_digest, DIGEST, FRESH};
-use super::checks;
-use super::cluster::{as_user, Cluster, SOON};
-use super::swaps::{lend_much, lend_on, recall, Swapped};
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
 use crate::process::quote;
+use crate::support::builds::{local_digest, DIGEST, FRESH};
+use crate::support::checks;
+use crate::support::cluster::{as_user, Cluster, SOON};
+use crate::support::swap::{lend_much, lend_on, recall, Swapped};
 use crate::ui;
 
 /// What eight compilers find free: too little.
@@ -23,7 +23,7 @@ const LASTS_DEBUG: Duration = Duration::from_secs(600);
 const FAILS_ONE_OF: u32 = 5000;
 
 /// A build that says 0 has the right bytes, idle memory stays whole, and no kernel complains.
-pub(super) fn build(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
     let others: Vec<usize> = (2..=cluster.len()).collect();
     lend_on(cluster, &others)?;

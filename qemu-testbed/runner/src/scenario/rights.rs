@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Context, Result};
 
-use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 /// A place that everybody may write to: one that gave its rights up opens its files there too.
 const DIR: &str = "/srv/rights";

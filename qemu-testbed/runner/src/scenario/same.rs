@@ -1,31 +1,27 @@
 //! What a program can find out about itself is the same at home, placed, moved, and home again.
 
 mod report;
-mod restored;
+pub(super) mod restored;
 
 use std::collections::BTreeMap;
 
 use anyhow::{ensure, Context, Result};
 
-pub(super) use self::restored::more_cpus;
-use super::builds::FILL_HOME;
-use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
-use super::files::play;
-use super::{long, quick, Scenario};
+use crate::support::builds::FILL_HOME;
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::scenario::{long, quick, Scenario};
+use crate::support::scripts::play;
 
 /// In the order in which they run.
-pub(super) const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     quick("same-about-itself", about_itself),
     long("same-report", report::all_fields),
-    long("same-self-view", |cluster| play(cluster, "self_view.py")),
+    long("same-self-view", |cluster| play(cluster, "same/self_view.py")),
     long("same-clock", restored::clock),
     long("same-descriptors", restored::descriptors),
     long("same-mappings", restored::mappings),
     long("same-usage", restored::usage),
     long("same-groups", restored::groups),
-    long("move-stopped", restored::stopped_on_return),
-    long("move-many-mappings", restored::many_mappings),
-    long("move-mapping-requests", restored::mapping_requests),
 ];
 
 const DIR: &str = "/srv/same";

@@ -2,15 +2,15 @@
 
 use anyhow::{ensure, Context, Result};
 
-use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
-use super::counters;
-use super::links::between;
-use super::swaps::{holds_nothing, lend_on, Swapped, BACK, LOOK};
-use super::{long, Scenario};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::counters;
+use crate::support::network::between;
+use crate::support::scenario::{long, Scenario};
+use crate::support::swap::{holds_nothing, lend_on, Swapped, SWAP_IN_MAX, VERIFY};
 use crate::switch::Faults;
 
 /// In the order in which they run.
-pub(super) const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     long("threads-scan", scan),
     long("threads-discard", discard),
     long("threads-discard-huge", discard_huge),
@@ -47,7 +47,7 @@ impl Threads {
 
     /// Waits until it says a word. Gives all that it has said.
     fn says(&self, cluster: &Cluster, word: &str) -> Result<String> {
-        eventually(&format!("{word:?} from {}", self.id), BACK, || {
+        eventually(&format!("{word:?} from {}", self.id), SWAP_IN_MAX, || {
             let said = cluster.sh(1, &format!("cat {}", self.output))?;
             ensure!(!said.contains("bad"), "it found: {said}");
             Ok(said.contains(word).then_some(said))
@@ -173,7 +173,7 @@ fn served(cluster: &mut Cluster) -> Result<()> {
     let intact = moved.and_then(|()| {
         let asked = || counters::read(cluster, 1, "postcopy/served_busy");
         let before = asked()?;
-        cluster.sh(3, LOOK)?;
+        cluster.sh(3, VERIFY)?;
         eventually("node1 to look for a page in vain", SOON, || {
             Ok((asked()? > before).then_some(()))
         })?;
@@ -186,7 +186,7 @@ fn served(cluster: &mut Cluster) -> Result<()> {
     cluster.instance().link_clear()?;
     cluster.sh(3, "sysctl -qw holon.postcopy.stream=1")?;
     intact?;
-    waits.said(cluster, "intact", BACK)?;
+    waits.said(cluster, "intact", SWAP_IN_MAX)?;
     cluster.sees_up(1, 3)?;
     waits.end(cluster)?;
     threads.end(cluster)?;

@@ -2,11 +2,12 @@
 
 use anyhow::{ensure, Result};
 
-use super::cluster::{as_account, eventually, Cluster, SOON};
-use super::{counting, long, quick, Scenario};
+use crate::support::cluster::{as_account, eventually, Cluster, SOON};
+use crate::support::counting;
+use crate::support::scenario::{long, quick, Scenario};
 
 /// In the order in which they run.
-pub(super) const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     quick("trust-callers", callers),
     long("trust-names", names),
     long("trust-limits", limits),

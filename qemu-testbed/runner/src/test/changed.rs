@@ -22,29 +22,43 @@ const JOBS: &[&str] = &["job-", "limits-", "trust-"];
 /// and a file that matches nothing selects the quick set.
 const AREAS: &[(&str, &[&str])] = &[
     ("ckpt/src/", STATE),
-    ("kernel-mod/shim/linux/address", &["address-"]),
-    ("kernel-mod/shim/linux/home_", FILES),
-    ("kernel-mod/shim/linux/inet_", &["address-"]),
-    ("kernel-mod/shim/linux/mm_", SWAP),
-    ("kernel-mod/shim/linux/net", TRANSPORT),
-    ("kernel-mod/shim/linux/rfile_", REMOTE_FILES),
-    ("kernel-mod/shim/linux/socket_", &["sockets-"]),
-    ("kernel-mod/shim/linux/syscall_guard", &["balance-guard", "sockets-cases"]),
-    ("kernel-mod/shim/linux/tree_", FILES),
+    ("kernel-mod/shim/linux/fd/proxy_", REMOTE_FILES),
+    ("kernel-mod/shim/linux/fd/file_info", REMOTE_FILES),
+    ("kernel-mod/shim/linux/fd/remote", REMOTE_FILES),
+    ("kernel-mod/shim/linux/fd/serve_", REMOTE_FILES),
+    ("kernel-mod/shim/linux/fs/", FILES),
+    ("kernel-mod/shim/linux/mm/", SWAP),
+    ("kernel-mod/shim/linux/mm/restore_layout", STATE),
+    ("kernel-mod/shim/linux/mm/shared_memory", &["suite-", "files-shared-memory"]),
+    ("kernel-mod/shim/linux/mm/vdso", STATE),
+    ("kernel-mod/shim/linux/mm/vma", STATE),
+    ("kernel-mod/shim/linux/net/", TRANSPORT),
+    ("kernel-mod/shim/linux/net/address", &["address-"]),
+    ("kernel-mod/shim/linux/net/inet_", &["address-"]),
+    ("kernel-mod/shim/linux/net/socket", &["sockets-"]),
+    ("kernel-mod/shim/linux/task/syscall_guard", &["balance-guard", "sockets-cases"]),
+    ("kernel-mod/src/fs/", FILES),
+    ("kernel-mod/src/net/", TRANSPORT),
     ("kernel-mod/src/pager/", SWAP),
-    ("kernel-mod/src/port/", TRANSPORT),
-    ("kernel-mod/src/port/file/", REMOTE_FILES),
-    ("kernel-mod/src/port/file/socket", &["sockets-"]),
     ("kernel-mod/src/postcopy/", &["move-", "far-memory", "source-"]),
     ("kernel-mod/src/proc/", STATE),
     ("kernel-mod/src/proc/exec", &["build", "place-", "balance-learned"]),
     ("kernel-mod/src/proc/migrate", MOVES),
     ("kernel-mod/src/proc/object/address", &["address-"]),
     ("kernel-mod/src/proc/terminal", &["terminal-"]),
+    ("kernel-mod/src/remote_fd/", REMOTE_FILES),
+    ("kernel-mod/src/remote_fd/socket", &["sockets-"]),
     ("kernel-mod/src/rswap/", SWAP),
-    ("kernel-mod/src/tree/", FILES),
     ("kernel-mod/tests/memory/", &["far-memory", "swap-memory"]),
     ("netproto/src/link/", TRANSPORT),
+    ("qemu-testbed/scenario/files/twins", &["files-twins", "files-long-twins", "balance-files"]),
+    ("qemu-testbed/scenario/home/", &["home-"]),
+    ("qemu-testbed/scenario/job/", &["job-"]),
+    ("qemu-testbed/scenario/programs/pattern", &["move-pattern", "hand-off-bad-link"]),
+    ("qemu-testbed/scenario/programs/restored", &["same-", "move-"]),
+    ("qemu-testbed/scenario/support/login", &["balance-login-", "job-logout"]),
+    ("qemu-testbed/scenario/support/servers", &["sockets-", "address-", "home-address"]),
+    ("qemu-testbed/scenario/support/shell", &["terminal-", "home-terminal"]),
     ("sched-migrate/src/", MOVES),
     ("sched-migrate/src/eligible", &["refused-", "suite-"]),
     ("sched-migrate/src/guard", &["balance-", "sockets-cases"]),
@@ -64,7 +78,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("tools/sim/", &[]),
     ("tools/xtask/", &[]),
     ("vm-remote/src/", SWAP),
-    ("vm-remote/src/tree/", FILES),
+    ("vm-remote/src/fs/", FILES),
 ];
 
 const SCENARIOS: &str = "qemu-testbed/runner/src/scenario/";
@@ -105,25 +119,29 @@ fn scenarios_for(path: &str) -> Vec<&'static str> {
     own
 }
 
-/// The scenarios of the module that a source file belongs to, listed there or in `mod.rs`.
+/// The scenarios of a source file, listed there or in `order.rs`, and of a parent that uses it.
 fn defined_in(path: &str) -> Vec<&'static str> {
-    let module = path.strip_prefix(SCENARIOS).and_then(|rest| rest.split(['/', '.']).next());
-    let Some(module) = module.filter(|module| *module != "mod") else { return Vec::new() };
+    let file = path.strip_prefix(SCENARIOS).and_then(|rest| rest.strip_suffix(".rs"));
+    let Some(file) = file.filter(|file| *file != "order") else { return Vec::new() };
     let read = |name: &str| {
         fs::read_to_string(place::repo().join(format!("{SCENARIOS}{name}.rs"))).unwrap_or_default()
     };
-    let (own, general) = (read(module), read("mod"));
+    let (mut own, order, module) = (read(file), read("order"), file.replace('/', "::"));
+    if let Some((parent, child)) = file.rsplit_once('/') {
+        own.extend(Some(read(parent)).filter(|text| text.contains(&format!(" {child}::"))));
+    }
     let is_defined = |name: &&str| {
         own.contains(&format!("(\"{name}\","))
-            || general.contains(&format!("(\"{name}\", {module}::"))
+            || order.contains(&format!("(\"{name}\", {module}::"))
     };
     guests::names().filter(is_defined).collect()
 }
 
 /// The scenario sources that name a script or a program of the guests.
 fn users_of(path: &str) -> Vec<String> {
-    let file = path.rsplit('/').next().unwrap_or(path);
-    let name = file.strip_suffix(".c").map_or(file.to_owned(), |program| format!("}}/{program}"));
+    let file = path.trim_start_matches(GUEST_FILES);
+    let program = file.strip_prefix("programs/").and_then(|name| name.strip_suffix(".c"));
+    let name = program.map_or(file.to_owned(), |program| format!("}}/{program}"));
     let mut grep = Command::new("grep");
     grep.current_dir(place::repo()).args(["-rlF", "-e", &name, SCENARIOS]);
     process::output(&mut grep).unwrap_or_default().lines().map(str::to_owned).collect()
@@ -146,6 +164,23 @@ mod tests {
     }
 
     #[test]
+    fn every_scenario_file_has_scenarios_and_imports_no_other() -> Result<()> {
+        let mut find = Command::new("find");
+        find.current_dir(place::repo()).args([SCENARIOS, "-name", "*.rs"]);
+        for path in process::output(&mut find)?.lines() {
+            if ["/mod.rs", "/order.rs", "/kinds.rs"].iter().any(|name| path.ends_with(name)) {
+                continue;
+            }
+            assert!(!defined_in(path).is_empty(), "{path} has no scenario; move it to support/");
+            let text = fs::read_to_string(place::repo().join(path))?;
+            let code = text.split("#[cfg(test)]").next().unwrap_or_default();
+            let imports = code.contains("super::") || code.contains("crate::scenario");
+            assert!(!imports, "{path} uses another scenario file; move that code to support/");
+        }
+        Ok(())
+    }
+
+    #[test]
     fn the_most_specific_area_decides() {
         let selected = scenarios_for("vm-remote/src/fs/lease.rs");
         assert!(selected.contains(&"files-cases") && !selected.contains(&"swap-moved"));
@@ -161,8 +196,8 @@ mod tests {
 
     #[test]
     fn a_changed_scenario_or_script_selects_its_scenarios() {
-        assert_eq!(scenarios_for(&format!("{SCENARIOS}loads.rs")), ["load-killed"]);
-        assert!(scenarios_for(&format!("{SCENARIOS}homes/files.rs")).contains(&"home-files"));
+        assert_eq!(scenarios_for(&format!("{SCENARIOS}load_killed.rs")), ["load-killed"]);
+        assert!(scenarios_for(&format!("{SCENARIOS}home/files.rs")).contains(&"home-files"));
         assert!(scenarios_for(&format!("{GUEST_FILES}files/quota.py")).contains(&"files-quota"));
         assert!(scenarios_for(&format!("{GUEST_FILES}programs/vector.c")).contains(&"move-vector"));
     }

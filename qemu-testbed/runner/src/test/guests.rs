@@ -17,8 +17,10 @@ use crate::image::{self, Kernel};
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{self, Payload, Size, Spec};
 use crate::instance::{ready, reuse};
-use crate::scenario::cluster::Cluster;
-use crate::scenario::{self, checks, Scenario, PLAIN, SEALED, WIDE};
+use crate::scenario::order::{self, ENCRYPTED, PLAIN, WIDE};
+use crate::support::cluster::Cluster;
+use crate::support::scenario::Scenario;
+use crate::support::{checks, soak};
 use crate::ui;
 
 /// A scenario that takes longer is considered hung, and its guests are powered off to end it.
@@ -39,7 +41,7 @@ const CLEAN: &str = "guests-clean";
 pub(super) const IMPLIED: [&str; 2] = [UP, CLEAN];
 
 fn all() -> impl Iterator<Item = &'static Scenario> {
-    scenario::in_clear().chain(WIDE).chain(SEALED).chain(PLAIN)
+    order::unencrypted().chain(WIDE).chain(ENCRYPTED).chain(PLAIN)
 }
 
 /// The names of all scenarios.
@@ -69,9 +71,9 @@ fn groups(seed: u64) -> [Group; 4] {
     let plain =
         Spec { size: Size { nodes: 4, mem_mb: 1536, ..SIZE }, payload: Payload::Plain, ..usual };
     [
-        Group { spec: usual, scenarios: scenario::in_clear().collect() },
+        Group { spec: usual, scenarios: order::unencrypted().collect() },
         Group { spec: wide, scenarios: WIDE.iter().collect() },
-        Group { spec: sealed, scenarios: SEALED.iter().collect() },
+        Group { spec: sealed, scenarios: ENCRYPTED.iter().collect() },
         Group { spec: plain, scenarios: PLAIN.iter().collect() },
     ]
 }
@@ -209,8 +211,7 @@ fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payl
     cluster.instance().reseed(seed)?;
     let (end, ended) = mpsc::channel::<()>();
     let dir = dir.to_owned();
-    let is_slow =
-        image::kernel() == Kernel::Debug || payload == Payload::Plain || scenario::soak::is_on();
+    let is_slow = image::kernel() == Kernel::Debug || payload == Payload::Plain || soak::is_on();
     let limit = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
     let watchdog = thread::spawn(move || {
         let mut watch = Stopwatch::start();

@@ -24,7 +24,7 @@ use tally::{History, Tally, Verdict};
 use crate::build;
 use crate::cli;
 use crate::host::{self, Consent};
-use crate::scenario::soak;
+use crate::support::soak;
 use crate::{image, ui};
 
 /// The exit status if nothing failed, but some tests have not run yet.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::image::{self, Kernel};
 use crate::place::{self, Key};
 use crate::process;
-use crate::scenario::soak;
+use crate::support::soak;
 
 /// The outcome of one run of one test.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

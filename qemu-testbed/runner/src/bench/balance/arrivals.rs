@@ -9,7 +9,7 @@ use crate::bench::guests::{self, SCRIPTS, SUM};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Measured, Side, Turns};
 use crate::process::quote;
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 const TASKS: usize = 16;
 /// The bounds of the lifetimes in seconds. They have a Pareto distribution with the exponent 1.

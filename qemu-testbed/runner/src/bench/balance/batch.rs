@@ -6,7 +6,7 @@ use super::peers::{Peers, Submission};
 use crate::bench::guests::{self, SCRIPTS, SUM};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Side, Turns};
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 struct Batch<'a> {
     name: &'a str,

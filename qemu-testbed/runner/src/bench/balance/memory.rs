@@ -10,7 +10,7 @@ use crate::bench::paging::peers::{Scope, Side as Swap};
 use crate::bench::paging::{self, shrink};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Side, Turns};
-use crate::scenario::cluster::{Cluster, PROGRAMS};
+use crate::support::cluster::{Cluster, PROGRAMS};
 
 /// What node1 keeps by the kernel's estimate. Programs get somewhat more, which is measured.
 const RAM_MB: i64 = 200;

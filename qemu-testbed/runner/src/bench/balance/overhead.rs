@@ -7,7 +7,7 @@ use crate::bench::guests::{self, SCRIPTS};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Side, Turns};
 use crate::process::quote;
-use crate::scenario::cluster::{eventually, Cluster, SOON};
+use crate::support::cluster::{eventually, Cluster, SOON};
 
 /// About how long each of two tasks takes by itself.
 const TASK_SECONDS: f64 = 3.0;

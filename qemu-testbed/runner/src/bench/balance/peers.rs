@@ -7,7 +7,7 @@ use anyhow::{anyhow, Context, Result};
 use crate::bench::guests::{self, SCRIPTS, SUM};
 use crate::bench::turns::Side;
 use crate::process::quote;
-use crate::scenario::cluster::{eventually, Cluster, SOON};
+use crate::support::cluster::{eventually, Cluster, SOON};
 
 const PACKAGES: &str = "parallel munge slurmctld slurmd slurm-client";
 

@@ -8,7 +8,7 @@ use anyhow::{ensure, Result};
 
 use crate::bench::guests::{self, SUM};
 use crate::bench::report::{Bar, Report};
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 const TASKS: usize = 5;
 /// More iterations than a task can finish.

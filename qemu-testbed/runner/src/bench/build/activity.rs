@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 const TREE: &str = "/proc/sys/holon/tree/";
 /// Of the link between the nodes. The testbed's own commands use another one.

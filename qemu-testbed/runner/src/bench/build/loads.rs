@@ -8,7 +8,7 @@ use crate::bench::guests;
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::Side;
 use crate::image::extras;
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 /// Where `projects.sh` expects the sources of Ninja.
 const NINJA_SOURCES: &str = "/var/tmp/ninja";

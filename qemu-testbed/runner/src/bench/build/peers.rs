@@ -5,7 +5,7 @@ use anyhow::{anyhow, ensure, Context, Result};
 
 use crate::bench::guests::{self, SCRIPTS};
 use crate::bench::turns::{Measured, Side};
-use crate::scenario::cluster::{eventually, Cluster, SOON};
+use crate::support::cluster::{eventually, Cluster, SOON};
 
 /// All peers.
 pub(in crate::bench) const PEERS: &[Side] = &[Side::Distcc, Side::Pump, Side::Icecream];

@@ -7,7 +7,7 @@ use super::peers::Peers;
 use crate::bench::guests::{self, SCRIPTS};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Measured, Side, Turns};
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 /// The local build comes first, because the others must produce what it did.
 const SIDES: [Side; 2] = [Side::Alone, Side::Job];

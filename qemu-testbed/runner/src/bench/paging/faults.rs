@@ -7,7 +7,7 @@ use super::output::Figures;
 use super::peers::{Scope, Side, HOLDER, STAT_PORT};
 use super::{table, ROUNDS};
 use crate::bench::report::{median, Report};
-use crate::scenario::cluster::{Cluster, PROGRAMS};
+use crate::support::cluster::{Cluster, PROGRAMS};
 
 /// Pages that are fetched one by one.
 const PAGES: u32 = 2048;

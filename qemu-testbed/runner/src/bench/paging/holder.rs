@@ -6,7 +6,7 @@ use anyhow::{ensure, Context, Result};
 use super::peers::{self, Scope, Side, HOLDER, STAT_PORT};
 use super::ROUNDS;
 use crate::bench::report::{median, Bar, Report};
-use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 /// What node 1 has there.
 const MEGABYTES: u32 = 128;

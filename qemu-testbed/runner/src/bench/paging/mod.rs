@@ -14,7 +14,7 @@ mod table;
 use anyhow::Result;
 
 use super::report::Report;
-use crate::scenario::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 /// Rounds of all that is measured here; each round has all sides.
 const ROUNDS: usize = 3;

@@ -4,7 +4,7 @@ use anyhow::{ensure, Result};
 
 use super::output::Figures;
 use super::peers::{ECHO_PORT, HOLDER};
-use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 const PAGES: u32 = 2000;
 const ECHOES: u32 = 2000;

@@ -3,7 +3,7 @@
 
 use anyhow::{ensure, Result};
 
-use crate::scenario::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 /// Node 2 tells here how busy it is.
 pub(super) const STAT_PORT: u16 = 7797;

@@ -13,7 +13,7 @@ use super::output::Figures;
 use super::peers::{Scope, Side};
 use super::{shrink, ROUNDS};
 use crate::bench::report::{Bar, Report};
-use crate::scenario::cluster::{Cluster, PROGRAMS};
+use crate::support::cluster::{Cluster, PROGRAMS};
 
 /// What is to be left by the kernel's estimate: what is available, and the memory of the system's
 /// own processes, which either side may send away as well. It is less than what a program gets:

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{ensure, Result};
 
 use super::peers::{Scope, Side};
-use crate::scenario::cluster::{eventually, Cluster};
+use crate::support::cluster::{eventually, Cluster};
 
 const WAIT_MAX: Duration = Duration::from_secs(600);
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{ensure, Context, Result};
 use holon_simkit::Rng;
 
-use super::try_move;
-use crate::scenario::cluster::Cluster;
-use crate::scenario::soak;
-use crate::scenario::suite::Resting;
+use crate::support::cluster::Cluster;
+use crate::support::everyday::try_move;
+use crate::support::resting::Resting;
+use crate::support::soak;
 use crate::ui;
 
 const PAUSE_MS_MAX: u64 = 700;
@@ -33,7 +33,7 @@ fn moments() -> usize {
     }
 }
 
-pub(super) fn part(cluster: &Cluster, programs: &[(&str, &str)], number: usize) -> Result<()> {
+pub(crate) fn part(cluster: &Cluster, programs: &[(&str, &str)], number: usize) -> Result<()> {
     let mut rng = Rng::new(cluster.seed());
     let mut moved = 0;
     for (what, line) in programs.iter().skip(number).step_by(PARTS) {

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure, Context, Result};
 
-use crate::scenario::cluster::{Cluster, PROGRAMS};
-use crate::scenario::counters::in_time;
-use crate::scenario::suite::Resting;
+use crate::support::cluster::{Cluster, PROGRAMS};
+use crate::support::counters::in_time;
+use crate::support::resting::Resting;
 
 /// What a move may do to a field.
 #[derive(Clone, Copy)]
@@ -113,7 +113,7 @@ const NO_OPTIONS: [&str; 5] = [
 /// Values by kind, field and instance (a thread, a descriptor, the start of a mapping).
 type Report = BTreeMap<(String, String, String), String>;
 
-pub(super) fn all_fields(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn all_fields(cluster: &mut Cluster) -> Result<()> {
     let job = Resting::start(cluster, &format!("exec {PROGRAMS}/report"))?;
     // The first report itself touches the stack and the buffer.
     ask(&job)?;

@@ -1,0 +1,69 @@
+//! A job's own IP address moves with its sockets, and is released when its node fails.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::support::network::between;
+use crate::support::scenario::{long, quick, Scenario};
+use crate::support::scripts::{play, play_with};
+use crate::support::servers::{drain, node_killed, servers, source_killed, target_killed, WAITING};
+use crate::switch::Faults;
+
+pub(crate) const ALL: &[Scenario] = &[
+    quick("address-move", |cluster| {
+        play(cluster, "address/cases.py streams_continue_on_every_node")
+    }),
+    long("address-cases", |cluster| play(cluster, "address/cases.py")),
+    long("address-servers", |cluster| {
+        servers(cluster, "support/servers.py --addr tour redis nginx postgres")
+    }),
+    long("address-all-servers", |cluster| {
+        servers(cluster, "support/servers.py --addr tour asyncio caddy node sqlite")
+    }),
+    long("address-all-runtimes", |cluster| {
+        servers(cluster, "support/servers.py --addr tour java pools")
+    }),
+    long("address-drain", |cluster| drain(cluster, "support/servers.py --addr drain")),
+    long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
+    long("address-late-peer", late_peer),
+    long("address-cut-off", cut_off),
+    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")),
+    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")),
+];
+
+/// The clients get their reset even if a third node is late to confirm that it has no process of
+/// the job.
+fn late_peer(cluster: &mut Cluster) -> Result<()> {
+    const WAITS: &str = "journalctl -u holond -n 9 | grep -q 'waiting for its processes'";
+    play_with(cluster, "support/servers.py --addr killed ends", WAITING, |cluster| {
+        cluster.sh(3, "systemctl kill --kill-whom=main -s STOP holond")?;
+        cluster.kill(2)?;
+        eventually("the home to wait for node3", SOON * 2, || {
+            Ok(cluster.capture(1, WAITS)?.status.success().then_some(()))
+        })?;
+        cluster.sh(3, "systemctl kill --kill-whom=main -s CONT holond")?;
+        cluster.sh(1, &format!("rm {WAITING}")).map(drop)
+    })?;
+    cluster.start(2)
+}
+
+/// A node that is cut off from a job's home gives its address up, even without its daemon.
+fn cut_off(cluster: &mut Cluster) -> Result<()> {
+    const CONNECT: &str = "python3 -Sc \"import errno, socket; s = socket.socket(); \
+                           print(errno.errorcode[s.connect_ex(('10.77.0.69', 9))])\"";
+    let answers = |cluster: &Cluster| anyhow::Ok(cluster.sh(3, CONNECT)? == "ECONNREFUSED");
+    let job = cluster.run(1, "--addr 10.77.0.69/24 -- sleep 100000")?;
+    cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;
+    ensure!(answers(cluster)?, "node2 does not answer for the address");
+    cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
+    between(cluster, 1, 2, Faults { down: true, ..Faults::default() })?;
+    cluster.sh(1, &format!("! clusterctl job wait {job}"))?;
+    // The home answers until the job has ended.
+    eventually("silence at the address", SOON * 6, || {
+        cluster.sh(3, "ip neigh flush to 10.77.0.69")?;
+        Ok((!answers(cluster)?).then_some(()))
+    })?;
+    cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
+    cluster.instance().link_clear()?;
+    cluster.sees_up(1, 3)
+}

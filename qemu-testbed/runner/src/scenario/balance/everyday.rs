@@ -1,0 +1,41 @@
+//! Everyday programs run in balanced jobs, and must print what they print at home.
+//!
+//! Each program starts away from home, so the system call guard sees all of its calls, and is moved
+//! once more in the middle of its work. The guard may take it home at any point.
+
+use anyhow::{ensure, Context, Result};
+
+use crate::support::cluster::Cluster;
+use crate::support::everyday::{not_on, try_move, IN_THE_IMAGE, PRELUDE};
+use crate::support::resting::Resting;
+use crate::ui;
+
+/// Filters need nothing from their home but files, so at least this many programs must still be on
+/// the other node in the middle of their work.
+const AWAY_MIN: usize = 3;
+
+pub(crate) fn all(cluster: &mut Cluster) -> Result<()> {
+    let mut away = 0;
+    for (what, line) in IN_THE_IMAGE {
+        let has_stayed = one(cluster, line).with_context(|| format!("running {what}"))?;
+        ui::note(format!("{what}: {}", if has_stayed { "worked on node2" } else { "went home" }));
+        away += usize::from(has_stayed);
+    }
+    ensure!(away >= AWAY_MIN, "only {away} programs did their work away from home");
+    Ok(())
+}
+
+/// Returns whether the program was still on node2 when it paused.
+fn one(cluster: &Cluster, line: &str) -> Result<bool> {
+    let script = format!("seconds=2; {PRELUDE}; {line} | cksum; cat bad; echo ok");
+    let at_home = Resting::start_with(cluster, "--no-balance", &script)?.finish()?;
+    let script = format!("echo ready; until [ -e begin ]; do sleep 0.5; done; {script}");
+    let job = Resting::start_with(cluster, "--balance", &script)?;
+    job.travel("2")?;
+    job.says(":>out; :>begin", "ready")?;
+    let has_stayed = not_on(cluster, job.job, line, 2)?.is_empty();
+    try_move(cluster, job.job, 3)?;
+    let balanced = job.finish()?;
+    ensure!(balanced == at_home, "it says {balanced}, and at home {at_home}");
+    Ok(has_stayed)
+}

@@ -1,0 +1,30 @@
+//! The interception of system calls: what it catches in every job, and when it ends.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::{Cluster, SOON};
+use crate::support::counters;
+use crate::support::scenario::{long, Scenario};
+use crate::support::scripts::play;
+
+pub(crate) const ALL: &[Scenario] = &[
+    long("balance-intercepted", |cluster| play(cluster, "balance/intercepted.py")),
+    long("balance-probe-ends", probe_ends),
+];
+
+/// A node stops intercepting calls when a job that lives on has left, and resumes on its return.
+fn probe_ends(cluster: &mut Cluster) -> Result<()> {
+    const WAIT: &str = "until grep -q 0 /proc/sys/holon/syscall_probe; do sleep 2; done";
+    let job = cluster.run(1, "--no-balance -- sleep 100000")?;
+    let id = cluster.find(1, job, "sleep")?;
+    let visit = || {
+        cluster.migrate(&id, 3)?;
+        ensure!(counters::read(cluster, 3, "syscall_probe")? == 1, "a guest runs unguarded");
+        cluster.migrate(&id, 1)
+    };
+    visit()?;
+    cluster.sh(3, &format!("timeout {} sh -c '{WAIT}'", 3 * SOON.as_secs()))?;
+    visit()?;
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)
+}

@@ -1,0 +1,71 @@
+//! A parallel `make` of a real C project over all nodes.
+
+pub(super) mod trace;
+
+use std::time::Duration;
+
+use anyhow::{ensure, Context, Result};
+
+use crate::process::quote;
+use crate::support::builds::{local_digest, DIGEST, FRESH};
+use crate::support::cluster::{as_user, eventually, Cluster, Event, SOON};
+
+/// Emulated compilers take their time.
+const BUILD: Duration = Duration::from_secs(900);
+
+/// The compilers run everywhere; the bytes are those of a build on one node.
+pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
+    let wanted = local_digest(cluster)?;
+    let before = placed(cluster)?;
+    let job = start(cluster)?;
+    cluster.ended(1, job, BUILD)?;
+    check(cluster, &wanted)?;
+    let after = placed(cluster)?;
+    for node in 2..=cluster.len() {
+        let run = after[node - 1] - before[node - 1];
+        ensure!(run > 0, "node{node} ran no compiler");
+    }
+    Ok(())
+}
+
+/// A node dies in the middle: its children run again elsewhere, the bytes are the same.
+pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
+    let wanted = local_digest(cluster)?;
+    let job = start(cluster)?;
+    eventually("a compiler on node3", SOON, || {
+        let mut all = cluster.processes(1)?.into_iter();
+        Ok(all.find(|p| p.job == job && p.node == "node3"))
+    })?;
+    cluster.kill(3)?;
+    cluster.ended(1, job, BUILD)?;
+    check(cluster, &wanted)?;
+    let again = cluster.events(1)?.into_iter().rev().find(|e| e.kind == "placed-again");
+    again.context("no event says that a lost child ran again")?;
+    cluster.start(3)
+}
+
+fn start(cluster: &Cluster) -> Result<u32> {
+    cluster.sh(1, &as_user(FRESH))?;
+    let script = "cd build && make -j6 $(cat targets) >../build.log 2>&1; \
+                  echo $? >../build.status";
+    cluster.run(1, &format!("-- sh -c {}", quote(script)))
+}
+
+fn check(cluster: &Cluster, wanted: &str) -> Result<()> {
+    let status = cluster.sh(1, "cd /home/user && cat build.status && tail -n 5 build.log")?;
+    ensure!(status.starts_with("0\n"), "make failed: {status}");
+    let got = cluster.sh(1, &as_user(DIGEST))?;
+    ensure!(got == wanted, "the build's bytes differ from a local build's");
+    Ok(())
+}
+
+/// How many placed execs each node has run so far.
+fn placed(cluster: &Cluster) -> Result<Vec<usize>> {
+    let events = cluster.events(1)?;
+    let to = |node: usize| {
+        let name = format!("node{node}");
+        let there = |event: &&Event| event.kind == "placed" && event.to.as_ref() == Some(&name);
+        events.iter().filter(there).count()
+    };
+    Ok((1..=cluster.len()).map(to).collect())
+}

@@ -1,0 +1,136 @@
+//! A drained node can be powered off without harm to any job.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use crate::support::counting;
+
+/// node2 has a body and keeps another's unfetched memory; after the drain it is powered off.
+pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/drain.out")))?;
+    let bystander =
+        cluster.run(3, &format!("-- {}", counting::idle_command("/home/user/by.out")))?;
+    let id = cluster.find(1, job, "counter")?;
+    cluster.migrate(&id, 2)?;
+    let (odd_job, odd) = odd_name(cluster)?;
+
+    let text = cluster.sh(1, "clusterctl drain node2 2>/root/drain.progress")?;
+    ensure!(text.contains("safe to power off: yes"), "drain ended with: {text}");
+    let progress = cluster.sh(1, "cat /root/drain.progress")?;
+    ensure!(progress.contains(&id), "the progress does not name {id}: {progress}");
+    let process = cluster.process(3, &id)?;
+    ensure!(process.is_some_and(|p| p.node != "node2"), "{id} is still on node2");
+    let process = cluster.process(3, &odd)?;
+    ensure!(process.is_some_and(|p| p.node != "node2"), "{odd}, of an odd name, was overlooked");
+
+    let refused = cluster.capture(1, &format!("clusterctl migrate {id} --to node2"))?;
+    ensure!(!refused.status.success(), "a drained node took a process");
+    cluster.kill(2)?;
+    cluster.sees_up(1, 2)?;
+    counting::finished(cluster, 1, job, "/home/user/drain.out")?;
+    counting::finished(cluster, 1, odd_job, "/home/user/odd.out")?;
+    counting::finished(cluster, 3, bystander, "/home/user/by.out")?;
+    cluster.start(2)?;
+    cluster.sh(1, "clusterctl undrain node2")?;
+    Ok(())
+}
+
+/// A process on node2 whose name, cut at 15 bytes within a character, is no text.
+fn odd_name(cluster: &Cluster) -> Result<(u32, String)> {
+    let program = "/home/user/проверка-журнала";
+    cluster.sh(1, &format!("cp {PROGRAMS}/counter {program}"))?;
+    let words = format!("-- {}", counting::command_of(program, "/home/user/odd.out"));
+    let job = cluster.run(1, &words)?;
+    let id = cluster.find(1, job, "проверка-журнала")?;
+    cluster.migrate(&id, 2)?;
+    Ok((job, id))
+}
+
+/// A drain outlives its client and both daemons, and can be watched, cancelled, resumed and forced.
+pub(crate) fn operation(cluster: &mut Cluster) -> Result<()> {
+    let stubborn = cluster.run(2, "-- sh -c 'trap \"\" TERM; exec sleep 1000'")?;
+    let restartable = cluster.run(2, "--restart exec -- sleep 1000")?;
+    let says = |cluster: &Cluster, words: &str, status: i32, text: &str| {
+        let output = cluster.capture(3, &format!("clusterctl {words} 2>&1"))?;
+        let said = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.code() == Some(status) && said.contains(text), "{words}: {output:?}");
+        Ok(())
+    };
+    says(cluster, "drain node2 --dry-run", 0, "expected: safe to power off: no, because 2 jobs")?;
+    says(cluster, "drain node2 --dry-run --force", 0, "expected: safe to power off: yes")?;
+    ensure!(!cluster.sh(1, "clusterctl node list")?.contains("cordoned"), "a dry run has cordoned");
+
+    let client =
+        cluster.begin(1, "clusterctl drain node2 --deadline 20m 2>/root/drain.progress")?;
+    eventually("the drain to wait", SOON, || {
+        Ok(cluster
+            .capture(1, "grep -q 'trying again' /root/drain.progress")?
+            .status
+            .success()
+            .then_some(()))
+    })?;
+    let watcher = cluster.begin(3, "clusterctl drain node2 --watch")?;
+    (1..=2).try_for_each(|node| cluster.sh(node, "systemctl restart holond").map(drop))?;
+    ensure!(client.finish()?.status.code() == Some(8), "the client has not noticed the restart");
+    cluster.sees_up(3, 3)?;
+    says(cluster, "drain node2 --force", 5, "is in progress")?;
+    says(cluster, "drain node2 --cancel", 0, "is cancelled")?;
+    let watched = watcher.finish()?;
+    ensure!(watched.status.code() == Some(10), "the watcher has ended with {watched:?}");
+    says(cluster, "node list", 0, "cordoned")?;
+
+    says(cluster, "drain node2 -d --deadline 5s --force", 0, "is being drained")?;
+    says(cluster, "drain node2 --watch", 0, &format!("job {restartable} (user) is restarted"))?;
+    says(cluster, &format!("job wait {stubborn}"), 137, "")?;
+    eventually("the restart", SOON, || {
+        let job = cluster.json(1, &format!("job show {restartable}"))?;
+        Ok((job["state"] == "running" && job["home"] != "node2").then_some(()))
+    })?;
+    says(cluster, "uncordon node2", 0, "accepts work again")?;
+    cluster.sh(1, &format!("clusterctl job kill {restartable}"))?;
+    cluster.ended(1, restartable, SOON)
+}
+
+/// The drains of two nodes must not together take the quorum from a job on the third.
+pub(crate) fn quorum(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(1, "--restart exec -- sleep 1000")?;
+    let result = cluster.sh(
+        1,
+        &format!(
+            "for node in node2 node3; do clusterctl drain $node >&2; echo $?; done; \
+             {{ clusterctl uncordon node2; clusterctl drain node3; }} >&2; echo $?; \
+             {{ clusterctl uncordon node3 && clusterctl job kill {job}; }} >&2"
+        ),
+    )?;
+    ensure!(result.lines().eq(["0", "4", "0"]), "the drains have exited with {result:?}");
+    cluster.ended(1, job, SOON)
+}
+
+/// A drain displaces two jobs, of which one is only an orphan on another node, and saves the files
+/// that their user has in a directory of root.
+pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
+    const OWN: &str = "/tmp/of-root/own";
+    cluster.sh(1, &format!("mkdir -m 711 /tmp/of-root && install -d -o user -g user {OWN}"))?;
+    let plain = cluster.run(1, &format!("--cwd {OWN} -- sleep 1000"))?;
+    let script = format!("sleep 1 until -e \"{OWN}/go\"; fork or exec \"sleep\", 999 + 1");
+    let job = cluster.run(1, &format!("-- perl -e '{script}'"))?;
+    let parent = cluster.find(1, job, "perl")?;
+    cluster.migrate(&parent, 2)?;
+    cluster.sh(1, &as_user(&format!("touch {OWN}/go")))?;
+    cluster.find(1, job, "sleep 1000")?;
+    eventually("the parent to exit", SOON, || {
+        Ok(cluster.process(1, &parent)?.is_none().then_some(()))
+    })?;
+    println!("{}", cluster.sh(1, "clusterctl drain node1 --allow-wait 2>&1")?);
+    cluster.sh(1, "tar -tf /var/lib/holon/temporary/$(id -u user)/tmp.tar of-root/own/go")?;
+    cluster.sh(1, "clusterctl uncordon node1")?;
+    for job in [plain, job] {
+        eventually(&format!("job {job} to return"), SOON, || {
+            let row = cluster.json(1, &format!("job show {job}"))?;
+            Ok((row["home"] == "node1" && row["moves"] == 2).then_some(()))
+        })?;
+        cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+        cluster.ended(1, job, SOON)?;
+    }
+    cluster.sh(1, "rm -r /tmp/of-root").map(drop)
+}

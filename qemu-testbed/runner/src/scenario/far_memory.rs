@@ -1,0 +1,26 @@
+//! Runs `memtest` of `kernel-mod/tests/memory`, which tests post-copy paging on one node.
+
+use anyhow::{ensure, Result};
+
+use crate::build;
+use crate::support::cluster::{Cluster, PROGRAMS};
+use crate::support::module::{note_slow_cases, SELFTEST, TEST_MAX_S};
+
+/// Far memory: content after faults, stream, fork, mremap, munmap, discard, mprotect and exit in
+/// the middle, with answers lost and with a dead source. Needs a module of its own for a while.
+pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
+    cluster.push(3, &build::selftest_module()?, SELFTEST)?;
+    cluster.sh(3, "systemctl stop holond && rmmod holon")?;
+    cluster.sees_up(1, 2)?;
+    let memtest = format!("timeout {TEST_MAX_S} {PROGRAMS}/memtest loop");
+    let tested = cluster.sh(3, &format!("insmod {SELFTEST} && {memtest} && rmmod holon"));
+    if tested.is_ok() {
+        cluster.sh(3, "systemctl start holond")?;
+        cluster.sees_up(1, 3)?;
+        cluster.sees_up(3, 3)?;
+    }
+    let said = tested?;
+    ensure!(!said.contains("FAIL"), "{said}");
+    note_slow_cases(&said);
+    Ok(())
+}

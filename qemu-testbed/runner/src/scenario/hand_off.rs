@@ -1,0 +1,115 @@
+//! Moves over faulty, slow or cut links, and to a target that fails.
+
+use std::time::Duration;
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::counters::{self, until_changed, STARTED};
+use crate::support::counting::{self, finished};
+use crate::support::network::{between, BAD};
+use crate::support::pattern::Pattern;
+use crate::switch::Faults;
+
+/// Programs that go on over a bad link take their time.
+const RUN: Duration = Duration::from_secs(400);
+
+/// Of the program that is moved.
+const PATTERN_MIB: u64 = 8;
+
+/// A hand-off takes many messages each way, and as many of the file server.
+const SLOW_MS: u64 = 150;
+
+/// A pattern is moved there and back while the link does everything that a link can do.
+pub(crate) fn bad(cluster: &mut Cluster) -> Result<()> {
+    let moved = Pattern::begin(cluster, PATTERN_MIB, "/home/user/bad.out")?;
+    let id = &moved.id;
+    between(cluster, 1, 2, BAD)?;
+    for to in [2, 1] {
+        cluster.migrate(id, to)?;
+        eventually(&format!("all memory of {id}"), RUN, || {
+            let process = cluster.alive(3, id)?;
+            Ok((process.remote_bytes == 0).then_some(()))
+        })?;
+        moved.goes_on(cluster)?;
+    }
+    cluster.instance().link_clear()?;
+    moved.is_right(cluster)
+}
+
+/// On a link without loss, pages that only wait in a queue are not requested again.
+pub(crate) fn slow(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(1, &format!("-- {PROGRAMS}/touch 24"))?;
+    let id = cluster.find(1, job, "touch")?;
+    eventually("the memory to be touched", SOON, || {
+        Ok(cluster.sh(1, &format!("clusterctl job logs {job}"))?.contains("ready").then_some(()))
+    })?;
+    between(cluster, 1, 2, Faults { rate_mbit: 16, ..Faults::default() })?;
+    let before = counters::read(cluster, 1, "postcopy/served_data")?;
+    cluster.migrate(&id, 2)?;
+    cluster.fetched(3, &id)?;
+    let served_mib = (counters::read(cluster, 1, "postcopy/served_data")? - before) / 256;
+    cluster.instance().link_clear()?;
+    ensure!((24..32).contains(&served_mib), "{served_mib} MiB were served for 24 MiB of memory");
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)
+}
+
+/// The link is cut during a hand-off, for less than a death takes to be noticed: whatever came of
+/// the move, the process runs once, and its output has no hole.
+pub(crate) fn cut(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/cut.out")))?;
+    let id = cluster.find(1, job, "counter")?;
+    let mut cuts = 0;
+    for (to, blind) in [(2, [true, true]), (1, [true, false]), (2, [false, true])] {
+        let from = if cluster.alive(3, &id)?.node == "node1" { 1 } else { 2 };
+        let before = counters::read(cluster, from, STARTED)?;
+        // So slow that it is under way when its begin was seen.
+        between(cluster, 1, 2, Faults { delay_ms: SLOW_MS, ..Faults::default() })?;
+        let mut moving = cluster.begin(3, &format!("clusterctl migrate {id} --to node{to}"))?;
+        // After the one before it may be there already.
+        if from != to {
+            cluster.sh(from, &until_changed(STARTED, before))?;
+        }
+        let down = Faults { down: true, ..Faults::default() };
+        for ((a, b), is_down) in [(1, 2), (2, 1)].into_iter().zip(blind) {
+            cluster.instance().link(a, b, if is_down { down } else { Faults::default() })?;
+        }
+        cuts += usize::from(from != to && !moving.has_ended()?);
+        let lines = |cluster: &Cluster| cluster.sh(1, "wc -l </home/user/cut.out");
+        // Long enough for every first attempt to be lost: some retransmissions.
+        cluster.sh(3, "sleep 2")?;
+        cluster.instance().link_clear()?;
+        let _either_way = moving.finish()?;
+        let before = lines(cluster)?;
+        eventually("the counter to go on", SOON, || {
+            Ok((lines(cluster)? != before || cluster.process(3, &id)?.is_none()).then_some(()))
+        })?;
+    }
+    ensure!(cuts > 0, "each hand-off was over before its link was cut");
+    finished(cluster, 1, job, "/home/user/cut.out")
+}
+
+/// The target dies while a process is handed to it: the process runs on where it was.
+pub(crate) fn target_killed(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/target.out")))?;
+    let id = cluster.find(1, job, "counter")?;
+    // After this round trip node3 has the job's namespaces, so the next move starts at once.
+    for node in [3, 1] {
+        cluster.migrate(&id, node)?;
+        cluster.fetched(1, &id)?;
+    }
+    // Over a slow link the hand-off is still under way when its start has been seen.
+    between(cluster, 1, 3, Faults { delay_ms: 700, ..Faults::default() })?;
+    let started = until_changed(STARTED, counters::read(cluster, 1, STARTED)?);
+    let moving = cluster.begin(1, &format!("clusterctl migrate {id} --to node3"))?;
+    cluster.sh(1, &started)?;
+    cluster.kill(3)?;
+    cluster.instance().link_clear()?;
+    let output = moving.finish()?;
+    ensure!(!output.status.success(), "a move to a dead node was reported as done");
+    let process = cluster.alive(2, &id)?;
+    ensure!(process.node == "node1", "{id} is on {}", process.node);
+    finished(cluster, 1, job, "/home/user/target.out")?;
+    cluster.start(3)
+}

@@ -1,0 +1,56 @@
+//! The home of a job moves, and the job does not notice.
+
+mod displaced;
+mod failures;
+mod files;
+mod libraries;
+mod refusals;
+mod upgrade;
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::Cluster;
+use crate::support::homes::{move_and_return, Build, Worker, SERVER};
+use crate::support::nfs::with_nfs;
+use crate::support::scenario::{long, quick, Scenario};
+use crate::support::scripts::script_on;
+
+pub(crate) const ALL: &[Scenario] = &[
+    quick("home-move", move_and_return),
+    quick("home-displaced-return", |cluster| with_nfs(cluster, SERVER, displaced::round_trip)),
+    long("home-displaced-limits", displaced::limits),
+    long("home-displaced-interrupted", displaced::interrupted),
+    long("home-displaced-power-cut", |cluster| with_nfs(cluster, SERVER, displaced::power_cut)),
+    long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
+    long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
+    long("home-libraries", |cluster| with_nfs(cluster, SERVER, libraries::all)),
+    long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
+    long("home-address", |cluster| play(cluster, "address")),
+    long("home-upgrade", upgrade::each_node),
+    long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
+    long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
+    long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
+];
+
+/// Runs cases of `portable.py`.
+fn play(cluster: &mut Cluster, cases: &str) -> Result<()> {
+    with_nfs(cluster, SERVER, |cluster| {
+        let line = script_on(cluster, SERVER, &format!("home/portable.py {cases}"))?;
+        cluster.sh(SERVER, &line).map(|said| println!("{said}"))
+    })
+}
+
+/// node1 is drained and powered off under a worker and a parallel build that were started there.
+fn drain(cluster: &mut Cluster) -> Result<()> {
+    let worker = Worker::start(cluster, "", "")?;
+    let build = Build::start(cluster)?;
+    let expectation = cluster.sh(2, "clusterctl drain node1 --dry-run")?;
+    ensure!(expectation.contains("expected: safe to power off: yes"), "{expectation}");
+    println!("{}", cluster.sh(2, "clusterctl drain node1 2>&1")?);
+    cluster.kill(1)?;
+    cluster.sees_up(2, 2)?;
+    worker.finish(cluster)?;
+    build.finish(cluster)?;
+    cluster.start(1)?;
+    cluster.sh(2, "clusterctl uncordon node1").map(drop)
+}

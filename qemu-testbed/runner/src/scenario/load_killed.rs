@@ -1,0 +1,31 @@
+//! An interrupted load of the module leaves nothing behind.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::Cluster;
+
+/// Loads that are killed, each a little later than the one before, over the time that one takes.
+const KILLS: u32 = 24;
+
+/// Whoever loads the module is killed: nothing of it remains, and the next load succeeds.
+pub(crate) fn killed(cluster: &mut Cluster) -> Result<()> {
+    let script = format!(
+        "systemctl stop holond && rmmod holon || exit 1
+         file=$(modinfo -n holon) && dmesg -C
+         began=$(date +%s%N); insmod $file || exit 1
+         part=$((($(date +%s%N) - began) / {KILLS})); rmmod holon
+         for at in $(seq {KILLS}); do
+             wait=$(printf %d.%09d $((part * at / 1000000000)) $((part * at % 1000000000)))
+             insmod $file & loader=$!
+             sleep $wait; kill -KILL $loader; wait $loader
+             if test -d /sys/module/holon; then rmmod holon || exit 1; fi
+             if test -e /proc/sys/holon || pgrep ^holon-; then echo left after $wait s; exit 1; fi
+         done 2>/dev/null
+         dmesg | grep -c \"holon: cannot load\"
+         modprobe holon && systemctl start holond"
+    );
+    let amid: u32 = cluster.sh(3, &format!("bash -c '{script}'"))?.trim().parse()?;
+    ensure!(amid > 0, "no load was killed while it was under way");
+    cluster.sees_up(1, cluster.len())?;
+    cluster.sees_up(3, cluster.len())
+}

@@ -1,0 +1,134 @@
+//! The scenarios of each type of cluster, in the order in which they run.
+//!
+//! They share the cluster, so each must leave it as it found it: all nodes up, and none of its
+//! processes running.
+
+use super::{
+    address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday,
+    failed_return, far_memory, files, hand_off, home, impostor, install, job, kill_mid_move,
+    limits, load_killed, memory, moves, node_killed, pipe_node_killed, place, places, pressure,
+    reboot, refused, remote_files, rights, same, sockets, source_killed, suite, swap, terminal,
+    threads, tree, trust, vfork_refused, wireguard,
+};
+use crate::support::scenario::{long, quick, Scenario};
+
+/// Scenarios for a cluster that uses WireGuard.
+pub(crate) const ENCRYPTED: &[Scenario] =
+    &[long("wireguard", wireguard::run), long("impostor-sealed", impostor::encrypted)];
+
+/// Scenarios for a cluster whose first node has eight CPUs in two NUMA nodes.
+pub(crate) const WIDE: &[Scenario] =
+    &[long("same-on-more-cpus", same::restored::more_cpus), long("pressure", pressure::build)];
+
+/// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
+pub(crate) const PLAIN: &[Scenario] = &[long("install", install::and_remove)];
+
+/// Scenarios for the usual, unencrypted cluster, in the order in which they run.
+pub(crate) fn unencrypted() -> impl Iterator<Item = &'static Scenario> {
+    ORDER.iter().copied().flatten()
+}
+
+const ORDER: &[&[Scenario]] = &[
+    &[
+        long("move-counter", moves::counter),
+        long("move-pattern", moves::pattern),
+        long("move-huge", moves::huge),
+        long("move-find", moves::find),
+        long("move-vector", moves::vector),
+        long("move-calls", moves::waits::calls),
+        quick("move-signals", moves::waits::signals),
+        long("move-pipeline", moves::waits::pipeline),
+        long("move-refused", moves::refused::run),
+        quick("refused-by-target", refused::by_target),
+        long("refused-by-state", refused::by_state),
+        long("rights-kept", rights::kept),
+        long("rights-from-home", rights::from_home),
+    ],
+    kill_mid_move::ALL,
+    &[
+        long("failed-return", failed_return::run),
+        long("vfork-refused", vfork_refused::run),
+        quick("bad-input", bad_input::run),
+        long("load-killed", load_killed::killed),
+        quick("remote-files", remote_files::run),
+        long("far-memory", far_memory::run),
+        quick("hand-off-bad-link", hand_off::bad),
+        long("hand-off-slow-link", hand_off::slow),
+        long("hand-off-cut-link", hand_off::cut),
+        long("build", build::build),
+        long("build-trace", build::trace::timeline),
+        quick("drain", drain::drain),
+        long("drain-operation", drain::operation),
+        long("drain-quorum", drain::quorum),
+        long("drain-orphan", drain::orphan),
+        long("reboot", reboot::reboot),
+        long("reboot-out-of-time", reboot::out_of_time),
+        quick("swap-round-trip", swap::round_trip),
+        long("swap-job-limit", swap::job_limit),
+        long("swap-moved", swap::faults::moved),
+        long("swap-holder-short", swap::holders::short),
+        long("swap-bad-link", swap::faults::bad_link),
+        long("swap-cut-heals", swap::faults::cut_heals),
+        long("swap-cut-stays", swap::faults::cut_stays),
+        long("swap-given-up", swap::holders::given_up),
+        long("swap-mtu", swap::faults::mtus),
+        long("memory-full", memory::full),
+        long("memory-exhausted", memory::exhausted),
+        long("memory-nowhere", memory::nowhere),
+        long("memory-only-victim", memory::only_victim),
+        long("memory-moved-off", memory::moved_off),
+        long("swap-memory", swap::memory::run),
+        long("memory-refused", memory::refused::objects),
+        long("swap-drained", swap::holders::drained),
+        long("swap-two-copies", swap::holders::two_copies),
+        long("swap-holder-killed", swap::holders::holder_killed),
+    ],
+    suite::ALL,
+    refused::causes::ALL,
+    &[
+        long("move-device-node", moves::device_node),
+        long("places-home-first", places::at_home_first),
+    ],
+    tree::ALL,
+    everyday::ALL,
+    &[long("balance-everyday", balance::everyday::all)],
+    threads::ALL,
+    same::ALL,
+    &[
+        long("move-stopped", moves::restored::stopped_on_return),
+        long("move-many-mappings", moves::restored::many_mappings),
+        long("move-mapping-requests", moves::restored::mapping_requests),
+    ],
+    trust::ALL,
+    limits::ALL,
+    &[quick("impostor", impostor::unencrypted), long("busy-node-is-heard", busy_node::is_heard)],
+    places::ALL,
+    files::ALL,
+    &[long("balance-files", balance::files::run)],
+    files::failures::ALL,
+    files::cache::ALL,
+    sockets::ALL,
+    address::ALL,
+    terminal::ALL,
+    job::ALL,
+    home::ALL,
+    moves::kernels::ALL,
+    balance::ALL,
+    balance::intercepted::ALL,
+    balance::learned::ALL,
+    place::ALL,
+    balance::desktop::ALL,
+    balance::ps::ALL,
+    balance::login::ALL,
+    &[long("job-logout", job::logout)],
+    compare::ALL,
+    &[
+        quick("attacker", attacker::run),
+        long("hand-off-target-killed", hand_off::target_killed),
+        long("source-killed", source_killed::run),
+        long("memory-lost-restart", memory::lost::restart),
+        long("node-killed", node_killed::run),
+        long("pipe-node-killed", pipe_node_killed::run),
+        quick("build-node-killed", build::node_killed),
+    ],
+];

@@ -1,0 +1,51 @@
+//! A reference build, and shell commands that cause compilers to be placed.
+
+use anyhow::{ensure, Result};
+
+use super::cluster::{as_user, Cluster, PROGRAMS};
+
+/// So much of a processor's time a build takes: enough to be spread, and to lose a node amid it.
+const BUILD_S: u32 = 25;
+/// A digest of everything that a build leaves behind.
+pub(crate) const DIGEST: &str = "cd build && sha256sum $(sort targets) | sha256sum";
+
+/// The project as it was made.
+pub(crate) const FRESH: &str = "rm -rf build && cp -a project build";
+
+/// Fills each CPU of the home with a program that counts as a compiler, so that the next one is
+/// placed. They sleep until the file `go` exists. The text has no single quotes.
+pub(crate) const FILL_HOME: &str = "cp /bin/dash cc1plus; for cpu in $(seq $(nproc)); do \
+    ./cc1plus -c \":>full$cpu; until [ -e go ]; do sleep 1; done\" & \
+    until [ -e full$cpu ]; do sleep 0.2; done; done";
+
+/// A build without Holon, in the same folder, so that paths in the objects are the same.
+pub(crate) fn local_digest(cluster: &Cluster) -> Result<String> {
+    let made = format!("test -e project/targets || {PROGRAMS}/project project {BUILD_S}");
+    cluster.sh(1, &as_user(&made))?;
+    let known = cluster.capture(1, "cat /home/user/build.digest")?;
+    if known.status.success() {
+        return Ok(String::from_utf8_lossy(&known.stdout).trim().to_owned());
+    }
+    cluster.sh(1, &as_user(&format!("{FRESH} && cd build && make -j2 $(cat targets)")))?;
+    cluster.sh(1, &as_user(&format!("{DIGEST} | tee ../build.digest")))
+}
+
+/// Provides a program with a listed name.
+pub(crate) const COMPILER: &str = "cp /bin/dash cc1";
+pub(crate) const REPORT: &str = "echo ready; until [ -e go ]; do sleep 1; done; echo ok";
+
+/// The nodes on which the job runs programs called `cc1` or `cc1plus`.
+pub(crate) fn compilers(cluster: &Cluster, job: u32) -> Result<Vec<String>> {
+    let all = cluster.processes(1)?.into_iter().filter(|it| it.job == job);
+    let mut nodes: Vec<_> =
+        all.filter(|it| it.command.starts_with("./cc1")).map(|it| it.node).collect();
+    nodes.sort();
+    nodes.dedup();
+    Ok(nodes)
+}
+
+pub(crate) fn all_on_node1(cluster: &Cluster, job: u32) -> Result<()> {
+    let nodes = compilers(cluster, job)?;
+    ensure!(nodes == ["node1"], "job {job} runs its programs on {nodes:?}");
+    Ok(())
+}

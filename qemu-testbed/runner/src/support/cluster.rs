@@ -1,0 +1,407 @@
+//! Runs commands on the nodes of a cluster, queries its state and controls its power.
+
+use std::path::Path;
+use std::process::{Child, Output, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure, Context, Result};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::given::Stopwatch;
+use crate::image::{self, Kernel};
+use crate::instance::client::Instance;
+use crate::instance::control::{Balance, Boot, Encryption};
+use crate::instance::ready;
+use crate::instance::up::{self, Payload, Size, Spec};
+use crate::node::ssh::{Ssh, Terminal};
+use crate::process::quote;
+
+/// Between two looks at a state that nobody announces. A look that takes longer is followed by a
+/// pause of its own length, up to a second: what is waited for has the processors as long.
+const LOOK: Duration = Duration::from_millis(300);
+const LOOK_MOST: Duration = Duration::from_secs(1);
+/// For what takes a second on metal; guests run under emulation.
+pub(crate) const SOON: Duration = Duration::from_secs(60);
+/// For all memory of a process that is busy itself, over an emulated wire.
+const FETCHED: Duration = Duration::from_secs(300);
+/// Where the guests have the programs of `qemu-testbed/scenario/programs`.
+pub(crate) const PROGRAMS: &str = "/usr/lib/holon-testbed";
+
+/// A row of `clusterctl ps -o json`.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Process {
+    /// JOB.PID.
+    pub id: String,
+    /// Its job.
+    pub job: u32,
+    /// Name of the node where it runs.
+    pub node: String,
+    /// As `ps` prints it.
+    pub state: String,
+    /// Memory that is still elsewhere.
+    pub remote_bytes: u64,
+    /// Command line.
+    pub command: String,
+}
+
+/// A row of `clusterctl events -o json`, as far as scenarios look at it.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Event {
+    /// When it happened, in RFC 3339 format.
+    pub time: String,
+    /// What happened.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// JOB.PID.
+    pub process: Option<String>,
+    /// Name of the node that it went to.
+    pub to: Option<String>,
+    /// Why it happened.
+    pub reason: Option<String>,
+    /// How long the process stood still.
+    pub freeze_us: Option<u64>,
+    /// From the command to the release.
+    pub total_us: Option<u64>,
+}
+
+/// A row of `clusterctl mem status -o json`, as far as scenarios look at it.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Memory {
+    /// Name of the node.
+    pub node: String,
+    /// What it holds of others.
+    pub held_bytes: u64,
+    /// What of its processes is elsewhere.
+    pub swapped_bytes: u64,
+    /// Of that, what has too few copies.
+    pub to_repair_bytes: u64,
+    /// It needs its memory itself.
+    pub short: bool,
+}
+
+#[derive(Deserialize)]
+struct List<T> {
+    kind: String,
+    items: Vec<T>,
+    /// Names of nodes that did not answer: what is there is not among the items.
+    #[serde(default)]
+    missing: Vec<String>,
+}
+
+/// A command that runs on a node.
+#[derive(Debug)]
+pub(crate) struct Running(Child);
+
+impl Running {
+    /// Whether it has.
+    pub(crate) fn has_ended(&mut self) -> Result<bool> {
+        Ok(self.0.try_wait()?.is_some())
+    }
+
+    /// Waits for its end.
+    pub(crate) fn finish(self) -> Result<Output> {
+        Ok(self.0.wait_with_output()?)
+    }
+}
+
+/// A cluster under test. It ends with this value.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    instance: Instance,
+    ssh: Vec<Ssh>,
+}
+
+impl Cluster {
+    /// Starts an unencrypted cluster that balances only the jobs which ask for it.
+    pub(crate) fn up(dir: &Path, size: Size, seed: u64) -> Result<Self> {
+        let (payload, encryption) = (Payload::Holon, Encryption::Plain);
+        Self::up_with(dir, Spec { size, seed, payload, encryption, balance: Balance::Asked })
+    }
+
+    /// Starts a cluster in a directory, replacing any that runs there.
+    pub(crate) fn up_with(dir: &Path, spec: Spec) -> Result<Self> {
+        up::down(dir)?;
+        Self::of(up::up(dir, spec)?)
+    }
+
+    /// Wraps an instance that is running.
+    pub(crate) fn of(instance: Instance) -> Result<Self> {
+        let nodes = 1..=instance.config.nodes;
+        let ssh = nodes.map(|node| instance.ssh_unchecked(node)).collect::<Result<_>>()?;
+        Ok(Self { instance, ssh })
+    }
+
+    /// The seed from which a scenario derives all of its random choices (`test --seed`).
+    pub(crate) fn seed(&self) -> u64 {
+        self.instance.config.seed
+    }
+
+    /// Takes it down.
+    pub(crate) fn down(self) -> Result<()> {
+        up::down(&self.instance.config.dir)
+    }
+
+    /// The connection to the supervisor.
+    pub(crate) fn instance(&mut self) -> &mut Instance {
+        &mut self.instance
+    }
+
+    /// A second connection to the supervisor.
+    pub(crate) fn instance_again(&self) -> Result<Instance> {
+        self.instance.again()
+    }
+
+    /// How many nodes it has.
+    pub(crate) fn len(&self) -> usize {
+        self.ssh.len()
+    }
+
+    /// Runs a shell line on a node; what it printed, or an error with what it said.
+    pub(crate) fn sh(&self, node: usize, line: &str) -> Result<String> {
+        let output = self.capture(node, line)?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned());
+        }
+        bail!(
+            "node{node}: `{line}` ended with {}: {}{}",
+            output.status,
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        )
+    }
+
+    /// Runs a shell line on a node; all that came of it.
+    pub(crate) fn capture(&self, node: usize, line: &str) -> Result<Output> {
+        self.ssh[node - 1].capture(line)
+    }
+
+    /// Like [`Self::capture`], but gives up after `limit` with exit status 124.
+    pub(crate) fn capture_within(
+        &self,
+        node: usize,
+        line: &str,
+        limit: Duration,
+    ) -> Result<Output> {
+        self.ssh[node - 1].capture_within(line, limit)
+    }
+
+    /// Starts a shell line on a node and goes on.
+    pub(crate) fn begin(&self, node: usize, line: &str) -> Result<Running> {
+        let mut command = self.ssh[node - 1].exec(&[line.to_owned()], Terminal::No);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        Ok(Running(command.spawn().context("run ssh")?))
+    }
+
+    /// Copies a file to a node.
+    pub(crate) fn push(&self, node: usize, from: &Path, to: &str) -> Result<()> {
+        self.ssh[node - 1].push(from, to)
+    }
+
+    /// A list that `clusterctl` prints on a node.
+    fn list<T: for<'a> Deserialize<'a>>(
+        &self,
+        node: usize,
+        words: &str,
+        kind: &str,
+    ) -> Result<List<T>> {
+        let text = self.sh(node, &format!("clusterctl {words} -o json"))?;
+        let list: List<T> =
+            serde_json::from_str(&text).with_context(|| format!("clusterctl {words}: {text}"))?;
+        ensure!(list.kind == kind, "clusterctl {words} printed a {}", list.kind);
+        Ok(list)
+    }
+
+    /// All processes, as one node sees them: a list that lacks a node's tells nothing of who is
+    /// there, so it is asked for again.
+    pub(crate) fn processes(&self, node: usize) -> Result<Vec<Process>> {
+        eventually(&format!("all nodes to answer node{node}'s ps"), SOON, || self.complete(node))
+    }
+
+    /// The same, if all answer at once.
+    fn complete(&self, node: usize) -> Result<Option<Vec<Process>>> {
+        let list = self.list(node, "ps", "ProcessList")?;
+        Ok(list.missing.is_empty().then_some(list.items))
+    }
+
+    /// One process, if it is there.
+    pub(crate) fn process(&self, node: usize, id: &str) -> Result<Option<Process>> {
+        Ok(self.processes(node)?.into_iter().find(|process| process.id == id))
+    }
+
+    /// One process that must be there; the error tells what the node knows.
+    pub(crate) fn alive(&self, node: usize, id: &str) -> Result<Process> {
+        if let Some(process) = self.process(node, id)? {
+            return Ok(process);
+        }
+        let known = self.sh(node, "clusterctl ps; clusterctl events | tail -n 12")?;
+        bail!("node{node} does not see {id}. Its processes and last events:\n{known}")
+    }
+
+    /// Remote memory of node `of`, as node `by` tells it.
+    pub(crate) fn memory(&self, by: usize, of: usize) -> Result<Memory> {
+        let name = format!("node{of}");
+        eventually(&format!("a row of {name} in node{by}'s mem status"), SOON, || {
+            let rows: Vec<Memory> = self.list(by, "mem status", "MemoryList")?.items;
+            Ok(rows.into_iter().find(|row| row.node == name))
+        })
+    }
+
+    /// All events that a node knows.
+    pub(crate) fn events(&self, node: usize) -> Result<Vec<Event>> {
+        Ok(self.list(node, "events", "EventList")?.items)
+    }
+
+    /// The newest event of a kind about a process.
+    pub(crate) fn event(&self, node: usize, kind: &str, process: &str) -> Result<Option<Event>> {
+        let about = |event: &Event| event.kind == kind && event.process.as_deref() == Some(process);
+        Ok(self.events(node)?.into_iter().rev().find(about))
+    }
+
+    /// Starts a job of an ordinary user in the background, in the user's home directory, and gives
+    /// its number.
+    pub(crate) fn run(&self, node: usize, words: &str) -> Result<u32> {
+        self.started(node, &as_user(&format!("clusterctl run -d {words}")))
+    }
+
+    /// The same for root, where root is the point.
+    pub(crate) fn run_as_root(&self, node: usize, words: &str) -> Result<u32> {
+        self.started(node, &format!("clusterctl run -d {words}"))
+    }
+
+    fn started(&self, node: usize, line: &str) -> Result<u32> {
+        let text = self.sh(node, line)?;
+        text.parse().with_context(|| format!("`{line}` printed {text:?}"))
+    }
+
+    /// Waits until the job has a process that runs the program which `words` begins with, and whose
+    /// command contains `words`; gives its id. A shell that was told to run it is not meant.
+    pub(crate) fn find(&self, node: usize, job: u32, words: &str) -> Result<String> {
+        let program = words.split(' ').next().unwrap_or(words);
+        let wanted = |p: &Process| {
+            let first = p.command.split(' ').next().unwrap_or_default();
+            let runs = first.rsplit('/').next() == Some(program);
+            p.job == job && runs && p.command.contains(words)
+        };
+        eventually(&format!("{words} in job {job}"), SOON, || {
+            let mut all = self.processes(node)?.into_iter();
+            Ok(all.find(wanted).map(|process| process.id))
+        })
+    }
+
+    /// Moves a process and checks that `ps` of another node than it is on then shows it there.
+    pub(crate) fn migrate(&self, id: &str, to: usize) -> Result<()> {
+        let from = if to == 1 { 2 } else { 1 };
+        self.sh(from, &format!("clusterctl migrate {id} --to node{to}"))?;
+        self.sees_on(from, id, to)
+    }
+
+    /// Checks that `ps` of a node shows a process on another.
+    pub(crate) fn sees_on(&self, node: usize, id: &str, on: usize) -> Result<()> {
+        let (seen, wanted) = (self.alive(node, id)?, format!("node{on}"));
+        ensure!(seen.node == wanted, "node{node} sees {id} on {}, not {wanted}", seen.node);
+        Ok(())
+    }
+
+    /// Waits until a process has all its memory where it runs.
+    pub(crate) fn fetched(&self, node: usize, id: &str) -> Result<()> {
+        eventually(&format!("all memory of {id}"), FETCHED, || {
+            let process = self.alive(node, id)?;
+            Ok((process.remote_bytes == 0).then_some(()))
+        })
+    }
+
+    /// Waits until a job has no process left.
+    pub(crate) fn ended(&self, node: usize, job: u32, limit: Duration) -> Result<()> {
+        eventually(&format!("the end of job {job}"), limit, || {
+            let all = self.complete(node)?;
+            Ok(all.filter(|all| !all.iter().any(|p| p.job == job)).map(drop))
+        })
+    }
+
+    /// Cuts a node's power.
+    pub(crate) fn kill(&mut self, node: usize) -> Result<()> {
+        self.instance.kill(node)
+    }
+
+    /// Boots a node again with a fresh disk and waits until all see all.
+    pub(crate) fn start(&mut self, node: usize) -> Result<()> {
+        self.rejoin(node, Boot::Warm)
+    }
+
+    /// Like [`Self::start`], but the node keeps its disk.
+    pub(crate) fn boot(&mut self, node: usize) -> Result<()> {
+        self.rejoin(node, Boot::Cold)
+    }
+
+    fn rejoin(&mut self, node: usize, boot: Boot) -> Result<()> {
+        self.instance.start(node, boot)?;
+        ready::one(&mut self.instance, node, boot)?;
+        let all = self.len();
+        for other in 1..=all {
+            self.sees_up(other, all)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a node's `status` shows this many members as up.
+    pub(crate) fn sees_up(&self, node: usize, count: usize) -> Result<()> {
+        eventually(&format!("{count} nodes up, seen by node{node}"), SOON, || {
+            // The command fails if a node is down, and prints nothing while the daemon starts.
+            let output = self.capture(node, "clusterctl status -o json")?;
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let nodes = status["nodes"].as_array().into_iter().flatten();
+            Ok((nodes.filter(|row| row["state"] == "up").count() == count).then_some(()))
+        })
+    }
+
+    /// The result of a `clusterctl` command. Parsing it on the host is much faster than starting
+    /// `jq` under emulation.
+    pub(crate) fn json(&self, node: usize, words: &str) -> Result<Value> {
+        let text = self.sh(node, &format!("clusterctl {words} -o json"))?;
+        serde_json::from_str(&text).with_context(|| format!("clusterctl {words}: {text}"))
+    }
+}
+
+/// A shell line as the guests' ordinary user types it after logging in: uid 1000, in `/home/user`.
+pub(crate) fn as_user(line: &str) -> String {
+    as_account("user", line)
+}
+
+/// Like [`as_user`], for any account. It opens no PAM session, for which logind would spend seconds
+/// on starting a user manager; scenarios that need one log in with ssh.
+pub(crate) fn as_account(name: &str, line: &str) -> String {
+    format!(
+        "setpriv --reuid {name} --regid {name} --init-groups --reset-env bash -lc {}",
+        quote(&format!("cd; {line}"))
+    )
+}
+
+/// How much longer things take on the lockdep and debug kernels.
+const LOCKDEP_TIMES: u32 = 3;
+const DEBUG_TIMES: u32 = 8;
+
+/// Looks until `look` finds what it looks for, or the host has given the limit's time in vain.
+pub(crate) fn eventually<T>(
+    what: &str,
+    limit: Duration,
+    mut look: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    let mut watch = Stopwatch::start();
+    let limit = match image::kernel() {
+        Kernel::Stock | Kernel::Previous => limit,
+        Kernel::Lockdep => limit * LOCKDEP_TIMES,
+        Kernel::Debug => limit * DEBUG_TIMES,
+    };
+    loop {
+        let began = Instant::now();
+        if let Some(found) = look()? {
+            return Ok(found);
+        }
+        if watch.elapsed() > limit {
+            bail!("timed out after {} s waiting for {what}", limit.as_secs());
+        }
+        thread::sleep(began.elapsed().clamp(LOOK, LOOK_MOST));
+    }
+}

@@ -1,0 +1,34 @@
+//! Jobs and settings for tests of holonfs.
+
+use std::ops::Range;
+
+use anyhow::Result;
+
+use super::cluster::{Cluster, SOON};
+
+/// Turns node2's `fs.protected_*` settings off meanwhile, so that only the home's can deny access.
+pub(crate) fn unprotected(cluster: &Cluster, act: impl FnOnce() -> Result<()>) -> Result<()> {
+    let usual = cluster.sh(2, "cd /proc/sys && grep . fs/protected_* | tr : = | xargs")?;
+    cluster.sh(2, "echo 0 | tee /proc/sys/fs/protected_*")?;
+    let result = act();
+    result.and(cluster.sh(2, &format!("sysctl -qw {usual}")).map(drop))
+}
+
+/// The arguments for some of the eight games that belong to the run's seed.
+pub(crate) fn twins(cluster: &Cluster, turns: u32, games: Range<u64>) -> String {
+    let seeds = games.map(|game| cluster.seed().wrapping_mul(8).wrapping_add(game).to_string());
+    format!("files/twins.py {turns} {}", seeds.collect::<Vec<_>>().join(" "))
+}
+
+/// A job of the user's with a process on node2, and a path there to the user's directory in its
+/// tree: who goes by that outlives the job, and can be watched.
+pub(crate) fn visitor(cluster: &Cluster, home: usize) -> Result<(u32, String)> {
+    let job = cluster.run(home, "-- sleep 77777")?;
+    cluster.migrate(&cluster.find(home, job, "sleep")?, 2)?;
+    Ok((job, format!("/proc/{}/cwd", cluster.sh(2, "pgrep -fx 'sleep 77777'")?)))
+}
+
+pub(crate) fn end_visitor(cluster: &Cluster, job: u32) -> Result<()> {
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)
+}

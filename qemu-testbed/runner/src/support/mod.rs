@@ -1,0 +1,29 @@
+//! Code that scenarios share with each other, the benchmarks and the demo.
+//!
+//! `cluster` is the interface to the guests. Nothing here depends on `crate::scenario`.
+
+pub(crate) mod balancer;
+pub(crate) mod builds;
+pub(crate) mod checks;
+pub(crate) mod cluster;
+pub(crate) mod counters;
+pub(crate) mod counting;
+pub(crate) mod everyday;
+pub(crate) mod expected;
+pub(crate) mod files;
+pub(crate) mod homes;
+pub(crate) mod kills;
+pub(crate) mod login;
+pub(crate) mod module;
+pub(crate) mod network;
+pub(crate) mod nfs;
+pub(crate) mod packages;
+pub(crate) mod pattern;
+pub(crate) mod resting;
+pub(crate) mod restored;
+pub(crate) mod scenario;
+pub(crate) mod scripts;
+pub(crate) mod servers;
+pub(crate) mod soak;
+pub(crate) mod swap;
+pub(crate) mod upgrades;

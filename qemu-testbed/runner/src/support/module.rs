@@ -1,0 +1,52 @@
+//! Reloads the kernel module, and supports its test programs.
+
+use anyhow::Result;
+
+use super::cluster::Cluster;
+use crate::ui;
+
+/// Where the module with its self-tests is put.
+pub(crate) const SELFTEST: &str = "/root/holon-selftest.ko";
+
+/// Of programs that take minutes, on the slowest host: a task that faults for ever is to be a
+/// failure.
+pub(crate) const TEST_MAX_S: u32 = 3_000;
+
+/// Shows where a memory test program has spent its time.
+pub(crate) fn note_slow_cases(output: &str) {
+    output.lines().filter_map(|line| line.strip_prefix("slow: ")).for_each(ui::note);
+}
+
+/// Unloads a node's module, loads one with the command `load`, and waits until all nodes are up.
+pub(crate) fn reload(cluster: &Cluster, node: usize, load: &str) -> Result<()> {
+    cluster.sh(node, &reload_command(load))?;
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+}
+
+/// The daemon is started even after a failure, so that the node can be cleaned up and inspected.
+fn reload_command(load: &str) -> String {
+    format!(
+        "systemctl stop holond && rmmod holon && {load}; status=$?; \
+         systemctl start holond && exit $status"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_reload_starts_the_daemon_and_reports_a_failure() -> Result<()> {
+        for (rmmod, load, is_ok) in [(":", ":", true), ("false", ":", false), (":", "false", false)]
+        {
+            let mocks = format!("systemctl() {{ echo $1; }}; rmmod() {{ {rmmod}; }}; ");
+            let output =
+                Command::new("sh").arg("-c").arg(mocks + &reload_command(load)).output()?;
+            assert_eq!(output.stdout, b"stop\nstart\n");
+            assert_eq!(output.status.success(), is_ok);
+        }
+        Ok(())
+    }
+}

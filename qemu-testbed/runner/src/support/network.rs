@@ -1,0 +1,46 @@
+//! Link faults, and the transport's counters.
+
+use anyhow::Result;
+
+use super::cluster::Cluster;
+use super::counters;
+use crate::switch::Faults;
+
+/// The module's port. It is root's, as is the next.
+pub(crate) const PORT: u16 = 288;
+
+/// What node1 has of sessions: how often one began and ended.
+pub(crate) fn sessions(cluster: &Cluster) -> Result<[u64; 2]> {
+    let of = |name: &str| counters::read(cluster, 1, &format!("stats/{name}"));
+    Ok([of("peer_up")?, of("peer_down")?])
+}
+
+/// Datagrams that node1's module has taken and refused so far.
+pub(crate) fn refused_datagrams(cluster: &Cluster) -> Result<u64> {
+    sum(&cluster.sh(1, "cd /proc/sys/holon/stats && cat *bad* rx_wrong_address")?)
+}
+
+pub(crate) fn bad_datagrams(cluster: &Cluster) -> Result<u64> {
+    sum(&cluster.sh(1, "cd /proc/sys/holon/stats && cat rx_bad rx_page_bad")?)
+}
+
+fn sum(text: &str) -> Result<u64> {
+    text.lines().map(|line| Ok(line.trim().parse::<u64>()?)).sum()
+}
+
+/// All that a link can do to what passes.
+pub(crate) const BAD: Faults = Faults {
+    down: false,
+    loss: 0.05,
+    delay_ms: 3,
+    dup: 0.05,
+    reorder: 0.1,
+    corrupt: 0.02,
+    rate_mbit: 0,
+};
+
+/// Sets what a link does, both ways.
+pub(crate) fn between(cluster: &mut Cluster, a: usize, b: usize, faults: Faults) -> Result<()> {
+    cluster.instance().link(a, b, faults)?;
+    cluster.instance().link(b, a, faults)
+}

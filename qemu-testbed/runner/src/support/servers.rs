@@ -1,0 +1,102 @@
+//! Drains and kills nodes under the real servers that `servers.py` runs.
+
+use anyhow::{bail, ensure, Context, Result};
+
+use super::cluster::Cluster;
+use super::counters::{self, until_changed, OFFERED};
+use super::network::between;
+use super::packages::unpack;
+use super::scripts::{play, play_with};
+use crate::switch::Faults;
+
+const PACKAGES: &str = "nginx caddy nodejs curl git rsync postgresql-17 default-jre-headless";
+/// `servers.py` creates this file when its servers are on node2, and waits until it is gone.
+pub(crate) const WAITING: &str = "/var/tmp/servers-waiting";
+
+pub(crate) fn servers(cluster: &mut Cluster, words: &str) -> Result<()> {
+    unpack(cluster, PACKAGES)?;
+    play(cluster, words)
+}
+
+pub(crate) fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {
+    unpack(cluster, PACKAGES)?;
+    drain_under(cluster, words)
+}
+
+/// node2 is drained and powered off under the programs of a script.
+pub(crate) fn drain_under(cluster: &mut Cluster, words: &str) -> Result<()> {
+    play_with(cluster, words, WAITING, |cluster| {
+        let text = cluster.sh(1, "clusterctl drain node2 --timeout 9m")?;
+        ensure!(text.contains("safe to power off: yes"), "drain ended with: {text}");
+        power_off(cluster, 2)
+    })?;
+    cluster.start(2)?;
+    cluster.sh(1, "clusterctl undrain node2").map(drop)
+}
+
+/// The clients of a server whose node fails see their connections end.
+pub(crate) fn node_killed(cluster: &mut Cluster, words: &str) -> Result<()> {
+    play_with(cluster, &format!("support/servers.py {words}"), WAITING, |cluster| {
+        power_off(cluster, 2)
+    })?;
+    cluster.start(2)
+}
+
+/// How far a move has got.
+#[derive(Clone, Copy, PartialEq)]
+enum Step {
+    Preparing,
+    Frozen,
+    Fetching,
+}
+
+pub(crate) fn source_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
+    killed_in_move(cluster, 2, Step::Preparing, &format!("{mode} ends"))?;
+    killed_in_move(cluster, 2, Step::Frozen, &format!("{mode} ends"))?;
+    // It may have fetched all the pages that it uses.
+    killed_in_move(cluster, 2, Step::Fetching, &format!("{mode} ends survives"))
+}
+
+pub(crate) fn target_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
+    killed_in_move(cluster, 3, Step::Preparing, &format!("{mode} survives"))?;
+    killed_in_move(cluster, 3, Step::Frozen, &format!("{mode} survives"))?;
+    killed_in_move(cluster, 3, Step::Fetching, &format!("{mode} ends"))
+}
+
+/// A node fails while a server moves from node2 to node3. A slow link prolongs each step.
+fn killed_in_move(cluster: &mut Cluster, victim: usize, step: Step, words: &str) -> Result<()> {
+    play_with(cluster, &format!("support/servers.py {words}"), WAITING, |cluster| {
+        let mut all = cluster.processes(1)?.into_iter();
+        let id = all.find(|it| it.command.contains("redis-server")).context("no server")?.id;
+        cluster.fetched(1, &id)?;
+        let pid = cluster.sh(2, "pgrep -x redis-server")?;
+        let offered = until_changed(OFFERED, counters::read(cluster, 3, OFFERED)?);
+        between(cluster, 2, 3, Faults { delay_ms: 200, ..Faults::default() })?;
+        let moving = cluster.begin(2, &format!("clusterctl migrate {id} --to node3"))?;
+        cluster.sh(3, &offered)?;
+        if step == Step::Frozen {
+            // Built-in commands only: starting a program can take longer than the freeze lasts.
+            let wait = format!(
+                "client=$(pgrep -nx clusterctl); while kill -0 $client; do \
+                 [[ $(</proc/{pid}/stack) = *park_run* ]] && exit; done; false"
+            );
+            if !cluster.capture(2, &format!("bash -c '{wait}'"))?.status.success() {
+                bail!("the move has ended before its freeze was seen: {:?}", moving.finish()?);
+            }
+            // The freeze image takes several round trips, and must not arrive before the failure.
+            between(cluster, 2, 3, Faults { delay_ms: 3000, ..Faults::default() })?;
+        }
+        if step == Step::Fetching {
+            ensure!(moving.finish()?.status.success(), "the move has failed");
+        }
+        power_off(cluster, victim)
+    })?;
+    cluster.start(victim)
+}
+
+fn power_off(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.kill(node)?;
+    cluster.instance().link_clear()?;
+    cluster.sees_up(1, 2)?;
+    cluster.sh(1, &format!("rm {WAITING}")).map(drop)
+}

@@ -1,0 +1,37 @@
+//! Gives a node other versions of its libraries, its kernel and Holon.
+
+use anyhow::{ensure, Result};
+
+use super::cluster::Cluster;
+use crate::build;
+use crate::instance::control::Boot;
+use crate::instance::ready;
+
+pub(crate) const LIBC: &str = "/usr/lib/x86_64-linux-gnu/libc.so.6";
+
+/// Replaces files as dpkg does, with versions that are longer by `change` bytes.
+pub(crate) fn replace(cluster: &Cluster, node: usize, paths: &str, change: i32) -> Result<()> {
+    let line = format!(
+        "for f in $(realpath {paths}); do \
+         cp -a $f $f.new && truncate -s {change:+} $f.new && mv $f.new $f || exit; done; sync"
+    );
+    cluster.sh(node, &line).map(drop)
+}
+
+/// Reboots a node into the previous kernel, with a module that claims the next cluster version.
+pub(crate) fn boot_other_release(cluster: &mut Cluster, node: usize) -> Result<()> {
+    let (image, module) = build::for_previous_kernel()?;
+    let release = &image.root.kernel;
+    ensure!(cluster.sh(node, "uname -r")? != *release, "this scenario needs another --kernel");
+    let modules = format!("usr/lib/modules/{release}");
+    cluster.push(node, &image.root.path.join(&modules), "/usr/lib/modules")?;
+    cluster.sh(node, &format!("mkdir -p /{modules}/updates"))?;
+    cluster.push(node, &module, &format!("/{modules}/updates/holon.ko"))?;
+    cluster.sh(node, "sync")?;
+    cluster.kill(node)?;
+    cluster.instance().start_kernel(node, &image)?;
+    ready::one(cluster.instance(), node, Boot::Cold)?;
+    ensure!(cluster.sh(node, "uname -r")? == *release, "node{node} has not booted {release}");
+    println!("node{node} runs Linux {release}");
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
+}
