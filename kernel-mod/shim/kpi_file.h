@@ -1,20 +1,18 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /*
- * The seam for open files: what a file is, doing single steps on one without
- * ever waiting for its other side, being told when it became ready, and making
- * files whose operations are ours.
- *
- * Included by kpi.h, which has the integer types, kpi_file, kpi_poll and kpi_waitq.
+ * The interface for remote files: attributes, non-blocking I/O and change notification on the
+ * holder, and proxy files on other nodes. Included by kpi.h, which defines the integer types,
+ * kpi_file, kpi_poll and kpi_waitq.
  */
 #ifndef HOLON_KPI_FILE_H
 #define HOLON_KPI_FILE_H
 
 struct kpi_iter; /* struct iov_iter */
 
-/* What stands behind an open file. */
+/* The type of an open file. The numbers are part of the wire format. */
 enum kpi_file_kind {
 	KPI_FILE_REGULAR = 1,
-	KPI_FILE_DELETED = 2, /* regular, but its name is gone */
+	KPI_FILE_DELETED = 2, /* regular, but unlinked */
 	KPI_FILE_DIR = 3,
 	KPI_FILE_PIPE = 4,
 	KPI_FILE_FIFO = 5,
@@ -31,9 +29,9 @@ struct kpi_file_info {
 	u32 flags; /* O_* */
 	u32 readable;
 	u32 writable;
-	u32 steps; /* single steps (kpi_step_*) are possible, here or where it stands */
+	u32 steps; /* its holder can use kpi_try_*() on it */
 	u32 mode; /* st_mode */
-	u32 uid; /* as in the first user namespace */
+	u32 uid; /* in the initial user namespace */
 	u32 gid;
 	u32 rdev; /* new_encode_dev; for a socket, see HOLON_SOCKET_RDEV */
 	u32 dev; /* of the file system, new_encode_dev */
@@ -54,14 +52,14 @@ struct kpi_file *kpi_file_of_fd(int fd);
 /* Gives the file a descriptor in the calling task; takes a reference of its own. */
 int kpi_file_install(struct kpi_file *f, u32 flags);
 void kpi_file_info(struct kpi_file *f, struct kpi_file_info *out);
-/* Its path as the caller's root shows it, or "pipe:[1]" and such. Length without NUL, or -errno. */
+/* Writes its path, or a name such as "pipe:[1]". Returns the length without NUL, or -errno. */
 s64 kpi_file_name(struct kpi_file *f, u8 *out, size_t len);
 
-/* --- single steps (fd/serve_io.c) --- */
+/* --- non-blocking I/O (fd/serve_io.c) --- */
 /*
- * One attempt that never waits for the other side: bytes done, 0 at the end of
- * the file, -EAGAIN when it would wait. pos -1: the file's own position. Disk
- * files may wait for their disk. To be called from kernel threads only.
+ * Returns the number of bytes read, 0 at the end of the file, or -EAGAIN instead of waiting for a
+ * writer. Regular files may wait for their disk. A `pos` of -1 means the file position. Only for
+ * kernel threads.
  */
 s64 kpi_step_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos);
 /* The same for an inotify instance, and its FIONREAD. Both borrow the memory of a job's init. */
@@ -72,9 +70,9 @@ s64 kpi_step_write(struct kpi_file *f, const u8 *buf, size_t len, s64 pos);
 u32 kpi_step_poll(struct kpi_file *f); /* EPOLL* */
 s64 kpi_step_llseek(struct kpi_file *f, s64 offset, u32 whence);
 int kpi_step_fsync(struct kpi_file *f, bool data_only);
-/* How long a read with nothing to read should wait, in ms: 0 at once, -1 for ever. */
+/* The timeout of a read without data, in ms, or -1 if there is none. */
 s64 kpi_step_read_patience(struct kpi_file *f);
-/* buf: argument in, result out, KPI_IOCTL_LEN_MAX bytes; arg: where it is a number. */
+/* `buf` has KPI_IOCTL_LEN_MAX bytes for the argument or result. `arg` is a numeric argument. */
 s64 kpi_step_ioctl(struct kpi_file *f, u32 cmd, u64 arg, u8 *buf);
 
 /* How an ioctl uses its argument. */
@@ -87,25 +85,25 @@ enum kpi_ioctl_dir {
 #define KPI_IOCTL_LEN_MAX 64
 u32 kpi_ioctl_dir(u32 cmd, size_t *len);
 
-/* --- being told (fd/serve_poll.c) --- */
+/* --- change notification (fd/serve_poll.c) --- */
 struct kpi_watch;
 int kpi_watch_init(void);
-void kpi_watch_exit(void); /* runs what is queued to its end */
-/* Holds the file until the free. `id` comes back in kapi_watch_run. */
+void kpi_watch_exit(void); /* flushes the queued work */
+/* The watch holds a reference to the file. `id` is passed to kapi_watch_run(). */
 struct kpi_watch *kpi_watch_new(struct kpi_file *f, u64 id);
-/* kapi_watch_run(id) soon, in a worker, never twice at once. */
+/* Queues kapi_watch_run(), which never runs concurrently for the same watch. */
 void kpi_watch_kick(struct kpi_watch *w);
-void kpi_watch_kick_after(struct kpi_watch *w, u32 delay_ms); /* in place of an earlier one */
-/* Kicks once when the file's state changes. True if it had changed since the last time. */
+void kpi_watch_kick_after(struct kpi_watch *w, u32 delay_ms); /* replaces an earlier delay */
+/* Kicks once at the file's next change. Returns whether it has changed since the last call. */
 bool kpi_watch_arm(struct kpi_watch *w);
 void kpi_watch_free(struct kpi_watch *w); /* may be called from kapi_watch_run */
 void kapi_watch_run(u64 id);
 
-/* --- files of ours (fd/proxy_inode.c, fd/proxy_ops.c) --- */
-/* `ctx` is given to the callbacks; kapi_rfile_release ends its life, also when this fails. */
+/* --- proxy files (fd/proxy_inode.c, fd/proxy_ops.c) --- */
+/* `ctx` is passed to the callbacks. kapi_rfile_release() frees it, even if this fails. */
 int kpi_rfile_new(void *ctx, const struct kpi_file_info *info, const char *name, u32 flags,
 		  struct kpi_file **out);
-void *kpi_rfile_ctx(struct kpi_file *f); /* NULL if it is not of ours */
+void *kpi_rfile_ctx(struct kpi_file *f); /* NULL if it is not a proxy */
 
 size_t kpi_iter_len(struct kpi_iter *it);
 size_t kpi_iter_put(struct kpi_iter *it, const u8 *data, size_t len); /* bytes copied */

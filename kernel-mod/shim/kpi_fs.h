@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /*
- * The interface between Rust and the C parts of holonfs: the VFS operations on a node (client_*.c),
- * and their execution at home (server_*.c). Included by kpi.h. The numbers are those of the wire
- * format, which netproto::msg::tree defines.
+ * The interface between Rust and the C parts of holonfs: the VFS operations on the client
+ * (client_*.c), and their execution on the home (server_*.c). Included by kpi.h. The numbers are
+ * those of the wire format, which netproto::msg::fs defines.
  */
 #ifndef HOLON_KPI_TREE_H
 #define HOLON_KPI_TREE_H
@@ -47,7 +47,7 @@ enum kpi_protected {
 	KPI_PROTECTED_REGULAR,
 	KPI_PROTECTED_FIFOS,
 };
-enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_RESTARTS /* the call or store can begin again */ };
+enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_RESTARTS /* the call or store can be restarted */ };
 
 enum kpi_lock_flags {
 	KPI_LOCK_TYPE = 3,
@@ -73,7 +73,7 @@ struct kpi_attr {
 	u32 mode, nlink, uid, gid, dev, rdev, blksize, mask, flags;
 };
 
-/* The data of answers to KPI_OP_STATFS and KPI_LOCK_TEST. */
+/* The data of replies to KPI_OP_STATFS and KPI_LOCK_TEST. */
 struct kpi_statfs {
 	u64 bsize, frsize, blocks, bfree, bavail, files, ffree, fsid, namelen;
 	u64 type; /* cluster version 8 neither sends it nor has room for it */
@@ -83,7 +83,7 @@ struct kpi_lock_found {
 	u64 type, first, last, pid;
 };
 
-/* A call. Texts have no NUL at their ends. One with `out` gives the length of its data. */
+/* An operation. Strings are not NUL-terminated. With `out`, the result is the length written. */
 struct kpi_op {
 	u32 code, flags;
 	u64 args[4];
@@ -93,7 +93,7 @@ struct kpi_op {
 	size_t name_len, data_len, out_len;
 };
 
-/* Whose rights files are reached with, in the numbers of the first user namespace. */
+/* The credentials for a file operation, with IDs in the initial user namespace. */
 struct kpi_caller {
 	u64 caps;
 	u32 uid, gid, umask, groups_count;
@@ -107,7 +107,7 @@ void *kpi_alloc_charged(size_t size);
 #define KPI_DIGEST_LEN 32
 bool kpi_digest(const u8 *data, size_t len, u8 *out);
 
-/* --- away from home --- */
+/* --- client --- */
 
 /* A page of the content cache, counted as reclaimable. The allocation does not wait for memory. */
 u8 *kpi_cache_page_new(void);
@@ -126,13 +126,13 @@ struct kpi_page_run {
 
 int kpi_tree_register(void);
 void kpi_tree_unregister(void);
-/* False for threads of the kernel. The groups last while the task keeps its credentials. */
+/* Returns false for kernel threads. `groups` is valid until the task's credentials change. */
 bool kpi_tree_caller(struct kpi_caller *out);
-/* These do nothing about a handle that has no inode. */
-void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, and unused names */
-bool kpi_tree_is_being_read(struct super_block *sb, u64 handle); /* if so, that would wait */
+/* The following do nothing for a handle that has no inode. */
+void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, unused dentries */
+bool kpi_tree_is_being_read(struct super_block *sb, u64 handle); /* if so, invalidation waits */
 bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* it, or anything below it */
-void kpi_tree_removed(struct super_block *sb, u64 handle); /* it loses its name */
+void kpi_tree_removed(struct super_block *sb, u64 handle); /* unhashes its dentry */
 /* A reference to the next process, by its address, that has a shared writable mapping; or NULL. */
 struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after);
 void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
@@ -158,32 +158,32 @@ int kpi_tree_write_back(struct kpi_file *file); /* for one file */
 /* Keeps a superblock active. Fails once its shutdown has begun. Neither sleeps. */
 bool kpi_tree_pin(struct super_block *sb);
 void kpi_tree_unpin(struct super_block *sb);
-void *kpi_tree_open_of(struct kpi_file *file); /* NULL if it is no file of a tree */
+void *kpi_tree_open_of(struct kpi_file *file); /* NULL unless it is on holonfs */
 int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
 bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
 
-/* A `node` is what stands behind an inode, an `open` behind an open file. */
+/* `node` is the Rust state of an inode, and `open` that of an open file. */
 int kapi_tree_mount(const u8 *source, size_t len, void **root);
-void kapi_tree_mounted(void *root, struct super_block *sb); /* NULL: no more */
+void kapi_tree_mounted(void *root, struct super_block *sb); /* with NULL at unmount */
 /* From any context: */
 void kapi_node_drop(void *node);
 u64 kapi_node_handle(void *node);
-u64 kapi_node_grant(void *node); /* a number that no other grant has; 0: none */
-u64 kapi_node_rights(void *node); /* the same, or one for its mode and owners alone */
-u64 kapi_node_recalls(void *node); /* pages from before it last changed are old */
+u64 kapi_node_grant(void *node); /* the unique number of its lease, or 0 */
+u64 kapi_node_rights(void *node); /* the same, or a lease on only its mode and owner */
+u64 kapi_node_recalls(void *node); /* cached pages are stale once this count changes */
 bool kapi_node_in_term(void *node);
 u64 kapi_node_stall_ns(void *node); /* writeback without progress for so long is stalled */
 void kapi_node_attr(void *node, struct kpi_attr *out);
 /* May sleep: */
 int kapi_node_renew(void *node);
 int kapi_node_await_closes(void *node); /* of its whole mount */
-u64 kapi_node_next_stored(void *node, u64 after); /* handles of its tree with such mappings */
+u64 kapi_node_next_stored(void *node, u64 after); /* the next handle that may be dirty */
 s64 kapi_node_call(void *node, const struct kpi_op *op);
 int kapi_node_lookup(void *node, const u8 *name, size_t len, bool automount, void **found);
 int kapi_node_create(void *node, const struct kpi_op *op, void **made, void **open);
 int kapi_node_open(void *node, const struct kpi_op *op, void **open);
 int kapi_node_stream(void *node, const struct kpi_op *op, struct kpi_file **out);
-u64 kapi_node_give_up(void *node); /* how often its handle was got: the caller forgets it */
+u64 kapi_node_give_up(void *node); /* takes its lookup count, to be sent to the home */
 /* The runs lie one after the other in `from`. Sets the error of each. */
 void kapi_node_write_pages(void *node, struct kpi_page_run *runs, size_t count,
 			   struct kpi_iter *from);
@@ -192,9 +192,9 @@ void kapi_open_drop_one_way(void *open); /* does not wait for the home */
 s64 kapi_open_call(void *open, const struct kpi_op *op);
 s64 kapi_open_read(void *open, s64 pos, struct kpi_iter *to, u32 flags);
 s64 kapi_open_write(void *open, s64 *pos, struct kpi_iter *from, u32 flags);
-s64 kapi_open_list(void *open, s64 pos, struct dir_context *to); /* the position to go on at */
+s64 kapi_open_list(void *open, s64 pos, struct dir_context *to); /* returns the next position */
 
-/* --- at home --- */
+/* --- server --- */
 
 /* A struct path with its references. */
 struct kpi_path {
@@ -207,7 +207,7 @@ struct kpi_piece {
 	size_t len;
 };
 
-/* What a job's init has: root, pid namespace, memory cgroup. */
+/* The root directory, PID namespace and cgroups of a job's init. */
 struct kpi_home;
 struct kpi_home *kpi_home_new(void); /* of the calling task */
 void kpi_home_free(struct kpi_home *home);
@@ -218,7 +218,7 @@ void kpi_machine_root(struct kpi_path *out); /* that of this machine's init proc
 void kpi_path_get(const struct kpi_path *path);
 void kpi_path_put(const struct kpi_path *path);
 void kpi_path_of(struct kpi_file *file, struct kpi_path *out);
-/* What tells its mount and its file from all that live beside them. */
+/* Keys that identify its mount and its inode for as long as the path is held. */
 void kpi_path_key(const struct kpi_path *path, size_t *mount_key, size_t *inode_key);
 u32 kpi_path_mode(const struct kpi_path *path);
 s32 kpi_path_writers(const struct kpi_path *path);
@@ -237,15 +237,15 @@ s64 kpi_path_call(const struct kpi_path *path, const struct kpi_path *other,
 /* KPI_OP_OPEN and KPI_OP_CREATE. */
 int kpi_home_open(struct kpi_home *home, const struct kpi_path *path, const struct kpi_op *op,
 		  struct kpi_file **out);
-/* For reading, with no look at rights, and unseen by who watches the file. */
+/* Opens read-only, without permission checks or fsnotify events. */
 int kpi_home_open_unseen(const struct kpi_path *path, struct kpi_file **out);
-void kpi_home_close(struct kpi_file *file, bool is_program); /* at once, unlike kpi_file_put */
+void kpi_home_close(struct kpi_file *file, bool is_program); /* synchronously */
 /* KPI_OP_TRUNCATE, and KPI_OP_SYNC to KPI_OP_HAS_LOCK. */
 s64 kpi_home_call(struct kpi_home *home, struct kpi_file *file, const struct kpi_op *op);
 s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos);
 s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t count, s64 *pos,
 		   u32 flags);
-/* 1 if the directory ended before `take` said false. */
+/* Calls `take` for each entry until it returns false. Returns 1 at the end of the directory. */
 int kpi_home_list(struct kpi_file *file, s64 *pos, void *arg,
 		  bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind));
 
@@ -254,14 +254,14 @@ void kpi_versions_exit(void);
 /* The content version of a regular file on which the caller holds a lease; 0 without memory. */
 u64 kpi_path_version(const struct kpi_path *path);
 
-/* A thread with a umask of its own, which SIGKILL interrupts and does not end. */
+/* A kernel thread with its own umask. SIGKILL interrupts its request but does not end it. */
 struct kpi_worker;
 int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data); /* pins the module */
 void kapi_worker_run(struct kpi_worker *worker, void *data);
 int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller);
 void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file);
-void kpi_worker_spare(struct kpi_worker *worker, u64 handle); /* its triggers, in this view */
-/* Declares that the request closes an open file that only the worker's view has ever used. */
+void kpi_worker_spare(struct kpi_worker *worker, u64 handle); /* of its own export */
+/* Declares that the request closes an open file that only the worker's client has ever used. */
 void kpi_worker_close_private(struct kpi_worker *worker);
 /* The files that a request has changed and that some node may still have cached. */
 #define KPI_CHANGED_MAX 8
@@ -272,15 +272,15 @@ struct kpi_changed {
 /* Restores the worker's own credentials and discards its signals. */
 void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out);
 
-/* Fires once when a file changes while it is armed; who changed it calls kapi_trigger_wait. */
+/* Fires once if its file changes while it is armed. The writer then calls kapi_trigger_wait(). */
 struct kpi_trigger;
 
-/* What is a change to it. One of rights lets a directory's names come and go. */
+/* What fires a trigger. KPI_ON_RIGHTS ignores changes to a directory's entries. */
 enum kpi_trigger_on { KPI_ON_CHANGE, KPI_ON_OPEN, KPI_ON_RIGHTS };
 
 struct kpi_trigger_news {
 	u64 view, handle;
-	u64 file; /* identifies the inode in all views; 0 for mounts */
+	u64 file; /* identifies the inode in all exports; 0 for mounts */
 	u32 slot;
 	bool pages, moved, events;
 };
@@ -288,22 +288,23 @@ struct kpi_trigger_news {
 int kpi_triggers_init(struct kpi_waitq *fired);
 void kpi_triggers_exit(void);
 /*
- * With news of `events` it is always armed, and calls kapi_trigger_event for what others change.
- * Without a path: for the mounts of the caller's namespace, and always armed.
+ * If `events` is set, the trigger is always armed, and calls kapi_trigger_event() for changes by
+ * other clients and local tasks. Without a path, it watches the caller's mount namespace and is
+ * always armed too.
  */
 struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,
 				    const struct kpi_trigger_news *news);
 void kpi_trigger_free(struct kpi_trigger *t); /* after the file of its lease was closed */
-/* Takes a lease, by which it fires before a change. Not while anybody has the file to write. */
+/* Takes a kernel lease, so that it fires before a change. Fails if the file has a writer. */
 bool kpi_trigger_lease(struct kpi_trigger *t, struct kpi_file *file);
 bool kpi_trigger_arm_if_leased(struct kpi_trigger *t);
 void kpi_trigger_arm(struct kpi_trigger *t, bool pages);
 void kpi_trigger_set_events(struct kpi_trigger *t, u32 mask); /* those that it reports */
-void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change); /* those of its own view */
+void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change); /* those of its own export */
 bool kpi_triggers_any(void);
 bool kpi_triggers_next(struct kpi_trigger_news *out);
-void kpi_triggers_settled(void); /* nobody need wait for those that were taken so far */
-/* Stores through mappings tell nobody: fires for files that have such, if any is to be polled. */
+void kpi_triggers_settled(void); /* all recalls so far have been acknowledged */
+/* Stores through mappings raise no event, so files that may have such mappings are polled. */
 bool kpi_triggers_need_poll(void);
 void kpi_triggers_poll(void);
 void kapi_trigger_event(u32 slot, u64 view, u64 handle, u32 mask, u32 cookie, const u8 *name,

@@ -80,7 +80,7 @@ void kpi_socket_step_fini(void);
 
 /* --- proxies (net/socket_proxy.c, net/socket_syscall.c); they are created by kpi_rfile_new() --- */
 s64 kapi_socket_call(void *ctx, struct kpi_socket_call *call);
-/* Gives the socket up, and returns once its node knows that. */
+/* Releases the remote socket, and waits until its holder has handled that. */
 void kapi_socket_close(void *ctx);
 /* Creates a socket on the home of the caller's job, and returns a proxy in the call's output. */
 s64 kapi_socket_create(struct kpi_socket_call *call);

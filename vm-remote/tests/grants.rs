@@ -1,5 +1,5 @@
 //! Simulates a home that changes files which a node has cached and mapped. The link stalls, recalls
-//! and receipts are lost, replies are overtaken, callers wake late, and the node's clock is slow.
+//! and acks are lost, replies are overtaken, callers wake late, and the node's clock is slow.
 //! No read may return what was there before a change whose call has returned.
 
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ struct Call {
     file: usize,
     mark: usize,
     asked: Instant,
-    /// What was read at home, if it came with a grant.
+    /// The content that the home has read, if it has also granted a lease.
     granted: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ struct World {
     /// The recall to acknowledge once the mapping is gone.
     unmapping: Option<u64>,
 
-    /// Reads of copies, gaps, overtaken grants, repeated recalls, reads of the mapping.
+    /// Cached reads, gaps, overtaken leases, repeated recalls, and reads of the mapping.
     counts: [u32; 5],
 }
 

@@ -25,7 +25,7 @@ counters! {
     pub(super) static MISSING_KNOWN: c"missing_known";
     /// Requests of other nodes that were executed.
     pub(super) static SERVED: c"served";
-    /// Requests that were refused: unknown view or handle, invalid arguments, or queue full.
+    /// Requests that were refused: unknown export or handle, invalid arguments, or queue full.
     pub(super) static REFUSED: c"refused";
     /// Requests with credentials that their job does not have.
     pub(super) static SQUASHED: c"squashed";
@@ -36,7 +36,7 @@ counters! {
     pub(super) static RECALLS: c"recalls";
     /// Renames and inotify events that a node did not acknowledge within a term.
     pub(super) static RECEIPTS_LATE: c"receipts_late";
-    /// Views that were fenced because they did not acknowledge a recall.
+    /// Exports that were fenced because they did not acknowledge a recall.
     pub(super) static VIEWS_REVOKED: c"views_revoked";
     /// inotify events for other nodes that were dropped because the queue was full.
     pub(super) static EVENTS_LOST: c"events_lost";

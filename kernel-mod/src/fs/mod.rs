@@ -1,13 +1,13 @@
 //! holonfs, the network file system through which a job sees its home's files on every node.
 //!
 //! ```text
-//! program -> holonfs -> away -TREE_REQUEST-> home -> worker -> the home's file systems
-//!                        ^ ^------TREE_REPLY-----------+              |
-//!                        +--------TREE_RECALL---- recalls <- trigger -+
+//! program -> VFS -> client --request--> server -> worker -> the home's file systems
+//!                    ^  ^------reply----------------+              |
+//!                    +---------recall------- recalls <- trigger <--+
 //! ```
-//! `away` is the client and `home` the server. The home's kernel executes each operation with the
-//! caller's credentials. The client caches only under leases, whose rules are in `vm_remote::fs`.
-//! `docs/internals/holonfs.md` describes the protocol.
+//! The home's kernel executes each operation with the caller's credentials. The client caches only
+//! under leases, whose rules are in `vm_remote::fs`. `docs/internals/holonfs.md` describes the
+//! protocol.
 
 mod client;
 mod counters;

@@ -1,4 +1,4 @@
-//! Requests of this node's programs that other nodes have not answered yet.
+//! RPCs to the holders of remote files: sending them, and handling signals and abandoned replies.
 
 use alloc::{
     sync::{Arc, Weak},
@@ -23,10 +23,10 @@ use crate::net::{
     session::Session,
 };
 
-/// The limit of [`Ends::Bounded`], times the time scale.
+/// The limit of [`WaitMode::Timed`], times the time scale.
 const BOUND: Duration = Duration::from_secs(10);
 
-/// What a program asks for.
+/// A request that has not been sent yet.
 #[derive(Clone, Copy)]
 pub(super) struct Ask {
     pub(super) session: Session,
@@ -37,18 +37,18 @@ pub(super) struct Ask {
     pub(super) arg1: u64,
 }
 
-/// What came back: the result, not negative, and its data.
+/// The value and data of a successful reply.
 pub(super) type Answer = (u64, Vec<u8>);
 
-/// Whether the call can be taken back.
+/// How a caller waits for its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ends {
-    /// By any signal: the request is cancelled, and what it did until then counts.
+    /// Any signal cancels the request. The caller still gets a partial result.
     Cancelled,
-    /// By a signal that kills: it has an effect once it was sent.
+    /// Only a fatal signal ends the wait, because the request takes effect once it has been sent.
     Killed,
-    /// The same, or by `ETIMEDOUT`. For calls that are made from the system call hook, where a
-    /// sleeper holds up the grace periods of all tracing on this node.
+    /// The same, but with a timeout. For calls from the system call hook, where a sleeping task
+    /// holds up the grace periods of all tracing on this node.
     Bounded,
 }
 
@@ -105,7 +105,8 @@ impl Calls {
         Ok(Self { rpcs: rpcs? })
     }
 
-    /// Fails with `errno` and leaves the reply to [`Self::reply`], unless it has just arrived.
+    /// Fails with `errno` and leaves the reply to [`Self::handle_reply`], unless it has just
+    /// arrived.
     fn abandon(&self, rpc: &FileRpc, errno: Errno) -> Result<Answer> {
         self.rpcs.abandon(rpc).unwrap_or(Err(errno))
     }
@@ -173,7 +174,7 @@ impl Calls {
         Ok(rpc)
     }
 
-    /// Takes an answer. On the driver thread.
+    /// Passes a reply to its caller, or cleans up if it was abandoned. Runs on the driver thread.
     pub(super) fn reply(&self, from: Slot, reply: Reply, data: &[u8]) {
         let Some(rpc) = self.rpcs.take(from, reply.request.0) else {
             counters::REPLY_UNKNOWN.add(1);
@@ -230,7 +231,7 @@ pub(super) fn session_with(slot: Slot) -> Result<Session> {
     Session::with(slot).ok_or(Errno::EIO)
 }
 
-/// Returns a reference, unless it has ended with its session.
+/// Releases a reference to a remote file, unless it has ended with its session.
 pub(super) fn close(session: Session, file: FileId) {
     server::send_soon(session, file, Kind::FILE_REF, Ref { file, delta: -1 }.encode());
 }

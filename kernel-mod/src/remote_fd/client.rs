@@ -1,4 +1,4 @@
-//! The program's side: open files that stand on another node.
+//! The client side: the operations of proxy files, and their cached poll state.
 
 use alloc::sync::{Arc, Weak};
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -74,7 +74,7 @@ impl Clients {
         self.for_range((0, FileId(0), 0), |_| true, call);
     }
 
-    /// A file became ready. On the driver thread.
+    /// Handles the event that a file has become ready. Runs on the driver thread.
     pub(super) fn event(&self, from: Slot, event: Event) {
         counters::EVENT_GOT.add(1);
         let is_it = |(slot, file, _)| slot == from.get() && file == event.file;
@@ -91,7 +91,7 @@ impl Clients {
         });
     }
 
-    /// Gives up the sockets of a job.
+    /// Releases the proxy sockets of a job.
     pub(super) fn revoke_sockets(&self, job: u32) {
         self.for_each(|client| {
             if client.info.kind == Kind::Socket && client.job.load(Ordering::Relaxed) == job {
@@ -100,25 +100,25 @@ impl Clients {
         });
     }
 
-    /// All files of a node are lost. On the driver thread.
+    /// Fails all proxies whose holder has been lost. Runs on the driver thread.
     pub(super) fn node_lost(&self, lost: Slot) {
         self.for_range((lost.get(), FileId(0), 0), |(slot, ..)| slot == lost.get(), Client::lost);
     }
 }
 
-/// What the holder said to a poll.
+/// The holder's reply to a poll for `events`.
 #[derive(Clone, Copy)]
 pub(super) struct Polled {
     pub(super) mask: u32,
     pub(super) events: u32,
-    /// A signal has ended the poll before this answer.
+    /// A signal has ended the wait for this reply.
     pub(super) is_abandoned: bool,
 }
 
 struct Seen {
-    /// What the last answer or event said.
+    /// The ready events, according to the last reply or event.
     mask: u32,
-    /// The holder will tell when one of these becomes ready; 0: it has, or was not asked.
+    /// The events that the holder will report. It reports only once, which resets this to 0.
     armed: u32,
     /// The next poll is that of the `epoll_ctl` in a restore, and may use `mask` even if the file
     /// was ready. That only puts the entry on the ready list, and `epoll_wait` polls it again.
@@ -144,7 +144,7 @@ impl Client {
         let made = WaitQueue::new()
             .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), seen)?)));
         match made {
-            // Without memory it is dropped, which gives the reference back.
+            // If the allocation fails, the drop releases the reference.
             Ok((queue, seen)) => shared(Self { session, file, info, job: 0.into(), queue, seen }),
             Err(errno) => {
                 calls::close(session, file);
@@ -157,7 +157,7 @@ impl Client {
         (self.session.slot.get(), self.file, core::ptr::from_ref(self).addr())
     }
 
-    /// The holder answered a poll. On the driver thread, in order with its events.
+    /// Handles the reply to a poll. Runs on the driver thread, in order with the file's events.
     pub(super) fn polled(&self, polled: Polled) {
         let mut seen = self.seen.lock();
         seen.mask = polled.mask;
@@ -173,7 +173,7 @@ impl Client {
         seen.mask = mask;
         let armed = core::mem::take(&mut seen.armed);
         drop(seen);
-        // The holder has forgotten all that this node waits for, so every poller must ask again.
+        // The event has unregistered this node at the holder, so every poller must poll again.
         wake_poll(&self.queue, mask | armed & EVENTS);
     }
 
@@ -190,7 +190,7 @@ impl Client {
         self.job.store(job, Ordering::Relaxed);
     }
 
-    /// Gives the reference back before the drop. Returns whether it still had one.
+    /// Releases the reference before the drop. Returns whether it still had one.
     fn close_early(&self) -> bool {
         let had_one = !core::mem::replace(&mut self.seen.lock().lost, true);
         if had_one {
@@ -292,7 +292,7 @@ impl Drop for Client {
     }
 }
 
-/// Something done counts more than how the last piece ended.
+/// The result of a transfer that has failed after `done` bytes. A partial count hides the error.
 fn so_far(done: usize, errno: Errno) -> Result<usize> {
     if done == 0 {
         Err(errno)
@@ -301,7 +301,7 @@ fn so_far(done: usize, errno: Errno) -> Result<usize> {
     }
 }
 
-/// What an open file keeps.
+/// A proxy file's reference to its [`Client`].
 pub(super) struct Handle(pub(super) Arc<Client>);
 
 impl Drop for Handle {
@@ -333,7 +333,7 @@ impl Operations for Handle {
 
     fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
         self.0.terminal().map_or(Ok(()), |it| (hooks::process()?.terminal_write)(it))?;
-        // Who reads this finds what the writer has stored through mappings.
+        // The reader may open a file next, and must see the writer's stores through mappings.
         kapi::fs::client::settle()?;
         let mut done = 0;
         let mut buffer = zeroed_vec(from.len().min(CHUNK_LEN_MAX))?;
@@ -457,7 +457,7 @@ impl Operations for Handle {
     }
 }
 
-/// What a holder says about a file, checked.
+/// Validates and converts the status that a holder has sent.
 pub(super) fn info_of(status: &Status, flags: u32) -> Result<Info> {
     const TYPE: u32 = 0o170_000;
     const TYPES: [u32; 3] = [0o010_000, 0o020_000, 0o100_000];

@@ -1,4 +1,4 @@
-//! What is counted: `/proc/sys/holon/files`.
+//! The counters in `/proc/sys/holon/files`.
 
 use core::fmt::Write;
 
@@ -11,7 +11,7 @@ use super::state::FILES;
 use crate::base::stats::{counters, directory};
 
 counters! {
-    /// Requests of other nodes by what they ask for.
+    /// Requests of other nodes, by operation.
     pub(super) static SERVED_READ: c"served_read";
     pub(super) static SERVED_WRITE: c"served_write";
     pub(super) static SERVED_POLL: c"served_poll";
@@ -23,26 +23,26 @@ counters! {
     pub(super) static SERVED_WRITE_BYTES: c"served_write_bytes";
     /// Requests that had to wait.
     pub(super) static PARKED: c"parked";
-    /// Requests that ended by a cancel.
+    /// Requests that their senders cancelled.
     pub(super) static CANCELLED: c"cancelled";
     /// Requests refused: unknown file, too many, unknown operation.
     pub(super) static REFUSED: c"refused";
-    /// Requests that ended with their node.
+    /// Requests that were dropped because their node was lost.
     pub(super) static ORPHANED: c"orphaned";
-    /// Results that could not be sent any more.
+    /// Replies, events, cancels and closes that could not be sent.
     pub(super) static REPLY_LOST: c"reply_lost";
-    /// Messages that are not what they should be.
+    /// Messages that could not be decoded.
     pub(super) static MALFORMED: c"malformed";
-    /// Tellings that a polled file became ready.
+    /// Notifications that a polled file has become ready.
     pub(super) static EVENT_SENT: c"event_sent";
     pub(super) static EVENT_GOT: c"event_got";
     /// Requests of this node's programs.
     pub(super) static CALLS: c"calls";
     /// Those of them that a signal interrupted.
     pub(super) static CALLS_CANCELLED: c"calls_cancelled";
-    /// Those of them that ended with the other node.
+    /// Those of them that failed because the holder was lost.
     pub(super) static CALLS_LOST: c"calls_lost";
-    /// Answers to no request of ours.
+    /// Replies that matched no pending request.
     pub(super) static REPLY_UNKNOWN: c"reply_unknown";
 }
 
@@ -58,7 +58,7 @@ static SOCKETS: TextFn = |out: &mut dyn Write| {
     let _ = FILES.get().map(|files| files.table.list_sockets(out));
 };
 
-/// Registers the table. `served`: files here that others hold; `remote`: files elsewhere.
+/// Registers the counters. `served` counts this node's served files, and `remote` its proxies.
 pub(super) fn table() -> Result<Table> {
     let more = [(c"served", &SERVED), (c"remote", &REMOTE), (c"sockets", &SOCKETS)];
     let more = more.map(|(name, text)| Entry { name, value: Value::Text(text) });

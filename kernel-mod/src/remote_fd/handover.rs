@@ -1,4 +1,4 @@
-//! Handing an open file to a process's next node, and taking it there.
+//! Passes open files between nodes: one node exports a file, and another imports it by its ID.
 
 use alloc::{ffi::CString, sync::Arc, vec::Vec};
 
@@ -28,28 +28,26 @@ const FLAGS: u32 = 0o003 | 0o2000 | 0o100_000 | O_NONBLOCK | O_ASYNC;
 const O_NONBLOCK: u32 = 0o4000;
 /// Among the flags of a file: `O_NONBLOCK` has been changed on a proxy, and not on the file itself.
 pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
-/// Longest name that a stand-in shows.
+/// The maximum length of the name that a proxy file shows.
 const NAME_LEN_MAX: usize = 255;
 
-/// What keeps the file available until the other node has a reference of its own.
+/// The reference that keeps the file available until the importer has its own.
 enum Keep {
-    /// A file of this node, with a reference of our own slot.
+    /// A local file, which the table counts under this node's own slot.
     Served,
-    /// A file of another node: the stand-in keeps its reference.
+    /// A file of another node, whose proxy holds the reference.
     Remote { _file: FileRef },
 }
 
-/// A file on its way to another node. Drop it when the other node has it, or will never have it.
+/// An exported file. Keep this until the other node has imported it, or is certain not to.
 pub(crate) struct HandOver {
-    /// The node where it stands.
     pub(crate) holder: Slot,
-    /// Its number there.
     pub(crate) file: FileId,
     keep: Keep,
 }
 
 impl HandOver {
-    /// Known of a file of this node.
+    /// The requests that other nodes have made for it. `None` unless this node is the holder.
     pub(crate) fn traffic(&self) -> Option<Traffic> {
         let Keep::Served = self.keep else { return None };
         Some(FILES.get()?.table.get(self.file.0)?.traffic())
@@ -64,8 +62,8 @@ impl Drop for HandOver {
     }
 }
 
-/// Makes an open file available to other nodes. The same open file always gets the same number.
-/// `EOPNOTSUPP` if its kind can't be served.
+/// Makes an open file available to other nodes. An open file keeps its ID while it is served.
+/// `EOPNOTSUPP` if its type cannot be served.
 pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
     let info = file.describe();
     if let Some(stand_in) = proxy::operations_of(file) {
@@ -81,7 +79,7 @@ pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
     Ok(HandOver { holder, file: id, keep: Keep::Served })
 }
 
-/// Like [`hand_over`], for an inotify instance of a job whose home is this node.
+/// Like [`export_file`], for an inotify instance of a job whose home is this node.
 pub(crate) fn hand_over_inotify(file: &FileRef, job: JobId) -> Result<HandOver> {
     let (holder, table) = (net::own_slot().ok_or(Errno::ENOTCONN)?, &files()?.table);
     let handed = HandOver { holder, file: table.add(file, holder)?, keep: Keep::Served };
@@ -89,7 +87,7 @@ pub(crate) fn hand_over_inotify(file: &FileRef, job: JobId) -> Result<HandOver> 
     Ok(handed)
 }
 
-/// The flags to pass to [`take_over`]. Servers set `O_NONBLOCK` on the connections that they
+/// The flags to pass to [`import_file`]. Servers set `O_NONBLOCK` on the connections that they
 /// accept, and the socket itself must have it by the time that they get it back.
 pub(crate) fn flags_of(file: &FileRef) -> u32 {
     let flags = file.describe().flags;
@@ -106,7 +104,7 @@ pub(super) fn slot_of(number: u32) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
 }
 
-/// A file that has been handed over to this node.
+/// A file to import.
 #[derive(Clone, Copy)]
 pub(crate) struct Wanted {
     pub(crate) holder: Slot,
@@ -116,12 +114,12 @@ pub(crate) struct Wanted {
     pub(crate) events: u32,
 }
 
-/// Gets a file that was handed over: the file itself on its own node, and otherwise a proxy.
+/// Returns an exported file: the file itself on its holder, and otherwise a proxy.
 pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
     take_over_all(&[Wanted { holder, file, flags, events: 0 }])?.pop().ok_or(Errno::EIO)
 }
 
-/// Like [`take_over`] for each file. All requests are in flight together, because a frozen server
+/// Like [`import_file`] for each file. All requests are in flight together, because a frozen server
 /// with a thousand connections cannot wait for two round trips for each.
 #[inline(never)]
 pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {

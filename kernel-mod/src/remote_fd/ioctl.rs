@@ -1,4 +1,4 @@
-//! Control calls about remote files.
+//! The ioctls that export and open remote files.
 
 use alloc::vec::Vec;
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::base::ioctl::{must_be_zero, take, OpenFile, Record};
 
-/// Files that one opener of the device can make available.
+/// The most files that can be exported through one descriptor of the device.
 const EXPORTS_MAX: usize = 1024;
 
 /// The ioctls, each with the capability that it requires.
@@ -40,7 +40,7 @@ fn export(opener: &OpenFile, arg: u64) -> Result<u64> {
     uaccess::write(arg, &wanted).map(|()| 0)
 }
 
-/// What openers of the device made available; it ends with their descriptor.
+/// The files that `FILE_EXPORT` has exported, each with the ID of the open device.
 pub(super) struct Exports {
     list: Mutex<Vec<(u64, HandOver)>>,
 }
@@ -60,7 +60,7 @@ impl Exports {
         Ok(())
     }
 
-    /// Ends those of one opener.
+    /// Ends the exports of one open device. They are dropped outside the lock.
     pub(super) fn closed(&self, opener: u64) {
         while let Some(export) = self.take_one_of(opener) {
             drop(export);

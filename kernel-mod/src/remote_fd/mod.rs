@@ -1,14 +1,14 @@
-//! Remote files: open files whose real description stays on another node.
+//! Remote files: open files that stay on one node and are used through proxy files on others.
 //!
 //! ```text
-//! program -> client -> calls -FILE_REQUEST-> server -> object -> worker: steps
-//!               ^        ^                                         |
-//!               |        +-----------FILE_REPLY--------------------+
-//!               +-----------------FILE_EVENT (poll)----------------+
+//! program -> client -> calls -FILE_REQUEST-> server -> served_file -> worker
+//!               ^        ^                                              |
+//!               |        +-----------FILE_REPLY-------------------------+
+//!               +-----------------FILE_EVENT (poll)---------------------+
 //! ```
-//! On the *holder*, an [`object`] is a reference to the real file and its requests. It stays in
-//! the [`table`] while any node has a reference. `docs/internals/remote-files.md` explains how
-//! requests are parked instead of blocking a thread, and how references are passed on.
+//! FireOn the *holder*, a [`served_file`] has a reference to the real file and queues its requests.
+//! It stays in the [`table`] while any node has a reference. `docs/internals/remote-files.md`
+//! explains how requests are parked instead of blocking a thread, and how references are passed on.
 
 mod calls;
 mod client;
@@ -74,7 +74,7 @@ fn unload(token: &Unloading) {
     FILES.clear(token);
 }
 
-/// The file of the device that made them available was closed.
+/// Ends the exports that were made through a descriptor of `/dev/holon` that has been closed.
 pub(crate) fn opener_closed(opener: u64) {
     if let Some(files) = FILES.get() {
         files.exports.closed(opener);

@@ -1,10 +1,12 @@
-//! A file here that other nodes use, and the worker that carries out their requests.
+//! A file that this node serves, and the worker that executes the requests for it.
 //!
-//! ```text
-//! push, cancel, forget ─> inbox ─> kick ─> run: inbox -> desk, a step each, answers
-//!                                           └─ some would wait: arm the watch, look once more, end
-//! file changed ─────────────────────> kick ─> run …
-//! ```
+//! The driver thread only adds to the *inbox* and kicks the worker, so it never waits for I/O. The
+//! worker drains the inbox and attempts each request without blocking. A request that would block
+//! is *parked*: it stays in the worker's list, and occupies no thread. It is attempted again when
+//! the file changes, when its timeout expires, or when it is cancelled.
+//!
+//! Every queued request gets exactly one reply, unless its node is lost. No wakeup is missed,
+//! because the worker arms the watch and then polls the file once more before it returns.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -40,13 +42,13 @@ use super::{
 const INPUT: u32 = 0x2019;
 /// `EPOLLOUT`, `EPOLLERR`, `EPOLLHUP`: a write would not wait.
 const OUTPUT: u32 = 0x001c;
-/// `EPOLLERR`, `EPOLLHUP`: told to everybody.
+/// `EPOLLERR`, `EPOLLHUP`: reported whether or not they were requested.
 const ALWAYS: u32 = 0x0018;
 
-/// Requests for one file at most, and bytes that they keep.
+/// The most requests that one file may have, and the most bytes that they may buffer.
 const TASKS_MAX: usize = 4096;
 const BYTES_MAX: usize = 16 << 20;
-/// Rounds of one run: a file that says ready and then would wait must not keep the worker.
+/// Bounds one run, so that a file that polls as ready but would block cannot occupy the worker.
 const ROUNDS_MAX: usize = 4;
 const RETRY_MS: u32 = 20;
 
@@ -61,17 +63,17 @@ pub(crate) struct Traffic {
 struct Inbox {
     tasks: Vec<Task>,
     cancels: Vec<(Slot, RequestId)>,
-    /// Nodes that were lost, and how many requests had been taken by then. Each node that has the
-    /// file has its place here already.
+    /// Lost nodes, each with the last sequence number at that time. There is spare capacity for
+    /// every node that holds a reference, because recording a loss must not fail.
     gone: Vec<(Slot, u64)>,
     taken: u64,
     traffic: Traffic,
-    /// Of all requests, here and on the desk.
+    /// The totals over all requests, including the parked ones.
     len: usize,
     bytes: usize,
 }
 
-/// Only the worker's.
+/// The parked requests and the polling nodes. The worker keeps this locked during I/O.
 #[derive(Default)]
 struct Desk {
     tasks: Vec<Task>,
@@ -79,7 +81,7 @@ struct Desk {
     changed: bool,
 }
 
-/// A file and what is asked of it.
+/// A served file with its requests.
 pub(super) struct Object {
     id: FileId,
     file: FileRef,
@@ -92,7 +94,7 @@ pub(super) struct Object {
     _hold: Hold,
 }
 
-/// Called in a worker, for one file never twice at once.
+/// The worker's entry point. It never runs concurrently for the same file.
 pub(super) fn run(id: u64) {
     if let Some(object) = object_of(id) {
         object.run();
@@ -156,12 +158,12 @@ impl Object {
         self.inbox.lock().traffic
     }
 
-    /// So many nodes have it now: the loss of each can be noted.
+    /// Reserves the memory to record the loss of this many nodes.
     pub(super) fn expect(&self, nodes: usize) -> Result {
         Ok(self.inbox.lock().gone.try_reserve(nodes)?)
     }
 
-    /// Adds a request; it will be answered.
+    /// Queues a request. If this fails, the caller has to reply.
     pub(super) fn push(&self, mut task: Task) -> Result {
         let mut inbox = self.inbox.lock();
         if inbox.len >= TASKS_MAX || inbox.bytes + task.len() > BYTES_MAX {
@@ -180,7 +182,7 @@ impl Object {
         Ok(())
     }
 
-    /// Makes a request end, if it still waits.
+    /// Cancels a request, unless it has completed.
     pub(super) fn cancel(&self, from: Slot, request: RequestId) -> Result {
         let mut inbox = self.inbox.lock();
         if inbox.cancels.len() >= TASKS_MAX {
@@ -193,7 +195,7 @@ impl Object {
         Ok(())
     }
 
-    /// Drops all requests of a node that is gone, but for those of its next incarnation.
+    /// Drops the requests of a lost node. Those that arrive later belong to its next session.
     pub(super) fn forget(&self, from: Slot) {
         let mut inbox = self.inbox.lock();
         let taken = inbox.taken;
@@ -216,7 +218,7 @@ impl Object {
         self.watch.kick_after_ms(RETRY_MS);
     }
 
-    /// Inbox to desk.
+    /// Takes over the new requests, and applies cancellations and the loss of nodes.
     fn receive(&self, desk: &mut Desk) {
         let inbox = &mut *self.inbox.lock();
         if desk.tasks.try_reserve(inbox.tasks.len()).is_err() {
@@ -241,12 +243,12 @@ impl Object {
             true
         });
         desk.pollers.retain(|(slot, _)| !gone.iter().any(|(lost, _)| lost == slot));
-        // Its places stay: see `expect`.
+        // This keeps the capacity that `reserve_for_nodes` has reserved.
         gone.clear();
     }
 
-    /// One attempt for each request, in order of arrival. Who can wait is not tried behind another
-    /// that waits for the same.
+    /// Attempts each request in the order of arrival. A blocking request is skipped while an
+    /// earlier one is blocked in the same direction, so that it cannot overtake that one.
     fn attempt(&self, desk: &mut Desk) {
         let mut stuck = Waits::default();
         let mut tasks = take(&mut desk.tasks);
@@ -277,7 +279,7 @@ impl Object {
 
     fn poll(&self, desk: &mut Desk, task: &Task) -> Answer {
         let events = u32::try_from(task.head.arg0).unwrap_or(u32::MAX) | ALWAYS;
-        // First armed, then looked at: a change in between is told.
+        // Arm before polling, so that no change in between is missed.
         desk.changed |= self.watch.arm();
         let mask = self.file.step_poll();
         if desk.pollers.try_reserve(1).is_err() {
@@ -290,7 +292,7 @@ impl Object {
         Answer::number(Ok(mask.into()))
     }
 
-    /// Arms the watch if somebody waits; whether there is more to do right now.
+    /// Arms the watch if requests or pollers remain. Returns whether a request can proceed now.
     fn settle(&self, desk: &mut Desk) -> bool {
         if desk.tasks.is_empty() && desk.pollers.is_empty() {
             return false;
@@ -311,7 +313,7 @@ impl Object {
         })
     }
 
-    /// Tells each node that polls what became ready, once.
+    /// Sends an event to each node that polls for one of the ready events, and unregisters it.
     fn tell(&self, desk: &mut Desk, mask: u32) {
         desk.pollers.retain(|(slot, events)| {
             if mask & events == 0 {

@@ -1,4 +1,4 @@
-//! A request at the holder: what it asks for and how far it has come; one attempt at it.
+//! A request that is queued on the holder, and one non-blocking attempt to execute it.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -20,16 +20,14 @@ use netproto::{
 use super::{counters, hooks::SocketRequest, state::files};
 use crate::job::init_of;
 
-/// What a parked request waits for.
+/// The readiness that a parked request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Want {
-    /// Something to read.
     Input,
-    /// Room to write.
     Output,
 }
 
-/// For what some request of a file waits.
+/// The directions in which an earlier request for the file is blocked.
 #[derive(Default)]
 pub(super) struct Waits {
     input: bool,
@@ -50,14 +48,14 @@ impl Waits {
     }
 }
 
-/// What an operation gave.
+/// The content of a reply. A negative result is an errno.
 pub(super) struct Answer {
     pub(super) result: i64,
     pub(super) data: Vec<u8>,
 }
 
 impl Answer {
-    /// A number alone.
+    /// A response without data.
     pub(super) fn number(result: Result<u64>) -> Self {
         let result = match result {
             Ok(value) => i64::try_from(value).unwrap_or(i64::MAX),
@@ -70,7 +68,7 @@ impl Answer {
         Self { result: data.len() as i64, data }
     }
 
-    /// What the file is, and its name where that is asked for.
+    /// The file's encoded status, followed by `name`.
     pub(super) fn status(file: &FileRef, name: &[u8]) -> Self {
         let info = file.describe();
         let status = Status {
@@ -98,28 +96,27 @@ impl Answer {
     }
 }
 
-/// What an attempt came to.
+/// The outcome of an attempt.
 pub(super) enum Step {
-    /// The end.
     Done(Answer),
-    /// It would have to wait for what it wants.
+    /// The operation would block.
     Wait,
 }
 
-/// A request.
+/// A request and its progress.
 pub(super) struct Task {
     pub(super) from: Slot,
     pub(super) head: Request,
     data: Vec<u8>,
-    /// Bytes of `data` that are written.
+    /// The number of bytes of `data` that have been written.
     done: usize,
-    /// When a read gives up, in ns.
+    /// When a read from a terminal times out.
     until_ns: Option<u64>,
     /// The state of an operation on a socket, which has its own data and timeout.
     socket: Option<Box<dyn SocketRequest>>,
     pub(super) cancelled: bool,
     waited: bool,
-    /// Counts a file's requests.
+    /// Its position in the order in which the file's requests have arrived.
     pub(super) number: u64,
 }
 
@@ -142,7 +139,7 @@ impl Task {
         })
     }
 
-    /// Bytes that it keeps.
+    /// The number of bytes that it has buffered.
     pub(super) fn len(&self) -> usize {
         self.socket.as_ref().map_or(self.data.len(), |it| it.len())
     }
@@ -163,7 +160,7 @@ impl Task {
         self.head.flags.has(Flags::NOWAIT)
     }
 
-    /// What it waits for, if it is of those that may.
+    /// The readiness that it needs, or `None` if the operation never blocks.
     pub(super) fn want(&self) -> Option<Want> {
         match self.head.op {
             Op::READ => Some(Want::Input),
@@ -172,7 +169,8 @@ impl Task {
         }
     }
 
-    /// Whether nothing makes it end but what it waits for.
+    /// Whether only the file's readiness can end it: it blocks, has no timeout and is not
+    /// cancelled.
     pub(super) fn can_wait(&self, file: &FileRef) -> bool {
         let has_timeout = || file.socket_timeout_ms(self.want() == Some(Want::Output)).is_some();
         !self.nowait() && !self.cancelled && self.until_ns().is_none() && !has_timeout()
@@ -240,7 +238,7 @@ impl Task {
         }
     }
 
-    /// Terminals may be set to end a read after a time.
+    /// Whether a terminal's `VTIME` has expired. The first call starts that timer.
     fn patience_is_over(&mut self, file: &FileRef) -> bool {
         let now = clock::now_ns();
         if self.until_ns.is_none() {
@@ -270,7 +268,7 @@ impl Task {
         }
     }
 
-    /// What was written counts; only if that is nothing, how the last attempt ended.
+    /// Ends a write. As in `write(2)`, a partial count takes precedence over an error.
     fn written(&self, last: Result<usize>) -> Step {
         let result = if self.done == 0 { last } else { Ok(self.done) };
         Step::Done(Answer::number(result.map(|len| len as u64)))

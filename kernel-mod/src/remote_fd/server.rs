@@ -1,4 +1,4 @@
-//! The holder's side: requests of other nodes, and what goes back to them.
+//! The holder's side: validates and queues the requests of other nodes, and sends replies.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -19,11 +19,11 @@ use crate::net::{
     session::{Recipient, Session},
 };
 
-/// Between two tries of a task that can leave it to nobody, and how many it makes.
+/// The interval and the number of a task's retries when it cannot queue a send for a worker.
 const MOMENT: Duration = Duration::from_millis(20);
 const MOMENTS_MAX: u32 = 25;
 
-/// Takes a request. On the driver thread.
+/// Queues a request, or replies with an error. Runs on the driver thread.
 pub(super) fn request(files: &'static Files, from: Slot, request: Request, data: &[u8]) {
     if let Err(errno) = accept(files, from, request, data) {
         counters::REFUSED.add(1);
@@ -61,14 +61,14 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
     object.push(Task::new(from, head, data)?)
 }
 
-/// Takes a reference for the asking node.
+/// Gives the requester a reference to a file, and replies with the file's status and name.
 fn open(files: &'static Files, from: Slot, head: Request) -> Result {
     let session = Session::with(from).ok_or(Errno::EIO)?;
     let object = files.table.take(head.file, from)?;
     let queued = files.late.push(move || {
         let name = object.file().display_name().unwrap_or_default();
         let status = Answer::status(object.file(), &name);
-        // The asking node gives back only what a successful reply has brought.
+        // The requester releases the reference only after a successful reply.
         if status.result < 0 {
             files.table.give(head.file, session, 1);
         }
@@ -77,7 +77,7 @@ fn open(files: &'static Files, from: Slot, head: Request) -> Result {
     queued.inspect_err(|_| files.table.give(head.file, from, 1))
 }
 
-/// Sends a result from a context that must not wait.
+/// Sends a reply from a context that must not block.
 pub(super) fn reply_late(files: &'static Files, to: Slot, head: &Request, result: Answer) {
     let head = *head;
     if files.late.push(move || answer(to, &head, &result)).is_err() {
@@ -100,7 +100,7 @@ pub(crate) fn reply_from_worker(
     })
 }
 
-/// Ends a request early. On the driver thread.
+/// Cancels a request that is still waiting. Runs on the driver thread.
 pub(super) fn cancel(files: &'static Files, from: Slot, cancel: Cancel) {
     if let Some(object) = files.table.held_by(cancel.file, from) {
         if object.cancel(from, cancel.request).is_err() {
@@ -109,7 +109,7 @@ pub(super) fn cancel(files: &'static Files, from: Slot, cancel: Cancel) {
     }
 }
 
-/// Gives references of a node back; they are taken by opening. On the driver thread.
+/// Drops references of a node. Only `OPEN_REF` may ask for more. Runs on the driver thread.
 pub(super) fn change(files: &'static Files, from: Slot, change: Ref) {
     if change.delta < 0 {
         files.table.give(change.file, from, change.delta.unsigned_abs());
@@ -118,7 +118,7 @@ pub(super) fn change(files: &'static Files, from: Slot, change: Ref) {
     }
 }
 
-/// A node's session ended: so do its references and requests.
+/// Drops the references and requests of a node whose session has ended.
 pub(super) fn node_lost(files: &'static Files, slot: Slot) {
     let mut last = 0;
     while let Some((id, object)) = files.table.give_next(slot, last) {
@@ -127,7 +127,7 @@ pub(super) fn node_lost(files: &'static Files, slot: Slot) {
     }
 }
 
-/// Sends a result. On a worker: waits for room in the queue to the peer.
+/// Sends a reply. Only for workers, because it waits for room in the send queue.
 pub(super) fn answer(to: Slot, request: &Request, answer: &Answer) {
     let head = Reply { request: request.request, result: answer.result }.encode();
     if send(to, request.file, Kind::FILE_REPLY, &[&head, &answer.data]).is_err() {
@@ -135,18 +135,18 @@ pub(super) fn answer(to: Slot, request: &Request, answer: &Answer) {
     }
 }
 
-/// Tells that a polled file is ready. On a worker.
+/// Reports that a polled file is ready. Only for workers.
 pub(super) fn event(to: Slot, event: Event) {
     if send(to, event.file, Kind::FILE_EVENT, &[&event.encode()]).is_err() {
         counters::REPLY_LOST.add(1);
     }
 }
 
-/// Sends a short message, from any thread: if there is no room now, a worker waits for it. What a
-/// program that is being killed has to say must arrive too.
+/// Sends a cancel or a close from any thread. These must arrive even if the caller is being killed
+/// and cannot wait, so a worker takes over if the send queue is full.
 pub(super) fn send_soon(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) {
     let say = || net::send_in(to, (kind.class(), Lane::of(file.0)), kind, &[&bytes]);
-    // Without a session there is nothing to tell: all that the peer had of ours is gone.
+    // If the session has ended, the peer has already dropped our references and requests.
     let is_said = || !matches!(say(), Err(SendError::Busy | SendError::NoMemory));
     if is_said() {
         return;
@@ -160,13 +160,13 @@ pub(super) fn send_soon(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) 
     }
 }
 
-/// A task that is killed for want of memory gets none for a worker either, and tries itself.
+/// Sleeps before a retry. An OOM victim may fail to allocate a work item, so it retries itself.
 fn pass(files: &Files) -> bool {
     files.moment.wait(Mode::Idle, Some(MOMENT), || false).is_ok()
 }
 
-/// Sends, and waits for room while the peer is up. What is about one file arrives in order; the
-/// loss of a packet that is about another one does not hold it up.
+/// Sends a message, and waits for room while the peer is up. The file selects the lane, so its
+/// messages arrive in order, and a packet lost on another lane does not delay them.
 pub(super) fn send(
     to: impl Into<Recipient>,
     file: FileId,

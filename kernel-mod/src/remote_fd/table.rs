@@ -1,4 +1,4 @@
-//! The files here that other nodes hold references to.
+//! The files that this node serves, with a reference count for each node that uses them.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::fmt::{self, Write};
@@ -14,16 +14,16 @@ use sched_migrate::table::Table as Map;
 use super::object::Object;
 use crate::net::session::Recipient;
 
-/// References of one node to one file at most: more are a peer's fault.
+/// The most references that one node may hold to one file. A correct peer never gets there.
 const REFS_MAX: u32 = 1 << 20;
-/// Files served at most.
+/// The most files that this node serves.
 const FILES_MAX: usize = 1 << 16;
 /// The most sockets that a drain names.
 const LISTED_MAX: usize = 16;
 
 struct Entry {
     object: Arc<Object>,
-    /// Sorted by nothing, never with a zero; few nodes share a file.
+    /// The count of each node, which is never 0. A list is enough, because few nodes share a file.
     refs: Vec<(Slot, u32)>,
 }
 
@@ -55,7 +55,7 @@ impl Entry {
 }
 
 /// # Invariants
-/// `by_file` has one entry for each in `by_id`, by its file; each in `by_id` has references.
+/// `by_id` and `by_file` list the same files, and each has at least one reference.
 #[derive(Default)]
 struct Inner {
     by_id: Map<u64, Entry>,
@@ -63,7 +63,7 @@ struct Inner {
 }
 
 impl Inner {
-    /// Gives references back, and takes the entry out if it was the last.
+    /// Drops references. If none is left, removes the entry and returns it.
     fn give(&mut self, id: u64, slot: Slot, count: u32) -> Option<Entry> {
         let entry = self.by_id.get_mut(id)?;
         entry.give(slot, count);
@@ -75,7 +75,7 @@ impl Inner {
     }
 }
 
-/// Numbers to files.
+/// The served files by their IDs, which are random and never 0.
 pub(super) struct Table {
     inner: Mutex<Inner>,
 }
@@ -85,7 +85,6 @@ impl Table {
         Ok(Self { inner: Mutex::new(lock_class!(c"holon-files"), Inner::default())? })
     }
 
-    /// Files in it.
     pub(super) fn len(&self) -> u64 {
         self.inner.lock().by_id.len() as u64
     }
@@ -103,10 +102,10 @@ impl Table {
         Ok(())
     }
 
-    /// Makes a file available, with a reference for `user`. One file has one number.
+    /// Serves a file, with a reference for `user`. A file that is already served keeps its ID.
     pub(super) fn add(&self, file: &FileRef, user: impl Into<Recipient>) -> Result<FileId> {
         let (mut inner, user) = (self.inner.lock(), user.into());
-        // The end of the session may already have been handled, and nobody would drop this one.
+        // The end of the session may already have been handled, so the reference would leak.
         if user.has_ended() {
             return Err(Errno::EIO);
         }
@@ -139,7 +138,7 @@ impl Table {
         entry.take(slot).map(|()| Arc::clone(&entry.object))
     }
 
-    /// Drops references of `user`. Those of a session that has ended are left to `give_next`.
+    /// Drops references of `user`. Those of an ended session are left to [`Self::release_next`].
     pub(super) fn give(&self, id: FileId, user: impl Into<Recipient>, count: u32) {
         let (mut inner, user) = (self.inner.lock(), user.into());
         let gone = if user.has_ended() { None } else { inner.give(id.0, user.slot(), count) };
@@ -156,12 +155,12 @@ impl Table {
         Some(Arc::clone(&entry.object))
     }
 
-    /// The file with a number.
     pub(super) fn get(&self, id: u64) -> Option<Arc<Object>> {
         self.inner.lock().by_id.get(id).map(|entry| Arc::clone(&entry.object))
     }
 
-    /// Ends all references of a node to the next file that it has, and gives that with its number.
+    /// Drops all of a node's references to its first file with an ID above `last`, and returns
+    /// that.
     pub(super) fn give_next(&self, slot: Slot, last: u64) -> Option<(u64, Arc<Object>)> {
         let mut inner = self.inner.lock();
         let of_node = |entry: &Entry| entry.refs.iter().any(|(holder, _)| *holder == slot);

@@ -1,22 +1,22 @@
-//! Remote files and the file tree. Numbers 0x60 to 0x7f.
+//! The ioctls for remote files and holonfs, with the numbers 0x60 to 0x7f.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::number::{iow, iowr};
 
-/// Takes and fills a [`FileOpen`]: a descriptor for a file that stands on another node, or, where
-/// it is this node's own, for that very file. For the helper of a restore.
+/// Opens the file that a [`FileOpen`] names, for a restore helper. The descriptor refers to the
+/// file itself on its holder, and to a proxy file on any other node.
 pub const FILE_OPEN: u32 = iowr::<FileOpen>(0x60);
-/// Takes and fills a [`FileExport`]: makes an open file of the caller available to other nodes,
-/// until the device file that this was asked on is closed. For tests and tools.
+/// Makes the open file in a [`FileExport`] available to other nodes, until this descriptor of the
+/// device is closed. For tests and tools.
 pub const FILE_EXPORT: u32 = iowr::<FileExport>(0x61);
-/// Takes a [`TreeServe`]: other nodes may mount what the caller sees as a job's tree, until the
-/// device file that this was asked on is closed. For the job's init at its home.
+/// Exports the caller's root directory as that of the job in an [`FsServe`], until this descriptor
+/// of the device is closed. For the job's init on its home.
 pub const TREE_SERVE: u32 = iow::<TreeServe>(0x62);
-/// The type of file system that they mount then, from the source `SLOT:JOB`.
+/// The file system type with which other nodes mount an export. The source is `SLOT:JOB`.
 pub const TREE_TYPE: &str = "holonfs";
 
-/// Whose tree.
+/// The argument of [`FS_SERVE`].
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct TreeServe {
@@ -26,15 +26,15 @@ pub struct TreeServe {
     pub reserved: u32,
 }
 
-/// Which file to open, and as what.
+/// The argument of [`FILE_OPEN`].
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct FileOpen {
-    /// Node where the file stands.
+    /// The node that holds the file.
     pub slot: u32,
-    /// `O_*`: access mode and status flags; others are ignored. For this node's own files ignored.
+    /// The access mode and status flags (`O_*`) of the proxy file. Other flags are ignored.
     pub flags: u32,
-    /// The file's number there.
+    /// The file's ID on its holder.
     pub file: u64,
     /// Out: the descriptor, close-on-exec clear.
     pub fd: i32,
@@ -42,14 +42,14 @@ pub struct FileOpen {
     pub reserved: u32,
 }
 
-/// An open file and the number that it got.
+/// The argument of [`FILE_EXPORT`].
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct FileExport {
     /// The caller's descriptor.
     pub fd: i32,
-    /// Out: node where the file stands; not this one if it is a remote file already.
+    /// Out: the node that holds the file. For a proxy file, that is another node.
     pub slot: u32,
-    /// Out: the file's number there.
+    /// Out: the file's ID on its holder.
     pub file: u64,
 }

@@ -1,4 +1,4 @@
-//! The rules for leases, which the protocol calls *grants*.
+//! The rules for leases.
 //!
 //! A node may cache a file while it holds a lease on it. The home ends a lease with a recall (see
 //! [`super::recall`]). Independently of that, a node uses its leases only for one *term* after it
@@ -34,7 +34,7 @@ impl Borrower {
 
 const RECENT: usize = 64;
 
-/// The latest recalls of a view. A recall can overtake the reply that grants the lease.
+/// The latest recalls of a mount. A recall can overtake the reply that grants the lease.
 #[derive(Debug)]
 pub struct Recent {
     handles: [u64; RECENT],
@@ -56,7 +56,7 @@ impl Recent {
         self.count += 1;
     }
 
-    /// The current position, to be saved before a request and passed to [`Self::spares`].
+    /// The current position, to be saved before a request and passed to [`Self::is_unrecalled`].
     #[must_use]
     pub fn mark(&self) -> usize {
         self.count

@@ -1,5 +1,5 @@
-//! The rules of holonfs: how long a node may use its cache ([`grant`]), how the home invalidates it
-//! ([`recall`]), which credentials a node may use ([`rights`]), and cached directories
+//! The rules of holonfs: how long a node may use its cache ([`lease`]), how the home invalidates it
+//! ([`recall`]), which credentials a node may use ([`credentials`]), and cached directories
 //! ([`listing`]).
 
 pub mod lease;

@@ -1,14 +1,14 @@
 //! The home's record of the recalls that one node has not acknowledged yet.
 //!
-//! A process that changes a file waits for the recalls of that file alone, so a view with much to
+//! A process that changes a file waits for the recalls of that file alone, so a client with much to
 //! write back delays nobody who uses other files. A recall has a mandatory part (the lease ends,
 //! and cached pages are written back and dropped) and an advisory part (a renamed file gets its new
 //! name, inotify events are raised).
 //!
-//! The mandatory part never times out by itself. It ends with a receipt, or when the view is
+//! The mandatory part never times out by itself. It ends with an ack, or when the export is
 //! fenced: its session ends, or the home revokes it and fails its later requests. The advisory part
 //! is awaited for one term at most. It cannot expose stale data, and the node may need directory
-//! locks for it that are held by callers who are themselves waiting for a receipt.
+//! locks for it that are held by callers who are themselves waiting for an ack.
 
 use alloc::{collections::TryReserveError, vec::Vec};
 
@@ -22,11 +22,11 @@ const ADVISORY: u64 = Recall::MOVED | Recall::EVENTS;
 /// The file and lease holder to which a recall applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subject {
-    /// The view that holds the lease.
+    /// The export that holds the lease.
     pub view: u64,
-    /// The file's handle in that view.
+    /// The file's handle in that export.
     pub handle: u64,
-    /// Identifies the file at home. It is the same in all views.
+    /// Identifies the file at home. It is the same in all exports.
     pub file: u64,
 }
 
@@ -34,7 +34,7 @@ pub struct Subject {
 struct Pending {
     subject: Subject,
     number: u64,
-    /// The work that is not acknowledged yet: flags of [`Recall`], and [`Receipt::LEASES`].
+    /// The work that is not acknowledged yet: flags of [`Recall`], and [`Ack::LEASES`].
     flags: u64,
     sent: Instant,
     /// When the recall was first sent, or last reported as overdue.
@@ -69,7 +69,7 @@ pub struct Lender {
 }
 
 impl Lender {
-    /// Reserves capacity, so that [`Lender::recall`] seldom has to allocate.
+    /// Reserves capacity, so that [`PendingRecalls::recall`] seldom has to allocate.
     ///
     /// # Errors
     /// Allocation failed.
@@ -78,7 +78,7 @@ impl Lender {
     }
 
     /// Records a recall and returns the message to send. If that is lost, the node notices the gap
-    /// at the next number, and [`Lender::repeat`] sends it again.
+    /// at the next number, and [`PendingRecalls::retransmit`] sends it again.
     ///
     /// # Errors
     /// No memory. The caller must then fence the node.
@@ -95,7 +95,7 @@ impl Lender {
         let mut new =
             Pending { subject, number: self.sent, flags, sent: now, progress: now, is_late: false };
         let message = new.message();
-        // A view that is already late costs one wait, not one for each change.
+        // A client that is already late costs one wait, not one for each change.
         if is_late {
             new.flags &= !ADVISORY;
         }
@@ -123,7 +123,7 @@ impl Lender {
         self.pending.is_empty()
     }
 
-    /// Handles a receipt.
+    /// Handles an ack.
     pub fn receipt(&mut self, receipt: &Receipt) {
         let (number, flags) = (receipt.number.get(), receipt.flags.get());
         if number > self.sent {
@@ -134,7 +134,7 @@ impl Lender {
             if it.subject.view == receipt.view.get() {
                 let is_same_file = it.subject.handle == receipt.handle.get();
                 it.flags &= !(flags & if is_same_file { u64::MAX } else { Recall::EVENTS });
-                // The view is known, so the receipt is from this session, and the node has ended
+                // The export is known, so the ack is from this session, and the node has ended
                 // the leases before it began any other work.
                 received = number;
             }
@@ -149,20 +149,20 @@ impl Lender {
         });
     }
 
-    /// Drops all recalls at the end of the session, which fences all views of the node.
+    /// Drops all recalls at the end of the session, which fences all exports of the node.
     pub fn lost(&mut self) {
         self.received = self.sent;
         self.pending.clear();
     }
 
-    /// Drops the recalls of a view that has ended or was revoked.
+    /// Drops the recalls of an export that has ended or was revoked.
     pub fn forget(&mut self, view: u64) {
         self.pending.retain(|it| it.subject.view != view);
     }
 
     /// Whether the process that changed something still has to wait for one of the recalls up to
     /// `last`. If this node requested the change, it receives the recalls before the reply, so the
-    /// end of a lease needs no receipt.
+    /// end of a lease needs no ack.
     pub fn blocks(&self, last: u64, has_asked: bool, is_meant: impl Fn(Subject) -> bool) -> bool {
         let ignored = if has_asked { Receipt::LEASES } else { 0 };
         self.pending.iter().take_while(|it| it.number <= last).any(|it| {
@@ -171,7 +171,7 @@ impl Lender {
         })
     }
 
-    /// Sends again the recalls that have been without a receipt for a term, and stops waiting for
+    /// Sends again the recalls that have been without an ack for a term, and stops waiting for
     /// their advisory parts. Returns how many waits ended that way.
     pub fn repeat(&mut self, now: Instant, term: Duration, mut send: impl FnMut(Recall)) -> u64 {
         let mut late = 0;
@@ -187,7 +187,7 @@ impl Lender {
     }
 
     /// Returns a recall whose mandatory part has been pending for `limit`. The caller revokes its
-    /// view unless it can see progress. The same recall is reported again after another `limit`.
+    /// export unless it can see progress. The same recall is reported again after another `limit`.
     pub fn overdue(&mut self, now: Instant, limit: Duration) -> Option<Subject> {
         let mut mandatory = self.pending.iter_mut().filter(|it| it.is_mandatory());
         let found = mandatory.find(|it| now.since(it.progress) >= limit)?;

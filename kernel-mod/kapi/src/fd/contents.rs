@@ -1,4 +1,4 @@
-//! What is in pipes and in shared memory.
+//! Reads and restores the contents of pipes and of anonymous shared memory.
 
 use rust_alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl FileRef {
-    /// What it is an end of, if that is an ordinary pipe without a name.
+    /// The state of its pipe, if it is an end of an ordinary anonymous pipe.
     pub fn pipe(&self) -> Option<raw::kpi_pipe> {
         let mut pipe = raw::kpi_pipe::default();
         // SAFETY: a live file; a writable structure.
@@ -35,9 +35,9 @@ impl FileRef {
         end.ok_or_else(|| Errno::from_code(err.into()))
     }
 
-    /// What is in its pipe, and stays there. `EBUSY` if that is in use.
+    /// Copies the data in its pipe without consuming it. `EBUSY` if the pipe is in use.
     pub fn peek_pipe(&self) -> Result<Vec<u8>> {
-        // SAFETY: a live file; so many bytes.
+        // SAFETY: a live file; `to` is writable for its length.
         let peek =
             |to: &mut [u8]| unsafe { raw::kpi_pipe_peek(self.as_raw(), to.as_mut_ptr(), to.len()) };
         let mut bytes = zeroed_vec(Errno::check_len(peek(&mut []))?)?;
@@ -47,7 +47,7 @@ impl FileRef {
         }
     }
 
-    /// One more end of its pipe, whoever owns that.
+    /// Opens another end of its pipe, without a permission check.
     pub fn open_pipe(&self, flags: u32) -> Result<Self> {
         let mut err = 0;
         // SAFETY: a live file; the result is a reference.
@@ -67,7 +67,7 @@ impl FileRef {
         unsafe { raw::kpi_pipe_owner_set(self.as_raw(), user, group, mode) }
     }
 
-    /// Another open of a regular file, which allows what this one does.
+    /// Reopens a regular file with the same access mode and credentials.
     pub fn open_again(&self) -> Result<Self> {
         let mut err = 0;
         // SAFETY: a live file; the result is a reference.
@@ -75,30 +75,30 @@ impl FileRef {
         file.ok_or_else(|| Errno::from_code(err.into()))
     }
 
-    /// Puts bytes into its pipe, whichever end it is.
+    /// Writes to its pipe, even if this is the read end.
     pub fn fill_pipe(&self, bytes: &[u8]) -> Result {
-        // SAFETY: a live file; so many bytes.
+        // SAFETY: a live file; `bytes` is readable for its length.
         Errno::check(unsafe { raw::kpi_pipe_fill(self.as_raw(), bytes.as_ptr(), bytes.len()) })
             .map(drop)
     }
 
-    /// Whether it is shared memory that no name and no other open file leads to.
+    /// Whether it is shared memory that has no name and no other open file.
     pub fn is_segment(&self) -> bool {
         // SAFETY: a live file.
         unsafe { raw::kpi_is_segment(self.as_raw()) }
     }
 
-    /// The first bytes of such memory.
+    /// Reads the first `len` bytes of a shared memory segment.
     pub fn read_segment(&self, len: usize) -> Result<Vec<u8>> {
         let mut bytes = zeroed_vec(len)?;
-        // SAFETY: a live file; so many bytes.
+        // SAFETY: a live file; `bytes` is writable for `len` bytes.
         Errno::check(unsafe { raw::kpi_segment_read(self.as_raw(), bytes.as_mut_ptr(), len) })?;
         Ok(bytes)
     }
 
-    /// Writes into such memory, never beyond its end.
+    /// Writes to a shared memory segment. `EINVAL` if that would extend it.
     pub fn write_segment(&self, offset: u32, bytes: &[u8]) -> Result {
-        // SAFETY: a live file; so many bytes.
+        // SAFETY: a live file; `bytes` is readable for its length.
         Errno::check(unsafe {
             raw::kpi_segment_write(self.as_raw(), offset.into(), bytes.as_ptr(), bytes.len())
         })
@@ -107,9 +107,9 @@ impl FileRef {
 }
 
 impl Own {
-    /// Makes anonymous shared memory.
+    /// Creates an anonymous shared memory segment.
     pub fn make_segment(&self, len: usize) -> Result<FileRef> {
-        // SAFETY: own context; the result is a reference.
+        // SAFETY: called in the current task's context; the result is a new reference.
         unsafe { FileRef::from_raw(raw::kpi_segment_make(len as u64)) }.ok_or(Errno::ENOMEM)
     }
 }

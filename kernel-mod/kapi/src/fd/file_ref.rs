@@ -41,7 +41,7 @@ unsafe impl Sync for FileRef {}
 
 impl FileRef {
     /// # Safety
-    /// `raw` is null or comes with a reference that is given up.
+    /// `raw` is null, or the caller transfers one reference to it.
     pub(crate) unsafe fn from_raw(raw: *mut raw::kpi_file) -> Option<Self> {
         NonNull::new(raw).map(Self)
     }
@@ -77,7 +77,7 @@ impl FileRef {
         file.ok_or_else(|| Errno::from_code(err.into()))
     }
 
-    /// What it is.
+    /// Its type, flags and identity.
     pub fn info(&self) -> FileInfo {
         let mut info = FileInfo::default();
         // SAFETY: a live file, a writable structure.
@@ -85,7 +85,7 @@ impl FileRef {
         info
     }
 
-    /// What tells it from another file that has its path by now. No server is asked.
+    /// Its inode number and birth time, from cached attributes only.
     pub fn inode(&self) -> Result<Inode> {
         let mut inode = Inode::default();
         // SAFETY: a live file, a writable structure.
@@ -93,9 +93,8 @@ impl FileRef {
         Ok(inode)
     }
 
-    /// Whether a task gets this very file by the file's path, and may use it so (`MAY_*`), with the
-    /// rights that it has now. An error says why not. The file's server is asked, unless what this
-    /// node knows is fresh enough.
+    /// Checks that the file's path still leads `task` to this file, and that the task's current
+    /// credentials permit the access `may` (`MAY_*`).
     pub fn found_by(&self, task: &Task, may: u32, fresh: Fresh) -> Result {
         let ask = fresh == Fresh::Now;
         // SAFETY: a live file and a live task.
@@ -103,7 +102,7 @@ impl FileRef {
         Errno::check(rc).map(drop)
     }
 
-    /// Its path as the caller's root shows it; that of an unlinked one ends in " (deleted)".
+    /// Its path relative to the caller's root. That of an unlinked file ends in " (deleted)".
     pub fn path(&self) -> Result<Vec<u8>> {
         // A move asks for the path of every mapping, also during the freeze.
         const USUAL_LEN_MAX: usize = 256;
@@ -121,7 +120,7 @@ impl FileRef {
         Ok(path)
     }
 
-    /// The last component of its path: for anonymous inodes what they are.
+    /// The last component of its path. For an anonymous inode that is its type, as in `[eventfd]`.
     pub fn name(&self) -> [u8; 64] {
         let mut name = [0; 64];
         // SAFETY: a live file, a buffer of that length.
@@ -141,7 +140,7 @@ impl FileRef {
         unsafe { raw::kpi_file_read_ahead(self.as_raw(), pos, len) }
     }
 
-    /// Gives it those of the `O_*` flags that `fcntl` can change.
+    /// Sets the status flags `O_APPEND`, `O_NONBLOCK` and `O_NOATIME`, and ignores other flags.
     pub fn set_flags(&self, flags: u32) {
         /// `O_APPEND`, `O_NONBLOCK`, `O_NOATIME`.
         const CHANGEABLE: u32 = 0o2000 | 0o4000 | 0o1_000_000;
@@ -149,7 +148,7 @@ impl FileRef {
         unsafe { raw::kpi_file_flags_set(self.as_raw(), CHANGEABLE, flags) }
     }
 
-    /// A number that the files of one inode share, and that means nothing else.
+    /// The address of its inode, for comparison only.
     pub fn inode_identity(&self) -> usize {
         // SAFETY: a live file.
         unsafe { raw::kpi_file_inode_id(self.as_raw()) as usize }
@@ -167,7 +166,7 @@ impl FileRef {
         unsafe { raw::kpi_file_writable_mappings(self.as_raw()) }
     }
 
-    /// A number that equal files share and that means nothing else.
+    /// The address of the open file, for comparison only.
     pub fn identity(&self) -> usize {
         self.as_raw() as usize
     }

@@ -1,4 +1,4 @@
-//! What an open file is, single steps on it that never wait, and being told when it changes.
+//! Serving a file to other nodes: its attributes, non-blocking I/O, and change notification.
 
 use core::ptr::NonNull;
 
@@ -11,18 +11,18 @@ use crate::{
     raw, Global,
 };
 
-/// Longest name of a file.
+/// The maximum length of a path.
 const NAME_LEN_MAX: usize = raw::KPI_FILE_NAME_LEN_MAX as usize;
-/// Bytes of the longest ioctl argument that steps know.
+/// The size of the largest argument of a forwarded ioctl.
 pub const IOCTL_LEN_MAX: usize = raw::KPI_IOCTL_LEN_MAX as usize;
 
-/// What stands behind an open file. The numbers are those of the seam, and may go over the wire.
+/// The type of an open file. The numbers are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Kind {
     /// A regular file with a name.
     Regular = raw::KPI_FILE_REGULAR,
-    /// A regular file whose name is gone.
+    /// A regular file that has been unlinked.
     Deleted = raw::KPI_FILE_DELETED,
     /// A directory.
     Directory = raw::KPI_FILE_DIR,
@@ -38,9 +38,9 @@ pub enum Kind {
     Block = raw::KPI_FILE_BLOCK,
     /// A socket.
     Socket = raw::KPI_FILE_SOCKET,
-    /// Something without a file: eventfd, epoll and the like.
+    /// An anonymous inode, such as an eventfd or an epoll instance.
     Anonymous = raw::KPI_FILE_ANON,
-    /// A file of ours: it stands on another node.
+    /// A proxy for a file on another node.
     Remote = raw::KPI_FILE_OURS,
 }
 
@@ -70,36 +70,36 @@ impl Kind {
     }
 }
 
-/// What is known about an open file.
+/// The attributes of an open file.
 #[derive(Clone, Copy, Debug)]
 pub struct Info {
-    /// What stands behind it.
+    /// Its type.
     pub kind: Kind,
     /// `O_*` of the open file.
     pub flags: u32,
-    /// It was opened to be read.
+    /// It is open for reading.
     pub readable: bool,
-    /// It was opened to be written.
+    /// It is open for writing.
     pub writable: bool,
-    /// Single steps are possible, here or where it stands, so other nodes can have it.
+    /// Its holder can perform non-blocking I/O on it, so other nodes can use it.
     pub steps: bool,
     /// `st_mode`.
     pub mode: u32,
-    /// Owner, as in the first user namespace.
+    /// The owner, in the initial user namespace.
     pub uid: u32,
-    /// Group, as in the first user namespace.
+    /// The group, in the initial user namespace.
     pub gid: u32,
-    /// Device that it is, in the kernel's 32-bit coding.
+    /// `st_rdev`, in the kernel's 32-bit encoding.
     pub rdev: u32,
-    /// Device that it is on, in the same coding.
+    /// `st_dev`, in the same encoding.
     pub dev: u32,
-    /// Names that it has.
+    /// The link count.
     pub nlink: u32,
-    /// Preferred size of requests.
+    /// The preferred I/O size.
     pub blksize: u32,
     /// Inode number.
     pub ino: u64,
-    /// Bytes in it.
+    /// The size in bytes.
     pub size: i64,
     /// The open file's position.
     pub pos: i64,
@@ -180,7 +180,7 @@ pub enum IoctlArg {
     Out(usize),
 }
 
-/// How this ioctl uses its argument; `None` if steps do not know it.
+/// How this ioctl uses its argument, or `None` if it is not forwarded.
 pub fn ioctl_arg(cmd: u32) -> Option<IoctlArg> {
     let mut len = 0;
     // SAFETY: `len` is writable.
@@ -199,7 +199,7 @@ impl FileRef {
         Errno::check(unsafe { raw::kpi_file_install(self.as_raw(), flags) })
     }
 
-    /// What it is, in full.
+    /// The attributes that a proxy for it needs.
     pub fn describe(&self) -> Info {
         let mut info = raw::kpi_file_info::default();
         // SAFETY: a live file; `info` is writable.
@@ -216,7 +216,7 @@ impl FileRef {
         Ok(name)
     }
 
-    /// One read that never waits for the other side: `EAGAIN`. In kernel threads only.
+    /// Reads, or fails with `EAGAIN` instead of waiting for a writer. Only for kernel threads.
     pub fn step_read(&self, to: &mut [u8], at: At) -> Result<usize> {
         let at = at.raw()?;
         // SAFETY: a live file; `to` is writable for its length.
@@ -225,7 +225,7 @@ impl FileRef {
         })
     }
 
-    /// One write that never waits for the other side: `EAGAIN`. In kernel threads only.
+    /// Writes, or fails with `EAGAIN` instead of waiting for a reader. Only for kernel threads.
     pub fn step_write(&self, from: &[u8], at: At) -> Result<usize> {
         let at = at.raw()?;
         // SAFETY: a live file; `from` is readable for its length.
@@ -234,7 +234,7 @@ impl FileRef {
         })
     }
 
-    /// What it is ready for, `EPOLL*`.
+    /// The `EPOLL*` events that are ready.
     pub fn step_poll(&self) -> u32 {
         // SAFETY: a live file.
         unsafe { raw::kpi_step_poll(self.as_raw()) }
@@ -247,19 +247,19 @@ impl FileRef {
         Errno::check_len(pos).map(|pos| pos as u64)
     }
 
-    /// Writes to disk what is not there yet.
+    /// As `fsync` or `fdatasync`.
     pub fn step_fsync(&self, data_only: bool) -> Result {
         // SAFETY: a live file.
         Errno::check(unsafe { raw::kpi_step_fsync(self.as_raw(), data_only) }).map(drop)
     }
 
-    /// How long a read without data waits, in ms; `None`: for ever.
+    /// A terminal's `VTIME` timeout for a read without data. `None` if a read waits indefinitely.
     pub fn read_patience_ms(&self) -> Option<u64> {
         // SAFETY: a live file.
         u64::try_from(unsafe { raw::kpi_step_read_patience(self.as_raw()) }).ok()
     }
 
-    /// Carries out an ioctl that [`ioctl_arg`] knows; `buffer` is its argument and its result.
+    /// Executes an ioctl that [`ioctl_arg`] knows. `buffer` holds its argument and its result.
     pub fn step_ioctl(&self, cmd: u32, arg: u64, buffer: &mut [u8; IOCTL_LEN_MAX]) -> Result<u64> {
         // SAFETY: a live file; the buffer is as long as any argument.
         let rc = unsafe { raw::kpi_step_ioctl(self.as_raw(), cmd, arg, buffer.as_mut_ptr()) };
@@ -269,30 +269,30 @@ impl FileRef {
 
 static HANDLER: Global<fn(u64)> = Global::new();
 
-/// The worker threads that run watches' handlers; dropping it runs what is queued to its end.
+/// The workqueues that run the handler of all watches. Dropping this flushes them.
 pub struct Watching(());
 
 impl Watching {
-    /// Starts them. `handler` gets the number of a watch that was kicked or whose file changed, and
-    /// never runs twice at the same time for one watch. Only one handler can be set.
+    /// Creates the workqueues, once. `handler` gets the ID of a watch that was kicked or whose file
+    /// has changed, and never runs concurrently for the same watch.
     pub fn start(handler: fn(u64)) -> Result<Self> {
         HANDLER.set(handler)?;
-        // SAFETY: called once, by the line above.
+        // SAFETY: the line above fails on any call but the first.
         Errno::check(unsafe { raw::kpi_watch_init() }).map(|_| Self(()))
     }
 }
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        // SAFETY: started; who drops this has dropped all watches.
+        // SAFETY: the workqueues exist, and the owner has dropped all watches.
         unsafe { raw::kpi_watch_exit() }
     }
 }
 
-/// Runs the handler when a file changed. Keeps the file.
+/// Runs the handler when a file changes. Holds a reference to the file.
 ///
 /// # Invariants
-/// `raw` is a live watch that only this value knows.
+/// `raw` is a live watch that this value owns.
 pub struct Watch {
     raw: NonNull<raw::kpi_watch>,
 }
@@ -303,7 +303,7 @@ unsafe impl Send for Watch {}
 unsafe impl Sync for Watch {}
 
 impl Watch {
-    /// Of `file`; the handler gets `id`.
+    /// Watches `file`. The handler is called with `id`.
     pub fn new(file: &FileRef, id: u64) -> Result<Self> {
         // SAFETY: a live file; the watch takes a reference of its own.
         let raw = NonNull::new(unsafe { raw::kpi_watch_new(file.as_raw(), id) });
@@ -316,14 +316,14 @@ impl Watch {
         unsafe { raw::kpi_watch_kick(self.raw.as_ptr()) }
     }
 
-    /// Runs the handler after a while; only the last such call counts.
+    /// Runs the handler after a delay, which replaces any earlier one.
     pub fn kick_after_ms(&self, delay_ms: u32) {
         // SAFETY: a live watch.
         unsafe { raw::kpi_watch_kick_after(self.raw.as_ptr(), delay_ms) }
     }
 
-    /// Runs the handler once at the next change: look at the file after this. True if it changed
-    /// since the watch was armed last. In the handler only.
+    /// Requests one run of the handler at the next change. Poll the file afterwards, so that no
+    /// change is missed. Returns whether it has changed since the last call. Only for the handler.
     pub fn arm(&self) -> bool {
         // SAFETY: a live watch; the handler does not run twice at the same time.
         unsafe { raw::kpi_watch_arm(self.raw.as_ptr()) }
@@ -332,7 +332,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        // SAFETY: a live watch, given up; it ends in a worker.
+        // SAFETY: a live watch that is not used again. A worker frees it.
         unsafe { raw::kpi_watch_free(self.raw.as_ptr()) }
     }
 }

@@ -1,4 +1,4 @@
-//! Files of ours: open files whose operations are the module's.
+//! Proxy files: open files whose operations the module forwards to another node.
 
 use core::{
     ffi::{c_void, CStr},
@@ -22,33 +22,33 @@ use crate::{
     wait::WaitQueue,
 };
 
-/// What an open file of ours does. Dropped after its last user closed it.
+/// The operations of a proxy file. The implementation is dropped after the last close.
 pub trait Operations: Send + Sync {
     /// Reads into the program's memory.
     fn read(&self, to: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize>;
-    /// Writes what is in the program's memory.
+    /// Writes from the program's memory.
     fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize>;
-    /// Registers with the queue that tells of changes, and says what is ready (`EPOLL*`).
+    /// Registers the file's wait queue in `table`, and returns the `EPOLL*` events that are ready.
     fn poll(&self, table: &PollTable<'_>, events: u32) -> u32;
-    /// A control call.
+    /// Executes an ioctl.
     fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64>;
     /// Moves the position.
     fn llseek(&self, offset: i64, whence: u32) -> Result<u64>;
-    /// Writes to disk what is not there yet.
+    /// As `fsync` or `fdatasync`.
     fn fsync(&self, data_only: bool) -> Result;
-    /// What it is now.
+    /// Its attributes.
     fn stat(&self) -> Result<Info>;
     /// An operation on a socket.
     fn socket_call(&self, call: socket::Call<'_>) -> Result<socket::Outcome>;
-    /// Gives the file up ahead of the drop, and waits until its node knows that.
+    /// Releases the remote file before the drop, and waits until its holder has handled that.
     fn close_and_wait(&self);
     /// Records the job that uses it.
     fn set_job(&self, job: u32);
-    /// The slot where it stands and its number there.
+    /// The holder's slot, and the file's ID there.
     fn place(&self) -> (u32, u64);
 }
 
-/// The memory that a read fills or a write empties, from its beginning on.
+/// The buffers of a read or write: an `iov_iter`, which advances with each copy.
 #[repr(transparent)]
 pub struct Buffers<'a> {
     raw: NonNull<raw::kpi_iter>,
@@ -67,13 +67,13 @@ impl Buffers<'_> {
         self.len() == 0
     }
 
-    /// Copies into it; how many bytes went in.
+    /// Copies data into the buffers, and returns the number of bytes copied.
     pub fn put(&mut self, from: &[u8]) -> usize {
         // SAFETY: the iterator of the running call; `from` is readable for its length.
         unsafe { raw::kpi_iter_put(self.raw.as_ptr(), from.as_ptr(), from.len()) }
     }
 
-    /// Copies out of it; how many bytes came.
+    /// Copies data out of the buffers, and returns the number of bytes copied.
     pub fn take(&mut self, to: &mut [u8]) -> usize {
         // SAFETY: the iterator of the running call; `to` is writable for its length.
         unsafe { raw::kpi_iter_take(self.raw.as_ptr(), to.as_mut_ptr(), to.len()) }
@@ -82,7 +82,7 @@ impl Buffers<'_> {
 
 type Stored = Arc<dyn Operations>;
 
-/// A new open file of ours that looks like `info` and `name` in `/proc` and to stat.
+/// Creates a proxy file that shows `info` in `stat` and `name` in `/proc`.
 pub fn create(operations: Stored, info: &Info, name: &CStr, flags: u32) -> Result<FileRef> {
     let ctx: *mut Stored = Box::into_raw(boxed(operations)?);
     let info = info.to_raw();
@@ -96,21 +96,21 @@ pub fn create(operations: Stored, info: &Info, name: &CStr, flags: u32) -> Resul
     unsafe { FileRef::from_raw(out) }.ok_or(Errno::EIO)
 }
 
-/// The operations of a file of ours; `None` for any other file.
+/// The operations of a proxy file, or `None` for any other file.
 pub fn operations_of(file: &FileRef) -> Option<&dyn Operations> {
     // SAFETY: a live file.
     let ctx = unsafe { raw::kpi_rfile_ctx(file.as_raw()) };
-    // SAFETY: what `create` gave it, alive as long as the file.
+    // SAFETY: `ctx` is from `create`, and lives as long as the file.
     (!ctx.is_null()).then(|| unsafe { stored(ctx) })
 }
 
-/// Wakes those who poll, with what became ready (`EPOLL*`).
+/// Wakes the pollers that wait for any of these `EPOLL*` events.
 pub fn wake_poll(queue: &WaitQueue, events: u32) {
     // SAFETY: a live queue.
     unsafe { raw::kpi_waitq_wake_poll(queue.as_raw(), events) }
 }
 
-/// The signal for who writes where nobody reads, to the calling task.
+/// Sends `SIGPIPE` to the calling task.
 pub fn sigpipe() {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_sigpipe() }
@@ -238,7 +238,7 @@ unsafe extern "C" fn kapi_rfile_ident(ctx: *mut c_void, slot: *mut u32, id: *mut
 }
 
 /// # Safety
-/// `ctx` is from `create` and is given up.
+/// `ctx` is from `create`, and is not used again.
 #[no_mangle]
 unsafe extern "C" fn kapi_rfile_release(ctx: *mut c_void) {
     // SAFETY: by the function's contract.

@@ -1,4 +1,5 @@
-//! The safe interface to the VFS side of holonfs. The module implements [`Node`] and [`Open`].
+//! The safe interface to the VFS side of holonfs. The module implements [`InodeOps`] and
+//! [`FileOps`].
 
 pub mod content;
 pub(crate) mod entry;
@@ -8,7 +9,7 @@ use core::{marker::PhantomData, ptr::NonNull};
 use rust_alloc::{boxed::Box, vec::Vec};
 use spin::Once;
 
-/// What `statx` says, and flags.
+/// The attributes that `statx` returns, and the `KPI_ATTR_*` flags.
 pub use crate::raw::kpi_attr as Attr;
 /// Consecutive dirty pages that travel in one message.
 pub use crate::raw::kpi_page_run as PageRun;
@@ -20,7 +21,7 @@ use crate::{
     Mutex,
 };
 
-/// The most runs that [`Node::write_pages`] is given at once.
+/// The most runs that [`InodeOps::write_pages`] is given at once.
 pub const PAGE_RUNS_MAX: usize = raw::KPI_PAGE_RUNS_MAX as usize;
 
 /// The shims' numbers of operations and flags.
@@ -47,30 +48,30 @@ pub struct Call<'a> {
     pub code: u16,
     /// Its flags.
     pub flags: u32,
-    /// Its numbers.
+    /// Its numeric arguments.
     pub args: [u64; 4],
     /// A second handle.
     pub other: u64,
     /// A name.
     pub name: &'a [u8],
-    /// What goes with it.
+    /// Its input data.
     pub data: &'a [u8],
-    /// Where the answer's data go; the result is their length.
+    /// The buffer for the reply's data. The call returns the length written.
     pub out: &'a mut [u8],
 }
 
 /// The credentials that a file operation is checked against.
 #[derive(Clone, Copy)]
 pub struct Caller<'a> {
-    /// User for files.
+    /// The file system user ID.
     pub uid: u32,
-    /// Group for files.
+    /// The file system group ID.
     pub gid: u32,
-    /// Sorted.
+    /// The supplementary groups, sorted.
     pub groups: &'a [u32],
     /// Effective capabilities.
     pub caps: u64,
-    /// Of new files.
+    /// The umask for new files.
     pub umask: u16,
 }
 
@@ -90,14 +91,14 @@ impl Caller<'_> {
     }
 }
 
-/// Shows the calling task's rights; none for a thread of the kernel.
+/// Calls a function with the current task's credentials, or with `None` in a kernel thread.
 pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
     let mut found = raw::kpi_caller::default();
     // SAFETY: a writable structure.
     if !unsafe { raw::kpi_tree_caller(&raw mut found) } {
         return look(None);
     }
-    // SAFETY: they are part of the task's credentials, which only an `Own` could change.
+    // SAFETY: the groups are part of the task's credentials, which only a `CurrentTask` can change.
     let groups = unsafe { core::slice::from_raw_parts(found.groups, found.groups_count as usize) };
     let raw::kpi_caller { uid, gid, caps, umask, .. } = found;
     look(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
@@ -105,39 +106,39 @@ pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
 
 /// The implementation of an inode. Its drop and the first seven methods may run in any context.
 pub trait Node: Send + Sync {
-    /// Tells it from all others of its tree; not 0.
+    /// Its handle, which is unique within the mount and never 0.
     fn handle(&self) -> u64;
-    /// A number that no other grant has; 0: there is none.
+    /// The unique number of its current lease, or 0 if there is none.
     fn grant(&self) -> u64;
-    /// The same, or one under which only its mode, owners and flags are as at home.
+    /// The same, or else the number of a lease that covers only its mode, owner and flags.
     fn rights(&self) -> u64;
-    /// Pages from before this last changed are old.
+    /// A count of its recalls. Pages that were cached before the last increment are stale.
     fn recalls(&self) -> u64;
-    /// Whether grants of its tree may be used now.
+    /// Whether the mount's leases are within their term.
     fn is_in_term(&self) -> bool;
-    /// The last that is known.
+    /// The cached attributes.
     fn attr(&self) -> Attr;
     /// After how long without progress a killed process stops waiting for writeback.
     fn stall_ns(&self) -> u64;
-    /// Learns of all recalls until now.
+    /// Starts a new term with a round trip, which also delivers all earlier recalls.
     fn renew(&self) -> Result;
     /// Waits for the closes that its mount has sent one-way. Fails only if the caller is killed.
     fn await_closes(&self) -> Result;
-    /// Where its tree's superblock is to be noted.
+    /// The superblock of its mount.
     fn mounted(&self) -> &Mounted;
-    /// The next handle of its tree that may have dirty pages, or 0.
+    /// The next handle in its mount that may have dirty pages, or 0.
     fn next_stored(&self, after: u64) -> u64;
-    /// Asks the home.
+    /// Executes an operation on the home.
     fn call(&self, call: Call<'_>) -> Result<u64>;
-    /// What a name in this directory leads to.
+    /// Looks up a name in this directory.
     fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn Node>>;
-    /// A regular file, and an open of it.
+    /// Creates and opens a regular file, or adopts one that is open on the home.
     fn create(&self, call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)>;
     /// Opens a file or directory.
     fn open(&self, call: Call<'_>) -> Result<Box<dyn Open>>;
-    /// Opens a named pipe or device: a file of [`crate::fd::proxy`].
+    /// Opens a named pipe or device, and returns a proxy file for it.
     fn stream(&self, call: Call<'_>) -> Result<FileRef>;
-    /// How often its handle was got: the caller has the home forget it.
+    /// Ends its lease and takes its lookup count, which the caller must return to the home.
     fn give_up(&self) -> u64;
     /// Sends dirty pages home, and sets the error of each run.
     fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>);
@@ -145,19 +146,19 @@ pub trait Node: Send + Sync {
 
 /// The implementation of an open file.
 pub trait Open: Send + Sync {
-    /// Asks the home.
+    /// Executes an operation on the home.
     fn call(&self, call: Call<'_>) -> Result<u64>;
     /// Makes its drop send the close without waiting for the reply.
     fn close_one_way(&mut self);
     /// Reads at home.
     fn read(&self, offset: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64>;
-    /// Writes at home, and moves the offset behind that.
+    /// Writes at home, and sets the offset to the end of the written data.
     fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64>;
-    /// Gives entries from a position on, and the position of the first that it did not give.
+    /// Emits the directory's entries from a position on, and returns the position to continue at.
     fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64>;
-    /// A number by which the home or another node takes it over.
+    /// Exports it as a remote file, and returns the ID with which any node can adopt it.
     fn export(&self) -> Result<u64>;
-    /// The processes that have its file mapped to store, unless it is written elsewhere too.
+    /// The processes with a shared writable mapping of its file, if no other node writes to it.
     fn sole_storers(&self) -> Result<Vec<Task>>;
     /// How many open files at home can write to its file.
     fn writers(&self) -> Result<u64>;
@@ -183,7 +184,7 @@ pub struct DirEntry<'a> {
     pub name: &'a [u8],
     /// Its inode's number.
     pub ino: u64,
-    /// Where it stands.
+    /// Its position in the directory.
     pub position: i64,
     /// `DT_*`.
     pub kind: u8,
@@ -193,7 +194,7 @@ pub struct DirEntry<'a> {
 pub struct Entries<'a>(NonNull<raw::dir_context>, PhantomData<&'a mut ()>);
 
 impl Entries<'_> {
-    /// Whether it had room for one more.
+    /// Appends an entry, or returns false if the buffer is full.
     pub fn put(&mut self, entry: &DirEntry<'_>) -> bool {
         let DirEntry { name, ino, position, kind } = *entry;
         let to = self.0.as_ptr();
@@ -204,13 +205,13 @@ impl Entries<'_> {
 
 /// An inotify event.
 pub struct Event<'a> {
-    /// That file.
+    /// The watched file or directory.
     pub handle: u64,
     /// `IN_*`.
     pub mask: u32,
-    /// Joins the halves of a rename.
+    /// Connects the two events of a rename.
     pub cookie: u32,
-    /// In that directory; or empty.
+    /// The name within the watched directory, or empty.
     pub name: &'a [u8],
 }
 
@@ -221,13 +222,13 @@ pub struct Super(NonNull<raw::super_block>);
 unsafe impl Send for Super {}
 
 impl Super {
-    /// Drops a file's old pages, and names of it that nobody uses.
+    /// Drops a file's stale pages and unused dentries.
     pub fn recalled(&self, handle: u64) {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_tree_recalled(self.0.as_ptr(), handle) }
     }
 
-    /// Whether pages of a file are being read, which [`Super::recalled`] would wait for.
+    /// Whether pages of a file are being read, which [`SuperBlock::invalidate`] would wait for.
     pub fn is_being_read(&self, handle: u64) -> bool {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_tree_is_being_read(self.0.as_ptr(), handle) }
@@ -266,7 +267,7 @@ impl Super {
         }
     }
 
-    /// Tells who watches.
+    /// Delivers an event to the inotify watches on this node.
     pub fn raise(&self, Event { handle, mask, cookie, name }: Event<'_>) {
         let block = self.0.as_ptr();
         // SAFETY: a live superblock; the name is readable for its length.
@@ -286,7 +287,7 @@ impl Super {
         Errno::check_len(unsafe { raw::kpi_tree_path(block, handle, out.as_mut_ptr(), out.len()) })
     }
 
-    /// Drops all that nobody uses.
+    /// Drops all unused dentries and their inodes.
     pub fn shrink(&self) {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_tree_shrink(self.0.as_ptr()) }
@@ -299,14 +300,14 @@ impl Super {
     }
 }
 
-/// A tree's superblock, while it has one.
+/// The superblock of a mount, from mounting until unmounting.
 ///
 /// # Invariants
-/// It is taken out under the lock before its end begins.
+/// The superblock is removed under the lock before it is shut down.
 pub struct Mounted(Mutex<Option<Super>>);
 
 impl Mounted {
-    /// Without one yet.
+    /// Creates an empty slot.
     pub fn new() -> Result<Self> {
         Ok(Self(Mutex::new(lock_class!(c"holon-tree-mounted"), None)?))
     }
@@ -324,29 +325,29 @@ impl Mounted {
     }
 }
 
-/// From what is mounted to its root directory.
+/// Takes the source of a mount, and returns its root directory.
 pub type Mount = fn(&[u8]) -> Result<Box<dyn Node>>;
 
 static MOUNT: Once<Mount> = Once::new();
 
-/// The file system, known to the kernel. Each mount pins the module.
+/// The registration of the file system type. Each mount pins the module.
 pub struct Registered(());
 
 impl Registered {
-    /// Once in the module's life.
+    /// Registers the type. `EEXIST` on any call but the first.
     pub fn new(mount: Mount) -> Result<Self> {
         if MOUNT.is_completed() {
             return Err(Errno::EEXIST);
         }
         MOUNT.call_once(|| mount);
-        // SAFETY: for the first time.
+        // SAFETY: this is the first call.
         Errno::check(unsafe { raw::kpi_tree_register() }).map(|_| Self(()))
     }
 }
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        // SAFETY: it was registered, and the module goes: nothing is mounted.
+        // SAFETY: it was registered, and nothing is mounted while the module unloads.
         unsafe { raw::kpi_tree_unregister() }
     }
 }
@@ -358,21 +359,21 @@ pub fn settle() -> Result {
     Errno::check(unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }).map(drop)
 }
 
-/// Sends home what was stored to one file.
+/// Writes back the dirty pages of one file.
 pub fn write_back(file: &FileRef) -> Result {
     // SAFETY: a live file.
     Errno::check(unsafe { raw::kpi_tree_write_back(file.as_raw()) }).map(drop)
 }
 
-/// What stands behind a file of a tree; `None` for any other file.
+/// The implementation of an open holonfs file, or `None` for any other file.
 pub fn open_of(file: &FileRef) -> Option<&dyn Open> {
     // SAFETY: a live file.
     let open = unsafe { raw::kpi_tree_open_of(file.as_raw()) };
-    // SAFETY: what it was opened with, alive as long as the file.
+    // SAFETY: the pointer was stored at the open, and lives as long as the file.
     (!open.is_null()).then(|| unsafe { entry::open(open) })
 }
 
-/// Opens in the tree with this root what [`Open::export`] has named.
+/// Opens a file that [`FileOps::export`] has exported, in the mount with this root.
 pub fn adopt(root: &FileRef, id: u64, flags: u32) -> Result<FileRef> {
     let mut out = core::ptr::null_mut();
     // SAFETY: a live file, a writable pointer.

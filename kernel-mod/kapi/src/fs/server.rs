@@ -33,7 +33,7 @@ fn to_raw(call: &mut Call<'_>) -> raw::kpi_op {
     }
 }
 
-/// Root, pid namespace and memory cgroup of a job.
+/// The root directory, PID namespace and cgroups in which a job's requests are executed.
 pub struct Home(NonNull<raw::kpi_home>);
 
 // SAFETY: counted references to objects with their own locks.
@@ -44,7 +44,7 @@ unsafe impl Sync for Home {}
 type Body = Box<dyn FnOnce(&Worker) + Send>;
 
 impl Home {
-    /// Those of the calling process.
+    /// Captures those of the calling process.
     pub fn of_caller() -> Result<Self> {
         // SAFETY: no condition on the caller.
         NonNull::new(unsafe { raw::kpi_home_new() }).map(Self).ok_or(Errno::ENOMEM)
@@ -58,20 +58,20 @@ impl Home {
         Path(path)
     }
 
-    /// Starts a worker for a view; it pins the module until its body returns.
+    /// Starts a worker for an export; it pins the module until its body returns.
     pub fn spawn(&self, view: u64, body: impl FnOnce(&Worker) + Send + 'static) -> Result {
         let body: Body = boxed(body)?;
         let body = Box::into_raw(boxed(body)?);
         // SAFETY: a live home; `kapi_worker_run` takes the box over.
         let rc = unsafe { raw::kpi_worker_spawn(self.0.as_ptr(), view, body.cast()) };
-        // SAFETY: it was not run.
+        // SAFETY: the worker has not run, so the box is still ours.
         Errno::check(rc).map(drop).inspect_err(|_| drop(unsafe { Box::from_raw(body) }))
     }
 
-    /// Opens or makes a file.
+    /// Opens or creates a file.
     pub fn open(&self, path: &Path, mut call: Call<'_>) -> Result<File> {
         let (op, mut out) = (to_raw(&mut call), null_mut());
-        // SAFETY: live objects, and a call whose texts outlive it.
+        // SAFETY: live objects; the buffers of `op` outlive the call.
         Errno::check(unsafe { raw::kpi_home_open(self.0.as_ptr(), &path.0, &op, &raw mut out) })?;
         // SAFETY: a new file, whose one reference is ours.
         let file = unsafe { FileRef::from_raw(out) }.ok_or(Errno::EIO)?;
@@ -79,17 +79,17 @@ impl Home {
         Ok(File { file: ManuallyDrop::new(file), is_program })
     }
 
-    /// A call on an open file.
+    /// Executes an operation on an open file.
     pub fn call(&self, file: &File, mut call: Call<'_>) -> Result<usize> {
         let op = to_raw(&mut call);
-        // SAFETY: live objects, and a call whose texts outlive it.
+        // SAFETY: live objects; the buffers of `op` outlive the call.
         Errno::check_len(unsafe { raw::kpi_home_call(self.0.as_ptr(), file.file.as_raw(), &op) })
     }
 }
 
 impl Drop for Home {
     fn drop(&mut self) {
-        // SAFETY: ours alone.
+        // SAFETY: this value owns the pointer.
         unsafe { raw::kpi_home_free(self.0.as_ptr()) }
     }
 }
@@ -99,31 +99,32 @@ extern "C" fn kapi_worker_run(worker: Worker, body: Box<Body>) {
     body(&worker);
 }
 
-/// The calling thread, which [`Home::spawn`] has made. SIGKILL ends its present wait, no more.
+/// The current thread, started by [`ServerContext::spawn`]. `SIGKILL` interrupts only its current
+/// request.
 #[repr(transparent)]
 pub struct Worker(NonNull<raw::kpi_worker>);
 
 impl Worker {
-    /// Takes on a caller's rights, until [`Worker::done`].
+    /// Assumes a caller's credentials until [`Worker::done`].
     pub fn act_as(&self, caller: Caller<'_>) -> Result {
         let caller = caller.to_raw()?;
-        // SAFETY: in the worker itself; a whole structure that points to that many groups.
+        // SAFETY: in the worker itself; `caller` points to `groups_count` groups.
         Errno::check(unsafe { raw::kpi_worker_become(self.0.as_ptr(), &caller) }).map(drop)
     }
 
-    /// The same with those that a file was opened with.
+    /// Assumes the credentials with which a file was opened, until [`Worker::done`].
     pub fn act_as_opener(&self, file: &File) {
         // SAFETY: in the worker itself; a live file.
         unsafe { raw::kpi_worker_become_opener(self.0.as_ptr(), file.file.as_raw()) }
     }
 
-    /// Until [`Worker::done`] it fires no trigger of this handle of its view.
+    /// Until [`Worker::done`], its changes do not fire the triggers of this handle of its export.
     pub fn spare(&self, handle: u64) {
         // SAFETY: in the worker itself.
         unsafe { raw::kpi_worker_spare(self.0.as_ptr(), handle) }
     }
 
-    /// Declares, until [`Worker::done`], that it closes an open file that only its view has used.
+    /// Declares, until [`Worker::done`], that it closes an open file that only its client has used.
     pub fn close_private(&self) {
         // SAFETY: in the worker itself.
         unsafe { raw::kpi_worker_close_private(self.0.as_ptr()) }
@@ -147,13 +148,13 @@ impl Changed {
         self.0.count == 0
     }
 
-    /// Whether the file with this [`crate::fs::trigger::News::file`] may be one of them.
+    /// Whether the file with this [`crate::fs::trigger::TriggerInfo::file`] may be one of them.
     pub fn contains(&self, file: u64) -> bool {
         self.0.files.get(..self.0.count as usize).is_none_or(|files| files.contains(&file))
     }
 }
 
-/// A file in a mount, whatever becomes of its name.
+/// A counted `struct path`. It stays valid when the file is renamed or unlinked.
 pub struct Path(pub(crate) raw::kpi_path);
 
 // SAFETY: counted references to objects with their own locks.
@@ -179,7 +180,7 @@ impl Path {
         unsafe { FileRef::from_raw(out) }.map(File::new).ok_or(Errno::EIO)
     }
 
-    /// What tells its mount and its file from all that live beside them.
+    /// Keys that identify its mount and its inode for as long as the path is held.
     pub fn key(&self) -> (usize, usize) {
         let mut key = (0, 0);
         // SAFETY: a live path, writable numbers.
@@ -198,13 +199,14 @@ impl Path {
         unsafe { raw::kpi_path_mode(&self.0) }
     }
 
-    /// How often it is open for writing.
+    /// The number of open files that can write to it.
     pub fn writers(&self) -> u32 {
         // SAFETY: a live path.
         u32::try_from(unsafe { raw::kpi_path_writers(&self.0) }).unwrap_or(0)
     }
 
-    /// Whether it can change without a word to this kernel.
+    /// Whether it must not be cached, for example because it can change without this kernel
+    /// noticing.
     pub fn is_foreign(&self) -> bool {
         // SAFETY: a live path.
         unsafe { raw::kpi_path_is_foreign(&self.0) }
@@ -223,26 +225,26 @@ impl Path {
         Errno::check(unsafe { raw::kpi_path_access(&self.0, may) }).map(drop)
     }
 
-    /// Writes it as text, and gives the length.
+    /// Writes the path name to `out`, and returns its length.
     pub fn name(&self, out: &mut [u8]) -> Result<usize> {
         // SAFETY: a live path; `out` is writable for its length.
         Errno::check_len(unsafe { raw::kpi_path_name(&self.0, out.as_mut_ptr(), out.len()) })
     }
 
-    /// What a name in this directory is, or what is mounted on it. Follows no link.
+    /// Looks up a name in this directory. Crosses mount points, but follows no symbolic link.
     pub fn lookup(&self, name: &[u8], automount: bool) -> Result<Self> {
         let mut out = raw::kpi_path::default();
-        // SAFETY: a live path, a readable name; what is found comes with its references.
+        // SAFETY: a live path, a readable name; the result comes with its references.
         let rc = unsafe {
             raw::kpi_path_lookup(&self.0, name.as_ptr(), name.len(), automount, &raw mut out)
         };
         Errno::check(rc).map(|_| Self(out))
     }
 
-    /// A call that needs no open file.
+    /// Executes an operation that needs no open file.
     pub fn call(&self, other: Option<&Self>, mut call: Call<'_>) -> Result<usize> {
         let (other, op) = (other.map_or(null(), |other| &other.0), to_raw(&mut call));
-        // SAFETY: live paths, and a call whose texts outlive it.
+        // SAFETY: live paths; the buffers of `op` outlive the call.
         Errno::check_len(unsafe { raw::kpi_path_call(&self.0, other, &op) })
     }
 }
@@ -262,17 +264,17 @@ impl Drop for Path {
     }
 }
 
-/// An open file that is closed when its drop returns; a thread's [`FileRef`] closes later.
+/// An open file that is closed synchronously on drop. Dropping a [`FileRef`] defers the close.
 pub struct File {
     file: ManuallyDrop<FileRef>,
-    /// It keeps writers away.
+    /// It was opened for execution, and denies write access until it is closed.
     is_program: bool,
 }
 
 type Take<'a> = &'a mut dyn FnMut(DirEntry<'_>) -> bool;
 
 /// # Safety
-/// `take` points to a [`Take`] that nobody else uses; `name` is readable for its length.
+/// `take` points to a [`Emit`] that nobody else uses; `name` is readable for its length.
 unsafe extern "C" fn take_entry(
     take: *mut c_void,
     name: *const u8,
@@ -288,17 +290,17 @@ unsafe extern "C" fn take_entry(
 }
 
 impl File {
-    /// Of one that is open already.
+    /// Wraps a file that is already open.
     pub fn new(file: FileRef) -> Self {
         Self { file: ManuallyDrop::new(file), is_program: false }
     }
 
-    /// As any other.
+    /// The underlying file.
     pub fn plain(&self) -> &FileRef {
         &self.file
     }
 
-    /// Where it is.
+    /// Its path.
     pub fn path(&self) -> Path {
         let mut path = raw::kpi_path::default();
         // SAFETY: a live file; the path comes with its references.
@@ -313,7 +315,7 @@ impl File {
         Errno::check_len(unsafe { raw::kpi_home_read(file, out.as_mut_ptr(), out.len(), offset) })
     }
 
-    /// Writes the pieces as one, and moves the offset behind that.
+    /// Writes the chunks in one operation, and sets the offset to the end of the written data.
     pub fn write<'a>(
         &self,
         pieces: impl Iterator<Item = &'a [u8]>,
@@ -322,16 +324,18 @@ impl File {
     ) -> Result<usize> {
         let piece = |data: &[u8]| Ok(raw::kpi_piece { data: data.as_ptr(), len: data.len() });
         let (file, all) = (self.file.as_raw(), collected(pieces.map(piece))?);
-        // SAFETY: a live file; so many pieces, each readable for its length.
+        // SAFETY: a live file; each element of `all` is readable for its length.
         Errno::check_len(unsafe {
             raw::kpi_home_write(file, all.as_ptr(), all.len(), offset, flags)
         })
     }
 
-    /// Gives entries until one is not taken, and moves the position there. Whether all were.
+    /// Passes entries to `take` until it returns false, and advances the position to that entry.
+    /// Returns whether the end of the directory was reached.
     pub fn list(&self, position: &mut i64, mut take: Take<'_>) -> Result<bool> {
         let (file, take) = (self.file.as_raw(), (&raw mut take).cast());
-        // SAFETY: a live file; `take` is what `take_entry` wants, and outlives the call.
+        // SAFETY: a live file; `take` has the type that `take_entry` expects, and outlives the
+        // call.
         let rc = unsafe { raw::kpi_home_list(file, position, take, Some(take_entry)) };
         Errno::check(rc).map(|ended| ended != 0)
     }

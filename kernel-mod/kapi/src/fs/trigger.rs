@@ -5,7 +5,7 @@ use core::ptr::{null, NonNull};
 use rust_alloc::sync::Arc;
 use spin::Once;
 
-/// Whose trigger has fired, and what about.
+/// The export and handle of a trigger, and the kinds of change that have fired it.
 pub use crate::raw::kpi_trigger_news as News;
 use crate::{
     base::panic::poisoned,
@@ -31,57 +31,58 @@ pub enum On {
 
 /// Callbacks that run in the task that changes a file.
 pub struct Hooks {
-    /// On a program's return to user mode, with [`News::file`], if its trigger is not settled.
+    /// Runs on the return to user mode, with [`TriggerInfo::file`], while recalls may be
+    /// unacknowledged.
     pub wait: fn(u64),
-    /// Before a trigger of events fires, with its slot and view. It must not wait for a peer.
+    /// Gets an inotify event, with its trigger's slot and export. It must not wait for a peer.
     pub event: fn(u32, u64, Event<'_>),
 }
 
 static HOOKS: Once<Hooks> = Once::new();
 
-/// What all triggers share. It has to outlive them.
+/// The state that all triggers share. It must outlive them.
 pub struct Triggers {
     _fired: Arc<WaitQueue>,
 }
 
 impl Triggers {
-    /// Once in the module's life.
+    /// `fired` is woken when there is work. `EEXIST` on any call but the first.
     pub fn new(fired: Arc<WaitQueue>, hooks: Hooks) -> Result<Self> {
         if HOOKS.is_completed() {
             return Err(Errno::EEXIST);
         }
         HOOKS.call_once(|| hooks);
-        // SAFETY: for the first time; we keep the queue.
+        // SAFETY: this is the first call, and the result keeps the queue alive.
         Errno::check(unsafe { raw::kpi_triggers_init(fired.as_raw()) })?;
         Ok(Self { _fired: fired })
     }
 
-    /// One for a file or directory.
+    /// Creates a trigger for a file or directory.
     pub fn of_file(&'static self, path: &Path, on: On, news: News) -> Result<Trigger> {
-        // SAFETY: a live path, a whole structure.
+        // SAFETY: a live path and an initialized structure.
         Trigger::new(unsafe { raw::kpi_trigger_new(&path.0, on as u32, &news) })
     }
 
-    /// One that fires at each mount and unmount in the caller's namespace.
+    /// Creates a trigger that fires at each mount and unmount in the caller's namespace.
     pub fn of_mounts(&'static self, news: News) -> Result<Trigger> {
-        // SAFETY: a whole structure.
+        // SAFETY: an initialized structure.
         Trigger::new(unsafe { raw::kpi_trigger_new(null(), raw::KPI_ON_CHANGE, &news) })
     }
 
-    /// Whether one has fired and was not taken. From any context.
+    /// Whether the queue of fired triggers has an entry. May be called in any context.
     pub fn any(&self) -> bool {
         // SAFETY: no condition on the caller.
         unsafe { raw::kpi_triggers_any() }
     }
 
-    /// Takes the first of those.
+    /// Takes the oldest entry from that queue.
     pub fn take(&self) -> Option<News> {
         let mut news = News::default();
         // SAFETY: a writable structure.
         unsafe { raw::kpi_triggers_next(&raw mut news) }.then_some(news)
     }
 
-    /// Nobody need wait for those that were taken so far.
+    /// Records that all recalls so far have been acknowledged, so writers need not wait for them.
     pub fn settled(&self) {
         // SAFETY: no condition on the caller.
         unsafe { raw::kpi_triggers_settled() }
@@ -93,7 +94,8 @@ impl Triggers {
         unsafe { raw::kpi_triggers_need_poll() }
     }
 
-    /// Fires those with pages whose files are mapped writable here: stores tell nobody.
+    /// Fires the triggers of cached files that may have changed through a mapping on this node,
+    /// because such stores raise no event.
     pub fn poll(&self) {
         // SAFETY: no condition on the caller.
         unsafe { raw::kpi_triggers_poll() }
@@ -102,7 +104,7 @@ impl Triggers {
 
 impl Drop for Triggers {
     fn drop(&mut self) {
-        // SAFETY: the module goes, and its triggers are gone.
+        // SAFETY: the module is unloading, and all triggers have been dropped.
         unsafe { raw::kpi_triggers_exit() }
     }
 }
@@ -136,7 +138,7 @@ unsafe extern "C" fn kapi_trigger_event(
 /// Fires once after it was armed.
 ///
 /// # Invariants
-/// Its lease is on `reader`, to which nobody keeps a reference, and ends with that.
+/// Its kernel lease is on `reader`, which has no other reference, so closing that ends the lease.
 pub struct Trigger {
     raw: NonNull<raw::kpi_trigger>,
     reader: Once<File>,
@@ -152,24 +154,24 @@ impl Trigger {
         NonNull::new(raw).map(|raw| Self { raw, reader: Once::new() }).ok_or(Errno::ENOMEM)
     }
 
-    /// Takes a lease on its regular file or directory, by which it fires before a change.
+    /// Takes a kernel lease on its file or directory, so that it fires before a change.
     pub fn lease(&self, path: &Path) -> bool {
         let reader = self.reader().or_else(|| {
             let file = path.open_unseen().ok()?;
             Some(self.reader.call_once(|| file))
         });
-        // SAFETY: live objects; the file ends first.
+        // SAFETY: live objects; the file is closed before the trigger is freed.
         reader.is_some_and(|file| unsafe {
             raw::kpi_trigger_lease(self.raw.as_ptr(), file.plain().as_raw())
         })
     }
 
-    /// The file, open for reading with no look at rights, once a lease was asked for.
+    /// The file that [`Self::lease`] has opened read-only, without a permission check.
     pub fn reader(&self) -> Option<&File> {
         self.reader.get()
     }
 
-    /// Arms it if it has a lease, and says so.
+    /// Arms it if it has a kernel lease, and returns whether it has.
     pub fn arm_if_leased(&self) -> bool {
         // SAFETY: a live trigger.
         unsafe { raw::kpi_trigger_arm_if_leased(self.raw.as_ptr()) }
@@ -181,13 +183,13 @@ impl Trigger {
         unsafe { raw::kpi_trigger_set_events(self.raw.as_ptr(), mask) }
     }
 
-    /// Counts its own view's opens for writing, which are no reason to suspect hidden stores.
+    /// Counts its own export's opens for writing, which are no reason to suspect hidden stores.
     pub fn count_writers(&self, change: i32) {
         // SAFETY: a live trigger.
         unsafe { raw::kpi_trigger_count_writers(self.raw.as_ptr(), change) }
     }
 
-    /// Arms it; `pages` comes back in its news.
+    /// Arms it. `pages` says that the client caches pages, and is reported when it fires.
     pub fn arm(&self, pages: bool) {
         // SAFETY: a live trigger.
         unsafe { raw::kpi_trigger_arm(self.raw.as_ptr(), pages) }
@@ -197,7 +199,7 @@ impl Trigger {
 impl Drop for Trigger {
     fn drop(&mut self) {
         self.reader = Once::new();
-        // SAFETY: ours alone, and its lease has ended.
+        // SAFETY: this value owns the trigger, and its lease has ended.
         unsafe { raw::kpi_trigger_free(self.raw.as_ptr()) }
     }
 }

@@ -36,9 +36,9 @@ pub struct Socket<B> {
     pub state: B,
     /// The options that differ from those of a new socket.
     pub options: B,
-    /// What it has received and the program has not read.
+    /// The received data that the program has not read.
     pub unread: B,
-    /// What the program has written and the peer has not acknowledged.
+    /// The written data that the peer has not acknowledged.
     pub unsent: B,
 }
 
@@ -81,7 +81,7 @@ impl Address {
         unsafe { raw::kpi_address_announce(self.0.as_ptr()) }
     }
 
-    /// What has arrived for the job and cannot be dumped.
+    /// Counts the incoming connections and datagrams that cannot be dumped.
     pub fn backlog(&self) -> Backlog {
         let mut backlog = Backlog::default();
         // SAFETY: a live address and a writable structure.

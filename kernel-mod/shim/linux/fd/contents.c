@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* What is in pipes and in shared memory. */
+/* Reads and restores the contents of pipes and of anonymous shared memory. */
 #include <linux/file.h>
 #include <linux/highmem.h>
 #include <linux/magic.h>
@@ -67,7 +67,7 @@ s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len)
 
 	if (!pipe)
 		return -EINVAL;
-	/* Once the tree is thawed, a splice may sleep with it for ever. */
+	/* Once the processes are thawed, a splice may sleep indefinitely with this mutex held. */
 	if (!mutex_trylock(&pipe->mutex))
 		return -EBUSY;
 	for (u32 slot = pipe->tail; !rc && !pipe_empty(pipe->head, slot); slot++) {
@@ -135,7 +135,7 @@ struct kpi_file *kpi_file_open_again(struct kpi_file *given, int *err)
 	return *err ? NULL : (struct kpi_file *)again;
 }
 
-/* The tree may have only one of its ends. */
+/* Writes through a temporary end, because the restored processes may have only the read end. */
 int kpi_pipe_fill(struct kpi_file *file, const u8 *data, size_t len)
 {
 	int err;

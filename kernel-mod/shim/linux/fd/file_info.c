@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* What an open file is. */
+/* Classifies open files, and collects the attributes that their proxies show. */
 #include <linux/dcache.h>
 #include <linux/file.h>
 #include <linux/fs.h>
@@ -93,7 +93,7 @@ static bool can_step(struct file *file, u32 kind)
 	const struct file_operations *op = file->f_op;
 
 	if (kind == KPI_FILE_OURS)
-		return true; /* at its holder */
+		return true; /* its holder performs the I/O */
 	/* No driver has opened such a file, so it lacks the state that its kind implies. */
 	if (file->f_mode & FMODE_PATH)
 		return false;

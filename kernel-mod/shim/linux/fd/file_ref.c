@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Open files of tasks. */
+/* Inspects a task's descriptors and open files, and reopens and installs them in a restore. */
 #include <linux/fadvise.h>
 #include <linux/fdtable.h>
 #include <linux/file.h>

@@ -54,7 +54,7 @@ int kpi_file_inode(struct kpi_file *file, struct kpi_inode *out)
 	return 0;
 }
 
-/* Any path of the task's own root: links are not followed, for d_path gives none. */
+/* Looks up a path under the task's root. d_path() returns no symlinks, so none is followed. */
 static int look_up(struct task_struct *task, const char *name, u32 flags, struct path *out)
 {
 	struct path root = {};
@@ -88,8 +88,8 @@ static int leads_to(struct file *file, struct task_struct *task, const char *nam
 }
 
 /*
- * Whether something is mounted over the file or a directory that leads to it. Its path then leads
- * elsewhere, perhaps into a user's file server, for whose answer nobody should wait.
+ * Whether something is mounted over the file or one of its ancestors. Its path then leads
+ * elsewhere, possibly into a user's FUSE server, which could block the lookup indefinitely.
  */
 static bool is_covered(const struct path *file)
 {

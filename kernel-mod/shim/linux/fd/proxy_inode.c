@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Inodes of a file system of our own, so that a file of ours looks like what
- * stands behind it: stat, /proc/PID/fd, and opening /dev/stdout again. The file
- * system is mounted while such files exist; that mount pins the module.
+ * The pseudo file system of proxy files. Each proxy has its own inode, so that it looks like the
+ * remote file in stat(2) and /proc/PID/fd, and can be reopened through /dev/stdout. The file system
+ * is mounted while any proxy exists, and that mount pins the module.
  */
 #include <linux/dcache.h>
 #include <linux/file.h>
@@ -161,14 +161,14 @@ int kpi_rfile_new(void *ctx, const struct kpi_file_info *info, const char *name,
 		return -ENOMEM;
 	file = alloc_file_pseudo(inode, mount, "", flags, inode->i_fop);
 	if (IS_ERR(file)) {
-		/* Its end gives the mount up, which must not end while the inode does. */
+		/* Eviction drops the inode's reference to the mount, which must outlive iput(). */
 		struct vfsmount *held = mntget(mount);
 
 		iput(inode);
 		mntput(held);
 		return PTR_ERR(file);
 	}
-	__module_get(THIS_MODULE); /* the last fput gives back what f_op->owner says */
+	__module_get(THIS_MODULE); /* the last fput() drops a reference to f_op->owner */
 	file->f_op->open(inode, file);
 	*out = (struct kpi_file *)file;
 	return 0;

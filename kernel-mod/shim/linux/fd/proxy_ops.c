@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* The operations of files that stand on another node. */
+/* The file operations of proxy files, which forward to the node that holds the real file. */
 #include <linux/fs.h>
 #include <linux/kdev_t.h>
 #include <linux/module.h>
@@ -75,7 +75,7 @@ static int rf_fsync(struct file *file, loff_t start, loff_t end, int data_only)
 	return kapi_rfile_fsync(ctx_of(file), data_only);
 }
 
-/* Locks would be seen on this node alone. */
+/* A lock on a proxy would be invisible to other nodes. */
 static int rf_lock(struct file *file, int cmd, struct file_lock *lock)
 {
 	return -ENOLCK;
@@ -102,7 +102,7 @@ static int release_stream(struct inode *inode, struct file *file)
 	return 0;
 }
 
-/* Positioned calls stay possible; FMODE_STREAM makes read and write come without a position. */
+/* With FMODE_STREAM, read(2) and write(2) pass no position. pread(2) and pwrite(2) still do. */
 static int open_disk(struct inode *inode, struct file *file)
 {
 	file->f_mode &= ~FMODE_ATOMIC_POS;
@@ -154,7 +154,7 @@ static int rf_getattr(struct mnt_idmap *idmap, const struct path *path, struct k
 	struct kpi_file_info now = r->info;
 
 	generic_fillattr(idmap, mask, inode, stat);
-	kapi_rfile_stat(r->ctx, &now); /* what was true at the opening, where that fails */
+	kapi_rfile_stat(r->ctx, &now); /* on failure, keep the values from the open */
 	stat->dev = new_decode_dev(now.dev);
 	stat->nlink = now.nlink;
 	stat->size = now.size;

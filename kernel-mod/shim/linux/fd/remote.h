@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* What the rfile_*.c files of this directory share. */
+/* Declarations shared by the proxy_*.c and serve_*.c files. */
 #ifndef HOLON_RFILE_SHIM_H
 #define HOLON_RFILE_SHIM_H
 
@@ -10,7 +10,7 @@
 
 struct inode;
 
-/* An inode of ours: what is behind all files that are opened on it. */
+/* The i_private of a proxy inode, shared by all files that are open on it. */
 struct holon_rfile {
 	void *ctx;
 	struct kpi_file_info info;
@@ -29,7 +29,7 @@ u32 holon_file_kind(struct file *file);
 struct tty_struct *holon_controlling_tty(struct task_struct *task); /* a reference, or NULL */
 int holon_tty_set_foreground(struct tty_struct *tty, struct pid *group); /* under RCU */
 
-/* What was opened by its name in a tree has a file of ours behind it. */
+/* A pipe or device that was opened through holonfs has its proxy file in private_data. */
 static inline struct holon_rfile *holon_rfile_of(const struct file *file)
 {
 	return file_inode(file->private_data ?: file)->i_private;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Single steps on files whose other side may be slow. Pipes can be asked not to
- * wait. Terminals and other devices only heed O_NONBLOCK, which belongs to the
- * file's users; but a task with a signal pending never waits interruptibly, and
- * to a kernel thread the flag alone means nothing else.
+ * Non-blocking I/O on behalf of other nodes. Pipes support IOCB_NOWAIT. Terminals and other devices
+ * support only O_NONBLOCK, which must not be changed because the file's other users share it. The
+ * worker sets TIF_SIGPENDING instead, which ends every interruptible sleep at once and has no other
+ * effect on a kernel thread.
  */
 #include <linux/fs.h>
 #include <linux/poll.h>
@@ -13,7 +13,7 @@
 
 #include "remote.h"
 
-/* Less room than this may not hold one character with its expansion. */
+/* Output processing can expand one character to several, so less room may not be enough. */
 #define TTY_ROOM_MIN 16
 #define TTY_EXPANSION_MAX 8
 
@@ -92,7 +92,7 @@ s64 kpi_step_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos)
 	return step_unwaiting(file, &vec, ITER_DEST);
 }
 
-/* Not more than surely fits, so that it need not wait; all of it if the other side is gone. */
+/* Writes only as much as is certain to fit. After a hangup the write cannot block anyway. */
 static s64 tty_write(struct file *file, struct kvec *vec)
 {
 	struct tty_struct *tty = holon_tty_of(file);
@@ -135,7 +135,7 @@ s64 kpi_step_llseek(struct kpi_file *f, s64 offset, u32 whence)
 	struct file *file = (struct file *)f;
 	s64 rc;
 
-	/* A pipe has something else in the place of that lock. */
+	/* f_pos_lock shares a union with f_pipe, so it must not be taken for a pipe. */
 	if (!(file->f_mode & FMODE_LSEEK))
 		return -ESPIPE;
 	mutex_lock(&file->f_pos_lock);

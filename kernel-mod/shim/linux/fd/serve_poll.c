@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Being told that a file's state changed: entries on the wait queues that its poll names. */
+/* Runs a served file's worker when the file changes, through entries on its poll wait queues. */
 #include <linux/file.h>
 #include <linux/major.h>
 #include <linux/poll.h>
@@ -35,8 +35,7 @@ struct kpi_watch {
 	atomic_t armed;
 };
 
-/* The second is for files that a user's program serves (FUSE): it need not answer, and then only
- * files of its kind wait. */
+/* A FUSE server may never reply, so its files get a workqueue where they block no others. */
 static struct workqueue_struct *workers, *patient;
 
 int kpi_watch_init(void)
@@ -161,7 +160,7 @@ void kpi_watch_kick_after(struct kpi_watch *w, u32 delay_ms)
 
 bool kpi_watch_arm(struct kpi_watch *w)
 {
-	bool was_armed = atomic_xchg(&w->armed, 1); /* a full barrier: the caller looks after it */
+	bool was_armed = atomic_xchg(&w->armed, 1); /* a full barrier before the caller polls */
 
 	if (w->hooked)
 		return !was_armed;

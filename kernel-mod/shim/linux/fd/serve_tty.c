@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Requests to terminals and pipes on behalf of a process on another node: a
- * kernel thread has neither user memory nor a controlling terminal, so these
- * are spelled out with the terminal layer's own functions.
+ * ioctls on terminals and pipes, on behalf of a process on another node. A kernel thread has
+ * neither user memory nor a controlling terminal, so most are implemented with the functions of the
+ * tty layer.
  */
 #include <linux/fs.h>
 #include <linux/pid_namespace.h>
@@ -14,9 +14,9 @@
 
 #include "remote.h"
 
-/* A drain of output may not hold the file's other users longer. */
+/* Limits how long draining the output may delay the file's other requests. */
 #define DRAIN_TICKS_MAX (5 * HZ)
-/* Nor a break, in tenths of a second. */
+/* The same limit for a break, in tenths of a second. */
 #define BREAK_TENTHS_MAX 10
 
 static_assert(sizeof(struct termios2) == sizeof(struct ktermios));
@@ -125,7 +125,7 @@ static s64 get_winsize(struct tty_struct *tty, u8 *buf)
 	return 0;
 }
 
-/* As processes of the terminal's own pid namespace see it; jobs number alike on all nodes. */
+/* Returns the PID in its own namespace. A job's PIDs are the same on all nodes. */
 static s64 put_pid_number(struct pid *pid, u8 *buf)
 {
 	int nr = pid ? pid_nr_ns(pid, ns_of_pid(pid)) : 0;
@@ -233,8 +233,8 @@ static s64 tty_request(struct file *file, u32 cmd, u64 arg, u8 *buf, size_t len)
 }
 
 /*
- * The terminal layer drains without a bound before these. A terminal that is stopped then says that
- * a signal came, after which programs try again.
+ * The tty layer drains the output without a timeout before these ioctls, so drain it here first. If
+ * the terminal is stopped, fail with EINTR, after which programs retry.
  */
 static s64 drained_request(struct file *file, u32 cmd, u64 arg)
 {

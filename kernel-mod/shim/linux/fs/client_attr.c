@@ -17,20 +17,20 @@ int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask)
 	if (tree_is_watching(mask))
 		return tree_watch(inode);
 	op.flags = mask & (MAY_READ | MAY_WRITE | MAY_EXEC);
-	/* An open is judged when it is done. */
+	/* An open is checked in ->open(). */
 	if (!op.flags || (mask & MAY_OPEN))
 		return 0;
-	/* So is the move of a directory, where errors about the target have to come first. */
+	/* The home checks the rename of a directory, where errors about the target come first. */
 	if (is_dir && mask == MAY_WRITE && tree_is_renaming())
 		return 0;
 	op.flags |= mask & MAY_ACCESS;
-	/* So is a change of a directory, but a refusal comes before the kernel's other errors. */
+	/* It checks changes to a directory too, but EACCES must precede the VFS's other errors. */
 	if (is_dir && mask == (MAY_WRITE | MAY_EXEC) && !(TREE_I(inode)->flags & unknown) &&
 	    !generic_permission(idmap, inode, mask))
 		return 0;
 	if (!is_dir && (mask & MAY_EXEC))
 		unknown |= KPI_ATTR_NOEXEC;
-	/* No grant tells of a mount that becomes read-only. */
+	/* No lease is recalled when the home's mount becomes read-only. */
 	grant = mask & MAY_WRITE ? 0 : tree_rights(inode, !(mask & MAY_NOT_BLOCK));
 	if (grant < 0)
 		return grant;
@@ -72,7 +72,7 @@ static void tree_put_time(u64 *args, struct timespec64 time, bool changes, bool 
 	args[1] = !changes ? UTIME_OMIT : is_given ? time.tv_nsec : UTIME_NOW;
 }
 
-/* Back to the system call that it came from: the home adds what follows from that. */
+/* Reconstructs the original system call, so that the home applies its side effects itself. */
 int tree_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr)
 {
 	struct inode *inode = d_inode(dentry);
@@ -140,7 +140,7 @@ ssize_t tree_listxattr(struct dentry *dentry, char *out, size_t len)
 	return tree_get_xattr(NULL, dentry, d_inode(dentry), "", out, len);
 }
 
-/* For generic_permission(), which sees only files that have none. */
+/* For generic_permission(), which is called only for files without an ACL. */
 struct posix_acl *tree_no_acl(struct inode *inode, int type, bool rcu)
 {
 	return NULL;

@@ -10,7 +10,7 @@
 #include "../task/syscall_guard.h"
 #include "internal.h"
 
-/* How often a name may come and go at home while one open tries to make or find it. */
+/* How often an open with O_CREAT retries while others keep creating and removing the name. */
 #define TREE_CREATE_TRIES 64
 #define TREE_MOVE_MAX (10 * HZ)
 
@@ -61,7 +61,7 @@ static bool tree_was_renamed(struct dentry *dentry, struct inode *dir, const str
 	return d_inode(dentry->d_parent) != dir || !d_same_name(dentry, dentry->d_parent, name);
 }
 
-/* 0 unmounts what is below, so only the home's word leads to it, and never its silence. */
+/* Returning 0 detaches the mounts below the dentry, so a failed request must not return that. */
 static int tree_revalidate(struct inode *dir, const struct qstr *name, struct dentry *dentry,
 			   unsigned int flags)
 {
@@ -233,7 +233,7 @@ static unsigned int tree_open_intent(const struct file *file, unsigned int flags
 	return intent;
 }
 
-/* The home makes files exclusively. What is there already is opened as any other. */
+/* The home always creates with O_EXCL. An existing file is looked up and opened as usual. */
 static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct file *file,
 			    unsigned int flags, umode_t mode)
 {
@@ -262,7 +262,7 @@ static int tree_tmpfile(struct mnt_idmap *idmap, struct inode *dir, struct file 
 	return tree_create_open(dir, file->f_path.dentry, file, op, mode);
 }
 
-/* Who wants the new name looks it up. */
+/* The dentry is left unhashed, so the next user of the name looks it up. */
 static int tree_add_name(struct inode *dir, struct dentry *dentry, const struct kpi_op *op)
 {
 	d_drop(dentry);
@@ -281,7 +281,7 @@ static int tree_mknod(struct mnt_idmap *idmap, struct inode *dir, struct dentry 
 	rc = tree_add_name(dir, dentry, &op);
 	if (rc || S_ISDIR(mode))
 		return rc;
-	/* Its callers go on with the inode. */
+	/* Callers of ->mknod() and ->create() expect a positive dentry. */
 	alias = tree_lookup(dir, dentry, 0);
 	if (IS_ERR(alias))
 		return PTR_ERR(alias);
@@ -327,8 +327,8 @@ static int tree_link(struct dentry *old, struct inode *dir, struct dentry *dentr
 }
 
 /*
- * A file that loses its last name, and that nobody here uses but the call with so many references,
- * is forgotten in the same message: its blocks are free when the call returns.
+ * If a file is losing its last link and has only the `own` references of this system call, the same
+ * request releases its handle. Its blocks are then free when the call returns.
  */
 static void tree_give_up(struct dentry *dentry, unsigned int own, struct kpi_op *op)
 {
@@ -441,7 +441,7 @@ static void tree_walk(struct super_block *sb, const u8 *path, size_t len)
 		if (stop == path)
 			continue;
 		name = QSTR_LEN(path, stop - path);
-		/* The kernel moves it only if it gets the locks without a wait. */
+		/* The lookup fails with ESTALE if the locks for moving the dentry are contended. */
 		while ((next = lookup_noperm_positive_unlocked(&name, at)) == ERR_PTR(-ESTALE) &&
 		       time_before(jiffies, late))
 			schedule_timeout_idle(1);

@@ -17,7 +17,7 @@ static int tree_opened(struct inode *inode, struct file *file)
 	return 0;
 }
 
-/* Takes the open over. */
+/* Consumes `open`, even on failure. */
 int tree_finish_open(struct file *file, struct dentry *dentry, void *open)
 {
 	int rc;
@@ -181,7 +181,7 @@ static ssize_t tree_read_iter(struct kiocb *iocb, struct iov_iter *to)
 		return grant;
 	if (grant && !tree_drop_old_pages(inode)) {
 		rc = filemap_read(iocb, to, 0);
-		/* Else size and pages may be of two versions. */
+		/* After a recall, the size and the pages may be of different versions. */
 		if (kapi_node_grant(tree_node(inode)) == grant)
 			return rc;
 		iov_iter_revert(to, max(rc, 0));
@@ -216,7 +216,7 @@ static ssize_t tree_write(struct kiocb *iocb, struct iov_iter *from)
 	return rc;
 }
 
-/* The lock keeps stores away from pages that the write makes old: they would go home over it. */
+/* The lock blocks stores to pages that this write makes stale. Their writeback would undo it. */
 static ssize_t tree_write_iter(struct kiocb *iocb, struct iov_iter *from)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
@@ -350,7 +350,7 @@ static bool tree_is_own_device(struct inode *inode)
 	return imajor(inode) == MEM_MAJOR && iminor(inode) < 32 && (minors & BIT(iminor(inode)));
 }
 
-/* The ancestor that came from elsewhere, if the caller is still in its session; or 0. */
+/* The PID of the root of the caller's moved tree, or 0 if the caller has left its session. */
 static pid_t tree_session_member(void)
 {
 	struct task_struct *task = current, *parent;
@@ -412,7 +412,7 @@ static int tree_open_stream(struct inode *inode, struct file *file)
 		return -EPROTO;
 	}
 	file->private_data = remote;
-	file->f_op = &holon_rfile_stream_ops; /* of the same owner */
+	file->f_op = &holon_rfile_stream_ops; /* has the same f_op->owner */
 	return stream_open(inode, file);
 }
 

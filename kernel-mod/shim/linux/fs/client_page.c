@@ -205,7 +205,7 @@ struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, siz
 
 		if (!task || (~vma->vm_flags & (VM_SHARED | VM_WRITE)))
 			continue;
-		/* A child has mappings before its number, and is freed if the fork fails. */
+		/* A child has mappings before it has a PID, and is freed if the fork fails. */
 		if (pid_task(READ_ONCE(task->thread_pid), PIDTYPE_PID) != task)
 			continue;
 		task = READ_ONCE(task->group_leader);
@@ -246,7 +246,7 @@ static vm_fault_t tree_fault(struct vm_fault *vmf)
 	if (tree_drop_old_pages(inode))
 		return VM_FAULT_SIGBUS;
 	result = filemap_fault(vmf);
-	/* The size may have been old. */
+	/* The cached size may have been stale. */
 	if (result == VM_FAULT_SIGBUS && !tree_refresh(inode) && tree_has_page(inode, vmf->pgoff))
 		return filemap_fault(vmf);
 	return result;
@@ -260,7 +260,7 @@ static vm_fault_t tree_map_pages(struct vm_fault *vmf, pgoff_t first, pgoff_t la
 	return filemap_map_pages(vmf, first, last);
 }
 
-/* No system call stores for it. The fault's flags would tell, but page_mkwrite gets others. */
+/* Whether the store is from user mode. ->page_mkwrite() does not get FAULT_FLAG_USER. */
 static bool tree_is_own_store(void)
 {
 	return !(current->flags & (PF_KTHREAD | PF_USER_WORKER | PF_EXITING)) &&
@@ -274,13 +274,13 @@ static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 	vm_fault_t result = VM_FAULT_SIGBUS;
 	int rc;
 
-	/* A write may need the address space, which we hold: the store is tried again. */
+	/* A writer that holds the inode lock may need mmap_lock, so retry the fault instead. */
 	if (!inode_trylock_shared(inode)) {
 		schedule_timeout_killable(1);
 		return VM_FAULT_NOPAGE;
 	}
 	rc = tree_may_store(file, tree_is_own_store() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
-	/* An old page would go home whole, over what was written there. */
+	/* A stale page would be written back whole, and overwrite newer data on the home. */
 	if (!rc && !tree_drop_old_pages(inode))
 		result = filemap_page_mkwrite(vmf);
 	else if (rc == -ERESTARTNOINTR)

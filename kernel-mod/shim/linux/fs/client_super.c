@@ -72,7 +72,7 @@ static struct inode *tree_alloc_inode(struct super_block *sb)
 	return &ti->inode;
 }
 
-/* Not at the eviction: path walks use the node without a reference. */
+/* The Rust state must survive eviction, because RCU path walks use it without a reference. */
 static void tree_free_inode(struct inode *inode)
 {
 	if (tree_node(inode))
@@ -105,7 +105,7 @@ static s64 tree_lent(struct inode *inode, bool may_wait, u64 (*grant_of)(void *n
 	void *node = tree_node(inode);
 	u64 grant;
 
-	/* The term first: what renews it has ended the grants that were recalled. */
+	/* Check the term first: its renewal delivers the recalls that may end the lease. */
 	if (!kapi_node_in_term(node)) {
 		int rc = may_wait ? kapi_node_renew(node) : -ECHILD;
 
@@ -121,13 +121,13 @@ static s64 tree_lent(struct inode *inode, bool may_wait, u64 (*grant_of)(void *n
 	return grant;
 }
 
-/* The grant under which the inode is as at home now, 0 if there is none, or an error. */
+/* Returns the number of the lease that makes the inode's attributes valid, 0 if none, or -errno. */
 s64 tree_grant(struct inode *inode, bool may_wait)
 {
 	return tree_lent(inode, may_wait, kapi_node_grant);
 }
 
-/* The same for its mode, owners and flags alone. */
+/* The same, but a lease on only the mode, owner and flags is enough. */
 s64 tree_rights(struct inode *inode, bool may_wait)
 {
 	return tree_lent(inode, may_wait, kapi_node_rights);
@@ -142,7 +142,7 @@ s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op)
 	return rc;
 }
 
-/* Who learns of a change finds what was stored through mappings before it. */
+/* Writes back dirty pages first, so that a process that sees the change sees earlier stores too. */
 s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op)
 {
 	return tree_settle_for_change(inode) ?: tree_call(inode, file, op);
@@ -198,7 +198,7 @@ static int tree_take_key(struct inode *inode, void *key)
 	return 0;
 }
 
-/* Takes the node over. */
+/* Consumes `node`, even on failure. */
 struct inode *tree_iget(struct super_block *sb, void *node)
 {
 	struct tree_key key = { kapi_node_handle(node), node };
@@ -221,7 +221,7 @@ struct inode *tree_ifind(struct super_block *sb, u64 handle)
 	return ilookup5(sb, handle, tree_has_key, &(struct tree_key){ handle });
 }
 
-/* The type is not the home's: programs would count on that one's ioctls. */
+/* Hides the home's file system type, because programs would expect its ioctls to work. */
 static int tree_statfs(struct dentry *dentry, struct kstatfs *out)
 {
 	struct kpi_statfs got = {};
@@ -267,7 +267,7 @@ static struct file *tree_syncfs_file(struct super_block *sb)
 	return NULL;
 }
 
-/* For the job's own processes: this machine's sync and the unmount wait for no other machine. */
+/* Acts only for the job's processes. A system-wide sync or an unmount must not wait for a peer. */
 static int tree_sync_fs(struct super_block *sb, int wait)
 {
 	struct kpi_op one = { .code = KPI_OP_SYNC, .flags = KPI_SYNC_FS };

@@ -94,7 +94,7 @@ void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, co
 	else if (what & ALL_FSNOTIFY_DIRENT_EVENTS)
 		fsnotify(what, inode, FSNOTIFY_EVENT_INODE, inode, &named, NULL, cookie);
 	else
-		child = new_inode(sb); /* any will do: who watches the real one is told by itself */
+		child = new_inode(sb); /* a dummy: watches on the child get their own event */
 	if (child)
 		fsnotify(what | FS_EVENT_ON_CHILD, child, FSNOTIFY_EVENT_INODE, inode, &named,
 			 child, 0);

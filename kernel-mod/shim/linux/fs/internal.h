@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* What the client_*.c and server_*.c files of this directory share. */
+/* Declarations shared by the client_*.c and server_*.c files. */
 #ifndef HOLON_TREE_SHIM_H
 #define HOLON_TREE_SHIM_H
 
@@ -15,7 +15,7 @@
 #define TREE_PTMX MKDEV(TTYAUX_MAJOR, 2)
 #define TREE_CHANGES \
 	(FS_MODIFY | FS_ATTRIB | FS_CLOSE_WRITE | FS_CREATE | FS_DELETE | FS_MOVE | FS_MOVE_SELF)
-/* Pages in a message, and how many are asked for at once. */
+/* The pages in one message, and the readahead window. */
 #define TREE_PIECE_PAGES 15
 #define TREE_AHEAD_PAGES (4 * TREE_PIECE_PAGES)
 
@@ -135,7 +135,7 @@ struct kpi_worker {
 	struct user_struct *user; /* of the last caller other than root */
 	struct completion *begun;
 	int *error;
-	const struct cred *last; /* kept, for the next caller is mostly the same */
+	const struct cred *last; /* cached, because the next caller is usually the same */
 	const struct cred *opener;
 	u64 view, spared;
 	bool closes_private; /* see kpi_worker_close_private() */
@@ -146,7 +146,7 @@ struct kpi_worker {
 const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_struct **user);
 bool holon_creds_are_of(const struct cred *cred, const struct kpi_caller *caller);
 
-struct kpi_worker *home_worker(void); /* NULL if the calling task is none */
+struct kpi_worker *home_worker(void); /* NULL unless the current task is a worker */
 
 struct fsnotify_group;
 void home_put_group(struct fsnotify_group *group);

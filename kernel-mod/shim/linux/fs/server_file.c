@@ -45,7 +45,7 @@ static struct tty_struct *home_tty_of(struct kpi_home *home, pid_t pid)
 	return task ? holon_controlling_tty(task) : NULL;
 }
 
-/* /dev/tty for a process of the job, which needs no right to the terminal's own name. */
+/* Opens /dev/tty for a process of the job, which needs no permission on the real device node. */
 static struct file *home_open_tty(struct kpi_home *home, pid_t pid, int flags)
 {
 	struct tty_struct *tty = home_tty_of(home, pid);
@@ -79,7 +79,7 @@ static struct file *home_open_stream(struct kpi_home *home, const struct path *p
 
 	if (S_ISCHR(inode->i_mode) && inode->i_rdev == TREE_OWN_TTY)
 		return home_open_tty(home, pid, flags);
-	/* Other drivers may count on a caller that is a program. */
+	/* Other drivers may assume that their caller is a user process. */
 	if (S_ISFIFO(inode->i_mode) || (S_ISCHR(inode->i_mode) && holon_is_tty(inode)))
 		return file_open_root(path, "", flags, 0);
 	return ERR_PTR(-ENXIO);
@@ -108,7 +108,7 @@ int kpi_home_open(struct kpi_home *home, const struct kpi_path *of, const struct
 	return PTR_ERR_OR_ZERO(file);
 }
 
-/* Somebody's lease that an open for reading would break, where a program may only have looked. */
+/* Whether a program holds a write lease. A client's mere lookup or stat must not break that. */
 static bool home_is_leased(struct inode *inode)
 {
 	struct file_lock_context *locks = locks_inode_context(inode);
@@ -130,7 +130,7 @@ int kpi_home_open_unseen(const struct kpi_path *of, struct kpi_file **out)
 
 	if (home_is_leased(d_inode(path->dentry)))
 		return -EAGAIN;
-	/* Such a file raises no events, and passes that on. */
+	/* An O_PATH file raises no fsnotify events, and a backing file inherits that. */
 	name = dentry_open(path, O_PATH, current_cred());
 	if (IS_ERR(name))
 		return PTR_ERR(name);
@@ -147,7 +147,7 @@ void kpi_home_close(struct kpi_file *file, bool is_program)
 	__fput_sync((struct file *)file);
 }
 
-/* An open that a process took along has its flags of then, and our buffers are not aligned. */
+/* An adopted file may have an outdated O_APPEND, and our buffers are not aligned for O_DIRECT. */
 static struct kiocb home_iocb(struct file *file, s64 pos)
 {
 	struct kiocb iocb;
@@ -367,7 +367,7 @@ static s64 home_lock(struct kpi_home *home, struct file *file, const struct kpi_
 	fl->c.flc_owner = is_whole || of_open ? file : (fl_owner_t)op->args[0];
 	fl->fl_start = op->args[1];
 	fl->fl_end = op->args[2];
-	/* Its surrogate, or the job's init: /proc/locks hides a lock of nobody's. */
+	/* Name the surrogate or the job's init: /proc/locks hides locks without a visible PID. */
 	scoped_guard(rcu)
 		fl->c.flc_pid = pid_nr(find_pid_ns(op->args[3], home->pids) ?:
 				       find_pid_ns(1, home->pids));

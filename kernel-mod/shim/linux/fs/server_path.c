@@ -57,7 +57,10 @@ s32 kpi_path_writers(const struct kpi_path *path)
 	return atomic_read(&home_inode(path)->i_writecount);
 }
 
-/* Names that compare in a way of their own count too: no list tells what is missing there. */
+/*
+ * Whether clients must not cache the file. That includes case-folded and encrypted directories,
+ * where a listing cannot prove that a name is missing.
+ */
 bool kpi_path_is_foreign(const struct kpi_path *path)
 {
 	struct inode *inode = home_inode(path);
@@ -65,7 +68,7 @@ bool kpi_path_is_foreign(const struct kpi_path *path)
 	/* The file of shared memory does not count as a writer, so a lease would prove nothing. */
 	if (home_path(path)->mnt->mnt_flags & MNT_INTERNAL)
 		return true;
-	/* A virus scanner, say, wants to judge each open. */
+	/* A fanotify listener, such as a virus scanner, has to approve each open. */
 	if (fsnotify_sb_has_priority_watchers(inode->i_sb, FSNOTIFY_PRIO_CONTENT))
 		return true;
 	switch (inode->i_sb->s_magic) {
@@ -130,7 +133,7 @@ int kpi_path_access(const struct kpi_path *path, u32 may)
 	if ((may & MAY_EXEC) && S_ISREG(mode) &&
 	    ((mnt->mnt_flags & MNT_NOEXEC) || (mnt->mnt_sb->s_iflags & SB_I_NOEXEC)))
 		return -EACCES;
-	/* A change of a directory meets the mount first. */
+	/* A system call that changes a directory checks the mount before the permissions. */
 	if (S_ISDIR(mode) && may == (MAY_WRITE | MAY_EXEC) && __mnt_is_readonly(mnt))
 		return -EROFS;
 	rc = path_permission(home_path(path), may | MAY_ACCESS);
@@ -155,7 +158,7 @@ int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool
 {
 	char *text __free(kfree) = kmemdup_nul(name, len, GFP_KERNEL);
 
-	/* What it shows and allows depends on the thread that looks. */
+	/* The contents and permissions of procfs depend on the calling thread. */
 	if (home_inode(dir)->i_sb->s_magic == PROC_SUPER_MAGIC)
 		return -EACCES;
 	if (!text)
@@ -413,7 +416,7 @@ static int home_change_once(const struct path *path, const struct path *other,
 	}
 }
 
-/* Waits for the clients of this machine's own file server, as a system call does. */
+/* Breaks delegations, such as those of NFS clients, and retries, as the system calls do. */
 static int home_change(const struct path *path, const struct path *other, const struct kpi_op *op)
 {
 	struct delegated_inode lent = {};

@@ -23,7 +23,7 @@ struct kpi_trigger {
 	bool is_foreign;
 	u32 events; /* those that are reported, if news.events is set */
 	unsigned int links; /* the link count at the last event */
-	atomic_t own_writers; /* at least as many as its view has opens for writing */
+	atomic_t own_writers; /* at least as many as its client has opens for writing */
 	atomic_t has_ignored_close; /* since own_writers was last 0 */
 	/* The rest is under triggers_lock. */
 	struct list_head fired, polled;
@@ -67,7 +67,7 @@ static void trigger_wait(struct callback_head *work)
 	module_put(THIS_MODULE);
 }
 
-/* Makes the caller wait for the file's receipts on its return to user mode, without any lock. */
+/* Makes the caller wait for the file's acks on its return to user mode, without any lock. */
 static void trigger_hold_up(u64 file, gfp_t gfp)
 {
 	struct trigger_wait *wait;
@@ -171,16 +171,16 @@ static void trigger_tell(struct kpi_trigger *t, u32 mask, const struct qstr *nam
 				   name ? name->name : NULL, name ? name->len : 0);
 	else if (name || t->inode->i_nlink)
 		return;
-	/* The kernel would tell that when the handle has gone, which the watch keeps. */
+	/* The kernel raises this only after the last reference, which the watched handle holds. */
 	if (!name && !t->inode->i_nlink)
 		kapi_trigger_event(of->slot, of->view, of->handle, FS_DELETE_SELF, 0, NULL, 0);
 	trigger_touched(t, false, GFP_NOFS);
 }
 
-/* The kernel tells only the parent, as long as a handle keeps the directory. */
+/* While a handle pins a removed directory, the kernel notifies only its parent. */
 static void trigger_removed(const struct kpi_trigger *parent, struct inode *dir)
 {
-	/* Marks last while an event is being told. */
+	/* fsnotify holds its SRCU read lock during an event, so the marks stay valid. */
 	struct fsnotify_mark_connector *marks = rcu_dereference_raw(dir->i_fsnotify_marks);
 	struct fsnotify_mark *mark;
 
@@ -208,9 +208,10 @@ static bool trigger_lost_link(struct kpi_trigger *t)
 }
 
 /*
- * Whether a close can leave the view's pages in place. A close counts as a change because the file
- * may have had a mapping, but the view already has the stores through its own mappings. Without
- * this, every process that detaches from shared memory would make the others fetch it again.
+ * Whether a close can leave the export's pages in place. A close counts as a change because the
+ * file may have had a mapping, but the client already has the stores through its own mappings.
+ * Without this, every process that detaches from shared memory would make the others fetch it
+ * again.
  */
 static bool trigger_ignores_close(const struct kpi_trigger *t)
 {
@@ -281,7 +282,7 @@ static int trigger_conflict(struct file *file, int type)
 	return inode_is_open_for_write(file_inode(file)) ? -EAGAIN : 0;
 }
 
-/* Under the lock that a break needs too. */
+/* Runs under flc_lock, so it cannot race with trigger_break(). */
 static void trigger_setup(struct file_lease *lease, void **unused)
 {
 	trigger_set_leased(lease->c.flc_owner, true);
@@ -366,7 +367,7 @@ struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigge
 		ihold(t->inode);
 		t->news.file = (uintptr_t)t->inode;
 		t->mark.mask = masks[on];
-		/* No lease tells of a new writer there, who may map the file. */
+		/* Without a lease, only FS_OPEN reveals a new writer that may map the file. */
 		if (t->is_foreign && S_ISREG(t->inode->i_mode) && !news->events)
 			t->mark.mask |= FS_OPEN;
 		t->is_armed = news->events;

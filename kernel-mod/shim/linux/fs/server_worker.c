@@ -68,7 +68,7 @@ static int home_work(void *arg)
 	int rc = unshare_fs_struct();
 	struct kpi_changed unused;
 
-	/* What a job puts into /tmp counts against its limit, wherever it runs. */
+	/* Charge the job for the memory of its files, such as those on a tmpfs. */
 	set_active_memcg(worker->memcg);
 	worker->memcg = get_mem_cgroup_from_mm(NULL);
 	home_charge_io(worker->io);
@@ -185,7 +185,7 @@ const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_
 	new = kpi_creds_make(&wanted, &rc);
 	if (!new)
 		return ERR_PTR(rc);
-	new->uid = new->fsuid; /* FUSE looks at all of them */
+	new->uid = new->fsuid; /* FUSE checks the real ID too */
 	home_charge_user(user, new);
 	rc = home_hide_keys(new);
 	if (rc) {

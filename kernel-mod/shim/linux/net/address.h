@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* What address.c and the inet_*.c files share. */
+/* Declarations shared by address.c and the inet_*.c files. */
 #ifndef HOLON_ADDRESS_SHIM_H
 #define HOLON_ADDRESS_SHIM_H
 

@@ -272,7 +272,7 @@ static void inet_dump_names(const struct sock *sk, struct kpi_inet *out)
 	}
 }
 
-/* Copies what a segment has of the stream from `first` on, and returns how many bytes that is. */
+/* Copies a segment's part of the stream from `first` on, and returns its length. */
 static u32 inet_copy_segment(const struct sk_buff *skb, u32 first, const struct kpi_bytes *to)
 {
 	const s64 at = (s32)(TCP_SKB_CB(skb)->seq - first);

@@ -131,7 +131,7 @@ static int inet_repair_options(struct socket *sock, const struct kpi_inet *it)
 	       inet_set_tcp(sock, TCP_TIMESTAMP, it->timestamp);
 }
 
-/* What TCP_REPAIR has no option for. Without a round-trip time, a loss would cost a second. */
+/* Sets state that TCP_REPAIR has no option for. Without an RTT, a loss would cost a second. */
 static void inet_repair_rest(struct sock *sk, const struct kpi_inet *it)
 {
 	struct tcp_sock *tp = tcp_sk(sk);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* What the socket_*.c files share with each other and with the shims of remote files. */
+/* Declarations shared by the socket_*.c files and the shims of remote files. */
 #ifndef HOLON_SOCKET_SHIM_H
 #define HOLON_SOCKET_SHIM_H
 

@@ -1,7 +1,7 @@
 //! The content cache: file pages that this node keeps from one job to the next.
 //!
 //! Pages are found by their home and content version, never by a name. The home gives a version
-//! only to a view that may read the file and holds a lease on it, and never reuses one. So the
+//! only to a mount that may read the file and holds a lease on it, and never reuses one. So the
 //! cache needs no invalidation and no permission checks of its own. Old versions simply age out.
 //!
 //! A file is cached in segments, which a clock algorithm evicts when the cache is full or the

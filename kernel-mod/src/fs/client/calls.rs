@@ -77,7 +77,7 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// Sends a request on the view's lane, so that the requests of a view arrive in order.
+/// Sends a request on the mount's lane, so that the requests of a mount arrive in order.
 fn send(home: Slot, view: u64, parts: &[&[u8]]) -> Result {
     let order = (Kind::TREE_REQUEST.class(), Lane::of(view));
     net::send_surely(home, order, Kind::TREE_REQUEST, parts).map_err(|error| match error {
@@ -92,7 +92,7 @@ pub(super) struct Answer {
     home: Slot,
     /// Begins with a [`Reply`].
     payload: Vec<u8>,
-    /// The result of [`View::mark`] when the request was sent.
+    /// The result of [`Mount::mark`] when the request was sent.
     pub(super) mark: usize,
 }
 
@@ -135,7 +135,7 @@ impl Drop for Answer {
         let home = self.home;
         if let Ok(&mut Reply { view, handle, open, .. }) = self.head() {
             // This may run on the driver thread, which cannot wait for queue space. If a message is
-            // dropped, the home releases the object when the view ends.
+            // dropped, the home releases the object when the mount ends.
             let tell = |ask: Ask<'_>| {
                 let (kind, head) = (Kind::TREE_REQUEST, ask.head(view.get(), 0));
                 let _ = net::send(home, kind.class(), kind, &[head.as_bytes(), ask.data]);

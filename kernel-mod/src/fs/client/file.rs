@@ -24,11 +24,12 @@ use crate::{fs::wire, job::events::What};
 /// The number of reads and writes that go to the home before the file is reported as slow.
 const TRIPS_MANY: u64 = 1000;
 
-/// The most closes of a view that may be unconfirmed, so that they cannot fill the home's queue.
+/// The most closes of a mount that may be unconfirmed, so that they cannot fill the home's queue.
 const CLOSES_AHEAD_MAX: u64 = 64;
 
-/// The closes that a view has sent without waiting. The home orders the view's later requests after
-/// them. Pipe data and exit statuses take other paths, so their senders call [`Closes::wait`].
+/// The closes that a mount has sent without waiting. The home orders the mount's later requests
+/// after them. Pipe data and exit statuses take other paths, so their senders call
+/// [`Closes::wait`].
 #[derive(Default)]
 pub(super) struct Closes {
     sent: AtomicU64,
@@ -46,7 +47,7 @@ impl Closes {
         }
     }
 
-    /// Waits until all closes so far are complete. Fails only if the caller is killed: if the view
+    /// Waits until all closes so far are complete. Fails only if the caller is killed: if the mount
     /// is lost, the home has closed its files anyway.
     pub(super) fn wait(&self, view: &View) -> Result {
         let sent = self.sent.load(Ordering::Acquire);
@@ -168,7 +169,7 @@ impl File {
         self.track_stores(now)
     }
 
-    /// Registers this file with its view, once.
+    /// Registers this file with its mount, once.
     fn track_stores(&self, stores_at: u64) -> Result {
         let Entry { view, handle, .. } = &*self.entry;
         view.begin_stores(*handle)?;

@@ -1,4 +1,4 @@
-//! The owners of POSIX locks in a view.
+//! The owners of POSIX locks in a mount.
 //!
 //! The kernel names an owner by its descriptor table. The home knows a process of the job by its
 //! PID instead, which stays the same when it moves. A close releases that PID's locks only if the

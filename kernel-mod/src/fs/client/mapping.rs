@@ -93,7 +93,7 @@ pub(super) fn hooks() -> Result<&'static MigrationHooks> {
     HOOKS.get().ok_or(Errno::EIO)
 }
 
-/// Checks for a new writer after a recall and before its receipt. A process that only reads the
+/// Checks for a new writer after a recall and before its ack. A process that only reads the
 /// mapping, or waits on a futex in it, would never notice one by itself.
 pub(super) fn recalled(view: &Arc<View>, handle: u64) {
     if view.stores_alone(handle) {
@@ -126,7 +126,8 @@ fn ask_again(view: &Arc<View>, handle: u64) {
 /// Counts a refusal, and starts migrating the mappers home with exponential backoff.
 fn refused(view: &Arc<View>, handle: u64) {
     if !view.grace.is_over() {
-        // With this count, `due` asks again, and the next refusal starts the migration.
+        // With this count, `recheck_contested` asks again, and the next refusal starts the
+        // migration.
         view.count_refusals(handle, |_| 1);
         return;
     }

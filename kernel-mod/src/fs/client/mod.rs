@@ -1,7 +1,7 @@
-//! The holonfs client. A mount is a `view`, with its inodes (`node`, `names`, `prefetch`) and open
-//! files (`file`, `read`, `write`, `mapping`). `calls` sends their requests to the home, and
-//! `keeper` handles the home's recalls. Pages can also come from the node's content `cache`, and
-//! from its `local` files.
+//! The holonfs client. A `mount` has inodes (`inode`, `names`, `prefetch`) and open files (`file`,
+//! `read`, `write`, `mapping`). `calls` sends their requests to the home, and `recall_thread`
+//! handles the home's recalls. Pages can also come from the node's content `cache`, and from its
+//! `local` files.
 
 mod cache;
 mod calls;
@@ -47,7 +47,7 @@ fn client() -> Result<&'static Client> {
 }
 
 impl Client {
-    /// Iterates over the views of a home, without holding a lock between them.
+    /// Iterates over the mounts of a home, without holding a lock between them.
     fn views_of(&self, home: Slot) -> impl Iterator<Item = Arc<View>> + '_ {
         let after = move |id| {
             let views = self.views.lock();
@@ -78,7 +78,7 @@ pub(super) fn unload(token: &Unloading) {
     cache::unload(token);
 }
 
-/// The number of mounted views.
+/// The number of mounts that have a superblock.
 pub(super) fn views() -> u64 {
     let Some(client) = CLIENT.get() else { return 0 };
     Slot::all().flat_map(|home| client.views_of(home)).fold(0, |mut count, view| {
@@ -87,7 +87,7 @@ pub(super) fn views() -> u64 {
     })
 }
 
-/// Ends all views of a home whose session has ended. A new session does not revive them.
+/// Ends all mounts of a home whose session has ended. A new session does not revive them.
 pub(super) fn home_lost(home: Slot) {
     if let Some(client) = CLIENT.get() {
         client.views_of(home).for_each(|view| view.lost());

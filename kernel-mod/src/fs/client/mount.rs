@@ -1,5 +1,5 @@
-//! A view is one job's mount of holonfs on this node. It holds the table of known files, their
-//! leases, and the recalls that still need work.
+//! One job's mount of holonfs on this node: the table of known files, their leases, and the recalls
+//! that still need work.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -35,12 +35,12 @@ use crate::{
     job::events::{self, What},
 };
 
-/// Each time the view has grown by this many files, it releases the unused ones, because each takes
-/// memory at home.
+/// Each time the mount has grown by this many files, it releases the unused ones, because each
+/// takes memory at home.
 const ENTRIES_MANY: usize = 1 << 17;
 /// A larger table is scanned for unused files only periodically, because a scan blocks all calls.
 const ENTRIES_FEW: usize = 4096;
-/// The work items for single files that one view may take from the workqueue that all share.
+/// The work items for single files that one mount may take from the workqueue that all share.
 const INVALIDATING_MAX: usize = 32;
 
 /// The client's state of one mount. The last reference may be dropped in any context.
@@ -55,9 +55,9 @@ pub(super) struct View {
     pub(super) mounted: Mounted,
     pub(super) progress: Progress,
     bell: Arc<Bell>,
-    /// The end of the current term, until which the view may trust its leases.
+    /// The end of the current term, until which the mount may trust its leases.
     until_ns: AtomicU64,
-    /// The highest number of a recall that has arrived for this view, or may have been lost.
+    /// The highest number of a recall that has arrived for this mount, or may have been lost.
     last_recall: AtomicU64,
     is_lost: AtomicBool,
     has_unused: AtomicBool,
@@ -131,7 +131,7 @@ pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
     let view = View::new(home, job, client.keeper.bell.clone())?;
     client.views.lock().insert((home, view.id), view.clone())?;
     let root = view.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| view.take(&mut it));
-    // A view is removed when it has no files left, so have the keeper check it.
+    // A mount is removed when it has no files left, so have the recall thread check it.
     let root = root.inspect_err(|_| view.note_unused())?;
     if root.kind != DIRECTORY {
         return Err(Errno::EIO);
@@ -277,14 +277,14 @@ impl View {
         Ok(())
     }
 
-    /// To be called before [`View::recall`], with the number of the recall.
+    /// To be called before [`Mount::recall`], with the number of the recall.
     pub(super) fn note_recall(&self, number: u64) {
         self.last_recall.fetch_max(number, Ordering::SeqCst);
     }
 
-    /// Ends a lease now, and leaves pages, names and events to the keeper. Returns the flags that
-    /// the keeper will acknowledge with `number`. Handle 0 stands for all directories, and with
-    /// [`Recall::PAGES`] for all files.
+    /// Ends a lease now, and leaves pages, names and events to the recall thread. Returns the flags
+    /// that the recall thread will acknowledge with `number`. Handle 0 stands for all directories,
+    /// and with [`Recall::PAGES`] for all files.
     pub(super) fn recall(&self, handle: u64, flags: u64, number: u64) -> u64 {
         let State { entries, recent, stale, moved, events, .. } = &mut *self.state.lock();
         let mut deferred = flags & Recall::EVENTS;
@@ -334,7 +334,7 @@ impl View {
         Some(Stale { handle, number: state.stale.remove(handle)?, may_be_dirty })
     }
 
-    /// Whether the file may have a work item of its own, until [`View::end_invalidation`].
+    /// Whether the file may have a work item of its own, until [`Mount::end_invalidation`].
     pub(super) fn begin_invalidation(&self, handle: u64) -> bool {
         let invalidating = &mut self.state.lock().invalidating;
         invalidating.len() < INVALIDATING_MAX && invalidating.insert(handle, ()).is_ok()
@@ -356,7 +356,7 @@ impl View {
         self.state.lock().events.take()
     }
 
-    /// Whether the keeper has to start a work item. `is_due` includes the periodic work.
+    /// Whether the recall thread has to start a work item. `is_due` includes the periodic work.
     pub(super) fn has_work(&self, duty: Duty, is_due: bool) -> bool {
         let state = self.state.lock();
         let stores_are_due = is_due && !state.stored.is_empty();
@@ -404,7 +404,7 @@ impl View {
         self.has_stored.store(!stored.is_empty(), Ordering::Release);
     }
 
-    /// Whether the view may have dirty pages of a file, and knows of no other writer.
+    /// Whether the mount may have dirty pages of a file, and knows of no other writer.
     pub(super) fn stores_alone(&self, handle: u64) -> bool {
         self.state.lock().stored.get(handle).is_some_and(|it| it.refusals == 0)
     }
@@ -431,7 +431,7 @@ impl View {
         self.state.lock().stored.after(after).next().map(|(handle, _)| handle)
     }
 
-    /// Notes that a file has lost its last inode. This does not take the view's lock, because
+    /// Notes that a file has lost its last inode. This does not take the mount's lock, because
     /// reclaim calls it.
     pub(super) fn note_unused(&self) {
         if !self.has_unused.swap(true, Ordering::AcqRel) {
@@ -449,7 +449,7 @@ impl View {
             if entry.is_used() {
                 return true;
             }
-            // If there is no memory, the home releases the handle when the view ends.
+            // If there is no memory, the home releases the handle when the mount ends.
             if items.try_reserve(1).is_ok() {
                 items.push(Forget { handle: handle.into(), count: entry.give_up().into() });
             }
@@ -468,7 +468,7 @@ impl View {
         false
     }
 
-    /// Drops all entries, which breaks their reference cycle with the view.
+    /// Drops all entries, which breaks their reference cycle with the mount.
     pub(super) fn clear(&self) {
         self.state.lock().entries = Table::new();
     }

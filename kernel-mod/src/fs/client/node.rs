@@ -37,7 +37,7 @@ use crate::{
 /// Longer than the silence that ends a session, so a network fault alone never counts as a stall.
 const STALL_TERMS: u64 = 5;
 
-/// A file of the home that the view has a handle for.
+/// A file of the home that the mount has a handle for.
 pub(super) struct Entry {
     pub(super) view: Arc<View>,
     pub(super) handle: u64,
@@ -49,12 +49,12 @@ pub(super) struct Entry {
     pub(super) was_chmoded: AtomicBool,
     /// This node has no file with the same path and content.
     pub(super) lacks_local_copy: AtomicBool,
-    /// The lease on the directory's mode and owner came with this view's own change.
+    /// The lease on the directory's mode and owner came with this mount's own change.
     pub(super) has_own_change: AtomicBool,
     /// The number of times that the home has returned this handle.
     lookups: AtomicU64,
     inodes: AtomicU32,
-    /// The number of the current lease, or 0. It is changed under the view's lock.
+    /// The number of the current lease, or 0. It is changed under the mount's lock.
     grant: AtomicU64,
     /// The number of a lease on only the mode and owner of a directory, or 0.
     rights: AtomicU64,
@@ -192,7 +192,7 @@ impl Entry {
 pub(super) struct Inode(Arc<Entry>);
 
 impl Inode {
-    /// Counts a lookup that has returned this handle. The caller holds the view's lock.
+    /// Counts a lookup that has returned this handle. The caller holds the mount's lock.
     pub(super) fn once_more(entry: &Arc<Entry>) -> Self {
         entry.lookups.fetch_add(1, Ordering::AcqRel);
         entry.inodes.fetch_add(1, Ordering::AcqRel);

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::fs::counters;
 
-/// A view with more files than this prefetches nothing, to leave the handles to real lookups.
+/// A mount with more files than this prefetches nothing, to leave the handles to real lookups.
 const VIEW_FILES_MAX: usize = 1 << 16;
 
 /// The files of a directory, by the checksums of their names. Of two names with the same checksum,

@@ -80,9 +80,9 @@ impl Read<'_> {
         Ok(more && self.offset < end)
     }
 
-    /// Requests up to `len` bytes in up to [`AHEAD`] chunks at once, and passes each to `keep` with
-    /// its offset. `own` has the local copy of each chunk, or is empty. Returns whether the file
-    /// may continue.
+    /// Requests up to `len` bytes in up to [`IN_FLIGHT_MAX`] chunks at once, and passes each to
+    /// `keep` with its offset. `own` has the local copy of each chunk, or is empty. Returns whether
+    /// the file may continue.
     fn fetch(
         &mut self,
         len: usize,

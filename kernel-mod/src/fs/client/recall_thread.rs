@@ -1,10 +1,10 @@
-//! Handles recalls on the client. A recall ends a lease and invalidates what was cached under it,
-//! and a *receipt* acknowledges it to the home.
+//! Handles recalls on the client. A recall ends a lease and invalidates the data cached under it,
+//! and the client then sends an ack to the home.
 //!
 //! The driver thread ends a lease at once. Everything that can block runs in work items, which the
-//! `holon-keeper` thread starts: each view has one for each [`Duty`], and a file with dirty pages
-//! or reads in flight gets its own. Every work item sends its own receipts, so a slow file or view
-//! delays no other. A receipt that cannot be queued is dropped: the home repeats its recall.
+//! `holon-keeper` thread starts: each mount has one for each [`WorkKind`], and a file with dirty
+//! pages or reads in flight gets its own. Every work item sends its own acks, so a slow file or
+//! mount delays no other. An ack that cannot be queued is dropped: the home repeats its recall.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -48,7 +48,7 @@ const PATH_LEN_MAX: usize = 4096;
 
 /// Wakes the `holon-keeper` thread from any context.
 pub(super) struct Bell {
-    /// A bit for each home whose views may have work.
+    /// A bit for each home whose mounts may have work.
     homes: AtomicU64,
     queue: WaitQueue,
 }
@@ -61,7 +61,7 @@ impl Bell {
     }
 }
 
-/// The kinds of background work of a view. They run concurrently, so that a receipt for pages
+/// The kinds of background work of a mount. They run concurrently, so that an ack for pages
 /// never waits for a directory lock or for an unrelated request.
 #[derive(Clone, Copy)]
 pub(super) enum Duty {
@@ -75,7 +75,7 @@ pub(super) enum Duty {
 
 const DUTIES: [Duty; 3] = [Duty::Pages, Duty::Events, Duty::Names];
 
-/// For each [`Duty`] of a view, whether its work item is queued or running.
+/// For each [`WorkKind`] of a mount, whether its work item is queued or running.
 #[derive(Default)]
 pub(super) struct Progress([AtomicBool; DUTIES.len()]);
 
@@ -115,7 +115,7 @@ impl Keeper {
 
 pub(super) fn start(client: &'static Client) -> Result {
     let thread = KThread::spawn(c"holon-keeper", move || run(client))?;
-    // Writers on other nodes wait for the receipts that this thread's work sends.
+    // Writers on other nodes wait for the acks that this thread's work sends.
     thread.set_nice(-15);
     *client.keeper.thread.lock() = Some(thread);
     Ok(())
@@ -146,7 +146,7 @@ pub(crate) fn recall(home: Slot, recall: &Recall) {
     view.iter().for_each(|view| view.note_recall(number));
     let deferred = view.map_or(0, |view| view.recall(recall.handle.get(), flags, number));
     client.keeper.with(home, |borrower| borrower.obeyed(number));
-    // The receipt for the pages will cover the lease too.
+    // The ack for the pages will cover the lease too.
     if deferred & Recall::PAGES == 0 {
         let Recall { number, view, handle, .. } = *recall;
         let flags = (flags & !deferred | Receipt::LEASES).into();
@@ -169,7 +169,7 @@ fn acknowledge(view: &View, handle: u64, flags: u64, number: u64) {
 
 fn run(client: &'static Client) {
     let bell = &client.keeper.bell;
-    // `later` has a bit for each home whose views have periodic work, which is due at `due_ns`.
+    // `later` has a bit for each home whose mounts have periodic work, which is due at `due_ns`.
     let (mut later, mut due_ns) = (0u64, 0u64);
     while !thread::should_stop() {
         let left = Duration::from_nanos(due_ns.saturating_sub(clock::now_ns()));
@@ -188,7 +188,7 @@ fn run(client: &'static Client) {
     }
 }
 
-/// Starts the work of a home's views. Returns whether any has to be checked again periodically.
+/// Starts the work of a home's mounts. Returns whether any has to be checked again periodically.
 fn start_work(client: &'static Client, home: Slot, is_due: bool) -> bool {
     let mut again = false;
     for view in client.views_of(home) {

@@ -11,10 +11,10 @@ use netproto::{
 
 use super::{calls::Ask, client, mount::View, node::Inode};
 
-/// A view's first handle.
+/// A mount's first handle.
 const ROOT: u64 = 1;
 
-/// Reads "ok" if the home refuses all forged requests. Needs views of two jobs of ordinary users.
+/// Reads "ok" if the home refuses all forged requests. Needs mounts of two jobs of ordinary users.
 pub(crate) static FORGED: TextFn = |out| {
     let _ = match first_not_refused() {
         Ok(None) => out.write_str("ok"),
@@ -37,7 +37,7 @@ fn first_not_refused() -> Result<Option<(usize, Result)>> {
     let mut views = Slot::all().flat_map(|home| client.views_of(home));
     let mut next = || shadow(&views.next().ok_or(Errno::ENOENT)?);
     let mut both = [next()?, next()?];
-    // Each is its view's last handle, so the greater one means nothing in the other view.
+    // Each is its mount's last handle, so the greater one means nothing in the other mount.
     netproto::sort::by_key(&mut both, |file| file.handle);
     let [own, others] = &both;
     let as_job =

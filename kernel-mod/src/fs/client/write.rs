@@ -24,7 +24,7 @@ use crate::fs::counters;
 
 const WHOLE_LEN_MAX: usize = (STAGED_MAX + 1) * CHUNK_LEN_MAX;
 
-/// Limits a view's concurrent multi-chunk writes to the number that the home can stage.
+/// Limits a mount's concurrent multi-chunk writes to the number that the home can stage.
 pub(super) struct LongWrites {
     count: AtomicU32,
     fewer: WaitQueue,

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{fs::counters, net};
 
-/// The most views of one job on one node. The previous init's view may still exist when the next
-/// init mounts.
+/// The most exports of one job on one node. The previous init's export may still exist when the
+/// next init mounts.
 const VIEWS_MAX: usize = 8;
 
 pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {

@@ -1,5 +1,5 @@
-//! Queues inotify events until the watching view fetches them. Writers wait for that, so the queue
-//! grows only if the node is slow or the writer is a kernel thread.
+//! Queues inotify events until the watching client fetches them. Writers wait for that, so the
+//! queue grows only if the node is slow or the writer is a kernel thread.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -13,7 +13,7 @@ use crate::fs::counters;
 /// The same as inotify's default limit.
 const EVENTS_MAX: usize = 16384;
 
-/// A view's queue of encoded events.
+/// An export's queue of encoded events.
 pub(super) struct Events(Mutex<VecDeque<Vec<u8>>>);
 
 impl Events {

@@ -32,7 +32,7 @@ pub(super) struct View {
     pub(super) events: Events,
     /// The number of writes that have staged chunks.
     pub(super) long_writes: Arc<AtomicU32>,
-    /// Makes this view's lock owners differ from those of other views.
+    /// Makes this export's lock owners differ from those of other exports.
     salt: u64,
     last: AtomicU64,
     // The driver thread takes this lock, so no file may be opened or closed under it.
@@ -72,7 +72,7 @@ impl View {
         u32::try_from(at_node).map_or((at_node ^ self.salt) | 1, |pid| self.job.lock_owner(pid))
     }
 
-    /// How many of the view's writable opens of a handle do not count as writers of its own.
+    /// How many of the export's writable opens of a handle do not count as writers of its own.
     ///
     /// Two opens of one adopted file are one writer. An open that has been exported may be in use
     /// on the node that its process has moved to, so it is a rival of those that have not.
@@ -137,8 +137,8 @@ impl View {
         (id != 0).then(|| find().ok_or(Errno::ESTALE)).transpose()
     }
 
-    /// Whether the view's pages are being written to the file's mount now, or were within `span`.
-    /// The file's own pages may be queued behind those.
+    /// Whether the client's pages are being written to the file's local mount now, or were within
+    /// `span`. The file's own pages may be queued behind those.
     pub(super) fn is_writing_back(&self, id: u64, now: Instant, span: Duration) -> bool {
         let mount = self.tables.lock().handles.get(id).map(|(handle, _)| handle.key.0);
         mount.is_some_and(|mount| self.pool.is_writing_back(mount, now, span))
@@ -150,7 +150,7 @@ impl View {
         (id != 0).then(|| find().ok_or(Errno::EBADF)).transpose()
     }
 
-    /// Whether the view has a file open for writing.
+    /// Whether the client has a file open for writing.
     pub(super) fn writes(&self, handle: u64) -> bool {
         self.tables.lock().opens.iter().any(|(_, open)| open.writes(handle))
     }
@@ -162,7 +162,7 @@ impl View {
         opens.find(|open| open.handle == handle && open.stores.load(Ordering::Relaxed)).cloned()
     }
 
-    /// One file from each mount in which the view has a handle.
+    /// One file from each mount in which the export has a handle.
     pub(super) fn mounts(&self) -> impl Iterator<Item = Path> + '_ {
         let after = |mount: usize| {
             let tables = self.tables.lock();
@@ -182,13 +182,13 @@ impl View {
         Ok(id)
     }
 
-    /// Takes an open file out of the view. Dropping the result closes it.
+    /// Takes an open file out of the export. Dropping the result closes it.
     pub(super) fn remove(&self, id: u64) -> Option<Arc<Open>> {
         self.tables.lock().opens.remove(id)
     }
 }
 
-/// Ends views, which fences them: later requests fail, and so do queued writes of cached pages.
+/// Ends exports, which fences them: later requests fail, and so do queued writes of cached pages.
 /// Their other requests are still carried out, and then their files are closed.
 pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
     let next = || {
@@ -199,7 +199,7 @@ pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
     while let Some(view) = next() {
         view.pool.close();
         server.recalls.change(view.slot, |lender| lender.forget(view.id));
-        // If the work item cannot be allocated, the view is dropped here instead.
+        // If the work item cannot be allocated, the export is dropped here instead.
         let _ = server.closers.push(move || drop(view));
     }
 }

@@ -31,17 +31,17 @@ const OWNERS_MAX: usize = 4096;
 /// table of remote files.
 const EXPORTED_REFS: u64 = 3;
 
-/// A file that a view has looked up.
+/// A file that a client has looked up.
 pub(super) struct Handle {
     news: News,
     pub(super) key: (usize, usize),
     /// Detects changes to the file. Sockets and devices have no trigger, and that of a named pipe
     /// reports only renames and removals.
     trigger: Option<Trigger>,
-    /// A caller in the view has had read permission, so the node may have opened the file under its
-    /// lease, without a request.
+    /// A caller on the client has had read permission, so the node may have opened the file under
+    /// its lease, without a request.
     is_readable: AtomicBool,
-    /// An upper bound on the number of times that the view has the file open for writing.
+    /// An upper bound on the number of times that the client has the file open for writing.
     writers: AtomicU32,
     state: Mutex<State>,
 }
@@ -49,7 +49,7 @@ pub(super) struct Handle {
 struct State {
     /// The name by which the file was most recently looked up.
     path: Path,
-    /// Whether the view has looked it up by no other name.
+    /// Whether the client has looked it up by no other name.
     has_one_name: bool,
     heat: Heat,
     /// Recalls the node's dirty pages when the file is opened.
@@ -167,7 +167,7 @@ impl Handle {
         reader.filter(|_| self.is_readable.load(Ordering::Relaxed)).ok_or(Errno::EACCES)
     }
 
-    /// Starts reporting changes by others to the view, if the caller may read the file.
+    /// Starts reporting changes by others to the client, if the caller may read the file.
     pub(super) fn watch(&self, serial: u64) -> Result {
         self.path().access(MAY_READ)?;
         let (mut state, news) = (self.state.lock(), News { events: true, ..self.news });
@@ -194,9 +194,9 @@ impl Handle {
         self.trigger.iter().for_each(|trigger| trigger.arm(true));
     }
 
-    /// Permits stores through mappings until the file is next opened, if the view is its only
+    /// Permits stores through mappings until the file is next opened, if the client is its only
     /// writer. Two writers are unsafe, because pages are written back whole and futexes do not work
-    /// across nodes. `foreign` is the result of [`super::export::View::foreign_writers`].
+    /// across nodes. `foreign` is the result of [`super::export::Export::foreign_writers`].
     pub(super) fn lend_for_stores(&self, foreign: u32) -> Result {
         let mut state = self.state.lock();
         if state.on_open.is_none() {
@@ -227,7 +227,7 @@ fn lease(trigger: &Trigger, heat: &mut Heat, path: &Path) -> bool {
     trigger.arm_if_leased()
 }
 
-/// Counts one of the view's writers, from before the file is opened until after it is closed.
+/// Counts one of the export's writers, from before the file is opened until after it is closed.
 pub(super) struct Writer(Arc<Handle>);
 
 impl Writer {
@@ -251,8 +251,8 @@ impl Drop for Writer {
 pub(super) struct Open {
     /// The node writes back the file's dirty pages through this open file.
     pub(super) stores: AtomicBool,
-    /// The view has opened the file itself and has never exported it, so no process outside the
-    /// view can have mapped it.
+    /// The client has opened the file itself and has never passed it on, so no process outside its
+    /// mount can have mapped it.
     pub(super) is_private: AtomicBool,
     pub(super) handle: u64,
     /// It is neither a regular file nor a directory. Its I/O goes through a remote file, where it
@@ -291,7 +291,7 @@ impl Open {
         })
     }
 
-    /// Exports it as a remote file for as long as it is open, and returns that file's number.
+    /// Serves it as a remote file for as long as it is open, and returns that file's ID.
     pub(super) fn export(&self) -> Result<u64> {
         self.is_private.store(false, Ordering::Release);
         let handed = hand_over(self.file.plain())?;

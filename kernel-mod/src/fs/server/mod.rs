@@ -1,6 +1,6 @@
-//! The holonfs server. `jobs` has the jobs whose files are served, `view` and `handle` the state of
-//! each mount, `accept`, `pool` and `serve` execute requests, and `recalls` invalidates the
-//! clients' caches.
+//! The holonfs server. `jobs` has the jobs whose files are served. An `export` is the state of one
+//! client's mount, with a `handle` for each file. `accept`, `pool` and `serve` execute requests,
+//! and `recalls` invalidates the clients' caches.
 
 mod accept;
 mod events;
@@ -33,7 +33,7 @@ struct Server {
     views: Mutex<Table<(Slot, u64), Arc<export::View>>>,
     /// Runs work that would block the driver thread.
     late: WorkQueue,
-    /// Closes the files of views that have ended, which can block on a disk.
+    /// Closes the files of exports that have ended, which can block on a disk.
     closers: WorkQueue,
     versions: Versions,
     // This comes last, so that it is dropped after all triggers.

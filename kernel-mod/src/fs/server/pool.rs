@@ -1,5 +1,5 @@
-//! The worker threads of a view. They are started on demand and exit when idle. Each view has its
-//! own, so a disk that hangs blocks only the jobs that use it.
+//! The worker threads of an export. They are started on demand and exit when idle. Each export has
+//! its own, so a disk that hangs blocks only the jobs that use it.
 
 use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::net;
 
-/// The most workers that a view may have, not counting those of [`Class::Waits`].
+/// The most workers that an export may have, not counting those of [`Class::Blocking`].
 const WORKERS_MAX: usize = 192;
 /// The most requests that may wait for a lock or a pipe's other end. Each has its own worker.
 const WAITING_MAX: usize = 1024;
@@ -31,11 +31,11 @@ const QUEUED_MAX: usize = 4096;
 /// How long an idle worker waits before it exits.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// A view's request queue and worker threads.
+/// An export's request queue and worker threads.
 pub(super) struct Pool(Mutex<State>);
 
 /// Each class of requests has its own share of the workers. Otherwise requests that hang on a disk,
-/// or that wait for a receipt, could keep out the requests that this receipt depends on.
+/// or that wait for an ack, could keep out the requests that this ack depends on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     Ordinary,
@@ -44,7 +44,7 @@ pub(super) enum Class {
     PageRead,
     /// Writes dirty pages to the mount with this key.
     PageWrite(usize),
-    /// Any other request that a receipt may depend on.
+    /// Any other request that an ack may depend on.
     Recall,
 }
 
@@ -67,7 +67,7 @@ impl Class {
         }
     }
 
-    /// Late page writes could overwrite what others write once the view has ended.
+    /// Late page writes could overwrite what others write once the export has ended.
     fn ends_with_view(self) -> bool {
         matches!(self, Self::Waits | Self::PageWrite(_))
     }
@@ -84,7 +84,7 @@ struct Running {
     can_be_cancelled: bool,
     is_cancelled: bool,
     is_ordered_close: bool,
-    /// The worker only has to release its files and wait for receipts.
+    /// The worker only has to release its files and wait for acks.
     is_done: bool,
     worker: Task,
 }
@@ -113,7 +113,7 @@ impl Pool {
         self.0.lock().cancel(|id, _| id == request);
     }
 
-    /// Cancels the requests that end with the view. The workers exit once the rest is done.
+    /// Cancels the requests that end with the export. The workers exit once the rest is done.
     pub(super) fn close(&self) {
         let mut state = self.0.lock();
         state.is_closed = true;

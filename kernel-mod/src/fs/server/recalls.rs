@@ -1,5 +1,5 @@
 //! Turns fired triggers into recalls, and makes the process that changed a file wait for their
-//! receipts. The `holon-recall` thread repeats recalls and revokes views that do not answer.
+//! acks. The `holon-recall` thread repeats recalls and revokes exports that do not answer.
 //! `vm_remote::fs::recall` has the rules.
 
 use alloc::{sync::Arc, vec::Vec};
@@ -119,7 +119,7 @@ impl Recalls {
         }
     }
 
-    /// Makes room for the recalls of a new view.
+    /// Makes room for the recalls of a new export.
     pub(super) fn reserve(&self, slot: Slot) -> Result {
         Ok(self.lenders.lock()[slot.index()].reserve(SPARE_RECALLS)?)
     }
@@ -143,7 +143,7 @@ impl Recalls {
                     self.recall(&mut lenders[slot.index()], slot, News { view, ..news });
                 }
             } else if let Some(slot) = Slot::new(news.slot as u8) {
-                // The triggers of a view that has ended last until its files are closed.
+                // The triggers of an export that has ended last until its files are closed.
                 let is_served = views.get((slot, news.view)).is_some();
                 drop(views);
                 if is_served {
@@ -222,7 +222,7 @@ impl Recalls {
         (lender.sent(), lender.have_arrived())
     }
 
-    /// Changes the recall state of a node, and wakes the writers that wait for receipts.
+    /// Changes the recall state of a node, and wakes the writers that wait for acks.
     pub(super) fn change(&self, slot: Slot, change: impl FnOnce(&mut Lender)) {
         let mut lenders = self.lenders.lock();
         change(&mut lenders[slot.index()]);
@@ -244,7 +244,7 @@ impl Recalls {
     }
 
     /// Waits until every node has invalidated its cache of the files that `is_meant` selects. Only
-    /// a fatal signal ends the wait early. The recall timeout bounds it, by fencing the view.
+    /// a fatal signal ends the wait early. The recall timeout bounds it, by fencing the export.
     pub(super) fn settle(&self, asker: Option<Slot>, is_meant: impl Fn(Subject) -> bool) {
         let mut lenders = self.send();
         for slot in Slot::all() {
@@ -262,7 +262,7 @@ impl Recalls {
     }
 }
 
-/// Tells a node that its view is revoked. The node keeps its mapped pages until then, so this
+/// Tells a node that its export is revoked. The node keeps its mapped pages until then, so this
 /// message must not be dropped.
 fn announce_revocation(server: &Server, to: Slot, view: u64) {
     let recall = Recall { view: view.into(), flags: Recall::REVOKED.into(), ..Recall::default() };

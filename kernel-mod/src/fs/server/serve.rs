@@ -71,7 +71,7 @@ pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec
     drop(work);
     let changed = worker.done();
     if !changed.is_empty() {
-        // A page write must not wait for its own view's receipt, which waits for that write.
+        // A page write must not wait for its own export's ack, which waits for that write.
         server.recalls.settle(Some(view.slot), |recall| {
             changed.contains(recall.file) && !(is_pages && recall.view == view.id)
         });
@@ -280,7 +280,8 @@ impl<'a> Serving<'a> {
         }
     }
 
-    /// Opens a remote file in this view. Knowing its number is proof of having been given the file.
+    /// Opens a remote file in this export. Knowing its number is proof of having been given the
+    /// file.
     fn adopt(&mut self, id: FileId) -> Result<usize> {
         let file = File::new(take_over(net::own_slot().ok_or(Errno::ENOTCONN)?, id, 0)?);
         let path = file.path();

@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicU32, Ordering};
 use kapi::{Errno, Result};
 use netproto::{limits::CHUNK_LEN_MAX, msg::fs::LONG_WRITES_MAX};
 
-/// The most staged writes in one view. This leaves room for those that killed writers have left.
+/// The most staged writes in one export. This leaves room for those that killed writers have left.
 const WRITES_MAX: u32 = 4 * LONG_WRITES_MAX;
 
 /// The chunks of one write that have arrived so far.

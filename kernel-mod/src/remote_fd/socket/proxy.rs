@@ -151,14 +151,14 @@ fn release(session: Session, passed: &[Passed]) {
     passed.iter().for_each(|it| calls::close(session, FileId(it.kept.get())));
 }
 
-/// Gives up the references that come with a reply which nobody waits for any more.
+/// Releases the references in a reply whose caller has stopped waiting.
 pub(super) fn discard(session: Session, reply: &[u8]) {
     if let Ok(reply) = Message::decode(reply) {
         release(session, reply.files);
     }
 }
 
-/// Gives up the proxy sockets of a job that has ended on this node.
+/// Releases the proxy sockets of a job that has ended on this node.
 ///
 /// Any that are left are in flight in Unix sockets. Two sockets on different nodes can each hold a
 /// proxy for the other in that way, and neither kernel's garbage collector would see the cycle.

@@ -8,7 +8,7 @@ use crate::{
     remote_fd::handover::{flags_of, hand_over, slot_of, take_over, HandOver},
 };
 
-/// Makes a file of a message available to other nodes, for as long as the hand-over is kept.
+/// Exports a file of a message. It is available to other nodes until the result is dropped.
 pub(super) fn pass(file: &FileRef) -> Result<(Passed, HandOver)> {
     // Only its own user may be made to wait for a FUSE server.
     if file.info().by_program != 0 {

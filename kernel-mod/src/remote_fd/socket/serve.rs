@@ -70,7 +70,7 @@ impl Operation {
         !self.head.flags.has(Flags::NOWAIT)
     }
 
-    /// The call for what is left once `sent` bytes have gone.
+    /// The call for the remainder after `sent` bytes.
     fn call<'a>(&'a self, sent: usize, files: &'a [FileRef]) -> Result<Call<'a>> {
         let Message { fields, name, cwd, control, data, .. } = self.message()?;
         let call = Call {
@@ -187,7 +187,7 @@ impl Drop for Lent {
 /// cgroup and network namespace.
 struct Creation(Arc<Operation>);
 
-/// Takes such a request. Runs on the driver thread.
+/// Queues a request to create a socket. Runs on the driver thread.
 pub(super) fn create(from: Slot, head: Request, bytes: &[u8]) -> Result {
     let operation = Operation::new(from, head, bytes)?;
     files()?.late.push(move || {

@@ -1,5 +1,5 @@
-//! What holonfs needs to tell that a node already has a file's content: versions at home, digests,
-//! and the pages of the content cache.
+//! Lets holonfs recognize content that a node already has: versions on the home, digests, and the
+//! pages of the content cache.
 
 use core::{ptr::NonNull, slice};
 

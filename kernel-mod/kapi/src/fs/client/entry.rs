@@ -18,14 +18,14 @@ type AnyOpen = Box<dyn Open>;
 type Out<'a, T> = &'a mut MaybeUninit<Box<T>>;
 
 /// # Safety
-/// It is what an `Out<AnyOpen>` got, and lives for `'a`.
+/// `open` was written to an `Out<BoxedFile>`, and lives for `'a`.
 pub(super) unsafe fn open<'a>(open: *mut c_void) -> &'a dyn Open {
     // SAFETY: by the function's contract.
     unsafe { (*open.cast::<AnyOpen>()).as_ref() }
 }
 
 /// # Safety
-/// So many bytes are readable for `'a`, or there are none.
+/// `len` is 0, or `start` is readable for `len` bytes during `'a`.
 pub(crate) unsafe fn bytes<'a>(start: *const u8, len: usize) -> &'a [u8] {
     match len {
         0 => &[],
@@ -34,10 +34,10 @@ pub(crate) unsafe fn bytes<'a>(start: *const u8, len: usize) -> &'a [u8] {
     }
 }
 
-/// A call as a shim has made it.
+/// An operation that a shim has passed in.
 ///
 /// # Invariants
-/// Its texts are readable, and its `out` is writable and nobody else's, for their lengths.
+/// `name` and `data` are readable, and `out` is exclusively writable, for their lengths.
 #[repr(transparent)]
 struct Made<'a>(&'a raw::kpi_op);
 
