@@ -1,5 +1,5 @@
-//! What only a system call of the process itself can make, as lists of calls for the restorer. A
-//! peer sends records, never calls.
+//! Builds the restorer's system call lists, for state that only the process itself can set. They
+//! are built on the target, so a peer cannot choose the calls.
 
 mod program;
 
@@ -62,8 +62,8 @@ impl Program {
         self.call(ARCH_PRCTL, &[Is(ARCH_MAP_VDSO_64), Is(start)])
     }
 
-    /// What is done while the process still runs at its source. A touch of `seccomp_page` suspends
-    /// the filters that have been installed.
+    /// Adds the calls that run before the freeze. A touch of `seccomp_page` suspends the filters
+    /// that have been installed.
     pub fn prepare(&mut self, manifest: &Manifest, memory: &Memory, seccomp_page: u64) -> Result {
         const PR_SET_NO_NEW_PRIVS: u64 = 38;
         /// `MEMBARRIER_CMD_REGISTER_*`: each takes a grace period once there are threads.
@@ -81,7 +81,7 @@ impl Program {
             self.call(ARCH_PRCTL, &[Is(*request), Is(XFEATURE_XTILEDATA)])?;
         }
         memory.vmas.0.iter().try_for_each(|vma| self.finish_mapping(vma))?;
-        // A surrogate is still bound as it was when the process left.
+        // A surrogate still has the affinity that the process had when it left.
         self.bind(&[u8::MAX; AFFINITY_LEN_MAX])?;
         // Before the threads, which share them.
         let Belongings { sandbox, filters, .. } = &memory.belongings;
@@ -105,7 +105,7 @@ impl Program {
         self.call(CLOSE, &[ruleset])
     }
 
-    /// The new thread's list ends at once, with 0.
+    /// Creates a thread, which immediately reports the end of its list with code 0.
     pub fn make_thread(&mut self, id: Pid) -> Result {
         /// `CLONE_VM`, `FS`, `FILES`, `SIGHAND`, `THREAD` and `SYSVSEM`.
         const FLAGS: u64 = 0x5_0f00;
@@ -115,7 +115,7 @@ impl Program {
         self.call(CLONE3, &[at, Is(wide(args.len()) * 8)])
     }
 
-    /// What a thread sets for itself. This processor's vector state has `xstate_len` bytes.
+    /// Adds the calls with which a thread restores itself. `xstate_len` is the target's XSAVE size.
     pub fn load_thread(&mut self, thread: &Thread, xstate_len: usize) -> Result {
         const ARCH_SET_GS: u64 = 0x1001;
         const ARCH_SET_FS: u64 = 0x1002;
@@ -162,7 +162,7 @@ impl Program {
         Ok(())
     }
 
-    /// Guards and locks. Pages are locked as they come: none can be fetched yet.
+    /// Restores guard regions and locks. Pages are locked on fault, since none can be fetched yet.
     pub fn regions(&mut self, regions: &Regions) -> Result {
         const MADV_GUARD_INSTALL: u64 = 102;
         const MLOCK_ONFAULT: u64 = 1;
@@ -211,14 +211,14 @@ impl Program {
         let (flags, value_ns) = match timer.setting.value_ns {
             0 => return Ok(()),
             at if !timer.is_relative => (TIMER_ABSTIME, at),
-            // No call can tell by how much it is overdue: the module does.
+            // No system call can set a relative expiry in the past, so the module corrects it.
             at => (0, at.saturating_sub(now.monotonic_ns).max(1)),
         };
         let setting = self.setting(Setting { value_ns, ..timer.setting }, 1)?;
         self.call(TIMER_SETTIME, &[id, Is(flags), setting])
     }
 
-    /// An `itimerspec` or `itimerval`, never earlier than it was.
+    /// Adds an `itimerspec` or `itimerval`, rounded up so that the timer never fires early.
     pub(crate) fn setting(&mut self, setting: Setting, unit_ns: u64) -> Result<Word> {
         let per_second = SECOND_NS / unit_ns;
         let units = [setting.interval_ns, setting.value_ns].map(|ns| ns.div_ceil(unit_ns));

@@ -1,4 +1,4 @@
-//! What changed between the manifest and the freeze, and whether the final part can carry it.
+//! Finds the changes since the manifest, and whether the freeze image can carry them.
 
 mod layout;
 mod segments;
@@ -11,17 +11,17 @@ use crate::object::change::Change;
 use crate::object::contents::Content;
 use crate::object::pagemap::Pagemap;
 
-/// What the target can still change in a body that it has prepared.
+/// Limits on the changes that the target applies to a prepared process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Carry {
     /// How many parts of the address space may be unmapped or mapped; 0 if none.
     pub changes_max: usize,
 }
 
-/// What the final part has to carry.
+/// The changes that the freeze image has to carry.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Compatible {
-    /// Pages that the manifest did not name, or that lie in what [`Change::map`] maps.
+    /// The pages that the manifest did not list, or that lie in a mapping of [`Change::map`].
     pub pagemap: Pagemap,
     /// Changed mappings.
     pub change: Change,
@@ -29,7 +29,7 @@ pub struct Compatible {
     pub segments: Vec<Content>,
 }
 
-/// What the final part can't carry: the process has to be prepared again.
+/// A change that the freeze image cannot carry, so that the process has to be prepared again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Incompatible {
     /// It is not an image of the same process at the same epoch, or not one of a running process.
@@ -73,7 +73,7 @@ impl From<TryReserveError> for Incompatible {
 /// Compares the manifest that the target prepared with one that was taken at the freeze.
 ///
 /// On `Ok`, a target that prepared `prepared` and applies the result has what a target that had
-/// prepared `now` would have. Open files are not compared, because the final part has them all.
+/// prepared `now` would have. Open files are not compared, because the freeze image has them all.
 pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compatible, Incompatible> {
     let (Some(old), Some(new)) = (prepared.memory(), now.memory()) else {
         return Err(Incompatible::Subject);
@@ -112,7 +112,7 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     Ok(Compatible { pagemap, change, segments })
 }
 
-/// All but the times that it has used, which the final part has anyway.
+/// Ignores the resource usage, which the freeze image always has.
 fn same_task(prepared: &Manifest, now: &Manifest) -> bool {
     let (old, new) = (&prepared.task, &now.task);
     old.comm == new.comm

@@ -1,4 +1,4 @@
-//! What can be wrong with an image.
+//! Errors in encoding and decoding images.
 
 use alloc::collections::TryReserveError;
 
@@ -16,16 +16,16 @@ pub enum EncodeError {
 /// Why an image was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// There is no memory for what it holds.
+    /// An allocation has failed.
     #[error("out of memory while decoding the image")]
     NoMemory,
-    /// It ends before its end.
+    /// It is truncated.
     #[error("the image is truncated")]
     Truncated,
-    /// Bytes follow where none may.
+    /// It has trailing bytes.
     #[error("the image has bytes after its end")]
     Trailing,
-    /// It does not start as an image of this part does.
+    /// It has the wrong magic number.
     #[error("the image has the wrong magic number")]
     Magic,
     /// It was written by a newer format than this one.
@@ -46,7 +46,7 @@ pub enum DecodeError {
     /// A value is out of its bounds, or contradicts another.
     #[error("the field {0:?} is out of range")]
     Bound(Field),
-    /// A number stands for nothing that is known here.
+    /// A field has an unknown value.
     #[error("the field {0:?} has an unknown value")]
     Unknown(Field),
 }
@@ -79,7 +79,7 @@ pub enum Field {
     Task,
     /// The nice value.
     Nice,
-    /// What a program has set for itself.
+    /// Scheduling and `prctl` attributes.
     Attributes,
     /// The dumpable flag.
     Dumpable,
@@ -113,7 +113,7 @@ pub enum Field {
     Envp,
     /// Registers.
     Regs,
-    /// Extended processor state.
+    /// Extended CPU state.
     Xstate,
     /// A pending signal.
     Pending,

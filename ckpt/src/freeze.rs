@@ -77,13 +77,13 @@ impl Record for Freeze {
     }
 }
 
-/// What only the stopped process can tell: sent with FINAL, read by the target's kernel.
+/// The state that can be dumped only from a frozen process. It is sent in FINAL messages.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Final {
     /// Which attempt it belongs to.
     pub freeze: Freeze,
-    /// Pages that live at the source and are not in the manifest's pagemap, or lie in what
-    /// [`Final::change`] maps.
+    /// The populated pages that are not in the manifest's pagemap, or lie in a mapping that
+    /// [`Self::change`] adds.
     pub pagemap: Pagemap,
     /// Signal state.
     pub signals: Signals,
@@ -102,7 +102,7 @@ pub struct Final {
 }
 
 impl Final {
-    /// Writes it. What it accepts, [`Final::decode`] accepts too.
+    /// Encodes it. [`Self::decode`] accepts every image that this returns.
     pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         let mut part = PartWriter::new(Part::Final)?;
         part.put(&self.files)?;

@@ -1,3 +1,3 @@
-//! The cluster's names, as `netproto` defines them.
+//! The ID types of `netproto` that images use.
 
 pub use netproto::id::{AttemptId, Epoch, FileId, GlobalPid, JobId, Pid, Slot, SpaceId};

@@ -1,6 +1,6 @@
-//! Bounds of all that an image may hold.
+//! Limits on the content of an image.
 
-/// Bytes of an image's manifests, and of its final parts.
+/// Bytes of an image's manifests, and of its freeze images.
 pub const IMAGE_LEN_MAX: usize = 48 << 20;
 /// Bytes of one record's payload.
 pub const RECORD_LEN_MAX: usize = 32 << 20;
@@ -8,13 +8,13 @@ pub const RECORD_LEN_MAX: usize = 32 << 20;
 pub const MEMBERS_MAX: usize = 1024;
 /// Threads of a tree.
 pub const THREADS_MAX: usize = 4096;
-/// Processor time of one kind, 73 years. The kernel divides by sums of such, which must not wrap.
+/// User or system time: 73 years. The kernel divides by sums of these, which must not wrap.
 pub const TIME_NS_MAX: u64 = 1 << 61;
 /// POSIX timers of a process.
 pub const TIMERS_MAX: usize = 4096;
 /// Bytes of all shared memory of a tree.
 pub const SHARED_LEN_MAX: usize = 16 << 20;
-/// Bytes of a set of processors.
+/// Bytes of a set of CPUs.
 pub const AFFINITY_LEN_MAX: usize = 1024;
 /// Bytes of a path, as the kernel's `PATH_MAX`.
 pub const PATH_LEN_MAX: usize = 4096;
@@ -28,7 +28,7 @@ pub const ARGS_MAX: usize = 1 << 16;
 pub const VDSO_LEN_MAX: usize = 64 << 10;
 /// Bytes of the saved auxiliary vector.
 pub const AUXV_LEN_MAX: usize = 1024;
-/// Bytes of the extended processor state.
+/// Bytes of the extended CPU state.
 pub const XSTATE_LEN_MAX: usize = 16 << 10;
 /// Open file descriptors.
 pub const FDS_MAX: usize = 4096;

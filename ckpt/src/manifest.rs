@@ -21,11 +21,11 @@ use crate::object::subject::{ImageKind, Subject};
 use crate::object::task::Task;
 use crate::object::vma::Vmas;
 
-/// What a target needs to make a process ready: sent with PREPARE, read by the target's kernel and
-/// by its restore helper.
+/// The state from which a target prepares a restore. It is sent in PREPARE messages, and read by
+/// both the module and the restore helper.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Who is moved.
+    /// The process, its source and the attempt.
     pub subject: Subject,
     /// Attributes of the task.
     pub task: Task,
@@ -35,13 +35,13 @@ pub struct Manifest {
     pub fs: Fs,
     /// The open files of an exec. For a running process, only those that the target opens ahead.
     pub files: Files,
-    /// What the program has set for itself.
+    /// Scheduling and `prctl` attributes.
     pub attributes: Attributes,
-    /// What makes the process run there.
+    /// The address space to restore, or the program to execute.
     pub body: Body,
 }
 
-/// What makes the process run at its target.
+/// The address space to restore, or the program to execute.
 #[derive(Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "a box can't be had without the risk of a panic")]
 pub enum Body {
@@ -85,7 +85,7 @@ impl Manifest {
         }
     }
 
-    /// Writes it. What it accepts, [`Manifest::decode`] accepts too.
+    /// Encodes it. [`Self::decode`] accepts every image that this returns.
     pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         let mut part = PartWriter::new(Part::Manifest)?;
         part.put(&self.subject)?;
@@ -157,7 +157,7 @@ impl Manifest {
 }
 
 impl Memory {
-    /// Leaves out pages of what a running process has mapped since its mappings were listed.
+    /// Removes the pages of mappings that the process has created since its mappings were listed.
     pub fn clip(&mut self) -> Result<(), TryReserveError> {
         if self.check_places().is_ok() {
             return Ok(());

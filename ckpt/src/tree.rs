@@ -1,5 +1,5 @@
-//! A process tree: a process, the *head*, with its descendants. Its image has a manifest for each
-//! member, parents before their children, and later a final part for each in the same order.
+//! A process tree: a process, the *root*, with its descendants. Its image has a manifest for each
+//! member, parents before their children, and later a freeze image for each in the same order.
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use crate::limits::{MEMBERS_MAX, THREADS_MAX};
 use crate::manifest::Manifest;
 use crate::object::subject::Subject;
 
-/// The parent of a member that is an orphan. A head has it if it leaves no surrogate.
+/// The parent of a member that is an orphan. A root has it if it leaves no surrogate.
 pub const INIT: Pid = Pid(1);
 
 /// The bytes of each member's part.
@@ -55,12 +55,12 @@ fn descends(member: &Manifest, before: &[Manifest]) -> bool {
     both_run && process.job == head.subject.process.job && has_parent && !has(process.pid)
 }
 
-/// Where a process stands among the others.
+/// The parent, process group and session of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
-    /// Its number.
+    /// Its PID.
     pub pid: Pid,
-    /// Its parent's.
+    /// Its parent's PID.
     pub parent: Pid,
     /// Its process group.
     pub group: Pid,
@@ -77,10 +77,11 @@ impl Standing {
         within.any(|it| it.pid == it.group || Some(it) == all.first())
     }
 
-    /// Whether a descendant gets there again. `all` begins with the head.
+    /// Whether a restore can recreate a descendant's group and session. `all` begins with the root.
     ///
-    /// Each begins its own session or group before it forks, and joins another's when all are
-    /// there. The head's group may have another number at the target, so it can only be inherited.
+    /// Each process creates its own session or group before it forks, and joins another's group
+    /// once all exist. The root's group may have another ID on the target, so it can only be
+    /// inherited.
     pub fn can_be_rebuilt(&self, all: &[Self]) -> bool {
         let find = |pid| all.iter().find(|other| other.pid == pid);
         let (Some(head), Some(parent)) = (all.first(), find(self.parent)) else { return false };
@@ -106,8 +107,8 @@ impl Standing {
             .is_some_and(|first| first.session == self.session && creators.all(|it| it == first))
     }
 
-    /// Whether a descendant is still in the group `former`, which the head has left to lead its own
-    /// group or session. It gets there again if the head forks its line before it leaves.
+    /// Whether a descendant is still in the group `former`, which the root has left to lead its own
+    /// group or session. It gets there again if the root forks its line before it leaves.
     pub fn has_stayed_in(&self, former: Pid, all: &[Self]) -> bool {
         let find = |pid| all.iter().find(|other| other.pid == pid);
         let (Some(head), Some(parent)) = (all.first(), find(self.parent)) else { return false };
@@ -127,7 +128,7 @@ pub fn is_in_former_group<'a>(
         && !has_process(all, group)
 }
 
-/// The process group that a member joins when all are there. `all` begins with the head.
+/// The process group that a member joins when all are there. `all` begins with the root.
 pub fn group_to_join<'a>(
     member: &Subject,
     all: impl IntoIterator<Item = &'a Manifest>,

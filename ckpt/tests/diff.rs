@@ -1,4 +1,4 @@
-//! What the final part carries makes the prepared address space what it was at the freeze.
+//! Applying a freeze image to a prepared address space must reproduce the frozen one.
 
 mod common;
 
@@ -13,7 +13,7 @@ use holon_simkit::Rng;
 
 const CARRY: Carry = Carry { changes_max: 1000 };
 
-/// What a page is, told so that merged and split mappings are alike.
+/// Describes a page independently of how mappings are merged or split.
 type Page = (u32, u8, u64);
 
 fn pages(vmas: &[Vma]) -> BTreeMap<u64, Page> {
@@ -56,7 +56,7 @@ fn copy(manifest: &Manifest) -> Manifest {
     Manifest::decode(&manifest.encode().expect("encodes")).expect("decodes")
 }
 
-/// Does to the prepared address space what a target does.
+/// Applies the changes as a target does.
 fn apply(prepared: &Memory, change: &Compatible) -> (BTreeMap<u64, Page>, BTreeMap<u64, ()>) {
     let mut layout = pages(&prepared.vmas.0);
     let mut pagemap = set(&prepared.pagemap);
@@ -80,7 +80,7 @@ fn is_empty(change: &Compatible) -> bool {
     change.change.unmap.is_empty() && change.change.map.is_empty()
 }
 
-/// What a process does between the two: grows and shrinks its anonymous memory, writes pages.
+/// Simulates a process that resizes anonymous mappings and writes pages before the freeze.
 fn live_on(rng: &mut Rng, manifest: &mut Manifest) {
     let memory = memory_mut(manifest);
     let before = set(&memory.pagemap);

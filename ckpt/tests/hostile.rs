@@ -1,4 +1,4 @@
-//! Whatever the bytes: an error or a value that is within its bounds, never a panic.
+//! Decoding arbitrary bytes must return an error or a valid value, and never panic.
 
 mod common;
 
@@ -39,7 +39,7 @@ fn seal(image: &mut [u8]) {
     seal_header(image);
 }
 
-/// Decodes as either part; what is accepted must be what an encoder would have written.
+/// Decodes as either part. Accepted bytes must be a valid encoding.
 fn decode_both(image: &[u8]) -> bool {
     let manifest = Manifest::decode(image);
     if let Ok(manifest) = &manifest {

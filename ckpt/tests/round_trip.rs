@@ -1,4 +1,4 @@
-//! What is encoded is decoded, and looks on the wire as it always did.
+//! Images survive a round trip, and their encoding is stable.
 
 mod common;
 

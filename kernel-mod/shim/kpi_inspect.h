@@ -14,7 +14,7 @@
 #define KPI_LIFE_VFORKED 1 /* its parent waits for its exec */
 #define KPI_LIFE_ENDING 2
 #define KPI_LIFE_ZOMBIE 3
-#define KPI_LIFE_OUTLIVED 4 /* a first thread that has ended, while others go on */
+#define KPI_LIFE_OUTLIVED 4 /* a main thread that has exited before the others */
 struct kpi_relative {
 	u32 tid, pid, parent, group, session; /* in the head's namespace */
 	u32 life;
@@ -23,8 +23,8 @@ struct kpi_relative {
 	u32 odd_death_signal; /* tied to a thread other than the parent's main thread */
 };
 /*
- * All threads of a process and of those that go with it, with a reference each: process by process,
- * parents and first threads first. Their number, of which count_max at most are written.
+ * Lists up to count_max threads of a tree, with a reference to each, and returns their total. They
+ * are grouped by process, with parents and main threads first.
  */
 u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max);
@@ -62,7 +62,7 @@ void kpi_job_unregister(struct kpi_job *job);
 struct kpi_sandbox {
 	u64 files, network, scopes;
 };
-void kpi_sandbox_leave(void); /* own: one that it has made for itself, as far as memory allows */
+void kpi_sandbox_leave(void); /* own: leaves a sandbox that it has created, unless out of memory */
 
 /* What a process shares with other processes. */
 struct kpi_shared {
@@ -108,7 +108,8 @@ struct kpi_facts {
 	u64 map_count;
 	struct kpi_times times;
 	u64 rlim_cur[16], rlim_max[16];
-	u32 confined; /* a security module treats it otherwise than init, but for this: */
+	/* a security module confines it beyond init, not counting the sandbox below */
+	u32 confined;
 	u32 sandboxed; /* it is alone in a sandbox of its own making */
 	u32 sandbox_shared; /* it made a sandbox that another process may be in */
 	struct kpi_sandbox sandbox;
@@ -121,7 +122,7 @@ struct kpi_facts {
 
 /* init: the task whose namespaces are the job's. */
 int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_facts *out);
-/* Whether it sleeps where no signal wakes it, and did nothing else for that long: waits so long. */
+/* Whether it stays in uninterruptible sleep for watch_us. Returns as soon as it has run. */
 bool kpi_task_stuck(struct task_struct *task, u32 watch_us);
 s64 kpi_groups(struct task_struct *task, u32 *out, u32 count_max);
 
@@ -129,7 +130,7 @@ struct kpi_fd {
 	u32 fd, cloexec;
 	struct kpi_file *file; /* a reference */
 };
-/* From *next on; at most count_max; their number. *next: where to go on, or ~0. */
+/* Lists up to count_max descriptors from *next on, and advances *next, to ~0 at the end. */
 s64 kpi_fds(struct task_struct *task, u32 *next, struct kpi_fd *out, u32 count_max);
 
 #define KPI_TFILE_REGULAR 1
@@ -146,7 +147,7 @@ struct kpi_tfile_info {
 	u32 is_tty;
 	u32 has_owner; /* F_SETOWN, F_SETSIG, dnotify or a lease has set up signals for it */
 	u32 tty_has_owner; /* the same for a terminal, for which has_owner is 0 */
-	u32 by_program; /* a user's program serves its file system: it need not answer */
+	u32 by_program; /* a user process serves its file system, and may never reply */
 	u64 pos, dev, ino, rdev, size, mtime_ns, nlink, magic;
 	u64 refs; /* to the open file, all over the node */
 };
@@ -187,8 +188,8 @@ struct kpi_inode {
 };
 int kpi_file_inode(struct kpi_file *file, struct kpi_inode *out); /* asks no server */
 /*
- * 0 if the task, with its root and its present rights, gets this very file by the file's path, and
- * may use it so (KPI_MAY_*). ask: a file server is asked about each part of the path.
+ * Returns 0 if the file's path leads the task to this same file, and its credentials permit the
+ * access (KPI_MAY_*). With ask, each path component is revalidated with the file server.
  */
 int kpi_file_found(struct kpi_file *file, struct task_struct *task, u32 may, bool ask);
 struct kpi_file *kpi_task_cwd(struct task_struct *task, int *err); /* a reference, or NULL */

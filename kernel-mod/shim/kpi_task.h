@@ -49,10 +49,10 @@ struct kpi_timer {
 	u64 value;
 	struct kpi_setting setting;
 };
-/* As ckpt has them, newest first; or -EOPNOTSUPP. Their number; count_max at most are written. */
+/* Lists up to count_max POSIX timers, newest first. Returns their total, or -EOPNOTSUPP. */
 s64 kpi_timers(struct task_struct *task, struct kpi_timer *out, u32 count_max);
 void kpi_interval_timers(struct task_struct *task, struct kpi_setting *out3);
-/* Own, by ascending id: sets overruns, and has relative ones expire as early as they did. */
+/* own: restores overrun counts and the expiry of relative timers. Sorted by ID. */
 void kpi_timers_finish(const struct kpi_timer *all, size_t count);
 s64 kpi_clock_offset(struct task_struct *task, s32 clock); /* of its time namespace */
 
@@ -89,7 +89,8 @@ struct kpi_pipe {
 bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out); /* a pipe without a name */
 s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len); /* bytes in it; copied if they fit */
 struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err); /* one more end */
-struct kpi_file *kpi_file_open_again(struct kpi_file *file, int *err); /* a regular one, alike */
+/* reopens a regular file in the same mode */
+struct kpi_file *kpi_file_open_again(struct kpi_file *file, int *err);
 /* Marks a reopened end as one that pipe() has created, or open(), by its original O_* flags. */
 void kpi_pipe_end_restore(struct kpi_file *file, u32 flags);
 void kpi_pipe_owner_set(struct kpi_file *file, u32 user, u32 group, u32 mode);
@@ -121,7 +122,7 @@ int kpi_seccomp_leave(void); /* own */
 
 /* --- attributes and CPU times (task/attributes.c, task/usage.c) --- */
 
-/* What a program may set about itself. */
+/* The scheduling and prctl() attributes of a thread. */
 struct kpi_attributes {
 	s32 nice, oom_score_adj;
 	u32 policy, reset_on_fork, io_priority, parent_death_signal, subreaper, personality;
@@ -160,7 +161,7 @@ void kpi_started_set(u64 started_ns); /* own */
 
 /* --- CPUs (task/affinity.c, task/regs.c) --- */
 
-/* own: bytes of the set of CPUs that it has bound itself to, 0 if none; copied if they fit */
+/* own: the size of its requested CPU mask, or 0 if it has none. Copied if it fits. */
 u32 kpi_affinity_get(u8 *out, u32 len);
 bool kpi_affinity_fits(const u8 *set, u32 len);
 /* The thread may assume that all CPU numbers and NUMA node numbers are below these. */
@@ -241,7 +242,7 @@ void kpi_mm_info_set(const struct kpi_mm_info *info); /* own */
  * worker calls kapi_park_missed(data) instead. One of the two is called once if the result is 0.
  */
 int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso);
-bool kapi_parked(void *data); /* whether the thread is to end, and it alone */
+bool kapi_parked(void *data); /* returns whether the thread must exit */
 void kapi_park_missed(void *data);
 bool kpi_park_in_vdso(void); /* own; also true in a handler that has interrupted the vDSO */
 void kpi_park_log_late(struct task_struct *task);
@@ -257,9 +258,9 @@ u64 kpi_vdso_data_len(void); /* of the pages that the kernel maps below the imag
 /* --- registers (task/regs.c) --- */
 
 #define KPI_REGS 27
-void kpi_syscall_restart(void); /* own: an EINTR that only our wake-up made becomes a restart */
+void kpi_syscall_restart(void); /* own: restarts a call that only the module has interrupted */
 int kpi_regs_get(u64 *regs); /* own */
-void kpi_regs_set(const u64 *regs); /* own: but for segments and their bases */
+void kpi_regs_set(const u64 *regs); /* own: except segment registers and bases */
 u32 kpi_xstate_len(void);
 int kpi_xstate_get(u8 *out, u32 len); /* own */
 bool kpi_xstate_fits(const u8 *data, u32 len); /* own: it could be loaded in user mode */
@@ -304,51 +305,51 @@ void kpi_actions_set(const struct kpi_action *in64); /* own */
 void kpi_thread_state_get(struct kpi_thread_state *out); /* own */
 void kpi_thread_state_set(const struct kpi_thread_state *in); /* own; the mask last */
 void kpi_mask_set(u64 blocked); /* own */
-/* The oldest of the thread's or of its process', but for those of POSIX timers. */
+/* The oldest pending signals of the thread or its process, except those of POSIX timers. */
 s64 kpi_pending_get(struct task_struct *task, bool shared, struct kpi_siginfo *out, u32 count_max);
-void kpi_pending_drop(const struct kpi_siginfo *in, u32 count); /* own: those that travelled */
+void kpi_pending_drop(const struct kpi_siginfo *in, u32 count); /* own: dequeues these */
 /* Whether the real or the saved user is this one. */
 bool kpi_task_is_of(struct task_struct *task, u32 uid);
 int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in);
-/* To the others of a process' group, or of the one that it led, that this user may signal. */
+/* Signals the other members of the group that pid is in or has led, with the rights of uid. */
 void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid);
 void kpi_kill(struct task_struct *task);
 bool kpi_task_watches_signals(struct task_struct *task);
 
-/* --- standing in (task/surrogate.c) --- */
+/* --- surrogates (task/surrogate.c) --- */
 
 struct kpi_stub {
 	u64 code, data; /* addresses of the two pages */
 };
-/* Where in the second page the command line is; the begin is for the ioctl's answer. */
+/* The offset of the command line in the data page, after the ioctl's result. */
 #define KPI_STUB_ARGS_AT 512
 #define KPI_STUB_ARGS_LEN_MAX (4096 - KPI_STUB_ARGS_AT)
 #define KPI_OOM_NEVER (-1000)
 /* The command line of the caller's address space, cut to len: its length. */
 s64 kpi_args_get(u8 *out, u32 len); /* own */
 int kpi_args_set(const struct kpi_stub *stub, const u8 *args, u32 len); /* own: shown from now on */
-s32 kpi_oom_score_set(s32 score); /* own: what it was */
+s32 kpi_oom_score_set(s32 score); /* own: returns the previous value */
 struct kpi_limits {
 	u64 soft[16], hard[16];
 };
 void kpi_limits_lift(struct kpi_limits *saved); /* own: those of memory, files and processes */
-void kpi_limits_set(const struct kpi_limits *limits); /* own: all but processor time */
+void kpi_limits_set(const struct kpi_limits *limits); /* own: all except RLIMIT_CPU */
 int kpi_unmap_special(void); /* own: vDSO and its data */
 int kpi_stub_map(struct kpi_stub *out); /* own: the stub's pages in a gap */
-void kpi_stub_enter(const struct kpi_stub *stub, u32 fd); /* own: user mode goes on in the stub */
+void kpi_stub_enter(const struct kpi_stub *stub, u32 fd); /* own: user mode resumes in the stub */
 int kpi_unmap_all_but(const struct kpi_stub *stub); /* own */
 void kpi_unmap_named_shared(void); /* own: the writable shared mappings of files with a name */
 void kpi_surrogate_signals(void); /* own: every signal is queued, none acts */
 void kpi_thread_state_clear(void); /* own: robust list, tid address, rseq */
-/* own: the end of a tree's old tasks is told to the one that stays, and to nobody else. */
+/* own: reparents the exiting tasks of a migrated tree to the one that stays as the surrogate */
 void kpi_ties_loosen(bool stays);
-u64 kpi_signals_of_first(void); /* own: pending ones that another thread, the first, would take */
+u64 kpi_signals_of_first(void); /* own: pending signals that the main thread would take */
 void kpi_fds_close_all(void); /* own */
 /* Next signal to forward: 1, 0 none, 2: a stop is to be taken natively, 3: dying. */
 int kpi_surrogate_signal(struct kpi_siginfo *out); /* own */
 void kpi_surrogate_mask(bool open); /* own: open: all deliverable; else all blocked */
 void kpi_exit_self(s32 status); /* own: with this wait status */
-/* An fd of the stub's task to exec from: writes the argument page for fds. */
+/* Installs a file under the lowest free descriptor. */
 int kpi_fd_install(struct kpi_file *file, u32 flags); /* own; fd or -errno; keeps no reference */
 
 /* --- the control file of a surrogate or a restore (task/control_file.c) --- */
@@ -362,7 +363,7 @@ void kapi_ctl_release(void *data);
 #define KPI_CTL_WAIT 0x4880 /* 'H' 0x80: the stub's loop */
 #define KPI_CTL_DONE 0x4881 /* the restorer has ended a list */
 
-/* --- end of tasks (task/exits.c) --- */
+/* --- exits (task/exits.c) --- */
 
 struct kpi_exit_watch;
 struct kpi_exit {
@@ -373,8 +374,7 @@ struct kpi_exit {
 };
 int kpi_exit_init(struct kpi_waitq *wake);
 void kpi_exit_fini(void);
-/* Reports the end of the task's process under id, once, unless unwatched before. NULL: no memory,
- * or it is gone. */
+/* Reports the process's exit once, under id. NULL if it is exiting, or if out of memory. */
 struct kpi_exit_watch *kpi_exit_watch_add(struct task_struct *task, u64 id);
 void kpi_exit_watch_del(struct kpi_exit_watch *w);
 bool kpi_exit_next(struct kpi_exit *out); /* takes one report */
@@ -407,12 +407,12 @@ bool kpi_bprm_gives_rights(struct linux_binprm *bprm); /* a set-id file that cha
 bool kpi_bprm_is_emulator(struct linux_binprm *bprm);
 bool kpi_bprm_is_compat(struct linux_binprm *bprm); /* a 32-bit ELF file */
 bool kpi_bprm_has_caps(struct linux_binprm *bprm); /* a file with capabilities of its own */
-/* A security module is to treat the new program otherwise than init. */
+/* Whether a security module will confine the new program differently from init. */
 bool kpi_bprm_is_confined(struct linux_binprm *bprm, struct task_struct *init);
 /* The caller is traced, or shares its directory with another process. */
 bool kpi_bprm_is_unsafe(struct linux_binprm *bprm);
 u32 kpi_bprm_envc(struct linux_binprm *bprm);
-/* Nobody may look at the new address space, as with a file that the caller can't read. */
+/* Makes the new program non-dumpable. */
 void kpi_bprm_hide(struct linux_binprm *bprm);
 /* Point of no return: an empty address space. */
 int kpi_bprm_begin(struct linux_binprm *bprm, u32 personality);

@@ -1,11 +1,11 @@
-//! Numbers of attempts: no two of a cluster are the same.
+//! Attempt IDs, which are unique within a cluster.
 
 use netproto::id::{AttemptId, Slot};
 
-/// Who makes an attempt. The top byte of its number tells.
+/// The issuer of an attempt ID, which the ID's top byte encodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Maker {
-    /// A node's [`Mover`](crate::Mover), for a hand-off to another node.
+    /// A node's [`Mover`](crate::Mover), for a migration to another node.
     Mover(Slot),
     /// A node's module, for an image that never leaves the node: no mover knows of it.
     Module,
@@ -21,13 +21,13 @@ impl Maker {
         }
     }
 
-    /// Its attempt with this count, of which the top byte is not used.
+    /// Builds an ID from a counter, whose top byte is ignored.
     pub fn attempt(self, count: u64) -> AttemptId {
         let count = count & ((1 << COUNT_BITS) - 1);
         AttemptId(u64::from(self.number()) << COUNT_BITS | count)
     }
 
-    /// Whether an attempt is its own.
+    /// Whether it has issued this ID.
     pub fn made(self, attempt: AttemptId) -> bool {
         attempt.0 >> COUNT_BITS == u64::from(self.number())
     }

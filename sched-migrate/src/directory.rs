@@ -1,17 +1,17 @@
-//! Where processes run: the directory of a node, for the processes whose origin it is.
+//! The directory, in which an origin records where each of its processes runs.
 //!
 //! Invariants:
-//! - An entry's epoch only grows, and each (process, epoch) has one slot for ever.
-//! - An entry changes by compare-and-swap only, made by the node that it is to name, or by
+//! - An entry's epoch only grows, and each epoch of a process belongs to one node.
+//! - An entry changes only by a compare-and-swap from the node that it will name, or by
 //!   [`Directory::take_back`] once the node that it names is down.
-//! - The epoch of a new entry is above that of every entry that ever was, so that nothing said of a
-//!   process that had the same PID before can pass for it.
+//! - A new entry's epoch exceeds all earlier ones, so messages about a previous process with the
+//!   same PID are rejected.
 //!
-//! A process that never left its origin has no entry.
+//! A process that has never left its origin has no entry.
 //!
-//! A process that ends may leave descendants in the middle of a hand-off. So the last entries of
-//! ended ones are kept, until newer ones push them out. Only the node that such an entry names can
-//! still win, and so needs no word of a target that may be lost.
+//! A process may exit while its descendants are migrating, so the most recent entries of exited
+//! processes are kept. Only the node that such an entry names can still win a swap, so that node
+//! does not depend on a reply from a target that may be lost.
 
 use alloc::collections::{TryReserveError, VecDeque};
 
@@ -27,16 +27,16 @@ pub const ENDED_MAX: usize = 256;
 pub struct Entry {
     /// The node.
     pub slot: Slot,
-    /// The body's number.
+    /// Increases with each successful swap.
     pub epoch: Epoch,
 }
 
 /// The answer to a compare-and-swap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Swap {
-    /// The entry is as asked, by this request or by the same one before.
+    /// The swap has succeeded, now or in an earlier copy of the request.
     Won(Entry),
-    /// The entry was another one.
+    /// The entry did not have the expected epoch.
     Lost(Entry),
     /// There is no entry.
     Unknown,
@@ -131,7 +131,7 @@ impl Directory {
         if self.ended.len() == ENDED_MAX {
             self.ended.pop_front();
         }
-        // Without it the source goes by the target's word.
+        // Without this entry, the source relies on the target's reply.
         if self.ended.try_reserve(1).is_ok() {
             self.ended.push_back((process, entry));
         }

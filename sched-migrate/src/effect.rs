@@ -1,4 +1,4 @@
-//! What a [`Mover`](crate::Mover) asks its driver to do.
+//! The actions that a [`Mover`](crate::Mover) requests from its driver.
 
 use alloc::collections::{TryReserveError, VecDeque};
 
@@ -10,35 +10,34 @@ use crate::failure::Failure;
 use crate::message::Message;
 use crate::source::Work;
 
-/// Something to do. Effects come in the order in which they must be done.
+/// An action for the driver. Effects must be performed in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// Send a message to another node. If it is down, the message may be dropped: what waits for
-    /// the answer ends by [`Mover::handle_peer_down`]. If the link has no room just now, it must
-    /// wait for room, and keep its place before later ones.
+    /// Send a message. It may be dropped if the peer is down, because [`Mover::handle_peer_down`]
+    /// ends the wait for a reply. If the link is full, it must be queued in order.
     ///
     /// [`Mover::handle_peer_down`]: crate::Mover::handle_peer_down
     Send {
-        /// To whom.
+        /// The receiver.
         to: Slot,
-        /// What.
+        /// The message.
         message: Message,
     },
     /// Source: take the manifest and send it. Then nothing, or [`Mover::capture_failed`].
     ///
     /// [`Mover::capture_failed`]: crate::Mover::capture_failed
     Prepare {
-        /// The attempt, to be the image's.
+        /// The attempt, which also identifies the image.
         attempt: AttemptId,
         /// The process.
         process: GlobalPid,
         /// Running, or about to execute.
         kind: ImageKind,
-        /// To whom.
+        /// The target node.
         target: Slot,
-        /// The process' origin.
+        /// The process's origin.
         origin: Slot,
-        /// The process' epoch.
+        /// The process's epoch.
         epoch: Epoch,
     },
     /// Source: stop the process (unless it is stopped already from the attempt before), capture it
@@ -58,22 +57,21 @@ pub enum Effect {
         /// since then may be the cause, so that counts as incompatible too.
         has_failed: bool,
     },
-    /// Source: send the final part that was made at the freeze (for an exec, an empty one).
+    /// Source: send the freeze image that was made at the freeze (for an exec, an empty one).
     SendFinal {
         /// The attempt.
         attempt: AttemptId,
         /// The process.
         process: GlobalPid,
-        /// To whom.
+        /// The target node.
         target: Slot,
     },
-    /// Source: drop all that was made for the attempt, at its end or before another one.
+    /// Source: release the images and references of an attempt that has ended or will be repeated.
     DropImage {
         /// The attempt.
         attempt: AttemptId,
     },
-    /// Source: let the process go on here, at this epoch. Also ends a [`Effect::Freeze`] that has
-    /// not come to its end.
+    /// Source: resume the process here, at this epoch. Also cancels a pending [`Effect::Freeze`].
     Thaw {
         /// The process.
         process: GlobalPid,
@@ -103,8 +101,8 @@ pub enum Effect {
         epoch: Epoch,
     },
     /// Source: the placed exec did not start at its target and won't, and it has passed the point
-    /// of no return here. Place the kept image again ([`Work::PlacedAgain`]) or execute it here, at
-    /// this epoch. Also ends a [`Effect::Freeze`] that has not come to its end.
+    /// of no return here. Place the saved image again ([`Work::PlacedAgain`]) or execute it here,
+    /// at this epoch. Also ends a [`Effect::Freeze`] that has not come to its end.
     ///
     /// [`Work::PlacedAgain`]: crate::source::Work::PlacedAgain
     PlaceAgain {
@@ -115,15 +113,15 @@ pub enum Effect {
         /// Where it did not start.
         not_at: Slot,
     },
-    /// Source: end the process for good, with all that stopped with it. Its origin is down, or has
-    /// forgotten it and the target can't tell who won.
+    /// Source: kill the frozen tree. Either its origin is down, or the origin has dropped its entry
+    /// and the target cannot report who won.
     Kill {
         /// The process.
         process: GlobalPid,
-        /// Why.
+        /// The cause.
         failure: Failure,
     },
-    /// Target: have the process made ready from its manifest. Then [`Mover::restored`] or
+    /// Target: prepare the process from its manifest. Then call [`Mover::restored`] or
     /// [`Mover::restore_failed`].
     ///
     /// [`Mover::restored`]: crate::Mover::restored
@@ -133,10 +131,10 @@ pub enum Effect {
         attempt: AttemptId,
         /// The process.
         process: GlobalPid,
-        /// Into which task.
+        /// The task that the process is restored into.
         arrival: Arrival,
     },
-    /// Target: apply the final part. Then [`Mover::applied`] or [`Mover::restore_failed`].
+    /// Target: apply the freeze image. Then [`Mover::applied`] or [`Mover::restore_failed`].
     ///
     /// [`Mover::applied`]: crate::Mover::applied
     /// [`Mover::restore_failed`]: crate::Mover::restore_failed
@@ -157,8 +155,8 @@ pub enum Effect {
         /// Its epoch.
         epoch: Epoch,
     },
-    /// Target: drop all that was made for the attempt, then [`Mover::discarded`]. What came into a
-    /// surrogate's task becomes that surrogate again.
+    /// Target: undo the restore, then call [`Mover::discarded`]. A helper that was a surrogate
+    /// becomes that surrogate again.
     ///
     /// [`Mover::discarded`]: crate::Mover::discarded
     Discard {
@@ -166,7 +164,7 @@ pub enum Effect {
         attempt: AttemptId,
         /// The process.
         process: GlobalPid,
-        /// Where it was to be made.
+        /// The task that the process is restored into.
         arrival: Arrival,
     },
     /// Origin: the body is elsewhere now, or has another epoch. The surrogate's signals go there.
@@ -178,8 +176,8 @@ pub enum Effect {
         /// The body's epoch.
         epoch: Epoch,
     },
-    /// Origin: the node that the body was on is down. The surrogate ends with "node lost", or
-    /// places its kept exec again. What the lost body might still say has a lower epoch.
+    /// Origin: the body's node is down. The surrogate exits with "node lost", or restarts its saved
+    /// exec. Late messages from the body have a lower epoch.
     BodyLost {
         /// The process.
         process: GlobalPid,
@@ -223,24 +221,24 @@ pub struct Report {
     pub request: RequestId,
     /// The process.
     pub process: GlobalPid,
-    /// What was to be moved.
+    /// The kind of migration.
     pub work: Work,
-    /// Where it was to go.
+    /// The target node.
     pub target: Slot,
     /// The epoch that it has there, or why it is not there.
     pub result: Result<Epoch, Failure>,
-    /// How long it was stopped.
+    /// The downtime.
     pub frozen: Duration,
-    /// How long all took.
+    /// The duration of the whole request.
     pub total: Duration,
     /// How often it was prepared.
     pub tries: u8,
 }
 
-/// Effects that wait to be taken.
+/// The queue of effects.
 ///
-/// Room for what all attempts together can ask for between two looks of the driver is reserved when
-/// an attempt starts, so that no effect is lost for want of memory.
+/// Capacity for the worst case between two polls is reserved when an attempt starts, so no effect
+/// is lost for lack of memory.
 #[derive(Debug)]
 pub(crate) struct Effects {
     own: Slot,

@@ -1,18 +1,19 @@
-//! Which process may move, where to, and how it is handed off exactly once.
+//! The migration protocol, and the rules and policies that decide which processes move.
 //!
-//! - [`eligible`]: the reasons why a process can't move, found before it is disturbed.
-//! - [`guard`]: which system calls a process of a balanced job may make away from home.
-//! - [`policy`]: which execs may be placed on another node, and which processes should move.
-//! - [`Mover`]: a node's part in all hand-offs: as the source, as the target, and as the origin
-//!   that keeps the directory. Messages, completions of local work, verdicts about peers and time
-//!   go in; [`Effect`]s come out. It does no I/O, reads no clock and holds no image.
+//! - [`eligible`]: the reasons why a process cannot move.
+//! - [`guard`]: which system calls a process may make away from home.
+//! - [`policy`]: which execs are placed on another node, and which processes should move.
+//! - [`Mover`]: a node's state machines as source, target and origin. They take messages,
+//!   completions, peer events and the time, and return [`Effect`]s. They do no I/O, read no clock
+//!   and hold no image.
 //!
-//! The promise: at every instant at most one node runs a process. The target runs it only after it
-//! won the compare-and-swap at the process' origin; the source, once it sent the final part, runs
-//! it again only after it won the same one. No time-out decides anything, it only makes a side ask.
+//! At most one node runs a process at any time. The target runs it only after winning a
+//! compare-and-swap at the origin. Once the source has sent the freeze image, it resumes the
+//! process only after winning the same swap. From then on, a timeout only makes it query the
+//! origin.
 //!
-//! Neighbours: `netproto` carries the messages, `ckpt` makes and reads the images, the module's
-//! driver performs the effects.
+//! `netproto` carries the messages, `ckpt` encodes the images, and the module's driver performs the
+//! effects.
 
 #![no_std]
 #![forbid(unsafe_code)]

@@ -1,11 +1,11 @@
-//! What source, target and origin say to each other.
+//! The messages between source, target and origin.
 
 use netproto::error::DecodeError;
 use netproto::id::{AttemptId, Epoch, GlobalPid, Slot};
 use netproto::msg::migrate::{Abort, Cas, CasResult, Committed, ImageKind, Prepared, Refused};
 use netproto::msg::Kind;
 
-/// What came with a whole and readable manifest.
+/// A source's request to migrate a process to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
     /// The attempt.
@@ -22,7 +22,7 @@ pub struct Offer {
     pub is_of_own_job: bool,
 }
 
-/// The messages that are no pieces of images.
+/// All messages other than image fragments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message {
     /// The target waits for FINAL.
@@ -31,7 +31,7 @@ pub enum Message {
     Refused(Refused),
     /// The source gave up.
     Abort(Abort),
-    /// Asks the origin.
+    /// A compare-and-swap request to the origin.
     Cas(Cas),
     /// The origin's answer.
     CasResult(CasResult),

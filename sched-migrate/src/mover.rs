@@ -1,4 +1,4 @@
-//! A node's part in all hand-offs.
+//! The state machines of all migrations in which a node takes part.
 //!
 //! Drive it like this: give it one input (a `handle_*` method, a command, or a completion of what
 //! an effect asked for), then take effects with [`Mover::poll_effect`] until there are none, and
@@ -24,33 +24,33 @@ use crate::timing::Timing;
 /// How many attempts that were aborted before their image came are remembered.
 const ABORTED_LEN: usize = 16;
 
-/// What a node's part is bounded by.
+/// The settings of a [`Mover`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
     /// This node.
     pub own: Slot,
-    /// Hand-offs away from here at one time.
+    /// The most concurrent outgoing migrations.
     pub sources_max: usize,
-    /// Hand-offs to here at one time.
+    /// The most concurrent incoming migrations.
     pub targets_max: usize,
-    /// Bounds of the steps.
+    /// The timeouts.
     pub timing: Timing,
-    /// Where the numbers of its attempts and epochs begin, below 2^55: elsewhere each time, for
-    /// other nodes may remember those of an earlier one.
+    /// The initial attempt number and epoch, below 2^55. It must differ in each incarnation,
+    /// because peers may remember the numbers of an earlier one.
     pub numbers_from: u64,
 }
 
-/// Whom the node lets in.
+/// The node's admission policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gate {
-    /// Nobody comes in but those that come home.
+    /// Only processes that return to their origin or home are admitted.
     pub cordoned: bool,
     /// How many bodies the node has at most.
     pub bodies_max: usize,
 }
 
 impl Gate {
-    /// Everybody.
+    /// Admits every process.
     pub const OPEN: Self = Self { cordoned: false, bodies_max: usize::MAX };
 }
 
@@ -61,7 +61,7 @@ pub struct Request {
     pub request: RequestId,
     /// The process, which runs here, or is about to execute here.
     pub process: GlobalPid,
-    /// Which of the two.
+    /// The kind of migration.
     pub work: Work,
     /// Where it is to go.
     pub target: Slot,
@@ -73,7 +73,7 @@ pub struct Request {
     pub freezes_first: bool,
 }
 
-/// Where a process' signals and reports go.
+/// Where a process's signals and reports go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     /// It runs here and its origin is here.
@@ -94,7 +94,7 @@ pub enum Route {
     },
 }
 
-/// Counts of what happened, for the node's counters.
+/// The migration statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
     /// Requests that were started.
@@ -109,7 +109,7 @@ pub struct Stats {
     pub refused_full: u64,
     /// Of these: module or kernel differ.
     pub refused_version: u64,
-    /// Processes that were let run here.
+    /// Processes that have resumed here.
     pub released: u64,
     /// Processes that left.
     pub left: u64,
@@ -123,9 +123,9 @@ pub struct Stats {
     pub reclaimed: u64,
     /// Processes that the origin had given away when this node asked.
     pub reclaim_lost: u64,
-    /// Images that came after the word that they were given up.
+    /// Images that arrived after their ABORT.
     pub aborted_early: u64,
-    /// Messages about what is not, or no longer, here.
+    /// Messages about an unknown attempt or process.
     pub stale: u64,
 }
 
@@ -135,14 +135,14 @@ struct Body {
     epoch: Epoch,
 }
 
-/// A node's part in all hand-offs.
+/// The state machines of all migrations in which a node takes part.
 #[derive(Debug)]
 pub struct Mover {
     config: Config,
     gate: Gate,
     now: Instant,
     peers_up: u64,
-    /// Those that are up with a module of another version.
+    /// The peers that are up, but run an incompatible module.
     peers_foreign: u64,
     attempts: u64,
     directory: Directory,
@@ -240,17 +240,17 @@ impl Mover {
         sources.chain(targets).min()
     }
 
-    /// Sets whom the node lets in. What is under way goes on.
+    /// Sets the admission policy. Migrations in progress are not affected.
     pub fn set_gate(&mut self, gate: Gate) {
         self.gate = gate;
     }
 
-    /// Whom the node lets in.
+    /// The node's admission policy.
     pub const fn gate(&self) -> Gate {
         self.gate
     }
 
-    /// Counts of what happened.
+    /// The migration statistics.
     pub const fn stats(&self) -> &Stats {
         &self.stats
     }

@@ -1,4 +1,4 @@
-//! The phases of a hand-off on either side.
+//! The phases of a migration on either side.
 //!
 //! ```text
 //! SOURCE                                                  TARGET
@@ -28,7 +28,7 @@
 //! only the origin decides. If it has forgotten the process by the time that the source asks, the
 //! source stays in Reclaiming until COMMITTED or REFUSED tells what was decided before.
 
-/// Where a source is.
+/// The state of a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SourcePhase {
     /// The memory of the last move is still being fetched.
@@ -65,20 +65,20 @@ impl SourcePhase {
     }
 }
 
-/// Where a target is.
+/// The state of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetPhase {
-    /// What an older attempt made of the same process is not gone yet.
+    /// An older attempt for the same process is still being discarded.
     Waiting,
-    /// The helper is at work.
+    /// The restore helpers are preparing the process.
     Restoring,
     /// Ready for FINAL.
     Prepared,
     /// FINAL is being applied.
     Applying,
-    /// The origin was asked.
+    /// The compare-and-swap has been sent to the origin.
     Claiming,
-    /// What was made is being dropped.
+    /// The restore is being undone.
     Discarding,
     /// Nothing is left to do.
     Ended,

@@ -1,12 +1,12 @@
-//! The source of a hand-off: see [`crate::phase`] for the diagram.
+//! The source of a migration: see [`crate::phase`] for its states.
 //!
 //! Invariants:
-//! - The process is thawed without asking the origin only while FINAL was not sent.
-//! - Once FINAL was sent, exactly one of thaw, surrogate, end or kill follows, after the origin's
-//!   answer, the target's COMMITTED or the origin's death; and it follows once.
-//! - An origin that has forgotten the process lets nobody win any more, but the target may have won
-//!   before. Then the target's word decides about the descendants, which outlive their head.
-//! - Every way out drops the image and reports once.
+//! - The process is thawed without the origin's consent only before FINAL is sent.
+//! - After FINAL, exactly one of `Thaw`, `BecomeSurrogate`, `End` and `Kill` follows, in response
+//!   to the origin's reply, the target's COMMITTED or the loss of the origin.
+//! - An origin that has dropped the entry grants no more swaps, but the target may have won
+//!   earlier. Its reply then decides where the descendants run, which outlive their root.
+//! - Every request drops its image and is reported exactly once.
 
 use netproto::id::{AttemptId, Epoch, GlobalPid, RequestId, Slot};
 use netproto::msg::migrate::{Abort, Cas, CasOutcome, CasResult, ImageKind};
@@ -18,15 +18,13 @@ use crate::message::Message;
 use crate::phase::SourcePhase as Phase;
 use crate::timing::Timing;
 
-/// After so many preparations that the freeze found out of date, the process stays frozen while it
-/// is prepared once more.
+/// After this many outdated preparations, the process stays frozen for one more.
 pub const TRIES_THAWED_MAX: u8 = 2;
 
-/// Effects that one input can make a source ask for: the longest way is from an incompatible freeze
-/// to a new preparation.
+/// The most effects of one input, reached when an incompatible freeze starts a new preparation.
 pub(crate) const EFFECTS_MAX: usize = 6;
 
-/// What a source needs from its node.
+/// The parts of the mover that a source uses.
 pub(crate) struct Context<'a> {
     pub(crate) now: Instant,
     pub(crate) own: Slot,
@@ -35,7 +33,7 @@ pub(crate) struct Context<'a> {
     pub(crate) effects: &'a mut Effects,
 }
 
-/// What is known when a process is to be moved.
+/// The parameters of a migration.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Start {
     pub(crate) request: RequestId,
@@ -47,7 +45,7 @@ pub(crate) struct Start {
     pub(crate) freezes_first: bool,
 }
 
-/// What is to be moved.
+/// The kind of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
     /// A running process.
@@ -78,7 +76,7 @@ enum Hold {
     Passed,
 }
 
-/// The first that was heard of the target after FINAL.
+/// The target's first response to FINAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Word {
     Committed(Epoch),
@@ -86,7 +84,7 @@ enum Word {
     Down,
 }
 
-/// One request's way, over all its attempts.
+/// The state of one request, over all its attempts.
 #[derive(Debug)]
 pub struct Source {
     start: Start,
@@ -94,7 +92,7 @@ pub struct Source {
     phase: Phase,
     hold: Hold,
     tries: u8,
-    /// Why it is being given up, from the moment that it is.
+    /// Why it is being aborted, if it is.
     cause: Option<Failure>,
     word: Option<Word>,
     /// The origin was asked, and has no entry any more.
@@ -106,7 +104,7 @@ pub struct Source {
     outcome: Option<Outcome>,
 }
 
-/// How a source's way ended, for the node's own records.
+/// The result of a request, from which the mover updates its tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The process stays, at this epoch.
@@ -152,7 +150,7 @@ impl Source {
         self.attempt
     }
 
-    /// Where it is.
+    /// The current phase.
     pub const fn phase(&self) -> Phase {
         self.phase
     }
@@ -162,7 +160,7 @@ impl Source {
         self.start.target
     }
 
-    /// The process' origin.
+    /// The process's origin.
     pub const fn origin(&self) -> Slot {
         self.start.origin
     }
@@ -176,7 +174,7 @@ impl Source {
         self.phase = next;
     }
 
-    /// Begins: at once, or when the last move's memory is here.
+    /// Starts the migration, or waits for the previous post-copy if `fetching`.
     pub(crate) fn begin(&mut self, fetching: bool, cx: &mut Context<'_>) {
         if fetching {
             self.deadline = Some(cx.now.after(cx.timing.fetch));
@@ -185,7 +183,7 @@ impl Source {
         }
     }
 
-    /// The last move's memory is here.
+    /// The previous post-copy has completed.
     pub(crate) fn fetched(&mut self, cx: &mut Context<'_>) {
         if self.phase == Phase::Waiting {
             self.prepare(cx);
@@ -228,7 +226,7 @@ impl Source {
         cx.effects.push(Effect::Freeze { attempt, process, has_failed: self.cause.is_some() });
     }
 
-    /// The process is stopped and captured, and the final part can carry what changed.
+    /// The process is stopped and captured, and the freeze image can carry what changed.
     pub(crate) fn frozen(&mut self, cx: &mut Context<'_>) {
         if self.phase != Phase::Freezing {
             return;
@@ -306,8 +304,8 @@ impl Source {
 
     /// The target runs the process.
     pub(crate) fn committed(&mut self, epoch: Epoch, cx: &mut Context<'_>) {
-        // While reclaiming, the origin's answer is waited for: it says the same, and it must not
-        // come when nobody waits for it any more.
+        // While reclaiming, wait for the origin's reply instead. It has the same result, and must
+        // not arrive after the attempt has ended.
         if self.phase == Phase::Committing {
             self.gone(self.start.target, epoch, cx);
         }
@@ -324,7 +322,7 @@ impl Source {
         }
     }
 
-    /// Time has passed.
+    /// Handles the deadline of the current phase.
     pub(crate) fn timeout(&mut self, cx: &mut Context<'_>) {
         if self.deadline.is_none_or(|deadline| deadline > cx.now) {
             return;
@@ -333,8 +331,7 @@ impl Source {
         self.expire(cx);
     }
 
-    /// It has taken too long, by its own bounds or by those of who wants it: the phase tells whose
-    /// fault that is.
+    /// Fails after a timeout or the requester's deadline. The phase determines the failure.
     pub(crate) fn expire(&mut self, cx: &mut Context<'_>) {
         let failure = match self.phase {
             Phase::Waiting => Failure::Fetching,
@@ -345,10 +342,10 @@ impl Source {
         self.leave(failure, cx);
     }
 
-    /// Someone wants it to end: a user, the killed process itself, or the capture that failed.
+    /// Aborts because of a cancellation, a kill or a failed dump.
     pub(crate) fn abort(&mut self, failure: Failure, cx: &mut Context<'_>) {
         if self.phase == Phase::Reclaiming && failure == Failure::Killed {
-            // The stronger wish: what is killed here must not go on elsewhere.
+            // A kill overrides other causes, because the process must not continue elsewhere.
             self.cause = Some(failure);
         }
         self.leave(failure, cx);
@@ -358,13 +355,13 @@ impl Source {
     fn leave(&mut self, failure: Failure, cx: &mut Context<'_>) {
         match self.phase {
             Phase::Freezing if self.start.work == Work::Exec => {
-                // Whether it has passed the point of no return is known when it says so, soon.
+                // Wait for the exec to report whether it has passed the point of no return.
                 self.deadline = None;
                 self.cause.get_or_insert(failure);
             }
             Phase::Waiting | Phase::Preparing | Phase::Freezing => self.give_up(failure, cx),
             Phase::Committing => self.reclaim(failure, cx),
-            // The answer comes, or the verdict that who owes it is down.
+            // Either the reply arrives, or its sender is declared down.
             Phase::Reclaiming | Phase::Ended => {}
         }
     }
@@ -374,7 +371,7 @@ impl Source {
             return;
         }
         if self.start.origin == self.start.target {
-            // It was coming home; there is nobody to tell.
+            // The lost origin was the target, so no ABORT is needed.
         } else if !self.phase.is_promised() {
             self.send_abort(failure, cx);
         }
@@ -435,12 +432,12 @@ impl Source {
         }
     }
 
-    /// The head has ended at its origin. No ABORT is sent: it would silence the target.
+    /// The root has ended at its origin. No ABORT is sent: it would silence the target.
     fn settle_forgotten(&mut self, cx: &mut Context<'_>) {
         let Start { process, epoch, target, work, .. } = self.start;
         let failure = Failure::Killed;
         match (work, self.word) {
-            // Each phase of a target ends in a word, by its own bounds or the origin's answer.
+            // The target always replies, after its own timeout or the origin's reply.
             (Work::Running, None) => {}
             (Work::Running, Some(Word::Committed(epoch))) => self.gone(target, epoch, cx),
             (Work::Running, Some(Word::Refused)) => {
@@ -451,7 +448,7 @@ impl Source {
                 self.thaw(epoch, cx);
                 self.finish(Outcome::Stays(epoch), Err(failure), cx);
             }
-            // They may have run there before it went down; and an exec takes nobody along.
+            // The descendants may have run on the lost target, and an exec has none.
             (Work::Running, Some(Word::Down)) | (Work::Exec | Work::PlacedAgain, _) => {
                 cx.effects.push(Effect::Kill { process, failure });
                 self.finish(Outcome::Dead, Err(failure), cx);

@@ -73,7 +73,7 @@ impl<K: Ord + Copy, V> Table<K, V> {
         self.entries.iter().map(|(key, value)| (*key, value))
     }
 
-    /// The entries after that of a key, in order: for who has to let go of the table between two.
+    /// The entries after `key`, for callers that release their lock between entries.
     pub fn after(&self, key: K) -> impl Iterator<Item = (K, &V)> {
         let first = self.entries.partition_point(|(other, _)| *other <= key);
         let rest = self.entries.get(first..).unwrap_or_default();
@@ -91,7 +91,7 @@ impl<K: Ord + Copy, V> Table<K, V> {
         self.entries.iter_mut().map(|(key, value)| (*key, value))
     }
 
-    /// Keeps the entries that `keep` says.
+    /// Keeps only the entries for which `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(K, &V) -> bool) {
         self.entries.retain(|(key, value)| keep(*key, value));
     }

@@ -1,11 +1,11 @@
-//! The target of a hand-off: see [`crate::phase`] for the diagram.
+//! The target of a migration: see [`crate::phase`] for its states.
 //!
 //! Invariants:
-//! - The process is released only after the origin's "won", and then once.
-//! - REFUSED is never sent after a claim that may still win. It is sent only when nothing of the
-//!   process is left here, unless the helper is stopped and cannot clean up yet.
-//! - A source that is up and has not given up hears COMMITTED or REFUSED.
-//! - Every way out but the release has [`Effect::Discard`] done, if anything was made.
+//! - The process is released at most once, and only after the swap at the origin was won.
+//! - REFUSED is never sent after a claim that may still win. It is sent only when the restore has
+//!   been undone, unless the helper is stopped and cannot clean up yet.
+//! - A source that is up and has not aborted receives COMMITTED or REFUSED.
+//! - A restore that has started ends in either a release or [`Effect::Discard`].
 
 use netproto::id::{Epoch, Slot};
 use netproto::msg::migrate::{Cas, CasOutcome, CasResult, Committed, Prepared, Refused};
@@ -17,10 +17,10 @@ use crate::message::{Message, Offer};
 use crate::phase::TargetPhase as Phase;
 use crate::timing::Timing;
 
-/// Effects that one input can make a target ask for: the release and COMMITTED.
+/// The most effects of one input: the release and COMMITTED.
 pub(crate) const EFFECTS_MAX: usize = 2;
 
-/// What a target needs from its node.
+/// The parts of the mover that a target uses.
 pub(crate) struct Context<'a> {
     pub(crate) now: Instant,
     pub(crate) own: Slot,
@@ -35,7 +35,7 @@ pub struct Target {
     source: Slot,
     phase: Phase,
     deadline: Option<Instant>,
-    /// What the source is told once all is dropped.
+    /// The failure that is sent to the source after the discard.
     refusal: Option<Failure>,
     fetch_bytes: u64,
 }
@@ -45,17 +45,17 @@ impl Target {
         Self { offer, source, phase: Phase::Waiting, deadline: None, refusal: None, fetch_bytes: 0 }
     }
 
-    /// What was offered.
+    /// The offer that started the attempt.
     pub const fn offer(&self) -> &Offer {
         &self.offer
     }
 
-    /// Who offered it.
+    /// The source node.
     pub const fn source(&self) -> Slot {
         self.source
     }
 
-    /// Where it is.
+    /// The current phase.
     pub const fn phase(&self) -> Phase {
         self.phase
     }
@@ -76,7 +76,7 @@ impl Target {
         }
     }
 
-    /// Nothing of an older attempt is in the way: begins.
+    /// Starts the restore, once all older attempts have been discarded.
     pub(crate) fn begin(&mut self, cx: &mut Context<'_>) {
         if self.phase != Phase::Waiting {
             return;
@@ -101,10 +101,10 @@ impl Target {
         cx.effects.push(Effect::Send { to: self.source, message });
     }
 
-    /// The final part is here.
+    /// The freeze image is here.
     pub(crate) fn finalize(&mut self, cx: &mut Context<'_>) {
         if self.phase == Phase::Discarding {
-            // The source could not know yet: it needs an answer.
+            // The source does not know of the discard yet, and needs a reply.
             self.refusal.get_or_insert(Failure::Unknown);
         }
         if self.phase != Phase::Prepared {
@@ -115,7 +115,7 @@ impl Target {
         cx.effects.push(Effect::Apply { attempt: self.offer.attempt, process: self.offer.process });
     }
 
-    /// The final part is applied: the process could run.
+    /// The freeze image is applied: the process could run.
     pub(crate) fn applied(&mut self, fetch_bytes: u64, cx: &mut Context<'_>) {
         if self.phase != Phase::Applying {
             return;
@@ -155,7 +155,7 @@ impl Target {
                 Some(epoch)
             }
             CasOutcome::Lost | CasOutcome::Unknown => {
-                // If the origin has forgotten the head, only this tells the source who won.
+                // If the origin has forgotten the root, only this tells the source who won.
                 self.discard(Some(Failure::Stale), cx);
                 None
             }
@@ -175,7 +175,7 @@ impl Target {
         }
     }
 
-    /// What was to be made here failed, or died.
+    /// The restore has failed, or a helper has died.
     pub(crate) fn failed(&mut self, failure: Failure, cx: &mut Context<'_>) {
         match self.phase {
             Phase::Waiting | Phase::Restoring | Phase::Prepared | Phase::Applying => {
@@ -212,7 +212,7 @@ impl Target {
         }
     }
 
-    /// Time has passed.
+    /// Handles the deadline of the current phase.
     pub(crate) fn timeout(&mut self, cx: &mut Context<'_>) {
         if self.deadline.is_some_and(|deadline| deadline <= cx.now) {
             self.deadline = None;
@@ -235,7 +235,7 @@ impl Target {
         });
     }
 
-    /// All that was made is dropped.
+    /// The restore has been undone.
     pub(crate) fn discarded(&mut self, cx: &mut Context<'_>) {
         if self.phase == Phase::Discarding {
             self.end(cx);

@@ -2,8 +2,8 @@
 
 use netproto::time::Duration;
 
-/// Bounds of the steps of a hand-off. A bound makes a side ask or give up before it has promised
-/// anything; it never decides where a process runs.
+/// The timeouts of a migration. One aborts an attempt before the commit, or makes the source query
+/// the origin. It never decides the outcome of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Source: how long the fetch after the last move may still take.
@@ -12,7 +12,7 @@ pub struct Timing {
     pub prepare: Duration,
     /// Source: the same for the last preparation, which the process waits for.
     pub prepare_stopped: Duration,
-    /// Source: until all threads have stopped. The driver keeps this one.
+    /// Source: until all threads have stopped. The driver enforces this one.
     pub stop: Duration,
     /// Source: from asking the process to stop to its capture.
     pub freeze: Duration,
@@ -27,7 +27,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// On real machines.
+    /// The timeouts at time scale 1.
     pub const fn standard() -> Self {
         Self {
             fetch: Duration::from_ms(60_000),
@@ -42,7 +42,7 @@ impl Timing {
         }
     }
 
-    /// All bounds times `factor`, for machines that are slower than real ones.
+    /// Multiplies all timeouts by `factor`, for slow machines.
     pub fn scaled(self, factor: u32) -> Self {
         let scale = |bound: Duration| {
             Duration::from_ns(bound.as_ns().saturating_mul(u64::from(factor.max(1))))

@@ -1,4 +1,4 @@
-//! Whom a node lets in, and what it says to those that it does not.
+//! Admission, refusals and other behaviour of a single mover.
 
 use holon_simkit::Rng;
 use netproto::id::{AttemptId, Epoch, GlobalPid, RequestId, Slot};
@@ -140,7 +140,7 @@ fn another_version_neither_gives_nor_takes() {
     node.handle_foreign_peer_up(slot(1));
     assert_eq!(refusal(&mut node, offer(1, 10)), Some(Failure::Version));
     assert_eq!(node.start(NOW, request(10, 1)), Err(Failure::Version));
-    // A new life of it may be of the same version.
+    // Its next incarnation may be compatible.
     node.handle_peer_down(NOW, slot(1));
     node.handle_peer_up(slot(1));
     assert_eq!(refusal(&mut node, offer(2, 10)), None);
@@ -293,7 +293,7 @@ fn a_process_that_is_away_is_not_moved_from_here() {
     let there = Epoch(epoch.0 + 1);
     assert_eq!(node.route(process), Some(Route::Away { slot: slot(1), epoch: there }));
     assert!(node.speaks_for(process, slot(1), there) && !node.speaks_for(process, slot(2), there));
-    // Signals go there as soon as it has moved: behind the word that lets it run.
+    // Signals are redirected only after the reply that lets it run.
     let moved = Effect::Moved { process, slot: slot(1), epoch: there };
     let done = effects(&mut node);
     assert!(matches!(done[done.len() - 2..], [Effect::Send { .. }, last] if last == moved));
@@ -381,7 +381,7 @@ fn timing_scales() {
     assert_eq!(Timing::standard().scaled(0), Timing::standard());
 }
 
-/// What a node may say that has no part in a hand-off.
+/// Messages from a node that takes no part in the migration.
 fn meddling(rng: &mut Rng, of: AttemptId, process: GlobalPid) -> Message {
     let attempt = AttemptId(of.0 ^ if rng.coin() { 0 } else { rng.below(4) });
     let (slot, epoch) = (slot(u8::try_from(rng.below(4)).expect("small")), Epoch(rng.below(8)));
@@ -397,8 +397,8 @@ fn meddling(rng: &mut Rng, of: AttemptId, process: GlobalPid) -> Message {
     }
 }
 
-/// A third node says anything about a hand-off from node 1 of a process of node 2, before and while
-/// it goes on: it is answered at most, and the hand-off comes to its end.
+/// A third node sends arbitrary messages before and during a migration. It gets at most a reply,
+/// and the migration completes.
 #[test]
 fn a_third_node_changes_nothing() {
     for seed in 0..300 {

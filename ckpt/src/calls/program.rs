@@ -6,28 +6,28 @@ use alloc::vec::Vec;
 use crate::error::{EncodeError, Field};
 use crate::image::Writer;
 
-/// Not a call: the list ends, and the module hears the first argument.
+/// A pseudo-call that ends the list, and reports its first argument to the module.
 pub const END: u64 = u64::MAX;
 /// Not a call: the vector state is loaded from the first argument.
 pub const LOAD_VECTORS: u64 = u64::MAX - 1;
 /// Not a call: the first argument is read as an address, for the page fault that this causes.
 pub const TOUCH: u64 = u64::MAX - 2;
-/// What `XRSTOR` asks of an address.
+/// The alignment that `XRSTOR` requires.
 const ALIGN: usize = 64;
 
 /// An argument.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Word {
     Is(u64),
-    /// The address of what is so far into the data.
+    /// The address of the data at this offset.
     At(u64),
 }
 
-/// Lists that do not know their address yet.
+/// Lists of calls that have not been relocated yet.
 #[derive(Debug, Default)]
 pub struct Program {
     data: Writer,
-    /// Where the data has addresses, and of what.
+    /// The offset of each pointer in the data, and the offset that it points to.
     pointers: Vec<(usize, u64)>,
     entries: Vec<Word>,
 }
@@ -57,7 +57,7 @@ impl Program {
         Start(wide(self.entries.len()) * 8)
     }
 
-    /// Bytes that it takes.
+    /// Its size in bytes.
     pub fn size(&self) -> u64 {
         wide(self.data.len()) + self.here().0
     }
@@ -67,7 +67,7 @@ impl Program {
         self.call(END, &[Word::Is(said)])
     }
 
-    /// Its bytes, for an address that a page begins at.
+    /// Relocates it to the page-aligned address `base`, and returns its bytes.
     pub fn place(mut self, base: u64) -> Result<(Vec<u8>, Placed), EncodeError> {
         let placed = Placed(base + wide(self.data.len()));
         for (at, to) in self.pointers {

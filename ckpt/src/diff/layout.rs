@@ -15,7 +15,7 @@ use crate::object::mm::Mm;
 use crate::object::pagemap::{PageRange, Pagemap};
 use crate::object::vma::{Vma, VmaKind};
 
-/// What has to change in the layout, and which pages are new.
+/// Finds the changes to the layout, and the new pages.
 pub(super) fn compare(
     old: &Memory,
     new: &Memory,
@@ -136,7 +136,7 @@ fn push_unmap(unmap: &mut Vec<Span>, span: Span) -> Result<(), Incompatible> {
     Ok(())
 }
 
-/// Whether two mappings map the same thing alike, as far as both reach.
+/// Whether two mappings are equivalent where they overlap.
 fn same_content(old: &Vma, new: &Vma) -> bool {
     if old.flags != new.flags {
         return false;
@@ -157,8 +157,8 @@ fn same_content(old: &Vma, new: &Vma) -> bool {
     }
 }
 
-/// In a private mapping of a file, a page that the manifest named must still be one that was
-/// written: the target would otherwise fetch what it should read from the file.
+/// A listed page of a private file mapping must still be a private copy. The target would otherwise
+/// fetch a page that it should read from the file.
 fn check_file_pages(old: &Memory, new: &Memory) -> Result<(), Incompatible> {
     let gone = old.pagemap.minus(&new.pagemap)?;
     for vma in &new.vmas.0 {
@@ -171,7 +171,7 @@ fn check_file_pages(old: &Memory, new: &Memory) -> Result<(), Incompatible> {
     Ok(())
 }
 
-/// Pages that the manifest did not name, and all that lie in what is mapped anew.
+/// The pages that the manifest did not list, and all pages of new mappings.
 fn new_pages(old: &Memory, new: &Memory, change: &Change) -> Result<Pagemap, Incompatible> {
     let extra = new.pagemap.minus(&old.pagemap)?;
     let mut both = Vec::new();

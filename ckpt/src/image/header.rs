@@ -1,4 +1,4 @@
-//! What stands before the records.
+//! The header of an image part.
 //!
 //! ```text
 //! 0   magic          8 bytes, by part
@@ -43,7 +43,7 @@ impl Part {
     }
 }
 
-/// Keeps a header's room; [`finish`] fills it.
+/// Reserves space for the header, which [`finish`] fills in.
 pub(crate) fn begin(out: &mut Writer) -> Result<(), EncodeError> {
     out.raw(&[0; HEADER_LEN])
 }

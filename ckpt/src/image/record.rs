@@ -1,4 +1,4 @@
-//! Records: the number table, and what frames each of them.
+//! The kinds of records, and their framing.
 //!
 //! ```text
 //! 0   kind       u16
@@ -30,7 +30,7 @@ pub const OPTIONAL: u16 = 0x8000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Kind {
-    /// Who is moved, from where, in which attempt.
+    /// The process, its source and the attempt.
     Subject,
     /// Attributes of the task.
     Task,
@@ -42,7 +42,7 @@ pub enum Kind {
     Exe,
     /// Open files.
     Files,
-    /// What a program has set for itself.
+    /// Scheduling and `prctl` attributes.
     Attributes,
     /// Bounds and addresses of the address space.
     Mm,
@@ -50,13 +50,13 @@ pub enum Kind {
     Vmas,
     /// Pages that live at the source.
     Pagemap,
-    /// What to execute.
+    /// The arguments of a placed exec.
     Exec,
-    /// Which attempt a final part belongs to.
+    /// Which attempt a freeze image belongs to.
     Freeze,
     /// Registers.
     Regs,
-    /// Extended processor state.
+    /// Extended CPU state.
     Xstate,
     /// Signal state.
     Signals,
@@ -66,7 +66,7 @@ pub enum Kind {
     Restart,
     /// Changes of the layout since the manifest.
     Change,
-    /// What is made ahead beside the address space.
+    /// Process state, other than mappings, that is restored before the freeze.
     Belongings,
     /// All threads.
     Threads,
@@ -74,7 +74,7 @@ pub enum Kind {
     Timers,
     /// Locked memory and guard regions.
     Regions,
-    /// What changed in shared memory.
+    /// The changed pages of shared memory.
     Contents,
     /// The pages of mapped files that are in use.
     FilePages,
@@ -122,7 +122,7 @@ pub trait Record: Sized {
     /// The version that is written, and up to which all fields are known.
     const VERSION: u16;
 
-    /// Checks the values, each for itself and together. What fails is neither written nor read.
+    /// Validates the record. This runs both before encoding and after decoding.
     fn check(&self) -> Result<(), Field> {
         Ok(())
     }

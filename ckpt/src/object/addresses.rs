@@ -18,8 +18,8 @@ pub struct Addresses {
     pub robust_list: u64,
     /// `set_tid_address(2)`.
     pub clear_child_tid: u64,
-    /// What the kernel last wrote into the `rseq` area, and will want to find there: the processor,
-    /// the memory's concurrency id and the memory node.
+    /// The CPU, concurrency ID and NUMA node that the kernel last wrote into the `rseq` area, and
+    /// expects to find there.
     pub rseq_ids: [u32; 3],
     /// `PR_RSEQ_SLICE_EXTENSION`.
     pub rseq_extends_slice: bool,

@@ -1,4 +1,4 @@
-//! What else a program may have set about its thread and its address space, and can ask for.
+//! The scheduling and `prctl` attributes of a thread and its address space.
 
 use super::audit::AuditIds;
 use super::creds::flag;
@@ -19,7 +19,7 @@ pub struct Attributes {
     pub io_priority: u32,
     /// `PR_SET_TIMERSLACK`.
     pub timer_slack_ns: u64,
-    /// What `PR_SET_TIMERSLACK` goes back to with 0.
+    /// The value that `PR_SET_TIMERSLACK` restores when given 0.
     pub timer_slack_default_ns: u64,
     /// `PR_SET_PDEATHSIG`, or 0.
     pub parent_death_signal: u32,

@@ -16,8 +16,8 @@ pub struct Span {
     pub end: u64,
 }
 
-/// What the target changes in the address space that it prepared: first it unmaps, then it maps,
-/// then it inserts the final part's pages.
+/// The changes to a prepared address space. The target first unmaps, then maps, and then inserts
+/// the pages of the freeze image.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub struct Change {
     /// What to unmap, ascending.

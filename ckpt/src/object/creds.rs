@@ -75,8 +75,8 @@ impl Ids {
 }
 
 impl Creds {
-    /// Whether a task with `had` could have come to these by itself: by system calls, and by
-    /// executing files that give no rights.
+    /// Whether a task with the credentials `had` could have obtained these without executing a
+    /// privileged file.
     pub fn are_within(&self, had: &Self) -> bool {
         let able = had.caps.reachable(had);
         let may = |cap: u64| able & cap != 0;
@@ -96,7 +96,7 @@ impl Creds {
 }
 
 impl Caps {
-    /// All that its owner can have: root gets back at its next exec what it gave up.
+    /// All capabilities that the owner can obtain. Root regains dropped ones at its next exec.
     fn reachable(&self, owner: &Creds) -> u64 {
         let is_root = owner.user.has(0) && owner.securebits & NOROOT == 0;
         self.permitted | if is_root { self.bounding | self.inheritable } else { 0 }

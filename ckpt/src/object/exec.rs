@@ -1,4 +1,4 @@
-//! What a placed exec executes.
+//! The arguments of a placed exec.
 
 use alloc::vec::Vec;
 

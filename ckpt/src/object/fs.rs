@@ -9,12 +9,12 @@ use crate::id::FileId;
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::PATH_LEN_MAX;
 
-/// What tells a file from another one that has its path by now.
+/// The identity of a file, which reveals whether its path now names another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Inode {
     /// Its number, which a file system uses again when the file is gone.
     pub number: u64,
-    /// When it was made, in ns since 1970; 0 if that is not known there.
+    /// The birth time in ns since 1970, or 0 if it is unknown.
     pub born_ns: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Pages that live at the source.
+//! The populated pages of a process, which post-copy fetches from the source.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -23,14 +23,12 @@ impl PageRange {
     }
 }
 
-/// Pages that live at the source: ascending ranges that neither overlap nor touch.
+/// The populated pages, as ascending ranges that neither overlap nor touch.
 ///
-/// For anonymous mappings they may cover more than what is populated there: a page that the source
-/// turns out not to have is a page of zeros. For private mappings of files they are exactly the
-/// pages that were written.
+/// In anonymous mappings the ranges may include absent pages, which are fetched as zeros. In
+/// private file mappings they are exactly the pages that were written.
 ///
-/// Besides, some may be told to be of huge pages: a hint, which counts for nothing where
-/// it goes beyond the ranges.
+/// A second list marks huge pages. It is a hint, and is ignored outside the ranges.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub struct Pagemap {
     ranges: Vec<PageRange>,
@@ -38,8 +36,8 @@ pub struct Pagemap {
     huge: Vec<PageRange>,
 }
 
-/// Adds numbers behind all those that are there; joins them with the last range if they touch or
-/// overlap it. Returns `false` without adding if they start before it.
+/// Appends a range, and merges it with the last one if they touch or overlap. Returns `false` and
+/// adds nothing if it starts before the last one.
 fn append(ranges: &mut Vec<PageRange>, start: u64, count: u64) -> Result<bool, TryReserveError> {
     if count == 0 {
         return Ok(true);
@@ -59,7 +57,7 @@ fn append(ranges: &mut Vec<PageRange>, start: u64, count: u64) -> Result<bool, T
     Ok(true)
 }
 
-/// What of ranges lies from `start` to before `end`.
+/// The parts of the ranges that lie in `start..end`.
 pub(super) fn cut(
     ranges: &[PageRange],
     start: u64,
@@ -104,13 +102,13 @@ impl Pagemap {
         self.ranges.iter().fold(0, |sum, range| sum.saturating_add(range.count))
     }
 
-    /// Adds pages behind all those that are there; joins them with the last range if they touch
-    /// or overlap it. Returns `false` without adding if they start before it.
+    /// Appends a range, and merges it with the last one if they touch or overlap. Returns `false`
+    /// and adds nothing if it starts before the last one.
     pub fn push(&mut self, start: u64, count: u64) -> Result<bool, TryReserveError> {
         append(&mut self.ranges, start, count)
     }
 
-    /// The same for huge pages, by their numbers. What would be too many ranges is left out.
+    /// The same for huge page numbers. Ranges beyond the limit are dropped.
     pub fn push_huge(&mut self, start: u64, count: u64) -> Result<bool, TryReserveError> {
         if self.huge.len() == HUGE_MAX {
             return Ok(false);
@@ -118,7 +116,7 @@ impl Pagemap {
         append(&mut self.huge, start, count)
     }
 
-    /// A range of pages, in pieces that are huge pages or not.
+    /// Splits a range into runs of huge pages and of base pages.
     pub fn pieces(&self, range: PageRange) -> impl Iterator<Item = Piece> + '_ {
         let mut at = range.start;
         // Only those that are in the range from end to end.

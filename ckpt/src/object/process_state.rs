@@ -1,4 +1,4 @@
-//! What a target makes ahead beside the address space.
+//! Process state, other than mappings, that is restored before the freeze.
 
 use alloc::vec::Vec;
 
@@ -14,13 +14,13 @@ use crate::limits::{MEMBERS_MAX, SHARED_LEN_MAX, THREADS_MAX, VMAS_MAX};
 /// A child that has ended and was not waited for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Zombie {
-    /// Its number.
+    /// Its PID.
     pub pid: Pid,
-    /// Its name, filled up with zeros.
+    /// Its name, padded with NUL bytes.
     pub name: [u8; 16],
-    /// Whether a process group has its number.
+    /// Whether it leads a process group.
     pub leads_group: bool,
-    /// As `wait` has it.
+    /// Its wait status.
     pub status: u16,
     /// When it was created, by the boot clock of its job.
     pub started_ns: u64,
@@ -39,20 +39,20 @@ pub struct Sandbox {
     pub scopes: u64,
 }
 
-/// What a target makes ahead beside the address space.
+/// Process state, other than mappings, that is restored before the freeze.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub struct Belongings {
-    /// Threads but the first, ascending. The final part tells which there are in the end.
+    /// The IDs of all threads but the main one, ascending. The freeze image has the final list.
     pub threads: Vec<Pid>,
     /// `MEMBARRIER_CMD_REGISTER_*`.
     pub barriers: u32,
-    /// What it has denied itself.
+    /// Its Landlock sandbox.
     pub sandbox: Sandbox,
     /// Its seccomp filters, oldest first.
     pub filters: Vec<Filter>,
     /// Its children that have ended.
     pub zombies: Vec<Zombie>,
-    /// In the head's manifest: the shared memory of the whole tree, as it was at some time.
+    /// In the root's manifest, a first copy of the tree's shared memory.
     pub segments: Vec<Bytes>,
 }
 

@@ -1,4 +1,4 @@
-//! Parts of the address space that are locked, or must not be touched.
+//! Locked memory and guard regions.
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,7 @@ use super::vma::are_ascending;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 
-/// Parts of the address space that are locked, or must not be touched.
+/// Locked memory and guard regions.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub struct Regions {
     /// `mlock(2)`.

@@ -1,4 +1,4 @@
-//! Registers and extended processor state of a thread.
+//! Registers and extended CPU state of a thread.
 
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
@@ -30,9 +30,9 @@ impl Record for Regs {
     const KIND: Kind = Kind::Regs;
     const VERSION: u16 = 1;
 
-    /// What a peer may put in: 64-bit user code, with addresses of the user's half.
+    /// Accepts only 64-bit user segments and user addresses.
     ///
-    /// Of `eflags` the module takes what a program may set.
+    /// The module ignores the bits of `eflags` that a program cannot set.
     fn check(&self) -> Result<(), Field> {
         const USER_CS: u64 = 0x33;
         const USER_SS: u64 = 0x2b;

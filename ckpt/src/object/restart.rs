@@ -14,16 +14,16 @@ pub struct Deadline {
     pub at_ns: u64,
 }
 
-/// What `restart_syscall(2)` would go on with.
+/// The call that `restart_syscall(2)` would resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Restart {
     /// Nothing.
     None,
     /// `nanosleep`, `clock_nanosleep`.
     Nanosleep {
-        /// Until when.
+        /// The end of the sleep.
         deadline: Deadline,
-        /// Where the rest of the time goes, 0 for nowhere.
+        /// The address for the remaining time, or 0.
         remaining_address: u64,
         /// 0 for none, 1 for a 64-bit `timespec`.
         remaining_kind: u8,
@@ -34,7 +34,7 @@ pub enum Restart {
         fds_address: u64,
         /// Its length.
         fds_len: u32,
-        /// Until when, in the monotonic clock; for ever without.
+        /// The deadline on the monotonic clock, if there is one.
         deadline_ns: Option<u64>,
     },
     /// A private `futex` wait.
@@ -47,7 +47,7 @@ pub enum Restart {
         flags: u32,
         /// The wake-up mask.
         bitset: u32,
-        /// Until when; for ever without.
+        /// The deadline, if there is one.
         deadline: Option<Deadline>,
     },
 }

@@ -1,4 +1,4 @@
-//! Who is moved, from where, in which attempt.
+//! Identifies the process of an image, its source and the attempt.
 
 use super::creds::flag;
 use crate::error::{DecodeError, EncodeError, Field};
@@ -11,7 +11,7 @@ pub const ANY_KERNEL: u64 = 0;
 /// Whether a running process is moved or an exec is placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageKind {
-    /// A running process: the final part follows at the freeze.
+    /// A running process: the freeze image follows at the freeze.
     Live,
     /// A process that is about to execute a file.
     Exec,
@@ -38,7 +38,7 @@ pub struct Subject {
     pub kind: ImageKind,
     /// The process.
     pub process: GlobalPid,
-    /// Its parent's PID, 0 for the head of a tree; or [`crate::tree::INIT`].
+    /// Its parent's PID, 0 for the root of a tree; or [`crate::tree::INIT`].
     pub parent_pid: Pid,
     /// Its process group.
     pub group_pid: Pid,
@@ -52,13 +52,13 @@ pub struct Subject {
     pub source: Slot,
     /// Its epoch there.
     pub epoch: Epoch,
-    /// The space that its pages will be fetched from.
+    /// The address space that its pages will be fetched from.
     pub space: SpaceId,
     /// A hash of the kernel release that the target must run, or [`ANY_KERNEL`].
     pub kernel_build: u64,
-    /// The instruction sets of its node's processor, a bit for each.
+    /// The instruction sets of its node's CPU, a bit for each.
     pub xfeatures: u64,
-    /// Whose task its surrogate is: that user's signals come through it, whoever the process is.
+    /// The UID of its surrogate, against which the origin checks the senders of signals.
     pub surrogate_user: u32,
     /// For the root of a tree, the PID of its parent on the source, which does not move with it.
     pub outside_parent: Pid,

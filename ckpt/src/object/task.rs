@@ -9,9 +9,9 @@ use crate::limits::{COMM_LEN_MAX, RLIMITS};
 /// A resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rlimit {
-    /// What applies.
+    /// The soft limit.
     pub soft: u64,
-    /// Up to where it may be raised.
+    /// The hard limit.
     pub hard: u64,
 }
 

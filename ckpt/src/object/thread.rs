@@ -1,4 +1,4 @@
-//! Threads, as they were stopped.
+//! The state of frozen threads.
 
 use alloc::vec::Vec;
 
@@ -18,17 +18,17 @@ use crate::limits::{AFFINITY_LEN_MAX, THREADS_MAX};
 /// A thread.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Thread {
-    /// Its number; the first thread's is its process'.
+    /// Its thread ID.
     pub id: Pid,
-    /// Its name, filled up with zeros.
+    /// Its name, padded with NUL bytes.
     pub name: [u8; 16],
     /// Its nice value.
     pub nice: i32,
     /// `personality(2)`.
     pub personality: u32,
-    /// What else it has set for itself.
+    /// Its other scheduling and `prctl` attributes.
     pub attributes: Attributes,
-    /// The processors that it is bound to; empty if it may use all.
+    /// The CPUs that it is bound to; empty if it may use all.
     pub affinity: Bytes,
     /// All CPU numbers that it may have seen are below this.
     pub cpus_max: u32,
@@ -40,7 +40,7 @@ pub struct Thread {
     pub usage: Usage,
     /// Registers.
     pub regs: Regs,
-    /// Extended processor state.
+    /// Extended CPU state.
     pub xstate: Xstate,
     /// Addresses that the kernel holds for it.
     pub addresses: Addresses,

@@ -1,5 +1,5 @@
-//! POSIX and interval timers. One whose signal is pending is told as one that is overdue: the
-//! target's kernel then sends the signal, and counts the overruns.
+//! POSIX and interval timers. A timer whose signal is pending is recorded as overdue, so that the
+//! target's kernel sends the signal and counts the overruns.
 
 use alloc::vec::Vec;
 
@@ -11,9 +11,9 @@ use crate::limits::TIMERS_MAX;
 /// When a timer expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Setting {
-    /// Next; 0 if it is not armed.
+    /// The next expiry, or 0 if it is not armed.
     pub value_ns: u64,
-    /// And then again after so long; 0 if once.
+    /// The period, or 0 for a one-shot timer.
     pub interval_ns: u64,
 }
 
@@ -39,15 +39,15 @@ pub struct Timer {
     pub notify: u32,
     /// Its signal.
     pub signo: u32,
-    /// What comes with the signal.
+    /// `sigev_value`.
     pub value: u64,
-    /// Who gets it, with `SIGEV_THREAD_ID`.
+    /// The target thread for `SIGEV_THREAD_ID`.
     pub thread: u32,
-    /// What `timer_getoverrun` says.
+    /// The result of `timer_getoverrun`.
     pub overruns: u32,
-    /// A span on the real-time clock: its setting is by the monotonic one.
+    /// It is a relative `CLOCK_REALTIME` timer, so its expiry is on the monotonic clock.
     pub is_relative: bool,
-    /// As a reading of its clock.
+    /// Its absolute expiry and its period.
     pub setting: Setting,
 }
 

@@ -11,7 +11,7 @@ use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::{ADDRESS_MAX, PAGE_LEN, VMAS_MAX};
 
 bitflags::bitflags! {
-    /// What a mapping allows, and the advice that it was given.
+    /// The protection of a mapping, and its `madvise` hints.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct VmaFlags: u32 {
         /// It may be read.
@@ -56,7 +56,7 @@ impl VmaFlags {
     }
 }
 
-/// A file that is mapped, and what shows that the target maps the same one.
+/// A mapped file, with the identity by which the target verifies it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MappedFile {
     /// Its path, from the job's root.
@@ -77,7 +77,7 @@ impl MappedFile {
     }
 }
 
-/// What a mapping maps.
+/// The backing of a mapping.
 #[derive(Debug, PartialEq, Eq)]
 pub enum VmaKind {
     /// Private anonymous memory, the heap among it.
@@ -88,11 +88,11 @@ pub enum VmaKind {
     FilePrivate(MappedFile),
     /// A shared mapping of a file that can't be written through it.
     FileShared(MappedFile),
-    /// vDSO, vvar and their like, which the target has of its own.
+    /// The vDSO or its data pages, which the target's kernel provides.
     Special,
     /// Shared memory that only the tree has.
     Segment {
-        /// Its number in the head's manifest.
+        /// Its number in the root's manifest.
         segment: u32,
         /// Where in it the mapping starts, in pages.
         page_offset: u64,
@@ -123,9 +123,9 @@ pub struct Vma {
     pub start: u64,
     /// The first byte after it.
     pub end: u64,
-    /// What it allows.
+    /// The protection of a mapping, and its `madvise` hints.
     pub flags: VmaFlags,
-    /// What it maps.
+    /// The backing of a mapping.
     pub kind: VmaKind,
 }
 

@@ -10,7 +10,7 @@ pub const GATE_SET: u32 = iow::<Gate>(0x4e);
 /// Fills a [`Gate`].
 pub const GATE_GET: u32 = ior::<Gate>(0x4f);
 
-/// Bytes of the text that is kept with a gate, its closing zero included.
+/// The size of the cordon's reason, including the terminating NUL.
 pub const WHY_LEN: usize = 112;
 
 /// Which processes and pages a node accepts. Migrations in progress are not affected.
@@ -30,9 +30,9 @@ pub struct Gate {
 pub const GATE_CORDONED: u32 = 1;
 /// Pages held here are to leave; only along with [`GATE_CORDONED`].
 pub const GATE_LEAVING: u32 = 2;
-/// The node goes down: a body that is killed is lost with it, and its surrogate hears no more of it
-/// than if the power had gone. [`GATE_GET`] does not tell it. When it is taken back, the sessions
-/// with those surrogates' nodes end, which tells them.
+/// The node is shutting down. The exit of a killed body is not reported, so its origin treats it as
+/// lost with the node. [`GATE_GET`] omits this flag. Clearing it ends the sessions with those
+/// origins, so that they learn of the loss.
 pub const GATE_ENDING: u32 = 4;
 /// Only the processes of this node's own jobs and those that return are accepted, and pages held
 /// here are to leave. Not together with [`GATE_CORDONED`].

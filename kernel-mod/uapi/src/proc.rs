@@ -23,26 +23,27 @@ pub const HELPER_SET: u32 = iowr::<HelperSet>(0x43);
 /// Moves a process; returns when the attempt was accepted or refused. One that was accepted ends
 /// with an `EV_MIGRATED` event.
 pub const MIGRATE: u32 = iowr::<Migrate>(0x44);
-/// Says why a process could not move. Disturbs nothing.
+/// Reports why a process cannot move, without affecting it.
 pub const EXPLAIN: u32 = iowr::<Explain>(0x45);
 /// Tells about one process that is here, or whose surrogate is; ESRCH if there is none. In and out:
 /// `ProcInfo`, of which `job` and `pid` are read.
 pub const PROC_FIND: u32 = iowr::<ProcInfo>(0x51);
 /// Lists the process records of this node.
 pub const PROC_LIST: u32 = iowr::<ProcList>(0x46);
-/// *helper* Binds the calling task to an image. One that is a zombie there ends as that did.
+/// *helper* Binds the calling task to an image. If the image has its PID as a zombie, it exits with
+/// that zombie's status.
 pub const IMAGE_ATTACH: u32 = iowr::<ImageAttach>(0x47);
 /// *helper* Reads bytes of the image's manifest (format: crate `ckpt`).
 pub const IMAGE_READ: u32 = iowr::<ImageRead>(0x48);
 /// *helper* Gives up: the restore failed. In a surrogate that became a helper this call does not
 /// return: the task becomes the surrogate again.
 pub const IMAGE_FAIL: u32 = iowr::<ImageFail>(0x49);
-/// *helper* Only for an image of a placed exec: waits till the hand-off is committed, then returns
+/// *helper* Only for an image of a placed exec: waits till the migration is committed, then returns
 /// 0 and the helper must `execve`. -ECANCELED: end quietly.
 pub const EXEC_GO: u32 = iowr::<ExecGo>(0x4a);
-/// Told by the job init about a child: stopped or continued (waitpid WUNTRACED|WCONTINUED).
+/// The job init reports that a child has stopped or continued.
 pub const BODY_STATE: u32 = iowr::<BodyState>(0x4b);
-/// Counts what a drain must wait for.
+/// Counts the objects that a drain must wait for.
 pub const PROC_COUNTS: u32 = iowr::<ProcCounts>(0x4c);
 /// Learns how a sleeping call is restarted in this kernel, from a process that sleeps in
 /// one. Asked at start, for each kind, until `known` has its bit.
@@ -58,8 +59,7 @@ pub const SHOW_CPU_TIME: u32 = iowr::<ShowCpuTime>(0x5a);
 /// The saved GID that marks a proxy: a task on a job's home that only stands for a process on
 /// another node. Only root can set it. The module does not count such a task as a process.
 pub const PROXY_SAVED_GID: u32 = 0xffff_fffe;
-/// Magic of the file that a helper execs: these 8 bytes, then the image id as 8 bytes, little end
-/// first.
+/// The file that a helper executes has these 8 bytes, then the image ID as a little-endian `u64`.
 pub const IMAGE_MAGIC: [u8; 8] = *b"HOLONIMG";
 /// Exit code of a surrogate whose body's node was lost.
 pub const EXIT_NODE_LOST: u32 = 245;
@@ -171,11 +171,11 @@ pub struct RestartLearn {
     /// Out: bits `RESTART_*`.
     pub known: u32,
 }
-/// A sleep is known.
+/// The restart function of `nanosleep` has been learned.
 pub const RESTART_NANOSLEEP: u32 = 1 << 1;
-/// A poll is known.
+/// The same for `poll`.
 pub const RESTART_POLL: u32 = 1 << 2;
-/// A futex wait is known.
+/// The same for a futex wait.
 pub const RESTART_FUTEX: u32 = 1 << 3;
 
 /// Entries of a `sched_migrate::eligible::Blockers`.
@@ -209,7 +209,7 @@ pub struct Migrate {
     pub job: u32,
     /// Pid inside the job.
     pub pid: i32,
-    /// Target slot (the own one is allowed only with the module's self-test knob).
+    /// Target slot (the own one is allowed only with the module's self-test sysctl).
     pub target: u32,
     /// Bound of the whole attempt; 0: default.
     pub timeout_ms: u32,
@@ -252,13 +252,13 @@ pub struct Explain {
 pub struct ProcList {
     /// Address of `ProcInfo` entries.
     pub entries: u64,
-    /// Room, in entries.
+    /// The capacity of that array.
     pub count_max: u32,
     /// Out: entries that exist (may be more than were written).
     pub count: u32,
 }
 
-/// One process record. Processes that never left have none: `PROC_FIND` alone tells of them.
+/// One process record. Only `PROC_FIND` reports a process that has never moved.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]
 pub struct ProcInfo {
@@ -287,7 +287,7 @@ pub struct ProcInfo {
     /// Name of the program.
     pub comm: [u8; 16],
 }
-/// For [`ProcInfo::remote_slot`]: all its pages are here, or not by a move.
+/// For [`ProcInfo::remote_slot`]: no post-copy is in progress.
 pub const NO_SLOT: u32 = u32::MAX;
 /// The task here stands for a body elsewhere.
 pub const ROLE_SURROGATE: u32 = 1;
@@ -300,7 +300,7 @@ pub const ROLE_RESTORING: u32 = 3;
 pub const ROLE_HOME: u32 = 5;
 /// The body is stopped.
 pub const PSTATE_STOPPED: u32 = 1;
-/// A hand-off is going on.
+/// A migration is in progress.
 pub const PSTATE_MOVING: u32 = 2;
 /// It was placed at exec and may run again elsewhere.
 pub const PSTATE_PLACED: u32 = 4;
@@ -311,7 +311,7 @@ pub const PSTATE_PLACED: u32 = 4;
 pub struct ImageAttach {
     /// Image id, from the event or the helper's arguments.
     pub image: u64,
-    /// Out: bytes of the manifest, which tells all else.
+    /// Out: the length of the manifests.
     pub manifest_bytes: u64,
 }
 
@@ -397,9 +397,9 @@ pub struct ProcCounts {
     pub bodies: u32,
     /// Restores being prepared here.
     pub restoring: u32,
-    /// Hand-offs going away.
+    /// Outgoing migrations.
     pub leaving: u32,
-    /// Memories of processes that moved, not all fetched yet: kept here, or fetched by here.
+    /// Address spaces in post-copy, with this node as the source or the target.
     pub spaces: u32,
     /// Open files served to bodies elsewhere, or used here from elsewhere.
     pub files: u32,
@@ -447,9 +447,9 @@ pub struct EvMigrated {
     pub to: u32,
     /// 0: moved. Else why not: number of a `sched_migrate::Failure`.
     pub failure: u32,
-    /// The descendant or thread that was in the way, in the first namespace; else 0.
+    /// The descendant or thread that blocked the move, in the initial PID namespace; else 0.
     pub culprit: i32,
-    /// What was in the way: a bit for each of `sched_migrate::eligible::Reasons`.
+    /// A bit for each of `sched_migrate::eligible::Reasons`.
     pub reasons: u64,
     /// The specific causes, as in [`Why::blockers`].
     pub blockers: [u64; BLOCKERS],
@@ -490,7 +490,7 @@ pub const PEV_PLACED_AGAIN: u32 = 5;
 pub const PEV_MAPPING_REFUSED: u32 = 6;
 /// Very many of its reads and writes of one file have each waited for `slot`.
 pub const PEV_FILE_SLOW: u32 = 7;
-/// It goes to `slot`, to map a file of there that is written elsewhere too.
+/// It moves to `slot`, because it maps a file of that node which is also written elsewhere.
 pub const PEV_MAPPING_AT_HOME: u32 = 8;
 /// Its tree returns to `slot` for a system call. Detail: the number of the call, and in the upper
 /// half that of a `sched_migrate::guard::Cause`.

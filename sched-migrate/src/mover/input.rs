@@ -14,7 +14,7 @@ use crate::source::Source;
 use crate::target::Target;
 
 impl Mover {
-    /// A message came.
+    /// Handles a message from a peer.
     pub fn handle_message(&mut self, now: Instant, from: Slot, message: Message) {
         self.now = now;
         self.dispatch(from, message);
@@ -51,7 +51,7 @@ impl Mover {
 
     fn handle_prepared(&mut self, from: Slot, message: Prepared) {
         let Some(process) = self.sent_to(message.attempt, from) else {
-            // Its source gave it up, and the word of it was too early to be understood.
+            // The attempt was aborted, but the ABORT overtook the manifest.
             self.stats.stale += 1;
             let abort = Abort { attempt: message.attempt, reason: Failure::Aborted.number() };
             self.effects.push(Effect::Send { to: from, message: Message::Abort(abort) });
@@ -85,7 +85,7 @@ impl Mover {
         let attempt = message.attempt;
         match self.targets.get(attempt) {
             Some(target) if target.source() == from => self.with_target(attempt, Target::abort),
-            // Nobody gives up what is not its own, not even before it is here.
+            // Only the source of an attempt may abort it, even before its manifest arrives.
             None if Maker::Mover(from).made(attempt) => self.note_aborted(attempt),
             Some(_) | None => self.stats.stale += 1,
         }
@@ -119,7 +119,7 @@ impl Mover {
         if outcome == CasOutcome::Won {
             self.stats.swaps_won += 1;
             if slot != own && self.directory.get(process).is_some() {
-                // After the answer: a signal that overtakes it finds no process there.
+                // This follows the reply, because an earlier signal would find no process there.
                 self.effects.push(Effect::Moved { process, slot, epoch });
             }
         } else {
@@ -127,8 +127,7 @@ impl Mover {
         }
     }
 
-    /// Asks the directory, but for a process that runs here: that is nobody's before FINAL was
-    /// sent.
+    /// Performs the swap, except that a process which runs here cannot be claimed before FINAL.
     fn swap(&mut self, process: GlobalPid, expect: Epoch, slot: Slot) -> Swap {
         let promised = |source: &Source| source.phase().is_promised();
         match (self.sources.get(process), self.directory.get(process)) {
@@ -163,7 +162,7 @@ impl Mover {
         }
     }
 
-    /// Time has passed.
+    /// Handles all deadlines that have passed.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = now;
         // Each of these leaves its source or target without a deadline that is due.
@@ -201,7 +200,7 @@ impl Mover {
         self.pump();
     }
 
-    /// [`Effect::Freeze`] is done, and the final part can carry what changed.
+    /// [`Effect::Freeze`] is done, and the freeze image can carry what changed.
     pub fn frozen(&mut self, now: Instant, attempt: AttemptId) {
         self.complete_source(now, attempt, Source::frozen);
     }
@@ -223,12 +222,12 @@ impl Mover {
         self.pump();
     }
 
-    /// Someone wants the move to stop. If it is too late, it is not stopped.
+    /// Cancels a migration, unless the target commits it first.
     pub fn abort(&mut self, now: Instant, process: GlobalPid) {
         self.command_source(now, process, Failure::Aborted);
     }
 
-    /// Who wants the move waits no longer. If it is too late, it is not stopped.
+    /// Like [`Self::abort`], because the requester's deadline has passed.
     pub fn expire(&mut self, now: Instant, process: GlobalPid) {
         self.now = now;
         self.with_source(process, Source::expire);
@@ -240,14 +239,14 @@ impl Mover {
         self.command_source(now, process, Failure::Killed);
     }
 
-    /// The memory of the last move is here.
+    /// The post-copy of the previous migration has completed.
     pub fn fetched(&mut self, now: Instant, process: GlobalPid) {
         self.now = now;
         self.with_source(process, Source::fetched);
         self.pump();
     }
 
-    /// The process has ended: here, or as its surrogate was told. It is forgotten.
+    /// Forgets a process whose task or surrogate on this node has exited.
     pub fn ended(&mut self, now: Instant, process: GlobalPid) {
         self.command_source(now, process, Failure::Killed);
         self.directory.remove(process);
@@ -270,7 +269,7 @@ impl Mover {
         self.complete_target(now, attempt, Target::restored);
     }
 
-    /// [`Effect::Restore`] or [`Effect::Apply`] failed, or what they made died.
+    /// [`Effect::Restore`] or [`Effect::Apply`] has failed, or a restore helper has died.
     pub fn restore_failed(&mut self, now: Instant, attempt: AttemptId, failure: Failure) {
         self.complete_target(now, attempt, |target, cx| target.failed(failure, cx));
     }
@@ -284,7 +283,7 @@ impl Mover {
         stays
     }
 
-    /// [`Effect::Apply`] is done; so much memory is still at the source.
+    /// [`Effect::Apply`] is done, and `fetch_bytes` of memory remain on the source.
     pub fn applied(&mut self, now: Instant, attempt: AttemptId, fetch_bytes: u64) {
         self.complete_target(now, attempt, |target, cx| target.applied(fetch_bytes, cx));
     }

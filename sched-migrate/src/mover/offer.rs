@@ -1,4 +1,4 @@
-//! What other nodes want to hand over to here.
+//! Admits or refuses incoming migrations.
 
 use netproto::id::{AttemptId, Slot};
 use netproto::msg::migrate::Refused;
@@ -14,8 +14,7 @@ use crate::phase::TargetPhase;
 use crate::target::Target;
 
 impl Mover {
-    /// Whether an offer would be refused, and why: to be asked at the first piece of an image, so
-    /// that no memory is spent on the rest.
+    /// Why an offer would be refused. Call this at the first fragment, to avoid buffering the rest.
     pub fn screen(&self, from: Slot, offer: &Offer) -> Option<Failure> {
         let own = self.config.own;
         if !Maker::Mover(from).made(offer.attempt) || from == own {
@@ -47,8 +46,8 @@ impl Mover {
         full.then_some(Failure::Full)
     }
 
-    /// Older attempts of the same source at the same process give way, unless one of them may be
-    /// about to win; so do those that are being dropped.
+    /// An offer supersedes older attempts of its source for the same process, unless one may be
+    /// about to commit. It also supersedes attempts that are being discarded.
     fn may_supersede(&self, from: Slot, offer: &Offer) -> bool {
         let mut same =
             self.targets.iter().filter(|(_, target)| target.offer().process == offer.process);
@@ -59,7 +58,7 @@ impl Mover {
         })
     }
 
-    /// A whole manifest is here, could be read and was found fit for this node.
+    /// Handles a complete manifest that the driver has validated and admitted.
     pub fn handle_offer(&mut self, now: Instant, from: Slot, offer: Offer) {
         self.now = now;
         self.stats.offered += 1;
@@ -81,7 +80,7 @@ impl Mover {
         offer: Offer,
     ) -> Result<(), alloc::collections::TryReserveError> {
         self.reserve_effects()?;
-        // So that the release can't fail for want of memory.
+        // So that the release can't fail for lack of memory.
         self.bodies.reserve(self.targets.len().saturating_add(1))?;
         self.targets.insert(offer.attempt, Target::new(offer, from))?;
         while let Some(older) = self.superseded_by(&offer) {
@@ -114,7 +113,7 @@ impl Mover {
         self.effects.push(Effect::Send { to: from, message });
     }
 
-    /// A whole final part is here and could be read.
+    /// Handles a complete and valid freeze image.
     pub fn handle_final(&mut self, now: Instant, from: Slot, attempt: AttemptId) {
         self.now = now;
         match self.targets.get(attempt) {

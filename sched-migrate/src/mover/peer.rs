@@ -1,4 +1,4 @@
-//! Nodes that come and go.
+//! Handles peers that come up or go down.
 
 use netproto::id::{AttemptId, GlobalPid, Slot};
 use netproto::time::Instant;
@@ -13,14 +13,14 @@ impl Mover {
         self.peers_up |= mask(slot);
     }
 
-    /// The same, but its module is of another version: nothing is handed over to it or taken from
-    /// it. What was handed over before goes on.
+    /// An incompatible peer is up. No process migrates to or from it, but earlier ones keep
+    /// running.
     pub fn handle_foreign_peer_up(&mut self, slot: Slot) {
         self.handle_peer_up(slot);
         self.peers_foreign |= mask(slot);
     }
 
-    /// A node is down: what it was is gone and does not come back, only another incarnation of it.
+    /// A peer is down. Its state is lost, even if it returns as a new incarnation.
     pub fn handle_peer_down(&mut self, now: Instant, slot: Slot) {
         self.now = now;
         self.peers_up &= !mask(slot);

@@ -29,17 +29,17 @@ impl Mover {
         }
     }
 
-    /// Whether what `from` says of its body at `epoch` is to be believed: the directory names that
-    /// node. A source that got its process back may have said it before it heard of the new epoch.
-    /// Of a body that it lost it says nothing after its next claim, for both go in the same class.
+    /// Whether to accept a report from `from` about its body, which requires that the directory
+    /// names that node. The epoch may be old, because a source can report before it learns that it
+    /// has reclaimed the process. A report about an earlier body cannot follow the node's next
+    /// claim, because both use the same ordered class.
     pub fn speaks_for(&self, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
         let entry = self.directory.get(process);
         entry.is_some_and(|entry| entry.slot == from && entry.epoch >= epoch)
     }
 
-    /// Whether a signal of `from` is for the process that runs here. Its origin's are, whatever
-    /// epoch they were sent at. The node that it left last knows the epoch that it has here, and
-    /// sends on what came too late there.
+    /// Whether a signal is meant for the process that runs here. Those from its origin are, at any
+    /// epoch. Its previous node forwards late signals with the current epoch.
     pub fn takes_signal(&self, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
         match self.bodies.get(process) {
             Some(body) => from == body.origin || epoch == body.epoch,
@@ -62,7 +62,7 @@ impl Mover {
         self.targets.get(attempt).map(Target::phase)
     }
 
-    /// Whether no hand-off is under way here.
+    /// Whether no migration is under way here.
     pub fn is_idle(&self) -> bool {
         self.sources.is_empty() && self.targets.is_empty()
     }
@@ -84,8 +84,8 @@ impl Mover {
         }
     }
 
-    /// Makes room for all that the attempts, entries and bodies can ask for at once: every one of
-    /// them may when a node goes down.
+    /// Reserves capacity for the effects of all attempts, entries and bodies, since the loss of a
+    /// node can affect them all at once.
     pub(super) fn reserve_effects(&mut self) -> Result<(), TryReserveError> {
         const MARGIN: usize = 8;
         let sources = (self.sources.len() + 1).saturating_mul(source::EFFECTS_MAX);

@@ -1,4 +1,4 @@
-//! What must hold.
+//! The invariants of the simulation.
 
 use netproto::id::Slot;
 use sched_migrate::phase::TargetPhase;
@@ -17,7 +17,7 @@ impl World {
         Some(slot(u8::try_from(index).expect("few")))
     }
 
-    /// At every instant: one place at most.
+    /// The process never runs on two nodes.
     pub fn check_instant(&mut self) {
         self.check_tree_instant();
         let running = self
@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// When all has come to rest: exactly one place, or rightly none.
+    /// At the end, the process runs on exactly one node unless a fault justifies its death.
     pub fn check_rest(&mut self) {
         self.check_tree_rest();
         for index in 0..self.nodes.len() {

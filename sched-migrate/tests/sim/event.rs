@@ -1,4 +1,4 @@
-//! What can happen, and how it reaches the node that it happens to.
+//! The simulated events and their delivery.
 
 use netproto::id::{AttemptId, Epoch, Slot};
 use sched_migrate::{Message, Offer};
@@ -42,7 +42,7 @@ pub enum Event {
         life: u64,
         local: Local,
     },
-    /// `at` learns that a life of `of` has ended, or that one has begun.
+    /// `at` learns that a incarnation of `of` has ended, or that one has begun.
     Verdict {
         at: Slot,
         life: u64,
@@ -101,7 +101,7 @@ impl World {
                     (true, _) => self.deliver(from, to, packet),
                     // The session is not up on this side yet: the link keeps sending.
                     (false, true) => self.after(20_000_000, event),
-                    // After the verdict nothing of that life is listened to.
+                    // Messages from an incarnation that was declared down are dropped.
                     (false, false) => {}
                 }
             }

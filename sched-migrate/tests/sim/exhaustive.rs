@@ -1,4 +1,4 @@
-//! One hand-off, and one mishap to one node at every step of it.
+//! Injects one fault on one node at each step of a migration.
 
 use netproto::id::Slot;
 use netproto::msg::migrate::ImageKind;
@@ -33,7 +33,7 @@ enum Shape {
     Between,
 }
 
-/// A world at the start of the move that is looked at; where to it goes.
+/// Returns a world at the start of the migration under test, and the target.
 fn prepare(shape: Shape, kind: ImageKind, odds: Odds) -> (World, u8) {
     let mut world = World::new(1, 0, kind, Odds::default());
     let target = match shape {
@@ -63,7 +63,7 @@ fn move_for(shape: Shape, kind: ImageKind, odds: Odds, steps: u64) -> (World, Sl
     (world, from, over)
 }
 
-/// Runs the move with a mishap to `node` after `steps` steps. Returns whether the move had ended
+/// Runs the move with a fault to `node` after `steps` steps. Returns whether the move had ended
 /// before, and the world.
 fn run(
     shape: Shape,
@@ -111,7 +111,7 @@ fn every_step(shape: Shape, kind: ImageKind, odds: Odds) -> u64 {
     runs
 }
 
-/// Beyond what holds always: a mishap to one node has a bounded effect.
+/// Checks that a fault on one node has a bounded effect.
 fn check_outcome(shape: Shape, kind: ImageKind, node: u8, mishap: Mishap, world: &World) {
     let alive = world.running_at().is_some();
     if mishap == Mishap::Pause || mishap == Mishap::LongPause {

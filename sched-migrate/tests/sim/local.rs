@@ -1,4 +1,4 @@
-//! What a driver does with effects: tasks that freeze, thaw, are restored and run.
+//! Simulates the driver, which freezes, thaws and restores tasks.
 
 use netproto::id::{AttemptId, Epoch, Slot};
 use sched_migrate::effect::Arrival;
@@ -200,7 +200,7 @@ impl World {
         self.gather(at, attempt);
     }
 
-    /// Offers the kept exec to another node, or executes it here.
+    /// Offers the saved exec to another node, or executes it here.
     fn place_again(&mut self, at: Slot, not_at: Slot) {
         if self.node(at).task != Some(Task::Passed) {
             return;

@@ -1,5 +1,5 @@
-//! Hand-offs on three simulated nodes: whatever is lost, late, paused or killed, a process runs at
-//! one place at most at every instant, and at exactly one (or none, and then rightly) in the end.
+//! Simulates migrations between three nodes under delays, pauses, crashes and kills. A process must
+//! never run on two nodes, and must end up on exactly one unless a fault justifies its death.
 //!
 //! The movers are the real ones. Links are reliable and in order per class, as `netproto`'s are,
 //! and end with a node's death; the local work (freezing, restoring) takes any time and may fail or

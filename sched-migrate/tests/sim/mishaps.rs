@@ -1,4 +1,4 @@
-//! What befalls nodes and the process: deaths, pauses, kills, and what peers make of them.
+//! Injects crashes, pauses and kills, and notifies the peers.
 
 use netproto::id::{Epoch, GlobalPid, RequestId, Slot};
 use sched_migrate::{directory::ENDED_MAX, Failure, Request, Route, Step, Work};
@@ -10,11 +10,11 @@ impl World {
     pub fn verdict(&mut self, at: Slot, of: Slot, of_life: u64, up: bool) {
         let now = self.now();
         if up && self.node(at).up.get(&of) > Some(&of_life) {
-            // A session with an older life does not come up after a newer one's.
+            // A session with an older incarnation does not come up after a newer one's.
             return;
         }
         if up {
-            // A peer that came again: its old life ended, whether that was noticed or not.
+            // A peer that came again: its old incarnation ended, whether that was noticed or not.
             if self.node(at).up.contains_key(&of) {
                 self.node(at).mover.handle_peer_down(now, of);
                 self.drain(at);
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// So many others end at the origin that nothing is left of the head's entry.
+    /// So many others end at the origin that nothing is left of the root's entry.
     fn end_many(&mut self) {
         let (origin, now) = (self.origin, self.now());
         let Some(&target) = self.node(origin).up.keys().next() else { return };

@@ -31,7 +31,7 @@ fn any_node(world: &mut World) -> Slot {
     slot(u8::try_from(world.rng.below(u64::from(NODES))).expect("small"))
 }
 
-/// One world's life.
+/// Runs one simulation.
 fn live(seed: u64, kind: ImageKind) -> World {
     let origin = u8::try_from(seed % 3).expect("small");
     let mut world = World::new(seed, origin, kind, odds(seed));
@@ -100,7 +100,7 @@ fn note_stats(world: &mut World) {
     }
 }
 
-/// Things that the batch must have met, or it proves little.
+/// The cases that a batch of seeds must cover.
 const SOMETIMES: [&str; 45] = [
     "moved",
     "failed: target-down",

@@ -1,5 +1,5 @@
-//! The other members of a process tree. They have no entry, hear only what is said about the head,
-//! and outlive it.
+//! The descendants in a process tree. They have no directory entry, follow the effects for their
+//! root, and can outlive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ const MEMBERS_MAX: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Member {
     Runs,
-    /// It runs, on its way to its seat.
+    /// It has been asked to park, and still runs.
     Asked,
     Parked,
 }
@@ -41,18 +41,18 @@ struct Image {
     target: (Slot, u64),
 }
 
-/// What no node knows.
+/// The true state of the tree, which no node sees.
 #[derive(Default)]
 pub struct Tree {
     /// Born, and not ended.
     living: BTreeSet<u32>,
     born: u32,
-    /// How often it was let run: a copy of an earlier age would do again what was done.
+    /// How often it has resumed. Running an older copy would repeat work.
     age: u64,
     images: BTreeMap<AttemptId, Image>,
     /// A node was lost that may take members with it.
     pub is_excused: bool,
-    /// The origin has not even the last entry of the head.
+    /// The origin has not even the last entry of the root.
     pub is_forgotten: bool,
 }
 
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// What the driver does to them for an effect on their head.
+    /// What the driver does to them for an effect on their root.
     pub fn fan_out(&mut self, at: Slot, effect: &Effect) {
         match *effect {
             Effect::Prepare { attempt, target, .. } => {
@@ -192,7 +192,7 @@ impl World {
         }
     }
 
-    /// Looks for new members, and compares when all stand.
+    /// Looks for new members, and compares once all are frozen.
     pub fn gather(&mut self, at: Slot, attempt: AttemptId) {
         self.ask(at, attempt);
         if self.runs_at(at) {
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    /// Sets each member's helper to work; `done` is its word. That of the head is counted too.
+    /// Starts the helper of each member, including the root. Each reports `done`.
     pub fn start_helpers(&mut self, at: Slot, attempt: AttemptId, done: impl Fn(bool) -> Local) {
         let count = self.tree.images[&attempt].members.len();
         self.branch(at).unready = count + 1;

@@ -18,18 +18,18 @@ pub fn slot(number: u8) -> Slot {
     Slot::new(number).expect("a slot")
 }
 
-/// What a process' task on a node is.
+/// The state of the process's task on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Task {
     Running(Epoch),
-    /// Stopped for a hand-off.
+    /// Stopped for a migration.
     Frozen,
     /// An exec past the point of no return: it can't go on as it was.
     Passed,
     Surrogate,
 }
 
-/// Of the trace. Put into words only when it is read, which would take most of the time.
+/// A trace entry. It is formatted lazily, because that would dominate the run time.
 #[derive(Clone, Copy)]
 pub enum Line {
     Timeout(u64, Slot),
@@ -47,7 +47,7 @@ impl std::fmt::Display for Line {
     }
 }
 
-/// How often things go wrong: one time in so many, 0 for never.
+/// Fault rates, as one in N; 0 for never.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Odds {
     pub late: u64,
@@ -68,9 +68,9 @@ pub struct Node {
     /// The attempt whose restored body waits here.
     pub prepared: Option<AttemptId>,
     pub freezing: Option<AttemptId>,
-    /// Lives of the peers that this one holds for up.
+    /// The incarnations of the peers that this node considers up.
     pub up: BTreeMap<Slot, u64>,
-    /// What comes while it is paused.
+    /// The events that arrive while it is paused.
     pub held: Vec<Event>,
 }
 
@@ -83,7 +83,7 @@ pub struct World {
     pub odds: Odds,
     pub rng: Rng,
     agenda: Agenda<Event>,
-    /// When the last packet of a class between two lives arrives.
+    /// When the last packet of a class between two incarnations arrives.
     last_arrival: BTreeMap<(Slot, Slot, bool), u64>,
     /// Which node had the process at which epoch.
     pub ran: BTreeMap<Epoch, Slot>,
@@ -105,7 +105,7 @@ pub fn timing() -> Timing {
     Timing::standard()
 }
 
-/// A node's machine, new in each of its lives.
+/// Creates the mover for one incarnation of a node.
 pub fn mover(own: u8, life: u64) -> Mover {
     Mover::new(Config {
         own: slot(own),
@@ -192,7 +192,7 @@ impl World {
         self.rng.below(bound_ms * 1_000_000) + 1000
     }
 
-    /// Sends over a reliable link: in order per class, to this life of the receiver only.
+    /// Sends over a reliable link: in order per class, to this incarnation of the receiver only.
     pub fn send(&mut self, from: Slot, to: Slot, packet: Packet) {
         let Some(to_life) = self.node(from).up.get(&to).copied() else {
             self.saw("sent to a node that is down");

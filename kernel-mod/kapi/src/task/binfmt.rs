@@ -1,4 +1,4 @@
-//! The binary format at the head of the kernel's list.
+//! The module's binary format handler, which the kernel tries before all others.
 
 use core::{marker::PhantomData, ptr::NonNull};
 
@@ -15,16 +15,16 @@ use crate::{
     task::{current::Own, Task},
 };
 
-/// An exec that goes on.
+/// An exec in progress.
 pub struct Bprm<'a>(NonNull<raw::linux_binprm>, PhantomData<&'a mut ()>);
 
-/// Names and strings of an exec.
+/// The arguments and environment of an exec.
 pub struct Strings {
     /// argv's strings, then envp's, each with its terminating zero; more may follow.
     pub bytes: Vec<u8>,
-    /// How many are argv's.
+    /// The number of arguments.
     pub argc: usize,
-    /// How many are envp's.
+    /// The number of environment variables.
     pub envc: usize,
 }
 
@@ -45,7 +45,7 @@ impl Strings {
     }
 }
 
-/// Who answers execs. `ENOEXEC`: not ours, the kernel goes on.
+/// Handles execs. `ENOEXEC` passes an exec on to the next binary format.
 pub trait Loader: Sync {
     /// The file is an image with this number.
     fn image(&self, own: &Own, bprm: Bprm<'_>, image: u64) -> Result;
@@ -56,7 +56,7 @@ pub trait Loader: Sync {
 
 static LOADER: Global<&'static dyn Loader> = Global::new();
 
-/// The registered format; dropping it takes it away.
+/// The registered binary format. Dropping it unregisters it.
 pub struct Format(());
 
 impl Format {
@@ -67,7 +67,7 @@ impl Format {
         Errno::check(unsafe { raw::kpi_binfmt_register() }).map(|_| Self(()))
     }
 
-    /// Ends it for good.
+    /// Unregisters the format and forgets the loader.
     pub fn end(self, token: &Unloading) {
         drop(self);
         LOADER.clear(token);
@@ -81,13 +81,13 @@ impl Drop for Format {
     }
 }
 
-/// Whether execs of all ELF binaries are shown to the loader.
+/// Sets whether the loader sees the execs of all ELF binaries.
 pub fn placement(on: bool) {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_placement(on) }
 }
 
-/// Says which file the helper's program is.
+/// Registers the executable of the restore helper.
 pub fn set_helper(file: &FileRef) {
     // SAFETY: a live file; the shim takes a reference to what it needs.
     unsafe { raw::kpi_helper_set(file.as_raw()) }
@@ -128,13 +128,13 @@ impl Bprm<'_> {
         }
     }
 
-    /// Whether it is the helper's program.
+    /// Whether the file is the restore helper.
     pub fn is_helper(&self) -> bool {
         // SAFETY: a live exec.
         unsafe { raw::kpi_bprm_is_helper(self.0.as_ptr()) }
     }
 
-    /// Whether it is a set-id file that gives the caller an identity which it has not.
+    /// Whether the file's set-ID bits would change the caller's effective UID or GID.
     pub fn gives_rights(&self) -> bool {
         // SAFETY: a live exec.
         unsafe { raw::kpi_bprm_gives_rights(self.0.as_ptr()) }
@@ -152,14 +152,14 @@ impl Bprm<'_> {
         unsafe { raw::kpi_bprm_has_caps(self.0.as_ptr()) }
     }
 
-    /// Whether a security module is to confine the new program, and not the job's init.
+    /// Whether a security module will confine the new program differently from the job's init.
     pub fn is_confined(&self, init: &Task) -> bool {
         // SAFETY: a live exec, which has its new credentials; a live task.
         unsafe { raw::kpi_bprm_is_confined(self.0.as_ptr(), init.as_raw()) }
     }
 
-    /// Whether the new program could be steered from outside: by a tracer, by one who shares the
-    /// caller's directory, by its environment.
+    /// Whether the new program could be influenced by a tracer, by a process that shares the
+    /// caller's `fs_struct`, or by environment variables.
     pub fn is_steered(&self) -> bool {
         // SAFETY: a live exec.
         unsafe {
@@ -167,7 +167,7 @@ impl Bprm<'_> {
         }
     }
 
-    /// Nobody but root may look at the new address space, until the program itself says otherwise.
+    /// Makes the new program non-dumpable, so that only root can inspect it.
     pub fn hide(&self) {
         // SAFETY: a live exec, before `begin`.
         unsafe { raw::kpi_bprm_hide(self.0.as_ptr()) }
@@ -206,19 +206,19 @@ impl Bprm<'_> {
         FormatOfTask(unsafe { raw::kpi_binfmt_current() })
     }
 
-    /// Has the task written up by that format again, if it dumps core.
+    /// Restores the task's previous binary format, which writes its core dumps.
     pub fn keep_format(&self, format: &FormatOfTask) {
         // SAFETY: own context; the format was the task's before.
         unsafe { raw::kpi_binfmt_set(format.0) }
     }
 
-    /// The point of no return: gives the task an empty address space. An error ends the task.
+    /// Passes the point of no return, and empties the address space. An error kills the task.
     pub fn begin(&self, personality: u32) -> Result {
         // SAFETY: a live exec.
         Errno::check(unsafe { raw::kpi_bprm_begin(self.0.as_ptr(), personality) }).map(drop)
     }
 
-    /// User mode goes on at `ip`, with these values in rbx and r12.
+    /// Makes user mode resume at `ip`, with these values in rbx and r12.
     pub fn start(&self, ip: u64, rbx: u64, r12: u64) -> Result {
         // SAFETY: a live exec after `begin`.
         Errno::check(unsafe { raw::kpi_bprm_start(self.0.as_ptr(), ip, rbx, r12) }).map(drop)

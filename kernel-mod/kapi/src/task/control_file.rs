@@ -1,4 +1,4 @@
-//! The nameless file through which a surrogate's stub and a restorer reach the module.
+//! The anonymous file through which a surrogate's stub and the restorer call the module.
 
 use core::ffi::c_void;
 
@@ -14,22 +14,22 @@ use crate::{
 
 pub use crate::raw::{KPI_CTL_DONE as DONE, KPI_CTL_WAIT as WAIT, KPI_STUB_CALL as STUB_CALL};
 
-/// What the file does. Its calls come from the task that it was made for, or from one that
-/// inherited or was sent the descriptor: check.
+/// The operations of a control file. They must check the caller, because another task may have
+/// inherited or received the descriptor.
 pub trait Ctl: Send + Sync {
-    /// A call.
+    /// Handles an ioctl.
     fn ioctl(&self, own: &Own, cmd: u32, arg: u64) -> Result<u64>;
 }
 
 type Stored = Arc<dyn Ctl>;
 
-/// Makes such a file and gives the calling task a descriptor for it.
+/// Creates a control file, and installs a descriptor for it in the calling task.
 pub fn open(_own: &Own, ctl: Arc<dyn Ctl>, flags: u32) -> Result<u32> {
     let stored: *mut Stored = Box::into_raw(boxed(ctl)?);
     // SAFETY: own context; the box is taken over by the file if this succeeds.
     let rc = unsafe { raw::kpi_ctl_open(stored.cast(), flags) };
     if rc < 0 {
-        // SAFETY: nobody took it over.
+        // SAFETY: the call failed, so we still own the box.
         drop(unsafe { Box::from_raw(stored) });
     }
     Errno::check(rc)

@@ -1,4 +1,4 @@
-//! Identities and rights.
+//! Changes the credentials and attributes of the calling task.
 
 use core::{marker::PhantomData, ptr::NonNull};
 
@@ -8,17 +8,17 @@ use crate::{
     task::current::Own,
 };
 
-/// All of them but the groups, in the numbers of the first user namespace.
+/// Credentials, with the IDs of the initial user namespace.
 pub use crate::raw::kpi_creds as Creds;
 
-/// What a program may set about itself.
+/// The scheduling and `prctl` attributes of a thread.
 pub use crate::raw::kpi_attributes as Attributes;
 
-/// Made for the calling task, and not taken on yet.
+/// Credentials that have been prepared for the calling task, and not yet committed.
 ///
 /// # Invariants
-/// The pointer owns credentials that nobody else has seen. Only their maker takes them on: they are
-/// a copy of its own where `Creds` says nothing.
+/// The pointer owns unpublished credentials. Only the task that prepared them may commit them,
+/// because the fields that [`Creds`] lacks are copied from that task.
 pub struct NewCreds {
     raw: NonNull<raw::cred>,
     dumpable: u32,
@@ -27,13 +27,13 @@ pub struct NewCreds {
 }
 
 impl Own {
-    /// Makes credentials. `EPERM` if they are another real user's, `EINVAL` if no task can have
-    /// them.
+    /// Prepares credentials. `EPERM` if they have another real UID, and `EINVAL` if they are
+    /// invalid.
     pub fn make_creds(&self, creds: Creds, groups: &[u32]) -> Result<NewCreds> {
         let groups_count = u32::try_from(groups.len()).map_err(|_| Errno::EINVAL)?;
         let whole = Creds { groups_count, groups: groups.as_ptr(), ..creds };
         let mut err = 0;
-        // SAFETY: own context; a whole structure that points to that many groups.
+        // SAFETY: own context; an initialized structure that points to that many groups.
         let raw = unsafe { raw::kpi_creds_make(&raw const whole, &raw mut err) };
         match NonNull::new(raw) {
             Some(raw) => Ok(NewCreds {
@@ -46,7 +46,7 @@ impl Own {
         }
     }
 
-    /// Takes them on.
+    /// Makes these the credentials of the calling thread.
     pub fn take_on(&self, creds: NewCreds) {
         let made = core::mem::ManuallyDrop::new(creds);
         // SAFETY: own context; the value gives its credentials away and is not dropped.
@@ -63,28 +63,27 @@ impl Own {
         result
     }
 
-    /// Says whether others with the same rights may look at the task, as `PR_SET_DUMPABLE` has it;
-    /// what it was.
+    /// Sets the flag of `PR_SET_DUMPABLE`, and returns its previous value.
     pub fn set_dumpable(&self, dumpable: u32) -> u32 {
         // SAFETY: own context.
         unsafe { raw::kpi_dumpable_set(dumpable) }
     }
 
-    /// Gives or takes the right to choose PIDs. Whether that is a change.
+    /// Grants or revokes `CAP_CHECKPOINT_RESTORE`. Returns whether that was a change.
     pub fn may_choose_pids(&self, may: bool) -> Result<bool> {
         // SAFETY: own context.
         Errno::check(unsafe { raw::kpi_may_choose_pids(may) }).map(|changed| changed != 0)
     }
 
-    /// Leaves the sandbox that the process has made for itself, as far as memory allows.
+    /// Leaves the Landlock sandbox that the process has created. Does nothing if out of memory.
     pub fn leave_sandbox(&self) {
         // SAFETY: own context.
         unsafe { raw::kpi_sandbox_leave() }
     }
 
-    /// Sets what a program may set about itself.
+    /// Sets the scheduling and `prctl` attributes of the calling thread.
     pub fn set_attributes(&self, attributes: &Attributes) {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         unsafe { raw::kpi_attributes_set(attributes) }
     }
 }

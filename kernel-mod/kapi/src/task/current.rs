@@ -1,5 +1,5 @@
-//! What only a task itself can do: read and write its own state at the edge to user mode, change
-//! its address space and its files.
+//! Operations that a task can perform only on itself: reading and writing its user-mode state, and
+//! changing its address space and descriptors.
 
 use core::{marker::PhantomData, time::Duration};
 
@@ -17,9 +17,9 @@ use crate::{
 pub use crate::raw::kpi_action as Action;
 /// Upper bounds of the CPU and NUMA node numbers that a thread may see.
 pub use crate::raw::kpi_cpu_bounds as CpuBounds;
-/// Limits of a process, by their numbers.
+/// The resource limits of a process, indexed by `RLIMIT_*`.
 pub use crate::raw::kpi_limits as Limits;
-/// The call that is to be restarted.
+/// The restart block of an interrupted system call.
 pub use crate::raw::kpi_restart as Restart;
 /// A pending signal, or one to be sent.
 pub use crate::raw::kpi_siginfo as SigInfo;
@@ -36,14 +36,14 @@ pub use crate::raw::{
 pub const STUB_ARGS_AT: usize = raw::KPI_STUB_ARGS_AT as usize;
 /// The longest command line of a surrogate.
 pub const STUB_ARGS_LEN_MAX: usize = raw::KPI_STUB_ARGS_LEN_MAX as usize;
-/// The score of what the OOM killer never takes.
+/// The `oom_score_adj` that exempts a process from the OOM killer.
 pub const OOM_NEVER: i32 = raw::KPI_OOM_NEVER;
 /// Words of `user_regs_struct`.
 pub const REGS: usize = raw::KPI_REGS as usize;
-/// Signals of Linux.
+/// The number of signals.
 pub const SIGNALS: usize = 64;
 
-/// Proof that the caller is a user task inside a call of its own into the kernel.
+/// Proof that the code runs in the process context of a user task.
 pub struct Own(PhantomData<*mut ()>);
 
 /// A signal for a surrogate.
@@ -65,13 +65,13 @@ impl Own {
         Self(PhantomData)
     }
 
-    /// Turns an EINTR that only our wake-up made into a restart of the call.
+    /// Restarts a system call that has failed with `EINTR` only because the module woke the task.
     pub fn restart_syscall(&self) {
         // SAFETY: own context, as all calls below.
         unsafe { raw::kpi_syscall_restart() }
     }
 
-    /// Registers at the edge to user mode.
+    /// The saved user-mode registers.
     pub fn regs(&self) -> Result<[u64; REGS]> {
         let mut regs = [0; REGS];
         // SAFETY: own context; REGS words.
@@ -79,7 +79,7 @@ impl Own {
         Ok(regs)
     }
 
-    /// Extended processor state.
+    /// The XSAVE state.
     pub fn xstate(&self) -> Result<Vec<u8>> {
         let len = self.xstate_len();
         let mut data = zeroed_vec(len as usize)?;
@@ -88,7 +88,7 @@ impl Own {
         Ok(data)
     }
 
-    /// The call that is to be restarted.
+    /// The restart block of an interrupted system call.
     pub fn restart(&self) -> Restart {
         let mut restart = Restart::default();
         // SAFETY: own context; a writable structure.
@@ -96,9 +96,9 @@ impl Own {
         restart
     }
 
-    /// Sets the call that is to be restarted; `ENOENT` if this kernel can't.
+    /// Sets the restart block. `ENOENT` if its restart function has not been learned on this node.
     pub fn set_restart(&self, restart: &Restart) -> Result {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         Errno::check(unsafe { raw::kpi_restart_set(restart) }).map(drop)
     }
 
@@ -115,7 +115,7 @@ impl Own {
         Ok(())
     }
 
-    /// Masks and addresses.
+    /// The signal masks, and the user addresses that the thread has registered with the kernel.
     pub fn thread_state(&self) -> ThreadState {
         let mut state = ThreadState::default();
         // SAFETY: own context; a writable structure.
@@ -123,19 +123,19 @@ impl Own {
         state
     }
 
-    /// Sets masks and addresses.
+    /// The inverse of [`Self::thread_state`].
     pub fn set_thread_state(&self, state: &ThreadState) {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         unsafe { raw::kpi_thread_state_set(state) }
     }
 
-    /// Forgets the addresses in user memory.
+    /// Unregisters those user addresses, so that the thread's exit does not write to them.
     pub fn clear_thread_state(&self) {
         // SAFETY: own context.
         unsafe { raw::kpi_thread_state_clear() }
     }
 
-    /// Takes one instance of each out of the queues.
+    /// Dequeues one instance of each of these signals.
     pub fn drop_pending(&self, list: &[SigInfo]) {
         // SAFETY: own context; that many entries.
         unsafe { raw::kpi_pending_drop(list.as_ptr(), list.len() as u32) }
@@ -147,7 +147,8 @@ impl Own {
         unsafe { raw::kpi_mask_set(blocked) }
     }
 
-    /// The end of a tree's old tasks is told to the one that `stays`, and to nobody else.
+    /// Reparents the exiting tasks of a migrated tree to the one that `stays` as the surrogate, so
+    /// that no other process is notified of their exits.
     pub fn loosen_ties(&self, stays: bool) {
         // SAFETY: own context.
         unsafe { raw::kpi_ties_loosen(stays) }
@@ -159,21 +160,21 @@ impl Own {
         unsafe { raw::kpi_unmap_named_shared() }
     }
 
-    /// Pending signals that the first thread would take, unless that is the caller.
+    /// The pending process-wide signals that the main thread does not block; 0 in that thread.
     pub fn signals_of_first(&self) -> u64 {
         // SAFETY: own context.
         unsafe { raw::kpi_signals_of_first() }
     }
 
-    /// User mode goes on with these registers, but for segments and their bases.
+    /// Sets the user-mode registers, except for the segment registers and their bases.
     pub fn set_regs(&self, regs: &[u64; REGS]) {
         // SAFETY: own context; REGS words.
         unsafe { raw::kpi_regs_set(regs.as_ptr()) }
     }
 
-    /// The processors that the thread is bound to; empty if it is not.
+    /// The CPU mask that the thread has requested; empty if it is unrestricted.
     pub fn affinity(&self) -> Result<Vec<u8>> {
-        // SAFETY: own context; so many bytes.
+        // SAFETY: own context; the length is that of the slice.
         let get =
             |set: &mut [u8]| unsafe { raw::kpi_affinity_get(set.as_mut_ptr(), set.len() as u32) };
         let mut set = zeroed_vec(get(&mut []) as usize)?;
@@ -193,11 +194,11 @@ impl Own {
     /// Confines the thread to the CPUs within the bounds, until its next exec. `EOPNOTSUPP` if this
     /// node has none.
     pub fn set_cpu_bounds(&self, bounds: CpuBounds) -> Result {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         Errno::check(unsafe { raw::kpi_cpu_bounds_set(&raw const bounds) }).map(drop)
     }
 
-    /// Whether the task is already ending.
+    /// Whether the task is exiting.
     pub fn exiting(&self) -> bool {
         // SAFETY: no condition on the caller.
         unsafe { raw::kpi_current_exiting() }
@@ -211,7 +212,7 @@ impl Own {
         Ok(stub)
     }
 
-    /// Calls something that the limits of the process must not stop: address space, descriptors.
+    /// Runs `call` without the resource limits on memory, files and processes.
     pub fn without_limits<T>(&self, call: impl FnOnce() -> Result<T>) -> Result<T> {
         let saved = self.lift_limits();
         let result = call();
@@ -219,7 +220,7 @@ impl Own {
         result
     }
 
-    /// Lifts those limits; what all were.
+    /// Lifts those limits, and returns the previous values of all limits.
     pub fn lift_limits(&self) -> Limits {
         let mut before = Limits::default();
         // SAFETY: own context; a writable structure.
@@ -227,19 +228,19 @@ impl Own {
         before
     }
 
-    /// Sets all limits but that of processor time, which only a system call can.
+    /// Sets all resource limits except `RLIMIT_CPU`, which needs a system call to arm its timer.
     pub fn set_limits(&self, limits: &Limits) {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         unsafe { raw::kpi_limits_set(limits) };
     }
 
-    /// Unmaps what the kernel mapped by itself: the vDSO and its data.
+    /// Unmaps the vDSO and its data pages.
     pub fn unmap_special(&self) -> Result {
         // SAFETY: own context.
         Errno::check(unsafe { raw::kpi_unmap_special() }).map(drop)
     }
 
-    /// The command line that others see, as far as a surrogate can show it.
+    /// The command line, truncated to the length that a surrogate can show.
     pub fn arguments(&self) -> Result<Vec<u8>> {
         let mut args = zeroed_vec(STUB_ARGS_LEN_MAX)?;
         // SAFETY: own context; a buffer of that length.
@@ -248,19 +249,19 @@ impl Own {
         Ok(args)
     }
 
-    /// Others see this command line from now on; each argument ends with a zero.
+    /// Sets the content of `/proc/PID/cmdline`. Each argument is NUL-terminated.
     pub fn show_arguments(&self, stub: &Stub, args: &[u8]) -> Result {
         // SAFETY: own context; the stub is mapped; that many bytes.
         Errno::check(unsafe { raw::kpi_args_set(stub, args.as_ptr(), args.len() as u32) }).map(drop)
     }
 
-    /// Sets how gladly the OOM killer takes the process; what that was before.
+    /// Sets `oom_score_adj`, and returns its previous value.
     pub fn set_oom_score(&self, score: i32) -> i32 {
         // SAFETY: own context.
         unsafe { raw::kpi_oom_score_set(score) }
     }
 
-    /// User mode goes on in the stub.
+    /// Makes user mode resume in the stub.
     pub fn enter_stub(&self, stub: &Stub, fd: u32) {
         // SAFETY: own context; the stub is mapped.
         unsafe { raw::kpi_stub_enter(stub, fd) }
@@ -272,13 +273,13 @@ impl Own {
         Errno::check(unsafe { raw::kpi_unmap_all_but(stub) }).map(drop)
     }
 
-    /// Every signal is queued and none acts; all are blocked.
+    /// Blocks all signals and gives each a dummy handler, so that they are queued without effect.
     pub fn become_deaf(&self) {
         // SAFETY: own context.
         unsafe { raw::kpi_surrogate_signals() }
     }
 
-    /// Lets all signals wake the task, or none.
+    /// Unblocks or blocks all signals.
     pub fn listen(&self, open: bool) {
         // SAFETY: own context.
         unsafe { raw::kpi_surrogate_mask(open) }
@@ -296,7 +297,7 @@ impl Own {
         }
     }
 
-    /// The task ends, when it returns to user mode, with this wait status.
+    /// Makes the process exit with this wait status on its return to user mode.
     pub fn exit(&self, status: i32) {
         // SAFETY: own context.
         unsafe { raw::kpi_exit_self(status) }
@@ -308,7 +309,7 @@ impl Own {
         unsafe { raw::kpi_fds_close_all() }
     }
 
-    /// Closes one.
+    /// Closes a descriptor.
     pub fn close(&self, fd: u32) -> Result {
         // SAFETY: own context.
         Errno::check(unsafe { raw::kpi_fd_close(fd) }).map(drop)
@@ -326,9 +327,9 @@ impl Own {
         Errno::check(unsafe { raw::kpi_fd_install_at(file.as_raw(), fd, cloexec) }).map(drop)
     }
 
-    /// Sets the numbers of the address space.
+    /// Sets the layout fields of the address space.
     pub fn set_mm_info(&self, info: &MmInfo) {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         unsafe { raw::kpi_mm_info_set(info) }
     }
 
@@ -338,7 +339,7 @@ impl Own {
         unsafe { raw::kpi_comm_set(comm.as_ptr()) }
     }
 
-    /// Maps at a fixed place that must be free. `prot` and `flags` as for `mmap`.
+    /// Maps at a fixed address, which must be free. `prot` and `flags` are those of `mmap`.
     pub fn map(
         &self,
         start: u64,
@@ -372,7 +373,7 @@ impl Own {
         Errno::check_len(unsafe { raw::kpi_mapped_file_end(address) }).map(|end| end as u64)
     }
 
-    /// Unmaps.
+    /// Unmaps a range.
     pub fn unmap(&self, start: u64, len: u64) -> Result {
         // SAFETY: own context.
         Errno::check(unsafe { raw::kpi_unmap(start, len) }).map(drop)
@@ -386,40 +387,40 @@ impl Own {
         Ok(pages)
     }
 
-    /// Bytes of this processor's extended state.
+    /// The size of this CPU's XSAVE area.
     pub fn xstate_len(&self) -> u32 {
         // SAFETY: own context.
         unsafe { raw::kpi_xstate_len() }
     }
 
-    /// Whether a thread can have this extended state here, and be bound to these processors.
+    /// Whether this node's CPUs support the XSAVE state and the affinity mask.
     pub fn can_be(&self, xstate: &[u8], affinity: &[u8]) -> bool {
-        // SAFETY: own context; so many bytes of each.
+        // SAFETY: own context; the lengths are those of the slices.
         unsafe {
             raw::kpi_xstate_fits(xstate.as_ptr(), xstate.len() as u32)
                 && raw::kpi_affinity_fits(affinity.as_ptr(), affinity.len() as u32)
         }
     }
 
-    /// Replaces what is shown as the executable.
+    /// Sets the target of `/proc/PID/exe`.
     pub fn set_exe(&self, exe: &FileRef) -> Result {
         // SAFETY: own context; a live file.
         Errno::check(unsafe { raw::kpi_exe_set(exe.as_raw()) }).map(drop)
     }
 }
 
-/// Runs what belongs in the calling task's own context. `EPERM` for a thread of the kernel.
+/// Runs `call` with access to the calling task. `EPERM` in a kernel thread.
 pub fn in_control_call<T>(call: impl FnOnce(&Own) -> Result<T>) -> Result<T> {
     // SAFETY: no condition on the caller.
     if unsafe { raw::kpi_mm_current() }.is_null() {
         return Err(Errno::EPERM);
     }
-    // SAFETY: a task with an address space of its own is a user's, and we are in a call of it.
+    // SAFETY: a task that has its own address space is a user task.
     let own = unsafe { Own::new() };
     call(&own)
 }
 
-/// The present time of one of the kernel's clocks, 0 for one that it does not keep.
+/// Reads a kernel clock. Returns 0 for an unsupported one.
 pub fn clock_now(clock: i32) -> u64 {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_clock_of(clock) }
@@ -430,13 +431,13 @@ pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Which kinds of restarts this kernel's functions are known for: bit `RESTART_x`.
+/// A bit for each `RESTART_*` kind whose restart function has been learned.
 pub fn restarts_known() -> u32 {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_restart_known() }
 }
 
-/// The instruction sets of this node's processors, a bit for each.
+/// The instruction sets of this node's CPUs, a bit for each.
 pub fn instruction_sets() -> u64 {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_instruction_sets() }

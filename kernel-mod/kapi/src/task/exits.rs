@@ -9,14 +9,14 @@ use crate::{
     wait::WaitQueue,
 };
 
-/// A process ended.
+/// The report of an exit.
 pub use crate::raw::kpi_exit as Ended;
 
-/// The registered hook; dropping it takes it away.
+/// The registered tracepoint probes. Dropping this unregisters them.
 pub struct Hook(());
 
 impl Hook {
-    /// Hooks the end of tasks; wakes `queue`, which must outlive it, when a report is there.
+    /// Registers the probes. They wake `queue`, which must outlive them, for each report.
     pub fn new(queue: &WaitQueue) -> Result<Self> {
         // SAFETY: the caller keeps the queue.
         Errno::check(unsafe { raw::kpi_exit_init(queue.as_raw()) }).map(|_| Self(()))
@@ -50,7 +50,7 @@ pub fn next_stopped() -> Option<u64> {
     unsafe { raw::kpi_stop_next(&raw mut id) }.then_some(id)
 }
 
-/// One report is made when the watched process ends, unless this is dropped before.
+/// Has the exit of a process reported once, unless this is dropped first.
 pub struct Watch(NonNull<raw::kpi_exit_watch>);
 
 // SAFETY: the shim's table has its own lock.

@@ -52,14 +52,15 @@ impl PidNs {
         unsafe { raw::kpi_ns_current() == self.0.as_ptr() }
     }
 
-    /// A number that is this namespace's as long as it is referred to.
+    /// Identifies the namespace for as long as a reference to it exists.
     pub fn number(&self) -> u64 {
         self.0.as_ptr() as u64
     }
 
-    /// Signals the others of a process' group, or of the one that it led, as far as this user may.
+    /// Signals the other members of the group that `pid` is in or has led, with the rights of
+    /// `uid`.
     pub fn signal_group(&self, pid: u32, signal: &SigInfo, uid: u32) {
-        // SAFETY: a live namespace, a whole structure.
+        // SAFETY: a live namespace, an initialized structure.
         unsafe { raw::kpi_signal_group(self.0.as_ptr(), pid as i32, signal, uid) }
     }
 
@@ -116,14 +117,14 @@ unsafe impl Send for Task {}
 unsafe impl Sync for Task {}
 
 impl Task {
-    /// The process with this number in a namespace.
+    /// The process with this PID in a namespace.
     pub fn find(ns: &PidNs, pid: i32) -> Result<Self> {
         // SAFETY: a live namespace.
         let raw = unsafe { raw::kpi_task_find(ns.0.as_ptr(), pid) };
         NonNull::new(raw).map(Self).ok_or(Errno::ESRCH)
     }
 
-    /// The process with this number in the caller's namespace.
+    /// The process with this PID in the caller's namespace.
     pub fn find_here(pid: i32) -> Result<Self> {
         // SAFETY: no condition on the caller.
         NonNull::new(unsafe { raw::kpi_task_find_here(pid) }).map(Self).ok_or(Errno::ESRCH)
@@ -151,19 +152,19 @@ impl Task {
         unsafe { raw::kpi_task_is_current(self.as_raw()) }
     }
 
-    /// Whether the calling thread is its first.
+    /// Whether it is the calling thread.
     pub fn is_this_thread(&self) -> bool {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_is_this_thread(self.as_raw()) }
     }
 
-    /// Its number in a namespace, 0 if it has none there.
+    /// Its PID in a namespace, or 0 if it has none there.
     pub fn pid_in(&self, ns: &PidNs) -> i32 {
         // SAFETY: both live.
         unsafe { raw::kpi_task_pid(self.as_raw(), ns.0.as_ptr()) }
     }
 
-    /// Its number in the caller's namespace, 0 if it has none there.
+    /// Its PID in the caller's namespace, or 0 if it has none there.
     pub fn pid_here(&self) -> i32 {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_pid(self.as_raw(), core::ptr::null_mut()) }
@@ -189,14 +190,13 @@ impl Task {
         comm
     }
 
-    /// Whether it has ended or is about to.
+    /// Whether it is exiting or has exited.
     pub fn dead(&self) -> bool {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_dead(self.as_raw()) }
     }
 
-    /// Whether it sleeps where no signal wakes it, and did nothing else for that long. Waits so
-    /// long at most, and only if it sleeps so now.
+    /// Whether it stays in uninterruptible sleep for `watch_us`. Returns as soon as it has run.
     pub fn is_stuck(&self, watch_us: u32) -> bool {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_stuck(self.as_raw(), watch_us) }
@@ -239,7 +239,7 @@ impl Task {
         Ok(facts)
     }
 
-    /// Its supplementary groups, in the first user namespace's numbers.
+    /// Its supplementary GIDs in the initial user namespace.
     pub fn groups(&self, count: u32) -> Result<Vec<u32>> {
         let mut groups = Vec::new();
         groups.try_reserve_exact(count as usize)?;
@@ -311,25 +311,25 @@ impl Task {
         unsafe { raw::kpi_kill(self.as_raw()) }
     }
 
-    /// Whether this user may send it signals: its real or saved user number is theirs.
+    /// Whether `uid` is its real or saved UID, which permits that user to signal it.
     pub fn is_of(&self, uid: u32) -> bool {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_is_of(self.as_raw(), uid) }
     }
 
-    /// Sends it a signal, with what came with it.
+    /// Sends it a signal with this siginfo.
     pub fn signal(&self, signal: &SigInfo) -> Result {
-        // SAFETY: a live task, a whole structure.
+        // SAFETY: a live task, an initialized structure.
         Errno::check(unsafe { raw::kpi_signal_send(self.as_raw(), signal) }).map(drop)
     }
 
-    /// None of its pending signals counts as one to its process group.
+    /// Forgets which of its pending signals were sent to its process group.
     pub fn forget_group_signals(&self) {
         // SAFETY: a live task.
         unsafe { raw::kpi_group_signals_forget(self.as_raw(), u64::MAX) };
     }
 
-    /// Who has sent this signal to its process group, if it is pending; 0 may signal everybody.
+    /// The UID that has sent this pending signal to its process group; 0 for a privileged sender.
     pub fn group_signal_sender(&self, signo: u32) -> Option<u32> {
         // SAFETY: a live task.
         u32::try_from(unsafe { raw::kpi_group_signal_sender(self.as_raw(), signo) }).ok()
@@ -352,7 +352,7 @@ impl Task {
         Ok(all)
     }
 
-    /// What the thread has set about itself.
+    /// Its scheduling and `prctl` attributes.
     pub fn attributes(&self) -> crate::task::creds::Attributes {
         let mut out = crate::task::creds::Attributes::default();
         // SAFETY: a live task; a writable structure.
@@ -360,7 +360,7 @@ impl Task {
         out
     }
 
-    /// What it has open under a number.
+    /// The file behind one of its descriptors.
     pub fn file(&self, fd: u32) -> Result<FileRef> {
         let (mut next, mut entry) = (fd, raw::kpi_fd::default());
         // SAFETY: a live task, room for one entry, which comes with a reference or stays null.
@@ -398,7 +398,7 @@ pub struct Fd {
 }
 
 impl Mm {
-    /// Its numbers.
+    /// Its layout fields.
     pub fn info(&self) -> Result<Box<MmInfo>> {
         let mut info = boxed(MmInfo::default())?;
         // SAFETY: a live address space, a writable structure.
@@ -456,10 +456,10 @@ pub struct Mapping {
     pub flags: u64,
     /// Where in the file it starts, in pages.
     pub page_off: u64,
-    /// What it maps.
+    /// The mapped file.
     pub file: Option<FileRef>,
     /// Plain anonymous memory.
     pub anon: bool,
-    /// The kernel's own: vDSO and its like.
+    /// The kernel has created it, as it does the vDSO.
     pub special: bool,
 }

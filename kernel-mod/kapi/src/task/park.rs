@@ -1,4 +1,4 @@
-//! Being called by a task at its next edge to user mode.
+//! Runs module code in a task's own context, just before it returns to user mode.
 
 use core::ffi::c_void;
 
@@ -11,9 +11,9 @@ use crate::{
     task::{current::Own, Task},
 };
 
-/// What is called in the task's own context. It may wait, killably. The task may be ending.
+/// Task work. It may sleep killably, and also runs if the task is exiting.
 pub trait Parked: Send + Sync {
-    /// The call.
+    /// Runs in the task.
     fn parked(self: Arc<Self>, own: &Own) -> Then;
 
     /// Called on a worker instead, if the task exits while [`request_outside_vdso`] waits for it.
@@ -24,15 +24,15 @@ pub trait Parked: Send + Sync {
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Then {
-    /// It goes to user mode.
+    /// It returns to user mode.
     GoOn,
-    /// It ends, and it alone.
+    /// It exits, without affecting the other threads.
     End,
 }
 
 type Stored = Arc<dyn Parked>;
 
-/// Has the task call `target` once, at its next edge to user mode; wakes it if it sleeps.
+/// Has the task call `target` once before it returns to user mode, and interrupts its sleep.
 pub fn request(task: &Task, target: Arc<dyn Parked>) -> Result {
     add(task, target, false)
 }
@@ -48,14 +48,14 @@ fn add(task: &Task, target: Arc<dyn Parked>, outside_vdso: bool) -> Result {
     // SAFETY: a live task; the box is taken over by `kapi_parked` if this succeeds.
     let rc = unsafe { raw::kpi_park_request(task.as_raw(), stored.cast(), outside_vdso) };
     if rc != 0 {
-        // SAFETY: nobody took it over.
+        // SAFETY: the call failed, so we still own the box.
         drop(unsafe { Box::from_raw(stored) });
     }
     Errno::check(rc).map(drop)
 }
 
-/// Has a task that sleeps in a call go through our hands once, so that the restart function of that
-/// call becomes known ([`crate::task::current::restarts_known`]). The call goes on undisturbed.
+/// Interrupts a sleeping task to learn the restart function of its system call, which then
+/// continues. See [`crate::task::current::restarts_known`].
 pub fn look_at(task: &Task) -> Result {
     // SAFETY: a live task; without data nothing of ours is called.
     Errno::check(unsafe { raw::kpi_park_request(task.as_raw(), core::ptr::null_mut(), false) })
@@ -68,13 +68,13 @@ pub fn log_late(task: &Task) {
     unsafe { raw::kpi_park_log_late(task.as_raw()) }
 }
 
-/// Calls that were asked for and have not returned.
+/// The number of requests that have not completed.
 pub fn outstanding() -> u64 {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_park_outstanding() }
 }
 
-/// Waits until no task is inside a call's last instructions; at unload.
+/// Waits, at unload, until all completed requests have left the module's code.
 pub fn quiesce() {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_park_quiesce() }

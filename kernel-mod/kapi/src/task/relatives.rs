@@ -27,8 +27,8 @@ pub struct Relative {
 }
 
 impl Task {
-    /// Its threads and those of all that go with it: process by process, parents and first threads
-    /// first. `E2BIG` if they are more than so many.
+    /// The threads of its tree, grouped by process. Parents come before their children, and main
+    /// threads before the others. `E2BIG` if there are more than `count_max`.
     pub fn relatives(&self, count_max: usize) -> Result<Vec<Relative>> {
         let mut room = 80;
         loop {
@@ -59,7 +59,7 @@ impl Task {
         }
     }
 
-    /// A number that is this thread's as long as it is referred to.
+    /// Identifies the thread for as long as a reference to it exists.
     pub fn identity(&self) -> usize {
         self.as_raw() as usize
     }
@@ -70,13 +70,13 @@ impl Task {
         unsafe { raw::kpi_task_is_within(self.as_raw(), head.as_raw()) }
     }
 
-    /// Whether it is in a process' tree: below it, or below an orphan that it takes along.
+    /// Whether it belongs to the tree of a process, which includes the orphans that move with it.
     pub fn goes_with(&self, head: &Self) -> bool {
         // SAFETY: live tasks.
         unsafe { raw::kpi_task_goes_with(self.as_raw(), head.as_raw()) }
     }
 
-    /// The process that has made it, or has taken it over.
+    /// Its current parent process.
     pub fn parent(&self) -> Result<Self> {
         // SAFETY: a live task; the result is a reference.
         NonNull::new(unsafe { raw::kpi_task_parent(self.as_raw()) }).map(Self).ok_or(Errno::ESRCH)
@@ -88,14 +88,14 @@ impl Task {
         unsafe { raw::kpi_task_is_orphan(self.as_raw()) }
     }
 
-    /// The thread with this number in a namespace.
+    /// The thread with this ID in a namespace.
     pub fn find_thread(ns: &PidNs, id: u32) -> Result<Self> {
         // SAFETY: a live namespace; the result is a reference.
         let found = unsafe { raw::kpi_thread_find(ns.0.as_ptr(), id as i32) };
         NonNull::new(found).map(Self).ok_or(Errno::ESRCH)
     }
 
-    /// The thread's own number in the caller's namespace.
+    /// Its thread ID in the caller's namespace.
     pub fn id_here(&self) -> i32 {
         // SAFETY: a live task.
         unsafe { raw::kpi_thread_id_here(self.as_raw()) }
@@ -110,19 +110,19 @@ impl Own {
         NonNull::new(found).map(Task).ok_or(Errno::ESRCH)
     }
 
-    /// The calling thread's number.
+    /// The ID of the calling thread.
     pub fn id(&self) -> u32 {
         // SAFETY: own context.
         unsafe { raw::kpi_thread_id() }
     }
 
-    /// When its parent ends, the init gets it, and no subreaper.
+    /// Has the init adopt the caller when its parent exits, bypassing any subreaper.
     pub fn pass_subreapers(&self) {
         // SAFETY: own context.
         unsafe { raw::kpi_parent_leaves_to_init() }
     }
 
-    /// What else its process has.
+    /// The other threads, children and timers that its process still has.
     pub fn leftovers(&self) -> Leftovers {
         let mut out = Leftovers::default();
         // SAFETY: own context; a writable structure.

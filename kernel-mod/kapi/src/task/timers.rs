@@ -41,8 +41,8 @@ impl Task {
 }
 
 impl Own {
-    /// Gives timers what no system call can: their overruns, and to relative ones their expiry by
-    /// the job's monotonic clock.
+    /// Restores the overrun counts of timers, and the expiry of relative ones on the job's
+    /// monotonic clock. No system call can set these.
     pub fn finish_timers(&self, all: &mut [Timer]) {
         // An insertion sort: the list comes newest first, and the sorts of `core` can overflow the
         // kernel's stack.
@@ -51,7 +51,7 @@ impl Own {
             let at = all[..next].partition_point(|timer| timer.id <= all[next].id);
             all[at..=next].rotate_right(1);
         }
-        // SAFETY: own context, so many whole structures.
+        // SAFETY: own context, and the length is that of the slice.
         unsafe { raw::kpi_timers_finish(all.as_ptr(), all.len()) }
     }
 }

@@ -44,20 +44,20 @@ impl Task {
 impl Own {
     /// Sets the usage of the calling thread.
     pub fn set_thread_usage(&self, usage: &Usage) {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         unsafe { raw::kpi_thread_usage_set(usage) }
     }
 
     /// Sets the usage of the process and the start time of the caller. Call this after all threads
     /// have set their own usage.
     pub fn set_times(&self, times: &Times) {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         unsafe { raw::kpi_times_set(times) }
     }
 
     /// Sets what the parent will get from `wait4`, for a task that is about to exit.
     pub fn set_total_usage(&self, usage: &Usage) {
-        // SAFETY: own context; a whole structure.
+        // SAFETY: own context; an initialized structure.
         unsafe { raw::kpi_total_usage_set(usage) }
     }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* What a program may set about its thread and its address space. */
+/* Dumps and restores the scheduling and prctl() attributes of a thread and its address space. */
 #include <linux/iocontext.h>
 #include <linux/ioprio.h>
 #include <linux/mm.h>
@@ -71,7 +71,7 @@ static void set_scheduling(const struct kpi_attributes *in)
 		.sched_runtime = in->slice_ns,
 	};
 
-	/* Of the ordinary policies, which nothing forbids. */
+	/* An image has only non-real-time policies, so this cannot be refused. */
 	sched_setattr_nocheck(current, &attr);
 }
 

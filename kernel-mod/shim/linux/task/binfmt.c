@@ -18,7 +18,7 @@
 #include "job_namespaces.h"
 
 static atomic_t placement = ATOMIC_INIT(0);
-/* A reference, so that no other file is ever taken for it. */
+/* The restore helper's inode. The reference keeps its address from being reused. */
 static struct inode *helper;
 
 bool holon_is_helper(const struct inode *inode)
@@ -81,7 +81,7 @@ bool kpi_bprm_is_compat(struct linux_binprm *bprm)
 	return bprm->buf[EI_CLASS] != ELFCLASS64;
 }
 
-/* As the kernel's own check of set-id files, but for what only the mount tells. */
+/* Follows the kernel's check of set-ID files, but ignores the mount's flags. */
 bool kpi_bprm_gives_rights(struct linux_binprm *bprm)
 {
 	const struct inode *inode = file_inode(bprm->file);
@@ -120,13 +120,13 @@ void kpi_placement(bool on)
 	atomic_set(&placement, on);
 }
 
-/* Of a script it is its interpreter's. */
+/* For a script, this is the name of its interpreter. */
 s64 kpi_bprm_name(struct linux_binprm *bprm, u8 *out, size_t len)
 {
 	return strscpy(out, bprm->interp, len);
 }
 
-/* Names of the process's own files would be another process's at the target. */
+/* On the target, a path through /proc or /dev/fd would refer to the helper's files. */
 bool kpi_bprm_is_named(struct linux_binprm *bprm)
 {
 	return bprm->interp == bprm->filename && !bprm->fdpath &&
@@ -204,7 +204,7 @@ void *kpi_binfmt_current(void)
 	return current->mm ? current->mm->binfmt : NULL;
 }
 
-/* Only ever what kpi_binfmt_current gave before: so that core dumps are written by its format. */
+/* fmt comes from kpi_binfmt_current(). That format then writes the task's core dumps. */
 void kpi_binfmt_set(void *fmt)
 {
 	set_binfmt(fmt);

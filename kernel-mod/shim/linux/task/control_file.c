@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* The nameless file through which a surrogate's stub and a restorer reach the module. */
+/* The anonymous file through which a surrogate's stub and the restorer call the module. */
 #include <linux/anon_inodes.h>
 #include <linux/file.h>
 #include <linux/fs.h>
@@ -33,7 +33,7 @@ int kpi_ctl_open(void *data, u32 flags)
 		return PTR_ERR(file);
 	fd = get_unused_fd_flags(flags);
 	if (fd < 0) {
-		/* Not released through us: the caller keeps its data on failure. */
+		/* The caller keeps its data on failure, so the release must not free it. */
 		file->private_data = NULL;
 		fput(file);
 		return fd;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Identities and rights of a process that is made from an image: an exec would compute others. */
+/* Sets the credentials of a restored process, which its exec has recomputed. */
 #include <linux/capability.h>
 #include <linux/cred.h>
 #include <linux/err.h>
@@ -84,7 +84,7 @@ void kpi_creds_commit(struct cred *new, u32 dumpable, bool no_new_privs)
 	if (no_new_privs)
 		task_set_no_new_privs(current);
 	commit_creds(new);
-	/* Whatever the change of rights made of it: the process had it with these rights. */
+	/* commit_creds() may have cleared the flag. */
 	kpi_dumpable_set(dumpable);
 }
 

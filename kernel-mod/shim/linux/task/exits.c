@@ -91,7 +91,7 @@ static void report_exit_late(struct callback_head *work)
 	struct late_exit *late = container_of(work, struct late_exit, work);
 	unsigned long end = jiffies + THREADS_END_MAX;
 
-	/* Any of them may do the closing, and the kernel tells only a parent of their ends. */
+	/* Any thread may close the files, and only a parent is notified of their exits. */
 	while (has_other_threads() && time_before(jiffies, end))
 		schedule_timeout_idle(1);
 	tree_await_closes(late->root);
@@ -102,8 +102,8 @@ static void report_exit_late(struct callback_head *work)
 }
 
 /*
- * Who hears of the end of a process of a tree must find its files closed at home, its locks gone
- * and its mappings written. Task work that is added now runs after all that.
+ * When the exit of a process on holonfs is reported, the home must already have closed its files,
+ * released its locks and received its dirty pages. Task work that is added now runs after that.
  */
 static bool put_off_exit(struct task_struct *p)
 {
@@ -116,7 +116,7 @@ static bool put_off_exit(struct task_struct *p)
 		if (!root || !tree_is(root) || !kpi_tree_pin(root))
 			return false;
 	}
-	__module_get(THIS_MODULE); /* which that mount pins */
+	__module_get(THIS_MODULE); /* safe, because the mount pins the module */
 	late = kmalloc(sizeof(*late), GFP_ATOMIC | __GFP_NOWARN);
 	if (late) {
 		late->root = root;
@@ -130,7 +130,7 @@ static bool put_off_exit(struct task_struct *p)
 	return false;
 }
 
-/* In every task's exit: two loads when nothing is watched. */
+/* Runs at every exit on the machine, so it must be cheap when nothing is watched. */
 static void on_exit(void *data, struct task_struct *p, bool group_dead)
 {
 	if (!group_dead)
@@ -173,7 +173,10 @@ void kpi_group_signals_forget(struct task_struct *task, u64 signals)
 		w->group_signals &= ~signals;
 }
 
-/* The signal itself does not tell: a terminal's are, and those of kill() with such an argument. */
+/*
+ * A siginfo does not record whether it was sent to a group, so this is inferred from the sender: a
+ * terminal, or kill() with a group as its argument.
+ */
 static bool is_to_group(int signo, const struct kernel_siginfo *info)
 {
 	const u64 of_terminal = sigmask(SIGHUP) | sigmask(SIGINT) | sigmask(SIGQUIT) |
@@ -217,7 +220,7 @@ static void on_signal(void *data, int signo, struct kernel_siginfo *info, struct
 {
 	if (!atomic_read(&count))
 		return;
-	/* These take each other out of the queue. */
+	/* SIGCONT and the stop signals remove each other from the queue. */
 	if (signo == SIGCONT)
 		kpi_group_signals_forget(task, SIG_KERNEL_STOP_MASK);
 	else if (sig_kernel_stop(signo))

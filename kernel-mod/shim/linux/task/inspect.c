@@ -150,7 +150,7 @@ bool kpi_bprm_is_confined(struct linux_binprm *bprm, struct task_struct *init)
 }
 
 #ifdef CONFIG_KEYS
-/* Logins give a session a ring of its own, with nothing in it but that of their user. */
+/* A session keyring that only links to an empty user keyring, as after a login, does not count. */
 static bool has_keys(struct key *ring, const struct cred *owner)
 {
 	const unsigned long count = ring ? READ_ONCE(ring->keys.nr_leaves_on_tree) : 0;
@@ -373,7 +373,7 @@ static void facts_controls(struct task_struct *task, struct kpi_facts *f)
 #endif
 }
 
-/* Those for children are where an exec or a fork leads. */
+/* The namespaces for children count too, because a fork or an exec enters them. */
 static bool differ(const struct nsproxy *a, const struct nsproxy *b)
 {
 	return a->mnt_ns != b->mnt_ns || a->uts_ns != b->uts_ns || a->ipc_ns != b->ipc_ns ||
@@ -388,7 +388,7 @@ static void facts_namespaces(struct task_struct *task, struct task_struct *init,
 {
 	struct nsproxy of_init = {};
 
-	/* One that ends gives its set away: no pointer to it outlives the lock. */
+	/* An exiting task frees its nsproxy, so copy it under the lock. */
 	task_lock(init);
 	if (init->nsproxy)
 		of_init = *init->nsproxy;

@@ -18,10 +18,10 @@ struct sandbox {
 	struct hlist_node node;
 	struct hlist_node by_ruleset; /* hashed while ruleset is set */
 	pid_t owner;
-	/* Its last ruleset, as long as that has no rule, and what that would deny. */
+	/* The latest ruleset, while it has no rules, and the accesses that it would deny. */
 	const void *ruleset;
 	struct kpi_sandbox next;
-	/* From its first layer on. */
+	/* The credentials from before the first layer. */
 	const struct cred *before;
 	struct holon_sandbox is;
 };
@@ -32,9 +32,9 @@ static DEFINE_SPINLOCK(sandboxes_lock);
 static atomic_t sandboxes_count = ATOMIC_INIT(0);
 
 /*
- * What the security modules know of a task is one block of its credentials, AppArmor's label and
- * Landlock's domain among it; the latter is told by nothing else. The blocks are of equal size,
- * filled up with zeros, which is more than a checker of addresses would let us read.
+ * Compares the LSM blobs of two credentials, which hold the AppArmor label and the Landlock domain.
+ * No interface reports the latter. The blobs have equal sizes and are zero-padded, but KASAN would
+ * report reads of the padding.
  */
 bool holon_is_confined(const struct cred *task, const struct cred *plain, const void *domain)
 {
@@ -45,7 +45,7 @@ bool holon_is_confined(const struct cred *task, const struct cred *plain, const 
 		const unsigned long word = READ_ONCE_NOCHECK(a[i]);
 
 		if (domain && word == (unsigned long)domain) {
-			/* The word behind it says what is logged. */
+			/* Skip the next word, which holds Landlock's logging state. */
 			i += IS_ENABLED(CONFIG_SECURITY_LANDLOCK_LOG);
 			domain = NULL;
 		} else if (word != READ_ONCE_NOCHECK(b[i])) {
@@ -156,7 +156,7 @@ static void on_ruleset_made(void *data, const void *ruleset)
 	it->next = asked;
 }
 
-/* Layers without rules deny together what one with all their accesses would. */
+/* Layers without rules are equivalent to one layer that handles all of their accesses. */
 static void on_domain_made(void *data, const void *domain, const void *ruleset)
 {
 	const bool has_flags = in_compat_syscall() || (u32)task_pt_regs(current)->si;
@@ -209,7 +209,7 @@ void kpi_sandbox_leave(void)
 	abort_creds(plain);
 }
 
-/* Nothing is noted unless the last one is hooked, and so all are. */
+/* Only the last probe creates entries, so nothing is recorded unless all are registered. */
 static struct sandbox_hook {
 	const char *name;
 	void *probe;

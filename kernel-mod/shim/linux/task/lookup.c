@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Finding tasks and holding them. */
+/* Looks up tasks and PID namespaces, and counts references to them. */
 #include <linux/delay.h>
 #include <linux/pid.h>
 #include <linux/pid_namespace.h>
@@ -138,7 +138,7 @@ bool kpi_current_exiting(void)
 	return current->flags & PF_EXITING;
 }
 
-/* Anything that it did meanwhile shows in its switches. */
+/* The context switch counters reveal whether it has run between two polls. */
 bool kpi_task_stuck(struct task_struct *task, u32 watch_us)
 {
 	unsigned long switches = READ_ONCE(task->nvcsw) + READ_ONCE(task->nivcsw);

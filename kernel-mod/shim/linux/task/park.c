@@ -181,8 +181,8 @@ static void park_run(struct callback_head *work)
 	bool ends;
 
 	/*
-	 * While we wait, what is behind us in the list that was taken off would not run, and be
-	 * lost if the task dies here: go to the end. Alone, we are not put off again.
+	 * The rest of the detached work list would not run while we sleep, and would be lost if the
+	 * task exits here. Requeue this work until it is the last.
 	 */
 	if (work->next && !holon_task_work_add(current, work, TWA_SIGNAL))
 		return;
@@ -204,7 +204,7 @@ int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso)
 	struct park *park;
 	int rc;
 
-	/* Without an edge to user mode, or with one that is not its own. */
+	/* These tasks never return to user mode. */
 	if (task->flags & (PF_KTHREAD | PF_USER_WORKER))
 		return -EINVAL;
 	if (!try_module_get(THIS_MODULE))
@@ -253,7 +253,7 @@ u64 kpi_park_outstanding(void)
 	return atomic64_read(&outstanding);
 }
 
-/* Last instructions of task works come after their module_put(): wait until nobody is there. */
+/* Task work still executes module code after its module_put(), so wait until it has returned. */
 void kpi_park_quiesce(void)
 {
 	synchronize_rcu_tasks();

@@ -85,7 +85,7 @@ int kpi_regs_get(u64 *regs)
 
 static_assert(offsetof(struct pt_regs, cs) == offsetof(struct user_regs_struct, cs));
 
-/* Of the flags as much as a return from a signal handler may set. */
+/* Only the flags that sigreturn() accepts are set. */
 void kpi_regs_set(const u64 *words)
 {
 	const struct user_regs_struct *in = (const void *)words;
@@ -96,7 +96,7 @@ void kpi_regs_set(const u64 *words)
 	regs->sp = in->sp;
 }
 
-/* What programs choose their code by, once, at their start. */
+/* The CPU features by which programs select code paths, which they do only at startup. */
 u64 kpi_instruction_sets(void)
 {
 	static const u16 sets[] = {
@@ -140,8 +140,8 @@ int kpi_xstate_get(u8 *out, u32 len)
 }
 
 /*
- * Whether XRSTOR in user mode takes it: the standard format, no component that this processor or
- * kernel lacks, none that a program must ask for first, no bit that must be zero.
+ * Whether XRSTOR would accept the state in user mode. It must have the standard format, no reserved
+ * bits, and no component that is unavailable here or needs a permission.
  */
 bool kpi_xstate_fits(const u8 *data, u32 len)
 {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Threads and descendants. Lists of children need a lock that modules don't have. */
+/* Finds threads and descendants. The child lists need tasklist_lock, which is not exported. */
 #include <linux/mm.h>
 #include <linux/pid_namespace.h>
 #include <linux/posix-timers.h>
@@ -107,12 +107,12 @@ static u32 life_of(struct task_struct *thread)
 	bool all_end = (READ_ONCE(sig->flags) & SIGNAL_GROUP_EXIT) ||
 		       READ_ONCE(sig->group_exec_task) || !atomic_read(&sig->live);
 
-	/* It is on the list before it is known to be such a child. */
+	/* A new task is on the list before its vfork_done is set. */
 	if (smp_load_acquire(&thread->__state) == TASK_NEW)
 		return KPI_LIFE_VFORKED;
 	if (!kpi_task_dead(thread) && !all_end)
 		return READ_ONCE(thread->vfork_done) ? KPI_LIFE_VFORKED : KPI_LIFE_RUNS;
-	/* Only then has its parent been told for sure. */
+	/* Only a zombie in TASK_DEAD is certain to have notified its parent. */
 	if (READ_ONCE(thread->exit_state) != EXIT_ZOMBIE || READ_ONCE(thread->__state) != TASK_DEAD)
 		return KPI_LIFE_ENDING;
 	if (thread_group_empty(thread))
@@ -138,7 +138,7 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 	};
 }
 
-/* The list of all processes is in the order of their births. */
+/* The process list is in order of creation, so parents come before their children. */
 u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max)
 {

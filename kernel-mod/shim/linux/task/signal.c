@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Signal state, and sending. */
+/* Dumps and restores signal state, and sends signals. */
 #include <linux/rseq.h>
 #include <linux/sched/signal.h>
 #include <linux/sched/task.h>
@@ -84,8 +84,8 @@ void kpi_thread_state_get(struct kpi_thread_state *out)
 }
 
 /*
- * What the rseq call does, without its stores into the area: that page is still elsewhere. The
- * kernel fills the area in on the way to user mode, and ends a critical section that was left.
+ * Registers the area like rseq(2), but does not write to it, because its page is still on the
+ * source. The return to user mode updates the area and aborts an interrupted critical section.
  */
 static void rseq_adopt(const struct kpi_thread_state *in)
 {
@@ -196,7 +196,7 @@ s64 kpi_pending_get(struct task_struct *task, bool shared, struct kpi_siginfo *o
 	return n;
 }
 
-/* Signals of timers that may stand before one in its queue. */
+/* The most timer signals that are dequeued to reach another signal of the same number. */
 #define TIMERS_AHEAD_MAX 64
 
 void kpi_pending_drop(const struct kpi_siginfo *in, u32 count)
@@ -242,7 +242,7 @@ static struct task_struct *taker_of(struct task_struct *task, int signo)
 	return NULL;
 }
 
-/* The thread's last such signal is its process' from now on, unless it has taken it. */
+/* Moves the thread's latest signal of this number, if still pending, to the process's queue. */
 static void pending_share(struct task_struct *thread, int signo)
 {
 	struct sigpending *from = &thread->pending, *to = &thread->signal->shared_pending;
@@ -272,7 +272,7 @@ static void pending_share(struct task_struct *thread, int signo)
 	spin_unlock_irq(held);
 }
 
-/* What came with a signal can only be sent to a thread. */
+/* A module can send a siginfo only to a thread, so a process-wide signal is requeued afterwards. */
 static int signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 {
 	kernel_siginfo_t info = {};
@@ -310,7 +310,7 @@ int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 	return in->shared ? kill_pid(task_tgid(task), SIGIO, true) : send_sig(SIGIO, task, true);
 }
 
-/* By the list of all processes: a child that is forked meanwhile comes at its end. */
+/* Walks the process list, so that a child which is forked meanwhile is found at its end. */
 void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid)
 {
 	struct task_struct *other, *task;
@@ -330,7 +330,7 @@ void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginf
 
 void kpi_kill(struct task_struct *task)
 {
-	/* By its number: after the exec of a further thread that one has it. */
+	/* Kill by TGID, because an exec by another thread replaces the leader. */
 	guard(rcu)();
 	kill_pid(task_tgid(task), SIGKILL, 1);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* Between the shims that read another task's signal state. */
+/* The interface of signal.c for other shims. */
 #ifndef HOLON_SIGNAL_SHIM_H
 #define HOLON_SIGNAL_SHIM_H
 

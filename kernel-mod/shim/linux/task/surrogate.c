@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* A task that stands for a body elsewhere: two pages, a loop in an ioctl, and its signals. */
+/* The surrogate's two-page stub, which loops in an ioctl, and its signal handling. */
 #include <linux/mm.h>
 #include <linux/mman.h>
 #include <linux/sched/mm.h>
@@ -51,7 +51,7 @@ int kpi_stub_map(struct kpi_stub *out)
 		return code;
 	out->code = code;
 	out->data = code + PAGE_SIZE;
-	/* The first page through its protection; the second gets another one. */
+	/* Force the code into the read-only first page, and remap the second as writable. */
 	rc = kpi_poke(code, holon_stub_start, holon_stub_end - holon_stub_start);
 	if (!rc)
 		rc = kpi_unmap(out->data, PAGE_SIZE);
@@ -207,7 +207,7 @@ void kpi_surrogate_mask(bool open)
 	sigprocmask(SIG_SETMASK, &set, NULL);
 }
 
-/* Whom a signal to the group reaches goes by its true sender: a siginfo can be made up. */
+/* A group signal's permissions depend on its recorded sender, because a siginfo can be forged. */
 static void take_group_note(struct kpi_siginfo *signal)
 {
 	const s64 sender = kpi_group_signal_sender(current, signal->signo);
@@ -251,8 +251,8 @@ int kpi_surrogate_signal(struct kpi_siginfo *out)
 }
 
 /*
- * A fatal signal sets the group's end going; its code is then ours. Exact for every status, and
- * no core file.
+ * SIGKILL starts a group exit, whose code is then replaced. This reproduces any wait status without
+ * writing a core file.
  */
 void kpi_exit_self(s32 status)
 {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* What others see of a surrogate, and what the OOM killer makes of it. */
+/* The command line, resource limits and OOM score of a surrogate. */
 #include <linux/mm.h>
 #include <linux/oom.h>
 #include <linux/resource.h>
@@ -22,7 +22,7 @@ s64 kpi_args_get(u8 *out, u32 len)
 	return access_process_vm(current, start, out, min_t(unsigned long, end - start, len), 0);
 }
 
-/* In the stub's data page, whose begin is the stub's own. */
+/* The command line is stored in the stub's data page, after the stub's own data. */
 int kpi_args_set(const struct kpi_stub *stub, const u8 *args, u32 len)
 {
 	struct mm_struct *mm = current->mm;
@@ -63,7 +63,7 @@ void kpi_limits_lift(struct kpi_limits *saved)
 	task_unlock(current->group_leader);
 }
 
-/* A limit of processor time would need its timer armed too. */
+/* RLIMIT_CPU is skipped, because its timer would have to be armed too. */
 void kpi_limits_set(const struct kpi_limits *in)
 {
 	struct rlimit *limits = current->signal->rlim;
@@ -76,7 +76,7 @@ void kpi_limits_set(const struct kpi_limits *in)
 	task_unlock(current->group_leader);
 }
 
-/* The bound below which a user can't set it again stays as it is. */
+/* Leaves oom_score_adj_min unchanged. */
 s32 kpi_oom_score_set(s32 score)
 {
 	return xchg(&current->signal->oom_score_adj, (short)score);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* The call that is to be restarted. */
+/* Dumps and restores the restart block of an interrupted system call. */
 #include <linux/errno.h>
 #include <linux/ktime.h>
 #include <linux/ptrace.h>
@@ -10,8 +10,8 @@
 #include "kpi.h"
 
 /*
- * They are static functions of the kernel, so their addresses are learnt: from tasks of this node
- * that are seen parked in a call which has one. See docs/internals/migration.md.
+ * The kernel's restart functions are static, so their addresses are learned from tasks that park in
+ * such a call. See docs/internals/migration.md.
  */
 static struct {
 	u32 kind;
@@ -35,7 +35,7 @@ static bool is_hrtimer_clock(unsigned long clock)
 	}
 }
 
-/* Sleeps by a processor's or an alarm clock have restart functions of their own. */
+/* Sleeps on CPU-time and alarm clocks have other restart functions. */
 static u32 call_kind(const struct pt_regs *regs)
 {
 	switch (regs->orig_ax) {
@@ -62,10 +62,10 @@ void kpi_restart_note(void)
 	unsigned long fn = (unsigned long)current->restart_block.fn;
 	u32 i, kind = call_kind(current_pt_regs());
 
-	/* A tracer may have written registers that tell of another call. */
+	/* A tracer may have changed the registers to those of another call. */
 	if (!in_restart() || current->ptrace)
 		return;
-	/* Once: nothing that a program does later changes what the daemon saw at its start. */
+	/* Keep the first value, so that no program can replace the one that the daemon taught. */
 	for (i = 0; i < ARRAY_SIZE(restarts); i++)
 		if (restarts[i].kind == kind)
 			cmpxchg(&restarts[i].fn, 0, fn);

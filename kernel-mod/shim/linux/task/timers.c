@@ -22,7 +22,7 @@ s64 kpi_clock_offset(struct task_struct *task, s32 clock)
 	return clock == CLOCK_BOOTTIME ? timespec64_to_ns(&offsets->boottime) : 0;
 }
 
-/* Its clock as any thread of the process can name it; false if there is no such name. */
+/* Finds an ID for the timer's clock that is valid in every thread of the process, if any. */
 static bool timer_clock(struct task_struct *task, struct k_itimer *timer, s32 *clock)
 {
 	struct task_struct *counted;
@@ -40,7 +40,7 @@ static bool timer_clock(struct task_struct *task, struct k_itimer *timer, s32 *c
 	return true;
 }
 
-/* A span on the real-time clock is counted on the monotonic one, which is decades behind. */
+/* A relative CLOCK_REALTIME timer runs on the monotonic clock, which is decades behind. */
 static bool timer_is_relative(struct k_itimer *timer)
 {
 	const ktime_t real = ktime_get_real();
@@ -49,7 +49,7 @@ static bool timer_is_relative(struct k_itimer *timer)
 	       hrtimer_cb_get_time(&timer->it.real.timer) < real;
 }
 
-/* The oldest expiry that the program has not heard of; false if there is none. */
+/* Finds the oldest expiry that has not been delivered. Returns false if there is none. */
 static bool timer_expiry(struct k_itimer *timer, s64 *at)
 {
 	bool is_pending = !list_empty(&timer->sigq.list) &&
@@ -91,7 +91,10 @@ static bool timer_describe(struct task_struct *task, struct k_itimer *timer, str
 	return timer_clock(task, timer, &out->clock);
 }
 
-/* Under RCU. An exit takes the list apart heedless of readers; a timer's lock comes first. */
+/*
+ * Needs RCU. An exit dismantles the list without regard to readers, so each step takes the siglock.
+ * That cannot stay held, because it nests inside a timer's lock.
+ */
 static struct k_itimer *timer_after(struct task_struct *task, struct k_itimer *timer)
 {
 	spinlock_t *held = holon_signals_lock(task);
