@@ -27,9 +27,9 @@ fn regions(count: u32) -> Regions {
 }
 
 #[test]
-fn the_oldest_pages_go_first() {
+fn the_oldest_pages_are_evicted_first() {
     let mut regions = regions(3);
-    assert_eq!(regions.next_cold(), None, "nothing is known");
+    assert_eq!(regions.next_cold(), None, "no sample yet");
     rounds(&mut regions, 10, &[bits(0..64), bits(0..64), bits(0..64)]);
     rounds(&mut regions, 4, &[bits(0..64), Bits::NONE, bits(0..60)]);
     let (id, pages) = regions.next_cold().expect("region 1");
@@ -42,7 +42,7 @@ fn the_oldest_pages_go_first() {
 }
 
 #[test]
-fn what_could_not_be_looked_at_is_as_cold_as_before() {
+fn skipped_pages_keep_their_age() {
     let mut regions = regions(2);
     rounds(&mut regions, 1, &[Bits::NONE, Bits::NONE]);
     rounds(&mut regions, 9, &[Bits::NONE, bits(60..64)]);
@@ -59,14 +59,14 @@ fn what_could_not_be_looked_at_is_as_cold_as_before() {
     first.1.iter().for_each(|page| regions.evicted(first.0, page));
     assert_eq!(regions.next_cold(), None);
     regions.again();
-    assert_eq!(regions.next_cold(), None, "nothing was passed");
+    assert_eq!(regions.next_cold(), None, "nothing was skipped");
     regions.not_leaving(id, 0);
     rounds(&mut regions, 1, &[Bits::NONE, Bits::NONE]);
-    assert_eq!(regions.next_cold(), Some((id, bits(0..1))), "one that could not go for now");
+    assert_eq!(regions.next_cold(), Some((id, bits(0..1))), "its eviction was cancelled");
 }
 
 #[test]
-fn what_was_passed_is_left_out_until_again() {
+fn a_region_stays_skipped_until_it_is_retried() {
     let mut regions = regions(2);
     rounds(&mut regions, 1, &[Bits::NONE, Bits::NONE]);
     rounds(&mut regions, 9, &[Bits::NONE, bits(0..64)]);
@@ -86,7 +86,7 @@ fn what_was_passed_is_left_out_until_again() {
 }
 
 #[test]
-fn a_page_that_came_back_stays() {
+fn an_early_refault_protects_the_page() {
     let mut regions = regions(2);
     rounds(&mut regions, 10, &[bits(0..64), bits(0..64)]);
     rounds(&mut regions, 3, &[Bits::NONE, bits(0..64)]);
@@ -105,7 +105,7 @@ fn a_page_that_came_back_stays() {
 }
 
 #[test]
-fn what_came_back_is_seen_by_the_sample() {
+fn sampling_detects_refaults() {
     let mut regions = regions(2);
     rounds(&mut regions, 10, &[bits(0..64), bits(0..64)]);
     rounds(&mut regions, 3, &[Bits::NONE, bits(0..64)]);
@@ -121,7 +121,7 @@ fn what_came_back_is_seen_by_the_sample() {
 }
 
 #[test]
-fn one_that_comes_back_after_long_was_rightly_evicted() {
+fn a_distant_refault_is_not_early() {
     let mut regions = regions(2);
     rounds(&mut regions, 3, &[bits(0..64), bits(0..64)]);
     regions.evicted(RegionId(0), 1);
@@ -130,7 +130,7 @@ fn one_that_comes_back_after_long_was_rightly_evicted() {
 }
 
 #[test]
-fn a_region_that_is_left_goes_before_one_with_its_usual_pause() {
+fn an_abandoned_region_is_evicted_before_a_periodic_one() {
     let mut regions = regions(2);
     // Region 0 is accessed in every eighth round, and region 1 in every round.
     for round in 0..64 {
@@ -147,7 +147,7 @@ fn a_region_that_is_left_goes_before_one_with_its_usual_pause() {
 }
 
 #[test]
-fn a_region_that_is_no_more_gives_nothing() {
+fn a_removed_region_has_no_candidates() {
     let mut regions = regions(1);
     rounds(&mut regions, 4, &[Bits::NONE]);
     regions.remove(RegionId(0));

@@ -88,9 +88,9 @@ impl World {
         world
     }
 
-    fn store(&mut self, to: usize, head: &Batch, item: &Item) -> Status {
+    fn store(&mut self, to: usize, header: &Batch, item: &Item) -> Status {
         let (holder, frames) = &mut self.holders[to];
-        match holder.store(peer(ME), (head.request, head.horizon), item) {
+        match holder.store(peer(ME), (header.request, header.horizon), item) {
             Store::Into(frame) => {
                 frames[usize::try_from(frame.0).expect("small")] = item.seal;
                 holder.stored(peer(ME), item, item.seal)
@@ -101,23 +101,23 @@ impl World {
 
     /// Delivers messages until none is left, and returns the number of pages fetched.
     fn run(&mut self, now: Instant) -> u32 {
-        let mut came = 0;
+        let mut fetched = 0;
         loop {
             self.owner.handle_timeout(now);
             let Some(transmit) = self.owner.poll_transmit() else {
-                return came;
+                return fetched;
             };
             let from = transmit.to;
             let to = from.slot.index() - 1;
             match transmit.body {
-                Body::Reserve(wish) => {
-                    let grant = self.holders[to].0.reserve(peer(ME), &wish).expect("an answer");
+                Body::Reserve(request) => {
+                    let grant = self.holders[to].0.reserve(peer(ME), &request).expect("an answer");
                     self.owner.handle_grant(from, &grant);
                 }
-                Body::Get(get) => came += self.read(now, (from, to), get.request, &asked(&get)),
-                Body::Batch { kind, head, items, .. } => {
+                Body::Get(get) => fetched += self.read(now, (from, to), get.request, &asked(&get)),
+                Body::Batch { kind, head: header, items, .. } => {
                     for item in items.iter() {
-                        came += self.page(now, (from, to), kind, &head, item);
+                        fetched += self.page(now, (from, to), kind, &header, item);
                     }
                 }
             }
@@ -129,20 +129,20 @@ impl World {
         now: Instant,
         (from, to): (Peer, usize),
         kind: Kind,
-        head: &Batch,
+        header: &Batch,
         item: &Item,
     ) -> u32 {
-        let request = (head.request, head.horizon);
+        let request = (header.request, header.horizon);
         if kind == Kind::SWAP_STORE {
-            self.stores.push((to, *head, *item));
-            let status = self.store(to, head, item);
-            self.owner.handle_stored(now, from, head.request, &Item { status, ..*item });
+            self.stores.push((to, *header, *item));
+            let status = self.store(to, header, item);
+            self.owner.handle_stored(now, from, header.request, &Item { status, ..*item });
         } else if kind == Kind::SWAP_RELEASE {
-            self.releases.push((to, *head, *item));
+            self.releases.push((to, *header, *item));
             let status = self.holders[to].0.release(peer(ME), request, item);
-            self.owner.handle_released(now, from, head.request, &Item { status, ..*item });
+            self.owner.handle_released(now, from, header.request, &Item { status, ..*item });
         } else {
-            return self.read(now, (from, to), head.request, item);
+            return self.read(now, (from, to), header.request, item);
         }
         0
     }
@@ -155,14 +155,14 @@ impl World {
         item: &Item,
     ) -> u32 {
         let (holder, frames) = &mut self.holders[to];
-        let (answer, seal) = match holder.fetch(peer(ME), item) {
-            Ok((frame, seal)) => {
+        let (reply, check) = match holder.fetch(peer(ME), item) {
+            Ok((frame, check)) => {
                 let content = frames[usize::try_from(frame.0).expect("small")];
-                (Item { status: Status::Done, seal, ..*item }, Some(content))
+                (Item { status: Status::Done, seal: check, ..*item }, Some(content))
             }
             Err(status) => (Item { status, ..*item }, None),
         };
-        let accepted = self.owner.handle_page(now, from, request, &answer, seal);
+        let accepted = self.owner.handle_page(now, from, request, &reply, check);
         u32::from(accepted.is_some_and(|accepted| accepted.kind == OpKind::Fetch))
     }
 
@@ -181,18 +181,18 @@ impl World {
     fn fetch_all(&mut self, entries: &[EntryId]) -> u32 {
         let op =
             self.owner.fetch(at(2), entries[0], &entries[1..], BatchFlags::FAULT).expect("fetches");
-        let came = self.run(at(2));
+        let fetched = self.run(at(2));
         let (done, _) = self.owner.fetched(op);
         let there: Vec<_> = positions(done).filter_map(|it| self.owner.entry_at(op, it)).collect();
         there.into_iter().for_each(|entry| self.owner.discard(entry));
         self.owner.end_fetch(op);
         self.run(at(3));
-        came
+        fetched
     }
 }
 
 #[test]
-fn out_and_back() {
+fn pages_are_evicted_fetched_and_released() {
     let mut world = World::new(&[64]);
     let entries = world.evict(20, 1);
     assert_eq!(entries.len(), 20);
@@ -206,7 +206,7 @@ fn out_and_back() {
 /// A task may be preempted just before it maps a fetched page. The tag word must keep it from
 /// mapping that data over a later use of the same entry.
 #[test]
-fn a_page_that_went_again_is_told_from_what_it_was() {
+fn a_reused_entry_has_a_new_tag_word() {
     let mut world = World::new(&[64]);
     let entries = world.evict(3, 1);
     let words: Vec<u64> = entries.iter().map(|entry| world.owner.word(*entry)).collect();
@@ -221,7 +221,7 @@ fn a_page_that_went_again_is_told_from_what_it_was() {
 }
 
 #[test]
-fn without_room_nothing_goes() {
+fn eviction_requires_a_reservation() {
     let mut world = World::new(&[16, 16]);
     let pages = [Page { tag: 0, seal: seal(0) }; 32];
     assert_eq!(world.owner.evict(at(1), &pages, 1), Err(EvictRefused::NoRoom));
@@ -236,14 +236,14 @@ fn late_stores_and_releases_change_nothing() {
     let mut world = World::new(&[64]);
     let entries = world.evict(4, 1);
     world.fetch_all(&entries);
-    for (to, head, item) in world.stores.clone() {
-        assert_eq!(world.store(to, &head, &item), Status::Stale);
+    for (to, header, item) in world.stores.clone() {
+        assert_eq!(world.store(to, &header, &item), Status::Stale);
     }
     assert_eq!(world.holders[0].0.held(), 0);
     // Reuse the entries, and replay the releases of their previous generation.
     let entries = world.evict(4, 1);
-    for (to, head, item) in world.releases.clone() {
-        let request = (head.request, head.horizon);
+    for (to, header, item) in world.releases.clone() {
+        let request = (header.request, header.horizon);
         assert_eq!(world.holders[to].0.release(peer(ME), request, &item), Status::Done);
     }
     assert_eq!(world.fetch_all(&entries), 4, "still there");
@@ -292,7 +292,7 @@ fn the_only_holder_dies() {
 }
 
 #[test]
-fn a_rotten_copy_is_not_believed() {
+fn a_corrupt_copy_is_rejected() {
     let mut world = World::new(&[64, 64]);
     let entries = world.evict(2, 2);
     world.holders[0].1.fill(seal(7));
@@ -306,7 +306,7 @@ fn a_rotten_copy_is_not_believed() {
 }
 
 #[test]
-fn under_pressure_pages_move_on_or_come_back() {
+fn drained_pages_move_to_another_holder_or_are_recalled() {
     let mut world = World::new(&[64, 64]);
     let entries = world.evict(10, 1);
     let first = (0..2).find(|number| world.holders[*number].0.held() == 10).expect("one has it");
@@ -339,7 +339,7 @@ fn under_pressure_pages_move_on_or_come_back() {
 }
 
 #[test]
-fn a_new_incarnation_frees_what_the_old_one_had() {
+fn a_new_incarnation_frees_the_old_ones_pages() {
     let mut world = World::new(&[64]);
     world.evict(5, 1);
     let holder = &mut world.holders[0].0;
@@ -363,7 +363,7 @@ fn a_new_incarnation_frees_what_the_old_one_had() {
 /// Both holders hand their copies back. After the first replacement, the entry is full, so an
 /// unwanted copy must be released before the second replacement can be stored.
 #[test]
-fn copies_that_leave_make_room_for_those_that_replace_them() {
+fn unwanted_copies_make_room_for_replacements() {
     let mut world = World::new(&[64, 64, 64, 64]);
     let entries = world.evict(1, 2);
     let holders: Vec<Slot> = world.owner.copies(entries[0]).map(|copy| copy.slot).collect();
@@ -401,14 +401,14 @@ fn a_task_waits_for_one_page_of_its_batch() {
     let op = world.owner.fetch(at(2), entries[0], &entries[1..], BatchFlags::FAULT);
     let op = op.expect("fetches");
     for (now, again) in [(at(2), BatchFlags::empty()), (at(12), BatchFlags::AGAIN)] {
-        let first = world.owner.poll_transmit_of(now, op).expect("asked for").body;
+        let first = world.owner.poll_transmit_of(now, op).expect("a request").body;
         let Body::Get(get) = first else { panic!("a task waits for it") };
         assert_eq!((get.entry, get.flags), (entries[0].0, BatchFlags::FAULT | again));
-        let others = world.owner.poll_transmit_of(now, op).expect("asked for").body;
-        let Body::Batch { kind, head, items, .. } = others else { panic!("a batch") };
-        assert_eq!((kind, head.request, head.flags), (Kind::SWAP_FETCH, get.request, again));
+        let others = world.owner.poll_transmit_of(now, op).expect("a request").body;
+        let Body::Batch { kind, head: header, items, .. } = others else { panic!("a batch") };
+        assert_eq!((kind, header.request, header.flags), (Kind::SWAP_FETCH, get.request, again));
         let asked: Vec<_> = items.iter().map(|item| (item.position, EntryId(item.entry))).collect();
-        assert_eq!((asked, head.count), (vec![(1, entries[1]), (2, entries[2])], 2));
+        assert_eq!((asked, header.count), (vec![(1, entries[1]), (2, entries[2])], 2));
         assert!(world.owner.poll_transmit_of(now, op).is_none());
     }
     world.owner.end_fetch(op);
@@ -418,19 +418,19 @@ fn a_task_waits_for_one_page_of_its_batch() {
 /// Corruption of unverified datagrams never makes a page lost, however often it happens. The page
 /// is requested again over the link.
 #[test]
-fn damage_on_the_way_is_not_the_holders() {
+fn corruption_in_transit_does_not_count_against_the_copy() {
     let mut world = World::new(&[64]);
     let entries = world.evict(1, 1);
     let op = world.owner.fetch(at(2), entries[0], &[], BatchFlags::FAULT).expect("fetches");
     world.owner.handle_timeout(at(2));
-    let transmit = world.owner.poll_transmit().expect("asked for");
+    let transmit = world.owner.poll_transmit().expect("a request");
     let Body::Get(get) = transmit.body else { panic!("a task waits for it") };
     let item = Item { status: Status::Done, seal: seal(0), ..asked(&get) };
     for _ in 0..5 {
         world.owner.came_damaged(at(3), transmit.to, get.request, &item);
         assert_eq!(world.owner.stage(entries[0]), Stage::Swapped);
-        let again = world.owner.poll_transmit().expect("asked for again").body;
-        assert!(matches!(again, Body::Batch { kind: Kind::SWAP_FETCH, .. }), "by the same way");
+        let again = world.owner.poll_transmit().expect("a retransmission").body;
+        assert!(matches!(again, Body::Batch { kind: Kind::SWAP_FETCH, .. }), "not over the link");
     }
     world.owner.end_fetch(op);
     assert_eq!((world.owner.stats().damaged, world.owner.stats().misread), (5, 0));
@@ -443,21 +443,21 @@ impl World {
     fn fault(&mut self, begin_ms: u64, entry: EntryId, after_ms: u64, sendings: u32) -> u64 {
         let now = at(begin_ms);
         let op = self.owner.fetch(now, entry, &[], BatchFlags::FAULT).expect("fetches");
-        let mut sent = self.owner.poll_transmit_of(now, op).expect("asked for");
+        let mut sent = self.owner.poll_transmit_of(now, op).expect("a request");
         let due = self.owner.poll_timeout_of(now, op).expect("it is repeated");
         let mut next = due;
         for _ in 1..sendings {
-            sent = self.owner.poll_transmit_of(next, op).expect("asked for again");
+            sent = self.owner.poll_transmit_of(next, op).expect("a retransmission");
             next = self.owner.poll_timeout_of(next, op).expect("and again");
         }
         let Body::Get(get) = sent.body else { panic!("a task waits for it") };
         let item = asked(&get);
         let to = sent.to.slot.index() - 1;
-        let (frame, seal) = self.holders[to].0.fetch(peer(ME), &item).expect("held");
+        let (frame, check) = self.holders[to].0.fetch(peer(ME), &item).expect("held");
         let content = self.holders[to].1[usize::try_from(frame.0).expect("small")];
-        let item = Item { status: Status::Done, seal, ..item };
-        let came = at(begin_ms + after_ms);
-        let accepted = self.owner.handle_page(came, sent.to, get.request, &item, Some(content));
+        let item = Item { status: Status::Done, seal: check, ..item };
+        let arrival = at(begin_ms + after_ms);
+        let accepted = self.owner.handle_page(arrival, sent.to, get.request, &item, Some(content));
         assert!(accepted.is_some());
         self.owner.end_fetch(op);
         due.since(now).as_ns() / 1_000_000
@@ -467,16 +467,16 @@ impl World {
 /// The timeout follows the measured round-trip time. It backs off after a reply to a retransmitted
 /// request, which yields no valid sample.
 #[test]
-fn a_fault_is_repeated_by_the_round_trip() {
+fn fault_retransmission_follows_the_round_trip_time() {
     let mut world = World::new(&[64]);
     let entries = world.evict(8, 1);
-    assert_eq!(world.fault(100, entries[0], 2, 1), 10, "nothing is known");
+    assert_eq!(world.fault(100, entries[0], 2, 1), 10, "no sample yet");
     for turn in 1..60 {
         world.fault(100 + 10 * turn, entries[0], 2, 1);
     }
-    assert_eq!(world.fault(1_000, entries[1], 2, 1), 2, "as long as an answer takes");
-    assert_eq!(world.fault(1_100, entries[1], 3, 2), 2, "an answer to one of two");
-    assert_eq!(world.fault(1_200, entries[1], 2, 1), 4, "it is not clear how long they take");
+    assert_eq!(world.fault(1_000, entries[1], 2, 1), 2, "one round trip");
+    assert_eq!(world.fault(1_100, entries[1], 3, 2), 2, "a retransmitted request");
+    assert_eq!(world.fault(1_200, entries[1], 2, 1), 4, "the timeout backs off");
     assert_eq!(world.fault(1_300, entries[1], 2, 1), 2);
     // Background fetches neither use nor change the estimate.
     for entry in &entries {

@@ -140,19 +140,19 @@ pub(super) fn load() -> Result {
     })?;
     let shrinker = Shrinker::new(c"holon-lend", &SPARE_FRAMES, ASK_MOST)?;
     let scratch = Scratch::new()?;
-    let tender = KThread::spawn(c"holon-lend", move || worker::run(driver))?;
+    let worker = KThread::spawn(c"holon-lend", move || worker::run(driver))?;
     let server = KThread::spawn(c"holon-lend-now", move || urgent::run(driver, scratch))?;
     // A remote page fault must not wait behind this node's own workload.
     server.make_urgent();
-    *driver.doors.lock() = Some(([tender, server], shrinker));
+    *driver.doors.lock() = Some(([worker, server], shrinker));
     Ok(())
 }
 
 /// Stops the threads and unregisters the shrinker.
 pub(super) fn stop() {
     if let Some(driver) = DRIVER.get() {
-        let doors = driver.doors.lock().take();
-        drop(doors);
+        let services = driver.doors.lock().take();
+        drop(services);
     }
 }
 
@@ -168,7 +168,7 @@ pub(super) fn held() -> u64 {
 
 pub(super) fn look() -> Seen {
     let Some(driver) = DRIVER.get() else { return Seen::default() };
-    let seen = driver.with(|state| Seen {
+    let current = driver.with(|state| Seen {
         most: sysctls::limits(state.frames.room()).max,
         frames: state.machine.frames(),
         promised: state.machine.promised(),
@@ -177,7 +177,7 @@ pub(super) fn look() -> Seen {
         is_short: state.lending.is_short(),
         is_leaving: state.gate == Gate::Leaving,
     });
-    seen.unwrap_or(Seen { most: sysctls::lend_max(), ..Seen::default() })
+    current.unwrap_or(Seen { most: sysctls::lend_max(), ..Seen::default() })
 }
 
 /// The number of pages held for an owner, and its reservation.
@@ -186,9 +186,9 @@ pub(super) fn of(slot: Slot) -> (u32, u32) {
 }
 
 /// Sets whether this node lends memory. The worker applies the change asynchronously.
-pub(crate) fn set_gate(gate: Gate) {
+pub(crate) fn set_gate(mode: Gate) {
     if let Some(driver) = DRIVER.get() {
-        let number = match gate {
+        let number = match mode {
             Gate::Open => 0,
             Gate::Closed => 1,
             Gate::Leaving => 2,
@@ -205,18 +205,18 @@ pub(crate) fn gate() -> Gate {
 
 /// Passes a page that is held for `owner` to `visit`, so that a process which has moved here gets
 /// it without a transfer. Returns false if the page is absent or fails the given checksum.
-pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), show: ShowPage<'_>) -> bool {
+pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), visit: ShowPage<'_>) -> bool {
     let peer = net::incarnation_of(owner).map(|incarnation| Peer { slot: owner, incarnation });
     let (Some(driver), Some(peer)) = (DRIVER.get(), peer) else { return false };
-    driver.with(|state| state.show(peer, page, show)).unwrap_or(false)
+    driver.with(|state| state.show(peer, page, visit)).unwrap_or(false)
 }
 
 /// Handles a RESERVE, STORE, FETCH or RELEASE on the transport thread.
 pub(super) fn message(from: Peer, message: &Message) {
     let Some(driver) = DRIVER.get() else { return };
     // Without a state, nothing has been offered yet. The request is dropped, and the owner retries.
-    let good = driver.with(|state| serve::message(state, from, message));
-    if good == Some(false) {
+    let is_valid = driver.with(|state| serve::message(state, from, message));
+    if is_valid == Some(false) {
         stats::REFUSED_MESSAGES.add(1);
     }
     if message.kind == Kind::SWAP_RESERVE {
@@ -265,8 +265,8 @@ impl HolderDriver {
     /// Runs `act` on the state, if it exists. Then updates the shrinker's counts, and drops the
     /// module reference if no page is left.
     fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> Option<T> {
-        let mut place = self.state.lock();
-        let state = place.as_mut()?;
+        let mut guard = self.state.lock();
+        let state = guard.as_mut()?;
         let result = act(state);
         if state.machine.held() == 0 {
             state.hold = None;
@@ -306,11 +306,11 @@ impl HolderDriver {
     }
 
     fn install(&self, mut state: State, up: &mut dyn Iterator<Item = Peer>) {
-        let mut place = self.state.lock();
-        if place.as_ref().is_none_or(|old| state.machine.succeed(&old.machine)) {
+        let mut guard = self.state.lock();
+        if guard.as_ref().is_none_or(|old| state.machine.succeed(&old.machine)) {
             up.for_each(|peer| state.peer_up(peer));
-            let old = place.replace(state);
-            drop(place);
+            let old = guard.replace(state);
+            drop(guard);
             drop(old);
         }
     }
@@ -321,15 +321,24 @@ impl State {
         let tombstones = (frames / TOMBSTONES_PART).max(TOMBSTONES_MIN);
         let hand_back_pause = HAND_BACK_PAUSE.times(u64::from(net::timescale()));
         let machine = Holder::new(Config { frames, tombstones, hand_back_pause, step: STEP })?;
-        let (mut told, mut up) = (Vec::new(), Vec::new());
-        told.try_reserve_exact(usize::from(SLOT_COUNT))?;
+        let (mut offered, mut up) = (Vec::new(), Vec::new());
+        offered.try_reserve_exact(usize::from(SLOT_COUNT))?;
         up.try_reserve_exact(usize::from(SLOT_COUNT))?;
-        told.resize(usize::from(SLOT_COUNT), None);
+        offered.resize(usize::from(SLOT_COUNT), None);
         up.resize(usize::from(SLOT_COUNT), None);
         let (frames, lending) = (Frames::new(frames)?, Lending::default());
         // The page lives as long as the state, so it must not be in memory that can be unplugged.
-        let whole = Page::spare()?;
-        Ok(Self { machine, frames, whole, lending, gate: Gate::Open, told, up, hold: None })
+        let scratch = Page::spare()?;
+        Ok(Self {
+            machine,
+            frames,
+            whole: scratch,
+            lending,
+            gate: Gate::Open,
+            told: offered,
+            up,
+            hold: None,
+        })
     }
 
     fn peer_up(&mut self, peer: Peer) {
@@ -339,8 +348,8 @@ impl State {
     }
 
     /// Applies the lending mode and the pressure target to the state machine.
-    fn set(&mut self, gate: Gate, pressure: Option<u32>) {
-        match gate {
+    fn set(&mut self, mode: Gate, pressure: Option<u32>) {
+        match mode {
             Gate::Leaving => self.machine.drain(),
             Gate::Open | Gate::Closed => {
                 if self.gate == Gate::Leaving {
@@ -349,7 +358,7 @@ impl State {
                 self.machine.set_pressure(pressure);
             }
         }
-        self.gate = gate;
+        self.gate = mode;
     }
 
     /// Takes the module reference if necessary. Returns false if the module is being unloaded.
@@ -368,21 +377,26 @@ impl State {
         Some(bytes)
     }
 
-    fn show(&mut self, from: Peer, (page, page_sum): (&HeldPage, u32), show: ShowPage<'_>) -> bool {
+    fn show(
+        &mut self,
+        from: Peer,
+        (page, page_sum): (&HeldPage, u32),
+        visit: ShowPage<'_>,
+    ) -> bool {
         let &HeldPage { entry, generation } = page;
-        let (status, seal) = (Status::Ask, Seal::NONE);
+        let (status, check) = (Status::Ask, Seal::NONE);
         let found =
-            self.machine.fetch(from, &Item { position: 0, status, entry, seal, generation });
-        let Some((frame, seal)) = found.ok() else { return false };
-        let Some(content) = self.frames.content(frame, seal) else { return false };
+            self.machine.fetch(from, &Item { position: 0, status, entry, seal: check, generation });
+        let Some((frame, check)) = found.ok() else { return false };
+        let Some(content) = self.frames.content(frame, check) else { return false };
         // The owner cannot verify this page, so do it here. On a mismatch, it is fetched normally.
-        let is_right = page_sum == seal.sum && Seal::of(content) == seal;
+        let is_valid = page_sum == check.sum && Seal::of(content) == check;
         let page = self.whole.bytes_mut();
-        let is_whole = is_right && content::take(content, page);
-        if is_whole {
-            show(page);
+        let is_decoded = is_valid && content::take(content, page);
+        if is_decoded {
+            visit(page);
         }
-        is_whole
+        is_decoded
     }
 
     /// Turns a page into a frame. If no more are accepted, frees the page and returns false.
@@ -424,18 +438,18 @@ impl Reclaim for SpareFrames {
     fn scan(&self, node: u32, pages: u64) -> Option<u64> {
         let driver = DRIVER.get()?;
         // The lock's holder may be the task that is reclaiming, or may be waiting for it.
-        let mut place = driver.state.try_lock()?;
-        let Some(state) = place.as_mut() else { return Some(0) };
-        let (mut freed, mut of_node) = (0, 0);
+        let mut guard = driver.state.try_lock()?;
+        let Some(state) = guard.as_mut() else { return Some(0) };
+        let (mut freed, mut freed_on_node) = (0, 0);
         while freed < pages.min(SCAN_MAX) {
             let Some(page) = state.take_frame() else { break };
-            of_node += u64::from(node_of(&page) == node);
+            freed_on_node += u64::from(node_of(&page) == node);
             freed += 1;
         }
         driver.shrunk_ns.store(clock::now_ns() + SHRUNK_PAUSE_NS, Ordering::Relaxed);
         driver.free.fetch_sub(freed.min(driver.free.load(Ordering::Relaxed)), Ordering::Relaxed);
         sysctls::FRAMES_SHRUNK.add(freed);
-        Some(of_node)
+        Some(freed_on_node)
     }
 }
 

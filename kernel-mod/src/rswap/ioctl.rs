@@ -19,10 +19,10 @@ pub(super) static RECORDS: &[Record] = &[
 ];
 
 fn peer_dead(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let verdict: uapi::PeerDead = take(arg)?;
-    must_be_zero(&[verdict.reserved])?;
-    let slot = u8::try_from(verdict.slot).ok().and_then(Slot::new).ok_or(Errno::EINVAL)?;
-    let peer = Peer { slot, incarnation: Incarnation(verdict.incarnation) };
+    let request: uapi::PeerDead = take(arg)?;
+    must_be_zero(&[request.reserved])?;
+    let slot = u8::try_from(request.slot).ok().and_then(Slot::new).ok_or(Errno::EINVAL)?;
+    let peer = Peer { slot, incarnation: Incarnation(request.incarnation) };
     if !membership::declare_dead(peers::get()?, peer) {
         return Err(Errno::ESRCH);
     }

@@ -119,9 +119,9 @@ pub(super) fn load() -> Result {
     threads.push(evictor);
     drop(threads);
     let shrinker = Shrinker::new(c"holon-swap", &reclaim::COLD_PAGES, reclaim::ASK_MOST);
-    let calls = shrinker.and_then(|it| Ok((it, OutOfMemory::begin(demand::out_of_memory)?)));
-    match calls {
-        Ok(calls) => *base.calls.lock() = Some(calls),
+    let hooks = shrinker.and_then(|it| Ok((it, OutOfMemory::begin(demand::out_of_memory)?)));
+    match hooks {
+        Ok(hooks) => *base.calls.lock() = Some(hooks),
         Err(errno) => {
             end(base);
             return Err(errno);
@@ -131,8 +131,8 @@ pub(super) fn load() -> Result {
 }
 
 fn end(base: &Base) {
-    let calls = base.calls.lock().take();
-    drop(calls);
+    let hooks = base.calls.lock().take();
+    drop(hooks);
     // Stop the threads in order, without the lock: until the evictor exits, it may add the others.
     loop {
         let mut threads = base.threads.lock();
@@ -171,10 +171,10 @@ pub(super) fn message(from: Peer, message: &Message) {
 
 /// Passes the state machine and the fault latencies to `read`, if the driver exists. `read` runs
 /// under the spinlock, so it must be short and must not sleep.
-pub(super) fn peek<R>(look: impl FnOnce(&Owner, &Histogram) -> R) -> Option<R> {
+pub(super) fn peek<R>(read: impl FnOnce(&Owner, &Histogram) -> R) -> Option<R> {
     let driver = driver()?;
     let state = driver.state.lock();
-    Some(look(&state.owner, &state.latency))
+    Some(read(&state.owner, &state.latency))
 }
 
 /// The numbers of pages fetched by faults, and by prefetches and recalls.

@@ -63,8 +63,8 @@ fn latencies(status: &mut uapi::MemStatus, latency: &Histogram) {
     (status.median_ns, status.max_ns) = (quantile(500), latency.max_ns());
     (status.p99_ns, status.p999_ns) = (quantile(990), quantile(999));
     for bucket in 0..BUCKETS {
-        let doubling = (u64::BITS - floor_ns(bucket).leading_zeros()) as usize;
-        status.latencies[doubling.min(uapi::MEM_LATENCIES - 1)] += latency.in_bucket(bucket);
+        let log2 = (u64::BITS - floor_ns(bucket).leading_zeros()) as usize;
+        status.latencies[log2.min(uapi::MEM_LATENCIES - 1)] += latency.in_bucket(bucket);
     }
 }
 
@@ -87,8 +87,8 @@ fn peer(slot: Slot) -> Option<uapi::MemPeer> {
     let (lent_held, lent_limit) = holder::of(slot);
     let holder = owner::peek(|owner, _| owner.holder(slot).copied()).flatten();
     let link = holder.map_or(Link::Dead, |holder| holder.link());
-    let given_up = peers::get().ok().and_then(|peers| peers.declared_dead(slot));
-    if link == Link::Dead && lent_limit == 0 && given_up.is_none() {
+    let declared_dead = peers::get().ok().and_then(|peers| peers.declared_dead(slot));
+    if link == Link::Dead && lent_limit == 0 && declared_dead.is_none() {
         return None;
     }
     Some(uapi::MemPeer {
@@ -104,14 +104,14 @@ fn peer(slot: Slot) -> Option<uapi::MemPeer> {
         used: holder.map_or(0, |holder| holder.used()),
         spare: holder.map_or(0, |holder| holder.spare()),
         reserved: 0,
-        given_up: given_up.map_or([0; 16], |peer| peer.incarnation.0),
+        given_up: declared_dead.map_or([0; 16], |peer| peer.incarnation.0),
     })
 }
 
 /// Copies up to `capacity` entries to user space, and returns the total number of entries.
-fn write_some<T: IntoBytes + Immutable>(ptr: u64, room: u32, entries: &[T]) -> Result<u32> {
-    let room = usize::try_from(room).map_err(|_| Errno::EINVAL)?;
-    let bytes = entries.get(..room.min(entries.len())).unwrap_or_default().as_bytes();
+fn write_some<T: IntoBytes + Immutable>(ptr: u64, capacity: u32, entries: &[T]) -> Result<u32> {
+    let capacity = usize::try_from(capacity).map_err(|_| Errno::EINVAL)?;
+    let bytes = entries.get(..capacity.min(entries.len())).unwrap_or_default().as_bytes();
     UserSlice::new(ptr, bytes.len()).write(bytes)?;
     u32::try_from(entries.len()).map_err(|_| Errno::EOVERFLOW)
 }
@@ -131,14 +131,14 @@ pub(super) fn blast(_file: &OpenFile, arg: u64) -> Result<u64> {
 /// Counts the affected pages of each process. The result is approximate, because the lock is
 /// dropped between steps: a page that moves meanwhile may be missed or counted twice.
 fn hurt(slot: Option<Slot>) -> Result<Vec<uapi::MemProcess>> {
-    let (mut found, mut some) = (Vec::new(), Vec::new());
+    let (mut found, mut tags) = (Vec::new(), Vec::new());
     found.try_reserve_exact(PROCESSES_MAX)?;
-    some.try_reserve_exact(STEP as usize)?;
-    let room = owner::peek(|owner, _| owner.room()).unwrap_or(0);
-    for first in (0..room).step_by(STEP as usize) {
-        some.clear();
-        owner::peek(|owner, _| some.extend(owner.tags_of((first, STEP), slot)));
-        for tag in &some {
+    tags.try_reserve_exact(STEP as usize)?;
+    let table_len = owner::peek(|owner, _| owner.room()).unwrap_or(0);
+    for first in (0..table_len).step_by(STEP as usize) {
+        tags.clear();
+        owner::peek(|owner, _| tags.extend(owner.tags_of((first, STEP), slot)));
+        for tag in &tags {
             count(&mut found, owner::pid_of(*tag));
         }
         cond_resched();

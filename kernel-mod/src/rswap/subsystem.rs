@@ -86,10 +86,10 @@ pub(crate) fn swap_get((slot, incarnation): (Slot, Incarnation), get: SwapGet) {
 /// Handles a fragment of the reply to a GET, in softirq context.
 pub(crate) fn swap_piece(
     (slot, incarnation): (Slot, Incarnation),
-    piece: &Piece,
+    fragment: &Piece,
     content: &Content<'_>,
 ) {
-    owner::piece_came(Peer { slot, incarnation }, piece, content);
+    owner::piece_came(Peer { slot, incarnation }, fragment, content);
 }
 
 fn peer_up(slot: Slot) {

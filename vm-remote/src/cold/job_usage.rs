@@ -28,10 +28,10 @@ impl Shares {
     /// # Errors
     /// Allocation failed.
     pub fn new() -> Result<Self, NoMemory> {
-        let mut shares = Vec::new();
-        shares.try_reserve_exact(JOBS_MAX).map_err(|_| NoMemory)?;
-        shares.resize(JOBS_MAX, Share { job: 0, pages: 0 });
-        Ok(Self(shares))
+        let mut usage = Vec::new();
+        usage.try_reserve_exact(JOBS_MAX).map_err(|_| NoMemory)?;
+        usage.resize(JOBS_MAX, Share { job: 0, pages: 0 });
+        Ok(Self(usage))
     }
 
     /// The number of further pages that a job may evict under `limit`, where zero means unlimited.
@@ -42,37 +42,37 @@ impl Shares {
             return u64::MAX;
         }
         match self.find(job) {
-            Some(share) => limit.saturating_sub(u64::from(share.pages)),
-            None if self.0.iter().any(|share| share.pages == 0) => limit,
+            Some(counter) => limit.saturating_sub(u64::from(counter.pages)),
+            None if self.0.iter().any(|counter| counter.pages == 0) => limit,
             None => 0,
         }
     }
 
-    /// Charges pages to a job, and returns the counter to pass to [`Self::end`]. Nothing is charged
-    /// if `job` is zero (no job) or the table is full.
+    /// Charges pages to a job, and returns the counter to pass to [`Self::uncharge`]. Nothing is
+    /// charged if `job` is zero (no job) or the table is full.
     pub fn leave(&mut self, job: u64, pages: u32) -> Place {
         if job == 0 {
             return 0;
         }
-        let known = self.0.iter().position(|share| share.pages != 0 && share.job == job);
-        let at = known.or_else(|| self.0.iter().position(|share| share.pages == 0));
-        let Some((at, share)) = at.and_then(|at| Some((at, self.0.get_mut(at)?))) else {
+        let known = self.0.iter().position(|counter| counter.pages != 0 && counter.job == job);
+        let at = known.or_else(|| self.0.iter().position(|counter| counter.pages == 0));
+        let Some((at, counter)) = at.and_then(|at| Some((at, self.0.get_mut(at)?))) else {
             return 0;
         };
-        *share = Share { job, pages: share.pages.saturating_add(pages) };
+        *counter = Share { job, pages: counter.pages.saturating_add(pages) };
         u8::try_from(at).map_or(0, |at| at.saturating_add(1))
     }
 
     /// Uncharges pages whose eviction failed or whose remote copies are no longer needed.
-    pub fn end(&mut self, place: Place, pages: u32) {
-        let share = usize::from(place).checked_sub(1).and_then(|at| self.0.get_mut(at));
-        if let Some(share) = share {
-            share.pages = share.pages.saturating_sub(pages);
+    pub fn end(&mut self, id: Place, pages: u32) {
+        let counter = usize::from(id).checked_sub(1).and_then(|at| self.0.get_mut(at));
+        if let Some(counter) = counter {
+            counter.pages = counter.pages.saturating_sub(pages);
         }
     }
 
     fn find(&self, job: u64) -> Option<&Share> {
-        self.0.iter().find(|share| share.pages != 0 && share.job == job)
+        self.0.iter().find(|counter| counter.pages != 0 && counter.job == job)
     }
 }
 
@@ -81,40 +81,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_has_no_more_than_its_limit_elsewhere() {
-        let mut shares = Shares::new().expect("memory");
-        assert_eq!(shares.room(7, 0), u64::MAX, "no limit");
-        assert_eq!(shares.room(0, 10), u64::MAX, "no job");
-        assert_eq!(shares.room(7, 10), 10);
-        let place = shares.leave(7, 6);
-        assert_eq!(shares.leave(7, 4), place, "one place for one job");
-        assert_eq!(shares.room(7, 10), 0);
-        assert_eq!(shares.room(7, 4), 0, "the limit was lowered");
-        assert_eq!(shares.room(8, 10), 10, "another job");
-        shares.end(place, 3);
-        assert_eq!(shares.room(7, 10), 3);
+    fn a_job_cannot_exceed_its_limit() {
+        let mut usage = Shares::new().expect("memory");
+        assert_eq!(usage.room(7, 0), u64::MAX, "no limit");
+        assert_eq!(usage.room(0, 10), u64::MAX, "no job");
+        assert_eq!(usage.room(7, 10), 10);
+        let id = usage.leave(7, 6);
+        assert_eq!(usage.leave(7, 4), id, "one counter per job");
+        assert_eq!(usage.room(7, 10), 0);
+        assert_eq!(usage.room(7, 4), 0, "the limit was lowered");
+        assert_eq!(usage.room(8, 10), 10, "another job");
+        usage.end(id, 3);
+        assert_eq!(usage.room(7, 10), 3);
     }
 
     #[test]
-    fn a_place_is_used_again_when_nothing_is_left() {
-        let mut shares = Shares::new().expect("memory");
+    fn an_empty_counter_is_reused() {
+        let mut usage = Shares::new().expect("memory");
         for job in 1..=255 {
-            assert_ne!(shares.leave(job, 1), 0, "job {job}");
+            assert_ne!(usage.leave(job, 1), 0, "job {job}");
         }
-        assert_eq!(shares.room(256, 10), 0, "no place to count it");
-        assert_eq!(shares.leave(256, 1), 0);
-        shares.end(3, 1);
-        assert_eq!(shares.room(256, 10), 10);
-        assert_eq!(shares.leave(256, 1), 3);
-        assert_eq!(shares.room(3, 10), 0, "the one before has none left");
+        assert_eq!(usage.room(256, 10), 0, "no counter is free");
+        assert_eq!(usage.leave(256, 1), 0);
+        usage.end(3, 1);
+        assert_eq!(usage.room(256, 10), 10);
+        assert_eq!(usage.leave(256, 1), 3);
+        assert_eq!(usage.room(3, 10), 0, "job 3 has lost its counter");
     }
 
     #[test]
-    fn no_job_is_not_counted() {
-        let mut shares = Shares::new().expect("memory");
-        assert_eq!(shares.leave(0, 5), 0);
-        shares.end(0, 5);
-        shares.end(1, 5);
-        assert_eq!(shares.room(1, 5), 5);
+    fn pages_outside_jobs_are_not_counted() {
+        let mut usage = Shares::new().expect("memory");
+        assert_eq!(usage.leave(0, 5), 0);
+        usage.end(0, 5);
+        usage.end(1, 5);
+        assert_eq!(usage.room(1, 5), 5);
     }
 }

@@ -194,9 +194,9 @@ mod tests {
 
     #[test]
     fn the_memory_of_an_exited_process_is_awaited_for_a_limited_time() {
-        let mut patience = Patience::new();
+        let mut policy = Patience::new();
         let mut awaits = |ms, is_pending| {
-            patience.awaits_exit(Instant::ZERO.after(Duration::from_ms(ms)), is_pending, 1)
+            policy.awaits_exit(Instant::ZERO.after(Duration::from_ms(ms)), is_pending, 1)
         };
         assert!(awaits(0, true) && awaits(4_999, true) && !awaits(5_000, true));
         assert!(!awaits(5_001, false) && awaits(5_002, true), "the next victim");

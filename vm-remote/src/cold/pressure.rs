@@ -1,12 +1,12 @@
 //! Decides when to evict pages, and how many.
 //!
 //! # States
-//! - `Calm` evicts nothing. It changes to `Evicting` when memory is *short* (below the low
+//! - `Idle` evicts nothing. It changes to `Evicting` when memory is *short* (below the low
 //!   watermark, or requested by reclaim), or when tasks stall below the high watermark.
-//! - `Evicting` evicts up to the high watermark, and changes to `Calm` once there has been no
-//!   demand for `calm`. It changes to `Resting` if too many evicted pages refault.
-//! - `Resting` backs off because the working set does not fit, so eviction would only add stalls.
-//!   It changes to `Calm` after `pause`, or to `Evicting` as soon as memory is short.
+//! - `Evicting` evicts up to the high watermark, and changes to `Idle` once there has been no
+//!   demand for `idle_after`. It changes to `Backoff` if too many evicted pages refault.
+//! - `Backoff` backs off because the working set does not fit, so eviction would only add stalls.
+//!   It changes to `Idle` after `backoff`, or to `Evicting` as soon as memory is short.
 //!
 //! # Invariants
 //! - Between the watermarks, the amount of free memory neither starts nor ends eviction.
@@ -25,7 +25,7 @@ pub struct Limits {
     pub free_low: u64,
     /// The high watermark: eviction continues until this many pages are free.
     pub free_high: u64,
-    /// How long there must be no demand before the state returns to `Calm`.
+    /// How long there must be no demand before the state returns to `Idle`.
     pub calm: Duration,
     /// How long to back off when eviction does not help.
     pub pause: Duration,
@@ -66,7 +66,7 @@ pub enum State {
 pub struct Pressure {
     limits: Limits,
     state: State,
-    /// Recent evictions and, in `returned`, early refaults. Both are halved at each poll.
+    /// Recent evictions and, in `refaulted`, early refaults. Both are halved at each poll.
     went: u64,
     returned: u64,
 }
@@ -105,8 +105,8 @@ impl Pressure {
     }
 
     fn pays(&self) -> bool {
-        let most = self.went.saturating_mul(u64::from(self.limits.returns_max)) / 100;
-        self.went < u64::from(self.limits.step_max) || self.returned <= most
+        let max = self.went.saturating_mul(u64::from(self.limits.returns_max)) / 100;
+        self.went < u64::from(self.limits.step_max) || self.returned <= max
     }
 
     /// Advances the state, and returns the number of pages to evict now.
@@ -176,16 +176,16 @@ mod tests {
         }
         let mut pressure = Pressure::new(LIMITS);
         let enough = Reading { stall: 10_000, ..QUIET };
-        assert_eq!(pressure.poll(at(0), &enough), 0, "they don't wait for want of memory");
+        assert_eq!(pressure.poll(at(0), &enough), 0, "the stall has another cause");
     }
 
     #[test]
-    fn stops_when_it_is_calm_for_long_enough() {
+    fn becomes_idle_after_a_period_without_demand() {
         let mut pressure = Pressure::new(LIMITS);
         assert_eq!(pressure.poll(at(0), &Reading { free: 900, ..QUIET }), 512);
         let between = Reading { free: 2_900, stall: 300, ..QUIET };
         assert_eq!(pressure.poll(at(1), &between), 100, "goes on between the limits");
-        assert_eq!(pressure.poll(at(2), &QUIET), 0, "nothing more goes");
+        assert_eq!(pressure.poll(at(2), &QUIET), 0, "eviction pauses");
         assert_eq!(pressure.poll(at(3), &between), 100, "but it is not over");
         assert_eq!(pressure.poll(at(4), &QUIET), 0);
         assert_eq!(pressure.poll(at(2_004), &QUIET), 0);
@@ -194,22 +194,22 @@ mod tests {
     }
 
     #[test]
-    fn rests_when_what_went_comes_back() {
+    fn backs_off_when_evicted_pages_refault() {
         let mut pressure = Pressure::new(LIMITS);
         let bad = Reading { stall: 5_000, free: 2_000, went: 600, returned: 400, ..QUIET };
-        assert_eq!(pressure.poll(at(0), &bad), 512, "it was not our doing so far");
+        assert_eq!(pressure.poll(at(0), &bad), 512, "eviction has not been tried yet");
         assert_eq!(pressure.poll(at(1), &bad), 0);
         assert_eq!(pressure.state(), State::Resting(at(5_001)));
         assert_eq!(pressure.poll(at(2), &Reading { went: 0, returned: 0, ..bad }), 0);
         let empty = Reading { free: 10, ..bad };
         assert!(pressure.poll(at(3), &empty) > 0, "unless memory is all but gone");
         assert_eq!(pressure.poll(at(4), &bad), 0, "and again");
-        let asked = Reading { asked: 100, ..bad };
-        assert!(pressure.poll(at(5), &asked) > 0, "or the kernel asks");
+        let requested = Reading { asked: 100, ..bad };
+        assert!(pressure.poll(at(5), &requested) > 0, "or the kernel asks");
     }
 
     #[test]
-    fn goes_on_while_it_pays() {
+    fn continues_while_few_pages_refault() {
         let mut pressure = Pressure::new(LIMITS);
         let good = Reading { free: 900, went: 600, returned: 50, ..QUIET };
         assert!((0..100).all(|ms| pressure.poll(at(ms), &good) > 0));

@@ -14,7 +14,7 @@
 //!
 //! A refault is *early* if its distance, the number of evictions since the last one from its
 //! region, is less than the number of resident pages (compare Linux's workingset detection). Such a
-//! page is protected for [`STAY_ROUNDS`], and for longer if the region keeps refaulting.
+//! page is protected for [`PROTECT_ROUNDS`], and for longer if the region keeps refaulting.
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
@@ -61,7 +61,7 @@ struct Region {
     once: Bits,
     /// Pages that were resident at the last sample and have not been evicted since.
     seen: Bits,
-    /// Pages that are protected until the round `stay_until` because of an early refault.
+    /// Pages that are protected until the round `protected_until` because of an early refault.
     stays: Bits,
     /// Pages whose eviction is in progress.
     leaving: Bits,
@@ -69,7 +69,7 @@ struct Region {
     gone: Bits,
     stay_until: u32,
     last_touch: u32,
-    /// The average time between accesses, in units of 1/`PARTS` round.
+    /// The average time between accesses, in units of 1/`UNITS_PER_ROUND` round.
     interval: u32,
     /// The value of the eviction counter at the last eviction from this region.
     went_at: u64,
@@ -149,12 +149,12 @@ pub struct Regions {
 }
 
 impl Regions {
-    /// Allocates a table for `most` regions.
+    /// Allocates a table for `max` regions.
     ///
     /// # Errors
     /// Allocation failed.
-    pub fn new(most: u32) -> Result<Self, TryReserveError> {
-        let count = usize::try_from(most).unwrap_or(usize::MAX);
+    pub fn new(max: u32) -> Result<Self, TryReserveError> {
+        let count = usize::try_from(max).unwrap_or(usize::MAX);
         let (mut list, mut order) = (Vec::new(), Vec::new());
         list.try_reserve_exact(count)?;
         list.resize(count, NEW);
@@ -197,20 +197,20 @@ impl Regions {
     pub fn sample(&mut self, id: RegionId, present: Bits, touched: Bits) {
         let round = self.round;
         // Detect the refaults that the driver has not reported.
-        let back = self.get_mut(id).map_or(Bits::NONE, |region| region.gone.and(present));
-        for page in back.iter() {
+        let refaults = self.get_mut(id).map_or(Bits::NONE, |region| region.gone.and(present));
+        for page in refaults.iter() {
             self.returned(id, page);
         }
         let Some(region) = self.get_mut(id).filter(|region| region.is_used) else {
             return;
         };
-        let came = present.without(region.seen);
-        region.once = region.once.without(touched).or(came).and(present);
+        let arrived = present.without(region.seen);
+        region.once = region.once.without(touched).or(arrived).and(present);
         region.present = present;
         region.seen = present;
         for page in present.iter() {
             // A new page may have been prefetched, so allow one round for its first access.
-            let is_touched = touched.contains(page) || came.contains(page);
+            let is_touched = touched.contains(page) || arrived.contains(page);
             let older = if region.once.contains(page) { ONCE_AGES } else { 1 };
             if let Some(age) = region.age_mut(page) {
                 *age = if is_touched { 0 } else { age.saturating_add(older) };
@@ -232,8 +232,8 @@ impl Regions {
         (self.present, self.staying) = (0, 0);
         for (number, region) in (0_u32..).zip(&self.list) {
             if region.is_used && !region.present.is_empty() {
-                let stays = region.present.and(region.stays).count();
-                self.staying = self.staying.saturating_add(u64::from(stays));
+                let protected = region.present.and(region.stays).count();
+                self.staying = self.staying.saturating_add(u64::from(protected));
                 self.present = self.present.saturating_add(u64::from(region.present.count()));
                 // This does not allocate: `new` reserved the capacity.
                 self.order.push(RegionId(number));
@@ -254,8 +254,8 @@ impl Regions {
     /// After `None`, sample another round. If that finds nothing either, all memory is in use and
     /// eviction would cause thrashing.
     ///
-    /// The same pages are returned until each is reported to [`Self::evicted`], [`Self::kept`] or
-    /// [`Self::leaving`], or their region to [`Self::passed`].
+    /// The same pages are returned until each is reported to [`Self::evicted`], [`Self::reset_age`]
+    /// or [`Self::begin_eviction`], or their region to [`Self::skip`].
     pub fn next_cold(&mut self) -> Option<(RegionId, Bits)> {
         let turn = self.turn;
         while self.generation < GENERATION_END {
@@ -278,8 +278,8 @@ impl Regions {
         None
     }
 
-    /// Skips a region that the driver cannot access now, until [`Self::again`] is called. Its pages
-    /// keep their ages.
+    /// Skips a region that the driver cannot access now, until [`Self::retry_skipped`] is called.
+    /// Its pages keep their ages.
     pub fn passed(&mut self, id: RegionId) {
         let turn = self.turn;
         if let Some(region) = self.get_mut(id) {
@@ -341,8 +341,8 @@ impl Regions {
     /// Records a refault, and returns whether it was early. The call is optional, because
     /// [`Self::sample`] also detects refaults.
     pub fn returned(&mut self, id: RegionId, page: u16) -> bool {
-        let (round, evicted, here) = (self.round, self.evicted, self.present);
-        let may_stay = self.staying < here / STAY_SHARE;
+        let (round, evicted, resident) = (self.round, self.evicted, self.present);
+        let may_protect = self.staying < resident / STAY_SHARE;
         self.present = self.present.saturating_add(1);
         let Some(region) = self.get_mut(id) else {
             return false;
@@ -352,17 +352,17 @@ impl Regions {
         if let Some(age) = region.age_mut(page) {
             *age = 0;
         }
-        let is_soon = evicted.saturating_sub(region.went_at) < here;
-        if is_soon && may_stay {
+        let is_early = evicted.saturating_sub(region.went_at) < resident;
+        if is_early && may_protect {
             let longer = STAY_ROUNDS.saturating_mul(1 << region.soon.min(STAY_DOUBLINGS_MAX));
             region.stays.insert(page);
             region.stay_until = round.saturating_add(longer);
             region.soon = region.soon.saturating_add(1);
             self.staying = self.staying.saturating_add(1);
-        } else if !is_soon {
+        } else if !is_early {
             region.soon = 0;
         }
-        is_soon
+        is_early
     }
 
     /// The number of resident pages that are not protected.

@@ -55,22 +55,22 @@ pub struct Marks {
 }
 
 impl Reserve {
-    /// Updates the reserve from the resident pages (`here`) and the refaults since the last call
-    /// (`back`), and returns the new watermarks.
+    /// Updates the reserve from the resident pages (`resident`) and the refaults since the last
+    /// call (`refaults`), and returns the new watermarks.
     ///
     /// Refaults do not grow the reserve while `available` is below it. A higher target would not
     /// free memory any sooner, and would overshoot.
-    pub fn turn(&mut self, total: u64, available: u64, here: Pages, back: Pages) -> Marks {
-        let least = (total / LEAST_PART).min(LEAST_MAX);
-        let most = (total / MOST_PART).max(least);
-        let faded = self.pages.saturating_sub(least).div_ceil(FADES_PART);
-        let ours = back.ours.saturating_mul(OURS_WEIGHS).saturating_mul(here.files);
-        let ours = ours / here.ours.max(1);
-        let files = if available < self.pages { 0 } else { back.files };
-        let kept = self.pages.saturating_sub(faded).saturating_add(files);
-        let kept = kept.saturating_sub(ours);
-        self.pages = kept.clamp(least, most);
-        Marks { low: self.pages, high: self.pages.saturating_add(least) }
+    pub fn turn(&mut self, total: u64, available: u64, resident: Pages, refaults: Pages) -> Marks {
+        let min = (total / LEAST_PART).min(LEAST_MAX);
+        let max = (total / MOST_PART).max(min);
+        let decay = self.pages.saturating_sub(min).div_ceil(FADES_PART);
+        let anon = refaults.ours.saturating_mul(OURS_WEIGHS).saturating_mul(resident.files);
+        let anon = anon / resident.ours.max(1);
+        let files = if available < self.pages { 0 } else { refaults.files };
+        let kept = self.pages.saturating_sub(decay).saturating_add(files);
+        let kept = kept.saturating_sub(anon);
+        self.pages = kept.clamp(min, max);
+        Marks { low: self.pages, high: self.pages.saturating_add(min) }
     }
 }
 
@@ -85,12 +85,12 @@ mod tests {
     /// Equal numbers of file and anonymous pages.
     const EVEN: Pages = Pages { files: 20_000, ours: 20_000 };
 
-    fn turn(reserve: &mut Reserve, files: u64, ours: u64) -> u64 {
-        reserve.turn(TOTAL, TOTAL, EVEN, Pages { files, ours }).low
+    fn turn(reserve: &mut Reserve, files: u64, anon: u64) -> u64 {
+        reserve.turn(TOTAL, TOTAL, EVEN, Pages { files, ours: anon }).low
     }
 
     #[test]
-    fn it_is_small_while_nothing_comes_back() {
+    fn stays_minimal_without_file_refaults() {
         let mut reserve = Reserve::default();
         let marks = Marks { low: LEAST, high: 2 * LEAST };
         assert_eq!(reserve.turn(TOTAL, TOTAL, EVEN, Pages::default()), marks);
@@ -99,48 +99,48 @@ mod tests {
     }
 
     #[test]
-    fn it_grows_for_files_that_come_back() {
+    fn grows_with_file_refaults() {
         let mut reserve = Reserve::default();
         turn(&mut reserve, 0, 0);
         assert_eq!(turn(&mut reserve, 4_096, 0), LEAST + 4_096);
-        assert_eq!(turn(&mut reserve, 300, 150), LEAST + 4_094, "pages come back as well");
+        assert_eq!(turn(&mut reserve, 300, 150), LEAST + 4_094, "anonymous refaults offset it");
         assert_eq!(turn(&mut reserve, u64::MAX, 0), MOST, "but no larger than this");
-        let fades = (MOST - LEAST).div_ceil(FADES_PART);
-        assert_eq!(turn(&mut reserve, 0, 50), MOST - fades - 100, "and is not stuck there");
+        let decay = (MOST - LEAST).div_ceil(FADES_PART);
+        assert_eq!(turn(&mut reserve, 0, 50), MOST - decay - 100, "and is not stuck there");
     }
 
     #[test]
-    fn what_counts_is_how_much_each_page_is_used() {
-        let back = Pages { files: 1_000, ours: 1_000 };
+    fn refaults_are_weighted_by_resident_pages() {
+        let refaults = Pages { files: 1_000, ours: 1_000 };
         let raised = LEAST + 4_096;
-        let fades = 4_096 / FADES_PART;
-        let after = |here| {
+        let decay = 4_096 / FADES_PART;
+        let after = |resident| {
             let mut reserve = Reserve::default();
             turn(&mut reserve, 0, 0);
             turn(&mut reserve, 4_096, 0);
-            reserve.turn(TOTAL, TOTAL, here, back).low + fades
+            reserve.turn(TOTAL, TOTAL, resident, refaults).low + decay
         };
-        let here = |files, ours| Pages { files, ours };
+        let resident = |files, anon| Pages { files, ours: anon };
         assert_eq!(after(EVEN), raised - 1_000, "two for one");
-        assert_eq!(after(here(10_000, 20_000)), raised, "as much for each");
-        assert_eq!(after(here(10_000, 40_000)), raised + 500, "files are used more");
-        assert_eq!(after(here(20_000, 10_000)), raised - 3_000, "ours are");
-        assert_eq!(after(here(10_000, 0)), LEAST + fades, "nothing is known of ours yet");
-        assert_eq!(after(here(u64::MAX, 1)), LEAST + fades);
+        assert_eq!(after(resident(10_000, 20_000)), raised, "as much for each");
+        assert_eq!(after(resident(10_000, 40_000)), raised + 500, "files are used more");
+        assert_eq!(after(resident(20_000, 10_000)), raised - 3_000, "anonymous pages are");
+        assert_eq!(after(resident(10_000, 0)), LEAST + decay, "no sample yet");
+        assert_eq!(after(resident(u64::MAX, 1)), LEAST + decay);
     }
 
     #[test]
-    fn it_does_not_grow_before_it_is_there() {
+    fn does_not_grow_until_it_is_reached() {
         let mut reserve = Reserve::default();
-        let back = Pages { files: 500, ours: 0 };
-        assert_eq!(reserve.turn(TOTAL, 0, EVEN, back).low, LEAST);
-        assert_eq!(reserve.turn(TOTAL, LEAST - 1, EVEN, back).low, LEAST);
-        assert_eq!(reserve.turn(TOTAL, LEAST, EVEN, back).low, LEAST + 500);
-        assert_eq!(reserve.turn(TOTAL, LEAST, EVEN, back).low, LEAST + 499);
+        let refaults = Pages { files: 500, ours: 0 };
+        assert_eq!(reserve.turn(TOTAL, 0, EVEN, refaults).low, LEAST);
+        assert_eq!(reserve.turn(TOTAL, LEAST - 1, EVEN, refaults).low, LEAST);
+        assert_eq!(reserve.turn(TOTAL, LEAST, EVEN, refaults).low, LEAST + 500);
+        assert_eq!(reserve.turn(TOTAL, LEAST, EVEN, refaults).low, LEAST + 499);
     }
 
     #[test]
-    fn it_fades() {
+    fn decays_to_the_minimum() {
         let mut reserve = Reserve::default();
         turn(&mut reserve, u64::MAX, 0);
         let mut falls = core::iter::from_fn(|| Some(turn(&mut reserve, 0, 0))).take(20_000);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_with_memory() {
+    fn scales_with_total_memory() {
         let mut reserve = Reserve::default();
         turn(&mut reserve, u64::MAX, 0);
         let marks = reserve.turn(TOTAL / 4, TOTAL, EVEN, Pages::default());

@@ -57,12 +57,12 @@ impl Rounds {
     /// Whether the pause for `cause` has elapsed.
     #[must_use]
     pub fn is_due(&self, now: Instant, cause: Cause) -> bool {
-        let usual = USUAL.max(self.took);
+        let normal = USUAL.max(self.took);
         let pause = match cause {
             Cause::Early => EARLY.max(self.took.times(PARTS)),
-            Cause::Usual => usual,
-            Cause::Empty if self.fruitless >= FRUITLESS_MAX => usual,
-            Cause::Empty => self.took.times(PARTS).max(LEAST).min(usual),
+            Cause::Usual => normal,
+            Cause::Empty if self.fruitless >= FRUITLESS_MAX => normal,
+            Cause::Empty => self.took.times(PARTS).max(LEAST).min(normal),
             Cause::AtOnce => LEAST,
         };
         now.since(self.ended) >= pause
@@ -104,13 +104,13 @@ mod tests {
     }
 
     #[test]
-    fn long_rounds_leave_time_for_pages_to_go() {
+    fn long_rounds_leave_time_for_eviction() {
         let all = [Cause::Early, Cause::Usual, Cause::Empty];
         assert_eq!(all.map(|it| pause(8_000, it)), [24_000, 8_000, 8_000].map(Some));
     }
 
     #[test]
-    fn when_all_is_in_use_rounds_are_rare() {
+    fn fruitless_rounds_lengthen_the_pause() {
         let mut rounds = Rounds::new();
         rounds.made(at(1_000), at(1_001));
         (0..FRUITLESS_MAX).for_each(|_| rounds.found(false));

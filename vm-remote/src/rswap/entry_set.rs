@@ -81,27 +81,27 @@ impl Marks {
     /// The index of the first nonzero word at or after `from`.
     fn next_word(&self, from: usize) -> Option<usize> {
         let first = from / 64;
-        for (group, named) in self.summary.iter().enumerate().skip(first) {
+        for (group, nonzero) in self.summary.iter().enumerate().skip(first) {
             let before = if group == first { (1_u64 << (from % 64)).wrapping_sub(1) } else { 0 };
-            let named = named & !before;
-            if named != 0 {
-                let at = usize::try_from(named.trailing_zeros()).ok()?;
+            let nonzero = nonzero & !before;
+            if nonzero != 0 {
+                let at = usize::try_from(nonzero.trailing_zeros()).ok()?;
                 return Some(group.saturating_mul(64).saturating_add(at));
             }
         }
         None
     }
 
-    /// Calls `visit` for about `most` members, each at most once, or until it returns false. The
+    /// Calls `visit` for about `max` members, each at most once, or until it returns false. The
     /// next call resumes at the first word that was not completed. No member is removed.
-    pub fn visit(&mut self, most: u32, mut visit: impl FnMut(u32) -> bool) {
-        let mut left = most.min(self.count);
+    pub fn visit(&mut self, max: u32, mut visit: impl FnMut(u32) -> bool) {
+        let mut left = max.min(self.count);
         let start = self.cursor;
         for (from, end) in [(start, self.words.len()), (0, start)] {
             let mut next = from;
             while let Some(at) = self.next_word(next).filter(|at| *at < end && left > 0) {
                 let mut word = self.words.get(at).copied().unwrap_or(0);
-                // The cursor counts whole words, so finish this one. That exceeds `most` by up to
+                // The cursor counts whole words, so finish this one. That exceeds `max` by up to
                 // 63.
                 while word != 0 {
                     let number = u32::try_from(at).unwrap_or(u32::MAX).saturating_mul(64);
@@ -123,9 +123,9 @@ impl Marks {
 mod tests {
     use super::*;
 
-    fn seen(marks: &mut Marks, most: u32) -> Vec<u32> {
+    fn seen(set: &mut Marks, max: u32) -> Vec<u32> {
         let mut seen = Vec::new();
-        marks.visit(most, |number| {
+        set.visit(max, |number| {
             seen.push(number);
             true
         });
@@ -133,42 +133,42 @@ mod tests {
     }
 
     #[test]
-    fn goes_round() {
-        let mut marks = Marks::new(300).expect("memory");
+    fn the_cursor_wraps_around() {
+        let mut set = Marks::new(300).expect("memory");
         for number in [0, 63, 64, 200, 299] {
-            marks.insert(number);
-            marks.insert(number);
+            set.insert(number);
+            set.insert(number);
         }
-        assert_eq!(marks.len(), 5);
-        assert_eq!(seen(&mut marks, 2), [0, 63]);
-        assert_eq!(seen(&mut marks, 2), [64, 200]);
-        assert_eq!(seen(&mut marks, 9), [299, 0, 63, 64, 200]);
-        marks.remove(64);
-        marks.remove(64);
-        assert!(!marks.contains(64) && marks.contains(200));
-        assert_eq!(marks.len(), 4);
+        assert_eq!(set.len(), 5);
+        assert_eq!(seen(&mut set, 2), [0, 63]);
+        assert_eq!(seen(&mut set, 2), [64, 200]);
+        assert_eq!(seen(&mut set, 9), [299, 0, 63, 64, 200]);
+        set.remove(64);
+        set.remove(64);
+        assert!(!set.contains(64) && set.contains(200));
+        assert_eq!(set.len(), 4);
     }
 
     #[test]
-    fn a_few_among_many_are_found() {
-        let mut marks = Marks::new(1 << 20).expect("memory");
+    fn a_sparse_set_is_visited_in_order() {
+        let mut set = Marks::new(1 << 20).expect("memory");
         for number in [5, 1 << 12, (1 << 20) - 1] {
-            marks.insert(number);
+            set.insert(number);
         }
-        assert_eq!(seen(&mut marks, 2), [5, 1 << 12]);
-        assert_eq!(seen(&mut marks, 1), [(1 << 20) - 1]);
-        assert_eq!(seen(&mut marks, 9), [5, 1 << 12, (1 << 20) - 1]);
-        marks.remove(1 << 12);
-        assert_eq!(seen(&mut marks, 9), [5, (1 << 20) - 1]);
+        assert_eq!(seen(&mut set, 2), [5, 1 << 12]);
+        assert_eq!(seen(&mut set, 1), [(1 << 20) - 1]);
+        assert_eq!(seen(&mut set, 9), [5, 1 << 12, (1 << 20) - 1]);
+        set.remove(1 << 12);
+        assert_eq!(seen(&mut set, 9), [5, (1 << 20) - 1]);
     }
 
     #[test]
-    fn what_is_outside_is_ignored() {
-        let mut marks = Marks::new(10).expect("memory");
-        marks.insert(1000);
-        marks.remove(1000);
-        assert!(marks.is_empty());
-        assert_eq!(seen(&mut marks, 9), []);
+    fn out_of_range_numbers_are_ignored() {
+        let mut set = Marks::new(10).expect("memory");
+        set.insert(1000);
+        set.remove(1000);
+        assert!(set.is_empty());
+        assert_eq!(seen(&mut set, 9), []);
         let mut none = Marks::new(0).expect("memory");
         assert_eq!(seen(&mut none, 9), []);
     }

@@ -67,35 +67,35 @@ impl Lending {
     }
 
     /// Computes the targets for the current memory usage.
-    pub fn plan(&mut self, limits: &Limits, now: &Now, gate: Gate) -> Plan {
-        let well = limits.keep.saturating_add(limits.keep / 4);
-        if now.available >= well {
+    pub fn plan(&mut self, limits: &Limits, usage: &Now, mode: Gate) -> Plan {
+        let recovered = limits.keep.saturating_add(limits.keep / 4);
+        if usage.available >= recovered {
             self.is_short = false;
         }
-        self.is_short |= now.available < limits.keep;
-        if gate != Gate::Open {
-            let pressure = Some(if gate == Gate::Leaving { 0 } else { now.promised });
+        self.is_short |= usage.available < limits.keep;
+        if mode != Gate::Open {
+            let pressure = Some(if mode == Gate::Leaving { 0 } else { usage.promised });
             return Plan { frames: 0, pressure };
         }
         if self.is_short {
             // Aim halfway between the two thresholds, to leave a margin above `keep`.
             let goal = limits.keep.saturating_add(limits.keep / 8);
-            let missing = pages(goal.saturating_sub(now.available));
-            let frames = now.frames.saturating_sub(missing).min(limits.max);
+            let missing = pages(goal.saturating_sub(usage.available));
+            let frames = usage.frames.saturating_sub(missing).min(limits.max);
             return Plan { frames, pressure: Some(frames) };
         }
-        if now.promised > limits.max {
+        if usage.promised > limits.max {
             return Plan { frames: limits.max, pressure: Some(limits.max) };
         }
-        let can_grow = pages(now.available.saturating_sub(well));
-        let wanted = now.promised.saturating_add(limits.ahead).min(limits.max);
-        // Tolerate up to twice `ahead` unreserved frames before freeing any.
+        let can_grow = pages(usage.available.saturating_sub(recovered));
+        let wanted = usage.promised.saturating_add(limits.ahead).min(limits.max);
+        // Tolerate up to twice `prealloc` unreserved frames before freeing any.
         let is_too_much =
-            now.frames > wanted.saturating_add(limits.ahead) || now.frames > limits.max;
+            usage.frames > wanted.saturating_add(limits.ahead) || usage.frames > limits.max;
         let frames = if is_too_much {
             wanted
         } else {
-            wanted.min(now.frames.saturating_add(can_grow)).max(now.frames)
+            wanted.min(usage.frames.saturating_add(can_grow)).max(usage.frames)
         };
         Plan { frames, pressure: None }
     }
@@ -107,28 +107,28 @@ mod tests {
 
     const LIMITS: Limits = Limits { max: 1000, keep: 800, ahead: 100 };
 
-    fn now(available: u64, frames: u32, promised: u32) -> Now {
-        Now { available, frames, promised }
+    fn now(available: u64, frames: u32, reserved: u32) -> Now {
+        Now { available, frames, promised: reserved }
     }
 
-    fn plan(lending: &mut Lending, now: &Now) -> (u32, Option<u32>) {
-        let plan = lending.plan(&LIMITS, now, Gate::Open);
+    fn plan(lending: &mut Lending, usage: &Now) -> (u32, Option<u32>) {
+        let plan = lending.plan(&LIMITS, usage, Gate::Open);
         (plan.frames, plan.pressure)
     }
 
     #[test]
-    fn a_few_are_ahead_of_what_is_promised() {
+    fn frames_are_preallocated_beyond_reservations() {
         let mut lending = Lending::default();
         assert_eq!(plan(&mut lending, &now(5000, 0, 0)), (100, None));
         assert_eq!(plan(&mut lending, &now(5000, 100, 80)), (180, None));
-        assert_eq!(plan(&mut lending, &now(5000, 280, 80)), (280, None), "not worth the work");
+        assert_eq!(plan(&mut lending, &now(5000, 280, 80)), (280, None), "within tolerance");
         assert_eq!(plan(&mut lending, &now(5000, 281, 80)), (180, None));
-        assert_eq!(plan(&mut lending, &now(5000, 990, 990)), (1000, None), "no more than the most");
-        assert_eq!(plan(&mut lending, &now(1003, 10, 5)), (13, None), "what is free beside `keep`");
+        assert_eq!(plan(&mut lending, &now(5000, 990, 990)), (1000, None), "capped at the maximum");
+        assert_eq!(plan(&mut lending, &now(1003, 10, 5)), (13, None), "limited by free memory");
     }
 
     #[test]
-    fn a_node_that_is_short_asks_for_its_memory() {
+    fn a_shortage_reclaims_frames_with_hysteresis() {
         let mut lending = Lending::default();
         assert_eq!(plan(&mut lending, &now(799, 500, 450)), (399, Some(399)));
         // The unreserved frames are freed, but the node stays short up to the upper threshold.
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_limit_makes_pages_leave() {
+    fn a_lower_limit_hands_pages_back() {
         let mut lending = Lending::default();
         let limits = Limits { max: 50, ..LIMITS };
         let plan = lending.plan(&limits, &now(5000, 200, 120), Gate::Open);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_node_keeps_what_it_has() {
+    fn a_closed_node_keeps_its_reservations() {
         let mut lending = Lending::default();
         let plan = lending.plan(&LIMITS, &now(5000, 200, 120), Gate::Closed);
         assert_eq!(plan, Plan { frames: 0, pressure: Some(120) });

@@ -2,16 +2,16 @@
 //!
 //! | operation | request | reply | effect on the holder |
 //! |---|---|---|---|
-//! | reserve | RESERVE | GRANT | promises frames that it has already allocated |
+//! | reserve | RESERVE | GRANT | reserves frames that it has already allocated |
 //! | evict | STORE | STORED | fills a frame, and verifies the checksum |
-//! | fetch | FETCH, or GET for a fault | PAGES, or pieces | reads the frame, and keeps it |
+//! | fetch | FETCH, or GET for a fault | PAGES, or fragments | reads the frame, and keeps it |
 //! | release | RELEASE | RELEASED | frees the frame |
 //!
 //! Under memory pressure or in a drain, the holder sends HAND_BACK, and the owner moves pages away.
 //! Replies may be lost, duplicated or delayed. `netproto::msg::rswap` defines the messages.
 //!
 //! Neither state machine touches page data. When a call asks for a copy, the driver must make it
-//! before the next call. Data is verified by its *seal*, which is its checksum and length.
+//! before the next call. Data is verified by its checksum and length.
 //!
 //! # Invariants
 //! These rules prevent stale data from being returned:
@@ -19,7 +19,7 @@
 //! - The generation of an owner's entry increases with each use.
 //! - A holder rejects a STORE that is older than its record of the entry.
 //! - The owner accepts a page only if the request ID, the peer's incarnation, the generation and
-//!   the seal that it computed itself all match.
+//!   the checksum that it computed itself all match.
 
 pub mod entry_set;
 pub mod holder;
@@ -62,15 +62,15 @@ impl Items {
     /// Creates an empty list.
     #[must_use]
     pub const fn new() -> Self {
-        let (status, seal) = (Status::Ask, Seal::NONE);
-        let item = Item { position: 0, status, entry: 0, seal, generation: 0 };
+        let (status, check) = (Status::Ask, Seal::NONE);
+        let item = Item { position: 0, status, entry: 0, seal: check, generation: 0 };
         Self { list: [item; PAGES_MAX], count: 0 }
     }
 
     /// Appends an item, or drops it if the list is full.
     pub fn push(&mut self, item: Item) {
-        if let Some(place) = self.list.get_mut(usize::from(self.count)) {
-            *place = item;
+        if let Some(dest) = self.list.get_mut(usize::from(self.count)) {
+            *dest = item;
             self.count = self.count.saturating_add(1);
         }
     }

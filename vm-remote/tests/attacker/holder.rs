@@ -34,8 +34,8 @@ impl World {
         assert!((0..FRAMES).all(|frame| holder.add_frame(Frame(frame))));
         holder.peer_up(peer(ATTACKER));
         holder.peer_up(peer(HONEST));
-        let wish = Limit { sequence: 1, limit: OURS, spare: 0 };
-        assert_eq!(holder.reserve(peer(HONEST), &wish).map(|grant| grant.limit), Some(OURS));
+        let request = Limit { sequence: 1, limit: OURS, spare: 0 };
+        assert_eq!(holder.reserve(peer(HONEST), &request).map(|grant| grant.limit), Some(OURS));
         Self {
             holder,
             frames: vec![Seal::NONE; 48],
@@ -46,8 +46,8 @@ impl World {
         }
     }
 
-    fn fill(&mut self, from: u8, head: (RequestId, Horizon), item: &Item) -> Status {
-        match self.holder.store(peer(from), head, item) {
+    fn fill(&mut self, from: u8, header: (RequestId, Horizon), item: &Item) -> Status {
+        match self.holder.store(peer(from), header, item) {
             Store::Into(frame) => {
                 self.frames[usize::try_from(frame.0).expect("small")] = item.seal;
                 self.holder.stored(peer(from), item, item.seal)
@@ -56,8 +56,8 @@ impl World {
         }
     }
 
-    fn item(entry: u32, generation: u64, seal: Seal) -> Item {
-        Item { position: 0, status: Status::Ask, entry, seal, generation }
+    fn item(entry: u32, generation: u64, check: Seal) -> Item {
+        Item { position: 0, status: Status::Ask, entry, seal: check, generation }
     }
 
     /// Stores or releases a page for the honest owner, which must always succeed. Its horizon lags
@@ -65,17 +65,17 @@ impl World {
     fn honest(&mut self) {
         let entry = self.rng.below_u32(20);
         self.request += 1;
-        let head = (RequestId(self.request), Horizon(self.request - 2));
+        let header = (RequestId(self.request), Horizon(self.request - 2));
         match self.kept.get(&entry).copied() {
             None if self.kept.len() < usize::try_from(OURS).expect("small") => {
                 self.generation += 1;
                 let item = Self::item(entry, self.generation, seal(self.rng.u32()));
-                assert_eq!(self.fill(HONEST, head, &item), Status::Done);
+                assert_eq!(self.fill(HONEST, header, &item), Status::Done);
                 self.kept.insert(entry, (self.generation, item.seal));
             }
             Some((generation, _)) if self.rng.coin() => {
                 let item = Self::item(entry, generation, Seal::NONE);
-                let status = self.holder.release(peer(HONEST), head, &item);
+                let status = self.holder.release(peer(HONEST), header, &item);
                 assert_eq!(status, Status::Done);
                 self.kept.remove(&entry);
             }
@@ -86,9 +86,9 @@ impl World {
     fn honest_pages_are_there(&mut self) {
         for (entry, (generation, sum)) in &self.kept {
             let item = Self::item(*entry, *generation, Seal::NONE);
-            let (frame, told) = self.holder.fetch(peer(HONEST), &item).expect("kept");
+            let (frame, reported) = self.holder.fetch(peer(HONEST), &item).expect("kept");
             let content = self.frames[usize::try_from(frame.0).expect("small")];
-            assert_eq!((content, told), (*sum, *sum));
+            assert_eq!((content, reported), (*sum, *sum));
         }
         let held = u32::try_from(self.kept.len()).expect("few");
         assert_eq!(self.holder.of(slot(HONEST)), (held, OURS));
@@ -99,11 +99,11 @@ impl World {
         let rng = &mut self.rng;
         let kind = rng.pick(&[Kind::SWAP_STORE, Kind::SWAP_FETCH, Kind::SWAP_RELEASE]);
         if rng.one_in(6) {
-            let wish = Limit { sequence: rng.below(90), limit: rng.below_u32(80), spare: 0 };
-            let mut bytes = wish.encode().to_vec();
+            let request = Limit { sequence: rng.below(90), limit: rng.below_u32(80), spare: 0 };
+            let mut bytes = request.encode().to_vec();
             mutate(&mut bytes, rng);
-            if let Ok(wish) = Limit::decode(&bytes) {
-                let grant = self.holder.reserve(peer(ATTACKER), &wish);
+            if let Ok(request) = Limit::decode(&bytes) {
+                let grant = self.holder.reserve(peer(ATTACKER), &request);
                 assert!(grant.is_none_or(|grant| grant.limit <= FRAMES - OURS));
             }
             return;
@@ -118,27 +118,27 @@ impl World {
                 generation: 1 + rng.below(9),
             });
         }
-        let head = Batch {
+        let header = Batch {
             request: RequestId(rng.below(1_000)),
             // The horizon rarely advances, so the attacker's tombstones accumulate.
             horizon: Horizon(if rng.one_in(200) { rng.draw() } else { 0 }),
             count: 0,
             flags: BatchFlags::empty(),
         };
-        let bytes = wire(&head, &items);
-        let Some((head, items)) = changed(kind, &bytes, rng) else {
+        let bytes = wire(&header, &items);
+        let Some((header, items)) = changed(kind, &bytes, rng) else {
             return;
         };
         for item in &items {
-            self.one(kind, (head.request, head.horizon), item);
+            self.one(kind, (header.request, header.horizon), item);
         }
     }
 
-    fn one(&mut self, kind: Kind, head: (RequestId, Horizon), item: &Item) {
+    fn one(&mut self, kind: Kind, header: (RequestId, Horizon), item: &Item) {
         if kind == Kind::SWAP_STORE {
-            self.fill(ATTACKER, head, item);
+            self.fill(ATTACKER, header, item);
         } else if kind == Kind::SWAP_RELEASE {
-            self.holder.release(peer(ATTACKER), head, item);
+            self.holder.release(peer(ATTACKER), header, item);
         } else if let Ok((frame, sum)) = self.holder.fetch(peer(ATTACKER), item) {
             // The attacker can read only its own frames.
             assert_eq!(self.frames[usize::try_from(frame.0).expect("small")], sum);
@@ -158,7 +158,7 @@ impl World {
 }
 
 #[test]
-fn a_hostile_owner_hurts_no_other() {
+fn a_hostile_owner_does_not_affect_others() {
     let (mut stored, mut refused, mut stale, mut not_held, mut busy) = (0, 0, 0, 0, 0);
     for seed in 0..rounds(150) {
         let mut world = World::new(seed);

@@ -115,7 +115,7 @@ impl World {
                 return;
             }
         }
-        panic!("it sends for ever");
+        panic!("the owner never becomes idle");
     }
 
     fn over(&mut self, op: OpId, kind: OpKind) {
@@ -136,85 +136,85 @@ impl World {
     fn deliver(&mut self, transmit: &Transmit) {
         let to = transmit.to.slot.get();
         match &transmit.body {
-            Body::Reserve(wish) if to == ATTACKER => {
-                let grant = Limit { spare: self.rng.u32(), ..*wish };
+            Body::Reserve(wanted) if to == ATTACKER => {
+                let grant = Limit { spare: self.rng.u32(), ..*wanted };
                 self.said.push((Kind::SWAP_GRANT, grant.encode().to_vec()));
             }
-            Body::Reserve(wish) => {
-                let limit = wish.limit.min(LENT);
-                let grant = Limit { limit, spare: LENT - limit, ..*wish };
+            Body::Reserve(wanted) => {
+                let limit = wanted.limit.min(LENT);
+                let grant = Limit { limit, spare: LENT - limit, ..*wanted };
                 self.owner.handle_grant(transmit.to, &grant);
             }
             // The owner handles the replies to GET and FETCH alike.
             Body::Get(get) => {
                 let &SwapGet { request, entry, generation, flags } = get;
-                let head = Batch { request, horizon: Horizon(0), count: 1, flags };
+                let header = Batch { request, horizon: Horizon(0), count: 1, flags };
                 let status = Status::Ask;
                 let item = Item { position: 0, status, entry, seal: Seal::NONE, generation };
-                self.asked(to, Kind::SWAP_FETCH, &head, &[item]);
+                self.asked(to, Kind::SWAP_FETCH, &header, &[item]);
             }
-            Body::Batch { kind, head, items, .. } => {
+            Body::Batch { kind, head: header, items, .. } => {
                 let items: Vec<Item> = items.iter().copied().collect();
-                self.asked(to, *kind, head, &items);
+                self.asked(to, *kind, header, &items);
             }
         }
     }
 
-    fn asked(&mut self, to: u8, kind: Kind, head: &Batch, items: &[Item]) {
+    fn asked(&mut self, to: u8, kind: Kind, header: &Batch, items: &[Item]) {
         if to == ATTACKER {
-            self.answer_badly(kind, head, items);
+            self.answer_badly(kind, header, items);
         } else {
-            items.iter().for_each(|item| self.answer(kind, head, item, to));
+            items.iter().for_each(|item| self.answer(kind, header, item, to));
         }
     }
 
     /// Queues a correct reply from the attacker, which `hostile` mutates later.
-    fn answer_badly(&mut self, kind: Kind, head: &Batch, items: &[Item]) {
+    fn answer_badly(&mut self, kind: Kind, header: &Batch, items: &[Item]) {
         let kind = Kind(kind.0 + 1);
         let is_read = kind == Kind::SWAP_PAGES;
         let known = |item: &Item| self.away.get(&item.entry).copied().unwrap_or(Seal::NONE);
         let status = Status::Done;
-        let told = items.iter().take(15);
-        let items: Vec<Item> = told
+        let answered = items.iter().take(15);
+        let items: Vec<Item> = answered
             .map(|item| Item {
                 status,
                 seal: if is_read { known(item) } else { Seal::NONE },
                 ..*item
             })
             .collect();
-        let head = Batch { horizon: Horizon(0), flags: BatchFlags::empty(), ..*head };
-        let bytes = wire(&head, &items);
+        let header = Batch { horizon: Horizon(0), flags: BatchFlags::empty(), ..*header };
+        let bytes = wire(&header, &items);
         self.said.push((kind, bytes));
     }
 
-    fn answer(&mut self, kind: Kind, head: &Batch, item: &Item, to: u8) {
+    fn answer(&mut self, kind: Kind, header: &Batch, item: &Item, to: u8) {
         let now = self.now();
         let key = (to, item.entry);
         if kind == Kind::SWAP_STORE {
             self.held.insert(key, (item.generation, item.seal));
             let item = Item { status: Status::Done, ..*item };
-            self.owner.handle_stored(now, peer(to), head.request, &item);
+            self.owner.handle_stored(now, peer(to), header.request, &item);
         } else if kind == Kind::SWAP_RELEASE {
             self.held.remove(&key);
             let item = Item { status: Status::Done, ..*item };
-            self.owner.handle_released(now, peer(to), head.request, &item);
+            self.owner.handle_released(now, peer(to), header.request, &item);
         } else {
-            let (generation, seal) = self.held.get(&key).copied().expect("it keeps what it has");
-            assert_eq!(generation, item.generation, "asked for another content");
-            let item = Item { status: Status::Done, seal, ..*item };
-            self.page(to, head, &item, seal);
+            let (generation, check) = self.held.get(&key).copied().expect("a stored page");
+            assert_eq!(generation, item.generation, "wrong generation");
+            let item = Item { status: Status::Done, seal: check, ..*item };
+            self.page(to, header, &item, check);
         }
     }
 
     /// Delivers a page whose data has the given checksum.
-    fn page(&mut self, from: u8, head: &Batch, item: &Item, seal: Seal) {
+    fn page(&mut self, from: u8, header: &Batch, item: &Item, check: Seal) {
         let now = self.now();
-        let content = (item.status == Status::Done).then_some(seal);
-        let Some(accepted) = self.owner.handle_page(now, peer(from), head.request, item, content)
+        let content = (item.status == Status::Done).then_some(check);
+        let Some(accepted) = self.owner.handle_page(now, peer(from), header.request, item, content)
         else {
             return;
         };
-        assert_eq!(self.away.get(&item.entry), Some(&seal), "not what was written");
+        assert_eq!(self.away.get(&item.entry), Some(&check), "not what was written");
         if accepted.kind == OpKind::Fetch {
             let pages = self.fetching.get_mut(&accepted.op).expect("under way");
             let place = pages.get_mut(usize::from(accepted.position)).expect("of 32");
@@ -261,20 +261,20 @@ impl World {
             return;
         }
         let kind = if self.rng.one_in(9) { Kind(kind.0 ^ 2) } else { kind };
-        let Some((head, items)) = changed(kind, &bytes, &mut self.rng) else {
+        let Some((header, items)) = changed(kind, &bytes, &mut self.rng) else {
             return;
         };
         for item in &items {
             match kind {
                 Kind::SWAP_STORED => {
-                    self.owner.handle_stored(now, peer(ATTACKER), head.request, item);
+                    self.owner.handle_stored(now, peer(ATTACKER), header.request, item);
                 }
                 Kind::SWAP_RELEASED => {
-                    self.owner.handle_released(now, peer(ATTACKER), head.request, item);
+                    self.owner.handle_released(now, peer(ATTACKER), header.request, item);
                 }
                 _ => {
-                    let seal = if self.rng.coin() { item.seal } else { seal(self.rng.u32()) };
-                    self.page(ATTACKER, &head, item, seal);
+                    let check = if self.rng.coin() { item.seal } else { seal(self.rng.u32()) };
+                    self.page(ATTACKER, &header, item, check);
                 }
             }
         }
@@ -304,8 +304,8 @@ impl World {
 }
 
 #[test]
-fn a_hostile_holder_hurts_what_it_has_alone() {
-    let (mut came, mut lost, mut stray, mut misread) = (0, 0, 0, 0);
+fn only_pages_on_a_hostile_holder_are_lost() {
+    let (mut fetched, mut lost, mut stray, mut misread) = (0, 0, 0, 0);
     for seed in 0..rounds(30) {
         let mut world = World::new(seed);
         for _ in 0..500 {
@@ -328,15 +328,17 @@ fn a_hostile_holder_hurts_what_it_has_alone() {
             world.pump();
             world.check();
         }
-        assert!(world.away.is_empty(), "{} can't be had", world.away.len());
+        assert!(world.away.is_empty(), "{} pages cannot be fetched", world.away.len());
         assert_eq!((world.owner.in_use(), world.owner.batches()), (0, 0));
-        assert!(world.held.is_empty(), "the others were told to free all");
-        came += world.came;
+        assert!(world.held.is_empty(), "all copies were released");
+        fetched += world.came;
         lost += world.lost;
         stray += world.owner.stats().stray;
         misread += world.owner.stats().misread;
     }
-    for (what, count) in [("came", came), ("lost", lost), ("stray", stray), ("misread", misread)] {
+    for (what, count) in
+        [("fetched", fetched), ("lost", lost), ("stray", stray), ("misread", misread)]
+    {
         assert!(count > 50, "{what}: {count}");
     }
 }

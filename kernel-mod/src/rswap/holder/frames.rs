@@ -45,8 +45,8 @@ impl Frames {
     }
 
     /// The data stored in a frame. Only the length of `check` is used; nothing is verified.
-    pub(super) fn content(&self, frame: Frame, seal: Seal) -> Option<&[u8]> {
-        self.pages.get(frame.0 as usize)?.as_ref()?.bytes().get(..seal.len.into())
+    pub(super) fn content(&self, frame: Frame, check: Seal) -> Option<&[u8]> {
+        self.pages.get(frame.0 as usize)?.as_ref()?.bytes().get(..check.len.into())
     }
 
     /// Flips one bit in every frame.

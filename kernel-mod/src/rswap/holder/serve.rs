@@ -22,21 +22,23 @@ const ITEMS_LEN: usize = ITEMS_MAX * ITEM_LEN;
 /// Replies to a request. Returns false if it is malformed.
 pub(super) fn message(state: &mut State, from: Peer, message: &Message) -> bool {
     if message.kind == Kind::SWAP_RESERVE {
-        return Limit::decode(&message.payload).map(|wish| reserve(state, from, &wish)).is_ok();
+        return Limit::decode(&message.payload)
+            .map(|request| reserve(state, from, &request))
+            .is_ok();
     }
-    let Ok((head, parts)) = Batch::decode(message.kind, &message.payload) else {
+    let Ok((header, parts)) = Batch::decode(message.kind, &message.payload) else {
         return false;
     };
     match message.kind {
-        Kind::SWAP_STORE => store(state, from, &head, &parts),
-        Kind::SWAP_FETCH => fetch(state, from, &head, &parts),
-        _ => release(state, from, &head, &parts),
+        Kind::SWAP_STORE => store(state, from, &header, &parts),
+        Kind::SWAP_FETCH => fetch(state, from, &header, &parts),
+        _ => release(state, from, &header, &parts),
     }
     true
 }
 
-fn reserve(state: &mut State, from: Peer, wish: &Limit) {
-    if let Some(grant) = state.machine.reserve(from, wish) {
+fn reserve(state: &mut State, from: Peer, request: &Limit) {
+    if let Some(grant) = state.machine.reserve(from, request) {
         state.told[from.slot.index()] = Some(grant.spare);
         // The owner retries if this fails.
         let _ = wire::send(from, Class::Control, Kind::SWAP_GRANT, &[&grant.encode()]);
@@ -47,9 +49,9 @@ fn reserve(state: &mut State, from: Peer, wish: &Limit) {
 fn answer(to: Peer, kind: Kind, request: RequestId, items: &Items) {
     let mut bytes = [0; ITEMS_LEN];
     let list = encode(items.iter().map(|item| Item { seal: Seal::NONE, ..*item }), &mut bytes);
-    let head = head(request, items.len()).encode();
+    let header = head(request, items.len()).encode();
     // The owner retries if this fails.
-    let _ = wire::send(to, kind.class(), kind, &[&head, list]);
+    let _ = wire::send(to, kind.class(), kind, &[&header, list]);
 }
 
 fn head(request: RequestId, count: u16) -> Batch {
@@ -58,52 +60,52 @@ fn head(request: RequestId, count: u16) -> Batch {
 
 fn encode(items: impl Iterator<Item = Item>, bytes: &mut [u8; ITEMS_LEN]) -> &[u8] {
     let mut len = 0;
-    for (place, item) in bytes.chunks_exact_mut(ITEM_LEN).zip(items) {
-        place.copy_from_slice(&item.encode());
+    for (chunk, item) in bytes.chunks_exact_mut(ITEM_LEN).zip(items) {
+        chunk.copy_from_slice(&item.encode());
         len += ITEM_LEN;
     }
     &bytes[..len]
 }
 
-fn store(state: &mut State, from: Peer, head: &Batch, parts: &Parts<'_>) {
+fn store(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
     if !state.keeps_module() {
         return;
     }
     let mut items = Items::new();
     for (item, content) in parts.iter() {
-        let status = match state.machine.store(from, (head.request, head.horizon), &item) {
+        let status = match state.machine.store(from, (header.request, header.horizon), &item) {
             Store::Into(frame) => {
                 // Checksum the frame rather than the message, so that a bad copy is detected too.
-                let seal = state.fill(frame, content).map_or(Seal::NONE, Seal::of);
-                state.machine.stored(from, &item, seal)
+                let check = state.fill(frame, content).map_or(Seal::NONE, Seal::of);
+                state.machine.stored(from, &item, check)
             }
             Store::Answer(status) => status,
         };
         items.push(Item { status, ..item });
     }
-    answer(from, Kind::SWAP_STORED, head.request, &items);
+    answer(from, Kind::SWAP_STORED, header.request, &items);
 }
 
-fn release(state: &mut State, from: Peer, head: &Batch, parts: &Parts<'_>) {
+fn release(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
     let mut items = Items::new();
     for (item, _) in parts.iter() {
-        let status = state.machine.release(from, (head.request, head.horizon), &item);
+        let status = state.machine.release(from, (header.request, header.horizon), &item);
         items.push(Item { status, ..item });
     }
-    answer(from, Kind::SWAP_RELEASED, head.request, &items);
+    answer(from, Kind::SWAP_RELEASED, header.request, &items);
 }
 
-fn fetch(state: &mut State, from: Peer, head: &Batch, parts: &Parts<'_>) {
+fn fetch(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
     let mut list = PageList::new();
     for (item, _) in parts.iter() {
         let found = state.machine.fetch(from, &item);
-        let len = found.map_or(0, |(_, seal)| usize::from(seal.len));
+        let len = found.map_or(0, |(_, check)| usize::from(check.len));
         if len > list.room {
-            list.send(state, from, head.request);
+            list.send(state, from, header.request);
         }
         list.add(&item, found);
     }
-    list.send(state, from, head.request);
+    list.send(state, from, header.request);
 }
 
 /// A PAGES reply under construction: its items, and the frames of the pages that were found.
@@ -123,11 +125,11 @@ impl PageList {
 
     fn add(&mut self, item: &Item, found: Result<(Frame, Seal), Status>) {
         match found {
-            Ok((frame, seal)) => {
-                self.frames[self.count] = (frame, seal);
+            Ok((frame, check)) => {
+                self.frames[self.count] = (frame, check);
                 self.count += 1;
-                self.room = self.room.saturating_sub(seal.len.into());
-                self.items.push(Item { status: Status::Done, seal, ..*item });
+                self.room = self.room.saturating_sub(check.len.into());
+                self.items.push(Item { status: Status::Done, seal: check, ..*item });
             }
             Err(status) => self.items.push(Item { status, seal: Seal::NONE, ..*item }),
         }
@@ -140,11 +142,11 @@ impl PageList {
         }
         let mut bytes = [0; ITEMS_LEN];
         let list = encode(self.items.iter().copied(), &mut bytes);
-        let head = head(request, self.items.len()).encode();
+        let header = head(request, self.items.len()).encode();
         let mut parts: [&[u8]; ITEMS_MAX + 2] = [&[]; ITEMS_MAX + 2];
-        (parts[0], parts[1]) = (&head, list);
-        for (part, (frame, seal)) in parts[2..].iter_mut().zip(&self.frames[..self.count]) {
-            *part = state.frames.content(*frame, *seal).unwrap_or_default();
+        (parts[0], parts[1]) = (&header, list);
+        for (part, (frame, check)) in parts[2..].iter_mut().zip(&self.frames[..self.count]) {
+            *part = state.frames.content(*frame, *check).unwrap_or_default();
         }
         // The owner retries if this fails.
         let _ = wire::send(to, Class::Bulk, Kind::SWAP_PAGES, &parts[..self.count + 2]);

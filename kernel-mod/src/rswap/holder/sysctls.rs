@@ -81,12 +81,14 @@ pub(super) fn load() {
 pub(crate) fn entries(entries: &mut Vec<Entry>) -> Result {
     entries.try_reserve(MACHINE.len() + ALL.len() + 4)?;
     entries.extend(MACHINE.iter().chain(ALL.iter().copied()).map(Counter::entry));
-    let knobs = [
+    let tunables = [
         (c"lend_max_mb", &LEND_MAX_MB),
         (c"lend_keep_mb", &LEND_KEEP_MB),
         (c"lend_owner_max_mb", &LEND_OWNER_MAX_MB),
     ];
-    entries.extend(knobs.map(|(name, knob)| Entry { name, value: Value::Knob(knob, 0, 1 << 24) }));
+    entries.extend(
+        tunables.map(|(name, variable)| Entry { name, value: Value::Knob(variable, 0, 1 << 24) }),
+    );
     entries.push(Entry { name: c"lend_frames", value: Value::Text(&FRAMES) });
     Ok(())
 }
@@ -96,13 +98,13 @@ fn pages(mb: &AtomicU64) -> u32 {
 }
 
 /// The configured limits, capped at the `capacity` of the frame table.
-pub(super) fn limits(room: u32) -> Limits {
-    let max = lend_max().min(room);
-    let ahead = (u64::from(max) / AHEAD_PART).clamp(AHEAD_MIN, AHEAD_MAX);
+pub(super) fn limits(capacity: u32) -> Limits {
+    let max = lend_max().min(capacity);
+    let prealloc = (u64::from(max) / AHEAD_PART).clamp(AHEAD_MIN, AHEAD_MAX);
     Limits {
         max,
         keep: u64::from(pages(&LEND_KEEP_MB)),
-        ahead: u32::try_from(ahead).unwrap_or(max),
+        ahead: u32::try_from(prealloc).unwrap_or(max),
     }
 }
 

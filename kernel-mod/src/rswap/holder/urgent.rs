@@ -62,39 +62,43 @@ pub(crate) fn asked(from: Peer, get: SwapGet) {
 }
 
 pub(super) fn run(driver: &HolderDriver, mut scratch: Scratch) {
-    let asked = &driver.asked;
+    let gets = &driver.asked;
     while !thread::should_stop() {
-        while let Some((from, get)) = asked.pop() {
+        while let Some((from, get)) = gets.pop() {
             // The owner repeats its request if the reply cannot be sent.
             let _ = answer(driver, from, &get, &mut scratch);
             thread::cond_resched();
         }
-        let ready = || thread::should_stop() || !asked.is_empty();
+        let ready = || thread::should_stop() || !gets.is_empty();
         // An idle wait without a timeout cannot fail.
-        let _ = asked.wake.wait(Mode::Idle, None, ready);
+        let _ = gets.wake.wait(Mode::Idle, None, ready);
     }
 }
 
 fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratch) -> Result {
     let &SwapGet { request, entry, generation, flags } = get;
     let again = flags.contains(BatchFlags::AGAIN);
-    let mut send = |status, seal, content: &[u8]| {
+    let mut send = |status, check, content: &[u8]| {
         let subject = Subject::Swapped { entry, generation, status };
-        net::send_answer(from.slot, &Answer { request, subject, seal, again, content }, scratch)
+        net::send_answer(
+            from.slot,
+            &Answer { request, subject, seal: check, again, content },
+            scratch,
+        )
     };
-    let mut place = driver.state.lock();
+    let mut guard = driver.state.lock();
     // `Gone` makes the owner abandon its copy, so of the peers that are not up, only a dead one
     // gets a reply. The lock order requires dropping the state before consulting the peer table.
-    let known = place.as_mut().filter(|state| state.up[from.slot.index()] == Some(from));
+    let known = guard.as_mut().filter(|state| state.up[from.slot.index()] == Some(from));
     let Some(state) = known else {
-        drop(place);
+        drop(guard);
         return if is_dead(from) { send(Status::Gone, Seal::NONE, &[]) } else { Ok(()) };
     };
     let item = Item { position: 0, status: Status::Ask, entry, seal: Seal::NONE, generation };
     match state.machine.fetch(from, &item) {
-        Ok((frame, seal)) => match state.frames.content(frame, seal) {
+        Ok((frame, check)) => match state.frames.content(frame, check) {
             // The lock keeps the frame from being reused during the send.
-            Some(content) => send(Status::Done, seal, content),
+            Some(content) => send(Status::Done, check, content),
             None => send(Status::Gone, Seal::NONE, &[]),
         },
         Err(status) => send(status, Seal::NONE, &[]),

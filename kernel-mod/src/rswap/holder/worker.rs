@@ -47,17 +47,17 @@ fn turn(driver: &HolderDriver) -> Duration {
 }
 
 fn plan(driver: &HolderDriver) -> Option<Plan> {
-    let mut place = driver.state.lock();
-    let state = place.as_mut()?;
+    let mut guard = driver.state.lock();
+    let state = guard.as_mut()?;
     let limits = sysctls::limits(state.frames.room());
-    let (frames, promised) = (state.machine.frames(), state.machine.promised());
-    let now = Now { available: super::available(), frames, promised };
-    let gate = driver.gate();
-    let mut plan = state.lending.plan(&limits, &now, gate);
+    let (frames, reserved) = (state.machine.frames(), state.machine.promised());
+    let usage = Now { available: super::available(), frames, promised: reserved };
+    let mode = driver.gate();
+    let mut plan = state.lending.plan(&limits, &usage, mode);
     if clock::now_ns() < driver.shrunk_ns.load(Ordering::Relaxed) {
         plan.frames = plan.frames.min(frames);
     }
-    state.set(gate, plan.pressure);
+    state.set(mode, plan.pressure);
     let quota = sysctls::owner_max();
     Slot::all().for_each(|slot| state.machine.set_quota(slot, quota));
     sysctls::publish(state.machine.stats());
@@ -83,53 +83,53 @@ fn fit(driver: &HolderDriver, plan: &Plan) {
 }
 
 /// Adds up to `max` frames, and returns their number. They are allocated before the lock is taken.
-fn take_some(driver: &HolderDriver, most: usize) -> usize {
+fn take_some(driver: &HolderDriver, max: usize) -> usize {
     let mut pages: [Option<Page>; BATCH] = [const { None }; BATCH];
-    for place in pages.iter_mut().take(most) {
-        *place = Page::spare().inspect_err(|_| sysctls::FRAMES_FAILED.add(1)).ok();
-        if place.is_none() {
+    for dest in pages.iter_mut().take(max) {
+        *dest = Page::spare().inspect_err(|_| sysctls::FRAMES_FAILED.add(1)).ok();
+        if dest.is_none() {
             break;
         }
     }
-    let taken = driver.with(|state| {
+    let added = driver.with(|state| {
         let pages = pages.iter_mut().map_while(Option::take);
         pages.map_while(|page| state.add_frame(page).then_some(())).count()
     });
-    taken.unwrap_or(0)
+    added.unwrap_or(0)
 }
 
 /// Returns up to `max` unreserved frames to the kernel, and returns their number.
-fn give_some(driver: &HolderDriver, most: usize) -> usize {
+fn give_some(driver: &HolderDriver, max: usize) -> usize {
     let mut pages: [Option<Page>; BATCH] = [const { None }; BATCH];
-    let given = driver.with(|state| {
-        for place in pages.iter_mut().take(most) {
-            *place = state.take_frame();
+    let freed = driver.with(|state| {
+        for page in pages.iter_mut().take(max) {
+            *page = state.take_frame();
         }
         pages.iter().flatten().count()
     });
     // `pages` is freed here, outside the lock.
-    given.unwrap_or(0)
+    freed.unwrap_or(0)
 }
 
 /// Whether a new OFFER is worthwhile: it is the first, the amount has changed to or from zero, or
 /// it has changed by more than a quarter and at least 64 frames.
-fn is_news(told: Option<u32>, spare: u32) -> bool {
-    told.is_none_or(|told| {
-        let change = told.abs_diff(spare);
-        change > told / 4 && change >= 64 || (told == 0) != (spare == 0)
+fn is_news(offered: Option<u32>, spare: u32) -> bool {
+    offered.is_none_or(|offered| {
+        let change = offered.abs_diff(spare);
+        change > offered / 4 && change >= 64 || (offered == 0) != (spare == 0)
     })
 }
 
 /// Sends an OFFER to each owner whose available amount has changed significantly.
 fn offer(driver: &HolderDriver) {
     for slot in Slot::all() {
-        let news = driver.with(|state| {
+        let update = driver.with(|state| {
             let owner = state.up[slot.index()]?;
             let (_, limit) = state.machine.of(slot);
             let spare = state.machine.spare().min(sysctls::owner_max().saturating_sub(limit));
             is_news(state.told[slot.index()], spare).then_some((owner, spare))
         });
-        if let Some((owner, spare)) = news.flatten() {
+        if let Some((owner, spare)) = update.flatten() {
             send_offer(driver, owner, spare);
         }
     }

@@ -113,10 +113,10 @@ impl Need {
     /// Takes the pending requests and computes the demand. `forced` is the number of pages that
     /// root requested. Returns `None` if there is no request and the last reading is recent.
     pub(super) fn look(&mut self, forced: u64) -> Option<Demand> {
-        let asked = ASKED.swap(0, Ordering::AcqRel);
-        let wanted = WANTED.swap(0, Ordering::AcqRel).max(asked);
-        let of = WANTED_OF.take();
-        if now().since(self.looked) < LOOK && wanted == 0 && forced == 0 {
+        let oom_pages = ASKED.swap(0, Ordering::AcqRel);
+        let requested = WANTED.swap(0, Ordering::AcqRel).max(oom_pages);
+        let nodes = WANTED_OF.take();
+        if now().since(self.looked) < LOOK && requested == 0 && forced == 0 {
             return None;
         }
         let memory = Memory::now();
@@ -128,37 +128,38 @@ impl Need {
             self.looked = now();
             self.reckon(&memory, total);
         }
-        let went = stats::EVICTED.get();
-        let returned = came_back();
+        let evicted = stats::EVICTED.get();
+        let refaulted = came_back();
         let reading = Reading {
             stall: stall::share(),
             free,
-            asked: wanted,
-            went: went - self.went,
-            returned: returned - self.returned,
+            asked: requested,
+            went: evicted - self.went,
+            returned: refaulted - self.returned,
         };
-        (self.went, self.returned) = (went, returned);
+        (self.went, self.returned) = (evicted, refaulted);
         let pages = self.pressure.poll(now(), &reading);
-        let is_near = free < total / 6 || self.pressure.state() != State::Calm;
-        let sample = is_near && self.is_round_due(Cause::Early);
+        let is_low = free < total / 6 || self.pressure.state() != State::Calm;
+        let sample = is_low && self.is_round_due(Cause::Early);
         let is_short = free < KEPT.load(Ordering::Relaxed);
         // A requester posts its nodes before its count, so an earlier poll may have taken the
         // nodes.
-        let is_for_all = is_short || wanted == 0 || forced != 0 || of == Nodes::NONE;
-        let of = if is_for_all { Nodes::ALL } else { of };
-        Some(Demand { pages: u64::from(pages), at_once: asked.max(forced), of, sample })
+        let is_for_all = is_short || requested == 0 || forced != 0 || nodes == Nodes::NONE;
+        let nodes = if is_for_all { Nodes::ALL } else { nodes };
+        Some(Demand { pages: u64::from(pages), at_once: oom_pages.max(forced), of: nodes, sample })
     }
 
     /// Adapts the watermarks to the refaults since the last update.
     fn reckon(&mut self, memory: &Memory, total: u64) {
-        let came_back = came_back();
-        let back = Pages {
+        let anon_refaults = came_back();
+        let refaulted = Pages {
             files: memory.files_back.saturating_sub(self.files_back),
-            ours: came_back - self.reckoned,
+            ours: anon_refaults - self.reckoned,
         };
-        (self.files_back, self.reckoned) = (memory.files_back, came_back);
-        let here = Pages { files: memory.files, ours: reclaim::here() };
-        let marks = self.reserve.turn(total, memory.available / PAGE_LEN as u64, here, back);
+        (self.files_back, self.reckoned) = (memory.files_back, anon_refaults);
+        let resident = Pages { files: memory.files, ours: reclaim::here() };
+        let marks =
+            self.reserve.turn(total, memory.available / PAGE_LEN as u64, resident, refaulted);
         KEPT.store(marks.low, Ordering::Relaxed);
         self.pressure.set_free(marks.low, marks.high);
     }
@@ -219,8 +220,8 @@ pub(super) fn out_of_memory() -> u64 {
 }
 
 /// Requests the eviction of pages from the given NUMA nodes. The caller wakes the evictor.
-pub(super) fn want(of: Nodes, pages: u64) {
-    WANTED_OF.add(of);
+pub(super) fn want(nodes: Nodes, pages: u64) {
+    WANTED_OF.add(nodes);
     WANTED.fetch_max(pages, Ordering::AcqRel);
 }
 

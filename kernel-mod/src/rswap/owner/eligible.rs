@@ -34,9 +34,9 @@ impl Watch {
         if scope == Scope::None {
             return Ok(());
         }
-        let own = crate::base::daemon::pid();
+        let daemon = crate::base::daemon::pid();
         let Self { processes, jobs } = self;
-        crate::proc::put_job_spaces(jobs);
+        crate::job::put_job_spaces(jobs);
         let mut offer = |process: Process| {
             let job = if jobs.contains(&process.ns) { process.ns } else { 0 };
             let is_wanted = match scope {
@@ -44,7 +44,7 @@ impl Watch {
                 Scope::Jobs => job != 0,
                 Scope::All => true,
             };
-            if is_wanted && Some(process.pid) != own {
+            if is_wanted && Some(process.pid) != daemon {
                 take(process, job);
             }
         };

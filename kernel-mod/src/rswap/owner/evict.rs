@@ -105,13 +105,13 @@ pub(super) fn run(base: &'static Base) {
             (Some(evictor), Some(driver)) => evictor.turn(driver, wanted),
             _ => demand::forget(),
         }
-        let is_over = || {
-            let is_over = driver().is_some_and(|driver| driver.has_over());
-            should_stop() || is_over || demand::is_asked() || POKED.swap(false, Ordering::AcqRel)
+        let is_ready = || {
+            let is_ready = driver().is_some_and(|driver| driver.has_over());
+            should_stop() || is_ready || demand::is_asked() || POKED.swap(false, Ordering::AcqRel)
         };
         // An idle wait cannot be interrupted, and a timeout starts the next pass too.
-        let rest = evictor.as_ref().map_or(TICK, |evictor| evictor.rest());
-        let _ = base.evict.wait(Mode::Idle, Some(rest), is_over);
+        let interval = evictor.as_ref().map_or(TICK, |evictor| evictor.rest());
+        let _ = base.evict.wait(Mode::Idle, Some(interval), is_ready);
     }
     if let (Some(evictor), Some(driver)) = (&mut evictor, driver()) {
         evictor.end(driver);
@@ -121,19 +121,28 @@ pub(super) fn run(base: &'static Base) {
 fn is_anybody_watched() -> bool {
     match sysctls::scope() {
         Scope::None => false,
-        Scope::Jobs => crate::proc::has_jobs(),
+        Scope::Jobs => crate::job::has_jobs(),
         Scope::All => true,
     }
 }
 
 #[inline(never)]
 fn begin(base: &'static Base) -> Option<Box<Evictor>> {
-    let made = init::make(base).and_then(|_| Ok((Sampler::new()?, Packer::new()?)));
-    match made {
-        Ok((sampler, packer)) => {
-            let need = Need::new();
-            let (left, rounds, is_forced, drained) = (0, 0, false, Instant::ZERO);
-            boxed(Evictor { sampler, packer, need, left, rounds, is_forced, drained }).ok()
+    let created = init::make(base).and_then(|_| Ok((Sampler::new()?, Packer::new()?)));
+    match created {
+        Ok((sampler, compressor)) => {
+            let monitor = Need::new();
+            let (remaining, rounds, is_forced, last_drain) = (0, 0, false, Instant::ZERO);
+            boxed(Evictor {
+                sampler,
+                packer: compressor,
+                need: monitor,
+                left: remaining,
+                rounds,
+                is_forced,
+                drained: last_drain,
+            })
+            .ok()
         }
         Err(errno) => {
             log::warn!("cannot start remote swap: {errno}");
@@ -150,13 +159,17 @@ impl OwnerDriver {
         state.batches.iter().any(|batch| matches!(batch, Batch::Out { over: true, .. }))
     }
 
-    fn next_over(&self, calls_off: bool) -> Option<(OpId, usize)> {
+    fn next_over(&self, include_unfinished: bool) -> Option<(OpId, usize)> {
         let state = self.state.lock();
         let found = state.batches.iter().enumerate().find_map(|(at, batch)| match batch {
-            Batch::Out { store, over } if *over || calls_off => Some((at, *store)),
+            Batch::Out { store: buffer, over: is_finished }
+                if *is_finished || include_unfinished =>
+            {
+                Some((at, *buffer))
+            }
             _ => None,
         });
-        found.and_then(|(at, store)| Some((OpId(u16::try_from(at).ok()?), store)))
+        found.and_then(|(at, buffer)| Some((OpId(u16::try_from(at).ok()?), buffer)))
     }
 }
 
@@ -209,8 +222,8 @@ impl Evictor {
             driver.make_due();
         }
         loop {
-            while let Some((op, store)) = driver.next_over(false) {
-                self.finish(driver, op, store);
+            while let Some((op, buffer)) = driver.next_over(false) {
+                self.finish(driver, op, buffer);
             }
             if self.left == 0 || should_stop() || !self.launch(driver) {
                 break;
@@ -236,36 +249,36 @@ impl Evictor {
     /// Starts one batch. Returns false if buffers, reservations or cold pages have run out.
     #[inline(never)]
     fn launch(&mut self, driver: &'static OwnerDriver) -> bool {
-        let free = driver.stores.iter().enumerate().find_map(|(at, store)| {
-            let store = store.try_lock()?;
-            store.op.is_none().then_some((at, store))
+        let free = driver.stores.iter().enumerate().find_map(|(at, buffer)| {
+            let buffer = buffer.try_lock()?;
+            buffer.op.is_none().then_some((at, buffer))
         });
-        let Some((at, mut store)) = free else { return false };
+        let Some((at, mut buffer)) = free else { return false };
         // Do not spend time copying pages for which no frames are reserved.
-        let room = driver.state.lock().owner.unused() / u32::from(sysctls::copies());
-        if room == 0 || !self.fill(driver, &mut store, self.left.min(u64::from(room))) {
+        let reserved = driver.state.lock().owner.unused() / u32::from(sysctls::copies());
+        if reserved == 0 || !self.fill(driver, &mut buffer, self.left.min(u64::from(reserved))) {
             return false;
         }
         let mut pages = [Page { tag: 0, seal: Seal::NONE }; PAGES];
-        let count = store.pages.len();
-        let (pid, job) = store.whose.as_ref().map_or((0, 0), |whose| (whose.pid, whose.job));
+        let count = buffer.pages.len();
+        let (pid, job) = buffer.whose.as_ref().map_or((0, 0), |victim| (victim.pid, victim.job));
         for (position, page) in pages.iter_mut().take(count).enumerate() {
-            store.pack(position, sysctls::packs().then_some(&mut self.packer));
-            page.seal = Seal::of(store.content(position));
+            buffer.pack(position, sysctls::packs().then_some(&mut self.packer));
+            page.seal = Seal::of(buffer.content(position));
         }
         stats::COPIED.add(count as u64);
         stats::PACKED_BYTES.add(pages[..count].iter().map(|page| u64::from(page.seal.len)).sum());
-        let begun = driver.begin_out(&mut pages[..count], at, (pid, job));
+        let started = driver.begin_out(&mut pages[..count], at, (pid, job));
         self.left = self.left.saturating_sub(count as u64);
-        match begun {
+        match started {
             Some(op) => {
-                store.op = Some(op);
-                drop(store);
+                buffer.op = Some(op);
+                drop(buffer);
                 driver.send_all_of(op, Full::Wait);
                 true
             }
             None => {
-                self.kept(&mut store, Some(0));
+                self.kept(&mut buffer, Some(0));
                 false
             }
         }
@@ -274,18 +287,18 @@ impl Evictor {
     /// Copies up to `max` of the coldest pages into the buffer, sampling again if the candidates
     /// run out and a round is allowed. Returns false if it found none.
     #[inline(never)]
-    fn fill(&mut self, driver: &OwnerDriver, store: &mut Store, most: u64) -> bool {
+    fn fill(&mut self, driver: &OwnerDriver, buffer: &mut Store, max: u64) -> bool {
         let mut is_fresh = false;
         loop {
-            store.pages.clear();
+            buffer.pages.clear();
             let limit = sysctls::job_max_pages();
-            let room = |job| driver.state.lock().shares.room(job, limit);
-            let Some(whose) = self.sampler.choose(&mut store.pages, most, room) else {
+            let quota = |job| driver.state.lock().shares.room(job, limit);
+            let Some(victim) = self.sampler.choose(&mut buffer.pages, max, quota) else {
                 let is_busy = self.sampler.is_any_busy();
                 let is_due = |cause| self.need.is_round_due(cause);
                 match self.rounds.checked_sub(1) {
                     // Busy address spaces are retried soon, so do not use up the rounds meanwhile.
-                    Some(left) if !is_busy || is_due(Cause::AtOnce) => self.rounds = left,
+                    Some(remaining) if !is_busy || is_due(Cause::AtOnce) => self.rounds = remaining,
                     None if !is_fresh && !self.is_forced && is_due(Cause::Empty) => (),
                     _ => {
                         if is_fresh && !is_busy {
@@ -298,18 +311,18 @@ impl Evictor {
                 is_fresh = true;
                 continue;
             };
-            let copied = match whose.mm.get() {
-                Some(mm) => store.pages.copy_out(&mm),
+            let copied = match victim.mm.get() {
+                Some(mm) => buffer.pages.copy_out(&mm),
                 None => Err(Errno::ESRCH),
             };
             if copied == Err(Errno::EAGAIN) {
-                self.sampler.found_busy(&whose);
+                self.sampler.found_busy(&victim);
             } else {
-                self.sampler.chosen(&store.pages, copied.is_ok());
+                self.sampler.chosen(&buffer.pages, copied.is_ok());
             }
-            if copied.is_ok() && !store.pages.is_empty() {
+            if copied.is_ok() && !buffer.pages.is_empty() {
                 self.need.found(true);
-                store.whose = Some(whose);
+                buffer.whose = Some(victim);
                 return true;
             }
             if should_stop() {
@@ -321,44 +334,46 @@ impl Evictor {
     /// Unmaps the stored pages of a finished batch, commits it and frees its buffer.
     #[inline(never)]
     fn finish(&mut self, driver: &OwnerDriver, op: OpId, at: usize) {
-        let mut store = driver.stores[at].lock();
+        let mut buffer = driver.stores[at].lock();
         let state = driver.state.lock();
         let stored = state.owner.stored(op);
-        for position in 0..store.pages.len() {
+        for position in 0..buffer.pages.len() {
             let entry = state.owner.entry_at(op, position as u8);
             let is_stored = stored & bit(position as u8) != 0;
             let tag = entry.filter(|_| is_stored).map_or(0, |entry| state.owner.word(entry));
-            store.pages.set_tag(position, tag);
+            buffer.pages.set_tag(position, tag);
         }
         drop(state);
-        let mm = store.whose.as_ref().and_then(|whose| whose.mm.get());
+        let mm = buffer.whose.as_ref().and_then(|victim| victim.mm.get());
         let result = match &mm {
             Some(mm) if stored != 0 => {
                 let drain = self.may_drain();
-                store.pages.take_away(mm, drain, |gone| driver.commit(op, gone.mask, gone.frames))
+                buffer
+                    .pages
+                    .take_away(mm, drain, |evicted| driver.commit(op, evicted.mask, evicted.frames))
             }
             _ => Err(Errno::ESRCH),
         };
-        let gone = result.unwrap_or_else(|_| {
+        let evicted = result.unwrap_or_else(|_| {
             driver.commit(op, 0, &[0; PAGES]);
             0
         });
         let is_busy = result == Err(Errno::EAGAIN);
-        if let Some(whose) = store.whose.as_ref().filter(|_| is_busy) {
-            self.sampler.found_busy(whose);
+        if let Some(victim) = buffer.whose.as_ref().filter(|_| is_busy) {
+            self.sampler.found_busy(victim);
             self.left += u64::from(stored.count_ones());
         }
-        stats::EVICTED.add(u64::from(gone.count_ones()));
-        for position in (0..store.pages.len()).filter(|at| gone >> at & 1 != 0) {
-            numa::GONE.add(store.pages.node(position), 1);
+        stats::EVICTED.add(u64::from(evicted.count_ones()));
+        for position in (0..buffer.pages.len()).filter(|at| evicted >> at & 1 != 0) {
+            numa::GONE.add(buffer.pages.node(position), 1);
         }
-        if gone != 0 {
+        if evicted != 0 {
             demand::made_free();
         }
-        stats::STAYED.add(u64::from((stored & !gone).count_ones()));
-        let is_all = gone.count_ones() as usize == store.pages.len();
-        self.kept(&mut store, (!is_busy).then_some(gone));
-        drop(store);
+        stats::STAYED.add(u64::from((stored & !evicted).count_ones()));
+        let is_all = evicted.count_ones() as usize == buffer.pages.len();
+        self.kept(&mut buffer, (!is_busy).then_some(evicted));
+        drop(buffer);
         drop(mm);
         if !is_all {
             // Have the worker release the copies of the pages that stayed.
@@ -377,32 +392,32 @@ impl Evictor {
 
     /// Frees a buffer, and reports the mask of evicted pages to the sampler. `None` means that the
     /// address space was busy, so the pages keep their ages.
-    fn kept(&mut self, store: &mut Store, gone: Option<u32>) {
-        if let Some(whose) = store.whose.take() {
-            self.sampler.went(&whose, &store.pages, gone);
+    fn kept(&mut self, buffer: &mut Store, evicted: Option<u32>) {
+        if let Some(victim) = buffer.whose.take() {
+            self.sampler.went(&victim, &buffer.pages, evicted);
         }
-        store.op = None;
-        store.pages.clear();
+        buffer.op = None;
+        buffer.pages.clear();
     }
 }
 
 impl OwnerDriver {
-    /// Registers an eviction from buffer `buffer`, charges its job and pins the module. `process`
+    /// Registers an eviction from `buffer`, charges its job and pins the module. `process`
     /// is the PID and the job.
     #[inline(never)]
-    fn begin_out(&self, pages: &mut [Page], store: usize, whose: (u32, u64)) -> Option<OpId> {
+    fn begin_out(&self, pages: &mut [Page], buffer: usize, process: (u32, u64)) -> Option<OpId> {
         let hold = Hold::new()?;
         let mut state = self.state.lock();
-        let State { owner, batches, hold: kept, shares, .. } = &mut *state;
+        let State { owner, batches, hold: module_ref, shares: job_usage, .. } = &mut *state;
         let copies = sysctls::copies();
-        let (pid, job) = whose;
-        let place = shares.leave(job, pages.len() as u32);
-        pages.iter_mut().for_each(|page| page.tag = tag_of(pid, place));
+        let (pid, job) = process;
+        let counter = job_usage.leave(job, pages.len() as u32);
+        pages.iter_mut().for_each(|page| page.tag = tag_of(pid, counter));
         let result = owner.evict(now(), pages, copies);
         let op = match result {
             Ok(op) => op,
             Err(why) => {
-                shares.end(place, pages.len() as u32);
+                job_usage.end(counter, pages.len() as u32);
                 drop(state);
                 stats::REFUSED.add(1);
                 log::debug!("cannot evict {} pages: {why:?}", pages.len());
@@ -410,9 +425,9 @@ impl OwnerDriver {
             }
         };
         if let Some(batch) = batches.get_mut(usize::from(op.0)) {
-            *batch = Batch::Out { store, over: false };
+            *batch = Batch::Out { store: buffer, over: false };
         }
-        let spare = if kept.is_some() { Some(hold) } else { kept.replace(hold) };
+        let spare = if module_ref.is_some() { Some(hold) } else { module_ref.replace(hold) };
         drop(state);
         drop(spare);
         Some(op)
@@ -421,20 +436,20 @@ impl OwnerDriver {
     /// Marks the pages in the mask `evicted` as swapped out, and removes the batch. This must
     /// happen before a task can reach their device pages, whose PFNs are in `frames`.
     #[inline(never)]
-    fn commit(&self, op: OpId, gone: u32, frames: &[u64; PAGES]) {
+    fn commit(&self, op: OpId, evicted: u32, frames: &[u64; PAGES]) {
         let mut state = self.state.lock();
-        let State { owner, shares, .. } = &mut *state;
-        for position in (0..PAGES as u8).filter(|at| gone & bit(*at) == 0) {
+        let State { owner, shares: job_usage, .. } = &mut *state;
+        for position in (0..PAGES as u8).filter(|at| evicted & bit(*at) == 0) {
             let tag = owner.entry_at(op, position).and_then(|entry| owner.tag(entry));
-            shares.end(tag.map_or(0, share_of), 1);
+            job_usage.end(tag.map_or(0, share_of), 1);
         }
-        for (position, frame) in frames.iter().enumerate().filter(|at| gone & 1 << at.0 != 0) {
+        for (position, frame) in frames.iter().enumerate().filter(|at| evicted & 1 << at.0 != 0) {
             if let Some(entry) = state.owner.entry_at(op, position as u8) {
                 state.owner.set_frame(entry, *frame);
             }
         }
-        self.far.fetch_add(u64::from(gone.count_ones()), Ordering::AcqRel);
-        state.owner.commit(op, gone);
+        self.far.fetch_add(u64::from(evicted.count_ones()), Ordering::AcqRel);
+        state.owner.commit(op, evicted);
         if let Some(batch) = state.batches.get_mut(usize::from(op.0)) {
             *batch = Batch::None;
         }

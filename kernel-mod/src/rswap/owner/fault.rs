@@ -95,11 +95,11 @@ pub(crate) fn page_fault(fault: PageFault<'_>, entry: u32) -> Result {
     let driver = driver().ok_or(Errno::EIO)?;
     let entry = EntryId(entry);
     match driver.find(entry) {
-        Found::Here(here) => driver.put_in(fault, here),
-        Found::Coming(place) => {
+        Found::Here(arrived) => driver.put_in(fault, arrived),
+        Found::Coming(page_ref) => {
             stats::JOINED.add(1);
-            let left = driver.fetch_ahead(&fault, false);
-            driver.wait_for(fault, place, left)
+            let deferred = driver.fetch_ahead(&fault, false);
+            driver.wait_for(fault, page_ref, deferred)
         }
         Found::Nowhere => driver.ask(fault, entry),
         Found::Failed(failed) => {
@@ -140,8 +140,8 @@ fn span_until(end: Instant) -> core::time::Duration {
 impl Fetch {
     /// Takes out a page that has arrived. The caller must follow up with [`Self::put_back`].
     pub(super) fn take(&mut self, position: u8) -> Option<Page> {
-        let is_here = self.came >> position & 1 != 0;
-        let page = self.pages.get_mut(usize::from(position)).filter(|_| is_here)?.take()?;
+        let has_arrived = self.came >> position & 1 != 0;
+        let page = self.pages.get_mut(usize::from(position)).filter(|_| has_arrived)?.take()?;
         self.came &= !(1 << position);
         Some(page)
     }
@@ -149,8 +149,8 @@ impl Fetch {
     /// Returns a page that could not be mapped, or records with `None` that it was consumed.
     pub(super) fn give_back(&mut self, position: u8, page: Option<Page>) {
         self.came |= 1 << position;
-        if let Some(place) = self.pages.get_mut(usize::from(position)) {
-            *place = page;
+        if let Some(dest) = self.pages.get_mut(usize::from(position)) {
+            *dest = page;
         }
     }
 }
@@ -163,17 +163,25 @@ impl State {
         &mut self,
         op: OpId,
         pages: &mut [Option<Page>; PAGES],
-        lead: bool,
-        ahead: Option<Ahead>,
+        is_demand: bool,
+        fault_state: Option<Ahead>,
     ) -> u64 {
         self.serial += 1;
         let serial = self.serial;
         let pages = core::mem::replace(pages, [const { None }; PAGES]);
         if let Some(batch) = self.batches.get_mut(usize::from(op.0)) {
-            let gather = Gather::new();
-            let (came, packed_len, over) = (0, 0, false);
-            *batch =
-                Batch::In(Fetch { serial, pages, came, gather, packed_len, over, lead, ahead });
+            let reassembly = Gather::new();
+            let (arrived, compressed_len, is_finished) = (0, 0, false);
+            *batch = Batch::In(Fetch {
+                serial,
+                pages,
+                came: arrived,
+                gather: reassembly,
+                packed_len: compressed_len,
+                over: is_finished,
+                lead: is_demand,
+                ahead: fault_state,
+            });
         }
         serial
     }
@@ -201,17 +209,22 @@ impl OwnerDriver {
                 return Found::Failed(Failed::TooLong);
             }
         }
-        let Some(place) = state.place_of(entry) else { return Found::Nowhere };
-        let settled = state.settled(place.op, place.serial, place.position);
-        let Some(fetch) = state.fetch(place.op, place.serial) else { return Found::Nowhere };
-        match settled {
+        let Some(page_ref) = state.place_of(entry) else { return Found::Nowhere };
+        let outcome = state.settled(page_ref.op, page_ref.serial, page_ref.position);
+        let Some(fetch) = state.fetch(page_ref.op, page_ref.serial) else { return Found::Nowhere };
+        match outcome {
             Some(true) => {
-                if let Some(page) = fetch.take(place.position) {
-                    let is_first = place.position == 0;
-                    let packed_len =
+                if let Some(page) = fetch.take(page_ref.position) {
+                    let is_first = page_ref.position == 0;
+                    let compressed_len =
                         if is_first { core::mem::take(&mut fetch.packed_len) } else { 0 };
-                    let is_ahead = !fetch.lead;
-                    return Found::Here(Here { place, page, packed_len, is_ahead });
+                    let is_prefetched = !fetch.lead;
+                    return Found::Here(Here {
+                        place: page_ref,
+                        page,
+                        packed_len: compressed_len,
+                        is_ahead: is_prefetched,
+                    });
                 }
             }
             Some(false) if fetch.lead => return Found::Failed(Failed::TooLong),
@@ -219,15 +232,15 @@ impl OwnerDriver {
             None if fetch.ahead.as_mut().is_some_and(Ahead::is_late) => {
                 return Found::Failed(Failed::TooLong)
             }
-            None => return Found::Coming(place),
+            None => return Found::Coming(page_ref),
         }
         // The batch cannot supply the page: it failed, or another task has consumed the page, as
         // can happen after a fork. Remove the batch, so that the page can be requested again.
-        let ended = self.end_fetch(&mut state, place.op);
+        let ended = self.end_fetch(&mut state, page_ref.op);
         drop(state);
         drop(ended);
         // Tasks that wait for the batch's other pages must request them again too.
-        if let Some(queue) = self.waits.get(usize::from(place.op.0)) {
+        if let Some(queue) = self.waits.get(usize::from(page_ref.op.0)) {
             queue.wake_all();
         }
         self.room.wake_all();
@@ -243,20 +256,20 @@ impl OwnerDriver {
             Err(result) => return result,
         };
         match self.begin_fault(entry, page) {
-            Ok(place) => {
+            Ok(page_ref) => {
                 // Prefetch before waiting, so that the round trips overlap.
-                let left = self.fetch_ahead(&fault, true);
-                self.wait_for(fault, place, left)
+                let deferred = self.fetch_ahead(&fault, true);
+                self.wait_for(fault, page_ref, deferred)
             }
             Err(FetchRefused::NoBatch) => {
                 stats::NO_BATCH.add(1);
                 if !fault.may_wait() {
                     return Err(Errno::EAGAIN);
                 }
-                let _apart = fault.let_go();
-                let span = span_until(now().after(sysctls::fetch_policy().give_up));
-                let is_room = || self.state.lock().owner.has_room();
-                let waited = self.room.wait_in_turn(&self.room_turn, span, is_room);
+                let _unlocked = fault.let_go();
+                let timeout = span_until(now().after(sysctls::fetch_policy().give_up));
+                let has_free_batch = || self.state.lock().owner.has_room();
+                let waited = self.room.wait_in_turn(&self.room_turn, timeout, has_free_batch);
                 waited.map(drop).map_err(|_| Errno::EINTR)
             }
             // The entry has changed since the lookup. The next attempt sees its new state.
@@ -282,19 +295,24 @@ impl OwnerDriver {
     /// Drops the locks of the fault, and waits until the page has arrived, has failed or has timed
     /// out. The next attempt finds out which.
     #[inline(never)]
-    fn wait_for(&self, fault: PageFault<'_>, place: Place, mut left: Option<Left>) -> Result {
+    fn wait_for(
+        &self,
+        fault: PageFault<'_>,
+        page_ref: Place,
+        mut deferred: Option<Left>,
+    ) -> Result {
         if !fault.may_wait() {
             return Err(Errno::EAGAIN);
         }
-        let _apart = fault.let_go();
-        if let Some(left) = &mut left {
-            self.fetch_left(left);
+        let _unlocked = fault.let_go();
+        if let Some(deferred) = &mut deferred {
+            self.fetch_left(deferred);
         }
-        let Some(queue) = self.waits.get(usize::from(place.op.0)) else { return Ok(()) };
-        let Place { op, serial, position } = place;
+        let Some(queue) = self.waits.get(usize::from(page_ref.op.0)) else { return Ok(()) };
+        let Place { op, serial, position } = page_ref;
         let is_done = || self.state.lock().settled(op, serial, position).is_some();
-        while let Some(span) = self.next_look(place) {
-            let waited = queue.wait(Mode::Killable, Some(span), is_done);
+        while let Some(timeout) = self.next_look(page_ref) {
+            let waited = queue.wait(Mode::Killable, Some(timeout), is_done);
             if waited.map_err(|_| Errno::EINTR)? == Waited::Ready {
                 break;
             }
@@ -306,55 +324,58 @@ impl OwnerDriver {
 
     /// The time until the next retransmission or the deadline. Returns `None` if the deadline has
     /// passed or the batch has been removed.
-    fn next_look(&self, place: Place) -> Option<core::time::Duration> {
+    fn next_look(&self, page_ref: Place) -> Option<core::time::Duration> {
         let mut state = self.state.lock();
-        let next = state.owner.poll_timeout_of(now(), place.op);
+        let next = state.owner.poll_timeout_of(now(), page_ref.op);
         let give_up = now().after(sysctls::fetch_policy().give_up);
-        let fetch = state.fetch(place.op, place.serial)?;
+        let fetch = state.fetch(page_ref.op, page_ref.serial)?;
         let end = fetch.ahead.as_mut().map_or(Some(give_up), Ahead::wait)?;
         Some(span_until(next.map_or(end, |next| next.min(end))))
     }
 
     /// Maps the faulting page and its prefetched neighbours.
     #[inline(never)]
-    fn put_in(&self, fault: PageFault<'_>, here: Here) -> Result {
-        let Here { place, mut page, packed_len, is_ahead } = here;
+    fn put_in(&self, fault: PageFault<'_>, arrived: Here) -> Result {
+        let Here { place: page_ref, mut page, packed_len: compressed_len, is_ahead: is_prefetched } =
+            arrived;
         let began = now();
-        if packed_len != 0 && !self.unpack(&mut page, packed_len) {
+        if compressed_len != 0 && !self.unpack(&mut page, compressed_len) {
             // The checksum matched, so local memory is corrupt. A later access fetches again.
             drop(page);
-            self.settle(place, core::iter::once((place.position, None)));
+            self.settle(page_ref, core::iter::once((page_ref.position, None)));
             tell_lost(&fault, &Failed::TooLong);
             return Err(Errno::EIO);
         }
         // Request the next window first, so that it is in flight while these pages are mapped.
-        let mut left = if is_ahead { self.fetch_ahead(&fault, false) } else { None };
+        let mut deferred = if is_prefetched { self.fetch_ahead(&fault, false) } else { None };
         match fault.put(page) {
             Put::Done => {
                 stats::FETCHED_FAULT.add(1);
-                self.note_wait(place, began);
-                self.fault_around(&fault, place);
+                self.note_wait(page_ref, began);
+                self.fault_around(&fault, page_ref);
             }
             // The mapping has changed, but a forked process may still need the page.
-            Put::Gone(page) => self.settle(place, core::iter::once((place.position, Some(page)))),
+            Put::Gone(page) => {
+                self.settle(page_ref, core::iter::once((page_ref.position, Some(page))))
+            }
             Put::Held(page) => {
-                self.settle(place, core::iter::once((place.position, Some(page))));
-                if self.is_refused_often(place) {
+                self.settle(page_ref, core::iter::once((page_ref.position, Some(page))));
+                if self.is_refused_often(page_ref) {
                     give_way();
                 }
             }
         }
-        if let Some(left) = left.as_mut().filter(|_| fault.may_wait()) {
-            let _apart = fault.let_go();
-            self.fetch_left(left);
+        if let Some(deferred) = deferred.as_mut().filter(|_| fault.may_wait()) {
+            let _unlocked = fault.let_go();
+            self.fetch_left(deferred);
         }
         Ok(())
     }
 
     /// Records the latency of a completed fault, and charges it to the task.
-    fn note_wait(&self, place: Place, began: Instant) {
+    fn note_wait(&self, page_ref: Place, began: Instant) {
         let mut state = self.state.lock();
-        let fetch = state.fetch(place.op, place.serial);
+        let fetch = state.fetch(page_ref.op, page_ref.serial);
         let waited = fetch.and_then(|fetch| fetch.ahead.as_mut()?.end_wait());
         let took = now().since(waited.unwrap_or(began));
         state.latency.record(took.as_ns());
@@ -363,25 +384,25 @@ impl OwnerDriver {
 
     /// Whether the device page has repeatedly been busy. Other tasks that faulted on it hold
     /// references, and need CPU time to drop them.
-    fn is_refused_often(&self, place: Place) -> bool {
+    fn is_refused_often(&self, page_ref: Place) -> bool {
         let mut state = self.state.lock();
-        let fetch = state.fetch(place.op, place.serial);
+        let fetch = state.fetch(page_ref.op, page_ref.serial);
         fetch.and_then(|fetch| fetch.ahead.as_mut()).is_some_and(Ahead::is_refused_often)
     }
 
     /// Accounts for pages that were taken out of a batch: `None` if a position was consumed, or
     /// else the page to put back. Removes the batch if it is finished and empty.
     #[inline(never)]
-    pub(super) fn settle(&self, of: Place, pages: impl Iterator<Item = (u8, Option<Page>)>) {
+    pub(super) fn settle(&self, page_ref: Place, pages: impl Iterator<Item = (u8, Option<Page>)>) {
         let mut state = self.state.lock();
-        let (done, _) = state.owner.fetched(of.op);
-        let Some(fetch) = state.fetch(of.op, of.serial) else { return };
+        let (done, _) = state.owner.fetched(page_ref.op);
+        let Some(fetch) = state.fetch(page_ref.op, page_ref.serial) else { return };
         pages.for_each(|(position, page)| fetch.give_back(position, page));
-        let is_whole = fetch.over && done & !fetch.came == 0 && !fetch.has_left();
-        let ended = is_whole.then(|| self.end_fetch(&mut state, of.op));
+        let is_complete = fetch.over && done & !fetch.came == 0 && !fetch.has_left();
+        let ended = is_complete.then(|| self.end_fetch(&mut state, page_ref.op));
         drop(state);
         // Another task may have faulted on one of the pages while it was taken out.
-        if let Some(queue) = self.waits.get(usize::from(of.op.0)) {
+        if let Some(queue) = self.waits.get(usize::from(page_ref.op.0)) {
             queue.wake_all();
         }
         if ended.is_some() {
@@ -395,18 +416,18 @@ impl OwnerDriver {
     #[inline(never)]
     fn unpack(&self, page: &mut Page, len: usize) -> bool {
         let free = self.unpacking.iter().find_map(Mutex::try_lock);
-        let Some(mut packed) = free.or_else(|| self.unpacking.first().map(Mutex::lock)) else {
+        let Some(mut scratch) = free.or_else(|| self.unpacking.first().map(Mutex::lock)) else {
             return false;
         };
-        let is_made = match (packed.get_mut(..len), page.bytes().get(..len)) {
-            (Some(place), Some(bytes)) => {
-                place.copy_from_slice(bytes);
-                content::take(place, page.bytes_mut())
+        let is_decoded = match (scratch.get_mut(..len), page.bytes().get(..len)) {
+            (Some(input), Some(bytes)) => {
+                input.copy_from_slice(bytes);
+                content::take(input, page.bytes_mut())
             }
             _ => false,
         };
-        stats::NOT_UNPACKED.add(u64::from(!is_made));
-        is_made
+        stats::NOT_UNPACKED.add(u64::from(!is_decoded));
+        is_decoded
     }
 
     /// Removes a fetch. The caller should unlock before dropping the result, which frees its pages.

@@ -53,10 +53,10 @@ impl Freed {
             if summary.load(Ordering::Acquire) == 0 {
                 continue;
             }
-            let mut named = summary.swap(0, Ordering::AcqRel);
-            while named != 0 {
-                let at = group * 64 + named.trailing_zeros() as usize;
-                named &= named - 1;
+            let mut nonzero = summary.swap(0, Ordering::AcqRel);
+            while nonzero != 0 {
+                let at = group * 64 + nonzero.trailing_zeros() as usize;
+                nonzero &= nonzero - 1;
                 let bits = self.words.get(at).map_or(0, |word| word.swap(0, Ordering::AcqRel));
                 if bits != 0 {
                     each(at as u32 * 64, bits);

@@ -72,7 +72,7 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
     })
     .map_err(|_| Errno::ENOMEM)?;
     let driver = parts(owner, entries)?;
-    let back = BringBack::new()?;
+    let recall = BringBack::new()?;
     // Publish the driver and add the current peers under one lock, so that no change is missed.
     let driver = peers::get()?.with_up(|peers| -> Result<&'static OwnerDriver> {
         let driver = DRIVER.set(driver)?;
@@ -85,7 +85,7 @@ pub(super) fn make(base: &'static Base) -> Result<&'static OwnerDriver> {
         Ok(driver)
     })?;
     for thread in [
-        KThread::spawn(c"holon-swap", move || worker::run(driver, back)),
+        KThread::spawn(c"holon-swap", move || worker::run(driver, recall)),
         KThread::spawn(c"holon-pool", move || worker::grow_pool(driver)),
     ] {
         base.threads.lock().push(thread?);
@@ -113,8 +113,9 @@ fn list<T>(count: usize, make: impl Fn() -> Result<T>) -> Result<Vec<T>> {
 #[inline(never)]
 fn state(owner: Owner) -> Result<SpinLock<State>> {
     let batches = list(usize::from(OPS), || Ok(Batch::None))?;
-    let shares = Shares::new().map_err(|_| Errno::ENOMEM)?;
-    let state = State { owner, batches, serial: 0, hold: None, latency: histogram()?, shares };
+    let job_usage = Shares::new().map_err(|_| Errno::ENOMEM)?;
+    let state =
+        State { owner, batches, serial: 0, hold: None, latency: histogram()?, shares: job_usage };
     SpinLock::new(lock_class!(c"holon-swap-owner"), state)
 }
 
@@ -125,7 +126,7 @@ fn parts(owner: Owner, entries: u32) -> Result<OwnerDriver> {
         let repair = Repair { op: None, contents: zeroed_vec(PAGES * PAGE_LEN)? };
         Mutex::new(lock_class!(c"holon-swap-repair"), repair)
     };
-    let unpacking = || Mutex::new(lock_class!(c"holon-swap-unpack"), zeroed_vec(PACKED_MAX)?);
+    let scratch = || Mutex::new(lock_class!(c"holon-swap-unpack"), zeroed_vec(PACKED_MAX)?);
     Ok(OwnerDriver {
         state: state(owner)?,
         waits: list(usize::from(OPS), WaitQueue::new)?,
@@ -133,7 +134,7 @@ fn parts(owner: Owner, entries: u32) -> Result<OwnerDriver> {
         room_turn: Turn::new()?,
         stores: list(STORES, store)?,
         repairs: list(usize::from(REPAIRS), repair)?,
-        unpacking: list(UNPACKING, unpacking)?,
+        unpacking: list(UNPACKING, scratch)?,
         programs: Programs::new()?,
         freed: Freed::new(entries)?,
         far: AtomicU64::new(0),

@@ -84,7 +84,7 @@ impl ByNode {
     }
 
     pub(super) fn sum(&self, nodes: Nodes) -> u64 {
-        let named = self.0.iter().enumerate().filter(|(at, _)| nodes.0 >> at & 1 != 0);
-        named.map(|(_, number)| number.load(Ordering::Acquire)).sum()
+        let selected = self.0.iter().enumerate().filter(|(at, _)| nodes.0 >> at & 1 != 0);
+        selected.map(|(_, number)| number.load(Ordering::Acquire)).sum()
     }
 }

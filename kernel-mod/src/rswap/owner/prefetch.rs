@@ -73,14 +73,14 @@ impl Ahead {
         Self::of(0, Shape::Around, [0; PAGES])
     }
 
-    fn of(space: u64, shape: Shape, addresses: [u64; PAGES]) -> Self {
-        Self { space, shape, addresses, waited: None, over: None, refused: 0 }
+    fn of(mm_id: u64, shape: Shape, addresses: [u64; PAGES]) -> Self {
+        Self { space: mm_id, shape, addresses, waited: None, over: None, refused: 0 }
     }
 
     /// The positions, sorted by address.
     fn order(&self) -> [u8; PAGES] {
         let mut order = [0_u8; PAGES];
-        (0..PAGES as u8).zip(&mut order).for_each(|(at, place)| *place = at);
+        (0..PAGES as u8).zip(&mut order).for_each(|(at, dest)| *dest = at);
         netproto::sort::by_key(&mut order, |at| self.addresses[usize::from(*at)]);
         order
     }
@@ -136,9 +136,9 @@ struct Program {
 }
 
 impl Program {
-    const fn new(space: u64) -> Self {
-        let placed = Placed { shape: Shape::Around, addresses: [0; PAGES], count: 0 };
-        Self { space, prefetch: Prefetch::new(), placed }
+    const fn new(mm_id: u64) -> Self {
+        let mapped = Placed { shape: Shape::Around, addresses: [0; PAGES], count: 0 };
+        Self { space: mm_id, prefetch: Prefetch::new(), placed: mapped }
     }
 }
 
@@ -153,20 +153,22 @@ impl Programs {
         Ok(Self(SpinLock::new(lock_class!(c"holon-swap-ahead"), list)?))
     }
 
-    fn with<R>(&self, space: u64, use_it: impl FnOnce(&mut Program) -> R) -> R {
+    fn with<R>(&self, mm_id: u64, act: impl FnOnce(&mut Program) -> R) -> R {
         let mut list = self.0.lock();
         // The key is a kernel pointer, whose low bits are zero because of alignment.
-        let at = (space >> 6).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58;
-        let program = &mut list[at as usize];
-        if program.space != space {
-            *program = Program::new(space);
+        let at = (mm_id >> 6).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58;
+        let predictor = &mut list[at as usize];
+        if predictor.space != mm_id {
+            *predictor = Program::new(mm_id);
         }
-        use_it(program)
+        act(predictor)
     }
 
     /// Reports that `count` prefetched pages expired unused.
-    pub(super) fn wasted(&self, ahead: &Ahead, count: u32) {
-        self.with(ahead.space, |it| (0..count).for_each(|_| it.prefetch.wasted(ahead.shape)));
+    pub(super) fn wasted(&self, fault_state: &Ahead, count: u32) {
+        self.with(fault_state.space, |it| {
+            (0..count).for_each(|_| it.prefetch.wasted(fault_state.shape))
+        });
     }
 
     /// Records the pages of this fault-around, and reports those of the previous one as hits or
@@ -177,8 +179,8 @@ impl Programs {
             let before = it.placed;
             it.placed.shape = shape;
             it.placed.count = 0;
-            for (place, address) in it.placed.addresses.iter_mut().zip(around.addresses()) {
-                *place = *address;
+            for (dest, address) in it.placed.addresses.iter_mut().zip(around.addresses()) {
+                *dest = *address;
                 it.placed.count += 1;
             }
             let page = |address: u64| address / PAGE_LEN as u64;
@@ -188,11 +190,11 @@ impl Programs {
             it.prefetch.placed(page(low), page(high));
             before
         });
-        let (here, touched) = fault.touched(&before.addresses[..before.count]);
+        let (resident, touched) = fault.touched(&before.addresses[..before.count]);
         self.with(fault.space(), |it| {
             // The faulting page was prefetched too, and is a hit.
             it.prefetch.touched(shape, None);
-            for bit in (0..PAGES).map(|at| 1 << at).filter(|bit| here & bit != 0) {
+            for bit in (0..PAGES).map(|at| 1 << at).filter(|bit| resident & bit != 0) {
                 if touched & bit != 0 {
                     it.prefetch.touched(before.shape, None);
                 } else {
@@ -224,8 +226,8 @@ impl List {
     #[inline(never)]
     fn fill(&mut self, fault: &PageFault<'_>, plan: &mut Plan) {
         let mut count = 0;
-        for (place, page) in self.addresses.iter_mut().zip(plan.take(PAGES)) {
-            *place = page.wrapping_mul(PAGE_LEN as u64);
+        for (dest, page) in self.addresses.iter_mut().zip(plan.take(PAGES)) {
+            *dest = page.wrapping_mul(PAGE_LEN as u64);
             count += 1;
         }
         self.count = 0;
@@ -268,8 +270,8 @@ impl OwnerDriver {
         if !sysctls::prefetches() {
             return None;
         }
-        let (space, page) = (fault.space(), fault.address() / PAGE_LEN as u64);
-        let mut plan = self.programs.with(space, |it| {
+        let (mm_id, page) = (fault.space(), fault.address() / PAGE_LEN as u64);
+        let mut plan = self.programs.with(mm_id, |it| {
             if is_new {
                 it.prefetch.fault(page)
             } else {
@@ -277,41 +279,41 @@ impl OwnerDriver {
             }
         });
         let mut count = usize::from(Plan::count(&plan));
-        let mut left = Left { space, shape: plan.shape(), list: List::EMPTY };
+        let mut deferred = Left { space: mm_id, shape: plan.shape(), list: List::EMPTY };
         while count > 0 {
-            left.list.fill(fault, &mut plan);
+            deferred.list.fill(fault, &mut plan);
             count = count.saturating_sub(PAGES);
-            if !self.begin_ahead(&mut left) {
+            if !self.begin_ahead(&mut deferred) {
                 break;
             }
         }
-        if left.list.count == 0 {
+        if deferred.list.count == 0 {
             None
         } else {
-            Some(left)
+            Some(deferred)
         }
     }
 
     /// Waits briefly for the evictor to free memory, and retries a deferred prefetch once. The
     /// caller must have dropped the locks of its fault.
     #[inline(never)]
-    pub(super) fn fetch_left(&self, left: &mut Left) {
-        reclaim::make_room(left.list.count as u64);
-        self.begin_ahead(left);
+    pub(super) fn fetch_left(&self, deferred: &mut Left) {
+        reclaim::make_room(deferred.list.count as u64);
+        self.begin_ahead(deferred);
     }
 
     /// Starts a batch with as many pages as can be allocated without waiting, and leaves the rest
     /// in the list. Returns whether the caller may start another batch.
-    fn begin_ahead(&self, left: &mut Left) -> bool {
-        let Some(op) = self.begin_batch(left) else { return false };
+    fn begin_ahead(&self, deferred: &mut Left) -> bool {
+        let Some(op) = self.begin_batch(deferred) else { return false };
         self.send_all_of(op, Full::Leave);
-        left.list.count == 0
+        deferred.list.count == 0
     }
 
     /// Creates the batch. This is separate from sending because each needs a large stack frame.
     #[inline(never)]
-    fn begin_batch(&self, left: &mut Left) -> Option<OpId> {
-        let list = &mut left.list;
+    fn begin_batch(&self, deferred: &mut Left) -> Option<OpId> {
+        let list = &mut deferred.list;
         let state = self.state.lock();
         list.retain_free(&state);
         if state.owner.batches() >= AHEAD_BATCHES {
@@ -319,15 +321,15 @@ impl OwnerDriver {
         }
         drop(state);
         let mut pages = [const { None }; PAGES];
-        let mut easy = 0;
+        let mut allocated = 0;
         for page in pages.iter_mut().take(list.count) {
             *page = Page::new_easily();
             if page.is_none() {
                 break;
             }
-            easy += 1;
+            allocated += 1;
         }
-        let (first, more) = list.entries[..easy].split_first()?;
+        let (first, more) = list.entries[..allocated].split_first()?;
         let mut state = self.state.lock();
         let Ok(op) = state.owner.fetch(now(), *first, more, BatchFlags::empty()) else {
             drop(state);
@@ -340,36 +342,38 @@ impl OwnerDriver {
         let mut from = 0;
         for (at, address) in addresses.iter_mut().enumerate() {
             let Some(entry) = state.owner.entry_at(op, at as u8) else { break };
-            while from < easy && list.entries[from] != entry {
+            while from < allocated && list.entries[from] != entry {
                 from += 1;
             }
             *address = list.addresses.get(from).copied().unwrap_or(0);
         }
-        let ahead = Ahead::of(left.space, left.shape, addresses);
-        state.begin_fetch(op, &mut pages, false, Some(ahead));
+        let fault_state = Ahead::of(deferred.space, deferred.shape, addresses);
+        state.begin_fetch(op, &mut pages, false, Some(fault_state));
         drop(state);
-        list.skip(easy);
+        list.skip(allocated);
         Some(op)
     }
 
     /// Completes a fault whose page has been mapped. If the batch was prefetched for this address
     /// space, also maps its other pages that have arrived.
     #[inline(never)]
-    pub(super) fn fault_around(&self, fault: &PageFault<'_>, place: Place) {
+    pub(super) fn fault_around(&self, fault: &PageFault<'_>, page_ref: Place) {
         let mut around = FaultAround::new();
         let (mut positions, mut count) = ([0_u8; PAGES], 0);
         let mut state = self.state.lock();
-        let ahead = state.fetch(place.op, place.serial).and_then(|fetch| fetch.ahead);
-        let Some(ahead) = ahead.filter(|ahead| ahead.space == fault.space()) else {
+        let fault_state = state.fetch(page_ref.op, page_ref.serial).and_then(|fetch| fetch.ahead);
+        let Some(fault_state) =
+            fault_state.filter(|fault_state| fault_state.space == fault.space())
+        else {
             drop(state);
-            return self.settle(place, [(place.position, None)].into_iter());
+            return self.settle(page_ref, [(page_ref.position, None)].into_iter());
         };
-        for at in ahead.order().into_iter().filter(|at| *at != place.position) {
-            let Some(entry) = state.owner.entry_at(place.op, at) else { continue };
+        for at in fault_state.order().into_iter().filter(|at| *at != page_ref.position) {
+            let Some(entry) = state.owner.entry_at(page_ref.op, at) else { continue };
             let word = state.owner.word(entry);
-            let Some(fetch) = state.fetch(place.op, place.serial) else { break };
+            let Some(fetch) = state.fetch(page_ref.op, page_ref.serial) else { break };
             let Some(page) = fetch.take(at) else { continue };
-            let address = ahead.addresses[usize::from(at)];
+            let address = fault_state.addresses[usize::from(at)];
             match around.push(address, word, page) {
                 None => {
                     positions[count] = at;
@@ -379,13 +383,13 @@ impl OwnerDriver {
             }
         }
         drop(state);
-        self.programs.note_placed(fault, ahead.shape, &around);
+        self.programs.note_placed(fault, fault_state.shape, &around);
         if count != 0 {
-            let placed = fault.place(&mut around).unwrap_or(0);
-            stats::FETCHED_AHEAD.add(placed as u64);
+            let mapped = fault.place(&mut around).unwrap_or(0);
+            stats::FETCHED_AHEAD.add(mapped as u64);
         }
         let others = positions[..count].iter().enumerate();
         let others = others.map(|(at, position)| (*position, around.take(at)));
-        self.settle(place, core::iter::once((place.position, None)).chain(others));
+        self.settle(page_ref, core::iter::once((page_ref.position, None)).chain(others));
     }
 }

@@ -52,16 +52,16 @@ impl BringBack {
 
     /// Completes finished batches and starts new ones. Returns whether a recall is in progress.
     pub(super) fn turn(&mut self, driver: &OwnerDriver) -> bool {
-        let mut under_way = 0;
+        let mut in_flight = 0;
         for at in 0..OPS {
-            under_way += usize::from(self.put_in(driver, OpId(at)));
+            in_flight += usize::from(self.put_in(driver, OpId(at)));
         }
-        while under_way < BATCHES && has_memory() {
+        while in_flight < BATCHES && has_memory() {
             let mut list = [EntryId(0); PAGES];
             let mut count = 0;
-            while let Some(place) = list.get_mut(count) {
+            while let Some(dest) = list.get_mut(count) {
                 let Some((entry, _)) = driver.state.lock().owner.poll_returning() else { break };
-                *place = entry;
+                *dest = entry;
                 count += 1;
             }
             if count == 0 && sysctls::recalls() {
@@ -70,9 +70,9 @@ impl BringBack {
             if count == 0 || !begin(driver, &list[..count]) {
                 break;
             }
-            under_way += 1;
+            in_flight += 1;
         }
-        under_way != 0 || sysctls::recalls()
+        in_flight != 0 || sysctls::recalls()
     }
 
     /// Fills `list` with the next swapped-out entries, and returns their number. Clears
@@ -120,44 +120,47 @@ impl BringBack {
             }
             _ => return false,
         }
-        let mut came =
+        let mut arrived =
             Came { frames: [0; PAGES], tags: [0; PAGES], pages: [const { None }; PAGES], count: 0 };
-        let mut places = [None; PAGES];
-        for (position, place) in places.iter_mut().enumerate() {
+        let mut targets = [None; PAGES];
+        for (position, dest) in targets.iter_mut().enumerate() {
             let entry = state.owner.entry_at(op, position as u8);
-            *place =
+            *dest =
                 entry.and_then(|entry| Some((state.owner.word(entry), state.owner.frame(entry)?)));
         }
         let ended = driver.end_fetch(&mut state, op);
         drop(state);
         let Batch::In(mut fetch) = ended else { return false };
-        if let Some(ahead) = &fetch.ahead {
+        if let Some(fault_state) = &fetch.ahead {
             if !fetch.lead {
-                driver.programs.wasted(ahead, fetch.left());
+                driver.programs.wasted(fault_state, fetch.left());
             }
             driver.room.wake_all();
             return false;
         }
-        for (position, (place, page)) in places.iter().zip(&mut fetch.pages).enumerate() {
-            let is_here = fetch.came >> position & 1 != 0;
-            if let (true, Some((word, frame)), Some(page)) = (is_here, place, page.take()) {
-                came.frames[came.count] = *frame;
-                came.tags[came.count] = *word;
-                came.pages[came.count] = Some(page);
-                came.count += 1;
+        for (position, (dest, page)) in targets.iter().zip(&mut fetch.pages).enumerate() {
+            let has_arrived = fetch.came >> position & 1 != 0;
+            if let (true, Some((word, frame)), Some(page)) = (has_arrived, dest, page.take()) {
+                arrived.frames[arrived.count] = *frame;
+                arrived.tags[arrived.count] = *word;
+                arrived.pages[arrived.count] = Some(page);
+                arrived.count += 1;
             }
         }
-        self.place(&mut came);
+        self.place(&mut arrived);
         driver.room.wake_all();
         false
     }
 
-    fn place(&mut self, came: &mut Came) {
-        let count = came.count;
-        let placed =
-            self.batch.run(&came.frames[..count], &came.tags[..count], &mut came.pages[..count]);
-        match placed {
-            Ok(placed) => stats::FETCHED_HOME.add(placed as u64),
+    fn place(&mut self, arrived: &mut Came) {
+        let count = arrived.count;
+        let mapped = self.batch.run(
+            &arrived.frames[..count],
+            &arrived.tags[..count],
+            &mut arrived.pages[..count],
+        );
+        match mapped {
+            Ok(mapped) => stats::FETCHED_HOME.add(mapped as u64),
             Err(errno) => log::warn!("cannot map pages fetched from remote swap: {errno}"),
         }
     }
@@ -174,15 +177,15 @@ fn begin(driver: &OwnerDriver, list: &[EntryId]) -> bool {
     let mut pages = [const { None }; PAGES];
     let mut count = 0;
     // Request only the entries that have a destination page. Others could never complete.
-    for place in pages.iter_mut().take(list.len()) {
+    for dest in pages.iter_mut().take(list.len()) {
         let Ok(page) = Page::new() else { break };
-        *place = Some(page);
+        *dest = Some(page);
         count += 1;
     }
     let Some((first, more)) = list[..count].split_first() else { return false };
     let mut state = driver.state.lock();
-    let begun = state.owner.fetch(now(), *first, more, BatchFlags::empty());
-    let Ok(op) = begun else {
+    let started = state.owner.fetch(now(), *first, more, BatchFlags::empty());
+    let Ok(op) = started else {
         drop(state);
         // The state machine reports handed-back pages again, and the scan wraps around.
         return false;

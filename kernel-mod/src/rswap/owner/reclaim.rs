@@ -76,8 +76,8 @@ pub(super) static COLD_PAGES: ColdPages = ColdPages;
 // eviction may depend on them, and a write to `drop_caches` is not meant to swap anything out.
 impl Reclaim for ColdPages {
     fn count(&self, node: u32) -> u64 {
-        let may_go = is_reclaiming() && driver().is_some() && sysctls::scope() != Scope::None;
-        if may_go {
+        let may_evict = is_reclaiming() && driver().is_some() && sysctls::scope() != Scope::None;
+        if may_evict {
             HERE_BY_NODE.of(node).load(Ordering::Relaxed)
         } else {
             0
@@ -89,12 +89,12 @@ impl Reclaim for ColdPages {
             return None;
         }
         stats::RECLAIM_ASKED.add(pages);
-        let gone = if is_kswapd() {
+        let evicted = if is_kswapd() {
             have_some_go(node)
         } else {
             have_go(Nodes::one(node), pages, Mode::Idle)
         };
-        Some(gone).filter(|gone| *gone != 0)
+        Some(evicted).filter(|evicted| *evicted != 0)
     }
 }
 
@@ -109,11 +109,11 @@ pub(super) fn make_room(pages: u64) {
 /// Posts a request for kswapd, sized for the initial reclaim priority whatever the current one is.
 /// Does not wait, and returns the number of pages evicted since kswapd's previous call.
 fn have_some_go(node: u32) -> u64 {
-    let here = HERE_BY_NODE.of(node).load(Ordering::Relaxed);
-    ask(Nodes::one(node), (here / FIRST_LOOK_PART).min(KSWAPD_MOST));
-    let gone = GONE.of(node).load(Ordering::Acquire);
-    let told = TOLD.of(node).swap(gone, Ordering::AcqRel);
-    gone.saturating_sub(told).min(KSWAPD_MOST)
+    let resident = HERE_BY_NODE.of(node).load(Ordering::Relaxed);
+    ask(Nodes::one(node), (resident / FIRST_LOOK_PART).min(KSWAPD_MOST));
+    let evicted = GONE.of(node).load(Ordering::Acquire);
+    let reported = TOLD.of(node).swap(evicted, Ordering::AcqRel);
+    evicted.saturating_sub(reported).min(KSWAPD_MOST)
 }
 
 fn ask(nodes: Nodes, pages: u64) {
@@ -127,19 +127,19 @@ fn ask(nodes: Nodes, pages: u64) {
 fn have_go(nodes: Nodes, pages: u64, mode: Mode) -> u64 {
     let (Some(base), Some(first)) = (BASE.get(), nodes.first()) else { return 0 };
     let before = GONE.sum(nodes);
-    let gone = || GONE.sum(nodes) - before;
+    let evicted = || GONE.sum(nodes) - before;
     ask(nodes, pages);
     if clock::now_ns() < NO_WAIT_UNTIL_NS.of(first).load(Ordering::Relaxed) {
         return 0;
     }
     // After a timeout or a fatal signal, the pages evicted so far still count.
-    let _ = base.freed.wait(mode, Some(WAIT), || gone() >= pages);
+    let _ = base.freed.wait(mode, Some(WAIT), || evicted() >= pages);
     // Concurrent waiters see the same evictions, so claim no more than was requested.
-    let gone = gone().min(pages.max(GO_LEAST));
-    if gone == 0 {
+    let evicted = evicted().min(pages.max(GO_LEAST));
+    if evicted == 0 {
         stats::WAITED_IN_VAIN.add(1);
         let until = clock::now_ns() + NO_WAIT_NS;
         NO_WAIT_UNTIL_NS.of(first).store(until, Ordering::Relaxed);
     }
-    gone
+    evicted
 }

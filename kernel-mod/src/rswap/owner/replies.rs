@@ -5,7 +5,7 @@
 
 use kapi::mm::page::PAGE_LEN;
 use netproto::{
-    msg::rswap::{Batch as Head, HandBack, Item, Limit, Offer, Seal},
+    msg::rswap::{Batch as Header, HandBack, Item, Limit, Offer, Seal},
     Kind, Message, RequestId,
 };
 use vm_remote::rswap::{
@@ -22,7 +22,7 @@ use crate::{net::now, rswap::content};
 
 /// Handles one message. An OFFER is recorded even if the driver does not exist yet.
 pub(super) fn message(from: Peer, message: &Message) {
-    let known = match message.kind {
+    let decoded = match message.kind {
         Kind::SWAP_OFFER => Offer::decode(&message.payload).map(|offer| {
             init::note_spare(from.slot, offer.spare);
         }),
@@ -30,7 +30,7 @@ pub(super) fn message(from: Peer, message: &Message) {
     };
     let Some(driver) = driver() else { return };
     let done = match message.kind {
-        Kind::SWAP_OFFER => known.map(|()| {
+        Kind::SWAP_OFFER => decoded.map(|()| {
             driver.with(|owner, _| owner.set_spare(from.slot, init::spare(from.slot)));
         }),
         Kind::SWAP_GRANT => Limit::decode(&message.payload)
@@ -38,22 +38,22 @@ pub(super) fn message(from: Peer, message: &Message) {
             .inspect(|()| super::evict::poke()),
         Kind::SWAP_HAND_BACK => HandBack::decode(&message.payload)
             .map(|back| driver.with(|owner, now| owner.handle_hand_back(now, from, &back))),
-        kind => Head::decode(kind, &message.payload).map(|(head, parts)| {
-            let mut came = None;
+        kind => Header::decode(kind, &message.payload).map(|(header, parts)| {
+            let mut to_wake = None;
             for (item, content) in parts.iter() {
-                came = one(driver, from, (kind, head.request), &item, content).or(came);
+                to_wake = one(driver, from, (kind, header.request), &item, content).or(to_wake);
             }
-            let (woken, has_chores) = {
+            let (wakeups, has_work) = {
                 let mut state = driver.state.lock();
                 (driver.look(&mut state), state.owner.has_chores())
             };
-            driver.wake(woken);
+            driver.wake(wakeups);
             // Wake the waiters once per message, and only after the batch may have been marked as
             // finished, so that the task which maps its last page also removes it.
-            if let Some(wait) = came.and_then(|op| driver.waits.get(usize::from(op.0))) {
+            if let Some(wait) = to_wake.and_then(|op| driver.waits.get(usize::from(op.0))) {
                 wait.wake_all();
             }
-            if has_chores {
+            if has_work {
                 driver.make_due();
             }
         }),
@@ -92,9 +92,9 @@ fn page(
     item: &Item,
     content: Option<&[u8]>,
 ) -> Option<OpId> {
-    let seal = content.map(Seal::of);
+    let check = content.map(Seal::of);
     let mut state = driver.state.lock();
-    let accepted = state.owner.handle_page(now(), from, request, item, seal);
+    let accepted = state.owner.handle_page(now(), from, request, item, check);
     let (accepted, content) = (accepted?, content?);
     if accepted.kind == OpKind::RepairRead {
         drop(state);
@@ -121,8 +121,8 @@ fn page(
     let mut page = Some(page);
     if let Some(fetch) = state.fetch(accepted.op, serial) {
         fetch.came |= 1 << accepted.position;
-        if let Some(place) = fetch.pages.get_mut(at) {
-            *place = page.take();
+        if let Some(dest) = fetch.pages.get_mut(at) {
+            *dest = page.take();
         }
     }
     Some(accepted.op)
@@ -137,7 +137,7 @@ fn keep(driver: &OwnerDriver, accepted: Accepted, content: &[u8]) {
         return;
     };
     let at = usize::from(accepted.position) * PAGE_LEN;
-    if let Some(place) = driver.repairs[repair].lock().contents.get_mut(at..at + content.len()) {
-        place.copy_from_slice(content);
+    if let Some(dest) = driver.repairs[repair].lock().contents.get_mut(at..at + content.len()) {
+        dest.copy_from_slice(content);
     }
 }

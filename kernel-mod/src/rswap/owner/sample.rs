@@ -107,16 +107,16 @@ impl Known {
         self.places.get(id.0 as usize).copied().unwrap_or(NO_PLACE)
     }
 
-    fn set_place(&mut self, id: RegionId, place: Place) {
-        if let Some(known) = self.places.get_mut(id.0 as usize) {
-            *known = place;
+    fn set_place(&mut self, id: RegionId, location: Place) {
+        if let Some(dest) = self.places.get_mut(id.0 as usize) {
+            *dest = location;
         }
     }
 
     /// Sets the successor of a region.
     fn link(&mut self, id: RegionId, next: Option<RegionId>) {
-        let place = self.place(id);
-        self.set_place(id, Place { next, ..place });
+        let location = self.place(id);
+        self.set_place(id, Place { next, ..location });
     }
 
     /// Frees a region, and returns its successor.
@@ -143,20 +143,30 @@ impl Sampler {
         // Allow for twice the size of memory, because regions may be sparsely populated.
         let count = 1024 + 2 * Memory::now().total / REGION_LEN;
         let count = u32::try_from(count).map_err(|_| Errno::ENOMEM)?;
-        let (mut places, mut free, mut look) = (Vec::new(), Vec::new(), Vec::new());
-        places.try_reserve_exact(count as usize)?;
-        places.resize(count as usize, NO_PLACE);
+        let (mut locations, mut free, mut scan_buffer) = (Vec::new(), Vec::new(), Vec::new());
+        locations.try_reserve_exact(count as usize)?;
+        locations.resize(count as usize, NO_PLACE);
         free.try_reserve_exact(count as usize)?;
         free.extend((0..count).rev().map(RegionId));
-        look.try_reserve_exact(LOOK)?;
-        look.resize(LOOK, NO_REGION);
+        scan_buffer.try_reserve_exact(LOOK)?;
+        scan_buffer.resize(LOOK, NO_REGION);
         let regions = Regions::new(count).map_err(|_| Errno::ENOMEM)?;
-        let mut watched = Vec::new();
-        watched.try_reserve_exact(WATCHED_MAX)?;
-        let known = Known { regions, places, free };
-        let (watch, last) = (Watch::new()?, [None; 32]);
-        let (of, found) = (Nodes::ALL, ByNode::new());
-        Ok(Self { watch, watched, known, look, busy_since: None, busy_for: BUSY, last, of, found })
+        let mut tracked = Vec::new();
+        tracked.try_reserve_exact(WATCHED_MAX)?;
+        let table = Known { regions, places: locations, free };
+        let (eligible, selection) = (Watch::new()?, [None; 32]);
+        let (nodes, found) = (Nodes::ALL, ByNode::new());
+        Ok(Self {
+            watch: eligible,
+            watched: tracked,
+            known: table,
+            look: scan_buffer,
+            busy_since: None,
+            busy_for: BUSY,
+            last: selection,
+            of: nodes,
+            found,
+        })
     }
 
     /// Samples all eligible processes once.
@@ -183,16 +193,16 @@ impl Sampler {
     /// Adds new processes, and drops those that have exited or are no longer eligible.
     #[inline(never)]
     fn watch(&mut self) -> Result {
-        let Self { watch, watched, known, .. } = self;
-        watched.iter_mut().for_each(|watched| watched.is_seen = false);
-        watch.each(|Process { mm, pid, .. }, job| {
-            let has_room = watched.len() < WATCHED_MAX;
-            match watched.iter_mut().find(|it| eligible::is_same(&it.mm, &mm)) {
-                Some(watched) => {
-                    (watched.is_seen, watched.pid, watched.job) = (true, pid, job);
+        let Self { watch: eligible, watched: tracked, known: table, .. } = self;
+        tracked.iter_mut().for_each(|tracked| tracked.is_seen = false);
+        eligible.each(|Process { mm, pid, .. }, job| {
+            let has_room = tracked.len() < WATCHED_MAX;
+            match tracked.iter_mut().find(|it| eligible::is_same(&it.mm, &mm)) {
+                Some(tracked) => {
+                    (tracked.is_seen, tracked.pid, tracked.job) = (true, pid, job);
                 }
                 None if has_room => {
-                    watched.push(Watched {
+                    tracked.push(Watched {
                         mm,
                         pid,
                         job,
@@ -204,11 +214,11 @@ impl Sampler {
                 None => {}
             }
         })?;
-        watched.retain(|watched| {
-            if !watched.is_seen {
-                known.forget_all(watched.first);
+        tracked.retain(|tracked| {
+            if !tracked.is_seen {
+                table.forget_all(tracked.first);
             }
-            watched.is_seen
+            tracked.is_seen
         });
         Ok(())
     }
@@ -216,10 +226,10 @@ impl Sampler {
     /// Samples one process, merging the regions found with its list from the previous round.
     #[inline(never)]
     fn look_at(&mut self, at: usize) {
-        let Some(watched) = self.watched.get_mut(at) else { return };
-        let Some(mm) = watched.mm.get() else { return };
-        let known = &mut self.known;
-        let (mut old, mut last, mut start) = (watched.first.take(), None::<RegionId>, Some(0));
+        let Some(tracked) = self.watched.get_mut(at) else { return };
+        let Some(mm) = tracked.mm.get() else { return };
+        let table = &mut self.known;
+        let (mut old, mut last, mut start) = (tracked.first.take(), None::<RegionId>, Some(0));
         while let Some(from) = start {
             let (count, next) = match mm.regions(from, &mut self.look) {
                 Ok(found) => found,
@@ -227,42 +237,42 @@ impl Sampler {
                     stats::BUSY_SPACES.add(u64::from(errno == Errno::EAGAIN));
                     // Keep the old regions for the part that could not be scanned.
                     match last {
-                        Some(last) => known.link(last, old),
-                        None => watched.first = old,
+                        Some(last) => table.link(last, old),
+                        None => tracked.first = old,
                     }
                     return;
                 }
             };
             for found in &self.look[..count] {
-                while let Some(id) = old.filter(|id| known.place(*id).start < found.start) {
-                    old = known.forget(id);
+                while let Some(id) = old.filter(|id| table.place(*id).start < found.start) {
+                    old = table.forget(id);
                 }
-                let same = old.filter(|id| known.place(*id).start == found.start);
-                let Some(id) = same.or_else(|| known.free.pop()) else { continue };
-                let (here, touched) =
-                    (Bits::from_words(found.here), Bits::from_words(found.touched));
+                let same = old.filter(|id| table.place(*id).start == found.start);
+                let Some(id) = same.or_else(|| table.free.pop()) else { continue };
+                let (resident, touched) =
+                    (Bits::from_words(found.evictable), Bits::from_words(found.accessed));
                 let node = if same.is_some() {
-                    old = known.place(id).next;
-                    known.place(id).node
+                    old = table.place(id).next;
+                    table.place(id).node
                 } else {
-                    known.regions.add(id);
-                    let first = here.iter().next().map_or(0, u64::from) * PAGE_LEN as u64;
+                    table.regions.add(id);
+                    let first = resident.iter().next().map_or(0, u64::from) * PAGE_LEN as u64;
                     mm.node_at(found.start + first).unwrap_or(0)
                 };
-                self.found.add(node, u64::from(here.count()));
-                let number = watched.mm.number();
-                known.set_place(id, Place { mm: number, start: found.start, next: None, node });
+                self.found.add(node, u64::from(resident.count()));
+                let number = tracked.mm.number();
+                table.set_place(id, Place { mm: number, start: found.start, next: None, node });
                 match last {
-                    Some(last) => known.link(last, Some(id)),
-                    None => watched.first = Some(id),
+                    Some(last) => table.link(last, Some(id)),
+                    None => tracked.first = Some(id),
                 }
                 last = Some(id);
-                known.regions.sample(id, here, touched);
+                table.regions.sample(id, resident, touched);
             }
             start = next;
             cond_resched();
         }
-        known.forget_all(old);
+        table.forget_all(old);
     }
 
     /// Restricts the selection to these NUMA nodes.
@@ -279,16 +289,16 @@ impl Sampler {
     pub(super) fn choose(
         &mut self,
         batch: &mut SwapBatch,
-        most: u64,
-        room: impl Fn(u64) -> u64,
+        max: u64,
+        quota: impl Fn(u64) -> u64,
     ) -> Option<Whose> {
         self.last = [None; 32];
-        let (id, cold, place, whose, most) = loop {
+        let (id, cold, location, victim, max) = loop {
             let (id, cold) = self.known.regions.next_cold()?;
-            let place = self.known.place(id);
+            let location = self.known.place(id);
             // There is no match if the process has exited.
-            let watched = self.watched.iter().find(|it| it.mm.number() == place.mm);
-            if !self.of.has(place.node) || watched.is_some_and(|watched| watched.is_busy) {
+            let tracked = self.watched.iter().find(|it| it.mm.number() == location.mm);
+            if !self.of.has(location.node) || tracked.is_some_and(|tracked| tracked.is_busy) {
                 self.known.regions.passed(id);
                 if should_stop() {
                     return None;
@@ -296,11 +306,11 @@ impl Sampler {
                 cond_resched();
                 continue;
             }
-            let most = watched.map_or(0, |watched| most.min(room(watched.job)));
-            if let Some(&Watched { ref mm, pid, job, .. }) = watched.filter(|_| most != 0) {
-                break (id, cold, place, Whose { mm: mm.clone(), pid, job, region: id }, most);
+            let max = tracked.map_or(0, |tracked| max.min(quota(tracked.job)));
+            if let Some(&Watched { ref mm, pid, job, .. }) = tracked.filter(|_| max != 0) {
+                break (id, cold, location, Whose { mm: mm.clone(), pid, job, region: id }, max);
             }
-            stats::JOB_FULL.add(u64::from(watched.is_some()));
+            stats::JOB_FULL.add(u64::from(tracked.is_some()));
             cold.iter().for_each(|page| self.known.regions.kept(id, page));
             if should_stop() {
                 return None;
@@ -309,12 +319,12 @@ impl Sampler {
         };
         for page in cold.iter() {
             let at = batch.len();
-            if at as u64 >= most || !batch.push(place.start + u64::from(page) * PAGE_LEN as u64) {
+            if at as u64 >= max || !batch.push(location.start + u64::from(page) * PAGE_LEN as u64) {
                 break;
             }
             self.last[at] = Some((id, page));
         }
-        Some(whose)
+        Some(victim)
     }
 
     /// Makes busy address spaces eligible again once their backoff has expired.
@@ -322,18 +332,18 @@ impl Sampler {
         if self.busy_since.is_some_and(|since| now().since(since) >= self.busy_for) {
             self.busy_since = None;
             self.busy_for = Duration::from_ns(self.busy_for.as_ns().saturating_mul(2));
-            self.watched.iter_mut().for_each(|watched| watched.is_busy = false);
+            self.watched.iter_mut().for_each(|tracked| tracked.is_busy = false);
             self.known.regions.again();
         }
     }
 
     /// Skips an address space for a while, because its lock may stay held for long. The pages that
     /// were selected from it keep their ages.
-    pub(super) fn found_busy(&mut self, whose: &Whose) {
+    pub(super) fn found_busy(&mut self, victim: &Whose) {
         stats::BUSY_SPACES.add(1);
-        let same = |it: &&mut Watched| eligible::is_same(&it.mm, &whose.mm);
-        if let Some(watched) = self.watched.iter_mut().find(same) {
-            watched.is_busy = true;
+        let same = |it: &&mut Watched| eligible::is_same(&it.mm, &victim.mm);
+        if let Some(tracked) = self.watched.iter_mut().find(same) {
+            tracked.is_busy = true;
             self.busy_since.get_or_insert_with(now);
         }
     }
@@ -345,11 +355,11 @@ impl Sampler {
 
     /// Records which pages of the last selection were copied. The others cannot be evicted, so
     /// their ages are reset.
-    pub(super) fn chosen(&mut self, batch: &SwapBatch, any: bool) {
+    pub(super) fn chosen(&mut self, batch: &SwapBatch, succeeded: bool) {
         for (id, page) in self.last.into_iter().flatten() {
             let start = self.known.place(id).start;
             let addr = start + u64::from(page) * PAGE_LEN as u64;
-            let is_copied = any && (0..batch.len()).any(|at| batch.address(at) == addr);
+            let is_copied = succeeded && (0..batch.len()).any(|at| batch.address(at) == addr);
             if is_copied {
                 // Do not select the page again while its batch is in progress.
                 self.known.regions.leaving(id, page);
@@ -361,17 +371,17 @@ impl Sampler {
 
     /// Records the mask of the pages that a batch evicted, and resets the ages of the others. With
     /// `None`, the address space was busy, and all pages keep their ages.
-    pub(super) fn went(&mut self, whose: &Whose, batch: &SwapBatch, gone: Option<u32>) {
-        let (id, place) = (whose.region, self.known.place(whose.region));
+    pub(super) fn went(&mut self, victim: &Whose, batch: &SwapBatch, evicted: Option<u32>) {
+        let (id, location) = (victim.region, self.known.place(victim.region));
         for at in 0..batch.len() {
             let addr = batch.address(at);
             // A round may have freed and reused the region since the batch started.
-            if place.mm != whose.mm.number() || place.start != addr & !(REGION_LEN - 1) {
+            if location.mm != victim.mm.number() || location.start != addr & !(REGION_LEN - 1) {
                 continue;
             }
-            let page = ((addr - place.start) / PAGE_LEN as u64) as u16;
-            match gone {
-                Some(gone) if gone & 1 << at != 0 => self.known.regions.evicted(id, page),
+            let page = ((addr - location.start) / PAGE_LEN as u64) as u16;
+            match evicted {
+                Some(evicted) if evicted & 1 << at != 0 => self.known.regions.evicted(id, page),
                 Some(_) => self.known.regions.kept(id, page),
                 None => self.known.regions.not_leaving(id, page),
             }

@@ -11,7 +11,7 @@ use kapi::{
     wait::Mode,
 };
 use netproto::{
-    msg::rswap::{Batch as Head, ITEM_LEN},
+    msg::rswap::{Batch as Header, ITEM_LEN},
     Kind, SendError,
 };
 use vm_remote::rswap::{
@@ -28,7 +28,7 @@ use crate::{net, rswap::wire};
 /// The parts of a STORE: the header, the items, and the data of each page.
 const PARTS_MAX: usize = 2 + PAGES;
 
-const _: () = assert!(PAGES == SWAP_MAX, "a batch has room for what the machine may put in");
+const _: () = assert!(PAGES == SWAP_MAX, "an eviction buffer must hold a full batch");
 
 /// What to do when the link's queue is full.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,16 +58,16 @@ impl OwnerDriver {
     #[inline(never)]
     pub(super) fn send(&self, transmit: &Transmit, full: Full) {
         loop {
-            let room = self.sendable.load(core::sync::atomic::Ordering::Acquire);
+            let sequence = self.sendable.load(core::sync::atomic::Ordering::Acquire);
             match (self.try_send(transmit), full) {
-                (Err(SendError::Busy), Full::Wait) if self.wait_for_room(room) => (),
+                (Err(SendError::Busy), Full::Wait) if self.wait_for_room(sequence) => (),
                 _ => return,
             }
         }
     }
 
-    fn wait_for_room(&self, room: u64) -> bool {
-        let moved = || self.sendable.load(core::sync::atomic::Ordering::Acquire) != room;
+    fn wait_for_room(&self, sequence: u64) -> bool {
+        let moved = || self.sendable.load(core::sync::atomic::Ordering::Acquire) != sequence;
         let time = ROOM_WAIT * net::timescale();
         let waited = self.sending.wait(Mode::Idle, Some(time), moved);
         waited == Ok(kapi::wait::Waited::Ready) && !kapi::thread::should_stop()
@@ -85,11 +85,11 @@ impl OwnerDriver {
                 urgent::ask(to, get);
                 Ok(())
             }
-            Body::Batch { kind, op, head, items } if *kind == Kind::SWAP_STORE => self
-                .with_contents(*op, head, items, |parts| {
+            Body::Batch { kind, op, head: header, items } if *kind == Kind::SWAP_STORE => self
+                .with_contents(*op, header, items, |parts| {
                     wire::send(to, kind.class(), *kind, parts)
                 }),
-            Body::Batch { kind, head, items, .. } => send_list((to, *kind), head, items),
+            Body::Batch { kind, head: header, items, .. } => send_list((to, *kind), header, items),
         }
     }
 
@@ -98,12 +98,12 @@ impl OwnerDriver {
     fn with_contents(
         &self,
         op: OpId,
-        head: &Head,
+        header: &Header,
         items: &Items,
         send: impl FnOnce(&[&[u8]]) -> Result<(), SendError>,
     ) -> Result<(), SendError> {
         let kind = self.state.lock().owner.kind(op);
-        let (head_bytes, mut bytes) = (head.encode(), [0; PAGES * ITEM_LEN]);
+        let (head_bytes, mut bytes) = (header.encode(), [0; PAGES * ITEM_LEN]);
         let list = encode(items, &mut bytes);
         let mut parts: [&[u8]; PARTS_MAX] = [&[]; PARTS_MAX];
         (parts[0], parts[1]) = (&head_bytes, list);
@@ -111,20 +111,20 @@ impl OwnerDriver {
         // A buffer cannot be refilled while it is locked. If the request is still current after the
         // lock has been taken, the buffer therefore contains its data.
         if kind == Some(OpKind::Evict) {
-            let Some(store) = self.store_of(op) else { return Ok(()) };
-            let store = self.stores[store].lock();
-            if store.op != Some(op) || !self.state.lock().is_now(op, head.request) {
+            let Some(buffer) = self.store_of(op) else { return Ok(()) };
+            let buffer = self.stores[buffer].lock();
+            if buffer.op != Some(op) || !self.state.lock().is_now(op, header.request) {
                 return Ok(());
             }
             for (item, part) in items.iter().zip(&mut parts[2..]) {
-                *part = store.content(usize::from(item.position));
+                *part = buffer.content(usize::from(item.position));
                 count += 1;
             }
             return send(&parts[..count]);
         }
         let Some(repair) = self.repair_of(op) else { return Ok(()) };
         let repair = self.repairs[repair].lock();
-        if !self.state.lock().is_now(op, head.request) {
+        if !self.state.lock().is_now(op, header.request) {
             return Ok(());
         }
         for (item, part) in items.iter().zip(&mut parts[2..]) {
@@ -160,16 +160,16 @@ impl OwnerDriver {
 
 /// Sends a FETCH or RELEASE. Not inlined, so that a GET does not pay for the large stack frame.
 #[inline(never)]
-fn send_list((to, kind): (Peer, Kind), head: &Head, items: &Items) -> Result<(), SendError> {
+fn send_list((to, kind): (Peer, Kind), header: &Header, items: &Items) -> Result<(), SendError> {
     let mut bytes = [0; PAGES * ITEM_LEN];
     let list = encode(items, &mut bytes);
-    wire::send(to, kind.class(), kind, &[&head.encode(), list])
+    wire::send(to, kind.class(), kind, &[&header.encode(), list])
 }
 
 fn encode<'a>(items: &Items, bytes: &'a mut [u8; PAGES * ITEM_LEN]) -> &'a [u8] {
     let mut len = 0;
-    for (item, place) in items.iter().zip(bytes.chunks_exact_mut(ITEM_LEN)) {
-        place.copy_from_slice(&item.encode());
+    for (item, chunk) in items.iter().zip(bytes.chunks_exact_mut(ITEM_LEN)) {
+        chunk.copy_from_slice(&item.encode());
         len += ITEM_LEN;
     }
     &bytes[..len]

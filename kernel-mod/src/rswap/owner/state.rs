@@ -84,16 +84,14 @@ impl Fetch {
 
     /// The number of pages that are ready to map.
     pub(super) fn left(&self) -> u32 {
-        let is_here = |at: &(usize, &Option<Page>)| at.1.is_some() && self.came >> at.0 & 1 != 0;
-        self.pages.iter().enumerate().filter(is_here).count() as u32
+        let has_arrived =
+            |at: &(usize, &Option<Page>)| at.1.is_some() && self.came >> at.0 & 1 != 0;
+        self.pages.iter().enumerate().filter(has_arrived).count() as u32
     }
 }
 
 /// The driver's part of a batch.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the table is made once, and nothing may be made later"
-)]
+#[expect(clippy::large_enum_variant, reason = "boxing would allocate when a batch starts")]
 pub(super) enum Batch {
     /// The index is free, or is used by a release or a repair.
     None,
@@ -116,8 +114,8 @@ pub(super) struct State {
 }
 
 /// Builds an entry's tag from the PID and the index of the job's counter.
-pub(super) fn tag_of(pid: u32, share: Place) -> u64 {
-    u64::from(share) << 32 | u64::from(pid)
+pub(super) fn tag_of(pid: u32, counter: Place) -> u64 {
+    u64::from(counter) << 32 | u64::from(pid)
 }
 
 pub(crate) fn pid_of(tag: u64) -> u32 {
@@ -141,17 +139,18 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn new() -> Result<Self> {
-        let (pages, packed) = (SwapBatch::new()?, zeroed_vec(PAGES * PACKED_MAX)?);
-        Ok(Self { op: None, pages, whose: None, packed, packed_len: [0; PAGES] })
+        let (pages, compressed) = (SwapBatch::new()?, zeroed_vec(PAGES * PACKED_MAX)?);
+        Ok(Self { op: None, pages, whose: None, packed: compressed, packed_len: [0; PAGES] })
     }
 
     /// Compresses a page, if a compressor is given and the result is small enough.
-    pub(super) fn pack(&mut self, position: usize, packer: Option<&mut Packer>) {
+    pub(super) fn pack(&mut self, position: usize, compressor: Option<&mut Packer>) {
         let rest = self.packed.get_mut(position * PACKED_MAX..).unwrap_or_default();
-        let places = (rest.first_chunk_mut(), self.packed_len.get_mut(position));
-        let (Some(place), Some(len)) = places else { return };
-        let packed = packer.and_then(|packer| packer.pack(self.pages.content(position), place));
-        *len = packed.unwrap_or(0);
+        let outputs = (rest.first_chunk_mut(), self.packed_len.get_mut(position));
+        let (Some(dest), Some(len)) = outputs else { return };
+        let compressed =
+            compressor.and_then(|compressor| compressor.pack(self.pages.content(position), dest));
+        *len = compressed.unwrap_or(0);
     }
 
     /// The data to send for a page.
@@ -159,7 +158,7 @@ impl Store {
         let len = self.packed_len.get(position).copied().unwrap_or(0);
         let at = position * PACKED_MAX;
         match self.packed.get(at..at + len) {
-            Some(packed) if len != 0 => packed,
+            Some(compressed) if len != 0 => compressed,
             _ => self.pages.content(position),
         }
     }
@@ -215,50 +214,50 @@ pub(super) struct OwnerDriver {
 
 impl OwnerDriver {
     /// Applies an event to the state machine, and wakes the worker and the affected waiters.
-    pub(super) fn with<R>(&self, tell: impl FnOnce(&mut Owner, Instant) -> R) -> R {
+    pub(super) fn with<R>(&self, event: impl FnOnce(&mut Owner, Instant) -> R) -> R {
         let mut state = self.state.lock();
-        let result = tell(&mut state.owner, now());
-        let woken = self.look(&mut state);
+        let result = event(&mut state.owner, now());
+        let wakeups = self.look(&mut state);
         drop(state);
-        self.wake(woken);
+        self.wake(wakeups);
         self.make_due();
         result
     }
 
     /// Marks the batches that have finished. Pass the result to [`Self::wake`] after unlocking.
     pub(super) fn look(&self, state: &mut State) -> Woken {
-        let mut woken = Woken::default();
+        let mut wakeups = Woken::default();
         while let Some((op, kind)) = state.owner.poll_over() {
             match (kind, state.batches.get_mut(usize::from(op.0))) {
-                (OpKind::Evict, Some(Batch::Out { over, .. })) => {
-                    *over = true;
-                    woken.evict = true;
+                (OpKind::Evict, Some(Batch::Out { over: is_finished, .. })) => {
+                    *is_finished = true;
+                    wakeups.evict = true;
                 }
                 (OpKind::Fetch, Some(Batch::In(fetch))) => {
                     fetch.over = true;
                     if fetch.lead || fetch.ahead.is_some() {
-                        woken.waits |= 1 << (op.0 % 64);
+                        wakeups.waits |= 1 << (op.0 % 64);
                     } else {
-                        woken.thread = true;
+                        wakeups.thread = true;
                     }
                 }
                 _ => (),
             }
         }
-        woken
+        wakeups
     }
 
-    pub(super) fn wake(&self, woken: Woken) {
-        if woken.evict {
+    pub(super) fn wake(&self, wakeups: Woken) {
+        if wakeups.evict {
             if let Some(base) = BASE.get() {
                 base.evict.wake_all();
             }
         }
-        if woken.waits != 0 {
-            let is_named = |at: &(usize, &WaitQueue)| woken.waits >> (at.0 % 64) & 1 != 0;
-            self.waits.iter().enumerate().filter(is_named).for_each(|(_, wait)| wait.wake_all());
+        if wakeups.waits != 0 {
+            let is_selected = |at: &(usize, &WaitQueue)| wakeups.waits >> (at.0 % 64) & 1 != 0;
+            self.waits.iter().enumerate().filter(is_selected).for_each(|(_, wait)| wait.wake_all());
         }
-        if woken.thread {
+        if wakeups.thread {
             self.make_due();
         }
     }
@@ -285,7 +284,7 @@ impl OwnerDriver {
     /// The index of an eviction's buffer.
     pub(super) fn store_of(&self, op: OpId) -> Option<usize> {
         match self.state.lock().batches.get(usize::from(op.0)) {
-            Some(Batch::Out { store, .. }) => Some(*store),
+            Some(Batch::Out { store: buffer, .. }) => Some(*buffer),
             _ => None,
         }
     }
@@ -314,11 +313,11 @@ impl State {
     pub(super) fn settled(&mut self, op: OpId, serial: u64, position: u8) -> Option<bool> {
         let (done, failed) = self.owner.fetched(op);
         let Some(fetch) = self.fetch(op, serial) else { return Some(false) };
-        let is_it = |mask: u32| mask >> position & 1 != 0;
-        if is_it(fetch.came) {
+        let is_set = |mask: u32| mask >> position & 1 != 0;
+        if is_set(fetch.came) {
             return Some(true);
         }
-        (is_it(failed) || fetch.over && !is_it(done)).then_some(false)
+        (is_set(failed) || fetch.over && !is_set(done)).then_some(false)
     }
 
     /// Whether `request` is still the current request of the batch at this index.

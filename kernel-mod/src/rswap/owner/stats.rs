@@ -58,8 +58,8 @@ pub(super) fn latency_text(out: &mut dyn Write) {
     let (mut count, mut max, mut quantiles) = (0, 0, [0; 4]);
     {
         let state = driver.state.lock();
-        for (place, per_mille) in quantiles.iter_mut().zip([500, 900, 990, 999]) {
-            *place = state.latency.quantile_ns(per_mille).unwrap_or(0) / 1000;
+        for (quantile, per_mille) in quantiles.iter_mut().zip([500, 900, 990, 999]) {
+            *quantile = state.latency.quantile_ns(per_mille).unwrap_or(0) / 1000;
         }
         count += state.latency.count();
         max += state.latency.max_ns() / 1000;

@@ -119,8 +119,8 @@ pub(super) fn fetch_policy() -> Policy {
 
 /// The lower bound of a fault's retransmission timeout, which follows the round-trip time.
 pub(super) fn fetch_least() -> Duration {
-    let least = Duration::from_ms(FETCH_LEAST_MS.load(Ordering::Relaxed));
-    least.times(u64::from(net::timescale()))
+    let min = Duration::from_ms(FETCH_LEAST_MS.load(Ordering::Relaxed));
+    min.times(u64::from(net::timescale()))
 }
 
 /// The timeouts for STOREs. They are long, because STOREs queue behind each other on the link.
@@ -130,7 +130,7 @@ pub(super) fn evict_policy() -> Policy {
 
 /// Appends the owner's sysctls and counters.
 pub(super) fn entries(entries: &mut Vec<Entry>) -> Result<(), TryReserveError> {
-    let knobs = [
+    let tunables = [
         (c"scope", &SCOPE, 0, 2),
         (c"job_max_mb", &JOB_MAX_MB, 0, 1 << 24),
         (c"copies", &COPIES, 1, 2),
@@ -142,10 +142,13 @@ pub(super) fn entries(entries: &mut Vec<Entry>) -> Result<(), TryReserveError> {
         (c"fetch_least_ms", &FETCH_LEAST_MS, 1, 10_000),
         (c"give_up_ms", &GIVE_UP_MS, 100, 3_600_000),
     ];
-    entries.try_reserve(stats::ALL.len() + knobs.len() + 5)?;
+    entries.try_reserve(stats::ALL.len() + tunables.len() + 5)?;
     entries.extend(stats::ALL.iter().map(|counter| counter.entry()));
     entries.extend(
-        knobs.map(|(name, knob, min, max)| Entry { name, value: Value::Knob(knob, min, max) }),
+        tunables.map(|(name, variable, min, max)| Entry {
+            name,
+            value: Value::Knob(variable, min, max),
+        }),
     );
     let value = Value::Told(&FORCE_PAGES, 0, 1 << 32, &FORCED);
     entries.push(Entry { name: c"force_pages", value });

@@ -31,16 +31,16 @@ pub(super) fn ask(to: Peer, get: &SwapGet) {
 }
 
 /// Handles a fragment of a page, or an error reply, in softirq context.
-pub(crate) fn piece_came(from: Peer, piece: &Piece, content: &Content<'_>) {
-    let Subject::Swapped { entry, generation, status } = piece.subject else { return };
+pub(crate) fn piece_came(from: Peer, fragment: &Piece, content: &Content<'_>) {
+    let Subject::Swapped { entry, generation, status } = fragment.subject else { return };
     let Some(driver) = driver() else { return };
-    let item = Item { position: 0, status, entry, seal: piece.seal, generation };
+    let item = Item { position: 0, status, entry, seal: fragment.seal, generation };
     let mut state = driver.state.lock();
-    let seal = match status {
-        Status::Done => match state.put(from, (piece, &item), content) {
-            Some(seal) if seal == piece.seal => Some(seal),
+    let check = match status {
+        Status::Done => match state.put(from, (fragment, &item), content) {
+            Some(check) if check == fragment.seal => Some(check),
             Some(_) => {
-                state.owner.came_damaged(now(), from, piece.request, &item);
+                state.owner.came_damaged(now(), from, fragment.request, &item);
                 drop(state);
                 return driver.make_due();
             }
@@ -48,16 +48,16 @@ pub(crate) fn piece_came(from: Peer, piece: &Piece, content: &Content<'_>) {
         },
         _ => None,
     };
-    let accepted = state.owner.handle_page(now(), from, piece.request, &item, seal);
+    let accepted = state.owner.handle_page(now(), from, fragment.request, &item, check);
     let op = accepted.map(|accepted| accepted.op);
     if let Some(Batch::In(fetch)) = op.and_then(|op| state.batches.get_mut(usize::from(op.0))) {
         fetch.came |= 1;
-        let len = usize::from(piece.seal.len);
+        let len = usize::from(fragment.seal.len);
         fetch.packed_len = if len == PAGE_LEN { 0 } else { len };
     }
-    let woken = driver.look(&mut state);
+    let wakeups = driver.look(&mut state);
     drop(state);
-    driver.wake(woken);
+    driver.wake(wakeups);
     match op.and_then(|op| driver.waits.get(usize::from(op.0))) {
         Some(wait) => wait.wake_all(),
         // The reply was not accepted. The worker retries, from another holder if possible.
@@ -71,20 +71,20 @@ impl State {
     fn put(
         &mut self,
         from: Peer,
-        (piece, item): (&Piece, &Item),
+        (fragment, item): (&Piece, &Item),
         content: &Content<'_>,
     ) -> Option<Seal> {
-        let Some(op) = self.owner.awaits(from, piece.request, item) else {
+        let Some(op) = self.owner.awaits(from, fragment.request, item) else {
             stats::PIECES_STRAY.add(1);
             return None;
         };
         let Some(Batch::In(fetch)) = self.batches.get_mut(usize::from(op.0)) else { return None };
         let page = fetch.pages.first_mut()?.as_mut()?;
-        let place = page.bytes_mut().get_mut(piece.range())?;
-        if !content.copy(place) || !fetch.gather.add(piece.part) {
+        let dest = page.bytes_mut().get_mut(fragment.range())?;
+        if !content.copy(dest) || !fetch.gather.add(fragment.part) {
             return None;
         }
         fetch.gather = Gather::new();
-        page.bytes().get(..piece.seal.len.into()).map(Seal::of)
+        page.bytes().get(..fragment.seal.len.into()).map(Seal::of)
     }
 }

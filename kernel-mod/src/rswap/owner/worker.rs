@@ -38,16 +38,16 @@ const IDLE: Duration = Duration::from_secs(1);
 const GROW_PAUSE: Duration = Duration::from_millis(200);
 
 /// The worker's main loop.
-pub(super) fn run(driver: &OwnerDriver, mut back: BringBack) {
+pub(super) fn run(driver: &OwnerDriver, mut recall: BringBack) {
     while !should_stop() {
         driver.due.store(false, Ordering::Release);
         let next = driver.turn();
-        let is_busy = back.turn(driver);
+        let is_busy = recall.turn(driver);
         let left = next.map_or(u64::MAX, |next| next.since(now()).as_ns());
-        let is_far = driver.far.load(Ordering::Acquire) != 0 || !driver.freed.is_empty();
+        let has_swapped = driver.far.load(Ordering::Acquire) != 0 || !driver.freed.is_empty();
         let longest = if is_busy {
             BUSY
-        } else if is_far {
+        } else if has_swapped {
             FAR
         } else {
             IDLE
@@ -98,9 +98,9 @@ impl OwnerDriver {
         }
         let mut state = self.state.lock();
         state.owner.handle_timeout(now());
-        let woken = self.look(&mut state);
+        let wakeups = self.look(&mut state);
         drop(state);
-        self.wake(woken);
+        self.wake(wakeups);
         loop {
             let transmit = self.state.lock().owner.poll_transmit();
             match transmit {
@@ -149,8 +149,8 @@ impl OwnerDriver {
             let mut state = self.state.lock();
             while bits != 0 {
                 let entry = EntryId(first + bits.trailing_zeros());
-                let share = state.owner.tag(entry).map_or(0, share_of);
-                state.shares.end(share, 1);
+                let counter = state.owner.tag(entry).map_or(0, share_of);
+                state.shares.end(counter, 1);
                 state.owner.discard(entry);
                 bits &= bits - 1;
             }
@@ -163,8 +163,8 @@ impl OwnerDriver {
             return;
         }
         let mut state = self.state.lock();
-        let is_out = state.batches.iter().any(|batch| matches!(batch, Batch::Out { .. }));
-        let hold = if is_out { None } else { state.hold.take() };
+        let is_evicting = state.batches.iter().any(|batch| matches!(batch, Batch::Out { .. }));
+        let hold = if is_evicting { None } else { state.hold.take() };
         drop(state);
         drop(hold);
     }

@@ -79,7 +79,7 @@ impl Holder {
     }
 
     /// Takes over the owners and tombstones of a holder that is being replaced, because old STOREs
-    /// may still be in flight. Returns false unless `old` [is clear](Self::is_clear) and its
+    /// may still be in flight. Returns false unless `old` [is unused](Self::is_unused) and its
     /// tombstones fit.
     #[must_use]
     pub fn succeed(&mut self, old: &Self) -> bool {
@@ -106,14 +106,14 @@ impl Holder {
 
     /// Handles a RESERVE, and returns the GRANT, or `None` for a stale request or an unknown peer.
     /// The new limit is never below the number of pages held for the owner.
-    pub fn reserve(&mut self, from: Peer, wish: &Limit) -> Option<Limit> {
+    pub fn reserve(&mut self, from: Peer, request: &Limit) -> Option<Limit> {
         let spare = self.spare();
         let tenant = self.known(from)?;
-        if wish.sequence > tenant.sequence {
-            tenant.sequence = wish.sequence;
-            let most = tenant.limit.saturating_add(spare).min(tenant.quota.max(tenant.limit));
-            tenant.limit = wish.limit.min(most).max(tenant.held);
-        } else if wish.sequence < tenant.sequence {
+        if request.sequence > tenant.sequence {
+            tenant.sequence = request.sequence;
+            let max = tenant.limit.saturating_add(spare).min(tenant.quota.max(tenant.limit));
+            tenant.limit = request.limit.min(max).max(tenant.held);
+        } else if request.sequence < tenant.sequence {
             return None;
         }
         let (sequence, limit, quota) = (tenant.sequence, tenant.limit, tenant.quota);
@@ -131,14 +131,14 @@ impl Holder {
     /// Returns the next HAND_BACK to send. Owners share the excess in proportion to their limits.
     pub fn poll_hand_back(&mut self, now: Instant) -> Option<(Peer, HandBack)> {
         let (excess, reason) = self.excess()?;
-        let promised = u64::from(self.promised());
+        let reserved = u64::from(self.promised());
         let pause = self.config.hand_back_pause;
         let is_due =
             |tenant: &&mut Tenant| tenant.is_up && tenant.limit > 0 && tenant.hand_back_at <= now;
         let tenant = self.tenants.iter_mut().find(is_due)?;
         tenant.hand_back_at = now.after(pause);
         let share = u64::from(excess).saturating_mul(u64::from(tenant.limit));
-        let share = share.div_ceil(promised.max(1));
+        let share = share.div_ceil(reserved.max(1));
         let pages = u32::try_from(share).unwrap_or(u32::MAX).min(tenant.limit);
         self.stats.hand_backs = self.stats.hand_backs.saturating_add(1);
         Some((tenant.peer, HandBack { pages, reason, limit: tenant.limit }))
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_larger_table_remembers_what_was_released() {
+    fn a_replacement_inherits_tombstones() {
         let config = |frames| Config {
             frames,
             tombstones: 8,
@@ -184,13 +184,13 @@ mod tests {
         let released = old.release(peer(1), (RequestId(6), Horizon(5)), &item);
         assert_eq!(released, Status::Done);
         let mut new = Holder::new(config(8)).expect("memory");
-        assert!(!new.succeed(&old), "room is still promised");
+        assert!(!new.succeed(&old), "a frame is still reserved");
         let _ = old.reserve(peer(1), &limit(2, 0));
 
         assert!(new.succeed(&old));
         assert_eq!(new.tombstones(), 1);
         assert!(new.add_frame(Frame(0)));
-        assert_eq!(new.reserve(peer(1), &limit(1, 1)), None, "a wish from before");
+        assert_eq!(new.reserve(peer(1), &limit(1, 1)), None, "a stale request");
         assert!(new.reserve(peer(1), &limit(3, 1)).is_some());
         let late = new.store(peer(1), (RequestId(5), Horizon(5)), &item);
         assert_eq!(late, Store::Answer(Status::Stale));
@@ -207,20 +207,20 @@ mod tests {
         let mut holder = Holder::new(config).expect("memory");
         assert!((0..20).all(|frame| holder.add_frame(Frame(frame))));
         let ask = |holder: &mut Holder, slot, sequence, limit| {
-            let told = holder.reserve(peer(slot), &Limit { sequence, limit, spare: 0 });
-            told.map(|told| (told.limit, told.spare))
+            let grant = holder.reserve(peer(slot), &Limit { sequence, limit, spare: 0 });
+            grant.map(|grant| (grant.limit, grant.spare))
         };
         for slot in [0, 1] {
             holder.peer_up(peer(slot));
             holder.set_quota(peer(slot).slot, 8);
         }
         assert_eq!(ask(&mut holder, 0, 1, 16), Some((8, 0)));
-        assert_eq!(ask(&mut holder, 1, 1, 5), Some((5, 3)), "the quota is each one's own");
+        assert_eq!(ask(&mut holder, 1, 1, 5), Some((5, 3)), "the quota is per owner");
         holder.set_quota(peer(0).slot, 6);
-        assert_eq!(ask(&mut holder, 0, 2, 16), Some((8, 0)), "what was promised stays");
+        assert_eq!(ask(&mut holder, 0, 2, 16), Some((8, 0)), "the reservation remains");
         assert_eq!(ask(&mut holder, 0, 3, 2), Some((2, 4)));
         assert_eq!(ask(&mut holder, 0, 4, 16), Some((6, 0)));
         holder.set_quota(peer(0).slot, u32::MAX);
-        assert_eq!(ask(&mut holder, 0, 5, 99), Some((15, 0)), "all that nobody else was promised");
+        assert_eq!(ask(&mut holder, 0, 5, 99), Some((15, 0)), "all unreserved frames");
     }
 }

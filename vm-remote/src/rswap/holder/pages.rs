@@ -14,7 +14,8 @@ const PLACES_PER_PAGE: u32 = 1024;
 /// The driver's action for a page in a STORE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Store {
-    /// Copy the data into this frame, then call [`Holder::stored`] with the seal of the copy.
+    /// Copy the data into this frame, then call [`Holder::finish_store`] with the checksum of the
+    /// copy.
     Into(Frame),
     /// Copy nothing, and reply with this status.
     Answer(Status),
@@ -22,8 +23,8 @@ pub enum Store {
 
 impl Holder {
     fn key(&self, from: Peer, item: &Item) -> Key {
-        let life = self.tenant(from.slot).map_or(0, |tenant| tenant.life);
-        Key { owner: from.slot, life, entry: item.entry }
+        let epoch = self.tenant(from.slot).map_or(0, |tenant| tenant.life);
+        Key { owner: from.slot, life: epoch, entry: item.entry }
     }
 
     /// Advances an owner's horizon, which makes the tombstones up to it obsolete.
@@ -42,12 +43,12 @@ impl Holder {
     /// Scans for obsolete tombstones. An owner can start another scan only after its horizon has
     /// advanced and it has sent enough items, so that it cannot keep this node busy with scans.
     fn bury(&mut self, from: Peer) {
-        let places = self.table.places();
-        let pause = places / PLACES_PER_PAGE;
+        let buckets = self.table.places();
+        let pause = buckets / PLACES_PER_PAGE;
         let is_due = |it: &&mut Tenant| it.horizon > it.buried && it.named >= pause;
         if let Some(tenant) = self.known(from).filter(is_due) {
             (tenant.buried, tenant.named) = (tenant.horizon, 0);
-            self.walk.clean(places);
+            self.walk.clean(buckets);
         }
         self.walk();
     }
@@ -119,9 +120,9 @@ impl Holder {
         Store::Into(frame)
     }
 
-    /// Completes a store, and returns the status for the reply. `seal` must be computed from the
+    /// Completes a store, and returns the status for the reply. `check` must be computed from the
     /// data in the frame.
-    pub fn stored(&mut self, from: Peer, item: &Item, seal: Seal) -> Status {
+    pub fn stored(&mut self, from: Peer, item: &Item, check: Seal) -> Status {
         let key = self.key(from, item);
         let Some(record) = self.table.get_mut(key) else {
             return Status::Busy;
@@ -132,7 +133,7 @@ impl Holder {
         if record.generation != item.generation {
             return Status::Busy;
         }
-        if seal == record.seal {
+        if check == record.seal {
             record.state = State::Held(frame);
             self.stats.stored = self.stats.stored.saturating_add(1);
             return Status::Done;
@@ -147,7 +148,7 @@ impl Holder {
         Status::Damaged
     }
 
-    /// Looks up a page, and returns its frame and the seal with which it was stored.
+    /// Looks up a page, and returns its frame and the checksum with which it was stored.
     ///
     /// # Errors
     /// The status for the reply: `Busy` while the frame is being filled, and otherwise `Gone`.
@@ -157,9 +158,9 @@ impl Holder {
         }
         let record = self.table.get(self.key(from, item));
         match record.filter(|record| record.generation == item.generation) {
-            Some(Record { state: State::Held(frame), seal, .. }) => {
+            Some(Record { state: State::Held(frame), seal: check, .. }) => {
                 self.stats.read = self.stats.read.saturating_add(1);
-                Ok((*frame, *seal))
+                Ok((*frame, *check))
             }
             Some(Record { state: State::Filling(_), .. }) => Err(Status::Busy),
             Some(Record { state: State::Tombstone, .. }) | None => {
@@ -197,11 +198,11 @@ impl Holder {
             }
             Some(State::Held(frame) | State::Filling(frame)) => {
                 // A tombstone is needed while an earlier STORE may be in flight.
-                let is_remembered = request.0 > tenant.horizon.0;
-                if is_remembered && !self.remember(from, key, item.generation, request) {
+                let needs_tombstone = request.0 > tenant.horizon.0;
+                if needs_tombstone && !self.remember(from, key, item.generation, request) {
                     return Status::Busy;
                 }
-                if !is_remembered {
+                if !needs_tombstone {
                     self.table.remove(key);
                 }
                 self.free.push(frame);
@@ -212,8 +213,8 @@ impl Holder {
                 Status::Done
             }
             None => {
-                let is_remembered = request.0 > tenant.horizon.0;
-                if is_remembered && !self.remember(from, key, item.generation, request) {
+                let needs_tombstone = request.0 > tenant.horizon.0;
+                if needs_tombstone && !self.remember(from, key, item.generation, request) {
                     return Status::Busy;
                 }
                 Status::Done
@@ -229,8 +230,8 @@ impl Holder {
             self.stats.busy = self.stats.busy.saturating_add(1);
             return false;
         }
-        let (request, seal) = (request.0, Seal::NONE);
-        let record = Record { key, generation, request, seal, state: State::Tombstone };
+        let (request, check) = (request.0, Seal::NONE);
+        let record = Record { key, generation, request, seal: check, state: State::Tombstone };
         let is_put = self.table.put(record);
         self.tombstones = self.tombstones.saturating_add(u32::from(is_put));
         if let Some(tenant) = self.known(from).filter(|_| is_put) {

@@ -54,7 +54,8 @@ pub(super) struct Tenant {
     pub(super) limit: u32,
     pub(super) held: u32,
     pub(super) tombstones: u32,
-    /// The horizon at the start of the last tombstone scan. `named` counts the items since then.
+    /// The horizon at the start of the last tombstone scan. `items_since_scan` counts the items
+    /// since then.
     pub(super) buried: Horizon,
     pub(super) named: u32,
     pub(super) quota: u32,
@@ -199,10 +200,10 @@ impl Holder {
 
     /// Iterates over the frames that hold an owner's pages.
     pub fn frames_of(&self, slot: Slot) -> impl Iterator<Item = Frame> + '_ {
-        let life = self.tenant(slot).map(|tenant| tenant.life);
-        let is_its = move |key: &Key| key.owner == slot && Some(key.life) == life;
+        let epoch = self.tenant(slot).map(|tenant| tenant.life);
+        let is_owned = move |key: &Key| key.owner == slot && Some(key.life) == epoch;
         self.table.iter().filter_map(move |record| match record.state {
-            State::Held(frame) if is_its(&record.key) => Some(frame),
+            State::Held(frame) if is_owned(&record.key) => Some(frame),
             State::Held(_) | State::Filling(_) | State::Tombstone => None,
         })
     }

@@ -48,21 +48,21 @@ pub(super) struct Table {
 }
 
 fn hash(key: Key) -> u64 {
-    let life = u64::from(key.life) << 40;
-    let word = life | u64::from(key.entry) << 8 | u64::from(key.owner.get());
+    let epoch = u64::from(key.life) << 40;
+    let word = epoch | u64::from(key.entry) << 8 | u64::from(key.owner.get());
     let mixed = (word ^ (word >> 29)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed ^ (mixed >> 32)
 }
 
 impl Table {
-    /// Allocates a table for `room` records.
-    pub(super) fn new(room: u32) -> Result<Self, TryReserveError> {
-        let len = usize::try_from(room).unwrap_or(usize::MAX / 4).saturating_mul(2);
+    /// Allocates a table for `capacity` records.
+    pub(super) fn new(capacity: u32) -> Result<Self, TryReserveError> {
+        let len = usize::try_from(capacity).unwrap_or(usize::MAX / 4).saturating_mul(2);
         let len = len.max(2).checked_next_power_of_two().unwrap_or(usize::MAX);
-        let mut places = Vec::new();
-        places.try_reserve_exact(len)?;
-        places.resize(len, None);
-        Ok(Self { places, len: 0, room })
+        let mut buckets = Vec::new();
+        buckets.try_reserve_exact(len)?;
+        buckets.resize(len, None);
+        Ok(Self { places: buckets, len: 0, room: capacity })
     }
 
     pub(super) const fn is_full(&self) -> bool {
@@ -107,8 +107,8 @@ impl Table {
                 *old = record;
                 true
             }
-            Some(place) if !is_full => {
-                *place = Some(record);
+            Some(bucket) if !is_full => {
+                *bucket = Some(record);
                 self.len = self.len.saturating_add(1);
                 true
             }
@@ -133,11 +133,11 @@ impl Table {
             let distance_home = next.wrapping_sub(self.home(record.key)) & mask;
             let distance_hole = next.wrapping_sub(hole) & mask;
             if distance_home >= distance_hole {
-                if let Some(place) = self.places.get_mut(hole) {
-                    *place = Some(record);
+                if let Some(bucket) = self.places.get_mut(hole) {
+                    *bucket = Some(record);
                 }
-                if let Some(place) = self.places.get_mut(next) {
-                    *place = None;
+                if let Some(bucket) = self.places.get_mut(next) {
+                    *bucket = None;
                 }
                 hole = next;
             }
@@ -145,19 +145,19 @@ impl Table {
         }
     }
 
-    /// Removes the records that match `is_out`, in `looks` steps starting at bucket `from`. Returns
-    /// the next bucket and the number of buckets passed. A scan can miss a record that a removal
-    /// between two calls shifts behind the cursor.
+    /// Removes the records that match `should_remove`, in `steps` steps starting at bucket `from`.
+    /// Returns the next bucket and the number of buckets passed. A scan can miss a record that a
+    /// removal between two calls shifts behind the cursor.
     pub(super) fn remove_some(
         &mut self,
         from: usize,
-        looks: u32,
-        mut is_out: impl FnMut(&Record) -> bool,
+        steps: u32,
+        mut should_remove: impl FnMut(&Record) -> bool,
     ) -> (usize, u32) {
         let (mut at, mut passed) = (from & self.mask(), 0_u32);
-        for _ in 0..looks {
+        for _ in 0..steps {
             let record = self.places.get(at).copied().flatten();
-            if record.is_some_and(|record| is_out(&record)) {
+            if record.is_some_and(|record| should_remove(&record)) {
                 // Do not advance: another record may shift into this bucket.
                 self.remove_at(at);
             } else {
@@ -202,8 +202,8 @@ mod tests {
             let state = State::Held(Frame(0));
             match next(8) {
                 0..4 => {
-                    let (key, seal) = (key(owner, entry), Seal::NONE);
-                    let record = Record { key, generation, request: 0, seal, state };
+                    let (key, check) = (key(owner, entry), Seal::NONE);
+                    let record = Record { key, generation, request: 0, seal: check, state };
                     let fits = map.len() < 64 || map.contains_key(&(owner, entry));
                     assert_eq!(table.put(record), fits);
                     if fits {
@@ -215,8 +215,8 @@ mod tests {
                     map.remove(&(owner, entry));
                 }
                 _ if next(20) == 0 => {
-                    let looks = 2 * table.places();
-                    table.remove_some(77, looks, |record| record.key.owner.get() == owner);
+                    let steps = 2 * table.places();
+                    table.remove_some(77, steps, |record| record.key.owner.get() == owner);
                     map.retain(|(other, _), _| *other != owner);
                 }
                 _ => (),

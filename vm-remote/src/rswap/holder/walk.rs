@@ -22,9 +22,9 @@ impl Walk {
         self.tombstones = self.tombstones.saturating_add(tombstones);
     }
 
-    /// Schedules a scan of `places` buckets for obsolete tombstones.
-    pub(super) const fn clean(&mut self, places: u32) {
-        self.left = places;
+    /// Schedules a scan of `buckets` buckets for obsolete tombstones.
+    pub(super) const fn clean(&mut self, buckets: u32) {
+        self.left = buckets;
     }
 
     pub(super) const fn is_on(&self) -> bool {
@@ -52,10 +52,10 @@ impl Holder {
                     true
                 }
                 (State::Tombstone, Some(tenant)) => {
-                    let is_over = record.request <= tenant.horizon.0;
-                    tenant.tombstones = tenant.tombstones.saturating_sub(u32::from(is_over));
-                    *all_tombstones = all_tombstones.saturating_sub(u32::from(is_over));
-                    is_over
+                    let is_obsolete = record.request <= tenant.horizon.0;
+                    tenant.tombstones = tenant.tombstones.saturating_sub(u32::from(is_obsolete));
+                    *all_tombstones = all_tombstones.saturating_sub(u32::from(is_obsolete));
+                    is_obsolete
                 }
                 (State::Tombstone, None) => {
                     *all_tombstones = all_tombstones.saturating_sub(1);

@@ -41,8 +41,8 @@ impl Owner {
         match op.retry.poll(now) {
             Step::Wait(_) => (),
             Step::Send => {
-                let sendings = op.retry.sendings();
-                let source = (op.is_reading() && sendings > 1)
+                let transmissions = op.retry.sendings();
+                let source = (op.is_reading() && transmissions > 1)
                     .then(|| (0..32_u8).find(|at| op.open() & bit(*at) != 0))
                     .flatten()
                     .and_then(|at| op.source(at));
@@ -53,7 +53,7 @@ impl Owner {
                 if let Some(op) = self.op_mut(id) {
                     op.send_open();
                 }
-                let again = u64::from(sendings > 1);
+                let again = u64::from(transmissions > 1);
                 self.stats.sent_again = self.stats.sent_again.saturating_add(again);
             }
             Step::GiveUp => {
@@ -95,11 +95,11 @@ impl Owner {
         let wait = |retry: &Retry| due(*retry, now);
         let ops = self.ops.iter().flatten().filter(|op| !op.is_over).map(|op| wait(&op.retry));
         let up = self.holders.iter().filter(|holder| holder.link == Link::Up);
-        let asked = up.filter_map(|holder| holder.asked.as_ref()).map(|(_, retry)| wait(retry));
+        let reserves = up.filter_map(|holder| holder.asked.as_ref()).map(|(_, retry)| wait(retry));
         let repair = (!self.unrepaired.is_empty()).then_some(self.repair_after.max(now));
         let release = (!self.leaving.is_empty()).then(|| now.after(self.config.fetch.first));
         let walk = self.walk.is_on().then_some(now);
-        ops.chain(asked).chain(repair).chain(release).chain(walk).min()
+        ops.chain(reserves).chain(repair).chain(release).chain(walk).min()
     }
 
     /// The time at which [`Self::poll_transmit_of`] is next due for an unfinished batch.
@@ -111,8 +111,9 @@ impl Owner {
     /// Reports each finished eviction or fetch once. The batch can be queried until
     /// [`Self::commit`] or [`Self::end_fetch`] removes it.
     pub fn poll_over(&mut self) -> Option<(OpId, OpKind)> {
-        let is_news = |op: &&mut Op| op.is_over && !op.is_told;
-        let at = self.ops.iter_mut().position(|op| op.as_mut().as_ref().is_some_and(is_news))?;
+        let is_unreported = |op: &&mut Op| op.is_over && !op.is_told;
+        let at =
+            self.ops.iter_mut().position(|op| op.as_mut().as_ref().is_some_and(is_unreported))?;
         let id = OpId(u16::try_from(at).ok()?);
         let op = self.op_mut(id)?;
         op.is_told = true;
@@ -150,7 +151,7 @@ impl Owner {
         let first = u8::try_from(lane.unsent.trailing_zeros()).ok()?;
         let slot = lane.holder.or_else(|| op.source(first));
         let mut items = Items::new();
-        let (mut taken, mut room) = (0, SWAP_CONTENTS_LEN_MAX);
+        let (mut taken, mut bytes_left) = (0, SWAP_CONTENTS_LEN_MAX);
         for position in crate::rswap::positions(lane.unsent) {
             let is_there = lane.holder.is_some() || op.source(position) == slot;
             let entry_id = op.entry(position);
@@ -158,14 +159,14 @@ impl Owner {
             let (Some(entry_id), Some(entry)) = (entry_id, entry.filter(|_| is_there)) else {
                 continue;
             };
-            let seal = if op.is_storing() { entry.seal } else { Seal::NONE };
-            let Some(left) = room.checked_sub(seal.len.into()) else {
+            let check = if op.is_storing() { entry.seal } else { Seal::NONE };
+            let Some(left) = bytes_left.checked_sub(check.len.into()) else {
                 break;
             };
-            (taken, room) = (taken | bit(position), left);
+            (taken, bytes_left) = (taken | bit(position), left);
             let (status, entry_id) = (Status::Ask, entry_id.0);
             let generation = entry.generation;
-            items.push(Item { position, status, entry: entry_id, seal, generation });
+            items.push(Item { position, status, entry: entry_id, seal: check, generation });
         }
         let kind = match op.kind {
             OpKind::Evict | OpKind::RepairStore => Kind::SWAP_STORE,
@@ -178,8 +179,8 @@ impl Owner {
         lane.unsent &= if taken == 0 { 0 } else { !taken };
         let slot = slot.filter(|_| taken != 0)?;
         let to = self.holders.get(slot)?.peer;
-        let head = Batch { request, horizon: self.horizon(slot), count: items.len(), flags };
-        Some(Transmit { to, body: Body::Batch { kind, op: id, head, items } })
+        let header = Batch { request, horizon: self.horizon(slot), count: items.len(), flags };
+        Some(Transmit { to, body: Body::Batch { kind, op: id, head: header, items } })
     }
 
     /// Combines [`Self::handle_timeout`] and [`Self::poll_transmit`] for one batch, so that the
@@ -198,8 +199,8 @@ impl Owner {
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         if let Some(holder) = self.holders.iter_mut().find(|holder| holder.ask_unsent) {
             holder.ask_unsent = false;
-            if let Some((ask, _)) = holder.asked {
-                return Some(Transmit { to: holder.peer, body: Body::Reserve(ask) });
+            if let Some((request, _)) = holder.asked {
+                return Some(Transmit { to: holder.peer, body: Body::Reserve(request) });
             }
         }
         for id in self.op_ids() {

@@ -5,16 +5,16 @@
 //! |---|---|---|
 //! | `Free` | `Evicting` | an eviction starts, with a new generation |
 //! | `Evicting` | `Swapped` | the batch is committed, and the local page was dropped |
-//! | `Evicting` | `Ending` | the batch is committed, and the local page was kept |
+//! | `Evicting` | `Releasing` | the batch is committed, and the local page was kept |
 //! | `Swapped` | `Lost` | no readable copy remains |
-//! | `Swapped`, `Lost` | `Ending` | the page is mapped again or no longer needed |
-//! | `Ending` | `Free` | no holder can still have a copy |
+//! | `Swapped`, `Lost` | `Releasing` | the page is mapped again or no longer needed |
+//! | `Releasing` | `Free` | no holder can still have a copy |
 //!
 //! An entry stays `Swapped` during a fetch, because reading changes nothing on the holder.
 //!
 //! Each copy has its own [`CopyStage`]. It normally passes from `None` through `Sending`, `Held`,
-//! `Leaving` and `Told` back to `None`. A hand-back turns `Held` into `Unwanted`, a failed store
-//! skips `Held`, and the holder's death resets any stage to `None`.
+//! `ReleasePending` and `ReleaseSent` back to `None`. A hand-back turns `Held` into `Unwanted`, a
+//! failed store skips `Held`, and the holder's death resets any stage to `None`.
 //!
 //! # Invariants
 //! - An entry is freed only when all its copies are `None`, so an old copy cannot be mistaken for
@@ -152,9 +152,9 @@ impl Entry {
 
     /// Adds a copy in the `Sending` stage. Returns false if the entry has no room for it.
     pub(super) fn add_copy(&mut self, slot: Slot) -> bool {
-        let place = self.copies.iter_mut().find(|copy| copy.stage == CopyStage::None);
-        place.is_some_and(|place| {
-            *place = PageCopy { slot, stage: CopyStage::Sending, misreads: 0 };
+        let unused = self.copies.iter_mut().find(|copy| copy.stage == CopyStage::None);
+        unused.is_some_and(|unused| {
+            *unused = PageCopy { slot, stage: CopyStage::Sending, misreads: 0 };
             true
         })
     }
@@ -167,19 +167,21 @@ impl Entry {
         self.copies.iter().any(PageCopy::is_readable)
     }
 
-    /// Forgets the copies on the dead holders in `past`, and returns one of the holders affected.
-    pub(super) fn bury(&mut self, past: Slots) -> Option<Slot> {
-        let mut buried = None;
-        for copy in self.copies.iter_mut().filter(|copy| copy.counts() && past.has(copy.slot)) {
+    /// Forgets the copies on the dead holders in `dead_slots`, and returns one of the holders
+    /// affected.
+    pub(super) fn bury(&mut self, dead_slots: Slots) -> Option<Slot> {
+        let mut dropped = None;
+        for copy in self.copies.iter_mut().filter(|copy| copy.counts() && dead_slots.has(copy.slot))
+        {
             copy.stage = CopyStage::None;
-            buried = Some(copy.slot);
+            dropped = Some(copy.slot);
         }
-        buried
+        dropped
     }
 
-    /// Whether `slot` has the only readable copy, ignoring the dead holders in `past`.
-    pub(super) fn is_only_at(&self, slot: Slot, past: Slots) -> bool {
-        let is_readable = |copy: &&PageCopy| copy.is_readable() && !past.has(copy.slot);
+    /// Whether `slot` has the only readable copy, ignoring the dead holders in `dead_slots`.
+    pub(super) fn is_only_at(&self, slot: Slot, dead_slots: Slots) -> bool {
+        let is_readable = |copy: &&PageCopy| copy.is_readable() && !dead_slots.has(copy.slot);
         let mut readable = self.copies.iter().filter(is_readable).peekable();
         self.stage == Stage::Swapped
             && readable.peek().is_some()
@@ -187,10 +189,11 @@ impl Entry {
     }
 
     /// Chooses the holder to read from. In order of priority, it should satisfy `good`, differ from
-    /// `not`, and have had no checksum failure for this copy.
-    pub(super) fn source(&self, not: Option<Slot>, good: impl Fn(Slot) -> bool) -> Option<Slot> {
+    /// `avoid`, and have had no checksum failure for this copy.
+    pub(super) fn source(&self, avoid: Option<Slot>, good: impl Fn(Slot) -> bool) -> Option<Slot> {
         let readable = || self.copies.iter().filter(|copy| copy.is_readable());
-        let rank = |copy: &&PageCopy| (good(copy.slot), Some(copy.slot) != not, copy.misreads == 0);
+        let rank =
+            |copy: &&PageCopy| (good(copy.slot), Some(copy.slot) != avoid, copy.misreads == 0);
         readable().max_by_key(rank).map(|copy| copy.slot)
     }
 

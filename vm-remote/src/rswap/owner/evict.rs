@@ -64,8 +64,8 @@ impl Owner {
         let targets = self.targets(now, count, copies).ok_or(EvictRefused::NoRoom)?;
         let mut ids = [EntryId(0); PAGES_MAX];
         let ids = ids.get_mut(..pages.len()).ok_or(EvictRefused::BadCount)?;
-        for place in ids.iter_mut() {
-            *place = self.entries.take().ok_or(EvictRefused::NoEntries)?;
+        for dest in ids.iter_mut() {
+            *dest = self.entries.take().ok_or(EvictRefused::NoEntries)?;
         }
         let ids = &*ids;
         for (id, page) in ids.iter().zip(pages) {
@@ -161,7 +161,7 @@ impl Owner {
         self.op(id)?.entry(position)
     }
 
-    /// Moves an entry to `Ending`, and schedules its copies for release.
+    /// Moves an entry to `Releasing`, and schedules its copies for release.
     pub(super) fn end(&mut self, id: EntryId) {
         let (entries, holders) = (&mut self.entries, &mut self.holders);
         if let Some(entry) = entries.get_mut(id) {
@@ -172,12 +172,12 @@ impl Owner {
         }
     }
 
-    /// Ends an eviction. `gone` is the mask of the pages that the driver has dropped; the copies of
-    /// the others are released. To cancel an unfinished batch, pass zero.
+    /// Ends an eviction. `evicted` is the mask of the pages that the driver has dropped; the copies
+    /// of the others are released. To cancel an unfinished batch, pass zero.
     ///
-    /// `gone` should be a subset of [`Self::stored`]. A page that was dropped without any confirmed
-    /// copy is marked as lost.
-    pub fn commit(&mut self, id: OpId, gone: u32) {
+    /// `evicted` should be a subset of [`Self::stored`]. A page that was dropped without any
+    /// confirmed copy is marked as lost.
+    pub fn commit(&mut self, id: OpId, evicted: u32) {
         if self.op(id).is_none_or(|op| op.kind != OpKind::Evict) {
             return;
         }
@@ -189,8 +189,8 @@ impl Owner {
             else {
                 continue;
             };
-            let is_gone = gone & bit(position) != 0;
-            if is_gone {
+            let is_evicted = evicted & bit(position) != 0;
+            if is_evicted {
                 entry.stage = Stage::Swapped;
                 for copy in &mut entry.copies {
                     if copy.stage == CopyStage::Sending {
@@ -199,11 +199,11 @@ impl Owner {
                 }
             }
             let slot = entry.copies.first().map(|copy| copy.slot);
-            if !is_gone {
+            if !is_evicted {
                 self.end(entry_id);
             }
             let count =
-                if is_gone { &mut self.stats.evicted } else { &mut self.stats.evict_failed };
+                if is_evicted { &mut self.stats.evicted } else { &mut self.stats.evict_failed };
             *count = count.saturating_add(1);
             if let Some(slot) = slot {
                 self.settle(entry_id, Loss::HolderDied(slot));

@@ -65,16 +65,17 @@ impl Owner {
         let id = self.free_op().ok_or(FetchRefused::NoBatch)?;
         let (mut list, mut count) = ([first; PAGES_MAX], 0_usize);
         for entry_id in core::iter::once(first).chain(more.iter().copied()) {
-            let is_fit = |entry: &Entry| entry.stage == Stage::Swapped && entry.fetch.is_none();
+            let is_eligible =
+                |entry: &Entry| entry.stage == Stage::Swapped && entry.fetch.is_none();
             self.refresh(entry_id);
-            let Some(entry) = self.entry_mut(entry_id).filter(|entry| is_fit(entry)) else {
+            let Some(entry) = self.entry_mut(entry_id).filter(|entry| is_eligible(entry)) else {
                 continue;
             };
-            let Some(place) = list.get_mut(count).filter(|_| count < usize::from(SWAP_PAGES_MAX))
+            let Some(dest) = list.get_mut(count).filter(|_| count < usize::from(SWAP_PAGES_MAX))
             else {
                 break;
             };
-            (*place, entry.fetch) = (entry_id, Some(id));
+            (*dest, entry.fetch) = (entry_id, Some(id));
             count = count.saturating_add(1);
         }
         let request = self.next_request(id);
@@ -92,27 +93,28 @@ impl Owner {
 
     /// Adapts a fault's first retransmission timeout to the holder's round-trip time.
     fn tune(&mut self, now: Instant, id: OpId) {
-        let (policy, least) = (self.config.fetch, self.config.fetch_least);
+        let (policy, min) = (self.config.fetch, self.config.fetch_least);
         let holder = self.op(id).and_then(|op| self.holders.get(op.source(0)?));
-        let tuned = holder.map(|holder| holder.trip.tune_above(policy, least));
+        let tuned = holder.map(|holder| holder.trip.tune_above(policy, min));
         if let Some((op, policy)) = self.op_mut(id).zip(tuned) {
             op.retry = Retry::new(policy, now);
         }
     }
 
-    /// Chooses a holder for each open page, and fails those without a readable copy. If `not` is
+    /// Chooses a holder for each open page, and fails those without a readable copy. If `avoid` is
     /// given, only that holder's pages are reassigned, to another holder if possible.
-    pub(super) fn choose_sources(&mut self, id: OpId, not: Option<Slot>) {
+    pub(super) fn choose_sources(&mut self, id: OpId, avoid: Option<Slot>) {
         for position in 0..32_u8 {
             let Some(op) = self.op(id).filter(|op| op.open() & bit(position) != 0) else {
                 continue;
             };
             let (before, entry) = (op.source(position), op.entry(position));
-            if not.is_some() && before != not {
+            if avoid.is_some() && before != avoid {
                 continue;
             }
-            let source = entry
-                .and_then(|entry| self.entry(entry)?.source(not, |slot| self.holders.is_up(slot)));
+            let source = entry.and_then(|entry| {
+                self.entry(entry)?.source(avoid, |slot| self.holders.is_up(slot))
+            });
             if let Some(op) = self.op_mut(id) {
                 op.set_source(position, source);
                 if source.is_none() {
@@ -133,7 +135,7 @@ impl Owner {
         self.copies(id).any(is_there).then_some((entry.generation, entry.seal.sum))
     }
 
-    /// Handles one page of a reply to a fetch. `seal` must be computed from the received data.
+    /// Handles one page of a reply to a fetch. `check` must be computed from the received data.
     ///
     /// If the result is `Some`, the caller must copy the data before its next call to the owner.
     pub fn handle_page(
@@ -142,18 +144,18 @@ impl Owner {
         from: Peer,
         request: RequestId,
         item: &Item,
-        seal: Option<Seal>,
+        check: Option<Seal>,
     ) -> Option<Accepted> {
-        let accepted = self.match_page(now, from, request, item, seal);
+        let accepted = self.match_page(now, from, request, item, check);
         if let Some(id) = self.op_of(request) {
             self.check_over(now, id);
         }
         accepted
     }
 
-    /// Handles data from urgent datagrams that does not match the seal sent with it. The transport
-    /// does not verify such data, so the failure is not counted against the copy. The page is
-    /// requested again over the link, which does detect corruption.
+    /// Handles data from urgent datagrams that does not match the checksum sent with it. The
+    /// transport does not verify such data, so the failure is not counted against the copy. The
+    /// page is requested again over the link, which does detect corruption.
     pub fn came_damaged(&mut self, now: Instant, from: Peer, request: RequestId, item: &Item) {
         let Some((id, ..)) = self.find_page(from, request, item) else {
             self.stats.stray = self.stats.stray.saturating_add(1);
@@ -186,8 +188,8 @@ impl Owner {
         let lane = op.lane_for(from.slot, item.position)?;
         let entry_id = op.entry(item.position)?;
         let entry = self.entry(entry_id)?;
-        let is_it = entry_id == EntryId(item.entry) && entry.generation == item.generation;
-        is_it.then_some((id, lane, entry_id))
+        let is_match = entry_id == EntryId(item.entry) && entry.generation == item.generation;
+        is_match.then_some((id, lane, entry_id))
     }
 
     fn match_page(
@@ -196,16 +198,16 @@ impl Owner {
         from: Peer,
         request: RequestId,
         item: &Item,
-        seal: Option<Seal>,
+        check: Option<Seal>,
     ) -> Option<Accepted> {
         let Some((id, lane, entry_id)) = self.find_page(from, request, item) else {
             self.stats.stray = self.stats.stray.saturating_add(1);
             return None;
         };
         let entry = self.entry(entry_id)?;
-        let is_right = item.seal == entry.seal && seal == Some(entry.seal);
+        let is_valid = item.seal == entry.seal && check == Some(entry.seal);
         match item.status {
-            Status::Done if is_right => {
+            Status::Done if is_valid => {
                 self.sample(now, id, (from.slot, item.position));
                 let op = self.op_mut(id)?;
                 op.close(lane, item.position);
@@ -255,12 +257,12 @@ impl Owner {
         self.settle(id, loss);
     }
 
-    fn read_elsewhere(&mut self, now: Instant, id: OpId, position: u8, not: Slot) {
+    fn read_elsewhere(&mut self, now: Instant, id: OpId, position: u8, avoid: Slot) {
         let entry = self.op(id).and_then(|op| op.entry(position));
         let source = entry.and_then(|entry| {
-            self.entry(entry)?.source(Some(not), |slot| self.holders.is_up(slot))
+            self.entry(entry)?.source(Some(avoid), |slot| self.holders.is_up(slot))
         });
-        if source.is_some_and(|source| source != not) {
+        if source.is_some_and(|source| source != avoid) {
             self.stats.other_copy = self.stats.other_copy.saturating_add(1);
         }
         let Some(op) = self.op_mut(id) else {
@@ -331,10 +333,10 @@ impl Owner {
         let Some(op) = self.op(id).filter(is_urgent) else {
             return;
         };
-        let (took, sendings) = (now.since(op.retry.since()), op.retry.sendings());
+        let (took, transmissions) = (now.since(op.retry.since()), op.retry.sendings());
         let holder = self.holders.get_mut(slot).filter(|holder| holder.link == Link::Up);
         match holder {
-            Some(holder) if sendings == 1 => holder.trip.sample(took),
+            Some(holder) if transmissions == 1 => holder.trip.sample(took),
             Some(holder) => holder.trip.unclear(),
             None => (),
         }

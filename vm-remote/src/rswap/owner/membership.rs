@@ -63,11 +63,11 @@ impl Owner {
         }
         self.stop_storing(now, peer.slot);
         for id in self.op_ids() {
-            let is_to_it = self.op(id).is_some_and(|op| {
+            let targets_peer = self.op(id).is_some_and(|op| {
                 matches!(op.kind, OpKind::Release | OpKind::RepairRead)
                     && op.lanes.iter().any(|lane| lane.holder == Some(peer.slot))
             });
-            if let Some(op) = is_to_it.then(|| self.take_op(id)).flatten() {
+            if let Some(op) = targets_peer.then(|| self.take_op(id)).flatten() {
                 self.forget_repair(id, &op);
             }
         }
@@ -79,8 +79,8 @@ impl Owner {
             let Some(op) = self.op_mut(id).filter(|op| op.is_storing()) else {
                 continue;
             };
-            let to_it = op.lanes.iter().filter(|lane| lane.holder == Some(slot));
-            let open = to_it.fold(0, |open, lane| open | lane.open);
+            let lanes = op.lanes.iter().filter(|lane| lane.holder == Some(slot));
+            let open = lanes.fold(0, |open, lane| open | lane.open);
             crate::rswap::positions(open).for_each(|position| op.fail(position));
             self.check_over(now, id);
         }
@@ -91,15 +91,15 @@ impl Owner {
             let Some(op) = self.op(id).filter(|op| op.is_reading()) else {
                 continue;
             };
-            let from_it = (0..32_u8)
+            let affected = (0..32_u8)
                 .filter(|at| op.open() & bit(*at) != 0 && op.source(*at) == Some(slot))
                 .fold(0, |mask, at| mask | bit(at));
-            if from_it == 0 {
+            if affected == 0 {
                 continue;
             }
             self.choose_sources(id, Some(slot));
             if let Some(op) = self.op_mut(id) {
-                crate::rswap::positions(from_it).for_each(|at| op.send_again(at));
+                crate::rswap::positions(affected).for_each(|at| op.send_again(at));
             }
             self.check_over(now, id);
         }
@@ -151,10 +151,10 @@ impl Owner {
         self.reserve_anywhere(now);
         let unused = self.unused();
         if unused > goal.saturating_mul(2).saturating_add(64) {
-            let over = unused.saturating_sub(goal);
+            let surplus = unused.saturating_sub(goal);
             let free = self.holders.iter_mut().filter(|holder| holder.asked.is_none());
             if let Some(holder) = free.max_by_key(|holder| holder.unused()) {
-                let less = over.min(holder.unused());
+                let less = surplus.min(holder.unused());
                 holder.ask(now, holder.limit.saturating_sub(less), policy);
             }
         }
@@ -194,14 +194,14 @@ impl Owner {
         holder.shed_until = now.after(pause);
         holder.is_drained |= message.reason == HandBackReason::Drain;
         holder.spare = 0;
-        let back = holder.unused().min(message.pages);
+        let returned = holder.unused().min(message.pages);
         // The same request corrects the holder's limit if the two sides disagree.
-        if back > 0 || message.limit != holder.limit {
-            holder.ask(now, holder.limit.saturating_sub(back), policy);
+        if returned > 0 || message.limit != holder.limit {
+            holder.ask(now, holder.limit.saturating_sub(returned), policy);
         }
         // Copies that are already being removed count towards the request.
         let leaving = holder.used.saturating_sub(holder.held);
-        let left = message.pages.saturating_sub(back).saturating_sub(leaving);
+        let left = message.pages.saturating_sub(returned).saturating_sub(leaving);
         holder.to_shed = left.min(holder.held);
         if holder.to_shed > 0 {
             self.walk.shed(self.entries.made());

@@ -61,7 +61,7 @@ pub(super) struct Op {
     pub(super) done: u32,
     pub(super) retry: Retry,
     pub(super) is_over: bool,
-    /// Whether `poll_over` has reported the batch.
+    /// Whether `poll_finished` has reported the batch.
     pub(super) is_told: bool,
 }
 
@@ -85,9 +85,9 @@ impl Op {
             is_over: false,
             is_told: false,
         };
-        let most = usize::from(SWAP_PAGES_MAX);
-        for (place, entry) in op.entries.iter_mut().zip(entries.iter().take(most)) {
-            *place = Some(*entry);
+        let max = usize::from(SWAP_PAGES_MAX);
+        for (dest, entry) in op.entries.iter_mut().zip(entries.iter().take(max)) {
+            *dest = Some(*entry);
         }
         op
     }
@@ -114,8 +114,8 @@ impl Op {
     }
 
     pub(super) fn set_source(&mut self, position: u8, source: Option<Slot>) {
-        if let Some(place) = self.sources.get_mut(usize::from(position)) {
-            *place = source;
+        if let Some(dest) = self.sources.get_mut(usize::from(position)) {
+            *dest = source;
         }
     }
 
@@ -167,8 +167,8 @@ impl Op {
     pub(super) fn forget(&mut self, position: u8) {
         (0..LANES).for_each(|lane| self.close(lane, position));
         self.done &= !bit(position);
-        if let Some(place) = self.entries.get_mut(usize::from(position)) {
-            *place = None;
+        if let Some(dest) = self.entries.get_mut(usize::from(position)) {
+            *dest = None;
         }
     }
 

@@ -91,7 +91,7 @@ impl KnownHolder {
 
     /// The number of unused frames if the pending RESERVE is granted in full.
     pub(super) fn expected(&self) -> u32 {
-        let limit = self.asked.map_or(self.limit, |(ask, _)| ask.limit.max(self.limit));
+        let limit = self.asked.map_or(self.limit, |(request, _)| request.limit.max(self.limit));
         limit.saturating_sub(self.used)
     }
 
@@ -112,17 +112,17 @@ impl KnownHolder {
         }
         self.sequence = self.sequence.saturating_add(1);
         let forever = Policy { give_up: Duration::from_ns(u64::MAX), ..policy };
-        let question = Limit { sequence: self.sequence, limit, spare: 0 };
+        let request = Limit { sequence: self.sequence, limit, spare: 0 };
         // A reduction applies immediately, because the holder may act on it at any time.
         self.limit = self.limit.min(limit);
-        self.asked = Some((question, Retry::new(forever, now)));
+        self.asked = Some((request, Retry::new(forever, now)));
     }
 
     pub(super) fn granted(&mut self, grant: &Limit) -> bool {
-        let Some((question, _)) = self.asked else {
+        let Some((request, _)) = self.asked else {
             return false;
         };
-        if grant.sequence != question.sequence || grant.limit > question.limit {
+        if grant.sequence != request.sequence || grant.limit > request.limit {
             return false;
         }
         self.asked = None;
@@ -186,15 +186,16 @@ impl Holders {
         self.get(slot).is_some_and(|holder| holder.link == Link::Up)
     }
 
-    /// The eligible holder with the most unused frames, at least `count`. `not` excludes holders.
+    /// The eligible holder with the most unused frames, at least `count`. `exclude` excludes
+    /// holders.
     pub(super) fn best(
         &self,
         now: Instant,
         count: u32,
-        not: impl Fn(Slot) -> bool,
+        exclude: impl Fn(Slot) -> bool,
     ) -> Option<Slot> {
         let fits = |holder: &&KnownHolder| {
-            holder.is_target(now) && holder.unused() >= count && !not(holder.peer.slot)
+            holder.is_target(now) && holder.unused() >= count && !exclude(holder.peer.slot)
         };
         self.iter().filter(fits).max_by_key(|holder| holder.unused()).map(|holder| holder.peer.slot)
     }

@@ -22,12 +22,13 @@ impl Owner {
     /// Whether a holder has reached its limit of concurrent releases.
     fn is_releasing(&self, slot: Slot) -> bool {
         let releases = || self.ops.iter().flatten().filter(|op| op.kind == OpKind::Release);
-        let to_it = |op: &&Op| op.lanes.first().is_some_and(|lane| lane.holder == Some(slot));
+        let targets_slot =
+            |op: &&Op| op.lanes.first().is_some_and(|lane| lane.holder == Some(slot));
         let has_room = releases().count() < self.ops.len() / 4;
-        releases().filter(to_it).count() >= if has_room { BATCHES_MAX } else { 1 }
+        releases().filter(targets_slot).count() >= if has_room { BATCHES_MAX } else { 1 }
     }
 
-    /// Starts batches for the copies in the `Leaving` stage.
+    /// Starts batches for the copies in the `ReleasePending` stage.
     pub(super) fn release(&mut self, now: Instant) {
         if self.leaving.is_empty() {
             return;
@@ -53,9 +54,9 @@ impl Owner {
                     copy.stage == CopyStage::Leaving
                         && holder.map_or(is_free, |holder: Slot| holder == copy.slot)
                 });
-                if let (Some(copy), Some(place)) = (found, list.get_mut(count)) {
+                if let (Some(copy), Some(dest)) = (found, list.get_mut(count)) {
                     holder = Some(copy.slot);
-                    *place = EntryId(number);
+                    *dest = EntryId(number);
                     count = count.saturating_add(1);
                 }
                 count < PAGES_MAX
@@ -93,10 +94,10 @@ impl Owner {
             self.stats.stray = self.stats.stray.saturating_add(1);
             return;
         };
-        let is_it = self.entry(entry_id).is_some_and(|entry| {
+        let is_match = self.entry(entry_id).is_some_and(|entry| {
             entry.generation == item.generation && entry_id == EntryId(item.entry)
         });
-        if item.status != Status::Done || !is_it {
+        if item.status != Status::Done || !is_match {
             return;
         }
         if let Some(op) = self.op_mut(id) {

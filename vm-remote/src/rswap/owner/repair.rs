@@ -21,7 +21,7 @@ impl Owner {
 
     /// Fills `list` with entries to repair, and returns their new holder and their number.
     fn pick(&mut self, now: Instant, list: &mut [EntryId; PAGES_MAX]) -> Option<(Slot, usize)> {
-        let (entries, holders, returning) = (&self.entries, &self.holders, &mut self.returning);
+        let (entries, holders, to_recall) = (&self.entries, &self.holders, &mut self.returning);
         let (mut target, mut room, mut count) = (None, 0, 0_usize);
         self.unrepaired.visit(VISITS_MAX, |number| {
             let Some(entry) = entries.get(EntryId(number)) else {
@@ -39,13 +39,13 @@ impl Owner {
             let Some(slot) = target else {
                 // No other holder has room, so an unwanted page should return to local memory.
                 if entry.count(CopyStage::Unwanted) > 0 {
-                    returning.insert(number);
+                    to_recall.insert(number);
                 }
                 return true;
             };
             if fits(slot) {
-                if let Some(place) = list.get_mut(count) {
-                    *place = EntryId(number);
+                if let Some(dest) = list.get_mut(count) {
+                    *dest = EntryId(number);
                     count = count.saturating_add(1);
                 }
             }

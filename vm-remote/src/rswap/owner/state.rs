@@ -128,8 +128,8 @@ impl Owner {
     }
 
     pub(super) fn put_op(&mut self, id: OpId, op: Op) {
-        if let Some(place) = self.ops.get_mut(usize::from(id.0)) {
-            *place = Some(op);
+        if let Some(dest) = self.ops.get_mut(usize::from(id.0)) {
+            *dest = Some(op);
         }
     }
 
@@ -156,18 +156,18 @@ impl Owner {
     /// Updates an entry's stage and its membership in the work sets after its copies have changed.
     /// `loss` is the cause to record if no readable copy remains.
     pub(super) fn settle(&mut self, id: EntryId, loss: Loss) {
-        let past = self.walk.past;
+        let dead_slots = self.walk.past;
         let Some(entry) = self.entry_mut(id) else {
             return;
         };
-        let loss = entry.bury(past).map_or(loss, Loss::HolderDied);
+        let loss = entry.bury(dead_slots).map_or(loss, Loss::HolderDied);
         if entry.stage == Stage::Swapped {
             // Release surplus copies even if the remaining ones are unwanted too. Otherwise the
             // entry might have no room for their replacements.
             let readable = entry.copies.iter().filter(|copy| copy.is_readable()).count();
-            let over = readable.saturating_sub(usize::from(entry.wanted));
+            let surplus = readable.saturating_sub(usize::from(entry.wanted));
             let is_unwanted = |copy: &&mut PageCopy| copy.stage == CopyStage::Unwanted;
-            for copy in entry.copies.iter_mut().filter(is_unwanted).take(over) {
+            for copy in entry.copies.iter_mut().filter(is_unwanted).take(surplus) {
                 copy.stage = CopyStage::Leaving;
             }
         }
@@ -175,13 +175,13 @@ impl Owner {
         if is_lost {
             entry.stage = Stage::Lost(loss);
         }
-        let (leaves, needs_repair) = (entry.has_leaving(), entry.needs_repair());
+        let (needs_release, needs_repair) = (entry.has_leaving(), entry.needs_repair());
         let is_free = entry.stage == Stage::Ending && !entry.copies.iter().any(PageCopy::counts);
         if is_free {
             self.entries.give(id);
         }
         self.stats.lost = self.stats.lost.saturating_add(u64::from(is_lost));
-        if leaves {
+        if needs_release {
             self.leaving.insert(id.0);
         } else {
             self.leaving.remove(id.0);
@@ -208,8 +208,8 @@ impl Owner {
 
     /// Iterates over an entry's copies, except those on dead holders.
     pub fn copies(&self, id: EntryId) -> impl Iterator<Item = &PageCopy> {
-        let past = self.walk.past;
-        let is_there = move |copy: &&PageCopy| copy.counts() && !past.has(copy.slot);
+        let dead_slots = self.walk.past;
+        let is_there = move |copy: &&PageCopy| copy.counts() && !dead_slots.has(copy.slot);
         self.entry(id).into_iter().flat_map(|entry| &entry.copies).filter(is_there)
     }
 
@@ -221,11 +221,11 @@ impl Owner {
         only_at: Option<Slot>,
     ) -> impl Iterator<Item = u64> + '_ {
         let end = first.saturating_add(count).min(self.entries.made());
-        let past = self.walk.past;
+        let dead_slots = self.walk.past;
         (first..end)
             .filter_map(|number| self.entry(EntryId(number)))
             .filter(move |entry| match only_at {
-                Some(slot) => entry.is_only_at(slot, past),
+                Some(slot) => entry.is_only_at(slot, dead_slots),
                 None => entry.stage == Stage::Swapped,
             })
             .map(|entry| entry.tag)
@@ -237,11 +237,11 @@ impl Owner {
         self.entries.made()
     }
 
-    /// The number of entries to add so that `ahead` are free, within the table's maximum size.
+    /// The number of entries to add so that `min_free` are free, within the table's maximum size.
     #[must_use]
-    pub const fn missing(&self, ahead: u32) -> u32 {
+    pub const fn missing(&self, min_free: u32) -> u32 {
         let left = self.entries.most().saturating_sub(self.entries.made());
-        let missing = ahead.saturating_sub(self.entries.free());
+        let missing = min_free.saturating_sub(self.entries.free());
         if missing < left {
             missing
         } else {

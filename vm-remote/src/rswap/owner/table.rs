@@ -47,14 +47,15 @@ pub(super) struct Entries {
 }
 
 impl Entries {
-    /// Allocates the first block of a table that can grow to `most` entries.
-    pub(super) fn new(most: u32) -> Result<Self, TryReserveError> {
+    /// Allocates the first block of a table that can grow to `max_len` entries.
+    pub(super) fn new(max_len: u32) -> Result<Self, TryReserveError> {
         let mut blocks = Vec::new();
-        blocks
-            .try_reserve_exact(usize::try_from(most.div_ceil(BLOCK_LEN)).unwrap_or(usize::MAX))?;
+        blocks.try_reserve_exact(
+            usize::try_from(max_len.div_ceil(BLOCK_LEN)).unwrap_or(usize::MAX),
+        )?;
         let mut entries = Self {
             blocks,
-            most,
+            most: max_len,
             made: 0,
             free: NO_ENTRY,
             free_count: 0,
@@ -82,14 +83,14 @@ impl Entries {
 
     pub(super) fn get(&self, id: EntryId) -> Option<&Entry> {
         #[cfg(test)]
-        self.looks.update(|looks| looks.saturating_add(1));
+        self.looks.update(|accesses| accesses.saturating_add(1));
         let block = self.blocks.get(usize::try_from(id.0 / BLOCK_LEN).ok()?)?;
         block.get(usize::try_from(id.0 % BLOCK_LEN).ok()?)
     }
 
     pub(super) fn get_mut(&mut self, id: EntryId) -> Option<&mut Entry> {
         #[cfg(test)]
-        self.looks.update(|looks| looks.saturating_add(1));
+        self.looks.update(|accesses| accesses.saturating_add(1));
         let block = self.blocks.get_mut(usize::try_from(id.0 / BLOCK_LEN).ok()?)?;
         block.get_mut(usize::try_from(id.0 % BLOCK_LEN).ok()?)
     }
@@ -137,36 +138,36 @@ mod tests {
     }
 
     #[test]
-    fn grows_to_its_end_and_no_further() {
-        let most = 2 * BLOCK_LEN + 10;
-        let mut entries = Entries::new(most).expect("memory");
+    fn growth_stops_at_the_maximum() {
+        let max_len = 2 * BLOCK_LEN + 10;
+        let mut entries = Entries::new(max_len).expect("memory");
         assert_eq!((entries.made(), entries.free()), (BLOCK_LEN, BLOCK_LEN));
         assert!(entries.get(EntryId(BLOCK_LEN)).is_none());
-        for made in [2 * BLOCK_LEN, most] {
+        for size in [2 * BLOCK_LEN, max_len] {
             assert!(entries.grow(Block::new().expect("memory")).is_none());
-            assert_eq!(entries.made(), made);
+            assert_eq!(entries.made(), size);
         }
         assert!(entries.grow(Block::new().expect("memory")).is_some());
-        assert!(entries.get(EntryId(most)).is_none());
+        assert!(entries.get(EntryId(max_len)).is_none());
         let mut all = taken(&mut entries);
         all.sort_unstable();
-        assert_eq!(all, (0..most).collect::<Vec<_>>(), "each once");
+        assert_eq!(all, (0..max_len).collect::<Vec<_>>(), "each once");
         assert_eq!(entries.free(), 0);
     }
 
     #[test]
-    fn what_is_given_can_be_taken_again() {
+    fn released_entries_are_reused() {
         let mut entries = Entries::new(4).expect("memory");
         assert_eq!(taken(&mut entries), [0, 1, 2, 3]);
         entries.give(EntryId(2));
         entries.give(EntryId(0));
         entries.give(EntryId(4));
-        assert_eq!(entries.free(), 2, "there is no fourth");
+        assert_eq!(entries.free(), 2, "entry 4 does not exist");
         assert_eq!(taken(&mut entries), [0, 2]);
     }
 
     #[test]
-    fn an_entry_is_as_large_as_is_said() {
+    fn an_entry_has_the_documented_size() {
         assert_eq!(size_of::<Entry>(), 56);
     }
 }

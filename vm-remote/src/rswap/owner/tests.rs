@@ -26,14 +26,14 @@ fn at(ms: u64) -> Instant {
 
 fn answer(owner: &mut Owner, transmit: &Transmit) {
     match &transmit.body {
-        Body::Reserve(wish) => {
-            owner.handle_grant(transmit.to, &Limit { spare: ENTRIES, ..*wish });
+        Body::Reserve(request) => {
+            owner.handle_grant(transmit.to, &Limit { spare: ENTRIES, ..*request });
         }
         Body::Get(_) => panic!("no task waits for a page"),
-        Body::Batch { head, items, .. } => {
+        Body::Batch { head: header, items, .. } => {
             for item in items.iter() {
                 let item = Item { status: Status::Done, ..*item };
-                owner.handle_stored(at(0), transmit.to, head.request, &item);
+                owner.handle_stored(at(0), transmit.to, header.request, &item);
             }
         }
     }
@@ -86,31 +86,31 @@ fn full() -> Owner {
     owner
 }
 
-/// Runs `act`, and asserts that it stays within `LOOKS_MAX`.
+/// Runs `act`, and asserts that it stays within `ACCESSES_MAX`.
 fn short<R>(owner: &mut Owner, act: impl FnOnce(&mut Owner) -> R) -> R {
     owner.entries.looks.set(0);
     let result = act(owner);
     let looks = owner.entries.looks.get();
-    assert!(looks <= LOOKS_MAX, "{looks} looks");
+    assert!(looks <= LOOKS_MAX, "{looks} accesses");
     result
 }
 
-fn count(owner: &Owner, is_it: impl Fn(&PageCopy) -> bool) -> usize {
-    (0..ENTRIES).flat_map(|id| owner.copies(EntryId(id))).filter(|copy| is_it(copy)).count()
+fn count(owner: &Owner, matches: impl Fn(&PageCopy) -> bool) -> usize {
+    (0..ENTRIES).flat_map(|id| owner.copies(EntryId(id))).filter(|copy| matches(copy)).count()
 }
 
 #[test]
-fn a_holder_of_much_dies_in_steps() {
+fn a_holders_death_is_processed_incrementally() {
     let mut owner = full();
     let read = owner.fetch(at(1), EntryId(7), &[], BatchFlags::FAULT).expect("fetches");
     short(&mut owner, |owner| owner.peer_dead(at(1), peer(1)));
     let loss = Loss::HolderDied(peer(1).slot);
     assert_eq!((owner.stage(EntryId(7)), owner.fetched(read)), (Stage::Lost(loss), (0, 1)));
-    assert_eq!(count(&owner, |_| true), 0, "nobody is told of copies that are no more");
+    assert_eq!(count(&owner, |_| true), 0, "dead copies are not listed");
     assert_eq!(owner.tags_of((0, ENTRIES), Some(peer(1).slot)).count(), 0);
     let last = EntryId(ENTRIES - 1);
     let refused = short(&mut owner, |owner| owner.fetch(at(1), last, &[], BatchFlags::FAULT));
-    assert_eq!(refused, Err(FetchRefused::Lost(loss)), "before its turn has come");
+    assert_eq!(refused, Err(FetchRefused::Lost(loss)), "before the scan reaches it");
     // The new incarnation receives nothing until the scan has removed the old one's copies.
     let reborn = Peer { incarnation: Incarnation([9; 16]), ..peer(1) };
     short(&mut owner, |owner| owner.peer_up(at(1), reborn));
@@ -119,14 +119,14 @@ fn a_holder_of_much_dies_in_steps() {
     owner.discard(EntryId(3));
     let mut steps = 0;
     while owner.poll_timeout(at(2)) == Some(at(2)) && owner.has_chores() {
-        assert!(owner.poll_transmit().is_none(), "asks it for room, or to let go");
+        assert!(owner.poll_transmit().is_none(), "a request was sent during the scan");
         short(&mut owner, |owner| owner.handle_timeout(at(2)));
         steps += 1;
     }
     assert!(steps >= ENTRIES / STEP, "{steps} steps");
     let lost: Vec<u32> =
         (0..ENTRIES).filter(|id| owner.stage(EntryId(*id)) == Stage::Lost(loss)).collect();
-    assert_eq!(lost.len() + 1, usize::try_from(ENTRIES).expect("fits"), "but the one given up");
+    assert_eq!(lost.len() + 1, usize::try_from(ENTRIES).expect("fits"), "one was discarded");
     assert_eq!(owner.stats().lost, u64::from(ENTRIES) - 1);
     lost.iter().for_each(|id| owner.discard(EntryId(*id)));
     assert_eq!(owner.in_use(), 0);
@@ -136,7 +136,7 @@ fn a_holder_of_much_dies_in_steps() {
 }
 
 #[test]
-fn a_holder_of_much_gets_its_memory_back_in_steps() {
+fn a_hand_back_is_processed_incrementally() {
     const PAGES: u32 = 1000;
     let mut owner = full();
     let back = HandBack { pages: PAGES, reason: HandBackReason::Pressure, limit: ENTRIES };
@@ -147,7 +147,7 @@ fn a_holder_of_much_gets_its_memory_back_in_steps() {
         short(&mut owner, |owner| owner.handle_timeout(at(ms)));
     }
     assert_eq!(unwanted(&owner), usize::try_from(PAGES).expect("fits"), "as many as it wants");
-    assert!(!owner.walk(), "and no more are looked for");
+    assert!(!owner.walk(), "the scan has ended");
     let more = HandBack { pages: PAGES + 10, ..back };
     short(&mut owner, |owner| owner.handle_hand_back(at(200), peer(1), &more));
     while short(&mut owner, Owner::walk) {}

@@ -44,15 +44,15 @@ impl Walk {
         self.past_left > 0 || self.shed_left > 0
     }
 
-    /// Schedules a scan of all `room` entries for copies on a dead holder.
-    pub(super) const fn bury(&mut self, slot: Slot, room: u32) {
+    /// Schedules a scan of all `table_len` entries for copies on a dead holder.
+    pub(super) const fn bury(&mut self, slot: Slot, table_len: u32) {
         self.past.insert(slot);
-        self.past_left = room;
+        self.past_left = table_len;
     }
 
-    /// Schedules a scan of up to `room` entries for copies to hand back.
-    pub(super) const fn shed(&mut self, room: u32) {
-        self.shed_left = room;
+    /// Schedules a scan of up to `table_len` entries for copies to hand back.
+    pub(super) const fn shed(&mut self, table_len: u32) {
+        self.shed_left = table_len;
     }
 
     /// Extends the scan by `count` new entries, which the cursor passes before it wraps around.
@@ -85,8 +85,8 @@ impl Owner {
             self.holders.iter_mut().for_each(|holder| holder.has_past = false);
         }
         // Drop any shortfall after a full pass. The holder will repeat its request.
-        let is_over = self.walk.shed_left == 0;
-        if is_over || self.holders.iter().all(|holder| holder.to_shed == 0) {
+        let is_finished = self.walk.shed_left == 0;
+        if is_finished || self.holders.iter().all(|holder| holder.to_shed == 0) {
             self.walk.shed_left = 0;
             self.holders.iter_mut().for_each(|holder| holder.to_shed = 0);
         }
@@ -95,13 +95,13 @@ impl Owner {
 
     /// Removes an entry's copies on dead holders.
     pub(super) fn refresh(&mut self, id: EntryId) {
-        let past = self.walk.past;
-        if past.is_empty() {
+        let dead_slots = self.walk.past;
+        if dead_slots.is_empty() {
             return;
         }
         let copies = self.entry(id).into_iter().flat_map(|entry| &entry.copies);
-        let is_past = |copy: &&PageCopy| copy.counts() && past.has(copy.slot);
-        if let Some(slot) = copies.filter(is_past).map(|copy| copy.slot).next() {
+        let is_dead = |copy: &&PageCopy| copy.counts() && dead_slots.has(copy.slot);
+        if let Some(slot) = copies.filter(is_dead).map(|copy| copy.slot).next() {
             self.settle(id, Loss::HolderDied(slot));
         }
     }
