@@ -1,4 +1,4 @@
-"""Does with files what it is told: a line of Python comes in, its value or errno goes out."""
+"""Evaluates each input line as Python, and prints its value or errno."""
 import errno
 import fcntl
 import mmap
@@ -28,13 +28,13 @@ def get(path: str) -> bytes:
 
 
 def facts(found: os.stat_result) -> tuple:
-    """What is the same in two runs. Of times, those that were set."""
+    """The attributes that are equal in two runs. Only an explicitly set mtime counts."""
     size = 0 if stat.S_ISDIR(found.st_mode) else found.st_size
     return (oct(found.st_mode), found.st_nlink, found.st_uid, size, min(found.st_mtime_ns, 10**15))
 
 
 def identity(path: str) -> tuple:
-    """What is the same for all at one moment."""
+    """The attributes on which all actors must agree at any moment."""
     found = os.lstat(path)
     return (found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
 
@@ -58,7 +58,7 @@ def c_library() -> Any:
 
 
 def maps_fixed(fd: int) -> bool:
-    """Whether it can map the file, shared and writable, over a page that it has."""
+    """Whether a shared, writable MAP_FIXED mapping of the file can replace another mapping."""
     libc, shared_fixed = c_library(), 0x11
     at = ctypes.c_long(libc.mmap(None, 1, 0, mmap.MAP_PRIVATE | mmap.MAP_ANON, -1, None))
     got = libc.mmap(at, 1, mmap.PROT_WRITE, shared_fixed, fd, None)
@@ -75,7 +75,7 @@ def stores_after_mprotect(fd: int, data: bytes) -> None:
 
 
 def semaphore(name: str) -> Callable[[str], int]:
-    """Calls sem_post, sem_wait or sem_close for it."""
+    """Opens a semaphore, and returns a function that calls sem_post, sem_wait or sem_close."""
     libc = c_library()
     at = ctypes.c_long(libc.sem_open(name.encode(), os.O_CREAT, 0o600, 0))
     return lambda call: getattr(libc, f"sem_{call}")(at)
@@ -92,7 +92,7 @@ def watch(path: str, mask: int) -> int:
 
 
 def events(fd: int) -> list[tuple[int, bytes]]:
-    """All that a watch has by now, which ends it."""
+    """Reads the queued inotify events, and closes the descriptor."""
     data, found = os.read(fd, 4096), []
     os.close(fd)
     while data:

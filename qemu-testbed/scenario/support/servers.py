@@ -1,6 +1,6 @@
 """servers.py MODE [NAME...]: moves real servers while a client outside of Holon checks every reply.
 
-tour     moves each server ten times, or four times on the debug kernel
+tour     moves each server four times, or ten times with --soak
 drain    puts servers and clients on node2, and waits while the scenario drains it and powers it off
 killed   puts one on node2, and waits while the scenario powers a node off; the names are the
          outcomes that are allowed: "survives", "ends", or "restarts" with --restart exec

@@ -1,4 +1,4 @@
-"""Actors of the ordinary user: one outside of Holon, and two jobs that may be sent elsewhere."""
+"""Controls three instances of actor.py: one outside Holon, and two in jobs that can move."""
 import json
 import os
 import subprocess
@@ -100,7 +100,7 @@ def job(node: str) -> Actor:
 
 
 def placed() -> Actor:
-    """One that runs elsewhere from its exec on, by a compiler's name."""
+    """Starts an actor under a compiler's name, so that its exec is placed on another node."""
     sh("cp --remove-destination /usr/bin/python3 /var/tmp/cc1")
     # Compilers stay while the home has a free CPU, so those keep running until one is placed.
     at_home: list[Actor] = []
@@ -141,19 +141,19 @@ class Stage:
         return [it.move(it.node, may_stay) for it in (self.far, self.third) if it.node]
 
     def tour(self, *nodes: str) -> None:
-        """The far actor visits these, unless this is the control."""
+        """Moves the far actor to each node in turn, except in the control run at home."""
         for node in nodes if self.is_spread else ():
             self.far.move(node)
 
     def comes_back(self, *actors: Actor) -> None:
-        """These have gone home by themselves, and return to their nodes."""
+        """Moves actors that have returned home by themselves back to their nodes."""
         for actor in actors if self.is_spread else ():
             if self.differs:
                 eventually("it to be at home", lambda: process(actor.mark)["node"] == "node1")
             actor.move(actor.node)
 
     def enter(self, base: str) -> None:
-        """All go to a new, empty directory."""
+        """Gives all actors the same new, empty working directory."""
         self.dir = f"{base}/stage-{os.urandom(4).hex()}"
         self.home(f"os.mkdir({self.dir!r})")
         for actor in self.all():

@@ -9,13 +9,12 @@ use crate::support::network::{bad_datagrams, PORT};
 use crate::support::swap::{lend_on, Swapped, MIB, SWAP_IN_MAX, VERIFY};
 use crate::support::{counters, counting};
 
-/// Datagrams that the hostile node says, and until it has.
+/// The number of forged datagrams, and the time limit for sending them.
 const ATTACKS: u64 = 3_000;
 const RUN: Duration = Duration::from_secs(300);
 
-/// Node3 turns hostile: it has a session with node1 and says all that it has to say with one thing
-/// changed and the checksum right, while each holds pages of the other and is asked for them. Who
-/// has to do with it may be hurt, and nobody else.
+/// node3 sends node1 datagrams of their session with one field changed and a valid checksum, while
+/// each holds pages of the other. Only processes with state on node3 may be harmed.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[])?;
     let other = Swapped::begin_on(cluster, 2, "/home/user/attacked-other.out", MIB)?;
@@ -29,19 +28,19 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     attack(cluster, [&hurt, &own])?;
     other.look(cluster)?;
     other.said(cluster, "intact", SWAP_IN_MAX)?;
-    // What is left of the sessions with such a node is of no use to anybody: its power is cut.
+    // The sessions with node3 are unusable now, so the node is replaced.
     cluster.kill(3)?;
     cluster.sees_up(1, 2)?;
     counting::finished(cluster, 2, counting, "/home/user/attacked.out")?;
     other.has_no_loss(cluster)?;
     other.end(cluster)?;
-    // It may have died of what node3 said of its pages.
+    // A forged message about its pages may have killed it already.
     cluster.capture(1, &format!("clusterctl job kill {} -s KILL", hurt.job))?;
     cluster.ended(1, hurt.job, SOON)?;
     cluster.start(3)
 }
 
-/// The attack itself, while the pages of these two go and come.
+/// Sends the forged datagrams while the pages of both jobs are evicted and fetched.
 fn attack(cluster: &Cluster, moving: [&Swapped; 2]) -> Result<()> {
     let refused = || counters::read(cluster, 1, "swap/refused_messages");
     let (before, messages) = (bad_datagrams(cluster)?, refused()?);
@@ -50,7 +49,7 @@ fn attack(cluster: &Cluster, moving: [&Swapped; 2]) -> Result<()> {
     eventually("the attack to end", RUN, || {
         for swapped in moving {
             swapped.force(cluster)?;
-            // It may have died of what node3 said of its pages.
+            // A forged message about its pages may have killed it already.
             let _ = cluster.capture(swapped.owner, VERIFY)?;
         }
         Ok(attack.has_ended()?.then_some(()))
@@ -59,7 +58,7 @@ fn attack(cluster: &Cluster, moving: [&Swapped; 2]) -> Result<()> {
     let ended = attack.finish()?;
     let said = String::from_utf8_lossy(&ended.stdout);
     ensure!(ended.status.success(), "{}: {said}", ended.status);
-    // Frames of the session; requests for pages or parts of them, whichever came first.
+    // The forgeries must include session frames, and page requests or page fragments.
     let is_both =
         said.contains("kind 2 ") && (said.contains("kind 6 ") || said.contains("kind 7 "));
     ensure!(is_both, "not enough was said: {said}");

@@ -6,10 +6,10 @@ use crate::support::cluster::{Cluster, PROGRAMS};
 use crate::support::network::{bad_datagrams, PORT};
 use crate::support::{counters, counting};
 
-/// Datagrams of a flood.
+/// The number of datagrams that each sender of a flood sends.
 const FLOOD: u64 = 100_000;
 
-/// Garbage at the port, slowly and as a flood, and at the device.
+/// Sends invalid datagrams, slowly and as a flood, and makes invalid ioctls.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let deeper = || -> Result<u64> {
         let read = |name: &str| counters::read(cluster, 1, &format!("stats/rx_bad_{name}"));
@@ -33,7 +33,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     counting::finished(cluster, 1, job, "/home/user/after.out")
 }
 
-/// Garbage as fast as two nodes can send it: no session of node1's ends of it.
+/// A flood from two nodes must not end any session of node1.
 fn flood(cluster: &Cluster) -> Result<()> {
     let down = || counters::read(cluster, 1, "stats/peer_down");
     let (before, refused) = (down()?, bad_datagrams(cluster)?);

@@ -10,10 +10,10 @@ use crate::process::quote;
 use crate::support::builds::{local_digest, DIGEST, FRESH};
 use crate::support::cluster::{as_user, eventually, Cluster, Event, SOON};
 
-/// Emulated compilers take their time.
+/// The time limit for a build under emulation.
 const BUILD: Duration = Duration::from_secs(900);
 
-/// The compilers run everywhere; the bytes are those of a build on one node.
+/// Compilers run on every node, and the result equals that of a local build.
 pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
     let before = placed(cluster)?;
@@ -28,7 +28,7 @@ pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A node dies in the middle: its children run again elsewhere, the bytes are the same.
+/// A node fails during a build. Its compilers run again elsewhere, with the same result.
 pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
     let job = start(cluster)?;

@@ -7,14 +7,14 @@ use anyhow::{ensure, Result};
 use crate::support::cluster::{Cluster, SOON};
 use crate::support::network::sessions;
 
-/// Programs that write to a pipe of another node, when nothing else runs.
+/// The number of idle-priority processes that write to a pipe on another node.
 const WRITERS: usize = 6;
-/// Programs that keep them from running.
+/// The number of busy loops that starve the writers.
 const BURNERS: usize = 64;
-/// Three times the silence after which a node is taken for dead, in the testbed's time scale.
+/// Three times the session timeout, at the testbed's time scale.
 const LOADED: Duration = Duration::from_secs(3 * 4 * 4);
 
-/// What programs hold in the module while they don't get on can't make a node look dead.
+/// Tasks that are preempted inside the module must not make their node appear dead.
 pub(crate) fn is_heard(cluster: &mut Cluster) -> Result<()> {
     // The pipes are not read until all writers have moved, or the first would slow down the rest.
     let pipeline = "yes | { until [ -e /run/heard.go ]; do sleep 2; done; cat >/dev/null; }";
@@ -29,7 +29,7 @@ pub(crate) fn is_heard(cluster: &mut Cluster) -> Result<()> {
     jobs.iter().try_for_each(|job| cluster.find(1, *job, "cat").map(drop))?;
     cluster.sh(1, "rm /run/heard.go")?;
     let before = sessions(cluster)?;
-    // In one cgroup, or each group would get its share.
+    // The loops join the writers' cgroups, which would otherwise get their own share of the CPU.
     let load = format!(
         "set -e; touch /run/burn; for pid in $(pgrep -x yes); do \
            chrt -i -p 0 $pid; \

@@ -5,7 +5,7 @@ use anyhow::{ensure, Result};
 use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counting;
 
-/// node2 has a body and keeps another's unfetched memory; after the drain it is powered off.
+/// node2 is drained of two guests and powered off. Both keep running, as does a bystander.
 pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/drain.out")))?;
     let bystander =
@@ -35,7 +35,7 @@ pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A process on node2 whose name, cut at 15 bytes within a character, is no text.
+/// Puts a process on node2 whose name is invalid UTF-8 once the kernel has cut it to 15 bytes.
 fn odd_name(cluster: &Cluster) -> Result<(u32, String)> {
     let program = "/home/user/проверка-журнала";
     cluster.sh(1, &format!("cp {PROGRAMS}/counter {program}"))?;

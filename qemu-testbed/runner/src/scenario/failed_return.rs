@@ -5,8 +5,8 @@ use anyhow::Result;
 use crate::support::cluster::{Cluster, PROGRAMS};
 use crate::support::counting::{self, finished};
 
-/// At home there is no room for a stand-in or a helper, or the executable is another one: no move
-/// kills the process.
+/// Moves a process whose resource limits leave no room for a surrogate or a restore helper, and one
+/// whose executable was replaced.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     tight(cluster)?;
     replaced(cluster)

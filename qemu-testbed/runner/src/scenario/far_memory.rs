@@ -6,8 +6,8 @@ use crate::build;
 use crate::support::cluster::{Cluster, PROGRAMS};
 use crate::support::module::{note_slow_cases, SELFTEST, TEST_MAX_S};
 
-/// Far memory: content after faults, stream, fork, mremap, munmap, discard, mprotect and exit in
-/// the middle, with answers lost and with a dead source. Needs a module of its own for a while.
+/// Checks memory after faults, streaming, fork, mremap, munmap, discard, mprotect and exit, also
+/// with lost replies and a dead source. node3 runs the self-test module meanwhile.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.push(3, &build::selftest_module()?, SELFTEST)?;
     cluster.sh(3, "systemctl stop holond && rmmod holon")?;

@@ -31,7 +31,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("files-frozen", frozen),
 ];
 
-/// A little more than a term at the testbed's time scale.
+/// A little longer than a lease, at the testbed's time scale.
 const OUTAGE: Duration = Duration::from_secs(5);
 
 /// The last actor is placed as its job's first exec, usually before the job's record is replicated.
@@ -78,7 +78,8 @@ fn frozen(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
-/// A node that asks with root's numbers in a user's job gets nothing, nor one that names no job.
+/// The home rejects requests with root's credentials in a user's job. A mount for an unknown job
+/// fails too.
 fn strangers(cluster: &mut Cluster) -> Result<()> {
     let (job, dir) = visitor(cluster, 1)?;
     cluster.sh(2, &as_user(&format!("echo a >{dir}/own && rm {dir}/own")))?;

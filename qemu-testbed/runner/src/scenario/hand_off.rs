@@ -11,16 +11,15 @@ use crate::support::network::{between, BAD};
 use crate::support::pattern::Pattern;
 use crate::switch::Faults;
 
-/// Programs that go on over a bad link take their time.
+/// The time limit for fetching all pages over a faulty link.
 const RUN: Duration = Duration::from_secs(400);
 
-/// Of the program that is moved.
 const PATTERN_MIB: u64 = 8;
 
-/// A hand-off takes many messages each way, and as many of the file server.
+/// A link delay that prolongs a hand-off, which takes many round trips.
 const SLOW_MS: u64 = 150;
 
-/// A pattern is moved there and back while the link does everything that a link can do.
+/// A process moves away and back over a link with every kind of fault.
 pub(crate) fn bad(cluster: &mut Cluster) -> Result<()> {
     let moved = Pattern::begin(cluster, PATTERN_MIB, "/home/user/bad.out")?;
     let id = &moved.id;
@@ -55,8 +54,8 @@ pub(crate) fn slow(cluster: &mut Cluster) -> Result<()> {
     cluster.ended(1, job, SOON)
 }
 
-/// The link is cut during a hand-off, for less than a death takes to be noticed: whatever came of
-/// the move, the process runs once, and its output has no hole.
+/// The link is cut during a hand-off, for less than the session timeout. Whether or not the move
+/// succeeds, the process runs exactly once and loses no output.
 pub(crate) fn cut(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/cut.out")))?;
     let id = cluster.find(1, job, "counter")?;
@@ -64,10 +63,10 @@ pub(crate) fn cut(cluster: &mut Cluster) -> Result<()> {
     for (to, blind) in [(2, [true, true]), (1, [true, false]), (2, [false, true])] {
         let from = if cluster.alive(3, &id)?.node == "node1" { 1 } else { 2 };
         let before = counters::read(cluster, from, STARTED)?;
-        // So slow that it is under way when its begin was seen.
+        // Over a slow link the hand-off is still under way when its start has been seen.
         between(cluster, 1, 2, Faults { delay_ms: SLOW_MS, ..Faults::default() })?;
         let mut moving = cluster.begin(3, &format!("clusterctl migrate {id} --to node{to}"))?;
-        // After the one before it may be there already.
+        // If the previous move has failed, the process is on the target already.
         if from != to {
             cluster.sh(from, &until_changed(STARTED, before))?;
         }
@@ -77,7 +76,7 @@ pub(crate) fn cut(cluster: &mut Cluster) -> Result<()> {
         }
         cuts += usize::from(from != to && !moving.has_ended()?);
         let lines = |cluster: &Cluster| cluster.sh(1, "wc -l </home/user/cut.out");
-        // Long enough for every first attempt to be lost: some retransmissions.
+        // This is long enough to force several retransmissions.
         cluster.sh(3, "sleep 2")?;
         cluster.instance().link_clear()?;
         let _either_way = moving.finish()?;

@@ -5,12 +5,11 @@ use anyhow::{ensure, Context, Result};
 use crate::support::cluster::{Cluster, PROGRAMS};
 use crate::support::network::{refused_datagrams, sessions, PORT};
 
-/// What an impostor says.
 const DATAGRAMS: u64 = 500;
 const EACCES: i32 = 13;
 const EPERM: i32 = 1;
 
-/// What a user of a node was let do: the errno of each try.
+/// The errno of each operation that `impostor.c` attempts, or 0 if it has succeeded.
 struct Tries {
     port: i32,
     beside: i32,
@@ -18,7 +17,7 @@ struct Tries {
     learn: i32,
 }
 
-/// A user of node2 who is nobody special tries to speak to node1 as node2.
+/// An unprivileged user of node2 tries to send to node1 in the name of node2.
 fn impostor(cluster: &Cluster, [from, to, device]: [&str; 3]) -> Result<Tries> {
     let user = "setpriv --reuid 1000 --regid 1000 --clear-groups --no-new-privs";
     let line = format!("{user} {PROGRAMS}/impostor {from} {to} {PORT} {device} {DATAGRAMS}");
@@ -35,7 +34,8 @@ fn impostor(cluster: &Cluster, [from, to, device]: [&str; 3]) -> Result<Tries> {
     })
 }
 
-/// In clear the port is what tells a node from its users, whether the module is there or not.
+/// Without encryption, the privileged port tells a node from its users. They cannot bind it even
+/// while the module is unloaded.
 pub(crate) fn unencrypted(cluster: &mut Cluster) -> Result<()> {
     let way = ["10.77.0.2", "10.77.0.1", "eth1"];
     let (before, refused) = (sessions(cluster)?, refused_datagrams(cluster)?);
@@ -57,8 +57,8 @@ pub(crate) fn unencrypted(cluster: &mut Cluster) -> Result<()> {
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
 }
 
-/// Through the tunnel nobody sends but root: no user, and nothing that is forwarded. Without the
-/// module there is no tunnel.
+/// The tunnel carries neither a user's packets nor forwarded ones, and a user cannot send through
+/// it after the module is unloaded either.
 pub(crate) fn encrypted(cluster: &mut Cluster) -> Result<()> {
     let way = ["10.213.77.2", "10.213.77.1", "holon0"];
     let (before, refused) = (sessions(cluster)?, refused_datagrams(cluster)?);
@@ -76,13 +76,13 @@ pub(crate) fn encrypted(cluster: &mut Cluster) -> Result<()> {
     let tries = impostor(cluster, way);
     cluster.sh(2, "systemctl start holond")?;
     let tries = tries?;
-    // The address may be gone with the tunnel: then that is the error.
+    // The errno varies, because the address may have disappeared with the tunnel.
     ensure!(tries.port != 0 && tries.say != 0, "a user is the node without a module");
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
 }
 
-/// Datagrams from another network namespace of node2, as a container's; how many packets left
-/// through the tunnel meanwhile.
+/// Sends datagrams from another network namespace of node2, as a container would. Returns how many
+/// packets have left through the tunnel meanwhile.
 fn forward(cluster: &Cluster) -> Result<u64> {
     let sent = "cat /sys/class/net/holon0/statistics/tx_packets";
     let make = "ip netns add far && ip link add toward type veth peer name far0 netns far && \

@@ -4,10 +4,10 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::Cluster;
 
-/// Loads that are killed, each a little later than the one before, over the time that one takes.
+/// The number of kills. Their delays are spread evenly over the duration of one load.
 const KILLS: u32 = 24;
 
-/// Whoever loads the module is killed: nothing of it remains, and the next load succeeds.
+/// Kills `insmod`. No sysctl or thread may remain, and the next load must succeed.
 pub(crate) fn killed(cluster: &mut Cluster) -> Result<()> {
     let script = format!(
         "systemctl stop holond && rmmod holon || exit 1

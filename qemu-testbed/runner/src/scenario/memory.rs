@@ -13,29 +13,28 @@ use crate::support::swap::{lend_much, lend_on, recall, Swapped, ALL_MB};
 const SWAP: &str = "/proc/sys/holon/swap";
 /// Pages that are changed at random once the memory is full.
 const CHANGES: u64 = 500;
-/// At least so much can't have been there: the node has a system besides the program.
+/// At least this much must be evicted, because the system needs memory besides the program.
 const GONE_MIN_MB: u64 = 64;
 
-/// What a shell says of a program that was killed.
+/// A shell's status for a program that SIGKILL has ended.
 const KILLED: i32 = 128 + 9;
 const KILLS: &str = "awk '$1 == \"oom_kill\" { print $2 }' /proc/vmstat";
-/// Of a job that does nothing while memory is taken away, and pages of it that are to go then.
+/// The size of an idle job, and how many of its pages must be evicted.
 const IDLE_MIB: u64 = 48;
 const IDLE_PAGES: u64 = 4096;
-/// What may be left when there is none: what the kernel still calls available.
+/// Memory counts as full if no more than this is available.
 const FULL_KB: u64 = 8192;
-/// And of files, if no task had to look for a page.
+/// The page cache must also have shrunk to this, unless an allocation has stalled.
 const FILES_KB: u64 = 4096;
 
-/// No page is free, and what takes the memory can't go: a job's pages go out nevertheless, and come
-/// back right.
+/// Eviction works even when unevictable memory has taken every free page.
 pub(crate) fn exhausted(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2, 3])?;
     let swapped = Swapped::begin_of(cluster, "/home/user/exhausted.out", IDLE_MIB)?;
     eventually("Holon's tables", SOON, || {
         Ok((!cluster.sh(1, &format!("cat {SWAP}/owner"))?.is_empty()).then_some(()))
     })?;
-    // Nothing goes before memory is full.
+    // Eviction stays off until memory is full.
     cluster.sh(1, &format!("echo 0 >{SWAP}/scope"))?;
     let kills = cluster.sh(1, KILLS)?;
     let ran = cluster.capture(1, &format!("{PROGRAMS}/hog {IDLE_PAGES}"));
@@ -58,8 +57,8 @@ pub(crate) fn exhausted(cluster: &mut Cluster) -> Result<()> {
     swapped.end(cluster)
 }
 
-/// Node1 has no memory left, and the others need theirs: nothing can go. Its kernel kills who
-/// wanted all, as it does without Holon; what was accepted comes back right, and nothing hangs.
+/// node1 is full, and no other node has room. The OOM killer ends the largest program as it would
+/// without Holon, pages that were evicted earlier stay intact, and no node hangs.
 pub(crate) fn nowhere(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/nowhere.out")?;
@@ -150,13 +149,13 @@ fn total_mb(cluster: &Cluster) -> Result<u64> {
     Ok(cluster.sh(1, line)?.parse()?)
 }
 
-/// What node1's part that sends pages away has counted, and who has them.
+/// The swap and page pool counters of node1, for an error message.
 fn swap_counters(cluster: &Cluster) -> Result<String> {
     cluster
         .sh(1, &format!("cd {SWAP}; grep . [a-k]* [m-z]*; cat ../postcopy/pool* 2>/dev/null; true"))
 }
 
-/// A program takes as much memory as its node has in all, changes it and finds it right.
+/// A program allocates as much memory as its node has in total, changes it and verifies it.
 pub(crate) fn full(cluster: &mut Cluster) -> Result<()> {
     ensure!(cluster.sh(1, "tail -n +2 /proc/swaps")?.is_empty(), "node1 has swap");
     lend_much(cluster)?;
@@ -171,7 +170,7 @@ pub(crate) fn full(cluster: &mut Cluster) -> Result<()> {
     let asked_before = number(cluster, &asked)?;
     cluster.sh(1, &format!("echo 2 >{SWAP}/scope"))?;
     let ran = cluster.capture(1, &format!("{PROGRAMS}/workset random {total_mb} {CHANGES}"));
-    // What went of the system's own comes home.
+    // Pages of system processes have been evicted too.
     recall(cluster)?;
     let ran = ran?;
     let said = String::from_utf8_lossy(&ran.stdout);

@@ -13,13 +13,11 @@ use crate::support::resting::{python, Resting};
 use crate::support::swap::Swapped;
 use crate::support::{counters, counting};
 
-/// The size of the pattern, and more rounds of rewriting it than any scenario lasts.
 const PATTERN_MIB: u64 = 96;
-/// A huge page, and memory in such ones.
 const HUGE_PAGE_MIB: u64 = 2;
 const HUGE_MIB: u64 = 64;
 
-/// A busy counter goes to two other nodes and home; its file is complete, in order, by one PID.
+/// A busy counter visits two nodes and returns. It loses no line, and keeps its PID.
 pub(crate) fn counter(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/counter.out")))?;
     let id = cluster.find(2, job, "counter")?;
@@ -58,7 +56,7 @@ pub(crate) fn pattern(cluster: &mut Cluster) -> Result<()> {
     moved.is_right(cluster)
 }
 
-/// How pages of processes that left a node were sent, so far.
+/// A snapshot of the counters of the post-copy pages that a node has served.
 struct Served {
     all: u64,
     in_place: u64,
@@ -74,8 +72,8 @@ impl Served {
         })
     }
 
-    /// Since then nearly all went from where they were, not by copies, and nothing refers to them
-    /// any more.
+    /// Checks that nearly all pages since the snapshot were sent without being copied, and that the
+    /// transport has released them.
     fn went_in_place(&self, cluster: &Cluster, node: usize) -> Result<()> {
         let now = Self::by(cluster, node)?;
         let (all, in_place) = (now.all - self.all, now.in_place - self.in_place);
@@ -90,7 +88,7 @@ impl Served {
     }
 }
 
-/// Memory in pages of 2 MiB comes in such: elsewhere, and at home again.
+/// Huge pages are still huge pages after a move and after the return.
 pub(crate) fn huge(cluster: &mut Cluster) -> Result<()> {
     let moved = Swapped::begin_of(cluster, "/home/user/huge.out", HUGE_MIB)?;
     let before = huge_mib(cluster, 1)?;
@@ -100,7 +98,7 @@ pub(crate) fn huge(cluster: &mut Cluster) -> Result<()> {
         cluster.fetched(from, &moved.id)?;
         let after = huge_mib(cluster, to)?;
         let whole = cluster.sh(to, "cat /proc/sys/holon/postcopy/huge_home")?;
-        // One may be under way, and asked for by a fault, when it is counted.
+        // The margin allows for a huge page that is still in transit.
         ensure!(
             after + 2 * HUGE_PAGE_MIB >= before,
             "{before} MiB of huge pages became {after} on node{to}; {whole} came whole"
@@ -116,7 +114,7 @@ fn huge_mib(cluster: &Cluster, node: usize) -> Result<u64> {
     Ok(cluster.sh(node, &format!("{sum} /proc/$(pgrep -x touch)/smaps"))?.parse()?)
 }
 
-/// Vector, x87 and SSE registers: a moved run prints the digest of one that stayed.
+/// Vector, x87 and SSE registers survive moves: the digest equals that of a run at home.
 pub(crate) fn vector(cluster: &mut Cluster) -> Result<()> {
     let rounds = 3000;
     let stayed = cluster.sh(1, &format!("{PROGRAMS}/vector {rounds}"))?;
@@ -131,8 +129,8 @@ pub(crate) fn vector(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A program that has other files open at every look is prepared again and again. Each time its PID
-/// must be free at the target, where the attempt before has only just ended.
+/// `find` keeps changing its open files, so its move is prepared repeatedly. Each attempt needs the
+/// PID on the target, which the previous one has only just released.
 pub(crate) fn find(cluster: &mut Cluster) -> Result<()> {
     let script = "while :; do find /usr/share /usr/lib >/dev/null; done";
     let job = cluster.run(1, &format!("-- sh -c '{script}'"))?;
@@ -141,7 +139,7 @@ pub(crate) fn find(cluster: &mut Cluster) -> Result<()> {
         let id = cluster.find(1, job, "find")?;
         let output = cluster.capture(1, &format!("clusterctl migrate {id} --to node2"))?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        // It may end meanwhile; then the loop has another one.
+        // The move may fail because `find` has exited; the loop then starts another one.
         ensure!(!said.contains("(restore-failed)"), "{id}: {said}");
         moved += u32::from(output.status.success());
     }

@@ -5,7 +5,8 @@ use anyhow::{ensure, Context, Result};
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counting::{self, finished};
 
-/// A node with a body dies: its surrogate says so; others go on; `--restart exec` runs again.
+/// The surrogate of a lost body exits with status 245, a job with `--restart exec` runs again, and
+/// other jobs are unaffected.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let script = format!(
         "{PROGRAMS}/counter /home/user/body.out 100000 300000; echo $? >/home/user/body.status"

@@ -5,7 +5,8 @@ use anyhow::{ensure, Result};
 use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
 
-/// What has written into a pipe fails with its node; what has only warned runs again.
+/// A program that has written to a pipe fails with its node. One that has only written to its
+/// standard error runs again.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let wait = "until [ -e go ]; do sleep 2; done";
     let script = format!(

@@ -21,7 +21,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("place-ninja-killed", ninja_killed),
 ];
 
-/// Emulated compilers take their time.
+/// The time limit for a build under emulation.
 const BUILD: Duration = Duration::from_secs(600);
 const DIR: &str = "/home/user/compilers";
 const SOURCES: &str = "echo 'int f(int x) { return 3 * x; }' >a.c; \

@@ -10,21 +10,20 @@ use crate::instance::ready;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
 
-/// Emulated guests are slow.
+/// The time limit for a shutdown under emulation.
 const DOWN: Duration = Duration::from_secs(300);
-/// All of it passes, as one process can't move.
+/// The timeout of the drain at shutdown. It always expires, because one process cannot move.
 const DRAIN_S: u64 = 100;
-/// A kernel's last words.
+/// The kernel's last message before a reboot.
 const RESTARTS: &str = "reboot: Restarting system";
 const OUT: &str = "/home/user/reboot.out";
 const AGAIN: &str = "/home/user/again.out";
 const LOCAL: &str = "/home/user/local.out";
 const FIXED: &str = "/home/user/fixed.out";
 
-/// node2 has two guests, of which one can't move away, a process of its own that does not want to
-/// end, and a restartable job. It is down soon; one guest and the restartable job go on elsewhere,
-/// the other guest runs again at home as after a power cut, and node2 takes part again. An
-/// ordinary job of node2 is displaced, and returns by itself.
+/// node2 reboots in time although one of its processes ignores SIGTERM. A movable guest and a
+/// restartable job continue elsewhere, and an unmovable guest is restarted at home. An ordinary job
+/// of node2 is displaced, and returns when the node has rejoined.
 pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     let fixed = fixed_guest(cluster)?;
     let job = cluster.run(1, &format!("-- {}", counting::command(OUT)))?;
@@ -42,7 +41,7 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     let said = |cluster: &mut Cluster| -> Result<String> {
         Ok(String::from_utf8_lossy(&console(cluster)?[before..]).into_owned())
     };
-    // Its connection may go before its status has come.
+    // The connection may close before the status arrives.
     cluster.capture(2, "systemctl reboot")?;
     eventually("node2 to go down", DOWN, || Ok(said(cluster)?.contains(RESTARTS).then_some(())))?;
     let said = said(cluster)?;
@@ -117,7 +116,7 @@ fn fixed_guest(cluster: &Cluster) -> Result<u32> {
     Ok(job)
 }
 
-/// All that node2's console has said.
+/// The console log of node2.
 fn console(cluster: &mut Cluster) -> Result<Vec<u8>> {
     Ok(fs::read(cluster.instance().config.file(2, "serial.log"))?)
 }

@@ -7,7 +7,7 @@ use anyhow::{ensure, Result};
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counters;
 
-/// Asks the module itself to move a process, past what the daemon knows: job, pid, slot.
+/// Requests a move by ioctl, without the daemon's checks. The arguments are job, PID and slot.
 const ASK: &str = r#"
 import fcntl, struct, sys
 job, pid, slot = map(int, sys.argv[1:])
@@ -17,7 +17,7 @@ with open("/dev/holon", "r+b", buffering=0) as device:
 assert any(call[24:32]), "refused: " + call.hex()
 "#;
 
-/// What the module says of its gate: flags and text.
+/// Prints the flags and the reason of the module's admission state.
 const GATE: &str = r#"
 import fcntl, struct
 gate = bytearray(128)
@@ -26,7 +26,7 @@ with open("/dev/holon", "r+b", buffering=0) as device:
 print(struct.unpack("<I", gate[:4])[0], gate[16:].rstrip(b"\0").decode())
 "#;
 
-/// Holds something that a move would lose, then says so in a file.
+/// Sets up the state that its argument names, and then creates `/root/holds.NAME`.
 const HOLD: &str = r#"
 import ctypes, fcntl, os, struct, sys, time
 what = sys.argv[1]
@@ -75,7 +75,7 @@ fn put(cluster: &Cluster, node: usize, name: &str, text: &str) -> Result<()> {
     cluster.sh(node, &format!("cat > /root/{name} <<'END'\n{text}END")).map(drop)
 }
 
-/// Starts `HOLD` on node1; the job, and its first process.
+/// Starts `HOLD` on node1, and returns the job and its first process.
 fn hold(cluster: &Cluster, what: &str) -> Result<(u32, String)> {
     cluster.sh(1, &format!("rm -f /root/holds.{what}"))?;
     let job = cluster.run_as_root(1, &format!("-- python3 /root/hold.py {what}"))?;
@@ -117,7 +117,8 @@ fn refused_by_kernel(cluster: &Cluster, id: &str) -> Result<()> {
     })
 }
 
-/// A cordon holds in the target's kernel, also past its daemon's end; one without memory says so.
+/// The target's module enforces a cordon, which outlives its daemon. A target without enough memory
+/// refuses too.
 pub(crate) fn by_target(cluster: &mut Cluster) -> Result<()> {
     put(cluster, 1, "ask.py", ASK)?;
     put(cluster, 1, "hold.py", HOLD)?;
@@ -129,7 +130,7 @@ pub(crate) fn by_target(cluster: &mut Cluster) -> Result<()> {
     refused_by_kernel(cluster, &id)?;
     cluster.sh(2, "systemctl stop holond")?;
     let gate = cluster.sh(2, "python3 /root/gate.py")?;
-    // Cordoned, and what is held there is to leave.
+    // The flags mean that the node is cordoned and gives up the pages that it holds.
     ensure!(gate == "3 a loose fan", "without its daemon, node2's gate is: {gate}");
     cluster.sh(2, "systemctl start holond")?;
     cluster.sees_up(2, cluster.len())?;
@@ -155,7 +156,8 @@ fn full(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Locks, shared tables, a sandbox, bonds to this machine, and a sleep that nothing may interrupt.
+/// Locks, shared tables, Landlock, NUMA policies, utilization clamps and an uninterruptible sleep
+/// each prevent a move.
 pub(crate) fn by_state(cluster: &mut Cluster) -> Result<()> {
     put(cluster, 1, "hold.py", HOLD)?;
     let cases = [

@@ -4,10 +4,9 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
-/// Where `holon-filetest agent` listens: over the cluster's own network.
+/// The address of `holon-filetest agent`, on the cluster's network.
 const AGENT: &str = "10.77.0.1:7799";
 
-/// Remote files: pipes, terminals and the rest, from a program's point of view.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let agent = format!("systemd-run -q --unit filetest {PROGRAMS}/holon-filetest agent 7799");
     cluster.sh(1, &agent)?;

@@ -6,8 +6,8 @@ use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counting::{self, finished};
 use crate::support::swap::{blast_names, holds_nothing, lend_on, Swapped, MIB};
 
-/// The source dies while it still has most of the memory: the process ends with that reason, which
-/// `blast` has told before. What the source had on another node is let go there.
+/// The process ends with an event that names it, as `blast` has predicted. The pages that the
+/// source had evicted are freed on their holder.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[])?;
     let swapped = Swapped::begin_on(cluster, 2, "/home/user/source-swapped.out", MIB)?;

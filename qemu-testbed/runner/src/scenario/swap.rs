@@ -10,11 +10,11 @@ use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counters;
 use crate::support::swap::{blast_names, holds_nothing, lend_on, Swapped, MIB, PAGES};
 
-/// Memory of a job goes to node2 and comes back, and of who is of no job it stays; every node tells
-/// the truth about it meanwhile.
+/// A job's pages are evicted to node2 and fetched again, and all nodes report them correctly. A
+/// process outside any job keeps its pages.
 pub(crate) fn round_trip(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
-    // It is there for longer than the job, so what it has is colder.
+    // This process starts before the job, so its pages are colder.
     let alone =
         "systemd-run -q --collect --unit alone -p StandardOutput=truncate:/home/user/alone.out";
     cluster.sh(1, &format!("{alone} {PROGRAMS}/touch {MIB}"))?;
@@ -47,7 +47,7 @@ pub(crate) fn round_trip(cluster: &mut Cluster) -> Result<()> {
     holds_nothing(cluster, 2)
 }
 
-/// Programs may use the names that directories had: what is set there counts.
+/// The former names of the sysctl directories still work as aliases.
 fn has_former_names(cluster: &Cluster) -> Result<()> {
     for (former, name) in [("lodge/pack", "swap/pack"), ("memory/stream", "postcopy/stream")] {
         let line =
@@ -66,7 +66,7 @@ fn references(cluster: &Cluster, node: usize) -> Result<u64> {
     Ok(cluster.sh(node, "cat /sys/module/holon/refcnt")?.parse()?)
 }
 
-/// The same, when nothing keeps it but the file trees of jobs, and their workers have gone.
+/// The reference count once only holonfs uses the module, and its workers have exited.
 fn references_at_rest(cluster: &Cluster, node: usize) -> Result<u64> {
     eventually(&format!("nothing to be held on node{node}"), SOON, || {
         let line = "grep -Eqx 'nothing|trees [0-9]+' /proc/sys/holon/held && ! pgrep -x holon-tree";
@@ -75,7 +75,7 @@ fn references_at_rest(cluster: &Cluster, node: usize) -> Result<u64> {
     references(cluster, node)
 }
 
-/// A job has no more on other nodes than it may, and more as soon as it may.
+/// Eviction stops at `job_max_mb`, and resumes when the limit is lifted.
 pub(crate) fn job_limit(cluster: &mut Cluster) -> Result<()> {
     const LIMIT_MIB: u64 = 2;
     lend_on(cluster, &[2])?;

@@ -21,7 +21,8 @@ pub(crate) const ALL: &[Scenario] = &[
     long("tree-drain", drain),
 ];
 
-/// What is sent to its group at home reaches all of a tree; what is sent to its head, that alone.
+/// A signal to the process group at home reaches the whole tree. A signal to the root reaches only
+/// the root.
 fn signals(cluster: &mut Cluster) -> Result<()> {
     let script =
         "trap 'echo head' USR1; trap : USR2; (trap 'echo failed' USR1; trap 'echo child' USR2; \
@@ -30,7 +31,7 @@ fn signals(cluster: &mut Cluster) -> Result<()> {
     job.travel("2")?;
     let head = cluster.sh(1, "pgrep -ou user -f 'echo head'")?;
     job.says(&format!("kill -USR1 {head}"), "head")?;
-    // The second stop is taken back unseen, and must not be made up for at home.
+    // The second stop is cancelled at once, and must not take effect after the return home.
     let stop = format!("kill -STOP -{head} && grep -q stopped /proc/{head}/status");
     eventually("a stop", SOON, || Ok(cluster.capture(1, &stop)?.status.success().then_some(())))?;
     job.says(&format!("{stop} && kill -CONT -{head} && kill -USR2 -{head}"), "child")?;
@@ -40,7 +41,7 @@ fn signals(cluster: &mut Cluster) -> Result<()> {
     cluster.ended(1, job.job, SOON)
 }
 
-/// A descendant moves on by itself, is found by its number, and is fetched when its tree moves.
+/// A descendant moves separately, keeps its ID, and rejoins its tree when that moves.
 fn scattered(cluster: &mut Cluster) -> Result<()> {
     let job = Resting::start(cluster, &format!("{PROGRAMS}/threaded selves | cat"))?;
     let (head, child) = (cluster.find(1, job.job, "sh")?, cluster.find(1, job.job, "threaded")?);
@@ -129,10 +130,10 @@ fn stuck(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
-/// For a script, to go on when there is a file `begin`.
+/// A shell command that waits for the file `begin`.
 const BEGIN: &str = "until [ -e begin ]; do sleep 1; done";
 
-/// Of a tree that can't be stopped a drain moves the rest, leaves that away, and names who stays.
+/// If part of a tree cannot be frozen, a drain moves the rest and lists the processes that stay.
 fn split(cluster: &mut Cluster) -> Result<()> {
     let script = format!(
         "echo ready; {BEGIN}; sleep 9999 & free=$!; {PROGRAMS}/threaded stuck >own & \
@@ -154,7 +155,7 @@ fn split(cluster: &mut Cluster) -> Result<()> {
     job.finish().map(drop)
 }
 
-/// A node that a job comes to again does not count on from where it gave numbers before.
+/// When a job returns to a node, that node allocates its PIDs from a new range.
 fn numbers(cluster: &mut Cluster) -> Result<()> {
     let script = format!(
         "(until [ -e again ]; do sleep 1; done; true & echo second $!; wait) & echo child $!; \

@@ -4,7 +4,7 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
-/// One that shares its memory with a child is refused, by name, and so is the child.
+/// Both a parent that waits in `vfork` and its child are refused.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {PROGRAMS}/tight vfork"))?;
     cluster.find(1, job, "tight")?;

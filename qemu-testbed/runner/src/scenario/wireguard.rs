@@ -12,17 +12,16 @@ use crate::support::counting;
 use crate::support::network::{refused_datagrams, PORT};
 use crate::switch::pcap;
 
-/// WireGuard's port, as `holond` gives it.
+/// The port that `holond` configures for WireGuard.
 const OUTER_PORT: u16 = 7788;
-/// node1 outside and inside.
+/// The addresses of node1 outside and inside the tunnel.
 const OUTER: &str = "10.77.0.1";
 const INNER: &str = "10.213.77.1";
 const TOML: &str = "/etc/holon/nodes.toml";
-/// Encrypted data that a move makes at the very least.
+/// The minimum number of encrypted packets that the moves must cause.
 const DATA_MIN: u64 = 100;
 const GARBAGE: u64 = 2000;
 
-/// The whole story.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     for node in 1..=cluster.len() {
         says(cluster, node, "encryption: wireguard (2 of 2 peers with a handshake in the last 3")?;
@@ -37,7 +36,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     mismatched_keys(cluster)
 }
 
-/// Waits until a node's `status` says something.
+/// Waits until the output of `clusterctl status` on a node contains `words`.
 fn says(cluster: &Cluster, node: usize, words: &str) -> Result<()> {
     eventually(&format!("node{node} to say {words:?}"), SOON, || {
         let said = cluster.capture(node, "clusterctl status")?;
@@ -54,7 +53,7 @@ fn move_and_return(cluster: &mut Cluster) -> Result<()> {
     counting::finished(cluster, 1, job, "/home/user/sealed.out")
 }
 
-/// Nothing on the wire but WireGuard, and what neighbours need to find each other.
+/// The packet captures contain only WireGuard and neighbour discovery.
 fn only_encrypted_frames(cluster: &mut Cluster) -> Result<()> {
     let dir = cluster.instance().config.dir.join("capture");
     let mut data = 0;
@@ -65,7 +64,7 @@ fn only_encrypted_frames(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// How many encrypted packets a capture has; an error if it has anything in clear.
+/// Counts the encrypted packets of a capture, and fails at an unencrypted one.
 fn encrypted_frames(path: &Path) -> Result<u64> {
     let mut data = 0;
     for frame in pcap::frames(&fs::read(path)?) {
@@ -83,13 +82,13 @@ fn encrypted_frames(path: &Path) -> Result<u64> {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Kind {
-    /// ARP, and the like of IPv6.
+    /// ARP and ICMPv6.
     Neighbours,
     /// WireGuard's handshakes and cookies.
     Handshake,
-    /// Something encrypted.
+    /// WireGuard's encrypted data.
     Data,
-    /// All else.
+    /// Any other frame.
     Clear,
 }
 
@@ -97,7 +96,7 @@ fn kind(frame: &[u8]) -> Kind {
     match (frame.get(12..14), frame.get(20)) {
         // ARP, and the RARP by which a restored QEMU tells switches where it is now.
         (Some([8, 6] | [0x80, 0x35]), _) => Kind::Neighbours,
-        // ICMPv6, with or without a header for routers before it.
+        // ICMPv6, with or without a hop-by-hop header.
         (Some([0x86, 0xdd]), Some(0 | 58)) => Kind::Neighbours,
         (Some([8, 0]), _) => frame.get(14..).and_then(ipv4).unwrap_or(Kind::Clear),
         _ => Kind::Clear,
@@ -132,8 +131,8 @@ fn no_port_count(cluster: &Cluster) -> Result<u64> {
     text.parse().with_context(|| format!("no count of datagrams: {text}"))
 }
 
-/// What comes from outside the tunnel is not even taken, whomever it is addressed to and whoever it
-/// claims to be from. What comes through it, but not from a module, is taken and refused.
+/// Datagrams from outside the tunnel never reach the module, whatever their addresses. Those that a
+/// program sends through the tunnel reach it and are rejected.
 fn outsiders_are_ignored(cluster: &mut Cluster) -> Result<()> {
     let way_in_clear = format!("{INNER}/32 via {OUTER} dev eth1 src 10.213.77.2");
     for (to, way) in [(OUTER, None), (INNER, Some(way_in_clear))] {
@@ -158,8 +157,8 @@ fn outsiders_are_ignored(cluster: &mut Cluster) -> Result<()> {
     cluster.sees_up(1, cluster.len())
 }
 
-/// A daemon's restart changes nothing for the module; an interface that went away comes back as the
-/// one that the module knows.
+/// The module is unaffected by a restart of the daemon, which recreates a deleted interface with
+/// the same index.
 fn restarts_keep_sessions(cluster: &mut Cluster) -> Result<()> {
     let wire = "cat /proc/sys/holon/wire && cat /sys/class/net/holon0/ifindex";
     let before = cluster.sh(2, wire)?;
@@ -175,7 +174,7 @@ fn restarts_keep_sessions(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A key that is not the one in `nodes.toml`, on the node itself and on the others.
+/// The key of node3 differs first from its own `nodes.toml`, and then from that of its peers.
 fn mismatched_keys(cluster: &mut Cluster) -> Result<()> {
     let stop = "systemctl stop holond && rmmod holon && holond take-down";
     cluster.sh(3, &format!("{stop} && ! ip link show holon0 2>/dev/null"))?;
@@ -187,13 +186,13 @@ fn mismatched_keys(cluster: &mut Cluster) -> Result<()> {
     ensure!(said == "other-key", "the problem is called {said}");
     cluster.sees_up(1, 2)?;
 
-    // Now it believes in its new key, and the others in the old one.
+    // Only the configuration of node3 gets the new key.
     let own_key = "/name = \"node3\"/,$ s|^key = .*|'\"$(holond key)\"'|";
     cluster.sh(3, &format!("systemctl stop holond && sed -i '{own_key}' {TOML}"))?;
     cluster.sh(3, "systemctl start holond")?;
     says(cluster, 3, "encryption: wireguard (0 of 2 peers with a handshake")?;
     says(cluster, 3, "! node1 is down: no WireGuard handshake so far")?;
-    // An interface made anew has no handshake of the old key to remember.
+    // Recreating the interface discards the handshake with the old key.
     cluster.sh(1, "systemctl stop holond && ip link del holon0 && systemctl start holond")?;
     says(cluster, 1, "encryption: wireguard (1 of 2 peers with a handshake")?;
     says(cluster, 1, "! node3 is down: no WireGuard handshake so far")?;

@@ -4,12 +4,12 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{as_user, Cluster, PROGRAMS};
 
-/// So much of a processor's time a build takes: enough to be spread, and to lose a node amid it.
+/// The CPU time of the build: long enough for it to spread, and for a node to fail meanwhile.
 const BUILD_S: u32 = 25;
-/// A digest of everything that a build leaves behind.
+/// Prints a digest of the build's outputs.
 pub(crate) const DIGEST: &str = "cd build && sha256sum $(sort targets) | sha256sum";
 
-/// The project as it was made.
+/// Replaces the build directory with a clean copy of the project.
 pub(crate) const FRESH: &str = "rm -rf build && cp -a project build";
 
 /// Fills each CPU of the home with a program that counts as a compiler, so that the next one is
@@ -18,7 +18,8 @@ pub(crate) const FILL_HOME: &str = "cp /bin/dash cc1plus; for cpu in $(seq $(npr
     ./cc1plus -c \":>full$cpu; until [ -e go ]; do sleep 1; done\" & \
     until [ -e full$cpu ]; do sleep 0.2; done; done";
 
-/// A build without Holon, in the same folder, so that paths in the objects are the same.
+/// The digest of a build without Holon, which is cached in the guest. It uses the same directory as
+/// other builds, because object files contain paths.
 pub(crate) fn local_digest(cluster: &Cluster) -> Result<String> {
     let made = format!("test -e project/targets || {PROGRAMS}/project project {BUILD_S}");
     cluster.sh(1, &as_user(&made))?;
@@ -30,7 +31,7 @@ pub(crate) fn local_digest(cluster: &Cluster) -> Result<String> {
     cluster.sh(1, &as_user(&format!("{DIGEST} | tee ../build.digest")))
 }
 
-/// Provides a program with a listed name.
+/// Creates a program whose name is on the default list for exec placement.
 pub(crate) const COMPILER: &str = "cp /bin/dash cc1";
 pub(crate) const REPORT: &str = "echo ready; until [ -e go ]; do sleep 1; done; echo ok";
 

@@ -18,13 +18,13 @@ use crate::instance::up::{self, Payload, Size, Spec};
 use crate::node::ssh::{Ssh, Terminal};
 use crate::process::quote;
 
-/// Between two looks at a state that nobody announces. A look that takes longer is followed by a
-/// pause of its own length, up to a second: what is waited for has the processors as long.
+/// The bounds of the pause between two polls. Within them, a pause is as long as the last poll
+/// took, so that polling leaves CPU time to the guests.
 const LOOK: Duration = Duration::from_millis(300);
 const LOOK_MOST: Duration = Duration::from_secs(1);
-/// For what takes a second on metal; guests run under emulation.
+/// The time limit under emulation for an operation that takes a second on real hardware.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
-/// For all memory of a process that is busy itself, over an emulated wire.
+/// The time limit for fetching all pages of a busy process.
 const FETCHED: Duration = Duration::from_secs(300);
 /// Where the guests have the programs of `qemu-testbed/scenario/programs`.
 pub(crate) const PROGRAMS: &str = "/usr/lib/holon-testbed";
@@ -34,50 +34,47 @@ pub(crate) const PROGRAMS: &str = "/usr/lib/holon-testbed";
 pub(crate) struct Process {
     /// JOB.PID.
     pub id: String,
-    /// Its job.
     pub job: u32,
     /// Name of the node where it runs.
     pub node: String,
     /// As `ps` prints it.
     pub state: String,
-    /// Memory that is still elsewhere.
+    /// Memory that is on other nodes.
     pub remote_bytes: u64,
     /// Command line.
     pub command: String,
 }
 
-/// A row of `clusterctl events -o json`, as far as scenarios look at it.
+/// The fields that scenarios need from a row of `clusterctl events -o json`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Event {
     /// When it happened, in RFC 3339 format.
     pub time: String,
-    /// What happened.
     #[serde(rename = "type")]
     pub kind: String,
     /// JOB.PID.
     pub process: Option<String>,
-    /// Name of the node that it went to.
+    /// The name of the target node.
     pub to: Option<String>,
-    /// Why it happened.
     pub reason: Option<String>,
-    /// How long the process stood still.
+    /// How long the process was frozen.
     pub freeze_us: Option<u64>,
-    /// From the command to the release.
+    /// The duration of the whole move.
     pub total_us: Option<u64>,
 }
 
-/// A row of `clusterctl mem status -o json`, as far as scenarios look at it.
+/// The fields that scenarios need from a row of `clusterctl mem status -o json`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Memory {
     /// Name of the node.
     pub node: String,
-    /// What it holds of others.
+    /// Memory that the node holds for other nodes.
     pub held_bytes: u64,
-    /// What of its processes is elsewhere.
+    /// Memory that the node has evicted to other nodes.
     pub swapped_bytes: u64,
-    /// Of that, what has too few copies.
+    /// Evicted memory that has too few copies.
     pub to_repair_bytes: u64,
-    /// It needs its memory itself.
+    /// Whether the node is short of memory.
     pub short: bool,
 }
 
@@ -85,7 +82,7 @@ pub(crate) struct Memory {
 struct List<T> {
     kind: String,
     items: Vec<T>,
-    /// Names of nodes that did not answer: what is there is not among the items.
+    /// The nodes that did not reply, and whose items are therefore missing.
     #[serde(default)]
     missing: Vec<String>,
 }
@@ -95,18 +92,17 @@ struct List<T> {
 pub(crate) struct Running(Child);
 
 impl Running {
-    /// Whether it has.
     pub(crate) fn has_ended(&mut self) -> Result<bool> {
         Ok(self.0.try_wait()?.is_some())
     }
 
-    /// Waits for its end.
+    /// Waits for the command to exit.
     pub(crate) fn finish(self) -> Result<Output> {
         Ok(self.0.wait_with_output()?)
     }
 }
 
-/// A cluster under test. It ends with this value.
+/// A running cluster, with ssh access to its nodes. They are numbered from 1.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     instance: Instance,
@@ -138,7 +134,7 @@ impl Cluster {
         self.instance.config.seed
     }
 
-    /// Takes it down.
+    /// Stops all nodes.
     pub(crate) fn down(self) -> Result<()> {
         up::down(&self.instance.config.dir)
     }
@@ -153,12 +149,12 @@ impl Cluster {
         self.instance.again()
     }
 
-    /// How many nodes it has.
+    /// The number of nodes.
     pub(crate) fn len(&self) -> usize {
         self.ssh.len()
     }
 
-    /// Runs a shell line on a node; what it printed, or an error with what it said.
+    /// Runs a shell command as root and returns its output. A nonzero exit status is an error.
     pub(crate) fn sh(&self, node: usize, line: &str) -> Result<String> {
         let output = self.capture(node, line)?;
         if output.status.success() {
@@ -172,7 +168,7 @@ impl Cluster {
         )
     }
 
-    /// Runs a shell line on a node; all that came of it.
+    /// Runs a shell command as root, and returns its status and output even if it fails.
     pub(crate) fn capture(&self, node: usize, line: &str) -> Result<Output> {
         self.ssh[node - 1].capture(line)
     }
@@ -187,14 +183,14 @@ impl Cluster {
         self.ssh[node - 1].capture_within(line, limit)
     }
 
-    /// Starts a shell line on a node and goes on.
+    /// Starts a shell command without waiting for it.
     pub(crate) fn begin(&self, node: usize, line: &str) -> Result<Running> {
         let mut command = self.ssh[node - 1].exec(&[line.to_owned()], Terminal::No);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         Ok(Running(command.spawn().context("run ssh")?))
     }
 
-    /// Copies a file to a node.
+    /// Copies a file or a directory to a node.
     pub(crate) fn push(&self, node: usize, from: &Path, to: &str) -> Result<()> {
         self.ssh[node - 1].push(from, to)
     }
@@ -213,24 +209,23 @@ impl Cluster {
         Ok(list)
     }
 
-    /// All processes, as one node sees them: a list that lacks a node's tells nothing of who is
-    /// there, so it is asked for again.
+    /// Lists the cluster's processes from `node`, and retries until no node's reply is missing.
     pub(crate) fn processes(&self, node: usize) -> Result<Vec<Process>> {
         eventually(&format!("all nodes to answer node{node}'s ps"), SOON, || self.complete(node))
     }
 
-    /// The same, if all answer at once.
+    /// Lists the processes once. Returns `None` if a node did not reply.
     fn complete(&self, node: usize) -> Result<Option<Vec<Process>>> {
         let list = self.list(node, "ps", "ProcessList")?;
         Ok(list.missing.is_empty().then_some(list.items))
     }
 
-    /// One process, if it is there.
+    /// Looks up a process by its ID.
     pub(crate) fn process(&self, node: usize, id: &str) -> Result<Option<Process>> {
         Ok(self.processes(node)?.into_iter().find(|process| process.id == id))
     }
 
-    /// One process that must be there; the error tells what the node knows.
+    /// Looks up a process that must exist. The error lists the processes and recent events.
     pub(crate) fn alive(&self, node: usize, id: &str) -> Result<Process> {
         if let Some(process) = self.process(node, id)? {
             return Ok(process);
@@ -239,7 +234,7 @@ impl Cluster {
         bail!("node{node} does not see {id}. Its processes and last events:\n{known}")
     }
 
-    /// Remote memory of node `of`, as node `by` tells it.
+    /// The remote memory of node `of`, as node `by` reports it.
     pub(crate) fn memory(&self, by: usize, of: usize) -> Result<Memory> {
         let name = format!("node{of}");
         eventually(&format!("a row of {name} in node{by}'s mem status"), SOON, || {
@@ -265,7 +260,7 @@ impl Cluster {
         self.started(node, &as_user(&format!("clusterctl run -d {words}")))
     }
 
-    /// The same for root, where root is the point.
+    /// Like [`Self::run`], for a job of root.
     pub(crate) fn run_as_root(&self, node: usize, words: &str) -> Result<u32> {
         self.started(node, &format!("clusterctl run -d {words}"))
     }
@@ -275,8 +270,8 @@ impl Cluster {
         text.parse().with_context(|| format!("`{line}` printed {text:?}"))
     }
 
-    /// Waits until the job has a process that runs the program which `words` begins with, and whose
-    /// command contains `words`; gives its id. A shell that was told to run it is not meant.
+    /// Waits for a process of the job whose command line contains `words`, and returns its ID. The
+    /// first word must be its program, so that an enclosing `sh -c` does not match.
     pub(crate) fn find(&self, node: usize, job: u32, words: &str) -> Result<String> {
         let program = words.split(' ').next().unwrap_or(words);
         let wanted = |p: &Process| {
@@ -290,14 +285,14 @@ impl Cluster {
         })
     }
 
-    /// Moves a process and checks that `ps` of another node than it is on then shows it there.
+    /// Moves a process, and checks that a node other than the target sees it there.
     pub(crate) fn migrate(&self, id: &str, to: usize) -> Result<()> {
         let from = if to == 1 { 2 } else { 1 };
         self.sh(from, &format!("clusterctl migrate {id} --to node{to}"))?;
         self.sees_on(from, id, to)
     }
 
-    /// Checks that `ps` of a node shows a process on another.
+    /// Checks that `ps` on `node` shows the process on node `on`.
     pub(crate) fn sees_on(&self, node: usize, id: &str, on: usize) -> Result<()> {
         let (seen, wanted) = (self.alive(node, id)?, format!("node{on}"));
         ensure!(seen.node == wanted, "node{node} sees {id} on {}, not {wanted}", seen.node);
@@ -325,7 +320,7 @@ impl Cluster {
         self.instance.kill(node)
     }
 
-    /// Boots a node again with a fresh disk and waits until all see all.
+    /// Starts a node with a fresh disk, and waits until every node sees all nodes as up.
     pub(crate) fn start(&mut self, node: usize) -> Result<()> {
         self.rejoin(node, Boot::Warm)
     }
@@ -364,7 +359,7 @@ impl Cluster {
     }
 }
 
-/// A shell line as the guests' ordinary user types it after logging in: uid 1000, in `/home/user`.
+/// Wraps a command so that it runs in a login shell of the ordinary user, in `/home/user`.
 pub(crate) fn as_user(line: &str) -> String {
     as_account("user", line)
 }
@@ -382,7 +377,8 @@ pub(crate) fn as_account(name: &str, line: &str) -> String {
 const LOCKDEP_TIMES: u32 = 3;
 const DEBUG_TIMES: u32 = 8;
 
-/// Looks until `look` finds what it looks for, or the host has given the limit's time in vain.
+/// Polls `look` until it returns a value. The limit is longer on slow kernels, and is measured with
+/// a [`Stopwatch`] to allow for a busy host.
 pub(crate) fn eventually<T>(
     what: &str,
     limit: Duration,

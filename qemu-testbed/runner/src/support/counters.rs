@@ -6,10 +6,10 @@ use super::cluster::Cluster;
 
 /// Hand-offs that a node has begun.
 pub(crate) const STARTED: &str = "moves/started";
-/// And that were offered to it.
+/// Hand-offs that were offered to a node.
 pub(crate) const OFFERED: &str = "moves/offered";
 
-/// So long what is waited for in a guest may take to begin, in seconds, on the slowest host.
+/// The timeout for waits in a guest, which must suffice on the slowest host.
 const SEEN_S: u32 = 600;
 
 fn path(name: &str) -> String {
@@ -22,13 +22,13 @@ pub(crate) fn read(cluster: &Cluster, node: usize, name: &str) -> Result<u64> {
     text.parse().with_context(|| format!("{name} of node{node}: {text}"))
 }
 
-/// A shell line that ends as soon as a counter is not what it was before.
+/// A shell command that spins until a counter differs from `before`.
 pub(crate) fn until_changed(name: &str, before: u64) -> String {
     let path = path(name);
     in_time(&format!("while read -r now <{path} && [ \\$now = {before} ]; do :; done"))
 }
 
-/// A shell line that fails if what it waits for does not come.
+/// Adds a timeout to a shell command. `wait` is put between double quotes.
 pub(crate) fn in_time(wait: &str) -> String {
     format!("timeout {SEEN_S} sh -c \"{wait}\"")
 }

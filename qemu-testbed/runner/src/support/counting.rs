@@ -6,11 +6,11 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, PROGRAMS};
 
-/// More lines than any scenario lasts: it ends when it is told to.
+/// More lines than any scenario has time for. SIGUSR1 ends the counter.
 const LINES: u64 = 10_000_000;
-/// So many lines more show that it goes on.
+/// The number of new lines that counts as progress.
 const MORE: u64 = 50;
-/// Some scenarios leave it on a node that has much to do.
+/// This time limit is long because some scenarios overload the counter's node.
 const ENDED: Duration = Duration::from_secs(300);
 
 /// The command that counts into a file; `program` is the counter's name, or a path to a copy.
@@ -18,7 +18,7 @@ pub(crate) fn command_of(program: &str, file: &str) -> String {
     format!("{program} {file} {LINES} 300000")
 }
 
-/// The same for the usual program.
+/// The command of a busy counter.
 pub(crate) fn command(file: &str) -> String {
     command_of(&format!("{PROGRAMS}/counter"), file)
 }
@@ -29,14 +29,13 @@ pub(crate) fn idle_command(file: &str) -> String {
     format!("{PROGRAMS}/counter {file} {LINES} 0")
 }
 
-/// The job's counter goes on, and ends when it is told to; its file on `node` is complete and in
-/// order.
+/// Checks that the counter makes progress, stops it, and verifies its file on `node`.
 pub(crate) fn finished(cluster: &Cluster, node: usize, job: u32, file: &str) -> Result<()> {
     let lines =
         || -> Result<u64> { Ok(cluster.sh(node, &format!("cat {file} | wc -l"))?.parse()?) };
     let before = lines()?;
     eventually(&format!("{file} to grow"), ENDED, || Ok((lines()? > before + MORE).then_some(())))?;
-    // That it fails where a node is down is no matter: what it wrote at its end tells.
+    // The command fails if a node is down. The file's last line shows whether the signal arrived.
     cluster.sh(node, &format!("clusterctl job kill {job} -s USR1; true"))?;
     cluster.ended(node, job, ENDED)?;
     let check = format!(

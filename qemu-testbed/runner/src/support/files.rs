@@ -14,14 +14,14 @@ pub(crate) fn unprotected(cluster: &Cluster, act: impl FnOnce() -> Result<()>) -
     result.and(cluster.sh(2, &format!("sysctl -qw {usual}")).map(drop))
 }
 
-/// The arguments for some of the eight games that belong to the run's seed.
+/// The command line of `twins.py`, for some of eight seeds that are derived from the run's seed.
 pub(crate) fn twins(cluster: &Cluster, turns: u32, games: Range<u64>) -> String {
     let seeds = games.map(|game| cluster.seed().wrapping_mul(8).wrapping_add(game).to_string());
     format!("files/twins.py {turns} {}", seeds.collect::<Vec<_>>().join(" "))
 }
 
-/// A job of the user's with a process on node2, and a path there to the user's directory in its
-/// tree: who goes by that outlives the job, and can be watched.
+/// Moves a new job to node2. Returns it and a path on node2 to its working directory, through which
+/// processes outside the job can use its holonfs mount.
 pub(crate) fn visitor(cluster: &Cluster, home: usize) -> Result<(u32, String)> {
     let job = cluster.run(home, "-- sleep 77777")?;
     cluster.migrate(&cluster.find(home, job, "sleep")?, 2)?;

@@ -5,14 +5,15 @@ use anyhow::{Context, Result};
 use super::cluster::{Cluster, PROGRAMS, SOON};
 use super::counters::{self, in_time, until_changed, OFFERED, STARTED};
 
-/// Seconds from the moment that the process is seen on its way at a node to its death there; each
-/// part dies at every other one.
+/// Seconds between the start of a move on a node and the kill. The victims alternate between the
+/// two sets.
 const DELAYS: [[&str; 3]; 2] = [["0", "0.05", "0.2"], ["0.02", "0.1", "0.4"]];
 
-/// Every part of a process that is on its way is killed, at moments all over the way: what takes
-/// part ends, and the nodes have nothing left of it.
+/// Kills each task that takes part in a move, after various delays. The job must be able to end,
+/// and all nodes must stay up.
 pub(crate) fn kill_mid_move(cluster: &mut Cluster) -> Result<()> {
-    // Its body's helper, its surrogate's helper, the body that leaves, the surrogate to be.
+    // The victims are the restore helper away from home, the one at home, the body that is leaving,
+    // and the task that is becoming the surrogate.
     let parts = [(1, 2, 2), (2, 1, 1), (2, 1, 2), (1, 2, 1)];
     for ((from, to, at), delays) in parts.into_iter().zip(DELAYS.into_iter().cycle()) {
         for delay in delays {
@@ -33,12 +34,12 @@ fn killed(cluster: &Cluster, (from, to): (usize, usize), at: usize, delay: &str)
     if from != 1 {
         cluster.migrate(&id, from)?;
     }
-    // Away from home it appears with the move; elsewhere something of it is there before, and the
-    // module tells when the move begins.
+    // On a target other than the home, a new task shows that the move has started. The other nodes
+    // have a task already, so a counter has to show it.
     let all = "-x 'counter|holon-restore'";
     let counted = if at == from { STARTED } else { OFFERED };
     let wait = if at == to && to != 1 {
-        // Of the last one's nothing may be left to be taken for it.
+        // A task of the previous round must not be mistaken for the new one.
         cluster.sh(at, &in_time(&format!("while pgrep {all}; do :; done")))?;
         in_time(&format!("until pgrep {all}; do :; done"))
     } else {
@@ -47,8 +48,8 @@ fn killed(cluster: &Cluster, (from, to): (usize, usize), at: usize, delay: &str)
     let moving = cluster.begin(3, &format!("clusterctl migrate {id} --to node{to}"))?;
     cluster.sh(at, &format!("{wait} && sleep {delay} && {{ pkill -9 {all}; true; }}"))?;
     let _either_way = moving.finish()?;
-    // The surrogate's death is the body's, and the other way round; one that was not there yet
-    // leaves a process that runs.
+    // The surrogate and the body die together, but the process survives a kill that has hit
+    // neither.
     cluster.sh(1, &format!("clusterctl job kill {job}; true"))?;
     cluster.ended(1, job, SOON)
 }

@@ -5,11 +5,10 @@ use anyhow::Result;
 use super::cluster::Cluster;
 use crate::ui;
 
-/// Where the module with its self-tests is put.
+/// The path of the self-test module in a guest.
 pub(crate) const SELFTEST: &str = "/root/holon-selftest.ko";
 
-/// Of programs that take minutes, on the slowest host: a task that faults for ever is to be a
-/// failure.
+/// The timeout of the memory test programs, which turns an endless page fault into a failure.
 pub(crate) const TEST_MAX_S: u32 = 3_000;
 
 /// Shows where a memory test program has spent its time.

@@ -6,16 +6,16 @@ use super::cluster::Cluster;
 use super::counters;
 use crate::switch::Faults;
 
-/// The module's port. It is root's, as is the next.
+/// The first of the module's two privileged UDP ports.
 pub(crate) const PORT: u16 = 288;
 
-/// What node1 has of sessions: how often one began and ended.
+/// How many sessions of node1 have started, and how many have ended.
 pub(crate) fn sessions(cluster: &Cluster) -> Result<[u64; 2]> {
     let of = |name: &str| counters::read(cluster, 1, &format!("stats/{name}"));
     Ok([of("peer_up")?, of("peer_down")?])
 }
 
-/// Datagrams that node1's module has taken and refused so far.
+/// The sum of node1's counters of rejected datagrams.
 pub(crate) fn refused_datagrams(cluster: &Cluster) -> Result<u64> {
     sum(&cluster.sh(1, "cd /proc/sys/holon/stats && cat *bad* rx_wrong_address")?)
 }
@@ -28,7 +28,7 @@ fn sum(text: &str) -> Result<u64> {
     text.lines().map(|line| Ok(line.trim().parse::<u64>()?)).sum()
 }
 
-/// All that a link can do to what passes.
+/// A link that drops, delays, duplicates, reorders and corrupts packets.
 pub(crate) const BAD: Faults = Faults {
     down: false,
     loss: 0.05,
@@ -39,7 +39,7 @@ pub(crate) const BAD: Faults = Faults {
     rate_mbit: 0,
 };
 
-/// Sets what a link does, both ways.
+/// Sets the faults of a link in both directions.
 pub(crate) fn between(cluster: &mut Cluster, a: usize, b: usize, faults: Faults) -> Result<()> {
     cluster.instance().link(a, b, faults)?;
     cluster.instance().link(b, a, faults)

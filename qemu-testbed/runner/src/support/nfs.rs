@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 
 use super::cluster::Cluster;
 
-/// Where every node has it.
+/// The mount point on every node.
 pub(crate) const SHARED: &str = "/shared";
 
 /// Runs `work` while `server` exports a directory of the ordinary user. Root has no rights in it.

@@ -6,12 +6,13 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
-/// A program's run under emulation, with moves in it.
+/// The time limit for a CPU-bound program that is moved under emulation.
 pub(crate) const RUN: Duration = Duration::from_secs(240);
 
+/// More rounds than any scenario has time for.
 const ROUNDS: u64 = 1_000_000;
 
-/// A program that checks all of its memory and changes it, round after round, on node1 at first.
+/// A job of node1 that verifies and rewrites all of its memory in each round.
 pub(crate) struct Pattern {
     pub(crate) id: String,
     job: u32,
@@ -19,7 +20,7 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    /// With so much memory, filled once.
+    /// Starts the job, and waits for its first round.
     pub(crate) fn begin(cluster: &Cluster, mib: u64, output: &'static str) -> Result<Self> {
         let command = format!("-- sh -c 'exec {PROGRAMS}/pattern {mib} {ROUNDS} >{output}'");
         let job = cluster.run(1, &command)?;
@@ -34,21 +35,21 @@ impl Pattern {
         cluster.sh(1, &format!("cat {}", self.output))
     }
 
-    /// It goes through all of its memory where it is now.
+    /// Waits until the program has completed a whole round on its current node.
     pub(crate) fn goes_on(&self, cluster: &Cluster) -> Result<()> {
         let rounds = || -> Result<usize> {
             let said = self.said(cluster)?;
             ensure!(!said.contains("bad"), "the program found: {said}");
             Ok(said.lines().count())
         };
-        // The one that it is in began elsewhere.
+        // The round in progress may have started on another node.
         let whole = rounds()? + 2;
         eventually("a whole round", RUN, || Ok((rounds()? >= whole).then_some(())))
     }
 
-    /// It is told to end, and has found nothing wrong.
+    /// Stops the program, and checks that it has found no corruption.
     pub(crate) fn is_right(&self, cluster: &Cluster) -> Result<()> {
-        // If it has ended by itself, what it said tells.
+        // If the program has exited already, its output shows why.
         cluster.sh(1, &format!("clusterctl job kill {} -s USR1; true", self.job))?;
         cluster.ended(1, self.job, RUN)?;
         let said = self.said(cluster)?;

@@ -5,7 +5,8 @@ use anyhow::{ensure, Result};
 use super::cluster::{as_user, eventually, Cluster, SOON};
 use crate::process::quote;
 
-/// A job in a folder of its own, which says "ready" and ends once there is a file `go`.
+/// A job of node1 in its own directory. Its script prints "ready", and prints "ok" once the file
+/// `go` exists. Dropping this value kills the job.
 pub(crate) struct Resting<'a> {
     cluster: &'a Cluster,
     pub(crate) folder: String,
@@ -17,7 +18,7 @@ impl<'a> Resting<'a> {
         Self::start_with(cluster, "", script)
     }
 
-    /// The same, with options for `clusterctl run`.
+    /// Like [`Self::start`], with options for `clusterctl run`.
     pub(crate) fn start_with(cluster: &'a Cluster, options: &str, script: &str) -> Result<Self> {
         let script = quote(&format!("exec >>out 2>&1; {script}"));
         let run = format!("clusterctl run -d {options} -- sh -c {script}");
@@ -71,7 +72,7 @@ impl<'a> Resting<'a> {
 
 impl Drop for Resting<'_> {
     fn drop(&mut self) {
-        // It has ended, unless it failed; the guests' last check finds what is left.
+        // The job has usually ended already. `guests-clean` finds anything that cannot be killed.
         let _ = self
             .cluster
             .capture(1, &format!("clusterctl job kill {}; rm -r {}", self.job, self.folder));

@@ -6,27 +6,27 @@ use anyhow::{ensure, Context, Result};
 
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
-/// Of the program that is evicted, and pages of it that are to go.
+/// The default size of the job, in MiB and in pages.
 pub(crate) const MIB: u64 = 8;
 pub(crate) const PAGES: u64 = 2048;
-/// What has the program look.
+/// Makes the program verify its memory.
 pub(crate) const VERIFY: &str = "pkill -USR1 -x touch";
-/// Until all of it came back by faults: one took 55 ms where three guests shared two busy cores.
+/// The time limit for faulting all pages in. One fault can take 55 ms on a busy host.
 pub(crate) const SWAP_IN_MAX: Duration = Duration::from_secs(300);
-/// What each of the others lends at most, where much of node1 goes; and until that is home.
+/// The amount that [`lend_much`] sets, and the time limit of [`recall`].
 const MUCH_MIB: u64 = 192;
 const RECALL_MAX: Duration = Duration::from_secs(180);
-/// A node is given up after 15 s, here times 4, and its processes' faults are answered then.
+/// The time limit for a node to be declared dead, which takes 60 s at the testbed's time scale.
 pub(crate) const DECLARED_DEAD: Duration = Duration::from_secs(180);
 
-/// A job whose memory is known to the byte.
+/// A job that fills its memory with known content, and verifies it at SIGUSR1 (`touch.c`).
 pub(crate) struct Swapped {
-    /// Whose memory goes.
+    /// The node on which the job was started.
     pub(crate) owner: usize,
     pub(crate) job: u32,
     pub(crate) id: String,
     pub(crate) output: &'static str,
-    /// At least so much of it must have gone: what is in use stays.
+    /// The number of bytes that `evict` waits for. It is half of the job, as pages in use stay.
     pub(crate) gone_min: u64,
 }
 
@@ -35,12 +35,12 @@ impl Swapped {
         Self::begin_of(cluster, output, MIB)
     }
 
-    /// With so much memory.
+    /// Starts a job of `mib` MiB on node1.
     pub(crate) fn begin_of(cluster: &Cluster, output: &'static str, mib: u64) -> Result<Self> {
         Self::begin_on(cluster, 1, output, mib)
     }
 
-    /// On another node than node1.
+    /// Starts a job of `mib` MiB on `owner`.
     pub(crate) fn begin_on(
         cluster: &Cluster,
         owner: usize,
@@ -50,7 +50,7 @@ impl Swapped {
         Self::begin_with(cluster, owner, output, mib, "")
     }
 
-    /// With further options for `clusterctl run`.
+    /// Like [`Self::begin_on`], with options for `clusterctl run`.
     pub(crate) fn begin_with(
         cluster: &Cluster,
         owner: usize,
@@ -73,10 +73,10 @@ impl Swapped {
         })
     }
 
-    /// Its memory goes to those nodes that lend.
+    /// Evicts at least half of the job's size to the nodes that lend memory.
     pub(crate) fn evict(&self, cluster: &Cluster) -> Result<()> {
         eventually("its memory to be swapped out", SOON, || {
-            // Asked again each time: room is reserved, and coldness measured, on the way.
+            // The request is repeated, because reserving room and finding cold pages take time.
             self.force(cluster)?;
             let away = cluster.memory(self.owner, self.owner)?.swapped_bytes;
             Ok((away >= self.gone_min).then_some(()))
@@ -84,29 +84,29 @@ impl Swapped {
         self.rest(cluster)
     }
 
-    /// Pages of jobs of its node are to go, as many as it has.
+    /// Asks the owner to evict [`PAGES`] pages of its jobs.
     pub(crate) fn force(&self, cluster: &Cluster) -> Result<()> {
         cluster.sh(self.owner, &format!("sysctl -qw holon.swap.force_pages={PAGES}")).map(drop)
     }
 
-    /// No more are to go.
+    /// Cancels [`Self::force`].
     pub(crate) fn rest(&self, cluster: &Cluster) -> Result<()> {
         cluster.sh(self.owner, "sysctl -qw holon.swap.force_pages=0").map(drop)
     }
 
-    /// Has it look at all of its memory, without `clusterctl`: that would say who can't be reached.
+    /// Starts a verification. It avoids `clusterctl`, which fails if a node is unreachable.
     pub(crate) fn look(&self, cluster: &Cluster) -> Result<()> {
         cluster.sh(self.owner, &format!(": >{}; {VERIFY}", self.output)).map(drop)
     }
 
-    /// It looks at all of its memory.
+    /// Has the program verify all of its memory, and waits for the result.
     pub(crate) fn is_intact(&self, cluster: &Cluster) -> Result<()> {
         let line = format!(": >{}; clusterctl job kill {} -s USR1", self.output, self.job);
         cluster.sh(self.owner, &line)?;
         self.said(cluster, "intact", SWAP_IN_MAX)
     }
 
-    /// It has lost nothing, as its node tells.
+    /// Checks that the process still exists, and that no event reports lost memory.
     pub(crate) fn has_no_loss(&self, cluster: &Cluster) -> Result<()> {
         let lost = cluster.event(self.owner, "memory-lost", &self.id)?;
         ensure!(lost.is_none(), "it has lost memory: {lost:?}");
@@ -114,7 +114,7 @@ impl Swapped {
         shown.map(drop)
     }
 
-    /// It dies of what it has lost, and its node says so.
+    /// Checks that touching the memory ends the job with a `memory-lost` event.
     pub(crate) fn dies_of_loss(&self, cluster: &Cluster) -> Result<()> {
         self.look(cluster)?;
         cluster.ended(self.owner, self.job, DECLARED_DEAD)?;
@@ -144,7 +144,7 @@ pub(crate) fn lend_on(cluster: &Cluster, nodes: &[usize]) -> Result<()> {
     })
 }
 
-/// All others lend much: when pages of all processes go, those of node1's system go as well.
+/// Makes the other nodes lend enough for the pages of node1's system processes as well.
 pub(crate) fn lend_much(cluster: &Cluster) -> Result<()> {
     for node in 2..=cluster.len() {
         cluster.sh(node, &format!("sysctl -qw holon.swap.lend_max_mb={MUCH_MIB}"))?;
@@ -152,7 +152,7 @@ pub(crate) fn lend_much(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// All that went of any process of node1 comes home; only jobs' pages may go from then on.
+/// Fetches all evicted pages of node1, and restricts further eviction to jobs.
 pub(crate) fn recall(cluster: &Cluster) -> Result<()> {
     cluster.sh(1, "sysctl -qw holon.swap.scope=1 holon.swap.recall=1")?;
     eventually("all pages to be home", RECALL_MAX, || {
@@ -174,17 +174,17 @@ pub(crate) fn blast_names(cluster: &Cluster, from: usize, lost: usize, id: &str)
     })
 }
 
-/// Waits until a node has no pages of others.
+/// Waits until a node holds no pages for other nodes.
 pub(crate) fn holds_nothing(cluster: &Cluster, node: usize) -> Result<()> {
     eventually(&format!("node{node} to hold nothing"), SOON, || {
         Ok((cluster.memory(1, node)?.held_bytes == 0).then_some(()))
     })
 }
 
-/// More than a node has: what is lent is wanted back.
+/// A value of `lend_keep_mb` above any node's RAM, which makes a holder give up all pages.
 pub(crate) const ALL_MB: u64 = 1 << 20;
 
-/// A number of what node `owner` tells of its pages elsewhere.
+/// Reads one field of a node's `swap/owner` sysctl.
 pub(crate) fn owner_stat(cluster: &Cluster, owner: usize, name: &str) -> Result<u64> {
     let said = cluster.sh(owner, "cat /proc/sys/holon/swap/owner")?;
     let word = said.split_whitespace().skip_while(|word| *word != name).nth(1);

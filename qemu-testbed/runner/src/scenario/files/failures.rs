@@ -19,12 +19,13 @@ pub(crate) const ALL: &[Scenario] = &[
     long("files-home-paused", |cluster| home_lost(cluster, Loss::Paused)),
 ];
 
-/// A node's module asks for `..`, by another job's handle, and for what it has not opened.
+/// The self-test module forges requests for `..`, for another job's handle, and for a file that it
+/// has not opened.
 fn attacker(cluster: &mut Cluster) -> Result<()> {
     cluster.push(2, &build::selftest_module()?, SELFTEST)?;
     reload(cluster, 2, &format!("insmod {SELFTEST}"))?;
     let (job, dir) = visitor(cluster, 1)?;
-    // More handles than the other one gets.
+    // This gives the first job handles that the second does not have.
     cluster.sh(2, &as_user(&format!("ls -l {}/usr/sbin", dir.replace("cwd", "root"))))?;
     let (other, _) = visitor(cluster, 1)?;
     let said = cluster.sh(2, "dd if=/proc/sys/holon/tree/forged count=1 status=none")?;
@@ -91,7 +92,7 @@ enum Loss {
     Paused,
 }
 
-/// Calls that use copies, that go home, and that wait there, all end with `EIO`.
+/// After the loss of the home, cached reads, new requests and blocked requests fail with `EIO`.
 fn home_lost(cluster: &mut Cluster, loss: Loss) -> Result<()> {
     let (_, dir) = visitor(cluster, 3)?;
     cluster.sh(3, &as_user("echo a >kept && mkfifo pipe"))?;

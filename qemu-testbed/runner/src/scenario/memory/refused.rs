@@ -44,7 +44,7 @@ pub(crate) fn objects(cluster: &mut Cluster) -> Result<()> {
     NODES.into_iter().try_for_each(|node| reload(cluster, node, "modprobe holon"))
 }
 
-/// A lock that another task has is not taken, nor taken from it.
+/// `try_lock` neither acquires nor releases a lock that another task holds.
 fn locks(cluster: &Cluster) -> Result<()> {
     let said = cluster.sh(1, &format!("cat {SYSCTLS}/try_lock"))?;
     ensure!(said == "ok", "{said}");
@@ -106,7 +106,7 @@ fn files(cluster: &mut Cluster) -> Result<()> {
         let job = cluster.run(1, &pipe)?;
         let id = cluster.find(1, job, "cat")?;
         cluster.migrate(&id, 2)?;
-        // It may be the node's own daemon that gets no memory.
+        // The failure may hit the daemon instead of the reader, so it is injected repeatedly.
         eventually("the end of a reader that gets no memory", SOON, || {
             set(cluster, 2, "fail_program_in", number)?;
             Ok(cluster.ended(1, job, Duration::from_secs(3)).ok())

@@ -4,7 +4,7 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
-/// What can't move says why, by name, and runs on.
+/// `explain` and `migrate` name the obstacle, also when they run on another node.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let threads = "import ctypes,threading,time; threading.Thread(target=lambda: \
         (ctypes.CDLL(None).unshare(0x200), time.sleep(60))).start()";

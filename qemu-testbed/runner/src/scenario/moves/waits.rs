@@ -7,23 +7,23 @@ use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
-/// So long the calls sleep.
+/// The timeout of each call.
 const SLEEP_S: f64 = 60.0;
-/// So much earlier they may be seen to end, by a clock of hundredths.
+/// How early a call may appear to end, because `/proc/uptime` counts hundredths of a second.
 const EARLY_S: f64 = 0.05;
-/// So much later: the program starts, is stopped, and its shell has to hear of its end. One that
-/// began anew at the target would be later.
+/// The allowance for starting, freezing and reaping the program. It is less than [`BEFORE`], so a
+/// timeout that starts over on the target is detected.
 const LATE_S: f64 = 8.0;
-/// At least so long it has slept before it is moved.
+/// The minimum time that a call sleeps before its move.
 const BEFORE: Duration = Duration::from_secs(10);
 
-/// Sleeping system calls end on time and right after a move.
+/// Sleeping system calls end on time and with the right result after a move.
 pub(crate) fn calls(cluster: &mut Cluster) -> Result<()> {
     let output = |kind: &str| format!("/home/user/calls-{kind}.out");
     let mut begun = Vec::new();
     for kind in ["nanosleep", "poll", "futex"] {
         let output = output(kind);
-        // The shell stays at home: its clock is one and the same at both ends.
+        // The shell stays at home, so both readings come from the same clock.
         let command = format!(
             "-- sh -c 'read a x </proc/uptime; {PROGRAMS}/calls {kind} {SLEEP_S} >{output}; s=$?; \
              read b x </proc/uptime; echo status $s from $a to $b >>{output}'"
@@ -34,7 +34,7 @@ pub(crate) fn calls(cluster: &mut Cluster) -> Result<()> {
     let found = |(kind, job)| Ok((kind, job, cluster.find(1, job, &format!("calls {kind}"))?));
     let begun = begun.into_iter().map(found).collect::<Result<Vec<_>>>()?;
     thread::sleep(BEFORE.saturating_sub(all_begun.elapsed()));
-    // Nothing but the moves: where the others are looked at meanwhile, the first one is over.
+    // One command makes all moves. With checks in between, a call could end before its move.
     let moves = begun.iter().map(|(_, _, id)| format!("clusterctl migrate {id} --to node2"));
     cluster.sh(1, &moves.collect::<Vec<_>>().join(" && "))?;
     for (kind, job, _) in begun {
@@ -49,7 +49,7 @@ pub(crate) fn calls(cluster: &mut Cluster) -> Result<()> {
     read_on_a_pipe(cluster)
 }
 
-/// The time from begin to end in what the shell wrote, if the program ended well.
+/// The elapsed time in the shell's output, if the program has succeeded.
 fn took(said: &str) -> Option<f64> {
     let (from, to) = said.rsplit_once("status 0 from ")?.1.split_once(" to ")?;
     Some(to.parse::<f64>().ok()? - from.parse::<f64>().ok()?)

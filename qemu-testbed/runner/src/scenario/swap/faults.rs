@@ -13,20 +13,19 @@ use crate::support::swap::{
 };
 use crate::switch::Faults;
 
-/// The least MTU that a path may have, and that of jumbo frames.
+/// The smallest supported MTU, and that of jumbo frames.
 const MTUS: [u64; 2] = [1280, 9000];
 const ETHERNET_MTU: u64 = 1500;
 
-/// What a fault waits for its page when the holder is not reached; the module takes it times 4.
+/// How long a fault waits for an unreachable holder, before the time scale is applied.
 const GIVE_UP_MS: u64 = 2_000;
-/// Of the program whose link is bad: each page that gets lost is waited for.
+/// The program on the faulty link is small, because each lost page costs a timeout.
 const BAD_MIB: u64 = 1;
-/// Until such a process is dead, and its job over.
+/// The time limit for a job to end after its holder has become unreachable.
 const GIVEN_UP: Duration = Duration::from_secs(60);
 
-/// A process with pages on node2 moves to node3, and home: each is fetched from where it is. Then
-/// it moves to node2 itself, which is not sent what it has. On its way home it leaves memory
-/// behind.
+/// A process with pages on node2 moves to node3 and back, and then to node2 and back. node2 is not
+/// sent the pages that it holds. `blast` reports the pages that each return leaves behind.
 pub(crate) fn moved(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/afar-moved.out")?;
@@ -40,10 +39,10 @@ pub(crate) fn moved(cluster: &mut Cluster) -> Result<()> {
         cluster.migrate(&swapped.id, to)?;
         swapped.is_intact(cluster)?;
         let spared = held(cluster)? - before;
-        // Some may have come home, of what it used last.
+        // Some recently used pages may have been fetched before the move.
         let is_right = if to == 2 { spared > away - away / 8 } else { spared == 0 };
         ensure!(is_right, "node2 had {away} pages, and was not sent {spared} at a move to {to}");
-        // At home it has nothing but what it fetches: the rest is still where it was.
+        // Without streaming, pages stay on the source until the process touches them.
         cluster.sh(1, "sysctl -qw holon.postcopy.stream=0")?;
         let named = cluster
             .migrate(&swapped.id, 1)
@@ -57,7 +56,7 @@ pub(crate) fn moved(cluster: &mut Cluster) -> Result<()> {
     holds_nothing(cluster, 2)
 }
 
-/// Pages go and come back over a link that loses, doubles, overtakes and damages.
+/// Pages survive a link that drops, duplicates, reorders and corrupts packets.
 pub(crate) fn bad_link(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin_of(cluster, "/home/user/afar-bad.out", BAD_MIB)?;
@@ -70,14 +69,13 @@ pub(crate) fn bad_link(cluster: &mut Cluster) -> Result<()> {
     holds_nothing(cluster, 2)
 }
 
-/// Pages go and come where the path is as narrow and as wide as it may be, in datagrams that it
-/// takes whole.
+/// Datagrams adapt to the smallest and the largest MTU, without IP fragmentation.
 pub(crate) fn mtus(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/afar-widths.out")?;
     let went = MTUS.into_iter().try_for_each(|mtu| {
         set_mtu(cluster, mtu)?;
-        // The module looks at its routes from time to time.
+        // The module rereads the MTU only periodically.
         eventually(&format!("pages to go by an MTU of {mtu}"), SWAP_IN_MAX, || {
             let before = Sent::by_node1(cluster)?;
             swapped.evict(cluster)?;
@@ -98,13 +96,13 @@ fn set_mtu(cluster: &Cluster, mtu: u64) -> Result<()> {
     (1..=cluster.len()).try_for_each(|node| cluster.sh(node, &line).map(drop))
 }
 
-/// What node1 has sent to others so far.
+/// A snapshot of node1's transmit counters.
 struct Sent {
     packets: u64,
     bytes: u64,
-    /// Datagrams that IP had to cut.
+    /// Fragments that IP has created.
     cut: u64,
-    /// Links whose long datagrams vanished.
+    /// How often a link has reduced its MTU because large datagrams were lost.
     fallbacks: u64,
 }
 
@@ -122,7 +120,7 @@ impl Sent {
         Ok(Self { packets, bytes, cut, fallbacks })
     }
 
-    /// Nothing was cut, and if more than Ethernet's usual packets may pass they were longer.
+    /// Whether there was no fragmentation or fallback, and jumbo frames were used if allowed.
     fn was_whole_since(&self, before: &Self, mtu: u64) -> bool {
         let is_whole = self.cut == before.cut && self.fallbacks == before.fallbacks;
         let mean = (self.bytes - before.bytes) / (self.packets - before.packets).max(1);
@@ -130,8 +128,8 @@ impl Sent {
     }
 }
 
-/// The holder is heard no more, though it hears, for longer than a session lasts: the process
-/// waits, and goes on.
+/// The link from the holder is cut for longer than the session timeout. The process waits, and
+/// continues when the link is back.
 pub(crate) fn cut_heals(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/afar-heals.out")?;
@@ -150,8 +148,8 @@ pub(crate) fn cut_heals(cluster: &mut Cluster) -> Result<()> {
     holds_nothing(cluster, 2)
 }
 
-/// It stays cut off: whoever needs a page from there gets an error in time, others nothing. When it
-/// is back it keeps nothing of theirs.
+/// The holder stays unreachable. Accesses to its pages fail after the timeout, and other jobs are
+/// unaffected. It frees the pages when the link is back.
 pub(crate) fn cut_stays(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/afar-stays.out")?;
@@ -162,7 +160,7 @@ pub(crate) fn cut_stays(cluster: &mut Cluster) -> Result<()> {
     let usual = cluster.sh(1, &format!("cat {knob}; echo {GIVE_UP_MS} >{knob}"))?;
     cut(cluster)?;
     let read = read_by_another(cluster);
-    // The daemon tells it when it has found out whose memory it is.
+    // The event appears only after the daemon has identified the process.
     let lost = eventually("an event of what another one could not read", SOON, || {
         cluster.event(1, "memory-lost", &swapped.id)
     });
@@ -181,8 +179,7 @@ pub(crate) fn cut_stays(cluster: &mut Cluster) -> Result<()> {
     finished(cluster, 1, bystander, "/home/user/afar-by.out")
 }
 
-/// Whoever looks through all processes waits for nothing: names, arguments and environments are
-/// here, whatever else is not.
+/// `ps` does not block, because argument and environment pages are never evicted.
 fn lists_processes(cluster: &Cluster) -> Result<()> {
     let line = format!("timeout 20 sh -c 'ps axeww | grep -c \"[t]ouch {MIB}\"'");
     let found = cluster.sh(1, &line)?;
@@ -190,8 +187,7 @@ fn lists_processes(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Another process reads the memory of the one that waits for it, and gets an error for the first
-/// page that can't be had.
+/// Reading an unreachable page through `/proc/PID/mem` fails with `EIO`.
 fn read_by_another(cluster: &Cluster) -> Result<()> {
     let line = format!(
         "pid=$(pgrep -x touch) && while read -r range rights _ _ _ name; do \
@@ -212,7 +208,7 @@ fn read_by_another(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Nothing passes between node1 and node2.
+/// Cuts the link between node1 and node2 in both directions.
 fn cut(cluster: &mut Cluster) -> Result<()> {
     between(cluster, 1, 2, Faults { down: true, ..Faults::default() })
 }

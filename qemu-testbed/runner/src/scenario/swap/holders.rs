@@ -11,8 +11,8 @@ use crate::support::swap::{
 };
 use crate::switch::Faults;
 
-/// A holder stands still, and dies while it is asked for pages: the other has them as well. Gives
-/// which of node2 and node3 it was.
+/// Pauses a holder, and kills it once a request to it has gone unanswered. The other holder must
+/// supply the pages. Returns the node that was killed.
 fn dies_midway(cluster: &mut Cluster, swapped: &Swapped) -> Result<usize> {
     for holder in [2, 3] {
         cluster.instance().pause(holder)?;
@@ -32,7 +32,7 @@ fn dies_midway(cluster: &mut Cluster, swapped: &Swapped) -> Result<usize> {
             swapped.has_no_loss(cluster)?;
             return Ok(holder);
         }
-        // All were read from the other.
+        // All pages came from the other holder, so that one is tried next.
         cluster.instance().resume(holder)?;
         cluster.sees_up(1, cluster.len())?;
         swapped.evict(cluster)?;
@@ -40,9 +40,8 @@ fn dies_midway(cluster: &mut Cluster, swapped: &Swapped) -> Result<usize> {
     bail!("neither holder was asked for a page")
 }
 
-/// A holder is cut off from all for so long that they give it up: who has its pages elsewhere too
-/// is not hurt, and nothing of what it holds is used when it is back. It takes part again with its
-/// module loaded anew.
+/// A holder is isolated until it is declared dead. A process with a second copy loses nothing. The
+/// holder then drops its stale pages, and rejoins after its module is reloaded.
 pub(crate) fn given_up(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2, 3])?;
     cluster.sh(1, "sysctl -qw holon.swap.copies=2")?;
@@ -57,7 +56,7 @@ pub(crate) fn given_up(cluster: &mut Cluster) -> Result<()> {
     swapped.end(cluster)
 }
 
-/// How many verdicts of nodes that are given up a node knows of.
+/// How many times a node was declared dead, according to the events of `node`.
 fn verdicts(cluster: &Cluster, node: usize) -> Result<usize> {
     let events = cluster.events(node)?;
     Ok(events.iter().filter(|event| event.kind == "node-given-up").count())
@@ -79,7 +78,7 @@ fn cut_off(cluster: &mut Cluster, swapped: &Swapped) -> Result<()> {
 fn takes_part_again(cluster: &mut Cluster, swapped: &Swapped) -> Result<()> {
     let incarnation = |cluster: &Cluster| cluster.sh(2, "cat /proc/sys/holon/incarnation");
     let before = incarnation(cluster)?;
-    // It is told, and frees the pages that it holds for them.
+    // node2 learns that it was declared dead, and frees the pages that it holds.
     eventually("nothing to keep node2's module but its processes", SOON, || {
         let held = cluster.sh(2, "cat /proc/sys/holon/held")?;
         Ok((!held.contains("held pages")).then_some(()))
@@ -93,7 +92,7 @@ fn takes_part_again(cluster: &mut Cluster, swapped: &Swapped) -> Result<()> {
     })
 }
 
-/// Node2 needs its memory itself: what it holds goes on to node3, and it says that it is short.
+/// node2 runs short of memory and reports that. The pages that it holds move to node3.
 pub(crate) fn short(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/holder-short.out")?;
@@ -117,7 +116,7 @@ pub(crate) fn short(cluster: &mut Cluster) -> Result<()> {
     swapped.end(cluster)
 }
 
-/// A node that holds pages is drained: they go on to node3 or come home, and it may be powered off.
+/// A drain moves a holder's pages to node3 or to their owner, so that it can be powered off.
 pub(crate) fn drained(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/swap-drain.out")?;
@@ -137,7 +136,7 @@ pub(crate) fn drained(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The only holder dies: who has pages there dies of it, by name; nobody else does.
+/// The only holder fails. Only the process with pages there ends, and an event names it.
 pub(crate) fn holder_killed(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/swap-killed.out")?;
@@ -152,13 +151,13 @@ pub(crate) fn holder_killed(cluster: &mut Cluster) -> Result<()> {
     cluster.start(2)
 }
 
-/// Each page is on two nodes. One dies while it is asked for pages: nobody is hurt, and with its
-/// new life there are two again.
+/// With two copies of each page, the failure of a holder loses nothing. There are two copies again
+/// after it has rejoined.
 pub(crate) fn two_copies(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2, 3])?;
     cluster.sh(1, "sysctl -qw holon.swap.copies=2")?;
     let swapped = Swapped::begin(cluster, "/home/user/swap-copies.out")?;
-    // Some go still when it is told to stop, so the knob stays until the end.
+    // Evictions may still be in flight after `evict`, so the sysctl is reset only afterwards.
     let repaired = swapped.evict(cluster).and_then(|()| replace_holder(cluster, &swapped));
     cluster.sh(1, "sysctl -qw holon.swap.copies=1")?;
     repaired?;

@@ -11,9 +11,8 @@ use crate::support::swap::{
 };
 use crate::switch::Faults;
 
-/// Swapped pages: whatever a process, its kernel and others may do with its memory, each with the
-/// content checked; then the same while one allocation after the other fails; then what becomes of
-/// pages that rot where they lie.
+/// Verifies evicted pages under each memory operation, then with failing allocations, and finally
+/// with corruption on the holder.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2, 3])?;
     lend_much(cluster)?;
@@ -46,14 +45,14 @@ fn swaptest(cluster: &Cluster, what: &str) -> Result<()> {
     Ok(())
 }
 
-/// Node1 has the module with its self-tests, and holds pages of node2: their content is damaged
-/// where they lie. With another copy on node3 nobody is hurt; without, who has them dies of it.
+/// The self-test module on node1 corrupts the pages that it holds for node2. Their process survives
+/// if node3 has a second copy, and is killed otherwise.
 fn corruption(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(2, "sysctl -qw holon.swap.copies=2")?;
     let doubled = corrupt_pages(cluster, &[3], "/home/user/rot-two.out");
     cluster.sh(2, "sysctl -qw holon.swap.copies=1")?;
     let (swapped, misread) = doubled?;
-    // Else all might be read from node3.
+    // Otherwise all pages might be read from node3.
     between(cluster, 2, 3, Faults { down: true, ..Faults::default() })?;
     swapped.look(cluster)?;
     let seen = eventually("damaged content to be seen", SOON, || {
@@ -68,7 +67,8 @@ fn corruption(cluster: &mut Cluster) -> Result<()> {
     swapped.dies_of_loss(cluster)
 }
 
-/// A job of node2 has memory on node1, where it rots, and on these. Gives what was misread before.
+/// Evicts a new job of node2 to node1 and `others`, and corrupts the copies on node1. Also returns
+/// the owner's earlier count of corrupt reads.
 fn corrupt_pages(
     cluster: &Cluster,
     others: &[usize],
