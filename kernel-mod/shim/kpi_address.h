@@ -33,8 +33,8 @@ void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *
 void kpi_address_purge(const struct kpi_address *address);
 bool kpi_address_has(const struct kpi_address *address, struct kpi_file *file);
 /* In net/address_strays.c. */
-bool kpi_address_has_strays(const struct kpi_address *address, struct task_struct *head);
-bool kpi_job_has_others(struct task_struct *head); /* in task/job_namespaces.c */
+bool kpi_address_has_strays(const struct kpi_address *address, struct task_struct *root);
+bool kpi_job_has_others(struct task_struct *root); /* in task/job_namespaces.c */
 
 /* --- sockets (net/inet_dump.c, net/inet_restore.c) --- */
 

@@ -21,7 +21,7 @@ enum kpi_file_kind {
 	KPI_FILE_BLOCK = 8,
 	KPI_FILE_SOCKET = 9,
 	KPI_FILE_ANON = 10, /* eventfd, epoll and the like */
-	KPI_FILE_OURS = 11, /* made by kpi_rfile_new */
+	KPI_FILE_PROXY = 11, /* made by kpi_proxy_new */
 };
 
 struct kpi_file_info {
@@ -29,7 +29,7 @@ struct kpi_file_info {
 	u32 flags; /* O_* */
 	u32 readable;
 	u32 writable;
-	u32 steps; /* its holder can use kpi_try_*() on it */
+	u32 can_serve; /* its holder can use kpi_try_*() on it */
 	u32 mode; /* st_mode */
 	u32 uid; /* in the initial user namespace */
 	u32 gid;
@@ -61,19 +61,19 @@ s64 kpi_file_name(struct kpi_file *f, u8 *out, size_t len);
  * writer. Regular files may wait for their disk. A `pos` of -1 means the file position. Only for
  * kernel threads.
  */
-s64 kpi_step_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos);
+s64 kpi_try_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos);
 /* The same for an inotify instance, and its FIONREAD. Both borrow the memory of a job's init. */
 bool kpi_file_is_inotify(struct kpi_file *f);
 s64 kpi_inotify_read(struct kpi_file *f, struct task_struct *init, u8 *buf, size_t len);
 s64 kpi_inotify_unread(struct kpi_file *f, struct task_struct *init);
-s64 kpi_step_write(struct kpi_file *f, const u8 *buf, size_t len, s64 pos);
-u32 kpi_step_poll(struct kpi_file *f); /* EPOLL* */
-s64 kpi_step_llseek(struct kpi_file *f, s64 offset, u32 whence);
-int kpi_step_fsync(struct kpi_file *f, bool data_only);
+s64 kpi_try_write(struct kpi_file *f, const u8 *buf, size_t len, s64 pos);
+u32 kpi_try_poll(struct kpi_file *f); /* EPOLL* */
+s64 kpi_try_llseek(struct kpi_file *f, s64 offset, u32 whence);
+int kpi_try_fsync(struct kpi_file *f, bool data_only);
 /* The timeout of a read without data, in ms, or -1 if there is none. */
-s64 kpi_step_read_patience(struct kpi_file *f);
+s64 kpi_read_timeout_ms(struct kpi_file *f);
 /* `buf` has KPI_IOCTL_LEN_MAX bytes for the argument or result. `arg` is a numeric argument. */
-s64 kpi_step_ioctl(struct kpi_file *f, u32 cmd, u64 arg, u8 *buf);
+s64 kpi_try_ioctl(struct kpi_file *f, u32 cmd, u64 arg, u8 *buf);
 
 /* How an ioctl uses its argument. */
 enum kpi_ioctl_dir {
@@ -100,10 +100,10 @@ void kpi_watch_free(struct kpi_watch *w); /* may be called from kapi_watch_run *
 void kapi_watch_run(u64 id);
 
 /* --- proxy files (fd/proxy_inode.c, fd/proxy_ops.c) --- */
-/* `ctx` is passed to the callbacks. kapi_rfile_release() frees it, even if this fails. */
-int kpi_rfile_new(void *ctx, const struct kpi_file_info *info, const char *name, u32 flags,
+/* `ctx` is passed to the callbacks. kapi_proxy_release() frees it, even if this fails. */
+int kpi_proxy_new(void *ctx, const struct kpi_file_info *info, const char *name, u32 flags,
 		  struct kpi_file **out);
-void *kpi_rfile_ctx(struct kpi_file *f); /* NULL if it is not a proxy */
+void *kpi_proxy_ctx(struct kpi_file *f); /* NULL if it is not a proxy */
 
 size_t kpi_iter_len(struct kpi_iter *it);
 size_t kpi_iter_put(struct kpi_iter *it, const u8 *data, size_t len); /* bytes copied */
@@ -111,14 +111,14 @@ size_t kpi_iter_take(struct kpi_iter *it, u8 *out, size_t len);
 void kpi_waitq_wake_poll(struct kpi_waitq *q, u32 events);
 void kpi_sigpipe(void);
 
-s64 kapi_rfile_read(void *ctx, struct kpi_iter *to, s64 pos, bool nowait);
-s64 kapi_rfile_write(void *ctx, struct kpi_iter *from, s64 pos, bool nowait);
-u32 kapi_rfile_poll(void *ctx, struct kpi_file *f, struct kpi_poll *poll, u32 events);
-s64 kapi_rfile_ioctl(void *ctx, u32 cmd, u64 arg);
-s64 kapi_rfile_llseek(void *ctx, s64 offset, u32 whence);
-int kapi_rfile_fsync(void *ctx, bool data_only);
-int kapi_rfile_stat(void *ctx, struct kpi_file_info *out);
-void kapi_rfile_ident(void *ctx, u32 *slot, u64 *id);
-void kapi_rfile_release(void *ctx);
+s64 kapi_proxy_read(void *ctx, struct kpi_iter *to, s64 pos, bool nowait);
+s64 kapi_proxy_write(void *ctx, struct kpi_iter *from, s64 pos, bool nowait);
+u32 kapi_proxy_poll(void *ctx, struct kpi_file *f, struct kpi_poll *poll, u32 events);
+s64 kapi_proxy_ioctl(void *ctx, u32 cmd, u64 arg);
+s64 kapi_proxy_llseek(void *ctx, s64 offset, u32 whence);
+int kapi_proxy_fsync(void *ctx, bool data_only);
+int kapi_proxy_stat(void *ctx, struct kpi_file_info *out);
+void kapi_proxy_ident(void *ctx, u32 *slot, u64 *id);
+void kapi_proxy_release(void *ctx);
 
 #endif

@@ -4,8 +4,8 @@
  * (client_*.c), and their execution on the home (server_*.c). Included by kpi.h. The numbers are
  * those of the wire format, which netproto::msg::fs defines.
  */
-#ifndef HOLON_KPI_TREE_H
-#define HOLON_KPI_TREE_H
+#ifndef HOLON_KPI_FS_H
+#define HOLON_KPI_FS_H
 
 enum kpi_op_code {
 	KPI_OP_ACCESS = 7,
@@ -124,69 +124,69 @@ struct kpi_page_run {
 	s32 error;
 };
 
-int kpi_tree_register(void);
-void kpi_tree_unregister(void);
+int kpi_fs_register(void);
+void kpi_fs_unregister(void);
 /* Returns false for kernel threads. `groups` is valid until the task's credentials change. */
-bool kpi_tree_caller(struct kpi_caller *out);
+bool kpi_fs_caller(struct kpi_caller *out);
 /* The following do nothing for a handle that has no inode. */
-void kpi_tree_recalled(struct super_block *sb, u64 handle); /* drops pages, unused dentries */
-bool kpi_tree_is_being_read(struct super_block *sb, u64 handle); /* if so, invalidation waits */
-bool kpi_tree_is_used(struct super_block *sb, u64 handle); /* it, or anything below it */
-void kpi_tree_removed(struct super_block *sb, u64 handle); /* unhashes its dentry */
+void kpi_fs_invalidate(struct super_block *sb, u64 handle); /* drops pages, unused dentries */
+bool kpi_fs_is_being_read(struct super_block *sb, u64 handle); /* if so, invalidation waits */
+bool kpi_fs_is_used(struct super_block *sb, u64 handle); /* it, or anything below it */
+void kpi_fs_unhash(struct super_block *sb, u64 handle); /* unhashes its dentry */
 /* A reference to the next process, by its address, that has a shared writable mapping; or NULL. */
-struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after);
-void kpi_tree_raise(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
-		    size_t len);
+struct task_struct *kpi_fs_next_mapper(struct super_block *sb, u64 handle, size_t after);
+void kpi_fs_notify(struct super_block *sb, u64 handle, u32 mask, u32 cookie, const u8 *name,
+		   size_t len);
 /* If no inotify watch here wants this event, asks the home to send only the wanted ones. */
-void kpi_tree_narrow_watch(struct super_block *sb, u64 handle, u32 mask);
+void kpi_fs_narrow_watch(struct super_block *sb, u64 handle, u32 mask);
 /*
  * Moves the dentry of a file or directory to the path that it has at home now. `is_only_name` says
  * that this mount has never found the file by another of its hard links.
  */
-void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len,
-		   bool is_only_name);
-void kpi_tree_shrink(struct super_block *sb);
+void kpi_fs_move_dentry(struct super_block *sb, u64 handle, const u8 *path, size_t len,
+			bool is_only_name);
+void kpi_fs_shrink(struct super_block *sb);
 /* Writes a path of the file within its mount, and returns the length. */
-s64 kpi_tree_path(struct super_block *sb, u64 handle, u8 *out, size_t len);
+s64 kpi_fs_path(struct super_block *sb, u64 handle, u8 *out, size_t len);
 /*
  * Writes back all dirty pages of a mount. NULL stands for the caller's root, before it sends a
  * message by other means, and also waits for the closes in flight. -EINTR if killed.
  */
-int kpi_tree_settle(struct super_block *sb);
-void kpi_tree_start_writeback(struct super_block *sb); /* the same, without waiting */
-int kpi_tree_write_back(struct kpi_file *file); /* for one file */
+int kpi_fs_flush_writes(struct super_block *sb);
+void kpi_fs_start_writeback(struct super_block *sb); /* the same, without waiting */
+int kpi_fs_write_back(struct kpi_file *file); /* for one file */
 /* Keeps a superblock active. Fails once its shutdown has begun. Neither sleeps. */
 bool kpi_tree_pin(struct super_block *sb);
 void kpi_tree_unpin(struct super_block *sb);
 void *kpi_tree_open_of(struct kpi_file *file); /* NULL unless it is on holonfs */
-int kpi_tree_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
-bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
+int kpi_fs_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
+bool kpi_fs_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
 
 /* `node` is the Rust state of an inode, and `open` that of an open file. */
-int kapi_tree_mount(const u8 *source, size_t len, void **root);
-void kapi_tree_mounted(void *root, struct super_block *sb); /* with NULL at unmount */
+int kapi_fs_mount(const u8 *source, size_t len, void **root);
+void kapi_fs_mounted(void *root, struct super_block *sb); /* with NULL at unmount */
 /* From any context: */
-void kapi_node_drop(void *node);
-u64 kapi_node_handle(void *node);
-u64 kapi_node_grant(void *node); /* the unique number of its lease, or 0 */
-u64 kapi_node_rights(void *node); /* the same, or a lease on only its mode and owner */
-u64 kapi_node_recalls(void *node); /* cached pages are stale once this count changes */
-bool kapi_node_in_term(void *node);
-u64 kapi_node_stall_ns(void *node); /* writeback without progress for so long is stalled */
-void kapi_node_attr(void *node, struct kpi_attr *out);
+void kapi_inode_drop(void *node);
+u64 kapi_inode_handle(void *node);
+u64 kapi_inode_lease(void *node); /* the unique number of its lease, or 0 */
+u64 kapi_inode_perm_lease(void *node); /* the same, or a lease on only its mode and owner */
+u64 kapi_inode_recalls(void *node); /* cached pages are stale once this count changes */
+bool kapi_inode_in_term(void *node);
+u64 kapi_inode_stall_ns(void *node); /* writeback without progress for so long is stalled */
+void kapi_inode_attr(void *node, struct kpi_attr *out);
 /* May sleep: */
-int kapi_node_renew(void *node);
-int kapi_node_await_closes(void *node); /* of its whole mount */
-u64 kapi_node_next_stored(void *node, u64 after); /* the next handle that may be dirty */
-s64 kapi_node_call(void *node, const struct kpi_op *op);
-int kapi_node_lookup(void *node, const u8 *name, size_t len, bool automount, void **found);
-int kapi_node_create(void *node, const struct kpi_op *op, void **made, void **open);
-int kapi_node_open(void *node, const struct kpi_op *op, void **open);
-int kapi_node_stream(void *node, const struct kpi_op *op, struct kpi_file **out);
-u64 kapi_node_give_up(void *node); /* takes its lookup count, to be sent to the home */
+int kapi_inode_renew(void *node);
+int kapi_inode_await_closes(void *node); /* of its whole mount */
+u64 kapi_inode_next_dirty(void *node, u64 after); /* the next handle that may be dirty */
+s64 kapi_inode_call(void *node, const struct kpi_op *op);
+int kapi_inode_lookup(void *node, const u8 *name, size_t len, bool automount, void **found);
+int kapi_inode_create(void *node, const struct kpi_op *op, void **made, void **open);
+int kapi_inode_open(void *node, const struct kpi_op *op, void **open);
+int kapi_inode_stream(void *node, const struct kpi_op *op, struct kpi_file **out);
+u64 kapi_inode_take_lookups(void *node); /* takes its lookup count, to be sent to the home */
 /* The runs lie one after the other in `from`. Sets the error of each. */
-void kapi_node_write_pages(void *node, struct kpi_page_run *runs, size_t count,
-			   struct kpi_iter *from);
+void kapi_inode_write_pages(void *node, struct kpi_page_run *runs, size_t count,
+			    struct kpi_iter *from);
 void kapi_open_drop(void *open);
 void kapi_open_drop_one_way(void *open); /* does not wait for the home */
 s64 kapi_open_call(void *open, const struct kpi_op *op);
@@ -202,16 +202,16 @@ struct kpi_path {
 };
 
 /* A struct kvec. */
-struct kpi_piece {
+struct kpi_kvec {
 	const u8 *data;
 	size_t len;
 };
 
 /* The root directory, PID namespace and cgroups of a job's init. */
-struct kpi_home;
-struct kpi_home *kpi_home_new(void); /* of the calling task */
-void kpi_home_free(struct kpi_home *home);
-void kpi_home_root(struct kpi_home *home, struct kpi_path *out);
+struct kpi_server;
+struct kpi_server *kpi_server_new(void); /* of the calling task */
+void kpi_server_free(struct kpi_server *server);
+void kpi_server_root(struct kpi_server *server, struct kpi_path *out);
 
 void kpi_machine_root(struct kpi_path *out); /* that of this machine's init process */
 
@@ -235,19 +235,20 @@ int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool
 s64 kpi_path_call(const struct kpi_path *path, const struct kpi_path *other,
 		  const struct kpi_op *op);
 /* KPI_OP_OPEN and KPI_OP_CREATE. */
-int kpi_home_open(struct kpi_home *home, const struct kpi_path *path, const struct kpi_op *op,
-		  struct kpi_file **out);
+int kpi_server_open(struct kpi_server *server, const struct kpi_path *path, const struct kpi_op *op,
+		    struct kpi_file **out);
 /* Opens read-only, without permission checks or fsnotify events. */
-int kpi_home_open_unseen(const struct kpi_path *path, struct kpi_file **out);
-void kpi_home_close(struct kpi_file *file, bool is_program); /* synchronously */
+int kpi_server_open_internal(const struct kpi_path *path, struct kpi_file **out);
+void kpi_server_close(struct kpi_file *file, bool is_program); /* synchronously */
 /* KPI_OP_TRUNCATE, and KPI_OP_SYNC to KPI_OP_HAS_LOCK. */
-s64 kpi_home_call(struct kpi_home *home, struct kpi_file *file, const struct kpi_op *op);
-s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos);
-s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t count, s64 *pos,
-		   u32 flags);
+s64 kpi_server_call(struct kpi_server *server, struct kpi_file *file, const struct kpi_op *op);
+s64 kpi_server_read(struct kpi_file *file, u8 *out, size_t len, s64 pos);
+s64 kpi_server_write(struct kpi_file *file, const struct kpi_kvec *chunks, size_t count, s64 *pos,
+		     u32 flags);
 /* Calls `take` for each entry until it returns false. Returns 1 at the end of the directory. */
-int kpi_home_list(struct kpi_file *file, s64 *pos, void *arg,
-		  bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind));
+int kpi_server_list(struct kpi_file *file, s64 *pos, void *arg,
+		    bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos,
+				 u32 kind));
 
 int kpi_versions_init(void);
 void kpi_versions_exit(void);
@@ -256,17 +257,17 @@ u64 kpi_path_version(const struct kpi_path *path);
 
 /* A kernel thread with its own umask. SIGKILL interrupts its request but does not end it. */
 struct kpi_worker;
-int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data); /* pins the module */
+int kpi_worker_spawn(struct kpi_server *server, u64 export, void *data); /* pins the module */
 void kapi_worker_run(struct kpi_worker *worker, void *data);
 int kpi_worker_become(struct kpi_worker *worker, const struct kpi_caller *caller);
 void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file);
-void kpi_worker_spare(struct kpi_worker *worker, u64 handle); /* of its own export */
+void kpi_worker_suppress_recall(struct kpi_worker *worker, u64 handle); /* of its own export */
 /* Declares that the request closes an open file that only the worker's client has ever used. */
 void kpi_worker_close_private(struct kpi_worker *worker);
 /* The files that a request has changed and that some node may still have cached. */
 #define KPI_CHANGED_MAX 8
 struct kpi_changed {
-	u64 files[KPI_CHANGED_MAX]; /* as in struct kpi_trigger_news */
+	u64 files[KPI_CHANGED_MAX]; /* as in struct kpi_trigger_info */
 	u32 count; /* if it exceeds KPI_CHANGED_MAX, any file may have changed */
 };
 /* Restores the worker's own credentials and discards its signals. */
@@ -275,11 +276,11 @@ void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out);
 /* Fires once if its file changes while it is armed. The writer then calls kapi_trigger_wait(). */
 struct kpi_trigger;
 
-/* What fires a trigger. KPI_ON_RIGHTS ignores changes to a directory's entries. */
-enum kpi_trigger_on { KPI_ON_CHANGE, KPI_ON_OPEN, KPI_ON_RIGHTS };
+/* What fires a trigger. KPI_ON_PERMISSIONS ignores changes to a directory's entries. */
+enum kpi_trigger_on { KPI_ON_CHANGE, KPI_ON_OPEN, KPI_ON_PERMISSIONS };
 
-struct kpi_trigger_news {
-	u64 view, handle;
+struct kpi_trigger_info {
+	u64 export, handle;
 	u64 file; /* identifies the inode in all exports; 0 for mounts */
 	u32 slot;
 	bool pages, moved, events;
@@ -293,7 +294,7 @@ void kpi_triggers_exit(void);
  * always armed too.
  */
 struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,
-				    const struct kpi_trigger_news *news);
+				    const struct kpi_trigger_info *info);
 void kpi_trigger_free(struct kpi_trigger *t); /* after the file of its lease was closed */
 /* Takes a kernel lease, so that it fires before a change. Fails if the file has a writer. */
 bool kpi_trigger_lease(struct kpi_trigger *t, struct kpi_file *file);
@@ -302,12 +303,12 @@ void kpi_trigger_arm(struct kpi_trigger *t, bool pages);
 void kpi_trigger_set_events(struct kpi_trigger *t, u32 mask); /* those that it reports */
 void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change); /* those of its own export */
 bool kpi_triggers_any(void);
-bool kpi_triggers_next(struct kpi_trigger_news *out);
-void kpi_triggers_settled(void); /* all recalls so far have been acknowledged */
+bool kpi_triggers_next(struct kpi_trigger_info *out);
+void kpi_triggers_all_acked(void); /* all recalls so far have been acknowledged */
 /* Stores through mappings raise no event, so files that may have such mappings are polled. */
 bool kpi_triggers_need_poll(void);
 void kpi_triggers_poll(void);
-void kapi_trigger_event(u32 slot, u64 view, u64 handle, u32 mask, u32 cookie, const u8 *name,
+void kapi_trigger_event(u32 slot, u64 export, u64 handle, u32 mask, u32 cookie, const u8 *name,
 			size_t len);
 void kapi_trigger_wait(u64 file);
 

@@ -60,7 +60,7 @@ struct kpi_socket_call {
 /* Whether a proxy can stand for the socket that socket(2) creates. `type` has no flags. */
 bool kpi_socket_is_forwarded(u32 family, u32 type, u32 protocol);
 
-/* --- on the node that has the socket (net/socket_serve.c) --- */
+/* --- on the node that has the socket (net/socket_serve*.c) --- */
 /*
  * Whether the call needs user memory, a descriptor table, or the job's root directory or cgroup.
  * The job's init process must then make it, and otherwise a kernel thread may.
@@ -78,7 +78,7 @@ s64 kpi_socket_step(struct kpi_file *f, const struct kpi_caller *caller,
 s64 kpi_socket_timeout_ms(struct kpi_file *f, bool of_send);
 void kpi_socket_step_fini(void);
 
-/* --- proxies (net/socket_proxy.c, net/socket_syscall.c); they are created by kpi_rfile_new() --- */
+/* --- proxies (net/socket_proxy*.c, net/socket_syscall.c), created by kpi_proxy_new() --- */
 s64 kapi_socket_call(void *ctx, struct kpi_socket_call *call);
 /* Releases the remote socket, and waits until its holder has handled that. */
 void kapi_socket_close(void *ctx);

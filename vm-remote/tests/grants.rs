@@ -63,14 +63,14 @@ struct World {
     counts: [u32; 5],
 }
 
-fn subject(view: u64, file: usize) -> Subject {
-    Subject { view, handle: file as u64 + 1, file: file as u64 }
+fn subject(export: u64, file: usize) -> Subject {
+    Subject { view: export, handle: file as u64 + 1, file: file as u64 }
 }
 
 fn receipt(number: u64, subject: Subject, flags: u64) -> Receipt {
-    let [number, view, handle, flags] =
+    let [number, export, handle, flags] =
         [number, subject.view, subject.handle, flags].map(Into::into);
-    Receipt { number, view, handle, flags }
+    Receipt { number, view: export, handle, flags }
 }
 
 fn at_ms(ms: u64) -> Instant {
@@ -226,55 +226,55 @@ fn no_copy_outlives_a_change() {
 
 #[test]
 fn time_alone_never_ends_the_wait_for_pages() {
-    let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
-    lender.recall(at_ms(0), file, Recall::PAGES | Recall::MOVED).expect("memory");
-    lender.receipt(&receipt(1, file, Receipt::LEASES));
-    assert_eq!(lender.repeat(at_ms(29_000), term(1), drop), 1);
-    assert_eq!(lender.overdue(at_ms(29_000), term(30)), None);
-    assert_eq!(lender.overdue(at_ms(30_000), term(30)), Some(file));
-    assert!(lender.blocks(1, true, |_| true));
-    lender.forget(VIEW);
-    assert!(lender.is_settled());
+    let (mut pending, file) = (Lender::default(), subject(VIEW, 1));
+    pending.recall(at_ms(0), file, Recall::PAGES | Recall::MOVED).expect("memory");
+    pending.receipt(&receipt(1, file, Receipt::LEASES));
+    assert_eq!(pending.repeat(at_ms(29_000), term(1), drop), 1);
+    assert_eq!(pending.overdue(at_ms(29_000), term(30)), None);
+    assert_eq!(pending.overdue(at_ms(30_000), term(30)), Some(file));
+    assert!(pending.blocks(1, true, |_| true));
+    pending.forget(VIEW);
+    assert!(pending.is_settled());
 }
 
 #[test]
-fn a_slow_file_delays_neither_other_files_nor_other_views() {
-    let mut lender = Lender::default();
-    let [slow, other_file, other_view] = [subject(VIEW, 1), subject(VIEW, 2), subject(9, 3)];
-    for subject in [slow, other_file, other_view] {
-        lender.recall(at_ms(0), subject, Recall::PAGES).expect("memory");
+fn a_slow_file_delays_neither_other_files_nor_other_exports() {
+    let mut pending = Lender::default();
+    let [slow, other_file, other_export] = [subject(VIEW, 1), subject(VIEW, 2), subject(9, 3)];
+    for subject in [slow, other_file, other_export] {
+        pending.recall(at_ms(0), subject, Recall::PAGES).expect("memory");
     }
-    lender.receipt(&receipt(3, other_view, Recall::PAGES));
-    lender.receipt(&receipt(2, other_file, Recall::PAGES));
-    assert!(!lender.blocks(3, false, |it| it != slow));
-    assert!(lender.blocks(3, false, |it| it == slow));
+    pending.receipt(&receipt(3, other_export, Recall::PAGES));
+    pending.receipt(&receipt(2, other_file, Recall::PAGES));
+    assert!(!pending.blocks(3, false, |it| it != slow));
+    assert!(pending.blocks(3, false, |it| it == slow));
 }
 
 #[test]
-fn a_view_that_is_late_with_events_is_waited_for_once() {
-    let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
-    lender.recall(at_ms(0), file, Recall::EVENTS).expect("memory");
-    assert!(lender.blocks(1, false, |_| true));
-    assert_eq!(lender.repeat(at_ms(1000), term(1), drop), 1);
-    lender.recall(at_ms(1000), file, Recall::EVENTS).expect("memory");
-    assert!(!lender.blocks(2, false, |_| true));
-    assert_eq!(lender.overdue(at_ms(99_000), term(30)), None);
-    lender.receipt(&receipt(2, subject(VIEW, 5), Recall::EVENTS));
-    lender.recall(at_ms(99_000), file, Recall::EVENTS).expect("memory");
-    assert!(lender.blocks(3, false, |_| true));
+fn an_export_that_is_late_with_events_is_waited_for_once() {
+    let (mut pending, file) = (Lender::default(), subject(VIEW, 1));
+    pending.recall(at_ms(0), file, Recall::EVENTS).expect("memory");
+    assert!(pending.blocks(1, false, |_| true));
+    assert_eq!(pending.repeat(at_ms(1000), term(1), drop), 1);
+    pending.recall(at_ms(1000), file, Recall::EVENTS).expect("memory");
+    assert!(!pending.blocks(2, false, |_| true));
+    assert_eq!(pending.overdue(at_ms(99_000), term(30)), None);
+    pending.receipt(&receipt(2, subject(VIEW, 5), Recall::EVENTS));
+    pending.recall(at_ms(99_000), file, Recall::EVENTS).expect("memory");
+    assert!(pending.blocks(3, false, |_| true));
 }
 
 #[test]
-fn a_receipt_for_an_unknown_view_or_number_ends_nothing() {
-    let (mut lender, file) = (Lender::default(), subject(VIEW, 1));
-    lender.recall(at_ms(0), file, 0).expect("memory");
-    lender.receipt(&receipt(1, subject(9, 1), Recall::PAGES));
-    lender.receipt(&receipt(2, file, Receipt::LEASES));
-    assert!(lender.blocks(1, false, |_| true) && !lender.blocks(1, true, |_| true));
+fn an_ack_for_an_unknown_export_or_number_ends_nothing() {
+    let (mut pending, file) = (Lender::default(), subject(VIEW, 1));
+    pending.recall(at_ms(0), file, 0).expect("memory");
+    pending.receipt(&receipt(1, subject(9, 1), Recall::PAGES));
+    pending.receipt(&receipt(2, file, Receipt::LEASES));
+    assert!(pending.blocks(1, false, |_| true) && !pending.blocks(1, true, |_| true));
 }
 
 #[test]
-fn recalls_that_are_forgotten_count_against_every_grant() {
+fn recalls_that_are_forgotten_count_against_every_lease() {
     let mut recent = Recent::default();
     recent.note(1);
     assert!(recent.spares(0, 2) && !recent.spares(0, 1) && recent.spares(1, 1));

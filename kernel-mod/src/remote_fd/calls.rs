@@ -113,16 +113,16 @@ impl Calls {
 
     /// Sends a request, and waits for its reply, the loss of the node, or a signal. `ERESTARTSYS`
     /// means that the request has had no effect and may be repeated.
-    pub(super) fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
-        let rpc = self.send(ask, data, Purpose::Plain)?;
+    pub(super) fn call(&self, request: Ask, data: &[u8], mode: Ends) -> Result<Answer> {
+        let rpc = self.send(request, data, Purpose::Plain)?;
         kapi::task::load::charge_request();
-        let reply = if ends == Ends::Cancelled {
-            match rpc.wait_or_cancel(|| cancel(ask, RequestId(rpc.id))) {
+        let reply = if mode == Ends::Cancelled {
+            match rpc.wait_or_cancel(|| cancel(request, RequestId(rpc.id))) {
                 (Some(Err(Errno::EINTR)), true) => return Err(Errno::ERESTARTSYS),
                 (reply, _) => reply,
             }
         } else {
-            let timeout = (ends == Ends::Bounded).then(|| BOUND * net::timescale());
+            let timeout = (mode == Ends::Bounded).then(|| BOUND * net::timescale());
             match rpc.wait(Mode::Killable, timeout) {
                 Err(Errno::ETIMEDOUT) => return self.abandon(&rpc, Errno::ETIMEDOUT),
                 waited => waited.ok(),
@@ -131,7 +131,7 @@ impl Calls {
         match reply {
             Some(reply) => reply,
             // The caller is being killed, but a socket's reply may carry references to files.
-            None if ask.op == Op::SOCKET => self.abandon(&rpc, Errno::EINTR),
+            None if request.op == Op::SOCKET => self.abandon(&rpc, Errno::EINTR),
             None => {
                 self.rpcs.remove(&rpc);
                 Err(Errno::EINTR)
@@ -141,28 +141,33 @@ impl Calls {
 
     /// Sends a poll. The reply also goes to the client, in order with the file's events. If it has
     /// been abandoned, it wakes the client's pollers.
-    pub(super) fn poll(&self, ask: Ask, client: &Arc<Client>, events: u32) -> Result<Pending<'_>> {
-        self.start(ask, Purpose::Poll(Arc::downgrade(client), events))
+    pub(super) fn poll(
+        &self,
+        request: Ask,
+        client: &Arc<Client>,
+        events: u32,
+    ) -> Result<Pending<'_>> {
+        self.start(request, Purpose::Poll(Arc::downgrade(client), events))
     }
 
     /// Requests a reference to a file. The data of the reply is the file's status and name.
     pub(super) fn open(&self, session: Session, file: FileId) -> Result<Pending<'_>> {
         let (op, flags) = (Op::OPEN_REF, Flags::default());
-        let ask = Ask { session, file, op, flags, arg0: 0, arg1: 0 };
-        self.start(ask, Purpose::Open(file))
+        let request = Ask { session, file, op, flags, arg0: 0, arg1: 0 };
+        self.start(request, Purpose::Open(file))
     }
 
-    fn start(&self, ask: Ask, purpose: Purpose) -> Result<Pending<'_>> {
-        let rpc = Some(self.send(ask, &[], purpose)?);
-        Ok(Pending { calls: self, session: ask.session, rpc })
+    fn start(&self, request: Ask, on_reply: Purpose) -> Result<Pending<'_>> {
+        let rpc = Some(self.send(request, &[], on_reply)?);
+        Ok(Pending { calls: self, session: request.session, rpc })
     }
 
-    fn send(&self, ask: Ask, data: &[u8], purpose: Purpose) -> Result<Arc<FileRpc>> {
-        let Ask { session, file, op, flags, arg0, arg1 } = ask;
-        let rpc = self.rpcs.begin(session.slot, Context { session, purpose })?;
+    fn send(&self, request: Ask, data: &[u8], on_reply: Purpose) -> Result<Arc<FileRpc>> {
+        let Ask { session, file, op, flags, arg0, arg1 } = request;
+        let rpc = self.rpcs.begin(session.slot, Context { session, purpose: on_reply })?;
         counters::CALLS.add(1);
-        let head = Request { request: RequestId(rpc.id), op, flags, file, arg0, arg1 }.encode();
-        server::send(session, file, Kind::FILE_REQUEST, &[&head, data]).map_err(|error| {
+        let header = Request { request: RequestId(rpc.id), op, flags, file, arg0, arg1 }.encode();
+        server::send(session, file, Kind::FILE_REQUEST, &[&header, data]).map_err(|error| {
             self.rpcs.remove(&rpc);
             match error {
                 SendError::NoMemory => Errno::ENOMEM,
@@ -180,16 +185,17 @@ impl Calls {
             counters::REPLY_UNKNOWN.add(1);
             return;
         };
-        let answer = u64::try_from(reply.result)
+        let response = u64::try_from(reply.result)
             .map_err(|_| Errno::from_code(reply.result))
             .and_then(|value| Ok((value, copied_vec(data)?)));
-        let (Context { session, purpose }, is_abandoned) = (&rpc.context, rpc.is_abandoned());
-        match (purpose, u32::try_from(reply.result)) {
+        let (Context { session, purpose: on_reply }, is_abandoned) =
+            (&rpc.context, rpc.is_abandoned());
+        match (on_reply, u32::try_from(reply.result)) {
             (Purpose::Poll(client, events), Ok(mask)) => {
                 let polled = Polled { mask, events: *events, is_abandoned };
                 client.upgrade().inspect(|client| client.polled(polled));
             }
-            (Purpose::Open(file), Ok(_)) if is_abandoned || answer.is_err() => {
+            (Purpose::Open(file), Ok(_)) if is_abandoned || response.is_err() => {
                 close(*session, *file)
             }
             (Purpose::Plain, _) if is_abandoned => {
@@ -199,7 +205,7 @@ impl Calls {
             }
             _ => {}
         }
-        rpc.complete(answer);
+        rpc.complete(response);
     }
 
     /// Fails the requests to a node whose session has ended. Runs on the driver thread.
@@ -208,10 +214,10 @@ impl Calls {
     }
 }
 
-fn cancel(ask: Ask, id: RequestId) {
+fn cancel(request: Ask, id: RequestId) {
     counters::CALLS_CANCELLED.add(1);
-    let cancel = Cancel { request: id, file: ask.file };
-    server::send_soon(ask.session, ask.file, Kind::FILE_CANCEL, cancel.encode());
+    let cancel = Cancel { request: id, file: request.file };
+    server::send_soon(request.session, request.file, Kind::FILE_CANCEL, cancel.encode());
 }
 
 /// Makes a request that names no file, which the peer passes to `ProcessHooks::serve`.
@@ -220,10 +226,10 @@ pub(crate) fn call_node(
     op: Op,
     [arg0, arg1]: [u64; 2],
     data: &[u8],
-    ends: Ends,
+    mode: Ends,
 ) -> Result<Answer> {
     let (calls, session) = (&files()?.calls, session_with(slot)?);
-    calls.call(Ask { session, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 }, data, ends)
+    calls.call(Ask { session, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 }, data, mode)
 }
 
 /// The session in which to make a request to a node.

@@ -140,12 +140,14 @@ pub(super) struct Client {
 impl Client {
     /// Takes over a reference that this node has.
     pub(super) fn new(session: Session, file: FileId, info: Info) -> Result<Arc<Self>> {
-        let seen = Seen { mask: 0, armed: 0, is_for_restore: false, lost: false };
+        let state = Seen { mask: 0, armed: 0, is_for_restore: false, lost: false };
         let made = WaitQueue::new()
-            .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), seen)?)));
+            .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), state)?)));
         match made {
             // If the allocation fails, the drop releases the reference.
-            Ok((queue, seen)) => shared(Self { session, file, info, job: 0.into(), queue, seen }),
+            Ok((queue, state)) => {
+                shared(Self { session, file, info, job: 0.into(), queue, seen: state })
+            }
             Err(errno) => {
                 calls::close(session, file);
                 Err(errno)
@@ -159,20 +161,20 @@ impl Client {
 
     /// Handles the reply to a poll. Runs on the driver thread, in order with the file's events.
     pub(super) fn polled(&self, polled: Polled) {
-        let mut seen = self.seen.lock();
-        seen.mask = polled.mask;
-        seen.armed |= polled.events;
-        drop(seen);
+        let mut state = self.seen.lock();
+        state.mask = polled.mask;
+        state.armed |= polled.events;
+        drop(state);
         if polled.is_abandoned && polled.mask != 0 {
             wake_poll(&self.queue, polled.mask);
         }
     }
 
     fn told(&self, mask: u32) {
-        let mut seen = self.seen.lock();
-        seen.mask = mask;
-        let armed = core::mem::take(&mut seen.armed);
-        drop(seen);
+        let mut state = self.seen.lock();
+        state.mask = mask;
+        let armed = core::mem::take(&mut state.armed);
+        drop(state);
         // The event has unregistered this node at the holder, so every poller must poll again.
         wake_poll(&self.queue, mask | armed & EVENTS);
     }
@@ -207,11 +209,11 @@ impl Client {
         Ask { session: self.session, file: self.file, op, flags: Flags::default(), arg0, arg1 }
     }
 
-    pub(super) fn call(&self, ask: Ask, data: &[u8], ends: Ends) -> Result<Answer> {
+    pub(super) fn call(&self, request: Ask, data: &[u8], mode: Ends) -> Result<Answer> {
         if self.is_lost() {
             return Err(Errno::EIO);
         }
-        match files()?.calls.call(ask, data, ends) {
+        match files()?.calls.call(request, data, mode) {
             // The holder no longer has our reference.
             Err(Errno::ESTALE) => {
                 self.lost();
@@ -235,16 +237,23 @@ impl Client {
             At::Position => u64::MAX,
             At::Offset(offset) => offset.wrapping_add(done as u64),
         };
-        let mut ask = self.ask(op, len as u64, offset);
+        let mut request = self.ask(op, len as u64, offset);
         if blocking == Blocking::DontWait {
-            ask.flags = Flags::NOWAIT;
+            request.flags = Flags::NOWAIT;
         }
-        ask
+        request
     }
 
-    fn read_piece(&self, to: &mut Buffers<'_>, at: At, done: usize, b: Blocking) -> Result<usize> {
+    fn read_piece(
+        &self,
+        to: &mut Buffers<'_>,
+        at: At,
+        done: usize,
+        blocking: Blocking,
+    ) -> Result<usize> {
         let len = to.len().min(CHUNK_LEN_MAX);
-        let (_, data) = self.call(self.piece(Op::READ, len, at, done, b), &[], Ends::Cancelled)?;
+        let (_, data) =
+            self.call(self.piece(Op::READ, len, at, done, blocking), &[], Ends::Cancelled)?;
         if data.len() > len {
             return Err(Errno::EPROTO);
         }
@@ -255,9 +264,9 @@ impl Client {
         }
     }
 
-    fn write_piece(&self, data: &[u8], at: At, done: usize, b: Blocking) -> Result<usize> {
-        let ask = self.piece(Op::WRITE, data.len(), at, done, b);
-        let (len, _) = self.call(ask, data, Ends::Cancelled)?;
+    fn write_piece(&self, data: &[u8], at: At, done: usize, blocking: Blocking) -> Result<usize> {
+        let request = self.piece(Op::WRITE, data.len(), at, done, blocking);
+        let (len, _) = self.call(request, data, Ends::Cancelled)?;
         usize::try_from(len).ok().filter(|len| *len <= data.len()).ok_or(Errno::EPROTO)
     }
 
@@ -273,11 +282,11 @@ impl Client {
 
     /// Asks the holder what is ready. Returns false if a signal has ended the wait.
     fn poll_now(self: &Arc<Self>, events: u32) -> bool {
-        let answer = self.send_poll(events).and_then(|poll| poll.wait(Mode::Interruptible));
-        if answer == Err(Errno::ESTALE) {
+        let response = self.send_poll(events).and_then(|poll| poll.wait(Mode::Interruptible));
+        if response == Err(Errno::ESTALE) {
             self.lost();
         }
-        answer != Err(Errno::ERESTARTSYS)
+        response != Err(Errno::ERESTARTSYS)
     }
 }
 
@@ -339,11 +348,11 @@ impl Operations for Handle {
         let mut buffer = zeroed_vec(from.len().min(CHUNK_LEN_MAX))?;
         while !from.is_empty() {
             let len = from.len().min(CHUNK_LEN_MAX);
-            let piece = &mut buffer[..len];
-            if from.take(piece) != len {
+            let chunk = &mut buffer[..len];
+            if from.take(chunk) != len {
                 return so_far(done, Errno::EFAULT);
             }
-            match self.0.write_piece(piece, at, done, blocking) {
+            match self.0.write_piece(chunk, at, done, blocking) {
                 Ok(written) => {
                     done += written;
                     if written < len {
@@ -365,23 +374,23 @@ impl Operations for Handle {
     fn poll(&self, table: &PollTable<'_>, events: u32) -> u32 {
         let client = &self.0;
         table.register(&client.queue);
-        let mut seen = client.seen.lock();
+        let mut state = client.seen.lock();
         // The holder reports when a file becomes ready, but not when it ceases to be.
-        let may_be_stale = core::mem::take(&mut seen.is_for_restore);
+        let may_be_stale = core::mem::take(&mut state.is_for_restore);
         let known =
-            seen.armed & events == events && (may_be_stale || seen.mask & (events | DEAD) == 0);
+            state.armed & events == events && (may_be_stale || state.mask & (events | DEAD) == 0);
         // The signal of a file with `O_ASYNC` can overtake the event.
         let known = known && client.info.flags & O_ASYNC == 0;
-        let lost = seen.lost;
-        drop(seen);
+        let lost = state.lost;
+        drop(state);
         if !known && !lost && !client.poll_now(events) {
             return 0;
         }
-        let seen = client.seen.lock();
-        if seen.lost {
+        let state = client.seen.lock();
+        if state.lost {
             DEAD
         } else {
-            seen.mask
+            state.mask
         }
     }
 
@@ -393,17 +402,17 @@ impl Operations for Handle {
         {
             return Ok(0);
         }
-        let ask = self.0.ask(Op::IOCTL, cmd.into(), 0);
+        let request = self.0.ask(Op::IOCTL, cmd.into(), 0);
         match ioctl_arg(cmd).ok_or(Errno::ENOTTY)? {
             IoctlArg::Number => {
-                self.0.call(Ask { arg1: arg, ..ask }, &[], Ends::Killed).map(|(value, _)| value)
+                self.0.call(Ask { arg1: arg, ..request }, &[], Ends::Killed).map(|(value, _)| value)
             }
             IoctlArg::In(len) => {
                 let data = UserSlice::new(arg, len).read_all(len)?;
-                self.0.call(ask, &data, Ends::Killed).map(|(value, _)| value)
+                self.0.call(request, &data, Ends::Killed).map(|(value, _)| value)
             }
             IoctlArg::Out(len) => {
-                let (value, data) = self.0.call(ask, &[], Ends::Killed)?;
+                let (value, data) = self.0.call(request, &[], Ends::Killed)?;
                 if data.len() != len {
                     return Err(Errno::EPROTO);
                 }
@@ -413,13 +422,13 @@ impl Operations for Handle {
     }
 
     fn llseek(&self, offset: i64, whence: u32) -> Result<u64> {
-        let ask = self.0.ask(Op::LSEEK, offset as u64, whence.into());
-        self.0.call(ask, &[], Ends::Killed).map(|(pos, _)| pos)
+        let request = self.0.ask(Op::LSEEK, offset as u64, whence.into());
+        self.0.call(request, &[], Ends::Killed).map(|(pos, _)| pos)
     }
 
     fn fsync(&self, data_only: bool) -> Result {
-        let ask = self.0.ask(Op::FSYNC, data_only.into(), 0);
-        self.0.call(ask, &[], Ends::Killed).map(drop)
+        let request = self.0.ask(Op::FSYNC, data_only.into(), 0);
+        self.0.call(request, &[], Ends::Killed).map(drop)
     }
 
     fn stat(&self) -> Result<Info> {

@@ -66,10 +66,10 @@ impl Drop for HandOver {
 /// `EOPNOTSUPP` if its type cannot be served.
 pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
     let info = file.describe();
-    if let Some(stand_in) = proxy::operations_of(file) {
-        let (slot, id) = stand_in.place();
-        let keep = Keep::Remote { _file: file.clone() };
-        return Ok(HandOver { holder: slot_of(slot)?, file: FileId(id), keep });
+    if let Some(operations) = proxy::operations_of(file) {
+        let (slot, id) = operations.place();
+        let reference = Keep::Remote { _file: file.clone() };
+        return Ok(HandOver { holder: slot_of(slot)?, file: FileId(id), keep: reference });
     }
     if !info.steps || info.kind == Kind::Remote {
         return Err(Errno::EOPNOTSUPP);
@@ -82,9 +82,9 @@ pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
 /// Like [`export_file`], for an inotify instance of a job whose home is this node.
 pub(crate) fn hand_over_inotify(file: &FileRef, job: JobId) -> Result<HandOver> {
     let (holder, table) = (net::own_slot().ok_or(Errno::ENOTCONN)?, &files()?.table);
-    let handed = HandOver { holder, file: table.add(file, holder)?, keep: Keep::Served };
-    table.get(handed.file.0).ok_or(Errno::EIO)?.set_watching_job(job);
-    Ok(handed)
+    let exported = HandOver { holder, file: table.add(file, holder)?, keep: Keep::Served };
+    table.get(exported.file.0).ok_or(Errno::EIO)?.set_watching_job(job);
+    Ok(exported)
 }
 
 /// The flags to pass to [`import_file`]. Servers set `O_NONBLOCK` on the connections that they
@@ -130,14 +130,14 @@ pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
     let opens = collected(all.iter().map(|it| request(it).transpose()))?;
     let mut polls = Vec::new();
     polls.try_reserve_exact(all.iter().filter(|it| it.events != 0).count())?;
-    let taken = collected(all.iter().zip(opens).map(|(wanted, open)| {
-        let Some(open) = open else { return local(wanted) };
+    let taken = collected(all.iter().zip(opens).map(|(import, open)| {
+        let Some(open) = open else { return local(import) };
         kapi::task::load::charge_request();
         let session = open.session;
         let (_, status) = open.wait(Mode::Killable)?;
-        let (proxy, client) = proxy_and_client(session, wanted.file, &status, wanted.flags)?;
-        if wanted.events != 0 {
-            polls.push(client.poll_ahead(wanted.events)?);
+        let (proxy, client) = proxy_and_client(session, import.file, &status, import.flags)?;
+        if import.events != 0 {
+            polls.push(client.poll_ahead(import.events)?);
         }
         Ok(proxy)
     }))?;
@@ -146,13 +146,13 @@ pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
     Ok(taken)
 }
 
-fn local(wanted: &Wanted) -> Result<FileRef> {
-    let object = files()?.table.get(wanted.file.0).ok_or(Errno::ESTALE)?;
+fn local(import: &Wanted) -> Result<FileRef> {
+    let served = files()?.table.get(import.file.0).ok_or(Errno::ESTALE)?;
     // The flags come from a peer, which must not change `O_APPEND` of a regular file.
-    if wanted.flags & NONBLOCK_CHANGED != 0 && object.file().info().kind != KIND_REGULAR {
-        object.file().set_flags(wanted.flags);
+    if import.flags & NONBLOCK_CHANGED != 0 && served.file().info().kind != KIND_REGULAR {
+        served.file().set_flags(import.flags);
     }
-    Ok(object.file().clone())
+    Ok(served.file().clone())
 }
 
 /// Makes a proxy from a file's encoded status and name. Takes over this node's reference to it.

@@ -24,20 +24,20 @@ pub(super) static RECORDS: &[Record] = &[
 ];
 
 fn open(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut wanted: uapi::FileOpen = take(arg)?;
-    must_be_zero(&[wanted.reserved])?;
-    let file = take_over(slot_of(wanted.slot)?, FileId(wanted.file), wanted.flags)?;
-    wanted.fd = i32::try_from(file.install(0)?).map_err(|_| Errno::EIO)?;
-    uaccess::write(arg, &wanted).map(|()| 0)
+    let mut args: uapi::FileOpen = take(arg)?;
+    must_be_zero(&[args.reserved])?;
+    let file = take_over(slot_of(args.slot)?, FileId(args.file), args.flags)?;
+    args.fd = i32::try_from(file.install(0)?).map_err(|_| Errno::EIO)?;
+    uaccess::write(arg, &args).map(|()| 0)
 }
 
 fn export(opener: &OpenFile, arg: u64) -> Result<u64> {
-    let mut wanted: uapi::FileExport = take(arg)?;
-    let exported = hand_over(&FileRef::of_fd(wanted.fd)?)?;
-    wanted.slot = exported.holder.get().into();
-    wanted.file = exported.file.0;
+    let mut args: uapi::FileExport = take(arg)?;
+    let exported = hand_over(&FileRef::of_fd(args.fd)?)?;
+    args.slot = exported.holder.get().into();
+    args.file = exported.file.0;
     files()?.exports.add(opener.id(), exported)?;
-    uaccess::write(arg, &wanted).map(|()| 0)
+    uaccess::write(arg, &args).map(|()| 0)
 }
 
 /// The files that `FILE_EXPORT` has exported, each with the ID of the open device.

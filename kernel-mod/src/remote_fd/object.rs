@@ -96,8 +96,8 @@ pub(super) struct Object {
 
 /// The worker's entry point. It never runs concurrently for the same file.
 pub(super) fn run(id: u64) {
-    if let Some(object) = object_of(id) {
-        object.run();
+    if let Some(served) = object_of(id) {
+        served.run();
     }
 }
 
@@ -108,8 +108,13 @@ impl Drop for Object {
         let Ok(files) = files() else { return };
         let queued = take(&mut self.inbox.lock().tasks);
         let parked = take(&mut self.desk.lock().tasks);
-        for task in queued.iter().chain(&parked) {
-            server::reply_late(files, task.from, &task.head, Answer::number(Err(Errno::EINTR)));
+        for request in queued.iter().chain(&parked) {
+            server::reply_late(
+                files,
+                request.from,
+                &request.head,
+                Answer::number(Err(Errno::EINTR)),
+            );
         }
     }
 }
@@ -164,19 +169,19 @@ impl Object {
     }
 
     /// Queues a request. If this fails, the caller has to reply.
-    pub(super) fn push(&self, mut task: Task) -> Result {
+    pub(super) fn push(&self, mut request: Task) -> Result {
         let mut inbox = self.inbox.lock();
-        if inbox.len >= TASKS_MAX || inbox.bytes + task.len() > BYTES_MAX {
+        if inbox.len >= TASKS_MAX || inbox.bytes + request.len() > BYTES_MAX {
             return Err(Errno::EBUSY);
         }
         inbox.tasks.try_reserve(1)?;
         inbox.len += 1;
-        inbox.bytes += task.len();
+        inbox.bytes += request.len();
         inbox.taken += 1;
-        inbox.traffic.reads += u64::from(task.head.op == Op::READ);
-        inbox.traffic.writes += u64::from(task.head.op == Op::WRITE);
-        task.number = inbox.taken;
-        inbox.tasks.push(task);
+        inbox.traffic.reads += u64::from(request.head.op == Op::READ);
+        inbox.traffic.writes += u64::from(request.head.op == Op::WRITE);
+        request.number = inbox.taken;
+        inbox.tasks.push(request);
         drop(inbox);
         self.watch.kick();
         Ok(())
@@ -198,20 +203,20 @@ impl Object {
     /// Drops the requests of a lost node. Those that arrive later belong to its next session.
     pub(super) fn forget(&self, from: Slot) {
         let mut inbox = self.inbox.lock();
-        let taken = inbox.taken;
+        let last_sequence = inbox.taken;
         inbox.cancels.retain(|(slot, _)| *slot != from);
         inbox.gone.retain(|(slot, _)| *slot != from);
-        inbox.gone.push((from, taken));
+        inbox.gone.push((from, last_sequence));
         drop(inbox);
         self.watch.kick();
     }
 
     fn run(&self) {
-        let mut desk = self.desk.lock();
+        let mut worker = self.desk.lock();
         for _ in 0..ROUNDS_MAX {
-            self.receive(&mut desk);
-            self.attempt(&mut desk);
-            if !self.settle(&mut desk) {
+            self.receive(&mut worker);
+            self.attempt(&mut worker);
+            if !self.settle(&mut worker) {
                 return;
             }
         }
@@ -219,94 +224,98 @@ impl Object {
     }
 
     /// Takes over the new requests, and applies cancellations and the loss of nodes.
-    fn receive(&self, desk: &mut Desk) {
+    fn receive(&self, worker: &mut Desk) {
         let inbox = &mut *self.inbox.lock();
-        if desk.tasks.try_reserve(inbox.tasks.len()).is_err() {
+        if worker.tasks.try_reserve(inbox.tasks.len()).is_err() {
             self.watch.kick_after_ms(RETRY_MS);
             return;
         }
-        let (tasks, cancels, gone) =
+        let (requests, cancels, lost_nodes) =
             (take(&mut inbox.tasks), take(&mut inbox.cancels), &mut inbox.gone);
-        desk.tasks.extend(tasks);
-        desk.tasks.retain_mut(|task| {
-            let lost = |(slot, taken): &(Slot, u64)| *slot == task.from && task.number <= *taken;
-            if gone.iter().any(lost) {
+        worker.tasks.extend(requests);
+        worker.tasks.retain_mut(|request| {
+            let lost = |(slot, last_sequence): &(Slot, u64)| {
+                *slot == request.from && request.number <= *last_sequence
+            };
+            if lost_nodes.iter().any(lost) {
                 inbox.len -= 1;
-                inbox.bytes -= task.len();
+                inbox.bytes -= request.len();
                 counters::ORPHANED.add(1);
                 return false;
             }
-            if !task.cancelled && cancels.contains(&(task.from, task.head.request)) {
-                task.cancelled = true;
+            if !request.cancelled && cancels.contains(&(request.from, request.head.request)) {
+                request.cancelled = true;
                 counters::CANCELLED.add(1);
             }
             true
         });
-        desk.pollers.retain(|(slot, _)| !gone.iter().any(|(lost, _)| lost == slot));
+        worker.pollers.retain(|(slot, _)| !lost_nodes.iter().any(|(lost, _)| lost == slot));
         // This keeps the capacity that `reserve_for_nodes` has reserved.
-        gone.clear();
+        lost_nodes.clear();
     }
 
     /// Attempts each request in the order of arrival. A blocking request is skipped while an
     /// earlier one is blocked in the same direction, so that it cannot overtake that one.
-    fn attempt(&self, desk: &mut Desk) {
-        let mut stuck = Waits::default();
-        let mut tasks = take(&mut desk.tasks);
-        tasks.retain_mut(|task| {
-            if task.can_wait(&self.file) && task.want().is_some_and(|want| stuck.has(want)) {
+    fn attempt(&self, worker: &mut Desk) {
+        let mut blocked = Waits::default();
+        let mut requests = take(&mut worker.tasks);
+        requests.retain_mut(|request| {
+            if request.can_wait(&self.file)
+                && request.want().is_some_and(|interest| blocked.has(interest))
+            {
                 return true;
             }
-            let step = match task.head.op {
-                Op::POLL => Step::Done(self.poll(desk, task)),
-                _ => task.step(&self.file, JobId(self.watching_job.load(Ordering::Relaxed))),
+            let step = match request.head.op {
+                Op::POLL => Step::Done(self.poll(worker, request)),
+                _ => request.step(&self.file, JobId(self.watching_job.load(Ordering::Relaxed))),
             };
             match step {
-                Step::Done(answer) => {
-                    server::answer(task.from, &task.head, &answer);
+                Step::Done(response) => {
+                    server::answer(request.from, &request.head, &response);
                     let mut inbox = self.inbox.lock();
                     inbox.len -= 1;
-                    inbox.bytes -= task.len();
+                    inbox.bytes -= request.len();
                     false
                 }
                 Step::Wait => {
-                    stuck.add(task.want());
+                    blocked.add(request.want());
                     true
                 }
             }
         });
-        desk.tasks = tasks;
+        worker.tasks = requests;
     }
 
-    fn poll(&self, desk: &mut Desk, task: &Task) -> Answer {
-        let events = u32::try_from(task.head.arg0).unwrap_or(u32::MAX) | ALWAYS;
+    fn poll(&self, worker: &mut Desk, request: &Task) -> Answer {
+        let events = u32::try_from(request.head.arg0).unwrap_or(u32::MAX) | ALWAYS;
         // Arm before polling, so that no change in between is missed.
-        desk.changed |= self.watch.arm();
+        worker.changed |= self.watch.arm();
         let mask = self.file.step_poll();
-        if desk.pollers.try_reserve(1).is_err() {
+        if worker.pollers.try_reserve(1).is_err() {
             return Answer::number(Err(Errno::ENOMEM));
         }
-        match desk.pollers.iter_mut().find(|(slot, _)| *slot == task.from) {
+        match worker.pollers.iter_mut().find(|(slot, _)| *slot == request.from) {
             Some((_, wanted)) => *wanted |= events,
-            None => desk.pollers.push((task.from, events)),
+            None => worker.pollers.push((request.from, events)),
         }
         Answer::number(Ok(mask.into()))
     }
 
     /// Arms the watch if requests or pollers remain. Returns whether a request can proceed now.
-    fn settle(&self, desk: &mut Desk) -> bool {
-        if desk.tasks.is_empty() && desk.pollers.is_empty() {
+    fn settle(&self, worker: &mut Desk) -> bool {
+        if worker.tasks.is_empty() && worker.pollers.is_empty() {
             return false;
         }
-        desk.changed |= self.watch.arm();
+        worker.changed |= self.watch.arm();
         let mask = self.file.step_poll();
-        if take(&mut desk.changed) {
-            self.tell(desk, mask);
+        if take(&mut worker.changed) {
+            self.tell(worker, mask);
         }
-        if let Some(until) = desk.tasks.iter().filter_map(Task::until_ns).min() {
+        if let Some(until) = worker.tasks.iter().filter_map(Task::until_ns).min() {
             let left_ms = until.saturating_sub(clock::now_ns()) / 1_000_000 + 1;
             self.watch.kick_after_ms(u32::try_from(left_ms).unwrap_or(u32::MAX));
         }
-        desk.tasks.iter().any(|task| match task.want() {
+        worker.tasks.iter().any(|request| match request.want() {
             Some(Want::Input) => mask & INPUT != 0,
             Some(Want::Output) => mask & OUTPUT != 0,
             None => false,
@@ -314,8 +323,8 @@ impl Object {
     }
 
     /// Sends an event to each node that polls for one of the ready events, and unregisters it.
-    fn tell(&self, desk: &mut Desk, mask: u32) {
-        desk.pollers.retain(|(slot, events)| {
+    fn tell(&self, worker: &mut Desk, mask: u32) {
+        worker.pollers.retain(|(slot, events)| {
             if mask & events == 0 {
                 return true;
             }

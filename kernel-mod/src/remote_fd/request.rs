@@ -35,13 +35,13 @@ pub(super) struct Waits {
 }
 
 impl Waits {
-    pub(super) fn add(&mut self, want: Option<Want>) {
-        self.input |= want == Some(Want::Input);
-        self.output |= want == Some(Want::Output);
+    pub(super) fn add(&mut self, interest: Option<Want>) {
+        self.input |= interest == Some(Want::Input);
+        self.output |= interest == Some(Want::Output);
     }
 
-    pub(super) fn has(&self, want: Want) -> bool {
-        match want {
+    pub(super) fn has(&self, interest: Want) -> bool {
+        match interest {
             Want::Input => self.input,
             Want::Output => self.output,
         }
@@ -121,14 +121,14 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(from: Slot, head: Request, data: &[u8]) -> Result<Self> {
-        let (data, socket) = match head.op {
-            Op::SOCKET => (Vec::new(), Some((files()?.sockets.begin)(from, head, data)?)),
+    pub(super) fn new(from: Slot, header: Request, data: &[u8]) -> Result<Self> {
+        let (data, socket) = match header.op {
+            Op::SOCKET => (Vec::new(), Some((files()?.sockets.begin)(from, header, data)?)),
             _ => (copied_vec(data)?, None),
         };
         Ok(Self {
             from,
-            head,
+            head: header,
             data,
             done: 0,
             until_ns: None,

@@ -31,22 +31,22 @@ pub(super) fn request(files: &'static Files, from: Slot, request: Request, data:
     }
 }
 
-fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Result {
-    if head.flags != Flags::default() && head.flags != Flags::NOWAIT {
+fn accept(files: &'static Files, from: Slot, header: Request, data: &[u8]) -> Result {
+    if header.flags != Flags::default() && header.flags != Flags::NOWAIT {
         return Err(Errno::EINVAL);
     }
-    if head.op == Op::OPEN_REF {
-        return open(files, from, head);
+    if header.op == Op::OPEN_REF {
+        return open(files, from, header);
     }
-    if head.op == Op::SOCKET && head.file == FileId(0) {
-        return (files.sockets.create)(from, head, data);
+    if header.op == Op::SOCKET && header.file == FileId(0) {
+        return (files.sockets.create)(from, header, data);
     }
-    if head.file == FileId(0) {
-        if let Some(result) = (hooks::process()?.serve)(from, head, data) {
+    if header.file == FileId(0) {
+        if let Some(result) = (hooks::process()?.serve)(from, header, data) {
             return result;
         }
     }
-    match head.op {
+    match header.op {
         Op::SOCKET => counters::SERVED_SOCKET.add(1),
         Op::READ => counters::SERVED_READ.add(1),
         Op::WRITE => counters::SERVED_WRITE.add(1),
@@ -54,33 +54,33 @@ fn accept(files: &'static Files, from: Slot, head: Request, data: &[u8]) -> Resu
         Op::IOCTL => counters::SERVED_IOCTL.add(1),
         _ => counters::SERVED_OTHER.add(1),
     }
-    let object = files.table.held_by(head.file, from).ok_or(Errno::ESTALE)?;
-    if !object.supports(head.op) {
+    let served = files.table.held_by(header.file, from).ok_or(Errno::ESTALE)?;
+    if !served.supports(header.op) {
         return Err(Errno::EOPNOTSUPP);
     }
-    object.push(Task::new(from, head, data)?)
+    served.push(Task::new(from, header, data)?)
 }
 
 /// Gives the requester a reference to a file, and replies with the file's status and name.
-fn open(files: &'static Files, from: Slot, head: Request) -> Result {
+fn open(files: &'static Files, from: Slot, header: Request) -> Result {
     let session = Session::with(from).ok_or(Errno::EIO)?;
-    let object = files.table.take(head.file, from)?;
+    let served = files.table.take(header.file, from)?;
     let queued = files.late.push(move || {
-        let name = object.file().display_name().unwrap_or_default();
-        let status = Answer::status(object.file(), &name);
+        let name = served.file().display_name().unwrap_or_default();
+        let status = Answer::status(served.file(), &name);
         // The requester releases the reference only after a successful reply.
         if status.result < 0 {
-            files.table.give(head.file, session, 1);
+            files.table.give(header.file, session, 1);
         }
-        answer(from, &head, &status);
+        answer(from, &header, &status);
     });
-    queued.inspect_err(|_| files.table.give(head.file, from, 1))
+    queued.inspect_err(|_| files.table.give(header.file, from, 1))
 }
 
 /// Sends a reply from a context that must not block.
-pub(super) fn reply_late(files: &'static Files, to: Slot, head: &Request, result: Answer) {
-    let head = *head;
-    if files.late.push(move || answer(to, &head, &result)).is_err() {
+pub(super) fn reply_late(files: &'static Files, to: Slot, header: &Request, result: Answer) {
+    let header = *header;
+    if files.late.push(move || answer(to, &header, &result)).is_err() {
         counters::REPLY_LOST.add(1);
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn reply_late(files: &'static Files, to: Slot, head: &Request, result
 /// Runs `handler` on a worker, and replies to a request with the value and data that it returns.
 pub(crate) fn reply_from_worker(
     to: Slot,
-    head: Request,
+    header: Request,
     handler: impl FnOnce() -> Result<(u32, Vec<u8>)> + Send + 'static,
 ) -> Result {
     files()?.late.push(move || {
@@ -96,14 +96,14 @@ pub(crate) fn reply_from_worker(
             Ok((value, data)) => Answer { result: value.into(), data },
             Err(errno) => Answer::number(Err(errno)),
         };
-        answer(to, &head, &response);
+        answer(to, &header, &response);
     })
 }
 
 /// Cancels a request that is still waiting. Runs on the driver thread.
 pub(super) fn cancel(files: &'static Files, from: Slot, cancel: Cancel) {
-    if let Some(object) = files.table.held_by(cancel.file, from) {
-        if object.cancel(from, cancel.request).is_err() {
+    if let Some(served) = files.table.held_by(cancel.file, from) {
+        if served.cancel(from, cancel.request).is_err() {
             counters::REFUSED.add(1);
         }
     }
@@ -121,16 +121,16 @@ pub(super) fn change(files: &'static Files, from: Slot, change: Ref) {
 /// Drops the references and requests of a node whose session has ended.
 pub(super) fn node_lost(files: &'static Files, slot: Slot) {
     let mut last = 0;
-    while let Some((id, object)) = files.table.give_next(slot, last) {
+    while let Some((id, served)) = files.table.give_next(slot, last) {
         last = id;
-        object.forget(slot);
+        served.forget(slot);
     }
 }
 
 /// Sends a reply. Only for workers, because it waits for room in the send queue.
-pub(super) fn answer(to: Slot, request: &Request, answer: &Answer) {
-    let head = Reply { request: request.request, result: answer.result }.encode();
-    if send(to, request.file, Kind::FILE_REPLY, &[&head, &answer.data]).is_err() {
+pub(super) fn answer(to: Slot, request: &Request, response: &Answer) {
+    let header = Reply { request: request.request, result: response.result }.encode();
+    if send(to, request.file, Kind::FILE_REPLY, &[&header, &response.data]).is_err() {
         counters::REPLY_LOST.add(1);
     }
 }
@@ -145,17 +145,17 @@ pub(super) fn event(to: Slot, event: Event) {
 /// Sends a cancel or a close from any thread. These must arrive even if the caller is being killed
 /// and cannot wait, so a worker takes over if the send queue is full.
 pub(super) fn send_soon(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) {
-    let say = || net::send_in(to, (kind.class(), Lane::of(file.0)), kind, &[&bytes]);
+    let try_send = || net::send_in(to, (kind.class(), Lane::of(file.0)), kind, &[&bytes]);
     // If the session has ended, the peer has already dropped our references and requests.
-    let is_said = || !matches!(say(), Err(SendError::Busy | SendError::NoMemory));
-    if is_said() {
+    let is_done = || !matches!(try_send(), Err(SendError::Busy | SendError::NoMemory));
+    if is_done() {
         return;
     }
     let Ok(files) = files() else { return };
     let later = files.late.push(move || {
         let _ = send(to, file, kind, &[&bytes]);
     });
-    if later.is_err() && !(0..MOMENTS_MAX).any(|_| pass(files) && is_said()) {
+    if later.is_err() && !(0..MOMENTS_MAX).any(|_| pass(files) && is_done()) {
         counters::REPLY_LOST.add(1);
     }
 }

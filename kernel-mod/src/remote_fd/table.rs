@@ -164,7 +164,7 @@ impl Table {
     pub(super) fn give_next(&self, slot: Slot, last: u64) -> Option<(u64, Arc<Object>)> {
         let mut inner = self.inner.lock();
         let of_node = |entry: &Entry| entry.refs.iter().any(|(holder, _)| *holder == slot);
-        let (id, object) = inner
+        let (id, served) = inner
             .by_id
             .after(last)
             .find(|(_, entry)| of_node(entry))
@@ -172,6 +172,6 @@ impl Table {
         let gone = inner.give(id, slot, u32::MAX);
         drop(inner);
         drop(gone);
-        Some((id, object))
+        Some((id, served))
     }
 }

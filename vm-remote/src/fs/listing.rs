@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_names_and_goes_on_at_positions() {
+    fn finds_names_and_resumes_at_positions() {
         let all = [entry(3, b"."), entry(90, b"a"), entry(40, b"\xff\n")].concat();
         assert!(is_sound(&all));
         let listing = Listing::new(all, 99).expect("memory");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_directory_has_is_refused() {
+    fn invalid_entries_are_rejected() {
         let mut cut = entry(1, b"ab");
         cut.pop();
         for wrong in [entry(1, b"a/b"), entry(1, b""), entry(-1, b"a"), cut] {

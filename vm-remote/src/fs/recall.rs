@@ -85,15 +85,21 @@ impl Lender {
     pub fn recall(
         &mut self,
         now: Instant,
-        subject: Subject,
+        target: Subject,
         flags: u64,
     ) -> Result<Recall, TryReserveError> {
         self.pending.try_reserve(1)?;
         self.sent += 1;
         let flags = if flags == Recall::EVENTS { flags } else { flags | Receipt::LEASES };
-        let is_late = self.pending.iter().any(|it| it.is_late && it.subject.view == subject.view);
-        let mut new =
-            Pending { subject, number: self.sent, flags, sent: now, progress: now, is_late: false };
+        let is_late = self.pending.iter().any(|it| it.is_late && it.subject.view == target.view);
+        let mut new = Pending {
+            subject: target,
+            number: self.sent,
+            flags,
+            sent: now,
+            progress: now,
+            is_late: false,
+        };
         let message = new.message();
         // A client that is already late costs one wait, not one for each change.
         if is_late {
@@ -124,15 +130,15 @@ impl Lender {
     }
 
     /// Handles an ack.
-    pub fn receipt(&mut self, receipt: &Receipt) {
-        let (number, flags) = (receipt.number.get(), receipt.flags.get());
+    pub fn receipt(&mut self, ack: &Receipt) {
+        let (number, flags) = (ack.number.get(), ack.flags.get());
         if number > self.sent {
             return;
         }
         let mut received = if flags & Receipt::LEASES != 0 { number } else { 0 };
         for it in self.pending.iter_mut().take_while(|it| it.number <= number) {
-            if it.subject.view == receipt.view.get() {
-                let is_same_file = it.subject.handle == receipt.handle.get();
+            if it.subject.view == ack.view.get() {
+                let is_same_file = it.subject.handle == ack.handle.get();
                 it.flags &= !(flags & if is_same_file { u64::MAX } else { Recall::EVENTS });
                 // The export is known, so the ack is from this session, and the node has ended
                 // the leases before it began any other work.
@@ -156,18 +162,18 @@ impl Lender {
     }
 
     /// Drops the recalls of an export that has ended or was revoked.
-    pub fn forget(&mut self, view: u64) {
-        self.pending.retain(|it| it.subject.view != view);
+    pub fn forget(&mut self, export: u64) {
+        self.pending.retain(|it| it.subject.view != export);
     }
 
     /// Whether the process that changed something still has to wait for one of the recalls up to
     /// `last`. If this node requested the change, it receives the recalls before the reply, so the
     /// end of a lease needs no ack.
-    pub fn blocks(&self, last: u64, has_asked: bool, is_meant: impl Fn(Subject) -> bool) -> bool {
-        let ignored = if has_asked { Receipt::LEASES } else { 0 };
+    pub fn blocks(&self, last: u64, is_requester: bool, matches: impl Fn(Subject) -> bool) -> bool {
+        let ignored = if is_requester { Receipt::LEASES } else { 0 };
         self.pending.iter().take_while(|it| it.number <= last).any(|it| {
             let ignored = if it.is_late { ignored | ADVISORY } else { ignored };
-            it.flags & !ignored != 0 && is_meant(it.subject)
+            it.flags & !ignored != 0 && matches(it.subject)
         })
     }
 

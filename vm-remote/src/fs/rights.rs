@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn a_users_job_is_that_user_alone() {
+    fn an_unprivileged_job_has_only_its_own_credentials() {
         let job = [of(1000, 0)];
         assert_eq!(admit(&job, 1000, 1000, &[20, 787]), Some(0));
         assert_eq!(admit(&job, 0, 1000, &[20, 787]), None);
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn root_can_be_anybody_unless_it_gave_that_up() {
+    fn root_needs_capabilities_to_assume_other_ids() {
         assert_eq!(admit(&[of(0, u64::MAX)], 5, 6, &[]), Some(u64::MAX));
         assert_eq!(admit(&[of(0, CAP_SETGID)], 5, 6, &[]), None);
         assert_eq!(admit(&[of(0, 2), of(1000, 0)], 1000, 1000, &[20, 787]), Some(0));

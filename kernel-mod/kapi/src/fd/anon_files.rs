@@ -89,10 +89,10 @@ impl FileRef {
         unsafe { raw::kpi_file_is_polled(self.as_raw()) }
     }
 
-    /// Whether a process in the PID namespace of `head`, but not in its tree, has the file open.
-    pub fn is_open_outside(&self, head: &Task) -> bool {
+    /// Whether a process in the PID namespace of `root`, but not in its tree, has the file open.
+    pub fn is_open_outside(&self, root: &Task) -> bool {
         // SAFETY: a live file and a live task.
-        unsafe { raw::kpi_file_is_open_outside(self.as_raw(), head.as_raw()) }
+        unsafe { raw::kpi_file_is_open_outside(self.as_raw(), root.as_raw()) }
     }
 }
 

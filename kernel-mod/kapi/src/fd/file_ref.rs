@@ -95,10 +95,10 @@ impl FileRef {
 
     /// Checks that the file's path still leads `task` to this file, and that the task's current
     /// credentials permit the access `may` (`MAY_*`).
-    pub fn found_by(&self, task: &Task, may: u32, fresh: Fresh) -> Result {
-        let ask = fresh == Fresh::Now;
+    pub fn found_by(&self, task: &Task, may: u32, revalidate: Fresh) -> Result {
+        let must_revalidate = revalidate == Fresh::Now;
         // SAFETY: a live file and a live task.
-        let rc = unsafe { raw::kpi_file_found(self.as_raw(), task.as_raw(), may, ask) };
+        let rc = unsafe { raw::kpi_file_found(self.as_raw(), task.as_raw(), may, must_revalidate) };
         Errno::check(rc).map(drop)
     }
 

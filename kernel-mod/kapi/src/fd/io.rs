@@ -41,7 +41,7 @@ pub enum Kind {
     /// An anonymous inode, such as an eventfd or an epoll instance.
     Anonymous = raw::KPI_FILE_ANON,
     /// A proxy for a file on another node.
-    Remote = raw::KPI_FILE_OURS,
+    Remote = raw::KPI_FILE_PROXY,
 }
 
 impl Kind {
@@ -112,7 +112,7 @@ impl Info {
             flags: raw.flags,
             readable: raw.readable != 0,
             writable: raw.writable != 0,
-            steps: raw.steps != 0,
+            steps: raw.can_serve != 0,
             mode: raw.mode,
             uid: raw.uid,
             gid: raw.gid,
@@ -132,7 +132,7 @@ impl Info {
             flags: self.flags,
             readable: self.readable.into(),
             writable: self.writable.into(),
-            steps: self.steps.into(),
+            can_serve: self.steps.into(),
             mode: self.mode,
             uid: self.uid,
             gid: self.gid,
@@ -220,9 +220,7 @@ impl FileRef {
     pub fn step_read(&self, to: &mut [u8], at: At) -> Result<usize> {
         let at = at.raw()?;
         // SAFETY: a live file; `to` is writable for its length.
-        Errno::check_len(unsafe {
-            raw::kpi_step_read(self.as_raw(), to.as_mut_ptr(), to.len(), at)
-        })
+        Errno::check_len(unsafe { raw::kpi_try_read(self.as_raw(), to.as_mut_ptr(), to.len(), at) })
     }
 
     /// Writes, or fails with `EAGAIN` instead of waiting for a reader. Only for kernel threads.
@@ -230,39 +228,39 @@ impl FileRef {
         let at = at.raw()?;
         // SAFETY: a live file; `from` is readable for its length.
         Errno::check_len(unsafe {
-            raw::kpi_step_write(self.as_raw(), from.as_ptr(), from.len(), at)
+            raw::kpi_try_write(self.as_raw(), from.as_ptr(), from.len(), at)
         })
     }
 
     /// The `EPOLL*` events that are ready.
     pub fn step_poll(&self) -> u32 {
         // SAFETY: a live file.
-        unsafe { raw::kpi_step_poll(self.as_raw()) }
+        unsafe { raw::kpi_try_poll(self.as_raw()) }
     }
 
     /// Moves the position.
     pub fn step_llseek(&self, offset: i64, whence: u32) -> Result<u64> {
         // SAFETY: a live file.
-        let pos = unsafe { raw::kpi_step_llseek(self.as_raw(), offset, whence) };
+        let pos = unsafe { raw::kpi_try_llseek(self.as_raw(), offset, whence) };
         Errno::check_len(pos).map(|pos| pos as u64)
     }
 
     /// As `fsync` or `fdatasync`.
     pub fn step_fsync(&self, data_only: bool) -> Result {
         // SAFETY: a live file.
-        Errno::check(unsafe { raw::kpi_step_fsync(self.as_raw(), data_only) }).map(drop)
+        Errno::check(unsafe { raw::kpi_try_fsync(self.as_raw(), data_only) }).map(drop)
     }
 
     /// A terminal's `VTIME` timeout for a read without data. `None` if a read waits indefinitely.
     pub fn read_patience_ms(&self) -> Option<u64> {
         // SAFETY: a live file.
-        u64::try_from(unsafe { raw::kpi_step_read_patience(self.as_raw()) }).ok()
+        u64::try_from(unsafe { raw::kpi_read_timeout_ms(self.as_raw()) }).ok()
     }
 
     /// Executes an ioctl that [`ioctl_arg`] knows. `buffer` holds its argument and its result.
     pub fn step_ioctl(&self, cmd: u32, arg: u64, buffer: &mut [u8; IOCTL_LEN_MAX]) -> Result<u64> {
         // SAFETY: a live file; the buffer is as long as any argument.
-        let rc = unsafe { raw::kpi_step_ioctl(self.as_raw(), cmd, arg, buffer.as_mut_ptr()) };
+        let rc = unsafe { raw::kpi_try_ioctl(self.as_raw(), cmd, arg, buffer.as_mut_ptr()) };
         Errno::check_len(rc).map(|value| value as u64)
     }
 }

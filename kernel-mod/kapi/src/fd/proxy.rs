@@ -87,9 +87,9 @@ pub fn create(operations: Stored, info: &Info, name: &CStr, flags: u32) -> Resul
     let ctx: *mut Stored = Box::into_raw(boxed(operations)?);
     let info = info.to_raw();
     let mut out = core::ptr::null_mut();
-    // SAFETY: the shim copies info and name; `kapi_rfile_release` takes the box over in any case.
+    // SAFETY: the shim copies info and name; `kapi_proxy_release` takes the box over in any case.
     let rc = unsafe {
-        raw::kpi_rfile_new(ctx.cast(), &raw const info, name.as_ptr(), flags, &raw mut out)
+        raw::kpi_proxy_new(ctx.cast(), &raw const info, name.as_ptr(), flags, &raw mut out)
     };
     Errno::check(rc)?;
     // SAFETY: a new file, whose one reference is ours.
@@ -99,7 +99,7 @@ pub fn create(operations: Stored, info: &Info, name: &CStr, flags: u32) -> Resul
 /// The operations of a proxy file, or `None` for any other file.
 pub fn operations_of(file: &FileRef) -> Option<&dyn Operations> {
     // SAFETY: a live file.
-    let ctx = unsafe { raw::kpi_rfile_ctx(file.as_raw()) };
+    let ctx = unsafe { raw::kpi_proxy_ctx(file.as_raw()) };
     // SAFETY: `ctx` is from `create`, and lives as long as the file.
     (!ctx.is_null()).then(|| unsafe { stored(ctx) })
 }
@@ -151,7 +151,7 @@ fn blocking(nowait: bool) -> Blocking {
 /// # Safety
 /// As [`stored`]; `to` is the iterator of a running read.
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_read(
+unsafe extern "C" fn kapi_proxy_read(
     ctx: *mut c_void,
     to: NonNull<raw::kpi_iter>,
     pos: i64,
@@ -166,7 +166,7 @@ unsafe extern "C" fn kapi_rfile_read(
 /// # Safety
 /// As [`stored`]; `from` is the iterator of a running write.
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_write(
+unsafe extern "C" fn kapi_proxy_write(
     ctx: *mut c_void,
     from: NonNull<raw::kpi_iter>,
     pos: i64,
@@ -181,7 +181,7 @@ unsafe extern "C" fn kapi_rfile_write(
 /// # Safety
 /// As [`stored`]; `file` and `table` are those of a running poll call.
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_poll(
+unsafe extern "C" fn kapi_proxy_poll(
     ctx: *mut c_void,
     file: *mut raw::kpi_file,
     table: *mut raw::kpi_poll,
@@ -196,7 +196,7 @@ unsafe extern "C" fn kapi_rfile_poll(
 /// # Safety
 /// As [`stored`].
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_ioctl(ctx: *mut c_void, cmd: u32, arg: u64) -> i64 {
+unsafe extern "C" fn kapi_proxy_ioctl(ctx: *mut c_void, cmd: u32, arg: u64) -> i64 {
     // SAFETY: by the function's contract.
     to_value(unsafe { healthy(ctx) }.and_then(|ops| ops.ioctl(cmd, arg)))
 }
@@ -204,7 +204,7 @@ unsafe extern "C" fn kapi_rfile_ioctl(ctx: *mut c_void, cmd: u32, arg: u64) -> i
 /// # Safety
 /// As [`stored`].
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_llseek(ctx: *mut c_void, offset: i64, whence: u32) -> i64 {
+unsafe extern "C" fn kapi_proxy_llseek(ctx: *mut c_void, offset: i64, whence: u32) -> i64 {
     // SAFETY: by the function's contract.
     to_value(unsafe { healthy(ctx) }.and_then(|ops| ops.llseek(offset, whence)))
 }
@@ -212,7 +212,7 @@ unsafe extern "C" fn kapi_rfile_llseek(ctx: *mut c_void, offset: i64, whence: u3
 /// # Safety
 /// As [`stored`].
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_fsync(ctx: *mut c_void, data_only: bool) -> i32 {
+unsafe extern "C" fn kapi_proxy_fsync(ctx: *mut c_void, data_only: bool) -> i32 {
     // SAFETY: by the function's contract.
     to_code(unsafe { healthy(ctx) }.and_then(|ops| ops.fsync(data_only)))
 }
@@ -220,7 +220,7 @@ unsafe extern "C" fn kapi_rfile_fsync(ctx: *mut c_void, data_only: bool) -> i32 
 /// # Safety
 /// As [`stored`]; `out` is writable.
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_stat(ctx: *mut c_void, out: *mut raw::kpi_file_info) -> i32 {
+unsafe extern "C" fn kapi_proxy_stat(ctx: *mut c_void, out: *mut raw::kpi_file_info) -> i32 {
     // SAFETY: by the function's contract.
     let stat = unsafe { healthy(ctx) }.and_then(|ops| ops.stat());
     to_code(stat.map(|info| {
@@ -232,7 +232,7 @@ unsafe extern "C" fn kapi_rfile_stat(ctx: *mut c_void, out: *mut raw::kpi_file_i
 /// # Safety
 /// As [`stored`]; `slot` and `id` are writable.
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_ident(ctx: *mut c_void, slot: *mut u32, id: *mut u64) {
+unsafe extern "C" fn kapi_proxy_ident(ctx: *mut c_void, slot: *mut u32, id: *mut u64) {
     // SAFETY: by the function's contract.
     unsafe { (*slot, *id) = stored(ctx).place() }
 }
@@ -240,7 +240,7 @@ unsafe extern "C" fn kapi_rfile_ident(ctx: *mut c_void, slot: *mut u32, id: *mut
 /// # Safety
 /// `ctx` is from `create`, and is not used again.
 #[no_mangle]
-unsafe extern "C" fn kapi_rfile_release(ctx: *mut c_void) {
+unsafe extern "C" fn kapi_proxy_release(ctx: *mut c_void) {
     // SAFETY: by the function's contract.
     drop(unsafe { Box::from_raw(ctx.cast::<Stored>()) });
 }

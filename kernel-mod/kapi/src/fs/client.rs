@@ -92,16 +92,16 @@ impl Caller<'_> {
 }
 
 /// Calls a function with the current task's credentials, or with `None` in a kernel thread.
-pub fn with_caller<T>(look: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
+pub fn with_caller<T>(act: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
     let mut found = raw::kpi_caller::default();
     // SAFETY: a writable structure.
-    if !unsafe { raw::kpi_tree_caller(&raw mut found) } {
-        return look(None);
+    if !unsafe { raw::kpi_fs_caller(&raw mut found) } {
+        return act(None);
     }
     // SAFETY: the groups are part of the task's credentials, which only a `CurrentTask` can change.
     let groups = unsafe { core::slice::from_raw_parts(found.groups, found.groups_count as usize) };
     let raw::kpi_caller { uid, gid, caps, umask, .. } = found;
-    look(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
+    act(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
 }
 
 /// The implementation of an inode. Its drop and the first seven methods may run in any context.
@@ -199,7 +199,7 @@ impl Entries<'_> {
         let DirEntry { name, ino, position, kind } = *entry;
         let to = self.0.as_ptr();
         // SAFETY: the context of the running call; the name is readable for its length.
-        unsafe { raw::kpi_tree_emit(to, name.as_ptr(), name.len(), ino, position, kind.into()) }
+        unsafe { raw::kpi_fs_emit(to, name.as_ptr(), name.len(), ino, position, kind.into()) }
     }
 }
 
@@ -225,33 +225,33 @@ impl Super {
     /// Drops a file's stale pages and unused dentries.
     pub fn recalled(&self, handle: u64) {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_recalled(self.0.as_ptr(), handle) }
+        unsafe { raw::kpi_fs_invalidate(self.0.as_ptr(), handle) }
     }
 
     /// Whether pages of a file are being read, which [`SuperBlock::invalidate`] would wait for.
     pub fn is_being_read(&self, handle: u64) -> bool {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_is_being_read(self.0.as_ptr(), handle) }
+        unsafe { raw::kpi_fs_is_being_read(self.0.as_ptr(), handle) }
     }
 
     /// Whether a file is open, or a directory or anything below it is in use.
     pub fn is_used(&self, handle: u64) -> bool {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_is_used(self.0.as_ptr(), handle) }
+        unsafe { raw::kpi_fs_is_used(self.0.as_ptr(), handle) }
     }
 
     /// Moves a file or directory to the path that it has at home now, with the directories above.
     /// `is_only_name` says that this mount has never found it by another of its hard links.
     pub fn walk(&self, handle: u64, path: &[u8], is_only_name: bool) {
-        let block = self.0.as_ptr();
+        let sb = self.0.as_ptr();
         // SAFETY: a live superblock; the path is readable for its length.
-        unsafe { raw::kpi_tree_walk(block, handle, path.as_ptr(), path.len(), is_only_name) }
+        unsafe { raw::kpi_fs_move_dentry(sb, handle, path.as_ptr(), path.len(), is_only_name) }
     }
 
     /// Unhashes the name of a file or directory that the home has removed.
     pub fn removed(&self, handle: u64) {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_removed(self.0.as_ptr(), handle) }
+        unsafe { raw::kpi_fs_unhash(self.0.as_ptr(), handle) }
     }
 
     /// The processes that have a shared writable mapping of a file.
@@ -261,7 +261,7 @@ impl Super {
             all.try_reserve(1)?;
             let after = all.last().map_or(0, Task::identity);
             // SAFETY: a live superblock; the result is a reference.
-            let next = unsafe { raw::kpi_tree_next_mapper(self.0.as_ptr(), handle, after) };
+            let next = unsafe { raw::kpi_fs_next_mapper(self.0.as_ptr(), handle, after) };
             let Some(next) = NonNull::new(next) else { return Ok(all) };
             all.push(Task(next));
         }
@@ -269,34 +269,34 @@ impl Super {
 
     /// Delivers an event to the inotify watches on this node.
     pub fn raise(&self, Event { handle, mask, cookie, name }: Event<'_>) {
-        let block = self.0.as_ptr();
+        let sb = self.0.as_ptr();
         // SAFETY: a live superblock; the name is readable for its length.
-        unsafe { raw::kpi_tree_raise(block, handle, mask, cookie, name.as_ptr(), name.len()) }
+        unsafe { raw::kpi_fs_notify(sb, handle, mask, cookie, name.as_ptr(), name.len()) }
     }
 
     /// If no inotify watch here wants this event, asks the home to send only the wanted ones.
     pub fn narrow_watch(&self, handle: u64, mask: u32) {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_narrow_watch(self.0.as_ptr(), handle, mask) }
+        unsafe { raw::kpi_fs_narrow_watch(self.0.as_ptr(), handle, mask) }
     }
 
     /// Writes a path of a file within the mount, and returns its length.
     pub fn path(&self, handle: u64, out: &mut [u8]) -> Result<usize> {
-        let block = self.0.as_ptr();
+        let sb = self.0.as_ptr();
         // SAFETY: a live superblock; `out` is writable for its length.
-        Errno::check_len(unsafe { raw::kpi_tree_path(block, handle, out.as_mut_ptr(), out.len()) })
+        Errno::check_len(unsafe { raw::kpi_fs_path(sb, handle, out.as_mut_ptr(), out.len()) })
     }
 
     /// Drops all unused dentries and their inodes.
     pub fn shrink(&self) {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_shrink(self.0.as_ptr()) }
+        unsafe { raw::kpi_fs_shrink(self.0.as_ptr()) }
     }
 
     /// Starts the writeback of all dirty pages, and does not wait for it.
     pub fn start_writeback(&self) {
         // SAFETY: a live superblock.
-        unsafe { raw::kpi_tree_start_writeback(self.0.as_ptr()) }
+        unsafe { raw::kpi_fs_start_writeback(self.0.as_ptr()) }
     }
 }
 
@@ -316,12 +316,12 @@ impl Mounted {
     pub fn with(&self, act: impl FnOnce(&Super)) {
         let guard = self.0.lock();
         // SAFETY: by the invariant it is not freed while we hold the lock.
-        let pinned = guard.as_ref().filter(|block| unsafe { raw::kpi_tree_pin(block.0.as_ptr()) });
-        let Some(block) = pinned.map(|block| Super(block.0)) else { return };
+        let pinned = guard.as_ref().filter(|sb| unsafe { raw::kpi_tree_pin(sb.0.as_ptr()) });
+        let Some(sb) = pinned.map(|sb| Super(sb.0)) else { return };
         drop(guard);
-        act(&block);
+        act(&sb);
         // SAFETY: the reference from above.
-        unsafe { raw::kpi_tree_unpin(block.0.as_ptr()) }
+        unsafe { raw::kpi_tree_unpin(sb.0.as_ptr()) }
     }
 }
 
@@ -341,14 +341,14 @@ impl Registered {
         }
         MOUNT.call_once(|| mount);
         // SAFETY: this is the first call.
-        Errno::check(unsafe { raw::kpi_tree_register() }).map(|_| Self(()))
+        Errno::check(unsafe { raw::kpi_fs_register() }).map(|_| Self(()))
     }
 }
 
 impl Drop for Registered {
     fn drop(&mut self) {
         // SAFETY: it was registered, and nothing is mounted while the module unloads.
-        unsafe { raw::kpi_tree_unregister() }
+        unsafe { raw::kpi_fs_unregister() }
     }
 }
 
@@ -356,13 +356,13 @@ impl Drop for Registered {
 /// with `EINTR` if the caller is killed.
 pub fn settle() -> Result {
     // SAFETY: no condition on the caller.
-    Errno::check(unsafe { raw::kpi_tree_settle(core::ptr::null_mut()) }).map(drop)
+    Errno::check(unsafe { raw::kpi_fs_flush_writes(core::ptr::null_mut()) }).map(drop)
 }
 
 /// Writes back the dirty pages of one file.
 pub fn write_back(file: &FileRef) -> Result {
     // SAFETY: a live file.
-    Errno::check(unsafe { raw::kpi_tree_write_back(file.as_raw()) }).map(drop)
+    Errno::check(unsafe { raw::kpi_fs_write_back(file.as_raw()) }).map(drop)
 }
 
 /// The implementation of an open holonfs file, or `None` for any other file.
@@ -377,7 +377,7 @@ pub fn open_of(file: &FileRef) -> Option<&dyn Open> {
 pub fn adopt(root: &FileRef, id: u64, flags: u32) -> Result<FileRef> {
     let mut out = core::ptr::null_mut();
     // SAFETY: a live file, a writable pointer.
-    Errno::check(unsafe { raw::kpi_tree_adopt(root.as_raw(), id, flags, &raw mut out) })?;
+    Errno::check(unsafe { raw::kpi_fs_adopt(root.as_raw(), id, flags, &raw mut out) })?;
     // SAFETY: a new file, whose one reference is ours.
     unsafe { FileRef::from_raw(out) }.ok_or(Errno::EIO)
 }

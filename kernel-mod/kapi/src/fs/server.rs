@@ -34,7 +34,7 @@ fn to_raw(call: &mut Call<'_>) -> raw::kpi_op {
 }
 
 /// The root directory, PID namespace and cgroups in which a job's requests are executed.
-pub struct Home(NonNull<raw::kpi_home>);
+pub struct Home(NonNull<raw::kpi_server>);
 
 // SAFETY: counted references to objects with their own locks.
 unsafe impl Send for Home {}
@@ -47,23 +47,23 @@ impl Home {
     /// Captures those of the calling process.
     pub fn of_caller() -> Result<Self> {
         // SAFETY: no condition on the caller.
-        NonNull::new(unsafe { raw::kpi_home_new() }).map(Self).ok_or(Errno::ENOMEM)
+        NonNull::new(unsafe { raw::kpi_server_new() }).map(Self).ok_or(Errno::ENOMEM)
     }
 
     /// Its root.
     pub fn root(&self) -> Path {
         let mut path = raw::kpi_path::default();
         // SAFETY: a live home; the path comes with its references.
-        unsafe { raw::kpi_home_root(self.0.as_ptr(), &raw mut path) };
+        unsafe { raw::kpi_server_root(self.0.as_ptr(), &raw mut path) };
         Path(path)
     }
 
     /// Starts a worker for an export; it pins the module until its body returns.
-    pub fn spawn(&self, view: u64, body: impl FnOnce(&Worker) + Send + 'static) -> Result {
+    pub fn spawn(&self, export: u64, body: impl FnOnce(&Worker) + Send + 'static) -> Result {
         let body: Body = boxed(body)?;
         let body = Box::into_raw(boxed(body)?);
         // SAFETY: a live home; `kapi_worker_run` takes the box over.
-        let rc = unsafe { raw::kpi_worker_spawn(self.0.as_ptr(), view, body.cast()) };
+        let rc = unsafe { raw::kpi_worker_spawn(self.0.as_ptr(), export, body.cast()) };
         // SAFETY: the worker has not run, so the box is still ours.
         Errno::check(rc).map(drop).inspect_err(|_| drop(unsafe { Box::from_raw(body) }))
     }
@@ -72,7 +72,7 @@ impl Home {
     pub fn open(&self, path: &Path, mut call: Call<'_>) -> Result<File> {
         let (op, mut out) = (to_raw(&mut call), null_mut());
         // SAFETY: live objects; the buffers of `op` outlive the call.
-        Errno::check(unsafe { raw::kpi_home_open(self.0.as_ptr(), &path.0, &op, &raw mut out) })?;
+        Errno::check(unsafe { raw::kpi_server_open(self.0.as_ptr(), &path.0, &op, &raw mut out) })?;
         // SAFETY: a new file, whose one reference is ours.
         let file = unsafe { FileRef::from_raw(out) }.ok_or(Errno::EIO)?;
         let is_program = op.code != raw::KPI_OP_CREATE && op.args[0] == raw::KPI_OPEN_EXEC.into();
@@ -83,14 +83,14 @@ impl Home {
     pub fn call(&self, file: &File, mut call: Call<'_>) -> Result<usize> {
         let op = to_raw(&mut call);
         // SAFETY: live objects; the buffers of `op` outlive the call.
-        Errno::check_len(unsafe { raw::kpi_home_call(self.0.as_ptr(), file.file.as_raw(), &op) })
+        Errno::check_len(unsafe { raw::kpi_server_call(self.0.as_ptr(), file.file.as_raw(), &op) })
     }
 }
 
 impl Drop for Home {
     fn drop(&mut self) {
         // SAFETY: this value owns the pointer.
-        unsafe { raw::kpi_home_free(self.0.as_ptr()) }
+        unsafe { raw::kpi_server_free(self.0.as_ptr()) }
     }
 }
 
@@ -121,7 +121,7 @@ impl Worker {
     /// Until [`Worker::done`], its changes do not fire the triggers of this handle of its export.
     pub fn spare(&self, handle: u64) {
         // SAFETY: in the worker itself.
-        unsafe { raw::kpi_worker_spare(self.0.as_ptr(), handle) }
+        unsafe { raw::kpi_worker_suppress_recall(self.0.as_ptr(), handle) }
     }
 
     /// Declares, until [`Worker::done`], that it closes an open file that only its client has used.
@@ -175,7 +175,7 @@ impl Path {
     pub fn open_unseen(&self) -> Result<File> {
         let mut out = null_mut();
         // SAFETY: a live path, a writable pointer.
-        Errno::check(unsafe { raw::kpi_home_open_unseen(&self.0, &raw mut out) })?;
+        Errno::check(unsafe { raw::kpi_server_open_internal(&self.0, &raw mut out) })?;
         // SAFETY: a new file, whose one reference is ours.
         unsafe { FileRef::from_raw(out) }.map(File::new).ok_or(Errno::EIO)
     }
@@ -312,21 +312,21 @@ impl File {
     pub fn read(&self, out: &mut [u8], offset: i64) -> Result<usize> {
         let file = self.file.as_raw();
         // SAFETY: a live file; `out` is writable for its length.
-        Errno::check_len(unsafe { raw::kpi_home_read(file, out.as_mut_ptr(), out.len(), offset) })
+        Errno::check_len(unsafe { raw::kpi_server_read(file, out.as_mut_ptr(), out.len(), offset) })
     }
 
     /// Writes the chunks in one operation, and sets the offset to the end of the written data.
     pub fn write<'a>(
         &self,
-        pieces: impl Iterator<Item = &'a [u8]>,
+        chunks: impl Iterator<Item = &'a [u8]>,
         offset: &mut i64,
         flags: u32,
     ) -> Result<usize> {
-        let piece = |data: &[u8]| Ok(raw::kpi_piece { data: data.as_ptr(), len: data.len() });
-        let (file, all) = (self.file.as_raw(), collected(pieces.map(piece))?);
+        let chunk = |data: &[u8]| Ok(raw::kpi_kvec { data: data.as_ptr(), len: data.len() });
+        let (file, all) = (self.file.as_raw(), collected(chunks.map(chunk))?);
         // SAFETY: a live file; each element of `all` is readable for its length.
         Errno::check_len(unsafe {
-            raw::kpi_home_write(file, all.as_ptr(), all.len(), offset, flags)
+            raw::kpi_server_write(file, all.as_ptr(), all.len(), offset, flags)
         })
     }
 
@@ -336,7 +336,7 @@ impl File {
         let (file, take) = (self.file.as_raw(), (&raw mut take).cast());
         // SAFETY: a live file; `take` has the type that `take_entry` expects, and outlives the
         // call.
-        let rc = unsafe { raw::kpi_home_list(file, position, take, Some(take_entry)) };
+        let rc = unsafe { raw::kpi_server_list(file, position, take, Some(take_entry)) };
         Errno::check(rc).map(|ended| ended != 0)
     }
 }
@@ -344,6 +344,6 @@ impl File {
 impl Drop for File {
     fn drop(&mut self) {
         // SAFETY: our reference, which is not dropped otherwise.
-        unsafe { raw::kpi_home_close(self.file.as_raw(), self.is_program) }
+        unsafe { raw::kpi_server_close(self.file.as_raw(), self.is_program) }
     }
 }

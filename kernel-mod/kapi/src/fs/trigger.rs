@@ -6,7 +6,7 @@ use rust_alloc::sync::Arc;
 use spin::Once;
 
 /// The export and handle of a trigger, and the kinds of change that have fired it.
-pub use crate::raw::kpi_trigger_news as News;
+pub use crate::raw::kpi_trigger_info as TriggerInfo;
 use crate::{
     base::panic::poisoned,
     errno::{Errno, Result},
@@ -26,7 +26,7 @@ pub enum On {
     /// When it is opened.
     Open = raw::KPI_ON_OPEN,
     /// When a directory's own attributes are set, and not when its names change.
-    Rights = raw::KPI_ON_RIGHTS,
+    Rights = raw::KPI_ON_PERMISSIONS,
 }
 
 /// Callbacks that run in the task that changes a file.
@@ -58,15 +58,15 @@ impl Triggers {
     }
 
     /// Creates a trigger for a file or directory.
-    pub fn of_file(&'static self, path: &Path, on: On, news: News) -> Result<Trigger> {
+    pub fn of_file(&'static self, path: &Path, on: On, info: TriggerInfo) -> Result<Trigger> {
         // SAFETY: a live path and an initialized structure.
-        Trigger::new(unsafe { raw::kpi_trigger_new(&path.0, on as u32, &news) })
+        Trigger::new(unsafe { raw::kpi_trigger_new(&path.0, on as u32, &info) })
     }
 
     /// Creates a trigger that fires at each mount and unmount in the caller's namespace.
-    pub fn of_mounts(&'static self, news: News) -> Result<Trigger> {
+    pub fn of_mounts(&'static self, info: TriggerInfo) -> Result<Trigger> {
         // SAFETY: an initialized structure.
-        Trigger::new(unsafe { raw::kpi_trigger_new(null(), raw::KPI_ON_CHANGE, &news) })
+        Trigger::new(unsafe { raw::kpi_trigger_new(null(), raw::KPI_ON_CHANGE, &info) })
     }
 
     /// Whether the queue of fired triggers has an entry. May be called in any context.
@@ -76,16 +76,16 @@ impl Triggers {
     }
 
     /// Takes the oldest entry from that queue.
-    pub fn take(&self) -> Option<News> {
-        let mut news = News::default();
+    pub fn take(&self) -> Option<TriggerInfo> {
+        let mut info = TriggerInfo::default();
         // SAFETY: a writable structure.
-        unsafe { raw::kpi_triggers_next(&raw mut news) }.then_some(news)
+        unsafe { raw::kpi_triggers_next(&raw mut info) }.then_some(info)
     }
 
     /// Records that all recalls so far have been acknowledged, so writers need not wait for them.
     pub fn settled(&self) {
         // SAFETY: no condition on the caller.
-        unsafe { raw::kpi_triggers_settled() }
+        unsafe { raw::kpi_triggers_all_acked() }
     }
 
     /// Whether [`Triggers::poll`] has anything to look at. From any context.
@@ -121,7 +121,7 @@ extern "C" fn kapi_trigger_wait(file: u64) {
 #[no_mangle]
 unsafe extern "C" fn kapi_trigger_event(
     slot: u32,
-    view: u64,
+    export: u64,
     handle: u64,
     mask: u32,
     cookie: u32,
@@ -131,7 +131,7 @@ unsafe extern "C" fn kapi_trigger_event(
     // SAFETY: by the function's contract.
     let name = unsafe { bytes(name, len) };
     if let Some(hooks) = HOOKS.get().filter(|_| !poisoned()) {
-        (hooks.event)(slot, view, Event { handle, mask, cookie, name });
+        (hooks.event)(slot, export, Event { handle, mask, cookie, name });
     }
 }
 

@@ -89,10 +89,10 @@ impl Address {
         backlog
     }
 
-    /// Whether it may have an open socket for which the tree of `head` has no descriptor.
-    pub fn has_strays(&self, head: &Task) -> bool {
+    /// Whether it may have an open socket for which the tree of `root` has no descriptor.
+    pub fn has_strays(&self, root: &Task) -> bool {
         // SAFETY: a live address and a live task.
-        unsafe { raw::kpi_address_has_strays(self.0.as_ptr(), head.as_raw()) }
+        unsafe { raw::kpi_address_has_strays(self.0.as_ptr(), root.as_raw()) }
     }
 
     /// Aborts its TCP connections and forgets its neighbours, if the gate is closed.

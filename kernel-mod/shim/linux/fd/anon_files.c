@@ -138,18 +138,18 @@ static int is_that_file(const void *wanted, struct file *file, unsigned int fd)
 	return file == wanted;
 }
 
-bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head)
+bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root)
 {
 	struct task_struct *process;
 	struct pid_namespace *ns;
 	bool found = false;
 
 	guard(rcu)();
-	ns = task_active_pid_ns(head);
+	ns = task_active_pid_ns(root);
 	for_each_process(process) {
 		if (found || !ns)
 			break;
-		if (!task_pid_nr_ns(process, ns) || kpi_task_goes_with(process, head))
+		if (!task_pid_nr_ns(process, ns) || kpi_task_goes_with(process, root))
 			continue;
 		task_lock(process);
 		found = iterate_fd(process->files, 0, is_that_file, file);

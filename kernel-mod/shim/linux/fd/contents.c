@@ -8,7 +8,7 @@
 
 #include "kpi.h"
 
-static struct pipe_inode_info *nameless_pipe(struct kpi_file *given)
+static struct pipe_inode_info *anonymous_pipe(struct kpi_file *given)
 {
 	const struct file *file = (struct file *)given;
 	bool is_one = file_inode(file)->i_sb->s_magic == PIPEFS_MAGIC;
@@ -48,7 +48,7 @@ bool kpi_fifo_info(struct kpi_file *file, struct kpi_pipe *out)
 
 bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out)
 {
-	struct pipe_inode_info *pipe = nameless_pipe(file);
+	struct pipe_inode_info *pipe = anonymous_pipe(file);
 
 	if (!pipe || pipe_has_watch_queue(pipe))
 		return false;
@@ -61,7 +61,7 @@ bool kpi_pipe_info(struct kpi_file *file, struct kpi_pipe *out)
 
 s64 kpi_pipe_peek(struct kpi_file *file, u8 *out, size_t len)
 {
-	struct pipe_inode_info *pipe = nameless_pipe(file) ?: named_pipe(file);
+	struct pipe_inode_info *pipe = anonymous_pipe(file) ?: named_pipe(file);
 	size_t n = 0;
 	int rc = 0;
 
@@ -92,7 +92,7 @@ struct kpi_file *kpi_pipe_open(struct kpi_file *file, u32 flags, int *err)
 	struct file *end = ERR_PTR(-EINVAL);
 
 	flags &= O_ACCMODE | O_NONBLOCK | O_APPEND | O_NOATIME;
-	if (nameless_pipe(file))
+	if (anonymous_pipe(file))
 		end = dentry_open(&((struct file *)file)->f_path, flags, current_cred());
 	*err = PTR_ERR_OR_ZERO(end);
 	return *err ? NULL : (struct kpi_file *)end;
@@ -103,7 +103,7 @@ void kpi_pipe_end_restore(struct kpi_file *given, u32 flags)
 {
 	struct file *file = (struct file *)given;
 
-	if (!nameless_pipe(given))
+	if (!anonymous_pipe(given))
 		return;
 	guard(spinlock)(&file->f_lock);
 	file->f_flags = (file->f_flags & ~O_LARGEFILE) | (flags & O_LARGEFILE);
@@ -115,7 +115,7 @@ void kpi_pipe_owner_set(struct kpi_file *file, u32 user, u32 group, u32 mode)
 {
 	struct inode *inode = file_inode((struct file *)file);
 
-	if (!nameless_pipe(file))
+	if (!anonymous_pipe(file))
 		return;
 	inode_lock(inode);
 	inode->i_uid = KUIDT_INIT(user);

@@ -69,7 +69,7 @@ u32 holon_file_kind(struct file *file)
 	const struct inode *inode = file_inode(file);
 
 	if (holon_rfile_is(file))
-		return KPI_FILE_OURS;
+		return KPI_FILE_PROXY;
 	switch (inode->i_mode & S_IFMT) {
 	case S_IFREG:
 		return regular_kind(file);
@@ -88,11 +88,11 @@ u32 holon_file_kind(struct file *file)
 	}
 }
 
-static bool can_step(struct file *file, u32 kind)
+static bool can_serve(struct file *file, u32 kind)
 {
 	const struct file_operations *op = file->f_op;
 
-	if (kind == KPI_FILE_OURS)
+	if (kind == KPI_FILE_PROXY)
 		return true; /* its holder performs the I/O */
 	/* No driver has opened such a file, so it lacks the state that its kind implies. */
 	if (file->f_mode & FMODE_PATH)
@@ -119,7 +119,7 @@ void kpi_file_info(struct kpi_file *f, struct kpi_file_info *out)
 	out->flags = file->f_flags;
 	out->readable = !!(file->f_mode & FMODE_READ);
 	out->writable = !!(file->f_mode & FMODE_WRITE);
-	out->steps = can_step(file, out->kind);
+	out->can_serve = can_serve(file, out->kind);
 	out->mode = inode->i_mode;
 	out->uid = from_kuid(&init_user_ns, inode->i_uid);
 	out->gid = from_kgid(&init_user_ns, inode->i_gid);
@@ -130,7 +130,7 @@ void kpi_file_info(struct kpi_file *f, struct kpi_file_info *out)
 	out->ino = inode->i_ino;
 	out->size = i_size_read(inode);
 	out->pos = file->f_pos;
-	/* A proxy needs a type of file that has no position. rf_getattr() hides it again. */
+	/* A proxy needs a file type without a position. proxy_file_getattr() hides it again. */
 	if (out->kind == KPI_FILE_ANON)
 		out->mode = S_IFIFO | (inode->i_mode & S_IALLUGO);
 	if (sock) {

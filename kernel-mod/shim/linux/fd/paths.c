@@ -72,10 +72,10 @@ static int look_up(struct task_struct *task, const char *name, u32 flags, struct
 }
 
 static int leads_to(struct file *file, struct task_struct *task, const char *name, u32 may,
-		    bool ask)
+		    bool revalidate)
 {
 	struct path found;
-	int rc = look_up(task, name, ask ? LOOKUP_REVAL : 0, &found);
+	int rc = look_up(task, name, revalidate ? LOOKUP_REVAL : 0, &found);
 
 	if (rc)
 		return rc;
@@ -113,21 +113,22 @@ out:
 	return covered;
 }
 
-int kpi_file_found(struct kpi_file *file, struct task_struct *task, u32 may, bool ask)
+int kpi_file_found(struct kpi_file *file, struct task_struct *task, u32 may, bool revalidate)
 {
 	const struct cred *cred = get_task_cred(task), *before;
-	char *room = kmalloc(PATH_MAX, GFP_KERNEL), *name;
+	char *buf = kmalloc(PATH_MAX, GFP_KERNEL), *name;
 	int rc = -ENOMEM;
 
 	if (is_covered(&file_at(file)->f_path)) {
 		rc = -ESTALE;
-	} else if (room) {
-		name = d_path(&file_at(file)->f_path, room, PATH_MAX);
+	} else if (buf) {
+		name = d_path(&file_at(file)->f_path, buf, PATH_MAX);
 		before = override_creds(cred);
-		rc = IS_ERR(name) ? PTR_ERR(name) : leads_to(file_at(file), task, name, may, ask);
+		rc = IS_ERR(name) ? PTR_ERR(name) :
+				    leads_to(file_at(file), task, name, may, revalidate);
 		revert_creds(before);
 	}
-	kfree(room);
+	kfree(buf);
 	put_cred(cred);
 	return rc;
 }

@@ -27,21 +27,21 @@ static int mount_users;
 
 static void evict(struct inode *inode)
 {
-	struct holon_rfile *r = inode->i_private;
+	struct holon_proxy_inode *r = inode->i_private;
 
 	truncate_inode_pages_final(&inode->i_data);
 	clear_inode(inode);
 	if (!r)
 		return; /* the root */
-	kapi_rfile_release(r->ctx);
+	kapi_proxy_release(r->ctx);
 	kfree(r);
 	simple_release_fs(&mount, &mount_users);
 }
 
 /* The file systems of kernel objects have no sizes, so the holder need not be asked. */
-static int rfile_statfs(struct dentry *dentry, struct kstatfs *out)
+static int proxy_inode_statfs(struct dentry *dentry, struct kstatfs *out)
 {
-	const struct holon_rfile *r = d_inode(dentry)->i_private;
+	const struct holon_proxy_inode *r = d_inode(dentry)->i_private;
 
 	simple_statfs(dentry, out);
 	if (!r)
@@ -59,14 +59,14 @@ static int rfile_statfs(struct dentry *dentry, struct kstatfs *out)
 }
 
 static const struct super_operations super_ops = {
-	.statfs = rfile_statfs,
+	.statfs = proxy_inode_statfs,
 	.drop_inode = inode_just_drop,
 	.evict_inode = evict,
 };
 
 static char *dname(struct dentry *dentry, char *buf, int len)
 {
-	const struct holon_rfile *r = d_inode(dentry)->i_private;
+	const struct holon_proxy_inode *r = d_inode(dentry)->i_private;
 	const char *name = r ? r->name : "holon:";
 	int need = strlen(name) + 1;
 
@@ -100,18 +100,18 @@ static struct file_system_type fs_type = {
 
 bool holon_rfile_is(const struct file *file)
 {
-	return file->f_op == &holon_rfile_stream_ops ||
+	return file->f_op == &holon_proxy_stream_ops ||
 	       (file_inode(file)->i_sb->s_type == &fs_type && file_inode(file)->i_private);
 }
 
-void *kpi_rfile_ctx(struct kpi_file *f)
+void *kpi_proxy_ctx(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
 	return holon_rfile_is(file) ? holon_rfile_of(file)->ctx : holon_proxy_socket_ctx(file);
 }
 
-static void dress(struct inode *inode, const struct kpi_file_info *info)
+static void proxy_inode_init(struct inode *inode, const struct kpi_file_info *info)
 {
 	inode->i_ino = info->ino;
 	inode->i_mode = info->mode;
@@ -120,13 +120,13 @@ static void dress(struct inode *inode, const struct kpi_file_info *info)
 	inode->i_gid = make_kgid(&init_user_ns, info->gid);
 	inode->i_flags |= S_PRIVATE | S_NOATIME | S_NOCMTIME;
 	simple_inode_init_ts(inode);
-	inode->i_op = &holon_rfile_inode_ops;
-	inode->i_fop = S_ISREG(info->mode) ? &holon_rfile_disk_ops : &holon_rfile_stream_ops;
+	inode->i_op = &holon_proxy_inode_ops;
+	inode->i_fop = S_ISREG(info->mode) ? &holon_proxy_disk_ops : &holon_proxy_stream_ops;
 }
 
-static struct inode *new_rfile(void *ctx, const struct kpi_file_info *info, const char *name)
+static struct inode *proxy_inode_new(void *ctx, const struct kpi_file_info *info, const char *name)
 {
-	struct holon_rfile *r = kzalloc(struct_size(r, name, strlen(name) + 1), GFP_KERNEL);
+	struct holon_proxy_inode *r = kzalloc(struct_size(r, name, strlen(name) + 1), GFP_KERNEL);
 	struct inode *inode;
 
 	if (!r || simple_pin_fs(&fs_type, &mount, &mount_users))
@@ -138,17 +138,17 @@ static struct inode *new_rfile(void *ctx, const struct kpi_file_info *info, cons
 	r->info = *info;
 	strcpy(r->name, name);
 	inode->i_private = r;
-	dress(inode, info);
+	proxy_inode_init(inode, info);
 	return inode;
 no_inode:
 	simple_release_fs(&mount, &mount_users);
 no_mount:
 	kfree(r);
-	kapi_rfile_release(ctx);
+	kapi_proxy_release(ctx);
 	return NULL;
 }
 
-int kpi_rfile_new(void *ctx, const struct kpi_file_info *info, const char *name, u32 flags,
+int kpi_proxy_new(void *ctx, const struct kpi_file_info *info, const char *name, u32 flags,
 		  struct kpi_file **out)
 {
 	struct inode *inode;
@@ -156,7 +156,7 @@ int kpi_rfile_new(void *ctx, const struct kpi_file_info *info, const char *name,
 
 	if (info->kind == KPI_FILE_SOCKET)
 		return holon_proxy_socket_new(ctx, info, flags, out);
-	inode = new_rfile(ctx, info, name);
+	inode = proxy_inode_new(ctx, info, name);
 	if (!inode)
 		return -ENOMEM;
 	file = alloc_file_pseudo(inode, mount, "", flags, inode->i_fop);

@@ -17,76 +17,76 @@ static void *ctx_of(const struct file *file)
 	return holon_rfile_of(file)->ctx;
 }
 
-static bool unwaiting(const struct kiocb *kiocb)
+static bool proxy_is_nonblocking(const struct kiocb *kiocb)
 {
 	return (kiocb->ki_flags & IOCB_NOWAIT) || (kiocb->ki_filp->f_flags & O_NONBLOCK);
 }
 
-static ssize_t rf_read_iter(struct kiocb *kiocb, struct iov_iter *to)
+static ssize_t proxy_file_read_iter(struct kiocb *kiocb, struct iov_iter *to)
 {
-	return kapi_rfile_read(ctx_of(kiocb->ki_filp), (struct kpi_iter *)to, -1,
-			       unwaiting(kiocb));
+	return kapi_proxy_read(ctx_of(kiocb->ki_filp), (struct kpi_iter *)to, -1,
+			       proxy_is_nonblocking(kiocb));
 }
 
-static ssize_t rf_write_iter(struct kiocb *kiocb, struct iov_iter *from)
+static ssize_t proxy_file_write_iter(struct kiocb *kiocb, struct iov_iter *from)
 {
-	return kapi_rfile_write(ctx_of(kiocb->ki_filp), (struct kpi_iter *)from, -1,
-				unwaiting(kiocb));
+	return kapi_proxy_write(ctx_of(kiocb->ki_filp), (struct kpi_iter *)from, -1,
+				proxy_is_nonblocking(kiocb));
 }
 
 /* pos is NULL for read and write, which use the position that all nodes share. */
-static ssize_t rf_read(struct file *file, char __user *buf, size_t len, loff_t *pos)
+static ssize_t proxy_file_read(struct file *file, char __user *buf, size_t len, loff_t *pos)
 {
 	struct iov_iter to;
 	int rc = import_ubuf(ITER_DEST, buf, len, &to);
 
-	return rc ? rc : kapi_rfile_read(ctx_of(file), (struct kpi_iter *)&to, pos ? *pos : -1,
+	return rc ? rc : kapi_proxy_read(ctx_of(file), (struct kpi_iter *)&to, pos ? *pos : -1,
 					 false);
 }
 
-static ssize_t rf_write(struct file *file, const char __user *buf, size_t len, loff_t *pos)
+static ssize_t proxy_file_write(struct file *file, const char __user *buf, size_t len, loff_t *pos)
 {
 	struct iov_iter from;
 	int rc = import_ubuf(ITER_SOURCE, (char __user *)buf, len, &from);
 
-	return rc ? rc : kapi_rfile_write(ctx_of(file), (struct kpi_iter *)&from, pos ? *pos : -1,
+	return rc ? rc : kapi_proxy_write(ctx_of(file), (struct kpi_iter *)&from, pos ? *pos : -1,
 					  false);
 }
 
-static __poll_t rf_poll(struct file *file, struct poll_table_struct *poll)
+static __poll_t proxy_file_poll(struct file *file, struct poll_table_struct *poll)
 {
-	return (__force __poll_t)kapi_rfile_poll(ctx_of(file), (struct kpi_file *)file,
+	return (__force __poll_t)kapi_proxy_poll(ctx_of(file), (struct kpi_file *)file,
 						 (struct kpi_poll *)poll,
 						 (__force u32)poll_requested_events(poll));
 }
 
-static long rf_ioctl(struct file *file, unsigned int cmd, unsigned long arg)
+static long proxy_file_ioctl(struct file *file, unsigned int cmd, unsigned long arg)
 {
-	return kapi_rfile_ioctl(ctx_of(file), cmd, arg);
+	return kapi_proxy_ioctl(ctx_of(file), cmd, arg);
 }
 
-static loff_t rf_llseek(struct file *file, loff_t offset, int whence)
+static loff_t proxy_file_llseek(struct file *file, loff_t offset, int whence)
 {
-	return kapi_rfile_llseek(ctx_of(file), offset, whence);
+	return kapi_proxy_llseek(ctx_of(file), offset, whence);
 }
 
-static int rf_fsync(struct file *file, loff_t start, loff_t end, int data_only)
+static int proxy_file_fsync(struct file *file, loff_t start, loff_t end, int data_only)
 {
-	return kapi_rfile_fsync(ctx_of(file), data_only);
+	return kapi_proxy_fsync(ctx_of(file), data_only);
 }
 
 /* A lock on a proxy would be invisible to other nodes. */
-static int rf_lock(struct file *file, int cmd, struct file_lock *lock)
+static int proxy_file_lock(struct file *file, int cmd, struct file_lock *lock)
 {
 	return -ENOLCK;
 }
 
-static void rf_show_fdinfo(struct seq_file *m, struct file *file)
+static void proxy_file_show_fdinfo(struct seq_file *m, struct file *file)
 {
 	u32 slot;
 	u64 id;
 
-	kapi_rfile_ident(ctx_of(file), &slot, &id);
+	kapi_proxy_ident(ctx_of(file), &slot, &id);
 	seq_printf(m, "holon-holder:\t%u\nholon-file:\t%016llx\n", slot, id);
 }
 
@@ -111,50 +111,50 @@ static int open_disk(struct inode *inode, struct file *file)
 }
 
 /* Only the real file can send signals. Without this, F_SETFL would ignore the change. */
-static int rf_fasync(int fd, struct file *file, int on)
+static int proxy_file_fasync(int fd, struct file *file, int on)
 {
 	return -EOPNOTSUPP;
 }
 
-const struct file_operations holon_rfile_stream_ops = {
+const struct file_operations holon_proxy_stream_ops = {
 	.owner = THIS_MODULE,
 	.open = open_stream,
 	.release = release_stream,
-	.read_iter = rf_read_iter,
-	.write_iter = rf_write_iter,
-	.poll = rf_poll,
-	.fasync = rf_fasync,
-	.unlocked_ioctl = rf_ioctl,
-	.fsync = rf_fsync,
-	.lock = rf_lock,
-	.flock = rf_lock,
+	.read_iter = proxy_file_read_iter,
+	.write_iter = proxy_file_write_iter,
+	.poll = proxy_file_poll,
+	.fasync = proxy_file_fasync,
+	.unlocked_ioctl = proxy_file_ioctl,
+	.fsync = proxy_file_fsync,
+	.lock = proxy_file_lock,
+	.flock = proxy_file_lock,
 	.splice_read = copy_splice_read,
 	.splice_write = iter_file_splice_write,
-	.show_fdinfo = rf_show_fdinfo,
+	.show_fdinfo = proxy_file_show_fdinfo,
 };
 
-const struct file_operations holon_rfile_disk_ops = {
+const struct file_operations holon_proxy_disk_ops = {
 	.owner = THIS_MODULE,
 	.open = open_disk,
-	.llseek = rf_llseek,
-	.read = rf_read,
-	.write = rf_write,
-	.unlocked_ioctl = rf_ioctl,
-	.fsync = rf_fsync,
-	.lock = rf_lock,
-	.flock = rf_lock,
-	.show_fdinfo = rf_show_fdinfo,
+	.llseek = proxy_file_llseek,
+	.read = proxy_file_read,
+	.write = proxy_file_write,
+	.unlocked_ioctl = proxy_file_ioctl,
+	.fsync = proxy_file_fsync,
+	.lock = proxy_file_lock,
+	.flock = proxy_file_lock,
+	.show_fdinfo = proxy_file_show_fdinfo,
 };
 
-static int rf_getattr(struct mnt_idmap *idmap, const struct path *path, struct kstat *stat,
-		      u32 mask, unsigned int flags)
+static int proxy_file_getattr(struct mnt_idmap *idmap, const struct path *path, struct kstat *stat,
+			      u32 mask, unsigned int flags)
 {
 	struct inode *inode = d_inode(path->dentry);
-	struct holon_rfile *r = inode->i_private;
+	struct holon_proxy_inode *r = inode->i_private;
 	struct kpi_file_info now = r->info;
 
 	generic_fillattr(idmap, mask, inode, stat);
-	kapi_rfile_stat(r->ctx, &now); /* on failure, keep the values from the open */
+	kapi_proxy_stat(r->ctx, &now); /* on failure, keep the values from the open */
 	stat->dev = new_decode_dev(now.dev);
 	stat->nlink = now.nlink;
 	stat->size = now.size;
@@ -164,14 +164,14 @@ static int rf_getattr(struct mnt_idmap *idmap, const struct path *path, struct k
 	return 0;
 }
 
-static int rf_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr)
+static int proxy_file_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr)
 {
 	return -EPERM;
 }
 
-const struct inode_operations holon_rfile_inode_ops = {
-	.getattr = rf_getattr,
-	.setattr = rf_setattr,
+const struct inode_operations holon_proxy_inode_ops = {
+	.getattr = proxy_file_getattr,
+	.setattr = proxy_file_setattr,
 };
 
 size_t kpi_iter_len(struct kpi_iter *it)

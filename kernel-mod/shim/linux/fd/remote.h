@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /* Declarations shared by the proxy_*.c and serve_*.c files. */
-#ifndef HOLON_RFILE_SHIM_H
-#define HOLON_RFILE_SHIM_H
+#ifndef HOLON_FD_REMOTE_H
+#define HOLON_FD_REMOTE_H
 
 #include <linux/fs.h>
 #include <linux/tty.h>
@@ -11,15 +11,15 @@
 struct inode;
 
 /* The i_private of a proxy inode, shared by all files that are open on it. */
-struct holon_rfile {
+struct holon_proxy_inode {
 	void *ctx;
 	struct kpi_file_info info;
 	char name[];
 };
 
-extern const struct file_operations holon_rfile_stream_ops; /* without a position */
-extern const struct file_operations holon_rfile_disk_ops;
-extern const struct inode_operations holon_rfile_inode_ops;
+extern const struct file_operations holon_proxy_stream_ops; /* without a position */
+extern const struct file_operations holon_proxy_disk_ops;
+extern const struct inode_operations holon_proxy_inode_ops;
 
 bool holon_rfile_is(const struct file *file);
 bool holon_is_tty(const struct inode *inode);
@@ -30,7 +30,7 @@ struct tty_struct *holon_controlling_tty(struct task_struct *task); /* a referen
 int holon_tty_set_foreground(struct tty_struct *tty, struct pid *group); /* under RCU */
 
 /* A pipe or device that was opened through holonfs has its proxy file in private_data. */
-static inline struct holon_rfile *holon_rfile_of(const struct file *file)
+static inline struct holon_proxy_inode *holon_rfile_of(const struct file *file)
 {
 	return file_inode(file->private_data ?: file)->i_private;
 }

@@ -22,7 +22,7 @@ static bool is_disk(u32 kind)
 	return kind == KPI_FILE_REGULAR || kind == KPI_FILE_DELETED;
 }
 
-static s64 would_wait(ssize_t rc)
+static s64 eintr_to_eagain(ssize_t rc)
 {
 	return rc == -ERESTARTSYS || rc == -EINTR ? -EAGAIN : rc;
 }
@@ -51,7 +51,7 @@ static s64 disk_write(struct file *file, const u8 *buf, size_t len, s64 pos)
 	return rc;
 }
 
-static ssize_t step(struct file *file, struct kvec *vec, unsigned int dir, int iocb_flags)
+static ssize_t serve_rw(struct file *file, struct kvec *vec, unsigned int dir, int iocb_flags)
 {
 	struct kiocb kiocb;
 	struct iov_iter it;
@@ -63,19 +63,19 @@ static ssize_t step(struct file *file, struct kvec *vec, unsigned int dir, int i
 				  file->f_op->write_iter(&kiocb, &it);
 }
 
-static ssize_t step_unwaiting(struct file *file, struct kvec *vec, unsigned int dir)
+static ssize_t serve_rw_interrupted(struct file *file, struct kvec *vec, unsigned int dir)
 {
 	ssize_t rc;
 
 	if (WARN_ON_ONCE(!(current->flags & PF_KTHREAD)))
 		return -EINVAL;
 	set_thread_flag(TIF_SIGPENDING);
-	rc = step(file, vec, dir, 0);
+	rc = serve_rw(file, vec, dir, 0);
 	clear_thread_flag(TIF_SIGPENDING);
-	return would_wait(rc);
+	return eintr_to_eagain(rc);
 }
 
-s64 kpi_step_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos)
+s64 kpi_try_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos)
 {
 	struct file *file = (struct file *)f;
 	u32 kind = holon_file_kind(file);
@@ -86,10 +86,10 @@ s64 kpi_step_read(struct kpi_file *f, u8 *buf, size_t len, s64 pos)
 	if (is_disk(kind))
 		return disk_read(file, buf, len, pos);
 	if (kind == KPI_FILE_PIPE || kind == KPI_FILE_FIFO)
-		return step(file, &vec, ITER_DEST, IOCB_NOWAIT);
-	if (!(kpi_step_poll(f) & (EPOLLIN | EPOLLHUP | EPOLLERR)) && kpi_step_read_patience(f))
+		return serve_rw(file, &vec, ITER_DEST, IOCB_NOWAIT);
+	if (!(kpi_try_poll(f) & (EPOLLIN | EPOLLHUP | EPOLLERR)) && kpi_read_timeout_ms(f))
 		return -EAGAIN;
-	return step_unwaiting(file, &vec, ITER_DEST);
+	return serve_rw_interrupted(file, &vec, ITER_DEST);
 }
 
 /* Writes only as much as is certain to fit. After a hangup the write cannot block anyway. */
@@ -105,10 +105,10 @@ static s64 tty_write(struct file *file, struct kvec *vec)
 			room /= TTY_EXPANSION_MAX;
 		vec->iov_len = min_t(size_t, vec->iov_len, room);
 	}
-	return would_wait(step(file, vec, ITER_SOURCE, 0));
+	return eintr_to_eagain(serve_rw(file, vec, ITER_SOURCE, 0));
 }
 
-s64 kpi_step_write(struct kpi_file *f, const u8 *buf, size_t len, s64 pos)
+s64 kpi_try_write(struct kpi_file *f, const u8 *buf, size_t len, s64 pos)
 {
 	struct file *file = (struct file *)f;
 	u32 kind = holon_file_kind(file);
@@ -119,18 +119,18 @@ s64 kpi_step_write(struct kpi_file *f, const u8 *buf, size_t len, s64 pos)
 	if (is_disk(kind))
 		return disk_write(file, buf, len, pos);
 	if (kind == KPI_FILE_PIPE || kind == KPI_FILE_FIFO)
-		return step(file, &vec, ITER_SOURCE, IOCB_NOWAIT | IOCB_NOSIGNAL);
+		return serve_rw(file, &vec, ITER_SOURCE, IOCB_NOWAIT | IOCB_NOSIGNAL);
 	if (kind == KPI_FILE_TTY)
 		return tty_write(file, &vec);
-	return step_unwaiting(file, &vec, ITER_SOURCE);
+	return serve_rw_interrupted(file, &vec, ITER_SOURCE);
 }
 
-u32 kpi_step_poll(struct kpi_file *f)
+u32 kpi_try_poll(struct kpi_file *f)
 {
 	return (__force u32)vfs_poll((struct file *)f, NULL);
 }
 
-s64 kpi_step_llseek(struct kpi_file *f, s64 offset, u32 whence)
+s64 kpi_try_llseek(struct kpi_file *f, s64 offset, u32 whence)
 {
 	struct file *file = (struct file *)f;
 	s64 rc;
@@ -144,12 +144,12 @@ s64 kpi_step_llseek(struct kpi_file *f, s64 offset, u32 whence)
 	return rc;
 }
 
-int kpi_step_fsync(struct kpi_file *f, bool data_only)
+int kpi_try_fsync(struct kpi_file *f, bool data_only)
 {
 	return vfs_fsync((struct file *)f, data_only);
 }
 
-s64 kpi_step_read_patience(struct kpi_file *f)
+s64 kpi_read_timeout_ms(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 	struct tty_struct *tty;

@@ -36,25 +36,25 @@ struct kpi_watch {
 };
 
 /* A FUSE server may never reply, so its files get a workqueue where they block no others. */
-static struct workqueue_struct *workers, *patient;
+static struct workqueue_struct *workers, *fuse_workers;
 
 int kpi_watch_init(void)
 {
 	workers = alloc_workqueue("holon_file", WQ_UNBOUND, WORKERS_MAX);
-	patient = alloc_workqueue("holon_file_fuse", WQ_UNBOUND, WORKERS_MAX);
-	if (workers && patient)
+	fuse_workers = alloc_workqueue("holon_file_fuse", WQ_UNBOUND, WORKERS_MAX);
+	if (workers && fuse_workers)
 		return 0;
 	if (workers)
 		destroy_workqueue(workers);
-	if (patient)
-		destroy_workqueue(patient);
+	if (fuse_workers)
+		destroy_workqueue(fuse_workers);
 	return -ENOMEM;
 }
 
 void kpi_watch_exit(void)
 {
 	destroy_workqueue(workers);
-	destroy_workqueue(patient);
+	destroy_workqueue(fuse_workers);
 	kpi_socket_step_fini();
 }
 
@@ -140,7 +140,8 @@ struct kpi_watch *kpi_watch_new(struct kpi_file *f, u64 id)
 	if (!w)
 		return NULL;
 	w->file = get_file((struct file *)f);
-	w->workers = strcmp(file_inode(w->file)->i_sb->s_type->name, "fuse") ? workers : patient;
+	w->workers = strcmp(file_inode(w->file)->i_sb->s_type->name, "fuse") ? workers :
+									       fuse_workers;
 	w->id = id;
 	INIT_WORK(&w->work, watch_run);
 	INIT_DELAYED_WORK(&w->later, run_later);

@@ -260,7 +260,7 @@ static s64 number_request(struct file *file, u32 cmd, u64 arg)
 	}
 }
 
-s64 kpi_step_ioctl(struct kpi_file *f, u32 cmd, u64 arg, u8 *buf)
+s64 kpi_try_ioctl(struct kpi_file *f, u32 cmd, u64 arg, u8 *buf)
 {
 	struct file *file = (struct file *)f;
 	u32 kind = holon_file_kind(file);

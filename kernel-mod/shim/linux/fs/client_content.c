@@ -50,9 +50,9 @@ void kpi_machine_root(struct kpi_path *out)
 	task_unlock(init);
 }
 
-s64 kpi_tree_path(struct super_block *sb, u64 handle, u8 *out, size_t len)
+s64 kpi_fs_path(struct super_block *sb, u64 handle, u8 *out, size_t len)
 {
-	struct inode *inode = tree_ifind(sb, handle);
+	struct inode *inode = holonfs_ifind(sb, handle);
 	struct dentry *dentry = inode ? d_find_alias(inode) : NULL;
 	char *path = dentry ? dentry_path_raw(dentry, out, len) : ERR_PTR(-ENOENT);
 

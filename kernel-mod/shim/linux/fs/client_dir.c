@@ -11,17 +11,17 @@
 #include "internal.h"
 
 /* How often an open with O_CREAT retries while others keep creating and removing the name. */
-#define TREE_CREATE_TRIES 64
-#define TREE_MOVE_MAX (10 * HZ)
+#define HOLONFS_CREATE_TRIES 64
+#define HOLONFS_MOVE_MAX (10 * HZ)
 
-static struct kpi_op tree_named(u32 code, const struct dentry *dentry)
+static struct kpi_op holonfs_name_op(u32 code, const struct dentry *dentry)
 {
 	return (struct kpi_op){ .code = code, .name = dentry->d_name.name,
 				.name_len = dentry->d_name.len };
 }
 
 /* As follow_automount() decides it: stat() of an automount point mounts nothing. */
-static bool tree_automounts(unsigned int flags)
+static bool holonfs_automounts(unsigned int flags)
 {
 	return flags & (LOOKUP_PARENT | LOOKUP_DIRECTORY | LOOKUP_OPEN | LOOKUP_CREATE |
 			LOOKUP_AUTOMOUNT);
@@ -32,7 +32,7 @@ static bool tree_automounts(unsigned int flags)
  * applies only this node's, in may_follow_link() and may_create_in_sticky(). The check belongs to
  * the lookup, because ->open() and ->get_link() are not told how the file was reached.
  */
-static int tree_check_sticky(struct inode *dir, struct inode *inode, unsigned int flags)
+static int holonfs_check_sticky(struct inode *dir, struct inode *inode, unsigned int flags)
 {
 	const unsigned int creates = LOOKUP_OPEN | LOOKUP_CREATE;
 	struct kpi_op op = { .code = KPI_OP_PROTECTED };
@@ -51,80 +51,80 @@ static int tree_check_sticky(struct inode *dir, struct inode *inode, unsigned in
 	else
 		return 0;
 	op.args[0] = mode & S_IWOTH ? 1 : 2;
-	return flags & LOOKUP_RCU ? -ECHILD : tree_call(dir, NULL, &op);
+	return flags & LOOKUP_RCU ? -ECHILD : holonfs_call(dir, NULL, &op);
 }
 
 /* Revalidation runs without the directory's lock, so this node's own rename may have crossed it. */
-static bool tree_was_renamed(struct dentry *dentry, struct inode *dir, const struct qstr *name)
+static bool holonfs_was_renamed(struct dentry *dentry, struct inode *dir, const struct qstr *name)
 {
 	guard(spinlock)(&dentry->d_lock);
 	return d_inode(dentry->d_parent) != dir || !d_same_name(dentry, dentry->d_parent, name);
 }
 
 /* Returning 0 detaches the mounts below the dentry, so a failed request must not return that. */
-static int tree_revalidate(struct inode *dir, const struct qstr *name, struct dentry *dentry,
-			   unsigned int flags)
+static int holonfs_revalidate(struct inode *dir, const struct qstr *name, struct dentry *dentry,
+			      unsigned int flags)
 {
 	struct inode *inode = d_inode_rcu(dentry);
 	int rc = holon_syscall_guard_lookup(dentry, name, flags);
 	void *found;
-	s64 grant;
+	s64 lease;
 
 	if (rc)
 		return rc;
-	grant = tree_grant(dir, !(flags & LOOKUP_RCU));
-	if (grant < 0)
-		return grant;
+	lease = holonfs_lease(dir, !(flags & LOOKUP_RCU));
+	if (lease < 0)
+		return lease;
 	/* The kernel looks at owners and modes in the inode without asking us. */
-	if (grant && READ_ONCE(dentry->d_time) == grant &&
-	    (!inode || tree_rights(inode, !(flags & LOOKUP_RCU)) > 0))
-		return tree_check_sticky(dir, inode, flags) ?: 1;
+	if (lease && READ_ONCE(dentry->d_time) == lease &&
+	    (!inode || holonfs_perm_lease(inode, !(flags & LOOKUP_RCU)) > 0))
+		return holonfs_check_sticky(dir, inode, flags) ?: 1;
 	if (flags & LOOKUP_RCU)
 		return -ECHILD;
-	if (!inode || tree_drops_target(dentry, flags))
+	if (!inode || holonfs_drops_target(dentry, flags))
 		return 0;
-	if (tree_assume_valid(dir, dentry, flags))
+	if (holonfs_assume_valid(dir, dentry, flags))
 		return 1;
-	rc = kapi_node_lookup(tree_node(dir), name->name, name->len, tree_automounts(flags),
-			      &found);
+	rc = kapi_inode_lookup(holonfs_priv(dir), name->name, name->len, holonfs_automounts(flags),
+			       &found);
 	if (rc)
-		return rc == -ENOENT ? tree_was_renamed(dentry, dir, name) : rc;
-	rc = kapi_node_handle(found) == kapi_node_handle(tree_node(inode));
-	kapi_node_drop(found);
+		return rc == -ENOENT ? holonfs_was_renamed(dentry, dir, name) : rc;
+	rc = kapi_inode_handle(found) == kapi_inode_handle(holonfs_priv(inode));
+	kapi_inode_drop(found);
 	if (!rc)
-		return tree_was_renamed(dentry, dir, name);
-	tree_take_attr(inode);
-	tree_confirm_name(inode);
-	WRITE_ONCE(dentry->d_time, grant);
-	return tree_check_sticky(dir, inode, flags) ?: 1;
+		return holonfs_was_renamed(dentry, dir, name);
+	holonfs_update_attr(inode);
+	holonfs_confirm_name(inode);
+	WRITE_ONCE(dentry->d_time, lease);
+	return holonfs_check_sticky(dir, inode, flags) ?: 1;
 }
 
 /* Without a lease the dentry saves no lookup, and its handle may keep a removed file's blocks. */
-static int tree_delete(const struct dentry *dentry)
+static int holonfs_delete(const struct dentry *dentry)
 {
 	struct inode *inode = d_inode(dentry);
 
-	return d_is_reg(dentry) && !kapi_node_grant(tree_node(inode)) &&
-	       !tree_expects_rename(inode);
+	return d_is_reg(dentry) && !kapi_inode_lease(holonfs_priv(inode)) &&
+	       !holonfs_expects_rename(inode);
 }
 
-static int tree_init_dentry(struct dentry *dentry)
+static int holonfs_init_dentry(struct dentry *dentry)
 {
 	dentry->d_time = 0;
 	return 0;
 }
 
-const struct dentry_operations tree_dentry_ops = {
-	.d_init = tree_init_dentry,
-	.d_revalidate = tree_revalidate,
-	.d_delete = tree_delete,
+const struct dentry_operations holonfs_dentry_ops = {
+	.d_init = holonfs_init_dentry,
+	.d_revalidate = holonfs_revalidate,
+	.d_delete = holonfs_delete,
 };
 
 /*
  * Moves the dentry of an open file to its new name, as d_splice_alias() does for directories and
  * with the same locks. The caller holds the lock of the new parent. Consumes the inode.
  */
-static struct dentry *tree_move_alias(struct inode *inode, struct dentry *dentry)
+static struct dentry *holonfs_move_alias(struct inode *inode, struct dentry *dentry)
 {
 	struct dentry *alias = d_find_any_alias(inode), *parent;
 	struct mutex *renames = &inode->i_sb->s_vfs_rename_mutex;
@@ -152,44 +152,44 @@ static struct dentry *tree_move_alias(struct inode *inode, struct dentry *dentry
 	return ERR_PTR(-ESTALE);
 }
 
-static struct dentry *tree_lookup(struct inode *dir, struct dentry *dentry, unsigned int flags)
+static struct dentry *holonfs_lookup(struct inode *dir, struct dentry *dentry, unsigned int flags)
 {
-	s64 grant = tree_grant(dir, true);
+	s64 lease = holonfs_lease(dir, true);
 	struct dentry *alias;
 	struct inode *inode;
 	void *found;
 	int rc;
 
-	if (grant < 0)
-		return ERR_PTR(grant);
+	if (lease < 0)
+		return ERR_PTR(lease);
 	/* The dentry stays unhashed, so nobody else takes the name for missing. */
-	if (tree_skips_target(dentry, flags))
+	if (holonfs_skips_target(dentry, flags))
 		return NULL;
-	rc = kapi_node_lookup(tree_node(dir), dentry->d_name.name, dentry->d_name.len,
-			      tree_automounts(flags), &found);
+	rc = kapi_inode_lookup(holonfs_priv(dir), dentry->d_name.name, dentry->d_name.len,
+			       holonfs_automounts(flags), &found);
 	if (rc && rc != -ENOENT)
 		return ERR_PTR(rc);
-	inode = rc ? NULL : tree_iget(dir->i_sb, found);
+	inode = rc ? NULL : holonfs_iget(dir->i_sb, found);
 	if (IS_ERR(inode))
 		return ERR_CAST(inode);
-	rc = tree_check_sticky(dir, inode, flags);
+	rc = holonfs_check_sticky(dir, inode, flags);
 	if (rc) {
 		iput(inode);
 		return ERR_PTR(rc);
 	}
 	if (inode)
-		tree_confirm_name(inode);
-	if (inode && READ_ONCE(TREE_I(inode)->mover) == current)
-		alias = tree_move_alias(inode, dentry);
+		holonfs_confirm_name(inode);
+	if (inode && READ_ONCE(HOLONFS_I(inode)->mover) == current)
+		alias = holonfs_move_alias(inode, dentry);
 	else
 		alias = d_splice_alias(inode, dentry);
 	if (!IS_ERR(alias))
-		WRITE_ONCE((alias ?: dentry)->d_time, grant);
+		WRITE_ONCE((alias ?: dentry)->d_time, lease);
 	return alias;
 }
 
-static int tree_create_open(struct inode *dir, struct dentry *dentry, struct file *file,
-			    struct kpi_op op, umode_t mode)
+static int holonfs_create_open(struct inode *dir, struct dentry *dentry, struct file *file,
+			       struct kpi_op op, umode_t mode)
 {
 	struct inode *inode;
 	void *made, *open;
@@ -197,17 +197,18 @@ static int tree_create_open(struct inode *dir, struct dentry *dentry, struct fil
 
 	op.flags = file->f_flags;
 	op.args[0] = mode & S_IALLUGO;
-	rc = kpi_tree_settle(dir->i_sb) ?: kapi_node_create(tree_node(dir), &op, &made, &open);
+	rc = kpi_fs_flush_writes(dir->i_sb) ?:
+	     kapi_inode_create(holonfs_priv(dir), &op, &made, &open);
 	if (rc)
 		return rc;
-	inode = tree_iget(dir->i_sb, made);
+	inode = holonfs_iget(dir->i_sb, made);
 	if (IS_ERR(inode)) {
 		kapi_open_drop(open);
 		return PTR_ERR(inode);
 	}
 	if (op.name) {
-		TREE_I(inode)->is_new = true;
-		tree_confirm_name(inode);
+		HOLONFS_I(inode)->is_new = true;
+		holonfs_confirm_name(inode);
 		d_drop(dentry);
 		d_add(dentry, inode);
 		file->f_mode |= FMODE_CREATED;
@@ -215,14 +216,14 @@ static int tree_create_open(struct inode *dir, struct dentry *dentry, struct fil
 		d_mark_tmpfile(file, inode);
 		d_instantiate(dentry, inode);
 	}
-	return tree_finish_open(file, dentry, open);
+	return holonfs_finish_open(file, dentry, open);
 }
 
 /*
  * The lookup flags of an open, which ->atomic_open() is not given. A trailing slash overrides
  * O_NOFOLLOW, and shows only as O_DIRECTORY. Without the slash, that open fails on any link.
  */
-static unsigned int tree_open_intent(const struct file *file, unsigned int flags)
+static unsigned int holonfs_open_intent(const struct file *file, unsigned int flags)
 {
 	unsigned int intent = LOOKUP_OPEN;
 
@@ -234,55 +235,57 @@ static unsigned int tree_open_intent(const struct file *file, unsigned int flags
 }
 
 /* The home always creates with O_EXCL. An existing file is looked up and opened as usual. */
-static int tree_atomic_open(struct inode *dir, struct dentry *dentry, struct file *file,
-			    unsigned int flags, umode_t mode)
+static int holonfs_atomic_open(struct inode *dir, struct dentry *dentry, struct file *file,
+			       unsigned int flags, umode_t mode)
 {
-	unsigned int intent = tree_open_intent(file, flags);
+	unsigned int intent = holonfs_open_intent(file, flags);
 	struct dentry *alias = NULL;
 	int rc;
 
 	if (!(flags & O_CREAT)) {
-		alias = d_in_lookup(dentry) ? tree_lookup(dir, dentry, intent) : NULL;
+		alias = d_in_lookup(dentry) ? holonfs_lookup(dir, dentry, intent) : NULL;
 		return finish_no_open(file, alias);
 	}
-	for (int i = 0; i < TREE_CREATE_TRIES && !alias && d_is_negative(dentry); i++) {
-		rc = tree_create_open(dir, dentry, file, tree_named(KPI_OP_CREATE, dentry), mode);
+	for (int i = 0; i < HOLONFS_CREATE_TRIES && !alias && d_is_negative(dentry); i++) {
+		rc = holonfs_create_open(dir, dentry, file, holonfs_name_op(KPI_OP_CREATE, dentry),
+					 mode);
 		if (rc != -EEXIST || (flags & O_EXCL))
 			return rc;
 		d_drop(dentry);
-		alias = tree_lookup(dir, dentry, intent);
+		alias = holonfs_lookup(dir, dentry, intent);
 	}
 	return finish_no_open(file, alias);
 }
 
-static int tree_tmpfile(struct mnt_idmap *idmap, struct inode *dir, struct file *file, umode_t mode)
+static int holonfs_tmpfile(struct mnt_idmap *idmap, struct inode *dir, struct file *file,
+			   umode_t mode)
 {
 	struct kpi_op op = { .code = KPI_OP_CREATE };
 
-	return tree_create_open(dir, file->f_path.dentry, file, op, mode);
+	return holonfs_create_open(dir, file->f_path.dentry, file, op, mode);
 }
 
 /* The dentry is left unhashed, so the next user of the name looks it up. */
-static int tree_add_name(struct inode *dir, struct dentry *dentry, const struct kpi_op *op)
+static int holonfs_add_name(struct inode *dir, struct dentry *dentry, const struct kpi_op *op)
 {
 	d_drop(dentry);
-	return tree_change(dir, NULL, op);
+	return holonfs_change(dir, NULL, op);
 }
 
-static int tree_mknod(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
-		      umode_t mode, dev_t dev)
+static int holonfs_mknod(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+			 umode_t mode, dev_t dev)
 {
-	struct kpi_op op = tree_named(KPI_OP_MAKE, dentry);
+	struct kpi_op op = holonfs_name_op(KPI_OP_MAKE, dentry);
 	struct dentry *alias;
 	int rc;
 
 	op.args[0] = mode;
 	op.args[1] = new_encode_dev(dev);
-	rc = tree_add_name(dir, dentry, &op);
+	rc = holonfs_add_name(dir, dentry, &op);
 	if (rc || S_ISDIR(mode))
 		return rc;
 	/* Callers of ->mknod() and ->create() expect a positive dentry. */
-	alias = tree_lookup(dir, dentry, 0);
+	alias = holonfs_lookup(dir, dentry, 0);
 	if (IS_ERR(alias))
 		return PTR_ERR(alias);
 	dput(alias);
@@ -290,47 +293,47 @@ static int tree_mknod(struct mnt_idmap *idmap, struct inode *dir, struct dentry 
 }
 
 #ifdef HAVE_CREATE_EXCL
-static int tree_create(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
-		       umode_t mode, bool excl)
+static int holonfs_create(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+			  umode_t mode, bool excl)
 #else
-static int tree_create(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
-		       umode_t mode)
+static int holonfs_create(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+			  umode_t mode)
 #endif
 {
-	return tree_mknod(idmap, dir, dentry, mode | S_IFREG, 0);
+	return holonfs_mknod(idmap, dir, dentry, mode | S_IFREG, 0);
 }
 
-static struct dentry *tree_mkdir(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
-				 umode_t mode)
+static struct dentry *holonfs_mkdir(struct mnt_idmap *idmap, struct inode *dir,
+				    struct dentry *dentry, umode_t mode)
 {
-	return ERR_PTR(tree_mknod(idmap, dir, dentry, mode | S_IFDIR, 0));
+	return ERR_PTR(holonfs_mknod(idmap, dir, dentry, mode | S_IFDIR, 0));
 }
 
-static int tree_symlink(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
-			const char *target)
+static int holonfs_symlink(struct mnt_idmap *idmap, struct inode *dir, struct dentry *dentry,
+			   const char *target)
 {
-	struct kpi_op op = tree_named(KPI_OP_SYMLINK, dentry);
+	struct kpi_op op = holonfs_name_op(KPI_OP_SYMLINK, dentry);
 
 	op.data = target;
 	op.data_len = strlen(target);
-	return tree_add_name(dir, dentry, &op);
+	return holonfs_add_name(dir, dentry, &op);
 }
 
-static int tree_link(struct dentry *old, struct inode *dir, struct dentry *dentry)
+static int holonfs_link(struct dentry *old, struct inode *dir, struct dentry *dentry)
 {
-	struct kpi_op op = tree_named(KPI_OP_LINK, dentry);
+	struct kpi_op op = holonfs_name_op(KPI_OP_LINK, dentry);
 
-	op.other = kapi_node_handle(tree_node(d_inode(old)));
+	op.other = kapi_inode_handle(holonfs_priv(d_inode(old)));
 	/* The cached link count will be too low, so the name can no longer be relied on. */
-	WRITE_ONCE(TREE_I(d_inode(old))->named_at, U64_MAX);
-	return tree_add_name(dir, dentry, &op);
+	WRITE_ONCE(HOLONFS_I(d_inode(old))->named_at, U64_MAX);
+	return holonfs_add_name(dir, dentry, &op);
 }
 
 /*
  * If a file is losing its last link and has only the `own` references of this system call, the same
  * request releases its handle. Its blocks are then free when the call returns.
  */
-static void tree_give_up(struct dentry *dentry, unsigned int own, struct kpi_op *op)
+static void holonfs_forget_if_unused(struct dentry *dentry, unsigned int own, struct kpi_op *op)
 {
 	struct inode *inode = d_inode(dentry);
 	bool is_alone;
@@ -346,60 +349,60 @@ static void tree_give_up(struct dentry *dentry, unsigned int own, struct kpi_op 
 	spin_unlock(&dentry->d_lock);
 	spin_unlock(&inode->i_lock);
 	if (is_alone) {
-		op->args[0] = kapi_node_handle(tree_node(inode));
-		op->args[1] = kapi_node_give_up(tree_node(inode));
+		op->args[0] = kapi_inode_handle(holonfs_priv(inode));
+		op->args[1] = kapi_inode_take_lookups(holonfs_priv(inode));
 	}
 }
 
-static int tree_remove(struct inode *dir, struct dentry *dentry)
+static int holonfs_remove(struct inode *dir, struct dentry *dentry)
 {
-	struct kpi_op op = tree_named(KPI_OP_REMOVE, dentry);
+	struct kpi_op op = holonfs_name_op(KPI_OP_REMOVE, dentry);
 
 	op.flags = d_is_dir(dentry);
-	tree_give_up(dentry, 1, &op);
-	return tree_change(dir, NULL, &op);
+	holonfs_forget_if_unused(dentry, 1, &op);
+	return holonfs_change(dir, NULL, &op);
 }
 
-static int tree_rename(struct mnt_idmap *idmap, struct inode *dir, struct dentry *old,
-		       struct inode *new_dir, struct dentry *new, unsigned int flags)
+static int holonfs_rename(struct mnt_idmap *idmap, struct inode *dir, struct dentry *old,
+			  struct inode *new_dir, struct dentry *new, unsigned int flags)
 {
-	struct kpi_op op = tree_named(KPI_OP_RENAME, old);
+	struct kpi_op op = holonfs_name_op(KPI_OP_RENAME, old);
 
 	op.flags = flags;
-	op.other = kapi_node_handle(tree_node(new_dir));
+	op.other = kapi_inode_handle(holonfs_priv(new_dir));
 	op.data = new->d_name.name;
 	op.data_len = new->d_name.len;
-	op.args[2] = tree_assumed(old);
+	op.args[2] = holonfs_assumed(old);
 	op.args[3] = d_is_negative(new) && d_unhashed(new);
 	if (!flags)
-		tree_give_up(new, 2, &op);
-	return tree_change(dir, NULL, &op);
+		holonfs_forget_if_unused(new, 2, &op);
+	return holonfs_change(dir, NULL, &op);
 }
 
-const struct inode_operations tree_dir_iops = {
-	.permission = tree_permission,
-	.getattr = tree_getattr,
-	.setattr = tree_setattr,
-	.listxattr = tree_listxattr,
-	.get_inode_acl = tree_no_acl,
-	.get_acl = tree_get_acl,
-	.set_acl = tree_set_acl,
-	.lookup = tree_lookup,
-	.atomic_open = tree_atomic_open,
-	.tmpfile = tree_tmpfile,
-	.create = tree_create,
-	.mknod = tree_mknod,
-	.mkdir = tree_mkdir,
-	.symlink = tree_symlink,
-	.link = tree_link,
-	.unlink = tree_remove,
-	.rmdir = tree_remove,
-	.rename = tree_rename,
+const struct inode_operations holonfs_dir_iops = {
+	.permission = holonfs_permission,
+	.getattr = holonfs_getattr,
+	.setattr = holonfs_setattr,
+	.listxattr = holonfs_listxattr,
+	.get_inode_acl = holonfs_no_acl,
+	.get_acl = holonfs_get_acl,
+	.set_acl = holonfs_set_acl,
+	.lookup = holonfs_lookup,
+	.atomic_open = holonfs_atomic_open,
+	.tmpfile = holonfs_tmpfile,
+	.create = holonfs_create,
+	.mknod = holonfs_mknod,
+	.mkdir = holonfs_mkdir,
+	.symlink = holonfs_symlink,
+	.link = holonfs_link,
+	.unlink = holonfs_remove,
+	.rmdir = holonfs_remove,
+	.rename = holonfs_rename,
 };
 
-bool kpi_tree_is_used(struct super_block *sb, u64 handle)
+bool kpi_fs_is_used(struct super_block *sb, u64 handle)
 {
-	struct inode *inode = tree_ifind(sb, handle);
+	struct inode *inode = holonfs_ifind(sb, handle);
 	struct dentry *dentry;
 	bool is_used = false;
 
@@ -417,9 +420,9 @@ bool kpi_tree_is_used(struct super_block *sb, u64 handle)
 	return is_used;
 }
 
-void kpi_tree_removed(struct super_block *sb, u64 handle)
+void kpi_fs_unhash(struct super_block *sb, u64 handle)
 {
-	struct inode *inode = tree_ifind(sb, handle);
+	struct inode *inode = holonfs_ifind(sb, handle);
 	struct dentry *dentry = inode ? d_find_alias(inode) : NULL;
 
 	if (dentry && !IS_ROOT(dentry))
@@ -429,11 +432,11 @@ void kpi_tree_removed(struct super_block *sb, u64 handle)
 }
 
 /* A directory that is found under another name moves there, with everything below it. */
-static void tree_walk(struct super_block *sb, const u8 *path, size_t len)
+static void holonfs_walk(struct super_block *sb, const u8 *path, size_t len)
 {
 	struct dentry *at = dget(sb->s_root), *next;
 	const u8 *end = path + len, *stop;
-	unsigned long late = jiffies + TREE_MOVE_MAX;
+	unsigned long late = jiffies + HOLONFS_MOVE_MAX;
 	struct qstr name;
 
 	for (; path < end && d_can_lookup(at); path = stop + 1) {
@@ -453,17 +456,17 @@ static void tree_walk(struct super_block *sb, const u8 *path, size_t len)
 	dput(at);
 }
 
-void kpi_tree_walk(struct super_block *sb, u64 handle, const u8 *path, size_t len,
-		   bool is_only_name)
+void kpi_fs_move_dentry(struct super_block *sb, u64 handle, const u8 *path, size_t len,
+			bool is_only_name)
 {
-	struct inode *inode = tree_ifind(sb, handle);
+	struct inode *inode = holonfs_ifind(sb, handle);
 
 	if (!inode)
 		return;
 	/* If several links were looked up, the path may be that of another than the open one. */
 	if (!S_ISDIR(inode->i_mode) && (inode->i_nlink == 1 || is_only_name))
-		WRITE_ONCE(TREE_I(inode)->mover, current);
-	tree_walk(sb, path, len);
-	WRITE_ONCE(TREE_I(inode)->mover, NULL);
+		WRITE_ONCE(HOLONFS_I(inode)->mover, current);
+	holonfs_walk(sb, path, len);
+	WRITE_ONCE(HOLONFS_I(inode)->mover, NULL);
 	iput(inode);
 }

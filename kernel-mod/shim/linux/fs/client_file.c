@@ -11,68 +11,69 @@
 #include "../fd/remote.h"
 #include "internal.h"
 
-static int tree_opened(struct inode *inode, struct file *file)
+static int holonfs_opened(struct inode *inode, struct file *file)
 {
 	file->f_mode |= FMODE_CAN_ODIRECT;
 	return 0;
 }
 
 /* Consumes `open`, even on failure. */
-int tree_finish_open(struct file *file, struct dentry *dentry, void *open)
+int holonfs_finish_open(struct file *file, struct dentry *dentry, void *open)
 {
 	int rc;
 
 	file->private_data = open;
-	rc = finish_open(file, dentry, tree_opened);
+	rc = finish_open(file, dentry, holonfs_opened);
 	if (!(file->f_mode & FMODE_OPENED))
 		kapi_open_drop(open);
 	return rc;
 }
 
 /* An open file of the home that a task is about to give to the file that it is opening. */
-struct tree_adoption {
+struct holonfs_adoption {
 	struct list_head link;
 	struct task_struct *task;
 	void *open;
 };
 
-static LIST_HEAD(tree_adoptions);
-static DEFINE_SPINLOCK(tree_adoptions_lock);
+static LIST_HEAD(holonfs_adoptions);
+static DEFINE_SPINLOCK(holonfs_adoptions_lock);
 
-static void *tree_take_adopted(void)
+static void *holonfs_take_adopted(void)
 {
-	struct tree_adoption *it;
+	struct holonfs_adoption *it;
 
-	if (list_empty(&tree_adoptions))
+	if (list_empty(&holonfs_adoptions))
 		return NULL;
-	guard(spinlock)(&tree_adoptions_lock);
-	list_for_each_entry(it, &tree_adoptions, link)
+	guard(spinlock)(&holonfs_adoptions_lock);
+	list_for_each_entry(it, &holonfs_adoptions, link)
 		if (it->task == current)
 			return xchg(&it->open, NULL);
 	return NULL;
 }
 
-static int tree_open(struct inode *inode, struct file *file)
+static int holonfs_open(struct inode *inode, struct file *file)
 {
 	struct kpi_op op = { .code = KPI_OP_OPEN, .flags = file->f_flags };
 	int rc;
 
-	tree_opened(inode, file);
-	file->private_data = tree_take_adopted();
+	holonfs_opened(inode, file);
+	file->private_data = holonfs_take_adopted();
 	if (file->private_data)
 		return 0;
 	/* holonfs keeps shared memory coherent only for the open file that has created it. */
-	if (TREE_I(inode)->flags & KPI_ATTR_MEMORY)
+	if (HOLONFS_I(inode)->flags & KPI_ATTR_MEMORY)
 		return kapi_syscall_open_at_home(current_pt_regs()->orig_ax);
 	if (file->f_flags & __FMODE_EXEC)
 		op.args[0] = KPI_OPEN_EXEC;
-	else if (!(file->f_flags & O_ACCMODE) && tree_grant(inode, true) > 0 &&
-		 (TREE_I(inode)->flags & (KPI_ATTR_READABLE | KPI_ATTR_ACL)) == KPI_ATTR_READABLE &&
+	else if (!(file->f_flags & O_ACCMODE) && holonfs_lease(inode, true) > 0 &&
+		 (HOLONFS_I(inode)->flags & (KPI_ATTR_READABLE | KPI_ATTR_ACL)) ==
+		  KPI_ATTR_READABLE &&
 		 !generic_permission(&nop_mnt_idmap, inode, MAY_READ))
 		op.args[0] = KPI_OPEN_LATE;
-	rc = kapi_node_open(tree_node(inode), &op, &file->private_data);
+	rc = kapi_inode_open(holonfs_priv(inode), &op, &file->private_data);
 	if (op.args[0] != KPI_OPEN_LATE)
-		tree_take_attr(inode);
+		holonfs_update_attr(inode);
 	return rc;
 }
 
@@ -80,8 +81,8 @@ static int tree_open(struct inode *inode, struct file *file)
  * The path for an adopted file: its name if that still leads to it, and otherwise an unhashed
  * dentry, which shows the name as deleted. Takes the inode over.
  */
-static int tree_adopted_path(const struct path *root, const char *name, struct inode *inode,
-			     struct path *path)
+static int holonfs_adopted_path(const struct path *root, const char *name, struct inode *inode,
+				struct path *path)
 {
 	if (!kern_path(name, LOOKUP_NO_SYMLINKS, path)) {
 		if (d_inode(path->dentry) == inode) {
@@ -105,13 +106,13 @@ static int tree_adopted_path(const struct path *root, const char *name, struct i
 }
 
 /* Opens a file that is backed by an existing open file of the home. */
-int kpi_tree_adopt(struct kpi_file *root_file, u64 id, u32 flags, struct kpi_file **out)
+int kpi_fs_adopt(struct kpi_file *root_file, u64 id, u32 flags, struct kpi_file **out)
 {
 	const struct path *root = &((struct file *)root_file)->f_path;
 	char *name __free(kfree) = kzalloc(PATH_MAX + 1, GFP_KERNEL);
 	struct kpi_op op = { .code = KPI_OP_ADOPT, .flags = flags, .args = { id },
 			     .out = name, .out_len = PATH_MAX };
-	struct tree_adoption adoption = { .task = current };
+	struct holonfs_adoption adoption = { .task = current };
 	struct inode *inode;
 	struct path path;
 	void *node;
@@ -119,16 +120,16 @@ int kpi_tree_adopt(struct kpi_file *root_file, u64 id, u32 flags, struct kpi_fil
 
 	if (!name || !tree_is(root->dentry->d_sb))
 		return name ? -ESTALE : -ENOMEM;
-	rc = kapi_node_create(tree_node(d_inode(root->dentry)), &op, &node, &adoption.open);
+	rc = kapi_inode_create(holonfs_priv(d_inode(root->dentry)), &op, &node, &adoption.open);
 	if (rc)
 		return rc;
-	inode = tree_iget(root->dentry->d_sb, node);
-	rc = PTR_ERR_OR_ZERO(inode) ?: tree_adopted_path(root, name, inode, &path);
+	inode = holonfs_iget(root->dentry->d_sb, node);
+	rc = PTR_ERR_OR_ZERO(inode) ?: holonfs_adopted_path(root, name, inode, &path);
 	if (!rc) {
-		scoped_guard(spinlock, &tree_adoptions_lock)
-			list_add(&adoption.link, &tree_adoptions);
+		scoped_guard(spinlock, &holonfs_adoptions_lock)
+			list_add(&adoption.link, &holonfs_adoptions);
 		*out = (struct kpi_file *)dentry_open(&path, flags, current_cred());
-		scoped_guard(spinlock, &tree_adoptions_lock)
+		scoped_guard(spinlock, &holonfs_adoptions_lock)
 			list_del(&adoption.link);
 		rc = PTR_ERR_OR_ZERO(*out);
 		path_put(&path);
@@ -142,25 +143,26 @@ void *kpi_tree_open_of(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
-	return file->f_op == &tree_file_fops || file->f_op == &tree_dir_fops ? file->private_data :
-									       NULL;
+	if (file->f_op != &holonfs_file_fops && file->f_op != &holonfs_dir_fops)
+		return NULL;
+	return file->private_data;
 }
 
-static int tree_flush(struct file *file, fl_owner_t owner)
+static int holonfs_flush(struct file *file, fl_owner_t owner)
 {
 	struct kpi_op op = { .code = KPI_OP_FLUSH, .args = { (unsigned long)owner } };
 
 	if (!(file->f_mode & FMODE_WRITE))
 		return kapi_open_call(file->private_data, &op);
 	/* A killed process still has to release its locks. */
-	kpi_tree_settle(file_inode(file)->i_sb);
+	kpi_fs_flush_writes(file_inode(file)->i_sb);
 	return kapi_open_call(file->private_data, &op) ?: file_check_and_advance_wb_err(file);
 }
 
-static int tree_release(struct inode *inode, struct file *file)
+static int holonfs_release(struct inode *inode, struct file *file)
 {
 	if (file->f_mode & FMODE_WRITE)
-		tree_close_after_writeback(inode, file->private_data);
+		holonfs_close_after_writeback(inode, file->private_data);
 	else
 		kapi_open_drop(file->private_data);
 	return 0;
@@ -169,32 +171,32 @@ static int tree_release(struct inode *inode, struct file *file)
 /* Waits until the home has carried out the closes that were sent one-way. Fails if killed. */
 int tree_await_closes(struct super_block *sb)
 {
-	return kapi_node_await_closes(tree_node(d_inode(sb->s_root)));
+	return kapi_inode_await_closes(holonfs_priv(d_inode(sb->s_root)));
 }
 
-static ssize_t tree_read_iter(struct kiocb *iocb, struct iov_iter *to)
+static ssize_t holonfs_read_iter(struct kiocb *iocb, struct iov_iter *to)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
-	s64 rc, grant = tree_grant(inode, true);
+	s64 rc, lease = holonfs_lease(inode, true);
 
-	if (grant < 0)
-		return grant;
-	if (grant && !tree_drop_old_pages(inode)) {
+	if (lease < 0)
+		return lease;
+	if (lease && !holonfs_drop_old_pages(inode)) {
 		rc = filemap_read(iocb, to, 0);
 		/* After a recall, the size and the pages may be of different versions. */
-		if (kapi_node_grant(tree_node(inode)) == grant)
+		if (kapi_inode_lease(holonfs_priv(inode)) == lease)
 			return rc;
 		iov_iter_revert(to, max(rc, 0));
 		iocb->ki_pos -= max(rc, 0);
 	}
-	rc = tree_write_back(inode) ?:
+	rc = holonfs_write_back(inode) ?:
 	     kapi_open_read(iocb->ki_filp->private_data, iocb->ki_pos, (struct kpi_iter *)to, 0);
 	iocb->ki_pos += max(rc, 0);
-	tree_take_attr(inode);
+	holonfs_update_attr(inode);
 	return rc;
 }
 
-static ssize_t tree_write(struct kiocb *iocb, struct iov_iter *from)
+static ssize_t holonfs_write(struct kiocb *iocb, struct iov_iter *from)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
 	u32 flags = iocb->ki_flags & IOCB_DSYNC ? KPI_TRANSFER_SYNC : 0;
@@ -203,54 +205,54 @@ static ssize_t tree_write(struct kiocb *iocb, struct iov_iter *from)
 	if (iocb->ki_flags & IOCB_APPEND) {
 		flags |= KPI_TRANSFER_APPEND;
 		if (rlimit(RLIMIT_FSIZE) != RLIM_INFINITY)
-			rc = tree_refresh(inode);
+			rc = holonfs_refresh(inode);
 	}
 	len = rc ?: generic_write_checks(iocb, from);
 	if (len <= 0)
 		return len;
-	rc = tree_settle_for_change(inode) ?:
+	rc = holonfs_flush_for_change(inode) ?:
 	     kapi_open_write(iocb->ki_filp->private_data, &iocb->ki_pos, (struct kpi_iter *)from,
 			     flags);
 	iov_iter_revert(from, len - iov_iter_count(from) - max(rc, 0));
-	tree_take_attr(inode);
+	holonfs_update_attr(inode);
 	return rc;
 }
 
 /* The lock blocks stores to pages that this write makes stale. Their writeback would undo it. */
-static ssize_t tree_write_iter(struct kiocb *iocb, struct iov_iter *from)
+static ssize_t holonfs_write_iter(struct kiocb *iocb, struct iov_iter *from)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
 	ssize_t rc = inode_lock_killable(inode);
 
 	if (rc)
 		return rc;
-	rc = tree_write(iocb, from);
+	rc = holonfs_write(iocb, from);
 	inode_unlock(inode);
 	return rc;
 }
 
-static loff_t tree_llseek(struct file *file, loff_t offset, int whence)
+static loff_t holonfs_llseek(struct file *file, loff_t offset, int whence)
 {
 	struct kpi_op op = { .code = KPI_OP_SEEK, .flags = whence, .args = { offset } };
 	struct inode *inode = file_inode(file);
 
 	if (whence == SEEK_END && S_ISREG(inode->i_mode))
-		return tree_refresh(inode) ?: generic_file_llseek(file, offset, whence);
+		return holonfs_refresh(inode) ?: generic_file_llseek(file, offset, whence);
 	if (whence == SEEK_SET || whence == SEEK_CUR)
 		return generic_file_llseek(file, offset, whence);
-	offset = tree_change(inode, file, &op);
+	offset = holonfs_change(inode, file, &op);
 	return offset < 0 ? offset : vfs_setpos(file, offset, MAX_LFS_FILESIZE);
 }
 
-static int tree_fsync(struct file *file, loff_t start, loff_t end, int data_only)
+static int holonfs_fsync(struct file *file, loff_t start, loff_t end, int data_only)
 {
 	struct kpi_op op = { .code = KPI_OP_SYNC, .flags = !!data_only };
 
-	return tree_write_back(file_inode(file)) ?: file_check_and_advance_wb_err(file) ?:
-	       tree_call(file_inode(file), file, &op);
+	return holonfs_write_back(file_inode(file)) ?: file_check_and_advance_wb_err(file) ?:
+	       holonfs_call(file_inode(file), file, &op);
 }
 
-static long tree_fallocate(struct file *file, int mode, loff_t offset, loff_t len)
+static long holonfs_fallocate(struct file *file, int mode, loff_t offset, loff_t len)
 {
 	struct kpi_op op = { .code = KPI_OP_ALLOCATE, .flags = mode, .args = { offset, len } };
 	struct inode *inode = file_inode(file);
@@ -259,13 +261,13 @@ static long tree_fallocate(struct file *file, int mode, loff_t offset, loff_t le
 	if (rc)
 		return rc;
 	if (!(mode & FALLOC_FL_KEEP_SIZE) && offset + len > rlimit(RLIMIT_FSIZE))
-		rc = tree_refresh(inode) ?: inode_newsize_ok(inode, offset + len);
-	rc = rc ?: tree_change(inode, file, &op);
+		rc = holonfs_refresh(inode) ?: inode_newsize_ok(inode, offset + len);
+	rc = rc ?: holonfs_change(inode, file, &op);
 	inode_unlock(inode);
 	return rc;
 }
 
-static int tree_lock(struct file *file, int cmd, struct file_lock *fl)
+static int holonfs_lock(struct file *file, int cmd, struct file_lock *fl)
 {
 	struct kpi_lock_found found = {};
 	struct kpi_op op = { .code = KPI_OP_LOCK, .flags = fl->c.flc_type,
@@ -277,12 +279,12 @@ static int tree_lock(struct file *file, int cmd, struct file_lock *fl)
 	op.flags |= fl->c.flc_flags & FL_OFDLCK ? KPI_LOCK_OF_OPEN : 0;
 	if (!IS_GETLK(cmd)) {
 		op.flags |= (fl->c.flc_flags & FL_SLEEP) && !lock_is_unlock(fl) ? KPI_LOCK_WAIT : 0;
-		return tree_change(file_inode(file), file, &op);
+		return holonfs_change(file_inode(file), file, &op);
 	}
 	op.flags |= KPI_LOCK_TEST;
 	op.out = (u8 *)&found;
 	op.out_len = sizeof(found);
-	rc = tree_call(file_inode(file), file, &op);
+	rc = holonfs_call(file_inode(file), file, &op);
 	fl->c.flc_type = found.type;
 	fl->fl_start = found.first;
 	fl->fl_end = found.last;
@@ -292,7 +294,7 @@ static int tree_lock(struct file *file, int cmd, struct file_lock *fl)
 	return min(rc, 0);
 }
 
-u32 tree_locks(struct file *file, struct task_struct *task)
+u32 holonfs_locks(struct file *file, struct task_struct *task)
 {
 	struct kpi_op op = { .code = KPI_OP_HAS_LOCK,
 			     .args = { kpi_lock_owner(task), 0, 0, holon_lock_process(task) } };
@@ -301,15 +303,15 @@ u32 tree_locks(struct file *file, struct task_struct *task)
 	return rc < 0 ? U32_MAX : rc;
 }
 
-bool kpi_tree_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind)
+bool kpi_fs_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind)
 {
 	to->pos = pos;
 	return dir_emit(to, name, len, ino, kind);
 }
 
-static int tree_iterate(struct file *file, struct dir_context *to)
+static int holonfs_iterate(struct file *file, struct dir_context *to)
 {
-	s64 rc = tree_grant(file_inode(file), true);
+	s64 rc = holonfs_lease(file_inode(file), true);
 
 	if (rc >= 0)
 		rc = kapi_open_list(file->private_data, to->pos, to);
@@ -318,40 +320,41 @@ static int tree_iterate(struct file *file, struct dir_context *to)
 	return min(rc, 0);
 }
 
-#define TREE_OPEN_OPS                                                                          \
-	.owner = THIS_MODULE, .open = tree_open, .flush = tree_flush, .release = tree_release, \
-	.llseek = tree_llseek, .fsync = tree_fsync, .lock = tree_lock, .flock = tree_lock
+#define HOLONFS_OPEN_OPS \
+	.owner = THIS_MODULE, .open = holonfs_open, .flush = holonfs_flush, \
+	.release = holonfs_release, .llseek = holonfs_llseek, .fsync = holonfs_fsync, \
+	.lock = holonfs_lock, .flock = holonfs_lock
 
-const struct file_operations tree_file_fops = {
-	TREE_OPEN_OPS,
-	.read_iter = tree_read_iter,
-	.write_iter = tree_write_iter,
+const struct file_operations holonfs_file_fops = {
+	HOLONFS_OPEN_OPS,
+	.read_iter = holonfs_read_iter,
+	.write_iter = holonfs_write_iter,
 	.splice_read = copy_splice_read,
 	.splice_write = iter_file_splice_write,
-	.mmap = tree_mmap,
-	.fallocate = tree_fallocate,
+	.mmap = holonfs_mmap,
+	.fallocate = holonfs_fallocate,
 };
 
-const struct file_operations tree_dir_fops = {
-	TREE_OPEN_OPS,
+const struct file_operations holonfs_dir_fops = {
+	HOLONFS_OPEN_OPS,
 	.read = generic_read_dir,
-	.iterate_shared = tree_iterate,
+	.iterate_shared = holonfs_iterate,
 };
 
 /* null, zero, full, random, urandom; and a terminal that was made on this node. */
-static bool tree_is_own_device(struct inode *inode)
+static bool holonfs_is_local_device(struct inode *inode)
 {
 	const u32 minors = BIT(3) | BIT(5) | BIT(7) | BIT(8) | BIT(9);
 
 	if (!S_ISCHR(inode->i_mode))
 		return false;
-	if (inode->i_rdev == TREE_OWN_TTY)
+	if (inode->i_rdev == HOLONFS_DEV_TTY)
 		return READ_ONCE(current->signal->tty);
 	return imajor(inode) == MEM_MAJOR && iminor(inode) < 32 && (minors & BIT(iminor(inode)));
 }
 
 /* The PID of the root of the caller's moved tree, or 0 if the caller has left its session. */
-static pid_t tree_session_member(void)
+static pid_t holonfs_session_root(void)
 {
 	struct task_struct *task = current, *parent;
 
@@ -370,10 +373,10 @@ static pid_t tree_session_member(void)
  * machine. So chrdev_open() gets a temporary inode, and its reference is dropped here. The file
  * needs none: these drivers are built in.
  */
-static int tree_open_own_device(struct inode *inode, struct file *file)
+static int holonfs_open_local_device(struct inode *inode, struct file *file)
 {
 	struct inode *device;
-	int rc = tree_permission(&nop_mnt_idmap, inode, ACC_MODE(file->f_flags));
+	int rc = holonfs_permission(&nop_mnt_idmap, inode, ACC_MODE(file->f_flags));
 
 	if (rc)
 		return rc;
@@ -391,19 +394,19 @@ static int tree_open_own_device(struct inode *inode, struct file *file)
 }
 
 /* Named pipes and devices are opened at home, and are remote files from then on. */
-static int tree_open_stream(struct inode *inode, struct file *file)
+static int holonfs_open_stream(struct inode *inode, struct file *file)
 {
 	struct kpi_op op = { .code = KPI_OP_OPEN, .flags = file->f_flags,
-			     .args = { KPI_OPEN_STREAM, tree_session_member() } };
+			     .args = { KPI_OPEN_STREAM, holonfs_session_root() } };
 	struct kpi_file *remote;
 	int rc;
 
-	if (tree_is_own_device(inode))
-		return tree_open_own_device(inode, file);
+	if (holonfs_is_local_device(inode))
+		return holonfs_open_local_device(inode, file);
 	/* A terminal cannot move, so one that was created here would prevent a drain. */
-	if (S_ISCHR(inode->i_mode) && inode->i_rdev == TREE_PTMX)
+	if (S_ISCHR(inode->i_mode) && inode->i_rdev == HOLONFS_PTMX)
 		return kapi_syscall_open_at_home(current_pt_regs()->orig_ax);
-	rc = kapi_node_stream(tree_node(inode), &op, &remote);
+	rc = kapi_inode_stream(holonfs_priv(inode), &op, &remote);
 	if (rc)
 		return rc;
 	/* The home names the file, and could name a socket. */
@@ -412,11 +415,11 @@ static int tree_open_stream(struct inode *inode, struct file *file)
 		return -EPROTO;
 	}
 	file->private_data = remote;
-	file->f_op = &holon_rfile_stream_ops; /* has the same f_op->owner */
+	file->f_op = &holon_proxy_stream_ops; /* has the same f_op->owner */
 	return stream_open(inode, file);
 }
 
-const struct file_operations tree_stream_fops = {
+const struct file_operations holonfs_stream_fops = {
 	.owner = THIS_MODULE,
-	.open = tree_open_stream,
+	.open = holonfs_open_stream,
 };

@@ -14,8 +14,8 @@
  * How long an invalidation lets reads in flight finish, so that a busy writer starves no reader.
  * On a slow link that is not enough, so the time doubles whenever a read has to be repeated.
  */
-#define TREE_READ_GRACE (HZ / 10)
-#define TREE_GRACE_DOUBLINGS_MAX 4u
+#define HOLONFS_READ_GRACE (HZ / 10)
+#define HOLONFS_GRACE_DOUBLINGS_MAX 4u
 
 /*
  * Fills and unlocks consecutive pages. A page beyond the end of the file does not become uptodate.
@@ -24,48 +24,48 @@
  * meanwhile, the data may predate the change. A single page is then read again, and
  * readahead fails.
  */
-static int tree_fill(struct file *file, struct bio_vec *pages, unsigned int count)
+static int holonfs_fill(struct file *file, struct bio_vec *pages, unsigned int count)
 {
 	struct folio *first = page_folio(pages->bv_page);
-	struct tree_inode *ti = TREE_I(first->mapping->host);
+	struct holonfs_inode *hi = HOLONFS_I(first->mapping->host);
 	struct iov_iter to;
 	u64 invalidations;
 	s64 got = -EIO;
 	bool is_old;
 
-	atomic_inc(&ti->reads);
-	spin_lock(&ti->inode.i_lock);
+	atomic_inc(&hi->reads);
+	spin_lock(&hi->inode.i_lock);
 	do {
-		invalidations = ti->invalidations;
-		spin_unlock(&ti->inode.i_lock);
+		invalidations = hi->invalidations;
+		spin_unlock(&hi->inode.i_lock);
 		iov_iter_bvec(&to, ITER_DEST, pages, count, count * PAGE_SIZE);
 		if (file)
 			got = kapi_open_read(file->private_data, folio_pos(first),
 					     (struct kpi_iter *)&to, KPI_TRANSFER_PAGES);
 		iov_iter_zero(iov_iter_count(&to), &to);
-		spin_lock(&ti->inode.i_lock);
-		is_old = got >= 0 && invalidations != ti->invalidations;
-		ti->rereads = is_old ? min(ti->rereads + 1, TREE_GRACE_DOUBLINGS_MAX) : 0;
+		spin_lock(&hi->inode.i_lock);
+		is_old = got >= 0 && invalidations != hi->invalidations;
+		hi->rereads = is_old ? min(hi->rereads + 1, HOLONFS_GRACE_DOUBLINGS_MAX) : 0;
 	} while (is_old && count == 1);
 	if (is_old)
 		got = -EAGAIN;
 	for (unsigned int i = 0; i < count; i++)
 		folio_end_read(page_folio(pages[i].bv_page), got > (s64)(i * PAGE_SIZE));
-	if (atomic_dec_and_test(&ti->reads))
-		wake_up_var(&ti->reads);
-	spin_unlock(&ti->inode.i_lock);
+	if (atomic_dec_and_test(&hi->reads))
+		wake_up_var(&hi->reads);
+	spin_unlock(&hi->inode.i_lock);
 	return min(got, 0);
 }
 
-static int tree_read_folio(struct file *file, struct folio *folio)
+static int holonfs_read_folio(struct file *file, struct folio *folio)
 {
 	struct bio_vec page;
 
 	bvec_set_folio(&page, folio, PAGE_SIZE, 0);
-	return tree_fill(file, &page, 1);
+	return holonfs_fill(file, &page, 1);
 }
 
-static void tree_readahead(struct readahead_control *ahead)
+static void holonfs_readahead(struct readahead_control *ahead)
 {
 	unsigned int count = readahead_count(ahead);
 	struct bio_vec *pages __free(kfree) =
@@ -75,15 +75,15 @@ static void tree_readahead(struct readahead_control *ahead)
 		return;
 	for (unsigned int i = 0; i < count; i++)
 		bvec_set_folio(&pages[i], readahead_folio(ahead), PAGE_SIZE, 0);
-	tree_fill(ahead->file, pages, count);
+	holonfs_fill(ahead->file, pages, count);
 }
 
 /*
  * Migration puts the new folio into the cache before it copies the flags. An invalidation would
  * take it for one that is being read, and skip it.
  */
-static int tree_migrate_folio(struct address_space *mapping, struct folio *to, struct folio *from,
-			      enum migrate_mode mode)
+static int holonfs_migrate_folio(struct address_space *mapping, struct folio *to,
+				 struct folio *from, enum migrate_mode mode)
 {
 	int rc;
 
@@ -95,24 +95,25 @@ static int tree_migrate_folio(struct address_space *mapping, struct folio *to, s
 	return rc;
 }
 
-const struct address_space_operations tree_aops = {
-	.read_folio = tree_read_folio,
-	.readahead = tree_readahead,
-	.writepages = tree_writepages,
+const struct address_space_operations holonfs_aops = {
+	.read_folio = holonfs_read_folio,
+	.readahead = holonfs_readahead,
+	.writepages = holonfs_writepages,
 	.dirty_folio = filemap_dirty_folio,
-	.migrate_folio = tree_migrate_folio,
+	.migrate_folio = holonfs_migrate_folio,
 };
 
-static bool tree_has_old_pages(struct inode *inode)
+static bool holonfs_has_old_pages(struct inode *inode)
 {
-	return smp_load_acquire(&TREE_I(inode)->recalls) < kapi_node_recalls(tree_node(inode));
+	return smp_load_acquire(&HOLONFS_I(inode)->recalls) <
+	       kapi_inode_recalls(holonfs_priv(inode));
 }
 
 /*
  * Removes the clean, uptodate pages, and returns whether no uptodate page is left. Unlike
  * invalidate_inode_pages2() it never waits for the home: no uptodate folio is locked that long.
  */
-static bool tree_drop_clean_pages(struct address_space *mapping)
+static bool holonfs_drop_clean_pages(struct address_space *mapping)
 {
 	struct folio_batch found;
 	bool is_complete = true;
@@ -145,53 +146,53 @@ static bool tree_drop_clean_pages(struct address_space *mapping)
  * Writes back and drops all pages from before the last recall. Every path into the page cache calls
  * this first, so no page becomes dirty or is newly read while it runs. Fails only with -EINTR.
  */
-int tree_drop_old_pages(struct inode *inode)
+int holonfs_drop_old_pages(struct inode *inode)
 {
-	struct tree_inode *ti = TREE_I(inode);
-	u64 recalls = kapi_node_recalls(ti->node);
+	struct holonfs_inode *hi = HOLONFS_I(inode);
+	u64 recalls = kapi_inode_recalls(hi->node);
 	int rc;
 
-	if (smp_load_acquire(&ti->recalls) >= recalls)
+	if (smp_load_acquire(&hi->recalls) >= recalls)
 		return 0;
-	wait_var_event_timeout(&ti->reads, !atomic_read(&ti->reads),
-			       TREE_READ_GRACE << READ_ONCE(ti->rereads));
+	wait_var_event_timeout(&hi->reads, !atomic_read(&hi->reads),
+			       HOLONFS_READ_GRACE << READ_ONCE(hi->rereads));
 	scoped_guard(spinlock, &inode->i_lock)
-		ti->invalidations++;
+		hi->invalidations++;
 	/* Once another thread has finished the same job, pages may be dirtied again. */
-	while (smp_load_acquire(&ti->recalls) < recalls &&
-	       !tree_drop_clean_pages(inode->i_mapping)) {
-		rc = tree_write_back(inode);
+	while (smp_load_acquire(&hi->recalls) < recalls &&
+	       !holonfs_drop_clean_pages(inode->i_mapping)) {
+		rc = holonfs_write_back(inode);
 		if (rc)
 			return rc;
 	}
 	scoped_guard(spinlock, &inode->i_lock)
-		smp_store_release(&ti->recalls, max(ti->recalls, recalls));
+		smp_store_release(&hi->recalls, max(hi->recalls, recalls));
 	return 0;
 }
 
-bool kpi_tree_is_being_read(struct super_block *sb, u64 handle)
+bool kpi_fs_is_being_read(struct super_block *sb, u64 handle)
 {
-	struct inode *inode = tree_ifind(sb, handle);
-	bool is_being_read = inode && atomic_read(&TREE_I(inode)->reads);
+	struct inode *inode = holonfs_ifind(sb, handle);
+	bool is_being_read = inode && atomic_read(&HOLONFS_I(inode)->reads);
 
 	iput(inode);
 	return is_being_read;
 }
 
-void kpi_tree_recalled(struct super_block *sb, u64 handle)
+void kpi_fs_invalidate(struct super_block *sb, u64 handle)
 {
-	struct inode *inode = tree_ifind(sb, handle);
+	struct inode *inode = holonfs_ifind(sb, handle);
 
 	if (!inode)
 		return;
-	tree_drop_old_pages(inode);
+	holonfs_drop_old_pages(inode);
 	d_prune_aliases(inode);
 	iput(inode);
 }
 
-struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, size_t after)
+struct task_struct *kpi_fs_next_mapper(struct super_block *sb, u64 handle, size_t after)
 {
-	struct inode *inode = tree_ifind(sb, handle);
+	struct inode *inode = holonfs_ifind(sb, handle);
 	struct task_struct *next = NULL;
 	struct rb_node *at;
 
@@ -220,54 +221,55 @@ struct task_struct *kpi_tree_next_mapper(struct super_block *sb, u64 handle, siz
 	return next;
 }
 
-static int tree_may_store(struct file *file, enum kpi_map_when when)
+static int holonfs_may_store(struct file *file, enum kpi_map_when when)
 {
 	struct kpi_op op = { .code = KPI_OP_MAP, .flags = when };
 
 	return kapi_open_call(file->private_data, &op);
 }
 
-static bool tree_has_page(struct inode *inode, pgoff_t index)
+static bool holonfs_has_page(struct inode *inode, pgoff_t index)
 {
 	return index < DIV_ROUND_UP_ULL(i_size_read(inode), PAGE_SIZE);
 }
 
-static vm_fault_t tree_fault(struct vm_fault *vmf)
+static vm_fault_t holonfs_fault(struct vm_fault *vmf)
 {
 	struct inode *inode = file_inode(vmf->vma->vm_file);
 	vm_fault_t result;
 
 	/* kpi_mm_unshare() needs a private page, but not the file's data in it. */
 	if (vmf->cow_page && READ_ONCE(vmf->vma->vm_private_data) == current &&
-	    tree_has_page(inode, vmf->pgoff)) {
+	    holonfs_has_page(inode, vmf->pgoff)) {
 		vmf->page = alloc_page(GFP_KERNEL | __GFP_ZERO);
 		return vmf->page ? 0 : VM_FAULT_OOM;
 	}
-	if (tree_drop_old_pages(inode))
+	if (holonfs_drop_old_pages(inode))
 		return VM_FAULT_SIGBUS;
 	result = filemap_fault(vmf);
 	/* The cached size may have been stale. */
-	if (result == VM_FAULT_SIGBUS && !tree_refresh(inode) && tree_has_page(inode, vmf->pgoff))
+	if (result == VM_FAULT_SIGBUS && !holonfs_refresh(inode) &&
+	    holonfs_has_page(inode, vmf->pgoff))
 		return filemap_fault(vmf);
 	return result;
 }
 
-/* This must not sleep, so old pages are left to tree_fault(). */
-static vm_fault_t tree_map_pages(struct vm_fault *vmf, pgoff_t first, pgoff_t last)
+/* This must not sleep, so old pages are left to holonfs_fault(). */
+static vm_fault_t holonfs_map_pages(struct vm_fault *vmf, pgoff_t first, pgoff_t last)
 {
-	if (tree_has_old_pages(file_inode(vmf->vma->vm_file)))
+	if (holonfs_has_old_pages(file_inode(vmf->vma->vm_file)))
 		return 0;
 	return filemap_map_pages(vmf, first, last);
 }
 
 /* Whether the store is from user mode. ->page_mkwrite() does not get FAULT_FLAG_USER. */
-static bool tree_is_own_store(void)
+static bool holonfs_is_user_store(void)
 {
 	return !(current->flags & (PF_KTHREAD | PF_USER_WORKER | PF_EXITING)) &&
 	       syscall_get_nr(current, current_pt_regs()) == -1;
 }
 
-static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
+static vm_fault_t holonfs_page_mkwrite(struct vm_fault *vmf)
 {
 	struct file *file = vmf->vma->vm_file;
 	struct inode *inode = file_inode(file);
@@ -279,9 +281,9 @@ static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 		schedule_timeout_killable(1);
 		return VM_FAULT_NOPAGE;
 	}
-	rc = tree_may_store(file, tree_is_own_store() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
+	rc = holonfs_may_store(file, holonfs_is_user_store() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
 	/* A stale page would be written back whole, and overwrite newer data on the home. */
-	if (!rc && !tree_drop_old_pages(inode))
+	if (!rc && !holonfs_drop_old_pages(inode))
 		result = filemap_page_mkwrite(vmf);
 	else if (rc == -ERESTARTNOINTR)
 		result = VM_FAULT_NOPAGE;
@@ -289,7 +291,7 @@ static vm_fault_t tree_page_mkwrite(struct vm_fault *vmf)
 	return result;
 }
 
-static void tree_close_mapping(struct vm_area_struct *vma)
+static void holonfs_close_mapping(struct vm_area_struct *vma)
 {
 	struct inode *inode = file_inode(vma->vm_file);
 
@@ -297,25 +299,25 @@ static void tree_close_mapping(struct vm_area_struct *vma)
 	 * All users of shared memory are on this node, and the last one to unmap it writes it back.
 	 * A server would otherwise send its dirty pages home whenever one of its children exits.
 	 */
-	if (!(current->flags & PF_EXITING) || !(TREE_I(inode)->flags & KPI_ATTR_MEMORY) ||
+	if (!(current->flags & PF_EXITING) || !(HOLONFS_I(inode)->flags & KPI_ATTR_MEMORY) ||
 	    !mapping_writably_mapped(inode->i_mapping))
-		tree_write_back(inode);
+		holonfs_write_back(inode);
 }
 
-static const struct vm_operations_struct tree_private_ops = {
-	.fault = tree_fault,
-	.map_pages = tree_map_pages,
+static const struct vm_operations_struct holonfs_private_ops = {
+	.fault = holonfs_fault,
+	.map_pages = holonfs_map_pages,
 };
 
-static const struct vm_operations_struct tree_shared_ops = {
-	.fault = tree_fault,
-	.map_pages = tree_map_pages,
-	.page_mkwrite = tree_page_mkwrite,
-	.close = tree_close_mapping,
+static const struct vm_operations_struct holonfs_shared_ops = {
+	.fault = holonfs_fault,
+	.map_pages = holonfs_map_pages,
+	.page_mkwrite = holonfs_page_mkwrite,
+	.close = holonfs_close_mapping,
 };
 
 /* MAP_FIXED has unmapped its range by now, and another thread could get it before the restart. */
-static bool tree_can_restart(void)
+static bool holonfs_can_restart(void)
 {
 	struct pt_regs *regs = current_pt_regs();
 	unsigned long args[6];
@@ -327,7 +329,7 @@ static bool tree_can_restart(void)
 	return !(args[3] & MAP_FIXED);
 }
 
-int tree_mmap(struct file *file, struct vm_area_struct *vma)
+int holonfs_mmap(struct file *file, struct vm_area_struct *vma)
 {
 	struct inode *inode = file_inode(file);
 	bool is_shared = vma->vm_flags & VM_SHARED;
@@ -335,17 +337,18 @@ int tree_mmap(struct file *file, struct vm_area_struct *vma)
 	int rc = 0;
 
 	/* do_mmap() checks this on the inode, which does not carry the flag here. */
-	kapi_node_attr(tree_node(inode), &attr);
+	kapi_inode_attr(holonfs_priv(inode), &attr);
 	if (is_shared && (attr.attributes & STATX_ATTR_APPEND))
 		return -EACCES;
-	if (TREE_I(inode)->flags & KPI_ATTR_NOEXEC) {
+	if (HOLONFS_I(inode)->flags & KPI_ATTR_NOEXEC) {
 		if (vma->vm_flags & VM_EXEC)
 			return -EPERM;
 		vm_flags_clear(vma, VM_MAYEXEC);
 	}
 	/* A restore maps its files in exec, while the source may still store. It asks later. */
 	if (is_shared && (vma->vm_flags & VM_WRITE) && !current->in_execve)
-		rc = tree_may_store(file, tree_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
-	vma->vm_ops = is_shared ? &tree_shared_ops : &tree_private_ops;
-	return rc ?: tree_drop_old_pages(inode);
+		rc = holonfs_may_store(file,
+				       holonfs_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
+	vma->vm_ops = is_shared ? &holonfs_shared_ops : &holonfs_private_ops;
+	return rc ?: holonfs_drop_old_pages(inode);
 }

@@ -16,11 +16,11 @@
 #include "internal.h"
 
 /* The d_time of a dentry that was only assumed to be valid. No lease has this number. */
-#define TREE_ASSUMED ULONG_MAX
+#define HOLONFS_ASSUMED ULONG_MAX
 /* A cached dentry keeps its file's blocks allocated for a moment after a removal at home. */
-#define TREE_KEPT_SIZE_MAX SZ_1M
+#define HOLONFS_KEPT_SIZE_MAX SZ_1M
 
-bool tree_is_renaming(void)
+bool holonfs_is_renaming(void)
 {
 	int nr;
 
@@ -31,43 +31,43 @@ bool tree_is_renaming(void)
 }
 
 /* With RENAME_NOREPLACE, EEXIST has to come before the errors that the VFS finds by itself. */
-bool tree_skips_target(const struct dentry *dentry, unsigned int flags)
+bool holonfs_skips_target(const struct dentry *dentry, unsigned int flags)
 {
 	return (flags & LOOKUP_RENAME_TARGET) && !(flags & (LOOKUP_EXCL | LOOKUP_REVAL)) &&
 	       dentry->d_name.len <= NAME_MAX;
 }
 
 /* Whether a cached target can be dropped, so that its lookup is skipped too. */
-bool tree_drops_target(const struct dentry *dentry, unsigned int flags)
+bool holonfs_drops_target(const struct dentry *dentry, unsigned int flags)
 {
 	struct inode *inode = d_inode_rcu(dentry);
 
-	return tree_skips_target(dentry, flags) && d_is_reg(dentry) && d_count(dentry) == 1 &&
+	return holonfs_skips_target(dentry, flags) && d_is_reg(dentry) && d_count(dentry) == 1 &&
 	       !d_mountpoint(dentry) && !inode->i_fsnotify_mask &&
-	       i_size_read(inode) <= TREE_KEPT_SIZE_MAX;
+	       i_size_read(inode) <= HOLONFS_KEPT_SIZE_MAX;
 }
 
 /* Notes that the home has just confirmed the file's name. */
-void tree_confirm_name(struct inode *inode)
+void holonfs_confirm_name(struct inode *inode)
 {
-	WRITE_ONCE(TREE_I(inode)->named_at, kapi_node_recalls(tree_node(inode)));
+	WRITE_ONCE(HOLONFS_I(inode)->named_at, kapi_inode_recalls(holonfs_priv(inode)));
 }
 
-static bool tree_has_kept_name(struct inode *inode)
+static bool holonfs_has_kept_name(struct inode *inode)
 {
 	return S_ISREG(inode->i_mode) && inode->i_nlink == 1 &&
-	       !(TREE_I(inode)->flags & KPI_ATTR_FOREIGN) &&
-	       READ_ONCE(TREE_I(inode)->named_at) == kapi_node_recalls(tree_node(inode));
+	       !(HOLONFS_I(inode)->flags & KPI_ATTR_FOREIGN) &&
+	       READ_ONCE(HOLONFS_I(inode)->named_at) == kapi_inode_recalls(holonfs_priv(inode));
 }
 
 /* Whether to keep the dentry of a file without a lease: new files are often renamed next. */
-bool tree_expects_rename(struct inode *inode)
+bool holonfs_expects_rename(struct inode *inode)
 {
-	return TREE_I(inode)->is_new && i_size_read(inode) <= TREE_KEPT_SIZE_MAX &&
-	       tree_has_kept_name(inode);
+	return HOLONFS_I(inode)->is_new && i_size_read(inode) <= HOLONFS_KEPT_SIZE_MAX &&
+	       holonfs_has_kept_name(inode);
 }
 
-static bool tree_is_exchanging(void)
+static bool holonfs_is_exchanging(void)
 {
 	unsigned long args[6];
 
@@ -76,35 +76,35 @@ static bool tree_is_exchanging(void)
 	       (args[4] & RENAME_EXCHANGE);
 }
 
-static bool tree_has_one_alias(struct inode *inode)
+static bool holonfs_has_one_alias(struct inode *inode)
 {
 	guard(spinlock)(&inode->i_lock);
 	return inode->i_dentry.first && !inode->i_dentry.first->next;
 }
 
-/* Whether a rename may use this dentry without a lookup. If so, marks it for tree_assumed(). */
-bool tree_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags)
+/* Whether a rename may use this dentry without a lookup. If so, marks it for holonfs_assumed(). */
+bool holonfs_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags)
 {
 	const unsigned int not_source = LOOKUP_RCU | LOOKUP_PARENT | LOOKUP_RENAME_TARGET;
 	struct inode *inode = d_inode_rcu(dentry);
 
 	if (!inode || (flags & (not_source | LOOKUP_REVAL)) ||
-	    !tree_is_renaming() || !tree_has_kept_name(inode))
+	    !holonfs_is_renaming() || !holonfs_has_kept_name(inode))
 		return false;
 	/* If the target were the same inode, the VFS would succeed without a request. */
-	if (tree_is_exchanging() || !tree_has_one_alias(inode))
+	if (holonfs_is_exchanging() || !holonfs_has_one_alias(inode))
 		return false;
 	/* The VFS would refuse because of the cached owner, which may be out of date. */
 	if ((dir->i_mode & S_ISVTX) && !uid_eq(inode->i_uid, current_fsuid()))
 		return false;
-	WRITE_ONCE(dentry->d_time, TREE_ASSUMED);
+	WRITE_ONCE(dentry->d_time, HOLONFS_ASSUMED);
 	return true;
 }
 
 /* The handle that the home has to find under this name, or 0. */
-u64 tree_assumed(const struct dentry *dentry)
+u64 holonfs_assumed(const struct dentry *dentry)
 {
-	if (d_is_negative(dentry) || READ_ONCE(dentry->d_time) != TREE_ASSUMED)
+	if (d_is_negative(dentry) || READ_ONCE(dentry->d_time) != HOLONFS_ASSUMED)
 		return 0;
-	return kapi_node_handle(tree_node(d_inode(dentry)));
+	return kapi_inode_handle(holonfs_priv(d_inode(dentry)));
 }

@@ -17,24 +17,24 @@
 #include "internal.h"
 
 /* Other jobs' requests queue behind a batch on the link, so it is kept small. */
-#define TREE_BATCH_PAGES (4 * TREE_PIECE_PAGES)
+#define HOLONFS_BATCH_PAGES (4 * HOLONFS_CHUNK_PAGES)
 
-struct tree_batch {
-	struct bio_vec pages[TREE_BATCH_PAGES];
+struct holonfs_batch {
+	struct bio_vec pages[HOLONFS_BATCH_PAGES];
 	struct kpi_page_run runs[KPI_PAGE_RUNS_MAX];
 	unsigned int page_count, run_count;
 	bool has_skipped;
 };
 
-struct tree_closing {
+struct holonfs_closing {
 	struct list_head link;
 	void *open;
 };
 
 /* Sends a batch and ends its writeback. Returns false if some pages have to be sent again. */
-static bool tree_send_batch(struct tree_inode *ti, struct tree_batch *batch)
+static bool holonfs_send_batch(struct holonfs_inode *hi, struct holonfs_batch *batch)
 {
-	struct address_space *mapping = ti->inode.i_mapping;
+	struct address_space *mapping = hi->inode.i_mapping;
 	struct bio_vec *page = batch->pages;
 	bool is_complete = true;
 	struct iov_iter from;
@@ -42,7 +42,7 @@ static bool tree_send_batch(struct tree_inode *ti, struct tree_batch *batch)
 	if (!batch->page_count)
 		return true;
 	iov_iter_bvec(&from, ITER_SOURCE, page, batch->page_count, batch->page_count * PAGE_SIZE);
-	kapi_node_write_pages(ti->node, batch->runs, batch->run_count, (struct kpi_iter *)&from);
+	kapi_inode_write_pages(hi->node, batch->runs, batch->run_count, (struct kpi_iter *)&from);
 	for (struct kpi_page_run *run = batch->runs; run < batch->runs + batch->run_count; run++) {
 		bool is_transient = run->error == -EINTR || run->error == -ENOMEM ||
 				    run->error == -ENOBUFS;
@@ -51,7 +51,7 @@ static bool tree_send_batch(struct tree_inode *ti, struct tree_batch *batch)
 			is_complete = false;
 		} else {
 			mapping_set_error(mapping, run->error);
-			WRITE_ONCE(ti->progress_at, jiffies);
+			WRITE_ONCE(hi->progress_at, jiffies);
 		}
 		for (u32 done = 0; done < run->len; done += PAGE_SIZE, page++) {
 			/* Writeback keeps the folio in the cache, so this needs no lock. */
@@ -66,8 +66,8 @@ static bool tree_send_batch(struct tree_inode *ti, struct tree_batch *batch)
 }
 
 /* Starts the writeback of a folio if it is still dirty. The batch has room for it. */
-static void tree_add_to_batch(struct address_space *mapping, struct tree_batch *batch,
-			      struct folio *folio)
+static void holonfs_add_to_batch(struct address_space *mapping, struct holonfs_batch *batch,
+				 struct folio *folio)
 {
 	struct kpi_page_run *run = batch->run_count ? &batch->runs[batch->run_count - 1] : NULL;
 
@@ -76,7 +76,7 @@ static void tree_add_to_batch(struct address_space *mapping, struct tree_batch *
 		folio_start_writeback(folio);
 		bvec_set_folio(&batch->pages[batch->page_count++], folio, PAGE_SIZE, 0);
 		if (!run || run->pos + run->len != folio_pos(folio) ||
-		    run->len == TREE_PIECE_PAGES * PAGE_SIZE) {
+		    run->len == HOLONFS_CHUNK_PAGES * PAGE_SIZE) {
 			run = &batch->runs[batch->run_count++];
 			*run = (struct kpi_page_run){ .pos = folio_pos(folio) };
 		}
@@ -89,74 +89,74 @@ static void tree_add_to_batch(struct address_space *mapping, struct tree_batch *
 }
 
 /* Writes the pages that are dirty now. Returns false if it has to be repeated. */
-static bool tree_write_pass(struct tree_inode *ti, struct tree_batch *batch)
+static bool holonfs_write_pass(struct holonfs_inode *hi, struct holonfs_batch *batch)
 {
-	struct address_space *mapping = ti->inode.i_mapping;
+	struct address_space *mapping = hi->inode.i_mapping;
 	bool is_complete = true;
 	struct folio_batch found;
 	struct folio *folio;
 	pgoff_t index = 0;
 
-	*batch = (struct tree_batch){};
+	*batch = (struct holonfs_batch){};
 	folio_batch_init(&found);
 	/* Without the tags, a process that keeps storing could make the pass endless. */
 	tag_pages_for_writeback(mapping, 0, ULONG_MAX);
 	while (filemap_get_folios_tag(mapping, &index, ULONG_MAX, PAGECACHE_TAG_TOWRITE, &found)) {
 		while ((folio = folio_batch_next(&found))) {
-			tree_add_to_batch(mapping, batch, folio);
-			if (batch->page_count == TREE_BATCH_PAGES ||
+			holonfs_add_to_batch(mapping, batch, folio);
+			if (batch->page_count == HOLONFS_BATCH_PAGES ||
 			    batch->run_count == KPI_PAGE_RUNS_MAX)
-				is_complete &= tree_send_batch(ti, batch);
+				is_complete &= holonfs_send_batch(hi, batch);
 		}
 		folio_batch_release(&found);
 		cond_resched();
 	}
-	return tree_send_batch(ti, batch) && is_complete && !batch->has_skipped;
+	return holonfs_send_batch(hi, batch) && is_complete && !batch->has_skipped;
 }
 
-static void tree_write_all(struct tree_inode *ti)
+static void holonfs_write_all(struct holonfs_inode *hi)
 {
 	/* Reclaim must not wait for pages that this thread has yet to send. */
 	unsigned int scope = memalloc_nofs_save();
-	struct tree_batch *batch = kmalloc(sizeof(*batch), GFP_KERNEL | __GFP_NOFAIL);
+	struct holonfs_batch *batch = kmalloc(sizeof(*batch), GFP_KERNEL | __GFP_NOFAIL);
 
-	while (!tree_write_pass(ti, batch))
+	while (!holonfs_write_pass(hi, batch))
 		schedule_timeout_idle(HZ / 50);
 	kfree(batch);
 	memalloc_nofs_restore(scope);
 }
 
-static void tree_writeback_work(struct work_struct *work)
+static void holonfs_writeback_work(struct work_struct *work)
 {
-	struct tree_inode *ti = container_of(work, struct tree_inode, writeback);
-	struct tree_closing *closing, *next;
+	struct holonfs_inode *hi = container_of(work, struct holonfs_inode, writeback);
+	struct holonfs_closing *closing, *next;
 	LIST_HEAD(closes);
 	bool has_more;
 	u64 pass;
 
-	scoped_guard(spinlock, &ti->inode.i_lock) {
-		pass = ti->passes_wanted;
-		list_splice_init(&ti->closing, &closes);
+	scoped_guard(spinlock, &hi->inode.i_lock) {
+		pass = hi->passes_wanted;
+		list_splice_init(&hi->closing, &closes);
 	}
-	tree_write_all(ti);
-	scoped_guard(spinlock, &ti->inode.i_lock) {
-		smp_store_release(&ti->passes_done, pass);
-		has_more = ti->passes_wanted != pass;
+	holonfs_write_all(hi);
+	scoped_guard(spinlock, &hi->inode.i_lock) {
+		smp_store_release(&hi->passes_done, pass);
+		has_more = hi->passes_wanted != pass;
 	}
 	smp_mb(); /* as wake_up_var() requires */
-	wake_up_var(&ti->passes_done);
+	wake_up_var(&hi->passes_done);
 	/* The reply to a close can wait for a recall of this file, and so for this work item. */
 	list_for_each_entry_safe(closing, next, &closes, link) {
 		kapi_open_drop_one_way(closing->open);
 		kfree(closing);
 	}
 	if (has_more)
-		queue_work(TREE_SB(ti->inode.i_sb)->writers, work);
+		queue_work(HOLONFS_SB(hi->inode.i_sb)->writers, work);
 	else
-		tree_unpin_inode(&ti->inode);
+		holonfs_unpin_inode(&hi->inode);
 }
 
-static bool tree_has_unwritten(struct inode *inode)
+static bool holonfs_has_unwritten(struct inode *inode)
 {
 	/* A folio gets the second tag before it loses the first. */
 	if (mapping_tagged(inode->i_mapping, PAGECACHE_TAG_DIRTY))
@@ -169,9 +169,9 @@ static bool tree_has_unwritten(struct inode *inode)
  * Requests a pass and returns its number, or 0 if the inode is being evicted. The flusher calls
  * this without a reference to the inode, and must not drop one: eviction would wait for it.
  */
-static u64 tree_request_pass(struct inode *inode, struct tree_closing *closing)
+static u64 holonfs_request_pass(struct inode *inode, struct holonfs_closing *closing)
 {
-	struct tree_inode *ti = TREE_I(inode);
+	struct holonfs_inode *hi = HOLONFS_I(inode);
 	bool is_idle = false;
 	u64 pass = 0;
 
@@ -179,18 +179,18 @@ static u64 tree_request_pass(struct inode *inode, struct tree_closing *closing)
 		return 0;
 	spin_lock(&inode->i_lock);
 	if (!(inode_state_read(inode) & (I_FREEING | I_WILL_FREE))) {
-		is_idle = ti->passes_wanted == ti->passes_done;
-		pass = ++ti->passes_wanted;
+		is_idle = hi->passes_wanted == hi->passes_done;
+		pass = ++hi->passes_wanted;
 		if (closing)
-			list_add(&closing->link, &ti->closing);
+			list_add(&closing->link, &hi->closing);
 	}
 	if (is_idle) {
 		__iget(inode);
-		WRITE_ONCE(ti->progress_at, jiffies);
+		WRITE_ONCE(hi->progress_at, jiffies);
 	}
 	spin_unlock(&inode->i_lock);
 	if (is_idle)
-		queue_work(TREE_SB(inode->i_sb)->writers, &ti->writeback);
+		queue_work(HOLONFS_SB(inode->i_sb)->writers, &hi->writeback);
 	else
 		kpi_tree_unpin(inode->i_sb);
 	return pass;
@@ -203,82 +203,82 @@ static u64 tree_request_pass(struct inode *inode, struct tree_closing *closing)
  * with it. So it keeps waiting while writeback makes progress, and gets -EINTR once that stalls.
  * A process that exits normally never gives up, since nobody would learn that its stores were lost.
  */
-int tree_write_back(struct inode *inode)
+int holonfs_write_back(struct inode *inode)
 {
-	struct tree_inode *ti = TREE_I(inode);
+	struct holonfs_inode *hi = HOLONFS_I(inode);
 	unsigned long stall;
 	u64 pass;
 
-	if (!tree_has_unwritten(inode))
+	if (!holonfs_has_unwritten(inode))
 		return 0;
-	pass = tree_request_pass(inode, NULL);
+	pass = holonfs_request_pass(inode, NULL);
 	if (!(current->flags & PF_EXITING) &&
-	    !wait_var_event_killable(&ti->passes_done, smp_load_acquire(&ti->passes_done) >= pass))
+	    !wait_var_event_killable(&hi->passes_done, smp_load_acquire(&hi->passes_done) >= pass))
 		return 0;
-	stall = nsecs_to_jiffies(kapi_node_stall_ns(ti->node));
-	while (!wait_var_event_timeout(&ti->passes_done, smp_load_acquire(&ti->passes_done) >= pass,
+	stall = nsecs_to_jiffies(kapi_inode_stall_ns(hi->node));
+	while (!wait_var_event_timeout(&hi->passes_done, smp_load_acquire(&hi->passes_done) >= pass,
 				       HZ / 10))
-		if (tree_is_killed() && time_after(jiffies, READ_ONCE(ti->progress_at) + stall))
+		if (holonfs_is_killed() && time_after(jiffies, READ_ONCE(hi->progress_at) + stall))
 			return -EINTR;
 	return 0;
 }
 
 /* The home writes pages through the open that mapped them, so that must outlive the writeback. */
-void tree_close_after_writeback(struct inode *inode, void *open)
+void holonfs_close_after_writeback(struct inode *inode, void *open)
 {
-	struct tree_closing *closing;
+	struct holonfs_closing *closing;
 
-	if (tree_write_back(inode)) {
+	if (holonfs_write_back(inode)) {
 		closing = kmalloc(sizeof(*closing), GFP_KERNEL | __GFP_NOFAIL);
 		closing->open = open;
-		if (tree_request_pass(inode, closing))
+		if (holonfs_request_pass(inode, closing))
 			return;
 		kfree(closing);
 	}
 	kapi_open_drop(open);
 }
 
-int tree_writepages(struct address_space *mapping, struct writeback_control *control)
+int holonfs_writepages(struct address_space *mapping, struct writeback_control *control)
 {
-	if (tree_has_unwritten(mapping->host))
-		tree_request_pass(mapping->host, NULL);
+	if (holonfs_has_unwritten(mapping->host))
+		holonfs_request_pass(mapping->host, NULL);
 	return 0;
 }
 
-static int tree_write_back_all(struct super_block *sb, bool waits)
+static int holonfs_write_back_all(struct super_block *sb, bool waits)
 {
-	void *root = tree_node(d_inode(sb->s_root));
+	void *root = holonfs_priv(d_inode(sb->s_root));
 	struct inode *inode;
 	u64 handle = 0;
 	int rc = 0;
 
-	while (!rc && (handle = kapi_node_next_stored(root, handle))) {
-		inode = tree_ifind(sb, handle);
+	while (!rc && (handle = kapi_inode_next_dirty(root, handle))) {
+		inode = holonfs_ifind(sb, handle);
 		/* Nobody on another node could see the pages of shared memory. */
-		if (inode && !(TREE_I(inode)->flags & KPI_ATTR_MEMORY))
-			rc = waits ? tree_write_back(inode) :
-				     tree_writepages(inode->i_mapping, NULL);
+		if (inode && !(HOLONFS_I(inode)->flags & KPI_ATTR_MEMORY))
+			rc = waits ? holonfs_write_back(inode) :
+				     holonfs_writepages(inode->i_mapping, NULL);
 		iput(inode);
 	}
 	return rc;
 }
 
-void kpi_tree_start_writeback(struct super_block *sb)
+void kpi_fs_start_writeback(struct super_block *sb)
 {
-	tree_write_back_all(sb, false);
+	holonfs_write_back_all(sb, false);
 }
 
-int kpi_tree_settle(struct super_block *sb)
+int kpi_fs_flush_writes(struct super_block *sb)
 {
 	struct path root;
 	int rc = 0;
 
 	if (sb)
-		return tree_write_back_all(sb, true);
+		return holonfs_write_back_all(sb, true);
 	if (current->fs) {
 		get_fs_root(current->fs, &root);
 		if (tree_is(root.dentry->d_sb))
-			rc = tree_write_back_all(root.dentry->d_sb, true) ?:
+			rc = holonfs_write_back_all(root.dentry->d_sb, true) ?:
 			     tree_await_closes(root.dentry->d_sb);
 		path_put(&root);
 	}
@@ -286,26 +286,26 @@ int kpi_tree_settle(struct super_block *sb)
 }
 
 /* Shared memory is left out above, but its dirty pages would undo a change to its own content. */
-int tree_settle_for_change(struct inode *inode)
+int holonfs_flush_for_change(struct inode *inode)
 {
-	return kpi_tree_settle(inode->i_sb) ?:
-	       (TREE_I(inode)->flags & KPI_ATTR_MEMORY ? tree_write_back(inode) : 0);
+	return kpi_fs_flush_writes(inode->i_sb) ?:
+	       (HOLONFS_I(inode)->flags & KPI_ATTR_MEMORY ? holonfs_write_back(inode) : 0);
 }
 
 /* An error that the program has not seen yet stays with this open file. */
-int kpi_tree_write_back(struct kpi_file *f)
+int kpi_fs_write_back(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 	int rc;
 
 	/* NFS records its errors only in the mapping's error sequence. */
-	rc = file->f_mapping->a_ops == &tree_aops ? tree_write_back(file_inode(file)) :
-						    filemap_write_and_wait(file->f_mapping);
+	rc = file->f_mapping->a_ops == &holonfs_aops ? holonfs_write_back(file_inode(file)) :
+						       filemap_write_and_wait(file->f_mapping);
 	return rc ?: filemap_check_wb_err(file->f_mapping, READ_ONCE(file->f_wb_err));
 }
 
-void tree_writeback_init_inode(struct tree_inode *ti)
+void holonfs_writeback_init_inode(struct holonfs_inode *hi)
 {
-	INIT_WORK(&ti->writeback, tree_writeback_work);
-	INIT_LIST_HEAD(&ti->closing);
+	INIT_WORK(&hi->writeback, holonfs_writeback_work);
+	INIT_LIST_HEAD(&hi->closing);
 }

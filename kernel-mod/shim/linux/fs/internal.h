@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /* Declarations shared by the client_*.c and server_*.c files. */
-#ifndef HOLON_TREE_SHIM_H
-#define HOLON_TREE_SHIM_H
+#ifndef HOLON_FS_INTERNAL_H
+#define HOLON_FS_INTERNAL_H
 
 #include <linux/fs.h>
 #include <linux/major.h>
@@ -10,31 +10,31 @@
 
 #include "kpi.h"
 
-#define TREE_MAGIC 0x484f4c54
-#define TREE_OWN_TTY MKDEV(TTYAUX_MAJOR, 0)
-#define TREE_PTMX MKDEV(TTYAUX_MAJOR, 2)
-#define TREE_CHANGES \
+#define HOLONFS_MAGIC 0x484f4c54
+#define HOLONFS_DEV_TTY MKDEV(TTYAUX_MAJOR, 0)
+#define HOLONFS_PTMX MKDEV(TTYAUX_MAJOR, 2)
+#define HOLONFS_CHANGES \
 	(FS_MODIFY | FS_ATTRIB | FS_CLOSE_WRITE | FS_CREATE | FS_DELETE | FS_MOVE | FS_MOVE_SELF)
 /* The pages in one message, and the readahead window. */
-#define TREE_PIECE_PAGES 15
-#define TREE_AHEAD_PAGES (4 * TREE_PIECE_PAGES)
+#define HOLONFS_CHUNK_PAGES 15
+#define HOLONFS_READAHEAD_PAGES (4 * HOLONFS_CHUNK_PAGES)
 
-struct tree_super {
+struct holonfs_super {
 	struct super_block *sb;
 	struct workqueue_struct *writers; /* its own, so that a hung disk blocks no other job */
 	struct work_struct last_unpin;
 };
 
-struct tree_inode {
+struct holonfs_inode {
 	struct inode inode;
 	void *node;
-	u64 grant; /* under which the inode last got its attributes */
+	u64 lease; /* under which the inode last got its attributes */
 	u64 recalls; /* the count of recalls when its pages were last invalidated */
 	u64 named_at; /* the count of recalls when its name was last confirmed */
 	u32 flags; /* KPI_ATTR_* */
 	bool is_new; /* this mount has created it */
 	atomic_t watching; /* inotify_add_watch() calls in progress */
-	struct task_struct *mover; /* is looking up its new name, in kpi_tree_walk() */
+	struct task_struct *mover; /* is looking up its new name, in kpi_fs_move_dentry() */
 	atomic_t reads; /* requests for pages that are in flight */
 	u64 invalidations; /* under i_lock */
 	unsigned int rereads; /* in a row, because of invalidations; under i_lock */
@@ -45,82 +45,83 @@ struct tree_inode {
 	struct list_head closing; /* opens to drop after the next pass */
 };
 
-static inline struct tree_inode *TREE_I(const struct inode *inode)
+static inline struct holonfs_inode *HOLONFS_I(const struct inode *inode)
 {
-	return container_of(inode, struct tree_inode, inode);
+	return container_of(inode, struct holonfs_inode, inode);
 }
 
-static inline void *tree_node(const struct inode *inode)
+static inline void *holonfs_priv(const struct inode *inode)
 {
-	return TREE_I(inode)->node;
+	return HOLONFS_I(inode)->node;
 }
 
 static inline bool tree_is(const struct super_block *sb)
 {
-	return sb->s_magic == TREE_MAGIC;
+	return sb->s_magic == HOLONFS_MAGIC;
 }
 
-static inline struct tree_super *TREE_SB(const struct super_block *sb)
+static inline struct holonfs_super *HOLONFS_SB(const struct super_block *sb)
 {
 	return sb->s_fs_info;
 }
 
 /* An exiting task has dequeued its SIGKILL and cannot be sent another, so no wait would notice. */
-static inline bool tree_is_killed(void)
+static inline bool holonfs_is_killed(void)
 {
 	if (current->flags & PF_EXITING)
 		return current->signal->group_exit_code & 0x7f;
 	return fatal_signal_pending(current);
 }
 
-extern const struct dentry_operations tree_dentry_ops;
-extern const struct inode_operations tree_dir_iops, tree_file_iops, tree_link_iops;
-extern const struct file_operations tree_dir_fops, tree_file_fops, tree_stream_fops;
-extern const struct address_space_operations tree_aops;
-extern const struct xattr_handler *const tree_xattr_handlers[];
+extern const struct dentry_operations holonfs_dentry_ops;
+extern const struct inode_operations holonfs_dir_iops, holonfs_file_iops, holonfs_link_iops;
+extern const struct file_operations holonfs_dir_fops, holonfs_file_fops, holonfs_stream_fops;
+extern const struct address_space_operations holonfs_aops;
+extern const struct xattr_handler *const holonfs_xattr_handlers[];
 
-struct inode *tree_iget(struct super_block *sb, void *node);
-struct inode *tree_ifind(struct super_block *sb, u64 handle);
-void tree_take_attr(struct inode *inode);
-s64 tree_grant(struct inode *inode, bool may_wait);
-s64 tree_rights(struct inode *inode, bool may_wait);
-s64 tree_call(struct inode *inode, struct file *file, const struct kpi_op *op);
+struct inode *holonfs_iget(struct super_block *sb, void *node);
+struct inode *holonfs_ifind(struct super_block *sb, u64 handle);
+void holonfs_update_attr(struct inode *inode);
+s64 holonfs_lease(struct inode *inode, bool may_wait);
+s64 holonfs_perm_lease(struct inode *inode, bool may_wait);
+s64 holonfs_call(struct inode *inode, struct file *file, const struct kpi_op *op);
 u64 tree_home_fs_type(struct inode *inode); /* its magic number, or 0 if that is unknown */
-s64 tree_change(struct inode *inode, struct file *file, const struct kpi_op *op);
-int tree_refresh(struct inode *inode);
-int tree_finish_open(struct file *file, struct dentry *dentry, void *open);
-int tree_drop_old_pages(struct inode *inode);
-bool tree_pin_inode(struct inode *inode);
-void tree_unpin_inode(struct inode *inode);
-bool tree_is_renaming(void);
-bool tree_skips_target(const struct dentry *dentry, unsigned int flags);
-bool tree_drops_target(const struct dentry *dentry, unsigned int flags);
-void tree_confirm_name(struct inode *inode);
-bool tree_expects_rename(struct inode *inode);
-bool tree_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags);
-u64 tree_assumed(const struct dentry *dentry);
+s64 holonfs_change(struct inode *inode, struct file *file, const struct kpi_op *op);
+int holonfs_refresh(struct inode *inode);
+int holonfs_finish_open(struct file *file, struct dentry *dentry, void *open);
+int holonfs_drop_old_pages(struct inode *inode);
+bool holonfs_pin_inode(struct inode *inode);
+void holonfs_unpin_inode(struct inode *inode);
+bool holonfs_is_renaming(void);
+bool holonfs_skips_target(const struct dentry *dentry, unsigned int flags);
+bool holonfs_drops_target(const struct dentry *dentry, unsigned int flags);
+void holonfs_confirm_name(struct inode *inode);
+bool holonfs_expects_rename(struct inode *inode);
+bool holonfs_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags);
+u64 holonfs_assumed(const struct dentry *dentry);
 int tree_await_closes(struct super_block *sb);
-bool tree_is_watching(int mask);
-int tree_watch(struct inode *inode);
-void tree_writeback_init_inode(struct tree_inode *ti);
-int tree_writepages(struct address_space *mapping, struct writeback_control *control);
-int tree_write_back(struct inode *inode);
-int tree_settle_for_change(struct inode *inode);
-void tree_close_after_writeback(struct inode *inode, void *open);
-int tree_mmap(struct file *file, struct vm_area_struct *vma);
-u32 tree_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */
+bool holonfs_is_watching(int mask);
+int holonfs_watch(struct inode *inode);
+void holonfs_writeback_init_inode(struct holonfs_inode *hi);
+int holonfs_writepages(struct address_space *mapping, struct writeback_control *control);
+int holonfs_write_back(struct inode *inode);
+int holonfs_flush_for_change(struct inode *inode);
+void holonfs_close_after_writeback(struct inode *inode, void *open);
+int holonfs_mmap(struct file *file, struct vm_area_struct *vma);
+u32 holonfs_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */
 u32 holon_lock_process(struct task_struct *task); /* its PID in its job, or 0 outside of jobs */
 
-int tree_permission(struct mnt_idmap *idmap, struct inode *inode, int mask);
-int tree_getattr(struct mnt_idmap *idmap, const struct path *path, struct kstat *stat, u32 mask,
-		 unsigned int flags);
-int tree_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr);
-ssize_t tree_listxattr(struct dentry *dentry, char *out, size_t len);
-struct posix_acl *tree_no_acl(struct inode *inode, int type, bool rcu);
-struct posix_acl *tree_get_acl(struct mnt_idmap *idmap, struct dentry *dentry, int type);
-int tree_set_acl(struct mnt_idmap *idmap, struct dentry *dentry, struct posix_acl *acl, int type);
+int holonfs_permission(struct mnt_idmap *idmap, struct inode *inode, int mask);
+int holonfs_getattr(struct mnt_idmap *idmap, const struct path *path, struct kstat *stat, u32 mask,
+		    unsigned int flags);
+int holonfs_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr);
+ssize_t holonfs_listxattr(struct dentry *dentry, char *out, size_t len);
+struct posix_acl *holonfs_no_acl(struct inode *inode, int type, bool rcu);
+struct posix_acl *holonfs_get_acl(struct mnt_idmap *idmap, struct dentry *dentry, int type);
+int holonfs_set_acl(struct mnt_idmap *idmap, struct dentry *dentry, struct posix_acl *acl,
+		    int type);
 
-struct kpi_home {
+struct kpi_server {
 	struct path root;
 	struct pid_namespace *pids;
 	struct mem_cgroup *memcg;
@@ -137,7 +138,7 @@ struct kpi_worker {
 	int *error;
 	const struct cred *last; /* cached, because the next caller is usually the same */
 	const struct cred *opener;
-	u64 view, spared;
+	u64 export, suppressed;
 	bool closes_private; /* see kpi_worker_close_private() */
 	struct kpi_changed changed;
 };
@@ -146,12 +147,12 @@ struct kpi_worker {
 const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_struct **user);
 bool holon_creds_are_of(const struct cred *cred, const struct kpi_caller *caller);
 
-struct kpi_worker *home_worker(void); /* NULL unless the current task is a worker */
+struct kpi_worker *server_worker(void); /* NULL unless the current task is a worker */
 
 struct fsnotify_group;
-void home_put_group(struct fsnotify_group *group);
+void server_put_group(struct fsnotify_group *group);
 
-static inline const struct path *home_path(const struct kpi_path *path)
+static inline const struct path *server_path(const struct kpi_path *path)
 {
 	return (const struct path *)path;
 }

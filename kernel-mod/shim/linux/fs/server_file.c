@@ -12,7 +12,7 @@
 #include "../fd/remote.h"
 #include "internal.h"
 
-static struct file *home_create(const struct path *dir, const struct kpi_op *op, int flags)
+static struct file *server_create(const struct path *dir, const struct kpi_op *op, int flags)
 {
 	char *name __free(kfree) = kmemdup_nul(op->name, op->name_len, GFP_KERNEL);
 
@@ -22,33 +22,33 @@ static struct file *home_create(const struct path *dir, const struct kpi_op *op,
 	return file_open_root(dir, *name ? name : ".", flags, op->args[0]);
 }
 
-static struct file *home_open_program(const struct kpi_path *path)
+static struct file *server_open_program(const struct kpi_path *path)
 {
 	int rc = S_ISREG(kpi_path_mode(path)) ? kpi_path_access(path, MAY_EXEC) : -EACCES;
 	struct file *file;
 
 	if (rc)
 		return ERR_PTR(rc);
-	file = dentry_open(home_path(path), O_LARGEFILE | __FMODE_EXEC, current_cred());
+	file = dentry_open(server_path(path), O_LARGEFILE | __FMODE_EXEC, current_cred());
 	rc = IS_ERR(file) ? 0 : exe_file_deny_write_access(file);
 	if (rc)
 		__fput_sync(file);
 	return rc ? ERR_PTR(rc) : file;
 }
 
-static struct tty_struct *home_tty_of(struct kpi_home *home, pid_t pid)
+static struct tty_struct *server_tty_of(struct kpi_server *server, pid_t pid)
 {
 	struct task_struct *task;
 
 	guard(rcu)();
-	task = pid_task(find_pid_ns(pid, home->pids), PIDTYPE_TGID);
+	task = pid_task(find_pid_ns(pid, server->pids), PIDTYPE_TGID);
 	return task ? holon_controlling_tty(task) : NULL;
 }
 
 /* Opens /dev/tty for a process of the job, which needs no permission on the real device node. */
-static struct file *home_open_tty(struct kpi_home *home, pid_t pid, int flags)
+static struct file *server_open_tty(struct kpi_server *server, pid_t pid, int flags)
 {
-	struct tty_struct *tty = home_tty_of(home, pid);
+	struct tty_struct *tty = server_tty_of(server, pid);
 	struct file *file = ERR_PTR(-ENXIO);
 	char name[sizeof(tty->name) + 8];
 	struct path path;
@@ -59,7 +59,7 @@ static struct file *home_open_tty(struct kpi_home *home, pid_t pid, int flags)
 		snprintf(name, sizeof(name), "dev/pts/%d", tty->index);
 	else
 		snprintf(name, sizeof(name), "dev/%s", tty->name);
-	if (!vfs_path_lookup(home->root.dentry, home->root.mnt, name, 0, &path)) {
+	if (!vfs_path_lookup(server->root.dentry, server->root.mnt, name, 0, &path)) {
 		if (d_inode(path.dentry)->i_rdev == tty_devnum(tty))
 			file = dentry_open(&path, flags, current_cred());
 		path_put(&path);
@@ -72,34 +72,34 @@ static struct file *home_open_tty(struct kpi_home *home, pid_t pid, int flags)
 	return file;
 }
 
-static struct file *home_open_stream(struct kpi_home *home, const struct path *path, pid_t pid,
-				     int flags)
+static struct file *server_open_stream(struct kpi_server *server, const struct path *path,
+				       pid_t pid, int flags)
 {
 	struct inode *inode = d_inode(path->dentry);
 
-	if (S_ISCHR(inode->i_mode) && inode->i_rdev == TREE_OWN_TTY)
-		return home_open_tty(home, pid, flags);
+	if (S_ISCHR(inode->i_mode) && inode->i_rdev == HOLONFS_DEV_TTY)
+		return server_open_tty(server, pid, flags);
 	/* Other drivers may assume that their caller is a user process. */
 	if (S_ISFIFO(inode->i_mode) || (S_ISCHR(inode->i_mode) && holon_is_tty(inode)))
 		return file_open_root(path, "", flags, 0);
 	return ERR_PTR(-ENXIO);
 }
 
-int kpi_home_open(struct kpi_home *home, const struct kpi_path *of, const struct kpi_op *op,
-		  struct kpi_file **out)
+int kpi_server_open(struct kpi_server *server, const struct kpi_path *of, const struct kpi_op *op,
+		    struct kpi_file **out)
 {
 	int flags = op->flags | O_LARGEFILE | O_NOCTTY;
-	const struct path *path = home_path(of);
+	const struct path *path = server_path(of);
 	struct file *file;
 
 	if (op->code == KPI_OP_CREATE)
-		file = home_create(path, op, flags);
+		file = server_create(path, op, flags);
 	else if (op->args[0] == KPI_OPEN_STREAM)
-		file = home_open_stream(home, path, op->args[1], flags);
+		file = server_open_stream(server, path, op->args[1], flags);
 	else if (!d_is_reg(path->dentry) && !d_is_dir(path->dentry))
 		file = ERR_PTR(-ENXIO);
 	else if (op->args[0] == KPI_OPEN_EXEC)
-		file = home_open_program(of);
+		file = server_open_program(of);
 	else if (op->args[0] == KPI_OPEN_LATE)
 		file = dentry_open(path, O_LARGEFILE, current_cred());
 	else
@@ -109,7 +109,7 @@ int kpi_home_open(struct kpi_home *home, const struct kpi_path *of, const struct
 }
 
 /* Whether a program holds a write lease. A client's mere lookup or stat must not break that. */
-static bool home_is_leased(struct inode *inode)
+static bool server_is_leased(struct inode *inode)
 {
 	struct file_lock_context *locks = locks_inode_context(inode);
 	struct file_lock_core *lease;
@@ -123,12 +123,12 @@ static bool home_is_leased(struct inode *inode)
 	return false;
 }
 
-int kpi_home_open_unseen(const struct kpi_path *of, struct kpi_file **out)
+int kpi_server_open_internal(const struct kpi_path *of, struct kpi_file **out)
 {
-	const struct path *path = home_path(of);
+	const struct path *path = server_path(of);
 	struct file *name, *file;
 
-	if (home_is_leased(d_inode(path->dentry)))
+	if (server_is_leased(d_inode(path->dentry)))
 		return -EAGAIN;
 	/* An O_PATH file raises no fsnotify events, and a backing file inherits that. */
 	name = dentry_open(path, O_PATH, current_cred());
@@ -140,7 +140,7 @@ int kpi_home_open_unseen(const struct kpi_path *of, struct kpi_file **out)
 	return PTR_ERR_OR_ZERO(file);
 }
 
-void kpi_home_close(struct kpi_file *file, bool is_program)
+void kpi_server_close(struct kpi_file *file, bool is_program)
 {
 	if (is_program)
 		exe_file_allow_write_access((struct file *)file);
@@ -148,7 +148,7 @@ void kpi_home_close(struct kpi_file *file, bool is_program)
 }
 
 /* An adopted file may have an outdated O_APPEND, and our buffers are not aligned for O_DIRECT. */
-static struct kiocb home_iocb(struct file *file, s64 pos)
+static struct kiocb server_iocb(struct file *file, s64 pos)
 {
 	struct kiocb iocb;
 
@@ -158,9 +158,9 @@ static struct kiocb home_iocb(struct file *file, s64 pos)
 	return iocb;
 }
 
-s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos)
+s64 kpi_server_read(struct kpi_file *file, u8 *out, size_t len, s64 pos)
 {
-	struct kiocb iocb = home_iocb((struct file *)file, pos);
+	struct kiocb iocb = server_iocb((struct file *)file, pos);
 	struct kvec vec = { out, len };
 	struct iov_iter to;
 
@@ -168,7 +168,7 @@ s64 kpi_home_read(struct kpi_file *file, u8 *out, size_t len, s64 pos)
 	return vfs_iocb_iter_read(iocb.ki_filp, &iocb, &to);
 }
 
-static void home_set_append(struct file *file, unsigned int append)
+static void server_set_append(struct file *file, unsigned int append)
 {
 	guard(spinlock)(&file->f_lock);
 	file->f_flags = (file->f_flags & ~O_APPEND) | append;
@@ -179,7 +179,7 @@ static void home_set_append(struct file *file, unsigned int append)
  * flags, and not all kernels pass RWF_NOAPPEND down, so O_APPEND is cleared during the write.
  * A concurrent append is not affected, because IOCB_APPEND is passed down.
  */
-static ssize_t home_write_stacked(struct kiocb *iocb, struct iov_iter *from)
+static ssize_t server_write_stacked(struct kiocb *iocb, struct iov_iter *from)
 {
 	struct file *file = iocb->ki_filp;
 	unsigned int append;
@@ -188,20 +188,20 @@ static ssize_t home_write_stacked(struct kiocb *iocb, struct iov_iter *from)
 	if (mutex_lock_killable(&file->f_pos_lock))
 		return -EINTR;
 	append = file->f_flags & O_APPEND;
-	home_set_append(file, 0);
+	server_set_append(file, 0);
 	rc = vfs_iocb_iter_write(file, iocb, from);
-	home_set_append(file, append);
+	server_set_append(file, append);
 	mutex_unlock(&file->f_pos_lock);
 	return rc;
 }
 
-static_assert(sizeof(struct kpi_piece) == sizeof(struct kvec) &&
-	      offsetof(struct kpi_piece, len) == offsetof(struct kvec, iov_len));
+static_assert(sizeof(struct kpi_kvec) == sizeof(struct kvec) &&
+	      offsetof(struct kpi_kvec, len) == offsetof(struct kvec, iov_len));
 
-s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t count, s64 *pos,
-		   u32 flags)
+s64 kpi_server_write(struct kpi_file *file, const struct kpi_kvec *chunks, size_t count, s64 *pos,
+		     u32 flags)
 {
-	struct kiocb iocb = home_iocb((struct file *)file, *pos);
+	struct kiocb iocb = server_iocb((struct file *)file, *pos);
 	struct inode *inode = file_inode(iocb.ki_filp);
 	size_t len = 0, within;
 	struct iov_iter from;
@@ -214,28 +214,28 @@ s64 kpi_home_write(struct kpi_file *file, const struct kpi_piece *pieces, size_t
 	if (flags & KPI_TRANSFER_SYNC)
 		iocb.ki_flags |= IOCB_DSYNC | IOCB_SYNC;
 	for (size_t i = 0; i < count; i++)
-		len += pieces[i].len;
+		len += chunks[i].len;
 	within = flags & KPI_TRANSFER_PAGES ? clamp_t(s64, i_size_read(inode) - *pos, 0, len) : len;
-	iov_iter_kvec(&from, ITER_SOURCE, (const struct kvec *)pieces, count, within);
+	iov_iter_kvec(&from, ITER_SOURCE, (const struct kvec *)chunks, count, within);
 	if (inode->i_sb->s_stack_depth && !(flags & KPI_TRANSFER_APPEND))
-		rc = home_write_stacked(&iocb, &from);
+		rc = server_write_stacked(&iocb, &from);
 	else
 		rc = vfs_iocb_iter_write(iocb.ki_filp, &iocb, &from);
 	*pos = iocb.ki_pos;
 	return rc == within ? len : rc;
 }
 
-struct home_lister {
+struct server_lister {
 	struct dir_context context;
 	bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
 	void *arg;
 	bool has_any, is_full;
 };
 
-static bool home_take_entry(struct dir_context *context, const char *name, int len, loff_t pos,
-			    u64 ino, unsigned int kind)
+static bool server_take_entry(struct dir_context *context, const char *name, int len, loff_t pos,
+			      u64 ino, unsigned int kind)
 {
-	struct home_lister *lister = container_of(context, struct home_lister, context);
+	struct server_lister *lister = container_of(context, struct server_lister, context);
 
 	lister->has_any = true;
 	lister->is_full = lister->is_full ||
@@ -243,11 +243,11 @@ static bool home_take_entry(struct dir_context *context, const char *name, int l
 	return !lister->is_full;
 }
 
-int kpi_home_list(struct kpi_file *f, s64 *pos, void *arg,
-		  bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind))
+int kpi_server_list(struct kpi_file *f, s64 *pos, void *arg,
+		    bool (*take)(void *arg, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind))
 {
-	struct home_lister lister = { .context.actor = home_take_entry, .take = take, .arg = arg,
-				      .has_any = true };
+	struct server_lister lister = { .context.actor = server_take_entry, .take = take,
+					.arg = arg, .has_any = true };
 	struct file *file = (struct file *)f;
 	s64 rc = 0;
 
@@ -265,7 +265,7 @@ int kpi_home_list(struct kpi_file *f, s64 *pos, void *arg,
 }
 
 /* Storage managers fill a file in before truncation. fsnotify_pre_content() is not exported. */
-static int home_notify_truncate(const struct path *path, loff_t size)
+static int server_notify_truncate(const struct path *path, loff_t size)
 {
 #ifdef CONFIG_FANOTIFY_ACCESS_PERMISSIONS
 	struct super_block *sb = path->dentry->d_sb;
@@ -281,7 +281,7 @@ static int home_notify_truncate(const struct path *path, loff_t size)
 }
 
 /* As ftruncate(2), except for security_file_truncate(), which is not exported. */
-static int home_truncate(struct file *file, loff_t size)
+static int server_truncate(struct file *file, loff_t size)
 {
 	struct iattr attr = { .ia_size = size, .ia_file = file };
 	struct inode *inode = file_inode(file);
@@ -291,7 +291,7 @@ static int home_truncate(struct file *file, loff_t size)
 		return -EINVAL;
 	if (IS_APPEND(inode))
 		return -EPERM;
-	rc = home_notify_truncate(&file->f_path, size);
+	rc = server_notify_truncate(&file->f_path, size);
 	if (rc)
 		return rc;
 	attr.ia_valid = ATTR_SIZE | ATTR_FILE | ATTR_MTIME | ATTR_CTIME;
@@ -305,7 +305,7 @@ static int home_truncate(struct file *file, loff_t size)
 }
 
 /* As syncfs(2), which also reports writeback errors that occurred since the file was opened. */
-static int home_syncfs(struct file *file)
+static int server_syncfs(struct file *file)
 {
 	struct super_block *sb = file->f_path.dentry->d_sb;
 	int rc, earlier;
@@ -316,7 +316,8 @@ static int home_syncfs(struct file *file)
 	return rc ?: earlier;
 }
 
-static s64 home_test_lock(struct kpi_home *home, struct file_lock *fl, const struct kpi_op *op)
+static s64 server_test_lock(struct kpi_server *server, struct file_lock *fl,
+			    const struct kpi_op *op)
 {
 	struct kpi_lock_found found;
 	int rc = op->out_len == sizeof(found) ? vfs_test_lock(fl->c.flc_file, fl) : -EINVAL;
@@ -326,12 +327,12 @@ static s64 home_test_lock(struct kpi_home *home, struct file_lock *fl, const str
 	found = (struct kpi_lock_found){ fl->c.flc_type, fl->fl_start, fl->fl_end, -1 };
 	guard(rcu)();
 	if (!(fl->c.flc_flags & FL_OFDLCK))
-		found.pid = pid_nr_ns(find_pid_ns(fl->c.flc_pid, &init_pid_ns), home->pids);
+		found.pid = pid_nr_ns(find_pid_ns(fl->c.flc_pid, &init_pid_ns), server->pids);
 	memcpy(op->out, &found, sizeof(found));
 	return sizeof(found);
 }
 
-static int home_set_lock(struct file *file, struct file_lock *fl)
+static int server_set_lock(struct file *file, struct file_lock *fl)
 {
 	int cmd = fl->c.flc_flags & FL_SLEEP ? F_SETLKW : F_SETLK;
 	fmode_t needs = lock_is_read(fl) ? FMODE_READ : FMODE_WRITE;
@@ -352,7 +353,7 @@ static int home_set_lock(struct file *file, struct file_lock *fl)
 	return rc;
 }
 
-static s64 home_lock(struct kpi_home *home, struct file *file, const struct kpi_op *op)
+static s64 server_lock(struct kpi_server *server, struct file *file, const struct kpi_op *op)
 {
 	struct file_lock *fl = locks_alloc_lock();
 	bool is_whole = op->flags & KPI_LOCK_WHOLE, of_open = op->flags & KPI_LOCK_OF_OPEN;
@@ -369,17 +370,17 @@ static s64 home_lock(struct kpi_home *home, struct file *file, const struct kpi_
 	fl->fl_end = op->args[2];
 	/* Name the surrogate or the job's init: /proc/locks hides locks without a visible PID. */
 	scoped_guard(rcu)
-		fl->c.flc_pid = pid_nr(find_pid_ns(op->args[3], home->pids) ?:
-				       find_pid_ns(1, home->pids));
+		fl->c.flc_pid = pid_nr(find_pid_ns(op->args[3], server->pids) ?:
+				       find_pid_ns(1, server->pids));
 	if (!is_whole && (op->flags & KPI_LOCK_TEST))
-		rc = home_test_lock(home, fl, op);
+		rc = server_test_lock(server, fl, op);
 	else
-		rc = home_set_lock(file, fl);
+		rc = server_set_lock(file, fl);
 	locks_free_lock(fl);
 	return rc;
 }
 
-s64 kpi_home_call(struct kpi_home *home, struct kpi_file *f, const struct kpi_op *op)
+s64 kpi_server_call(struct kpi_server *server, struct kpi_file *f, const struct kpi_op *op)
 {
 	fl_owner_t owner = (fl_owner_t)op->args[0];
 	struct file *file = (struct file *)f;
@@ -387,15 +388,15 @@ s64 kpi_home_call(struct kpi_home *home, struct kpi_file *f, const struct kpi_op
 
 	switch (op->code) {
 	case KPI_OP_TRUNCATE:
-		return home_truncate(file, op->args[0]);
+		return server_truncate(file, op->args[0]);
 	case KPI_OP_SYNC:
-		return op->flags == KPI_SYNC_FS ? home_syncfs(file) : vfs_fsync(file, op->flags);
+		return op->flags == KPI_SYNC_FS ? server_syncfs(file) : vfs_fsync(file, op->flags);
 	case KPI_OP_ALLOCATE:
 		return vfs_fallocate(file, op->flags, op->args[0], op->args[1]);
 	case KPI_OP_SEEK:
-		return kpi_step_llseek(f, op->args[0], op->flags);
+		return kpi_try_llseek(f, op->args[0], op->flags);
 	case KPI_OP_LOCK:
-		return home_lock(home, file, op);
+		return server_lock(server, file, op);
 	case KPI_OP_FLUSH:
 		rc = file->f_op->flush ? file->f_op->flush(file, owner) : 0;
 		locks_remove_posix(file, owner);

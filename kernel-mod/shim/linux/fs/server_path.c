@@ -22,12 +22,12 @@ static_assert(sizeof(struct kpi_path) == sizeof(struct path));
 
 void kpi_path_get(const struct kpi_path *path)
 {
-	path_get(home_path(path));
+	path_get(server_path(path));
 }
 
 void kpi_path_put(const struct kpi_path *path)
 {
-	path_put(home_path(path));
+	path_put(server_path(path));
 }
 
 void kpi_path_of(struct kpi_file *file, struct kpi_path *out)
@@ -36,25 +36,25 @@ void kpi_path_of(struct kpi_file *file, struct kpi_path *out)
 	kpi_path_get(out);
 }
 
-static struct inode *home_inode(const struct kpi_path *path)
+static struct inode *server_inode(const struct kpi_path *path)
 {
-	return d_inode(home_path(path)->dentry);
+	return d_inode(server_path(path)->dentry);
 }
 
 void kpi_path_key(const struct kpi_path *path, size_t *mount_key, size_t *inode_key)
 {
-	*mount_key = (size_t)home_path(path)->mnt;
-	*inode_key = (size_t)home_inode(path);
+	*mount_key = (size_t)server_path(path)->mnt;
+	*inode_key = (size_t)server_inode(path);
 }
 
 u32 kpi_path_mode(const struct kpi_path *path)
 {
-	return home_inode(path)->i_mode;
+	return server_inode(path)->i_mode;
 }
 
 s32 kpi_path_writers(const struct kpi_path *path)
 {
-	return atomic_read(&home_inode(path)->i_writecount);
+	return atomic_read(&server_inode(path)->i_writecount);
 }
 
 /*
@@ -63,10 +63,10 @@ s32 kpi_path_writers(const struct kpi_path *path)
  */
 bool kpi_path_is_foreign(const struct kpi_path *path)
 {
-	struct inode *inode = home_inode(path);
+	struct inode *inode = server_inode(path);
 
 	/* The file of shared memory does not count as a writer, so a lease would prove nothing. */
-	if (home_path(path)->mnt->mnt_flags & MNT_INTERNAL)
+	if (server_path(path)->mnt->mnt_flags & MNT_INTERNAL)
 		return true;
 	/* A fanotify listener, such as a virus scanner, has to approve each open. */
 	if (fsnotify_sb_has_priority_watchers(inode->i_sb, FSNOTIFY_PRIO_CONTENT))
@@ -89,7 +89,7 @@ int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out)
 {
 	struct kstat stat;
 	struct timespec64 *times[] = { &stat.atime, &stat.mtime, &stat.ctime, &stat.btime };
-	int rc = vfs_getattr(home_path(path), &stat, STATX_BASIC_STATS | STATX_BTIME, 0);
+	int rc = vfs_getattr(server_path(path), &stat, STATX_BASIC_STATS | STATX_BTIME, 0);
 	struct posix_acl *acl;
 
 	if (rc)
@@ -106,17 +106,17 @@ int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out)
 		out->seconds[i] = times[i]->tv_sec;
 		out->nanos[i] = times[i]->tv_nsec;
 	}
-	if (home_path(path)->dentry == home_path(path)->mnt->mnt_root)
+	if (server_path(path)->dentry == server_path(path)->mnt->mnt_root)
 		out->attributes |= STATX_ATTR_MOUNT_ROOT;
-	if (home_path(path)->mnt->mnt_flags & MNT_NOEXEC)
+	if (server_path(path)->mnt->mnt_flags & MNT_NOEXEC)
 		out->flags |= KPI_ATTR_NOEXEC;
-	if (home_path(path)->mnt->mnt_flags & MNT_NOSYMFOLLOW)
+	if (server_path(path)->mnt->mnt_flags & MNT_NOSYMFOLLOW)
 		out->flags |= KPI_ATTR_NOSYMFOLLOW;
-	if (home_path(path)->mnt->mnt_flags & MNT_INTERNAL)
+	if (server_path(path)->mnt->mnt_flags & MNT_INTERNAL)
 		out->flags |= KPI_ATTR_MEMORY;
 	if (kpi_path_is_foreign(path)) {
 		out->flags |= KPI_ATTR_FOREIGN;
-	} else if ((acl = get_inode_acl(home_inode(path), ACL_TYPE_ACCESS))) {
+	} else if ((acl = get_inode_acl(server_inode(path), ACL_TYPE_ACCESS))) {
 		out->flags |= KPI_ATTR_ACL;
 		if (!IS_ERR(acl))
 			posix_acl_release(acl);
@@ -126,8 +126,8 @@ int kpi_path_attr(const struct kpi_path *path, struct kpi_attr *out)
 
 int kpi_path_access(const struct kpi_path *path, u32 may)
 {
-	struct vfsmount *mnt = home_path(path)->mnt;
-	umode_t mode = home_inode(path)->i_mode;
+	struct vfsmount *mnt = server_path(path)->mnt;
+	umode_t mode = server_inode(path)->i_mode;
 	int rc;
 
 	if ((may & MAY_EXEC) && S_ISREG(mode) &&
@@ -136,7 +136,7 @@ int kpi_path_access(const struct kpi_path *path, u32 may)
 	/* A system call that changes a directory checks the mount before the permissions. */
 	if (S_ISDIR(mode) && may == (MAY_WRITE | MAY_EXEC) && __mnt_is_readonly(mnt))
 		return -EROFS;
-	rc = path_permission(home_path(path), may | MAY_ACCESS);
+	rc = path_permission(server_path(path), may | MAY_ACCESS);
 	if (!rc && (may & MAY_WRITE) && !special_file(mode) && __mnt_is_readonly(mnt))
 		return -EROFS;
 	return rc;
@@ -144,7 +144,7 @@ int kpi_path_access(const struct kpi_path *path, u32 may)
 
 s64 kpi_path_name(const struct kpi_path *path, u8 *out, size_t len)
 {
-	char *name = d_path(home_path(path), out, len);
+	char *name = d_path(server_path(path), out, len);
 
 	if (IS_ERR(name))
 		return PTR_ERR(name);
@@ -159,11 +159,11 @@ int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool
 	char *text __free(kfree) = kmemdup_nul(name, len, GFP_KERNEL);
 
 	/* The contents and permissions of procfs depend on the calling thread. */
-	if (home_inode(dir)->i_sb->s_magic == PROC_SUPER_MAGIC)
+	if (server_inode(dir)->i_sb->s_magic == PROC_SUPER_MAGIC)
 		return -EACCES;
 	if (!text)
 		return -ENOMEM;
-	return vfs_path_lookup(home_path(dir)->dentry, home_path(dir)->mnt, text,
+	return vfs_path_lookup(server_path(dir)->dentry, server_path(dir)->mnt, text,
 			       automount ? LOOKUP_AUTOMOUNT : 0, (struct path *)out);
 }
 
@@ -171,9 +171,9 @@ int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool
  * Returns one of the fs.protected_* settings. Their variables are static, so they are read from the
  * job's /proc. If that fails, the strictest value applies.
  */
-static unsigned int home_protection(const char *path)
+static unsigned int server_protection(const char *path)
 {
-	struct kpi_worker *worker = home_worker();
+	struct kpi_worker *worker = server_worker();
 	unsigned int value;
 	struct file *file;
 	char text[8] = {};
@@ -191,7 +191,7 @@ static unsigned int home_protection(const char *path)
 	return value;
 }
 
-static int home_check_protected(const struct kpi_op *op)
+static int server_check_protected(const struct kpi_op *op)
 {
 	static const char *const paths[] = {
 		[KPI_PROTECTED_SYMLINKS] = "proc/sys/fs/protected_symlinks",
@@ -201,22 +201,22 @@ static int home_check_protected(const struct kpi_op *op)
 
 	if (op->flags >= ARRAY_SIZE(paths))
 		return -EINVAL;
-	return home_protection(paths[op->flags]) >= op->args[0] ? -EACCES : 0;
+	return server_protection(paths[op->flags]) >= op->args[0] ? -EACCES : 0;
 }
 
 /* As may_linkat(), which is not exported. */
-static bool home_may_link(const struct path *old)
+static bool server_may_link(const struct path *old)
 {
 	umode_t mode = d_inode(old->dentry)->i_mode;
 	bool gives_rights = (mode & S_ISUID) || ((mode & S_ISGID) && (mode & S_IXGRP));
 
 	return inode_owner_or_capable(mnt_idmap(old->mnt), d_inode(old->dentry)) ||
 	       (S_ISREG(mode) && !gives_rights && !path_permission(old, MAY_READ | MAY_WRITE)) ||
-	       !home_protection("proc/sys/fs/protected_hardlinks");
+	       !server_protection("proc/sys/fs/protected_hardlinks");
 }
 
-static int home_make(const struct path *dir, const struct path *old, const struct kpi_op *op,
-		     struct delegated_inode *lent)
+static int server_make(const struct path *dir, const struct path *old, const struct kpi_op *op,
+		       struct delegated_inode *deleg)
 {
 	char *target __free(kfree) = kmemdup_nul(op->data, op->data_len, GFP_KERNEL);
 	struct mnt_idmap *idmap = mnt_idmap(dir->mnt);
@@ -229,34 +229,34 @@ static int home_make(const struct path *dir, const struct path *old, const struc
 	if (!target)
 		return -ENOMEM;
 	/* This may look up a path, so it must precede the directory's lock. */
-	may_link = op->code == KPI_OP_LINK && old && home_may_link(old);
+	may_link = op->code == KPI_OP_LINK && old && server_may_link(old);
 	new = start_creating(idmap, dir->dentry, &QSTR_LEN(op->name, op->name_len));
 	if (IS_ERR(new))
 		return PTR_ERR(new);
 	if (op->code == KPI_OP_SYMLINK)
-		rc = vfs_symlink(idmap, inode, new, target, lent);
+		rc = vfs_symlink(idmap, inode, new, target, deleg);
 	else if (op->code == KPI_OP_LINK && (!old || old->mnt != dir->mnt))
 		rc = -EXDEV;
 	else if (op->code == KPI_OP_LINK)
-		rc = may_link ? vfs_link(old->dentry, idmap, inode, new, lent) : -EPERM;
+		rc = may_link ? vfs_link(old->dentry, idmap, inode, new, deleg) : -EPERM;
 	else if (S_ISDIR(mode))
-		rc = PTR_ERR_OR_ZERO(new = vfs_mkdir(idmap, inode, new, mode & S_IALLUGO, lent));
+		rc = PTR_ERR_OR_ZERO(new = vfs_mkdir(idmap, inode, new, mode & S_IALLUGO, deleg));
 	else if (S_ISREG(mode))
-		rc = vfs_create(idmap, new, mode, lent);
+		rc = vfs_create(idmap, new, mode, deleg);
 	else
-		rc = vfs_mknod(idmap, inode, new, mode, new_decode_dev(op->args[1]), lent);
+		rc = vfs_mknod(idmap, inode, new, mode, new_decode_dev(op->args[1]), deleg);
 	end_creating(new);
 	return rc;
 }
 
 /* The kernel looks for mounts in the thread's namespace, which is not the job's. */
-static bool home_is_mounted_on(const struct path *dir, struct dentry *dentry)
+static bool server_is_mounted_on(const struct path *dir, struct dentry *dentry)
 {
 	return path_is_mountpoint(&(struct path){ .mnt = dir->mnt, .dentry = dentry });
 }
 
-static int home_remove(const struct path *dir, const struct kpi_op *op,
-		       struct delegated_inode *lent)
+static int server_remove(const struct path *dir, const struct kpi_op *op,
+			 struct delegated_inode *deleg)
 {
 	struct mnt_idmap *idmap = mnt_idmap(dir->mnt);
 	struct dentry *old = start_removing(idmap, dir->dentry, &QSTR_LEN(op->name, op->name_len));
@@ -268,15 +268,15 @@ static int home_remove(const struct path *dir, const struct kpi_op *op,
 	/* Its blocks are freed without the directory's lock. */
 	inode = d_inode(old);
 	ihold(inode);
-	if (!home_is_mounted_on(dir, old))
-		rc = (op->flags ? vfs_rmdir : vfs_unlink)(idmap, d_inode(dir->dentry), old, lent);
+	if (!server_is_mounted_on(dir, old))
+		rc = (op->flags ? vfs_rmdir : vfs_unlink)(idmap, d_inode(dir->dentry), old, deleg);
 	end_removing(old);
 	iput(inode);
 	return rc;
 }
 
 /* Whether the node's assumptions hold. args[2] is the source's key from kpi_path_key(), or 0. */
-static bool home_is_as_assumed(const struct renamedata *data, const struct kpi_op *op)
+static bool server_is_as_assumed(const struct renamedata *data, const struct kpi_op *op)
 {
 	struct inode *source = d_inode(data->old_dentry);
 
@@ -286,11 +286,11 @@ static bool home_is_as_assumed(const struct renamedata *data, const struct kpi_o
 	return !op->args[2] || op->args[2] == (size_t)source;
 }
 
-static int home_rename(const struct path *dir, const struct path *to, const struct kpi_op *op,
-		       struct delegated_inode *lent)
+static int server_rename(const struct path *dir, const struct path *to, const struct kpi_op *op,
+			 struct delegated_inode *deleg)
 {
 	struct renamedata data = { .mnt_idmap = mnt_idmap(dir->mnt), .old_parent = dir->dentry,
-				   .delegated_inode = lent, .flags = op->flags };
+				   .delegated_inode = deleg, .flags = op->flags };
 	int rc;
 
 	if (!to || to->mnt != dir->mnt)
@@ -302,10 +302,10 @@ static int home_rename(const struct path *dir, const struct path *to, const stru
 			    &QSTR_LEN(op->data, op->data_len));
 	if (rc)
 		return rc;
-	if (!home_is_as_assumed(&data, op))
+	if (!server_is_as_assumed(&data, op))
 		rc = -ESTALE;
-	else if (home_is_mounted_on(dir, data.old_dentry) ||
-		 home_is_mounted_on(to, data.new_dentry))
+	else if (server_is_mounted_on(dir, data.old_dentry) ||
+		 server_is_mounted_on(to, data.new_dentry))
 		rc = -EBUSY;
 	else
 		rc = vfs_rename(&data);
@@ -313,8 +313,8 @@ static int home_rename(const struct path *dir, const struct path *to, const stru
 	return rc;
 }
 
-static int home_set_rights(const struct path *path, const struct kpi_op *op,
-			   struct delegated_inode *lent)
+static int server_chmod_chown(const struct path *path, const struct kpi_op *op,
+			      struct delegated_inode *deleg)
 {
 	struct mnt_idmap *idmap = mnt_idmap(path->mnt);
 	struct inode *inode = d_inode(path->dentry);
@@ -334,12 +334,12 @@ static int home_set_rights(const struct path *path, const struct kpi_op *op,
 			attr.ia_valid |= ATTR_KILL_SUID | ATTR_KILL_PRIV |
 					 setattr_should_drop_sgid(idmap, inode);
 	}
-	rc = notify_change(idmap, path->dentry, &attr, lent);
+	rc = notify_change(idmap, path->dentry, &attr, deleg);
 	inode_unlock(inode);
 	return rc;
 }
 
-static s64 home_give(const struct kpi_op *op, const void *data, size_t len)
+static s64 server_copy_out(const struct kpi_op *op, const void *data, size_t len)
 {
 	if (op->out_len && len > op->out_len)
 		return -ERANGE;
@@ -347,7 +347,7 @@ static s64 home_give(const struct kpi_op *op, const void *data, size_t len)
 	return len;
 }
 
-static s64 home_acl(const struct path *path, const char *name, const struct kpi_op *op)
+static s64 server_acl(const struct path *path, const char *name, const struct kpi_op *op)
 {
 	struct mnt_idmap *idmap = mnt_idmap(path->mnt);
 	void *value __free(kfree) = NULL;
@@ -367,13 +367,13 @@ static s64 home_acl(const struct path *path, const char *name, const struct kpi_
 		rc = vfs_set_acl(idmap, path->dentry, name, acl);
 	} else {
 		value = posix_acl_to_xattr(&init_user_ns, acl, &len, GFP_KERNEL);
-		rc = value ? home_give(op, value, len) : -ENOMEM;
+		rc = value ? server_copy_out(op, value, len) : -ENOMEM;
 	}
 	posix_acl_release(acl);
 	return rc;
 }
 
-static s64 home_xattr(const struct path *path, const struct kpi_op *op)
+static s64 server_xattr(const struct path *path, const struct kpi_op *op)
 {
 	char *name __free(kfree) = kmemdup_nul(op->name, op->name_len, GFP_KERNEL);
 	struct mnt_idmap *idmap = mnt_idmap(path->mnt);
@@ -382,7 +382,7 @@ static s64 home_xattr(const struct path *path, const struct kpi_op *op)
 	if (!name)
 		return -ENOMEM;
 	if (is_posix_acl_xattr(name))
-		return home_acl(path, name, op);
+		return server_acl(path, name, op);
 	if (op->code == KPI_OP_SET_XATTR)
 		return vfs_setxattr(idmap, path->dentry, name, op->data, op->data_len, op->flags);
 	if (op->code == KPI_OP_REMOVE_XATTR)
@@ -391,8 +391,8 @@ static s64 home_xattr(const struct path *path, const struct kpi_op *op)
 		       vfs_listxattr(path->dentry, out, op->out_len);
 }
 
-static int home_change_once(const struct path *path, const struct path *other,
-			    const struct kpi_op *op, struct delegated_inode *lent)
+static int server_change_once(const struct path *path, const struct path *other,
+			      const struct kpi_op *op, struct delegated_inode *deleg)
 {
 	bool is_dir = d_can_lookup(path->dentry);
 
@@ -400,48 +400,48 @@ static int home_change_once(const struct path *path, const struct path *other,
 	case KPI_OP_MAKE:
 	case KPI_OP_SYMLINK:
 	case KPI_OP_LINK:
-		return is_dir ? home_make(path, other, op, lent) : -ENOTDIR;
+		return is_dir ? server_make(path, other, op, deleg) : -ENOTDIR;
 	case KPI_OP_REMOVE:
-		return is_dir ? home_remove(path, op, lent) : -ENOTDIR;
+		return is_dir ? server_remove(path, op, deleg) : -ENOTDIR;
 	case KPI_OP_RENAME:
-		return is_dir ? home_rename(path, other, op, lent) : -ENOTDIR;
+		return is_dir ? server_rename(path, other, op, deleg) : -ENOTDIR;
 	case KPI_OP_CHMOD:
 	case KPI_OP_CHOWN:
-		return home_set_rights(path, op, lent);
+		return server_chmod_chown(path, op, deleg);
 	case KPI_OP_SET_XATTR:
 	case KPI_OP_REMOVE_XATTR:
-		return home_xattr(path, op);
+		return server_xattr(path, op);
 	default:
 		return -EINVAL;
 	}
 }
 
 /* Breaks delegations, such as those of NFS clients, and retries, as the system calls do. */
-static int home_change(const struct path *path, const struct path *other, const struct kpi_op *op)
+static int server_change(const struct path *path, const struct path *other, const struct kpi_op *op)
 {
-	struct delegated_inode lent = {};
+	struct delegated_inode deleg = {};
 	int rc = mnt_want_write(path->mnt);
 
 	if (rc)
 		return rc;
 	do {
-		rc = home_change_once(path, other, op, &lent);
-	} while (is_delegated(&lent) && !(rc = break_deleg_wait(&lent)));
+		rc = server_change_once(path, other, op, &deleg);
+	} while (is_delegated(&deleg) && !(rc = break_deleg_wait(&deleg)));
 	mnt_drop_write(path->mnt);
 	return rc;
 }
 
-static s64 home_readlink(const struct path *path, const struct kpi_op *op)
+static s64 server_readlink(const struct path *path, const struct kpi_op *op)
 {
 	DEFINE_DELAYED_CALL(done);
 	const char *target = vfs_get_link(path->dentry, &done);
-	s64 rc = IS_ERR(target) ? PTR_ERR(target) : home_give(op, target, strlen(target));
+	s64 rc = IS_ERR(target) ? PTR_ERR(target) : server_copy_out(op, target, strlen(target));
 
 	do_delayed_call(&done);
 	return rc;
 }
 
-static s64 home_statfs(const struct path *path, const struct kpi_op *op)
+static s64 server_statfs(const struct path *path, const struct kpi_op *op)
 {
 	struct kstatfs got = {};
 	int rc = vfs_statfs(path, &got);
@@ -452,10 +452,10 @@ static s64 home_statfs(const struct path *path, const struct kpi_op *op)
 		.fsid = (u32)got.f_fsid.val[0] | (u64)got.f_fsid.val[1] << 32,
 	};
 
-	return rc ?: home_give(op, &out, min(sizeof(out), op->out_len));
+	return rc ?: server_copy_out(op, &out, min(sizeof(out), op->out_len));
 }
 
-static int home_sync(struct super_block *sb)
+static int server_sync(struct super_block *sb)
 {
 	guard(rwsem_read)(&sb->s_umount);
 	return sync_filesystem(sb);
@@ -464,7 +464,7 @@ static int home_sync(struct super_block *sb)
 s64 kpi_path_call(const struct kpi_path *of, const struct kpi_path *other, const struct kpi_op *op)
 {
 	struct timespec64 times[] = { { op->args[0], op->args[1] }, { op->args[2], op->args[3] } };
-	const struct path *path = home_path(of);
+	const struct path *path = server_path(of);
 
 	switch (op->code) {
 	case KPI_OP_TRUNCATE:
@@ -472,16 +472,16 @@ s64 kpi_path_call(const struct kpi_path *of, const struct kpi_path *other, const
 	case KPI_OP_UTIMES:
 		return vfs_utimes(path, times);
 	case KPI_OP_READLINK:
-		return home_readlink(path, op);
+		return server_readlink(path, op);
 	case KPI_OP_GET_XATTR:
-		return home_xattr(path, op);
+		return server_xattr(path, op);
 	case KPI_OP_SYNC_ALL:
-		return home_sync(path->dentry->d_sb);
+		return server_sync(path->dentry->d_sb);
 	case KPI_OP_STATFS:
-		return home_statfs(path, op);
+		return server_statfs(path, op);
 	case KPI_OP_PROTECTED:
-		return home_check_protected(op);
+		return server_check_protected(op);
 	default:
-		return home_change(path, home_path(other), op);
+		return server_change(path, server_path(other), op);
 	}
 }

@@ -21,13 +21,13 @@ struct kpi_trigger {
 	struct inode *inode;
 	enum kpi_trigger_on on;
 	bool is_foreign;
-	u32 events; /* those that are reported, if news.events is set */
+	u32 events; /* those that are reported, if info.events is set */
 	unsigned int links; /* the link count at the last event */
 	atomic_t own_writers; /* at least as many as its client has opens for writing */
 	atomic_t has_ignored_close; /* since own_writers was last 0 */
 	/* The rest is under triggers_lock. */
 	struct list_head fired, polled;
-	struct kpi_trigger_news news;
+	struct kpi_trigger_info info;
 	u64 fired_at;
 	u32 changed_ns; /* of the ctime when polling began */
 	bool may_have_changed; /* without a new ctime, since polling began */
@@ -44,13 +44,13 @@ static wait_queue_head_t *triggers_wake;
 static DEFINE_SPINLOCK(triggers_lock);
 static LIST_HEAD(triggers_fired);
 static LIST_HEAD(triggers_polled);
-static u64 triggers_count, triggers_settled;
+static u64 triggers_count, triggers_acked;
 
 static void trigger_fire(struct kpi_trigger *t)
 {
-	t->news.pages |= t->has_pages;
+	t->info.pages |= t->has_pages;
 	t->has_pages = false;
-	t->is_armed = !t->inode || t->news.events;
+	t->is_armed = !t->inode || t->info.events;
 	t->fired_at = ++triggers_count;
 	list_del_init(&t->polled);
 	if (list_empty(&t->fired))
@@ -68,11 +68,11 @@ static void trigger_wait(struct callback_head *work)
 }
 
 /* Makes the caller wait for the file's acks on its return to user mode, without any lock. */
-static void trigger_hold_up(u64 file, gfp_t gfp)
+static void trigger_delay_writer(u64 file, gfp_t gfp)
 {
 	struct trigger_wait *wait;
 
-	if ((current->flags & PF_KTHREAD) || tree_is_killed() || !try_module_get(THIS_MODULE))
+	if ((current->flags & PF_KTHREAD) || holonfs_is_killed() || !try_module_get(THIS_MODULE))
 		return;
 	wait = kmalloc(sizeof(*wait), gfp | __GFP_NOWARN);
 	if (wait) {
@@ -135,45 +135,46 @@ static void trigger_start_polling(struct kpi_trigger *t)
 
 static void trigger_touched(struct kpi_trigger *t, bool moved, gfp_t gfp)
 {
-	struct kpi_worker *worker = in_task() ? home_worker() : NULL;
-	bool is_own = worker && worker->view == t->news.view, fires, is_unsettled;
+	struct kpi_worker *worker = in_task() ? server_worker() : NULL;
+	bool is_own = worker && worker->export == t->info.export, fires, is_unacked;
 
 	/* The opener shares the page cache that holds the stores. */
 	if (is_own && t->on == KPI_ON_OPEN)
 		return;
-	if (is_own && t->inode && worker->spared == t->news.handle) {
+	if (is_own && t->inode && worker->suppressed == t->info.handle) {
 		WRITE_ONCE(t->changed_ns, inode_get_ctime_nsec(t->inode));
 		return;
 	}
 	scoped_guard(spinlock_irqsave, &triggers_lock) {
-		t->news.moved |= moved && !is_own;
-		fires = !t->is_freed && (t->is_armed || t->news.moved);
+		t->info.moved |= moved && !is_own;
+		fires = !t->is_freed && (t->is_armed || t->info.moved);
 		if (fires)
 			trigger_fire(t);
-		is_unsettled = t->fired_at > triggers_settled;
+		is_unacked = t->fired_at > triggers_acked;
 	}
 	if (fires && !worker)
 		wake_up(triggers_wake);
-	if (is_unsettled && worker)
-		trigger_note_changed(&worker->changed, t->news.file);
-	else if (is_unsettled && in_task())
-		trigger_hold_up(t->news.file, gfp);
+	if (is_unacked && worker)
+		trigger_note_changed(&worker->changed, t->info.file);
+	else if (is_unacked && in_task())
+		trigger_delay_writer(t->info.file, gfp);
 }
 
-static void trigger_tell(struct kpi_trigger *t, u32 mask, const struct qstr *name, u32 cookie)
+static void trigger_report(struct kpi_trigger *t, u32 mask, const struct qstr *name, u32 cookie)
 {
-	const struct kpi_trigger_news *of = &t->news;
-	struct kpi_worker *worker = home_worker();
+	const struct kpi_trigger_info *of = &t->info;
+	struct kpi_worker *worker = server_worker();
 
 	/* That node's kernel has raised the events of its own changes. */
-	if ((!worker || worker->view != of->view) && (mask & TREE_CHANGES & READ_ONCE(t->events)))
-		kapi_trigger_event(of->slot, of->view, of->handle, mask, cookie,
+	if ((!worker || worker->export != of->export) &&
+	    (mask & HOLONFS_CHANGES & READ_ONCE(t->events)))
+		kapi_trigger_event(of->slot, of->export, of->handle, mask, cookie,
 				   name ? name->name : NULL, name ? name->len : 0);
 	else if (name || t->inode->i_nlink)
 		return;
 	/* The kernel raises this only after the last reference, which the watched handle holds. */
 	if (!name && !t->inode->i_nlink)
-		kapi_trigger_event(of->slot, of->view, of->handle, FS_DELETE_SELF, 0, NULL, 0);
+		kapi_trigger_event(of->slot, of->export, of->handle, FS_DELETE_SELF, 0, NULL, 0);
 	trigger_touched(t, false, GFP_NOFS);
 }
 
@@ -188,12 +189,12 @@ static void trigger_removed(const struct kpi_trigger *parent, struct inode *dir)
 		return;
 	hlist_for_each_entry_srcu(mark, &marks->list, obj_list, true) {
 		struct kpi_trigger *t = container_of(mark, struct kpi_trigger, mark);
-		const struct kpi_trigger_news *of = &t->news;
+		const struct kpi_trigger_info *of = &t->info;
 
-		if (mark->group != triggers_group || of->view != parent->news.view)
+		if (mark->group != triggers_group || of->export != parent->info.export)
 			continue;
 		if (of->events)
-			kapi_trigger_event(of->slot, of->view, of->handle, FS_DELETE_SELF, 0,
+			kapi_trigger_event(of->slot, of->export, of->handle, FS_DELETE_SELF, 0,
 					   NULL, 0);
 		trigger_touched(t, !of->events, GFP_NOFS);
 	}
@@ -208,16 +209,16 @@ static bool trigger_lost_link(struct kpi_trigger *t)
 }
 
 /*
- * Whether a close can leave the export's pages in place. A close counts as a change because the
+ * Whether a close can leave the client's pages in place. A close counts as a change because the
  * file may have had a mapping, but the client already has the stores through its own mappings.
  * Without this, every process that detaches from shared memory would make the others fetch it
  * again.
  */
 static bool trigger_ignores_close(const struct kpi_trigger *t)
 {
-	struct kpi_worker *worker = in_task() ? home_worker() : NULL;
+	struct kpi_worker *worker = in_task() ? server_worker() : NULL;
 
-	return worker && worker->closes_private && worker->view == t->news.view &&
+	return worker && worker->closes_private && worker->export == t->info.export &&
 	       !t->is_foreign && atomic_read(&t->own_writers) > 1;
 }
 
@@ -249,11 +250,11 @@ static int trigger_event(struct fsnotify_group *group, u32 mask, const void *dat
 			atomic_set(&t->has_ignored_close, 1);
 			continue;
 		}
-		if (t->news.events)
-			trigger_tell(t, mask, is_named ? name : NULL, cookie);
+		if (t->info.events)
+			trigger_report(t, mask, is_named ? name : NULL, cookie);
 		else if (!of_child)
 			trigger_touched(t, (t->inode && trigger_lost_link(t)) || moved, GFP_NOFS);
-		if (is_dir && (mask & FS_DELETE) && !t->news.events)
+		if (is_dir && (mask & FS_DELETE) && !t->info.events)
 			trigger_removed(t, inode);
 	}
 	return 0;
@@ -345,10 +346,10 @@ void kpi_trigger_count_writers(struct kpi_trigger *t, s32 change)
 }
 
 struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigger_on on,
-				    const struct kpi_trigger_news *news)
+				    const struct kpi_trigger_info *info)
 {
-	static const u32 masks[] = { [KPI_ON_CHANGE] = TREE_CHANGES, [KPI_ON_OPEN] = FS_OPEN,
-				     [KPI_ON_RIGHTS] = FS_ATTRIB };
+	static const u32 masks[] = { [KPI_ON_CHANGE] = HOLONFS_CHANGES, [KPI_ON_OPEN] = FS_OPEN,
+				     [KPI_ON_PERMISSIONS] = FS_ATTRIB };
 	struct kpi_trigger *t = kzalloc(sizeof(*t), GFP_KERNEL_ACCOUNT);
 	int rc;
 
@@ -357,21 +358,21 @@ struct kpi_trigger *kpi_trigger_new(const struct kpi_path *path, enum kpi_trigge
 	fsnotify_init_mark(&t->mark, triggers_group);
 	INIT_LIST_HEAD(&t->fired);
 	INIT_LIST_HEAD(&t->polled);
-	t->news = *news;
+	t->info = *info;
 	t->on = on;
-	t->events = TREE_CHANGES;
+	t->events = HOLONFS_CHANGES;
 	if (path) {
-		t->inode = d_inode(home_path(path)->dentry);
+		t->inode = d_inode(server_path(path)->dentry);
 		t->is_foreign = kpi_path_is_foreign(path);
 		t->links = t->inode->i_nlink;
 		ihold(t->inode);
-		t->news.file = (uintptr_t)t->inode;
+		t->info.file = (uintptr_t)t->inode;
 		t->mark.mask = masks[on];
 		/* Without a lease, only FS_OPEN reveals a new writer that may map the file. */
-		if (t->is_foreign && S_ISREG(t->inode->i_mode) && !news->events)
+		if (t->is_foreign && S_ISREG(t->inode->i_mode) && !info->events)
 			t->mark.mask |= FS_OPEN;
-		t->is_armed = news->events;
-		if (news->events && S_ISDIR(t->inode->i_mode))
+		t->is_armed = info->events;
+		if (info->events && S_ISDIR(t->inode->i_mode))
 			t->mark.mask |= FS_EVENT_ON_CHILD;
 		rc = fsnotify_add_inode_mark(&t->mark, t->inode, 0);
 	} else {
@@ -404,7 +405,7 @@ bool kpi_triggers_any(void)
 	return !list_empty_careful(&triggers_fired);
 }
 
-bool kpi_triggers_next(struct kpi_trigger_news *out)
+bool kpi_triggers_next(struct kpi_trigger_info *out)
 {
 	struct kpi_trigger *t;
 
@@ -412,18 +413,18 @@ bool kpi_triggers_next(struct kpi_trigger_news *out)
 	t = list_first_entry_or_null(&triggers_fired, struct kpi_trigger, fired);
 	if (t) {
 		list_del_init(&t->fired);
-		*out = t->news;
-		t->news.pages = false;
-		t->news.moved = false;
+		*out = t->info;
+		t->info.pages = false;
+		t->info.moved = false;
 	}
 	return t;
 }
 
-void kpi_triggers_settled(void)
+void kpi_triggers_all_acked(void)
 {
 	guard(spinlock_irqsave)(&triggers_lock);
 	if (list_empty(&triggers_fired))
-		triggers_settled = triggers_count;
+		triggers_acked = triggers_count;
 }
 
 bool kpi_triggers_need_poll(void)
@@ -456,7 +457,7 @@ int kpi_triggers_init(struct kpi_waitq *fired)
 }
 
 /* Frees a group whose marks have been destroyed, once none of them can call this module. */
-void home_put_group(struct fsnotify_group *group)
+void server_put_group(struct fsnotify_group *group)
 {
 	fsnotify_wait_marks_destroyed();
 	/* A pending fanotify permission request keeps the marks of all groups. */
@@ -467,5 +468,5 @@ void home_put_group(struct fsnotify_group *group)
 
 void kpi_triggers_exit(void)
 {
-	home_put_group(triggers_group);
+	server_put_group(triggers_group);
 }

@@ -63,7 +63,7 @@ static struct fsnotify_mark *version_get_mark(struct inode *inode)
 
 u64 kpi_path_version(const struct kpi_path *path)
 {
-	struct inode *inode = d_inode(home_path(path)->dentry);
+	struct inode *inode = d_inode(server_path(path)->dentry);
 	struct fsnotify_mark *mark = version_get_mark(inode);
 	struct timespec64 changed = inode_get_ctime(inode);
 	struct version_mark *own;
@@ -114,5 +114,5 @@ void kpi_versions_exit(void)
 		fsnotify_put_mark(mark);
 		cond_resched();
 	}
-	home_put_group(versions_group);
+	server_put_group(versions_group);
 }

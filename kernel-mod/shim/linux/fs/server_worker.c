@@ -16,7 +16,7 @@
  * Workers are charged to the job's I/O controller without joining its cgroup: as members they would
  * keep the cgroup populated, and receive the signals that end the job.
  */
-static struct cgroup_subsys_state *home_get_io(void)
+static struct cgroup_subsys_state *server_get_io(void)
 {
 #ifdef CONFIG_BLK_CGROUP
 	guard(rcu)();
@@ -26,43 +26,43 @@ static struct cgroup_subsys_state *home_get_io(void)
 #endif
 }
 
-static void home_charge_io(struct cgroup_subsys_state *io)
+static void server_charge_io(struct cgroup_subsys_state *io)
 {
 #ifdef CONFIG_BLK_CGROUP
 	kthread_associate_blkcg(io);
 #endif
 }
 
-struct kpi_home *kpi_home_new(void)
+struct kpi_server *kpi_server_new(void)
 {
-	struct kpi_home *home = kmalloc(sizeof(*home), GFP_KERNEL);
+	struct kpi_server *server = kmalloc(sizeof(*server), GFP_KERNEL);
 
-	if (home) {
-		get_fs_root(current->fs, &home->root);
-		home->pids = get_pid_ns(task_active_pid_ns(current));
-		home->memcg = get_mem_cgroup_from_mm(current->mm);
-		home->io = home_get_io();
+	if (server) {
+		get_fs_root(current->fs, &server->root);
+		server->pids = get_pid_ns(task_active_pid_ns(current));
+		server->memcg = get_mem_cgroup_from_mm(current->mm);
+		server->io = server_get_io();
 	}
-	return home;
+	return server;
 }
 
-void kpi_home_free(struct kpi_home *home)
+void kpi_server_free(struct kpi_server *server)
 {
-	if (home->io)
-		css_put(home->io);
-	mem_cgroup_put(home->memcg);
-	put_pid_ns(home->pids);
-	path_put(&home->root);
-	kfree(home);
+	if (server->io)
+		css_put(server->io);
+	mem_cgroup_put(server->memcg);
+	put_pid_ns(server->pids);
+	path_put(&server->root);
+	kfree(server);
 }
 
-void kpi_home_root(struct kpi_home *home, struct kpi_path *out)
+void kpi_server_root(struct kpi_server *server, struct kpi_path *out)
 {
-	*(struct path *)out = home->root;
+	*(struct path *)out = server->root;
 	kpi_path_get(out);
 }
 
-static int home_work(void *arg)
+static int server_work(void *arg)
 {
 	struct kpi_worker *worker = arg;
 	int rc = unshare_fs_struct();
@@ -71,14 +71,14 @@ static int home_work(void *arg)
 	/* Charge the job for the memory of its files, such as those on a tmpfs. */
 	set_active_memcg(worker->memcg);
 	worker->memcg = get_mem_cgroup_from_mm(NULL);
-	home_charge_io(worker->io);
+	server_charge_io(worker->io);
 	allow_kernel_signal(SIGKILL);
 	*worker->error = rc;
 	complete(worker->begun);
 	if (!rc)
 		kapi_worker_run(worker, worker->data);
 	kpi_worker_done(worker, &unused);
-	home_charge_io(NULL);
+	server_charge_io(NULL);
 	free_uid(worker->user);
 	set_active_memcg(NULL);
 	mem_cgroup_put(worker->memcg);
@@ -87,15 +87,15 @@ static int home_work(void *arg)
 	module_put_and_kthread_exit(0);
 }
 
-struct kpi_worker *home_worker(void)
+struct kpi_worker *server_worker(void)
 {
 	bool is_one = (current->flags & (PF_KTHREAD | PF_EXITING)) == PF_KTHREAD &&
-		      kthread_func(current) == home_work;
+		      kthread_func(current) == server_work;
 
 	return is_one ? kthread_data(current) : NULL;
 }
 
-int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data)
+int kpi_worker_spawn(struct kpi_server *server, u64 export, void *data)
 {
 	struct kpi_worker *worker = kmalloc(sizeof(*worker), GFP_KERNEL);
 	DECLARE_COMPLETION_ONSTACK(begun);
@@ -106,10 +106,10 @@ int kpi_worker_spawn(struct kpi_home *home, u64 view, void *data)
 		kfree(worker);
 		return -ENOMEM;
 	}
-	*worker = (struct kpi_worker){ .data = data, .memcg = home->memcg, .view = view,
-				       .root = &home->root, .io = home->io, .begun = &begun,
+	*worker = (struct kpi_worker){ .data = data, .memcg = server->memcg, .export = export,
+				       .root = &server->root, .io = server->io, .begun = &begun,
 				       .error = &rc };
-	thread = kthread_run(home_work, worker, "holon-tree");
+	thread = kthread_run(server_work, worker, "holon-tree");
 	if (IS_ERR(thread)) {
 		kfree(worker);
 		module_put(THIS_MODULE);
@@ -128,7 +128,7 @@ bool holon_creds_are_of(const struct cred *cred, const struct kpi_caller *caller
 }
 
 /* Without a keyring of its own, a file system that needs a key would find root's. */
-static int home_hide_keys(struct cred *new)
+static int server_hide_keys(struct cred *new)
 {
 #ifdef CONFIG_KEYS
 	struct key *ring = keyring_alloc("_ses", new->uid, new->gid, new, KEY_POS_ALL,
@@ -146,7 +146,7 @@ static int home_hide_keys(struct cred *new)
  * Pipe buffers are counted per user_struct, and new credentials inherit root's. alloc_uid() is not
  * exported, so the user's own is taken from one of their processes, such as a surrogate.
  */
-static void home_charge_user(struct user_struct **known, struct cred *new)
+static void server_charge_user(struct user_struct **known, struct cred *new)
 {
 	struct task_struct *task;
 
@@ -186,8 +186,8 @@ const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_
 	if (!new)
 		return ERR_PTR(rc);
 	new->uid = new->fsuid; /* FUSE checks the real ID too */
-	home_charge_user(user, new);
-	rc = home_hide_keys(new);
+	server_charge_user(user, new);
+	rc = server_hide_keys(new);
 	if (rc) {
 		kpi_creds_drop(new);
 		return ERR_PTR(rc);
@@ -220,9 +220,9 @@ void kpi_worker_become_opener(struct kpi_worker *worker, struct kpi_file *file)
 	worker->opener = opener;
 }
 
-void kpi_worker_spare(struct kpi_worker *worker, u64 handle)
+void kpi_worker_suppress_recall(struct kpi_worker *worker, u64 handle)
 {
-	worker->spared = handle;
+	worker->suppressed = handle;
 }
 
 void kpi_worker_close_private(struct kpi_worker *worker)
@@ -237,7 +237,7 @@ void kpi_worker_done(struct kpi_worker *worker, struct kpi_changed *out)
 	if (signal_pending(current))
 		flush_signals(current);
 	worker->opener = NULL;
-	worker->spared = 0;
+	worker->suppressed = 0;
 	worker->closes_private = false;
 	*out = worker->changed;
 	worker->changed.count = 0;

@@ -99,13 +99,13 @@ static int stray_mark(const void *data, struct file *file, unsigned int fd)
 	return 0;
 }
 
-static void stray_mark_tree(const struct stray_list *list, struct task_struct *head)
+static void stray_mark_tree(const struct stray_list *list, struct task_struct *root)
 {
 	struct task_struct *process;
 
 	guard(rcu)();
 	for_each_process(process) {
-		if (!kpi_task_goes_with(process, head))
+		if (!kpi_task_goes_with(process, root))
 			continue;
 		task_lock(process);
 		iterate_fd(process->files, 0, stray_mark, list);
@@ -113,7 +113,7 @@ static void stray_mark_tree(const struct stray_list *list, struct task_struct *h
 	}
 }
 
-bool kpi_address_has_strays(const struct kpi_address *address, struct task_struct *head)
+bool kpi_address_has_strays(const struct kpi_address *address, struct task_struct *root)
 {
 	struct stray_list list = { .net = holon_address_net(address) };
 	struct stray_entry *entries __free(kvfree) = NULL;
@@ -129,7 +129,7 @@ bool kpi_address_has_strays(const struct kpi_address *address, struct task_struc
 	if (list.count > list.room)
 		return true;
 	sort(entries, list.count, sizeof(*entries), stray_compare, NULL);
-	stray_mark_tree(&list, head);
+	stray_mark_tree(&list, root);
 	for (u32 i = 0; i < list.count; i++)
 		if (!entries[i].has_descriptor)
 			return true;

@@ -87,7 +87,7 @@ int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flag
 	int rc = sock_create_lite(AF_UNSPEC, HOLON_SOCKET_TYPE(info->rdev), 0, &sock);
 
 	if (rc) {
-		kapi_rfile_release(ctx);
+		kapi_proxy_release(ctx);
 		return rc;
 	}
 	SOCK_INODE(sock)->i_mode = S_IFSOCK | (info->mode & S_IALLUGO);
@@ -96,7 +96,7 @@ int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flag
 	rc = proxy_attach(sock, ctx, HOLON_SOCKET_FAMILY(info->rdev), info->ino);
 	if (rc) {
 		sock_release(sock);
-		kapi_rfile_release(ctx);
+		kapi_proxy_release(ctx);
 		return rc;
 	}
 	proxy_of(sock)->may_be_bound = info->size;
@@ -122,7 +122,7 @@ static int proxy_release(struct socket *sock)
 	if (proxy->ctx && proxy->may_be_bound && !(current->flags & PF_KTHREAD))
 		kapi_socket_close(proxy->ctx);
 	if (proxy->ctx)
-		kapi_rfile_release(proxy->ctx);
+		kapi_proxy_release(proxy->ctx);
 	holon_syscall_hook_put();
 	sock_orphan(&proxy->sk);
 	sock_put(&proxy->sk);
@@ -220,7 +220,7 @@ static int proxy_getname(struct socket *sock, struct sockaddr *name, int peer)
 
 static __poll_t proxy_poll(struct file *file, struct socket *sock, struct poll_table_struct *table)
 {
-	return (__force __poll_t)kapi_rfile_poll(proxy_of(sock)->ctx, (struct kpi_file *)file,
+	return (__force __poll_t)kapi_proxy_poll(proxy_of(sock)->ctx, (struct kpi_file *)file,
 						 (struct kpi_poll *)table,
 						 (__force u32)poll_requested_events(table));
 }
@@ -297,7 +297,7 @@ static void proxy_show_fdinfo(struct seq_file *m, struct socket *sock)
 	u32 slot;
 	u64 id;
 
-	kapi_rfile_ident(proxy_of(sock)->ctx, &slot, &id);
+	kapi_proxy_ident(proxy_of(sock)->ctx, &slot, &id);
 	seq_printf(m, "holon-holder:\t%u\nholon-file:\t%016llx\n", slot, id);
 }
 

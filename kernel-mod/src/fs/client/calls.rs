@@ -53,10 +53,10 @@ impl<'a> Ask<'a> {
         Self { op, handle, other, open: 0, flags, args, room, name, data, is_anonymous }
     }
 
-    fn head(&self, view: u64, request: u64) -> Head {
+    fn head(&self, mount: u64, request: u64) -> Head {
         Head {
             request: request.into(),
-            view: view.into(),
+            view: mount.into(),
             handle: self.handle.into(),
             other: self.other.into(),
             open: self.open.into(),
@@ -72,14 +72,14 @@ impl<'a> Ask<'a> {
 
     /// Sends a request that has no reply. If the session is down, the home has already released
     /// whatever the request refers to.
-    pub(super) fn tell(&self, home: Slot, view: u64) {
-        let _ = send(home, view, &[self.head(view, 0).as_bytes(), self.data]);
+    pub(super) fn tell(&self, home: Slot, mount: u64) {
+        let _ = send(home, mount, &[self.head(mount, 0).as_bytes(), self.data]);
     }
 }
 
 /// Sends a request on the mount's lane, so that the requests of a mount arrive in order.
-fn send(home: Slot, view: u64, parts: &[&[u8]]) -> Result {
-    let order = (Kind::TREE_REQUEST.class(), Lane::of(view));
+fn send(home: Slot, mount: u64, parts: &[&[u8]]) -> Result {
+    let order = (Kind::TREE_REQUEST.class(), Lane::of(mount));
     net::send_surely(home, order, Kind::TREE_REQUEST, parts).map_err(|error| match error {
         SendError::NoMemory => Errno::ENOMEM,
         SendError::Busy => Errno::EINTR,
@@ -133,20 +133,20 @@ impl Answer {
 impl Drop for Answer {
     fn drop(&mut self) {
         let home = self.home;
-        if let Ok(&mut Reply { view, handle, open, .. }) = self.head() {
+        if let Ok(&mut Reply { view: mount, handle, open, .. }) = self.head() {
             // This may run on the driver thread, which cannot wait for queue space. If a message is
             // dropped, the home releases the object when the mount ends.
-            let tell = |ask: Ask<'_>| {
-                let (kind, head) = (Kind::TREE_REQUEST, ask.head(view.get(), 0));
-                let _ = net::send(home, kind.class(), kind, &[head.as_bytes(), ask.data]);
+            let release = |request: Ask<'_>| {
+                let (kind, head) = (Kind::TREE_REQUEST, request.head(mount.get(), 0));
+                let _ = net::send(home, kind.class(), kind, &[head.as_bytes(), request.data]);
             };
             if open != 0 {
-                tell(Ask { open: open.get(), ..Ask::new(Op::CLOSE, 0, 0) });
+                release(Ask { open: open.get(), ..Ask::new(Op::CLOSE, 0, 0) });
             }
             let found = self.found().unwrap_or_default().iter().take(LOOKUPS_MAX);
             for handle in found.map(|it| it.handle).chain([handle]).filter(|it| *it != 0) {
                 let item = Forget { handle, count: 1.into() };
-                tell(Ask { data: item.as_bytes(), ..Ask::new(Op::FORGET, 0, 0) });
+                release(Ask { data: item.as_bytes(), ..Ask::new(Op::FORGET, 0, 0) });
             }
         }
         net::recycle(core::mem::take(&mut self.payload));
@@ -158,9 +158,9 @@ pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), De
     let Reply { request, recalls, .. } = *Reply::decode(&payload)?.0;
     let Ok(client) = client() else { return Ok(()) };
     recall_thread::expect(client, home, recalls.get());
-    let answer = Answer { home, payload, mark: 0 };
+    let response = Answer { home, payload, mark: 0 };
     if let Some(rpc) = client.rpcs.take(home, request.get()) {
-        rpc.complete(Ok(answer));
+        rpc.complete(Ok(response));
     }
     Ok(())
 }
@@ -177,23 +177,23 @@ pub(super) struct Pending<'a> {
 
 impl View {
     /// Sends a request, and waits for its reply, the loss of the home, or a signal.
-    pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
-        self.begin(ask)?.finish()
+    pub(super) fn ask(&self, request: &Ask<'_>) -> Result<Answer> {
+        self.begin(request)?.finish()
     }
 
     /// Sends a request without waiting for its reply.
     #[inline(never)]
-    pub(super) fn begin(&self, ask: &Ask<'_>) -> Result<Pending<'_>> {
-        if ask.name.len() > NAME_LEN_MAX {
+    pub(super) fn begin(&self, request: &Ask<'_>) -> Result<Pending<'_>> {
+        if request.name.len() > NAME_LEN_MAX {
             return Err(Errno::ENAMETOOLONG);
         }
-        if ask.data.len() > CHUNK_LEN_MAX {
+        if request.data.len() > CHUNK_LEN_MAX {
             return Err(Errno::E2BIG);
         }
         let rpc = client()?.rpcs.begin(self.home, ())?;
-        let mut head = ask.head(self.id, rpc.id);
-        let request = Request { head: &head, groups: &[], name: &[], data: &[] };
-        let (waits, can_be_cancelled) = (request.waits(), request.can_be_cancelled());
+        let mut head = request.head(self.id, rpc.id);
+        let wire = Request { head: &head, groups: &[], name: &[], data: &[] };
+        let (waits, can_be_cancelled) = (wire.waits(), wire.can_be_cancelled());
         let mut pending =
             Pending { view: self, rpc, asked: net::now(), mark: 0, waits, can_be_cancelled };
         // If the mount is lost, dropping `pending` removes the RPC from the table.
@@ -201,7 +201,7 @@ impl View {
         counters::CALLS.add(1);
         kapi::task::load::charge_request();
         with_caller(|caller| {
-            let caller = caller.filter(|_| !ask.is_anonymous);
+            let caller = caller.filter(|_| !request.is_anonymous);
             let groups = caller.map_or(&[][..], |caller| caller.groups);
             if groups.len() > GROUPS_MAX {
                 return Err(Errno::EOVERFLOW);
@@ -211,7 +211,11 @@ impl View {
                 (head.caps, head.umask) = (caller.caps.into(), caller.umask.into());
                 head.groups = (groups.len() as u16).into();
             }
-            send(self.home, self.id, &[head.as_bytes(), groups.as_bytes(), ask.name, ask.data])
+            send(
+                self.home,
+                self.id,
+                &[head.as_bytes(), groups.as_bytes(), request.name, request.data],
+            )
         })?;
         Ok(pending)
     }
@@ -232,8 +236,8 @@ impl Pending<'_> {
             true => self.rpc.wait_or_cancel(|| self.cancel()),
             false => (self.rpc.wait_with_grace(), false),
         };
-        let mut answer = outcome.ok_or(Errno::EINTR).inspect_err(|_| self.cancel())??;
-        let result = answer.head()?.result.get();
+        let mut response = outcome.ok_or(Errno::EINTR).inspect_err(|_| self.cancel())??;
+        let result = response.head()?.result.get();
         if result < 0 {
             let errno = Errno::from_code(result);
             return Err(if is_cancelled && errno == Errno::EINTR {
@@ -242,9 +246,9 @@ impl Pending<'_> {
                 errno
             });
         }
-        answer.mark = self.mark;
+        response.mark = self.mark;
         self.view.renewed(self.asked);
-        Ok(answer)
+        Ok(response)
     }
 }
 

@@ -38,23 +38,23 @@ pub(super) struct Closes {
 
 impl Closes {
     /// Sends a close, and waits only if too many are unconfirmed.
-    fn send(&self, view: &View, close: Ask<'_>) {
-        Ask { flags: close::ORDERED, ..close }.tell(view.home, view.id);
+    fn send(&self, mount: &View, close: Ask<'_>) {
+        Ask { flags: close::ORDERED, ..close }.tell(mount.home, mount.id);
         let sent = self.sent.fetch_add(1, Ordering::AcqRel) + 1;
         if sent.saturating_sub(self.done.load(Ordering::Acquire)) >= CLOSES_AHEAD_MAX {
             // The close has been sent, whether or not the caller is killed.
-            let _ = self.wait(view);
+            let _ = self.wait(mount);
         }
     }
 
     /// Waits until all closes so far are complete. Fails only if the caller is killed: if the mount
     /// is lost, the home has closed its files anyway.
-    pub(super) fn wait(&self, view: &View) -> Result {
+    pub(super) fn wait(&self, mount: &View) -> Result {
         let sent = self.sent.load(Ordering::Acquire);
         if self.done.load(Ordering::Acquire) >= sent {
             return Ok(());
         }
-        match view.ask(&Ask::new(Op::BARRIER, 0, 0)) {
+        match mount.ask(&Ask::new(Op::BARRIER, 0, 0)) {
             Ok(_) => drop(self.done.fetch_max(sent, Ordering::AcqRel)),
             Err(Errno::EINTR) => return Err(Errno::EINTR),
             Err(_) => {}
@@ -82,27 +82,28 @@ pub(super) struct File {
 impl File {
     pub(super) fn new(entry: &Arc<Entry>, open: u64, flags: u32, how: u64) -> Self {
         let (entry, writes) = (entry.clone(), wire::writes(flags));
-        let is_noticed = writes || matches!(how, open::EXEC | open::STREAM);
-        let (closes_one_way, stores_at, exported, trips) = Default::default();
+        let is_observable = writes || matches!(how, open::EXEC | open::STREAM);
+        let (closes_one_way, stores_at, exported, round_trips) = Default::default();
         Self {
             entry,
             open: open.into(),
             writes,
-            is_noticed,
+            is_noticed: is_observable,
             closes_one_way,
             stores_at,
             exported,
-            trips,
+            trips: round_trips,
         }
     }
 
     /// Returns the ID of the open file at home, and opens it there first if necessary.
     fn at_home(&self) -> Result<u64> {
         if self.open.load(Ordering::Acquire) == 0 {
-            let mut answer = self.entry.ask(&Ask::new(Op::OPEN, self.entry.handle, open::LATE))?;
-            let new = answer.head()?.open.get();
+            let mut response =
+                self.entry.ask(&Ask::new(Op::OPEN, self.entry.handle, open::LATE))?;
+            let new = response.head()?.open.get();
             if self.open.compare_exchange(0, new, Ordering::AcqRel, Ordering::Acquire).is_ok() {
-                answer.take_open()?;
+                response.take_open()?;
             }
         }
         Ok(self.open.load(Ordering::Acquire))
@@ -114,17 +115,18 @@ impl File {
     }
 
     fn lock(&self, mut call: Call<'_>) -> Result<u64> {
-        let (Entry { view, handle, was_locked, .. }, [table, .., pid]) = (&*self.entry, call.args);
+        let (Entry { view: mount, handle, was_locked, .. }, [table, .., pid]) =
+            (&*self.entry, call.args);
         was_locked.store(true, Ordering::Release);
         if call.flags & (lock::WHOLE | lock::OF_OPEN) != 0 {
             return self.forward(call);
         }
-        let name = view.lockers.name(*handle, table, pid);
+        let name = mount.lockers.name(*handle, table, pid);
         call.args[0] = name;
-        view.lockers.add(*handle, table, name)?;
+        mount.lockers.add(*handle, table, name)?;
         let result = self.forward(call)?;
         // Another thread may have closed a descriptor of the file during the wait.
-        view.lockers.add(*handle, table, name).map(|()| result)
+        mount.lockers.add(*handle, table, name).map(|()| result)
     }
 
     /// The locks of a task, as `KPI_LOCKS_*`. Only those under its own PID can move with it.
@@ -146,12 +148,12 @@ impl File {
     /// Requests permission to store through a mapping. If the file has another writer, the process
     /// migrates home if it can, and restarts its call there.
     fn may_store_or_restart(&self) -> Result {
-        let (Entry { view, handle, .. }, result) = (&*self.entry, self.may_store());
+        let (Entry { view: mount, handle, .. }, result) = (&*self.entry, self.may_store());
         if result != Err(Errno::ENODEV) {
             return result;
         }
-        mapping::contest(view, *handle);
-        match (mapping::hooks()?.migrate_caller)(Contested { view: view.clone(), handle: *handle })
+        mapping::contest(mount, *handle);
+        match (mapping::hooks()?.migrate_caller)(Contested { view: mount.clone(), handle: *handle })
         {
             true => Err(Errno::ERESTARTNOINTR),
             false => result,
@@ -159,22 +161,22 @@ impl File {
     }
 
     fn may_store(&self) -> Result {
-        let Entry { view, handle, .. } = &*self.entry;
+        let Entry { view: mount, handle, .. } = &*self.entry;
         let now = self.entry.recalls() + 1;
         if self.stores_at.load(Ordering::Acquire) == now {
             return Ok(());
         }
-        view.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, map::OPEN) })?;
+        mount.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, map::OPEN) })?;
         (mapping::hooks()?.resolved)(*handle);
         self.track_stores(now)
     }
 
     /// Registers this file with its mount, once.
     fn track_stores(&self, stores_at: u64) -> Result {
-        let Entry { view, handle, .. } = &*self.entry;
-        view.begin_stores(*handle)?;
+        let Entry { view: mount, handle, .. } = &*self.entry;
+        mount.begin_stores(*handle)?;
         if self.stores_at.swap(stores_at, Ordering::AcqRel) != 0 {
-            view.end_stores(*handle);
+            mount.end_stores(*handle);
         }
         Ok(())
     }
@@ -249,23 +251,24 @@ impl Open for File {
 
     fn export(&self) -> Result<u64> {
         if self.exported.load(Ordering::Acquire) == 0 {
-            let ask = Ask { open: self.at_home()?, ..Ask::new(Op::EXPORT, self.entry.handle, 0) };
-            self.exported.store(self.entry.ask(&ask)?.head()?.value.get(), Ordering::Release);
+            let request =
+                Ask { open: self.at_home()?, ..Ask::new(Op::EXPORT, self.entry.handle, 0) };
+            self.exported.store(self.entry.ask(&request)?.head()?.value.get(), Ordering::Release);
         }
         Ok(self.exported.load(Ordering::Acquire))
     }
 
     fn sole_storers(&self) -> Result<Vec<Task>> {
-        let Entry { view, handle, .. } = &*self.entry;
-        match view.stores_alone(*handle) {
-            true => view.mappers(*handle),
+        let Entry { view: mount, handle, .. } = &*self.entry;
+        match mount.stores_alone(*handle) {
+            true => mount.mappers(*handle),
             false => Ok(Vec::new()),
         }
     }
 
     fn writers(&self) -> Result<u64> {
-        let Entry { view, handle, .. } = &*self.entry;
-        Ok(view.ask(&Ask::new(Op::WRITERS, *handle, 0))?.head()?.value.get())
+        let Entry { view: mount, handle, .. } = &*self.entry;
+        Ok(mount.ask(&Ask::new(Op::WRITERS, *handle, 0))?.head()?.value.get())
     }
 
     fn lease(&self) -> u64 {
@@ -300,14 +303,14 @@ impl Open for File {
     }
 
     fn request_stores(&self) -> Result {
-        let Entry { view, handle, .. } = &*self.entry;
-        view.grace.begin();
+        let Entry { view: mount, handle, .. } = &*self.entry;
+        mount.grace.begin();
         let result = self.may_store();
         if result == Err(Errno::ENODEV) {
             // The mapping exists already. It is tracked without permission to store, so that its
             // process goes home even if it only reads or waits on a futex.
             self.track_stores(u64::MAX)?;
-            mapping::contest(view, *handle);
+            mapping::contest(mount, *handle);
         }
         result
     }
@@ -316,20 +319,20 @@ impl Open for File {
 impl Drop for File {
     fn drop(&mut self) {
         let can_close_ordered = self.can_close_ordered();
-        let Entry { view, handle, was_locked, .. } = &*self.entry;
+        let Entry { view: mount, handle, was_locked, .. } = &*self.entry;
         if *self.stores_at.get_mut() != 0 {
-            view.end_stores(*handle);
+            mount.end_stores(*handle);
         }
         let was_locked = was_locked.load(Ordering::Acquire);
         let flags = if was_locked { lock::RELEASES } else { 0 };
         let close = Ask { open: *self.open.get_mut(), flags, ..Ask::new(Op::CLOSE, 0, 0) };
         let waits = (self.is_noticed || was_locked) && !self.closes_one_way;
         if close.open != 0 && can_close_ordered && !was_locked {
-            return view.closes.send(view, close);
+            return mount.closes.send(mount, close);
         }
         // If the synchronous CLOSE fails, for example with ENOMEM, send it one-way.
-        if close.open != 0 && (!waits || view.ask(&close).is_err()) {
-            close.tell(view.home, view.id);
+        if close.open != 0 && (!waits || mount.ask(&close).is_err()) {
+            close.tell(mount.home, mount.id);
         }
     }
 }

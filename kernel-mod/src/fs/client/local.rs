@@ -83,14 +83,14 @@ pub(super) fn read(entry: &Entry, size: u64, range: Range<u64>) -> Vec<Chunk> {
 
 fn read_in_work_item(entry: &Entry, size: u64, range: Range<u64>) -> Result<Vec<Chunk>> {
     let (mut path, mut len) = (zeroed_vec(PATH_LEN_MAX)?, Err(Errno::ENOENT));
-    entry.view.mounted.with(|block| len = block.path(entry.handle, &mut path));
+    entry.view.mounted.with(|sb| len = sb.path(entry.handle, &mut path));
     path.truncate(len?);
     let result = Completion::new(lock_class!(c"holon-tree-local"))?;
     let reading = shared(Reading { result, is_over: false.into() })?;
-    let its = Arc::clone(&reading);
+    let owned = Arc::clone(&reading);
     client()?.local.0.push(move || {
-        drop(its.result.complete(read_file(&path, size, range)));
-        if its.is_over.swap(true, Ordering::AcqRel) {
+        drop(owned.result.complete(read_file(&path, size, range)));
+        if owned.is_over.swap(true, Ordering::AcqRel) {
             OVERDUE.fetch_sub(1, Ordering::Relaxed);
         }
     })?;

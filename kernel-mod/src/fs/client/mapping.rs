@@ -95,47 +95,47 @@ pub(super) fn hooks() -> Result<&'static MigrationHooks> {
 
 /// Checks for a new writer after a recall and before its ack. A process that only reads the
 /// mapping, or waits on a futex in it, would never notice one by itself.
-pub(super) fn recalled(view: &Arc<View>, handle: u64) {
-    if view.stores_alone(handle) {
-        ask_again(view, handle);
+pub(super) fn recalled(mount: &Arc<View>, handle: u64) {
+    if mount.stores_alone(handle) {
+        ask_again(mount, handle);
     }
 }
 
 /// Checks the contested files again, once a second. The other writer may have closed the file, or a
 /// blocked process may have become movable.
-pub(super) fn due(view: &Arc<View>) {
-    let all = core::iter::successors(view.next_stored(0), |last| view.next_stored(*last));
-    all.filter(|handle| !view.stores_alone(*handle)).for_each(|handle| ask_again(view, handle));
+pub(super) fn due(mount: &Arc<View>) {
+    let all = core::iter::successors(mount.next_stored(0), |last| mount.next_stored(*last));
+    all.filter(|handle| !mount.stores_alone(*handle)).for_each(|handle| ask_again(mount, handle));
 }
 
 /// Handles the home's refusal of a store.
-pub(super) fn contest(view: &Arc<View>, handle: u64) {
-    if view.stores_alone(handle) {
-        refused(view, handle);
+pub(super) fn contest(mount: &Arc<View>, handle: u64) {
+    if mount.stores_alone(handle) {
+        refused(mount, handle);
     }
 }
 
-fn ask_again(view: &Arc<View>, handle: u64) {
-    match view.ask(&Ask::new(Op::MAP, handle, map::AGAIN)) {
-        Ok(_) => drop(view.count_refusals(handle, |_| 0)),
-        Err(Errno::ENODEV) => refused(view, handle),
+fn ask_again(mount: &Arc<View>, handle: u64) {
+    match mount.ask(&Ask::new(Op::MAP, handle, map::AGAIN)) {
+        Ok(_) => drop(mount.count_refusals(handle, |_| 0)),
+        Err(Errno::ENODEV) => refused(mount, handle),
         Err(_) => {}
     }
 }
 
 /// Counts a refusal, and starts migrating the mappers home with exponential backoff.
-fn refused(view: &Arc<View>, handle: u64) {
-    if !view.grace.is_over() {
+fn refused(mount: &Arc<View>, handle: u64) {
+    if !mount.grace.is_over() {
         // With this count, `recheck_contested` asks again, and the next refusal starts the
         // migration.
-        view.count_refusals(handle, |_| 1);
+        mount.count_refusals(handle, |_| 1);
         return;
     }
-    if !view.count_refusals(handle, |count| count.saturating_add(1)).is_power_of_two() {
+    if !mount.count_refusals(handle, |count| count.saturating_add(1)).is_power_of_two() {
         return;
     }
     let (Ok(client), Some(hold)) = (client(), Hold::new()) else { return };
-    let file = Contested { view: view.clone(), handle };
+    let file = Contested { view: mount.clone(), handle };
     // Use a separate work item, so that recalls do not wait. A failure is retried later.
     let _ = client.keeper.tenders.push(move || {
         let _ = hooks().and_then(|it| (it.migrate_mappers)(JobId(file.view.job), &file));

@@ -50,11 +50,11 @@ impl Client {
     /// Iterates over the mounts of a home, without holding a lock between them.
     fn views_of(&self, home: Slot) -> impl Iterator<Item = Arc<View>> + '_ {
         let after = move |id| {
-            let views = self.views.lock();
-            let next = views.after((home, id)).next();
-            next.filter(|((slot, _), _)| *slot == home).map(|(_, view)| view.clone())
+            let mounts = self.views.lock();
+            let next = mounts.after((home, id)).next();
+            next.filter(|((slot, _), _)| *slot == home).map(|(_, mount)| mount.clone())
         };
-        core::iter::successors(after(0), move |view| after(view.id))
+        core::iter::successors(after(0), move |mount| after(mount.id))
     }
 }
 
@@ -72,7 +72,7 @@ pub(super) fn load() -> Result {
 pub(super) fn unload(token: &Unloading) {
     if let Some(client) = CLIENT.get() {
         client.keeper.stop();
-        client.views.lock().iter().for_each(|(_, view)| view.clear());
+        client.views.lock().iter().for_each(|(_, mount)| mount.clear());
     }
     CLIENT.clear(token);
     cache::unload(token);
@@ -81,8 +81,8 @@ pub(super) fn unload(token: &Unloading) {
 /// The number of mounts that have a superblock.
 pub(super) fn views() -> u64 {
     let Some(client) = CLIENT.get() else { return 0 };
-    Slot::all().flat_map(|home| client.views_of(home)).fold(0, |mut count, view| {
-        view.mounted.with(|_| count += 1);
+    Slot::all().flat_map(|home| client.views_of(home)).fold(0, |mut count, mount| {
+        mount.mounted.with(|_| count += 1);
         count
     })
 }
@@ -90,7 +90,7 @@ pub(super) fn views() -> u64 {
 /// Ends all mounts of a home whose session has ended. A new session does not revive them.
 pub(super) fn home_lost(home: Slot) {
     if let Some(client) = CLIENT.get() {
-        client.views_of(home).for_each(|view| view.lost());
+        client.views_of(home).for_each(|mount| mount.lost());
         client.rpcs.fail_all(home);
         client.keeper.home_lost(home);
     }

@@ -102,13 +102,13 @@ pub(super) struct Stale {
 
 impl State {
     /// Caches attributes. Their lease is accepted only if `is_current`.
-    fn learn(&mut self, entry: &Entry, attr: &Attr, request: u64, is_current: bool) -> Result {
+    fn learn(&mut self, entry: &Entry, attr: &Attr, request_id: u64, is_current: bool) -> Result {
         if !attr.is_sound() || attr.mode.get() & TYPE != entry.kind {
             return Err(Errno::EIO);
         }
         let is_granted = attr.flags.get() & (Attr::GRANTED | Attr::RIGHTS) != 0 && is_current;
         self.last_grant += 1;
-        entry.learn(&wire::attr_in(attr), request, is_granted.then_some(self.last_grant));
+        entry.learn(&wire::attr_in(attr), request_id, is_granted.then_some(self.last_grant));
         Ok(())
     }
 
@@ -128,11 +128,12 @@ pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
         Some((Slot::new(slot.parse().ok()?)?, job.parse::<u32>().ok()?))
     };
     let (client, (home, job)) = (client()?, parse().ok_or(Errno::EINVAL)?);
-    let view = View::new(home, job, client.keeper.bell.clone())?;
-    client.views.lock().insert((home, view.id), view.clone())?;
-    let root = view.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| view.take(&mut it));
+    let mount = View::new(home, job, client.keeper.bell.clone())?;
+    client.views.lock().insert((home, mount.id), mount.clone())?;
+    let root =
+        mount.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| mount.take(&mut it));
     // A mount is removed when it has no files left, so have the recall thread check it.
-    let root = root.inspect_err(|_| view.note_unused())?;
+    let root = root.inspect_err(|_| mount.note_unused())?;
     if root.kind != DIRECTORY {
         return Err(Errno::EIO);
     }
@@ -141,7 +142,7 @@ pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
 
 impl View {
     #[inline(never)]
-    fn new(home: Slot, job: u32, bell: Arc<Bell>) -> Result<Arc<Self>> {
+    fn new(home: Slot, job: u32, waker: Arc<Bell>) -> Result<Arc<Self>> {
         shared(Self {
             home,
             id: u64::from_ne_bytes(clock::random()) | 1,
@@ -152,7 +153,7 @@ impl View {
             grace: Default::default(),
             mounted: Mounted::new()?,
             progress: Progress::default(),
-            bell,
+            bell: waker,
             until_ns: 0.into(),
             last_recall: 0.into(),
             is_lost: false.into(),
@@ -163,13 +164,13 @@ impl View {
     }
 
     /// Sends the daemon an event about the calling process.
-    pub(super) fn tell_of_caller(&self, what: What) {
-        self.tell_of(Task::current().map_or(0, |task| task.pid_here()) as u32, what);
+    pub(super) fn tell_of_caller(&self, event: What) {
+        self.tell_of(Task::current().map_or(0, |task| task.pid_here()) as u32, event);
     }
 
-    pub(super) fn tell_of(&self, pid: u32, what: What) {
-        if may_tell_caused(self.id ^ ((u64::from(pid) << 4 | what as u64) << 6)) {
-            events::process(GlobalPid::new(self.job, pid), what, self.home, 0);
+    pub(super) fn tell_of(&self, pid: u32, event: What) {
+        if may_tell_caused(self.id ^ ((u64::from(pid) << 4 | event as u64) << 6)) {
+            events::process(GlobalPid::new(self.job, pid), event, self.home, 0);
         }
     }
 
@@ -177,8 +178,8 @@ impl View {
         clock::now_ns() < self.until_ns.load(Ordering::Acquire) && !self.is_lost()
     }
 
-    pub(super) fn renewed(&self, asked: Instant) {
-        self.until_ns.fetch_max(asked.after(wire::term()).as_ns(), Ordering::AcqRel);
+    pub(super) fn renewed(&self, sent_at: Instant) {
+        self.until_ns.fetch_max(sent_at.after(wire::term()).as_ns(), Ordering::AcqRel);
     }
 
     /// The position in the log of recent recalls. It must be read before a request is sent.
@@ -190,23 +191,23 @@ impl View {
     }
 
     /// Enters the file from a reply in the table, and returns a reference to it.
-    pub(super) fn take(self: &Arc<Self>, answer: &mut Answer) -> Result<Inode> {
-        let head = answer.head()?;
+    pub(super) fn take(self: &Arc<Self>, response: &mut Answer) -> Result<Inode> {
+        let head = response.head()?;
         let inode = self.enter(head.handle.get(), &head.attr)?;
         head.handle = 0.into();
-        self.learn(&inode, answer).map(|()| inode)
+        self.learn(&inode, response).map(|()| inode)
     }
 
     /// The same for one file of a batched lookup.
     pub(super) fn take_found(
         self: &Arc<Self>,
         found: &mut Found,
-        request: u64,
+        request_id: u64,
         mark: usize,
     ) -> Result<Inode> {
         let inode = self.enter(found.handle.get(), &found.attr)?;
         found.handle = 0.into();
-        self.learn_unless_recalled(&inode, &found.attr, request, mark).map(|()| inode)
+        self.learn_unless_recalled(&inode, &found.attr, request_id, mark).map(|()| inode)
     }
 
     fn enter(self: &Arc<Self>, handle: u64, attr: &Attr) -> Result<Inode> {
@@ -240,8 +241,8 @@ impl View {
     }
 
     /// Caches the attributes from a reply, and accepts its lease unless a recall has overtaken it.
-    pub(super) fn learn(&self, entry: &Entry, answer: &mut Answer) -> Result {
-        let (mark, head) = (answer.mark, answer.head()?);
+    pub(super) fn learn(&self, entry: &Entry, response: &mut Answer) -> Result {
+        let (mark, head) = (response.mark, response.head()?);
         if head.attr.mode == 0 {
             return Ok(());
         }
@@ -252,25 +253,25 @@ impl View {
         &self,
         entry: &Entry,
         attr: &Attr,
-        request: u64,
+        request_id: u64,
         mark: usize,
     ) -> Result {
         let mut state = self.state.lock();
         let is_current = state.recent.spares(mark, entry.handle);
-        state.learn(entry, attr, request, is_current)
+        state.learn(entry, attr, request_id, is_current)
     }
 
     /// Caches the attributes of the directories whose names a request has changed. The change
     /// itself has usually recalled them, so the test for an overtaking recall goes by its number.
-    pub(super) fn learn_changed(&self, ask: &Ask<'_>, answer: &mut Answer) -> Result {
-        let (request, granted_after) =
-            answer.head().map(|it| (it.request.get(), it.value.get()))?;
-        let attrs = <[Attr]>::ref_from_bytes(answer.data()).map_err(|_| Errno::EIO)?;
+    pub(super) fn learn_changed(&self, request: &Ask<'_>, response: &mut Answer) -> Result {
+        let (request_id, granted_after) =
+            response.head().map(|it| (it.request.get(), it.value.get()))?;
+        let attrs = <[Attr]>::ref_from_bytes(response.data()).map_err(|_| Errno::EIO)?;
         let mut state = self.state.lock();
         let is_current = self.last_recall.load(Ordering::SeqCst) <= granted_after;
-        for (handle, attr) in [ask.handle, ask.other].into_iter().zip(attrs) {
+        for (handle, attr) in [request.handle, request.other].into_iter().zip(attrs) {
             if let Some(dir) = state.entries.get(handle).filter(|_| attr.mode != 0).cloned() {
-                state.learn(&dir, attr, request, is_current)?;
+                state.learn(&dir, attr, request_id, is_current)?;
                 dir.has_own_change.store(true, Ordering::Relaxed);
             }
         }
@@ -357,10 +358,10 @@ impl View {
     }
 
     /// Whether the recall thread has to start a work item. `is_due` includes the periodic work.
-    pub(super) fn has_work(&self, duty: Duty, is_due: bool) -> bool {
+    pub(super) fn has_work(&self, kind: Duty, is_due: bool) -> bool {
         let state = self.state.lock();
         let stores_are_due = is_due && !state.stored.is_empty();
-        match duty {
+        match kind {
             Duty::Pages => {
                 stores_are_due || state.stale.iter().any(|(it, _)| !state.is_invalidating(it))
             }
@@ -420,7 +421,7 @@ impl View {
     /// The processes that have a shared writable mapping of a file.
     pub(super) fn mappers(&self, handle: u64) -> Result<Vec<Task>> {
         let mut found = Ok(Vec::new());
-        self.mounted.with(|block| found = block.mappers(handle));
+        self.mounted.with(|sb| found = sb.mappers(handle));
         found
     }
 

@@ -37,9 +37,9 @@ pub(super) struct Names {
 impl Entry {
     /// Whether the cached listing shows that a name does not exist.
     pub(super) fn lacks(&self, name: &[u8]) -> bool {
-        let known = self.known.lock();
-        let is_worth = listing::is_worth(known.attr.size, known.names.misses);
-        drop(known);
+        let cached = self.known.lock();
+        let is_worth = listing::is_worth(cached.attr.size, cached.names.misses);
+        drop(cached);
         name.len() <= NAME_LEN_MAX && self.listing(is_worth).is_some_and(|all| all.lacks(name))
     }
 
@@ -51,31 +51,31 @@ impl Entry {
 
     /// Returns the cached listing. If there is none, it is fetched only if `is_worth`.
     pub(super) fn listing(&self, is_worth: bool) -> Option<Arc<Listing>> {
-        let grant = self.grant();
-        let mut known = self.known.lock();
-        if let Some((_, listing)) = known.names.listing.as_ref().filter(|(of, _)| *of == grant) {
+        let lease = self.grant();
+        let mut cached = self.known.lock();
+        if let Some((_, listing)) = cached.names.listing.as_ref().filter(|(of, _)| *of == lease) {
             return Some(listing.clone());
         }
-        let can = grant != 0 && known.attr.flags & Attr::READABLE != 0;
-        if !can || !is_worth || core::mem::replace(&mut known.names.is_asked, true) {
+        let can = lease != 0 && cached.attr.flags & Attr::READABLE != 0;
+        if !can || !is_worth || core::mem::replace(&mut cached.names.is_asked, true) {
             return None;
         }
-        drop(known);
-        let listing = self.fetch_all(grant).ok()?;
-        let before = self.known.lock().names.listing.replace((grant, listing.clone()));
+        drop(cached);
+        let listing = self.fetch_all(lease).ok()?;
+        let before = self.known.lock().names.listing.replace((lease, listing.clone()));
         drop(before);
         Some(listing)
     }
 
-    fn fetch_all(&self, grant: u64) -> Result<Arc<Listing>> {
+    fn fetch_all(&self, lease: u64) -> Result<Arc<Listing>> {
         let (mut all, mut position) = (Vec::new(), 0);
         loop {
-            let (answer, next, has_ended) = self.piece(0, position, CHUNK_LEN_MAX)?;
-            if self.grant() != grant || all.len() > listing::LEN_MAX {
+            let (response, next, has_ended) = self.piece(0, position, CHUNK_LEN_MAX)?;
+            if self.grant() != lease || all.len() > listing::LEN_MAX {
                 return Err(Errno::EAGAIN);
             }
-            all.try_reserve(answer.data().len())?;
-            all.extend_from_slice(answer.data());
+            all.try_reserve(response.data().len())?;
+            all.extend_from_slice(response.data());
             if has_ended {
                 return shared(Listing::new(copied_vec_charged(&all)?, next)?);
             }
@@ -86,14 +86,14 @@ impl Entry {
     /// Fetches a chunk of entries, with the position after them and whether the directory ends
     /// there.
     fn piece(&self, open: u64, position: i64, room: usize) -> Result<(Answer, i64, bool)> {
-        let ask = Ask { open, room, ..Ask::new(Op::LIST, self.handle, position as u64) };
-        let mut answer = self.view.ask(&ask)?;
-        let value = answer.head()?.value.get();
+        let request = Ask { open, room, ..Ask::new(Op::LIST, self.handle, position as u64) };
+        let mut response = self.view.ask(&request)?;
+        let value = response.head()?.value.get();
         let has_ended = value & DirEntry::END != 0;
-        if !listing::is_sound(answer.data()) || answer.data().is_empty() && !has_ended {
+        if !listing::is_sound(response.data()) || response.data().is_empty() && !has_ended {
             return Err(Errno::EIO);
         }
-        Ok((answer, (value & !DirEntry::END) as i64, has_ended))
+        Ok((response, (value & !DirEntry::END) as i64, has_ended))
     }
 
     /// Passes entries to `readdir`, and returns the position at which to continue.
@@ -102,8 +102,8 @@ impl Entry {
         if let Some((rest, end)) = all.as_ref().and_then(|all| Listing::from(all, position)) {
             return Ok(give(rest, end, to));
         }
-        let (answer, end, _) = self.piece(open, position, PIECE_LEN)?;
-        Ok(give(answer.data(), end, to))
+        let (response, end, _) = self.piece(open, position, PIECE_LEN)?;
+        Ok(give(response.data(), end, to))
     }
 }
 

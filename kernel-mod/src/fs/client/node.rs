@@ -74,13 +74,13 @@ pub(super) struct Known {
 }
 
 impl Entry {
-    pub(super) fn new(view: Arc<View>, handle: u64, kind: u32) -> Result<Self> {
-        let known = SpinLock::new(lock_class!(c"holon-tree-known"), Known::default())?;
-        let (was_locked, lookups, inodes, grant, recalls) = Default::default();
-        let (rights, rights_until_ns) = Default::default();
+    pub(super) fn new(mount: Arc<View>, handle: u64, kind: u32) -> Result<Self> {
+        let cached = SpinLock::new(lock_class!(c"holon-tree-known"), Known::default())?;
+        let (was_locked, lookups, inodes, lease, recalls) = Default::default();
+        let (permission_lease, permission_lease_until_ns) = Default::default();
         let (was_chmoded, lacks_local_copy, has_own_change) = Default::default();
         Ok(Self {
-            view,
+            view: mount,
             handle,
             kind,
             was_locked,
@@ -89,11 +89,11 @@ impl Entry {
             has_own_change,
             lookups,
             inodes,
-            grant,
-            rights,
-            rights_until_ns,
+            grant: lease,
+            rights: permission_lease,
+            rights_until_ns: permission_lease_until_ns,
             recalls,
-            known,
+            known: cached,
         })
     }
 
@@ -116,10 +116,10 @@ impl Entry {
             self.renew_term()?;
         }
         // A lease begins only under this lock, so the attributes are those that came with it.
-        let known = self.known.lock();
-        let (grant, Attr { version, size, .. }) = (self.grant(), known.attr);
+        let cached = self.known.lock();
+        let (lease, Attr { version, size, .. }) = (self.grant(), cached.attr);
         let content = Content { home: self.view.home, version, size };
-        Ok((grant != 0 && version != 0).then_some((grant, content)))
+        Ok((lease != 0 && version != 0).then_some((lease, content)))
     }
 
     fn renew_term(&self) -> Result {
@@ -128,30 +128,31 @@ impl Entry {
 
     /// Caches attributes. Replies can arrive out of order, so attributes without a lease replace
     /// neither newer nor leased ones.
-    pub(super) fn learn(&self, attr: &Attr, request: u64, grant: Option<u64>) {
-        let (mut known, had) = (self.known.lock(), self.grant() != 0);
-        let (grant, rights) = match attr.flags & fs::Attr::GRANTED {
-            0 => (None, grant),
-            _ => (grant, None),
+    pub(super) fn learn(&self, attr: &Attr, request: u64, lease: Option<u64>) {
+        let (mut cached, had) = (self.known.lock(), self.grant() != 0);
+        let (lease, permission_lease) = match attr.flags & fs::Attr::GRANTED {
+            0 => (None, lease),
+            _ => (lease, None),
         };
-        if grant.is_none() && (had || request < known.request) {
+        if lease.is_none() && (had || request < cached.request) {
             return;
         }
-        let Attr { mode, uid, gid, flags, .. } = known.attr;
-        let keeps_rights = grant.or(rights).is_none() && self.rights.load(Ordering::Acquire) != 0;
-        let attr = &if keeps_rights { Attr { mode, uid, gid, flags, ..*attr } } else { *attr };
+        let Attr { mode, uid, gid, flags, .. } = cached.attr;
+        let keeps_permissions =
+            lease.or(permission_lease).is_none() && self.rights.load(Ordering::Acquire) != 0;
+        let attr = &if keeps_permissions { Attr { mode, uid, gid, flags, ..*attr } } else { *attr };
         let version = |attr: &Attr| (attr.size, attr.seconds[2], attr.nanos[2]);
         let others_may_write =
             attr.flags & (fs::Attr::FOREIGN | fs::Attr::MEMORY) == fs::Attr::FOREIGN;
-        if others_may_write && version(attr) != version(&known.attr) {
+        if others_may_write && version(attr) != version(&cached.attr) {
             self.recalls.fetch_add(1, Ordering::AcqRel);
         }
-        (known.attr, known.request) = (*attr, request.max(known.request));
-        if let Some(grant) = grant.filter(|_| !had) {
-            self.grant.store(grant, Ordering::Release);
+        (cached.attr, cached.request) = (*attr, request.max(cached.request));
+        if let Some(lease) = lease.filter(|_| !had) {
+            self.grant.store(lease, Ordering::Release);
         }
-        if let Some(rights) = rights {
-            self.rights.store(rights, Ordering::Release);
+        if let Some(permission_lease) = permission_lease {
+            self.rights.store(permission_lease, Ordering::Release);
             self.rights_until_ns.store(net::now().after(wire::term()).as_ns(), Ordering::Release);
         }
     }
@@ -179,12 +180,12 @@ impl Entry {
     }
 
     /// Sends a request about this file, and caches the attributes from the reply.
-    pub(super) fn ask(&self, ask: &Ask<'_>) -> Result<Answer> {
-        let mut answer = self.view.ask(ask)?;
-        if ask.op.changes_names() {
-            self.view.learn_changed(ask, &mut answer)?;
+    pub(super) fn ask(&self, request: &Ask<'_>) -> Result<Answer> {
+        let mut response = self.view.ask(request)?;
+        if request.op.changes_names() {
+            self.view.learn_changed(request, &mut response)?;
         }
-        self.view.learn(self, &mut answer).map(|()| answer)
+        self.view.learn(self, &mut response).map(|()| response)
     }
 }
 
@@ -241,7 +242,7 @@ impl Node for Inode {
             0 if net::now().as_ns() < self.rights_until_ns.load(Ordering::Acquire) => {
                 self.rights.load(Ordering::Acquire)
             }
-            grant => grant,
+            lease => lease,
         }
     }
 
@@ -299,11 +300,11 @@ impl Node for Inode {
         }
         counters::LOOKUPS.add(1);
         let flags = automount.into();
-        let answer = self.view.ask(&Ask { name, flags, ..Ask::new(Op::LOOKUP, self.handle, 0) });
-        if matches!(answer, Err(Errno::ENOENT)) {
+        let response = self.view.ask(&Ask { name, flags, ..Ask::new(Op::LOOKUP, self.handle, 0) });
+        if matches!(response, Err(Errno::ENOENT)) {
             self.missed();
         }
-        let inode = self.view.take(&mut answer?)?;
+        let inode = self.view.take(&mut response?)?;
         if inode.kind != DIRECTORY {
             self.count_lookup();
         }
@@ -311,15 +312,15 @@ impl Node for Inode {
     }
 
     fn create(&self, mut call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)> {
-        let ask = self.opening(&call);
-        let mut answer = self.view.ask(&ask)?;
-        if ask.op.changes_names() {
-            self.view.learn_changed(&ask, &mut answer)?;
+        let request = self.opening(&call);
+        let mut response = self.view.ask(&request)?;
+        if request.op.changes_names() {
+            self.view.learn_changed(&request, &mut response)?;
         }
-        let inode = self.view.take(&mut answer)?;
-        let file = File::new(&inode.0, answer.take_open()?, call.flags, open::PLAIN);
-        answer.result(&mut call)?;
-        if ask.op == Op::ADOPT {
+        let inode = self.view.take(&mut response)?;
+        let file = File::new(&inode.0, response.take_open()?, call.flags, open::PLAIN);
+        response.result(&mut call)?;
+        if request.op == Op::ADOPT {
             // The open file may come with locks.
             inode.was_locked.store(true, Ordering::Release);
         }
@@ -336,10 +337,10 @@ impl Node for Inode {
     }
 
     fn stream(&self, call: Call<'_>) -> Result<FileRef> {
-        let mut answer = self.ask(&self.opening(&call))?;
+        let mut response = self.ask(&self.opening(&call))?;
         // This keeps the remote file open at home until we have our own reference.
-        let _open = File::new(&self.0, answer.take_open()?, call.flags, open::STREAM);
-        take_over(self.view.home, FileId(answer.head()?.value.get()), call.flags)
+        let _open = File::new(&self.0, response.take_open()?, call.flags, open::STREAM);
+        take_over(self.view.home, FileId(response.head()?.value.get()), call.flags)
     }
 
     fn give_up(&self) -> u64 {

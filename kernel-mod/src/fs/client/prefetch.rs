@@ -41,9 +41,9 @@ impl Entry {
     /// Finds a file that was looked up ahead. The directory's lease covers the name, and the file's
     /// own covers its attributes.
     pub(super) fn prefetched(&self, name: &[u8]) -> Option<Inode> {
-        let (grant, files) = self.known.lock().names.prefetch.files.clone()?;
+        let (lease, files) = self.known.lock().names.prefetch.files.clone()?;
         let (found, inode) = files.get(checksum(&[name]))?;
-        let is_valid = found == name && self.grant() == grant && inode.grant() != 0;
+        let is_valid = found == name && self.grant() == lease && inode.grant() != 0;
         is_valid.then(|| {
             counters::PREFETCH_HITS.add(1);
             inode.clone()
@@ -53,14 +53,14 @@ impl Entry {
     /// Counts a successful lookup that has gone to the home, and prefetches if that is due.
     #[inline(never)]
     pub(super) fn count_lookup(&self) {
-        let (grant, mut known) = (self.grant(), self.known.lock());
-        let (size, state) = (known.attr.size, &mut known.names.prefetch);
-        if grant == 0 || state.has_begun {
+        let (lease, mut cached) = (self.grant(), self.known.lock());
+        let (size, state) = (cached.attr.size, &mut cached.names.prefetch);
+        if lease == 0 || state.has_begun {
             return;
         }
         state.lookups = state.lookups.saturating_add(1);
         let lookups = state.lookups;
-        drop(known);
+        drop(cached);
         let is_worth = listing::is_worth_listing_ahead(size, lookups);
         let is_due = |all: &Arc<Listing>| all.is_worth_prefetching(lookups);
         let Some(all) = self.listing(is_worth).filter(is_due) else { return };
@@ -71,10 +71,10 @@ impl Entry {
         }
         // If this fails, the names are looked up one by one.
         let Ok(files) = self.lookup_all(&all).and_then(shared) else { return };
-        let mut files = Some((grant, files));
-        let mut known = self.known.lock();
-        if self.grant() == grant {
-            core::mem::swap(&mut known.names.prefetch.files, &mut files);
+        let mut files = Some((lease, files));
+        let mut cached = self.known.lock();
+        if self.grant() == lease {
+            core::mem::swap(&mut cached.names.prefetch.files, &mut files);
         }
     }
 
@@ -95,13 +95,13 @@ impl Entry {
 
     fn lookup_batch(&self, data: &[u8], files: &mut Files) -> Result {
         let room = LOOKUPS_MAX * size_of::<Found>();
-        let ask = Ask { data, room, ..Ask::new(Op::LOOKUP_MANY, self.handle, 0) };
-        let mut answer = self.view.ask(&ask)?;
-        let (mark, request) = (answer.mark, answer.head()?.request.get());
-        let items = answer.found().ok_or(Errno::EIO)?;
+        let request = Ask { data, room, ..Ask::new(Op::LOOKUP_MANY, self.handle, 0) };
+        let mut response = self.view.ask(&request)?;
+        let (mark, request_id) = (response.mark, response.head()?.request.get());
+        let items = response.found().ok_or(Errno::EIO)?;
         for (name, found) in data.split(|byte| *byte == b'/').zip(items) {
             if found.handle != 0 {
-                let inode = self.view.take_found(found, request, mark)?;
+                let inode = self.view.take_found(found, request_id, mark)?;
                 files.insert(checksum(&[name]), (copied_vec_charged(name)?, inode))?;
                 counters::PREFETCHED.add(1);
             }

@@ -35,7 +35,7 @@ impl Read<'_> {
         while !to.is_empty() {
             let leased = if is_pages { self.entry.content()? } else { None };
             let more = match leased {
-                Some((grant, content)) => self.leased_pages(grant, content, to),
+                Some((lease, content)) => self.leased_pages(lease, content, to),
                 None => self.fetch(to.len(), &[], to, |_, _| {}),
             };
             match more {
@@ -55,7 +55,7 @@ impl Read<'_> {
     /// sends a recall before any reply that was read after the change began, so such data has the
     /// version that came with the lease.
     #[inline(never)]
-    fn leased_pages(&mut self, grant: u64, content: Content, to: &mut Buffers<'_>) -> Result<bool> {
+    fn leased_pages(&mut self, lease: u64, content: Content, to: &mut Buffers<'_>) -> Result<bool> {
         let (entry, end) = (self.entry, content.size.min(self.offset + to.len() as u64));
         if self.offset < end {
             self.offset = content.read(self.offset..end, to);
@@ -72,7 +72,7 @@ impl Read<'_> {
         let len = (missing.end - missing.start) as usize;
         let own = local::read(entry, content.size, missing);
         let more = self.fetch(len, &own, to, |offset, data| {
-            if entry.grant() == grant {
+            if entry.grant() == lease {
                 content.store(offset, data);
             }
         })?;
@@ -99,15 +99,15 @@ impl Read<'_> {
         for (place, start) in sent.iter_mut().zip(starts) {
             let room = (len - start).min(CHUNK_LEN_MAX);
             let data = own.get(start / CHUNK_LEN_MAX).map_or(&[][..], |chunk| &chunk.digest);
-            let ask = Ask::new(Op::READ, entry.handle, offset + start as u64);
-            *place = Some((entry.view.begin(&Ask { open, flags, room, data, ..ask })?, room));
+            let request = Ask::new(Op::READ, entry.handle, offset + start as u64);
+            *place = Some((entry.view.begin(&Ask { open, flags, room, data, ..request })?, room));
             counters::READS.add(1);
         }
         for (number, (pending, room)) in sent.iter_mut().filter_map(Option::take).enumerate() {
-            let mut answer = pending.finish()?;
-            entry.view.learn(entry, &mut answer)?;
-            let is_equal = answer.head()?.value != 0;
-            let data = choose(entry, own.get(number), is_equal, answer.data());
+            let mut response = pending.finish()?;
+            entry.view.learn(entry, &mut response)?;
+            let is_equal = response.head()?.value != 0;
+            let data = choose(entry, own.get(number), is_equal, response.data());
             let data = data.filter(|data| data.len() <= room).ok_or(Errno::EIO)?;
             keep(self.offset, data);
             let put = to.put(data);

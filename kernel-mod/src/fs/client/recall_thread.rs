@@ -109,7 +109,7 @@ impl Keeper {
     }
 
     pub(super) fn home_lost(&self, home: Slot) {
-        self.with(home, |borrower| *borrower = Borrower::default());
+        self.with(home, |sequence| *sequence = Borrower::default());
     }
 }
 
@@ -124,12 +124,12 @@ pub(super) fn start(client: &'static Client) -> Result {
 /// Ends all leases from a home if fewer than `count` of its recalls have arrived. Runs on the
 /// driver thread.
 pub(super) fn expect(client: &Client, home: Slot, count: u64) {
-    if client.keeper.with(home, |borrower| borrower.has_missed(count)) {
-        for view in client.views_of(home) {
-            view.note_recall(count);
-            view.recall(0, Recall::PAGES | Recall::MOVED | Recall::EVENTS, 0);
+    if client.keeper.with(home, |sequence| sequence.has_missed(count)) {
+        for mount in client.views_of(home) {
+            mount.note_recall(count);
+            mount.recall(0, Recall::PAGES | Recall::MOVED | Recall::EVENTS, 0);
         }
-        client.keeper.with(home, |borrower| borrower.obeyed(count));
+        client.keeper.with(home, |sequence| sequence.obeyed(count));
     }
 }
 
@@ -138,45 +138,45 @@ pub(crate) fn recall(home: Slot, recall: &Recall) {
     let Ok(client) = client() else { return };
     let (number, flags) = (recall.number.get(), recall.flags.get());
     expect(client, home, number.saturating_sub(1));
-    let view = client.views.lock().get((home, recall.view.get())).cloned();
+    let mount = client.views.lock().get((home, recall.view.get())).cloned();
     if flags & Recall::REVOKED != 0 {
-        view.iter().for_each(|view| view.lost());
+        mount.iter().for_each(|mount| mount.lost());
         return;
     }
-    view.iter().for_each(|view| view.note_recall(number));
-    let deferred = view.map_or(0, |view| view.recall(recall.handle.get(), flags, number));
-    client.keeper.with(home, |borrower| borrower.obeyed(number));
+    mount.iter().for_each(|mount| mount.note_recall(number));
+    let deferred = mount.map_or(0, |mount| mount.recall(recall.handle.get(), flags, number));
+    client.keeper.with(home, |sequence| sequence.obeyed(number));
     // The ack for the pages will cover the lease too.
     if deferred & Recall::PAGES == 0 {
-        let Recall { number, view, handle, .. } = *recall;
+        let Recall { number, view: mount, handle, .. } = *recall;
         let flags = (flags & !deferred | Receipt::LEASES).into();
-        send_receipt(home, &Receipt { number, view, handle, flags });
+        send_receipt(home, &Receipt { number, view: mount, handle, flags });
     }
 }
 
-fn send_receipt(home: Slot, receipt: &Receipt) {
+fn send_receipt(home: Slot, ack: &Receipt) {
     let kind = Kind::TREE_RECEIPT;
-    let _ = net::send(home, kind.class(), kind, &[receipt.as_bytes()]);
+    let _ = net::send(home, kind.class(), kind, &[ack.as_bytes()]);
 }
 
 /// Reports deferred work as complete. Number 0 means that the home does not wait for it.
-fn acknowledge(view: &View, handle: u64, flags: u64, number: u64) {
-    if number != 0 && !view.is_lost() {
-        let [number, id, handle, flags] = [number, view.id, handle, flags].map(Into::into);
-        send_receipt(view.home, &Receipt { number, view: id, handle, flags });
+fn acknowledge(mount: &View, handle: u64, flags: u64, number: u64) {
+    if number != 0 && !mount.is_lost() {
+        let [number, id, handle, flags] = [number, mount.id, handle, flags].map(Into::into);
+        send_receipt(mount.home, &Receipt { number, view: id, handle, flags });
     }
 }
 
 fn run(client: &'static Client) {
-    let bell = &client.keeper.bell;
+    let waker = &client.keeper.bell;
     // `later` has a bit for each home whose mounts have periodic work, which is due at `due_ns`.
     let (mut later, mut due_ns) = (0u64, 0u64);
     while !thread::should_stop() {
         let left = Duration::from_nanos(due_ns.saturating_sub(clock::now_ns()));
-        let ready = || thread::should_stop() || bell.homes.load(Ordering::Acquire) != 0;
+        let ready = || thread::should_stop() || waker.homes.load(Ordering::Acquire) != 0;
         // The loop checks for all kinds of work, however the wait ends.
-        let _ = bell.queue.wait(Mode::Idle, (later != 0).then_some(left), ready);
-        let mut homes = bell.homes.swap(0, Ordering::AcqRel);
+        let _ = waker.queue.wait(Mode::Idle, (later != 0).then_some(left), ready);
+        let mut homes = waker.homes.swap(0, Ordering::AcqRel);
         let is_due = clock::now_ns() >= due_ns;
         if is_due {
             due_ns = clock::now_ns() + STORES_LATE.as_nanos() as u64;
@@ -191,121 +191,121 @@ fn run(client: &'static Client) {
 /// Starts the work of a home's mounts. Returns whether any has to be checked again periodically.
 fn start_work(client: &'static Client, home: Slot, is_due: bool) -> bool {
     let mut again = false;
-    for view in client.views_of(home) {
-        for (duty, is_busy) in DUTIES.into_iter().zip(&view.progress.0) {
-            if !is_busy.load(Ordering::Acquire) && view.has_work(duty, is_due) {
+    for mount in client.views_of(home) {
+        for (kind, is_busy) in DUTIES.into_iter().zip(&mount.progress.0) {
+            if !is_busy.load(Ordering::Acquire) && mount.has_work(kind, is_due) {
                 is_busy.store(true, Ordering::Release);
-                let view = view.clone();
-                if client.keeper.tenders.push(move || work(client, &view, duty, is_due)).is_err() {
+                let mount = mount.clone();
+                if client.keeper.tenders.push(move || work(client, &mount, kind, is_due)).is_err() {
                     is_busy.store(false, Ordering::Release);
                 }
             }
-            again |= view.has_work(duty, true);
+            again |= mount.has_work(kind, true);
         }
     }
     again
 }
 
-fn work(client: &'static Client, view: &Arc<View>, duty: Duty, is_due: bool) {
-    match duty {
-        Duty::Pages => invalidate_all(client, view, is_due),
+fn work(client: &'static Client, mount: &Arc<View>, kind: Duty, is_due: bool) {
+    match kind {
+        Duty::Pages => invalidate_all(client, mount, is_due),
         Duty::Events => {
-            if let Some(number) = view.take_events() {
-                (0..EVENT_FETCHES_MAX).any(|_| raise_events(view) == Ok(false) || view.is_lost());
-                acknowledge(view, 0, Recall::EVENTS, number);
+            if let Some(number) = mount.take_events() {
+                (0..EVENT_FETCHES_MAX).any(|_| raise_events(mount) == Ok(false) || mount.is_lost());
+                acknowledge(mount, 0, Recall::EVENTS, number);
             }
         }
         Duty::Names => {
             let mut below = u64::MAX;
-            while let Some((handle, number)) = view.next_moved(below) {
+            while let Some((handle, number)) = mount.next_moved(below) {
                 below = handle;
-                view.mounted.with(|block| follow(view, block, handle));
-                acknowledge(view, handle, Recall::MOVED, number);
+                mount.mounted.with(|sb| follow(mount, sb, handle));
+                acknowledge(mount, handle, Recall::MOVED, number);
                 thread::cond_resched();
             }
-            tidy(client, view, is_due);
+            tidy(client, mount, is_due);
         }
     }
-    view.progress.0[duty as usize].store(false, Ordering::Release);
-    client.keeper.bell.ring(view.home);
+    mount.progress.0[kind as usize].store(false, Ordering::Release);
+    client.keeper.bell.ring(mount.home);
 }
 
-fn invalidate_all(client: &'static Client, view: &Arc<View>, is_due: bool) {
+fn invalidate_all(client: &'static Client, mount: &Arc<View>, is_due: bool) {
     let mut below = u64::MAX;
-    while let Some(stale) = view.next_stale(below) {
+    while let Some(stale) = mount.next_stale(below) {
         below = stale.handle;
         let mut may_wait = stale.may_be_dirty;
-        view.mounted.with(|block| may_wait |= block.is_being_read(stale.handle));
-        if !may_wait || !invalidate_later(client, view, stale) {
-            invalidate(view, stale);
+        mount.mounted.with(|sb| may_wait |= sb.is_being_read(stale.handle));
+        if !may_wait || !invalidate_later(client, mount, stale) {
+            invalidate(mount, stale);
         }
         thread::cond_resched();
     }
     if is_due {
-        view.mounted.with(Super::start_writeback);
+        mount.mounted.with(Super::start_writeback);
     }
 }
 
 /// Queues a separate work item to invalidate a file. Returns whether that has succeeded.
-fn invalidate_later(client: &Client, view: &Arc<View>, stale: Stale) -> bool {
-    let its = view.clone();
+fn invalidate_later(client: &Client, mount: &Arc<View>, stale: Stale) -> bool {
+    let owned = mount.clone();
     let work = move || {
-        invalidate(&its, stale);
-        its.end_invalidation(stale.handle);
+        invalidate(&owned, stale);
+        owned.end_invalidation(stale.handle);
     };
-    let undo = |_: &Errno| view.end_invalidation(stale.handle);
-    view.begin_invalidation(stale.handle)
+    let undo = |_: &Errno| mount.end_invalidation(stale.handle);
+    mount.begin_invalidation(stale.handle)
         && client.keeper.tenders.push(work).inspect_err(undo).is_ok()
 }
 
-fn invalidate(view: &Arc<View>, stale: Stale) {
-    view.mounted.with(|block| block.recalled(stale.handle));
-    mapping::recalled(view, stale.handle);
-    acknowledge(view, stale.handle, Recall::PAGES, stale.number);
+fn invalidate(mount: &Arc<View>, stale: Stale) {
+    mount.mounted.with(|sb| sb.recalled(stale.handle));
+    mapping::recalled(mount, stale.handle);
+    acknowledge(mount, stale.handle, Recall::PAGES, stale.number);
 }
 
 /// Fetches a batch of inotify events and raises them. Returns whether the home has more.
-fn raise_events(view: &View) -> Result<bool> {
-    let mut answer = view.ask(&Ask { room: CHUNK_LEN_MAX, ..Ask::new(Op::EVENTS, 0, 0) })?;
-    let (mut rest, mut last) = (answer.data(), None);
+fn raise_events(mount: &View) -> Result<bool> {
+    let mut response = mount.ask(&Ask { room: CHUNK_LEN_MAX, ..Ask::new(Op::EVENTS, 0, 0) })?;
+    let (mut rest, mut last) = (response.data(), None);
     while let Ok((event, name, behind)) = Event::decode(rest) {
         let (handle, mask, cookie) = (event.handle.get(), event.mask.get(), event.cookie.get());
-        view.mounted.with(|block| {
-            block.raise(client::Event { handle, mask, cookie, name });
+        mount.mounted.with(|sb| {
+            sb.raise(client::Event { handle, mask, cookie, name });
             if last.replace((handle, mask)) != Some((handle, mask)) {
-                block.narrow_watch(handle, mask);
+                sb.narrow_watch(handle, mask);
             }
         });
         rest = behind;
     }
-    Ok(answer.head()?.value != 0)
+    Ok(response.head()?.value != 0)
 }
 
 /// `getcwd`, `..` and `/proc/self/fd` use the dentry without asking the file system. So a file or
 /// directory that is in use has to be renamed or unhashed here too.
-fn follow(view: &View, block: &Super, handle: u64) {
-    if block.is_used(handle) {
-        let ask = Ask { room: PATH_LEN_MAX, ..Ask::new(Op::PATH, handle, 0) };
-        match view.ask(&ask) {
+fn follow(mount: &View, sb: &Super, handle: u64) {
+    if sb.is_used(handle) {
+        let request = Ask { room: PATH_LEN_MAX, ..Ask::new(Op::PATH, handle, 0) };
+        match mount.ask(&request) {
             Ok(mut path) => {
                 let is_only_name = path.head().is_ok_and(|head| head.value != 0);
-                block.walk(handle, path.data(), is_only_name);
+                sb.walk(handle, path.data(), is_only_name);
             }
-            Err(Errno::ENOENT) => block.removed(handle),
+            Err(Errno::ENOENT) => sb.removed(handle),
             Err(_) => {}
         }
     }
 }
 
-fn tidy(client: &Client, view: &Arc<View>, is_due: bool) {
+fn tidy(client: &Client, mount: &Arc<View>, is_due: bool) {
     if is_due {
-        mapping::due(view);
+        mapping::due(mount);
     }
-    if view.take_crowded() {
-        view.mounted.with(Super::shrink);
+    if mount.take_crowded() {
+        mount.mounted.with(Super::shrink);
     }
-    if view.forget_unused(is_due) {
-        client.views.lock().remove((view.home, view.id));
-        Ask::new(Op::UNMOUNT, 0, 0).tell(view.home, view.id);
+    if mount.forget_unused(is_due) {
+        client.views.lock().remove((mount.home, mount.id));
+        Ask::new(Op::UNMOUNT, 0, 0).tell(mount.home, mount.id);
     }
 }

@@ -27,15 +27,15 @@ fn lookup(dir: u64, name: &[u8]) -> Ask<'_> {
     Ask { name, ..Ask::new(Op::LOOKUP, dir, 0) }
 }
 
-fn shadow(view: &Arc<View>) -> Result<Inode> {
-    let etc = view.take(&mut view.ask(&lookup(ROOT, b"etc"))?)?;
-    view.take(&mut view.ask(&lookup(etc.handle, b"shadow"))?)
+fn shadow(mount: &Arc<View>) -> Result<Inode> {
+    let etc = mount.take(&mut mount.ask(&lookup(ROOT, b"etc"))?)?;
+    mount.take(&mut mount.ask(&lookup(etc.handle, b"shadow"))?)
 }
 
 fn first_not_refused() -> Result<Option<(usize, Result)>> {
     let client = client()?;
-    let mut views = Slot::all().flat_map(|home| client.views_of(home));
-    let mut next = || shadow(&views.next().ok_or(Errno::ENOENT)?);
+    let mut mounts = Slot::all().flat_map(|home| client.views_of(home));
+    let mut next = || shadow(&mounts.next().ok_or(Errno::ENOENT)?);
     let mut both = [next()?, next()?];
     // Each is its mount's last handle, so the greater one means nothing in the other mount.
     netproto::sort::by_key(&mut both, |file| file.handle);
@@ -52,7 +52,7 @@ fn first_not_refused() -> Result<Option<(usize, Result)>> {
         (as_job(Op::READ, 0), Errno::EACCES),
         (as_job(Op::CHMOD, 0o666), Errno::EPERM),
     ];
-    Ok(forged.iter().enumerate().find_map(|(number, (ask, wanted))| {
-        Some((number, own.view.ask(ask).map(drop))).filter(|(_, got)| *got != Err(*wanted))
+    Ok(forged.iter().enumerate().find_map(|(number, (request, wanted))| {
+        Some((number, own.view.ask(request).map(drop))).filter(|(_, got)| *got != Err(*wanted))
     }))
 }

@@ -79,8 +79,8 @@ impl Write<'_> {
     }
 
     fn whole(&mut self, from: &mut Buffers<'_>, len: usize, buffer: &mut [u8]) -> Result<usize> {
-        let Self { entry: Entry { view, handle, .. }, open, .. } = *self;
-        let _turn = (len > CHUNK_LEN_MAX).then(|| view.long_writes.turn()).transpose()?;
+        let Self { entry: Entry { view: mount, handle, .. }, open, .. } = *self;
+        let _permit = (len > CHUNK_LEN_MAX).then(|| mount.long_writes.turn()).transpose()?;
         let mut staged = 0;
         loop {
             let left = len - staged * CHUNK_LEN_MAX;
@@ -93,7 +93,7 @@ impl Write<'_> {
                 return self.last(data, staged);
             }
             Ask { open, data, ..Ask::new(Op::STAGE, *handle, staged as u64) }
-                .tell(view.home, view.id);
+                .tell(mount.home, mount.id);
             staged += 1;
         }
     }
@@ -101,11 +101,11 @@ impl Write<'_> {
     fn last(&mut self, data: &[u8], staged: usize) -> Result<usize> {
         let Self { entry, open, flags, .. } = *self;
         let args = [*self.offset, staged as u64, 0, 0];
-        let ask = Ask { open, flags, args, data, ..Ask::new(Op::WRITE, entry.handle, 0) };
+        let request = Ask { open, flags, args, data, ..Ask::new(Op::WRITE, entry.handle, 0) };
         counters::WRITES.add(1);
-        let mut answer = entry.view.ask(&ask)?;
+        let mut response = entry.view.ask(&request)?;
         let (len, end) =
-            answer.head().map(|head| (head.result.get() as usize, head.value.get()))?;
+            response.head().map(|head| (head.result.get() as usize, head.value.get()))?;
         if len > staged * CHUNK_LEN_MAX + data.len() || i64::try_from(end).is_err() {
             return Err(Errno::EIO);
         }
@@ -126,8 +126,8 @@ pub(super) fn pages(entry: &Entry, runs: &mut [PageRun], from: &mut Buffers<'_>)
             return Err(Errno::EFAULT);
         }
         counters::WRITES.add(1);
-        let ask = Ask::new(Op::WRITE, entry.handle, run.pos);
-        entry.view.begin(&Ask { flags: transfer::PAGES, data, is_anonymous: true, ..ask })
+        let request = Ask::new(Op::WRITE, entry.handle, run.pos);
+        entry.view.begin(&Ask { flags: transfer::PAGES, data, is_anonymous: true, ..request })
     };
     let mut sent: [Option<Result<Pending<'_>>>; PAGE_RUNS_MAX] = Default::default();
     runs.iter().zip(&mut sent).for_each(|(run, sent)| *sent = Some(begin(run)));

@@ -27,10 +27,10 @@ pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), 
     let request = Request::decode(&payload)?;
     let Ok(server) = server() else { return Ok(()) };
     let id = request.head.request.get();
-    let is_piece = request.op() == Op::STAGE;
+    let is_chunk = request.op() == Op::STAGE;
     let taken = resolve(server, from, &request).and_then(|work| match work {
-        Some((view, work)) if is_piece => stage(&view, work, payload),
-        Some((view, work)) => pool::push(&view, Work { payload, ..work }),
+        Some((export, work)) if is_chunk => stage(&export, work, payload),
+        Some((export, work)) => pool::push(&export, Work { payload, ..work }),
         None => Ok(()),
     });
     if let Err(errno) = taken {
@@ -40,8 +40,8 @@ pub(crate) fn request(from: Slot, payload: Vec<u8>) -> core::result::Result<(), 
 }
 
 /// Stores a chunk of a long write. If that fails, the write finds the chunk missing and fails.
-fn stage(view: &View, work: Work, piece: Vec<u8>) -> Result {
-    let staged = Staged::with(work.staged, piece, &view.long_writes)?;
+fn stage(export: &View, work: Work, chunk: Vec<u8>) -> Result {
+    let staged = Staged::with(work.staged, chunk, &export.long_writes)?;
     *work.open.ok_or(Errno::EBADF)?.staged.lock() = Some(staged);
     Ok(())
 }
@@ -61,22 +61,22 @@ fn resolve(
     if request.op() == Op::MOUNT {
         mount(server, from, id, JobId(u32::try_from(first).map_err(|_| Errno::EINVAL)?))?;
     }
-    let view = server.views.lock().get((from, id)).cloned().ok_or(Errno::EIO)?;
+    let export = server.views.lock().get((from, id)).cloned().ok_or(Errno::EIO)?;
     let open = match request.op() {
         Op::UNMOUNT => {
-            drop(view);
-            export::end_all(server, |view| (view.slot, view.id) == (from, id));
+            drop(export);
+            export::end_all(server, |export| (export.slot, export.id) == (from, id));
             return Ok(None);
         }
         Op::CANCEL => {
-            view.pool.cancel(first);
+            export.pool.cancel(first);
             return Ok(None);
         }
         Op::CLOSE => None,
-        Op::WRITE if request.is_pages() => view.storing(handle),
-        _ => view.open(head.open.get(), handle)?,
+        Op::WRITE if request.is_pages() => export.storing(handle),
+        _ => export.open(head.open.get(), handle)?,
     };
-    let (handle, other) = (view.handle(handle)?, view.handle(head.other.get())?);
+    let (handle, other) = (export.handle(handle)?, export.handle(head.other.get())?);
     let take_staged =
         |count| Staged::checked(open.as_ref().and_then(|it| it.staged.lock().take()), count);
     let staged = match request.op() {
@@ -98,19 +98,20 @@ fn resolve(
         staged,
         payload: Vec::new(),
     };
-    Ok(Some((view, work)))
+    Ok(Some((export, work)))
 }
 
 fn mount(server: &Server, from: Slot, id: u64, job: JobId) -> Result {
     server.recalls.reserve(from)?;
     let mounted = jobs::with(job, |job| {
-        let view = View::new(from, id, job)?;
-        let mut views = server.views.lock();
-        let had = views.iter().filter(|(_, view)| view.slot == from && view.job.id == job.id);
-        if had.count() >= VIEWS_MAX || views.get((from, id)).is_some() {
+        let export = View::new(from, id, job)?;
+        let mut exports = server.views.lock();
+        let had =
+            exports.iter().filter(|(_, export)| export.slot == from && export.job.id == job.id);
+        if had.count() >= VIEWS_MAX || exports.get((from, id)).is_some() {
             return Err(Errno::EBUSY);
         }
-        Ok(views.insert((from, id), view)?)
+        Ok(exports.insert((from, id), export)?)
     });
     mounted.unwrap_or(Err(Errno::ESRCH))
 }

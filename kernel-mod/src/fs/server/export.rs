@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use kapi::{
     alloc::{collected, shared, shared_charged},
     clock,
-    fs::{server::Path, trigger::News},
+    fs::{server::Path, trigger::TriggerInfo},
     lock_class, Errno, Mutex, Result,
 };
 use netproto::{Duration, Instant, Slot};
@@ -101,13 +101,13 @@ impl View {
             return Ok(handle);
         }
         let (id, slot) = (self.next_id(), self.slot.get().into());
-        let news = News { view: self.id, handle: id, slot, ..News::default() };
-        let new = shared_charged(Handle::new(path, news)?)?;
+        let info = TriggerInfo { export: self.id, handle: id, slot, ..TriggerInfo::default() };
+        let new = shared_charged(Handle::new(path, info)?)?;
         let mut tables = self.tables.lock();
-        if let Some(quicker) = tables.once_more(new.key) {
+        if let Some(existing) = tables.once_more(new.key) {
             drop(tables);
-            quicker.found_as(new.path());
-            return Ok(quicker);
+            existing.found_as(new.path());
+            return Ok(existing);
         }
         if tables.handles.len() == HANDLES_MAX {
             return Err(Errno::ENFILE);
@@ -192,14 +192,14 @@ impl View {
 /// Their other requests are still carried out, and then their files are closed.
 pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
     let next = || {
-        let mut views = server.views.lock();
-        let key = views.iter().find(|(_, view)| ends(view))?.0;
-        views.remove(key)
+        let mut exports = server.views.lock();
+        let key = exports.iter().find(|(_, export)| ends(export))?.0;
+        exports.remove(key)
     };
-    while let Some(view) = next() {
-        view.pool.close();
-        server.recalls.change(view.slot, |lender| lender.forget(view.id));
+    while let Some(export) = next() {
+        export.pool.close();
+        server.recalls.change(export.slot, |pending| pending.forget(export.id));
         // If the work item cannot be allocated, the export is dropped here instead.
-        let _ = server.closers.push(move || drop(view));
+        let _ = server.closers.push(move || drop(export));
     }
 }

@@ -8,7 +8,7 @@ use kapi::{
     fs::{
         client::Call,
         server::{File, Path},
-        trigger::{News, On, Trigger},
+        trigger::{On, Trigger, TriggerInfo},
     },
     lock_class, Errno, Mutex, Result,
 };
@@ -33,7 +33,7 @@ const EXPORTED_REFS: u64 = 3;
 
 /// A file that a client has looked up.
 pub(super) struct Handle {
-    news: News,
+    news: TriggerInfo,
     pub(super) key: (usize, usize),
     /// Detects changes to the file. Sockets and devices have no trigger, and that of a named pipe
     /// reports only renames and removals.
@@ -62,10 +62,10 @@ struct State {
 }
 
 impl Handle {
-    pub(super) fn new(path: Path, news: News) -> Result<Self> {
+    pub(super) fn new(path: Path, info: TriggerInfo) -> Result<Self> {
         let triggers = &server()?.recalls.triggers;
         let is_tracked = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK | FIFO);
-        let trigger = is_tracked.then(|| triggers.of_file(&path, On::Change, news)).transpose()?;
+        let trigger = is_tracked.then(|| triggers.of_file(&path, On::Change, info)).transpose()?;
         let key = path.key();
         let state = State {
             path,
@@ -78,7 +78,7 @@ impl Handle {
         };
         let state = Mutex::new(lock_class!(c"holon-tree-handle"), state)?;
         let (is_readable, writers) = Default::default();
-        Ok(Self { news, key, trigger, is_readable, writers, state })
+        Ok(Self { news: info, key, trigger, is_readable, writers, state })
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -158,7 +158,7 @@ impl Handle {
             let trigger = server()?.recalls.triggers.of_file(path, On::Rights, self.news)?;
             *rights = Some((trigger, Heat::default()));
         }
-        Ok(rights.as_mut().is_some_and(|(trigger, heat)| lease(trigger, heat, path)))
+        Ok(rights.as_mut().is_some_and(|(trigger, rate_limit)| lease(trigger, rate_limit, path)))
     }
 
     /// The file from which to serve a node that has opened it under its lease, without a request.
@@ -170,10 +170,10 @@ impl Handle {
     /// Starts reporting changes by others to the client, if the caller may read the file.
     pub(super) fn watch(&self, serial: u64) -> Result {
         self.path().access(MAY_READ)?;
-        let (mut state, news) = (self.state.lock(), News { events: true, ..self.news });
+        let (mut state, info) = (self.state.lock(), TriggerInfo { events: true, ..self.news });
         if state.watch.is_none() {
             state.watch =
-                Some(server()?.recalls.triggers.of_file(&state.path, On::Change, news)?);
+                Some(server()?.recalls.triggers.of_file(&state.path, On::Change, info)?);
         }
         state.watch.iter().for_each(|trigger| trigger.set_events(u32::MAX));
         state.watch_serial = state.watch_serial.max(serial);
@@ -216,12 +216,12 @@ impl Handle {
 }
 
 /// Arms a trigger if it has a kernel lease or can take one. Returns whether it is armed.
-fn lease(trigger: &Trigger, heat: &mut Heat, path: &Path) -> bool {
+fn lease(trigger: &Trigger, rate_limit: &mut Heat, path: &Path) -> bool {
     if trigger.arm_if_leased() {
         return true;
     }
-    if path.writers() == 0 && heat.allows(net::now(), wire::term()) && trigger.lease(path) {
-        heat.granted();
+    if path.writers() == 0 && rate_limit.allows(net::now(), wire::term()) && trigger.lease(path) {
+        rate_limit.granted();
         counters::GRANTS.add(1);
     }
     trigger.arm_if_leased()

@@ -8,7 +8,7 @@ use kapi::{
     fs::{
         client::Caller,
         server::{Home, Worker},
-        trigger::{News, Trigger},
+        trigger::{Trigger, TriggerInfo},
     },
     lock_class, Errno, Mutex, Result,
 };
@@ -49,7 +49,10 @@ pub(crate) fn serve(id: JobId, opener: u64) -> Result {
         ceilings: Mutex::new(lock_class!(c"holon-tree-ceilings"), Vec::new())?,
         salt: u64::from_ne_bytes(kapi::clock::random()),
         lock_refs: Mutex::new(lock_class!(c"holon-tree-lock-refs"), Table::new())?,
-        _mounts: server.recalls.triggers.of_mounts(News { view: opener, ..News::default() })?,
+        _mounts: server
+            .recalls
+            .triggers
+            .of_mounts(TriggerInfo { export: opener, ..TriggerInfo::default() })?,
     })?;
     let mut jobs = server.jobs.lock();
     if id.0 == 0 || jobs.iter().any(|job| job.opener == opener) {
@@ -66,7 +69,7 @@ pub(crate) fn opener_closed(opener: u64) {
     let job = jobs.iter().position(|job| job.opener == opener).map(|at| jobs.remove(at));
     drop(jobs);
     if job.is_some() {
-        export::end_all(server, |view| view.job.opener == opener);
+        export::end_all(server, |export| export.job.opener == opener);
     }
 }
 

@@ -80,15 +80,15 @@ pub(crate) fn send_recalls() {
     }
 }
 
-pub(super) fn receipt(from: Slot, receipt: &Receipt) {
+pub(super) fn receipt(from: Slot, ack: &Receipt) {
     if let Some(server) = SERVER.get() {
-        server.recalls.change(from, |lender| lender.receipt(receipt));
+        server.recalls.change(from, |pending| pending.receipt(ack));
     }
 }
 
 pub(super) fn node_lost(slot: Slot) {
     if let Some(server) = SERVER.get() {
-        export::end_all(server, |view| view.slot == slot);
+        export::end_all(server, |export| export.slot == slot);
         server.recalls.change(slot, Lender::lost);
     }
 }

@@ -10,7 +10,7 @@ use crate::fs::wire::{REGULAR, SYMLINK, TYPE};
 /// Looks up a batch of names, and writes a [`Found`] for each. Returns their number. It never fails
 /// once a handle has been counted, because a failed request carries no data.
 pub(super) fn lookup_many<'a>(
-    view: &View,
+    export: &View,
     dir: &Path,
     names: impl Iterator<Item = &'a [u8]>,
     out: &mut [u8],
@@ -18,7 +18,7 @@ pub(super) fn lookup_many<'a>(
     let places = out.chunks_exact_mut(size_of::<Found>());
     let places = places.filter_map(|place| Found::mut_from_bytes(place).ok());
     names.zip(places).fold(0, |count, (name, place)| {
-        *place = lookup_ahead(view, dir, name).unwrap_or_default();
+        *place = lookup_ahead(export, dir, name).unwrap_or_default();
         thread::cond_resched();
         count + 1
     })
@@ -26,14 +26,14 @@ pub(super) fn lookup_many<'a>(
 
 /// Leaves out files that cannot get a lease, and those with several links: a handle remembers the
 /// name that was looked up last, and no program has asked for this one.
-fn lookup_ahead(view: &View, dir: &Path, name: &[u8]) -> Result<Found> {
+fn lookup_ahead(export: &View, dir: &Path, name: &[u8]) -> Result<Found> {
     let path = dir.lookup(name, false)?;
     let is_plain = matches!(path.mode() & TYPE, REGULAR | SYMLINK) && path.key().0 == dir.key().0;
     if !is_plain || path.is_foreign() || path.writers() != 0 || path.attr()?.nlink != 1 {
         return Err(Errno::EAGAIN);
     }
-    let handle = view.lend(path)?;
-    let attr = handle.describe().inspect_err(|_| view.forget(handle.id(), 1))?;
+    let handle = export.lend(path)?;
+    let attr = handle.describe().inspect_err(|_| export.forget(handle.id(), 1))?;
     Ok(Found { handle: handle.id().into(), attr })
 }
 

@@ -122,23 +122,23 @@ impl Pool {
     }
 
     /// Waits for a request. Returns `None` if the worker has to exit, and no longer counts it then.
-    fn next(&self, bell: &Arc<Completion<()>>, own: &Task) -> Option<Work> {
-        let mut is_tired = false;
+    fn next(&self, wakeup: &Arc<Completion<()>>, own: &Task) -> Option<Work> {
+        let mut timed_out = false;
         loop {
             let mut state = self.0.lock();
-            state.idle.retain(|other| !Arc::ptr_eq(other, bell));
+            state.idle.retain(|other| !Arc::ptr_eq(other, wakeup));
             if let Some(work) = state.take(own) {
                 return Some(work);
             }
             // Requests that are being held back will need their workers later.
-            let is_spare = is_tired && state.queue.is_empty();
+            let is_spare = timed_out && state.queue.is_empty();
             if is_spare || state.is_closed || state.idle.try_reserve(1).is_err() {
                 state.workers -= 1;
                 return None;
             }
-            state.idle.push(bell.clone());
+            state.idle.push(wakeup.clone());
             drop(state);
-            is_tired = bell.wait(Mode::Idle, Some(IDLE)).is_err();
+            timed_out = wakeup.wait(Mode::Idle, Some(IDLE)).is_err();
         }
     }
 
@@ -205,25 +205,25 @@ impl State {
         self.running.iter().filter(|it| it.class == class).count()
     }
 
-    fn cancel(&mut self, is_meant: impl Fn(u64, Class) -> bool) {
-        let queued = self.queue.iter_mut().filter(|it| is_meant(it.id, it.class));
+    fn cancel(&mut self, matches: impl Fn(u64, Class) -> bool) {
+        let queued = self.queue.iter_mut().filter(|it| matches(it.id, it.class));
         queued.for_each(|work| work.is_cancelled = work.can_be_cancelled);
         let running = self.running.iter_mut().filter(|it| it.can_be_cancelled && !it.is_done);
-        for it in running.filter(|it| is_meant(it.id, it.class)) {
+        for it in running.filter(|it| matches(it.id, it.class)) {
             it.is_cancelled = true;
             it.worker.kill();
         }
     }
 
     fn wake(&mut self) -> bool {
-        self.idle.pop().map(|bell| bell.complete(())).is_some()
+        self.idle.pop().map(|wakeup| wakeup.complete(())).is_some()
     }
 }
 
 /// Queues a request, and starts a worker if one is needed. Never waits for a worker.
-pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
+pub(super) fn push(export: &Arc<View>, work: Work) -> Result {
     let late = &server()?.late;
-    let mut state = view.pool.0.lock();
+    let mut state = export.pool.0.lock();
     if state.is_closed {
         return Err(Errno::EIO);
     }
@@ -243,8 +243,8 @@ pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
     // this one as well, because both may block once they run.
     let are_all_needed = state.workers <= state.running.len() + state.queue.len();
     if (!state.wake() || are_all_needed) && has_share && state.workers < WORKERS_MAX + waiting {
-        let view = view.clone();
-        late.push(move || start(&view))?;
+        let export = export.clone();
+        late.push(move || start(&export))?;
         state.workers += 1;
     }
     state.waiting = waiting;
@@ -254,28 +254,28 @@ pub(super) fn push(view: &Arc<View>, work: Work) -> Result {
     Ok(())
 }
 
-fn start(view: &Arc<View>) {
-    let its = view.clone();
-    let bell = Completion::new(lock_class!(c"holon-tree-bell")).and_then(shared);
-    let started = bell.and_then(|bell| {
-        view.job.home.spawn(view.id, move |worker: &Worker| {
+fn start(export: &Arc<View>) {
+    let owned = export.clone();
+    let wakeup = Completion::new(lock_class!(c"holon-tree-bell")).and_then(shared);
+    let started = wakeup.and_then(|wakeup| {
+        export.job.home.spawn(export.id, move |worker: &Worker| {
             let Ok(own) = Task::current() else { return };
             let mut buffer = Vec::new();
-            while let Some(work) = its.pool.next(&bell, &own) {
-                serve::run(worker, &its, work, &mut buffer);
+            while let Some(work) = owned.pool.next(&wakeup, &own) {
+                serve::run(worker, &owned, work, &mut buffer);
             }
         })
     });
     let Err(errno) = started else { return };
-    view.pool.0.lock().workers -= 1;
+    export.pool.0.lock().workers -= 1;
     // Fail the queued requests if no remaining worker will get to them.
     let next = || {
-        let mut state = view.pool.0.lock();
+        let mut state = export.pool.0.lock();
         let work = if state.workers <= state.waiting { state.queue.pop_back() } else { None }?;
         state.waiting -= usize::from(work.class == Class::Waits);
         Some(work)
     };
     while let Some(work) = next() {
-        accept::refuse(view.slot, work.id, errno);
+        accept::refuse(export.slot, work.id, errno);
     }
 }

@@ -10,7 +10,7 @@ use core::{
 
 use kapi::{
     alloc::{default_vec, shared},
-    fs::trigger::{Hooks, News, Triggers},
+    fs::trigger::{Hooks, TriggerInfo, Triggers},
     lock_class,
     thread::{self, KThread},
     wait::Mode,
@@ -54,14 +54,14 @@ pub(super) struct Recalls {
 impl Recalls {
     pub(super) fn new() -> Result<Self> {
         let fired = shared(WaitQueue::new()?)?;
-        let lenders = default_vec(Slot::all().count())?;
+        let nodes = default_vec(Slot::all().count())?;
         let wait = |file| {
             server().iter().for_each(|server| server.recalls.settle(None, |it| it.file == file));
         };
         Ok(Self {
             gaps: AtomicU64::new(0),
             is_sending: AtomicBool::new(false),
-            lenders: RtMutex::new(lock_class!(c"holon-tree-lenders"), lenders)?,
+            lenders: RtMutex::new(lock_class!(c"holon-tree-lenders"), nodes)?,
             has_pending: AtomicBool::new(false),
             changes: AtomicU64::new(0),
             received: WaitQueue::new()?,
@@ -125,29 +125,31 @@ impl Recalls {
     }
 
     fn send(&self) -> RtMutexGuard<'_, Vec<Lender>> {
-        let mut lenders = self.lenders.lock();
+        let mut nodes = self.lenders.lock();
         let Some(server) = server().ok().filter(|_| self.triggers.any() || self.has_gaps()) else {
-            return lenders;
+            return nodes;
         };
         self.is_sending.store(true, Ordering::SeqCst);
         let gaps = self.gaps.swap(0, Ordering::SeqCst);
         for to in Slot::all().filter(|to| gaps & (1 << to.get()) != 0) {
             // A reply to no request still carries the number of the last recall.
-            let recalls = lenders[to.index()].sent().into();
+            let recalls = nodes[to.index()].sent().into();
             self.transmit(to, Kind::TREE_REPLY, Reply { recalls, ..Reply::default() }.as_bytes());
         }
-        while let Some(news) = self.triggers.take() {
-            let views = server.views.lock();
-            if news.handle == 0 {
-                for ((slot, view), _) in views.iter().filter(|(_, it)| it.job.opener == news.view) {
-                    self.recall(&mut lenders[slot.index()], slot, News { view, ..news });
+        while let Some(info) = self.triggers.take() {
+            let exports = server.views.lock();
+            if info.handle == 0 {
+                for ((slot, export), _) in
+                    exports.iter().filter(|(_, it)| it.job.opener == info.export)
+                {
+                    self.recall(&mut nodes[slot.index()], slot, TriggerInfo { export, ..info });
                 }
-            } else if let Some(slot) = Slot::new(news.slot as u8) {
+            } else if let Some(slot) = Slot::new(info.slot as u8) {
                 // The triggers of an export that has ended last until its files are closed.
-                let is_served = views.get((slot, news.view)).is_some();
-                drop(views);
+                let is_served = exports.get((slot, info.export)).is_some();
+                drop(exports);
                 if is_served {
-                    self.recall(&mut lenders[slot.index()], slot, news);
+                    self.recall(&mut nodes[slot.index()], slot, info);
                 }
             }
         }
@@ -155,16 +157,16 @@ impl Recalls {
         if !self.has_pending.swap(true, Ordering::SeqCst) {
             self.fired.wake_all();
         }
-        lenders
+        nodes
     }
 
-    fn recall(&self, lender: &mut Lender, to: Slot, news: News) {
-        let flags = (u64::from(news.pages) * Recall::PAGES)
-            | (u64::from(news.moved) * Recall::MOVED)
-            | (u64::from(news.events) * Recall::EVENTS);
-        let subject = Subject { view: news.view, handle: news.handle, file: news.file };
+    fn recall(&self, pending: &mut Lender, to: Slot, info: TriggerInfo) {
+        let flags = (u64::from(info.pages) * Recall::PAGES)
+            | (u64::from(info.moved) * Recall::MOVED)
+            | (u64::from(info.events) * Recall::EVENTS);
+        let subject = Subject { view: info.export, handle: info.handle, file: info.file };
         counters::RECALLS.add(1);
-        match lender.recall(net::now(), subject, flags) {
+        match pending.recall(net::now(), subject, flags) {
             Ok(recall) => self.transmit(to, Kind::TREE_RECALL, recall.as_bytes()),
             Err(_) => {
                 log::error!("no memory to invalidate the file cache of node {to}: fencing it");
@@ -188,20 +190,20 @@ impl Recalls {
             let kind = Kind::TREE_RECALL;
             let _ = net::send(slot, kind.class(), kind, &[recall.as_bytes()]);
         };
-        let mut lenders = self.lenders.lock();
-        let late = lenders[slot.index()].repeat(now, wire::term(), send);
-        let overdue = lenders[slot.index()].overdue(now, limit);
-        self.note_if_settled(&lenders);
-        drop(lenders);
+        let mut nodes = self.lenders.lock();
+        let late = nodes[slot.index()].repeat(now, wire::term(), send);
+        let overdue = nodes[slot.index()].overdue(now, limit);
+        self.note_if_settled(&nodes);
+        drop(nodes);
         if late != 0 {
             counters::RECEIPTS_LATE.add(late);
             self.wake_waiters();
         }
         let Some(Subject { view: id, handle, .. }) = overdue else { return };
-        let views = server.views.lock();
-        let Some(view) = views.get((slot, id)) else { return };
-        let (job, is_working) = (view.job.id, view.is_writing_back(handle, now, limit));
-        drop(views);
+        let exports = server.views.lock();
+        let Some(export) = exports.get((slot, id)) else { return };
+        let (job, is_working) = (export.job.id, export.is_writing_back(handle, now, limit));
+        drop(exports);
         if !is_working {
             log::warn!(
                 "node {slot} did not release a cached file of job {} within {} ms: \
@@ -211,28 +213,28 @@ impl Recalls {
             );
             counters::VIEWS_REVOKED.add(1);
             announce_revocation(server, slot, id);
-            export::end_all(server, |view| (view.slot, view.id) == (slot, id));
+            export::end_all(server, |export| (export.slot, export.id) == (slot, id));
         }
     }
 
     /// To be called before a reply is sent. Returns the number of the last recall, and whether all
     /// recalls have arrived.
     pub(super) fn answer(&self, to: Slot) -> (u64, bool) {
-        let lender = &self.send()[to.index()];
-        (lender.sent(), lender.have_arrived())
+        let pending = &self.send()[to.index()];
+        (pending.sent(), pending.have_arrived())
     }
 
     /// Changes the recall state of a node, and wakes the writers that wait for acks.
     pub(super) fn change(&self, slot: Slot, change: impl FnOnce(&mut Lender)) {
-        let mut lenders = self.lenders.lock();
-        change(&mut lenders[slot.index()]);
-        self.note_if_settled(&lenders);
-        drop(lenders);
+        let mut nodes = self.lenders.lock();
+        change(&mut nodes[slot.index()]);
+        self.note_if_settled(&nodes);
+        drop(nodes);
         self.wake_waiters();
     }
 
-    fn note_if_settled(&self, lenders: &[Lender]) {
-        if lenders.iter().all(Lender::is_settled) {
+    fn note_if_settled(&self, nodes: &[Lender]) {
+        if nodes.iter().all(Lender::is_settled) {
             self.has_pending.store(false, Ordering::SeqCst);
             self.triggers.settled();
         }
@@ -243,20 +245,20 @@ impl Recalls {
         self.received.wake_all();
     }
 
-    /// Waits until every node has invalidated its cache of the files that `is_meant` selects. Only
+    /// Waits until every node has invalidated its cache of the files that `matches` selects. Only
     /// a fatal signal ends the wait early. The recall timeout bounds it, by fencing the export.
-    pub(super) fn settle(&self, asker: Option<Slot>, is_meant: impl Fn(Subject) -> bool) {
-        let mut lenders = self.send();
+    pub(super) fn settle(&self, requester: Option<Slot>, matches: impl Fn(Subject) -> bool) {
+        let mut nodes = self.send();
         for slot in Slot::all() {
-            let last = lenders[slot.index()].sent();
-            while lenders[slot.index()].blocks(last, Some(slot) == asker, &is_meant) {
+            let last = nodes[slot.index()].sent();
+            while nodes[slot.index()].blocks(last, Some(slot) == requester, &matches) {
                 let seen = self.changes.load(Ordering::SeqCst);
-                drop(lenders);
+                drop(nodes);
                 let has_changed = || self.changes.load(Ordering::SeqCst) != seen;
                 if self.received.wait(Mode::Killable, None, has_changed).is_err() {
                     return;
                 }
-                lenders = self.lenders.lock();
+                nodes = self.lenders.lock();
             }
         }
     }
@@ -264,8 +266,8 @@ impl Recalls {
 
 /// Tells a node that its export is revoked. The node keeps its mapped pages until then, so this
 /// message must not be dropped.
-fn announce_revocation(server: &Server, to: Slot, view: u64) {
-    let recall = Recall { view: view.into(), flags: Recall::REVOKED.into(), ..Recall::default() };
+fn announce_revocation(server: &Server, to: Slot, export: u64) {
+    let recall = Recall { view: export.into(), flags: Recall::REVOKED.into(), ..Recall::default() };
     let (kind, order) = (Kind::TREE_RECALL, (Kind::TREE_RECALL.class(), Lane::Strict));
     let send = move || {
         // If it fails, the session has ended.

@@ -56,7 +56,7 @@ pub(super) struct Work {
     pub(super) payload: Vec<u8>,
 }
 
-pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec<u8>) {
+pub(super) fn run(worker: &Worker, export: &View, mut work: Work, buffer: &mut Vec<u8>) {
     let payload = core::mem::take(&mut work.payload);
     let (Ok(request), Ok(server)) = (Request::decode(&payload), server()) else { return };
     let head = request.head;
@@ -64,16 +64,16 @@ pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec
     let room = head.room.get() as usize;
     let is_pages = request.is_pages();
     let result = grow(buffer, room).and_then(|out| {
-        Serving { worker, view, work: &work, request, reply: &mut reply, out }.carry_out()
+        Serving { worker, view: export, work: &work, request, reply: &mut reply, out }.carry_out()
     });
-    view.pool.done(&work);
+    export.pool.done(&work);
     // Drop our references first, so that a close that follows the reply is the final one.
     drop(work);
     let changed = worker.done();
     if !changed.is_empty() {
-        // A page write must not wait for its own export's ack, which waits for that write.
-        server.recalls.settle(Some(view.slot), |recall| {
-            changed.contains(recall.file) && !(is_pages && recall.view == view.id)
+        // A page write must not wait for its own client's ack, which waits for that write.
+        server.recalls.settle(Some(export.slot), |recall| {
+            changed.contains(recall.file) && !(is_pages && recall.view == export.id)
         });
     }
     counters::SERVED.add(1);
@@ -86,7 +86,7 @@ pub(super) fn run(worker: &Worker, view: &View, mut work: Work, buffer: &mut Vec
     .into();
     if head.request.get() != 0 {
         let data = &buffer[..result.map_or(0, |len| len.min(room))];
-        accept::answer(view.slot, reply, data, is_pages && request.op() == Op::READ);
+        accept::answer(export.slot, reply, data, is_pages && request.op() == Op::READ);
     }
     net::recycle(payload);
 }
@@ -129,10 +129,10 @@ impl<'a> Serving<'a> {
     }
 
     fn carry_out(&mut self) -> Result<usize> {
-        let (request, view) = (self.request, self.view);
+        let (request, export) = (self.request, self.view);
         let (op, [first, second, ..]) = (request.op(), request.args());
         if matches!(op, Op::REMOVE | Op::RENAME) {
-            view.forget(first, second);
+            export.forget(first, second);
         }
         if self.work.is_cancelled {
             return Err(Errno::EINTR);
@@ -143,28 +143,28 @@ impl<'a> Serving<'a> {
             (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.head.uid == NO_USER => {
                 self.worker.act_as_opener(&open.file);
             }
-            _ => view.job.empower(self.worker, &request)?,
+            _ => export.job.empower(self.worker, &request)?,
         }
         let len = self.dispatch()?;
         Ok(if op.changes_names() { self.describe_changed() } else { len })
     }
 
     fn dispatch(&mut self) -> Result<usize> {
-        let (request, view) = (self.request, self.view);
+        let (request, export) = (self.request, self.view);
         let (op, flags, [first, second, ..]) =
             (request.op(), request.head.flags.get(), request.args());
         match op {
             Op::RENEW | Op::BARRIER => {}
             Op::LOOKUP_MANY => return self.lookup_many(),
             Op::RENAME => return self.rename(),
-            Op::MOUNT => drop(self.lend(view.job.home.root())?),
+            Op::MOUNT => drop(self.lend(export.job.home.root())?),
             Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name, flags != 0)?)?),
             Op::FORGET => self.forget()?,
             Op::ACCESS if flags == 0 => self.describe()?,
             Op::ACCESS => self.handle()?.path().access(flags).and_then(|()| self.describe())?,
             Op::OPEN => self.open_handle(first, flags)?,
             Op::CREATE => {
-                let file = view.job.home.open(&self.handle()?.path(), self.call())?;
+                let file = export.job.home.open(&self.handle()?.path(), self.call())?;
                 self.lend_open(file)?;
             }
             Op::ADOPT => return self.adopt(FileId(first)),
@@ -176,20 +176,20 @@ impl<'a> Serving<'a> {
             Op::MAP if first == map::AGAIN => self.map_again()?,
             Op::MAP => self.map()?,
             Op::SYNC_ALL => {
-                view.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
+                export.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
             }
             Op::WATCH if flags == watch::ADD => self.handle()?.watch(first)?,
             Op::WATCH => {
                 self.work.other.iter().for_each(|it| it.narrow_watch(first, second as u32))
             }
             Op::EVENTS => {
-                let (len, has_more) = view.events.take(self.out);
+                let (len, has_more) = export.events.take(self.out);
                 self.reply.value = u64::from(has_more).into();
                 return Ok(len);
             }
             Op::WRITERS => self.reply.value = u64::from(self.handle()?.path().writers()).into(),
             Op::PATH => return self.path(),
-            Op::FLUSH => return self.open()?.flush(view.owner(first)),
+            Op::FLUSH => return self.open()?.flush(export.owner(first)),
             Op::LOCK | Op::HAS_LOCK => return self.lock(flags),
             Op::TRUNCATE | Op::ALLOCATE => self.pass_on().and_then(|_| self.describe())?,
             _ => return self.pass_on(),
@@ -313,8 +313,10 @@ impl<'a> Serving<'a> {
         } else if !handle.path().is_foreign() {
             self.describe()?;
         }
-        let (len, theirs) = (file.read(self.out, offset)?, self.request.data);
-        if !theirs.is_empty() && content::digest(&self.out[..len]).is_some_and(|it| it == theirs) {
+        let (len, client_digest) = (file.read(self.out, offset)?, self.request.data);
+        if !client_digest.is_empty()
+            && content::digest(&self.out[..len]).is_some_and(|it| it == client_digest)
+        {
             self.reply.value = 1.into();
             return Ok(0);
         }
@@ -374,11 +376,11 @@ impl<'a> Serving<'a> {
     }
 
     fn lock(&mut self, flags: u32) -> Result<usize> {
-        let (view, open, op) = (self.view, self.open()?, self.request.op());
+        let (export, open, op) = (self.view, self.open()?, self.request.op());
         let mut call = self.call();
-        let owner = view.owner(call.args[0]);
+        let owner = export.owner(call.args[0]);
         call.args[0] = owner;
-        let result = view.job.home.call(&open.file, call)?;
+        let result = export.job.home.call(&open.file, call)?;
         if op == Op::LOCK && flags & (lock::WHOLE | lock::OF_OPEN | lock::TEST) == 0 {
             // Nothing would release the lock if the node were lost.
             open.locked(owner).or_else(|errno| open.flush(owner).and(Err(errno)))?;

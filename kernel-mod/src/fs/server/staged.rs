@@ -17,27 +17,33 @@ pub(super) struct Staged {
 }
 
 impl Staged {
-    fn new(of_view: &Arc<AtomicU32>) -> Result<Self> {
+    fn new(export_count: &Arc<AtomicU32>) -> Result<Self> {
         let more = |count: u32| (count < WRITES_MAX).then_some(count + 1);
-        of_view.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).or(Err(Errno::ENOBUFS))?;
-        Ok(Self { payloads: Vec::new(), of_view: of_view.clone() })
+        export_count
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, more)
+            .or(Err(Errno::ENOBUFS))?;
+        Ok(Self { payloads: Vec::new(), of_view: export_count.clone() })
     }
 
     /// Returns the staged chunks for a request that expects `count` of them, or fails with
     /// `ENOBUFS`.
-    pub(super) fn checked(had: Option<Self>, count: u64) -> Result<Option<Self>> {
-        match had {
+    pub(super) fn checked(staged: Option<Self>, count: u64) -> Result<Option<Self>> {
+        match staged {
             _ if count == 0 => Ok(None),
-            Some(had) if had.payloads.len() as u64 == count => Ok(Some(had)),
+            Some(staged) if staged.payloads.len() as u64 == count => Ok(Some(staged)),
             _ => Err(Errno::ENOBUFS),
         }
     }
 
-    /// Appends a chunk, and starts a new write if `had` is `None`.
-    pub(super) fn with(had: Option<Self>, piece: Vec<u8>, of: &Arc<AtomicU32>) -> Result<Self> {
-        let mut this = had.map_or_else(|| Self::new(of), Ok)?;
+    /// Appends a chunk, and starts a new write if `staged` is `None`.
+    pub(super) fn with(
+        staged: Option<Self>,
+        chunk: Vec<u8>,
+        export_count: &Arc<AtomicU32>,
+    ) -> Result<Self> {
+        let mut this = staged.map_or_else(|| Self::new(export_count), Ok)?;
         this.payloads.try_reserve(1)?;
-        this.payloads.push(piece);
+        this.payloads.push(chunk);
         Ok(this)
     }
 

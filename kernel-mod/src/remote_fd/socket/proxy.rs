@@ -36,14 +36,14 @@ const MSG_CTRUNC: u32 = 8;
 /// Creates a socket on the home of the caller's job.
 pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
     let (job, home) = job::current_job().ok_or(Errno::ESRCH)?;
-    perform(calls::session_with(home)?, FileId(0), job, call, |ask, data, ends| {
-        files()?.calls.call(ask, data, ends)
+    perform(calls::session_with(home)?, FileId(0), job, call, |request, data, mode| {
+        files()?.calls.call(request, data, mode)
     })
 }
 
 /// Forwards a call on a proxy socket to its holder.
 pub(super) fn forward(proxy: &Client, call: Call<'_>) -> Result<Outcome> {
-    let send = |ask, data: &[u8], ends| proxy.call(ask, data, ends);
+    let send = |request, data: &[u8], mode| proxy.call(request, data, mode);
     perform(proxy.session, proxy.file, proxy.job(), call, send)
 }
 
@@ -65,17 +65,17 @@ fn perform(
         // The peer may read a file next, and must find what the caller has written to it.
         client::settle()?;
     }
-    let handed = collected(call.files.iter().map(pass))?;
-    let request = encode(call, job, &collected(handed.iter().map(|(passed, _)| Ok(*passed)))?)?;
-    let (flags, ends) = match call.may_wait {
+    let exported = collected(call.files.iter().map(pass))?;
+    let encoded = encode(call, job, &collected(exported.iter().map(|(passed, _)| Ok(*passed)))?)?;
+    let (flags, mode) = match call.may_wait {
         true => (Flags::default(), Ends::Cancelled),
         false if matches!(action, Action::CREATE | Action::GET_OPTION | Action::IOCTL) => {
             (Flags::NOWAIT, Ends::Bounded)
         }
         false => (Flags::NOWAIT, Ends::Killed),
     };
-    let ask = Ask { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
-    let (value, bytes) = send(ask, &request, ends).map_err(|errno| match errno {
+    let request = Ask { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
+    let (value, bytes) = send(request, &encoded, mode).map_err(|errno| match errno {
         // See `serve::interrupted`.
         Errno::ETIME => Errno::EINTR,
         other => other,

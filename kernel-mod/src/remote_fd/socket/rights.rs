@@ -14,14 +14,14 @@ pub(super) fn pass(file: &FileRef) -> Result<(Passed, HandOver)> {
     if file.info().by_program != 0 {
         return Err(Errno::EOPNOTSUPP);
     }
-    let handed = hand_over(file)?;
+    let exported = hand_over(file)?;
     let passed = Passed {
-        holder: u32::from(handed.holder.get()).into(),
+        holder: u32::from(exported.holder.get()).into(),
         flags: flags_of(file).into(),
-        file: handed.file.0.into(),
+        file: exported.file.0.into(),
         kept: 0.into(),
     };
-    Ok((passed, handed))
+    Ok((passed, exported))
 }
 
 /// The file itself if this node has it, and otherwise a proxy. `job` is that of the request.

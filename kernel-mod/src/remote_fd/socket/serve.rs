@@ -57,9 +57,9 @@ struct Operation {
 
 impl Operation {
     /// Runs on the driver thread, so the current session is the one that has brought the request.
-    fn new(from: Slot, head: Request, bytes: &[u8]) -> Result<Arc<Self>> {
+    fn new(from: Slot, header: Request, bytes: &[u8]) -> Result<Arc<Self>> {
         let from = Session::with(from).ok_or(Errno::EIO)?;
-        shared(Self { from, head, bytes: copied_vec(bytes)? })
+        shared(Self { from, head: header, bytes: copied_vec(bytes)? })
     }
 
     fn message(&self) -> Result<Message<'_>> {
@@ -132,22 +132,22 @@ impl Operation {
     fn reply(&self, outcome: &Outcome) -> Result<Answer> {
         let is_new = matches!(self.message()?.action(), Action::CREATE | Action::ACCEPT);
         let status = outcome.files.first().filter(|_| is_new).map(|it| Answer::status(it, &[]));
-        let mut lent = Lent { to: self.from, files: Vec::new() };
-        let is_complete = outcome.files.iter().try_for_each(|file| lent.add(file));
+        let mut refs = Lent { to: self.from, files: Vec::new() };
+        let is_complete = outcome.files.iter().try_for_each(|file| refs.add(file));
         if is_new {
             is_complete?;
         }
         let flags = outcome.flags | is_complete.map_or(MSG_CTRUNC, |()| 0);
         let reply = Message {
             fields: Fields { flags: flags.into(), ..Fields::default() },
-            files: &lent.files,
+            files: &refs.files,
             name: &outcome.name,
             control: &outcome.control,
             data: status.as_ref().map_or(&outcome.data, |it| &it.data),
             ..Message::default()
         };
         let data = reply.encode()?;
-        lent.files.clear();
+        refs.files.clear();
         Ok(Answer { result: outcome.value as i64, data })
     }
 
@@ -188,12 +188,12 @@ impl Drop for Lent {
 struct Creation(Arc<Operation>);
 
 /// Queues a request to create a socket. Runs on the driver thread.
-pub(super) fn create(from: Slot, head: Request, bytes: &[u8]) -> Result {
-    let operation = Operation::new(from, head, bytes)?;
+pub(super) fn create(from: Slot, header: Request, bytes: &[u8]) -> Result {
+    let operation = Operation::new(from, header, bytes)?;
     files()?.late.push(move || {
         let creation = shared(Creation(operation.clone()));
         if let Err(errno) = creation.and_then(|it| park::request(&operation.init()?, it)) {
-            server::answer(from, &head, &Answer::number(Err(errno)));
+            server::answer(from, &header, &Answer::number(Err(errno)));
         }
     })
 }
@@ -203,8 +203,8 @@ impl Parked for Creation {
         let Self(operation) = &*self;
         let outcome = operation.call(0, &[]).and_then(|call| operation.attempt(None, call));
         if let Ok(files) = files() {
-            let answer = operation.answer(outcome);
-            server::reply_late(files, operation.from.slot, &operation.head, answer);
+            let response = operation.answer(outcome);
+            server::reply_late(files, operation.from.slot, &operation.head, response);
         }
         Then::GoOn
     }
@@ -224,8 +224,8 @@ impl Parked for InInit {
         let Self { operation, socket, sent, files, outcome } = &*self;
         let call = operation.call(*sent, files);
         drop(outcome.complete(call.and_then(|call| operation.attempt(Some(socket), call))));
-        if let Some(object) = object_of(operation.head.file.0) {
-            object.kick();
+        if let Some(served) = object_of(operation.head.file.0) {
+            served.kick();
         }
         Then::GoOn
     }
@@ -245,10 +245,10 @@ struct Progress {
     until_ns: Option<u64>,
 }
 
-pub(super) fn begin(from: Slot, head: Request, bytes: &[u8]) -> Result<Box<dyn SocketRequest>> {
-    let operation = Operation::new(from, head, bytes)?;
+pub(super) fn begin(from: Slot, header: Request, bytes: &[u8]) -> Result<Box<dyn SocketRequest>> {
+    let operation = Operation::new(from, header, bytes)?;
     let (action, data_len) = operation.message().map(|it| (it.action(), it.data.len()))?;
-    let (files, in_init, until_ns) = (None, None, None);
+    let (files, in_init, deadline_ns) = (None, None, None);
     Ok(boxed(Progress {
         operation,
         action,
@@ -257,7 +257,7 @@ pub(super) fn begin(from: Slot, head: Request, bytes: &[u8]) -> Result<Box<dyn S
         sent: 0,
         in_init,
         not_before_ns: 0,
-        until_ns,
+        until_ns: deadline_ns,
     })?)
 }
 

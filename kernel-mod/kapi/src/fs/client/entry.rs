@@ -65,7 +65,7 @@ fn give<T>(made: Result<T>, out: Out<'_, T>) -> i32 {
 /// # Safety
 /// `source` is readable for its length.
 #[no_mangle]
-unsafe extern "C" fn kapi_tree_mount(source: *const u8, len: usize, root: Out<'_, AnyNode>) -> i32 {
+unsafe extern "C" fn kapi_fs_mount(source: *const u8, len: usize, root: Out<'_, AnyNode>) -> i32 {
     // SAFETY: by the function's contract.
     let source = unsafe { bytes(source, len) };
     give(MOUNT.get().ok_or(Errno::ENODEV).and_then(|mount| mount(source)), root)
@@ -74,60 +74,60 @@ unsafe extern "C" fn kapi_tree_mount(source: *const u8, len: usize, root: Out<'_
 /// # Safety
 /// The superblock lives until this is called without one.
 #[no_mangle]
-unsafe extern "C" fn kapi_tree_mounted(root: &AnyNode, block: Option<NonNull<raw::super_block>>) {
-    *root.mounted().0.lock() = block.map(Super);
+unsafe extern "C" fn kapi_fs_mounted(root: &AnyNode, sb: Option<NonNull<raw::super_block>>) {
+    *root.mounted().0.lock() = sb.map(Super);
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_drop(_node: Box<AnyNode>) {}
+extern "C" fn kapi_inode_drop(_node: Box<AnyNode>) {}
 
 #[no_mangle]
-extern "C" fn kapi_node_handle(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_handle(node: &AnyNode) -> u64 {
     node.handle()
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_grant(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_lease(node: &AnyNode) -> u64 {
     node.grant()
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_rights(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_perm_lease(node: &AnyNode) -> u64 {
     node.rights()
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_recalls(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_recalls(node: &AnyNode) -> u64 {
     node.recalls()
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_in_term(node: &AnyNode) -> bool {
+extern "C" fn kapi_inode_in_term(node: &AnyNode) -> bool {
     node.is_in_term()
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_attr(node: &AnyNode, out: &mut MaybeUninit<Attr>) {
+extern "C" fn kapi_inode_attr(node: &AnyNode, out: &mut MaybeUninit<Attr>) {
     out.write(node.attr());
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_renew(node: &AnyNode) -> i32 {
+extern "C" fn kapi_inode_renew(node: &AnyNode) -> i32 {
     to_code(node.renew())
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_await_closes(node: &AnyNode) -> i32 {
+extern "C" fn kapi_inode_await_closes(node: &AnyNode) -> i32 {
     to_code(node.await_closes())
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_next_stored(node: &AnyNode, after: u64) -> u64 {
+extern "C" fn kapi_inode_next_dirty(node: &AnyNode, after: u64) -> u64 {
     node.next_stored(after)
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_call(node: &AnyNode, op: Made<'_>) -> i64 {
+extern "C" fn kapi_inode_call(node: &AnyNode, op: Made<'_>) -> i64 {
     let room = op.0.out_len as u64;
     // The shims take the result for a length.
     let fits = |len| if room == 0 || len <= room { Ok(len) } else { Err(Errno::EIO) };
@@ -137,7 +137,7 @@ extern "C" fn kapi_node_call(node: &AnyNode, op: Made<'_>) -> i64 {
 /// # Safety
 /// `name` is readable for its length.
 #[no_mangle]
-unsafe extern "C" fn kapi_node_lookup(
+unsafe extern "C" fn kapi_inode_lookup(
     node: &AnyNode,
     name: *const u8,
     len: usize,
@@ -149,7 +149,7 @@ unsafe extern "C" fn kapi_node_lookup(
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_create(
+extern "C" fn kapi_inode_create(
     node: &AnyNode,
     op: Made<'_>,
     made: Out<'_, AnyNode>,
@@ -164,12 +164,12 @@ extern "C" fn kapi_node_create(
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_open(node: &AnyNode, op: Made<'_>, open: Out<'_, AnyOpen>) -> i32 {
+extern "C" fn kapi_inode_open(node: &AnyNode, op: Made<'_>, open: Out<'_, AnyOpen>) -> i32 {
     give(node.open(op.call()), open)
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_stream(
+extern "C" fn kapi_inode_stream(
     node: &AnyNode,
     op: Made<'_>,
     out: &mut MaybeUninit<*mut raw::kpi_file>,
@@ -182,19 +182,19 @@ extern "C" fn kapi_node_stream(
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_give_up(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_take_lookups(node: &AnyNode) -> u64 {
     node.give_up()
 }
 
 #[no_mangle]
-extern "C" fn kapi_node_stall_ns(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_stall_ns(node: &AnyNode) -> u64 {
     node.stall_ns()
 }
 
 /// # Safety
 /// `runs` points to `count` runs that nobody else uses.
 #[no_mangle]
-unsafe extern "C" fn kapi_node_write_pages(
+unsafe extern "C" fn kapi_inode_write_pages(
     node: &AnyNode,
     runs: *mut PageRun,
     count: usize,
