@@ -41,6 +41,12 @@ pmd_t *holon_find_pmd(struct mm_struct *mm, unsigned long addr)
 	p4d_t *p4d;
 	pud_t *pud;
 
+	/*
+	 * munmap() detaches its VMAs, downgrades the mmap lock and only then frees their page
+	 * tables. The read lock thus keeps a table alive only if an attached VMA uses it.
+	 */
+	if (!find_vma_intersection(mm, addr & PMD_MASK, (addr & PMD_MASK) + PMD_SIZE))
+		return NULL;
 	if (pgd_none(*pgd))
 		return NULL;
 	p4d = p4d_offset(pgd, addr);

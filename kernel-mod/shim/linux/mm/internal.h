@@ -44,10 +44,7 @@ bool holon_is_arg_page(struct mm_struct *mm, unsigned long addr);
  * block of *step bytes. The caller holds the mmap lock, and a VMA overlaps that PMD.
  */
 bool holon_pmd_populated(struct mm_struct *mm, u64 addr, u64 *step);
-/*
- * Returns the PMD entry for `addr`, or NULL. The caller holds the mmap lock, which keeps the upper
- * page tables alive only for addresses within a VMA.
- */
+/* Returns the PMD entry for `addr`, or NULL. It is valid while the caller holds the mmap lock. */
 pmd_t *holon_find_pmd(struct mm_struct *mm, unsigned long addr);
 /*
  * Returns the PTE for `addr` with the page table lock and the RCU read lock held. Returns NULL,
