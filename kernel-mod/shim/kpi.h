@@ -46,7 +46,7 @@ void kpi_log(u32 level, const u8 *text, size_t len); /* level: 3 err, 4 warn, 6 
 /* --- alloc --- */
 
 void *kpi_alloc(size_t size, bool zeroed); /* may sleep; aligned to size's lowest set bit */
-void *kpi_alloc_now(size_t size); /* never sleeps or uses the reserves; free with kpi_free */
+void *kpi_alloc_now(size_t size); /* never sleeps or uses the reserves */
 void *kpi_realloc(void *old, size_t size);
 void kpi_free(const void *p);
 u32 kpi_noreclaim_enter(void); /* sets PF_MEMALLOC, so allocations may use the reserves */
@@ -164,7 +164,7 @@ struct kpi_sysctl {
 	u64 min;
 	u64 max;
 	u32 kind;
-	void *told; /* if not NULL: passed to kapi_sysctl_set after each write */
+	void *on_write; /* if not NULL: passed to kapi_sysctl_set after each write */
 };
 
 struct kpi_sysctl_table;
@@ -173,7 +173,7 @@ struct kpi_sysctl_table *kpi_sysctl_register(const char *path, const struct kpi_
 					     size_t count);
 void kpi_sysctl_unregister(struct kpi_sysctl_table *t);
 size_t kapi_sysctl_text(void *data, u8 *out, size_t len);
-void kapi_sysctl_set(void *told);
+void kapi_sysctl_set(void *on_write);
 
 /* --- net --- */
 
@@ -240,7 +240,7 @@ int kpi_udp_route_mtu(struct kpi_udp *u, u32 addr_be);
  */
 struct kpi_guard;
 int kpi_guard_new(int ifindex, struct kpi_guard **out);
-void kpi_guard_free(struct kpi_guard *guard);
+void kpi_guard_free(struct kpi_guard *filter);
 
 /* --- mm --- */
 

@@ -35,7 +35,7 @@ impl Module for Holon {
         match event {
             Event::Load => load(),
             Event::Shutdown => {
-                SUBSYSTEMS.iter().for_each(|area| (area.shutdown)());
+                SUBSYSTEMS.iter().for_each(|subsystem| (subsystem.shutdown)());
                 net::leave();
                 Ok(())
             }
@@ -53,24 +53,24 @@ impl Module for Holon {
 }
 
 fn load() -> Result {
-    let doors = DOORS.set(Mutex::new(lock_class!(c"holon-doors"), None)?)?;
+    let entry_points = DOORS.set(Mutex::new(lock_class!(c"holon-doors"), None)?)?;
     // A subsystem that fails may be partly initialized, so it is unloaded too.
-    let mut begun = 0;
+    let mut started = 0;
     let result = SUBSYSTEMS
         .iter()
-        .inspect(|_| begun += 1)
-        .try_for_each(|area| (area.load)())
+        .inspect(|_| started += 1)
+        .try_for_each(|subsystem| (subsystem.load)())
         .and_then(|()| net::open_inlet(&TAKERS))
         .and_then(|()| open_doors());
     match result {
         Ok(open) => {
-            *doors.lock() = Some(open);
+            *entry_points.lock() = Some(open);
             log::info!("loaded, kernel {}", kapi::module::kernel_release());
             Ok(())
         }
         Err(errno) => {
             log::error!("cannot load: {errno}");
-            kapi::module::abandon(|token| unload_areas(begun, token));
+            kapi::module::abandon(|token| unload_areas(started, token));
             Err(errno)
         }
     }
@@ -84,8 +84,8 @@ fn open_doors() -> Result<Doors> {
 }
 
 fn unload(token: &Unloading) {
-    if let Some(doors) = DOORS.get() {
-        drop(doors.lock().take());
+    if let Some(entry_points) = DOORS.get() {
+        drop(entry_points.lock().take());
     }
     let held = held::total();
     if held != 0 {
@@ -96,9 +96,9 @@ fn unload(token: &Unloading) {
 }
 
 /// Stops the transport first, so that no message reaches a subsystem that is already unloaded.
-fn unload_areas(begun: usize, token: &Unloading) {
+fn unload_areas(started: usize, token: &Unloading) {
     net::stop();
-    SUBSYSTEMS.iter().take(begun).rev().for_each(|area| (area.unload)(token));
+    SUBSYSTEMS.iter().take(started).rev().for_each(|subsystem| (subsystem.unload)(token));
     net::clear(token);
     DOORS.clear(token);
 }

@@ -3,7 +3,8 @@
 //! - [`id`], [`time`] and [`limits`] define the types and constants that all nodes share.
 //! - [`wire`] and [`msg`] define the wire formats.
 //! - [`Transport`] maintains a reliable session, with heartbeats, to each peer.
-//! - [`page`] and [`piece`] encode the page fault requests and replies that bypass these sessions.
+//! - [`page`] and [`fault_reply`] encode the page fault requests and replies that bypass these
+//!   sessions.
 //!
 //! The crate is sans-IO: it uses no sockets, clocks, threads or locks, and never blocks. The caller
 //! passes in datagrams and the current time, and polls for output. Invalid input from a peer is

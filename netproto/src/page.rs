@@ -4,9 +4,9 @@
 //! caller saves each peer's [`Addresses`] at [`crate::Event::Up`], sends the datagram from
 //! [`encode_get`] itself, and retransmits it with the same request ID.
 //!
-//! The page that a task is waiting for also bypasses the links ([`crate::piece`]). Other post-copy
-//! pages arrive as [`Kind::PAGE_DATA`] messages ([`crate::Transport::send_pages`]), which are
-//! fragmented, paced and reliable, but unordered.
+//! The page that a task is waiting for also bypasses the links ([`crate::fault_reply`]). Other
+//! post-copy pages arrive as [`Kind::PAGE_DATA`] messages ([`crate::Transport::send_pages`]), which
+//! are fragmented, paced and reliable, but unordered.
 
 use crate::error::{DatagramError, DecodeError};
 use crate::id::{Incarnation, RequestId, Slot};
@@ -39,7 +39,7 @@ pub struct Addresses {
 pub enum Path {
     /// For [`decode_get`].
     Get,
-    /// For [`crate::piece::decode`].
+    /// For [`crate::fault_reply::decode`].
     Piece,
     /// For [`crate::Transport::handle_datagram`].
     Link,
@@ -141,7 +141,7 @@ pub fn decode_get(datagram: &[u8]) -> Result<(Header, Get), DatagramError> {
     Ok((header, get))
 }
 
-/// Whether a request or piece came from the peer that `ours` addresses, and is for this
+/// Whether a request or reply came from the peer that `ours` addresses, and is for this
 /// incarnation of this node.
 ///
 /// # Errors

@@ -1,9 +1,9 @@
 //! Replies to page faults, which are sent as datagrams outside the links.
 //!
 //! The requester retransmits until it has the page, so replies need no acknowledgement, ordering or
-//! queue. The data is split into [`Part`]s that fit the path MTU, each with a header that
+//! queue. The data is split into [`Fragment`]s that fit the path MTU, each with a header that
 //! identifies it. The datagram checksum covers only the headers. The data has its own checksum
-//! ([`Piece::seal`]), which the receiver verifies after reassembly.
+//! ([`FaultReply::check`]), which the receiver verifies after reassembly.
 
 use core::ops::Range;
 
@@ -19,13 +19,13 @@ use crate::msg::{check_zero, exact};
 use crate::page::Addresses;
 use crate::wire::header::{tag, DatagramKind, Header, Incarnations};
 
-/// The length of the piece header, which follows the datagram header.
+/// The length of the reply header, which follows the datagram header.
 const HEAD_LEN: usize = 32;
 
 /// The length of both headers, which precede the data.
 pub const FRONT_LEN: usize = LINK_HEADER_LEN + HEAD_LEN;
 
-// A part must fit the minimum MTU, less the IP and UDP headers.
+// A fragment must fit the minimum MTU, less the IP and UDP headers.
 const _: () = assert!(FRONT_LEN + PAGE_LEN.div_ceil(PARTS_MAX) <= 1280 - 48);
 
 /// One fragment of a page's data. All fragments except the last have the same length.
@@ -33,7 +33,7 @@ const _: () = assert!(FRONT_LEN + PAGE_LEN.div_ceil(PARTS_MAX) <= 1280 - 48);
 pub struct Part {
     /// The index in `0..count`, or zero if there is no data.
     pub number: u8,
-    /// The number of parts, or zero if there is no data.
+    /// The number of fragments, or zero if there is no data.
     pub count: u8,
 }
 
@@ -41,18 +41,19 @@ impl Part {
     /// The value for a reply without data.
     pub const NONE: Self = Self { number: 0, count: 0 };
 
-    /// Splits `len` bytes into nonempty parts for datagrams of at most `payload_max` bytes.
+    /// Splits `len` bytes into nonempty fragments for datagrams of at most `payload_max` bytes.
     pub fn all(len: usize, payload_max: usize) -> impl Iterator<Item = Self> {
         let most = PARTS_MAX.min(len);
         let fits = |count: &usize| FRONT_LEN.saturating_add(len.div_ceil(*count)) <= payload_max;
         let count = (1..=most).find(fits).unwrap_or(most);
-        // Recompute the count, because rounding the part length up may leave the last part empty.
+        // Recompute the count, because rounding the fragment length up may leave the last fragment
+        // empty.
         let count = len.div_ceil(len.div_ceil(count.max(1)).max(1));
         let count = u8::try_from(count).unwrap_or(u8::MAX);
         (0..count).map(move |number| Self { number, count })
     }
 
-    /// This part's byte range within data of `len` bytes. It is empty for [`Self::NONE`].
+    /// This fragment's byte range within data of `len` bytes. It is empty for [`Self::NONE`].
     #[must_use]
     pub fn range(self, len: usize) -> Range<usize> {
         let part_len = match usize::from(self.count) {
@@ -63,7 +64,7 @@ impl Part {
         start..start.saturating_add(part_len).min(len)
     }
 
-    /// This part's bit in a mask of received parts.
+    /// This fragment's bit in a mask of received fragments.
     #[must_use]
     pub const fn bit(self) -> u8 {
         if self.number < 8 {
@@ -113,14 +114,14 @@ pub struct Piece {
     pub request: RequestId,
     /// The page.
     pub subject: Subject,
-    /// The checksum and length of the complete data, or [`Seal::NONE`] if there is none.
+    /// The checksum and length of the complete data, or [`PageCheck::NONE`] if there is none.
     pub seal: Seal,
-    /// The part that this datagram carries.
+    /// The fragment that this datagram carries.
     pub part: Part,
 }
 
 impl Piece {
-    /// The byte range of this part within the complete data.
+    /// The byte range of this fragment within the complete data.
     #[must_use]
     pub fn range(&self) -> Range<usize> {
         self.part.range(self.seal.len.into())
@@ -146,10 +147,10 @@ const _: () = assert!(size_of::<Wire>() == HEAD_LEN);
 const SPACE: u8 = 1;
 const SWAPPED: u8 = 2;
 
-/// Encodes the headers that precede a part's data.
+/// Encodes the headers that precede a fragment's data.
 #[must_use]
-pub fn encode(addresses: &Addresses, piece: &Piece) -> [u8; FRONT_LEN] {
-    let (name, number, sort, status) = match piece.subject {
+pub fn encode(addresses: &Addresses, reply: &Piece) -> [u8; FRONT_LEN] {
+    let (name, number, subject_type, status) = match reply.subject {
         Subject::Space { space, index, status } => (space.0, index, SPACE, status.number()),
         Subject::Swapped { entry, generation, status } => {
             (u64::from(entry), generation, SWAPPED, status.number())
@@ -158,12 +159,12 @@ pub fn encode(addresses: &Addresses, piece: &Piece) -> [u8; FRONT_LEN] {
     let head: [u8; HEAD_LEN] = transmute!(Wire {
         name: U64::new(name),
         number: U64::new(number),
-        page_sum: U32::new(piece.seal.sum),
-        sort,
+        page_sum: U32::new(reply.seal.sum),
+        sort: subject_type,
         status,
-        part: piece.part.number,
-        count: piece.part.count,
-        len: U16::new(piece.seal.len),
+        part: reply.part.number,
+        count: reply.part.count,
+        len: U16::new(reply.seal.len),
         zero: [0; 6],
     });
     let mut front = [0; FRONT_LEN];
@@ -180,7 +181,7 @@ pub fn encode(addresses: &Addresses, piece: &Piece) -> [u8; FRONT_LEN] {
         )),
         source_session: 0,
         destination_session: 0,
-        packet: piece.request.0,
+        packet: reply.request.0,
         is_urgent: true,
     };
     // This cannot fail: the buffer has a constant size that fits both headers.
@@ -189,11 +190,11 @@ pub fn encode(addresses: &Addresses, piece: &Piece) -> [u8; FRONT_LEN] {
     front
 }
 
-/// Decodes the headers of a part, and validates their format, checksum and fields. `content_len` is
-/// the length of the data that follows, which must match the header.
+/// Decodes the headers of a fragment, and validates their format, checksum and fields.
+/// `content_len` is the length of the data that follows, which must match the header.
 ///
 /// # Errors
-/// The first check that fails, or [`DatagramError::WrongPath`] if the datagram is not a piece.
+/// The first check that fails, or [`DatagramError::WrongPath`] if the datagram is not a reply.
 pub fn decode(
     front: &[u8; FRONT_LEN],
     content_len: usize,
@@ -206,11 +207,11 @@ pub fn decode(
         return Err(DatagramError::BadField);
     }
     let request = RequestId(header.packet);
-    let piece = decode_head(request, body).map_err(|_| DatagramError::Malformed)?;
-    if piece.range().len() != content_len {
+    let reply = decode_head(request, body).map_err(|_| DatagramError::Malformed)?;
+    if reply.range().len() != content_len {
         return Err(DatagramError::BadLength);
     }
-    Ok((header, piece))
+    Ok((header, reply))
 }
 
 fn decode_head(request: RequestId, body: &[u8]) -> Result<Piece, DecodeError> {
@@ -235,26 +236,26 @@ fn decode_head(request: RequestId, body: &[u8]) -> Result<Piece, DecodeError> {
         SPACE | SWAPPED => return Err(DecodeError::value("number")),
         _ => return Err(DecodeError::value("sort")),
     };
-    let part = Part { number: wire.part, count: wire.count };
-    let seal = Seal { sum: wire.page_sum.get(), len: wire.len.get() };
-    let piece = Piece { request, subject, seal, part };
+    let fragment = Part { number: wire.part, count: wire.count };
+    let check = Seal { sum: wire.page_sum.get(), len: wire.len.get() };
+    let reply = Piece { request, subject, seal: check, part: fragment };
     if !subject.has_content() {
-        return match (part, seal) {
-            (Part::NONE, Seal::NONE) => Ok(piece),
+        return match (fragment, check) {
+            (Part::NONE, Seal::NONE) => Ok(reply),
             (Part::NONE, _) => Err(DecodeError::value("page_sum")),
             _ => Err(DecodeError::value("part")),
         };
     }
     // Only the data of a swapped-out page, if compressed, may be shorter than a page.
-    let is_whole = usize::from(seal.len) == PAGE_LEN;
-    if !is_whole && (wire.sort == SPACE || !seal.is_some()) {
+    let is_whole = usize::from(check.len) == PAGE_LEN;
+    if !is_whole && (wire.sort == SPACE || !check.is_some()) {
         return Err(DecodeError::value("len"));
     }
-    let is_part = part.number < part.count && usize::from(part.count) <= PARTS_MAX;
-    if !is_part || piece.range().is_empty() {
+    let is_part = fragment.number < fragment.count && usize::from(fragment.count) <= PARTS_MAX;
+    if !is_part || reply.range().is_empty() {
         return Err(DecodeError::value("part"));
     }
-    Ok(piece)
+    Ok(reply)
 }
 
 #[cfg(test)]
@@ -273,11 +274,11 @@ mod tests {
         }
     }
 
-    fn piece() -> Piece {
+    fn reply() -> Piece {
         let subject = Subject::Swapped { entry: 7, generation: 9, status: Status::Done };
-        let part = Part { number: 1, count: 3 };
-        let seal = Seal { sum: 0xdead_beef, len: 4096 };
-        Piece { request: RequestId(77), subject, seal, part }
+        let fragment = Part { number: 1, count: 3 };
+        let check = Seal { sum: 0xdead_beef, len: 4096 };
+        Piece { request: RequestId(77), subject, seal: check, part: fragment }
     }
 
     #[test]
@@ -289,8 +290,8 @@ mod tests {
             assert_eq!(Part::all(PAGE_LEN, payload).count(), count, "{payload}");
             for len in 1..=PAGE_LEN {
                 let mut end = 0;
-                for part in Part::all(len, payload) {
-                    let range = part.range(len);
+                for fragment in Part::all(len, payload) {
+                    let range = fragment.range(len);
                     assert_eq!(range.start, end);
                     assert!(FRONT_LEN + range.len() <= payload || payload == 0);
                     assert!(!range.is_empty(), "{len} {payload}");
@@ -303,29 +304,29 @@ mod tests {
     }
 
     #[test]
-    fn comes_back_as_it_was() {
+    fn round_trips() {
         let space = |status| Subject::Space { space: SpaceId(4), index: INDEX_END - 1, status };
         let swapped = |status| Subject::Swapped { entry: u32::MAX, generation: 1, status };
-        let mut pieces = vec![piece()];
+        let mut replies = vec![reply()];
         for status in [PageStatus::Zero, PageStatus::Gone, PageStatus::Busy] {
-            let (seal, part) = (Seal::NONE, Part::NONE);
-            pieces.push(Piece { subject: space(status), seal, part, ..piece() });
+            let (check, fragment) = (Seal::NONE, Part::NONE);
+            replies.push(Piece { subject: space(status), seal: check, part: fragment, ..reply() });
         }
         for status in [Status::Gone, Status::Stale, Status::Busy, Status::NoRoom] {
-            pieces.push(Piece {
+            replies.push(Piece {
                 subject: swapped(status),
                 seal: Seal::NONE,
                 part: Part::NONE,
-                ..piece()
+                ..reply()
             });
         }
-        pieces.push(Piece { subject: space(PageStatus::Data), ..piece() });
-        pieces.push(Piece { seal: Seal { sum: 1, len: 100 }, ..piece() });
-        for piece in pieces {
-            let front = encode(&addresses(), &piece);
-            let len = piece.range().len();
+        replies.push(Piece { subject: space(PageStatus::Data), ..reply() });
+        replies.push(Piece { seal: Seal { sum: 1, len: 100 }, ..reply() });
+        for reply in replies {
+            let front = encode(&addresses(), &reply);
+            let len = reply.range().len();
             let (header, back) = decode(&front, len).expect("good");
-            assert_eq!(back, piece);
+            assert_eq!(back, reply);
             assert_eq!(
                 (header.source, header.destination),
                 (addresses().source, addresses().destination)
@@ -335,9 +336,9 @@ mod tests {
     }
 
     #[test]
-    fn each_damaged_byte_is_seen() {
-        let front = encode(&addresses(), &piece());
-        let len = piece().range().len();
+    fn detects_each_corrupted_byte() {
+        let front = encode(&addresses(), &reply());
+        let len = reply().range().len();
         for at in 0..front.len() {
             let mut bad = front;
             if let Some(byte) = bad.get_mut(at) {
@@ -350,20 +351,20 @@ mod tests {
     /// Invalid fields are rejected even if the checksum is correct.
     #[test]
     fn wrong_values_are_refused() {
-        let is_good = |piece: Piece| {
-            let front = encode(&addresses(), &piece);
-            decode(&front, piece.range().len()).is_ok()
+        let is_good = |reply: Piece| {
+            let front = encode(&addresses(), &reply);
+            decode(&front, reply.range().len()).is_ok()
         };
-        assert!(is_good(piece()));
+        assert!(is_good(reply()));
         for (number, count) in [(0, 0), (3, 3), (255, 3), (0, 5), (4, 5), (1, 0), (255, 255)] {
             assert!(
-                !is_good(Piece { part: Part { number, count }, ..piece() }),
+                !is_good(Piece { part: Part { number, count }, ..reply() }),
                 "{number} {count}"
             );
         }
         let swapped = |generation, status| Piece {
             subject: Subject::Swapped { entry: 7, generation, status },
-            ..piece()
+            ..reply()
         };
         assert!(!is_good(swapped(0, Status::Done)));
         assert!(!is_good(swapped(1, Status::Ask)));
@@ -372,8 +373,8 @@ mod tests {
         assert!(!is_good(gone), "a checksum of nothing");
         assert!(is_good(Piece { seal: Seal::NONE, ..gone }));
         let far = Subject::Space { space: SpaceId(1), index: INDEX_END, status: PageStatus::Data };
-        assert!(!is_good(Piece { subject: far, ..piece() }));
-        let long = |len| Piece { seal: Seal { sum: 1, len }, ..piece() };
+        assert!(!is_good(Piece { subject: far, ..reply() }));
+        let long = |len| Piece { seal: Seal { sum: 1, len }, ..reply() };
         assert!(is_good(long(3)) && is_good(long(4095)));
         assert!(!is_good(long(0)) && !is_good(long(4097)) && !is_good(long(u16::MAX)));
         assert!(!is_good(long(1)), "the second part of one byte");

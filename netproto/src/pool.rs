@@ -47,10 +47,10 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// Allocates `targets` buffers for each size class, or returns `None` if that fails.
-    pub(crate) fn new(targets: [usize; BUFFER_LEN.len()], later: AllocateFn) -> Option<Self> {
+    pub(crate) fn new(targets: [usize; BUFFER_LEN.len()], fallback: AllocateFn) -> Option<Self> {
         let [small, page, large] = BUFFER_LEN;
         let [small_count, page_count, large_count] = targets;
-        let shelf = |buffer_len: usize, target: usize| {
+        let class = |buffer_len: usize, target: usize| {
             let mut buffers = Vec::new();
             buffers.try_reserve_exact(target).ok()?;
             while buffers.len() < target {
@@ -58,16 +58,16 @@ impl Pool {
             }
             Some(Shelf { buffer_len, target, buffers, out: 0 })
         };
-        let shelves =
-            [shelf(small, small_count)?, shelf(page, page_count)?, shelf(large, large_count)?];
-        Some(Self { shelves, allocate: later, misses: 0 })
+        let classes =
+            [class(small, small_count)?, class(page, page_count)?, class(large, large_count)?];
+        Some(Self { shelves: classes, allocate: fallback, misses: 0 })
     }
 
     /// The buffer size of a class that is below its target because the caller has kept buffers.
     pub(crate) fn shortage(&self) -> Option<usize> {
         let is_short =
-            |shelf: &&Shelf| shelf.buffers.len().saturating_add(shelf.out) < shelf.target;
-        self.shelves.iter().find(is_short).map(|shelf| shelf.buffer_len)
+            |class: &&Shelf| class.buffers.len().saturating_add(class.out) < class.target;
+        self.shelves.iter().find(is_short).map(|class| class.buffer_len)
     }
 
     /// An empty buffer with room for `len` bytes.
@@ -75,18 +75,18 @@ impl Pool {
         if len == 0 {
             return Some(Vec::new());
         }
-        let shelf = self.shelves.iter_mut().find(|shelf| shelf.buffer_len >= len)?;
-        let kept = match purpose {
+        let class = self.shelves.iter_mut().find(|class| class.buffer_len >= len)?;
+        let reserved = match purpose {
             Purpose::Page => 0,
-            Purpose::Other => shelf.target / 4,
+            Purpose::Other => class.target / 4,
         };
-        let taken = if shelf.buffers.len() > kept {
-            shelf.buffers.pop()
+        let taken = if class.buffers.len() > reserved {
+            class.buffers.pop()
         } else {
             self.misses = self.misses.saturating_add(1);
-            (self.allocate)(shelf.buffer_len)
+            (self.allocate)(class.buffer_len)
         };
-        shelf.out = shelf.out.saturating_add(usize::from(taken.is_some()));
+        class.out = class.out.saturating_add(usize::from(taken.is_some()));
         taken
     }
 
@@ -98,22 +98,22 @@ impl Pool {
 
     /// Records that a buffer from [`Self::take`] now belongs to the caller.
     pub(crate) fn forget(&mut self, buffer: &Vec<u8>) {
-        if let Some(shelf) = self.shelf_of(buffer) {
-            shelf.out = shelf.out.saturating_sub(1);
+        if let Some(class) = self.shelf_of(buffer) {
+            class.out = class.out.saturating_sub(1);
         }
     }
 
     /// Adds a buffer if its capacity matches a class that has room, and otherwise frees it.
     pub(crate) fn give(&mut self, mut buffer: Vec<u8>) {
         buffer.clear();
-        let shelf = self.shelf_of(&buffer);
-        if let Some(shelf) = shelf.filter(|shelf| shelf.buffers.len() < shelf.target) {
-            shelf.buffers.push(buffer);
+        let class = self.shelf_of(&buffer);
+        if let Some(class) = class.filter(|class| class.buffers.len() < class.target) {
+            class.buffers.push(buffer);
         }
     }
 
     fn shelf_of(&mut self, buffer: &Vec<u8>) -> Option<&mut Shelf> {
-        self.shelves.iter_mut().find(|shelf| shelf.buffer_len == buffer.capacity())
+        self.shelves.iter_mut().find(|class| class.buffer_len == buffer.capacity())
     }
 
     /// The number of calls to the fallback allocator.
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_the_shelves_and_pages_have_a_reserve() {
+    fn rounds_up_to_a_size_class_and_reserves_buffers_for_pages() {
         let mut pool = Pool::new([4, 4, 4], allocate).expect("memory");
         let buffer = pool.take(513, Purpose::Other).expect("memory");
         assert_eq!(buffer.capacity(), 4352);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_shelf_asks_once_and_takes_no_for_an_answer() {
+    fn an_empty_class_tries_the_allocator_once() {
         let mut pool = Pool::new([1, 0, 0], |_| None).expect("memory");
         assert!(pool.take(1, Purpose::Page).is_some());
         assert!(pool.take(1, Purpose::Page).is_none() && pool.take(513, Purpose::Page).is_none());

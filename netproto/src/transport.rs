@@ -8,7 +8,7 @@
 //! ```
 //!
 //! After each input, drain the four outputs in this order. `now` must never decrease. Events and
-//! messages may also be consumed by a separate thread; [`Transport::has_news`] indicates when to
+//! messages may also be consumed by a separate thread; [`Transport::has_ready`] indicates when to
 //! wake it. The `link` module describes the states of a session.
 //!
 //! # Invariants
@@ -184,9 +184,9 @@ impl<C: Holdable> Transport<C> {
         let gap = now.since(self.now);
         if self.now > Instant::ZERO && gap > self.config.heartbeat.times(2) {
             self.counters.stalls = self.counters.stalls.saturating_add(1);
-            let stood_still = gap.minus(self.config.heartbeat);
+            let stall = gap.minus(self.config.heartbeat);
             for link in self.links.iter_mut().flatten() {
-                link.forgive(now, stood_still);
+                link.forgive(now, stall);
             }
         }
         self.now = self.now.max(now);
@@ -261,11 +261,11 @@ impl<C: Holdable> Transport<C> {
         if pages.len() > REPLY_PAGES_MAX {
             return Err(SendError::TooLong);
         }
-        let mut heads = [[0; PAGE_HEAD_LEN]; REPLY_PAGES_MAX];
-        for (head, (data, _)) in heads.iter_mut().zip(pages) {
+        let mut headers = [[0; PAGE_HEAD_LEN]; REPLY_PAGES_MAX];
+        for (head, (data, _)) in headers.iter_mut().zip(pages) {
             *head = data.encode();
         }
-        let pieces = heads.iter().zip(pages);
+        let pieces = headers.iter().zip(pages);
         let pieces = pieces.flat_map(|(head, (_, content))| [Piece::Bytes(head), *content]);
         let out = Outgoing {
             kind: Kind::PAGE_DATA,
@@ -332,8 +332,8 @@ impl<C: Holdable> Transport<C> {
     /// [`Transport::parts`] to obtain the complete datagram.
     pub fn poll_transmit(&mut self, now: Instant, buffer: &mut [u8]) -> Option<Transmit> {
         let urgency_of = |link: &Link<C>| link.urgency(now).map(|urgency| (urgency, link.slot()));
-        let in_turn = self.peers_from(self.transmit_turn).filter_map(|slot| self.link(slot));
-        let (_, slot) = in_turn.filter_map(urgency_of).min_by_key(|(urgency, _)| *urgency)?;
+        let round_robin = self.peers_from(self.transmit_turn).filter_map(|slot| self.link(slot));
+        let (_, slot) = round_robin.filter_map(urgency_of).min_by_key(|(urgency, _)| *urgency)?;
         self.transmit_turn = slot.get().saturating_add(1);
         let transmit = self.with_link(slot, |link, cx| link.write(now, buffer, cx))??;
         self.counters.tx_datagrams = self.counters.tx_datagrams.saturating_add(1);
@@ -360,8 +360,8 @@ impl<C: Holdable> Transport<C> {
             let class = Class::ALL.into_iter().find(|class| link.is_ready(*class))?;
             Some((class, link.slot()))
         };
-        let in_turn = self.peers_from(self.message_turn).filter_map(|slot| self.link(slot));
-        let (class, slot) = in_turn.filter_map(first_class).min_by_key(|(class, _)| *class)?;
+        let round_robin = self.peers_from(self.message_turn).filter_map(|slot| self.link(slot));
+        let (class, slot) = round_robin.filter_map(first_class).min_by_key(|(class, _)| *class)?;
         self.message_turn = slot.get().saturating_add(1);
         self.with_link(slot, |link, cx| link.pop_message(class, cx))?
     }

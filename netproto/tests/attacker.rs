@@ -52,7 +52,7 @@ struct Attack {
     /// The latest datagram of the session.
     good: Vec<u8>,
     refused: [u64; DatagramError::COUNT],
-    taken: u64,
+    accepted: u64,
     ended: u64,
 }
 
@@ -63,13 +63,13 @@ impl Attack {
         sim.connect();
         let rng = Rng::new(seed ^ 0xa77a);
         let refused = [0; DatagramError::COUNT];
-        let mut attack = Self { sim, rng, good: Vec::new(), refused, taken: 0, ended: 0 };
-        attack.learn();
+        let mut attack = Self { sim, rng, good: Vec::new(), refused, accepted: 0, ended: 0 };
+        attack.capture_template();
         attack
     }
 
     /// Captures a datagram of the current session as the template for forgeries.
-    fn learn(&mut self) {
+    fn capture_template(&mut self) {
         self.sim.net.record = Some(Vec::new());
         let is_session = |(from, to, bytes): &(usize, usize, Vec<u8>)| {
             (*from, *to) == (ATTACKER, VICTIM) && bytes[5] == 2
@@ -158,12 +158,12 @@ impl Attack {
         bytes
     }
 
-    fn say(&mut self, bytes: &[u8]) {
+    fn inject(&mut self, bytes: &[u8]) {
         let now = self.sim.now();
         // A datagram whose source slot was mutated must never be accepted.
         let is_its_own = bytes[6] == u8::try_from(ATTACKER).expect("small");
         match self.sim.transport(VICTIM).handle_datagram(now, bytes) {
-            Ok(()) if is_its_own => self.taken += 1,
+            Ok(()) if is_its_own => self.accepted += 1,
             Ok(()) => panic!("a datagram of {}'s was taken for another's", bytes[6]),
             Err(error) => self.refused[error.index()] += 1,
         }
@@ -183,7 +183,7 @@ impl Attack {
         }
     }
 
-    fn take_all(&mut self) {
+    fn drain_messages(&mut self) {
         while let Some(message) = self.sim.transport(VICTIM).poll_message() {
             assert_eq!(message.from, slot(ATTACKER));
             self.sim.transport(VICTIM).recycle(message.payload);
@@ -191,9 +191,9 @@ impl Attack {
     }
 
     /// Checks that the victim and the third node still exchange messages promptly.
-    fn others_are_well(&mut self) {
+    fn assert_others_unaffected(&mut self) {
         let events = self.sim.events.len();
-        self.take_all();
+        self.drain_messages();
         for class in Class::ALL {
             for len in [0, 700, 9_000] {
                 assert_eq!(self.sim.send(VICTIM, OTHER, class, len), Ok(()));
@@ -210,8 +210,8 @@ impl Attack {
 }
 
 #[test]
-fn an_attacker_in_session_hurts_nobody_else() {
-    let (mut refused, mut taken, mut ended) = ([0; DatagramError::COUNT], 0, 0);
+fn a_hostile_peer_does_not_affect_other_sessions() {
+    let (mut refused, mut accepted, mut ended) = ([0; DatagramError::COUNT], 0, 0);
     for seed in 0..rounds(25) {
         let mut attack = Attack::new(seed);
         let before = LIVE.load(Ordering::Relaxed);
@@ -220,7 +220,7 @@ fn an_attacker_in_session_hurts_nobody_else() {
             let counted = attack.refused.iter().sum::<u64>();
             for _ in 0..100 {
                 let bytes = attack.datagram();
-                attack.say(&bytes);
+                attack.inject(&bytes);
                 let most = WINDOW_BYTES.iter().sum::<usize>() + (2 << 20);
                 let more = LIVE.load(Ordering::Relaxed) - before;
                 assert!(more < i64::try_from(most).expect("small"), "{more} bytes more");
@@ -228,10 +228,10 @@ fn an_attacker_in_session_hurts_nobody_else() {
             let sum = attack.sim.transport(VICTIM).counters().rx_bad.iter().sum::<u64>();
             let newly = attack.refused.iter().sum::<u64>() - counted;
             assert_eq!(sum - sum_before, newly, "each refusal is counted, once");
-            attack.others_are_well();
+            attack.assert_others_unaffected();
             let state = attack.sim.transport(VICTIM).peer(slot(OTHER)).map(|info| info.state);
             assert_eq!(state, Some(PeerState::Up));
-            attack.learn();
+            attack.capture_template();
         }
         let counters = *attack.sim.transport(VICTIM).counters();
         for error in DatagramError::ALL {
@@ -239,7 +239,7 @@ fn an_attacker_in_session_hurts_nobody_else() {
             assert!(counters.rx_bad[index] >= attack.refused[index], "{error}");
             refused[index] += attack.refused[index];
         }
-        (taken, ended) = (taken + attack.taken, ended + attack.ended);
+        (accepted, ended) = (accepted + attack.accepted, ended + attack.ended);
     }
     // The run must have covered each of these errors.
     for error in [
@@ -257,5 +257,5 @@ fn an_attacker_in_session_hurts_nobody_else() {
     ] {
         assert!(refused[error.index()] > 0, "{error} never happened: {refused:?}");
     }
-    assert!(taken > 1_000 && ended > 5, "{taken} taken, {ended} sessions ended");
+    assert!(accepted > 1_000 && ended > 5, "{accepted} taken, {ended} sessions ended");
 }

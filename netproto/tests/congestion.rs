@@ -20,9 +20,9 @@ const LINK: Bottleneck = Bottleneck {
 const LINKS: [(u64, u64); 4] = [(10, 20), (100, 20), (1000, 1), (100, 1)];
 
 /// A link whose queue holds `bdps` times its bandwidth-delay product.
-fn link(rate_mbit: u64, round_trip_ms: u64, paths: f64) -> Bottleneck {
+fn link(rate_mbit: u64, round_trip_ms: u64, bdps: f64) -> Bottleneck {
     let mut link = Bottleneck { rate_mbit, round_trip_ns: round_trip_ms * MS, ..LINK };
-    link.queue_bytes = (link.path_bytes() as f64 * paths) as u64;
+    link.queue_bytes = (link.bdp_bytes() as f64 * bdps) as u64;
     link
 }
 
@@ -120,20 +120,20 @@ fn together(seed: u64, link: Bottleneck, is_tcp_first: bool) -> (f64, f64) {
 
 #[test]
 fn a_link_is_shared_with_cubic() {
-    for (rate_mbit, round_trip_ms, paths) in
+    for (rate_mbit, round_trip_ms, bdps) in
         [(20, 20, 0.5), (20, 20, 1.0), (20, 20, 2.0), (100, 2, 1.0), (100, 2, 4.0)]
     {
         for is_tcp_first in [false, true] {
-            assert_shared(share(link(rate_mbit, round_trip_ms, paths), is_tcp_first));
+            assert_shared(share(link(rate_mbit, round_trip_ms, bdps), is_tcp_first));
         }
     }
 }
 
 #[test]
 fn late_hosts_share_with_cubic() {
-    for paths in [1.0, 4.0] {
+    for bdps in [1.0, 4.0] {
         for is_tcp_first in [false, true] {
-            let link = link(100, 2, paths);
+            let link = link(100, 2, bdps);
             assert_shared(share(Bottleneck { late_ns: MS / 2, ..link }, is_tcp_first));
         }
     }
@@ -143,8 +143,8 @@ fn late_hosts_share_with_cubic() {
 /// therefore takes the geometric mean over three similar queue sizes.
 #[test]
 fn a_long_fast_link_is_shared_with_cubic() {
-    for (paths, is_tcp_first) in [(0.5, false), (1.0, false), (1.0, true), (2.0, true)] {
-        let near = [0.95, 1.0, 1.05].map(|part| link(100, 20, part * paths));
+    for (bdps, is_tcp_first) in [(0.5, false), (1.0, false), (1.0, true), (2.0, true)] {
+        let near = [0.95, 1.0, 1.05].map(|part| link(100, 20, part * bdps));
         let ratios = near.map(|link| share(link, is_tcp_first));
         assert_shared(ratios.iter().product::<f64>().cbrt());
     }
@@ -159,9 +159,9 @@ fn share(link: Bottleneck, is_tcp_first: bool) -> f64 {
     let (ours, tcp) = together(1, link, is_tcp_first);
     let ratio = ours / tcp;
     let first = if is_tcp_first { "cubic" } else { "ours" };
-    let paths = link.queue_bytes as f64 / link.path_bytes() as f64;
+    let bdps = link.queue_bytes as f64 / link.bdp_bytes() as f64;
     println!(
-        "shared {} Mbit/s {} ms, queue {paths:.1} BDP, late {} us, {first} first: ours {ours:.1} \
+        "shared {} Mbit/s {} ms, queue {bdps:.1} BDP, late {} us, {first} first: ours {ours:.1} \
          Mbit/s, cubic {tcp:.1}, ratio {ratio:.2}",
         link.rate_mbit,
         link.round_trip_ns / MS,
@@ -197,7 +197,7 @@ fn the_queue_is_short() {
 }
 
 #[test]
-fn two_of_ours_share_and_keep_it_short() {
+fn two_transports_share_fairly_with_a_short_queue() {
     for (rate_mbit, round_trip_ms) in LINKS {
         let mut link = link(rate_mbit, round_trip_ms, 4.0);
         link.queue_bytes = link.queue_bytes.max(400_000);

@@ -37,13 +37,13 @@ fn header_len(bytes: &[u8]) -> usize {
 }
 
 /// Recomputes the length field and the checksum.
-fn reseal(bytes: &mut [u8]) {
+fn fix_header(bytes: &mut [u8]) {
     let body_len = u16::try_from(bytes.len().saturating_sub(header_len(bytes))).expect("small");
     bytes[32..34].copy_from_slice(&body_len.to_le_bytes());
-    reseal_sum(bytes);
+    fix_checksum(bytes);
 }
 
-fn reseal_sum(bytes: &mut [u8]) {
+fn fix_checksum(bytes: &mut [u8]) {
     let sum = checksum(&[&bytes[..36], &bytes[40..]]);
     bytes[36..40].copy_from_slice(&sum.to_le_bytes());
 }
@@ -137,7 +137,7 @@ fn one_wrong_field_under_a_good_checksum() {
                     bytes[at] = rng.byte();
                 }
             }
-            reseal(&mut bytes);
+            fix_header(&mut bytes);
             let now = sim.now();
             let _ = sim.transport(*to).handle_datagram(now, &bytes);
         }
@@ -162,13 +162,13 @@ fn one_wrong_field_under_a_good_checksum() {
 fn expect(sim: &mut Sim, good: &[u8], error: DatagramError, change: impl Fn(&mut Vec<u8>)) {
     let mut bytes = good.to_vec();
     change(&mut bytes);
-    reseal(&mut bytes);
+    fix_header(&mut bytes);
     let now = sim.now();
     assert_eq!(sim.transport(1).handle_datagram(now, &bytes), Err(error));
 }
 
 #[test]
-fn each_header_field_has_its_refusal() {
+fn each_invalid_header_field_has_its_error() {
     let (mut sim, record) = session(4);
     let is_link = |d: &&(usize, usize, Vec<u8>)| d.1 == 1 && d.2[5] == 2 && d.2.len() > 200;
     let good = record.iter().rev().find(is_link).expect("one").2.clone();
@@ -229,23 +229,23 @@ fn every_length_is_checked() {
         assert_eq!(sim.transport(1).handle_datagram(now, &bytes), Err(expected), "length {len}");
     }
     let body_len = u16::try_from(good.len() - 48).expect("small");
-    for told in [0, 1, body_len - 1, body_len + 1, u16::MAX - 1, u16::MAX] {
+    for claimed in [0, 1, body_len - 1, body_len + 1, u16::MAX - 1, u16::MAX] {
         let mut bytes = good.clone();
-        bytes[32..34].copy_from_slice(&told.to_le_bytes());
-        reseal_sum(&mut bytes);
+        bytes[32..34].copy_from_slice(&claimed.to_le_bytes());
+        fix_checksum(&mut bytes);
         let outcome = sim.transport(1).handle_datagram(now, &bytes);
-        assert_eq!(outcome, Err(DatagramError::BadLength), "body length {told}");
+        assert_eq!(outcome, Err(DatagramError::BadLength), "body length {claimed}");
     }
     // Trailing zeros, such as Ethernet padding, are not valid frames.
     let mut padded = good[..48].to_vec();
     padded.extend([0; 6]);
-    reseal(&mut padded);
+    fix_header(&mut padded);
     let outcome = sim.transport(1).handle_datagram(now, &padded);
     assert_eq!(outcome, Err(DatagramError::Malformed));
     // An empty body is a valid keepalive.
     let mut empty = good[..48].to_vec();
     empty[24..32].fill(0);
-    reseal(&mut empty);
+    fix_header(&mut empty);
     assert_eq!(sim.transport(1).handle_datagram(now, &empty), Ok(()));
     assert_alive(&mut sim);
 }
@@ -265,11 +265,11 @@ impl Forger {
     }
 
     /// Delivers these frames to node 1 in a packet of the current session.
-    fn give(&mut self, packet: u64, frames: &[u8]) -> Result<(), DatagramError> {
+    fn inject(&mut self, packet: u64, frames: &[u8]) -> Result<(), DatagramError> {
         let mut bytes = self.good[..48].to_vec();
         bytes[24..32].copy_from_slice(&packet.to_le_bytes());
         bytes.extend_from_slice(frames);
-        reseal(&mut bytes);
+        fix_header(&mut bytes);
         let now = self.sim.now();
         self.sim.transport(1).handle_datagram(now, &bytes)
     }
@@ -296,29 +296,29 @@ fn fragment(number: u64, len: u32, offset: u16, after: u16, data: &[u8]) -> Vec<
 
 /// Invalid frames within a valid session.
 #[test]
-fn frames_that_lie() {
+fn invalid_frames_do_not_disturb_the_session() {
     let mut forger = Forger::new(5);
     // Acknowledgements of packets that were never sent.
     for (largest, below) in [(u64::MAX, 0), (u64::MAX, u32::MAX), (1 << 63, 0), (1_000, 999)] {
-        assert_eq!(forger.give(0, &ack(largest, below)), Err(DatagramError::BadAck));
+        assert_eq!(forger.inject(0, &ack(largest, below)), Err(DatagramError::BadAck));
     }
     for (largest, below) in [(0, 0), (1, 1), (5, u32::MAX)] {
-        assert_eq!(forger.give(0, &ack(largest, below)), Err(DatagramError::Malformed));
+        assert_eq!(forger.inject(0, &ack(largest, below)), Err(DatagramError::Malformed));
     }
     // A duplicate acknowledgement is valid.
-    assert_eq!(forger.give(0, &ack(1, 0)), Ok(()));
+    assert_eq!(forger.inject(0, &ack(1, 0)), Ok(()));
     // Credit that decreases, is unlimited, or has an invalid class.
     let credit = |class: u8, number: u64| {
         let mut frame = vec![3, class, 0, 0];
         (0..2).for_each(|_| frame.extend_from_slice(&number.to_le_bytes()));
         frame
     };
-    assert_eq!(forger.give(0, &credit(1, 0)), Ok(()));
-    assert_eq!(forger.give(0, &credit(2, u64::MAX)), Ok(()));
-    assert_eq!(forger.give(0, &credit(3, 1)), Err(DatagramError::Malformed));
+    assert_eq!(forger.inject(0, &credit(1, 0)), Ok(()));
+    assert_eq!(forger.inject(0, &credit(2, u64::MAX)), Ok(()));
+    assert_eq!(forger.inject(0, &credit(3, 1)), Err(DatagramError::Malformed));
     // Fragments beyond the window are dropped without ending the session.
     for number in [u64::MAX, 1 << 63, 5_000, 1_024 + 3] {
-        assert_eq!(forger.give(0, &fragment(number, 2, 0, 0, b"ab")), Ok(()));
+        assert_eq!(forger.inject(0, &fragment(number, 2, 0, 0, b"ab")), Ok(()));
     }
     assert_eq!(forger.sim.transport(1).counters().rx_fragments_refused, 4);
     // Lengths that contradict each other.
@@ -331,7 +331,7 @@ fn frames_that_lie() {
         (u32::MAX, 0, b"a"),
     ] {
         let frame = fragment(3, len, offset, 0, data);
-        assert_eq!(forger.give(0, &frame), Err(DatagramError::Malformed), "{len} {offset}");
+        assert_eq!(forger.inject(0, &frame), Err(DatagramError::Malformed), "{len} {offset}");
     }
     assert_alive(&mut forger.sim);
 }
@@ -352,8 +352,8 @@ fn contradictions_end_the_session() {
     ];
     for (seed, other) in others.iter().enumerate() {
         let mut forger = Forger::new(50 + seed as u64);
-        assert_eq!(forger.give(0, &first), Ok(()));
-        assert_eq!(forger.give(0, other), Err(DatagramError::Violation));
+        assert_eq!(forger.inject(0, &first), Ok(()));
+        assert_eq!(forger.inject(0, other), Err(DatagramError::Violation));
         forger.sim.drain(1);
         forger.sim.run_until(5 * SECOND, "up again", Sim::all_up);
         forger.sim.run_for(10 * MS);
@@ -363,11 +363,11 @@ fn contradictions_end_the_session() {
 
 /// Memory use is bounded regardless of the message lengths that a peer announces.
 #[test]
-fn announcements_take_no_memory_past_the_bounds() {
+fn announced_lengths_cannot_exhaust_memory() {
     let mut forger = Forger::new(8);
     let before = *forger.sim.transport(1).counters();
     for number in 3..1_000 {
-        assert_eq!(forger.give(0, &fragment(number, 65_536, 9, 0, b"x")), Ok(()));
+        assert_eq!(forger.inject(0, &fragment(number, 65_536, 9, 0, b"x")), Ok(()));
     }
     let after = *forger.sim.transport(1).counters();
     // The 4 MiB window holds 64 such messages, and the pool has 48 unreserved buffers of that size.
@@ -384,7 +384,7 @@ fn random() -> u64 {
 /// A sender that knows both incarnations and all past session numbers, but cannot see the replies,
 /// cannot open a session.
 #[test]
-fn who_was_not_answered_begins_no_session() {
+fn a_blind_sender_cannot_open_a_session() {
     let mut sim = Sim::with(9, 2, |config| config.random = random);
     sim.net.record = Some(Vec::new());
     sim.connect();
@@ -401,7 +401,7 @@ fn who_was_not_answered_begins_no_session() {
             let mut bytes = hello.clone();
             bytes[15] = 0x7f;
             bytes[16..24].copy_from_slice(&number.to_le_bytes());
-            reseal(&mut bytes);
+            fix_header(&mut bytes);
             let now = sim.now();
             let outcome = sim.transport(1).handle_datagram(now, &bytes);
             assert_eq!(outcome, Err(DatagramError::StaleSession), "{number:#x}");
@@ -412,7 +412,7 @@ fn who_was_not_answered_begins_no_session() {
 }
 
 #[test]
-fn a_flood_of_hellos_from_nobody_changes_nothing() {
+fn a_flood_of_forged_hellos_changes_nothing() {
     let (mut sim, record) = session(6);
     let is_hello = |d: &&(usize, usize, Vec<u8>)| d.1 == 1 && d.2[5] == 1;
     let hello = record.iter().find(is_hello).expect("one").2.clone();
@@ -424,7 +424,7 @@ fn a_flood_of_hellos_from_nobody_changes_nothing() {
         bytes[40..56].fill_with(|| rng.byte());
         bytes[56..72].fill(0);
         bytes[8..16].fill(7);
-        reseal(&mut bytes);
+        fix_header(&mut bytes);
         sim.deliver(1, &bytes);
     }
     assert!(sim.net.sent - sent <= 50_000, "an answer is never more than the question");

@@ -23,7 +23,7 @@ fn send(sim: &mut Sim, lane: Lane, number: u16, len: usize) {
     sim.drain(0);
 }
 
-fn taken(sim: &mut Sim) -> Vec<Message> {
+fn received(sim: &mut Sim) -> Vec<Message> {
     let transport = sim.transport(1);
     let all: Vec<Message> = std::iter::from_fn(|| transport.poll_message()).collect();
     sim.drain(1);
@@ -34,7 +34,7 @@ fn taken(sim: &mut Sim) -> Vec<Message> {
 }
 
 fn numbers(sim: &mut Sim) -> Vec<u16> {
-    taken(sim).iter().map(|message| message.kind.0).collect()
+    received(sim).iter().map(|message| message.kind.0).collect()
 }
 
 /// Loses the first of four messages, and returns those delivered before its retransmission.
@@ -59,7 +59,7 @@ fn after_a_loss(lanes: [Lane; 4]) -> Vec<u16> {
 }
 
 #[test]
-fn a_loss_holds_up_only_what_must_wait() {
+fn a_loss_delays_only_dependent_messages() {
     let (one, two) = (Lane::Keyed(1), Lane::Keyed(2));
     assert_eq!(after_a_loss([Lane::Strict; 4]), []);
     assert_eq!(after_a_loss([Lane::Free; 4]), [1, 2, 3]);
@@ -70,7 +70,7 @@ fn a_loss_holds_up_only_what_must_wait() {
 }
 
 #[test]
-fn keys_have_lanes() {
+fn keys_spread_over_all_lanes() {
     let mut seen = [0; 64];
     for key in 0..1_000_u64 {
         let Lane::Keyed(lane) = Lane::of(key << 8) else { panic!("keyed") };
@@ -90,7 +90,7 @@ fn is_ordered(first: Lane, second: Lane) -> bool {
 }
 
 #[test]
-fn every_promise_holds_under_loss_reordering_and_duplication() {
+fn ordering_holds_under_loss_reordering_and_duplication() {
     let mut overtaken = 0;
     for seed in 0..30 {
         let mut rng = Rng::new(seed);

@@ -44,9 +44,9 @@ fn node(own: usize) -> Transport {
 }
 
 /// Runs both nodes, drops every `loss`th datagram, and returns the number of messages delivered.
-fn talk(nodes: &mut [Transport; 2], now_ns: &mut u64, span_ns: u64, loss: u64) -> u64 {
+fn exchange(nodes: &mut [Transport; 2], now_ns: &mut u64, span_ns: u64, loss: u64) -> u64 {
     let (mut buffer, mut datagram) = ([0; 2_000], [0; 2_000]);
-    let mut taken = 0;
+    let mut delivered = 0;
     let end_ns = *now_ns + span_ns;
     while *now_ns < end_ns {
         *now_ns += 100_000;
@@ -54,7 +54,7 @@ fn talk(nodes: &mut [Transport; 2], now_ns: &mut u64, span_ns: u64, loss: u64) -
         for own in 0..2 {
             nodes[own].handle_timeout(now);
             while let Some(message) = nodes[own].poll_message() {
-                taken += 1;
+                delivered += 1;
                 nodes[own].recycle(message.payload);
             }
             while let Some(transmit) = nodes[own].poll_transmit(now, &mut buffer) {
@@ -71,17 +71,17 @@ fn talk(nodes: &mut [Transport; 2], now_ns: &mut u64, span_ns: u64, loss: u64) -
             while nodes[own].poll_event().is_some() {}
         }
     }
-    taken
+    delivered
 }
 
 #[test]
 fn paging_allocates_nothing() {
     let mut nodes = [node(0), node(1)];
     let mut now_ns = 1;
-    talk(&mut nodes, &mut now_ns, 500 * MS, 0);
+    exchange(&mut nodes, &mut now_ns, 500 * MS, 0);
     let content = [9; 4096];
     let shared = Shared::from(&content[..]);
-    let (mut sent, mut taken) = (0, 0);
+    let (mut sent, mut delivered) = (0, 0);
     IS_COUNTING.store(true, Ordering::Relaxed);
     for round in 0..2_000_u64 {
         let class = if round % 4 == 0 { Class::Fault } else { Class::Bulk };
@@ -97,12 +97,12 @@ fn paging_allocates_nothing() {
             Ok(()) => sent += 1,
             Err(error) => assert!(matches!(error, SendError::Busy | SendError::NoMemory)),
         }
-        taken += talk(&mut nodes, &mut now_ns, MS, 20);
+        delivered += exchange(&mut nodes, &mut now_ns, MS, 20);
     }
-    taken += talk(&mut nodes, &mut now_ns, 500 * MS, 0);
+    delivered += exchange(&mut nodes, &mut now_ns, 500 * MS, 0);
     IS_COUNTING.store(false, Ordering::Relaxed);
     assert_eq!(COUNT.load(Ordering::Relaxed), 0, "allocations");
-    assert_eq!(taken, sent);
+    assert_eq!(delivered, sent);
     assert!(nodes[0].counters().tx_contents_held > 900, "{}", nodes[0].counters().tx_contents_held);
     assert_eq!(Shared::strong_count(&shared), 1, "all was let go");
     assert!(sent > 1_900 && nodes[0].counters().tx_packets_lost > 100, "{sent}");

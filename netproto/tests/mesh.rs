@@ -8,7 +8,7 @@ use sim::{Sim, MS, SECOND};
 
 /// The random parameters of a run. Most fault types are disabled in some runs.
 #[derive(Debug)]
-struct Knobs {
+struct Params {
     nodes: usize,
     path: Path,
     cut_ppm: u64,
@@ -23,7 +23,7 @@ struct Knobs {
     mtu_payload: u16,
 }
 
-fn draw(rng: &mut Rng) -> Knobs {
+fn draw(rng: &mut Rng) -> Params {
     let mut some = |share: u64, most: u64| {
         if rng.below(100) < share {
             rng.below(most)
@@ -40,7 +40,7 @@ fn draw(rng: &mut Rng) -> Knobs {
         is_cut: false,
         len_max: None,
     };
-    Knobs {
+    Params {
         path,
         cut_ppm: some(50, 20_000),
         heal_ppm: some(100, 50_000) + 5_000,
@@ -57,34 +57,34 @@ fn draw(rng: &mut Rng) -> Knobs {
 }
 
 /// Applies one millisecond's random faults, repairs and sends.
-fn disturb(sim: &mut Sim, knobs: &Knobs, rng: &mut Rng) {
-    let count = knobs.nodes as u64;
-    let node = rng.index(knobs.nodes);
-    let other = (node + usize::try_from(rng.between(1, count - 1)).expect("small")) % knobs.nodes;
-    if rng.chance(knobs.cut_ppm) {
+fn disturb(sim: &mut Sim, params: &Params, rng: &mut Rng) {
+    let count = params.nodes as u64;
+    let node = rng.index(params.nodes);
+    let other = (node + usize::try_from(rng.between(1, count - 1)).expect("small")) % params.nodes;
+    if rng.chance(params.cut_ppm) {
         sim.net.path(node, other).is_cut = true;
-        sim.net.path(other, node).is_cut |= !knobs.is_one_way;
+        sim.net.path(other, node).is_cut |= !params.is_one_way;
     }
-    if rng.chance(knobs.heal_ppm) {
+    if rng.chance(params.heal_ppm) {
         sim.net.path(node, other).is_cut = false;
         sim.net.path(other, node).is_cut = false;
     }
     let is_live = sim.nodes[node].transport.is_some();
-    if is_live && rng.chance(knobs.crash_ppm) {
+    if is_live && rng.chance(params.crash_ppm) {
         sim.crash(node);
-    } else if !is_live && rng.chance(knobs.start_ppm) {
+    } else if !is_live && rng.chance(params.start_ppm) {
         sim.start(node);
-    } else if is_live && rng.chance(knobs.pause_ppm) {
+    } else if is_live && rng.chance(params.pause_ppm) {
         sim.pause(node, rng.below(8 * SECOND));
     }
-    if rng.chance(knobs.lazy_ppm) {
+    if rng.chance(params.lazy_ppm) {
         sim.nodes[node].is_lazy ^= true;
     }
     let is_awake =
         sim.nodes[node].transport.is_some() && sim.nodes[node].paused_until_ns <= sim.now_ns;
-    if is_awake && rng.chance(knobs.send_ppm) {
+    if is_awake && rng.chance(params.send_ppm) {
         let class = rng.pick(&Class::ALL);
-        let len = usize::try_from(rng.below(knobs.len_max)).expect("small");
+        let len = usize::try_from(rng.below(params.len_max)).expect("small");
         let _ = sim.send(node, other, class, len);
     }
 }
@@ -140,15 +140,15 @@ fn rare_cases(sim: &Sim) -> [u64; 9] {
 
 fn run(seed: u64) -> (u64, u64, [u64; 9]) {
     let mut rng = Rng::new(seed);
-    let knobs = draw(&mut rng);
-    let mut sim = match knobs.mtu_payload {
-        1232 => Sim::with(seed, knobs.nodes, |config| config.mtu_payload = 1232),
-        8952 => Sim::with(seed, knobs.nodes, |config| config.mtu_payload = 8952),
-        _ => Sim::new(seed, knobs.nodes),
+    let params = draw(&mut rng);
+    let mut sim = match params.mtu_payload {
+        1232 => Sim::with(seed, params.nodes, |config| config.mtu_payload = 1232),
+        8952 => Sim::with(seed, params.nodes, |config| config.mtu_payload = 8952),
+        _ => Sim::new(seed, params.nodes),
     };
-    sim.net.each_path(|path| *path = knobs.path);
+    sim.net.each_path(|path| *path = params.path);
     for _ in 0..rng.between(500, 4_000) {
-        disturb(&mut sim, &knobs, &mut rng);
+        disturb(&mut sim, &params, &mut rng);
         sim.run_for(MS);
     }
     heal(&mut sim, seed);
@@ -225,17 +225,17 @@ fn one_dead_node_does_not_disturb_the_others() {
 fn old_datagrams_change_nothing() {
     let mut sim = Sim::new(79, 2);
     sim.net.record = Some(Vec::new());
-    for life in 0..4 {
+    for boot in 0..4 {
         sim.connect();
         for class in Class::ALL {
             assert_eq!(sim.send(0, 1, class, 5_000), Ok(()));
             assert_eq!(sim.send(1, 0, class, 5_000), Ok(()));
         }
         sim.run_for(SECOND);
-        sim.net.each_path(|path| path.is_cut = life % 2 == 0);
+        sim.net.each_path(|path| path.is_cut = boot % 2 == 0);
         sim.run_for(5 * SECOND);
         sim.net.each_path(|path| path.is_cut = false);
-        sim.start(life % 2);
+        sim.start(boot % 2);
     }
     sim.connect();
     sim.run_for(SECOND);
@@ -247,8 +247,8 @@ fn old_datagrams_change_nothing() {
         sim.deliver(*to, bytes);
         sim.run_for(10_000);
     }
-    let news = &sim.events[events..];
-    assert!(news.is_empty(), "an old datagram ended or began a session: {news:?}");
+    let new_events = &sim.events[events..];
+    assert!(new_events.is_empty(), "an old datagram ended or began a session: {new_events:?}");
     assert_eq!(sim.send(0, 1, Class::Bulk, 5_000), Ok(()));
     sim.run_until(SECOND, "message", |sim| sim.oracle.outstanding() == 0);
 }

@@ -168,7 +168,7 @@ fn payloads_without_data_are_exact() {
 }
 
 #[test]
-fn pieces_lie_inside_their_whole() {
+fn chunks_lie_within_their_image() {
     let with = |total_len, offset, len: usize| {
         let mut bytes = Prepare { total_len, offset, ..prepare() }.encode().to_vec();
         bytes.resize(Prepare::LEN + len, 7);
@@ -177,10 +177,10 @@ fn pieces_lie_inside_their_whole() {
     assert!(with(10, 4, 6) && with(10, 0, 10) && with(0, 0, 0) && with(u32::MAX, u32::MAX - 1, 1));
     assert!(!with(10, 4, 7) && !with(10, 4, 0) && !with(10, 10, 0) && !with(0, 0, 1));
     assert!(!with(u32::MAX, u32::MAX, 1) && !with(10, u32::MAX, 11));
-    let head = Final { attempt: AttemptId(1), total_len: 3, offset: 1 };
-    let mut bytes = head.encode().to_vec();
+    let header = Final { attempt: AttemptId(1), total_len: 3, offset: 1 };
+    let mut bytes = header.encode().to_vec();
     bytes.extend_from_slice(b"ab");
-    assert_eq!(Final::decode(&bytes), Ok((head, &b"ab"[..])));
+    assert_eq!(Final::decode(&bytes), Ok((header, &b"ab"[..])));
     bytes.push(b'c');
     assert_eq!(Final::decode(&bytes), Err(DecodeError::value("offset")));
 }
@@ -221,7 +221,7 @@ fn values_out_of_range_are_refused() {
 
 #[test]
 fn requests_carry_their_data() {
-    let head = Request {
+    let header = Request {
         request: RequestId(1),
         op: Op::WRITE,
         flags: Flags::NOWAIT,
@@ -229,9 +229,9 @@ fn requests_carry_their_data() {
         arg0: 3,
         arg1: u64::MAX,
     };
-    let mut bytes = head.encode().to_vec();
+    let mut bytes = header.encode().to_vec();
     bytes.extend_from_slice(b"data");
-    assert_eq!(Request::decode(&bytes), Ok((head, &b"data"[..])));
+    assert_eq!(Request::decode(&bytes), Ok((header, &b"data"[..])));
     bytes.resize(Request::LEN + 60 * 1024 + 1, 0);
     assert_eq!(Request::decode(&bytes), Err(DecodeError::value("data")));
     assert_eq!(Request::decode(&bytes[..Request::LEN - 1]), Err(DecodeError::Truncated));

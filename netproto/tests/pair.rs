@@ -80,7 +80,7 @@ fn the_time_scale_stretches_detection() {
 }
 
 #[test]
-fn nobody_is_down_falsely_under_loss() {
+fn loss_does_not_end_a_session() {
     let mut sim = Sim::new(6, 2);
     sim.net.each_path(|path| path.loss_ppm = 50_000);
     sim.net.each_path(|path| path.delay_mean_ns = 2 * MS);
@@ -183,7 +183,7 @@ fn the_highest_class_is_first_in_the_datagram() {
 
 /// A blocked sender makes progress even if the packet with new credit is lost.
 #[test]
-fn a_lost_acknowledgement_is_asked_for() {
+fn lost_credit_does_not_stall_the_sender() {
     let mut sim = pair(17);
     sim.nodes[1].is_lazy = true;
     while sim.send(0, 1, Class::Control, 900).is_ok() {}
@@ -198,29 +198,29 @@ fn a_lost_acknowledgement_is_asked_for() {
 }
 
 #[test]
-fn a_slow_taker_is_waited_for() {
+fn a_slow_consumer_applies_backpressure() {
     let mut sim = pair(11);
     sim.nodes[1].is_lazy = true;
-    let mut taken = 0;
+    let mut queued = 0;
     for _ in 0..2000 {
-        taken += u64::from(sim.send(0, 1, Class::Control, 900).is_ok());
+        queued += u64::from(sim.send(0, 1, Class::Control, 900).is_ok());
         sim.run_for(MS);
     }
     // Only the send queue and the receive window buffer messages.
-    assert!((256..=256 + 256 + 8).contains(&taken), "{taken}");
+    assert!((256..=256 + 256 + 8).contains(&queued), "{queued}");
     assert_eq!(sim.send(0, 1, Class::Control, 900), Err(SendError::Busy));
     assert_eq!(sim.send(0, 1, Class::Fault, 900), Ok(()), "the classes are apart");
     sim.run_for(20 * SECOND);
     assert_eq!(sim.oracle.downs.len(), 0);
     sim.nodes[1].is_lazy = false;
     sim.run_until(2 * SECOND, "all arrived", |sim| sim.oracle.outstanding() == 0);
-    assert_eq!(sim.oracle.delivered, taken + 1);
+    assert_eq!(sim.oracle.delivered, queued + 1);
     let is_writable = |e: &(u64, usize, Event)| matches!(e.2, Event::Writable { .. });
     assert_eq!(sim.events.iter().filter(|e| is_writable(e)).count(), 1);
 }
 
 #[test]
-fn a_farewell_is_heard_at_once() {
+fn a_goodbye_ends_the_session_immediately() {
     let mut sim = pair(12);
     let now = sim.now();
     sim.transport(1).shutdown(now);
@@ -235,7 +235,7 @@ fn a_farewell_is_heard_at_once() {
 }
 
 #[test]
-fn a_session_that_is_given_up_begins_again() {
+fn a_reset_session_reconnects() {
     let mut sim = pair(16);
     sim.run_for(SECOND);
     let (now, peer) = (sim.now(), sim::slot(1));
@@ -249,7 +249,7 @@ fn a_session_that_is_given_up_begins_again() {
 
 /// A caller that is still handling the end of one session must not use the next one unknowingly.
 #[test]
-fn a_session_counts_from_when_its_beginning_was_taken() {
+fn a_session_is_usable_only_after_its_up_event_is_polled() {
     let mut sim = pair(18);
     sim.run_for(SECOND);
     sim.nodes[0].is_busy = true;
@@ -260,13 +260,13 @@ fn a_session_counts_from_when_its_beginning_was_taken() {
     assert_eq!(sim.send(1, 0, Class::Control, 100), Ok(()), "the peer knows of the next session");
     sim.run_for(20 * SECOND);
     assert_eq!(sim.oracle.downs.len(), 1, "a busy node is no silent one");
-    let say = |sim: &mut Sim| {
+    let try_io = |sim: &mut Sim| {
         let now = sim.now();
-        let said = sim.transport(0).send(now, peer, Class::Control, netproto::Kind(1), &[]);
-        (said, sim.transport(0).poll_message().is_some())
+        let result = sim.transport(0).send(now, peer, Class::Control, netproto::Kind(1), &[]);
+        (result, sim.transport(0).poll_message().is_some())
     };
     for _ in 0..2 {
-        assert_eq!(say(&mut sim), (Err(SendError::Down), false));
+        assert_eq!(try_io(&mut sim), (Err(SendError::Down), false));
         assert_eq!(sim.transport(0).peer(peer).map(|info| info.state), Some(PeerState::Down));
         assert!(sim.transport(0).has_news());
         let now_ns = sim.now_ns;
@@ -283,7 +283,7 @@ fn a_session_counts_from_when_its_beginning_was_taken() {
 
 /// Only traffic that frees memory may use the emergency reserves.
 #[test]
-fn datagrams_about_paging_say_so() {
+fn paging_datagrams_are_marked() {
     let mut sim = pair(19);
     sim.run_for(SECOND);
     let (now, peer) = (sim.now(), sim::slot(1));
@@ -293,14 +293,14 @@ fn datagrams_about_paging_say_so() {
         assert_eq!(outcome, Ok(()));
         let mut room = [0; DATAGRAM_LEN_MAX];
         let sent = std::iter::from_fn(|| transport.poll_transmit(now, &mut room));
-        let told: Vec<bool> = sent.map(|datagram| datagram.is_paging()).collect();
-        assert!(!told.is_empty());
-        assert_eq!(told.contains(&true), is_paging, "{kind:#06x}");
+        let marks: Vec<bool> = sent.map(|datagram| datagram.is_paging()).collect();
+        assert!(!marks.is_empty());
+        assert_eq!(marks.contains(&true), is_paging, "{kind:#06x}");
     }
 }
 
 #[test]
-fn a_stopped_host_blames_nobody() {
+fn pausing_both_nodes_keeps_the_session() {
     let mut sim = pair(13);
     // Pause between two heartbeats, when no packet is in flight.
     sim.run_for(SECOND + 50 * MS);

@@ -12,8 +12,8 @@ fn item(position: u8, status: Status) -> Item {
 }
 
 fn with(position: u8, status: Status, len: usize) -> Item {
-    let seal = Seal { sum: 0, len: u16::try_from(len).expect("short") };
-    Item { seal, ..item(position, status) }
+    let check = Seal { sum: 0, len: u16::try_from(len).expect("short") };
+    Item { seal: check, ..item(position, status) }
 }
 
 /// Encodes a batch, with data blocks of the given lengths. Each is filled with its index.
@@ -35,8 +35,8 @@ fn batch(items: &[Item], contents: &[usize]) -> Vec<u8> {
 
 #[test]
 fn golden_bytes() {
-    let seal = Seal { sum: 0xaabb_ccdd, len: 0x0203 };
-    let bytes = batch(&[Item { seal, ..item(3, Status::Done) }], &[]);
+    let check = Seal { sum: 0xaabb_ccdd, len: 0x0203 };
+    let bytes = batch(&[Item { seal: check, ..item(3, Status::Done) }], &[]);
     #[rustfmt::skip]
     assert_eq!(bytes, [
         0x22, 0x11, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0,
@@ -55,7 +55,7 @@ fn golden_bytes() {
 }
 
 #[test]
-fn only_a_fetch_is_a_faults() {
+fn only_a_fetch_may_have_flags() {
     let mut bytes = batch(&[item(0, Status::Ask)], &[]);
     bytes[18] = 1;
     let flags = |kind, bytes: &[u8]| Batch::decode(kind, bytes).map(|(head, _)| head.flags);
@@ -79,43 +79,43 @@ fn contents_go_with_the_items_that_have_one() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn invalid_batches_are_rejected() {
     let store = |items: &[Item], contents: &[usize]| {
         let bytes = batch(items, contents);
         Batch::decode(Kind::SWAP_STORE, &bytes).map(|(head, _)| head.count)
     };
-    let ask = |position| with(position, Status::Ask, 9);
-    assert_eq!(store(&[ask(0), ask(1)], &[9, 9]), Ok(2));
-    assert_eq!(store(&[ask(0), ask(1)], &[17]), Err(DecodeError::Truncated));
-    assert_eq!(store(&[ask(0), ask(1)], &[19]), Err(DecodeError::Trailing));
+    let request = |position| with(position, Status::Ask, 9);
+    assert_eq!(store(&[request(0), request(1)], &[9, 9]), Ok(2));
+    assert_eq!(store(&[request(0), request(1)], &[17]), Err(DecodeError::Truncated));
+    assert_eq!(store(&[request(0), request(1)], &[19]), Err(DecodeError::Trailing));
     assert_eq!(store(&[], &[]), Err(DecodeError::value("count")));
-    assert_eq!(store(&[ask(1), ask(1)], &[18]), Err(DecodeError::value("position")));
-    assert_eq!(store(&[ask(32)], &[9]), Err(DecodeError::value("position")));
+    assert_eq!(store(&[request(1), request(1)], &[18]), Err(DecodeError::value("position")));
+    assert_eq!(store(&[request(32)], &[9]), Err(DecodeError::value("position")));
     assert_eq!(store(&[with(0, Status::Done, 9)], &[9]), Err(DecodeError::value("status")));
-    let zero = Item { generation: 0, ..ask(0) };
+    let zero = Item { generation: 0, ..request(0) };
     assert_eq!(store(&[zero], &[9]), Err(DecodeError::value("generation")));
     for len in [0, PAGE_LEN + 1, usize::from(u16::MAX)] {
         let refused = store(&[with(0, Status::Ask, len)], &[len]);
         assert_eq!(refused, Err(DecodeError::value("len")), "{len}");
     }
-    let all: Vec<Item> = (0..32).map(ask).collect();
+    let all: Vec<Item> = (0..32).map(request).collect();
     assert_eq!(store(&all, &[9; 32]), Ok(32));
     let mut full: Vec<Item> = (0..15).map(|at| with(at, Status::Ask, PAGE_LEN)).collect();
     assert_eq!(store(&full, &[SWAP_CONTENTS_LEN_MAX]), Ok(15));
     full.push(with(15, Status::Ask, 1));
     assert_eq!(store(&full, &[SWAP_CONTENTS_LEN_MAX + 1]), Err(DecodeError::value("len")));
-    for seal in [Seal { sum: 1, len: 0 }, Seal { sum: 0, len: 1 }] {
-        let bytes = batch(&[Item { seal, ..item(0, Status::Ask) }], &[]);
+    for check in [Seal { sum: 1, len: 0 }, Seal { sum: 0, len: 1 }] {
+        let bytes = batch(&[Item { seal: check, ..item(0, Status::Ask) }], &[]);
         let refused = Batch::decode(Kind::SWAP_FETCH, &bytes).map(|_| ());
         assert_eq!(refused, Err(DecodeError::value("page_sum")));
     }
-    let other = Batch::decode(Kind::SPACE_DONE, &batch(&[ask(0)], &[])).map(|_| ());
+    let other = Batch::decode(Kind::SPACE_DONE, &batch(&[request(0)], &[])).map(|_| ());
     assert_eq!(other, Err(DecodeError::value("kind")));
     assert!(Limit::decode(&[0; 16]).is_err() && HandBack::decode(&[0; 16]).is_err());
 }
 
 #[test]
-fn a_seal_is_of_its_content() {
+fn a_page_check_depends_on_the_data() {
     assert_eq!(Seal::of(&[]), Seal::NONE);
     assert_eq!(Seal::of(&[1; PAGE_LEN + 1]), Seal::NONE);
     assert_eq!(Seal::of(&[1; PAGE_LEN]).len, 4096);

@@ -143,8 +143,8 @@ pub(crate) fn read(to: UserSlice, blocking: Blocking) -> Result<usize> {
         if blocking == Blocking::DontWait {
             return Err(Errno::EAGAIN);
         }
-        let some = || events.waiting.load(Ordering::Acquire) != 0;
-        events.readable.wait(Mode::Interruptible, None, some)?;
+        let has_event = || events.waiting.load(Ordering::Acquire) != 0;
+        events.readable.wait(Mode::Interruptible, None, has_event)?;
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) fn closed(opener: u64) {
     }
     events::drop_all();
     daemon::detach();
-    subsystem::all().for_each(|area| (area.daemon_died)());
+    subsystem::all().for_each(|subsystem| (subsystem.daemon_died)());
 }
 
 pub(super) fn message(message: Message) {

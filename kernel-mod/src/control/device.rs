@@ -11,17 +11,17 @@ use crate::base::{daemon, events, ioctl::OpenFile, stats, subsystem};
 
 /// Looks up an ioctl, checks the caller's capability and runs the handler.
 fn call(file: &OpenFile, number: u32, arg: u64) -> Result<u64> {
-    let record = subsystem::all()
-        .flat_map(|area| area.ioctls)
-        .find(|record| record.number == number)
+    let ioctl = subsystem::all()
+        .flat_map(|subsystem| subsystem.ioctls)
+        .find(|ioctl| ioctl.number == number)
         .ok_or(Errno::ENOTTY)?;
-    if record.capability.is_some_and(|capability| !capable(capability)) {
+    if ioctl.capability.is_some_and(|capability| !capable(capability)) {
         return Err(Errno::EPERM);
     }
-    if record.size != 0 && arg == 0 {
+    if ioctl.size != 0 && arg == 0 {
         return Err(Errno::EFAULT);
     }
-    (record.handler)(file, arg).inspect_err(|errno| log::debug!("{}: {errno}", record.name))
+    (ioctl.handler)(file, arg).inspect_err(|errno| log::debug!("{}: {errno}", ioctl.name))
 }
 
 impl Handle for OpenFile {
@@ -47,6 +47,6 @@ impl Handle for OpenFile {
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        subsystem::all().for_each(|area| (area.opener_closed)(self.id()));
+        subsystem::all().for_each(|subsystem| (subsystem.opener_closed)(self.id()));
     }
 }

@@ -7,11 +7,11 @@ use holon_uapi::base::{Held, Quiesce, HELD_COUNT_MAX};
 use crate::base::subsystem::{self, Subsystem};
 
 fn holders() -> impl Iterator<Item = &'static Subsystem> {
-    subsystem::all().filter(|area| !area.name.is_empty())
+    subsystem::all().filter(|subsystem| !subsystem.name.is_empty())
 }
 
 pub(crate) fn total() -> u64 {
-    holders().map(|area| (area.held)()).sum()
+    holders().map(|subsystem| (subsystem.held)()).sum()
 }
 
 /// The result of the `QUIESCE` ioctl.
@@ -22,11 +22,11 @@ pub(crate) fn report() -> Quiesce {
         reserved: 0,
         held: [Held { name: [0; 24], count: 0 }; HELD_COUNT_MAX],
     };
-    for (entry, area) in report.held.iter_mut().zip(holders()) {
-        let name = area.name.as_bytes();
+    for (entry, subsystem) in report.held.iter_mut().zip(holders()) {
+        let name = subsystem.name.as_bytes();
         let len = name.len().min(entry.name.len());
         entry.name[..len].copy_from_slice(&name[..len]);
-        entry.count = (area.held)();
+        entry.count = (subsystem.held)();
         report.count += 1;
     }
     report
@@ -35,11 +35,11 @@ pub(crate) fn report() -> Quiesce {
 /// Formats the sysctl `held`: "bodies 1, files 3", or "nothing".
 pub(super) fn text(out: &mut dyn Write) {
     let mut separator = "";
-    for area in holders() {
-        let count = (area.held)();
+    for subsystem in holders() {
+        let count = (subsystem.held)();
         if count != 0 {
             // The buffer truncates instead of failing.
-            let _ = write!(out, "{separator}{} {count}", area.name);
+            let _ = write!(out, "{separator}{} {count}", subsystem.name);
             separator = ", ";
         }
     }

@@ -90,7 +90,7 @@ fn write_list<T: IntoBytes + zerocopy::Immutable>(arg: u64, entries: &[T]) -> Re
 
 fn peer_entry(
     slot: Slot,
-    line: &net::Line,
+    peer: &net::Line,
     info: &PeerInfo,
     name: [u8; uapi::NAME_LEN],
 ) -> uapi::Peer {
@@ -102,8 +102,8 @@ fn peer_entry(
             PeerState::Up => uapi::PEER_UP,
             PeerState::Down => uapi::PEER_DOWN,
         },
-        ipv4: line.address.ip().octets(),
-        port: line.address.port(),
+        ipv4: peer.address.ip().octets(),
+        port: peer.address.port(),
         reserved: 0,
         incarnation: info.incarnation.map_or([0; 16], |incarnation| incarnation.0),
         module_version: info.module_version,
@@ -119,9 +119,9 @@ fn peer_entry(
 fn peer_list(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut entries = Vec::new();
     for slot in Slot::all() {
-        if let Some((line, info, name)) = net::peer(slot) {
+        if let Some((peer, info, name)) = net::peer(slot) {
             entries.try_reserve(1)?;
-            entries.push(peer_entry(slot, &line, &info, name));
+            entries.push(peer_entry(slot, &peer, &info, name));
         }
     }
     write_list(arg, &entries)

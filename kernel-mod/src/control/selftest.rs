@@ -24,14 +24,14 @@ struct Contended {
 }
 
 impl Contended {
-    fn set(&self, what: &AtomicBool) {
-        what.store(true, Ordering::Release);
+    fn set(&self, flag: &AtomicBool) {
+        flag.store(true, Ordering::Release);
         self.changed.wake_all();
     }
 
-    fn wait(&self, what: &AtomicBool) {
+    fn wait(&self, flag: &AtomicBool) {
         // An idle wait cannot fail.
-        let _ = self.changed.wait(Mode::Idle, None, || what.load(Ordering::Acquire));
+        let _ = self.changed.wait(Mode::Idle, None, || flag.load(Ordering::Acquire));
     }
 }
 

@@ -130,15 +130,15 @@ impl Burst {
     }
 
     fn send(&mut self, net: &Net, transport: &Transport, kind: Kind) {
-        let Some(line) = net.line(kind.slot) else { return };
-        let (socket, to) = net.way(kind.is_urgent, line.address);
+        let Some(peer) = net.line(kind.slot) else { return };
+        let (socket, to) = net.way(kind.is_urgent, peer.address);
         if !kind.is_urgent {
             // All sends on this socket hold the transport's lock, so the setting cannot race.
             socket.use_reserves(kind.is_paging);
         }
-        let Self { heads, datagrams, scratch, .. } = self;
+        let Self { heads: headers, datagrams, scratch, .. } = self;
         if datagrams.len() > 1 {
-            let parts = with_heads(heads, datagrams)
+            let parts = with_heads(headers, datagrams)
                 .flat_map(|(datagram, head)| transport.parts(datagram, head));
             match burst((socket, to), scratch, parts, kind.segment_len) {
                 Ok(()) => return stats::TX_BURSTS.add(1),
@@ -147,7 +147,7 @@ impl Burst {
                 Err(_) => (),
             }
         }
-        for (datagram, head) in with_heads(heads, datagrams) {
+        for (datagram, head) in with_heads(headers, datagrams) {
             if socket.send_gathered(scratch, to, transport.parts(datagram, head)).is_err() {
                 stats::TX_FAILED.add(1);
             }
@@ -157,12 +157,12 @@ impl Burst {
 
 /// Pairs each datagram with its part of the header buffer.
 fn with_heads<'a>(
-    mut heads: &'a [u8],
+    mut headers: &'a [u8],
     datagrams: &'a [Transmit],
 ) -> impl Iterator<Item = (&'a Transmit, &'a [u8])> {
     datagrams.iter().map(move |datagram| {
-        let (head, rest) = heads.split_at_checked(datagram.head_len()).unwrap_or_default();
-        heads = rest;
+        let (head, rest) = headers.split_at_checked(datagram.head_len()).unwrap_or_default();
+        headers = rest;
         (datagram, head)
     })
 }

@@ -33,14 +33,14 @@ pub(crate) fn send_page_data(slot: Slot, class: Class, pages: &[(PageData, Piece
 
 /// Visits the pages of a `PAGE_DATA` message, and stops at the first invalid one. The length of
 /// each page's data matches its status.
-pub(crate) fn each_page(message: &Message, mut take: impl FnMut(&PageData, &[u8])) {
-    let mut left = message.payload.as_slice();
-    while !left.is_empty() {
-        match page::decode_data(left) {
+pub(crate) fn each_page(message: &Message, mut visit: impl FnMut(&PageData, &[u8])) {
+    let mut remaining = message.payload.as_slice();
+    while !remaining.is_empty() {
+        match page::decode_data(remaining) {
             Ok((data, content, rest)) => {
                 stats::RX_PAGE.add(1);
-                take(&data, content);
-                left = rest;
+                visit(&data, content);
+                remaining = rest;
             }
             Err(error) => {
                 stats::RX_PAGE_BAD.add(1);

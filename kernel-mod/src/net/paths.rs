@@ -18,8 +18,8 @@ const HEADERS_LEN: usize = 28;
 impl Net {
     pub(super) fn look_at_paths(&self, inner: &mut Inner) {
         for slot in Slot::all() {
-            if let Some(line) = self.line(slot) {
-                self.look_at_path(inner, slot, *line.address.ip());
+            if let Some(peer) = self.line(slot) {
+                self.look_at_path(inner, slot, *peer.address.ip());
             }
         }
     }

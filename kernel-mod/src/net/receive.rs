@@ -24,14 +24,14 @@ const BATCH_LEN: usize = 32;
 pub(super) const SPARE_LEN: usize = DATAGRAM_LEN_MAX + 1;
 
 /// Runs until the thread is stopped.
-pub(super) fn run(net: &'static Net, mut spare: Vec<u8>) {
-    let mut look_at_ns = 0;
+pub(super) fn run(net: &'static Net, mut bounce: Vec<u8>) {
+    let mut mtu_poll_ns = 0;
     while !thread::should_stop() {
         net.in_turn.store(true, Ordering::Release);
-        receive_batch(net, &mut spare);
-        if clock::now_ns() >= look_at_ns {
+        receive_batch(net, &mut bounce);
+        if clock::now_ns() >= mtu_poll_ns {
             net.look_at_paths(&mut net.inner.lock());
-            look_at_ns = clock::now_ns() + paths::LOOK.as_nanos() as u64;
+            mtu_poll_ns = clock::now_ns() + paths::LOOK.as_nanos() as u64;
         }
         turn(net);
         log_level::apply();
@@ -41,29 +41,29 @@ pub(super) fn run(net: &'static Net, mut spare: Vec<u8>) {
 }
 
 /// Checks the urgent socket before each read of the other one.
-fn receive_batch(net: &Net, spare: &mut [u8]) {
-    let mut taken = 0;
-    while taken < BATCH_LEN {
+fn receive_batch(net: &Net, bounce: &mut [u8]) {
+    let mut count = 0;
+    while count < BATCH_LEN {
         let socket = match (net.urgent.readable(), net.socket.readable()) {
             (true, _) => &net.urgent,
             (false, true) => &net.socket,
             (false, false) => return,
         };
         match socket.recv() {
-            Ok(received) => taken += receive(net, &received, spare),
+            Ok(received) => count += receive(net, &received, bounce),
             // Skip a bad checksum, or an ICMP error that an earlier send caused.
-            Err(_) => taken += 1,
+            Err(_) => count += 1,
         }
     }
 }
 
 /// Handles one GRO burst, and returns the number of datagrams in it.
-fn receive(net: &Net, received: &Received, spare: &mut [u8]) -> usize {
+fn receive(net: &Net, received: &Received, bounce: &mut [u8]) -> usize {
     let (count, now) = (received.count(), now());
     let mut inner = net.inner.lock();
     for index in 0..count {
         // Contiguous data is copied only once, from the skb into its message.
-        if let Some(datagram) = received.datagram(index, spare) {
+        if let Some(datagram) = received.datagram(index, bounce) {
             receive_one(net, &mut inner, now, datagram, received.from());
         }
     }
@@ -75,8 +75,8 @@ fn receive(net: &Net, received: &Received, spare: &mut [u8]) -> usize {
 
 fn receive_one(net: &Net, inner: &mut Inner, now: Instant, datagram: &[u8], from: SocketAddrV4) {
     let known = source_slot(datagram).and_then(|slot| net.line(slot));
-    let is_its = |line: Line| from == line.address || from == urgent_of(line.address);
-    if known.is_some_and(|line| !is_its(line)) {
+    let is_from_peer = |peer: Line| from == peer.address || from == urgent_of(peer.address);
+    if known.is_some_and(|peer| !is_from_peer(peer)) {
         stats::RX_WRONG_ADDRESS.add(1);
         return;
     }
@@ -128,17 +128,17 @@ fn turn(net: &Net) {
 /// Waits for a datagram, the next timer or [`Net::wake_receiver`].
 fn wait(net: &Net) {
     let deadline_ns = net.deadline_ns.load(Ordering::Acquire);
-    let left = deadline_ns.saturating_sub(clock::now_ns());
-    if left != 0 {
-        let timeout = (deadline_ns != u64::MAX).then(|| Duration::from_nanos(left));
-        let something = || {
+    let remaining = deadline_ns.saturating_sub(clock::now_ns());
+    if remaining != 0 {
+        let timeout = (deadline_ns != u64::MAX).then(|| Duration::from_nanos(remaining));
+        let has_work = || {
             net.urgent.readable()
                 || net.socket.readable()
                 || net.poked.load(Ordering::Acquire)
                 || thread::should_stop()
         };
         // An idle wait cannot fail.
-        let _ = net.wake.wait(Mode::Idle, timeout, something);
+        let _ = net.wake.wait(Mode::Idle, timeout, has_work);
     }
     net.poked.store(false, Ordering::Release);
 }

@@ -57,9 +57,9 @@ fn message(message: Message) {
     match message.kind {
         ASK => answer(&message),
         ANSWER => {
-            let number = message.payload.first_chunk::<8>().copied().unwrap_or_default();
-            let number = u64::from_le_bytes(number);
-            last(number).store(number, Ordering::Release);
+            let id = message.payload.first_chunk::<8>().copied().unwrap_or_default();
+            let id = u64::from_le_bytes(id);
+            last(id).store(id, Ordering::Release);
             if let Some(queue) = ANSWERED.get() {
                 queue.wake_all();
             }
@@ -69,23 +69,23 @@ fn message(message: Message) {
     recycle(message.payload);
 }
 
-fn last(number: u64) -> &'static AtomicU64 {
-    let [streams, questions] = &LAST;
-    if number % 2 == 0 {
-        streams
+fn last(id: u64) -> &'static AtomicU64 {
+    let [throughput, latency] = &LAST;
+    if id % 2 == 0 {
+        throughput
     } else {
-        questions
+        latency
     }
 }
 
 fn answer(message: &Message) {
-    let Some((number, rest)) = message.payload.split_first_chunk::<8>() else { return };
+    let Some((id, rest)) = message.payload.split_first_chunk::<8>() else { return };
     let Some((len, _)) = rest.split_first_chunk::<8>() else { return };
     let len = usize::try_from(u64::from_le_bytes(*len)).unwrap_or(0);
     let rest = ZEROS.get(..len.saturating_sub(8)).unwrap_or(&ZEROS);
     let order = (Class::Fault, Lane::Free);
     // If this fails, the requester times out.
-    let _ = send_in(message.from, order, ANSWER, &[number, rest]);
+    let _ = send_in(message.from, order, ANSWER, &[id, rest]);
 }
 
 fn call(_file: &OpenFile, address: u64) -> Result<u64> {
@@ -113,7 +113,7 @@ fn flow(slot: Slot, count: u64, len: u64) -> Result<u64> {
     parts.try_reserve_exact(len / ZEROS.len() + 1)?;
     parts.extend(core::iter::repeat_n(&ZEROS[..], len / ZEROS.len()));
     parts.push(ZEROS.get(..len % ZEROS.len()).unwrap_or_default());
-    let began = clock::now_ns();
+    let start = clock::now_ns();
     for _ in 0..count {
         let order = (Class::Bulk, Lane::Free);
         let sent = send_in_waiting(slot, order, DATA, &parts, PATIENCE);
@@ -124,34 +124,34 @@ fn flow(slot: Slot, count: u64, len: u64) -> Result<u64> {
     }
     // A strictly ordered request is delivered only after all the data.
     question(slot, (Class::Bulk, Lane::Strict), &[], 16)?;
-    Ok(clock::now_ns() - began)
+    Ok(clock::now_ns() - start)
 }
 
 fn ask(slot: Slot, count: u64, request: u64, reply: u64) -> Result<[u64; 2]> {
     let count = usize::try_from(count.min(COUNT_MAX)).map_err(|_| Errno::EINVAL)?;
     let rest = ZEROS.get(..length(request)?.saturating_sub(16)).ok_or(Errno::EINVAL)?;
-    let mut took: Vec<u64> = Vec::new();
-    took.try_reserve_exact(count)?;
+    let mut round_trips: Vec<u64> = Vec::new();
+    round_trips.try_reserve_exact(count)?;
     for _ in 0..count {
-        let began = clock::now_ns();
+        let start = clock::now_ns();
         question(slot, (Class::Fault, Lane::Free), rest, reply)?;
-        took.push(clock::now_ns() - began);
+        round_trips.push(clock::now_ns() - start);
     }
-    netproto::sort::by_key(&mut took, |item| *item);
-    let at = |index: usize| took.get(index).copied().unwrap_or(0);
+    netproto::sort::by_key(&mut round_trips, |item| *item);
+    let at = |index: usize| round_trips.get(index).copied().unwrap_or(0);
     Ok([at(count / 2), at(count * 99 / 100)])
 }
 
 /// Sends a request and waits for its reply. One test of each type can run at a time: the throughput
 /// test uses even IDs, and the latency test odd ones.
 fn question(slot: Slot, order: (Class, Lane), rest: &[u8], reply: u64) -> Result {
-    let is_asked = u64::from(order.0 == Class::Fault);
-    let number = ASKED.fetch_add(2, Ordering::Relaxed) + 2 + is_asked;
-    let parts = [&number.to_le_bytes()[..], &reply.to_le_bytes()[..], rest];
+    let parity = u64::from(order.0 == Class::Fault);
+    let id = ASKED.fetch_add(2, Ordering::Relaxed) + 2 + parity;
+    let parts = [&id.to_le_bytes()[..], &reply.to_le_bytes()[..], rest];
     send_in_waiting(slot, order, ASK, &parts, PATIENCE).map_err(errno_of)?;
     let queue = ANSWERED.get().ok_or(Errno::ENODEV)?;
-    let is_answered = || last(number).load(Ordering::Acquire) == number;
-    match queue.wait(Mode::Killable, Some(PATIENCE), is_answered)? {
+    let has_reply = || last(id).load(Ordering::Acquire) == id;
+    match queue.wait(Mode::Killable, Some(PATIENCE), has_reply)? {
         Waited::Ready => Ok(()),
         Waited::TimedOut => Err(Errno::ETIMEDOUT),
     }

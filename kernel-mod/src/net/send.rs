@@ -97,17 +97,17 @@ pub(crate) fn send_in_waiting(
 ) -> Result<(), SendError> {
     let net = NET.get().ok_or(SendError::UnknownPeer)?;
     let to = to.into();
-    let end = clock::now_ns() + timeout.as_nanos() as u64 * u64::from(net.own.timescale);
+    let deadline = clock::now_ns() + timeout.as_nanos() as u64 * u64::from(net.own.timescale);
     loop {
         let generation = room_generation();
         let result = send_in(to, order, kind, parts);
-        let left = end.saturating_sub(clock::now_ns());
-        if result != Err(SendError::Busy) || left == 0 || thread::fatal_signal_pending() {
+        let remaining = deadline.saturating_sub(clock::now_ns());
+        if result != Err(SendError::Busy) || remaining == 0 || thread::fatal_signal_pending() {
             return result;
         }
-        let moved = || room_generation() != generation;
+        let has_changed = || room_generation() != generation;
         // The loop checks for signals and the timeout itself.
-        let _ = net.room.wait(Mode::Killable, Some(Duration::from_nanos(left)), moved);
+        let _ = net.room.wait(Mode::Killable, Some(Duration::from_nanos(remaining)), has_changed);
     }
 }
 
@@ -128,12 +128,13 @@ pub(crate) fn send_surely(
 ) -> Result<(), SendError> {
     let net = NET.get().ok_or(SendError::UnknownPeer)?;
     let to = to.into();
-    let end = clock::now_ns() + (ROOM_WAIT * ROOM_TURNS_MAX * timescale()).as_nanos() as u64;
-    let mut turns = 0;
-    while clock::now_ns() < end {
+    let deadline = clock::now_ns() + (ROOM_WAIT * ROOM_TURNS_MAX * timescale()).as_nanos() as u64;
+    let mut attempts = 0;
+    while clock::now_ns() < deadline {
         let result = send_in_waiting(to, order, kind, parts, ROOM_WAIT);
-        turns += u32::from(thread::fatal_signal_pending());
-        if turns == ROOM_TURNS_MAX || !matches!(result, Err(SendError::Busy | SendError::NoMemory))
+        attempts += u32::from(thread::fatal_signal_pending());
+        if attempts == ROOM_TURNS_MAX
+            || !matches!(result, Err(SendError::Busy | SendError::NoMemory))
         {
             return result;
         }

@@ -29,8 +29,8 @@ use super::{
 
 /// Not inlined into [`start`], to keep both stack frames small.
 #[inline(never)]
-fn make_inner(own: Config) -> Result<Box<RtMutex<Inner>>> {
-    let transport = boxed(Transport::new(own).map_err(|_| Errno::EINVAL)?)?;
+fn make_inner(config: Config) -> Result<Box<RtMutex<Inner>>> {
+    let transport = boxed(Transport::new(config).map_err(|_| Errno::EINVAL)?)?;
     let names = by_slot([0; NAME_LEN])?;
     let paths = by_slot(0)?;
     let burst = boxed(Burst::new()?)?;
@@ -40,34 +40,34 @@ fn make_inner(own: Config) -> Result<Box<RtMutex<Inner>>> {
 
 /// Binds the sockets and starts the threads. This is possible only once per load of the module.
 #[inline(never)]
-pub(crate) fn start(mut own: Config, wire: Wire, name: [u8; NAME_LEN]) -> Result {
+pub(crate) fn start(mut config: Config, endpoint: Wire, name: [u8; NAME_LEN]) -> Result {
     if NET.get().is_some() {
         return Err(Errno::EEXIST);
     }
-    if !is_privileged(wire.local.port()) {
+    if !is_privileged(endpoint.local.port()) {
         return Err(Errno::EINVAL);
     }
-    own.allocate = vec_now;
+    config.allocate = vec_now;
     let wake = shared(WaitQueue::new()?)?;
-    let spare = zeroed_vec(SPARE_LEN)?;
+    let bounce = zeroed_vec(SPARE_LEN)?;
     let net = NET.set(Net {
-        inner: make_inner(own)?,
-        socket: UdpSocket::bind(wire.local, wire.device, wake.clone())?,
-        urgent: UdpSocket::bind(urgent_of(wire.local), wire.device, wake.clone())?,
+        inner: make_inner(config)?,
+        socket: UdpSocket::bind(endpoint.local, endpoint.device, wake.clone())?,
+        urgent: UdpSocket::bind(urgent_of(endpoint.local), endpoint.device, wake.clone())?,
         wake,
         news: Wakeup::new()?,
         lines: SpinLock::new(lock_class!(c"holon-lines"), by_slot(None)?)?,
-        own,
-        wire,
+        own: config,
+        wire: endpoint,
         deadline_ns: AtomicU64::new(0),
         poked: AtomicBool::new(false),
         in_turn: AtomicBool::new(false),
         room: WaitQueue::new()?,
         stock: Wakeup::new()?,
         threads: Mutex::new(lock_class!(c"holon-driver"), [None, None, None])?,
-        _guard: wire.device.map(Guard::new).transpose()?,
+        _guard: endpoint.device.map(Guard::new).transpose()?,
     })?;
-    if !net.urgent.is_roots() && wire.device.is_none() {
+    if !net.urgent.is_roots() && endpoint.device.is_none() {
         log::warn!(
             "any local user can impersonate this node while holon.ko is not loaded: set \
              net.ipv4.ip_unprivileged_port_start to {PRIVILEGED_END}, or use WireGuard"
@@ -75,19 +75,19 @@ pub(crate) fn start(mut own: Config, wire: Wire, name: [u8; NAME_LEN]) -> Result
     }
     net.urgent.mark_urgent();
     net.urgent.offer_to_inlet(true)?;
-    start_threads(net, spare)?;
+    start_threads(net, bounce)?;
     let text = name.split(|byte| *byte == 0).next().unwrap_or_default();
     let text = core::str::from_utf8(text).unwrap_or("?");
-    log::info!("node {text} in slot {}, {wire}, timescale {}", own.slot, own.timescale);
+    log::info!("node {text} in slot {}, {endpoint}, timescale {}", config.slot, config.timescale);
     Ok(())
 }
 
 /// Not inlined into [`start`], whose stack frame is already large.
 #[inline(never)]
-fn start_threads(net: &'static Net, spare: Vec<u8>) -> Result {
+fn start_threads(net: &'static Net, bounce: Vec<u8>) -> Result {
     let stock = stock::start(net)?;
     let driver = KThread::spawn(c"holon-driver", move || driver::run(net))?;
-    let receiver = KThread::spawn(c"holon-net", move || receive::run(net, spare))?;
+    let receiver = KThread::spawn(c"holon-net", move || receive::run(net, bounce))?;
     // Heartbeats and other nodes' faults must not wait for this node's own work.
     [&driver, &receiver].into_iter().for_each(KThread::make_urgent);
     *net.threads.lock() = [Some(receiver), Some(driver), Some(stock)];

@@ -121,8 +121,8 @@ impl Net {
     }
 
     pub(super) fn set_payload(&self, slot: Slot, payload: u16) {
-        if let Some(line) = &mut self.lines.lock()[slot.index()] {
-            line.payload = payload;
+        if let Some(peer) = &mut self.lines.lock()[slot.index()] {
+            peer.payload = payload;
         }
     }
 
@@ -135,8 +135,8 @@ impl Net {
             destination: slot,
             destination_incarnation,
         });
-        if let Some(line) = &mut self.lines.lock()[slot.index()] {
-            line.up = up;
+        if let Some(peer) = &mut self.lines.lock()[slot.index()] {
+            peer.up = up;
         }
     }
 
@@ -144,11 +144,11 @@ impl Net {
     /// The lock is released first, because that thread would preempt the caller and block on it.
     pub(super) fn transmit(&self, mut inner: RtMutexGuard<'_, Inner>) {
         self.drain(&mut inner);
-        let wanted = inner.transport.poll_timeout().map_or(u64::MAX, Instant::as_ns);
-        let is_late = wanted < self.deadline_ns.load(Ordering::Acquire);
-        let is_alone = !self.in_turn.load(Ordering::Acquire);
+        let deadline = inner.transport.poll_timeout().map_or(u64::MAX, Instant::as_ns);
+        let is_earlier = deadline < self.deadline_ns.load(Ordering::Acquire);
+        let is_idle = !self.in_turn.load(Ordering::Acquire);
         drop(inner);
-        if is_alone && is_late {
+        if is_idle && is_earlier {
             self.poke();
         }
     }

@@ -76,49 +76,49 @@ pub(crate) struct Answer<'a> {
 
 fn up(slot: Slot) -> Result<(&'static Net, Line, Addresses)> {
     let net = NET.get().ok_or(Errno::ENOTCONN)?;
-    let line = net.line(slot).ok_or(Errno::ENOENT)?;
-    let addresses = line.up.ok_or(Errno::EHOSTDOWN)?;
-    Ok((net, line, addresses))
+    let peer = net.line(slot).ok_or(Errno::ENOENT)?;
+    let addresses = peer.up.ok_or(Errno::EHOSTDOWN)?;
+    Ok((net, peer, addresses))
 }
 
 /// Sends a page request without sleeping. Only the network stack allocates. The request may be
 /// lost, so the caller must retransmit it with the same ID.
 pub(crate) fn send_get(slot: Slot, get: &Get) -> Result {
-    let (net, line, addresses) = up(slot)?;
+    let (net, peer, addresses) = up(slot)?;
     let datagram = page::encode_get(&addresses, get);
     stats::TX_PAGE.add(1);
-    net.send_datagram(true, line.address, &[&datagram]);
+    net.send_datagram(true, peer.address, &[&datagram]);
     Ok(())
 }
 
 /// Sends a reply without sleeping. Only the network stack allocates. If the reply is lost, the peer
 /// retransmits its request.
-pub(crate) fn send_answer(slot: Slot, answer: &Answer<'_>, scratch: &mut Scratch) -> Result {
-    let (net, line, addresses) = up(slot)?;
-    let front = |part| {
-        let &Answer { request, subject, seal, .. } = answer;
-        piece::encode(&addresses, &Piece { request, subject, seal, part })
+pub(crate) fn send_answer(slot: Slot, reply: &Answer<'_>, scratch: &mut Scratch) -> Result {
+    let (net, peer, addresses) = up(slot)?;
+    let header_bytes = |part| {
+        let &Answer { request, subject, seal: check, .. } = reply;
+        piece::encode(&addresses, &Piece { request, subject, seal: check, part })
     };
     stats::TX_PAGE.add(1);
-    let len = answer.content.len();
+    let len = reply.content.len();
     if len == 0 || len > PAGE_LEN {
-        net.send_datagram(true, line.address, &[&front(Part::NONE)]);
+        net.send_datagram(true, peer.address, &[&header_bytes(Part::NONE)]);
         return Ok(());
     }
-    let payload = if answer.again { 0 } else { usize::from(line.payload) };
-    let mut fronts = [[0; FRONT_LEN]; PARTS_MAX];
+    let payload = if reply.again { 0 } else { usize::from(peer.payload) };
+    let mut headers = [[0; FRONT_LEN]; PARTS_MAX];
     let mut parts: [&[u8]; 2 * PARTS_MAX] = [&[]; 2 * PARTS_MAX];
     let mut count = 0;
-    for (place, part) in fronts.iter_mut().zip(Part::all(len, payload)) {
-        *place = front(part);
+    for (entry, part) in headers.iter_mut().zip(Part::all(len, payload)) {
+        *entry = header_bytes(part);
         count += 1;
     }
     let all = Part::all(len, payload);
-    for ((pair, front), part) in parts.chunks_exact_mut(2).zip(&fronts).zip(all) {
-        pair[0] = front;
-        pair[1] = answer.content.get(part.range(len)).unwrap_or_default();
+    for ((pair, header_bytes), part) in parts.chunks_exact_mut(2).zip(&headers).zip(all) {
+        pair[0] = header_bytes;
+        pair[1] = reply.content.get(part.range(len)).unwrap_or_default();
     }
-    send_parts(net, &line, &parts[..2 * count], scratch);
+    send_parts(net, &peer, &parts[..2 * count], scratch);
     Ok(())
 }
 
@@ -127,10 +127,10 @@ const PARTS_MAX: usize = netproto::limits::PARTS_MAX;
 const _: () = assert!(2 * PARTS_MAX <= udp::PARTS_MAX);
 
 /// Sends pairs of header and data, as one burst if the route supports that.
-fn send_parts(net: &Net, line: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
+fn send_parts(net: &Net, peer: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
     let segment_len: usize = parts.iter().take(2).map(|part| part.len()).sum();
     if let Ok(segment_len) = u16::try_from(segment_len) {
-        let (socket, to) = net.way(true, line.address);
+        let (socket, to) = net.way(true, peer.address);
         if parts.len() > 2
             && socket.send_burst(scratch, to, parts.iter().copied(), segment_len).is_ok()
         {
@@ -138,7 +138,7 @@ fn send_parts(net: &Net, line: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
         }
     }
     for datagram in parts.chunks(2) {
-        net.send_datagram(true, line.address, datagram);
+        net.send_datagram(true, peer.address, datagram);
     }
 }
 
@@ -150,12 +150,12 @@ fn take(packet: &Packet<'_>) -> bool {
     if !packet.copy(0, bytes) {
         return false;
     }
-    let taken = match page::classify(bytes) {
+    let result = match page::classify(bytes) {
         Path::Get => take_get(net, handlers, packet, bytes),
         Path::Piece => take_piece(net, handlers, packet, bytes),
         Path::Link | Path::Bad => return false,
     };
-    match taken {
+    match result {
         Ok(()) => stats::RX_PAGE.add(1),
         Err(error) => {
             stats::RX_PAGE_BAD.add(1);
@@ -181,9 +181,9 @@ fn take_get(net: &Net, handlers: &Takers, packet: &Packet<'_>, bytes: &[u8]) -> 
 }
 
 fn take_piece(net: &Net, handlers: &Takers, packet: &Packet<'_>, bytes: &[u8]) -> Taken {
-    let front = bytes.first_chunk().ok_or(DatagramError::TooShort)?;
+    let header_bytes = bytes.first_chunk().ok_or(DatagramError::TooShort)?;
     let content_len = packet.len().saturating_sub(FRONT_LEN);
-    let (header, piece) = piece::decode(front, content_len)?;
+    let (header, piece) = piece::decode(header_bytes, content_len)?;
     let from = sender(net, packet, &header)?;
     match piece.subject {
         Subject::Space { .. } => (handlers.space_piece)(from.0, &piece, &Content(packet)),
@@ -198,12 +198,12 @@ fn sender(
     packet: &Packet<'_>,
     header: &Header,
 ) -> core::result::Result<(Slot, Incarnation), DatagramError> {
-    let line = net.line(header.source).ok_or(DatagramError::UnknownPeer)?;
-    if packet.from() != urgent_of(line.address) && packet.from() != line.address {
+    let peer = net.line(header.source).ok_or(DatagramError::UnknownPeer)?;
+    if packet.from() != urgent_of(peer.address) && packet.from() != peer.address {
         stats::RX_WRONG_ADDRESS.add(1);
         return Err(DatagramError::UnknownPeer);
     }
-    let ours = line.up.ok_or(DatagramError::StaleIncarnation)?;
+    let ours = peer.up.ok_or(DatagramError::StaleIncarnation)?;
     page::check_addresses(header, &ours)?;
     Ok((header.source, ours.destination_incarnation))
 }

@@ -41,11 +41,11 @@ mod tests {
     #[test]
     fn another_interface_has_another_version() {
         // FNV-1a.
-        let print = code().fold(0xcbf2_9ce4_8422_2325, |print: u64, byte| {
-            (print ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+        let hash = code().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
         });
         assert_eq!(
-            (ABI, print),
+            (ABI, hash),
             (10, 0x1943_0cda_4c80_dcef),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );

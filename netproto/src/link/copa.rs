@@ -11,18 +11,18 @@
 //! - *Competitive mode* starts when the queue has not been nearly empty for five round trips, which
 //!   suggests a buffer-filling flow. To avoid starvation, `1 / delta` then grows by one each round
 //!   trip, and halves on loss. The mode ends when the queue drains.
-//! - A *retreat* briefly shrinks the window in competitive mode, to test whether this flow is
+//! - A *drain probe* briefly shrinks the window in competitive mode, to test whether this flow is
 //!   filling the queue itself.
 //!
 //! After each acknowledgement, the window is clamped between four packets and `window_max`.
 //!
 //! # Differences from the paper
 //! - Where hosts or the network aggregate packets, rates and queues are measured in aggregates
-//!   (*bunches*) instead of packets. Otherwise a host that handles packets `t` late would look like
-//!   a queue of `t`, and limit the rate to two packets per `t`. The bunch size is the byte-weighted
-//!   average of the data acknowledged at one instant, less the normal effect of delayed
-//!   acknowledgements, and at most one segmentation offload burst. A bunch may also be sent at
-//!   once. Compare `extra_acked` and `send_quantum` in BBR (draft-ietf-ccwg-bbr).
+//!   instead of packets. Otherwise a host that handles packets `t` late would look like
+//!   a queue of `t`, and limit the rate to two packets per `t`. The aggregate size is the
+//!   byte-weighted average of the data acknowledged at one instant, less the normal effect of
+//!   delayed acknowledgements, and at most one segmentation offload burst. An aggregate may also be
+//!   sent at once. Compare `extra_acked` and `send_quantum` in BBR (draft-ietf-ccwg-bbr).
 //! - Delays below `slack` are ignored, so that jitter on a fast network does not look like a queue.
 //! - A round that loses more than an eighth of its data, and more than four packets, shrinks the
 //!   window in either mode.
@@ -46,15 +46,15 @@ const INVERSE_DELTA_MAX: u64 = 1 << 12;
 const VELOCITY_MAX: u64 = 1 << 10;
 /// The number of rounds without a nearly empty queue that starts competitive mode.
 const ROUNDS_FULL: u32 = 5;
-/// The length of a retreat, and the initial and maximum intervals between retreats, in rounds.
+/// The length of a drain probe, and the initial and maximum intervals between probes, in rounds.
 const RETREAT_ROUNDS: u32 = 3;
 const RETREAT_FIRST: u32 = 16;
 const RETREAT_EVERY_MAX: u32 = 256;
 /// Rounds in one direction before the velocity doubles.
 const ROUNDS_STEADY: u32 = 3;
-/// The maximum bunch size: one segmentation offload burst.
+/// The maximum aggregate size: one segmentation offload burst.
 const BUNCH_MAX: u64 = 1 << 16;
-/// The number of congestion windows over which the bunch size is averaged.
+/// The number of congestion windows over which the aggregate size is averaged.
 const BUNCH_WINDOWS: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,12 +100,12 @@ pub(crate) struct Copa {
     has_lost: bool,
     round_acked: u64,
     round_lost: u64,
-    /// The byte-weighted average bunch size. `instant` accumulates the current bunch.
+    /// The byte-weighted average aggregate size. `instant` accumulates the current aggregate.
     bunch: u64,
     instant: (Instant, u64),
-    /// The retreat in progress, if any.
+    /// The drain probe in progress, if any.
     retreat: Option<Retreat>,
-    /// The rounds until the next retreat. `retreat_every` is the current interval.
+    /// The rounds until the next drain probe. `probe_interval` is the current interval.
     retreat_in: u32,
     retreat_every: u32,
 }
@@ -168,29 +168,29 @@ impl Copa {
         Duration::from_ns(scale(standing.as_ns(), bytes, rate))
     }
 
-    /// How far ahead of the pacer a packet may be sent, so that a whole bunch can be sent at once.
-    /// It is zero without aggregation.
+    /// How far ahead of the pacer a packet may be sent, so that a whole aggregate can be sent at
+    /// once. It is zero without aggregation.
     pub(crate) fn ahead(&self) -> Duration {
         self.spacing(self.unit().saturating_sub(self.packet_bytes))
     }
 
     /// Updates the estimates and the window from an acknowledgement.
-    pub(crate) fn on_ack(&mut self, now: Instant, arrival: &Arrival) {
-        self.round_acked = self.round_acked.saturating_add(arrival.acked_bytes);
-        self.on_lost(arrival.lost_bytes);
-        self.note_bunch(now, arrival.acked_bytes);
-        if let (Some(sample), Some(smoothed)) = (arrival.sample, arrival.smoothed) {
+    pub(crate) fn on_ack(&mut self, now: Instant, ack: &Arrival) {
+        self.round_acked = self.round_acked.saturating_add(ack.acked_bytes);
+        self.on_lost(ack.lost_bytes);
+        self.note_bunch(now, ack.acked_bytes);
+        if let (Some(sample), Some(smoothed)) = (ack.sample, ack.smoothed) {
             self.least.add(now, LEAST_WINDOW, sample);
             self.standing.add(now, smoothed.over(2), sample);
             self.most.add(now, smoothed.times(4), sample);
         }
-        if let (Some(standing), Some(least)) = (self.standing.get(), self.least.get()) {
-            self.note_queue(standing.minus(least), least);
+        if let (Some(standing), Some(min_rtt)) = (self.standing.get(), self.least.get()) {
+            self.note_queue(standing.minus(min_rtt), min_rtt);
             if self.retreat.is_none() {
-                self.steer(arrival, standing, least);
+                self.steer(ack, standing, min_rtt);
             }
         }
-        if arrival.is_round {
+        if ack.is_round {
             self.end_round();
         }
         self.clamp();
@@ -215,7 +215,7 @@ impl Copa {
         (self.round_acked, self.round_lost) = (0, 0);
     }
 
-    /// The size that stands for a packet in Copa's formulas: one packet or one bunch.
+    /// The size that stands for a packet in Copa's formulas: one packet or one aggregate.
     fn unit(&self) -> u64 {
         let usual = self.packet_bytes.saturating_mul(u64::from(ACK_EVERY).saturating_sub(1));
         self.bunch.saturating_sub(usual).clamp(self.packet_bytes, BUNCH_MAX.max(self.packet_bytes))
@@ -228,7 +228,7 @@ impl Copa {
             return;
         }
         self.instant = (now, acked);
-        // Weight the finished bunch by its share of `BUNCH_WINDOWS` windows.
+        // Weight the finished aggregate by its share of `AGGREGATE_WINDOWS` windows.
         let whole = self.window.saturating_mul(BUNCH_WINDOWS).max(before);
         self.bunch = if before > self.bunch {
             self.bunch.saturating_add(scale(before.saturating_sub(self.bunch), before, whole))
@@ -237,15 +237,15 @@ impl Copa {
         };
     }
 
-    fn note_queue(&mut self, queueing: Duration, least: Duration) {
-        let spread = self.most.get().unwrap_or(least).minus(least);
+    fn note_queue(&mut self, queueing: Duration, min_rtt: Duration) {
+        let spread = self.most.get().unwrap_or(min_rtt).minus(min_rtt);
         // "Nearly empty" allows for the packets that this and one similar flow keep queued. With a
         // starved window that would excuse any queue, so the second share is capped by the RTT.
         let own = |packets: u64| {
             let kept = self.unit().saturating_mul(packets);
-            Duration::from_ns(scale(kept, least.as_ns(), self.window))
+            Duration::from_ns(scale(kept, min_rtt.as_ns(), self.window))
         };
-        let short = least.over(8).max(self.slack.times(10));
+        let short = min_rtt.over(8).max(self.slack.times(10));
         let empty = own(2 * INVERSE_DELTA).min(own(INVERSE_DELTA).max(short));
         if queueing.minus(self.slack) <= empty.max(spread.over(10)) {
             self.was_empty = true;
@@ -253,8 +253,8 @@ impl Copa {
     }
 
     /// One step towards the target rate.
-    fn steer(&mut self, arrival: &Arrival, standing: Duration, least: Duration) {
-        let queueing = standing.minus(least).minus(self.slack);
+    fn steer(&mut self, ack: &Arrival, standing: Duration, min_rtt: Duration) {
+        let queueing = standing.minus(min_rtt).minus(self.slack);
         // window / standing <= packet / (delta * queueing), without divisions.
         let rate = u128::from(self.window).saturating_mul(u128::from(queueing.as_ns()));
         let target = u128::from(self.unit().saturating_mul(self.inverse_delta))
@@ -262,21 +262,21 @@ impl Copa {
         let is_below = rate <= target;
         let reserve =
             self.packet_bytes.saturating_mul(PACKETS_UNUSED).max(self.window / 4).max(self.unit());
-        if is_below && arrival.used_bytes.saturating_add(reserve) < self.window {
+        if is_below && ack.used_bytes.saturating_add(reserve) < self.window {
             return;
         }
         if self.is_starting {
             if is_below {
-                self.window = self.window.saturating_add(arrival.acked_bytes);
+                self.window = self.window.saturating_add(ack.acked_bytes);
                 return;
             }
             // Leave slow start with the bandwidth-delay product. The excess is in the queue.
             self.is_starting = false;
-            self.window = scale(self.window, least.as_ns(), standing.as_ns());
+            self.window = scale(self.window, min_rtt.as_ns(), standing.as_ns());
             self.window_at_round = self.window;
             return;
         }
-        let step = self.step(arrival.acked_bytes);
+        let step = self.step(ack.acked_bytes);
         self.window = if is_below {
             self.window.saturating_add(step)
         } else {
@@ -285,7 +285,7 @@ impl Copa {
     }
 
     /// The window change: `velocity / (delta * window)` packets per acknowledged packet. Scaling by
-    /// the bunch size is capped at doubling the window per round, since more would overshoot.
+    /// the aggregate size is capped at doubling the window per round, since more would overshoot.
     fn step(&self, acked: u64) -> u64 {
         let factor = self.velocity.saturating_mul(self.inverse_delta);
         let of = |unit: u64| scale(acked, factor.saturating_mul(unit), self.window);
@@ -324,8 +324,8 @@ impl Copa {
         }
     }
 
-    /// Returns to default mode. If the queue drained without a retreat, the competing flow may only
-    /// have paused, so `inverse_delta` is saved for its return.
+    /// Returns to default mode. If the queue drained without a drain probe, the competing flow may
+    /// only have paused, so `inverse_delta` is saved for its return.
     fn leave_competition(&mut self) {
         let was_alone = self.retreat.take().is_some();
         self.inverse_delta_before = if was_alone { INVERSE_DELTA } else { self.inverse_delta };
@@ -336,11 +336,11 @@ impl Copa {
         self.retreat_in = self.retreat_every;
     }
 
-    /// Starts, continues or ends a retreat, and returns whether one is in progress.
+    /// Starts, continues or ends a drain probe, and returns whether one is in progress.
     ///
     /// Jitter can look like competition, after which this flow would keep the queue full by itself.
-    /// A retreat therefore holds the window below the bandwidth-delay product for a few rounds. If
-    /// the queue then drains, there is no competitor.
+    /// A drain probe therefore holds the window below the bandwidth-delay product for a few rounds.
+    /// If the queue then drains, there is no competitor.
     fn retreat_in_round(&mut self) -> bool {
         if let Some(retreat) = &mut self.retreat {
             retreat.rounds = retreat.rounds.saturating_sub(1);
@@ -355,14 +355,14 @@ impl Copa {
             return false;
         }
         self.retreat_in = self.retreat_in.saturating_sub(1);
-        let (Some(standing), Some(least)) = (self.standing.get(), self.least.get()) else {
+        let (Some(standing), Some(min_rtt)) = (self.standing.get(), self.least.get()) else {
             return false;
         };
         if self.retreat_in > 0 {
             return false;
         }
         self.retreat = Some(Retreat { window_before: self.window, rounds: RETREAT_ROUNDS });
-        self.window = scale(self.window, least.as_ns(), standing.as_ns()) / 4 * 3;
+        self.window = scale(self.window, min_rtt.as_ns(), standing.as_ns()) / 4 * 3;
         true
     }
 
@@ -384,8 +384,8 @@ impl Copa {
     }
 
     fn clamp(&mut self) {
-        let least = self.packet_bytes.saturating_mul(PACKETS_MIN);
-        self.window = self.window.clamp(least, self.window_max.max(least));
+        let window_min = self.packet_bytes.saturating_mul(PACKETS_MIN);
+        self.window = self.window.clamp(window_min, self.window_max.max(window_min));
     }
 }
 

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn most_is_the_other_way_round() {
+    fn tracks_the_maximum() {
         let mut filter = Filter::new(Best::Most);
         assert_eq!(filter.get(), None);
         for (ms, us) in [(0, 5), (1, 9), (2, 3)] {

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - `packets` holds the numbers `base..base + packets.len()`, and `base` is at least 1.
-//! - A packet's `first` is the index of its first frame in `carried`, counted from the start of the
+//! - A packet's `first` is the index of its first frame in `frames`, counted from the start of the
 //!   session.
 //! - `in_flight` is the total size of the `InFlight` packets of each class.
 //! - No collection grows beyond its initial capacity.
@@ -211,13 +211,13 @@ impl Flight {
         self.count_in_flight = self.count_in_flight.saturating_sub(1);
     }
 
-    /// Processes an acknowledgement, and calls `tell` for each newly acknowledged or lost frame.
+    /// Processes an acknowledgement, and calls `report` for each newly acknowledged or lost frame.
     pub(crate) fn on_ack(
         &mut self,
         now: Instant,
         ack: &Ack,
         rtt: &mut Rtt,
-        mut tell: impl FnMut(Carried, Fate),
+        mut report: impl FnMut(Carried, Fate),
     ) -> Result<Outcome, BadAck> {
         let runs = ack.ranges.as_slice();
         let largest = runs.first().map_or(0, |(_, last)| *last);
@@ -228,7 +228,7 @@ impl Flight {
         let mut newest = None;
         for (first, last) in runs.iter().rev() {
             for number in (*first).max(self.base)..=*last {
-                if let Some(sent) = self.settle(now, number, &mut outcome, &mut tell) {
+                if let Some(sent) = self.settle(now, number, &mut outcome, &mut report) {
                     newest = Some((number, sent));
                     self.note_latest(now, number, sent);
                 }
@@ -249,7 +249,7 @@ impl Flight {
         self.doublings = 0;
         self.is_probed = false;
         self.is_probe_owed = false;
-        self.detect_lost(now, rtt, &mut outcome, &mut tell);
+        self.detect_lost(now, rtt, &mut outcome, &mut report);
         self.timer_from = (self.count_in_flight > 0).then_some(now);
         self.release(now, rtt);
         Ok(outcome)
@@ -283,7 +283,7 @@ impl Flight {
         now: Instant,
         number: u64,
         outcome: &mut Outcome,
-        tell: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(Carried, Fate),
     ) -> Option<Sent> {
         let index = usize::try_from(number.checked_sub(self.base)?).ok()?;
         let packet = self.packets.get_mut(index)?;
@@ -303,7 +303,7 @@ impl Flight {
             }
         }
         outcome.acked_bytes = outcome.acked_bytes.saturating_add(u64::from(packet.bytes));
-        self.each_carried(&packet, |carried| tell(carried, Fate::Arrived));
+        self.each_carried(&packet, |carried| report(carried, Fate::Arrived));
         Some(Sent { at: packet.sent_at, bytes: packet.bytes, class: packet.class })
     }
 
@@ -318,13 +318,13 @@ impl Flight {
     /// Drops finished packets from the front. If space allows, a lost packet is kept until two
     /// round trips after it was sent, so that a spurious loss can be detected.
     fn release(&mut self, now: Instant, rtt: &Rtt) {
-        let patience = rtt.smoothed().unwrap_or(Duration::ZERO).times(2);
+        let retention = rtt.smoothed().unwrap_or(Duration::ZERO).times(2);
         let is_full = self.packets.len() > FLIGHT_MAX / 2;
         while let Some(packet) = self.packets.front() {
             let is_over = match packet.state {
                 State::InFlight => false,
                 State::Acked => true,
-                State::Lost => is_full || packet.sent_at.after(patience) <= now,
+                State::Lost => is_full || packet.sent_at.after(retention) <= now,
             };
             if !is_over {
                 return;

@@ -47,7 +47,7 @@ pub(crate) enum After {
     Distance(u16),
 }
 
-/// A piece of a message.
+/// A fragment of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fragment<'a> {
     pub(crate) class: Class,

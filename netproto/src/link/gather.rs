@@ -41,7 +41,7 @@ impl Contents {
         len >= OUTSIDE_MIN && self.count < OUTSIDE_MAX
     }
 
-    /// Appends a segment that [`Contents::takes`] has accepted.
+    /// Appends a segment that [`Segments::accepts`] has accepted.
     pub(crate) fn add(&mut self, content: Content) {
         let place = self.list.get_mut(self.count);
         debug_assert!(place.is_some(), "there is room");
@@ -117,16 +117,16 @@ impl Transmit {
         head: &'a [u8],
         content: impl Fn(&Content) -> &'a [u8] + 'a,
     ) -> impl Iterator<Item = &'a [u8]> {
-        let contents = self.contents.as_slice();
+        let segments = self.contents.as_slice();
         let place = |index: Option<usize>| {
-            let of = index.and_then(|index| contents.get(index));
+            let of = index.and_then(|index| segments.get(index));
             of.map_or(self.head_len, |content| usize::from(content.at))
         };
-        let parts = (0..=contents.len()).flat_map(move |index| {
+        let parts = (0..=segments.len()).flat_map(move |index| {
             let before = index.checked_sub(1);
             let start = if before.is_some() { place(before) } else { 0 };
             let written = head.get(start..place(Some(index))).unwrap_or_default();
-            let behind = contents.get(index).map_or(&[][..], &content);
+            let behind = segments.get(index).map_or(&[][..], &content);
             [written, behind]
         });
         parts.filter(|part| !part.is_empty())

@@ -81,9 +81,9 @@ impl<C: Holdable> Link<C> {
         Ok(())
     }
 
-    /// Establishes the session if a link datagram from the candidate echoes our `opening` number.
-    /// If another hello has replaced the candidate, a new hello asks the sender to identify itself.
-    /// The caller has checked the destination incarnation.
+    /// Establishes the session if a link datagram from the candidate echoes our `next_session`
+    /// number. If another hello has replaced the candidate, a new hello asks the sender to identify
+    /// itself. The caller has checked the destination incarnation.
     pub(super) fn on_confirmation(&mut self, now: Instant, header: &Header, cx: &mut Context<'_>) {
         if self.is_closed || header.destination_session != self.opening {
             return;

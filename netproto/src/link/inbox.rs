@@ -1,8 +1,8 @@
 //! The receive queue of one class: reassembly, ordering and flow control.
 //!
 //! A message's entry is `Empty` until a fragment arrives, and `Partial` until all have arrived. It
-//! is then `Waiting` for its predecessors, `Delivered` to the ready queue, and finally `Taken` by
-//! the caller. Only that last step frees space in the receive window.
+//! is then `Waiting` for its predecessors, `Delivered` to the ready queue, and finally `Consumed`
+//! by the caller. Only that last step frees space in the receive window.
 //!
 //! # Invariants
 //! - The caller has consumed all messages below `base`.
@@ -202,15 +202,15 @@ impl Inbox {
             if self.waiting == 0 {
                 return;
             }
-            let shape = match self.ring.get(index) {
-                Some(Place::Waiting(shape, _)) => *shape,
+            let info = match self.ring.get(index) {
+                Some(Place::Waiting(info, _)) => *info,
                 Some(place) => {
                     all_before &= is_done(place);
                     continue;
                 }
                 None => return,
             };
-            let may_be = match shape.after {
+            let may_be = match info.after {
                 After::Nothing => true,
                 After::All => all_before,
                 After::Distance(distance) => {
@@ -223,10 +223,9 @@ impl Inbox {
                 continue;
             }
             if let Some(place) = self.ring.get_mut(index) {
-                if let Place::Waiting(shape, payload) = core::mem::replace(place, Place::Delivered)
-                {
+                if let Place::Waiting(info, payload) = core::mem::replace(place, Place::Delivered) {
                     let number = self.base.saturating_add(wide(index));
-                    self.ready.push_back((number, shape.kind, payload));
+                    self.ready.push_back((number, info.kind, payload));
                     self.waiting = self.waiting.saturating_sub(1);
                 }
             }

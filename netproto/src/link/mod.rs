@@ -22,8 +22,8 @@
 //! # Data path
 //! Each class has an `outbox` that fragments messages, and an `inbox` that reassembles them and
 //! grants flow-control credit. `copa` and `pacer` decide when a packet may be sent. The receiver
-//! acknowledges packets from `seen`, and the sender tracks them in `flight`. The frames of a lost
-//! packet are retransmitted under a new packet number.
+//! acknowledges packets from `received`, and the sender tracks them in `flight`. The frames of a
+//! lost packet are retransmitted under a new packet number.
 //!
 //! The classes share one congestion window, but each counts only its own bytes in flight and those
 //! of higher classes against it. The fault class also bypasses the pacer.

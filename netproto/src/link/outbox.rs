@@ -68,11 +68,11 @@ impl<C> OutMessage<C> {
         self.len().div_ceil(usize::from(self.cut).max(1)).max(1)
     }
 
-    fn cut_anew(&mut self, cut: u16) {
+    fn cut_anew(&mut self, fragment_len: u16) {
         if self.sent > 0 {
             self.cutting = self.cutting.wrapping_add(1);
         }
-        (self.cut, self.sent, self.acked, self.lost) = (cut, 0, 0, 0);
+        (self.cut, self.sent, self.acked, self.lost) = (fragment_len, 0, 0, 0);
     }
 }
 
@@ -177,7 +177,7 @@ impl<C: Holdable> Outbox<C> {
         if len > MESSAGE_LEN_MAX {
             return Err(SendError::TooLong);
         }
-        if out.answers.is_some_and(|answers| self.is_answered(answers)) {
+        if out.answers.is_some_and(|reply_key| self.is_answered(reply_key)) {
             return Ok(None);
         }
         let queued_bytes = self.queued_bytes.saturating_add(len);
@@ -209,9 +209,9 @@ impl<C: Holdable> Outbox<C> {
         Ok(Some(taken))
     }
 
-    fn is_answered(&self, answers: (u64, u64)) -> bool {
+    fn is_answered(&self, reply_key: (u64, u64)) -> bool {
         self.answers > 0
-            && self.messages.iter().any(|one| one.answers == Some(answers) && !one.is_done)
+            && self.messages.iter().any(|one| one.answers == Some(reply_key) && !one.is_done)
     }
 
     /// Appends the next message to its lane, and returns its ordering constraint.
@@ -374,8 +374,13 @@ impl<C: Holdable> Outbox<C> {
             }
             from = from.saturating_add(data.len());
         }
-        let cutting = message.cutting;
-        Some(Carried::Fragment { class: self.class, number, index: fragment, cutting })
+        let fragmentation = message.cutting;
+        Some(Carried::Fragment {
+            class: self.class,
+            number,
+            index: fragment,
+            cutting: fragmentation,
+        })
     }
 
     /// Resolves a datagram's reference to a segment of a queued message.
@@ -391,14 +396,15 @@ impl<C: Holdable> Outbox<C> {
         &mut self,
         number: u64,
         fragment: u8,
-        cutting: u8,
+        fragmentation: u8,
         pool: &mut Pool,
     ) -> bool {
         let Some(message) = self.index(number).and_then(|index| self.messages.get_mut(index))
         else {
             return false;
         };
-        if message.is_done || message.cutting != cutting || message.acked & bit(fragment) != 0 {
+        if message.is_done || message.cutting != fragmentation || message.acked & bit(fragment) != 0
+        {
             return false;
         }
         message.acked |= bit(fragment);
@@ -422,13 +428,13 @@ impl<C: Holdable> Outbox<C> {
     }
 
     /// Schedules a fragment for retransmission.
-    pub(crate) fn on_lost(&mut self, number: u64, fragment: u8, cutting: u8) {
+    pub(crate) fn on_lost(&mut self, number: u64, fragment: u8, fragmentation: u8) {
         let Some(message) = self.index(number).and_then(|index| self.messages.get_mut(index))
         else {
             return;
         };
         let is_settled = (message.acked | message.lost) & bit(fragment) != 0;
-        if message.is_done || message.cutting != cutting || is_settled {
+        if message.is_done || message.cutting != fragmentation || is_settled {
             return;
         }
         message.lost |= bit(fragment);

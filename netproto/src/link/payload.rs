@@ -23,7 +23,7 @@ pub trait Holdable: AsRef<[u8]> + Clone + Debug {}
 
 impl<T: AsRef<[u8]> + Clone + Debug> Holdable for T {}
 
-/// A piece of a message that is to be queued.
+/// A part of a message that is to be queued.
 #[derive(Debug)]
 pub enum Piece<'a, C> {
     /// Bytes to copy.
@@ -41,7 +41,7 @@ impl<C> Clone for Piece<'_, C> {
 impl<C> Copy for Piece<'_, C> {}
 
 impl<'a, C: Holdable> Piece<'a, C> {
-    /// The data of the piece.
+    /// The data of this part.
     #[must_use]
     pub fn bytes(self) -> &'a [u8] {
         match self {
@@ -118,44 +118,44 @@ impl<C: Holdable> Payload<C> {
     /// Builds a payload, and copies the buffers that exceed the zero-copy limits. If no pool buffer
     /// is available, it returns `None` and retains nothing.
     pub(super) fn new<'a>(
-        pieces: impl Iterator<Item = Piece<'a, C>> + Clone,
+        parts: impl Iterator<Item = Piece<'a, C>> + Clone,
         purpose: Purpose,
         (lists, pool): (&mut Lists<C>, &mut Pool),
     ) -> Option<(Self, Taken)>
     where
         C: 'a,
     {
-        let could = pieces.clone().filter_map(Piece::long);
-        let list = if could.clone().next().is_some() { lists.0.pop() } else { None };
+        let candidates = parts.clone().filter_map(Piece::long);
+        let list = if candidates.clone().next().is_some() { lists.0.pop() } else { None };
         let held_max = list.as_ref().map_or(0, |_| HELD_MAX);
-        let not_copied = could.take(held_max).map(|(_, len)| len);
+        let not_copied = candidates.take(held_max).map(|(_, len)| len);
         let not_copied = not_copied.fold(0_usize, usize::saturating_add);
-        let len = pieces.clone().fold(0_usize, |len, one| len.saturating_add(one.bytes().len()));
+        let len = parts.clone().fold(0_usize, |len, one| len.saturating_add(one.bytes().len()));
         let Some(copied) = pool.take(len.saturating_sub(not_copied), purpose) else {
             lists.0.extend(list);
             return None;
         };
         let mut payload = Self { copied, held: list.unwrap_or_default(), len: 0 };
-        let mut taken = Taken::default();
-        for piece in pieces {
-            payload.add(piece, held_max, &mut taken);
+        let mut counts = Taken::default();
+        for part in parts {
+            payload.add(part, held_max, &mut counts);
         }
         debug_assert_eq!(payload.len, len);
-        Some((payload, taken))
+        Some((payload, counts))
     }
 
-    fn add(&mut self, piece: Piece<'_, C>, held_max: usize, taken: &mut Taken) {
-        let len = match piece.long() {
+    fn add(&mut self, part: Piece<'_, C>, held_max: usize, counts: &mut Taken) {
+        let len = match part.long() {
             Some((content, len)) if self.held.len() < held_max => {
                 let (at, copied) = (self.len, self.copied.len());
                 self.held.push(Held { content: content.clone(), at, len, copied });
-                taken.held = taken.held.saturating_add(1);
+                counts.held = counts.held.saturating_add(1);
                 len
             }
-            could => {
-                let bytes = piece.bytes();
+            candidates => {
+                let bytes = part.bytes();
                 self.copied.extend_from_slice(bytes);
-                taken.copied = taken.copied.saturating_add(u64::from(could.is_some()));
+                counts.copied = counts.copied.saturating_add(u64::from(candidates.is_some()));
                 bytes.len()
             }
         };
@@ -227,7 +227,7 @@ mod tests {
         let mut pool = Pool::new([4, 4, 4], allocate).expect("memory");
         let mut lists = Lists::new(1).expect("memory");
         let (one, two, short) = (shared(1, 1024), shared(2, 1500), shared(3, 1023));
-        let pieces = [
+        let parts = [
             Piece::Held(&one),
             Piece::Held(&two),
             Piece::Bytes(&[4; 32]),
@@ -236,10 +236,10 @@ mod tests {
             Piece::Bytes(&[]),
             Piece::Bytes(&[5; 700]),
         ];
-        let whole = pieces.iter().map(|piece| piece.bytes()).collect::<Vec<_>>().concat();
-        let made = Payload::new(pieces.iter().copied(), Purpose::Other, (&mut lists, &mut pool));
-        let (payload, taken) = made.expect("memory");
-        assert_eq!(taken, Taken { held: 3, copied: 0 });
+        let whole = parts.iter().map(|part| part.bytes()).collect::<Vec<_>>().concat();
+        let made = Payload::new(parts.iter().copied(), Purpose::Other, (&mut lists, &mut pool));
+        let (payload, counts) = made.expect("memory");
+        assert_eq!(counts, Taken { held: 3, copied: 0 });
         assert_eq!((payload.len(), payload.copied.len()), (whole.len(), 32 + 1023 + 700));
         let edges = [0, 1, 1023, 1024, 1025, 2523, 2524, 2556, 3579, 3580, 5079, 5080, 5778, 5779];
         for start in edges {
@@ -257,19 +257,19 @@ mod tests {
     }
 
     #[test]
-    fn past_the_bounds_all_is_copied() {
+    fn copies_beyond_the_zero_copy_limits() {
         let mut pool = Pool::new([4, 4, 4], allocate).expect("memory");
         let mut lists = Lists::new(1).expect("memory");
         let page = shared(1, 4096);
         let many = [Piece::Held(&page); HELD_MAX + 1];
         let mut make = |lists: &mut _, count| {
-            let pieces = many.iter().take(count).copied();
-            Payload::new(pieces, Purpose::Page, (lists, &mut pool)).expect("memory")
+            let parts = many.iter().take(count).copied();
+            Payload::new(parts, Purpose::Page, (lists, &mut pool)).expect("memory")
         };
-        let (first, taken) = make(&mut lists, HELD_MAX + 1);
-        assert_eq!(taken, Taken { held: 15, copied: 1 });
-        let (second, taken) = make(&mut lists, 2);
-        assert_eq!((taken, second.len()), (Taken { held: 0, copied: 2 }, 8192));
+        let (first, counts) = make(&mut lists, HELD_MAX + 1);
+        assert_eq!(counts, Taken { held: 15, copied: 1 });
+        let (second, counts) = make(&mut lists, 2);
+        assert_eq!((counts, second.len()), (Taken { held: 0, copied: 2 }, 8192));
         assert!(bytes(&second, 0..8192) == [1; 8192]);
         for payload in [second, first] {
             payload.give_back((&mut lists, &mut pool));
@@ -278,16 +278,16 @@ mod tests {
     }
 
     #[test]
-    fn without_memory_nothing_is_kept() {
+    fn a_failed_allocation_retains_nothing() {
         let mut pool = Pool::new([0, 0, 0], |_| None).expect("memory");
         let mut lists = Lists::new(1).expect("memory");
         let page = shared(1, 4096);
-        let pieces = [Piece::Bytes(&[1][..]), Piece::Held(&page)];
-        let made = Payload::new(pieces.iter().copied(), Purpose::Page, (&mut lists, &mut pool));
+        let parts = [Piece::Bytes(&[1][..]), Piece::Held(&page)];
+        let made = Payload::new(parts.iter().copied(), Purpose::Page, (&mut lists, &mut pool));
         assert!(made.is_none());
         assert_eq!((lists.0.len(), Arc::strong_count(&page)), (1, 1));
         let made =
-            Payload::new(pieces.iter().skip(1).copied(), Purpose::Page, (&mut lists, &mut pool));
+            Payload::new(parts.iter().skip(1).copied(), Purpose::Page, (&mut lists, &mut pool));
         assert_eq!(made.expect("no bytes are copied").1, Taken { held: 1, copied: 0 });
     }
 }

@@ -20,8 +20,8 @@ impl Pieces {
         self.runs.get(..self.len).unwrap_or_default()
     }
 
-    /// Adds the nonempty range `start..end`. It is refused if there would be more than `PIECES_MAX`
-    /// ranges, which regular fragmentation never causes.
+    /// Adds the nonempty range `start..end`. It is refused if there would be more than
+    /// `BYTE_RANGES_MAX` ranges, which regular fragmentation never causes.
     pub(crate) fn add(&mut self, start: usize, end: usize) -> Taken {
         let (Ok(start), Ok(end)) = (u32::try_from(start), u32::try_from(end)) else {
             return Taken::Refused;
@@ -70,10 +70,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_order_of_any_pieces_fills_the_whole() {
+    fn ranges_merge_in_any_order() {
         let mut x = 7_u64;
         for _ in 0..2000 {
-            let mut pieces = Pieces::new();
+            let mut ranges = Pieces::new();
             let mut got = [false; 24];
             loop {
                 x = x.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -81,10 +81,10 @@ mod tests {
                 let end = (start + 1 + usize::try_from((x >> 50) % 5).unwrap_or(0)).min(24);
                 let is_known = got[start..end].iter().all(|got| *got);
                 let expected = if is_known { Taken::Again } else { Taken::New };
-                assert_eq!(pieces.add(start, end), expected);
+                assert_eq!(ranges.add(start, end), expected);
                 got[start..end].fill(true);
-                assert_eq!(pieces.covers(24), got.iter().all(|got| *got));
-                if pieces.covers(24) {
+                assert_eq!(ranges.covers(24), got.iter().all(|got| *got));
+                if ranges.covers(24) {
                     break;
                 }
             }
@@ -93,13 +93,13 @@ mod tests {
 
     #[test]
     fn too_many_gaps_are_refused() {
-        let mut pieces = Pieces::new();
+        let mut ranges = Pieces::new();
         for piece in 0..PIECES_MAX {
-            assert_eq!(pieces.add(piece * 4, piece * 4 + 1), Taken::New);
+            assert_eq!(ranges.add(piece * 4, piece * 4 + 1), Taken::New);
         }
-        assert_eq!(pieces.add(1000, 1001), Taken::Refused);
-        assert_eq!(pieces.add(1, 4), Taken::New);
-        assert_eq!(pieces.add(1000, 1001), Taken::New);
-        assert!(!pieces.covers(1001) && Pieces::new().covers(0));
+        assert_eq!(ranges.add(1000, 1001), Taken::Refused);
+        assert_eq!(ranges.add(1, 4), Taken::New);
+        assert_eq!(ranges.add(1000, 1001), Taken::New);
+        assert!(!ranges.covers(1001) && Pieces::new().covers(0));
     }
 }

@@ -99,12 +99,12 @@ impl<C: Holdable> Link<C> {
     ) -> Result<Taken, DatagramError> {
         let queue = fragment.class.of_mut(&mut self.recv);
         let before = queue.ready_len();
-        let taken = queue.on_fragment(fragment, cx.pool);
+        let result = queue.on_fragment(fragment, cx.pool);
         let whole = queue.ready_len().saturating_sub(before);
         let whole = u64::try_from(whole).unwrap_or(u64::MAX);
         let counters = &mut *cx.counters;
         counters.rx_messages = counters.rx_messages.saturating_add(whole);
-        match taken {
+        match result {
             Ok(Taken::New) => (),
             Ok(Taken::Again) => {
                 counters.rx_fragments_again = counters.rx_fragments_again.saturating_add(1);
@@ -114,7 +114,7 @@ impl<C: Holdable> Link<C> {
             }
             Err(_) => self.end(now, DownReason::Violation, cx),
         }
-        taken.map_err(|_| DatagramError::Violation)
+        result.map_err(|_| DatagramError::Violation)
     }
 
     fn on_ack(
@@ -130,9 +130,9 @@ impl<C: Holdable> Link<C> {
         let used = flight.bytes_down_to(Class::Bulk);
         let used_by_faults = flight.bytes_down_to(Class::Fault);
         let mut writable = [false; CLASS_COUNT];
-        let tell = |carried, fate| settle(carried, fate, send, recv, cx.pool, &mut writable);
+        let report = |carried, fate| settle(carried, fate, send, recv, cx.pool, &mut writable);
         let outcome =
-            flight.on_ack(now, ack, &mut session.rtt, tell).map_err(|_| DatagramError::BadAck)?;
+            flight.on_ack(now, ack, &mut session.rtt, report).map_err(|_| DatagramError::BadAck)?;
         // Exclude misleading samples: small packets are faster, and urgent ones may bypass queues.
         let long = self.mtu_payload / 4 * 3;
         let only_urgent = used == used_by_faults;
@@ -151,8 +151,8 @@ impl<C: Holdable> Link<C> {
         );
         self.count(&outcome, cx);
         for class in Class::ALL {
-            let is_untold = class.of_mut(&mut self.is_writable_untold);
-            if *class.of(&writable) && !core::mem::replace(is_untold, true) {
+            let is_queued = class.of_mut(&mut self.is_writable_untold);
+            if *class.of(&writable) && !core::mem::replace(is_queued, true) {
                 cx.events.push_back(Event::Writable { slot: self.slot, class });
             }
         }
@@ -166,8 +166,8 @@ impl<C: Holdable> Link<C> {
             return;
         };
         let mut writable = [false; CLASS_COUNT];
-        let tell = |carried, fate| settle(carried, fate, send, recv, cx.pool, &mut writable);
-        let outcome = flight.on_time(now, &session.rtt, tell);
+        let report = |carried, fate| settle(carried, fate, send, recv, cx.pool, &mut writable);
+        let outcome = flight.on_time(now, &session.rtt, report);
         session.copa.on_lost(outcome.lost_bytes);
         if outcome.is_timeout {
             session.copa.on_timeout();
@@ -216,12 +216,12 @@ fn settle<C: Holdable>(
     writable: &mut [bool; CLASS_COUNT],
 ) {
     match (carried, fate) {
-        (Carried::Fragment { class, number, index, cutting }, Fate::Arrived) => {
-            let is_writable = class.of_mut(send).on_arrived(number, index, cutting, pool);
+        (Carried::Fragment { class, number, index, cutting: fragmentation }, Fate::Arrived) => {
+            let is_writable = class.of_mut(send).on_arrived(number, index, fragmentation, pool);
             *class.of_mut(writable) |= is_writable;
         }
-        (Carried::Fragment { class, number, index, cutting }, Fate::Lost) => {
-            class.of_mut(send).on_lost(number, index, cutting);
+        (Carried::Fragment { class, number, index, cutting: fragmentation }, Fate::Lost) => {
+            class.of_mut(send).on_lost(number, index, fragmentation);
         }
         (Carried::Credit(class), Fate::Lost) => class.of_mut(recv).on_credit_lost(),
         (Carried::Credit(_), Fate::Arrived) => (),

@@ -38,7 +38,7 @@ impl Rtt {
         self.smoothed
     }
 
-    /// The minimum RTT within `LEAST_WINDOW`.
+    /// The minimum RTT within `MIN_RTT_WINDOW`.
     pub(crate) fn least(&self) -> Option<Duration> {
         self.least.get()
     }
@@ -79,11 +79,11 @@ impl Rtt {
 
     /// The delay before a tail loss probe (RFC 8985, 7.2), capped at the retransmission timeout.
     pub(crate) fn probe_timeout(&self) -> Duration {
-        let patience = match self.smoothed {
+        let timeout = match self.smoothed {
             None => self.rto_initial,
             Some(smoothed) => smoothed.times(2).plus(self.ack_delay),
         };
-        patience.min(self.rto(0))
+        timeout.min(self.rto(0))
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_peer_held_back_is_not_the_path() {
+    fn subtracts_the_ack_delay() {
         let slot = Slot::new(1).expect("in range");
         let mut rtt = Rtt::new(&Config::new(slot, Incarnation([1; 16]), || 0));
         let ms = Duration::from_ms;

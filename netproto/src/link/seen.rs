@@ -113,7 +113,7 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     #[test]
-    fn runs_are_what_was_received() {
+    fn ranges_match_the_received_packets() {
         let mut x = 99_u64;
         for round in 0..200_u64 {
             let mut seen = Seen::new();
@@ -125,9 +125,9 @@ mod tests {
                 all.insert(packet);
             }
             let runs = seen.ack(Instant::ZERO).expect("due").ranges;
-            let told: BTreeSet<u64> =
+            let acked: BTreeSet<u64> =
                 runs.as_slice().iter().flat_map(|run| run.0..=run.1).collect();
-            assert_eq!(told, all);
+            assert_eq!(acked, all);
             let pairs = runs.as_slice().windows(2);
             pairs.for_each(|pair| assert!(pair[1].1 + 1 < pair[0].0, "{pair:?}"));
         }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn company_is_waited_for_but_not_for_long() {
+    fn acks_are_delayed_for_a_bounded_time() {
         let mut seen = Seen::new();
         let delay = Duration::from_ms(1);
         for packet in 1..u64::from(ACK_EVERY) {

@@ -144,7 +144,7 @@ impl<C: Holdable> Link<C> {
         self.slot
     }
 
-    /// Starts a session with a peer that has echoed `opening`, and ends any previous session.
+    /// Starts a session with a peer that has echoed `next_session`, and ends any previous session.
     pub(super) fn establish(&mut self, now: Instant, peer: Candidate, cx: &mut Context<'_>) {
         let incarnation = peer.identity.incarnation;
         if let Some(old) = &self.session {
@@ -301,9 +301,9 @@ impl<C: Holdable> Link<C> {
     }
 
     /// Extends the peer's silence deadline by the time for which this node was stalled.
-    pub(crate) fn forgive(&mut self, now: Instant, stood_still: crate::Duration) {
+    pub(crate) fn forgive(&mut self, now: Instant, stall: crate::Duration) {
         if let Some(session) = &mut self.session {
-            session.last_heard = session.last_heard.after(stood_still).min(now);
+            session.last_heard = session.last_heard.after(stall).min(now);
         }
     }
 

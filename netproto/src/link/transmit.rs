@@ -178,8 +178,8 @@ impl<C: Holdable> Link<C> {
         buffer: &mut [u8],
         cx: &mut Context<'_>,
     ) -> Option<Transmit> {
-        let mut load = Load::new();
-        let mut contents = Contents::new();
+        let mut frames = Load::new();
+        let mut segments = Contents::new();
         let head_len = {
             let class = self.class_to_send(now);
             let session = self.session.as_mut()?;
@@ -190,19 +190,19 @@ impl<C: Holdable> Link<C> {
                 write_ack(now, session, &mut w);
             }
             if self.flight.has_room() {
-                self.write_credits(&mut load, &mut w);
+                self.write_credits(&mut frames, &mut w);
             }
             if let Some(class) = class {
-                self.write_fragments(class, &mut load, (&mut w, &mut contents), cx);
+                self.write_fragments(class, &mut frames, (&mut w, &mut segments), cx);
             }
             // Piggyback an acknowledgement that is not due yet, to save a datagram later.
             write_ack(now, self.session.as_mut()?, &mut w);
             w.len()
         };
-        let transmit = Transmit { slot: self.slot, head_len, contents };
-        let packet = if load.len == 0 { 0 } else { self.flight.next() };
-        if load.len > 0 {
-            self.note_sent(now, transmit.len(), &load);
+        let transmit = Transmit { slot: self.slot, head_len, contents: segments };
+        let packet = if frames.len == 0 { 0 } else { self.flight.next() };
+        if frames.len > 0 {
+            self.note_sent(now, transmit.len(), &frames);
         }
         let session = self.session.as_ref()?;
         let header = Header {
@@ -213,22 +213,22 @@ impl<C: Holdable> Link<C> {
             source_session: session.own_session,
             destination_session: session.peer.session,
             packet,
-            is_urgent: load.class == Class::Fault,
+            is_urgent: frames.class == Class::Fault,
         };
-        let mut outside: [(usize, &[u8]); OUTSIDE_MAX] = [(0, &[]); OUTSIDE_MAX];
+        let mut slices: [(usize, &[u8]); OUTSIDE_MAX] = [(0, &[]); OUTSIDE_MAX];
         let list = transmit.contents.as_slice();
-        for (place, content) in outside.iter_mut().zip(list) {
+        for (place, content) in slices.iter_mut().zip(list) {
             *place = (usize::from(content.at), self.content(content));
         }
-        let outside = outside.get(..list.len())?;
-        header.encode_gathered(buffer.get_mut(..head_len)?, outside).ok()?;
+        let slices = slices.get(..list.len())?;
+        header.encode_gathered(buffer.get_mut(..head_len)?, slices).ok()?;
         Some(transmit)
     }
 
     /// Records a packet that needs an acknowledgement, for loss detection and pacing.
-    fn note_sent(&mut self, now: Instant, len: usize, load: &Load) {
+    fn note_sent(&mut self, now: Instant, len: usize, frames: &Load) {
         let bytes = u16::try_from(len).unwrap_or(u16::MAX);
-        self.flight.on_sent(now, bytes, load.class, load.as_slice());
+        self.flight.on_sent(now, bytes, frames.class, frames.as_slice());
         let is_waited_for = self.class_in_window().is_some_and(|class| class != Class::Fault);
         if let Some(session) = &mut self.session {
             let spacing = session.copa.spacing(u64::from(bytes));
@@ -236,12 +236,12 @@ impl<C: Holdable> Link<C> {
         }
     }
 
-    fn write_credits(&mut self, load: &mut Load, w: &mut Writer<'_>) {
+    fn write_credits(&mut self, frames: &mut Load, w: &mut Writer<'_>) {
         for class in Class::ALL {
             let queue = class.of_mut(&mut self.recv);
             if queue.is_credit_owed() && queue.credit().encode(w).is_ok() {
                 queue.on_credit_sent();
-                load.add(Carried::Credit(class));
+                frames.add(Carried::Credit(class));
             }
         }
     }
@@ -250,7 +250,7 @@ impl<C: Holdable> Link<C> {
     fn write_fragments(
         &mut self,
         class: Class,
-        load: &mut Load,
+        frames: &mut Load,
         (w, out): (&mut Writer<'_>, &mut Contents),
         cx: &mut Context<'_>,
     ) {
@@ -258,16 +258,16 @@ impl<C: Holdable> Link<C> {
             .saturating_sub(LINK_HEADER_LEN)
             .saturating_sub(FRAGMENT_HEADER_LEN);
         let data_max = u16::try_from(data_max).unwrap_or(u16::MAX);
-        while load.len < CARRIED_MAX {
-            let Some((carried, is_again)) =
+        while frames.len < CARRIED_MAX {
+            let Some((carried, is_retransmission)) =
                 class.of_mut(&mut self.send).write_next(data_max, (w, out))
             else {
                 return;
             };
-            load.add(carried);
-            load.class = class;
+            frames.add(carried);
+            frames.class = class;
             let again = &mut cx.counters.tx_fragments_again;
-            *again = again.saturating_add(u64::from(is_again));
+            *again = again.saturating_add(u64::from(is_retransmission));
         }
     }
 }

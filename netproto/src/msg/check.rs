@@ -15,17 +15,17 @@ pub(crate) fn exact<W>(bytes: &[u8]) -> Result<&W, DecodeError>
 where
     W: zerocopy::FromBytes + zerocopy::KnownLayout + zerocopy::Immutable + zerocopy::Unaligned,
 {
-    let (head, rest) = split(bytes)?;
+    let (header, rest) = split(bytes)?;
     if rest.is_empty() {
-        Ok(head)
+        Ok(header)
     } else {
         Err(DecodeError::Trailing)
     }
 }
 
 /// Checks that a chunk lies within an image of `total` bytes, and is empty only if the image is.
-pub(super) fn check_piece(total: u32, offset: u32, piece: &[u8]) -> Result<(), DecodeError> {
-    let len = u32::try_from(piece.len()).map_err(|_| DecodeError::value("chunk"))?;
+pub(super) fn check_piece(total: u32, offset: u32, chunk: &[u8]) -> Result<(), DecodeError> {
+    let len = u32::try_from(chunk.len()).map_err(|_| DecodeError::value("chunk"))?;
     if len == 0 && total != 0 {
         return Err(DecodeError::value("chunk"));
     }

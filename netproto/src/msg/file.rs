@@ -159,7 +159,7 @@ impl Request {
         if data.len() > CHUNK_LEN_MAX {
             return Err(DecodeError::value("data"));
         }
-        let head = Self {
+        let header = Self {
             request: RequestId(wire.request.get()),
             op: Op(wire.op.get()),
             flags: Flags(wire.flags.get()),
@@ -167,7 +167,7 @@ impl Request {
             arg0: wire.arg0.get(),
             arg1: wire.arg1.get(),
         };
-        Ok((head, data))
+        Ok((header, data))
     }
 }
 
@@ -211,8 +211,8 @@ impl Reply {
         if wire.result.get() < -ERRNO_MAX {
             return Err(DecodeError::value("result"));
         }
-        let head = Self { request: RequestId(wire.request.get()), result: wire.result.get() };
-        Ok((head, data))
+        let header = Self { request: RequestId(wire.request.get()), result: wire.result.get() };
+        Ok((header, data))
     }
 }
 

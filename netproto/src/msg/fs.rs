@@ -212,8 +212,8 @@ pub struct Request<'a> {
     pub data: &'a [u8],
 }
 
-fn require(is_right: bool, field: &'static str) -> Result<(), DecodeError> {
-    if is_right {
+fn require(is_valid: bool, field: &'static str) -> Result<(), DecodeError> {
+    if is_valid {
         Ok(())
     } else {
         Err(DecodeError::value(field))
@@ -311,9 +311,9 @@ impl Receipt {
     /// # Errors
     /// The length is wrong, or a flag is unknown.
     pub fn decode(bytes: &[u8]) -> Result<&Self, DecodeError> {
-        let receipt: &Self = exact(bytes)?;
-        require(receipt.flags.get() & !Self::KNOWN == 0, "flags")?;
-        Ok(receipt)
+        let ack: &Self = exact(bytes)?;
+        require(ack.flags.get() & !Self::KNOWN == 0, "flags")?;
+        Ok(ack)
     }
 }
 

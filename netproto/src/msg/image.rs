@@ -98,10 +98,10 @@ impl Prepare {
     /// # Errors
     /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
-        let (wire, piece): (&PrepareWire, _) = split(bytes)?;
+        let (wire, chunk): (&PrepareWire, _) = split(bytes)?;
         check_zero(&wire.zero)?;
-        check_piece(wire.total_len.get(), wire.offset.get(), piece)?;
-        let head = Self {
+        check_piece(wire.total_len.get(), wire.offset.get(), chunk)?;
+        let header = Self {
             attempt: AttemptId(wire.attempt.get()),
             process: wire.process.into(),
             origin: Slot::new(wire.origin).ok_or(DecodeError::value("origin"))?,
@@ -110,7 +110,7 @@ impl Prepare {
             total_len: wire.total_len.get(),
             offset: wire.offset.get(),
         };
-        Ok((head, piece))
+        Ok((header, chunk))
     }
 }
 
@@ -154,13 +154,13 @@ impl Final {
     /// # Errors
     /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
-        let (wire, piece): (&FinalWire, _) = split(bytes)?;
-        check_piece(wire.total_len.get(), wire.offset.get(), piece)?;
-        let head = Self {
+        let (wire, chunk): (&FinalWire, _) = split(bytes)?;
+        check_piece(wire.total_len.get(), wire.offset.get(), chunk)?;
+        let header = Self {
             attempt: AttemptId(wire.attempt.get()),
             total_len: wire.total_len.get(),
             offset: wire.offset.get(),
         };
-        Ok((head, piece))
+        Ok((header, chunk))
     }
 }

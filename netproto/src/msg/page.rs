@@ -195,9 +195,9 @@ impl PageData {
     /// # Errors
     /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
-        let (head, content, rest) = Self::decode_first(bytes)?;
+        let (header, content, rest) = Self::decode_first(bytes)?;
         if rest.is_empty() {
-            Ok((head, content))
+            Ok((header, content))
         } else {
             Err(DecodeError::Trailing)
         }
@@ -219,14 +219,14 @@ impl PageData {
         if len == 0 && wire.page_sum.get() != 0 {
             return Err(DecodeError::value("page_sum"));
         }
-        let head = Self {
+        let header = Self {
             request: RequestId(wire.request.get()),
             space: SpaceId(wire.space.get()),
             index: wire.index.get(),
             status,
             page_sum: wire.page_sum.get(),
         };
-        Ok((head, content, rest))
+        Ok((header, content, rest))
     }
 }
 

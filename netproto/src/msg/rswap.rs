@@ -216,8 +216,8 @@ impl<'a> Parts<'a> {
         let has_contents = !self.contents.is_empty();
         // `Batch::decode` has validated each item and the total length of the data.
         self.items.iter().filter_map(|wire| Item::decode(wire).ok()).map(move |item| {
-            let has_one = has_contents && matches!(item.status, Status::Ask | Status::Done);
-            let split = contents.split_at_checked(item.seal.len.into()).filter(|_| has_one);
+            let has_data = has_contents && matches!(item.status, Status::Ask | Status::Done);
+            let split = contents.split_at_checked(item.seal.len.into()).filter(|_| has_data);
             let content = split.map(|(content, rest)| {
                 contents = rest;
                 content
@@ -277,19 +277,19 @@ impl Batch {
         if contents.len() > expected {
             return Err(DecodeError::Trailing);
         }
-        let head = Self {
+        let header = Self {
             request: RequestId(wire.request.get()),
             horizon: Horizon(wire.horizon.get()),
             count,
             flags: BatchFlags::from_bits(wire.flags.get()).ok_or(DecodeError::value("flags"))?,
         };
-        if kind != Kind::SWAP_FETCH && !head.flags.is_empty() {
+        if kind != Kind::SWAP_FETCH && !header.flags.is_empty() {
             return Err(DecodeError::value("flags"));
         }
-        if !is_request(kind) && head.horizon != Horizon(0) {
+        if !is_request(kind) && header.horizon != Horizon(0) {
             return Err(DecodeError::value("horizon"));
         }
-        Ok((head, Parts { items, contents }))
+        Ok((header, Parts { items, contents }))
     }
 }
 

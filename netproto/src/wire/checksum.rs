@@ -5,14 +5,14 @@ use xxhash_rust::xxh64::{xxh64, Xxh64};
 
 const SEED: u64 = 0;
 
-/// The checksum of the concatenation of `pieces`.
+/// The checksum of the concatenation of `slices`.
 #[must_use]
-pub fn checksum(pieces: &[&[u8]]) -> u32 {
-    match pieces {
+pub fn checksum(slices: &[&[u8]]) -> u32 {
+    match slices {
         [whole] => low(xxh64(whole, SEED)),
         _ => {
             let mut hash = Xxh64::new(SEED);
-            pieces.iter().for_each(|piece| hash.update(piece));
+            slices.iter().for_each(|piece| hash.update(piece));
             low(hash.digest())
         }
     }
@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_as_the_whole_at_every_cut() {
+    fn splitting_the_input_does_not_change_the_checksum() {
         let bytes: [u8; 71] = core::array::from_fn(|i| u8::try_from(i * 7 % 251).unwrap_or(0));
         for cut in 0..=bytes.len() {
             let (front, back) = bytes.split_at(cut);

@@ -4,12 +4,12 @@
 //!  0 magic "HOLN"   4 version   5 kind   6 source slot   7 destination slot
 //!  8 source session (8)   16 destination session (8)   24 packet number (8)
 //! 32 body length (2)   34 flags (2)   36 checksum (4)
-//! then in a session and in pieces:  40 tag (8)
+//! then in a session and in fault replies:  40 tag (8)
 //! and outside of one: 40 source incarnation (16)   56 destination (16, zero: not known yet)
 //! ```
 //!
 //! All fields are little-endian. The checksum covers everything except itself and the data of a
-//! piece. The tag contains 32 bits of each incarnation, which together with the session numbers
+//! reply. The tag contains 32 bits of each incarnation, which together with the session numbers
 //! identify the session.
 
 use zerocopy::little_endian::{U16, U32, U64};
@@ -166,14 +166,15 @@ pub struct Header {
     pub source: Slot,
     /// The receiver.
     pub destination: Slot,
-    /// A tag for [`DatagramKind::Link`] and [`DatagramKind::Piece`], and otherwise both in full.
+    /// A tag for [`DatagramKind::Link`] and [`DatagramKind::FaultReply`], and otherwise both in
+    /// full.
     pub incarnations: Incarnations,
     /// The sender's session number; zero in page datagrams.
     pub source_session: u64,
     /// The receiver's session number as the sender knows it; zero if it does not.
     pub destination_session: u64,
     /// In a link datagram, the packet number, or zero if no acknowledgement is needed. In a page
-    /// request or piece, the request ID.
+    /// request or reply, the request ID.
     pub packet: u64,
     /// Whether the datagram should have priority in network queues.
     pub is_urgent: bool,
@@ -245,15 +246,15 @@ impl Header {
         self.encode_gathered(datagram, &[])
     }
 
-    /// Like [`Header::encode`], for a scattered body. `outside` lists the external segments, each
+    /// Like [`Header::encode`], for a scattered body. `segments` lists the external segments, each
     /// with the offset in `datagram` at which it is inserted.
     pub(crate) fn encode_gathered(
         &self,
         datagram: &mut [u8],
-        outside: &[(usize, &[u8])],
+        segments: &[(usize, &[u8])],
     ) -> Result<(), Full> {
-        let elsewhere = outside.iter().map(|(_, part)| part.len());
-        let len = elsewhere.fold(datagram.len(), usize::saturating_add);
+        let segments_len = segments.iter().map(|(_, part)| part.len());
+        let len = segments_len.fold(datagram.len(), usize::saturating_add);
         let body_len = len.checked_sub(self.kind.header_len()).ok_or(Full)?;
         let raw = RawFront {
             magic: MAGIC,
@@ -280,7 +281,7 @@ impl Header {
             }
             _ => return Err(Full),
         }
-        let sum = checksum_of(datagram, outside).ok_or(Full)?;
+        let sum = checksum_of(datagram, segments).ok_or(Full)?;
         let place = datagram.get_mut(CHECKSUM_OFFSET..FRONT_LEN).ok_or(Full)?;
         place.copy_from_slice(&sum.to_le_bytes());
         Ok(())
@@ -304,13 +305,13 @@ fn decode_incarnations(
 }
 
 /// Computes the checksum of a datagram and its external segments, or `None` if it is too short.
-fn checksum_of(datagram: &[u8], outside: &[(usize, &[u8])]) -> Option<u32> {
+fn checksum_of(datagram: &[u8], segments: &[(usize, &[u8])]) -> Option<u32> {
     let mut parts: [&[u8]; 2 + 2 * OUTSIDE_MAX] = [&[]; 2 + 2 * OUTSIDE_MAX];
     let (front, more) = parts.split_first_mut()?;
     *front = datagram.get(..CHECKSUM_OFFSET)?;
     let mut start = FRONT_LEN;
     let mut count = 2_usize;
-    for ((at, part), pair) in outside.iter().zip(more.chunks_exact_mut(2)) {
+    for ((at, part), pair) in segments.iter().zip(more.chunks_exact_mut(2)) {
         if let [here, there] = pair {
             (*here, *there) = (datagram.get(start..*at)?, part);
         }

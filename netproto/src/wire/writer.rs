@@ -90,7 +90,7 @@ mod tests {
     use crate::wire::Reader;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn round_trips() {
         let mut buffer = [0xaa; 16];
         let mut w = Writer::new(&mut buffer);
         w.bytes(&[1]).and_then(|()| w.u16(2)).and_then(|()| w.u32(3)).expect("fits");
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn room_that_was_given_up_is_not_written() {
+    fn shrinking_reduces_the_capacity() {
         let mut buffer = [0xaa; 8];
         let mut w = Writer::new(&mut buffer);
         w.u16(1).and_then(|()| w.give_up(3)).expect("fits");

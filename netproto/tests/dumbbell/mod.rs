@@ -39,7 +39,7 @@ pub(crate) struct Bottleneck {
 
 impl Bottleneck {
     /// The bandwidth-delay product.
-    pub(crate) fn path_bytes(&self) -> u64 {
+    pub(crate) fn bdp_bytes(&self) -> u64 {
         self.rate_mbit * self.round_trip_ns / 8000
     }
 
@@ -54,7 +54,7 @@ impl Bottleneck {
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Parcel {
+enum Packet {
     Datagram { pair: usize, to: usize, bytes: Vec<u8> },
     Segment { flow: usize, segment: u64, transmission: u64 },
     Ack { flow: usize, segments: Vec<(u64, u64)> },
@@ -79,11 +79,11 @@ pub(crate) struct Pair {
 pub(crate) struct World {
     pub(crate) now_ns: u64,
     link: Bottleneck,
-    queues: [VecDeque<(u64, Parcel)>; 2],
+    queues: [VecDeque<(u64, Packet)>; 2],
     queued_bytes: u64,
     busy_until_ns: u64,
-    in_service: Option<(u64, Parcel)>,
-    flying: BinaryHeap<Reverse<(u64, u64, Parcel)>>,
+    in_service: Option<(u64, Packet)>,
+    in_flight: BinaryHeap<Reverse<(u64, u64, Packet)>>,
     number: u64,
     rng: Rng,
     pub(crate) pairs: Vec<Pair>,
@@ -109,7 +109,7 @@ impl World {
             queued_bytes: 0,
             busy_until_ns: 0,
             in_service: None,
-            flying: BinaryHeap::new(),
+            in_flight: BinaryHeap::new(),
             number: 0,
             rng: Rng::new(seed),
             pairs: Vec::new(),
@@ -204,11 +204,11 @@ impl World {
             let parts = self.pairs[pair].ends[end].parts(&transmit, &buffer);
             let bytes = parts.collect::<Vec<_>>().concat();
             let (len, is_urgent) = (bytes.len() as u64, is_urgent(&bytes));
-            let parcel = Parcel::Datagram { pair, to: transmit.slot().index(), bytes };
+            let packet = Packet::Datagram { pair, to: transmit.slot().index(), bytes };
             if end == 0 {
-                self.enqueue(len + DATAGRAM_WIRE, is_urgent, parcel);
+                self.enqueue(len + DATAGRAM_WIRE, is_urgent, packet);
             } else {
-                self.fly(self.link.round_trip_ns / 2, parcel);
+                self.propagate(self.link.round_trip_ns / 2, packet);
             }
         }
         let one = &mut self.pairs[pair];
@@ -217,30 +217,30 @@ impl World {
 
     fn pump_tcp(&mut self, flow: usize) {
         while let Some((segment, transmission)) = self.flows[flow].poll(self.now_ns) {
-            self.enqueue(SEGMENT_WIRE, false, Parcel::Segment { flow, segment, transmission });
+            self.enqueue(SEGMENT_WIRE, false, Packet::Segment { flow, segment, transmission });
         }
     }
 
-    fn fly(&mut self, delay_ns: u64, parcel: Parcel) {
+    fn propagate(&mut self, delay_ns: u64, packet: Packet) {
         self.number += 1;
-        self.flying.push(Reverse((self.now_ns + delay_ns, self.number, parcel)));
+        self.in_flight.push(Reverse((self.now_ns + delay_ns, self.number, packet)));
     }
 
-    fn note_queue(&mut self) {
+    fn sample_queue(&mut self) {
         let span = u128::from(self.now_ns - self.queue_noted_ns);
         self.queue_integral += span * u128::from(self.queued_bytes);
         self.queue_noted_ns = self.now_ns;
         self.queue_bytes_max = self.queue_bytes_max.max(self.queued_bytes);
     }
 
-    fn enqueue(&mut self, wire_bytes: u64, is_first: bool, parcel: Parcel) {
+    fn enqueue(&mut self, wire_bytes: u64, is_first: bool, packet: Packet) {
         if self.queued_bytes + wire_bytes > self.link.queue_bytes {
             return;
         }
-        self.note_queue();
+        self.sample_queue();
         self.queued_bytes += wire_bytes;
         let band = usize::from(!(is_first && self.link.has_bands));
-        self.queues[band].push_back((wire_bytes, parcel));
+        self.queues[band].push_back((wire_bytes, packet));
         self.serve();
     }
 
@@ -250,11 +250,11 @@ impl World {
             return;
         }
         let [first, second] = &mut self.queues;
-        if let Some((wire_bytes, parcel)) = first.pop_front().or_else(|| second.pop_front()) {
-            self.note_queue();
+        if let Some((wire_bytes, packet)) = first.pop_front().or_else(|| second.pop_front()) {
+            self.sample_queue();
             self.queued_bytes -= wire_bytes;
             self.busy_until_ns = self.now_ns + self.link.transmission_ns(wire_bytes);
-            self.in_service = Some((self.busy_until_ns, parcel));
+            self.in_service = Some((self.busy_until_ns, packet));
         }
     }
 
@@ -264,10 +264,10 @@ impl World {
             |pair: &Pair, end: usize| pair.timers[end].filter(|_| pair.wakes[end].is_none());
         let timers = self.pairs.iter().flat_map(|pair| [timer(pair, 0), timer(pair, 1)]).flatten();
         let rtos = self.flows.iter().filter_map(Cubic::deadline_ns);
-        let flying = self.flying.peek().map(|Reverse((at_ns, _, _))| *at_ns);
+        let in_flight = self.in_flight.peek().map(|Reverse((at_ns, _, _))| *at_ns);
         let served = self.in_service.as_ref().map(|(at_ns, _)| *at_ns);
         let wakes = self.pairs.iter().flat_map(|pair| pair.wakes).flatten();
-        timers.chain(wakes).chain(rtos).chain(flying).chain(served).min()
+        timers.chain(wakes).chain(rtos).chain(in_flight).chain(served).min()
     }
 
     pub(crate) fn run_for(&mut self, span_ns: u64) {
@@ -280,15 +280,15 @@ impl World {
     }
 
     fn step(&mut self) {
-        if let Some((_, parcel)) = self.in_service.take_if(|(at_ns, _)| *at_ns <= self.now_ns) {
+        if let Some((_, packet)) = self.in_service.take_if(|(at_ns, _)| *at_ns <= self.now_ns) {
             if !self.rng.chance(self.link.loss_ppm) {
-                self.fly(self.link.round_trip_ns - self.link.round_trip_ns / 2, parcel);
+                self.propagate(self.link.round_trip_ns - self.link.round_trip_ns / 2, packet);
             }
             self.serve();
         }
-        while self.flying.peek().is_some_and(|Reverse((at_ns, _, _))| *at_ns <= self.now_ns) {
-            let Reverse((_, _, parcel)) = self.flying.pop().expect("peeked");
-            self.arrive(parcel);
+        while self.in_flight.peek().is_some_and(|Reverse((at_ns, _, _))| *at_ns <= self.now_ns) {
+            let Reverse((_, _, packet)) = self.in_flight.pop().expect("peeked");
+            self.arrive(packet);
         }
         for pair in 0..self.pairs.len() {
             for end in 0..2 {
@@ -314,8 +314,8 @@ impl World {
         }
         self.pairs[pair].wakes[end] = None;
         for bytes in std::mem::take(&mut self.pairs[pair].inboxes[end]) {
-            let taken = self.pairs[pair].ends[end].handle_datagram(now, &bytes);
-            assert_eq!(taken, Ok(()));
+            let result = self.pairs[pair].ends[end].handle_datagram(now, &bytes);
+            assert_eq!(result, Ok(()));
         }
         self.pairs[pair].ends[end].handle_timeout(now);
         self.drain(pair, end);
@@ -329,21 +329,21 @@ impl World {
         self.pairs[pair].wakes[end].get_or_insert(self.now_ns + late_ns);
     }
 
-    fn arrive(&mut self, parcel: Parcel) {
-        match parcel {
-            Parcel::Datagram { pair, to, bytes } => {
+    fn arrive(&mut self, packet: Packet) {
+        match packet {
+            Packet::Datagram { pair, to, bytes } => {
                 self.pairs[pair].inboxes[to].push(bytes);
                 self.wake(pair, to);
                 // A host without latency handles each datagram separately.
                 self.step_host(pair, to);
             }
-            Parcel::Segment { flow, segment, transmission } => {
+            Packet::Segment { flow, segment, transmission } => {
                 let segments = self.flows[flow].receive(segment, transmission);
                 if !segments.is_empty() {
-                    self.fly(self.link.round_trip_ns / 2, Parcel::Ack { flow, segments });
+                    self.propagate(self.link.round_trip_ns / 2, Packet::Ack { flow, segments });
                 }
             }
-            Parcel::Ack { flow, segments } => {
+            Packet::Ack { flow, segments } => {
                 self.flows[flow].acked(self.now_ns, &segments);
                 self.pump_tcp(flow);
             }
@@ -352,7 +352,7 @@ impl World {
 
     /// The mean queueing delay since the last call.
     pub(crate) fn queue_mean_ns(&mut self) -> u64 {
-        self.note_queue();
+        self.sample_queue();
         let span = u128::from(self.now_ns - self.queue_since_ns).max(1);
         let mean = u64::try_from(self.queue_integral / span).expect("small");
         (self.queue_integral, self.queue_since_ns, self.queue_bytes_max) = (0, self.now_ns, 0);

@@ -2,26 +2,26 @@
 //! shares no code with them. Both must accept the same inputs and read the same values, and an
 //! accepted message must re-encode to the same bytes.
 
-mod crates;
-mod good;
-#[path = "../plain/mod.rs"]
-mod plain;
+mod decoders;
+#[path = "../reference/mod.rs"]
+mod reference;
+mod valid;
 
 use holon_simkit::mutate::{mutate, put, rounds, EDGES};
 use holon_simkit::Rng;
 use netproto::wire::header::Incarnations;
 use netproto::wire::{checksum, Header};
 use netproto::Kind;
-use plain::{Format, Rule, MESSAGES};
+use reference::{Format, Rule, MESSAGES};
 
 /// Asserts that both decoders agree, and returns whether they accept the input.
 fn compare(kind: u16, format: &Format, bytes: &[u8]) -> bool {
-    let ours = crates::read(kind, bytes);
+    let ours = decoders::read(kind, bytes);
     let name = format.name;
     assert_eq!(ours.is_some(), format.accepts(bytes), "{name}: {:02x?}", start(bytes));
-    if let Some((values, again)) = &ours {
+    if let Some((values, encoded)) = &ours {
         assert_eq!(*values, format.values(bytes), "{name}: {:02x?}", start(bytes));
-        assert!(again == bytes, "{name} is written differently: {:02x?}", start(bytes));
+        assert!(encoded == bytes, "{name} is written differently: {:02x?}", start(bytes));
     }
     ours.is_some()
 }
@@ -36,9 +36,8 @@ fn every_message_has_a_format() {
     let kinds = Kind::ALL.iter().filter(|kind| **kind != Kind::DAEMON);
     for kind in kinds.clone() {
         let format = MESSAGES.iter().find(|(number, _)| *number == kind.0);
-        let name = format.map(|(_, format)| format.name.to_uppercase().replace(' ', "_"));
-        let is_it = name.is_some_and(|name| format!("{kind:?}").ends_with(&name));
-        assert!(is_it, "{kind:?} ({:#06x}) has no format of its name", kind.0);
+        let name = format.map(|(_, format)| format.name.to_owned());
+        assert_eq!(name, Some(format!("{kind:?}")), "the format of {:#06x}", kind.0);
     }
     let formats = MESSAGES.iter().filter(|(number, _)| *number >= 0x0100);
     assert_eq!(formats.count(), kinds.count(), "a format has no kind");
@@ -49,7 +48,7 @@ fn good_messages_are_read_the_same() {
     let mut rng = Rng::new(1);
     for (kind, format) in MESSAGES {
         for _ in 0..100 {
-            let bytes = good::message(*kind, format, &mut rng);
+            let bytes = valid::message(*kind, format, &mut rng);
             assert!(compare(*kind, format, &bytes), "{}: {:02x?}", format.name, start(&bytes));
         }
     }
@@ -59,14 +58,14 @@ fn good_messages_are_read_the_same() {
 fn every_length() {
     let mut rng = Rng::new(2);
     for (kind, format) in MESSAGES {
-        let good = good::message(*kind, format, &mut rng);
-        for len in (0..good.len().min(600)).chain([good.len() - 1]) {
-            compare(*kind, format, &good[..len]);
+        let valid = valid::message(*kind, format, &mut rng);
+        for len in (0..valid.len().min(600)).chain([valid.len() - 1]) {
+            compare(*kind, format, &valid[..len]);
         }
         for more in [1, 2, 24, 4095, 4096, 60 * 1024, 60 * 1024 + 1, 65_536] {
             for byte in [0, 0xff] {
-                let mut longer = good.clone();
-                longer.resize(good.len() + more, byte);
+                let mut longer = valid.clone();
+                longer.resize(valid.len() + more, byte);
                 compare(*kind, format, &longer);
             }
         }
@@ -78,52 +77,56 @@ fn every_length() {
 fn every_field_at_every_edge() {
     let mut rng = Rng::new(3);
     for (kind, format) in MESSAGES {
-        let (mut taken, mut refused) = (0, 0);
+        let (mut accepted, mut refused) = (0, 0);
         for _ in 0..4 {
-            let good = good::message(*kind, format, &mut rng);
+            let valid = valid::message(*kind, format, &mut rng);
             for field in format.fields {
                 let bits = (0..8 * field.width).map(|bit| 1 << bit);
-                let old = plain::number(&good, field.at, field.width);
+                let old = reference::number(&valid, field.at, field.width);
                 let near = [old.wrapping_sub(1), old.wrapping_add(1)];
                 for value in EDGES.into_iter().chain(bits).chain(near) {
-                    let mut bytes = good.clone();
+                    let mut bytes = valid.clone();
                     put(&mut bytes, field.at, field.width, value);
-                    let is_taken = compare(*kind, format, &bytes);
-                    *(if is_taken { &mut taken } else { &mut refused }) += 1;
+                    let is_accepted = compare(*kind, format, &bytes);
+                    *(if is_accepted { &mut accepted } else { &mut refused }) += 1;
                 }
             }
         }
         let is_free = |rule: &Rule| matches!(rule, Rule::Any);
         let can_fail = !format.fields.iter().all(|field| is_free(&field.rule));
-        assert!(taken > 0 && (refused > 0) >= can_fail, "{}: {taken}, {refused}", format.name);
+        assert!(
+            accepted > 0 && (refused > 0) >= can_fail,
+            "{}: {accepted}, {refused}",
+            format.name
+        );
     }
 }
 
 #[test]
 fn mutated_messages_are_read_the_same() {
-    let mut taken = 0;
+    let mut accepted = 0;
     let all = rounds(400);
     for seed in 0..all {
         let mut rng = Rng::new(seed);
         for (kind, format) in MESSAGES {
-            let mut bytes = good::message(*kind, format, &mut rng);
+            let mut bytes = valid::message(*kind, format, &mut rng);
             for _ in 0..8 {
                 mutate(&mut bytes, &mut rng);
-                taken += u64::from(compare(*kind, format, &bytes));
+                accepted += u64::from(compare(*kind, format, &bytes));
             }
         }
     }
     // The test is only meaningful if both acceptance and rejection are common.
-    let share = taken * 100 / (all * 8 * MESSAGES.len() as u64);
+    let share = accepted * 100 / (all * 8 * MESSAGES.len() as u64);
     assert!((5..60).contains(&share), "{share} % taken");
 }
 
 /// Decodes a message of each kind as every other kind.
 #[test]
-fn mistaken_messages_are_read_the_same() {
+fn decoders_agree_on_messages_of_another_kind() {
     let mut rng = Rng::new(4);
     for (from, of) in MESSAGES {
-        let bytes = good::message(*from, of, &mut rng);
+        let bytes = valid::message(*from, of, &mut rng);
         for (kind, format) in MESSAGES {
             compare(*kind, format, &bytes);
         }
@@ -131,17 +134,17 @@ fn mistaken_messages_are_read_the_same() {
 }
 
 fn compare_header(bytes: &[u8]) -> bool {
-    let plain = plain::header(bytes);
+    let reference = reference::header(bytes);
     let ours = Header::decode(bytes);
-    assert_eq!(ours.is_ok(), plain.is_some(), "{:02x?}", start(bytes));
-    let (Ok((header, body)), Some(plain)) = (ours, plain) else {
+    assert_eq!(ours.is_ok(), reference.is_some(), "{:02x?}", start(bytes));
+    let (Ok((header, body)), Some(reference)) = (ours, reference) else {
         return false;
     };
     let incarnations = match header.incarnations {
         Incarnations::Tag(tag) => tag.to_le_bytes().to_vec(),
         Incarnations::Named { source, destination } => [source.0, destination.0].concat(),
     };
-    let read = plain::HeaderFields {
+    let read = reference::HeaderFields {
         kind: header.kind.number().into(),
         slots: (header.source.get().into(), header.destination.get().into()),
         sessions: (header.source_session, header.destination_session),
@@ -150,30 +153,30 @@ fn compare_header(bytes: &[u8]) -> bool {
         incarnations,
         body: body.to_vec(),
     };
-    assert_eq!(read, plain);
-    let mut again = bytes.to_vec();
-    again[..bytes.len() - body.len()].fill(0);
-    header.encode(&mut again).expect("fits");
-    assert_eq!(again, bytes, "it is written differently");
+    assert_eq!(read, reference);
+    let mut encoded = bytes.to_vec();
+    encoded[..bytes.len() - body.len()].fill(0);
+    header.encode(&mut encoded).expect("fits");
+    assert_eq!(encoded, bytes, "it is written differently");
     true
 }
 
 #[test]
 fn headers_are_read_the_same() {
-    let mut taken = 0;
+    let mut accepted = 0;
     let all = rounds(2_000);
     for seed in 0..all {
         let mut rng = Rng::new(seed);
-        let mut bytes = good::datagram(&mut rng);
+        let mut bytes = valid::datagram(&mut rng);
         assert!(compare_header(&bytes));
         for _ in 0..6 {
             mutate(&mut bytes, &mut rng);
             compare_header(&bytes);
-            good::reseal(&mut bytes, rng.below(4) > 0);
-            taken += u64::from(compare_header(&bytes));
+            valid::fix_checksum(&mut bytes, rng.below(4) > 0);
+            accepted += u64::from(compare_header(&bytes));
         }
     }
-    let share = taken * 100 / (all * 6);
+    let share = accepted * 100 / (all * 6);
     assert!((5..80).contains(&share), "{share} % taken");
 }
 
@@ -181,13 +184,13 @@ fn headers_are_read_the_same() {
 fn every_byte_of_a_header() {
     let mut rng = Rng::new(5);
     for _ in 0..12 {
-        let good = good::datagram(&mut rng);
-        for at in 0..good.len().min(72) {
+        let valid = valid::datagram(&mut rng);
+        for at in 0..valid.len().min(72) {
             for value in 0..=255 {
-                let mut bytes = good.clone();
+                let mut bytes = valid.clone();
                 bytes[at] = value;
                 compare_header(&bytes);
-                good::reseal(&mut bytes, false);
+                valid::fix_checksum(&mut bytes, false);
                 compare_header(&bytes);
             }
         }
@@ -199,6 +202,6 @@ fn checksums_are_the_same() {
     let mut rng = Rng::new(6);
     for len in 0..300 {
         let bytes: Vec<u8> = (0..len).map(|_| rng.byte()).collect();
-        assert_eq!(checksum(&[&bytes]), plain::sum(&[&bytes]));
+        assert_eq!(checksum(&[&bytes]), reference::sum(&[&bytes]));
     }
 }

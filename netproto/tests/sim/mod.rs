@@ -23,7 +23,7 @@ pub(crate) const SECOND: u64 = 1000 * MS;
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) transport: Option<Transport>,
-    pub(crate) life: u64,
+    pub(crate) boot: u64,
     /// Until this time, the node runs no timers and its incoming datagrams are queued.
     pub(crate) paused_until_ns: u64,
     /// The node does not poll messages.
@@ -53,8 +53,8 @@ pub(crate) fn slot(number: usize) -> Slot {
     Slot::new(u8::try_from(number).expect("small")).expect("a slot")
 }
 
-pub(crate) fn incarnation(node: usize, life: u64) -> Incarnation {
-    let mut rng = Rng::new(0x1234_5678 + node as u64 * 1000 + life);
+pub(crate) fn incarnation(node: usize, boot: u64) -> Incarnation {
+    let mut rng = Rng::new(0x1234_5678 + node as u64 * 1000 + boot);
     let mut bytes = [0; 16];
     bytes.fill_with(|| rng.byte());
     Incarnation(bytes)
@@ -69,7 +69,7 @@ impl Sim {
     pub(crate) fn with(seed: u64, count: usize, tweak: fn(&mut Config)) -> Self {
         let node = || Node {
             transport: None,
-            life: 0,
+            boot: 0,
             paused_until_ns: 0,
             is_lazy: false,
             is_busy: false,
@@ -98,14 +98,14 @@ impl Sim {
     /// Starts or restarts a node with a new incarnation.
     pub(crate) fn start(&mut self, node: usize) {
         self.crash(node);
-        let life = self.nodes[node].life + 1;
-        let mut config = Config::new(slot(node), incarnation(node, life), || 0);
+        let boot = self.nodes[node].boot + 1;
+        let mut config = Config::new(slot(node), incarnation(node, boot), || 0);
         (self.tweak)(&mut config);
         let mut transport = Transport::new(config).expect("good settings");
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
             transport.add_peer(self.now(), slot(peer)).expect("a free slot");
         }
-        self.nodes[node].life = life;
+        self.nodes[node].boot = boot;
         self.nodes[node].transport = Some(transport);
         self.drain(node);
     }

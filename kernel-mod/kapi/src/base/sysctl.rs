@@ -69,19 +69,19 @@ fn address(text: &'static TextFn) -> *mut c_void {
 }
 
 fn raw_entry(entry: &Entry) -> raw::kpi_sysctl {
-    let mut told = core::ptr::null_mut();
+    let mut on_write = core::ptr::null_mut();
     let (data, min, max, kind) = match entry.value {
         Value::Counter(data) => (number(data), 0, 0, raw::KPI_SYSCTL_COUNTER),
         Value::Knob(data, min, max) => (number(data), min, max, raw::KPI_SYSCTL_KNOB),
-        Value::Told(data, min, max, tell) => {
-            told = core::ptr::from_ref(tell).cast_mut().cast();
+        Value::Told(data, min, max, callback) => {
+            on_write = core::ptr::from_ref(callback).cast_mut().cast();
             (number(data), min, max, raw::KPI_SYSCTL_KNOB)
         }
         Value::Text(text) => (address(text), 0, 0, raw::KPI_SYSCTL_TEXT),
         Value::Secret(text) => (address(text), 0, 0, raw::KPI_SYSCTL_SECRET),
     };
     let name: *const c_char = entry.name.as_ptr();
-    raw::kpi_sysctl { name, data, min, max, kind, told }
+    raw::kpi_sysctl { name, data, min, max, kind, on_write }
 }
 
 impl Table {
@@ -151,8 +151,8 @@ unsafe extern "C" fn kapi_sysctl_text(data: *mut c_void, out: *mut u8, len: usiz
 /// # Safety
 /// `on_write` is the callback of a registered entry.
 #[no_mangle]
-unsafe extern "C" fn kapi_sysctl_set(told: *mut c_void) {
+unsafe extern "C" fn kapi_sysctl_set(on_write: *mut c_void) {
     // SAFETY: by the function's contract.
-    let told = unsafe { *told.cast::<ToldFn>() };
-    told();
+    let on_write = unsafe { *on_write.cast::<ToldFn>() };
+    on_write();
 }

@@ -105,8 +105,8 @@ impl UdpSocket {
     pub fn send(&self, to: SocketAddrV4, parts: &[&[u8]]) -> Result {
         let mut iov = [NOTHING; PARTS_MAX];
         let iov = iov.get_mut(..parts.len()).ok_or(Errno::EINVAL)?;
-        for (place, part) in iov.iter_mut().zip(parts) {
-            *place = iovec(part);
+        for (entry, part) in iov.iter_mut().zip(parts) {
+            *entry = iovec(part);
         }
         self.send_iov(to, iov)
     }
@@ -161,16 +161,16 @@ impl UdpSocket {
 
     /// Receives one datagram, or several from one sender that GRO has merged.
     pub fn recv(&self) -> Result<Received> {
-        let mut facts = raw::kpi_received::default();
+        let mut info = raw::kpi_received::default();
         // SAFETY: the socket is live.
-        Errno::check(unsafe { raw::kpi_udp_recv(self.raw.as_ptr(), &raw mut facts) })?;
-        let raw = NonNull::new(facts.burst).ok_or(Errno::EIO)?;
-        let segment_len = match facts.segment_len {
-            0 => facts.len,
+        Errno::check(unsafe { raw::kpi_udp_recv(self.raw.as_ptr(), &raw mut info) })?;
+        let raw = NonNull::new(info.burst).ok_or(Errno::EIO)?;
+        let segment_len = match info.segment_len {
+            0 => info.len,
             segment_len => segment_len.into(),
         };
-        let from = address(facts.addr_be, facts.port);
-        Ok(Received { raw, len: facts.len, segment_len, from })
+        let from = address(info.addr_be, info.port);
+        Ok(Received { raw, len: info.len, segment_len, from })
     }
 
     /// The MTU of the route to `to`.
@@ -209,18 +209,18 @@ impl Received {
         self.len.div_ceil(self.segment_len.max(1)).max(1)
     }
 
-    /// The datagram at `index`, truncated to the length of `spare`. It is copied to `spare` only if
-    /// it is not contiguous in the skb.
-    pub fn datagram<'a>(&'a self, index: usize, spare: &'a mut [u8]) -> Option<&'a [u8]> {
+    /// The datagram at `index`, truncated to the length of `bounce`. It is copied to `bounce` only
+    /// if it is not contiguous in the skb.
+    pub fn datagram<'a>(&'a self, index: usize, bounce: &'a mut [u8]) -> Option<&'a [u8]> {
         let start = index.checked_mul(self.segment_len).filter(|_| index < self.count())?;
-        let len = self.len.checked_sub(start)?.min(self.segment_len).min(spare.len());
-        // SAFETY: the packet is live; `spare` is writable for `len`.
+        let len = self.len.checked_sub(start)?.min(self.segment_len).min(bounce.len());
+        // SAFETY: the packet is live; `bounce` is writable for `len`.
         let bytes =
-            unsafe { raw::kpi_burst_bytes(self.raw.as_ptr(), start, spare.as_mut_ptr(), len) };
+            unsafe { raw::kpi_burst_bytes(self.raw.as_ptr(), start, bounce.as_mut_ptr(), len) };
         if bytes.is_null() {
             return None;
         }
-        // SAFETY: `bytes` points to `len` bytes in the skb or in `spare`. Both are borrowed for
+        // SAFETY: `bytes` points to `len` bytes in the skb or in `bounce`. Both are borrowed for
         // `'a`, and the network stack no longer changes the skb.
         Some(unsafe { core::slice::from_raw_parts(bytes, len) })
     }
@@ -275,8 +275,8 @@ pub type Inlet = fn(&Packet<'_>) -> bool;
 static INLET: Global<Inlet> = Global::new();
 
 /// Installs the hook, which all sockets share.
-pub fn set_inlet(inlet: Inlet) -> Result {
-    INLET.set(inlet).map(drop)
+pub fn set_inlet(hook: Inlet) -> Result {
+    INLET.set(hook).map(drop)
 }
 
 /// Removes the hook. It must already be disabled on every socket.
@@ -291,8 +291,8 @@ extern "C" fn kapi_udp_packet(
     addr: u32,
     port: u16,
 ) -> bool {
-    let Some(inlet) = INLET.get() else { return false };
-    inlet(&Packet { raw: packet, len, from: address(addr, port), _packet: PhantomData })
+    let Some(hook) = INLET.get() else { return false };
+    hook(&Packet { raw: packet, len, from: address(addr, port), _packet: PhantomData })
 }
 
 /// Preallocated buffers for one scatter-gather send at a time.

@@ -43,14 +43,14 @@ void kpi_noreclaim_exit(u32 cookie)
 }
 
 /* The pages of a zone that are unavailable to user allocations. */
-static unsigned long kept_by(const struct zone *zone)
+static unsigned long zone_reserved_pages(const struct zone *zone)
 {
-	unsigned long kept = 0;
+	unsigned long reserved = 0;
 	int i;
 
 	for (i = zone_idx(zone); i < MAX_NR_ZONES; i++)
-		kept = max_t(unsigned long, kept, zone->lowmem_reserve[i]);
-	return min(kept + high_wmark_pages(zone), zone_managed_pages(zone));
+		reserved = max_t(unsigned long, reserved, zone->lowmem_reserve[i]);
+	return min(reserved + high_wmark_pages(zone), zone_managed_pages(zone));
 }
 
 u64 kpi_memory_files(void)
@@ -64,7 +64,7 @@ u64 kpi_memory_files(void)
  */
 u64 kpi_memory_available(void)
 {
-	unsigned long low = 0, kept = 0, free, files, slab;
+	unsigned long low = 0, reserved = 0, free, files, slab;
 	int nid, i, cpu;
 
 	free = global_zone_page_state(NR_FREE_PAGES);
@@ -75,7 +75,7 @@ u64 kpi_memory_available(void)
 			if (!populated_zone(zone))
 				continue;
 			low += low_wmark_pages(zone);
-			kept += kept_by(zone);
+			reserved += zone_reserved_pages(zone);
 			for_each_online_cpu(cpu)
 				free += READ_ONCE(per_cpu_ptr(zone->per_cpu_pageset, cpu)->count);
 		}
@@ -84,7 +84,7 @@ u64 kpi_memory_available(void)
 	slab = global_node_page_state_pages(NR_SLAB_RECLAIMABLE_B) +
 	       global_node_page_state(NR_KERNEL_MISC_RECLAIMABLE);
 	free += files - min(files / 2, low) + slab - min(slab / 2, low);
-	return free > kept ? (u64)(free - kept) << PAGE_SHIFT : 0;
+	return free > reserved ? (u64)(free - reserved) << PAGE_SHIFT : 0;
 }
 
 u64 kpi_memory_total(void)

@@ -27,23 +27,24 @@ static int text_handler(const struct ctl_table *t, int write, void *buf, size_t 
 	return rc;
 }
 
-static int knob_handler(const struct ctl_table *t, int write, void *buf, size_t *len, loff_t *pos)
+static int tunable_handler(const struct ctl_table *t, int write, void *buf, size_t *len,
+			   loff_t *pos)
 {
 	const struct kpi_sysctl *e = container_of((u64 *)t->extra1, struct kpi_sysctl, min);
 	int rc = proc_doulongvec_minmax(t, write, buf, len, pos);
 
-	if (write && !rc && e->told)
-		kapi_sysctl_set(e->told);
+	if (write && !rc && e->on_write)
+		kapi_sysctl_set(e->on_write);
 	return rc;
 }
 
-static void fill(struct ctl_table *t, const struct kpi_sysctl *e)
+static void fill_ctl_table(struct ctl_table *t, const struct kpi_sysctl *e)
 {
 	t->procname = e->name;
 	t->data = e->data;
 	t->maxlen = sizeof(u64);
 	t->mode = e->kind == KPI_SYSCTL_KNOB ? 0644 : e->kind == KPI_SYSCTL_SECRET ? 0400 : 0444;
-	t->proc_handler = e->kind == KPI_SYSCTL_KNOB	? knob_handler :
+	t->proc_handler = e->kind == KPI_SYSCTL_KNOB	? tunable_handler :
 			  e->kind == KPI_SYSCTL_COUNTER ? proc_doulongvec_minmax :
 							  text_handler;
 	if (e->kind == KPI_SYSCTL_KNOB) {
@@ -61,7 +62,7 @@ struct kpi_sysctl_table *kpi_sysctl_register(const char *path, const struct kpi_
 	if (!k)
 		return NULL;
 	for (i = 0; i < count; i++)
-		fill(&k->table[i], &entries[i]);
+		fill_ctl_table(&k->table[i], &entries[i]);
 	k->header = register_sysctl_sz(path, k->table, count);
 	if (k->header)
 		return k;

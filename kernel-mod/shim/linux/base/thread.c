@@ -76,7 +76,7 @@ struct work {
 	void *data;
 };
 
-static void run(struct work_struct *w)
+static void run_work_item(struct work_struct *w)
 {
 	struct work *work = container_of(w, struct work, w);
 	void *data = work->data;
@@ -107,7 +107,7 @@ int kpi_workqueue_push(struct kpi_workqueue *q, void *data)
 
 	if (!work)
 		return -ENOMEM;
-	INIT_WORK(&work->w, run);
+	INIT_WORK(&work->w, run_work_item);
 	work->data = data;
 	queue_work((struct workqueue_struct *)q, &work->w);
 	return 0;

@@ -43,7 +43,7 @@ static int wait_short(struct kpi_waitq *k, u64 timeout_ns, bool (*cond)(void *),
 	return __wait_event_hrtimeout(k->q, cond(arg), ns_to_ktime(timeout_ns), TASK_IDLE);
 }
 
-static long ticks(u64 timeout_ns)
+static long waitq_jiffies(u64 timeout_ns)
 {
 	if (timeout_ns == ~0ULL)
 		return MAX_SCHEDULE_TIMEOUT;
@@ -55,7 +55,7 @@ static long ticks(u64 timeout_ns)
  * Most waits are freezable, so that the system can suspend. They use the _UNSAFE variant because
  * the waiter may hold kernel locks, as in NFS.
  */
-static unsigned int state_of(u32 mode)
+static unsigned int waitq_task_state(u32 mode)
 {
 	switch (mode) {
 	case KPI_WAIT_AWAKE:
@@ -82,17 +82,17 @@ static long wait_long(struct kpi_waitq *k, unsigned int state, long left, bool (
 
 int kpi_waitq_wait(struct kpi_waitq *k, u32 mode, u64 timeout_ns, bool (*cond)(void *), void *arg)
 {
-	long left = ticks(timeout_ns);
+	long left = waitq_jiffies(timeout_ns);
 
 	if (mode == KPI_WAIT_IDLE && timeout_ns < SHORT_NS)
 		return cond(arg) || !wait_short(k, timeout_ns, cond, arg);
-	left = wait_long(k, state_of(mode), left, cond, arg);
+	left = wait_long(k, waitq_task_state(mode), left, cond, arg);
 	return left < 0 ? left : left > 0;
 }
 
 int kpi_waitq_wait_exclusive(struct kpi_waitq *k, bool (*cond)(void *), void *arg)
 {
-	unsigned int state = state_of(KPI_WAIT_KILLABLE);
+	unsigned int state = waitq_task_state(KPI_WAIT_KILLABLE);
 
 	might_sleep();
 	return cond(arg) ? 0 : ___wait_event(k->q, cond(arg), state, 1, 0, schedule());

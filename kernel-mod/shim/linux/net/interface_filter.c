@@ -32,55 +32,56 @@ static bool is_opened_by_root(const struct sock *sk)
  * Replies that the kernel generates may have no socket. A socket that a file server accepts has the
  * UID of the last user that it served, so the credentials of its opener count too.
  */
-static bool is_roots(const struct sock *sk)
+static bool is_privileged_sock(const struct sock *sk)
 {
 	return !sk || sk->sk_kern_sock ||
 	       uid_eq(sock_net_uid(&init_net, sk), GLOBAL_ROOT_UID) || is_opened_by_root(sk);
 }
 
-static unsigned int may_leave(void *priv, struct sk_buff *skb, const struct nf_hook_state *state)
+static unsigned int interface_filter_hook(void *priv, struct sk_buff *skb,
+					  const struct nf_hook_state *state)
 {
-	const struct kpi_guard *g = priv;
+	const struct kpi_guard *filter = priv;
 
-	if (state->out->ifindex != g->ifindex)
+	if (state->out->ifindex != filter->ifindex)
 		return NF_ACCEPT;
-	return !skb->skb_iif && is_roots(skb_to_full_sk(skb)) ? NF_ACCEPT : NF_DROP;
+	return !skb->skb_iif && is_privileged_sock(skb_to_full_sk(skb)) ? NF_ACCEPT : NF_DROP;
 }
 
 int kpi_guard_new(int ifindex, struct kpi_guard **out)
 {
-	struct kpi_guard *g = kzalloc(sizeof(*g), GFP_KERNEL);
+	struct kpi_guard *filter = kzalloc(sizeof(*filter), GFP_KERNEL);
 	int rc;
 
-	if (!g)
+	if (!filter)
 		return -ENOMEM;
-	g->ifindex = ifindex;
-	g->ops = (struct nf_hook_ops){
-		.hook = may_leave,
-		.priv = g,
+	filter->ifindex = ifindex;
+	filter->ops = (struct nf_hook_ops){
+		.hook = interface_filter_hook,
+		.priv = filter,
 		.pf = NFPROTO_IPV4,
 		.hooknum = NF_INET_POST_ROUTING,
 		.priority = NF_IP_PRI_LAST,
 	};
-	rc = nf_register_net_hook(&init_net, &g->ops);
+	rc = nf_register_net_hook(&init_net, &filter->ops);
 	if (rc)
-		kfree(g);
+		kfree(filter);
 	else
-		*out = g;
+		*out = filter;
 	return rc;
 }
 
-void kpi_guard_free(struct kpi_guard *g)
+void kpi_guard_free(struct kpi_guard *filter)
 {
 	struct net_device *dev;
 
 	rtnl_lock();
-	dev = __dev_get_by_index(&init_net, g->ifindex);
+	dev = __dev_get_by_index(&init_net, filter->ifindex);
 	if (dev)
 		dev_close(dev);
 	rtnl_unlock();
-	nf_unregister_net_hook(&init_net, &g->ops);
+	nf_unregister_net_hook(&init_net, &filter->ops);
 	/* Other CPUs may still be running the hook. */
 	synchronize_net();
-	kfree(g);
+	kfree(filter);
 }

@@ -34,7 +34,7 @@ static void data_ready(struct sock *sk)
 	read_unlock_bh(&sk->sk_callback_lock);
 }
 
-static void set_user(struct kpi_udp *u, void *user)
+static void udp_set_user_data(struct kpi_udp *u, void *user)
 {
 	struct sock *sk = u->sock->sk;
 
@@ -54,7 +54,7 @@ static int bind_to(struct socket *sock, u32 addr_be, u16 port, int ifindex)
 }
 
 /* Page-out depends on these packets, so they use the reserves instead of waiting for memory. */
-static void set_up(struct kpi_udp *u)
+static void udp_configure(struct kpi_udp *u)
 {
 	struct sock *sk = u->sock->sk;
 
@@ -63,10 +63,10 @@ static void set_up(struct kpi_udp *u)
 	sk->sk_rcvbuf = BUFFER_LEN;
 	sk_set_memalloc(sk);
 	ip_sock_set_mtu_discover(sk, IP_PMTUDISC_WANT);
-	set_user(u, u);
+	udp_set_user_data(u, u);
 }
 
-static int gather(struct socket *sock)
+static int udp_enable_gro(struct socket *sock)
 {
 	int one = 1;
 
@@ -87,8 +87,8 @@ int kpi_udp_open(u32 addr_be, u16 port, int ifindex, struct kpi_waitq *readable,
 		kfree(u);
 		return rc;
 	}
-	set_up(u);
-	rc = gather(u->sock);
+	udp_configure(u);
+	rc = udp_enable_gro(u->sock);
 	if (!rc)
 		rc = bind_to(u->sock, addr_be, port, ifindex);
 	if (rc)
@@ -118,7 +118,7 @@ void kpi_udp_use_reserves(struct kpi_udp *u, bool on)
 
 void kpi_udp_close(struct kpi_udp *u)
 {
-	set_user(u, NULL);
+	udp_set_user_data(u, NULL);
 	sk_clear_memalloc(u->sock->sk);
 	sock_release(u->sock);
 	synchronize_rcu();

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
 /* Definitions shared by the UDP shims. */
-#ifndef HOLON_NET_SHIM_H
-#define HOLON_NET_SHIM_H
+#ifndef HOLON_UDP_H
+#define HOLON_UDP_H
 
 #include <linux/in.h>
 #include <linux/net.h>
@@ -14,7 +14,7 @@ struct kpi_udp {
 	struct socket *sock;
 	wait_queue_head_t *readable;
 	/* Whether datagrams are passed to kapi_udp_packet() before they are queued. */
-	bool inlet;
+	bool rx_hook_enabled;
 };
 
 static inline struct sockaddr_in kpi_udp_ipv4(u32 addr_be, u16 port)

@@ -17,7 +17,7 @@ static_assert(offsetof(struct kpi_iovec, base) == offsetof(struct kvec, iov_base
 static_assert(offsetof(struct kpi_iovec, len) == offsetof(struct kvec, iov_len));
 
 /* Large enough for the longest burst. */
-#define OWN_ORDER get_order(SZ_64K)
+#define BURST_ORDER get_order(SZ_64K)
 
 struct kpi_udp_scratch {
 	/*
@@ -25,11 +25,11 @@ struct kpi_udp_scratch {
 	 * reused once no skb refers to it. While it is busy, or if it could not be allocated, the
 	 * network stack refills `frag` as usual.
 	 */
-	struct page *own;
+	struct page *buffer;
 	struct page_frag frag;
 };
 
-static struct msghdr to_peer(struct sockaddr_in *to)
+static struct msghdr udp_msghdr(struct sockaddr_in *to)
 {
 	return (struct msghdr){
 		.msg_name = to,
@@ -38,7 +38,7 @@ static struct msghdr to_peer(struct sockaddr_in *to)
 	};
 }
 
-static int send_all(struct kpi_udp *u, struct msghdr *msg, const struct kpi_iovec *iov, size_t n)
+static int send_iov(struct kpi_udp *u, struct msghdr *msg, const struct kpi_iovec *iov, size_t n)
 {
 	size_t len = 0, i;
 	int rc;
@@ -52,9 +52,9 @@ static int send_all(struct kpi_udp *u, struct msghdr *msg, const struct kpi_iove
 int kpi_udp_send(struct kpi_udp *u, u32 addr_be, u16 port, const struct kpi_iovec *iov, size_t n)
 {
 	struct sockaddr_in to = kpi_udp_ipv4(addr_be, port);
-	struct msghdr msg = to_peer(&to);
+	struct msghdr msg = udp_msghdr(&to);
 
-	return send_all(u, &msg, iov, n);
+	return send_iov(u, &msg, iov, n);
 }
 
 struct kpi_udp_scratch *kpi_udp_scratch_new(void)
@@ -62,8 +62,8 @@ struct kpi_udp_scratch *kpi_udp_scratch_new(void)
 	struct kpi_udp_scratch *scratch = kzalloc(sizeof(*scratch), GFP_KERNEL);
 
 	if (scratch)
-		scratch->own = alloc_pages(GFP_KERNEL | __GFP_COMP | __GFP_NOWARN | __GFP_NORETRY,
-					   OWN_ORDER);
+		scratch->buffer = alloc_pages(GFP_KERNEL | __GFP_COMP | __GFP_NOWARN |
+					      __GFP_NORETRY, BURST_ORDER);
 	return scratch;
 }
 
@@ -71,8 +71,8 @@ void kpi_udp_scratch_free(struct kpi_udp_scratch *scratch)
 {
 	if (scratch->frag.page)
 		put_page(scratch->frag.page);
-	if (scratch->own)
-		put_page(scratch->own);
+	if (scratch->buffer)
+		put_page(scratch->buffer);
 	kfree(scratch);
 }
 
@@ -80,12 +80,12 @@ void kpi_udp_scratch_free(struct kpi_udp_scratch *scratch)
  * Installs the buffer as task_frag if it is idle. task_frag needs its own reference, because the
  * network stack drops one when the page is full.
  */
-static bool lend_own(struct kpi_udp_scratch *scratch)
+static bool install_burst_buffer(struct kpi_udp_scratch *scratch)
 {
-	if (!scratch->own || page_ref_count(scratch->own) != 1)
+	if (!scratch->buffer || page_ref_count(scratch->buffer) != 1)
 		return false;
-	get_page(scratch->own);
-	current->task_frag = (struct page_frag){ .page = scratch->own, .size = SZ_64K };
+	get_page(scratch->buffer);
+	current->task_frag = (struct page_frag){ .page = scratch->buffer, .size = SZ_64K };
 	return true;
 }
 
@@ -99,9 +99,9 @@ int kpi_udp_send_burst(struct kpi_udp *u, struct kpi_udp_scratch *scratch, u32 a
 	u8 control[CMSG_SPACE(sizeof(u16))] __aligned(sizeof(size_t)) = {};
 	struct cmsghdr *cmsg = (struct cmsghdr *)control;
 	struct sockaddr_in to = kpi_udp_ipv4(addr_be, port);
-	struct msghdr msg = to_peer(&to);
-	struct page_frag theirs = current->task_frag;
-	bool is_own;
+	struct msghdr msg = udp_msghdr(&to);
+	struct page_frag saved = current->task_frag;
+	bool uses_buffer;
 	int rc;
 
 	cmsg->cmsg_level = SOL_UDP;
@@ -110,15 +110,15 @@ int kpi_udp_send_burst(struct kpi_udp *u, struct kpi_udp_scratch *scratch, u32 a
 	memcpy(CMSG_DATA(cmsg), &segment_len, sizeof(u16));
 	msg.msg_control = control;
 	msg.msg_controllen = sizeof(control);
-	is_own = lend_own(scratch);
-	if (!is_own)
+	uses_buffer = install_burst_buffer(scratch);
+	if (!uses_buffer)
 		current->task_frag = scratch->frag;
-	rc = send_all(u, &msg, iov, n);
-	if (!is_own)
+	rc = send_iov(u, &msg, iov, n);
+	if (!uses_buffer)
 		scratch->frag = current->task_frag;
 	else if (current->task_frag.page)
 		put_page(current->task_frag.page);
-	current->task_frag = theirs;
+	current->task_frag = saved;
 	return rc;
 }
 
@@ -151,7 +151,7 @@ void kpi_burst_free(struct kpi_burst *burst)
 }
 
 /* Finds a range in the linear data or in one page fragment, or returns NULL. Ignores frag_list. */
-static const u8 *in_one(const struct sk_buff *skb, size_t offset, size_t len)
+static const u8 *skb_contiguous_range(const struct sk_buff *skb, size_t offset, size_t len)
 {
 	size_t end = skb_headlen(skb);
 	int i;
@@ -179,12 +179,12 @@ const u8 *kpi_burst_bytes(const struct kpi_burst *burst, size_t offset, u8 *buf,
 
 	if (offset > skb->len || len > skb->len - offset)
 		return NULL;
-	data = in_one(skb, offset, len);
+	data = skb_contiguous_range(skb, offset, len);
 	skb_walk_frags(skb, each) {
 		if (data || offset < start)
 			break;
 		if (offset + len <= start + each->len)
-			data = in_one(each, offset - start, len);
+			data = skb_contiguous_range(each, offset - start, len);
 		start += each->len;
 	}
 	if (data)

@@ -12,7 +12,7 @@
 #define ENCAP_TYPE 0x48
 
 /* The hook handles single datagrams, so merging them first would be wasted work. */
-static int one_by_one(struct socket *sock)
+static int udp_disable_gro(struct socket *sock)
 {
 	int zero = 0;
 
@@ -20,11 +20,12 @@ static int one_by_one(struct socket *sock)
 }
 
 /* Runs under rcu_read_lock(), after checksum verification. Returns 1 to queue the datagram. */
-static int receive(struct sock *sk, struct sk_buff *skb)
+static int udp_rx_hook(struct sock *sk, struct sk_buff *skb)
 {
 	struct kpi_udp *u = READ_ONCE(sk->sk_user_data);
 
-	if (!u || !READ_ONCE(u->inlet) || skb_is_gso(skb) || skb->len < sizeof(struct udphdr))
+	if (!u || !READ_ONCE(u->rx_hook_enabled) || skb_is_gso(skb) ||
+	    skb->len < sizeof(struct udphdr))
 		return 1;
 	if (!kapi_udp_packet((struct kpi_packet *)skb, skb->len - sizeof(struct udphdr),
 			     (__force u32)ip_hdr(skb)->saddr, ntohs(udp_hdr(skb)->source)))
@@ -47,15 +48,15 @@ int kpi_udp_inlet(struct kpi_udp *u, bool on)
 	int rc;
 
 	if (!on) {
-		WRITE_ONCE(u->inlet, false);
+		WRITE_ONCE(u->rx_hook_enabled, false);
 		synchronize_rcu();
 		return 0;
 	}
-	rc = one_by_one(u->sock);
+	rc = udp_disable_gro(u->sock);
 	if (rc)
 		return rc;
-	WRITE_ONCE(u->inlet, true);
-	WRITE_ONCE(udp_sk(sk)->encap_rcv, receive);
+	WRITE_ONCE(u->rx_hook_enabled, true);
+	WRITE_ONCE(udp_sk(sk)->encap_rcv, udp_rx_hook);
 	WRITE_ONCE(udp_sk(sk)->encap_type, ENCAP_TYPE);
 	if (!udp_test_and_set_bit(ENCAP_ENABLED, sk))
 		udp_encap_enable();

@@ -15,7 +15,7 @@ fn round(copa: &mut Copa, now_ms: u64, round_trip_us: u64, lost_packets: u64) {
     let window = copa.window();
     let packets = (window / PACKET).max(1);
     for packet in 1..=packets {
-        let arrival = Arrival {
+        let ack = Arrival {
             acked_bytes: PACKET,
             lost_bytes: if packet == packets { lost_packets * PACKET } else { 0 },
             sample: Some(Duration::from_us(round_trip_us)),
@@ -23,7 +23,7 @@ fn round(copa: &mut Copa, now_ms: u64, round_trip_us: u64, lost_packets: u64) {
             is_round: packet == packets,
             used_bytes: copa.window(),
         };
-        copa.on_ack(Instant::from_ns(now_ms * 1_000_000), &arrival);
+        copa.on_ack(Instant::from_ns(now_ms * 1_000_000), &ack);
     }
 }
 
@@ -41,7 +41,7 @@ fn starts_fast_and_stops_at_a_queue() {
 }
 
 #[test]
-fn alone_a_loss_means_nothing_and_many_do() {
+fn default_mode_reacts_only_to_heavy_loss() {
     let mut copa = copa();
     round(&mut copa, 10, 10_000, 0);
     let before = copa.window();
@@ -75,7 +75,7 @@ fn a_full_queue_is_competed_for_until_it_empties() {
 }
 
 #[test]
-fn a_retreat_finds_out_that_nobody_else_is_there() {
+fn a_drain_probe_detects_that_there_is_no_competitor() {
     let mut copa = copa();
     round(&mut copa, 10, 10_000, 0);
     let mut now_ms = 100;
@@ -87,7 +87,7 @@ fn a_retreat_finds_out_that_nobody_else_is_there() {
     let window = copa.window();
     let before = copa.retreat.map_or(0, |retreat| retreat.window_before);
     assert!(window < before / 3, "{window} of {before}");
-    // The queue stays full, so the window is restored and the next retreat is scheduled.
+    // The queue stays full, so the window is restored and the next drain probe is scheduled.
     (1..=3).for_each(|at| round(&mut copa, now_ms + 30 * at, 30_000, 0));
     assert!(copa.retreat.is_none() && copa.retreat_in == 2 * RETREAT_FIRST);
     assert!(copa.window() > before / 2);
@@ -101,9 +101,9 @@ fn a_retreat_finds_out_that_nobody_else_is_there() {
 }
 
 /// Acknowledges `packets` packets at one instant, with a window of 40 packets.
-fn bunch(copa: &mut Copa, now_us: u64, round_trip_us: u64, packets: u64) {
+fn ack_aggregate(copa: &mut Copa, now_us: u64, round_trip_us: u64, packets: u64) {
     copa.window = 40 * PACKET;
-    let arrival = Arrival {
+    let ack = Arrival {
         acked_bytes: packets * PACKET,
         lost_bytes: 0,
         sample: Some(Duration::from_us(round_trip_us)),
@@ -111,38 +111,38 @@ fn bunch(copa: &mut Copa, now_us: u64, round_trip_us: u64, packets: u64) {
         is_round: false,
         used_bytes: copa.window(),
     };
-    copa.on_ack(Instant::from_ns(now_us * 1000), &arrival);
+    copa.on_ack(Instant::from_ns(now_us * 1000), &ack);
 }
 
 #[test]
-fn what_comes_in_bunches_is_counted_in_bunches() {
+fn the_unit_follows_the_aggregate_size() {
     let mut copa = copa();
     for at in 0..100 {
-        bunch(&mut copa, at * 200, 10_000, u64::from(ACK_EVERY));
+        ack_aggregate(&mut copa, at * 200, 10_000, u64::from(ACK_EVERY));
     }
     assert_eq!((copa.unit(), copa.ahead()), (PACKET, Duration::ZERO), "as many as wait for one");
     for at in 0..200 {
-        bunch(&mut copa, 20_000 + at * 1000, 10_000, 10);
+        ack_aggregate(&mut copa, 20_000 + at * 1000, 10_000, 10);
     }
     let unit = copa.unit();
     assert!((8 * PACKET..10 * PACKET).contains(&unit), "{unit}");
     assert_eq!(copa.ahead(), copa.spacing(unit - PACKET));
-    // One large bunch has little effect, and simultaneous acknowledgements form one bunch.
-    bunch(&mut copa, 220_000, 10_000, 40);
+    // One large aggregate has little effect, and simultaneous acknowledgements form one aggregate.
+    ack_aggregate(&mut copa, 220_000, 10_000, 40);
     assert!(copa.unit() < 2 * unit);
     for at in 0..400 {
-        bunch(&mut copa, 230_000 + at / 2 * 1000, 10_000, 5);
+        ack_aggregate(&mut copa, 230_000 + at / 2 * 1000, 10_000, 5);
     }
     assert!((8 * PACKET..10 * PACKET).contains(&copa.unit()), "{}", copa.unit());
     for at in 0..2000 {
-        bunch(&mut copa, 500_000 + at * 1000, 10_000, 100);
+        ack_aggregate(&mut copa, 500_000 + at * 1000, 10_000, 100);
     }
     assert_eq!(copa.unit(), BUNCH_MAX, "no longer than what leaves a host in one piece");
 }
 
-/// Bunches increase both the step and the tolerated queueing delay.
+/// Aggregates increase both the step and the tolerated queueing delay.
 #[test]
-fn a_step_of_bunches_at_most_doubles_the_window() {
+fn aggregation_at_most_doubles_the_window() {
     let mut copa = copa();
     copa.is_starting = false;
     copa.window = 100 * PACKET;
@@ -157,8 +157,8 @@ fn a_step_of_bunches_at_most_doubles_the_window() {
     assert_eq!(copa.step(PACKET), 1024 * 2 * PACKET / 100, "never less than for packets alone");
     let target = |copa: &mut Copa| {
         copa.velocity = 1;
-        bunch(copa, 10, 10_000, 0);
-        bunch(copa, 20_000, 12_000, 1);
+        ack_aggregate(copa, 10, 10_000, 0);
+        ack_aggregate(copa, 20_000, 12_000, 1);
         copa.window > 40 * PACKET
     };
     copa.bunch = 0;
@@ -173,7 +173,7 @@ fn stays_in_its_bounds_whatever_is_measured() {
     let mut x = 3_u64;
     for at in 0..20_000_u64 {
         x = x.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        let arrival = Arrival {
+        let ack = Arrival {
             acked_bytes: (x >> 20) % (1 << (x % 40)),
             lost_bytes: (x >> 24) % (1 << (x % 20)),
             sample: (x % 3 > 0).then_some(Duration::from_ns(x >> (x % 60))),
@@ -181,7 +181,7 @@ fn stays_in_its_bounds_whatever_is_measured() {
             is_round: x % 7 == 0,
             used_bytes: x >> (x % 64),
         };
-        copa.on_ack(Instant::from_ns(at * 1_000_000), &arrival);
+        copa.on_ack(Instant::from_ns(at * 1_000_000), &ack);
         if x % 1009 == 0 {
             copa.on_timeout();
         }

@@ -28,7 +28,7 @@ impl Flight {
         now: Instant,
         rtt: &Rtt,
         outcome: &mut Outcome,
-        tell: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(Carried, Fate),
     ) {
         self.reorder_at = None;
         let rounds = rtt.smoothed().unwrap_or(Duration::ZERO).times(REORDER_ROUNDS);
@@ -52,7 +52,7 @@ impl Flight {
                 !self.is_reordered && latest.saturating_sub(number) >= REORDER_PACKETS_MAX;
             let due = packet.sent_at.after(round_trip.plus(window));
             if is_passed || due <= now {
-                self.give_up(index, outcome, tell);
+                self.give_up(index, outcome, report);
             } else {
                 self.reorder_at = Some(self.reorder_at.map_or(due, |at| at.min(due)));
             }
@@ -63,7 +63,7 @@ impl Flight {
         &mut self,
         index: usize,
         outcome: &mut Outcome,
-        tell: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(Carried, Fate),
     ) {
         let Some(packet) = self.packets.get_mut(index) else {
             return;
@@ -74,7 +74,7 @@ impl Flight {
         self.lost_bytes_max = self.lost_bytes_max.max(packet.bytes);
         outcome.lost_bytes = outcome.lost_bytes.saturating_add(u64::from(packet.bytes));
         outcome.lost_packets = outcome.lost_packets.saturating_add(1);
-        self.each_carried(&packet, |carried| tell(carried, Fate::Lost));
+        self.each_carried(&packet, |carried| report(carried, Fate::Lost));
     }
 
     /// The earliest of the reordering, probe and retransmission deadlines.
@@ -91,11 +91,11 @@ impl Flight {
         &mut self,
         now: Instant,
         rtt: &Rtt,
-        mut tell: impl FnMut(Carried, Fate),
+        mut report: impl FnMut(Carried, Fate),
     ) -> Outcome {
         let mut outcome = Outcome::default();
         if self.reorder_at.is_some_and(|at| at <= now) {
-            self.detect_lost(now, rtt, &mut outcome, &mut tell);
+            self.detect_lost(now, rtt, &mut outcome, &mut report);
             if self.count_in_flight == 0 {
                 self.timer_from = None;
             }
@@ -105,12 +105,12 @@ impl Flight {
             return outcome;
         };
         if from.after(rtt.rto(self.doublings)) <= now {
-            self.time_out(now, rtt, &mut outcome, &mut tell);
+            self.time_out(now, rtt, &mut outcome, &mut report);
         } else if !self.is_probed && self.doublings == 0 && from.after(rtt.probe_timeout()) <= now {
             self.is_probed = true;
             self.is_probe_owed = true;
             outcome.is_probe = true;
-            self.repeat_last(&mut tell);
+            self.repeat_last(&mut report);
             // The retransmission timer restarts with the probe (RFC 8985, 7.3).
             self.timer_from = Some(now);
         }
@@ -119,10 +119,10 @@ impl Flight {
     }
 
     /// Requeues the last packet's frames as a probe, without declaring the packet lost.
-    fn repeat_last(&self, tell: &mut impl FnMut(Carried, Fate)) {
+    fn repeat_last(&self, report: &mut impl FnMut(Carried, Fate)) {
         let last = self.packets.iter().rev().find(|packet| packet.state == State::InFlight);
         if let Some(packet) = last {
-            self.each_carried(packet, |carried| tell(carried, Fate::Lost));
+            self.each_carried(packet, |carried| report(carried, Fate::Lost));
         }
     }
 
@@ -132,11 +132,11 @@ impl Flight {
         now: Instant,
         rtt: &Rtt,
         outcome: &mut Outcome,
-        tell: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(Carried, Fate),
     ) {
         let trips = self.latest.iter().flatten().map(|latest| latest.1);
         let round_trip = trips.max().unwrap_or(Duration::ZERO);
-        let patience = round_trip.plus(self.reorder_window(rtt));
+        let threshold = round_trip.plus(self.reorder_window(rtt));
         let mut is_first = true;
         for index in 0..self.packets.len() {
             let Some(packet) = self.packets.get(index).copied() else {
@@ -145,8 +145,8 @@ impl Flight {
             if packet.state != State::InFlight {
                 continue;
             }
-            if is_first || packet.sent_at.after(patience) <= now {
-                self.give_up(index, outcome, tell);
+            if is_first || packet.sent_at.after(threshold) <= now {
+                self.give_up(index, outcome, report);
             }
             is_first = false;
         }

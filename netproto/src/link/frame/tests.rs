@@ -121,7 +121,7 @@ fn acks_that_contradict_are_refused() {
 }
 
 #[test]
-fn an_ack_tells_the_newest_runs_that_fit() {
+fn an_ack_lists_the_newest_ranges_that_fit() {
     let runs: Vec<(u64, u64)> = (0..32_u64).map(|i| 900 - 10 * i).map(|n| (n, n + 2)).collect();
     let ack = Ack { ranges: ranges(&runs), delay: Duration::from_ms(1) };
     for room in 0..300 {
@@ -133,12 +133,12 @@ fn an_ack_tells_the_newest_runs_that_fit() {
         }
         ack.encode(&mut w).expect("fits");
         let len = w.len();
-        let Ok(Frame::Ack(told)) = Frame::decode(&mut Reader::new(&buffer[..len])) else {
+        let Ok(Frame::Ack(decoded)) = Frame::decode(&mut Reader::new(&buffer[..len])) else {
             panic!("room {room}");
         };
         let count = (1 + (room - 16) / 8).min(RANGES_MAX);
-        assert_eq!(told.ranges.as_slice(), &runs[..count]);
-        assert_eq!(told.delay, Duration::from_us(1000));
+        assert_eq!(decoded.ranges.as_slice(), &runs[..count]);
+        assert_eq!(decoded.delay, Duration::from_us(1000));
     }
 }
 
@@ -268,7 +268,7 @@ fn any_frame(rng: &mut Rng) -> Vec<u8> {
 /// The decoder agrees with the independent parser, and accepted frames re-encode to the same bytes.
 #[test]
 fn two_readers_agree() {
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut refused) = (0, 0);
     for seed in 0..rounds(20_000) {
         let mut rng = Rng::new(seed);
         let mut bytes = any_frame(&mut rng);
@@ -280,11 +280,14 @@ fn two_readers_agree() {
             if let Some((len, _, again)) = &ours {
                 assert_eq!(bytes.get(..*len), Some(&again[..]), "written differently");
             }
-            *(if ours.is_some() { &mut taken } else { &mut refused }) += 1;
+            *(if ours.is_some() { &mut accepted } else { &mut refused }) += 1;
             mutate(&mut bytes, &mut rng);
         }
     }
-    assert!(taken > refused / 4 && refused > taken / 20, "{taken} taken, {refused} refused");
+    assert!(
+        accepted > refused / 4 && refused > accepted / 20,
+        "{accepted} taken, {refused} refused"
+    );
 }
 
 #[test]

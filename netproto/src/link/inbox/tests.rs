@@ -3,20 +3,20 @@
 use super::*;
 use crate::pool::allocate;
 
-fn piece(number: u64, len: u32, offset: u16, after: After, data: &[u8]) -> Fragment<'_> {
-    let shape = Shape { kind: Kind(7), message_len: len, after };
-    Fragment { class: Class::Bulk, number, shape, offset, data }
+fn fragment(number: u64, len: u32, offset: u16, after: After, data: &[u8]) -> Fragment<'_> {
+    let info = Shape { kind: Kind(7), message_len: len, after };
+    Fragment { class: Class::Bulk, number, shape: info, offset, data }
 }
 
-fn bench() -> (Inbox, Pool) {
+fn fixture() -> (Inbox, Pool) {
     (Inbox::new(Class::Bulk).expect("memory"), Pool::new([64, 8, 8], allocate).expect("memory"))
 }
 
 #[test]
 fn joins_out_of_order_and_drops_duplicates() {
-    let (mut inbox, mut pool) = bench();
+    let (mut inbox, mut pool) = fixture();
     let mut take = |inbox: &mut Inbox, offset: u16, data: &[u8]| {
-        inbox.on_fragment(&piece(0, 6, offset, After::All, data), &mut pool)
+        inbox.on_fragment(&fragment(0, 6, offset, After::All, data), &mut pool)
     };
     assert_eq!(take(&mut inbox, 4, b"ef"), Ok(Taken::New));
     assert_eq!(take(&mut inbox, 4, b"ef"), Ok(Taken::Again));
@@ -30,10 +30,11 @@ fn joins_out_of_order_and_drops_duplicates() {
 }
 
 #[test]
-fn a_slow_taker_closes_the_window() {
-    let (mut inbox, mut pool) = bench();
+fn a_slow_consumer_closes_the_window() {
+    let (mut inbox, mut pool) = fixture();
     let mut number = 0;
-    while inbox.on_fragment(&piece(number, 1, 0, After::All, b"x"), &mut pool) == Ok(Taken::New) {
+    while inbox.on_fragment(&fragment(number, 1, 0, After::All, b"x"), &mut pool) == Ok(Taken::New)
+    {
         number += 1;
     }
     assert_eq!(number, 1024);
@@ -48,16 +49,16 @@ fn a_slow_taker_closes_the_window() {
     inbox.on_credit_lost();
     assert!(inbox.is_credit_owed());
     assert_eq!(
-        inbox.on_fragment(&piece(number, 1, 0, After::All, b"x"), &mut pool),
+        inbox.on_fragment(&fragment(number, 1, 0, After::All, b"x"), &mut pool),
         Ok(Taken::New)
     );
 }
 
 #[test]
-fn one_that_waits_does_not_hold_up_the_next() {
-    let (mut inbox, mut pool) = bench();
+fn a_blocked_message_does_not_delay_independent_ones() {
+    let (mut inbox, mut pool) = fixture();
     let mut give = |inbox: &mut Inbox, number: u64, after: After| {
-        let taken = inbox.on_fragment(&piece(number, 1, 0, after, b"x"), &mut pool);
+        let taken = inbox.on_fragment(&fragment(number, 1, 0, after, b"x"), &mut pool);
         assert_eq!(taken, Ok(Taken::New));
         inbox.ready.iter().map(|(number, _, _)| *number).collect::<Vec<_>>()
     };
@@ -72,15 +73,15 @@ fn one_that_waits_does_not_hold_up_the_next() {
 }
 
 #[test]
-fn too_many_begun_messages_are_refused() {
-    let (mut inbox, mut pool) = bench();
+fn partial_messages_are_limited() {
+    let (mut inbox, mut pool) = fixture();
     for number in 0..128 {
-        let taken = inbox.on_fragment(&piece(number, 2, 0, After::Nothing, b"x"), &mut pool);
+        let taken = inbox.on_fragment(&fragment(number, 2, 0, After::Nothing, b"x"), &mut pool);
         assert_eq!(taken, Ok(Taken::New));
     }
-    let next = piece(128, 2, 0, After::Nothing, b"x");
+    let next = fragment(128, 2, 0, After::Nothing, b"x");
     assert_eq!(inbox.on_fragment(&next, &mut pool), Ok(Taken::Refused));
-    let end = piece(5, 2, 1, After::Nothing, b"y");
+    let end = fragment(5, 2, 1, After::Nothing, b"y");
     assert_eq!(inbox.on_fragment(&end, &mut pool), Ok(Taken::New));
     assert_eq!(inbox.on_fragment(&next, &mut pool), Ok(Taken::New));
 }

@@ -27,10 +27,10 @@ fn push(outbox: &mut Queue, pool: &mut Pool, lane: Lane, len: usize) -> Result<b
 fn next(outbox: &mut Queue, data_max: u16) -> Option<((u64, u16, usize, After), Carried)> {
     let mut buffer = [0; 9000];
     let mut w = Writer::new(&mut buffer);
-    let mut contents = Contents::new();
-    let (carried, _) = outbox.write_next(data_max, (&mut w, &mut contents))?;
+    let mut segments = Contents::new();
+    let (carried, _) = outbox.write_next(data_max, (&mut w, &mut segments))?;
     let head_len = w.len();
-    let transmit = Transmit { slot: Slot::new(1).expect("slot"), head_len, contents };
+    let transmit = Transmit { slot: Slot::new(1).expect("slot"), head_len, contents: segments };
     let parts = transmit.parts(&buffer, |content| outbox.content(content));
     let bytes = parts.collect::<Vec<_>>().concat();
     let Ok(Frame::Fragment(fragment)) = Frame::decode(&mut Reader::new(&bytes)) else {
@@ -41,14 +41,14 @@ fn next(outbox: &mut Queue, data_max: u16) -> Option<((u64, u16, usize, After), 
 }
 
 fn arrive(outbox: &mut Queue, pool: &mut Pool, carried: Carried) {
-    if let Carried::Fragment { number, index, cutting, .. } = carried {
-        outbox.on_arrived(number, index, cutting, pool);
+    if let Carried::Fragment { number, index, cutting: fragmentation, .. } = carried {
+        outbox.on_arrived(number, index, fragmentation, pool);
     }
 }
 
 fn lose(outbox: &mut Queue, carried: Carried) {
-    if let Carried::Fragment { number, index, cutting, .. } = carried {
-        outbox.on_lost(number, index, cutting);
+    if let Carried::Fragment { number, index, cutting: fragmentation, .. } = carried {
+        outbox.on_lost(number, index, fragmentation);
     }
 }
 
@@ -78,7 +78,7 @@ fn lost_fragments_leave_before_new_ones_and_once() {
 }
 
 #[test]
-fn a_shorter_path_cuts_anew_and_old_news_do_not_count() {
+fn a_smaller_mtu_refragments_and_ignores_stale_acks() {
     let (mut outbox, mut pool) = (Queue::new(Class::Bulk).expect("memory"), pool());
     assert_eq!(push(&mut outbox, &mut pool, Lane::Free, 6000), Ok(true));
     let (_, old) = next(&mut outbox, 4000).expect("more");

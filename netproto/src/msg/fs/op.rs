@@ -406,15 +406,15 @@ mod tests {
     }
 
     #[test]
-    fn staged_pieces_are_bounded_and_make_a_mebibyte() {
+    fn staged_chunks_are_limited_to_a_mebibyte() {
         static CHUNK: [u8; CHUNK_LEN_MAX] = [0; CHUNK_LEN_MAX];
-        let is_taken = |before: &u64| is_sound(Op::STAGE, 0, *before, b"", &CHUNK);
-        let pieces = (0..100).take_while(is_taken).count() + 1;
-        assert_eq!(pieces, (1usize << 20).div_ceil(CHUNK_LEN_MAX));
+        let is_accepted = |before: &u64| is_sound(Op::STAGE, 0, *before, b"", &CHUNK);
+        let chunks = (0..100).take_while(is_accepted).count() + 1;
+        assert_eq!(chunks, (1usize << 20).div_ceil(CHUNK_LEN_MAX));
     }
 
     #[test]
-    fn what_no_system_call_passes_on_is_refused() {
+    fn rejects_arguments_that_no_system_call_produces() {
         assert!(is_sound(Op::OPEN, 2, open::PLAIN, b"", b""));
         let wrong = [
             (Op::OPEN, 0o10_000_000, open::PLAIN),

@@ -3,7 +3,7 @@
 use holon_simkit::mutate::put;
 use holon_simkit::Rng;
 
-use crate::plain::{number, sum, Field, Format, Rule};
+use crate::reference::{number, sum, Field, Format, Rule};
 
 fn value(field: &Field, rng: &mut Rng) -> u64 {
     match field.rule {
@@ -22,71 +22,71 @@ fn noise(len: usize, rng: &mut Rng) -> Vec<u8> {
 }
 
 pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
-    let mut head = vec![0; format.len];
+    let mut header = vec![0; format.len];
     for field in format.fields {
-        put(&mut head, field.at, field.width, value(field, rng));
+        put(&mut header, field.at, field.width, value(field, rng));
     }
     let rest = match format.name {
-        "prepare" => piece(&mut head, 24, rng),
-        "final" => piece(&mut head, 8, rng),
-        "exited" => {
+        "MIGRATE_PREPARE" => chunk(&mut header, 24, rng),
+        "MIGRATE_FINAL" => chunk(&mut header, 8, rng),
+        "SURROGATE_EXITED" => {
             let status = if rng.coin() { rng.below(256) << 8 } else { rng.between(1, 64) };
-            put(&mut head, 32, 4, status);
+            put(&mut header, 32, 4, status);
             Vec::new()
         }
-        "piece" => {
+        "fault reply" => {
             let (sort, status) = [(1, 1), (1, 3), (2, 1), (2, 4)][rng.index(4)];
             let count = if status == 1 { 1 + rng.below(4) } else { 0 };
             // With at least 16 bytes, no fragment is empty.
             let len = [4096, 16 + rng.below(4000)][if sort == 1 { 0 } else { rng.index(2) }];
-            put(&mut head, 24, 2, if count == 0 { 0 } else { len });
-            put(&mut head, 0, 8, rng.below(1 << 32));
-            put(&mut head, 8, 8, 1 + rng.below(1 << 40));
-            put(&mut head, 16, 4, if count == 0 { 0 } else { rng.below(1 << 32) });
-            put(&mut head, 20, 1, sort);
-            put(&mut head, 21, 1, status);
-            put(&mut head, 22, 1, if count == 0 { 0 } else { rng.below(count) });
-            put(&mut head, 23, 1, count);
+            put(&mut header, 24, 2, if count == 0 { 0 } else { len });
+            put(&mut header, 0, 8, rng.below(1 << 32));
+            put(&mut header, 8, 8, 1 + rng.below(1 << 40));
+            put(&mut header, 16, 4, if count == 0 { 0 } else { rng.below(1 << 32) });
+            put(&mut header, 20, 1, sort);
+            put(&mut header, 21, 1, status);
+            put(&mut header, 22, 1, if count == 0 { 0 } else { rng.below(count) });
+            put(&mut header, 23, 1, count);
             Vec::new()
         }
         "page get" => {
             let index = rng.below((1 << 52) - 32);
-            put(&mut head, 16, 8, index);
+            put(&mut header, 16, 8, index);
             Vec::new()
         }
-        "page data" if head[28] == 1 => noise(4096, rng),
-        "page data" if head[28] == 5 => noise(16, rng),
-        "page data" => {
-            put(&mut head, 24, 4, 0);
+        "PAGE_DATA" if header[28] == 1 => noise(4096, rng),
+        "PAGE_DATA" if header[28] == 5 => noise(16, rng),
+        "PAGE_DATA" => {
+            put(&mut header, 24, 4, 0);
             Vec::new()
         }
-        "tree request" => {
-            let len = 4 * number(&head, 100, 2) + number(&head, 102, 2) + rng.below(9);
+        "TREE_REQUEST" => {
+            let len = 4 * number(&header, 100, 2) + number(&header, 102, 2) + rng.below(9);
             noise(usize::try_from(len).expect("small"), rng)
         }
-        "request" | "reply" | "tree reply" | "file status" => {
+        "FILE_REQUEST" | "FILE_REPLY" | "TREE_REPLY" | "file status" => {
             let len = rng.index(90);
             noise(len, rng)
         }
-        _ if (0x0603..=0x0608).contains(&kind) => items(kind, &mut head, rng),
+        _ if (0x0603..=0x0608).contains(&kind) => items(kind, &mut header, rng),
         _ => Vec::new(),
     };
-    head.extend(rest);
-    head
+    header.extend(rest);
+    header
 }
 
-fn piece(head: &mut [u8], total_at: usize, rng: &mut Rng) -> Vec<u8> {
+fn chunk(header: &mut [u8], total_at: usize, rng: &mut Rng) -> Vec<u8> {
     let (offset, len) = (rng.below(1000), rng.index(60));
     let end = offset + u64::try_from(len).expect("small");
     let (total, offset) = if len == 0 { (0, 0) } else { (end + rng.below(9), offset) };
-    put(head, total_at, 4, total);
-    put(head, total_at + 4, 4, offset);
+    put(header, total_at, 4, total);
+    put(header, total_at + 4, 4, offset);
     noise(len, rng)
 }
 
-fn items(kind: u16, head: &mut [u8], rng: &mut Rng) -> Vec<u8> {
-    let is_question = kind % 2 == 1;
-    let with = match kind {
+fn items(kind: u16, header: &mut [u8], rng: &mut Rng) -> Vec<u8> {
+    let is_request = kind % 2 == 1;
+    let data_status = match kind {
         0x0603 => Some(0_u64),
         0x0606 => Some(1),
         _ => None,
@@ -96,17 +96,17 @@ fn items(kind: u16, head: &mut [u8], rng: &mut Rng) -> Vec<u8> {
     if positions.is_empty() {
         positions.push(7);
     }
-    put(head, 16, 2, u64::try_from(positions.len()).expect("few"));
+    put(header, 16, 2, u64::try_from(positions.len()).expect("few"));
     let (mut rest, mut contents) = (Vec::new(), Vec::new());
     for position in positions {
-        let status = if is_question { 0 } else { 1 + rng.below(6) };
-        let has_one = with == Some(status);
+        let status = if is_request { 0 } else { 1 + rng.below(6) };
+        let has_data = data_status == Some(status);
         let mut item = [0; 24];
         (item[0], item[1]) = (position, u8::try_from(status).expect("small"));
         put(&mut item, 4, 4, rng.draw());
-        put(&mut item, 8, 4, if has_one { rng.draw() } else { 0 });
+        put(&mut item, 8, 4, if has_data { rng.draw() } else { 0 });
         put(&mut item, 16, 8, 1 + rng.below(1 << 40));
-        if has_one {
+        if has_data {
             let len = [4096, 1 + rng.index(4095)][rng.index(2)];
             put(&mut item, 2, 2, u64::try_from(len).expect("short"));
             contents.resize(contents.len() + len, position);
@@ -136,12 +136,12 @@ pub(crate) fn datagram(rng: &mut Rng) -> Vec<u8> {
     put(&mut bytes, 6, 1, source);
     put(&mut bytes, 7, 1, (source + 1 + rng.below(63)) % 64);
     put(&mut bytes, 34, 2, rng.below(2));
-    reseal(&mut bytes, true);
+    fix_checksum(&mut bytes, true);
     bytes
 }
 
 /// Recomputes the checksum, and optionally the length field.
-pub(crate) fn reseal(bytes: &mut [u8], and_length: bool) {
+pub(crate) fn fix_checksum(bytes: &mut [u8], and_length: bool) {
     if bytes.len() < 48 {
         return;
     }

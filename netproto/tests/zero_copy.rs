@@ -40,45 +40,45 @@ fn draw_content(rng: &mut Rng) -> Shared {
 
 /// A copying and a zero-copy sender agree under random payloads, losses and MTU changes.
 #[test]
-fn referring_changes_no_byte_on_the_wire() {
+fn zero_copy_does_not_change_the_datagrams() {
     for seed in 0..rounds(40) {
         let mut rng = Rng::new(seed);
         // Each sender has its own receiver.
-        let (mut copies, mut refers) = ([node(0), node(1)], [node::<Shared>(0), node(1)]);
+        let (mut copying, mut zero_copy) = ([node(0), node(1)], [node::<Shared>(0), node(1)]);
         let mut now_ns = 1;
         for round in 0..400 {
             let is_connected = round >= 20;
             now_ns += if is_connected { rng.between(1, 2 * MS) } else { 100 * MS };
             let now = Instant::from_ns(now_ns);
             if is_connected && rng.coin() {
-                say(&mut rng, &mut copies[0], &mut refers[0]);
+                send_on_both(&mut rng, &mut copying[0], &mut zero_copy[0]);
             }
             if rng.one_in(50) {
                 let mtu = rng.between(MTU_PAYLOAD_MIN.into(), MTU_PAYLOAD_MAX.into());
                 let mtu = u16::try_from(mtu).expect("small");
-                for sender in [&mut copies[0], &mut refers[0]] {
+                for sender in [&mut copying[0], &mut zero_copy[0]] {
                     sender.set_mtu(slot(1), mtu).expect("known");
                 }
             }
             for own in 0..2 {
-                for side in [&mut copies, &mut refers] {
+                for side in [&mut copying, &mut zero_copy] {
                     side[own].handle_timeout(now);
                     while let Some(message) = side[own].poll_message() {
                         side[own].recycle(message.payload);
                     }
                     while side[own].poll_event().is_some() {}
                 }
-                let sent = datagrams(&mut copies[own], now);
-                assert!(sent == datagrams(&mut refers[own], now), "seed {seed} round {round}");
+                let sent = datagrams(&mut copying[own], now);
+                assert!(sent == datagrams(&mut zero_copy[own], now), "seed {seed} round {round}");
                 for datagram in sent.iter().filter(|_| !is_connected || !rng.one_in(10)) {
-                    for side in [&mut copies, &mut refers] {
+                    for side in [&mut copying, &mut zero_copy] {
                         side[1 - own].handle_datagram(now, datagram).expect("good");
                     }
                 }
             }
         }
-        assert_eq!(copies[0].counters().tx_contents_held, 0);
-        let counters = refers[0].counters();
+        assert_eq!(copying[0].counters().tx_contents_held, 0);
+        let counters = zero_copy[0].counters();
         assert!(
             counters.tx_contents_held > 100 && counters.tx_fragments_again > 10,
             "{counters:?}"
@@ -87,7 +87,7 @@ fn referring_changes_no_byte_on_the_wire() {
 }
 
 /// Queues the same random message on both senders.
-fn say(rng: &mut Rng, copies: &mut Transport, refers: &mut Transport) {
+fn send_on_both(rng: &mut Rng, copying: &mut Transport, zero_copy: &mut Transport) {
     let contents: Vec<Shared> = (0..rng.between(1, 18)).map(|_| draw_content(rng)).collect();
     let held: Vec<bool> = contents.iter().map(|_| rng.coin()).collect();
     let order = (rng.pick(&[Class::Bulk, Class::Bulk, Class::Control]), Lane::Strict);
@@ -96,8 +96,8 @@ fn say(rng: &mut Rng, copies: &mut Transport, refers: &mut Transport) {
     let either = |(content, held)| if held { Piece::Held(content) } else { bytes(content) };
     let pieces: Vec<_> = contents.iter().zip(held).map(either).collect();
     let kind = Kind(0x0101);
-    let outcome = refers.send_pieces(slot(1), order, kind, &pieces);
-    assert_eq!(outcome, copies.send_pieces(slot(1), order, kind, &copied));
+    let outcome = zero_copy.send_pieces(slot(1), order, kind, &pieces);
+    assert_eq!(outcome, copying.send_pieces(slot(1), order, kind, &copied));
 }
 
 fn pair(seed: u64) -> Sim {
@@ -129,7 +129,7 @@ fn send_pages(sim: &mut Sim, first: u64, count: u64) -> Result<(), SendError> {
 }
 
 #[test]
-fn a_page_is_let_go_when_it_has_arrived_and_not_before() {
+fn a_page_is_released_only_when_acknowledged() {
     let mut sim = pair(1);
     sim.net.path(1, 0).is_cut = true;
     // Few enough pages to fit in the initial congestion window.
@@ -152,7 +152,7 @@ fn a_page_is_let_go_when_it_has_arrived_and_not_before() {
 type End = (&'static str, fn(&mut Sim));
 
 #[test]
-fn every_end_lets_all_go() {
+fn ending_a_session_releases_all_buffers() {
     let ends: [End; 7] = [
         ("silence", |sim| sim.run_for(10 * SECOND)),
         ("given up", |sim| sim.transport(0).give_up(Instant::from_ns(1), slot(1)).expect("known")),
@@ -183,37 +183,37 @@ fn every_end_lets_all_go() {
 
 /// If a peer acknowledges nothing, messages beyond the zero-copy limit are copied.
 #[test]
-fn what_is_held_for_a_peer_is_bounded() {
+fn references_per_peer_are_bounded() {
     let mut sim = pair(3);
     sim.net.path(1, 0).is_cut = true;
-    let mut taken = 0;
-    while send_pages(&mut sim, taken, 1) == Ok(()) {
-        taken += 1;
+    let mut queued = 0;
+    while send_pages(&mut sim, queued, 1) == Ok(()) {
+        queued += 1;
     }
     let [_, _, held_max] = HELD_MESSAGES_MAX;
-    assert!(sim.held() == held_max && taken > 500, "{} {taken}", sim.held());
+    assert!(sim.held() == held_max && queued > 500, "{} {queued}", sim.held());
     let counters = *sim.transport(0).counters();
     assert_eq!(counters.tx_contents_held, u64::try_from(held_max).expect("small"));
-    assert_eq!(counters.tx_contents_held + counters.tx_contents_copied, taken);
+    assert_eq!(counters.tx_contents_held + counters.tx_contents_copied, queued);
     sim.net.path(1, 0).is_cut = false;
     for _ in 0..100 {
         sim.run_for(100 * MS);
         while let Some(message) = sim.transport(1).poll_message() {
             let (head, content, _) = page::decode_data(&message.payload).expect("good");
             assert!(content == [head.index.to_le_bytes()[0]; 4096]);
-            taken -= 1;
+            queued -= 1;
             sim.transport(1).recycle(message.payload);
         }
         sim.drain(1);
     }
-    assert_eq!((taken, sim.held()), (0, 0));
+    assert_eq!((queued, sim.held()), (0, 0));
 }
 
 /// A buffer that violates the contract of `SharedBuffer` by changing its contents.
 #[derive(Debug, Clone)]
-struct Fickle(Arc<(AtomicBool, [[u8; 4096]; 2])>);
+struct Unstable(Arc<(AtomicBool, [[u8; 4096]; 2])>);
 
-impl AsRef<[u8]> for Fickle {
+impl AsRef<[u8]> for Unstable {
     fn as_ref(&self) -> &[u8] {
         let (is_other, [one, other]) = &*self.0;
         if is_other.load(Ordering::Relaxed) {
@@ -227,10 +227,10 @@ impl AsRef<[u8]> for Fickle {
 /// The datagram being sent fails its checksum. The retransmission arrives, but the page then fails
 /// its end-to-end checksum.
 #[test]
-fn a_content_that_changes_is_not_taken_for_what_it_was() {
-    let mut nodes = [node::<Fickle>(0), node::<Fickle>(1)];
+fn a_buffer_that_changes_fails_its_checksum() {
+    let mut nodes = [node::<Unstable>(0), node::<Unstable>(1)];
     let mut now_ns = 1;
-    let content = Fickle(Arc::new((AtomicBool::new(false), [[1; 4096], [2; 4096]])));
+    let content = Unstable(Arc::new((AtomicBool::new(false), [[1; 4096], [2; 4096]])));
     let data = PageData {
         request: RequestId(1),
         space: SpaceId(3),
@@ -239,7 +239,7 @@ fn a_content_that_changes_is_not_taken_for_what_it_was() {
         page_sum: checksum(&[content.as_ref()]),
     };
     let mut refused = 0;
-    let mut came = Vec::new();
+    let mut received = Vec::new();
     for round in 0..200 {
         now_ns += 20 * MS;
         let now = Instant::from_ns(now_ns);
@@ -262,12 +262,12 @@ fn a_content_that_changes_is_not_taken_for_what_it_was() {
                 }
             }
             while let Some(message) = nodes[own].poll_message() {
-                came.push(message.payload);
+                received.push(message.payload);
             }
             while nodes[own].poll_event().is_some() {}
         }
     }
-    let [message] = &came[..] else { panic!("{} messages", came.len()) };
+    let [message] = &received[..] else { panic!("{} messages", received.len()) };
     assert!(refused > 0 && message.len() == 32 + 4096 && message.contains(&2));
     assert!(page::decode_data(message).is_err(), "it does not fit its checksum");
     assert_eq!(Arc::strong_count(&content.0), 1);

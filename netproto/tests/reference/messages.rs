@@ -19,58 +19,58 @@ fn anything(_: &[u8], _: &[u8]) -> bool {
 }
 
 /// Validates an image chunk. The image's length is at `total_at`, followed by the chunk's offset.
-fn piece(head: &[u8], rest: &[u8], total_at: usize) -> bool {
-    let (total, offset) = (number(head, total_at, 4), number(head, total_at + 4, 4));
+fn chunk(header: &[u8], rest: &[u8], total_at: usize) -> bool {
+    let (total, offset) = (number(header, total_at, 4), number(header, total_at + 4, 4));
     let len = u64::try_from(rest.len()).expect("small");
     offset + len <= total && (len > 0 || total == 0)
 }
 
-fn prepare(head: &[u8], rest: &[u8]) -> bool {
-    piece(head, rest, 24)
+fn prepare(header: &[u8], rest: &[u8]) -> bool {
+    chunk(header, rest, 24)
 }
 
-fn last(head: &[u8], rest: &[u8]) -> bool {
-    piece(head, rest, 8)
+fn freeze_chunk(header: &[u8], rest: &[u8]) -> bool {
+    chunk(header, rest, 8)
 }
 
 /// A wait status is either an exit code, or a signal with an optional core dump flag.
-fn exited(head: &[u8], rest: &[u8]) -> bool {
-    let (low, high) = (head[32], number(head, 33, 3));
+fn exited(header: &[u8], rest: &[u8]) -> bool {
+    let (low, high) = (header[32], number(header, 33, 3));
     let is_exit = low == 0 && high <= 0xff;
     let is_death = !matches!(low & 0x7f, 0 | 0x7f) && high == 0;
     rest.is_empty() && (is_exit || is_death)
 }
 
-fn page_get(head: &[u8], rest: &[u8]) -> bool {
-    let end = u128::from(number(head, 16, 8)) + u128::from(number(head, 24, 2));
+fn page_get(header: &[u8], rest: &[u8]) -> bool {
+    let end = u128::from(number(header, 16, 8)) + u128::from(number(header, 24, 2));
     rest.is_empty() && end <= 1 << 52
 }
 
-fn page_data(head: &[u8], rest: &[u8]) -> bool {
-    match head[28] {
+fn page_data(header: &[u8], rest: &[u8]) -> bool {
+    match header[28] {
         1 => rest.len() == PAGE_LEN,
         5 => rest.len() == 16,
-        _ => rest.is_empty() && number(head, 24, 4) == 0,
+        _ => rest.is_empty() && number(header, 24, 4) == 0,
     }
 }
 
 /// Validates a batch. Its items must have one of `statuses`, and have data only for `data_status`.
 fn items(
-    head: &[u8],
+    header: &[u8],
     rest: &[u8],
     statuses: std::ops::RangeInclusive<u8>,
-    with: Option<u8>,
+    data_status: Option<u8>,
 ) -> bool {
-    let count = usize::from(head[16]);
+    let count = usize::from(header[16]);
     if rest.len() < 24 * count {
         return false;
     }
     let (items, contents) = rest.split_at(24 * count);
     let items: Vec<&[u8]> = items.chunks(24).collect();
-    let is_right = |item: &&[u8]| {
+    let is_valid = |item: &&[u8]| {
         item[0] < 32
             && statuses.contains(&item[1])
-            && match with == Some(item[1]) {
+            && match data_status == Some(item[1]) {
                 true => (1..=4096).contains(&number(item, 2, 2)),
                 false => number(item, 2, 2) == 0 && number(item, 8, 4) == 0,
             }
@@ -78,41 +78,42 @@ fn items(
             && number(item, 16, 8) != 0
     };
     let len: u64 = items.iter().map(|item| number(item, 2, 2)).sum();
-    items.iter().all(is_right)
+    items.iter().all(is_valid)
         && items.windows(2).all(|two| two[0][0] < two[1][0])
         && len <= 15 * 4096
         && u64::try_from(contents.len()) == Ok(len)
 }
 
-fn store(head: &[u8], rest: &[u8]) -> bool {
-    items(head, rest, 0..=0, Some(0))
+fn store(header: &[u8], rest: &[u8]) -> bool {
+    items(header, rest, 0..=0, Some(0))
 }
 
-fn ask(head: &[u8], rest: &[u8]) -> bool {
-    items(head, rest, 0..=0, None)
+fn batch_request(header: &[u8], rest: &[u8]) -> bool {
+    items(header, rest, 0..=0, None)
 }
 
-fn told(head: &[u8], rest: &[u8]) -> bool {
-    items(head, rest, 1..=6, None)
+fn batch_reply(header: &[u8], rest: &[u8]) -> bool {
+    items(header, rest, 1..=6, None)
 }
 
-fn pages(head: &[u8], rest: &[u8]) -> bool {
-    items(head, rest, 1..=6, Some(1))
+fn pages(header: &[u8], rest: &[u8]) -> bool {
+    items(header, rest, 1..=6, Some(1))
 }
 
 /// The header gives the lengths of the groups and the name. The rest is data.
-fn tree_request(head: &[u8], rest: &[u8]) -> bool {
-    let before = usize::try_from(4 * number(head, 100, 2) + number(head, 102, 2)).expect("small");
-    rest.get(before..).is_some_and(|data| some_data(head, data))
+fn fs_request(header: &[u8], rest: &[u8]) -> bool {
+    let before =
+        usize::try_from(4 * number(header, 100, 2) + number(header, 102, 2)).expect("small");
+    rest.get(before..).is_some_and(|data| some_data(header, data))
 }
 
 const PROCESS: [Field; 2] = [field(0, 4, Any), field(4, 4, Any)];
 const BATCH_COUNT: Field = field(16, 2, From(1, 32));
-const BATCH_ASKS: &[Field] =
+const BATCH_REQUEST: &[Field] =
     &[field(0, 8, Any), field(8, 8, Any), BATCH_COUNT, field(18, 2, Zero), field(20, 4, Zero)];
 const BATCH_FETCHES: &[Field] =
     &[field(0, 8, Any), field(8, 8, Any), BATCH_COUNT, field(18, 2, Bits(3)), field(20, 4, Zero)];
-const BATCH_TELLS: &[Field] =
+const BATCH_REPLY: &[Field] =
     &[field(0, 8, Any), field(8, 8, Zero), BATCH_COUNT, field(18, 2, Zero), field(20, 4, Zero)];
 const REASON: &[Field] = &[field(0, 8, Any), field(8, 2, Any), field(10, 6, Zero)];
 const NUMBER: &[Field] = &[field(0, 8, Any)];
@@ -137,7 +138,7 @@ const fn message(
 pub(crate) const MESSAGES: &[(u16, Format)] = &[
     message(
         0x0201,
-        "prepare",
+        "MIGRATE_PREPARE",
         40,
         &[
             field(0, 8, Any),
@@ -152,12 +153,18 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         ],
         prepare,
     ),
-    message(0x0202, "prepared", 8, NUMBER, nothing),
-    message(0x0203, "refused", 16, REASON, nothing),
-    message(0x0204, "final", 16, &[field(0, 8, Any), field(8, 4, Any), field(12, 4, Any)], last),
+    message(0x0202, "MIGRATE_PREPARED", 8, NUMBER, nothing),
+    message(0x0203, "MIGRATE_REFUSED", 16, REASON, nothing),
+    message(
+        0x0204,
+        "MIGRATE_FINAL",
+        16,
+        &[field(0, 8, Any), field(8, 4, Any), field(12, 4, Any)],
+        freeze_chunk,
+    ),
     message(
         0x0205,
-        "cas",
+        "MIGRATE_CAS",
         32,
         &[
             field(0, 8, Any),
@@ -171,16 +178,22 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     ),
     message(
         0x0206,
-        "cas result",
+        "MIGRATE_CAS_RESULT",
         24,
         &[field(0, 8, Any), EPOCH, field(16, 1, From(0, 2)), field(17, 1, From(0, 63)), STATE_END],
         nothing,
     ),
-    message(0x0207, "committed", 24, &[field(0, 8, Any), EPOCH, field(16, 8, Any)], nothing),
-    message(0x0208, "abort", 16, REASON, nothing),
+    message(
+        0x0207,
+        "MIGRATE_COMMITTED",
+        24,
+        &[field(0, 8, Any), EPOCH, field(16, 8, Any)],
+        nothing,
+    ),
+    message(0x0208, "MIGRATE_ABORT", 16, REASON, nothing),
     message(
         0x0301,
-        "signal",
+        "SURROGATE_SIGNAL",
         48,
         &[
             PROCESS[0],
@@ -198,7 +211,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     ),
     message(
         0x0302,
-        "exited",
+        "SURROGATE_EXITED",
         152,
         &[
             PROCESS[0],
@@ -227,29 +240,29 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     ),
     message(
         0x0303,
-        "stopped",
+        "SURROGATE_STOPPED",
         24,
         &[PROCESS[0], PROCESS[1], EPOCH, field(16, 2, From(1, 64)), STATE_END],
         nothing,
     ),
     message(
         0x0304,
-        "continued",
+        "SURROGATE_CONTINUED",
         24,
         &[PROCESS[0], PROCESS[1], EPOCH, field(16, 2, Zero), STATE_END],
         nothing,
     ),
     message(
         0x0306,
-        "exited ack",
+        "SURROGATE_EXITED_ACK",
         24,
         &[PROCESS[0], PROCESS[1], EPOCH, field(16, 2, Zero), STATE_END],
         nothing,
     ),
-    message(0x0401, "done", 8, NUMBER, nothing),
+    message(0x0401, "SPACE_DONE", 8, NUMBER, nothing),
     message(
         0x0501,
-        "request",
+        "FILE_REQUEST",
         40,
         &[
             field(0, 8, Any),
@@ -264,29 +277,29 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     ),
     message(
         0x0502,
-        "reply",
+        "FILE_REPLY",
         16,
         &[field(0, 8, Any), field(8, 8, Signed(-4095, i64::MAX))],
         some_data,
     ),
-    message(0x0503, "cancel", 16, NUMBERS, nothing),
+    message(0x0503, "FILE_CANCEL", 16, NUMBERS, nothing),
     message(
         0x0504,
-        "ref",
+        "FILE_REF",
         16,
         &[field(0, 8, Any), field(8, 4, NotZero), field(12, 4, Zero)],
         nothing,
     ),
     message(
         0x0505,
-        "event",
+        "FILE_EVENT",
         16,
         &[field(0, 8, Any), field(8, 4, Any), field(12, 4, Zero)],
         nothing,
     ),
     message(
         0x0801,
-        "tree request",
+        "TREE_REQUEST",
         104,
         &[
             field(0, 8, Any),
@@ -300,11 +313,11 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
             field(100, 2, From(0, 512)),
             field(102, 2, From(0, 255)),
         ],
-        tree_request,
+        fs_request,
     ),
     message(
         0x0802,
-        "tree reply",
+        "TREE_REPLY",
         190,
         &[
             field(0, 8, Any),
@@ -317,27 +330,27 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         ],
         some_data,
     ),
-    message(0x0803, "recall", 32, RECALL, nothing),
-    message(0x0804, "receipt", 32, RECALL, nothing),
-    message(0x0601, "reserve", 16, LIMIT, nothing),
-    message(0x0602, "grant", 16, LIMIT, nothing),
-    message(0x0603, "store", 24, BATCH_ASKS, store),
-    message(0x0604, "stored", 24, BATCH_TELLS, told),
-    message(0x0605, "fetch", 24, BATCH_FETCHES, ask),
-    message(0x0606, "pages", 24, BATCH_TELLS, pages),
-    message(0x0607, "release", 24, BATCH_ASKS, ask),
-    message(0x0608, "released", 24, BATCH_TELLS, told),
+    message(0x0803, "TREE_RECALL", 32, RECALL, nothing),
+    message(0x0804, "TREE_RECEIPT", 32, RECALL, nothing),
+    message(0x0601, "SWAP_RESERVE", 16, LIMIT, nothing),
+    message(0x0602, "SWAP_GRANT", 16, LIMIT, nothing),
+    message(0x0603, "SWAP_STORE", 24, BATCH_REQUEST, store),
+    message(0x0604, "SWAP_STORED", 24, BATCH_REPLY, batch_reply),
+    message(0x0605, "SWAP_FETCH", 24, BATCH_FETCHES, batch_request),
+    message(0x0606, "SWAP_PAGES", 24, BATCH_REPLY, pages),
+    message(0x0607, "SWAP_RELEASE", 24, BATCH_REQUEST, batch_request),
+    message(0x0608, "SWAP_RELEASED", 24, BATCH_REPLY, batch_reply),
     message(
         0x0609,
-        "hand back",
+        "SWAP_HAND_BACK",
         16,
         &[field(0, 4, Any), field(4, 4, Any), field(8, 2, From(1, 2)), field(10, 6, Zero)],
         nothing,
     ),
-    message(0x060a, "offer", 8, &[field(0, 4, Any), field(4, 4, Zero)], nothing),
+    message(0x060a, "SWAP_OFFER", 8, &[field(0, 4, Any), field(4, 4, Zero)], nothing),
     message(
         0x0701,
-        "page data",
+        "PAGE_DATA",
         32,
         &[
             field(0, 8, Any),
@@ -387,8 +400,8 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         nothing,
     ),
     message(
-        PIECE,
-        "piece",
+        FAULT_REPLY,
+        "fault reply",
         32,
         &[
             field(0, 8, Any),
@@ -401,7 +414,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
             field(24, 2, From(0, 4096)),
             field(26, 6, Zero),
         ],
-        part,
+        fragment,
     ),
     message(STATUS, "file status", 48, FILE_STATUS, anything),
 ];
@@ -411,23 +424,23 @@ pub(crate) const HELLO: u16 = 1;
 pub(crate) const PAGE_GET: u16 = 2;
 pub(crate) const STATUS: u16 = 3;
 pub(crate) const SWAP_GET: u16 = 4;
-pub(crate) const PIECE: u16 = 5;
+pub(crate) const FAULT_REPLY: u16 = 5;
 pub(crate) const HELD: u16 = 6;
 
 /// Validates a fault reply. Status 1 means that data follows, for both post-copy and swap.
-fn part(head: &[u8], rest: &[u8]) -> bool {
-    let (name, index) = (number(head, 0, 8), number(head, 8, 8));
-    let is_page = match number(head, 20, 1) {
-        1 => index < 1 << 52 && number(head, 21, 1) <= 4,
+fn fragment(header: &[u8], rest: &[u8]) -> bool {
+    let (name, index) = (number(header, 0, 8), number(header, 8, 8));
+    let is_page = match number(header, 20, 1) {
+        1 => index < 1 << 52 && number(header, 21, 1) <= 4,
         _ => index != 0 && name < 1 << 32,
     };
-    let (part, count) = (number(head, 22, 1), number(head, 23, 1));
-    let len = number(head, 24, 2);
-    let is_part = match (number(head, 21, 1), number(head, 20, 1)) {
-        (1, 1) => part < count && len == 4096,
+    let (fragment, count) = (number(header, 22, 1), number(header, 23, 1));
+    let len = number(header, 24, 2);
+    let is_part = match (number(header, 21, 1), number(header, 20, 1)) {
+        (1, 1) => fragment < count && len == 4096,
         // No fragment is empty.
-        (1, _) => part < count && part * len.div_ceil(count) < len,
-        _ => part == 0 && count == 0 && len == 0 && number(head, 16, 4) == 0,
+        (1, _) => fragment < count && fragment * len.div_ceil(count) < len,
+        _ => fragment == 0 && count == 0 && len == 0 && number(header, 16, 4) == 0,
     };
     is_page && is_part && rest.is_empty()
 }

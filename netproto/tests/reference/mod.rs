@@ -5,7 +5,7 @@ mod header;
 mod messages;
 
 pub(crate) use header::{header, sum, HeaderFields};
-pub(crate) use messages::{HELD, HELLO, MESSAGES, PAGE_GET, PIECE, STATUS, SWAP_GET};
+pub(crate) use messages::{FAULT_REPLY, HELD, HELLO, MESSAGES, PAGE_GET, STATUS, SWAP_GET};
 
 /// The valid values of a field.
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +76,7 @@ impl Format {
 
     /// The values of all fields but the reserved ones.
     pub(crate) fn values(&self, bytes: &[u8]) -> Vec<u64> {
-        let told = self.fields.iter().filter(|field| !matches!(field.rule, Rule::Zero));
-        told.map(|field| number(bytes, field.at, field.width)).collect()
+        let used = self.fields.iter().filter(|field| !matches!(field.rule, Rule::Zero));
+        used.map(|field| number(bytes, field.at, field.width)).collect()
     }
 }

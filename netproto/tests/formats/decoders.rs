@@ -16,7 +16,7 @@ use netproto::piece::{self, Part, Piece, Subject};
 use netproto::{GlobalPid, Incarnation, Kind, RequestId, Slot};
 use zerocopy::IntoBytes;
 
-use crate::plain::{HELD, HELLO, PAGE_GET, PIECE, STATUS, SWAP_GET};
+use crate::reference::{FAULT_REPLY, HELD, HELLO, PAGE_GET, STATUS, SWAP_GET};
 
 type Read = Option<(Vec<u64>, Vec<u8>)>;
 
@@ -39,12 +39,12 @@ pub(crate) fn read(kind: u16, bytes: &[u8]) -> Read {
         3 => surrogate(Kind(kind), bytes),
         5 => file(Kind(kind), bytes),
         6 => swap(Kind(kind), bytes),
-        8 => tree(Kind(kind), bytes),
+        8 => holonfs(Kind(kind), bytes),
         _ => other(kind, bytes),
     }
 }
 
-fn tree(kind: Kind, bytes: &[u8]) -> Read {
+fn holonfs(kind: Kind, bytes: &[u8]) -> Read {
     match kind {
         Kind::TREE_REQUEST => {
             let fs::Request { head: it, groups, name, data } = fs::Request::decode(bytes).ok()?;
@@ -77,12 +77,12 @@ fn tree(kind: Kind, bytes: &[u8]) -> Read {
 fn migrate(kind: Kind, bytes: &[u8]) -> Read {
     match kind {
         Prepare::KIND => {
-            let (it, piece) = Prepare::decode(bytes).ok()?;
+            let (it, chunk) = Prepare::decode(bytes).ok()?;
             let [job, pid] = of(it.process);
             let (len, offset) = (it.total_len.into(), it.offset.into());
             let (origin, what) = (it.origin.get().into(), it.kind.number().into());
             let values = vec![it.attempt.0, job, pid, it.epoch.0, len, offset, origin, what];
-            Some((values, [&it.encode(), piece].concat()))
+            Some((values, [&it.encode(), chunk].concat()))
         }
         Prepared::KIND => {
             let it = Prepared::decode(bytes).ok()?;
@@ -97,9 +97,9 @@ fn migrate(kind: Kind, bytes: &[u8]) -> Read {
             Some((vec![it.attempt.0, it.reason.into()], it.encode().to_vec()))
         }
         Final::KIND => {
-            let (it, piece) = Final::decode(bytes).ok()?;
+            let (it, chunk) = Final::decode(bytes).ok()?;
             let values = vec![it.attempt.0, it.total_len.into(), it.offset.into()];
-            Some((values, [&it.encode(), piece].concat()))
+            Some((values, [&it.encode(), chunk].concat()))
         }
         Cas::KIND => {
             let it = Cas::decode(bytes).ok()?;
@@ -220,8 +220,8 @@ fn swap(kind: Kind, bytes: &[u8]) -> Read {
             values.extend((kind == Kind::SWAP_FETCH).then_some(u64::from(it.flags.bits())));
             let items = parts.iter().flat_map(|(item, _)| item.encode());
             let contents = parts.iter().filter_map(|(_, content)| content);
-            let again = it.encode().into_iter().chain(items);
-            Some((values, again.chain(contents.flatten().copied()).collect()))
+            let encoded = it.encode().into_iter().chain(items);
+            Some((values, encoded.chain(contents.flatten().copied()).collect()))
         }
     }
 }
@@ -263,7 +263,7 @@ fn other(kind: u16, bytes: &[u8]) -> Read {
             let (entry, flags) = (it.entry.into(), it.flags.bits().into());
             Some((vec![it.request.0, it.generation, entry, flags], it.encode().to_vec()))
         }
-        PIECE => piece(bytes),
+        FAULT_REPLY => decode_fault_reply(bytes),
         STATUS => {
             let (it, rest) = Status::decode(bytes).ok()?;
             let words = [it.kind, it.mode, it.uid, it.gid, it.rdev, it.dev, it.nlink, it.blksize];
@@ -276,13 +276,13 @@ fn other(kind: u16, bytes: &[u8]) -> Read {
 }
 
 /// Decodes a fault reply header by wrapping it in a valid datagram with a matching data length.
-fn piece(head: &[u8]) -> Read {
+fn decode_fault_reply(head: &[u8]) -> Read {
     let subject = Subject::Swapped { entry: 0, generation: 1, status: rswap::Status::Gone };
-    let seal = rswap::Seal::NONE;
-    let some = Piece { request: RequestId(9), subject, seal, part: Part::NONE };
+    let check = rswap::Seal::NONE;
+    let some = Piece { request: RequestId(9), subject, seal: check, part: Part::NONE };
     let mut front = piece::encode(&addresses(), &some);
     front[piece::FRONT_LEN - 32..].copy_from_slice(head.first_chunk::<32>()?);
-    crate::good::reseal(&mut front, true);
+    crate::valid::fix_checksum(&mut front, true);
     let part = Part { number: head[22], count: head[23] };
     let len = u16::from_le_bytes([head[24], head[25]]).into();
     let (_, it) = piece::decode(&front, part.range(len).len()).ok()?;
@@ -293,16 +293,16 @@ fn piece(head: &[u8]) -> Read {
     let (status, count) = (head[21].into(), it.part.count.into());
     let (part, sum, len) = (it.part.number.into(), it.seal.sum.into(), it.seal.len.into());
     let values = vec![name, number, sum, sort, status, part, count, len];
-    let again = piece::encode(&addresses(), &it);
-    (head.len() == 32).then(|| (values, again[piece::FRONT_LEN - 32..].to_vec()))
+    let encoded = piece::encode(&addresses(), &it);
+    (head.len() == 32).then(|| (values, encoded[piece::FRONT_LEN - 32..].to_vec()))
 }
 
 fn addresses() -> Addresses {
-    let life = |byte| Incarnation([byte; 16]);
+    let incarnation = |byte| Incarnation([byte; 16]);
     Addresses {
         source: Slot::new(1).expect("a slot"),
-        source_incarnation: life(1),
+        source_incarnation: incarnation(1),
         destination: Slot::new(2).expect("a slot"),
-        destination_incarnation: life(2),
+        destination_incarnation: incarnation(2),
     }
 }
