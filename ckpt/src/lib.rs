@@ -1,9 +1,9 @@
 //! The image of a process, as a stream of versioned records.
 //!
 //! An image has two parts. The [`Manifest`] is taken while the process runs and is read by the
-//! target's kernel and by its user-mode restore helper. The [`Final`] is taken at the freeze and is
-//! read by the target's kernel only. [`diff()`] tells whether a freeze image can carry what changed
-//! between the two.
+//! target's kernel and by its user-mode restore helper. The [`FreezeImage`] is taken at the freeze
+//! and is read by the target's kernel only. [`diff()`] tells whether a freeze image can carry what
+//! changed between the two.
 //!
 //! Every record has a number, a version, a length and a checksum. Numbers are never reused and
 //! fields are only added, at the end. What is decoded was bounded and checked: a decoder returns an

@@ -48,11 +48,11 @@ pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
 
 fn descends(member: &Manifest, before: &[Manifest]) -> bool {
     let Subject { process, parent_pid, .. } = member.subject;
-    let Some(head) = before.first() else { return [Pid(0), INIT].contains(&parent_pid) };
+    let Some(root) = before.first() else { return [Pid(0), INIT].contains(&parent_pid) };
     let has = |pid| before.iter().any(|earlier| earlier.subject.process.pid == pid);
-    let both_run = head.memory().is_some() && member.memory().is_some();
+    let both_run = root.memory().is_some() && member.memory().is_some();
     let has_parent = has(parent_pid) || parent_pid == INIT;
-    both_run && process.job == head.subject.process.job && has_parent && !has(process.pid)
+    both_run && process.job == root.subject.process.job && has_parent && !has(process.pid)
 }
 
 /// The parent, process group and session of a process.
@@ -84,9 +84,9 @@ impl Standing {
     /// inherited.
     pub fn can_be_rebuilt(&self, all: &[Self]) -> bool {
         let find = |pid| all.iter().find(|other| other.pid == pid);
-        let (Some(head), Some(parent)) = (all.first(), find(self.parent)) else { return false };
-        let has_group = match self.group == head.group {
-            true => parent.group == head.group && self.group != self.pid,
+        let (Some(root), Some(parent)) = (all.first(), find(self.parent)) else { return false };
+        let has_group = match self.group == root.group {
+            true => parent.group == root.group && self.group != self.pid,
             false => find(self.group).is_some_and(|leader| leader.group == self.group),
         };
         has_group && [self.pid, parent.session].contains(&self.session)
@@ -96,7 +96,7 @@ impl Standing {
     /// children, like a pipeline whose first command has exited.
     pub fn is_in_leaderless_group(&self, all: &[Self]) -> bool {
         let find = |pid| all.iter().find(|other| other.pid == pid);
-        if all.first().is_none_or(|head| head.group == self.group) || find(self.group).is_some() {
+        if all.first().is_none_or(|root| root.group == self.group) || find(self.group).is_some() {
             return false;
         }
         let members = all.iter().filter(|it| it.group == self.group);
@@ -111,20 +111,20 @@ impl Standing {
     /// group or session. It gets there again if the root forks its line before it leaves.
     pub fn has_stayed_in(&self, former: Pid, all: &[Self]) -> bool {
         let find = |pid| all.iter().find(|other| other.pid == pid);
-        let (Some(head), Some(parent)) = (all.first(), find(self.parent)) else { return false };
-        let has_left = head.group == head.pid && find(former).is_none();
-        has_left && self.group == former && (parent == head || parent.group == former)
+        let (Some(root), Some(parent)) = (all.first(), find(self.parent)) else { return false };
+        let has_left = root.group == root.pid && find(former).is_none();
+        has_left && self.group == former && (parent == root || parent.group == former)
     }
 }
 
-/// Whether a member is in the group that the head has left: see [`Standing::has_stayed_in`].
+/// Whether a member is in the group that the root has left: see [`ProcessIds::has_stayed_in`].
 pub fn is_in_former_group<'a>(
     member: &Subject,
     all: impl IntoIterator<Item = &'a Manifest>,
 ) -> bool {
     let (mut all, group) = (all.into_iter().peekable(), member.group_pid);
     !member.is_group_leaderless
-        && all.peek().is_some_and(|head| head.subject.group_pid != group)
+        && all.peek().is_some_and(|root| root.subject.group_pid != group)
         && !has_process(all, group)
 }
 

@@ -151,7 +151,7 @@ fn split(rng: &mut Rng, mut vma: Vma, list: &mut Vec<Vma>) -> Vma {
 }
 
 #[test]
-fn what_is_carried_makes_the_new_layout() {
+fn applying_the_changes_reproduces_the_layout() {
     let (mut unchanged, mut changed) = (0, 0);
     for seed in 0..4000 {
         let rng = &mut Rng::new(seed);
@@ -198,7 +198,7 @@ fn with(seed: u64, change: impl Fn(&mut Manifest)) -> Result<Compatible, Incompa
 }
 
 #[test]
-fn what_can_not_be_carried() {
+fn incompatible_changes_are_detected() {
     for seed in 0..50 {
         let refused = |change: &dyn Fn(&mut Manifest)| with(seed, change).expect_err("refused");
         assert_eq!(refused(&|now| now.subject.epoch.0 ^= 1), Incompatible::Subject);
@@ -269,7 +269,7 @@ fn too_many_changes() {
 }
 
 #[test]
-fn places_are_a_set() {
+fn pagemaps_behave_like_sets() {
     for seed in 0..2000 {
         let rng = &mut Rng::new(seed);
         let make = |rng: &mut Rng| {

@@ -61,7 +61,7 @@ fn images(seed: u64) -> [Vec<u8>; 3] {
 }
 
 #[test]
-fn cut_off_anywhere() {
+fn truncated_images_are_rejected() {
     for image in images(1) {
         for len in 0..image.len() {
             assert!(!decode_both(&image[..len]), "accepted at {len} of {}", image.len());
@@ -250,7 +250,7 @@ fn an_older_record() {
 }
 
 #[test]
-fn counts_that_promise_more_than_there_is() {
+fn oversized_counts_are_rejected() {
     // The count of mappings, of ranges, of arguments, of groups: each at the start of its list.
     let [live, exec, last] = images(6);
     for (image, kind, offset) in

@@ -6,7 +6,7 @@ use ckpt::{Final, Manifest};
 use holon_simkit::Rng;
 
 #[test]
-fn any_manifest_comes_back() {
+fn manifests_round_trip() {
     for seed in 0..1500 {
         let rng = &mut Rng::new(seed);
         let manifest = if rng.coin() { common::live(rng) } else { common::exec(rng) };
@@ -18,7 +18,7 @@ fn any_manifest_comes_back() {
 }
 
 #[test]
-fn any_final_part_comes_back() {
+fn freeze_images_round_trip() {
     for seed in 0..1500 {
         let rng = &mut Rng::new(seed);
         let last = common::last(rng);
@@ -50,7 +50,7 @@ fn golden_bytes() {
 }
 
 #[test]
-fn pages_that_were_mapped_during_the_look_are_left_out() {
+fn pages_mapped_during_the_inspection_are_left_out() {
     let mut manifest = common::live(&mut Rng::new(7));
     let ckpt::Body::Live(memory) = &mut manifest.body else { unreachable!("it runs") };
     assert_eq!(memory.pagemap.push(1 << 40, 3), Ok(true));

@@ -57,7 +57,7 @@ fn groups_and_sessions_that_can_be_made_again() {
 }
 
 #[test]
-fn descendants_can_stay_in_the_group_that_the_head_has_left() {
+fn descendants_can_stay_in_the_former_group_of_the_root() {
     let cases = [
         ([9, 1, 9, 9], false),
         ([10, 9, 3, 2], true),
@@ -101,7 +101,7 @@ fn the_former_group_is_inherited_and_groups_with_a_leader_are_joined() {
 }
 
 #[test]
-fn of_shared_memory_only_written_pages_travel_in_the_stop() {
+fn the_freeze_image_has_only_changed_shared_pages() {
     let with = |bytes: &[u8]| {
         let mut it = member(9, 0);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };

@@ -16,7 +16,7 @@
 #define KPI_LIFE_ZOMBIE 3
 #define KPI_LIFE_OUTLIVED 4 /* a main thread that has exited before the others */
 struct kpi_relative {
-	u32 tid, pid, parent, group, session; /* in the head's namespace */
+	u32 tid, pid, parent, group, session; /* in the root's namespace */
 	u32 life;
 	s32 status; /* of a zombie */
 	u32 odd_exit_signal; /* other than SIGCHLD */
@@ -26,10 +26,10 @@ struct kpi_relative {
  * Lists up to count_max threads of a tree, with a reference to each, and returns their total. They
  * are grouped by process, with parents and main threads first.
  */
-u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct kpi_relative *out,
+u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max);
-bool kpi_task_is_within(struct task_struct *task, struct task_struct *head); /* it, or below it */
-bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head); /* of its tree */
+bool kpi_task_is_within(struct task_struct *task, struct task_struct *root); /* it, or below it */
+bool kpi_task_goes_with(struct task_struct *task, struct task_struct *root); /* of its tree */
 struct task_struct *kpi_task_parent(struct task_struct *task); /* a reference, or NULL */
 void kpi_parent_leaves_to_init(void); /* own: when its parent ends, no subreaper gets it */
 u64 kpi_task_own_pages(struct task_struct *task);

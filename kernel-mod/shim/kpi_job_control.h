@@ -44,7 +44,7 @@ bool kpi_terminal_get(struct task_struct *task, struct kpi_terminal *out);
 bool kpi_terminal_is_file(struct task_struct *task, struct kpi_file *file);
 int kpi_terminal_set_foreground(struct task_struct *task, u32 group);
 u32 kpi_task_session(struct task_struct *task);
-struct kpi_group_members kpi_group_members_of(struct task_struct *head, u32 group);
+struct kpi_group_members kpi_group_members_of(struct task_struct *root, u32 group);
 bool kpi_group_is_orphaned(struct task_struct *task);
 void kpi_group_signal_as_terminal(struct task_struct *viewer, u32 group, u32 signo, u32 user);
 u32 kpi_task_user(struct task_struct *task);

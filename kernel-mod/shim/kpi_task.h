@@ -68,7 +68,7 @@ int kpi_timerfd_state(struct kpi_file *file, struct kpi_timerfd *out);
 bool kpi_timerfd_swap_flags(struct kpi_file *file, u32 clock, u32 from, u32 to);
 u32 kpi_pidfd_process(struct kpi_file *file, struct task_struct *viewer);
 bool kpi_file_is_polled(struct kpi_file *file); /* by any epoll instance */
-bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *head);
+bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root);
 
 /* --- io_uring (fd/io_uring.c); the functions are described in kapi/src/fd/io_uring.rs --- */
 
@@ -105,7 +105,7 @@ struct kpi_file *kpi_segment_make(u64 len); /* own; a reference, or NULL */
 int kpi_segment_read(struct kpi_file *file, u8 *out, size_t len);
 int kpi_segment_write(struct kpi_file *file, u64 offset, const u8 *data, size_t len);
 
-/* --- the functions of mm/shared_memory.c and task/seccomp.c are described in their kapi modules --- */
+/* --- mm/shared_memory.c and task/seccomp.c; their kapi modules describe the functions --- */
 
 bool kpi_shm_can_lend(struct kpi_file *file);
 bool kpi_shm_is_attached(struct kpi_file *file);

@@ -39,7 +39,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn a_number_tells_its_maker() {
+    fn an_id_encodes_its_issuer() {
         let makers: Vec<_> = Slot::all().map(Maker::Mover).chain([Maker::Module]).collect();
         for maker in &makers {
             assert!(maker.attempt(1) < maker.attempt(2));

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_never_come_again() {
+    fn epochs_are_never_reused() {
         let process = GlobalPid::new(1, 7);
         let mut directory = Directory::new(0);
         let first = directory.enter(process, slot(0)).expect("memory");
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_process_is_its_last_nodes_for_a_while() {
+    fn only_the_last_node_can_claim_an_exited_process() {
         let mut directory = Directory::new(0);
         let end = |directory: &mut Directory, pid| {
             let process = GlobalPid::new(1, pid);

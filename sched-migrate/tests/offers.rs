@@ -76,7 +76,7 @@ fn cordoned_and_full() {
 }
 
 #[test]
-fn a_source_kills_the_head_alone_that_its_origin_has_forgotten() {
+fn a_source_kills_only_the_root_that_its_origin_has_forgotten() {
     let (mut node, came) = (mover(), offer(1, 10));
     let (process, epoch) = (came.process, Epoch(6));
     let answer =
@@ -109,7 +109,7 @@ fn a_cordoned_home_admits_a_process_that_was_created_elsewhere() {
 }
 
 #[test]
-fn a_cordon_lets_in_what_comes_home() {
+fn a_cordon_admits_returning_processes() {
     let mut node = mover();
     let process = GlobalPid::new(1, 10);
     let left = node.start(NOW, request(10, 1)).expect("a start");
@@ -135,7 +135,7 @@ fn a_cordon_lets_in_what_comes_home() {
 }
 
 #[test]
-fn another_version_neither_gives_nor_takes() {
+fn nothing_moves_to_or_from_an_incompatible_peer() {
     let mut node = mover();
     node.handle_foreign_peer_up(slot(1));
     assert_eq!(refusal(&mut node, offer(1, 10)), Some(Failure::Version));
@@ -147,7 +147,7 @@ fn another_version_neither_gives_nor_takes() {
 }
 
 #[test]
-fn what_an_earlier_life_gave_up_is_forgotten() {
+fn aborts_of_an_earlier_incarnation_are_forgotten() {
     let mut node = mover();
     let abort = Message::Abort(Abort { attempt: attempt(1, 1), reason: 0 });
     let is_taken = |node: &mut Mover| {
@@ -162,7 +162,7 @@ fn what_an_earlier_life_gave_up_is_forgotten() {
 }
 
 #[test]
-fn attempts_of_two_lives_differ() {
+fn attempt_ids_differ_between_incarnations() {
     let first = |numbers_from: u64| {
         let mut node = Mover::new(config(numbers_from));
         node.handle_peer_up(slot(1));
@@ -173,7 +173,7 @@ fn attempts_of_two_lives_differ() {
 }
 
 #[test]
-fn offers_that_can_not_be_right() {
+fn invalid_offers_are_refused() {
     let mut node = mover();
     for attempt in [attempt(2, 1), Maker::Module.attempt(1)] {
         let forged = Offer { attempt, ..offer(1, 10) };
@@ -335,7 +335,7 @@ fn ending(node: &mut Mover) -> Failure {
 }
 
 #[test]
-fn who_waits_no_longer_hears_whose_fault_it_was() {
+fn an_expired_request_reports_the_slow_side() {
     let mut node = mover();
     let process = GlobalPid::new(1, 10);
     node.start(NOW, Request { fetching: true, ..request(10, 1) }).expect("started");

@@ -63,8 +63,8 @@ impl Program {
     }
 
     /// Ends a list.
-    pub fn end(&mut self, said: u64) -> Result<(), EncodeError> {
-        self.call(END, &[Word::Is(said)])
+    pub fn end(&mut self, code: u64) -> Result<(), EncodeError> {
+        self.call(END, &[Word::Is(code)])
     }
 
     /// Relocates it to the page-aligned address `base`, and returns its bytes.

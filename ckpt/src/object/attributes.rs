@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_program_can_have_is_refused() {
+    fn invalid_attributes_are_refused() {
         let idle = Attributes { policy: 5, io_priority: 3 << 13, ..Attributes::default() };
         assert_eq!(idle.check(), Ok(()));
         for bad in [

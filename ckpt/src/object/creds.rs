@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_user_can_come_to() {
+    fn credentials_that_a_user_can_obtain() {
         let had = user(1000);
         assert!(had.are_within(&had));
         assert!(changed(|c| c.caps.bounding = 0).are_within(&had));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_an_exec_can_give_a_user() {
+    fn credentials_that_need_an_exec() {
         let had = user(1000);
         let given: [&dyn Fn(&mut Creds); 10] = [
             &|c| c.user.effective = 0,
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn root_can_come_to_all_that_it_did_not_lock_away() {
+    fn root_can_regain_anything_that_is_not_locked() {
         let root = user(0);
         assert!(user(1000).are_within(&root) && !root.are_within(&user(1000)));
         let mut poor = user(0);

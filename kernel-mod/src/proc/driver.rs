@@ -67,9 +67,9 @@ pub(crate) fn run(proc: &'static Proc) {
 
 fn wait(proc: &Proc) {
     let deadline = proc.mover.lock().as_ref().and_then(|mover| mover.poll_timeout());
-    let patience_ns = soonest_patience(proc);
+    let deadline_ns = soonest_patience(proc);
     let retry_ns = if proc.outbox.retry() { clock::now_ns() + RETRY_NS } else { u64::MAX };
-    let wanted_ns = deadline.map_or(u64::MAX, Instant::as_ns).min(patience_ns).min(retry_ns);
+    let wanted_ns = deadline.map_or(u64::MAX, Instant::as_ns).min(deadline_ns).min(retry_ns);
     let left = (wanted_ns != u64::MAX)
         .then(|| Duration::from_nanos(wanted_ns.saturating_sub(clock::now_ns())));
     if left == Some(Duration::ZERO) {
@@ -111,7 +111,7 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
 /// The earliest deadline of all outgoing migrations.
 fn soonest_patience(proc: &Proc) -> u64 {
     let tables = proc.tables.lock();
-    let all = tables[&OUTGOING].iter().map(|(_, leaving)| leaving.patience_ns());
+    let all = tables[&OUTGOING].iter().map(|(_, outgoing)| outgoing.deadline_ns());
     all.min().unwrap_or(u64::MAX)
 }
 
@@ -124,11 +124,11 @@ fn give_up_late(proc: &Proc) {
     let late = {
         let tables = proc.tables.lock();
         let mut all = tables[&OUTGOING].iter();
-        all.find(|(_, leaving)| leaving.patience_ns() <= now_ns)
-            .map(|(process, leaving)| (process, leaving.clone()))
+        all.find(|(_, outgoing)| outgoing.deadline_ns() <= now_ns)
+            .map(|(process, outgoing)| (process, outgoing.clone()))
     };
-    if let Some((process, leaving)) = late {
-        leaving.set_patience(u64::MAX);
+    if let Some((process, outgoing)) = late {
+        outgoing.set_patience(u64::MAX);
         with_mover(proc, |mover, now| mover.expire(now, process));
         proc.look();
     }
@@ -227,7 +227,7 @@ fn process_ended(
     ended: &Ended,
     group_killer: Option<u32>,
 ) {
-    let (record, leaving) = {
+    let (record, outgoing) = {
         let mut tables = proc.tables.lock();
         tables[&WATCHES].remove(process);
         tables[&SPACES].remove(process);
@@ -243,7 +243,7 @@ fn process_ended(
         last = Some(incoming.attempt);
         helper_ended(proc, &incoming, process);
     }
-    if leaving.is_some() {
+    if outgoing.is_some() {
         with_mover(proc, |mover, now| mover.killed(now, process));
         effects::perform_all(proc);
     }

@@ -34,7 +34,7 @@ use sched_migrate::{
 use super::{
     dump::outgoing::{is_moving, Leaving, Verdict, What, OUTGOING},
     guard,
-    inspect::{facts, survey},
+    inspect::{facts, snapshot},
     migrate::{
         exclusion::unseen,
         finish,
@@ -83,10 +83,10 @@ struct Chosen {
 }
 
 /// Handles the exec of an ELF binary. `ENOEXEC` passes it on to the ELF loader of this node.
-pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
+pub(crate) fn exec(current: &Own, bprm: &Bprm<'_>) -> Result {
     let proc = runtime::get().map_err(|_| Errno::ENOEXEC)?;
     if bprm.is_helper() {
-        return surrogate::helper::executes_helper(own, bprm, proc);
+        return surrogate::helper::executes_helper(current, bprm, proc);
     }
     let path = bprm.file()?.path().map_err(|_| Errno::ENOEXEC)?;
     // In a balanced job, file capabilities must work too, and a 32-bit program could never return.
@@ -105,9 +105,10 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
     };
     // On this node, a set-ID program would silently run without its privileges.
     let stay = if chosen.gives_rights { Errno::EPERM } else { Errno::ENOEXEC };
-    let result =
-        keep(own, bprm, &chosen, path).and_then(shared).and_then(|kept| offer(proc, &chosen, kept));
-    let Ok(leaving) = result else {
+    let result = keep(current, bprm, &chosen, path)
+        .and_then(shared)
+        .and_then(|saved_exec| offer(proc, &chosen, saved_exec));
+    let Ok(outgoing) = result else {
         let mut tables = proc.tables.lock();
         match chosen.is_learned {
             true => learn::stays(&mut tables, chosen.process, false),
@@ -116,11 +117,11 @@ pub(crate) fn exec(own: &Own, bprm: &Bprm<'_>) -> Result {
         falls_back(&mut tables, &chosen);
         return Err(stay);
     };
-    match leaving.wait_go(chosen.wait) {
-        Verdict::Go => go(own, bprm, proc, &leaving, stay),
+    match outgoing.wait_go(chosen.wait) {
+        Verdict::Go => go(current, bprm, proc, &outgoing, stay),
         Verdict::Stay => {
             if let Some(mover) = proc.mover.lock().as_mut() {
-                mover.abort(net::now(), leaving.process);
+                mover.abort(net::now(), outgoing.process);
             }
             proc.look();
             falls_back(&mut proc.tables.lock(), &chosen);
@@ -299,8 +300,8 @@ fn stays(chosen: &Chosen, why: impl Display) -> Errno {
 }
 
 #[inline(never)]
-fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Kept> {
-    let outline = survey::before_exec(&Task::current()?, &chosen.init)?;
+fn keep(current: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Kept> {
+    let outline = snapshot::before_exec(&Task::current()?, &chosen.init)?;
     let has_foreign_group = job::is_foreign_group(chosen.process.job, outline.facts.gid)?;
     let privilege = facts::privilege(&outline.facts, has_foreign_group, chosen.requester);
     let reasons = facts::reasons_at_exec(&outline, privilege, chosen.gives_rights);
@@ -327,7 +328,7 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
         path,
         name: if bprm.is_called_by_name() { bprm.name()? } else { Vec::new() },
         strings,
-        blocked: own.thread_state().blocked,
+        blocked: current.thread_state().blocked,
         ignored,
         gives_rights: chosen.gives_rights,
         is_learned: chosen.is_learned,
@@ -337,15 +338,20 @@ fn keep(own: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Ke
 }
 
 #[inline(never)]
-fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Leaving>> {
+fn offer(proc: &'static Proc, chosen: &Chosen, saved_exec: Arc<Kept>) -> Result<Arc<Leaving>> {
     let task = Task::current()?;
     let id = proc.next_request();
-    let leaving =
-        Leaving::new(chosen.process, task.clone(), chosen.init.clone(), id, What::Exec(kept))?;
+    let outgoing = Leaving::new(
+        chosen.process,
+        task.clone(),
+        chosen.init.clone(),
+        id,
+        What::Exec(saved_exec),
+    )?;
     {
         let mut tables = unseen(proc, chosen.process).map_err(|_| Errno::EBUSY)?;
         watch(&mut tables, chosen.process, &task)?;
-        tables[&OUTGOING].insert(chosen.process, leaving.clone())?;
+        tables[&OUTGOING].insert(chosen.process, outgoing.clone())?;
     }
     let request = Request {
         request: RequestId(id),
@@ -364,24 +370,24 @@ fn offer(proc: &'static Proc, chosen: &Chosen, kept: Arc<Kept>) -> Result<Arc<Le
         return Err(errno);
     }
     proc.look();
-    Ok(leaving)
+    Ok(outgoing)
 }
 
 /// Turns the task into the surrogate once the target is ready. Any error from then on is fatal.
 fn go(
-    own: &Own,
+    current: &Own,
     bprm: &Bprm<'_>,
     proc: &'static Proc,
-    leaving: &Arc<Leaving>,
+    outgoing: &Arc<Leaving>,
     stay: Errno,
 ) -> Result {
-    let attempt = leaving.out.lock().as_ref().map(|out| out.attempt);
+    let attempt = outgoing.out.lock().as_ref().map(|out| out.attempt);
     let Some(attempt) = attempt else {
         // The attempt was aborted just now, and the exec can still proceed locally.
-        leaving.over();
+        outgoing.over();
         return Err(stay);
     };
-    let result = become_surrogate(own, bprm, proc, leaving);
+    let result = become_surrogate(current, bprm, proc, outgoing);
     let done = match result {
         Ok(()) => Ok(Done::Frozen),
         Err(errno) => {
@@ -395,27 +401,30 @@ fn go(
 
 #[inline(never)]
 fn become_surrogate(
-    own: &Own,
+    current: &Own,
     bprm: &Bprm<'_>,
     proc: &'static Proc,
-    leaving: &Arc<Leaving>,
+    outgoing: &Arc<Leaving>,
 ) -> Result {
     let slot = net::own_slot().ok_or(Errno::ENOTCONN)?;
-    let personality =
-        leaving.kept.as_ref().map_or(0, |kept| kept.outline.facts.attributes.personality);
+    let personality = outgoing
+        .saved_exec
+        .as_ref()
+        .map_or(0, |saved_exec| saved_exec.outline.facts.attributes.personality);
     bprm.begin(personality)?;
     // The previous program has handled these, so they must not mark later signals.
-    leaving.task.forget_group_signals();
+    outgoing.task.forget_group_signals();
     let epoch =
-        leaving.out.lock().as_ref().and_then(|out| Some(out.manifests.first()?.subject.epoch));
+        outgoing.out.lock().as_ref().and_then(|out| Some(out.manifests.first()?.subject.epoch));
     let epoch = epoch.ok_or(Errno::EIO)?;
     // The task now has the program's name, and waits to learn where the program runs.
     let record =
-        Record::new(leaving.process, leaving.task.clone(), Role::Surrogate, (slot, epoch), 0)?;
-    record.change(|state| state.kept = leaving.kept.clone());
-    proc.tables.lock()[&RECORDS].insert(leaving.process, record.clone())?;
-    let args = leaving.kept.as_ref().map_or(&[][..], |kept| kept.strings.arguments());
-    let fd = surrogate::prepare(own, &record, args)?;
+        Record::new(outgoing.process, outgoing.task.clone(), Role::Surrogate, (slot, epoch), 0)?;
+    record.change(|state| state.saved_exec = outgoing.saved_exec.clone());
+    proc.tables.lock()[&RECORDS].insert(outgoing.process, record.clone())?;
+    let args =
+        outgoing.saved_exec.as_ref().map_or(&[][..], |saved_exec| saved_exec.strings.arguments());
+    let fd = surrogate::prepare(current, &record, args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     bprm.start(stub.code, u64::from(fd), stub.data)
 }

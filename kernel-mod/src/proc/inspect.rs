@@ -6,4 +6,4 @@ mod job_control;
 pub(crate) mod members;
 pub(crate) mod paths;
 mod relocation;
-pub(crate) mod survey;
+pub(crate) mod snapshot;

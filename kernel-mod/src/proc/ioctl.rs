@@ -237,15 +237,15 @@ fn explain(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 /// Builds the reply, and copies the paths to the caller's buffer.
-fn answer(caller: &uapi::Why, stays: Option<Stays>) -> Result<uapi::Why> {
+fn answer(caller: &uapi::Why, blocked: Option<Stays>) -> Result<uapi::Why> {
     let (paths, paths_bytes_max) = (caller.paths, caller.paths_bytes_max);
     let mut why = uapi::Why { paths, paths_bytes_max, ..Default::default() };
-    let Some(stays) = stays else { return Ok(why) };
-    why.failure = u32::from(stays.failure.number());
-    (why.reasons, why.culprit) = (stays.trouble.reasons.bits(), stays.trouble.culprit);
-    why.blockers = stays.trouble.blockers.words();
+    let Some(blocked) = blocked else { return Ok(why) };
+    why.failure = u32::from(blocked.failure.number());
+    (why.reasons, why.culprit) = (blocked.obstacles.reasons.bits(), blocked.obstacles.culprit);
+    why.blockers = blocked.obstacles.blockers.words();
     let room = paths_bytes_max as usize;
-    let fitting = &stays.paths[..stays.paths.len().min(room)];
+    let fitting = &blocked.paths[..blocked.paths.len().min(room)];
     UserSlice::new(paths, room).write(fitting)?;
     why.paths_bytes = fitting.len() as u32;
     Ok(why)
@@ -279,8 +279,8 @@ fn restart_learn(_file: &OpenFile, arg: u64) -> Result<u64> {
     Ok(0)
 }
 
-fn held_by(area: &Subsystem) -> u32 {
-    u32::try_from((area.held)()).unwrap_or(u32::MAX)
+fn held_by(subsystem: &Subsystem) -> u32 {
+    u32::try_from((subsystem.held)()).unwrap_or(u32::MAX)
 }
 
 fn proc_counts(_file: &OpenFile, arg: u64) -> Result<u64> {

@@ -2,7 +2,7 @@
 //! migration protocol.
 //!
 //! A migration sends two images. The *manifest* is taken while the process tree runs, and lets the
-//! target prepare the restore. The *freeze image* (`ckpt::Final`) is taken while the tree is
+//! target prepare the restore. The *freeze image* (`ckpt::FreezeImage`) is taken while the tree is
 //! frozen, and holds registers, signals and whatever has changed since the manifest. Memory follows
 //! by post-copy. The root of a migrated tree leaves a *surrogate* on its origin node, which
 //! forwards signals and reports the exit to the parent; the process that runs elsewhere is its

@@ -65,13 +65,13 @@ struct ImageLoader;
 static LOADER: ImageLoader = ImageLoader;
 
 impl Loader for ImageLoader {
-    fn image(&self, own: &Own, bprm: Bprm<'_>, image: u64) -> Result {
+    fn image(&self, current: &Own, bprm: Bprm<'_>, image: u64) -> Result {
         let incoming = {
             let tables = runtime::get().map_err(|_| Errno::ENOEXEC)?.tables.lock();
             tables[&INCOMING].get(AttemptId(image)).cloned().ok_or(Errno::ENOEXEC)?
         };
         let member = incoming.mine().ok_or(Errno::ENOEXEC)?;
-        load::image(own, &bprm, &incoming, member).inspect_err(|errno| {
+        load::image(current, &bprm, &incoming, member).inspect_err(|errno| {
             log::debug!("{}: cannot recreate the address space: {errno}", member.process());
             let step = sched_migrate::Step::Layout;
             // Report the failure now, because the error may kill the task.
@@ -79,8 +79,8 @@ impl Loader for ImageLoader {
         })
     }
 
-    fn exec(&self, own: &Own, bprm: Bprm<'_>) -> Result {
-        exec::exec(own, &bprm)
+    fn exec(&self, current: &Own, bprm: Bprm<'_>) -> Result {
+        exec::exec(current, &bprm)
     }
 }
 
@@ -90,24 +90,24 @@ fn load() -> Result {
     displaced::load()?;
     let proc = runtime::global().set(Proc::new(job::load()?)?)?;
     file_hooks::register()?;
-    let doors = DOORS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
+    let hooks = DOORS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
     let hook = exits::Hook::new(&proc.wake)?;
     let thread = KThread::spawn(c"holon-proc", move || driver::run(proc))?;
     let guard = Some(syscall_guard::Installed::new(&Guard)?);
     let format = Some(Format::new(&LOADER)?);
-    *doors.lock() =
+    *hooks.lock() =
         Some(Doors { format, guard, _counters: counters::table()?, _hook: hook, _thread: thread });
     Ok(())
 }
 
 fn unload(token: &Unloading) {
     kapi::task::binfmt::placement(false);
-    if let Some(doors) = DOORS.get() {
-        if let Some(mut doors) = doors.lock().take() {
-            if let Some(format) = doors.format.take() {
+    if let Some(hooks) = DOORS.get() {
+        if let Some(mut hooks) = hooks.lock().take() {
+            if let Some(format) = hooks.format.take() {
                 format.end(token);
             }
-            if let Some(guard) = doors.guard.take() {
+            if let Some(guard) = hooks.guard.take() {
                 guard.end(token);
             }
         }

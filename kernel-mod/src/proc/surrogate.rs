@@ -42,15 +42,15 @@ use crate::{job::Tables, net};
 /// Turns the calling task into the surrogate of `record`. After an error the task is unusable, and
 /// the caller must make it exit.
 #[inline(never)]
-pub(crate) fn become_one(own: &Own, record: &Arc<Record>) -> Result {
+pub(crate) fn become_one(current: &Own, record: &Arc<Record>) -> Result {
     // A helper that turns back into a surrogate keeps its saved command line.
-    let args = if record.before.lock().is_some() { Vec::new() } else { own.arguments()? };
-    let fd = prepare(own, record, &args)?;
+    let args = if record.before.lock().is_some() { Vec::new() } else { current.arguments()? };
+    let fd = prepare(current, record, &args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
-    own.enter_stub(&stub, fd);
+    current.enter_stub(&stub, fd);
     // Forward a pending stop signal now. The kernel would otherwise act on it before the stub's
     // first ioctl, and the body would keep running.
-    let _ = forward(own, record);
+    let _ = forward(current, record);
     Ok(())
 }
 
@@ -64,26 +64,28 @@ pub(crate) struct Before {
     dumpable: Option<u32>,
 }
 
-/// Does everything for [`become_one`] except entering the stub, because an exec sets the registers
-/// in its own way. Returns the descriptor for the stub's ioctl.
-pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u32> {
-    own.clear_thread_state();
-    own.become_deaf();
-    own.close_all();
+/// Does everything for [`enter`] except entering the stub, because an exec sets the registers in
+/// its own way. Returns the descriptor for the stub's ioctl.
+pub(crate) fn prepare(current: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u32> {
+    current.clear_thread_state();
+    current.become_deaf();
+    current.close_all();
     // A Landlock sandbox would prevent the exec of the helper. A returning process recreates it.
-    own.leave_sandbox();
+    current.leave_sandbox();
     // So would a seccomp filter, which may forbid the stub's calls too.
-    own.leave_seccomp()?;
+    current.leave_seccomp()?;
     // The resource limits of the process must not make this fail, which would kill it.
-    let (stub, fd) = own.without_limits(|| {
+    let (stub, fd) = current.without_limits(|| {
         // At the limit on mappings, unmap the vDSO to make room. The body never fetches its pages.
-        let stub = own.map_stub().or_else(|_| own.unmap_special().and_then(|()| own.map_stub()))?;
-        resemble(own, record, &stub, args)?;
-        let fd = control_file::open(own, shared(Control(record.clone()))?, 0)?;
+        let stub = current
+            .map_stub()
+            .or_else(|_| current.unmap_special().and_then(|()| current.map_stub()))?;
+        resemble(current, record, &stub, args)?;
+        let fd = control_file::open(current, shared(Control(record.clone()))?, 0)?;
         Ok((stub, fd))
     })?;
-    end_help(own, record);
-    confine(own, record);
+    end_help(current, record);
+    confine(current, record);
     let leads_group = record.task.group() == record.process.pid.0;
     record.change(|state| {
         state.leads_group = leads_group;
@@ -96,9 +98,9 @@ pub(crate) fn prepare(own: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u3
 
 /// Shows the command line of the process, and exempts the surrogate from the OOM killer. Killing it
 /// would free almost no memory, and would kill the body.
-fn resemble(own: &Own, record: &Record, stub: &Stub, args: &[u8]) -> Result {
+fn resemble(current: &Own, record: &Record, stub: &Stub, args: &[u8]) -> Result {
     let mut before = record.before.lock();
-    let oom_score = own.set_oom_score(OOM_NEVER);
+    let oom_score = current.set_oom_score(OOM_NEVER);
     if before.is_none() {
         let mut args = copied_vec(&args[..args.len().min(STUB_ARGS_LEN_MAX)])?;
         // Terminate even a truncated command line, or the kernel would read beyond its end.
@@ -107,44 +109,44 @@ fn resemble(own: &Own, record: &Record, stub: &Stub, args: &[u8]) -> Result {
         }
         *before = Some(Before { args, oom_score, limits: None, dumpable: None });
     }
-    before.as_ref().map_or(Ok(()), |before| own.show_arguments(stub, &before.args))
+    before.as_ref().map_or(Ok(()), |before| current.show_arguments(stub, &before.args))
 }
 
 /// Restores the resource limits and the dumpable flag that were saved for the helper.
-fn end_help(own: &Own, record: &Record) {
+fn end_help(current: &Own, record: &Record) {
     let mut before = record.before.lock();
     let Some(before) = before.as_mut() else { return };
     if let Some(limits) = before.limits.take() {
-        own.set_limits(&limits);
+        current.set_limits(&limits);
     }
     if let Some(dumpable) = before.dumpable.take() {
-        own.set_dumpable(dumpable);
+        current.set_dumpable(dumpable);
     }
 }
 
 /// Denies the surrogate any more memory, files or processes. A tracer can make it run arbitrary
 /// code, which would be exempt from the OOM killer.
-fn confine(own: &Own, record: &Record) {
+fn confine(current: &Own, record: &Record) {
     /// `RLIMIT_NPROC`, `RLIMIT_NOFILE`, `RLIMIT_AS`.
     const SHUT: [usize; 3] = [6, 7, 9];
-    let mut limits = own.lift_limits();
+    let mut limits = current.lift_limits();
     if let Some(before) = record.before.lock().as_mut() {
         before.limits = Some(limits);
     }
     for resource in SHUT {
         (limits.soft[resource], limits.hard[resource]) = (0, 0);
     }
-    own.set_limits(&limits);
+    current.set_limits(&limits);
 }
 
 struct Control(Arc<Record>);
 
 impl Ctl for Control {
-    fn ioctl(&self, own: &Own, cmd: u32, arg: u64) -> Result<u64> {
+    fn ioctl(&self, current: &Own, cmd: u32, arg: u64) -> Result<u64> {
         if cmd != control_file::WAIT || !self.0.task.is_current() {
             return Err(Errno::ENOTTY);
         }
-        wait(own, &self.0, arg)
+        wait(current, &self.0, arg)
     }
 }
 
@@ -180,23 +182,23 @@ fn has_duty(record: &Record) -> bool {
     state.has_work() || state.stop.is_some()
 }
 
-fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
+fn wait(current: &Own, record: &Record, arg: u64) -> Result<u64> {
     // The score was reset if the task has tried to execute the helper and failed.
-    own.set_oom_score(OOM_NEVER);
-    came_back(own, record);
-    let chore = chore(own, record, arg)?;
+    current.set_oom_score(OOM_NEVER);
+    came_back(current, record);
+    let chore = chore(current, record, arg)?;
     // Dequeue the signals that the cleanup has left, or a returning process would get them.
-    forward(own, record)?;
+    forward(current, record)?;
     if let Some(call) = chore {
         uaccess::UserSlice::new(arg, size_of_val(&call)).write(call.as_bytes())?;
         return Ok(u64::from(control_file::STUB_CALL));
     }
     loop {
-        match next(own, record) {
+        match next(current, record) {
             Duty::End(ended) => {
                 match &ended.usage {
-                    Some(used) => usage::exit(own, ended.status, used),
-                    None => own.exit(ended.status),
+                    Some(used) => usage::exit(current, ended.status, used),
+                    None => current.exit(ended.status),
                 }
                 return Err(Errno::ERESTARTNOINTR);
             }
@@ -204,30 +206,30 @@ fn wait(own: &Own, record: &Record, arg: u64) -> Result<u64> {
                 record.suspend_stop_for_work();
                 return Err(Errno::ERESTARTNOINTR);
             }
-            Duty::Release => release(own, record),
+            Duty::Release => release(current, record),
             Duty::Help(attempt) => {
-                hide_stop(own, record);
+                hide_stop(current, record);
                 // The driver does not act on a stop that came before the image did.
                 // Other interruptions, such as task work or the freezer, only delay the exec.
-                let is_interrupted = !is_local(attempt) && forward(own, record).is_err();
+                let is_interrupted = !is_local(attempt) && forward(current, record).is_err();
                 if is_interrupted && record.state.lock().stopped {
                     give_up(record, attempt, Failure::Stopped);
                     return Err(Errno::ERESTARTNOINTR);
                 }
-                match exec_helper(own, record, attempt, arg) {
+                match exec_helper(current, record, attempt, arg) {
                     Ok(()) => return Ok(u64::from(control_file::STUB_CALL)),
                     Err(errno) => helper_failed(record, attempt, errno),
                 }
             }
-            Duty::Listen => forward(own, record)?,
+            Duty::Listen => forward(current, record)?,
         }
     }
 }
 
 /// Waits until the other threads have finished exiting. This polls, because the kernel has no event
 /// for it.
-pub(super) fn wait_alone(own: &Own, record: &Record) -> Result {
-    while own.leftovers().threads != 0 {
+pub(super) fn wait_alone(current: &Own, record: &Record) -> Result {
+    while current.leftovers().threads != 0 {
         record.wake.wait(Mode::Killable, Some(Duration::from_millis(1)), || false)?;
     }
     Ok(())
@@ -255,31 +257,31 @@ fn chore(own: &Own, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
 }
 
 /// Takes a surrogate out of its stop before it becomes the helper.
-fn hide_stop(own: &Own, record: &Record) {
+fn hide_stop(current: &Own, record: &Record) {
     let mut state = record.state.lock();
-    let taken = Some(group_stop::take(own)).filter(|it| *it != GroupStop::None);
+    let taken = Some(group_stop::take(current)).filter(|it| *it != GroupStop::None);
     let begun = state.stop.take().map(|signal| GroupStop::Begun(signal as u8));
     state.hidden_stop = taken.or(begun).unwrap_or(state.hidden_stop);
     state.stopped = false;
 }
 
 /// Has an idle surrogate stop if its body is stopped. Returns whether the kernel has to act.
-fn follow_stop(own: &Own, record: &Record) -> bool {
+fn follow_stop(current: &Own, record: &Record) -> bool {
     let mut state = record.state.lock();
     let hidden = core::mem::take(&mut state.hidden_stop);
     // The surrogate catches the terminal's stop signals, so it cannot send one to itself.
     let stop =
         state.stop.take().map_or(hidden, |signal| GroupStop::Begun(signal as u8)).after(hidden);
     state.stopped |= stop.signal().is_some();
-    group_stop::restore(own, stop);
-    own.rejoin_stop() || stop != GroupStop::None
+    group_stop::restore(current, stop);
+    current.rejoin_stop() || stop != GroupStop::None
 }
 
-fn next(own: &Own, record: &Record) -> Duty {
+fn next(current: &Own, record: &Record) -> Duty {
     if let Some(duty) = duty(record) {
         return duty;
     }
-    if follow_stop(own, record) {
+    if follow_stop(current, record) {
         return Duty::Stop;
     }
     let here = net::own_slot();
@@ -289,12 +291,12 @@ fn next(own: &Own, record: &Record) -> Duty {
         let _ = record.wake.wait(Mode::Killable, None, known);
         return duty(record).unwrap_or(Duty::Listen);
     }
-    own.listen(true);
+    current.listen(true);
     // Both signals and duties are checked again, whichever has ended the wait.
     let _ = record.wake.wait(Mode::Interruptible, None, || has_duty(record));
     match duty(record) {
         Some(duty) => {
-            own.listen(false);
+            current.listen(false);
             duty
         }
         None => Duty::Listen,
@@ -302,7 +304,7 @@ fn next(own: &Own, record: &Record) -> Duty {
 }
 
 /// Forwards the pending signals to the body. The ioctl must return any error from here.
-fn forward(own: &Own, record: &Record) -> Result {
+fn forward(current: &Own, record: &Record) -> Result {
     if Some(record.peer().0) == net::own_slot() {
         return if kapi::thread::fatal_signal_pending() {
             Err(Errno::ERESTARTNOINTR)
@@ -311,7 +313,7 @@ fn forward(own: &Own, record: &Record) -> Result {
         };
     }
     let outcome = loop {
-        match own.surrogate_signal() {
+        match current.surrogate_signal() {
             ForSurrogate::Forward(signal) => {
                 if signal.signo != signals::SIGCONT || goes_on(record) {
                     signals::forward_from(record, &signal);
@@ -331,7 +333,7 @@ fn forward(own: &Own, record: &Record) -> Result {
             ForSurrogate::Nothing => break Ok(()),
         }
     };
-    own.listen(false);
+    current.listen(false);
     outcome
 }
 
@@ -343,11 +345,11 @@ fn goes_on(record: &Record) -> bool {
     !core::mem::replace(&mut state.swallow_continue, false)
 }
 
-fn release(own: &Own, record: &Record) {
+fn release(current: &Own, record: &Record) {
     let Some(stub) = record.state.lock().stub else {
         return;
     };
-    if let Err(errno) = own.unmap_all_but(&stub) {
+    if let Err(errno) = current.unmap_all_but(&stub) {
         log::debug!("{}: cannot unmap the memory that it has left: {errno}", record.process);
     }
 }

@@ -42,7 +42,7 @@ pub enum Event {
         life: u64,
         local: Local,
     },
-    /// `at` learns that a incarnation of `of` has ended, or that one has begun.
+    /// `at` learns that an incarnation of `of` has ended, or that one has begun.
     Verdict {
         at: Slot,
         life: u64,

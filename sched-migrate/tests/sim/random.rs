@@ -174,7 +174,7 @@ fn seeds() {
 }
 
 #[test]
-fn a_seed_is_a_run() {
+fn a_seed_determines_the_run() {
     for seed in [3, 7, 11, 15] {
         let trace =
             || live(seed, ImageKind::Live).trace.iter().map(Line::to_string).collect::<Vec<_>>();

@@ -93,7 +93,7 @@ pub fn set_helper(file: &FileRef) {
     unsafe { raw::kpi_helper_set(file.as_raw()) }
 }
 
-/// The calling task's binary format, for [`Bprm::keep_format`].
+/// The calling task's binary format, for [`Bprm::restore_format`].
 pub struct FormatOfTask(*mut core::ffi::c_void);
 
 impl Bprm<'_> {

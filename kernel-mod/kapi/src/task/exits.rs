@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The report of an exit.
-pub use crate::raw::kpi_exit as Ended;
+pub use crate::raw::kpi_exit as ExitReport;
 
 /// The registered tracepoint probes. Dropping this unregisters them.
 pub struct Hook(());
@@ -37,8 +37,8 @@ pub fn any() -> bool {
 }
 
 /// The next report.
-pub fn next() -> Option<Ended> {
-    let mut ended = Ended::default();
+pub fn next() -> Option<ExitReport> {
+    let mut ended = ExitReport::default();
     // SAFETY: a writable structure.
     unsafe { raw::kpi_exit_next(&raw mut ended) }.then_some(ended)
 }

@@ -65,15 +65,15 @@ impl Task {
     }
 
     /// Whether it is a thread of a process or of one of its descendants.
-    pub fn is_within(&self, head: &Self) -> bool {
+    pub fn is_within(&self, root: &Self) -> bool {
         // SAFETY: live tasks.
-        unsafe { raw::kpi_task_is_within(self.as_raw(), head.as_raw()) }
+        unsafe { raw::kpi_task_is_within(self.as_raw(), root.as_raw()) }
     }
 
     /// Whether it belongs to the tree of a process, which includes the orphans that move with it.
-    pub fn goes_with(&self, head: &Self) -> bool {
+    pub fn goes_with(&self, root: &Self) -> bool {
         // SAFETY: live tasks.
-        unsafe { raw::kpi_task_goes_with(self.as_raw(), head.as_raw()) }
+        unsafe { raw::kpi_task_goes_with(self.as_raw(), root.as_raw()) }
     }
 
     /// Its current parent process.

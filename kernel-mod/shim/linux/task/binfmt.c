@@ -26,7 +26,7 @@ bool holon_is_helper(const struct inode *inode)
 	return inode == READ_ONCE(helper);
 }
 
-static bool is_shown(const struct inode *inode)
+static bool needs_exec_hook(const struct inode *inode)
 {
 	return atomic_read(&placement) || (inode->i_mode & (S_ISUID | S_ISGID)) ||
 	       holon_is_helper(inode) || kpi_syscall_guarded();
@@ -39,7 +39,7 @@ static int load(struct linux_binprm *bprm)
 	if (memcmp(bprm->buf, ELFMAG, SELFMAG))
 		return -ENOEXEC;
 	holon_cpu_bounds_lift_after_exec();
-	return is_shown(file_inode(bprm->file)) ? kapi_exec(bprm) : -ENOEXEC;
+	return needs_exec_hook(file_inode(bprm->file)) ? kapi_exec(bprm) : -ENOEXEC;
 }
 
 static struct linux_binfmt format = {

@@ -105,7 +105,7 @@ static void report_exit_late(struct callback_head *work)
  * When the exit of a process on holonfs is reported, the home must already have closed its files,
  * released its locks and received its dirty pages. Task work that is added now runs after that.
  */
-static bool put_off_exit(struct task_struct *p)
+static bool defer_exit_report(struct task_struct *p)
 {
 	struct super_block *root = NULL;
 	struct late_exit *late;
@@ -136,7 +136,7 @@ static void on_exit(void *data, struct task_struct *p, bool group_dead)
 	if (!group_dead)
 		return;
 	holon_sandbox_forget();
-	if (atomic_read(&count) && !put_off_exit(p))
+	if (atomic_read(&count) && !defer_exit_report(p))
 		report_exit(p);
 }
 

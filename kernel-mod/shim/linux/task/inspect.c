@@ -281,7 +281,7 @@ static void facts_thread(struct task_struct *task, struct kpi_facts *f)
 		f->real_time = task_pid_nr_ns(task, task_active_pid_ns(task));
 }
 
-static bool has_same_rights(const struct cred *a, const struct cred *b)
+static bool has_same_creds(const struct cred *a, const struct cred *b)
 {
 	return !cred_fscmp(a, b) && a->securebits == b->securebits &&
 	       uid_eq(a->uid, b->uid) && uid_eq(a->euid, b->euid) && uid_eq(a->suid, b->suid) &&
@@ -303,7 +303,7 @@ static void facts_differences(struct task_struct *thread, struct task_struct *fi
 	const bool seccomp = READ_ONCE(thread->seccomp.filter) != first->seccomp.filter ||
 			     READ_ONCE(thread->seccomp.mode) != first->seccomp.mode;
 	const bool creds = task_no_new_privs(thread) != task_no_new_privs(first) ||
-			   !has_same_rights(__task_cred(thread), __task_cred(first));
+			   !has_same_creds(__task_cred(thread), __task_cred(first));
 	const u32 id = task_pid_nr_ns(thread, task_active_pid_ns(thread));
 
 	/* Checked last, because an exiting thread drops all of these. */
@@ -331,7 +331,7 @@ static u32 barriers_of(u32 state)
 	return commands;
 }
 
-static void facts_bonds(struct task_struct *task, struct kpi_facts *f)
+static void facts_affinity(struct task_struct *task, struct kpi_facts *f)
 {
 	const cpumask_t *asked;
 	unsigned long irq;
@@ -465,7 +465,7 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 
 		facts_thread(thread, out);
 		facts_controls(thread, out);
-		facts_bonds(thread, out);
+		facts_affinity(thread, out);
 		out->sem_undo |= !!undo;
 		out->thread_sem_undo |= undo && undo != READ_ONCE(task->sysvsem.undo_list);
 		facts_differences(thread, task, out);

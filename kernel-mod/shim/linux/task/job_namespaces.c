@@ -147,19 +147,19 @@ static const struct inode *job_program_of(const struct task_struct *task)
 }
 
 /* Forks of the init, such as discarded restore helpers, do not count. */
-bool kpi_job_has_others(struct task_struct *head)
+bool kpi_job_has_others(struct task_struct *root)
 {
 	struct task_struct *process;
 	const struct kpi_job *job;
 	bool found = false;
 
 	guard(rcu)();
-	job = job_find(task_active_pid_ns(head));
+	job = job_find(task_active_pid_ns(root));
 	for_each_process(process) {
 		if (found || !job)
 			break;
 		if (!task_pid_nr_ns(process, job->ns) || !atomic_read(&process->signal->live) ||
-		    kpi_task_goes_with(process, head))
+		    kpi_task_goes_with(process, root))
 			continue;
 		task_lock(process);
 		found = job_program_of(process) != job->init_program;

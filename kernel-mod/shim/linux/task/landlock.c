@@ -119,7 +119,7 @@ static void on_ruleset_changed(void *data, const void *ruleset)
 }
 
 /* The argument of landlock_create_ruleset(), unless it asks for more than an image can say. */
-static bool sandbox_asked(struct kpi_sandbox *out)
+static bool sandbox_read_attr(struct kpi_sandbox *out)
 {
 	const struct pt_regs *regs = task_pt_regs(current);
 	struct landlock_ruleset_attr attr = {};
@@ -132,13 +132,13 @@ static bool sandbox_asked(struct kpi_sandbox *out)
 	return !memchr_inv((u8 *)&attr + known, 0, sizeof(attr) - known);
 }
 
-static void on_ruleset_made(void *data, const void *ruleset)
+static void on_ruleset_created(void *data, const void *ruleset)
 {
 	struct kpi_sandbox asked;
 	struct sandbox *it;
 
 	on_ruleset_changed(data, ruleset);
-	if (!holon_in_job(current) || !sandbox_asked(&asked))
+	if (!holon_in_job(current) || !sandbox_read_attr(&asked))
 		return;
 	guard(spinlock)(&sandboxes_lock);
 	it = sandbox_find(current);
@@ -157,7 +157,7 @@ static void on_ruleset_made(void *data, const void *ruleset)
 }
 
 /* Layers without rules are equivalent to one layer that handles all of their accesses. */
-static void on_domain_made(void *data, const void *domain, const void *ruleset)
+static void on_domain_created(void *data, const void *domain, const void *ruleset)
 {
 	const bool has_flags = in_compat_syscall() || (u32)task_pt_regs(current)->si;
 	struct sandbox *it;
@@ -217,8 +217,8 @@ static struct sandbox_hook {
 } sandbox_hooks[] = {
 	{ "landlock_add_rule_path_beneath", on_ruleset_changed },
 	{ "landlock_add_rule_net_port", on_ruleset_changed },
-	{ "landlock_create_domain", on_domain_made },
-	{ "landlock_create_ruleset", on_ruleset_made },
+	{ "landlock_create_domain", on_domain_created },
+	{ "landlock_create_ruleset", on_ruleset_created },
 };
 static int sandbox_hooked;
 

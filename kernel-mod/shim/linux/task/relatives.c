@@ -12,11 +12,11 @@
 /* More than a tree may have members. */
 #define GENERATIONS_MAX 1100
 
-bool kpi_task_is_within(struct task_struct *task, struct task_struct *head)
+bool kpi_task_is_within(struct task_struct *task, struct task_struct *root)
 {
 	guard(rcu)();
 	for (int i = 0; i < GENERATIONS_MAX && task->pid && pid_alive(task); i++) {
-		if (same_thread_group(task, head))
+		if (same_thread_group(task, root))
 			return true;
 		task = rcu_dereference(task->real_parent);
 	}
@@ -34,36 +34,36 @@ static bool is_orphan(struct task_struct *task)
  * Whether the process leads its group, or is the oldest member of a group that a restore has
  * created for it. Such a group has no leader and lies in the session of the job's init.
  */
-static bool owns_group(struct task_struct *head)
+static bool owns_group(struct task_struct *root)
 {
-	struct pid *group = task_pgrp(head);
+	struct pid *group = task_pgrp(root);
 	struct task_struct *other;
 
-	if (group == task_tgid(head))
+	if (group == task_tgid(root))
 		return true;
 	if (!group || pid_task(group, PIDTYPE_TGID) ||
-	    task_session(head) != task_session(rcu_dereference(head->real_parent)))
+	    task_session(root) != task_session(rcu_dereference(root->real_parent)))
 		return false;
 	holon_for_each_in_group(group, other) {
-		if (other->start_time < head->start_time)
+		if (other->start_time < root->start_time)
 			return false;
 	}
 	return true;
 }
 
 /* A tree whose root is a child of the init includes the orphans of the root's process group. */
-bool kpi_task_goes_with(struct task_struct *task, struct task_struct *head)
+bool kpi_task_goes_with(struct task_struct *task, struct task_struct *root)
 {
 	guard(rcu)();
 	for (int i = 0; i < GENERATIONS_MAX && task->pid && pid_alive(task); i++) {
 		struct task_struct *parent = rcu_dereference(task->real_parent);
 
-		if (same_thread_group(task, head))
+		if (same_thread_group(task, root))
 			return true;
-		if (parent == rcu_access_pointer(head->real_parent))
-			return is_orphan(task) && task_pgrp(task) == task_pgrp(head) &&
-			       task->group_leader->start_time > head->start_time &&
-			       owns_group(head);
+		if (parent == rcu_access_pointer(root->real_parent))
+			return is_orphan(task) && task_pgrp(task) == task_pgrp(root) &&
+			       task->group_leader->start_time > root->start_time &&
+			       owns_group(root);
 		task = parent;
 	}
 	return false;
@@ -139,7 +139,7 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 }
 
 /* The process list is in order of creation, so parents come before their children. */
-u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct kpi_relative *out,
+u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max)
 {
 	struct task_struct *process, *thread;
@@ -147,9 +147,9 @@ u32 kpi_relatives(struct task_struct *head, struct task_struct **tasks, struct k
 	u32 n = 0;
 
 	guard(rcu)();
-	ns = ns_of_pid(READ_ONCE(head->signal->pids[PIDTYPE_TGID]));
+	ns = ns_of_pid(READ_ONCE(root->signal->pids[PIDTYPE_TGID]));
 	for_each_process(process) {
-		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_goes_with(process, head))
+		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_goes_with(process, root))
 			continue;
 		for_each_thread(process, thread) {
 			if (n < count_max) {

@@ -175,23 +175,23 @@ s64 kpi_pending_get(struct task_struct *task, bool shared, struct kpi_siginfo *o
 	struct sigpending *from = shared ? &task->signal->shared_pending : &task->pending;
 	spinlock_t *held = holon_signals_lock(task);
 	struct sigqueue *q;
-	u64 untold;
+	u64 unqueued;
 	s64 n = 0;
 
 	if (!held)
 		return -ESRCH;
-	untold = from->signal.sig[0] & ~sigmask(SIGKILL);
+	unqueued = from->signal.sig[0] & ~sigmask(SIGKILL);
 	list_for_each_entry(q, &from->list, list) {
 		if (n == count_max)
 			break;
 		if (!(q->flags & SIGQUEUE_PREALLOC))
 			out[n++] = pending_one(&q->info, shared);
-		untold &= ~sigmask(q->info.si_signo);
+		unqueued &= ~sigmask(q->info.si_signo);
 	}
 	spin_unlock_irq(held);
 	/* Sent while memory was short: a bit without a queue entry. */
-	for (; untold && n < count_max; untold &= untold - 1)
-		out[n++] = pending_one(&(kernel_siginfo_t){ .si_signo = __ffs(untold) + 1 },
+	for (; unqueued && n < count_max; unqueued &= unqueued - 1)
+		out[n++] = pending_one(&(kernel_siginfo_t){ .si_signo = __ffs(unqueued) + 1 },
 				       shared);
 	return n;
 }
@@ -232,7 +232,7 @@ bool kpi_task_is_of(struct task_struct *task, u32 uid)
 }
 
 /* Under RCU: a thread that would take the signal now, or NULL. */
-static struct task_struct *taker_of(struct task_struct *task, int signo)
+static struct task_struct *signal_receiver(struct task_struct *task, int signo)
 {
 	struct task_struct *thread;
 
@@ -262,7 +262,7 @@ static void pending_share(struct task_struct *thread, int signo)
 		sigaddset(&to->signal, signo);
 		if (!more)
 			sigdelset(&from->signal, signo);
-		thread = taker_of(thread, signo);
+		thread = signal_receiver(thread, signo);
 		if (thread && !test_and_set_tsk_thread_flag(thread, TIF_SIGPENDING)) {
 			if (READ_ONCE(thread->__state) & TASK_INTERRUPTIBLE)
 				wake_up_process(thread);
@@ -285,7 +285,7 @@ static int signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 	if (!in->shared)
 		return send_sig_info(signo, &info, task);
 	guard(rcu)();
-	task = taker_of(task, signo) ?: task;
+	task = signal_receiver(task, signo) ?: task;
 	if (signo < SIGRTMIN && sigismember(&task->signal->shared_pending.signal, signo))
 		return 0;
 	if (signo == SIGKILL || kpi_task_dead(task) ||

@@ -14,7 +14,7 @@ void holon_syscall_hook_put(void);
 int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
 			       unsigned int flags);
 
-/* In mm/shared_memory.c. Carries out or fails the caller's system call, and returns whether it has. */
+/* In mm/shared_memory.c. Returns whether it has completed or failed the system call. */
 bool holon_shm_syscall(struct pt_regs *regs, long number, s64 *result);
 
 #endif

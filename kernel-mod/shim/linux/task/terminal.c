@@ -98,21 +98,21 @@ u32 kpi_task_session(struct task_struct *task)
 	return task_session_nr_ns(task, task_active_pid_ns(task));
 }
 
-struct kpi_group_members kpi_group_members_of(struct task_struct *head, u32 id)
+struct kpi_group_members kpi_group_members_of(struct task_struct *root, u32 id)
 {
 	struct kpi_group_members found = {};
 	struct task_struct *task;
 	struct pid *group;
 
 	guard(rcu)();
-	group = terminal_find_group(head, id);
+	group = terminal_find_group(root, id);
 	holon_for_each_in_group(group, task) {
-		*(kpi_task_goes_with(task, head) ? &found.in_tree : &found.outside_tree) = true;
-		found.in_session |= task_session(task) == task_session(head);
+		*(kpi_task_goes_with(task, root) ? &found.in_tree : &found.outside_tree) = true;
+		found.in_session |= task_session(task) == task_session(root);
 	}
 	/* A leader that has left the group still occupies its ID. */
 	task = pid_task(group, PIDTYPE_PID);
-	found.outside_tree |= task && !kpi_task_goes_with(task, head);
+	found.outside_tree |= task && !kpi_task_goes_with(task, root);
 	return found;
 }
 

@@ -51,16 +51,16 @@ impl Assembly {
 
     /// Appends a fragment, and returns whether the image is complete. Returns `None` if the
     /// fragment is out of order, contradicts the announced length, or cannot be stored.
-    fn add(&mut self, total: u32, offset: u32, piece: &[u8]) -> Option<bool> {
+    fn add(&mut self, total: u32, offset: u32, fragment: &[u8]) -> Option<bool> {
         let is_next = usize::try_from(offset).ok()? == self.bytes.len();
         let is_same = usize::try_from(total).ok()? == self.total;
-        if !is_next || !is_same || piece.len() > self.total - self.bytes.len() {
+        if !is_next || !is_same || fragment.len() > self.total - self.bytes.len() {
             return None;
         }
         self.touched_ns = clock::now_ns();
         // Allocate only for the bytes received, so that a peer cannot choose the size.
-        self.bytes.try_reserve(piece.len()).ok()?;
-        self.bytes.extend_from_slice(piece);
+        self.bytes.try_reserve(fragment.len()).ok()?;
+        self.bytes.extend_from_slice(fragment);
         Some(self.bytes.len() == self.total)
     }
 }
@@ -76,7 +76,7 @@ fn grow(
     table: &mut Table<AttemptId, Assembly>,
     from: Slot,
     key: (AttemptId, u32, u32),
-    piece: &[u8],
+    fragment: &[u8],
 ) -> Option<Option<Vec<u8>>> {
     let (attempt, total, offset) = key;
     if offset == 0 {
@@ -89,11 +89,11 @@ fn grow(
     let of_peer = table.iter().filter(|(_, assembly)| assembly.from == from);
     let bytes: usize = of_peer.map(|(_, assembly)| assembly.bytes.len()).sum();
     let assembly = table.get_mut(attempt).filter(|assembly| assembly.from == from)?;
-    if bytes + piece.len() > PEER_BYTES_MAX {
+    if bytes + fragment.len() > PEER_BYTES_MAX {
         table.remove(attempt);
         return None;
     }
-    match assembly.add(total, offset, piece) {
+    match assembly.add(total, offset, fragment) {
         Some(true) => table.remove(attempt).map(|assembly| Some(assembly.bytes)),
         Some(false) => Some(None),
         None => {
@@ -129,20 +129,20 @@ impl Assemblies {
 
     /// Handles a fragment of a manifest.
     pub(crate) fn prepare(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
-        let Ok((head, piece)) = migrate::Prepare::decode(payload) else {
+        let Ok((header, fragment)) = migrate::Prepare::decode(payload) else {
             log::warn!("invalid manifest fragment from node {from}");
             return;
         };
-        let attempt = head.attempt;
+        let attempt = header.attempt;
         let offer = Offer {
             attempt,
-            process: head.process,
-            kind: head.kind,
-            origin: head.origin,
-            epoch: head.epoch,
-            is_of_own_job: admission::is_of_own_job(proc, head.process),
+            process: header.process,
+            kind: header.kind,
+            origin: header.origin,
+            epoch: header.epoch,
+            is_of_own_job: admission::is_of_own_job(proc, header.process),
         };
-        if head.offset == 0 {
+        if header.offset == 0 {
             let refusal = with_mover(proc, |mover, _| mover.screen(from, &offer)).flatten();
             if let Some(failure) = refusal {
                 with_mover(proc, |mover, now| mover.refuse(now, from, attempt, failure));
@@ -152,8 +152,8 @@ impl Assemblies {
             // This image was refused at an earlier fragment.
             return;
         }
-        let key = (attempt, head.total_len, head.offset);
-        match grow(&mut self.manifests, from, key, piece) {
+        let key = (attempt, header.total_len, header.offset);
+        match grow(&mut self.manifests, from, key, fragment) {
             Some(None) => {}
             Some(Some(bytes)) => take_offer(proc, from, offer, bytes),
             None => {
@@ -164,24 +164,24 @@ impl Assemblies {
 
     /// Handles a fragment of a freeze image.
     pub(crate) fn finish(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
-        let Ok((head, piece)) = migrate::Final::decode(payload) else {
+        let Ok((header, fragment)) = migrate::Final::decode(payload) else {
             log::warn!("invalid freeze image fragment from node {from}");
             return;
         };
-        let attempt = head.attempt;
+        let attempt = header.attempt;
         let expected = {
             let tables = proc.tables.lock();
             tables[&INCOMING].get(attempt).is_some_and(|incoming| incoming.source == from)
         };
         if !expected {
             // Let the state machine reply to the unknown attempt, but only once.
-            if head.offset == 0 {
+            if header.offset == 0 {
                 with_mover(proc, |mover, now| mover.handle_final(now, from, attempt));
             }
             return;
         }
-        let key = (attempt, head.total_len, head.offset);
-        let outcome = match grow(&mut self.finals, from, key, piece) {
+        let key = (attempt, header.total_len, header.offset);
+        let outcome = match grow(&mut self.finals, from, key, fragment) {
             Some(None) => return,
             Some(Some(bytes)) => take_final(proc, from, attempt, &bytes),
             None => Err(Failure::BadImage),

@@ -94,22 +94,22 @@ fn perform(proc: &'static Proc, effect: Effect) {
     }
 }
 
-fn leaving(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
+fn outgoing(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
     proc.tables.lock()[&OUTGOING].get(process).cloned()
 }
 
 fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
     let attempt = plan.attempt;
     let fail = |failure| proc.push(Input::Source(attempt, Err(failure)));
-    let Some(leaving) = leaving(proc, process) else {
+    let Some(outgoing) = outgoing(proc, process) else {
         return fail(Failure::Aborted);
     };
     // Create the freeze here, so that a thaw finds it even if the worker has not started.
-    if let Some(Err(errno)) = leaving.is_relocation().then(|| leaving.stop()) {
+    if let Some(Err(errno)) = outgoing.is_relocation().then(|| outgoing.freezer()) {
         return fail(capture(errno));
     }
     let work = move || {
-        if let Err(failure) = source::prepare(&leaving, &plan) {
+        if let Err(failure) = source::prepare(&outgoing, &plan) {
             proc.push(Input::Source(attempt, Err(failure)));
         }
     };
@@ -119,22 +119,22 @@ fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
 }
 
 fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, has_failed: bool) {
-    let Some(leaving) = leaving(proc, process) else {
+    let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
-    if leaving.kind == ImageKind::Exec {
+    if outgoing.kind == ImageKind::Exec {
         // The task of a restarted exec is already a surrogate, so there is nothing to freeze.
         if record(proc, process).is_some() {
             proc.push(Input::Source(attempt, Ok(Done::Frozen)));
-        } else if !leaving.go() {
+        } else if !outgoing.go() {
             proc.push(Input::Source(attempt, Err(Failure::Aborted)));
         }
         return;
     }
     // Create the freeze here, so that a thaw finds it even if the worker has not started.
-    let begun = leaving.stop().and_then(|stop| {
+    let begun = outgoing.freezer().and_then(|freezer| {
         proc.spawn(move || {
-            proc.push(Input::Source(attempt, frozen::compare(&leaving, &stop, has_failed)))
+            proc.push(Input::Source(attempt, frozen::compare(&outgoing, &freezer, has_failed)))
         })
     });
     if let Err(errno) = begun {
@@ -143,12 +143,12 @@ fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, has_faile
 }
 
 fn send_final(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, target: Slot) {
-    let Some(leaving) = leaving(proc, process) else {
+    let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
     // If sending fails, the target never replies, and the source then asks the origin.
     let work = move || {
-        if let Err(failure) = source::send_final(&leaving, attempt, target) {
+        if let Err(failure) = source::send_final(&outgoing, attempt, target) {
             log::warn!("{process}: cannot send the freeze image: {failure}");
         }
     };
@@ -161,15 +161,15 @@ fn next_leaving(proc: &Proc, last: Option<GlobalPid>) -> Option<(GlobalPid, Arc<
     let tables = proc.tables.lock();
     let mut all = tables[&OUTGOING].iter();
     all.find(|(process, _)| last.is_none_or(|last| *process > last))
-        .map(|(process, leaving)| (process, leaving.clone()))
+        .map(|(process, outgoing)| (process, outgoing.clone()))
 }
 
 fn drop_image(proc: &Proc, attempt: AttemptId) {
     let mut last = None;
     // Drop the image outside the locks, because its destructors take locks of their own.
-    while let Some((process, leaving)) = next_leaving(proc, last) {
+    while let Some((process, outgoing)) = next_leaving(proc, last) {
         last = Some(process);
-        let mut out = leaving.out.lock();
+        let mut out = outgoing.out.lock();
         let dropped = out.take_if(|out| out.attempt == attempt);
         drop(out);
         drop(dropped);
@@ -180,57 +180,57 @@ fn thaw(proc: &Proc, process: GlobalPid, epoch: Epoch) {
     if let Some(record) = record(proc, process) {
         record.change(|state| state.epoch = epoch);
     }
-    if let Some(leaving) = leaving(proc, process) {
-        leaving.command(Command::Thaw);
+    if let Some(outgoing) = outgoing(proc, process) {
+        outgoing.command(Command::Thaw);
     }
 }
 
 /// Detaches the old address spaces from the attempt, so that they stay available to the target.
 /// Returns whether there were any.
-fn keep_memory(leaving: &Leaving) -> bool {
-    let spaces = leaving.out.lock().as_mut().map(|out| core::mem::take(&mut out.spaces));
+fn keep_memory(outgoing: &Leaving) -> bool {
+    let spaces = outgoing.out.lock().as_mut().map(|out| core::mem::take(&mut out.spaces));
     spaces.into_iter().flatten().map(space::settle_source).count() != 0
 }
 
 fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
-    let Some(leaving) = leaving(proc, process) else {
+    let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
-    if leaving.is_adopted {
+    if outgoing.is_adopted {
         end(proc, process, slot, epoch);
         return proc.push(Input::Adopted(process));
     }
-    let keeps = keep_memory(&leaving);
-    if leaving.kind == ImageKind::Exec {
+    let keeps = keep_memory(&outgoing);
+    if outgoing.kind == ImageKind::Exec {
         if let Some(record) = record(proc, process) {
             record.change(|state| (state.slot, state.epoch) = (slot, epoch));
             events::process(process, What::Placed, slot, 0);
         }
         return;
     }
-    let record = new_surrogate(proc, &leaving, slot, epoch, keeps).inspect_err(|errno| {
+    let record = new_surrogate(proc, &outgoing, slot, epoch, keeps).inspect_err(|errno| {
         log::error!("{process}: killed, because its surrogate cannot be created: {errno}");
         signals::kill_body(process, slot, epoch);
-        leaving.task.kill();
+        outgoing.task.kill();
     });
-    leaving.command(Command::Left(slot, epoch, record.ok()));
+    outgoing.command(Command::Left(slot, epoch, record.ok()));
 }
 
 #[inline(never)]
 fn new_surrogate(
     proc: &Proc,
-    leaving: &Leaving,
+    outgoing: &Leaving,
     slot: Slot,
     epoch: Epoch,
     keeps: bool,
 ) -> Result<Arc<Record>> {
-    let process = leaving.process;
+    let process = outgoing.process;
     // Look the task up again, because an exec by another thread makes that the main thread.
     let task = proc.tables.lock().jobs.find(process)?;
     let record = Record::new(process, task, Role::Surrogate, (slot, epoch), 0)?;
     record.change(|state| {
         state.keeps_memory = keeps;
-        state.left_with = leaving.request;
+        state.left_with = outgoing.request;
     });
     let mut tables = proc.tables.lock();
     // The process was killed during the handover. The handling of its exit would not remove a
@@ -245,10 +245,10 @@ fn new_surrogate(
 }
 
 fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
-    let Some(leaving) = leaving(proc, process) else {
+    let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
-    keep_memory(&leaving);
+    keep_memory(&outgoing);
     {
         // The process continues elsewhere, so the exit of its task must not be reported.
         let mut tables = proc.tables.lock();
@@ -258,19 +258,20 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         tables[&WATCHES].remove(process);
         tables[&SPACES].remove(process);
         forget_native(&mut tables, process);
-        if let Some(job) = tables.jobs.get_mut(process.job).ok().filter(|_| leaving.is_relocation())
+        if let Some(job) =
+            tables.jobs.get_mut(process.job).ok().filter(|_| outgoing.is_relocation())
         {
             job.relocation = Relocation::Left;
         }
     }
-    leaving.command(Command::Left(slot, epoch, None));
+    outgoing.command(Command::Left(slot, epoch, None));
 }
 
 fn kill(proc: &Proc, process: GlobalPid, failure: Failure) {
     log::warn!("{process}: killed during a move: {failure}");
-    if let Some(leaving) = leaving(proc, process) {
-        leaving.command(Command::Kill);
-        leaving.task.kill();
+    if let Some(outgoing) = outgoing(proc, process) {
+        outgoing.command(Command::Kill);
+        outgoing.task.kill();
     }
 }
 
@@ -281,12 +282,12 @@ fn body_lost(proc: &'static Proc, process: GlobalPid, slot: Slot, epoch: Epoch) 
     let Some(record) = record(proc, process) else {
         return;
     };
-    let kept = {
+    let saved_exec = {
         let mut state = record.state.lock();
         state.epoch = epoch;
-        state.kept.clone()
+        state.saved_exec.clone()
     };
-    if kept.is_some_and(|kept| kept.is_repeatable()) {
+    if saved_exec.is_some_and(|saved_exec| saved_exec.is_repeatable()) {
         retry::place(proc, process, epoch, slot);
         return;
     }
@@ -304,9 +305,9 @@ fn origin_lost(proc: &Proc, process: GlobalPid) {
 }
 
 fn report(proc: &Proc, report: &Report) {
-    let known = leaving(proc, report.process);
+    let known = outgoing(proc, report.process);
     // If the exec has been restarted, the entry already belongs to the new request.
-    let known = known.filter(|leaving| leaving.request == report.request.0);
+    let known = known.filter(|outgoing| outgoing.request == report.request.0);
     if known.is_some() {
         forget_leaving(proc, report.process);
     }
@@ -316,7 +317,11 @@ fn report(proc: &Proc, report: &Report) {
         }
         // No request waits for the result of a placement.
         Work::Exec | Work::PlacedAgain => {
-            retry::placed(proc, report, known.as_ref().and_then(|leaving| leaving.kept.as_deref()));
+            retry::placed(
+                proc,
+                report,
+                known.as_ref().and_then(|outgoing| outgoing.saved_exec.as_deref()),
+            );
         }
     }
 }

@@ -25,9 +25,9 @@ pub(super) fn restore(incoming: &Incoming) {
 }
 
 /// Reports the outcome of a migration, with the blockers that were found in the freeze.
-pub(super) fn report(report: &Report, leaving: Option<&Leaving>) {
-    let trouble = leaving.map(Leaving::trouble).unwrap_or_default();
-    let held_ns = leaving.map_or(0, |leaving| leaving.held_ns.load(Ordering::Relaxed));
+pub(super) fn report(report: &Report, outgoing: Option<&Leaving>) {
+    let obstacles = outgoing.map(Leaving::obstacles).unwrap_or_default();
+    let held_ns = outgoing.map_or(0, |outgoing| outgoing.held_ns.load(Ordering::Relaxed));
     let (failure, epoch) = match report.result {
         Ok(epoch) => (0, epoch.0),
         Err(failure) => (u32::from(failure.number()), 0),
@@ -39,9 +39,9 @@ pub(super) fn report(report: &Report, leaving: Option<&Leaving>) {
         from: own(),
         to: u32::from(report.target.get()),
         failure,
-        culprit: trouble.culprit,
-        reasons: trouble.reasons.bits(),
-        blockers: trouble.blockers.words(),
+        culprit: obstacles.culprit,
+        reasons: obstacles.reasons.bits(),
+        blockers: obstacles.blockers.words(),
         epoch,
         freeze_us: (report.frozen.as_ns() + held_ns) / 1000,
         total_us: report.total.as_ns() / 1000,

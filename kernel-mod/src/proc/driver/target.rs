@@ -71,7 +71,7 @@ pub(crate) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epo
             proc.push(Input::Stillborn(incoming.process, origin, epoch));
         }
     }
-    if incoming.head().part().is_ok_and(|part| part.contents.orphans.is_some()) {
+    if incoming.root().part().is_ok_and(|part| part.contents.orphans.is_some()) {
         job::address_of(incoming.process.job).inspect(|address| address.arrive());
     }
     incoming.release();
@@ -97,10 +97,10 @@ fn settle_in(
     if let Some(space) = space {
         tables[&SPACES].insert(process, shared(space)?)?;
     }
-    let is_guests_head = incoming.into == Arrival::Guest && process == incoming.process;
-    if is_guests_head && member.manifest.subject.parent_pid == ckpt::tree::INIT {
+    let is_guest_root = incoming.into == Arrival::Guest && process == incoming.process;
+    if is_guest_root && member.manifest.subject.parent_pid == ckpt::tree::INIT {
         proc.push(Input::Adopted(process));
-    } else if is_guests_head {
+    } else if is_guest_root {
         let user = member.manifest.subject.surrogate_user;
         let record = Record::new(process, task, Role::Body, (origin, epoch), user)?;
         let all = incoming.members.iter().map(|it| &it.manifest);

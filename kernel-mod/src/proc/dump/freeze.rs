@@ -62,9 +62,9 @@ struct Seat {
     /// The PID of its process, if it is the main thread.
     leads: Option<u32>,
     /// The state that the thread has dumped, or `None` until it has parked.
-    told: Option<Result<Box<Thread>>>,
+    dumped: Option<Result<Box<Thread>>>,
     /// Pending signals that are in the image.
-    travelled: Vec<SigInfo>,
+    dumped_signals: Vec<SigInfo>,
     is_killed: bool,
     /// The last scan that found the thread in the tree. It drops out if its parent exits before
     /// parking.
@@ -72,43 +72,43 @@ struct Seat {
 }
 
 impl Seat {
-    fn is_member(&self, whole: Option<u64>) -> bool {
-        whole.is_none_or(|look| self.seen >= look)
+    fn is_member(&self, complete_scan: Option<u64>) -> bool {
+        complete_scan.is_none_or(|scan| self.seen >= scan)
     }
 }
 
 #[derive(Default)]
 struct State {
     /// The number of threads that were asked to park and have not yet done so.
-    asked: usize,
+    requested: usize,
     /// The number of parked threads whose exit could still write to user memory.
-    seated: usize,
-    looks: u64,
+    parked: usize,
+    scans: u64,
     /// The last scan that found all threads parked.
-    whole: Option<u64>,
+    complete_scan: Option<u64>,
     command: Option<Command>,
 }
 
 /// One freeze of a process tree.
 pub(crate) struct Stop {
-    head: GlobalPid,
-    seats: Mutex<Table<usize, Seat>>,
+    root: GlobalPid,
+    threads: Mutex<Table<usize, Seat>>,
     state: SpinLock<State>,
     /// The POSIX locks of its processes, once the freeze image is complete.
     locks: Mutex<Vec<(GlobalPid, Detached)>>,
     pub(super) pairs: Mutex<sigio::Pairs>,
-    /// The job's address, once this freeze has narrowed its gate. Changes under `seats`.
+    /// The job's address, once this freeze has narrowed its gate. Changes under `threads`.
     address: SpinLock<Option<(Arc<JobAddress>, Gate)>>,
-    /// Woken when `asked` or `seated` reaches zero.
+    /// Woken when `requested` or `parked` reaches zero.
     counted: WaitQueue,
     commanded: WaitQueue,
 }
 
 impl Stop {
-    pub(crate) fn new(head: GlobalPid) -> Result<Arc<Self>> {
+    pub(crate) fn new(root: GlobalPid) -> Result<Arc<Self>> {
         shared(Self {
-            head,
-            seats: Mutex::new(lock_class!(c"holon-seats"), Table::new())?,
+            root,
+            threads: Mutex::new(lock_class!(c"holon-seats"), Table::new())?,
             state: SpinLock::new(lock_class!(c"holon-stop"), State::default())?,
             pairs: Mutex::new(lock_class!(c"holon-stop-pairs"), sigio::Pairs::default())?,
             locks: Mutex::new(lock_class!(c"holon-detached-locks"), Vec::new())?,
@@ -123,30 +123,30 @@ impl Stop {
     ///
     /// The scans converge because a parked thread creates no new ones. The child of a `vfork` keeps
     /// running until its parent can park.
-    pub(crate) fn gather(self: &Arc<Self>, head: &Task, limit_ns: u64) -> Result {
+    pub(crate) fn gather(self: &Arc<Self>, root: &Task, limit_ns: u64) -> Result {
         let end_ns = clock::now_ns().saturating_add(limit_ns);
         while clock::now_ns() < end_ns && self.state.lock().command.is_none() {
-            let (was_still, look) = {
+            let (was_frozen, scan) = {
                 let mut state = self.state.lock();
-                state.looks += 1;
-                (state.asked == 0, state.looks)
+                state.scans += 1;
+                (state.requested == 0, state.scans)
             };
-            let (mut has_asked, mut is_changing) = (false, false);
-            self.seats.lock().retain(|_, seat| !seat.is_killed);
-            for relative in head.relatives(THREADS_MAX)? {
+            let (mut has_requested, mut is_changing) = (false, false);
+            self.threads.lock().retain(|_, thread| !thread.is_killed);
+            for relative in root.relatives(THREADS_MAX)? {
                 match relative.is.life {
-                    relatives::RUNS => has_asked |= self.ask(relative, look)?,
+                    relatives::RUNS => has_requested |= self.ask(relative, scan)?,
                     relatives::ENDING | relatives::VFORKED => is_changing = true,
                     _ => {}
                 }
             }
-            if was_still && !has_asked && !is_changing {
-                self.state.lock().whole = Some(look);
+            if was_frozen && !has_requested && !is_changing {
+                self.state.lock().complete_scan = Some(scan);
                 return Ok(());
             }
-            let threads = self.seats.lock().len() as u32;
-            let is_still = || self.state.lock().asked == 0;
-            self.counted.wait(Mode::Idle, Some(LOOK * (1 + threads / 64)), is_still)?;
+            let threads = self.threads.lock().len() as u32;
+            let is_frozen = || self.state.lock().requested == 0;
+            self.counted.wait(Mode::Idle, Some(LOOK * (1 + threads / 64)), is_frozen)?;
             self.counted.wait(Mode::Idle, Some(LOOK), || !is_changing)?;
         }
         if let Some(thread) = self.straggler().filter(|_| clock::now_ns() >= end_ns) {
@@ -157,28 +157,28 @@ impl Stop {
 
     /// Asks a thread to park. Returns whether this freeze did not know the thread yet.
     fn ask(self: &Arc<Self>, Relative { task, is }: Relative, seen: u64) -> Result<bool> {
-        let mut seats = self.seats.lock();
-        if let Some(seat) = seats.get_mut(task.identity()) {
-            seat.seen = seen;
+        let mut threads = self.threads.lock();
+        if let Some(thread) = threads.get_mut(task.identity()) {
+            thread.seen = seen;
             // It may have stopped before it saw the request.
             task.run_work_despite_stop()?;
             return Ok(false);
         }
-        seats.reserve(1)?;
-        let request = Request { stop: self.clone(), task: task.clone(), pid: is.pid };
+        threads.reserve(1)?;
+        let request = Request { freezer: self.clone(), task: task.clone(), pid: is.pid };
         match park::request_outside_vdso(&task, shared(request)?) {
             Err(Errno::ESRCH) => return Ok(true),
             other => other?,
         }
-        self.state.lock().asked += 1;
+        self.state.lock().requested += 1;
         let (key, leads) = (task.identity(), Some(is.pid).filter(|pid| *pid == is.tid));
-        seats.insert(
+        threads.insert(
             key,
             Seat {
                 task: task.clone(),
                 leads,
-                told: None,
-                travelled: Vec::new(),
+                dumped: None,
+                dumped_signals: Vec::new(),
                 is_killed: false,
                 seen,
             },
@@ -188,18 +188,18 @@ impl Stop {
 
     /// A thread that has not parked, if there is one.
     pub(crate) fn straggler(&self) -> Option<Task> {
-        let seats = self.seats.lock();
-        let found = seats.iter().find(|(_, seat)| seat.told.is_none());
-        found.map(|(_, seat)| seat.task.clone())
+        let threads = self.threads.lock();
+        let found = threads.iter().find(|(_, thread)| thread.dumped.is_none());
+        found.map(|(_, thread)| thread.task.clone())
     }
 
     /// Takes the dumped state of a thread, and records which of its pending signals are in the
     /// image.
-    pub(crate) fn take(&self, thread: &Task, travelled: Vec<SigInfo>) -> Result<Box<Thread>> {
-        let mut seats = self.seats.lock();
-        let seat = seats.get_mut(thread.identity()).ok_or(Errno::ESTALE)?;
-        seat.travelled = travelled;
-        seat.told.replace(Err(Errno::ESTALE)).ok_or(Errno::ESTALE)?
+    pub(crate) fn take(&self, thread: &Task, dumped_signals: Vec<SigInfo>) -> Result<Box<Thread>> {
+        let mut threads = self.threads.lock();
+        let thread = threads.get_mut(thread.identity()).ok_or(Errno::ESTALE)?;
+        thread.dumped_signals = dumped_signals;
+        thread.dumped.replace(Err(Errno::ESTALE)).ok_or(Errno::ESTALE)?
     }
 
     /// Detaches the locks of all processes, unless the freeze is over.
@@ -214,7 +214,7 @@ impl Stop {
     /// Narrows the gate of the job's address for the rest of the freeze. Returns `false` if the
     /// freeze is over, or has closed the gate already.
     pub(crate) fn narrow_gate(&self, address: &Arc<JobAddress>, gate: Gate) -> bool {
-        let _seats = self.seats.lock();
+        let _seats = self.threads.lock();
         let is_closed = matches!(*self.address.lock(), Some((_, Gate::Closed)));
         if self.state.lock().command.is_some() || is_closed {
             return false;
@@ -226,7 +226,7 @@ impl Stop {
 
     /// Undoes [`Self::narrow_gate`] if the address turns out to stay.
     pub(crate) fn reopen_gate(&self) {
-        let _seats = self.seats.lock();
+        let _seats = self.threads.lock();
         if self.state.lock().command.is_none() {
             self.address.lock().take().inspect(|(address, _)| address.set_gate(Gate::Open));
         }
@@ -242,10 +242,10 @@ impl Stop {
     }
 
     /// Gives a thawed process its locks back. Each thread calls this before it resumes.
-    fn attach_locks(&self, own: &Own, pid: u32) {
+    fn attach_locks(&self, current: &Own, pid: u32) {
         self.locks.lock().retain(|(process, locks)| {
             if process.pid.0 == pid {
-                locks.attach(own, *process);
+                locks.attach(current, *process);
             }
             process.pid.0 != pid
         });
@@ -256,8 +256,8 @@ impl Stop {
     }
 
     fn take_locks_of_killed(&self) -> Option<(GlobalPid, Detached)> {
-        let (mut all, seats) = (self.locks.lock(), self.seats.lock());
-        let is_killed = |pid| seats.iter().any(|(_, it)| it.is_killed && it.leads == Some(pid));
+        let (mut all, threads) = (self.locks.lock(), self.threads.lock());
+        let is_killed = |pid| threads.iter().any(|(_, it)| it.is_killed && it.leads == Some(pid));
         let index = all.iter().position(|(process, _)| is_killed(process.pid.0))?;
         Some(all.swap_remove(index))
     }
@@ -270,17 +270,19 @@ impl Stop {
 
     /// Ends the freeze. Threads that have not parked yet will not wait.
     pub(crate) fn command(&self, command: Command) {
-        let seats = self.seats.lock();
+        let threads = self.threads.lock();
         if let Command::Left(slot, epoch, _) = command {
-            let whole = self.state.lock().whole;
-            let killed = seats.iter().filter(|(_, seat)| seat.is_killed && seat.is_member(whole));
-            for pid in killed.filter_map(|(_, seat)| seat.leads) {
-                signals::pass_on_kill(self.head, pid, slot, epoch);
+            let complete_scan = self.state.lock().complete_scan;
+            let killed = threads
+                .iter()
+                .filter(|(_, thread)| thread.is_killed && thread.is_member(complete_scan));
+            for pid in killed.filter_map(|(_, thread)| thread.leads) {
+                signals::pass_on_kill(self.root, pid, slot, epoch);
             }
         }
         self.settle_gate(&command);
         self.state.lock().command = Some(command);
-        drop(seats);
+        drop(threads);
         self.commanded.wake_all();
     }
 
@@ -293,156 +295,162 @@ impl Stop {
 
     fn stand_up(&self) {
         self.count(|state| {
-            state.seated -= 1;
-            state.seated == 0
+            state.parked -= 1;
+            state.parked == 0
         });
     }
 }
 
 struct Request {
-    stop: Arc<Stop>,
+    freezer: Arc<Stop>,
     task: Task,
     pid: u32,
 }
 
 impl Parked for Request {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
-        let blocked = own.thread_state().blocked;
-        let told = if own.exiting() { Err(Errno::ESRCH) } else { thread::capture(own, &self.task) };
+    fn parked(self: Arc<Self>, current: &Own) -> Then {
+        let blocked = current.thread_state().blocked;
+        let dumped = if current.exiting() {
+            Err(Errno::ESRCH)
+        } else {
+            thread::capture(current, &self.task)
+        };
         // Block fatal signals too, so that they stay pending and move with the process.
-        own.set_mask(blocked | !self.handled(own));
-        match self.sit(own, told) {
-            Some(Command::Left(slot, epoch, record)) if !own.exiting() => {
-                return self.leave(own, slot, epoch, record)
+        current.set_mask(blocked | !self.handled(current));
+        match self.sit(current, dumped) {
+            Some(Command::Left(slot, epoch, record)) if !current.exiting() => {
+                return self.leave(current, slot, epoch, record)
             }
-            Some(Command::Kill) => own.exit(9),
+            Some(Command::Kill) => current.exit(9),
             command => {
-                if command.is_some() && !own.exiting() {
-                    self.stop.attach_locks(own, self.pid);
+                if command.is_some() && !current.exiting() {
+                    self.freezer.attach_locks(current, self.pid);
                 }
-                thread::unblock(own, blocked, &self.stop.commanded);
+                thread::unblock(current, blocked, &self.freezer.commanded);
             }
         }
-        self.stop.stand_up();
+        self.freezer.stand_up();
         Then::GoOn
     }
 
     fn missed(self: Arc<Self>) {
-        if let Some(seat) = self.stop.seats.lock().get_mut(self.task.identity()) {
-            (seat.told, seat.is_killed) = (Some(Err(Errno::ESRCH)), true);
+        if let Some(thread) = self.freezer.threads.lock().get_mut(self.task.identity()) {
+            (thread.dumped, thread.is_killed) = (Some(Err(Errno::ESRCH)), true);
         }
-        self.stop.count(|state| {
-            state.asked -= 1;
-            state.asked == 0
+        self.freezer.count(|state| {
+            state.requested -= 1;
+            state.requested == 0
         });
     }
 }
 
 impl Request {
     fn is_heads(&self) -> bool {
-        self.pid == self.stop.head.pid.0
+        self.pid == self.freezer.root.pid.0
     }
 
     /// The signals with a handler, if this is the main thread. It leaves them unblocked, because
     /// the kernel would otherwise direct them to another thread.
-    fn handled(&self, own: &Own) -> u64 {
-        let actions = (own.id() == self.pid).then(|| self.task.actions().ok()).flatten();
+    fn handled(&self, current: &Own) -> u64 {
+        let actions = (current.id() == self.pid).then(|| self.task.actions().ok()).flatten();
         actions.iter().flatten().rfold(0, |set, it| set << 1 | u64::from(it.handler > 1))
     }
 
     /// Publishes the thread's state and waits for the command. Returns `None` if the thread is
     /// killed first.
-    fn sit(&self, own: &Own, told: Result<Box<Thread>>) -> Option<Command> {
-        let (stop, key) = (&self.stop, self.task.identity());
-        if let Some(seat) = stop.seats.lock().get_mut(key) {
-            seat.told = Some(told);
+    fn sit(&self, current: &Own, dumped: Result<Box<Thread>>) -> Option<Command> {
+        let (freezer, key) = (&self.freezer, self.task.identity());
+        if let Some(thread) = freezer.threads.lock().get_mut(key) {
+            thread.dumped = Some(dumped);
         }
-        stop.count(|state| {
-            (state.asked, state.seated) = (state.asked - 1, state.seated + 1);
-            state.asked == 0
+        freezer.count(|state| {
+            (state.requested, state.parked) = (state.requested - 1, state.parked + 1);
+            state.requested == 0
         });
-        let is_over = || own.exiting() || stop.state.lock().command.is_some();
-        let _ = stop.commanded.wait(Mode::Killable, None, is_over);
-        let mut seats = stop.seats.lock();
-        let (mut command, whole) = {
-            let state = stop.state.lock();
-            (state.command.clone(), state.whole)
+        let is_over = || current.exiting() || freezer.state.lock().command.is_some();
+        let _ = freezer.commanded.wait(Mode::Killable, None, is_over);
+        let mut threads = freezer.threads.lock();
+        let (mut command, complete_scan) = {
+            let state = freezer.state.lock();
+            (state.command.clone(), state.complete_scan)
         };
-        if let Some(seat) = seats.get_mut(key) {
-            seat.is_killed = command.is_none();
-            command = command.map(|it| if seat.is_member(whole) { it } else { Command::Thaw });
+        if let Some(thread) = threads.get_mut(key) {
+            thread.is_killed = command.is_none();
+            command =
+                command.map(|it| if thread.is_member(complete_scan) { it } else { Command::Thaw });
         }
-        drop(seats);
+        drop(threads);
         // Before the tree was fully frozen, the kill may have come from another thread's exec.
-        if command.is_none() && whole.is_some() && self.is_heads() {
-            runtime::get().ok()?.push(Input::Killed(stop.head));
+        if command.is_none() && complete_scan.is_some() && self.is_heads() {
+            runtime::get().ok()?.push(Input::Killed(freezer.root));
         }
         command
     }
 
     #[inline(never)]
-    fn leave(&self, own: &Own, slot: Slot, epoch: Epoch, record: Option<Arc<Record>>) -> Then {
-        let (stop, leads) = (&self.stop, own.id() == self.pid);
+    fn leave(&self, current: &Own, slot: Slot, epoch: Epoch, record: Option<Arc<Record>>) -> Then {
+        let (freezer, leads) = (&self.freezer, current.id() == self.pid);
         let record = record.filter(|_| leads && self.is_heads());
-        own.set_mask(u64::MAX);
-        own.loosen_ties(record.is_some());
-        own.clear_thread_state();
+        current.set_mask(u64::MAX);
+        current.loosen_ties(record.is_some());
+        current.clear_thread_state();
         // The address space stays until its pages have been fetched. The target reads these files
         // from the home, which would take a reference that remains here for a second writer. This
         // can take long, so it comes before the late signals are collected.
         if leads {
-            own.unmap_named_shared();
+            current.unmap_named_shared();
         }
-        if let Some(seat) = stop.seats.lock().get(self.task.identity()) {
-            own.drop_pending(&seat.travelled);
+        if let Some(thread) = freezer.threads.lock().get(self.task.identity()) {
+            current.drop_pending(&thread.dumped_signals);
         }
         if record.is_none() {
-            self.send_late_signals(own, false, slot, epoch);
+            self.send_late_signals(current, false, slot, epoch);
         }
         if record.is_none() && leads {
-            self.send_late_signals(own, true, slot, epoch);
+            self.send_late_signals(current, true, slot, epoch);
             if fatal_signal_pending() && !self.is_cleared_away() {
-                signals::pass_on_kill(stop.head, self.pid, slot, epoch);
+                signals::pass_on_kill(freezer.root, self.pid, slot, epoch);
             }
         }
         if leads {
-            stop.pairs.lock().silence(self.pid, &self.task);
+            freezer.pairs.lock().silence(self.pid, &self.task);
         }
         // With `SO_LINGER`, closing a connection behind the closed gate would block.
-        let address = stop.address.lock().clone().filter(|_| leads && self.is_heads());
+        let address = freezer.address.lock().clone().filter(|_| leads && self.is_heads());
         address.inspect(|(address, _)| address.purge());
-        stop.stand_up();
+        freezer.stand_up();
         if !leads {
             return Then::End;
         }
         // Wait for all threads, or those still parked would be notified of this process's exit.
-        let waited = stop.counted.wait(Mode::Killable, None, || stop.state.lock().seated == 0);
+        let waited =
+            freezer.counted.wait(Mode::Killable, None, || freezer.state.lock().parked == 0);
         match record {
             _ if waited.is_err() || fatal_signal_pending() => {}
-            None => own.exit(0),
+            None => current.exit(0),
             Some(record) => {
                 // The surrogate cleans up first, and then stops again.
                 let is_stopped = group_stop::of(&self.task).signal().is_some();
                 record.state.lock().stopped |= is_stopped;
                 self.task.suspend_stop();
-                if let Err(errno) = surrogate::become_one(own, &record) {
+                if let Err(errno) = surrogate::become_one(current, &record) {
                     log::error!(
                         "{}: killed, because it cannot become a surrogate: {errno}",
-                        stop.head
+                        freezer.root
                     );
-                    own.exit(9);
+                    current.exit(9);
                 }
             }
         }
         Then::GoOn
     }
 
-    fn send_late_signals(&self, own: &Own, shared: bool, slot: Slot, epoch: Epoch) {
+    fn send_late_signals(&self, current: &Own, shared: bool, slot: Slot, epoch: Epoch) {
         let batches = (0..LATE_BATCHES).map_while(|_| self.task.pending(shared, LATE_BATCH).ok());
         for batch in batches.take_while(|batch| !batch.is_empty() && !self.is_cleared_away()) {
-            own.drop_pending(&batch);
+            current.drop_pending(&batch);
             for signal in &batch {
-                signals::forward_to(self.stop.head, own.id(), slot, epoch, signal);
+                signals::forward_to(self.freezer.root, current.id(), slot, epoch, signal);
             }
         }
     }
@@ -450,6 +458,6 @@ impl Request {
     /// The old home of a relocated job kills what is left of it, which may include this task. That
     /// signal must not reach the process on the new home.
     fn is_cleared_away(&self) -> bool {
-        fatal_signal_pending() && job::has_left(self.stop.head.job)
+        fatal_signal_pending() && job::has_left(self.freezer.root.job)
     }
 }

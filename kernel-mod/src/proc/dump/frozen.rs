@@ -66,34 +66,37 @@ const RECOUNTS: usize = 2;
 const RECOUNT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Freezes and inspects the tree. Fails if it has a blocker.
-pub(crate) fn look(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
-    let (members, trouble) = recounted(leaving, stop, stopped(leaving, stop)?)?;
-    trouble.map_or(Ok(()), |trouble| Err(leaving.stays(&trouble)))?;
-    leaving.were_writers_counted.store(true, Ordering::Relaxed);
+pub(crate) fn look(
+    outgoing: &Leaving,
+    freezer: &Arc<Stop>,
+) -> core::result::Result<Members, Failure> {
+    let (members, obstacles) = recounted(outgoing, freezer, stopped(outgoing, freezer)?)?;
+    obstacles.map_or(Ok(()), |obstacles| Err(outgoing.stays(&obstacles)))?;
+    outgoing.were_writers_counted.store(true, Ordering::Relaxed);
     Ok(members)
 }
 
 /// Finds the blockers of a frozen tree, and inspects it again while these are only references that
 /// may be about to go.
 fn recounted(
-    leaving: &Leaving,
-    stop: &Arc<Stop>,
+    outgoing: &Leaving,
+    freezer: &Arc<Stop>,
     mut members: Members,
 ) -> core::result::Result<(Members, Option<Trouble>), Failure> {
     let is_counted = |reason| matches!(reason, Reason::SharedMapping | Reason::FileLock);
     let mut recounts = 0;
     loop {
-        let trouble = blockers::first(&members);
-        if recounts == RECOUNTS || !trouble.is_some_and(|it| it.reasons.iter().all(is_counted)) {
-            return Ok((members, trouble));
+        let obstacles = blockers::first(&members);
+        if recounts == RECOUNTS || !obstacles.is_some_and(|it| it.reasons.iter().all(is_counted)) {
+            return Ok((members, obstacles));
         }
         recounts += 1;
         // An earlier attempt may still hold the mappings of a process that has exited, and the
         // other node of an earlier move may still be closing files, of which this one is not told.
         drop(members);
         space::wait_for_dropped(Duration::from_nanos(stop_ns()));
-        stop.pause(RECOUNT_PAUSE * net::timescale());
-        members = stopped(leaving, stop)?;
+        freezer.pause(RECOUNT_PAUSE * net::timescale());
+        members = stopped(outgoing, freezer)?;
     }
 }
 
@@ -101,72 +104,73 @@ fn stop_ns() -> u64 {
     Timing::standard().scaled(net::timescale()).stop.as_ns()
 }
 
-fn stopped(leaving: &Leaving, stop: &Arc<Stop>) -> core::result::Result<Members, Failure> {
-    stop.gather(&leaving.task, stop_ns()).map_err(|errno| match errno {
+fn stopped(outgoing: &Leaving, freezer: &Arc<Stop>) -> core::result::Result<Members, Failure> {
+    freezer.gather(&outgoing.task, stop_ns()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => capture(other),
     })?;
-    let mut members = leaving.members().map(Members::frozen).map_err(capture)?;
-    members.were_writers_counted = leaving.were_writers_counted.load(Ordering::Relaxed);
-    discount_own_references(leaving, &mut members);
+    let mut members = outgoing.members().map(Members::frozen).map_err(capture)?;
+    members.were_writers_counted = outgoing.were_writers_counted.load(Ordering::Relaxed);
+    discount_own_references(outgoing, &mut members);
     Ok(members)
 }
 
 /// Whether these are the processes of the manifests, with the same address spaces.
-fn are_prepared(leaving: &Leaving, members: &Members) -> core::result::Result<bool, Failure> {
-    let (Members { all, is_partial, .. }, out) = (members, leaving.out.lock());
+fn are_prepared(outgoing: &Leaving, members: &Members) -> core::result::Result<bool, Failure> {
+    let (Members { all, is_partial, .. }, out) = (members, outgoing.out.lock());
     let out = out.as_ref().ok_or(Failure::Aborted)?;
     let prepared =
         out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
-    Ok(!is_partial && prepared.eq(all.iter().map(|it| (it.process, it.survey.mm.identity()))))
+    Ok(!is_partial && prepared.eq(all.iter().map(|it| (it.process, it.snapshot.mm.identity()))))
 }
 
 /// Freezes the tree, compares it with its manifests, and builds the freeze image. For
 /// `has_failed`, see [`sched_migrate::Effect::Freeze`].
 pub(crate) fn compare(
-    leaving: &Leaving,
-    stop: &Arc<Stop>,
+    outgoing: &Leaving,
+    freezer: &Arc<Stop>,
     has_failed: bool,
 ) -> core::result::Result<Done, Failure> {
-    gate::drain(stop, leaving.process.job, &leaving.task);
-    let members = stopped(leaving, stop)?;
+    gate::drain(freezer, outgoing.process.job, &outgoing.task);
+    let members = stopped(outgoing, freezer)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
-    if !are_prepared(leaving, &members)? {
+    if !are_prepared(outgoing, &members)? {
         return Ok(Done::Incompatible);
     }
-    if has_failed && has_closed_a_file(leaving, &members) {
+    if has_failed && has_closed_a_file(outgoing, &members) {
         return Ok(Done::Incompatible);
     }
-    let (members, trouble) = recounted(leaving, stop, members)?;
+    let (members, obstacles) = recounted(outgoing, freezer, members)?;
     // A member may have been killed during a recount.
-    if !are_prepared(leaving, &members)? {
+    if !are_prepared(outgoing, &members)? {
         return Ok(Done::Incompatible);
     }
-    trouble.map_or(Ok(()), |trouble| Err(leaving.stays(&trouble)))?;
+    obstacles.map_or(Ok(()), |obstacles| Err(outgoing.stays(&obstacles)))?;
     write_back(&members).map_err(capture)?;
-    *stop.pairs.lock() = sigio::Pairs::of(&members).map_err(capture)?;
-    gate::close(stop, &members).map_err(|trouble| leaving.stays(&trouble))?;
-    match image(leaving, stop, &members) {
+    *freezer.pairs.lock() = sigio::Pairs::of(&members).map_err(capture)?;
+    gate::close(freezer, &members).map_err(|obstacles| outgoing.stays(&obstacles))?;
+    match image(outgoing, freezer, &members) {
         Err(Errno::ESTALE) => Ok(Done::Incompatible),
         Err(Errno::ECANCELED) => Err(Failure::Aborted),
-        other => {
-            other.and_then(|()| stop.detach_locks(&members)).map(|()| Done::Frozen).map_err(capture)
-        }
+        other => other
+            .and_then(|()| freezer.detach_locks(&members))
+            .map(|()| Done::Frozen)
+            .map_err(capture),
     }
 }
 
 /// Writes back the pages that a tree has stored to through shared mappings.
 fn write_back(members: &Members) -> Result {
-    let mappings = members.all.iter().flat_map(|it| &it.survey.mappings);
+    let mappings = members.all.iter().flat_map(|it| &it.snapshot.mappings);
     // The mapping of a child that has exited may live on in an earlier attempt's address space.
-    let open = members.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
+    let open = members.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
     let memfds = open.filter(|it| client::open_of(it).is_some() && handle::has_no_path(it));
     mappings.filter_map(stored_to).chain(memfds).try_for_each(client::write_back)
 }
 
-fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {
-    let out = leaving.out.lock();
+fn has_closed_a_file(outgoing: &Leaving, members: &Members) -> bool {
+    let out = outgoing.out.lock();
     let manifests = out.iter().flat_map(|out| &out.manifests);
     members
         .all
@@ -175,14 +179,14 @@ fn has_closed_a_file(leaving: &Leaving, members: &Members) -> bool {
         .any(|(member, it)| !dump::has_same_paths(members, member, &it.files))
 }
 
-fn files(Member { survey, .. }: &Member) -> impl Iterator<Item = &FileRef> {
-    let shared = survey.mappings.iter().filter(|it| it.flags & vm_flags::SHARED != 0);
-    survey.outline.fds.iter().map(|fd| &fd.file).chain(shared.flat_map(|it| &it.file))
+fn files(Member { snapshot, .. }: &Member) -> impl Iterator<Item = &FileRef> {
+    let shared = snapshot.mappings.iter().filter(|it| it.flags & vm_flags::SHARED != 0);
+    snapshot.outline.fds.iter().map(|fd| &fd.file).chain(shared.flat_map(|it| &it.file))
 }
 
 /// Records the private files that the target may come to share with the source.
-pub(crate) fn note_private_files(leaving: &Leaving, members: &Members) -> Result {
-    let (mut private, Members { all, sharing, .. }) = (leaving.private_files.lock(), members);
+pub(crate) fn note_private_files(outgoing: &Leaving, members: &Members) -> Result {
+    let (mut private, Members { all, sharing, .. }) = (outgoing.private_files.lock(), members);
     let is_shareable = |file: &&FileRef| sharing.is_pinned(file) || handle::has_no_path(file);
     let shareable = all.iter().flat_map(files).filter(is_shareable);
     for file in
@@ -196,10 +200,10 @@ pub(crate) fn note_private_files(leaving: &Leaving, members: &Members) -> Result
 /// At home, the hand-over of a file and the target's use of it count as references. An earlier
 /// inspection has found none outside the tree, so it is enough to look for descriptors that
 /// processes have taken out of the tree since.
-fn discount_own_references(leaving: &Leaving, members: &mut Members) {
-    let (private, Members { all, sharing, .. }) = (leaving.private_files.lock(), members);
+fn discount_own_references(outgoing: &Leaving, members: &mut Members) {
+    let (private, Members { all, sharing, .. }) = (outgoing.private_files.lock(), members);
     for file in all.iter().flat_map(files).filter(|it| private.get(it.identity()).is_some()) {
-        if !sharing.is_alone(file) && !file.is_open_outside(&leaving.task) {
+        if !sharing.is_alone(file) && !file.is_open_outside(&outgoing.task) {
             sharing.set_alone(file);
         }
     }
@@ -208,9 +212,9 @@ fn discount_own_references(leaving: &Leaving, members: &mut Members) {
 /// Builds the freeze image. `ESTALE` if it cannot carry the changes since the manifests, and
 /// `ECANCELED` if the attempt is over.
 #[inline(never)]
-fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
+fn image(outgoing: &Leaving, freezer: &Stop, members: &Members) -> Result {
     let (attempt, mut manifests, mut exported) = {
-        let mut out = leaving.out.lock();
+        let mut out = outgoing.out.lock();
         let out = out.as_mut().ok_or(Errno::ECANCELED)?;
         (out.attempt, mem::take(&mut out.manifests), mem::take(&mut out.exported))
     };
@@ -218,25 +222,25 @@ fn image(leaving: &Leaving, stop: &Stop, members: &Members) -> Result {
     // held.
     let changed = changes(members, &manifests).and_then(|changes| {
         let prepared = collected(manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
-        let address::Dumped { open, orphans } = address::dump(members, &leaving.init)?;
+        let address::Dumped { open, orphans } = address::dump(members, &outgoing.init)?;
         Ok((changes, dump::Frozen::new(members, &mut exported, open).tables(&prepared)?, orphans))
     });
-    let mut out = leaving.out.lock();
+    let mut out = outgoing.out.lock();
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Errno::ECANCELED)?;
     (out.manifests, out.exported) = (manifests, exported);
     let (changes, tables, mut orphans) = changed?;
     // The inspection has found no such file, but a path may have changed since.
-    if leaving.is_relocation() && !outgoing::is_self_contained(out) {
+    if outgoing.is_relocation() && !outgoing::is_self_contained(out) {
         return Err(Errno::ESTALE);
     }
     let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables));
-    for ((member, manifest), (mut fits, files)) in parts {
+    for ((member, manifest), (mut change_set, files)) in parts {
         let contents =
-            Contents { segments: mem::take(&mut fits.segments), orphans: orphans.take() };
-        let changed = (fits, files, contents);
+            Contents { segments: mem::take(&mut change_set.segments), orphans: orphans.take() };
+        let changed = (change_set, files, contents);
         // The state of the threads has been taken, so it is too late to prepare again.
         let failed = |errno| if errno == Errno::ESTALE { Errno::EIO } else { errno };
-        final_part(stop, member, manifest, changed, &mut out.final_parts).map_err(failed)?;
+        final_part(freezer, member, manifest, changed, &mut out.final_parts).map_err(failed)?;
     }
     Ok(())
 }
@@ -259,10 +263,10 @@ fn changes(members: &Members, manifests: &[Box<Manifest>]) -> Result<Vec<Compati
 
 #[inline(never)]
 fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<Box<Manifest>> {
-    let facts = &member.survey.outline.facts;
+    let facts = &member.snapshot.outline.facts;
     let [group_pid, session_pid] = [facts.pgid, facts.sid].map(|id| Pid(id.unsigned_abs()));
-    let is_head = member.parent == Pid(0);
-    let parent_pid = if is_head { before.subject.parent_pid } else { member.parent };
+    let is_root = member.parent == Pid(0);
+    let parent_pid = if is_root { before.subject.parent_pid } else { member.parent };
     let is_group_leaderless = member.is_group_leaderless;
     let terminal = terminal::role(members, member);
     let subject = Subject {
@@ -280,16 +284,16 @@ fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<B
         .iter()
         .filter_map(|it| Run::new(it.start, it.count))
         .try_for_each(|it| known.insert(it))?;
-    let pagemap = image::listed(&pagemap::collect_again(&member.survey.mm, &known)?)?;
+    let pagemap = image::listed(&pagemap::collect_again(&member.snapshot.mm, &known)?)?;
     manifest::live(members, member, subject, pagemap, Files::default())
 }
 
 #[inline(never)]
 fn final_part(
-    stop: &Stop,
+    freezer: &Stop,
     member: &Member,
     manifest: &Manifest,
-    (fits, files, contents): (Compatible, Files, Contents),
+    (change_set, files, contents): (Compatible, Files, Contents),
     image: &mut Vec<u8>,
 ) -> Result {
     let Subject { attempt, process, epoch, .. } = manifest.subject;
@@ -297,16 +301,16 @@ fn final_part(
     // two signals merge into one.
     let timers = timers::of(&member.task)?;
     let shared = pending(&member.task, true)?;
-    let threads = threads(stop, member, &shared)?;
+    let threads = threads(freezer, member, &shared)?;
     // Read last, so that it covers every `SIGSTOP` above.
     let group_stop = group_stop::of(&member.task);
     let actions = member.task.actions()?.into_iter().map(|it| {
         Ok(Action { handler: it.handler, flags: it.flags, restorer: it.restorer, mask: it.mask })
     });
-    let times = usage::of_process(&member.survey.outline.facts);
+    let times = usage::of_process(&member.snapshot.outline.facts);
     let part = Final {
         freeze: Freeze { attempt, process, epoch, clocks: timers::clocks(&member.task), times },
-        pagemap: fits.pagemap,
+        pagemap: change_set.pagemap,
         signals: Signals {
             actions: collected(actions)?,
             pending: listed(&shared)?,
@@ -315,8 +319,8 @@ fn final_part(
         threads,
         timers,
         files,
-        change: fits.change,
-        regions: regions(&member.survey)?,
+        change: change_set.change,
+        regions: regions(&member.snapshot)?,
         contents,
     };
     append(image, part.encode())
@@ -340,27 +344,27 @@ fn listed(signals: &[SigInfo]) -> Result<Vec<Pending>> {
 }
 
 #[inline(never)]
-fn threads(stop: &Stop, member: &Member, shared: &[SigInfo]) -> Result<Threads> {
+fn threads(freezer: &Stop, member: &Member, shared: &[SigInfo]) -> Result<Threads> {
     let mut all = Vec::new();
     all.try_reserve_exact(member.threads.len())?;
     for (id, task) in &member.threads {
         let own = pending(task, false)?;
-        let travelling = own.iter().chain(shared.iter().filter(|_| *id == member.process.pid));
-        let mut thread = stop.take(task, collected(travelling.copied().map(Ok))?)?;
+        let signals = own.iter().chain(shared.iter().filter(|_| *id == member.process.pid));
+        let mut thread = freezer.take(task, collected(signals.copied().map(Ok))?)?;
         thread.pending = listed(&own)?;
         all.push(*thread);
     }
     Ok(Threads(all))
 }
 
-fn regions(survey: &Survey) -> Result<Regions> {
+fn regions(snapshot: &Survey) -> Result<Regions> {
     const MCL_FUTURE: u8 = 2;
     const MCL_ONFAULT: u8 = 4;
-    let with = |flag| survey.mappings.iter().filter(move |mapping| mapping.flags & flag != 0);
+    let with = |flag| snapshot.mappings.iter().filter(move |mapping| mapping.flags & flag != 0);
     let mut guards = Vec::new();
     for mapping in with(vm_flags::MAYBE_GUARD) {
         let mut at = mapping.start;
-        while let Some((start, end)) = survey.mm.guard(at, mapping.end)? {
+        while let Some((start, end)) = snapshot.mm.guard(at, mapping.end)? {
             guards.try_reserve(1)?;
             guards.push(Span { start, end });
             at = end;
@@ -376,7 +380,7 @@ fn regions(survey: &Survey) -> Result<Regions> {
         }
         fully_locked.push(Span { start: start.unwrap_or(mapping.start), end: mapping.end });
     }
-    let future = |flag, value| if survey.mm_info.def_flags & flag != 0 { value } else { 0 };
+    let future = |flag, value| if snapshot.mm_info.def_flags & flag != 0 { value } else { 0 };
     Ok(Regions {
         locked: collected(
             with(vm_flags::LOCKED).map(|it| Ok(Span { start: it.start, end: it.end })),

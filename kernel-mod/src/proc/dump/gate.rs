@@ -24,25 +24,27 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// Holds new connections back, and waits until the running job has accepted those that it has,
 /// and has received those that its processes are passing to each other.
-pub(crate) fn drain(stop: &Stop, job: JobId, head: &Task) {
-    let address = job::address_of(job).filter(|it| it.is_here() && !head.has_others_in_job());
-    let Some(address) = address.filter(|it| stop.narrow_gate(it, Gate::Draining)) else { return };
+pub(crate) fn drain(freezer: &Stop, job: JobId, root: &Task) {
+    let address = job::address_of(job).filter(|it| it.is_here() && !root.has_others_in_job());
+    let Some(address) = address.filter(|it| freezer.narrow_gate(it, Gate::Draining)) else {
+        return;
+    };
     let until_ns = clock::now_ns() + current::nanos(DRAIN_TIME * net::timescale());
     let is_empty = |it: address::Backlog| it.handshakes | it.unaccepted | it.datagrams == 0;
-    let is_drained = || is_empty(address.gate.backlog()) && !address.gate.has_strays(head);
+    let is_drained = || is_empty(address.gate.backlog()) && !address.gate.has_strays(root);
     while !is_drained() && clock::now_ns() < until_ns {
-        stop.pause(DRAIN_PAUSE);
+        freezer.pause(DRAIN_PAUSE);
     }
 }
 
 /// Closes the gate of a frozen tree that takes the address along. Fails if that would lose
 /// something that a peer has seen acknowledged.
-pub(crate) fn close(stop: &Stop, tree: &Members) -> Result<(), Trouble> {
+pub(crate) fn close(freezer: &Stop, tree: &Members) -> Result<(), Trouble> {
     let Some(address) = tree.address.as_ref().filter(|_| tree.takes_address) else {
-        stop.reopen_gate();
+        freezer.reopen_gate();
         return Ok(());
     };
-    stop.narrow_gate(address, Gate::Closed);
+    freezer.narrow_gate(address, Gate::Closed);
     check_backlog(tree)
 }
 
@@ -50,12 +52,12 @@ pub(crate) fn close(stop: &Stop, tree: &Members) -> Result<(), Trouble> {
 /// or would leave one of the address's sockets behind.
 pub(crate) fn check_backlog(tree: &Members) -> Result<(), Trouble> {
     let address = tree.address.as_ref().filter(|_| tree.takes_address);
-    let Some((address, head)) = address.zip(tree.all.first()) else { return Ok(()) };
+    let Some((address, root)) = address.zip(tree.all.first()) else { return Ok(()) };
     let backlog = address.gate.backlog();
-    if backlog.unaccepted | backlog.datagrams == 0 && !address.gate.has_strays(&head.task) {
+    if backlog.unaccepted | backlog.datagrams == 0 && !address.gate.has_strays(&root.task) {
         return Ok(());
     }
-    let mut trouble = Trouble::default();
-    trouble.add(Fact::AddressBacklog.about(Object::Job));
-    Err(trouble)
+    let mut obstacles = Trouble::default();
+    obstacles.add(Fact::AddressBacklog.about(Object::Job));
+    Err(obstacles)
 }

@@ -54,7 +54,7 @@ pub(crate) struct Plan {
 }
 
 fn subject(
-    leaving: &Leaving,
+    outgoing: &Leaving,
     plan: &Plan,
     kind: SubjectKind,
     space: SpaceId,
@@ -62,19 +62,20 @@ fn subject(
 ) -> Result<Subject> {
     let pid = |number: i32| Pid(u32::try_from(number).unwrap_or(0));
     // The surrogate keeps its user, even if the body has changed its own.
-    let record = job::lock()?[&RECORDS].get(leaving.process).cloned();
+    let record = job::lock()?[&RECORDS].get(outgoing.process).cloned();
     let body = record.filter(|record| record.role() == Role::Body);
     // A learned program must be able to return, which takes equal instruction sets.
-    let runs_on_any_cpu = leaving.kept.as_ref().is_some_and(|kept| !kept.is_learned);
-    let parent = match leaving.task.parent() {
-        Ok(parent) => parent.pid_in(&job::lock()?.jobs.get(leaving.process.job)?.ns),
+    let runs_on_any_cpu =
+        outgoing.saved_exec.as_ref().is_some_and(|saved_exec| !saved_exec.is_learned);
+    let parent = match outgoing.task.parent() {
+        Ok(parent) => parent.pid_in(&job::lock()?.jobs.get(outgoing.process.job)?.ns),
         Err(_) => 0,
     };
     Ok(Subject {
         attempt: plan.attempt,
         kind,
-        process: leaving.process,
-        parent_pid: if leaving.is_adopted { ckpt::tree::INIT } else { Pid(0) },
+        process: outgoing.process,
+        parent_pid: if outgoing.is_adopted { ckpt::tree::INIT } else { Pid(0) },
         group_pid: pid(facts.pgid),
         session_pid: pid(facts.sid),
         origin: plan.origin,
@@ -126,24 +127,24 @@ pub(crate) fn append(
 }
 
 /// Takes the manifests and encodes them.
-pub(crate) fn manifests(leaving: &Leaving, plan: &Plan) -> core::result::Result<Vec<u8>, Failure> {
-    let out = match leaving.kind {
-        ImageKind::Live => prepare_live(leaving, plan, &look(leaving)?),
-        ImageKind::Exec => prepare_exec(leaving, plan),
+pub(crate) fn manifests(outgoing: &Leaving, plan: &Plan) -> core::result::Result<Vec<u8>, Failure> {
+    let out = match outgoing.kind {
+        ImageKind::Live => prepare_live(outgoing, plan, &look(outgoing)?),
+        ImageKind::Exec => prepare_exec(outgoing, plan),
     };
     let (out, mut bytes) = (out.map_err(capture)?, Vec::new());
     out.manifests.iter().try_for_each(|it| append(&mut bytes, it.encode())).map_err(capture)?;
     // From here on, its references are released however the attempt ends.
-    *leaving.out.lock() = Some(out);
+    *outgoing.out.lock() = Some(out);
     Ok(bytes)
 }
 
 /// Takes the freeze image that [`frozen::compare`] has built, and starts to serve the memory.
 pub(crate) fn take_final(
-    leaving: &Leaving,
+    outgoing: &Leaving,
     attempt: AttemptId,
 ) -> core::result::Result<Vec<u8>, Failure> {
-    let mut out = leaving.out.lock();
+    let mut out = outgoing.out.lock();
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Failure::Aborted)?;
     out.spaces.iter().copied().try_for_each(space::open_source).map_err(capture)?;
     Ok(core::mem::take(&mut out.final_parts))
@@ -153,68 +154,68 @@ pub(crate) fn take_final(
 /// briefly if that is the only way to be sure of its processes, its blockers, and the files that
 /// only it uses.
 #[inline(never)]
-fn look(leaving: &Leaving) -> core::result::Result<Members, Failure> {
+fn look(outgoing: &Leaving) -> core::result::Result<Members, Failure> {
     let reduced = |mut members| {
-        frozen::note_private_files(leaving, &members).map_err(capture)?;
+        frozen::note_private_files(outgoing, &members).map_err(capture)?;
         dump::keep_only_opened_ahead(&mut members);
         Ok(members)
     };
-    if let Some(stop) = leaving.held() {
-        gate::drain(&stop, leaving.process.job, &leaving.task);
-        return frozen::look(leaving, &stop).and_then(reduced);
+    if let Some(freezer) = outgoing.held() {
+        gate::drain(&freezer, outgoing.process.job, &outgoing.task);
+        return frozen::look(outgoing, &freezer).and_then(reduced);
     }
     let is_sure =
         |it: &Members| !it.is_partial && !it.sharing.is_unsure && blockers::first(it).is_none();
-    if let Some(members) = leaving.members().ok().filter(is_sure) {
+    if let Some(members) = outgoing.members().ok().filter(is_sure) {
         return reduced(members);
     }
     let began_ns = clock::now_ns();
-    let members = frozen::look(leaving, &leaving.stop().map_err(capture)?).and_then(reduced);
-    leaving.command(Command::Thaw);
-    leaving.held_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
+    let members = frozen::look(outgoing, &outgoing.freezer().map_err(capture)?).and_then(reduced);
+    outgoing.command(Command::Thaw);
+    outgoing.held_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
     members
 }
 
 #[inline(never)]
-fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
+fn prepare_live(outgoing: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
     let Members { all, sharing, .. } = members;
     // The freeze then has to write only the pages that become dirty from now on, and a longer
     // preparation would add to those.
     let stored = stores::Stored::of(members)?;
-    let reads_ahead = stored.is_empty() && leaving.take_read_ahead();
+    let reads_ahead = stored.is_empty() && outgoing.take_read_ahead();
     stored.write_back()?;
-    let home = job::lock()?.jobs.get(leaving.process.job)?.home;
+    let home = job::lock()?.jobs.get(outgoing.process.job)?.home;
     let mut out = Out::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
-        let (process, request, survey) = (member.process, leaving.request, &member.survey);
+        let (process, request, snapshot) = (member.process, outgoing.request, &member.snapshot);
         let on_release = move |_: space::Release| record::memory_released(process, request);
         let swappable = Process::of(&member.task);
-        let space = space::create_source(survey.mm.share(), swappable, plan.target, on_release)?;
+        let space = space::create_source(snapshot.mm.share(), swappable, plan.target, on_release)?;
         out.spaces.push(space);
-        out.memories.push(survey.mm.identity());
-        let of_head = subject(leaving, plan, SubjectKind::Live, space, &survey.outline.facts)?;
-        let parent_pid = if index == 0 { of_head.parent_pid } else { member.parent };
+        out.memories.push(snapshot.mm.identity());
+        let of_root = subject(outgoing, plan, SubjectKind::Live, space, &snapshot.outline.facts)?;
+        let parent_pid = if index == 0 { of_root.parent_pid } else { member.parent };
         let is_group_leaderless = member.is_group_leaderless;
         // A process can notice a change of kernel, so the balancer causes none but for a return.
         let keeps_kernel = members.is_automatic && plan.target != home;
-        let kernel_build = if keeps_kernel { of_head.kernel_build } else { ANY_KERNEL };
+        let kernel_build = if keeps_kernel { of_root.kernel_build } else { ANY_KERNEL };
         let terminal = terminal::role(members, member);
         let subject =
-            Subject { process, parent_pid, is_group_leaderless, kernel_build, terminal, ..of_head };
+            Subject { process, parent_pid, is_group_leaderless, kernel_build, terminal, ..of_root };
         let opener = Opener::new(&member.task, process.job)?;
-        let pagemap = listed(&pagemap::collect(&survey.mm)?)?;
-        let files = dump::table(&survey.outline.fds, &mut |fd, _| {
+        let pagemap = listed(&pagemap::collect(&snapshot.mm)?)?;
+        let files = dump::table(&snapshot.outline.fds, &mut |fd, _| {
             if let Some(kind) = replaced::describe(members, &fd.file)? {
                 return Ok(kind);
             }
-            let (kind, kept) = dump::export(&fd.file, sharing.is_alone(&fd.file), &opener)?;
-            out.exported.insert(fd.file.identity(), kept)?;
+            let (kind, exported) = dump::export(&fd.file, sharing.is_alone(&fd.file), &opener)?;
+            out.exported.insert(fd.file.identity(), exported)?;
             Ok(kind)
         })?;
         manifest::keep_mapped(members, member, &mut out.mapped)?;
         let mut manifest = manifest::live(members, member, subject, pagemap, files)?;
         if let (Body::Live(memory), true) = (&mut manifest.body, reads_ahead) {
-            memory.file_pages = file_pages::list(survey)?;
+            memory.file_pages = file_pages::list(snapshot)?;
         }
         fs::let_out(process.job, &manifest.creds)?;
         out.manifests.push(manifest);
@@ -223,25 +224,26 @@ fn prepare_live(leaving: &Leaving, plan: &Plan, members: &Members) -> Result<Out
 }
 
 #[inline(never)]
-fn prepare_exec(leaving: &Leaving, plan: &Plan) -> Result<Out> {
-    let kept = leaving.kept.as_ref().ok_or(Errno::EINVAL)?;
-    let subject = subject(leaving, plan, SubjectKind::Exec, SpaceId(0), &kept.outline.facts)?;
-    let opener = Opener::new(&leaving.task, leaving.process.job)?;
+fn prepare_exec(outgoing: &Leaving, plan: &Plan) -> Result<Out> {
+    let saved_exec = outgoing.saved_exec.as_ref().ok_or(Errno::EINVAL)?;
+    let subject =
+        subject(outgoing, plan, SubjectKind::Exec, SpaceId(0), &saved_exec.outline.facts)?;
+    let opener = Opener::new(&outgoing.task, outgoing.process.job)?;
     let mut out = Out::new(plan.attempt, 1)?;
-    let files = dump::table(&kept.outline.fds, &mut |Fd { file, .. }, _| {
+    let files = dump::table(&saved_exec.outline.fds, &mut |Fd { file, .. }, _| {
         // Our own references are those of the descriptor table and of the saved exec. At a restart,
         // only the saved ones are left.
-        let kept_refs = kept.refs_of(file);
-        let in_table = leaving.task.fd_refs(file);
-        let (kind, keep) = dump::export(file, file.info().refs <= kept_refs + in_table, &opener)?;
+        let saved_refs = saved_exec.refs_of(file);
+        let in_table = outgoing.task.fd_refs(file);
+        let (kind, keep) = dump::export(file, file.info().refs <= saved_refs + in_table, &opener)?;
         if matches!(keep, Exported::Remote(_)) {
-            kept.streams.watch(file, &kept.outline)?;
+            saved_exec.streams.watch(file, &saved_exec.outline)?;
         }
         out.exported.insert(file.identity(), keep)?;
         Ok(kind)
     })?;
-    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, files)?;
-    fs::let_out(leaving.process.job, &manifest.creds)?;
+    let manifest = manifest::exec(&saved_exec.outline, subject, saved_exec.exec()?, files)?;
+    fs::let_out(outgoing.process.job, &manifest.creds)?;
     out.manifests.push(manifest);
     Ok(out)
 }

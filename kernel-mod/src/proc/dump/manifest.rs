@@ -58,26 +58,26 @@ pub(crate) fn live(
     pagemap: Pagemap,
     files: Files,
 ) -> Result<Box<Manifest>> {
-    let survey = &member.survey;
+    let snapshot = &member.snapshot;
     let mut memory = Memory {
         exe: Exe {
-            path: copy(&survey.exe.path()?)?,
-            inode: inode(&survey.exe)?,
-            open: if_unlinked(tree, &survey.exe)?,
+            path: copy(&snapshot.exe.path()?)?,
+            inode: inode(&snapshot.exe)?,
+            open: if_unlinked(tree, &snapshot.exe)?,
         },
-        mm: mm(&survey.mm_info, &survey.mappings, vdso::dump(member)?)?,
-        vmas: vmas(survey, tree)?,
+        mm: mm(&snapshot.mm_info, &snapshot.mappings, vdso::dump(member)?)?,
+        vmas: vmas(snapshot, tree)?,
         pagemap,
         belongings: belongings(member, &tree.sharing)?,
         file_pages: Default::default(),
     };
     memory.clip()?;
-    whole(&survey.outline, subject, Body::Live(memory), files)
+    whole(&snapshot.outline, subject, Body::Live(memory), files)
 }
 
 fn belongings(member: &Member, sharing: &Sharing) -> Result<Belongings> {
     let further = member.threads.iter().map(|(id, _)| *id).filter(|id| *id != member.process.pid);
-    let facts = &member.survey.outline.facts;
+    let facts = &member.snapshot.outline.facts;
     let denied = &facts.sandbox;
     Ok(Belongings {
         sandbox: Sandbox { files: denied.files, network: denied.network, scopes: denied.scopes },
@@ -209,8 +209,8 @@ fn flags(mapping: &Mapping) -> VmaFlags {
     flags
 }
 
-fn vmas(survey: &Survey, tree: &Members) -> Result<Vmas> {
-    let (mappings, start_stack) = (&survey.mappings, survey.mm_info.start_stack);
+fn vmas(snapshot: &Survey, tree: &Members) -> Result<Vmas> {
+    let (mappings, start_stack) = (&snapshot.mappings, snapshot.mm_info.start_stack);
     let mut vmas = Vec::new();
     vmas.try_reserve_exact(mappings.len())?;
     for mapping in mappings {
@@ -218,7 +218,7 @@ fn vmas(survey: &Survey, tree: &Members) -> Result<Vmas> {
         let kind = match &mapping.file {
             _ if mapping.special => VmaKind::Special,
             Some(file) if mapping.flags & vm_flags::SHARED != 0 => {
-                match io_uring::mapping(survey, mapping) {
+                match io_uring::mapping(snapshot, mapping) {
                     Some(ring) => ring,
                     None => shared(file, mapping, tree)?,
                 }
@@ -254,11 +254,11 @@ pub(crate) fn keep_mapped(
     member: &Member,
     kept: &mut Table<usize, Option<HandOver>>,
 ) -> Result {
-    let survey @ Survey { mappings, exe, .. } = &member.survey;
+    let snapshot @ Survey { mappings, exe, .. } = &member.snapshot;
     let by_id = |it: &&Mapping| {
         handle::is_mapped_by_id(it)
             && segment(it, &tree.sharing).is_none()
-            && io_uring::mapping(survey, it).is_none()
+            && io_uring::mapping(snapshot, it).is_none()
     };
     let exe = Some(exe).filter(|it| handle::has_no_path(it));
     for file in mappings.iter().filter(by_id).flat_map(|it| &it.file).chain(exe) {

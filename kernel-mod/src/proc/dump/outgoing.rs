@@ -74,7 +74,7 @@ impl Drop for Out {
 
 #[derive(Default)]
 struct Stopping {
-    stop: Option<Arc<Stop>>,
+    freezer: Option<Arc<Stop>>,
     /// The target of a placed exec is ready, or the files of a relocation have been copied.
     go: bool,
     /// The migration has finished or was abandoned.
@@ -89,7 +89,7 @@ pub(crate) struct Leaving {
     pub(crate) init: Task,
     pub(crate) kind: ImageKind,
     pub(crate) request: u64,
-    pub(crate) kept: Option<Arc<Kept>>,
+    pub(crate) saved_exec: Option<Arc<Kept>>,
     /// The root is a child of the job's init, and moves to the node that is or becomes the job's
     /// home. No parent waits for it here, so it leaves no surrogate.
     pub(crate) is_adopted: bool,
@@ -97,18 +97,18 @@ pub(crate) struct Leaving {
     has_read_ahead: AtomicBool,
     pub(crate) out: Mutex<Option<Out>>,
     /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
-    patience_ns: AtomicU64,
+    deadline_ns: AtomicU64,
     /// The blockers that were found after the migration had started.
-    trouble: SpinLock<Trouble>,
+    obstacles: SpinLock<Trouble>,
     /// The time for which the tree was frozen for inspections. The state machines do not know of
     /// these freezes, so it is added to the downtime that they report.
     pub(crate) held_ns: AtomicU64,
     /// The identities of the locked and mapped files that only the tree was found to use. Since
     /// then, this attempt and the targets of earlier ones may have added references to them.
     pub(crate) private_files: Mutex<Table<usize, ()>>,
-    /// See [`Members::were_writers_counted`].
+    /// See [`ProcessTree::were_writers_counted`].
     pub(crate) were_writers_counted: AtomicBool,
-    stopping: SpinLock<Stopping>,
+    control: SpinLock<Stopping>,
     wake: WaitQueue,
     _hold: Hold,
 }
@@ -119,7 +119,7 @@ pub(crate) enum What {
     Tree { is_adopted: bool, cause: Cause },
 }
 
-/// The outcome of [`Leaving::wait_go`].
+/// The outcome of [`Outgoing::wait_to_proceed`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The task of an exec becomes the surrogate, or a relocation proceeds.
@@ -134,30 +134,30 @@ impl Leaving {
         task: Task,
         init: Task,
         request: u64,
-        what: What,
+        kind: What,
     ) -> Result<Arc<Self>> {
-        let (kept, is_adopted, cause) = match what {
-            What::Exec(kept) => (Some(kept), false, Cause::Asked { by: ROOT }),
+        let (saved_exec, is_adopted, cause) = match kind {
+            What::Exec(saved_exec) => (Some(saved_exec), false, Cause::Asked { by: ROOT }),
             What::Tree { is_adopted, cause } => (None, is_adopted, cause),
         };
-        let kind = if kept.is_some() { ImageKind::Exec } else { ImageKind::Live };
+        let kind = if saved_exec.is_some() { ImageKind::Exec } else { ImageKind::Live };
         shared(Self {
             process,
             task,
             init,
             kind,
             request,
-            kept,
+            saved_exec,
             is_adopted,
             cause,
             has_read_ahead: AtomicBool::new(false),
             out: Mutex::new(lock_class!(c"holon-out"), None)?,
-            patience_ns: AtomicU64::new(u64::MAX),
-            trouble: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
+            deadline_ns: AtomicU64::new(u64::MAX),
+            obstacles: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
             held_ns: AtomicU64::new(0),
             private_files: Mutex::new(lock_class!(c"holon-private-files"), Table::new())?,
             were_writers_counted: AtomicBool::new(false),
-            stopping: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
+            control: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
             wake: WaitQueue::new()?,
             _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
         })
@@ -182,95 +182,97 @@ impl Leaving {
 
     /// Sets the deadline at which the migration is aborted, if it still can be.
     pub(crate) fn set_patience(&self, until_ns: u64) {
-        self.patience_ns.store(until_ns, Ordering::Release);
+        self.deadline_ns.store(until_ns, Ordering::Release);
     }
 
     /// The deadline of the request in ns.
-    pub(crate) fn patience_ns(&self) -> u64 {
-        self.patience_ns.load(Ordering::Acquire)
+    pub(crate) fn deadline_ns(&self) -> u64 {
+        self.deadline_ns.load(Ordering::Acquire)
     }
 
     /// Records the blockers for the requester, and returns the failure to report.
-    pub(crate) fn stays(&self, trouble: &Trouble) -> Failure {
-        *self.trouble.lock() = *trouble;
+    pub(crate) fn stays(&self, obstacles: &Trouble) -> Failure {
+        *self.obstacles.lock() = *obstacles;
         Failure::Ineligible
     }
 
     /// The blockers that have been recorded.
-    pub(crate) fn trouble(&self) -> Trouble {
-        *self.trouble.lock()
+    pub(crate) fn obstacles(&self) -> Trouble {
+        *self.obstacles.lock()
     }
 
     /// The current freeze, if there is one.
     pub(crate) fn held(&self) -> Option<Arc<Stop>> {
-        self.stopping.lock().stop.clone()
+        self.control.lock().freezer.clone()
     }
 
     /// Returns the current freeze or creates one, which lasts until [`Self::command`]. Fails with
     /// `ESTALE` if the migration is over.
-    pub(crate) fn stop(&self) -> Result<Arc<Stop>> {
+    pub(crate) fn freezer(&self) -> Result<Arc<Stop>> {
         let fresh = Stop::new(self.process)?;
-        let mut stopping = self.stopping.lock();
-        if stopping.over {
+        let mut control = self.control.lock();
+        if control.over {
             return Err(Errno::ESTALE);
         }
-        Ok(stopping.stop.get_or_insert_with(|| fresh.clone()).clone())
+        Ok(control.freezer.get_or_insert_with(|| fresh.clone()).clone())
     }
 
     /// Ends the freeze, if there is one, and records a thread that has failed to park.
     pub(crate) fn command(&self, command: Command) {
-        let Some(stop) = self.stopping.lock().stop.take() else { return };
-        if let Some(thread) = stop.straggler() {
-            self.trouble.lock().culprit = thread.id_here();
+        let Some(freezer) = self.control.lock().freezer.take() else { return };
+        if let Some(thread) = freezer.straggler() {
+            self.obstacles.lock().culprit = thread.id_here();
         }
         // Until now, the other processes of the group have received group signals directly.
         self.task.forget_group_signals();
-        stop.command(command);
+        freezer.command(command);
     }
 
-    /// Ends [`Self::wait_go`] with [`Verdict::Go`]. Returns `false` if it is too late for that.
+    /// Ends [`Self::wait_to_proceed`] with [`Verdict::Proceed`]. Returns `false` if it is too late
+    /// for that.
     pub(crate) fn go(&self) -> bool {
-        let mut stopping = self.stopping.lock();
-        if stopping.over {
+        let mut control = self.control.lock();
+        if control.over {
             return false;
         }
-        stopping.go = true;
-        drop(stopping);
+        control.go = true;
+        drop(control);
         self.wake.wake_all();
         true
     }
 
-    /// Ends [`Self::wait_go`] with [`Verdict::Stay`], unless it is too late for that.
+    /// Ends [`Self::wait_to_proceed`] with [`Verdict::Cancel`], unless it is too late for that.
     pub(crate) fn cancel_wait(&self) {
-        let mut stopping = self.stopping.lock();
-        stopping.over |= !stopping.go;
-        drop(stopping);
+        let mut control = self.control.lock();
+        control.over |= !control.go;
+        drop(control);
         self.wake.wake_all();
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.stopping.lock().over
+        self.control.lock().over
     }
 
     /// Marks the migration as over, and wakes the tasks that wait for it.
     pub(crate) fn over(&self) {
-        self.stopping.lock().over = true;
+        self.control.lock().over = true;
         self.wake.wake_all();
     }
 
-    /// Waits for [`Self::go`]. Called by the task of an exec, or by the worker of a relocation.
+    /// Waits for [`Self::proceed`]. Called by the task of an exec, or by the worker of a
+    /// relocation.
     pub(crate) fn wait_go(&self, timeout: core::time::Duration) -> Verdict {
         let decided = || {
-            let stopping = self.stopping.lock();
-            stopping.go || stopping.over
+            let control = self.control.lock();
+            control.go || control.over
         };
-        // However the wait ends, the exec can still run locally unless `go` is set.
+        // However the wait ends, the exec can still run locally unless `proceed` is set.
         let _ = self.wake.wait(Mode::Killable, Some(timeout), decided);
-        let mut stopping = self.stopping.lock();
-        if stopping.go {
+        let mut control = self.control.lock();
+        if control.go {
             Verdict::Go
         } else {
-            stopping.over = true;
+            control.over = true;
             Verdict::Stay
         }
     }
@@ -279,7 +281,7 @@ impl Leaving {
     /// by a thread of the migrating tree.
     pub(crate) fn wait_over(&self, timeout: core::time::Duration) {
         // However the wait ends, the caller restarts its system call.
-        let _ = self.wake.wait(Mode::Interruptible, Some(timeout), || self.stopping.lock().over);
+        let _ = self.wake.wait(Mode::Interruptible, Some(timeout), || self.control.lock().over);
     }
 }
 
@@ -309,11 +311,11 @@ pub(crate) fn is_moving(tables: &Tables, process: GlobalPid) -> bool {
 /// The migration that [`is_moving`] refers to.
 pub(crate) fn move_of(tables: &Tables, process: GlobalPid) -> Option<&Arc<Leaving>> {
     let task = tables.jobs.find(process).ok()?;
-    let found = tables[&OUTGOING].iter().find(|(head, it)| {
+    let found = tables[&OUTGOING].iter().find(|(root, it)| {
         let is_related = || task.goes_with(&it.task) || it.task.goes_with(&task);
-        *head == process || head.job == process.job && it.kept.is_none() && is_related()
+        *root == process || root.job == process.job && it.saved_exec.is_none() && is_related()
     });
-    found.map(|(_, leaving)| leaving)
+    found.map(|(_, outgoing)| outgoing)
 }
 
 /// Frees this module's tables at unload.

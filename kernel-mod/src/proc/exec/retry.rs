@@ -50,7 +50,8 @@ pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
     let Some(record) = record(proc, process) else { return };
     // Hold signals back until the program's new node is known.
     record.change(|state| (state.slot, state.epoch) = (own, epoch));
-    let is_learned = record.state.lock().kept.as_ref().is_some_and(|kept| kept.is_learned);
+    let is_learned =
+        record.state.lock().saved_exec.as_ref().is_some_and(|saved_exec| saved_exec.is_learned);
     let target = if is_learned {
         None
     } else {
@@ -104,17 +105,17 @@ fn there(proc: &'static Proc, record: &Record, target: Slot) -> core::result::Re
 }
 
 fn begin_leaving(proc: &Proc, record: &Record, request: u64) -> Result {
-    let kept = record.state.lock().kept.clone().ok_or(Errno::EINVAL)?;
+    let saved_exec = record.state.lock().saved_exec.clone().ok_or(Errno::EINVAL)?;
     let mut tables = proc.tables.lock();
     let init = tables.jobs.get(record.process.job)?.init.clone();
-    let leaving = Leaving::new(
+    let outgoing = Leaving::new(
         record.process,
         record.task.clone(),
         init,
         request,
-        outgoing::What::Exec(kept),
+        outgoing::What::Exec(saved_exec),
     )?;
-    Ok(tables[&OUTGOING].insert(record.process, leaving)?)
+    Ok(tables[&OUTGOING].insert(record.process, outgoing)?)
 }
 
 /// Numbers the images that are restored on the node that made them.
@@ -123,7 +124,7 @@ static LOCAL: AtomicU64 = AtomicU64::new(0);
 /// Restarts the program on this node, in the surrogate's own task.
 #[inline(never)]
 fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
-    let kept = record.state.lock().kept.clone().ok_or(Errno::EINVAL)?;
+    let saved_exec = record.state.lock().saved_exec.clone().ok_or(Errno::EINVAL)?;
     let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
     let attempt = Maker::Module.attempt(LOCAL.fetch_add(1, Ordering::Relaxed));
     let subject = Subject {
@@ -131,29 +132,30 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
         kind: SubjectKind::Exec,
         process: record.process,
         parent_pid: Pid(0),
-        group_pid: Pid(u32::try_from(kept.outline.facts.pgid).unwrap_or(0)),
-        session_pid: Pid(u32::try_from(kept.outline.facts.sid).unwrap_or(0)),
+        group_pid: Pid(u32::try_from(saved_exec.outline.facts.pgid).unwrap_or(0)),
+        session_pid: Pid(u32::try_from(saved_exec.outline.facts.sid).unwrap_or(0)),
         origin: own,
         source: own,
         epoch,
         space: SpaceId(0),
         kernel_build: kernel_build(),
         xfeatures: 0,
-        surrogate_user: kept.outline.facts.uid,
+        surrogate_user: saved_exec.outline.facts.uid,
         outside_parent: Pid(0),
         is_group_leaderless: false,
         terminal: TerminalRole::None,
     };
     let opener = Opener::new(&record.task, record.process.job)?;
     let mut exported: Vec<Exported> = Vec::new();
-    let files = dump::table(&kept.outline.fds, &mut |fd, _| {
+    let files = dump::table(&saved_exec.outline.fds, &mut |fd, _| {
         let file = &fd.file;
-        let (kind, keep) = dump::export(file, file.info().refs <= kept.refs_of(file), &opener)?;
+        let (kind, keep) =
+            dump::export(file, file.info().refs <= saved_exec.refs_of(file), &opener)?;
         exported.try_reserve(1)?;
         exported.push(keep);
         Ok(kind)
     })?;
-    let manifest = manifest::exec(&kept.outline, subject, kept.exec()?, files)?;
+    let manifest = manifest::exec(&saved_exec.outline, subject, saved_exec.exec()?, files)?;
     let manifest_bytes = manifest.encode().map_err(|_| Errno::EINVAL)?;
     let incoming = Incoming::new(Parts {
         attempt,
@@ -172,21 +174,21 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
 }
 
 /// Handles the outcome of a placement. After an early failure the program runs on this node.
-pub(crate) fn placed(proc: &Proc, report: &Report, kept: Option<&Kept>) {
-    let is_learned = kept.is_some_and(|kept| kept.is_learned);
+pub(crate) fn placed(proc: &Proc, report: &Report, saved_exec: Option<&Kept>) {
+    let is_learned = saved_exec.is_some_and(|saved_exec| saved_exec.is_learned);
     let Err(failure) = report.result else {
         // A learned program is never restarted. Its saved descriptors would only keep a pipe open
         // after the program has closed it.
         let record = record(proc, report.process).filter(|_| is_learned);
-        let saved = record.and_then(|record| record.state.lock().kept.take());
+        let saved = record.and_then(|record| record.state.lock().saved_exec.take());
         return drop(saved);
     };
     log::debug!("{}: cannot place the exec on node {}: {failure}", report.process, report.target);
     let mut tables = proc.tables.lock();
     if is_learned {
         learn::stays(&mut tables, report.process, true);
-    } else if let (None, Some(kept)) = (tables[&RECORDS].get(report.process), kept) {
-        tables[&PLACEMENT].change(&kept.counted, None);
+    } else if let (None, Some(saved_exec)) = (tables[&RECORDS].get(report.process), saved_exec) {
+        tables[&PLACEMENT].change(&saved_exec.counted, None);
     }
 }
 

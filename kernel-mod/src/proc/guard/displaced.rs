@@ -56,8 +56,8 @@ impl Waiters {
 struct Waiter(WaitingCall);
 
 impl Parked for Waiter {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
-        if let Some(Waiters { all, queue }) = WAITERS.get().filter(|_| !own.exiting()) {
+    fn parked(self: Arc<Self>, current: &Own) -> Then {
+        if let Some(Waiters { all, queue }) = WAITERS.get().filter(|_| !current.exiting()) {
             let key = (GlobalPid::new(self.0.job, self.0.pid), Arc::as_ptr(&self).addr());
             // Without memory for the entry, `clusterctl ps` only fails to show the wait.
             let _ = all.lock().insert(key, self.clone());
@@ -115,9 +115,9 @@ impl Exit {
 }
 
 impl Parked for Exit {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
-        if !own.exiting() {
-            syscall_guard::divert_to_exit(own, self.address, self.status, self.mark);
+    fn parked(self: Arc<Self>, current: &Own) -> Then {
+        if !current.exiting() {
+            syscall_guard::divert_to_exit(current, self.address, self.status, self.mark);
         }
         Then::GoOn
     }

@@ -17,22 +17,23 @@ pub(crate) fn forbidden(tree: &Members, member: &Member) -> Option<Trouble> {
     // A process may always send itself home, but takes along only those of its own user.
     let requester = match (tree.requester, tree.all.first()) {
         (Some(user), _) => user,
-        (None, Some(root)) if root.process != member.process => root.survey.outline.facts.euid,
+        (None, Some(root)) if root.process != member.process => root.snapshot.outline.facts.euid,
         (None, _) => return None,
     };
-    let fact = facts::privilege(&member.survey.outline.facts, member.has_foreign_group, requester)?;
+    let fact =
+        facts::privilege(&member.snapshot.outline.facts, member.has_foreign_group, requester)?;
     Some(Trouble::of(fact, member.culprit()))
 }
 
 /// Adds the blockers in the state of one process.
-pub(crate) fn check(tree: &Members, member: &Member, is_stuck: bool, trouble: &mut Trouble) {
-    facts::check_move(&member.survey, Context { tree, member, is_stuck }, trouble);
-    fd::check(tree, member, trouble);
-    locks::check(tree, member, trouble);
-    seccomp::check(tree, member, trouble);
-    job_control::check(tree, member, trouble);
+pub(crate) fn check(tree: &Members, member: &Member, is_stuck: bool, obstacles: &mut Trouble) {
+    facts::check_move(&member.snapshot, Context { tree, member, is_stuck }, obstacles);
+    fd::check(tree, member, obstacles);
+    locks::check(tree, member, obstacles);
+    seccomp::check(tree, member, obstacles);
+    job_control::check(tree, member, obstacles);
     if tree.is_relocation {
-        relocation::check(tree, member, trouble);
+        relocation::check(tree, member, obstacles);
     }
 }
 
@@ -46,9 +47,9 @@ pub(crate) fn shape(tree: &Members) -> Option<Trouble> {
 /// The blockers of the first process that has any. Does not look up paths.
 pub(crate) fn first(tree: &Members) -> Option<Trouble> {
     let own = |member: &Member| {
-        let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
-        check(tree, member, false, &mut trouble);
-        (!trouble.reasons.is_empty()).then_some(trouble)
+        let mut obstacles = Trouble { culprit: member.culprit(), ..Trouble::default() };
+        check(tree, member, false, &mut obstacles);
+        (!obstacles.reasons.is_empty()).then_some(obstacles)
     };
     let first = tree.all.iter().find_map(|it| forbidden(tree, it).or_else(|| own(it)));
     first.or_else(|| shape(tree))

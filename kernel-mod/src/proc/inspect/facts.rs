@@ -18,7 +18,7 @@ use crate::proc::types::{
 /// Collects the facts that matter for one operation.
 struct Findings<'a> {
     purpose: Purpose,
-    trouble: &'a mut Trouble,
+    obstacles: &'a mut Trouble,
 }
 
 impl Findings<'_> {
@@ -27,7 +27,7 @@ impl Findings<'_> {
     fn note(&mut self, object: Object, facts: &[(Fact, bool)]) {
         for (fact, holds) in facts {
             if *holds && fact.blocks(self.purpose) {
-                self.trouble.add(fact.about(object));
+                self.obstacles.add(fact.about(object));
             }
         }
     }
@@ -70,14 +70,14 @@ pub(crate) fn privilege(seen: &Facts, has_foreign_group: bool, requester: u32) -
 }
 
 /// Adds what prevents a running process from moving.
-pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Trouble) {
-    let mut findings = Findings { purpose: Purpose::Move, trouble };
-    check_outline(&survey.outline, context.is_stuck, &mut findings);
-    let is_stopped = context.tree.is_automatic && survey.outline.facts.stopped != 0;
+pub(crate) fn check_move(snapshot: &Survey, context: Context<'_>, obstacles: &mut Trouble) {
+    let mut findings = Findings { purpose: Purpose::Move, obstacles };
+    check_outline(&snapshot.outline, context.is_stuck, &mut findings);
+    let is_stopped = context.tree.is_automatic && snapshot.outline.facts.stopped != 0;
     findings.note(Object::Process, &[(Fact::StoppedBalanced, is_stopped)]);
     // The home serves the segments that are attached, and every other use of a System V object
     // takes a process there. The balancer would gain nothing by moving the users of the others.
-    let (tree, seen) = (context.tree, &survey.outline.facts);
+    let (tree, seen) = (context.tree, &snapshot.outline.facts);
     let serves_segments = tree.is_at_home && !tree.is_relocation;
     let keeps_all = serves_segments && !tree.is_automatic;
     check_job(seen, SystemV { serves_segments, keeps_all }, &mut findings);
@@ -87,7 +87,7 @@ pub(crate) fn check_move(survey: &Survey, context: Context<'_>, trouble: &mut Tr
         && seen.thread_sem_undo == 0;
     let may_undo = keeps_all && seen.sysv_semaphores != 0 && seen.sem_undo != 0;
     findings.note(Object::Process, &[(Fact::SysvUndo, may_undo && !keeps_task)]);
-    mappings::check(survey, context, &mut findings);
+    mappings::check(snapshot, context, &mut findings);
 }
 
 /// Why a process that is about to execute a program must do so on this node.
@@ -100,13 +100,13 @@ pub(crate) fn reasons_at_exec(
     privilege: Option<Fact>,
     is_set_id: bool,
 ) -> Reasons {
-    let mut trouble = privilege.map(|fact| Trouble::of(fact, 0)).unwrap_or_default();
-    let mut findings = Findings { purpose: Purpose::Exec, trouble: &mut trouble };
+    let mut obstacles = privilege.map(|fact| Trouble::of(fact, 0)).unwrap_or_default();
+    let mut findings = Findings { purpose: Purpose::Exec, obstacles: &mut obstacles };
     check_outline(outline, false, &mut findings);
     if !is_set_id {
         check_job(&outline.facts, SystemV::default(), &mut findings);
     }
-    trouble.reasons
+    obstacles.reasons
 }
 
 fn check_outline(outline: &Outline, is_stuck: bool, findings: &mut Findings<'_>) {

@@ -12,9 +12,9 @@ use crate::proc::{
 
 /// Adds a blocker if a process could not keep its job control on another node.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
+pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
     let Some(root) = tree.all.first() else { return };
-    let (its, roots) = (&member.survey.outline.facts, &root.survey.outline.facts);
+    let (its, roots) = (&member.snapshot.outline.facts, &root.snapshot.outline.facts);
     let has_own_group = its.has_tty != 0 && its.pgid != roots.pgid;
     // The surrogate of a tree that is split off away from home has no terminal to delegate.
     let is_split_off = !tree.is_at_home && !tree.has_surrogate && its.leader_of_session == 0;
@@ -30,5 +30,5 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
         () if tree.is_balanced => Fact::JobControlBalanced,
         () => Fact::JobControl,
     };
-    trouble.add(fact.about(Object::Process));
+    obstacles.add(fact.about(Object::Process));
 }

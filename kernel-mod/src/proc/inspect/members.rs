@@ -17,7 +17,7 @@ use kapi::{
 use netproto::{GlobalPid, Pid};
 use sched_migrate::eligible::Fact;
 
-use super::survey;
+use super::snapshot;
 use crate::{
     job,
     proc::{
@@ -38,7 +38,7 @@ type IsAway = fn(GlobalPid) -> Result<bool>;
 /// Inspects the tree without stopping it; `init` has the job's namespaces.
 #[inline(never)]
 pub(crate) fn snapshot(
-    head: GlobalPid,
+    root: GlobalPid,
     task: &Task,
     init: &Task,
     cause: Cause,
@@ -50,10 +50,10 @@ pub(crate) fn snapshot(
     };
     let is_automatic = matches!(cause, Cause::Balancing { .. });
     let is_relocation = matches!(cause, Cause::Relocation { .. });
-    let record = job::lock()?[&RECORDS].get(head).cloned();
+    let record = job::lock()?[&RECORDS].get(root).cloned();
     let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
     let (is_at_home, is_balanced) =
-        job::lock()?.jobs.get(head.job).map(|it| (!it.is_away(), it.balance))?;
+        job::lock()?.jobs.get(root.job).map(|it| (!it.is_away(), it.balance))?;
     let mut members = Members {
         requester,
         former_group,
@@ -71,13 +71,13 @@ pub(crate) fn snapshot(
         other => other?,
     };
     let processes = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
-    let standings = collected(processes().map(|threads| Ok(standing(head, &threads[0]))))?;
+    let standings = collected(processes().map(|threads| Ok(standing(root, &threads[0]))))?;
     if standings.len() > MEMBERS_MAX {
         return Ok(Members { shape: Some((Fact::TooManyTasks, 0)), ..members });
     }
     let shared = Task::shared_by(&collected(processes().map(|it| Ok(it[0].task.clone())))?)?;
     for (threads, shared) in processes().zip(shared) {
-        match add(&mut members, head, (threads, shared), &standings, init, is_away) {
+        match add(&mut members, root, (threads, shared), &standings, init, is_away) {
             Err(errno) if members.all.is_empty() || errno == Errno::ENOMEM => return Err(errno),
             added => members.is_partial |= added.is_err(),
         }
@@ -85,7 +85,7 @@ pub(crate) fn snapshot(
     if members.all.is_empty() && members.shape.is_none() {
         return Err(Errno::ESRCH);
     }
-    note_address(&mut members, head, task, cause);
+    note_address(&mut members, root, task, cause);
     members.sharing = Sharing::of(&members.all)?;
     // Only a frozen process's epoll entries can be checked.
     members.sharing.is_unsure |= members.all.iter().any(fd::has_epoll);
@@ -98,8 +98,8 @@ pub(crate) fn snapshot(
 
 /// A process that has to go home may leave the address behind. Any other would be cut off from
 /// the network without a need.
-fn note_address(tree: &mut Members, head: GlobalPid, task: &Task, cause: Cause) {
-    tree.address = job::address_of(head.job);
+fn note_address(tree: &mut Members, root: GlobalPid, task: &Task, cause: Cause) {
+    tree.address = job::address_of(root.job);
     if tree.address.as_ref().is_some_and(|it| it.is_here()) {
         tree.takes_address = !task.has_others_in_job();
         if !tree.takes_address && cause != Cause::Homeward {
@@ -111,23 +111,23 @@ fn note_address(tree: &mut Members, head: GlobalPid, task: &Task, cause: Cause) 
 #[inline(never)]
 fn add(
     tree: &mut Members,
-    head: GlobalPid,
+    root: GlobalPid,
     (threads, shared): (&[Relative], Shared),
     all: &[Standing],
     init: &Task,
     is_away: IsAway,
 ) -> Result {
     let first @ Relative { task, is } = &threads[0];
-    let process = GlobalPid::new(head.job.0, is.pid);
-    let parent = if process == head { Pid(0) } else { Pid(is.parent) };
+    let process = GlobalPid::new(root.job.0, is.pid);
+    let parent = if process == root { Pid(0) } else { Pid(is.parent) };
     if is.life == relatives::OUTLIVED {
         tree.shape =
-            Some((Fact::MainThreadExited, if process == head { 0 } else { task.pid_here() }));
+            Some((Fact::MainThreadExited, if process == root { 0 } else { task.pid_here() }));
         return Ok(());
     }
-    let place = standing(head, first);
+    let place = standing(root, first);
     let is_group_leaderless = is_group_leaderless(tree, &place, all);
-    if process != head {
+    if process != root {
         let forker = place.parent;
         let has_stayed = tree.former_group.is_some_and(|it| place.has_stayed_in(it, all));
         let Some(parent) = tree.all.iter_mut().find(|it| it.process.pid == forker) else {
@@ -136,7 +136,7 @@ fn add(
         if is.life == relatives::ZOMBIE {
             // The root forks its zombies when it has left its former group.
             let has_group = place.is_born_in_group(all)
-                || has_stayed && forker != head.pid
+                || has_stayed && forker != root.pid
                 || is_group_leaderless && parent.task.group() == is.group;
             if let Some(fact) = odd_child(threads, has_group) {
                 tree.shape = Some((fact, task.pid_here()));
@@ -157,12 +157,12 @@ fn add(
             tree.shape = Some((fact, task.pid_here()));
         }
     }
-    let survey = survey::survey(task, init, shared)?;
+    let snapshot = snapshot::of_process(task, init, shared)?;
     // In the middle of an exec, the address space is incomplete.
-    tree.is_partial |= survey.outline.facts.executing != 0 || survey.mm_info.end_code == 0;
+    tree.is_partial |= snapshot.outline.facts.executing != 0 || snapshot.mm_info.end_code == 0;
     // On its return it would inherit the flag from the root's surrogate.
-    let inherited = tree.all.first().map_or(0, |head| head.survey.outline.facts.no_new_privs);
-    if survey.outline.facts.no_new_privs < inherited {
+    let inherited = tree.all.first().map_or(0, |root| root.snapshot.outline.facts.no_new_privs);
+    if snapshot.outline.facts.no_new_privs < inherited {
         tree.shape = Some((Fact::ChildNoNewPrivs, task.pid_here()));
     }
     tree.all.try_reserve(1)?;
@@ -173,8 +173,8 @@ fn add(
         threads: living(threads)?,
         zombies: Vec::new(),
         is_group_leaderless,
-        has_foreign_group: job::is_foreign_group(head.job, survey.outline.facts.gid)?,
-        survey,
+        has_foreign_group: job::is_foreign_group(root.job, snapshot.outline.facts.gid)?,
+        snapshot,
     });
     Ok(())
 }
@@ -188,7 +188,7 @@ fn is_group_leaderless(tree: &Members, place: &Standing, all: &[Standing]) -> bo
 
 /// Whether a process that stays behind would lose write access to a file that both map.
 fn stores_beside_others(tree: &Members) -> Result<bool> {
-    let mappings = tree.all.iter().flat_map(|it| &it.survey.mappings);
+    let mappings = tree.all.iter().flat_map(|it| &it.snapshot.mappings);
     let mut seen = sched_migrate::table::Table::new();
     for file in mappings.filter_map(stored_to) {
         if seen.get(file.inode_identity()).is_some() {
@@ -222,8 +222,8 @@ fn odd_child(threads: &[Relative], has_group: bool) -> Option<Fact> {
 }
 
 /// An orphan gets its process group and session as if it were a child of the root.
-fn standing(head: GlobalPid, Relative { is, .. }: &Relative) -> Standing {
+fn standing(root: GlobalPid, Relative { is, .. }: &Relative) -> Standing {
     let [pid, parent, group, session] = [is.pid, is.parent, is.group, is.session].map(Pid);
-    let parent = if parent == INIT && pid != head.pid { head.pid } else { parent };
+    let parent = if parent == INIT && pid != root.pid { root.pid } else { parent };
     Standing { pid, parent, group, session }
 }

@@ -25,9 +25,9 @@ use crate::proc::{
 
 /// Adds a blocker for each kind of file that cannot be reopened. May wait for a file server.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) -> Result {
-    let Member { survey, task, process, .. } = member;
-    let outline = &survey.outline;
+pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) -> Result {
+    let Member { snapshot, task, process, .. } = member;
+    let outline = &snapshot.outline;
     // Such a process cannot move anyway, and its paths may lead through its own mounts.
     if outline.facts.other_namespaces != 0 || outline.root != outline.init_root {
         return Ok(());
@@ -39,14 +39,14 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) -> R
             // The target maps the home's open file instead.
             Some(Unreachable::Deleted)
                 if is_mapped && handle::is_of_home(file, opener.is_at_home) => {}
-            Some(cause) => trouble.add(cause.fact(object).about(object)),
+            Some(cause) => obstacles.add(cause.fact(object).about(object)),
             None => {}
         }
     };
     check(Object::Directory, &outline.cwd, MAY_EXEC, Fresh::Now);
-    check(Object::Executable, &survey.exe, MAY_READ, Fresh::AsUsual);
-    let mut last = survey.exe.info();
-    for (index, mapping) in (0..).zip(&survey.mappings) {
+    check(Object::Executable, &snapshot.exe, MAY_READ, Fresh::AsUsual);
+    let mut last = snapshot.exe.info();
+    for (index, mapping) in (0..).zip(&snapshot.mappings) {
         let Some(file) = &mapping.file else { continue };
         let info = file.info();
         // These are either carried or refused for what they are, whatever their path.

@@ -14,32 +14,32 @@ use crate::proc::{
 
 /// Adds a blocker for each file of a process that would remain on this node.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
-    let survey = &member.survey;
-    for fd in &survey.outline.fds {
+pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+    let snapshot = &member.snapshot;
+    for fd in &snapshot.outline.fds {
         if tree.sharing.is_first_holder(member, &fd.file) {
             // These are opened when the restored process is in its Landlock sandbox again.
             let is_opened_late =
                 || fd.file.fifo().is_some() || terminal::is_carried(tree, &fd.file);
-            let is_denied = survey.outline.facts.sandboxed != 0 && is_opened_late()
+            let is_denied = snapshot.outline.facts.sandboxed != 0 && is_opened_late()
                 || terminal::is_out_of_reach(tree, member, &fd.file);
             let fact = descriptor(tree, &fd.file).or(is_denied.then_some(Fact::HomeFile));
-            fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
+            fact.into_iter().for_each(|it| obstacles.add(it.about(Object::Descriptor(fd.fd))));
         }
     }
-    if is_deleted(&survey.exe) && !replaced::is_copied(tree, &survey.exe) {
-        trouble.add(Fact::HomeDeleted.about(Object::Executable));
+    if is_deleted(&snapshot.exe) && !replaced::is_copied(tree, &snapshot.exe) {
+        obstacles.add(Fact::HomeDeleted.about(Object::Executable));
     }
-    for (index, mapping) in (0..).zip(&survey.mappings) {
+    for (index, mapping) in (0..).zip(&snapshot.mappings) {
         let is_carried = sharing::segment(mapping, &tree.sharing).is_some()
-            || io_uring::mapping(survey, mapping).is_some()
+            || io_uring::mapping(snapshot, mapping).is_some()
             || mapping.file.as_ref().is_some_and(|file| replaced::is_copied(tree, file));
         let fact = match &mapping.file {
             Some(file) if !is_carried && is_deleted(file) => Fact::HomeDeleted,
             Some(_) if !is_carried && handle::is_mapped_by_id(mapping) => Fact::HomeMapping,
             _ => continue,
         };
-        trouble.add(fact.about(Object::Mapping(index)));
+        obstacles.add(fact.about(Object::Mapping(index)));
     }
 }
 

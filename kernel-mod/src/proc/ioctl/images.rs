@@ -43,10 +43,10 @@ fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
     let mut all =
         incoming.members.iter().flat_map(|it| it.memory()).flat_map(|it| &it.belongings.zombies);
     let zombie = all.find(|zombie| zombie.pid == pid).ok_or(Errno::EPERM)?;
-    current::in_control_call(|own| {
-        own.set_comm(&zombie.name);
-        own.set_started(zombie.started_ns);
-        usage::exit(own, zombie.status.into(), &zombie.usage);
+    current::in_control_call(|current| {
+        current.set_comm(&zombie.name);
+        current.set_started(zombie.started_ns);
+        usage::exit(current, zombie.status.into(), &zombie.usage);
         Err(Errno::ERESTARTNOINTR)
     })
 }
@@ -76,12 +76,12 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
     let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
     watch(&mut tables.lock(), caller, &task)?;
     incoming.attach(member, task)?;
-    current::in_control_call(|own| {
+    current::in_control_call(|current| {
         // If the helper is discarded, a subreaper would mistake its exit for that of the orphan.
         if caller != incoming.process && member.manifest.subject.parent_pid == ckpt::tree::INIT {
-            own.pass_subreapers();
+            current.pass_subreapers();
         }
-        incoming.lend(own)
+        incoming.lend(current)
     })?;
     call.manifest_bytes = incoming.manifest_bytes.len() as u64;
     uaccess::write(arg, &call).map(|()| 0)
@@ -101,7 +101,7 @@ pub(crate) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
 pub(crate) fn files(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: uapi::ImageFiles = take(arg)?;
     let (incoming, member) = mine(call.image)?;
-    current::in_control_call(|own| files::open_ahead(own, &incoming, &member).map(|()| 0))
+    current::in_control_call(|current| files::open_ahead(current, &incoming, &member).map(|()| 0))
 }
 
 pub(crate) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
@@ -130,9 +130,9 @@ pub(crate) fn exec_go(_file: &OpenFile, arg: u64) -> Result<u64> {
     if !incoming.is_exec() {
         return Err(Errno::EINVAL);
     }
-    current::in_control_call(|own| {
-        incoming.wait_exec(own)?;
-        creds::set_attributes(own, &incoming.head().manifest);
+    current::in_control_call(|current| {
+        incoming.wait_exec(current)?;
+        creds::set_attributes(current, &incoming.root().manifest);
         Ok(0)
     })
 }

@@ -64,7 +64,7 @@ fn recorded(tables: &Tables, process: GlobalPid, record: &Record) -> uapi::ProcI
     let mut entry = info(process, &record.task, role, slot, epoch.0);
     let state = record.state.lock();
     entry.state |= if state.stopped { uapi::PSTATE_STOPPED } else { 0 };
-    entry.state |= if state.kept.is_some() { uapi::PSTATE_PLACED } else { 0 };
+    entry.state |= if state.saved_exec.is_some() { uapi::PSTATE_PLACED } else { 0 };
     entry.kept_pages = u64::from(state.keeps_memory);
     drop(state);
     tell_state(tables, process, &mut entry);

@@ -13,7 +13,7 @@ use kapi::{
 };
 use netproto::GlobalPid;
 use sched_migrate::{Failure, Gate};
-use vm_remote::rswap::lending::Gate as Lends;
+use vm_remote::rswap::lending::Gate as Lending;
 
 use crate::{
     base::ioctl::{take, OpenFile},
@@ -66,10 +66,10 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     let no_guests = flags == uapi::GATE_NO_GUESTS;
     NO_GUESTS.store(no_guests, Ordering::Relaxed);
     rswap::set_gate(match (cordoned, flags & uapi::GATE_LEAVING != 0) {
-        _ if no_guests => Lends::Leaving,
-        (false, _) => Lends::Open,
-        (true, false) => Lends::Closed,
-        (true, true) => Lends::Leaving,
+        _ if no_guests => Lending::Leaving,
+        (false, _) => Lending::Open,
+        (true, false) => Lending::Closed,
+        (true, true) => Lending::Leaving,
     });
     if was.cordoned != cordoned {
         log::info!("{}", if cordoned { "node cordoned" } else { "node uncordoned" });
@@ -84,8 +84,8 @@ pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
         flags: match (gate.cordoned, rswap::gate()) {
             (false, _) if NO_GUESTS.load(Ordering::Relaxed) => uapi::GATE_NO_GUESTS,
             (false, _) => 0,
-            (true, Lends::Leaving) => uapi::GATE_CORDONED | uapi::GATE_LEAVING,
-            (true, Lends::Open | Lends::Closed) => uapi::GATE_CORDONED,
+            (true, Lending::Leaving) => uapi::GATE_CORDONED | uapi::GATE_LEAVING,
+            (true, Lending::Open | Lending::Closed) => uapi::GATE_CORDONED,
         },
         bodies_max: u32::try_from(gate.bodies_max).unwrap_or(0),
         reserved: 0,
@@ -105,14 +105,14 @@ pub(crate) fn is_of_own_job(proc: &Proc, process: GlobalPid) -> bool {
 /// Decides from its manifests whether a tree may move to this node.
 pub(crate) fn admit(
     proc: &Proc,
-    head: GlobalPid,
+    root: GlobalPid,
     members: &[Manifest],
 ) -> core::result::Result<(), Failure> {
-    let record = proc.tables.lock()[&RECORDS].get(head).cloned();
+    let record = proc.tables.lock()[&RECORDS].get(root).cloned();
     let surrogate = record.filter(|record| record.role() == Role::Surrogate);
     if NO_GUESTS.load(Ordering::Relaxed) && surrogate.is_none() {
         // An orphan of one of this node's jobs has no surrogate, but is no guest either.
-        let home = proc.tables.lock().jobs.get(head.job).map(|job| job.home).ok();
+        let home = proc.tables.lock().jobs.get(root.job).map(|job| job.home).ok();
         if home != net::own_slot() {
             return Err(Failure::Cordoned);
         }
@@ -120,7 +120,7 @@ pub(crate) fn admit(
     // A process that returns at once finds its surrogate still unmapping the old memory. That is
     // freed before the first page comes back, because the surrogate executes the restore helper.
     let freed = surrogate.as_ref().map_or(0, |record| record.task.own_pages());
-    if !has_room(&proc.tables.lock(), head, members, freed) {
+    if !has_room(&proc.tables.lock(), root, members, freed) {
         return Err(Failure::Full);
     }
     surrogate.map_or(Ok(()), |record| may_become(&record.task, members))
@@ -129,12 +129,12 @@ pub(crate) fn admit(
 /// Checks that a surrogate may turn back into its process. Whoever traces it or shares its state
 /// would get the process's memory, and any privileges that the surrogate never had.
 fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<(), Failure> {
-    let look = || {
+    let inspect = || {
         let facts = surrogate.facts(surrogate)?;
         let groups = surrogate.groups(facts.groups_count)?;
         Ok::<_, Errno>((manifest::creds(&facts, &groups)?, facts))
     };
-    let (creds, facts) = look().map_err(|_| Failure::Killed)?;
+    let (creds, facts) = inspect().map_err(|_| Failure::Killed)?;
     let shared = facts.shared.mm | facts.shared.fs | facts.shared.files;
     if facts.traced != 0 || shared != 0 {
         return Err(Failure::Traced);

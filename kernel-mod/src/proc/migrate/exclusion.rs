@@ -96,8 +96,8 @@ pub(crate) fn unseen(
         }
         drop(tables);
         let left = Duration::from_nanos(end_ns.saturating_sub(clock::now_ns()));
-        let is_news = || over.load(Ordering::Acquire) != before;
-        if wake.wait(Mode::Killable, Some(left), is_news) != Ok(Waited::Ready) {
+        let has_changed = || over.load(Ordering::Acquire) != before;
+        if wake.wait(Mode::Killable, Some(left), has_changed) != Ok(Waited::Ready) {
             return Err(Failure::BeingLookedAt);
         }
     }

@@ -22,12 +22,12 @@ use crate::{
 /// Removes the state of an outgoing migration that has ended, and wakes its waiters.
 pub(crate) fn forget_leaving(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
     let mut tables = proc.tables.lock();
-    let leaving = tables[&OUTGOING].remove(process);
-    if let Some(leaving) = &leaving {
-        leaving.over();
+    let outgoing = tables[&OUTGOING].remove(process);
+    if let Some(outgoing) = &outgoing {
+        outgoing.over();
     }
     drop_watch(&mut tables, process);
-    leaving
+    outgoing
 }
 
 /// Stops watching for the exit of a process if no table refers to it any more.

@@ -78,83 +78,83 @@ fn left(until_ns: u64) -> Duration {
 
 /// Has the caller wait for its migration home. Returns `true` if it must then restart its system
 /// call with `ERESTARTNOINTR` or repeat its fault, and `false` if it cannot move and has to fail.
-pub(crate) fn restarts(need: impl Need) -> bool {
-    let key = need.key();
-    let was_refused = || pending::get().and_then(|all| all.with_own(key, |way| way.stays));
-    if need.is_optional() && was_refused() == Ok(true) {
+pub(crate) fn restarts(reason: impl Need) -> bool {
+    let key = reason.key();
+    let was_refused = || pending::get().and_then(|all| all.with_own(key, |entry| entry.stays));
+    if reason.is_optional() && was_refused() == Ok(true) {
         return false;
     }
     let request = || {
         let thread = Task::current_thread()?;
-        pending::get()?.with_own(key, |way| way.ask(&thread))??;
-        park::request(&thread, shared(Waiter(need))?)
+        pending::get()?.with_own(key, |entry| entry.ask(&thread))??;
+        park::request(&thread, shared(Waiter(reason))?)
     };
     request().inspect_err(|_| forget(key)).is_ok()
 }
 
 /// Drops the caller's state for the need with this key, which has been resolved on this node.
-pub(crate) fn forget(need: u64) {
-    pending::get().iter().for_each(|all| all.forget(need));
+pub(crate) fn forget(reason: u64) {
+    pending::get().iter().for_each(|all| all.forget(reason));
 }
 
 /// Starts the migrations of all processes that have a need, without waiting for them to finish.
-pub(crate) fn send(job: JobId, need: &dyn Need) -> Result {
+pub(crate) fn send(job: JobId, reason: &dyn Need) -> Result {
     let (proc, until_ns) = (runtime::get()?, clock::now_ns().saturating_add(wait_ns()));
-    let _turn = pending::get()?.turn(job, until_ns)?;
-    Start { proc, job, need, until_ns }.all(&need.processes()?).map(drop)
+    let _guard = pending::get()?.lock_job(job, until_ns)?;
+    Start { proc, job, reason, until_ns }.all(&reason.processes()?).map(drop)
 }
 
 struct Waiter<N>(N);
 
 /// Starts the caller's migration and waits for it. Fails if the caller has to stay. The freeze
 /// interrupts each wait, as a signal does.
-fn go(proc: &'static Proc, need: &dyn Need) -> Result {
+fn go(proc: &'static Proc, reason: &dyn Need) -> Result {
     let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
     let under_way = || move_of(&proc.tables.lock(), process).cloned();
-    let ways = pending::get()?;
-    let Some(until_ns) = ways.arrive(need.key()) else { return Ok(()) };
-    let Some(turn) = ways.turn(process.job, until_ns)? else { return Ok(()) };
+    let returns = pending::get()?;
+    let Some(until_ns) = returns.arrive(reason.key()) else { return Ok(()) };
+    let Some(guard) = returns.lock_job(process.job, until_ns)? else { return Ok(()) };
     // Most of the wait is kept for the migration itself.
     let is_overdue = left(until_ns) < WAIT * net::timescale() * 3 / 4;
-    if under_way().is_none() && (need.is_certain() || is_overdue) {
-        begin(&Start { proc, job: process.job, need, until_ns })?;
+    if under_way().is_none() && (reason.is_certain() || is_overdue) {
+        begin(&Start { proc, job: process.job, reason, until_ns })?;
     }
-    drop(turn);
+    drop(guard);
     let pause = PAUSE * net::timescale();
     match under_way() {
-        Some(leaving) => leaving.wait_over(left(until_ns)),
-        None => ways.pause(pause),
+        Some(outgoing) => outgoing.wait_over(left(until_ns)),
+        None => returns.pause(pause),
     }
     (left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
 }
 
 /// Starts the migration of the caller, or of an ancestor with the same need.
 fn begin(start: &Start<'_>) -> Result {
-    let (ways, key) = (pending::get()?, start.need.key());
-    if ways.with_own(key, |way| way.stays || way.tries == TRIES_MAX)? {
+    let (returns, key) = (pending::get()?, start.reason.key());
+    if returns.with_own(key, |entry| entry.stays || entry.tries == TRIES_MAX)? {
         return Err(Errno::EPERM);
     }
-    let (own, mut line) = (Task::current()?, start.need.processes()?);
-    if !start.need.takes_whole_tree() {
+    let (own, mut line) = (Task::current()?, start.reason.processes()?);
+    if !start.reason.takes_whole_tree() {
         line.retain(|other| other.identity() != own.identity() && own.goes_with(other));
         line.try_reserve(1)?;
         line.push(own);
     }
     match start.all(&line)? {
-        Outcome::Goes => ways.with_own(key, |way| way.tries += 1),
-        Outcome::Scattered if start.need.is_optional() => Err(Errno::EPERM),
+        Outcome::Goes => returns.with_own(key, |entry| entry.tries += 1),
+        Outcome::Scattered if start.reason.is_optional() => Err(Errno::EPERM),
         Outcome::Later | Outcome::Scattered => Ok(()),
         Outcome::Stays => Err(Errno::EPERM),
     }
 }
 
 impl<N: Need> Parked for Waiter<N> {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
-        if let Some(proc) = runtime::get().ok().filter(|_| !own.exiting()) {
+    fn parked(self: Arc<Self>, current: &Own) -> Then {
+        if let Some(proc) = runtime::get().ok().filter(|_| !current.exiting()) {
             if go(proc, &self.0).is_err() {
                 // If this fails for lack of memory, the restarted call will fail for it too.
                 let _ = pending::get()
-                    .and_then(|all| all.with_own(self.0.key(), |way| way.stays = true));
+                    .and_then(|all| all.with_own(self.0.key(), |entry| entry.stays = true));
             }
         }
         Then::GoOn

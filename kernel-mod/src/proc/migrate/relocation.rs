@@ -36,19 +36,19 @@ use crate::{
 pub(crate) fn step(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: uapi::Relocate = take(arg)?;
     let (id, mut tables) = (JobId(call.job), job::lock()?);
-    let leaving = in_progress(&tables, id);
+    let outgoing = in_progress(&tables, id);
     let job = tables.jobs.get_mut(id)?;
-    match (call.step, job.relocation, leaving) {
+    match (call.step, job.relocation, outgoing) {
         (uapi::STEP_BEGIN, Relocation::Idle, _) if !job.is_away() => {
             job.relocation = Relocation::Outgoing;
             Ok(0)
         }
         (uapi::STEP_BEGIN, ..) => Err(Errno::EBUSY),
-        (uapi::STEP_PROCEED, _, Some(leaving)) if leaving.go() => Ok(0),
+        (uapi::STEP_PROCEED, _, Some(outgoing)) if outgoing.go() => Ok(0),
         (uapi::STEP_PROCEED, ..) => Err(Errno::ESTALE),
         (uapi::STEP_END, Relocation::Left, _) => Ok(uapi::END_LEFT),
-        (uapi::STEP_END, _, Some(leaving)) => {
-            leaving.cancel_wait();
+        (uapi::STEP_END, _, Some(outgoing)) => {
+            outgoing.cancel_wait();
             Ok(uapi::END_UNDECIDED)
         }
         (uapi::STEP_END, _, None) => {
@@ -68,32 +68,32 @@ fn in_progress(tables: &Tables, job: JobId) -> Option<Arc<Leaving>> {
 /// migration ends.
 #[inline(never)]
 pub(super) fn freeze_and_wait(
-    leaving: &Leaving,
+    outgoing: &Leaving,
     target: Slot,
 ) -> core::result::Result<(), Failure> {
-    let stop = leaving.held().ok_or(Failure::Aborted)?;
+    let freezer = outgoing.held().ok_or(Failure::Aborted)?;
     // Only a running job can accept the connections that are waiting.
-    gate::drain(&stop, leaving.process.job, &leaving.task);
-    let members = frozen::look(leaving, &stop)?;
+    gate::drain(&freezer, outgoing.process.job, &outgoing.task);
+    let members = frozen::look(outgoing, &freezer)?;
     // The daemon can try again only as long as it has not finished the copy.
-    gate::check_backlog(&members).map_err(|trouble| leaving.stays(&trouble))?;
+    gate::check_backlog(&members).map_err(|obstacles| outgoing.stays(&obstacles))?;
     // The new home is another NFS client, and sees only what has reached the server.
-    let open = members.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
+    let open = members.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
     let written = open.filter(|it| path::is_on_nfs(&it.info()) && it.describe().writable);
     let written = collected(written.map(|file| Ok(file.clone()))).map_err(capture)?;
     // The writeback can outlast the freeze. References to the job's other files would then delay
     // the effects of closing them, such as the end of file on a pipe.
     drop(members);
-    for file in written.into_iter().take_while(|_| !leaving.is_over()) {
+    for file in written.into_iter().take_while(|_| !outgoing.is_over()) {
         client::write_back(&file).map_err(capture)?;
     }
     // The daemon would take a late report for that of its next attempt.
-    if leaving.is_over() {
+    if outgoing.is_over() {
         return Err(Failure::Aborted);
     }
-    events::process(leaving.process, What::Frozen, target, 0);
+    events::process(outgoing.process, What::Frozen, target, 0);
     let limit = Timing::standard().scaled(net::timescale()).prepare;
-    match leaving.wait_go(Duration::from_nanos(limit.as_ns())) {
+    match outgoing.wait_go(Duration::from_nanos(limit.as_ns())) {
         Verdict::Go => Ok(()),
         Verdict::Stay => Err(Failure::Aborted),
     }

@@ -22,15 +22,15 @@ const PIECE_LEN: usize = 16 << 10;
 const PIECE_WAIT: Duration = Duration::from_millis(2000);
 
 /// Takes the manifests and sends them.
-pub(crate) fn prepare(leaving: &Leaving, plan: &Plan) -> Result<(), Failure> {
-    if leaving.is_relocation() {
-        relocation::freeze_and_wait(leaving, plan.target)?;
+pub(crate) fn prepare(outgoing: &Leaving, plan: &Plan) -> Result<(), Failure> {
+    if outgoing.is_relocation() {
+        relocation::freeze_and_wait(outgoing, plan.target)?;
     }
-    send_manifest(leaving, plan, &image::manifests(leaving, plan)?)
+    send_manifest(outgoing, plan, &image::manifests(outgoing, plan)?)
 }
 
 /// Splits an image into fragments with their offsets. An empty image has one empty fragment.
-fn pieces(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+fn fragments(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let count = bytes.len().div_ceil(PIECE_LEN).max(1);
     (0..count).map(move |index| {
         let start = index * PIECE_LEN;
@@ -39,34 +39,34 @@ fn pieces(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
 }
 
 #[inline(never)]
-fn send_manifest(leaving: &Leaving, plan: &Plan, bytes: &[u8]) -> Result<(), Failure> {
+fn send_manifest(outgoing: &Leaving, plan: &Plan, bytes: &[u8]) -> Result<(), Failure> {
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
-    for (offset, piece) in pieces(bytes) {
-        let head = migrate::Prepare {
+    for (offset, fragment) in fragments(bytes) {
+        let header = migrate::Prepare {
             attempt: plan.attempt,
-            process: leaving.process,
+            process: outgoing.process,
             origin: plan.origin,
-            kind: leaving.kind,
+            kind: outgoing.kind,
             epoch: plan.epoch,
             total_len,
             offset: offset as u32,
         };
-        send_piece(plan.target, migrate::Prepare::KIND, &[&head.encode(), piece])?;
+        send_piece(plan.target, migrate::Prepare::KIND, &[&header.encode(), fragment])?;
     }
     Ok(())
 }
 
 /// Sends the freeze image.
 pub(crate) fn send_final(
-    leaving: &Leaving,
+    outgoing: &Leaving,
     attempt: AttemptId,
     target: Slot,
 ) -> Result<(), Failure> {
-    let bytes = image::take_final(leaving, attempt)?;
+    let bytes = image::take_final(outgoing, attempt)?;
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
-    for (offset, piece) in pieces(&bytes) {
-        let head = migrate::Final { attempt, total_len, offset: offset as u32 };
-        send_piece(target, migrate::Final::KIND, &[&head.encode(), piece])?;
+    for (offset, fragment) in fragments(&bytes) {
+        let header = migrate::Final { attempt, total_len, offset: offset as u32 };
+        send_piece(target, migrate::Final::KIND, &[&header.encode(), fragment])?;
     }
     Ok(())
 }

@@ -40,36 +40,36 @@ const GATHERING: Duration = Duration::from_secs(2);
 /// Why a process was not moved.
 pub(crate) struct Stays {
     pub(crate) failure: Failure,
-    pub(crate) trouble: Trouble,
+    pub(crate) obstacles: Trouble,
     /// The NUL-terminated path of each blocker's file.
     pub(crate) paths: Vec<u8>,
 }
 
 impl Stays {
     /// Adds the paths of the files that the blockers refer to, as far as memory allows.
-    fn with_paths(trouble: Trouble, member: &Member) -> Self {
-        let mut stays = Self::from(trouble);
-        for blocker in trouble.blockers.iter() {
-            let file = member.survey.file_of(blocker.object);
+    fn with_paths(obstacles: Trouble, member: &Member) -> Self {
+        let mut blocked = Self::from(obstacles);
+        for blocker in obstacles.blockers.iter() {
+            let file = member.snapshot.file_of(blocker.object);
             let path = file.and_then(|file| file.path().ok()).unwrap_or_default();
-            if stays.paths.try_reserve(path.len() + 1).is_err() {
+            if blocked.paths.try_reserve(path.len() + 1).is_err() {
                 break;
             }
-            stays.paths.extend(path.iter().chain(&[0]));
+            blocked.paths.extend(path.iter().chain(&[0]));
         }
-        stays
+        blocked
     }
 }
 
 impl From<Trouble> for Stays {
-    fn from(trouble: Trouble) -> Self {
-        Self { failure: Failure::Ineligible, trouble, paths: Vec::new() }
+    fn from(obstacles: Trouble) -> Self {
+        Self { failure: Failure::Ineligible, obstacles, paths: Vec::new() }
     }
 }
 
 impl From<Failure> for Stays {
     fn from(failure: Failure) -> Self {
-        Self { failure, trouble: Trouble::default(), paths: Vec::new() }
+        Self { failure, obstacles: Trouble::default(), paths: Vec::new() }
     }
 }
 
@@ -99,28 +99,28 @@ pub(crate) fn movable(
     };
     // This takes a while but holds no file, so it need not keep migrations from starting.
     let mut is_stuck = task.is_stuck(facts::STUCK_US);
-    let _look = Look::begin(proc, process).map_err(|failure| match failure {
+    let _inspection = Look::begin(proc, process).map_err(|failure| match failure {
         Failure::BeingMoved => Stays::from(facts::being_moved()),
         other => other.into(),
     })?;
     let members = inspect_tree(process, &task, &init, cause).map_err(capture)?;
     for member in &members.all {
-        if let Some(trouble) = blockers::forbidden(&members, member) {
-            return Err(trouble.into());
+        if let Some(obstacles) = blockers::forbidden(&members, member) {
+            return Err(obstacles.into());
         }
-        let mut trouble = Trouble { culprit: member.culprit(), ..Trouble::default() };
-        match paths::check(&members, member, &mut trouble) {
+        let mut obstacles = Trouble { culprit: member.culprit(), ..Trouble::default() };
+        match paths::check(&members, member, &mut obstacles) {
             _ if member.process != process && member.task.dead() => continue,
             checked => checked.map_err(capture)?,
         }
         // This comes second, because the lookups reveal files that were replaced at home.
-        blockers::check(&members, member, core::mem::take(&mut is_stuck), &mut trouble);
-        if !trouble.reasons.is_empty() {
-            return Err(Stays::with_paths(trouble, member));
+        blockers::check(&members, member, core::mem::take(&mut is_stuck), &mut obstacles);
+        if !obstacles.reasons.is_empty() {
+            return Err(Stays::with_paths(obstacles, member));
         }
     }
     let stored = Stored::of(&members).map_err(capture)?;
-    blockers::shape(&members).map_or(Ok((task, init, stored)), |trouble| Err(trouble.into()))
+    blockers::shape(&members).map_or(Ok((task, init, stored)), |obstacles| Err(obstacles.into()))
 }
 
 pub(crate) fn start_if_movable(
@@ -132,8 +132,8 @@ pub(crate) fn start_if_movable(
     if is_moving(&proc.tables.lock(), process) {
         return Err(Failure::BeingMoved.into());
     }
-    let found = movable(proc, process, cause).inspect_err(|stays| {
-        if stays.trouble.reasons.contains(Reason::DescendantAway) {
+    let found = movable(proc, process, cause).inspect_err(|blocked| {
+        if blocked.obstacles.reasons.contains(Reason::DescendantAway) {
             let end_ns = clock::now_ns() + current::nanos(GATHERING * net::timescale());
             proc.tables.lock().jobs.gather(process.job, end_ns);
         }
@@ -160,8 +160,8 @@ fn start(
         return Err(Failure::NotHere);
     }
     let what = What::Tree { is_adopted, cause };
-    let leaving = Leaving::new(process, task.clone(), init, id, what).map_err(capture)?;
-    leaving.set_patience(until_ns);
+    let outgoing = Leaving::new(process, task.clone(), init, id, what).map_err(capture)?;
+    outgoing.set_patience(until_ns);
     let spaces = {
         let mut tables = unseen(proc, process)?;
         let needed = if is_relocation { Relocation::Outgoing } else { Relocation::Idle };
@@ -174,7 +174,7 @@ fn start(
         }
         let spaces = unfetched(&tables, &task).map_err(capture)?;
         watch(&mut tables, process, &task).map_err(capture)?;
-        tables[&OUTGOING].insert(process, leaving.clone()).map_err(|_| Failure::NoMemory)?;
+        tables[&OUTGOING].insert(process, outgoing.clone()).map_err(|_| Failure::NoMemory)?;
         spaces
     };
     // The first writeback can exceed the preparation's time limit, so it runs beforehand. Its
@@ -200,7 +200,7 @@ fn start(
         let bound = Duration::from_nanos(bound.as_ns());
         let waits = proc.fetches.push(move || {
             let _ = stored.map(Stored::write_back);
-            if spaces.iter().all(|it| it.wait_complete(bound).is_ok()) && !leaving.is_over() {
+            if spaces.iter().all(|it| it.wait_complete(bound).is_ok()) && !outgoing.is_over() {
                 proc.push(Input::Fetched(process));
             }
         });
@@ -213,8 +213,8 @@ fn start(
 }
 
 /// The address spaces in a tree that are still fetching pages after their previous move.
-fn unfetched(tables: &Tables, head: &Task) -> Result<Vec<Arc<postcopy::space::Target>>> {
+fn unfetched(tables: &Tables, root: &Task) -> Result<Vec<Arc<postcopy::space::Target>>> {
     let coming = tables[&SPACES].iter().filter(|(_, space)| space.stat().outstanding != 0);
-    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.goes_with(head));
+    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.goes_with(root));
     collected(coming.filter(|(process, _)| is_member(*process)).map(|(_, it)| Ok(it.clone())))
 }

@@ -45,7 +45,7 @@ pub(crate) fn dump(tree: &Members, init: &Task) -> Result<Dumped> {
         return Ok(dumped);
     };
     let mut dumper = Dumper::new(&address.gate, init)?;
-    let files = tree.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
+    let files = tree.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
     for file in files.filter(|file| address.has(file)) {
         if dumped.open.get(file.identity()).is_none() {
             dumped.open.insert(file.identity(), inet(dumper.socket(file)?, file.info().flags))?;

@@ -3,7 +3,7 @@
 //! surrogate), and the exec of the image recomputes credentials.
 
 use ckpt::{
-    object::{attributes::Attributes as Had, creds::Creds, task::Task, thread::Thread},
+    object::{attributes::Attributes as SavedAttributes, creds::Creds, task::Task, thread::Thread},
     Manifest,
 };
 use kapi::{
@@ -17,7 +17,7 @@ use kapi::{
 use super::usage;
 
 /// Builds the credentials that an image records, without applying them to the calling thread.
-pub(crate) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
+pub(crate) fn make(current: &Own, creds: &Creds) -> Result<NewCreds> {
     let Creds { user, group, caps, .. } = creds;
     let raw = Raw {
         uid: user.real,
@@ -37,45 +37,45 @@ pub(crate) fn make(own: &Own, creds: &Creds) -> Result<NewCreds> {
         no_new_privs: u32::from(creds.no_new_privs),
         ..Raw::default()
     };
-    own.make_creds(raw, &creds.groups)
+    current.make_creds(raw, &creds.groups)
 }
 
 /// Sets the CPU times and attributes of a placed program, which its exec then preserves.
-pub(crate) fn set_attributes(own: &Own, manifest: &Manifest) {
-    usage::set_process(own, &manifest.task.times);
-    own.set_attributes(&attributes(manifest, &manifest.attributes));
+pub(crate) fn set_attributes(current: &Own, manifest: &Manifest) {
+    usage::set_process(current, &manifest.task.times);
+    current.set_attributes(&attributes(manifest, &manifest.attributes));
 }
 
 /// Restores the name, nice value, personality and other attributes of the calling thread.
-pub(crate) fn set_thread(own: &Own, manifest: &Manifest, thread: &Thread) {
+pub(crate) fn set_thread(current: &Own, manifest: &Manifest, thread: &Thread) {
     let Thread { nice, personality, .. } = *thread;
-    own.set_comm(&thread.name);
-    own.set_attributes(&Attributes {
+    current.set_comm(&thread.name);
+    current.set_attributes(&Attributes {
         nice,
         personality,
         ..attributes(manifest, &thread.attributes)
     });
 }
 
-fn attributes(manifest: &Manifest, had: &Had) -> Attributes {
+fn attributes(manifest: &Manifest, saved: &SavedAttributes) -> Attributes {
     Attributes {
         nice: manifest.task.nice,
         oom_score_adj: manifest.task.oom_score_adj,
-        policy: had.policy,
-        reset_on_fork: u32::from(had.reset_on_fork),
-        io_priority: had.io_priority,
-        parent_death_signal: had.parent_death_signal,
-        subreaper: u32::from(had.subreaper),
+        policy: saved.policy,
+        reset_on_fork: u32::from(saved.reset_on_fork),
+        io_priority: saved.io_priority,
+        parent_death_signal: saved.parent_death_signal,
+        subreaper: u32::from(saved.subreaper),
         personality: manifest.task.personality,
-        is_fork: u32::from(had.is_fork),
-        slice_ns: had.slice_ns,
-        timer_slack_ns: had.timer_slack_ns,
-        timer_slack_default_ns: had.timer_slack_default_ns,
-        mm_flags: had.mm_flags,
-        chooses_timer_ids: u32::from(had.chooses_timer_ids),
-        has_audit_ids: u32::from(had.audit.is_some()),
-        login_uid: had.audit.map_or(u32::MAX, |it| it.login_uid),
-        audit_session: had.audit.map_or(u32::MAX, |it| it.session),
+        is_fork: u32::from(saved.is_fork),
+        slice_ns: saved.slice_ns,
+        timer_slack_ns: saved.timer_slack_ns,
+        timer_slack_default_ns: saved.timer_slack_default_ns,
+        mm_flags: saved.mm_flags,
+        chooses_timer_ids: u32::from(saved.chooses_timer_ids),
+        has_audit_ids: u32::from(saved.audit.is_some()),
+        login_uid: saved.audit.map_or(u32::MAX, |it| it.login_uid),
+        audit_session: saved.audit.map_or(u32::MAX, |it| it.session),
         // Only a system call can grant these: see `ckpt::calls`.
         may_use_amx: 0,
         guests_may_use_amx: 0,
@@ -84,10 +84,10 @@ fn attributes(manifest: &Manifest, had: &Had) -> Attributes {
 
 /// Applies the resource limits of an image. This comes late in the restore, because the helper
 /// might not be able to work within them.
-pub(crate) fn limit(own: &Own, task: &Task) {
+pub(crate) fn limit(current: &Own, task: &Task) {
     let mut limits = Limits::default();
     for ((soft, hard), limit) in limits.soft.iter_mut().zip(&mut limits.hard).zip(&task.rlimits) {
         (*soft, *hard) = (limit.soft.min(limit.hard), limit.hard);
     }
-    own.set_limits(&limits);
+    current.set_limits(&limits);
 }

@@ -97,28 +97,28 @@ pub(crate) fn is_recreated(tree: &Members, file: &FileRef) -> bool {
 
 /// Whether the process has an epoll instance.
 pub(crate) fn has_epoll(member: &Member) -> bool {
-    member.survey.outline.fds.iter().any(|fd| (epoll::KIND.is_one)(&fd.file, &fd.file.info()))
+    member.snapshot.outline.fds.iter().any(|fd| (epoll::KIND.is_one)(&fd.file, &fd.file.info()))
 }
 
 /// Adds a blocker for each object of a process that cannot move.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
-    for fd in &member.survey.outline.fds {
+pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+    for fd in &member.snapshot.outline.fds {
         if !tree.sharing.is_first_holder(member, &fd.file) {
             continue;
         }
         let info = fd.file.info();
         if info.kind == file_ref::KIND_SOCKET && info.flags & O_PATH == 0 {
             let fact = socket::blocker(tree, &fd.file);
-            fact.into_iter().for_each(|it| trouble.add(it.about(Object::Descriptor(fd.fd))));
+            fact.into_iter().for_each(|it| obstacles.add(it.about(Object::Descriptor(fd.fd))));
         }
         if let Some(fact) = sigio::blocker(tree, &fd.file, &info) {
-            trouble.add(fact.about(Object::Descriptor(fd.fd)));
+            obstacles.add(fact.about(Object::Descriptor(fd.fd)));
         }
         // An inotify instance stays where it is, and a process returns there to change it.
         if fd.file.is_inotify() && (tree.is_automatic || !tree.is_at_home) {
             let fact = if tree.is_at_home { Fact::InotifyBalanced } else { Fact::InotifyAway };
-            trouble.add(fact.about(Object::Descriptor(fd.fd)));
+            obstacles.add(fact.about(Object::Descriptor(fd.fd)));
         }
         let Some(kind) = kind_of(&fd.file, &info) else { continue };
         let fact = match kind.automatic.filter(|_| tree.is_automatic) {
@@ -131,6 +131,6 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
                 Ok(_) | Err(Refusal::Failed(_)) => continue,
             },
         };
-        trouble.add(fact.about(Object::Descriptor(fd.fd)));
+        obstacles.add(fact.about(Object::Descriptor(fd.fd)));
     }
 }

@@ -39,23 +39,23 @@ const READ_PAGES: u64 = 60;
 
 /// Lists the pages that a running process has mapped from the files whose code it executes.
 #[inline(never)]
-pub(crate) fn list(survey: &Survey) -> Result<FilePages> {
+pub(crate) fn list(snapshot: &Survey) -> Result<FilePages> {
     let inode = |it: &Mapping| it.file.as_ref().map(FileRef::inode_identity);
     let mut code = Table::new();
     for inode in
-        survey.mappings.iter().filter(|it| it.flags & vm_flags::EXEC != 0).filter_map(inode)
+        snapshot.mappings.iter().filter(|it| it.flags & vm_flags::EXEC != 0).filter_map(inode)
     {
         code.insert(inode, ())?;
     }
     let is_code = |it: &&Mapping| inode(it).is_some_and(|inode| code.get(inode).is_some());
     let (mut list, mut room, mut unexamined) = (FilePages::default(), PAGES_MAX, EXAMINED_MAX);
-    for mapping in survey.mappings.iter().filter(is_code) {
+    for mapping in snapshot.mappings.iter().filter(is_code) {
         let Some(left) = unexamined.checked_sub(mapping.end - mapping.start) else { continue };
         unexamined = left;
         let end = mapping.end / Mm::PAGE;
         for first in (mapping.start / Mm::PAGE..end).step_by(HUGE_PAGES as usize) {
             let count = HUGE_PAGES.min(end - first);
-            let mapped = survey.mm.file_pages(first * Mm::PAGE, count)?;
+            let mapped = snapshot.mm.file_pages(first * Mm::PAGE, count)?;
             for page in (0..count).filter(|at| mapped.has(*at)).map(|at| first + at) {
                 if room == 0 || list.0.len() == RANGES_MAX {
                     return Ok(list);
@@ -68,7 +68,8 @@ pub(crate) fn list(survey: &Survey) -> Result<FilePages> {
     Ok(list)
 }
 
-/// The survey of a running process can have overlapping mappings, whose pages are added only once.
+/// The snapshot of a running process can have overlapping mappings, whose pages are added only
+/// once.
 fn add(list: &mut FilePages, page: u64) -> Result {
     match list.0.last_mut() {
         Some(last) if page <= last.end() => last.count += u64::from(page == last.end()),

@@ -21,12 +21,12 @@ pub(crate) fn of(task: &Task) -> GroupStop {
 }
 
 /// Ends the caller's suspended stop without notifying its parent.
-pub(crate) fn take(own: &Own) -> GroupStop {
-    from_raw(own.take_group_stop())
+pub(crate) fn take(current: &Own) -> GroupStop {
+    from_raw(current.take_group_stop())
 }
 
 /// Puts the caller's process into this state, from its return to user mode on.
-pub(crate) fn restore(own: &Own, stop: GroupStop) {
+pub(crate) fn restore(current: &Own, stop: GroupStop) {
     let phase = match stop {
         GroupStop::None => raw::NONE,
         GroupStop::Begun(_) => raw::BEGUN,
@@ -34,5 +34,5 @@ pub(crate) fn restore(own: &Own, stop: GroupStop) {
         GroupStop::Reported(_) => raw::REPORTED,
         GroupStop::Continued => raw::CONTINUED,
     };
-    own.set_group_stop(raw::GroupStop { phase, signo: stop.signal().unwrap_or(0) });
+    current.set_group_stop(raw::GroupStop { phase, signo: stop.signal().unwrap_or(0) });
 }

@@ -23,17 +23,17 @@ const MAP_NORESERVE: u64 = 0x4000;
 const SMALL_LEN: u64 = 32 << 20;
 
 /// Maps everything in a manifest. `files` has an entry for each mapping.
-pub(crate) fn map_all(own: &Own, memory: &Memory, files: &[Option<FileRef>]) -> Result {
+pub(crate) fn map_all(current: &Own, memory: &Memory, files: &[Option<FileRef>]) -> Result {
     let all = || memory.vmas.0.iter().zip(files).filter(|(vma, _)| vma.kind != VmaKind::Special);
     // A hint can only be set on a mapping that the kernel has not merged with a neighbour. A new
     // mapping is never merged with one that has hints, so those come first.
     for (vma, file) in all().filter(|(vma, _)| hints(vma) != 0) {
-        map(own, vma, file.as_ref())?;
-        own.hint(vma.start, vma.end, hints(vma))?;
+        map(current, vma, file.as_ref())?;
+        current.hint(vma.start, vma.end, hints(vma))?;
     }
     all()
         .filter(|(vma, _)| hints(vma) == 0)
-        .try_for_each(|(vma, file)| map(own, vma, file.as_ref()))
+        .try_for_each(|(vma, file)| map(current, vma, file.as_ref()))
 }
 
 /// The `VM_*` flags that the program has set with `madvise` and that the module can set directly.
@@ -56,11 +56,11 @@ pub(crate) fn hints(vma: &Vma) -> u64 {
 }
 
 /// Maps one mapping, without its hints.
-pub(crate) fn map(own: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
+pub(crate) fn map(current: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
     let bit = |flag, value| if vma.flags.contains(flag) { value } else { 0 };
     let (kind, page_offset) = match &vma.kind {
         VmaKind::Special => return Ok(()),
-        VmaKind::IoUring { .. } => return reserve(own, vma.start, vma.end),
+        VmaKind::IoUring { .. } => return reserve(current, vma.start, vma.end),
         VmaKind::Anon if vma.flags.contains(VmaFlags::DROPPABLE) => {
             (MAP_DROPPABLE | MAP_ANONYMOUS, 0)
         }
@@ -80,7 +80,7 @@ pub(crate) fn map(own: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
     let step = if is_charged && len > SMALL_LEN { charged_len_max() } else { len };
     for done in (0..len).step_by(step as usize) {
         let file = file.map(|file| (file, page_offset + done / Mm::PAGE));
-        own.map(vma.start + done, step.min(len - done), prot, flags, file)?;
+        current.map(vma.start + done, step.min(len - done), prot, flags, file)?;
     }
     Ok(())
 }
@@ -93,13 +93,13 @@ fn charged_len_max() -> u64 {
 }
 
 /// Keeps a range of addresses free for later use.
-pub(crate) fn reserve(own: &Own, start: u64, end: u64) -> Result {
-    own.map(start, end - start, 0, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, None)
+pub(crate) fn reserve(current: &Own, start: u64, end: u64) -> Result {
+    current.map(start, end - start, 0, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, None)
 }
 
 /// Maps executable private memory with this content.
-pub(crate) fn map_code(own: &Own, start: u64, code: &[u8]) -> Result {
+pub(crate) fn map_code(current: &Own, start: u64, code: &[u8]) -> Result {
     let prot = (VmaFlags::READ | VmaFlags::EXEC).protection();
-    own.map(start, code.len() as u64, prot, MAP_PRIVATE | MAP_ANONYMOUS, None)?;
-    own.write_code(start, code)
+    current.map(start, code.len() as u64, prot, MAP_PRIVATE | MAP_ANONYMOUS, None)?;
+    current.write_code(start, code)
 }

@@ -30,17 +30,17 @@ use crate::{
 
 /// Adds a blocker for each lock of a process that cannot move.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
-    let survey = &member.survey;
-    for (object, locks) in &survey.outline.locks {
-        let fact = survey.file_of(*object).and_then(|file| blocker(tree, member, file, *locks));
-        fact.into_iter().for_each(|fact| trouble.add(fact.about(*object)));
+pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+    let snapshot = &member.snapshot;
+    for (object, locks) in &snapshot.outline.locks {
+        let fact = snapshot.file_of(*object).and_then(|file| blocker(tree, member, file, *locks));
+        fact.into_iter().for_each(|fact| obstacles.add(fact.about(*object)));
     }
     // The target opens such a file again, and would lose the lock when the descriptor is closed.
-    for (index, mapping) in (0..).zip(&survey.mappings) {
+    for (index, mapping) in (0..).zip(&snapshot.mappings) {
         let is_locked = |file| tree.sharing.has_own_lock(file) && !handle::is_mapped_by_id(mapping);
         if mapping.file.as_ref().is_some_and(is_locked) {
-            trouble.add(Fact::MappedFileLock.about(Object::Mapping(index)));
+            obstacles.add(Fact::MappedFileLock.about(Object::Mapping(index)));
         }
     }
 }
@@ -71,10 +71,10 @@ pub(crate) enum Detached {
 
 /// Detaches the locks of a frozen process, and adds them to `all`.
 pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> Result {
-    let Member { process, survey, task, .. } = member;
+    let Member { process, snapshot, task, .. } = member;
     // This includes files without a lock: the process may take one on the target, before its task
     // on this node has closed the file.
-    for Fd { file, .. } in &survey.outline.fds {
+    for Fd { file, .. } in &snapshot.outline.fds {
         all.try_reserve(1)?;
         if client::open_of(file).is_some_and(|it| it.detach_locks(task.lock_owner(), process.pid.0))
         {
@@ -82,8 +82,8 @@ pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> R
         }
     }
     let Some(owner) = lock_owner(*process) else { return Ok(()) };
-    let posix = survey.outline.locks.iter().filter(|(_, locks)| locks.has(Locks::POSIX));
-    for file in posix.filter_map(|(object, _)| survey.file_of(*object)) {
+    let posix = snapshot.outline.locks.iter().filter(|(_, locks)| locks.has(Locks::POSIX));
+    for file in posix.filter_map(|(object, _)| snapshot.file_of(*object)) {
         all.try_reserve(1)?;
         all.push((*process, Detached::AtHome(LockRef::of_job(process.job, file, owner)?)));
         file.detach_locks(task, owner);
@@ -93,11 +93,11 @@ pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> R
 
 /// Finds the detached locks of the calling process on the target, and keeps them from being
 /// released with the source's files.
-pub(crate) fn claim(own: &Own, process: GlobalPid, files: &[FileRef]) -> Result<Vec<Detached>> {
+pub(crate) fn claim(current: &Own, process: GlobalPid, files: &[FileRef]) -> Result<Vec<Detached>> {
     let (owner, mut all) = (lock_owner(process), Vec::new());
     for file in files {
         let detached = match (client::open_of(file), owner) {
-            (Some(open), _) if open.claim_locks(own.id())? => Detached::Away(file.clone()),
+            (Some(open), _) if open.claim_locks(current.id())? => Detached::Away(file.clone()),
             (None, Some(owner)) if file.locks_of(owner).has(Locks::POSIX) => {
                 Detached::AtHome(LockRef::of_job(process.job, file, owner)?)
             }
@@ -118,11 +118,11 @@ impl Detached {
     }
 
     /// Gives the locks to the calling process, none of whose threads may have resumed.
-    pub(crate) fn attach(&self, own: &Own, process: GlobalPid) {
+    pub(crate) fn attach(&self, current: &Own, process: GlobalPid) {
         match self {
-            Self::AtHome(locks) => locks.file().attach_locks(own, locks.owner()),
+            Self::AtHome(locks) => locks.file().attach_locks(current, locks.owner()),
             Self::Away(file) => {
-                let attached = own.thread().and_then(|task| {
+                let attached = current.thread().and_then(|task| {
                     let open = client::open_of(file).ok_or(kapi::Errno::EINVAL)?;
                     open.attach_locks(task.lock_owner(), process.pid.0)
                 });

@@ -27,8 +27,8 @@ pub(crate) fn dump(task: &Task) -> Result<Vec<Filter>> {
 
 /// Adds a blocker if the filters of a process cannot move.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
-    let facts = &member.survey.outline.facts;
+pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+    let facts = &member.snapshot.outline.facts;
     let may_install = facts.no_new_privs != 0 || facts.cap_effective & CAP_SYS_ADMIN != 0;
     let fact = match () {
         () if facts.seccomp == 0 => return,
@@ -37,5 +37,5 @@ pub(crate) fn check(tree: &Members, member: &Member, trouble: &mut Trouble) {
         () if !may_install || dump(&member.task) == Err(Errno::EOPNOTSUPP) => Fact::SeccompKind,
         () => return,
     };
-    trouble.add(fact.about(Object::Process));
+    obstacles.add(fact.about(Object::Process));
 }

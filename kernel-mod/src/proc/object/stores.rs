@@ -35,7 +35,7 @@ pub(crate) fn blocker(tree: &Members, member: &Member, file: &FileRef) -> Option
 /// the stores of a process that stays there too, so the tree must be its only user.
 #[inline(never)]
 pub(crate) fn memory_blocker(tree: &Members, member: &Member, file: &FileRef) -> Option<Fact> {
-    let mapped = tree.all.iter().flat_map(|it| &it.survey.mappings).flat_map(|it| &it.file);
+    let mapped = tree.all.iter().flat_map(|it| &it.snapshot.mappings).flat_map(|it| &it.file);
     let own = mapped.filter(|it| it.inode_identity() == file.inode_identity()).count() as u64;
     // A segment has no descriptors, and its loan holds a reference.
     let is_open_outside = || !file.is_attached_segment() && tree.is_used_outside(file);
@@ -56,12 +56,12 @@ fn can_count_users(tree: &Members) -> bool {
 /// Whether the tree accounts for all writable open files and shared mappings of the inode.
 fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
     let inode = file.inode_identity();
-    let mappings = || tree.all.iter().flat_map(|it| &it.survey.mappings);
+    let mappings = || tree.all.iter().flat_map(|it| &it.snapshot.mappings);
     let shared = mappings().filter(|it| it.flags & vm_flags::SHARED != 0).flat_map(|it| &it.file);
     if file.writable_mappings() > shared.filter(|it| it.inode_identity() == inode).count() as u64 {
         return Ok(false);
     }
-    let open = tree.all.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
+    let open = tree.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
     let all = open.chain(mappings().flat_map(|it| &it.file));
     let mut writers = Table::new();
     for file in all.filter(|it| it.inode_identity() == inode && it.info().flags & O_ACCMODE != 0) {
@@ -89,7 +89,7 @@ pub(crate) struct Stored(Table<usize, FileRef>);
 impl Stored {
     pub(crate) fn of(tree: &Members) -> Result<Self> {
         let mut by_inode = Table::new();
-        for file in tree.all.iter().flat_map(|it| &it.survey.mappings).filter_map(stored_to) {
+        for file in tree.all.iter().flat_map(|it| &it.snapshot.mappings).filter_map(stored_to) {
             if by_inode.get(file.inode_identity()).is_none() {
                 by_inode.insert(file.inode_identity(), file.clone())?;
             }

@@ -40,29 +40,30 @@ const FUTEX_HAS_TIMEOUT: u32 = 0x40;
 /// Dumps the calling thread just before it returns to user mode. Its pending signals are added
 /// later, when no thread of the tree can send one any more.
 #[inline(never)]
-pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
-    own.restart_syscall();
+pub(crate) fn capture(current: &Own, task: &Task) -> Result<Box<Thread>> {
+    current.restart_syscall();
     // If the tree still has the ring open, the inspection reports it before this error is seen.
-    if own.is_using_a_ring() {
+    if current.is_using_a_ring() {
         return Err(kapi::Errno::EBUSY);
     }
-    let (state, attributes, bounds) = (own.thread_state(), task.attributes(), own.cpu_bounds());
-    let mut xstate = own.xstate()?;
+    let (state, attributes, bounds) =
+        (current.thread_state(), task.attributes(), current.cpu_bounds());
+    let mut xstate = current.xstate()?;
     let zeros = xstate.rchunks_exact(8).take_while(|word| *word == [0; 8]).count() * 8;
     xstate.truncate((xstate.len() - zeros).max(Xstate::LEN_MIN));
     boxed(Thread {
-        id: Pid(own.id()),
+        id: Pid(current.id()),
         name: task.comm(),
-        is_in_vdso: own.is_in_vdso(),
+        is_in_vdso: current.is_in_vdso(),
         nice: attributes.nice,
         personality: attributes.personality,
         attributes: dump_attributes(&attributes),
-        affinity: Bytes::from(own.affinity()?),
+        affinity: Bytes::from(current.affinity()?),
         cpus_max: bounds.cpus,
         numa_nodes_max: bounds.nodes,
         started_ns: task.started_ns(),
         usage: usage::from_raw(&task.thread_usage()),
-        regs: Regs(own.regs()?),
+        regs: Regs(current.regs()?),
         xstate: Xstate(Bytes::from(xstate)),
         addresses: Addresses {
             rseq_address: state.rseq,
@@ -73,7 +74,7 @@ pub(crate) fn capture(own: &Own, task: &Task) -> Result<Box<Thread>> {
             rseq_ids: [state.rseq_cpu, state.rseq_mm_cid, state.rseq_node],
             rseq_extends_slice: state.rseq_extends_slice != 0,
         },
-        restart: restart_out(&shifted(own.restart(), task, 1)),
+        restart: restart_out(&shifted(current.restart(), task, 1)),
         blocked: state.blocked,
         saved: (state.has_saved_mask != 0).then_some(state.saved_mask),
         alt_stack: AltStack {
@@ -118,9 +119,10 @@ fn restart_out(raw: &current::Restart) -> Restart {
     }
 }
 
-/// Converts the deadline from the node's clock to the job's if `way` is 1, and back if it is -1.
-fn shifted(raw: current::Restart, task: &Task, way: i64) -> current::Restart {
-    let at = (raw.expires_ns as i64).saturating_add(way * task.clock_offset(clock_of(&raw)));
+/// Converts the deadline from the node's clock to the job's if `direction` is 1, and back if it is
+/// -1.
+fn shifted(raw: current::Restart, task: &Task, direction: i64) -> current::Restart {
+    let at = (raw.expires_ns as i64).saturating_add(direction * task.clock_offset(clock_of(&raw)));
     current::Restart { expires_ns: at.max(0) as u64, ..raw }
 }
 
@@ -160,15 +162,15 @@ const EINTR: u64 = -4i64 as u64;
 
 /// Restores the registers and state of the calling thread, but leaves all signals blocked.
 #[inline(never)]
-pub(crate) fn put_back(own: &Own, task: &Task, image: &Thread) {
+pub(crate) fn put_back(current: &Own, task: &Task, image: &Thread) {
     let mut regs = image.regs.0;
     let restart = shifted(restart_in(&image.restart), task, -1);
-    let lost = own.set_restart(&restart).is_err() || matches!(image.restart, Restart::None);
+    let lost = current.set_restart(&restart).is_err() || matches!(image.restart, Restart::None);
     if lost && regs[Regs::RAX] == RESTART_BLOCK && regs[Regs::ORIG_RAX] != u64::MAX {
         regs[Regs::RAX] = EINTR;
     }
-    own.set_regs(&regs);
-    own.set_thread_state(&ThreadState {
+    current.set_regs(&regs);
+    current.set_thread_state(&ThreadState {
         blocked: u64::MAX,
         saved_mask: image.saved.unwrap_or(0),
         has_saved_mask: u64::from(image.saved.is_some()),
@@ -200,11 +202,11 @@ pub(crate) fn pending(all: &[Pending], shared: bool) -> impl Iterator<Item = Sig
 
 /// Restores the signal mask of the calling thread. It first gives the main thread time to take the
 /// process's signals, because programs rely on that thread's system call being interrupted.
-pub(crate) fn unblock(own: &Own, blocked: u64, idle: &WaitQueue) {
+pub(crate) fn unblock(current: &Own, blocked: u64, idle: &WaitQueue) {
     const PAUSES_MAX: usize = 100;
     let pause = || idle.wait(Mode::Killable, Some(Duration::from_millis(1)), || false).is_ok();
-    (0..PAUSES_MAX).all(|_| own.signals_of_first() & !blocked != 0 && pause());
-    own.set_mask(blocked);
+    (0..PAUSES_MAX).all(|_| current.signals_of_first() & !blocked != 0 && pause());
+    current.set_mask(blocked);
 }
 
 pub(crate) fn dump_attributes(seen: &RawAttributes) -> Attributes {

@@ -76,7 +76,7 @@ pub(crate) fn of(task: &Task) -> Result<Timers> {
 }
 
 /// Restores the state of the calling process's POSIX timers that no system call can set.
-pub(crate) fn finish(own: &Own, timers: &Timers) -> Result {
+pub(crate) fn finish(current: &Own, timers: &Timers) -> Result {
     let wanting = timers.posix.iter().filter(|timer| timer.overruns != 0 || timer.is_relative);
     let mut all = collected(wanting.map(|timer| {
         Ok(kapi::task::timers::Timer {
@@ -90,6 +90,6 @@ pub(crate) fn finish(own: &Own, timers: &Timers) -> Result {
             ..Default::default()
         })
     }))?;
-    own.finish_timers(&mut all);
+    current.finish_timers(&mut all);
     Ok(())
 }

@@ -41,15 +41,15 @@ pub(crate) fn zombie(Relative { task, is }: &Relative) -> Zombie {
 }
 
 /// Restores the values of the calling thread.
-pub(crate) fn set_thread(own: &Own, thread: &Thread) {
-    own.set_started(thread.started_ns);
-    own.set_thread_usage(&to_raw(&thread.usage));
+pub(crate) fn set_thread(current: &Own, thread: &Thread) {
+    current.set_started(thread.started_ns);
+    current.set_thread_usage(&to_raw(&thread.usage));
 }
 
 /// Restores the values of the calling process, after those of all its threads.
 #[inline(never)]
-pub(crate) fn set_process(own: &Own, times: &Times) {
-    own.set_times(&raw::Times {
+pub(crate) fn set_process(current: &Own, times: &Times) {
+    current.set_times(&raw::Times {
         own: to_raw(&times.own),
         children: to_raw(&times.children),
         started_ns: times.started_ns,
@@ -59,7 +59,7 @@ pub(crate) fn set_process(own: &Own, times: &Times) {
 }
 
 /// Makes the calling process exit with a wait status, and with this usage for its parent to see.
-pub(crate) fn exit(own: &Own, status: i32, usage: &Usage) {
-    own.set_total_usage(&to_raw(usage));
-    own.exit(status);
+pub(crate) fn exit(current: &Own, status: i32, usage: &Usage) {
+    current.set_total_usage(&to_raw(usage));
+    current.exit(status);
 }

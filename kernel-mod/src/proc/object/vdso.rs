@@ -63,7 +63,7 @@ fn new_range(memory: &Memory) -> Option<Range<u64>> {
 
 /// Maps a forwarder if the calling process needs one. Returns where this kernel's vDSO belongs.
 #[inline(never)]
-pub(crate) fn restore(own: &Own, root: &Manifest, memory: &Memory) -> Result<Range<u64>> {
+pub(crate) fn restore(current: &Own, root: &Manifest, memory: &Memory) -> Result<Range<u64>> {
     let Some(old) = foreign(root).filter(|_| has_vdso(memory)) else {
         return Ok(memory.mm.vdso_start..memory.mm.vdso_end);
     };
@@ -72,8 +72,8 @@ pub(crate) fn restore(own: &Own, root: &Manifest, memory: &Memory) -> Result<Ran
     let code = ckpt::vdso::forwarder(old, vdso::image(), new.start + vdso::data_len())
         .map_err(|_| Errno::ENOMEM)?;
     // Old code that runs after all must fault, and not read the time from some later mapping.
-    layout::reserve(own, memory.mm.vdso_start, address)?;
-    layout::map_code(own, address, &code).map(|()| new)
+    layout::reserve(current, memory.mm.vdso_start, address)?;
+    layout::map_code(current, address, &code).map(|()| new)
 }
 
 /// Whether a frozen process can resume. A thread cannot return into the middle of other code.

@@ -135,9 +135,9 @@ impl Placement {
 
 /// Counts a placed program in the load of a node, or of none. Ignores other surrogates.
 pub(crate) fn count(tables: &mut Tables, record: &Record, at: Option<Slot>) {
-    let kept = record.state.lock().kept.clone();
-    if let Some(kept) = kept {
-        tables[&PLACEMENT].change(&kept.counted, at);
+    let saved_exec = record.state.lock().saved_exec.clone();
+    if let Some(saved_exec) = saved_exec {
+        tables[&PLACEMENT].change(&saved_exec.counted, at);
     }
 }
 

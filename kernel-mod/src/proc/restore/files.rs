@@ -23,13 +23,13 @@ use crate::{
 
 /// Opens the files of a manifest in its restore helper. A placed program gets them under their
 /// numbers. For a running process they are kept until the freeze image says which it still has.
-pub(crate) fn open_ahead(own: &Own, incoming: &Incoming, member: &Member) -> Result {
+pub(crate) fn open_ahead(current: &Own, incoming: &Incoming, member: &Member) -> Result {
     let files = &member.manifest.files;
     let kinds = files.descriptions.iter();
     if incoming.is_exec() {
         let opened = collected(kinds.clone().map(|kind| open(incoming, kind)))?;
         kinds.zip(&opened).try_for_each(|(kind, file)| adjust(file, kind))?;
-        return install(own, files, &opened);
+        return install(current, files, &opened);
     }
     let early = |kind| (!remote::changes_flags(kind)).then(|| open(incoming, kind)).transpose();
     let opened = collected(kinds.map(early))?;
@@ -41,7 +41,7 @@ pub(crate) fn open_ahead(own: &Own, incoming: &Incoming, member: &Member) -> Res
 /// restorer's own descriptor `control` gets a number that is not in the table, which is returned.
 #[inline(never)]
 pub(crate) fn finish(
-    own: &Own,
+    current: &Own,
     incoming: &Incoming,
     member: &Member,
     files: &Files,
@@ -57,18 +57,18 @@ pub(crate) fn finish(
     };
     table.opened.try_reserve_exact(files.descriptions.len())?;
     // The exec of the image has given the helper its own credentials back.
-    own.with_creds(creds::make(own, &member.manifest.creds)?, || {
+    current.with_creds(creds::make(current, &member.manifest.creds)?, || {
         table.remote = remote::open_late(files, &member.manifest.files)?.into_iter();
         files.each().try_for_each(|(first, kind)| table.add(first.fd, kind))
     })?;
     let (control, number) = (FileRef::of_fd(control as i32)?, files.first_unused());
-    own.close_all();
-    own.without_limits(|| {
-        own.install_at(&control, number, false)?;
-        install(own, files, &table.opened)
+    current.close_all();
+    current.without_limits(|| {
+        current.install_at(&control, number, false)?;
+        install(current, files, &table.opened)
     })?;
-    io_uring::map_all(own, &member.memory()?.vmas.0)?;
-    *member.locks.lock() = locks::claim(own, member.process(), &table.opened)?;
+    io_uring::map_all(current, &member.memory()?.vmas.0)?;
+    *member.locks.lock() = locks::claim(current, member.process(), &table.opened)?;
     member.progress.lock().has_files = true;
     member.wake.wake_all();
     Ok(number)
@@ -173,8 +173,8 @@ fn adjust(file: &FileRef, kind: &FileKind) -> Result {
     position.filter(|it| *it != file.info().pos).map_or(Ok(()), |it| file.seek(it))
 }
 
-fn install(own: &Own, files: &Files, opened: &[FileRef]) -> Result {
+fn install(current: &Own, files: &Files, opened: &[FileRef]) -> Result {
     files.fds.iter().try_for_each(|fd| {
-        own.install_at(opened.get(fd.group as usize).ok_or(Errno::EBADF)?, fd.fd, fd.cloexec)
+        current.install_at(opened.get(fd.group as usize).ok_or(Errno::EBADF)?, fd.fd, fd.cloexec)
     })
 }

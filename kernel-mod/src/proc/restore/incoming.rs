@@ -71,7 +71,7 @@ struct State {
     unapplied: usize,
     /// The surrogate's task was lent `CAP_CHECKPOINT_RESTORE`, to choose PIDs.
     has_lent: bool,
-    /// The root's helper has to turn back into the surrogate. `is_back` is set once it has.
+    /// The root's helper has to turn back into the surrogate. `has_reverted` is set once it has.
     turns_back: bool,
     is_back: bool,
 }
@@ -112,16 +112,16 @@ impl Incoming {
     #[inline(never)]
     pub(crate) fn new(parts: Parts) -> Result<Arc<Self>> {
         let members = collected(parts.manifests.into_iter().map(Member::new))?;
-        let head = &members.first().ok_or(Errno::EINVAL)?.manifest.subject;
+        let root = &members.first().ok_or(Errno::EINVAL)?.manifest.subject;
         let further =
             members.iter().flat_map(|it| it.memory()).map(|it| it.belongings.threads.len());
         let unready = members.len() + further.sum::<usize>();
         let state = State { unready, unapplied: members.len(), ..State::default() };
         shared(Self {
             attempt: parts.attempt,
-            process: head.process,
+            process: root.process,
             source: parts.source,
-            epoch: head.epoch,
+            epoch: root.epoch,
             into: parts.into,
             members,
             manifest_bytes: parts.manifest_bytes,
@@ -134,7 +134,7 @@ impl Incoming {
         })
     }
 
-    pub(crate) fn head(&self) -> &Member {
+    pub(crate) fn root(&self) -> &Member {
         &self.members[0]
     }
 
@@ -154,7 +154,7 @@ impl Incoming {
 
     /// Whether this is a placed exec and not a running tree.
     pub(crate) fn is_exec(&self) -> bool {
-        self.head().manifest.exec().is_some()
+        self.root().manifest.exec().is_some()
     }
 
     /// The number of pages in the pagemaps of all processes.
@@ -168,7 +168,7 @@ impl Incoming {
 
     /// Whether the tree may be restored in the namespaces of a job that is in this state.
     pub(crate) fn is_allowed_during(&self, relocation: Relocation) -> bool {
-        let is_adopted = self.head().manifest.subject.parent_pid == ckpt::tree::INIT;
+        let is_adopted = self.root().manifest.subject.parent_pid == ckpt::tree::INIT;
         match relocation {
             Relocation::Idle | Relocation::Outgoing => true,
             Relocation::Left => false,
@@ -206,9 +206,9 @@ impl Incoming {
     }
 
     /// Lets the helper of a returning process choose thread IDs and PIDs, until its next exec.
-    pub(crate) fn lend(&self, own: &Own) -> Result {
-        if self.into == Arrival::Home && !self.is_exec() && own.may_choose_pids(true)? {
-            self.state.lock().has_lent |= own.id() == self.process.pid.0;
+    pub(crate) fn lend(&self, current: &Own) -> Result {
+        if self.into == Arrival::Home && !self.is_exec() && current.may_choose_pids(true)? {
+            self.state.lock().has_lent |= current.id() == self.process.pid.0;
         }
         Ok(())
     }
@@ -240,9 +240,10 @@ impl Incoming {
         }
     }
 
-    /// Waits in a helper until `is_so` holds. Fails if the tree is discarded or the task is killed.
-    pub(crate) fn wait(&self, queue: &WaitQueue, is_so: impl Fn() -> bool) -> Result {
-        queue.wait(Mode::Killable, None, || self.phase() == Phase::Discard || is_so())?;
+    /// Waits in a helper until `condition` holds. Fails if the tree is discarded or the task is
+    /// killed.
+    pub(crate) fn wait(&self, queue: &WaitQueue, condition: impl Fn() -> bool) -> Result {
+        queue.wait(Mode::Killable, None, || self.phase() == Phase::Discard || condition())?;
         if self.phase() == Phase::Discard {
             Err(Errno::ESTALE)
         } else {
@@ -324,25 +325,25 @@ impl Incoming {
 
     /// Makes a discarded helper exit, or turn back into the surrogate. Called by its main thread.
     #[inline(never)]
-    pub(crate) fn leave(&self, own: &Own, member: &Member) {
+    pub(crate) fn leave(&self, current: &Own, member: &Member) {
         if kapi::thread::fatal_signal_pending() {
             return;
         }
         // The driver learns of the exit from its watch.
-        let Some(record) = self.surrogate_of(member) else { return own.exit(0) };
+        let Some(record) = self.surrogate_of(member) else { return current.exit(0) };
         // With `SO_LINGER`, closing a connection behind the closed gate would block.
         self.purge_address();
         let has_lent = self.state.lock().has_lent;
         // The user can trace the surrogate, so the lent capability must be revoked first.
-        let back = surrogate::wait_alone(own, record)
-            .and_then(|()| has_lent.then(|| own.may_choose_pids(false)).transpose())
-            .and_then(|_| surrogate::become_one(own, record));
+        let back = surrogate::wait_alone(current, record)
+            .and_then(|()| has_lent.then(|| current.may_choose_pids(false)).transpose())
+            .and_then(|_| surrogate::become_one(current, record));
         if let Err(errno) = back {
             log::error!(
                 "{}: killed, because it cannot become a surrogate again: {errno}",
                 self.process
             );
-            own.exit(9);
+            current.exit(9);
         }
         self.forget_helper(member);
     }
@@ -357,10 +358,10 @@ impl Incoming {
     }
 
     /// Waits in the helper of a placed exec until the driver releases or discards it.
-    pub(crate) fn wait_exec(&self, own: &Own) -> Result {
+    pub(crate) fn wait_exec(&self, current: &Own) -> Result {
         self.ready();
-        if self.wait_for(self.head(), Phase::Release).is_err() {
-            self.leave(own, self.head());
+        if self.wait_for(self.root(), Phase::Release).is_err() {
+            self.leave(current, self.root());
             return Err(Errno::ERESTARTNOINTR);
         }
         self.files.lock().clear();
@@ -369,7 +370,7 @@ impl Incoming {
             let mut tables = job::lock()?;
             tables[&INCOMING].remove(self.attempt);
             if let Some(record) = tables[&RECORDS].remove(self.process) {
-                group_stop::restore(own, record.state.lock().hidden_stop);
+                group_stop::restore(current, record.state.lock().hidden_stop);
             }
             if tables[&WITHOUT_SURROGATE].try_reserve(1).is_ok() {
                 tables[&WITHOUT_SURROGATE].push(self.process);
@@ -386,9 +387,9 @@ pub(crate) fn count_down(left: &mut usize) -> bool {
 
 /// Interrupts a helper in user mode, and turns it back into the surrogate.
 impl Parked for Incoming {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
-        if !own.exiting() && !self.state.lock().is_back {
-            self.leave(own, self.head());
+    fn parked(self: Arc<Self>, current: &Own) -> Then {
+        if !current.exiting() && !self.state.lock().is_back {
+            self.leave(current, self.root());
         }
         Then::GoOn
     }

@@ -46,7 +46,7 @@ const O_NONBLOCK: u32 = 0o4000;
 
 /// Loads an image that its restore helper has executed.
 pub(crate) fn image(
-    own: &Own,
+    current: &Own,
     bprm: &Bprm<'_>,
     incoming: &Arc<Incoming>,
     member: &Arc<Member>,
@@ -56,7 +56,7 @@ pub(crate) fn image(
     if incoming.pages() > group_pages_max() {
         return Err(Errno::ENOMEM);
     }
-    share(own, incoming, member)?;
+    share(current, incoming, member)?;
     if member.process() == incoming.process {
         incoming.purge_address();
     }
@@ -71,20 +71,20 @@ pub(crate) fn image(
     bprm.hide();
     bprm.begin(member.manifest.task.personality)?;
     bprm.keep_format(&format);
-    let made = make(own, member, memory, (&exe, &files, &info))
+    let made = make(current, member, memory, (&exe, &files, &info))
         .map(|()| file_pages::read_ahead(memory, &files, || incoming.phase() != Phase::Restore))
-        .and_then(|()| enter_restorer(own, bprm, incoming, member));
+        .and_then(|()| enter_restorer(current, bprm, incoming, member));
     match (made, incoming.surrogate_of(member)) {
-        (Err(errno), Some(record)) => back_to_surrogate(own, bprm, incoming, record, errno),
+        (Err(errno), Some(record)) => back_to_surrogate(current, bprm, incoming, record, errno),
         (made, _) => made,
     }
 }
 
 /// Creates the shared memory of the tree, if this is its root.
-fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
+fn share(current: &Own, incoming: &Incoming, member: &Member) -> Result {
     if member.process() == incoming.process {
         let made = collected(member.memory()?.belongings.segments.iter().map(|bytes| {
-            let segment = own.make_segment(bytes.len())?;
+            let segment = current.make_segment(bytes.len())?;
             segment.write_segment(0, bytes).map(|()| segment)
         }))?;
         *incoming.segments.lock() = made;
@@ -98,8 +98,8 @@ fn share(own: &Own, incoming: &Incoming, member: &Member) -> Result {
 fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
     match vma.kind {
         VmaKind::Segment { segment, .. } => {
-            let head = incoming.head();
-            incoming.wait(&head.wake, || head.progress.lock().has_segments)?;
+            let root = incoming.root();
+            incoming.wait(&root.wake, || root.progress.lock().has_segments)?;
             incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
         }
         VmaKind::Held { file, is_contested, .. } => {
@@ -119,37 +119,37 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
 
 #[inline(never)]
 fn make(
-    own: &Own,
+    current: &Own,
     member: &Member,
     memory: &Memory,
     (exe, files, info): (&FileRef, &[Option<FileRef>], &MmInfo),
 ) -> Result {
-    layout::map_all(own, memory, files)?;
-    own.set_mm_info(info);
-    own.set_exe(exe)?;
+    layout::map_all(current, memory, files)?;
+    current.set_mm_info(info);
+    current.set_exe(exe)?;
     let mut comm = [0; 16];
     let name = &member.manifest.task.comm;
     comm[..name.len()].copy_from_slice(name);
-    own.set_comm(&comm);
-    pages::insert(own, member)
+    current.set_comm(&comm);
+    pages::insert(current, member)
 }
 
 /// Turns the helper back into the surrogate after an error past the exec's point of no return. The
 /// kernel would otherwise kill the task, and with it the body on the other node.
 #[inline(never)]
 fn back_to_surrogate(
-    own: &Own,
+    current: &Own,
     bprm: &Bprm<'_>,
     incoming: &Incoming,
     record: &Arc<Record>,
     errno: Errno,
 ) -> Result {
-    let fd = surrogate::prepare(own, record, &[])?;
+    let fd = surrogate::prepare(current, record, &[])?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     bprm.start(stub.code, u64::from(fd), stub.data)?;
     log::warn!("{}: cannot rebuild the address space: {errno}", incoming.process);
     incoming.tell(Err(failure(Step::Layout, errno)));
-    incoming.forget_helper(incoming.head());
+    incoming.forget_helper(incoming.root());
     Ok(())
 }
 
@@ -214,46 +214,46 @@ fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
 }
 
 fn enter_restorer(
-    own: &Own,
+    current: &Own,
     bprm: &Bprm<'_>,
     incoming: &Arc<Incoming>,
     member: &Arc<Member>,
 ) -> Result {
     let (memory, mut lists) = (member.memory()?, member.lists.lock());
-    let Range { start, end } = vdso::restore(own, &incoming.head().manifest, memory)?;
+    let Range { start, end } = vdso::restore(current, &incoming.root().manifest, memory)?;
     // Reserve the vDSO's range, so that the restorer is not mapped there.
     if end > start {
-        layout::reserve(own, start, end)?;
+        layout::reserve(current, start, end)?;
     }
-    lists.prepare(own, &member.manifest, memory, start)?;
+    lists.prepare(current, &member.manifest, memory, start)?;
     if end > start {
-        own.unmap(start, end - start)?;
+        current.unmap(start, end - start)?;
     }
     // The lists rely on this being the only descriptor: see `ckpt::calls::FIRST_FREE_FD`.
-    own.close_all();
-    lists.fd = control_file::open(own, shared(Control(incoming.clone(), member.clone()))?, 0)?;
+    current.close_all();
+    lists.fd = control_file::open(current, shared(Control(incoming.clone(), member.clone()))?, 0)?;
     let entry = lists.entry(0)?;
-    incoming.lend(own)?;
+    incoming.lend(current)?;
     bprm.start(entry.code, u64::from(lists.fd), entry.data)
 }
 
 /// Applies the freeze image's changes to the layout, and what belongs to the tree as a whole.
 #[inline(never)]
-pub(crate) fn apply(own: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
+pub(crate) fn apply(current: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
     let memory = member.memory()?;
     *member.stored.lock() = stores::invalidate(&incoming.adopted, memory)?;
     for span in &part.change.unmap {
-        own.unmap(span.start, span.end - span.start)?;
+        current.unmap(span.start, span.end - span.start)?;
     }
     for vma in &part.change.map {
-        layout::map(own, vma, None)?;
+        layout::map(current, vma, None)?;
     }
     if part.change.brk != memory.mm.brk {
         let mut info = mm_info(memory)?;
         info.brk = part.change.brk;
-        own.set_mm_info(&info);
+        current.set_mm_info(&info);
     }
-    pages::insert_changed(own, member, part)?;
+    pages::insert_changed(current, member, part)?;
     for page in &part.contents.segments {
         let segment = incoming.segments.lock().get(page.of as usize).cloned();
         segment.ok_or(Errno::EINVAL)?.write_segment(page.offset, &page.bytes)?;

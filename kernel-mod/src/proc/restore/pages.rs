@@ -17,7 +17,7 @@ use super::incoming::Member;
 use crate::postcopy::space::Target;
 
 struct Inserter<'a> {
-    own: &'a Own,
+    current: &'a Own,
     space: &'a Target,
     mm: Mm,
     memory: &'a Memory,
@@ -26,8 +26,8 @@ struct Inserter<'a> {
 }
 
 /// Inserts the pages that the manifest lists.
-pub(crate) fn insert(own: &Own, member: &Member) -> Result {
-    let beyond_end = insert_all(own, member, &member.memory()?.pagemap, &[])?;
+pub(crate) fn insert(current: &Own, member: &Member) -> Result {
+    let beyond_end = insert_all(current, member, &member.memory()?.pagemap, &[])?;
     *member.beyond_end.lock() = beyond_end;
     Ok(())
 }
@@ -37,21 +37,21 @@ pub(crate) fn insert(own: &Own, member: &Member) -> Result {
 /// A file may have grown again since pages were found beyond its end, so those are tried once more.
 /// What still lies beyond it stays out: truncation discards private copies of a file's pages too,
 /// and an access gets `SIGBUS` as it would on a single machine.
-pub(crate) fn insert_changed(own: &Own, member: &Member, part: &Final) -> Result {
+pub(crate) fn insert_changed(current: &Own, member: &Member, part: &Final) -> Result {
     let left_out = core::mem::take(&mut *member.beyond_end.lock());
-    insert_all(own, member, &part.pagemap, &left_out).map(drop)
+    insert_all(current, member, &part.pagemap, &left_out).map(drop)
 }
 
 /// Returns the pages that lie beyond the end of their file.
 fn insert_all(
-    own: &Own,
+    current: &Own,
     member: &Member,
     pagemap: &Pagemap,
     further: &[PageRange],
 ) -> Result<Vec<PageRange>> {
     let space = member.space.lock();
     let mut inserter = Inserter {
-        own,
+        current,
         space: space.as_ref().ok_or(Errno::EINVAL)?,
         mm: Mm::current().ok_or(Errno::EINVAL)?,
         memory: member.memory()?,
@@ -106,7 +106,8 @@ impl Inserter<'_> {
             Err(Errno::EFAULT) => {}
             other => return other.map(drop),
         }
-        let mut end = (self.own.mapped_file_end(start)? / Mm::PAGE).clamp(range.start, range.end());
+        let mut end =
+            (self.current.mapped_file_end(start)? / Mm::PAGE).clamp(range.start, range.end());
         self.space.replace(&self.mm, start, end - range.start)?;
         // If the file has only just shrunk, the first attempt has left blank pages beyond its end.
         while end < range.end() {

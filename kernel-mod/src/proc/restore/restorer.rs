@@ -42,12 +42,12 @@ use crate::proc::{
 pub(crate) struct Control(pub(crate) Arc<Incoming>, pub(crate) Arc<Member>);
 
 impl Ctl for Control {
-    fn ioctl(&self, own: &Own, cmd: u32, said: u64) -> Result<u64> {
-        let (incoming, member, task) = (self.0.clone(), self.1.clone(), own.thread()?);
+    fn ioctl(&self, current: &Own, cmd: u32, code: u64) -> Result<u64> {
+        let (incoming, member, task) = (self.0.clone(), self.1.clone(), current.thread()?);
         if cmd != control_file::DONE || !member.task()?.is_current() {
             return Err(Errno::ENOTTY);
         }
-        let parked = shared(Seat { incoming, member, task: task.clone(), said });
+        let parked = shared(Seat { incoming, member, task: task.clone(), code });
         // If this fails for lack of memory, the restorer repeats the ioctl.
         parked.and_then(|it| park::request(&task, it)).map(|()| 0)
     }
@@ -58,62 +58,62 @@ struct Seat {
     incoming: Arc<Incoming>,
     member: Arc<Member>,
     task: Task,
-    said: u64,
+    code: u64,
 }
 
 impl Parked for Seat {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
-        let Self { incoming, member, said, .. } = &*self;
+    fn parked(self: Arc<Self>, current: &Own) -> Then {
+        let Self { incoming, member, code, .. } = &*self;
         // If the helper is gone, the task has turned back into the surrogate.
-        if own.exiting() || member.task().is_err() {
+        if current.exiting() || member.task().is_err() {
             return Then::GoOn;
         }
-        let outcome = match *said {
-            syscalls::BORN => self.born(own),
-            syscalls::LOADED => self.loaded(own),
-            syscalls::PREPARED => self.prepared(own),
-            syscalls::CREATED => self.created(own),
-            syscalls::CLONED => self.cloned(own),
-            syscalls::FINISHED => self.finished(own),
+        let outcome = match *code {
+            syscalls::BORN => self.born(current),
+            syscalls::LOADED => self.loaded(current),
+            syscalls::PREPARED => self.prepared(current),
+            syscalls::CREATED => self.created(current),
+            syscalls::CLONED => self.cloned(current),
+            syscalls::FINISHED => self.finished(current),
             code => Err(Errno::from_code(code as i64)),
         };
         outcome.unwrap_or_else(|errno| {
-            own.clear_thread_state();
-            let step = if *said > syscalls::FINISHED { Step::Restorer } else { Step::Apply };
+            current.clear_thread_state();
+            let step = if *code > syscalls::FINISHED { Step::Restorer } else { Step::Apply };
             if incoming.phase() < Phase::Release {
                 incoming.tell(Err(failure(step, errno)));
             }
-            if own.id() != member.process().pid.0 {
+            if current.id() != member.process().pid.0 {
                 return Then::End;
             }
             let _ = incoming.wait_for(member, Phase::Discard);
-            incoming.leave(own, member);
+            incoming.leave(current, member);
             Then::GoOn
         })
     }
 }
 
 impl Seat {
-    fn born(&self, own: &Own) -> Result<Then> {
+    fn born(&self, current: &Own) -> Result<Then> {
         let Self { incoming, member, .. } = self;
         incoming.ready();
         incoming.wait(&member.threads, || member.progress.lock().unloaded.is_some())?;
-        let Some((index, _)) = member.part()?.threads.find(Pid(own.id())) else {
+        let Some((index, _)) = member.part()?.threads.find(Pid(current.id())) else {
             // The thread has exited on the source since the manifest was taken.
             self.count_loaded();
             return Ok(Then::End);
         };
-        member.lists.lock().enter(own, index).map(|()| Then::GoOn)
+        member.lists.lock().enter(current, index).map(|()| Then::GoOn)
     }
 
     /// Keeps the thread on CPUs whose numbers it is prepared to see. One that has chosen its CPUs
     /// itself is bound to those by its list of calls.
-    fn confine(&self, own: &Own, thread: &Thread) -> Result {
+    fn confine(&self, current: &Own, thread: &Thread) -> Result {
         if !thread.affinity.is_empty() {
             return Ok(());
         }
         let bounds = CpuBounds { cpus: thread.cpus_max, nodes: thread.numa_nodes_max };
-        own.set_cpu_bounds(bounds).inspect_err(|errno| {
+        current.set_cpu_bounds(bounds).inspect_err(|errno| {
             if *errno == Errno::EOPNOTSUPP {
                 self.incoming.tell(Err(Failure::Processor));
             }
@@ -129,109 +129,113 @@ impl Seat {
     /// Restores a thread other than the main one. Everything that other threads could observe about
     /// it is in place before any of them runs.
     #[inline(never)]
-    fn loaded(&self, own: &Own) -> Result<Then> {
+    fn loaded(&self, current: &Own) -> Result<Then> {
         let Self { incoming, member, task, .. } = self;
         let part = member.part()?;
-        let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
-        own.take_on(creds::make(own, &member.manifest.creds)?);
-        creds::set_thread(own, &member.manifest, thread);
-        self.confine(own, thread)?;
-        usage::set_thread(own, thread);
+        let (_, thread) = part.threads.find(Pid(current.id())).ok_or(Errno::EINVAL)?;
+        current.take_on(creds::make(current, &member.manifest.creds)?);
+        creds::set_thread(current, &member.manifest, thread);
+        self.confine(current, thread)?;
+        usage::set_thread(current, thread);
         thread::pending(&thread.pending, false).try_for_each(|signal| task.signal(&signal))?;
-        thread::put_back(own, task, thread);
-        own.resume_seccomp();
+        thread::put_back(current, task, thread);
+        current.resume_seccomp();
         self.count_loaded();
         incoming.wait(&member.threads, || member.progress.lock().runs)?;
-        thread::unblock(own, thread.blocked, &member.threads);
+        thread::unblock(current, thread.blocked, &member.threads);
         Ok(Then::GoOn)
     }
 
     #[inline(never)]
-    fn prepared(&self, own: &Own) -> Result<Then> {
+    fn prepared(&self, current: &Own) -> Result<Then> {
         let Self { incoming, member, task, .. } = self;
         incoming.ready();
         incoming.wait_for(member, Phase::Apply)?;
         let part = &*member.part()?;
-        if !part.threads.0.iter().all(|thread| own.can_be(&thread.xstate.0, &thread.affinity)) {
+        if !part.threads.0.iter().all(|thread| current.can_be(&thread.xstate.0, &thread.affinity)) {
             incoming.tell(Err(Failure::Processor));
             return Err(Errno::EOPNOTSUPP);
         }
-        if !vdso::can_resume(&incoming.head().manifest, member.memory()?, part) {
+        if !vdso::can_resume(&incoming.root().manifest, member.memory()?, part) {
             incoming.tell(Err(Failure::Kernel));
             return Err(Errno::EOPNOTSUPP);
         }
         // A mapping that is newer than the manifest may overlap the restorer.
-        member.lists.lock().unmap(own)?;
-        load::apply(own, incoming, member, part)?;
-        let late = &self.late_threads(own, part)?;
+        member.lists.lock().unmap(current)?;
+        load::apply(current, incoming, member, part)?;
+        let late = &self.late_threads(current, part)?;
         let all = incoming.members.iter().map(|it| &it.manifest);
         let group = tree::group_to_join(&member.manifest.subject, all);
         let now = timers::catch_up(task, &part.freeze.clocks)?;
-        member.lists.lock().end(own, &Ending { part, late, group, now })?;
+        member.lists.lock().end(current, &Ending { part, late, group, now })?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {
-            return self.created(own);
+            return self.created(current);
         }
-        member.lists.lock().enter(own, part.threads.0.len() + 1).map(|()| Then::GoOn)
+        member.lists.lock().enter(current, part.threads.0.len() + 1).map(|()| Then::GoOn)
     }
 
     /// The threads that are newer than the manifest.
-    fn late_threads(&self, own: &Own, part: &Final) -> Result<Vec<Pid>> {
+    fn late_threads(&self, current: &Own, part: &Final) -> Result<Vec<Pid>> {
         let made = &self.member.memory()?.belongings.threads;
-        let is_late = |id: &Pid| id.0 != own.id() && made.binary_search(id).is_err();
+        let is_late = |id: &Pid| id.0 != current.id() && made.binary_search(id).is_err();
         collected(part.threads.0.iter().map(|it| it.id).filter(is_late).map(Ok))
     }
 
     /// Installs the descriptors. That renumbers the restorer's own, so the other threads start
     /// their lists only afterwards.
     #[inline(never)]
-    fn created(&self, own: &Own) -> Result<Then> {
+    fn created(&self, current: &Own) -> Result<Then> {
         let Self { incoming, member, .. } = self;
         let (part, control) = (&*member.part()?, member.lists.lock().fd);
-        let control = files::finish(own, incoming, member, &part.files, control)
+        let control = files::finish(current, incoming, member, &part.files, control)
             .inspect_err(|errno| incoming.tell(Err(failure(Step::Files, *errno))))?;
         member.lists.lock().fd = control;
-        let (made, late) = (&member.memory()?.belongings.threads, self.late_threads(own, part)?);
+        let (made, late) =
+            (&member.memory()?.belongings.threads, self.late_threads(current, part)?);
         member.progress.lock().unloaded = Some(made.len() + late.len());
         member.threads.wake_all();
         if late.is_empty() {
-            return self.cloned(own);
+            return self.cloned(current);
         }
-        member.lists.lock().enter(own, part.threads.0.len()).map(|()| Then::GoOn)
+        member.lists.lock().enter(current, part.threads.0.len()).map(|()| Then::GoOn)
     }
 
     /// Starts the main thread's last list. That arms the timers, so all CPU clocks must be set
     /// first.
-    fn cloned(&self, own: &Own) -> Result<Then> {
+    fn cloned(&self, current: &Own) -> Result<Then> {
         let Self { incoming, member, .. } = self;
         incoming.wait(&member.wake, || member.progress.lock().unloaded == Some(0))?;
         let part = member.part()?;
-        let (index, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
-        self.confine(own, thread)?;
-        usage::set_thread(own, thread);
-        usage::set_process(own, &part.freeze.times);
-        member.lists.lock().enter(own, index).map(|()| Then::GoOn)
+        let (index, thread) = part.threads.find(Pid(current.id())).ok_or(Errno::EINVAL)?;
+        self.confine(current, thread)?;
+        usage::set_thread(current, thread);
+        usage::set_process(current, &part.freeze.times);
+        member.lists.lock().enter(current, index).map(|()| Then::GoOn)
     }
 
     #[inline(never)]
-    fn finished(&self, own: &Own) -> Result<Then> {
+    fn finished(&self, current: &Own) -> Result<Then> {
         let Self { incoming, member, task, .. } = self;
         let (manifest, part) = (&member.manifest, member.part()?);
-        let (_, thread) = part.threads.find(Pid(own.id())).ok_or(Errno::EINVAL)?;
-        self.clean_up(own, &part)?;
+        let (_, thread) = part.threads.find(Pid(current.id())).ok_or(Errno::EINVAL)?;
+        self.clean_up(current, &part)?;
         self.catch_up_with_group()?;
         fd::terminal::restore_foreground(task, &manifest.subject)?;
         // Build the credentials before the commit, while a failure only aborts the move.
-        let mut rights = Some(creds::make(own, &manifest.creds)?);
-        let become_it = |rights| {
-            creds::limit(own, &manifest.task);
-            own.take_on(rights);
-            creds::set_thread(own, manifest, thread);
-            thread::put_back(own, task, thread);
-            own.resume_seccomp();
+        let mut new_creds = Some(creds::make(current, &manifest.creds)?);
+        let switch_identity = |new_creds| {
+            creds::limit(current, &manifest.task);
+            current.take_on(new_creds);
+            creds::set_thread(current, manifest, thread);
+            thread::put_back(current, task, thread);
+            current.resume_seccomp();
         };
         // Switch a descendant now, because its parent may run first. A surrogate switches after the
         // commit, because until then it must be able to turn back.
-        rights.take_if(|_| incoming.surrogate_of(member).is_none()).into_iter().for_each(become_it);
+        new_creds
+            .take_if(|_| incoming.surrogate_of(member).is_none())
+            .into_iter()
+            .for_each(switch_identity);
         // A `SIGCONT` that the helper has received is newer than the image's stop signals.
         let is_continued = task.pending(true, 64)?.iter().any(|it| it.signo == signals::SIGCONT);
         let pending = thread::pending(&part.signals.pending, true)
@@ -242,27 +246,27 @@ impl Seat {
         let (stop, surrogate) = (part.signals.stop, incoming.surrogate_of(member));
         // The parent of a descendant may run first, and continue it or wait for it.
         if member.process() != incoming.process {
-            group_stop::restore(own, stop);
+            group_stop::restore(current, stop);
         }
         let released = queued
             .map(|()| incoming.applied())
             .and_then(|()| incoming.wait_for(member, Phase::Release));
-        released.inspect_err(|_| own.drop_pending(&pending[..sent]))?;
-        rights.into_iter().for_each(become_it);
+        released.inspect_err(|_| current.drop_pending(&pending[..sent]))?;
+        new_creds.into_iter().for_each(switch_identity);
         let locks = core::mem::take(&mut *member.locks.lock());
-        locks.iter().for_each(|it| it.attach(own, member.process()));
+        locks.iter().for_each(|it| it.attach(current, member.process()));
         drop(locks);
         let stored = core::mem::take(&mut *member.stored.lock());
         stores::resume(stored);
         if let Some(record) = surrogate {
-            delegation::pass_on_pending(own, record);
+            delegation::pass_on_pending(current, record);
         }
         if member.process() == incoming.process {
             let seen = surrogate.map_or(stop, |record| record.state.lock().hidden_stop);
-            group_stop::restore(own, stop.after(seen));
+            group_stop::restore(current, stop.after(seen));
         }
-        own.set_dumpable(manifest.creds.dumpable.into());
-        own.set_mask(thread.blocked);
+        current.set_dumpable(manifest.creds.dumpable.into());
+        current.set_mask(thread.blocked);
         member.progress.lock().runs = true;
         member.threads.wake_all();
         Ok(Then::GoOn)
@@ -275,7 +279,7 @@ impl Seat {
         const SIGRTMIN: u32 = 32;
         let Self { incoming, member, task, .. } = self;
         let Manifest { subject, creds, .. } = &member.manifest;
-        let is_in_group = subject.group_pid == incoming.head().manifest.subject.group_pid;
+        let is_in_group = subject.group_pid == incoming.root().manifest.subject.group_pid;
         let is_below = is_in_group && member.process() != incoming.process;
         let Some(surrogate) = incoming.record.as_ref().filter(|_| is_below) else { return Ok(()) };
         let pending = surrogate.task.pending(true, 2 * SIGRTMIN)?;
@@ -289,13 +293,13 @@ impl Seat {
         Ok(())
     }
 
-    fn clean_up(&self, own: &Own, part: &Final) -> Result {
+    fn clean_up(&self, current: &Own, part: &Final) -> Result {
         let mut lists = self.member.lists.lock();
-        lists.unmap(own)?;
-        own.close(lists.fd)?;
-        part.regions.fully_locked.iter().for_each(|span| own.lock_fully(span.start, span.end));
-        timers::finish(own, &part.timers)?;
-        own.set_actions(part.signals.actions.iter().map(
+        lists.unmap(current)?;
+        current.close(lists.fd)?;
+        part.regions.fully_locked.iter().for_each(|span| current.lock_fully(span.start, span.end));
+        timers::finish(current, &part.timers)?;
+        current.set_actions(part.signals.actions.iter().map(
             |&Action { handler, flags, restorer, mask }| current::Action {
                 handler,
                 flags,

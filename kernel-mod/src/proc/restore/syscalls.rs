@@ -85,7 +85,7 @@ impl Lists {
     /// Maps the list that runs before the freeze. `vdso_start` is 0 for a process without a vDSO.
     pub(crate) fn prepare(
         &mut self,
-        own: &Own,
+        current: &Own,
         manifest: &Manifest,
         memory: &Memory,
         vdso_start: u64,
@@ -96,34 +96,34 @@ impl Lists {
             program.map_vdso(vdso_start).map_err(|_| Errno::ENOMEM)?;
         }
         let has_filters = !memory.belongings.filters.is_empty();
-        self.seccomp_page = has_filters.then(|| own.map_seccomp_page()).transpose()?;
+        self.seccomp_page = has_filters.then(|| current.map_seccomp_page()).transpose()?;
         program
             .prepare(manifest, memory, self.seccomp_page.unwrap_or(0))
             .and_then(|()| program.end(PREPARED))
             .map_err(|_| Errno::ENOMEM)?;
-        self.map(own, program, &[start])
+        self.map(current, program, &[start])
     }
 
     /// Maps the lists that run during the freeze.
-    pub(crate) fn end(&mut self, own: &Own, ending: &Ending<'_>) -> Result {
+    pub(crate) fn end(&mut self, current: &Own, ending: &Ending<'_>) -> Result {
         let mut program = Program::default();
-        let starts = ending.write(&mut program, own.xstate_len() as usize);
-        self.map(own, program, &starts.map_err(|_| Errno::ENOMEM)?)
+        let starts = ending.write(&mut program, current.xstate_len() as usize);
+        self.map(current, program, &starts.map_err(|_| Errno::ENOMEM)?)
     }
 
-    fn map(&mut self, own: &Own, program: Program, starts: &[Start]) -> Result {
+    fn map(&mut self, current: &Own, program: Program, starts: &[Start]) -> Result {
         self.len = program.size();
-        self.pages = own.map_restorer(self.len)?;
+        self.pages = current.map_restorer(self.len)?;
         let (bytes, placed) = program.place(self.pages.data).map_err(|_| Errno::ENOMEM)?;
         self.starts = collected(starts.iter().map(|start| Ok(placed.address(*start))))?;
         UserSlice::new(self.pages.data, bytes.len()).write(&bytes)
     }
 
     /// Unmaps the restorer. No thread of the process may be in user mode.
-    pub(crate) fn unmap(&mut self, own: &Own) -> Result {
-        self.seccomp_page.take().map_or(Ok(()), |page| own.unmap(page, Mm::PAGE))?;
-        own.unmap(self.pages.code, Mm::PAGE)?;
-        own.unmap(self.pages.data, self.len)
+    pub(crate) fn unmap(&mut self, current: &Own) -> Result {
+        self.seccomp_page.take().map_or(Ok(()), |page| current.unmap(page, Mm::PAGE))?;
+        current.unmap(self.pages.code, Mm::PAGE)?;
+        current.unmap(self.pages.data, self.len)
     }
 
     /// The addresses of the restorer's code and of the list `index`.
@@ -132,7 +132,7 @@ impl Lists {
     }
 
     /// Makes the calling thread execute the list `index` when it returns to user mode.
-    pub(crate) fn enter(&self, own: &Own, index: usize) -> Result {
-        self.entry(index).map(|entry| own.enter_stub(&entry, self.fd))
+    pub(crate) fn enter(&self, current: &Own, index: usize) -> Result {
+        self.entry(index).map(|entry| current.enter_stub(&entry, self.fd))
     }
 }

@@ -68,7 +68,7 @@ pub(crate) fn arrive(record: &Record) {
 
 /// Passes on the terminal's signals that the surrogate has received while it was the helper.
 #[inline(never)]
-pub(crate) fn pass_on_pending(own: &Own, record: &Record) {
+pub(crate) fn pass_on_pending(current: &Own, record: &Record) {
     let Some(delegation @ Delegation { group, .. }) = record.state.lock().delegation else {
         return;
     };
@@ -76,7 +76,7 @@ pub(crate) fn pass_on_pending(own: &Own, record: &Record) {
     let user = if is_foreground { 0 } else { record.task.user() };
     let pending = record.task.pending(true, 64).unwrap_or_default();
     for signal in pending.iter().filter(|it| delegation.takes(it)) {
-        own.drop_pending(&[*signal]);
+        current.drop_pending(&[*signal]);
         record.task.signal_as_terminal(group, signal.signo, user);
     }
 }

@@ -41,22 +41,22 @@ pub(crate) struct Helper {
 
 /// If the stub was told to execute the helper, that exec has failed. Undoes the preparations and
 /// reports the failure.
-pub(super) fn came_back(own: &Own, record: &Record) {
+pub(super) fn came_back(current: &Own, record: &Record) {
     let helping = record.state.lock().helping;
     let Some(Helping { attempt, fds, .. }) = helping else { return };
     for fd in fds.into_iter().flatten() {
         // It is harmless if the descriptor is already closed.
-        let _ = own.close(fd);
+        let _ = current.close(fd);
     }
-    end_help(own, record);
-    confine(own, record);
+    end_help(current, record);
+    confine(current, record);
     helper_failed(record, attempt, Errno::ENOEXEC);
 }
 
 /// Handles an exec of the restore helper. A surrogate that was told to execute it gets what the
 /// helper needs at this point, where the program can no longer be substituted. `ENOEXEC` passes the
 /// exec on to the ELF loader.
-pub(crate) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result {
+pub(crate) fn executes_helper(current: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result {
     let record = {
         let tables = proc.tables.lock();
         let process = tables.jobs.current().map(|(_, process)| process);
@@ -67,14 +67,14 @@ pub(crate) fn executes_helper(own: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result
     // Any other caller gets nothing, and its helper will find no image.
     let Some(record) = record.filter(told) else { return Err(Errno::ENOEXEC) };
     // A tracer may have made it fork a child, which could pose as the helper of a descendant.
-    let left = own.leftovers();
+    let left = current.leftovers();
     if bprm.is_steered() || left.children != 0 || left.threads != 0 {
         return Err(Errno::EPERM);
     }
     let memory = Mm::current().ok_or(Errno::EINVAL)?.identity();
     park::request(&record.task, shared(Executed { record: record.clone(), memory })?)?;
     bprm.hide();
-    let limits = own.lift_limits();
+    let limits = current.lift_limits();
     if let Some(before) = record.before.lock().as_mut() {
         before.limits.get_or_insert(limits);
     }
@@ -91,13 +91,13 @@ struct Executed {
 }
 
 impl Parked for Executed {
-    fn parked(self: Arc<Self>, own: &Own) -> Then {
+    fn parked(self: Arc<Self>, current: &Own) -> Then {
         match Mm::current().map(|now| now.identity() != self.memory) {
-            _ if own.exiting() => {}
+            _ if current.exiting() => {}
             Some(true) => self.record.change(|state| {
                 state.helping.iter_mut().for_each(|helping| helping.trusted = true);
             }),
-            _ => came_back(own, &self.record),
+            _ => came_back(current, &self.record),
         }
         Then::GoOn
     }
@@ -116,18 +116,19 @@ const STRING_LEN: usize = 32;
 const _: () = assert!(STRINGS_AT + 5 * STRING_LEN <= STUB_ARGS_AT);
 
 #[inline(never)]
-pub(super) fn exec_helper(own: &Own, record: &Record, attempt: AttemptId, page: u64) -> Result {
+pub(super) fn exec_helper(current: &Own, record: &Record, attempt: AttemptId, page: u64) -> Result {
     let (exec, device) = {
         let tables = job::lock()?;
         let helper = tables[&HELPER].as_ref().ok_or(Errno::ENOENT)?;
         (helper.exec.clone(), helper.device.clone())
     };
-    let dumpable = own.set_dumpable(0);
+    let dumpable = current.set_dumpable(0);
     if let Some(before) = record.before.lock().as_mut() {
         before.dumpable.get_or_insert(dumpable);
     }
-    let (exec_fd, device_fd) =
-        own.without_limits(|| Ok((own.install(&exec, O_CLOEXEC)?, own.install(&device, 0)?)))?;
+    let (exec_fd, device_fd) = current.without_limits(|| {
+        Ok((current.install(&exec, O_CLOEXEC)?, current.install(&device, 0)?))
+    })?;
     let mut data = [0; STRINGS_AT + 5 * STRING_LEN];
     let mut put = |at: usize, word: u64| data[at..at + 8].copy_from_slice(&word.to_ne_bytes());
     let [path, argv, envp] = [EMPTY_AT, ARGV_AT, ENVP_AT].map(|at| page + at as u64);
@@ -148,9 +149,9 @@ pub(super) fn exec_helper(own: &Own, record: &Record, attempt: AttemptId, page: 
     // Restore the OOM score here, because an unprivileged helper could not, and a returning process
     // must not stay exempt. The exec also needs the original resource limits.
     if let Some(before) = record.before.lock().as_mut() {
-        own.set_oom_score(before.oom_score);
+        current.set_oom_score(before.oom_score);
         if let Some(limits) = before.limits.take() {
-            own.set_limits(&limits);
+            current.set_limits(&limits);
         }
     }
     record.change(|state| {

@@ -113,7 +113,7 @@ pub(crate) struct State {
     pub(crate) helping: Option<Helping>,
     pub(crate) stub: Option<Stub>,
     /// The saved exec of a placed program, from which it can be restarted.
-    pub(crate) kept: Option<Arc<Kept>>,
+    pub(crate) saved_exec: Option<Arc<Kept>>,
 }
 
 impl State {
@@ -170,7 +170,7 @@ impl Record {
             become_helper: None,
             helping: None,
             stub: None,
-            kept: None,
+            saved_exec: None,
         };
         shared(Self {
             process,

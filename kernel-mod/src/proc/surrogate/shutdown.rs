@@ -31,7 +31,8 @@ pub(crate) fn is_lost(origin: Slot, ended: &Ended) -> bool {
     is_ending()
 }
 
-/// Starts or cancels a shutdown. Cancelling ends the sessions with the origins in `UNTOLD`.
+/// Starts or cancels a shutdown. Cancelling ends the sessions with the origins in
+/// `UNNOTIFIED_ORIGINS`.
 pub(crate) fn set_ending(is_ending: bool) {
     ENDING.store(is_ending, Ordering::SeqCst);
     if !is_ending {

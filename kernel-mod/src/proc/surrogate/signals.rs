@@ -276,7 +276,7 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
     let is_late = tables[&RECORDS].get(process).is_none()
         && tables[&SPACES].get(process).is_some_and(|space| space.source() == from);
     // If the root has exited, the signal may still be meant for the rest of its tree.
-    if !is_for_it && !is_late && tables.jobs.find(process).is_ok_and(|head| !head.dead()) {
+    if !is_for_it && !is_late && tables.jobs.find(process).is_ok_and(|root| !root.dead()) {
         log::debug!("{process}: dropped a stale signal from node {from}");
         return;
     }

@@ -30,9 +30,9 @@ const COMMIT_TIME: Duration = Duration::from_secs(5);
 fn surrogate(process: GlobalPid) -> Result<Arc<Record>> {
     let proc = runtime::get()?;
     let find = || proc.tables.lock()[&RECORDS].get(process).cloned();
-    let leaving = proc.tables.lock()[&OUTGOING].get(process).cloned();
-    if let Some(leaving) = leaving.filter(|_| find().is_none()) {
-        leaving.wait_over(COMMIT_TIME * net::timescale());
+    let outgoing = proc.tables.lock()[&OUTGOING].get(process).cloned();
+    if let Some(outgoing) = outgoing.filter(|_| find().is_none()) {
+        outgoing.wait_over(COMMIT_TIME * net::timescale());
     }
     find().filter(|it| it.role() == Role::Surrogate).ok_or(Errno::ENOTTY)
 }

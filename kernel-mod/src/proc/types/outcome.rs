@@ -18,9 +18,9 @@ pub(crate) struct Trouble {
 impl Trouble {
     /// A single fact about a process as a whole.
     pub(crate) fn of(fact: Fact, culprit: i32) -> Self {
-        let mut trouble = Self { culprit, ..Self::default() };
-        trouble.add(fact.about(Object::Process));
-        trouble
+        let mut obstacles = Self { culprit, ..Self::default() };
+        obstacles.add(fact.about(Object::Process));
+        obstacles
     }
 
     pub(crate) fn add(&mut self, blocker: Blocker) {

@@ -13,7 +13,7 @@ use sched_migrate::{eligible::Object, table::Table};
 /// The state of a process without its address space, which is all that a placed exec needs.
 pub(crate) struct Outline {
     pub(crate) facts: Box<Facts>,
-    /// The descriptors through which it holds locks or leases. A survey adds the mappings.
+    /// The descriptors through which it holds locks or leases. A snapshot adds the mappings.
     pub(crate) locks: Vec<(Object, Locks)>,
     /// It has more descriptors than an image can hold, and `fds` is empty.
     pub(crate) too_many_files: bool,

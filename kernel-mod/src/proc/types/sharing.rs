@@ -25,7 +25,8 @@ use super::{
     tree::Member,
 };
 
-/// Each descriptor and mapping accounts for two references: its own, and the one our survey holds.
+/// Each descriptor and mapping accounts for two references: its own, and the one our snapshot
+/// holds.
 const REFS_EACH: u64 = 2;
 
 /// Which of a tree's files are private to it.
@@ -59,8 +60,8 @@ pub(crate) struct Sharing {
 impl Sharing {
     pub(crate) fn of(members: &[Member]) -> Result<Self> {
         let mut this = Self::default();
-        let open = || members.iter().flat_map(|it| &it.survey.outline.fds).map(|fd| &fd.file);
-        let mappings = || members.iter().flat_map(|it| &it.survey.mappings);
+        let open = || members.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
+        let mappings = || members.iter().flat_map(|it| &it.snapshot.mappings);
         let shared =
             mappings().filter(|it| it.flags & vm_flags::SHARED != 0).flat_map(|it| &it.file);
         let (files, unopened) = (this.note(open())?, this.note(shared)?);
@@ -70,7 +71,7 @@ impl Sharing {
             }
         }
         for member in members {
-            for identity in member.survey.outline.fds.iter().map(|it| it.file.identity()) {
+            for identity in member.snapshot.outline.fds.iter().map(|it| it.file.identity()) {
                 if this.first_holders.get(identity).is_none() {
                     this.first_holders.insert(identity, member.process.pid)?;
                 }
@@ -115,12 +116,12 @@ impl Sharing {
     }
 
     fn note_pinned(&mut self, members: &[Member]) -> Result {
-        for Member { survey, .. } in members {
-            for (object, locks) in &survey.outline.locks {
-                let Some(file) = survey.file_of(*object) else { continue };
+        for Member { snapshot, .. } in members {
+            for (object, locks) in &snapshot.outline.locks {
+                let Some(file) = snapshot.file_of(*object) else { continue };
                 self.locked.insert(file.identity(), locks.has(Locks::OF_FILE))?;
             }
-            let shared = survey.mappings.iter().filter(|it| it.flags & vm_flags::SHARED != 0);
+            let shared = snapshot.mappings.iter().filter(|it| it.flags & vm_flags::SHARED != 0);
             for file in shared.flat_map(|it| &it.file) {
                 self.stored.insert(file.inode_identity(), ())?;
                 // Only a frozen tree's references to the file can be counted.

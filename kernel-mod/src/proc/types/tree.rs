@@ -19,7 +19,7 @@ pub(crate) struct Member {
     /// All its threads, by ascending ID.
     pub(crate) threads: Vec<(Pid, Task)>,
     pub(crate) zombies: Vec<Zombie>,
-    pub(crate) survey: Survey,
+    pub(crate) snapshot: Survey,
     /// Its process group lies within the tree, and the leader has exited.
     pub(crate) is_group_leaderless: bool,
     /// Its GID is none of the groups of the job's user.
@@ -62,7 +62,7 @@ pub(crate) struct Members {
 }
 
 impl Member {
-    /// For [`Trouble::culprit`].
+    /// For [`Obstacles::culprit`].
     pub(crate) fn culprit(&self) -> i32 {
         if self.parent == Pid(0) {
             0
@@ -81,7 +81,7 @@ impl Members {
     /// Whether anything outside the tree uses an open file. While the tree runs, its own system
     /// calls hold references too, so only the descriptors of the job's other processes count.
     pub(crate) fn is_used_outside(&self, file: &FileRef) -> bool {
-        let is_found = || self.all.first().is_some_and(|head| file.is_open_outside(&head.task));
+        let is_found = || self.all.first().is_some_and(|root| file.is_open_outside(&root.task));
         !self.sharing.is_alone(file) && (self.is_frozen || is_found())
     }
 
@@ -93,9 +93,9 @@ impl Members {
 
     /// Whether this node alone may store to a file of holonfs, and a process outside the tree does.
     pub(crate) fn has_outside_storer(&self, file: &FileRef) -> Result<bool> {
-        let (Some(open), Some(head)) = (client::open_of(file), self.all.first()) else {
+        let (Some(open), Some(root)) = (client::open_of(file), self.all.first()) else {
             return Ok(false);
         };
-        Ok(open.sole_storers()?.iter().any(|other| !other.goes_with(&head.task)))
+        Ok(open.sole_storers()?.iter().any(|other| !other.goes_with(&root.task)))
     }
 }

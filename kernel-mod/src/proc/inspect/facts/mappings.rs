@@ -21,14 +21,14 @@ use crate::proc::{
 
 const DEVICE: u64 = vm_flags::PFNMAP | vm_flags::IO | vm_flags::MIXEDMAP;
 
-pub(super) fn check(survey: &Survey, context: Context<'_>, findings: &mut Findings<'_>) {
-    findings.note(Object::Process, &[(Fact::TooManyMappings, survey.too_many_mappings)]);
-    let (exe, tree) = (&survey.exe, context.tree);
+pub(super) fn check(snapshot: &Survey, context: Context<'_>, findings: &mut Findings<'_>) {
+    findings.note(Object::Process, &[(Fact::TooManyMappings, snapshot.too_many_mappings)]);
+    let (exe, tree) = (&snapshot.exe, context.tree);
     let is_lost = exe.info().unlinked != 0 && !handle::is_of_home(exe, tree.is_at_home);
     findings.note(Object::Executable, &[(Fact::PathDeleted, is_lost)]);
     let mut verdicts = Verdicts::default();
-    for (index, mapping) in (0..).zip(&survey.mappings).filter(|(_, it)| !it.special) {
-        let is_ring = io_uring::mapping(survey, mapping).is_some();
+    for (index, mapping) in (0..).zip(&snapshot.mappings).filter(|(_, it)| !it.special) {
+        let is_ring = io_uring::mapping(snapshot, mapping).is_some();
         let has = |bits: u64| mapping.flags & bits != 0;
         let facts = [
             (Fact::MappingSealed, has(vm_flags::SEALED)),

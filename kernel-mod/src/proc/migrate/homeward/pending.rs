@@ -48,7 +48,7 @@ impl Way {
 
 /// All processes that wait to migrate home. Its locks nest inside an address space's lock.
 pub(crate) struct Ways {
-    /// Indexed by address space and [`super::Need::key`].
+    /// Indexed by address space and [`super::ReturnReason::key`].
     all: Mutex<Table<(u64, u64), Way>>,
     /// The jobs in which a migration is being started. Two concurrent inspections would mistake
     /// each other's file references for those of a process outside the tree.
@@ -71,10 +71,10 @@ impl Ways {
     }
 
     /// Calls `act` on the state of the calling process, which is created if necessary.
-    pub(super) fn with_own<T>(&self, need: u64, act: impl FnOnce(&mut Way) -> T) -> Result<T> {
+    pub(super) fn with_own<T>(&self, reason: u64, act: impl FnOnce(&mut Way) -> T) -> Result<T> {
         let (space, now_ns, mut all) = (own_space()?, clock::now_ns(), self.all.lock());
-        let key = (space.number(), need);
-        all.retain(|_, way| now_ns < way.until_ns + if way.stays { wait_ns() } else { 0 });
+        let key = (space.number(), reason);
+        all.retain(|_, entry| now_ns < entry.until_ns + if entry.stays { wait_ns() } else { 0 });
         if all.get(key).is_none() {
             let until_ns = now_ns.saturating_add(wait_ns());
             all.insert(
@@ -87,16 +87,16 @@ impl Ways {
 
     /// Notes that the calling thread has reached its wait, and returns the deadline. Returns `None`
     /// if another thread has resolved the need in the meantime.
-    pub(super) fn arrive(&self, need: u64) -> Option<u64> {
-        let (key, thread) = ((own_space().ok()?.number(), need), Task::current_thread().ok()?);
+    pub(super) fn arrive(&self, reason: u64) -> Option<u64> {
+        let (key, thread) = ((own_space().ok()?.number(), reason), Task::current_thread().ok()?);
         let mut all = self.all.lock();
-        let way = all.get_mut(key)?;
-        way.asking.remove(thread.identity()).map(|()| way.until_ns)
+        let entry = all.get_mut(key)?;
+        entry.asking.remove(thread.identity()).map(|()| entry.until_ns)
     }
 
-    pub(super) fn forget(&self, need: u64) {
+    pub(super) fn forget(&self, reason: u64) {
         if let Ok(space) = own_space() {
-            self.all.lock().remove((space.number(), need));
+            self.all.lock().remove((space.number(), reason));
         }
     }
 
@@ -107,7 +107,7 @@ impl Ways {
 
     /// Takes the job's lock. Returns `None` if a signal or a freeze interrupts the wait, which is
     /// interruptible because an uninterruptible sleep would block the caller's migration.
-    pub(super) fn turn(&self, job: JobId, until_ns: u64) -> Result<Option<Turn<'_>>> {
+    pub(super) fn lock_job(&self, job: JobId, until_ns: u64) -> Result<Option<Turn<'_>>> {
         loop {
             let (before, mut busy) = (self.turns.load(Ordering::Acquire), self.busy.lock());
             if busy.get(job).is_none() {

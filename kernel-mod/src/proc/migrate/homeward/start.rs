@@ -25,11 +25,11 @@ pub(super) enum Outcome {
 }
 
 impl From<&Stays> for Outcome {
-    fn from(stays: &Stays) -> Self {
+    fn from(blocked: &Stays) -> Self {
         use Reason::{BeingMoved, DescendantAway, Exiting, Uninterruptible, Vfork};
-        let reasons = stays.trouble.reasons;
+        let reasons = blocked.obstacles.reasons;
         let passes = |reason| matches!(reason, BeingMoved | Exiting | Uninterruptible | Vfork);
-        match stays.failure {
+        match blocked.failure {
             Failure::Ineligible if reasons.iter().all(passes) => Self::Later,
             Failure::Ineligible if reasons.contains(DescendantAway) => Self::Scattered,
             Failure::BeingMoved | Failure::BeingLookedAt | Failure::NoMemory => Self::Later,
@@ -38,11 +38,11 @@ impl From<&Stays> for Outcome {
     }
 }
 
-/// One attempt to start migrations. The caller holds the job's `Turn`.
+/// One attempt to start migrations. The caller holds the job's `JobGuard`.
 pub(super) struct Start<'a> {
     pub(super) proc: &'static Proc,
     pub(super) job: JobId,
-    pub(super) need: &'a dyn Need,
+    pub(super) reason: &'a dyn Need,
     pub(super) until_ns: u64,
 }
 
@@ -69,24 +69,24 @@ impl Start<'_> {
         if is_moving(&self.proc.tables.lock(), process) {
             return Outcome::Goes;
         }
-        let (mut head, mut at) = (process, task.clone());
-        let stays = loop {
+        let (mut root, mut at) = (process, task.clone());
+        let blocked = loop {
             let to = (home, Cause::Homeward);
-            let Err(stays) = start_if_movable(self.proc, head, to, self.until_ns) else {
-                self.need.tell(process, true);
+            let Err(blocked) = start_if_movable(self.proc, root, to, self.until_ns) else {
+                self.reason.tell(process, true);
                 return Outcome::Goes;
             };
-            let shares = stays.trouble.reasons.contains(Reason::SharedMapping);
+            let shares = blocked.obstacles.reasons.contains(Reason::SharedMapping);
             let parent = at.parent().ok().filter(|_| shares);
             let Some(above) = parent.and_then(|it| Some((self.find(&it)?.0, it))) else {
-                break stays;
+                break blocked;
             };
-            (head, at) = above;
+            (root, at) = above;
         };
-        log::debug!("{head}: can't go home: {:?} {}", stays.failure, stays.trouble.reasons);
-        let outcome = Outcome::from(&stays);
+        log::debug!("{root}: can't go home: {:?} {}", blocked.failure, blocked.obstacles.reasons);
+        let outcome = Outcome::from(&blocked);
         if outcome != Outcome::Later {
-            self.need.tell(process, false);
+            self.reason.tell(process, false);
         }
         outcome
     }

@@ -105,7 +105,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
     let polls = tree.all.iter().any(has_epoll);
     let Members { all, sharing, is_relocation, .. } = tree;
     for member in all {
-        let mut fds = core::mem::take(&mut member.survey.outline.fds);
+        let mut fds = core::mem::take(&mut member.snapshot.outline.fds);
         fds.retain(|Fd { file, .. }| {
             let info = file.info();
             // The only other device that a relocation admits is the job's terminal.
@@ -119,7 +119,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
                 may_be_polled || info.kind == file_ref::KIND_SOCKET || sharing.is_pinned(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late
         });
-        member.survey.outline.fds = fds;
+        member.snapshot.outline.fds = fds;
     }
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
 #[inline(never)]
 pub(crate) fn has_same_paths(tree: &Members, member: &Member, manifest: &Files) -> bool {
     manifest.each().filter(|(_, kind)| matches!(kind, FileKind::Path(_))).all(|(first, _)| {
-        let file = member.survey.file_of(Object::Descriptor(first.fd));
+        let file = member.snapshot.file_of(Object::Descriptor(first.fd));
         let now = file.and_then(|file| match replaced::describe(tree, file).ok()? {
             None => path::describe(file, &file.info()).ok()?,
             copy => copy,
@@ -184,7 +184,7 @@ impl<'a> Frozen<'a> {
         tables.try_reserve_exact(prepared.len())?;
         for ((index, member), prepared) in (0..).zip(&self.tree.all).zip(prepared) {
             let opener = Opener::new(&member.task, member.process.job)?;
-            tables.push(table(&member.survey.outline.fds, &mut |fd, group| match self.within(
+            tables.push(table(&member.snapshot.outline.fds, &mut |fd, group| match self.within(
                 member,
                 &fd.file,
                 Earlier { member: index, group },

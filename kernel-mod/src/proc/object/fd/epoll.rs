@@ -28,7 +28,7 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
         return Err(Errno::EAGAIN.into());
     }
     let (marks, mut items) = (Marks::set(holder)?, Vec::new());
-    let (text, fds): (String, _) = (file.fdinfo()?, &holder.member.survey.outline.fds);
+    let (text, fds): (String, _) = (file.fdinfo()?, &holder.member.snapshot.outline.fds);
     for line in text.lines() {
         let Listed { item, position, inode, device } = Listed::parse(line).ok_or(Errno::EPROTO)?;
         let found = fds.binary_search_by_key(&item.fd, |it| it.fd).ok().and_then(|at| fds.get(at));
@@ -55,7 +55,7 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
 fn has_other_watcher(Holder { member, tree }: Holder<'_>, file: &FileRef) -> bool {
     let others =
         tree.all.iter().filter(|it| it.process != member.process && it.task.watches_signals());
-    others.flat_map(|it| &it.survey.outline.fds).any(|fd| fd.file.identity() == file.identity())
+    others.flat_map(|it| &it.snapshot.outline.fds).any(|fd| fd.file.identity() == file.identity())
 }
 
 /// Whether the file never reports `EPOLLERR` or `EPOLLHUP`. `epoll_ctl` adds those two to every
@@ -74,7 +74,7 @@ struct Marks<'a>(Vec<(&'a FileRef, u64)>);
 
 impl<'a> Marks<'a> {
     fn set(Holder { member, tree }: Holder<'a>) -> kapi::Result<Self> {
-        let (fds, mut this) = (&member.survey.outline.fds, Self(Vec::new()));
+        let (fds, mut this) = (&member.snapshot.outline.fds, Self(Vec::new()));
         this.0.try_reserve_exact(fds.len())?;
         for fd in fds.iter().filter(|fd| tree.sharing.is_alone(&fd.file)) {
             let info = fd.file.info();

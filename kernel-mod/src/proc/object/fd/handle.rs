@@ -55,7 +55,7 @@ fn is_open_regular(file: &FileRef) -> bool {
 /// Whether a process can get this open file on any node during the freeze. It cannot if it is in
 /// a Landlock sandbox by then.
 pub(crate) fn can_share(tree: &Members, member: &Member, file: &FileRef) -> bool {
-    is_of_home(file, tree.is_at_home) && member.survey.outline.facts.sandboxed == 0
+    is_of_home(file, tree.is_at_home) && member.snapshot.outline.facts.sandboxed == 0
 }
 
 /// Whether the image names the file of a mapping by its ID, unless the mapping is a segment.
@@ -82,7 +82,7 @@ pub(crate) fn export_mapped(
     file: &FileRef,
 ) -> Result<(HomeFile, Option<HandOver>)> {
     match tree.all.first().filter(|_| file.is_attached_segment()) {
-        Some(head) => export(&file.lend_segment(&head.task)?),
+        Some(root) => export(&file.lend_segment(&root.task)?),
         None => export(file),
     }
 }

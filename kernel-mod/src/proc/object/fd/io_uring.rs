@@ -75,8 +75,8 @@ pub(crate) fn descriptors(outline: &Outline, mappings: &[Mapping]) -> Result<Tab
 }
 
 /// The kind of a mapping, if it is one of those.
-pub(crate) fn mapping(survey: &Survey, mapping: &Mapping) -> Option<VmaKind> {
-    let fd = *survey.ring_fds.get(mapping.start)?;
+pub(crate) fn mapping(snapshot: &Survey, mapping: &Mapping) -> Option<VmaKind> {
+    let fd = *snapshot.ring_fds.get(mapping.start)?;
     Some(VmaKind::IoUring { fd, page_offset: mapping.page_off })
 }
 
@@ -86,14 +86,14 @@ pub(crate) fn fill(file: FileRef, ring: &IoUring) -> Result<FileRef> {
 }
 
 /// Replaces the placeholders of the calling process's mappings of instances.
-pub(crate) fn map_all(own: &Own, vmas: &[Vma]) -> Result {
+pub(crate) fn map_all(current: &Own, vmas: &[Vma]) -> Result {
     for vma in vmas {
         let VmaKind::IoUring { fd, page_offset } = vma.kind else { continue };
         let (file, len) = (FileRef::of_fd(fd as i32)?, vma.end - vma.start);
-        own.unmap(vma.start, len)?;
-        own.map_ring(&file, vma.start, len, vma.flags.protection(), page_offset)?;
+        current.unmap(vma.start, len)?;
+        current.map_ring(&file, vma.start, len, vma.flags.protection(), page_offset)?;
         if layout::hints(vma) != 0 {
-            own.hint(vma.start, vma.end, layout::hints(vma))?;
+            current.hint(vma.start, vma.end, layout::hints(vma))?;
         }
     }
     Ok(())

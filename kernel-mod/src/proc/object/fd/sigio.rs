@@ -49,7 +49,7 @@ pub(crate) struct Pairs(Vec<(u32, u32)>);
 impl Pairs {
     pub(crate) fn of(tree: &Members) -> Result<Self> {
         let fds =
-            tree.all.iter().flat_map(|it| it.survey.outline.fds.iter().map(move |fd| (it, fd)));
+            tree.all.iter().flat_map(|it| it.snapshot.outline.fds.iter().map(move |fd| (it, fd)));
         let pairs = fds.filter(|(member, fd)| {
             fd.file.info().flags & O_ASYNC != 0
                 && tree.sharing.is_first_holder(member, &fd.file)

@@ -23,14 +23,14 @@ fn ends<'a>(tree: &'a Members, file: &'a FileRef) -> Option<[(&'a FileRef, socke
     let viewer = &tree.all.first()?.task;
     let own = file.pair_end(viewer)?;
     let open = || {
-        tree.all.iter().flat_map(|it| it.survey.outline.fds.iter().map(move |fd| (it, &fd.file)))
+        tree.all.iter().flat_map(|it| it.snapshot.outline.fds.iter().map(move |fd| (it, &fd.file)))
     };
     let (_, peer) = open().find(|(_, it)| it.identity() as u64 == own.peer)?;
     let other = peer.pair_end(viewer).filter(|it| it.peer == file.identity() as u64)?;
     // The first process that has an end creates the pair, and becomes its `SO_PEERCRED`.
     let identities = [file.identity(), peer.identity()];
     let (first, _) = open().find(|(_, it)| identities.contains(&it.identity()))?;
-    let facts = &first.survey.outline.facts;
+    let facts = &first.snapshot.outline.facts;
     let is_in_tree = |pid| pid == 0 || tree.all.iter().any(|it| it.process.pid.0 == pid);
     let can_move = |(file, end): &(&FileRef, socket_pair::End)| {
         [end.creator, end.creator_uid, end.creator_gid]
@@ -90,7 +90,7 @@ impl Described {
 
 fn dump(tree: &Members, file: &FileRef, end: &socket_pair::End) -> Result<End> {
     let settings = &end.settings;
-    let mut fds = tree.all.iter().flat_map(|it| &it.survey.outline.fds);
+    let mut fds = tree.all.iter().flat_map(|it| &it.snapshot.outline.fds);
     Ok(End {
         fd: fds.find(|it| it.file.identity() == file.identity()).ok_or(Errno::EIO)?.fd,
         flags: settings.flags,

@@ -57,7 +57,7 @@ fn outline(task: &Task, init: &Task, facts: Box<Facts>, keep: fn(&Fd) -> bool) -
 
 /// Inspects a process without stopping it. `shared` is its entry of [`Task::shared_by`].
 #[inline(never)]
-pub(crate) fn survey(task: &Task, init: &Task, shared: Shared) -> Result<Survey> {
+pub(crate) fn of_process(task: &Task, init: &Task, shared: Shared) -> Result<Survey> {
     let mut outline = outline(task, init, task.facts_with(init, shared)?, |_| true)?;
     let mm = task.mm()?;
     let too_many_mappings = outline.facts.map_count > VMAS_MAX as u64;
