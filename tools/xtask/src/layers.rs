@@ -54,7 +54,7 @@ const KERNEL_EXTERNAL: [&str; 3] = ["spin", "crossbeam-queue", "bindgen"];
 
 /// Checks all workspaces of the repository.
 pub fn check(root: &Path) -> Result<Vec<Offence>, String> {
-    let mut offences = Vec::new();
+    let mut offences = crate::imports::check(&crate::tree::files(root)?);
     for manifest in ["Cargo.toml", "kernel-mod/Cargo.toml"] {
         if root.join(manifest).exists() {
             let metadata = metadata(root, manifest)?;

@@ -7,6 +7,7 @@
 //!
 //! The first three run among the tests (`cargo test -p xtask`) and by hand (`cargo xtask check`).
 
+pub mod imports;
 pub mod layers;
 pub mod reference;
 pub mod tidy;

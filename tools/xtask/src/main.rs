@@ -1,4 +1,5 @@
 //! `cargo xtask [tidy|layers|check]`: prints what breaks a rule, and fails if anything does.
+//! `cargo xtask cycles`: lists the import cycles in the kernel module.
 //! `cargo xtask docs`: generates the pages in docs/reference from the code.
 //! `cargo xtask wrap FILE...`: breaks comments that are too wide.
 //! `cargo xtask packages [--out DIR]`: makes the Debian packages for users.
@@ -7,7 +8,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use xtask::{layers, reference, tidy, tree, wrap, Offence};
+use xtask::{imports, layers, reference, tidy, tree, wrap, Offence};
 
 fn main() -> ExitCode {
     let command = std::env::args().nth(1).unwrap_or_else(|| "check".to_string());
@@ -17,6 +18,10 @@ fn main() -> ExitCode {
         "layers" => layers::check(&root),
         "check" => tidy::check(&root)
             .and_then(|tidy| Ok([tidy, layers::check(&root)?, reference::check(&root)?].concat())),
+        "cycles" => tree::files(&root).map(|files| {
+            let _ = write!(std::io::stdout(), "{}", imports::cycles(&files));
+            Vec::new()
+        }),
         "docs" => reference::write(&root).map(|()| Vec::new()),
         "wrap" => return wrap_files(&root),
         "packages" => return make_packages(&root),
@@ -26,7 +31,9 @@ fn main() -> ExitCode {
 }
 
 fn usage() -> ExitCode {
-    eprintln!("usage: cargo xtask [tidy|layers|check|docs] | wrap FILE... | packages [--out DIR]");
+    eprintln!(
+        "usage: cargo xtask [tidy|layers|check|cycles|docs|wrap FILE...|packages [--out DIR]]"
+    );
     ExitCode::from(2)
 }
 
@@ -64,7 +71,7 @@ fn report(result: Result<Vec<Offence>, String>) -> ExitCode {
         Ok(offences) if offences.is_empty() => ExitCode::SUCCESS,
         Ok(offences) => {
             let lines: String = offences.iter().map(|offence| format!("{offence}\n")).collect();
-            // Who reads no more has seen enough.
+            // A closed pipe is not an error here.
             let _ = writeln!(std::io::stdout(), "{lines}{} offences", offences.len());
             ExitCode::FAILURE
         }

@@ -1,0 +1,36 @@
+use super::*;
+
+fn offences(sources: &[(&str, &str)], exceptions: &[(&str, &str)]) -> Vec<String> {
+    let file = |(name, text): &(&str, &str)| File::new(&format!("{ROOT}{name}.rs"), text);
+    let files: Vec<_> = sources.iter().map(file).collect();
+    let found = check_against(&files, &[("", &["high", "low"])], exceptions);
+    found.into_iter().map(|offence| offence.what).collect()
+}
+
+#[test]
+fn an_import_that_points_up_needs_an_exception() {
+    let sources = [("high", "use crate::low;"), ("low/mod", "fn f() { super::high::g() }")];
+    assert_eq!(offences(&sources, &[]), ["uses high, which is in a higher layer"]);
+    assert!(offences(&sources, &[("low", "high")]).is_empty());
+}
+
+#[test]
+fn the_lists_must_match_the_code() {
+    assert_eq!(
+        offences(&[("new", "")], &[("low", "high")]),
+        ["low does not use high: remove the exception", "new belongs to no layer: add one"]
+    );
+}
+
+#[test]
+fn a_cycle_must_stay_in_one_folder() {
+    assert!(offences(&[("low", "pub use a::A;"), ("low/a", "use super::B;")], &[]).is_empty());
+    let sources = [
+        ("low/a", "use super::b; fn f() { b::c::g() }"),
+        ("low/b", "pub mod c;"),
+        ("low/b/c", "use crate::low::a::f;"),
+    ];
+    let expected =
+        ["low/b/c", "low/a"].map(|to| format!("uses {to} in a cycle that crosses folders"));
+    assert_eq!(offences(&sources, &[]), expected);
+}
