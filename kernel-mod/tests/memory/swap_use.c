@@ -339,3 +339,23 @@ void far_pages_out(void)
 	CHECK(wrong(m, N, SEED) == 0);
 	drop(m);
 }
+
+/*
+ * Unmaps memory while it is being evicted. The mapping is alone in its top-level entry, so munmap()
+ * frees all its page tables. The debug kernel reports an eviction that still walks them.
+ */
+void far_frees_tables(void)
+{
+	char *const isolated = (char *)(45ull << 40);
+
+	for (u64 round = 0; round < 16; round++) {
+		char *m = mmap(isolated, N * PAGE, PROT_READ | PROT_WRITE,
+			       MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED_NOREPLACE, -1, 0);
+
+		CHECK(m == isolated);
+		fill(m, N, round);
+		CHECK(send_away(m, N, 1) > 0);
+		CHECK(wrong(m, 16, round) == 0);
+		drop(m);
+	}
+}

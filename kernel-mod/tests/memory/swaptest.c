@@ -366,6 +366,7 @@ static const struct {
 	{ "frees", far_frees },
 	{ "collapses", far_collapses },
 	{ "pages-out", far_pages_out },
+	{ "frees-tables", far_frees_tables },
 	{ "dumps", far_dumps },
 	{ "traces", far_traces },
 	{ "copies", far_copies },

@@ -34,6 +34,7 @@ void far_watched(void);
 void far_frees(void);
 void far_collapses(void);
 void far_pages_out(void);
+void far_frees_tables(void);
 
 /* swap_fail.c: allocation failures. Needs a module built with self-tests. */
 void far_fails(void);
