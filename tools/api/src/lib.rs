@@ -32,5 +32,5 @@ pub const SOCKET_PATH: &str = "/run/holon/holond.sock";
 /// The version of the printed JSON; grows only when a field changes its meaning.
 pub const API_VERSION: &str = "clusterctl/v1";
 
-/// The exit status of a process that ended because its node failed (`docs/guide/using.md`).
+/// The exit status of a process that ended because its node failed (`docs/guide/failures.md`).
 pub const EXIT_NODE_LOST: i32 = 245;

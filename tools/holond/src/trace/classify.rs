@@ -10,18 +10,18 @@ use holon_api::trace::Activity;
 const RULES: &[(Activity, &str)] = &[
     (Activity::Page, "holon_mm_fault kapi_mm_page_fault"),
     (Activity::Recall, "trigger_wait kapi_trigger_wait __break_lease"),
-    (Activity::FileClose, "tree_flush tree_release kapi_open_drop"),
-    (Activity::FileOpen, "tree_atomic_open tree_open tree_tmpfile kapi_node_open kapi_node_create"),
-    (Activity::FileName, "tree_rename tree_remove tree_unlink tree_rmdir tree_link tree_symlink"),
-    (Activity::FileName, "tree_mkdir tree_mknod tree_create tree_add_name"),
-    (Activity::FileList, "tree_iterate kapi_open_list"),
-    (Activity::FileLookup, "tree_lookup tree_revalidate tree_get_link tree_readlink"),
-    (Activity::FileLookup, "kapi_node_lookup"),
-    (Activity::FileWrite, "tree_write_iter tree_write tree_page_mkwrite tree_fsync"),
-    (Activity::FileWrite, "tree_writepages tree_write_back tree_fallocate kapi_open_write"),
-    (Activity::FileRead, "tree_read_iter tree_read_folio tree_readahead tree_fault kapi_open_read"),
-    (Activity::FileAttributes, "tree_getattr tree_setattr tree_permission tree_refresh"),
-    (Activity::FileAttributes, "tree_get_xattr tree_set_xattr tree_listxattr tree_get_acl"),
+    (Activity::FileClose, "holonfs_flush holonfs_release kapi_open_drop"),
+    (Activity::FileOpen, "holonfs_atomic_open holonfs_open holonfs_tmpfile kapi_inode_open kapi_inode_create"),
+    (Activity::FileName, "holonfs_rename holonfs_remove holonfs_unlink holonfs_rmdir holonfs_link holonfs_symlink"),
+    (Activity::FileName, "holonfs_mkdir holonfs_mknod holonfs_create holonfs_add_name"),
+    (Activity::FileList, "holonfs_iterate kapi_open_list"),
+    (Activity::FileLookup, "holonfs_lookup holonfs_revalidate holonfs_get_link holonfs_readlink"),
+    (Activity::FileLookup, "kapi_inode_lookup"),
+    (Activity::FileWrite, "holonfs_write_iter holonfs_write holonfs_page_mkwrite holonfs_fsync"),
+    (Activity::FileWrite, "holonfs_writepages holonfs_write_back holonfs_fallocate kapi_open_write"),
+    (Activity::FileRead, "holonfs_read_iter holonfs_read_folio holonfs_readahead holonfs_fault kapi_open_read"),
+    (Activity::FileAttributes, "holonfs_getattr holonfs_setattr holonfs_permission holonfs_refresh"),
+    (Activity::FileAttributes, "holonfs_get_xattr holonfs_set_xattr holonfs_listxattr holonfs_get_acl"),
     (Activity::Move, "kapi_exec kapi_image_load kapi_parked park_run kapi_syscall_enter"),
     (Activity::Pipe, "anon_pipe_read anon_pipe_write pipe_read pipe_write wait_for_partner"),
     (Activity::Child, "do_wait kernel_wait4 kernel_waitid wait_for_vfork_done kernel_clone"),
@@ -32,8 +32,8 @@ const RULES: &[(Activity, &str)] = &[
 
 /// Name prefixes in the module, for the functions that [`RULES`] does not list.
 const MODULE_RULES: &[(Activity, &str)] = &[
-    (Activity::FileOther, "tree_ kapi_node_ kapi_open_"),
-    (Activity::RemoteFile, "rf_ kapi_rfile_"),
+    (Activity::FileOther, "holonfs_ kapi_inode_ kapi_open_"),
+    (Activity::RemoteFile, "proxy_file_ kapi_proxy_"),
 ];
 
 /// Waits for the page cache. Away from its home, a job's files are on holonfs.
@@ -43,7 +43,7 @@ const LOOKUP: &str = "d_alloc_parallel lookup_slow __lookup_slow";
 const DISK: &str = "blk_ submit_bio jbd2_ ext4_ xfs_ btrfs_ __wait_on_buffer balance_dirty_pages";
 
 /// Classifies the content of `/proc/TID/stack`, whose lines look like
-/// `[<0>] tree_lookup.cold+0x12/0x80 [holon]`.
+/// `[<0>] holonfs_lookup.cold+0x12/0x80 [holon]`.
 pub(super) fn classify(stack: &str, is_home: bool) -> Activity {
     let frames: Vec<(&str, bool)> = stack
         .lines()
@@ -83,12 +83,12 @@ mod tests {
     #[test]
     fn the_innermost_cause_names_the_wait() {
         for (names, wanted) in [
-            ("*kapi_node_call *tree_rename.isra.0 vfs_rename", Activity::FileName),
-            ("*kapi_node_lookup *tree_lookup *tree_atomic_open", Activity::FileOpen),
+            ("*kapi_inode_call *holonfs_rename.isra.0 vfs_rename", Activity::FileName),
+            ("*kapi_inode_lookup *holonfs_lookup *holonfs_atomic_open", Activity::FileOpen),
             ("*holon_mm_fault anon_pipe_read vfs_read", Activity::Page),
-            ("*tree_read_iter *kapi_exec", Activity::FileRead),
-            ("*kapi_node_call *tree_statfs", Activity::FileOther),
-            ("*rf_read_iter vfs_read", Activity::RemoteFile),
+            ("*holonfs_read_iter *kapi_exec", Activity::FileRead),
+            ("*kapi_inode_call *holonfs_statfs", Activity::FileOther),
+            ("*proxy_file_read_iter vfs_read", Activity::RemoteFile),
             ("do_wait kernel_wait4", Activity::Child),
             ("tree_mod_log_insert", Activity::Other),
         ] {

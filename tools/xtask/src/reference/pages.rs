@@ -19,7 +19,11 @@ up to date. The manual pages `clusterctl`, `holond` and `nodes.toml` describe ev
 ";
 
 const INDEX_END: &str = "\
-The [differences found by other test suites](differences.md) are checked by the testbed instead.
+These pages are not generated:
+
+- [Differences from one machine](differences.md)
+- [Rules and limits](rules.md)
+- [Performance](performance.md)
 ";
 
 const COMMANDS: &str = "\

@@ -4,7 +4,7 @@
 use crate::tree::File;
 use crate::Offence;
 
-const PROBES: &str = "qemu-testbed/scenario/files/forwarded_probes.py";
+const PROBES: &str = "qemu-testbed/scenario/sockets/forwarded_probes.py";
 
 pub(super) fn check(files: &[File], offences: &mut Vec<Offence>) {
     let probes = files.iter().find(|it| it.path == PROBES).and_then(File::text).unwrap_or_default();
