@@ -12,7 +12,7 @@ use crate::freeze::Clocks;
 use crate::id::Pid;
 use crate::limits::AFFINITY_LEN_MAX;
 use crate::manifest::{Manifest, Memory};
-use crate::object::process_state::{Belongings, Sandbox};
+use crate::object::process_state::{ProcessState, Sandbox};
 use crate::object::regions::Regions;
 use crate::object::regs::Regs;
 use crate::object::thread::Thread;
@@ -71,7 +71,8 @@ impl Program {
         /// `ARCH_REQ_XCOMP_PERM` and `ARCH_REQ_XCOMP_GUEST_PERM`.
         const XSTATE_REQUESTS: [u64; 2] = [0x1023, 0x1025];
         const XFEATURE_XTILEDATA: u64 = 18;
-        for command in REGISTRATIONS.into_iter().filter(|bit| memory.belongings.barriers & bit != 0)
+        for command in
+            REGISTRATIONS.into_iter().filter(|bit| memory.process_state.barriers & bit != 0)
         {
             self.call(MEMBARRIER, &[Is(command.into())])?;
         }
@@ -84,7 +85,7 @@ impl Program {
         // A surrogate still has the affinity that the process had when it left.
         self.bind(&[u8::MAX; AFFINITY_LEN_MAX])?;
         // Before the threads, which share them.
-        let Belongings { sandbox, filters, .. } = &memory.belongings;
+        let ProcessState { sandbox, filters, .. } = &memory.process_state;
         let is_sandboxed = *sandbox != Sandbox::default();
         if manifest.creds.no_new_privs && (is_sandboxed || !filters.is_empty()) {
             self.call(PRCTL, &[Is(PR_SET_NO_NEW_PRIVS), Is(1)])?;
@@ -93,7 +94,7 @@ impl Program {
             self.sandbox(*sandbox)?;
         }
         filters.iter().try_for_each(|filter| filter.install(self, seccomp_page))?;
-        memory.belongings.threads.iter().try_for_each(|id| self.make_thread(*id))
+        memory.process_state.threads.iter().try_for_each(|id| self.make_thread(*id))
     }
 
     fn sandbox(&mut self, denied: Sandbox) -> Result {

@@ -13,7 +13,7 @@ use crate::object::pagemap::Pagemap;
 
 /// Limits on the changes that the target applies to a prepared process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Carry {
+pub struct DiffLimits {
     /// How many parts of the address space may be unmapped or mapped; 0 if none.
     pub changes_max: usize,
 }
@@ -74,14 +74,18 @@ impl From<TryReserveError> for Incompatible {
 ///
 /// On `Ok`, a target that prepared `prepared` and applies the result has what a target that had
 /// prepared `now` would have. Open files are not compared, because the freeze image has them all.
-pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compatible, Incompatible> {
+pub fn diff(
+    prepared: &Manifest,
+    now: &Manifest,
+    carry: DiffLimits,
+) -> Result<Compatible, Incompatible> {
     let (Some(old), Some(new)) = (prepared.memory(), now.memory()) else {
         return Err(Incompatible::Subject);
     };
     let same_process = prepared.subject.process == now.subject.process
         && prepared.subject.epoch == now.subject.epoch
         && prepared.subject.parent_pid == now.subject.parent_pid
-        && old.belongings.zombies == new.belongings.zombies
+        && old.process_state.zombies == new.process_state.zombies
         && prepared.subject.group_pid == now.subject.group_pid
         && prepared.subject.is_group_leaderless == now.subject.is_group_leaderless
         && prepared.subject.terminal == now.subject.terminal
@@ -89,12 +93,12 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
     if !same_process {
         return Err(Incompatible::Subject);
     }
-    let same_confinement = old.belongings.sandbox == new.belongings.sandbox
-        && old.belongings.filters == new.belongings.filters;
+    let same_confinement = old.process_state.sandbox == new.process_state.sandbox
+        && old.process_state.filters == new.process_state.filters;
     if prepared.creds != now.creds || !same_confinement {
         return Err(Incompatible::Creds);
     }
-    if !same_task(prepared, now) || old.belongings.barriers != new.belongings.barriers {
+    if !same_task(prepared, now) || old.process_state.barriers != new.process_state.barriers {
         return Err(Incompatible::Task);
     }
     let (fs, fs_now) = (&prepared.fs, &now.fs);
@@ -108,7 +112,7 @@ pub fn diff(prepared: &Manifest, now: &Manifest, carry: Carry) -> Result<Compati
         return Err(Incompatible::Exe);
     }
     let (change, pagemap) = layout::compare(old, new, carry)?;
-    let segments = segments::compare(&old.belongings.segments, &new.belongings.segments)?;
+    let segments = segments::compare(&old.process_state.segments, &new.process_state.segments)?;
     Ok(Compatible { pagemap, change, segments })
 }
 

@@ -79,7 +79,7 @@ impl Record for Freeze {
 
 /// The state that can be dumped only from a frozen process. It is sent in FINAL messages.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Final {
+pub struct FreezeImage {
     /// Which attempt it belongs to.
     pub freeze: Freeze,
     /// The populated pages that are not in the manifest's pagemap, or lie in a mapping that
@@ -101,10 +101,10 @@ pub struct Final {
     pub contents: Contents,
 }
 
-impl Final {
+impl FreezeImage {
     /// Encodes it. [`Self::decode`] accepts every image that this returns.
     pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
-        let mut part = PartWriter::new(Part::Final)?;
+        let mut part = PartWriter::new(Part::FreezeImage)?;
         part.put(&self.files)?;
         part.put(&self.pagemap)?;
         part.put(&self.freeze)?;
@@ -121,18 +121,18 @@ impl Final {
     /// Reads and checks it.
     #[inline(never)]
     pub fn decode(image: &[u8]) -> Result<Self, DecodeError> {
-        let mut part = PartReader::new(image, Part::Final)?;
-        let (files, pagemap) = (part.need()?, part.need()?);
+        let mut part = PartReader::new(image, Part::FreezeImage)?;
+        let (files, pagemap) = (part.require()?, part.require()?);
         let mut this = Self {
-            freeze: part.need()?,
+            freeze: part.require()?,
             pagemap,
-            signals: part.need()?,
-            threads: part.need()?,
-            timers: part.need()?,
+            signals: part.require()?,
+            threads: part.require()?,
+            timers: part.require()?,
             files,
-            change: part.need()?,
-            regions: part.need()?,
-            contents: part.need()?,
+            change: part.require()?,
+            regions: part.require()?,
+            contents: part.require()?,
         };
         audit::take(&mut part, this.threads.0.iter_mut().map(|it| &mut it.attributes))?;
         part.finish()?;

@@ -32,7 +32,7 @@ pub mod tree;
 pub mod vdso;
 
 pub use bytes::Bytes;
-pub use diff::{diff, Carry, Compatible, Incompatible};
+pub use diff::{diff, Compatible, DiffLimits, Incompatible};
 pub use error::{DecodeError, EncodeError};
-pub use freeze::Final;
+pub use freeze::FreezeImage;
 pub use manifest::{Body, Manifest};

@@ -37,7 +37,7 @@ pub const FD_NUMBER_MAX: u32 = 1 << 20;
 /// Mappings of one process: Linux' default `max_map_count` and a little.
 pub const VMAS_MAX: usize = 1 << 16;
 /// Ranges of a pagemap.
-pub const PLACES_MAX: usize = 1 << 18;
+pub const PAGEMAP_RANGES_MAX: usize = 1 << 18;
 /// Ranges of huge pages.
 pub const HUGE_MAX: usize = 1 << 16;
 /// Supplementary groups.
@@ -63,6 +63,6 @@ pub const HUGE_PAGES: u64 = 512;
 
 const _: () = assert!(RECORD_LEN_MAX < IMAGE_LEN_MAX);
 // The greatest lists fit in one record each.
-const _: () = assert!((PLACES_MAX + HUGE_MAX) * 16 + 8 <= RECORD_LEN_MAX);
+const _: () = assert!((PAGEMAP_RANGES_MAX + HUGE_MAX) * 16 + 8 <= RECORD_LEN_MAX);
 const _: () = assert!(ARGS_LEN_MAX + ARGS_MAX * 4 * 2 <= RECORD_LEN_MAX);
 const _: () = assert!(PENDING_MAX * (SIGINFO_LEN + 4) <= RECORD_LEN_MAX);

@@ -16,7 +16,7 @@ use crate::object::file_pages::FilePages;
 use crate::object::fs::{Exe, Fs};
 use crate::object::mm::Mm;
 use crate::object::pagemap::Pagemap;
-use crate::object::process_state::Belongings;
+use crate::object::process_state::ProcessState;
 use crate::object::subject::{ImageKind, Subject};
 use crate::object::task::Task;
 use crate::object::vma::Vmas;
@@ -63,7 +63,7 @@ pub struct Memory {
     /// Pages that live at the source.
     pub pagemap: Pagemap,
     /// Threads, zombies, shared memory.
-    pub belongings: Belongings,
+    pub process_state: ProcessState,
     /// What to read from the mapped files before the freeze.
     pub file_pages: FilePages,
 }
@@ -101,11 +101,11 @@ impl Manifest {
                 part.put(&memory.mm)?;
                 part.put(&memory.vmas)?;
                 part.put(&memory.pagemap)?;
-                part.put(&memory.belongings)?;
+                part.put(&memory.process_state)?;
                 if !memory.file_pages.0.is_empty() {
                     part.put(&memory.file_pages)?;
                 }
-                memory.check_places().map_err(EncodeError::Bound)?;
+                memory.check_pagemap().map_err(EncodeError::Bound)?;
             }
             Body::Exec(exec) => {
                 self.expect(ImageKind::Exec)?;
@@ -129,26 +129,26 @@ impl Manifest {
     #[inline(never)]
     pub fn decode(image: &[u8]) -> Result<Self, DecodeError> {
         let mut part = PartReader::new(image, Part::Manifest)?;
-        let subject: Subject = part.need()?;
-        let task = part.need()?;
-        let creds = part.need()?;
-        let fs = part.need()?;
+        let subject: Subject = part.require()?;
+        let task = part.require()?;
+        let creds = part.require()?;
+        let fs = part.require()?;
         let (files, mut attributes, body) = match subject.kind {
             ImageKind::Live => {
-                let exe = part.need()?;
-                let (files, attributes) = (part.need()?, part.need()?);
+                let exe = part.require()?;
+                let (files, attributes) = (part.require()?, part.require()?);
                 let memory = Memory {
                     exe,
-                    mm: part.need()?,
-                    vmas: part.need()?,
-                    pagemap: part.need()?,
-                    belongings: part.need()?,
+                    mm: part.require()?,
+                    vmas: part.require()?,
+                    pagemap: part.require()?,
+                    process_state: part.require()?,
                     file_pages: part.take()?.unwrap_or_default(),
                 };
-                memory.check_places().map_err(DecodeError::Bound)?;
+                memory.check_pagemap().map_err(DecodeError::Bound)?;
                 (files, attributes, Body::Live(memory))
             }
-            ImageKind::Exec => (part.need()?, part.need()?, Body::Exec(part.need()?)),
+            ImageKind::Exec => (part.require()?, part.require()?, Body::Exec(part.require()?)),
         };
         audit::take(&mut part, once(&mut attributes))?;
         part.finish()?;
@@ -159,7 +159,7 @@ impl Manifest {
 impl Memory {
     /// Removes the pages of mappings that the process has created since its mappings were listed.
     pub fn clip(&mut self) -> Result<(), TryReserveError> {
-        if self.check_places().is_ok() {
+        if self.check_pagemap().is_ok() {
             return Ok(());
         }
         let (all, page_len) = (core::mem::take(&mut self.pagemap), crate::limits::PAGE_LEN);
@@ -172,7 +172,7 @@ impl Memory {
     }
 
     /// Each page lies in mappings that can have pages.
-    fn check_places(&self) -> Result<(), Field> {
+    fn check_pagemap(&self) -> Result<(), Field> {
         let mut vmas = self.vmas.0.iter().peekable();
         for range in self.pagemap.ranges() {
             let page_len = crate::limits::PAGE_LEN;

@@ -35,8 +35,8 @@ pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
     for part in parts(image)? {
         members.try_reserve(1)?;
         let member = Manifest::decode(part)?;
-        threads += 1 + member.memory().map_or(0, |memory| memory.belongings.threads.len());
-        processes += 1 + member.memory().map_or(0, |memory| memory.belongings.zombies.len());
+        threads += 1 + member.memory().map_or(0, |memory| memory.process_state.threads.len());
+        processes += 1 + member.memory().map_or(0, |memory| memory.process_state.zombies.len());
         let is_too_big = threads > THREADS_MAX || processes > MEMBERS_MAX;
         if is_too_big || !descends(&member, &members) {
             return Err(DecodeError::Bound(Field::Tree));
@@ -57,7 +57,7 @@ fn descends(member: &Manifest, before: &[Manifest]) -> bool {
 
 /// The parent, process group and session of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct ProcessIds {
     /// Its PID.
     pub pid: Pid,
     /// Its parent's PID.
@@ -68,7 +68,7 @@ pub struct Standing {
     pub session: Pid,
 }
 
-impl Standing {
+impl ProcessIds {
     /// Whether it gets its group without joining one, which a zombie can't.
     pub fn is_born_in_group(&self, all: &[Self]) -> bool {
         let line =
@@ -141,7 +141,7 @@ pub fn group_to_join<'a>(
 /// Whether a member or one of their zombies has this PID.
 fn has_process<'a>(mut all: impl Iterator<Item = &'a Manifest>, pid: Pid) -> bool {
     all.any(|member| {
-        let mut zombies = member.memory().into_iter().flat_map(|it| &it.belongings.zombies);
+        let mut zombies = member.memory().into_iter().flat_map(|it| &it.process_state.zombies);
         member.subject.process.pid == pid || zombies.any(|zombie| zombie.pid == pid)
     })
 }

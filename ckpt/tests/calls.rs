@@ -79,7 +79,7 @@ fn a_sandbox_is_made_by_the_next_free_descriptor() {
     let manifest = common::live(&mut Rng::new(7));
     let memory = manifest.memory().expect("it runs");
     let list = Mapped::of(|it| it.prepare(&manifest, memory, 0));
-    let denied = memory.belongings.sandbox;
+    let denied = memory.process_state.sandbox;
     assert_eq!(list.words(list.calls(444)[0][1]), [denied.files, denied.network, denied.scopes]);
     assert_eq!((list.calls(446), list.calls(3)), (vec![[446, 1, 0, 0, 0]], vec![[3, 1, 0, 0, 0]]));
 }

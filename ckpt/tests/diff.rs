@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use ckpt::manifest::{Body, Manifest, Memory};
 use ckpt::object::pagemap::{PageRange, Pagemap};
 use ckpt::object::vma::{Vma, VmaKind, Vmas};
-use ckpt::{diff, Carry, Compatible, Incompatible};
+use ckpt::{diff, Compatible, DiffLimits, Incompatible};
 use common::PAGE;
 use holon_simkit::Rng;
 
-const CARRY: Carry = Carry { changes_max: 1000 };
+const CARRY: DiffLimits = DiffLimits { changes_max: 1000 };
 
 /// Describes a page independently of how mappings are merged or split.
 type Page = (u32, u8, u64);
@@ -184,7 +184,7 @@ fn applying_the_changes_reproduces_the_layout() {
 fn nothing_changed() {
     for seed in 0..200 {
         let prepared = common::live(&mut Rng::new(seed));
-        let result = diff(&prepared, &copy(&prepared), Carry { changes_max: 0 });
+        let result = diff(&prepared, &copy(&prepared), DiffLimits { changes_max: 0 });
         let result = result.expect("the same");
         assert!(is_empty(&result) && result.pagemap.pages() == 0, "seed {seed}");
     }
@@ -257,10 +257,10 @@ fn too_many_changes() {
         live_on(rng, &mut now);
         let free = diff(&prepared, &now, CARRY).expect("carried");
         let changes = free.change.unmap.len() + free.change.map.len();
-        let bounded = diff(&prepared, &now, Carry { changes_max: changes });
+        let bounded = diff(&prepared, &now, DiffLimits { changes_max: changes });
         assert_eq!(bounded, Ok(free));
         if changes > 0 {
-            let carry = Carry { changes_max: 0 };
+            let carry = DiffLimits { changes_max: 0 };
             assert_eq!(diff(&prepared, &now, carry), Err(Incompatible::Changes));
             refused += 1;
         }
@@ -314,7 +314,7 @@ fn huge_pages_cut_a_range() {
             let is_told = pagemap.huge().iter().any(|r| r.start <= number && number < r.end());
             is_told && number * 512 >= range.start && (number + 1) * 512 <= range.end()
         };
-        let pieces: Vec<_> = pagemap.pieces(range).collect();
+        let pieces: Vec<_> = pagemap.runs(range).collect();
         let all: Vec<u64> =
             pieces.iter().flat_map(|piece| piece.range.start..piece.range.end()).collect();
         assert!(all.into_iter().eq(range.start..range.end()), "seed {seed}: {pieces:?}");

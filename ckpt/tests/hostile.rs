@@ -7,7 +7,7 @@ use ckpt::image::record::RECORD_HEADER_LEN;
 use ckpt::object::restart::{Deadline, Restart};
 use ckpt::object::subject::ImageKind;
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
-use ckpt::{Body, DecodeError, Final, Manifest};
+use ckpt::{Body, DecodeError, FreezeImage, Manifest};
 use common::PAGE;
 use holon_simkit::Rng;
 use netproto::wire::checksum;
@@ -46,17 +46,17 @@ fn decode_both(image: &[u8]) -> bool {
         let again = manifest.encode().expect("what is decoded can be encoded");
         assert_eq!(Manifest::decode(&again).as_ref(), Ok(manifest));
     }
-    let last = Final::decode(image);
+    let last = FreezeImage::decode(image);
     if let Ok(last) = &last {
         let again = last.encode().expect("what is decoded can be encoded");
-        assert_eq!(Final::decode(&again).as_ref(), Ok(last));
+        assert_eq!(FreezeImage::decode(&again).as_ref(), Ok(last));
     }
     manifest.is_ok() || last.is_ok()
 }
 
 fn images(seed: u64) -> [Vec<u8>; 3] {
     let rng = &mut Rng::new(seed);
-    [common::live(rng).encode(), common::exec(rng).encode(), common::last(rng).encode()]
+    [common::live(rng).encode(), common::exec(rng).encode(), common::freeze_image(rng).encode()]
         .map(|image| image.expect("encodes"))
 }
 
@@ -229,7 +229,7 @@ fn a_newer_format() {
 #[test]
 fn the_other_part() {
     let [live, _, last] = images(4);
-    assert_eq!(Final::decode(&live), Err(DecodeError::Magic));
+    assert_eq!(FreezeImage::decode(&live), Err(DecodeError::Magic));
     assert_eq!(Manifest::decode(&last), Err(DecodeError::Magic));
 }
 
@@ -301,13 +301,13 @@ fn an_encoder_refuses_what_a_decoder_would() {
         spoil(&mut manifest);
         assert!(manifest.encode().is_err(), "spoil {number}");
     }
-    let mut last = common::last(rng);
+    let mut last = common::freeze_image(rng);
     last.threads.0[0].regs.0[ckpt::object::regs::Regs::CS] = 0x10;
     assert!(last.encode().is_err(), "registers of the kernel");
-    let mut last = common::last(rng);
+    let mut last = common::freeze_image(rng);
     last.change.map = vec![anon(PAGE..2 * PAGE), anon(0..PAGE)];
     assert!(last.encode().is_err(), "mappings that do not ascend");
-    let mut last = common::last(rng);
+    let mut last = common::freeze_image(rng);
     last.threads.0[0].restart = Restart::Nanosleep {
         deadline: Deadline { clock: 2, at_ns: 0 },
         remaining_address: 0,

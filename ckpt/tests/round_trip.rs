@@ -2,7 +2,7 @@
 
 mod common;
 
-use ckpt::{Final, Manifest};
+use ckpt::{FreezeImage, Manifest};
 use holon_simkit::Rng;
 
 #[test]
@@ -21,9 +21,9 @@ fn manifests_round_trip() {
 fn freeze_images_round_trip() {
     for seed in 0..1500 {
         let rng = &mut Rng::new(seed);
-        let last = common::last(rng);
+        let last = common::freeze_image(rng);
         let image = last.encode().expect("encodes");
-        assert_eq!(Final::decode(&image), Ok(last), "seed {seed}");
+        assert_eq!(FreezeImage::decode(&image), Ok(last), "seed {seed}");
     }
 }
 
@@ -36,7 +36,7 @@ fn golden_bytes() {
     let images = [
         ("live", common::live(&mut Rng::new(7)).encode()),
         ("exec", common::exec(&mut Rng::new(8)).encode()),
-        ("final", common::last(&mut Rng::new(9)).encode()),
+        ("final", common::freeze_image(&mut Rng::new(9)).encode()),
     ];
     for (name, image) in images {
         let image = image.expect("encodes");
@@ -91,8 +91,8 @@ fn audit_ids_come_back_for_each_thread() {
             manifest.attributes.audit = ids(7);
             assert_eq!(Manifest::decode(&manifest.encode().expect("encodes")), Ok(manifest));
         }
-        let mut last = common::last(rng);
+        let mut last = common::freeze_image(rng);
         last.threads.0.iter_mut().for_each(|it| it.attributes.audit = ids(it.id.0));
-        assert_eq!(Final::decode(&last.encode().expect("encodes")), Ok(last));
+        assert_eq!(FreezeImage::decode(&last.encode().expect("encodes")), Ok(last));
     }
 }

@@ -6,8 +6,8 @@ use ckpt::error::Field;
 use ckpt::id::{GlobalPid, Pid};
 use ckpt::object::process_state::Zombie;
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
-use ckpt::tree::{self, Standing};
-use ckpt::{diff, Body, Carry, EncodeError, Manifest};
+use ckpt::tree::{self, ProcessIds};
+use ckpt::{diff, Body, DiffLimits, EncodeError, Manifest};
 use holon_simkit::Rng;
 
 fn member(pid: u32, parent: u32) -> Manifest {
@@ -45,7 +45,7 @@ fn groups_and_sessions_that_can_be_made_again() {
         ([16, 13, 16, 2], false),
         ([17, 12, 3, 2], false),
     ];
-    let all = cases.map(|(ids, _)| ids.map(Pid)).map(|[pid, parent, group, session]| Standing {
+    let all = cases.map(|(ids, _)| ids.map(Pid)).map(|[pid, parent, group, session]| ProcessIds {
         pid,
         parent,
         group,
@@ -69,7 +69,7 @@ fn descendants_can_stay_in_the_former_group_of_the_root() {
     ];
     let mut all = cases
         .map(|(ids, _)| ids.map(Pid))
-        .map(|[pid, parent, group, session]| Standing { pid, parent, group, session });
+        .map(|[pid, parent, group, session]| ProcessIds { pid, parent, group, session });
     assert_eq!(all.map(|it| it.has_stayed_in(Pid(3), &all)), cases.map(|(_, has)| has));
     assert!(!all[3].has_stayed_in(Pid(9), &all), "the head still leads that group");
     all[0].group = Pid(12);
@@ -82,11 +82,11 @@ fn the_former_group_is_inherited_and_groups_with_a_leader_are_joined() {
         let mut it = member(pid, 9);
         it.subject.group_pid = Pid(group);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
-        memory.belongings.zombies.clear();
+        memory.process_state.zombies.clear();
         it
     });
     let Body::Live(memory) = &mut all[0].body else { unreachable!("it runs") };
-    memory.belongings.zombies.push(Zombie {
+    memory.process_state.zombies.push(Zombie {
         pid: Pid(77),
         name: [0; 16],
         leads_group: true,
@@ -107,10 +107,10 @@ fn the_freeze_image_has_only_changed_shared_pages() {
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         let kind = VmaKind::Segment { segment: 0, page_offset: 1 };
         memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
-        memory.belongings.segments = vec![bytes.to_vec().into()];
+        memory.process_state.segments = vec![bytes.to_vec().into()];
         Manifest::decode(&image(&[it])).expect("decodes")
     };
-    let (mut bytes, carry) = (vec![0; 9000], Carry { changes_max: 0 });
+    let (mut bytes, carry) = (vec![0; 9000], DiffLimits { changes_max: 0 });
     let before = with(&bytes);
     (bytes[1], bytes[8999]) = (1, 2);
     let pages = diff(&before, &with(&bytes), carry).expect("fits").segments;
@@ -129,7 +129,7 @@ fn a_mapping_of_a_held_file_has_to_stay_as_it_was_prepared() {
         memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
         Manifest::decode(&image(&[it])).expect("decodes")
     };
-    let fits = |now| diff(&with(7, 1), &now, Carry { changes_max: 9 }).is_ok();
+    let fits = |now| diff(&with(7, 1), &now, DiffLimits { changes_max: 9 }).is_ok();
     assert_eq!([with(7, 1), with(8, 1), with(7, 2)].map(fits), [true, false, false]);
 }
 
@@ -147,7 +147,7 @@ fn zombies_count_as_members() {
             started_ns: 0,
             usage: Default::default(),
         };
-        memory.belongings.zombies = vec![zombie; count];
+        memory.process_state.zombies = vec![zombie; count];
         it
     };
     let tree = |count| tree::decode(&image(&[with_zombies(9, 0, 511), with_zombies(5, 9, count)]));
@@ -156,7 +156,7 @@ fn zombies_count_as_members() {
 
 #[test]
 fn times_whose_sum_would_wrap_are_refused() {
-    let mut part = common::last(&mut Rng::new(9));
+    let mut part = common::freeze_image(&mut Rng::new(9));
     part.threads.0 = (2..11).map(|id| common::thread(&mut Rng::new(3), id)).collect();
     assert!(part.encode().is_ok());
     part.threads.0.iter_mut().for_each(|thread| thread.usage.system_ns = 1 << 61);
@@ -182,7 +182,7 @@ fn a_group_without_a_leader_needs_one_parent_that_creates_it() {
         ([50, 10, 50, 5], false),
         ([60, 10, 9, 5], false),
     ];
-    let all = cases.map(|(ids, _)| ids.map(Pid)).map(|[pid, parent, group, session]| Standing {
+    let all = cases.map(|(ids, _)| ids.map(Pid)).map(|[pid, parent, group, session]| ProcessIds {
         pid,
         parent,
         group,

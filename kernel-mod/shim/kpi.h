@@ -46,7 +46,7 @@ void kpi_log(u32 level, const u8 *text, size_t len); /* level: 3 err, 4 warn, 6 
 /* --- alloc --- */
 
 void *kpi_alloc(size_t size, bool zeroed); /* may sleep; aligned to size's lowest set bit */
-void *kpi_alloc_now(size_t size); /* never sleeps or uses the reserves */
+void *kpi_alloc_nowait(size_t size); /* never sleeps or uses the reserves */
 void *kpi_realloc(void *old, size_t size);
 void kpi_free(const void *p);
 u32 kpi_noreclaim_enter(void); /* sets PF_MEMALLOC, so allocations may use the reserves */
@@ -55,8 +55,8 @@ void kpi_noreclaim_exit(u32 cookie);
 u64 kpi_memory_available(void);
 u64 kpi_memory_total(void);
 /* The pages on the file LRU lists, and the file page refaults since boot. */
-u64 kpi_memory_files(void);
-u64 kpi_memory_files_back(void);
+u64 kpi_memory_file_pages(void);
+u64 kpi_memory_file_refaults(void);
 
 /* --- lock --- */
 
@@ -90,7 +90,7 @@ enum kpi_wait_mode {
 	KPI_WAIT_KILLABLE = 0,
 	KPI_WAIT_INTERRUPTIBLE = 1,
 	KPI_WAIT_IDLE = 2, /* ignores signals, and does not count as load */
-	KPI_WAIT_AWAKE = 3, /* killable, but cannot be frozen */
+	KPI_WAIT_UNFREEZABLE = 3, /* killable, but cannot be frozen */
 };
 
 struct kpi_waitq *kpi_waitq_new(void);
@@ -107,7 +107,7 @@ int kpi_waitq_wait_exclusive(struct kpi_waitq *q, bool (*cond)(void *), void *ar
 struct kpi_thread;
 int kpi_thread_run(const char *name, int (*fn)(void *), void *arg, struct kpi_thread **out);
 int kpi_thread_stop(struct kpi_thread *t); /* waits for it to exit, and returns its result */
-void kpi_thread_urgent(struct kpi_thread *t); /* the lowest SCHED_FIFO priority */
+void kpi_thread_set_realtime(struct kpi_thread *t); /* the lowest SCHED_FIFO priority */
 void kpi_thread_set_nice(struct kpi_thread *t, s32 nice); /* -20 .. 19 */
 bool kpi_thread_should_stop(void);
 bool kpi_fatal_signal_pending(void);
@@ -153,7 +153,7 @@ u32 kapi_chardev_poll(void *handle, struct kpi_file *file, struct kpi_poll *poll
 
 enum kpi_sysctl_kind {
 	KPI_SYSCTL_COUNTER = 0, /* data: a u64, read only */
-	KPI_SYSCTL_KNOB = 1, /* data: a u64 within min and max, writable by root */
+	KPI_SYSCTL_TUNABLE = 1, /* data: a u64 within min and max, writable by root */
 	KPI_SYSCTL_TEXT = 2, /* data: passed to kapi_sysctl_text, read only */
 	KPI_SYSCTL_SECRET = 3, /* like TEXT, but readable only by root */
 };
@@ -195,7 +195,7 @@ void kpi_udp_mark_urgent(struct kpi_udp *u);
 /* Sets whether sends may use the emergency reserves. Initially they may. */
 void kpi_udp_use_reserves(struct kpi_udp *u, bool on);
 void kpi_udp_close(struct kpi_udp *u);
-bool kpi_port_is_roots(u16 port); /* under the current sysctl settings */
+bool kpi_port_is_privileged(u16 port); /* under the current sysctl settings */
 int kpi_udp_send(struct kpi_udp *u, u32 addr_be, u16 port, const struct kpi_iovec *iov, size_t n);
 /*
  * A burst consists of datagrams of segment_len bytes, of which the last may be shorter. A scratch
@@ -226,7 +226,7 @@ bool kpi_udp_readable(struct kpi_udp *u);
  * Enables or disables the hook that passes each datagram to kapi_udp_packet() before it is queued.
  * Enabling turns GRO off. Disabling waits for running calls.
  */
-int kpi_udp_inlet(struct kpi_udp *u, bool on);
+int kpi_udp_enable_rx_hook(struct kpi_udp *u, bool on);
 struct kpi_packet;
 /* Runs in softirq context. Returns true to consume the datagram, or false to queue it. */
 bool kapi_udp_packet(const struct kpi_packet *packet, size_t len, u32 addr_be, u16 port);
@@ -238,9 +238,9 @@ int kpi_udp_route_mtu(struct kpi_udp *u, u32 addr_be);
  * Lets only root and the kernel send through an interface, and blocks forwarding to it. Freeing the
  * filter takes the interface down.
  */
-struct kpi_guard;
-int kpi_guard_new(int ifindex, struct kpi_guard **out);
-void kpi_guard_free(struct kpi_guard *filter);
+struct kpi_interface_filter;
+int kpi_interface_filter_new(int ifindex, struct kpi_interface_filter **out);
+void kpi_interface_filter_free(struct kpi_interface_filter *filter);
 
 /* --- mm --- */
 

@@ -18,7 +18,7 @@ struct kpi_creds {
  * sets, and to -EPERM in another user namespace or for another real UID, because a module cannot
  * update the kernel's per-user process count.
  */
-struct cred *kpi_creds_make(const struct kpi_creds *in, int *err);
+struct cred *kpi_creds_prepare(const struct kpi_creds *in, int *err);
 /* own: commits and consumes new, and sets the two flags that struct cred does not hold. */
 void kpi_creds_commit(struct cred *new, u32 dumpable, bool no_new_privs);
 void kpi_creds_drop(struct cred *new);

@@ -156,9 +156,9 @@ int kpi_fs_flush_writes(struct super_block *sb);
 void kpi_fs_start_writeback(struct super_block *sb); /* the same, without waiting */
 int kpi_fs_write_back(struct kpi_file *file); /* for one file */
 /* Keeps a superblock active. Fails once its shutdown has begun. Neither sleeps. */
-bool kpi_tree_pin(struct super_block *sb);
-void kpi_tree_unpin(struct super_block *sb);
-void *kpi_tree_open_of(struct kpi_file *file); /* NULL unless it is on holonfs */
+bool kpi_fs_pin(struct super_block *sb);
+void kpi_fs_unpin(struct super_block *sb);
+void *kpi_fs_open_of(struct kpi_file *file); /* NULL unless it is on holonfs */
 int kpi_fs_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
 bool kpi_fs_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
 

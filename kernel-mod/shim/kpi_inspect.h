@@ -29,9 +29,9 @@ struct kpi_relative {
 u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max);
 bool kpi_task_is_within(struct task_struct *task, struct task_struct *root); /* it, or below it */
-bool kpi_task_goes_with(struct task_struct *task, struct task_struct *root); /* of its tree */
+bool kpi_task_in_tree(struct task_struct *task, struct task_struct *root); /* of its tree */
 struct task_struct *kpi_task_parent(struct task_struct *task); /* a reference, or NULL */
-void kpi_parent_leaves_to_init(void); /* own: when its parent ends, no subreaper gets it */
+void kpi_bypass_subreapers(void); /* own: when its parent ends, no subreaper gets it */
 u64 kpi_task_own_pages(struct task_struct *task);
 bool kpi_task_is_orphan(struct task_struct *task); /* a child of an init */
 struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */

@@ -309,7 +309,7 @@ void kpi_mask_set(u64 blocked); /* own */
 s64 kpi_pending_get(struct task_struct *task, bool shared, struct kpi_siginfo *out, u32 count_max);
 void kpi_pending_drop(const struct kpi_siginfo *in, u32 count); /* own: dequeues these */
 /* Whether the real or the saved user is this one. */
-bool kpi_task_is_of(struct task_struct *task, u32 uid);
+bool kpi_task_is_owned_by(struct task_struct *task, u32 uid);
 int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in);
 /* Signals the other members of the group that pid is in or has led, with the rights of uid. */
 void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid);
@@ -342,8 +342,8 @@ void kpi_unmap_named_shared(void); /* own: the writable shared mappings of files
 void kpi_surrogate_signals(void); /* own: every signal is queued, none acts */
 void kpi_thread_state_clear(void); /* own: robust list, tid address, rseq */
 /* own: reparents the exiting tasks of a migrated tree to the one that stays as the surrogate */
-void kpi_ties_loosen(bool stays);
-u64 kpi_signals_of_first(void); /* own: pending signals that the main thread would take */
+void kpi_confine_exit_notifications(bool stays);
+u64 kpi_main_thread_signals(void); /* own: pending signals that the main thread would take */
 void kpi_fds_close_all(void); /* own */
 /* Next signal to forward: 1, 0 none, 2: a stop is to be taken natively, 3: dying. */
 int kpi_surrogate_signal(struct kpi_siginfo *out); /* own */
@@ -402,7 +402,7 @@ bool kpi_bprm_is_named(struct linux_binprm *bprm); /* neither through an interpr
 s64 kpi_bprm_args(struct linux_binprm *bprm, u8 *out, size_t len, u32 *argc, u32 *envc);
 struct kpi_file *kpi_bprm_file(struct linux_binprm *bprm); /* no reference */
 bool kpi_bprm_is_helper(struct linux_binprm *bprm);
-bool kpi_bprm_gives_rights(struct linux_binprm *bprm); /* a set-id file that changes something */
+bool kpi_bprm_is_set_id(struct linux_binprm *bprm); /* a set-id file that changes something */
 /* A binfmt_misc interpreter that is told more than its arguments and environment. */
 bool kpi_bprm_is_emulator(struct linux_binprm *bprm);
 bool kpi_bprm_is_compat(struct linux_binprm *bprm); /* a 32-bit ELF file */
@@ -413,7 +413,7 @@ bool kpi_bprm_is_confined(struct linux_binprm *bprm, struct task_struct *init);
 bool kpi_bprm_is_unsafe(struct linux_binprm *bprm);
 u32 kpi_bprm_envc(struct linux_binprm *bprm);
 /* Makes the new program non-dumpable. */
-void kpi_bprm_hide(struct linux_binprm *bprm);
+void kpi_bprm_set_nondumpable(struct linux_binprm *bprm);
 /* Point of no return: an empty address space. */
 int kpi_bprm_begin(struct linux_binprm *bprm, u32 personality);
 int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12);

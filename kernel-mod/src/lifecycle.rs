@@ -15,7 +15,7 @@ use crate::{
     base::{ioctl::OpenFile, log_level},
     control::{held, sysctls},
     net,
-    subsystems::{SUBSYSTEMS, TAKERS},
+    subsystems::{PAGE_HANDLERS, SUBSYSTEMS},
 };
 
 pub(crate) struct Holon;
@@ -23,12 +23,12 @@ pub(crate) struct Holon;
 pub(crate) static HOLON: Holon = Holon;
 
 /// The entry points from user space. They are registered last and removed first.
-struct Doors {
+struct EntryPoints {
     _device: chardev::Registration,
     _tables: [Table; 2],
 }
 
-static DOORS: Global<Mutex<Option<Doors>>> = Global::new();
+static ENTRY_POINTS: Global<Mutex<Option<EntryPoints>>> = Global::new();
 
 impl Module for Holon {
     fn event(&self, event: Event<'_>) -> Result {
@@ -36,7 +36,7 @@ impl Module for Holon {
             Event::Load => load(),
             Event::Shutdown => {
                 SUBSYSTEMS.iter().for_each(|subsystem| (subsystem.shutdown)());
-                net::leave();
+                net::shutdown();
                 Ok(())
             }
             Event::Unload(token) => {
@@ -53,15 +53,15 @@ impl Module for Holon {
 }
 
 fn load() -> Result {
-    let entry_points = DOORS.set(Mutex::new(lock_class!(c"holon-doors"), None)?)?;
+    let entry_points = ENTRY_POINTS.set(Mutex::new(lock_class!(c"holon-doors"), None)?)?;
     // A subsystem that fails may be partly initialized, so it is unloaded too.
     let mut started = 0;
     let result = SUBSYSTEMS
         .iter()
         .inspect(|_| started += 1)
         .try_for_each(|subsystem| (subsystem.load)())
-        .and_then(|()| net::open_inlet(&TAKERS))
-        .and_then(|()| open_doors());
+        .and_then(|()| net::set_rx_hook(&PAGE_HANDLERS))
+        .and_then(|()| register_entry_points());
     match result {
         Ok(open) => {
             *entry_points.lock() = Some(open);
@@ -70,35 +70,35 @@ fn load() -> Result {
         }
         Err(errno) => {
             log::error!("cannot load: {errno}");
-            kapi::module::abandon(|token| unload_areas(started, token));
+            kapi::module::abort_load(|token| unload_subsystems(started, token));
             Err(errno)
         }
     }
 }
 
-fn open_doors() -> Result<Doors> {
-    Ok(Doors {
+fn register_entry_points() -> Result<EntryPoints> {
+    Ok(EntryPoints {
         _tables: [sysctls::table()?, crate::base::stats::table()?],
         _device: chardev::Registration::new()?,
     })
 }
 
 fn unload(token: &Unloading) {
-    if let Some(entry_points) = DOORS.get() {
+    if let Some(entry_points) = ENTRY_POINTS.get() {
         drop(entry_points.lock().take());
     }
     let held = held::total();
     if held != 0 {
         log::error!("unloading while {held} objects are still in use");
     }
-    unload_areas(SUBSYSTEMS.len(), token);
+    unload_subsystems(SUBSYSTEMS.len(), token);
     log::info!("unloaded");
 }
 
 /// Stops the transport first, so that no message reaches a subsystem that is already unloaded.
-fn unload_areas(started: usize, token: &Unloading) {
+fn unload_subsystems(started: usize, token: &Unloading) {
     net::stop();
     SUBSYSTEMS.iter().take(started).rev().for_each(|subsystem| (subsystem.unload)(token));
-    net::clear(token);
-    DOORS.clear(token);
+    net::unload(token);
+    ENTRY_POINTS.clear(token);
 }

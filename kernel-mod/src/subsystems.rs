@@ -2,27 +2,27 @@
 
 use crate::{
     base::subsystem::Subsystem,
-    net::Takers,
+    net::PageHandlers,
     pager::{self, Pagers},
 };
 
 /// The handlers of page requests and replies that bypass the links.
-pub(crate) static TAKERS: Takers = Takers {
-    page_get: crate::postcopy::page_get,
-    space_piece: crate::postcopy::space_piece,
-    swap_get: crate::rswap::swap_get,
-    swap_piece: crate::rswap::swap_piece,
+pub(crate) static PAGE_HANDLERS: PageHandlers = PageHandlers {
+    page_request: crate::postcopy::handle_request,
+    page_reply: crate::postcopy::handle_fault_reply,
+    swap_request: crate::rswap::swap_get,
+    swap_reply: crate::rswap::swap_fragment,
 };
 
 /// The handlers of faults on remote pages.
 pub(crate) static PAGERS: Pagers = Pagers {
-    space_fault: crate::postcopy::page_fault,
-    space_freed: crate::postcopy::pages_freed,
+    postcopy_fault: crate::postcopy::page_fault,
+    postcopy_freed: crate::postcopy::pages_freed,
     swap_fault: crate::rswap::page_fault,
     swap_freed: crate::rswap::page_freed,
     swap_frames: crate::rswap::frames,
-    make_room: crate::rswap::make_room,
-    kept_by: crate::rswap::kept_by,
+    reclaim: crate::rswap::make_room,
+    held_by: crate::rswap::held_by,
     with_held: crate::rswap::with_held,
 };
 

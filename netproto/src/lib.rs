@@ -21,13 +21,13 @@ extern crate alloc;
 pub mod config;
 pub mod error;
 pub mod event;
+pub mod fault_reply;
 pub mod id;
 pub mod lane;
 pub mod limits;
 mod link;
 pub mod msg;
 pub mod page;
-pub mod piece;
 mod pool;
 pub mod release;
 pub mod sort;
@@ -42,7 +42,7 @@ pub use id::{
     AttemptId, Epoch, FileId, GlobalPid, Incarnation, JobId, Pid, RequestId, Slot, SpaceId,
 };
 pub use lane::Lane;
-pub use link::{Holdable, Piece};
+pub use link::{PayloadPart, SharedBuffer};
 pub use msg::Kind;
 pub use pool::{allocate, AllocateFn};
 pub use time::{Duration, Instant};

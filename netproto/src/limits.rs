@@ -4,13 +4,13 @@
 pub const SLOT_COUNT: u8 = 64;
 
 /// The length of the header fields that all datagrams share.
-pub const FRONT_LEN: usize = 40;
+pub const COMMON_HEADER_LEN: usize = 40;
 
 /// The header length outside a session: the common fields and both incarnations.
-pub const HEADER_LEN: usize = FRONT_LEN + 32;
+pub const HEADER_LEN: usize = COMMON_HEADER_LEN + 32;
 
 /// The header length within a session: the common fields and the incarnation tag.
-pub const LINK_HEADER_LEN: usize = FRONT_LEN + 8;
+pub const LINK_HEADER_LEN: usize = COMMON_HEADER_LEN + 8;
 
 /// The length of a fragment frame without its data.
 pub const FRAGMENT_HEADER_LEN: usize = 22;
@@ -49,15 +49,15 @@ pub const MTU_PAYLOAD_MAX: u16 = 9000 - IP_UDP_LEN;
 pub const PAGE_LEN: usize = 4096;
 
 /// The length of the header of a page request or reply.
-pub const PAGE_HEAD_LEN: usize = 32;
+pub const PAGE_HEADER_LEN: usize = 32;
 
 /// The maximum number of pages in a reply that is sent over a link.
 pub const REPLY_PAGES_MAX: usize = 15;
 
-const _: () = assert!(REPLY_PAGES_MAX * (PAGE_HEAD_LEN + PAGE_LEN) <= MESSAGE_LEN_MAX);
+const _: () = assert!(REPLY_PAGES_MAX * (PAGE_HEADER_LEN + PAGE_LEN) <= MESSAGE_LEN_MAX);
 
 /// The maximum number of datagrams into which the reply to a fault is split.
-pub const PARTS_MAX: usize = 4;
+pub const FRAGMENTS_MAX: usize = 4;
 
 /// The maximum number of pages in a request: one fault's readahead window (128 KiB).
 pub const PAGE_COUNT_MAX: u16 = 32;
@@ -82,7 +82,7 @@ pub const WINDOW_BYTES: [usize; CLASS_COUNT] = [MIB, MIB, 4 * MIB];
 pub const ASSEMBLIES_MAX: [usize; CLASS_COUNT] = [64, 64, 128];
 
 /// The maximum number of disjoint byte ranges in a partially received message.
-pub const PIECES_MAX: usize = 32;
+pub const BYTE_RANGES_MAX: usize = 32;
 
 /// The capacity of each class's send queue in messages, including unacknowledged ones.
 pub const SEND_QUEUE_MESSAGES: [usize; CLASS_COUNT] = [256, 256, 1024];
@@ -93,10 +93,10 @@ pub const SEND_QUEUE_BYTES: [usize; CLASS_COUNT] = [MIB, MIB, 4 * MIB];
 const MIB: usize = 1 << 20;
 
 /// The maximum number of zero-copy buffers in one message.
-pub const HELD_MAX: usize = REPLY_PAGES_MAX;
+pub const ZERO_COPY_BUFFERS_MAX: usize = REPLY_PAGES_MAX;
 
 /// The maximum number of queued zero-copy messages per class: about a send queue full of pages.
-pub const HELD_MESSAGES_MAX: [usize; CLASS_COUNT] = [0, 0, 64];
+pub const ZERO_COPY_MESSAGES_MAX: [usize; CLASS_COUNT] = [0, 0, 64];
 
 /// The number of keyed lanes per class. Only the sender depends on it.
 pub const LANE_COUNT: usize = 64;
@@ -105,7 +105,7 @@ pub const LANE_COUNT: usize = 64;
 pub const FLIGHT_MAX: usize = 2048;
 
 /// The maximum number of fragment and credit frames in a packet.
-pub const CARRIED_MAX: usize = 8;
+pub const PACKET_FRAMES_MAX: usize = 8;
 
 /// The maximum number of packet ranges that a receiver records and acknowledges.
 pub const RANGES_MAX: usize = 32;
@@ -114,7 +114,7 @@ pub const RANGES_MAX: usize = 32;
 pub const ACK_EVERY: u32 = 2;
 
 /// The maximum number of pending pongs per peer. In a flood of pings, the oldest go unanswered.
-pub const PONGS_OWED_MAX: usize = 2;
+pub const PENDING_PONGS_MAX: usize = 2;
 
 /// The capacity of the event queue.
 pub const EVENTS_MAX: usize = 1024;
@@ -151,13 +151,13 @@ const _: () = {
         1232 >= LINK_HEADER_LEN
             + ACK_LEN_MAX
             + CLASS_COUNT * CREDIT_LEN
-            + (1 + PONGS_OWED_MAX) * PING_LEN
+            + (1 + PENDING_PONGS_MAX) * PING_LEN
             && MTU_PAYLOAD_MIN == 1232
     );
     // A message's fragments fit a u64 mask, and its byte ranges can be tracked even if every second
     // fragment is missing.
     assert!(MESSAGE_LEN_MAX.div_ceil(1232 - LINK_HEADER_LEN - FRAGMENT_HEADER_LEN) <= 64);
-    assert!(PIECES_MAX * 2 >= 64);
+    assert!(BYTE_RANGES_MAX * 2 >= 64);
     // A distance between messages fits the fragment's field and leaves its special values free.
     let [fault, control, bulk] = WINDOW_MESSAGES;
     assert!(fault < 65_535 && control < 65_535 && bulk < 65_535);
@@ -174,5 +174,5 @@ const _: () = {
     assert!(EVENTS_SPARE > 64 + 8 && EVENTS_MAX > EVENTS_SPARE);
     assert!(RTO_DOUBLINGS_MAX < 32, "doubling is a shift");
     let [_, page, large] = BUFFER_LEN;
-    assert!(page >= PAGE_HEAD_LEN + PAGE_LEN && large == MESSAGE_LEN_MAX);
+    assert!(page >= PAGE_HEADER_LEN + PAGE_LEN && large == MESSAGE_LEN_MAX);
 };

@@ -10,7 +10,7 @@
 
 use crate::error::{DatagramError, DecodeError};
 use crate::id::{Incarnation, RequestId, Slot};
-use crate::limits::{HEADER_LEN, LINK_HEADER_LEN, PAGE_HEAD_LEN};
+use crate::limits::{HEADER_LEN, LINK_HEADER_LEN, PAGE_HEADER_LEN};
 use crate::msg::page::{PageData, PageGet, PageStatus};
 use crate::msg::rswap::SwapGet;
 #[cfg(doc)]
@@ -19,7 +19,7 @@ use crate::wire::checksum;
 use crate::wire::header::{tag, DatagramKind, Header, Incarnations, MAGIC, VERSION};
 
 /// Length of a request's datagram.
-pub const GET_DATAGRAM_LEN: usize = HEADER_LEN + PAGE_HEAD_LEN;
+pub const GET_DATAGRAM_LEN: usize = HEADER_LEN + PAGE_HEADER_LEN;
 
 /// The source and destination of an outgoing datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum Path {
     /// For [`decode_get`].
     Get,
     /// For [`crate::fault_reply::decode`].
-    Piece,
+    FaultReply,
     /// For [`crate::Transport::handle_datagram`].
     Link,
     /// Invalid. The transport counts the error if it is given the datagram.
@@ -59,7 +59,7 @@ pub fn classify(datagram: &[u8]) -> Path {
     }
     match DatagramKind::from_number(*kind) {
         Some(DatagramKind::PageGet | DatagramKind::SwapGet) => Path::Get,
-        Some(DatagramKind::Piece) => Path::Piece,
+        Some(DatagramKind::FaultReply) => Path::FaultReply,
         Some(DatagramKind::Hello | DatagramKind::Link | DatagramKind::Bye) => Path::Link,
         None => Path::Bad,
     }
@@ -91,14 +91,14 @@ pub fn encode_get(addresses: &Addresses, get: &Get) -> [u8; GET_DATAGRAM_LEN] {
         Get::Page(get) => (DatagramKind::PageGet, get.encode()),
         Get::Swap(get) => (DatagramKind::SwapGet, get.encode()),
     };
-    if let Some(place) = datagram.last_chunk_mut::<PAGE_HEAD_LEN>() {
+    if let Some(place) = datagram.last_chunk_mut::<PAGE_HEADER_LEN>() {
         *place = head;
     }
     let header = Header {
         kind,
         source: addresses.source,
         destination: addresses.destination,
-        incarnations: Incarnations::Named {
+        incarnations: Incarnations::Full {
             source: addresses.source_incarnation,
             destination: addresses.destination_incarnation,
         },
@@ -129,7 +129,7 @@ pub fn decode_get(datagram: &[u8]) -> Result<(Header, Get), DatagramError> {
     let get = get.map_err(|_| DatagramError::Malformed)?;
     let is_for_nobody = matches!(
         header.incarnations,
-        Incarnations::Named { destination, .. } if destination.is_none()
+        Incarnations::Full { destination, .. } if destination.is_none()
     );
     if is_for_nobody
         || header.source_session != 0
@@ -156,7 +156,7 @@ pub fn check_addresses(header: &Header, ours: &Addresses) -> Result<(), Datagram
     }
     let (source, destination) = (ours.destination_incarnation, ours.source_incarnation);
     let expected = match header.incarnations {
-        Incarnations::Named { .. } => Incarnations::Named { source, destination },
+        Incarnations::Full { .. } => Incarnations::Full { source, destination },
         Incarnations::Tag(_) => Incarnations::Tag(tag(source, destination)),
     };
     if header.incarnations != expected {
@@ -171,7 +171,7 @@ pub fn check_addresses(header: &Header, ours: &Addresses) -> Result<(), Datagram
 ///
 /// # Errors
 /// The first check of the format, the fields or the page checksum that fails.
-pub fn decode_data(payload: &[u8]) -> Result<Taken<'_>, DecodeError> {
+pub fn decode_data(payload: &[u8]) -> Result<DecodedPage<'_>, DecodeError> {
     let (data, content, rest) = PageData::decode_first(payload)?;
     let is_whole = data.status != PageStatus::Data || checksum(&[content]) == data.page_sum;
     if !is_whole {
@@ -181,4 +181,4 @@ pub fn decode_data(payload: &[u8]) -> Result<Taken<'_>, DecodeError> {
 }
 
 /// A page's header and content, and the rest of the payload.
-pub type Taken<'a> = (PageData, &'a [u8], &'a [u8]);
+pub type DecodedPage<'a> = (PageData, &'a [u8], &'a [u8]);

@@ -21,12 +21,12 @@ pub fn allocate(len: usize) -> Option<Vec<u8>> {
 }
 
 #[derive(Debug)]
-struct Shelf {
+struct SizeClass {
     buffer_len: usize,
     target: usize,
     buffers: Vec<Vec<u8>>,
     /// The number of buffers that the links are using.
-    out: usize,
+    in_use: usize,
 }
 
 /// Determines whether a message may use the reserved buffers.
@@ -40,7 +40,7 @@ pub(crate) enum Purpose {
 
 #[derive(Debug)]
 pub(crate) struct Pool {
-    shelves: [Shelf; BUFFER_LEN.len()],
+    classes: [SizeClass; BUFFER_LEN.len()],
     allocate: AllocateFn,
     misses: u64,
 }
@@ -56,18 +56,18 @@ impl Pool {
             while buffers.len() < target {
                 buffers.push(allocate(buffer_len)?);
             }
-            Some(Shelf { buffer_len, target, buffers, out: 0 })
+            Some(SizeClass { buffer_len, target, buffers, in_use: 0 })
         };
         let classes =
             [class(small, small_count)?, class(page, page_count)?, class(large, large_count)?];
-        Some(Self { shelves: classes, allocate: fallback, misses: 0 })
+        Some(Self { classes, allocate: fallback, misses: 0 })
     }
 
     /// The buffer size of a class that is below its target because the caller has kept buffers.
     pub(crate) fn shortage(&self) -> Option<usize> {
         let is_short =
-            |class: &&Shelf| class.buffers.len().saturating_add(class.out) < class.target;
-        self.shelves.iter().find(is_short).map(|class| class.buffer_len)
+            |class: &&SizeClass| class.buffers.len().saturating_add(class.in_use) < class.target;
+        self.classes.iter().find(is_short).map(|class| class.buffer_len)
     }
 
     /// An empty buffer with room for `len` bytes.
@@ -75,7 +75,7 @@ impl Pool {
         if len == 0 {
             return Some(Vec::new());
         }
-        let class = self.shelves.iter_mut().find(|class| class.buffer_len >= len)?;
+        let class = self.classes.iter_mut().find(|class| class.buffer_len >= len)?;
         let reserved = match purpose {
             Purpose::Page => 0,
             Purpose::Other => class.target / 4,
@@ -86,34 +86,34 @@ impl Pool {
             self.misses = self.misses.saturating_add(1);
             (self.allocate)(class.buffer_len)
         };
-        class.out = class.out.saturating_add(usize::from(taken.is_some()));
+        class.in_use = class.in_use.saturating_add(usize::from(taken.is_some()));
         taken
     }
 
     /// Returns a buffer from [`Self::take`] to the pool.
     pub(crate) fn put(&mut self, buffer: Vec<u8>) {
-        self.forget(&buffer);
-        self.give(buffer);
+        self.detach(&buffer);
+        self.refill(buffer);
     }
 
     /// Records that a buffer from [`Self::take`] now belongs to the caller.
-    pub(crate) fn forget(&mut self, buffer: &Vec<u8>) {
-        if let Some(class) = self.shelf_of(buffer) {
-            class.out = class.out.saturating_sub(1);
+    pub(crate) fn detach(&mut self, buffer: &Vec<u8>) {
+        if let Some(class) = self.class_of(buffer) {
+            class.in_use = class.in_use.saturating_sub(1);
         }
     }
 
     /// Adds a buffer if its capacity matches a class that has room, and otherwise frees it.
-    pub(crate) fn give(&mut self, mut buffer: Vec<u8>) {
+    pub(crate) fn refill(&mut self, mut buffer: Vec<u8>) {
         buffer.clear();
-        let class = self.shelf_of(&buffer);
+        let class = self.class_of(&buffer);
         if let Some(class) = class.filter(|class| class.buffers.len() < class.target) {
             class.buffers.push(buffer);
         }
     }
 
-    fn shelf_of(&mut self, buffer: &Vec<u8>) -> Option<&mut Shelf> {
-        self.shelves.iter_mut().find(|class| class.buffer_len == buffer.capacity())
+    fn class_of(&mut self, buffer: &Vec<u8>) -> Option<&mut SizeClass> {
+        self.classes.iter_mut().find(|class| class.buffer_len == buffer.capacity())
     }
 
     /// The number of calls to the fallback allocator.
@@ -139,12 +139,12 @@ mod tests {
         assert!(pool.take(4128, Purpose::Page).is_some());
         assert_eq!(pool.misses(), 1);
         assert_eq!(pool.shortage(), None, "what is out comes back");
-        others.iter().for_each(|buffer| pool.forget(buffer));
+        others.iter().for_each(|buffer| pool.detach(buffer));
         let [first, ..] = others;
         assert_eq!(pool.shortage(), Some(4352));
-        pool.give(Vec::with_capacity(77));
-        pool.give(first);
-        pool.give(allocate(4352).expect("memory"));
+        pool.refill(Vec::with_capacity(77));
+        pool.refill(first);
+        pool.refill(allocate(4352).expect("memory"));
         assert_eq!(pool.shortage(), None);
         assert!(pool.take(65_537, Purpose::Page).is_none());
         assert_eq!(pool.take(0, Purpose::Page).map(|buffer| buffer.capacity()), Some(0));

@@ -24,10 +24,10 @@ use crate::error::{ConfigError, DatagramError, PeerError, SendError};
 use crate::id::Slot;
 use crate::lane::Lane;
 use crate::limits::{
-    EVENTS_MAX, EVENTS_SPARE, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, PAGE_HEAD_LEN, REPLY_PAGES_MAX,
+    EVENTS_MAX, EVENTS_SPARE, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, PAGE_HEADER_LEN, REPLY_PAGES_MAX,
     SLOT_COUNT,
 };
-use crate::link::{Context, Holdable, Link, Outgoing, Piece};
+use crate::link::{Context, Link, Outgoing, PayloadPart, SharedBuffer};
 use crate::msg::page::PageData;
 use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
@@ -51,13 +51,13 @@ pub struct Transport<C = &'static [u8]> {
     events: VecDeque<Event>,
     pool: Pool,
     /// The round-robin positions for transmitting and for delivering messages.
-    transmit_turn: u8,
-    message_turn: u8,
+    transmit_cursor: u8,
+    message_cursor: u8,
     /// The latest time passed to a `handle_*` method.
     now: Instant,
 }
 
-impl<C: Holdable> Transport<C> {
+impl<C: SharedBuffer> Transport<C> {
     /// Creates a transport without peers.
     ///
     /// # Errors
@@ -78,8 +78,8 @@ impl<C: Holdable> Transport<C> {
             present: 0,
             events,
             pool: Pool::new(config.buffers, config.allocate).ok_or(ConfigError::NoMemory)?,
-            transmit_turn: 0,
-            message_turn: 0,
+            transmit_cursor: 0,
+            message_cursor: 0,
             now: Instant::ZERO,
         })
     }
@@ -96,7 +96,7 @@ impl<C: Holdable> Transport<C> {
         if place.is_some() {
             return Err(PeerError::Exists);
         }
-        Link::place(place, now, slot, &self.config).ok_or(PeerError::NoMemory)?;
+        Link::init_in(place, now, slot, &self.config).ok_or(PeerError::NoMemory)?;
         self.present |= bit(slot);
         Ok(())
     }
@@ -126,8 +126,8 @@ impl<C: Holdable> Transport<C> {
     ///
     /// # Errors
     /// There is no such peer.
-    pub fn give_up(&mut self, now: Instant, slot: Slot) -> Result<(), PeerError> {
-        self.with_link(slot, |link, cx| link.give_up(now, cx)).ok_or(PeerError::Unknown)
+    pub fn reset_session(&mut self, now: Instant, slot: Slot) -> Result<(), PeerError> {
+        self.with_link(slot, |link, cx| link.reset_session(now, cx)).ok_or(PeerError::Unknown)
     }
 
     /// Closes all links before the module is unloaded. Drain `poll_transmit` to send the goodbyes.
@@ -142,7 +142,7 @@ impl<C: Holdable> Transport<C> {
     /// # Errors
     /// The reason for rejecting it. The error has been counted, and the caller may ignore it.
     pub fn handle_datagram(&mut self, now: Instant, datagram: &[u8]) -> Result<(), DatagramError> {
-        self.observe(now);
+        self.detect_stall(now);
         let outcome = self.dispatch(now, datagram);
         match outcome {
             Ok(()) => {
@@ -160,7 +160,7 @@ impl<C: Holdable> Transport<C> {
         if header.destination != self.config.slot {
             return Err(DatagramError::NotForUs);
         }
-        if header.kind.is_outside() {
+        if header.kind.bypasses_links() {
             return Err(DatagramError::WrongPath);
         }
         if self.events.len().saturating_add(EVENTS_SPARE) > EVENTS_MAX {
@@ -172,7 +172,7 @@ impl<C: Holdable> Transport<C> {
 
     /// Runs the timers. Call it at or after [`Transport::poll_timeout`]; an early call is harmless.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.observe(now);
+        self.detect_stall(now);
         for slot in self.peers_from(0) {
             self.with_link(slot, |link, cx| link.on_time(now, cx));
         }
@@ -180,13 +180,13 @@ impl<C: Holdable> Transport<C> {
 
     /// Detects stalls of this node, such as a paused VM or a starved driver, so that they are not
     /// mistaken for its peers' silence. Without a stall, this runs at least once per heartbeat.
-    fn observe(&mut self, now: Instant) {
+    fn detect_stall(&mut self, now: Instant) {
         let gap = now.since(self.now);
         if self.now > Instant::ZERO && gap > self.config.heartbeat.times(2) {
             self.counters.stalls = self.counters.stalls.saturating_add(1);
             let stall = gap.minus(self.config.heartbeat);
             for link in self.links.iter_mut().flatten() {
-                link.forgive(now, stall);
+                link.extend_deadline(now, stall);
             }
         }
         self.now = self.now.max(now);
@@ -220,8 +220,8 @@ impl<C: Holdable> Transport<C> {
         kind: Kind,
         pieces: &[&[u8]],
     ) -> Result<(), SendError> {
-        let pieces = pieces.iter().copied().map(Piece::Bytes);
-        let out = Outgoing { kind, lane, purpose: Purpose::Other, answers: None, pieces };
+        let pieces = pieces.iter().copied().map(PayloadPart::Bytes);
+        let out = Outgoing { kind, lane, purpose: Purpose::Other, reply_key: None, parts: pieces };
         self.queue(slot, class, out)
     }
 
@@ -229,15 +229,15 @@ impl<C: Holdable> Transport<C> {
     ///
     /// # Errors
     /// Nothing was queued; see [`SendError`].
-    pub fn send_pieces(
+    pub fn send_parts(
         &mut self,
         slot: Slot,
         (class, lane): (Class, Lane),
         kind: Kind,
-        pieces: &[Piece<'_, C>],
+        pieces: &[PayloadPart<'_, C>],
     ) -> Result<(), SendError> {
         let pieces = pieces.iter().copied();
-        let out = Outgoing { kind, lane, purpose: Purpose::Other, answers: None, pieces };
+        let out = Outgoing { kind, lane, purpose: Purpose::Other, reply_key: None, parts: pieces };
         self.queue(slot, class, out)
     }
 
@@ -253,7 +253,7 @@ impl<C: Holdable> Transport<C> {
         &mut self,
         slot: Slot,
         class: Class,
-        pages: &[(PageData, Piece<'_, C>)],
+        pages: &[(PageData, PayloadPart<'_, C>)],
     ) -> Result<(), SendError> {
         let Some((first, _)) = pages.first() else {
             return Ok(());
@@ -261,18 +261,18 @@ impl<C: Holdable> Transport<C> {
         if pages.len() > REPLY_PAGES_MAX {
             return Err(SendError::TooLong);
         }
-        let mut headers = [[0; PAGE_HEAD_LEN]; REPLY_PAGES_MAX];
+        let mut headers = [[0; PAGE_HEADER_LEN]; REPLY_PAGES_MAX];
         for (head, (data, _)) in headers.iter_mut().zip(pages) {
             *head = data.encode();
         }
         let pieces = headers.iter().zip(pages);
-        let pieces = pieces.flat_map(|(head, (_, content))| [Piece::Bytes(head), *content]);
+        let pieces = pieces.flat_map(|(head, (_, content))| [PayloadPart::Bytes(head), *content]);
         let out = Outgoing {
             kind: Kind::PAGE_DATA,
             lane: Lane::Free,
             purpose: Purpose::Page,
-            answers: Some((first.request.0, first.index)),
-            pieces,
+            reply_key: Some((first.request.0, first.index)),
+            parts: pieces,
         };
         self.queue(slot, class, out)
     }
@@ -280,7 +280,7 @@ impl<C: Holdable> Transport<C> {
     fn queue<'a, I>(&mut self, slot: Slot, class: Class, out: Outgoing<I>) -> Result<(), SendError>
     where
         C: 'a,
-        I: Iterator<Item = Piece<'a, C>> + Clone,
+        I: Iterator<Item = PayloadPart<'a, C>> + Clone,
     {
         let outcome = self
             .with_link(slot, |link, cx| link.send(class, out, cx))
@@ -304,7 +304,7 @@ impl<C: Holdable> Transport<C> {
     /// Refills the pool with a consumed payload, or with a buffer that [`Transport::shortage`]
     /// requested, so that a later message needs no allocation.
     pub fn recycle(&mut self, payload: Vec<u8>) {
-        self.pool.give(payload);
+        self.pool.refill(payload);
     }
 
     /// The capacity of a buffer that the pool lacks because a payload was not recycled. Allocate
@@ -332,9 +332,9 @@ impl<C: Holdable> Transport<C> {
     /// [`Transport::parts`] to obtain the complete datagram.
     pub fn poll_transmit(&mut self, now: Instant, buffer: &mut [u8]) -> Option<Transmit> {
         let urgency_of = |link: &Link<C>| link.urgency(now).map(|urgency| (urgency, link.slot()));
-        let round_robin = self.peers_from(self.transmit_turn).filter_map(|slot| self.link(slot));
+        let round_robin = self.peers_from(self.transmit_cursor).filter_map(|slot| self.link(slot));
         let (_, slot) = round_robin.filter_map(urgency_of).min_by_key(|(urgency, _)| *urgency)?;
-        self.transmit_turn = slot.get().saturating_add(1);
+        self.transmit_cursor = slot.get().saturating_add(1);
         let transmit = self.with_link(slot, |link, cx| link.write(now, buffer, cx))??;
         self.counters.tx_datagrams = self.counters.tx_datagrams.saturating_add(1);
         let bytes = u64::try_from(transmit.len()).unwrap_or(u64::MAX);
@@ -351,7 +351,7 @@ impl<C: Holdable> Transport<C> {
         head: &'a [u8],
     ) -> impl Iterator<Item = &'a [u8]> {
         let link = self.link(transmit.slot);
-        transmit.parts(head, move |content| link.map_or(&[], |link| link.content(content)))
+        transmit.parts(head, move |content| link.map_or(&[], |link| link.segment(content)))
     }
 
     /// Returns the next message, by class and then round-robin among peers.
@@ -360,22 +360,22 @@ impl<C: Holdable> Transport<C> {
             let class = Class::ALL.into_iter().find(|class| link.is_ready(*class))?;
             Some((class, link.slot()))
         };
-        let round_robin = self.peers_from(self.message_turn).filter_map(|slot| self.link(slot));
+        let round_robin = self.peers_from(self.message_cursor).filter_map(|slot| self.link(slot));
         let (class, slot) = round_robin.filter_map(first_class).min_by_key(|(class, _)| *class)?;
-        self.message_turn = slot.get().saturating_add(1);
+        self.message_cursor = slot.get().saturating_add(1);
         self.with_link(slot, |link, cx| link.pop_message(class, cx))?
     }
 
     /// The next event.
     pub fn poll_event(&mut self) -> Option<Event> {
         let event = self.events.pop_front()?;
-        self.with_link(event.slot(), |link, _| link.on_told(&event));
+        self.with_link(event.slot(), |link, _| link.on_event_polled(&event));
         Some(event)
     }
 
     /// Whether an event or a message is ready to be polled.
     #[must_use]
-    pub fn has_news(&self) -> bool {
+    pub fn has_ready(&self) -> bool {
         let is_ready = |link: &Link<C>| Class::ALL.into_iter().any(|class| link.is_ready(class));
         !self.events.is_empty()
             || self.peers_from(0).filter_map(|slot| self.link(slot)).any(is_ready)

@@ -6,7 +6,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use netproto::msg::page::{PageData, PageStatus};
-use netproto::{Class, Config, Instant, Piece, RequestId, SendError, SpaceId};
+use netproto::{Class, Config, Instant, PayloadPart, RequestId, SendError, SpaceId};
 use sim::{incarnation, slot, Shared, Transport, MS};
 
 /// An allocator that counts allocations while `IS_COUNTING` is set.
@@ -92,7 +92,11 @@ fn paging_allocates_nothing() {
             status: PageStatus::Data,
             page_sum: 0,
         };
-        let piece = if round % 3 == 0 { Piece::Bytes(&content[..]) } else { Piece::Held(&shared) };
+        let piece = if round % 3 == 0 {
+            PayloadPart::Bytes(&content[..])
+        } else {
+            PayloadPart::Held(&shared)
+        };
         match nodes[0].send_pages(slot(1), class, &[(data, piece)]) {
             Ok(()) => sent += 1,
             Err(error) => assert!(matches!(error, SendError::Busy | SendError::NoMemory)),

@@ -2,9 +2,10 @@
 
 use netproto::error::DecodeError;
 use netproto::msg::file::{Cancel, Event, Flags, Op, Ref, Reply, Request};
-use netproto::msg::member::Hello;
+use netproto::msg::hello::Hello;
 use netproto::msg::migrate::{
-    Abort, Cas, CasOutcome, CasResult, Committed, Final, ImageKind, Prepare, Prepared, Refused,
+    Abort, Cas, CasOutcome, CasResult, Committed, FreezeChunk, ImageKind, Prepare, Prepared,
+    Refused,
 };
 use netproto::msg::page::{PageData, PageGet};
 use netproto::msg::space::Done;
@@ -177,12 +178,12 @@ fn chunks_lie_within_their_image() {
     assert!(with(10, 4, 6) && with(10, 0, 10) && with(0, 0, 0) && with(u32::MAX, u32::MAX - 1, 1));
     assert!(!with(10, 4, 7) && !with(10, 4, 0) && !with(10, 10, 0) && !with(0, 0, 1));
     assert!(!with(u32::MAX, u32::MAX, 1) && !with(10, u32::MAX, 11));
-    let header = Final { attempt: AttemptId(1), total_len: 3, offset: 1 };
+    let header = FreezeChunk { attempt: AttemptId(1), total_len: 3, offset: 1 };
     let mut bytes = header.encode().to_vec();
     bytes.extend_from_slice(b"ab");
-    assert_eq!(Final::decode(&bytes), Ok((header, &b"ab"[..])));
+    assert_eq!(FreezeChunk::decode(&bytes), Ok((header, &b"ab"[..])));
     bytes.push(b'c');
-    assert_eq!(Final::decode(&bytes), Err(DecodeError::value("offset")));
+    assert_eq!(FreezeChunk::decode(&bytes), Err(DecodeError::value("offset")));
 }
 
 #[test]
@@ -255,7 +256,7 @@ fn decoders_never_panic() {
         let _ = Prepared::decode(&bytes);
         let _ = Refused::decode(&bytes);
         let _ = Abort::decode(&bytes);
-        let _ = Final::decode(&bytes);
+        let _ = FreezeChunk::decode(&bytes);
         let _ = Cas::decode(&bytes);
         let _ = CasResult::decode(&bytes);
         let _ = Committed::decode(&bytes);

@@ -72,7 +72,7 @@ fn golden_request_for_a_swapped_page() {
         request: RequestId(0x0a),
         entry: 0x0b,
         generation: 0x0c,
-        flags: BatchFlags::FAULT | BatchFlags::AGAIN,
+        flags: BatchFlags::FAULT | BatchFlags::RETRY,
     };
     let bytes = page::encode_get(&addresses(), &Get::Swap(get));
     let golden = hex(
@@ -168,7 +168,7 @@ fn classify_never_fails() {
         (3, Path::Link),
         (5, Path::Bad),
         (6, Path::Get),
-        (7, Path::Piece),
+        (7, Path::FaultReply),
         (8, Path::Bad),
     ];
     for (kind, path) in cases {

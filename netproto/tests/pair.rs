@@ -239,7 +239,7 @@ fn a_reset_session_reconnects() {
     let mut sim = pair(16);
     sim.run_for(SECOND);
     let (now, peer) = (sim.now(), sim::slot(1));
-    assert_eq!(sim.transport(0).give_up(now, peer), Ok(()));
+    assert_eq!(sim.transport(0).reset_session(now, peer), Ok(()));
     sim.drain(0);
     sim.run_for(SECOND);
     assert!(sim.all_up());
@@ -254,7 +254,7 @@ fn a_session_is_usable_only_after_its_up_event_is_polled() {
     sim.run_for(SECOND);
     sim.nodes[0].is_busy = true;
     let (now, peer) = (sim.now(), sim::slot(1));
-    assert_eq!(sim.transport(0).give_up(now, peer), Ok(()));
+    assert_eq!(sim.transport(0).reset_session(now, peer), Ok(()));
     sim.drain(0);
     sim.run_for(SECOND);
     assert_eq!(sim.send(1, 0, Class::Control, 100), Ok(()), "the peer knows of the next session");
@@ -268,12 +268,12 @@ fn a_session_is_usable_only_after_its_up_event_is_polled() {
     for _ in 0..2 {
         assert_eq!(try_io(&mut sim), (Err(SendError::Down), false));
         assert_eq!(sim.transport(0).peer(peer).map(|info| info.state), Some(PeerState::Down));
-        assert!(sim.transport(0).has_news());
+        assert!(sim.transport(0).has_ready());
         let now_ns = sim.now_ns;
         let event = sim.transport(0).poll_event().expect("Down, then Up");
         sim.oracle.on_event(now_ns, 0, &event);
     }
-    assert!(sim.all_up() && sim.transport(0).has_news());
+    assert!(sim.all_up() && sim.transport(0).has_ready());
     sim.nodes[0].is_busy = false;
     sim.drain(0);
     assert_eq!((sim.oracle.delivered, sim.oracle.outstanding()), (1, 0));

@@ -5,7 +5,7 @@ mod sim;
 use netproto::limits::{MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN};
 use netproto::msg::page::{PageData, PageStatus};
 use netproto::wire::checksum;
-use netproto::{page, Class, Kind, PeerError, Piece, RequestId, SendError, SpaceId};
+use netproto::{page, Class, Kind, PayloadPart, PeerError, RequestId, SendError, SpaceId};
 use sim::{slot, Shared, Sim, MS, SECOND};
 
 fn pair(seed: u64) -> Sim {
@@ -93,7 +93,7 @@ fn send_page(sim: &mut Sim, class: Class, request: u64, index: u64) {
         page_sum: checksum(&[&content]),
     };
     assert_eq!(
-        sim.transport(0).send_pages(slot(1), class, &[(data, Piece::Bytes(&content))]),
+        sim.transport(0).send_pages(slot(1), class, &[(data, PayloadPart::Bytes(&content))]),
         Ok(())
     );
     sim.drain(0);
@@ -174,14 +174,16 @@ fn pages_of_one_request_come_together() {
         status: PageStatus::Data,
         page_sum: checksum(&[&contents[usize::try_from(index).expect("small")]]),
     };
-    let mut list: Vec<(PageData, Piece<'_, Shared>)> = (0..16)
-        .map(|index| (page(index), Piece::Bytes(&contents[usize::try_from(index).expect("small")])))
+    let mut list: Vec<(PageData, PayloadPart<'_, Shared>)> = (0..16)
+        .map(|index| {
+            (page(index), PayloadPart::Bytes(&contents[usize::try_from(index).expect("small")]))
+        })
         .collect();
     assert_eq!(sim.transport(0).send_pages(slot(1), Class::Bulk, &list), Err(SendError::TooLong));
     assert_eq!(sim.transport(0).send_pages(slot(1), Class::Bulk, &[]), Ok(()));
     list.truncate(15);
     let zero = PageData { status: PageStatus::Zero, page_sum: 0, ..page(3) };
-    list[3] = (zero, Piece::Bytes(&[]));
+    list[3] = (zero, PayloadPart::Bytes(&[]));
     assert_eq!(sim.transport(0).send_pages(slot(1), Class::Bulk, &list), Ok(()));
     sim.drain(0);
     sim.run_for(SECOND);

@@ -2,18 +2,18 @@
 
 use netproto::limits::{PAGE_LEN, SWAP_CONTENTS_LEN_MAX};
 use netproto::msg::rswap::{
-    Batch, BatchFlags, HandBack, HandBackReason, Horizon, Item, Limit, Offer, Seal, Status,
+    Batch, BatchFlags, HandBack, HandBackReason, Horizon, Item, Limit, Offer, PageCheck, Status,
 };
 use netproto::{DecodeError, Kind, RequestId};
 
 /// An item without data.
 fn item(position: u8, status: Status) -> Item {
-    Item { position, status, entry: 0x0102_0304, seal: Seal::NONE, generation: 5 }
+    Item { position, status, entry: 0x0102_0304, check: PageCheck::NONE, generation: 5 }
 }
 
 fn with(position: u8, status: Status, len: usize) -> Item {
-    let check = Seal { sum: 0, len: u16::try_from(len).expect("short") };
-    Item { seal: check, ..item(position, status) }
+    let check = PageCheck { sum: 0, len: u16::try_from(len).expect("short") };
+    Item { check, ..item(position, status) }
 }
 
 /// Encodes a batch, with data blocks of the given lengths. Each is filled with its index.
@@ -35,8 +35,8 @@ fn batch(items: &[Item], contents: &[usize]) -> Vec<u8> {
 
 #[test]
 fn golden_bytes() {
-    let check = Seal { sum: 0xaabb_ccdd, len: 0x0203 };
-    let bytes = batch(&[Item { seal: check, ..item(3, Status::Done) }], &[]);
+    let check = PageCheck { sum: 0xaabb_ccdd, len: 0x0203 };
+    let bytes = batch(&[Item { check, ..item(3, Status::Done) }], &[]);
     #[rustfmt::skip]
     assert_eq!(bytes, [
         0x22, 0x11, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0,
@@ -56,7 +56,7 @@ fn golden_bytes() {
 
 #[test]
 fn only_a_fetch_may_have_flags() {
-    let mut bytes = batch(&[item(0, Status::Ask)], &[]);
+    let mut bytes = batch(&[item(0, Status::Request)], &[]);
     bytes[18] = 1;
     let flags = |kind, bytes: &[u8]| Batch::decode(kind, bytes).map(|(head, _)| head.flags);
     assert_eq!(flags(Kind::SWAP_FETCH, &bytes), Ok(BatchFlags::FAULT));
@@ -84,7 +84,7 @@ fn invalid_batches_are_rejected() {
         let bytes = batch(items, contents);
         Batch::decode(Kind::SWAP_STORE, &bytes).map(|(head, _)| head.count)
     };
-    let request = |position| with(position, Status::Ask, 9);
+    let request = |position| with(position, Status::Request, 9);
     assert_eq!(store(&[request(0), request(1)], &[9, 9]), Ok(2));
     assert_eq!(store(&[request(0), request(1)], &[17]), Err(DecodeError::Truncated));
     assert_eq!(store(&[request(0), request(1)], &[19]), Err(DecodeError::Trailing));
@@ -95,17 +95,17 @@ fn invalid_batches_are_rejected() {
     let zero = Item { generation: 0, ..request(0) };
     assert_eq!(store(&[zero], &[9]), Err(DecodeError::value("generation")));
     for len in [0, PAGE_LEN + 1, usize::from(u16::MAX)] {
-        let refused = store(&[with(0, Status::Ask, len)], &[len]);
+        let refused = store(&[with(0, Status::Request, len)], &[len]);
         assert_eq!(refused, Err(DecodeError::value("len")), "{len}");
     }
     let all: Vec<Item> = (0..32).map(request).collect();
     assert_eq!(store(&all, &[9; 32]), Ok(32));
-    let mut full: Vec<Item> = (0..15).map(|at| with(at, Status::Ask, PAGE_LEN)).collect();
+    let mut full: Vec<Item> = (0..15).map(|at| with(at, Status::Request, PAGE_LEN)).collect();
     assert_eq!(store(&full, &[SWAP_CONTENTS_LEN_MAX]), Ok(15));
-    full.push(with(15, Status::Ask, 1));
+    full.push(with(15, Status::Request, 1));
     assert_eq!(store(&full, &[SWAP_CONTENTS_LEN_MAX + 1]), Err(DecodeError::value("len")));
-    for check in [Seal { sum: 1, len: 0 }, Seal { sum: 0, len: 1 }] {
-        let bytes = batch(&[Item { seal: check, ..item(0, Status::Ask) }], &[]);
+    for check in [PageCheck { sum: 1, len: 0 }, PageCheck { sum: 0, len: 1 }] {
+        let bytes = batch(&[Item { check, ..item(0, Status::Request) }], &[]);
         let refused = Batch::decode(Kind::SWAP_FETCH, &bytes).map(|_| ());
         assert_eq!(refused, Err(DecodeError::value("page_sum")));
     }
@@ -116,8 +116,8 @@ fn invalid_batches_are_rejected() {
 
 #[test]
 fn a_page_check_depends_on_the_data() {
-    assert_eq!(Seal::of(&[]), Seal::NONE);
-    assert_eq!(Seal::of(&[1; PAGE_LEN + 1]), Seal::NONE);
-    assert_eq!(Seal::of(&[1; PAGE_LEN]).len, 4096);
-    assert_ne!(Seal::of(&[1; 9]).sum, Seal::of(&[2; 9]).sum);
+    assert_eq!(PageCheck::of(&[]), PageCheck::NONE);
+    assert_eq!(PageCheck::of(&[1; PAGE_LEN + 1]), PageCheck::NONE);
+    assert_eq!(PageCheck::of(&[1; PAGE_LEN]).len, 4096);
+    assert_ne!(PageCheck::of(&[1; 9]).sum, PageCheck::of(&[2; 9]).sum);
 }

@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 use holon_simkit::{mutate::rounds, Rng};
-use netproto::limits::{HELD_MESSAGES_MAX, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN};
+use netproto::limits::{MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, ZERO_COPY_MESSAGES_MAX};
 use netproto::msg::page::{PageData, PageStatus};
 use netproto::wire::checksum;
 use netproto::{
-    page, Class, Config, DatagramError, Holdable, Instant, Kind, Lane, Piece, RequestId, SendError,
-    SpaceId,
+    page, Class, Config, DatagramError, Instant, Kind, Lane, PayloadPart, RequestId, SendError,
+    SharedBuffer, SpaceId,
 };
 use sim::{incarnation, slot, Shared, Sim, Transport, MS, SECOND};
 
-fn node<C: Holdable>(own: usize) -> netproto::Transport<C> {
+fn node<C: SharedBuffer>(own: usize) -> netproto::Transport<C> {
     let config = Config::new(slot(own), incarnation(own, 1), || 0);
     let mut transport = netproto::Transport::new(config).expect("good settings");
     transport.add_peer(Instant::from_ns(1), slot(1 - own)).expect("a free slot");
@@ -24,7 +24,7 @@ fn node<C: Holdable>(own: usize) -> netproto::Transport<C> {
 }
 
 /// Collects all datagrams that are due.
-fn datagrams<C: Holdable>(node: &mut netproto::Transport<C>, now: Instant) -> Vec<Vec<u8>> {
+fn datagrams<C: SharedBuffer>(node: &mut netproto::Transport<C>, now: Instant) -> Vec<Vec<u8>> {
     let mut buffer = [0; 9000];
     let mut all = Vec::new();
     while let Some(transmit) = node.poll_transmit(now, &mut buffer) {
@@ -91,13 +91,13 @@ fn send_on_both(rng: &mut Rng, copying: &mut Transport, zero_copy: &mut Transpor
     let contents: Vec<Shared> = (0..rng.between(1, 18)).map(|_| draw_content(rng)).collect();
     let held: Vec<bool> = contents.iter().map(|_| rng.coin()).collect();
     let order = (rng.pick(&[Class::Bulk, Class::Bulk, Class::Control]), Lane::Strict);
-    let bytes = |content| Piece::Bytes(Shared::as_ref(content));
+    let bytes = |content| PayloadPart::Bytes(Shared::as_ref(content));
     let copied: Vec<_> = contents.iter().map(bytes).collect();
-    let either = |(content, held)| if held { Piece::Held(content) } else { bytes(content) };
+    let either = |(content, held)| if held { PayloadPart::Held(content) } else { bytes(content) };
     let pieces: Vec<_> = contents.iter().zip(held).map(either).collect();
     let kind = Kind(0x0101);
-    let outcome = zero_copy.send_pieces(slot(1), order, kind, &pieces);
-    assert_eq!(outcome, copying.send_pieces(slot(1), order, kind, &copied));
+    let outcome = zero_copy.send_parts(slot(1), order, kind, &pieces);
+    assert_eq!(outcome, copying.send_parts(slot(1), order, kind, &copied));
 }
 
 fn pair(seed: u64) -> Sim {
@@ -121,7 +121,7 @@ fn send_pages(sim: &mut Sim, first: u64, count: u64) -> Result<(), SendError> {
         (first..first + count).map(|index| sim.share(&[index.to_le_bytes()[0]; 4096])).collect();
     let list: Vec<_> = (first..)
         .zip(&pages)
-        .map(|(index, content)| (data(index, content), Piece::Held(content)))
+        .map(|(index, content)| (data(index, content), PayloadPart::Held(content)))
         .collect();
     let outcome = sim.transport(0).send_pages(slot(1), Class::Bulk, &list);
     sim.drain(0);
@@ -155,7 +155,9 @@ type End = (&'static str, fn(&mut Sim));
 fn ending_a_session_releases_all_buffers() {
     let ends: [End; 7] = [
         ("silence", |sim| sim.run_for(10 * SECOND)),
-        ("given up", |sim| sim.transport(0).give_up(Instant::from_ns(1), slot(1)).expect("known")),
+        ("given up", |sim| {
+            sim.transport(0).reset_session(Instant::from_ns(1), slot(1)).expect("known")
+        }),
         ("said goodbye", |sim| {
             sim.transport(0).disconnect(Instant::from_ns(1), slot(1)).expect("known");
         }),
@@ -190,7 +192,7 @@ fn references_per_peer_are_bounded() {
     while send_pages(&mut sim, queued, 1) == Ok(()) {
         queued += 1;
     }
-    let [_, _, held_max] = HELD_MESSAGES_MAX;
+    let [_, _, held_max] = ZERO_COPY_MESSAGES_MAX;
     assert!(sim.held() == held_max && queued > 500, "{} {queued}", sim.held());
     let counters = *sim.transport(0).counters();
     assert_eq!(counters.tx_contents_held, u64::try_from(held_max).expect("small"));
@@ -244,7 +246,7 @@ fn a_buffer_that_changes_fails_its_checksum() {
         now_ns += 20 * MS;
         let now = Instant::from_ns(now_ns);
         if round == 40 {
-            let page = [(data, Piece::Held(&content))];
+            let page = [(data, PayloadPart::Held(&content))];
             assert_eq!(nodes[0].send_pages(slot(1), Class::Bulk, &page), Ok(()));
         }
         for own in 0..2 {

@@ -4,7 +4,7 @@ use netproto::id::{AttemptId, Slot};
 
 /// The issuer of an attempt ID, which the ID's top byte encodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Maker {
+pub enum Issuer {
     /// A node's [`Mover`](crate::Mover), for a migration to another node.
     Mover(Slot),
     /// A node's module, for an image that never leaves the node: no mover knows of it.
@@ -13,7 +13,7 @@ pub enum Maker {
 
 const COUNT_BITS: u32 = u64::BITS - u8::BITS;
 
-impl Maker {
+impl Issuer {
     const fn number(self) -> u8 {
         match self {
             Self::Mover(slot) => slot.get(),
@@ -28,7 +28,7 @@ impl Maker {
     }
 
     /// Whether it has issued this ID.
-    pub fn made(self, attempt: AttemptId) -> bool {
+    pub fn has_issued(self, attempt: AttemptId) -> bool {
         attempt.0 >> COUNT_BITS == u64::from(self.number())
     }
 }
@@ -40,11 +40,11 @@ mod tests {
 
     #[test]
     fn an_id_encodes_its_issuer() {
-        let makers: Vec<_> = Slot::all().map(Maker::Mover).chain([Maker::Module]).collect();
+        let makers: Vec<_> = Slot::all().map(Issuer::Mover).chain([Issuer::Module]).collect();
         for maker in &makers {
             assert!(maker.attempt(1) < maker.attempt(2));
             for attempt in [0, 1, u64::MAX >> 8, u64::MAX].map(|count| maker.attempt(count)) {
-                let made = makers.iter().filter(|other| other.made(attempt));
+                let made = makers.iter().filter(|other| other.has_issued(attempt));
                 assert_eq!(made.collect::<Vec<_>>(), [maker]);
             }
         }

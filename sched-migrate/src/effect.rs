@@ -58,7 +58,7 @@ pub enum Effect {
         has_failed: bool,
     },
     /// Source: send the freeze image that was made at the freeze (for an exec, an empty one).
-    SendFinal {
+    SendFreezeImage {
         /// The attempt.
         attempt: AttemptId,
         /// The process.

@@ -42,14 +42,14 @@ pub struct Config {
 
 /// The node's admission policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Gate {
+pub struct Admission {
     /// Only processes that return to their origin or home are admitted.
     pub cordoned: bool,
     /// How many bodies the node has at most.
     pub bodies_max: usize,
 }
 
-impl Gate {
+impl Admission {
     /// Admits every process.
     pub const OPEN: Self = Self { cordoned: false, bodies_max: usize::MAX };
 }
@@ -139,11 +139,11 @@ struct Body {
 #[derive(Debug)]
 pub struct Mover {
     config: Config,
-    gate: Gate,
+    admission: Admission,
     now: Instant,
     peers_up: u64,
     /// The peers that are up, but run an incompatible module.
-    peers_foreign: u64,
+    peers_incompatible: u64,
     attempts: u64,
     directory: Directory,
     bodies: Table<GlobalPid, Body>,
@@ -159,10 +159,10 @@ impl Mover {
     /// A node without processes, on which all other nodes are down.
     pub const fn new(config: Config) -> Self {
         Self {
-            gate: Gate::OPEN,
+            admission: Admission::OPEN,
             now: Instant::ZERO,
             peers_up: 0,
-            peers_foreign: 0,
+            peers_incompatible: 0,
             attempts: config.numbers_from,
             directory: Directory::new(config.numbers_from),
             bodies: Table::new(),
@@ -203,7 +203,7 @@ impl Mover {
         if self.peers_up & mask(request.target) == 0 {
             return Err(Failure::TargetDown);
         }
-        if self.peers_foreign & mask(request.target) != 0 {
+        if self.peers_incompatible & mask(request.target) != 0 {
             return Err(Failure::Version);
         }
         let being_moved = self.targets.iter().any(|(_, target)| target.offer().process == process);
@@ -216,7 +216,7 @@ impl Mover {
         let no_memory = |_| Failure::NoMemory;
         self.reserve_effects().map_err(no_memory)?;
         self.sources.reserve(1).map_err(no_memory)?;
-        let (origin, epoch) = self.whereabouts(process)?;
+        let (origin, epoch) = self.origin_and_epoch(process)?;
         let Request { request, work, target, fetching, freezes_first, .. } = request;
         let start = Start { request, process, work, target, origin, epoch, freezes_first };
         let attempt = self.next_attempt();
@@ -241,13 +241,13 @@ impl Mover {
     }
 
     /// Sets the admission policy. Migrations in progress are not affected.
-    pub fn set_gate(&mut self, gate: Gate) {
-        self.gate = gate;
+    pub fn set_admission(&mut self, gate: Admission) {
+        self.admission = gate;
     }
 
     /// The node's admission policy.
-    pub const fn gate(&self) -> Gate {
-        self.gate
+    pub const fn admission(&self) -> Admission {
+        self.admission
     }
 
     /// The migration statistics.

@@ -60,7 +60,7 @@ impl SourcePhase {
     }
 
     /// Whether the target may be running the process, as far as the source can know.
-    pub const fn is_promised(self) -> bool {
+    pub const fn may_have_committed(self) -> bool {
         matches!(self, Self::Committing | Self::Reclaiming)
     }
 }

@@ -68,7 +68,7 @@ impl Work {
 
 /// Whether the process can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hold {
+enum RunState {
     Runs,
     Stopping,
     Stopped,
@@ -78,7 +78,7 @@ enum Hold {
 
 /// The target's first response to FINAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum TargetReply {
     Committed(Epoch),
     Refused,
     Down,
@@ -90,11 +90,11 @@ pub struct Source {
     start: Start,
     attempt: AttemptId,
     phase: Phase,
-    hold: Hold,
+    hold: RunState,
     tries: u8,
     /// Why it is being aborted, if it is.
     cause: Option<Failure>,
-    word: Option<Word>,
+    word: Option<TargetReply>,
     /// The origin was asked, and has no entry any more.
     is_forgotten: bool,
     deadline: Option<Instant>,
@@ -122,8 +122,8 @@ impl Source {
             attempt,
             phase: Phase::Waiting,
             hold: match start.work {
-                Work::Running | Work::Exec => Hold::Runs,
-                Work::PlacedAgain => Hold::Passed,
+                Work::Running | Work::Exec => RunState::Runs,
+                Work::PlacedAgain => RunState::Passed,
             },
             tries: 0,
             cause: None,
@@ -169,7 +169,7 @@ impl Source {
         self.deadline
     }
 
-    fn become_phase(&mut self, next: Phase) {
+    fn set_phase(&mut self, next: Phase) {
         debug_assert!(self.phase.may_become(next), "{:?} to {next:?}", self.phase);
         self.phase = next;
     }
@@ -191,14 +191,14 @@ impl Source {
     }
 
     fn prepare(&mut self, cx: &mut Context<'_>) {
-        self.become_phase(Phase::Preparing);
+        self.set_phase(Phase::Preparing);
         self.tries = self.tries.saturating_add(1);
         if self.start.freezes_first {
-            (self.hold, self.held_at) = (Hold::Stopping, Some(cx.now));
+            (self.hold, self.held_at) = (RunState::Stopping, Some(cx.now));
         }
         let bound = match self.hold {
-            Hold::Stopped => cx.timing.prepare_stopped,
-            Hold::Runs | Hold::Stopping | Hold::Passed => cx.timing.prepare,
+            RunState::Stopped => cx.timing.prepare_stopped,
+            RunState::Runs | RunState::Stopping | RunState::Passed => cx.timing.prepare,
         };
         self.deadline = Some(cx.now.after(bound));
         cx.effects.push(Effect::Prepare {
@@ -216,9 +216,9 @@ impl Source {
         if self.phase != Phase::Preparing {
             return;
         }
-        self.become_phase(Phase::Freezing);
-        if self.hold == Hold::Runs {
-            self.hold = Hold::Stopping;
+        self.set_phase(Phase::Freezing);
+        if self.hold == RunState::Runs {
+            self.hold = RunState::Stopping;
             self.held_at = Some(cx.now);
         }
         self.deadline = Some(cx.now.after(cx.timing.freeze));
@@ -232,8 +232,8 @@ impl Source {
             return;
         }
         self.hold = match self.start.work {
-            Work::Running => Hold::Stopped,
-            Work::Exec | Work::PlacedAgain => Hold::Passed,
+            Work::Running => RunState::Stopped,
+            Work::Exec | Work::PlacedAgain => RunState::Passed,
         };
         if self.cause.is_some() && self.start.work == Work::Running && self.tries == 1 {
             // The process may have changed and changed back, which the comparison cannot see.
@@ -244,9 +244,9 @@ impl Source {
             self.give_up(failure, cx);
             return;
         }
-        self.become_phase(Phase::Committing);
+        self.set_phase(Phase::Committing);
         self.deadline = Some(cx.now.after(cx.timing.commit));
-        cx.effects.push(Effect::SendFinal {
+        cx.effects.push(Effect::SendFreezeImage {
             attempt: self.attempt,
             process: self.start.process,
             target: self.start.target,
@@ -255,11 +255,11 @@ impl Source {
 
     /// The process could not be captured, or the exec failed before the point of no return.
     pub(crate) fn capture_failed(&mut self, failure: Failure, cx: &mut Context<'_>) {
-        if self.phase.is_promised() || self.phase == Phase::Ended {
+        if self.phase.may_have_committed() || self.phase == Phase::Ended {
             return;
         }
         if self.start.work == Work::Exec {
-            self.hold = Hold::Runs;
+            self.hold = RunState::Runs;
             self.note_frozen(cx.now);
         }
         self.give_up(failure, cx);
@@ -270,7 +270,7 @@ impl Source {
         if self.phase != Phase::Freezing || self.start.work != Work::Running {
             return;
         }
-        self.hold = Hold::Stopped;
+        self.hold = RunState::Stopped;
         if self.start.freezes_first {
             return self.give_up(Failure::ChangesTooFast, cx);
         }
@@ -291,7 +291,7 @@ impl Source {
 
     /// The target gave up.
     pub(crate) fn refused(&mut self, failure: Failure, cx: &mut Context<'_>) {
-        let runs = self.start.work == Work::Running && self.hold == Hold::Runs;
+        let runs = self.start.work == Work::Running && self.hold == RunState::Runs;
         if runs && self.phase == Phase::Preparing && failure.may_be_outdated() {
             // The process may have outdated its manifest, for example by closing and removing a
             // file as `rm -r` does. If the comparison finds a change, it is prepared again.
@@ -299,7 +299,7 @@ impl Source {
             return self.prepared(cx);
         }
         self.leave(failure, cx);
-        self.hear(Word::Refused, cx);
+        self.record_reply(TargetReply::Refused, cx);
     }
 
     /// The target runs the process.
@@ -307,9 +307,9 @@ impl Source {
         // While reclaiming, wait for the origin's reply instead. It has the same result, and must
         // not arrive after the attempt has ended.
         if self.phase == Phase::Committing {
-            self.gone(self.start.target, epoch, cx);
+            self.finish_migrated(self.start.target, epoch, cx);
         }
-        self.hear(Word::Committed(epoch), cx);
+        self.record_reply(TargetReply::Committed(epoch), cx);
     }
 
     /// A node is down.
@@ -318,7 +318,7 @@ impl Source {
             self.lose_origin(Failure::OriginDown, cx);
         } else if slot == self.start.target {
             self.leave(Failure::TargetDown, cx);
-            self.hear(Word::Down, cx);
+            self.record_reply(TargetReply::Down, cx);
         }
     }
 
@@ -335,7 +335,7 @@ impl Source {
     pub(crate) fn expire(&mut self, cx: &mut Context<'_>) {
         let failure = match self.phase {
             Phase::Waiting => Failure::Fetching,
-            Phase::Preparing if self.hold == Hold::Stopped => Failure::ChangesTooFast,
+            Phase::Preparing if self.hold == RunState::Stopped => Failure::ChangesTooFast,
             Phase::Freezing => Failure::NotStopped,
             _ => Failure::Timeout,
         };
@@ -372,7 +372,7 @@ impl Source {
         }
         if self.start.origin == self.start.target {
             // The lost origin was the target, so no ABORT is needed.
-        } else if !self.phase.is_promised() {
+        } else if !self.phase.may_have_committed() {
             self.send_abort(failure, cx);
         }
         cx.effects.push(Effect::Kill { process: self.start.process, failure });
@@ -381,7 +381,7 @@ impl Source {
 
     /// Gives up before FINAL: the process stays here, without asking anybody.
     fn give_up(&mut self, failure: Failure, cx: &mut Context<'_>) {
-        debug_assert!(!self.phase.is_promised(), "given up after FINAL");
+        debug_assert!(!self.phase.may_have_committed(), "given up after FINAL");
         if self.phase != Phase::Waiting {
             self.send_abort(failure, cx);
         }
@@ -391,7 +391,7 @@ impl Source {
 
     /// Asks the origin for the process after FINAL.
     fn reclaim(&mut self, failure: Failure, cx: &mut Context<'_>) {
-        self.become_phase(Phase::Reclaiming);
+        self.set_phase(Phase::Reclaiming);
         self.cause = Some(failure);
         self.deadline = None;
         let cas = Cas {
@@ -415,7 +415,7 @@ impl Source {
                 self.stay(result.epoch, cx);
                 self.finish(Outcome::Stays(result.epoch), Err(failure), cx);
             }
-            CasOutcome::Lost => self.gone(result.slot, result.epoch, cx),
+            CasOutcome::Lost => self.finish_migrated(result.slot, result.epoch, cx),
             CasOutcome::Unknown => {
                 self.is_forgotten = true;
                 self.settle_forgotten(cx);
@@ -423,7 +423,7 @@ impl Source {
         }
     }
 
-    fn hear(&mut self, word: Word, cx: &mut Context<'_>) {
+    fn record_reply(&mut self, word: TargetReply, cx: &mut Context<'_>) {
         if self.phase == Phase::Reclaiming {
             self.word.get_or_insert(word);
             if self.is_forgotten {
@@ -439,8 +439,10 @@ impl Source {
         match (work, self.word) {
             // The target always replies, after its own timeout or the origin's reply.
             (Work::Running, None) => {}
-            (Work::Running, Some(Word::Committed(epoch))) => self.gone(target, epoch, cx),
-            (Work::Running, Some(Word::Refused)) => {
+            (Work::Running, Some(TargetReply::Committed(epoch))) => {
+                self.finish_migrated(target, epoch, cx)
+            }
+            (Work::Running, Some(TargetReply::Refused)) => {
                 if self.cause != Some(failure) {
                     // The origin's own kill went to the node that its entry named.
                     cx.effects.push(Effect::KillBody { process, slot: cx.own, epoch });
@@ -449,7 +451,7 @@ impl Source {
                 self.finish(Outcome::Stays(epoch), Err(failure), cx);
             }
             // The descendants may have run on the lost target, and an exec has none.
-            (Work::Running, Some(Word::Down)) | (Work::Exec | Work::PlacedAgain, _) => {
+            (Work::Running, Some(TargetReply::Down)) | (Work::Exec | Work::PlacedAgain, _) => {
                 cx.effects.push(Effect::Kill { process, failure });
                 self.finish(Outcome::Dead, Err(failure), cx);
             }
@@ -457,7 +459,7 @@ impl Source {
     }
 
     /// The process runs elsewhere.
-    fn gone(&mut self, slot: Slot, epoch: Epoch, cx: &mut Context<'_>) {
+    fn finish_migrated(&mut self, slot: Slot, epoch: Epoch, cx: &mut Context<'_>) {
         let process = self.start.process;
         cx.effects.push(match self.start.origin == cx.own {
             true => Effect::BecomeSurrogate { process, slot, epoch },
@@ -472,9 +474,9 @@ impl Source {
     /// The process stays: it goes on here, at `epoch`.
     fn stay(&mut self, epoch: Epoch, cx: &mut Context<'_>) {
         match self.hold {
-            Hold::Runs => {}
-            Hold::Stopping | Hold::Stopped => self.thaw(epoch, cx),
-            Hold::Passed => cx.effects.push(Effect::PlaceAgain {
+            RunState::Runs => {}
+            RunState::Stopping | RunState::Stopped => self.thaw(epoch, cx),
+            RunState::Passed => cx.effects.push(Effect::PlaceAgain {
                 process: self.start.process,
                 epoch,
                 not_at: self.start.target,
@@ -483,7 +485,7 @@ impl Source {
     }
 
     fn thaw(&mut self, epoch: Epoch, cx: &mut Context<'_>) {
-        self.hold = Hold::Runs;
+        self.hold = RunState::Runs;
         self.note_frozen(cx.now);
         cx.effects.push(Effect::Thaw { process: self.start.process, epoch });
     }
@@ -501,7 +503,7 @@ impl Source {
     }
 
     fn finish(&mut self, outcome: Outcome, result: Result<Epoch, Failure>, cx: &mut Context<'_>) {
-        self.become_phase(Phase::Ended);
+        self.set_phase(Phase::Ended);
         self.outcome = Some(outcome);
         self.deadline = None;
         self.note_frozen(cx.now);

@@ -64,7 +64,7 @@ impl Target {
         self.deadline
     }
 
-    fn become_phase(&mut self, next: Phase) {
+    fn set_phase(&mut self, next: Phase) {
         debug_assert!(self.phase.may_become(next), "{:?} to {next:?}", self.phase);
         self.phase = next;
     }
@@ -81,7 +81,7 @@ impl Target {
         if self.phase != Phase::Waiting {
             return;
         }
-        self.become_phase(Phase::Restoring);
+        self.set_phase(Phase::Restoring);
         self.deadline = Some(cx.now.after(cx.timing.restore));
         cx.effects.push(Effect::Restore {
             attempt: self.offer.attempt,
@@ -95,7 +95,7 @@ impl Target {
         if self.phase != Phase::Restoring {
             return;
         }
-        self.become_phase(Phase::Prepared);
+        self.set_phase(Phase::Prepared);
         self.deadline = Some(cx.now.after(cx.timing.prepared));
         let message = Message::Prepared(Prepared { attempt: self.offer.attempt });
         cx.effects.push(Effect::Send { to: self.source, message });
@@ -110,7 +110,7 @@ impl Target {
         if self.phase != Phase::Prepared {
             return;
         }
-        self.become_phase(Phase::Applying);
+        self.set_phase(Phase::Applying);
         self.deadline = Some(cx.now.after(cx.timing.apply));
         cx.effects.push(Effect::Apply { attempt: self.offer.attempt, process: self.offer.process });
     }
@@ -120,7 +120,7 @@ impl Target {
         if self.phase != Phase::Applying {
             return;
         }
-        self.become_phase(Phase::Claiming);
+        self.set_phase(Phase::Claiming);
         // From here on only the origin's answer counts, or its death.
         self.deadline = None;
         self.fetch_bytes = fetch_bytes;
@@ -140,7 +140,7 @@ impl Target {
         }
         match result.outcome {
             CasOutcome::Won => {
-                self.become_phase(Phase::Ended);
+                self.set_phase(Phase::Ended);
                 let epoch = result.epoch;
                 cx.effects.push(Effect::Release {
                     attempt: self.offer.attempt,
@@ -227,7 +227,7 @@ impl Target {
             self.end(cx);
             return;
         }
-        self.become_phase(Phase::Discarding);
+        self.set_phase(Phase::Discarding);
         cx.effects.push(Effect::Discard {
             attempt: self.offer.attempt,
             process: self.offer.process,
@@ -243,7 +243,7 @@ impl Target {
     }
 
     fn end(&mut self, cx: &mut Context<'_>) {
-        self.become_phase(Phase::Ended);
+        self.set_phase(Phase::Ended);
         if let Some(failure) = self.refusal.take() {
             self.refuse(failure, cx);
         }

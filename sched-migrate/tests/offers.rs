@@ -7,8 +7,8 @@ use netproto::msg::migrate::{
 };
 use netproto::time::{Duration, Instant};
 use sched_migrate::{
-    attempt::Maker, Config, Effect, Failure, Gate, Message, Mover, Offer, Request, Route, Timing,
-    Work,
+    attempt::Issuer, Admission, Config, Effect, Failure, Message, Mover, Offer, Request, Route,
+    Timing, Work,
 };
 
 const NOW: Instant = Instant::ZERO;
@@ -31,7 +31,7 @@ fn mover() -> Mover {
 }
 
 fn attempt(source: u8, count: u64) -> AttemptId {
-    Maker::Mover(slot(source)).attempt(count)
+    Issuer::Mover(slot(source)).attempt(count)
 }
 
 fn offer(count: u64, pid: u32) -> Offer {
@@ -62,12 +62,12 @@ fn refusal(mover: &mut Mover, offer: Offer) -> Option<Failure> {
 #[test]
 fn cordoned_and_full() {
     let mut node = mover();
-    node.set_gate(Gate { cordoned: true, bodies_max: 10 });
+    node.set_admission(Admission { cordoned: true, bodies_max: 10 });
     assert_eq!(refusal(&mut node, offer(1, 10)), Some(Failure::Cordoned));
-    node.set_gate(Gate { cordoned: false, bodies_max: 1 });
+    node.set_admission(Admission { cordoned: false, bodies_max: 1 });
     assert_eq!(refusal(&mut node, offer(2, 10)), None);
     assert_eq!(refusal(&mut node, offer(3, 11)), Some(Failure::Full));
-    node.set_gate(Gate { cordoned: false, bodies_max: 10 });
+    node.set_admission(Admission { cordoned: false, bodies_max: 10 });
     assert_eq!(refusal(&mut node, offer(4, 11)), None);
     // No more than `targets_max` at once.
     assert_eq!(refusal(&mut node, offer(5, 12)), Some(Failure::Full));
@@ -83,7 +83,7 @@ fn a_source_kills_only_the_root_that_its_origin_has_forgotten() {
         |attempt, outcome| Message::CasResult(CasResult { attempt, outcome, slot: slot(0), epoch });
     node.handle_offer(NOW, slot(1), came);
     node.restored(NOW, came.attempt);
-    node.handle_final(NOW, slot(1), came.attempt);
+    node.handle_freeze_image(NOW, slot(1), came.attempt);
     node.applied(NOW, came.attempt, 0);
     node.handle_message(NOW, slot(2), answer(came.attempt, CasOutcome::Won));
     let attempt = node.start(NOW, request(10, 1)).expect("a start");
@@ -97,13 +97,13 @@ fn a_source_kills_only_the_root_that_its_origin_has_forgotten() {
     node.handle_message(NOW, slot(1), Message::Refused(Refused { attempt, reason }));
     let kill = Effect::KillBody { process, slot: slot(0), epoch };
     assert_eq!(effects(&mut node)[..2], [kill, Effect::Thaw { process, epoch }]);
-    assert!(node.takes_signal(process, slot(0), epoch));
+    assert!(node.accepts_signal(process, slot(0), epoch));
 }
 
 #[test]
 fn a_cordoned_home_admits_a_process_that_was_created_elsewhere() {
     let mut node = mover();
-    node.set_gate(Gate { cordoned: true, bodies_max: 10 });
+    node.set_admission(Admission { cordoned: true, bodies_max: 10 });
     assert_eq!(refusal(&mut node, Offer { is_of_own_job: true, ..offer(1, 10) }), None);
     assert_eq!(refusal(&mut node, offer(2, 11)), Some(Failure::Cordoned));
 }
@@ -127,8 +127,8 @@ fn a_cordon_admits_returning_processes() {
     };
     let committed = Committed { attempt: left, epoch, fetch_bytes: 0 };
     node.handle_message(NOW, slot(1), Message::Committed(committed));
-    node.set_gate(Gate { cordoned: true, ..Gate::OPEN });
-    assert!(node.gate().cordoned);
+    node.set_admission(Admission { cordoned: true, ..Admission::OPEN });
+    assert!(node.admission().cordoned);
     assert_eq!(refusal(&mut node, offer(1, 11)), Some(Failure::Cordoned));
     let home = Offer { origin: slot(0), epoch, ..offer(2, 10) };
     assert_eq!(refusal(&mut node, home), None);
@@ -137,7 +137,7 @@ fn a_cordon_admits_returning_processes() {
 #[test]
 fn nothing_moves_to_or_from_an_incompatible_peer() {
     let mut node = mover();
-    node.handle_foreign_peer_up(slot(1));
+    node.handle_incompatible_peer_up(slot(1));
     assert_eq!(refusal(&mut node, offer(1, 10)), Some(Failure::Version));
     assert_eq!(node.start(NOW, request(10, 1)), Err(Failure::Version));
     // Its next incarnation may be compatible.
@@ -175,7 +175,7 @@ fn attempt_ids_differ_between_incarnations() {
 #[test]
 fn invalid_offers_are_refused() {
     let mut node = mover();
-    for attempt in [attempt(2, 1), Maker::Module.attempt(1)] {
+    for attempt in [attempt(2, 1), Issuer::Module.attempt(1)] {
         let forged = Offer { attempt, ..offer(1, 10) };
         assert_eq!(refusal(&mut node, forged), Some(Failure::BadImage));
     }
@@ -190,7 +190,7 @@ fn invalid_offers_are_refused() {
 fn take(node: &mut Mover, taken: Offer) {
     assert_eq!(refusal(node, taken), None);
     node.restored(NOW, taken.attempt);
-    node.handle_final(NOW, slot(1), taken.attempt);
+    node.handle_freeze_image(NOW, slot(1), taken.attempt);
     node.applied(NOW, taken.attempt, 0);
     let result = CasResult {
         attempt: taken.attempt,
@@ -292,7 +292,7 @@ fn a_process_that_is_away_is_not_moved_from_here() {
     node.handle_message(NOW, slot(1), Message::Cas(cas));
     let there = Epoch(epoch.0 + 1);
     assert_eq!(node.route(process), Some(Route::Away { slot: slot(1), epoch: there }));
-    assert!(node.speaks_for(process, slot(1), there) && !node.speaks_for(process, slot(2), there));
+    assert!(node.runs_body(process, slot(1), there) && !node.runs_body(process, slot(2), there));
     // Signals are redirected only after the reply that lets it run.
     let moved = Effect::Moved { process, slot: slot(1), epoch: there };
     let done = effects(&mut node);
@@ -421,7 +421,7 @@ fn a_third_node_changes_nothing() {
         node.restored(NOW, taken.attempt);
         let _ = effects(&mut node);
         meddle(&mut node);
-        node.handle_final(NOW, slot(1), taken.attempt);
+        node.handle_freeze_image(NOW, slot(1), taken.attempt);
         let _ = effects(&mut node);
         meddle(&mut node);
         node.applied(NOW, taken.attempt, 0);
@@ -464,7 +464,7 @@ fn a_stopped_helper_ends_the_attempt_at_once_unless_it_has_claimed_the_process()
         let (mut node, taken) = (mover(), offer(1, 10));
         assert_eq!(refusal(&mut node, taken), None);
         node.restored(NOW, taken.attempt);
-        node.handle_final(NOW, slot(1), taken.attempt);
+        node.handle_freeze_image(NOW, slot(1), taken.attempt);
         if has_claimed {
             node.applied(NOW, taken.attempt, 0);
         }

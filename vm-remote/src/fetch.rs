@@ -18,7 +18,7 @@ use crate::limits::FETCH_PAGES_MAX;
 
 /// The pages to request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ask {
+pub struct PageRequest {
     /// The node that has the pages.
     pub source: Slot,
     /// The address space on that node.
@@ -34,15 +34,15 @@ pub struct Ask {
 /// A pending request.
 #[derive(Debug, Clone, Copy)]
 pub struct Fetch {
-    ask: Ask,
+    range: PageRequest,
     request: RequestId,
     open: u32,
     gone: u32,
-    whole: bool,
+    needs_data: bool,
 }
 
 impl Fetch {
-    fn new(range: Ask, request: RequestId) -> Option<Self> {
+    fn new(range: PageRequest, request: RequestId) -> Option<Self> {
         if range.count == 0 || range.count > FETCH_PAGES_MAX {
             return None;
         }
@@ -51,13 +51,13 @@ impl Fetch {
         if open == 0 {
             return None;
         }
-        Some(Self { ask: range, request, open, gone: 0, whole: false })
+        Some(Self { range, request, open, gone: 0, needs_data: false })
     }
 
     /// The requested pages.
     #[must_use]
-    pub const fn ask(&self) -> &Ask {
-        &self.ask
+    pub const fn range(&self) -> &PageRequest {
+        &self.range
     }
 
     /// The request ID.
@@ -86,14 +86,14 @@ impl Fetch {
 
     /// The request to send, for the pages that are still open.
     #[must_use]
-    pub fn get(&self, mut flags: GetFlags) -> PageGet {
-        flags.set(GetFlags::WHOLE, self.whole);
+    pub fn to_message(&self, mut flags: GetFlags) -> PageGet {
+        flags.set(GetFlags::DATA_REQUIRED, self.needs_data);
         let skipped = if self.open == 0 { 0 } else { self.open.trailing_zeros() };
         let width = u32::BITS.saturating_sub(self.open.leading_zeros()).saturating_sub(skipped);
         PageGet {
             request: self.request,
-            space: self.ask.space,
-            index: self.ask.first.saturating_add(u64::from(skipped)),
+            space: self.range.space,
+            index: self.range.first.saturating_add(u64::from(skipped)),
             count: u16::try_from(width.max(1)).unwrap_or(1),
             flags,
             skipped: !(self.open >> skipped) & (u32::MAX >> u32::BITS.saturating_sub(width.max(1))),
@@ -102,11 +102,14 @@ impl Fetch {
 
     /// The offset of the open page that a reply matches, if any.
     fn offset_of(&self, from: Slot, data: &PageData) -> Option<u16> {
-        if from != self.ask.source || data.space != self.ask.space || data.request != self.request {
+        if from != self.range.source
+            || data.space != self.range.space
+            || data.request != self.request
+        {
             return None;
         }
-        let offset = u16::try_from(data.index.checked_sub(self.ask.first)?).ok()?;
-        (offset < self.ask.count && self.open & (1 << offset) != 0).then_some(offset)
+        let offset = u16::try_from(data.index.checked_sub(self.range.first)?).ok()?;
+        (offset < self.range.count && self.open & (1 << offset) != 0).then_some(offset)
     }
 
     fn close(&mut self, offset: u16, gone: bool) {
@@ -119,11 +122,11 @@ impl Fetch {
 
 /// The outcome that a reply reports for its page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum PageOutcome {
     /// The reply carries data, which the caller must copy now.
-    Content,
+    Data,
     /// The page contains only zeros.
-    Zeros,
+    Zero,
     /// The source does not have the page.
     Gone,
 }
@@ -136,7 +139,7 @@ pub struct Accepted<'a, P> {
     /// The page's offset within the request.
     pub offset: u16,
     /// The outcome for the page.
-    pub what: What,
+    pub outcome: PageOutcome,
     /// Whether this was the last open page.
     pub finished: bool,
 }
@@ -193,7 +196,7 @@ impl<P> Table<P> {
     ///
     /// # Errors
     /// Returns the payload if the table is full or `range` is invalid.
-    pub fn begin(&mut self, range: Ask, payload: P) -> Result<RequestId, P> {
+    pub fn begin(&mut self, range: PageRequest, payload: P) -> Result<RequestId, P> {
         let free = self.entries.iter().position(Option::is_none);
         let Some(entry) = free.and_then(|entry| u8::try_from(entry).ok()) else {
             return Err(payload);
@@ -232,10 +235,10 @@ impl<P> Table<P> {
 
     /// Makes a request ask for page data from now on. Call this if a [`PageStatus::Held`] reply
     /// refers to a local copy that cannot be read.
-    pub fn want_whole(&mut self, from: Slot, data: &PageData) {
+    pub fn require_data(&mut self, from: Slot, data: &PageData) {
         let entry = self.entries.get_mut(entry_of(data.request)).and_then(Option::as_mut);
         if let Some(entry) = entry.filter(|entry| entry.fetch.offset_of(from, data).is_some()) {
-            entry.fetch.whole = true;
+            entry.fetch.needs_data = true;
         }
     }
 
@@ -253,15 +256,15 @@ impl<P> Table<P> {
         let entry = self.entries.get_mut(entry_of(data.request))?.as_mut()?;
         let offset = entry.fetch.offset_of(from, data)?;
         let outcome = match data.status {
-            PageStatus::Data => What::Content,
-            PageStatus::Zero => What::Zeros,
-            PageStatus::Gone => What::Gone,
+            PageStatus::Data => PageOutcome::Data,
+            PageStatus::Zero => PageOutcome::Zero,
+            PageStatus::Gone => PageOutcome::Gone,
             // A page that this node holds is accepted as `Data` once the caller has read it.
             PageStatus::Busy | PageStatus::Held => return None,
         };
-        entry.fetch.close(offset, outcome == What::Gone);
+        entry.fetch.close(offset, outcome == PageOutcome::Gone);
         let finished = entry.fetch.is_finished();
-        Some(Accepted { payload: &mut entry.payload, offset, what: outcome, finished })
+        Some(Accepted { payload: &mut entry.payload, offset, outcome, finished })
     }
 
     /// Removes a request, finished or not. Later replies to it are rejected.

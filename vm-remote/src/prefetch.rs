@@ -24,7 +24,7 @@ mod tests;
 use pattern::Pattern;
 
 /// The maximum number of pages in a chunk. Up to two chunks may be ahead of the program.
-pub const AHEAD_MAX: u8 = 64;
+pub const WINDOW_MAX: u8 = 64;
 
 /// The maximum number of pages prefetched around a fault that has no stride.
 const AROUND_MAX: u8 = 7;
@@ -40,16 +40,16 @@ const NEAR: u64 = 256;
 
 /// The maximum confidence that an isolated fault starts a scan. The confidence rises when a second
 /// fault follows, and falls when the first is forgotten without one.
-const HEIRS_MAX: u8 = 4;
-const HEIRS_TRUSTED: u8 = 2;
+const CONFIDENCE_MAX: u8 = 4;
+const CONFIDENCE_TO_INHERIT: u8 = 2;
 
 /// The number of hits and misses between adjustments of the window.
-const TRIAL: u32 = 16;
+const ADJUST_EVERY: u32 = 16;
 
 /// The hit rates, in per cent, needed to keep the window and to grow it. A prefetched page costs
 /// about a third as much as one that is requested alone.
-const PAYS: u32 = 35;
-const PAYS_WELL: u32 = 60;
+const HIT_RATE_KEEP: u32 = 35;
+const HIT_RATE_GROW: u32 = 60;
 
 /// While the window is zero, one in this many faults prefetches as a probe.
 const PROBE_EVERY: u32 = 32;
@@ -112,22 +112,22 @@ impl Iterator for Plan {
 
 /// The prefetcher of one address space.
 #[derive(Debug, Clone, Copy)]
-pub struct Prefetch {
+pub struct Prefetcher {
     /// The history of the faults that belong to no pattern in `near`.
     far: Pattern,
     near: [Pattern; PATTERNS],
     /// Recent isolated faults, each of which may start a pattern.
     singles: [Option<u64>; SINGLES],
     next_single: usize,
-    heirs: u8,
+    scan_confidence: u8,
     /// The window sizes for `Stride` and `Around`.
-    ahead: [u8; 2],
-    touched: [u32; 2],
-    wasted: [u32; 2],
+    windows: [u8; 2],
+    hits: [u32; 2],
+    misses: [u32; 2],
     since_probe: u32,
 }
 
-impl Default for Prefetch {
+impl Default for Prefetcher {
     fn default() -> Self {
         Self::new()
     }
@@ -140,7 +140,7 @@ const fn kind_of(shape: Shape) -> usize {
     }
 }
 
-impl Prefetch {
+impl Prefetcher {
     /// Creates a prefetcher with no history.
     #[must_use]
     pub const fn new() -> Self {
@@ -149,22 +149,22 @@ impl Prefetch {
             near: [Pattern::new(); PATTERNS],
             singles: [None; SINGLES],
             next_single: 0,
-            heirs: HEIRS_TRUSTED,
-            ahead: [8, 7],
-            touched: [0; 2],
-            wasted: [0; 2],
+            scan_confidence: CONFIDENCE_TO_INHERIT,
+            windows: [8, 7],
+            hits: [0; 2],
+            misses: [0; 2],
             since_probe: 0,
         }
     }
 
     /// Finds the pattern for a page: one whose prefetch run covers it, or else the nearest.
     fn pattern_of(&mut self, page: u64) -> Option<&mut Pattern> {
-        if self.far.has_run_over(page) {
+        if self.far.covers(page) {
             return Some(&mut self.far);
         }
         let rank = |pattern: &Pattern| {
             let distance = pattern.distance_to(page)?;
-            let is_covered = pattern.has_run_over(page);
+            let is_covered = pattern.covers(page);
             (is_covered || distance <= NEAR).then_some((!is_covered, distance))
         };
         let ranked = self.near.iter_mut().filter_map(|it| Some((rank(it)?, it)));
@@ -173,7 +173,7 @@ impl Prefetch {
 
     /// Handles a fault that belongs to no pattern, and returns the shape to prefetch. The fault may
     /// be part of a wide stride, or the first or second of a new pattern.
-    fn elsewhere(&mut self, page: u64) -> Shape {
+    fn unmatched_fault(&mut self, page: u64) -> Shape {
         self.far.step(page);
         if self.far.stride().is_some() {
             return self.far.shape();
@@ -187,14 +187,16 @@ impl Prefetch {
             self.add_single(page);
             return Shape::Around;
         }
-        self.heirs = self.heirs.saturating_add(u8::from(before != page)).min(HEIRS_MAX);
+        self.scan_confidence =
+            self.scan_confidence.saturating_add(u8::from(before != page)).min(CONFIDENCE_MAX);
         let mut pattern = Pattern::begin(before, parent);
         if before != page {
             pattern.step(page);
         }
-        self.near.iter_mut().for_each(Pattern::pass_by);
-        if let Some(oldest) = self.near.iter_mut().max_by_key(|it| it.idle()) {
-            self.heirs = self.heirs.saturating_sub(u8::from(oldest.is_single()));
+        self.near.iter_mut().for_each(Pattern::increase_age);
+        if let Some(oldest) = self.near.iter_mut().max_by_key(|it| it.replacement_age()) {
+            self.scan_confidence =
+                self.scan_confidence.saturating_sub(u8::from(oldest.is_single()));
             *oldest = pattern;
         }
         pattern.shape()
@@ -203,15 +205,15 @@ impl Prefetch {
     /// The latest scan, whose history a new pattern inherits if the confidence is high enough.
     fn parent(&self) -> Option<Pattern> {
         let scans = self.near.iter().filter(|it| it.stride().is_some());
-        let parent = scans.min_by_key(|it| it.idle()).copied();
-        parent.filter(|_| self.heirs >= HEIRS_TRUSTED)
+        let parent = scans.min_by_key(|it| it.replacement_age()).copied();
+        parent.filter(|_| self.scan_confidence >= CONFIDENCE_TO_INHERIT)
     }
 
     fn add_single(&mut self, page: u64) {
         let at = self.next_single % SINGLES;
         self.next_single = at.saturating_add(1);
         let before = self.singles.get_mut(at).and_then(|entry| entry.replace(page));
-        self.heirs = self.heirs.saturating_sub(u8::from(before.is_some()));
+        self.scan_confidence = self.scan_confidence.saturating_sub(u8::from(before.is_some()));
     }
 
     /// Records a fault on a page that has not been requested, and returns the pages to prefetch.
@@ -221,12 +223,13 @@ impl Prefetch {
                 let is_second = pattern.is_single();
                 pattern.step(page);
                 let shape = pattern.shape();
-                self.heirs = self.heirs.saturating_add(u8::from(is_second)).min(HEIRS_MAX);
+                self.scan_confidence =
+                    self.scan_confidence.saturating_add(u8::from(is_second)).min(CONFIDENCE_MAX);
                 shape
             }
-            None => self.elsewhere(page),
+            None => self.unmatched_fault(page),
         };
-        self.ask(page, page, shape)
+        self.plan(page, page, shape)
     }
 
     /// Records a fault on a prefetched page, and returns the next chunk if it is due.
@@ -237,18 +240,18 @@ impl Prefetch {
         };
         pattern.step(page);
         let shape = pattern.shape();
-        match pattern.chunk_over(page) {
-            Some(last) => self.ask(page, last, shape),
+        match pattern.reached_chunk_end(page) {
+            Some(last) => self.plan(page, last, shape),
             None => Plan { page, shape, count: 0, done: 0 },
         }
     }
 
     /// Plans the pages that follow `page`, for the pattern whose last fault was `at`.
-    fn ask(&mut self, at: u64, page: u64, shape: Shape) -> Plan {
+    fn plan(&mut self, at: u64, page: u64, shape: Shape) -> Plan {
         let count = self.count(shape);
         if let (Shape::Stride(stride), true) = (shape, count > 0) {
             if let Some(pattern) = self.pattern_at(at) {
-                pattern.run_on(page, stride, count);
+                pattern.record_chunk(page, stride, count);
             }
         }
         Plan { page, shape, count, done: 0 }
@@ -262,7 +265,7 @@ impl Prefetch {
 
     /// The number of pages to prefetch: the window, or an occasional probe if that is zero.
     fn count(&mut self, shape: Shape) -> u8 {
-        let count = self.ahead.get(kind_of(shape)).copied().unwrap_or(0);
+        let count = self.windows.get(kind_of(shape)).copied().unwrap_or(0);
         if count > 0 {
             return count;
         }
@@ -276,49 +279,49 @@ impl Prefetch {
 
     /// Records that a fault mapped all of `low..=high`. These pages will not fault, so the next
     /// distance is measured from the end of the range.
-    pub fn placed(&mut self, low: u64, high: u64) {
+    pub fn mapped(&mut self, low: u64, high: u64) {
         let Self { far, near, .. } = self;
         let is_inside = |it: &&mut Pattern| it.is_within(low, high);
         if let Some(pattern) = near.iter_mut().chain([far]).find(is_inside) {
-            pattern.placed(low, high);
+            pattern.mapped(low, high);
         }
     }
 
     /// Records a prefetch hit. `page` is given if the hit was a fault on a lazily mapped page, and
     /// the next distance is then measured from it.
-    pub fn touched(&mut self, shape: Shape, page: Option<u64>) {
-        if let Some(hits) = self.touched.get_mut(kind_of(shape)) {
+    pub fn hit(&mut self, shape: Shape, page: Option<u64>) {
+        if let Some(hits) = self.hits.get_mut(kind_of(shape)) {
             *hits = hits.saturating_add(1);
         }
         if let Some((page, pattern)) = page.and_then(|page| Some((page, self.pattern_of(page)?))) {
-            pattern.placed(page, page);
+            pattern.mapped(page, page);
         }
-        self.judge(kind_of(shape));
+        self.adjust_window(kind_of(shape));
     }
 
     /// Records a miss: a prefetched page was dropped unused, or was found not to be accessed.
-    pub fn wasted(&mut self, shape: Shape) {
-        if let Some(misses) = self.wasted.get_mut(kind_of(shape)) {
+    pub fn miss(&mut self, shape: Shape) {
+        if let Some(misses) = self.misses.get_mut(kind_of(shape)) {
             *misses = misses.saturating_add(1);
         }
-        self.judge(kind_of(shape));
+        self.adjust_window(kind_of(shape));
     }
 
-    fn judge(&mut self, kind: usize) {
+    fn adjust_window(&mut self, kind: usize) {
         let (Some(hits), Some(misses), Some(window)) =
-            (self.touched.get_mut(kind), self.wasted.get_mut(kind), self.ahead.get_mut(kind))
+            (self.hits.get_mut(kind), self.misses.get_mut(kind), self.windows.get_mut(kind))
         else {
             return;
         };
         let all = hits.saturating_add(*misses);
-        if all < TRIAL {
+        if all < ADJUST_EVERY {
             return;
         }
         let hit_rate = hits.saturating_mul(100) / all;
-        let max = if kind == 0 { AHEAD_MAX } else { AROUND_MAX };
-        if hit_rate >= PAYS_WELL {
+        let max = if kind == 0 { WINDOW_MAX } else { AROUND_MAX };
+        if hit_rate >= HIT_RATE_GROW {
             *window = window.saturating_mul(2).max(2).min(max);
-        } else if hit_rate < PAYS {
+        } else if hit_rate < HIT_RATE_KEEP {
             *window /= 2;
         }
         (*hits, *misses) = (0, 0);
@@ -326,7 +329,7 @@ impl Prefetch {
 
     /// The current window sizes for [`Shape::Stride`] and [`Shape::Around`].
     #[must_use]
-    pub const fn ahead(&self) -> [u8; 2] {
-        self.ahead
+    pub const fn windows(&self) -> [u8; 2] {
+        self.windows
     }
 }

@@ -52,13 +52,13 @@ impl Default for Policy {
 /// Retransmitted requests are not sampled, because the reply could belong to any of their
 /// transmissions (Karn's algorithm).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RoundTrip {
+pub struct RttEstimator {
     mean_ns: u64,
     deviation_ns: u64,
     doublings: u32,
 }
 
-impl RoundTrip {
+impl RttEstimator {
     /// Creates an estimator with no samples.
     #[must_use]
     pub const fn new() -> Self {
@@ -80,7 +80,7 @@ impl RoundTrip {
 
     /// Records a reply to a retransmitted request. Either a packet was lost or the round trip now
     /// exceeds the timeout, so the timeout is doubled until the next valid sample.
-    pub fn unclear(&mut self) {
+    pub fn back_off(&mut self) {
         self.doublings = self.doublings.saturating_add(1).min(RETRY_DOUBLINGS_MAX);
     }
 
@@ -141,14 +141,14 @@ pub struct Retry {
     policy: Policy,
     since: Instant,
     next: Instant,
-    sendings: u32,
+    transmissions: u32,
 }
 
 impl Retry {
     /// Creates a timer whose first transmission is due at `now`.
     #[must_use]
     pub const fn new(policy: Policy, now: Instant) -> Self {
-        Self { policy, since: now, next: now, sendings: 0 }
+        Self { policy, since: now, next: now, transmissions: 0 }
     }
 
     /// Returns the next action. [`Step::Send`] counts as a transmission, so the caller must send.
@@ -161,9 +161,9 @@ impl Retry {
             let until_next = self.next.since(now);
             return Step::Wait(until_next.min(until_end));
         }
-        let doublings = self.sendings.min(RETRY_DOUBLINGS_MAX);
+        let doublings = self.transmissions.min(RETRY_DOUBLINGS_MAX);
         let pause = self.policy.first.times(1 << doublings).min(self.policy.longest);
-        self.sendings = self.sendings.saturating_add(1);
+        self.transmissions = self.transmissions.saturating_add(1);
         self.next = now.after(pause);
         Step::Send
     }
@@ -171,13 +171,13 @@ impl Retry {
     /// Resets the backoff and the deadline after a partial reply.
     pub fn progress(&mut self, now: Instant) {
         self.since = now;
-        self.sendings = 1;
+        self.transmissions = 1;
         self.next = now.after(self.policy.first);
     }
 
     /// Makes a retransmission due now. This is for when a later request has completed, which
     /// suggests that the rest of this one was lost.
-    pub fn hurry(&mut self, now: Instant) {
+    pub fn expire(&mut self, now: Instant) {
         self.next = self.next.min(now);
     }
 
@@ -189,14 +189,14 @@ impl Retry {
 
     /// The deadline, unless another partial reply extends it.
     #[must_use]
-    pub const fn end(&self) -> Instant {
+    pub const fn deadline(&self) -> Instant {
         self.since.after(self.policy.give_up)
     }
 
     /// The number of transmissions. A partial reply resets it to one.
     #[must_use]
-    pub const fn sendings(&self) -> u32 {
-        self.sendings
+    pub const fn transmissions(&self) -> u32 {
+        self.transmissions
     }
 }
 
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn a_bulk_request_waits_longer_than_its_replies_take() {
         for ms in [1, 40, 900] {
-            let (mut estimator, rtt) = (RoundTrip::new(), Duration::from_ms(ms));
+            let (mut estimator, rtt) = (RttEstimator::new(), Duration::from_ms(ms));
             (0..20).for_each(|_| estimator.sample(rtt));
             let Policy { first, longest, .. } = estimator.for_bulk(Policy::default());
             assert!(rtt < first && first <= longest, "{ms} ms");
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn the_timeout_doubles_up_to_its_limit_until_the_deadline() {
         let mut retry = Retry::new(policy(), ms(0));
-        assert_eq!(retry.end(), ms(100));
+        assert_eq!(retry.deadline(), ms(100));
         assert_eq!(retry.poll(ms(0)), Step::Send);
         assert_eq!(retry.poll(ms(0)), Step::Wait(Duration::from_ms(10)));
         assert_eq!(retry.poll(ms(10)), Step::Send);
@@ -257,14 +257,14 @@ mod tests {
     fn a_likely_loss_is_retransmitted_at_once() {
         let mut retry = Retry::new(policy(), ms(0));
         assert_eq!(retry.poll(ms(0)), Step::Send);
-        retry.hurry(ms(1));
+        retry.expire(ms(1));
         assert_eq!(retry.poll(ms(1)), Step::Send);
         assert_eq!(retry.poll(ms(1)), Step::Wait(Duration::from_ms(20)));
     }
 
     #[test]
     fn the_first_wait_follows_the_round_trip() {
-        let mut estimator = RoundTrip::new();
+        let mut estimator = RttEstimator::new();
         assert_eq!(estimator.tune(policy()), policy(), "no samples");
         for _ in 0..100 {
             estimator.sample(Duration::from_us(4000));
@@ -281,20 +281,20 @@ mod tests {
 
     #[test]
     fn backoff_lasts_until_the_next_valid_sample() {
-        let mut estimator = RoundTrip::new();
-        estimator.unclear();
+        let mut estimator = RttEstimator::new();
+        estimator.back_off();
         assert_eq!(estimator.tune(policy()), policy(), "no samples");
         let min = Duration::from_us(500);
         for _ in 0..100 {
             estimator.sample(Duration::from_us(10));
         }
         assert_eq!(estimator.tune_above(policy(), min).first, min);
-        estimator.unclear();
-        estimator.unclear();
+        estimator.back_off();
+        estimator.back_off();
         assert_eq!(estimator.tune_above(policy(), min).first, Duration::from_ms(2));
-        (0..2).for_each(|_| estimator.unclear());
+        (0..2).for_each(|_| estimator.back_off());
         assert_eq!(estimator.tune_above(policy(), min).first, Duration::from_ms(8));
-        (0..40).for_each(|_| estimator.unclear());
+        (0..40).for_each(|_| estimator.back_off());
         let twice = min.times(2);
         assert_eq!(
             estimator.tune_above(policy(), twice).first,

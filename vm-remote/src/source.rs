@@ -143,7 +143,7 @@ impl Source {
     }
 
     /// Cancels the move, and returns whether to free the memory now.
-    pub fn call_off(&mut self) -> bool {
+    pub fn cancel(&mut self) -> bool {
         self.release(Release::Dropped)
     }
 }
@@ -192,7 +192,7 @@ mod tests {
         assert!(!source.done(slot(2)), "never opened");
         assert!(!source.peer_down(slot(1)));
         assert!(source.peer_down(slot(2)));
-        assert!(!source.call_off());
+        assert!(!source.cancel());
         assert!(!source.open());
         assert_eq!(source.phase(), Phase::Released(Release::PeerDown));
     }

@@ -126,11 +126,11 @@ impl Pace {
 
 /// A fault *meets* the stream if it is at most this many pages below the cursor. This exceeds the
 /// maximum in flight, which is two huge pages plus [`Pace::FULL`].
-const MEET: u64 = 3 * HUGE_PAGES;
+const MEET_BELOW: u64 = 3 * HUGE_PAGES;
 /// A fault also meets the stream up to this far above the cursor: one [`Pace::FULL`] of pages.
-const NEXT: u64 = 128;
+const MEET_ABOVE: u64 = 128;
 /// The number of consecutive ascending faults that must meet the stream to count as following it.
-const WALK: u8 = 4;
+const FOLLOW_FAULTS: u8 = 4;
 
 /// The pages of one address space, and the cursor over them. The default is empty.
 #[derive(Debug, Default)]
@@ -142,11 +142,11 @@ pub struct Stream {
     total: u64,
     at: usize,
     offset: u64,
-    fruitless: u64,
+    since_progress: u64,
     /// The page that was last faulted on.
-    fault: u64,
+    last_fault: u64,
     /// The number of consecutive ascending faults that met the stream.
-    walked: u8,
+    following_faults: u8,
 }
 
 impl Stream {
@@ -183,7 +183,9 @@ impl Stream {
     /// Records a fault, and moves the cursor to just after `page` if that belongs to the address
     /// space.
     pub fn faulted(&mut self, page: u64) {
-        let meets = |at: u64| at.saturating_sub(page) <= MEET && page.saturating_sub(at) <= NEXT;
+        let meets = |at: u64| {
+            at.saturating_sub(page) <= MEET_BELOW && page.saturating_sub(at) <= MEET_ABOVE
+        };
         let here = self.chunks.get(self.at);
         let cursor = here.map(|chunk| chunk.page.saturating_add(self.offset));
         // At the end of a chunk, the stream continues with the start of the next.
@@ -191,22 +193,23 @@ impl Stream {
         let next = self.chunks.get(self.at.saturating_add(1)).filter(|_| is_at_end);
         let is_met = cursor.is_some_and(meets) || next.is_some_and(|chunk| meets(chunk.page));
         // Several tasks may fault on the same page, which does not break the sequence.
-        if page != self.fault || !is_met {
-            let continues = is_met && page > self.fault;
-            self.walked = if continues { self.walked.saturating_add(1) } else { 0 };
+        if page != self.last_fault || !is_met {
+            let continues = is_met && page > self.last_fault;
+            self.following_faults =
+                if continues { self.following_faults.saturating_add(1) } else { 0 };
         }
-        self.fault = page;
-        self.seek_behind(page);
+        self.last_fault = page;
+        self.seek_after(page);
     }
 
     /// Whether the process is scanning its memory upwards, just behind the stream.
     #[must_use]
     pub const fn is_followed(&self) -> bool {
-        self.walked >= WALK
+        self.following_faults >= FOLLOW_FAULTS
     }
 
     /// Moves the cursor to just after `page`, if that belongs to the address space.
-    pub fn seek_behind(&mut self, page: u64) {
+    pub fn seek_after(&mut self, page: u64) {
         // Every fault comes here, so a linear search would be quadratic in the number of mappings.
         let (sorted, rest) = self.chunks.split_at(self.ascending);
         let has = |chunk: &Chunk| page.checked_sub(chunk.page).is_some_and(|at| at < chunk.pages);
@@ -222,12 +225,12 @@ impl Stream {
     }
 
     /// Like [`Self::seek_after`], but pages skipped within a chunk count for [`Self::is_stuck`].
-    pub fn skip_to_behind(&mut self, page: u64) {
+    pub fn skip_past(&mut self, page: u64) {
         let (at, offset) = (self.at, self.offset);
-        self.seek_behind(page);
+        self.seek_after(page);
         if self.at == at {
             let passed = self.offset.saturating_sub(offset);
-            self.fruitless = self.fruitless.saturating_add(passed);
+            self.since_progress = self.since_progress.saturating_add(passed);
         }
     }
 
@@ -245,24 +248,24 @@ impl Stream {
         }
         let part = self.chunks.get(self.at)?.part(self.offset, max);
         self.offset = self.offset.saturating_add(part.pages);
-        self.fruitless = self.fruitless.saturating_add(part.pages);
+        self.since_progress = self.since_progress.saturating_add(part.pages);
         Some(part)
     }
 
     /// Records that a page was fetched, whether by the stream or by a fault.
     pub fn progress(&mut self) {
-        self.fruitless = 0;
+        self.since_progress = 0;
     }
 
     /// Whether two passes have fetched nothing, which means that the remaining pages are busy.
     #[must_use]
     pub const fn is_stuck(&self) -> bool {
-        self.fruitless >= self.total.saturating_mul(2)
+        self.since_progress >= self.total.saturating_mul(2)
     }
 
     /// Resets [`Self::is_stuck`] after a pause.
-    pub fn rested(&mut self) {
-        self.fruitless = 0;
+    pub fn clear_stuck(&mut self) {
+        self.since_progress = 0;
     }
 }
 
@@ -295,11 +298,11 @@ mod tests {
     #[test]
     fn runs_ahead_of_a_fault() {
         let mut stream = stream();
-        stream.seek_behind(54);
+        stream.seek_after(54);
         assert_eq!(stream.next(3), Some(Chunk { frame: 105, page: 55, pages: 3 }));
-        stream.seek_behind(59);
+        stream.seek_after(59);
         assert_eq!(stream.next(3), Some(Chunk { frame: 300, page: 90, pages: 3 }), "next chunk");
-        stream.seek_behind(1000);
+        stream.seek_after(1000);
         assert_eq!(stream.next(9), Some(Chunk { frame: 303, page: 93, pages: 2 }), "unknown page");
     }
 
@@ -310,7 +313,7 @@ mod tests {
             stream.push(frame, page).expect("memory");
         }
         for (page, frame) in [(70, 401), (95, 501), (90, 301)] {
-            stream.seek_behind(page);
+            stream.seek_after(page);
             assert_eq!(stream.next(1).map(|chunk| chunk.frame), Some(frame));
         }
     }
@@ -349,7 +352,7 @@ mod tests {
                 return;
             }
             let chunk = stream.next(1).expect("pages");
-            stream.skip_to_behind(if chunk.page < 60 { 59 } else { 94 });
+            stream.skip_past(if chunk.page < 60 { 59 } else { 94 });
         }
         panic!("the stream never gets stuck");
     }
@@ -365,7 +368,7 @@ mod tests {
 
     #[test]
     fn detects_a_scan_that_follows_the_stream() {
-        assert_eq!(NEXT, u64::from(Pace::FULL.requests) * u64::from(Pace::FULL.pages));
+        assert_eq!(MEET_ABOVE, u64::from(Pace::FULL.requests) * u64::from(Pace::FULL.pages));
         let mut stream = Stream::default();
         for page in 0..100_000 {
             stream.push(page, page).expect("memory");
@@ -381,11 +384,11 @@ mod tests {
         assert!(stream.is_followed());
         stream.faulted(10_100);
         assert!(stream.is_followed(), "two waited for the same page");
-        stream.faulted(10_101 + NEXT);
+        stream.faulted(10_101 + MEET_ABOVE);
         assert!(stream.is_followed(), "just within reach");
-        stream.faulted(10_103 + 2 * NEXT);
+        stream.faulted(10_103 + 2 * MEET_ABOVE);
         assert!(!stream.is_followed(), "just out of reach");
-        for stride in [NEXT + 2, 512, 1_000, 5_000] {
+        for stride in [MEET_ABOVE + 2, 512, 1_000, 5_000] {
             for step in 0..20 {
                 stream.faulted(20_000 + step * stride);
                 assert!(!stream.is_followed(), "jumps past the stream, stride {stride}");
@@ -419,7 +422,7 @@ mod tests {
     fn an_empty_stream_yields_no_chunk() {
         let mut stream = Stream::default();
         assert_eq!(stream.next(4), None);
-        stream.seek_behind(0);
+        stream.seek_after(0);
         assert_eq!(stream.next(4), None);
     }
 }

@@ -45,24 +45,24 @@ pub enum Phase {
     /// The remaining pages cannot be fetched.
     Lost(Loss),
     /// Nothing is outstanding.
-    Over,
+    Finished,
 }
 
 /// An action for the driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// Tell the source that nothing more is needed.
-    TellDone,
+    SendDone,
     /// Remove the address space. Its handle may be reused.
-    Forget,
+    Remove,
 }
 
 /// The state machine of one address space on its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
     phase: Phase,
-    tell: bool,
-    forgotten: bool,
+    done_pending: bool,
+    removed: bool,
 }
 
 impl Default for Target {
@@ -75,7 +75,7 @@ impl Target {
     /// An empty address space.
     #[must_use]
     pub const fn new() -> Self {
-        Self { phase: Phase::Filling, tell: false, forgotten: false }
+        Self { phase: Phase::Filling, done_pending: false, removed: false }
     }
 
     /// The current state.
@@ -95,7 +95,7 @@ impl Target {
     pub fn run(&mut self) -> bool {
         if self.phase == Phase::Filling {
             self.phase = Phase::Running;
-            self.tell = true;
+            self.done_pending = true;
         }
         self.phase == Phase::Running
     }
@@ -112,7 +112,7 @@ impl Target {
         let changed = matches!(self.phase, Phase::Filling | Phase::Running);
         if changed {
             self.phase = Phase::Lost(reason);
-            self.tell = false;
+            self.done_pending = false;
         }
         changed
     }
@@ -125,11 +125,11 @@ impl Target {
         if outstanding > 0 || self.phase == Phase::Filling {
             return None;
         }
-        self.phase = Phase::Over;
-        if core::mem::take(&mut self.tell) {
-            return Some(Effect::TellDone);
+        self.phase = Phase::Finished;
+        if core::mem::take(&mut self.done_pending) {
+            return Some(Effect::SendDone);
         }
-        (!core::mem::replace(&mut self.forgotten, true)).then_some(Effect::Forget)
+        (!core::mem::replace(&mut self.removed, true)).then_some(Effect::Remove)
     }
 }
 
@@ -144,8 +144,8 @@ mod tests {
         assert!(target.run());
         assert!(!target.accepts_pages());
         assert_eq!(target.poll(3), None);
-        assert_eq!(target.poll(0), Some(Effect::TellDone));
-        assert_eq!(target.poll(0), Some(Effect::Forget));
+        assert_eq!(target.poll(0), Some(Effect::SendDone));
+        assert_eq!(target.poll(0), Some(Effect::Remove));
         assert_eq!(target.poll(0), None);
         assert!(!target.lose(Loss::PeerDown), "already finished");
     }
@@ -158,7 +158,7 @@ mod tests {
         assert!(!target.lose(Loss::Refused));
         assert_eq!(target.phase(), Phase::Lost(Loss::PeerDown));
         assert_eq!(target.poll(1), None);
-        assert_eq!(target.poll(0), Some(Effect::Forget));
+        assert_eq!(target.poll(0), Some(Effect::Remove));
     }
 
     #[test]
@@ -167,6 +167,6 @@ mod tests {
         target.abandon();
         assert!(!target.run());
         assert_eq!(target.poll(2), None);
-        assert_eq!(target.poll(0), Some(Effect::Forget));
+        assert_eq!(target.poll(0), Some(Effect::Remove));
     }
 }

@@ -5,13 +5,13 @@
 use std::collections::VecDeque;
 
 use holon_simkit::Rng;
-use netproto::msg::fs::{Recall, Receipt};
+use netproto::msg::fs::{Recall, RecallAck};
 use netproto::Instant;
-use vm_remote::fs::lease::{term, Borrower, Heat, Recent};
-use vm_remote::fs::recall::{Lender, Subject};
+use vm_remote::fs::lease::{term, LeaseRateLimit, RecallSequence, RecentRecalls};
+use vm_remote::fs::recall::{PendingRecalls, RecallTarget};
 
 const FILES: usize = 3;
-const VIEW: u64 = 7;
+const EXPORT: u64 = 7;
 /// The file whose pages the node maps. A mapping is read without any check of lease or term.
 const MAPPED: usize = 0;
 const MS: u64 = 1_000_000;
@@ -20,7 +20,7 @@ const MS: u64 = 1_000_000;
 struct Call {
     file: usize,
     mark: usize,
-    asked: Instant,
+    sent_at: Instant,
     /// The content that the home has read, if it has also granted a lease.
     granted: Option<u64>,
 }
@@ -31,8 +31,8 @@ enum Down {
 }
 
 enum Up {
-    Ask(Call),
-    Receipt(Receipt),
+    Request(Call),
+    Ack(RecallAck),
 }
 
 #[derive(Default)]
@@ -41,17 +41,17 @@ struct World {
     up: VecDeque<Up>,
     down: VecDeque<Down>,
 
-    lender: Lender,
+    recalls: PendingRecalls,
     content: [u64; FILES],
-    lent: [bool; FILES],
-    heat: [Heat; FILES],
+    leased: [bool; FILES],
+    rate_limits: [LeaseRateLimit; FILES],
     working: Vec<Call>,
-    changers: Vec<(usize, u64, u64)>,
+    writers: Vec<(usize, u64, u64)>,
     /// The last change whose call has returned.
-    told: [u64; FILES],
+    completed: [u64; FILES],
 
-    borrower: Borrower,
-    recent: Recent,
+    sequence: RecallSequence,
+    recent: RecentRecalls,
     copies: [Option<u64>; FILES],
     until_ns: u64,
     waking: Vec<Call>,
@@ -63,14 +63,14 @@ struct World {
     counts: [u32; 5],
 }
 
-fn subject(export: u64, file: usize) -> Subject {
-    Subject { view: export, handle: file as u64 + 1, file: file as u64 }
+fn subject(export: u64, file: usize) -> RecallTarget {
+    RecallTarget { export, handle: file as u64 + 1, file: file as u64 }
 }
 
-fn receipt(number: u64, subject: Subject, flags: u64) -> Receipt {
+fn ack(number: u64, subject: RecallTarget, flags: u64) -> RecallAck {
     let [number, export, handle, flags] =
-        [number, subject.view, subject.handle, flags].map(Into::into);
-    Receipt { number, view: export, handle, flags }
+        [number, subject.export, subject.handle, flags].map(Into::into);
+    RecallAck { number, mount: export, handle, flags }
 }
 
 fn at_ms(ms: u64) -> Instant {
@@ -84,24 +84,24 @@ impl World {
 
     fn change(&mut self, file: usize, is_sent: bool) {
         self.content[file] += 1;
-        if std::mem::take(&mut self.lent[file]) {
+        if std::mem::take(&mut self.leased[file]) {
             let flags = if file == MAPPED { Recall::PAGES } else { 0 };
             let recall =
-                self.lender.recall(self.now(), subject(VIEW, file), flags).expect("memory");
+                self.recalls.recall(self.now(), subject(EXPORT, file), flags).expect("memory");
             self.down.extend(is_sent.then_some(Down::Recall(recall)));
         }
-        self.changers.push((file, self.content[file], self.lender.sent()));
+        self.writers.push((file, self.content[file], self.recalls.sent()));
     }
 
-    fn release_changers(&mut self) {
-        self.lender.repeat(self.now(), term(1), |recall| {
+    fn release_writers(&mut self) {
+        self.recalls.retransmit(self.now(), term(1), |recall| {
             self.counts[3] += 1;
             self.down.push_back(Down::Recall(recall));
         });
-        self.changers.retain(|&(file, content, last)| {
-            let waits = self.lender.blocks(last, false, |it| it.file == file as u64);
+        self.writers.retain(|&(file, content, last)| {
+            let waits = self.recalls.blocks(last, false, |it| it.file == file as u64);
             if !waits {
-                self.told[file] = self.told[file].max(content);
+                self.completed[file] = self.completed[file].max(content);
             }
             waits
         });
@@ -110,41 +110,41 @@ impl World {
     fn unmap(&mut self, is_sent: bool) {
         if let Some(number) = self.unmapping.take() {
             self.mapping = None;
-            let receipt = receipt(number, subject(VIEW, MAPPED), Recall::PAGES);
-            self.up.extend(is_sent.then_some(Up::Receipt(receipt)));
+            let receipt = ack(number, subject(EXPORT, MAPPED), Recall::PAGES);
+            self.up.extend(is_sent.then_some(Up::Ack(receipt)));
         }
     }
 
     fn read(&mut self, file: usize) {
         if let Some(copy) = self.mapping.filter(|_| file == MAPPED) {
-            assert!(copy >= self.told[file], "old mapping at {} ms", self.now_ns / MS);
+            assert!(copy >= self.completed[file], "old mapping at {} ms", self.now_ns / MS);
             self.counts[4] += 1;
         }
         let own_ns = self.now_ns / 100 * 95;
         if let Some(copy) = self.copies[file].filter(|_| own_ns < self.until_ns) {
-            assert!(copy >= self.told[file], "old content at {} ms", self.now_ns / MS);
+            assert!(copy >= self.completed[file], "old content at {} ms", self.now_ns / MS);
             self.counts[0] += 1;
             if file == MAPPED && self.unmapping.is_none() {
                 self.mapping = Some(copy);
             }
         } else if self.up.len() + self.down.len() + self.working.len() < 6 {
             let (mark, asked) = (self.recent.mark(), Instant::from_ns(own_ns));
-            self.up.push_back(Up::Ask(Call { file, mark, asked, granted: None }));
+            self.up.push_back(Up::Request(Call { file, mark, sent_at: asked, granted: None }));
         }
     }
 
     fn at_home(&mut self) {
         let now = self.now();
         match self.up.pop_front() {
-            Some(Up::Ask(call @ Call { file, .. })) => {
-                if !self.lent[file] && self.heat[file].allows(now, term(1)) {
-                    self.heat[file].granted();
-                    self.lent[file] = true;
+            Some(Up::Request(call @ Call { file, .. })) => {
+                if !self.leased[file] && self.rate_limits[file].allows(now, term(1)) {
+                    self.rate_limits[file].count_lease();
+                    self.leased[file] = true;
                 }
-                let granted = self.lent[file].then_some(self.content[file]);
+                let granted = self.leased[file].then_some(self.content[file]);
                 self.working.push(Call { granted, ..call });
             }
-            Some(Up::Receipt(receipt)) => self.lender.receipt(&receipt),
+            Some(Up::Ack(receipt)) => self.recalls.handle_ack(&receipt),
             None => {}
         }
     }
@@ -156,11 +156,11 @@ impl World {
                 if file == MAPPED {
                     self.unmapping = self.unmapping.max(Some(number));
                 } else {
-                    let receipt = receipt(number, subject(VIEW, file), Receipt::LEASES);
-                    self.up.push_back(Up::Receipt(receipt));
+                    let receipt = ack(number, subject(EXPORT, file), RecallAck::LEASES);
+                    self.up.push_back(Up::Ack(receipt));
                 }
                 self.copies[file] = None;
-                self.recent.note(file as u64 + 1);
+                self.recent.record(file as u64 + 1);
                 (number - 1, number)
             }
             Some(Down::Reply(recalls, call)) => {
@@ -169,17 +169,17 @@ impl World {
             }
             None => return,
         };
-        if self.borrower.has_missed(before) {
+        if self.sequence.has_missed(before) {
             self.copies = [None; FILES];
-            self.recent.note(0);
+            self.recent.record(0);
             self.counts[1] += 1;
         }
-        self.borrower.obeyed(number);
+        self.sequence.advance(number);
     }
 
     fn wake(&mut self, call: Call) {
-        self.until_ns = self.until_ns.max(call.asked.after(term(1)).as_ns());
-        if self.recent.spares(call.mark, call.file as u64 + 1) {
+        self.until_ns = self.until_ns.max(call.sent_at.after(term(1)).as_ns());
+        if self.recent.is_unrecalled(call.mark, call.file as u64 + 1) {
             self.copies[call.file] = call.granted.or(self.copies[call.file]);
         } else {
             self.counts[2] += 1;
@@ -210,7 +210,7 @@ fn no_copy_outlives_a_change() {
                 3 if stalled[1] < world.now_ns => world.at_node(),
                 4 => {
                     if let Some(call) = any(&mut world.working, &mut rng) {
-                        let recalls = world.lender.sent();
+                        let recalls = world.recalls.sent();
                         world.down.push_back(Down::Reply(recalls, call));
                     }
                 }
@@ -218,7 +218,7 @@ fn no_copy_outlives_a_change() {
                 6 if rng.one_in(20) => world.unmap(!rng.one_in(10)),
                 _ => {}
             }
-            world.release_changers();
+            world.release_writers();
         }
         assert!(world.counts.iter().all(|count| *count > 0), "not all cases: {:?}", world.counts);
     }
@@ -226,58 +226,60 @@ fn no_copy_outlives_a_change() {
 
 #[test]
 fn time_alone_never_ends_the_wait_for_pages() {
-    let (mut pending, file) = (Lender::default(), subject(VIEW, 1));
+    let (mut pending, file) = (PendingRecalls::default(), subject(EXPORT, 1));
     pending.recall(at_ms(0), file, Recall::PAGES | Recall::MOVED).expect("memory");
-    pending.receipt(&receipt(1, file, Receipt::LEASES));
-    assert_eq!(pending.repeat(at_ms(29_000), term(1), drop), 1);
+    pending.handle_ack(&ack(1, file, RecallAck::LEASES));
+    assert_eq!(pending.retransmit(at_ms(29_000), term(1), drop), 1);
     assert_eq!(pending.overdue(at_ms(29_000), term(30)), None);
     assert_eq!(pending.overdue(at_ms(30_000), term(30)), Some(file));
     assert!(pending.blocks(1, true, |_| true));
-    pending.forget(VIEW);
-    assert!(pending.is_settled());
+    pending.forget(EXPORT);
+    assert!(pending.all_acked());
 }
 
 #[test]
 fn a_slow_file_delays_neither_other_files_nor_other_exports() {
-    let mut pending = Lender::default();
-    let [slow, other_file, other_export] = [subject(VIEW, 1), subject(VIEW, 2), subject(9, 3)];
+    let mut pending = PendingRecalls::default();
+    let [slow, other_file, other_export] = [subject(EXPORT, 1), subject(EXPORT, 2), subject(9, 3)];
     for subject in [slow, other_file, other_export] {
         pending.recall(at_ms(0), subject, Recall::PAGES).expect("memory");
     }
-    pending.receipt(&receipt(3, other_export, Recall::PAGES));
-    pending.receipt(&receipt(2, other_file, Recall::PAGES));
+    pending.handle_ack(&ack(3, other_export, Recall::PAGES));
+    pending.handle_ack(&ack(2, other_file, Recall::PAGES));
     assert!(!pending.blocks(3, false, |it| it != slow));
     assert!(pending.blocks(3, false, |it| it == slow));
 }
 
 #[test]
 fn an_export_that_is_late_with_events_is_waited_for_once() {
-    let (mut pending, file) = (Lender::default(), subject(VIEW, 1));
+    let (mut pending, file) = (PendingRecalls::default(), subject(EXPORT, 1));
     pending.recall(at_ms(0), file, Recall::EVENTS).expect("memory");
     assert!(pending.blocks(1, false, |_| true));
-    assert_eq!(pending.repeat(at_ms(1000), term(1), drop), 1);
+    assert_eq!(pending.retransmit(at_ms(1000), term(1), drop), 1);
     pending.recall(at_ms(1000), file, Recall::EVENTS).expect("memory");
     assert!(!pending.blocks(2, false, |_| true));
     assert_eq!(pending.overdue(at_ms(99_000), term(30)), None);
-    pending.receipt(&receipt(2, subject(VIEW, 5), Recall::EVENTS));
+    pending.handle_ack(&ack(2, subject(EXPORT, 5), Recall::EVENTS));
     pending.recall(at_ms(99_000), file, Recall::EVENTS).expect("memory");
     assert!(pending.blocks(3, false, |_| true));
 }
 
 #[test]
 fn an_ack_for_an_unknown_export_or_number_ends_nothing() {
-    let (mut pending, file) = (Lender::default(), subject(VIEW, 1));
+    let (mut pending, file) = (PendingRecalls::default(), subject(EXPORT, 1));
     pending.recall(at_ms(0), file, 0).expect("memory");
-    pending.receipt(&receipt(1, subject(9, 1), Recall::PAGES));
-    pending.receipt(&receipt(2, file, Receipt::LEASES));
+    pending.handle_ack(&ack(1, subject(9, 1), Recall::PAGES));
+    pending.handle_ack(&ack(2, file, RecallAck::LEASES));
     assert!(pending.blocks(1, false, |_| true) && !pending.blocks(1, true, |_| true));
 }
 
 #[test]
 fn recalls_that_are_forgotten_count_against_every_lease() {
-    let mut recent = Recent::default();
-    recent.note(1);
-    assert!(recent.spares(0, 2) && !recent.spares(0, 1) && recent.spares(1, 1));
-    (0..64).for_each(|_| recent.note(3));
-    assert!(!recent.spares(0, 1));
+    let mut recent = RecentRecalls::default();
+    recent.record(1);
+    assert!(
+        recent.is_unrecalled(0, 2) && !recent.is_unrecalled(0, 1) && recent.is_unrecalled(1, 1)
+    );
+    (0..64).for_each(|_| recent.record(3));
+    assert!(!recent.is_unrecalled(0, 1));
 }

@@ -2,11 +2,11 @@
 //! `tools/sim` tests their interaction on an unreliable network.
 
 use netproto::msg::rswap::{
-    Batch, BatchFlags, HandBack, HandBackReason, Item, Seal, Status, SwapGet,
+    Batch, BatchFlags, HandBack, HandBackReason, Item, PageCheck, Status, SwapGet,
 };
 use netproto::{Duration, Incarnation, Instant, Kind, RequestId, Slot};
 use vm_remote::retry::Policy;
-use vm_remote::rswap::holder::{self, Frame, Holder, Store};
+use vm_remote::rswap::holder::{self, Frame, Holder, StoreAction};
 use vm_remote::rswap::owner::{self, CopyStage, EntryId, EvictRefused, FetchRefused, Loss, OpKind};
 use vm_remote::rswap::owner::{Owner, Page, Stage};
 use vm_remote::rswap::{positions, Body, Peer};
@@ -33,7 +33,7 @@ fn owner() -> Owner {
         ops: 16,
         repairs: 2,
         fetch: policy,
-        fetch_least: Duration::from_ms(1),
+        fetch_timeout_min: Duration::from_ms(1),
         evict: policy,
         shed_pause: Duration::from_ms(100),
         repair_pause: Duration::from_ms(10),
@@ -53,20 +53,20 @@ fn holder(frames: u32) -> Holder {
 }
 
 /// A distinct checksum and length for each page number.
-fn seal(number: u32) -> Seal {
-    Seal { sum: 100 + number, len: u16::try_from(1 + number * 997 % 4096).expect("short") }
+fn page_check(number: u32) -> PageCheck {
+    PageCheck { sum: 100 + number, len: u16::try_from(1 + number * 997 % 4096).expect("short") }
 }
 
 /// The item that a holder looks up for a GET.
-fn asked(get: &SwapGet) -> Item {
+fn item_of(get: &SwapGet) -> Item {
     let &SwapGet { entry, generation, .. } = get;
-    Item { position: 0, status: Status::Ask, entry, seal: Seal::NONE, generation }
+    Item { position: 0, status: Status::Request, entry, check: PageCheck::NONE, generation }
 }
 
 /// An owner and its holders. Each frame stores a checksum in place of page data.
 struct World {
     owner: Owner,
-    holders: Vec<(Holder, Vec<Seal>)>,
+    holders: Vec<(Holder, Vec<PageCheck>)>,
     /// The STOREs delivered so far, for replaying them later.
     stores: Vec<(usize, Batch, Item)>,
     releases: Vec<(usize, Batch, Item)>,
@@ -79,8 +79,10 @@ impl World {
         for (slot, count) in (1..).zip(frames) {
             owner.peer_up(at(0), peer(slot));
             owner.set_spare(peer(slot).slot, *count);
-            holders
-                .push((holder(*count), vec![Seal::NONE; usize::try_from(*count).expect("small")]));
+            holders.push((
+                holder(*count),
+                vec![PageCheck::NONE; usize::try_from(*count).expect("small")],
+            ));
         }
         let mut world = Self { owner, holders, stores: Vec::new(), releases: Vec::new() };
         world.owner.set_goal(32);
@@ -91,11 +93,11 @@ impl World {
     fn store(&mut self, to: usize, header: &Batch, item: &Item) -> Status {
         let (holder, frames) = &mut self.holders[to];
         match holder.store(peer(ME), (header.request, header.horizon), item) {
-            Store::Into(frame) => {
-                frames[usize::try_from(frame.0).expect("small")] = item.seal;
-                holder.stored(peer(ME), item, item.seal)
+            StoreAction::CopyInto(frame) => {
+                frames[usize::try_from(frame.0).expect("small")] = item.check;
+                holder.finish_store(peer(ME), item, item.check)
             }
-            Store::Answer(status) => status,
+            StoreAction::Reply(status) => status,
         }
     }
 
@@ -114,8 +116,10 @@ impl World {
                     let grant = self.holders[to].0.reserve(peer(ME), &request).expect("an answer");
                     self.owner.handle_grant(from, &grant);
                 }
-                Body::Get(get) => fetched += self.read(now, (from, to), get.request, &asked(&get)),
-                Body::Batch { kind, head: header, items, .. } => {
+                Body::Get(get) => {
+                    fetched += self.read(now, (from, to), get.request, &item_of(&get))
+                }
+                Body::Batch { kind, header, items, .. } => {
                     for item in items.iter() {
                         fetched += self.page(now, (from, to), kind, &header, item);
                     }
@@ -158,7 +162,7 @@ impl World {
         let (reply, check) = match holder.fetch(peer(ME), item) {
             Ok((frame, check)) => {
                 let content = frames[usize::try_from(frame.0).expect("small")];
-                (Item { status: Status::Done, seal: check, ..*item }, Some(content))
+                (Item { status: Status::Done, check, ..*item }, Some(content))
             }
             Err(status) => (Item { status, ..*item }, None),
         };
@@ -167,11 +171,12 @@ impl World {
     }
 
     fn evict(&mut self, count: u32, copies: u8) -> Vec<EntryId> {
-        let pages: Vec<Page> =
-            (0..count).map(|number| Page { tag: u64::from(number), seal: seal(number) }).collect();
+        let pages: Vec<Page> = (0..count)
+            .map(|number| Page { tag: u64::from(number), check: page_check(number) })
+            .collect();
         let op = self.owner.evict(at(1), &pages, copies).expect("room");
         self.run(at(1));
-        assert_eq!(self.owner.poll_over(), Some((op, OpKind::Evict)));
+        assert_eq!(self.owner.poll_finished(), Some((op, OpKind::Evict)));
         let stored = self.owner.stored(op);
         let entries = positions(stored).filter_map(|it| self.owner.entry_at(op, it)).collect();
         self.owner.commit(op, stored);
@@ -209,13 +214,13 @@ fn pages_are_evicted_fetched_and_released() {
 fn a_reused_entry_has_a_new_tag_word() {
     let mut world = World::new(&[64]);
     let entries = world.evict(3, 1);
-    let words: Vec<u64> = entries.iter().map(|entry| world.owner.word(*entry)).collect();
+    let words: Vec<u64> = entries.iter().map(|entry| world.owner.tag_word(*entry)).collect();
     world.fetch_all(&entries);
     let mut again = world.evict(3, 1);
     again.sort_unstable();
     assert_eq!(again, entries, "the same entries");
     for (entry, word) in entries.iter().zip(words) {
-        assert_ne!(world.owner.word(*entry), word);
+        assert_ne!(world.owner.tag_word(*entry), word);
         assert_eq!(swapped_entry(word), Some(entry.0));
     }
 }
@@ -223,7 +228,7 @@ fn a_reused_entry_has_a_new_tag_word() {
 #[test]
 fn eviction_requires_a_reservation() {
     let mut world = World::new(&[16, 16]);
-    let pages = [Page { tag: 0, seal: seal(0) }; 32];
+    let pages = [Page { tag: 0, check: page_check(0) }; 32];
     assert_eq!(world.owner.evict(at(1), &pages, 1), Err(EvictRefused::NoRoom));
     assert_eq!(world.owner.evict(at(1), &pages[..1], 3), Err(EvictRefused::BadCount));
     assert_eq!(world.owner.evict(at(1), &[], 1), Err(EvictRefused::BadCount));
@@ -274,7 +279,7 @@ fn the_only_holder_dies() {
     let op = world.owner.fetch(at(2), entries[0], &[], BatchFlags::FAULT).expect("fetches");
     world.owner.peer_dead(at(2), peer(1));
     world.owner.handle_timeout(at(2));
-    assert_eq!(world.owner.poll_over(), Some((op, OpKind::Fetch)));
+    assert_eq!(world.owner.poll_finished(), Some((op, OpKind::Fetch)));
     assert_eq!(world.owner.fetched(op), (0, 1));
     let loss = Loss::HolderDied(peer(1).slot);
     assert_eq!(world.owner.stage(entries[0]), Stage::Lost(loss));
@@ -287,7 +292,7 @@ fn the_only_holder_dies() {
     assert_eq!(world.owner.in_use(), 0);
     world.owner.peer_up(at(4), peer(1));
     world.owner.set_spare(peer(1).slot, 64);
-    let pages = [Page { tag: 0, seal: seal(0) }];
+    let pages = [Page { tag: 0, check: page_check(0) }];
     assert!(world.owner.evict(at(4), &pages, 1).is_err(), "a dead incarnation stays dead");
 }
 
@@ -295,14 +300,14 @@ fn the_only_holder_dies() {
 fn a_corrupt_copy_is_rejected() {
     let mut world = World::new(&[64, 64]);
     let entries = world.evict(2, 2);
-    world.holders[0].1.fill(seal(7));
+    world.holders[0].1.fill(page_check(7));
     assert_eq!(world.fetch_all(&entries), 2, "from the other");
     let entries = world.evict(1, 1);
-    world.holders.iter_mut().for_each(|(_, frames)| frames.fill(seal(7)));
+    world.holders.iter_mut().for_each(|(_, frames)| frames.fill(page_check(7)));
     let op = world.owner.fetch(at(5), entries[0], &[], BatchFlags::FAULT).expect("fetches");
     assert_eq!(world.run(at(5)), 0);
     assert_eq!(world.owner.fetched(op), (0, 1));
-    assert!(matches!(world.owner.stage(entries[0]), Stage::Lost(Loss::Damaged(_))));
+    assert!(matches!(world.owner.stage(entries[0]), Stage::Lost(Loss::Corrupt(_))));
 }
 
 #[test]
@@ -320,7 +325,7 @@ fn drained_pages_move_to_another_holder_or_are_recalled() {
         }
         world.run(now);
     }
-    assert!(world.holders[first].0.is_clear(), "drained");
+    assert!(world.holders[first].0.is_unused(), "drained");
     assert_eq!(world.holders[1 - first].0.held(), 10, "moved on");
     // Drain the second holder too, so that the pages have nowhere to go.
     world.holders[1 - first].0.drain();
@@ -330,7 +335,7 @@ fn drained_pages_move_to_another_holder_or_are_recalled() {
     while world.owner.walk() {}
     world.run(at(3_000));
     let mut returning = 0;
-    while world.owner.poll_returning().is_some() {
+    while world.owner.poll_recall().is_some() {
         returning += 1;
     }
     assert!(returning > 0, "offered to the driver");
@@ -348,11 +353,17 @@ fn a_new_incarnation_frees_the_old_ones_pages() {
     assert_eq!(holder.held(), 5, "silence is not death");
     let reborn = Peer { incarnation: Incarnation([99; 16]), ..peer(ME) };
     holder.peer_up(reborn);
-    assert_eq!((holder.held(), holder.promised()), (0, 0));
+    assert_eq!((holder.held(), holder.reserved()), (0, 0));
     assert_eq!(holder.spare(), 59, "their frames are not free yet");
     while holder.walk() {}
     assert_eq!(holder.spare(), 64);
-    let item = Item { position: 0, status: Status::Ask, entry: 0, seal: seal(1), generation: 1 };
+    let item = Item {
+        position: 0,
+        status: Status::Request,
+        entry: 0,
+        check: page_check(1),
+        generation: 1,
+    };
     assert_eq!(
         holder.fetch(peer(ME), &item),
         Err(Status::Gone),
@@ -383,7 +394,7 @@ fn unwanted_copies_make_room_for_replacements() {
     }
     for step in 1..40 {
         world.run(at(10 + 20 * step));
-        while world.owner.poll_returning().is_some() {}
+        while world.owner.poll_recall().is_some() {}
     }
     let stages = |world: &World| -> Vec<CopyStage> {
         world.owner.copies(entries[0]).map(|copy| copy.stage).collect()
@@ -400,12 +411,12 @@ fn a_task_waits_for_one_page_of_its_batch() {
     let entries = world.evict(3, 1);
     let op = world.owner.fetch(at(2), entries[0], &entries[1..], BatchFlags::FAULT);
     let op = op.expect("fetches");
-    for (now, again) in [(at(2), BatchFlags::empty()), (at(12), BatchFlags::AGAIN)] {
+    for (now, again) in [(at(2), BatchFlags::empty()), (at(12), BatchFlags::RETRY)] {
         let first = world.owner.poll_transmit_of(now, op).expect("a request").body;
         let Body::Get(get) = first else { panic!("a task waits for it") };
         assert_eq!((get.entry, get.flags), (entries[0].0, BatchFlags::FAULT | again));
         let others = world.owner.poll_transmit_of(now, op).expect("a request").body;
-        let Body::Batch { kind, head: header, items, .. } = others else { panic!("a batch") };
+        let Body::Batch { kind, header, items, .. } = others else { panic!("a batch") };
         assert_eq!((kind, header.request, header.flags), (Kind::SWAP_FETCH, get.request, again));
         let asked: Vec<_> = items.iter().map(|item| (item.position, EntryId(item.entry))).collect();
         assert_eq!((asked, header.count), (vec![(1, entries[1]), (2, entries[2])], 2));
@@ -425,9 +436,9 @@ fn corruption_in_transit_does_not_count_against_the_copy() {
     world.owner.handle_timeout(at(2));
     let transmit = world.owner.poll_transmit().expect("a request");
     let Body::Get(get) = transmit.body else { panic!("a task waits for it") };
-    let item = Item { status: Status::Done, seal: seal(0), ..asked(&get) };
+    let item = Item { status: Status::Done, check: page_check(0), ..item_of(&get) };
     for _ in 0..5 {
-        world.owner.came_damaged(at(3), transmit.to, get.request, &item);
+        world.owner.handle_corrupt_reply(at(3), transmit.to, get.request, &item);
         assert_eq!(world.owner.stage(entries[0]), Stage::Swapped);
         let again = world.owner.poll_transmit().expect("a retransmission").body;
         assert!(matches!(again, Body::Batch { kind: Kind::SWAP_FETCH, .. }), "not over the link");
@@ -451,11 +462,11 @@ impl World {
             next = self.owner.poll_timeout_of(next, op).expect("and again");
         }
         let Body::Get(get) = sent.body else { panic!("a task waits for it") };
-        let item = asked(&get);
+        let item = item_of(&get);
         let to = sent.to.slot.index() - 1;
         let (frame, check) = self.holders[to].0.fetch(peer(ME), &item).expect("held");
         let content = self.holders[to].1[usize::try_from(frame.0).expect("small")];
-        let item = Item { status: Status::Done, seal: check, ..item };
+        let item = Item { status: Status::Done, check, ..item };
         let arrival = at(begin_ms + after_ms);
         let accepted = self.owner.handle_page(arrival, sent.to, get.request, &item, Some(content));
         assert!(accepted.is_some());

@@ -7,7 +7,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Carry, Incompatible};
+use super::{DiffLimits, Incompatible};
 use crate::limits::PAGE_LEN;
 use crate::manifest::Memory;
 use crate::object::change::{Change, Span};
@@ -19,13 +19,13 @@ use crate::object::vma::{Vma, VmaKind};
 pub(super) fn compare(
     old: &Memory,
     new: &Memory,
-    carry: Carry,
+    carry: DiffLimits,
 ) -> Result<(Change, Pagemap), Incompatible> {
     if !same_bounds(&old.mm, &new.mm) {
         return Err(Incompatible::Mm);
     }
     let mut change = Change { brk: new.mm.brk, ..Change::default() };
-    let mut pieces = Pieces { old: &old.vmas.0, new: &new.vmas.0, at: 0 };
+    let mut pieces = Intervals { old: &old.vmas.0, new: &new.vmas.0, at: 0 };
     while let Some(piece) = pieces.next() {
         apply(&mut change, &piece, carry)?;
     }
@@ -57,21 +57,21 @@ fn same_bounds(old: &Mm, new: &Mm) -> bool {
 }
 
 /// A part of the address space that at most one mapping of each list maps.
-struct Piece<'a> {
+struct Interval<'a> {
     start: u64,
     end: u64,
     old: Option<&'a Vma>,
     new: Option<&'a Vma>,
 }
 
-struct Pieces<'a> {
+struct Intervals<'a> {
     old: &'a [Vma],
     new: &'a [Vma],
     at: u64,
 }
 
-impl<'a> Pieces<'a> {
-    fn next(&mut self) -> Option<Piece<'a>> {
+impl<'a> Intervals<'a> {
+    fn next(&mut self) -> Option<Interval<'a>> {
         let old = head(&mut self.old, self.at);
         let new = head(&mut self.new, self.at);
         let starts = [old, new].into_iter().flatten().map(|vma| vma.start);
@@ -84,7 +84,7 @@ impl<'a> Pieces<'a> {
             .map(|vma| if vma.start <= start { vma.end } else { vma.start })
             .min()?;
         self.at = end;
-        Some(Piece { start, end, old: old.filter(covers), new: new.filter(covers) })
+        Some(Interval { start, end, old: old.filter(covers), new: new.filter(covers) })
     }
 }
 
@@ -99,7 +99,7 @@ fn head<'a>(vmas: &mut &'a [Vma], at: u64) -> Option<&'a Vma> {
     None
 }
 
-fn apply(change: &mut Change, piece: &Piece<'_>, carry: Carry) -> Result<(), Incompatible> {
+fn apply(change: &mut Change, piece: &Interval<'_>, carry: DiffLimits) -> Result<(), Incompatible> {
     if let (Some(old), Some(new)) = (piece.old, piece.new) {
         if same_content(old, new) {
             return Ok(());
@@ -116,7 +116,7 @@ fn apply(change: &mut Change, piece: &Piece<'_>, carry: Carry) -> Result<(), Inc
             return Err(Incompatible::Mappings);
         }
         change.map.try_reserve(1)?;
-        change.map.push(new.piece(piece.start, piece.end)?);
+        change.map.push(new.slice(piece.start, piece.end)?);
     }
     match change.unmap.len().saturating_add(change.map.len()) > carry.changes_max {
         true => Err(Incompatible::Changes),

@@ -30,7 +30,7 @@ pub enum Part {
     /// Taken from the running process.
     Manifest,
     /// Taken at the freeze.
-    Final,
+    FreezeImage,
 }
 
 impl Part {
@@ -38,7 +38,7 @@ impl Part {
     pub const fn magic(self) -> [u8; 8] {
         match self {
             Self::Manifest => *b"HOLONMAN",
-            Self::Final => *b"HOLONFIN",
+            Self::FreezeImage => *b"HOLONFIN",
         }
     }
 }

@@ -67,7 +67,7 @@ pub enum Kind {
     /// Changes of the layout since the manifest.
     Change,
     /// Process state, other than mappings, that is restored before the freeze.
-    Belongings,
+    ProcessState,
     /// All threads.
     Threads,
     /// POSIX and interval timers.
@@ -96,7 +96,7 @@ impl Kind {
             Self::Mm => 0x0020,
             Self::Vmas => 0x0021,
             Self::Pagemap => 0x0022,
-            Self::Belongings => 0x0023,
+            Self::ProcessState => 0x0023,
             Self::Exec => 0x0030,
             Self::Freeze => 0x0101,
             Self::Regs => 0x0110,
@@ -257,7 +257,7 @@ impl<'a> PartReader<'a> {
     }
 
     /// Takes the next record, which must be one of this kind.
-    pub(crate) fn need<R: Record>(&mut self) -> Result<R, DecodeError> {
+    pub(crate) fn require<R: Record>(&mut self) -> Result<R, DecodeError> {
         self.take()?.ok_or(DecodeError::Missing(R::KIND.number()))
     }
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
-use crate::limits::{ADDRESS_MAX, HUGE_MAX, HUGE_PAGES, PAGE_LEN, PLACES_MAX};
+use crate::limits::{ADDRESS_MAX, HUGE_MAX, HUGE_PAGES, PAGEMAP_RANGES_MAX, PAGE_LEN};
 
 /// Consecutive pages, by the number of the first (address / 4096) and their count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub(super) fn cut(
 
 /// A part of a range of pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Piece {
+pub struct PageRun {
     /// Its pages.
     pub range: PageRange,
     /// Whether they are whole huge pages.
@@ -117,7 +117,7 @@ impl Pagemap {
     }
 
     /// Splits a range into runs of huge pages and of base pages.
-    pub fn pieces(&self, range: PageRange) -> impl Iterator<Item = Piece> + '_ {
+    pub fn runs(&self, range: PageRange) -> impl Iterator<Item = PageRun> + '_ {
         let mut at = range.start;
         // Only those that are in the range from end to end.
         let whole = (range.start.div_ceil(HUGE_PAGES), range.end() / HUGE_PAGES);
@@ -134,7 +134,7 @@ impl Pagemap {
             };
             let piece = PageRange { start: at, count: end.checked_sub(at).filter(|n| *n > 0)? };
             at = end;
-            Some(Piece { range: piece, huge: is_huge })
+            Some(PageRun { range: piece, huge: is_huge })
         })
     }
 
@@ -214,12 +214,12 @@ impl Record for Pagemap {
     }
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
-        encode(&self.ranges, PLACES_MAX, out)?;
+        encode(&self.ranges, PAGEMAP_RANGES_MAX, out)?;
         encode(&self.huge, HUGE_MAX, out)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let ranges = decode(reader, PLACES_MAX)?;
+        let ranges = decode(reader, PAGEMAP_RANGES_MAX)?;
         let huge = match reader.remaining() {
             0 => Vec::new(), // version 1
             _ => decode(reader, HUGE_MAX)?,

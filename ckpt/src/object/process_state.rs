@@ -41,7 +41,7 @@ pub struct Sandbox {
 
 /// Process state, other than mappings, that is restored before the freeze.
 #[derive(Debug, PartialEq, Eq, Default)]
-pub struct Belongings {
+pub struct ProcessState {
     /// The IDs of all threads but the main one, ascending. The freeze image has the final list.
     pub threads: Vec<Pid>,
     /// `MEMBARRIER_CMD_REGISTER_*`.
@@ -56,8 +56,8 @@ pub struct Belongings {
     pub segments: Vec<Bytes>,
 }
 
-impl Record for Belongings {
-    const KIND: Kind = Kind::Belongings;
+impl Record for ProcessState {
+    const KIND: Kind = Kind::ProcessState;
     const VERSION: u16 = 3;
 
     fn check(&self) -> Result<(), Field> {

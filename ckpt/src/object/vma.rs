@@ -149,7 +149,7 @@ impl Vma {
     }
 
     /// The part of it from `start` to `end`, which must lie within it.
-    pub(crate) fn piece(&self, start: u64, end: u64) -> Result<Self, TryReserveError> {
+    pub(crate) fn slice(&self, start: u64, end: u64) -> Result<Self, TryReserveError> {
         let shift = start.saturating_sub(self.start) / PAGE_LEN;
         let moved = |file: &MappedFile| {
             let mut file = file.try_clone()?;

@@ -1,6 +1,6 @@
 //! Random manifests and freeze images.
 
-use ckpt::freeze::{Clocks, Final, Freeze};
+use ckpt::freeze::{Clocks, Freeze, FreezeImage};
 use ckpt::id::{AttemptId, Epoch, GlobalPid};
 use ckpt::manifest::{Body, Manifest, Memory};
 use ckpt::object::change::{Change, Span};
@@ -17,7 +17,7 @@ use holon_simkit::Rng;
 
 use super::fd::{files, home_file, inet, inode};
 use super::memory::{content, mm, pagemap_in, push_huge, vmas};
-use super::process::{attributes, belongings, creds, subject, task, times};
+use super::process::{attributes, creds, process_state, subject, task, times};
 use super::threads::{setting, signals, thread, timer};
 use super::values::{address, path, some, word};
 use super::PAGE;
@@ -38,7 +38,7 @@ pub fn live(rng: &mut Rng) -> Manifest {
             mm: mm(rng),
             vmas,
             pagemap,
-            belongings: belongings(rng),
+            process_state: process_state(rng),
         }),
     }
 }
@@ -62,7 +62,7 @@ pub fn exec(rng: &mut Rng) -> Manifest {
     }
 }
 
-pub fn last(rng: &mut Rng) -> Final {
+pub fn freeze_image(rng: &mut Rng) -> FreezeImage {
     let map: Vec<Vma> = vmas(rng).0.into_iter().filter(Vma::is_anon).collect();
     let mut pagemap = Pagemap::new();
     let mut unmap = Vec::new();
@@ -77,7 +77,7 @@ pub fn last(rng: &mut Rng) -> Final {
         unmap.push(Span { start: start * PAGE, end: at * PAGE });
     }
     push_huge(rng, &mut pagemap);
-    Final {
+    FreezeImage {
         freeze: Freeze {
             attempt: AttemptId(rng.draw()),
             process: GlobalPid::new(rng.u32(), rng.u32()),

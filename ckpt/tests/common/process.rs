@@ -3,7 +3,7 @@
 use ckpt::id::{AttemptId, Epoch, GlobalPid, Pid, SpaceId};
 use ckpt::object::attributes::Attributes;
 use ckpt::object::creds::{Caps, Creds, Ids};
-use ckpt::object::process_state::{Belongings, Sandbox, Zombie};
+use ckpt::object::process_state::{ProcessState, Sandbox, Zombie};
 use ckpt::object::seccomp::Filter;
 use ckpt::object::subject::{ImageKind, Subject, TerminalRole};
 use ckpt::object::task::{Rlimit, Task};
@@ -108,8 +108,8 @@ pub(super) fn creds(rng: &mut Rng) -> Creds {
     }
 }
 
-pub(super) fn belongings(rng: &mut Rng) -> Belongings {
-    Belongings {
+pub(super) fn process_state(rng: &mut Rng) -> ProcessState {
+    ProcessState {
         threads: (0..rng.below_u32(4)).map(Pid).collect(),
         barriers: rng.u32(),
         sandbox: Sandbox { files: rng.draw(), network: rng.draw(), scopes: rng.draw() },

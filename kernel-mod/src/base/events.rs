@@ -3,7 +3,7 @@
 use alloc::{collections::VecDeque, vec::Vec};
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use holon_uapi::event::{self, Head};
+use holon_uapi::event::{self, Header};
 use kapi::{
     chardev::{Blocking, PollTable, Ready},
     clock, lock_class,
@@ -49,9 +49,10 @@ pub(crate) fn unload(token: &Unloading) {
 
 fn record(kind: u16, flags: u16, slot: u32, payload: &[u8]) -> Result<Vec<u8>> {
     let len = u32::try_from(payload.len()).map_err(|_| Errno::E2BIG)?;
-    let head = Head { len: len.into(), kind: kind.into(), flags: flags.into(), slot: slot.into() };
+    let head =
+        Header { len: len.into(), kind: kind.into(), flags: flags.into(), slot: slot.into() };
     let mut bytes = Vec::new();
-    bytes.try_reserve_exact(size_of::<Head>() + payload.len())?;
+    bytes.try_reserve_exact(size_of::<Header>() + payload.len())?;
     bytes.extend_from_slice(head.as_bytes());
     bytes.extend_from_slice(payload);
     Ok(bytes)
@@ -76,7 +77,7 @@ impl Queue {
 /// If there is no room, the event is counted as lost and the next one has `FLAG_LOST` set.
 pub(crate) fn emit(kind: u16, slot: u32, payload: &[u8]) {
     let Some(events) = EVENTS.get() else { return };
-    if !daemon::attached() {
+    if !daemon::is_attached() {
         return;
     }
     let mut queue = events.queue.lock();
@@ -92,18 +93,18 @@ pub(crate) fn emit(kind: u16, slot: u32, payload: &[u8]) {
 }
 
 /// The most events per second that one [`RateLimit`] admits.
-const CAUSED_MAX: u64 = 64;
+const EVENTS_PER_SECOND_MAX: u64 = 64;
 const RECENT_LEN: usize = 256;
 
 /// A rate limit for events that a program can cause at will. Each word has the current second in
 /// its upper half.
-pub(crate) struct Limit {
+pub(crate) struct RateLimit {
     /// The keys that were seen, as a hash table without chaining.
     recent: [AtomicU64; RECENT_LEN],
     count: AtomicU64,
 }
 
-impl Limit {
+impl RateLimit {
     pub(crate) const fn new() -> Self {
         Self { recent: [const { AtomicU64::new(0) }; RECENT_LEN], count: AtomicU64::new(0) }
     }
@@ -112,20 +113,22 @@ impl Limit {
     pub(crate) fn admits(&self, key: u32) -> bool {
         let second = (clock::now_ns() / 1_000_000_000) << u32::BITS;
         let entry = second | u64::from(key);
-        let next = |count: u64| Some(count.max(second) + 1).filter(|n| *n <= second + CAUSED_MAX);
+        let next = |count: u64| {
+            Some(count.max(second) + 1).filter(|n| *n <= second + EVENTS_PER_SECOND_MAX)
+        };
         self.recent[key as usize % RECENT_LEN].swap(entry, Ordering::Relaxed) != entry
             && self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 }
 
 /// Applies a shared [`RateLimit`]. The low six bits of `key` are ignored, as suits an address.
-pub(crate) fn may_tell_caused(key: u64) -> bool {
-    static LIMIT: Limit = Limit::new();
+pub(crate) fn rate_limit_admits(key: u64) -> bool {
+    static LIMIT: RateLimit = RateLimit::new();
     LIMIT.admits((key >> 6) as u32)
 }
 
 /// Discards all queued events.
-pub(crate) fn drop_all() {
+pub(crate) fn clear() {
     let Some(events) = EVENTS.get() else { return };
     let mut queue = events.queue.lock();
     *queue = Queue::default();
@@ -154,7 +157,7 @@ fn copy_out(events: &Events, to: UserSlice) -> Result<usize> {
     let mut copied = 0;
     while let Some(bytes) = take_first(events, to.len() - copied, copied == 0)? {
         if let Err(errno) = to.skip(copied).write(&bytes) {
-            put_back(events, bytes);
+            requeue(events, bytes);
             return if copied == 0 { Err(errno) } else { Ok(copied) };
         }
         copied += bytes.len();
@@ -179,7 +182,7 @@ fn take_first(events: &Events, room: usize, must_fit: bool) -> Result<Option<Vec
 }
 
 /// Requeues an event that could not be copied, even if the queue then exceeds its capacity.
-fn put_back(events: &Events, bytes: Vec<u8>) {
+fn requeue(events: &Events, bytes: Vec<u8>) {
     let mut queue = events.queue.lock();
     if queue.records.try_reserve(1).is_err() {
         queue.lost = true;

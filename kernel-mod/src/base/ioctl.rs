@@ -25,7 +25,7 @@ impl OpenFile {
 }
 
 /// An entry in a subsystem's ioctl table.
-pub(crate) struct Record {
+pub(crate) struct Ioctl {
     /// The command, including its direction and size bits.
     pub(crate) number: u32,
     /// The name in log messages.
@@ -38,7 +38,7 @@ pub(crate) struct Record {
     pub(crate) handler: fn(&OpenFile, u64) -> Result<u64>,
 }
 
-impl Record {
+impl Ioctl {
     pub(crate) const fn new(
         number: u32,
         name: &'static str,
@@ -50,7 +50,7 @@ impl Record {
 }
 
 /// Copies the argument from user space.
-pub(crate) fn take<T: FromBytes + IntoBytes>(arg: u64) -> Result<T> {
+pub(crate) fn read_arg<T: FromBytes + IntoBytes>(arg: u64) -> Result<T> {
     uaccess::read(arg)
 }
 

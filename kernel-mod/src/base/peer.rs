@@ -4,7 +4,7 @@ use netproto::{DownReason, Incarnation};
 
 /// Why a session with a peer ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum DownCause {
     /// The peer was silent for too long, or this node reset the session.
     Silence,
     /// The peer abandoned the session and started a new one.
@@ -17,7 +17,7 @@ pub(crate) enum Why {
     Restarted,
 }
 
-impl From<DownReason> for Why {
+impl From<DownReason> for DownCause {
     fn from(reason: DownReason) -> Self {
         match reason {
             DownReason::Silence => Self::Silence,
@@ -31,7 +31,7 @@ impl From<DownReason> for Why {
 /// The end of a session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Down {
-    pub(crate) why: Why,
+    pub(crate) cause: DownCause,
     /// The peer's incarnation during the session.
     pub(crate) incarnation: Incarnation,
 }

@@ -3,7 +3,7 @@
 use kapi::{module::Unloading, Result};
 use netproto::{Class, Message, Slot};
 
-use super::{ioctl::Record, peer::Down};
+use super::{ioctl::Ioctl, peer::Down};
 use crate::subsystems::SUBSYSTEMS;
 
 /// All subsystems, in load order. This is the only access to the registry from a lower layer.
@@ -38,8 +38,8 @@ pub(crate) struct Subsystem {
     /// The daemon closed the device.
     pub(crate) daemon_died: fn(),
     /// The open file of `/dev/holon` with this ID was closed.
-    pub(crate) opener_closed: fn(u64),
-    pub(crate) ioctls: &'static [Record],
+    pub(crate) file_closed: fn(u64),
+    pub(crate) ioctls: &'static [Ioctl],
 }
 
 impl Subsystem {
@@ -56,7 +56,7 @@ impl Subsystem {
         peer_down: |_, _| (),
         writable: |_, _| (),
         daemon_died: || (),
-        opener_closed: |_| (),
+        file_closed: |_| (),
         ioctls: &[],
     };
 }

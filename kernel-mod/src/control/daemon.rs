@@ -23,10 +23,10 @@ pub(super) fn attach(opener: u64) -> Result {
 
 /// If the closed file was the daemon's, discards its events and notifies all subsystems.
 pub(super) fn closed(opener: u64) {
-    if !daemon::is(opener) {
+    if !daemon::owns_file(opener) {
         return;
     }
-    events::drop_all();
+    events::clear();
     daemon::detach();
     subsystem::all().for_each(|subsystem| (subsystem.daemon_died)());
 }
@@ -46,12 +46,12 @@ pub(super) fn peer_up(slot: Slot) {
 }
 
 pub(super) fn peer_down(slot: Slot, down: Down) {
-    let reason = match down.why {
-        net::Why::Silence => event::DOWN_SILENCE,
-        net::Why::PeerReset => event::DOWN_RESET,
-        net::Why::Left => event::DOWN_LEFT,
-        net::Why::Violation => event::DOWN_VIOLATION,
-        net::Why::Restarted => event::DOWN_RESTARTED,
+    let reason = match down.cause {
+        net::DownCause::Silence => event::DOWN_SILENCE,
+        net::DownCause::PeerReset => event::DOWN_RESET,
+        net::DownCause::Left => event::DOWN_LEFT,
+        net::DownCause::Violation => event::DOWN_VIOLATION,
+        net::DownCause::Restarted => event::DOWN_RESTARTED,
     };
     let down = event::PeerDown { reason: reason.into(), incarnation: down.incarnation.0 };
     emit(event::PEER_DOWN, u32::from(slot.get()), down.as_bytes());

@@ -30,14 +30,14 @@ impl Handle for OpenFile {
     }
 
     fn read(&self, to: UserSlice, blocking: Blocking) -> Result<usize> {
-        if !daemon::is(self.id()) {
+        if !daemon::owns_file(self.id()) {
             return Err(Errno::EBADF);
         }
         events::read(to, blocking)
     }
 
     fn poll(&self, table: &PollTable<'_>) -> Ready {
-        if daemon::is(self.id()) {
+        if daemon::owns_file(self.id()) {
             events::poll(table)
         } else {
             Ready { readable: false, hangup: true }
@@ -47,6 +47,6 @@ impl Handle for OpenFile {
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        subsystem::all().for_each(|subsystem| (subsystem.opener_closed)(self.id()));
+        subsystem::all().for_each(|subsystem| (subsystem.file_closed)(self.id()));
     }
 }

@@ -18,7 +18,7 @@ use zerocopy::IntoBytes;
 
 use crate::{
     base::{
-        ioctl::{must_be_zero, take, OpenFile, Record},
+        ioctl::{must_be_zero, read_arg, Ioctl, OpenFile},
         node, stats,
     },
     control::{daemon, held},
@@ -27,15 +27,15 @@ use crate::{
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
 
-pub(crate) static RECORDS: &[Record] = &[
-    Record::new(uapi::VERSION, "version", None, version),
-    Record::new(uapi::CONFIG, "config", ADMIN, config),
-    Record::new(uapi::PEER_ADD, "peer_add", ADMIN, peer_add),
-    Record::new(uapi::PEER_LIST, "peer_list", ADMIN, peer_list),
-    Record::new(uapi::SEND, "send", ADMIN, send),
-    Record::new(uapi::QUIESCE, "quiesce", ADMIN, quiesce),
-    Record::new(uapi::STATS, "stats", ADMIN, list_stats),
-    Record::new(uapi::ATTACH_DAEMON, "attach_daemon", ADMIN, attach),
+pub(crate) static IOCTLS: &[Ioctl] = &[
+    Ioctl::new(uapi::VERSION, "version", None, version),
+    Ioctl::new(uapi::CONFIG, "config", ADMIN, config),
+    Ioctl::new(uapi::PEER_ADD, "peer_add", ADMIN, peer_add),
+    Ioctl::new(uapi::PEER_LIST, "peer_list", ADMIN, peer_list),
+    Ioctl::new(uapi::SEND, "send", ADMIN, send),
+    Ioctl::new(uapi::QUIESCE, "quiesce", ADMIN, quiesce),
+    Ioctl::new(uapi::STATS, "stats", ADMIN, list_stats),
+    Ioctl::new(uapi::ATTACH_DAEMON, "attach_daemon", ADMIN, attach),
 ];
 
 fn slot_of(number: u32) -> Result<Slot> {
@@ -50,7 +50,7 @@ fn version(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 fn config(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let config: uapi::Config = take(arg)?;
+    let config: uapi::Config = read_arg(arg)?;
     must_be_zero(&[config.flags])?;
     let slot = slot_of(config.slot)?;
     // The urgent socket uses the next port.
@@ -66,11 +66,11 @@ fn config(_file: &OpenFile, arg: u64) -> Result<u64> {
     own.features = node::FEATURES;
     let local = SocketAddrV4::new(Ipv4Addr::from(config.ipv4), config.port);
     let device = NonZeroU32::new(config.ifindex);
-    net::start(own, net::Wire { local, device, payload_max }, config.name).map(|()| 0)
+    net::start(own, net::Endpoint { local, device, payload_max }, config.name).map(|()| 0)
 }
 
 fn peer_add(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let peer: uapi::PeerAdd = take(arg)?;
+    let peer: uapi::PeerAdd = read_arg(arg)?;
     must_be_zero(&[peer.flags, u32::from(peer.reserved)])?;
     let slot = slot_of(peer.slot)?;
     net::add_peer(slot, Ipv4Addr::from(peer.ipv4), peer.port, peer.name).map(|()| 0)
@@ -78,7 +78,7 @@ fn peer_add(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 /// Copies as many entries as fit to user space, and reports their total number.
 fn write_list<T: IntoBytes + zerocopy::Immutable>(arg: u64, entries: &[T]) -> Result<u64> {
-    let mut list: uapi::List = take(arg)?;
+    let mut list: uapi::List = read_arg(arg)?;
     must_be_zero(&[list.flags])?;
     let room = usize::try_from(list.count).map_err(|_| Errno::EINVAL)?;
     let fitting = entries.get(..room.min(entries.len())).unwrap_or_default();
@@ -90,7 +90,7 @@ fn write_list<T: IntoBytes + zerocopy::Immutable>(arg: u64, entries: &[T]) -> Re
 
 fn peer_entry(
     slot: Slot,
-    peer: &net::Line,
+    peer: &net::PeerRoute,
     info: &PeerInfo,
     name: [u8; uapi::NAME_LEN],
 ) -> uapi::Peer {
@@ -128,7 +128,7 @@ fn peer_list(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 fn send(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let message: uapi::Send = take(arg)?;
+    let message: uapi::Send = read_arg(arg)?;
     must_be_zero(&[message.flags, message.reserved])?;
     let slot = slot_of(message.slot)?;
     let len = usize::try_from(message.len).map_err(|_| Errno::EINVAL)?;

@@ -25,7 +25,7 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     message: daemon::message,
     peer_up: daemon::peer_up,
     peer_down: daemon::peer_down,
-    opener_closed: daemon::closed,
-    ioctls: ioctl::RECORDS,
+    file_closed: daemon::closed,
+    ioctls: ioctl::IOCTLS,
     ..Subsystem::NONE
 };

@@ -9,7 +9,7 @@ use kapi::{
 
 /// Reads "ok" if repeated attempts fail to take a mutex that another thread holds.
 pub(super) static TRY_LOCK: TextFn = |out| {
-    let _ = match stays_taken() {
+    let _ = match try_lock_fails_while_held() {
         Ok(true) => out.write_str("ok"),
         Ok(false) => out.write_str("a lock was taken from who has it"),
         Err(errno) => write!(out, "not tested: {errno}"),
@@ -19,7 +19,7 @@ pub(super) static TRY_LOCK: TextFn = |out| {
 struct Contended {
     lock: Mutex<()>,
     is_taken: AtomicBool,
-    is_over: AtomicBool,
+    is_done: AtomicBool,
     changed: WaitQueue,
 }
 
@@ -35,23 +35,23 @@ impl Contended {
     }
 }
 
-fn stays_taken() -> Result<bool> {
+fn try_lock_fails_while_held() -> Result<bool> {
     let ours = shared(Contended {
         lock: Mutex::new(lock_class!(c"holon-selftest"), ())?,
         is_taken: AtomicBool::new(false),
-        is_over: AtomicBool::new(false),
+        is_done: AtomicBool::new(false),
         changed: WaitQueue::new()?,
     })?;
     let theirs = ours.clone();
     let thread = KThread::spawn(c"holon-selftest", move || {
         let guard = theirs.lock.lock();
         theirs.set(&theirs.is_taken);
-        theirs.wait(&theirs.is_over);
+        theirs.wait(&theirs.is_done);
         drop(guard);
     })?;
     ours.wait(&ours.is_taken);
     let stays_taken = (0..3).all(|_| ours.lock.try_lock().is_none());
-    ours.set(&ours.is_over);
+    ours.set(&ours.is_done);
     drop(thread);
     Ok(stays_taken)
 }

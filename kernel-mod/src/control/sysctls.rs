@@ -26,14 +26,14 @@ static SYSCALL_PROBE: TextFn = |out| {
     let _ = write!(out, "{}", u8::from(kapi::task::syscall_guard::is_probing()));
 };
 static WIRE: TextFn = |out| {
-    let _ = match net::wire() {
+    let _ = match net::endpoint() {
         Some(wire) => write!(out, "{wire}"),
         None => out.write_str("none"),
     };
 };
 
 pub(crate) fn table() -> Result<Table> {
-    let tunable = |name, value, min, max| Entry { name, value: Value::Knob(value, min, max) };
+    let tunable = |name, value, min, max| Entry { name, value: Value::Tunable(value, min, max) };
     Table::new(
         c"holon",
         &[

@@ -32,12 +32,12 @@ counters! {
     /// Shared mappings that were refused, because the file has a writer on another node.
     pub(super) static MAPPINGS_REFUSED: c"mappings_refused";
     /// Leases that were granted, and recalls that were sent.
-    pub(super) static GRANTS: c"grants";
+    pub(super) static LEASES_GRANTED: c"grants";
     pub(super) static RECALLS: c"recalls";
     /// Renames and inotify events that a node did not acknowledge within a term.
-    pub(super) static RECEIPTS_LATE: c"receipts_late";
+    pub(super) static ACKS_LATE: c"receipts_late";
     /// Exports that were fenced because they did not acknowledge a recall.
-    pub(super) static VIEWS_REVOKED: c"views_revoked";
+    pub(super) static EXPORTS_REVOKED: c"views_revoked";
     /// inotify events for other nodes that were dropped because the queue was full.
     pub(super) static EVENTS_LOST: c"events_lost";
     /// Messages that could not be decoded.

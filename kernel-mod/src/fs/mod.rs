@@ -18,19 +18,19 @@ mod wire;
 pub(crate) use client::{Contested, MigrationHooks};
 use holon_uapi::file as uapi;
 use kapi::{
-    sysctl::{self, ToldFn},
+    sysctl::{self, OnWriteFn},
     thread::CAP_SYS_ADMIN,
     Global, Result,
 };
 use netproto::{
-    msg::fs::{Recall, Receipt},
+    msg::fs::{Recall, RecallAck},
     JobId, Kind, Message,
 };
-pub(crate) use server::{let_out, lock_owner, send_recalls, LockRef};
+pub(crate) use server::{allow_credentials, lock_owner, send_recalls, LockRef};
 
 use crate::{
     base::{
-        ioctl::{must_be_zero, take, OpenFile, Record},
+        ioctl::{must_be_zero, read_arg, Ioctl, OpenFile},
         subsystem::Subsystem,
     },
     remote_fd::FsHooks,
@@ -45,7 +45,7 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
         server::unload(token);
         SYSCTLS.clear(token);
     },
-    held: || server::views() + client::views(),
+    held: || server::export_count() + client::mount_count(),
     kind_classes: &[0x08],
     message,
     peer_down: |slot, _| {
@@ -53,16 +53,16 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
         server::node_lost(slot);
     },
     writable: |_, _| send_recalls(),
-    opener_closed: server::opener_closed,
-    ioctls: &[Record::new(uapi::TREE_SERVE, "tree_serve", Some(CAP_SYS_ADMIN), serve)],
+    file_closed: server::opener_closed,
+    ioctls: &[Ioctl::new(uapi::FS_SERVE, "tree_serve", Some(CAP_SYS_ADMIN), serve)],
     ..Subsystem::NONE
 };
 
 static SYSCTLS: Global<sysctl::Table> = Global::new();
 
 fn load() -> Result {
-    static TRIM_CACHE: ToldFn = client::trim_cache;
-    FsHooks { before_send: send_recalls, authorize: server::admit }.register()?;
+    static TRIM_CACHE: OnWriteFn = client::trim_cache;
+    FsHooks { before_send: send_recalls, authorize: server::authorize }.register()?;
     SYSCTLS.set(sysctls::table(
         &TRIM_CACHE,
         #[cfg(feature = "selftest")]
@@ -73,7 +73,7 @@ fn load() -> Result {
 }
 
 fn serve(opener: &OpenFile, arg: u64) -> Result<u64> {
-    let wanted: uapi::TreeServe = take(arg)?;
+    let wanted: uapi::FsServe = read_arg(arg)?;
     must_be_zero(&[wanted.reserved])?;
     server::serve(JobId(wanted.job), opener.id()).map(|()| 0)
 }
@@ -81,10 +81,12 @@ fn serve(opener: &OpenFile, arg: u64) -> Result<u64> {
 fn message(message: Message) {
     let Message { from, kind, payload, .. } = message;
     let taken = match kind {
-        Kind::TREE_REQUEST => server::request(from, payload).ok(),
-        Kind::TREE_REPLY => client::reply(from, payload).ok(),
-        Kind::TREE_RECALL => Recall::decode(&payload).ok().map(|it| client::recall(from, it)),
-        Kind::TREE_RECEIPT => Receipt::decode(&payload).ok().map(|it| server::receipt(from, it)),
+        Kind::FS_REQUEST => server::request(from, payload).ok(),
+        Kind::FS_REPLY => client::reply(from, payload).ok(),
+        Kind::FS_RECALL => Recall::decode(&payload).ok().map(|it| client::recall(from, it)),
+        Kind::FS_RECALL_ACK => {
+            RecallAck::decode(&payload).ok().map(|it| server::handle_ack(from, it))
+        }
         _ => None,
     };
     if taken.is_none() {

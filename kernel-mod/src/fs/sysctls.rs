@@ -5,7 +5,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use kapi::{
     alloc::Memory,
     mm::page::PAGE_LEN,
-    sysctl::{Entry, Table, ToldFn, Value},
+    sysctl::{Entry, OnWriteFn, Table, Value},
     Result,
 };
 use netproto::Duration;
@@ -43,16 +43,16 @@ pub(super) fn recall_timeout() -> Duration {
 
 /// Registers the settings and the counters. `trim` is called when `cache_max_mb` is written.
 pub(super) fn table(
-    trim: &'static ToldFn,
+    trim: &'static OnWriteFn,
     #[cfg(feature = "selftest")] forged: &'static kapi::sysctl::TextFn,
 ) -> Result<Table> {
-    let timeout = Value::Knob(&RECALL_TIMEOUT_MS, RECALL_TIMEOUT_MS_MIN, 3_600_000);
+    let timeout = Value::Tunable(&RECALL_TIMEOUT_MS, RECALL_TIMEOUT_MS_MIN, 3_600_000);
     let eighth_mb = (Memory::now().total / 8) >> 20;
     CACHE_MAX_MB.store(eighth_mb.min(CACHE_DEFAULT_MB_MAX), Ordering::Relaxed);
     let more = [
-        Entry { name: c"cache_max_mb", value: Value::Told(&CACHE_MAX_MB, 0, 1 << 20, trim) },
+        Entry { name: c"cache_max_mb", value: Value::Notifying(&CACHE_MAX_MB, 0, 1 << 20, trim) },
         Entry { name: c"cache_pages", value: Value::Counter(&CACHE_PAGES) },
-        Entry { name: c"local_copies", value: Value::Knob(&LOCAL_COPIES, 0, 1) },
+        Entry { name: c"local_copies", value: Value::Tunable(&LOCAL_COPIES, 0, 1) },
         Entry { name: c"recall_timeout_ms", value: timeout },
         #[cfg(feature = "selftest")]
         Entry { name: c"forged", value: Value::Text(forged) },

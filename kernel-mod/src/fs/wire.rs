@@ -39,11 +39,11 @@ macro_rules! convert {
     };
 }
 
-pub(super) fn attr_out(attr: &Attr) -> WireAttr {
+pub(super) fn attr_to_wire(attr: &Attr) -> WireAttr {
     convert!(attr => WireAttr)
 }
 
-pub(super) fn attr_in(attr: &WireAttr) -> Attr {
+pub(super) fn attr_from_wire(attr: &WireAttr) -> Attr {
     convert!(attr => Attr)
 }
 
@@ -60,7 +60,7 @@ same! {
     KPI_OP_CREATE = Op::CREATE.0,
     KPI_OP_ADOPT = Op::ADOPT.0,
     KPI_OP_MAP = Op::MAP.0,
-    KPI_OP_MAKE = Op::MAKE.0,
+    KPI_OP_MAKE = Op::MKNOD.0,
     KPI_OP_SYMLINK = Op::SYMLINK.0,
     KPI_OP_LINK = Op::LINK.0,
     KPI_OP_REMOVE = Op::REMOVE.0,
@@ -88,14 +88,14 @@ same! {
     KPI_PROTECTED_FIFOS = protected::FIFOS,
     KPI_OPEN_PLAIN = open::PLAIN,
     KPI_OPEN_EXEC = open::EXEC,
-    KPI_OPEN_LATE = open::LATE,
+    KPI_OPEN_LATE = open::DEFERRED,
     KPI_OPEN_STREAM = open::STREAM,
     KPI_TRANSFER_PAGES = transfer::PAGES,
     KPI_TRANSFER_APPEND = transfer::APPEND,
     KPI_TRANSFER_SYNC = transfer::SYNC,
     KPI_LOCK_TYPE = lock::TYPE,
-    KPI_LOCK_WHOLE = lock::WHOLE,
-    KPI_LOCK_OF_OPEN = lock::OF_OPEN,
+    KPI_LOCK_WHOLE = lock::FLOCK,
+    KPI_LOCK_OF_OPEN = lock::OFD,
     KPI_LOCK_WAIT = lock::WAIT,
     KPI_LOCK_TEST = lock::TEST,
     KPI_SYNC_DATA = sync::DATA,

@@ -8,7 +8,7 @@ use crate::{base::events::emit, net};
 
 /// The kind of a process event.
 #[derive(Clone, Copy)]
-pub(crate) enum What {
+pub(crate) enum ProcessEvent {
     /// It exited on this node; the detail is its wait status.
     Exited,
     /// The node that it ran on was lost.
@@ -18,7 +18,7 @@ pub(crate) enum What {
     /// Its exec was placed on the given node.
     Placed,
     /// Its placed exec was restarted on the given node.
-    PlacedAgain,
+    Restarted,
     /// It was denied a writable mapping of a file of the given home.
     MappingRefused,
     /// It moves to the given home, because it maps a file that is also written elsewhere.
@@ -32,12 +32,12 @@ pub(crate) enum What {
     /// It is the first process of its job on this node whose listed program is to run elsewhere.
     FirstListed,
     /// Its job needs the capacity of other nodes for its learned programs.
-    WantsRoom,
+    NeedsCapacity,
     /// Its tree is frozen for a relocation to the given node, and waits for the daemon.
     Frozen,
 }
 
-pub(crate) fn own() -> u32 {
+pub(crate) fn own_slot() -> u32 {
     net::own_slot().map_or(u32::MAX, |slot| u32::from(slot.get()))
 }
 
@@ -46,21 +46,21 @@ pub(crate) fn signed(pid: u32) -> i32 {
 }
 
 /// Reports an event about a process.
-pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
+pub(crate) fn process(process: GlobalPid, what: ProcessEvent, slot: Slot, detail: u64) {
     let what = match what {
-        What::Exited => uapi::PEV_EXITED,
-        What::NodeLost => uapi::PEV_NODE_LOST,
-        What::OriginLost => uapi::PEV_ORIGIN_LOST,
-        What::Placed => uapi::PEV_PLACED,
-        What::PlacedAgain => uapi::PEV_PLACED_AGAIN,
-        What::MappingRefused => uapi::PEV_MAPPING_REFUSED,
-        What::MappingAtHome => uapi::PEV_MAPPING_AT_HOME,
-        What::FileSlow => uapi::PEV_FILE_SLOW,
-        What::NeedsHome => uapi::PEV_NEEDS_HOME,
-        What::HomeRefused => uapi::PEV_HOME_REFUSED,
-        What::FirstListed => uapi::PEV_FIRST_LISTED,
-        What::WantsRoom => uapi::PEV_WANTS_ROOM,
-        What::Frozen => uapi::PEV_FROZEN,
+        ProcessEvent::Exited => uapi::PEV_EXITED,
+        ProcessEvent::NodeLost => uapi::PEV_NODE_LOST,
+        ProcessEvent::OriginLost => uapi::PEV_ORIGIN_LOST,
+        ProcessEvent::Placed => uapi::PEV_PLACED,
+        ProcessEvent::Restarted => uapi::PEV_PLACED_AGAIN,
+        ProcessEvent::MappingRefused => uapi::PEV_MAPPING_REFUSED,
+        ProcessEvent::MappingAtHome => uapi::PEV_MAPPING_AT_HOME,
+        ProcessEvent::FileSlow => uapi::PEV_FILE_SLOW,
+        ProcessEvent::NeedsHome => uapi::PEV_NEEDS_HOME,
+        ProcessEvent::HomeRefused => uapi::PEV_HOME_REFUSED,
+        ProcessEvent::FirstListed => uapi::PEV_FIRST_LISTED,
+        ProcessEvent::NeedsCapacity => uapi::PEV_WANTS_ROOM,
+        ProcessEvent::Frozen => uapi::PEV_FROZEN,
     };
     let event = uapi::EvProcess {
         job: process.job.0,
@@ -69,5 +69,5 @@ pub(crate) fn process(process: GlobalPid, what: What, slot: Slot, detail: u64) {
         slot: u32::from(slot.get()),
         detail,
     };
-    emit(uapi::EV_PROCESS as u16, own(), event.as_bytes());
+    emit(uapi::EV_PROCESS as u16, own_slot(), event.as_bytes());
 }

@@ -98,7 +98,7 @@ impl Jobs {
     }
 
     /// The numbers of the jobs' PID namespaces.
-    pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> + '_ {
+    pub(crate) fn pid_namespaces(&self) -> impl Iterator<Item = u64> + '_ {
         self.0.iter().map(|job| job.ns.number())
     }
 
@@ -121,7 +121,7 @@ impl Jobs {
     }
 
     pub(crate) fn add(&mut self, job: Job) -> Result {
-        self.forget_ended();
+        self.prune_exited();
         if self.0.iter().any(|old| old.id == job.id || old.ns.same(&job.ns)) {
             return Err(Errno::EEXIST);
         }
@@ -140,7 +140,7 @@ impl Jobs {
     }
 
     /// Drops the jobs whose init has exited, which have no processes left on this node.
-    pub(crate) fn forget_ended(&mut self) {
+    pub(crate) fn prune_exited(&mut self) {
         self.0.retain(|job| !job.init.dead());
     }
 
@@ -158,7 +158,7 @@ impl Jobs {
     }
 
     /// Suspends placement for a job, so that a scattered tree can gather on this node and move.
-    pub(crate) fn gather(&mut self, id: JobId, until_ns: u64) {
+    pub(crate) fn suspend_placement(&mut self, id: JobId, until_ns: u64) {
         self.0.iter_mut().filter(|job| job.id == id).for_each(|job| job.place_from_ns = until_ns);
     }
 

@@ -6,6 +6,6 @@ pub(crate) mod list;
 mod tables;
 
 pub(crate) use self::tables::{
-    address_of, arrives_to_copies, current_job, guest_may_be, has_jobs, has_left, init_of,
-    is_arriving, is_foreign_group, load, lock, put_job_spaces, unload, Tables,
+    address_of, current_job, guest_may_have_ids, has_jobs, has_left, init_of, is_arriving,
+    is_foreign_group, is_portable_arriving, list_pid_namespaces, load, lock, unload, Tables,
 };

@@ -72,7 +72,7 @@ pub(crate) fn is_foreign_group(job: JobId, gid: u32) -> Result<bool> {
 }
 
 /// Whether a process of a job whose home is another node can have these IDs. Locks the tables.
-pub(crate) fn guest_may_be(job: JobId, uid: u32, gid: u32) -> bool {
+pub(crate) fn guest_may_have_ids(job: JobId, uid: u32, gid: u32) -> bool {
     let user = lock()
         .ok()
         .and_then(|tables| tables.jobs.get(job).ok().filter(|it| it.is_away()).map(|it| it.user));
@@ -106,12 +106,12 @@ pub(crate) fn has_jobs() -> bool {
 
 /// Fills a list, up to its capacity, with the [`kapi::task::PidNs::number`] of each job. Like
 /// [`has_jobs`] it never blocks, and leaves the list unchanged if the tables are locked.
-pub(crate) fn put_job_spaces(list: &mut Vec<u64>) {
+pub(crate) fn list_pid_namespaces(list: &mut Vec<u64>) {
     let Some(tables) = TABLES.get() else { return list.clear() };
     if let Some(tables) = tables.try_lock() {
         let room = list.capacity();
         list.clear();
-        list.extend(tables.jobs.spaces().take(room));
+        list.extend(tables.jobs.pid_namespaces().take(room));
     }
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn is_arriving() -> bool {
 }
 
 /// Like [`is_arriving`], for a portable job.
-pub(crate) fn arrives_to_copies() -> bool {
+pub(crate) fn is_portable_arriving() -> bool {
     arriving_job_is(|job| job.is_portable)
 }
 

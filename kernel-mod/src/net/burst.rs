@@ -23,13 +23,13 @@ const BURST_LEN_MAX: usize = 65_000;
 const BURST_COUNT_MAX: usize = 64;
 /// The size of the header buffer. Short data is copied there too, so one datagram can need up to
 /// `DATAGRAM_LEN_MAX` bytes of it.
-const HEADS_LEN: usize = 4 * DATAGRAM_LEN_MAX;
+const HEADERS_LEN: usize = 4 * DATAGRAM_LEN_MAX;
 
 const _: () = assert!(Transmit::PARTS_MAX <= GATHERED_MAX);
 
 /// The properties that all datagrams of a burst share.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Kind {
+struct BurstKey {
     slot: Slot,
     is_urgent: bool,
     is_paging: bool,
@@ -39,11 +39,11 @@ struct Kind {
 /// The burst that is being assembled.
 pub(super) struct Burst {
     /// The bytes that `poll_transmit` wrote for each datagram, concatenated.
-    heads: Vec<u8>,
-    heads_len: usize,
+    headers: Vec<u8>,
+    headers_len: usize,
     datagrams: Vec<Transmit>,
     scratch: Scratch,
-    kind: Option<Kind>,
+    kind: Option<BurstKey>,
     /// The total length in bytes. `parts` is an upper bound on the number of slices.
     len: usize,
     parts: usize,
@@ -55,8 +55,8 @@ impl Burst {
         let mut datagrams = Vec::new();
         datagrams.try_reserve_exact(BURST_COUNT_MAX)?;
         Ok(Self {
-            heads: zeroed_vec(HEADS_LEN)?,
-            heads_len: 0,
+            headers: zeroed_vec(HEADERS_LEN)?,
+            headers_len: 0,
             datagrams,
             scratch: Scratch::new()?,
             kind: None,
@@ -70,23 +70,23 @@ impl Burst {
         // Read the clock only once: some clock sources need a slow device access.
         let now = now();
         loop {
-            if self.heads.len() - self.heads_len < DATAGRAM_LEN_MAX {
+            if self.headers.len() - self.headers_len < DATAGRAM_LEN_MAX {
                 self.flush(net, transport);
             }
-            let room = self.heads.get_mut(self.heads_len..).unwrap_or_default();
+            let room = self.headers.get_mut(self.headers_len..).unwrap_or_default();
             let Some(next) = transport.poll_transmit(now, room) else {
                 break;
             };
-            let kind = Kind {
+            let kind = BurstKey {
                 slot: next.slot(),
                 is_urgent: is_urgent(room),
                 is_paging: next.is_paging(),
                 segment_len: next.len(),
             };
-            if !self.takes(kind, &next) {
-                let start = self.heads_len;
+            if !self.can_append(kind, &next) {
+                let start = self.headers_len;
                 self.flush(net, transport);
-                self.heads.copy_within(start..start + next.head_len(), 0);
+                self.headers.copy_within(start..start + next.inline_len(), 0);
             }
             self.add(kind, next);
             if self.is_full() {
@@ -96,20 +96,20 @@ impl Burst {
         self.flush(net, transport);
     }
 
-    fn takes(&self, next: Kind, datagram: &Transmit) -> bool {
+    fn can_append(&self, next: BurstKey, datagram: &Transmit) -> bool {
         self.kind.is_none_or(|kind| {
             next.segment_len <= kind.segment_len
-                && Kind { segment_len: kind.segment_len, ..next } == kind
+                && BurstKey { segment_len: kind.segment_len, ..next } == kind
                 && self.len + next.segment_len <= BURST_LEN_MAX
                 && self.parts + datagram.parts_count() <= GATHERED_MAX
         })
     }
 
     /// Appends the datagram whose header was just written at `headers_len`.
-    fn add(&mut self, kind: Kind, datagram: Transmit) {
+    fn add(&mut self, kind: BurstKey, datagram: Transmit) {
         self.kind.get_or_insert(kind);
         self.len += kind.segment_len;
-        self.heads_len += datagram.head_len();
+        self.headers_len += datagram.inline_len();
         self.parts += datagram.parts_count();
         self.datagrams.push(datagram);
     }
@@ -126,19 +126,19 @@ impl Burst {
             self.send(net, transport, kind);
         }
         self.datagrams.clear();
-        (self.heads_len, self.len, self.parts) = (0, 0, 0);
+        (self.headers_len, self.len, self.parts) = (0, 0, 0);
     }
 
-    fn send(&mut self, net: &Net, transport: &Transport, kind: Kind) {
-        let Some(peer) = net.line(kind.slot) else { return };
-        let (socket, to) = net.way(kind.is_urgent, peer.address);
+    fn send(&mut self, net: &Net, transport: &Transport, kind: BurstKey) {
+        let Some(peer) = net.route(kind.slot) else { return };
+        let (socket, to) = net.select_socket(kind.is_urgent, peer.address);
         if !kind.is_urgent {
             // All sends on this socket hold the transport's lock, so the setting cannot race.
             socket.use_reserves(kind.is_paging);
         }
-        let Self { heads: headers, datagrams, scratch, .. } = self;
+        let Self { headers, datagrams, scratch, .. } = self;
         if datagrams.len() > 1 {
-            let parts = with_heads(headers, datagrams)
+            let parts = with_headers(headers, datagrams)
                 .flat_map(|(datagram, head)| transport.parts(datagram, head));
             match burst((socket, to), scratch, parts, kind.segment_len) {
                 Ok(()) => return stats::TX_BURSTS.add(1),
@@ -147,7 +147,7 @@ impl Burst {
                 Err(_) => (),
             }
         }
-        for (datagram, head) in with_heads(headers, datagrams) {
+        for (datagram, head) in with_headers(headers, datagrams) {
             if socket.send_gathered(scratch, to, transport.parts(datagram, head)).is_err() {
                 stats::TX_FAILED.add(1);
             }
@@ -156,12 +156,12 @@ impl Burst {
 }
 
 /// Pairs each datagram with its part of the header buffer.
-fn with_heads<'a>(
+fn with_headers<'a>(
     mut headers: &'a [u8],
     datagrams: &'a [Transmit],
 ) -> impl Iterator<Item = (&'a Transmit, &'a [u8])> {
     datagrams.iter().map(move |datagram| {
-        let (head, rest) = headers.split_at_checked(datagram.head_len()).unwrap_or_default();
+        let (head, rest) = headers.split_at_checked(datagram.inline_len()).unwrap_or_default();
         headers = rest;
         (datagram, head)
     })

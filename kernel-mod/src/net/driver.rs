@@ -6,19 +6,19 @@
 use kapi::thread;
 use netproto::{Event, Message};
 
-use super::{send::made_room, transport::Net};
+use super::{send::wake_senders, transport::Net};
 use crate::base::{
     dispatch,
-    peer::{Down, Why},
+    peer::{Down, DownCause},
 };
 
 /// Runs until the thread is stopped.
 pub(super) fn run(net: &'static Net) {
     while !thread::should_stop() {
-        net.news.wait();
+        net.driver.wait();
         while let Some(news) = next(net) {
             match news {
-                Next::Event(event) => tell(net, event),
+                Next::Event(event) => handle_event(net, event),
                 Next::Message(message) => dispatch::message(message),
             }
         }
@@ -42,27 +42,27 @@ fn next(net: &Net) -> Option<Next> {
     event.or_else(|| transport.poll_message().map(Next::Message))
 }
 
-fn tell(net: &Net, event: Event) {
+fn handle_event(net: &Net, event: Event) {
     match event {
         Event::Up { slot, incarnation } => {
-            net.set_up(slot, Some(incarnation));
+            net.set_session(slot, Some(incarnation));
             log::info!("node in slot {slot} is up");
             dispatch::peer_up(slot);
         }
         Event::Down { slot, incarnation, reason } => {
-            net.set_up(slot, None);
+            net.set_session(slot, None);
             log::info!("node in slot {slot} is down: {reason:?}");
-            made_room(net);
-            dispatch::peer_down(slot, Down { why: Why::from(reason), incarnation });
+            wake_senders(net);
+            dispatch::peer_down(slot, Down { cause: DownCause::from(reason), incarnation });
         }
         Event::Restarted { slot, old, .. } => {
-            net.set_up(slot, None);
+            net.set_session(slot, None);
             log::info!("node in slot {slot} has restarted");
-            made_room(net);
-            dispatch::peer_down(slot, Down { why: Why::Restarted, incarnation: old });
+            wake_senders(net);
+            dispatch::peer_down(slot, Down { cause: DownCause::Restarted, incarnation: old });
         }
         Event::Writable { slot, class } => {
-            made_room(net);
+            wake_senders(net);
             dispatch::writable(slot, class);
         }
     }

@@ -8,7 +8,7 @@ use core::{
 
 /// This node's network settings.
 #[derive(Clone, Copy)]
-pub(crate) struct Wire {
+pub(crate) struct Endpoint {
     pub(crate) local: SocketAddrV4,
     /// The interface to which the sockets are bound, if any.
     pub(crate) device: Option<NonZeroU32>,
@@ -16,7 +16,7 @@ pub(crate) struct Wire {
     pub(crate) payload_max: Option<u16>,
 }
 
-impl Display for Wire {
+impl Display for Endpoint {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "{} dev {}", self.local, self.device.map_or(0, NonZeroU32::get))
     }
@@ -32,6 +32,6 @@ pub(super) fn is_privileged(port: u16) -> bool {
 
 /// The address of a node's urgent socket. A separate port makes urgent datagrams a separate flow
 /// for network queues, and gives them their own receive queue.
-pub(super) fn urgent_of(address: SocketAddrV4) -> SocketAddrV4 {
+pub(super) fn urgent_address(address: SocketAddrV4) -> SocketAddrV4 {
     SocketAddrV4::new(*address.ip(), address.port().wrapping_add(1))
 }

@@ -10,27 +10,29 @@
 mod burst;
 mod driver;
 mod endpoint;
+mod mtu;
 mod pages;
-mod paths;
 mod peers;
 mod receive;
+mod refill;
 pub(crate) mod rpc;
 #[cfg(feature = "selftest")]
 pub(crate) mod selftest;
 mod send;
 pub(crate) mod session;
 mod setup;
-mod stock;
 mod transport;
 mod urgent;
 mod wakeup;
 
-pub(crate) use endpoint::Wire;
-pub(crate) use pages::{each_page, page_checksum, send_page_data};
+pub(crate) use endpoint::Endpoint;
+pub(crate) use pages::{for_each_page, page_checksum, send_page_data};
 pub(crate) use peers::{add_peer, by_slot, end_session, incarnation_of, is_up, peer};
-pub(crate) use send::{errno_of, send, send_in, send_surely, send_to, send_waiting};
-pub(crate) use setup::{clear, leave, start, stop};
-pub(crate) use transport::{now, own_slot, recycle, timescale, wire, Line, Piece};
-pub(crate) use urgent::{open_inlet, send_answer, send_get, Answer, Content, Takers};
+pub(crate) use send::{errno_of, send, send_in, send_or_disconnect, send_to, send_waiting};
+pub(crate) use setup::{shutdown, start, stop, unload};
+pub(crate) use transport::{endpoint, now, own_slot, recycle, timescale, PayloadPart, PeerRoute};
+pub(crate) use urgent::{
+    send_reply, send_request, set_rx_hook, FragmentData, PageHandlers, PageReply,
+};
 
-pub(crate) use crate::base::peer::{Down, Why};
+pub(crate) use crate::base::peer::{Down, DownCause};

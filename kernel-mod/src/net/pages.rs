@@ -5,7 +5,7 @@ use netproto::{msg::page::PageData, page, wire::checksum, Class, Message, Slot};
 
 use super::{
     send::errno_of,
-    transport::{Piece, NET},
+    transport::{PayloadPart, NET},
 };
 use crate::base::stats;
 
@@ -19,7 +19,11 @@ pub(crate) fn page_checksum(content: &[u8]) -> u32 {
 ///
 /// May sleep on the transport's lock, but never waits for the peer. Fails with `EAGAIN` if the
 /// queue is full, in which case the peer will retransmit its request.
-pub(crate) fn send_page_data(slot: Slot, class: Class, pages: &[(PageData, Piece<'_>)]) -> Result {
+pub(crate) fn send_page_data(
+    slot: Slot,
+    class: Class,
+    pages: &[(PageData, PayloadPart<'_>)],
+) -> Result {
     if pages.iter().any(|(data, content)| content.bytes().len() != data.status.content_len()) {
         return Err(Errno::EINVAL);
     }
@@ -33,7 +37,7 @@ pub(crate) fn send_page_data(slot: Slot, class: Class, pages: &[(PageData, Piece
 
 /// Visits the pages of a `PAGE_DATA` message, and stops at the first invalid one. The length of
 /// each page's data matches its status.
-pub(crate) fn each_page(message: &Message, mut visit: impl FnMut(&PageData, &[u8])) {
+pub(crate) fn for_each_page(message: &Message, mut visit: impl FnMut(&PageData, &[u8])) {
     let mut remaining = message.payload.as_slice();
     while !remaining.is_empty() {
         match page::decode_data(remaining) {

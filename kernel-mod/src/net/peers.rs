@@ -12,7 +12,7 @@ use netproto::{
 
 use super::{
     endpoint::is_privileged,
-    transport::{now, Line, NET},
+    transport::{now, PeerRoute, NET},
 };
 
 /// Allocates a table with a copy of `value` for each slot.
@@ -43,8 +43,9 @@ pub(crate) fn add_peer(slot: Slot, ip: Ipv4Addr, port: u16, name: [u8; NAME_LEN]
         PeerError::NoMemory => Errno::ENOMEM,
     })?;
     inner.names[slot.index()] = name;
-    net.lines.lock()[slot.index()] = Some(Line { address, up: None, payload: MTU_PAYLOAD_MIN });
-    net.look_at_path(&mut inner, slot, ip);
+    net.routes.lock()[slot.index()] =
+        Some(PeerRoute { address, up: None, mtu_payload: MTU_PAYLOAD_MIN });
+    net.update_mtu(&mut inner, slot, ip);
     net.transmit(inner);
     Ok(())
 }
@@ -54,17 +55,17 @@ pub(crate) fn end_session(slot: Slot) {
     let Some(net) = NET.get() else { return };
     let mut inner = net.inner.lock();
     // This fails only for an unknown peer, which has no session.
-    let _ = inner.transport.give_up(now(), slot);
+    let _ = inner.transport.reset_session(now(), slot);
     net.transmit(inner);
-    net.poke();
+    net.wake_receiver();
 }
 
 /// A peer's address, link status and name.
-pub(crate) fn peer(slot: Slot) -> Option<(Line, PeerInfo, [u8; NAME_LEN])> {
+pub(crate) fn peer(slot: Slot) -> Option<(PeerRoute, PeerInfo, [u8; NAME_LEN])> {
     let net = NET.get()?;
     let inner = net.inner.lock();
     let info = inner.transport.peer(slot)?;
-    Some((net.line(slot)?, info, inner.names[slot.index()]))
+    Some((net.route(slot)?, info, inner.names[slot.index()]))
 }
 
 /// Whether there is a session with a peer. Never sleeps.
@@ -74,6 +75,6 @@ pub(crate) fn is_up(slot: Slot) -> bool {
 
 /// The incarnation of a peer that is up. Never sleeps.
 pub(crate) fn incarnation_of(slot: Slot) -> Option<Incarnation> {
-    let up = NET.get()?.line(slot)?.up?;
+    let up = NET.get()?.route(slot)?.up?;
     Some(up.destination_incarnation)
 }

@@ -10,9 +10,9 @@ use kapi::{clock, net::udp::Received, thread, wait::Mode};
 use netproto::{limits::DATAGRAM_LEN_MAX, DatagramError, Instant, Slot};
 
 use super::{
-    endpoint::urgent_of,
-    paths, stock,
-    transport::{now, Inner, Line, Net},
+    endpoint::urgent_address,
+    mtu, refill,
+    transport::{now, Inner, Net, PeerRoute},
 };
 use crate::base::{log_level, stats};
 
@@ -21,19 +21,19 @@ const BATCH_LEN: usize = 32;
 
 /// The size of the bounce buffer for noncontiguous datagrams. The extra byte keeps an oversized
 /// datagram from being truncated to a valid length.
-pub(super) const SPARE_LEN: usize = DATAGRAM_LEN_MAX + 1;
+pub(super) const BOUNCE_LEN: usize = DATAGRAM_LEN_MAX + 1;
 
 /// Runs until the thread is stopped.
 pub(super) fn run(net: &'static Net, mut bounce: Vec<u8>) {
     let mut mtu_poll_ns = 0;
     while !thread::should_stop() {
-        net.in_turn.store(true, Ordering::Release);
+        net.is_polling.store(true, Ordering::Release);
         receive_batch(net, &mut bounce);
         if clock::now_ns() >= mtu_poll_ns {
-            net.look_at_paths(&mut net.inner.lock());
-            mtu_poll_ns = clock::now_ns() + paths::LOOK.as_nanos() as u64;
+            net.update_mtus(&mut net.inner.lock());
+            mtu_poll_ns = clock::now_ns() + mtu::POLL_INTERVAL.as_nanos() as u64;
         }
-        turn(net);
+        poll_transport(net);
         log_level::apply();
         wait(net);
         thread::cond_resched();
@@ -74,8 +74,9 @@ fn receive(net: &Net, received: &Received, bounce: &mut [u8]) -> usize {
 }
 
 fn receive_one(net: &Net, inner: &mut Inner, now: Instant, datagram: &[u8], from: SocketAddrV4) {
-    let known = source_slot(datagram).and_then(|slot| net.line(slot));
-    let is_from_peer = |peer: Line| from == peer.address || from == urgent_of(peer.address);
+    let known = source_slot(datagram).and_then(|slot| net.route(slot));
+    let is_from_peer =
+        |peer: PeerRoute| from == peer.address || from == urgent_address(peer.address);
     if known.is_some_and(|peer| !is_from_peer(peer)) {
         stats::RX_WRONG_ADDRESS.add(1);
         return;
@@ -84,16 +85,16 @@ fn receive_one(net: &Net, inner: &mut Inner, now: Instant, datagram: &[u8], from
     let outcome = inner.transport.handle_datagram(now, datagram);
     if let (Err(DatagramError::BadVersion), Some(slot)) = (outcome, source_slot(datagram)) {
         if known.is_some() {
-            tell_version(inner, slot);
+            warn_version_mismatch(inner, slot);
         }
     }
 }
 
 /// Logs a protocol version mismatch, once per peer.
-fn tell_version(inner: &mut Inner, slot: Slot) {
+fn warn_version_mismatch(inner: &mut Inner, slot: Slot) {
     let bit = 1 << slot.index();
-    if inner.foreign & bit == 0 {
-        inner.foreign |= bit;
+    if inner.version_warned & bit == 0 {
+        inner.version_warned |= bit;
         log::warn!(
             "ignoring the node in slot {slot}, which uses a different protocol version: install \
              the same release of Holon on all nodes"
@@ -108,20 +109,20 @@ fn source_slot(datagram: &[u8]) -> Option<Slot> {
 }
 
 /// Runs the timers, sends the datagrams that are due, and wakes `holon-driver` if it has work.
-fn turn(net: &Net) {
+fn poll_transport(net: &Net) {
     stats::DRIVER_TURNS.add(1);
     let mut inner = net.inner.lock();
     inner.transport.handle_timeout(now());
     net.drain(&mut inner);
-    stock::check(net, &inner);
+    refill::check(net, &inner);
     stats::publish(inner.transport.counters());
     let deadline = inner.transport.poll_timeout().map_or(u64::MAX, Instant::as_ns);
     net.deadline_ns.store(deadline, Ordering::Release);
-    net.in_turn.store(false, Ordering::Release);
-    let has_news = inner.transport.has_news();
+    net.is_polling.store(false, Ordering::Release);
+    let has_news = inner.transport.has_ready();
     drop(inner);
     if has_news {
-        net.news.notify();
+        net.driver.notify();
     }
 }
 
@@ -134,11 +135,11 @@ fn wait(net: &Net) {
         let has_work = || {
             net.urgent.readable()
                 || net.socket.readable()
-                || net.poked.load(Ordering::Acquire)
+                || net.wakeup_pending.load(Ordering::Acquire)
                 || thread::should_stop()
         };
         // An idle wait cannot fail.
         let _ = net.wake.wait(Mode::Idle, timeout, has_work);
     }
-    net.poked.store(false, Ordering::Release);
+    net.wakeup_pending.store(false, Ordering::Release);
 }

@@ -18,15 +18,15 @@ use super::{
 };
 
 /// Incremented whenever a full send queue becomes writable or a session ends.
-static ROOM_GENERATION: AtomicU64 = AtomicU64::new(0);
+static WRITABLE_GENERATION: AtomicU64 = AtomicU64::new(0);
 
-fn room_generation() -> u64 {
-    ROOM_GENERATION.load(Ordering::Acquire)
+fn writable_generation() -> u64 {
+    WRITABLE_GENERATION.load(Ordering::Acquire)
 }
 
-pub(super) fn made_room(net: &Net) {
-    ROOM_GENERATION.fetch_add(1, Ordering::AcqRel);
-    net.room.wake_all();
+pub(super) fn wake_senders(net: &Net) {
+    WRITABLE_GENERATION.fetch_add(1, Ordering::AcqRel);
+    net.writable.wake_all();
 }
 
 /// Queues a message, in order with the others of its class, and transmits as much as is allowed
@@ -97,30 +97,31 @@ pub(crate) fn send_in_waiting(
 ) -> Result<(), SendError> {
     let net = NET.get().ok_or(SendError::UnknownPeer)?;
     let to = to.into();
-    let deadline = clock::now_ns() + timeout.as_nanos() as u64 * u64::from(net.own.timescale);
+    let deadline = clock::now_ns() + timeout.as_nanos() as u64 * u64::from(net.config.timescale);
     loop {
-        let generation = room_generation();
+        let generation = writable_generation();
         let result = send_in(to, order, kind, parts);
         let remaining = deadline.saturating_sub(clock::now_ns());
         if result != Err(SendError::Busy) || remaining == 0 || thread::fatal_signal_pending() {
             return result;
         }
-        let has_changed = || room_generation() != generation;
+        let has_changed = || writable_generation() != generation;
         // The loop checks for signals and the timeout itself.
-        let _ = net.room.wait(Mode::Killable, Some(Duration::from_nanos(remaining)), has_changed);
+        let _ =
+            net.writable.wait(Mode::Killable, Some(Duration::from_nanos(remaining)), has_changed);
     }
 }
 
 /// How long one attempt waits for queue space, before the time scale is applied.
-const ROOM_WAIT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer that accepts nothing for this many timeouts loses its session, as it blocks other work.
-const ROOM_TURNS_MAX: u32 = 30;
+const ATTEMPTS_MAX: u32 = 30;
 /// The pause between attempts. Without it, a failed allocation or a fatal signal would spin.
-const MOMENT: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Sends a message that must not be dropped: either it is queued or the session ends. The exception
 /// is a task that is being killed, which returns the error after `ATTEMPTS_MAX` short pauses.
-pub(crate) fn send_surely(
+pub(crate) fn send_or_disconnect(
     to: impl Into<Recipient>,
     order: (Class, Lane),
     kind: Kind,
@@ -128,18 +129,18 @@ pub(crate) fn send_surely(
 ) -> Result<(), SendError> {
     let net = NET.get().ok_or(SendError::UnknownPeer)?;
     let to = to.into();
-    let deadline = clock::now_ns() + (ROOM_WAIT * ROOM_TURNS_MAX * timescale()).as_nanos() as u64;
+    let deadline =
+        clock::now_ns() + (ATTEMPT_TIMEOUT * ATTEMPTS_MAX * timescale()).as_nanos() as u64;
     let mut attempts = 0;
     while clock::now_ns() < deadline {
-        let result = send_in_waiting(to, order, kind, parts, ROOM_WAIT);
+        let result = send_in_waiting(to, order, kind, parts, ATTEMPT_TIMEOUT);
         attempts += u32::from(thread::fatal_signal_pending());
-        if attempts == ROOM_TURNS_MAX
-            || !matches!(result, Err(SendError::Busy | SendError::NoMemory))
+        if attempts == ATTEMPTS_MAX || !matches!(result, Err(SendError::Busy | SendError::NoMemory))
         {
             return result;
         }
         // Sleep even if a signal is pending.
-        let _ = net.room.wait(Mode::Idle, Some(MOMENT), || false);
+        let _ = net.writable.wait(Mode::Idle, Some(RETRY_DELAY), || false);
     }
     if to.has_ended() {
         return Err(SendError::Down);

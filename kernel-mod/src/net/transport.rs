@@ -11,7 +11,7 @@ use holon_uapi::base::NAME_LEN;
 use kapi::{
     clock,
     mm::stable_page::StablePage,
-    net::{interface_filter::Guard, udp::UdpSocket},
+    net::{interface_filter::InterfaceFilter, udp::UdpSocket},
     thread::KThread,
     Global, Mutex, RtMutex, RtMutexGuard, SpinLock, WaitQueue,
 };
@@ -19,7 +19,7 @@ use netproto::{page::Addresses, Config, Incarnation, Instant, Slot};
 
 use super::{
     burst::Burst,
-    endpoint::{urgent_of, Wire},
+    endpoint::{urgent_address, Endpoint},
     session,
     wakeup::Wakeup,
 };
@@ -29,16 +29,16 @@ use crate::base::stats;
 pub(super) type Transport = netproto::Transport<StablePage>;
 
 /// Part of an outgoing message: bytes to copy, or a page to reference.
-pub(crate) type Piece<'a> = netproto::Piece<'a, StablePage>;
+pub(crate) type PayloadPart<'a> = netproto::PayloadPart<'a, StablePage>;
 
 /// The state needed to address a peer without taking the transport's lock.
 #[derive(Clone, Copy)]
-pub(crate) struct Line {
+pub(crate) struct PeerRoute {
     pub(crate) address: SocketAddrV4,
     /// The slots and incarnations of the current session, if there is one.
     pub(crate) up: Option<Addresses>,
     /// The maximum datagram size that the route allows.
-    pub(crate) payload: u16,
+    pub(crate) mtu_payload: u16,
 }
 
 /// The state under the transport's lock.
@@ -47,11 +47,11 @@ pub(super) struct Inner {
     pub(super) transport: Box<Transport>,
     pub(super) burst: Box<Burst>,
     /// For each slot, the datagram size that its route last allowed, or 0 before the first lookup.
-    pub(super) paths: Vec<u16>,
+    pub(super) route_mtus: Vec<u16>,
     pub(super) names: Vec<[u8; NAME_LEN]>,
     /// A bit for each peer whose protocol version mismatch has been logged.
-    pub(super) foreign: u64,
-    pub(super) left: bool,
+    pub(super) version_warned: u64,
+    pub(super) is_shut_down: bool,
 }
 
 /// Exists from the `CONFIG` ioctl until unload.
@@ -64,24 +64,24 @@ pub(super) struct Net {
     // Both user tasks and heartbeats need this lock, so its holder inherits the priority of
     // `holon-net`. The holder must not sleep.
     pub(super) inner: Box<RtMutex<Inner>>,
-    pub(super) news: Wakeup,
+    pub(super) driver: Wakeup,
     // Indexed by slot. This is a spinlock because the receive hook reads it in softirq context.
-    pub(super) lines: SpinLock<Vec<Option<Line>>>,
-    pub(super) own: Config,
-    pub(super) wire: Wire,
+    pub(super) routes: SpinLock<Vec<Option<PeerRoute>>>,
+    pub(super) config: Config,
+    pub(super) endpoint: Endpoint,
     // When `holon-net` next wakes up for a timer.
     pub(super) deadline_ns: AtomicU64,
-    pub(super) poked: AtomicBool,
+    pub(super) wakeup_pending: AtomicBool,
     // Set while `holon-net` is about to recompute its deadline, and so needs no wakeup. It is
     // cleared under the transport's lock.
-    pub(super) in_turn: AtomicBool,
+    pub(super) is_polling: AtomicBool,
     // `send_waiting` sleeps here until a queue becomes writable or a session ends.
-    pub(super) room: WaitQueue,
-    pub(super) stock: Wakeup,
+    pub(super) writable: WaitQueue,
+    pub(super) refill: Wakeup,
     // In the order in which they must stop.
     pub(super) threads: Mutex<[Option<KThread>; 3]>,
     // Dropped after the sockets, because dropping it takes the interface down.
-    pub(super) _guard: Option<Guard>,
+    pub(super) _filter: Option<InterfaceFilter>,
 }
 
 pub(super) static NET: Global<Net> = Global::new();
@@ -93,17 +93,17 @@ pub(crate) fn now() -> Instant {
 
 /// This node's slot, once it is configured.
 pub(crate) fn own_slot() -> Option<Slot> {
-    NET.get().map(|net| net.own.slot)
+    NET.get().map(|net| net.config.slot)
 }
 
 /// This node's network settings, once it is configured.
-pub(crate) fn wire() -> Option<Wire> {
-    NET.get().map(|net| net.wire)
+pub(crate) fn endpoint() -> Option<Endpoint> {
+    NET.get().map(|net| net.endpoint)
 }
 
 /// The factor for all timeouts, or 1 until the node is configured.
 pub(crate) fn timescale() -> u32 {
-    NET.get().map_or(1, |net| net.own.timescale)
+    NET.get().map_or(1, |net| net.config.timescale)
 }
 
 /// Returns a received payload to the buffer pool. This is optional: `holon-stock` eventually
@@ -116,26 +116,26 @@ pub(crate) fn recycle(payload: Vec<u8>) {
 
 impl Net {
     /// Never sleeps.
-    pub(super) fn line(&self, slot: Slot) -> Option<Line> {
-        self.lines.lock()[slot.index()]
+    pub(super) fn route(&self, slot: Slot) -> Option<PeerRoute> {
+        self.routes.lock()[slot.index()]
     }
 
-    pub(super) fn set_payload(&self, slot: Slot, payload: u16) {
-        if let Some(peer) = &mut self.lines.lock()[slot.index()] {
-            peer.payload = payload;
+    pub(super) fn set_mtu(&self, slot: Slot, payload: u16) {
+        if let Some(peer) = &mut self.routes.lock()[slot.index()] {
+            peer.mtu_payload = payload;
         }
     }
 
     /// Records the start of a session with `incarnation`, or its end for `None`.
-    pub(super) fn set_up(&self, slot: Slot, incarnation: Option<Incarnation>) {
+    pub(super) fn set_session(&self, slot: Slot, incarnation: Option<Incarnation>) {
         session::change(slot, incarnation.is_some());
         let up = incarnation.map(|destination_incarnation| Addresses {
-            source: self.own.slot,
-            source_incarnation: self.own.incarnation,
+            source: self.config.slot,
+            source_incarnation: self.config.incarnation,
             destination: slot,
             destination_incarnation,
         });
-        if let Some(peer) = &mut self.lines.lock()[slot.index()] {
+        if let Some(peer) = &mut self.routes.lock()[slot.index()] {
             peer.up = up;
         }
     }
@@ -146,10 +146,10 @@ impl Net {
         self.drain(&mut inner);
         let deadline = inner.transport.poll_timeout().map_or(u64::MAX, Instant::as_ns);
         let is_earlier = deadline < self.deadline_ns.load(Ordering::Acquire);
-        let is_idle = !self.in_turn.load(Ordering::Acquire);
+        let is_idle = !self.is_polling.load(Ordering::Acquire);
         drop(inner);
         if is_idle && is_earlier {
-            self.poke();
+            self.wake_receiver();
         }
     }
 
@@ -160,9 +160,13 @@ impl Net {
     }
 
     /// Selects the socket and the destination port.
-    pub(super) fn way(&self, is_urgent: bool, to: SocketAddrV4) -> (&UdpSocket, SocketAddrV4) {
+    pub(super) fn select_socket(
+        &self,
+        is_urgent: bool,
+        to: SocketAddrV4,
+    ) -> (&UdpSocket, SocketAddrV4) {
         if is_urgent {
-            (&self.urgent, urgent_of(to))
+            (&self.urgent, urgent_address(to))
         } else {
             (&self.socket, to)
         }
@@ -170,15 +174,15 @@ impl Net {
 
     /// Sends one datagram. A failure is treated like a loss in the network.
     pub(super) fn send_datagram(&self, is_urgent: bool, to: SocketAddrV4, parts: &[&[u8]]) {
-        let (socket, to) = self.way(is_urgent, to);
+        let (socket, to) = self.select_socket(is_urgent, to);
         if socket.send(to, parts).is_err() {
             stats::TX_FAILED.add(1);
         }
     }
 
     /// Makes `holon-net` poll the transport.
-    pub(super) fn poke(&self) {
-        if !self.poked.swap(true, Ordering::AcqRel) {
+    pub(super) fn wake_receiver(&self) {
+        if !self.wakeup_pending.swap(true, Ordering::AcqRel) {
             self.wake.wake_all();
         }
     }

@@ -9,82 +9,82 @@ use kapi::{
     Errno, Global, Result,
 };
 use netproto::{
+    fault_reply::{self, FaultReply, Fragment, Subject, DATA_OFFSET},
     limits::PAGE_LEN,
     msg::{
         page::PageGet,
-        rswap::{Seal, SwapGet},
+        rswap::{PageCheck, SwapGet},
     },
     page::{self, Addresses, Get, Path, GET_DATAGRAM_LEN},
-    piece::{self, Part, Piece, Subject, FRONT_LEN},
     wire::Header,
     DatagramError, Incarnation, RequestId, Slot,
 };
 
 use super::{
-    endpoint::urgent_of,
-    transport::{Line, Net, NET},
+    endpoint::urgent_address,
+    transport::{Net, PeerRoute, NET},
 };
 use crate::base::stats;
 
 /// The data of one reply fragment, still in its skb.
-pub(crate) struct Content<'a>(&'a Packet<'a>);
+pub(crate) struct FragmentData<'a>(&'a Packet<'a>);
 
-impl Content<'_> {
+impl FragmentData<'_> {
     /// Copies the data to `out`, which must have the fragment's length. Returns false on failure.
     pub(crate) fn copy(&self, out: &mut [u8]) -> bool {
-        self.0.copy(FRONT_LEN, out)
+        self.0.copy(DATA_OFFSET, out)
     }
 }
 
 /// The handlers of validated requests and replies. They run in softirq context and must not sleep.
-pub(crate) struct Takers {
+pub(crate) struct PageHandlers {
     /// A post-copy request.
-    pub(crate) page_get: fn(Slot, PageGet),
+    pub(crate) page_request: fn(Slot, PageGet),
     /// A fragment of a post-copy reply, or a status without data.
-    pub(crate) space_piece: fn(Slot, &Piece, &Content<'_>),
+    pub(crate) page_reply: fn(Slot, &FaultReply, &FragmentData<'_>),
     /// A remote swap request from this incarnation of the owner.
-    pub(crate) swap_get: fn((Slot, Incarnation), SwapGet),
+    pub(crate) swap_request: fn((Slot, Incarnation), SwapGet),
     /// A fragment or status from this incarnation of the holder.
-    pub(crate) swap_piece: fn((Slot, Incarnation), &Piece, &Content<'_>),
+    pub(crate) swap_reply: fn((Slot, Incarnation), &FaultReply, &FragmentData<'_>),
 }
 
-static HANDLERS: Global<&Takers> = Global::new();
+static HANDLERS: Global<&PageHandlers> = Global::new();
 
 /// Installs the receive hook. Called once, after all subsystems are loaded.
-pub(crate) fn open_inlet(handlers: &'static Takers) -> Result {
+pub(crate) fn set_rx_hook(handlers: &'static PageHandlers) -> Result {
     HANDLERS.set(handlers)?;
-    udp::set_inlet(take)
+    udp::set_rx_hook(rx_hook)
 }
 
 pub(super) fn clear_rx_hook(token: &Unloading) {
-    udp::clear_inlet(token);
+    udp::clear_rx_hook(token);
     HANDLERS.clear(token);
 }
 
 /// An outgoing reply to a page fault.
-pub(crate) struct Answer<'a> {
+pub(crate) struct PageReply<'a> {
     pub(crate) request: RequestId,
     /// The page and its status.
     pub(crate) subject: Subject,
     /// The checksum and length of `content`, or [`PageCheck::NONE`] if that is empty.
-    pub(crate) seal: Seal,
+    pub(crate) check: PageCheck,
     /// The request was retransmitted, so use small datagrams in case the path drops large ones.
-    pub(crate) again: bool,
+    pub(crate) is_retry: bool,
     /// The page's data, which may be compressed or empty.
     pub(crate) content: &'a [u8],
 }
 
-fn up(slot: Slot) -> Result<(&'static Net, Line, Addresses)> {
+fn connected_peer(slot: Slot) -> Result<(&'static Net, PeerRoute, Addresses)> {
     let net = NET.get().ok_or(Errno::ENOTCONN)?;
-    let peer = net.line(slot).ok_or(Errno::ENOENT)?;
+    let peer = net.route(slot).ok_or(Errno::ENOENT)?;
     let addresses = peer.up.ok_or(Errno::EHOSTDOWN)?;
     Ok((net, peer, addresses))
 }
 
 /// Sends a page request without sleeping. Only the network stack allocates. The request may be
 /// lost, so the caller must retransmit it with the same ID.
-pub(crate) fn send_get(slot: Slot, get: &Get) -> Result {
-    let (net, peer, addresses) = up(slot)?;
+pub(crate) fn send_request(slot: Slot, get: &Get) -> Result {
+    let (net, peer, addresses) = connected_peer(slot)?;
     let datagram = page::encode_get(&addresses, get);
     stats::TX_PAGE.add(1);
     net.send_datagram(true, peer.address, &[&datagram]);
@@ -93,44 +93,44 @@ pub(crate) fn send_get(slot: Slot, get: &Get) -> Result {
 
 /// Sends a reply without sleeping. Only the network stack allocates. If the reply is lost, the peer
 /// retransmits its request.
-pub(crate) fn send_answer(slot: Slot, reply: &Answer<'_>, scratch: &mut Scratch) -> Result {
-    let (net, peer, addresses) = up(slot)?;
+pub(crate) fn send_reply(slot: Slot, reply: &PageReply<'_>, scratch: &mut Scratch) -> Result {
+    let (net, peer, addresses) = connected_peer(slot)?;
     let header_bytes = |part| {
-        let &Answer { request, subject, seal: check, .. } = reply;
-        piece::encode(&addresses, &Piece { request, subject, seal: check, part })
+        let &PageReply { request, subject, check, .. } = reply;
+        fault_reply::encode(&addresses, &FaultReply { request, subject, check, fragment: part })
     };
     stats::TX_PAGE.add(1);
     let len = reply.content.len();
     if len == 0 || len > PAGE_LEN {
-        net.send_datagram(true, peer.address, &[&header_bytes(Part::NONE)]);
+        net.send_datagram(true, peer.address, &[&header_bytes(Fragment::NONE)]);
         return Ok(());
     }
-    let payload = if reply.again { 0 } else { usize::from(peer.payload) };
-    let mut headers = [[0; FRONT_LEN]; PARTS_MAX];
-    let mut parts: [&[u8]; 2 * PARTS_MAX] = [&[]; 2 * PARTS_MAX];
+    let payload = if reply.is_retry { 0 } else { usize::from(peer.mtu_payload) };
+    let mut headers = [[0; DATA_OFFSET]; FRAGMENTS_MAX];
+    let mut parts: [&[u8]; 2 * FRAGMENTS_MAX] = [&[]; 2 * FRAGMENTS_MAX];
     let mut count = 0;
-    for (entry, part) in headers.iter_mut().zip(Part::all(len, payload)) {
+    for (entry, part) in headers.iter_mut().zip(Fragment::all(len, payload)) {
         *entry = header_bytes(part);
         count += 1;
     }
-    let all = Part::all(len, payload);
+    let all = Fragment::all(len, payload);
     for ((pair, header_bytes), part) in parts.chunks_exact_mut(2).zip(&headers).zip(all) {
         pair[0] = header_bytes;
         pair[1] = reply.content.get(part.range(len)).unwrap_or_default();
     }
-    send_parts(net, &peer, &parts[..2 * count], scratch);
+    send_fragments(net, &peer, &parts[..2 * count], scratch);
     Ok(())
 }
 
-const PARTS_MAX: usize = netproto::limits::PARTS_MAX;
+const FRAGMENTS_MAX: usize = netproto::limits::FRAGMENTS_MAX;
 
-const _: () = assert!(2 * PARTS_MAX <= udp::PARTS_MAX);
+const _: () = assert!(2 * FRAGMENTS_MAX <= udp::PARTS_MAX);
 
 /// Sends pairs of header and data, as one burst if the route supports that.
-fn send_parts(net: &Net, peer: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
+fn send_fragments(net: &Net, peer: &PeerRoute, parts: &[&[u8]], scratch: &mut Scratch) {
     let segment_len: usize = parts.iter().take(2).map(|part| part.len()).sum();
     if let Ok(segment_len) = u16::try_from(segment_len) {
-        let (socket, to) = net.way(true, peer.address);
+        let (socket, to) = net.select_socket(true, peer.address);
         if parts.len() > 2
             && socket.send_burst(scratch, to, parts.iter().copied(), segment_len).is_ok()
         {
@@ -143,7 +143,7 @@ fn send_parts(net: &Net, peer: &Line, parts: &[&[u8]], scratch: &mut Scratch) {
 }
 
 /// The receive hook. It consumes all page requests and fault replies, even invalid ones.
-fn take(packet: &Packet<'_>) -> bool {
+fn rx_hook(packet: &Packet<'_>) -> bool {
     let (Some(net), Some(handlers)) = (NET.get(), HANDLERS.get()) else { return false };
     let mut bytes = [0; GET_DATAGRAM_LEN];
     let bytes = &mut bytes[..packet.len().min(GET_DATAGRAM_LEN)];
@@ -151,8 +151,8 @@ fn take(packet: &Packet<'_>) -> bool {
         return false;
     }
     let result = match page::classify(bytes) {
-        Path::Get => take_get(net, handlers, packet, bytes),
-        Path::Piece => take_piece(net, handlers, packet, bytes),
+        Path::Get => receive_request(net, handlers, packet, bytes),
+        Path::FaultReply => receive_reply(net, handlers, packet, bytes),
         Path::Link | Path::Bad => return false,
     };
     match result {
@@ -165,29 +165,39 @@ fn take(packet: &Packet<'_>) -> bool {
     true
 }
 
-type Taken = core::result::Result<(), DatagramError>;
+type RxResult = core::result::Result<(), DatagramError>;
 
-fn take_get(net: &Net, handlers: &Takers, packet: &Packet<'_>, bytes: &[u8]) -> Taken {
+fn receive_request(
+    net: &Net,
+    handlers: &PageHandlers,
+    packet: &Packet<'_>,
+    bytes: &[u8],
+) -> RxResult {
     if packet.len() != bytes.len() {
         return Err(DatagramError::TooLong);
     }
     let (header, get) = page::decode_get(bytes)?;
     let from = sender(net, packet, &header)?;
     match get {
-        Get::Page(get) => (handlers.page_get)(from.0, get),
-        Get::Swap(get) => (handlers.swap_get)(from, get),
+        Get::Page(get) => (handlers.page_request)(from.0, get),
+        Get::Swap(get) => (handlers.swap_request)(from, get),
     }
     Ok(())
 }
 
-fn take_piece(net: &Net, handlers: &Takers, packet: &Packet<'_>, bytes: &[u8]) -> Taken {
+fn receive_reply(
+    net: &Net,
+    handlers: &PageHandlers,
+    packet: &Packet<'_>,
+    bytes: &[u8],
+) -> RxResult {
     let header_bytes = bytes.first_chunk().ok_or(DatagramError::TooShort)?;
-    let content_len = packet.len().saturating_sub(FRONT_LEN);
-    let (header, piece) = piece::decode(header_bytes, content_len)?;
+    let content_len = packet.len().saturating_sub(DATA_OFFSET);
+    let (header, piece) = fault_reply::decode(header_bytes, content_len)?;
     let from = sender(net, packet, &header)?;
     match piece.subject {
-        Subject::Space { .. } => (handlers.space_piece)(from.0, &piece, &Content(packet)),
-        Subject::Swapped { .. } => (handlers.swap_piece)(from, &piece, &Content(packet)),
+        Subject::PostCopy { .. } => (handlers.page_reply)(from.0, &piece, &FragmentData(packet)),
+        Subject::Swapped { .. } => (handlers.swap_reply)(from, &piece, &FragmentData(packet)),
     }
     Ok(())
 }
@@ -198,8 +208,8 @@ fn sender(
     packet: &Packet<'_>,
     header: &Header,
 ) -> core::result::Result<(Slot, Incarnation), DatagramError> {
-    let peer = net.line(header.source).ok_or(DatagramError::UnknownPeer)?;
-    if packet.from() != urgent_of(peer.address) && packet.from() != peer.address {
+    let peer = net.route(header.source).ok_or(DatagramError::UnknownPeer)?;
+    if packet.from() != urgent_address(peer.address) && packet.from() != peer.address {
         stats::RX_WRONG_ADDRESS.add(1);
         return Err(DatagramError::UnknownPeer);
     }

@@ -6,19 +6,19 @@ use kapi::mm::page_fault::PageFault;
 use netproto::Slot;
 use zerocopy::IntoBytes;
 
-use crate::base::events::{self, Limit};
+use crate::base::events::{self, RateLimit};
 
 /// The restart of a job depends on the report about its command, which therefore does not compete
 /// with those about its many workers, or with a reader of `/proc/PID/mem`.
-static COMMANDS: Limit = Limit::new();
-static OTHERS: Limit = Limit::new();
+static COMMANDS: RateLimit = RateLimit::new();
+static OTHERS: RateLimit = RateLimit::new();
 
 /// Why a page cannot be fetched, with the node that had it.
 #[derive(Clone, Copy)]
 pub(crate) enum Cause {
     PeerDown(Slot),
     Refused(Slot),
-    Damaged(Slot),
+    Corrupt(Slot),
     /// The page may still exist.
     TimedOut,
 }
@@ -28,7 +28,7 @@ pub(crate) enum Cause {
 pub(crate) fn report(fault: &PageFault<'_>, cause: Cause) {
     let owner = fault.owner();
     // A core dump or an exit also accesses memory, but cannot be the cause of the crash.
-    let is_own = owner.is_current && !fault.is_ending();
+    let is_own = owner.is_current && !fault.is_dying();
     let limit = if is_own && owner.is_child_of_init { &COMMANDS } else { &OTHERS };
     if !limit.admits(owner.pid) {
         return;
@@ -36,8 +36,8 @@ pub(crate) fn report(fault: &PageFault<'_>, cause: Cause) {
     let (slot, reason, text) = match cause {
         Cause::PeerDown(slot) => (Some(slot), uapi::LOST_PEER_DOWN, "has failed"),
         Cause::Refused(slot) => (Some(slot), uapi::LOST_REFUSED, "no longer has it"),
-        Cause::Damaged(slot) => (Some(slot), uapi::LOST_DAMAGED, "returned corrupt data"),
-        Cause::TimedOut => (None, uapi::LOST_TOO_LONG, "no reply within give_up_ms"),
+        Cause::Corrupt(slot) => (Some(slot), uapi::LOST_CORRUPT, "returned corrupt data"),
+        Cause::TimedOut => (None, uapi::LOST_TIMED_OUT, "no reply within give_up_ms"),
     };
     match slot {
         Some(slot) => log::error!("process {} lost a remote page: node {slot} {text}", owner.pid),

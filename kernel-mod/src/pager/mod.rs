@@ -15,7 +15,9 @@ mod fault;
 pub(crate) mod lost;
 pub(crate) mod pool;
 
-pub(crate) use fault::{kept_by, page_for, space_frames, with_held, Pagers, ShowPage};
+pub(crate) use fault::{
+    alloc_fault_page, held_by, postcopy_frames, with_held, PageVisitor, Pagers,
+};
 use kapi::{mm::page, module::Unloading, Result};
 
 /// Registers the callbacks. Must run before post-copy and remote swap are loaded.

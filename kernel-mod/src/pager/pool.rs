@@ -16,7 +16,7 @@ use kapi::{
 const CHUNK_MB: u64 = 128;
 /// The number of frames to keep free for the eviction path, which must not allocate. Half a chunk
 /// lets eviction continue while the next chunk is allocated under memory pressure.
-pub(crate) const AHEAD: u64 = CHUNK_MB << 20 >> 13;
+pub(crate) const LOW_WATERMARK: u64 = CHUNK_MB << 20 >> 13;
 
 /// Maximum memory, in MiB, that this node's processes may have on other nodes in total, whether
 /// swapped out or not yet fetched after a move. The page descriptors for it take 1/64 of that size
@@ -24,14 +24,14 @@ pub(crate) const AHEAD: u64 = CHUNK_MB << 20 >> 13;
 pub(crate) static MAX_MB: AtomicU64 = AtomicU64::new(16 * 1024);
 
 /// Prevents tasks that see the same shortage from adding a chunk each.
-static GROWING: Global<Mutex<()>> = Global::new();
+static GROW_LOCK: Global<Mutex<()>> = Global::new();
 
 pub(super) fn load() -> Result {
-    GROWING.set(Mutex::new(lock_class!(c"holon-pool"), ())?).map(drop)
+    GROW_LOCK.set(Mutex::new(lock_class!(c"holon-pool"), ())?).map(drop)
 }
 
 pub(super) fn unload(token: &Unloading) {
-    GROWING.clear(token);
+    GROW_LOCK.clear(token);
 }
 
 /// Frees the pool. This waits for running `pages_freed` callbacks, so the state that they use must
@@ -49,20 +49,20 @@ fn next_chunk(stat: PoolStat) -> Result<u64> {
     (size_mb + CHUNK_MB <= max).then_some(CHUNK_MB << 20).ok_or(Errno::ENOMEM)
 }
 
-fn free(stat: PoolStat) -> u64 {
+fn free_frames(stat: PoolStat) -> u64 {
     stat.pages.saturating_sub(stat.used)
 }
 
 /// Whether the pool needs a [`refill`].
-pub(crate) fn is_short() -> bool {
-    free(pool_stat()) < AHEAD
+pub(crate) fn is_low() -> bool {
+    free_frames(pool_stat()) < LOW_WATERMARK
 }
 
 /// Adds a chunk if fewer than [`LOW_WATERMARK`] frames are free. The evictor must not call this.
-pub(crate) fn grow_ahead() -> Result {
-    let _guard = GROWING.get().ok_or(Errno::ENODEV)?.lock();
+pub(crate) fn refill() -> Result {
+    let _guard = GROW_LOCK.get().ok_or(Errno::ENODEV)?.lock();
     let stat = pool_stat();
-    if free(stat) >= AHEAD {
+    if free_frames(stat) >= LOW_WATERMARK {
         return Ok(());
     }
     pool_grow(next_chunk(stat)?)
@@ -70,9 +70,9 @@ pub(crate) fn grow_ahead() -> Result {
 
 /// Adds one chunk, unless at least `frames` frames are free once the lock has been taken.
 pub(crate) fn grow(frames: u64) -> Result {
-    let _guard = GROWING.get().ok_or(Errno::ENODEV)?.lock_killable()?;
+    let _guard = GROW_LOCK.get().ok_or(Errno::ENODEV)?.lock_killable()?;
     let stat = pool_stat();
-    if free(stat) >= frames {
+    if free_frames(stat) >= frames {
         return Ok(());
     }
     let bytes = next_chunk(stat)?;

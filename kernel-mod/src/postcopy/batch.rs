@@ -1,6 +1,6 @@
 //! Installs the pages that the stream has fetched, in batches.
 
-use kapi::mm::page::{BackBatch, Page};
+use kapi::mm::page::{Page, SwapInBatch};
 use vm_remote::{limits::FETCH_PAGES_MAX, stream::Chunk, tag::Tag};
 
 use super::{fetch::PageSet, stats, target::TargetSpace};
@@ -40,9 +40,9 @@ impl Batch {
     }
 
     /// Replaces the frames with their pages, and returns how many were installed.
-    pub(super) fn bring_back(&mut self, installer: &mut BackBatch) -> u64 {
+    pub(super) fn install(&mut self, installer: &mut SwapInBatch) -> u64 {
         let (frames, tags) = (&self.frames[..self.len], &self.tags[..self.len]);
-        let installed = match installer.run(frames, tags, &mut self.pages.pages[..self.len]) {
+        let installed = match installer.swap_in(frames, tags, &mut self.pages.pages[..self.len]) {
             Ok(installed) => installed,
             Err(errno) => {
                 log::error!("cannot install fetched pages: {errno}");

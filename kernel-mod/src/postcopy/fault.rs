@@ -13,28 +13,28 @@ use core::sync::atomic::Ordering;
 use kapi::{
     mm::{
         page::Page,
-        page_fault::{give_way, PageFault, Put},
+        page_fault::{backoff, InstallResult, PageFault},
     },
     wait::Mode,
     Errno, Result,
 };
 use netproto::{msg::page::GetFlags, RequestId};
 use vm_remote::{
-    fetch::Ask,
+    fetch::PageRequest,
     retry::Step,
     tag::Tag,
     target::{Loss, Phase},
 };
 
 use super::{
-    fetch::{span, Found, Shard},
+    fetch::{to_core_duration, Lookup, Shard},
     get, stats, sysctls,
     target::TargetSpace,
     Postcopy,
 };
 use crate::pager::{
+    alloc_fault_page,
     lost::{self, Cause},
-    page_for,
 };
 
 /// Installs the page if it has arrived, and otherwise fetches it for the retry of the access. `EIO`
@@ -42,7 +42,7 @@ use crate::pager::{
 pub(crate) fn page_fault(fault: PageFault<'_>, tag: Tag) -> Result {
     let postcopy = get()?;
     let space = postcopy.targets.get(tag.handle()).ok_or(Errno::EIO)?;
-    let result = answer(postcopy, &space, tag.page(), fault);
+    let result = handle_fault(postcopy, &space, tag.page(), fault);
     stats::PAGES_LOST.add(u64::from(result == Err(Errno::EIO)));
     result
 }
@@ -55,15 +55,21 @@ pub(crate) fn pages_freed(tag: Tag, pages: u64) {
 }
 
 #[inline(never)]
-fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFault<'_>) -> Result {
-    let range = Ask { source: space.source, space: space.id, first: number, count: 1, skipped: 0 };
+fn handle_fault(
+    postcopy: &Postcopy,
+    space: &TargetSpace,
+    number: u64,
+    fault: PageFault<'_>,
+) -> Result {
+    let range =
+        PageRequest { source: space.source, space: space.id, first: number, count: 1, skipped: 0 };
     let shard = postcopy.fetches.shard_of(&range);
     let request = match shard.find(&range) {
-        Found::Here(request, page) => {
-            return put_in(postcopy, space, (shard, request, page), fault)
+        Lookup::Ready(request, page) => {
+            return install(postcopy, space, (shard, request, page), fault)
         }
-        Found::Gone => return fail(&fault, Cause::Refused(space.source)),
-        Found::TooLong => return fail(&fault, Cause::TimedOut),
+        Lookup::Gone => return fail(&fault, Cause::Refused(space.source)),
+        Lookup::TimedOut => return fail(&fault, Cause::TimedOut),
         _ if space.is_lost() => {
             let cause = match space.state(|state| state.phase()) {
                 Phase::Lost(Loss::Refused) => Cause::Refused(space.source),
@@ -71,9 +77,9 @@ fn answer(postcopy: &Postcopy, space: &TargetSpace, number: u64, fault: PageFaul
             };
             return fail(&fault, cause);
         }
-        Found::Coming(request) => request,
-        Found::Nowhere => {
-            let (fault, page) = match page_for(fault) {
+        Lookup::Pending(request) => request,
+        Lookup::Absent => {
+            let (fault, page) = match alloc_fault_page(fault) {
                 Ok(found) => found,
                 Err(result) => return result,
             };
@@ -97,8 +103,8 @@ fn wait_for_room(shard: &Shard, fault: PageFault<'_>) -> Result {
     if !fault.may_wait() {
         return Err(Errno::EAGAIN);
     }
-    let _unlocked = fault.let_go();
-    let timeout = span(sysctls::policy().longest);
+    let _unlocked = fault.unlock();
+    let timeout = to_core_duration(sysctls::policy().longest);
     shard
         .queue
         .wait_in_turn(&shard.room_turn, timeout, || shard.has_room())
@@ -110,29 +116,29 @@ fn killed(_: Errno) -> Errno {
     Errno::EINTR
 }
 
-fn put_in(
+fn install(
     postcopy: &Postcopy,
     space: &TargetSpace,
     (shard, request, page): (&Shard, RequestId, Page),
     fault: PageFault<'_>,
 ) -> Result {
-    match fault.put(page) {
-        Put::Done => {
+    match fault.install(page) {
+        InstallResult::Done => {
             if let Some(elapsed) = shard.end_fault(request) {
-                stats::fault_took(elapsed.as_ns() / 1000);
+                stats::record_fault_latency(elapsed.as_ns() / 1000);
             }
             stats::PAGES_FETCHED_FAULT.add(1);
             let tag = Tag::from_word(fault.tag()).ok_or(Errno::EIO)?;
-            space.fetched_behind(tag.page());
-            if !space.busy.load(Ordering::Relaxed) && postcopy.targets.wants_attention(space) {
+            space.record_fault(tag.page());
+            if !space.busy.load(Ordering::Relaxed) && postcopy.targets.has_work(space) {
                 postcopy.targets.enqueue(space.handle);
             }
         }
         // The frame is no longer mapped here, but a forked child may still need the data.
-        Put::Gone(page) => drop(shard.give_back(request, page)),
-        Put::Held(page) => {
-            if shard.give_back(request, page) {
-                give_way();
+        InstallResult::Stale(page) => drop(shard.put_back(request, page)),
+        InstallResult::Busy(page) => {
+            if shard.put_back(request, page) {
+                backoff();
             }
         }
     }
@@ -150,38 +156,41 @@ fn wait(
 ) -> Result {
     if !fault.may_wait() {
         // Start the transfer anyway, since the caller will retry.
-        if shard.step(request) == Some(Step::Send) {
+        if shard.poll_retry(request) == Some(Step::Send) {
             shard.send(space.source, request, GetFlags::FAULT);
         }
         return Err(Errno::EAGAIN);
     }
-    let _unlocked = fault.let_go();
-    postcopy.fetches.urgent_begin();
-    space.urgent_begin();
-    let result = wait_apart(space, shard, request);
-    space.urgent_end();
-    postcopy.fetches.urgent_end();
+    let _unlocked = fault.unlock();
+    postcopy.fetches.begin_fault_wait();
+    space.begin_fault_wait();
+    let result = wait_unlocked(space, shard, request);
+    space.end_fault_wait();
+    postcopy.fetches.end_fault_wait();
     result
 }
 
-fn wait_apart(space: &TargetSpace, shard: &Shard, request: RequestId) -> Result {
+fn wait_unlocked(space: &TargetSpace, shard: &Shard, request: RequestId) -> Result {
     while !space.is_lost() {
-        match shard.step(request) {
+        match shard.poll_retry(request) {
             Some(Step::Send) => {
-                let is_retransmission = shard.sendings(request) > 1;
+                let is_retransmission = shard.transmissions(request) > 1;
                 stats::REQUESTS_AGAIN.add(u64::from(is_retransmission));
                 let mut flags = GetFlags::FAULT;
-                flags.set(GetFlags::AGAIN, is_retransmission);
+                flags.set(GetFlags::RETRY, is_retransmission);
                 shard.send(space.source, request, flags);
             }
             Some(Step::Wait(timeout)) => {
                 let ready = || shard.is_finished(request) || space.is_lost();
-                shard.queue.wait(Mode::Killable, Some(span(timeout)), ready).map_err(killed)?;
+                shard
+                    .queue
+                    .wait(Mode::Killable, Some(to_core_duration(timeout)), ready)
+                    .map_err(killed)?;
             }
             Some(Step::GiveUp) => break,
             None => {
-                if let Some(elapsed) = shard.took(request) {
-                    space.answered_after(elapsed);
+                if let Some(elapsed) = shard.round_trip(request) {
+                    space.sample_rtt(elapsed);
                 }
                 break;
             }

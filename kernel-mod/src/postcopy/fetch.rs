@@ -29,19 +29,19 @@ use kapi::{
     Result, SpinLock, WaitQueue,
 };
 use netproto::{
+    fault_reply::{FaultReply, Fragment, Subject},
     msg::page::{GetFlags, PageData, PageStatus},
-    piece::{Part, Piece, Subject},
     Duration, Instant, RequestId, Slot, SpaceId,
 };
 use vm_remote::{
-    fetch::{shard_of, Ask, Fetch, Table, What},
-    gather::Gather,
+    fetch::{shard_of, Fetch, PageOutcome, PageRequest, Table},
     limits::FETCH_PAGES_MAX,
+    reassembly::Reassembly,
     retry::{Policy, Retry, Step},
 };
 
 use super::{stats, wire};
-use crate::net::{now, page_checksum, timescale, Content};
+use crate::net::{now, page_checksum, timescale, FragmentData};
 
 /// The table is sharded so that concurrent faults rarely contend for a lock.
 const SHARDS: u8 = 8;
@@ -50,46 +50,46 @@ const SHARD_LEN: u8 = 64;
 
 /// How long a timed-out request keeps failing faults, so that all its waiters see the timeout
 /// instead of starting a new request. It is multiplied by the time scale.
-const TOLD: Duration = Duration::from_ms(1_000);
+const TIMEOUT_GRACE: Duration = Duration::from_ms(1_000);
 /// After this many failures to install a page, the task sleeps briefly. Other tasks that faulted on
 /// the frame still have references to it, and need a CPU to drop them.
-const REFUSED_OFTEN: u8 = 8;
+const INSTALL_SPINS_MAX: u8 = 8;
 
 /// The destination pages of a request, indexed by their offset in its range.
 pub(super) struct PageSet {
     pub(super) pages: [Option<Page>; FETCH_PAGES_MAX as usize],
     /// The fragments of `pages[0]` that have arrived. Only replies to faults are fragmented here.
-    gather: Gather,
+    reassembly: Reassembly,
     /// Set if this is the request of a fault, which uses only `pages[0]`.
-    faulted: Option<Faulted>,
+    faulted: Option<FaultState>,
 }
 
 /// The state that the tasks which fault on one page share.
-struct Faulted {
+struct FaultState {
     retry: Retry,
     /// Whether a task was still waiting at the deadline.
-    gave_up: bool,
-    refused: u8,
+    timed_out: bool,
+    install_failures: u8,
 }
 
 /// The state of the request for a faulting page.
-pub(super) enum Found {
+pub(super) enum Lookup {
     /// The page has arrived. The caller must pass it to [`Shard::put_back`], or install it and call
     /// [`Shard::end_fault`].
-    Here(RequestId, Page),
-    Coming(RequestId),
+    Ready(RequestId, Page),
+    Pending(RequestId),
     /// There is no request, so the caller must start one.
-    Nowhere,
+    Absent,
     /// The source replied that it does not have the page.
     Gone,
     /// No reply arrived before the deadline.
-    TooLong,
+    TimedOut,
 }
 
 impl PageSet {
     pub(super) const fn empty() -> Self {
         let pages = [const { None }; FETCH_PAGES_MAX as usize];
-        Self { pages, gather: Gather::new(), faulted: None }
+        Self { pages, reassembly: Reassembly::new(), faulted: None }
     }
 }
 
@@ -107,7 +107,7 @@ pub(super) struct Fetches {
     shards: Vec<Shard>,
     next: AtomicUsize,
     /// The stream yields while this is not zero.
-    urgent: AtomicUsize,
+    waiting_faults: AtomicUsize,
     quiet: WaitQueue,
 }
 
@@ -124,7 +124,7 @@ impl Shard {
 
     /// Registers a request, which takes the pages out of `set`. If the shard is full, returns
     /// `None` and leaves them there.
-    pub(super) fn begin(&self, range: Ask, set: &mut Option<PageSet>) -> Option<RequestId> {
+    pub(super) fn begin(&self, range: PageRequest, set: &mut Option<PageSet>) -> Option<RequestId> {
         let mut table = self.table.lock();
         // Requests whose tasks were killed must not fill the shard forever.
         let reclaimed =
@@ -142,52 +142,62 @@ impl Shard {
     }
 
     /// Registers the request of a fault, without sending it. Returns `None` if the shard is full.
-    pub(super) fn begin_fault(&self, range: Ask, page: Page, policy: Policy) -> Option<RequestId> {
+    pub(super) fn begin_fault(
+        &self,
+        range: PageRequest,
+        page: Page,
+        policy: Policy,
+    ) -> Option<RequestId> {
         let mut set = PageSet::empty();
         set.pages[0] = Some(page);
         let retry = Retry::new(policy, now());
-        set.faulted = Some(Faulted { retry, gave_up: false, refused: 0 });
+        set.faulted = Some(FaultState { retry, timed_out: false, install_failures: 0 });
         self.begin(range, &mut Some(set))
     }
 
     /// Looks up the request for a faulting page, and removes it if it is of no further use.
     #[inline(never)]
-    pub(super) fn find(&self, range: &Ask) -> Found {
+    pub(super) fn find(&self, range: &PageRequest) -> Lookup {
         let mut table = self.table.lock();
         let matches =
-            |entry: &(&Fetch, &mut PageSet)| entry.0.ask() == range && entry.1.faulted.is_some();
+            |entry: &(&Fetch, &mut PageSet)| entry.0.range() == range && entry.1.faulted.is_some();
         let found = table.iter_mut().find(matches);
-        let Some((fetch, set)) = found else { return Found::Nowhere };
+        let Some((fetch, set)) = found else { return Lookup::Absent };
         let (request, is_finished, is_gone) =
             (fetch.request(), fetch.is_finished(), fetch.is_gone(0));
-        let (deadline, timed_out) =
-            set.faulted.as_ref().map_or((Instant::ZERO, false), |it| (it.retry.end(), it.gave_up));
+        let (deadline, timed_out) = set
+            .faulted
+            .as_ref()
+            .map_or((Instant::ZERO, false), |it| (it.retry.deadline(), it.timed_out));
         if !is_finished && now() < deadline {
-            return Found::Coming(request);
+            return Lookup::Pending(request);
         }
         // If the waiters were killed, retransmission stopped early. Passing the deadline then says
         // nothing about the source, and the page is requested again.
-        if !is_finished && timed_out && now() < deadline.after(TOLD.times(u64::from(timescale()))) {
-            return Found::TooLong;
+        if !is_finished
+            && timed_out
+            && now() < deadline.after(TIMEOUT_GRACE.times(u64::from(timescale())))
+        {
+            return Lookup::TimedOut;
         }
         if is_finished && !is_gone {
             if let Some(page) = set.pages.first_mut().and_then(Option::take) {
-                return Found::Here(request, page);
+                return Lookup::Ready(request, page);
             }
         }
         let ended = table.end(request);
         drop(table);
         drop(ended);
         if is_gone {
-            Found::Gone
+            Lookup::Gone
         } else {
-            Found::Nowhere
+            Lookup::Absent
         }
     }
 
     /// Returns a page that could not be installed to its request. The result is true if this has
     /// happened so often that the caller should sleep before it retries.
-    pub(super) fn give_back(&self, request: RequestId, page: Page) -> bool {
+    pub(super) fn put_back(&self, request: RequestId, page: Page) -> bool {
         let mut page = Some(page);
         let mut table = self.table.lock();
         let Some((_, set)) = table.get_mut(request) else { return false };
@@ -195,8 +205,8 @@ impl Shard {
             core::mem::swap(dest, &mut page);
         }
         let Some(faulted) = &mut set.faulted else { return false };
-        faulted.refused = faulted.refused.saturating_add(1);
-        faulted.refused > REFUSED_OFTEN
+        faulted.install_failures = faulted.install_failures.saturating_add(1);
+        faulted.install_failures > INSTALL_SPINS_MAX
     }
 
     /// Removes the request of an installed page, and returns the latency of the fault.
@@ -206,38 +216,38 @@ impl Shard {
     }
 
     /// Polls the timer of a fault's request. Returns `None` if it has finished or been removed.
-    pub(super) fn step(&self, request: RequestId) -> Option<Step> {
+    pub(super) fn poll_retry(&self, request: RequestId) -> Option<Step> {
         let mut table = self.table.lock();
         let (fetch, set) = table.get_mut(request)?;
         let faulted = set.faulted.as_mut().filter(|_| !fetch.is_finished())?;
         let step = faulted.retry.poll(now());
-        faulted.gave_up |= step == Step::GiveUp;
+        faulted.timed_out |= step == Step::GiveUp;
         Some(step)
     }
 
     /// How often the request of a fault has been sent.
-    pub(super) fn sendings(&self, request: RequestId) -> u32 {
+    pub(super) fn transmissions(&self, request: RequestId) -> u32 {
         let mut table = self.table.lock();
         let set = table.get_mut(request).map(|(_, set)| set);
-        set.and_then(|set| set.faulted.as_ref()).map_or(0, |faulted| faulted.retry.sendings())
+        set.and_then(|set| set.faulted.as_ref()).map_or(0, |faulted| faulted.retry.transmissions())
     }
 
     /// The round-trip time of a fault's request that has just finished. Returns `None` if it was
     /// retransmitted, because the reply could belong to any transmission.
-    pub(super) fn took(&self, request: RequestId) -> Option<Duration> {
+    pub(super) fn round_trip(&self, request: RequestId) -> Option<Duration> {
         let mut table = self.table.lock();
         let (_, set) = table.get_mut(request)?;
         let retry = set.faulted.as_ref()?.retry;
-        (retry.sendings() == 1).then(|| now().since(retry.since()))
+        (retry.transmissions() == 1).then(|| now().since(retry.since()))
     }
 
     /// Removes the faults' requests for an address space, one at a time so that their pages are
     /// freed outside the lock.
-    fn forget(&self, source: Slot, space: SpaceId) {
+    fn purge(&self, source: Slot, space: SpaceId) {
         loop {
             let mut table = self.table.lock();
             let matches = |entry: &(&Fetch, &mut PageSet)| {
-                let range = entry.0.ask();
+                let range = entry.0.range();
                 range.source == source && range.space == space && entry.1.faulted.is_some()
             };
             let found = table.iter_mut().find(matches);
@@ -250,10 +260,10 @@ impl Shard {
 
     /// Sends a request for those of its pages that have had no reply yet.
     pub(super) fn send(&self, to: Slot, request: RequestId, flags: GetFlags) {
-        let get = self.table.lock().fetch(request).map(|fetch| fetch.get(flags));
+        let get = self.table.lock().fetch(request).map(|fetch| fetch.to_message(flags));
         if let Some(get) = get {
             // An error is treated as packet loss. If the peer is down, `peer_down` ends the wait.
-            let _ = wire::send_get(to, &get);
+            let _ = wire::send_request(to, &get);
         }
     }
 
@@ -290,7 +300,7 @@ impl Shard {
 fn end_oldest(table: &mut Table<PageSet>) -> Option<(Fetch, PageSet)> {
     let since = |(fetch, set): (&Fetch, &mut PageSet)| {
         let retry = set.faulted.as_ref()?.retry;
-        let is_over = fetch.is_finished() || now() >= retry.end();
+        let is_over = fetch.is_finished() || now() >= retry.deadline();
         is_over.then(|| (retry.since(), fetch.request()))
     };
     let (_, request) = table.iter_mut().filter_map(since).min_by_key(|(since, _)| *since)?;
@@ -298,7 +308,7 @@ fn end_oldest(table: &mut Table<PageSet>) -> Option<(Fetch, PageSet)> {
 }
 
 /// Converts a protocol duration to the type that `kapi` uses.
-pub(super) fn span(duration: Duration) -> core::time::Duration {
+pub(super) fn to_core_duration(duration: Duration) -> core::time::Duration {
     core::time::Duration::from_nanos(duration.as_ns())
 }
 
@@ -312,46 +322,46 @@ impl Fetches {
         Ok(Self {
             shards,
             next: AtomicUsize::new(0),
-            urgent: AtomicUsize::new(0),
+            waiting_faults: AtomicUsize::new(0),
             quiet: WaitQueue::new()?,
         })
     }
 
     /// Picks a shard for the stream, round-robin.
-    pub(super) fn shard(&self) -> &Shard {
+    pub(super) fn next_shard(&self) -> &Shard {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         &self.shards[next % self.shards.len()]
     }
 
     /// The shard for a fault. It depends only on the page, so all tasks find the same request.
-    pub(super) fn shard_of(&self, range: &Ask) -> &Shard {
+    pub(super) fn shard_of(&self, range: &PageRequest) -> &Shard {
         let at = range.first.wrapping_add(range.space.0) % self.shards.len() as u64;
         &self.shards[at as usize]
     }
 
     /// Drops the requests that faults have left behind for an address space.
-    pub(super) fn forget(&self, source: Slot, space: SpaceId) {
-        self.shards.iter().for_each(|shard| shard.forget(source, space));
+    pub(super) fn purge(&self, source: Slot, space: SpaceId) {
+        self.shards.iter().for_each(|shard| shard.purge(source, space));
     }
 
-    pub(super) fn urgent_begin(&self) {
-        self.urgent.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn begin_fault_wait(&self) {
+        self.waiting_faults.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn urgent_end(&self) {
-        if self.urgent.fetch_sub(1, Ordering::Release) == 1 {
+    pub(super) fn end_fault_wait(&self) {
+        if self.waiting_faults.fetch_sub(1, Ordering::Release) == 1 {
             self.quiet.wake_all();
         }
     }
 
     /// The number of faults that wait for a reply, in all address spaces.
-    pub(super) fn urgent(&self) -> usize {
-        self.urgent.load(Ordering::Relaxed)
+    pub(super) fn waiting_faults(&self) -> usize {
+        self.waiting_faults.load(Ordering::Relaxed)
     }
 
     /// Whether no fault is waiting for a reply.
     pub(super) fn is_quiet(&self) -> bool {
-        self.urgent.load(Ordering::Acquire) == 0
+        self.waiting_faults.load(Ordering::Acquire) == 0
     }
 
     /// The queue that is woken when [`Self::is_quiet`] becomes true.
@@ -365,19 +375,24 @@ impl Fetches {
     }
 
     /// Handles a fragment of a faulting page, or a status without data. Runs in softirq context.
-    pub(super) fn piece_came(&self, from: Slot, reply: &Piece, content: &Content<'_>) {
-        let Subject::Space { space, index, status } = reply.subject else { return };
-        let &Piece { request, seal: check, part: fragment, .. } = reply;
+    pub(super) fn handle_fragment(
+        &self,
+        from: Slot,
+        reply: &FaultReply,
+        content: &FragmentData<'_>,
+    ) {
+        let Subject::PostCopy { space, index, status } = reply.subject else { return };
+        let &FaultReply { request, check, fragment, .. } = reply;
         let data = PageData { request, space, index, status, page_sum: check.sum };
         if status != PageStatus::Data {
-            self.answered(from, &data, &[]);
+            self.handle_reply(from, &data, &[]);
             return;
         }
         let Some(shard) = self.shards.get(usize::from(shard_of(request))) else {
             return stats::ANSWERS_STRAY.add(1);
         };
         let mut table = shard.table.lock();
-        if !put(&mut table, from, (&data, fragment), content) {
+        if !copy_fragment(&mut table, from, (&data, fragment), content) {
             return;
         }
         let finished = table.accept(from, &data).is_some_and(|accepted| accepted.finished);
@@ -388,14 +403,14 @@ impl Fetches {
     }
 
     /// Handles a `Held` reply whose local copy is unusable: the retransmission will ask for data.
-    pub(super) fn not_held(&self, from: Slot, data: &PageData) {
+    pub(super) fn require_data(&self, from: Slot, data: &PageData) {
         if let Some(shard) = self.shards.get(usize::from(shard_of(data.request))) {
-            shard.table.lock().want_whole(from, data);
+            shard.table.lock().require_data(from, data);
         }
     }
 
     /// Handles an unfragmented reply, and returns whether it matched an open page. Does not sleep.
-    pub(super) fn answered(&self, from: Slot, data: &PageData, content: &[u8]) -> bool {
+    pub(super) fn handle_reply(&self, from: Slot, data: &PageData, content: &[u8]) -> bool {
         let Some(shard) = self.shards.get(usize::from(shard_of(data.request))) else {
             stats::ANSWERS_STRAY.add(1);
             return false;
@@ -406,7 +421,7 @@ impl Fetches {
             return false;
         };
         let page = accepted.payload.pages.get_mut(usize::from(accepted.offset));
-        fill(page.and_then(Option::as_mut), accepted.what, content);
+        fill(page.and_then(Option::as_mut), accepted.outcome, content);
         let finished = accepted.finished;
         drop(table);
         if finished {
@@ -418,11 +433,11 @@ impl Fetches {
 
 /// Copies a fragment into its page, and returns whether the page is complete and has the right
 /// checksum. A corrupt page stays open, so it is requested again.
-fn put(
+fn copy_fragment(
     table: &mut Table<PageSet>,
     from: Slot,
-    (data, fragment): (&PageData, Part),
-    content: &Content<'_>,
+    (data, fragment): (&PageData, Fragment),
+    content: &FragmentData<'_>,
 ) -> bool {
     let Some((set, 0)) = table.open_page(from, data) else {
         stats::ANSWERS_STRAY.add(1);
@@ -431,10 +446,10 @@ fn put(
     let Some(page) = set.pages.first_mut().and_then(Option::as_mut) else { return false };
     let is_copied =
         page.bytes_mut().get_mut(fragment.range(PAGE_LEN)).is_some_and(|dest| content.copy(dest));
-    if !is_copied || !set.gather.add(fragment) {
+    if !is_copied || !set.reassembly.add(fragment) {
         return false;
     }
-    set.gather = Gather::new();
+    set.reassembly = Reassembly::new();
     let is_valid = page_checksum(page.bytes_mut()) == data.page_sum;
     if !is_valid {
         stats::ANSWERS_DAMAGED.add(1);
@@ -442,15 +457,15 @@ fn put(
     is_valid
 }
 
-fn fill(page: Option<&mut Page>, outcome: What, content: &[u8]) {
+fn fill(page: Option<&mut Page>, outcome: PageOutcome, content: &[u8]) {
     let Some(page) = page else { return };
     match (outcome, <&[u8; PAGE_LEN]>::try_from(content)) {
-        (What::Content, Ok(content)) => page.bytes_mut().copy_from_slice(content),
-        (What::Zeros, _) => {
+        (PageOutcome::Data, Ok(content)) => page.bytes_mut().copy_from_slice(content),
+        (PageOutcome::Zero, _) => {
             stats::PAGES_ZERO.add(1);
             page.zero();
         }
         // Data of another length cannot occur, because the decoder rejects it.
-        (What::Content, Err(_)) | (What::Gone, _) => (),
+        (PageOutcome::Data, Err(_)) | (PageOutcome::Gone, _) => (),
     }
 }

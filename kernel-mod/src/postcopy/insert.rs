@@ -6,7 +6,7 @@
 use core::sync::atomic::Ordering;
 
 use kapi::{
-    mm::{evict::MmName, page::BATCH_MAX, shrinker::group_pages_max, How, InsertBatch, Mm},
+    mm::{evict::WeakMm, page::BATCH_MAX, shrinker::memcg_max_pages, InsertBatch, InsertMode, Mm},
     thread::cond_resched,
     Errno, Result,
 };
@@ -18,20 +18,20 @@ use vm_remote::{
 
 use super::{
     stats,
-    target::{Placed, TargetSpace},
+    target::{InsertedPages, TargetSpace},
     Postcopy,
 };
 use crate::pager::pool;
 
 /// The kind of range into which frames are inserted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Over {
+pub(super) enum RangeKind {
     /// Unpopulated anonymous memory.
-    Holes,
+    Anon,
     /// Unpopulated anonymous memory, which gets huge frames where possible.
-    HugeHoles,
+    AnonHuge,
     /// A private file mapping. Each page is first copied on write, and the copy is then replaced.
-    Private,
+    PrivateFile,
 }
 
 /// The attempts per batch. A transient reference from another task can make one fail.
@@ -48,7 +48,7 @@ pub(super) fn insert(
     mm: &Mm,
     start: u64,
     pages: u64,
-    kind: Over,
+    kind: RangeKind,
 ) -> Result<u64> {
     if start % Mm::PAGE != 0 || !space.state(|state| state.accepts_pages()) {
         return Err(Errno::EINVAL);
@@ -58,7 +58,7 @@ pub(super) fn insert(
     Tag::new(space.handle, last).ok_or(Errno::EINVAL)?;
     // Frames are charged to the caller's cgroup. Beyond its limit, each charge would invoke the OOM
     // killer, whose victim might be another process.
-    if space.inserted.load(Ordering::Relaxed).saturating_add(pages) > group_pages_max() {
+    if space.inserted.load(Ordering::Relaxed).saturating_add(pages) > memcg_max_pages() {
         log::warn!("address space {:#x} exceeds the memory limit of its cgroup", space.id.0);
         return Err(Errno::ENOMEM);
     }
@@ -66,30 +66,34 @@ pub(super) fn insert(
     let (mut at, mut added, mut tries) = (first, 0, 0);
     while at < last {
         let wanted = Run::new(at, (last - at).min(BATCH_MAX as u64)).ok_or(Errno::EINVAL)?;
-        let remote = far_of(space, mm, &mut batch, wanted)?;
-        let may_be_huge = kind == Over::HugeHoles && remote.is_empty() && is_huge(wanted);
-        if may_be_huge && step_huge(postcopy, space, mm, &mut batch, wanted)? {
+        let remote = remote_pages(space, mm, &mut batch, wanted)?;
+        let may_be_huge = kind == RangeKind::AnonHuge && remote.is_empty() && is_huge(wanted);
+        if may_be_huge && insert_huge(postcopy, space, mm, &mut batch, wanted)? {
             added += wanted.pages();
             (at, tries) = (wanted.end(), 0);
             continue;
         }
-        if kind == Over::Private {
+        if kind == RangeKind::PrivateFile {
             let local = remote.missing_of(wanted)?;
             local.iter().try_for_each(|run| mm.unshare(run.first() * Mm::PAGE, run.pages()))?;
         }
-        let mode = if kind == Over::Private { How::Replace } else { How::Holes };
-        let attempt = step(postcopy, space, mm, &mut batch, wanted, mode, remote)?;
-        added += attempt.placed;
-        if attempt.dry {
+        let mode = if kind == RangeKind::PrivateFile {
+            InsertMode::Replace
+        } else {
+            InsertMode::FillHoles
+        };
+        let attempt = insert_batch(postcopy, space, mm, &mut batch, wanted, mode, remote)?;
+        added += attempt.added;
+        if attempt.pool_empty {
             pool::grow(1)?;
-        } else if attempt.refused {
+        } else if attempt.incomplete {
             tries += 1;
             if tries == TRIES {
                 return Err(Errno::EBUSY);
             }
             cond_resched();
         } else {
-            at += attempt.looked_at;
+            at += attempt.scanned;
             tries = 0;
         }
     }
@@ -102,35 +106,36 @@ fn is_huge(run: Run) -> bool {
 
 /// Inserts one huge frame. Returns false if the caller must fall back to base pages, for example
 /// because the range is partly populated or the pool has no free huge frame.
-fn step_huge(
+fn insert_huge(
     postcopy: &Postcopy,
     space: &TargetSpace,
     mm: &Mm,
     batch: &mut InsertBatch,
     wanted: Run,
 ) -> Result<bool> {
-    if !*space.places.lock().takes_huge.get_or_insert_with(|| mm.prepare_huge()) {
+    if !*space.pages.lock().allows_huge.get_or_insert_with(|| mm.prepare_huge()) {
         return Ok(false);
     }
     // If the pool cannot grow, the fallback either finds single frames or reports the error.
     let _ = pool::grow(wanted.pages());
-    let attempt = match step(postcopy, space, mm, batch, wanted, How::Huge, RunSet::new()) {
-        Err(Errno::EINVAL) => return Ok(false), // The mapping ends inside the huge page.
-        attempt => attempt?,
-    };
-    stats::HUGE_INSERTED.add(u64::from(attempt.placed == wanted.pages()));
-    Ok(attempt.placed == wanted.pages())
+    let attempt =
+        match insert_batch(postcopy, space, mm, batch, wanted, InsertMode::Huge, RunSet::new()) {
+            Err(Errno::EINVAL) => return Ok(false), // The mapping ends inside the huge page.
+            attempt => attempt?,
+        };
+    stats::HUGE_INSERTED.add(u64::from(attempt.added == wanted.pages()));
+    Ok(attempt.added == wanted.pages())
 }
 
 /// Returns the pages of `run` that were inserted earlier, and not fetched or unmapped since.
-fn far_of(space: &TargetSpace, mm: &Mm, batch: &mut InsertBatch, run: Run) -> Result<RunSet> {
+fn remote_pages(space: &TargetSpace, mm: &Mm, batch: &mut InsertBatch, run: Run) -> Result<RunSet> {
     let mut remote = RunSet::new();
-    let untouched = space.places.lock().set.missing_of(run)?;
+    let untouched = space.pages.lock().set.missing_of(run)?;
     if untouched.first() == Some(&run) {
         return Ok(remote);
     }
     // Consult the page table, because a huge frame keeps its tag until its last part is unmapped.
-    let tags = mm.tags_of(batch, run.first() * Mm::PAGE, run.pages())?;
+    let tags = mm.tags_into(batch, run.first() * Mm::PAGE, run.pages())?;
     for (tag, page) in tags.iter().zip(run.first()..) {
         let expected = Tag::new(space.handle, page).map_or(0, Tag::word);
         if let (true, Some(run)) = (*tag == expected, Run::new(page, 1)) {
@@ -140,56 +145,61 @@ fn far_of(space: &TargetSpace, mm: &Mm, batch: &mut InsertBatch, run: Run) -> Re
     Ok(remote)
 }
 
-struct Done {
-    looked_at: u64,
-    placed: u64,
-    dry: bool,
+struct Attempt {
+    scanned: u64,
+    added: u64,
+    pool_empty: bool,
     /// Whether any of the scanned pages is still not remote.
-    refused: bool,
+    incomplete: bool,
 }
 
 /// Makes one attempt to insert `wanted`, of which the pages in `remote` are already inserted.
-fn step(
+fn insert_batch(
     postcopy: &Postcopy,
     space: &TargetSpace,
     mm: &Mm,
     batch: &mut InsertBatch,
     wanted: Run,
-    mode: How,
+    mode: InsertMode,
     mut remote: RunSet,
-) -> Result<Done> {
-    let mut pages = space.places.lock();
+) -> Result<Attempt> {
+    let mut pages = space.pages.lock();
     pages.stream.reserve(BATCH_MAX)?;
-    pages.mm.get_or_insert_with(|| MmName::of(mm));
+    pages.mm.get_or_insert_with(|| WeakMm::of(mm));
     let tag = Tag::new(space.handle, wanted.first()).ok_or(Errno::EINVAL)?;
     // Count the frames first, because one can be freed as soon as it is mapped.
-    postcopy.targets.expect(space.handle, wanted.pages());
+    postcopy.targets.charge(space.handle, wanted.pages());
     // If the address space was lost or abandoned meanwhile, its handle may have been reused. After
     // this check, the nonzero count prevents that.
     if !space.state(|state| state.accepts_pages()) {
-        postcopy.targets.unexpect(space.handle, wanted.pages());
+        postcopy.targets.uncharge(space.handle, wanted.pages());
         return Err(Errno::EINVAL);
     }
     let start = wanted.first() * Mm::PAGE;
     let result = mm.insert(batch, start, wanted.pages(), tag.word(), mode);
-    let taken = result.map_or(0, |inserted| inserted.taken);
-    postcopy.targets.unexpect(space.handle, wanted.pages() - taken);
+    let taken = result.map_or(0, |inserted| inserted.allocated);
+    postcopy.targets.uncharge(space.handle, wanted.pages() - taken);
     let inserted = result?;
-    let scanned = Run::new(wanted.first(), inserted.looked_at).ok_or(Errno::EINVAL)?;
-    let frames = batch.frames(inserted.looked_at);
-    let added = note(&mut pages, frames, scanned.first(), &mut remote)?;
+    let scanned = Run::new(wanted.first(), inserted.scanned).ok_or(Errno::EINVAL)?;
+    let frames = batch.frames(inserted.scanned);
+    let added = record_frames(&mut pages, frames, scanned.first(), &mut remote)?;
     stats::PAGES_INSERTED.add(added);
     space.inserted.fetch_add(added, Ordering::Relaxed);
-    Ok(Done {
-        looked_at: inserted.looked_at,
-        placed: added,
-        dry: inserted.dry,
-        refused: !remote.missing_of(scanned)?.is_empty(),
+    Ok(Attempt {
+        scanned: inserted.scanned,
+        added,
+        pool_empty: inserted.pool_empty,
+        incomplete: !remote.missing_of(scanned)?.is_empty(),
     })
 }
 
 /// Records the inserted frames, and returns their number. A zero in `frames` is a skipped page.
-fn note(pages: &mut Placed, frames: &[u64], first: u64, remote: &mut RunSet) -> Result<u64> {
+fn record_frames(
+    pages: &mut InsertedPages,
+    frames: &[u64],
+    first: u64,
+    remote: &mut RunSet,
+) -> Result<u64> {
     let (mut at, mut added) = (0, 0);
     while let Some(from) = (at..frames.len()).find(|at| frames[*at] != 0) {
         let count = frames[from..].iter().take_while(|frame| **frame != 0).count();

@@ -25,9 +25,11 @@
 //! Requests and replies to faults arrive in softirq context, and frames are freed in any context,
 //! so those paths use only spinlocks and preallocated tables.
 
+pub(crate) mod address_space;
 mod batch;
 mod fault;
 mod fetch;
+mod huge;
 mod insert;
 pub(crate) mod pagemap;
 mod reply;
@@ -35,15 +37,13 @@ mod reply;
 mod selftest;
 mod serve;
 mod source;
-pub(crate) mod space;
 mod stats;
 mod stream;
 mod subsystem;
 mod sysctls;
 mod target;
-mod whole;
 mod wire;
 
 pub(crate) use fault::{page_fault, pages_freed};
 use subsystem::{get, Postcopy};
-pub(crate) use subsystem::{page_get, space_piece, SUBSYSTEM};
+pub(crate) use subsystem::{handle_fault_reply, handle_request, SUBSYSTEM};

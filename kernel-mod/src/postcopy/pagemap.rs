@@ -4,7 +4,7 @@
 //! have read there. Omitting a populated page would lose its data.
 
 use kapi::{
-    mm::{Area, AreaKind, Mm, Run as RawRun},
+    mm::{Mm, Run as RawRun, VmaBacking, VmaRange},
     thread::fatal_signal_pending,
     Errno, Result,
 };
@@ -29,28 +29,28 @@ const RUNS: usize = 32;
 
 /// Scans an address space. If the process is running, the result is not an atomic snapshot.
 pub(crate) fn collect(mm: &Mm) -> Result<Pagemap> {
-    collect_again(mm, &RunSet::new())
+    collect_incremental(mm, &RunSet::new())
 }
 
 /// Like [`collect`], but assumes that the pages in `known` are still populated wherever a suitable
 /// mapping covers them. This keeps the scan during the freeze short.
-pub(crate) fn collect_again(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
+pub(crate) fn collect_incremental(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
     let mut pagemap = Pagemap::default();
     // A page on a swap device cannot be told from a hole without reading it. If there are any, list
     // all that the populated page tables cover, and let the source report the holes later.
     let exact = !mm.has_swapped();
     let mut at = 0;
-    while let Some(vma) = mm.area(at)? {
+    while let Some(vma) = mm.find_vma(at)? {
         match vma.kind {
-            AreaKind::Anon => {
-                let sets = To { pages: &mut pagemap.anon, huge: &mut pagemap.huge };
-                add(mm, &vma, exact, known, sets)?;
+            VmaBacking::Anon => {
+                let sets = OutputSets { pages: &mut pagemap.anon, huge: &mut pagemap.huge };
+                add_mapping(mm, &vma, exact, known, sets)?;
             }
-            AreaKind::Written => {
-                let sets = To { pages: &mut pagemap.written, huge: &mut pagemap.huge };
-                add(mm, &vma, true, known, sets)?;
+            VmaBacking::FileCow => {
+                let sets = OutputSets { pages: &mut pagemap.written, huge: &mut pagemap.huge };
+                add_mapping(mm, &vma, true, known, sets)?;
             }
-            AreaKind::Clean | AreaKind::Special => (),
+            VmaBacking::FileClean | VmaBacking::Special => (),
         }
         at = vma.end;
         if fatal_signal_pending() {
@@ -61,12 +61,18 @@ pub(crate) fn collect_again(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
 }
 
 /// The sets to which the pages of one mapping are added.
-struct To<'a> {
+struct OutputSets<'a> {
     pages: &'a mut RunSet,
     huge: &'a mut RunSet,
 }
 
-fn add(mm: &Mm, vma: &Area, exact: bool, known: &RunSet, mut sets: To<'_>) -> Result {
+fn add_mapping(
+    mm: &Mm,
+    vma: &VmaRange,
+    exact: bool,
+    known: &RunSet,
+    mut sets: OutputSets<'_>,
+) -> Result {
     let mut runs = [RawRun { start: 0, pages: 0 }; RUNS];
     if let Some(all) = Run::new(vma.start / Mm::PAGE, (vma.end - vma.start) / Mm::PAGE) {
         known.within(all).try_for_each(|part| sets.pages.insert(part))?;
@@ -91,13 +97,13 @@ fn add(mm: &Mm, vma: &Area, exact: bool, known: &RunSet, mut sets: To<'_>) -> Re
 }
 
 /// Adds the present pages of `run`, or all its pages if `exact` is false.
-fn add_present(mm: &Mm, run: Run, exact: bool, sets: &mut To<'_>) -> Result {
+fn add_present(mm: &Mm, run: Run, exact: bool, sets: &mut OutputSets<'_>) -> Result {
     let mut first = run.first();
     while first < run.end() {
         // Stop at each huge page boundary, so that a huge page is examined in one call.
         let pages = (run.end() - first).min(HUGE_PAGES - first % HUGE_PAGES);
-        let present = mm.present(first * Mm::PAGE, pages)?;
-        let is_listed = |at: &u64| !exact || present.has(*at);
+        let present = mm.anon_pages(first * Mm::PAGE, pages)?;
+        let is_listed = |at: &u64| !exact || present.contains(*at);
         let mut at = 0;
         while let Some(from) = (at..pages).find(is_listed) {
             let count = (from..pages).take_while(is_listed).count() as u64;
@@ -106,7 +112,7 @@ fn add_present(mm: &Mm, run: Run, exact: bool, sets: &mut To<'_>) -> Result {
             }
             at = from + count;
         }
-        if let (HUGE_PAGES, Some(huge)) = (present.huge(), Run::new(first / HUGE_PAGES, 1)) {
+        if let (HUGE_PAGES, Some(huge)) = (present.huge_count(), Run::new(first / HUGE_PAGES, 1)) {
             sets.huge.insert(huge)?;
         }
         first += pages;

@@ -22,11 +22,11 @@ use netproto::{
 };
 
 use super::{serve::Request, stats, wire};
-use crate::net::{page_checksum, Piece};
+use crate::net::{page_checksum, PayloadPart};
 
 /// The reply buffer of one server thread. It must be flushed before it is used for another request.
-pub(super) struct Reply {
-    heads: [PageData; REPLY_PAGES_MAX],
+pub(super) struct ReplyBuffer {
+    headers: [PageData; REPLY_PAGES_MAX],
     count: usize,
     /// For each header, the page itself if it is sent without copying.
     in_place: [Option<StablePage>; REPLY_PAGES_MAX],
@@ -35,7 +35,7 @@ pub(super) struct Reply {
     scratch: Scratch,
 }
 
-const NO_HEAD: PageData = PageData {
+const EMPTY_HEADER: PageData = PageData {
     request: RequestId(0),
     space: SpaceId(0),
     index: 0,
@@ -43,17 +43,17 @@ const NO_HEAD: PageData = PageData {
     page_sum: 0,
 };
 
-impl Reply {
+impl ReplyBuffer {
     /// Allocates all buffers in advance.
     pub(super) fn new() -> Result<Self> {
         let contents = zeroed_vec(REPLY_PAGES_MAX * PAGE_LEN)?;
-        let headers = [NO_HEAD; REPLY_PAGES_MAX];
+        let headers = [EMPTY_HEADER; REPLY_PAGES_MAX];
         let in_place = [const { None }; REPLY_PAGES_MAX];
-        Ok(Self { heads: headers, count: 0, in_place, contents, scratch: Scratch::new()? })
+        Ok(Self { headers, count: 0, in_place, contents, scratch: Scratch::new()? })
     }
 
     /// Adds a page with data. A stable page (`Ok`) is sent in place, and any other is copied.
-    pub(super) fn content(
+    pub(super) fn add_data(
         &mut self,
         request: &Request,
         offset: u64,
@@ -69,7 +69,7 @@ impl Reply {
                 }
             }
             Err(page) => {
-                if let Some(dest) = self.place().and_then(|dest| dest.first_chunk_mut()) {
+                if let Some(dest) = self.next_buffer().and_then(|dest| dest.first_chunk_mut()) {
                     page.copy_to(dest);
                     page_sum = page_checksum(dest);
                 }
@@ -79,27 +79,33 @@ impl Reply {
     }
 
     /// Adds a reference to a page that is swapped out to the requester.
-    pub(super) fn held(&mut self, request: &Request, offset: u64, page_sum: u32, page: &HeldPage) {
-        if let Some(dest) = self.place().and_then(|dest| dest.first_chunk_mut()) {
+    pub(super) fn add_held(
+        &mut self,
+        request: &Request,
+        offset: u64,
+        page_sum: u32,
+        page: &HeldPage,
+    ) {
+        if let Some(dest) = self.next_buffer().and_then(|dest| dest.first_chunk_mut()) {
             *dest = page.encode();
         }
         self.add(request, offset, PageStatus::Held, page_sum);
     }
 
     /// Adds a status without data.
-    pub(super) fn status(&mut self, request: &Request, offset: u64, status: PageStatus) {
+    pub(super) fn add_status(&mut self, request: &Request, offset: u64, status: PageStatus) {
         self.add(request, offset, status, 0);
     }
 
     /// Adds the same status for every requested page.
-    pub(super) fn all(&mut self, request: &Request, status: PageStatus) {
+    pub(super) fn add_status_for_all(&mut self, request: &Request, status: PageStatus) {
         let skipped = u64::from(request.get.skipped);
         for offset in (0..u64::from(request.get.count)).filter(|at| skipped >> at & 1 == 0) {
-            self.status(request, offset, status);
+            self.add_status(request, offset, status);
         }
     }
 
-    fn place(&mut self) -> Option<&mut [u8]> {
+    fn next_buffer(&mut self) -> Option<&mut [u8]> {
         self.contents.chunks_exact_mut(PAGE_LEN).nth(self.count)
     }
 
@@ -107,45 +113,46 @@ impl Reply {
         let get = &request.get;
         let index = get.index + offset;
         let header = PageData { request: get.request, space: get.space, index, status, page_sum };
-        if let Some(dest) = self.heads.get_mut(self.count) {
+        if let Some(dest) = self.headers.get_mut(self.count) {
             *dest = header;
             self.count += 1;
         }
         let is_urgent = get.flags.contains(GetFlags::FAULT) && status != PageStatus::Held;
         if is_urgent {
-            self.send_now(request);
+            self.send_fault_reply(request);
         } else if self.count == REPLY_PAGES_MAX {
             self.flush(request);
         }
     }
 
     /// Removes the last page from the batch, and sends it as the reply to a fault.
-    fn send_now(&mut self, request: &Request) {
+    fn send_fault_reply(&mut self, request: &Request) {
         let Some(last) = self.count.checked_sub(1) else { return };
         self.count = last;
         let stable = self.in_place.get_mut(last).and_then(Option::take);
         let (Some(header), Some(copied)) =
-            (self.heads.get(last), self.contents.chunks_exact(PAGE_LEN).nth(last))
+            (self.headers.get(last), self.contents.chunks_exact(PAGE_LEN).nth(last))
         else {
             return;
         };
         let content = stable.as_ref().map_or(copied, |stable| stable.bytes().as_slice());
         let content = content.get(..header.status.content_len()).unwrap_or_default();
-        let again = request.get.flags.contains(GetFlags::AGAIN);
-        let _ = wire::send_now(request.from, again, header, content, &mut self.scratch);
+        let again = request.get.flags.contains(GetFlags::RETRY);
+        let _ = wire::send_fault_reply(request.from, again, header, content, &mut self.scratch);
     }
 
     /// Sends the batched pages, which must all belong to `request`.
     pub(super) fn flush(&mut self, request: &Request) {
-        let mut pages = [(NO_HEAD, Piece::Bytes(&[])); REPLY_PAGES_MAX];
+        let mut pages = [(EMPTY_HEADER, PayloadPart::Bytes(&[])); REPLY_PAGES_MAX];
         let count = core::mem::take(&mut self.count);
         let contents = self.in_place.iter().zip(self.contents.chunks_exact(PAGE_LEN));
-        for ((page, header), content) in pages.iter_mut().zip(&self.heads[..count]).zip(contents) {
+        for ((page, header), content) in pages.iter_mut().zip(&self.headers[..count]).zip(contents)
+        {
             let payload = match content {
-                (Some(stable), _) => Piece::Held(stable),
-                (None, copied) => {
-                    Piece::Bytes(copied.get(..header.status.content_len()).unwrap_or_default())
-                }
+                (Some(stable), _) => PayloadPart::Held(stable),
+                (None, copied) => PayloadPart::Bytes(
+                    copied.get(..header.status.content_len()).unwrap_or_default(),
+                ),
             };
             *page = (*header, payload);
         }

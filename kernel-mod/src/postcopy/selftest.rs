@@ -23,13 +23,13 @@ use netproto::{
 use uapi::SelfTest;
 use vm_remote::target::Loss;
 
-use super::{get, pagemap, space, wire};
-use crate::base::ioctl::{OpenFile, Record};
+use super::{address_space, get, pagemap, wire};
+use crate::base::ioctl::{Ioctl, OpenFile};
 
-pub(super) static RECORDS: &[Record] =
-    &[Record::new(uapi::SELF_TEST, "SELF_TEST", Some(CAP_SYS_ADMIN), call)];
+pub(super) static IOCTLS: &[Ioctl] =
+    &[Ioctl::new(uapi::SELF_TEST, "SELF_TEST", Some(CAP_SYS_ADMIN), ioctl)];
 
-static TARGETS: Global<Mutex<Vec<Option<space::Target>>>> = Global::new();
+static TARGETS: Global<Mutex<Vec<Option<address_space::Target>>>> = Global::new();
 static RELEASED: AtomicU64 = AtomicU64::new(0);
 /// If not zero, the loopback drops one in this many replies.
 static LOSS: AtomicU64 = AtomicU64::new(0);
@@ -37,31 +37,31 @@ static NO_HUGE: AtomicBool = AtomicBool::new(false);
 static SENT: AtomicU64 = AtomicU64::new(0);
 
 /// False while a test simulates the failure of huge page allocations.
-pub(super) fn has_huge() -> bool {
+pub(super) fn may_allocate_huge() -> bool {
     !NO_HUGE.load(Ordering::Relaxed)
 }
 
 /// Delivers a PAGE_GET from the loopback peer.
-pub(super) fn looped_get(request: &PageGet) {
-    if let (Ok(postcopy), Some(slot)) = (get(), wire::loop_slot()) {
+pub(super) fn loopback_request(request: &PageGet) {
+    if let (Ok(postcopy), Some(slot)) = (get(), wire::loopback_slot()) {
         postcopy.server.push(slot, *request);
     }
 }
 
 /// Delivers a reply from the loopback peer, subject to the simulated loss.
-pub(super) fn looped_data(data: &PageData, content: &[u8]) {
+pub(super) fn loopback_reply(data: &PageData, content: &[u8]) {
     let loss = LOSS.load(Ordering::Relaxed);
     if loss != 0 && SENT.fetch_add(1, Ordering::Relaxed) % loss == 0 {
         return;
     }
-    if let (Ok(postcopy), Some(slot)) = (get(), wire::loop_slot()) {
-        postcopy.fetches.answered(slot, data, content);
+    if let (Ok(postcopy), Some(slot)) = (get(), wire::loopback_slot()) {
+        postcopy.fetches.handle_reply(slot, data, content);
     }
 }
 
 /// Delivers a SPACE_DONE from the loopback peer.
-pub(super) fn looped_done(id: SpaceId) {
-    if let (Ok(postcopy), Some(slot)) = (get(), wire::loop_slot()) {
+pub(super) fn loopback_done(id: SpaceId) {
+    if let (Ok(postcopy), Some(slot)) = (get(), wire::loopback_slot()) {
         postcopy.sources.done(slot, id);
     }
 }
@@ -78,35 +78,35 @@ fn slot(number: u64) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
 }
 
-fn with<R>(number: u64, f: impl FnOnce(&space::Target) -> Result<R>) -> Result<R> {
+fn with_target<R>(number: u64, f: impl FnOnce(&address_space::Target) -> Result<R>) -> Result<R> {
     let targets = TARGETS.get().ok_or(Errno::ENODEV)?.lock();
     let target = usize::try_from(number).ok().and_then(|at| targets.get(at)?.as_ref());
     f(target.ok_or(Errno::ENOENT)?)
 }
 
-fn call(_file: &OpenFile, address: u64) -> Result<u64> {
+fn ioctl(_file: &OpenFile, address: u64) -> Result<u64> {
     let mut test: SelfTest = uaccess::read(address)?;
-    step(test.op, &mut test.arg)?;
+    dispatch(test.op, &mut test.arg)?;
     uaccess::write(address, &test)?;
     Ok(0)
 }
 
-fn step(op: u64, arg: &mut [u64; 5]) -> Result {
+fn dispatch(op: u64, arg: &mut [u64; 5]) -> Result {
     match op {
         uapi::TEST_SOURCE => {
             let mm = Mm::current().ok_or(Errno::ESRCH)?;
-            let id = space::create_source(mm, None, slot(arg[0])?, |_why| {
+            let id = address_space::create_source(mm, None, slot(arg[0])?, |_why| {
                 RELEASED.fetch_add(1, Ordering::Relaxed);
             })?;
             arg[0] = id.0;
             if arg[1] != 0 {
-                space::open_source(id)
+                address_space::open_source(id)
             } else {
                 Ok(())
             }
         }
         uapi::TEST_TARGET => {
-            let target = space::create_target(slot(arg[1])?, SpaceId(arg[0]))?;
+            let target = address_space::create_target(slot(arg[1])?, SpaceId(arg[0]))?;
             let mut targets = TARGETS.get().ok_or(Errno::ENODEV)?.lock();
             targets.try_reserve(1)?;
             arg[0] = targets.len() as u64;
@@ -114,16 +114,16 @@ fn step(op: u64, arg: &mut [u64; 5]) -> Result {
             Ok(())
         }
         uapi::TEST_INSERT => insert(arg),
-        uapi::TEST_START => with(arg[0], space::Target::start),
+        uapi::TEST_START => with_target(arg[0], address_space::Target::start),
         uapi::TEST_STAT => {
-            let stat = with(arg[0], |target| Ok(target.stat()))?;
+            let stat = with_target(arg[0], |target| Ok(target.stat()))?;
             let lost = u64::from(stat.lost);
             *arg = [arg[0], stat.inserted, stat.outstanding, lost, pool_stat().used];
             Ok(())
         }
         uapi::TEST_WAIT => {
             let time = Duration::from_millis(arg[1]);
-            with(arg[0], |target| target.wait_complete(time))
+            with_target(arg[0], |target| target.wait_complete(time))
         }
         uapi::TEST_DROP => {
             let mut targets = TARGETS.get().ok_or(Errno::ENODEV)?.lock();
@@ -131,12 +131,12 @@ fn step(op: u64, arg: &mut [u64; 5]) -> Result {
             drop(targets.get_mut(at).and_then(Option::take).ok_or(Errno::ENOENT)?);
             Ok(())
         }
-        uapi::TEST_OPEN => space::open_source(SpaceId(arg[0])),
+        uapi::TEST_OPEN => address_space::open_source(SpaceId(arg[0])),
         uapi::TEST_DROP_SOURCE => {
-            space::drop_source(SpaceId(arg[0]));
+            address_space::drop_source(SpaceId(arg[0]));
             Ok(())
         }
-        _ => more(op, arg),
+        _ => dispatch_diagnostic(op, arg),
     }
 }
 
@@ -144,7 +144,7 @@ fn insert(arg: &mut [u64; 5]) -> Result {
     let mm = Mm::current().ok_or(Errno::ESRCH)?;
     let started = clock::now_ns();
     let (start, pages, kind) = (arg[1], arg[2], arg[3]);
-    arg[3] = with(arg[0], |target| match kind {
+    arg[3] = with_target(arg[0], |target| match kind {
         0 => target.insert(&mm, start, pages),
         1 => target.replace(&mm, start, pages),
         _ => target.insert_huge(&mm, start, pages),
@@ -153,7 +153,7 @@ fn insert(arg: &mut [u64; 5]) -> Result {
     Ok(())
 }
 
-fn more(op: u64, arg: &mut [u64; 5]) -> Result {
+fn dispatch_diagnostic(op: u64, arg: &mut [u64; 5]) -> Result {
     let postcopy = get()?;
     match op {
         uapi::TEST_PEER_DOWN => {
@@ -161,7 +161,7 @@ fn more(op: u64, arg: &mut [u64; 5]) -> Result {
             postcopy.targets.lose_all(slot, Loss::PeerDown, &postcopy.fetches);
             postcopy.sources.peer_down(slot);
         }
-        uapi::TEST_PLACES => {
+        uapi::TEST_PAGEMAP => {
             let mm = Mm::current().ok_or(Errno::ESRCH)?;
             let started = clock::now_ns();
             let found = pagemap::collect(&mm)?;
@@ -171,7 +171,7 @@ fn more(op: u64, arg: &mut [u64; 5]) -> Result {
             let pages = (known.pages(), found.written.pages());
             found.written.iter().try_for_each(|run| known.insert(run))?;
             let started = clock::now_ns();
-            let again = pagemap::collect_again(&mm, &known)?;
+            let again = pagemap::collect_incremental(&mm, &known)?;
             if (again.anon.pages(), again.written.pages()) != pages {
                 return Err(Errno::EIO);
             }

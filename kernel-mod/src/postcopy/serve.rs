@@ -25,8 +25,8 @@ use netproto::{
 };
 use vm_remote::{limits::FETCH_PAGES_MAX, source::Verdict};
 
-use super::{fetch::span, reply::Reply, source::SourceSpace, stats, Postcopy};
-use crate::{net::now, pager::kept_by};
+use super::{fetch::to_core_duration, reply::ReplyBuffer, source::SourceSpace, stats, Postcopy};
+use crate::{net::now, pager::held_by};
 
 /// The fault thread and the general thread.
 pub(super) const THREADS: usize = 2;
@@ -35,10 +35,10 @@ pub(super) const THREADS: usize = 2;
 const QUEUE_LEN: usize = 512;
 
 /// The maximum number of deferred requests per thread.
-const LATER_LEN: usize = 128;
-const LATER_TRIES: u32 = 8;
+const DEFERRED_MAX: usize = 128;
+const DEFER_TRIES: u32 = 8;
 /// The delay before the first retry of a deferred request. It doubles with each further one.
-const LATER: Duration = Duration::from_us(500);
+const DEFER_DELAY: Duration = Duration::from_us(500);
 
 pub(super) struct Request {
     pub(super) from: Slot,
@@ -46,7 +46,7 @@ pub(super) struct Request {
 }
 
 /// A request that is being served or has been deferred.
-struct Part {
+struct PendingRequest {
     request: Request,
     /// Bit `n` is set if the page at offset `n` still needs a reply.
     pages: u32,
@@ -56,14 +56,14 @@ struct Part {
 
 struct Queues {
     faults: VecDeque<Request>,
-    others: VecDeque<Request>,
+    stream: VecDeque<Request>,
 }
 
 /// The request queues. A fault wakes the general thread only if another fault is already queued.
 pub(super) struct Server {
     queues: SpinLock<Queues>,
-    wake_first: WaitQueue,
-    wake_second: WaitQueue,
+    fault_thread: WaitQueue,
+    general_thread: WaitQueue,
 }
 
 impl Server {
@@ -72,9 +72,9 @@ impl Server {
         faults.try_reserve_exact(QUEUE_LEN)?;
         others.try_reserve_exact(QUEUE_LEN)?;
         Ok(Self {
-            queues: SpinLock::new(lock_class!(c"holon-serve"), Queues { faults, others })?,
-            wake_first: WaitQueue::new()?,
-            wake_second: WaitQueue::new()?,
+            queues: SpinLock::new(lock_class!(c"holon-serve"), Queues { faults, stream: others })?,
+            fault_thread: WaitQueue::new()?,
+            general_thread: WaitQueue::new()?,
         })
     }
 
@@ -82,7 +82,7 @@ impl Server {
     pub(super) fn push(&self, from: Slot, get: PageGet) {
         let mut queues = self.queues.lock();
         let fault = get.flags.contains(GetFlags::FAULT);
-        let queue = if fault { &mut queues.faults } else { &mut queues.others };
+        let queue = if fault { &mut queues.faults } else { &mut queues.stream };
         if queue.len() >= QUEUE_LEN {
             stats::SERVE_DROPPED.add(1);
             return;
@@ -91,110 +91,123 @@ impl Server {
         let faults = queues.faults.len();
         drop(queues);
         if fault {
-            self.wake_first.wake_all();
+            self.fault_thread.wake_all();
         }
         if !fault || faults > 1 {
-            self.wake_second.wake_all();
+            self.general_thread.wake_all();
         }
     }
 
-    fn wake(&self, faults_only: bool) -> &WaitQueue {
+    fn wait_queue(&self, faults_only: bool) -> &WaitQueue {
         if faults_only {
-            &self.wake_first
+            &self.fault_thread
         } else {
-            &self.wake_second
+            &self.general_thread
         }
     }
 
     fn pop(&self, faults_only: bool) -> Option<Request> {
         let mut queues = self.queues.lock();
         let fault = queues.faults.pop_front();
-        fault.or_else(|| if faults_only { None } else { queues.others.pop_front() })
+        fault.or_else(|| if faults_only { None } else { queues.stream.pop_front() })
     }
 
-    fn waiting(&self, faults_only: bool) -> bool {
+    fn has_requests(&self, faults_only: bool) -> bool {
         let queues = self.queues.lock();
-        !queues.faults.is_empty() || !faults_only && !queues.others.is_empty()
+        !queues.faults.is_empty() || !faults_only && !queues.stream.is_empty()
     }
 }
 
 /// Starts the server threads. `threads` must have spare capacity for [`THREADS`] more.
 pub(super) fn start(postcopy: &'static Postcopy, threads: &mut Vec<KThread>) -> Result {
     for faults_only in [true, false] {
-        let reply = Reply::new()?;
+        let reply = ReplyBuffer::new()?;
         let mut deferred = Vec::new();
-        deferred.try_reserve_exact(LATER_LEN)?;
+        deferred.try_reserve_exact(DEFERRED_MAX)?;
         let name = if faults_only { c"holon-serve-0" } else { c"holon-serve-1" };
         let thread = KThread::spawn(name, move || run(postcopy, faults_only, reply, deferred))?;
         if faults_only {
             // A faulting task on the target must not wait behind this node's own workload.
-            thread.make_urgent();
+            thread.set_realtime();
         }
         threads.push(thread);
     }
     Ok(())
 }
 
-fn run(postcopy: &Postcopy, faults_only: bool, mut reply: Reply, mut deferred: Vec<Part>) {
+fn run(
+    postcopy: &Postcopy,
+    faults_only: bool,
+    mut reply: ReplyBuffer,
+    mut deferred: Vec<PendingRequest>,
+) {
     let server = &postcopy.server;
     while !thread::should_stop() {
         while let Some(request) = server.pop(faults_only) {
-            let pending = Part { pages: !request.get.skipped, request, tries: 0, due: now() };
-            tend(postcopy, pending, &mut reply, &mut deferred);
+            let pending =
+                PendingRequest { pages: !request.get.skipped, request, tries: 0, due: now() };
+            serve_or_defer(postcopy, pending, &mut reply, &mut deferred);
             thread::cond_resched();
         }
         for _ in 0..deferred.len() {
             let Some(at) = deferred.iter().position(|pending| pending.due <= now()) else { break };
             let pending = deferred.swap_remove(at);
-            tend(postcopy, pending, &mut reply, &mut deferred);
+            serve_or_defer(postcopy, pending, &mut reply, &mut deferred);
         }
         let next = deferred.iter().map(|pending| pending.due).min();
-        let timeout = next.map(|next| span(next.since(now())));
-        let ready = || thread::should_stop() || server.waiting(faults_only);
+        let timeout = next.map(|next| to_core_duration(next.since(now())));
+        let ready = || thread::should_stop() || server.has_requests(faults_only);
         // The loop checks all conditions again, so the reason for the wake-up does not matter.
-        let _ = server.wake(faults_only).wait(Mode::Idle, timeout, ready);
+        let _ = server.wait_queue(faults_only).wait(Mode::Idle, timeout, ready);
     }
 }
 
 /// Replies with the resident pages of a request, and defers the others.
-fn tend(postcopy: &Postcopy, mut pending: Part, reply: &mut Reply, deferred: &mut Vec<Part>) {
-    pending.pages = answer(postcopy, &pending, reply);
+fn serve_or_defer(
+    postcopy: &Postcopy,
+    mut pending: PendingRequest,
+    reply: &mut ReplyBuffer,
+    deferred: &mut Vec<PendingRequest>,
+) {
+    pending.pages = serve(postcopy, &pending, reply);
     reply.flush(&pending.request);
-    if pending.pages == 0 || pending.tries == LATER_TRIES || deferred.len() == LATER_LEN {
+    if pending.pages == 0 || pending.tries == DEFER_TRIES || deferred.len() == DEFERRED_MAX {
         stats::SERVED_BUSY.add(u64::from(pending.pages != 0));
         return;
     }
-    pending.due = now().after(LATER.times(1 << pending.tries));
+    pending.due = now().after(DEFER_DELAY.times(1 << pending.tries));
     pending.tries += 1;
     deferred.push(pending);
 }
 
 /// Replies as the state of the address space allows, and returns the mask of pages to defer.
-fn answer(postcopy: &Postcopy, pending: &Part, reply: &mut Reply) -> u32 {
+fn serve(postcopy: &Postcopy, pending: &PendingRequest, reply: &mut ReplyBuffer) -> u32 {
     let request = &pending.request;
     let space = postcopy.sources.get(request.get.space);
     let verdict = space.as_ref().map_or(Verdict::Gone, |space| space.check(request.from));
     match (verdict, space) {
-        (Verdict::Serve, Some(space)) => return read(&space, pending, How::Copied, reply),
-        (Verdict::ServeInPlace, Some(space)) => return read(&space, pending, How::InPlace, reply),
+        (Verdict::Serve, Some(space)) => return read(&space, pending, SendMode::Copied, reply),
+        (Verdict::ServeInPlace, Some(space)) => {
+            return read(&space, pending, SendMode::InPlace, reply)
+        }
         (Verdict::Busy, _) => {
             stats::SERVED_BUSY.add(1);
-            reply.all(request, PageStatus::Busy);
+            reply.add_status_for_all(request, PageStatus::Busy);
         }
         (Verdict::Refuse, _) => stats::SERVE_REFUSED.add(1),
         (Verdict::Gone | Verdict::Serve | Verdict::ServeInPlace, _) => {
             stats::SERVED_GONE.add(u64::from(request.get.count));
-            reply.all(request, PageStatus::Gone);
+            reply.add_status_for_all(request, PageStatus::Gone);
         }
     }
     0
 }
 
-const MOST: usize = FETCH_PAGES_MAX as usize;
+const PAGES_MAX: usize = FETCH_PAGES_MAX as usize;
 
 /// How page data is passed to the transport.
 #[derive(Clone, Copy)]
-enum How {
+enum SendMode {
     /// As a copy, because the process may still be thawed and change the page.
     Copied,
     /// By reference, if the page is stable.
@@ -202,9 +215,14 @@ enum How {
 }
 
 /// Adds the wanted pages to `reply`, and returns the mask of those that are not resident.
-fn read(space: &SourceSpace, pending: &Part, mode: How, reply: &mut Reply) -> u32 {
+fn read(
+    space: &SourceSpace,
+    pending: &PendingRequest,
+    mode: SendMode,
+    reply: &mut ReplyBuffer,
+) -> u32 {
     let request = &pending.request;
-    let wanted = pending.pages & !name_held(space, pending, reply);
+    let wanted = pending.pages & !reply_held(space, pending, reply);
     let count = request.get.count.min(FETCH_PAGES_MAX);
     let (mut at, mut deferred) = (0, 0);
     while at < count {
@@ -225,21 +243,21 @@ fn read(space: &SourceSpace, pending: &Part, mode: How, reply: &mut Reply) -> u3
 /// Replies `Held` for the pages that are swapped out to the requester, which saves transferring
 /// them here and back, and returns their mask. A requester that cannot use its copy repeats the
 /// request with a flag that turns this off.
-fn name_held(space: &SourceSpace, pending: &Part, reply: &mut Reply) -> u32 {
+fn reply_held(space: &SourceSpace, pending: &PendingRequest, reply: &mut ReplyBuffer) -> u32 {
     let request = &pending.request;
     let get = &request.get;
     let pages = get.count.min(FETCH_PAGES_MAX);
-    let tags = if get.flags.contains(GetFlags::WHOLE) {
+    let tags = if get.flags.contains(GetFlags::DATA_REQUIRED) {
         Err(Errno::EAGAIN)
     } else {
-        space.mm().tags::<MOST>(get.index.saturating_mul(Mm::PAGE), pages.into())
+        space.mm().tags::<PAGES_MAX>(get.index.saturating_mul(Mm::PAGE), pages.into())
     };
     let mut held = 0;
     let is_wanted = |page: &(u16, u64)| pending.pages >> page.0 & 1 != 0;
-    for (offset, tag) in (0..pages).zip(tags.unwrap_or([0; MOST])).filter(is_wanted) {
-        let Some((page, page_sum)) = kept_by(tag, request.from) else { continue };
+    for (offset, tag) in (0..pages).zip(tags.unwrap_or([0; PAGES_MAX])).filter(is_wanted) {
+        let Some((page, page_sum)) = held_by(tag, request.from) else { continue };
         stats::SERVED_HELD.add(1);
-        reply.held(request, offset.into(), page_sum, &page);
+        reply.add_held(request, offset.into(), page_sum, &page);
         held |= 1 << offset;
     }
     held
@@ -250,29 +268,29 @@ fn read_run(
     space: &SourceSpace,
     request: &Request,
     (first, end): (u64, u64),
-    mode: How,
-    reply: &mut Reply,
+    mode: SendMode,
+    reply: &mut ReplyBuffer,
 ) -> u32 {
     let mut deferred = 0;
     let start = request.get.index.saturating_add(first).saturating_mul(Mm::PAGE);
-    let peeked = space.mm().peek::<MOST>(start, end - first, |offset, page| match page {
+    let peeked = space.mm().peek::<PAGES_MAX>(start, end - first, |offset, page| match page {
         Peeked::Data(page) => {
             stats::SERVED_DATA.add(1);
             space.served.fetch_add(Mm::PAGE, Ordering::Relaxed);
             let page = match mode {
-                How::Copied => Err(page),
-                How::InPlace => page.into_stable(),
+                SendMode::Copied => Err(page),
+                SendMode::InPlace => page.into_stable(),
             };
-            reply.content(request, first + offset, page);
+            reply.add_data(request, first + offset, page);
         }
         Peeked::Zero => {
             stats::SERVED_ZERO.add(1);
-            reply.status(request, first + offset, PageStatus::Zero);
+            reply.add_status(request, first + offset, PageStatus::Zero);
         }
-        Peeked::Later => deferred |= 1 << (first + offset),
-        Peeked::Gone => {
+        Peeked::Pending => deferred |= 1 << (first + offset),
+        Peeked::Unavailable => {
             stats::SERVED_GONE.add(1);
-            reply.status(request, first + offset, PageStatus::Gone);
+            reply.add_status(request, first + offset, PageStatus::Gone);
         }
     });
     if let Err(errno) = peeked {

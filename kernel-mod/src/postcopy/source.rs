@@ -18,7 +18,7 @@ use kapi::{
     alloc::shared,
     clock, lock_class,
     mm::{evict::Process, Mm},
-    module::Hold,
+    module::ModuleRef,
     wait::Mode,
     workqueue::WorkQueue,
     Errno, Mutex, Result, SpinLock, WaitQueue,
@@ -39,7 +39,7 @@ pub(super) struct SourceSpace {
     on_release: Mutex<Option<OnRelease>>,
     /// The bytes of page data that have been served.
     pub(super) served: AtomicU64,
-    _hold: Hold,
+    _hold: ModuleRef,
 }
 
 /// All source address spaces of this node, by ID.
@@ -47,19 +47,19 @@ pub(super) struct Sources {
     spaces: Mutex<Table<u64, Arc<SourceSpace>>>,
     next: AtomicU64,
     work: WorkQueue,
-    released: Arc<Released>,
+    released: Arc<PendingReleases>,
 }
 
 /// Counts the releases that the workqueue has not completed yet.
-struct Released {
+struct PendingReleases {
     count: AtomicU64,
-    fewer: WaitQueue,
+    completed: WaitQueue,
 }
 
-impl Released {
-    fn one_less(&self) {
+impl PendingReleases {
+    fn complete_one(&self) {
         self.count.fetch_sub(1, Ordering::AcqRel);
-        self.fewer.wake_all();
+        self.completed.wake_all();
     }
 }
 
@@ -82,7 +82,10 @@ impl Sources {
             spaces: Mutex::new(lock_class!(c"holon-sources"), Table::new())?,
             next: AtomicU64::new(start.max(1)),
             work: WorkQueue::new(c"holon-space", 4)?,
-            released: shared(Released { count: AtomicU64::new(0), fewer: WaitQueue::new()? })?,
+            released: shared(PendingReleases {
+                count: AtomicU64::new(0),
+                completed: WaitQueue::new()?,
+            })?,
         })
     }
 
@@ -104,7 +107,7 @@ impl Sources {
             state: SpinLock::new(lock_class!(c"holon-source"), Source::new(target))?,
             on_release: Mutex::new(lock_class!(c"holon-release"), Some(on_release))?,
             served: AtomicU64::new(0),
-            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         };
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         self.spaces.lock().insert(id, shared(space)?)?;
@@ -144,8 +147,8 @@ impl Sources {
     }
 
     /// Releases the address space of a cancelled move.
-    pub(super) fn call_off(&self, id: SpaceId) {
-        self.release(id, Source::call_off);
+    pub(super) fn cancel(&self, id: SpaceId) {
+        self.release(id, Source::cancel);
     }
 
     /// Releases all address spaces whose target is `slot`.
@@ -181,24 +184,24 @@ impl Sources {
                 on_release(reason);
             }
             drop(space);
-            released.one_less();
+            released.complete_one();
         };
         if self.work.push(teardown).is_err() {
             log::error!("out of memory: cannot queue the release of address space {:#x}", id.0);
-            self.released.one_less();
+            self.released.complete_one();
         }
     }
 
     /// Waits up to `limit` for pending releases. The limit is needed because the last close of a
     /// mapped file may wait for its file server.
     pub(super) fn wait_for_released(&self, limit: Duration) {
-        let Released { count, fewer } = &*self.released;
+        let PendingReleases { count, completed: fewer } = &*self.released;
         // The wait is best effort, so a timeout is not an error.
         let _ = fewer.wait(Mode::Idle, Some(limit), || count.load(Ordering::Acquire) == 0);
     }
 
     /// Waits for all pending releases, without a time limit.
-    pub(super) fn finish(&self) {
+    pub(super) fn flush(&self) {
         self.work.flush();
     }
 }

@@ -60,7 +60,7 @@ counters! {
 
 static LATENCY: [AtomicU64; HISTOGRAM_BUCKETS] = [const { AtomicU64::new(0) }; HISTOGRAM_BUCKETS];
 
-pub(super) fn fault_took(us: u64) {
+pub(super) fn record_fault_latency(us: u64) {
     LATENCY[bucket(us)].fetch_add(1, Ordering::Relaxed);
 }
 

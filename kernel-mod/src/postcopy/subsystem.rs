@@ -7,11 +7,11 @@ use kapi::{
     Mutex, Result,
 };
 use netproto::{
+    fault_reply::FaultReply,
     msg::{
         page::{HeldPage, PageData, PageGet, PageStatus},
         space::Done,
     },
-    piece::Piece,
     Kind, Message, Slot,
 };
 use vm_remote::target::Loss;
@@ -21,7 +21,7 @@ use super::selftest;
 use super::{fetch, serve, source, stats, stream, sysctls, target};
 use crate::{
     base::subsystem::Subsystem,
-    net::{self, Content, Down},
+    net::{self, Down, FragmentData},
     pager,
 };
 
@@ -50,7 +50,7 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     message,
     peer_down,
     #[cfg(feature = "selftest")]
-    ioctls: selftest::RECORDS,
+    ioctls: selftest::IOCTLS,
     ..Subsystem::NONE
 };
 
@@ -77,7 +77,7 @@ fn unload(token: &Unloading) {
         drop(postcopy.table.lock().take());
         let threads = core::mem::take(&mut *postcopy.threads.lock());
         drop(threads);
-        postcopy.sources.finish();
+        postcopy.sources.flush();
     }
     #[cfg(feature = "selftest")]
     selftest::unload(token);
@@ -91,42 +91,42 @@ fn held() -> u64 {
     let spaces = postcopy.targets.count() + postcopy.sources.count();
     if spaces == 0 {
         // No frame should outlive its address space, but one that did would still call the module.
-        return pager::space_frames();
+        return pager::postcopy_frames();
     }
     spaces
 }
 
 /// Handles one page of a PAGE_DATA message. A `Held` reply has no data: the source had swapped the
 /// page out to this node, so it is read from the local copy.
-fn page_came(postcopy: &Postcopy, from: Slot, data: &PageData, content: &[u8]) {
+fn handle_page_data(postcopy: &Postcopy, from: Slot, data: &PageData, content: &[u8]) {
     if data.status != PageStatus::Held {
-        postcopy.fetches.answered(from, data, content);
+        postcopy.fetches.handle_reply(from, data, content);
         return;
     }
     let Ok(held) = HeldPage::decode(content) else { return stats::ANSWERS_STRAY.add(1) };
     let mut take = |page: &[u8; PAGE_LEN]| {
         // `with_held` has already verified the checksum.
         let data = PageData { status: PageStatus::Data, ..*data };
-        if postcopy.fetches.answered(from, &data, page) {
+        if postcopy.fetches.handle_reply(from, &data, page) {
             stats::PAGES_HELD.add(1);
         }
     };
     if !pager::with_held(from, (&held, data.page_sum), &mut take) {
-        postcopy.fetches.not_held(from, data);
+        postcopy.fetches.require_data(from, data);
     }
 }
 
 /// Queues a PAGE_GET for the server threads. Runs in softirq context.
-pub(crate) fn page_get(from: Slot, get: PageGet) {
+pub(crate) fn handle_request(from: Slot, get: PageGet) {
     if let Some(postcopy) = POSTCOPY.get() {
         postcopy.server.push(from, get);
     }
 }
 
 /// Handles one datagram of the reply to a fault. Runs in softirq context.
-pub(crate) fn space_piece(from: Slot, piece: &Piece, content: &Content<'_>) {
+pub(crate) fn handle_fault_reply(from: Slot, piece: &FaultReply, content: &FragmentData<'_>) {
     if let Some(postcopy) = POSTCOPY.get() {
-        postcopy.fetches.piece_came(from, piece, content);
+        postcopy.fetches.handle_fragment(from, piece, content);
     }
 }
 
@@ -135,7 +135,9 @@ fn message(message: Message) {
     match message.kind {
         Kind::PAGE_DATA => {
             let from = message.from;
-            net::each_page(&message, |data, content| page_came(postcopy, from, data, content));
+            net::for_each_page(&message, |data, content| {
+                handle_page_data(postcopy, from, data, content)
+            });
             net::recycle(message.payload);
         }
         Kind::SPACE_DONE => match Done::decode(&message.payload) {

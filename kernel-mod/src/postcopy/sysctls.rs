@@ -57,7 +57,8 @@ pub(super) fn table() -> Result<Table> {
         (c"stream", &STREAM, 0, 1),
     ];
     entries.extend(
-        tunables.map(|(name, value, min, max)| Entry { name, value: Value::Knob(value, min, max) }),
+        tunables
+            .map(|(name, value, min, max)| Entry { name, value: Value::Tunable(value, min, max) }),
     );
     Table::with_alias(c"holon/postcopy", c"holon/memory", &entries)
 }
@@ -69,6 +70,6 @@ pub(super) fn policy() -> Policy {
         .scaled(u64::from(net::timescale()))
 }
 
-pub(super) fn streams() -> bool {
+pub(super) fn is_stream_enabled() -> bool {
     STREAM.load(Ordering::Relaxed) != 0
 }

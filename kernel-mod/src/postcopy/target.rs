@@ -21,13 +21,13 @@ use core::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering
 
 use holon_uapi::memory as uapi;
 use kapi::{
-    alloc::shared, lock_class, mm::evict::MmName, module::Hold, Errno, Mutex, Result, SpinLock,
-    WaitQueue,
+    alloc::shared, lock_class, mm::evict::WeakMm, module::ModuleRef, Errno, Mutex, Result,
+    SpinLock, WaitQueue,
 };
 use netproto::{Duration, Instant, Slot, SpaceId};
 use vm_remote::{
     limits::TARGETS_MAX,
-    retry::{Policy, RoundTrip},
+    retry::{Policy, RttEstimator},
     run::RunSet,
     stream::Stream,
     tag::Handle,
@@ -42,15 +42,15 @@ const NO_HINT: u64 = u64::MAX;
 
 /// All pages that were inserted into an address space, including those fetched since.
 #[derive(Default)]
-pub(super) struct Placed {
+pub(super) struct InsertedPages {
     /// The pages in the order of insertion, with their frames and the stream's cursor.
     pub(super) stream: Stream,
     /// The same pages, for lookup by page number.
     pub(super) set: RunSet,
     /// A weak reference to the address space, which is needed to split huge frames.
-    pub(super) mm: Option<MmName>,
+    pub(super) mm: Option<WeakMm>,
     /// The cached result of `Mm::prepare_huge`.
-    pub(super) takes_huge: Option<bool>,
+    pub(super) allows_huge: Option<bool>,
 }
 
 /// An address space on its target.
@@ -60,7 +60,7 @@ pub(super) struct TargetSpace {
     pub(super) source: Slot,
     /// Identifies the address space in messages to the source.
     pub(super) id: SpaceId,
-    pub(super) places: Mutex<Placed>,
+    pub(super) pages: Mutex<InsertedPages>,
     /// The number of pages that have been inserted.
     pub(super) inserted: AtomicU64,
     /// Set while a stream worker is processing the address space.
@@ -70,10 +70,10 @@ pub(super) struct TargetSpace {
     lost: AtomicBool,
     /// The page that a fault installed last, or [`NO_HINT`] once the stream has taken it.
     hint: AtomicU64,
-    urgent: AtomicUsize,
+    waiting_faults: AtomicUsize,
     fault_ns: AtomicU64,
-    trip: SpinLock<RoundTrip>,
-    _hold: Hold,
+    rtt: SpinLock<RttEstimator>,
+    _hold: ModuleRef,
 }
 
 /// All target address spaces of this node. The tables are indexed by handle.
@@ -94,16 +94,16 @@ impl TargetSpace {
             handle,
             source,
             id,
-            places: Mutex::new(lock_class!(c"holon-places"), Placed::default())?,
+            pages: Mutex::new(lock_class!(c"holon-places"), InsertedPages::default())?,
             inserted: AtomicU64::new(0),
             busy: AtomicBool::new(false),
             state: SpinLock::new(lock_class!(c"holon-target"), Target::new())?,
             lost: AtomicBool::new(false),
             hint: AtomicU64::new(NO_HINT),
-            urgent: AtomicUsize::new(0),
+            waiting_faults: AtomicUsize::new(0),
             fault_ns: AtomicU64::new(0),
-            trip: SpinLock::new(lock_class!(c"holon-trip"), RoundTrip::new())?,
-            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+            rtt: SpinLock::new(lock_class!(c"holon-trip"), RttEstimator::new())?,
+            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }
 
@@ -118,22 +118,22 @@ impl TargetSpace {
     }
 
     /// Records that a fault has installed `page`, so that the stream continues after it.
-    pub(super) fn fetched_behind(&self, page: u64) {
+    pub(super) fn record_fault(&self, page: u64) {
         self.hint.store(page, Ordering::Relaxed);
         self.fault_ns.store(now().as_ns(), Ordering::Relaxed);
     }
 
-    pub(super) fn urgent_begin(&self) {
-        self.urgent.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn begin_fault_wait(&self) {
+        self.waiting_faults.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn urgent_end(&self) {
-        self.urgent.fetch_sub(1, Ordering::Relaxed);
+    pub(super) fn end_fault_wait(&self) {
+        self.waiting_faults.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// The number of faults in this address space that wait for a reply.
-    pub(super) fn urgent(&self) -> usize {
-        self.urgent.load(Ordering::Relaxed)
+    pub(super) fn waiting_faults(&self) -> usize {
+        self.waiting_faults.load(Ordering::Relaxed)
     }
 
     /// The time since a fault last installed a page, if any has.
@@ -144,12 +144,12 @@ impl TargetSpace {
 
     /// The retransmission timeouts for a fault, adapted to the measured round-trip time.
     pub(super) fn fault_policy(&self) -> Policy {
-        self.trip.lock().tune(sysctls::policy())
+        self.rtt.lock().tune(sysctls::policy())
     }
 
     /// Records the round-trip time of a fault's request that was sent only once.
-    pub(super) fn answered_after(&self, rtt: Duration) {
-        self.trip.lock().sample(rtt);
+    pub(super) fn sample_rtt(&self, rtt: Duration) {
+        self.rtt.lock().sample(rtt);
     }
 
     /// Returns the page of the latest fault, if there has been one since the last call.
@@ -195,7 +195,7 @@ impl Targets {
         };
         if !wire::is_up(source) {
             // The peer-down event may have come before the registration, and missed this entry.
-            self.forget(space.handle);
+            self.remove(space.handle);
             return Err(Errno::EHOSTDOWN);
         }
         Ok(space)
@@ -220,7 +220,7 @@ impl Targets {
         self.spaces.lock().get(handle.index())?.clone()
     }
 
-    fn forget(&self, handle: Handle) {
+    fn remove(&self, handle: Handle) {
         let space = self.spaces.lock().get_mut(handle.index()).and_then(Option::take);
         // This may free memory, so it is done outside the spinlock.
         drop(space);
@@ -240,7 +240,7 @@ impl Targets {
     }
 
     /// Counts `pages` pages as outstanding, before their frames are inserted.
-    pub(super) fn expect(&self, handle: Handle, pages: u64) {
+    pub(super) fn charge(&self, handle: Handle, pages: u64) {
         if let Some(count) = self.outstanding.get(handle.index()) {
             count.fetch_add(pages as i64, Ordering::AcqRel);
         }
@@ -248,16 +248,16 @@ impl Targets {
 
     /// Undoes [`Self::charge`] for pages that got no frame. Any frame that was taken from the pool
     /// is reported to [`Self::pages_freed`] instead, even if it was never mapped.
-    pub(super) fn unexpect(&self, handle: Handle, pages: u64) {
-        self.take(handle, pages as i64);
+    pub(super) fn uncharge(&self, handle: Handle, pages: u64) {
+        self.subtract(handle, pages as i64);
     }
 
     /// Accounts for freed frames. May be called in any context.
     pub(super) fn pages_freed(&self, handle: Handle, pages: u64) {
-        self.take(handle, pages as i64);
+        self.subtract(handle, pages as i64);
     }
 
-    fn take(&self, handle: Handle, pages: i64) {
+    fn subtract(&self, handle: Handle, pages: i64) {
         let Some(count) = self.outstanding.get(handle.index()) else {
             return;
         };
@@ -296,8 +296,8 @@ impl Targets {
     pub(super) fn poll(&self, space: &TargetSpace) -> Option<Effect> {
         let outstanding = self.outstanding(space.handle);
         let effect = space.state(|state| state.poll(outstanding));
-        if effect == Some(Effect::Forget) {
-            self.forget(space.handle);
+        if effect == Some(Effect::Remove) {
+            self.remove(space.handle);
         }
         effect
     }
@@ -320,7 +320,7 @@ impl Targets {
         space.lost.store(true, Ordering::Release);
         let pages = self.outstanding(space.handle);
         stats::SPACES_LOST.add(1);
-        tell_lost(space, pages, reason);
+        report_loss(space, pages, reason);
         fetches.wake_all();
         self.changed.wake_all();
         self.enqueue(space.handle);
@@ -328,10 +328,11 @@ impl Targets {
 
     /// Whether a stream worker has anything to do. This polls a copy of the state machine, so that
     /// no effect is consumed.
-    pub(super) fn wants_attention(&self, space: &TargetSpace) -> bool {
+    pub(super) fn has_work(&self, space: &TargetSpace) -> bool {
         let outstanding = self.outstanding(space.handle);
         let mut state = space.state(|state| *state);
-        state.poll(outstanding).is_some() || sysctls::streams() && self.wants_stream(space)
+        state.poll(outstanding).is_some()
+            || sysctls::is_stream_enabled() && self.wants_stream(space)
     }
 
     /// Whether the process runs and has pages left to fetch.
@@ -341,7 +342,7 @@ impl Targets {
 }
 
 /// Reports the loss to the kernel log and the daemon.
-fn tell_lost(space: &TargetSpace, pages: u64, reason: Loss) {
+fn report_loss(space: &TargetSpace, pages: u64, reason: Loss) {
     let cause = match reason {
         Loss::PeerDown => "is down",
         Loss::Refused => "no longer has them",

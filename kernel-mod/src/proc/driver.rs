@@ -20,20 +20,20 @@ use super::{
     object::usage,
     placement::{
         learn::{self, LEARNING},
-        listed::{self, uncount_stayed},
+        listed::{self, uncount_local},
     },
-    restore::incoming::{images_of, Incoming, INCOMING},
+    restore::incoming::{restores_of, Incoming, INCOMING},
     runtime::{
         residents::{SPACES, WITHOUT_SURROGATE},
         watches::{self, WATCHES},
-        with_mover, Input, Proc,
+        with_mover, Input, Runtime,
     },
     surrogate::{
         departures::DEPARTURES,
-        record::{Ended, Role, RECORDS},
+        record::{ExitStatus, Role, RECORDS},
         signals::{self, EXITED_GROUPS},
     },
-    types::{ids::is_local, outcome::Done},
+    types::{ids::is_local, outcome::StepResult},
 };
 use crate::{
     base::node,
@@ -53,7 +53,7 @@ const RETRY_NS: u64 = 200_000_000;
 const BATCH_MAX: usize = 64;
 
 /// The main loop of the driver thread.
-pub(crate) fn run(proc: &'static Proc) {
+pub(crate) fn run(proc: &'static Runtime) {
     let mut assemblies = Assemblies::default();
     while !thread::should_stop() {
         wait(proc);
@@ -65,9 +65,9 @@ pub(crate) fn run(proc: &'static Proc) {
     }
 }
 
-fn wait(proc: &Proc) {
+fn wait(proc: &Runtime) {
     let deadline = proc.mover.lock().as_ref().and_then(|mover| mover.poll_timeout());
-    let deadline_ns = soonest_patience(proc);
+    let deadline_ns = earliest_deadline(proc);
     let retry_ns = if proc.outbox.retry() { clock::now_ns() + RETRY_NS } else { u64::MAX };
     let wanted_ns = deadline.map_or(u64::MAX, Instant::as_ns).min(deadline_ns).min(retry_ns);
     let left = (wanted_ns != u64::MAX)
@@ -81,7 +81,7 @@ fn wait(proc: &Proc) {
 }
 
 /// Handles a batch of inputs and their effects. Returns whether there was any input.
-fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
+fn step(proc: &'static Runtime, assemblies: &mut Assemblies) -> bool {
     let mut any = false;
     for _ in 0..BATCH_MAX {
         let Some(input) = proc.pop() else { break };
@@ -91,9 +91,10 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
     }
     while let Some(report) = exits::next() {
         any = true;
-        let ended = Ended { status: report.status, usage: Some(usage::from_raw(&report.usage)) };
+        let ended =
+            ExitStatus { status: report.status, usage: Some(usage::from_raw(&report.usage)) };
         let group_killer = (report.with_group != 0).then_some(report.killer);
-        process_ended(proc, watches::watched(report.id), &ended, group_killer);
+        process_exited(proc, watches::watched(report.id), &ended, group_killer);
         effects::perform_all(proc);
     }
     while let Some(id) = exits::next_stopped() {
@@ -102,23 +103,23 @@ fn step(proc: &'static Proc, assemblies: &mut Assemblies) -> bool {
         effects::perform_all(proc);
     }
     with_mover(proc, |mover, now| mover.handle_timeout(now));
-    give_up_late(proc);
+    expire_overdue(proc);
     effects::perform_all(proc);
     with_mover(proc, |mover, _| counters::publish(mover.stats()));
     any
 }
 
 /// The earliest deadline of all outgoing migrations.
-fn soonest_patience(proc: &Proc) -> u64 {
+fn earliest_deadline(proc: &Runtime) -> u64 {
     let tables = proc.tables.lock();
     let all = tables[&OUTGOING].iter().map(|(_, outgoing)| outgoing.deadline_ns());
     all.min().unwrap_or(u64::MAX)
 }
 
 /// Aborts a migration whose deadline has passed, unless its target may already commit it.
-fn give_up_late(proc: &Proc) {
+fn expire_overdue(proc: &Runtime) {
     let now_ns = clock::now_ns();
-    if soonest_patience(proc) > now_ns {
+    if earliest_deadline(proc) > now_ns {
         return;
     }
     let late = {
@@ -128,15 +129,15 @@ fn give_up_late(proc: &Proc) {
             .map(|(process, outgoing)| (process, outgoing.clone()))
     };
     if let Some((process, outgoing)) = late {
-        outgoing.set_patience(u64::MAX);
+        outgoing.set_deadline(u64::MAX);
         with_mover(proc, |mover, now| mover.expire(now, process));
-        proc.look();
+        proc.wake_driver();
     }
 }
 
-fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
+fn handle(proc: &'static Runtime, assemblies: &mut Assemblies, input: Input) {
     match input {
-        Input::Message(message) => take_message(proc, assemblies, message),
+        Input::Message(message) => handle_message(proc, assemblies, message),
         Input::PeerUp(slot) => {
             peer_up(proc, slot);
         }
@@ -147,8 +148,8 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
         }
         Input::Source(attempt, outcome) => {
             with_mover(proc, |mover, now| match outcome {
-                Ok(Done::Frozen) => mover.frozen(now, attempt),
-                Ok(Done::Incompatible) => mover.incompatible(now, attempt),
+                Ok(StepResult::Frozen) => mover.frozen(now, attempt),
+                Ok(StepResult::Incompatible) => mover.incompatible(now, attempt),
                 Ok(_) => {}
                 Err(failure) => mover.capture_failed(now, attempt, failure),
             });
@@ -161,14 +162,14 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
         }
         Input::Target(attempt, outcome) => {
             with_mover(proc, |mover, now| match outcome {
-                Ok(Done::Applied(bytes)) => mover.applied(now, attempt, bytes),
+                Ok(StepResult::Applied(bytes)) => mover.applied(now, attempt, bytes),
                 Ok(_) => mover.restored(now, attempt),
                 Err(failure) => mover.restore_failed(now, attempt, failure),
             });
         }
-        Input::Stillborn(process, origin, epoch) => {
-            let ended = Ended::with_status(SIGKILL);
-            signals::tell_exit(process, origin, epoch, &ended);
+        Input::DiedBeforeRelease(process, origin, epoch) => {
+            let ended = ExitStatus::with_status(SIGKILL);
+            signals::report_exit(process, origin, epoch, &ended);
             with_mover(proc, |mover, now| mover.ended(now, process));
         }
         Input::Adopted(process) => {
@@ -181,13 +182,13 @@ fn handle(proc: &'static Proc, assemblies: &mut Assemblies, input: Input) {
     }
 }
 
-fn peer_up(proc: &Proc, slot: Slot) {
+fn peer_up(proc: &Runtime, slot: Slot) {
     let version = net::peer(slot).map(|(_, info, _)| info.module_version);
     let is_compatible =
         version.is_some_and(|it| netproto::release::are_compatible(it, node::MODULE_VERSION));
     with_mover(proc, |mover, _| match is_compatible {
         true => mover.handle_peer_up(slot),
-        false => mover.handle_foreign_peer_up(slot),
+        false => mover.handle_incompatible_peer_up(slot),
     });
     if !is_compatible {
         log::warn!("node {slot} runs an incompatible module; no process can move to or from it");
@@ -195,7 +196,7 @@ fn peer_up(proc: &Proc, slot: Slot) {
 }
 
 #[inline(never)]
-fn take_message(proc: &'static Proc, assemblies: &mut Assemblies, message: Message) {
+fn handle_message(proc: &'static Runtime, assemblies: &mut Assemblies, message: Message) {
     let [class, _] = message.kind.0.to_be_bytes();
     if class == SURROGATE {
         signals::message(proc, &message);
@@ -205,8 +206,10 @@ fn take_message(proc: &'static Proc, assemblies: &mut Assemblies, message: Messa
         assemblies.abort(message.from, &message.payload);
     }
     match message.kind {
-        Kind::MIGRATE_PREPARE => assemblies.prepare(proc, message.from, &message.payload),
-        Kind::MIGRATE_FINAL => assemblies.finish(proc, message.from, &message.payload),
+        Kind::MIGRATE_PREPARE => assemblies.handle_manifest(proc, message.from, &message.payload),
+        Kind::MIGRATE_FREEZE_CHUNK => {
+            assemblies.handle_freeze_image(proc, message.from, &message.payload)
+        }
         kind => match sched_migrate::Message::decode(kind, &message.payload) {
             Some(Ok(decoded)) => {
                 with_mover(proc, |mover, now| mover.handle_message(now, message.from, decoded));
@@ -221,10 +224,10 @@ fn take_message(proc: &'static Proc, assemblies: &mut Assemblies, message: Messa
 
 /// Handles the exit of a watched process.
 #[inline(never)]
-fn process_ended(
-    proc: &'static Proc,
+fn process_exited(
+    proc: &'static Runtime,
     process: GlobalPid,
-    ended: &Ended,
+    ended: &ExitStatus,
     group_killer: Option<u32>,
 ) {
     let (record, outgoing) = {
@@ -232,7 +235,7 @@ fn process_ended(
         tables[&WATCHES].remove(process);
         tables[&SPACES].remove(process);
         learn::exited(&mut tables, process, ended);
-        forget_native(&mut tables, process);
+        forget_resident(&mut tables, process);
         let record = tables[&RECORDS].remove(process);
         record.iter().for_each(|record| tables[&EXITED_GROUPS].note(record));
         tables[&DEPARTURES].forget(process);
@@ -241,7 +244,7 @@ fn process_ended(
     let mut last = None;
     while let Some(incoming) = next_incoming(proc, process, last) {
         last = Some(incoming.attempt);
-        helper_ended(proc, &incoming, process);
+        helper_exited(proc, &incoming, process);
     }
     if outgoing.is_some() {
         with_mover(proc, |mover, now| mover.killed(now, process));
@@ -251,13 +254,13 @@ fn process_ended(
         let (slot, epoch) = record.peer();
         match record.role() {
             Role::Body => {
-                signals::tell_exit(process, slot, epoch, ended);
-                events::process(process, events::What::Exited, slot, ended.status as u64);
+                signals::report_exit(process, slot, epoch, ended);
+                events::process(process, events::ProcessEvent::Exited, slot, ended.status as u64);
             }
             Role::Surrogate => {
                 listed::count(&mut proc.tables.lock(), &record, None);
                 signals::hang_up_foreground(&record);
-                let told = record.state.lock().ended.is_some();
+                let told = record.state.lock().exit.is_some();
                 if !told && Some(slot) != net::own_slot() {
                     signals::forward_kill(&record, group_killer);
                 }
@@ -269,7 +272,7 @@ fn process_ended(
 
 /// A watched process has received `SIGSTOP`. A surrogate forwards that itself, except while its
 /// process is returning: then it runs the restore helper, which the kernel simply stops.
-fn process_stopped(proc: &Proc, process: GlobalPid) {
+fn process_stopped(proc: &Runtime, process: GlobalPid) {
     let mut last = None;
     while let Some(incoming) = next_incoming(proc, process, last) {
         last = Some(incoming.attempt);
@@ -288,16 +291,16 @@ fn process_stopped(proc: &Proc, process: GlobalPid) {
 /// The next restore after `last` that includes the process. The tables cannot stay locked while the
 /// caller handles one, so this replaces an iterator.
 fn next_incoming(
-    proc: &Proc,
+    proc: &Runtime,
     process: GlobalPid,
     last: Option<AttemptId>,
 ) -> Option<Arc<Incoming>> {
     let tables = proc.tables.lock();
-    let mut all = images_of(&tables, process);
+    let mut all = restores_of(&tables, process);
     all.find(|incoming| last.is_none_or(|last| incoming.attempt > last)).cloned()
 }
 
-fn helper_ended(proc: &Proc, incoming: &Incoming, process: GlobalPid) {
+fn helper_exited(proc: &Runtime, incoming: &Incoming, process: GlobalPid) {
     let was_helper = incoming.member(process).is_some_and(|member| incoming.forget_helper(member));
     if is_local(incoming.attempt) {
         // The state machines do not know a local restart, so they will not discard it.
@@ -310,8 +313,8 @@ fn helper_ended(proc: &Proc, incoming: &Incoming, process: GlobalPid) {
 }
 
 /// Forgets a process without a surrogate that has exited or left this node.
-pub(crate) fn forget_native(tables: &mut Tables, process: GlobalPid) {
+pub(crate) fn forget_resident(tables: &mut Tables, process: GlobalPid) {
     tables[&WITHOUT_SURROGATE].retain(|one| *one != process);
     tables[&LEARNING].forget(process);
-    uncount_stayed(tables, process);
+    uncount_local(tables, process);
 }

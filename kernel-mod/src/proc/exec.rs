@@ -16,7 +16,7 @@ use kapi::{
     clock,
     task::{
         binfmt::Bprm,
-        current::{self, Own},
+        current::{self, CurrentTask},
         load, syscall_guard, Task,
     },
     Errno, Result,
@@ -32,29 +32,29 @@ use sched_migrate::{
 };
 
 use super::{
-    dump::outgoing::{is_moving, Leaving, Verdict, What, OUTGOING},
+    dump::outgoing::{is_moving, Outgoing, OutgoingKind, Verdict, OUTGOING},
     guard,
     inspect::{facts, snapshot},
     migrate::{
-        exclusion::unseen,
+        exclusion::wait_for_inspections,
         finish,
-        homeward::{self, Need},
+        homeward::{self, ReturnReason},
     },
     placement::{
         learn,
-        listed::{note_stayed, uncount_stayed, PLACEMENT},
+        listed::{count_local, uncount_local, PLACEMENT},
     },
-    restore::incoming::images_of,
-    runtime::{self, watches::watch, Input, Proc},
+    restore::incoming::restores_of,
+    runtime::{self, watches::watch, Input, Runtime},
     surrogate::{
         self,
         record::{Record, Role, RECORDS},
     },
     types::{
         cause::ROOT,
-        file::is_plain,
-        outcome::Done,
-        saved_exec::{Counted, Kept},
+        file::is_openable_path,
+        outcome::StepResult,
+        saved_exec::{LoadCharge, SavedExec},
         streams::Streams,
     },
 };
@@ -70,7 +70,7 @@ const WAIT_MS_DEFAULT: u32 = 2000;
 const FIRST_WAITS: u32 = 4;
 const SIG_IGN: u64 = 1;
 
-struct Chosen {
+struct Choice {
     process: GlobalPid,
     init: Task,
     target: Slot,
@@ -78,12 +78,12 @@ struct Chosen {
     /// The user on whose behalf the exec is placed.
     requester: u32,
     /// It is a set-ID program, and only the target can grant its privileges.
-    gives_rights: bool,
+    is_set_id: bool,
     is_learned: bool,
 }
 
 /// Handles the exec of an ELF binary. `ENOEXEC` passes it on to the ELF loader of this node.
-pub(crate) fn exec(current: &Own, bprm: &Bprm<'_>) -> Result {
+pub(crate) fn exec(current: &CurrentTask, bprm: &Bprm<'_>) -> Result {
     let proc = runtime::get().map_err(|_| Errno::ENOEXEC)?;
     if bprm.is_helper() {
         return surrogate::helper::executes_helper(current, bprm, proc);
@@ -92,52 +92,53 @@ pub(crate) fn exec(current: &Own, bprm: &Bprm<'_>) -> Result {
     // In a balanced job, file capabilities must work too, and a 32-bit program could never return.
     let is_guarded = syscall_guard::is_guarded();
     let needs_home =
-        bprm.gives_rights() || is_guarded && (bprm.is_compat() || bprm.has_capabilities());
+        bprm.is_set_id() || is_guarded && (bprm.is_compat() || bprm.has_capabilities());
     if needs_home && is_guarded && !syscall_guard::is_vfork_child() {
         return Err(guard::hold_exec());
     }
     let chosen = if needs_home {
-        let moves = || if homeward::restarts(SetId) { Errno::ERESTARTNOINTR } else { Errno::EPERM };
+        let moves =
+            || if homeward::request_return(SetId) { Errno::ERESTARTNOINTR } else { Errno::EPERM };
         choose_home(proc)?.ok_or_else(moves)?
     } else {
         let called = bprm.name().map_err(|_| Errno::ENOEXEC)?;
         choose(proc, bprm, &called, &path).ok_or(Errno::ENOEXEC)?
     };
     // On this node, a set-ID program would silently run without its privileges.
-    let stay = if chosen.gives_rights { Errno::EPERM } else { Errno::ENOEXEC };
-    let result = keep(current, bprm, &chosen, path)
+    let stay = if chosen.is_set_id { Errno::EPERM } else { Errno::ENOEXEC };
+    let result = save_exec(current, bprm, &chosen, path)
         .and_then(shared)
         .and_then(|saved_exec| offer(proc, &chosen, saved_exec));
     let Ok(outgoing) = result else {
         let mut tables = proc.tables.lock();
         match chosen.is_learned {
-            true => learn::stays(&mut tables, chosen.process, false),
+            true => learn::cancel_placement(&mut tables, chosen.process, false),
             false => tables[&PLACEMENT].end(chosen.target),
         }
-        falls_back(&mut tables, &chosen);
+        count_fallback(&mut tables, &chosen);
         return Err(stay);
     };
-    match outgoing.wait_go(chosen.wait) {
-        Verdict::Go => go(current, bprm, proc, &outgoing, stay),
-        Verdict::Stay => {
+    match outgoing.wait_to_proceed(chosen.wait) {
+        Verdict::Proceed => commit(current, bprm, proc, &outgoing, stay),
+        Verdict::Cancel => {
             if let Some(mover) = proc.mover.lock().as_mut() {
                 mover.abort(net::now(), outgoing.process);
             }
-            proc.look();
-            falls_back(&mut proc.tables.lock(), &chosen);
+            proc.wake_driver();
+            count_fallback(&mut proc.tables.lock(), &chosen);
             Err(stay)
         }
     }
 }
 
 /// Counts a listed program that could not leave in the load of this node.
-fn falls_back(tables: &mut Tables, chosen: &Chosen) {
-    if let Some(own) = net::own_slot().filter(|_| !chosen.is_learned && !chosen.gives_rights) {
-        note_stayed(tables, chosen.process, own);
+fn count_fallback(tables: &mut Tables, chosen: &Choice) {
+    if let Some(own) = net::own_slot().filter(|_| !chosen.is_learned && !chosen.is_set_id) {
+        count_local(tables, chosen.process, own);
     }
 }
 
-fn choose(proc: &Proc, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Chosen> {
+fn choose(proc: &Runtime, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Choice> {
     let mut tables = proc.tables.lock();
     let (process, learns) = tables.jobs.current().map(|(job, process)| (process, job.learns()))?;
     let Some(listing) = tables[&PLACEMENT].listing(called, path) else {
@@ -177,7 +178,7 @@ fn choose(proc: &Proc, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option<Ch
 
 /// Measures a program that is usually short, and returns whether its recent runs were not.
 #[inline(never)]
-fn is_long(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid) -> bool {
+fn is_long(proc: &Runtime, bprm: &Bprm<'_>, process: GlobalPid) -> bool {
     let Ok(pair) = learn::pair_of(bprm) else { return false };
     let mut tables = proc.tables.lock();
     may_place(process, &tables) && learn::begin(&mut tables, process, pair).is_some()
@@ -185,80 +186,85 @@ fn is_long(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid) -> bool {
 
 /// Counts a listed program on the node that is to run it. `None` if that is this one.
 #[inline(never)]
-fn choose_listed(proc: &Proc, process: GlobalPid, may_leave: bool) -> Option<Chosen> {
+fn choose_listed(proc: &Runtime, process: GlobalPid, may_leave: bool) -> Option<Choice> {
     let own = net::own_slot()?;
     // Only reported work needs to be confirmed, which takes a walk of the task list.
     let has_others = may_leave && proc.tables.lock()[&PLACEMENT].has_others(own);
     let runnable = has_others.then(|| load::sample(0).ok()).flatten().map(|it| it.node.runnable);
     let mut tables = proc.tables.lock();
-    if is_gathered(process, &tables) || !may_place(process, &tables) {
+    if is_placement_suspended(process, &tables) || !may_place(process, &tables) {
         return None;
     }
     let job = tables.jobs.get(process.job).ok()?;
     let (init, requester) = (job.init.clone(), job.user);
     // The program replaces the one that executes it, or runs while a driver such as clang waits.
     let parent = learn::lineage(job).nth(1);
-    [Some(process), parent].into_iter().flatten().for_each(|it| uncount_stayed(&mut tables, it));
+    [Some(process), parent].into_iter().flatten().for_each(|it| uncount_local(&mut tables, it));
     let target = if may_leave { tables[&PLACEMENT].choose(own, None, runnable)? } else { own };
     if target == own {
-        note_stayed(&mut tables, process, own);
+        count_local(&mut tables, process, own);
         return None;
     }
-    let first_ns = note_leaving(&mut tables, process, own)?;
+    let first_ns = note_first_placement(&mut tables, process, own)?;
     let chosen = begin(&mut tables, process, init, target);
     let prepared_ns = first_ns.saturating_add(current::nanos(chosen.wait * FIRST_WAITS));
     let wait = chosen.wait.max(Duration::from_nanos(prepared_ns.saturating_sub(clock::now_ns())));
-    Some(Chosen { requester, wait, ..chosen })
+    Some(Choice { requester, wait, ..chosen })
 }
 
 /// Returns when the job's first listed program was to leave. If that is now, the daemon is told,
 /// and has the other nodes create the job's namespaces.
-fn note_leaving(tables: &mut Tables, process: GlobalPid, own: Slot) -> Option<u64> {
+fn note_first_placement(tables: &mut Tables, process: GlobalPid, own: Slot) -> Option<u64> {
     let job = tables.jobs.get_mut(process.job).ok()?;
     Some(*job.first_listed_ns.get_or_insert_with(|| {
-        events::process(process, events::What::FirstListed, own, 0);
+        events::process(process, events::ProcessEvent::FirstListed, own, 0);
         clock::now_ns()
     }))
 }
 
 /// Measures an unlisted program of a balanced job, and chooses a node if it is worth placing.
 #[inline(never)]
-fn choose_learned(proc: &Proc, bprm: &Bprm<'_>, process: GlobalPid, path: &[u8]) -> Option<Chosen> {
+fn choose_learned(
+    proc: &Runtime,
+    bprm: &Bprm<'_>,
+    process: GlobalPid,
+    path: &[u8],
+) -> Option<Choice> {
     let pair = learn::pair_of(bprm).ok()?;
     let pages = {
         let mut tables = proc.tables.lock();
         may_place(process, &tables).then(|| learn::begin(&mut tables, process, pair))??
     };
     // The guard does not know the calls of 32-bit programs, and the target opens the file by path.
-    if bprm.is_compat() || !is_plain(path) {
+    if bprm.is_compat() || !is_openable_path(path) {
         return None;
     }
     // This walks the task list, which costs little beside a program that is worth placing.
     let home = load::sample(0).ok()?.node;
     let mut tables = proc.tables.lock();
-    if is_gathered(process, &tables) {
+    if is_placement_suspended(process, &tables) {
         return None;
     }
     let (init, requester) =
         tables.jobs.get(process.job).map(|it| (it.init.clone(), it.user)).ok()?;
     let target = learn::choose(&mut tables, process, pages, &home)?;
     let wait = wait_time(&tables);
-    Some(Chosen { process, init, target, wait, requester, gives_rights: false, is_learned: true })
+    Some(Choice { process, init, target, wait, requester, is_set_id: false, is_learned: true })
 }
 
 /// Whether placement is suspended for the process, because a migration needs it on this node.
-fn is_gathered(process: GlobalPid, tables: &Tables) -> bool {
+fn is_placement_suspended(process: GlobalPid, tables: &Tables) -> bool {
     let is_suspended = |job: &list::Job| clock::now_ns() < job.place_from_ns || job.is_relocating();
     tables.jobs.get(process.job).is_ok_and(is_suspended) || is_moving(tables, process)
 }
 
 struct SetId;
 
-impl Need for SetId {}
+impl ReturnReason for SetId {}
 
 /// Chooses the home for a set-ID program. `None` if the caller has to migrate there first, and
 /// `ENOEXEC` if it is at home or not in a job.
-fn choose_home(proc: &Proc) -> Result<Option<Chosen>> {
+fn choose_home(proc: &Runtime) -> Result<Option<Choice>> {
     let own = net::own_slot().ok_or(Errno::ENOEXEC)?;
     let mut tables = proc.tables.lock();
     let (job, process) = tables.jobs.current().ok_or(Errno::ENOEXEC)?;
@@ -270,13 +276,13 @@ fn choose_home(proc: &Proc) -> Result<Option<Chosen>> {
         return Ok(None);
     }
     let chosen = begin(&mut tables, process, init, home);
-    Ok(Some(Chosen { gives_rights: true, ..chosen }))
+    Ok(Some(Choice { is_set_id: true, ..chosen }))
 }
 
-fn begin(tables: &mut Tables, process: GlobalPid, init: Task, target: Slot) -> Chosen {
+fn begin(tables: &mut Tables, process: GlobalPid, init: Task, target: Slot) -> Choice {
     tables[&PLACEMENT].begin(target);
     let (wait, requester) = (wait_time(tables), ROOT);
-    Chosen { process, init, target, wait, requester, gives_rights: false, is_learned: false }
+    Choice { process, init, target, wait, requester, is_set_id: false, is_learned: false }
 }
 
 fn wait_time(tables: &Tables) -> Duration {
@@ -291,65 +297,78 @@ fn wait_time(tables: &Tables) -> Duration {
 fn may_place(process: GlobalPid, tables: &Tables) -> bool {
     tables[&RECORDS].get(process).is_none()
         && tables[&OUTGOING].get(process).is_none()
-        && images_of(tables, process).next().is_none()
+        && restores_of(tables, process).next().is_none()
 }
 
-fn stays(chosen: &Chosen, why: impl Display) -> Errno {
+fn decline(chosen: &Choice, why: impl Display) -> Errno {
     log::debug!("{}: exec not placed on another node: {why}", chosen.process);
     Errno::ENOEXEC
 }
 
 #[inline(never)]
-fn keep(current: &Own, bprm: &Bprm<'_>, chosen: &Chosen, path: Vec<u8>) -> Result<Kept> {
+fn save_exec(
+    current: &CurrentTask,
+    bprm: &Bprm<'_>,
+    chosen: &Choice,
+    path: Vec<u8>,
+) -> Result<SavedExec> {
     let outline = snapshot::before_exec(&Task::current()?, &chosen.init)?;
     let has_foreign_group = job::is_foreign_group(chosen.process.job, outline.facts.gid)?;
     let privilege = facts::privilege(&outline.facts, has_foreign_group, chosen.requester);
-    let reasons = facts::reasons_at_exec(&outline, privilege, chosen.gives_rights);
+    let reasons = facts::reasons_at_exec(&outline, privilege, chosen.is_set_id);
     if !reasons.is_empty() {
-        return Err(stays(chosen, reasons));
+        return Err(decline(chosen, reasons));
     }
     // Only the home is sure to have the program's security profile.
-    if !chosen.gives_rights && bprm.is_confined(&chosen.init) {
-        return Err(stays(chosen, Reason::Confined));
+    if !chosen.is_set_id && bprm.is_confined(&chosen.init) {
+        return Err(decline(chosen, Reason::Confined));
     }
     if bprm.is_emulator() {
-        return Err(stays(chosen, "binfmt_misc passes it more than an execve can"));
+        return Err(decline(chosen, "binfmt_misc passes it more than an execve can"));
     }
     // File capabilities have no effect on holonfs.
-    if !chosen.gives_rights && bprm.has_capabilities() {
-        return Err(stays(chosen, "the file has capabilities"));
+    if !chosen.is_set_id && bprm.has_capabilities() {
+        return Err(decline(chosen, "the file has capabilities"));
     }
     let actions = Task::current()?.actions()?;
     let ignored = actions.iter().rfold(0, |set, it| set << 1 | u64::from(it.handler == SIG_IGN));
     let strings = bprm.strings(ARGS_LEN_MAX)?;
     let streams = Streams::new(&path, &strings)?;
-    Ok(Kept {
+    Ok(SavedExec {
         outline,
         path,
         name: if bprm.is_called_by_name() { bprm.name()? } else { Vec::new() },
         strings,
         blocked: current.thread_state().blocked,
         ignored,
-        gives_rights: chosen.gives_rights,
+        is_set_id: chosen.is_set_id,
         is_learned: chosen.is_learned,
         streams,
-        counted: if chosen.is_learned { Counted::nowhere() } else { Counted::at(chosen.target) },
+        charge: if chosen.is_learned {
+            LoadCharge::nowhere()
+        } else {
+            LoadCharge::at(chosen.target)
+        },
     })
 }
 
 #[inline(never)]
-fn offer(proc: &'static Proc, chosen: &Chosen, saved_exec: Arc<Kept>) -> Result<Arc<Leaving>> {
+fn offer(
+    proc: &'static Runtime,
+    chosen: &Choice,
+    saved_exec: Arc<SavedExec>,
+) -> Result<Arc<Outgoing>> {
     let task = Task::current()?;
     let id = proc.next_request();
-    let outgoing = Leaving::new(
+    let outgoing = Outgoing::new(
         chosen.process,
         task.clone(),
         chosen.init.clone(),
         id,
-        What::Exec(saved_exec),
+        OutgoingKind::Exec(saved_exec),
     )?;
     {
-        let mut tables = unseen(proc, chosen.process).map_err(|_| Errno::EBUSY)?;
+        let mut tables = wait_for_inspections(proc, chosen.process).map_err(|_| Errno::EBUSY)?;
         watch(&mut tables, chosen.process, &task)?;
         tables[&OUTGOING].insert(chosen.process, outgoing.clone())?;
     }
@@ -366,22 +385,22 @@ fn offer(proc: &'static Proc, chosen: &Chosen, saved_exec: Arc<Kept>) -> Result<
         None => Err(Errno::ENOTCONN),
     };
     if let Err(errno) = started {
-        finish::forget_leaving(proc, chosen.process);
+        finish::remove_outgoing(proc, chosen.process);
         return Err(errno);
     }
-    proc.look();
+    proc.wake_driver();
     Ok(outgoing)
 }
 
 /// Turns the task into the surrogate once the target is ready. Any error from then on is fatal.
-fn go(
-    current: &Own,
+fn commit(
+    current: &CurrentTask,
     bprm: &Bprm<'_>,
-    proc: &'static Proc,
-    outgoing: &Arc<Leaving>,
+    proc: &'static Runtime,
+    outgoing: &Arc<Outgoing>,
     stay: Errno,
 ) -> Result {
-    let attempt = outgoing.out.lock().as_ref().map(|out| out.attempt);
+    let attempt = outgoing.dump.lock().as_ref().map(|out| out.attempt);
     let Some(attempt) = attempt else {
         // The attempt was aborted just now, and the exec can still proceed locally.
         outgoing.over();
@@ -389,7 +408,7 @@ fn go(
     };
     let result = become_surrogate(current, bprm, proc, outgoing);
     let done = match result {
-        Ok(()) => Ok(Done::Frozen),
+        Ok(()) => Ok(StepResult::Frozen),
         Err(errno) => {
             let errno = u16::try_from(-errno.code()).unwrap_or(0);
             Err(Failure::Capture { errno })
@@ -401,10 +420,10 @@ fn go(
 
 #[inline(never)]
 fn become_surrogate(
-    current: &Own,
+    current: &CurrentTask,
     bprm: &Bprm<'_>,
-    proc: &'static Proc,
-    outgoing: &Arc<Leaving>,
+    proc: &'static Runtime,
+    outgoing: &Arc<Outgoing>,
 ) -> Result {
     let slot = net::own_slot().ok_or(Errno::ENOTCONN)?;
     let personality = outgoing
@@ -415,12 +434,12 @@ fn become_surrogate(
     // The previous program has handled these, so they must not mark later signals.
     outgoing.task.forget_group_signals();
     let epoch =
-        outgoing.out.lock().as_ref().and_then(|out| Some(out.manifests.first()?.subject.epoch));
+        outgoing.dump.lock().as_ref().and_then(|out| Some(out.manifests.first()?.subject.epoch));
     let epoch = epoch.ok_or(Errno::EIO)?;
     // The task now has the program's name, and waits to learn where the program runs.
     let record =
         Record::new(outgoing.process, outgoing.task.clone(), Role::Surrogate, (slot, epoch), 0)?;
-    record.change(|state| state.saved_exec = outgoing.saved_exec.clone());
+    record.update(|state| state.saved_exec = outgoing.saved_exec.clone());
     proc.tables.lock()[&RECORDS].insert(outgoing.process, record.clone())?;
     let args =
         outgoing.saved_exec.as_ref().map_or(&[][..], |saved_exec| saved_exec.strings.arguments());

@@ -11,7 +11,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
     guard::relatives,
-    migrate::homeward::{self, Need},
+    migrate::homeward::{self, ReturnReason},
     terminal::{origin, Proxy},
 };
 use crate::{
@@ -28,8 +28,8 @@ pub(super) fn register() -> Result {
         terminal_release: |id, close| proxy(id).release(close),
     };
     let migration = MigrationHooks {
-        migrate_caller: homeward::restarts,
-        migrate_mappers: |job, file| homeward::send(job, file),
+        migrate_caller: homeward::request_return,
+        migrate_mappers: |job, file| homeward::start_returns(job, file),
         resolved: homeward::forget,
     };
     process.register()?;
@@ -47,11 +47,11 @@ fn serve(from: Slot, header: Request, data: &[u8]) -> Option<Result> {
     let empty = |()| (0, Vec::new());
     Some(match op {
         Op::KILL => Sender::read_from_bytes(data).map_err(|_| Errno::EPROTO).and_then(|sender| {
-            let kill = move || relatives::kill_here(process, arg1, &sender).map(empty);
+            let kill = move || relatives::serve_kill(process, arg1, &sender).map(empty);
             reply_from_worker(from, header, kill)
         }),
         Op::PARENT => reply_from_worker(from, header, move || {
-            Ok((relatives::parent_here(process)?, Vec::new()))
+            Ok((relatives::serve_parent(process)?, Vec::new()))
         }),
         Op::TERMINAL => reply_from_worker(from, header, move || {
             if arg1 == u64::from(Terminal::AFTER_CLOSES) {
@@ -67,7 +67,7 @@ fn serve(from: Slot, header: Request, data: &[u8]) -> Option<Result> {
     })
 }
 
-impl Need for Contested {
+impl ReturnReason for Contested {
     fn key(&self) -> u64 {
         self.handle()
     }
@@ -80,7 +80,7 @@ impl Need for Contested {
         self.is_confirmed()
     }
 
-    fn tell(&self, process: GlobalPid, migrates: bool) {
+    fn report(&self, process: GlobalPid, migrates: bool) {
         self.report_outcome(process, migrates);
     }
 }

@@ -24,15 +24,15 @@ use sched_migrate::guard::{
 };
 
 use super::{
-    migrate::homeward::{self, Need},
-    restore::incoming::{images_of, Phase},
+    migrate::homeward::{self, ReturnReason},
+    restore::incoming::{restores_of, Phase},
     runtime,
     surrogate::record::{is_surrogate, Record, Role, RECORDS},
 };
 use crate::{
     job::{
         self,
-        events::{self, What},
+        events::{self, ProcessEvent},
     },
     net,
 };
@@ -94,10 +94,10 @@ const REQUIRED: u64 = u64::MAX - 1;
 /// Holds the call back until the caller is at home. Fails if it cannot get there.
 #[inline(never)]
 fn hold(number: u32, cause: Cause, key: u64) -> core::result::Result<Action, HomeCall> {
-    let Some((process, home)) = program() else { return Ok(Action::Run) };
+    let Some((process, home)) = calling_program() else { return Ok(Action::Run) };
     let need = HomeCall { process, home, number, cause, key };
     // The child of a `vfork` cannot move before its exec, so waiting would only delay the failure.
-    if !syscall_guard::is_vfork_child() && homeward::restarts(need) {
+    if !syscall_guard::is_vfork_child() && homeward::request_return(need) {
         Ok(Action::Restart)
     } else {
         Err(need)
@@ -124,10 +124,10 @@ pub(crate) fn hold_call(cause: Cause, number: u32) -> Errno {
 
 /// The calling process and its job's home. None for a surrogate or a process that is still being
 /// restored, since their calls are Holon's own.
-pub(super) fn program() -> Option<(GlobalPid, Slot)> {
+pub(super) fn calling_program() -> Option<(GlobalPid, Slot)> {
     let tables = job::lock().ok()?;
     let (job, process) = tables.jobs.current()?;
-    let is_restoring = images_of(&tables, process).any(|it| it.phase() != Phase::Release);
+    let is_restoring = restores_of(&tables, process).any(|it| it.phase() != Phase::Release);
     (!is_restoring && !is_surrogate(&tables, process)).then_some((process, job.home))
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn root_of(mut top: Task) -> Result<(Task, Option<Arc<Record>>)> {
         if top.is_orphan() {
             let tables = job::lock()?;
             let mut records = tables[&RECORDS].iter().map(|(_, record)| record);
-            let body = records.find(|it| it.role() == Role::Body && top.goes_with(&it.task));
+            let body = records.find(|it| it.role() == Role::Body && top.is_in_tree_of(&it.task));
             return Ok(body.map_or((top.clone(), None), |it| (it.task.clone(), Some(it.clone()))));
         }
         top = top.parent()?;
@@ -172,12 +172,12 @@ impl HomeCall {
         let key = u64::from(self.process.job.0) << 32 | u64::from(self.process.pid.0);
         let last = &REPORTED[self.process.pid.0 as usize % REPORTED.len()];
         if last.swap(key, Ordering::Relaxed) != key {
-            events::process(self.process, What::HomeRefused, self.home, self.detail());
+            events::process(self.process, ProcessEvent::HomeRefused, self.home, self.detail());
         }
     }
 }
 
-impl Need for HomeCall {
+impl ReturnReason for HomeCall {
     fn key(&self) -> u64 {
         self.key
     }
@@ -195,9 +195,9 @@ impl Need for HomeCall {
         true
     }
 
-    fn tell(&self, process: GlobalPid, goes: bool) {
+    fn report(&self, process: GlobalPid, goes: bool) {
         if goes {
-            events::process(process, What::NeedsHome, self.home, self.detail());
+            events::process(process, ProcessEvent::NeedsHome, self.home, self.detail());
         }
     }
 }

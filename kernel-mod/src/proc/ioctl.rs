@@ -6,7 +6,7 @@ mod sample;
 
 use ckpt::limits::TIME_NS_MAX;
 use holon_uapi::{
-    gate as gate_uapi, load as load_uapi,
+    admission as gate_uapi, load as load_uapi,
     proc::{self as uapi, ShowCpuTime},
     relocate,
 };
@@ -26,7 +26,7 @@ use super::{
     guard::displaced,
     migrate::{
         admission, relocation,
-        start::{movable, start_if_movable, Stays},
+        start::{check_movable, start_if_movable, Blocked},
     },
     placement::{
         learn::{self, LEARNING},
@@ -46,7 +46,7 @@ use super::{
 };
 use crate::{
     base::{
-        ioctl::{must_be_zero, take, OpenFile, Record},
+        ioctl::{must_be_zero, read_arg, Ioctl, OpenFile},
         subsystem::Subsystem,
     },
     job::{
@@ -61,36 +61,36 @@ use crate::{
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
 
 /// The ioctls, each with the capability that it requires.
-pub(super) static IOCTLS: &[Record] = &[
-    Record::new(uapi::JOB_ADD, "job_add", ADMIN, job_add),
-    Record::new(uapi::JOB_DEL, "job_del", ADMIN, job_del),
-    Record::new(uapi::ADDRESS_CLAIM, "address_claim", ADMIN, address_claim),
-    Record::new(uapi::PLACE_SET, "place_set", ADMIN, place_set),
-    Record::new(uapi::HELPER_SET, "helper_set", ADMIN, helper_set),
-    Record::new(uapi::MIGRATE, "migrate", ADMIN, migrate),
-    Record::new(uapi::EXPLAIN, "explain", ADMIN, explain),
-    Record::new(relocate::RELOCATE, "relocate", ADMIN, relocation::step),
-    Record::new(relocate::WAITING_CALL, "waiting_call", ADMIN, displaced::waiting_call),
-    Record::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
-    Record::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
-    Record::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),
-    Record::new(load_uapi::ROOM_SET, "room_set", ADMIN, learn::room_set),
-    Record::new(load_uapi::HOLD_SET, "hold_set", ADMIN, learn::hold_set),
-    Record::new(uapi::IMAGE_ATTACH, "image_attach", None, images::attach),
-    Record::new(uapi::IMAGE_READ, "image_read", None, images::read),
-    Record::new(uapi::IMAGE_FILES, "image_files", None, images::files),
-    Record::new(uapi::IMAGE_FAIL, "image_fail", None, images::fail),
-    Record::new(uapi::EXEC_GO, "exec_go", None, images::exec_go),
-    Record::new(uapi::BODY_STATE, "body_state", ADMIN, body_state),
-    Record::new(uapi::SHOW_CPU_TIME, "show_cpu_time", ADMIN, show_cpu_time),
-    Record::new(uapi::PROC_COUNTS, "proc_counts", ADMIN, proc_counts),
-    Record::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
-    Record::new(gate_uapi::GATE_SET, "gate_set", ADMIN, admission::set),
-    Record::new(gate_uapi::GATE_GET, "gate_get", ADMIN, admission::get),
+pub(super) static IOCTLS: &[Ioctl] = &[
+    Ioctl::new(uapi::JOB_ADD, "job_add", ADMIN, job_add),
+    Ioctl::new(uapi::JOB_DEL, "job_del", ADMIN, job_del),
+    Ioctl::new(uapi::ADDRESS_CLAIM, "address_claim", ADMIN, address_claim),
+    Ioctl::new(uapi::PLACE_SET, "place_set", ADMIN, place_set),
+    Ioctl::new(uapi::HELPER_SET, "helper_set", ADMIN, helper_set),
+    Ioctl::new(uapi::MIGRATE, "migrate", ADMIN, migrate),
+    Ioctl::new(uapi::EXPLAIN, "explain", ADMIN, explain),
+    Ioctl::new(relocate::RELOCATE, "relocate", ADMIN, relocation::step),
+    Ioctl::new(relocate::WAITING_CALL, "waiting_call", ADMIN, displaced::waiting_call),
+    Ioctl::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
+    Ioctl::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
+    Ioctl::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),
+    Ioctl::new(load_uapi::ROOM_SET, "room_set", ADMIN, learn::room_set),
+    Ioctl::new(load_uapi::HOLD_SET, "hold_set", ADMIN, learn::hold_set),
+    Ioctl::new(uapi::IMAGE_ATTACH, "image_attach", None, images::attach),
+    Ioctl::new(uapi::IMAGE_READ, "image_read", None, images::read),
+    Ioctl::new(uapi::IMAGE_FILES, "image_files", None, images::files),
+    Ioctl::new(uapi::IMAGE_FAIL, "image_fail", None, images::fail),
+    Ioctl::new(uapi::EXEC_GO, "exec_go", None, images::exec_go),
+    Ioctl::new(uapi::BODY_STATE, "body_state", ADMIN, body_state),
+    Ioctl::new(uapi::SHOW_CPU_TIME, "show_cpu_time", ADMIN, show_cpu_time),
+    Ioctl::new(uapi::PROC_COUNTS, "proc_counts", ADMIN, proc_counts),
+    Ioctl::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
+    Ioctl::new(gate_uapi::GATE_SET, "gate_set", ADMIN, admission::set),
+    Ioctl::new(gate_uapi::GATE_GET, "gate_get", ADMIN, admission::get),
 ];
 
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let add: uapi::JobAdd = take(arg)?;
+    let add: uapi::JobAdd = read_arg(arg)?;
     // The processes of these jobs have to stay together.
     let known = match add.flags & (uapi::JOB_ADDRESS | uapi::JOB_DISPLACED) {
         0 => uapi::JOB_PLACE | uapi::JOB_BALANCE,
@@ -131,12 +131,12 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     };
     let mut tables = job::lock()?;
     tables.jobs.add(job)?;
-    show_execs(&tables);
+    update_exec_hook(&tables);
     Ok(0)
 }
 
 /// Has the binary format handler see every exec only while one may be placed or measured.
-fn show_execs(tables: &Tables) {
+fn update_exec_hook(tables: &Tables) {
     kapi::task::binfmt::placement(tables[&PLACEMENT].is_on() || tables.jobs.any_learns());
 }
 
@@ -153,17 +153,17 @@ fn check_unmoved(tables: &Tables, job: JobId) -> Result {
 }
 
 fn job_del(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let del: uapi::JobDel = take(arg)?;
+    let del: uapi::JobDel = read_arg(arg)?;
     must_be_zero(&[del.reserved])?;
     let mut tables = job::lock()?;
     check_unmoved(&tables, JobId(del.job))?;
     tables.jobs.remove(JobId(del.job))?;
-    show_execs(&tables);
+    update_exec_hook(&tables);
     Ok(0)
 }
 
 fn address_claim(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let claim: uapi::JobDel = take(arg)?;
+    let claim: uapi::JobDel = read_arg(arg)?;
     must_be_zero(&[claim.reserved])?;
     let (proc, job) = (runtime::get()?, JobId(claim.job));
     let address = job::address_of(job).ok_or(Errno::ENOENT)?;
@@ -177,7 +177,7 @@ fn address_claim(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 fn place_set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let set: uapi::PlaceSet = take(arg)?;
+    let set: uapi::PlaceSet = read_arg(arg)?;
     must_be_zero(&[set.reserved])?;
     let names = UserSlice::new(set.names, set.names_bytes as usize)
         .read_all(uapi::PLACE_NAMES_BYTES_MAX as usize)?;
@@ -188,12 +188,12 @@ fn place_set(_file: &OpenFile, arg: u64) -> Result<u64> {
         round_trip: time::Duration::from_us(set.round_trip_us.into()),
         runs: set.learn_runs,
     };
-    show_execs(&tables);
+    update_exec_hook(&tables);
     Ok(0)
 }
 
 fn helper_set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let set: uapi::HelperSet = take(arg)?;
+    let set: uapi::HelperSet = read_arg(arg)?;
     if set.reserved != 0 {
         return Err(Errno::EINVAL);
     }
@@ -206,7 +206,7 @@ fn helper_set(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 fn cause_of(number: u32, user: u32) -> Result<Cause> {
     match number {
-        uapi::CAUSE_ASKED => Ok(Cause::Asked { by: user }),
+        uapi::CAUSE_ASKED => Ok(Cause::Requested { by: user }),
         uapi::CAUSE_BALANCING => Ok(Cause::Balancing { owner: user }),
         uapi::CAUSE_RELOCATION => Ok(Cause::Relocation { by: user }),
         _ => Err(Errno::EINVAL),
@@ -214,7 +214,7 @@ fn cause_of(number: u32, user: u32) -> Result<Cause> {
 }
 
 fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: uapi::Migrate = take(arg)?;
+    let mut call: uapi::Migrate = read_arg(arg)?;
     let process = process_of(call.job, call.pid)?;
     let target = slot_of(call.target)?;
     let cause = cause_of(call.cause, call.requester)?;
@@ -224,20 +224,20 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
     };
     let started = start_if_movable(runtime::get()?, process, (target, cause), until_ns);
     call.attempt = *started.as_ref().unwrap_or(&0);
-    call.why = answer(&call.why, started.err())?;
+    call.why = build_reply(&call.why, started.err())?;
     uaccess::write(arg, &call).map(|()| 0)
 }
 
 fn explain(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: uapi::Explain = take(arg)?;
+    let mut call: uapi::Explain = read_arg(arg)?;
     let process = process_of(call.job, call.pid)?;
     let cause = cause_of(call.cause, call.requester)?;
-    call.why = answer(&call.why, movable(runtime::get()?, process, cause).err())?;
+    call.why = build_reply(&call.why, check_movable(runtime::get()?, process, cause).err())?;
     uaccess::write(arg, &call).map(|()| 0)
 }
 
 /// Builds the reply, and copies the paths to the caller's buffer.
-fn answer(caller: &uapi::Why, blocked: Option<Stays>) -> Result<uapi::Why> {
+fn build_reply(caller: &uapi::Why, blocked: Option<Blocked>) -> Result<uapi::Why> {
     let (paths, paths_bytes_max) = (caller.paths, caller.paths_bytes_max);
     let mut why = uapi::Why { paths, paths_bytes_max, ..Default::default() };
     let Some(blocked) = blocked else { return Ok(why) };
@@ -252,7 +252,7 @@ fn answer(caller: &uapi::Why, blocked: Option<Stays>) -> Result<uapi::Why> {
 }
 
 fn body_state(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: uapi::BodyState = take(arg)?;
+    let call: uapi::BodyState = read_arg(arg)?;
     let process = process_of(call.job, call.pid)?;
     let stopped = match call.state {
         1 => Some(call.signo),
@@ -267,12 +267,12 @@ fn body_state(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 fn restart_learn(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut learn: uapi::RestartLearn = take(arg)?;
+    let mut learn: uapi::RestartLearn = read_arg(arg)?;
     if learn.pid < 0 {
         return Err(Errno::EINVAL);
     }
     if learn.pid > 0 {
-        park::look_at(&Task::find_here(learn.pid)?)?;
+        park::learn_restart(&Task::find_here(learn.pid)?)?;
     }
     learn.known = current::restarts_known();
     uaccess::write(arg, &learn)?;
@@ -286,7 +286,7 @@ fn held_by(subsystem: &Subsystem) -> u32 {
 fn proc_counts(_file: &OpenFile, arg: u64) -> Result<u64> {
     let (spaces, files) = (held_by(&postcopy::SUBSYSTEM), held_by(&remote_fd::SUBSYSTEM));
     let mut tables = job::lock()?;
-    tables.jobs.forget_ended();
+    tables.jobs.prune_exited();
     let of = |role: Role| {
         tables[&RECORDS].iter().filter(|(_, record)| record.role() == role).count() as u32
     };
@@ -307,7 +307,7 @@ fn proc_counts(_file: &OpenFile, arg: u64) -> Result<u64> {
 /// The ioctl `SHOW_CPU_TIME`. It only raises what is reported, and a process never has less CPU
 /// time than it had before, so a call that comes after the process has returned is harmless.
 pub(crate) fn show_cpu_time(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: ShowCpuTime = take(arg)?;
+    let call: ShowCpuTime = read_arg(arg)?;
     let tables = job::lock()?;
     let task = Task::find(&tables.jobs.get(JobId(call.job))?.ns, call.pid)?;
     task.show_cpu_time(call.user_ns.min(TIME_NS_MAX), call.system_ns.min(TIME_NS_MAX));

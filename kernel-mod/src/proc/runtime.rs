@@ -19,16 +19,16 @@ use netproto::{limits::SLOT_COUNT, AttemptId, Epoch, GlobalPid, Instant, Kind, M
 use sched_migrate::{mover, Failure, Mover, Timing};
 
 use self::outbox::Outbox;
-use super::types::outcome::Done;
+use super::types::outcome::StepResult;
 use crate::{job::Tables, net};
 
 /// The most bytes that one peer's queued messages may occupy, including their overhead. This is
 /// enough for several images of the maximum size. A peer that exceeds it loses its session.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const QUEUED_BYTES_MAX: usize = 64 << 20;
 const MESSAGE_COST: usize = 256;
 /// Queue slots that are reserved for this node's tasks. An OOM victim cannot allocate memory to
 /// grow the queue, but still has to report its exit.
-const OWN_PLACES: usize = 512;
+const RESERVED_SLOTS: usize = 512;
 
 /// An event for the driver thread.
 pub(crate) enum Input {
@@ -39,16 +39,16 @@ pub(crate) enum Input {
     /// The session with a peer has ended.
     PeerDown(Slot),
     /// A dump step has finished on this node, the source.
-    Source(AttemptId, core::result::Result<Done, Failure>),
+    Source(AttemptId, core::result::Result<StepResult, Failure>),
     /// A process that is being moved away was killed.
     Killed(GlobalPid),
     /// All memory from the previous migration of a process has arrived.
     Fetched(GlobalPid),
     /// A restore step has finished on this node, the target.
-    Target(AttemptId, core::result::Result<Done, Failure>),
+    Target(AttemptId, core::result::Result<StepResult, Failure>),
     /// A migration to this node was committed, but the process had died before it could run.
     /// Carries its origin and epoch.
-    Stillborn(GlobalPid, Slot, Epoch),
+    DiedBeforeRelease(GlobalPid, Slot, Epoch),
     /// An orphan has migrated to its job's home and needs no surrogate, so the state machines
     /// forget it.
     Adopted(GlobalPid),
@@ -75,7 +75,7 @@ fn cost(input: &Input) -> Option<(Slot, usize)> {
 impl Queue {
     /// Whether another input fits. If the queue cannot grow, only this node's own inputs do.
     fn has_room(&mut self, is_peers: bool) -> bool {
-        self.inputs.try_reserve(OWN_PLACES).is_ok()
+        self.inputs.try_reserve(RESERVED_SLOTS).is_ok()
             || !is_peers && self.inputs.len() < self.inputs.capacity()
     }
 }
@@ -84,7 +84,7 @@ impl Queue {
 const FETCHES_MAX: u32 = 256;
 
 /// The queues, state machines and workers that all migrations share.
-pub(crate) struct Proc {
+pub(crate) struct Runtime {
     pub(crate) tables: &'static Mutex<Tables>,
     pub(crate) mover: Mutex<Option<Box<Mover>>>,
     pub(crate) outbox: Outbox,
@@ -94,20 +94,20 @@ pub(crate) struct Proc {
     /// Runs slow steps, such as taking manifests and comparing them at the freeze.
     pub(crate) work: WorkQueue,
     /// Sends freeze images. Their processes are frozen, so a slow peer must not delay the others.
-    pub(crate) finals: WorkQueue,
+    pub(crate) image_senders: WorkQueue,
     /// Waits for the post-copy of processes that are about to migrate again.
     pub(crate) fetches: WorkQueue,
     requests: AtomicU64,
 }
 
-static PROC: Global<Proc> = Global::new();
+static RUNTIME: Global<Runtime> = Global::new();
 
-impl Proc {
+impl Runtime {
     pub(crate) fn new(tables: &'static Mutex<Tables>) -> Result<Self> {
         let mut queue = Queue::default();
         queue.bytes.try_reserve_exact(usize::from(SLOT_COUNT))?;
         queue.bytes.resize(usize::from(SLOT_COUNT), 0);
-        queue.inputs.try_reserve(OWN_PLACES)?;
+        queue.inputs.try_reserve(RESERVED_SLOTS)?;
         Ok(Self {
             tables,
             mover: Mutex::new(lock_class!(c"holon-mover"), None)?,
@@ -116,7 +116,7 @@ impl Proc {
             waiting: AtomicBool::new(false),
             wake: WaitQueue::new()?,
             work: WorkQueue::new(c"holon-proc", 8)?,
-            finals: WorkQueue::new(c"holon-final", u32::from(SLOT_COUNT))?,
+            image_senders: WorkQueue::new(c"holon-final", u32::from(SLOT_COUNT))?,
             fetches: WorkQueue::new(c"holon-fetched", FETCHES_MAX)?,
             requests: AtomicU64::new(0),
         })
@@ -129,7 +129,7 @@ impl Proc {
         let peer = cost.filter(|(from, _)| Some(*from) != net::own_slot());
         let mut queue = self.queue.lock();
         let is_ahead = peer.is_some_and(|(from, cost)| {
-            queue.bytes.get(from.index()).is_none_or(|waiting| waiting + cost > WAITING_BYTES_MAX)
+            queue.bytes.get(from.index()).is_none_or(|waiting| waiting + cost > QUEUED_BYTES_MAX)
         });
         let has_room = queue.has_room(peer.is_some());
         if is_ahead || !has_room {
@@ -152,11 +152,11 @@ impl Proc {
         }
         queue.inputs.push_back(input);
         drop(queue);
-        self.look();
+        self.wake_driver();
     }
 
     /// Wakes the driver thread to check for effects and deadlines.
-    pub(crate) fn look(&self) {
+    pub(crate) fn wake_driver(&self) {
         self.waiting.store(true, Ordering::Release);
         self.wake.wake_all();
     }
@@ -184,19 +184,22 @@ impl Proc {
 }
 
 /// The state, once the module is loaded.
-pub(crate) fn get() -> Result<&'static Proc> {
-    PROC.get().ok_or(Errno::ENODEV)
+pub(crate) fn get() -> Result<&'static Runtime> {
+    RUNTIME.get().ok_or(Errno::ENODEV)
 }
 
-pub(crate) fn global() -> &'static Global<Proc> {
-    &PROC
+pub(crate) fn global() -> &'static Global<Runtime> {
+    &RUNTIME
 }
 
 /// The most concurrent migrations in each direction.
 const MOVES_MAX: usize = 256;
 
 /// Calls the state machines. Returns `None` until the node is configured.
-pub(crate) fn with_mover<T>(proc: &Proc, call: impl FnOnce(&mut Mover, Instant) -> T) -> Option<T> {
+pub(crate) fn with_mover<T>(
+    proc: &Runtime,
+    call: impl FnOnce(&mut Mover, Instant) -> T,
+) -> Option<T> {
     let mut mover = proc.mover.lock();
     if mover.is_none() {
         let own = net::own_slot()?;

@@ -7,7 +7,7 @@ use kapi::{
     sysctl::Table,
     task::{
         binfmt::{Bprm, Format, Loader},
-        current::Own,
+        current::CurrentTask,
         exits, park, syscall_guard,
     },
     thread::KThread,
@@ -27,9 +27,9 @@ use super::{
         incoming::{self, INCOMING},
         load,
     },
-    runtime::{self, residents, watches, Input, Proc},
+    runtime::{self, residents, watches, Input, Runtime},
     surrogate::{self, helper::HELPER, record::RECORDS},
-    types::outcome::failure,
+    types::outcome::restore_failure,
 };
 use crate::{base::subsystem::Subsystem, job, net::Down};
 
@@ -50,7 +50,7 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
 };
 
 /// The kernel hooks that are registered while the module is loaded. They are dropped in this order.
-struct Doors {
+struct Hooks {
     format: Option<Format>,
     guard: Option<syscall_guard::Installed>,
     _counters: Table,
@@ -58,28 +58,28 @@ struct Doors {
     _thread: KThread,
 }
 
-static DOORS: Global<Mutex<Option<Doors>>> = Global::new();
+static HOOKS: Global<Mutex<Option<Hooks>>> = Global::new();
 
 struct ImageLoader;
 
 static LOADER: ImageLoader = ImageLoader;
 
 impl Loader for ImageLoader {
-    fn image(&self, current: &Own, bprm: Bprm<'_>, image: u64) -> Result {
+    fn image(&self, current: &CurrentTask, bprm: Bprm<'_>, image: u64) -> Result {
         let incoming = {
             let tables = runtime::get().map_err(|_| Errno::ENOEXEC)?.tables.lock();
             tables[&INCOMING].get(AttemptId(image)).cloned().ok_or(Errno::ENOEXEC)?
         };
-        let member = incoming.mine().ok_or(Errno::ENOEXEC)?;
+        let member = incoming.current_member().ok_or(Errno::ENOEXEC)?;
         load::image(current, &bprm, &incoming, member).inspect_err(|errno| {
             log::debug!("{}: cannot recreate the address space: {errno}", member.process());
             let step = sched_migrate::Step::Layout;
             // Report the failure now, because the error may kill the task.
-            incoming.tell(Err(failure(step, *errno)));
+            incoming.report(Err(restore_failure(step, *errno)));
         })
     }
 
-    fn exec(&self, current: &Own, bprm: Bprm<'_>) -> Result {
+    fn exec(&self, current: &CurrentTask, bprm: Bprm<'_>) -> Result {
         exec::exec(current, &bprm)
     }
 }
@@ -88,21 +88,21 @@ fn load() -> Result {
     exclusion::load()?;
     pending::load()?;
     displaced::load()?;
-    let proc = runtime::global().set(Proc::new(job::load()?)?)?;
+    let proc = runtime::global().set(Runtime::new(job::load()?)?)?;
     file_hooks::register()?;
-    let hooks = DOORS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
+    let hooks = HOOKS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
     let hook = exits::Hook::new(&proc.wake)?;
     let thread = KThread::spawn(c"holon-proc", move || driver::run(proc))?;
     let guard = Some(syscall_guard::Installed::new(&Guard)?);
     let format = Some(Format::new(&LOADER)?);
     *hooks.lock() =
-        Some(Doors { format, guard, _counters: counters::table()?, _hook: hook, _thread: thread });
+        Some(Hooks { format, guard, _counters: counters::table()?, _hook: hook, _thread: thread });
     Ok(())
 }
 
 fn unload(token: &Unloading) {
     kapi::task::binfmt::placement(false);
-    if let Some(hooks) = DOORS.get() {
+    if let Some(hooks) = HOOKS.get() {
         if let Some(mut hooks) = hooks.lock().take() {
             if let Some(format) = hooks.format.take() {
                 format.end(token);
@@ -134,13 +134,13 @@ fn unload(token: &Unloading) {
     displaced::unload(token);
     pending::unload(token);
     exclusion::unload(token);
-    DOORS.clear(token);
+    HOOKS.clear(token);
 }
 
 fn held() -> u64 {
     let Ok(proc) = runtime::get() else { return 0 };
     let mut tables = proc.tables.lock();
-    tables.jobs.forget_ended();
+    tables.jobs.prune_exited();
     let count = tables[&RECORDS].len() + tables[&OUTGOING].len() + tables[&INCOMING].len();
     count as u64 + park::outstanding()
 }

@@ -16,8 +16,8 @@ use ckpt::object::signal::GroupStop;
 use kapi::{
     alloc::{copied_vec, shared},
     task::{
-        control_file::{self, Ctl},
-        current::{ForSurrogate, Limits, Own, Stub, OOM_NEVER, STUB_ARGS_LEN_MAX},
+        control_file::{self, ControlOps},
+        current::{CurrentTask, Limits, Stub, SurrogateSignal, OOM_NEVER, STUB_ARGS_LEN_MAX},
     },
     uaccess,
     wait::Mode,
@@ -29,8 +29,10 @@ use zerocopy::IntoBytes;
 
 use self::{
     departures::DEPARTURES,
-    helper::{came_back, exec_helper, give_up, helper_failed, EMPTY_AT, HELPER},
-    record::{Ended, Helping, Record, RECORDS},
+    helper::{
+        abort_restore, exec_helper, helper_failed, recover_from_failed_exec, EMPTY_AT, HELPER,
+    },
+    record::{ExitStatus, HelperState, Record, RECORDS},
     signals::EXITED_GROUPS,
 };
 use super::{
@@ -42,9 +44,9 @@ use crate::{job::Tables, net};
 /// Turns the calling task into the surrogate of `record`. After an error the task is unusable, and
 /// the caller must make it exit.
 #[inline(never)]
-pub(crate) fn become_one(current: &Own, record: &Arc<Record>) -> Result {
+pub(crate) fn enter(current: &CurrentTask, record: &Arc<Record>) -> Result {
     // A helper that turns back into a surrogate keeps its saved command line.
-    let args = if record.before.lock().is_some() { Vec::new() } else { current.arguments()? };
+    let args = if record.saved.lock().is_some() { Vec::new() } else { current.arguments()? };
     let fd = prepare(current, record, &args)?;
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     current.enter_stub(&stub, fd);
@@ -55,7 +57,7 @@ pub(crate) fn become_one(current: &Own, record: &Arc<Record>) -> Result {
 }
 
 /// Attributes of the original process that a surrogate shows to others or restores later.
-pub(crate) struct Before {
+pub(crate) struct SavedAttributes {
     args: Vec<u8>,
     oom_score: i32,
     /// The original resource limits, saved while the surrogate or the helper runs with others.
@@ -66,9 +68,9 @@ pub(crate) struct Before {
 
 /// Does everything for [`enter`] except entering the stub, because an exec sets the registers in
 /// its own way. Returns the descriptor for the stub's ioctl.
-pub(crate) fn prepare(current: &Own, record: &Arc<Record>, args: &[u8]) -> Result<u32> {
+pub(crate) fn prepare(current: &CurrentTask, record: &Arc<Record>, args: &[u8]) -> Result<u32> {
     current.clear_thread_state();
-    current.become_deaf();
+    current.queue_all_signals();
     current.close_all();
     // A Landlock sandbox would prevent the exec of the helper. A returning process recreates it.
     current.leave_sandbox();
@@ -80,17 +82,17 @@ pub(crate) fn prepare(current: &Own, record: &Arc<Record>, args: &[u8]) -> Resul
         let stub = current
             .map_stub()
             .or_else(|_| current.unmap_special().and_then(|()| current.map_stub()))?;
-        resemble(current, record, &stub, args)?;
+        mimic_process(current, record, &stub, args)?;
         let fd = control_file::open(current, shared(Control(record.clone()))?, 0)?;
         Ok((stub, fd))
     })?;
-    end_help(current, record);
+    restore_attributes(current, record);
     confine(current, record);
     let leads_group = record.task.group() == record.process.pid.0;
-    record.change(|state| {
+    record.update(|state| {
         state.leads_group = leads_group;
         state.stub = Some(stub);
-        state.helping = None;
+        state.helper = None;
         state.release = !state.keeps_memory;
     });
     Ok(fd)
@@ -98,8 +100,8 @@ pub(crate) fn prepare(current: &Own, record: &Arc<Record>, args: &[u8]) -> Resul
 
 /// Shows the command line of the process, and exempts the surrogate from the OOM killer. Killing it
 /// would free almost no memory, and would kill the body.
-fn resemble(current: &Own, record: &Record, stub: &Stub, args: &[u8]) -> Result {
-    let mut before = record.before.lock();
+fn mimic_process(current: &CurrentTask, record: &Record, stub: &Stub, args: &[u8]) -> Result {
+    let mut before = record.saved.lock();
     let oom_score = current.set_oom_score(OOM_NEVER);
     if before.is_none() {
         let mut args = copied_vec(&args[..args.len().min(STUB_ARGS_LEN_MAX)])?;
@@ -107,14 +109,14 @@ fn resemble(current: &Own, record: &Record, stub: &Stub, args: &[u8]) -> Result 
         if let Some(last) = args.last_mut() {
             *last = 0;
         }
-        *before = Some(Before { args, oom_score, limits: None, dumpable: None });
+        *before = Some(SavedAttributes { args, oom_score, limits: None, dumpable: None });
     }
     before.as_ref().map_or(Ok(()), |before| current.show_arguments(stub, &before.args))
 }
 
 /// Restores the resource limits and the dumpable flag that were saved for the helper.
-fn end_help(current: &Own, record: &Record) {
-    let mut before = record.before.lock();
+fn restore_attributes(current: &CurrentTask, record: &Record) {
+    let mut before = record.saved.lock();
     let Some(before) = before.as_mut() else { return };
     if let Some(limits) = before.limits.take() {
         current.set_limits(&limits);
@@ -126,11 +128,11 @@ fn end_help(current: &Own, record: &Record) {
 
 /// Denies the surrogate any more memory, files or processes. A tracer can make it run arbitrary
 /// code, which would be exempt from the OOM killer.
-fn confine(current: &Own, record: &Record) {
+fn confine(current: &CurrentTask, record: &Record) {
     /// `RLIMIT_NPROC`, `RLIMIT_NOFILE`, `RLIMIT_AS`.
     const SHUT: [usize; 3] = [6, 7, 9];
     let mut limits = current.lift_limits();
-    if let Some(before) = record.before.lock().as_mut() {
+    if let Some(before) = record.saved.lock().as_mut() {
         before.limits = Some(limits);
     }
     for resource in SHUT {
@@ -141,8 +143,8 @@ fn confine(current: &Own, record: &Record) {
 
 struct Control(Arc<Record>);
 
-impl Ctl for Control {
-    fn ioctl(&self, current: &Own, cmd: u32, arg: u64) -> Result<u64> {
+impl ControlOps for Control {
+    fn ioctl(&self, current: &CurrentTask, cmd: u32, arg: u64) -> Result<u64> {
         if cmd != control_file::WAIT || !self.0.task.is_current() {
             return Err(Errno::ENOTTY);
         }
@@ -151,42 +153,42 @@ impl Ctl for Control {
 }
 
 /// What the surrogate's task has to do.
-enum Duty {
-    End(Ended),
+enum Action {
+    Exit(ExitStatus),
     /// Stop, or stop again, on the way to user mode.
     Stop,
     Release,
-    Help(AttemptId),
+    ExecHelper(AttemptId),
     /// Forward any signals that have arrived.
     Listen,
 }
 
-fn duty(record: &Record) -> Option<Duty> {
+fn take_action(record: &Record) -> Option<Action> {
     let mut state = record.state.lock();
-    if let Some(ended) = state.ended {
-        return Some(Duty::End(ended));
+    if let Some(ended) = state.exit {
+        return Some(Action::Exit(ended));
     }
     if state.release {
         state.release = false;
-        return Some(Duty::Release);
+        return Some(Action::Release);
     }
     if let Some(attempt) = state.become_helper.take() {
-        state.helping = Some(Helping { attempt, fds: None, trusted: false });
-        return Some(Duty::Help(attempt));
+        state.helper = Some(HelperState { attempt, fds: None, trusted: false });
+        return Some(Action::ExecHelper(attempt));
     }
     None
 }
 
-fn has_duty(record: &Record) -> bool {
+fn has_action(record: &Record) -> bool {
     let state = record.state.lock();
     state.has_work() || state.stop.is_some()
 }
 
-fn wait(current: &Own, record: &Record, arg: u64) -> Result<u64> {
+fn wait(current: &CurrentTask, record: &Record, arg: u64) -> Result<u64> {
     // The score was reset if the task has tried to execute the helper and failed.
     current.set_oom_score(OOM_NEVER);
-    came_back(current, record);
-    let chore = chore(current, record, arg)?;
+    recover_from_failed_exec(current, record);
+    let chore = next_cleanup_call(current, record, arg)?;
     // Dequeue the signals that the cleanup has left, or a returning process would get them.
     forward(current, record)?;
     if let Some(call) = chore {
@@ -195,25 +197,25 @@ fn wait(current: &Own, record: &Record, arg: u64) -> Result<u64> {
     }
     loop {
         match next(current, record) {
-            Duty::End(ended) => {
+            Action::Exit(ended) => {
                 match &ended.usage {
                     Some(used) => usage::exit(current, ended.status, used),
                     None => current.exit(ended.status),
                 }
                 return Err(Errno::ERESTARTNOINTR);
             }
-            Duty::Stop => {
+            Action::Stop => {
                 record.suspend_stop_for_work();
                 return Err(Errno::ERESTARTNOINTR);
             }
-            Duty::Release => release(current, record),
-            Duty::Help(attempt) => {
+            Action::Release => release(current, record),
+            Action::ExecHelper(attempt) => {
                 hide_stop(current, record);
                 // The driver does not act on a stop that came before the image did.
                 // Other interruptions, such as task work or the freezer, only delay the exec.
                 let is_interrupted = !is_local(attempt) && forward(current, record).is_err();
                 if is_interrupted && record.state.lock().stopped {
-                    give_up(record, attempt, Failure::Stopped);
+                    abort_restore(record, attempt, Failure::Stopped);
                     return Err(Errno::ERESTARTNOINTR);
                 }
                 match exec_helper(current, record, attempt, arg) {
@@ -221,14 +223,14 @@ fn wait(current: &Own, record: &Record, arg: u64) -> Result<u64> {
                     Err(errno) => helper_failed(record, attempt, errno),
                 }
             }
-            Duty::Listen => forward(current, record)?,
+            Action::Listen => forward(current, record)?,
         }
     }
 }
 
 /// Waits until the other threads have finished exiting. This polls, because the kernel has no event
 /// for it.
-pub(super) fn wait_alone(current: &Own, record: &Record) -> Result {
+pub(super) fn wait_for_other_threads(current: &CurrentTask, record: &Record) -> Result {
     while current.leftovers().threads != 0 {
         record.wake.wait(Mode::Killable, Some(Duration::from_millis(1)), || false)?;
     }
@@ -237,12 +239,12 @@ pub(super) fn wait_alone(current: &Own, record: &Record) -> Result {
 
 /// The next system call with which the stub cleans up a timer or a child that has moved with the
 /// process. The array holds the call's number, its arguments, and zeros for a pointer argument.
-fn chore(own: &Own, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
+fn next_cleanup_call(own: &CurrentTask, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
     const SETITIMER: u64 = 38;
     const WAIT4: u64 = 61;
     const TIMER_DELETE: u64 = 226;
     const WALL: u64 = 0x4000_0000;
-    wait_alone(own, record)?;
+    wait_for_other_threads(own, record)?;
     let left = own.leftovers();
     let [number, first, second, third] = if let Ok(timer) = u64::try_from(left.posix_timer) {
         [TIMER_DELETE, timer, 0, 0]
@@ -257,7 +259,7 @@ fn chore(own: &Own, record: &Record, page: u64) -> Result<Option<[u64; 10]>> {
 }
 
 /// Takes a surrogate out of its stop before it becomes the helper.
-fn hide_stop(current: &Own, record: &Record) {
+fn hide_stop(current: &CurrentTask, record: &Record) {
     let mut state = record.state.lock();
     let taken = Some(group_stop::take(current)).filter(|it| *it != GroupStop::None);
     let begun = state.stop.take().map(|signal| GroupStop::Begun(signal as u8));
@@ -266,7 +268,7 @@ fn hide_stop(current: &Own, record: &Record) {
 }
 
 /// Has an idle surrogate stop if its body is stopped. Returns whether the kernel has to act.
-fn follow_stop(current: &Own, record: &Record) -> bool {
+fn follow_stop(current: &CurrentTask, record: &Record) -> bool {
     let mut state = record.state.lock();
     let hidden = core::mem::take(&mut state.hidden_stop);
     // The surrogate catches the terminal's stop signals, so it cannot send one to itself.
@@ -277,34 +279,34 @@ fn follow_stop(current: &Own, record: &Record) -> bool {
     current.rejoin_stop() || stop != GroupStop::None
 }
 
-fn next(current: &Own, record: &Record) -> Duty {
-    if let Some(duty) = duty(record) {
+fn next(current: &CurrentTask, record: &Record) -> Action {
+    if let Some(duty) = take_action(record) {
         return duty;
     }
     if follow_stop(current, record) {
-        return Duty::Stop;
+        return Action::Stop;
     }
     let here = net::own_slot();
     if Some(record.peer().0) == here {
         // The body's node is not known yet, so signals stay queued.
-        let known = || has_duty(record) || Some(record.peer().0) != here;
+        let known = || has_action(record) || Some(record.peer().0) != here;
         let _ = record.wake.wait(Mode::Killable, None, known);
-        return duty(record).unwrap_or(Duty::Listen);
+        return take_action(record).unwrap_or(Action::Listen);
     }
-    current.listen(true);
+    current.set_signals_unblocked(true);
     // Both signals and duties are checked again, whichever has ended the wait.
-    let _ = record.wake.wait(Mode::Interruptible, None, || has_duty(record));
-    match duty(record) {
+    let _ = record.wake.wait(Mode::Interruptible, None, || has_action(record));
+    match take_action(record) {
         Some(duty) => {
-            current.listen(false);
+            current.set_signals_unblocked(false);
             duty
         }
-        None => Duty::Listen,
+        None => Action::Listen,
     }
 }
 
 /// Forwards the pending signals to the body. The ioctl must return any error from here.
-fn forward(current: &Own, record: &Record) -> Result {
+fn forward(current: &CurrentTask, record: &Record) -> Result {
     if Some(record.peer().0) == net::own_slot() {
         return if kapi::thread::fatal_signal_pending() {
             Err(Errno::ERESTARTNOINTR)
@@ -314,38 +316,38 @@ fn forward(current: &Own, record: &Record) -> Result {
     }
     let outcome = loop {
         match current.surrogate_signal() {
-            ForSurrogate::Forward(signal) => {
-                if signal.signo != signals::SIGCONT || goes_on(record) {
+            SurrogateSignal::Forward(signal) => {
+                if signal.signo != signals::SIGCONT || handle_continue(record) {
                     signals::forward_from(record, &signal);
                 }
             }
-            ForSurrogate::Stop(signal) => {
+            SurrogateSignal::Stop(signal) => {
                 // The surrogate stops now, and must not stop again when the body reports its stop.
                 record.state.lock().stopped = true;
                 signals::forward_from(record, &signal);
                 break Err(Errno::ERESTARTNOINTR);
             }
             // The driver kills the body when it learns of this task's exit.
-            ForSurrogate::Dying => break Err(Errno::ERESTARTNOINTR),
-            ForSurrogate::Nothing if kapi::thread::signal_pending() => {
+            SurrogateSignal::Dying => break Err(Errno::ERESTARTNOINTR),
+            SurrogateSignal::Nothing if kapi::thread::signal_pending() => {
                 break Err(Errno::ERESTARTNOINTR)
             }
-            ForSurrogate::Nothing => break Ok(()),
+            SurrogateSignal::Nothing => break Ok(()),
         }
     };
-    current.listen(false);
+    current.set_signals_unblocked(false);
     outcome
 }
 
 /// Handles a `SIGCONT`, and returns whether to forward it. It is not forwarded if it was sent only
 /// to wake the surrogate after the body had continued.
-fn goes_on(record: &Record) -> bool {
+fn handle_continue(record: &Record) -> bool {
     let mut state = record.state.lock();
     state.note_continued();
     !core::mem::replace(&mut state.swallow_continue, false)
 }
 
-fn release(current: &Own, record: &Record) {
+fn release(current: &CurrentTask, record: &Record) {
     let Some(stub) = record.state.lock().stub else {
         return;
     };

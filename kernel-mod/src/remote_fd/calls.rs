@@ -13,7 +13,7 @@ use netproto::{
 };
 
 use super::{
-    client::{Client, Polled},
+    client::{Client, PollReply},
     counters, server,
     state::files,
 };
@@ -24,11 +24,11 @@ use crate::net::{
 };
 
 /// The limit of [`WaitMode::Timed`], times the time scale.
-const BOUND: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request that has not been sent yet.
 #[derive(Clone, Copy)]
-pub(super) struct Ask {
+pub(super) struct RequestArgs {
     pub(super) session: Session,
     pub(super) file: FileId,
     pub(super) op: Op,
@@ -38,22 +38,22 @@ pub(super) struct Ask {
 }
 
 /// The value and data of a successful reply.
-pub(super) type Answer = (u64, Vec<u8>);
+pub(super) type ReplyData = (u64, Vec<u8>);
 
 /// How a caller waits for its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ends {
+pub(crate) enum WaitPolicy {
     /// Any signal cancels the request. The caller still gets a partial result.
-    Cancelled,
+    Interruptible,
     /// Only a fatal signal ends the wait, because the request takes effect once it has been sent.
-    Killed,
+    Killable,
     /// The same, but with a timeout. For calls from the system call hook, where a sleeping task
     /// holds up the grace periods of all tracing on this node.
-    Bounded,
+    Timed,
 }
 
 /// What has to be done with a reply, even if the caller no longer waits for it.
-enum Purpose {
+enum OnReply {
     Plain,
     /// The client gets the result of polling for these events.
     Poll(Weak<Client>, u32),
@@ -63,10 +63,10 @@ enum Purpose {
 
 struct Context {
     session: Session,
-    purpose: Purpose,
+    on_reply: OnReply,
 }
 
-type FileRpc = Rpc<Answer, Context>;
+type FileRpc = Rpc<ReplyData, Context>;
 
 /// An open or a poll that has been sent. Dropping it abandons the reply.
 pub(super) struct Pending<'a> {
@@ -78,7 +78,7 @@ pub(super) struct Pending<'a> {
 
 impl Pending<'_> {
     /// Waits for the reply, the loss of the node, or a signal that `mode` admits.
-    pub(super) fn wait(mut self, mode: Mode) -> Result<Answer> {
+    pub(super) fn wait(mut self, mode: Mode) -> Result<ReplyData> {
         let rpc = self.rpc.take().ok_or(Errno::EIO)?;
         rpc.wait(mode, None).unwrap_or_else(|errno| self.calls.abandon(&rpc, errno))
     }
@@ -88,7 +88,7 @@ impl Drop for Pending<'_> {
     fn drop(&mut self) {
         let Some(rpc) = self.rpc.take() else { return };
         let reply = self.calls.rpcs.abandon(&rpc);
-        if let (Some(Ok(_)), Purpose::Open(file)) = (reply, &rpc.context.purpose) {
+        if let (Some(Ok(_)), OnReply::Open(file)) = (reply, &rpc.context.on_reply) {
             close(self.session, *file);
         }
     }
@@ -96,7 +96,7 @@ impl Drop for Pending<'_> {
 
 /// The requests in flight.
 pub(super) struct Calls {
-    rpcs: RpcTable<Answer, Context>,
+    rpcs: RpcTable<ReplyData, Context>,
 }
 
 impl Calls {
@@ -107,22 +107,27 @@ impl Calls {
 
     /// Fails with `errno` and leaves the reply to [`Self::handle_reply`], unless it has just
     /// arrived.
-    fn abandon(&self, rpc: &FileRpc, errno: Errno) -> Result<Answer> {
+    fn abandon(&self, rpc: &FileRpc, errno: Errno) -> Result<ReplyData> {
         self.rpcs.abandon(rpc).unwrap_or(Err(errno))
     }
 
     /// Sends a request, and waits for its reply, the loss of the node, or a signal. `ERESTARTSYS`
     /// means that the request has had no effect and may be repeated.
-    pub(super) fn call(&self, request: Ask, data: &[u8], mode: Ends) -> Result<Answer> {
-        let rpc = self.send(request, data, Purpose::Plain)?;
+    pub(super) fn call(
+        &self,
+        request: RequestArgs,
+        data: &[u8],
+        mode: WaitPolicy,
+    ) -> Result<ReplyData> {
+        let rpc = self.send(request, data, OnReply::Plain)?;
         kapi::task::load::charge_request();
-        let reply = if mode == Ends::Cancelled {
+        let reply = if mode == WaitPolicy::Interruptible {
             match rpc.wait_or_cancel(|| cancel(request, RequestId(rpc.id))) {
                 (Some(Err(Errno::EINTR)), true) => return Err(Errno::ERESTARTSYS),
                 (reply, _) => reply,
             }
         } else {
-            let timeout = (mode == Ends::Bounded).then(|| BOUND * net::timescale());
+            let timeout = (mode == WaitPolicy::Timed).then(|| TIMEOUT * net::timescale());
             match rpc.wait(Mode::Killable, timeout) {
                 Err(Errno::ETIMEDOUT) => return self.abandon(&rpc, Errno::ETIMEDOUT),
                 waited => waited.ok(),
@@ -143,28 +148,28 @@ impl Calls {
     /// been abandoned, it wakes the client's pollers.
     pub(super) fn poll(
         &self,
-        request: Ask,
+        request: RequestArgs,
         client: &Arc<Client>,
         events: u32,
     ) -> Result<Pending<'_>> {
-        self.start(request, Purpose::Poll(Arc::downgrade(client), events))
+        self.start(request, OnReply::Poll(Arc::downgrade(client), events))
     }
 
     /// Requests a reference to a file. The data of the reply is the file's status and name.
     pub(super) fn open(&self, session: Session, file: FileId) -> Result<Pending<'_>> {
         let (op, flags) = (Op::OPEN_REF, Flags::default());
-        let request = Ask { session, file, op, flags, arg0: 0, arg1: 0 };
-        self.start(request, Purpose::Open(file))
+        let request = RequestArgs { session, file, op, flags, arg0: 0, arg1: 0 };
+        self.start(request, OnReply::Open(file))
     }
 
-    fn start(&self, request: Ask, on_reply: Purpose) -> Result<Pending<'_>> {
+    fn start(&self, request: RequestArgs, on_reply: OnReply) -> Result<Pending<'_>> {
         let rpc = Some(self.send(request, &[], on_reply)?);
         Ok(Pending { calls: self, session: request.session, rpc })
     }
 
-    fn send(&self, request: Ask, data: &[u8], on_reply: Purpose) -> Result<Arc<FileRpc>> {
-        let Ask { session, file, op, flags, arg0, arg1 } = request;
-        let rpc = self.rpcs.begin(session.slot, Context { session, purpose: on_reply })?;
+    fn send(&self, request: RequestArgs, data: &[u8], on_reply: OnReply) -> Result<Arc<FileRpc>> {
+        let RequestArgs { session, file, op, flags, arg0, arg1 } = request;
+        let rpc = self.rpcs.begin(session.slot, Context { session, on_reply })?;
         counters::CALLS.add(1);
         let header = Request { request: RequestId(rpc.id), op, flags, file, arg0, arg1 }.encode();
         server::send(session, file, Kind::FILE_REQUEST, &[&header, data]).map_err(|error| {
@@ -180,7 +185,7 @@ impl Calls {
     }
 
     /// Passes a reply to its caller, or cleans up if it was abandoned. Runs on the driver thread.
-    pub(super) fn reply(&self, from: Slot, reply: Reply, data: &[u8]) {
+    pub(super) fn handle_reply(&self, from: Slot, reply: Reply, data: &[u8]) {
         let Some(rpc) = self.rpcs.take(from, reply.request.0) else {
             counters::REPLY_UNKNOWN.add(1);
             return;
@@ -188,17 +193,16 @@ impl Calls {
         let response = u64::try_from(reply.result)
             .map_err(|_| Errno::from_code(reply.result))
             .and_then(|value| Ok((value, copied_vec(data)?)));
-        let (Context { session, purpose: on_reply }, is_abandoned) =
-            (&rpc.context, rpc.is_abandoned());
+        let (Context { session, on_reply }, is_abandoned) = (&rpc.context, rpc.is_abandoned());
         match (on_reply, u32::try_from(reply.result)) {
-            (Purpose::Poll(client, events), Ok(mask)) => {
-                let polled = Polled { mask, events: *events, is_abandoned };
-                client.upgrade().inspect(|client| client.polled(polled));
+            (OnReply::Poll(client, events), Ok(mask)) => {
+                let polled = PollReply { mask, events: *events, is_abandoned };
+                client.upgrade().inspect(|client| client.handle_poll_reply(polled));
             }
-            (Purpose::Open(file), Ok(_)) if is_abandoned || response.is_err() => {
+            (OnReply::Open(file), Ok(_)) if is_abandoned || response.is_err() => {
                 close(*session, *file)
             }
-            (Purpose::Plain, _) if is_abandoned => {
+            (OnReply::Plain, _) if is_abandoned => {
                 if let Ok(files) = files() {
                     (files.sockets.discard)(*session, data);
                 }
@@ -214,10 +218,10 @@ impl Calls {
     }
 }
 
-fn cancel(request: Ask, id: RequestId) {
+fn cancel(request: RequestArgs, id: RequestId) {
     counters::CALLS_CANCELLED.add(1);
     let cancel = Cancel { request: id, file: request.file };
-    server::send_soon(request.session, request.file, Kind::FILE_CANCEL, cancel.encode());
+    server::send_or_defer(request.session, request.file, Kind::FILE_CANCEL, cancel.encode());
 }
 
 /// Makes a request that names no file, which the peer passes to `ProcessHooks::serve`.
@@ -226,10 +230,14 @@ pub(crate) fn call_node(
     op: Op,
     [arg0, arg1]: [u64; 2],
     data: &[u8],
-    mode: Ends,
-) -> Result<Answer> {
+    mode: WaitPolicy,
+) -> Result<ReplyData> {
     let (calls, session) = (&files()?.calls, session_with(slot)?);
-    calls.call(Ask { session, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 }, data, mode)
+    calls.call(
+        RequestArgs { session, file: FileId(0), op, flags: Flags::NOWAIT, arg0, arg1 },
+        data,
+        mode,
+    )
 }
 
 /// The session in which to make a request to a node.
@@ -239,5 +247,5 @@ pub(super) fn session_with(slot: Slot) -> Result<Session> {
 
 /// Releases a reference to a remote file, unless it has ended with its session.
 pub(super) fn close(session: Session, file: FileId) {
-    server::send_soon(session, file, Kind::FILE_REF, Ref { file, delta: -1 }.encode());
+    server::send_or_defer(session, file, Kind::FILE_REF, Ref { file, delta: -1 }.encode());
 }

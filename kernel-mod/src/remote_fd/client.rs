@@ -24,7 +24,7 @@ use netproto::{
 use sched_migrate::{guard::O_ASYNC, table::Table};
 
 use super::{
-    calls::{self, Answer, Ask, Ends, Pending},
+    calls::{self, Pending, ReplyData, RequestArgs, WaitPolicy},
     counters,
     hooks::{self, TerminalId},
     state::{files, FILES},
@@ -76,16 +76,18 @@ impl Clients {
 
     /// Handles the event that a file has become ready. Runs on the driver thread.
     pub(super) fn event(&self, from: Slot, event: Event) {
-        counters::EVENT_GOT.add(1);
+        counters::EVENT_RECEIVED.add(1);
         let is_it = |(slot, file, _)| slot == from.get() && file == event.file;
-        self.for_range((from.get(), event.file, 0), is_it, |client| client.told(event.mask));
+        self.for_range((from.get(), event.file, 0), is_it, |client| {
+            client.handle_event(event.mask)
+        });
     }
 
     /// Makes the pollers of all files with `O_ASYNC` ask their holders again.
     pub(super) fn wake_signalling(&self) {
         self.for_each(|client| {
             if client.info.flags & O_ASYNC != 0 {
-                let armed = core::mem::take(&mut client.seen.lock().armed);
+                let armed = core::mem::take(&mut client.poll_state.lock().armed);
                 wake_poll(&client.queue, armed & EVENTS);
             }
         });
@@ -102,20 +104,24 @@ impl Clients {
 
     /// Fails all proxies whose holder has been lost. Runs on the driver thread.
     pub(super) fn node_lost(&self, lost: Slot) {
-        self.for_range((lost.get(), FileId(0), 0), |(slot, ..)| slot == lost.get(), Client::lost);
+        self.for_range(
+            (lost.get(), FileId(0), 0),
+            |(slot, ..)| slot == lost.get(),
+            Client::mark_lost,
+        );
     }
 }
 
 /// The holder's reply to a poll for `events`.
 #[derive(Clone, Copy)]
-pub(super) struct Polled {
+pub(super) struct PollReply {
     pub(super) mask: u32,
     pub(super) events: u32,
     /// A signal has ended the wait for this reply.
     pub(super) is_abandoned: bool,
 }
 
-struct Seen {
+struct PollState {
     /// The ready events, according to the last reply or event.
     mask: u32,
     /// The events that the holder will report. It reports only once, which resets this to 0.
@@ -134,19 +140,19 @@ pub(super) struct Client {
     /// The job that uses it, or 0.
     job: AtomicU32,
     queue: WaitQueue,
-    seen: SpinLock<Seen>,
+    poll_state: SpinLock<PollState>,
 }
 
 impl Client {
     /// Takes over a reference that this node has.
     pub(super) fn new(session: Session, file: FileId, info: Info) -> Result<Arc<Self>> {
-        let state = Seen { mask: 0, armed: 0, is_for_restore: false, lost: false };
+        let state = PollState { mask: 0, armed: 0, is_for_restore: false, lost: false };
         let made = WaitQueue::new()
             .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), state)?)));
         match made {
             // If the allocation fails, the drop releases the reference.
             Ok((queue, state)) => {
-                shared(Self { session, file, info, job: 0.into(), queue, seen: state })
+                shared(Self { session, file, info, job: 0.into(), queue, poll_state: state })
             }
             Err(errno) => {
                 calls::close(session, file);
@@ -160,8 +166,8 @@ impl Client {
     }
 
     /// Handles the reply to a poll. Runs on the driver thread, in order with the file's events.
-    pub(super) fn polled(&self, polled: Polled) {
-        let mut state = self.seen.lock();
+    pub(super) fn handle_poll_reply(&self, polled: PollReply) {
+        let mut state = self.poll_state.lock();
         state.mask = polled.mask;
         state.armed |= polled.events;
         drop(state);
@@ -170,8 +176,8 @@ impl Client {
         }
     }
 
-    fn told(&self, mask: u32) {
-        let mut state = self.seen.lock();
+    fn handle_event(&self, mask: u32) {
+        let mut state = self.poll_state.lock();
         state.mask = mask;
         let armed = core::mem::take(&mut state.armed);
         drop(state);
@@ -179,8 +185,8 @@ impl Client {
         wake_poll(&self.queue, mask | armed & EVENTS);
     }
 
-    fn lost(&self) {
-        self.seen.lock().lost = true;
+    fn mark_lost(&self) {
+        self.poll_state.lock().lost = true;
         wake_poll(&self.queue, DEAD);
     }
 
@@ -194,7 +200,7 @@ impl Client {
 
     /// Releases the reference before the drop. Returns whether it still had one.
     fn close_early(&self) -> bool {
-        let had_one = !core::mem::replace(&mut self.seen.lock().lost, true);
+        let had_one = !core::mem::replace(&mut self.poll_state.lock().lost, true);
         if had_one {
             calls::close(self.session, self.file);
         }
@@ -202,21 +208,33 @@ impl Client {
     }
 
     fn is_lost(&self) -> bool {
-        self.seen.lock().lost
+        self.poll_state.lock().lost
     }
 
-    fn ask(&self, op: Op, arg0: u64, arg1: u64) -> Ask {
-        Ask { session: self.session, file: self.file, op, flags: Flags::default(), arg0, arg1 }
+    fn request(&self, op: Op, arg0: u64, arg1: u64) -> RequestArgs {
+        RequestArgs {
+            session: self.session,
+            file: self.file,
+            op,
+            flags: Flags::default(),
+            arg0,
+            arg1,
+        }
     }
 
-    pub(super) fn call(&self, request: Ask, data: &[u8], mode: Ends) -> Result<Answer> {
+    pub(super) fn call(
+        &self,
+        request: RequestArgs,
+        data: &[u8],
+        mode: WaitPolicy,
+    ) -> Result<ReplyData> {
         if self.is_lost() {
             return Err(Errno::EIO);
         }
         match files()?.calls.call(request, data, mode) {
             // The holder no longer has our reference.
             Err(Errno::ESTALE) => {
-                self.lost();
+                self.mark_lost();
                 Err(Errno::EIO)
             }
             result => result,
@@ -227,24 +245,31 @@ impl Client {
         (self.info.kind == Kind::Terminal).then_some((self.session.slot, self.info.rdev))
     }
 
-    fn positioned(&self) -> bool {
+    fn is_seekable(&self) -> bool {
         matches!(self.info.kind, Kind::Regular | Kind::Deleted)
     }
 
     /// One request of a longer read or write.
-    fn piece(&self, op: Op, len: usize, at: At, done: usize, blocking: Blocking) -> Ask {
+    fn chunk_request(
+        &self,
+        op: Op,
+        len: usize,
+        at: At,
+        done: usize,
+        blocking: Blocking,
+    ) -> RequestArgs {
         let offset = match at {
             At::Position => u64::MAX,
             At::Offset(offset) => offset.wrapping_add(done as u64),
         };
-        let mut request = self.ask(op, len as u64, offset);
+        let mut request = self.request(op, len as u64, offset);
         if blocking == Blocking::DontWait {
             request.flags = Flags::NOWAIT;
         }
         request
     }
 
-    fn read_piece(
+    fn read_chunk(
         &self,
         to: &mut Buffers<'_>,
         at: At,
@@ -252,8 +277,11 @@ impl Client {
         blocking: Blocking,
     ) -> Result<usize> {
         let len = to.len().min(CHUNK_LEN_MAX);
-        let (_, data) =
-            self.call(self.piece(Op::READ, len, at, done, blocking), &[], Ends::Cancelled)?;
+        let (_, data) = self.call(
+            self.chunk_request(Op::READ, len, at, done, blocking),
+            &[],
+            WaitPolicy::Interruptible,
+        )?;
         if data.len() > len {
             return Err(Errno::EPROTO);
         }
@@ -264,19 +292,19 @@ impl Client {
         }
     }
 
-    fn write_piece(&self, data: &[u8], at: At, done: usize, blocking: Blocking) -> Result<usize> {
-        let request = self.piece(Op::WRITE, data.len(), at, done, blocking);
-        let (len, _) = self.call(request, data, Ends::Cancelled)?;
+    fn write_chunk(&self, data: &[u8], at: At, done: usize, blocking: Blocking) -> Result<usize> {
+        let request = self.chunk_request(Op::WRITE, data.len(), at, done, blocking);
+        let (len, _) = self.call(request, data, WaitPolicy::Interruptible)?;
         usize::try_from(len).ok().filter(|len| *len <= data.len()).ok_or(Errno::EPROTO)
     }
 
     fn send_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
-        files()?.calls.poll(self.ask(Op::POLL, events.into(), 0), self, events)
+        files()?.calls.poll(self.request(Op::POLL, events.into(), 0), self, events)
     }
 
     /// Sends the poll that adding the file to a restored epoll instance will need.
-    pub(super) fn poll_ahead(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
-        self.seen.lock().is_for_restore = true;
+    pub(super) fn prefetch_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
+        self.poll_state.lock().is_for_restore = true;
         self.send_poll(events)
     }
 
@@ -284,7 +312,7 @@ impl Client {
     fn poll_now(self: &Arc<Self>, events: u32) -> bool {
         let response = self.send_poll(events).and_then(|poll| poll.wait(Mode::Interruptible));
         if response == Err(Errno::ESTALE) {
-            self.lost();
+            self.mark_lost();
         }
         response != Err(Errno::ERESTARTSYS)
     }
@@ -302,7 +330,7 @@ impl Drop for Client {
 }
 
 /// The result of a transfer that has failed after `done` bytes. A partial count hides the error.
-fn so_far(done: usize, errno: Errno) -> Result<usize> {
+fn partial_result(done: usize, errno: Errno) -> Result<usize> {
     if done == 0 {
         Err(errno)
     } else {
@@ -311,9 +339,9 @@ fn so_far(done: usize, errno: Errno) -> Result<usize> {
 }
 
 /// A proxy file's reference to its [`Client`].
-pub(super) struct Handle(pub(super) Arc<Client>);
+pub(super) struct ProxyFile(pub(super) Arc<Client>);
 
-impl Drop for Handle {
+impl Drop for ProxyFile {
     fn drop(&mut self) {
         if let (Some(terminal), Ok(hooks)) = (self.0.terminal(), hooks::process()) {
             (hooks.terminal_release)(terminal, &|| self.close_and_wait());
@@ -321,20 +349,20 @@ impl Drop for Handle {
     }
 }
 
-impl Operations for Handle {
+impl Operations for ProxyFile {
     fn read(&self, to: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
         self.0.terminal().map_or(Ok(()), |it| (hooks::process()?.terminal_read)(it))?;
         let mut done = 0;
         while !to.is_empty() {
             let wanted = to.len().min(CHUNK_LEN_MAX);
-            match self.0.read_piece(to, at, done, blocking) {
+            match self.0.read_chunk(to, at, done, blocking) {
                 Ok(len) => {
                     done += len;
-                    if len < wanted || !self.0.positioned() {
+                    if len < wanted || !self.0.is_seekable() {
                         break;
                     }
                 }
-                Err(errno) => return so_far(done, errno),
+                Err(errno) => return partial_result(done, errno),
             }
         }
         Ok(done)
@@ -343,16 +371,16 @@ impl Operations for Handle {
     fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
         self.0.terminal().map_or(Ok(()), |it| (hooks::process()?.terminal_write)(it))?;
         // The reader may open a file next, and must see the writer's stores through mappings.
-        kapi::fs::client::settle()?;
+        kapi::fs::client::flush_writes()?;
         let mut done = 0;
         let mut buffer = zeroed_vec(from.len().min(CHUNK_LEN_MAX))?;
         while !from.is_empty() {
             let len = from.len().min(CHUNK_LEN_MAX);
             let chunk = &mut buffer[..len];
             if from.take(chunk) != len {
-                return so_far(done, Errno::EFAULT);
+                return partial_result(done, Errno::EFAULT);
             }
-            match self.0.write_piece(chunk, at, done, blocking) {
+            match self.0.write_chunk(chunk, at, done, blocking) {
                 Ok(written) => {
                     done += written;
                     if written < len {
@@ -364,7 +392,7 @@ impl Operations for Handle {
                     {
                         sigpipe();
                     }
-                    return so_far(done, errno);
+                    return partial_result(done, errno);
                 }
             }
         }
@@ -374,7 +402,7 @@ impl Operations for Handle {
     fn poll(&self, table: &PollTable<'_>, events: u32) -> u32 {
         let client = &self.0;
         table.register(&client.queue);
-        let mut state = client.seen.lock();
+        let mut state = client.poll_state.lock();
         // The holder reports when a file becomes ready, but not when it ceases to be.
         let may_be_stale = core::mem::take(&mut state.is_for_restore);
         let known =
@@ -386,7 +414,7 @@ impl Operations for Handle {
         if !known && !lost && !client.poll_now(events) {
             return 0;
         }
-        let state = client.seen.lock();
+        let state = client.poll_state.lock();
         if state.lost {
             DEAD
         } else {
@@ -402,17 +430,18 @@ impl Operations for Handle {
         {
             return Ok(0);
         }
-        let request = self.0.ask(Op::IOCTL, cmd.into(), 0);
+        let request = self.0.request(Op::IOCTL, cmd.into(), 0);
         match ioctl_arg(cmd).ok_or(Errno::ENOTTY)? {
-            IoctlArg::Number => {
-                self.0.call(Ask { arg1: arg, ..request }, &[], Ends::Killed).map(|(value, _)| value)
-            }
+            IoctlArg::Number => self
+                .0
+                .call(RequestArgs { arg1: arg, ..request }, &[], WaitPolicy::Killable)
+                .map(|(value, _)| value),
             IoctlArg::In(len) => {
                 let data = UserSlice::new(arg, len).read_all(len)?;
-                self.0.call(request, &data, Ends::Killed).map(|(value, _)| value)
+                self.0.call(request, &data, WaitPolicy::Killable).map(|(value, _)| value)
             }
             IoctlArg::Out(len) => {
-                let (value, data) = self.0.call(request, &[], Ends::Killed)?;
+                let (value, data) = self.0.call(request, &[], WaitPolicy::Killable)?;
                 if data.len() != len {
                     return Err(Errno::EPROTO);
                 }
@@ -422,20 +451,20 @@ impl Operations for Handle {
     }
 
     fn llseek(&self, offset: i64, whence: u32) -> Result<u64> {
-        let request = self.0.ask(Op::LSEEK, offset as u64, whence.into());
-        self.0.call(request, &[], Ends::Killed).map(|(pos, _)| pos)
+        let request = self.0.request(Op::LSEEK, offset as u64, whence.into());
+        self.0.call(request, &[], WaitPolicy::Killable).map(|(pos, _)| pos)
     }
 
     fn fsync(&self, data_only: bool) -> Result {
-        let request = self.0.ask(Op::FSYNC, data_only.into(), 0);
-        self.0.call(request, &[], Ends::Killed).map(drop)
+        let request = self.0.request(Op::FSYNC, data_only.into(), 0);
+        self.0.call(request, &[], WaitPolicy::Killable).map(drop)
     }
 
     fn stat(&self) -> Result<Info> {
-        if !self.0.positioned() {
+        if !self.0.is_seekable() {
             return Ok(self.0.info);
         }
-        let (_, data) = self.0.call(self.0.ask(Op::FSTAT, 0, 0), &[], Ends::Killed)?;
+        let (_, data) = self.0.call(self.0.request(Op::FSTAT, 0, 0), &[], WaitPolicy::Killable)?;
         let (status, _) = Status::decode(&data).map_err(|_| Errno::EPROTO)?;
         info_of(&status, self.0.info.flags)
     }
@@ -453,15 +482,16 @@ impl Operations for Handle {
             return;
         }
         // Messages about one file arrive in order, so any reply to this confirms the close.
-        let _ =
-            files().and_then(|it| it.calls.call(client.ask(Op::FSTAT, 0, 0), &[], Ends::Killed));
+        let _ = files().and_then(|it| {
+            it.calls.call(client.request(Op::FSTAT, 0, 0), &[], WaitPolicy::Killable)
+        });
     }
 
     fn set_job(&self, job: u32) {
         self.0.set_job(job);
     }
 
-    fn place(&self) -> (u32, u64) {
+    fn location(&self) -> (u32, u64) {
         (self.0.session.slot.get().into(), self.0.file.0)
     }
 }
@@ -481,7 +511,7 @@ pub(super) fn info_of(status: &Status, flags: u32) -> Result<Info> {
         flags,
         readable: flags & 3 != 1,
         writable: flags & 3 != 0,
-        steps: false,
+        can_serve: false,
         mode: status.mode,
         uid: status.uid,
         gid: status.gid,

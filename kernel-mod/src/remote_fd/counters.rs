@@ -35,7 +35,7 @@ counters! {
     pub(super) static MALFORMED: c"malformed";
     /// Notifications that a polled file has become ready.
     pub(super) static EVENT_SENT: c"event_sent";
-    pub(super) static EVENT_GOT: c"event_got";
+    pub(super) static EVENT_RECEIVED: c"event_got";
     /// Requests of this node's programs.
     pub(super) static CALLS: c"calls";
     /// Those of them that a signal interrupted.

@@ -7,24 +7,24 @@ use super::{counters, server, state::FILES};
 pub(super) fn message(message: Message) {
     let Some(files) = FILES.get() else { return };
     let from = message.from;
-    let decoded =
-        match message.kind {
-            Kind::FILE_REQUEST => wire::Request::decode(&message.payload)
-                .map(|(request, data)| server::request(files, from, request, data)),
-            Kind::FILE_REPLY => wire::Reply::decode(&message.payload)
-                .map(|(reply, data)| files.calls.reply(from, reply, data)),
-            Kind::FILE_CANCEL => wire::Cancel::decode(&message.payload)
-                .map(|cancel| server::cancel(files, from, cancel)),
-            Kind::FILE_REF => wire::Ref::decode(&message.payload)
-                .map(|change| server::change(files, from, change)),
-            Kind::FILE_EVENT => {
-                wire::Event::decode(&message.payload).map(|event| files.clients.event(from, event))
-            }
-            _ => {
-                counters::MALFORMED.add(1);
-                return;
-            }
-        };
+    let decoded = match message.kind {
+        Kind::FILE_REQUEST => wire::Request::decode(&message.payload)
+            .map(|(request, data)| server::handle_request(files, from, request, data)),
+        Kind::FILE_REPLY => wire::Reply::decode(&message.payload)
+            .map(|(reply, data)| files.calls.handle_reply(from, reply, data)),
+        Kind::FILE_CANCEL => {
+            wire::Cancel::decode(&message.payload).map(|cancel| server::cancel(files, from, cancel))
+        }
+        Kind::FILE_REF => wire::Ref::decode(&message.payload)
+            .map(|change| server::handle_ref(files, from, change)),
+        Kind::FILE_EVENT => {
+            wire::Event::decode(&message.payload).map(|event| files.clients.event(from, event))
+        }
+        _ => {
+            counters::MALFORMED.add(1);
+            return;
+        }
+    };
     if decoded.is_err() {
         counters::MALFORMED.add(1);
     }

@@ -17,8 +17,8 @@ use sched_migrate::guard::O_ASYNC;
 
 use super::{
     calls::{self, session_with},
-    client::{info_of, Client, Handle},
-    object::Traffic,
+    client::{info_of, Client, ProxyFile},
+    served_file::Traffic,
     state::{files, FILES},
 };
 use crate::net::{self, session::Session};
@@ -32,7 +32,7 @@ pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
 const NAME_LEN_MAX: usize = 255;
 
 /// The reference that keeps the file available until the importer has its own.
-enum Keep {
+enum Reference {
     /// A local file, which the table counts under this node's own slot.
     Served,
     /// A file of another node, whose proxy holds the reference.
@@ -40,49 +40,50 @@ enum Keep {
 }
 
 /// An exported file. Keep this until the other node has imported it, or is certain not to.
-pub(crate) struct HandOver {
+pub(crate) struct ExportedFile {
     pub(crate) holder: Slot,
     pub(crate) file: FileId,
-    keep: Keep,
+    reference: Reference,
 }
 
-impl HandOver {
+impl ExportedFile {
     /// The requests that other nodes have made for it. `None` unless this node is the holder.
     pub(crate) fn traffic(&self) -> Option<Traffic> {
-        let Keep::Served = self.keep else { return None };
+        let Reference::Served = self.reference else { return None };
         Some(FILES.get()?.table.get(self.file.0)?.traffic())
     }
 }
 
-impl Drop for HandOver {
+impl Drop for ExportedFile {
     fn drop(&mut self) {
-        if let (Keep::Served, Some(files)) = (&self.keep, FILES.get()) {
-            files.table.give(self.file, self.holder, 1);
+        if let (Reference::Served, Some(files)) = (&self.reference, FILES.get()) {
+            files.table.release(self.file, self.holder, 1);
         }
     }
 }
 
 /// Makes an open file available to other nodes. An open file keeps its ID while it is served.
 /// `EOPNOTSUPP` if its type cannot be served.
-pub(crate) fn hand_over(file: &FileRef) -> Result<HandOver> {
+pub(crate) fn export_file(file: &FileRef) -> Result<ExportedFile> {
     let info = file.describe();
     if let Some(operations) = proxy::operations_of(file) {
-        let (slot, id) = operations.place();
-        let reference = Keep::Remote { _file: file.clone() };
-        return Ok(HandOver { holder: slot_of(slot)?, file: FileId(id), keep: reference });
+        let (slot, id) = operations.location();
+        let reference = Reference::Remote { _file: file.clone() };
+        return Ok(ExportedFile { holder: slot_of(slot)?, file: FileId(id), reference });
     }
-    if !info.steps || info.kind == Kind::Remote {
+    if !info.can_serve || info.kind == Kind::Remote {
         return Err(Errno::EOPNOTSUPP);
     }
     let holder = net::own_slot().ok_or(Errno::ENOTCONN)?;
     let id = files()?.table.add(file, holder)?;
-    Ok(HandOver { holder, file: id, keep: Keep::Served })
+    Ok(ExportedFile { holder, file: id, reference: Reference::Served })
 }
 
 /// Like [`export_file`], for an inotify instance of a job whose home is this node.
-pub(crate) fn hand_over_inotify(file: &FileRef, job: JobId) -> Result<HandOver> {
+pub(crate) fn export_inotify(file: &FileRef, job: JobId) -> Result<ExportedFile> {
     let (holder, table) = (net::own_slot().ok_or(Errno::ENOTCONN)?, &files()?.table);
-    let exported = HandOver { holder, file: table.add(file, holder)?, keep: Keep::Served };
+    let exported =
+        ExportedFile { holder, file: table.add(file, holder)?, reference: Reference::Served };
     table.get(exported.file.0).ok_or(Errno::EIO)?.set_watching_job(job);
     Ok(exported)
 }
@@ -106,7 +107,7 @@ pub(super) fn slot_of(number: u32) -> Result<Slot> {
 
 /// A file to import.
 #[derive(Clone, Copy)]
-pub(crate) struct Wanted {
+pub(crate) struct FileImport {
     pub(crate) holder: Slot,
     pub(crate) file: FileId,
     pub(crate) flags: u32,
@@ -115,16 +116,16 @@ pub(crate) struct Wanted {
 }
 
 /// Returns an exported file: the file itself on its holder, and otherwise a proxy.
-pub(crate) fn take_over(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
-    take_over_all(&[Wanted { holder, file, flags, events: 0 }])?.pop().ok_or(Errno::EIO)
+pub(crate) fn import_file(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
+    import_files(&[FileImport { holder, file, flags, events: 0 }])?.pop().ok_or(Errno::EIO)
 }
 
 /// Like [`import_file`] for each file. All requests are in flight together, because a frozen server
 /// with a thousand connections cannot wait for two round trips for each.
 #[inline(never)]
-pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
+pub(crate) fn import_files(all: &[FileImport]) -> Result<Vec<FileRef>> {
     let (files, own) = (files()?, net::own_slot());
-    let request = |it: &Wanted| {
+    let request = |it: &FileImport| {
         (Some(it.holder) != own).then(|| files.calls.open(session_with(it.holder)?, it.file))
     };
     let opens = collected(all.iter().map(|it| request(it).transpose()))?;
@@ -137,7 +138,7 @@ pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
         let (_, status) = open.wait(Mode::Killable)?;
         let (proxy, client) = proxy_and_client(session, import.file, &status, import.flags)?;
         if import.events != 0 {
-            polls.push(client.poll_ahead(import.events)?);
+            polls.push(client.prefetch_poll(import.events)?);
         }
         Ok(proxy)
     }))?;
@@ -146,7 +147,7 @@ pub(crate) fn take_over_all(all: &[Wanted]) -> Result<Vec<FileRef>> {
     Ok(taken)
 }
 
-fn local(import: &Wanted) -> Result<FileRef> {
+fn local(import: &FileImport) -> Result<FileRef> {
     let served = files()?.table.get(import.file.0).ok_or(Errno::ESTALE)?;
     // The flags come from a peer, which must not change `O_APPEND` of a regular file.
     if import.flags & NONBLOCK_CHANGED != 0 && served.file().info().kind != KIND_REGULAR {
@@ -184,7 +185,8 @@ fn proxy_and_client(
         // The session ended before the client was listed.
         return Err(Errno::EIO);
     }
-    let proxy = proxy::create(shared(Handle(client.clone()))?, &info, &name, info.flags & FLAGS)?;
+    let proxy =
+        proxy::create(shared(ProxyFile(client.clone()))?, &info, &name, info.flags & FLAGS)?;
     Ok((proxy, client))
 }
 

@@ -13,7 +13,7 @@ use netproto::{msg::file::Request, JobId, Slot};
 
 use super::{
     client::Client,
-    request::{Step, Want},
+    request::{Interest, Step},
 };
 use crate::net::session::Session;
 
@@ -40,7 +40,7 @@ pub(super) trait SocketRequest: Send {
     /// When its timeout expires.
     fn deadline_ns(&self) -> Option<u64>;
     /// The state of the socket that it waits for.
-    fn interest(&self) -> Option<Want>;
+    fn interest(&self) -> Option<Interest>;
     /// Makes attempts until the request is complete or has to wait.
     fn step(&mut self, socket: &FileRef, is_cancelled: bool) -> Step;
 }

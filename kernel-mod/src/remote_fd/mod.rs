@@ -17,22 +17,22 @@ mod dispatch;
 mod handover;
 mod hooks;
 mod ioctl;
-mod object;
 mod request;
+mod served_file;
 mod server;
 mod socket;
 mod state;
 mod table;
 
-pub(crate) use calls::{call_node, Ends};
+pub(crate) use calls::{call_node, WaitPolicy};
 pub(crate) use handover::{
-    flags_of, hand_over, hand_over_inotify, take_over, take_over_all, HandOver, Wanted,
+    export_file, export_inotify, flags_of, import_file, import_files, ExportedFile, FileImport,
     NONBLOCK_CHANGED,
 };
 pub(crate) use hooks::{FsHooks, ProcessHooks, TerminalId};
-use kapi::{fd::io::Watching, module::Unloading, workqueue::WorkQueue, Result, WaitQueue};
+use kapi::{fd::io::WatchWorkers, module::Unloading, workqueue::WorkQueue, Result, WaitQueue};
 use netproto::Slot;
-pub(crate) use object::Traffic;
+pub(crate) use served_file::Traffic;
 pub(crate) use server::reply_from_worker;
 pub(crate) use socket::proxy::revoke_sockets;
 use state::{Files, FILES};
@@ -48,23 +48,23 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     kind_classes: &[0x05],
     message: dispatch::message,
     peer_down,
-    opener_closed,
-    ioctls: ioctl::RECORDS,
+    file_closed: opener_closed,
+    ioctls: ioctl::IOCTLS,
     ..Subsystem::NONE
 };
 
 fn load() -> Result {
     FILES
         .set(Files {
-            table: table::Table::new()?,
+            table: table::ServedFiles::new()?,
             calls: calls::Calls::new()?,
             clients: client::Clients::new()?,
             exports: ioctl::Exports::new()?,
             sockets: &socket::OPS,
             _counters: counters::table()?,
-            moment: WaitQueue::new()?,
-            late: WorkQueue::new(c"holon_file_late", 16)?,
-            _watching: Watching::start(object::run)?,
+            retry_sleep: WaitQueue::new()?,
+            deferred: WorkQueue::new(c"holon_file_late", 16)?,
+            _workers: WatchWorkers::start(served_file::run)?,
         })
         .and_then(|_| kapi::net::socket::set_creator(socket::proxy::create))
 }

@@ -22,41 +22,41 @@ use crate::job::init_of;
 
 /// The readiness that a parked request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Want {
+pub(super) enum Interest {
     Input,
     Output,
 }
 
 /// The directions in which an earlier request for the file is blocked.
 #[derive(Default)]
-pub(super) struct Waits {
+pub(super) struct InterestSet {
     input: bool,
     output: bool,
 }
 
-impl Waits {
-    pub(super) fn add(&mut self, interest: Option<Want>) {
-        self.input |= interest == Some(Want::Input);
-        self.output |= interest == Some(Want::Output);
+impl InterestSet {
+    pub(super) fn add(&mut self, interest: Option<Interest>) {
+        self.input |= interest == Some(Interest::Input);
+        self.output |= interest == Some(Interest::Output);
     }
 
-    pub(super) fn has(&self, interest: Want) -> bool {
+    pub(super) fn has(&self, interest: Interest) -> bool {
         match interest {
-            Want::Input => self.input,
-            Want::Output => self.output,
+            Interest::Input => self.input,
+            Interest::Output => self.output,
         }
     }
 }
 
 /// The content of a reply. A negative result is an errno.
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) result: i64,
     pub(super) data: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     /// A response without data.
-    pub(super) fn number(result: Result<u64>) -> Self {
+    pub(super) fn from_result(result: Result<u64>) -> Self {
         let result = match result {
             Ok(value) => i64::try_from(value).unwrap_or(i64::MAX),
             Err(errno) => errno.code().into(),
@@ -89,38 +89,38 @@ impl Answer {
                     data.extend_from_slice(name);
                     Self { result: 0, data }
                 }
-                Err(_) => Self::number(Err(Errno::ENOMEM)),
+                Err(_) => Self::from_result(Err(Errno::ENOMEM)),
             },
-            Err(errno) => Self::number(Err(errno)),
+            Err(errno) => Self::from_result(Err(errno)),
         }
     }
 }
 
 /// The outcome of an attempt.
 pub(super) enum Step {
-    Done(Answer),
+    Done(Response),
     /// The operation would block.
     Wait,
 }
 
 /// A request and its progress.
-pub(super) struct Task {
+pub(super) struct QueuedRequest {
     pub(super) from: Slot,
-    pub(super) head: Request,
+    pub(super) header: Request,
     data: Vec<u8>,
     /// The number of bytes of `data` that have been written.
     done: usize,
     /// When a read from a terminal times out.
-    until_ns: Option<u64>,
+    deadline_ns: Option<u64>,
     /// The state of an operation on a socket, which has its own data and timeout.
     socket: Option<Box<dyn SocketRequest>>,
     pub(super) cancelled: bool,
-    waited: bool,
+    was_parked: bool,
     /// Its position in the order in which the file's requests have arrived.
-    pub(super) number: u64,
+    pub(super) sequence: u64,
 }
 
-impl Task {
+impl QueuedRequest {
     pub(super) fn new(from: Slot, header: Request, data: &[u8]) -> Result<Self> {
         let (data, socket) = match header.op {
             Op::SOCKET => (Vec::new(), Some((files()?.sockets.begin)(from, header, data)?)),
@@ -128,14 +128,14 @@ impl Task {
         };
         Ok(Self {
             from,
-            head: header,
+            header,
             data,
             done: 0,
-            until_ns: None,
+            deadline_ns: None,
             socket,
             cancelled: false,
-            waited: false,
-            number: 0,
+            was_parked: false,
+            sequence: 0,
         })
     }
 
@@ -145,40 +145,41 @@ impl Task {
     }
 
     /// When a timeout ends its wait.
-    pub(super) fn until_ns(&self) -> Option<u64> {
-        self.socket.as_ref().map_or(self.until_ns, |it| it.deadline_ns())
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        self.socket.as_ref().map_or(self.deadline_ns, |it| it.deadline_ns())
     }
 
     fn at(&self) -> At {
-        match self.head.arg1 {
+        match self.header.arg1 {
             u64::MAX => At::Position,
             offset => At::Offset(offset.wrapping_add(self.done as u64)),
         }
     }
 
     fn nowait(&self) -> bool {
-        self.head.flags.has(Flags::NOWAIT)
+        self.header.flags.has(Flags::NOWAIT)
     }
 
     /// The readiness that it needs, or `None` if the operation never blocks.
-    pub(super) fn want(&self) -> Option<Want> {
-        match self.head.op {
-            Op::READ => Some(Want::Input),
-            Op::WRITE => Some(Want::Output),
+    pub(super) fn interest(&self) -> Option<Interest> {
+        match self.header.op {
+            Op::READ => Some(Interest::Input),
+            Op::WRITE => Some(Interest::Output),
             _ => self.socket.as_ref()?.interest(),
         }
     }
 
     /// Whether only the file's readiness can end it: it blocks, has no timeout and is not
     /// cancelled.
-    pub(super) fn can_wait(&self, file: &FileRef) -> bool {
-        let has_timeout = || file.socket_timeout_ms(self.want() == Some(Want::Output)).is_some();
-        !self.nowait() && !self.cancelled && self.until_ns().is_none() && !has_timeout()
+    pub(super) fn waits_indefinitely(&self, file: &FileRef) -> bool {
+        let has_timeout =
+            || file.socket_timeout_ms(self.interest() == Some(Interest::Output)).is_some();
+        !self.nowait() && !self.cancelled && self.deadline_ns().is_none() && !has_timeout()
     }
 
     fn wait(&mut self) -> Step {
-        if !self.waited {
-            self.waited = true;
+        if !self.was_parked {
+            self.was_parked = true;
             counters::PARKED.add(1);
         }
         Step::Wait
@@ -189,28 +190,28 @@ impl Task {
         if let Some(progress) = &mut self.socket {
             return progress.step(file, self.cancelled);
         }
-        let Request { arg0, arg1, .. } = self.head;
-        match self.head.op {
+        let Request { arg0, arg1, .. } = self.header;
+        match self.header.op {
             Op::READ => self.read(file, watcher),
             Op::IOCTL if file.is_inotify() => Step::Done(self.unread_events(file, watcher)),
             Op::WRITE => self.write(file),
             Op::IOCTL => Step::Done(self.ioctl(file)),
             Op::LSEEK => {
                 let whence = u32::try_from(arg1).unwrap_or(u32::MAX);
-                Step::Done(Answer::number(file.step_llseek(arg0 as i64, whence)))
+                Step::Done(Response::from_result(file.llseek(arg0 as i64, whence)))
             }
-            Op::FSYNC => Step::Done(Answer::number(file.step_fsync(arg0 == 1).map(|()| 0))),
-            Op::FSTAT => Step::Done(Answer::status(file, &[])),
-            _ => Step::Done(Answer::number(Err(Errno::ENOSYS))),
+            Op::FSYNC => Step::Done(Response::from_result(file.fsync(arg0 == 1).map(|()| 0))),
+            Op::FSTAT => Step::Done(Response::status(file, &[])),
+            _ => Step::Done(Response::from_result(Err(Errno::ENOSYS))),
         }
     }
 
     fn read(&mut self, file: &FileRef, watcher: JobId) -> Step {
-        let len = usize::try_from(self.head.arg0).unwrap_or(usize::MAX).min(CHUNK_LEN_MAX);
+        let len = usize::try_from(self.header.arg0).unwrap_or(usize::MAX).min(CHUNK_LEN_MAX);
         let read = zeroed_vec(len).and_then(|mut buffer| {
             let len = match file.is_inotify() {
                 true => file.read_inotify(&init_of(watcher).ok_or(Errno::EIO)?, &mut buffer)?,
-                false => file.step_read(&mut buffer, self.at())?,
+                false => file.try_read(&mut buffer, self.at())?,
             };
             buffer.truncate(len);
             Ok(buffer)
@@ -218,68 +219,74 @@ impl Task {
         match read {
             Ok(data) => {
                 counters::SERVED_READ_BYTES.add(data.len() as u64);
-                Step::Done(Answer::bytes(data))
+                Step::Done(Response::bytes(data))
             }
-            Err(Errno::EAGAIN) if self.nowait() => Step::Done(Answer::number(Err(Errno::EAGAIN))),
-            Err(Errno::EAGAIN) if self.cancelled => Step::Done(Answer::number(Err(Errno::EINTR))),
-            Err(Errno::EAGAIN) if self.patience_is_over(file) => Step::Done(Answer::number(Ok(0))),
+            Err(Errno::EAGAIN) if self.nowait() => {
+                Step::Done(Response::from_result(Err(Errno::EAGAIN)))
+            }
+            Err(Errno::EAGAIN) if self.cancelled => {
+                Step::Done(Response::from_result(Err(Errno::EINTR)))
+            }
+            Err(Errno::EAGAIN) if self.has_timed_out(file) => {
+                Step::Done(Response::from_result(Ok(0)))
+            }
             Err(Errno::EAGAIN) => self.wait(),
-            Err(errno) => Step::Done(Answer::number(Err(errno))),
+            Err(errno) => Step::Done(Response::from_result(Err(errno))),
         }
     }
 
-    fn unread_events(&self, file: &FileRef, watcher: JobId) -> Answer {
+    fn unread_events(&self, file: &FileRef, watcher: JobId) -> Response {
         const FIONREAD: u64 = 0x541b;
-        let init = init_of(watcher).filter(|_| self.head.arg0 == FIONREAD).ok_or(Errno::ENOTTY);
+        let init = init_of(watcher).filter(|_| self.header.arg0 == FIONREAD).ok_or(Errno::ENOTTY);
         let len = init.and_then(|init| file.inotify_unread(&init));
         match len.and_then(|len| copied_vec(&(len as u32).to_ne_bytes())) {
-            Ok(data) => Answer { result: 0, data },
-            Err(errno) => Answer::number(Err(errno)),
+            Ok(data) => Response { result: 0, data },
+            Err(errno) => Response::from_result(Err(errno)),
         }
     }
 
     /// Whether a terminal's `VTIME` has expired. The first call starts that timer.
-    fn patience_is_over(&mut self, file: &FileRef) -> bool {
+    fn has_timed_out(&mut self, file: &FileRef) -> bool {
         let now = clock::now_ns();
-        if self.until_ns.is_none() {
-            self.until_ns = file.read_patience_ms().map(|ms| now + ms * 1_000_000);
+        if self.deadline_ns.is_none() {
+            self.deadline_ns = file.read_timeout_ms().map(|ms| now + ms * 1_000_000);
         }
-        self.until_ns.is_some_and(|until| until <= now)
+        self.deadline_ns.is_some_and(|until| until <= now)
     }
 
     fn write(&mut self, file: &FileRef) -> Step {
         loop {
             let rest = self.data.get(self.done..).unwrap_or_default();
-            let written = file.step_write(rest, self.at());
+            let written = file.try_write(rest, self.at());
             if let Ok(len) = written {
                 counters::SERVED_WRITE_BYTES.add(len as u64);
                 self.done += len;
                 if len != 0 && self.done < self.data.len() && !self.nowait() {
                     continue;
                 }
-                return self.written(Ok(0));
+                return self.finish_write(Ok(0));
             }
             return match written {
-                Err(Errno::EAGAIN) if self.nowait() => self.written(Err(Errno::EAGAIN)),
-                Err(Errno::EAGAIN) if self.cancelled => self.written(Err(Errno::EINTR)),
+                Err(Errno::EAGAIN) if self.nowait() => self.finish_write(Err(Errno::EAGAIN)),
+                Err(Errno::EAGAIN) if self.cancelled => self.finish_write(Err(Errno::EINTR)),
                 Err(Errno::EAGAIN) => self.wait(),
-                other => self.written(other),
+                other => self.finish_write(other),
             };
         }
     }
 
     /// Ends a write. As in `write(2)`, a partial count takes precedence over an error.
-    fn written(&self, last: Result<usize>) -> Step {
+    fn finish_write(&self, last: Result<usize>) -> Step {
         let result = if self.done == 0 { last } else { Ok(self.done) };
-        Step::Done(Answer::number(result.map(|len| len as u64)))
+        Step::Done(Response::from_result(result.map(|len| len as u64)))
     }
 
-    fn ioctl(&self, file: &FileRef) -> Answer {
-        self.try_ioctl(file).unwrap_or_else(|errno| Answer::number(Err(errno)))
+    fn ioctl(&self, file: &FileRef) -> Response {
+        self.try_ioctl(file).unwrap_or_else(|errno| Response::from_result(Err(errno)))
     }
 
-    fn try_ioctl(&self, file: &FileRef) -> Result<Answer> {
-        let cmd = u32::try_from(self.head.arg0).map_err(|_| Errno::ENOTTY)?;
+    fn try_ioctl(&self, file: &FileRef) -> Result<Response> {
+        let cmd = u32::try_from(self.header.arg0).map_err(|_| Errno::ENOTTY)?;
         let kind = ioctl_arg(cmd).ok_or(Errno::ENOTTY)?;
         let mut buffer = [0; IOCTL_LEN_MAX];
         if let IoctlArg::In(len) = kind {
@@ -288,11 +295,11 @@ impl Task {
             }
             buffer[..len].copy_from_slice(&self.data);
         }
-        let value = file.step_ioctl(cmd, self.head.arg1, &mut buffer)?;
+        let value = file.ioctl(cmd, self.header.arg1, &mut buffer)?;
         let data = match kind {
             IoctlArg::Out(len) => copied_vec(&buffer[..len])?,
             IoctlArg::In(_) | IoctlArg::Number => Vec::new(),
         };
-        Ok(Answer { result: i64::try_from(value).unwrap_or(0), data })
+        Ok(Response { result: i64::try_from(value).unwrap_or(0), data })
     }
 }

@@ -11,7 +11,7 @@ use netproto::{
 
 use super::{
     counters, hooks,
-    request::{Answer, Task},
+    request::{QueuedRequest, Response},
     state::{files, Files},
 };
 use crate::net::{
@@ -20,14 +20,14 @@ use crate::net::{
 };
 
 /// The interval and the number of a task's retries when it cannot queue a send for a worker.
-const MOMENT: Duration = Duration::from_millis(20);
-const MOMENTS_MAX: u32 = 25;
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const RETRIES_MAX: u32 = 25;
 
 /// Queues a request, or replies with an error. Runs on the driver thread.
-pub(super) fn request(files: &'static Files, from: Slot, request: Request, data: &[u8]) {
+pub(super) fn handle_request(files: &'static Files, from: Slot, request: Request, data: &[u8]) {
     if let Err(errno) = accept(files, from, request, data) {
         counters::REFUSED.add(1);
-        reply_late(files, from, &request, Answer::number(Err(errno)));
+        defer_reply(files, from, &request, Response::from_result(Err(errno)));
     }
 }
 
@@ -58,29 +58,29 @@ fn accept(files: &'static Files, from: Slot, header: Request, data: &[u8]) -> Re
     if !served.supports(header.op) {
         return Err(Errno::EOPNOTSUPP);
     }
-    served.push(Task::new(from, header, data)?)
+    served.push(QueuedRequest::new(from, header, data)?)
 }
 
 /// Gives the requester a reference to a file, and replies with the file's status and name.
 fn open(files: &'static Files, from: Slot, header: Request) -> Result {
     let session = Session::with(from).ok_or(Errno::EIO)?;
-    let served = files.table.take(header.file, from)?;
-    let queued = files.late.push(move || {
+    let served = files.table.acquire(header.file, from)?;
+    let queued = files.deferred.push(move || {
         let name = served.file().display_name().unwrap_or_default();
-        let status = Answer::status(served.file(), &name);
+        let status = Response::status(served.file(), &name);
         // The requester releases the reference only after a successful reply.
         if status.result < 0 {
-            files.table.give(header.file, session, 1);
+            files.table.release(header.file, session, 1);
         }
-        answer(from, &header, &status);
+        send_reply(from, &header, &status);
     });
-    queued.inspect_err(|_| files.table.give(header.file, from, 1))
+    queued.inspect_err(|_| files.table.release(header.file, from, 1))
 }
 
 /// Sends a reply from a context that must not block.
-pub(super) fn reply_late(files: &'static Files, to: Slot, header: &Request, result: Answer) {
+pub(super) fn defer_reply(files: &'static Files, to: Slot, header: &Request, result: Response) {
     let header = *header;
-    if files.late.push(move || answer(to, &header, &result)).is_err() {
+    if files.deferred.push(move || send_reply(to, &header, &result)).is_err() {
         counters::REPLY_LOST.add(1);
     }
 }
@@ -91,12 +91,12 @@ pub(crate) fn reply_from_worker(
     header: Request,
     handler: impl FnOnce() -> Result<(u32, Vec<u8>)> + Send + 'static,
 ) -> Result {
-    files()?.late.push(move || {
+    files()?.deferred.push(move || {
         let response = match handler() {
-            Ok((value, data)) => Answer { result: value.into(), data },
-            Err(errno) => Answer::number(Err(errno)),
+            Ok((value, data)) => Response { result: value.into(), data },
+            Err(errno) => Response::from_result(Err(errno)),
         };
-        answer(to, &header, &response);
+        send_reply(to, &header, &response);
     })
 }
 
@@ -110,9 +110,9 @@ pub(super) fn cancel(files: &'static Files, from: Slot, cancel: Cancel) {
 }
 
 /// Drops references of a node. Only `OPEN_REF` may ask for more. Runs on the driver thread.
-pub(super) fn change(files: &'static Files, from: Slot, change: Ref) {
+pub(super) fn handle_ref(files: &'static Files, from: Slot, change: Ref) {
     if change.delta < 0 {
-        files.table.give(change.file, from, change.delta.unsigned_abs());
+        files.table.release(change.file, from, change.delta.unsigned_abs());
     } else {
         counters::REFUSED.add(1);
     }
@@ -121,14 +121,14 @@ pub(super) fn change(files: &'static Files, from: Slot, change: Ref) {
 /// Drops the references and requests of a node whose session has ended.
 pub(super) fn node_lost(files: &'static Files, slot: Slot) {
     let mut last = 0;
-    while let Some((id, served)) = files.table.give_next(slot, last) {
+    while let Some((id, served)) = files.table.release_next(slot, last) {
         last = id;
-        served.forget(slot);
+        served.node_lost(slot);
     }
 }
 
 /// Sends a reply. Only for workers, because it waits for room in the send queue.
-pub(super) fn answer(to: Slot, request: &Request, response: &Answer) {
+pub(super) fn send_reply(to: Slot, request: &Request, response: &Response) {
     let header = Reply { request: request.request, result: response.result }.encode();
     if send(to, request.file, Kind::FILE_REPLY, &[&header, &response.data]).is_err() {
         counters::REPLY_LOST.add(1);
@@ -136,7 +136,7 @@ pub(super) fn answer(to: Slot, request: &Request, response: &Answer) {
 }
 
 /// Reports that a polled file is ready. Only for workers.
-pub(super) fn event(to: Slot, event: Event) {
+pub(super) fn send_event(to: Slot, event: Event) {
     if send(to, event.file, Kind::FILE_EVENT, &[&event.encode()]).is_err() {
         counters::REPLY_LOST.add(1);
     }
@@ -144,7 +144,7 @@ pub(super) fn event(to: Slot, event: Event) {
 
 /// Sends a cancel or a close from any thread. These must arrive even if the caller is being killed
 /// and cannot wait, so a worker takes over if the send queue is full.
-pub(super) fn send_soon(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) {
+pub(super) fn send_or_defer(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) {
     let try_send = || net::send_in(to, (kind.class(), Lane::of(file.0)), kind, &[&bytes]);
     // If the session has ended, the peer has already dropped our references and requests.
     let is_done = || !matches!(try_send(), Err(SendError::Busy | SendError::NoMemory));
@@ -152,17 +152,17 @@ pub(super) fn send_soon(to: Session, file: FileId, kind: Kind, bytes: [u8; 16]) 
         return;
     }
     let Ok(files) = files() else { return };
-    let later = files.late.push(move || {
+    let later = files.deferred.push(move || {
         let _ = send(to, file, kind, &[&bytes]);
     });
-    if later.is_err() && !(0..MOMENTS_MAX).any(|_| pass(files) && is_done()) {
+    if later.is_err() && !(0..RETRIES_MAX).any(|_| sleep_before_retry(files) && is_done()) {
         counters::REPLY_LOST.add(1);
     }
 }
 
 /// Sleeps before a retry. An OOM victim may fail to allocate a work item, so it retries itself.
-fn pass(files: &Files) -> bool {
-    files.moment.wait(Mode::Idle, Some(MOMENT), || false).is_ok()
+fn sleep_before_retry(files: &Files) -> bool {
+    files.retry_sleep.wait(Mode::Idle, Some(RETRY_INTERVAL), || false).is_ok()
 }
 
 /// Sends a message, and waits for room while the peer is up. The file selects the lane, so its
@@ -176,5 +176,5 @@ pub(super) fn send(
     if let Ok(fs) = hooks::fs() {
         (fs.before_send)();
     }
-    net::send_surely(to, (kind.class(), Lane::of(file.0)), kind, parts)
+    net::send_or_disconnect(to, (kind.class(), Lane::of(file.0)), kind, parts)
 }

@@ -2,24 +2,25 @@
 
 use alloc::sync::Arc;
 
-use kapi::{fd::io::Watching, workqueue::WorkQueue, Errno, Global, Result, WaitQueue};
+use kapi::{fd::io::WatchWorkers, workqueue::WorkQueue, Errno, Global, Result, WaitQueue};
 
 use super::{
-    calls::Calls, client::Clients, hooks::SocketOps, ioctl::Exports, object::Object, table::Table,
+    calls::Calls, client::Clients, hooks::SocketOps, ioctl::Exports, served_file::ServedFile,
+    table::ServedFiles,
 };
 
 pub(super) struct Files {
-    pub(super) table: Table,
+    pub(super) table: ServedFiles,
     pub(super) calls: Calls,
     pub(super) clients: Clients,
     pub(super) exports: Exports,
     pub(super) sockets: &'static SocketOps,
     pub(super) _counters: kapi::sysctl::Table,
     /// Never woken. It lets a task sleep for a fixed time without allocating.
-    pub(super) moment: WaitQueue,
+    pub(super) retry_sleep: WaitQueue,
     // The fields above may use these two while they are dropped, so these come last.
-    pub(super) late: WorkQueue,
-    pub(super) _watching: Watching,
+    pub(super) deferred: WorkQueue,
+    pub(super) _workers: WatchWorkers,
 }
 
 pub(super) static FILES: Global<Files> = Global::new();
@@ -29,6 +30,6 @@ pub(super) fn files() -> Result<&'static Files> {
 }
 
 /// Looks up a served file by its ID.
-pub(super) fn object_of(id: u64) -> Option<Arc<Object>> {
+pub(super) fn find_served(id: u64) -> Option<Arc<ServedFile>> {
     FILES.get()?.table.get(id)
 }

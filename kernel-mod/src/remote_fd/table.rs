@@ -11,7 +11,7 @@ use kapi::{
 use netproto::{FileId, Slot};
 use sched_migrate::table::Table as Map;
 
-use super::object::Object;
+use super::served_file::ServedFile;
 use crate::net::session::Recipient;
 
 /// The most references that one node may hold to one file. A correct peer never gets there.
@@ -22,7 +22,7 @@ const FILES_MAX: usize = 1 << 16;
 const LISTED_MAX: usize = 16;
 
 struct Entry {
-    object: Arc<Object>,
+    served: Arc<ServedFile>,
     /// The count of each node, which is never 0. A list is enough, because few nodes share a file.
     refs: Vec<(Slot, u32)>,
 }
@@ -32,7 +32,7 @@ impl Entry {
         self.refs.iter_mut().find(|(holder, _)| *holder == slot).map(|(_, count)| count)
     }
 
-    fn take(&mut self, slot: Slot) -> Result {
+    fn acquire(&mut self, slot: Slot) -> Result {
         if let Some(count) = self.count(slot) {
             if *count == REFS_MAX {
                 return Err(Errno::EOVERFLOW);
@@ -41,12 +41,12 @@ impl Entry {
             return Ok(());
         }
         self.refs.try_reserve(1)?;
-        self.object.expect(self.refs.len() + 1)?;
+        self.served.reserve_for_nodes(self.refs.len() + 1)?;
         self.refs.push((slot, 1));
         Ok(())
     }
 
-    fn give(&mut self, slot: Slot, count: u32) {
+    fn release(&mut self, slot: Slot, count: u32) {
         if let Some(held) = self.count(slot) {
             *held = held.saturating_sub(count);
         }
@@ -64,23 +64,23 @@ struct Inner {
 
 impl Inner {
     /// Drops references. If none is left, removes the entry and returns it.
-    fn give(&mut self, id: u64, slot: Slot, count: u32) -> Option<Entry> {
+    fn release(&mut self, id: u64, slot: Slot, count: u32) -> Option<Entry> {
         let entry = self.by_id.get_mut(id)?;
-        entry.give(slot, count);
+        entry.release(slot, count);
         if !entry.refs.is_empty() {
             return None;
         }
-        self.by_file.remove(entry.object.file().identity());
+        self.by_file.remove(entry.served.file().identity());
         self.by_id.remove(id)
     }
 }
 
 /// The served files by their IDs, which are random and never 0.
-pub(super) struct Table {
+pub(super) struct ServedFiles {
     inner: Mutex<Inner>,
 }
 
-impl Table {
+impl ServedFiles {
     pub(super) fn new() -> Result<Self> {
         Ok(Self { inner: Mutex::new(lock_class!(c"holon-files"), Inner::default())? })
     }
@@ -93,7 +93,7 @@ impl Table {
     pub(super) fn list_sockets(&self, out: &mut dyn Write) -> fmt::Result {
         let inner = self.inner.lock();
         let sockets = inner.by_id.iter().filter_map(|(_, entry)| {
-            let info = Some(entry.object.file().info()).filter(|it| it.kind == KIND_SOCKET)?;
+            let info = Some(entry.served.file().info()).filter(|it| it.kind == KIND_SOCKET)?;
             Some((info.ino, entry.refs.last()?.0))
         });
         for (inode, slot) in sockets.take(LISTED_MAX) {
@@ -112,7 +112,7 @@ impl Table {
         let slot = user.slot();
         if let Some(id) = inner.by_file.get(file.identity()).copied() {
             let entry = inner.by_id.get_mut(id).ok_or(Errno::EIO)?;
-            return entry.take(slot).map(|()| FileId(id));
+            return entry.acquire(slot).map(|()| FileId(id));
         }
         if inner.by_id.len() >= FILES_MAX {
             return Err(Errno::ENOSPC);
@@ -123,8 +123,8 @@ impl Table {
                 break id;
             }
         };
-        let mut entry = Entry { object: Object::new(file, FileId(id))?, refs: Vec::new() };
-        entry.take(slot)?;
+        let mut entry = Entry { served: ServedFile::new(file, FileId(id))?, refs: Vec::new() };
+        entry.acquire(slot)?;
         inner.by_id.reserve(1)?;
         inner.by_file.insert(file.identity(), id)?;
         inner.by_id.insert(id, entry)?;
@@ -132,44 +132,44 @@ impl Table {
     }
 
     /// Takes one more reference for `slot`.
-    pub(super) fn take(&self, id: FileId, slot: Slot) -> Result<Arc<Object>> {
+    pub(super) fn acquire(&self, id: FileId, slot: Slot) -> Result<Arc<ServedFile>> {
         let mut inner = self.inner.lock();
         let entry = inner.by_id.get_mut(id.0).ok_or(Errno::ESTALE)?;
-        entry.take(slot).map(|()| Arc::clone(&entry.object))
+        entry.acquire(slot).map(|()| Arc::clone(&entry.served))
     }
 
     /// Drops references of `user`. Those of an ended session are left to [`Self::release_next`].
-    pub(super) fn give(&self, id: FileId, user: impl Into<Recipient>, count: u32) {
+    pub(super) fn release(&self, id: FileId, user: impl Into<Recipient>, count: u32) {
         let (mut inner, user) = (self.inner.lock(), user.into());
-        let gone = if user.has_ended() { None } else { inner.give(id.0, user.slot(), count) };
+        let gone = if user.has_ended() { None } else { inner.release(id.0, user.slot(), count) };
         // Closing the file must not happen under the lock.
         drop(inner);
         drop(gone);
     }
 
     /// The file, if `slot` has a reference to it.
-    pub(super) fn held_by(&self, id: FileId, slot: Slot) -> Option<Arc<Object>> {
+    pub(super) fn held_by(&self, id: FileId, slot: Slot) -> Option<Arc<ServedFile>> {
         let mut inner = self.inner.lock();
         let entry = inner.by_id.get_mut(id.0)?;
         entry.count(slot)?;
-        Some(Arc::clone(&entry.object))
+        Some(Arc::clone(&entry.served))
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<Arc<Object>> {
-        self.inner.lock().by_id.get(id).map(|entry| Arc::clone(&entry.object))
+    pub(super) fn get(&self, id: u64) -> Option<Arc<ServedFile>> {
+        self.inner.lock().by_id.get(id).map(|entry| Arc::clone(&entry.served))
     }
 
     /// Drops all of a node's references to its first file with an ID above `last`, and returns
     /// that.
-    pub(super) fn give_next(&self, slot: Slot, last: u64) -> Option<(u64, Arc<Object>)> {
+    pub(super) fn release_next(&self, slot: Slot, last: u64) -> Option<(u64, Arc<ServedFile>)> {
         let mut inner = self.inner.lock();
         let of_node = |entry: &Entry| entry.refs.iter().any(|(holder, _)| *holder == slot);
         let (id, served) = inner
             .by_id
             .after(last)
             .find(|(_, entry)| of_node(entry))
-            .map(|(id, entry)| (id, Arc::clone(&entry.object)))?;
-        let gone = inner.give(id, slot, u32::MAX);
+            .map(|(id, entry)| (id, Arc::clone(&entry.served)))?;
+        let gone = inner.release(id, slot, u32::MAX);
         drop(inner);
         drop(gone);
         Some((id, served))

@@ -6,12 +6,12 @@ use kapi::mm::{compress, page::PAGE_LEN};
 
 /// Restores a page from its stored form. Returns false if the data does not decompress, in which
 /// case `page` contains garbage.
-pub(super) fn take(content: &[u8], page: &mut [u8; PAGE_LEN]) -> bool {
+pub(super) fn decode(content: &[u8], page: &mut [u8; PAGE_LEN]) -> bool {
     match <&[u8; PAGE_LEN]>::try_from(content) {
         Ok(content) => {
             *page = *content;
             true
         }
-        Err(_) => compress::unpack(content, page),
+        Err(_) => compress::decompress(content, page),
     }
 }

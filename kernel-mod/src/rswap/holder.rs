@@ -37,9 +37,9 @@ use kapi::{
     clock, lock_class,
     mm::{
         page::{Page, PAGE_LEN},
-        shrinker::{node_of, Reclaim, Shrinker},
+        shrinker::{numa_node_of, Reclaim, Shrinker},
     },
-    module::{Hold, Unloading},
+    module::{ModuleRef, Unloading},
     net::udp::Scratch,
     thread::KThread,
     Global, Mutex, Result, WaitQueue,
@@ -48,32 +48,32 @@ use netproto::{
     limits::SLOT_COUNT,
     msg::{
         page::HeldPage,
-        rswap::{Item, Seal, Status},
+        rswap::{Item, PageCheck, Status},
     },
     Class, Duration, Kind, Message, Slot,
 };
 use vm_remote::rswap::{
     holder::{Config, Frame, Holder},
-    lending::{Gate, Lending},
+    lending::{Lending, LendingMode},
     Peer,
 };
 
 use self::frames::Frames;
-pub(super) use self::{sysctls::entries, urgent::asked};
+pub(super) use self::{sysctls::entries, urgent::handle_get};
 use super::{content, peers, stats};
-use crate::{net, pager::ShowPage};
+use crate::{net, pager::PageVisitor};
 
 /// The interval between HAND_BACK messages to one owner, before `timescale` is applied.
 const HAND_BACK_PAUSE: Duration = Duration::from_ms(200);
 /// The table has room for one tombstone per this many frames.
-const TOMBSTONES_PART: u32 = 8;
+const FRAMES_PER_TOMBSTONE: u32 = 8;
 const TOMBSTONES_MIN: u32 = 4096;
 /// The number of buckets to scan before the lock is dropped to let requests through.
-const STEP: u32 = 1024;
+const SCAN_STEP: u32 = 1024;
 /// How long no frames are allocated after the shrinker has run, so as not to undo its work.
-const SHRUNK_PAUSE_NS: u64 = 2_000_000_000;
+const SHRINK_BACKOFF_NS: u64 = 2_000_000_000;
 /// Reclaim wakes the worker only if its last pass is older than this.
-const HINT_PAUSE_NS: u64 = 100_000_000;
+const RECLAIM_WAKE_INTERVAL_NS: u64 = 100_000_000;
 /// The maximum number of frames that one call of the shrinker frees.
 const SCAN_MAX: u64 = 256;
 
@@ -81,46 +81,46 @@ struct State {
     machine: Holder,
     frames: Frames,
     /// The buffer into which [`with_held`] decompresses a page.
-    whole: Page,
+    scratch: Page,
     lending: Lending,
-    gate: Gate,
+    lending_mode: LendingMode,
     /// The number of spare frames last offered to each slot in its current session.
-    told: Vec<Option<u32>>,
+    offered: Vec<Option<u32>>,
     /// The reachable incarnation of each slot.
     up: Vec<Option<Peer>>,
     /// The module reference that prevents an unload while pages are stored here.
-    hold: Option<Hold>,
+    hold: Option<ModuleRef>,
 }
 
 struct HolderDriver {
     state: Mutex<Option<State>>,
     wake: WaitQueue,
-    poked: AtomicBool,
-    gate: AtomicU8,
+    wake_pending: AtomicBool,
+    lending_mode: AtomicU8,
     /// The numbers of unreserved and reserved frames, which the shrinker reads without the lock.
     free: AtomicU64,
-    promised: AtomicU64,
-    turn_ns: AtomicU64,
-    shrunk_ns: AtomicU64,
-    asked: urgent::Asked,
-    doors: Mutex<Option<([KThread; 2], Shrinker)>>,
+    reserved: AtomicU64,
+    last_pass_ns: AtomicU64,
+    backoff_until_ns: AtomicU64,
+    gets: urgent::GetQueue,
+    services: Mutex<Option<([KThread; 2], Shrinker)>>,
 }
 
 static DRIVER: Global<HolderDriver> = Global::new();
 
 /// A snapshot of the lent memory, in frames.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Seen {
+pub(super) struct Snapshot {
     /// The current limit on the number of frames.
-    pub(super) most: u32,
+    pub(super) max_frames: u32,
     pub(super) frames: u32,
-    pub(super) promised: u32,
+    pub(super) reserved: u32,
     pub(super) held: u32,
     pub(super) tombstones: u32,
     /// Whether the node is short of memory.
     pub(super) is_short: bool,
     /// Whether all pages are being handed back.
-    pub(super) is_leaving: bool,
+    pub(super) is_draining: bool,
 }
 
 /// Registers the shrinker and starts the holder's threads.
@@ -129,29 +129,29 @@ pub(super) fn load() -> Result {
     let driver = DRIVER.set(HolderDriver {
         state: Mutex::new(lock_class!(c"holon-lend"), None)?,
         wake: WaitQueue::new()?,
-        poked: AtomicBool::new(false),
-        gate: AtomicU8::new(0),
+        wake_pending: AtomicBool::new(false),
+        lending_mode: AtomicU8::new(0),
         free: AtomicU64::new(0),
-        promised: AtomicU64::new(0),
-        turn_ns: AtomicU64::new(0),
-        shrunk_ns: AtomicU64::new(0),
-        asked: urgent::Asked::new()?,
-        doors: Mutex::new(lock_class!(c"holon-lend-doors"), None)?,
+        reserved: AtomicU64::new(0),
+        last_pass_ns: AtomicU64::new(0),
+        backoff_until_ns: AtomicU64::new(0),
+        gets: urgent::GetQueue::new()?,
+        services: Mutex::new(lock_class!(c"holon-lend-doors"), None)?,
     })?;
-    let shrinker = Shrinker::new(c"holon-lend", &SPARE_FRAMES, ASK_MOST)?;
+    let shrinker = Shrinker::new(c"holon-lend", &SPARE_FRAMES, SHRINKER_BATCH)?;
     let scratch = Scratch::new()?;
     let worker = KThread::spawn(c"holon-lend", move || worker::run(driver))?;
     let server = KThread::spawn(c"holon-lend-now", move || urgent::run(driver, scratch))?;
     // A remote page fault must not wait behind this node's own workload.
-    server.make_urgent();
-    *driver.doors.lock() = Some(([worker, server], shrinker));
+    server.set_realtime();
+    *driver.services.lock() = Some(([worker, server], shrinker));
     Ok(())
 }
 
 /// Stops the threads and unregisters the shrinker.
 pub(super) fn stop() {
     if let Some(driver) = DRIVER.get() {
-        let services = driver.doors.lock().take();
+        let services = driver.services.lock().take();
         drop(services);
     }
 }
@@ -163,79 +163,82 @@ pub(super) fn unload(token: &Unloading) {
 
 /// The number of pages stored here for other nodes.
 pub(super) fn held() -> u64 {
-    u64::from(look().held)
+    u64::from(snapshot().held)
 }
 
-pub(super) fn look() -> Seen {
-    let Some(driver) = DRIVER.get() else { return Seen::default() };
-    let current = driver.with(|state| Seen {
-        most: sysctls::limits(state.frames.room()).max,
+pub(super) fn snapshot() -> Snapshot {
+    let Some(driver) = DRIVER.get() else { return Snapshot::default() };
+    let current = driver.with(|state| Snapshot {
+        max_frames: sysctls::limits(state.frames.capacity()).max,
         frames: state.machine.frames(),
-        promised: state.machine.promised(),
+        reserved: state.machine.reserved(),
         held: state.machine.held(),
         tombstones: state.machine.tombstones(),
         is_short: state.lending.is_short(),
-        is_leaving: state.gate == Gate::Leaving,
+        is_draining: state.lending_mode == LendingMode::Draining,
     });
-    current.unwrap_or(Seen { most: sysctls::lend_max(), ..Seen::default() })
+    current.unwrap_or(Snapshot { max_frames: sysctls::lend_max(), ..Snapshot::default() })
 }
 
 /// The number of pages held for an owner, and its reservation.
-pub(super) fn of(slot: Slot) -> (u32, u32) {
-    DRIVER.get().and_then(|driver| driver.with(|state| state.machine.of(slot))).unwrap_or((0, 0))
+pub(super) fn usage_of(slot: Slot) -> (u32, u32) {
+    DRIVER
+        .get()
+        .and_then(|driver| driver.with(|state| state.machine.usage_of(slot)))
+        .unwrap_or((0, 0))
 }
 
 /// Sets whether this node lends memory. The worker applies the change asynchronously.
-pub(crate) fn set_gate(mode: Gate) {
+pub(crate) fn set_lending_mode(mode: LendingMode) {
     if let Some(driver) = DRIVER.get() {
         let number = match mode {
-            Gate::Open => 0,
-            Gate::Closed => 1,
-            Gate::Leaving => 2,
+            LendingMode::Open => 0,
+            LendingMode::Closed => 1,
+            LendingMode::Draining => 2,
         };
-        driver.gate.store(number, Ordering::Release);
-        driver.poke();
+        driver.lending_mode.store(number, Ordering::Release);
+        driver.wake_worker();
     }
 }
 
 /// The mode that was last requested.
-pub(crate) fn gate() -> Gate {
-    DRIVER.get().map_or(Gate::Open, HolderDriver::gate)
+pub(crate) fn lending_mode() -> LendingMode {
+    DRIVER.get().map_or(LendingMode::Open, HolderDriver::lending_mode)
 }
 
 /// Passes a page that is held for `owner` to `visit`, so that a process which has moved here gets
 /// it without a transfer. Returns false if the page is absent or fails the given checksum.
-pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), visit: ShowPage<'_>) -> bool {
+pub(crate) fn with_held(owner: Slot, page: (&HeldPage, u32), visit: PageVisitor<'_>) -> bool {
     let peer = net::incarnation_of(owner).map(|incarnation| Peer { slot: owner, incarnation });
     let (Some(driver), Some(peer)) = (DRIVER.get(), peer) else { return false };
-    driver.with(|state| state.show(peer, page, visit)).unwrap_or(false)
+    driver.with(|state| state.visit_page(peer, page, visit)).unwrap_or(false)
 }
 
 /// Handles a RESERVE, STORE, FETCH or RELEASE on the transport thread.
-pub(super) fn message(from: Peer, message: &Message) {
+pub(super) fn handle_message(from: Peer, message: &Message) {
     let Some(driver) = DRIVER.get() else { return };
     // Without a state, nothing has been offered yet. The request is dropped, and the owner retries.
-    let is_valid = driver.with(|state| serve::message(state, from, message));
+    let is_valid = driver.with(|state| serve::handle_request(state, from, message));
     if is_valid == Some(false) {
         stats::REFUSED_MESSAGES.add(1);
     }
     if message.kind == Kind::SWAP_RESERVE {
-        driver.poke();
+        driver.wake_worker();
     }
 }
 
 /// Fault injection: corrupts every frame.
 #[cfg(feature = "selftest")]
-pub(super) fn rot() {
+pub(super) fn corrupt_frames() {
     if let Some(driver) = DRIVER.get() {
-        driver.with(|state| state.frames.rot());
+        driver.with(|state| state.frames.corrupt());
     }
 }
 
 pub(super) fn peer_up(peer: Peer) {
     if let Some(driver) = DRIVER.get() {
         driver.with(|state| state.peer_up(peer));
-        driver.poke();
+        driver.wake_worker();
     }
 }
 
@@ -254,7 +257,7 @@ pub(super) fn peer_dead(peer: Peer) {
             state.up[peer.slot.index()] = None;
             state.machine.peer_dead(peer);
         });
-        driver.poke();
+        driver.wake_worker();
     }
 }
 
@@ -272,29 +275,29 @@ impl HolderDriver {
             state.hold = None;
         }
         self.free.store(u64::from(state.machine.idle()), Ordering::Relaxed);
-        self.promised.store(u64::from(state.machine.promised()), Ordering::Relaxed);
+        self.reserved.store(u64::from(state.machine.reserved()), Ordering::Relaxed);
         Some(result)
     }
 
-    fn poke(&self) {
-        if !self.poked.swap(true, Ordering::AcqRel) {
+    fn wake_worker(&self) {
+        if !self.wake_pending.swap(true, Ordering::AcqRel) {
             self.wake.wake_all();
         }
     }
 
-    fn gate(&self) -> Gate {
-        match self.gate.load(Ordering::Acquire) {
-            0 => Gate::Open,
-            1 => Gate::Closed,
-            _ => Gate::Leaving,
+    fn lending_mode(&self) -> LendingMode {
+        match self.lending_mode.load(Ordering::Acquire) {
+            0 => LendingMode::Open,
+            1 => LendingMode::Closed,
+            _ => LendingMode::Draining,
         }
     }
 
     /// Allocates the state once a peer is up, or replaces an unused state that is too small.
-    fn make_room(&self) {
+    fn ensure_capacity(&self) {
         let wanted = sysctls::lend_max();
         let is_needed = self
-            .with(|state| wanted > state.frames.room() && state.machine.is_clear())
+            .with(|state| wanted > state.frames.capacity() && state.machine.is_unused())
             .unwrap_or(wanted > 0);
         let Some(peers) = peers::get().ok().filter(|peers| is_needed && peers.any_up()) else {
             return;
@@ -307,7 +310,7 @@ impl HolderDriver {
 
     fn install(&self, mut state: State, up: &mut dyn Iterator<Item = Peer>) {
         let mut guard = self.state.lock();
-        if guard.as_ref().is_none_or(|old| state.machine.succeed(&old.machine)) {
+        if guard.as_ref().is_none_or(|old| state.machine.take_over(&old.machine)) {
             up.for_each(|peer| state.peer_up(peer));
             let old = guard.replace(state);
             drop(guard);
@@ -318,9 +321,9 @@ impl HolderDriver {
 
 impl State {
     fn new(frames: u32) -> Result<Self> {
-        let tombstones = (frames / TOMBSTONES_PART).max(TOMBSTONES_MIN);
+        let tombstones = (frames / FRAMES_PER_TOMBSTONE).max(TOMBSTONES_MIN);
         let hand_back_pause = HAND_BACK_PAUSE.times(u64::from(net::timescale()));
-        let machine = Holder::new(Config { frames, tombstones, hand_back_pause, step: STEP })?;
+        let machine = Holder::new(Config { frames, tombstones, hand_back_pause, step: SCAN_STEP })?;
         let (mut offered, mut up) = (Vec::new(), Vec::new());
         offered.try_reserve_exact(usize::from(SLOT_COUNT))?;
         up.try_reserve_exact(usize::from(SLOT_COUNT))?;
@@ -328,14 +331,14 @@ impl State {
         up.resize(usize::from(SLOT_COUNT), None);
         let (frames, lending) = (Frames::new(frames)?, Lending::default());
         // The page lives as long as the state, so it must not be in memory that can be unplugged.
-        let scratch = Page::spare()?;
+        let scratch = Page::new_noretry()?;
         Ok(Self {
             machine,
             frames,
-            whole: scratch,
+            scratch,
             lending,
-            gate: Gate::Open,
-            told: offered,
+            lending_mode: LendingMode::Open,
+            offered,
             up,
             hold: None,
         })
@@ -344,27 +347,27 @@ impl State {
     fn peer_up(&mut self, peer: Peer) {
         self.machine.peer_up(peer);
         self.up[peer.slot.index()] = Some(peer);
-        self.told[peer.slot.index()] = None;
+        self.offered[peer.slot.index()] = None;
     }
 
     /// Applies the lending mode and the pressure target to the state machine.
-    fn set(&mut self, mode: Gate, pressure: Option<u32>) {
+    fn apply_policy(&mut self, mode: LendingMode, pressure: Option<u32>) {
         match mode {
-            Gate::Leaving => self.machine.drain(),
-            Gate::Open | Gate::Closed => {
-                if self.gate == Gate::Leaving {
+            LendingMode::Draining => self.machine.drain(),
+            LendingMode::Open | LendingMode::Closed => {
+                if self.lending_mode == LendingMode::Draining {
                     self.machine.undrain();
                 }
                 self.machine.set_pressure(pressure);
             }
         }
-        self.gate = mode;
+        self.lending_mode = mode;
     }
 
     /// Takes the module reference if necessary. Returns false if the module is being unloaded.
-    fn keeps_module(&mut self) -> bool {
+    fn pin_module(&mut self) -> bool {
         if self.hold.is_none() {
-            self.hold = Hold::new();
+            self.hold = ModuleRef::new();
         }
         self.hold.is_some()
     }
@@ -377,22 +380,22 @@ impl State {
         Some(bytes)
     }
 
-    fn show(
+    fn visit_page(
         &mut self,
         from: Peer,
         (page, page_sum): (&HeldPage, u32),
-        visit: ShowPage<'_>,
+        visit: PageVisitor<'_>,
     ) -> bool {
         let &HeldPage { entry, generation } = page;
-        let (status, check) = (Status::Ask, Seal::NONE);
+        let (status, check) = (Status::Request, PageCheck::NONE);
         let found =
-            self.machine.fetch(from, &Item { position: 0, status, entry, seal: check, generation });
+            self.machine.fetch(from, &Item { position: 0, status, entry, check, generation });
         let Some((frame, check)) = found.ok() else { return false };
         let Some(content) = self.frames.content(frame, check) else { return false };
         // The owner cannot verify this page, so do it here. On a mismatch, it is fetched normally.
-        let is_valid = page_sum == check.sum && Seal::of(content) == check;
-        let page = self.whole.bytes_mut();
-        let is_decoded = is_valid && content::take(content, page);
+        let is_valid = page_sum == check.sum && PageCheck::of(content) == check;
+        let page = self.scratch.bytes_mut();
+        let is_decoded = is_valid && content::decode(content, page);
         if is_decoded {
             visit(page);
         }
@@ -401,10 +404,10 @@ impl State {
 
     /// Turns a page into a frame. If no more are accepted, frees the page and returns false.
     fn add_frame(&mut self, page: Page) -> bool {
-        let Ok(frame) = self.frames.put(page) else { return false };
+        let Ok(frame) = self.frames.insert(page) else { return false };
         let is_added = self.machine.add_frame(frame);
         if !is_added {
-            self.frames.take(frame);
+            self.frames.remove(frame);
         }
         is_added
     }
@@ -412,7 +415,7 @@ impl State {
     /// Removes an unreserved frame, and returns its page.
     fn take_frame(&mut self) -> Option<Page> {
         let frame = self.machine.take_frame()?;
-        self.frames.take(frame)
+        self.frames.remove(frame)
     }
 }
 
@@ -423,14 +426,14 @@ struct SpareFrames;
 static SPARE_FRAMES: SpareFrames = SpareFrames;
 
 /// The kernel's default shrinker batch.
-const ASK_MOST: u32 = 128;
+const SHRINKER_BATCH: u32 = 128;
 
 impl Reclaim for SpareFrames {
     fn count(&self, _node: u32) -> u64 {
         let Some(driver) = DRIVER.get() else { return 0 };
-        let since = clock::now_ns().saturating_sub(driver.turn_ns.load(Ordering::Relaxed));
-        if driver.promised.load(Ordering::Relaxed) > 0 && since > HINT_PAUSE_NS {
-            driver.poke();
+        let since = clock::now_ns().saturating_sub(driver.last_pass_ns.load(Ordering::Relaxed));
+        if driver.reserved.load(Ordering::Relaxed) > 0 && since > RECLAIM_WAKE_INTERVAL_NS {
+            driver.wake_worker();
         }
         driver.free.load(Ordering::Relaxed)
     }
@@ -443,10 +446,10 @@ impl Reclaim for SpareFrames {
         let (mut freed, mut freed_on_node) = (0, 0);
         while freed < pages.min(SCAN_MAX) {
             let Some(page) = state.take_frame() else { break };
-            freed_on_node += u64::from(node_of(&page) == node);
+            freed_on_node += u64::from(numa_node_of(&page) == node);
             freed += 1;
         }
-        driver.shrunk_ns.store(clock::now_ns() + SHRUNK_PAUSE_NS, Ordering::Relaxed);
+        driver.backoff_until_ns.store(clock::now_ns() + SHRINK_BACKOFF_NS, Ordering::Relaxed);
         driver.free.fetch_sub(freed.min(driver.free.load(Ordering::Relaxed)), Ordering::Relaxed);
         sysctls::FRAMES_SHRUNK.add(freed);
         Some(freed_on_node)

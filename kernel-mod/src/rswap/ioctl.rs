@@ -6,20 +6,20 @@ use netproto::{Incarnation, Slot};
 use vm_remote::rswap::Peer;
 
 use super::{membership, peers, report, stall};
-use crate::base::ioctl::{must_be_zero, take, OpenFile, Record};
+use crate::base::ioctl::{must_be_zero, read_arg, Ioctl, OpenFile};
 
 const ADMIN: Option<u32> = Some(CAP_SYS_ADMIN);
 
-pub(super) static RECORDS: &[Record] = &[
-    Record::new(uapi::MEM_PEER_DEAD, "mem_peer_dead", ADMIN, peer_dead),
-    Record::new(uapi::MEM_STATUS, "mem_status", ADMIN, report::status),
-    Record::new(uapi::MEM_PEERS, "mem_peers", ADMIN, report::peers),
-    Record::new(uapi::MEM_BLAST, "mem_blast", ADMIN, report::blast),
-    Record::new(uapi::MEM_STALL, "mem_stall", ADMIN, stall::set),
+pub(super) static RECORDS: &[Ioctl] = &[
+    Ioctl::new(uapi::MEM_PEER_DEAD, "mem_peer_dead", ADMIN, peer_dead),
+    Ioctl::new(uapi::MEM_STATUS, "mem_status", ADMIN, report::status),
+    Ioctl::new(uapi::MEM_PEERS, "mem_peers", ADMIN, report::peers),
+    Ioctl::new(uapi::MEM_IMPACT, "mem_blast", ADMIN, report::impact),
+    Ioctl::new(uapi::MEM_STALL, "mem_stall", ADMIN, stall::set),
 ];
 
 fn peer_dead(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let request: uapi::PeerDead = take(arg)?;
+    let request: uapi::PeerDead = read_arg(arg)?;
     must_be_zero(&[request.reserved])?;
     let slot = u8::try_from(request.slot).ok().and_then(Slot::new).ok_or(Errno::EINVAL)?;
     let peer = Peer { slot, incarnation: Incarnation(request.incarnation) };

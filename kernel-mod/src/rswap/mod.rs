@@ -27,6 +27,6 @@ mod subsystem;
 mod sysctls;
 mod wire;
 
-pub(crate) use holder::{gate, set_gate, with_held};
-pub(crate) use owner::{held as frames, kept_by, make_room, page_fault, page_freed};
-pub(crate) use subsystem::{swap_get, swap_piece, SUBSYSTEM};
+pub(crate) use holder::{lending_mode, set_lending_mode, with_held};
+pub(crate) use owner::{held as frames, held_by, make_room, page_fault, page_freed};
+pub(crate) use subsystem::{swap_fragment, swap_get, SUBSYSTEM};

@@ -56,7 +56,7 @@ use core::sync::atomic::Ordering;
 pub(crate) use fault::{make_room, page_fault, page_freed};
 use kapi::{
     lock_class,
-    mm::{evict::OutOfMemory, shrinker::Shrinker},
+    mm::{evict::OomNotifier, shrinker::Shrinker},
     module::Unloading,
     sysctl::Entry,
     thread::KThread,
@@ -65,9 +65,9 @@ use kapi::{
 use netproto::{Class, Message, Slot};
 pub(super) use state::pid_of;
 use state::OwnerDriver;
-pub(super) use urgent::piece_came;
+pub(super) use urgent::handle_fragment;
 use vm_remote::{
-    cold::oom::Patience,
+    cold::oom::OomPolicy,
     latency::Histogram,
     rswap::{
         owner::{EntryId, Owner},
@@ -83,17 +83,17 @@ struct Base {
     /// Woken when pages have been evicted.
     freed: WaitQueue,
     /// Decides whether the OOM killer waits for the evictor.
-    patience: SpinLock<Patience>,
+    oom_policy: SpinLock<OomPolicy>,
     /// The registrations of the shrinker and the OOM notifier.
-    calls: Mutex<Option<(Shrinker, OutOfMemory)>>,
+    reclaim_hooks: Mutex<Option<(Shrinker, OomNotifier)>>,
 }
 
 static BASE: Global<Base> = Global::new();
 static DRIVER: Global<OwnerDriver> = Global::new();
 
 /// The generation and checksum of a swapped-out page, if `holder` has a readable copy.
-pub(crate) fn kept_by(entry: u32, holder: Slot) -> Option<(u64, u32)> {
-    driver()?.state.lock().owner.kept_by(EntryId(entry), holder)
+pub(crate) fn held_by(entry: u32, holder: Slot) -> Option<(u64, u32)> {
+    driver()?.state.lock().owner.held_by(EntryId(entry), holder)
 }
 
 fn driver() -> Option<&'static OwnerDriver> {
@@ -109,8 +109,8 @@ pub(super) fn load() -> Result {
         evict: WaitQueue::new()?,
         threads: Mutex::new(lock_class!(c"holon-swap-threads"), Vec::new())?,
         freed: WaitQueue::new()?,
-        patience: SpinLock::new(lock_class!(c"holon-swap-patience"), Patience::new())?,
-        calls: Mutex::new(lock_class!(c"holon-swap-calls"), None)?,
+        oom_policy: SpinLock::new(lock_class!(c"holon-swap-patience"), OomPolicy::new())?,
+        reclaim_hooks: Mutex::new(lock_class!(c"holon-swap-calls"), None)?,
     })?;
     let mut threads = base.threads.lock();
     threads.try_reserve_exact(3)?;
@@ -118,20 +118,20 @@ pub(super) fn load() -> Result {
     evictor.set_nice(EVICTOR_NICE);
     threads.push(evictor);
     drop(threads);
-    let shrinker = Shrinker::new(c"holon-swap", &reclaim::COLD_PAGES, reclaim::ASK_MOST);
-    let hooks = shrinker.and_then(|it| Ok((it, OutOfMemory::begin(demand::out_of_memory)?)));
+    let shrinker = Shrinker::new(c"holon-swap", &reclaim::COLD_PAGES, reclaim::SHRINKER_BATCH);
+    let hooks = shrinker.and_then(|it| Ok((it, OomNotifier::register(demand::out_of_memory)?)));
     match hooks {
-        Ok(hooks) => *base.calls.lock() = Some(hooks),
+        Ok(hooks) => *base.reclaim_hooks.lock() = Some(hooks),
         Err(errno) => {
-            end(base);
+            shut_down(base);
             return Err(errno);
         }
     }
     Ok(())
 }
 
-fn end(base: &Base) {
-    let hooks = base.calls.lock().take();
+fn shut_down(base: &Base) {
+    let hooks = base.reclaim_hooks.lock().take();
     drop(hooks);
     // Stop the threads in order, without the lock: until the evictor exits, it may add the others.
     loop {
@@ -148,30 +148,30 @@ fn end(base: &Base) {
 /// Unregisters the shrinker and the OOM notifier, and stops the threads.
 pub(super) fn stop() {
     if let Some(base) = BASE.get() {
-        end(base);
+        shut_down(base);
     }
 }
 
 pub(super) fn unload(token: &Unloading) {
     stop();
-    OutOfMemory::clear(token);
+    OomNotifier::clear(token);
     DRIVER.clear(token);
     BASE.clear(token);
 }
 
 /// The number of this node's pages that are swapped out.
 pub(crate) fn held() -> u64 {
-    driver().map_or(0, |driver| driver.far.load(Ordering::Relaxed))
+    driver().map_or(0, |driver| driver.swapped.load(Ordering::Relaxed))
 }
 
 /// Handles a GRANT, STORED, PAGES, RELEASED, HAND_BACK or OFFER on the transport thread.
-pub(super) fn message(from: Peer, message: &Message) {
-    replies::message(from, message);
+pub(super) fn handle_message(from: Peer, message: &Message) {
+    replies::handle_message(from, message);
 }
 
 /// Passes the state machine and the fault latencies to `read`, if the driver exists. `read` runs
 /// under the spinlock, so it must be short and must not sleep.
-pub(super) fn peek<R>(read: impl FnOnce(&Owner, &Histogram) -> R) -> Option<R> {
+pub(super) fn inspect<R>(read: impl FnOnce(&Owner, &Histogram) -> R) -> Option<R> {
     let driver = driver()?;
     let state = driver.state.lock();
     Some(read(&state.owner, &state.latency))
@@ -204,7 +204,7 @@ pub(super) fn peer_dead(peer: Peer) {
 /// Called when a link's send queue has room again after refusing a message.
 pub(super) fn writable(_slot: Slot, class: Class) {
     if let (Class::Bulk, Some(driver)) = (class, driver()) {
-        driver.made_room();
+        driver.notify_writable();
     }
 }
 

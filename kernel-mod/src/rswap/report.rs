@@ -12,43 +12,43 @@ use kapi::{
 use netproto::Slot;
 use vm_remote::{
     latency::{floor_ns, Histogram, BUCKETS},
-    rswap::owner::{Link, Owner},
+    rswap::owner::{Owner, Reachability},
 };
 use zerocopy::{FromZeros, Immutable, IntoBytes};
 
 use super::{holder, owner, peers};
-use crate::base::ioctl::{must_be_zero, take, OpenFile};
+use crate::base::ioctl::{must_be_zero, read_arg, OpenFile};
 
 /// The number of entries to scan before the owner's spinlock is dropped.
-const STEP: u32 = 2048;
+const SCAN_STEP: u32 = 2048;
 /// The maximum number of processes in an impact report.
 const PROCESSES_MAX: usize = 4096;
 
 /// Fills a `MemStatus`.
 pub(super) fn status(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let status = lookup()?;
+    let status = collect_status()?;
     uaccess::write(arg, &*status).map(|()| 0)
 }
 
-fn lookup() -> Result<Box<uapi::MemStatus>> {
+fn collect_status() -> Result<Box<uapi::MemStatus>> {
     let mut status = boxed(uapi::MemStatus::new_zeroed())?;
-    let lent = holder::look();
+    let lent = holder::snapshot();
     let short = if lent.is_short { uapi::MEM_SHORT } else { 0 };
-    status.flags = short | if lent.is_leaving { uapi::MEM_LEAVING } else { 0 };
-    status.lend_max = u64::from(lent.most);
+    status.flags = short | if lent.is_draining { uapi::MEM_DRAINING } else { 0 };
+    status.lend_max = u64::from(lent.max_frames);
     status.frames = u64::from(lent.frames);
-    status.promised = u64::from(lent.promised);
+    status.promised = u64::from(lent.reserved);
     status.held = u64::from(lent.held);
-    (status.faults, status.ahead) = owner::fetched();
-    status.fetched = status.faults + status.ahead;
-    owner::peek(|owner, latency| {
-        owned(&mut status, owner);
-        latencies(&mut status, latency);
+    (status.faults, status.prefetched) = owner::fetched();
+    status.fetched = status.faults + status.prefetched;
+    owner::inspect(|owner, latency| {
+        fill_owner_stats(&mut status, owner);
+        fill_latencies(&mut status, latency);
     });
     Ok(status)
 }
 
-fn owned(status: &mut uapi::MemStatus, owner: &Owner) {
+fn fill_owner_stats(status: &mut uapi::MemStatus, owner: &Owner) {
     let stats = owner.stats();
     status.swapped = owner.in_use() as u64;
     status.to_repair = u64::from(owner.to_repair());
@@ -58,7 +58,7 @@ fn owned(status: &mut uapi::MemStatus, owner: &Owner) {
     status.misread = stats.misread;
 }
 
-fn latencies(status: &mut uapi::MemStatus, latency: &Histogram) {
+fn fill_latencies(status: &mut uapi::MemStatus, latency: &Histogram) {
     let quantile = |per_mille| latency.quantile_ns(per_mille).unwrap_or(0);
     (status.median_ns, status.max_ns) = (quantile(500), latency.max_ns());
     (status.p99_ns, status.p999_ns) = (quantile(990), quantile(999));
@@ -70,7 +70,7 @@ fn latencies(status: &mut uapi::MemStatus, latency: &Histogram) {
 
 /// Lists the nodes that share memory with this one or were declared dead.
 pub(super) fn peers(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut list: List = take(arg)?;
+    let mut list: List = read_arg(arg)?;
     must_be_zero(&[list.flags])?;
     let mut entries = Vec::new();
     for slot in Slot::all() {
@@ -79,24 +79,24 @@ pub(super) fn peers(_file: &OpenFile, arg: u64) -> Result<u64> {
             entries.push(entry);
         }
     }
-    list.count = write_some(list.ptr, list.count, &entries)?;
+    list.count = write_list(list.ptr, list.count, &entries)?;
     uaccess::write(arg, &list).map(|()| 0)
 }
 
 fn peer(slot: Slot) -> Option<uapi::MemPeer> {
-    let (lent_held, lent_limit) = holder::of(slot);
-    let holder = owner::peek(|owner, _| owner.holder(slot).copied()).flatten();
-    let link = holder.map_or(Link::Dead, |holder| holder.link());
+    let (lent_held, lent_limit) = holder::usage_of(slot);
+    let holder = owner::inspect(|owner, _| owner.holder(slot).copied()).flatten();
+    let link = holder.map_or(Reachability::Dead, |holder| holder.reachability());
     let declared_dead = peers::get().ok().and_then(|peers| peers.declared_dead(slot));
-    if link == Link::Dead && lent_limit == 0 && declared_dead.is_none() {
+    if link == Reachability::Dead && lent_limit == 0 && declared_dead.is_none() {
         return None;
     }
     Some(uapi::MemPeer {
         slot: u32::from(slot.get()),
         link: match link {
-            Link::Dead => uapi::MEM_DEAD,
-            Link::Up => uapi::MEM_UP,
-            Link::Silent => uapi::MEM_SILENT,
+            Reachability::Dead => uapi::MEM_DEAD,
+            Reachability::Up => uapi::MEM_UP,
+            Reachability::Silent => uapi::MEM_SILENT,
         },
         lent_limit,
         lent_held,
@@ -104,12 +104,12 @@ fn peer(slot: Slot) -> Option<uapi::MemPeer> {
         used: holder.map_or(0, |holder| holder.used()),
         spare: holder.map_or(0, |holder| holder.spare()),
         reserved: 0,
-        given_up: declared_dead.map_or([0; 16], |peer| peer.incarnation.0),
+        declared_dead: declared_dead.map_or([0; 16], |peer| peer.incarnation.0),
     })
 }
 
 /// Copies up to `capacity` entries to user space, and returns the total number of entries.
-fn write_some<T: IntoBytes + Immutable>(ptr: u64, capacity: u32, entries: &[T]) -> Result<u32> {
+fn write_list<T: IntoBytes + Immutable>(ptr: u64, capacity: u32, entries: &[T]) -> Result<u32> {
     let capacity = usize::try_from(capacity).map_err(|_| Errno::EINVAL)?;
     let bytes = entries.get(..capacity.min(entries.len())).unwrap_or_default().as_bytes();
     UserSlice::new(ptr, bytes.len()).write(bytes)?;
@@ -117,29 +117,29 @@ fn write_some<T: IntoBytes + Immutable>(ptr: u64, capacity: u32, entries: &[T]) 
 }
 
 /// Lists the processes that would lose pages with a given node, or that have any swapped out.
-pub(super) fn blast(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: uapi::MemBlast = take(arg)?;
+pub(super) fn impact(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: uapi::MemImpact = read_arg(arg)?;
     let slot = match call.slot {
         uapi::MEM_ANYWHERE => None,
         number => Some(u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)?),
     };
-    let entries = hurt(slot)?;
-    call.count = write_some(call.ptr, call.count, &entries)?;
+    let entries = affected_processes(slot)?;
+    call.count = write_list(call.ptr, call.count, &entries)?;
     uaccess::write(arg, &call).map(|()| 0)
 }
 
 /// Counts the affected pages of each process. The result is approximate, because the lock is
 /// dropped between steps: a page that moves meanwhile may be missed or counted twice.
-fn hurt(slot: Option<Slot>) -> Result<Vec<uapi::MemProcess>> {
+fn affected_processes(slot: Option<Slot>) -> Result<Vec<uapi::MemProcess>> {
     let (mut found, mut tags) = (Vec::new(), Vec::new());
     found.try_reserve_exact(PROCESSES_MAX)?;
-    tags.try_reserve_exact(STEP as usize)?;
-    let table_len = owner::peek(|owner, _| owner.room()).unwrap_or(0);
-    for first in (0..table_len).step_by(STEP as usize) {
+    tags.try_reserve_exact(SCAN_STEP as usize)?;
+    let table_len = owner::inspect(|owner, _| owner.table_len()).unwrap_or(0);
+    for first in (0..table_len).step_by(SCAN_STEP as usize) {
         tags.clear();
-        owner::peek(|owner, _| tags.extend(owner.tags_of((first, STEP), slot)));
+        owner::inspect(|owner, _| tags.extend(owner.tags_of((first, SCAN_STEP), slot)));
         for tag in &tags {
-            count(&mut found, owner::pid_of(*tag));
+            count_page(&mut found, owner::pid_of(*tag));
         }
         cond_resched();
     }
@@ -147,7 +147,7 @@ fn hurt(slot: Option<Slot>) -> Result<Vec<uapi::MemProcess>> {
 }
 
 /// Counts one page of a process. Processes beyond [`PROCESSES_MAX`] are ignored.
-fn count(found: &mut Vec<uapi::MemProcess>, pid: u32) {
+fn count_page(found: &mut Vec<uapi::MemProcess>, pid: u32) {
     // The entries of a process tend to be adjacent, so search from the end.
     if let Some(entry) = found.iter_mut().rev().find(|entry| entry.pid == pid) {
         entry.pages += 1;

@@ -12,12 +12,12 @@ use kapi::{
     Errno, Result,
 };
 
-use crate::base::ioctl::{must_be_zero, take, OpenFile};
+use crate::base::ioctl::{must_be_zero, read_arg, OpenFile};
 
-const WHOLE: u32 = 10_000;
+const SHARE_MAX: u32 = 10_000;
 
 static SHARE: AtomicU32 = AtomicU32::new(0);
-static TOLD_NS: AtomicU64 = AtomicU64::new(0);
+static REPORTED_NS: AtomicU64 = AtomicU64::new(0);
 
 static TEXT: TextFn = |out: &mut dyn Write| {
     let _ = write!(out, "{}", share());
@@ -30,20 +30,20 @@ pub(super) fn entry() -> Entry {
 
 /// Records a `MemStall`.
 pub(super) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let stall: uapi::MemStall = take(arg)?;
+    let stall: uapi::MemStall = read_arg(arg)?;
     must_be_zero(&[stall.reserved])?;
-    if stall.share > WHOLE {
+    if stall.share > SHARE_MAX {
         return Err(Errno::EINVAL);
     }
     SHARE.store(stall.share, Ordering::Relaxed);
-    TOLD_NS.store(clock::now_ns(), Ordering::Relaxed);
+    REPORTED_NS.store(clock::now_ns(), Ordering::Relaxed);
     Ok(0)
 }
 
 /// The stall time in hundredths of a per cent. A stale report counts as zero, so that eviction does
 /// not continue on the last value of a daemon that has stopped.
 pub(super) fn share() -> u32 {
-    let age_ns = clock::now_ns().saturating_sub(TOLD_NS.load(Ordering::Relaxed));
+    let age_ns = clock::now_ns().saturating_sub(REPORTED_NS.load(Ordering::Relaxed));
     if age_ns > uapi::STALL_FRESH_MS * 1_000_000 {
         return 0;
     }

@@ -1,13 +1,15 @@
 //! Registers remote swap as a subsystem, and routes events to the holder and the owner.
 
 use kapi::{lock_class, module::Unloading, sysctl::Table, Global, Mutex, Result};
-use netproto::{msg::rswap::SwapGet, piece::Piece, Class, Incarnation, Kind, Message, Slot};
+use netproto::{
+    fault_reply::FaultReply, msg::rswap::SwapGet, Class, Incarnation, Kind, Message, Slot,
+};
 use vm_remote::rswap::Peer;
 
 use super::{holder, ioctl, membership, owner, peers, stats, sysctls};
 use crate::{
     base::subsystem::Subsystem,
-    net::{self, Content, Down, Why},
+    net::{self, Down, DownCause, FragmentData},
 };
 
 static SYSCTLS: Global<Mutex<Option<Table>>> = Global::new();
@@ -58,38 +60,38 @@ fn sender(slot: Slot) -> Option<Peer> {
 
 fn message(message: Message) {
     if let Some(from) = sender(message.from) {
-        hand_on(from, &message);
+        route(from, &message);
     }
     net::recycle(message.payload);
 }
 
-fn hand_on(from: Peer, message: &Message) {
+fn route(from: Peer, message: &Message) {
     match message.kind {
         Kind::SWAP_RESERVE | Kind::SWAP_STORE | Kind::SWAP_FETCH | Kind::SWAP_RELEASE => {
-            holder::message(from, message);
+            holder::handle_message(from, message);
         }
         Kind::SWAP_GRANT
         | Kind::SWAP_STORED
         | Kind::SWAP_PAGES
         | Kind::SWAP_RELEASED
         | Kind::SWAP_HAND_BACK
-        | Kind::SWAP_OFFER => owner::message(from, message),
+        | Kind::SWAP_OFFER => owner::handle_message(from, message),
         _ => stats::REFUSED_MESSAGES.add(1),
     }
 }
 
 /// Handles a GET, in softirq context.
 pub(crate) fn swap_get((slot, incarnation): (Slot, Incarnation), get: SwapGet) {
-    holder::asked(Peer { slot, incarnation }, get);
+    holder::handle_get(Peer { slot, incarnation }, get);
 }
 
 /// Handles a fragment of the reply to a GET, in softirq context.
-pub(crate) fn swap_piece(
+pub(crate) fn swap_fragment(
     (slot, incarnation): (Slot, Incarnation),
-    fragment: &Piece,
-    content: &Content<'_>,
+    fragment: &FaultReply,
+    content: &FragmentData<'_>,
 ) {
-    owner::piece_came(Peer { slot, incarnation }, fragment, content);
+    owner::handle_fragment(Peer { slot, incarnation }, fragment, content);
 }
 
 fn peer_up(slot: Slot) {
@@ -103,9 +105,11 @@ fn peer_up(slot: Slot) {
 fn peer_down(slot: Slot, down: Down) {
     let Ok(peers) = peers::get() else { return };
     let peer = Peer { slot, incarnation: down.incarnation };
-    match down.why {
-        Why::Silence | Why::PeerReset | Why::Violation => membership::peer_silent(peers, peer),
-        Why::Left | Why::Restarted => membership::peer_dead(peers, peer),
+    match down.cause {
+        DownCause::Silence | DownCause::PeerReset | DownCause::Violation => {
+            membership::peer_silent(peers, peer)
+        }
+        DownCause::Left | DownCause::Restarted => membership::peer_dead(peers, peer),
     }
 }
 

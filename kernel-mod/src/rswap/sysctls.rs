@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::sync::atomic::AtomicU64;
 
 #[cfg(feature = "selftest")]
-use kapi::sysctl::{Entry, ToldFn, Value};
+use kapi::sysctl::{Entry, OnWriteFn, Value};
 use kapi::{sysctl::Table, Result};
 
 use super::{holder, owner, stall, stats};
@@ -15,7 +15,7 @@ use super::{holder, owner, stall, stats};
 #[cfg(feature = "selftest")]
 static ROT: AtomicU64 = AtomicU64::new(0);
 #[cfg(feature = "selftest")]
-static ROT_NOW: ToldFn = holder::rot;
+static ROT_NOW: OnWriteFn = holder::corrupt_frames;
 
 /// Registers the table.
 pub(super) fn table() -> Result<Table> {
@@ -27,10 +27,10 @@ pub(super) fn table() -> Result<Table> {
     owner::entries(&mut entries)?;
     #[cfg(feature = "selftest")]
     {
-        let value = Value::Knob(&kapi::fault_injection::FAIL_IN, 0, 1 << 32);
+        let value = Value::Tunable(&kapi::fault_injection::FAIL_IN, 0, 1 << 32);
         entries.try_reserve(2)?;
         entries.push(Entry { name: c"fail_in", value });
-        let value = Value::Told(&ROT, 0, 1, &ROT_NOW);
+        let value = Value::Notifying(&ROT, 0, 1, &ROT_NOW);
         entries.push(Entry { name: c"rot", value });
     }
     Table::with_alias(c"holon/swap", c"holon/lodge", &entries)

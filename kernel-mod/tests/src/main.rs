@@ -131,13 +131,13 @@ fn measure(device: &Device, op: u64, arguments: &[&str]) -> Result<[u64; 6], Str
 }
 
 fn flow(device: &Device, arguments: &[&str]) -> Outcome {
-    let [_, count, len, ns, ..] = measure(device, base::NET_FLOW, arguments)?;
+    let [_, count, len, ns, ..] = measure(device, base::NET_THROUGHPUT, arguments)?;
     println!("mbit_s {:.1}", (count * len * 8) as f64 * 1e3 / ns.max(1) as f64);
     Ok(())
 }
 
 fn ask(device: &Device, arguments: &[&str]) -> Outcome {
-    let [.., median, p99] = measure(device, base::NET_ASK, arguments)?;
+    let [.., median, p99] = measure(device, base::NET_LATENCY, arguments)?;
     println!("median_us {:.1} p99_us {:.1}", median as f64 / 1e3, p99 as f64 / 1e3);
     Ok(())
 }
@@ -145,7 +145,7 @@ fn ask(device: &Device, arguments: &[&str]) -> Outcome {
 fn print_events(mut bytes: &[u8]) -> Result<u64, String> {
     let mut count = 0;
     while !bytes.is_empty() {
-        let (head, rest) = event::Head::read_from_prefix(bytes).map_err(|_| "short event")?;
+        let (head, rest) = event::Header::read_from_prefix(bytes).map_err(|_| "short event")?;
         let (payload, rest) = rest.split_at(head.len.get() as usize);
         bytes = rest;
         count += 1;

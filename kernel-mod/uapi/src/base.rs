@@ -45,10 +45,10 @@ pub const NET_TEST: u32 = iowr::<NetTest>(0x1f);
 
 /// Sends `arg[1]` messages of `arg[2]` bytes to slot `arg[0]`, and waits for their delivery.
 /// Returns the elapsed nanoseconds in `arg[3]`.
-pub const NET_FLOW: u64 = 1;
+pub const NET_THROUGHPUT: u64 = 1;
 /// Sends `arg[1]` requests of `arg[2]` bytes to slot `arg[0]`, each for a reply of `arg[3]` bytes.
 /// Returns the median and 99th percentile of the round trips in `arg[4..6]`, in nanoseconds.
-pub const NET_ASK: u64 = 2;
+pub const NET_LATENCY: u64 = 2;
 
 /// The module's versions and incarnation.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]

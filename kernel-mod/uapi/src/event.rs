@@ -17,7 +17,7 @@ pub const FLAG_LOST: u16 = 1;
 /// The header of an event.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
-pub struct Head {
+pub struct Header {
     /// Length of the payload that follows.
     pub len: U32,
     /// The event type.

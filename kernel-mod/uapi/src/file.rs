@@ -12,14 +12,14 @@ pub const FILE_OPEN: u32 = iowr::<FileOpen>(0x60);
 pub const FILE_EXPORT: u32 = iowr::<FileExport>(0x61);
 /// Exports the caller's root directory as that of the job in an [`FsServe`], until this descriptor
 /// of the device is closed. For the job's init on its home.
-pub const TREE_SERVE: u32 = iow::<TreeServe>(0x62);
+pub const FS_SERVE: u32 = iow::<FsServe>(0x62);
 /// The file system type with which other nodes mount an export. The source is `SLOT:JOB`.
-pub const TREE_TYPE: &str = "holonfs";
+pub const FS_TYPE: &str = "holonfs";
 
 /// The argument of [`FS_SERVE`].
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-pub struct TreeServe {
+pub struct FsServe {
     /// The job's number.
     pub job: u32,
     /// Zero.

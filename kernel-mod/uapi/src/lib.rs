@@ -6,10 +6,10 @@
 #![no_std]
 #![forbid(unsafe_code)]
 
+pub mod admission;
 pub mod base;
 pub mod event;
 pub mod file;
-pub mod gate;
 pub mod load;
 pub mod memory;
 pub mod number;
@@ -26,7 +26,7 @@ mod tests {
             include_str!("base.rs"),
             include_str!("event.rs"),
             include_str!("file.rs"),
-            include_str!("gate.rs"),
+            include_str!("admission.rs"),
             include_str!("load.rs"),
             include_str!("memory.rs"),
             include_str!("number.rs"),

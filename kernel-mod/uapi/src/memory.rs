@@ -13,9 +13,9 @@ pub const LOST_PEER_DOWN: u32 = 1;
 pub const LOST_REFUSED: u32 = 2;
 
 /// The page failed its checksum.
-pub const LOST_DAMAGED: u32 = 3;
+pub const LOST_CORRUPT: u32 = 3;
 /// The page did not arrive in time.
-pub const LOST_TOO_LONG: u32 = 4;
+pub const LOST_TIMED_OUT: u32 = 4;
 
 /// Event: an access to a remote page failed. The payload is a [`PageLost`]. The header's slot is
 /// the node that had the page, or `u32::MAX` after a timeout.
@@ -77,7 +77,7 @@ pub const MEM_STATUS: u32 = crate::number::ior::<MemStatus>(0x22);
 /// Fills a [`crate::base::List`] with a [`MemPeer`] for each node that shares memory with this one.
 pub const MEM_PEERS: u32 = crate::number::iowr::<crate::base::List>(0x23);
 /// Takes and fills a [`MemImpact`].
-pub const MEM_BLAST: u32 = crate::number::iowr::<MemBlast>(0x24);
+pub const MEM_IMPACT: u32 = crate::number::iowr::<MemImpact>(0x24);
 
 /// Takes a [`MemStall`]. The value counts as zero unless it is renewed within [`STALL_FRESH_MS`].
 pub const MEM_STALL: u32 = crate::number::iow::<MemStall>(0x25);
@@ -98,7 +98,7 @@ pub struct MemStall {
 /// The node is short of memory, and is reclaiming the frames that it has lent.
 pub const MEM_SHORT: u32 = 1;
 /// The node is handing back all pages that it holds.
-pub const MEM_LEAVING: u32 = 2;
+pub const MEM_DRAINING: u32 = 2;
 
 /// The number of latency buckets in [`MemStatus`]. Bucket n counts latencies from 2^(n-1) ns to
 /// below 2^n ns, and the last one also counts all longer ones.
@@ -137,7 +137,7 @@ pub struct MemStatus {
     /// The part of `fetched` that was mapped by a fault on the page.
     pub faults: u64,
     /// The part of `fetched` that was prefetched or recalled.
-    pub ahead: u64,
+    pub prefetched: u64,
     /// The median fault latency.
     pub median_ns: u64,
     /// The 99th percentile of the fault latency.
@@ -178,7 +178,7 @@ pub struct MemPeer {
     /// Zero.
     pub reserved: u32,
     /// The peer's latest incarnation if that was declared dead, and otherwise zero.
-    pub given_up: [u8; 16],
+    pub declared_dead: [u8; 16],
 }
 
 /// For [`MemImpact::slot`]: counts all swapped-out pages, wherever they are.
@@ -187,7 +187,7 @@ pub const MEM_ANYWHERE: u32 = u32::MAX;
 /// Lists the local processes that have the only copy of a page on a given node.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-pub struct MemBlast {
+pub struct MemImpact {
     /// The address of the [`MemProcess`] array to fill.
     pub ptr: u64,
     /// On entry, the capacity of the array. On return, the number of processes found.
@@ -211,7 +211,7 @@ pub struct MemProcess {
 const _: () = {
     assert!(size_of::<MemStatus>() == 144 + 8 * MEM_LATENCIES);
     assert!(size_of::<MemPeer>() == 48);
-    assert!(size_of::<MemBlast>() == 16);
+    assert!(size_of::<MemImpact>() == 16);
     assert!(size_of::<MemProcess>() == 16);
 };
 
@@ -253,7 +253,7 @@ pub const TEST_DROP_SOURCE: u64 = 9;
 pub const TEST_PEER_DOWN: u64 = 10;
 /// Collects the caller's pagemap. Returns the numbers of anonymous pages, written pages and runs in
 /// `arg[0..3]`, the time in ns in `arg[4]`, and that of an incremental second scan in `arg[3]`.
-pub const TEST_PLACES: u64 = 11;
+pub const TEST_PAGEMAP: u64 = 11;
 /// Returns the numbers of targets, sources and releases in `arg[0..3]`.
 pub const TEST_COUNT: u64 = 12;
 /// Drops one in `arg[0]` loopback replies, or none if it is zero.

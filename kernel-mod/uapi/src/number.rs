@@ -3,13 +3,13 @@
 const WRITE: u32 = 1;
 const READ: u32 = 2;
 /// The type byte of all Holon ioctls.
-const LETTER: u32 = b'H' as u32;
+const IOCTL_TYPE: u32 = b'H' as u32;
 /// The size field has 14 bits.
 const SIZE_MAX: usize = 1 << 14;
 
 const fn number(direction: u32, nr: u8, size: usize) -> u32 {
     assert!(size < SIZE_MAX);
-    direction << 30 | (size as u32) << 16 | LETTER << 8 | nr as u32
+    direction << 30 | (size as u32) << 16 | IOCTL_TYPE << 8 | nr as u32
 }
 
 /// An ioctl without an argument.

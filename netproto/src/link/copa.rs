@@ -28,7 +28,7 @@
 //!   window in either mode.
 //! - The window does not grow while the sender is application-limited.
 
-use super::filter::{Best, Filter};
+use super::filter::{Extremum, WindowedFilter};
 use crate::config::Config;
 use crate::limits::ACK_EVERY;
 use crate::time::{Duration, Instant};
@@ -37,7 +37,7 @@ use crate::time::{Duration, Instant};
 const PACKETS_INITIAL: u64 = 16;
 const PACKETS_MIN: u64 = 4;
 /// How long a minimum RTT remains valid. It expires because the path may change.
-const LEAST_WINDOW: Duration = Duration::from_ms(10_000);
+const MIN_RTT_WINDOW: Duration = Duration::from_ms(10_000);
 /// A window with up to this many unused packets still counts as fully used.
 const PACKETS_UNUSED: u64 = 8;
 /// `1 / delta` in default mode.
@@ -47,15 +47,15 @@ const VELOCITY_MAX: u64 = 1 << 10;
 /// The number of rounds without a nearly empty queue that starts competitive mode.
 const ROUNDS_FULL: u32 = 5;
 /// The length of a drain probe, and the initial and maximum intervals between probes, in rounds.
-const RETREAT_ROUNDS: u32 = 3;
-const RETREAT_FIRST: u32 = 16;
-const RETREAT_EVERY_MAX: u32 = 256;
+const PROBE_ROUNDS: u32 = 3;
+const PROBE_INTERVAL_INITIAL: u32 = 16;
+const PROBE_INTERVAL_MAX: u32 = 256;
 /// Rounds in one direction before the velocity doubles.
 const ROUNDS_STEADY: u32 = 3;
 /// The maximum aggregate size: one segmentation offload burst.
-const BUNCH_MAX: u64 = 1 << 16;
+const AGGREGATE_MAX: u64 = 1 << 16;
 /// The number of congestion windows over which the aggregate size is averaged.
-const BUNCH_WINDOWS: u64 = 4;
+const AGGREGATE_WINDOWS: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
@@ -65,7 +65,7 @@ enum Direction {
 
 /// The measurements from one acknowledgement.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Arrival {
+pub(crate) struct AckSample {
     pub(crate) acked_bytes: u64,
     pub(crate) lost_bytes: u64,
     /// The RTT of a large packet. Small packets are faster, and would understate the minimum RTT.
@@ -83,10 +83,10 @@ pub(crate) struct Copa {
     window_max: u64,
     window: u64,
     slack: Duration,
-    least: Filter,
-    standing: Filter,
-    most: Filter,
-    is_starting: bool,
+    min_rtt: WindowedFilter,
+    standing: WindowedFilter,
+    max_rtt: WindowedFilter,
+    in_slow_start: bool,
     inverse_delta: u64,
     /// The value of `inverse_delta` with which competitive mode resumes.
     inverse_delta_before: u64,
@@ -101,17 +101,17 @@ pub(crate) struct Copa {
     round_acked: u64,
     round_lost: u64,
     /// The byte-weighted average aggregate size. `instant` accumulates the current aggregate.
-    bunch: u64,
+    aggregate: u64,
     instant: (Instant, u64),
     /// The drain probe in progress, if any.
-    retreat: Option<Retreat>,
+    drain_probe: Option<DrainProbe>,
     /// The rounds until the next drain probe. `probe_interval` is the current interval.
-    retreat_in: u32,
-    retreat_every: u32,
+    probe_in: u32,
+    probe_interval: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Retreat {
+struct DrainProbe {
     window_before: u64,
     rounds: u32,
 }
@@ -124,10 +124,10 @@ impl Copa {
             window_max,
             window,
             slack: config.queue_slack,
-            least: Filter::new(Best::Least),
-            standing: Filter::new(Best::Least),
-            most: Filter::new(Best::Most),
-            is_starting: true,
+            min_rtt: WindowedFilter::new(Extremum::Min),
+            standing: WindowedFilter::new(Extremum::Min),
+            max_rtt: WindowedFilter::new(Extremum::Max),
+            in_slow_start: true,
             inverse_delta: INVERSE_DELTA,
             inverse_delta_before: INVERSE_DELTA,
             velocity: 1,
@@ -139,11 +139,11 @@ impl Copa {
             has_lost: false,
             round_acked: 0,
             round_lost: 0,
-            bunch: 0,
+            aggregate: 0,
             instant: (Instant::ZERO, 0),
-            retreat: None,
-            retreat_in: RETREAT_FIRST,
-            retreat_every: RETREAT_FIRST,
+            drain_probe: None,
+            probe_in: PROBE_INTERVAL_INITIAL,
+            probe_interval: PROBE_INTERVAL_INITIAL,
         }
     }
 
@@ -164,30 +164,30 @@ impl Copa {
         };
         // Pace above one window per RTT, so that pacing smooths bursts but does not limit the rate.
         let rate =
-            if self.is_starting { self.window.saturating_mul(2) } else { self.window / 4 * 5 };
+            if self.in_slow_start { self.window.saturating_mul(2) } else { self.window / 4 * 5 };
         Duration::from_ns(scale(standing.as_ns(), bytes, rate))
     }
 
     /// How far ahead of the pacer a packet may be sent, so that a whole aggregate can be sent at
     /// once. It is zero without aggregation.
-    pub(crate) fn ahead(&self) -> Duration {
+    pub(crate) fn pacing_allowance(&self) -> Duration {
         self.spacing(self.unit().saturating_sub(self.packet_bytes))
     }
 
     /// Updates the estimates and the window from an acknowledgement.
-    pub(crate) fn on_ack(&mut self, now: Instant, ack: &Arrival) {
+    pub(crate) fn on_ack(&mut self, now: Instant, ack: &AckSample) {
         self.round_acked = self.round_acked.saturating_add(ack.acked_bytes);
         self.on_lost(ack.lost_bytes);
-        self.note_bunch(now, ack.acked_bytes);
+        self.update_aggregate(now, ack.acked_bytes);
         if let (Some(sample), Some(smoothed)) = (ack.sample, ack.smoothed) {
-            self.least.add(now, LEAST_WINDOW, sample);
+            self.min_rtt.add(now, MIN_RTT_WINDOW, sample);
             self.standing.add(now, smoothed.over(2), sample);
-            self.most.add(now, smoothed.times(4), sample);
+            self.max_rtt.add(now, smoothed.times(4), sample);
         }
-        if let (Some(standing), Some(min_rtt)) = (self.standing.get(), self.least.get()) {
-            self.note_queue(standing.minus(min_rtt), min_rtt);
-            if self.retreat.is_none() {
-                self.steer(ack, standing, min_rtt);
+        if let (Some(standing), Some(min_rtt)) = (self.standing.get(), self.min_rtt.get()) {
+            self.sample_queue(standing.minus(min_rtt), min_rtt);
+            if self.drain_probe.is_none() {
+                self.adjust_window(ack, standing, min_rtt);
             }
         }
         if ack.is_round {
@@ -207,21 +207,23 @@ impl Copa {
     /// Restarts slow start from the minimum window after a retransmission timeout.
     pub(crate) fn on_timeout(&mut self) {
         self.window = self.packet_bytes.saturating_mul(PACKETS_MIN);
-        self.is_starting = true;
+        self.in_slow_start = true;
         (self.inverse_delta, self.inverse_delta_before) = (INVERSE_DELTA, INVERSE_DELTA);
         self.velocity = 1;
         self.steady_rounds = 0;
-        self.retreat = None;
+        self.drain_probe = None;
         (self.round_acked, self.round_lost) = (0, 0);
     }
 
     /// The size that stands for a packet in Copa's formulas: one packet or one aggregate.
     fn unit(&self) -> u64 {
         let usual = self.packet_bytes.saturating_mul(u64::from(ACK_EVERY).saturating_sub(1));
-        self.bunch.saturating_sub(usual).clamp(self.packet_bytes, BUNCH_MAX.max(self.packet_bytes))
+        self.aggregate
+            .saturating_sub(usual)
+            .clamp(self.packet_bytes, AGGREGATE_MAX.max(self.packet_bytes))
     }
 
-    fn note_bunch(&mut self, now: Instant, acked: u64) {
+    fn update_aggregate(&mut self, now: Instant, acked: u64) {
         let (at, before) = self.instant;
         if at == now {
             self.instant.1 = before.saturating_add(acked);
@@ -229,16 +231,24 @@ impl Copa {
         }
         self.instant = (now, acked);
         // Weight the finished aggregate by its share of `AGGREGATE_WINDOWS` windows.
-        let whole = self.window.saturating_mul(BUNCH_WINDOWS).max(before);
-        self.bunch = if before > self.bunch {
-            self.bunch.saturating_add(scale(before.saturating_sub(self.bunch), before, whole))
+        let whole = self.window.saturating_mul(AGGREGATE_WINDOWS).max(before);
+        self.aggregate = if before > self.aggregate {
+            self.aggregate.saturating_add(scale(
+                before.saturating_sub(self.aggregate),
+                before,
+                whole,
+            ))
         } else {
-            self.bunch.saturating_sub(scale(self.bunch.saturating_sub(before), before, whole))
+            self.aggregate.saturating_sub(scale(
+                self.aggregate.saturating_sub(before),
+                before,
+                whole,
+            ))
         };
     }
 
-    fn note_queue(&mut self, queueing: Duration, min_rtt: Duration) {
-        let spread = self.most.get().unwrap_or(min_rtt).minus(min_rtt);
+    fn sample_queue(&mut self, queueing: Duration, min_rtt: Duration) {
+        let spread = self.max_rtt.get().unwrap_or(min_rtt).minus(min_rtt);
         // "Nearly empty" allows for the packets that this and one similar flow keep queued. With a
         // starved window that would excuse any queue, so the second share is capped by the RTT.
         let own = |packets: u64| {
@@ -253,7 +263,7 @@ impl Copa {
     }
 
     /// One step towards the target rate.
-    fn steer(&mut self, ack: &Arrival, standing: Duration, min_rtt: Duration) {
+    fn adjust_window(&mut self, ack: &AckSample, standing: Duration, min_rtt: Duration) {
         let queueing = standing.minus(min_rtt).minus(self.slack);
         // window / standing <= packet / (delta * queueing), without divisions.
         let rate = u128::from(self.window).saturating_mul(u128::from(queueing.as_ns()));
@@ -265,13 +275,13 @@ impl Copa {
         if is_below && ack.used_bytes.saturating_add(reserve) < self.window {
             return;
         }
-        if self.is_starting {
+        if self.in_slow_start {
             if is_below {
                 self.window = self.window.saturating_add(ack.acked_bytes);
                 return;
             }
             // Leave slow start with the bandwidth-delay product. The excess is in the queue.
-            self.is_starting = false;
+            self.in_slow_start = false;
             self.window = scale(self.window, min_rtt.as_ns(), standing.as_ns());
             self.window_at_round = self.window;
             return;
@@ -300,7 +310,7 @@ impl Copa {
             (false, false) => (),
             (true, false) => self.leave_competition(),
             (false, true) => self.inverse_delta = self.inverse_delta_before,
-            (true, true) if self.retreat_in_round() => (),
+            (true, true) if self.advance_drain_probe() => (),
             (true, true) if self.has_lost => {
                 self.inverse_delta = (self.inverse_delta / 2).max(INVERSE_DELTA);
             }
@@ -310,30 +320,30 @@ impl Copa {
         }
         self.has_lost = false;
         let sent = self.round_acked.saturating_add(self.round_lost);
-        if self.retreat.is_none()
+        if self.drain_probe.is_none()
             && self.round_lost.saturating_mul(8) > sent
             && self.round_lost > 4 * self.packet_bytes
         {
             self.window = self.window / 10 * 7;
-            self.is_starting = false;
+            self.in_slow_start = false;
             self.velocity = 1;
         }
         (self.round_acked, self.round_lost) = (0, 0);
-        if self.retreat.is_none() {
-            self.turn();
+        if self.drain_probe.is_none() {
+            self.update_velocity();
         }
     }
 
     /// Returns to default mode. If the queue drained without a drain probe, the competing flow may
     /// only have paused, so `inverse_delta` is saved for its return.
     fn leave_competition(&mut self) {
-        let was_alone = self.retreat.take().is_some();
+        let was_alone = self.drain_probe.take().is_some();
         self.inverse_delta_before = if was_alone { INVERSE_DELTA } else { self.inverse_delta };
         self.inverse_delta = INVERSE_DELTA;
         if was_alone {
-            self.retreat_every = RETREAT_FIRST;
+            self.probe_interval = PROBE_INTERVAL_INITIAL;
         }
-        self.retreat_in = self.retreat_every;
+        self.probe_in = self.probe_interval;
     }
 
     /// Starts, continues or ends a drain probe, and returns whether one is in progress.
@@ -341,37 +351,37 @@ impl Copa {
     /// Jitter can look like competition, after which this flow would keep the queue full by itself.
     /// A drain probe therefore holds the window below the bandwidth-delay product for a few rounds.
     /// If the queue then drains, there is no competitor.
-    fn retreat_in_round(&mut self) -> bool {
-        if let Some(retreat) = &mut self.retreat {
+    fn advance_drain_probe(&mut self) -> bool {
+        if let Some(retreat) = &mut self.drain_probe {
             retreat.rounds = retreat.rounds.saturating_sub(1);
             if retreat.rounds > 0 {
                 return true;
             }
             self.window = retreat.window_before;
             self.window_at_round = self.window;
-            self.retreat = None;
-            self.retreat_every = self.retreat_every.saturating_mul(2).min(RETREAT_EVERY_MAX);
-            self.retreat_in = self.retreat_every;
+            self.drain_probe = None;
+            self.probe_interval = self.probe_interval.saturating_mul(2).min(PROBE_INTERVAL_MAX);
+            self.probe_in = self.probe_interval;
             return false;
         }
-        self.retreat_in = self.retreat_in.saturating_sub(1);
-        let (Some(standing), Some(min_rtt)) = (self.standing.get(), self.least.get()) else {
+        self.probe_in = self.probe_in.saturating_sub(1);
+        let (Some(standing), Some(min_rtt)) = (self.standing.get(), self.min_rtt.get()) else {
             return false;
         };
-        if self.retreat_in > 0 {
+        if self.probe_in > 0 {
             return false;
         }
-        self.retreat = Some(Retreat { window_before: self.window, rounds: RETREAT_ROUNDS });
+        self.drain_probe = Some(DrainProbe { window_before: self.window, rounds: PROBE_ROUNDS });
         self.window = scale(self.window, min_rtt.as_ns(), standing.as_ns()) / 4 * 3;
         true
     }
 
     /// Doubles the velocity after some rounds in one direction.
-    fn turn(&mut self) {
+    fn update_velocity(&mut self) {
         let direction =
             if self.window > self.window_at_round { Direction::Up } else { Direction::Down };
         self.window_at_round = self.window;
-        if direction != self.direction || self.is_starting {
+        if direction != self.direction || self.in_slow_start {
             self.direction = direction;
             self.velocity = 1;
             self.steady_rounds = 0;

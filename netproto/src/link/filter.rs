@@ -13,19 +13,19 @@ struct Sample {
 
 /// Whether the filter tracks the minimum or the maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Best {
-    Least,
-    Most,
+pub(crate) enum Extremum {
+    Min,
+    Max,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Filter {
-    best: Best,
+pub(crate) struct WindowedFilter {
+    best: Extremum,
     samples: Option<[Sample; 3]>,
 }
 
-impl Filter {
-    pub(crate) const fn new(best: Best) -> Self {
+impl WindowedFilter {
+    pub(crate) const fn new(best: Extremum) -> Self {
         Self { best, samples: None }
     }
 
@@ -37,8 +37,8 @@ impl Filter {
     pub(crate) fn add(&mut self, now: Instant, window: Duration, value: Duration) {
         let new = Sample { at: now, value };
         let is_as_good = |old: Sample| match self.best {
-            Best::Least => value <= old.value,
-            Best::Most => value >= old.value,
+            Extremum::Min => value <= old.value,
+            Extremum::Max => value >= old.value,
         };
         let age = |old: Sample| now.since(old.at);
         let Some([first, second, third]) = self.samples else {
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn is_close_to_the_true_best() {
         let window = Duration::from_ms(100);
-        let mut filter = Filter::new(Best::Least);
+        let mut filter = WindowedFilter::new(Extremum::Min);
         let mut all: Vec<(u64, u64)> = Vec::new();
         let mut x = 12345_u64;
         for ms in 0..5000_u64 {
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn tracks_the_maximum() {
-        let mut filter = Filter::new(Best::Most);
+        let mut filter = WindowedFilter::new(Extremum::Max);
         assert_eq!(filter.get(), None);
         for (ms, us) in [(0, 5), (1, 9), (2, 3)] {
             let at = Instant::from_ns(ms * 1_000_000);

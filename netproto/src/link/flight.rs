@@ -18,23 +18,23 @@ use alloc::collections::VecDeque;
 use super::frame::Ack;
 use super::rtt::Rtt;
 use crate::event::Class;
-use crate::limits::{CARRIED_MAX, CLASS_COUNT, FLIGHT_MAX};
+use crate::limits::{CLASS_COUNT, FLIGHT_MAX, PACKET_FRAMES_MAX};
 use crate::time::{Duration, Instant};
 
 /// The maximum reordering window, in quarters of the minimum RTT.
 const REORDER_QUARTERS_MAX: u64 = 16;
 /// The maximum number of frames recorded for all tracked packets together.
-const CARRIED_TOTAL: usize = 2 * FLIGHT_MAX;
+const FRAMES_MAX: usize = 2 * FLIGHT_MAX;
 
 /// A frame that must be retransmitted if its packet is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Carried {
+pub(crate) enum SentFrame {
     Fragment {
         class: Class,
         number: u64,
         index: u8,
         /// The generation of the message's fragmentation to which `index` refers.
-        cutting: u8,
+        fragmentation: u8,
     },
     Credit(Class),
 }
@@ -58,8 +58,8 @@ struct Packet {
 
 /// Whether a frame was acknowledged or needs retransmission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
-    Arrived,
+pub(crate) enum Delivery {
+    Acked,
     Lost,
 }
 
@@ -94,11 +94,11 @@ pub(crate) struct Sent {
 pub(crate) struct BadAck;
 
 #[derive(Debug)]
-pub(crate) struct Flight {
+pub(crate) struct SentPackets {
     base: u64,
     packets: VecDeque<Packet>,
-    carried: VecDeque<Carried>,
-    carried_base: u64,
+    frames: VecDeque<SentFrame>,
+    frames_base: u64,
     in_flight: [u64; CLASS_COUNT],
     count_in_flight: usize,
     /// The number and RTT of the newest acknowledged urgent packet, and of the newest other packet.
@@ -113,25 +113,25 @@ pub(crate) struct Flight {
     timer_from: Option<Instant>,
     doublings: u32,
     is_probed: bool,
-    is_probe_owed: bool,
+    is_probe_pending: bool,
     /// The sizes of the largest acknowledged and the largest lost packet of the session.
-    arrived_bytes_max: u16,
+    acked_bytes_max: u16,
     lost_bytes_max: u16,
 }
 
-impl Flight {
+impl SentPackets {
     /// Allocates the full capacity, or returns `None` if that fails.
     #[inline(never)]
     pub(crate) fn new() -> Option<Self> {
         let mut packets = VecDeque::new();
         packets.try_reserve_exact(FLIGHT_MAX).ok()?;
         let mut carried = VecDeque::new();
-        carried.try_reserve_exact(CARRIED_TOTAL).ok()?;
+        carried.try_reserve_exact(FRAMES_MAX).ok()?;
         Some(Self {
             base: 1,
             packets,
-            carried,
-            carried_base: 0,
+            frames: carried,
+            frames_base: 0,
             in_flight: [0; CLASS_COUNT],
             count_in_flight: 0,
             latest: [None; 2],
@@ -143,8 +143,8 @@ impl Flight {
             timer_from: None,
             doublings: 0,
             is_probed: false,
-            is_probe_owed: false,
-            arrived_bytes_max: 0,
+            is_probe_pending: false,
+            acked_bytes_max: 0,
             lost_bytes_max: 0,
         })
     }
@@ -152,16 +152,16 @@ impl Flight {
     /// Clears the state for a new session.
     pub(crate) fn reset(&mut self) {
         self.packets.clear();
-        self.carried.clear();
-        (self.base, self.carried_base, self.round_end) = (1, 0, 1);
+        self.frames.clear();
+        (self.base, self.frames_base, self.round_end) = (1, 0, 1);
         self.in_flight = [0; CLASS_COUNT];
         self.count_in_flight = 0;
         self.latest = [None; 2];
         (self.is_reordered, self.reorder_quarters) = (false, 1);
         (self.reorder_at, self.timer_from) = (None, None);
         self.doublings = 0;
-        (self.is_probed, self.is_probe_owed) = (false, false);
-        (self.arrived_bytes_max, self.lost_bytes_max) = (0, 0);
+        (self.is_probed, self.is_probe_pending) = (false, false);
+        (self.acked_bytes_max, self.lost_bytes_max) = (0, 0);
     }
 
     /// The number of the next packet.
@@ -172,7 +172,7 @@ impl Flight {
     /// Whether another packet can be tracked.
     pub(crate) fn has_room(&self) -> bool {
         self.packets.len() < FLIGHT_MAX
-            && self.carried.len().saturating_add(CARRIED_MAX) <= CARRIED_TOTAL
+            && self.frames.len().saturating_add(PACKET_FRAMES_MAX) <= FRAMES_MAX
     }
 
     /// Bytes in flight of a class and all higher ones.
@@ -186,26 +186,32 @@ impl Flight {
     }
 
     /// Records a sent packet under the next packet number.
-    pub(crate) fn on_sent(&mut self, now: Instant, bytes: u16, class: Class, carried: &[Carried]) {
-        debug_assert!(self.has_room() && carried.len() <= CARRIED_MAX);
-        let held = u64::try_from(self.carried.len()).unwrap_or(u64::MAX);
-        let first = self.carried_base.saturating_add(held);
-        self.carried.extend(carried.iter().copied());
+    pub(crate) fn on_sent(
+        &mut self,
+        now: Instant,
+        bytes: u16,
+        class: Class,
+        carried: &[SentFrame],
+    ) {
+        debug_assert!(self.has_room() && carried.len() <= PACKET_FRAMES_MAX);
+        let held = u64::try_from(self.frames.len()).unwrap_or(u64::MAX);
+        let first = self.frames_base.saturating_add(held);
+        self.frames.extend(carried.iter().copied());
         let count = u8::try_from(carried.len()).unwrap_or(u8::MAX);
         let state = State::InFlight;
         self.packets.push_back(Packet { sent_at: now, first, bytes, class, count, state });
-        self.enter(class, bytes);
+        self.add_in_flight(class, bytes);
         self.timer_from.get_or_insert(now);
-        self.is_probe_owed = false;
+        self.is_probe_pending = false;
     }
 
-    fn enter(&mut self, class: Class, bytes: u16) {
+    fn add_in_flight(&mut self, class: Class, bytes: u16) {
         let sum = class.of_mut(&mut self.in_flight);
         *sum = sum.saturating_add(u64::from(bytes));
         self.count_in_flight = self.count_in_flight.saturating_add(1);
     }
 
-    fn leave(&mut self, class: Class, bytes: u16) {
+    fn remove_in_flight(&mut self, class: Class, bytes: u16) {
         let sum = class.of_mut(&mut self.in_flight);
         *sum = sum.saturating_sub(u64::from(bytes));
         self.count_in_flight = self.count_in_flight.saturating_sub(1);
@@ -217,7 +223,7 @@ impl Flight {
         now: Instant,
         ack: &Ack,
         rtt: &mut Rtt,
-        mut report: impl FnMut(Carried, Fate),
+        mut report: impl FnMut(SentFrame, Delivery),
     ) -> Result<Outcome, BadAck> {
         let runs = ack.ranges.as_slice();
         let largest = runs.first().map_or(0, |(_, last)| *last);
@@ -228,9 +234,9 @@ impl Flight {
         let mut newest = None;
         for (first, last) in runs.iter().rev() {
             for number in (*first).max(self.base)..=*last {
-                if let Some(sent) = self.settle(now, number, &mut outcome, &mut report) {
+                if let Some(sent) = self.mark_acked(now, number, &mut outcome, &mut report) {
                     newest = Some((number, sent));
-                    self.note_latest(now, number, sent);
+                    self.update_latest(now, number, sent);
                 }
             }
         }
@@ -248,7 +254,7 @@ impl Flight {
         }
         self.doublings = 0;
         self.is_probed = false;
-        self.is_probe_owed = false;
+        self.is_probe_pending = false;
         self.detect_lost(now, rtt, &mut outcome, &mut report);
         self.timer_from = (self.count_in_flight > 0).then_some(now);
         self.release(now, rtt);
@@ -257,7 +263,7 @@ impl Flight {
 
     /// Tracks the newest acknowledged packet, and detects reordering. Urgent packets are tracked
     /// separately, because they may overtake the others in the network.
-    fn note_latest(&mut self, now: Instant, number: u64, sent: Sent) {
+    fn update_latest(&mut self, now: Instant, number: u64, sent: Sent) {
         let own = Some((number, now.since(sent.at)));
         let [urgent, others] = &mut self.latest;
         let latest = if sent.class == Class::Fault { urgent } else { others };
@@ -278,22 +284,22 @@ impl Flight {
     }
 
     /// Marks a packet as acknowledged. Returns `None` if it already was, or is not tracked.
-    fn settle(
+    fn mark_acked(
         &mut self,
         now: Instant,
         number: u64,
         outcome: &mut Outcome,
-        report: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(SentFrame, Delivery),
     ) -> Option<Sent> {
         let index = usize::try_from(number.checked_sub(self.base)?).ok()?;
         let packet = self.packets.get_mut(index)?;
         let before = packet.state;
         packet.state = State::Acked;
         let packet = *packet;
-        self.arrived_bytes_max = self.arrived_bytes_max.max(packet.bytes);
+        self.acked_bytes_max = self.acked_bytes_max.max(packet.bytes);
         match before {
             State::Acked => return None,
-            State::InFlight => self.leave(packet.class, packet.bytes),
+            State::InFlight => self.remove_in_flight(packet.class, packet.bytes),
             // The loss was spurious, so widen the reordering window.
             State::Lost => {
                 self.is_reordered = true;
@@ -303,16 +309,16 @@ impl Flight {
             }
         }
         outcome.acked_bytes = outcome.acked_bytes.saturating_add(u64::from(packet.bytes));
-        self.each_carried(&packet, |carried| report(carried, Fate::Arrived));
+        self.for_each_frame(&packet, |carried| report(carried, Delivery::Acked));
         Some(Sent { at: packet.sent_at, bytes: packet.bytes, class: packet.class })
     }
 
-    fn each_carried(&self, packet: &Packet, mut act: impl FnMut(Carried)) {
-        let offset = packet.first.checked_sub(self.carried_base);
+    fn for_each_frame(&self, packet: &Packet, mut act: impl FnMut(SentFrame)) {
+        let offset = packet.first.checked_sub(self.frames_base);
         let Some(start) = offset.and_then(|offset| usize::try_from(offset).ok()) else {
             return;
         };
-        self.carried.iter().skip(start).take(usize::from(packet.count)).copied().for_each(&mut act);
+        self.frames.iter().skip(start).take(usize::from(packet.count)).copied().for_each(&mut act);
     }
 
     /// Drops finished packets from the front. If space allows, a lost packet is kept until two
@@ -330,16 +336,16 @@ impl Flight {
                 return;
             }
             let count = usize::from(packet.count);
-            self.carried.drain(..count.min(self.carried.len()));
-            self.carried_base = self.carried_base.saturating_add(u64::from(packet.count));
+            self.frames.drain(..count.min(self.frames.len()));
+            self.frames_base = self.frames_base.saturating_add(u64::from(packet.count));
             self.packets.pop_front();
             self.base = self.base.saturating_add(1);
         }
     }
 
     /// Whether a tail loss probe is due. It is sent regardless of the congestion window.
-    pub(crate) const fn is_probe_owed(&self) -> bool {
-        self.is_probe_owed
+    pub(crate) const fn is_probe_pending(&self) -> bool {
+        self.is_probe_pending
     }
 }
 

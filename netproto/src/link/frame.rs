@@ -52,14 +52,14 @@ pub(crate) enum After {
 pub(crate) struct Fragment<'a> {
     pub(crate) class: Class,
     pub(crate) number: u64,
-    pub(crate) shape: Shape,
+    pub(crate) info: MessageInfo,
     pub(crate) offset: u16,
     pub(crate) data: &'a [u8],
 }
 
 /// The message attributes that every fragment repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct MessageInfo {
     pub(crate) kind: Kind,
     pub(crate) message_len: u32,
     pub(crate) after: After,
@@ -180,7 +180,7 @@ fn decode_fragment<'a>(r: &mut Reader<'a>) -> Result<Fragment<'a>, DecodeError> 
     if usize::from(offset).saturating_add(len) > whole_len || (len == 0) != (whole_len == 0) {
         return Err(DecodeError::value("length"));
     }
-    Ok(Fragment { class, number, shape: Shape { kind, message_len, after }, offset, data })
+    Ok(Fragment { class, number, info: MessageInfo { kind, message_len, after }, offset, data })
 }
 
 fn decode_ack(r: &mut Reader<'_>) -> Result<Ack, DecodeError> {
@@ -214,21 +214,21 @@ impl Fragment<'_> {
     /// Writes the frame, or nothing if it does not fit.
     #[cfg(test)]
     pub(crate) fn encode(&self, w: &mut Writer<'_>) -> Result<(), Full> {
-        self.encode_front(self.data.len(), w)?;
+        self.encode_header(self.data.len(), w)?;
         w.bytes(self.data)
     }
 
     /// Writes the fragment header, if there is also room for `len` bytes of data.
-    pub(crate) fn encode_front(&self, len: usize, w: &mut Writer<'_>) -> Result<(), Full> {
+    pub(crate) fn encode_header(&self, len: usize, w: &mut Writer<'_>) -> Result<(), Full> {
         if FRAGMENT_HEADER_LEN.saturating_add(len) > w.room() {
             return Err(Full);
         }
         w.bytes(&[FRAGMENT, self.class.number()])?;
-        w.u16(self.shape.kind.0)?;
+        w.u16(self.info.kind.0)?;
         w.u64(self.number)?;
-        w.u32(self.shape.message_len)?;
+        w.u32(self.info.message_len)?;
         w.u16(self.offset)?;
-        w.u16(match self.shape.after {
+        w.u16(match self.info.after {
             After::Nothing => AFTER_NOTHING,
             After::All => AFTER_ALL,
             After::Distance(distance) => distance,

@@ -5,14 +5,14 @@ use crate::event::Class;
 use crate::id::Slot;
 
 /// Shorter data is copied, which is cheaper than a separate segment.
-const OUTSIDE_MIN: usize = 256;
+const SEGMENT_LEN_MIN: usize = 256;
 /// The maximum number of referenced segments per datagram. The largest datagram can span two whole
 /// pages and parts of two more.
-pub(crate) const OUTSIDE_MAX: usize = 4;
+pub(crate) const SEGMENTS_MAX: usize = 4;
 
 /// A contiguous segment of a queued message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Content {
+pub(crate) struct Segment {
     pub(crate) class: Class,
     /// The offset in the written bytes at which this segment is inserted.
     pub(crate) at: u16,
@@ -23,26 +23,26 @@ pub(crate) struct Content {
 
 /// The referenced segments of one datagram, in order.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Contents {
-    list: [Content; OUTSIDE_MAX],
+pub(crate) struct Segments {
+    list: [Segment; SEGMENTS_MAX],
     count: usize,
     /// Whether the datagram carries part of a remote memory message.
     pub(crate) is_paging: bool,
 }
 
-impl Contents {
+impl Segments {
     pub(crate) const fn new() -> Self {
-        let none = Content { class: Class::Fault, at: 0, number: 0, offset: 0, len: 0 };
-        Self { list: [none; OUTSIDE_MAX], count: 0, is_paging: false }
+        let none = Segment { class: Class::Fault, at: 0, number: 0, offset: 0, len: 0 };
+        Self { list: [none; SEGMENTS_MAX], count: 0, is_paging: false }
     }
 
     /// Whether a segment of `len` bytes should be referenced instead of copied.
-    pub(crate) const fn takes(&self, len: usize) -> bool {
-        len >= OUTSIDE_MIN && self.count < OUTSIDE_MAX
+    pub(crate) const fn accepts(&self, len: usize) -> bool {
+        len >= SEGMENT_LEN_MIN && self.count < SEGMENTS_MAX
     }
 
     /// Appends a segment that [`Segments::accepts`] has accepted.
-    pub(crate) fn add(&mut self, content: Content) {
+    pub(crate) fn add(&mut self, content: Segment) {
         let place = self.list.get_mut(self.count);
         debug_assert!(place.is_some(), "there is room");
         if let Some(place) = place {
@@ -51,7 +51,7 @@ impl Contents {
         }
     }
 
-    pub(crate) fn as_slice(&self) -> &[Content] {
+    pub(crate) fn as_slice(&self) -> &[Segment] {
         self.list.get(..self.count).unwrap_or_default()
     }
 
@@ -67,13 +67,13 @@ impl Contents {
 #[derive(Debug, Clone, Copy)]
 pub struct Transmit {
     pub(crate) slot: Slot,
-    pub(crate) head_len: usize,
-    pub(crate) contents: Contents,
+    pub(crate) inline_len: usize,
+    pub(crate) segments: Segments,
 }
 
 impl Transmit {
     /// The maximum number of slices in a datagram.
-    pub const PARTS_MAX: usize = 2 * OUTSIDE_MAX + 1;
+    pub const PARTS_MAX: usize = 2 * SEGMENTS_MAX + 1;
 
     /// The destination.
     #[must_use]
@@ -83,44 +83,44 @@ impl Transmit {
 
     /// The number of bytes written to the caller's buffer.
     #[must_use]
-    pub const fn head_len(&self) -> usize {
-        self.head_len
+    pub const fn inline_len(&self) -> usize {
+        self.inline_len
     }
 
     /// The datagram's total length.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.head_len.saturating_add(self.contents.len())
+        self.inline_len.saturating_add(self.segments.len())
     }
 
     /// Whether this is paging traffic, which may use the emergency reserves since it frees memory.
     #[must_use]
     pub const fn is_paging(&self) -> bool {
-        self.contents.is_paging
+        self.segments.is_paging
     }
 
     /// An upper bound on the number of slices in this datagram.
     #[must_use]
     pub fn parts_count(&self) -> usize {
-        self.contents.as_slice().len().saturating_mul(2).saturating_add(1)
+        self.segments.as_slice().len().saturating_mul(2).saturating_add(1)
     }
 
     /// Always false, because every datagram has a header.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.head_len == 0
+        self.inline_len == 0
     }
 
     /// Iterates over the slices. `head` holds the written bytes, and `content` resolves segments.
     pub(crate) fn parts<'a>(
         &'a self,
         head: &'a [u8],
-        content: impl Fn(&Content) -> &'a [u8] + 'a,
+        content: impl Fn(&Segment) -> &'a [u8] + 'a,
     ) -> impl Iterator<Item = &'a [u8]> {
-        let segments = self.contents.as_slice();
+        let segments = self.segments.as_slice();
         let place = |index: Option<usize>| {
             let of = index.and_then(|index| segments.get(index));
-            of.map_or(self.head_len, |content| usize::from(content.at))
+            of.map_or(self.inline_len, |content| usize::from(content.at))
         };
         let parts = (0..=segments.len()).flat_map(move |index| {
             let before = index.checked_sub(1);

@@ -1,15 +1,15 @@
 //! Opens and closes sessions, and rejects datagrams from other sessions. See [`super`].
 
-use super::payload::Holdable;
-use super::state::{Candidate, Context, HelloOwed, Identity, Link};
+use super::payload::SharedBuffer;
+use super::state::{Candidate, Context, Identity, Link, PendingHello};
 use crate::error::DatagramError;
 use crate::event::DownReason;
 use crate::id::Incarnation;
-use crate::msg::member::Hello;
+use crate::msg::hello::Hello;
 use crate::time::Instant;
 use crate::wire::header::{tag, Header, Incarnations};
 
-impl<C: Holdable> Link<C> {
+impl<C: SharedBuffer> Link<C> {
     /// Handles a hello addressed to this node's slot.
     pub(super) fn on_hello(
         &mut self,
@@ -25,23 +25,23 @@ impl<C: Holdable> Link<C> {
         if self.is_closed {
             return Err(DatagramError::StaleSession);
         }
-        let (identity, named) = names_of(header).ok_or(DatagramError::BadField)?;
+        let (identity, named) = identities_of(header).ok_or(DatagramError::BadField)?;
         let candidate = Candidate { identity, hello };
         let is_unnamed = named.0.is_none();
         let own = cx.config.incarnation;
         if let Some(session) = self.session.as_mut().filter(|session| session.peer == identity) {
             if is_unnamed {
-                self.hello_owed =
-                    Some(HelloOwed { own_session: session.own_session, to: Some(identity) });
+                self.pending_hello =
+                    Some(PendingHello { own_session: session.own_session, to: Some(identity) });
             } else if named == (own, session.own_session) {
                 // The peer may still be waiting for confirmation of the session.
-                session.is_ping_owed = true;
+                session.is_ping_pending = true;
             } else {
                 return Err(DatagramError::StaleSession);
             }
             return Ok(());
         }
-        if named == (own, self.opening) {
+        if named == (own, self.next_session) {
             self.establish(now, candidate, cx);
             return Ok(());
         }
@@ -51,14 +51,15 @@ impl<C: Holdable> Link<C> {
             return Err(DatagramError::StaleSession);
         }
         self.candidate = Some(candidate);
-        self.hello_owed = Some(HelloOwed { own_session: self.opening, to: Some(identity) });
+        self.pending_hello =
+            Some(PendingHello { own_session: self.next_session, to: Some(identity) });
         Ok(())
     }
 
     /// Whether the peer has since begun a later session in the same incarnation.
     fn is_outdated(&self, identity: Identity) -> bool {
         let session = self.session.as_ref().map(|session| session.peer);
-        let known = self.known.map(|known| known.peer.identity);
+        let known = self.last_peer.map(|known| known.peer.identity);
         let candidate = self.candidate.map(|candidate| candidate.identity);
         [session, known, candidate].into_iter().flatten().any(|later| {
             later.incarnation == identity.incarnation && later.session > identity.session
@@ -85,7 +86,7 @@ impl<C: Holdable> Link<C> {
     /// number. If another hello has replaced the candidate, a new hello asks the sender to identify
     /// itself. The caller has checked the destination incarnation.
     pub(super) fn on_confirmation(&mut self, now: Instant, header: &Header, cx: &mut Context<'_>) {
-        if self.is_closed || header.destination_session != self.opening {
+        if self.is_closed || header.destination_session != self.next_session {
             return;
         }
         match self.candidate {
@@ -93,7 +94,8 @@ impl<C: Holdable> Link<C> {
                 self.establish(now, candidate, cx);
             }
             Some(_) | None => {
-                self.hello_owed = Some(HelloOwed { own_session: self.opening, to: None });
+                self.pending_hello =
+                    Some(PendingHello { own_session: self.next_session, to: None });
             }
         }
     }
@@ -106,7 +108,7 @@ impl<C: Holdable> Link<C> {
         };
         let are_these = match header.incarnations {
             Incarnations::Tag(tag) => tag == session.tag_in,
-            Incarnations::Named { source, .. } => source == session.peer.incarnation,
+            Incarnations::Full { source, .. } => source == session.peer.incarnation,
         };
         if !are_these {
             return Err(DatagramError::StaleIncarnation);
@@ -121,8 +123,8 @@ impl<C: Holdable> Link<C> {
 }
 
 /// The sender of a hello, and the incarnation and session to which it is addressed.
-fn names_of(header: &Header) -> Option<(Identity, (Incarnation, u64))> {
-    let Incarnations::Named { source, destination } = header.incarnations else {
+fn identities_of(header: &Header) -> Option<(Identity, (Incarnation, u64))> {
+    let Incarnations::Full { source, destination } = header.incarnations else {
         return None;
     };
     let identity = Identity { incarnation: source, session: header.source_session };

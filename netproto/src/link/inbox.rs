@@ -13,8 +13,8 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::frame::{After, Credit, Fragment, Shape};
-use super::pieces::Pieces;
+use super::byte_ranges::ByteRanges;
+use super::frame::{After, Credit, Fragment, MessageInfo};
 use crate::event::Class;
 use crate::limits::{ASSEMBLIES_MAX, WINDOW_BYTES, WINDOW_MESSAGES};
 use crate::msg::Kind;
@@ -23,30 +23,30 @@ use crate::pool::{Pool, Purpose};
 /// A partially received message.
 #[derive(Debug)]
 struct Assembly {
-    shape: Shape,
+    info: MessageInfo,
     payload: Vec<u8>,
-    pieces: Pieces,
+    received: ByteRanges,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Entry {
     Empty,
     /// Being reassembled, at this index of `assemblies`.
     Partial(usize),
     /// Complete, but waiting for a predecessor.
-    Waiting(Shape, Vec<u8>),
+    Waiting(MessageInfo, Vec<u8>),
     /// In the ready queue.
     Delivered,
-    Taken,
+    Consumed,
 }
 
 /// The result of receiving a fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum FragmentResult {
     /// Received for the first time.
     New,
     /// A duplicate.
-    Again,
+    Duplicate,
     /// Dropped because it is outside the window or there is no room. The sender will retransmit it.
     Refused,
 }
@@ -59,14 +59,14 @@ pub(crate) struct Violation;
 pub(crate) struct Inbox {
     class: Class,
     base: u64,
-    ring: VecDeque<Place>,
+    ring: VecDeque<Entry>,
     assemblies: Vec<Option<Assembly>>,
     ready: VecDeque<(u64, Kind, Vec<u8>)>,
     waiting: usize,
     held_bytes: usize,
-    taken_bytes: u64,
-    told: (u64, u64),
-    is_credit_owed: bool,
+    consumed_bytes: u64,
+    advertised: (u64, u64),
+    is_credit_pending: bool,
 }
 
 fn wide(number: usize) -> u64 {
@@ -93,11 +93,11 @@ impl Inbox {
             ready,
             waiting: 0,
             held_bytes: 0,
-            taken_bytes: 0,
-            told: (0, 0),
-            is_credit_owed: false,
+            consumed_bytes: 0,
+            advertised: (0, 0),
+            is_credit_pending: false,
         };
-        inbox.told = inbox.limit();
+        inbox.advertised = inbox.limit();
         Some(inbox)
     }
 
@@ -111,20 +111,20 @@ impl Inbox {
             pool.put(assembly.payload);
         }
         for place in self.ring.drain(..) {
-            if let Place::Waiting(_, payload) = place {
+            if let Entry::Waiting(_, payload) = place {
                 pool.put(payload);
             }
         }
-        (self.base, self.waiting, self.held_bytes, self.taken_bytes) = (0, 0, 0, 0);
-        self.told = self.limit();
-        self.is_credit_owed = false;
+        (self.base, self.waiting, self.held_bytes, self.consumed_bytes) = (0, 0, 0, 0);
+        self.advertised = self.limit();
+        self.is_credit_pending = false;
         forgotten
     }
 
     /// The current flow-control limits, in messages and bytes.
     fn limit(&self) -> (u64, u64) {
         let messages = self.base.saturating_add(wide(*self.class.of(&WINDOW_MESSAGES)));
-        (messages, self.taken_bytes.saturating_add(wide(*self.class.of(&WINDOW_BYTES))))
+        (messages, self.consumed_bytes.saturating_add(wide(*self.class.of(&WINDOW_BYTES))))
     }
 
     /// Adds a fragment to its message, and delivers any messages that become ready.
@@ -132,35 +132,35 @@ impl Inbox {
         &mut self,
         fragment: &Fragment<'_>,
         pool: &mut Pool,
-    ) -> Result<Taken, Violation> {
+    ) -> Result<FragmentResult, Violation> {
         let Some(ahead) = fragment.number.checked_sub(self.base) else {
-            return Ok(Taken::Again);
+            return Ok(FragmentResult::Duplicate);
         };
         let window = *self.class.of(&WINDOW_MESSAGES);
         let Some(index) = usize::try_from(ahead).ok().filter(|index| *index < window) else {
-            return Ok(Taken::Refused);
+            return Ok(FragmentResult::Refused);
         };
         while self.ring.len() <= index {
-            self.ring.push_back(Place::Empty);
+            self.ring.push_back(Entry::Empty);
         }
         let number = match self.ring.get(index) {
-            Some(Place::Empty) => match self.begin(index, fragment, pool) {
+            Some(Entry::Empty) => match self.begin(index, fragment, pool) {
                 Some(number) => number,
-                None => return Ok(Taken::Refused),
+                None => return Ok(FragmentResult::Refused),
             },
-            Some(Place::Partial(number)) => *number,
-            _ => return Ok(Taken::Again),
+            Some(Entry::Partial(number)) => *number,
+            _ => return Ok(FragmentResult::Duplicate),
         };
         let Some(Some(assembly)) = self.assemblies.get_mut(number) else {
             return Err(Violation);
         };
-        if assembly.shape != fragment.shape {
+        if assembly.info != fragment.info {
             return Err(Violation);
         }
         match assembly.add(fragment) {
-            Taken::New if assembly.is_whole() => {
+            FragmentResult::New if assembly.is_complete() => {
                 self.finish(index, number);
-                Ok(Taken::New)
+                Ok(FragmentResult::New)
             }
             taken => Ok(taken),
         }
@@ -168,18 +168,18 @@ impl Inbox {
 
     /// Starts reassembling a message, and returns the assembly's index if there is room.
     fn begin(&mut self, index: usize, fragment: &Fragment<'_>, pool: &mut Pool) -> Option<usize> {
-        let len = usize::try_from(fragment.shape.message_len).ok()?;
+        let len = usize::try_from(fragment.info.message_len).ok()?;
         let held_bytes = self.held_bytes.saturating_add(len);
         let number = self.assemblies.iter().position(Option::is_none)?;
         if held_bytes > *self.class.of(&WINDOW_BYTES) {
             return None;
         }
         let purpose =
-            if fragment.shape.kind == Kind::PAGE_DATA { Purpose::Page } else { Purpose::Other };
+            if fragment.info.kind == Kind::PAGE_DATA { Purpose::Page } else { Purpose::Other };
         let payload = pool.take(len, purpose)?;
-        let assembly = Assembly { shape: fragment.shape, payload, pieces: Pieces::new() };
+        let assembly = Assembly { info: fragment.info, payload, received: ByteRanges::new() };
         *self.assemblies.get_mut(number)? = Some(assembly);
-        *self.ring.get_mut(index)? = Place::Partial(number);
+        *self.ring.get_mut(index)? = Entry::Partial(number);
         self.held_bytes = held_bytes;
         Some(number)
     }
@@ -187,7 +187,7 @@ impl Inbox {
     fn finish(&mut self, index: usize, number: usize) {
         let whole = self.assemblies.get_mut(number).and_then(Option::take);
         if let (Some(place), Some(whole)) = (self.ring.get_mut(index), whole) {
-            *place = Place::Waiting(whole.shape, whole.payload);
+            *place = Entry::Waiting(whole.info, whole.payload);
             self.waiting = self.waiting.saturating_add(1);
         }
         self.deliver(index);
@@ -196,14 +196,14 @@ impl Inbox {
     /// Moves messages whose predecessors are delivered to the ready queue. The scan starts at the
     /// newly completed message `from`, because no earlier message can depend on it.
     fn deliver(&mut self, from: usize) {
-        let is_done = |place: &Place| matches!(place, Place::Delivered | Place::Taken);
+        let is_done = |place: &Entry| matches!(place, Entry::Delivered | Entry::Consumed);
         let mut all_before = self.ring.iter().take(from).all(is_done);
         for index in from..self.ring.len() {
             if self.waiting == 0 {
                 return;
             }
             let info = match self.ring.get(index) {
-                Some(Place::Waiting(info, _)) => *info,
+                Some(Entry::Waiting(info, _)) => *info,
                 Some(place) => {
                     all_before &= is_done(place);
                     continue;
@@ -223,7 +223,7 @@ impl Inbox {
                 continue;
             }
             if let Some(place) = self.ring.get_mut(index) {
-                if let Place::Waiting(info, payload) = core::mem::replace(place, Place::Delivered) {
+                if let Entry::Waiting(info, payload) = core::mem::replace(place, Entry::Delivered) {
                     let number = self.base.saturating_add(wide(index));
                     self.ready.push_back((number, info.kind, payload));
                     self.waiting = self.waiting.saturating_sub(1);
@@ -246,26 +246,26 @@ impl Inbox {
     pub(crate) fn pop(&mut self) -> Option<(Kind, Vec<u8>)> {
         let (number, kind, payload) = self.ready.pop_front()?;
         self.held_bytes = self.held_bytes.saturating_sub(payload.len());
-        self.taken_bytes = self.taken_bytes.saturating_add(wide(payload.len()));
+        self.consumed_bytes = self.consumed_bytes.saturating_add(wide(payload.len()));
         let index = number.checked_sub(self.base).and_then(|index| usize::try_from(index).ok());
         if let Some(place) = index.and_then(|index| self.ring.get_mut(index)) {
-            *place = Place::Taken;
+            *place = Entry::Consumed;
         }
-        while matches!(self.ring.front(), Some(Place::Taken)) {
+        while matches!(self.ring.front(), Some(Entry::Consumed)) {
             self.ring.pop_front();
             self.base = self.base.saturating_add(1);
         }
         let limit = self.limit();
         let window = wide(*self.class.of(&WINDOW_MESSAGES));
         let bytes = wide(*self.class.of(&WINDOW_BYTES));
-        self.is_credit_owed |= limit.0.saturating_sub(self.told.0) >= window / 4
-            || limit.1.saturating_sub(self.told.1) >= bytes / 4;
+        self.is_credit_pending |= limit.0.saturating_sub(self.advertised.0) >= window / 4
+            || limit.1.saturating_sub(self.advertised.1) >= bytes / 4;
         Some((kind, payload))
     }
 
     /// Whether a credit frame is due.
-    pub(crate) const fn is_credit_owed(&self) -> bool {
-        self.is_credit_owed
+    pub(crate) const fn is_credit_pending(&self) -> bool {
+        self.is_credit_pending
     }
 
     /// The flow-control credit to advertise.
@@ -276,29 +276,29 @@ impl Inbox {
 
     /// Records that the current credit was sent.
     pub(crate) fn on_credit_sent(&mut self) {
-        self.told = self.limit();
-        self.is_credit_owed = false;
+        self.advertised = self.limit();
+        self.is_credit_pending = false;
     }
 
     /// Schedules a new credit frame to replace a lost one.
     pub(crate) fn on_credit_lost(&mut self) {
-        self.is_credit_owed = true;
+        self.is_credit_pending = true;
     }
 }
 
 impl Assembly {
     /// Copies a fragment unless it is a duplicate. The payload grows to the highest offset seen.
-    fn add(&mut self, fragment: &Fragment<'_>) -> Taken {
+    fn add(&mut self, fragment: &Fragment<'_>) -> FragmentResult {
         let start = usize::from(fragment.offset);
         let end = start.saturating_add(fragment.data.len());
         if end > self.len() {
-            return Taken::Refused;
+            return FragmentResult::Refused;
         }
         if start == end {
-            return Taken::New;
+            return FragmentResult::New;
         }
-        let taken = self.pieces.add(start, end);
-        if taken == Taken::New {
+        let taken = self.received.add(start, end);
+        if taken == FragmentResult::New {
             if self.payload.len() < start {
                 self.payload.resize(start, 0);
             }
@@ -313,11 +313,11 @@ impl Assembly {
     }
 
     fn len(&self) -> usize {
-        usize::try_from(self.shape.message_len).unwrap_or(usize::MAX)
+        usize::try_from(self.info.message_len).unwrap_or(usize::MAX)
     }
 
-    fn is_whole(&self) -> bool {
-        self.pieces.covers(self.len())
+    fn is_complete(&self) -> bool {
+        self.received.covers(self.len())
     }
 }
 

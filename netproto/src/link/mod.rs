@@ -28,6 +28,7 @@
 //! The classes share one congestion window, but each counts only its own bytes in flight and those
 //! of higher classes against it. The fault class also bypasses the pacer.
 
+mod byte_ranges;
 mod copa;
 mod filter;
 mod flight;
@@ -38,16 +39,15 @@ mod inbox;
 mod outbox;
 mod pacer;
 mod payload;
-mod pieces;
 mod receive;
+mod received;
 mod rtt;
-mod seen;
 mod state;
 mod timer;
 mod transmit;
 
 pub use gather::Transmit;
-pub(crate) use gather::OUTSIDE_MAX;
+pub(crate) use gather::SEGMENTS_MAX;
 pub(crate) use outbox::Outgoing;
-pub use payload::{Holdable, Piece};
+pub use payload::{PayloadPart, SharedBuffer};
 pub(crate) use state::{Context, Link};

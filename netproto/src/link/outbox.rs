@@ -14,16 +14,16 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::flight::Carried;
-use super::frame::{After, Credit, Fragment, Shape};
-use super::gather::{Content, Contents};
-use super::payload::{Holdable, Lists, Payload, Piece, Taken};
+use super::flight::SentFrame;
+use super::frame::{After, Credit, Fragment, MessageInfo};
+use super::gather::{Segment, Segments};
+use super::payload::{Lists, Payload, PayloadPart, SharedBuffer, ZeroCopyCounts};
 use crate::error::SendError;
 use crate::event::Class;
 use crate::lane::Lane;
 use crate::limits::{
-    HELD_MESSAGES_MAX, LANE_COUNT, MESSAGE_LEN_MAX, SEND_QUEUE_BYTES, SEND_QUEUE_MESSAGES,
-    WINDOW_BYTES, WINDOW_MESSAGES,
+    LANE_COUNT, MESSAGE_LEN_MAX, SEND_QUEUE_BYTES, SEND_QUEUE_MESSAGES, WINDOW_BYTES,
+    WINDOW_MESSAGES, ZERO_COPY_MESSAGES_MAX,
 };
 use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
@@ -36,21 +36,21 @@ pub(crate) struct Outgoing<I> {
     pub(crate) lane: Lane,
     pub(crate) purpose: Purpose,
     /// For a page reply, the request ID and first page number, which identify duplicates.
-    pub(crate) answers: Option<(u64, u64)>,
-    pub(crate) pieces: I,
+    pub(crate) reply_key: Option<(u64, u64)>,
+    pub(crate) parts: I,
 }
 
 #[derive(Debug)]
 struct OutMessage<C> {
-    shape: Shape,
-    answers: Option<(u64, u64)>,
+    info: MessageInfo,
+    reply_key: Option<(u64, u64)>,
     payload: Payload<C>,
     /// The total length of the class's messages up to and including this one, for flow control.
     end: u64,
     /// Bytes in each fragment but the last; zero before it is first sent.
-    cut: u16,
+    fragment_len: u16,
     /// Incremented on refragmentation, so that reports about the old fragments are ignored.
-    cutting: u8,
+    fragmentation: u8,
     /// Fragments sent at least once.
     sent: u8,
     /// The mask of acknowledged fragments. `lost` is the mask of those to retransmit.
@@ -61,18 +61,18 @@ struct OutMessage<C> {
 
 impl<C> OutMessage<C> {
     fn len(&self) -> usize {
-        usize::try_from(self.shape.message_len).unwrap_or(usize::MAX)
+        usize::try_from(self.info.message_len).unwrap_or(usize::MAX)
     }
 
     fn fragments(&self) -> usize {
-        self.len().div_ceil(usize::from(self.cut).max(1)).max(1)
+        self.len().div_ceil(usize::from(self.fragment_len).max(1)).max(1)
     }
 
-    fn cut_anew(&mut self, fragment_len: u16) {
+    fn refragment(&mut self, fragment_len: u16) {
         if self.sent > 0 {
-            self.cutting = self.cutting.wrapping_add(1);
+            self.fragmentation = self.fragmentation.wrapping_add(1);
         }
-        (self.cut, self.sent, self.acked, self.lost) = (fragment_len, 0, 0, 0);
+        (self.fragment_len, self.sent, self.acked, self.lost) = (fragment_len, 0, 0, 0);
     }
 }
 
@@ -104,11 +104,11 @@ pub(crate) struct Outbox<C> {
     lanes: Vec<Option<u64>>,
     strict: Option<u64>,
     /// The number of unacknowledged page replies.
-    answers: usize,
+    pending_replies: usize,
     was_busy: bool,
 }
 
-impl<C: Holdable> Outbox<C> {
+impl<C: SharedBuffer> Outbox<C> {
     /// Allocates an empty queue at full capacity, or returns `None` if that fails.
     #[inline(never)]
     pub(crate) fn new(class: Class) -> Option<Self> {
@@ -120,7 +120,7 @@ impl<C: Holdable> Outbox<C> {
         let mut outbox = Self {
             class,
             messages,
-            lists: Lists::new(*class.of(&HELD_MESSAGES_MAX))?,
+            lists: Lists::new(*class.of(&ZERO_COPY_MESSAGES_MAX))?,
             base: 0,
             cursor: 0,
             lost: 0,
@@ -130,7 +130,7 @@ impl<C: Holdable> Outbox<C> {
             credit: (0, 0),
             lanes,
             strict: None,
-            answers: 0,
+            pending_replies: 0,
             was_busy: false,
         };
         outbox.credit = outbox.credit_initial();
@@ -145,7 +145,7 @@ impl<C: Holdable> Outbox<C> {
     /// Clears the queue for a new session.
     pub(crate) fn reset(&mut self, pool: &mut Pool) {
         for message in self.messages.drain(..) {
-            message.payload.give_back((&mut self.lists, pool));
+            message.payload.release((&mut self.lists, pool));
         }
         (self.base, self.cursor, self.end) = (0, 0, 0);
         (self.lost, self.lost_from) = (0, 0);
@@ -153,7 +153,7 @@ impl<C: Holdable> Outbox<C> {
         self.credit = self.credit_initial();
         self.lanes.fill(None);
         self.strict = None;
-        self.answers = 0;
+        self.pending_replies = 0;
         self.was_busy = false;
     }
 
@@ -167,17 +167,17 @@ impl<C: Holdable> Outbox<C> {
         &mut self,
         out: Outgoing<I>,
         pool: &mut Pool,
-    ) -> Result<Option<Taken>, SendError>
+    ) -> Result<Option<ZeroCopyCounts>, SendError>
     where
         C: 'a,
-        I: Iterator<Item = Piece<'a, C>> + Clone,
+        I: Iterator<Item = PayloadPart<'a, C>> + Clone,
     {
-        let lens = out.pieces.clone().map(|piece| piece.bytes().len());
+        let lens = out.parts.clone().map(|piece| piece.bytes().len());
         let len = lens.fold(0_usize, usize::saturating_add);
         if len > MESSAGE_LEN_MAX {
             return Err(SendError::TooLong);
         }
-        if out.answers.is_some_and(|reply_key| self.is_answered(reply_key)) {
+        if out.reply_key.is_some_and(|reply_key| self.has_reply(reply_key)) {
             return Ok(None);
         }
         let queued_bytes = self.queued_bytes.saturating_add(len);
@@ -188,34 +188,35 @@ impl<C: Holdable> Outbox<C> {
             return Err(SendError::Busy);
         }
         let message_len = u32::try_from(len).map_err(|_| SendError::TooLong)?;
-        let made = Payload::new(out.pieces, out.purpose, (&mut self.lists, pool));
+        let made = Payload::new(out.parts, out.purpose, (&mut self.lists, pool));
         let (payload, taken) = made.ok_or(SendError::NoMemory)?;
         self.end = self.end.saturating_add(u64::from(message_len));
-        let after = self.take_place(out.lane);
+        let after = self.append_to_lane(out.lane);
         self.messages.push_back(OutMessage {
-            shape: Shape { kind: out.kind, message_len, after },
-            answers: out.answers,
+            info: MessageInfo { kind: out.kind, message_len, after },
+            reply_key: out.reply_key,
             payload,
             end: self.end,
-            cut: 0,
-            cutting: 0,
+            fragment_len: 0,
+            fragmentation: 0,
             sent: 0,
             acked: 0,
             lost: 0,
             is_done: false,
         });
-        self.answers = self.answers.saturating_add(usize::from(out.answers.is_some()));
+        self.pending_replies =
+            self.pending_replies.saturating_add(usize::from(out.reply_key.is_some()));
         self.queued_bytes = queued_bytes;
         Ok(Some(taken))
     }
 
-    fn is_answered(&self, reply_key: (u64, u64)) -> bool {
-        self.answers > 0
-            && self.messages.iter().any(|one| one.answers == Some(reply_key) && !one.is_done)
+    fn has_reply(&self, reply_key: (u64, u64)) -> bool {
+        self.pending_replies > 0
+            && self.messages.iter().any(|one| one.reply_key == Some(reply_key) && !one.is_done)
     }
 
     /// Appends the next message to its lane, and returns its ordering constraint.
-    fn take_place(&mut self, lane: Lane) -> After {
+    fn append_to_lane(&mut self, lane: Lane) -> After {
         let number = self.next_number();
         let before = match lane {
             Lane::Free => return After::Nothing,
@@ -253,7 +254,7 @@ impl<C: Holdable> Outbox<C> {
     }
 
     /// Whether there is a fragment that the peer has room for.
-    pub(crate) fn wants(&self) -> bool {
+    pub(crate) fn can_send(&self) -> bool {
         self.lost > 0 || self.can_begin()
     }
 
@@ -267,8 +268,8 @@ impl<C: Holdable> Outbox<C> {
     pub(crate) fn write_next(
         &mut self,
         data_max: u16,
-        (w, out): (&mut Writer<'_>, &mut Contents),
-    ) -> Option<(Carried, bool)> {
+        (w, out): (&mut Writer<'_>, &mut Segments),
+    ) -> Option<(SentFrame, bool)> {
         if self.lost > 0 {
             if let Some(written) = self.write_lost(data_max, (w, out)) {
                 return Some((written, true));
@@ -283,8 +284,8 @@ impl<C: Holdable> Outbox<C> {
     fn write_lost(
         &mut self,
         data_max: u16,
-        (w, out): (&mut Writer<'_>, &mut Contents),
-    ) -> Option<Carried> {
+        (w, out): (&mut Writer<'_>, &mut Segments),
+    ) -> Option<SentFrame> {
         let start = self.index(self.lost_from).unwrap_or(0);
         let found = self.messages.iter().skip(start).position(|message| message.lost != 0);
         let Some(index) = found.and_then(|found| found.checked_add(start)) else {
@@ -306,16 +307,16 @@ impl<C: Holdable> Outbox<C> {
     fn write_new(
         &mut self,
         data_max: u16,
-        (w, out): (&mut Writer<'_>, &mut Contents),
-    ) -> Option<Carried> {
+        (w, out): (&mut Writer<'_>, &mut Segments),
+    ) -> Option<SentFrame> {
         if !self.can_begin() {
             return None;
         }
         let index = self.index(self.cursor)?;
         let message = self.messages.get_mut(index)?;
         if message.sent == 0 {
-            message.cut_anew(data_max);
-        } else if message.cut > data_max {
+            message.refragment(data_max);
+        } else if message.fragment_len > data_max {
             self.fit(index, data_max);
             return self.write_lost(data_max, (w, out));
         }
@@ -332,11 +333,12 @@ impl<C: Holdable> Outbox<C> {
     /// Refragments a message whose fragments exceed `data_max`, and marks all of them as lost.
     fn fit(&mut self, index: usize, data_max: u16) {
         let number = self.base.saturating_add(u64::try_from(index).unwrap_or(u64::MAX));
-        let Some(message) = self.messages.get_mut(index).filter(|one| one.cut > data_max) else {
+        let Some(message) = self.messages.get_mut(index).filter(|one| one.fragment_len > data_max)
+        else {
             return;
         };
         self.lost = self.lost.saturating_sub(u64::from(message.lost.count_ones()));
-        message.cut_anew(data_max);
+        message.refragment(data_max);
         let fragments = message.fragments();
         message.sent = u8::try_from(fragments).unwrap_or(u8::MAX);
         message.lost = bits(fragments);
@@ -351,48 +353,44 @@ impl<C: Holdable> Outbox<C> {
         &self,
         index: usize,
         fragment: u8,
-        (w, out): (&mut Writer<'_>, &mut Contents),
-    ) -> Option<Carried> {
+        (w, out): (&mut Writer<'_>, &mut Segments),
+    ) -> Option<SentFrame> {
         let message = self.messages.get(index)?;
         let number = self.base.checked_add(u64::try_from(index).ok()?)?;
-        let offset = usize::from(fragment).checked_mul(usize::from(message.cut))?;
-        let end = offset.saturating_add(usize::from(message.cut)).min(message.payload.len());
+        let offset = usize::from(fragment).checked_mul(usize::from(message.fragment_len))?;
+        let end =
+            offset.saturating_add(usize::from(message.fragment_len)).min(message.payload.len());
         let (class, len) = (self.class, end.checked_sub(offset)?);
         let mut from = offset;
         let offset = u16::try_from(offset).ok()?;
-        let frame = Fragment { class, number, shape: message.shape, offset, data: &[] };
-        frame.encode_front(len, w).ok()?;
-        out.is_paging |= message.shape.kind.is_paging();
-        for data in message.payload.stretches(from..end) {
+        let frame = Fragment { class, number, info: message.info, offset, data: &[] };
+        frame.encode_header(len, w).ok()?;
+        out.is_paging |= message.info.kind.is_paging();
+        for data in message.payload.slices(from..end) {
             let offset = u16::try_from(from).ok()?;
             let len = u16::try_from(data.len()).ok()?;
-            if out.takes(data.len()) {
-                w.give_up(data.len()).ok()?;
-                out.add(Content { class, at: u16::try_from(w.len()).ok()?, number, offset, len });
+            if out.accepts(data.len()) {
+                w.shrink(data.len()).ok()?;
+                out.add(Segment { class, at: u16::try_from(w.len()).ok()?, number, offset, len });
             } else {
                 w.bytes(data).ok()?;
             }
             from = from.saturating_add(data.len());
         }
-        let fragmentation = message.cutting;
-        Some(Carried::Fragment {
-            class: self.class,
-            number,
-            index: fragment,
-            cutting: fragmentation,
-        })
+        let fragmentation = message.fragmentation;
+        Some(SentFrame::Fragment { class: self.class, number, index: fragment, fragmentation })
     }
 
     /// Resolves a datagram's reference to a segment of a queued message.
-    pub(crate) fn content(&self, content: &Content) -> &[u8] {
+    pub(crate) fn segment(&self, content: &Segment) -> &[u8] {
         let message = self.index(content.number).and_then(|index| self.messages.get(index));
         let start = usize::from(content.offset);
         let range = start..start.saturating_add(content.len.into());
-        message.and_then(|message| message.payload.stretches(range).next()).unwrap_or_default()
+        message.and_then(|message| message.payload.slices(range).next()).unwrap_or_default()
     }
 
     /// Records an acknowledged fragment, and returns whether a `Writable` event is due.
-    pub(crate) fn on_arrived(
+    pub(crate) fn on_acked(
         &mut self,
         number: u64,
         fragment: u8,
@@ -403,7 +401,9 @@ impl<C: Holdable> Outbox<C> {
         else {
             return false;
         };
-        if message.is_done || message.cutting != fragmentation || message.acked & bit(fragment) != 0
+        if message.is_done
+            || message.fragmentation != fragmentation
+            || message.acked & bit(fragment) != 0
         {
             return false;
         }
@@ -417,9 +417,10 @@ impl<C: Holdable> Outbox<C> {
         }
         message.is_done = true;
         self.queued_bytes = self.queued_bytes.saturating_sub(message.payload.len());
-        self.answers = self.answers.saturating_sub(usize::from(message.answers.is_some()));
+        self.pending_replies =
+            self.pending_replies.saturating_sub(usize::from(message.reply_key.is_some()));
         let payload = core::mem::replace(&mut message.payload, Payload::empty());
-        payload.give_back((&mut self.lists, pool));
+        payload.release((&mut self.lists, pool));
         while self.messages.front().is_some_and(|front| front.is_done) {
             self.messages.pop_front();
             self.base = self.base.saturating_add(1);
@@ -434,7 +435,7 @@ impl<C: Holdable> Outbox<C> {
             return;
         };
         let is_settled = (message.acked | message.lost) & bit(fragment) != 0;
-        if message.is_done || message.cutting != fragmentation || is_settled {
+        if message.is_done || message.fragmentation != fragmentation || is_settled {
             return;
         }
         message.lost |= bit(fragment);

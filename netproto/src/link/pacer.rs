@@ -9,12 +9,12 @@ const LATENESS_MAX: Duration = Duration::from_ms(10);
 pub(crate) struct Pacer {
     next_at: Instant,
     /// Whether, at the last send, the next packet was blocked only by the pacer.
-    is_waited_for: bool,
+    is_backlogged: bool,
 }
 
 impl Pacer {
     pub(crate) const fn new() -> Self {
-        Self { next_at: Instant::ZERO, is_waited_for: false }
+        Self { next_at: Instant::ZERO, is_backlogged: false }
     }
 
     /// Whether a packet may be sent at `now`.
@@ -30,13 +30,13 @@ impl Pacer {
     /// Schedules the next packet `spacing` after this one. If packets were waiting, the interval
     /// starts at the scheduled time, so that a late driver catches up. Idle time earns no credit.
     pub(crate) fn on_sent(&mut self, now: Instant, spacing: Duration, is_waited_for: bool) {
-        let due = if self.is_waited_for && now.since(self.next_at) <= LATENESS_MAX {
+        let due = if self.is_backlogged && now.since(self.next_at) <= LATENESS_MAX {
             self.next_at
         } else {
             self.next_at.max(now)
         };
         self.next_at = due.after(spacing);
-        self.is_waited_for = is_waited_for;
+        self.is_backlogged = is_waited_for;
     }
 }
 

@@ -8,39 +8,39 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 use core::ops::Range;
 
-use crate::limits::HELD_MAX;
+use crate::limits::ZERO_COPY_BUFFERS_MAX;
 use crate::pool::{Pool, Purpose};
 
 /// A shorter buffer is copied, which is cheaper than holding a reference.
-const HELD_LEN_MIN: usize = 1024;
+const ZERO_COPY_LEN_MIN: usize = 1024;
 
 /// A shared buffer that a message can reference until it is acknowledged.
 ///
 /// A clone must refer to the same bytes, whose length and contents must not change while a
 /// reference exists. If they change while a packet is being sent, it fails its checksum and is
 /// retransmitted.
-pub trait Holdable: AsRef<[u8]> + Clone + Debug {}
+pub trait SharedBuffer: AsRef<[u8]> + Clone + Debug {}
 
-impl<T: AsRef<[u8]> + Clone + Debug> Holdable for T {}
+impl<T: AsRef<[u8]> + Clone + Debug> SharedBuffer for T {}
 
 /// A part of a message that is to be queued.
 #[derive(Debug)]
-pub enum Piece<'a, C> {
+pub enum PayloadPart<'a, C> {
     /// Bytes to copy.
     Bytes(&'a [u8]),
     /// A buffer to reference. It is copied if it is short or too many are referenced.
     Held(&'a C),
 }
 
-impl<C> Clone for Piece<'_, C> {
+impl<C> Clone for PayloadPart<'_, C> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<C> Copy for Piece<'_, C> {}
+impl<C> Copy for PayloadPart<'_, C> {}
 
-impl<'a, C: Holdable> Piece<'a, C> {
+impl<'a, C: SharedBuffer> PayloadPart<'a, C> {
     /// The data of this part.
     #[must_use]
     pub fn bytes(self) -> &'a [u8] {
@@ -51,11 +51,11 @@ impl<'a, C: Holdable> Piece<'a, C> {
     }
 
     /// The buffer and its length, if it qualifies for zero-copy.
-    fn long(self) -> Option<(&'a C, usize)> {
+    fn zero_copy_buffer(self) -> Option<(&'a C, usize)> {
         match self {
             Self::Bytes(_) => None,
             Self::Held(content) => {
-                Some((content, content.as_ref().len())).filter(|(_, len)| *len >= HELD_LEN_MIN)
+                Some((content, content.as_ref().len())).filter(|(_, len)| *len >= ZERO_COPY_LEN_MIN)
             }
         }
     }
@@ -88,14 +88,14 @@ pub(super) struct Payload<C> {
 #[derive(Debug)]
 pub(super) struct Lists<C>(Vec<Vec<Held<C>>>);
 
-impl<C: Holdable> Lists<C> {
+impl<C: SharedBuffer> Lists<C> {
     /// Allocates lists for `count` messages, or returns `None` if that fails.
     pub(super) fn new(count: usize) -> Option<Self> {
         let mut lists = Vec::new();
         lists.try_reserve_exact(count).ok()?;
         for _ in 0..count {
             let mut list = Vec::new();
-            list.try_reserve_exact(HELD_MAX).ok()?;
+            list.try_reserve_exact(ZERO_COPY_BUFFERS_MAX).ok()?;
             lists.push(list);
         }
         Some(Self(lists))
@@ -104,12 +104,12 @@ impl<C: Holdable> Lists<C> {
 
 /// How many of a message's zero-copy candidates were referenced, and how many had to be copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Taken {
+pub(crate) struct ZeroCopyCounts {
     pub(crate) held: u64,
     pub(crate) copied: u64,
 }
 
-impl<C: Holdable> Payload<C> {
+impl<C: SharedBuffer> Payload<C> {
     /// An empty payload.
     pub(super) const fn empty() -> Self {
         Self { copied: Vec::new(), held: Vec::new(), len: 0 }
@@ -118,16 +118,16 @@ impl<C: Holdable> Payload<C> {
     /// Builds a payload, and copies the buffers that exceed the zero-copy limits. If no pool buffer
     /// is available, it returns `None` and retains nothing.
     pub(super) fn new<'a>(
-        parts: impl Iterator<Item = Piece<'a, C>> + Clone,
+        parts: impl Iterator<Item = PayloadPart<'a, C>> + Clone,
         purpose: Purpose,
         (lists, pool): (&mut Lists<C>, &mut Pool),
-    ) -> Option<(Self, Taken)>
+    ) -> Option<(Self, ZeroCopyCounts)>
     where
         C: 'a,
     {
-        let candidates = parts.clone().filter_map(Piece::long);
+        let candidates = parts.clone().filter_map(PayloadPart::zero_copy_buffer);
         let list = if candidates.clone().next().is_some() { lists.0.pop() } else { None };
-        let held_max = list.as_ref().map_or(0, |_| HELD_MAX);
+        let held_max = list.as_ref().map_or(0, |_| ZERO_COPY_BUFFERS_MAX);
         let not_copied = candidates.take(held_max).map(|(_, len)| len);
         let not_copied = not_copied.fold(0_usize, usize::saturating_add);
         let len = parts.clone().fold(0_usize, |len, one| len.saturating_add(one.bytes().len()));
@@ -136,7 +136,7 @@ impl<C: Holdable> Payload<C> {
             return None;
         };
         let mut payload = Self { copied, held: list.unwrap_or_default(), len: 0 };
-        let mut counts = Taken::default();
+        let mut counts = ZeroCopyCounts::default();
         for part in parts {
             payload.add(part, held_max, &mut counts);
         }
@@ -144,8 +144,8 @@ impl<C: Holdable> Payload<C> {
         Some((payload, counts))
     }
 
-    fn add(&mut self, part: Piece<'_, C>, held_max: usize, counts: &mut Taken) {
-        let len = match part.long() {
+    fn add(&mut self, part: PayloadPart<'_, C>, held_max: usize, counts: &mut ZeroCopyCounts) {
+        let len = match part.zero_copy_buffer() {
             Some((content, len)) if self.held.len() < held_max => {
                 let (at, copied) = (self.len, self.copied.len());
                 self.held.push(Held { content: content.clone(), at, len, copied });
@@ -163,7 +163,7 @@ impl<C: Holdable> Payload<C> {
     }
 
     /// Drops the references, and returns the buffer and the list to their pools.
-    pub(super) fn give_back(mut self, (lists, pool): (&mut Lists<C>, &mut Pool)) {
+    pub(super) fn release(mut self, (lists, pool): (&mut Lists<C>, &mut Pool)) {
         pool.put(self.copied);
         if self.held.capacity() > 0 {
             self.held.clear();
@@ -176,7 +176,7 @@ impl<C: Holdable> Payload<C> {
     }
 
     /// Iterates over the contiguous slices of `range`, clamped to the payload's length.
-    pub(super) fn stretches(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let (mut at, end) = (range.start, range.end.min(self.len));
         let mut next = self.held.partition_point(|held| held.end() <= at);
         core::iter::from_fn(move || {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     fn bytes(payload: &Payload<Shared>, range: Range<usize>) -> Vec<u8> {
-        payload.stretches(range).collect::<Vec<_>>().concat()
+        payload.slices(range).collect::<Vec<_>>().concat()
     }
 
     #[test]
@@ -228,18 +228,18 @@ mod tests {
         let mut lists = Lists::new(1).expect("memory");
         let (one, two, short) = (shared(1, 1024), shared(2, 1500), shared(3, 1023));
         let parts = [
-            Piece::Held(&one),
-            Piece::Held(&two),
-            Piece::Bytes(&[4; 32]),
-            Piece::Held(&short),
-            Piece::Held(&two),
-            Piece::Bytes(&[]),
-            Piece::Bytes(&[5; 700]),
+            PayloadPart::Held(&one),
+            PayloadPart::Held(&two),
+            PayloadPart::Bytes(&[4; 32]),
+            PayloadPart::Held(&short),
+            PayloadPart::Held(&two),
+            PayloadPart::Bytes(&[]),
+            PayloadPart::Bytes(&[5; 700]),
         ];
         let whole = parts.iter().map(|part| part.bytes()).collect::<Vec<_>>().concat();
         let made = Payload::new(parts.iter().copied(), Purpose::Other, (&mut lists, &mut pool));
         let (payload, counts) = made.expect("memory");
-        assert_eq!(counts, Taken { held: 3, copied: 0 });
+        assert_eq!(counts, ZeroCopyCounts { held: 3, copied: 0 });
         assert_eq!((payload.len(), payload.copied.len()), (whole.len(), 32 + 1023 + 700));
         let edges = [0, 1, 1023, 1024, 1025, 2523, 2524, 2556, 3579, 3580, 5079, 5080, 5778, 5779];
         for start in edges {
@@ -248,10 +248,10 @@ mod tests {
                 assert!(bytes(&payload, start..end) == expected, "{start}..{end}");
             }
         }
-        assert_eq!(payload.stretches(0..whole.len()).count(), 5);
+        assert_eq!(payload.slices(0..whole.len()).count(), 5);
         assert_eq!((Arc::strong_count(&one), Arc::strong_count(&two)), (2, 3));
         assert!(lists.0.is_empty());
-        payload.give_back((&mut lists, &mut pool));
+        payload.release((&mut lists, &mut pool));
         assert_eq!((Arc::strong_count(&one), Arc::strong_count(&two)), (1, 1));
         assert_eq!((lists.0.len(), pool.shortage()), (1, None));
     }
@@ -261,18 +261,18 @@ mod tests {
         let mut pool = Pool::new([4, 4, 4], allocate).expect("memory");
         let mut lists = Lists::new(1).expect("memory");
         let page = shared(1, 4096);
-        let many = [Piece::Held(&page); HELD_MAX + 1];
+        let many = [PayloadPart::Held(&page); ZERO_COPY_BUFFERS_MAX + 1];
         let mut make = |lists: &mut _, count| {
             let parts = many.iter().take(count).copied();
             Payload::new(parts, Purpose::Page, (lists, &mut pool)).expect("memory")
         };
-        let (first, counts) = make(&mut lists, HELD_MAX + 1);
-        assert_eq!(counts, Taken { held: 15, copied: 1 });
+        let (first, counts) = make(&mut lists, ZERO_COPY_BUFFERS_MAX + 1);
+        assert_eq!(counts, ZeroCopyCounts { held: 15, copied: 1 });
         let (second, counts) = make(&mut lists, 2);
-        assert_eq!((counts, second.len()), (Taken { held: 0, copied: 2 }, 8192));
+        assert_eq!((counts, second.len()), (ZeroCopyCounts { held: 0, copied: 2 }, 8192));
         assert!(bytes(&second, 0..8192) == [1; 8192]);
         for payload in [second, first] {
-            payload.give_back((&mut lists, &mut pool));
+            payload.release((&mut lists, &mut pool));
         }
         assert_eq!((lists.0.len(), Arc::strong_count(&page)), (1, 1));
     }
@@ -282,12 +282,12 @@ mod tests {
         let mut pool = Pool::new([0, 0, 0], |_| None).expect("memory");
         let mut lists = Lists::new(1).expect("memory");
         let page = shared(1, 4096);
-        let parts = [Piece::Bytes(&[1][..]), Piece::Held(&page)];
+        let parts = [PayloadPart::Bytes(&[1][..]), PayloadPart::Held(&page)];
         let made = Payload::new(parts.iter().copied(), Purpose::Page, (&mut lists, &mut pool));
         assert!(made.is_none());
         assert_eq!((lists.0.len(), Arc::strong_count(&page)), (1, 1));
         let made =
             Payload::new(parts.iter().skip(1).copied(), Purpose::Page, (&mut lists, &mut pool));
-        assert_eq!(made.expect("no bytes are copied").1, Taken { held: 1, copied: 0 });
+        assert_eq!(made.expect("no bytes are copied").1, ZeroCopyCounts { held: 1, copied: 0 });
     }
 }

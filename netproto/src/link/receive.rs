@@ -1,11 +1,11 @@
 //! The receive path of a link.
 
-use super::copa::Arrival;
-use super::flight::{Carried, Fate, Outcome, Sent};
+use super::copa::AckSample;
+use super::flight::{Delivery, Outcome, Sent, SentFrame};
 use super::frame::{Ack, Fragment, Frame};
-use super::inbox::{Inbox, Taken};
+use super::inbox::{FragmentResult, Inbox};
 use super::outbox::Outbox;
-use super::payload::Holdable;
+use super::payload::SharedBuffer;
 use super::state::{Context, Link};
 use crate::error::DatagramError;
 use crate::event::{Class, DownReason, Event};
@@ -15,7 +15,7 @@ use crate::time::{Duration, Instant};
 use crate::wire::header::{is_to, Incarnations};
 use crate::wire::{DatagramKind, Header, Reader};
 
-impl<C: Holdable> Link<C> {
+impl<C: SharedBuffer> Link<C> {
     /// Handles a datagram whose source and destination slots have been checked.
     pub(crate) fn on_datagram(
         &mut self,
@@ -27,7 +27,7 @@ impl<C: Holdable> Link<C> {
         match (header.kind, header.incarnations) {
             // A hello may be unaddressed, so `on_hello` checks the incarnation itself.
             (DatagramKind::Hello, _) => self.on_hello(now, header, body, cx),
-            (DatagramKind::Bye, Incarnations::Named { destination, .. }) => {
+            (DatagramKind::Bye, Incarnations::Full { destination, .. }) => {
                 if destination == cx.config.incarnation {
                     self.on_bye(now, header, body, cx)
                 } else {
@@ -66,11 +66,11 @@ impl<C: Holdable> Link<C> {
         let mut r = Reader::new(body);
         while !r.is_empty() {
             let frame = Frame::decode(&mut r).map_err(|_| DatagramError::Malformed)?;
-            is_refused |= self.on_frame(now, &frame, cx)? == Taken::Refused;
+            is_refused |= self.on_frame(now, &frame, cx)? == FragmentResult::Refused;
         }
         // Do not acknowledge a packet with a refused fragment, so that the peer retransmits it.
         if let Some(session) = self.session.as_mut().filter(|_| header.packet > 0 && !is_refused) {
-            session.seen.on_packet(now, cx.config.ack_delay, header.packet);
+            session.received.on_packet(now, cx.config.ack_delay, header.packet);
         }
         Ok(())
     }
@@ -80,15 +80,15 @@ impl<C: Holdable> Link<C> {
         now: Instant,
         frame: &Frame<'_>,
         cx: &mut Context<'_>,
-    ) -> Result<Taken, DatagramError> {
+    ) -> Result<FragmentResult, DatagramError> {
         match frame {
             Frame::Fragment(fragment) => return self.on_fragment(now, fragment, cx),
             Frame::Ack(ack) => self.on_ack(now, ack, cx)?,
             Frame::Credit(credit) => credit.class.of_mut(&mut self.send).on_credit(credit),
-            Frame::Ping { stamp } => self.owe_pong(*stamp),
+            Frame::Ping { stamp } => self.queue_pong(*stamp),
             Frame::Pong { stamp } => self.on_pong(now, *stamp),
         }
-        Ok(Taken::New)
+        Ok(FragmentResult::New)
     }
 
     fn on_fragment(
@@ -96,7 +96,7 @@ impl<C: Holdable> Link<C> {
         now: Instant,
         fragment: &Fragment<'_>,
         cx: &mut Context<'_>,
-    ) -> Result<Taken, DatagramError> {
+    ) -> Result<FragmentResult, DatagramError> {
         let queue = fragment.class.of_mut(&mut self.recv);
         let before = queue.ready_len();
         let result = queue.on_fragment(fragment, cx.pool);
@@ -105,11 +105,11 @@ impl<C: Holdable> Link<C> {
         let counters = &mut *cx.counters;
         counters.rx_messages = counters.rx_messages.saturating_add(whole);
         match result {
-            Ok(Taken::New) => (),
-            Ok(Taken::Again) => {
+            Ok(FragmentResult::New) => (),
+            Ok(FragmentResult::Duplicate) => {
                 counters.rx_fragments_again = counters.rx_fragments_again.saturating_add(1);
             }
-            Ok(Taken::Refused) => {
+            Ok(FragmentResult::Refused) => {
                 counters.rx_fragments_refused = counters.rx_fragments_refused.saturating_add(1);
             }
             Err(_) => self.end(now, DownReason::Violation, cx),
@@ -140,7 +140,7 @@ impl<C: Holdable> Link<C> {
         let sample = outcome.sample.filter(|(_, sent)| tells(sent));
         session.copa.on_ack(
             now,
-            &Arrival {
+            &AckSample {
                 acked_bytes: outcome.acked_bytes,
                 lost_bytes: outcome.lost_bytes,
                 sample: sample.map(|(sample, _)| sample),
@@ -151,7 +151,7 @@ impl<C: Holdable> Link<C> {
         );
         self.count(&outcome, cx);
         for class in Class::ALL {
-            let is_queued = class.of_mut(&mut self.is_writable_untold);
+            let is_queued = class.of_mut(&mut self.is_writable_queued);
             if *class.of(&writable) && !core::mem::replace(is_queued, true) {
                 cx.events.push_back(Event::Writable { slot: self.slot, class });
             }
@@ -160,7 +160,7 @@ impl<C: Holdable> Link<C> {
     }
 
     /// Runs the loss detection timers, and passes the results to congestion control.
-    pub(super) fn on_flight_time(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn on_loss_timer(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Self { flight, session, send, recv, .. } = self;
         let Some(session) = session.as_mut() else {
             return;
@@ -171,7 +171,7 @@ impl<C: Holdable> Link<C> {
         session.copa.on_lost(outcome.lost_bytes);
         if outcome.is_timeout {
             session.copa.on_timeout();
-            if flight.has_long_losses(self.mtu_payload) {
+            if flight.suspects_black_hole(self.mtu_payload) {
                 self.fall_back(cx);
             }
         }
@@ -186,7 +186,7 @@ impl<C: Holdable> Link<C> {
     }
 
     /// Schedules a pong. If too many are pending, the oldest is dropped.
-    fn owe_pong(&mut self, stamp: u64) {
+    fn queue_pong(&mut self, stamp: u64) {
         if let Some(session) = &mut self.session {
             session.pongs.rotate_right(1);
             if let Some(newest) = session.pongs.first_mut() {
@@ -207,23 +207,23 @@ impl<C: Holdable> Link<C> {
 }
 
 /// Reports an acknowledged or lost frame to the queue that produced it.
-fn settle<C: Holdable>(
-    carried: Carried,
-    fate: Fate,
+fn settle<C: SharedBuffer>(
+    carried: SentFrame,
+    fate: Delivery,
     send: &mut [Outbox<C>; CLASS_COUNT],
     recv: &mut [Inbox; CLASS_COUNT],
     pool: &mut Pool,
     writable: &mut [bool; CLASS_COUNT],
 ) {
     match (carried, fate) {
-        (Carried::Fragment { class, number, index, cutting: fragmentation }, Fate::Arrived) => {
-            let is_writable = class.of_mut(send).on_arrived(number, index, fragmentation, pool);
+        (SentFrame::Fragment { class, number, index, fragmentation }, Delivery::Acked) => {
+            let is_writable = class.of_mut(send).on_acked(number, index, fragmentation, pool);
             *class.of_mut(writable) |= is_writable;
         }
-        (Carried::Fragment { class, number, index, cutting: fragmentation }, Fate::Lost) => {
+        (SentFrame::Fragment { class, number, index, fragmentation }, Delivery::Lost) => {
             class.of_mut(send).on_lost(number, index, fragmentation);
         }
-        (Carried::Credit(class), Fate::Lost) => class.of_mut(recv).on_credit_lost(),
-        (Carried::Credit(_), Fate::Arrived) => (),
+        (SentFrame::Credit(class), Delivery::Lost) => class.of_mut(recv).on_credit_lost(),
+        (SentFrame::Credit(_), Delivery::Acked) => (),
     }
 }

@@ -1,19 +1,19 @@
 //! Round trip estimate and retransmission timeout, after RFC 6298.
 
-use super::filter::{Best, Filter};
+use super::filter::{Extremum, WindowedFilter};
 use crate::config::Config;
 use crate::limits::RTO_DOUBLINGS_MAX;
 use crate::time::{Duration, Instant};
 
 /// How long a minimum RTT remains valid. It expires because the path may change.
-const LEAST_WINDOW: Duration = Duration::from_ms(10_000);
+const MIN_RTT_WINDOW: Duration = Duration::from_ms(10_000);
 
 /// The round-trip time (RTT) estimate of a session. All classes share it, as they share the path.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rtt {
     smoothed: Option<Duration>,
     variation: Duration,
-    least: Filter,
+    min_rtt: WindowedFilter,
     rto_initial: Duration,
     rto_min: Duration,
     rto_max: Duration,
@@ -26,7 +26,7 @@ impl Rtt {
         Self {
             smoothed: None,
             variation: Duration::ZERO,
-            least: Filter::new(Best::Least),
+            min_rtt: WindowedFilter::new(Extremum::Min),
             rto_initial: config.rto_initial,
             rto_min: config.rto_min,
             rto_max: config.rto_max,
@@ -39,16 +39,16 @@ impl Rtt {
     }
 
     /// The minimum RTT within `MIN_RTT_WINDOW`.
-    pub(crate) fn least(&self) -> Option<Duration> {
-        self.least.get()
+    pub(crate) fn min_rtt(&self) -> Option<Duration> {
+        self.min_rtt.get()
     }
 
     /// Adds a sample, and returns it less the peer's reported acknowledgement delay, `held`. This
     /// correction never takes a sample below the minimum RTT.
     pub(crate) fn on_sample(&mut self, now: Instant, raw: Duration, held: Duration) -> Duration {
-        let least = self.least.get().unwrap_or(raw);
+        let least = self.min_rtt.get().unwrap_or(raw);
         let sample = if raw > least { raw.minus(held).max(least) } else { raw };
-        self.least.add(now, LEAST_WINDOW, raw);
+        self.min_rtt.add(now, MIN_RTT_WINDOW, raw);
         match self.smoothed {
             None => {
                 self.smoothed = Some(sample);
@@ -123,6 +123,6 @@ mod tests {
         assert_eq!(rtt.on_sample(Instant::ZERO, ms(15), ms(2)), ms(13));
         assert_eq!(rtt.on_sample(Instant::ZERO, ms(15), ms(9)), ms(10), "never below the least");
         assert_eq!(rtt.on_sample(Instant::ZERO, ms(8), ms(8)), ms(8));
-        assert_eq!(rtt.least(), Some(ms(8)));
+        assert_eq!(rtt.min_rtt(), Some(ms(8)));
     }
 }

@@ -3,19 +3,19 @@
 use alloc::collections::VecDeque;
 
 use super::copa::Copa;
-use super::flight::Flight;
+use super::flight::SentPackets;
 use super::inbox::Inbox;
 use super::outbox::{Outbox, Outgoing};
 use super::pacer::Pacer;
-use super::payload::{Holdable, Piece, Taken};
+use super::payload::{PayloadPart, SharedBuffer, ZeroCopyCounts};
+use super::received::ReceivedPackets;
 use super::rtt::Rtt;
-use super::seen::Seen;
 use crate::config::Config;
 use crate::error::SendError;
 use crate::event::{Class, DownReason, Event, Message, PeerInfo, PeerState};
 use crate::id::{Incarnation, Slot};
-use crate::limits::{CLASS_COUNT, FLIGHT_MAX, MTU_PAYLOAD_MIN, PONGS_OWED_MAX};
-use crate::msg::member::Hello;
+use crate::limits::{CLASS_COUNT, FLIGHT_MAX, MTU_PAYLOAD_MIN, PENDING_PONGS_MAX};
+use crate::msg::hello::Hello;
 use crate::pool::Pool;
 use crate::stats::Counters;
 use crate::time::Instant;
@@ -47,7 +47,7 @@ pub(super) struct Candidate {
 
 /// A hello to send, with our session number and, for a reply, its addressee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct HelloOwed {
+pub(super) struct PendingHello {
     pub(super) own_session: u64,
     pub(super) to: Option<Identity>,
 }
@@ -62,19 +62,19 @@ pub(super) struct Session {
     pub(super) tag_in: u64,
     pub(super) last_heard: Instant,
     pub(super) ping_at: Instant,
-    pub(super) is_ping_owed: bool,
+    pub(super) is_ping_pending: bool,
     /// The timestamp of the last ping. Only the matching pong yields an RTT sample.
     pub(super) ping_stamp: Option<u64>,
-    pub(super) pongs: [Option<u64>; PONGS_OWED_MAX],
+    pub(super) pongs: [Option<u64>; PENDING_PONGS_MAX],
     pub(super) rtt: Rtt,
-    pub(super) seen: Seen,
+    pub(super) received: ReceivedPackets,
     pub(super) copa: Copa,
     pub(super) pacer: Pacer,
 }
 
 /// The peer of the current or most recent session.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Known {
+pub(super) struct LastPeer {
     pub(super) peer: Candidate,
     pub(super) last_heard: Instant,
 }
@@ -85,51 +85,51 @@ pub(crate) struct Link<C> {
     pub(super) slot: Slot,
     /// Our number for the next session. It only increases, so no old datagram contains it. It is
     /// also unpredictable, so a peer that echoes it must have received our hello.
-    pub(super) opening: u64,
+    pub(super) next_session: u64,
     pub(super) hello_at: Instant,
-    pub(super) hello_owed: Option<HelloOwed>,
+    pub(super) pending_hello: Option<PendingHello>,
     pub(super) hello_packet: u64,
     pub(super) candidate: Option<Candidate>,
     pub(super) session: Option<Session>,
     /// The number of `Up` events that the caller has not polled. Until it has, it may be acting on
     /// an earlier session, so no message is accepted from it or delivered to it.
-    untold: u32,
+    unpolled_ups: u32,
     /// The classes for which a `Writable` event is already queued.
-    pub(super) is_writable_untold: [bool; CLASS_COUNT],
-    pub(super) known: Option<Known>,
+    pub(super) is_writable_queued: [bool; CLASS_COUNT],
+    pub(super) last_peer: Option<LastPeer>,
     /// The session for which a goodbye must be sent.
-    pub(super) bye_owed: Option<(Identity, u64)>,
+    pub(super) pending_bye: Option<(Identity, u64)>,
     pub(super) is_closed: bool,
     /// The maximum datagram size on the path.
     pub(super) mtu_payload: u16,
-    pub(super) flight: Flight,
+    pub(super) flight: SentPackets,
     pub(super) send: [Outbox<C>; CLASS_COUNT],
     pub(super) recv: [Inbox; CLASS_COUNT],
 }
 
-impl<C: Holdable> Link<C> {
+impl<C: SharedBuffer> Link<C> {
     /// Creates a connecting link in `place`, or returns `None` if allocation fails. The link is not
     /// returned by value, because kernel stacks are small.
     #[inline(never)]
-    pub(crate) fn place(
+    pub(crate) fn init_in(
         place: &mut Option<Self>,
         now: Instant,
         slot: Slot,
         config: &Config,
     ) -> Option<()> {
-        let (flight, send, recv) = (Flight::new()?, outboxes()?, inboxes()?);
+        let (flight, send, recv) = (SentPackets::new()?, outboxes()?, inboxes()?);
         *place = Some(Self {
             slot,
-            opening: ((config.random)() >> 1).max(1),
+            next_session: ((config.random)() >> 1).max(1),
             hello_at: now,
-            hello_owed: None,
+            pending_hello: None,
             hello_packet: 0,
             candidate: None,
             session: None,
-            untold: 0,
-            is_writable_untold: [false; CLASS_COUNT],
-            known: None,
-            bye_owed: None,
+            unpolled_ups: 0,
+            is_writable_queued: [false; CLASS_COUNT],
+            last_peer: None,
+            pending_bye: None,
             is_closed: false,
             mtu_payload: config.mtu_payload,
             flight,
@@ -152,7 +152,7 @@ impl<C: Holdable> Link<C> {
             if old == incarnation {
                 self.end(now, DownReason::PeerReset, cx);
             } else {
-                self.end_with(now, cx);
+                self.tear_down(now, cx);
                 let slot = self.slot;
                 let new = incarnation;
                 cx.events.push_back(Event::Restarted { slot, old, new });
@@ -160,44 +160,44 @@ impl<C: Holdable> Link<C> {
         }
         self.session = Some(Session {
             peer: peer.identity,
-            own_session: self.opening,
+            own_session: self.next_session,
             tag_out: tag(cx.config.incarnation, incarnation),
             tag_in: tag(incarnation, cx.config.incarnation),
             last_heard: now,
             ping_at: now.after(cx.config.heartbeat),
-            is_ping_owed: true,
+            is_ping_pending: true,
             ping_stamp: None,
-            pongs: [None; PONGS_OWED_MAX],
+            pongs: [None; PENDING_PONGS_MAX],
             rtt: Rtt::new(cx.config),
-            seen: Seen::new(),
+            received: ReceivedPackets::new(),
             copa: self.congestion(cx.config),
             pacer: Pacer::new(),
         });
         // Steps of up to 2^40 from a start below 2^63 allow at least eight million sessions.
         let step = ((cx.config.random)() >> 24).saturating_add(1);
-        self.opening = self.opening.saturating_add(step);
+        self.next_session = self.next_session.saturating_add(step);
         self.candidate = None;
-        self.hello_owed = None;
-        self.known = Some(Known { peer, last_heard: now });
+        self.pending_hello = None;
+        self.last_peer = Some(LastPeer { peer, last_heard: now });
         cx.counters.peer_up = cx.counters.peer_up.saturating_add(1);
-        self.untold = self.untold.saturating_add(1);
+        self.unpolled_ups = self.unpolled_ups.saturating_add(1);
         let slot = self.slot;
         log::debug!("peer {slot}: session with {incarnation} begins");
         cx.events.push_back(Event::Up { slot, incarnation });
     }
 
     /// Records that the caller has polled an event.
-    pub(crate) fn on_told(&mut self, event: &Event) {
+    pub(crate) fn on_event_polled(&mut self, event: &Event) {
         match event {
-            Event::Up { .. } => self.untold = self.untold.saturating_sub(1),
-            Event::Writable { class, .. } => *class.of_mut(&mut self.is_writable_untold) = false,
+            Event::Up { .. } => self.unpolled_ups = self.unpolled_ups.saturating_sub(1),
+            Event::Writable { class, .. } => *class.of_mut(&mut self.is_writable_queued) = false,
             Event::Down { .. } | Event::Restarted { .. } => (),
         }
     }
 
     /// Whether a session exists and the caller has polled its `Up` event.
     fn is_up(&self) -> bool {
-        self.session.is_some() && self.untold == 0
+        self.session.is_some() && self.unpolled_ups == 0
     }
 
     /// Ends the session, if there is one, and queues a `Down` event.
@@ -207,17 +207,17 @@ impl<C: Holdable> Link<C> {
         };
         let incarnation = session.peer.incarnation;
         let slot = self.slot;
-        self.end_with(now, cx);
+        self.tear_down(now, cx);
         cx.events.push_back(Event::Down { slot, incarnation, reason });
     }
 
     /// Ends the session and discards its messages, without an event.
-    fn end_with(&mut self, now: Instant, cx: &mut Context<'_>) {
+    fn tear_down(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(session) = self.session.take() else {
             return;
         };
         log::debug!("peer {}: session with {} ends", self.slot, session.peer.incarnation);
-        if let Some(known) = &mut self.known {
+        if let Some(known) = &mut self.last_peer {
             known.last_heard = session.last_heard;
         }
         self.flight.reset();
@@ -228,7 +228,7 @@ impl<C: Holdable> Link<C> {
         let dropped = u64::try_from(dropped).unwrap_or(u64::MAX);
         cx.counters.rx_messages_dropped = cx.counters.rx_messages_dropped.saturating_add(dropped);
         cx.counters.peer_down = cx.counters.peer_down.saturating_add(1);
-        self.hello_owed = None;
+        self.pending_hello = None;
         self.hello_at = now;
     }
 
@@ -236,14 +236,14 @@ impl<C: Holdable> Link<C> {
     pub(crate) fn close(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.is_closed = true;
         if let Some(session) = &self.session {
-            self.bye_owed = Some((session.peer, session.own_session));
+            self.pending_bye = Some((session.peer, session.own_session));
         }
-        self.end_with(now, cx);
+        self.tear_down(now, cx);
         self.candidate = None;
     }
 
     /// Ends the session, if there is one, as if the peer had been silent.
-    pub(crate) fn give_up(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(crate) fn reset_session(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.end(now, DownReason::Silence, cx);
     }
 
@@ -253,10 +253,10 @@ impl<C: Holdable> Link<C> {
         class: Class,
         out: Outgoing<I>,
         cx: &mut Context<'_>,
-    ) -> Result<Option<Taken>, SendError>
+    ) -> Result<Option<ZeroCopyCounts>, SendError>
     where
         C: 'a,
-        I: Iterator<Item = Piece<'a, C>> + Clone,
+        I: Iterator<Item = PayloadPart<'a, C>> + Clone,
     {
         if !self.is_up() {
             return Err(SendError::Down);
@@ -296,12 +296,12 @@ impl<C: Holdable> Link<C> {
     /// Removes the next ready message of `class`, which may reopen the receive window.
     pub(crate) fn pop_message(&mut self, class: Class, cx: &mut Context<'_>) -> Option<Message> {
         let (kind, payload) = class.of_mut(&mut self.recv).pop()?;
-        cx.pool.forget(&payload);
+        cx.pool.detach(&payload);
         Some(Message { from: self.slot, class, kind, payload })
     }
 
     /// Extends the peer's silence deadline by the time for which this node was stalled.
-    pub(crate) fn forgive(&mut self, now: Instant, stall: crate::Duration) {
+    pub(crate) fn extend_deadline(&mut self, now: Instant, stall: crate::Duration) {
         if let Some(session) = &mut self.session {
             session.last_heard = session.last_heard.after(stall).min(now);
         }
@@ -309,7 +309,7 @@ impl<C: Holdable> Link<C> {
 
     /// A snapshot of the link's status.
     pub(crate) fn info(&self) -> PeerInfo {
-        let state = match &self.known {
+        let state = match &self.last_peer {
             _ if self.is_up() => PeerState::Up,
             Some(_) => PeerState::Down,
             None => PeerState::Connecting,
@@ -320,11 +320,11 @@ impl<C: Holdable> Link<C> {
         let [fault, control, bulk] = &self.send;
         PeerInfo {
             state,
-            incarnation: self.known.map(|known| known.peer.identity.incarnation),
-            module_version: self.known.map_or(0, |known| known.peer.hello.module_version),
-            features: self.known.map_or(0, |known| known.peer.hello.features),
+            incarnation: self.last_peer.map(|known| known.peer.identity.incarnation),
+            module_version: self.last_peer.map_or(0, |known| known.peer.hello.module_version),
+            features: self.last_peer.map_or(0, |known| known.peer.hello.features),
             rtt: session.and_then(|session| session.rtt.smoothed()),
-            last_heard: last_heard.or(self.known.map(|known| known.last_heard)),
+            last_heard: last_heard.or(self.last_peer.map(|known| known.last_heard)),
             queued_bytes: [queued(fault), queued(control), queued(bulk)],
             mtu_payload: self.mtu_payload,
             window_bytes: session.map_or(0, |session| session.copa.window()),
@@ -335,7 +335,7 @@ impl<C: Holdable> Link<C> {
 }
 
 #[inline(never)]
-fn outboxes<C: Holdable>() -> Option<[Outbox<C>; CLASS_COUNT]> {
+fn outboxes<C: SharedBuffer>() -> Option<[Outbox<C>; CLASS_COUNT]> {
     Some([Outbox::new(Class::Fault)?, Outbox::new(Class::Control)?, Outbox::new(Class::Bulk)?])
 }
 

@@ -1,12 +1,12 @@
 //! The timers of a link.
 
-use super::payload::Holdable;
-use super::state::{Context, HelloOwed, Link, Session};
+use super::payload::SharedBuffer;
+use super::state::{Context, Link, PendingHello, Session};
 use crate::config::Config;
 use crate::event::DownReason;
 use crate::time::Instant;
 
-impl<C: Holdable> Link<C> {
+impl<C: SharedBuffer> Link<C> {
     /// Runs the silence, hello, heartbeat and loss detection timers.
     pub(crate) fn on_time(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.is_closed {
@@ -19,15 +19,16 @@ impl<C: Holdable> Link<C> {
         let Some(session) = &mut self.session else {
             if self.hello_at <= now {
                 self.hello_at = now.after(cx.config.heartbeat);
-                self.hello_owed = Some(HelloOwed { own_session: self.opening, to: None });
+                self.pending_hello =
+                    Some(PendingHello { own_session: self.next_session, to: None });
             }
             return;
         };
         if session.ping_at <= now {
             session.ping_at = now.after(cx.config.heartbeat);
-            session.is_ping_owed = true;
+            session.is_ping_pending = true;
         }
-        self.on_flight_time(now, cx);
+        self.on_loss_timer(now, cx);
     }
 
     /// The earliest deadline of any timer, including delayed acknowledgements and pacing.
@@ -40,7 +41,7 @@ impl<C: Holdable> Link<C> {
         };
         let heartbeat = session.ping_at.min(silence_deadline(session, config));
         let flight = self.flight.deadline(&session.rtt);
-        let rest = [flight, session.seen.deadline(), self.pacer_deadline()];
+        let rest = [flight, session.received.deadline(), self.pacer_deadline()];
         rest.into_iter().flatten().chain([heartbeat]).min()
     }
 }

@@ -1,15 +1,15 @@
 //! The transmit path of a link: selects and encodes the next datagram.
 
-use super::flight::Carried;
+use super::flight::SentFrame;
 use super::frame::{encode_ping, encode_pong};
-use super::gather::{Content, Contents, Transmit, OUTSIDE_MAX};
-use super::payload::Holdable;
-use super::state::{Context, HelloOwed, Identity, Link, Session};
+use super::gather::{Segment, Segments, Transmit, SEGMENTS_MAX};
+use super::payload::SharedBuffer;
+use super::state::{Context, Identity, Link, PendingHello, Session};
 use crate::config::Config;
 use crate::event::Class;
 use crate::id::Incarnation;
-use crate::limits::{CARRIED_MAX, FRAGMENT_HEADER_LEN, HEADER_LEN, LINK_HEADER_LEN};
-use crate::msg::member::Hello;
+use crate::limits::{FRAGMENT_HEADER_LEN, HEADER_LEN, LINK_HEADER_LEN, PACKET_FRAMES_MAX};
+use crate::msg::hello::Hello;
 use crate::time::Instant;
 use crate::wire::header::Incarnations;
 use crate::wire::{DatagramKind, Header, Writer};
@@ -26,41 +26,45 @@ pub(crate) enum Urgency {
 }
 
 /// The frames of a packet that need an acknowledgement.
-struct Load {
-    carried: [Carried; CARRIED_MAX],
+struct PacketFrames {
+    frames: [SentFrame; PACKET_FRAMES_MAX],
     len: usize,
     class: Class,
 }
 
-impl Load {
+impl PacketFrames {
     const fn new() -> Self {
-        Self { carried: [Carried::Credit(Class::Fault); CARRIED_MAX], len: 0, class: Class::Fault }
+        Self {
+            frames: [SentFrame::Credit(Class::Fault); PACKET_FRAMES_MAX],
+            len: 0,
+            class: Class::Fault,
+        }
     }
 
-    fn add(&mut self, carried: Carried) {
-        if let Some(place) = self.carried.get_mut(self.len) {
+    fn add(&mut self, carried: SentFrame) {
+        if let Some(place) = self.frames.get_mut(self.len) {
             *place = carried;
             self.len = self.len.saturating_add(1);
         }
     }
 
-    fn as_slice(&self) -> &[Carried] {
-        self.carried.get(..self.len).unwrap_or_default()
+    fn as_slice(&self) -> &[SentFrame] {
+        self.frames.get(..self.len).unwrap_or_default()
     }
 }
 
-impl<C: Holdable> Link<C> {
+impl<C: SharedBuffer> Link<C> {
     /// Whether there is something to send now, and how urgent it is.
     pub(crate) fn urgency(&self, now: Instant) -> Option<Urgency> {
-        if self.bye_owed.is_some() || self.hello_owed.is_some() {
+        if self.pending_bye.is_some() || self.pending_hello.is_some() {
             return Some(Urgency::Fault);
         }
         let session = self.session.as_ref()?;
         let is_credit_owed =
-            self.flight.has_room() && self.recv.iter().any(|queue| queue.is_credit_owed());
-        let is_owed = session.is_ping_owed
+            self.flight.has_room() && self.recv.iter().any(|queue| queue.is_credit_pending());
+        let is_owed = session.is_ping_pending
             || session.pongs.iter().any(Option::is_some)
-            || session.seen.is_due(now)
+            || session.received.is_due(now)
             || is_credit_owed;
         if is_owed {
             return Some(Urgency::Fault);
@@ -75,9 +79,9 @@ impl<C: Holdable> Link<C> {
     /// The highest class with something to send, if the window has room for it.
     fn class_in_window(&self) -> Option<Class> {
         let session = self.session.as_ref()?;
-        let class = Class::ALL.into_iter().find(|class| class.of(&self.send).wants())?;
+        let class = Class::ALL.into_iter().find(|class| class.of(&self.send).can_send())?;
         let has_window = self.flight.bytes_down_to(class) < session.copa.window();
-        let may = self.flight.has_room() && (has_window || self.flight.is_probe_owed());
+        let may = self.flight.has_room() && (has_window || self.flight.is_probe_pending());
         may.then_some(class)
     }
 
@@ -85,9 +89,9 @@ impl<C: Holdable> Link<C> {
     fn class_to_send(&self, now: Instant) -> Option<Class> {
         let session = self.session.as_ref()?;
         let class = self.class_in_window()?;
-        let is_free = class == Class::Fault || self.flight.is_probe_owed();
+        let is_free = class == Class::Fault || self.flight.is_probe_pending();
         let is_open = |at| session.pacer.is_open(at);
-        let may = is_free || is_open(now) || is_open(now.after(session.copa.ahead()));
+        let may = is_free || is_open(now) || is_open(now.after(session.copa.pacing_allowance()));
         may.then_some(class)
     }
 
@@ -106,11 +110,11 @@ impl<C: Holdable> Link<C> {
     ) -> Option<Transmit> {
         let buffer = buffer.get_mut(..usize::from(self.mtu_payload))?;
         let slot = self.slot;
-        let whole = |head_len| Transmit { slot, head_len, contents: Contents::new() };
-        if let Some((peer, own_session)) = self.bye_owed.take() {
+        let whole = |head_len| Transmit { slot, inline_len: head_len, segments: Segments::new() };
+        if let Some((peer, own_session)) = self.pending_bye.take() {
             return self.write_bye(buffer, peer, own_session, cx.config).map(whole);
         }
-        if let Some(owed) = self.hello_owed.take() {
+        if let Some(owed) = self.pending_hello.take() {
             return self.write_hello(buffer, owed, cx.config).map(whole);
         }
         self.urgency(now)?;
@@ -118,8 +122,8 @@ impl<C: Holdable> Link<C> {
     }
 
     /// Resolves a datagram's reference to a segment of a queued message.
-    pub(crate) fn content(&self, content: &Content) -> &[u8] {
-        content.class.of(&self.send).content(content)
+    pub(crate) fn segment(&self, content: &Segment) -> &[u8] {
+        content.class.of(&self.send).segment(content)
     }
 
     fn write_bye(
@@ -137,7 +141,7 @@ impl<C: Holdable> Link<C> {
     fn write_hello(
         &mut self,
         buffer: &mut [u8],
-        owed: HelloOwed,
+        owed: PendingHello,
         config: &Config,
     ) -> Option<usize> {
         let hello = Hello { module_version: config.module_version, features: config.features };
@@ -161,7 +165,7 @@ impl<C: Holdable> Link<C> {
             kind,
             source: config.slot,
             destination: self.slot,
-            incarnations: Incarnations::Named {
+            incarnations: Incarnations::Full {
                 source: config.incarnation,
                 destination: to.map_or(Incarnation::NONE, |peer| peer.incarnation),
             },
@@ -178,15 +182,15 @@ impl<C: Holdable> Link<C> {
         buffer: &mut [u8],
         cx: &mut Context<'_>,
     ) -> Option<Transmit> {
-        let mut frames = Load::new();
-        let mut segments = Contents::new();
+        let mut frames = PacketFrames::new();
+        let mut segments = Segments::new();
         let head_len = {
             let class = self.class_to_send(now);
             let session = self.session.as_mut()?;
             let mut w = Writer::new(buffer);
             w.bytes(&[0; LINK_HEADER_LEN]).ok()?;
-            write_signs_of_life(now, session, &mut w);
-            if session.seen.is_due(now) {
+            write_heartbeats(now, session, &mut w);
+            if session.received.is_due(now) {
                 write_ack(now, session, &mut w);
             }
             if self.flight.has_room() {
@@ -199,10 +203,10 @@ impl<C: Holdable> Link<C> {
             write_ack(now, self.session.as_mut()?, &mut w);
             w.len()
         };
-        let transmit = Transmit { slot: self.slot, head_len, contents: segments };
+        let transmit = Transmit { slot: self.slot, inline_len: head_len, segments };
         let packet = if frames.len == 0 { 0 } else { self.flight.next() };
         if frames.len > 0 {
-            self.note_sent(now, transmit.len(), &frames);
+            self.record_sent(now, transmit.len(), &frames);
         }
         let session = self.session.as_ref()?;
         let header = Header {
@@ -215,10 +219,10 @@ impl<C: Holdable> Link<C> {
             packet,
             is_urgent: frames.class == Class::Fault,
         };
-        let mut slices: [(usize, &[u8]); OUTSIDE_MAX] = [(0, &[]); OUTSIDE_MAX];
-        let list = transmit.contents.as_slice();
+        let mut slices: [(usize, &[u8]); SEGMENTS_MAX] = [(0, &[]); SEGMENTS_MAX];
+        let list = transmit.segments.as_slice();
         for (place, content) in slices.iter_mut().zip(list) {
-            *place = (usize::from(content.at), self.content(content));
+            *place = (usize::from(content.at), self.segment(content));
         }
         let slices = slices.get(..list.len())?;
         header.encode_gathered(buffer.get_mut(..head_len)?, slices).ok()?;
@@ -226,7 +230,7 @@ impl<C: Holdable> Link<C> {
     }
 
     /// Records a packet that needs an acknowledgement, for loss detection and pacing.
-    fn note_sent(&mut self, now: Instant, len: usize, frames: &Load) {
+    fn record_sent(&mut self, now: Instant, len: usize, frames: &PacketFrames) {
         let bytes = u16::try_from(len).unwrap_or(u16::MAX);
         self.flight.on_sent(now, bytes, frames.class, frames.as_slice());
         let is_waited_for = self.class_in_window().is_some_and(|class| class != Class::Fault);
@@ -236,12 +240,12 @@ impl<C: Holdable> Link<C> {
         }
     }
 
-    fn write_credits(&mut self, frames: &mut Load, w: &mut Writer<'_>) {
+    fn write_credits(&mut self, frames: &mut PacketFrames, w: &mut Writer<'_>) {
         for class in Class::ALL {
             let queue = class.of_mut(&mut self.recv);
-            if queue.is_credit_owed() && queue.credit().encode(w).is_ok() {
+            if queue.is_credit_pending() && queue.credit().encode(w).is_ok() {
                 queue.on_credit_sent();
-                frames.add(Carried::Credit(class));
+                frames.add(SentFrame::Credit(class));
             }
         }
     }
@@ -250,15 +254,15 @@ impl<C: Holdable> Link<C> {
     fn write_fragments(
         &mut self,
         class: Class,
-        frames: &mut Load,
-        (w, out): (&mut Writer<'_>, &mut Contents),
+        frames: &mut PacketFrames,
+        (w, out): (&mut Writer<'_>, &mut Segments),
         cx: &mut Context<'_>,
     ) {
         let data_max = usize::from(self.mtu_payload)
             .saturating_sub(LINK_HEADER_LEN)
             .saturating_sub(FRAGMENT_HEADER_LEN);
         let data_max = u16::try_from(data_max).unwrap_or(u16::MAX);
-        while frames.len < CARRIED_MAX {
+        while frames.len < PACKET_FRAMES_MAX {
             let Some((carried, is_retransmission)) =
                 class.of_mut(&mut self.send).write_next(data_max, (w, out))
             else {
@@ -273,15 +277,15 @@ impl<C: Holdable> Link<C> {
 }
 
 fn write_ack(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
-    if let Some(ack) = session.seen.ack(now) {
+    if let Some(ack) = session.received.ack(now) {
         if ack.encode(w).is_ok() {
-            session.seen.on_ack_sent();
+            session.received.on_ack_sent();
         }
     }
 }
 
 /// Writes the pending pongs and ping.
-fn write_signs_of_life(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
+fn write_heartbeats(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
     for pong in &mut session.pongs {
         if let Some(stamp) = pong.take() {
             // An assertion in `limits` guarantees that these frames fit.
@@ -289,7 +293,7 @@ fn write_signs_of_life(now: Instant, session: &mut Session, w: &mut Writer<'_>) 
             debug_assert!(written.is_ok());
         }
     }
-    if core::mem::take(&mut session.is_ping_owed) {
+    if core::mem::take(&mut session.is_ping_pending) {
         session.ping_stamp = Some(now.as_ns());
         let written = encode_ping(now.as_ns(), w);
         debug_assert!(written.is_ok());

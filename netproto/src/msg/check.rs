@@ -24,7 +24,7 @@ where
 }
 
 /// Checks that a chunk lies within an image of `total` bytes, and is empty only if the image is.
-pub(super) fn check_piece(total: u32, offset: u32, chunk: &[u8]) -> Result<(), DecodeError> {
+pub(super) fn check_chunk(total: u32, offset: u32, chunk: &[u8]) -> Result<(), DecodeError> {
     let len = u32::try_from(chunk.len()).map_err(|_| DecodeError::value("chunk"))?;
     if len == 0 && total != 0 {
         return Err(DecodeError::value("chunk"));

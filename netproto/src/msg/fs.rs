@@ -21,7 +21,7 @@ pub const NAME_LEN_MAX: usize = 255;
 /// The maximum number of chunks that [`Op::STAGE`] buffers for one write.
 pub const STAGED_MAX: usize = 17;
 /// The maximum number of staged writes in progress per mount.
-pub const LONG_WRITES_MAX: u32 = 16;
+pub const STAGED_WRITES_MAX: u32 = 16;
 /// The most names in one [`Op::LOOKUP_MANY`].
 pub const LOOKUPS_MAX: usize = 128;
 /// The length of the SHA-256 digest that an [`Op::READ`] may carry.
@@ -40,11 +40,11 @@ macro_rules! wire {
 
 wire! {
     /// The header of a [`Request`].
-    pub struct Head {
+    pub struct RequestHeader {
         /// The request ID, or 0 if no reply is needed.
         pub request: U64,
         /// The mount ID, which the client chooses.
-        pub view: U64,
+        pub mount: U64,
         /// The file or directory.
         pub handle: U64,
         /// A second handle, or 0.
@@ -62,7 +62,7 @@ wire! {
         /// The flags of the [`Op`].
         pub flags: U32,
         /// The maximum length of the reply's data.
-        pub room: U32,
+        pub reply_len_max: U32,
         /// The [`Op`].
         pub op: U16,
         /// The caller's umask.
@@ -117,7 +117,7 @@ wire! {
         /// The request ID.
         pub request: U64,
         /// The request's mount.
-        pub view: U64,
+        pub mount: U64,
         /// The number of the last [`Recall`] that was sent before it.
         pub recalls: U64,
         /// The return value, or a negative errno.
@@ -135,7 +135,7 @@ wire! {
     }
 
     /// An item of the reply to [`Op::LOOKUP_MANY`].
-    pub struct Found {
+    pub struct LookupEntry {
         /// The file's handle, or 0 if the home has left the name out.
         pub handle: U64,
         /// Its attributes.
@@ -147,7 +147,7 @@ wire! {
         /// Counts all recalls from this home to this node. A repeated recall keeps its number.
         pub number: U64,
         /// The mount that holds the lease.
-        pub view: U64,
+        pub mount: U64,
         /// The file; 0 stands for all directories, after a mount or unmount.
         pub handle: U64,
         /// Further work for the client: [`Recall::PAGES`] and the other flags.
@@ -155,11 +155,11 @@ wire! {
     }
 
     /// Acknowledges recalls. Client to home.
-    pub struct Receipt {
+    pub struct RecallAck {
         /// The last recall that it covers.
         pub number: U64,
         /// The mount of that recall.
-        pub view: U64,
+        pub mount: U64,
         /// The file of that recall. [`Recall::EVENTS`] is acknowledged for the whole mount.
         pub handle: U64,
         /// The flags of [`Recall`] whose work is complete, and [`RecallAck::LEASES`].
@@ -203,7 +203,7 @@ wire! {
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
     /// The fixed fields.
-    pub head: &'a Head,
+    pub header: &'a RequestHeader,
     /// The caller's supplementary groups.
     pub groups: &'a [U32],
     /// The name of a file or extended attribute, if the [`Op`] takes one.
@@ -226,16 +226,19 @@ impl<'a> Request<'a> {
     /// # Errors
     /// A part is truncated or too long.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let (head, rest): (&Head, _) = split(bytes)?;
+        let (head, rest): (&RequestHeader, _) = split(bytes)?;
         let (groups, rest) = <[U32]>::ref_from_prefix_with_elems(rest, head.groups.into())
             .map_err(|_| DecodeError::Truncated)?;
         let (name, data) =
             rest.split_at_checked(head.name_len.into()).ok_or(DecodeError::Truncated)?;
         require(groups.len() <= GROUPS_MAX, "groups")?;
         require(name.len() <= NAME_LEN_MAX, "name")?;
-        require(usize::try_from(head.room.get()).is_ok_and(|room| room <= CHUNK_LEN_MAX), "room")?;
+        require(
+            usize::try_from(head.reply_len_max.get()).is_ok_and(|room| room <= CHUNK_LEN_MAX),
+            "room",
+        )?;
         require(data.len() <= CHUNK_LEN_MAX, "data")?;
-        Ok(Self { head, groups, name, data })
+        Ok(Self { header: head, groups, name, data })
     }
 }
 
@@ -262,9 +265,9 @@ impl Attr {
     /// The client may read the file without opening it on the home.
     pub const READABLE: u32 = 8;
     /// The client may cache the attributes, and the pages or entries, until a [`Recall`].
-    pub const GRANTED: u32 = 16;
+    pub const LEASED: u32 = 16;
     /// The client may cache only this directory's mode, owners and flags, until a [`Recall`].
-    pub const RIGHTS: u32 = 32;
+    pub const PERMISSIONS_LEASED: u32 = 32;
     /// Symbolic links on its mount must not be followed.
     pub const NOSYMFOLLOW: u32 = 64;
     /// The file is anonymous shared memory that is used only through this mount.
@@ -272,7 +275,7 @@ impl Attr {
 
     /// Whether the file type, size and timestamps are in range.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         matches!(self.mode.get() >> 12, 0o1 | 0o2 | 0o4 | 0o6 | 0o10 | 0o12 | 0o14)
             && i64::try_from(self.size.get()).is_ok()
             && self.nanos.iter().all(|nanos| nanos.get() < 1_000_000_000)
@@ -301,7 +304,7 @@ impl Recall {
     }
 }
 
-impl Receipt {
+impl RecallAck {
     /// The leases of all recalls up to the number have ended, in every mount of the client.
     pub const LEASES: u64 = 8;
     const KNOWN: u64 = Recall::PAGES | Recall::MOVED | Recall::EVENTS | Self::LEASES;

@@ -3,7 +3,7 @@
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::{check_piece, check_zero, split, Kind, ProcessWire};
+use super::{check_chunk, check_zero, split, Kind, ProcessWire};
 use crate::error::DecodeError;
 use crate::id::{AttemptId, Epoch, GlobalPid, Slot};
 
@@ -100,7 +100,7 @@ impl Prepare {
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let (wire, chunk): (&PrepareWire, _) = split(bytes)?;
         check_zero(&wire.zero)?;
-        check_piece(wire.total_len.get(), wire.offset.get(), chunk)?;
+        check_chunk(wire.total_len.get(), wire.offset.get(), chunk)?;
         let header = Self {
             attempt: AttemptId(wire.attempt.get()),
             process: wire.process.into(),
@@ -116,7 +116,7 @@ impl Prepare {
 
 /// The header of one chunk of the freeze image. Source to target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Final {
+pub struct FreezeChunk {
     /// The attempt.
     pub attempt: AttemptId,
     /// The image's length in bytes.
@@ -127,22 +127,22 @@ pub struct Final {
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-struct FinalWire {
+struct FreezeChunkWire {
     attempt: U64,
     total_len: U32,
     offset: U32,
 }
 
-impl Final {
+impl FreezeChunk {
     /// The message kind.
-    pub const KIND: Kind = Kind::MIGRATE_FINAL;
+    pub const KIND: Kind = Kind::MIGRATE_FREEZE_CHUNK;
     /// The encoded length of the header.
     pub const LEN: usize = 16;
 
     /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::LEN] {
-        transmute!(FinalWire {
+        transmute!(FreezeChunkWire {
             attempt: U64::new(self.attempt.0),
             total_len: U32::new(self.total_len),
             offset: U32::new(self.offset),
@@ -154,8 +154,8 @@ impl Final {
     /// # Errors
     /// The length or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
-        let (wire, chunk): (&FinalWire, _) = split(bytes)?;
-        check_piece(wire.total_len.get(), wire.offset.get(), chunk)?;
+        let (wire, chunk): (&FreezeChunkWire, _) = split(bytes)?;
+        check_chunk(wire.total_len.get(), wire.offset.get(), chunk)?;
         let header = Self {
             attempt: AttemptId(wire.attempt.get()),
             total_len: wire.total_len.get(),

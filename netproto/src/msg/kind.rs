@@ -52,7 +52,7 @@ kinds! {
     /// The target refuses: [`migrate::Refused`].
     0x0203 MIGRATE_REFUSED: Control,
     /// A chunk of the freeze image: [`migrate::FreezeChunk`].
-    0x0204 MIGRATE_FINAL: Control,
+    0x0204 MIGRATE_FREEZE_CHUNK: Control,
     /// Asks the origin to update the directory entry: [`migrate::Cas`].
     0x0205 MIGRATE_CAS: Control,
     /// The origin's reply: [`migrate::CasResult`].
@@ -113,13 +113,13 @@ kinds! {
     0x0701 PAGE_DATA: Bulk,
 
     /// A holonfs request to a job's home: [`fs::Request`].
-    0x0801 TREE_REQUEST: Control,
+    0x0801 FS_REQUEST: Control,
     /// Its result: [`fs::Reply`]. Pages go in class `Bulk` while no recall is under way.
-    0x0802 TREE_REPLY: Control,
+    0x0802 FS_REPLY: Control,
     /// Recalls a lease: [`fs::Recall`].
-    0x0803 TREE_RECALL: Control,
+    0x0803 FS_RECALL: Control,
     /// Acknowledges recalls: [`fs::RecallAck`].
-    0x0804 TREE_RECEIPT: Control,
+    0x0804 FS_RECALL_ACK: Control,
 }
 
 impl Kind {

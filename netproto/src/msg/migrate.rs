@@ -3,7 +3,7 @@
 use zerocopy::little_endian::{U16, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-pub use super::image::{Final, ImageKind, Prepare};
+pub use super::image::{FreezeChunk, ImageKind, Prepare};
 use super::{check_zero, exact, Kind, ProcessWire};
 use crate::error::DecodeError;
 use crate::id::{AttemptId, Epoch, GlobalPid, Slot};

@@ -7,9 +7,9 @@
 mod check;
 pub mod file;
 pub mod fs;
+pub mod hello;
 mod image;
 mod kind;
-pub mod member;
 pub mod migrate;
 pub mod page;
 mod process;
@@ -20,6 +20,6 @@ pub mod surrogate;
 
 pub use kind::Kind;
 
-use check::{check_piece, split};
+use check::{check_chunk, split};
 pub(crate) use check::{check_zero, exact};
 use process::ProcessWire;

@@ -7,7 +7,7 @@ use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligne
 use super::{check_zero, exact, split};
 use crate::error::DecodeError;
 use crate::id::{RequestId, SpaceId};
-use crate::limits::{PAGE_COUNT_MAX, PAGE_HEAD_LEN, PAGE_LEN};
+use crate::limits::{PAGE_COUNT_MAX, PAGE_HEADER_LEN, PAGE_LEN};
 
 bitflags! {
     /// The flags of a [`PageGet`].
@@ -18,9 +18,9 @@ bitflags! {
         /// The request belongs to the background stream.
         const STREAM = 2;
         /// A retransmission. The path may be dropping large datagrams.
-        const AGAIN = 4;
+        const RETRY = 4;
         /// The data is required, because a [`PageStatus::Held`] reply could not be used.
-        const WHOLE = 8;
+        const DATA_REQUIRED = 8;
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) const INDEX_END: u64 = 1 << 52;
 
 impl PageGet {
     /// The encoded length.
-    pub const LEN: usize = PAGE_HEAD_LEN;
+    pub const LEN: usize = PAGE_HEADER_LEN;
 
     /// Encodes the payload.
     #[must_use]
@@ -174,7 +174,7 @@ struct DataWire {
 
 impl PageData {
     /// The encoded length of the header.
-    pub const LEN: usize = PAGE_HEAD_LEN;
+    pub const LEN: usize = PAGE_HEADER_LEN;
 
     /// Encodes the header.
     #[must_use]

@@ -28,7 +28,7 @@ bitflags! {
         /// A task is waiting for the first page, which is requested with a [`SwapGet`].
         const FAULT = 1;
         /// A retransmission. The path may be dropping large datagrams.
-        const AGAIN = 2;
+        const RETRY = 2;
     }
 }
 
@@ -46,7 +46,7 @@ pub struct Item {
     /// The owner's entry number.
     pub entry: u32,
     /// Describes the item's data, or is [`PageCheck::NONE`] if it has none.
-    pub seal: Seal,
+    pub check: PageCheck,
     /// The entry's generation, which is never zero.
     pub generation: u64,
 }
@@ -54,14 +54,14 @@ pub struct Item {
 /// The checksum and length of a page as it is stored. The owner may have compressed the page, and
 /// holders never interpret the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seal {
+pub struct PageCheck {
     /// The checksum, which the owner computes.
     pub sum: u32,
     /// The length, `1..=`[`PAGE_LEN`]. Only an uncompressed page has [`PAGE_LEN`] bytes.
     pub len: u16,
 }
 
-impl Seal {
+impl PageCheck {
     /// The value for an item without data.
     pub const NONE: Self = Self { sum: 0, len: 0 };
 
@@ -86,13 +86,13 @@ impl Seal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
     /// The item is part of a request.
-    Ask,
+    Request,
     /// Success. In a PAGES message, the data follows.
     Done,
     /// There is no room within the owner's limit.
     NoRoom,
     /// The data did not match its checksum.
-    Damaged,
+    Corrupt,
     /// The holder does not have this generation of the page.
     Gone,
     /// A newer generation is known, or the request is from before the horizon.
@@ -104,10 +104,10 @@ pub enum Status {
 impl Status {
     pub(crate) const fn number(self) -> u8 {
         match self {
-            Self::Ask => 0,
+            Self::Request => 0,
             Self::Done => 1,
             Self::NoRoom => 2,
-            Self::Damaged => 3,
+            Self::Corrupt => 3,
             Self::Gone => 4,
             Self::Stale => 5,
             Self::Busy => 6,
@@ -116,10 +116,10 @@ impl Status {
 
     pub(crate) const fn from_number(number: u8) -> Option<Self> {
         Some(match number {
-            0 => Self::Ask,
+            0 => Self::Request,
             1 => Self::Done,
             2 => Self::NoRoom,
-            3 => Self::Damaged,
+            3 => Self::Corrupt,
             4 => Self::Gone,
             5 => Self::Stale,
             6 => Self::Busy,
@@ -150,9 +150,9 @@ impl Item {
         transmute!(ItemWire {
             position: self.position,
             status: self.status.number(),
-            len: U16::new(self.seal.len),
+            len: U16::new(self.check.len),
             entry: U32::new(self.entry),
-            page_sum: U32::new(self.seal.sum),
+            page_sum: U32::new(self.check.sum),
             zero: U32::new(0),
             generation: U64::new(self.generation),
         })
@@ -172,7 +172,7 @@ impl Item {
             position: wire.position,
             status: Status::from_number(wire.status).ok_or(DecodeError::value("status"))?,
             entry: wire.entry.get(),
-            seal: Seal { sum: wire.page_sum.get(), len: wire.len.get() },
+            check: PageCheck { sum: wire.page_sum.get(), len: wire.len.get() },
             generation: wire.generation.get(),
         })
     }
@@ -216,8 +216,8 @@ impl<'a> Parts<'a> {
         let has_contents = !self.contents.is_empty();
         // `Batch::decode` has validated each item and the total length of the data.
         self.items.iter().filter_map(|wire| Item::decode(wire).ok()).map(move |item| {
-            let has_data = has_contents && matches!(item.status, Status::Ask | Status::Done);
-            let split = contents.split_at_checked(item.seal.len.into()).filter(|_| has_data);
+            let has_data = has_contents && matches!(item.status, Status::Request | Status::Done);
+            let split = contents.split_at_checked(item.check.len.into()).filter(|_| has_data);
             let content = split.map(|(content, rest)| {
                 contents = rest;
                 content
@@ -266,7 +266,7 @@ impl Batch {
             last = Some(item.position);
             check(kind, &item)?;
             // The length is zero for an item without data.
-            expected = expected.saturating_add(item.seal.len.into());
+            expected = expected.saturating_add(item.check.len.into());
         }
         if expected > SWAP_CONTENTS_LEN_MAX {
             return Err(DecodeError::value("len"));
@@ -300,19 +300,19 @@ fn is_request(kind: Kind) -> bool {
 /// Checks that an item's status and data length are valid for this kind of message.
 fn check(kind: Kind, item: &Item) -> Result<(), DecodeError> {
     let (is_legal, has_content) = match kind {
-        Kind::SWAP_STORE => (item.status == Status::Ask, true),
-        Kind::SWAP_FETCH | Kind::SWAP_RELEASE => (item.status == Status::Ask, false),
-        Kind::SWAP_PAGES => (item.status != Status::Ask, item.status == Status::Done),
-        Kind::SWAP_STORED | Kind::SWAP_RELEASED => (item.status != Status::Ask, false),
+        Kind::SWAP_STORE => (item.status == Status::Request, true),
+        Kind::SWAP_FETCH | Kind::SWAP_RELEASE => (item.status == Status::Request, false),
+        Kind::SWAP_PAGES => (item.status != Status::Request, item.status == Status::Done),
+        Kind::SWAP_STORED | Kind::SWAP_RELEASED => (item.status != Status::Request, false),
         _ => return Err(DecodeError::value("kind")),
     };
     if !is_legal {
         return Err(DecodeError::value("status"));
     }
-    if has_content && !item.seal.is_some() {
+    if has_content && !item.check.is_some() {
         return Err(DecodeError::value("len"));
     }
-    if !has_content && item.seal != Seal::NONE {
+    if !has_content && item.check != PageCheck::NONE {
         return Err(DecodeError::value("page_sum"));
     }
     Ok(())

@@ -22,9 +22,9 @@ pub const DATA_LEN_MAX: usize = 48 << 10;
 pub const FILES_MAX: usize = 128;
 
 const _: () = assert!(
-    size_of::<Head>()
+    size_of::<Header>()
         + GROUPS_MAX * size_of::<U32>()
-        + FILES_MAX * size_of::<Passed>()
+        + FILES_MAX * size_of::<PassedFile>()
         + NAME_LEN_MAX
         + CWD_LEN_MAX
         + CONTROL_LEN_MAX
@@ -126,7 +126,7 @@ pub struct Fields {
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-struct Head {
+struct Header {
     fields: Fields,
     /// The sizes in bytes of the groups, the files, the name, the directory and the control data.
     lens: [U16; 5],
@@ -137,7 +137,7 @@ struct Head {
     Debug, Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
 )]
 #[repr(C)]
-pub struct Passed {
+pub struct PassedFile {
     /// The slot of the node that has it.
     pub holder: U32,
     /// Its `O_*` flags.
@@ -157,7 +157,7 @@ pub struct Message<'a> {
     /// The caller's supplementary groups.
     pub groups: &'a [U32],
     /// The files of `SCM_RIGHTS`, or a new socket.
-    pub files: &'a [Passed],
+    pub files: &'a [PassedFile],
     /// A socket address.
     pub name: &'a [u8],
     /// The caller's working directory, if the name is a relative path. If the third argument is
@@ -184,7 +184,7 @@ impl<'a> Message<'a> {
         let sized =
             [self.groups.as_bytes(), self.files.as_bytes(), self.name, self.cwd, self.control];
         let lens = sized.map(|part| U16::new(u16::try_from(part.len()).unwrap_or(u16::MAX)));
-        let head = Head { fields: self.fields, lens };
+        let head = Header { fields: self.fields, lens };
         let parts = || [head.as_bytes()].into_iter().chain(sized).chain([self.data]);
         let mut bytes = Vec::new();
         bytes.try_reserve_exact(parts().map(<[u8]>::len).sum())?;
@@ -197,7 +197,7 @@ impl<'a> Message<'a> {
     /// # Errors
     /// The length or a field is invalid.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let (Head { fields, lens }, mut rest) = split(bytes)?;
+        let (Header { fields, lens }, mut rest) = split(bytes)?;
         let mut next = |len: U16, max: usize, field: &'static str| {
             if usize::from(len.get()) > max {
                 return Err(DecodeError::value(field));
@@ -207,7 +207,7 @@ impl<'a> Message<'a> {
             Ok(part)
         };
         let groups = next(lens[0], GROUPS_MAX * size_of::<U32>(), "groups")?;
-        let files = next(lens[1], FILES_MAX * size_of::<Passed>(), "files")?;
+        let files = next(lens[1], FILES_MAX * size_of::<PassedFile>(), "files")?;
         let name = next(lens[2], NAME_LEN_MAX, "name")?;
         let cwd = next(lens[3], CWD_LEN_MAX, "cwd")?;
         let control = next(lens[4], CONTROL_LEN_MAX, "control")?;
@@ -236,8 +236,12 @@ mod tests {
 
     use super::*;
 
-    const FILE: Passed =
-        Passed { holder: U32::new(2), flags: U32::new(1), file: U64::new(7), kept: U64::new(9) };
+    const FILE: PassedFile = PassedFile {
+        holder: U32::new(2),
+        flags: U32::new(1),
+        file: U64::new(7),
+        kept: U64::new(9),
+    };
 
     fn is_accepted(message: &Message<'_>) -> bool {
         let bytes = message.encode().expect("memory");

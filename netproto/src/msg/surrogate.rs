@@ -267,7 +267,7 @@ impl Stopped {
 
 /// The payload of [`Continued`] and [`ExitedAck`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Note<const KIND: u16> {
+pub struct Notification<const KIND: u16> {
     /// The process.
     pub process: GlobalPid,
     /// Its epoch.
@@ -275,12 +275,12 @@ pub struct Note<const KIND: u16> {
 }
 
 /// The body has continued after a stop. Body to surrogate.
-pub type Continued = Note<{ Kind::SURROGATE_CONTINUED.0 }>;
+pub type Continued = Notification<{ Kind::SURROGATE_CONTINUED.0 }>;
 
 /// Acknowledges [`Exited`], so the body's node may forget the process. Surrogate to body.
-pub type ExitedAck = Note<{ Kind::SURROGATE_EXITED_ACK.0 }>;
+pub type ExitedAck = Notification<{ Kind::SURROGATE_EXITED_ACK.0 }>;
 
-impl<const KIND: u16> Note<KIND> {
+impl<const KIND: u16> Notification<KIND> {
     /// The message kind.
     pub const KIND: Kind = Kind(KIND);
     /// The encoded length.

@@ -17,8 +17,8 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::error::DatagramError;
 use crate::id::{Incarnation, Slot};
-use crate::limits::{DATAGRAM_LEN_MAX, FRONT_LEN, HEADER_LEN, LINK_HEADER_LEN};
-use crate::link::OUTSIDE_MAX;
+use crate::limits::{COMMON_HEADER_LEN, DATAGRAM_LEN_MAX, HEADER_LEN, LINK_HEADER_LEN};
+use crate::link::SEGMENTS_MAX;
 use crate::wire::checksum;
 use crate::wire::writer::Full;
 
@@ -29,7 +29,7 @@ pub const MAGIC: [u8; 4] = *b"HOLN";
 pub const VERSION: u8 = 7;
 
 /// The offset of the checksum field.
-const CHECKSUM_OFFSET: usize = FRONT_LEN - 4;
+const CHECKSUM_OFFSET: usize = COMMON_HEADER_LEN - 4;
 
 /// The flag that asks the driver to mark the packet for priority in network queues.
 const URGENT: u16 = 1;
@@ -48,7 +48,7 @@ pub enum DatagramKind {
     /// Asks for a swapped page; outside of any session.
     SwapGet,
     /// A fragment of the reply to either request; outside of any session.
-    Piece,
+    FaultReply,
 }
 
 impl DatagramKind {
@@ -61,7 +61,7 @@ impl DatagramKind {
             Self::Bye => 3,
             Self::PageGet => 4,
             Self::SwapGet => 6,
-            Self::Piece => 7,
+            Self::FaultReply => 7,
         }
     }
 
@@ -74,7 +74,7 @@ impl DatagramKind {
             3 => Some(Self::Bye),
             4 => Some(Self::PageGet),
             6 => Some(Self::SwapGet),
-            7 => Some(Self::Piece),
+            7 => Some(Self::FaultReply),
             _ => None,
         }
     }
@@ -83,26 +83,26 @@ impl DatagramKind {
     #[must_use]
     pub const fn header_len(self) -> usize {
         match self {
-            Self::Link | Self::Piece => LINK_HEADER_LEN,
+            Self::Link | Self::FaultReply => LINK_HEADER_LEN,
             Self::Hello | Self::Bye | Self::PageGet | Self::SwapGet => HEADER_LEN,
         }
     }
 
     /// Whether the header has a tag instead of the full incarnations.
     const fn is_tagged(self) -> bool {
-        matches!(self, Self::Link | Self::Piece)
+        matches!(self, Self::Link | Self::FaultReply)
     }
 
     /// Whether this kind bypasses the links.
     #[must_use]
-    pub const fn is_outside(self) -> bool {
-        matches!(self, Self::PageGet | Self::SwapGet | Self::Piece)
+    pub const fn bypasses_links(self) -> bool {
+        matches!(self, Self::PageGet | Self::SwapGet | Self::FaultReply)
     }
 }
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy)]
 #[repr(C)]
-struct RawFront {
+struct RawHeader {
     magic: [u8; 4],
     version: u8,
     kind: u8,
@@ -118,19 +118,19 @@ struct RawFront {
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy)]
 #[repr(C)]
-struct RawNames {
+struct RawIncarnations {
     source: [u8; 16],
     destination: [u8; 16],
 }
 
-const _: () = assert!(size_of::<RawFront>() == FRONT_LEN);
-const _: () = assert!(size_of::<RawNames>() + FRONT_LEN == HEADER_LEN);
+const _: () = assert!(size_of::<RawHeader>() == COMMON_HEADER_LEN);
+const _: () = assert!(size_of::<RawIncarnations>() + COMMON_HEADER_LEN == HEADER_LEN);
 
 /// The incarnations of a datagram's sender and receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Incarnations {
     /// Both in full.
-    Named {
+    Full {
         /// The sender's incarnation, never none.
         source: Incarnation,
         /// The receiver's incarnation as the sender knows it; none in a first hello.
@@ -184,7 +184,7 @@ pub struct Header {
 /// other traffic in network queues.
 #[must_use]
 pub fn is_urgent(datagram: &[u8]) -> bool {
-    RawFront::ref_from_prefix(datagram).is_ok_and(|(front, _)| front.flags.get() & URGENT != 0)
+    RawHeader::ref_from_prefix(datagram).is_ok_and(|(front, _)| front.flags.get() & URGENT != 0)
 }
 
 impl Header {
@@ -200,7 +200,7 @@ impl Header {
             return Err(DatagramError::TooShort);
         }
         let (raw, rest) =
-            RawFront::ref_from_prefix(datagram).map_err(|_| DatagramError::TooShort)?;
+            RawHeader::ref_from_prefix(datagram).map_err(|_| DatagramError::TooShort)?;
         if raw.magic != MAGIC {
             return Err(DatagramError::BadMagic);
         }
@@ -256,7 +256,7 @@ impl Header {
         let segments_len = segments.iter().map(|(_, part)| part.len());
         let len = segments_len.fold(datagram.len(), usize::saturating_add);
         let body_len = len.checked_sub(self.kind.header_len()).ok_or(Full)?;
-        let raw = RawFront {
+        let raw = RawHeader {
             magic: MAGIC,
             version: VERSION,
             kind: self.kind.number(),
@@ -270,19 +270,19 @@ impl Header {
             checksum: U32::ZERO,
         };
         raw.write_to_prefix(datagram).map_err(|_| Full)?;
-        let place = datagram.get_mut(FRONT_LEN..).ok_or(Full)?;
+        let place = datagram.get_mut(COMMON_HEADER_LEN..).ok_or(Full)?;
         match (self.incarnations, self.kind) {
             (Incarnations::Tag(tag), kind) if kind.is_tagged() => {
                 U64::new(tag).write_to_prefix(place).map_err(|_| Full)?;
             }
-            (Incarnations::Named { source, destination }, kind) if !kind.is_tagged() => {
-                let names = RawNames { source: source.0, destination: destination.0 };
+            (Incarnations::Full { source, destination }, kind) if !kind.is_tagged() => {
+                let names = RawIncarnations { source: source.0, destination: destination.0 };
                 names.write_to_prefix(place).map_err(|_| Full)?;
             }
             _ => return Err(Full),
         }
         let sum = checksum_of(datagram, segments).ok_or(Full)?;
-        let place = datagram.get_mut(CHECKSUM_OFFSET..FRONT_LEN).ok_or(Full)?;
+        let place = datagram.get_mut(CHECKSUM_OFFSET..COMMON_HEADER_LEN).ok_or(Full)?;
         place.copy_from_slice(&sum.to_le_bytes());
         Ok(())
     }
@@ -296,20 +296,21 @@ fn decode_incarnations(
         let (tag, body) = U64::ref_from_prefix(rest).map_err(|_| DatagramError::TooShort)?;
         return Ok((Incarnations::Tag(tag.get()), body));
     }
-    let (names, body) = RawNames::ref_from_prefix(rest).map_err(|_| DatagramError::TooShort)?;
+    let (names, body) =
+        RawIncarnations::ref_from_prefix(rest).map_err(|_| DatagramError::TooShort)?;
     let source = Incarnation(names.source);
     if source.is_none() {
         return Err(DatagramError::BadField);
     }
-    Ok((Incarnations::Named { source, destination: Incarnation(names.destination) }, body))
+    Ok((Incarnations::Full { source, destination: Incarnation(names.destination) }, body))
 }
 
 /// Computes the checksum of a datagram and its external segments, or `None` if it is too short.
 fn checksum_of(datagram: &[u8], segments: &[(usize, &[u8])]) -> Option<u32> {
-    let mut parts: [&[u8]; 2 + 2 * OUTSIDE_MAX] = [&[]; 2 + 2 * OUTSIDE_MAX];
+    let mut parts: [&[u8]; 2 + 2 * SEGMENTS_MAX] = [&[]; 2 + 2 * SEGMENTS_MAX];
     let (front, more) = parts.split_first_mut()?;
     *front = datagram.get(..CHECKSUM_OFFSET)?;
-    let mut start = FRONT_LEN;
+    let mut start = COMMON_HEADER_LEN;
     let mut count = 2_usize;
     for ((at, part), pair) in segments.iter().zip(more.chunks_exact_mut(2)) {
         if let [here, there] = pair {

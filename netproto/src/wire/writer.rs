@@ -40,7 +40,7 @@ impl<'a> Writer<'a> {
     ///
     /// # Errors
     /// [`Full`] if fewer than `len` bytes remain.
-    pub fn give_up(&mut self, len: usize) -> Result<(), Full> {
+    pub fn shrink(&mut self, len: usize) -> Result<(), Full> {
         let left = self.room().checked_sub(len).ok_or(Full)?;
         let end = self.used.checked_add(left).ok_or(Full)?;
         self.buffer = core::mem::take(&mut self.buffer).get_mut(..end).unwrap_or_default();
@@ -107,12 +107,12 @@ mod tests {
     fn shrinking_reduces_the_capacity() {
         let mut buffer = [0xaa; 8];
         let mut w = Writer::new(&mut buffer);
-        w.u16(1).and_then(|()| w.give_up(3)).expect("fits");
+        w.u16(1).and_then(|()| w.shrink(3)).expect("fits");
         assert_eq!((w.len(), w.room()), (2, 3));
-        assert_eq!(w.give_up(4), Err(Full));
+        assert_eq!(w.shrink(4), Err(Full));
         assert_eq!(w.u32(2), Err(Full));
         w.bytes(&[2; 3]).expect("fits");
-        assert_eq!(w.give_up(0), Ok(()));
+        assert_eq!(w.shrink(0), Ok(()));
         assert_eq!(buffer, [1, 0, 2, 2, 2, 0xaa, 0xaa, 0xaa]);
     }
 }

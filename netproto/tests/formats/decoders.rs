@@ -1,18 +1,18 @@
 //! Adapters for the crate's decoders. Each returns the field values in wire order, and the
 //! re-encoded message.
 
+use netproto::fault_reply::{self, FaultReply, Fragment, Subject};
 use netproto::msg::file::{Cancel, Event, Ref, Reply, Request, Status};
 use netproto::msg::fs;
-use netproto::msg::member::Hello;
+use netproto::msg::hello::Hello;
 use netproto::msg::migrate::{
-    Abort, Cas, CasOutcome, CasResult, Committed, Final, Prepare, Prepared, Refused,
+    Abort, Cas, CasOutcome, CasResult, Committed, FreezeChunk, Prepare, Prepared, Refused,
 };
 use netproto::msg::page::{HeldPage, PageData, PageGet, PageStatus};
 use netproto::msg::rswap::{self, Batch, HandBack, HandBackReason, Limit, Offer, SwapGet};
 use netproto::msg::space::Done;
 use netproto::msg::surrogate::{Continued, Exited, ExitedAck, Signal, Stopped};
 use netproto::page::Addresses;
-use netproto::piece::{self, Part, Piece, Subject};
 use netproto::{GlobalPid, Incarnation, Kind, RequestId, Slot};
 use zerocopy::IntoBytes;
 
@@ -46,29 +46,29 @@ pub(crate) fn read(kind: u16, bytes: &[u8]) -> Read {
 
 fn holonfs(kind: Kind, bytes: &[u8]) -> Read {
     match kind {
-        Kind::TREE_REQUEST => {
-            let fs::Request { head: it, groups, name, data } = fs::Request::decode(bytes).ok()?;
+        Kind::FS_REQUEST => {
+            let fs::Request { header: it, groups, name, data } = fs::Request::decode(bytes).ok()?;
             let mut values =
-                [it.request, it.view, it.handle, it.open, it.caps].map(u64::from).to_vec();
-            values.extend([it.uid, it.room].map(u64::from));
+                [it.request, it.mount, it.handle, it.open, it.caps].map(u64::from).to_vec();
+            values.extend([it.uid, it.reply_len_max].map(u64::from));
             values.extend([it.op.into(), groups.len() as u64, name.len() as u64]);
             Some((values, [it.as_bytes(), groups.as_bytes(), name, data].concat()))
         }
-        Kind::TREE_REPLY => {
+        Kind::FS_REPLY => {
             let (it, data) = fs::Reply::decode(bytes).ok()?;
             let mut values = vec![it.request.get(), it.recalls.get(), long(it.result.get())];
             values.extend([it.handle, it.attr.size].map(u64::from));
             values.extend([it.attr.mode, it.attr.flags].map(u64::from));
             Some((values, [it.as_bytes(), data].concat()))
         }
-        Kind::TREE_RECALL => {
+        Kind::FS_RECALL => {
             let it = fs::Recall::decode(bytes).ok()?;
-            let values = [it.number, it.view, it.handle, it.flags].map(u64::from);
+            let values = [it.number, it.mount, it.handle, it.flags].map(u64::from);
             Some((values.to_vec(), it.as_bytes().to_vec()))
         }
         _ => {
-            let it = fs::Receipt::decode(bytes).ok()?;
-            let values = [it.number, it.view, it.handle, it.flags].map(u64::from);
+            let it = fs::RecallAck::decode(bytes).ok()?;
+            let values = [it.number, it.mount, it.handle, it.flags].map(u64::from);
             Some((values.to_vec(), it.as_bytes().to_vec()))
         }
     }
@@ -96,8 +96,8 @@ fn migrate(kind: Kind, bytes: &[u8]) -> Read {
             let it = Abort::decode(bytes).ok()?;
             Some((vec![it.attempt.0, it.reason.into()], it.encode().to_vec()))
         }
-        Final::KIND => {
-            let (it, chunk) = Final::decode(bytes).ok()?;
+        FreezeChunk::KIND => {
+            let (it, chunk) = FreezeChunk::decode(bytes).ok()?;
             let values = vec![it.attempt.0, it.total_len.into(), it.offset.into()];
             Some((values, [&it.encode(), chunk].concat()))
         }
@@ -278,23 +278,23 @@ fn other(kind: u16, bytes: &[u8]) -> Read {
 /// Decodes a fault reply header by wrapping it in a valid datagram with a matching data length.
 fn decode_fault_reply(head: &[u8]) -> Read {
     let subject = Subject::Swapped { entry: 0, generation: 1, status: rswap::Status::Gone };
-    let check = rswap::Seal::NONE;
-    let some = Piece { request: RequestId(9), subject, seal: check, part: Part::NONE };
-    let mut front = piece::encode(&addresses(), &some);
-    front[piece::FRONT_LEN - 32..].copy_from_slice(head.first_chunk::<32>()?);
+    let check = rswap::PageCheck::NONE;
+    let some = FaultReply { request: RequestId(9), subject, check, fragment: Fragment::NONE };
+    let mut front = fault_reply::encode(&addresses(), &some);
+    front[fault_reply::DATA_OFFSET - 32..].copy_from_slice(head.first_chunk::<32>()?);
     crate::valid::fix_checksum(&mut front, true);
-    let part = Part { number: head[22], count: head[23] };
+    let part = Fragment { number: head[22], count: head[23] };
     let len = u16::from_le_bytes([head[24], head[25]]).into();
-    let (_, it) = piece::decode(&front, part.range(len).len()).ok()?;
+    let (_, it) = fault_reply::decode(&front, part.range(len).len()).ok()?;
     let (name, number, sort) = match it.subject {
-        Subject::Space { space, index, .. } => (space.0, index, 1),
+        Subject::PostCopy { space, index, .. } => (space.0, index, 1),
         Subject::Swapped { entry, generation, .. } => (entry.into(), generation, 2),
     };
-    let (status, count) = (head[21].into(), it.part.count.into());
-    let (part, sum, len) = (it.part.number.into(), it.seal.sum.into(), it.seal.len.into());
+    let (status, count) = (head[21].into(), it.fragment.count.into());
+    let (part, sum, len) = (it.fragment.number.into(), it.check.sum.into(), it.check.len.into());
     let values = vec![name, number, sum, sort, status, part, count, len];
-    let encoded = piece::encode(&addresses(), &it);
-    (head.len() == 32).then(|| (values, encoded[piece::FRONT_LEN - 32..].to_vec()))
+    let encoded = fault_reply::encode(&addresses(), &it);
+    (head.len() == 32).then(|| (values, encoded[fault_reply::DATA_OFFSET - 32..].to_vec()))
 }
 
 fn addresses() -> Addresses {

@@ -142,7 +142,7 @@ fn compare_header(bytes: &[u8]) -> bool {
     };
     let incarnations = match header.incarnations {
         Incarnations::Tag(tag) => tag.to_le_bytes().to_vec(),
-        Incarnations::Named { source, destination } => [source.0, destination.0].concat(),
+        Incarnations::Full { source, destination } => [source.0, destination.0].concat(),
     };
     let read = reference::HeaderFields {
         kind: header.kind.number().into(),

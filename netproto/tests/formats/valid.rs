@@ -28,7 +28,7 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
     }
     let rest = match format.name {
         "MIGRATE_PREPARE" => chunk(&mut header, 24, rng),
-        "MIGRATE_FINAL" => chunk(&mut header, 8, rng),
+        "MIGRATE_FREEZE_CHUNK" => chunk(&mut header, 8, rng),
         "SURROGATE_EXITED" => {
             let status = if rng.coin() { rng.below(256) << 8 } else { rng.between(1, 64) };
             put(&mut header, 32, 4, status);
@@ -60,11 +60,11 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
             put(&mut header, 24, 4, 0);
             Vec::new()
         }
-        "TREE_REQUEST" => {
+        "FS_REQUEST" => {
             let len = 4 * number(&header, 100, 2) + number(&header, 102, 2) + rng.below(9);
             noise(usize::try_from(len).expect("small"), rng)
         }
-        "FILE_REQUEST" | "FILE_REPLY" | "TREE_REPLY" | "file status" => {
+        "FILE_REQUEST" | "FILE_REPLY" | "FS_REPLY" | "file status" => {
             let len = rng.index(90);
             noise(len, rng)
         }

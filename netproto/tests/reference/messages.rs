@@ -157,7 +157,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     message(0x0203, "MIGRATE_REFUSED", 16, REASON, nothing),
     message(
         0x0204,
-        "MIGRATE_FINAL",
+        "MIGRATE_FREEZE_CHUNK",
         16,
         &[field(0, 8, Any), field(8, 4, Any), field(12, 4, Any)],
         freeze_chunk,
@@ -299,7 +299,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     ),
     message(
         0x0801,
-        "TREE_REQUEST",
+        "FS_REQUEST",
         104,
         &[
             field(0, 8, Any),
@@ -317,7 +317,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
     ),
     message(
         0x0802,
-        "TREE_REPLY",
+        "FS_REPLY",
         190,
         &[
             field(0, 8, Any),
@@ -330,8 +330,8 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         ],
         some_data,
     ),
-    message(0x0803, "TREE_RECALL", 32, RECALL, nothing),
-    message(0x0804, "TREE_RECEIPT", 32, RECALL, nothing),
+    message(0x0803, "FS_RECALL", 32, RECALL, nothing),
+    message(0x0804, "FS_RECALL_ACK", 32, RECALL, nothing),
     message(0x0601, "SWAP_RESERVE", 16, LIMIT, nothing),
     message(0x0602, "SWAP_GRANT", 16, LIMIT, nothing),
     message(0x0603, "SWAP_STORE", 24, BATCH_REQUEST, store),

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 
 use holon_simkit::{Net, Rng, Trace};
 use netproto::{
-    transport::Transmit, Class, Config, Event, Incarnation, Instant, Kind, Lane, Piece, SendError,
-    Slot,
+    transport::Transmit, Class, Config, Event, Incarnation, Instant, Kind, Lane, PayloadPart,
+    SendError, Slot,
 };
 
 use oracle::Oracle;
@@ -147,8 +147,8 @@ impl Sim {
             self.transport(from).send(now, slot(to), class, kind, &pieces)
         } else {
             let rest = self.share(&payload[cut..]);
-            let pieces = [Piece::Bytes(&payload[..cut]), Piece::Held(&rest)];
-            self.transport(from).send_pieces(slot(to), (class, Lane::Strict), kind, &pieces)
+            let pieces = [PayloadPart::Bytes(&payload[..cut]), PayloadPart::Held(&rest)];
+            self.transport(from).send_parts(slot(to), (class, Lane::Strict), kind, &pieces)
         };
         if outcome.is_ok() {
             self.oracle.on_sent((from, to, class));
@@ -187,11 +187,11 @@ impl Sim {
             self.trace.note(&message.payload);
             transport.recycle(message.payload);
         }
-        assert!(is_lazy || !transport.has_news(), "not all was taken");
+        assert!(is_lazy || !transport.has_ready(), "not all was taken");
         let mut buffer = [0; 9000];
         let mut burst = Vec::new();
         while let Some(transmit) = transport.poll_transmit(now, &mut buffer) {
-            let head = buffer[..transmit.head_len()].to_vec();
+            let head = buffer[..transmit.inline_len()].to_vec();
             burst.push((transmit, head));
             assert!(burst.len() < 100_000, "a node that sends for ever");
         }

@@ -5,7 +5,7 @@ use netproto::msg::migrate::{Abort, Cas, CasOutcome, CasResult, Committed, Prepa
 use netproto::time::Instant;
 
 use super::{Mover, ABORTED_LEN};
-use crate::attempt::Maker;
+use crate::attempt::Issuer;
 use crate::directory::{Entry, Swap};
 use crate::effect::Effect;
 use crate::failure::Failure;
@@ -86,7 +86,7 @@ impl Mover {
         match self.targets.get(attempt) {
             Some(target) if target.source() == from => self.with_target(attempt, Target::abort),
             // Only the source of an attempt may abort it, even before its manifest arrives.
-            None if Maker::Mover(from).made(attempt) => self.note_aborted(attempt),
+            None if Issuer::Mover(from).has_issued(attempt) => self.note_aborted(attempt),
             Some(_) | None => self.stats.stale += 1,
         }
     }
@@ -129,7 +129,7 @@ impl Mover {
 
     /// Performs the swap, except that a process which runs here cannot be claimed before FINAL.
     fn swap(&mut self, process: GlobalPid, expect: Epoch, slot: Slot) -> Swap {
-        let promised = |source: &Source| source.phase().is_promised();
+        let promised = |source: &Source| source.phase().may_have_committed();
         match (self.sources.get(process), self.directory.get(process)) {
             (Some(source), Some(entry)) if !promised(source) => Swap::Lost(entry),
             _ => self.directory.swap(process, expect, slot),

@@ -5,7 +5,7 @@ use netproto::msg::migrate::Refused;
 use netproto::time::Instant;
 
 use super::{mask, Mover};
-use crate::attempt::Maker;
+use crate::attempt::Issuer;
 use crate::directory::Entry;
 use crate::effect::Effect;
 use crate::failure::Failure;
@@ -15,16 +15,16 @@ use crate::target::Target;
 
 impl Mover {
     /// Why an offer would be refused. Call this at the first fragment, to avoid buffering the rest.
-    pub fn screen(&self, from: Slot, offer: &Offer) -> Option<Failure> {
+    pub fn precheck(&self, from: Slot, offer: &Offer) -> Option<Failure> {
         let own = self.config.own;
-        if !Maker::Mover(from).made(offer.attempt) || from == own {
+        if !Issuer::Mover(from).has_issued(offer.attempt) || from == own {
             return Some(Failure::BadImage);
         }
-        if self.peers_foreign & mask(from) != 0 {
+        if self.peers_incompatible & mask(from) != 0 {
             return Some(Failure::Version);
         }
         // A process that returns to its origin or to its job's home is not new work.
-        if self.gate.cordoned && offer.origin != own && !offer.is_of_own_job {
+        if self.admission.cordoned && offer.origin != own && !offer.is_of_own_job {
             return Some(Failure::Cordoned);
         }
         if offer.origin != own && self.peers_up & mask(offer.origin) == 0 {
@@ -42,7 +42,7 @@ impl Mover {
         let coming =
             self.targets.iter().filter(|(_, target)| target.phase() != TargetPhase::Discarding);
         let full = self.targets.len() >= self.config.targets_max
-            || self.bodies.len().saturating_add(coming.count()) >= self.gate.bodies_max;
+            || self.bodies.len().saturating_add(coming.count()) >= self.admission.bodies_max;
         full.then_some(Failure::Full)
     }
 
@@ -66,7 +66,7 @@ impl Mover {
             self.stats.stale += 1;
         } else if self.aborted.contains(&Some(offer.attempt)) {
             self.stats.aborted_early += 1;
-        } else if let Some(failure) = self.screen(from, &offer) {
+        } else if let Some(failure) = self.precheck(from, &offer) {
             self.refuse(now, from, offer.attempt, failure);
         } else if self.take(from, offer).is_err() {
             self.refuse(now, from, offer.attempt, Failure::NoMemory);
@@ -114,7 +114,7 @@ impl Mover {
     }
 
     /// Handles a complete and valid freeze image.
-    pub fn handle_final(&mut self, now: Instant, from: Slot, attempt: AttemptId) {
+    pub fn handle_freeze_image(&mut self, now: Instant, from: Slot, attempt: AttemptId) {
         self.now = now;
         match self.targets.get(attempt) {
             Some(target) if target.source() == from => self.with_target(attempt, Target::finalize),

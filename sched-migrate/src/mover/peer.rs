@@ -4,7 +4,7 @@ use netproto::id::{AttemptId, GlobalPid, Slot};
 use netproto::time::Instant;
 
 use super::{mask, Mover};
-use crate::attempt::Maker;
+use crate::attempt::Issuer;
 use crate::effect::Effect;
 
 impl Mover {
@@ -15,19 +15,19 @@ impl Mover {
 
     /// An incompatible peer is up. No process migrates to or from it, but earlier ones keep
     /// running.
-    pub fn handle_foreign_peer_up(&mut self, slot: Slot) {
+    pub fn handle_incompatible_peer_up(&mut self, slot: Slot) {
         self.handle_peer_up(slot);
-        self.peers_foreign |= mask(slot);
+        self.peers_incompatible |= mask(slot);
     }
 
     /// A peer is down. Its state is lost, even if it returns as a new incarnation.
     pub fn handle_peer_down(&mut self, now: Instant, slot: Slot) {
         self.now = now;
         self.peers_up &= !mask(slot);
-        self.peers_foreign &= !mask(slot);
+        self.peers_incompatible &= !mask(slot);
         // No image of that incarnation can come any more.
         for place in &mut self.aborted {
-            place.take_if(|aborted| Maker::Mover(slot).made(*aborted));
+            place.take_if(|aborted| Issuer::Mover(slot).has_issued(*aborted));
         }
         // Attempts first: a source whose claim at a directory here is decided by the answer must
         // be told before the entry changes hands.

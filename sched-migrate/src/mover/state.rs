@@ -5,7 +5,7 @@ use alloc::collections::TryReserveError;
 use netproto::id::{AttemptId, Epoch, GlobalPid, Slot};
 
 use super::{Body, Failure, Mover, Route};
-use crate::attempt::Maker;
+use crate::attempt::Issuer;
 use crate::directory::{Directory, Entry};
 use crate::phase::TargetPhase;
 use crate::source::{self, Outcome, Source};
@@ -13,7 +13,7 @@ use crate::target::{self, Target};
 
 fn make_attempt(own: Slot, count: &mut u64) -> AttemptId {
     *count += 1;
-    Maker::Mover(own).attempt(*count)
+    Issuer::Mover(own).attempt(*count)
 }
 
 impl Mover {
@@ -33,14 +33,14 @@ impl Mover {
     /// names that node. The epoch may be old, because a source can report before it learns that it
     /// has reclaimed the process. A report about an earlier body cannot follow the node's next
     /// claim, because both use the same ordered class.
-    pub fn speaks_for(&self, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
+    pub fn runs_body(&self, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
         let entry = self.directory.get(process);
         entry.is_some_and(|entry| entry.slot == from && entry.epoch >= epoch)
     }
 
     /// Whether a signal is meant for the process that runs here. Those from its origin are, at any
     /// epoch. Its previous node forwards late signals with the current epoch.
-    pub fn takes_signal(&self, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
+    pub fn accepts_signal(&self, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
         match self.bodies.get(process) {
             Some(body) => from == body.origin || epoch == body.epoch,
             None => self.directory.get(process) == Some(Entry { slot: self.config.own, epoch }),
@@ -72,7 +72,10 @@ impl Mover {
     }
 
     /// Origin and epoch of a process that runs here; one that never left gets its entry.
-    pub(super) fn whereabouts(&mut self, process: GlobalPid) -> Result<(Slot, Epoch), Failure> {
+    pub(super) fn origin_and_epoch(
+        &mut self,
+        process: GlobalPid,
+    ) -> Result<(Slot, Epoch), Failure> {
         if let Some(body) = self.bodies.get(process) {
             return Ok((body.origin, body.epoch));
         }

@@ -129,7 +129,7 @@ impl World {
         let now = self.now();
         match packet {
             Packet::Offer(offer) => self.node(to).mover.handle_offer(now, from, offer),
-            Packet::Final(attempt) => self.node(to).mover.handle_final(now, from, attempt),
+            Packet::Final(attempt) => self.node(to).mover.handle_freeze_image(now, from, attempt),
             Packet::Mover(message) => {
                 // Over the wire, as it would be.
                 let encoded = message.encode();
@@ -138,7 +138,7 @@ impl World {
                 self.node(to).mover.handle_message(now, from, message);
             }
             Packet::Kill(epoch) => {
-                let is_for_it = self.node(to).mover.takes_signal(PROCESS, from, epoch);
+                let is_for_it = self.node(to).mover.accepts_signal(PROCESS, from, epoch);
                 match self.node(to).task.filter(|_| is_for_it) {
                     Some(Task::Running(epoch)) => {
                         self.saw("a body was killed for its source");
@@ -149,7 +149,7 @@ impl World {
                 }
             }
             Packet::Exited(epoch) => {
-                if self.node(to).mover.speaks_for(PROCESS, from, epoch) {
+                if self.node(to).mover.runs_body(PROCESS, from, epoch) {
                     self.end_at_origin();
                 }
             }

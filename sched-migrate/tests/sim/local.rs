@@ -44,7 +44,7 @@ impl World {
                     self.later(at, Local::Freeze(attempt));
                 }
             }
-            Effect::SendFinal { attempt, target, .. } => {
+            Effect::SendFreezeImage { attempt, target, .. } => {
                 let stopped = matches!(self.node(at).task, Some(Task::Frozen | Task::Passed));
                 assert!(stopped, "FINAL of what is not stopped");
                 self.send(at, target, Packet::Final(attempt));

@@ -1,6 +1,6 @@
 //! What a driver does with messages and effects: tasks that freeze, thaw, are restored and run.
 
-use netproto::msg::migrate::{Final, Prepare};
+use netproto::msg::migrate::{FreezeChunk, Prepare};
 use netproto::msg::surrogate::{Exited, Signal, SignalFlags};
 use netproto::{AttemptId, Class, Epoch, Kind, Message};
 use sched_migrate::effect::Arrival;
@@ -23,14 +23,14 @@ impl Cluster {
         let payload = &message.payload;
         match message.kind {
             Kind::MIGRATE_PREPARE => self.piece(node, from, payload),
-            Kind::MIGRATE_FINAL => {
-                let (head, _) = Final::decode(payload).expect("sent whole");
-                self.life(node).mover.handle_final(now, slot(from), head.attempt);
+            Kind::MIGRATE_FREEZE_CHUNK => {
+                let (head, _) = FreezeChunk::decode(payload).expect("sent whole");
+                self.life(node).mover.handle_freeze_image(now, slot(from), head.attempt);
             }
             Kind::SURROGATE_EXITED => {
                 let exited = Exited::decode(payload).expect("sent whole");
                 let mover = &self.life(node).mover;
-                if mover.speaks_for(exited.process, slot(from), exited.epoch) {
+                if mover.runs_body(exited.process, slot(from), exited.epoch) {
                     self.end_at_origin(self.number_of(exited.process));
                 }
             }
@@ -38,7 +38,7 @@ impl Cluster {
                 let signal = Signal::decode(payload).expect("sent whole");
                 let process = self.number_of(signal.process);
                 let life = self.life(node);
-                let is_for_it = life.mover.takes_signal(signal.process, slot(from), signal.epoch);
+                let is_for_it = life.mover.accepts_signal(signal.process, slot(from), signal.epoch);
                 match life.tasks.get(&signal.process).copied().filter(|_| is_for_it) {
                     Some(Task::Running(epoch)) => self.body_exits(node, process, epoch),
                     Some(Task::Frozen) => self.die_stopped(node, process),
@@ -101,7 +101,7 @@ impl Cluster {
         let text = format!("{effect:?}");
         self.saw(text.split([' ', '(']).next().unwrap_or_default());
         match effect {
-            Effect::Send { .. } | Effect::SendFinal { .. } | Effect::KillBody { .. } => {
+            Effect::Send { .. } | Effect::SendFreezeImage { .. } | Effect::KillBody { .. } => {
                 self.say(node, effect);
             }
             Effect::Prepare { .. }
@@ -130,12 +130,12 @@ impl Cluster {
                 let (kind, payload) = (encoded.kind, encoded.payload());
                 self.send(node, index(to), Class::Control, kind, payload);
             }
-            Effect::SendFinal { attempt, process, target } => {
+            Effect::SendFreezeImage { attempt, process, target } => {
                 let task = self.life(node).tasks.get(&process);
                 assert_eq!(task, Some(&Task::Frozen), "FINAL of what is not stopped");
-                let head = Final { attempt, total_len: 3, offset: 0 };
+                let head = FreezeChunk { attempt, total_len: 3, offset: 0 };
                 let bytes = [&head.encode()[..], b"end"].concat();
-                self.send(node, index(target), Class::Control, Final::KIND, &bytes);
+                self.send(node, index(target), Class::Control, FreezeChunk::KIND, &bytes);
             }
             Effect::KillBody { process, slot, epoch } => {
                 let signal = Signal {

@@ -7,9 +7,9 @@ const WORDS: usize = REGION_PAGES / 64;
 
 /// A set of page offsets within a region.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Bits([u64; WORDS]);
+pub struct PageBitmap([u64; WORDS]);
 
-impl Bits {
+impl PageBitmap {
     /// The empty set.
     pub const NONE: Self = Self([0; WORDS]);
 
@@ -101,17 +101,17 @@ mod tests {
 
     #[test]
     fn sets() {
-        let mut bits = Bits::NONE;
+        let mut bits = PageBitmap::NONE;
         for page in [0, 63, 64, 511, 512, 9000] {
             bits.insert(page);
         }
         assert_eq!(bits.iter().collect::<Vec<_>>(), [0, 63, 64, 511]);
         bits.remove(63);
         assert!(bits.contains(64) && !bits.contains(63) && !bits.contains(512));
-        let all = Bits::from_words([u64::MAX; WORDS]);
+        let all = PageBitmap::from_words([u64::MAX; WORDS]);
         assert_eq!(all.without(bits).count(), 509);
         assert_eq!(all.and(bits), bits);
-        assert_eq!(Bits::NONE.or(bits), bits);
-        assert!(Bits::NONE.is_empty());
+        assert_eq!(PageBitmap::NONE.or(bits), bits);
+        assert!(PageBitmap::NONE.is_empty());
     }
 }

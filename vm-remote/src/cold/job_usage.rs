@@ -6,23 +6,23 @@ use alloc::vec::Vec;
 const JOBS_MAX: usize = 255;
 
 /// The one-based index of a job's counter. Zero stands for pages that are not counted.
-pub type Place = u8;
+pub type CounterId = u8;
 
 #[derive(Debug, Clone, Copy)]
-struct Share {
+struct Counter {
     job: u64,
     pages: u32,
 }
 
 /// A preallocated table of swapped-out page counts by job.
 #[derive(Debug)]
-pub struct Shares(Vec<Share>);
+pub struct JobUsage(Vec<Counter>);
 
 /// The table could not be allocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoMemory;
 
-impl Shares {
+impl JobUsage {
     /// Allocates an empty table.
     ///
     /// # Errors
@@ -30,14 +30,14 @@ impl Shares {
     pub fn new() -> Result<Self, NoMemory> {
         let mut usage = Vec::new();
         usage.try_reserve_exact(JOBS_MAX).map_err(|_| NoMemory)?;
-        usage.resize(JOBS_MAX, Share { job: 0, pages: 0 });
+        usage.resize(JOBS_MAX, Counter { job: 0, pages: 0 });
         Ok(Self(usage))
     }
 
     /// The number of further pages that a job may evict under `limit`, where zero means unlimited.
     /// A job with a limit may evict none if no counter is available for it.
     #[must_use]
-    pub fn room(&self, job: u64, limit: u64) -> u64 {
+    pub fn remaining(&self, job: u64, limit: u64) -> u64 {
         if job == 0 || limit == 0 {
             return u64::MAX;
         }
@@ -50,7 +50,7 @@ impl Shares {
 
     /// Charges pages to a job, and returns the counter to pass to [`Self::uncharge`]. Nothing is
     /// charged if `job` is zero (no job) or the table is full.
-    pub fn leave(&mut self, job: u64, pages: u32) -> Place {
+    pub fn charge(&mut self, job: u64, pages: u32) -> CounterId {
         if job == 0 {
             return 0;
         }
@@ -59,19 +59,19 @@ impl Shares {
         let Some((at, counter)) = at.and_then(|at| Some((at, self.0.get_mut(at)?))) else {
             return 0;
         };
-        *counter = Share { job, pages: counter.pages.saturating_add(pages) };
+        *counter = Counter { job, pages: counter.pages.saturating_add(pages) };
         u8::try_from(at).map_or(0, |at| at.saturating_add(1))
     }
 
     /// Uncharges pages whose eviction failed or whose remote copies are no longer needed.
-    pub fn end(&mut self, id: Place, pages: u32) {
+    pub fn uncharge(&mut self, id: CounterId, pages: u32) {
         let counter = usize::from(id).checked_sub(1).and_then(|at| self.0.get_mut(at));
         if let Some(counter) = counter {
             counter.pages = counter.pages.saturating_sub(pages);
         }
     }
 
-    fn find(&self, job: u64) -> Option<&Share> {
+    fn find(&self, job: u64) -> Option<&Counter> {
         self.0.iter().find(|counter| counter.pages != 0 && counter.job == job)
     }
 }
@@ -82,39 +82,39 @@ mod tests {
 
     #[test]
     fn a_job_cannot_exceed_its_limit() {
-        let mut usage = Shares::new().expect("memory");
-        assert_eq!(usage.room(7, 0), u64::MAX, "no limit");
-        assert_eq!(usage.room(0, 10), u64::MAX, "no job");
-        assert_eq!(usage.room(7, 10), 10);
-        let id = usage.leave(7, 6);
-        assert_eq!(usage.leave(7, 4), id, "one counter per job");
-        assert_eq!(usage.room(7, 10), 0);
-        assert_eq!(usage.room(7, 4), 0, "the limit was lowered");
-        assert_eq!(usage.room(8, 10), 10, "another job");
-        usage.end(id, 3);
-        assert_eq!(usage.room(7, 10), 3);
+        let mut usage = JobUsage::new().expect("memory");
+        assert_eq!(usage.remaining(7, 0), u64::MAX, "no limit");
+        assert_eq!(usage.remaining(0, 10), u64::MAX, "no job");
+        assert_eq!(usage.remaining(7, 10), 10);
+        let id = usage.charge(7, 6);
+        assert_eq!(usage.charge(7, 4), id, "one counter per job");
+        assert_eq!(usage.remaining(7, 10), 0);
+        assert_eq!(usage.remaining(7, 4), 0, "the limit was lowered");
+        assert_eq!(usage.remaining(8, 10), 10, "another job");
+        usage.uncharge(id, 3);
+        assert_eq!(usage.remaining(7, 10), 3);
     }
 
     #[test]
     fn an_empty_counter_is_reused() {
-        let mut usage = Shares::new().expect("memory");
+        let mut usage = JobUsage::new().expect("memory");
         for job in 1..=255 {
-            assert_ne!(usage.leave(job, 1), 0, "job {job}");
+            assert_ne!(usage.charge(job, 1), 0, "job {job}");
         }
-        assert_eq!(usage.room(256, 10), 0, "no counter is free");
-        assert_eq!(usage.leave(256, 1), 0);
-        usage.end(3, 1);
-        assert_eq!(usage.room(256, 10), 10);
-        assert_eq!(usage.leave(256, 1), 3);
-        assert_eq!(usage.room(3, 10), 0, "job 3 has lost its counter");
+        assert_eq!(usage.remaining(256, 10), 0, "no counter is free");
+        assert_eq!(usage.charge(256, 1), 0);
+        usage.uncharge(3, 1);
+        assert_eq!(usage.remaining(256, 10), 10);
+        assert_eq!(usage.charge(256, 1), 3);
+        assert_eq!(usage.remaining(3, 10), 0, "job 3 has lost its counter");
     }
 
     #[test]
     fn pages_outside_jobs_are_not_counted() {
-        let mut usage = Shares::new().expect("memory");
-        assert_eq!(usage.leave(0, 5), 0);
-        usage.end(0, 5);
-        usage.end(1, 5);
-        assert_eq!(usage.room(1, 5), 5);
+        let mut usage = JobUsage::new().expect("memory");
+        assert_eq!(usage.charge(0, 5), 0);
+        usage.uncharge(0, 5);
+        usage.uncharge(1, 5);
+        assert_eq!(usage.remaining(1, 5), 5);
     }
 }

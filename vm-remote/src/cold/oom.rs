@@ -12,14 +12,14 @@
 use netproto::{Duration, Instant};
 
 /// A wait that ends this long after the previous one belongs to a new shortage.
-const CALM: Duration = Duration::from_ms(2_000);
+const SHORTAGE_GAP: Duration = Duration::from_ms(2_000);
 /// For this long, a single evicted page makes a wait useful.
 const GRACE: Duration = Duration::from_ms(5_000);
 /// The pages per second that must be evicted after the grace period.
-const PACE: u64 = 256;
+const RATE_MIN: u64 = 256;
 /// How long no call waits after a useless wait. It must cover the allocator's next round of
 /// reclaim, or every call would wait and nothing would ever be killed.
-const PAUSE: Duration = Duration::from_ms(10_000);
+const BACKOFF: Duration = Duration::from_ms(10_000);
 
 /// The state of eviction at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -34,25 +34,25 @@ pub struct Progress {
 
 /// The history of the current memory shortage. All times are multiplied by a `scale`.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct OomPolicy {
     began: Instant,
     last: Instant,
     evicted: u64,
     /// The end of the last wait, if it was useless.
-    given_up: Option<Progress>,
+    failed_wait: Option<Progress>,
     /// The NUMA nodes of the latest useless waits in a row.
     exhausted: u64,
     /// Since when the memory of an exited process has been awaited.
     exit_seen: Option<Instant>,
 }
 
-impl Default for Patience {
+impl Default for OomPolicy {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Patience {
+impl OomPolicy {
     /// No shortage has occurred yet.
     #[must_use]
     pub const fn new() -> Self {
@@ -60,7 +60,7 @@ impl Patience {
             began: Instant::ZERO,
             last: Instant::ZERO,
             evicted: 0,
-            given_up: None,
+            failed_wait: None,
             exhausted: 0,
             exit_seen: None,
         }
@@ -70,7 +70,8 @@ impl Patience {
     /// to be freed, which the kernel cannot see if the evictor was its last user. Freeing it may
     /// itself need memory, so this holds only for the grace period.
     pub fn awaits_exit(&mut self, now: Instant, is_pending: bool, scale: u64) -> bool {
-        let seen = self.exit_seen.filter(|at| now.since(*at) <= PAUSE.times(scale)).unwrap_or(now);
+        let seen =
+            self.exit_seen.filter(|at| now.since(*at) <= BACKOFF.times(scale)).unwrap_or(now);
         self.exit_seen = is_pending.then_some(seen);
         is_pending && now.since(seen) < GRACE.times(scale)
     }
@@ -78,17 +79,17 @@ impl Patience {
     /// Whether the notifier should wait. If not, it must report no progress, without sleeping.
     #[must_use]
     pub fn should_wait(&self, now: Progress, scale: u64) -> bool {
-        self.given_up.is_none_or(|then| {
+        self.failed_wait.is_none_or(|then| {
             let has_recovered =
-                now.nodes == then.nodes && now.evicted.saturating_sub(then.evicted) >= PACE;
+                now.nodes == then.nodes && now.evicted.saturating_sub(then.evicted) >= RATE_MIN;
             let is_untried = now.nodes & !self.exhausted != 0;
-            has_recovered || is_untried || now.at.since(then.at) > PAUSE.times(scale)
+            has_recovered || is_untried || now.at.since(then.at) > BACKOFF.times(scale)
         })
     }
 
     /// Records a wait, and returns the number of pages to report as freed, which is never zero.
-    pub fn waited(&mut self, before: Progress, now: Progress, scale: u64) -> u64 {
-        if now.at.since(self.last) > CALM.times(scale) {
+    pub fn record_wait(&mut self, before: Progress, now: Progress, scale: u64) -> u64 {
+        if now.at.since(self.last) > SHORTAGE_GAP.times(scale) {
             (self.began, self.evicted) = (now.at, 0);
         }
         let evicted = now.evicted.saturating_sub(before.evicted);
@@ -96,12 +97,12 @@ impl Patience {
         self.evicted = self.evicted.saturating_add(evicted);
         let late = now.at.since(self.began).as_ns().saturating_sub(GRACE.times(scale).as_ns());
         let seconds = late / 1_000_000_000 / scale.max(1);
-        let was_useful = evicted > 0 && self.evicted >= seconds.saturating_mul(PACE);
-        if self.given_up.is_none_or(|then| before.at.since(then.at) > PAUSE.times(scale)) {
+        let was_useful = evicted > 0 && self.evicted >= seconds.saturating_mul(RATE_MIN);
+        if self.failed_wait.is_none_or(|then| before.at.since(then.at) > BACKOFF.times(scale)) {
             self.exhausted = 0;
         }
         self.exhausted |= now.nodes;
-        self.given_up = (!was_useful).then_some(now);
+        self.failed_wait = (!was_useful).then_some(now);
         evicted.max(1)
     }
 }
@@ -112,7 +113,7 @@ mod tests {
 
     /// A model of the allocator's slow path.
     struct Machine {
-        patience: Patience,
+        policy: OomPolicy,
         scale: u64,
         ms: u64,
         nodes: u64,
@@ -121,7 +122,7 @@ mod tests {
 
     impl Machine {
         fn new(scale: u64) -> Self {
-            Self { patience: Patience::new(), scale, ms: 0, nodes: 1, evicted: 0 }
+            Self { policy: OomPolicy::new(), scale, ms: 0, nodes: 1, evicted: 0 }
         }
 
         fn now(&self) -> Progress {
@@ -132,12 +133,12 @@ mod tests {
         /// One call of the notifier, whose wait would take `ms` and evict `pages`.
         fn kills(&mut self, ms: u64, pages: u64) -> bool {
             let before = self.now();
-            if !self.patience.should_wait(before, self.scale) {
+            if !self.policy.should_wait(before, self.scale) {
                 return true;
             }
             self.ms += ms;
             self.evicted += pages;
-            self.patience.waited(before, self.now(), self.scale) == 0
+            self.policy.record_wait(before, self.now(), self.scale) == 0
         }
 
         /// Retries an allocation until memory becomes free. Returns the time of a kill.
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn the_memory_of_an_exited_process_is_awaited_for_a_limited_time() {
-        let mut policy = Patience::new();
+        let mut policy = OomPolicy::new();
         let mut awaits = |ms, is_pending| {
             policy.awaits_exit(Instant::ZERO.after(Duration::from_ms(ms)), is_pending, 1)
         };
@@ -218,7 +219,7 @@ mod tests {
     #[test]
     fn each_shortage_has_its_own_grace_period() {
         assert_eq!(killed_after(1, 2_001, 1), None, "they are far apart");
-        for (ms, pages) in [(10_001, 0), (3_000, PACE)] {
+        for (ms, pages) in [(10_001, 0), (3_000, RATE_MIN)] {
             let mut machine = Machine::new(1);
             assert!(machine.allocate(600_000, 1_000, 1).is_some());
             machine.ms += ms;

@@ -19,26 +19,26 @@
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
-use crate::cold::bits::{Bits, REGION_PAGES};
+use crate::cold::bits::{PageBitmap, REGION_PAGES};
 
 /// The initial number of rounds for which a page is protected after an early refault.
-pub const STAY_ROUNDS: u32 = 2;
+pub const PROTECT_ROUNDS: u32 = 2;
 
 /// At most one in this many resident pages is protected. More early refaults mean that the working
 /// set does not fit, and protecting them would only displace the rest of it.
-const STAY_SHARE: u64 = 8;
+const PROTECT_DIVISOR: u64 = 8;
 
 /// The maximum number of times that the protection period doubles.
-const STAY_DOUBLINGS_MAX: u8 = 2;
+const PROTECT_DOUBLINGS_MAX: u8 = 2;
 
 /// The age added per idle round to a page that was accessed in one round only.
-const ONCE_AGES: u8 = 2;
+const USED_ONCE_AGING: u8 = 2;
 
 /// Intervals are fixed-point numbers with this many units per round.
-const PARTS: u32 = 16;
+const UNITS_PER_ROUND: u32 = 16;
 
 /// A region counts as abandoned after being idle for this multiple of its interval.
-const LEFT_AFTER: u32 = 3;
+const ABANDONED_AFTER: u32 = 3;
 
 /// The minimum age of each generation, oldest first.
 const GENERATIONS: [u8; 14] = [96, 64, 48, 32, 24, 16, 12, 8, 6, 4, 3, 2, 1, 0];
@@ -54,46 +54,46 @@ pub struct RegionId(pub u32);
 struct Region {
     is_used: bool,
     /// The number of consecutive early refaults that led to protection.
-    soon: u8,
-    present: Bits,
+    early_refaults: u8,
+    present: PageBitmap,
     ages: [u8; REGION_PAGES],
     /// Pages that have not been accessed after the round of their arrival.
-    once: Bits,
+    used_once: PageBitmap,
     /// Pages that were resident at the last sample and have not been evicted since.
-    seen: Bits,
+    seen: PageBitmap,
     /// Pages that are protected until the round `protected_until` because of an early refault.
-    stays: Bits,
+    protected: PageBitmap,
     /// Pages whose eviction is in progress.
-    leaving: Bits,
+    evicting: PageBitmap,
     /// Evicted pages that have not been seen resident again.
-    gone: Bits,
-    stay_until: u32,
+    swapped: PageBitmap,
+    protected_until: u32,
     last_touch: u32,
     /// The average time between accesses, in units of 1/`UNITS_PER_ROUND` round.
     interval: u32,
     /// The value of the eviction counter at the last eviction from this region.
-    went_at: u64,
+    evicted_at: u64,
     coldness: u32,
     /// The turn in which the driver last skipped this region.
-    passed: u32,
+    skipped_in: u32,
 }
 
 const NEW: Region = Region {
     is_used: false,
-    soon: 0,
-    present: Bits::NONE,
+    early_refaults: 0,
+    present: PageBitmap::NONE,
     ages: [0; REGION_PAGES],
-    once: Bits::NONE,
-    seen: Bits::NONE,
-    stays: Bits::NONE,
-    leaving: Bits::NONE,
-    gone: Bits::NONE,
-    stay_until: 0,
+    used_once: PageBitmap::NONE,
+    seen: PageBitmap::NONE,
+    protected: PageBitmap::NONE,
+    evicting: PageBitmap::NONE,
+    swapped: PageBitmap::NONE,
+    protected_until: 0,
     last_touch: 0,
-    interval: PARTS,
-    went_at: 0,
+    interval: UNITS_PER_ROUND,
+    evicted_at: 0,
     coldness: 0,
-    passed: 0,
+    skipped_in: 0,
 };
 
 impl Region {
@@ -102,9 +102,9 @@ impl Region {
     }
 
     /// The evictable pages whose age is at least `age`.
-    fn older(&self, age: u8) -> Bits {
-        let mut old = Bits::NONE;
-        for page in self.present.without(self.stays).without(self.leaving).iter() {
+    fn older(&self, age: u8) -> PageBitmap {
+        let mut old = PageBitmap::NONE;
+        for page in self.present.without(self.protected).without(self.evicting).iter() {
             if self.ages.get(usize::from(page)).is_some_and(|it| *it >= age) {
                 old.insert(page);
             }
@@ -113,7 +113,7 @@ impl Region {
     }
 
     fn touch(&mut self, round: u32) {
-        let idle = round.saturating_sub(self.last_touch).saturating_mul(PARTS);
+        let idle = round.saturating_sub(self.last_touch).saturating_mul(UNITS_PER_ROUND);
         // A moving average, in which the new sample has a weight of 1/4.
         let kept = self.interval.saturating_sub(self.interval / 4);
         self.interval = kept.saturating_add(idle / 4).max(1);
@@ -121,8 +121,8 @@ impl Region {
     }
 
     fn measure(&mut self, round: u32) {
-        let idle = round.saturating_sub(self.last_touch).saturating_mul(PARTS);
-        self.coldness = if idle > self.interval.saturating_mul(LEFT_AFTER) {
+        let idle = round.saturating_sub(self.last_touch).saturating_mul(UNITS_PER_ROUND);
+        self.coldness = if idle > self.interval.saturating_mul(ABANDONED_AFTER) {
             idle
         } else {
             self.interval.saturating_sub(idle)
@@ -141,11 +141,11 @@ pub struct Regions {
     /// Incremented to make skipped regions eligible again.
     turn: u32,
     /// The cursor (`at`, `generation`) at the first region that was skipped in this turn.
-    passed: Option<(usize, usize)>,
+    first_skipped: Option<(usize, usize)>,
     round: u32,
     evicted: u64,
     present: u64,
-    staying: u64,
+    protected: u64,
 }
 
 impl Regions {
@@ -165,11 +165,11 @@ impl Regions {
             at: 0,
             generation: GENERATION_END,
             turn: 1,
-            passed: None,
+            first_skipped: None,
             round: 0,
             evicted: 0,
             present: 0,
-            staying: 0,
+            protected: 0,
         })
     }
 
@@ -194,30 +194,31 @@ impl Regions {
     }
 
     /// Records which pages of a region are resident, and which were accessed since the last round.
-    pub fn sample(&mut self, id: RegionId, present: Bits, touched: Bits) {
+    pub fn sample(&mut self, id: RegionId, present: PageBitmap, touched: PageBitmap) {
         let round = self.round;
         // Detect the refaults that the driver has not reported.
-        let refaults = self.get_mut(id).map_or(Bits::NONE, |region| region.gone.and(present));
+        let refaults =
+            self.get_mut(id).map_or(PageBitmap::NONE, |region| region.swapped.and(present));
         for page in refaults.iter() {
-            self.returned(id, page);
+            self.refaulted(id, page);
         }
         let Some(region) = self.get_mut(id).filter(|region| region.is_used) else {
             return;
         };
         let arrived = present.without(region.seen);
-        region.once = region.once.without(touched).or(arrived).and(present);
+        region.used_once = region.used_once.without(touched).or(arrived).and(present);
         region.present = present;
         region.seen = present;
         for page in present.iter() {
             // A new page may have been prefetched, so allow one round for its first access.
             let is_touched = touched.contains(page) || arrived.contains(page);
-            let older = if region.once.contains(page) { ONCE_AGES } else { 1 };
+            let older = if region.used_once.contains(page) { USED_ONCE_AGING } else { 1 };
             if let Some(age) = region.age_mut(page) {
                 *age = if is_touched { 0 } else { age.saturating_add(older) };
             }
         }
-        if region.stay_until <= round {
-            region.stays = Bits::NONE;
+        if region.protected_until <= round {
+            region.protected = PageBitmap::NONE;
         }
         if !touched.is_empty() {
             region.touch(round);
@@ -229,11 +230,11 @@ impl Regions {
     pub fn end_round(&mut self) {
         self.round = self.round.saturating_add(1);
         self.order.clear();
-        (self.present, self.staying) = (0, 0);
+        (self.present, self.protected) = (0, 0);
         for (number, region) in (0_u32..).zip(&self.list) {
             if region.is_used && !region.present.is_empty() {
-                let protected = region.present.and(region.stays).count();
-                self.staying = self.staying.saturating_add(u64::from(protected));
+                let protected = region.present.and(region.protected).count();
+                self.protected = self.protected.saturating_add(u64::from(protected));
                 self.present = self.present.saturating_add(u64::from(region.present.count()));
                 // This does not allocate: `new` reserved the capacity.
                 self.order.push(RegionId(number));
@@ -245,7 +246,7 @@ impl Regions {
             core::cmp::Reverse(region.map_or(0, |region| region.coldness))
         };
         netproto::sort::by_key(&mut self.order, |id| (coldness(id), *id));
-        (self.at, self.generation, self.passed) = (0, 0, None);
+        (self.at, self.generation, self.first_skipped) = (0, 0, None);
     }
 
     /// Returns the next eviction candidates: the oldest generation's pages in the coldest region
@@ -256,7 +257,7 @@ impl Regions {
     ///
     /// The same pages are returned until each is reported to [`Self::evicted`], [`Self::reset_age`]
     /// or [`Self::begin_eviction`], or their region to [`Self::skip`].
-    pub fn next_cold(&mut self) -> Option<(RegionId, Bits)> {
+    pub fn next_cold(&mut self) -> Option<(RegionId, PageBitmap)> {
         let turn = self.turn;
         while self.generation < GENERATION_END {
             let Some(id) = self.order.get(self.at).copied() else {
@@ -265,10 +266,10 @@ impl Regions {
             };
             let age = GENERATIONS.get(self.generation).copied().unwrap_or(u8::MAX);
             let region = self.get_mut(id);
-            if region.as_ref().is_some_and(|region| region.passed == turn) {
-                self.passed.get_or_insert((self.at, self.generation));
+            if region.as_ref().is_some_and(|region| region.skipped_in == turn) {
+                self.first_skipped.get_or_insert((self.at, self.generation));
             } else {
-                let cold = region.map_or(Bits::NONE, |region| region.older(age));
+                let cold = region.map_or(PageBitmap::NONE, |region| region.older(age));
                 if !cold.is_empty() {
                     return Some((id, cold));
                 }
@@ -280,47 +281,47 @@ impl Regions {
 
     /// Skips a region that the driver cannot access now, until [`Self::retry_skipped`] is called.
     /// Its pages keep their ages.
-    pub fn passed(&mut self, id: RegionId) {
+    pub fn skip(&mut self, id: RegionId) {
         let turn = self.turn;
         if let Some(region) = self.get_mut(id) {
-            region.passed = turn;
+            region.skipped_in = turn;
         }
     }
 
     /// Whether [`Self::next_cold`] has skipped any region.
     #[must_use]
-    pub const fn is_any_passed(&self) -> bool {
-        self.passed.is_some()
+    pub const fn is_any_skipped(&self) -> bool {
+        self.first_skipped.is_some()
     }
 
     /// Makes skipped regions eligible again, and rewinds the cursor to the first of them.
-    pub fn again(&mut self) {
+    pub fn retry_skipped(&mut self) {
         self.turn = self.turn.wrapping_add(1);
-        if let Some(first) = self.passed.take() {
+        if let Some(first) = self.first_skipped.take() {
             (self.at, self.generation) = first;
         }
     }
 
     /// Resets the age of a candidate that has been accessed meanwhile or cannot be evicted.
-    pub fn kept(&mut self, id: RegionId, page: u16) {
-        self.not_leaving(id, page);
+    pub fn reset_age(&mut self, id: RegionId, page: u16) {
+        self.cancel_eviction(id, page);
         if let Some(age) = self.get_mut(id).and_then(|region| region.age_mut(page)) {
             *age = 0;
         }
     }
 
     /// Records that the eviction of a candidate has started.
-    pub fn leaving(&mut self, id: RegionId, page: u16) {
+    pub fn begin_eviction(&mut self, id: RegionId, page: u16) {
         if let Some(region) = self.get_mut(id) {
-            region.leaving.insert(page);
+            region.evicting.insert(page);
         }
     }
 
     /// Records that an eviction failed for a temporary reason. The page keeps its age, and is a
     /// candidate again after the next round at the latest, unless its region is skipped.
-    pub fn not_leaving(&mut self, id: RegionId, page: u16) {
+    pub fn cancel_eviction(&mut self, id: RegionId, page: u16) {
         if let Some(region) = self.get_mut(id) {
-            region.leaving.remove(page);
+            region.evicting.remove(page);
         }
     }
 
@@ -329,38 +330,39 @@ impl Regions {
         self.evicted = self.evicted.saturating_add(1);
         self.present = self.present.saturating_sub(1);
         let at = self.evicted;
-        self.not_leaving(id, page);
+        self.cancel_eviction(id, page);
         if let Some(region) = self.get_mut(id) {
             region.present.remove(page);
             region.seen.remove(page);
-            region.gone.insert(page);
-            region.went_at = at;
+            region.swapped.insert(page);
+            region.evicted_at = at;
         }
     }
 
     /// Records a refault, and returns whether it was early. The call is optional, because
     /// [`Self::sample`] also detects refaults.
-    pub fn returned(&mut self, id: RegionId, page: u16) -> bool {
+    pub fn refaulted(&mut self, id: RegionId, page: u16) -> bool {
         let (round, evicted, resident) = (self.round, self.evicted, self.present);
-        let may_protect = self.staying < resident / STAY_SHARE;
+        let may_protect = self.protected < resident / PROTECT_DIVISOR;
         self.present = self.present.saturating_add(1);
         let Some(region) = self.get_mut(id) else {
             return false;
         };
         region.present.insert(page);
-        region.gone.remove(page);
+        region.swapped.remove(page);
         if let Some(age) = region.age_mut(page) {
             *age = 0;
         }
-        let is_early = evicted.saturating_sub(region.went_at) < resident;
+        let is_early = evicted.saturating_sub(region.evicted_at) < resident;
         if is_early && may_protect {
-            let longer = STAY_ROUNDS.saturating_mul(1 << region.soon.min(STAY_DOUBLINGS_MAX));
-            region.stays.insert(page);
-            region.stay_until = round.saturating_add(longer);
-            region.soon = region.soon.saturating_add(1);
-            self.staying = self.staying.saturating_add(1);
+            let longer = PROTECT_ROUNDS
+                .saturating_mul(1 << region.early_refaults.min(PROTECT_DOUBLINGS_MAX));
+            region.protected.insert(page);
+            region.protected_until = round.saturating_add(longer);
+            region.early_refaults = region.early_refaults.saturating_add(1);
+            self.protected = self.protected.saturating_add(1);
         } else if !is_early {
-            region.soon = 0;
+            region.early_refaults = 0;
         }
         is_early
     }
@@ -368,6 +370,6 @@ impl Regions {
     /// The number of resident pages that are not protected.
     #[must_use]
     pub const fn present(&self) -> u64 {
-        self.present.saturating_sub(self.staying)
+        self.present.saturating_sub(self.protected)
     }
 }

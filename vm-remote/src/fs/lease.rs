@@ -15,11 +15,11 @@ pub fn term(timescale: u32) -> Duration {
 
 /// Detects gaps in the numbers of one home's recalls.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Borrower {
+pub struct RecallSequence {
     seen: u64,
 }
 
-impl Borrower {
+impl RecallSequence {
     /// Whether a recall up to `sent` was lost. If so, all leases must be dropped.
     #[must_use]
     pub fn has_missed(&self, sent: u64) -> bool {
@@ -27,7 +27,7 @@ impl Borrower {
     }
 
     /// Records that the leases of all recalls up to `number` have been dropped.
-    pub fn obeyed(&mut self, number: u64) {
+    pub fn advance(&mut self, number: u64) {
         self.seen = self.seen.max(number);
     }
 }
@@ -36,20 +36,20 @@ const RECENT: usize = 64;
 
 /// The latest recalls of a mount. A recall can overtake the reply that grants the lease.
 #[derive(Debug)]
-pub struct Recent {
+pub struct RecentRecalls {
     handles: [u64; RECENT],
     count: usize,
 }
 
-impl Default for Recent {
+impl Default for RecentRecalls {
     fn default() -> Self {
         Self { handles: [0; RECENT], count: 0 }
     }
 }
 
-impl Recent {
+impl RecentRecalls {
     /// Records a recall. Handle 0 stands for all files.
-    pub fn note(&mut self, handle: u64) {
+    pub fn record(&mut self, handle: u64) {
         if let Some(place) = self.handles.get_mut(self.count % RECENT) {
             *place = handle;
         }
@@ -64,7 +64,7 @@ impl Recent {
 
     /// Whether it is certain that `handle` has not been recalled since `mark`.
     #[must_use]
-    pub fn spares(&self, mark: usize, handle: u64) -> bool {
+    pub fn is_unrecalled(&self, mark: usize, handle: u64) -> bool {
         let mut since = (mark..self.count).filter_map(|at| self.handles.get(at % RECENT));
         self.count - mark <= RECENT && since.all(|other| ![0, handle].contains(other))
     }
@@ -72,24 +72,24 @@ impl Recent {
 
 /// Limits the rate of leases on a file. Caching a file that changes often only delays its writers.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Heat {
+pub struct LeaseRateLimit {
     since_ns: u64,
-    grants: u32,
+    leases: u32,
 }
 
-impl Heat {
-    const GRANTS_MAX: u32 = 8;
+impl LeaseRateLimit {
+    const LEASES_MAX: u32 = 8;
 
     /// Whether another lease may be granted in the current term.
     pub fn allows(&mut self, now: Instant, term: Duration) -> bool {
         if now.since(Instant::from_ns(self.since_ns)) >= term {
-            *self = Self { since_ns: now.as_ns(), grants: 0 };
+            *self = Self { since_ns: now.as_ns(), leases: 0 };
         }
-        self.grants < Self::GRANTS_MAX
+        self.leases < Self::LEASES_MAX
     }
 
     /// Counts a granted lease.
-    pub fn granted(&mut self) {
-        self.grants += 1;
+    pub fn count_lease(&mut self) {
+        self.leases += 1;
     }
 }

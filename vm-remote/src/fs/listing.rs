@@ -41,21 +41,21 @@ pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (&DirEntry, &[u8])> {
 
 /// Whether `bytes` consists entirely of valid entries.
 #[must_use]
-pub fn is_sound(bytes: &[u8]) -> bool {
+pub fn is_valid(bytes: &[u8]) -> bool {
     entries(bytes).map(|(_, name)| size_of::<DirEntry>() + name.len()).sum::<usize>() == bytes.len()
 }
 
 /// Whether a directory of `size` bytes is worth listing after `misses` failed lookups.
 #[must_use]
-pub fn is_worth(size: u64, misses: u32) -> bool {
+pub fn is_worth_listing(size: u64, misses: u32) -> bool {
     u64::from(misses) > size >> 14
 }
 
 /// Whether a directory of this size is worth listing after so many successful lookups, to find out
 /// if its files are worth prefetching.
 #[must_use]
-pub fn is_worth_listing_ahead(size: u64, lookups: u32) -> bool {
-    lookups >= PREFETCH_LOOKUPS_MIN && is_worth(size, lookups)
+pub fn is_worth_listing_for_prefetch(size: u64, lookups: u32) -> bool {
+    lookups >= PREFETCH_LOOKUPS_MIN && is_worth_listing(size, lookups)
 }
 
 fn files(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -100,7 +100,7 @@ impl Listing {
 
     /// The entries starting at `position`, and the end position. `None` if `position` is unknown.
     #[must_use]
-    pub fn from(&self, position: i64) -> Option<(&[u8], i64)> {
+    pub fn entries_from(&self, position: i64) -> Option<(&[u8], i64)> {
         if position == self.end {
             return Some((&[], self.end));
         }
@@ -127,10 +127,10 @@ mod tests {
     #[test]
     fn finds_names_and_resumes_at_positions() {
         let all = [entry(3, b"."), entry(90, b"a"), entry(40, b"\xff\n")].concat();
-        assert!(is_sound(&all));
+        assert!(is_valid(&all));
         let listing = Listing::new(all, 99).expect("memory");
         assert!(listing.lacks(b"b") && !listing.lacks(b"a") && !listing.lacks(b"\xff\n"));
-        let left = |position| listing.from(position).map(|(rest, _)| entries(rest).count());
+        let left = |position| listing.entries_from(position).map(|(rest, _)| entries(rest).count());
         assert_eq!([0, 90, 40, 99, 41].map(left), [Some(3), Some(2), Some(1), Some(0), None]);
     }
 
@@ -152,7 +152,7 @@ mod tests {
         let mut cut = entry(1, b"ab");
         cut.pop();
         for wrong in [entry(1, b"a/b"), entry(1, b""), entry(-1, b"a"), cut] {
-            assert!(!is_sound(&[entry(0, b"."), wrong].concat()));
+            assert!(!is_valid(&[entry(0, b"."), wrong].concat()));
         }
     }
 }

@@ -2,7 +2,7 @@
 //! ([`recall`]), which credentials a node may use ([`credentials`]), and cached directories
 //! ([`listing`]).
 
+pub mod credentials;
 pub mod lease;
 pub mod listing;
 pub mod recall;
-pub mod rights;

@@ -13,7 +13,7 @@
 use alloc::{collections::TryReserveError, vec::Vec};
 
 use netproto::{
-    msg::fs::{Recall, Receipt},
+    msg::fs::{Recall, RecallAck},
     Duration, Instant,
 };
 
@@ -21,9 +21,9 @@ const ADVISORY: u64 = Recall::MOVED | Recall::EVENTS;
 
 /// The file and lease holder to which a recall applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Subject {
+pub struct RecallTarget {
     /// The export that holds the lease.
-    pub view: u64,
+    pub export: u64,
     /// The file's handle in that export.
     pub handle: u64,
     /// Identifies the file at home. It is the same in all exports.
@@ -32,7 +32,7 @@ pub struct Subject {
 
 #[derive(Debug, Clone, Copy)]
 struct Pending {
-    subject: Subject,
+    target: RecallTarget,
     number: u64,
     /// The work that is not acknowledged yet: flags of [`Recall`], and [`Ack::LEASES`].
     flags: u64,
@@ -51,16 +51,16 @@ impl Pending {
     fn message(&self) -> Recall {
         Recall {
             number: self.number.into(),
-            view: self.subject.view.into(),
-            handle: self.subject.handle.into(),
-            flags: (self.flags & !Receipt::LEASES).into(),
+            mount: self.target.export.into(),
+            handle: self.target.handle.into(),
+            flags: (self.flags & !RecallAck::LEASES).into(),
         }
     }
 }
 
 /// The recalls from a home to one node.
 #[derive(Debug, Default, Clone)]
-pub struct Lender {
+pub struct PendingRecalls {
     sent: u64,
     /// The node has received all recalls up to this one, or has noticed that it missed some.
     received: u64,
@@ -68,7 +68,7 @@ pub struct Lender {
     pending: Vec<Pending>,
 }
 
-impl Lender {
+impl PendingRecalls {
     /// Reserves capacity, so that [`PendingRecalls::recall`] seldom has to allocate.
     ///
     /// # Errors
@@ -85,21 +85,15 @@ impl Lender {
     pub fn recall(
         &mut self,
         now: Instant,
-        target: Subject,
+        target: RecallTarget,
         flags: u64,
     ) -> Result<Recall, TryReserveError> {
         self.pending.try_reserve(1)?;
         self.sent += 1;
-        let flags = if flags == Recall::EVENTS { flags } else { flags | Receipt::LEASES };
-        let is_late = self.pending.iter().any(|it| it.is_late && it.subject.view == target.view);
-        let mut new = Pending {
-            subject: target,
-            number: self.sent,
-            flags,
-            sent: now,
-            progress: now,
-            is_late: false,
-        };
+        let flags = if flags == Recall::EVENTS { flags } else { flags | RecallAck::LEASES };
+        let is_late = self.pending.iter().any(|it| it.is_late && it.target.export == target.export);
+        let mut new =
+            Pending { target, number: self.sent, flags, sent: now, progress: now, is_late: false };
         let message = new.message();
         // A client that is already late costs one wait, not one for each change.
         if is_late {
@@ -125,20 +119,20 @@ impl Lender {
 
     /// Whether all recalls are acknowledged.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn all_acked(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// Handles an ack.
-    pub fn receipt(&mut self, ack: &Receipt) {
+    pub fn handle_ack(&mut self, ack: &RecallAck) {
         let (number, flags) = (ack.number.get(), ack.flags.get());
         if number > self.sent {
             return;
         }
-        let mut received = if flags & Receipt::LEASES != 0 { number } else { 0 };
+        let mut received = if flags & RecallAck::LEASES != 0 { number } else { 0 };
         for it in self.pending.iter_mut().take_while(|it| it.number <= number) {
-            if it.subject.view == ack.view.get() {
-                let is_same_file = it.subject.handle == ack.handle.get();
+            if it.target.export == ack.mount.get() {
+                let is_same_file = it.target.handle == ack.handle.get();
                 it.flags &= !(flags & if is_same_file { u64::MAX } else { Recall::EVENTS });
                 // The export is known, so the ack is from this session, and the node has ended
                 // the leases before it began any other work.
@@ -148,7 +142,7 @@ impl Lender {
         self.received = self.received.max(received);
         self.pending.retain_mut(|it| {
             if it.number <= received {
-                it.flags &= !Receipt::LEASES;
+                it.flags &= !RecallAck::LEASES;
             }
             it.is_late &= it.flags & ADVISORY != 0;
             it.flags != 0
@@ -156,30 +150,40 @@ impl Lender {
     }
 
     /// Drops all recalls at the end of the session, which fences all exports of the node.
-    pub fn lost(&mut self) {
+    pub fn session_ended(&mut self) {
         self.received = self.sent;
         self.pending.clear();
     }
 
     /// Drops the recalls of an export that has ended or was revoked.
     pub fn forget(&mut self, export: u64) {
-        self.pending.retain(|it| it.subject.view != export);
+        self.pending.retain(|it| it.target.export != export);
     }
 
     /// Whether the process that changed something still has to wait for one of the recalls up to
     /// `last`. If this node requested the change, it receives the recalls before the reply, so the
     /// end of a lease needs no ack.
-    pub fn blocks(&self, last: u64, is_requester: bool, matches: impl Fn(Subject) -> bool) -> bool {
-        let ignored = if is_requester { Receipt::LEASES } else { 0 };
+    pub fn blocks(
+        &self,
+        last: u64,
+        is_requester: bool,
+        matches: impl Fn(RecallTarget) -> bool,
+    ) -> bool {
+        let ignored = if is_requester { RecallAck::LEASES } else { 0 };
         self.pending.iter().take_while(|it| it.number <= last).any(|it| {
             let ignored = if it.is_late { ignored | ADVISORY } else { ignored };
-            it.flags & !ignored != 0 && matches(it.subject)
+            it.flags & !ignored != 0 && matches(it.target)
         })
     }
 
     /// Sends again the recalls that have been without an ack for a term, and stops waiting for
     /// their advisory parts. Returns how many waits ended that way.
-    pub fn repeat(&mut self, now: Instant, term: Duration, mut send: impl FnMut(Recall)) -> u64 {
+    pub fn retransmit(
+        &mut self,
+        now: Instant,
+        term: Duration,
+        mut send: impl FnMut(Recall),
+    ) -> u64 {
         let mut late = 0;
         for it in self.pending.iter_mut().filter(|it| now.since(it.sent) >= term) {
             it.sent = now;
@@ -194,10 +198,10 @@ impl Lender {
 
     /// Returns a recall whose mandatory part has been pending for `limit`. The caller revokes its
     /// export unless it can see progress. The same recall is reported again after another `limit`.
-    pub fn overdue(&mut self, now: Instant, limit: Duration) -> Option<Subject> {
+    pub fn overdue(&mut self, now: Instant, limit: Duration) -> Option<RecallTarget> {
         let mut mandatory = self.pending.iter_mut().filter(|it| it.is_mandatory());
         let found = mandatory.find(|it| now.since(it.progress) >= limit)?;
         found.progress = now;
-        Some(found.subject)
+        Some(found.target)
     }
 }

@@ -1,15 +1,15 @@
 //! Stride detection for one sequence of related faults.
 
-use super::{Shape, AHEAD_MAX};
+use super::{Shape, WINDOW_MAX};
 
 /// The number of fault distances in the history.
 const HISTORY: usize = 32;
 
 /// The smallest window of the majority vote.
-const WINDOW_MIN: usize = 4;
+const VOTE_WINDOW_MIN: usize = 4;
 
 /// The extra age of a pattern without a confirmed stride, which causes it to be replaced first.
-const KEPT: u32 = 256;
+const NO_STRIDE_PENALTY: u32 = 256;
 
 /// The latest chunk that was requested along a stride.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +25,7 @@ impl Run {
     fn steps(&self, from: u64, to: u64) -> Option<i64> {
         let steps = distance(from, to).checked_div(self.stride)?;
         let is_on_stride = steps.checked_mul(self.stride) == Some(distance(from, to));
-        let reach = 2 * i64::from(AHEAD_MAX);
+        let reach = 2 * i64::from(WINDOW_MAX);
         (is_on_stride && (-reach..=reach).contains(&steps)).then_some(steps)
     }
 }
@@ -44,7 +44,7 @@ pub(super) struct Pattern {
     at: usize,
     known: usize,
     /// The number of patterns created since this one was last used.
-    passed_by: u32,
+    age: u32,
     is_single: bool,
 }
 
@@ -53,13 +53,13 @@ impl Pattern {
     pub(super) const fn new() -> Self {
         let distances = [0; HISTORY];
         let (at, known, age) = (0, 0, 0);
-        Self { last: None, run: None, distances, at, known, passed_by: age, is_single: false }
+        Self { last: None, run: None, distances, at, known, age, is_single: false }
     }
 
     /// Starts a pattern at its first fault, with the history of `parent` if one is given.
     pub(super) fn begin(page: u64, parent: Option<Self>) -> Self {
         let known = parent.unwrap_or(Self::new());
-        Self { last: Some(page), run: None, passed_by: 0, is_single: true, ..known }
+        Self { last: Some(page), run: None, age: 0, is_single: true, ..known }
     }
 
     /// Whether the pattern has had only one fault.
@@ -92,7 +92,7 @@ impl Pattern {
 
     /// The majority distance in the smallest window that has one.
     pub(super) fn stride(&self) -> Option<i64> {
-        let mut window = WINDOW_MIN;
+        let mut window = VOTE_WINDOW_MIN;
         while window <= self.known.min(HISTORY) {
             if let Some(stride) = self.majority(window) {
                 return Some(stride);
@@ -111,7 +111,7 @@ impl Pattern {
         if self.last == Some(page) {
             return;
         }
-        (self.passed_by, self.is_single) = (0, false);
+        (self.age, self.is_single) = (0, false);
         if let Some(last) = self.last.replace(page) {
             if let Some(entry) = self.distances.get_mut(self.at) {
                 *entry = i32::try_from(distance(last, page)).unwrap_or(0);
@@ -122,16 +122,16 @@ impl Pattern {
     }
 
     /// Ages this pattern when another one is created.
-    pub(super) fn pass_by(&mut self) {
-        self.passed_by = self.passed_by.saturating_add(1);
+    pub(super) fn increase_age(&mut self) {
+        self.age = self.age.saturating_add(1);
     }
 
     /// The age by which patterns are replaced. An unused pattern is the oldest.
-    pub(super) fn idle(&self) -> u32 {
+    pub(super) fn replacement_age(&self) -> u32 {
         match self.last {
             None => u32::MAX,
-            Some(_) if self.stride().is_some() && !self.is_single => self.passed_by,
-            Some(_) => self.passed_by.saturating_add(KEPT),
+            Some(_) if self.stride().is_some() && !self.is_single => self.age,
+            Some(_) => self.age.saturating_add(NO_STRIDE_PENALTY),
         }
     }
 
@@ -152,25 +152,25 @@ impl Pattern {
     }
 
     /// Whether `page` lies on the stride, in or near the latest chunk.
-    pub(super) fn has_run_over(&self, page: u64) -> bool {
+    pub(super) fn covers(&self, page: u64) -> bool {
         self.run().is_some_and(|run| run.steps(run.first, page).is_some())
     }
 
     /// The end of the latest chunk, if `page` has reached its start. Until then no chunk is due.
-    pub(super) fn chunk_over(&self, page: u64) -> Option<u64> {
+    pub(super) fn reached_chunk_end(&self, page: u64) -> Option<u64> {
         let run = self.run()?;
         run.steps(run.first, page).filter(|past| *past >= 0).map(|_| run.last)
     }
 
     /// Records a request for `count` pages along the stride, starting after `page`.
-    pub(super) fn run_on(&mut self, page: u64, stride: i64, count: u8) {
+    pub(super) fn record_chunk(&mut self, page: u64, stride: i64, count: u8) {
         let step = |steps: u8| page.checked_add_signed(stride.checked_mul(steps.into())?);
         let ends = step(1).zip(step(count));
         self.run = ends.map(|(first, last)| Run { stride, first, last });
     }
 
     /// Advances past a range that is mapped without further faults, in the direction of travel.
-    pub(super) fn placed(&mut self, low: u64, high: u64) {
+    pub(super) fn mapped(&mut self, low: u64, high: u64) {
         let goes_down = self.known > 0 && self.distance(0) < 0;
         self.last = Some(if goes_down { low } else { high });
     }

@@ -1,8 +1,8 @@
 use super::*;
 use alloc::vec::Vec;
 
-fn after(faults: impl IntoIterator<Item = u64>) -> (Prefetch, Plan) {
-    let mut prefetch = Prefetch::new();
+fn after(faults: impl IntoIterator<Item = u64>) -> (Prefetcher, Plan) {
+    let mut prefetch = Prefetcher::new();
     let mut plan = prefetch.fault(1_000_000);
     for page in faults {
         plan = prefetch.fault(page);
@@ -38,17 +38,17 @@ fn prefetches_the_block_if_there_is_no_stride() {
 
 #[test]
 fn the_window_follows_the_hit_rate() {
-    let mut prefetch = Prefetch::new();
+    let mut prefetch = Prefetcher::new();
     let stride = Shape::Stride(1);
-    (0..200).for_each(|_| prefetch.touched(stride, None));
-    assert_eq!(prefetch.ahead(), [AHEAD_MAX, AROUND_MAX]);
-    (0..200).for_each(|_| prefetch.wasted(stride));
-    (0..200).for_each(|_| prefetch.wasted(Shape::Around));
-    assert_eq!(prefetch.ahead(), [0, 0]);
+    (0..200).for_each(|_| prefetch.hit(stride, None));
+    assert_eq!(prefetch.windows(), [WINDOW_MAX, AROUND_MAX]);
+    (0..200).for_each(|_| prefetch.miss(stride));
+    (0..200).for_each(|_| prefetch.miss(Shape::Around));
+    assert_eq!(prefetch.windows(), [0, 0]);
     let probes = (0..320).filter(|page| prefetch.fault(page * 7919 % 1000).count() > 0).count();
     assert_eq!(probes, 10, "occasional probes");
-    (0..16).for_each(|_| prefetch.touched(stride, None));
-    assert_eq!(prefetch.ahead(), [2, 0], "hits reopen the window");
+    (0..16).for_each(|_| prefetch.hit(stride, None));
+    assert_eq!(prefetch.windows(), [2, 0], "hits reopen the window");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn page_numbers_do_not_wrap() {
 
 /// Simulates a scan from `page`, in which each fault also maps the prefetched pages that follow.
 /// Returns the pages requested at each fault.
-fn scan(prefetch: &mut Prefetch, page: u64, stride: i64, faults: usize) -> Vec<Vec<u64>> {
+fn scan(prefetch: &mut Prefetcher, page: u64, stride: i64, faults: usize) -> Vec<Vec<u64>> {
     let mut requested = Vec::new();
     let mut at = page;
     for _ in 0..faults {
@@ -72,7 +72,7 @@ fn scan(prefetch: &mut Prefetch, page: u64, stride: i64, faults: usize) -> Vec<V
         while waiting.contains(&end.saturating_add_signed(stride)) && end.abs_diff(at) < 7 {
             end = end.saturating_add_signed(stride);
         }
-        prefetch.placed(at.min(end), at.max(end));
+        prefetch.mapped(at.min(end), at.max(end));
         at = end.saturating_add_signed(stride);
         requested.push(plan);
     }

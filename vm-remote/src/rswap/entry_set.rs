@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 /// A set of entry numbers with a fixed capacity.
 #[derive(Debug)]
-pub struct Marks {
+pub struct EntrySet {
     words: Vec<u64>,
     /// One bit for each nonzero word, to find a few members among millions quickly.
     summary: Vec<u64>,
@@ -13,7 +13,7 @@ pub struct Marks {
     cursor: usize,
 }
 
-fn place(number: u32) -> (usize, u64) {
+fn word_and_bit(number: u32) -> (usize, u64) {
     (usize::try_from(number / 64).unwrap_or(usize::MAX), 1 << (number % 64))
 }
 
@@ -24,7 +24,7 @@ fn zeros(len: usize) -> Result<Vec<u64>, TryReserveError> {
     Ok(words)
 }
 
-impl Marks {
+impl EntrySet {
     /// Allocates an empty set for numbers below `end`.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl Marks {
 
     /// Adds a number.
     pub fn insert(&mut self, number: u32) {
-        let (at, bit) = place(number);
+        let (at, bit) = word_and_bit(number);
         if let Some(word) = self.words.get_mut(at).filter(|word| **word & bit == 0) {
             *word |= bit;
             self.count = self.count.saturating_add(1);
@@ -60,7 +60,7 @@ impl Marks {
 
     /// Removes a number.
     pub fn remove(&mut self, number: u32) {
-        let (at, bit) = place(number);
+        let (at, bit) = word_and_bit(number);
         if let Some(word) = self.words.get_mut(at).filter(|word| **word & bit != 0) {
             *word &= !bit;
             let is_empty = *word == 0;
@@ -74,7 +74,7 @@ impl Marks {
     /// Whether the set contains `number`.
     #[must_use]
     pub fn contains(&self, number: u32) -> bool {
-        let (at, bit) = place(number);
+        let (at, bit) = word_and_bit(number);
         self.words.get(at).is_some_and(|word| word & bit != 0)
     }
 
@@ -123,7 +123,7 @@ impl Marks {
 mod tests {
     use super::*;
 
-    fn seen(set: &mut Marks, max: u32) -> Vec<u32> {
+    fn seen(set: &mut EntrySet, max: u32) -> Vec<u32> {
         let mut seen = Vec::new();
         set.visit(max, |number| {
             seen.push(number);
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_cursor_wraps_around() {
-        let mut set = Marks::new(300).expect("memory");
+        let mut set = EntrySet::new(300).expect("memory");
         for number in [0, 63, 64, 200, 299] {
             set.insert(number);
             set.insert(number);
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_sparse_set_is_visited_in_order() {
-        let mut set = Marks::new(1 << 20).expect("memory");
+        let mut set = EntrySet::new(1 << 20).expect("memory");
         for number in [5, 1 << 12, (1 << 20) - 1] {
             set.insert(number);
         }
@@ -164,12 +164,12 @@ mod tests {
 
     #[test]
     fn out_of_range_numbers_are_ignored() {
-        let mut set = Marks::new(10).expect("memory");
+        let mut set = EntrySet::new(10).expect("memory");
         set.insert(1000);
         set.remove(1000);
         assert!(set.is_empty());
         assert_eq!(seen(&mut set, 9), []);
-        let mut none = Marks::new(0).expect("memory");
+        let mut none = EntrySet::new(0).expect("memory");
         assert_eq!(seen(&mut none, 9), []);
     }
 }

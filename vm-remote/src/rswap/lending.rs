@@ -15,29 +15,29 @@ pub struct Limits {
     /// The memory to keep available for the node's own use.
     pub keep: u64,
     /// The number of frames to allocate ahead of demand.
-    pub ahead: u32,
+    pub prealloc: u32,
 }
 
 /// The current memory usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
+pub struct Usage {
     /// The memory available to programs.
     pub available: u64,
     /// The frames allocated for lending.
     pub frames: u32,
     /// The frames that owners have reserved.
-    pub promised: u32,
+    pub reserved: u32,
 }
 
 /// Whether the node lends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gate {
+pub enum LendingMode {
     /// New reservations are granted.
     Open,
     /// Existing reservations remain, but do not grow.
     Closed,
     /// All pages must be handed back.
-    Leaving,
+    Draining,
 }
 
 /// The targets for the driver to apply.
@@ -67,14 +67,14 @@ impl Lending {
     }
 
     /// Computes the targets for the current memory usage.
-    pub fn plan(&mut self, limits: &Limits, usage: &Now, mode: Gate) -> Plan {
+    pub fn plan(&mut self, limits: &Limits, usage: &Usage, mode: LendingMode) -> Plan {
         let recovered = limits.keep.saturating_add(limits.keep / 4);
         if usage.available >= recovered {
             self.is_short = false;
         }
         self.is_short |= usage.available < limits.keep;
-        if mode != Gate::Open {
-            let pressure = Some(if mode == Gate::Leaving { 0 } else { usage.promised });
+        if mode != LendingMode::Open {
+            let pressure = Some(if mode == LendingMode::Draining { 0 } else { usage.reserved });
             return Plan { frames: 0, pressure };
         }
         if self.is_short {
@@ -84,14 +84,14 @@ impl Lending {
             let frames = usage.frames.saturating_sub(missing).min(limits.max);
             return Plan { frames, pressure: Some(frames) };
         }
-        if usage.promised > limits.max {
+        if usage.reserved > limits.max {
             return Plan { frames: limits.max, pressure: Some(limits.max) };
         }
         let can_grow = pages(usage.available.saturating_sub(recovered));
-        let wanted = usage.promised.saturating_add(limits.ahead).min(limits.max);
+        let wanted = usage.reserved.saturating_add(limits.prealloc).min(limits.max);
         // Tolerate up to twice `prealloc` unreserved frames before freeing any.
         let is_too_much =
-            usage.frames > wanted.saturating_add(limits.ahead) || usage.frames > limits.max;
+            usage.frames > wanted.saturating_add(limits.prealloc) || usage.frames > limits.max;
         let frames = if is_too_much {
             wanted
         } else {
@@ -105,60 +105,68 @@ impl Lending {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits { max: 1000, keep: 800, ahead: 100 };
+    const LIMITS: Limits = Limits { max: 1000, keep: 800, prealloc: 100 };
 
-    fn now(available: u64, frames: u32, reserved: u32) -> Now {
-        Now { available, frames, promised: reserved }
+    fn usage(available: u64, frames: u32, reserved: u32) -> Usage {
+        Usage { available, frames, reserved }
     }
 
-    fn plan(lending: &mut Lending, usage: &Now) -> (u32, Option<u32>) {
-        let plan = lending.plan(&LIMITS, usage, Gate::Open);
+    fn plan(lending: &mut Lending, usage: &Usage) -> (u32, Option<u32>) {
+        let plan = lending.plan(&LIMITS, usage, LendingMode::Open);
         (plan.frames, plan.pressure)
     }
 
     #[test]
     fn frames_are_preallocated_beyond_reservations() {
         let mut lending = Lending::default();
-        assert_eq!(plan(&mut lending, &now(5000, 0, 0)), (100, None));
-        assert_eq!(plan(&mut lending, &now(5000, 100, 80)), (180, None));
-        assert_eq!(plan(&mut lending, &now(5000, 280, 80)), (280, None), "within tolerance");
-        assert_eq!(plan(&mut lending, &now(5000, 281, 80)), (180, None));
-        assert_eq!(plan(&mut lending, &now(5000, 990, 990)), (1000, None), "capped at the maximum");
-        assert_eq!(plan(&mut lending, &now(1003, 10, 5)), (13, None), "limited by free memory");
+        assert_eq!(plan(&mut lending, &usage(5000, 0, 0)), (100, None));
+        assert_eq!(plan(&mut lending, &usage(5000, 100, 80)), (180, None));
+        assert_eq!(plan(&mut lending, &usage(5000, 280, 80)), (280, None), "within tolerance");
+        assert_eq!(plan(&mut lending, &usage(5000, 281, 80)), (180, None));
+        assert_eq!(
+            plan(&mut lending, &usage(5000, 990, 990)),
+            (1000, None),
+            "capped at the maximum"
+        );
+        assert_eq!(plan(&mut lending, &usage(1003, 10, 5)), (13, None), "limited by free memory");
     }
 
     #[test]
     fn a_shortage_reclaims_frames_with_hysteresis() {
         let mut lending = Lending::default();
-        assert_eq!(plan(&mut lending, &now(799, 500, 450)), (399, Some(399)));
+        assert_eq!(plan(&mut lending, &usage(799, 500, 450)), (399, Some(399)));
         // The unreserved frames are freed, but the node stays short up to the upper threshold.
-        assert_eq!(plan(&mut lending, &now(850, 450, 450)), (400, Some(400)));
-        assert_eq!(plan(&mut lending, &now(900, 400, 400)), (400, Some(400)), "and grants nothing");
+        assert_eq!(plan(&mut lending, &usage(850, 450, 450)), (400, Some(400)));
+        assert_eq!(
+            plan(&mut lending, &usage(900, 400, 400)),
+            (400, Some(400)),
+            "and grants nothing"
+        );
         assert!(lending.is_short());
-        assert_eq!(plan(&mut lending, &now(1000, 400, 400)), (400, None));
-        assert_eq!(plan(&mut lending, &now(900, 400, 400)), (400, None), "not short from above");
-        assert_eq!(plan(&mut lending, &now(0, 400, 400)), (0, Some(0)));
+        assert_eq!(plan(&mut lending, &usage(1000, 400, 400)), (400, None));
+        assert_eq!(plan(&mut lending, &usage(900, 400, 400)), (400, None), "not short from above");
+        assert_eq!(plan(&mut lending, &usage(0, 400, 400)), (0, Some(0)));
     }
 
     #[test]
     fn a_lower_limit_hands_pages_back() {
         let mut lending = Lending::default();
         let limits = Limits { max: 50, ..LIMITS };
-        let plan = lending.plan(&limits, &now(5000, 200, 120), Gate::Open);
+        let plan = lending.plan(&limits, &usage(5000, 200, 120), LendingMode::Open);
         assert_eq!(plan, Plan { frames: 50, pressure: Some(50) });
-        let plan = lending.plan(&limits, &now(5000, 200, 20), Gate::Open);
+        let plan = lending.plan(&limits, &usage(5000, 200, 20), LendingMode::Open);
         assert_eq!(plan, Plan { frames: 50, pressure: None });
         let none = Limits { max: 0, ..LIMITS };
-        let plan = lending.plan(&none, &now(5000, 0, 0), Gate::Open);
+        let plan = lending.plan(&none, &usage(5000, 0, 0), LendingMode::Open);
         assert_eq!(plan, Plan { frames: 0, pressure: None });
     }
 
     #[test]
     fn a_closed_node_keeps_its_reservations() {
         let mut lending = Lending::default();
-        let plan = lending.plan(&LIMITS, &now(5000, 200, 120), Gate::Closed);
+        let plan = lending.plan(&LIMITS, &usage(5000, 200, 120), LendingMode::Closed);
         assert_eq!(plan, Plan { frames: 0, pressure: Some(120) });
-        let plan = lending.plan(&LIMITS, &now(5000, 200, 120), Gate::Leaving);
+        let plan = lending.plan(&LIMITS, &usage(5000, 200, 120), LendingMode::Draining);
         assert_eq!(plan, Plan { frames: 0, pressure: Some(0) });
     }
 }

@@ -27,7 +27,7 @@ pub mod lending;
 pub mod owner;
 
 use netproto::limits::SWAP_PAGES_MAX;
-use netproto::msg::rswap::{Batch, Item, Limit, Seal, Status, SwapGet};
+use netproto::msg::rswap::{Batch, Item, Limit, PageCheck, Status, SwapGet};
 use netproto::{Incarnation, Kind, Slot};
 
 /// One incarnation of another node.
@@ -62,8 +62,8 @@ impl Items {
     /// Creates an empty list.
     #[must_use]
     pub const fn new() -> Self {
-        let (status, check) = (Status::Ask, Seal::NONE);
-        let item = Item { position: 0, status, entry: 0, seal: check, generation: 0 };
+        let (status, check) = (Status::Request, PageCheck::NONE);
+        let item = Item { position: 0, status, entry: 0, check, generation: 0 };
         Self { list: [item; PAGES_MAX], count: 0 }
     }
 
@@ -119,7 +119,7 @@ pub enum Body {
         /// The batch.
         op: owner::OpId,
         /// The message header.
-        head: Batch,
+        header: Batch,
         /// One item for each page.
         items: Items,
     },

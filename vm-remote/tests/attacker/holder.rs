@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use holon_simkit::mutate::{mutate, rounds};
 use holon_simkit::Rng;
-use netproto::msg::rswap::{Batch, BatchFlags, Horizon, Item, Limit, Seal, Status};
+use netproto::msg::rswap::{Batch, BatchFlags, Horizon, Item, Limit, PageCheck, Status};
 use netproto::{Duration, Kind, RequestId};
-use vm_remote::rswap::holder::{Config, Frame, Holder, Store};
+use vm_remote::rswap::holder::{Config, Frame, Holder, StoreAction};
 
-use crate::{changed, peer, seal, slot, wire, ATTACKER, HONEST};
+use crate::{encode_batch, mutated, page_check, peer, slot, ATTACKER, HONEST};
 
 const FRAMES: u32 = 48;
 const TOMBSTONES: u32 = 16;
 /// The honest owner's reservation.
-const OURS: u32 = 12;
+const HONEST_LIMIT: u32 = 12;
 
 /// The holder, its frames with checksums in place of data, and the honest owner's expected pages.
 struct World {
     holder: Holder,
-    frames: Vec<Seal>,
+    frames: Vec<PageCheck>,
     rng: Rng,
-    kept: BTreeMap<u32, (u64, Seal)>,
+    expected: BTreeMap<u32, (u64, PageCheck)>,
     generation: u64,
     request: u64,
 }
@@ -34,13 +34,16 @@ impl World {
         assert!((0..FRAMES).all(|frame| holder.add_frame(Frame(frame))));
         holder.peer_up(peer(ATTACKER));
         holder.peer_up(peer(HONEST));
-        let request = Limit { sequence: 1, limit: OURS, spare: 0 };
-        assert_eq!(holder.reserve(peer(HONEST), &request).map(|grant| grant.limit), Some(OURS));
+        let request = Limit { sequence: 1, limit: HONEST_LIMIT, spare: 0 };
+        assert_eq!(
+            holder.reserve(peer(HONEST), &request).map(|grant| grant.limit),
+            Some(HONEST_LIMIT)
+        );
         Self {
             holder,
-            frames: vec![Seal::NONE; 48],
+            frames: vec![PageCheck::NONE; 48],
             rng: Rng::new(seed),
-            kept: BTreeMap::new(),
+            expected: BTreeMap::new(),
             generation: 0,
             request: 100,
         }
@@ -48,16 +51,16 @@ impl World {
 
     fn fill(&mut self, from: u8, header: (RequestId, Horizon), item: &Item) -> Status {
         match self.holder.store(peer(from), header, item) {
-            Store::Into(frame) => {
-                self.frames[usize::try_from(frame.0).expect("small")] = item.seal;
-                self.holder.stored(peer(from), item, item.seal)
+            StoreAction::CopyInto(frame) => {
+                self.frames[usize::try_from(frame.0).expect("small")] = item.check;
+                self.holder.finish_store(peer(from), item, item.check)
             }
-            Store::Answer(status) => status,
+            StoreAction::Reply(status) => status,
         }
     }
 
-    fn item(entry: u32, generation: u64, check: Seal) -> Item {
-        Item { position: 0, status: Status::Ask, entry, seal: check, generation }
+    fn item(entry: u32, generation: u64, check: PageCheck) -> Item {
+        Item { position: 0, status: Status::Request, entry, check, generation }
     }
 
     /// Stores or releases a page for the honest owner, which must always succeed. Its horizon lags
@@ -66,32 +69,32 @@ impl World {
         let entry = self.rng.below_u32(20);
         self.request += 1;
         let header = (RequestId(self.request), Horizon(self.request - 2));
-        match self.kept.get(&entry).copied() {
-            None if self.kept.len() < usize::try_from(OURS).expect("small") => {
+        match self.expected.get(&entry).copied() {
+            None if self.expected.len() < usize::try_from(HONEST_LIMIT).expect("small") => {
                 self.generation += 1;
-                let item = Self::item(entry, self.generation, seal(self.rng.u32()));
+                let item = Self::item(entry, self.generation, page_check(self.rng.u32()));
                 assert_eq!(self.fill(HONEST, header, &item), Status::Done);
-                self.kept.insert(entry, (self.generation, item.seal));
+                self.expected.insert(entry, (self.generation, item.check));
             }
             Some((generation, _)) if self.rng.coin() => {
-                let item = Self::item(entry, generation, Seal::NONE);
+                let item = Self::item(entry, generation, PageCheck::NONE);
                 let status = self.holder.release(peer(HONEST), header, &item);
                 assert_eq!(status, Status::Done);
-                self.kept.remove(&entry);
+                self.expected.remove(&entry);
             }
             Some(_) | None => (),
         }
     }
 
     fn honest_pages_are_there(&mut self) {
-        for (entry, (generation, sum)) in &self.kept {
-            let item = Self::item(*entry, *generation, Seal::NONE);
+        for (entry, (generation, sum)) in &self.expected {
+            let item = Self::item(*entry, *generation, PageCheck::NONE);
             let (frame, reported) = self.holder.fetch(peer(HONEST), &item).expect("kept");
             let content = self.frames[usize::try_from(frame.0).expect("small")];
             assert_eq!((content, reported), (*sum, *sum));
         }
-        let held = u32::try_from(self.kept.len()).expect("few");
-        assert_eq!(self.holder.of(slot(HONEST)), (held, OURS));
+        let held = u32::try_from(self.expected.len()).expect("few");
+        assert_eq!(self.holder.usage_of(slot(HONEST)), (held, HONEST_LIMIT));
     }
 
     /// Mutates a random request from the attacker, and delivers it if it still decodes.
@@ -104,7 +107,7 @@ impl World {
             mutate(&mut bytes, rng);
             if let Ok(request) = Limit::decode(&bytes) {
                 let grant = self.holder.reserve(peer(ATTACKER), &request);
-                assert!(grant.is_none_or(|grant| grant.limit <= FRAMES - OURS));
+                assert!(grant.is_none_or(|grant| grant.limit <= FRAMES - HONEST_LIMIT));
             }
             return;
         }
@@ -112,9 +115,13 @@ impl World {
         for position in 0..1 + rng.below(4) {
             items.push(Item {
                 position: u8::try_from(position).expect("small"),
-                status: Status::Ask,
+                status: Status::Request,
                 entry: rng.below_u32(60),
-                seal: if kind == Kind::SWAP_STORE { seal(rng.below_u32(3)) } else { Seal::NONE },
+                check: if kind == Kind::SWAP_STORE {
+                    page_check(rng.below_u32(3))
+                } else {
+                    PageCheck::NONE
+                },
                 generation: 1 + rng.below(9),
             });
         }
@@ -125,16 +132,16 @@ impl World {
             count: 0,
             flags: BatchFlags::empty(),
         };
-        let bytes = wire(&header, &items);
-        let Some((header, items)) = changed(kind, &bytes, rng) else {
+        let bytes = encode_batch(&header, &items);
+        let Some((header, items)) = mutated(kind, &bytes, rng) else {
             return;
         };
         for item in &items {
-            self.one(kind, (header.request, header.horizon), item);
+            self.deliver_item(kind, (header.request, header.horizon), item);
         }
     }
 
-    fn one(&mut self, kind: Kind, header: (RequestId, Horizon), item: &Item) {
+    fn deliver_item(&mut self, kind: Kind, header: (RequestId, Horizon), item: &Item) {
         if kind == Kind::SWAP_STORE {
             self.fill(ATTACKER, header, item);
         } else if kind == Kind::SWAP_RELEASE {
@@ -148,11 +155,11 @@ impl World {
     }
 
     fn check(&mut self) {
-        let (held, limit) = self.holder.of(slot(ATTACKER));
-        assert!(held <= limit && self.holder.promised() <= FRAMES);
+        let (held, limit) = self.holder.usage_of(slot(ATTACKER));
+        assert!(held <= limit && self.holder.reserved() <= FRAMES);
         assert_eq!(self.holder.frames(), FRAMES);
         assert!(self.holder.tombstones() <= TOMBSTONES);
-        assert!(self.holder.held() <= self.holder.promised());
+        assert!(self.holder.held() <= self.holder.reserved());
         self.honest_pages_are_there();
     }
 }
@@ -177,7 +184,7 @@ fn a_hostile_owner_does_not_affect_others() {
         busy += stats.busy;
         // Declaring the attacker dead removes all its pages.
         world.holder.peer_dead(peer(ATTACKER));
-        assert_eq!(world.holder.of(slot(ATTACKER)), (0, 0));
+        assert_eq!(world.holder.usage_of(slot(ATTACKER)), (0, 0));
         assert_eq!(world.holder.frames_of(slot(ATTACKER)).count(), 0);
         world.check();
         let stray = world.holder.stats().stray;

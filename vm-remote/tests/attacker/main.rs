@@ -10,7 +10,7 @@ mod owner;
 
 use holon_simkit::mutate::mutate;
 use holon_simkit::Rng;
-use netproto::msg::rswap::{Batch, Item, Seal};
+use netproto::msg::rswap::{Batch, Item, PageCheck};
 use netproto::{Duration, Incarnation, Instant, Kind, Slot};
 use vm_remote::rswap::Peer;
 
@@ -30,22 +30,22 @@ fn at(ms: u64) -> Instant {
 }
 
 /// Derives both the checksum and the length from `number`.
-fn seal(number: u32) -> Seal {
-    Seal { sum: number, len: u16::try_from(1 + number % 4096).expect("short") }
+fn page_check(number: u32) -> PageCheck {
+    PageCheck { sum: number, len: u16::try_from(1 + number % 4096).expect("short") }
 }
 
 /// Encodes a batch with zero-filled page data.
-fn wire(header: &Batch, items: &[Item]) -> Vec<u8> {
+fn encode_batch(header: &Batch, items: &[Item]) -> Vec<u8> {
     let count = u16::try_from(items.len()).expect("few");
     let mut bytes = Batch { count, ..*header }.encode().to_vec();
     items.iter().for_each(|item| bytes.extend(item.encode()));
-    let contents: usize = items.iter().map(|item| usize::from(item.seal.len)).sum();
+    let contents: usize = items.iter().map(|item| usize::from(item.check.len)).sum();
     bytes.resize(bytes.len() + contents, 0);
     bytes
 }
 
 /// Applies up to two random mutations to a message. Returns `None` if it no longer decodes.
-fn changed(kind: Kind, bytes: &[u8], rng: &mut Rng) -> Option<(Batch, Vec<Item>)> {
+fn mutated(kind: Kind, bytes: &[u8], rng: &mut Rng) -> Option<(Batch, Vec<Item>)> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.below(3) {
         mutate(&mut bytes, rng);

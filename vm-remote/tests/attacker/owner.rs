@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use holon_simkit::mutate::{mutate, rounds};
 use holon_simkit::Rng;
 use netproto::msg::rswap::{Batch, BatchFlags, HandBack, HandBackReason, Horizon};
-use netproto::msg::rswap::{Item, Limit, Seal, Status, SwapGet};
+use netproto::msg::rswap::{Item, Limit, PageCheck, Status, SwapGet};
 use netproto::{Duration, Instant, Kind};
 use vm_remote::retry::Policy;
 use vm_remote::rswap::owner::{self, EntryId, Loss, OpId, OpKind, Owner, Page, Stage};
 use vm_remote::rswap::{Body, Transmit};
 
-use crate::{at, changed, peer, seal, slot, wire, ATTACKER, HONEST};
+use crate::{at, encode_batch, mutated, page_check, peer, slot, ATTACKER, HONEST};
 
 const ENTRIES: u32 = 64;
 /// The frames that each honest holder lends. They are few, so that the hostile one is used too.
@@ -24,14 +24,14 @@ struct World {
     owner: Owner,
     rng: Rng,
     now_ms: u64,
-    held: BTreeMap<(u8, u32), (u64, Seal)>,
+    held: BTreeMap<(u8, u32), (u64, PageCheck)>,
     /// The expected checksum of each swapped-out entry.
-    away: BTreeMap<u32, Seal>,
+    swapped: BTreeMap<u32, PageCheck>,
     fetching: BTreeMap<OpId, Vec<Option<u32>>>,
-    came: u64,
+    fetched: u64,
     lost: u64,
     /// The attacker's pending replies, before mutation.
-    said: Vec<(Kind, Vec<u8>)>,
+    hostile_replies: Vec<(Kind, Vec<u8>)>,
 }
 
 impl World {
@@ -46,7 +46,7 @@ impl World {
             ops: 16,
             repairs: 3,
             fetch: policy,
-            fetch_least: Duration::from_ms(1),
+            fetch_timeout_min: Duration::from_ms(1),
             evict: policy,
             shed_pause: Duration::from_ms(20),
             repair_pause: Duration::from_ms(5),
@@ -63,11 +63,11 @@ impl World {
             rng: Rng::new(seed),
             now_ms: 1,
             held: BTreeMap::new(),
-            away: BTreeMap::new(),
+            swapped: BTreeMap::new(),
             fetching: BTreeMap::new(),
-            came: 0,
+            fetched: 0,
             lost: 0,
-            said: Vec::new(),
+            hostile_replies: Vec::new(),
         }
     }
 
@@ -78,23 +78,23 @@ impl World {
     fn evict(&mut self) {
         let mut pages = Vec::new();
         for _ in 0..1 + self.rng.below(6) {
-            pages.push(Page { tag: 0, seal: seal(self.rng.u32()) });
+            pages.push(Page { tag: 0, check: page_check(self.rng.u32()) });
         }
         let (now, copies) = (self.now(), 1 + u8::from(self.rng.coin()));
         let _ = self.owner.evict(now, &pages, copies).map(|op| {
             let entry = |at| self.owner.entry_at(op, at).map(|entry| entry.0);
             let entries: Vec<_> = (0..32).map_while(entry).collect();
-            let written = entries.into_iter().zip(pages).map(|(entry, page)| (entry, page.seal));
-            self.away.extend(written);
+            let written = entries.into_iter().zip(pages).map(|(entry, page)| (entry, page.check));
+            self.swapped.extend(written);
         });
     }
 
     fn fetch(&mut self) {
-        let known = self.away.keys().copied().nth(self.rng.index(self.away.len().max(1)));
+        let known = self.swapped.keys().copied().nth(self.rng.index(self.swapped.len().max(1)));
         let Some(entry) = known else {
             return;
         };
-        let more: Vec<EntryId> = self.away.keys().take(5).map(|entry| EntryId(*entry)).collect();
+        let more: Vec<EntryId> = self.swapped.keys().take(5).map(|entry| EntryId(*entry)).collect();
         let now = self.now();
         if let Ok(op) = self.owner.fetch(now, EntryId(entry), &more, BatchFlags::FAULT) {
             let pages = (0..32).map(|at| self.owner.entry_at(op, at).map(|entry| entry.0));
@@ -107,24 +107,24 @@ impl World {
         let now = self.now();
         self.owner.handle_timeout(now);
         for _ in 0..10_000 {
-            if let Some((op, kind)) = self.owner.poll_over() {
-                self.over(op, kind);
+            if let Some((op, kind)) = self.owner.poll_finished() {
+                self.finish(op, kind);
             } else if let Some(transmit) = self.owner.poll_transmit() {
                 self.deliver(&transmit);
-            } else if self.owner.poll_returning().is_none() {
+            } else if self.owner.poll_recall().is_none() {
                 return;
             }
         }
         panic!("the owner never becomes idle");
     }
 
-    fn over(&mut self, op: OpId, kind: OpKind) {
+    fn finish(&mut self, op: OpId, kind: OpKind) {
         if kind == OpKind::Evict {
             let stored = self.owner.stored(op);
             let entries: Vec<_> = (0..32).map(|at| self.owner.entry_at(op, at)).collect();
             self.owner.commit(op, stored);
             for (position, entry) in (0_u8..).zip(entries).filter(|(at, _)| stored >> at & 1 == 0) {
-                let gone = entry.map(|entry| self.away.remove(&entry.0));
+                let gone = entry.map(|entry| self.swapped.remove(&entry.0));
                 assert!(gone.is_none_or(|gone| gone.is_some()), "position {position}");
             }
             return;
@@ -138,7 +138,7 @@ impl World {
         match &transmit.body {
             Body::Reserve(wanted) if to == ATTACKER => {
                 let grant = Limit { spare: self.rng.u32(), ..*wanted };
-                self.said.push((Kind::SWAP_GRANT, grant.encode().to_vec()));
+                self.hostile_replies.push((Kind::SWAP_GRANT, grant.encode().to_vec()));
             }
             Body::Reserve(wanted) => {
                 let limit = wanted.limit.min(LENT);
@@ -149,49 +149,49 @@ impl World {
             Body::Get(get) => {
                 let &SwapGet { request, entry, generation, flags } = get;
                 let header = Batch { request, horizon: Horizon(0), count: 1, flags };
-                let status = Status::Ask;
-                let item = Item { position: 0, status, entry, seal: Seal::NONE, generation };
-                self.asked(to, Kind::SWAP_FETCH, &header, &[item]);
+                let status = Status::Request;
+                let item = Item { position: 0, status, entry, check: PageCheck::NONE, generation };
+                self.handle_request(to, Kind::SWAP_FETCH, &header, &[item]);
             }
-            Body::Batch { kind, head: header, items, .. } => {
+            Body::Batch { kind, header, items, .. } => {
                 let items: Vec<Item> = items.iter().copied().collect();
-                self.asked(to, *kind, header, &items);
+                self.handle_request(to, *kind, header, &items);
             }
         }
     }
 
-    fn asked(&mut self, to: u8, kind: Kind, header: &Batch, items: &[Item]) {
+    fn handle_request(&mut self, to: u8, kind: Kind, header: &Batch, items: &[Item]) {
         if to == ATTACKER {
-            self.answer_badly(kind, header, items);
+            self.queue_hostile_reply(kind, header, items);
         } else {
-            items.iter().for_each(|item| self.answer(kind, header, item, to));
+            items.iter().for_each(|item| self.reply(kind, header, item, to));
         }
     }
 
     /// Queues a correct reply from the attacker, which `hostile` mutates later.
-    fn answer_badly(&mut self, kind: Kind, header: &Batch, items: &[Item]) {
+    fn queue_hostile_reply(&mut self, kind: Kind, header: &Batch, items: &[Item]) {
         let kind = Kind(kind.0 + 1);
         let is_read = kind == Kind::SWAP_PAGES;
-        let known = |item: &Item| self.away.get(&item.entry).copied().unwrap_or(Seal::NONE);
+        let known = |item: &Item| self.swapped.get(&item.entry).copied().unwrap_or(PageCheck::NONE);
         let status = Status::Done;
         let answered = items.iter().take(15);
         let items: Vec<Item> = answered
             .map(|item| Item {
                 status,
-                seal: if is_read { known(item) } else { Seal::NONE },
+                check: if is_read { known(item) } else { PageCheck::NONE },
                 ..*item
             })
             .collect();
         let header = Batch { horizon: Horizon(0), flags: BatchFlags::empty(), ..*header };
-        let bytes = wire(&header, &items);
-        self.said.push((kind, bytes));
+        let bytes = encode_batch(&header, &items);
+        self.hostile_replies.push((kind, bytes));
     }
 
-    fn answer(&mut self, kind: Kind, header: &Batch, item: &Item, to: u8) {
+    fn reply(&mut self, kind: Kind, header: &Batch, item: &Item, to: u8) {
         let now = self.now();
         let key = (to, item.entry);
         if kind == Kind::SWAP_STORE {
-            self.held.insert(key, (item.generation, item.seal));
+            self.held.insert(key, (item.generation, item.check));
             let item = Item { status: Status::Done, ..*item };
             self.owner.handle_stored(now, peer(to), header.request, &item);
         } else if kind == Kind::SWAP_RELEASE {
@@ -201,27 +201,27 @@ impl World {
         } else {
             let (generation, check) = self.held.get(&key).copied().expect("a stored page");
             assert_eq!(generation, item.generation, "wrong generation");
-            let item = Item { status: Status::Done, seal: check, ..*item };
+            let item = Item { status: Status::Done, check, ..*item };
             self.page(to, header, &item, check);
         }
     }
 
     /// Delivers a page whose data has the given checksum.
-    fn page(&mut self, from: u8, header: &Batch, item: &Item, check: Seal) {
+    fn page(&mut self, from: u8, header: &Batch, item: &Item, check: PageCheck) {
         let now = self.now();
         let content = (item.status == Status::Done).then_some(check);
         let Some(accepted) = self.owner.handle_page(now, peer(from), header.request, item, content)
         else {
             return;
         };
-        assert_eq!(self.away.get(&item.entry), Some(&check), "not what was written");
+        assert_eq!(self.swapped.get(&item.entry), Some(&check), "not what was written");
         if accepted.kind == OpKind::Fetch {
             let pages = self.fetching.get_mut(&accepted.op).expect("under way");
             let place = pages.get_mut(usize::from(accepted.position)).expect("of 32");
             assert_eq!(place.take(), Some(item.entry), "another page, or twice");
             self.owner.discard(self.owner.entry_at(accepted.op, accepted.position).expect("one"));
-            self.away.remove(&item.entry);
-            self.came += 1;
+            self.swapped.remove(&item.entry);
+            self.fetched += 1;
         }
     }
 
@@ -240,15 +240,16 @@ impl World {
             self.owner.set_spare(slot(ATTACKER), self.rng.u32());
             return;
         }
-        if self.said.is_empty() {
+        if self.hostile_replies.is_empty() {
             return;
         }
         // Prefer recent replies, because old ones no longer match a request.
-        let span = if self.rng.below(4) > 0 { 4 } else { self.said.len() };
-        let at = self.said.len() - 1 - self.rng.index(span.min(self.said.len()));
-        let (kind, bytes) = self.said[at].clone();
+        let span = if self.rng.below(4) > 0 { 4 } else { self.hostile_replies.len() };
+        let at =
+            self.hostile_replies.len() - 1 - self.rng.index(span.min(self.hostile_replies.len()));
+        let (kind, bytes) = self.hostile_replies[at].clone();
         if self.rng.coin() {
-            self.said.swap_remove(at);
+            self.hostile_replies.swap_remove(at);
         }
         if kind == Kind::SWAP_GRANT {
             let mut bytes = bytes;
@@ -261,7 +262,7 @@ impl World {
             return;
         }
         let kind = if self.rng.one_in(9) { Kind(kind.0 ^ 2) } else { kind };
-        let Some((header, items)) = changed(kind, &bytes, &mut self.rng) else {
+        let Some((header, items)) = mutated(kind, &bytes, &mut self.rng) else {
             return;
         };
         for item in &items {
@@ -273,7 +274,8 @@ impl World {
                     self.owner.handle_released(now, peer(ATTACKER), header.request, item);
                 }
                 _ => {
-                    let check = if self.rng.coin() { item.seal } else { seal(self.rng.u32()) };
+                    let check =
+                        if self.rng.coin() { item.check } else { page_check(self.rng.u32()) };
                     self.page(ATTACKER, &header, item, check);
                 }
             }
@@ -286,11 +288,11 @@ impl World {
             Stage::Lost(loss) => Some((*entry, loss)),
             _ => None,
         };
-        for (entry, loss) in self.away.keys().filter_map(lost).collect::<Vec<_>>() {
-            let (Loss::HolderDied(by) | Loss::NotHeld(by) | Loss::Damaged(by)) = loss;
+        for (entry, loss) in self.swapped.keys().filter_map(lost).collect::<Vec<_>>() {
+            let (Loss::HolderDied(by) | Loss::NotHeld(by) | Loss::Corrupt(by)) = loss;
             assert_eq!(by, slot(ATTACKER), "{loss:?}");
             self.owner.discard(EntryId(entry));
-            self.away.remove(&entry);
+            self.swapped.remove(&entry);
             self.lost += 1;
         }
         for number in [HONEST, HONEST_TOO] {
@@ -299,7 +301,7 @@ impl World {
             let held = self.held.keys().filter(|(at, _)| *at == number).count();
             assert!(u32::try_from(held).is_ok_and(|held| held <= holder.used()));
         }
-        assert!(self.away.len() <= self.owner.in_use());
+        assert!(self.swapped.len() <= self.owner.in_use());
     }
 }
 
@@ -328,10 +330,10 @@ fn only_pages_on_a_hostile_holder_are_lost() {
             world.pump();
             world.check();
         }
-        assert!(world.away.is_empty(), "{} pages cannot be fetched", world.away.len());
+        assert!(world.swapped.is_empty(), "{} pages cannot be fetched", world.swapped.len());
         assert_eq!((world.owner.in_use(), world.owner.batches()), (0, 0));
         assert!(world.held.is_empty(), "all copies were released");
-        fetched += world.came;
+        fetched += world.fetched;
         lost += world.lost;
         stray += world.owner.stats().stray;
         misread += world.owner.stats().misread;

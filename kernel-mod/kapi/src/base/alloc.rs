@@ -32,7 +32,7 @@ fn padded(layout: Layout) -> usize {
 // `padded` describes. kvfree accepts any such block.
 unsafe impl GlobalAlloc for KernelAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if fault_injection::is_due_in_program() {
+        if fault_injection::should_fail_heap() {
             return ptr::null_mut();
         }
         // SAFETY: the function has no preconditions.
@@ -40,7 +40,7 @@ unsafe impl GlobalAlloc for KernelAlloc {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if fault_injection::is_due_in_program() {
+        if fault_injection::should_fail_heap() {
             return ptr::null_mut();
         }
         // SAFETY: as above.
@@ -56,7 +56,7 @@ unsafe impl GlobalAlloc for KernelAlloc {
         let Ok(wanted) = Layout::from_size_align(size, layout.align()) else {
             return ptr::null_mut();
         };
-        if size > layout.size() && fault_injection::is_due_in_program() {
+        if size > layout.size() && fault_injection::should_fail_heap() {
             return ptr::null_mut();
         }
         // SAFETY: `p` came from this allocator. kvrealloc preserves the contents, and leaves the
@@ -81,7 +81,7 @@ struct Charged;
 // SAFETY: as for `KernelAlloc`. It has no state, so a block outlives any instance.
 unsafe impl Allocator for Charged {
     fn allocate(&self, layout: Layout) -> core::result::Result<NonNull<[u8]>, AllocError> {
-        if fault_injection::is_due_in_program() {
+        if fault_injection::should_fail_heap() {
             return Err(AllocError);
         }
         // SAFETY: the function has no preconditions.
@@ -142,12 +142,12 @@ pub fn zeroed_vec(len: usize) -> Result<Vec<u8>> {
 }
 
 /// Allocates an empty vector of capacity `len`, without sleeping or using the emergency reserves.
-pub fn vec_now(len: usize) -> Option<Vec<u8>> {
+pub fn vec_nowait(len: usize) -> Option<Vec<u8>> {
     if len == 0 {
         return Some(Vec::new());
     }
     // SAFETY: the function has no preconditions.
-    let block = unsafe { raw::kpi_alloc_now(len) }.cast::<u8>();
+    let block = unsafe { raw::kpi_alloc_nowait(len) }.cast::<u8>();
     if block.is_null() {
         return None;
     }
@@ -171,9 +171,9 @@ pub struct Memory {
     /// Total RAM in bytes.
     pub total: u64,
     /// The number of pages on the file LRU lists.
-    pub files: u64,
+    pub file_pages: u64,
     /// The number of file page refaults since boot.
-    pub files_back: u64,
+    pub file_refaults: u64,
 }
 
 impl Memory {
@@ -184,8 +184,8 @@ impl Memory {
             Self {
                 available: raw::kpi_memory_available(),
                 total: raw::kpi_memory_total(),
-                files: raw::kpi_memory_files(),
-                files_back: raw::kpi_memory_files_back(),
+                file_pages: raw::kpi_memory_file_pages(),
+                file_refaults: raw::kpi_memory_file_refaults(),
             }
         }
     }

@@ -30,25 +30,25 @@ pub static FAIL_PROGRAM_IN: AtomicU64 = AtomicU64::new(0);
 pub static STARVE_KILLED: AtomicU64 = AtomicU64::new(0);
 
 #[cfg(feature = "selftest")]
-fn is_last(left: &AtomicU64) -> bool {
+fn count_down(left: &AtomicU64) -> bool {
     let next = |left: u64| left.checked_sub(1);
     left.fetch_update(Ordering::AcqRel, Ordering::Relaxed, next) == Ok(1)
 }
 
 /// Counts a page allocation, and returns whether it must fail.
 #[cfg(feature = "selftest")]
-pub(crate) fn is_due() -> bool {
-    is_last(&FAIL_IN)
+pub(crate) fn should_fail_page() -> bool {
+    count_down(&FAIL_IN)
 }
 
 #[cfg(not(feature = "selftest"))]
-pub(crate) const fn is_due() -> bool {
+pub(crate) const fn should_fail_page() -> bool {
     false
 }
 
 /// Counts a heap allocation, and returns whether it must fail.
 #[cfg(feature = "selftest")]
-pub(crate) fn is_due_in_program() -> bool {
+pub(crate) fn should_fail_heap() -> bool {
     if FAIL_PROGRAM_IN.load(Ordering::Relaxed) | STARVE_KILLED.load(Ordering::Relaxed) == 0 {
         return false;
     }
@@ -57,17 +57,17 @@ pub(crate) fn is_due_in_program() -> bool {
         return false;
     }
     let is_starved = STARVE_KILLED.load(Ordering::Relaxed) != 0 && fatal_signal_pending();
-    is_starved || is_last(&FAIL_PROGRAM_IN)
+    is_starved || count_down(&FAIL_PROGRAM_IN)
 }
 
 #[cfg(not(feature = "selftest"))]
-pub(crate) const fn is_due_in_program() -> bool {
+pub(crate) const fn should_fail_heap() -> bool {
     false
 }
 
 /// The injection point for an object that a shim is about to allocate.
-pub(crate) fn object() -> Result {
-    if is_due_in_program() {
+pub(crate) fn check_alloc() -> Result {
+    if should_fail_heap() {
         return Err(Errno::ENOMEM);
     }
     Ok(())

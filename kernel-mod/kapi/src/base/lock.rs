@@ -57,7 +57,7 @@ unsafe impl<T: ?Sized + Send> Sync for Mutex<T> {}
 impl<T> Mutex<T> {
     /// An unlocked mutex, or `ENOMEM`.
     pub fn new(class: &'static LockClass, data: T) -> Result<Self> {
-        fault_injection::object()?;
+        fault_injection::check_alloc()?;
         // SAFETY: name and key live as long as the module.
         let raw = unsafe { raw::kpi_mutex_new(class.name.as_ptr(), class.key.get().cast()) };
         let raw = NonNull::new(raw).ok_or(Errno::ENOMEM)?;
@@ -146,7 +146,7 @@ unsafe impl<T: ?Sized + Send> Sync for SpinLock<T> {}
 impl<T> SpinLock<T> {
     /// An unlocked spin lock, or `ENOMEM`.
     pub fn new(class: &'static LockClass, data: T) -> Result<Self> {
-        fault_injection::object()?;
+        fault_injection::check_alloc()?;
         // SAFETY: name and key live as long as the module.
         let raw = unsafe { raw::kpi_spin_new(class.name.as_ptr(), class.key.get().cast()) };
         let raw = NonNull::new(raw).ok_or(Errno::ENOMEM)?;

@@ -24,7 +24,7 @@ pub struct Unloading(());
 
 /// Provides the token for undoing a failed load. User space must not be able to reach the module
 /// yet.
-pub fn abandon(undo: impl FnOnce(&Unloading)) {
+pub fn abort_load(undo: impl FnOnce(&Unloading)) {
     undo(&Unloading(()));
 }
 
@@ -58,9 +58,9 @@ pub(crate) fn module() -> &'static dyn Module {
 }
 
 /// Keeps the module loaded while it exists.
-pub struct Hold(());
+pub struct ModuleRef(());
 
-impl Hold {
+impl ModuleRef {
     /// Takes a reference to the module, unless it is being unloaded.
     pub fn new() -> Option<Self> {
         // SAFETY: the function has no preconditions.
@@ -72,7 +72,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for ModuleRef {
     fn drop(&mut self) {
         // SAFETY: `new` took this reference.
         unsafe { raw::kpi_module_put() }

@@ -18,7 +18,7 @@ use crate::{
 pub type TextFn = fn(&mut dyn Write);
 
 /// Called in the writer's context after a sysctl has been set.
-pub type ToldFn = fn();
+pub type OnWriteFn = fn();
 
 /// The type and storage of a sysctl.
 #[derive(Clone, Copy)]
@@ -26,9 +26,9 @@ pub enum Value {
     /// A read-only number.
     Counter(&'static AtomicU64),
     /// A number that root may set, with its minimum and maximum.
-    Knob(&'static AtomicU64, u64, u64),
+    Tunable(&'static AtomicU64, u64, u64),
     /// Like `Tunable`, with a callback after each write.
-    Told(&'static AtomicU64, u64, u64, &'static ToldFn),
+    Notifying(&'static AtomicU64, u64, u64, &'static OnWriteFn),
     /// Text that is generated on each read.
     Text(&'static TextFn),
     /// Like `Text`, but readable only by root.
@@ -72,10 +72,10 @@ fn raw_entry(entry: &Entry) -> raw::kpi_sysctl {
     let mut on_write = core::ptr::null_mut();
     let (data, min, max, kind) = match entry.value {
         Value::Counter(data) => (number(data), 0, 0, raw::KPI_SYSCTL_COUNTER),
-        Value::Knob(data, min, max) => (number(data), min, max, raw::KPI_SYSCTL_KNOB),
-        Value::Told(data, min, max, callback) => {
+        Value::Tunable(data, min, max) => (number(data), min, max, raw::KPI_SYSCTL_TUNABLE),
+        Value::Notifying(data, min, max, callback) => {
             on_write = core::ptr::from_ref(callback).cast_mut().cast();
-            (number(data), min, max, raw::KPI_SYSCTL_KNOB)
+            (number(data), min, max, raw::KPI_SYSCTL_TUNABLE)
         }
         Value::Text(text) => (address(text), 0, 0, raw::KPI_SYSCTL_TEXT),
         Value::Secret(text) => (address(text), 0, 0, raw::KPI_SYSCTL_SECRET),
@@ -153,6 +153,6 @@ unsafe extern "C" fn kapi_sysctl_text(data: *mut c_void, out: *mut u8, len: usiz
 #[no_mangle]
 unsafe extern "C" fn kapi_sysctl_set(on_write: *mut c_void) {
     // SAFETY: by the function's contract.
-    let on_write = unsafe { *on_write.cast::<ToldFn>() };
+    let on_write = unsafe { *on_write.cast::<OnWriteFn>() };
     on_write();
 }

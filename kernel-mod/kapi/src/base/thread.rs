@@ -71,9 +71,9 @@ impl KThread {
     }
 
     /// Gives the thread the lowest `SCHED_FIFO` priority. It must never run for long.
-    pub fn make_urgent(&self) {
+    pub fn set_realtime(&self) {
         // SAFETY: kept alive by our reference.
-        unsafe { raw::kpi_thread_urgent(self.raw.as_ptr()) }
+        unsafe { raw::kpi_thread_set_realtime(self.raw.as_ptr()) }
     }
 
     /// Sets the thread's nice value, from -20 to 19.

@@ -24,7 +24,7 @@ pub enum Mode {
     /// None. The wait does not count towards the load average, which suits kernel threads.
     Idle,
     /// Fatal signals. The task cannot be frozen, because it holds a resource that others may need.
-    Awake,
+    Unfreezable,
 }
 
 /// How a wait ended.
@@ -62,7 +62,7 @@ unsafe extern "C" fn condition<F: FnMut() -> bool>(arg: *mut c_void) -> bool {
 impl WaitQueue {
     /// A queue without waiters, or `ENOMEM`.
     pub fn new() -> Result<Self> {
-        fault_injection::object()?;
+        fault_injection::check_alloc()?;
         // SAFETY: the function has no preconditions.
         let raw = NonNull::new(unsafe { raw::kpi_waitq_new() }).ok_or(Errno::ENOMEM)?;
         Ok(Self { raw })
@@ -122,7 +122,7 @@ impl WaitQueue {
             Mode::Killable => raw::KPI_WAIT_KILLABLE,
             Mode::Interruptible => raw::KPI_WAIT_INTERRUPTIBLE,
             Mode::Idle => raw::KPI_WAIT_IDLE,
-            Mode::Awake => raw::KPI_WAIT_AWAKE,
+            Mode::Unfreezable => raw::KPI_WAIT_UNFREEZABLE,
         };
         let arg = (&raw mut cond).cast::<c_void>();
         // SAFETY: the queue is live; `arg` is the F of `condition` and outlives the call.

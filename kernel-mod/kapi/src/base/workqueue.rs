@@ -38,7 +38,7 @@ impl WorkQueue {
 
     /// Queues an item. The item may sleep, but needs a timeout if it waits for a peer.
     pub fn push(&self, body: impl FnOnce() + Send + 'static) -> Result {
-        fault_injection::object()?;
+        fault_injection::check_alloc()?;
         let body: Body = boxed(body)?;
         let body: *mut Body = Box::into_raw(boxed(body)?);
         // SAFETY: the queue is live; `kapi_work_run` takes ownership of the box.

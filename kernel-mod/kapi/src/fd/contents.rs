@@ -7,7 +7,7 @@ use crate::{
     errno::{Errno, Result},
     fd::file_ref::FileRef,
     raw,
-    task::current::Own,
+    task::current::CurrentTask,
 };
 
 impl FileRef {
@@ -68,7 +68,7 @@ impl FileRef {
     }
 
     /// Reopens a regular file with the same access mode and credentials.
-    pub fn open_again(&self) -> Result<Self> {
+    pub fn reopen(&self) -> Result<Self> {
         let mut err = 0;
         // SAFETY: a live file; the result is a reference.
         let file = unsafe { Self::from_raw(raw::kpi_file_open_again(self.as_raw(), &raw mut err)) };
@@ -106,9 +106,9 @@ impl FileRef {
     }
 }
 
-impl Own {
+impl CurrentTask {
     /// Creates an anonymous shared memory segment.
-    pub fn make_segment(&self, len: usize) -> Result<FileRef> {
+    pub fn create_segment(&self, len: usize) -> Result<FileRef> {
         // SAFETY: called in the current task's context; the result is a new reference.
         unsafe { FileRef::from_raw(raw::kpi_segment_make(len as u64)) }.ok_or(Errno::ENOMEM)
     }

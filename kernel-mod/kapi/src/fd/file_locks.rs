@@ -3,7 +3,7 @@
 use crate::{
     fd::file_ref::FileRef,
     raw,
-    task::{current::Own, Task},
+    task::{current::CurrentTask, Task},
 };
 
 /// The kinds of locks that are held through one open file.
@@ -62,7 +62,7 @@ impl FileRef {
     }
 
     /// Gives those of `owner` to the calling process, which must have a descriptor for the file.
-    pub fn attach_locks(&self, _own: &Own, owner: u64) {
+    pub fn attach_locks(&self, _own: &CurrentTask, owner: u64) {
         // SAFETY: a live file, in a task's own context.
         unsafe { raw::kpi_locks_attach(self.as_raw(), owner) }
     }

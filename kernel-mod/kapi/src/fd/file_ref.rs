@@ -23,11 +23,11 @@ pub use crate::raw::{
 
 /// Whether a path lookup may use cached names of a network file system.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Fresh {
+pub enum Revalidate {
     /// No: each component is revalidated with the server.
-    Now,
+    Always,
     /// Yes, as in an ordinary `open`.
-    AsUsual,
+    IfStale,
 }
 
 /// A reference to an open file.
@@ -68,7 +68,7 @@ impl FileRef {
 
     /// Like [`Self::open`], but follows no symbolic link. `ESTALE` if the file is not of the type
     /// that `mode` has.
-    pub fn open_exactly(path: &[u8], flags: u32, mode: u32) -> Result<Self> {
+    pub fn open_no_symlinks(path: &[u8], flags: u32, mode: u32) -> Result<Self> {
         let (path_z, mut err) = (terminated(path)?, 0);
         // SAFETY: a terminated string, a writable integer; the result is a reference.
         let file = unsafe {
@@ -95,8 +95,8 @@ impl FileRef {
 
     /// Checks that the file's path still leads `task` to this file, and that the task's current
     /// credentials permit the access `may` (`MAY_*`).
-    pub fn found_by(&self, task: &Task, may: u32, revalidate: Fresh) -> Result {
-        let must_revalidate = revalidate == Fresh::Now;
+    pub fn check_reachable(&self, task: &Task, may: u32, revalidate: Revalidate) -> Result {
+        let must_revalidate = revalidate == Revalidate::Always;
         // SAFETY: a live file and a live task.
         let rc = unsafe { raw::kpi_file_found(self.as_raw(), task.as_raw(), may, must_revalidate) };
         Errno::check(rc).map(drop)

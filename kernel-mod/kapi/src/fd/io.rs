@@ -82,7 +82,7 @@ pub struct Info {
     /// It is open for writing.
     pub writable: bool,
     /// Its holder can perform non-blocking I/O on it, so other nodes can use it.
-    pub steps: bool,
+    pub can_serve: bool,
     /// `st_mode`.
     pub mode: u32,
     /// The owner, in the initial user namespace.
@@ -112,7 +112,7 @@ impl Info {
             flags: raw.flags,
             readable: raw.readable != 0,
             writable: raw.writable != 0,
-            steps: raw.can_serve != 0,
+            can_serve: raw.can_serve != 0,
             mode: raw.mode,
             uid: raw.uid,
             gid: raw.gid,
@@ -132,7 +132,7 @@ impl Info {
             flags: self.flags,
             readable: self.readable.into(),
             writable: self.writable.into(),
-            can_serve: self.steps.into(),
+            can_serve: self.can_serve.into(),
             mode: self.mode,
             uid: self.uid,
             gid: self.gid,
@@ -217,14 +217,14 @@ impl FileRef {
     }
 
     /// Reads, or fails with `EAGAIN` instead of waiting for a writer. Only for kernel threads.
-    pub fn step_read(&self, to: &mut [u8], at: At) -> Result<usize> {
+    pub fn try_read(&self, to: &mut [u8], at: At) -> Result<usize> {
         let at = at.raw()?;
         // SAFETY: a live file; `to` is writable for its length.
         Errno::check_len(unsafe { raw::kpi_try_read(self.as_raw(), to.as_mut_ptr(), to.len(), at) })
     }
 
     /// Writes, or fails with `EAGAIN` instead of waiting for a reader. Only for kernel threads.
-    pub fn step_write(&self, from: &[u8], at: At) -> Result<usize> {
+    pub fn try_write(&self, from: &[u8], at: At) -> Result<usize> {
         let at = at.raw()?;
         // SAFETY: a live file; `from` is readable for its length.
         Errno::check_len(unsafe {
@@ -233,32 +233,32 @@ impl FileRef {
     }
 
     /// The `EPOLL*` events that are ready.
-    pub fn step_poll(&self) -> u32 {
+    pub fn poll(&self) -> u32 {
         // SAFETY: a live file.
         unsafe { raw::kpi_try_poll(self.as_raw()) }
     }
 
     /// Moves the position.
-    pub fn step_llseek(&self, offset: i64, whence: u32) -> Result<u64> {
+    pub fn llseek(&self, offset: i64, whence: u32) -> Result<u64> {
         // SAFETY: a live file.
         let pos = unsafe { raw::kpi_try_llseek(self.as_raw(), offset, whence) };
         Errno::check_len(pos).map(|pos| pos as u64)
     }
 
     /// As `fsync` or `fdatasync`.
-    pub fn step_fsync(&self, data_only: bool) -> Result {
+    pub fn fsync(&self, data_only: bool) -> Result {
         // SAFETY: a live file.
         Errno::check(unsafe { raw::kpi_try_fsync(self.as_raw(), data_only) }).map(drop)
     }
 
     /// A terminal's `VTIME` timeout for a read without data. `None` if a read waits indefinitely.
-    pub fn read_patience_ms(&self) -> Option<u64> {
+    pub fn read_timeout_ms(&self) -> Option<u64> {
         // SAFETY: a live file.
         u64::try_from(unsafe { raw::kpi_read_timeout_ms(self.as_raw()) }).ok()
     }
 
     /// Executes an ioctl that [`ioctl_arg`] knows. `buffer` holds its argument and its result.
-    pub fn step_ioctl(&self, cmd: u32, arg: u64, buffer: &mut [u8; IOCTL_LEN_MAX]) -> Result<u64> {
+    pub fn ioctl(&self, cmd: u32, arg: u64, buffer: &mut [u8; IOCTL_LEN_MAX]) -> Result<u64> {
         // SAFETY: a live file; the buffer is as long as any argument.
         let rc = unsafe { raw::kpi_try_ioctl(self.as_raw(), cmd, arg, buffer.as_mut_ptr()) };
         Errno::check_len(rc).map(|value| value as u64)
@@ -268,9 +268,9 @@ impl FileRef {
 static HANDLER: Global<fn(u64)> = Global::new();
 
 /// The workqueues that run the handler of all watches. Dropping this flushes them.
-pub struct Watching(());
+pub struct WatchWorkers(());
 
-impl Watching {
+impl WatchWorkers {
     /// Creates the workqueues, once. `handler` gets the ID of a watch that was kicked or whose file
     /// has changed, and never runs concurrently for the same watch.
     pub fn start(handler: fn(u64)) -> Result<Self> {
@@ -280,7 +280,7 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchWorkers {
     fn drop(&mut self) {
         // SAFETY: the workqueues exist, and the owner has dropped all watches.
         unsafe { raw::kpi_watch_exit() }

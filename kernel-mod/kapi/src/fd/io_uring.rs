@@ -5,7 +5,7 @@ use crate::{
     errno::{Errno, Result},
     fd::file_ref::FileRef,
     raw,
-    task::current::Own,
+    task::current::CurrentTask,
 };
 
 impl FileRef {
@@ -27,7 +27,7 @@ impl FileRef {
     }
 }
 
-impl Own {
+impl CurrentTask {
     /// Whether the thread has requests in flight, or has parked inside an io_uring system call.
     pub fn is_using_a_ring(&self) -> bool {
         // SAFETY: in a task's own context.

@@ -45,7 +45,7 @@ pub trait Operations: Send + Sync {
     /// Records the job that uses it.
     fn set_job(&self, job: u32);
     /// The holder's slot, and the file's ID there.
-    fn place(&self) -> (u32, u64);
+    fn location(&self) -> (u32, u64);
 }
 
 /// The buffers of a read or write: an `iov_iter`, which advances with each copy.
@@ -125,7 +125,7 @@ pub(crate) unsafe fn stored<'a>(ctx: *mut c_void) -> &'a dyn Operations {
 
 /// # Safety
 /// As [`stored`].
-unsafe fn healthy<'a>(ctx: *mut c_void) -> Result<&'a dyn Operations> {
+unsafe fn unless_poisoned<'a>(ctx: *mut c_void) -> Result<&'a dyn Operations> {
     if poisoned() {
         return Err(Errno::EIO);
     }
@@ -159,7 +159,7 @@ unsafe extern "C" fn kapi_proxy_read(
 ) -> i64 {
     let mut to = Buffers { raw: to, _call: PhantomData };
     // SAFETY: by the function's contract.
-    let ops = unsafe { healthy(ctx) };
+    let ops = unsafe { unless_poisoned(ctx) };
     to_len(ops.and_then(|ops| ops.read(&mut to, At::from_raw(pos), blocking(nowait))))
 }
 
@@ -174,7 +174,7 @@ unsafe extern "C" fn kapi_proxy_write(
 ) -> i64 {
     let mut from = Buffers { raw: from, _call: PhantomData };
     // SAFETY: by the function's contract.
-    let ops = unsafe { healthy(ctx) };
+    let ops = unsafe { unless_poisoned(ctx) };
     to_len(ops.and_then(|ops| ops.write(&mut from, At::from_raw(pos), blocking(nowait))))
 }
 
@@ -189,7 +189,7 @@ unsafe extern "C" fn kapi_proxy_poll(
 ) -> u32 {
     const EPOLLERR_HUP: u32 = 0x18;
     // SAFETY: by the function's contract.
-    let (table, ops) = unsafe { (PollTable::new(file, table), healthy(ctx)) };
+    let (table, ops) = unsafe { (PollTable::new(file, table), unless_poisoned(ctx)) };
     ops.map_or(EPOLLERR_HUP, |ops| ops.poll(&table, events))
 }
 
@@ -198,7 +198,7 @@ unsafe extern "C" fn kapi_proxy_poll(
 #[no_mangle]
 unsafe extern "C" fn kapi_proxy_ioctl(ctx: *mut c_void, cmd: u32, arg: u64) -> i64 {
     // SAFETY: by the function's contract.
-    to_value(unsafe { healthy(ctx) }.and_then(|ops| ops.ioctl(cmd, arg)))
+    to_value(unsafe { unless_poisoned(ctx) }.and_then(|ops| ops.ioctl(cmd, arg)))
 }
 
 /// # Safety
@@ -206,7 +206,7 @@ unsafe extern "C" fn kapi_proxy_ioctl(ctx: *mut c_void, cmd: u32, arg: u64) -> i
 #[no_mangle]
 unsafe extern "C" fn kapi_proxy_llseek(ctx: *mut c_void, offset: i64, whence: u32) -> i64 {
     // SAFETY: by the function's contract.
-    to_value(unsafe { healthy(ctx) }.and_then(|ops| ops.llseek(offset, whence)))
+    to_value(unsafe { unless_poisoned(ctx) }.and_then(|ops| ops.llseek(offset, whence)))
 }
 
 /// # Safety
@@ -214,7 +214,7 @@ unsafe extern "C" fn kapi_proxy_llseek(ctx: *mut c_void, offset: i64, whence: u3
 #[no_mangle]
 unsafe extern "C" fn kapi_proxy_fsync(ctx: *mut c_void, data_only: bool) -> i32 {
     // SAFETY: by the function's contract.
-    to_code(unsafe { healthy(ctx) }.and_then(|ops| ops.fsync(data_only)))
+    to_code(unsafe { unless_poisoned(ctx) }.and_then(|ops| ops.fsync(data_only)))
 }
 
 /// # Safety
@@ -222,7 +222,7 @@ unsafe extern "C" fn kapi_proxy_fsync(ctx: *mut c_void, data_only: bool) -> i32 
 #[no_mangle]
 unsafe extern "C" fn kapi_proxy_stat(ctx: *mut c_void, out: *mut raw::kpi_file_info) -> i32 {
     // SAFETY: by the function's contract.
-    let stat = unsafe { healthy(ctx) }.and_then(|ops| ops.stat());
+    let stat = unsafe { unless_poisoned(ctx) }.and_then(|ops| ops.stat());
     to_code(stat.map(|info| {
         // SAFETY: by the function's contract.
         unsafe { *out = info.to_raw() };
@@ -234,7 +234,7 @@ unsafe extern "C" fn kapi_proxy_stat(ctx: *mut c_void, out: *mut raw::kpi_file_i
 #[no_mangle]
 unsafe extern "C" fn kapi_proxy_ident(ctx: *mut c_void, slot: *mut u32, id: *mut u64) {
     // SAFETY: by the function's contract.
-    unsafe { (*slot, *id) = stored(ctx).place() }
+    unsafe { (*slot, *id) = stored(ctx).location() }
 }
 
 /// # Safety

@@ -105,13 +105,13 @@ pub fn with_caller<T>(act: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
 }
 
 /// The implementation of an inode. Its drop and the first seven methods may run in any context.
-pub trait Node: Send + Sync {
+pub trait InodeOps: Send + Sync {
     /// Its handle, which is unique within the mount and never 0.
     fn handle(&self) -> u64;
     /// The unique number of its current lease, or 0 if there is none.
-    fn grant(&self) -> u64;
+    fn lease(&self) -> u64;
     /// The same, or else the number of a lease that covers only its mode, owner and flags.
-    fn rights(&self) -> u64;
+    fn permission_lease(&self) -> u64;
     /// A count of its recalls. Pages that were cached before the last increment are stale.
     fn recalls(&self) -> u64;
     /// Whether the mount's leases are within their term.
@@ -127,25 +127,25 @@ pub trait Node: Send + Sync {
     /// The superblock of its mount.
     fn mounted(&self) -> &Mounted;
     /// The next handle in its mount that may have dirty pages, or 0.
-    fn next_stored(&self, after: u64) -> u64;
+    fn next_dirty(&self, after: u64) -> u64;
     /// Executes an operation on the home.
     fn call(&self, call: Call<'_>) -> Result<u64>;
     /// Looks up a name in this directory.
-    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn Node>>;
+    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn InodeOps>>;
     /// Creates and opens a regular file, or adopts one that is open on the home.
-    fn create(&self, call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)>;
+    fn create(&self, call: Call<'_>) -> Result<(Box<dyn InodeOps>, Box<dyn FileOps>)>;
     /// Opens a file or directory.
-    fn open(&self, call: Call<'_>) -> Result<Box<dyn Open>>;
+    fn open(&self, call: Call<'_>) -> Result<Box<dyn FileOps>>;
     /// Opens a named pipe or device, and returns a proxy file for it.
     fn stream(&self, call: Call<'_>) -> Result<FileRef>;
     /// Ends its lease and takes its lookup count, which the caller must return to the home.
-    fn give_up(&self) -> u64;
+    fn take_lookup_count(&self) -> u64;
     /// Sends dirty pages home, and sets the error of each run.
     fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>);
 }
 
 /// The implementation of an open file.
-pub trait Open: Send + Sync {
+pub trait FileOps: Send + Sync {
     /// Executes an operation on the home.
     fn call(&self, call: Call<'_>) -> Result<u64>;
     /// Makes its drop send the close without waiting for the reply.
@@ -159,7 +159,7 @@ pub trait Open: Send + Sync {
     /// Exports it as a remote file, and returns the ID with which any node can adopt it.
     fn export(&self) -> Result<u64>;
     /// The processes with a shared writable mapping of its file, if no other node writes to it.
-    fn sole_storers(&self) -> Result<Vec<Task>>;
+    fn exclusive_mappers(&self) -> Result<Vec<Task>>;
     /// How many open files at home can write to its file.
     fn writers(&self) -> Result<u64>;
     /// The number of this node's lease on its file, or 0 if there is none.
@@ -216,14 +216,14 @@ pub struct Event<'a> {
 }
 
 /// A superblock with its root.
-pub struct Super(NonNull<raw::super_block>);
+pub struct SuperBlock(NonNull<raw::super_block>);
 
 // SAFETY: it has locks of its own, and is only reached through the `Mounted` that keeps it alive.
-unsafe impl Send for Super {}
+unsafe impl Send for SuperBlock {}
 
-impl Super {
+impl SuperBlock {
     /// Drops a file's stale pages and unused dentries.
-    pub fn recalled(&self, handle: u64) {
+    pub fn invalidate(&self, handle: u64) {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_fs_invalidate(self.0.as_ptr(), handle) }
     }
@@ -242,14 +242,14 @@ impl Super {
 
     /// Moves a file or directory to the path that it has at home now, with the directories above.
     /// `is_only_name` says that this mount has never found it by another of its hard links.
-    pub fn walk(&self, handle: u64, path: &[u8], is_only_name: bool) {
+    pub fn move_dentry(&self, handle: u64, path: &[u8], is_only_name: bool) {
         let sb = self.0.as_ptr();
         // SAFETY: a live superblock; the path is readable for its length.
         unsafe { raw::kpi_fs_move_dentry(sb, handle, path.as_ptr(), path.len(), is_only_name) }
     }
 
     /// Unhashes the name of a file or directory that the home has removed.
-    pub fn removed(&self, handle: u64) {
+    pub fn unhash(&self, handle: u64) {
         // SAFETY: a live superblock.
         unsafe { raw::kpi_fs_unhash(self.0.as_ptr(), handle) }
     }
@@ -268,7 +268,7 @@ impl Super {
     }
 
     /// Delivers an event to the inotify watches on this node.
-    pub fn raise(&self, Event { handle, mask, cookie, name }: Event<'_>) {
+    pub fn notify(&self, Event { handle, mask, cookie, name }: Event<'_>) {
         let sb = self.0.as_ptr();
         // SAFETY: a live superblock; the name is readable for its length.
         unsafe { raw::kpi_fs_notify(sb, handle, mask, cookie, name.as_ptr(), name.len()) }
@@ -304,7 +304,7 @@ impl Super {
 ///
 /// # Invariants
 /// The superblock is removed under the lock before it is shut down.
-pub struct Mounted(Mutex<Option<Super>>);
+pub struct Mounted(Mutex<Option<SuperBlock>>);
 
 impl Mounted {
     /// Creates an empty slot.
@@ -313,29 +313,29 @@ impl Mounted {
     }
 
     /// Calls `act` with the superblock, which stays active meanwhile. Callers run concurrently.
-    pub fn with(&self, act: impl FnOnce(&Super)) {
+    pub fn with(&self, act: impl FnOnce(&SuperBlock)) {
         let guard = self.0.lock();
         // SAFETY: by the invariant it is not freed while we hold the lock.
-        let pinned = guard.as_ref().filter(|sb| unsafe { raw::kpi_tree_pin(sb.0.as_ptr()) });
-        let Some(sb) = pinned.map(|sb| Super(sb.0)) else { return };
+        let pinned = guard.as_ref().filter(|sb| unsafe { raw::kpi_fs_pin(sb.0.as_ptr()) });
+        let Some(sb) = pinned.map(|sb| SuperBlock(sb.0)) else { return };
         drop(guard);
         act(&sb);
         // SAFETY: the reference from above.
-        unsafe { raw::kpi_tree_unpin(sb.0.as_ptr()) }
+        unsafe { raw::kpi_fs_unpin(sb.0.as_ptr()) }
     }
 }
 
 /// Takes the source of a mount, and returns its root directory.
-pub type Mount = fn(&[u8]) -> Result<Box<dyn Node>>;
+pub type MountFn = fn(&[u8]) -> Result<Box<dyn InodeOps>>;
 
-static MOUNT: Once<Mount> = Once::new();
+static MOUNT: Once<MountFn> = Once::new();
 
 /// The registration of the file system type. Each mount pins the module.
-pub struct Registered(());
+pub struct Registration(());
 
-impl Registered {
+impl Registration {
     /// Registers the type. `EEXIST` on any call but the first.
-    pub fn new(mount: Mount) -> Result<Self> {
+    pub fn new(mount: MountFn) -> Result<Self> {
         if MOUNT.is_completed() {
             return Err(Errno::EEXIST);
         }
@@ -345,7 +345,7 @@ impl Registered {
     }
 }
 
-impl Drop for Registered {
+impl Drop for Registration {
     fn drop(&mut self) {
         // SAFETY: it was registered, and nothing is mounted while the module unloads.
         unsafe { raw::kpi_fs_unregister() }
@@ -354,7 +354,7 @@ impl Drop for Registered {
 
 /// If the caller's root is on holonfs, writes back its dirty pages and waits for its closes. Fails
 /// with `EINTR` if the caller is killed.
-pub fn settle() -> Result {
+pub fn flush_writes() -> Result {
     // SAFETY: no condition on the caller.
     Errno::check(unsafe { raw::kpi_fs_flush_writes(core::ptr::null_mut()) }).map(drop)
 }
@@ -366,9 +366,9 @@ pub fn write_back(file: &FileRef) -> Result {
 }
 
 /// The implementation of an open holonfs file, or `None` for any other file.
-pub fn open_of(file: &FileRef) -> Option<&dyn Open> {
+pub fn open_of(file: &FileRef) -> Option<&dyn FileOps> {
     // SAFETY: a live file.
-    let open = unsafe { raw::kpi_tree_open_of(file.as_raw()) };
+    let open = unsafe { raw::kpi_fs_open_of(file.as_raw()) };
     // SAFETY: the pointer was stored at the open, and lives as long as the file.
     (!open.is_null()).then(|| unsafe { entry::open(open) })
 }

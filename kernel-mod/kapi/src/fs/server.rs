@@ -34,16 +34,16 @@ fn to_raw(call: &mut Call<'_>) -> raw::kpi_op {
 }
 
 /// The root directory, PID namespace and cgroups in which a job's requests are executed.
-pub struct Home(NonNull<raw::kpi_server>);
+pub struct ServerContext(NonNull<raw::kpi_server>);
 
 // SAFETY: counted references to objects with their own locks.
-unsafe impl Send for Home {}
+unsafe impl Send for ServerContext {}
 // SAFETY: as above.
-unsafe impl Sync for Home {}
+unsafe impl Sync for ServerContext {}
 
 type Body = Box<dyn FnOnce(&Worker) + Send>;
 
-impl Home {
+impl ServerContext {
     /// Captures those of the calling process.
     pub fn of_caller() -> Result<Self> {
         // SAFETY: no condition on the caller.
@@ -87,7 +87,7 @@ impl Home {
     }
 }
 
-impl Drop for Home {
+impl Drop for ServerContext {
     fn drop(&mut self) {
         // SAFETY: this value owns the pointer.
         unsafe { raw::kpi_server_free(self.0.as_ptr()) }
@@ -119,7 +119,7 @@ impl Worker {
     }
 
     /// Until [`Worker::done`], its changes do not fire the triggers of this handle of its export.
-    pub fn spare(&self, handle: u64) {
+    pub fn suppress_recall(&self, handle: u64) {
         // SAFETY: in the worker itself.
         unsafe { raw::kpi_worker_suppress_recall(self.0.as_ptr(), handle) }
     }
@@ -172,7 +172,7 @@ impl Path {
     }
 
     /// Opens it for reading, without a permission check and without fsnotify events.
-    pub fn open_unseen(&self) -> Result<File> {
+    pub fn open_internal(&self) -> Result<File> {
         let mut out = null_mut();
         // SAFETY: a live path, a writable pointer.
         Errno::check(unsafe { raw::kpi_server_open_internal(&self.0, &raw mut out) })?;
@@ -271,7 +271,7 @@ pub struct File {
     is_program: bool,
 }
 
-type Take<'a> = &'a mut dyn FnMut(DirEntry<'_>) -> bool;
+type Emit<'a> = &'a mut dyn FnMut(DirEntry<'_>) -> bool;
 
 /// # Safety
 /// `take` points to a [`Emit`] that nobody else uses; `name` is readable for its length.
@@ -285,7 +285,7 @@ unsafe extern "C" fn take_entry(
 ) -> bool {
     // SAFETY: by the function's contract.
     let (take, name) =
-        unsafe { (&mut *take.cast::<Take<'_>>(), core::slice::from_raw_parts(name, len)) };
+        unsafe { (&mut *take.cast::<Emit<'_>>(), core::slice::from_raw_parts(name, len)) };
     take(DirEntry { name, ino, position, kind: kind as u8 })
 }
 
@@ -296,7 +296,7 @@ impl File {
     }
 
     /// The underlying file.
-    pub fn plain(&self) -> &FileRef {
+    pub fn as_file_ref(&self) -> &FileRef {
         &self.file
     }
 
@@ -332,7 +332,7 @@ impl File {
 
     /// Passes entries to `take` until it returns false, and advances the position to that entry.
     /// Returns whether the end of the directory was reached.
-    pub fn list(&self, position: &mut i64, mut take: Take<'_>) -> Result<bool> {
+    pub fn list(&self, position: &mut i64, mut take: Emit<'_>) -> Result<bool> {
         let (file, take) = (self.file.as_raw(), (&raw mut take).cast());
         // SAFETY: a live file; `take` has the type that `take_entry` expects, and outlives the
         // call.

@@ -20,13 +20,13 @@ use crate::{
 /// When a file's trigger fires.
 #[derive(Clone, Copy)]
 #[repr(u32)]
-pub enum On {
+pub enum FireOn {
     /// At any change.
     Change = raw::KPI_ON_CHANGE,
     /// When it is opened.
     Open = raw::KPI_ON_OPEN,
     /// When a directory's own attributes are set, and not when its names change.
-    Rights = raw::KPI_ON_PERMISSIONS,
+    Permissions = raw::KPI_ON_PERMISSIONS,
 }
 
 /// Callbacks that run in the task that changes a file.
@@ -58,7 +58,7 @@ impl Triggers {
     }
 
     /// Creates a trigger for a file or directory.
-    pub fn of_file(&'static self, path: &Path, on: On, info: TriggerInfo) -> Result<Trigger> {
+    pub fn of_file(&'static self, path: &Path, on: FireOn, info: TriggerInfo) -> Result<Trigger> {
         // SAFETY: a live path and an initialized structure.
         Trigger::new(unsafe { raw::kpi_trigger_new(&path.0, on as u32, &info) })
     }
@@ -83,7 +83,7 @@ impl Triggers {
     }
 
     /// Records that all recalls so far have been acknowledged, so writers need not wait for them.
-    pub fn settled(&self) {
+    pub fn mark_all_acked(&self) {
         // SAFETY: no condition on the caller.
         unsafe { raw::kpi_triggers_all_acked() }
     }
@@ -157,12 +157,12 @@ impl Trigger {
     /// Takes a kernel lease on its file or directory, so that it fires before a change.
     pub fn lease(&self, path: &Path) -> bool {
         let reader = self.reader().or_else(|| {
-            let file = path.open_unseen().ok()?;
+            let file = path.open_internal().ok()?;
             Some(self.reader.call_once(|| file))
         });
         // SAFETY: live objects; the file is closed before the trigger is freed.
         reader.is_some_and(|file| unsafe {
-            raw::kpi_trigger_lease(self.raw.as_ptr(), file.plain().as_raw())
+            raw::kpi_trigger_lease(self.raw.as_ptr(), file.as_file_ref().as_raw())
         })
     }
 

@@ -25,24 +25,24 @@ unsafe impl Sync for Mm {}
 
 /// The bounds of a VMA and the kind of memory behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Area {
+pub struct VmaRange {
     /// The start address.
     pub start: u64,
     /// The end address, exclusive.
     pub end: u64,
     /// The kind of memory.
-    pub kind: AreaKind,
+    pub kind: VmaBacking,
 }
 
 /// The kind of memory behind a VMA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AreaKind {
+pub enum VmaBacking {
     /// Private anonymous memory.
     Anon,
     /// A private file mapping that may contain copy-on-write pages.
-    Written,
+    FileCow,
     /// A private file mapping that was never written to.
-    Clean,
+    FileClean,
     /// A shared, DAX, hugetlb or `VM_SPECIAL` mapping, which cannot hold device pages.
     Special,
 }
@@ -57,34 +57,34 @@ pub enum Peeked {
     /// The address maps the shared zero page.
     Zero,
     /// The page must first be read from a disk or another node. Retry later.
-    Later,
+    Pending,
     /// The page is unreadable, or not in an ordinary private mapping.
-    Gone,
+    Unavailable,
 }
 
 /// The pages of a range that match a query.
-pub struct Present {
+pub struct PageBitmap {
     raw: raw::kpi_page_bitmap,
 }
 
-impl Present {
+impl PageBitmap {
     /// Whether the page at `offset`, counted in pages from the start of the range, matches.
-    pub fn has(&self, offset: u64) -> bool {
+    pub fn contains(&self, offset: u64) -> bool {
         let word = self.raw.bits.get((offset / 64) as usize);
         word.is_some_and(|word| (word >> (offset % 64)) & 1 != 0)
     }
 
     /// The number of matching pages that are mapped as part of a huge page.
-    pub fn huge(&self) -> u64 {
+    pub fn huge_count(&self) -> u64 {
         self.raw.huge
     }
 }
 
 /// Where [`Mm::insert`] inserts device pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum InsertMode {
     /// Fill holes only.
-    Holes,
+    FillHoles,
     /// Fill holes and replace anonymous pages.
     Replace,
     /// Fill an aligned hole of [`BATCH_MAX`] pages with one huge page, or insert nothing.
@@ -95,11 +95,11 @@ pub enum How {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inserted {
     /// The number of pages examined, which is less than requested if the VMA ends first.
-    pub looked_at: u64,
+    pub scanned: u64,
     /// The number of device pages allocated, including those that were freed again.
-    pub taken: u64,
+    pub allocated: u64,
     /// Whether the pool ran out before the end of the batch.
-    pub dry: bool,
+    pub pool_empty: bool,
 }
 
 /// Scratch arrays for [`Mm::insert`], all of the same length.
@@ -112,7 +112,7 @@ pub struct InsertBatch {
 impl InsertBatch {
     /// Allocates arrays for `pages` pages, capped at [`BATCH_MAX`].
     pub fn new(pages: u64) -> Result<Self> {
-        if crate::fault_injection::is_due() {
+        if crate::fault_injection::should_fail_page() {
             return Err(Errno::ENOMEM);
         }
         let array = || crate::alloc::default_vec(batch_len(pages).unwrap_or(BATCH_MAX));
@@ -158,12 +158,12 @@ impl Mm {
     }
 
     /// An identifier that is unique for as long as the address space is referenced.
-    pub fn identity(&self) -> usize {
+    pub fn id(&self) -> usize {
         self.raw.as_ptr() as usize
     }
 
     /// Takes another reference.
-    pub fn share(&self) -> Self {
+    pub fn clone_ref(&self) -> Self {
         // SAFETY: `self` holds an `mm_users` reference.
         unsafe { raw::kpi_mm_get(self.raw.as_ptr()) };
         Self { raw: self.raw }
@@ -178,7 +178,7 @@ impl Mm {
         start: u64,
         pages: u64,
         tag: u64,
-        mode: How,
+        mode: InsertMode,
     ) -> Result<Inserted> {
         batch.checked_len(pages)?;
         let mut insert = raw::kpi_insert {
@@ -186,8 +186,8 @@ impl Mm {
             start,
             pages,
             tag_first: tag,
-            replace: u32::from(mode == How::Replace),
-            huge: u32::from(mode == How::Huge),
+            replace: u32::from(mode == InsertMode::Replace),
+            huge: u32::from(mode == InsertMode::Huge),
             pool_empty: 0,
             src: batch.src.as_mut_ptr(),
             dst: batch.dst.as_mut_ptr(),
@@ -196,7 +196,7 @@ impl Mm {
         };
         // SAFETY: `self` keeps the mm alive, and the array lengths were checked against `pages`.
         let scanned = Errno::check_len(unsafe { raw::kpi_mm_insert(&raw mut insert) })? as u64;
-        Ok(Inserted { looked_at: scanned, taken: insert.allocated, dry: insert.pool_empty != 0 })
+        Ok(Inserted { scanned, allocated: insert.allocated, pool_empty: insert.pool_empty != 0 })
     }
 
     /// Must return true before [`InsertMode::Huge`] is used. Fails unless this is the current
@@ -238,11 +238,11 @@ impl Mm {
                     // SAFETY: for these results the shim returns a page reference. It reports
                     // STABLE only for anonymous pages that are not pinned.
                     let page = unsafe { PeekedPage::from_raw(page, is_stable) };
-                    page.map_or(Peeked::Gone, Peeked::Data)
+                    page.map_or(Peeked::Unavailable, Peeked::Data)
                 }
                 raw::KPI_PEEK_ZERO => Peeked::Zero,
-                raw::KPI_PEEK_PENDING => Peeked::Later,
-                _ => Peeked::Gone,
+                raw::KPI_PEEK_PENDING => Peeked::Pending,
+                _ => Peeked::Unavailable,
             };
             visit(offset, peeked);
         }
@@ -250,18 +250,18 @@ impl Mm {
     }
 
     /// The first VMA that ends above `addr`.
-    pub fn area(&self, addr: u64) -> Result<Option<Area>> {
+    pub fn find_vma(&self, addr: u64) -> Result<Option<VmaRange>> {
         let mut vma = raw::kpi_vma_range { start: 0, end: 0, anon: 0, cow: 0, special: 0, pad: 0 };
         // SAFETY: `self` keeps the mm alive, and the output pointer is valid for writes.
         let rc = unsafe { raw::kpi_mm_find_vma(self.raw.as_ptr(), addr, &raw mut vma) };
         let found = Errno::check(rc)?;
         let kind = match (vma.special, vma.anon, vma.cow) {
-            (0, 0, 0) => AreaKind::Clean,
-            (0, 0, _) => AreaKind::Written,
-            (0, _, _) => AreaKind::Anon,
-            (_, _, _) => AreaKind::Special,
+            (0, 0, 0) => VmaBacking::FileClean,
+            (0, 0, _) => VmaBacking::FileCow,
+            (0, _, _) => VmaBacking::Anon,
+            (_, _, _) => VmaBacking::Special,
         };
-        Ok((found != 0).then(|| Area { start: vma.start, end: vma.end, kind }))
+        Ok((found != 0).then(|| VmaRange { start: vma.start, end: vma.end, kind }))
     }
 
     /// Fills `out` with the runs in `[start, end)` whose PMD entries are not empty, within the VMA
@@ -283,22 +283,22 @@ impl Mm {
     }
 
     /// Finds the anonymous pages, resident or not, in a range of up to [`BATCH_MAX`] pages.
-    pub fn present(&self, start: u64, pages: u64) -> Result<Present> {
+    pub fn anon_pages(&self, start: u64, pages: u64) -> Result<PageBitmap> {
         batch_len(pages)?;
         let mut raw = raw::kpi_page_bitmap { bits: [0; BATCH_MAX / 64], huge: 0 };
         // SAFETY: `self` keeps the mm alive, and the output pointer is valid for writes.
         let rc = unsafe { raw::kpi_mm_anon_pages(self.raw.as_ptr(), start, pages, &raw mut raw) };
         Errno::check(rc)?;
-        Ok(Present { raw })
+        Ok(PageBitmap { raw })
     }
 
     /// Finds the PTEs that map the page cache in a range of up to [`BATCH_MAX`] pages.
-    pub fn file_pages(&self, start: u64, pages: u64) -> Result<Present> {
+    pub fn file_pages(&self, start: u64, pages: u64) -> Result<PageBitmap> {
         batch_len(pages)?;
         let mut raw = raw::kpi_page_bitmap { bits: [0; BATCH_MAX / 64], huge: 0 };
         // SAFETY: `self` keeps the mm alive, and the output pointer is valid for writes.
         let rc = unsafe { raw::kpi_mm_file_pages(self.raw.as_ptr(), start, pages, &raw mut raw) };
-        Errno::check(rc).map(|_| Present { raw })
+        Errno::check(rc).map(|_| PageBitmap { raw })
     }
 
     /// Returns the tags of up to `N` pages at `start`, with 0 for all but device pages.
@@ -315,7 +315,7 @@ impl Mm {
     }
 
     /// Like [`Self::tags`], but stores the result in `batch` instead of on the stack.
-    pub fn tags_of<'a>(
+    pub fn tags_into<'a>(
         &self,
         batch: &'a mut InsertBatch,
         start: u64,

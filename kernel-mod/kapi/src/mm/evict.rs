@@ -15,28 +15,28 @@ use crate::{
 };
 
 /// The maximum number of pages in an [`EvictBatch`].
-pub const SWAP_MAX: usize = raw::KPI_SWAP_MAX as usize;
+pub const EVICT_BATCH_MAX: usize = raw::KPI_SWAP_MAX as usize;
 
 /// Bitmaps of the evictable and the recently accessed pages in an aligned range of 2 MiB.
 pub type Region = raw::kpi_region;
 
 /// A region without pages.
-pub const NO_REGION: Region = Region { start: 0, evictable: [0; 8], accessed: [0; 8] };
+pub const EMPTY_REGION: Region = Region { start: 0, evictable: [0; 8], accessed: [0; 8] };
 
 /// A weak reference to an address space, which does not keep its mappings alive.
 ///
 /// # Invariants
 /// This value owns one `mm_count` reference to `raw`.
-pub struct MmName {
+pub struct WeakMm {
     raw: NonNull<raw::mm_struct>,
 }
 
 // SAFETY: any task may call `mmdrop`.
-unsafe impl Send for MmName {}
+unsafe impl Send for WeakMm {}
 // SAFETY: the methods only change atomic reference counts and the shim's locked table of pins.
-unsafe impl Sync for MmName {}
+unsafe impl Sync for WeakMm {}
 
-impl MmName {
+impl WeakMm {
     /// Creates a weak reference to `mm`.
     pub fn of(mm: &Mm) -> Self {
         // SAFETY: `Mm` wraps a non-null pointer.
@@ -47,7 +47,7 @@ impl MmName {
     }
 
     /// Pins the mappings, or returns `None` if the address space has no users left.
-    pub fn get(&self) -> Option<MmUse> {
+    pub fn pin(&self) -> Option<MmPin> {
         // SAFETY: `self` holds an `mm_count` reference.
         let is_alive = unsafe { raw::kpi_mm_try_get(self.raw.as_ptr()) };
         let mm = if is_alive {
@@ -56,16 +56,16 @@ impl MmName {
         } else {
             None
         };
-        mm.map(|mm| MmUse(ManuallyDrop::new(mm)))
+        mm.map(|mm| MmPin(ManuallyDrop::new(mm)))
     }
 
     /// An identifier that is unique for as long as the address space is referenced.
-    pub fn number(&self) -> u64 {
+    pub fn id(&self) -> u64 {
         self.raw.as_ptr() as u64
     }
 }
 
-impl Clone for MmName {
+impl Clone for WeakMm {
     fn clone(&self) -> Self {
         // SAFETY: `self` holds an `mm_count` reference.
         unsafe { raw::kpi_mm_grab(self.raw.as_ptr()) };
@@ -73,7 +73,7 @@ impl Clone for MmName {
     }
 }
 
-impl Drop for MmName {
+impl Drop for WeakMm {
     fn drop(&mut self) {
         // SAFETY: `self` owns the reference and is not used again.
         unsafe { raw::kpi_mm_drop(self.raw.as_ptr()) }
@@ -82,9 +82,9 @@ impl Drop for MmName {
 
 /// A temporary [`Mm`] reference. If it is the last one, dropping it defers the teardown of the
 /// address space to a workqueue, so that `exit_mmap` never runs on the eviction path.
-pub struct MmUse(ManuallyDrop<Mm>);
+pub struct MmPin(ManuallyDrop<Mm>);
 
-impl core::ops::Deref for MmUse {
+impl core::ops::Deref for MmPin {
     type Target = Mm;
 
     fn deref(&self) -> &Mm {
@@ -92,7 +92,7 @@ impl core::ops::Deref for MmUse {
     }
 }
 
-impl Drop for MmUse {
+impl Drop for MmPin {
     fn drop(&mut self) {
         // SAFETY: the inner `Mm` is never dropped, so its reference is released only here.
         unsafe { raw::kpi_mm_put_async(self.0.as_raw()) }
@@ -102,7 +102,7 @@ impl Drop for MmUse {
 impl Mm {
     /// The NUMA node of the page at `addr`. `None` if there is no such page or the mmap lock is
     /// contended.
-    pub fn node_at(&self, addr: u64) -> Option<u32> {
+    pub fn numa_node_at(&self, addr: u64) -> Option<u32> {
         // SAFETY: `self` holds an `mm_users` reference.
         u32::try_from(unsafe { raw::kpi_mm_page_nid(self.as_raw(), addr) }).ok()
     }
@@ -110,7 +110,7 @@ impl Mm {
     /// Fills `out` with regions that have evictable pages, from `start` on, and clears their
     /// accessed bits. Returns their number and, unless the scan is complete, the address at which
     /// to resume. Fails with `EAGAIN` if the mmap lock is contended.
-    pub fn regions(&self, start: u64, out: &mut [Region]) -> Result<(usize, Option<u64>)> {
+    pub fn scan_regions(&self, start: u64, out: &mut [Region]) -> Result<(usize, Option<u64>)> {
         let mut next = u64::MAX;
         // SAFETY: `self` keeps the mm alive, and the shim writes at most `out.len()` entries.
         let count = Errno::check_len(unsafe {
@@ -133,41 +133,41 @@ impl Mm {
 ///
 /// # Invariants
 /// Each pointer in `raw.copy` refers to a distinct page-sized part of `_contents`.
-pub struct SwapBatch {
+pub struct EvictBatch {
     raw: Box<raw::kpi_evict>,
     _contents: Vec<u8>,
-    nodes: [u32; SWAP_MAX],
+    numa_nodes: [u32; EVICT_BATCH_MAX],
 }
 
 // SAFETY: the batch owns the buffers that it points to. `raw.mm` is dereferenced only during calls
 // that borrow the `Mm`.
-unsafe impl Send for SwapBatch {}
+unsafe impl Send for EvictBatch {}
 
 /// The pages of a batch that were evicted.
-pub struct Gone<'a> {
+pub struct EvictedPages<'a> {
     /// Bit `i` is set if page `i` was evicted.
     pub mask: u32,
     /// The frame of the device page that replaced each evicted page.
-    pub frames: &'a [u64; SWAP_MAX],
+    pub frames: &'a [u64; EVICT_BATCH_MAX],
 }
 
-impl SwapBatch {
+impl EvictBatch {
     /// Allocates an empty batch with buffers for [`EVICT_BATCH_MAX`] pages.
     pub fn new() -> Result<Self> {
-        let mut contents = zeroed_vec(SWAP_MAX * PAGE_LEN)?;
+        let mut contents = zeroed_vec(EVICT_BATCH_MAX * PAGE_LEN)?;
         let mut raw = Vec::new();
         raw.try_reserve_exact(1)?;
         raw.push(raw::kpi_evict {
             mm: core::ptr::null_mut(),
             pages: 0,
-            addr: [0; SWAP_MAX],
-            copy: [core::ptr::null_mut(); SWAP_MAX],
-            tag: [0; SWAP_MAX],
+            addr: [0; EVICT_BATCH_MAX],
+            copy: [core::ptr::null_mut(); EVICT_BATCH_MAX],
+            tag: [0; EVICT_BATCH_MAX],
             drain: 0,
             evicted: 0,
-            pfn: [0; SWAP_MAX],
-            src: [0; SWAP_MAX],
-            dst: [0; SWAP_MAX],
+            pfn: [0; EVICT_BATCH_MAX],
+            src: [0; EVICT_BATCH_MAX],
+            dst: [0; EVICT_BATCH_MAX],
         });
         let raw: Box<[raw::kpi_evict; 1]> =
             raw.into_boxed_slice().try_into().map_err(|_| Errno::EINVAL)?;
@@ -177,12 +177,12 @@ impl SwapBatch {
         for (copy, page) in raw.copy.iter_mut().zip(contents.chunks_exact_mut(PAGE_LEN)) {
             *copy = page.as_mut_ptr().cast();
         }
-        Ok(Self { raw, _contents: contents, nodes: [0; SWAP_MAX] })
+        Ok(Self { raw, _contents: contents, numa_nodes: [0; EVICT_BATCH_MAX] })
     }
 
     /// The NUMA node of a page that the last call of [`Self::evict`] evicted.
-    pub fn node(&self, position: usize) -> u32 {
-        self.nodes[position]
+    pub fn numa_node(&self, position: usize) -> u32 {
+        self.numa_nodes[position]
     }
 
     /// Empties the batch.
@@ -193,7 +193,7 @@ impl SwapBatch {
     /// Adds a page. Returns false if the batch is full or `addr` is not above the last address.
     pub fn push(&mut self, addr: u64) -> bool {
         let index = self.len();
-        let fits = index < SWAP_MAX && (index == 0 || self.raw.addr[index - 1] < addr);
+        let fits = index < EVICT_BATCH_MAX && (index == 0 || self.raw.addr[index - 1] < addr);
         if fits {
             (self.raw.addr[index], self.raw.tag[index]) = (addr, 0);
             self.raw.pages += 1;
@@ -252,21 +252,21 @@ impl SwapBatch {
     /// `on_evicted` runs before the new device pages can be faulted on or freed. It must be brief,
     /// because the mmap read lock and the page locks are held. If the mmap lock is contended, this
     /// fails with `EAGAIN` without calling it.
-    pub fn take_away(
+    pub fn evict(
         &mut self,
         mm: &Mm,
         drain: bool,
-        on_evicted: impl FnOnce(Gone<'_>),
+        on_evicted: impl FnOnce(EvictedPages<'_>),
     ) -> Result<u32> {
         self.raw.mm = mm.as_raw();
         self.raw.drain = u32::from(drain);
         // SAFETY: `mm` is referenced, and the buffers are valid by the type invariant.
         Errno::check(unsafe { raw::kpi_mm_evict_begin(&raw mut *self.raw) })?;
-        for (index, node) in self.nodes.iter_mut().enumerate().take(self.raw.pages as usize) {
+        for (index, node) in self.numa_nodes.iter_mut().enumerate().take(self.raw.pages as usize) {
             // SAFETY: `index` is within the batch, whose pages are referenced until the end call.
             *node = unsafe { raw::kpi_evict_nid(&raw const *self.raw, index as u64) };
         }
-        on_evicted(Gone { mask: self.raw.evicted, frames: &self.raw.pfn });
+        on_evicted(EvictedPages { mask: self.raw.evicted, frames: &self.raw.pfn });
         // SAFETY: this task's `kpi_mm_evict_begin` succeeded, and `mm` is still borrowed.
         unsafe { raw::kpi_mm_evict_end(&raw mut *self.raw) };
         Ok(self.raw.evicted)
@@ -277,7 +277,7 @@ impl SwapBatch {
 #[derive(Clone)]
 pub struct Process {
     /// Its address space.
-    pub mm: MmName,
+    pub mm: WeakMm,
     /// Its PID in the initial namespace.
     pub pid: u32,
     /// The identifier of its [PID namespace](crate::task::PidNs).
@@ -295,7 +295,7 @@ impl Process {
 
     /// Takes over the address space reference in an entry that the shim has filled.
     fn adopt(process: raw::kpi_process) -> Option<Self> {
-        let mm = MmName { raw: NonNull::new(process.mm)? };
+        let mm = WeakMm { raw: NonNull::new(process.mm)? };
         Some(Self { mm, pid: process.pid, ns: process.pid_ns as u64 })
     }
 }
@@ -317,7 +317,7 @@ impl Processes {
 
     /// Calls `visit` for as many processes as fit in the buffer, without allocating. Skips kernel
     /// threads, exiting tasks, init processes and processes that are exempt from the OOM killer.
-    pub fn each(&mut self, mut visit: impl FnMut(Process)) -> Result {
+    pub fn for_each(&mut self, mut visit: impl FnMut(Process)) -> Result {
         let capacity = self.0.len() as u64;
         // SAFETY: the buffer has `capacity` entries.
         let count = Errno::check_len(unsafe { raw::kpi_processes(self.0.as_mut_ptr(), capacity) })?;
@@ -332,24 +332,24 @@ impl Processes {
 
 /// Tries to free memory before an OOM kill, and returns the number of pages freed. It runs in the
 /// allocating task, and may sleep for a few seconds at most.
-pub type LastCall = fn() -> u64;
+pub type OomHandler = fn() -> u64;
 
-static LAST_CALL: Global<LastCall> = Global::new();
+static OOM_HANDLER: Global<OomHandler> = Global::new();
 
 /// The registration of the OOM notifier. Dropping it waits for running calls.
-pub struct OutOfMemory(());
+pub struct OomNotifier(());
 
-impl OutOfMemory {
+impl OomNotifier {
     /// Registers `handler`. This can be done only once per load of the module.
-    pub fn begin(handler: LastCall) -> Result<Self> {
-        LAST_CALL.set(handler)?;
+    pub fn register(handler: OomHandler) -> Result<Self> {
+        OOM_HANDLER.set(handler)?;
         // SAFETY: setting the handler succeeds only once, so the notifier is not yet registered.
         Errno::check(unsafe { raw::kpi_oom_register() }).map(|_| Self(()))
     }
 
     /// Clears the handler and releases the references that track pinned address spaces.
     pub fn clear(token: &Unloading) {
-        LAST_CALL.clear(token);
+        OOM_HANDLER.clear(token);
         // SAFETY: the shim locks its table of pins.
         unsafe { raw::kpi_oom_clear_pins() }
     }
@@ -361,7 +361,7 @@ impl OutOfMemory {
     }
 }
 
-impl Drop for OutOfMemory {
+impl Drop for OomNotifier {
     fn drop(&mut self) {
         // SAFETY: `self` exists only while the notifier is registered.
         unsafe { raw::kpi_oom_unregister() }
@@ -370,5 +370,5 @@ impl Drop for OutOfMemory {
 
 #[no_mangle]
 extern "C" fn kapi_mm_oom() -> u64 {
-    LAST_CALL.get().map_or(0, |handler| handler())
+    OOM_HANDLER.get().map_or(0, |handler| handler())
 }

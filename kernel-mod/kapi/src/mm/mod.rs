@@ -15,4 +15,6 @@ pub mod stable_page;
 pub mod vdso;
 pub mod vm_flags;
 
-pub use address_space::{Area, AreaKind, How, InsertBatch, Inserted, Mm, Peeked, Present, Run};
+pub use address_space::{
+    InsertBatch, InsertMode, Inserted, Mm, PageBitmap, Peeked, Run, VmaBacking, VmaRange,
+};

@@ -34,24 +34,24 @@ impl Page {
     /// Allocates a page without clearing it. May enter reclaim and invoke the OOM killer.
     pub fn new() -> Result<Self> {
         // SAFETY: the allocator takes no arguments, and returns null or a new reference.
-        Self::got(|| unsafe { raw::kpi_page_alloc() }).ok_or(Errno::ENOMEM)
+        Self::alloc_with(|| unsafe { raw::kpi_page_alloc() }).ok_or(Errno::ENOMEM)
     }
 
     /// Allocates an unmovable page with `__GFP_NORETRY`, which never invokes the OOM killer.
-    pub fn spare() -> Result<Self> {
+    pub fn new_noretry() -> Result<Self> {
         // SAFETY: the allocator takes no arguments, and returns null or a new reference.
-        Self::got(|| unsafe { raw::kpi_page_alloc_noretry() }).ok_or(Errno::ENOMEM)
+        Self::alloc_with(|| unsafe { raw::kpi_page_alloc_noretry() }).ok_or(Errno::ENOMEM)
     }
 
     /// Allocates a page without entering direct reclaim.
-    pub fn new_easily() -> Option<Self> {
+    pub fn new_nowait() -> Option<Self> {
         // SAFETY: the allocator takes no arguments, and returns null or a new reference.
-        Self::got(|| unsafe { raw::kpi_page_alloc_nowait() })
+        Self::alloc_with(|| unsafe { raw::kpi_page_alloc_nowait() })
     }
 
     /// Calls `alloc`, subject to fault injection. It must return null or a newly allocated page.
-    pub(crate) fn got(alloc: impl FnOnce() -> *mut raw::page) -> Option<Self> {
-        if fault_injection::is_due() {
+    pub(crate) fn alloc_with(alloc: impl FnOnce() -> *mut raw::page) -> Option<Self> {
+        if fault_injection::should_fail_page() {
             return None;
         }
         NonNull::new(alloc()).map(|raw| Self { raw })
@@ -101,7 +101,7 @@ impl Drop for Page {
 /// data is accessed only through the [`Page`]s from [`Self::subpages`].
 pub struct HugePage {
     raw: NonNull<raw::page>,
-    given: bool,
+    subpages_taken: bool,
 }
 
 // SAFETY: any task may access the page and release the reference.
@@ -112,12 +112,13 @@ impl HugePage {
     pub fn new() -> Option<Self> {
         // SAFETY: the allocator takes no arguments, and returns null or a new reference.
         let raw = NonNull::new(unsafe { raw::kpi_page_alloc_huge() })?;
-        Some(Self { raw, given: false })
+        Some(Self { raw, subpages_taken: false })
     }
 
     /// Returns the subpages in order. Later calls return none, so that no two [`Page`]s alias.
-    pub fn parts(&mut self) -> impl Iterator<Item = Page> + '_ {
-        let pages = if core::mem::replace(&mut self.given, true) { 0 } else { BATCH_MAX as u64 };
+    pub fn subpages(&mut self) -> impl Iterator<Item = Page> + '_ {
+        let pages =
+            if core::mem::replace(&mut self.subpages_taken, true) { 0 } else { BATCH_MAX as u64 };
         // SAFETY: `index` is within the folio, which `self` keeps alive.
         let subpage =
             |index| NonNull::new(unsafe { raw::kpi_page_get_subpage(self.raw.as_ptr(), index) });
@@ -152,8 +153,8 @@ pub fn pool_stat() -> PoolStat {
 }
 
 /// Allocates a scratch array of [`BATCH_MAX`] entries.
-pub(crate) fn words() -> Result<Vec<u64>> {
-    if fault_injection::is_due() {
+pub(crate) fn scratch_array() -> Result<Vec<u64>> {
+    if fault_injection::should_fail_page() {
         return Err(Errno::ENOMEM);
     }
     let mut words = Vec::new();
@@ -164,7 +165,7 @@ pub(crate) fn words() -> Result<Vec<u64>> {
 
 /// Adds device pages that represent `bytes` of memory, a multiple of 2 MiB. May sleep.
 pub fn pool_grow(bytes: u64) -> Result {
-    if fault_injection::is_due() {
+    if fault_injection::should_fail_page() {
         return Err(Errno::ENOMEM);
     }
     // SAFETY: the call only requires a context that may sleep.
@@ -191,7 +192,7 @@ pub enum FrameKind {
     /// A huge page that is mapped only by PMDs.
     Huge,
     /// A huge page with at least one PTE mapping.
-    Parts,
+    PteMapped,
 }
 
 /// Classifies a frame. The result is only a hint, because the page is not locked.
@@ -199,26 +200,26 @@ pub fn frame_kind(frame: u64) -> FrameKind {
     // SAFETY: the shim checks that the frame belongs to the pool.
     match unsafe { raw::kpi_frame_kind(frame) } {
         raw::KPI_FRAME_HUGE => FrameKind::Huge,
-        raw::KPI_FRAME_PTE_MAPPED => FrameKind::Parts,
+        raw::KPI_FRAME_PTE_MAPPED => FrameKind::PteMapped,
         _ => FrameKind::Single,
     }
 }
 
 /// Scratch arrays for migrating device pages to RAM without a fault.
-pub struct BackBatch {
+pub struct SwapInBatch {
     src: Vec<u64>,
     dst: Vec<u64>,
 }
 
-impl BackBatch {
+impl SwapInBatch {
     /// Allocates arrays for [`BATCH_MAX`] pages.
     pub fn new() -> Result<Self> {
-        Ok(Self { src: words()?, dst: words()? })
+        Ok(Self { src: scratch_array()?, dst: scratch_array()? })
     }
 
     /// Replaces the device page at `frames[i]` with `pages[i]` in all its mappings, if its tag is
     /// still `tags[i]`. Sets the consumed entries of `pages` to `None`, and returns their number.
-    pub fn run(
+    pub fn swap_in(
         &mut self,
         frames: &[u64],
         tags: &[u64],
@@ -244,21 +245,21 @@ impl BackBatch {
         Errno::check_len(unsafe { raw::kpi_mm_swap_in(&raw mut args) })
     }
 
-    fn huge(&mut self, frame: u64, tag: u64, page: *mut raw::page) -> raw::kpi_huge_args {
+    fn huge_args(&mut self, frame: u64, tag: u64, page: *mut raw::page) -> raw::kpi_huge_args {
         let (src, dst) = (self.src.as_mut_ptr(), self.dst.as_mut_ptr());
         raw::kpi_huge_args { pfn: frame, tag, page, src, dst }
     }
 
     /// Replaces the huge device page at `frame` with `page`, if its tag is still `tag`. All
     /// subpages must have been dropped. Returns the page on failure.
-    pub fn run_huge(
+    pub fn swap_in_huge(
         &mut self,
         frame: u64,
         tag: u64,
         page: HugePage,
     ) -> core::result::Result<(), HugePage> {
         let page = core::mem::ManuallyDrop::new(page);
-        let mut args = self.huge(frame, tag, page.raw.as_ptr());
+        let mut args = self.huge_args(frame, tag, page.raw.as_ptr());
         // SAFETY: the arrays have `BATCH_MAX` entries. The shim validates the frame, and checks by
         // the reference count that no subpage is still in use.
         let rc = unsafe { raw::kpi_mm_swap_in_huge(&raw mut args) };
@@ -267,13 +268,13 @@ impl BackBatch {
         }
         let mut page = core::mem::ManuallyDrop::into_inner(page);
         // The subpages may be handed out again unless the shim found other references.
-        page.given = rc == 2;
+        page.subpages_taken = rc == 2;
         Err(page)
     }
 
     /// Splits the huge device page at `frame`, if `mm` maps it and its tag is still `tag`.
     pub fn split(&mut self, mm: &crate::mm::Mm, frame: u64, tag: u64) -> Result {
-        let mut huge = self.huge(frame, tag, core::ptr::null_mut());
+        let mut huge = self.huge_args(frame, tag, core::ptr::null_mut());
         // SAFETY: `mm` is referenced, the arrays have `BATCH_MAX` entries, and the shim validates
         // the frame.
         Errno::check(unsafe { raw::kpi_mm_split(mm.as_raw(), &raw mut huge) }).map(drop)

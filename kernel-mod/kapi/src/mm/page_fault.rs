@@ -10,7 +10,7 @@ use crate::{
 pub use crate::raw::kpi_mm_owner as Owner;
 
 /// The maximum number of pages that one fault-around call inspects or installs.
-pub const AROUND_MAX: usize = raw::KPI_SWAP_MAX as usize;
+pub const FAULT_AROUND_MAX: usize = raw::KPI_SWAP_MAX as usize;
 
 /// A fault on a device page that is being handled.
 ///
@@ -22,16 +22,16 @@ pub struct PageFault<'a> {
 }
 
 /// A fault after [`PageFault::unlock`]. The task may wait for the data, and will then fault again.
-pub struct Apart(());
+pub struct UnlockedFault(());
 
 /// The result of [`PageFault::install`]. On failure, the caller gets its page back.
-pub enum Put {
+pub enum InstallResult {
     /// The page has replaced the device page.
     Done,
     /// The address no longer maps the device page.
-    Gone(Page),
+    Stale(Page),
     /// Migration failed, usually because of a transient reference to the device page.
-    Held(Page),
+    Busy(Page),
 }
 
 impl<'a> PageFault<'a> {
@@ -55,7 +55,7 @@ impl<'a> PageFault<'a> {
     }
 
     /// The identifier of the address space, equal to [`crate::mm::evict::WeakMm::id`].
-    pub fn space(&self) -> u64 {
+    pub fn mm_id(&self) -> u64 {
         self.raw.mm
     }
 
@@ -75,56 +75,56 @@ impl<'a> PageFault<'a> {
 
     /// Whether the task is killed, exiting or dumping core. It must not wait for free memory then,
     /// because it may be the OOM victim whose exit would provide it.
-    pub fn is_ending(&self) -> bool {
+    pub fn is_dying(&self) -> bool {
         // SAFETY: this only reads the state of the current task.
         unsafe { raw::kpi_fault_is_dying() }
     }
 
     /// Allocates a page under the VMA's NUMA policy. Enters direct reclaim only if the fault is a
     /// retry and may wait.
-    pub fn page(&self) -> Option<Page> {
+    pub fn alloc_page(&self) -> Option<Page> {
         // SAFETY: the mmap lock is held by the type invariant, so the VMA is valid.
-        Page::got(|| unsafe { raw::kpi_fault_alloc_page(self.raw()) })
+        Page::alloc_with(|| unsafe { raw::kpi_fault_alloc_page(self.raw()) })
     }
 
     /// Replaces the device page with `page`, which must contain its data.
-    pub fn put(&self, page: Page) -> Put {
+    pub fn install(&self, page: Page) -> InstallResult {
         let raw = page.into_raw();
         // SAFETY: both locks are held by the type invariant, and we own the page's reference.
         let result = unsafe { raw::kpi_fault_install(self.raw(), raw) } as u32;
         if result == raw::KPI_INSTALL_DONE {
-            return Put::Done;
+            return InstallResult::Done;
         }
         // SAFETY: `raw` comes from `into_raw`, and the shim consumes it only on success.
         match unsafe { Page::from_raw(raw) } {
-            Some(page) if result == raw::KPI_INSTALL_BUSY => Put::Held(page),
-            Some(page) => Put::Gone(page),
-            None => Put::Done,
+            Some(page) if result == raw::KPI_INSTALL_BUSY => InstallResult::Busy(page),
+            Some(page) => InstallResult::Stale(page),
+            None => InstallResult::Done,
         }
     }
 
     /// Unlocks the device page before a wait, and drops the mmap lock if the fault allows a retry.
     /// Call this only if [`Self::may_wait`] is true.
-    pub fn let_go(self) -> Apart {
+    pub fn unlock(self) -> UnlockedFault {
         // SAFETY: both locks are held by the type invariant, and this consumes `self`.
         unsafe { raw::kpi_fault_unlock(self.raw) }
-        Apart(())
+        UnlockedFault(())
     }
 
     /// The tags at up to [`FAULT_AROUND_MAX`] addresses, with 0 where the faulting VMA has no PTE
     /// for a device page.
-    pub fn tags(&self, addresses: &[u64]) -> [u64; AROUND_MAX] {
-        let mut tags = [0; AROUND_MAX];
-        let count = addresses.len().min(AROUND_MAX) as u64;
+    pub fn tags(&self, addresses: &[u64]) -> [u64; FAULT_AROUND_MAX] {
+        let mut tags = [0; FAULT_AROUND_MAX];
+        let count = addresses.len().min(FAULT_AROUND_MAX) as u64;
         // SAFETY: the mmap lock is held, and both arrays have at least `count` entries.
         unsafe { raw::kpi_fault_tags(self.raw(), addresses.as_ptr(), tags.as_mut_ptr(), count) };
         tags
     }
 
     /// Returns the present bits and the accessed bits of the PTEs at `addresses`, as two masks.
-    pub fn touched(&self, addresses: &[u64]) -> (u32, u32) {
+    pub fn accessed(&self, addresses: &[u64]) -> (u32, u32) {
         let (mut present, mut accessed) = (0, 0);
-        let count = addresses.len().min(AROUND_MAX) as u64;
+        let count = addresses.len().min(FAULT_AROUND_MAX) as u64;
         // SAFETY: the mmap lock is held, and `addresses` has at least `count` entries.
         unsafe {
             raw::kpi_fault_accessed(
@@ -140,7 +140,7 @@ impl<'a> PageFault<'a> {
 
     /// Replaces device pages in the faulting VMA, and returns their number. Pages that could not be
     /// installed remain in `around`.
-    pub fn place(&self, around: &mut FaultAround) -> Result<usize> {
+    pub fn install_around(&self, around: &mut FaultAround) -> Result<usize> {
         // SAFETY: the mmap lock is held, and `around` owns a reference to each of its pages. The
         // shim stores null for each reference that it consumes.
         Errno::check_len(unsafe { raw::kpi_fault_install_around(self.raw(), &raw mut around.raw) })
@@ -148,13 +148,13 @@ impl<'a> PageFault<'a> {
 }
 
 /// Sleeps killably for one jiffy, to wait for free memory.
-pub fn pause() {
+pub fn sleep_tick() {
     // SAFETY: the call only requires a context that may sleep.
     unsafe { raw::kpi_fault_sleep_tick() }
 }
 
 /// Sleeps for 50 to 100 µs, so that other tasks can drop their references to a device page.
-pub fn give_way() {
+pub fn backoff() {
     // SAFETY: the call only requires a context that may sleep.
     unsafe { raw::kpi_fault_backoff() }
 }
@@ -184,7 +184,8 @@ impl FaultAround {
     /// Adds a page. Returns it if the batch is full or `address` is not above the last address.
     pub fn push(&mut self, address: u64, tag: u64, page: Page) -> Option<Page> {
         let index = self.raw.pages as usize;
-        if index >= AROUND_MAX || self.addresses().last().is_some_and(|last| *last >= address) {
+        if index >= FAULT_AROUND_MAX || self.addresses().last().is_some_and(|last| *last >= address)
+        {
             return Some(page);
         }
         (self.raw.addr[index], self.raw.tag[index]) = (address, tag);

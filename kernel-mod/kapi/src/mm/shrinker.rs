@@ -58,7 +58,7 @@ impl Shrinker {
 
 /// Whether the current task may wait for eviction. Kernel threads and `PF_MEMALLOC` tasks may not,
 /// because eviction could depend on them.
-pub fn may_make_room() -> bool {
+pub fn may_wait_for_eviction() -> bool {
     // SAFETY: this only reads the state of the current task.
     unsafe { raw::kpi_may_wait_for_eviction() }
 }
@@ -77,20 +77,20 @@ pub fn is_kswapd() -> bool {
 
 /// The lowest `memory.max` of the current task's cgroup and its ancestors, in pages. Device pages
 /// are charged against it too.
-pub fn group_pages_max() -> u64 {
+pub fn memcg_max_pages() -> u64 {
     // SAFETY: the shim reads the current task's cgroup under RCU.
     unsafe { raw::kpi_memcg_max_pages() }
 }
 
 /// A mask of the NUMA nodes that have no zone above its high watermark. Nodes 63 and higher share
 /// the top bit. All bits are set if only one node has memory.
-pub fn nodes_short() -> u64 {
+pub fn low_numa_nodes() -> u64 {
     // SAFETY: this only reads zone counters.
     unsafe { raw::kpi_numa_low_nodes() }
 }
 
 /// The NUMA node of a page.
-pub fn node_of(page: &Page) -> u32 {
+pub fn numa_node_of(page: &Page) -> u32 {
     // SAFETY: `Page::bytes` returns an address in the direct map.
     unsafe { raw::kpi_virt_to_nid(page.bytes().as_ptr().cast()) }
 }

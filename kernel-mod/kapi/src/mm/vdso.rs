@@ -3,7 +3,7 @@
 use crate::{
     errno::{Errno, Result},
     raw,
-    task::current::Own,
+    task::current::CurrentTask,
 };
 
 /// The vDSO's ELF image, which is empty if the vDSO is disabled.
@@ -19,7 +19,7 @@ pub fn data_len() -> u64 {
     unsafe { raw::kpi_vdso_data_len() }
 }
 
-impl Own {
+impl CurrentTask {
     /// Whether the caller is inside the vDSO, or in a signal handler that will return there.
     pub fn is_in_vdso(&self) -> bool {
         // SAFETY: `self` proves that the call runs in the context of the task that it inspects.

@@ -73,9 +73,9 @@ impl UdpSocket {
     }
 
     /// Whether binding this port currently requires `CAP_NET_BIND_SERVICE`.
-    pub fn is_roots(&self) -> bool {
+    pub fn has_privileged_port(&self) -> bool {
         // SAFETY: the function has no preconditions.
-        unsafe { raw::kpi_port_is_roots(self.port()) }
+        unsafe { raw::kpi_port_is_privileged(self.port()) }
     }
 
     /// Sets whether sends may use the emergency memory reserves. Initially they may.
@@ -85,9 +85,9 @@ impl UdpSocket {
     }
 
     /// Enables or disables the [`RxHook`] for this socket. Disabling waits for running calls.
-    pub fn offer_to_inlet(&self, on: bool) -> Result {
+    pub fn enable_rx_hook(&self, on: bool) -> Result {
         // SAFETY: the socket is live.
-        Errno::check(unsafe { raw::kpi_udp_inlet(self.raw.as_ptr(), on) }).map(drop)
+        Errno::check(unsafe { raw::kpi_udp_enable_rx_hook(self.raw.as_ptr(), on) }).map(drop)
     }
 
     /// The local port.
@@ -103,7 +103,7 @@ impl UdpSocket {
 
     /// Sends one datagram out of `parts` (at most [`PARTS_MAX`]); `EAGAIN` if there is no room.
     pub fn send(&self, to: SocketAddrV4, parts: &[&[u8]]) -> Result {
-        let mut iov = [NOTHING; PARTS_MAX];
+        let mut iov = [EMPTY_IOVEC; PARTS_MAX];
         let iov = iov.get_mut(..parts.len()).ok_or(Errno::EINVAL)?;
         for (entry, part) in iov.iter_mut().zip(parts) {
             *entry = iovec(part);
@@ -181,7 +181,7 @@ impl UdpSocket {
     }
 }
 
-const NOTHING: raw::kpi_iovec = raw::kpi_iovec { base: core::ptr::null(), len: 0 };
+const EMPTY_IOVEC: raw::kpi_iovec = raw::kpi_iovec { base: core::ptr::null(), len: 0 };
 
 fn iovec(part: &[u8]) -> raw::kpi_iovec {
     raw::kpi_iovec { base: part.as_ptr().cast(), len: part.len() }
@@ -270,18 +270,18 @@ impl Packet<'_> {
 
 /// Inspects each datagram in softirq context, and must not sleep. Returns true to consume it, or
 /// false to queue it for [`UdpSocket::recv`].
-pub type Inlet = fn(&Packet<'_>) -> bool;
+pub type RxHook = fn(&Packet<'_>) -> bool;
 
-static INLET: Global<Inlet> = Global::new();
+static RX_HOOK: Global<RxHook> = Global::new();
 
 /// Installs the hook, which all sockets share.
-pub fn set_inlet(hook: Inlet) -> Result {
-    INLET.set(hook).map(drop)
+pub fn set_rx_hook(hook: RxHook) -> Result {
+    RX_HOOK.set(hook).map(drop)
 }
 
 /// Removes the hook. It must already be disabled on every socket.
-pub fn clear_inlet(token: &Unloading) {
-    INLET.clear(token);
+pub fn clear_rx_hook(token: &Unloading) {
+    RX_HOOK.clear(token);
 }
 
 #[no_mangle]
@@ -291,7 +291,7 @@ extern "C" fn kapi_udp_packet(
     addr: u32,
     port: u16,
 ) -> bool {
-    let Some(hook) = INLET.get() else { return false };
+    let Some(hook) = RX_HOOK.get() else { return false };
     hook(&Packet { raw: packet, len, from: address(addr, port), _packet: PhantomData })
 }
 

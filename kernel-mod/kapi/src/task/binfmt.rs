@@ -12,7 +12,7 @@ use crate::{
     global::Global,
     module::Unloading,
     raw,
-    task::{current::Own, Task},
+    task::{current::CurrentTask, Task},
 };
 
 /// An exec in progress.
@@ -48,10 +48,10 @@ impl Strings {
 /// Handles execs. `ENOEXEC` passes an exec on to the next binary format.
 pub trait Loader: Sync {
     /// The file is an image with this number.
-    fn image(&self, own: &Own, bprm: Bprm<'_>, image: u64) -> Result;
+    fn image(&self, own: &CurrentTask, bprm: Bprm<'_>, image: u64) -> Result;
     /// The file is an ELF binary, and placement is on, the caller's job is guarded, or the file is
     /// set-ID or the restore helper.
-    fn exec(&self, own: &Own, bprm: Bprm<'_>) -> Result;
+    fn exec(&self, own: &CurrentTask, bprm: Bprm<'_>) -> Result;
 }
 
 static LOADER: Global<&'static dyn Loader> = Global::new();
@@ -94,7 +94,7 @@ pub fn set_helper(file: &FileRef) {
 }
 
 /// The calling task's binary format, for [`Bprm::restore_format`].
-pub struct FormatOfTask(*mut core::ffi::c_void);
+pub struct SavedFormat(*mut core::ffi::c_void);
 
 impl Bprm<'_> {
     /// The name that was executed.
@@ -135,9 +135,9 @@ impl Bprm<'_> {
     }
 
     /// Whether the file's set-ID bits would change the caller's effective UID or GID.
-    pub fn gives_rights(&self) -> bool {
+    pub fn is_set_id(&self) -> bool {
         // SAFETY: a live exec.
-        unsafe { raw::kpi_bprm_gives_rights(self.0.as_ptr()) }
+        unsafe { raw::kpi_bprm_is_set_id(self.0.as_ptr()) }
     }
 
     /// Whether the file is a 32-bit program.
@@ -160,7 +160,7 @@ impl Bprm<'_> {
 
     /// Whether the new program could be influenced by a tracer, by a process that shares the
     /// caller's `fs_struct`, or by environment variables.
-    pub fn is_steered(&self) -> bool {
+    pub fn is_unsafe(&self) -> bool {
         // SAFETY: a live exec.
         unsafe {
             raw::kpi_bprm_is_unsafe(self.0.as_ptr()) || raw::kpi_bprm_envc(self.0.as_ptr()) != 0
@@ -168,9 +168,9 @@ impl Bprm<'_> {
     }
 
     /// Makes the new program non-dumpable, so that only root can inspect it.
-    pub fn hide(&self) {
+    pub fn set_nondumpable(&self) {
         // SAFETY: a live exec, before `begin`.
-        unsafe { raw::kpi_bprm_hide(self.0.as_ptr()) }
+        unsafe { raw::kpi_bprm_set_nondumpable(self.0.as_ptr()) }
     }
 
     /// Arguments and environment.
@@ -201,13 +201,13 @@ impl Bprm<'_> {
     }
 
     /// The calling task's format, before [`Bprm::begin`].
-    pub fn format_now(&self) -> FormatOfTask {
+    pub fn current_format(&self) -> SavedFormat {
         // SAFETY: own context, which an exec is.
-        FormatOfTask(unsafe { raw::kpi_binfmt_current() })
+        SavedFormat(unsafe { raw::kpi_binfmt_current() })
     }
 
     /// Restores the task's previous binary format, which writes its core dumps.
-    pub fn keep_format(&self, format: &FormatOfTask) {
+    pub fn restore_format(&self, format: &SavedFormat) {
         // SAFETY: own context; the format was the task's before.
         unsafe { raw::kpi_binfmt_set(format.0) }
     }
@@ -227,13 +227,13 @@ impl Bprm<'_> {
 
 fn with_loader(
     bprm: *mut raw::linux_binprm,
-    call: impl FnOnce(&dyn Loader, &Own, Bprm<'_>) -> Result,
+    call: impl FnOnce(&dyn Loader, &CurrentTask, Bprm<'_>) -> Result,
 ) -> i32 {
     let (Some(loader), Some(bprm), false) = (LOADER.get(), NonNull::new(bprm), poisoned()) else {
         return Errno::ENOEXEC.code();
     };
     // SAFETY: only called by the loaders below, which the kernel calls in the task's own context.
-    let own = unsafe { Own::new() };
+    let own = unsafe { CurrentTask::new() };
     to_code(call(*loader, &own, Bprm(bprm, PhantomData)))
 }
 

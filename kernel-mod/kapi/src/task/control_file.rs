@@ -9,22 +9,22 @@ use crate::{
     base::panic::poisoned,
     errno::{Errno, Result},
     raw,
-    task::current::Own,
+    task::current::CurrentTask,
 };
 
 pub use crate::raw::{KPI_CTL_DONE as DONE, KPI_CTL_WAIT as WAIT, KPI_STUB_CALL as STUB_CALL};
 
 /// The operations of a control file. They must check the caller, because another task may have
 /// inherited or received the descriptor.
-pub trait Ctl: Send + Sync {
+pub trait ControlOps: Send + Sync {
     /// Handles an ioctl.
-    fn ioctl(&self, own: &Own, cmd: u32, arg: u64) -> Result<u64>;
+    fn ioctl(&self, own: &CurrentTask, cmd: u32, arg: u64) -> Result<u64>;
 }
 
-type Stored = Arc<dyn Ctl>;
+type Stored = Arc<dyn ControlOps>;
 
 /// Creates a control file, and installs a descriptor for it in the calling task.
-pub fn open(_own: &Own, ctl: Arc<dyn Ctl>, flags: u32) -> Result<u32> {
+pub fn open(_own: &CurrentTask, ctl: Arc<dyn ControlOps>, flags: u32) -> Result<u32> {
     let stored: *mut Stored = Box::into_raw(boxed(ctl)?);
     // SAFETY: own context; the box is taken over by the file if this succeeds.
     let rc = unsafe { raw::kpi_ctl_open(stored.cast(), flags) };
@@ -45,7 +45,7 @@ unsafe extern "C" fn kapi_ctl_ioctl(data: *mut c_void, cmd: u32, arg: u64) -> i6
     // SAFETY: by the function's contract.
     let ctl = unsafe { &*data.cast::<Stored>() };
     // SAFETY: by the function's contract.
-    let own = unsafe { Own::new() };
+    let own = unsafe { CurrentTask::new() };
     match ctl.ioctl(&own, cmd, arg) {
         Ok(value) => value as i64,
         Err(errno) => i64::from(errno.code()),

@@ -5,7 +5,7 @@ use core::{marker::PhantomData, ptr::NonNull};
 use crate::{
     errno::{Errno, Result},
     raw,
-    task::current::Own,
+    task::current::CurrentTask,
 };
 
 /// Credentials, with the IDs of the initial user namespace.
@@ -26,15 +26,15 @@ pub struct NewCreds {
     _of_this_task: PhantomData<*mut ()>,
 }
 
-impl Own {
+impl CurrentTask {
     /// Prepares credentials. `EPERM` if they have another real UID, and `EINVAL` if they are
     /// invalid.
-    pub fn make_creds(&self, creds: Creds, groups: &[u32]) -> Result<NewCreds> {
+    pub fn prepare_creds(&self, creds: Creds, groups: &[u32]) -> Result<NewCreds> {
         let groups_count = u32::try_from(groups.len()).map_err(|_| Errno::EINVAL)?;
         let whole = Creds { groups_count, groups: groups.as_ptr(), ..creds };
         let mut err = 0;
         // SAFETY: own context; an initialized structure that points to that many groups.
-        let raw = unsafe { raw::kpi_creds_make(&raw const whole, &raw mut err) };
+        let raw = unsafe { raw::kpi_creds_prepare(&raw const whole, &raw mut err) };
         match NonNull::new(raw) {
             Some(raw) => Ok(NewCreds {
                 raw,
@@ -47,7 +47,7 @@ impl Own {
     }
 
     /// Makes these the credentials of the calling thread.
-    pub fn take_on(&self, creds: NewCreds) {
+    pub fn commit_creds(&self, creds: NewCreds) {
         let made = core::mem::ManuallyDrop::new(creds);
         // SAFETY: own context; the value gives its credentials away and is not dropped.
         unsafe { raw::kpi_creds_commit(made.raw.as_ptr(), made.dumpable, made.no_new_privs) }

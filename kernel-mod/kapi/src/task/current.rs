@@ -44,10 +44,10 @@ pub const REGS: usize = raw::KPI_REGS as usize;
 pub const SIGNALS: usize = 64;
 
 /// Proof that the code runs in the process context of a user task.
-pub struct Own(PhantomData<*mut ()>);
+pub struct CurrentTask(PhantomData<*mut ()>);
 
 /// A signal for a surrogate.
-pub enum ForSurrogate {
+pub enum SurrogateSignal {
     /// To be forwarded.
     Forward(SigInfo),
     /// A stop: forward it, then return to user mode so that the kernel stops the task.
@@ -58,7 +58,7 @@ pub enum ForSurrogate {
     Nothing,
 }
 
-impl Own {
+impl CurrentTask {
     /// # Safety
     /// The calling context is a user task's, and stays it while the value lives.
     pub(crate) unsafe fn new() -> Self {
@@ -149,9 +149,9 @@ impl Own {
 
     /// Reparents the exiting tasks of a migrated tree to the one that `stays` as the surrogate, so
     /// that no other process is notified of their exits.
-    pub fn loosen_ties(&self, stays: bool) {
+    pub fn confine_exit_notifications(&self, stays: bool) {
         // SAFETY: own context.
-        unsafe { raw::kpi_ties_loosen(stays) }
+        unsafe { raw::kpi_confine_exit_notifications(stays) }
     }
 
     /// Unmaps the writable shared mappings of files that have a name.
@@ -161,9 +161,9 @@ impl Own {
     }
 
     /// The pending process-wide signals that the main thread does not block; 0 in that thread.
-    pub fn signals_of_first(&self) -> u64 {
+    pub fn main_thread_signals(&self) -> u64 {
         // SAFETY: own context.
-        unsafe { raw::kpi_signals_of_first() }
+        unsafe { raw::kpi_main_thread_signals() }
     }
 
     /// Sets the user-mode registers, except for the segment registers and their bases.
@@ -274,26 +274,26 @@ impl Own {
     }
 
     /// Blocks all signals and gives each a dummy handler, so that they are queued without effect.
-    pub fn become_deaf(&self) {
+    pub fn queue_all_signals(&self) {
         // SAFETY: own context.
         unsafe { raw::kpi_surrogate_signals() }
     }
 
     /// Unblocks or blocks all signals.
-    pub fn listen(&self, open: bool) {
+    pub fn set_signals_unblocked(&self, open: bool) {
         // SAFETY: own context.
         unsafe { raw::kpi_surrogate_mask(open) }
     }
 
     /// The next signal of a surrogate.
-    pub fn surrogate_signal(&self) -> ForSurrogate {
+    pub fn surrogate_signal(&self) -> SurrogateSignal {
         let mut info = SigInfo::default();
         // SAFETY: own context; a writable structure.
         match unsafe { raw::kpi_surrogate_signal(&raw mut info) } {
-            1 => ForSurrogate::Forward(info),
-            2 => ForSurrogate::Stop(info),
-            3 => ForSurrogate::Dying,
-            _ => ForSurrogate::Nothing,
+            1 => SurrogateSignal::Forward(info),
+            2 => SurrogateSignal::Stop(info),
+            3 => SurrogateSignal::Dying,
+            _ => SurrogateSignal::Nothing,
         }
     }
 
@@ -394,7 +394,7 @@ impl Own {
     }
 
     /// Whether this node's CPUs support the XSAVE state and the affinity mask.
-    pub fn can_be(&self, xstate: &[u8], affinity: &[u8]) -> bool {
+    pub fn supports_cpu_state(&self, xstate: &[u8], affinity: &[u8]) -> bool {
         // SAFETY: own context; the lengths are those of the slices.
         unsafe {
             raw::kpi_xstate_fits(xstate.as_ptr(), xstate.len() as u32)
@@ -410,13 +410,13 @@ impl Own {
 }
 
 /// Runs `call` with access to the calling task. `EPERM` in a kernel thread.
-pub fn in_control_call<T>(call: impl FnOnce(&Own) -> Result<T>) -> Result<T> {
+pub fn with_task<T>(call: impl FnOnce(&CurrentTask) -> Result<T>) -> Result<T> {
     // SAFETY: no condition on the caller.
     if unsafe { raw::kpi_mm_current() }.is_null() {
         return Err(Errno::EPERM);
     }
     // SAFETY: a task that has its own address space is a user task.
-    let own = unsafe { Own::new() };
+    let own = unsafe { CurrentTask::new() };
     call(&own)
 }
 

@@ -8,7 +8,7 @@ pub use crate::raw::{
 use crate::{
     errno::{Errno, Result},
     raw,
-    task::{current::Own, Task},
+    task::{current::CurrentTask, Task},
 };
 
 impl Task {
@@ -31,7 +31,7 @@ impl Task {
     }
 }
 
-impl Own {
+impl CurrentTask {
     /// Undoes [`Task::suspend_stop`]. Returns whether the caller will stop before user mode.
     pub fn rejoin_stop(&self) -> bool {
         // SAFETY: in a task's own context.

@@ -312,9 +312,9 @@ impl Task {
     }
 
     /// Whether `uid` is its real or saved UID, which permits that user to signal it.
-    pub fn is_of(&self, uid: u32) -> bool {
+    pub fn is_owned_by(&self, uid: u32) -> bool {
         // SAFETY: a live task.
-        unsafe { raw::kpi_task_is_of(self.as_raw(), uid) }
+        unsafe { raw::kpi_task_is_owned_by(self.as_raw(), uid) }
     }
 
     /// Sends it a signal with this siginfo.

@@ -8,13 +8,13 @@ use crate::{
     alloc::boxed,
     errno::{Errno, Result},
     fault_injection, raw,
-    task::{current::Own, Task},
+    task::{current::CurrentTask, Task},
 };
 
 /// Task work. It may sleep killably, and also runs if the task is exiting.
 pub trait Parked: Send + Sync {
     /// Runs in the task.
-    fn parked(self: Arc<Self>, own: &Own) -> Then;
+    fn parked(self: Arc<Self>, own: &CurrentTask) -> AfterPark;
 
     /// Called on a worker instead, if the task exits while [`request_outside_vdso`] waits for it.
     fn missed(self: Arc<Self>) {}
@@ -23,11 +23,11 @@ pub trait Parked: Send + Sync {
 /// What a thread does after the call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Then {
+pub enum AfterPark {
     /// It returns to user mode.
-    GoOn,
+    Resume,
     /// It exits, without affecting the other threads.
-    End,
+    ExitThread,
 }
 
 type Stored = Arc<dyn Parked>;
@@ -43,7 +43,7 @@ pub fn request_outside_vdso(task: &Task, target: Arc<dyn Parked>) -> Result {
 }
 
 fn add(task: &Task, target: Arc<dyn Parked>, outside_vdso: bool) -> Result {
-    fault_injection::object()?;
+    fault_injection::check_alloc()?;
     let stored: *mut Stored = Box::into_raw(boxed(target)?);
     // SAFETY: a live task; the box is taken over by `kapi_parked` if this succeeds.
     let rc = unsafe { raw::kpi_park_request(task.as_raw(), stored.cast(), outside_vdso) };
@@ -56,7 +56,7 @@ fn add(task: &Task, target: Arc<dyn Parked>, outside_vdso: bool) -> Result {
 
 /// Interrupts a sleeping task to learn the restart function of its system call, which then
 /// continues. See [`crate::task::current::restarts_known`].
-pub fn look_at(task: &Task) -> Result {
+pub fn learn_restart(task: &Task) -> Result {
     // SAFETY: a live task; without data nothing of ours is called.
     Errno::check(unsafe { raw::kpi_park_request(task.as_raw(), core::ptr::null_mut(), false) })
         .map(drop)
@@ -87,8 +87,8 @@ unsafe extern "C" fn kapi_parked(data: *mut c_void) -> bool {
     // SAFETY: by the function's contract.
     let target = unsafe { Box::from_raw(data.cast::<Stored>()) };
     // SAFETY: by the function's contract.
-    let own = unsafe { Own::new() };
-    target.parked(&own) == Then::End
+    let own = unsafe { CurrentTask::new() };
+    target.parked(&own) == AfterPark::ExitThread
 }
 
 /// # Safety

@@ -8,7 +8,7 @@ use crate::{
     alloc::{collected, default_vec},
     errno::{Errno, Result},
     raw,
-    task::{current::Own, PidNs, Task},
+    task::{current::CurrentTask, PidNs, Task},
 };
 
 /// The other threads, the children and the timers of the calling process.
@@ -71,9 +71,9 @@ impl Task {
     }
 
     /// Whether it belongs to the tree of a process, which includes the orphans that move with it.
-    pub fn goes_with(&self, root: &Self) -> bool {
+    pub fn is_in_tree_of(&self, root: &Self) -> bool {
         // SAFETY: live tasks.
-        unsafe { raw::kpi_task_goes_with(self.as_raw(), root.as_raw()) }
+        unsafe { raw::kpi_task_in_tree(self.as_raw(), root.as_raw()) }
     }
 
     /// Its current parent process.
@@ -102,7 +102,7 @@ impl Task {
     }
 }
 
-impl Own {
+impl CurrentTask {
     /// The calling thread.
     pub fn thread(&self) -> Result<Task> {
         // SAFETY: own context, so its namespace lives; the result is a reference.
@@ -117,9 +117,9 @@ impl Own {
     }
 
     /// Has the init adopt the caller when its parent exits, bypassing any subreaper.
-    pub fn pass_subreapers(&self) {
+    pub fn bypass_subreapers(&self) {
         // SAFETY: own context.
-        unsafe { raw::kpi_parent_leaves_to_init() }
+        unsafe { raw::kpi_bypass_subreapers() }
     }
 
     /// The other threads, children and timers that its process still has.

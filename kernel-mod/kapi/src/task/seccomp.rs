@@ -6,7 +6,7 @@ use crate::{
     alloc::zeroed_vec,
     errno::{Errno, Result},
     raw,
-    task::{current::Own, Task},
+    task::{current::CurrentTask, Task},
 };
 
 impl Task {
@@ -36,7 +36,7 @@ impl Task {
     }
 }
 
-impl Own {
+impl CurrentTask {
     /// Maps a page that suspends the calling thread's filters whenever the restorer touches it.
     pub fn map_seccomp_page(&self) -> Result<u64> {
         // SAFETY: in a task's own context.

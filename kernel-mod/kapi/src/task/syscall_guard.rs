@@ -8,7 +8,7 @@ use crate::{
     global::Global,
     module::Unloading,
     raw,
-    task::current::Own,
+    task::current::CurrentTask,
 };
 
 /// The IDs of the calling process, in its own PID namespace.
@@ -119,7 +119,7 @@ pub fn is_vfork_child() -> bool {
 /// Has a thread continue with `exit_group(status)`, made by the system call instruction at
 /// `address`, and blocks all its signals but a `SIGTERM` that would kill it. The call's unused
 /// second argument is `mark`, or 0 if the thread has just returned from a `clone`.
-pub fn divert_to_exit(_own: &Own, address: u64, status: u64, mark: u64) {
+pub fn divert_to_exit(_own: &CurrentTask, address: u64, status: u64, mark: u64) {
     // SAFETY: the thread's own context, on its way to user mode.
     unsafe { raw::kpi_divert_to_exit(address, status, mark) }
 }

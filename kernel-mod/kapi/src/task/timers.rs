@@ -6,7 +6,7 @@ use crate::{
     alloc::default_vec,
     errno::{Errno, Result},
     raw,
-    task::{current::Own, Task},
+    task::{current::CurrentTask, Task},
 };
 
 /// When a timer expires.
@@ -40,7 +40,7 @@ impl Task {
     }
 }
 
-impl Own {
+impl CurrentTask {
     /// Restores the overrun counts of timers, and the expiry of relative ones on the job's
     /// monotonic clock. No system call can set these.
     pub fn finish_timers(&self, all: &mut [Timer]) {

@@ -2,7 +2,7 @@
 
 use crate::{
     raw,
-    task::{current::Own, Task},
+    task::{current::CurrentTask, Task},
 };
 
 /// The resource usage of a process, and of the children that it has waited for.
@@ -41,7 +41,7 @@ impl Task {
     }
 }
 
-impl Own {
+impl CurrentTask {
     /// Sets the usage of the calling thread.
     pub fn set_thread_usage(&self, usage: &Usage) {
         // SAFETY: own context; an initialized structure.

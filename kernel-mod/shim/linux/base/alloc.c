@@ -17,7 +17,7 @@ void *kpi_alloc_charged(size_t size)
 	return kvmalloc(size, GFP_KERNEL_ACCOUNT);
 }
 
-void *kpi_alloc_now(size_t size)
+void *kpi_alloc_nowait(size_t size)
 {
 	return kmalloc(size, GFP_NOWAIT | __GFP_NOWARN | __GFP_NOMEMALLOC);
 }
@@ -53,7 +53,7 @@ static unsigned long zone_reserved_pages(const struct zone *zone)
 	return min(reserved + high_wmark_pages(zone), zone_managed_pages(zone));
 }
 
-u64 kpi_memory_files(void)
+u64 kpi_memory_file_pages(void)
 {
 	return global_node_page_state(NR_ACTIVE_FILE) + global_node_page_state(NR_INACTIVE_FILE);
 }
@@ -80,7 +80,7 @@ u64 kpi_memory_available(void)
 				free += READ_ONCE(per_cpu_ptr(zone->per_cpu_pageset, cpu)->count);
 		}
 	}
-	files = kpi_memory_files();
+	files = kpi_memory_file_pages();
 	slab = global_node_page_state_pages(NR_SLAB_RECLAIMABLE_B) +
 	       global_node_page_state(NR_KERNEL_MISC_RECLAIMABLE);
 	free += files - min(files / 2, low) + slab - min(slab / 2, low);
@@ -92,7 +92,7 @@ u64 kpi_memory_total(void)
 	return (u64)totalram_pages() << PAGE_SHIFT;
 }
 
-u64 kpi_memory_files_back(void)
+u64 kpi_memory_file_refaults(void)
 {
 	return global_node_page_state(WORKINGSET_REFAULT_FILE);
 }

@@ -43,11 +43,11 @@ static void fill_ctl_table(struct ctl_table *t, const struct kpi_sysctl *e)
 	t->procname = e->name;
 	t->data = e->data;
 	t->maxlen = sizeof(u64);
-	t->mode = e->kind == KPI_SYSCTL_KNOB ? 0644 : e->kind == KPI_SYSCTL_SECRET ? 0400 : 0444;
-	t->proc_handler = e->kind == KPI_SYSCTL_KNOB	? tunable_handler :
+	t->mode = e->kind == KPI_SYSCTL_TUNABLE ? 0644 : e->kind == KPI_SYSCTL_SECRET ? 0400 : 0444;
+	t->proc_handler = e->kind == KPI_SYSCTL_TUNABLE	? tunable_handler :
 			  e->kind == KPI_SYSCTL_COUNTER ? proc_doulongvec_minmax :
 							  text_handler;
-	if (e->kind == KPI_SYSCTL_KNOB) {
+	if (e->kind == KPI_SYSCTL_TUNABLE) {
 		t->extra1 = (void *)&e->min;
 		t->extra2 = (void *)&e->max;
 	}

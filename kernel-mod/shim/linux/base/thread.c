@@ -26,7 +26,7 @@ int kpi_thread_stop(struct kpi_thread *thread)
 	return kthread_stop_put((struct task_struct *)thread);
 }
 
-void kpi_thread_urgent(struct kpi_thread *thread)
+void kpi_thread_set_realtime(struct kpi_thread *thread)
 {
 	sched_set_fifo_low((struct task_struct *)thread);
 }

@@ -58,7 +58,7 @@ static long waitq_jiffies(u64 timeout_ns)
 static unsigned int waitq_task_state(u32 mode)
 {
 	switch (mode) {
-	case KPI_WAIT_AWAKE:
+	case KPI_WAIT_UNFREEZABLE:
 		return TASK_KILLABLE;
 	case KPI_WAIT_KILLABLE:
 		return TASK_KILLABLE | TASK_FREEZABLE_UNSAFE;

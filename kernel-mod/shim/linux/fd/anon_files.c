@@ -149,7 +149,7 @@ bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root)
 	for_each_process(process) {
 		if (found || !ns)
 			break;
-		if (!task_pid_nr_ns(process, ns) || kpi_task_goes_with(process, root))
+		if (!task_pid_nr_ns(process, ns) || kpi_task_in_tree(process, root))
 			continue;
 		task_lock(process);
 		found = iterate_fd(process->files, 0, is_that_file, file);

@@ -68,7 +68,7 @@ u32 holon_file_kind(struct file *file)
 {
 	const struct inode *inode = file_inode(file);
 
-	if (holon_rfile_is(file))
+	if (holon_is_proxy_file(file))
 		return KPI_FILE_PROXY;
 	switch (inode->i_mode & S_IFMT) {
 	case S_IFREG:

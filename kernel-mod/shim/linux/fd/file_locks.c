@@ -53,7 +53,7 @@ u32 holon_lock_process(struct task_struct *task)
 
 u32 kpi_task_locks(struct kpi_file *f, struct task_struct *task)
 {
-	return kpi_tree_open_of(f) ? holonfs_locks((struct file *)f, task) :
+	return kpi_fs_open_of(f) ? holonfs_locks((struct file *)f, task) :
 				     kpi_owner_locks(f, kpi_lock_owner(task));
 }
 

@@ -107,7 +107,7 @@ bool kpi_file_signals_follow(struct kpi_file *file, struct task_struct *root)
 			return false;
 		task = pid_task(owner->pid, PIDTYPE_PID);
 	}
-	return !task || task == root || !kpi_task_goes_with(task, root);
+	return !task || task == root || !kpi_task_in_tree(task, root);
 }
 
 void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)

@@ -30,7 +30,7 @@ static bool placeholder_identity(const struct file *file, struct kpi_inode *out)
 {
 	struct inode *inode = file_inode(file);
 
-	return (inode->i_mode & S_ISVTX) && !tree_is(inode->i_sb) &&
+	return (inode->i_mode & S_ISVTX) && !is_holonfs(inode->i_sb) &&
 	       inode->i_sb->s_magic != FUSE_SUPER_MAGIC &&
 	       __vfs_getxattr(file->f_path.dentry, inode, XATTR_TRUSTED_PREFIX "holon.identity",
 			      out, sizeof(*out)) == sizeof(*out);

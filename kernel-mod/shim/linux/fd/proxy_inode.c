@@ -98,7 +98,7 @@ static struct file_system_type fs_type = {
 	.kill_sb = kill_anon_super,
 };
 
-bool holon_rfile_is(const struct file *file)
+bool holon_is_proxy_file(const struct file *file)
 {
 	return file->f_op == &holon_proxy_stream_ops ||
 	       (file_inode(file)->i_sb->s_type == &fs_type && file_inode(file)->i_private);
@@ -108,7 +108,7 @@ void *kpi_proxy_ctx(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
-	return holon_rfile_is(file) ? holon_rfile_of(file)->ctx : holon_proxy_socket_ctx(file);
+	return holon_is_proxy_file(file) ? holon_proxy_inode_of(file)->ctx : holon_proxy_socket_ctx(file);
 }
 
 static void proxy_inode_init(struct inode *inode, const struct kpi_file_info *info)

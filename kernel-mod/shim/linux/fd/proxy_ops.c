@@ -14,7 +14,7 @@
 
 static void *ctx_of(const struct file *file)
 {
-	return holon_rfile_of(file)->ctx;
+	return holon_proxy_inode_of(file)->ctx;
 }
 
 static bool proxy_is_nonblocking(const struct kiocb *kiocb)

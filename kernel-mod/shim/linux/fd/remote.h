@@ -21,7 +21,7 @@ extern const struct file_operations holon_proxy_stream_ops; /* without a positio
 extern const struct file_operations holon_proxy_disk_ops;
 extern const struct inode_operations holon_proxy_inode_ops;
 
-bool holon_rfile_is(const struct file *file);
+bool holon_is_proxy_file(const struct file *file);
 bool holon_is_tty(const struct inode *inode);
 u32 holon_file_kind(struct file *file);
 
@@ -30,7 +30,7 @@ struct tty_struct *holon_controlling_tty(struct task_struct *task); /* a referen
 int holon_tty_set_foreground(struct tty_struct *tty, struct pid *group); /* under RCU */
 
 /* A pipe or device that was opened through holonfs has its proxy file in private_data. */
-static inline struct holon_proxy_inode *holon_rfile_of(const struct file *file)
+static inline struct holon_proxy_inode *holon_proxy_inode_of(const struct file *file)
 {
 	return file_inode(file->private_data ?: file)->i_private;
 }

@@ -118,7 +118,7 @@ int kpi_fs_adopt(struct kpi_file *root_file, u64 id, u32 flags, struct kpi_file 
 	void *node;
 	int rc;
 
-	if (!name || !tree_is(root->dentry->d_sb))
+	if (!name || !is_holonfs(root->dentry->d_sb))
 		return name ? -ESTALE : -ENOMEM;
 	rc = kapi_inode_create(holonfs_priv(d_inode(root->dentry)), &op, &node, &adoption.open);
 	if (rc)
@@ -139,7 +139,7 @@ int kpi_fs_adopt(struct kpi_file *root_file, u64 id, u32 flags, struct kpi_file 
 	return rc;
 }
 
-void *kpi_tree_open_of(struct kpi_file *f)
+void *kpi_fs_open_of(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
@@ -169,7 +169,7 @@ static int holonfs_release(struct inode *inode, struct file *file)
 }
 
 /* Waits until the home has carried out the closes that were sent one-way. Fails if killed. */
-int tree_await_closes(struct super_block *sb)
+int holonfs_await_closes(struct super_block *sb)
 {
 	return kapi_inode_await_closes(holonfs_priv(d_inode(sb->s_root)));
 }
@@ -410,7 +410,7 @@ static int holonfs_open_stream(struct inode *inode, struct file *file)
 	if (rc)
 		return rc;
 	/* The home names the file, and could name a socket. */
-	if (!holon_rfile_is((struct file *)remote)) {
+	if (!holon_is_proxy_file((struct file *)remote)) {
 		kpi_file_put(remote);
 		return -EPROTO;
 	}

@@ -22,7 +22,7 @@
 static struct kmem_cache *holonfs_inodes;
 static struct workqueue_struct *holonfs_unpins;
 
-bool kpi_tree_pin(struct super_block *sb)
+bool kpi_fs_pin(struct super_block *sb)
 {
 	return atomic_inc_not_zero(&sb->s_active);
 }
@@ -36,7 +36,7 @@ static void holonfs_last_unpin(struct work_struct *work)
  * The last reference shuts the file system down, which takes s_umount and waits for the flusher.
  * Callers may hold that lock or be the flusher, so a work item does it.
  */
-void kpi_tree_unpin(struct super_block *sb)
+void kpi_fs_unpin(struct super_block *sb)
 {
 	if (!atomic_add_unless(&sb->s_active, -1, 1))
 		queue_work(holonfs_unpins, &HOLONFS_SB(sb)->last_unpin);
@@ -45,11 +45,11 @@ void kpi_tree_unpin(struct super_block *sb)
 /* Keeps an inode and its superblock for work that outlives the calling task. */
 bool holonfs_pin_inode(struct inode *inode)
 {
-	if (!kpi_tree_pin(inode->i_sb))
+	if (!kpi_fs_pin(inode->i_sb))
 		return false;
 	if (igrab(inode))
 		return true;
-	kpi_tree_unpin(inode->i_sb);
+	kpi_fs_unpin(inode->i_sb);
 	return false;
 }
 
@@ -58,7 +58,7 @@ void holonfs_unpin_inode(struct inode *inode)
 	struct super_block *sb = inode->i_sb;
 
 	iput(inode);
-	kpi_tree_unpin(sb);
+	kpi_fs_unpin(sb);
 }
 
 static struct inode *holonfs_alloc_inode(struct super_block *sb)
@@ -242,7 +242,7 @@ static int holonfs_statfs(struct dentry *dentry, struct kstatfs *out)
 	return min(rc, 0);
 }
 
-u64 tree_home_fs_type(struct inode *inode)
+u64 holonfs_home_fs_type(struct inode *inode)
 {
 	struct kpi_statfs got = {};
 	struct kpi_op op = { .code = KPI_OP_STATFS, .out = (u8 *)&got, .out_len = sizeof(got) };
@@ -262,7 +262,7 @@ static struct file *holonfs_syncfs_file(struct super_block *sb)
 		return NULL;
 	syscall_get_arguments(current, regs, args);
 	file = fget(args[0]);
-	if (!file || (file_inode(file)->i_sb == sb && kpi_tree_open_of((struct kpi_file *)file)))
+	if (!file || (file_inode(file)->i_sb == sb && kpi_fs_open_of((struct kpi_file *)file)))
 		return file;
 	fput(file);
 	return NULL;

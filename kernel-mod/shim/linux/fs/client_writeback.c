@@ -175,7 +175,7 @@ static u64 holonfs_request_pass(struct inode *inode, struct holonfs_closing *clo
 	bool is_idle = false;
 	u64 pass = 0;
 
-	if (!kpi_tree_pin(inode->i_sb))
+	if (!kpi_fs_pin(inode->i_sb))
 		return 0;
 	spin_lock(&inode->i_lock);
 	if (!(inode_state_read(inode) & (I_FREEING | I_WILL_FREE))) {
@@ -192,7 +192,7 @@ static u64 holonfs_request_pass(struct inode *inode, struct holonfs_closing *clo
 	if (is_idle)
 		queue_work(HOLONFS_SB(inode->i_sb)->writers, &hi->writeback);
 	else
-		kpi_tree_unpin(inode->i_sb);
+		kpi_fs_unpin(inode->i_sb);
 	return pass;
 }
 
@@ -277,9 +277,9 @@ int kpi_fs_flush_writes(struct super_block *sb)
 		return holonfs_write_back_all(sb, true);
 	if (current->fs) {
 		get_fs_root(current->fs, &root);
-		if (tree_is(root.dentry->d_sb))
+		if (is_holonfs(root.dentry->d_sb))
 			rc = holonfs_write_back_all(root.dentry->d_sb, true) ?:
-			     tree_await_closes(root.dentry->d_sb);
+			     holonfs_await_closes(root.dentry->d_sb);
 		path_put(&root);
 	}
 	return rc;

@@ -55,7 +55,7 @@ static inline void *holonfs_priv(const struct inode *inode)
 	return HOLONFS_I(inode)->node;
 }
 
-static inline bool tree_is(const struct super_block *sb)
+static inline bool is_holonfs(const struct super_block *sb)
 {
 	return sb->s_magic == HOLONFS_MAGIC;
 }
@@ -85,7 +85,7 @@ void holonfs_update_attr(struct inode *inode);
 s64 holonfs_lease(struct inode *inode, bool may_wait);
 s64 holonfs_perm_lease(struct inode *inode, bool may_wait);
 s64 holonfs_call(struct inode *inode, struct file *file, const struct kpi_op *op);
-u64 tree_home_fs_type(struct inode *inode); /* its magic number, or 0 if that is unknown */
+u64 holonfs_home_fs_type(struct inode *inode); /* its magic number, or 0 if that is unknown */
 s64 holonfs_change(struct inode *inode, struct file *file, const struct kpi_op *op);
 int holonfs_refresh(struct inode *inode);
 int holonfs_finish_open(struct file *file, struct dentry *dentry, void *open);
@@ -99,7 +99,7 @@ void holonfs_confirm_name(struct inode *inode);
 bool holonfs_expects_rename(struct inode *inode);
 bool holonfs_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags);
 u64 holonfs_assumed(const struct dentry *dentry);
-int tree_await_closes(struct super_block *sb);
+int holonfs_await_closes(struct super_block *sb);
 bool holonfs_is_watching(int mask);
 int holonfs_watch(struct inode *inode);
 void holonfs_writeback_init_inode(struct holonfs_inode *hi);

@@ -182,7 +182,7 @@ const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_
 	struct cred *new;
 	int rc;
 
-	new = kpi_creds_make(&wanted, &rc);
+	new = kpi_creds_prepare(&wanted, &rc);
 	if (!new)
 		return ERR_PTR(rc);
 	new->uid = new->fsuid; /* FUSE checks the real ID too */

@@ -153,7 +153,7 @@ static void unshare_mark(struct mm_struct *mm, u64 addr, struct task_struct *tas
 {
 	struct vm_area_struct *vma = vma_lookup(mm, addr);
 
-	if (vma && vma->vm_file && kpi_tree_open_of((struct kpi_file *)vma->vm_file))
+	if (vma && vma->vm_file && kpi_fs_open_of((struct kpi_file *)vma->vm_file))
 		WRITE_ONCE(vma->vm_private_data, task);
 }
 

@@ -290,7 +290,7 @@ static bool shm_next_vma(unsigned long base, struct file **file, unsigned long *
 
 		if (!vm_file || vma->vm_start != base + (vma->vm_pgoff << PAGE_SHIFT))
 			continue;
-		if (!*file && tree_is(file_inode(vm_file)->i_sb) &&
+		if (!*file && is_holonfs(file_inode(vm_file)->i_sb) &&
 		    d_unlinked(vm_file->f_path.dentry) && shm_has_segment_name(vm_file))
 			*file = vm_file;
 		if (vm_file == *file) {

@@ -105,7 +105,7 @@ static void stray_mark_tree(const struct stray_list *list, struct task_struct *r
 
 	guard(rcu)();
 	for_each_process(process) {
-		if (!kpi_task_goes_with(process, root))
+		if (!kpi_task_in_tree(process, root))
 			continue;
 		task_lock(process);
 		iterate_fd(process->files, 0, stray_mark, list);

@@ -14,7 +14,7 @@
 
 #include "kpi.h"
 
-struct kpi_guard {
+struct kpi_interface_filter {
 	struct nf_hook_ops ops;
 	int ifindex;
 };
@@ -41,16 +41,16 @@ static bool is_privileged_sock(const struct sock *sk)
 static unsigned int interface_filter_hook(void *priv, struct sk_buff *skb,
 					  const struct nf_hook_state *state)
 {
-	const struct kpi_guard *filter = priv;
+	const struct kpi_interface_filter *filter = priv;
 
 	if (state->out->ifindex != filter->ifindex)
 		return NF_ACCEPT;
 	return !skb->skb_iif && is_privileged_sock(skb_to_full_sk(skb)) ? NF_ACCEPT : NF_DROP;
 }
 
-int kpi_guard_new(int ifindex, struct kpi_guard **out)
+int kpi_interface_filter_new(int ifindex, struct kpi_interface_filter **out)
 {
-	struct kpi_guard *filter = kzalloc(sizeof(*filter), GFP_KERNEL);
+	struct kpi_interface_filter *filter = kzalloc(sizeof(*filter), GFP_KERNEL);
 	int rc;
 
 	if (!filter)
@@ -71,7 +71,7 @@ int kpi_guard_new(int ifindex, struct kpi_guard **out)
 	return rc;
 }
 
-void kpi_guard_free(struct kpi_guard *filter)
+void kpi_interface_filter_free(struct kpi_interface_filter *filter)
 {
 	struct net_device *dev;
 

@@ -104,7 +104,7 @@ void kpi_udp_mark_urgent(struct kpi_udp *u)
 	sock_set_priority(u->sock->sk, TC_PRIO_INTERACTIVE);
 }
 
-bool kpi_port_is_roots(u16 port)
+bool kpi_port_is_privileged(u16 port)
 {
 	return inet_port_requires_bind_service(&init_net, port);
 }

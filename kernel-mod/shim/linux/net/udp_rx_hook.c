@@ -42,7 +42,7 @@ bool kpi_packet_copy(const struct kpi_packet *packet, size_t offset, u8 *out, si
 	       !skb_copy_bits(skb, sizeof(struct udphdr) + offset, out, len);
 }
 
-int kpi_udp_inlet(struct kpi_udp *u, bool on)
+int kpi_udp_enable_rx_hook(struct kpi_udp *u, bool on)
 {
 	struct sock *sk = u->sock->sk;
 	int rc;

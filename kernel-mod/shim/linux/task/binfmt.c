@@ -82,7 +82,7 @@ bool kpi_bprm_is_compat(struct linux_binprm *bprm)
 }
 
 /* Follows the kernel's check of set-ID files, but ignores the mount's flags. */
-bool kpi_bprm_gives_rights(struct linux_binprm *bprm)
+bool kpi_bprm_is_set_id(struct linux_binprm *bprm)
 {
 	const struct inode *inode = file_inode(bprm->file);
 	const u32 sgid = S_ISGID | S_IXGRP;
@@ -110,7 +110,7 @@ u32 kpi_bprm_envc(struct linux_binprm *bprm)
 	return bprm->envc;
 }
 
-void kpi_bprm_hide(struct linux_binprm *bprm)
+void kpi_bprm_set_nondumpable(struct linux_binprm *bprm)
 {
 	bprm->interp_flags |= BINPRM_FLAGS_ENFORCE_NONDUMP;
 }

@@ -54,7 +54,7 @@ static bool set_caps(struct cred *new, const struct kpi_creds *in)
 	       cap_ambient_invariant_ok(new);
 }
 
-struct cred *kpi_creds_make(const struct kpi_creds *in, int *err)
+struct cred *kpi_creds_prepare(const struct kpi_creds *in, int *err)
 {
 	struct group_info *groups;
 	struct cred *new;

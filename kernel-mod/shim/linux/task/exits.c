@@ -94,9 +94,9 @@ static void report_exit_late(struct callback_head *work)
 	/* Any thread may close the files, and only a parent is notified of their exits. */
 	while (has_other_threads() && time_before(jiffies, end))
 		schedule_timeout_idle(1);
-	tree_await_closes(late->root);
+	holonfs_await_closes(late->root);
 	report_exit(current);
-	kpi_tree_unpin(late->root);
+	kpi_fs_unpin(late->root);
 	kfree(late);
 	module_put(THIS_MODULE);
 }
@@ -113,7 +113,7 @@ static bool defer_exit_report(struct task_struct *p)
 	scoped_guard(rcu) {
 		if (p->fs)
 			root = READ_ONCE(p->fs->root.dentry)->d_sb;
-		if (!root || !tree_is(root) || !kpi_tree_pin(root))
+		if (!root || !is_holonfs(root) || !kpi_fs_pin(root))
 			return false;
 	}
 	__module_get(THIS_MODULE); /* safe, because the mount pins the module */
@@ -125,7 +125,7 @@ static bool defer_exit_report(struct task_struct *p)
 			return true;
 	}
 	kfree(late);
-	kpi_tree_unpin(root);
+	kpi_fs_unpin(root);
 	module_put(THIS_MODULE);
 	return false;
 }

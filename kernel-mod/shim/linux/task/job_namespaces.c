@@ -159,7 +159,7 @@ bool kpi_job_has_others(struct task_struct *root)
 		if (found || !job)
 			break;
 		if (!task_pid_nr_ns(process, job->ns) || !atomic_read(&process->signal->live) ||
-		    kpi_task_goes_with(process, root))
+		    kpi_task_in_tree(process, root))
 			continue;
 		task_lock(process);
 		found = job_program_of(process) != job->init_program;

@@ -52,7 +52,7 @@ static bool owns_group(struct task_struct *root)
 }
 
 /* A tree whose root is a child of the init includes the orphans of the root's process group. */
-bool kpi_task_goes_with(struct task_struct *task, struct task_struct *root)
+bool kpi_task_in_tree(struct task_struct *task, struct task_struct *root)
 {
 	guard(rcu)();
 	for (int i = 0; i < GENERATIONS_MAX && task->pid && pid_alive(task); i++) {
@@ -95,7 +95,7 @@ struct task_struct *kpi_task_parent(struct task_struct *task)
 	return get_task_struct(READ_ONCE(rcu_dereference(task->real_parent)->group_leader));
 }
 
-void kpi_parent_leaves_to_init(void)
+void kpi_bypass_subreapers(void)
 {
 	guard(rcu)();
 	rcu_dereference(current->real_parent)->signal->has_child_subreaper = 0;
@@ -149,7 +149,7 @@ u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct k
 	guard(rcu)();
 	ns = ns_of_pid(READ_ONCE(root->signal->pids[PIDTYPE_TGID]));
 	for_each_process(process) {
-		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_goes_with(process, root))
+		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_in_tree(process, root))
 			continue;
 		for_each_thread(process, thread) {
 			if (n < count_max) {

@@ -143,7 +143,7 @@ void kpi_thread_state_clear(void)
 	rseq_reset(current);
 }
 
-void kpi_ties_loosen(bool stays)
+void kpi_confine_exit_notifications(bool stays)
 {
 	guard(spinlock_irq)(&current->sighand->siglock);
 	current->signal->has_child_subreaper = 1;
@@ -153,7 +153,7 @@ void kpi_ties_loosen(bool stays)
 		current->pdeath_signal = 0;
 }
 
-u64 kpi_signals_of_first(void)
+u64 kpi_main_thread_signals(void)
 {
 	guard(spinlock_irq)(&current->sighand->siglock);
 	if (thread_group_leader(current))
@@ -218,7 +218,7 @@ void kpi_pending_drop(const struct kpi_siginfo *in, u32 count)
 	spin_unlock_irq(&current->sighand->siglock);
 }
 
-bool kpi_task_is_of(struct task_struct *task, u32 uid)
+bool kpi_task_is_owned_by(struct task_struct *task, u32 uid)
 {
 	const kuid_t user = make_kuid(&init_user_ns, uid);
 	const struct cred *cred;
@@ -322,7 +322,7 @@ void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginf
 	group = task ? task_pgrp(task) : group;
 	for_each_process(other)
 		if (group && task_pgrp(other) == group && other != task &&
-		    (!uid || kpi_task_is_of(other, uid))) {
+		    (!uid || kpi_task_is_owned_by(other, uid))) {
 			kpi_group_signal_note(other, in->signo, uid);
 			kpi_signal_send(other, in);
 		}

@@ -294,11 +294,11 @@ u32 kpi_fd_class(u32 number)
 
 	if (!file)
 		return class;
-	if (holon_rfile_is(file))
-		class = guard_remote_class(&holon_rfile_of(file)->info);
+	if (holon_is_proxy_file(file))
+		class = guard_remote_class(&holon_proxy_inode_of(file)->info);
 	else if (holon_proxy_socket_ctx(file))
 		class = KPI_FD_REMOTE;
-	else if (tree_is(file_inode(file)->i_sb))
+	else if (is_holonfs(file_inode(file)->i_sb))
 		class = KPI_FD_HOLONFS;
 	fput(file);
 	return class;
@@ -315,7 +315,7 @@ u64 kpi_fd_home_fs_type(u32 number)
 {
 	struct file *file __free(fput) = fget(number);
 
-	return file && tree_is(file_inode(file)->i_sb) ? tree_home_fs_type(file_inode(file)) : 0;
+	return file && is_holonfs(file_inode(file)->i_sb) ? holonfs_home_fs_type(file_inode(file)) : 0;
 }
 
 bool kpi_fd_is_on_root_mount(u32 number)

@@ -107,12 +107,12 @@ struct kpi_group_members kpi_group_members_of(struct task_struct *root, u32 id)
 	guard(rcu)();
 	group = terminal_find_group(root, id);
 	holon_for_each_in_group(group, task) {
-		*(kpi_task_goes_with(task, root) ? &found.in_tree : &found.outside_tree) = true;
+		*(kpi_task_in_tree(task, root) ? &found.in_tree : &found.outside_tree) = true;
 		found.in_session |= task_session(task) == task_session(root);
 	}
 	/* A leader that has left the group still occupies its ID. */
 	task = pid_task(group, PIDTYPE_PID);
-	found.outside_tree |= task && !kpi_task_goes_with(task, root);
+	found.outside_tree |= task && !kpi_task_in_tree(task, root);
 	return found;
 }
 
@@ -146,13 +146,13 @@ void kpi_group_signal_as_terminal(struct task_struct *viewer, u32 id, u32 signo,
 	guard(rcu)();
 	group = terminal_find_group(viewer, id);
 	holon_for_each_in_group(group, task) {
-		has_others |= user && !kpi_task_is_of(task, user);
+		has_others |= user && !kpi_task_is_owned_by(task, user);
 	}
 	/* Only kill_pgrp() also reaches a child that is being forked. */
 	if (!has_others)
 		kill_pgrp(group, signo, 1);
 	holon_for_each_in_group(group, task) {
-		if (has_others && kpi_task_is_of(task, user))
+		if (has_others && kpi_task_is_owned_by(task, user))
 			kill_pid(task_tgid(task), signo, 1);
 	}
 	/* The caller returns ERESTARTSYS, even if another of its threads takes the signal. */

@@ -9,14 +9,14 @@ use kapi::{
 use netproto::{
     limits::CHUNK_LEN_MAX,
     msg::fs::{
-        Attr, Forget, Found, Head, Op, Reply, Request, GROUPS_MAX, LOOKUPS_MAX, NAME_LEN_MAX,
-        NO_USER,
+        Attr, Forget, LookupEntry, Op, Reply, Request, RequestHeader, GROUPS_MAX, LOOKUPS_MAX,
+        NAME_LEN_MAX, NO_USER,
     },
     DecodeError, Instant, Kind, Lane, SendError, Slot,
 };
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::{client, mount::View, recall_thread};
+use super::{client, mount::Mount, recall_thread};
 use crate::{
     fs::counters,
     net::{self, rpc::Rpc},
@@ -24,21 +24,21 @@ use crate::{
 
 /// A request that has not been sent yet.
 #[derive(Clone, Copy)]
-pub(super) struct Ask<'a> {
+pub(super) struct RequestArgs<'a> {
     pub(super) op: Op,
     pub(super) handle: u64,
     pub(super) other: u64,
     pub(super) open: u64,
     pub(super) flags: u32,
     pub(super) args: [u64; 4],
-    pub(super) room: usize,
+    pub(super) reply_capacity: usize,
     pub(super) name: &'a [u8],
     pub(super) data: &'a [u8],
     /// It is sent without credentials, because permissions were checked when the file was opened.
     pub(super) is_anonymous: bool,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> RequestArgs<'a> {
     pub(super) fn new(op: Op, handle: u64, first: u64) -> Self {
         let call = Call { code: op.0, args: [first, 0, 0, 0], ..Call::default() };
         Self::of(&call, handle)
@@ -49,38 +49,49 @@ impl<'a> Ask<'a> {
         let op = Op(code);
         let room = if op.changes_names() { 2 * size_of::<Attr>() } else { call.out.len() };
         let room = room.min(CHUNK_LEN_MAX);
-        let is_anonymous = matches!(op, Op::READ | Op::LIST | Op::FLUSH | Op::CLOSE | Op::MAP);
-        Self { op, handle, other, open: 0, flags, args, room, name, data, is_anonymous }
+        let is_anonymous = matches!(op, Op::READ | Op::READDIR | Op::FLUSH | Op::CLOSE | Op::MAP);
+        Self {
+            op,
+            handle,
+            other,
+            open: 0,
+            flags,
+            args,
+            reply_capacity: room,
+            name,
+            data,
+            is_anonymous,
+        }
     }
 
-    fn head(&self, mount: u64, request: u64) -> Head {
-        Head {
+    fn header(&self, mount: u64, request: u64) -> RequestHeader {
+        RequestHeader {
             request: request.into(),
-            view: mount.into(),
+            mount: mount.into(),
             handle: self.handle.into(),
             other: self.other.into(),
             open: self.open.into(),
             args: self.args.map(Into::into),
             uid: NO_USER.into(),
             flags: self.flags.into(),
-            room: (self.room as u32).into(),
+            reply_len_max: (self.reply_capacity as u32).into(),
             op: self.op.0.into(),
             name_len: (self.name.len() as u16).into(),
-            ..Head::default()
+            ..RequestHeader::default()
         }
     }
 
     /// Sends a request that has no reply. If the session is down, the home has already released
     /// whatever the request refers to.
-    pub(super) fn tell(&self, home: Slot, mount: u64) {
-        let _ = send(home, mount, &[self.head(mount, 0).as_bytes(), self.data]);
+    pub(super) fn send_one_way(&self, home: Slot, mount: u64) {
+        let _ = send(home, mount, &[self.header(mount, 0).as_bytes(), self.data]);
     }
 }
 
 /// Sends a request on the mount's lane, so that the requests of a mount arrive in order.
 fn send(home: Slot, mount: u64, parts: &[&[u8]]) -> Result {
-    let order = (Kind::TREE_REQUEST.class(), Lane::of(mount));
-    net::send_surely(home, order, Kind::TREE_REQUEST, parts).map_err(|error| match error {
+    let order = (Kind::FS_REQUEST.class(), Lane::of(mount));
+    net::send_or_disconnect(home, order, Kind::FS_REQUEST, parts).map_err(|error| match error {
         SendError::NoMemory => Errno::ENOMEM,
         SendError::Busy => Errno::EINTR,
         SendError::TooLong | SendError::Down | SendError::UnknownPeer => Errno::EIO,
@@ -88,7 +99,7 @@ fn send(home: Slot, mount: u64, parts: &[&[u8]]) -> Result {
 }
 
 /// A reply. Dropping it releases any handle or open file in it that the caller has not taken.
-pub(super) struct Answer {
+pub(super) struct Response {
     home: Slot,
     /// Begins with a [`Reply`].
     payload: Vec<u8>,
@@ -96,8 +107,8 @@ pub(super) struct Answer {
     pub(super) mark: usize,
 }
 
-impl Answer {
-    pub(super) fn head(&mut self) -> Result<&mut Reply> {
+impl Response {
+    pub(super) fn header(&mut self) -> Result<&mut Reply> {
         Reply::mut_from_prefix(&mut self.payload).map(|(head, _)| head).map_err(|_| Errno::EIO)
     }
 
@@ -106,13 +117,17 @@ impl Answer {
     }
 
     /// The files of a batched lookup. The caller takes one over by setting its handle to 0.
-    pub(super) fn found(&mut self) -> Option<&mut [Found]> {
+    pub(super) fn found(&mut self) -> Option<&mut [LookupEntry]> {
         let (head, data) = Reply::mut_from_prefix(&mut self.payload).ok()?;
-        <[Found]>::mut_from_prefix_with_elems(data, head.found.into()).ok().map(|(all, _)| all)
+        <[LookupEntry]>::mut_from_prefix_with_elems(data, head.found.into())
+            .ok()
+            .map(|(all, _)| all)
     }
 
     pub(super) fn take_open(&mut self) -> Result<u64> {
-        Some(core::mem::take(&mut self.head()?.open).get()).filter(|id| *id != 0).ok_or(Errno::EIO)
+        Some(core::mem::take(&mut self.header()?.open).get())
+            .filter(|id| *id != 0)
+            .ok_or(Errno::EIO)
     }
 
     /// Copies the reply's data to the call's buffer, and returns the call's result.
@@ -124,29 +139,32 @@ impl Answer {
         call.out.get_mut(..data.len()).ok_or(Errno::EIO)?.copy_from_slice(data);
         match Op(call.code) {
             _ if !call.out.is_empty() => Ok(data.len() as u64),
-            Op::GET_XATTR | Op::SEEK | Op::HAS_LOCK => Ok(self.head()?.result.get() as u64),
+            Op::GET_XATTR | Op::SEEK | Op::HAS_LOCK => Ok(self.header()?.result.get() as u64),
             _ => Ok(0),
         }
     }
 }
 
-impl Drop for Answer {
+impl Drop for Response {
     fn drop(&mut self) {
         let home = self.home;
-        if let Ok(&mut Reply { view: mount, handle, open, .. }) = self.head() {
+        if let Ok(&mut Reply { mount, handle, open, .. }) = self.header() {
             // This may run on the driver thread, which cannot wait for queue space. If a message is
             // dropped, the home releases the object when the mount ends.
-            let release = |request: Ask<'_>| {
-                let (kind, head) = (Kind::TREE_REQUEST, request.head(mount.get(), 0));
+            let release = |request: RequestArgs<'_>| {
+                let (kind, head) = (Kind::FS_REQUEST, request.header(mount.get(), 0));
                 let _ = net::send(home, kind.class(), kind, &[head.as_bytes(), request.data]);
             };
             if open != 0 {
-                release(Ask { open: open.get(), ..Ask::new(Op::CLOSE, 0, 0) });
+                release(RequestArgs { open: open.get(), ..RequestArgs::new(Op::CLOSE, 0, 0) });
             }
             let found = self.found().unwrap_or_default().iter().take(LOOKUPS_MAX);
             for handle in found.map(|it| it.handle).chain([handle]).filter(|it| *it != 0) {
                 let item = Forget { handle, count: 1.into() };
-                release(Ask { data: item.as_bytes(), ..Ask::new(Op::FORGET, 0, 0) });
+                release(RequestArgs {
+                    data: item.as_bytes(),
+                    ..RequestArgs::new(Op::FORGET, 0, 0)
+                });
             }
         }
         net::recycle(core::mem::take(&mut self.payload));
@@ -157,8 +175,8 @@ impl Drop for Answer {
 pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), DecodeError> {
     let Reply { request, recalls, .. } = *Reply::decode(&payload)?.0;
     let Ok(client) = client() else { return Ok(()) };
-    recall_thread::expect(client, home, recalls.get());
-    let response = Answer { home, payload, mark: 0 };
+    recall_thread::check_sequence(client, home, recalls.get());
+    let response = Response { home, payload, mark: 0 };
     if let Some(rpc) = client.rpcs.take(home, request.get()) {
         rpc.complete(Ok(response));
     }
@@ -167,23 +185,23 @@ pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), De
 
 /// A request in flight.
 pub(super) struct Pending<'a> {
-    view: &'a View,
-    rpc: Arc<Rpc<Answer>>,
-    asked: Instant,
+    mount: &'a Mount,
+    rpc: Arc<Rpc<Response>>,
+    sent_at: Instant,
     mark: usize,
-    waits: bool,
+    is_blocking: bool,
     can_be_cancelled: bool,
 }
 
-impl View {
+impl Mount {
     /// Sends a request, and waits for its reply, the loss of the home, or a signal.
-    pub(super) fn ask(&self, request: &Ask<'_>) -> Result<Answer> {
+    pub(super) fn request(&self, request: &RequestArgs<'_>) -> Result<Response> {
         self.begin(request)?.finish()
     }
 
     /// Sends a request without waiting for its reply.
     #[inline(never)]
-    pub(super) fn begin(&self, request: &Ask<'_>) -> Result<Pending<'_>> {
+    pub(super) fn begin(&self, request: &RequestArgs<'_>) -> Result<Pending<'_>> {
         if request.name.len() > NAME_LEN_MAX {
             return Err(Errno::ENAMETOOLONG);
         }
@@ -191,11 +209,17 @@ impl View {
             return Err(Errno::E2BIG);
         }
         let rpc = client()?.rpcs.begin(self.home, ())?;
-        let mut head = request.head(self.id, rpc.id);
-        let wire = Request { head: &head, groups: &[], name: &[], data: &[] };
-        let (waits, can_be_cancelled) = (wire.waits(), wire.can_be_cancelled());
-        let mut pending =
-            Pending { view: self, rpc, asked: net::now(), mark: 0, waits, can_be_cancelled };
+        let mut head = request.header(self.id, rpc.id);
+        let wire = Request { header: &head, groups: &[], name: &[], data: &[] };
+        let (waits, can_be_cancelled) = (wire.may_block(), wire.can_be_cancelled());
+        let mut pending = Pending {
+            mount: self,
+            rpc,
+            sent_at: net::now(),
+            mark: 0,
+            is_blocking: waits,
+            can_be_cancelled,
+        };
         // If the mount is lost, dropping `pending` removes the RPC from the table.
         pending.mark = self.mark()?;
         counters::CALLS.add(1);
@@ -224,20 +248,21 @@ impl View {
 impl Pending<'_> {
     fn cancel(&self) {
         if self.can_be_cancelled {
-            Ask::new(Op::CANCEL, 0, self.rpc.id).tell(self.view.home, self.view.id);
+            RequestArgs::new(Op::CANCEL, 0, self.rpc.id)
+                .send_one_way(self.mount.home, self.mount.id);
         }
     }
 
     /// Waits for the reply. Any signal cancels a request that waits for another program, such as
     /// for a lock. The reply then shows whether the cancellation came in time.
     #[inline(never)]
-    pub(super) fn finish(self) -> Result<Answer> {
-        let (outcome, is_cancelled) = match self.waits {
+    pub(super) fn finish(self) -> Result<Response> {
+        let (outcome, is_cancelled) = match self.is_blocking {
             true => self.rpc.wait_or_cancel(|| self.cancel()),
             false => (self.rpc.wait_with_grace(), false),
         };
         let mut response = outcome.ok_or(Errno::EINTR).inspect_err(|_| self.cancel())??;
-        let result = response.head()?.result.get();
+        let result = response.header()?.result.get();
         if result < 0 {
             let errno = Errno::from_code(result);
             return Err(if is_cancelled && errno == Errno::EINTR {
@@ -247,7 +272,7 @@ impl Pending<'_> {
             });
         }
         response.mark = self.mark;
-        self.view.renewed(self.asked);
+        self.mount.extend_term(self.sent_at);
         Ok(response)
     }
 }

@@ -5,27 +5,27 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     fd::{file_locks::Locks, proxy::Buffers},
-    fs::client::{numbers::KPI_MAP_RESTARTS, settle, Call, Entries, Open},
+    fs::client::{flush_writes, numbers::KPI_MAP_RESTARTS, Call, Entries, FileOps},
     task::Task,
     Errno, Result,
 };
 use netproto::msg::fs::{close, lock, map, open, transfer, Attr, Op};
 
 use super::{
-    calls::Ask,
+    calls::RequestArgs,
+    inode::Entry,
     mapping::{self, Contested},
-    mount::View,
-    node::Entry,
+    mount::Mount,
     read::Read,
     write::Write,
 };
-use crate::{fs::wire, job::events::What};
+use crate::{fs::wire, job::events::ProcessEvent};
 
 /// The number of reads and writes that go to the home before the file is reported as slow.
-const TRIPS_MANY: u64 = 1000;
+const SLOW_ROUND_TRIPS: u64 = 1000;
 
 /// The most closes of a mount that may be unconfirmed, so that they cannot fill the home's queue.
-const CLOSES_AHEAD_MAX: u64 = 64;
+const UNCONFIRMED_CLOSES_MAX: u64 = 64;
 
 /// The closes that a mount has sent without waiting. The home orders the mount's later requests
 /// after them. Pipe data and exit statuses take other paths, so their senders call
@@ -38,10 +38,10 @@ pub(super) struct Closes {
 
 impl Closes {
     /// Sends a close, and waits only if too many are unconfirmed.
-    fn send(&self, mount: &View, close: Ask<'_>) {
-        Ask { flags: close::ORDERED, ..close }.tell(mount.home, mount.id);
+    fn send(&self, mount: &Mount, close: RequestArgs<'_>) {
+        RequestArgs { flags: close::ORDERED, ..close }.send_one_way(mount.home, mount.id);
         let sent = self.sent.fetch_add(1, Ordering::AcqRel) + 1;
-        if sent.saturating_sub(self.done.load(Ordering::Acquire)) >= CLOSES_AHEAD_MAX {
+        if sent.saturating_sub(self.done.load(Ordering::Acquire)) >= UNCONFIRMED_CLOSES_MAX {
             // The close has been sent, whether or not the caller is killed.
             let _ = self.wait(mount);
         }
@@ -49,12 +49,12 @@ impl Closes {
 
     /// Waits until all closes so far are complete. Fails only if the caller is killed: if the mount
     /// is lost, the home has closed its files anyway.
-    pub(super) fn wait(&self, mount: &View) -> Result {
+    pub(super) fn wait(&self, mount: &Mount) -> Result {
         let sent = self.sent.load(Ordering::Acquire);
         if self.done.load(Ordering::Acquire) >= sent {
             return Ok(());
         }
-        match mount.ask(&Ask::new(Op::BARRIER, 0, 0)) {
+        match mount.request(&RequestArgs::new(Op::BARRIER, 0, 0)) {
             Ok(_) => drop(self.done.fetch_max(sent, Ordering::AcqRel)),
             Err(Errno::EINTR) => return Err(Errno::EINTR),
             Err(_) => {}
@@ -70,13 +70,13 @@ pub(super) struct File {
     open: AtomicU64,
     writes: bool,
     /// Other processes can observe that it is open at home, so its close must be synchronous.
-    is_noticed: bool,
+    is_observable: bool,
     closes_one_way: bool,
     /// The file's recall count plus one when the home last permitted stores through a mapping, or 0
     /// if it never has.
     stores_at: AtomicU64,
     exported: AtomicU64,
-    trips: AtomicU64,
+    round_trips: AtomicU64,
 }
 
 impl File {
@@ -88,20 +88,23 @@ impl File {
             entry,
             open: open.into(),
             writes,
-            is_noticed: is_observable,
+            is_observable,
             closes_one_way,
             stores_at,
             exported,
-            trips: round_trips,
+            round_trips,
         }
     }
 
     /// Returns the ID of the open file at home, and opens it there first if necessary.
-    fn at_home(&self) -> Result<u64> {
+    fn open_id(&self) -> Result<u64> {
         if self.open.load(Ordering::Acquire) == 0 {
-            let mut response =
-                self.entry.ask(&Ask::new(Op::OPEN, self.entry.handle, open::LATE))?;
-            let new = response.head()?.open.get();
+            let mut response = self.entry.request(&RequestArgs::new(
+                Op::OPEN,
+                self.entry.handle,
+                open::DEFERRED,
+            ))?;
+            let new = response.header()?.open.get();
             if self.open.compare_exchange(0, new, Ordering::AcqRel, Ordering::Acquire).is_ok() {
                 response.take_open()?;
             }
@@ -111,14 +114,18 @@ impl File {
 
     fn forward(&self, mut call: Call<'_>) -> Result<u64> {
         let entry = &self.entry;
-        entry.ask(&Ask { open: self.at_home()?, ..Ask::of(&call, entry.handle) })?.result(&mut call)
+        entry
+            .request(&RequestArgs {
+                open: self.open_id()?,
+                ..RequestArgs::of(&call, entry.handle)
+            })?
+            .result(&mut call)
     }
 
     fn lock(&self, mut call: Call<'_>) -> Result<u64> {
-        let (Entry { view: mount, handle, was_locked, .. }, [table, .., pid]) =
-            (&*self.entry, call.args);
+        let (Entry { mount, handle, was_locked, .. }, [table, .., pid]) = (&*self.entry, call.args);
         was_locked.store(true, Ordering::Release);
-        if call.flags & (lock::WHOLE | lock::OF_OPEN) != 0 {
+        if call.flags & (lock::FLOCK | lock::OFD) != 0 {
             return self.forward(call);
         }
         let name = mount.lockers.name(*handle, table, pid);
@@ -132,48 +139,53 @@ impl File {
     /// The locks of a task, as `KPI_LOCKS_*`. Only those under its own PID can move with it.
     fn locks(&self, mut call: Call<'_>) -> Result<u64> {
         let [table, .., pid] = call.args;
-        call.args[0] = self.entry.view.lockers.name(self.entry.handle, table, pid);
+        call.args[0] = self.entry.mount.lockers.name(self.entry.handle, table, pid);
         let is_own = call.args[0] == pid;
         let locks = Locks(self.forward(call)? as u32);
         let fixed = if !is_own && locks.has(Locks::POSIX) { Locks::FIXED_OWNER.0 } else { 0 };
         Ok((locks.0 | fixed).into())
     }
 
-    fn count_trip(&self) {
-        if self.trips.fetch_add(1, Ordering::Relaxed) + 1 == TRIPS_MANY {
-            self.entry.view.tell_of_caller(What::FileSlow);
+    fn count_round_trip(&self) {
+        if self.round_trips.fetch_add(1, Ordering::Relaxed) + 1 == SLOW_ROUND_TRIPS {
+            self.entry.mount.report_caller(ProcessEvent::FileSlow);
         }
     }
 
     /// Requests permission to store through a mapping. If the file has another writer, the process
     /// migrates home if it can, and restarts its call there.
     fn may_store_or_restart(&self) -> Result {
-        let (Entry { view: mount, handle, .. }, result) = (&*self.entry, self.may_store());
+        let (Entry { mount, handle, .. }, result) = (&*self.entry, self.may_store());
         if result != Err(Errno::ENODEV) {
             return result;
         }
         mapping::contest(mount, *handle);
-        match (mapping::hooks()?.migrate_caller)(Contested { view: mount.clone(), handle: *handle })
-        {
+        match (mapping::hooks()?.migrate_caller)(Contested {
+            mount: mount.clone(),
+            handle: *handle,
+        }) {
             true => Err(Errno::ERESTARTNOINTR),
             false => result,
         }
     }
 
     fn may_store(&self) -> Result {
-        let Entry { view: mount, handle, .. } = &*self.entry;
+        let Entry { mount, handle, .. } = &*self.entry;
         let now = self.entry.recalls() + 1;
         if self.stores_at.load(Ordering::Acquire) == now {
             return Ok(());
         }
-        mount.ask(&Ask { open: self.at_home()?, ..Ask::new(Op::MAP, *handle, map::OPEN) })?;
+        mount.request(&RequestArgs {
+            open: self.open_id()?,
+            ..RequestArgs::new(Op::MAP, *handle, map::OPEN)
+        })?;
         (mapping::hooks()?.resolved)(*handle);
         self.track_stores(now)
     }
 
     /// Registers this file with its mount, once.
     fn track_stores(&self, stores_at: u64) -> Result {
-        let Entry { view: mount, handle, .. } = &*self.entry;
+        let Entry { mount, handle, .. } = &*self.entry;
         mount.begin_stores(*handle)?;
         if self.stores_at.swap(stores_at, Ordering::AcqRel) != 0 {
             mount.end_stores(*handle);
@@ -186,7 +198,7 @@ impl File {
     /// or finish anything.
     fn can_close_ordered(&mut self) -> bool {
         let entry = &*self.entry;
-        let attr = entry.known.lock().attr;
+        let attr = entry.cached.lock().attr;
         self.writes
             && entry.kind == wire::REGULAR
             && attr.mode & 0o111 == 0
@@ -197,7 +209,7 @@ impl File {
     }
 }
 
-impl Open for File {
+impl FileOps for File {
     fn call(&self, mut call: Call<'_>) -> Result<u64> {
         let (entry, was_locked) = (&self.entry, self.entry.was_locked.load(Ordering::Acquire));
         match Op(call.code) {
@@ -207,7 +219,7 @@ impl Open for File {
                     _ => self.may_store(),
                 };
                 if result == Err(Errno::ENODEV) {
-                    entry.view.tell_of_caller(What::MappingRefused);
+                    entry.mount.report_caller(ProcessEvent::MappingRefused);
                 }
                 return result.map(|()| 0);
             }
@@ -219,9 +231,9 @@ impl Open for File {
             // Write back dirty pages first, so that the next holder of the lock sees the stores.
             Op::FLUSH => {
                 call.flags = lock::RELEASES;
-                call.args[0] = entry.view.lockers.remove(entry.handle, call.args[0]);
+                call.args[0] = entry.mount.lockers.remove(entry.handle, call.args[0]);
                 // A killed process still has to release its locks.
-                let _ = settle();
+                let _ = flush_writes();
             }
             _ => {}
         }
@@ -234,15 +246,15 @@ impl Open for File {
 
     fn read(&self, start: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64> {
         if flags != transfer::PAGES {
-            self.count_trip();
+            self.count_round_trip();
         }
         let open = self.open.load(Ordering::Acquire);
         Read { entry: &self.entry, open, offset: start, flags }.all(to)
     }
 
     fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64> {
-        self.count_trip();
-        Write { entry: &self.entry, open: self.at_home()?, offset, flags }.all(from)
+        self.count_round_trip();
+        Write { entry: &self.entry, open: self.open_id()?, offset, flags }.all(from)
     }
 
     fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64> {
@@ -251,28 +263,31 @@ impl Open for File {
 
     fn export(&self) -> Result<u64> {
         if self.exported.load(Ordering::Acquire) == 0 {
-            let request =
-                Ask { open: self.at_home()?, ..Ask::new(Op::EXPORT, self.entry.handle, 0) };
-            self.exported.store(self.entry.ask(&request)?.head()?.value.get(), Ordering::Release);
+            let request = RequestArgs {
+                open: self.open_id()?,
+                ..RequestArgs::new(Op::EXPORT, self.entry.handle, 0)
+            };
+            self.exported
+                .store(self.entry.request(&request)?.header()?.value.get(), Ordering::Release);
         }
         Ok(self.exported.load(Ordering::Acquire))
     }
 
-    fn sole_storers(&self) -> Result<Vec<Task>> {
-        let Entry { view: mount, handle, .. } = &*self.entry;
-        match mount.stores_alone(*handle) {
+    fn exclusive_mappers(&self) -> Result<Vec<Task>> {
+        let Entry { mount, handle, .. } = &*self.entry;
+        match mount.is_sole_writer(*handle) {
             true => mount.mappers(*handle),
             false => Ok(Vec::new()),
         }
     }
 
     fn writers(&self) -> Result<u64> {
-        let Entry { view: mount, handle, .. } = &*self.entry;
-        Ok(mount.ask(&Ask::new(Op::WRITERS, *handle, 0))?.head()?.value.get())
+        let Entry { mount, handle, .. } = &*self.entry;
+        Ok(mount.request(&RequestArgs::new(Op::WRITERS, *handle, 0))?.header()?.value.get())
     }
 
     fn lease(&self) -> u64 {
-        self.entry.grant()
+        self.entry.lease()
     }
 
     fn invalidate(&self) {
@@ -289,11 +304,11 @@ impl Open for File {
     }
 
     fn attach_locks(&self, owner: u64, pid: u32) -> Result {
-        self.entry.view.lockers.add(self.entry.handle, owner, pid.into())
+        self.entry.mount.lockers.add(self.entry.handle, owner, pid.into())
     }
 
     fn detach_locks(&self, owner: u64, pid: u32) -> bool {
-        self.entry.view.lockers.remove(self.entry.handle, owner) == u64::from(pid)
+        self.entry.mount.lockers.remove(self.entry.handle, owner) == u64::from(pid)
     }
 
     fn release_locks(&self, pid: u32) {
@@ -303,7 +318,7 @@ impl Open for File {
     }
 
     fn request_stores(&self) -> Result {
-        let Entry { view: mount, handle, .. } = &*self.entry;
+        let Entry { mount, handle, .. } = &*self.entry;
         mount.grace.begin();
         let result = self.may_store();
         if result == Err(Errno::ENODEV) {
@@ -319,20 +334,21 @@ impl Open for File {
 impl Drop for File {
     fn drop(&mut self) {
         let can_close_ordered = self.can_close_ordered();
-        let Entry { view: mount, handle, was_locked, .. } = &*self.entry;
+        let Entry { mount, handle, was_locked, .. } = &*self.entry;
         if *self.stores_at.get_mut() != 0 {
             mount.end_stores(*handle);
         }
         let was_locked = was_locked.load(Ordering::Acquire);
         let flags = if was_locked { lock::RELEASES } else { 0 };
-        let close = Ask { open: *self.open.get_mut(), flags, ..Ask::new(Op::CLOSE, 0, 0) };
-        let waits = (self.is_noticed || was_locked) && !self.closes_one_way;
+        let close =
+            RequestArgs { open: *self.open.get_mut(), flags, ..RequestArgs::new(Op::CLOSE, 0, 0) };
+        let waits = (self.is_observable || was_locked) && !self.closes_one_way;
         if close.open != 0 && can_close_ordered && !was_locked {
             return mount.closes.send(mount, close);
         }
         // If the synchronous CLOSE fails, for example with ENOMEM, send it one-way.
-        if close.open != 0 && (!waits || mount.ask(&close).is_err()) {
-            close.tell(mount.home, mount.id);
+        if close.open != 0 && (!waits || mount.request(&close).is_err()) {
+            close.send_one_way(mount.home, mount.id);
         }
     }
 }

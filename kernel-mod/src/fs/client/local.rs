@@ -26,7 +26,7 @@ use kapi::{
 };
 use netproto::{limits::CHUNK_LEN_MAX, msg::fs::Attr};
 
-use super::{client, node::Entry};
+use super::{client, inode::Entry};
 use crate::{
     fs::{
         sysctls,
@@ -37,7 +37,7 @@ use crate::{
 
 const READERS_MAX: u32 = 64;
 /// How long a caller waits for the local disk before it asks the home, times the time scale.
-const PATIENCE: Duration = Duration::from_millis(500);
+const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 const PATH_LEN_MAX: usize = 1024;
 const OTHERS_READ: u32 = 0o4;
 const OTHERS_SEARCH: u32 = 0o1;
@@ -61,7 +61,7 @@ impl Readers {
     }
 }
 
-struct Reading {
+struct LocalRead {
     result: Completion<Result<Vec<Chunk>>>,
     /// Set by the first of the work item that finishes and the caller that gives up.
     is_over: AtomicBool,
@@ -83,10 +83,10 @@ pub(super) fn read(entry: &Entry, size: u64, range: Range<u64>) -> Vec<Chunk> {
 
 fn read_in_work_item(entry: &Entry, size: u64, range: Range<u64>) -> Result<Vec<Chunk>> {
     let (mut path, mut len) = (zeroed_vec(PATH_LEN_MAX)?, Err(Errno::ENOENT));
-    entry.view.mounted.with(|sb| len = sb.path(entry.handle, &mut path));
+    entry.mount.mounted.with(|sb| len = sb.path(entry.handle, &mut path));
     path.truncate(len?);
     let result = Completion::new(lock_class!(c"holon-tree-local"))?;
-    let reading = shared(Reading { result, is_over: false.into() })?;
+    let reading = shared(LocalRead { result, is_over: false.into() })?;
     let owned = Arc::clone(&reading);
     client()?.local.0.push(move || {
         drop(owned.result.complete(read_file(&path, size, range)));
@@ -94,12 +94,14 @@ fn read_in_work_item(entry: &Entry, size: u64, range: Range<u64>) -> Result<Vec<
             OVERDUE.fetch_sub(1, Ordering::Relaxed);
         }
     })?;
-    reading.result.wait(Mode::Killable, Some(PATIENCE * net::timescale())).inspect_err(|_| {
-        OVERDUE.fetch_add(1, Ordering::Relaxed);
-        if reading.is_over.swap(true, Ordering::AcqRel) {
-            OVERDUE.fetch_sub(1, Ordering::Relaxed);
-        }
-    })?
+    reading.result.wait(Mode::Killable, Some(DISK_TIMEOUT * net::timescale())).inspect_err(
+        |_| {
+            OVERDUE.fetch_add(1, Ordering::Relaxed);
+            if reading.is_over.swap(true, Ordering::AcqRel) {
+                OVERDUE.fetch_sub(1, Ordering::Relaxed);
+            }
+        },
+    )?
 }
 
 fn read_file(path: &[u8], size: u64, range: Range<u64>) -> Result<Vec<Chunk>> {
@@ -111,7 +113,7 @@ fn read_file(path: &[u8], size: u64, range: Range<u64>) -> Result<Vec<Chunk>> {
     if public_size(&at, REGULAR | OTHERS_READ)? != size {
         return Err(Errno::ENOENT);
     }
-    let file = at.open_unseen()?;
+    let file = at.open_internal()?;
     collected(range.clone().step_by(CHUNK_LEN_MAX).map(|start| {
         let mut data = zeroed_vec(((range.end - start) as usize).min(CHUNK_LEN_MAX))?;
         if file.read(&mut data, start as i64)? != data.len() {

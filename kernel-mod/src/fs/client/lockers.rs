@@ -9,9 +9,9 @@ use kapi::{lock_class, Mutex, Result};
 use sched_migrate::table::Table;
 
 /// By handle and descriptor table, the owner's name at home.
-pub(super) struct Lockers(Mutex<Table<(u64, u64), u64>>);
+pub(super) struct LockOwners(Mutex<Table<(u64, u64), u64>>);
 
-impl Lockers {
+impl LockOwners {
     pub(super) fn new() -> Result<Self> {
         Mutex::new(lock_class!(c"holon-tree-lockers"), Table::new()).map(Self)
     }

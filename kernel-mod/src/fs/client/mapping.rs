@@ -9,7 +9,7 @@ use core::{
 
 use kapi::{
     clock,
-    module::Hold,
+    module::ModuleRef,
     task::{current, Task},
     Errno, Global, Result,
 };
@@ -18,8 +18,8 @@ use netproto::{
     GlobalPid, JobId,
 };
 
-use super::{calls::Ask, client, mount::View};
-use crate::{job::events::What, net};
+use super::{calls::RequestArgs, client, mount::Mount};
+use crate::{job::events::ProcessEvent, net};
 
 /// The length of a [`Grace`] period, times the time scale.
 const GRACE: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ impl Grace {
 
 /// A mapped file with a writer on another node: a reason for its mappers to migrate home.
 pub(crate) struct Contested {
-    pub(super) view: Arc<View>,
+    pub(super) mount: Arc<Mount>,
     pub(super) handle: u64,
 }
 
@@ -56,18 +56,19 @@ impl Contested {
 
     /// The processes that have a shared writable mapping of the file.
     pub(crate) fn mappers(&self) -> Result<Vec<Task>> {
-        self.view.mappers(self.handle)
+        self.mount.mappers(self.handle)
     }
 
     /// False during a [`Grace`] period, when the other writer may be about to close the file.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.view.grace.is_over()
+        self.mount.grace.is_over()
     }
 
     /// Tells the daemon that a process migrates because of the file, or that it cannot.
     pub(crate) fn report_outcome(&self, process: GlobalPid, migrates: bool) {
-        let kind = if migrates { What::MappingAtHome } else { What::MappingRefused };
-        self.view.tell_of(process.pid.0, kind);
+        let kind =
+            if migrates { ProcessEvent::MappingAtHome } else { ProcessEvent::MappingRefused };
+        self.mount.report(process.pid.0, kind);
     }
 }
 
@@ -95,28 +96,28 @@ pub(super) fn hooks() -> Result<&'static MigrationHooks> {
 
 /// Checks for a new writer after a recall and before its ack. A process that only reads the
 /// mapping, or waits on a futex in it, would never notice one by itself.
-pub(super) fn recalled(mount: &Arc<View>, handle: u64) {
-    if mount.stores_alone(handle) {
-        ask_again(mount, handle);
+pub(super) fn recalled(mount: &Arc<Mount>, handle: u64) {
+    if mount.is_sole_writer(handle) {
+        recheck(mount, handle);
     }
 }
 
 /// Checks the contested files again, once a second. The other writer may have closed the file, or a
 /// blocked process may have become movable.
-pub(super) fn due(mount: &Arc<View>) {
-    let all = core::iter::successors(mount.next_stored(0), |last| mount.next_stored(*last));
-    all.filter(|handle| !mount.stores_alone(*handle)).for_each(|handle| ask_again(mount, handle));
+pub(super) fn recheck_contested(mount: &Arc<Mount>) {
+    let all = core::iter::successors(mount.next_dirty(0), |last| mount.next_dirty(*last));
+    all.filter(|handle| !mount.is_sole_writer(*handle)).for_each(|handle| recheck(mount, handle));
 }
 
 /// Handles the home's refusal of a store.
-pub(super) fn contest(mount: &Arc<View>, handle: u64) {
-    if mount.stores_alone(handle) {
+pub(super) fn contest(mount: &Arc<Mount>, handle: u64) {
+    if mount.is_sole_writer(handle) {
         refused(mount, handle);
     }
 }
 
-fn ask_again(mount: &Arc<View>, handle: u64) {
-    match mount.ask(&Ask::new(Op::MAP, handle, map::AGAIN)) {
+fn recheck(mount: &Arc<Mount>, handle: u64) {
+    match mount.request(&RequestArgs::new(Op::MAP, handle, map::RENEW)) {
         Ok(_) => drop(mount.count_refusals(handle, |_| 0)),
         Err(Errno::ENODEV) => refused(mount, handle),
         Err(_) => {}
@@ -124,7 +125,7 @@ fn ask_again(mount: &Arc<View>, handle: u64) {
 }
 
 /// Counts a refusal, and starts migrating the mappers home with exponential backoff.
-fn refused(mount: &Arc<View>, handle: u64) {
+fn refused(mount: &Arc<Mount>, handle: u64) {
     if !mount.grace.is_over() {
         // With this count, `recheck_contested` asks again, and the next refusal starts the
         // migration.
@@ -134,11 +135,11 @@ fn refused(mount: &Arc<View>, handle: u64) {
     if !mount.count_refusals(handle, |count| count.saturating_add(1)).is_power_of_two() {
         return;
     }
-    let (Ok(client), Some(hold)) = (client(), Hold::new()) else { return };
-    let file = Contested { view: mount.clone(), handle };
+    let (Ok(client), Some(hold)) = (client(), ModuleRef::new()) else { return };
+    let file = Contested { mount: mount.clone(), handle };
     // Use a separate work item, so that recalls do not wait. A failure is retried later.
-    let _ = client.keeper.tenders.push(move || {
-        let _ = hooks().and_then(|it| (it.migrate_mappers)(JobId(file.view.job), &file));
+    let _ = client.recall_thread.workers.push(move || {
+        let _ = hooks().and_then(|it| (it.migrate_mappers)(JobId(file.mount.job), &file));
         drop(hold);
     });
 }

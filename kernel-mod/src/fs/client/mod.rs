@@ -6,12 +6,12 @@
 mod cache;
 mod calls;
 mod file;
+mod inode;
 mod local;
 mod lockers;
 mod mapping;
 mod mount;
 mod names;
-mod node;
 mod prefetch;
 mod read;
 mod recall_thread;
@@ -23,9 +23,9 @@ use alloc::sync::Arc;
 
 pub(super) use cache::trim as trim_cache;
 pub(super) use calls::reply;
-use kapi::{fs::client::Registered, lock_class, module::Unloading, Errno, Global, Mutex, Result};
+use kapi::{fs::client::Registration, lock_class, module::Unloading, Errno, Global, Mutex, Result};
 pub(crate) use mapping::{Contested, MigrationHooks};
-use mount::View;
+use mount::Mount;
 use netproto::Slot;
 pub(super) use recall_thread::recall;
 use sched_migrate::table::Table;
@@ -33,11 +33,11 @@ use sched_migrate::table::Table;
 use crate::net::rpc::RpcTable;
 
 struct Client {
-    views: Mutex<Table<(Slot, u64), Arc<View>>>,
-    rpcs: RpcTable<calls::Answer>,
-    keeper: recall_thread::Keeper,
+    mounts: Mutex<Table<(Slot, u64), Arc<Mount>>>,
+    rpcs: RpcTable<calls::Response>,
+    recall_thread: recall_thread::RecallThread,
     local: local::Readers,
-    _registered: Registered,
+    _registered: Registration,
 }
 
 static CLIENT: Global<Client> = Global::new();
@@ -48,9 +48,9 @@ fn client() -> Result<&'static Client> {
 
 impl Client {
     /// Iterates over the mounts of a home, without holding a lock between them.
-    fn views_of(&self, home: Slot) -> impl Iterator<Item = Arc<View>> + '_ {
+    fn mounts_of(&self, home: Slot) -> impl Iterator<Item = Arc<Mount>> + '_ {
         let after = move |id| {
-            let mounts = self.views.lock();
+            let mounts = self.mounts.lock();
             let next = mounts.after((home, id)).next();
             next.filter(|((slot, _), _)| *slot == home).map(|(_, mount)| mount.clone())
         };
@@ -61,27 +61,27 @@ impl Client {
 pub(super) fn load() -> Result {
     cache::load()?;
     recall_thread::start(CLIENT.set(Client {
-        views: Mutex::new(lock_class!(c"holon-tree-views"), Table::new())?,
+        mounts: Mutex::new(lock_class!(c"holon-tree-views"), Table::new())?,
         rpcs: RpcTable::new(lock_class!(c"holon-tree-calls"), lock_class!(c"holon-tree-call"))?,
-        keeper: recall_thread::Keeper::new()?,
+        recall_thread: recall_thread::RecallThread::new()?,
         local: local::Readers::new()?,
-        _registered: Registered::new(mount::mount)?,
+        _registered: Registration::new(mount::mount)?,
     })?)
 }
 
 pub(super) fn unload(token: &Unloading) {
     if let Some(client) = CLIENT.get() {
-        client.keeper.stop();
-        client.views.lock().iter().for_each(|(_, mount)| mount.clear());
+        client.recall_thread.stop();
+        client.mounts.lock().iter().for_each(|(_, mount)| mount.clear());
     }
     CLIENT.clear(token);
     cache::unload(token);
 }
 
 /// The number of mounts that have a superblock.
-pub(super) fn views() -> u64 {
+pub(super) fn mount_count() -> u64 {
     let Some(client) = CLIENT.get() else { return 0 };
-    Slot::all().flat_map(|home| client.views_of(home)).fold(0, |mut count, mount| {
+    Slot::all().flat_map(|home| client.mounts_of(home)).fold(0, |mut count, mount| {
         mount.mounted.with(|_| count += 1);
         count
     })
@@ -90,8 +90,8 @@ pub(super) fn views() -> u64 {
 /// Ends all mounts of a home whose session has ended. A new session does not revive them.
 pub(super) fn home_lost(home: Slot) {
     if let Some(client) = CLIENT.get() {
-        client.views_of(home).for_each(|mount| mount.lost());
+        client.mounts_of(home).for_each(|mount| mount.mark_lost());
         client.rpcs.fail_all(home);
-        client.keeper.home_lost(home);
+        client.recall_thread.home_lost(home);
     }
 }

@@ -7,69 +7,69 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use kapi::{
     alloc::{boxed, shared, shared_charged},
     clock,
-    fs::client::{Mounted, Node},
+    fs::client::{InodeOps, Mounted},
     lock_class,
     task::Task,
     Errno, Mutex, Result,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::fs::{Attr, Forget, Found, Op, Recall},
+    msg::fs::{Attr, Forget, LookupEntry, Op, Recall},
     GlobalPid, Instant, Slot,
 };
 use sched_migrate::table::Table;
-use vm_remote::fs::lease::Recent;
+use vm_remote::fs::lease::RecentRecalls;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
-    calls::{Answer, Ask},
+    calls::{RequestArgs, Response},
     client,
     file::Closes,
-    node::{Entry, Inode},
-    recall_thread::{Bell, Duty, Progress},
+    inode::{Entry, Inode},
+    recall_thread::{BusyFlags, Waker, WorkKind},
     write::LongWrites,
 };
 use crate::{
-    base::events::may_tell_caused,
+    base::events::rate_limit_admits,
     fs::wire::{self, DIRECTORY, REGULAR, TYPE},
-    job::events::{self, What},
+    job::events::{self, ProcessEvent},
 };
 
 /// Each time the mount has grown by this many files, it releases the unused ones, because each
 /// takes memory at home.
-const ENTRIES_MANY: usize = 1 << 17;
+const SHRINK_STEP: usize = 1 << 17;
 /// A larger table is scanned for unused files only periodically, because a scan blocks all calls.
-const ENTRIES_FEW: usize = 4096;
+const EAGER_SCAN_MAX: usize = 4096;
 /// The work items for single files that one mount may take from the workqueue that all share.
 const INVALIDATING_MAX: usize = 32;
 
 /// The client's state of one mount. The last reference may be dropped in any context.
-pub(super) struct View {
+pub(super) struct Mount {
     pub(super) home: Slot,
     pub(super) id: u64,
     pub(super) job: u32,
     pub(super) long_writes: LongWrites,
     pub(super) closes: Closes,
-    pub(super) lockers: super::lockers::Lockers,
+    pub(super) lockers: super::lockers::LockOwners,
     pub(super) grace: super::mapping::Grace,
     pub(super) mounted: Mounted,
-    pub(super) progress: Progress,
-    bell: Arc<Bell>,
+    pub(super) busy: BusyFlags,
+    waker: Arc<Waker>,
     /// The end of the current term, until which the mount may trust its leases.
     until_ns: AtomicU64,
     /// The highest number of a recall that has arrived for this mount, or may have been lost.
     last_recall: AtomicU64,
     is_lost: AtomicBool,
     has_unused: AtomicBool,
-    has_stored: AtomicBool,
+    has_mapped_writes: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     entries: Table<u64, Arc<Entry>>,
-    recent: Recent,
-    last_grant: u64,
+    recent: RecentRecalls,
+    last_lease: u64,
     /// Files whose pages have to be invalidated, with the recall to acknowledge or 0. The driver
     /// must not fail to add one, so this has room for all entries.
     stale: Table<u64, u64>,
@@ -78,13 +78,13 @@ struct State {
     /// Files that were renamed or removed, kept like `stale`.
     moved: Table<u64, u64>,
     /// Files that may have dirty pages.
-    stored: Table<u64, Stored>,
-    is_crowded: bool,
+    mapped_writes: Table<u64, MappedWrites>,
+    needs_shrink: bool,
     /// If there are events to fetch, the recall to acknowledge or 0.
     events: Option<u64>,
 }
 
-struct Stored {
+struct MappedWrites {
     /// The number of open files through which pages may become dirty.
     opens: u32,
     /// The number of consecutive times that the home has reported another writer.
@@ -102,13 +102,24 @@ pub(super) struct Stale {
 
 impl State {
     /// Caches attributes. Their lease is accepted only if `is_current`.
-    fn learn(&mut self, entry: &Entry, attr: &Attr, request_id: u64, is_current: bool) -> Result {
-        if !attr.is_sound() || attr.mode.get() & TYPE != entry.kind {
+    fn update_attr(
+        &mut self,
+        entry: &Entry,
+        attr: &Attr,
+        request_id: u64,
+        is_current: bool,
+    ) -> Result {
+        if !attr.is_valid() || attr.mode.get() & TYPE != entry.kind {
             return Err(Errno::EIO);
         }
-        let is_granted = attr.flags.get() & (Attr::GRANTED | Attr::RIGHTS) != 0 && is_current;
-        self.last_grant += 1;
-        entry.learn(&wire::attr_in(attr), request_id, is_granted.then_some(self.last_grant));
+        let is_granted =
+            attr.flags.get() & (Attr::LEASED | Attr::PERMISSIONS_LEASED) != 0 && is_current;
+        self.last_lease += 1;
+        entry.update_attr(
+            &wire::attr_from_wire(attr),
+            request_id,
+            is_granted.then_some(self.last_lease),
+        );
         Ok(())
     }
 
@@ -117,21 +128,22 @@ impl State {
     }
 
     fn may_forget(&self, is_due: bool) -> bool {
-        is_due || self.entries.len() <= ENTRIES_FEW
+        is_due || self.entries.len() <= EAGER_SCAN_MAX
     }
 }
 
 /// Mounts `SLOT:JOB`.
-pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
+pub(super) fn mount(source: &[u8]) -> Result<Box<dyn InodeOps>> {
     let parse = || {
         let (slot, job) = core::str::from_utf8(source).ok()?.split_once(':')?;
         Some((Slot::new(slot.parse().ok()?)?, job.parse::<u32>().ok()?))
     };
     let (client, (home, job)) = (client()?, parse().ok_or(Errno::EINVAL)?);
-    let mount = View::new(home, job, client.keeper.bell.clone())?;
-    client.views.lock().insert((home, mount.id), mount.clone())?;
-    let root =
-        mount.ask(&Ask::new(Op::MOUNT, 0, job.into())).and_then(|mut it| mount.take(&mut it));
+    let mount = Mount::new(home, job, client.recall_thread.waker.clone())?;
+    client.mounts.lock().insert((home, mount.id), mount.clone())?;
+    let root = mount
+        .request(&RequestArgs::new(Op::MOUNT, 0, job.into()))
+        .and_then(|mut it| mount.take_inode(&mut it));
     // A mount is removed when it has no files left, so have the recall thread check it.
     let root = root.inspect_err(|_| mount.note_unused())?;
     if root.kind != DIRECTORY {
@@ -140,36 +152,36 @@ pub(super) fn mount(source: &[u8]) -> Result<Box<dyn Node>> {
     Ok(boxed(root)?)
 }
 
-impl View {
+impl Mount {
     #[inline(never)]
-    fn new(home: Slot, job: u32, waker: Arc<Bell>) -> Result<Arc<Self>> {
+    fn new(home: Slot, job: u32, waker: Arc<Waker>) -> Result<Arc<Self>> {
         shared(Self {
             home,
             id: u64::from_ne_bytes(clock::random()) | 1,
             job,
             long_writes: LongWrites::new()?,
             closes: Closes::default(),
-            lockers: super::lockers::Lockers::new()?,
+            lockers: super::lockers::LockOwners::new()?,
             grace: Default::default(),
             mounted: Mounted::new()?,
-            progress: Progress::default(),
-            bell: waker,
+            busy: BusyFlags::default(),
+            waker,
             until_ns: 0.into(),
             last_recall: 0.into(),
             is_lost: false.into(),
             has_unused: false.into(),
-            has_stored: false.into(),
+            has_mapped_writes: false.into(),
             state: Mutex::new(lock_class!(c"holon-tree-entries"), State::default())?,
         })
     }
 
     /// Sends the daemon an event about the calling process.
-    pub(super) fn tell_of_caller(&self, event: What) {
-        self.tell_of(Task::current().map_or(0, |task| task.pid_here()) as u32, event);
+    pub(super) fn report_caller(&self, event: ProcessEvent) {
+        self.report(Task::current().map_or(0, |task| task.pid_here()) as u32, event);
     }
 
-    pub(super) fn tell_of(&self, pid: u32, event: What) {
-        if may_tell_caused(self.id ^ ((u64::from(pid) << 4 | event as u64) << 6)) {
+    pub(super) fn report(&self, pid: u32, event: ProcessEvent) {
+        if rate_limit_admits(self.id ^ ((u64::from(pid) << 4 | event as u64) << 6)) {
             events::process(GlobalPid::new(self.job, pid), event, self.home, 0);
         }
     }
@@ -178,7 +190,7 @@ impl View {
         clock::now_ns() < self.until_ns.load(Ordering::Acquire) && !self.is_lost()
     }
 
-    pub(super) fn renewed(&self, sent_at: Instant) {
+    pub(super) fn extend_term(&self, sent_at: Instant) {
         self.until_ns.fetch_max(sent_at.after(wire::term()).as_ns(), Ordering::AcqRel);
     }
 
@@ -191,28 +203,28 @@ impl View {
     }
 
     /// Enters the file from a reply in the table, and returns a reference to it.
-    pub(super) fn take(self: &Arc<Self>, response: &mut Answer) -> Result<Inode> {
-        let head = response.head()?;
-        let inode = self.enter(head.handle.get(), &head.attr)?;
+    pub(super) fn take_inode(self: &Arc<Self>, response: &mut Response) -> Result<Inode> {
+        let head = response.header()?;
+        let inode = self.insert_entry(head.handle.get(), &head.attr)?;
         head.handle = 0.into();
-        self.learn(&inode, response).map(|()| inode)
+        self.update_attr(&inode, response).map(|()| inode)
     }
 
     /// The same for one file of a batched lookup.
     pub(super) fn take_found(
         self: &Arc<Self>,
-        found: &mut Found,
+        found: &mut LookupEntry,
         request_id: u64,
         mark: usize,
     ) -> Result<Inode> {
-        let inode = self.enter(found.handle.get(), &found.attr)?;
+        let inode = self.insert_entry(found.handle.get(), &found.attr)?;
         found.handle = 0.into();
-        self.learn_unless_recalled(&inode, &found.attr, request_id, mark).map(|()| inode)
+        self.update_unless_recalled(&inode, &found.attr, request_id, mark).map(|()| inode)
     }
 
-    fn enter(self: &Arc<Self>, handle: u64, attr: &Attr) -> Result<Inode> {
+    fn insert_entry(self: &Arc<Self>, handle: u64, attr: &Attr) -> Result<Inode> {
         let kind = attr.mode.get() & TYPE;
-        if handle == 0 || !attr.is_sound() {
+        if handle == 0 || !attr.is_valid() {
             return Err(Errno::EIO);
         }
         let mut state = self.state.lock();
@@ -227,12 +239,12 @@ impl View {
             if state.entries.get(handle).is_none() {
                 state.entries.insert(handle, new)?;
             }
-            if count % ENTRIES_MANY == 0 {
-                state.is_crowded = true;
-                self.bell.ring(self.home);
+            if count % SHRINK_STEP == 0 {
+                state.needs_shrink = true;
+                self.waker.wake(self.home);
             }
         }
-        Ok(Inode::once_more(state.entries.get(handle).ok_or(Errno::EIO)?))
+        Ok(Inode::from_lookup(state.entries.get(handle).ok_or(Errno::EIO)?))
     }
 
     /// The number of files in the table.
@@ -241,15 +253,15 @@ impl View {
     }
 
     /// Caches the attributes from a reply, and accepts its lease unless a recall has overtaken it.
-    pub(super) fn learn(&self, entry: &Entry, response: &mut Answer) -> Result {
-        let (mark, head) = (response.mark, response.head()?);
+    pub(super) fn update_attr(&self, entry: &Entry, response: &mut Response) -> Result {
+        let (mark, head) = (response.mark, response.header()?);
         if head.attr.mode == 0 {
             return Ok(());
         }
-        self.learn_unless_recalled(entry, &head.attr, head.request.get(), mark)
+        self.update_unless_recalled(entry, &head.attr, head.request.get(), mark)
     }
 
-    fn learn_unless_recalled(
+    fn update_unless_recalled(
         &self,
         entry: &Entry,
         attr: &Attr,
@@ -257,21 +269,25 @@ impl View {
         mark: usize,
     ) -> Result {
         let mut state = self.state.lock();
-        let is_current = state.recent.spares(mark, entry.handle);
-        state.learn(entry, attr, request_id, is_current)
+        let is_current = state.recent.is_unrecalled(mark, entry.handle);
+        state.update_attr(entry, attr, request_id, is_current)
     }
 
     /// Caches the attributes of the directories whose names a request has changed. The change
     /// itself has usually recalled them, so the test for an overtaking recall goes by its number.
-    pub(super) fn learn_changed(&self, request: &Ask<'_>, response: &mut Answer) -> Result {
+    pub(super) fn update_changed_dirs(
+        &self,
+        request: &RequestArgs<'_>,
+        response: &mut Response,
+    ) -> Result {
         let (request_id, granted_after) =
-            response.head().map(|it| (it.request.get(), it.value.get()))?;
+            response.header().map(|it| (it.request.get(), it.value.get()))?;
         let attrs = <[Attr]>::ref_from_bytes(response.data()).map_err(|_| Errno::EIO)?;
         let mut state = self.state.lock();
         let is_current = self.last_recall.load(Ordering::SeqCst) <= granted_after;
         for (handle, attr) in [request.handle, request.other].into_iter().zip(attrs) {
             if let Some(dir) = state.entries.get(handle).filter(|_| attr.mode != 0).cloned() {
-                state.learn(&dir, attr, request_id, is_current)?;
+                state.update_attr(&dir, attr, request_id, is_current)?;
                 dir.has_own_change.store(true, Ordering::Relaxed);
             }
         }
@@ -291,12 +307,12 @@ impl View {
         let mut deferred = flags & Recall::EVENTS;
         if deferred != 0 {
             *events = (*events).max(Some(number));
-            self.bell.ring(self.home);
+            self.waker.wake(self.home);
         }
         if flags == Recall::EVENTS {
             return deferred;
         }
-        recent.note(handle);
+        recent.record(handle);
         let mut end = |entry: &Arc<Entry>| {
             let mut defer = |table: &mut Table<u64, u64>, flag: u64| {
                 let is_awaited = flags & flag != 0 && handle != 0;
@@ -305,9 +321,9 @@ impl View {
                 let _ = table
                     .insert(entry.handle, if is_awaited { number.max(before) } else { before });
                 deferred |= if is_awaited { flag } else { 0 };
-                self.bell.ring(self.home);
+                self.waker.wake(self.home);
             };
-            entry.recalled();
+            entry.end_lease();
             if entry.kind == REGULAR {
                 defer(stale, Recall::PAGES);
             }
@@ -331,7 +347,7 @@ impl View {
         while state.is_invalidating(handle) {
             handle = state.stale.before(handle)?;
         }
-        let may_be_dirty = state.stored.get(handle).is_some();
+        let may_be_dirty = state.mapped_writes.get(handle).is_some();
         Some(Stale { handle, number: state.stale.remove(handle)?, may_be_dirty })
     }
 
@@ -343,7 +359,7 @@ impl View {
 
     pub(super) fn end_invalidation(&self, handle: u64) {
         self.state.lock().invalidating.remove(handle);
-        self.bell.ring(self.home);
+        self.waker.wake(self.home);
     }
 
     /// Takes the next renamed file with a handle less than `below`, and the recall to acknowledge.
@@ -358,18 +374,18 @@ impl View {
     }
 
     /// Whether the recall thread has to start a work item. `is_due` includes the periodic work.
-    pub(super) fn has_work(&self, kind: Duty, is_due: bool) -> bool {
+    pub(super) fn has_work(&self, kind: WorkKind, is_due: bool) -> bool {
         let state = self.state.lock();
-        let stores_are_due = is_due && !state.stored.is_empty();
+        let stores_are_due = is_due && !state.mapped_writes.is_empty();
         match kind {
-            Duty::Pages => {
+            WorkKind::Pages => {
                 stores_are_due || state.stale.iter().any(|(it, _)| !state.is_invalidating(it))
             }
-            Duty::Events => state.events.is_some(),
-            Duty::Names => {
+            WorkKind::Events => state.events.is_some(),
+            WorkKind::Names => {
                 stores_are_due
                     || !state.moved.is_empty()
-                    || state.is_crowded
+                    || state.needs_shrink
                     || state.may_forget(is_due) && self.has_unused.load(Ordering::Acquire)
             }
         }
@@ -379,40 +395,40 @@ impl View {
         self.is_lost.load(Ordering::Acquire)
     }
 
-    pub(super) fn take_crowded(&self) -> bool {
-        core::mem::take(&mut self.state.lock().is_crowded)
+    pub(super) fn take_needs_shrink(&self) -> bool {
+        core::mem::take(&mut self.state.lock().needs_shrink)
     }
 
-    pub(super) fn lost(&self) {
+    pub(super) fn mark_lost(&self) {
         self.is_lost.store(true, Ordering::Release);
         self.recall(0, Recall::PAGES, 0);
     }
 
     /// Counts an open file through which pages of `handle` may become dirty.
     pub(super) fn begin_stores(&self, handle: u64) -> Result {
-        let stored = &mut self.state.lock().stored;
+        let stored = &mut self.state.lock().mapped_writes;
         let opens = stored.get(handle).map_or(1, |it| it.opens + 1);
-        stored.insert(handle, Stored { opens, refusals: 0 })?;
-        self.has_stored.store(true, Ordering::Release);
-        self.bell.ring(self.home);
+        stored.insert(handle, MappedWrites { opens, refusals: 0 })?;
+        self.has_mapped_writes.store(true, Ordering::Release);
+        self.waker.wake(self.home);
         Ok(())
     }
 
     pub(super) fn end_stores(&self, handle: u64) {
-        let stored = &mut self.state.lock().stored;
+        let stored = &mut self.state.lock().mapped_writes;
         stored.get_mut(handle).into_iter().for_each(|it| it.opens -= 1);
         stored.retain(|_, it| it.opens != 0);
-        self.has_stored.store(!stored.is_empty(), Ordering::Release);
+        self.has_mapped_writes.store(!stored.is_empty(), Ordering::Release);
     }
 
     /// Whether the mount may have dirty pages of a file, and knows of no other writer.
-    pub(super) fn stores_alone(&self, handle: u64) -> bool {
-        self.state.lock().stored.get(handle).is_some_and(|it| it.refusals == 0)
+    pub(super) fn is_sole_writer(&self, handle: u64) -> bool {
+        self.state.lock().mapped_writes.get(handle).is_some_and(|it| it.refusals == 0)
     }
 
     /// Updates a file's count of refusals and returns it, or 0 if the file cannot have dirty pages.
     pub(super) fn count_refusals(&self, handle: u64, count: fn(u32) -> u32) -> u32 {
-        self.state.lock().stored.get_mut(handle).map_or(0, |it| {
+        self.state.lock().mapped_writes.get_mut(handle).map_or(0, |it| {
             it.refusals = count(it.refusals);
             it.refusals
         })
@@ -425,18 +441,18 @@ impl View {
         found
     }
 
-    pub(super) fn next_stored(&self, after: u64) -> Option<u64> {
-        if !self.has_stored.load(Ordering::Acquire) {
+    pub(super) fn next_dirty(&self, after: u64) -> Option<u64> {
+        if !self.has_mapped_writes.load(Ordering::Acquire) {
             return None;
         }
-        self.state.lock().stored.after(after).next().map(|(handle, _)| handle)
+        self.state.lock().mapped_writes.after(after).next().map(|(handle, _)| handle)
     }
 
     /// Notes that a file has lost its last inode. This does not take the mount's lock, because
     /// reclaim calls it.
     pub(super) fn note_unused(&self) {
         if !self.has_unused.swap(true, Ordering::AcqRel) {
-            self.bell.ring(self.home);
+            self.waker.wake(self.home);
         }
     }
 
@@ -452,7 +468,10 @@ impl View {
             }
             // If there is no memory, the home releases the handle when the mount ends.
             if items.try_reserve(1).is_ok() {
-                items.push(Forget { handle: handle.into(), count: entry.give_up().into() });
+                items.push(Forget {
+                    handle: handle.into(),
+                    count: entry.take_lookup_count().into(),
+                });
             }
             false
         });
@@ -464,7 +483,8 @@ impl View {
         // Removal in descending order shifts the fewest entries in the home's table.
         items.reverse();
         for data in items.as_bytes().chunks(CHUNK_LEN_MAX) {
-            Ask { data, ..Ask::new(Op::FORGET, 0, 0) }.tell(self.home, self.id);
+            RequestArgs { data, ..RequestArgs::new(Op::FORGET, 0, 0) }
+                .send_one_way(self.home, self.id);
         }
         false
     }

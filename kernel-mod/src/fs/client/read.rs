@@ -11,14 +11,14 @@ use netproto::{
 
 use super::{
     cache::Content,
-    calls::{Ask, Pending},
+    calls::{Pending, RequestArgs},
+    inode::Entry,
     local::{self, Chunk},
-    node::Entry,
 };
 use crate::fs::counters;
 
 /// The most read requests that one read has in flight.
-const AHEAD: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 
 /// One read in progress.
 pub(super) struct Read<'a> {
@@ -63,7 +63,7 @@ impl Read<'_> {
         if self.offset >= end {
             return Ok(false);
         }
-        let batch_end = end.min(self.offset + (AHEAD * CHUNK_LEN_MAX) as u64);
+        let batch_end = end.min(self.offset + (IN_FLIGHT_MAX * CHUNK_LEN_MAX) as u64);
         let missing = match content.cached_from(self.offset..batch_end) {
             // Another reader has just cached the first page.
             from if from == self.offset => self.offset..batch_end,
@@ -72,7 +72,7 @@ impl Read<'_> {
         let len = (missing.end - missing.start) as usize;
         let own = local::read(entry, content.size, missing);
         let more = self.fetch(len, &own, to, |offset, data| {
-            if entry.grant() == lease {
+            if entry.lease() == lease {
                 content.store(offset, data);
             }
         })?;
@@ -91,22 +91,31 @@ impl Read<'_> {
         keep: impl Fn(u64, &[u8]),
     ) -> Result<bool> {
         let Self { entry, open, offset, flags } = *self;
-        let mut sent: [Option<(Pending<'_>, usize)>; AHEAD] = Default::default();
+        let mut sent: [Option<(Pending<'_>, usize)>; IN_FLIGHT_MAX] = Default::default();
         // Buffers are often far larger than the file, so request nothing beyond its known size.
-        let size = entry.known.lock().attr.size;
+        let size = entry.cached.lock().attr.size;
         let starts = (0..len).step_by(CHUNK_LEN_MAX);
         let starts = starts.take_while(|start| *start == 0 || offset + (*start as u64) < size);
         for (place, start) in sent.iter_mut().zip(starts) {
             let room = (len - start).min(CHUNK_LEN_MAX);
             let data = own.get(start / CHUNK_LEN_MAX).map_or(&[][..], |chunk| &chunk.digest);
-            let request = Ask::new(Op::READ, entry.handle, offset + start as u64);
-            *place = Some((entry.view.begin(&Ask { open, flags, room, data, ..request })?, room));
+            let request = RequestArgs::new(Op::READ, entry.handle, offset + start as u64);
+            *place = Some((
+                entry.mount.begin(&RequestArgs {
+                    open,
+                    flags,
+                    reply_capacity: room,
+                    data,
+                    ..request
+                })?,
+                room,
+            ));
             counters::READS.add(1);
         }
         for (number, (pending, room)) in sent.iter_mut().filter_map(Option::take).enumerate() {
             let mut response = pending.finish()?;
-            entry.view.learn(entry, &mut response)?;
-            let is_equal = response.head()?.value != 0;
+            entry.mount.update_attr(entry, &mut response)?;
+            let is_equal = response.header()?.value != 0;
             let data = choose(entry, own.get(number), is_equal, response.data());
             let data = data.filter(|data| data.len() <= room).ok_or(Errno::EIO)?;
             keep(self.offset, data);

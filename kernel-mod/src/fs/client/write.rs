@@ -13,45 +13,45 @@ use kapi::{
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::fs::{transfer, Op, LONG_WRITES_MAX, STAGED_MAX},
+    msg::fs::{transfer, Op, STAGED_MAX, STAGED_WRITES_MAX},
 };
 
 use super::{
-    calls::{Ask, Pending},
-    node::Entry,
+    calls::{Pending, RequestArgs},
+    inode::Entry,
 };
 use crate::fs::counters;
 
-const WHOLE_LEN_MAX: usize = (STAGED_MAX + 1) * CHUNK_LEN_MAX;
+const ATOMIC_LEN_MAX: usize = (STAGED_MAX + 1) * CHUNK_LEN_MAX;
 
 /// Limits a mount's concurrent multi-chunk writes to the number that the home can stage.
 pub(super) struct LongWrites {
     count: AtomicU32,
-    fewer: WaitQueue,
+    released: WaitQueue,
 }
 
-struct Turn<'a>(&'a LongWrites);
+struct Permit<'a>(&'a LongWrites);
 
 impl LongWrites {
     pub(super) fn new() -> Result<Self> {
-        Ok(Self { count: 0.into(), fewer: WaitQueue::new()? })
+        Ok(Self { count: 0.into(), released: WaitQueue::new()? })
     }
 
     /// Waits for a free slot. Each other write frees its slot on its reply or the loss of the home.
-    fn turn(&self) -> Result<Turn<'_>> {
-        let more = |count: u32| (count < LONG_WRITES_MAX).then_some(count + 1);
+    fn acquire(&self) -> Result<Permit<'_>> {
+        let more = |count: u32| (count < STAGED_WRITES_MAX).then_some(count + 1);
         while self.count.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).is_err() {
-            let has_room = || self.count.load(Ordering::Acquire) < LONG_WRITES_MAX;
-            self.fewer.wait(Mode::Killable, None, has_room).map_err(|_| Errno::EINTR)?;
+            let has_room = || self.count.load(Ordering::Acquire) < STAGED_WRITES_MAX;
+            self.released.wait(Mode::Killable, None, has_room).map_err(|_| Errno::EINTR)?;
         }
-        Ok(Turn(self))
+        Ok(Permit(self))
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.0.count.fetch_sub(1, Ordering::AcqRel);
-        self.0.fewer.wake_all();
+        self.0.released.wake_all();
     }
 }
 
@@ -68,8 +68,8 @@ impl Write<'_> {
     pub(super) fn all(mut self, from: &mut Buffers<'_>) -> Result<u64> {
         let (mut buffer, mut done) = (zeroed_vec(from.len().min(CHUNK_LEN_MAX))?, 0);
         while !from.is_empty() {
-            let len = from.len().min(WHOLE_LEN_MAX);
-            let written = self.whole(from, len, &mut buffer);
+            let len = from.len().min(ATOMIC_LEN_MAX);
+            let written = self.write_atomic(from, len, &mut buffer);
             done += if done == 0 { written? } else { written.unwrap_or(0) };
             if written != Ok(len) {
                 break;
@@ -78,9 +78,14 @@ impl Write<'_> {
         Ok(done as u64)
     }
 
-    fn whole(&mut self, from: &mut Buffers<'_>, len: usize, buffer: &mut [u8]) -> Result<usize> {
-        let Self { entry: Entry { view: mount, handle, .. }, open, .. } = *self;
-        let _permit = (len > CHUNK_LEN_MAX).then(|| mount.long_writes.turn()).transpose()?;
+    fn write_atomic(
+        &mut self,
+        from: &mut Buffers<'_>,
+        len: usize,
+        buffer: &mut [u8],
+    ) -> Result<usize> {
+        let Self { entry: Entry { mount, handle, .. }, open, .. } = *self;
+        let _permit = (len > CHUNK_LEN_MAX).then(|| mount.long_writes.acquire()).transpose()?;
         let mut staged = 0;
         loop {
             let left = len - staged * CHUNK_LEN_MAX;
@@ -90,27 +95,28 @@ impl Write<'_> {
                 return Err(Errno::EFAULT);
             }
             if taken == left || taken < CHUNK_LEN_MAX {
-                return self.last(data, staged);
+                return self.write_last_chunk(data, staged);
             }
-            Ask { open, data, ..Ask::new(Op::STAGE, *handle, staged as u64) }
-                .tell(mount.home, mount.id);
+            RequestArgs { open, data, ..RequestArgs::new(Op::STAGE, *handle, staged as u64) }
+                .send_one_way(mount.home, mount.id);
             staged += 1;
         }
     }
 
-    fn last(&mut self, data: &[u8], staged: usize) -> Result<usize> {
+    fn write_last_chunk(&mut self, data: &[u8], staged: usize) -> Result<usize> {
         let Self { entry, open, flags, .. } = *self;
         let args = [*self.offset, staged as u64, 0, 0];
-        let request = Ask { open, flags, args, data, ..Ask::new(Op::WRITE, entry.handle, 0) };
+        let request =
+            RequestArgs { open, flags, args, data, ..RequestArgs::new(Op::WRITE, entry.handle, 0) };
         counters::WRITES.add(1);
-        let mut response = entry.view.ask(&request)?;
+        let mut response = entry.mount.request(&request)?;
         let (len, end) =
-            response.head().map(|head| (head.result.get() as usize, head.value.get()))?;
+            response.header().map(|head| (head.result.get() as usize, head.value.get()))?;
         if len > staged * CHUNK_LEN_MAX + data.len() || i64::try_from(end).is_err() {
             return Err(Errno::EIO);
         }
         *self.offset = end;
-        let attr = &mut entry.known.lock().attr;
+        let attr = &mut entry.cached.lock().attr;
         attr.size = attr.size.max(end);
         Ok(len)
     }
@@ -126,13 +132,18 @@ pub(super) fn pages(entry: &Entry, runs: &mut [PageRun], from: &mut Buffers<'_>)
             return Err(Errno::EFAULT);
         }
         counters::WRITES.add(1);
-        let request = Ask::new(Op::WRITE, entry.handle, run.pos);
-        entry.view.begin(&Ask { flags: transfer::PAGES, data, is_anonymous: true, ..request })
+        let request = RequestArgs::new(Op::WRITE, entry.handle, run.pos);
+        entry.mount.begin(&RequestArgs {
+            flags: transfer::PAGES,
+            data,
+            is_anonymous: true,
+            ..request
+        })
     };
     let mut sent: [Option<Result<Pending<'_>>>; PAGE_RUNS_MAX] = Default::default();
     runs.iter().zip(&mut sent).for_each(|(run, sent)| *sent = Some(begin(run)));
     for (run, sent) in runs.iter_mut().zip(sent.iter_mut().filter_map(Option::take)) {
-        let written = sent.and_then(|it| Ok(it.finish()?.head()?.result.get()));
+        let written = sent.and_then(|it| Ok(it.finish()?.header()?.result.get()));
         run.error = match written {
             Ok(len) if len == i64::from(run.len) => 0,
             Ok(_) => Errno::ENOSPC.code(),

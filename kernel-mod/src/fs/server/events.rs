@@ -50,9 +50,9 @@ impl Events {
 }
 
 /// Queues an event. Runs in the task that has changed the file.
-pub(super) fn note(slot: u32, export: u64, event: client::Event<'_>) {
+pub(super) fn enqueue(slot: u32, export: u64, event: client::Event<'_>) {
     let (Ok(server), Some(slot)) = (server(), Slot::new(slot as u8)) else { return };
-    let export = server.views.lock().get((slot, export)).cloned();
+    let export = server.exports.lock().get((slot, export)).cloned();
     if export.is_some_and(|export| export.events.push(&event).is_none()) {
         counters::EVENTS_LOST.add(1);
     }

@@ -24,7 +24,7 @@ const HANDLES_MAX: usize = 1 << 18;
 const OPENS_MAX: usize = 1 << 16;
 
 /// One mount, as the home sees it.
-pub(super) struct View {
+pub(super) struct Export {
     pub(super) slot: Slot,
     pub(super) id: u64,
     pub(super) job: Arc<Job>,
@@ -34,7 +34,7 @@ pub(super) struct View {
     pub(super) long_writes: Arc<AtomicU32>,
     /// Makes this export's lock owners differ from those of other exports.
     salt: u64,
-    last: AtomicU64,
+    last_id: AtomicU64,
     // The driver thread takes this lock, so no file may be opened or closed under it.
     tables: Mutex<Tables>,
 }
@@ -48,27 +48,27 @@ struct Tables {
 }
 
 impl Tables {
-    fn once_more(&mut self, key: (usize, usize)) -> Option<Arc<Handle>> {
+    fn acquire(&mut self, key: (usize, usize)) -> Option<Arc<Handle>> {
         let (handle, count) = self.handles.get_mut(*self.by_key.get(key)?)?;
         *count += 1;
         Some(handle.clone())
     }
 }
 
-impl View {
+impl Export {
     pub(super) fn new(slot: Slot, id: u64, job: &Arc<Job>) -> Result<Arc<Self>> {
         let tables = Mutex::new(lock_class!(c"holon-tree-view"), Tables::default())?;
         let (job, salt) = (job.clone(), u64::from_ne_bytes(clock::random()));
         let (pool, events, long_writes) = (Pool::new()?, Events::new()?, shared(0.into())?);
-        shared(Self { slot, id, job, pool, events, long_writes, salt, last: 0.into(), tables })
+        shared(Self { slot, id, job, pool, events, long_writes, salt, last_id: 0.into(), tables })
     }
 
     fn next_id(&self) -> u64 {
-        self.last.fetch_add(1, Ordering::Relaxed) + 1
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Maps a node's lock owner, which is a PID of the job or an address, to a local one.
-    pub(super) fn owner(&self, at_node: u64) -> u64 {
+    pub(super) fn lock_owner(&self, at_node: u64) -> u64 {
         u32::try_from(at_node).map_or((at_node ^ self.salt) | 1, |pid| self.job.lock_owner(pid))
     }
 
@@ -82,7 +82,7 @@ impl View {
         let opens = collected(opens.map(|(_, it)| Ok(it.clone())))?;
         drop(tables);
         for open in &opens {
-            let file = open.file.plain().identity();
+            let file = open.file.as_file_ref().identity();
             let is_used_here = !open.is_exported() || files.get(file) == Some(&true);
             files.insert(file, is_used_here)?;
         }
@@ -94,19 +94,19 @@ impl View {
     }
 
     /// Finds or creates the handle of a file, and counts one more reference by the node.
-    pub(super) fn lend(&self, path: Path) -> Result<Arc<Handle>> {
-        let known = self.tables.lock().once_more(path.key());
+    pub(super) fn acquire_handle(&self, path: Path) -> Result<Arc<Handle>> {
+        let known = self.tables.lock().acquire(path.key());
         if let Some(handle) = known {
-            handle.found_as(path);
+            handle.set_path(path);
             return Ok(handle);
         }
         let (id, slot) = (self.next_id(), self.slot.get().into());
         let info = TriggerInfo { export: self.id, handle: id, slot, ..TriggerInfo::default() };
         let new = shared_charged(Handle::new(path, info)?)?;
         let mut tables = self.tables.lock();
-        if let Some(existing) = tables.once_more(new.key) {
+        if let Some(existing) = tables.acquire(new.key) {
             drop(tables);
-            existing.found_as(new.path());
+            existing.set_path(new.path());
             return Ok(existing);
         }
         if tables.handles.len() == HANDLES_MAX {
@@ -156,7 +156,7 @@ impl View {
     }
 
     /// An open file through which the dirty pages of a handle can be written.
-    pub(super) fn storing(&self, handle: u64) -> Option<Arc<Open>> {
+    pub(super) fn open_for_writeback(&self, handle: u64) -> Option<Arc<Open>> {
         let tables = self.tables.lock();
         let mut opens = tables.opens.iter().map(|(_, open)| open);
         opens.find(|open| open.handle == handle && open.stores.load(Ordering::Relaxed)).cloned()
@@ -190,15 +190,15 @@ impl View {
 
 /// Ends exports, which fences them: later requests fail, and so do queued writes of cached pages.
 /// Their other requests are still carried out, and then their files are closed.
-pub(super) fn end_all(server: &Server, ends: impl Fn(&View) -> bool) {
+pub(super) fn end_all(server: &Server, ends: impl Fn(&Export) -> bool) {
     let next = || {
-        let mut exports = server.views.lock();
+        let mut exports = server.exports.lock();
         let key = exports.iter().find(|(_, export)| ends(export))?.0;
         exports.remove(key)
     };
     while let Some(export) = next() {
         export.pool.close();
-        server.recalls.change(export.slot, |pending| pending.forget(export.id));
+        server.recalls.update(export.slot, |pending| pending.forget(export.id));
         // If the work item cannot be allocated, the export is dropped here instead.
         let _ = server.closers.push(move || drop(export));
     }

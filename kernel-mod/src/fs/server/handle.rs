@@ -8,12 +8,12 @@ use kapi::{
     fs::{
         client::Call,
         server::{File, Path},
-        trigger::{On, Trigger, TriggerInfo},
+        trigger::{FireOn, Trigger, TriggerInfo},
     },
     lock_class, Errno, Mutex, Result,
 };
 use netproto::msg::fs::{Attr, Op};
-use vm_remote::fs::lease::Heat;
+use vm_remote::fs::lease::LeaseRateLimit;
 
 use super::{jobs::Job, locks::LockRef, server, staged::Staged};
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
         wire::{self, DIRECTORY, FIFO, REGULAR, SYMLINK, TYPE},
     },
     net,
-    remote_fd::{hand_over, HandOver},
+    remote_fd::{export_file, ExportedFile},
 };
 
 /// The most processes that can hold POSIX locks through one open file.
@@ -33,7 +33,7 @@ const EXPORTED_REFS: u64 = 3;
 
 /// A file that a client has looked up.
 pub(super) struct Handle {
-    news: TriggerInfo,
+    trigger_info: TriggerInfo,
     pub(super) key: (usize, usize),
     /// Detects changes to the file. Sockets and devices have no trigger, and that of a named pipe
     /// reports only renames and removals.
@@ -51,45 +51,46 @@ struct State {
     path: Path,
     /// Whether the client has looked it up by no other name.
     has_one_name: bool,
-    heat: Heat,
+    rate_limit: LeaseRateLimit,
     /// Recalls the node's dirty pages when the file is opened.
     on_open: Option<Trigger>,
     watch: Option<Trigger>,
     /// The highest serial number of a request that added a watch.
     watch_serial: u64,
     /// The lease on the mode and owner of a directory that could not get a full lease.
-    rights: Option<(Trigger, Heat)>,
+    permission_lease: Option<(Trigger, LeaseRateLimit)>,
 }
 
 impl Handle {
     pub(super) fn new(path: Path, info: TriggerInfo) -> Result<Self> {
         let triggers = &server()?.recalls.triggers;
         let is_tracked = matches!(path.mode() & TYPE, REGULAR | DIRECTORY | SYMLINK | FIFO);
-        let trigger = is_tracked.then(|| triggers.of_file(&path, On::Change, info)).transpose()?;
+        let trigger =
+            is_tracked.then(|| triggers.of_file(&path, FireOn::Change, info)).transpose()?;
         let key = path.key();
         let state = State {
             path,
             has_one_name: true,
-            heat: Heat::default(),
+            rate_limit: LeaseRateLimit::default(),
             on_open: None,
             watch: None,
             watch_serial: 0,
-            rights: None,
+            permission_lease: None,
         };
         let state = Mutex::new(lock_class!(c"holon-tree-handle"), state)?;
         let (is_readable, writers) = Default::default();
-        Ok(Self { news: info, key, trigger, is_readable, writers, state })
+        Ok(Self { trigger_info: info, key, trigger, is_readable, writers, state })
     }
 
     pub(super) fn id(&self) -> u64 {
-        self.news.handle
+        self.trigger_info.handle
     }
 
     pub(super) fn path(&self) -> Path {
         self.state.lock().path.clone()
     }
 
-    pub(super) fn found_as(&self, mut path: Path) {
+    pub(super) fn set_path(&self, mut path: Path) {
         let mut state = self.state.lock();
         state.has_one_name &= state.path.is_same_name(&path);
         core::mem::swap(&mut state.path, &mut path);
@@ -103,14 +104,14 @@ impl Handle {
     /// attributes are read, so that any later change causes a recall.
     pub(super) fn describe(&self) -> Result<Attr> {
         let path = self.path();
-        let is_granted = self.grant(&path);
-        let has_rights = !is_granted && self.grant_rights(&path) == Ok(true);
+        let is_granted = self.grant_lease(&path);
+        let has_rights = !is_granted && self.grant_permission_lease(&path) == Ok(true);
         let mut attr = path.attr()?;
         if has_rights {
-            attr.flags |= Attr::RIGHTS;
+            attr.flags |= Attr::PERMISSIONS_LEASED;
         }
         if is_granted {
-            attr.flags |= Attr::GRANTED;
+            attr.flags |= Attr::LEASED;
             if self.is_readable.load(Ordering::Relaxed) || path.access(MAY_READ).is_ok() {
                 self.is_readable.store(true, Ordering::Relaxed);
                 attr.flags |= Attr::READABLE;
@@ -118,24 +119,24 @@ impl Handle {
         }
         if attr.flags & Attr::READABLE != 0 && attr.mode & TYPE == REGULAR && attr.size != 0 {
             // The node may take the pages from its content cache, without any further request.
-            self.lend_pages();
+            self.track_pages();
             attr.version = server()?.versions.of(&path);
         }
-        Ok(wire::attr_out(&attr))
+        Ok(wire::attr_to_wire(&attr))
     }
 
     /// Returns a directory's attributes, with a lease on only its mode and owner if possible.
-    pub(super) fn describe_rights(&self) -> Result<Attr> {
+    pub(super) fn describe_permissions(&self) -> Result<Attr> {
         let path = self.path();
-        let has_rights = self.grant_rights(&path) == Ok(true);
+        let has_rights = self.grant_permission_lease(&path) == Ok(true);
         let mut attr = path.attr()?;
         if has_rights {
-            attr.flags |= Attr::RIGHTS;
+            attr.flags |= Attr::PERMISSIONS_LEASED;
         }
-        Ok(wire::attr_out(&attr))
+        Ok(wire::attr_to_wire(&attr))
     }
 
-    fn grant(&self, path: &Path) -> bool {
+    fn grant_lease(&self, path: &Path) -> bool {
         // Taking a lease opens the file, which the other end of a named pipe would notice.
         let may_lease = path.mode() & TYPE != FIFO && !path.is_foreign();
         let Some(trigger) = self.trigger.as_ref().filter(|_| may_lease) else { return false };
@@ -144,19 +145,20 @@ impl Handle {
             trigger.arm(false);
             return true;
         }
-        lease(trigger, &mut self.state.lock().heat, path)
+        lease(trigger, &mut self.state.lock().rate_limit, path)
     }
 
     /// Grants a lease on only the mode and owner of a directory. Without it, every path lookup
     /// through a frequently changing directory would have to request them.
-    fn grant_rights(&self, path: &Path) -> Result<bool> {
+    fn grant_permission_lease(&self, path: &Path) -> Result<bool> {
         if path.mode() & TYPE != DIRECTORY || path.is_foreign() {
             return Ok(false);
         }
-        let rights = &mut self.state.lock().rights;
+        let rights = &mut self.state.lock().permission_lease;
         if rights.is_none() {
-            let trigger = server()?.recalls.triggers.of_file(path, On::Rights, self.news)?;
-            *rights = Some((trigger, Heat::default()));
+            let trigger =
+                server()?.recalls.triggers.of_file(path, FireOn::Permissions, self.trigger_info)?;
+            *rights = Some((trigger, LeaseRateLimit::default()));
         }
         Ok(rights.as_mut().is_some_and(|(trigger, rate_limit)| lease(trigger, rate_limit, path)))
     }
@@ -170,10 +172,11 @@ impl Handle {
     /// Starts reporting changes by others to the client, if the caller may read the file.
     pub(super) fn watch(&self, serial: u64) -> Result {
         self.path().access(MAY_READ)?;
-        let (mut state, info) = (self.state.lock(), TriggerInfo { events: true, ..self.news });
+        let (mut state, info) =
+            (self.state.lock(), TriggerInfo { events: true, ..self.trigger_info });
         if state.watch.is_none() {
             state.watch =
-                Some(server()?.recalls.triggers.of_file(&state.path, On::Change, info)?);
+                Some(server()?.recalls.triggers.of_file(&state.path, FireOn::Change, info)?);
         }
         state.watch.iter().for_each(|trigger| trigger.set_events(u32::MAX));
         state.watch_serial = state.watch_serial.max(serial);
@@ -190,18 +193,21 @@ impl Handle {
     }
 
     /// Notes that the node is about to read pages, which the next change must recall.
-    pub(super) fn lend_pages(&self) {
+    pub(super) fn track_pages(&self) {
         self.trigger.iter().for_each(|trigger| trigger.arm(true));
     }
 
     /// Permits stores through mappings until the file is next opened, if the client is its only
     /// writer. Two writers are unsafe, because pages are written back whole and futexes do not work
     /// across nodes. `foreign` is the result of [`super::export::Export::foreign_writers`].
-    pub(super) fn lend_for_stores(&self, foreign: u32) -> Result {
+    pub(super) fn allow_stores(&self, foreign: u32) -> Result {
         let mut state = self.state.lock();
         if state.on_open.is_none() {
-            state.on_open =
-                Some(server()?.recalls.triggers.of_file(&state.path, On::Open, self.news)?);
+            state.on_open = Some(server()?.recalls.triggers.of_file(
+                &state.path,
+                FireOn::Open,
+                self.trigger_info,
+            )?);
         }
         state.on_open.iter().for_each(|trigger| trigger.arm(true));
         let own = self.writers.load(Ordering::SeqCst);
@@ -216,13 +222,13 @@ impl Handle {
 }
 
 /// Arms a trigger if it has a kernel lease or can take one. Returns whether it is armed.
-fn lease(trigger: &Trigger, rate_limit: &mut Heat, path: &Path) -> bool {
+fn lease(trigger: &Trigger, rate_limit: &mut LeaseRateLimit, path: &Path) -> bool {
     if trigger.arm_if_leased() {
         return true;
     }
     if path.writers() == 0 && rate_limit.allows(net::now(), wire::term()) && trigger.lease(path) {
-        rate_limit.granted();
-        counters::GRANTS.add(1);
+        rate_limit.count_lease();
+        counters::LEASES_GRANTED.add(1);
     }
     trigger.arm_if_leased()
 }
@@ -262,7 +268,7 @@ pub(super) struct Open {
     /// The owners that may hold POSIX locks through this file.
     owners: Mutex<Vec<LockRef>>,
     is_exported: AtomicBool,
-    exported: Mutex<Option<HandOver>>,
+    exported: Mutex<Option<ExportedFile>>,
     /// The chunks of a long write that have arrived so far. Only the driver thread uses them.
     pub(super) staged: Mutex<Option<Staged>>,
     pub(super) file: File,
@@ -294,7 +300,7 @@ impl Open {
     /// Serves it as a remote file for as long as it is open, and returns that file's ID.
     pub(super) fn export(&self) -> Result<u64> {
         self.is_private.store(false, Ordering::Release);
-        let handed = hand_over(self.file.plain())?;
+        let handed = export_file(self.file.as_file_ref())?;
         self.is_exported.store(true, Ordering::Release);
         Ok(self.exported.lock().insert(handed).file.0)
     }
@@ -302,7 +308,7 @@ impl Open {
     /// Whether it has been exported and has another user. After an aborted move it has none.
     pub(super) fn is_exported(&self) -> bool {
         self.is_exported.load(Ordering::Acquire)
-            && self.file.plain().info().refs > EXPORTED_REFS + self.owners.lock().len() as u64
+            && self.file.as_file_ref().info().refs > EXPORTED_REFS + self.owners.lock().len() as u64
     }
 
     /// Whether it is a writable open of that handle.
@@ -311,7 +317,7 @@ impl Open {
     }
 
     /// Records that `owner` holds a POSIX lock through this file.
-    pub(super) fn locked(&self, owner: u64) -> Result {
+    pub(super) fn record_lock(&self, owner: u64) -> Result {
         let mut owners = self.owners.lock();
         if owners.iter().any(|it| it.owner() == owner) {
             return Ok(());
@@ -319,7 +325,9 @@ impl Open {
         if owners.len() == OWNERS_MAX || owners.try_reserve(1).is_err() {
             return Err(Errno::ENOLCK);
         }
-        owners.push(LockRef::new(&self.job, self.file.plain(), owner).map_err(|_| Errno::ENOLCK)?);
+        owners.push(
+            LockRef::new(&self.job, self.file.as_file_ref(), owner).map_err(|_| Errno::ENOLCK)?,
+        );
         Ok(())
     }
 
@@ -332,6 +340,6 @@ impl Open {
 
     fn unlock(&self, owner: u64) -> Result<usize> {
         let call = Call { code: Op::FLUSH.0, args: [owner, 0, 0, 0], ..Call::default() };
-        self.job.home.call(&self.file, call)
+        self.job.context.call(&self.file, call)
     }
 }

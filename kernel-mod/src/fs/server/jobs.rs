@@ -7,7 +7,7 @@ use kapi::{
     alloc::shared,
     fs::{
         client::Caller,
-        server::{Home, Worker},
+        server::{ServerContext, Worker},
         trigger::{Trigger, TriggerInfo},
     },
     lock_class, Errno, Mutex, Result,
@@ -17,7 +17,7 @@ use netproto::{
     JobId,
 };
 use sched_migrate::table::Table;
-use vm_remote::fs::rights::{self, Ceiling};
+use vm_remote::fs::credentials::{self, Ceiling};
 
 use super::{export, server};
 use crate::fs::counters;
@@ -30,7 +30,7 @@ pub(super) struct Job {
     pub(super) id: JobId,
     /// The open device of the job's init. The job is served until that is closed.
     pub(super) opener: u64,
-    pub(super) home: Home,
+    pub(super) context: ServerContext,
     ceilings: Mutex<Vec<Ceiling>>,
     /// Makes its lock owners differ from those of other jobs.
     salt: u64,
@@ -45,7 +45,7 @@ pub(crate) fn serve(id: JobId, opener: u64) -> Result {
     let job = shared(Job {
         id,
         opener,
-        home: Home::of_caller()?,
+        context: ServerContext::of_caller()?,
         ceilings: Mutex::new(lock_class!(c"holon-tree-ceilings"), Vec::new())?,
         salt: u64::from_ne_bytes(kapi::clock::random()),
         lock_refs: Mutex::new(lock_class!(c"holon-tree-lock-refs"), Table::new())?,
@@ -80,7 +80,7 @@ pub(super) fn with<T>(id: JobId, act: impl FnOnce(&Arc<Job>) -> T) -> Option<T> 
 
 /// Records the credentials of a process that is about to leave. If this is its job's home, other
 /// nodes may then make requests with them.
-pub(crate) fn let_out(id: JobId, creds: &Creds) -> Result {
+pub(crate) fn allow_credentials(id: JobId, creds: &Creds) -> Result {
     let Some(job) = with(id, Arc::clone) else { return Ok(()) };
     let all = |ids: Ids| [ids.fs, ids.real, ids.effective, ids.saved];
     let (users, gids, mut groups) = (all(creds.user), all(creds.group), Vec::new());
@@ -101,9 +101,10 @@ pub(crate) fn let_out(id: JobId, creds: &Creds) -> Result {
 
 /// Limits a remote caller's credentials to those recorded for its job. `None` if the job has none
 /// like them, or if this is not its home.
-pub(crate) fn admit(id: JobId, claimed: Caller<'_>) -> Option<Caller<'_>> {
+pub(crate) fn authorize(id: JobId, claimed: Caller<'_>) -> Option<Caller<'_>> {
     let job = with(id, Arc::clone)?;
-    let most = rights::admit(&job.ceilings.lock(), claimed.uid, claimed.gid, claimed.groups)?;
+    let most =
+        credentials::authorize(&job.ceilings.lock(), claimed.uid, claimed.gid, claimed.groups)?;
     Some(Caller { caps: claimed.caps & most, ..claimed })
 }
 
@@ -115,8 +116,8 @@ impl Job {
     }
 
     /// Gives a worker the credentials in a request, limited to those recorded for the job.
-    pub(super) fn empower(&self, worker: &Worker, request: &Request<'_>) -> Result {
-        let head = request.head;
+    pub(super) fn set_credentials(&self, worker: &Worker, request: &Request<'_>) -> Result {
+        let head = request.header;
         let (uid, gid, umask) = (head.uid.get(), head.gid.get(), head.umask.get());
         let mut groups = Vec::new();
         groups.try_reserve_exact(request.groups.len())?;
@@ -126,7 +127,7 @@ impl Job {
             Some(Ceiling { users, gids, groups, caps }) if uid == NO_USER => {
                 Some(Caller { uid: users[0], gid: gids[0], groups, caps: *caps, umask })
             }
-            _ => rights::admit(&ceilings, uid, gid, &groups).map(|most| Caller {
+            _ => credentials::authorize(&ceilings, uid, gid, &groups).map(|most| Caller {
                 uid,
                 gid,
                 groups: &groups,
@@ -136,7 +137,7 @@ impl Job {
         };
         if caller.is_none() {
             counters::SQUASHED.add(1);
-            if !request.only_looks() {
+            if !request.reads_only_metadata() {
                 return Err(Errno::EACCES);
             }
         }

@@ -17,22 +17,22 @@ mod staged;
 use alloc::{sync::Arc, vec::Vec};
 
 pub(super) use accept::request;
-pub(crate) use jobs::{admit, let_out};
+pub(crate) use jobs::{allow_credentials, authorize};
 pub(super) use jobs::{opener_closed, serve};
 use kapi::{
     fs::client::content::Versions, lock_class, module::Unloading, workqueue::WorkQueue, Errno,
     Global, Mutex, Result,
 };
 pub(crate) use locks::{lock_owner, LockRef};
-use netproto::{msg::fs::Receipt, Slot};
+use netproto::{msg::fs::RecallAck, Slot};
 use sched_migrate::table::Table;
-use vm_remote::fs::recall::Lender;
+use vm_remote::fs::recall::PendingRecalls;
 
 struct Server {
     jobs: Mutex<Vec<Arc<jobs::Job>>>,
-    views: Mutex<Table<(Slot, u64), Arc<export::View>>>,
+    exports: Mutex<Table<(Slot, u64), Arc<export::Export>>>,
     /// Runs work that would block the driver thread.
-    late: WorkQueue,
+    deferred: WorkQueue,
     /// Closes the files of exports that have ended, which can block on a disk.
     closers: WorkQueue,
     versions: Versions,
@@ -49,8 +49,8 @@ fn server() -> Result<&'static Server> {
 pub(super) fn load() -> Result {
     let server = SERVER.set(Server {
         jobs: Mutex::new(lock_class!(c"holon-tree-jobs"), Vec::new())?,
-        views: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
-        late: WorkQueue::new(c"holon_tree", 16)?,
+        exports: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
+        deferred: WorkQueue::new(c"holon_tree", 16)?,
         closers: WorkQueue::new(c"holon_tree_close", 256)?,
         versions: Versions::new()?,
         recalls: recalls::Recalls::new()?,
@@ -60,15 +60,15 @@ pub(super) fn load() -> Result {
 
 pub(super) fn unload(token: &Unloading) {
     if let Some(server) = SERVER.get() {
-        server.late.flush();
+        server.deferred.flush();
         server.closers.flush();
         server.recalls.stop();
     }
     SERVER.clear(token);
 }
 
-pub(super) fn views() -> u64 {
-    SERVER.get().map_or(0, |server| server.views.lock().len() as u64)
+pub(super) fn export_count() -> u64 {
+    SERVER.get().map_or(0, |server| server.exports.lock().len() as u64)
 }
 
 /// Sends all pending recalls, without waiting for a peer. Call this before sending another node
@@ -80,15 +80,15 @@ pub(crate) fn send_recalls() {
     }
 }
 
-pub(super) fn receipt(from: Slot, ack: &Receipt) {
+pub(super) fn handle_ack(from: Slot, ack: &RecallAck) {
     if let Some(server) = SERVER.get() {
-        server.recalls.change(from, |pending| pending.receipt(ack));
+        server.recalls.update(from, |pending| pending.handle_ack(ack));
     }
 }
 
 pub(super) fn node_lost(slot: Slot) {
     if let Some(server) = SERVER.get() {
         export::end_all(server, |export| export.slot == slot);
-        server.recalls.change(slot, Lender::lost);
+        server.recalls.update(slot, PendingRecalls::session_ended);
     }
 }

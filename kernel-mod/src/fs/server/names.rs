@@ -1,24 +1,24 @@
 //! The parts of replies that save a node later requests about a directory.
 
 use kapi::{fs::server::Path, thread, Errno, Result};
-use netproto::msg::fs::{Attr, Found};
+use netproto::msg::fs::{Attr, LookupEntry};
 use zerocopy::FromBytes;
 
-use super::{export::View, handle::Handle};
+use super::{export::Export, handle::Handle};
 use crate::fs::wire::{REGULAR, SYMLINK, TYPE};
 
 /// Looks up a batch of names, and writes a [`Found`] for each. Returns their number. It never fails
 /// once a handle has been counted, because a failed request carries no data.
 pub(super) fn lookup_many<'a>(
-    export: &View,
+    export: &Export,
     dir: &Path,
     names: impl Iterator<Item = &'a [u8]>,
     out: &mut [u8],
 ) -> usize {
-    let places = out.chunks_exact_mut(size_of::<Found>());
-    let places = places.filter_map(|place| Found::mut_from_bytes(place).ok());
+    let places = out.chunks_exact_mut(size_of::<LookupEntry>());
+    let places = places.filter_map(|place| LookupEntry::mut_from_bytes(place).ok());
     names.zip(places).fold(0, |count, (name, place)| {
-        *place = lookup_ahead(export, dir, name).unwrap_or_default();
+        *place = prefetch_one(export, dir, name).unwrap_or_default();
         thread::cond_resched();
         count + 1
     })
@@ -26,15 +26,15 @@ pub(super) fn lookup_many<'a>(
 
 /// Leaves out files that cannot get a lease, and those with several links: a handle remembers the
 /// name that was looked up last, and no program has asked for this one.
-fn lookup_ahead(export: &View, dir: &Path, name: &[u8]) -> Result<Found> {
+fn prefetch_one(export: &Export, dir: &Path, name: &[u8]) -> Result<LookupEntry> {
     let path = dir.lookup(name, false)?;
     let is_plain = matches!(path.mode() & TYPE, REGULAR | SYMLINK) && path.key().0 == dir.key().0;
     if !is_plain || path.is_foreign() || path.writers() != 0 || path.attr()?.nlink != 1 {
         return Err(Errno::EAGAIN);
     }
-    let handle = export.lend(path)?;
+    let handle = export.acquire_handle(path)?;
     let attr = handle.describe().inspect_err(|_| export.forget(handle.id(), 1))?;
-    Ok(Found { handle: handle.id().into(), attr })
+    Ok(LookupEntry { handle: handle.id().into(), attr })
 }
 
 /// Writes the attributes of the directories that a request has changed, and returns their length.
@@ -46,7 +46,7 @@ pub(super) fn describe_changed<'a>(
     let places = out.chunks_exact_mut(size_of::<Attr>());
     let places = places.filter_map(|place| Attr::mut_from_bytes(place).ok());
     dirs.zip(places).fold(0, |len, (dir, place)| {
-        *place = dir.describe_rights().unwrap_or_default();
+        *place = dir.describe_permissions().unwrap_or_default();
         len + size_of::<Attr>()
     })
 }

@@ -17,7 +17,7 @@ use sched_migrate::table::Table;
 
 use super::{
     accept,
-    export::View,
+    export::Export,
     serve::{self, Work},
     server,
 };
@@ -40,7 +40,7 @@ pub(super) struct Pool(Mutex<State>);
 pub(super) enum Class {
     Ordinary,
     /// Waits for another program, for any length of time.
-    Waits,
+    Blocking,
     PageRead,
     /// Writes dirty pages to the mount with this key.
     PageWrite(usize),
@@ -50,11 +50,11 @@ pub(super) enum Class {
 
 impl Class {
     pub(super) fn of(request: &Request<'_>, mount: usize) -> Self {
-        match (request.is_pages(), request.serves_recall()) {
+        match (request.is_page_io(), request.serves_recall()) {
             (true, true) => Self::PageWrite(mount),
             (true, false) => Self::PageRead,
             (false, true) => Self::Recall,
-            (false, false) if request.waits() => Self::Waits,
+            (false, false) if request.may_block() => Self::Blocking,
             (false, false) => Self::Ordinary,
         }
     }
@@ -63,17 +63,17 @@ impl Class {
         match self {
             Self::Ordinary | Self::PageRead => 32,
             Self::PageWrite(_) | Self::Recall => 16,
-            Self::Waits => WAITING_MAX,
+            Self::Blocking => WAITING_MAX,
         }
     }
 
     /// Late page writes could overwrite what others write once the export has ended.
-    fn ends_with_view(self) -> bool {
-        matches!(self, Self::Waits | Self::PageWrite(_))
+    fn ends_with_export(self) -> bool {
+        matches!(self, Self::Blocking | Self::PageWrite(_))
     }
 
     fn is_urgent(self) -> bool {
-        !matches!(self, Self::Ordinary | Self::Waits)
+        !matches!(self, Self::Ordinary | Self::Blocking)
     }
 }
 
@@ -117,7 +117,7 @@ impl Pool {
     pub(super) fn close(&self) {
         let mut state = self.0.lock();
         state.is_closed = true;
-        state.cancel(|_, class| class.ends_with_view());
+        state.cancel(|_, class| class.ends_with_export());
         while state.wake() {}
     }
 
@@ -145,7 +145,7 @@ impl Pool {
     /// Marks the calling worker's request as done, after which no cancellation signals the worker.
     pub(super) fn done(&self, work: &Work) {
         let mut state = self.0.lock();
-        state.waiting -= usize::from(work.class == Class::Waits);
+        state.waiting -= usize::from(work.class == Class::Blocking);
         let own = state.running.iter_mut().filter(|it| it.worker.is_current());
         own.for_each(|it| it.is_done = true);
         if work.is_ordered_close {
@@ -221,18 +221,18 @@ impl State {
 }
 
 /// Queues a request, and starts a worker if one is needed. Never waits for a worker.
-pub(super) fn push(export: &Arc<View>, work: Work) -> Result {
-    let late = &server()?.late;
+pub(super) fn push(export: &Arc<Export>, work: Work) -> Result {
+    let late = &server()?.deferred;
     let mut state = export.pool.0.lock();
     if state.is_closed {
         return Err(Errno::EIO);
     }
     // A request without a reply releases something and is never retried, so it gets extra room.
     let room = if work.id == 0 { 2 * QUEUED_MAX } else { QUEUED_MAX };
-    if state.queue.len() >= room || work.class == Class::Waits && state.waiting == WAITING_MAX {
+    if state.queue.len() >= room || work.class == Class::Blocking && state.waiting == WAITING_MAX {
         return Err(Errno::ENOBUFS);
     }
-    let waiting = state.waiting + usize::from(work.class == Class::Waits);
+    let waiting = state.waiting + usize::from(work.class == Class::Blocking);
     state.queue.try_reserve(1)?;
     let workers = state.workers + 1;
     state.running.try_reserve(workers)?;
@@ -254,11 +254,11 @@ pub(super) fn push(export: &Arc<View>, work: Work) -> Result {
     Ok(())
 }
 
-fn start(export: &Arc<View>) {
+fn start(export: &Arc<Export>) {
     let owned = export.clone();
     let wakeup = Completion::new(lock_class!(c"holon-tree-bell")).and_then(shared);
     let started = wakeup.and_then(|wakeup| {
-        export.job.home.spawn(export.id, move |worker: &Worker| {
+        export.job.context.spawn(export.id, move |worker: &Worker| {
             let Ok(own) = Task::current() else { return };
             let mut buffer = Vec::new();
             while let Some(work) = owned.pool.next(&wakeup, &own) {
@@ -272,7 +272,7 @@ fn start(export: &Arc<View>) {
     let next = || {
         let mut state = export.pool.0.lock();
         let work = if state.workers <= state.waiting { state.queue.pop_back() } else { None }?;
-        state.waiting -= usize::from(work.class == Class::Waits);
+        state.waiting -= usize::from(work.class == Class::Blocking);
         Some(work)
     };
     while let Some(work) = next() {

@@ -20,7 +20,7 @@ use netproto::{
     msg::fs::{Recall, Reply},
     Kind, Lane, Slot,
 };
-use vm_remote::fs::recall::{Lender, Subject};
+use vm_remote::fs::recall::{PendingRecalls, RecallTarget};
 use zerocopy::IntoBytes;
 
 use super::{events, export, server, Server};
@@ -38,7 +38,7 @@ const SPARE_RECALLS: usize = 256;
 pub(super) struct Recalls {
     /// By slot. Held from taking a trigger until its recall is sent, so that recalls leave in the
     /// order of their numbers. Any program may hold it and the driver needs it, hence the rt_mutex.
-    lenders: RtMutex<Vec<Lender>>,
+    nodes: RtMutex<Vec<PendingRecalls>>,
     /// A bit for each node that has to be told that a recall could not be queued.
     gaps: AtomicU64,
     is_sending: AtomicBool,
@@ -56,17 +56,19 @@ impl Recalls {
         let fired = shared(WaitQueue::new()?)?;
         let nodes = default_vec(Slot::all().count())?;
         let wait = |file| {
-            server().iter().for_each(|server| server.recalls.settle(None, |it| it.file == file));
+            server()
+                .iter()
+                .for_each(|server| server.recalls.wait_for_acks(None, |it| it.file == file));
         };
         Ok(Self {
             gaps: AtomicU64::new(0),
             is_sending: AtomicBool::new(false),
-            lenders: RtMutex::new(lock_class!(c"holon-tree-lenders"), nodes)?,
+            nodes: RtMutex::new(lock_class!(c"holon-tree-lenders"), nodes)?,
             has_pending: AtomicBool::new(false),
             changes: AtomicU64::new(0),
             received: WaitQueue::new()?,
             thread: Mutex::new(lock_class!(c"holon-tree-recaller"), None)?,
-            triggers: Triggers::new(fired.clone(), Hooks { wait, event: events::note })?,
+            triggers: Triggers::new(fired.clone(), Hooks { wait, event: events::enqueue })?,
             fired,
         })
     }
@@ -121,11 +123,11 @@ impl Recalls {
 
     /// Makes room for the recalls of a new export.
     pub(super) fn reserve(&self, slot: Slot) -> Result {
-        Ok(self.lenders.lock()[slot.index()].reserve(SPARE_RECALLS)?)
+        Ok(self.nodes.lock()[slot.index()].reserve(SPARE_RECALLS)?)
     }
 
-    fn send(&self) -> RtMutexGuard<'_, Vec<Lender>> {
-        let mut nodes = self.lenders.lock();
+    fn send(&self) -> RtMutexGuard<'_, Vec<PendingRecalls>> {
+        let mut nodes = self.nodes.lock();
         let Some(server) = server().ok().filter(|_| self.triggers.any() || self.has_gaps()) else {
             return nodes;
         };
@@ -134,10 +136,10 @@ impl Recalls {
         for to in Slot::all().filter(|to| gaps & (1 << to.get()) != 0) {
             // A reply to no request still carries the number of the last recall.
             let recalls = nodes[to.index()].sent().into();
-            self.transmit(to, Kind::TREE_REPLY, Reply { recalls, ..Reply::default() }.as_bytes());
+            self.transmit(to, Kind::FS_REPLY, Reply { recalls, ..Reply::default() }.as_bytes());
         }
         while let Some(info) = self.triggers.take() {
-            let exports = server.views.lock();
+            let exports = server.exports.lock();
             if info.handle == 0 {
                 for ((slot, export), _) in
                     exports.iter().filter(|(_, it)| it.job.opener == info.export)
@@ -160,14 +162,14 @@ impl Recalls {
         nodes
     }
 
-    fn recall(&self, pending: &mut Lender, to: Slot, info: TriggerInfo) {
+    fn recall(&self, pending: &mut PendingRecalls, to: Slot, info: TriggerInfo) {
         let flags = (u64::from(info.pages) * Recall::PAGES)
             | (u64::from(info.moved) * Recall::MOVED)
             | (u64::from(info.events) * Recall::EVENTS);
-        let subject = Subject { view: info.export, handle: info.handle, file: info.file };
+        let subject = RecallTarget { export: info.export, handle: info.handle, file: info.file };
         counters::RECALLS.add(1);
         match pending.recall(net::now(), subject, flags) {
-            Ok(recall) => self.transmit(to, Kind::TREE_RECALL, recall.as_bytes()),
+            Ok(recall) => self.transmit(to, Kind::FS_RECALL, recall.as_bytes()),
             Err(_) => {
                 log::error!("no memory to invalidate the file cache of node {to}: fencing it");
                 net::end_session(to);
@@ -187,20 +189,20 @@ impl Recalls {
         let (now, limit) = (net::now(), sysctls::recall_timeout());
         // A repeated recall that cannot be queued leaves no gap, and is repeated again.
         let send = |recall: Recall| {
-            let kind = Kind::TREE_RECALL;
+            let kind = Kind::FS_RECALL;
             let _ = net::send(slot, kind.class(), kind, &[recall.as_bytes()]);
         };
-        let mut nodes = self.lenders.lock();
-        let late = nodes[slot.index()].repeat(now, wire::term(), send);
+        let mut nodes = self.nodes.lock();
+        let late = nodes[slot.index()].retransmit(now, wire::term(), send);
         let overdue = nodes[slot.index()].overdue(now, limit);
-        self.note_if_settled(&nodes);
+        self.check_all_acked(&nodes);
         drop(nodes);
         if late != 0 {
-            counters::RECEIPTS_LATE.add(late);
+            counters::ACKS_LATE.add(late);
             self.wake_waiters();
         }
-        let Some(Subject { view: id, handle, .. }) = overdue else { return };
-        let exports = server.views.lock();
+        let Some(RecallTarget { export: id, handle, .. }) = overdue else { return };
+        let exports = server.exports.lock();
         let Some(export) = exports.get((slot, id)) else { return };
         let (job, is_working) = (export.job.id, export.is_writing_back(handle, now, limit));
         drop(exports);
@@ -211,7 +213,7 @@ impl Recalls {
                 job.0,
                 limit.as_ms()
             );
-            counters::VIEWS_REVOKED.add(1);
+            counters::EXPORTS_REVOKED.add(1);
             announce_revocation(server, slot, id);
             export::end_all(server, |export| (export.slot, export.id) == (slot, id));
         }
@@ -219,24 +221,24 @@ impl Recalls {
 
     /// To be called before a reply is sent. Returns the number of the last recall, and whether all
     /// recalls have arrived.
-    pub(super) fn answer(&self, to: Slot) -> (u64, bool) {
+    pub(super) fn before_reply(&self, to: Slot) -> (u64, bool) {
         let pending = &self.send()[to.index()];
         (pending.sent(), pending.have_arrived())
     }
 
     /// Changes the recall state of a node, and wakes the writers that wait for acks.
-    pub(super) fn change(&self, slot: Slot, change: impl FnOnce(&mut Lender)) {
-        let mut nodes = self.lenders.lock();
+    pub(super) fn update(&self, slot: Slot, change: impl FnOnce(&mut PendingRecalls)) {
+        let mut nodes = self.nodes.lock();
         change(&mut nodes[slot.index()]);
-        self.note_if_settled(&nodes);
+        self.check_all_acked(&nodes);
         drop(nodes);
         self.wake_waiters();
     }
 
-    fn note_if_settled(&self, nodes: &[Lender]) {
-        if nodes.iter().all(Lender::is_settled) {
+    fn check_all_acked(&self, nodes: &[PendingRecalls]) {
+        if nodes.iter().all(PendingRecalls::all_acked) {
             self.has_pending.store(false, Ordering::SeqCst);
-            self.triggers.settled();
+            self.triggers.mark_all_acked();
         }
     }
 
@@ -247,7 +249,11 @@ impl Recalls {
 
     /// Waits until every node has invalidated its cache of the files that `matches` selects. Only
     /// a fatal signal ends the wait early. The recall timeout bounds it, by fencing the export.
-    pub(super) fn settle(&self, requester: Option<Slot>, matches: impl Fn(Subject) -> bool) {
+    pub(super) fn wait_for_acks(
+        &self,
+        requester: Option<Slot>,
+        matches: impl Fn(RecallTarget) -> bool,
+    ) {
         let mut nodes = self.send();
         for slot in Slot::all() {
             let last = nodes[slot.index()].sent();
@@ -258,7 +264,7 @@ impl Recalls {
                 if self.received.wait(Mode::Killable, None, has_changed).is_err() {
                     return;
                 }
-                nodes = self.lenders.lock();
+                nodes = self.nodes.lock();
             }
         }
     }
@@ -267,13 +273,14 @@ impl Recalls {
 /// Tells a node that its export is revoked. The node keeps its mapped pages until then, so this
 /// message must not be dropped.
 fn announce_revocation(server: &Server, to: Slot, export: u64) {
-    let recall = Recall { view: export.into(), flags: Recall::REVOKED.into(), ..Recall::default() };
-    let (kind, order) = (Kind::TREE_RECALL, (Kind::TREE_RECALL.class(), Lane::Strict));
+    let recall =
+        Recall { mount: export.into(), flags: Recall::REVOKED.into(), ..Recall::default() };
+    let (kind, order) = (Kind::FS_RECALL, (Kind::FS_RECALL.class(), Lane::Strict));
     let send = move || {
         // If it fails, the session has ended.
-        let _ = net::send_surely(to, order, kind, &[recall.as_bytes()]);
+        let _ = net::send_or_disconnect(to, order, kind, &[recall.as_bytes()]);
     };
-    if server.late.push(send).is_err() {
+    if server.deferred.push(send).is_err() {
         net::end_session(to);
     }
 }

@@ -13,7 +13,8 @@ use kapi::{
 };
 use netproto::{
     msg::fs::{
-        lock, map, open, transfer, watch, DirEntry, Forget, Found, Op, Reply, Request, NO_USER,
+        lock, map, open, transfer, watch, DirEntry, Forget, LookupEntry, Op, Reply, Request,
+        NO_USER,
     },
     FileId,
 };
@@ -21,7 +22,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
     accept,
-    export::View,
+    export::Export,
     handle::{Handle, Open, Writer},
     names,
     pool::Class,
@@ -34,7 +35,7 @@ use crate::{
         wire::{self, REGULAR, TYPE},
     },
     net,
-    remote_fd::take_over,
+    remote_fd::import_file,
 };
 
 /// The suffix that the kernel appends to the path of an unlinked file.
@@ -56,15 +57,15 @@ pub(super) struct Work {
     pub(super) payload: Vec<u8>,
 }
 
-pub(super) fn run(worker: &Worker, export: &View, mut work: Work, buffer: &mut Vec<u8>) {
+pub(super) fn run(worker: &Worker, export: &Export, mut work: Work, buffer: &mut Vec<u8>) {
     let payload = core::mem::take(&mut work.payload);
     let (Ok(request), Ok(server)) = (Request::decode(&payload), server()) else { return };
-    let head = request.head;
-    let mut reply = Reply { request: head.request, view: head.view, ..Reply::default() };
-    let room = head.room.get() as usize;
-    let is_pages = request.is_pages();
+    let head = request.header;
+    let mut reply = Reply { request: head.request, mount: head.mount, ..Reply::default() };
+    let room = head.reply_len_max.get() as usize;
+    let is_pages = request.is_page_io();
     let result = grow(buffer, room).and_then(|out| {
-        Serving { worker, view: export, work: &work, request, reply: &mut reply, out }.carry_out()
+        RequestContext { worker, export, work: &work, request, reply: &mut reply, out }.execute()
     });
     export.pool.done(&work);
     // Drop our references first, so that a close that follows the reply is the final one.
@@ -72,8 +73,8 @@ pub(super) fn run(worker: &Worker, export: &View, mut work: Work, buffer: &mut V
     let changed = worker.done();
     if !changed.is_empty() {
         // A page write must not wait for its own client's ack, which waits for that write.
-        server.recalls.settle(Some(export.slot), |recall| {
-            changed.contains(recall.file) && !(is_pages && recall.view == export.id)
+        server.recalls.wait_for_acks(Some(export.slot), |recall| {
+            changed.contains(recall.file) && !(is_pages && recall.export == export.id)
         });
     }
     counters::SERVED.add(1);
@@ -86,7 +87,7 @@ pub(super) fn run(worker: &Worker, export: &View, mut work: Work, buffer: &mut V
     .into();
     if head.request.get() != 0 {
         let data = &buffer[..result.map_or(0, |len| len.min(room))];
-        accept::answer(export.slot, reply, data, is_pages && request.op() == Op::READ);
+        accept::send_reply(export.slot, reply, data, is_pages && request.op() == Op::READ);
     }
     net::recycle(payload);
 }
@@ -100,16 +101,16 @@ fn grow(buffer: &mut Vec<u8>, len: usize) -> Result<&mut [u8]> {
 
 /// The context of a request that is being executed. The node must release any handle or open file
 /// in the reply, even after an error.
-struct Serving<'a> {
+struct RequestContext<'a> {
     worker: &'a Worker,
-    view: &'a View,
+    export: &'a Export,
     work: &'a Work,
     request: Request<'a>,
     reply: &'a mut Reply,
     out: &'a mut [u8],
 }
 
-impl<'a> Serving<'a> {
+impl<'a> RequestContext<'a> {
     fn handle(&self) -> Result<&'a Arc<Handle>> {
         self.work.handle.as_ref().ok_or(Errno::EINVAL)
     }
@@ -123,13 +124,13 @@ impl<'a> Serving<'a> {
     }
 
     fn call(&mut self) -> Call<'_> {
-        let Request { head, name, data, .. } = self.request;
+        let Request { header: head, name, data, .. } = self.request;
         let (code, flags, args) = (head.op.get(), head.flags.get(), self.request.args());
         Call { code, flags, args, other: 0, name, data, out: self.out }
     }
 
-    fn carry_out(&mut self) -> Result<usize> {
-        let (request, export) = (self.request, self.view);
+    fn execute(&mut self) -> Result<usize> {
+        let (request, export) = (self.request, self.export);
         let (op, [first, second, ..]) = (request.op(), request.args());
         if matches!(op, Op::REMOVE | Op::RENAME) {
             export.forget(first, second);
@@ -140,40 +141,42 @@ impl<'a> Serving<'a> {
         match (op, self.open()) {
             (Op::RENEW | Op::BARRIER | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
             (Op::WRITERS, _) => {}
-            (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.head.uid == NO_USER => {
+            (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.header.uid == NO_USER => {
                 self.worker.act_as_opener(&open.file);
             }
-            _ => export.job.empower(self.worker, &request)?,
+            _ => export.job.set_credentials(self.worker, &request)?,
         }
         let len = self.dispatch()?;
         Ok(if op.changes_names() { self.describe_changed() } else { len })
     }
 
     fn dispatch(&mut self) -> Result<usize> {
-        let (request, export) = (self.request, self.view);
+        let (request, export) = (self.request, self.export);
         let (op, flags, [first, second, ..]) =
-            (request.op(), request.head.flags.get(), request.args());
+            (request.op(), request.header.flags.get(), request.args());
         match op {
             Op::RENEW | Op::BARRIER => {}
             Op::LOOKUP_MANY => return self.lookup_many(),
             Op::RENAME => return self.rename(),
-            Op::MOUNT => drop(self.lend(export.job.home.root())?),
-            Op::LOOKUP => drop(self.lend(self.handle()?.path().lookup(request.name, flags != 0)?)?),
+            Op::MOUNT => drop(self.reply_with_handle(export.job.context.root())?),
+            Op::LOOKUP => drop(
+                self.reply_with_handle(self.handle()?.path().lookup(request.name, flags != 0)?)?,
+            ),
             Op::FORGET => self.forget()?,
             Op::ACCESS if flags == 0 => self.describe()?,
             Op::ACCESS => self.handle()?.path().access(flags).and_then(|()| self.describe())?,
             Op::OPEN => self.open_handle(first, flags)?,
             Op::CREATE => {
-                let file = export.job.home.open(&self.handle()?.path(), self.call())?;
-                self.lend_open(file)?;
+                let file = export.job.context.open(&self.handle()?.path(), self.call())?;
+                self.reply_with_open(file)?;
             }
             Op::ADOPT => return self.adopt(FileId(first)),
             Op::EXPORT => self.reply.value = self.open()?.export()?.into(),
             Op::CLOSE => self.close(),
             Op::READ => return self.read(first as i64, flags),
             Op::WRITE => return self.write(first as i64, flags),
-            Op::LIST => return self.list(first as i64),
-            Op::MAP if first == map::AGAIN => self.map_again()?,
+            Op::READDIR => return self.list(first as i64),
+            Op::MAP if first == map::RENEW => self.map_again()?,
             Op::MAP => self.map()?,
             Op::SYNC_ALL => {
                 export.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
@@ -189,16 +192,17 @@ impl<'a> Serving<'a> {
             }
             Op::WRITERS => self.reply.value = u64::from(self.handle()?.path().writers()).into(),
             Op::PATH => return self.path(),
-            Op::FLUSH => return self.open()?.flush(export.owner(first)),
+            Op::FLUSH => return self.open()?.flush(export.lock_owner(first)),
             Op::LOCK | Op::HAS_LOCK => return self.lock(flags),
-            Op::TRUNCATE | Op::ALLOCATE => self.pass_on().and_then(|_| self.describe())?,
-            _ => return self.pass_on(),
+            Op::TRUNCATE | Op::ALLOCATE => self.call_vfs().and_then(|_| self.describe())?,
+            _ => return self.call_vfs(),
         }
         Ok(0)
     }
 
-    fn pass_on(&mut self) -> Result<usize> {
-        let (home, other) = (&self.view.job.home, self.work.other.as_ref().map(|it| it.path()));
+    fn call_vfs(&mut self) -> Result<usize> {
+        let (home, other) =
+            (&self.export.job.context, self.work.other.as_ref().map(|it| it.path()));
         match self.open() {
             Ok(open) => home.call(&open.file, self.call()),
             Err(_) => self.handle()?.path().call(other.as_ref(), self.call()),
@@ -207,7 +211,7 @@ impl<'a> Serving<'a> {
 
     fn rename(&mut self) -> Result<usize> {
         let (from, to) = (self.handle()?.path(), self.work.other.as_ref().map(|it| it.path()));
-        let source = self.view.handle(self.request.args()[2])?;
+        let source = self.export.handle(self.request.args()[2])?;
         let mut call = self.call();
         call.args[2] = source.as_ref().map_or(0, |it| it.key.1 as u64);
         from.call(to.as_ref(), call)
@@ -216,65 +220,65 @@ impl<'a> Serving<'a> {
     fn describe_changed(&mut self) -> usize {
         let Ok(server) = server() else { return 0 };
         // This sends the change's own recalls, so that the node can tell them from later ones.
-        self.reply.value = server.recalls.answer(self.view.slot).0.into();
+        self.reply.value = server.recalls.before_reply(self.export.slot).0.into();
         let other = self.work.other.as_deref().filter(|_| self.request.op() == Op::RENAME);
         names::describe_changed(self.work.handle.as_deref().into_iter().chain(other), self.out)
     }
 
     fn lookup_many(&mut self) -> Result<usize> {
         let dir = self.handle()?.path();
-        let count = names::lookup_many(self.view, &dir, self.request.names(), self.out);
+        let count = names::lookup_many(self.export, &dir, self.request.names(), self.out);
         self.reply.found = (count as u16).into();
-        Ok(count * size_of::<Found>())
+        Ok(count * size_of::<LookupEntry>())
     }
 
     fn describe(&mut self) -> Result {
         self.handle()?.describe().map(|attr| self.reply.attr = attr)
     }
 
-    fn lend(&mut self, path: Path) -> Result<Arc<Handle>> {
-        let handle = self.view.lend(path)?;
+    fn reply_with_handle(&mut self, path: Path) -> Result<Arc<Handle>> {
+        let handle = self.export.acquire_handle(path)?;
         self.reply.handle = handle.id().into();
         self.reply.attr = handle.describe()?;
         Ok(handle)
     }
 
-    fn lend_open(&mut self, file: File) -> Result {
-        let handle = self.lend(file.path())?;
-        let writer = Writer::of(&handle, file.plain().info().flags);
-        let open = Open::new(&self.view.job, handle.id(), file, writer)?;
+    fn reply_with_open(&mut self, file: File) -> Result {
+        let handle = self.reply_with_handle(file.path())?;
+        let writer = Writer::of(&handle, file.as_file_ref().info().flags);
+        let open = Open::new(&self.export.job, handle.id(), file, writer)?;
         if self.request.op() == Op::ADOPT {
             open.is_private.store(false, Ordering::Release);
         }
-        self.view.add(open).map(|id| self.reply.open = id.into())
+        self.export.add(open).map(|id| self.reply.open = id.into())
     }
 
     fn forget(&self) -> Result {
         for item in <[Forget]>::ref_from_bytes(self.request.data).map_err(|_| Errno::EINVAL)? {
-            self.view.forget(item.handle.get(), item.count.get());
+            self.export.forget(item.handle.get(), item.count.get());
             thread::cond_resched();
         }
         Ok(())
     }
 
     fn open_handle(&mut self, how: u64, flags: u32) -> Result {
-        let (handle, job) = (self.handle()?, &self.view.job);
-        if how == open::LATE {
+        let (handle, job) = (self.handle()?, &self.export.job);
+        if how == open::DEFERRED {
             handle.reader()?;
         }
         let writer = Writer::of(handle, if how == open::PLAIN { flags } else { 0 });
-        let file = job.home.open(&handle.path(), self.call())?;
+        let file = job.context.open(&handle.path(), self.call())?;
         let open = Open::new(job, handle.id(), file, writer)?;
         if how == open::STREAM {
             self.reply.value = open.export()?.into();
         }
-        self.reply.open = self.view.add(open)?.into();
+        self.reply.open = self.export.add(open)?.into();
         self.describe()
     }
 
     fn close(&self) {
         // If another request still uses the file, that request closes it, as an ordinary change.
-        let open = self.view.remove(self.request.head.open.get()).and_then(Arc::into_inner);
+        let open = self.export.remove(self.request.header.open.get()).and_then(Arc::into_inner);
         if open.as_ref().is_some_and(|it| it.is_private.load(Ordering::Acquire)) {
             self.worker.close_private();
         }
@@ -283,12 +287,12 @@ impl<'a> Serving<'a> {
     /// Opens a remote file in this export. Knowing its number is proof of having been given the
     /// file.
     fn adopt(&mut self, id: FileId) -> Result<usize> {
-        let file = File::new(take_over(net::own_slot().ok_or(Errno::ENOTCONN)?, id, 0)?);
+        let file = File::new(import_file(net::own_slot().ok_or(Errno::ENOTCONN)?, id, 0)?);
         let path = file.path();
         if path.mode() & TYPE != REGULAR {
             return Err(Errno::EINVAL);
         }
-        self.lend_open(file)?;
+        self.reply_with_open(file)?;
         // The name is only for display, and the node appends " (deleted)" itself.
         let len = path.name(self.out).unwrap_or(0);
         Ok(self.out[..len].strip_suffix(DELETED).map_or(len, <[u8]>::len))
@@ -309,7 +313,7 @@ impl<'a> Serving<'a> {
     fn read(&mut self, offset: i64, flags: u32) -> Result<usize> {
         let (handle, file) = (self.handle()?, self.readable()?);
         if flags == transfer::PAGES {
-            handle.lend_pages();
+            handle.track_pages();
         } else if !handle.path().is_foreign() {
             self.describe()?;
         }
@@ -325,9 +329,9 @@ impl<'a> Serving<'a> {
 
     fn write(&mut self, mut offset: i64, flags: u32) -> Result<usize> {
         if flags == transfer::PAGES {
-            self.worker.spare(self.handle()?.id());
+            self.worker.suppress_recall(self.handle()?.id());
         }
-        let staged = self.work.staged.iter().flat_map(Staged::pieces);
+        let staged = self.work.staged.iter().flat_map(Staged::chunks);
         let len = self.open()?.file.write(staged.chain([self.request.data]), &mut offset, flags)?;
         self.reply.value = (offset as u64).into();
         Ok(len)
@@ -359,33 +363,33 @@ impl<'a> Serving<'a> {
 
     fn map(&self) -> Result {
         let open = self.open()?;
-        if !wire::writes(open.file.plain().info().flags) {
+        if !wire::writes(open.file.as_file_ref().info().flags) {
             return Err(Errno::EACCES);
         }
         let handle = self.handle()?;
-        handle.lend_pages();
-        handle.lend_for_stores(self.view.foreign_writers(handle.id())?)?;
+        handle.track_pages();
+        handle.allow_stores(self.export.foreign_writers(handle.id())?)?;
         open.stores.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     fn map_again(&self) -> Result {
         let handle = self.handle()?;
-        self.view.writes(handle.id()).then_some(()).ok_or(Errno::EBADF)?;
-        handle.lend_for_stores(self.view.foreign_writers(handle.id())?)
+        self.export.writes(handle.id()).then_some(()).ok_or(Errno::EBADF)?;
+        handle.allow_stores(self.export.foreign_writers(handle.id())?)
     }
 
     fn lock(&mut self, flags: u32) -> Result<usize> {
-        let (export, open, op) = (self.view, self.open()?, self.request.op());
+        let (export, open, op) = (self.export, self.open()?, self.request.op());
         let mut call = self.call();
-        let owner = export.owner(call.args[0]);
+        let owner = export.lock_owner(call.args[0]);
         call.args[0] = owner;
-        let result = export.job.home.call(&open.file, call)?;
-        if op == Op::LOCK && flags & (lock::WHOLE | lock::OF_OPEN | lock::TEST) == 0 {
+        let result = export.job.context.call(&open.file, call)?;
+        if op == Op::LOCK && flags & (lock::FLOCK | lock::OFD | lock::TEST) == 0 {
             // Nothing would release the lock if the node were lost.
-            open.locked(owner).or_else(|errno| open.flush(owner).and(Err(errno)))?;
+            open.record_lock(owner).or_else(|errno| open.flush(owner).and(Err(errno)))?;
         } else if op == Op::HAS_LOCK && Locks(result as u32).has(Locks::POSIX) {
-            open.locked(owner)?;
+            open.record_lock(owner)?;
         }
         Ok(result)
     }

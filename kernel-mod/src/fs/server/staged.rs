@@ -4,16 +4,16 @@ use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU32, Ordering};
 
 use kapi::{Errno, Result};
-use netproto::{limits::CHUNK_LEN_MAX, msg::fs::LONG_WRITES_MAX};
+use netproto::{limits::CHUNK_LEN_MAX, msg::fs::STAGED_WRITES_MAX};
 
 /// The most staged writes in one export. This leaves room for those that killed writers have left.
-const WRITES_MAX: u32 = 4 * LONG_WRITES_MAX;
+const WRITES_MAX: u32 = 4 * STAGED_WRITES_MAX;
 
 /// The chunks of one write that have arrived so far.
 pub(super) struct Staged {
     /// The request messages, each of which ends with one chunk.
     payloads: Vec<Vec<u8>>,
-    of_view: Arc<AtomicU32>,
+    export_count: Arc<AtomicU32>,
 }
 
 impl Staged {
@@ -22,7 +22,7 @@ impl Staged {
         export_count
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, more)
             .or(Err(Errno::ENOBUFS))?;
-        Ok(Self { payloads: Vec::new(), of_view: export_count.clone() })
+        Ok(Self { payloads: Vec::new(), export_count: export_count.clone() })
     }
 
     /// Returns the staged chunks for a request that expects `count` of them, or fails with
@@ -36,7 +36,7 @@ impl Staged {
     }
 
     /// Appends a chunk, and starts a new write if `staged` is `None`.
-    pub(super) fn with(
+    pub(super) fn append(
         staged: Option<Self>,
         chunk: Vec<u8>,
         export_count: &Arc<AtomicU32>,
@@ -47,13 +47,13 @@ impl Staged {
         Ok(this)
     }
 
-    pub(super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn chunks(&self) -> impl Iterator<Item = &[u8]> {
         self.payloads.iter().map(|it| &it[it.len().saturating_sub(CHUNK_LEN_MAX)..])
     }
 }
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        self.of_view.fetch_sub(1, Ordering::AcqRel);
+        self.export_count.fetch_sub(1, Ordering::AcqRel);
     }
 }

@@ -7,7 +7,7 @@ use core::time::Duration;
 use ckpt::{
     limits::{IMAGE_LEN_MAX, THREADS_MAX},
     object::subject::ImageKind as SubjectKind,
-    tree, Final, Manifest,
+    tree, FreezeImage, Manifest,
 };
 use kapi::{alloc::shared, clock, task::current, Result};
 use netproto::{
@@ -21,8 +21,8 @@ use crate::{
     proc::{
         migrate::admission,
         object::vdso,
-        restore::incoming::{Incoming, Parts, INCOMING},
-        runtime::{with_mover, Proc},
+        restore::incoming::{Incoming, IncomingParams, INCOMING},
+        runtime::{with_mover, Runtime},
         surrogate::record::{Role, RECORDS},
     },
 };
@@ -69,10 +69,10 @@ impl Assembly {
 #[derive(Default)]
 pub(crate) struct Assemblies {
     manifests: Table<AttemptId, Assembly>,
-    finals: Table<AttemptId, Assembly>,
+    freeze_images: Table<AttemptId, Assembly>,
 }
 
-fn grow(
+fn add_fragment(
     table: &mut Table<AttemptId, Assembly>,
     from: Slot,
     key: (AttemptId, u32, u32),
@@ -114,7 +114,7 @@ impl Assemblies {
     /// Drops the incomplete images of an attempt that its source has aborted.
     pub(crate) fn abort(&mut self, from: Slot, payload: &[u8]) {
         let Ok(abort) = migrate::Abort::decode(payload) else { return };
-        for table in [&mut self.manifests, &mut self.finals] {
+        for table in [&mut self.manifests, &mut self.freeze_images] {
             if table.get(abort.attempt).is_some_and(|assembly| assembly.from == from) {
                 table.remove(abort.attempt);
             }
@@ -124,11 +124,11 @@ impl Assemblies {
     /// Drops the incomplete images of a peer whose session has ended.
     pub(crate) fn forget(&mut self, slot: Slot) {
         self.manifests.retain(|_, assembly| assembly.from != slot);
-        self.finals.retain(|_, assembly| assembly.from != slot);
+        self.freeze_images.retain(|_, assembly| assembly.from != slot);
     }
 
     /// Handles a fragment of a manifest.
-    pub(crate) fn prepare(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
+    pub(crate) fn handle_manifest(&mut self, proc: &'static Runtime, from: Slot, payload: &[u8]) {
         let Ok((header, fragment)) = migrate::Prepare::decode(payload) else {
             log::warn!("invalid manifest fragment from node {from}");
             return;
@@ -143,7 +143,7 @@ impl Assemblies {
             is_of_own_job: admission::is_of_own_job(proc, header.process),
         };
         if header.offset == 0 {
-            let refusal = with_mover(proc, |mover, _| mover.screen(from, &offer)).flatten();
+            let refusal = with_mover(proc, |mover, _| mover.precheck(from, &offer)).flatten();
             if let Some(failure) = refusal {
                 with_mover(proc, |mover, now| mover.refuse(now, from, attempt, failure));
                 return;
@@ -153,9 +153,9 @@ impl Assemblies {
             return;
         }
         let key = (attempt, header.total_len, header.offset);
-        match grow(&mut self.manifests, from, key, fragment) {
+        match add_fragment(&mut self.manifests, from, key, fragment) {
             Some(None) => {}
-            Some(Some(bytes)) => take_offer(proc, from, offer, bytes),
+            Some(Some(bytes)) => handle_offer(proc, from, offer, bytes),
             None => {
                 with_mover(proc, |mover, now| mover.refuse(now, from, attempt, Failure::BadImage));
             }
@@ -163,8 +163,13 @@ impl Assemblies {
     }
 
     /// Handles a fragment of a freeze image.
-    pub(crate) fn finish(&mut self, proc: &'static Proc, from: Slot, payload: &[u8]) {
-        let Ok((header, fragment)) = migrate::Final::decode(payload) else {
+    pub(crate) fn handle_freeze_image(
+        &mut self,
+        proc: &'static Runtime,
+        from: Slot,
+        payload: &[u8],
+    ) {
+        let Ok((header, fragment)) = migrate::FreezeChunk::decode(payload) else {
             log::warn!("invalid freeze image fragment from node {from}");
             return;
         };
@@ -176,24 +181,24 @@ impl Assemblies {
         if !expected {
             // Let the state machine reply to the unknown attempt, but only once.
             if header.offset == 0 {
-                with_mover(proc, |mover, now| mover.handle_final(now, from, attempt));
+                with_mover(proc, |mover, now| mover.handle_freeze_image(now, from, attempt));
             }
             return;
         }
         let key = (attempt, header.total_len, header.offset);
-        let outcome = match grow(&mut self.finals, from, key, fragment) {
+        let outcome = match add_fragment(&mut self.freeze_images, from, key, fragment) {
             Some(None) => return,
-            Some(Some(bytes)) => take_final(proc, from, attempt, &bytes),
+            Some(Some(bytes)) => store_freeze_image(proc, from, attempt, &bytes),
             None => Err(Failure::BadImage),
         };
         with_mover(proc, |mover, now| match outcome {
-            Ok(()) => mover.handle_final(now, from, attempt),
+            Ok(()) => mover.handle_freeze_image(now, from, attempt),
             Err(failure) => mover.restore_failed(now, attempt, failure),
         });
     }
 }
 
-fn take_offer(proc: &'static Proc, from: Slot, offer: Offer, bytes: Vec<u8>) {
+fn handle_offer(proc: &'static Runtime, from: Slot, offer: Offer, bytes: Vec<u8>) {
     let attempt = offer.attempt;
     if let Err(failure) = add_incoming(proc, from, &offer, bytes) {
         with_mover(proc, |mover, now| mover.refuse(now, from, attempt, failure));
@@ -210,7 +215,7 @@ fn take_offer(proc: &'static Proc, from: Slot, offer: Offer, bytes: Vec<u8>) {
 
 #[inline(never)]
 fn add_incoming(
-    proc: &Proc,
+    proc: &Runtime,
     from: Slot,
     offer: &Offer,
     bytes: Vec<u8>,
@@ -249,7 +254,7 @@ fn add_incoming(
 
 #[inline(never)]
 fn insert(
-    proc: &Proc,
+    proc: &Runtime,
     source: Slot,
     offer: &Offer,
     into: Arrival,
@@ -263,14 +268,20 @@ fn insert(
     };
     let record = record.filter(|record| record.role() == Role::Surrogate);
     let attempt = offer.attempt;
-    let incoming =
-        Incoming::new(Parts { attempt, source, into, manifests, manifest_bytes, record })?;
+    let incoming = Incoming::new(IncomingParams {
+        attempt,
+        source,
+        arrival: into,
+        manifests,
+        manifest_bytes,
+        record,
+    })?;
     Ok(tables[&INCOMING].insert(attempt, incoming)?)
 }
 
 #[inline(never)]
-fn take_final(
-    proc: &Proc,
+fn store_freeze_image(
+    proc: &Runtime,
     from: Slot,
     attempt: AttemptId,
     bytes: &[u8],
@@ -293,15 +304,16 @@ fn take_final(
     }
     let mut threads = 0;
     for (member, bytes) in incoming.members.iter().zip(parts) {
-        let part = shared(Final::decode(bytes).map_err(bad)?).map_err(|_| Failure::NoMemory)?;
+        let part =
+            shared(FreezeImage::decode(bytes).map_err(bad)?).map_err(|_| Failure::NoMemory)?;
         let about = (part.freeze.attempt, part.freeze.process, part.freeze.epoch);
         threads += part.threads.0.len();
         let fits = about == (attempt, member.process(), incoming.epoch) && threads <= THREADS_MAX;
         // A source sends one freeze image, so a second must not replace the first.
-        if !fits || member.part().is_ok() {
+        if !fits || member.freeze_image().is_ok() {
             return Err(Failure::BadImage);
         }
-        *member.final_part.lock() = Some(part);
+        *member.freeze_image.lock() = Some(part);
     }
     Ok(())
 }

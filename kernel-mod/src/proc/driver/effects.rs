@@ -8,47 +8,47 @@ use kapi::{Errno, Result};
 use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, GlobalPid, Slot};
 use sched_migrate::{effect::Report, Effect, Failure, Work};
 
-use super::{forget_native, notify, target};
+use super::{forget_resident, notify, target};
 use crate::{
     job::{
-        events::{self, What},
+        events::{self, ProcessEvent},
         list::Relocation,
     },
-    postcopy::space,
+    postcopy::address_space,
     proc::{
         dump::{
             freeze::Command,
             frozen,
             image::Plan,
-            outgoing::{Leaving, OUTGOING},
+            outgoing::{Outgoing, OUTGOING},
         },
         exec::retry,
-        migrate::{finish::forget_leaving, source},
+        migrate::{finish::remove_outgoing, source},
         runtime::{
             self,
             residents::{SPACES, WITHOUT_SURROGATE},
             watches::WATCHES,
-            with_mover, Input, Proc,
+            with_mover, Input, Runtime,
         },
         surrogate::{
             delegation,
             departures::{Departure, DEPARTURES},
-            record::{record, Ended, Record, Role, RECORDS},
+            record::{record, ExitStatus, Record, Role, RECORDS},
             signals,
         },
-        types::outcome::{capture, Done},
+        types::outcome::{dump_failure, StepResult},
     },
 };
 
 /// Carries out all pending effects.
-pub(crate) fn perform_all(proc: &'static Proc) {
+pub(crate) fn perform_all(proc: &'static Runtime) {
     while let Some(effect) = with_mover(proc, |mover, _| mover.poll_effect()).flatten() {
         perform(proc, effect);
     }
 }
 
 #[inline(never)]
-fn perform(proc: &'static Proc, effect: Effect) {
+fn perform(proc: &'static Runtime, effect: Effect) {
     log::debug!("{effect:?}");
     match effect {
         Effect::Send { to, message } => {
@@ -61,8 +61,8 @@ fn perform(proc: &'static Proc, effect: Effect) {
         Effect::Freeze { attempt, process, has_failed } => {
             freeze(proc, attempt, process, has_failed)
         }
-        Effect::SendFinal { attempt, process, target } => {
-            send_final(proc, attempt, process, target)
+        Effect::SendFreezeImage { attempt, process, target } => {
+            send_freeze_image(proc, attempt, process, target)
         }
         Effect::DropImage { attempt } => drop_image(proc, attempt),
         Effect::Thaw { process, epoch } => thaw(proc, process, epoch),
@@ -84,7 +84,7 @@ fn perform(proc: &'static Proc, effect: Effect) {
         Effect::Discard { attempt, .. } => target::discard(proc, attempt),
         Effect::Moved { process, slot, epoch } => {
             if let Some(record) = record(proc, process) {
-                record.change(|state| (state.slot, state.epoch) = (slot, epoch));
+                record.update(|state| (state.slot, state.epoch) = (slot, epoch));
             }
         }
         Effect::BodyLost { process, slot, epoch } => body_lost(proc, process, slot, epoch),
@@ -94,11 +94,11 @@ fn perform(proc: &'static Proc, effect: Effect) {
     }
 }
 
-fn outgoing(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
+fn outgoing(proc: &Runtime, process: GlobalPid) -> Option<Arc<Outgoing>> {
     proc.tables.lock()[&OUTGOING].get(process).cloned()
 }
 
-fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
+fn prepare(proc: &'static Runtime, process: GlobalPid, plan: Plan) {
     let attempt = plan.attempt;
     let fail = |failure| proc.push(Input::Source(attempt, Err(failure)));
     let Some(outgoing) = outgoing(proc, process) else {
@@ -106,7 +106,7 @@ fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
     };
     // Create the freeze here, so that a thaw finds it even if the worker has not started.
     if let Some(Err(errno)) = outgoing.is_relocation().then(|| outgoing.freezer()) {
-        return fail(capture(errno));
+        return fail(dump_failure(errno));
     }
     let work = move || {
         if let Err(failure) = source::prepare(&outgoing, &plan) {
@@ -118,15 +118,15 @@ fn prepare(proc: &'static Proc, process: GlobalPid, plan: Plan) {
     }
 }
 
-fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, has_failed: bool) {
+fn freeze(proc: &'static Runtime, attempt: AttemptId, process: GlobalPid, has_failed: bool) {
     let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
     if outgoing.kind == ImageKind::Exec {
         // The task of a restarted exec is already a surrogate, so there is nothing to freeze.
         if record(proc, process).is_some() {
-            proc.push(Input::Source(attempt, Ok(Done::Frozen)));
-        } else if !outgoing.go() {
+            proc.push(Input::Source(attempt, Ok(StepResult::Frozen)));
+        } else if !outgoing.proceed() {
             proc.push(Input::Source(attempt, Err(Failure::Aborted)));
         }
         return;
@@ -138,47 +138,47 @@ fn freeze(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, has_faile
         })
     });
     if let Err(errno) = begun {
-        proc.push(Input::Source(attempt, Err(capture(errno))));
+        proc.push(Input::Source(attempt, Err(dump_failure(errno))));
     }
 }
 
-fn send_final(proc: &'static Proc, attempt: AttemptId, process: GlobalPid, target: Slot) {
+fn send_freeze_image(proc: &'static Runtime, attempt: AttemptId, process: GlobalPid, target: Slot) {
     let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
     // If sending fails, the target never replies, and the source then asks the origin.
     let work = move || {
-        if let Err(failure) = source::send_final(&outgoing, attempt, target) {
+        if let Err(failure) = source::send_freeze_image(&outgoing, attempt, target) {
             log::warn!("{process}: cannot send the freeze image: {failure}");
         }
     };
-    if let Err(errno) = proc.finals.push(work) {
+    if let Err(errno) = proc.image_senders.push(work) {
         log::warn!("{process}: cannot queue the freeze image: {errno}");
     }
 }
 
-fn next_leaving(proc: &Proc, last: Option<GlobalPid>) -> Option<(GlobalPid, Arc<Leaving>)> {
+fn next_outgoing(proc: &Runtime, last: Option<GlobalPid>) -> Option<(GlobalPid, Arc<Outgoing>)> {
     let tables = proc.tables.lock();
     let mut all = tables[&OUTGOING].iter();
     all.find(|(process, _)| last.is_none_or(|last| *process > last))
         .map(|(process, outgoing)| (process, outgoing.clone()))
 }
 
-fn drop_image(proc: &Proc, attempt: AttemptId) {
+fn drop_image(proc: &Runtime, attempt: AttemptId) {
     let mut last = None;
     // Drop the image outside the locks, because its destructors take locks of their own.
-    while let Some((process, outgoing)) = next_leaving(proc, last) {
+    while let Some((process, outgoing)) = next_outgoing(proc, last) {
         last = Some(process);
-        let mut out = outgoing.out.lock();
+        let mut out = outgoing.dump.lock();
         let dropped = out.take_if(|out| out.attempt == attempt);
         drop(out);
         drop(dropped);
     }
 }
 
-fn thaw(proc: &Proc, process: GlobalPid, epoch: Epoch) {
+fn thaw(proc: &Runtime, process: GlobalPid, epoch: Epoch) {
     if let Some(record) = record(proc, process) {
-        record.change(|state| state.epoch = epoch);
+        record.update(|state| state.epoch = epoch);
     }
     if let Some(outgoing) = outgoing(proc, process) {
         outgoing.command(Command::Thaw);
@@ -187,12 +187,12 @@ fn thaw(proc: &Proc, process: GlobalPid, epoch: Epoch) {
 
 /// Detaches the old address spaces from the attempt, so that they stay available to the target.
 /// Returns whether there were any.
-fn keep_memory(outgoing: &Leaving) -> bool {
-    let spaces = outgoing.out.lock().as_mut().map(|out| core::mem::take(&mut out.spaces));
-    spaces.into_iter().flatten().map(space::settle_source).count() != 0
+fn keep_memory(outgoing: &Outgoing) -> bool {
+    let spaces = outgoing.dump.lock().as_mut().map(|out| core::mem::take(&mut out.spaces));
+    spaces.into_iter().flatten().map(address_space::settle_source).count() != 0
 }
 
-fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
+fn become_surrogate(proc: &Runtime, process: GlobalPid, slot: Slot, epoch: Epoch) {
     let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
@@ -203,8 +203,8 @@ fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
     let keeps = keep_memory(&outgoing);
     if outgoing.kind == ImageKind::Exec {
         if let Some(record) = record(proc, process) {
-            record.change(|state| (state.slot, state.epoch) = (slot, epoch));
-            events::process(process, What::Placed, slot, 0);
+            record.update(|state| (state.slot, state.epoch) = (slot, epoch));
+            events::process(process, ProcessEvent::Placed, slot, 0);
         }
         return;
     }
@@ -213,13 +213,13 @@ fn become_surrogate(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         signals::kill_body(process, slot, epoch);
         outgoing.task.kill();
     });
-    outgoing.command(Command::Left(slot, epoch, record.ok()));
+    outgoing.command(Command::Migrated(slot, epoch, record.ok()));
 }
 
 #[inline(never)]
 fn new_surrogate(
-    proc: &Proc,
-    outgoing: &Leaving,
+    proc: &Runtime,
+    outgoing: &Outgoing,
     slot: Slot,
     epoch: Epoch,
     keeps: bool,
@@ -228,9 +228,9 @@ fn new_surrogate(
     // Look the task up again, because an exec by another thread makes that the main thread.
     let task = proc.tables.lock().jobs.find(process)?;
     let record = Record::new(process, task, Role::Surrogate, (slot, epoch), 0)?;
-    record.change(|state| {
+    record.update(|state| {
         state.keeps_memory = keeps;
-        state.left_with = outgoing.request;
+        state.memory_request = outgoing.request;
     });
     let mut tables = proc.tables.lock();
     // The process was killed during the handover. The handling of its exit would not remove a
@@ -244,7 +244,7 @@ fn new_surrogate(
     Ok(record)
 }
 
-fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
+fn end(proc: &Runtime, process: GlobalPid, slot: Slot, epoch: Epoch) {
     let Some(outgoing) = outgoing(proc, process) else {
         return;
     };
@@ -257,17 +257,17 @@ fn end(proc: &Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
         }
         tables[&WATCHES].remove(process);
         tables[&SPACES].remove(process);
-        forget_native(&mut tables, process);
+        forget_resident(&mut tables, process);
         if let Some(job) =
             tables.jobs.get_mut(process.job).ok().filter(|_| outgoing.is_relocation())
         {
             job.relocation = Relocation::Left;
         }
     }
-    outgoing.command(Command::Left(slot, epoch, None));
+    outgoing.command(Command::Migrated(slot, epoch, None));
 }
 
-fn kill(proc: &Proc, process: GlobalPid, failure: Failure) {
+fn kill(proc: &Runtime, process: GlobalPid, failure: Failure) {
     log::warn!("{process}: killed during a move: {failure}");
     if let Some(outgoing) = outgoing(proc, process) {
         outgoing.command(Command::Kill);
@@ -278,7 +278,7 @@ fn kill(proc: &Proc, process: GlobalPid, failure: Failure) {
 /// The wait status of a surrogate whose body's node was lost.
 const STATUS_NODE_LOST: i32 = (holon_uapi::proc::EXIT_NODE_LOST << 8) as i32;
 
-fn body_lost(proc: &'static Proc, process: GlobalPid, slot: Slot, epoch: Epoch) {
+fn body_lost(proc: &'static Runtime, process: GlobalPid, slot: Slot, epoch: Epoch) {
     let Some(record) = record(proc, process) else {
         return;
     };
@@ -291,25 +291,25 @@ fn body_lost(proc: &'static Proc, process: GlobalPid, slot: Slot, epoch: Epoch) 
         retry::place(proc, process, epoch, slot);
         return;
     }
-    events::process(process, What::NodeLost, slot, 0);
-    let ended = Ended::with_status(STATUS_NODE_LOST);
-    record.change(|state| state.ended = Some(ended));
+    events::process(process, ProcessEvent::NodeLost, slot, 0);
+    let ended = ExitStatus::with_status(STATUS_NODE_LOST);
+    record.update(|state| state.exit = Some(ended));
 }
 
-fn origin_lost(proc: &Proc, process: GlobalPid) {
+fn origin_lost(proc: &Runtime, process: GlobalPid) {
     let record = proc.tables.lock()[&RECORDS].remove(process);
     if let Some(record) = record.filter(|record| record.role() == Role::Body) {
-        events::process(process, What::OriginLost, record.peer().0, 0);
+        events::process(process, ProcessEvent::OriginLost, record.peer().0, 0);
         record.task.kill();
     }
 }
 
-fn report(proc: &Proc, report: &Report) {
+fn report(proc: &Runtime, report: &Report) {
     let known = outgoing(proc, report.process);
     // If the exec has been restarted, the entry already belongs to the new request.
     let known = known.filter(|outgoing| outgoing.request == report.request.0);
     if known.is_some() {
-        forget_leaving(proc, report.process);
+        remove_outgoing(proc, report.process);
     }
     match report.work {
         Work::Running => {
@@ -317,7 +317,7 @@ fn report(proc: &Proc, report: &Report) {
         }
         // No request waits for the result of a placement.
         Work::Exec | Work::PlacedAgain => {
-            retry::placed(
+            retry::handle_report(
                 proc,
                 report,
                 known.as_ref().and_then(|outgoing| outgoing.saved_exec.as_deref()),

@@ -10,39 +10,39 @@ use sched_migrate::{effect::Arrival, Step};
 use super::notify;
 use crate::{
     job,
-    postcopy::space,
+    postcopy::address_space,
     proc::{
         placement::listed,
         restore::incoming::{Incoming, Member, INCOMING},
         runtime::{
             residents::{SPACES, WITHOUT_SURROGATE},
-            Input, Proc,
+            Input, Runtime,
         },
         surrogate::{
             delegation,
             record::{HomeIds, Record, Role, RECORDS},
         },
-        types::outcome::failure,
+        types::outcome::restore_failure,
     },
 };
 
-pub(crate) fn incoming(proc: &Proc, attempt: AttemptId) -> Option<Arc<Incoming>> {
+pub(crate) fn incoming(proc: &Runtime, attempt: AttemptId) -> Option<Arc<Incoming>> {
     proc.tables.lock()[&INCOMING].get(attempt).cloned()
 }
 
-pub(crate) fn restore(proc: &'static Proc, attempt: AttemptId, into: Arrival) {
+pub(crate) fn restore(proc: &'static Runtime, attempt: AttemptId, into: Arrival) {
     let Some(incoming) = incoming(proc, attempt) else {
         return;
     };
     if let Err(errno) = begin_restore(&incoming, into) {
-        proc.push(Input::Target(attempt, Err(failure(Step::Fork, errno))));
+        proc.push(Input::Target(attempt, Err(restore_failure(Step::Fork, errno))));
     }
 }
 
 #[inline(never)]
 fn begin_restore(incoming: &Incoming, into: Arrival) -> Result {
     for member in incoming.members.iter().filter(|_| !incoming.is_exec()) {
-        let target = space::create_target(incoming.source, member.manifest.subject.space)?;
+        let target = address_space::create_target(incoming.source, member.manifest.subject.space)?;
         *member.space.lock() = Some(target);
     }
     match (into, &incoming.record) {
@@ -51,27 +51,27 @@ fn begin_restore(incoming: &Incoming, into: Arrival) -> Result {
             Ok(())
         }
         (Arrival::Home, Some(record)) => {
-            record.change(|state| state.become_helper = Some(incoming.attempt));
+            record.update(|state| state.become_helper = Some(incoming.attempt));
             Ok(())
         }
         (Arrival::Home, None) => Err(Errno::ESRCH),
     }
 }
 
-pub(crate) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epoch: Epoch) {
+pub(crate) fn release(proc: &'static Runtime, attempt: AttemptId, origin: Slot, epoch: Epoch) {
     let Some(incoming) = incoming(proc, attempt) else {
         return;
     };
     for member in &incoming.members {
-        let Err(errno) = settle_in(proc, &incoming, member, origin, epoch) else { continue };
+        let Err(errno) = register_process(proc, &incoming, member, origin, epoch) else { continue };
         log::error!("{}: killed, because it cannot be registered here: {errno}", member.process());
         member.task().iter().for_each(Task::kill);
-        if incoming.into == Arrival::Guest && member.process() == incoming.process {
+        if incoming.arrival == Arrival::Guest && member.process() == incoming.process {
             // Queued, so that the exit is reported after the source has been told of the commit.
-            proc.push(Input::Stillborn(incoming.process, origin, epoch));
+            proc.push(Input::DiedBeforeRelease(incoming.process, origin, epoch));
         }
     }
-    if incoming.root().part().is_ok_and(|part| part.contents.orphans.is_some()) {
+    if incoming.root().freeze_image().is_ok_and(|part| part.contents.orphans.is_some()) {
         job::address_of(incoming.process.job).inspect(|address| address.arrive());
     }
     incoming.release();
@@ -79,8 +79,8 @@ pub(crate) fn release(proc: &'static Proc, attempt: AttemptId, origin: Slot, epo
 }
 
 #[inline(never)]
-fn settle_in(
-    proc: &Proc,
+fn register_process(
+    proc: &Runtime,
     incoming: &Incoming,
     member: &Member,
     origin: Slot,
@@ -97,7 +97,7 @@ fn settle_in(
     if let Some(space) = space {
         tables[&SPACES].insert(process, shared(space)?)?;
     }
-    let is_guest_root = incoming.into == Arrival::Guest && process == incoming.process;
+    let is_guest_root = incoming.arrival == Arrival::Guest && process == incoming.process;
     if is_guest_root && member.manifest.subject.parent_pid == ckpt::tree::INIT {
         proc.push(Input::Adopted(process));
     } else if is_guest_root {
@@ -116,8 +116,8 @@ fn settle_in(
             group: subject.group_pid.0,
             session: subject.session_pid.0,
         };
-        let is_stopped = member.part().is_ok_and(|it| it.signals.stop.signal().is_some());
-        record.change(|state| {
+        let is_stopped = member.freeze_image().is_ok_and(|it| it.signals.stop.signal().is_some());
+        record.update(|state| {
             state.stopped = is_stopped;
             state.group = Some(group);
             state.home_ids = is_from_home.then_some(ids);
@@ -133,7 +133,7 @@ fn settle_in(
     Ok(())
 }
 
-pub(crate) fn discard(proc: &'static Proc, attempt: AttemptId) {
+pub(crate) fn discard(proc: &'static Runtime, attempt: AttemptId) {
     let Some(incoming) = incoming(proc, attempt) else {
         proc.push(Input::Discarded(attempt));
         return;

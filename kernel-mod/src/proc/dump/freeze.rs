@@ -10,8 +10,8 @@ use kapi::{
     clock, lock_class,
     net::address::Gate,
     task::{
-        current::{Own, SigInfo},
-        park::{self, Parked, Then},
+        current::{CurrentTask, SigInfo},
+        park::{self, AfterPark, Parked},
         relatives::{self, Relative},
         Task,
     },
@@ -33,12 +33,12 @@ use crate::{
         },
         runtime::{self, Input},
         surrogate::{self, record::Record, signals},
-        types::tree::Members,
+        types::tree::ProcessTree,
     },
 };
 
 /// The interval for polling threads that are exiting or in a `vfork`, for which there is no event.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The most batches in which late signals are forwarded. Each has up to `LATE_BATCH` signals.
 const LATE_BATCHES: usize = 1024;
 const LATE_BATCH: u32 = 64;
@@ -51,13 +51,13 @@ pub(crate) enum Command {
     /// The tree now runs on that node. Signals that came late are forwarded to it, and the tasks
     /// exit without notifying anyone, except that the root's task becomes the surrogate if there is
     /// a record.
-    Left(Slot, Epoch, Option<Arc<Record>>),
+    Migrated(Slot, Epoch, Option<Arc<Record>>),
     /// They are killed.
     Kill,
 }
 
 /// The state of one thread in a freeze.
-struct Seat {
+struct FrozenThread {
     task: Task,
     /// The PID of its process, if it is the main thread.
     leads: Option<u32>,
@@ -71,7 +71,7 @@ struct Seat {
     seen: u64,
 }
 
-impl Seat {
+impl FrozenThread {
     fn is_member(&self, complete_scan: Option<u64>) -> bool {
         complete_scan.is_none_or(|scan| self.seen >= scan)
     }
@@ -90,9 +90,9 @@ struct State {
 }
 
 /// One freeze of a process tree.
-pub(crate) struct Stop {
+pub(crate) struct Freezer {
     root: GlobalPid,
-    threads: Mutex<Table<usize, Seat>>,
+    threads: Mutex<Table<usize, FrozenThread>>,
     state: SpinLock<State>,
     /// The POSIX locks of its processes, once the freeze image is complete.
     locks: Mutex<Vec<(GlobalPid, Detached)>>,
@@ -104,7 +104,7 @@ pub(crate) struct Stop {
     commanded: WaitQueue,
 }
 
-impl Stop {
+impl Freezer {
     pub(crate) fn new(root: GlobalPid) -> Result<Arc<Self>> {
         shared(Self {
             root,
@@ -123,7 +123,7 @@ impl Stop {
     ///
     /// The scans converge because a parked thread creates no new ones. The child of a `vfork` keeps
     /// running until its parent can park.
-    pub(crate) fn gather(self: &Arc<Self>, root: &Task, limit_ns: u64) -> Result {
+    pub(crate) fn freeze_all(self: &Arc<Self>, root: &Task, limit_ns: u64) -> Result {
         let end_ns = clock::now_ns().saturating_add(limit_ns);
         while clock::now_ns() < end_ns && self.state.lock().command.is_none() {
             let (was_frozen, scan) = {
@@ -135,7 +135,7 @@ impl Stop {
             self.threads.lock().retain(|_, thread| !thread.is_killed);
             for relative in root.relatives(THREADS_MAX)? {
                 match relative.is.life {
-                    relatives::RUNS => has_requested |= self.ask(relative, scan)?,
+                    relatives::RUNS => has_requested |= self.request_park(relative, scan)?,
                     relatives::ENDING | relatives::VFORKED => is_changing = true,
                     _ => {}
                 }
@@ -146,8 +146,8 @@ impl Stop {
             }
             let threads = self.threads.lock().len() as u32;
             let is_frozen = || self.state.lock().requested == 0;
-            self.counted.wait(Mode::Idle, Some(LOOK * (1 + threads / 64)), is_frozen)?;
-            self.counted.wait(Mode::Idle, Some(LOOK), || !is_changing)?;
+            self.counted.wait(Mode::Idle, Some(POLL_INTERVAL * (1 + threads / 64)), is_frozen)?;
+            self.counted.wait(Mode::Idle, Some(POLL_INTERVAL), || !is_changing)?;
         }
         if let Some(thread) = self.straggler().filter(|_| clock::now_ns() >= end_ns) {
             park::log_late(&thread);
@@ -156,7 +156,7 @@ impl Stop {
     }
 
     /// Asks a thread to park. Returns whether this freeze did not know the thread yet.
-    fn ask(self: &Arc<Self>, Relative { task, is }: Relative, seen: u64) -> Result<bool> {
+    fn request_park(self: &Arc<Self>, Relative { task, is }: Relative, seen: u64) -> Result<bool> {
         let mut threads = self.threads.lock();
         if let Some(thread) = threads.get_mut(task.identity()) {
             thread.seen = seen;
@@ -165,7 +165,7 @@ impl Stop {
             return Ok(false);
         }
         threads.reserve(1)?;
-        let request = Request { freezer: self.clone(), task: task.clone(), pid: is.pid };
+        let request = ParkRequest { freezer: self.clone(), task: task.clone(), pid: is.pid };
         match park::request_outside_vdso(&task, shared(request)?) {
             Err(Errno::ESRCH) => return Ok(true),
             other => other?,
@@ -174,7 +174,7 @@ impl Stop {
         let (key, leads) = (task.identity(), Some(is.pid).filter(|pid| *pid == is.tid));
         threads.insert(
             key,
-            Seat {
+            FrozenThread {
                 task: task.clone(),
                 leads,
                 dumped: None,
@@ -203,7 +203,7 @@ impl Stop {
     }
 
     /// Detaches the locks of all processes, unless the freeze is over.
-    pub(crate) fn detach_locks(&self, members: &Members) -> Result {
+    pub(crate) fn detach_locks(&self, members: &ProcessTree) -> Result {
         let mut all = self.locks.lock();
         if self.state.lock().command.is_some() {
             return Ok(());
@@ -235,14 +235,16 @@ impl Stop {
     /// After a kill it is unknown whether the target has the address, so a closed gate stays so.
     fn settle_gate(&self, command: &Command) {
         match (&*self.address.lock(), command) {
-            (Some((address, Gate::Closed)), Command::Left(..) | Command::Kill) => address.leave(),
+            (Some((address, Gate::Closed)), Command::Migrated(..) | Command::Kill) => {
+                address.leave()
+            }
             (Some((address, _)), _) => address.set_gate(Gate::Open),
             (None, _) => {}
         }
     }
 
     /// Gives a thawed process its locks back. Each thread calls this before it resumes.
-    fn attach_locks(&self, current: &Own, pid: u32) {
+    fn attach_locks(&self, current: &CurrentTask, pid: u32) {
         self.locks.lock().retain(|(process, locks)| {
             if process.pid.0 == pid {
                 locks.attach(current, *process);
@@ -271,7 +273,7 @@ impl Stop {
     /// Ends the freeze. Threads that have not parked yet will not wait.
     pub(crate) fn command(&self, command: Command) {
         let threads = self.threads.lock();
-        if let Command::Left(slot, epoch, _) = command {
+        if let Command::Migrated(slot, epoch, _) = command {
             let complete_scan = self.state.lock().complete_scan;
             let killed = threads
                 .iter()
@@ -293,7 +295,7 @@ impl Stop {
         }
     }
 
-    fn stand_up(&self) {
+    fn unpark(&self) {
         self.count(|state| {
             state.parked -= 1;
             state.parked == 0
@@ -301,24 +303,21 @@ impl Stop {
     }
 }
 
-struct Request {
-    freezer: Arc<Stop>,
+struct ParkRequest {
+    freezer: Arc<Freezer>,
     task: Task,
     pid: u32,
 }
 
-impl Parked for Request {
-    fn parked(self: Arc<Self>, current: &Own) -> Then {
+impl Parked for ParkRequest {
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         let blocked = current.thread_state().blocked;
-        let dumped = if current.exiting() {
-            Err(Errno::ESRCH)
-        } else {
-            thread::capture(current, &self.task)
-        };
+        let dumped =
+            if current.exiting() { Err(Errno::ESRCH) } else { thread::dump(current, &self.task) };
         // Block fatal signals too, so that they stay pending and move with the process.
         current.set_mask(blocked | !self.handled(current));
-        match self.sit(current, dumped) {
-            Some(Command::Left(slot, epoch, record)) if !current.exiting() => {
+        match self.wait_for_command(current, dumped) {
+            Some(Command::Migrated(slot, epoch, record)) if !current.exiting() => {
                 return self.leave(current, slot, epoch, record)
             }
             Some(Command::Kill) => current.exit(9),
@@ -329,8 +328,8 @@ impl Parked for Request {
                 thread::unblock(current, blocked, &self.freezer.commanded);
             }
         }
-        self.freezer.stand_up();
-        Then::GoOn
+        self.freezer.unpark();
+        AfterPark::Resume
     }
 
     fn missed(self: Arc<Self>) {
@@ -344,21 +343,25 @@ impl Parked for Request {
     }
 }
 
-impl Request {
-    fn is_heads(&self) -> bool {
+impl ParkRequest {
+    fn is_in_root_process(&self) -> bool {
         self.pid == self.freezer.root.pid.0
     }
 
     /// The signals with a handler, if this is the main thread. It leaves them unblocked, because
     /// the kernel would otherwise direct them to another thread.
-    fn handled(&self, current: &Own) -> u64 {
+    fn handled(&self, current: &CurrentTask) -> u64 {
         let actions = (current.id() == self.pid).then(|| self.task.actions().ok()).flatten();
         actions.iter().flatten().rfold(0, |set, it| set << 1 | u64::from(it.handler > 1))
     }
 
     /// Publishes the thread's state and waits for the command. Returns `None` if the thread is
     /// killed first.
-    fn sit(&self, current: &Own, dumped: Result<Box<Thread>>) -> Option<Command> {
+    fn wait_for_command(
+        &self,
+        current: &CurrentTask,
+        dumped: Result<Box<Thread>>,
+    ) -> Option<Command> {
         let (freezer, key) = (&self.freezer, self.task.identity());
         if let Some(thread) = freezer.threads.lock().get_mut(key) {
             thread.dumped = Some(dumped);
@@ -381,18 +384,24 @@ impl Request {
         }
         drop(threads);
         // Before the tree was fully frozen, the kill may have come from another thread's exec.
-        if command.is_none() && complete_scan.is_some() && self.is_heads() {
+        if command.is_none() && complete_scan.is_some() && self.is_in_root_process() {
             runtime::get().ok()?.push(Input::Killed(freezer.root));
         }
         command
     }
 
     #[inline(never)]
-    fn leave(&self, current: &Own, slot: Slot, epoch: Epoch, record: Option<Arc<Record>>) -> Then {
+    fn leave(
+        &self,
+        current: &CurrentTask,
+        slot: Slot,
+        epoch: Epoch,
+        record: Option<Arc<Record>>,
+    ) -> AfterPark {
         let (freezer, leads) = (&self.freezer, current.id() == self.pid);
-        let record = record.filter(|_| leads && self.is_heads());
+        let record = record.filter(|_| leads && self.is_in_root_process());
         current.set_mask(u64::MAX);
-        current.loosen_ties(record.is_some());
+        current.confine_exit_notifications(record.is_some());
         current.clear_thread_state();
         // The address space stays until its pages have been fetched. The target reads these files
         // from the home, which would take a reference that remains here for a second writer. This
@@ -408,7 +417,7 @@ impl Request {
         }
         if record.is_none() && leads {
             self.send_late_signals(current, true, slot, epoch);
-            if fatal_signal_pending() && !self.is_cleared_away() {
+            if fatal_signal_pending() && !self.is_killed_by_cleanup() {
                 signals::pass_on_kill(freezer.root, self.pid, slot, epoch);
             }
         }
@@ -416,11 +425,11 @@ impl Request {
             freezer.pairs.lock().silence(self.pid, &self.task);
         }
         // With `SO_LINGER`, closing a connection behind the closed gate would block.
-        let address = freezer.address.lock().clone().filter(|_| leads && self.is_heads());
+        let address = freezer.address.lock().clone().filter(|_| leads && self.is_in_root_process());
         address.inspect(|(address, _)| address.purge());
-        freezer.stand_up();
+        freezer.unpark();
         if !leads {
-            return Then::End;
+            return AfterPark::ExitThread;
         }
         // Wait for all threads, or those still parked would be notified of this process's exit.
         let waited =
@@ -433,7 +442,7 @@ impl Request {
                 let is_stopped = group_stop::of(&self.task).signal().is_some();
                 record.state.lock().stopped |= is_stopped;
                 self.task.suspend_stop();
-                if let Err(errno) = surrogate::become_one(current, &record) {
+                if let Err(errno) = surrogate::enter(current, &record) {
                     log::error!(
                         "{}: killed, because it cannot become a surrogate: {errno}",
                         freezer.root
@@ -442,12 +451,12 @@ impl Request {
                 }
             }
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 
-    fn send_late_signals(&self, current: &Own, shared: bool, slot: Slot, epoch: Epoch) {
+    fn send_late_signals(&self, current: &CurrentTask, shared: bool, slot: Slot, epoch: Epoch) {
         let batches = (0..LATE_BATCHES).map_while(|_| self.task.pending(shared, LATE_BATCH).ok());
-        for batch in batches.take_while(|batch| !batch.is_empty() && !self.is_cleared_away()) {
+        for batch in batches.take_while(|batch| !batch.is_empty() && !self.is_killed_by_cleanup()) {
             current.drop_pending(&batch);
             for signal in &batch {
                 signals::forward_to(self.freezer.root, current.id(), slot, epoch, signal);
@@ -457,7 +466,7 @@ impl Request {
 
     /// The old home of a relocated job kills what is left of it, which may include this task. That
     /// signal must not reach the process on the new home.
-    fn is_cleared_away(&self) -> bool {
+    fn is_killed_by_cleanup(&self) -> bool {
         fatal_signal_pending() && job::has_left(self.freezer.root.job)
     }
 }

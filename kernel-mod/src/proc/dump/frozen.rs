@@ -18,7 +18,7 @@ use ckpt::{
         subject::Subject,
         thread::Threads,
     },
-    Carry, Compatible, Final, Incompatible, Manifest,
+    Compatible, DiffLimits, FreezeImage, Incompatible, Manifest,
 };
 use kapi::{
     alloc::collected,
@@ -33,15 +33,15 @@ use sched_migrate::{eligible::Reason, Failure, Timing};
 use vm_remote::run::{Run, RunSet};
 
 use super::{
-    freeze::Stop,
+    freeze::Freezer,
     gate,
     image::{self, append},
     manifest,
-    outgoing::{self, Leaving},
+    outgoing::{self, Outgoing},
 };
 use crate::{
     net,
-    postcopy::{pagemap, space},
+    postcopy::{address_space, pagemap},
     proc::{
         inspect::blockers,
         object::{
@@ -51,10 +51,10 @@ use crate::{
         },
         surrogate::signals::SIGSTOP,
         types::{
-            file::stored_to,
-            outcome::{capture, Done, Trouble},
-            process::Survey,
-            tree::{Member, Members},
+            file::writable_holonfs_file,
+            outcome::{dump_failure, Obstacles, StepResult},
+            process::ProcessSnapshot,
+            tree::{Member, ProcessTree},
         },
     },
 };
@@ -66,12 +66,13 @@ const RECOUNTS: usize = 2;
 const RECOUNT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Freezes and inspects the tree. Fails if it has a blocker.
-pub(crate) fn look(
-    outgoing: &Leaving,
-    freezer: &Arc<Stop>,
-) -> core::result::Result<Members, Failure> {
-    let (members, obstacles) = recounted(outgoing, freezer, stopped(outgoing, freezer)?)?;
-    obstacles.map_or(Ok(()), |obstacles| Err(outgoing.stays(&obstacles)))?;
+pub(crate) fn inspect(
+    outgoing: &Outgoing,
+    freezer: &Arc<Freezer>,
+) -> core::result::Result<ProcessTree, Failure> {
+    let (members, obstacles) =
+        recounted(outgoing, freezer, freeze_and_snapshot(outgoing, freezer)?)?;
+    obstacles.map_or(Ok(()), |obstacles| Err(outgoing.record_obstacles(&obstacles)))?;
     outgoing.were_writers_counted.store(true, Ordering::Relaxed);
     Ok(members)
 }
@@ -79,10 +80,10 @@ pub(crate) fn look(
 /// Finds the blockers of a frozen tree, and inspects it again while these are only references that
 /// may be about to go.
 fn recounted(
-    outgoing: &Leaving,
-    freezer: &Arc<Stop>,
-    mut members: Members,
-) -> core::result::Result<(Members, Option<Trouble>), Failure> {
+    outgoing: &Outgoing,
+    freezer: &Arc<Freezer>,
+    mut members: ProcessTree,
+) -> core::result::Result<(ProcessTree, Option<Obstacles>), Failure> {
     let is_counted = |reason| matches!(reason, Reason::SharedMapping | Reason::FileLock);
     let mut recounts = 0;
     loop {
@@ -94,83 +95,86 @@ fn recounted(
         // An earlier attempt may still hold the mappings of a process that has exited, and the
         // other node of an earlier move may still be closing files, of which this one is not told.
         drop(members);
-        space::wait_for_dropped(Duration::from_nanos(stop_ns()));
+        address_space::wait_for_dropped(Duration::from_nanos(freeze_timeout_ns()));
         freezer.pause(RECOUNT_PAUSE * net::timescale());
-        members = stopped(outgoing, freezer)?;
+        members = freeze_and_snapshot(outgoing, freezer)?;
     }
 }
 
-fn stop_ns() -> u64 {
+fn freeze_timeout_ns() -> u64 {
     Timing::standard().scaled(net::timescale()).stop.as_ns()
 }
 
-fn stopped(outgoing: &Leaving, freezer: &Arc<Stop>) -> core::result::Result<Members, Failure> {
-    freezer.gather(&outgoing.task, stop_ns()).map_err(|errno| match errno {
+fn freeze_and_snapshot(
+    outgoing: &Outgoing,
+    freezer: &Arc<Freezer>,
+) -> core::result::Result<ProcessTree, Failure> {
+    freezer.freeze_all(&outgoing.task, freeze_timeout_ns()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
-        other => capture(other),
+        other => dump_failure(other),
     })?;
-    let mut members = outgoing.members().map(Members::frozen).map_err(capture)?;
+    let mut members = outgoing.members().map(ProcessTree::frozen).map_err(dump_failure)?;
     members.were_writers_counted = outgoing.were_writers_counted.load(Ordering::Relaxed);
     discount_own_references(outgoing, &mut members);
     Ok(members)
 }
 
 /// Whether these are the processes of the manifests, with the same address spaces.
-fn are_prepared(outgoing: &Leaving, members: &Members) -> core::result::Result<bool, Failure> {
-    let (Members { all, is_partial, .. }, out) = (members, outgoing.out.lock());
+fn are_prepared(outgoing: &Outgoing, members: &ProcessTree) -> core::result::Result<bool, Failure> {
+    let (ProcessTree { all, is_partial, .. }, out) = (members, outgoing.dump.lock());
     let out = out.as_ref().ok_or(Failure::Aborted)?;
     let prepared =
-        out.manifests.iter().map(|it| it.subject.process).zip(out.memories.iter().copied());
-    Ok(!is_partial && prepared.eq(all.iter().map(|it| (it.process, it.snapshot.mm.identity()))))
+        out.manifests.iter().map(|it| it.subject.process).zip(out.mm_ids.iter().copied());
+    Ok(!is_partial && prepared.eq(all.iter().map(|it| (it.process, it.snapshot.mm.id()))))
 }
 
 /// Freezes the tree, compares it with its manifests, and builds the freeze image. For
 /// `has_failed`, see [`sched_migrate::Effect::Freeze`].
 pub(crate) fn compare(
-    outgoing: &Leaving,
-    freezer: &Arc<Stop>,
+    outgoing: &Outgoing,
+    freezer: &Arc<Freezer>,
     has_failed: bool,
-) -> core::result::Result<Done, Failure> {
+) -> core::result::Result<StepResult, Failure> {
     gate::drain(freezer, outgoing.process.job, &outgoing.task);
-    let members = stopped(outgoing, freezer)?;
+    let members = freeze_and_snapshot(outgoing, freezer)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
     if !are_prepared(outgoing, &members)? {
-        return Ok(Done::Incompatible);
+        return Ok(StepResult::Incompatible);
     }
     if has_failed && has_closed_a_file(outgoing, &members) {
-        return Ok(Done::Incompatible);
+        return Ok(StepResult::Incompatible);
     }
     let (members, obstacles) = recounted(outgoing, freezer, members)?;
     // A member may have been killed during a recount.
     if !are_prepared(outgoing, &members)? {
-        return Ok(Done::Incompatible);
+        return Ok(StepResult::Incompatible);
     }
-    obstacles.map_or(Ok(()), |obstacles| Err(outgoing.stays(&obstacles)))?;
-    write_back(&members).map_err(capture)?;
-    *freezer.pairs.lock() = sigio::Pairs::of(&members).map_err(capture)?;
-    gate::close(freezer, &members).map_err(|obstacles| outgoing.stays(&obstacles))?;
+    obstacles.map_or(Ok(()), |obstacles| Err(outgoing.record_obstacles(&obstacles)))?;
+    write_back(&members).map_err(dump_failure)?;
+    *freezer.pairs.lock() = sigio::Pairs::of(&members).map_err(dump_failure)?;
+    gate::close(freezer, &members).map_err(|obstacles| outgoing.record_obstacles(&obstacles))?;
     match image(outgoing, freezer, &members) {
-        Err(Errno::ESTALE) => Ok(Done::Incompatible),
+        Err(Errno::ESTALE) => Ok(StepResult::Incompatible),
         Err(Errno::ECANCELED) => Err(Failure::Aborted),
         other => other
             .and_then(|()| freezer.detach_locks(&members))
-            .map(|()| Done::Frozen)
-            .map_err(capture),
+            .map(|()| StepResult::Frozen)
+            .map_err(dump_failure),
     }
 }
 
 /// Writes back the pages that a tree has stored to through shared mappings.
-fn write_back(members: &Members) -> Result {
+fn write_back(members: &ProcessTree) -> Result {
     let mappings = members.all.iter().flat_map(|it| &it.snapshot.mappings);
     // The mapping of a child that has exited may live on in an earlier attempt's address space.
     let open = members.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
     let memfds = open.filter(|it| client::open_of(it).is_some() && handle::has_no_path(it));
-    mappings.filter_map(stored_to).chain(memfds).try_for_each(client::write_back)
+    mappings.filter_map(writable_holonfs_file).chain(memfds).try_for_each(client::write_back)
 }
 
-fn has_closed_a_file(outgoing: &Leaving, members: &Members) -> bool {
-    let out = outgoing.out.lock();
+fn has_closed_a_file(outgoing: &Outgoing, members: &ProcessTree) -> bool {
+    let out = outgoing.dump.lock();
     let manifests = out.iter().flat_map(|out| &out.manifests);
     members
         .all
@@ -185,12 +189,12 @@ fn files(Member { snapshot, .. }: &Member) -> impl Iterator<Item = &FileRef> {
 }
 
 /// Records the private files that the target may come to share with the source.
-pub(crate) fn note_private_files(outgoing: &Leaving, members: &Members) -> Result {
-    let (mut private, Members { all, sharing, .. }) = (outgoing.private_files.lock(), members);
+pub(crate) fn note_private_files(outgoing: &Outgoing, members: &ProcessTree) -> Result {
+    let (mut private, ProcessTree { all, sharing, .. }) = (outgoing.private_files.lock(), members);
     let is_shareable = |file: &&FileRef| sharing.is_pinned(file) || handle::has_no_path(file);
     let shareable = all.iter().flat_map(files).filter(is_shareable);
     for file in
-        shareable.filter(|it| sharing.is_alone(it) && handle::is_of_home(it, members.is_at_home))
+        shareable.filter(|it| sharing.is_private(it) && handle::is_of_home(it, members.is_at_home))
     {
         private.insert(file.identity(), ())?;
     }
@@ -200,11 +204,11 @@ pub(crate) fn note_private_files(outgoing: &Leaving, members: &Members) -> Resul
 /// At home, the hand-over of a file and the target's use of it count as references. An earlier
 /// inspection has found none outside the tree, so it is enough to look for descriptors that
 /// processes have taken out of the tree since.
-fn discount_own_references(outgoing: &Leaving, members: &mut Members) {
-    let (private, Members { all, sharing, .. }) = (outgoing.private_files.lock(), members);
+fn discount_own_references(outgoing: &Outgoing, members: &mut ProcessTree) {
+    let (private, ProcessTree { all, sharing, .. }) = (outgoing.private_files.lock(), members);
     for file in all.iter().flat_map(files).filter(|it| private.get(it.identity()).is_some()) {
-        if !sharing.is_alone(file) && !file.is_open_outside(&outgoing.task) {
-            sharing.set_alone(file);
+        if !sharing.is_private(file) && !file.is_open_outside(&outgoing.task) {
+            sharing.set_private(file);
         }
     }
 }
@@ -212,9 +216,9 @@ fn discount_own_references(outgoing: &Leaving, members: &mut Members) {
 /// Builds the freeze image. `ESTALE` if it cannot carry the changes since the manifests, and
 /// `ECANCELED` if the attempt is over.
 #[inline(never)]
-fn image(outgoing: &Leaving, freezer: &Stop, members: &Members) -> Result {
+fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Result {
     let (attempt, mut manifests, mut exported) = {
-        let mut out = outgoing.out.lock();
+        let mut out = outgoing.dump.lock();
         let out = out.as_mut().ok_or(Errno::ECANCELED)?;
         (out.attempt, mem::take(&mut out.manifests), mem::take(&mut out.exported))
     };
@@ -225,7 +229,7 @@ fn image(outgoing: &Leaving, freezer: &Stop, members: &Members) -> Result {
         let address::Dumped { open, orphans } = address::dump(members, &outgoing.init)?;
         Ok((changes, dump::Frozen::new(members, &mut exported, open).tables(&prepared)?, orphans))
     });
-    let mut out = outgoing.out.lock();
+    let mut out = outgoing.dump.lock();
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Errno::ECANCELED)?;
     (out.manifests, out.exported) = (manifests, exported);
     let (changes, tables, mut orphans) = changed?;
@@ -240,17 +244,18 @@ fn image(outgoing: &Leaving, freezer: &Stop, members: &Members) -> Result {
         let changed = (change_set, files, contents);
         // The state of the threads has been taken, so it is too late to prepare again.
         let failed = |errno| if errno == Errno::ESTALE { Errno::EIO } else { errno };
-        final_part(freezer, member, manifest, changed, &mut out.final_parts).map_err(failed)?;
+        append_process(freezer, member, manifest, changed, &mut out.freeze_image)
+            .map_err(failed)?;
     }
     Ok(())
 }
 
 /// The changes of each process since its manifest. `ESTALE` if a freeze image cannot carry them.
 #[inline(never)]
-fn changes(members: &Members, manifests: &[Box<Manifest>]) -> Result<Vec<Compatible>> {
+fn changes(members: &ProcessTree, manifests: &[Box<Manifest>]) -> Result<Vec<Compatible>> {
     collected(members.all.iter().zip(manifests).map(|(member, before)| {
-        let now = look_again(members, member, before)?;
-        diff(before, &now, Carry { changes_max: CHANGES_MAX }).map_err(|difference| {
+        let now = current_manifest(members, member, before)?;
+        diff(before, &now, DiffLimits { changes_max: CHANGES_MAX }).map_err(|difference| {
             log::debug!("{}: changed since its manifest: {difference}", member.process);
             if difference == Incompatible::NoMemory {
                 Errno::ENOMEM
@@ -262,7 +267,11 @@ fn changes(members: &Members, manifests: &[Box<Manifest>]) -> Result<Vec<Compati
 }
 
 #[inline(never)]
-fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<Box<Manifest>> {
+fn current_manifest(
+    members: &ProcessTree,
+    member: &Member,
+    before: &Manifest,
+) -> Result<Box<Manifest>> {
     let facts = &member.snapshot.outline.facts;
     let [group_pid, session_pid] = [facts.pgid, facts.sid].map(|id| Pid(id.unsigned_abs()));
     let is_root = member.parent == Pid(0);
@@ -284,13 +293,14 @@ fn look_again(members: &Members, member: &Member, before: &Manifest) -> Result<B
         .iter()
         .filter_map(|it| Run::new(it.start, it.count))
         .try_for_each(|it| known.insert(it))?;
-    let pagemap = image::listed(&pagemap::collect_again(&member.snapshot.mm, &known)?)?;
+    let pagemap =
+        image::to_image_pagemap(&pagemap::collect_incremental(&member.snapshot.mm, &known)?)?;
     manifest::live(members, member, subject, pagemap, Files::default())
 }
 
 #[inline(never)]
-fn final_part(
-    freezer: &Stop,
+fn append_process(
+    freezer: &Freezer,
     member: &Member,
     manifest: &Manifest,
     (change_set, files, contents): (Compatible, Files, Contents),
@@ -308,7 +318,7 @@ fn final_part(
         Ok(Action { handler: it.handler, flags: it.flags, restorer: it.restorer, mask: it.mask })
     });
     let times = usage::of_process(&member.snapshot.outline.facts);
-    let part = Final {
+    let part = FreezeImage {
         freeze: Freeze { attempt, process, epoch, clocks: timers::clocks(&member.task), times },
         pagemap: change_set.pagemap,
         signals: Signals {
@@ -344,7 +354,7 @@ fn listed(signals: &[SigInfo]) -> Result<Vec<Pending>> {
 }
 
 #[inline(never)]
-fn threads(freezer: &Stop, member: &Member, shared: &[SigInfo]) -> Result<Threads> {
+fn threads(freezer: &Freezer, member: &Member, shared: &[SigInfo]) -> Result<Threads> {
     let mut all = Vec::new();
     all.try_reserve_exact(member.threads.len())?;
     for (id, task) in &member.threads {
@@ -357,7 +367,7 @@ fn threads(freezer: &Stop, member: &Member, shared: &[SigInfo]) -> Result<Thread
     Ok(Threads(all))
 }
 
-fn regions(snapshot: &Survey) -> Result<Regions> {
+fn regions(snapshot: &ProcessSnapshot) -> Result<Regions> {
     const MCL_FUTURE: u8 = 2;
     const MCL_ONFAULT: u8 = 4;
     let with = |flag| snapshot.mappings.iter().filter(move |mapping| mapping.flags & flag != 0);

@@ -10,10 +10,10 @@ use kapi::{
 use netproto::JobId;
 use sched_migrate::eligible::{Fact, Object};
 
-use super::freeze::Stop;
+use super::freeze::Freezer;
 use crate::{
     job, net,
-    proc::types::{outcome::Trouble, tree::Members},
+    proc::types::{outcome::Obstacles, tree::ProcessTree},
 };
 
 /// How long a job gets to accept the connections that are waiting, times the time scale.
@@ -24,7 +24,7 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// Holds new connections back, and waits until the running job has accepted those that it has,
 /// and has received those that its processes are passing to each other.
-pub(crate) fn drain(freezer: &Stop, job: JobId, root: &Task) {
+pub(crate) fn drain(freezer: &Freezer, job: JobId, root: &Task) {
     let address = job::address_of(job).filter(|it| it.is_here() && !root.has_others_in_job());
     let Some(address) = address.filter(|it| freezer.narrow_gate(it, Gate::Draining)) else {
         return;
@@ -39,7 +39,7 @@ pub(crate) fn drain(freezer: &Stop, job: JobId, root: &Task) {
 
 /// Closes the gate of a frozen tree that takes the address along. Fails if that would lose
 /// something that a peer has seen acknowledged.
-pub(crate) fn close(freezer: &Stop, tree: &Members) -> Result<(), Trouble> {
+pub(crate) fn close(freezer: &Freezer, tree: &ProcessTree) -> Result<(), Obstacles> {
     let Some(address) = tree.address.as_ref().filter(|_| tree.takes_address) else {
         freezer.reopen_gate();
         return Ok(());
@@ -50,14 +50,14 @@ pub(crate) fn close(freezer: &Stop, tree: &Members) -> Result<(), Trouble> {
 
 /// Fails if a tree that takes the address along has yet to accept a connection or read a datagram,
 /// or would leave one of the address's sockets behind.
-pub(crate) fn check_backlog(tree: &Members) -> Result<(), Trouble> {
+pub(crate) fn check_backlog(tree: &ProcessTree) -> Result<(), Obstacles> {
     let address = tree.address.as_ref().filter(|_| tree.takes_address);
     let Some((address, root)) = address.zip(tree.all.first()) else { return Ok(()) };
     let backlog = address.gate.backlog();
     if backlog.unaccepted | backlog.datagrams == 0 && !address.gate.has_strays(&root.task) {
         return Ok(());
     }
-    let mut obstacles = Trouble::default();
+    let mut obstacles = Obstacles::default();
     obstacles.add(Fact::AddressBacklog.about(Object::Job));
     Err(obstacles)
 }

@@ -23,11 +23,11 @@ use sched_migrate::Failure;
 use super::{
     freeze::Command,
     frozen, gate, manifest,
-    outgoing::{Leaving, Out},
+    outgoing::{Dump, Outgoing},
 };
 use crate::{
     fs, job, net,
-    postcopy::{pagemap, space},
+    postcopy::{address_space, pagemap},
     proc::{
         inspect::blockers,
         object::{
@@ -40,7 +40,7 @@ use crate::{
             vdso::kernel_build,
         },
         surrogate::record::{self, Role, RECORDS},
-        types::{outcome::capture, tree::Members},
+        types::{outcome::dump_failure, tree::ProcessTree},
     },
 };
 
@@ -54,7 +54,7 @@ pub(crate) struct Plan {
 }
 
 fn subject(
-    outgoing: &Leaving,
+    outgoing: &Outgoing,
     plan: &Plan,
     kind: SubjectKind,
     space: SpaceId,
@@ -91,7 +91,7 @@ fn subject(
     })
 }
 
-pub(crate) fn listed(found: &pagemap::Pagemap) -> Result<Pagemap> {
+pub(crate) fn to_image_pagemap(found: &pagemap::Pagemap) -> Result<Pagemap> {
     let mut runs = Vec::new();
     for run in found.anon.iter().chain(found.written.iter()) {
         runs.try_reserve(1)?;
@@ -127,72 +127,85 @@ pub(crate) fn append(
 }
 
 /// Takes the manifests and encodes them.
-pub(crate) fn manifests(outgoing: &Leaving, plan: &Plan) -> core::result::Result<Vec<u8>, Failure> {
+pub(crate) fn manifests(
+    outgoing: &Outgoing,
+    plan: &Plan,
+) -> core::result::Result<Vec<u8>, Failure> {
     let out = match outgoing.kind {
-        ImageKind::Live => prepare_live(outgoing, plan, &look(outgoing)?),
+        ImageKind::Live => prepare_live(outgoing, plan, &inspect(outgoing)?),
         ImageKind::Exec => prepare_exec(outgoing, plan),
     };
-    let (out, mut bytes) = (out.map_err(capture)?, Vec::new());
-    out.manifests.iter().try_for_each(|it| append(&mut bytes, it.encode())).map_err(capture)?;
+    let (out, mut bytes) = (out.map_err(dump_failure)?, Vec::new());
+    out.manifests
+        .iter()
+        .try_for_each(|it| append(&mut bytes, it.encode()))
+        .map_err(dump_failure)?;
     // From here on, its references are released however the attempt ends.
-    *outgoing.out.lock() = Some(out);
+    *outgoing.dump.lock() = Some(out);
     Ok(bytes)
 }
 
 /// Takes the freeze image that [`frozen::compare`] has built, and starts to serve the memory.
-pub(crate) fn take_final(
-    outgoing: &Leaving,
+pub(crate) fn take_freeze_image(
+    outgoing: &Outgoing,
     attempt: AttemptId,
 ) -> core::result::Result<Vec<u8>, Failure> {
-    let mut out = outgoing.out.lock();
+    let mut out = outgoing.dump.lock();
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Failure::Aborted)?;
-    out.spaces.iter().copied().try_for_each(space::open_source).map_err(capture)?;
-    Ok(core::mem::take(&mut out.final_parts))
+    out.spaces.iter().copied().try_for_each(address_space::open_source).map_err(dump_failure)?;
+    Ok(core::mem::take(&mut out.freeze_image))
 }
 
 /// Inspects the tree, and keeps only the descriptors that go into its manifests. It is frozen
 /// briefly if that is the only way to be sure of its processes, its blockers, and the files that
 /// only it uses.
 #[inline(never)]
-fn look(outgoing: &Leaving) -> core::result::Result<Members, Failure> {
+fn inspect(outgoing: &Outgoing) -> core::result::Result<ProcessTree, Failure> {
     let reduced = |mut members| {
-        frozen::note_private_files(outgoing, &members).map_err(capture)?;
+        frozen::note_private_files(outgoing, &members).map_err(dump_failure)?;
         dump::keep_only_opened_ahead(&mut members);
         Ok(members)
     };
-    if let Some(freezer) = outgoing.held() {
+    if let Some(freezer) = outgoing.active_freezer() {
         gate::drain(&freezer, outgoing.process.job, &outgoing.task);
-        return frozen::look(outgoing, &freezer).and_then(reduced);
+        return frozen::inspect(outgoing, &freezer).and_then(reduced);
     }
-    let is_sure =
-        |it: &Members| !it.is_partial && !it.sharing.is_unsure && blockers::first(it).is_none();
+    let is_sure = |it: &ProcessTree| {
+        !it.is_partial && !it.sharing.is_uncertain && blockers::first(it).is_none()
+    };
     if let Some(members) = outgoing.members().ok().filter(is_sure) {
         return reduced(members);
     }
     let began_ns = clock::now_ns();
-    let members = frozen::look(outgoing, &outgoing.freezer().map_err(capture)?).and_then(reduced);
+    let members =
+        frozen::inspect(outgoing, &outgoing.freezer().map_err(dump_failure)?).and_then(reduced);
     outgoing.command(Command::Thaw);
-    outgoing.held_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
+    outgoing.inspection_freeze_ns.fetch_add(clock::now_ns() - began_ns, Ordering::Relaxed);
     members
 }
 
 #[inline(never)]
-fn prepare_live(outgoing: &Leaving, plan: &Plan, members: &Members) -> Result<Out> {
-    let Members { all, sharing, .. } = members;
+fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Result<Dump> {
+    let ProcessTree { all, sharing, .. } = members;
     // The freeze then has to write only the pages that become dirty from now on, and a longer
     // preparation would add to those.
-    let stored = stores::Stored::of(members)?;
+    let stored = stores::WritableFiles::of(members)?;
     let reads_ahead = stored.is_empty() && outgoing.take_read_ahead();
     stored.write_back()?;
     let home = job::lock()?.jobs.get(outgoing.process.job)?.home;
-    let mut out = Out::new(plan.attempt, all.len())?;
+    let mut out = Dump::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
         let (process, request, snapshot) = (member.process, outgoing.request, &member.snapshot);
-        let on_release = move |_: space::Release| record::memory_released(process, request);
+        let on_release = move |_: address_space::Release| record::memory_released(process, request);
         let swappable = Process::of(&member.task);
-        let space = space::create_source(snapshot.mm.share(), swappable, plan.target, on_release)?;
+        let space = address_space::create_source(
+            snapshot.mm.clone_ref(),
+            swappable,
+            plan.target,
+            on_release,
+        )?;
         out.spaces.push(space);
-        out.memories.push(snapshot.mm.identity());
+        out.mm_ids.push(snapshot.mm.id());
         let of_root = subject(outgoing, plan, SubjectKind::Live, space, &snapshot.outline.facts)?;
         let parent_pid = if index == 0 { of_root.parent_pid } else { member.parent };
         let is_group_leaderless = member.is_group_leaderless;
@@ -203,12 +216,12 @@ fn prepare_live(outgoing: &Leaving, plan: &Plan, members: &Members) -> Result<Ou
         let subject =
             Subject { process, parent_pid, is_group_leaderless, kernel_build, terminal, ..of_root };
         let opener = Opener::new(&member.task, process.job)?;
-        let pagemap = listed(&pagemap::collect(&snapshot.mm)?)?;
+        let pagemap = to_image_pagemap(&pagemap::collect(&snapshot.mm)?)?;
         let files = dump::table(&snapshot.outline.fds, &mut |fd, _| {
             if let Some(kind) = replaced::describe(members, &fd.file)? {
                 return Ok(kind);
             }
-            let (kind, exported) = dump::export(&fd.file, sharing.is_alone(&fd.file), &opener)?;
+            let (kind, exported) = dump::export(&fd.file, sharing.is_private(&fd.file), &opener)?;
             out.exported.insert(fd.file.identity(), exported)?;
             Ok(kind)
         })?;
@@ -217,19 +230,19 @@ fn prepare_live(outgoing: &Leaving, plan: &Plan, members: &Members) -> Result<Ou
         if let (Body::Live(memory), true) = (&mut manifest.body, reads_ahead) {
             memory.file_pages = file_pages::list(snapshot)?;
         }
-        fs::let_out(process.job, &manifest.creds)?;
+        fs::allow_credentials(process.job, &manifest.creds)?;
         out.manifests.push(manifest);
     }
     Ok(out)
 }
 
 #[inline(never)]
-fn prepare_exec(outgoing: &Leaving, plan: &Plan) -> Result<Out> {
+fn prepare_exec(outgoing: &Outgoing, plan: &Plan) -> Result<Dump> {
     let saved_exec = outgoing.saved_exec.as_ref().ok_or(Errno::EINVAL)?;
     let subject =
         subject(outgoing, plan, SubjectKind::Exec, SpaceId(0), &saved_exec.outline.facts)?;
     let opener = Opener::new(&outgoing.task, outgoing.process.job)?;
-    let mut out = Out::new(plan.attempt, 1)?;
+    let mut out = Dump::new(plan.attempt, 1)?;
     let files = dump::table(&saved_exec.outline.fds, &mut |Fd { file, .. }, _| {
         // Our own references are those of the descriptor table and of the saved exec. At a restart,
         // only the saved ones are left.
@@ -243,7 +256,7 @@ fn prepare_exec(outgoing: &Leaving, plan: &Plan) -> Result<Out> {
         Ok(kind)
     })?;
     let manifest = manifest::exec(&saved_exec.outline, subject, saved_exec.exec()?, files)?;
-    fs::let_out(outgoing.process.job, &manifest.creds)?;
+    fs::allow_credentials(outgoing.process.job, &manifest.creds)?;
     out.manifests.push(manifest);
     Ok(out)
 }

@@ -11,7 +11,7 @@ use ckpt::{
         fs::{Exe, Fs, HomeFile},
         mm::Mm as ImageMm,
         pagemap::Pagemap,
-        process_state::{Belongings, Sandbox},
+        process_state::{ProcessState, Sandbox},
         subject::Subject,
         task::{Rlimit, Task as ImageTask},
         vma::{MappedFile, Vma, VmaFlags, VmaKind, Vmas},
@@ -37,12 +37,12 @@ use crate::{
             usage, vdso,
         },
         types::{
-            process::{Outline, Survey},
+            process::{Outline, ProcessSnapshot},
             sharing::{segment, Sharing},
-            tree::{Member, Members},
+            tree::{Member, ProcessTree},
         },
     },
-    remote_fd::HandOver,
+    remote_fd::ExportedFile,
 };
 
 fn copy(bytes: &[u8]) -> Result<Bytes> {
@@ -52,7 +52,7 @@ fn copy(bytes: &[u8]) -> Result<Bytes> {
 /// The manifest of a running process.
 #[inline(never)]
 pub(crate) fn live(
-    tree: &Members,
+    tree: &ProcessTree,
     member: &Member,
     subject: Subject,
     pagemap: Pagemap,
@@ -68,18 +68,18 @@ pub(crate) fn live(
         mm: mm(&snapshot.mm_info, &snapshot.mappings, vdso::dump(member)?)?,
         vmas: vmas(snapshot, tree)?,
         pagemap,
-        belongings: belongings(member, &tree.sharing)?,
+        process_state: process_state(member, &tree.sharing)?,
         file_pages: Default::default(),
     };
     memory.clip()?;
-    whole(&snapshot.outline, subject, Body::Live(memory), files)
+    assemble(&snapshot.outline, subject, Body::Live(memory), files)
 }
 
-fn belongings(member: &Member, sharing: &Sharing) -> Result<Belongings> {
+fn process_state(member: &Member, sharing: &Sharing) -> Result<ProcessState> {
     let further = member.threads.iter().map(|(id, _)| *id).filter(|id| *id != member.process.pid);
     let facts = &member.snapshot.outline.facts;
     let denied = &facts.sandbox;
-    Ok(Belongings {
+    Ok(ProcessState {
         sandbox: Sandbox { files: denied.files, network: denied.network, scopes: denied.scopes },
         filters: if facts.seccomp != 0 { seccomp::dump(&member.task)? } else { Vec::new() },
         threads: collected(further.map(Ok))?,
@@ -97,10 +97,15 @@ pub(crate) fn exec(
     exec: Exec,
     files: Files,
 ) -> Result<Box<Manifest>> {
-    whole(outline, subject, Body::Exec(exec), files)
+    assemble(outline, subject, Body::Exec(exec), files)
 }
 
-fn whole(outline: &Outline, subject: Subject, body: Body, files: Files) -> Result<Box<Manifest>> {
+fn assemble(
+    outline: &Outline,
+    subject: Subject,
+    body: Body,
+    files: Files,
+) -> Result<Box<Manifest>> {
     let facts = &outline.facts;
     boxed(Manifest {
         subject,
@@ -209,7 +214,7 @@ fn flags(mapping: &Mapping) -> VmaFlags {
     flags
 }
 
-fn vmas(snapshot: &Survey, tree: &Members) -> Result<Vmas> {
+fn vmas(snapshot: &ProcessSnapshot, tree: &ProcessTree) -> Result<Vmas> {
     let (mappings, start_stack) = (&snapshot.mappings, snapshot.mm_info.start_stack);
     let mut vmas = Vec::new();
     vmas.try_reserve_exact(mappings.len())?;
@@ -235,7 +240,7 @@ fn vmas(snapshot: &Survey, tree: &Members) -> Result<Vmas> {
     Ok(Vmas(vmas))
 }
 
-fn shared(file: &FileRef, mapping: &Mapping, tree: &Members) -> Result<VmaKind> {
+fn shared(file: &FileRef, mapping: &Mapping, tree: &ProcessTree) -> Result<VmaKind> {
     if let Some(segment) = segment(mapping, &tree.sharing) {
         return Ok(segment);
     }
@@ -243,18 +248,18 @@ fn shared(file: &FileRef, mapping: &Mapping, tree: &Members) -> Result<VmaKind> 
     Ok(VmaKind::Held { file, is_contested: tree.takes_stores, page_offset: mapping.page_off })
 }
 
-fn if_unlinked(tree: &Members, file: &FileRef) -> Result<Option<HomeFile>> {
+fn if_unlinked(tree: &ProcessTree, file: &FileRef) -> Result<Option<HomeFile>> {
     let is_by_id = handle::has_no_path(file) && !replaced::is_copied(tree, file);
     is_by_id.then(|| handle::export(file).map(|(file, _)| file)).transpose()
 }
 
 /// Keeps the IDs valid by which the manifest of a process will name its mapped files.
 pub(crate) fn keep_mapped(
-    tree: &Members,
+    tree: &ProcessTree,
     member: &Member,
-    kept: &mut Table<usize, Option<HandOver>>,
+    kept: &mut Table<usize, Option<ExportedFile>>,
 ) -> Result {
-    let snapshot @ Survey { mappings, exe, .. } = &member.snapshot;
+    let snapshot @ ProcessSnapshot { mappings, exe, .. } = &member.snapshot;
     let by_id = |it: &&Mapping| {
         handle::is_mapped_by_id(it)
             && segment(it, &tree.sharing).is_none()
@@ -269,7 +274,7 @@ pub(crate) fn keep_mapped(
     Ok(())
 }
 
-fn mapped(tree: &Members, file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {
+fn mapped(tree: &ProcessTree, file: &FileRef, mapping: &Mapping) -> Result<MappedFile> {
     Ok(MappedFile {
         path: copy(&file.path()?)?,
         page_offset: mapping.page_off,

@@ -7,7 +7,7 @@ use ckpt::Manifest;
 use kapi::{
     alloc::shared,
     lock_class,
-    module::Hold,
+    module::ModuleRef,
     task::{keyed::Keyed, Task},
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
@@ -15,29 +15,29 @@ use kapi::{
 use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
 use sched_migrate::{table::Table, Failure};
 
-use super::freeze::{Command, Stop};
+use super::freeze::{Command, Freezer};
 use crate::{
     job::{self, Tables},
-    postcopy::space,
+    postcopy::address_space,
     proc::{
         inspect::members,
         object::fd::dump::Exported,
         surrogate::record::RECORDS,
         types::{
             cause::{Cause, ROOT},
-            outcome::Trouble,
-            saved_exec::Kept,
-            tree::Members,
+            outcome::Obstacles,
+            saved_exec::SavedExec,
+            tree::ProcessTree,
         },
     },
-    remote_fd::HandOver,
+    remote_fd::ExportedFile,
 };
 
 /// The migrations from this node, by the root of their tree.
-pub(crate) static OUTGOING: Keyed<Table<GlobalPid, Arc<Leaving>>> = Keyed::new(Table::new());
+pub(crate) static OUTGOING: Keyed<Table<GlobalPid, Arc<Outgoing>>> = Keyed::new(Table::new());
 
 /// What one migration attempt has dumped, and the references that it holds for the target.
-pub(crate) struct Out {
+pub(crate) struct Dump {
     pub(crate) attempt: AttemptId,
     /// One manifest for each process, starting with the root of the tree.
     #[allow(clippy::vec_box, reason = "they are too large for the stack")]
@@ -45,15 +45,15 @@ pub(crate) struct Out {
     pub(crate) spaces: Vec<SpaceId>,
     /// The identities of the address spaces that `spaces` keeps alive. They reveal an exec after
     /// which everything else about the process is unchanged.
-    pub(crate) memories: Vec<usize>,
+    pub(crate) mm_ids: Vec<usize>,
     /// The open files by identity, so that the freeze describes each as the manifest did.
     pub(crate) exported: Table<usize, Exported>,
     /// By identity, the mapped files that the manifests name by ID, with their hand-overs at home.
-    pub(crate) mapped: Table<usize, Option<HandOver>>,
-    pub(crate) final_parts: Vec<u8>,
+    pub(crate) mapped: Table<usize, Option<ExportedFile>>,
+    pub(crate) freeze_image: Vec<u8>,
 }
 
-impl Out {
+impl Dump {
     /// Reserves capacity for a tree of `members` processes.
     pub(crate) fn new(attempt: AttemptId, members: usize) -> Result<Self> {
         let (mut manifests, mut spaces, mut memories) = (Vec::new(), Vec::new(), Vec::new());
@@ -61,61 +61,69 @@ impl Out {
         spaces.try_reserve_exact(members)?;
         memories.try_reserve_exact(members)?;
         let (exported, mapped, final_parts) = (Table::new(), Table::new(), Vec::new());
-        Ok(Self { attempt, manifests, spaces, memories, exported, mapped, final_parts })
+        Ok(Self {
+            attempt,
+            manifests,
+            spaces,
+            mm_ids: memories,
+            exported,
+            mapped,
+            freeze_image: final_parts,
+        })
     }
 }
 
-impl Drop for Out {
+impl Drop for Dump {
     fn drop(&mut self) {
         // After a commit the list is empty, because the target still fetches pages from them.
-        self.spaces.drain(..).for_each(space::drop_source);
+        self.spaces.drain(..).for_each(address_space::drop_source);
     }
 }
 
 #[derive(Default)]
-struct Stopping {
-    freezer: Option<Arc<Stop>>,
+struct Control {
+    freezer: Option<Arc<Freezer>>,
     /// The target of a placed exec is ready, or the files of a relocation have been copied.
-    go: bool,
+    proceed: bool,
     /// The migration has finished or was abandoned.
     over: bool,
 }
 
 /// A migration from this node, over all its attempts.
-pub(crate) struct Leaving {
+pub(crate) struct Outgoing {
     pub(crate) process: GlobalPid,
     pub(crate) task: Task,
     /// The job's init process, which has the job's namespaces.
     pub(crate) init: Task,
     pub(crate) kind: ImageKind,
     pub(crate) request: u64,
-    pub(crate) saved_exec: Option<Arc<Kept>>,
+    pub(crate) saved_exec: Option<Arc<SavedExec>>,
     /// The root is a child of the job's init, and moves to the node that is or becomes the job's
     /// home. No parent waits for it here, so it leaves no surrogate.
     pub(crate) is_adopted: bool,
     cause: Cause,
     has_read_ahead: AtomicBool,
-    pub(crate) out: Mutex<Option<Out>>,
+    pub(crate) dump: Mutex<Option<Dump>>,
     /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
     deadline_ns: AtomicU64,
     /// The blockers that were found after the migration had started.
-    obstacles: SpinLock<Trouble>,
+    obstacles: SpinLock<Obstacles>,
     /// The time for which the tree was frozen for inspections. The state machines do not know of
     /// these freezes, so it is added to the downtime that they report.
-    pub(crate) held_ns: AtomicU64,
+    pub(crate) inspection_freeze_ns: AtomicU64,
     /// The identities of the locked and mapped files that only the tree was found to use. Since
     /// then, this attempt and the targets of earlier ones may have added references to them.
     pub(crate) private_files: Mutex<Table<usize, ()>>,
     /// See [`ProcessTree::were_writers_counted`].
     pub(crate) were_writers_counted: AtomicBool,
-    control: SpinLock<Stopping>,
+    control: SpinLock<Control>,
     wake: WaitQueue,
-    _hold: Hold,
+    _hold: ModuleRef,
 }
 
 /// Whether an exec is placed or a running process tree migrates.
-pub(crate) enum What {
-    Exec(Arc<Kept>),
+pub(crate) enum OutgoingKind {
+    Exec(Arc<SavedExec>),
     Tree { is_adopted: bool, cause: Cause },
 }
 
@@ -123,22 +131,24 @@ pub(crate) enum What {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The task of an exec becomes the surrogate, or a relocation proceeds.
-    Go,
+    Proceed,
     /// The program runs on this node.
-    Stay,
+    Cancel,
 }
 
-impl Leaving {
+impl Outgoing {
     pub(crate) fn new(
         process: GlobalPid,
         task: Task,
         init: Task,
         request: u64,
-        kind: What,
+        kind: OutgoingKind,
     ) -> Result<Arc<Self>> {
         let (saved_exec, is_adopted, cause) = match kind {
-            What::Exec(saved_exec) => (Some(saved_exec), false, Cause::Asked { by: ROOT }),
-            What::Tree { is_adopted, cause } => (None, is_adopted, cause),
+            OutgoingKind::Exec(saved_exec) => {
+                (Some(saved_exec), false, Cause::Requested { by: ROOT })
+            }
+            OutgoingKind::Tree { is_adopted, cause } => (None, is_adopted, cause),
         };
         let kind = if saved_exec.is_some() { ImageKind::Exec } else { ImageKind::Live };
         shared(Self {
@@ -151,15 +161,15 @@ impl Leaving {
             is_adopted,
             cause,
             has_read_ahead: AtomicBool::new(false),
-            out: Mutex::new(lock_class!(c"holon-out"), None)?,
+            dump: Mutex::new(lock_class!(c"holon-out"), None)?,
             deadline_ns: AtomicU64::new(u64::MAX),
-            obstacles: SpinLock::new(lock_class!(c"holon-trouble"), Trouble::default())?,
-            held_ns: AtomicU64::new(0),
+            obstacles: SpinLock::new(lock_class!(c"holon-trouble"), Obstacles::default())?,
+            inspection_freeze_ns: AtomicU64::new(0),
             private_files: Mutex::new(lock_class!(c"holon-private-files"), Table::new())?,
             were_writers_counted: AtomicBool::new(false),
-            control: SpinLock::new(lock_class!(c"holon-stopping"), Stopping::default())?,
+            control: SpinLock::new(lock_class!(c"holon-stopping"), Control::default())?,
             wake: WaitQueue::new()?,
-            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }
 
@@ -171,17 +181,18 @@ impl Leaving {
     /// time must not add to a freeze, or give a busy tree another chance to change. The balancer
     /// and a call that needs the home want the move to end soon.
     pub(crate) fn take_read_ahead(&self) -> bool {
-        let is_wanted = matches!(self.cause, Cause::Asked { .. }) && self.held().is_none();
+        let is_wanted =
+            matches!(self.cause, Cause::Requested { .. }) && self.active_freezer().is_none();
         is_wanted && !self.has_read_ahead.swap(true, Ordering::Relaxed)
     }
 
     /// Inspects the process tree without freezing it.
-    pub(crate) fn members(&self) -> Result<Members> {
+    pub(crate) fn members(&self) -> Result<ProcessTree> {
         inspect_tree(self.process, &self.task, &self.init, self.cause)
     }
 
     /// Sets the deadline at which the migration is aborted, if it still can be.
-    pub(crate) fn set_patience(&self, until_ns: u64) {
+    pub(crate) fn set_deadline(&self, until_ns: u64) {
         self.deadline_ns.store(until_ns, Ordering::Release);
     }
 
@@ -191,25 +202,25 @@ impl Leaving {
     }
 
     /// Records the blockers for the requester, and returns the failure to report.
-    pub(crate) fn stays(&self, obstacles: &Trouble) -> Failure {
+    pub(crate) fn record_obstacles(&self, obstacles: &Obstacles) -> Failure {
         *self.obstacles.lock() = *obstacles;
         Failure::Ineligible
     }
 
     /// The blockers that have been recorded.
-    pub(crate) fn obstacles(&self) -> Trouble {
+    pub(crate) fn obstacles(&self) -> Obstacles {
         *self.obstacles.lock()
     }
 
     /// The current freeze, if there is one.
-    pub(crate) fn held(&self) -> Option<Arc<Stop>> {
+    pub(crate) fn active_freezer(&self) -> Option<Arc<Freezer>> {
         self.control.lock().freezer.clone()
     }
 
     /// Returns the current freeze or creates one, which lasts until [`Self::command`]. Fails with
     /// `ESTALE` if the migration is over.
-    pub(crate) fn freezer(&self) -> Result<Arc<Stop>> {
-        let fresh = Stop::new(self.process)?;
+    pub(crate) fn freezer(&self) -> Result<Arc<Freezer>> {
+        let fresh = Freezer::new(self.process)?;
         let mut control = self.control.lock();
         if control.over {
             return Err(Errno::ESTALE);
@@ -230,12 +241,12 @@ impl Leaving {
 
     /// Ends [`Self::wait_to_proceed`] with [`Verdict::Proceed`]. Returns `false` if it is too late
     /// for that.
-    pub(crate) fn go(&self) -> bool {
+    pub(crate) fn proceed(&self) -> bool {
         let mut control = self.control.lock();
         if control.over {
             return false;
         }
-        control.go = true;
+        control.proceed = true;
         drop(control);
         self.wake.wake_all();
         true
@@ -244,7 +255,7 @@ impl Leaving {
     /// Ends [`Self::wait_to_proceed`] with [`Verdict::Cancel`], unless it is too late for that.
     pub(crate) fn cancel_wait(&self) {
         let mut control = self.control.lock();
-        control.over |= !control.go;
+        control.over |= !control.proceed;
         drop(control);
         self.wake.wake_all();
     }
@@ -261,32 +272,32 @@ impl Leaving {
 
     /// Waits for [`Self::proceed`]. Called by the task of an exec, or by the worker of a
     /// relocation.
-    pub(crate) fn wait_go(&self, timeout: core::time::Duration) -> Verdict {
+    pub(crate) fn wait_to_proceed(&self, timeout: core::time::Duration) -> Verdict {
         let decided = || {
             let control = self.control.lock();
-            control.go || control.over
+            control.proceed || control.over
         };
         // However the wait ends, the exec can still run locally unless `proceed` is set.
         let _ = self.wake.wait(Mode::Killable, Some(timeout), decided);
         let mut control = self.control.lock();
-        if control.go {
-            Verdict::Go
+        if control.proceed {
+            Verdict::Proceed
         } else {
             control.over = true;
-            Verdict::Stay
+            Verdict::Cancel
         }
     }
 
     /// Waits until the migration is over, or until a freeze or a signal interrupts the wait. Called
     /// by a thread of the migrating tree.
-    pub(crate) fn wait_over(&self, timeout: core::time::Duration) {
+    pub(crate) fn wait_finished(&self, timeout: core::time::Duration) {
         // However the wait ends, the caller restarts its system call.
         let _ = self.wake.wait(Mode::Interruptible, Some(timeout), || self.control.lock().over);
     }
 }
 
 /// Whether an image refers to nothing that this node would have to serve.
-pub(crate) fn is_self_contained(out: &Out) -> bool {
+pub(crate) fn is_self_contained(out: &Dump) -> bool {
     out.mapped.is_empty() && out.exported.iter().all(|(_, it)| matches!(it, Exported::ByPath))
 }
 
@@ -296,7 +307,7 @@ pub(crate) fn inspect_tree(
     task: &Task,
     init: &Task,
     cause: Cause,
-) -> Result<Members> {
+) -> Result<ProcessTree> {
     members::snapshot(root, task, init, cause, |process| {
         let tables = job::lock()?;
         Ok(tables[&RECORDS].get(process).is_some() || tables[&OUTGOING].get(process).is_some())
@@ -309,10 +320,10 @@ pub(crate) fn is_moving(tables: &Tables, process: GlobalPid) -> bool {
 }
 
 /// The migration that [`is_moving`] refers to.
-pub(crate) fn move_of(tables: &Tables, process: GlobalPid) -> Option<&Arc<Leaving>> {
+pub(crate) fn move_of(tables: &Tables, process: GlobalPid) -> Option<&Arc<Outgoing>> {
     let task = tables.jobs.find(process).ok()?;
     let found = tables[&OUTGOING].iter().find(|(root, it)| {
-        let is_related = || task.goes_with(&it.task) || it.task.goes_with(&task);
+        let is_related = || task.is_in_tree_of(&it.task) || it.task.is_in_tree_of(&task);
         *root == process || root.job == process.job && it.saved_exec.is_none() && is_related()
     });
     found.map(|(_, outgoing)| outgoing)

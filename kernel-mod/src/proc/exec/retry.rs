@@ -7,21 +7,21 @@ use ckpt::object::subject::{ImageKind as SubjectKind, Subject, TerminalRole};
 use kapi::{Errno, Result};
 use netproto::{Epoch, GlobalPid, Pid, RequestId, Slot, SpaceId};
 use sched_migrate::{
-    attempt::Maker,
+    attempt::Issuer,
     effect::{Arrival, Report},
     source::Work,
     Failure, Request,
 };
 
 use crate::{
-    job::events::{self, What},
+    job::events::{self, ProcessEvent},
     net,
     proc::{
         dump::{
             manifest,
-            outgoing::{self, Leaving, OUTGOING},
+            outgoing::{self, Outgoing, OUTGOING},
         },
-        migrate::finish::forget_leaving,
+        migrate::finish::remove_outgoing,
         object::{
             fd::{
                 dump::{self, Exported},
@@ -33,10 +33,10 @@ use crate::{
             learn,
             listed::{count, PLACEMENT},
         },
-        restore::incoming::{Incoming, Parts, INCOMING},
-        runtime::{with_mover, Proc},
-        surrogate::record::{record, Ended, Record, RECORDS},
-        types::{ids::is_local, outcome::capture, saved_exec::Kept},
+        restore::incoming::{Incoming, IncomingParams, INCOMING},
+        runtime::{with_mover, Runtime},
+        surrogate::record::{record, ExitStatus, Record, RECORDS},
+        types::{ids::is_local, outcome::dump_failure, saved_exec::SavedExec},
     },
 };
 
@@ -44,12 +44,12 @@ use crate::{
 ///
 /// A learned program gets here only if its target has not won the commit, and so has never started
 /// it. It then runs on this node.
-pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_at: Slot) {
+pub(crate) fn place(proc: &'static Runtime, process: GlobalPid, epoch: Epoch, not_at: Slot) {
     let Some(own) = net::own_slot() else { return };
     // The record is created before any restart can be needed, so without one the process is gone.
     let Some(record) = record(proc, process) else { return };
     // Hold signals back until the program's new node is known.
-    record.change(|state| (state.slot, state.epoch) = (own, epoch));
+    record.update(|state| (state.slot, state.epoch) = (own, epoch));
     let is_learned =
         record.state.lock().saved_exec.as_ref().is_some_and(|saved_exec| saved_exec.is_learned);
     let target = if is_learned {
@@ -62,8 +62,8 @@ pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
         target
     };
     if let Some(target) = target {
-        match there(proc, &record, target) {
-            Ok(()) => return events::process(process, What::PlacedAgain, target, 0),
+        match restart_remotely(proc, &record, target) {
+            Ok(()) => return events::process(process, ProcessEvent::Restarted, target, 0),
             Err(failure) => {
                 log::warn!("{process}: cannot restart the program on node {target}: {failure}");
                 count(&mut proc.tables.lock(), &record, None);
@@ -71,21 +71,25 @@ pub(crate) fn place(proc: &'static Proc, process: GlobalPid, epoch: Epoch, not_a
         }
     }
     if !is_learned {
-        events::process(process, What::PlacedAgain, own, 0);
+        events::process(process, ProcessEvent::Restarted, own, 0);
     }
-    if let Err(errno) = here(proc, &record, epoch) {
+    if let Err(errno) = restart_locally(proc, &record, epoch) {
         log::error!("{process}: killed, cannot restart the placed program on this node: {errno}");
-        let ended = Ended::with_status(9);
-        record.change(|state| state.ended = Some(ended));
+        let ended = ExitStatus::with_status(9);
+        record.update(|state| state.exit = Some(ended));
     }
 }
 
 #[inline(never)]
-fn there(proc: &'static Proc, record: &Record, target: Slot) -> core::result::Result<(), Failure> {
+fn restart_remotely(
+    proc: &'static Runtime,
+    record: &Record,
+    target: Slot,
+) -> core::result::Result<(), Failure> {
     let process = record.process;
-    forget_leaving(proc, process);
+    remove_outgoing(proc, process);
     let id = proc.next_request();
-    begin_leaving(proc, record, id).map_err(capture)?;
+    add_outgoing(proc, record, id).map_err(dump_failure)?;
     let request = Request {
         request: RequestId(id),
         process,
@@ -97,23 +101,23 @@ fn there(proc: &'static Proc, record: &Record, target: Slot) -> core::result::Re
     let started = with_mover(proc, |mover, now| mover.start(now, request));
     // Until this node has been configured, no peer is up.
     if let Err(failure) = started.unwrap_or(Err(Failure::TargetDown)) {
-        forget_leaving(proc, process);
+        remove_outgoing(proc, process);
         return Err(failure);
     }
-    proc.look();
+    proc.wake_driver();
     Ok(())
 }
 
-fn begin_leaving(proc: &Proc, record: &Record, request: u64) -> Result {
+fn add_outgoing(proc: &Runtime, record: &Record, request: u64) -> Result {
     let saved_exec = record.state.lock().saved_exec.clone().ok_or(Errno::EINVAL)?;
     let mut tables = proc.tables.lock();
     let init = tables.jobs.get(record.process.job)?.init.clone();
-    let outgoing = Leaving::new(
+    let outgoing = Outgoing::new(
         record.process,
         record.task.clone(),
         init,
         request,
-        outgoing::What::Exec(saved_exec),
+        outgoing::OutgoingKind::Exec(saved_exec),
     )?;
     Ok(tables[&OUTGOING].insert(record.process, outgoing)?)
 }
@@ -123,10 +127,10 @@ static LOCAL: AtomicU64 = AtomicU64::new(0);
 
 /// Restarts the program on this node, in the surrogate's own task.
 #[inline(never)]
-fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
+fn restart_locally(proc: &'static Runtime, record: &Arc<Record>, epoch: Epoch) -> Result {
     let saved_exec = record.state.lock().saved_exec.clone().ok_or(Errno::EINVAL)?;
     let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
-    let attempt = Maker::Module.attempt(LOCAL.fetch_add(1, Ordering::Relaxed));
+    let attempt = Issuer::Module.attempt(LOCAL.fetch_add(1, Ordering::Relaxed));
     let subject = Subject {
         attempt,
         kind: SubjectKind::Exec,
@@ -157,10 +161,10 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
     })?;
     let manifest = manifest::exec(&saved_exec.outline, subject, saved_exec.exec()?, files)?;
     let manifest_bytes = manifest.encode().map_err(|_| Errno::EINVAL)?;
-    let incoming = Incoming::new(Parts {
+    let incoming = Incoming::new(IncomingParams {
         attempt,
         source: own,
-        into: Arrival::Home,
+        arrival: Arrival::Home,
         manifests: ckpt::tree::decode(&manifest_bytes).map_err(|_| Errno::ENOMEM)?,
         manifest_bytes,
         record: Some(record.clone()),
@@ -169,12 +173,12 @@ fn here(proc: &'static Proc, record: &Arc<Record>, epoch: Epoch) -> Result {
     incoming.keep_files(exported);
     incoming.release();
     proc.tables.lock()[&INCOMING].insert(attempt, incoming)?;
-    record.change(|state| state.become_helper = Some(attempt));
+    record.update(|state| state.become_helper = Some(attempt));
     Ok(())
 }
 
 /// Handles the outcome of a placement. After an early failure the program runs on this node.
-pub(crate) fn placed(proc: &Proc, report: &Report, saved_exec: Option<&Kept>) {
+pub(crate) fn handle_report(proc: &Runtime, report: &Report, saved_exec: Option<&SavedExec>) {
     let is_learned = saved_exec.is_some_and(|saved_exec| saved_exec.is_learned);
     let Err(failure) = report.result else {
         // A learned program is never restarted. Its saved descriptors would only keep a pipe open
@@ -186,14 +190,14 @@ pub(crate) fn placed(proc: &Proc, report: &Report, saved_exec: Option<&Kept>) {
     log::debug!("{}: cannot place the exec on node {}: {failure}", report.process, report.target);
     let mut tables = proc.tables.lock();
     if is_learned {
-        learn::stays(&mut tables, report.process, true);
+        learn::cancel_placement(&mut tables, report.process, true);
     } else if let (None, Some(saved_exec)) = (tables[&RECORDS].get(report.process), saved_exec) {
-        tables[&PLACEMENT].change(&saved_exec.counted, None);
+        tables[&PLACEMENT].change(&saved_exec.charge, None);
     }
 }
 
 /// Kills the process if its local restart has failed, since there is nowhere else to run it.
-pub(crate) fn failed_here(incoming: &Incoming, failure: Failure) {
+pub(crate) fn local_restart_failed(incoming: &Incoming, failure: Failure) {
     if !is_local(incoming.attempt) {
         return;
     }

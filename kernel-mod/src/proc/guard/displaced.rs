@@ -14,8 +14,8 @@ use kapi::{
     lock_class,
     module::Unloading,
     task::{
-        current::Own,
-        park::{self, Parked, Then},
+        current::CurrentTask,
+        park::{self, AfterPark, Parked},
         syscall_guard::{self, Action, Current},
         Task,
     },
@@ -34,7 +34,7 @@ use sched_migrate::{
 use zerocopy::FromZeros;
 
 use crate::{
-    base::ioctl::{take, OpenFile},
+    base::ioctl::{read_arg, OpenFile},
     proc::guard,
 };
 
@@ -56,7 +56,7 @@ impl Waiters {
 struct Waiter(WaitingCall);
 
 impl Parked for Waiter {
-    fn parked(self: Arc<Self>, current: &Own) -> Then {
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         if let Some(Waiters { all, queue }) = WAITERS.get().filter(|_| !current.exiting()) {
             let key = (GlobalPid::new(self.0.job, self.0.pid), Arc::as_ptr(&self).addr());
             // Without memory for the entry, `clusterctl ps` only fails to show the wait.
@@ -64,7 +64,7 @@ impl Parked for Waiter {
             let _ = queue.wait(Mode::Interruptible, None, || false);
             all.lock().remove(key);
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 }
 
@@ -115,18 +115,18 @@ impl Exit {
 }
 
 impl Parked for Exit {
-    fn parked(self: Arc<Self>, current: &Own) -> Then {
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         if !current.exiting() {
             syscall_guard::divert_to_exit(current, self.address, self.status, self.mark);
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 }
 
 /// Decides on a call that has entered the kernel.
 pub(super) fn enter(current: &Current, call: &Syscall) -> Action {
     let Some(wanted) = displaced::check(call, &Caller(current)) else { return Action::Run };
-    let Some((process, home)) = guard::program() else { return Action::Run };
+    let Some((process, home)) = guard::calling_program() else { return Action::Run };
     let mark = Exit::mark(home);
     // The call must not run even if this fails for lack of memory. It then comes here again.
     let _ = if wanted == Wanted::Exit && call.args[1] != mark {
@@ -155,7 +155,7 @@ fn request_wait(current: &Current, process: GlobalPid, number: u32, wanted: Want
 
 /// [`holon_uapi::relocate::WAITING_CALL`].
 pub(crate) fn waiting_call(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let WaitingCall { job, pid, .. } = take(arg)?;
+    let WaitingCall { job, pid, .. } = read_arg(arg)?;
     let process = GlobalPid::new(job, pid);
     let waiter = {
         let all = WAITERS.get().ok_or(Errno::ENODEV)?.all.lock();

@@ -9,7 +9,7 @@ use netproto::{msg::file::Sender, GlobalPid, Slot};
 use crate::{
     job, net,
     proc::{
-        restore::incoming::{images_of, Phase},
+        restore::incoming::{restores_of, Phase},
         runtime::rpc,
         surrogate::{
             record::{is_surrogate, Role, RECORDS},
@@ -27,7 +27,7 @@ pub(super) fn own_parent() -> Option<u32> {
         tables[&RECORDS].get(tables.jobs.current()?.1).cloned()?
     };
     let origin = Some(record.peer().0).filter(|_| record.role() == Role::Body)?;
-    rpc::ask_parent(origin, record.process).ok()
+    rpc::query_parent(origin, record.process).ok()
 }
 
 /// Signals a process of the caller's job on whichever node has it or its surrogate. `None` leaves
@@ -59,26 +59,26 @@ pub(super) fn kill(current: &Current, pid: u32, signal: u32) -> Option<Result> {
 /// A process or surrogate on this node. A restore helper is neither, and may yet be discarded.
 fn find(process: GlobalPid) -> Result<Task> {
     let tables = job::lock()?;
-    let is_helper = images_of(&tables, process).any(|it| it.phase() != Phase::Release);
+    let is_helper = restores_of(&tables, process).any(|it| it.phase() != Phase::Release);
     let found = tables.jobs.find(process).ok();
     found.filter(|_| !is_helper || is_surrogate(&tables, process)).ok_or(Errno::ESRCH)
 }
 
 /// Serves [`own_parent`] for another node.
-pub(crate) fn parent_here(process: GlobalPid) -> Result<u32> {
+pub(crate) fn serve_parent(process: GlobalPid) -> Result<u32> {
     let parent = find(process)?.parent()?;
     let pid = parent.pid_in(&job::lock()?.jobs.get(process.job)?.ns);
     u32::try_from(pid).map_err(|_| Errno::ESRCH)
 }
 
 /// Serves [`kill`] for another node.
-pub(crate) fn kill_here(process: GlobalPid, signal: u64, sender: &Sender) -> Result {
+pub(crate) fn serve_kill(process: GlobalPid, signal: u64, sender: &Sender) -> Result {
     let task = find(process)?;
     if signal > SIGNAL_MAX {
         return Err(Errno::EINVAL);
     }
     let (uid, euid) = (sender.uid.get(), sender.euid.get());
-    if sender.may_signal_all == 0 && !task.is_of(uid) && !task.is_of(euid) {
+    if sender.may_signal_all == 0 && !task.is_owned_by(uid) && !task.is_owned_by(euid) {
         return Err(Errno::EPERM);
     }
     match signal {

@@ -7,13 +7,13 @@ use super::{
 use crate::proc::{
     object::{fd, locks, seccomp},
     types::{
-        outcome::Trouble,
-        tree::{Member, Members},
+        outcome::Obstacles,
+        tree::{Member, ProcessTree},
     },
 };
 
 /// Why the requester may not move this process. No other blocker of it is then revealed.
-pub(crate) fn forbidden(tree: &Members, member: &Member) -> Option<Trouble> {
+pub(crate) fn forbidden(tree: &ProcessTree, member: &Member) -> Option<Obstacles> {
     // A process may always send itself home, but takes along only those of its own user.
     let requester = match (tree.requester, tree.all.first()) {
         (Some(user), _) => user,
@@ -22,11 +22,16 @@ pub(crate) fn forbidden(tree: &Members, member: &Member) -> Option<Trouble> {
     };
     let fact =
         facts::privilege(&member.snapshot.outline.facts, member.has_foreign_group, requester)?;
-    Some(Trouble::of(fact, member.culprit()))
+    Some(Obstacles::of(fact, member.culprit()))
 }
 
 /// Adds the blockers in the state of one process.
-pub(crate) fn check(tree: &Members, member: &Member, is_stuck: bool, obstacles: &mut Trouble) {
+pub(crate) fn check(
+    tree: &ProcessTree,
+    member: &Member,
+    is_stuck: bool,
+    obstacles: &mut Obstacles,
+) {
     facts::check_move(&member.snapshot, Context { tree, member, is_stuck }, obstacles);
     fd::check(tree, member, obstacles);
     locks::check(tree, member, obstacles);
@@ -38,16 +43,16 @@ pub(crate) fn check(tree: &Members, member: &Member, is_stuck: bool, obstacles: 
 }
 
 /// Why the tree cannot move even though each process could.
-pub(crate) fn shape(tree: &Members) -> Option<Trouble> {
+pub(crate) fn shape(tree: &ProcessTree) -> Option<Obstacles> {
     let of_job = || tree.is_relocation.then(|| relocation::check_tree(tree)).flatten();
-    let found = tree.shape.or_else(|| of_job().map(|fact| (fact, 0)));
-    found.map(|(fact, culprit)| Trouble::of(fact, culprit))
+    let found = tree.structural_blocker.or_else(|| of_job().map(|fact| (fact, 0)));
+    found.map(|(fact, culprit)| Obstacles::of(fact, culprit))
 }
 
 /// The blockers of the first process that has any. Does not look up paths.
-pub(crate) fn first(tree: &Members) -> Option<Trouble> {
+pub(crate) fn first(tree: &ProcessTree) -> Option<Obstacles> {
     let own = |member: &Member| {
-        let mut obstacles = Trouble { culprit: member.culprit(), ..Trouble::default() };
+        let mut obstacles = Obstacles { culprit: member.culprit(), ..Obstacles::default() };
         check(tree, member, false, &mut obstacles);
         (!obstacles.reasons.is_empty()).then_some(obstacles)
     };

@@ -9,16 +9,16 @@ use sched_migrate::eligible::{Fact, Object, Purpose, Reasons};
 
 use crate::proc::types::{
     cause::ROOT,
-    file::is_plain,
-    outcome::Trouble,
-    process::{Outline, Survey},
-    tree::{Member, Members},
+    file::is_openable_path,
+    outcome::Obstacles,
+    process::{Outline, ProcessSnapshot},
+    tree::{Member, ProcessTree},
 };
 
 /// Collects the facts that matter for one operation.
 struct Findings<'a> {
     purpose: Purpose,
-    obstacles: &'a mut Trouble,
+    obstacles: &'a mut Obstacles,
 }
 
 impl Findings<'_> {
@@ -36,7 +36,7 @@ impl Findings<'_> {
 /// The conditions of a move that cannot be read from the process itself.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
-    pub(crate) tree: &'a Members,
+    pub(crate) tree: &'a ProcessTree,
     pub(crate) member: &'a Member,
     /// It has been in uninterruptible sleep for [`STUCK_US`].
     pub(crate) is_stuck: bool,
@@ -47,8 +47,8 @@ pub(crate) const STUCK_US: u32 = 250_000;
 
 /// The trouble of a process that is already being moved. Nothing else is reported, because an
 /// inspection would take file references while the migration is counting them.
-pub(crate) fn being_moved() -> Trouble {
-    Trouble::of(Fact::BeingMoved, 0)
+pub(crate) fn being_moved() -> Obstacles {
+    Obstacles::of(Fact::BeingMoved, 0)
 }
 
 /// Why the user `requester` may not move a process.
@@ -70,7 +70,11 @@ pub(crate) fn privilege(seen: &Facts, has_foreign_group: bool, requester: u32) -
 }
 
 /// Adds what prevents a running process from moving.
-pub(crate) fn check_move(snapshot: &Survey, context: Context<'_>, obstacles: &mut Trouble) {
+pub(crate) fn check_move(
+    snapshot: &ProcessSnapshot,
+    context: Context<'_>,
+    obstacles: &mut Obstacles,
+) {
     let mut findings = Findings { purpose: Purpose::Move, obstacles };
     check_outline(&snapshot.outline, context.is_stuck, &mut findings);
     let is_stopped = context.tree.is_automatic && snapshot.outline.facts.stopped != 0;
@@ -100,7 +104,7 @@ pub(crate) fn reasons_at_exec(
     privilege: Option<Fact>,
     is_set_id: bool,
 ) -> Reasons {
-    let mut obstacles = privilege.map(|fact| Trouble::of(fact, 0)).unwrap_or_default();
+    let mut obstacles = privilege.map(|fact| Obstacles::of(fact, 0)).unwrap_or_default();
     let mut findings = Findings { purpose: Purpose::Exec, obstacles: &mut obstacles };
     check_outline(outline, false, &mut findings);
     if !is_set_id {
@@ -117,7 +121,7 @@ fn check_outline(outline: &Outline, is_stuck: bool, findings: &mut Findings<'_>)
     check_cpu(seen, findings);
     descriptors::check(outline, findings);
     findings.note(Object::Process, &[(Fact::Root, outline.root != outline.init_root)]);
-    let has_path = outline.cwd.path().is_ok_and(|path| is_plain(&path));
+    let has_path = outline.cwd.path().is_ok_and(|path| is_openable_path(&path));
     let is_deleted = outline.cwd.info().unlinked != 0;
     findings
         .note(Object::Directory, &[(Fact::PathDeleted, is_deleted), (Fact::PathHidden, !has_path)]);

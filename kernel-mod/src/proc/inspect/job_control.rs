@@ -5,14 +5,14 @@ use sched_migrate::eligible::{Fact, Object};
 use crate::proc::{
     surrogate::delegation::can_delegate,
     types::{
-        outcome::Trouble,
-        tree::{Member, Members},
+        outcome::Obstacles,
+        tree::{Member, ProcessTree},
     },
 };
 
 /// Adds a blocker if a process could not keep its job control on another node.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) {
     let Some(root) = tree.all.first() else { return };
     let (its, roots) = (&member.snapshot.outline.facts, &root.snapshot.outline.facts);
     let has_own_group = its.has_tty != 0 && its.pgid != roots.pgid;

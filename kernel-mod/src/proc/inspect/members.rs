@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use ckpt::{
     limits::{MEMBERS_MAX, THREADS_MAX},
-    tree::{Standing, INIT},
+    tree::{ProcessIds, INIT},
 };
 use kapi::{
     alloc::collected,
@@ -25,9 +25,9 @@ use crate::{
         surrogate::record::RECORDS,
         types::{
             cause::Cause,
-            file::stored_to,
+            file::writable_holonfs_file,
             sharing::Sharing,
-            tree::{Member, Members},
+            tree::{Member, ProcessTree},
         },
     },
 };
@@ -43,9 +43,11 @@ pub(crate) fn snapshot(
     init: &Task,
     cause: Cause,
     is_away: IsAway,
-) -> Result<Members> {
+) -> Result<ProcessTree> {
     let requester = match cause {
-        Cause::Asked { by } | Cause::Balancing { owner: by } | Cause::Relocation { by } => Some(by),
+        Cause::Requested { by } | Cause::Balancing { owner: by } | Cause::Relocation { by } => {
+            Some(by)
+        }
         Cause::Homeward => None,
     };
     let is_automatic = matches!(cause, Cause::Balancing { .. });
@@ -54,7 +56,7 @@ pub(crate) fn snapshot(
     let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
     let (is_at_home, is_balanced) =
         job::lock()?.jobs.get(root.job).map(|it| (!it.is_away(), it.balance))?;
-    let mut members = Members {
+    let mut members = ProcessTree {
         requester,
         former_group,
         is_automatic,
@@ -62,18 +64,18 @@ pub(crate) fn snapshot(
         is_at_home,
         is_balanced,
         has_surrogate: former_group.is_some(),
-        ..Members::default()
+        ..ProcessTree::default()
     };
     let relatives = match task.relatives(THREADS_MAX) {
         Err(Errno::E2BIG) => {
-            return Ok(Members { shape: Some((Fact::TooManyTasks, 0)), ..members })
+            return Ok(ProcessTree { structural_blocker: Some((Fact::TooManyTasks, 0)), ..members })
         }
         other => other?,
     };
     let processes = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
-    let standings = collected(processes().map(|threads| Ok(standing(root, &threads[0]))))?;
+    let standings = collected(processes().map(|threads| Ok(process_ids(root, &threads[0]))))?;
     if standings.len() > MEMBERS_MAX {
-        return Ok(Members { shape: Some((Fact::TooManyTasks, 0)), ..members });
+        return Ok(ProcessTree { structural_blocker: Some((Fact::TooManyTasks, 0)), ..members });
     }
     let shared = Task::shared_by(&collected(processes().map(|it| Ok(it[0].task.clone())))?)?;
     for (threads, shared) in processes().zip(shared) {
@@ -82,13 +84,13 @@ pub(crate) fn snapshot(
             added => members.is_partial |= added.is_err(),
         }
     }
-    if members.all.is_empty() && members.shape.is_none() {
+    if members.all.is_empty() && members.structural_blocker.is_none() {
         return Err(Errno::ESRCH);
     }
     note_address(&mut members, root, task, cause);
     members.sharing = Sharing::of(&members.all)?;
     // Only a frozen process's epoll entries can be checked.
-    members.sharing.is_unsure |= members.all.iter().any(fd::has_epoll);
+    members.sharing.is_uncertain |= members.all.iter().any(fd::has_epoll);
     members.takes_stores = cause == Cause::Homeward && !stores_beside_others(&members)?;
     if members.takes_stores {
         members.sharing.unpin_writers();
@@ -98,22 +100,22 @@ pub(crate) fn snapshot(
 
 /// A process that has to go home may leave the address behind. Any other would be cut off from
 /// the network without a need.
-fn note_address(tree: &mut Members, root: GlobalPid, task: &Task, cause: Cause) {
+fn note_address(tree: &mut ProcessTree, root: GlobalPid, task: &Task, cause: Cause) {
     tree.address = job::address_of(root.job);
     if tree.address.as_ref().is_some_and(|it| it.is_here()) {
         tree.takes_address = !task.has_others_in_job();
         if !tree.takes_address && cause != Cause::Homeward {
-            tree.shape.get_or_insert((Fact::AddressSplit, 0));
+            tree.structural_blocker.get_or_insert((Fact::AddressSplit, 0));
         }
     }
 }
 
 #[inline(never)]
 fn add(
-    tree: &mut Members,
+    tree: &mut ProcessTree,
     root: GlobalPid,
     (threads, shared): (&[Relative], Shared),
-    all: &[Standing],
+    all: &[ProcessIds],
     init: &Task,
     is_away: IsAway,
 ) -> Result {
@@ -121,40 +123,40 @@ fn add(
     let process = GlobalPid::new(root.job.0, is.pid);
     let parent = if process == root { Pid(0) } else { Pid(is.parent) };
     if is.life == relatives::OUTLIVED {
-        tree.shape =
+        tree.structural_blocker =
             Some((Fact::MainThreadExited, if process == root { 0 } else { task.pid_here() }));
         return Ok(());
     }
-    let place = standing(root, first);
+    let place = process_ids(root, first);
     let is_group_leaderless = is_group_leaderless(tree, &place, all);
     if process != root {
         let forker = place.parent;
         let has_stayed = tree.former_group.is_some_and(|it| place.has_stayed_in(it, all));
         let Some(parent) = tree.all.iter_mut().find(|it| it.process.pid == forker) else {
-            return tree.shape.map(drop).ok_or(Errno::ESRCH);
+            return tree.structural_blocker.map(drop).ok_or(Errno::ESRCH);
         };
         if is.life == relatives::ZOMBIE {
             // The root forks its zombies when it has left its former group.
             let has_group = place.is_born_in_group(all)
                 || has_stayed && forker != root.pid
                 || is_group_leaderless && parent.task.group() == is.group;
-            if let Some(fact) = odd_child(threads, has_group) {
-                tree.shape = Some((fact, task.pid_here()));
+            if let Some(fact) = child_blocker(threads, has_group) {
+                tree.structural_blocker = Some((fact, task.pid_here()));
             }
             parent.zombies.try_reserve(1)?;
             parent.zombies.push(usage::zombie(first));
             return Ok(());
         }
         if is_away(process)? {
-            tree.shape.get_or_insert((Fact::DescendantAway, task.pid_here()));
+            tree.structural_blocker.get_or_insert((Fact::DescendantAway, task.pid_here()));
             return Ok(());
         }
         if matches!(is.life, relatives::VFORKED | relatives::ENDING) {
             return Err(Errno::ESRCH);
         }
         let has_group = has_stayed || is_group_leaderless || place.can_be_rebuilt(all);
-        if let Some(fact) = odd_child(threads, has_group) {
-            tree.shape = Some((fact, task.pid_here()));
+        if let Some(fact) = child_blocker(threads, has_group) {
+            tree.structural_blocker = Some((fact, task.pid_here()));
         }
     }
     let snapshot = snapshot::of_process(task, init, shared)?;
@@ -163,14 +165,14 @@ fn add(
     // On its return it would inherit the flag from the root's surrogate.
     let inherited = tree.all.first().map_or(0, |root| root.snapshot.outline.facts.no_new_privs);
     if snapshot.outline.facts.no_new_privs < inherited {
-        tree.shape = Some((Fact::ChildNoNewPrivs, task.pid_here()));
+        tree.structural_blocker = Some((Fact::ChildNoNewPrivs, task.pid_here()));
     }
     tree.all.try_reserve(1)?;
     tree.all.push(Member {
         process,
         parent,
         task: task.clone(),
-        threads: living(threads)?,
+        threads: live_threads(threads)?,
         zombies: Vec::new(),
         is_group_leaderless,
         has_foreign_group: job::is_foreign_group(root.job, snapshot.outline.facts.gid)?,
@@ -179,7 +181,7 @@ fn add(
     Ok(())
 }
 
-fn is_group_leaderless(tree: &Members, place: &Standing, all: &[Standing]) -> bool {
+fn is_group_leaderless(tree: &ProcessTree, place: &ProcessIds, all: &[ProcessIds]) -> bool {
     let is_within = |root: &Member| !root.task.members_of_group(place.group.0).outside_tree;
     tree.former_group != Some(place.group)
         && place.is_in_leaderless_group(all)
@@ -187,10 +189,10 @@ fn is_group_leaderless(tree: &Members, place: &Standing, all: &[Standing]) -> bo
 }
 
 /// Whether a process that stays behind would lose write access to a file that both map.
-fn stores_beside_others(tree: &Members) -> Result<bool> {
+fn stores_beside_others(tree: &ProcessTree) -> Result<bool> {
     let mappings = tree.all.iter().flat_map(|it| &it.snapshot.mappings);
     let mut seen = sched_migrate::table::Table::new();
-    for file in mappings.filter_map(stored_to) {
+    for file in mappings.filter_map(writable_holonfs_file) {
         if seen.get(file.inode_identity()).is_some() {
             continue;
         }
@@ -203,7 +205,7 @@ fn stores_beside_others(tree: &Members) -> Result<bool> {
 }
 
 /// The threads that are not exiting, by ascending ID.
-fn living(threads: &[Relative]) -> Result<Vec<(Pid, Task)>> {
+fn live_threads(threads: &[Relative]) -> Result<Vec<(Pid, Task)>> {
     let living = threads.iter().filter(|it| it.is.life != relatives::ENDING);
     let mut threads = collected(living.map(|it| Ok((Pid(it.is.tid), it.task.clone()))))?;
     netproto::sort::by_key(&mut threads, |(id, _)| *id);
@@ -211,7 +213,7 @@ fn living(threads: &[Relative]) -> Result<Vec<(Pid, Task)>> {
 }
 
 /// Why a restore could not recreate a child's relation to its parent and its process group.
-fn odd_child(threads: &[Relative], has_group: bool) -> Option<Fact> {
+fn child_blocker(threads: &[Relative], has_group: bool) -> Option<Fact> {
     if threads.iter().any(|it| it.is.odd_exit_signal != 0) {
         Some(Fact::ChildExitSignal)
     } else if threads.iter().any(|it| it.is.odd_death_signal != 0) {
@@ -222,8 +224,8 @@ fn odd_child(threads: &[Relative], has_group: bool) -> Option<Fact> {
 }
 
 /// An orphan gets its process group and session as if it were a child of the root.
-fn standing(root: GlobalPid, Relative { is, .. }: &Relative) -> Standing {
+fn process_ids(root: GlobalPid, Relative { is, .. }: &Relative) -> ProcessIds {
     let [pid, parent, group, session] = [is.pid, is.parent, is.group, is.session].map(Pid);
     let parent = if parent == INIT && pid != root.pid { root.pid } else { parent };
-    Standing { pid, parent, group, session }
+    ProcessIds { pid, parent, group, session }
 }

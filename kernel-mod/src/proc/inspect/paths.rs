@@ -5,7 +5,7 @@
 //! the migration, unless a mapped file has merely been deleted.
 
 use kapi::{
-    fd::file_ref::{FileRef, Fresh, MAY_EXEC, MAY_READ},
+    fd::file_ref::{FileRef, Revalidate, MAY_EXEC, MAY_READ},
     Result,
 };
 use sched_migrate::eligible::Object;
@@ -17,15 +17,15 @@ use crate::proc::{
         path, terminal,
     },
     types::{
-        file::{is_proxy, is_writable_shared, stored_to},
-        outcome::Trouble,
-        tree::{Member, Members},
+        file::{is_proxy, is_writable_shared, writable_holonfs_file},
+        outcome::Obstacles,
+        tree::{Member, ProcessTree},
     },
 };
 
 /// Adds a blocker for each kind of file that cannot be reopened. May wait for a file server.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) -> Result {
+pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) -> Result {
     let Member { snapshot, task, process, .. } = member;
     let outline = &snapshot.outline;
     // Such a process cannot move anyway, and its paths may lead through its own mounts.
@@ -43,8 +43,8 @@ pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) ->
             None => {}
         }
     };
-    check(Object::Directory, &outline.cwd, MAY_EXEC, Fresh::Now);
-    check(Object::Executable, &snapshot.exe, MAY_READ, Fresh::AsUsual);
+    check(Object::Directory, &outline.cwd, MAY_EXEC, Revalidate::Always);
+    check(Object::Executable, &snapshot.exe, MAY_READ, Revalidate::IfStale);
     let mut last = snapshot.exe.info();
     for (index, mapping) in (0..).zip(&snapshot.mappings) {
         let Some(file) = &mapping.file else { continue };
@@ -52,11 +52,11 @@ pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) ->
         // These are either carried or refused for what they are, whatever their path.
         let has_own_rule = is_writable_shared(mapping)
             || info.nameless != 0
-            || stored_to(mapping).is_some()
+            || writable_holonfs_file(mapping).is_some()
             || tree.sharing.segment(file).is_some();
         // The mappings of one library are adjacent, so this skips most repeated lookups.
         if !has_own_rule && (info.dev, info.ino) != (last.dev, last.ino) {
-            check(Object::Mapping(index), file, MAY_READ, Fresh::AsUsual);
+            check(Object::Mapping(index), file, MAY_READ, Revalidate::IfStale);
             last = info;
         }
     }
@@ -67,7 +67,7 @@ pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) ->
             || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
         if needs_path && !is_proxy(&fd.file) {
-            check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Fresh::Now);
+            check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Revalidate::Always);
         }
     }
     Ok(())

@@ -6,15 +6,15 @@ use sched_migrate::eligible::{Fact, Object};
 use crate::proc::{
     object::fd::{self, handle, io_uring, path, replaced, terminal},
     types::{
-        outcome::Trouble,
+        outcome::Obstacles,
         sharing,
-        tree::{Member, Members},
+        tree::{Member, ProcessTree},
     },
 };
 
 /// Adds a blocker for each file of a process that would remain on this node.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) {
     let snapshot = &member.snapshot;
     for fd in &snapshot.outline.fds {
         if tree.sharing.is_first_holder(member, &fd.file) {
@@ -44,7 +44,7 @@ pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
 }
 
 /// Finds a blocker that concerns the whole job instead of one process.
-pub(crate) fn check_tree(tree: &Members) -> Option<Fact> {
+pub(crate) fn check_tree(tree: &ProcessTree) -> Option<Fact> {
     // The daemon refuses this too, but its list is older, and lacks a process whose main thread
     // has exited. The old home's cleanup would kill whatever has stayed behind.
     if tree.all.first()?.task.has_others_in_job() {
@@ -59,10 +59,10 @@ fn is_deleted(file: &FileRef) -> bool {
     info.nameless == 0 && info.unlinked != 0
 }
 
-fn descriptor(tree: &Members, file: &FileRef) -> Option<Fact> {
+fn descriptor(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     let info = file.info();
     // The system calls of a running tree hold references too, so they cannot be counted.
-    let is_shared = tree.is_frozen && !tree.sharing.is_alone(file);
+    let is_shared = tree.is_frozen && !tree.sharing.is_private(file);
     let is_copied = replaced::is_copied(tree, file);
     match info.kind {
         _ if info.tty_has_owner != 0 && terminal::is_carried(tree, file) => Some(Fact::HomeSignals),

@@ -13,7 +13,7 @@ use sched_migrate::eligible::Object;
 
 use crate::proc::{
     object::fd::io_uring,
-    types::process::{Outline, Survey},
+    types::process::{Outline, ProcessSnapshot},
 };
 
 fn locks<'a>(
@@ -57,7 +57,7 @@ fn outline(task: &Task, init: &Task, facts: Box<Facts>, keep: fn(&Fd) -> bool) -
 
 /// Inspects a process without stopping it. `shared` is its entry of [`Task::shared_by`].
 #[inline(never)]
-pub(crate) fn of_process(task: &Task, init: &Task, shared: Shared) -> Result<Survey> {
+pub(crate) fn of_process(task: &Task, init: &Task, shared: Shared) -> Result<ProcessSnapshot> {
     let mut outline = outline(task, init, task.facts_with(init, shared)?, |_| true)?;
     let mm = task.mm()?;
     let too_many_mappings = outline.facts.map_count > VMAS_MAX as u64;
@@ -68,7 +68,7 @@ pub(crate) fn of_process(task: &Task, init: &Task, shared: Shared) -> Result<Sur
         outline.locks.try_reserve(1)?;
         outline.locks.extend(Some(found?).filter(|(_, locks)| *locks != Locks::POSIX));
     }
-    Ok(Survey {
+    Ok(ProcessSnapshot {
         ring_fds: io_uring::descriptors(&outline, &mappings)?,
         too_many_mappings,
         outline,

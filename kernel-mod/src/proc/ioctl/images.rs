@@ -14,7 +14,7 @@ use netproto::{AttemptId, Pid};
 use sched_migrate::Failure;
 
 use crate::{
-    base::ioctl::{must_be_zero, take, OpenFile},
+    base::ioctl::{must_be_zero, read_arg, OpenFile},
     job,
     proc::{
         exec::retry,
@@ -33,17 +33,17 @@ fn incoming_of(image: u64) -> Result<Arc<Incoming>> {
 }
 
 /// The incoming tree, and the process in it whose helper is the caller.
-fn mine(image: u64) -> Result<(Arc<Incoming>, Arc<Member>)> {
+fn find_for_caller(image: u64) -> Result<(Arc<Incoming>, Arc<Member>)> {
     let incoming = incoming_of(image)?;
-    let member = incoming.mine().cloned().ok_or(Errno::EPERM)?;
+    let member = incoming.current_member().cloned().ok_or(Errno::EPERM)?;
     Ok((incoming, member))
 }
 
-fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
+fn exit_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
     let mut all =
-        incoming.members.iter().flat_map(|it| it.memory()).flat_map(|it| &it.belongings.zombies);
+        incoming.members.iter().flat_map(|it| it.memory()).flat_map(|it| &it.process_state.zombies);
     let zombie = all.find(|zombie| zombie.pid == pid).ok_or(Errno::EPERM)?;
-    current::in_control_call(|current| {
+    current::with_task(|current| {
         current.set_comm(&zombie.name);
         current.set_started(zombie.started_ns);
         usage::exit(current, zombie.status.into(), &zombie.usage);
@@ -52,7 +52,7 @@ fn end_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
 }
 
 pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: uapi::ImageAttach = take(arg)?;
+    let mut call: uapi::ImageAttach = read_arg(arg)?;
     let incoming = incoming_of(call.image)?;
     let (task, tables) = (Task::current()?, &runtime::get()?.tables);
     let (caller, hooked, relocation) = {
@@ -73,23 +73,25 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
         return Err(Errno::EBUSY);
     }
     hooked.map_or(Ok(()), syscall_guard::hook_current_job)?;
-    let Some(member) = incoming.member(caller) else { return end_as_zombie(&incoming, caller.pid) };
+    let Some(member) = incoming.member(caller) else {
+        return exit_as_zombie(&incoming, caller.pid);
+    };
     watch(&mut tables.lock(), caller, &task)?;
     incoming.attach(member, task)?;
-    current::in_control_call(|current| {
+    current::with_task(|current| {
         // If the helper is discarded, a subreaper would mistake its exit for that of the orphan.
         if caller != incoming.process && member.manifest.subject.parent_pid == ckpt::tree::INIT {
-            current.pass_subreapers();
+            current.bypass_subreapers();
         }
-        incoming.lend(current)
+        incoming.lend_capability(current)
     })?;
     call.manifest_bytes = incoming.manifest_bytes.len() as u64;
     uaccess::write(arg, &call).map(|()| 0)
 }
 
 pub(crate) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: uapi::ImageRead = take(arg)?;
-    let (incoming, _) = mine(call.image)?;
+    let mut call: uapi::ImageRead = read_arg(arg)?;
+    let (incoming, _) = find_for_caller(call.image)?;
     let offset = usize::try_from(call.offset).map_err(|_| Errno::EINVAL)?;
     let rest = incoming.manifest_bytes.get(offset..).ok_or(Errno::EINVAL)?;
     let len = usize::try_from(call.bytes).unwrap_or(usize::MAX).min(rest.len());
@@ -99,13 +101,13 @@ pub(crate) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 pub(crate) fn files(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: uapi::ImageFiles = take(arg)?;
-    let (incoming, member) = mine(call.image)?;
-    current::in_control_call(|current| files::open_ahead(current, &incoming, &member).map(|()| 0))
+    let call: uapi::ImageFiles = read_arg(arg)?;
+    let (incoming, member) = find_for_caller(call.image)?;
+    current::with_task(|current| files::open_ahead(current, &incoming, &member).map(|()| 0))
 }
 
 pub(crate) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: uapi::ImageFail = take(arg)?;
+    let call: uapi::ImageFail = read_arg(arg)?;
     must_be_zero(&[call.reserved])?;
     let failure = Failure::from_number(u16::try_from(call.failure).map_err(|_| Errno::EINVAL)?);
     // A helper may report only its own failures.
@@ -113,24 +115,24 @@ pub(crate) fn fail(_file: &OpenFile, arg: u64) -> Result<u64> {
     let incoming = incoming_of(call.image)?;
     // A surrogate that was too late to attach must still turn back from being the helper.
     let is_surrogate = incoming.record.as_ref().is_some_and(|record| record.is_helper());
-    if !is_surrogate && incoming.mine().is_none() && !capable(CAP_SYS_ADMIN) {
+    if !is_surrogate && incoming.current_member().is_none() && !capable(CAP_SYS_ADMIN) {
         return Err(Errno::EPERM);
     }
-    incoming.tell(Err(failure));
-    retry::failed_here(&incoming, failure);
+    incoming.report(Err(failure));
+    retry::local_restart_failed(&incoming, failure);
     if is_surrogate {
-        incoming.turn_back()?;
+        incoming.revert_to_surrogate()?;
     }
     Ok(0)
 }
 
 pub(crate) fn exec_go(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: uapi::ExecGo = take(arg)?;
-    let (incoming, _) = mine(call.image)?;
+    let call: uapi::ExecGo = read_arg(arg)?;
+    let (incoming, _) = find_for_caller(call.image)?;
     if !incoming.is_exec() {
         return Err(Errno::EINVAL);
     }
-    current::in_control_call(|current| {
+    current::with_task(|current| {
         incoming.wait_exec(current)?;
         creds::set_attributes(current, &incoming.root().manifest);
         Ok(0)

@@ -12,11 +12,11 @@ use netproto::{GlobalPid, Slot};
 use zerocopy::IntoBytes;
 
 use crate::{
-    base::ioctl::{take, OpenFile},
+    base::ioctl::{read_arg, OpenFile},
     job::{self, Tables},
     proc::{
         dump::outgoing::OUTGOING,
-        restore::incoming::{images_of, INCOMING},
+        restore::incoming::{restores_of, INCOMING},
         runtime::residents::{SPACES, WITHOUT_SURROGATE},
         surrogate::record::{Record, Role, RECORDS},
         types::ids::process_of,
@@ -29,11 +29,11 @@ fn info(process: GlobalPid, task: &Task, role: u32, slot: Slot, epoch: u64) -> u
         epoch,
         host_pid: task.pid_here(),
         comm: task.comm(),
-        ..nameless(process, role)
+        ..base_entry(process, role)
     }
 }
 
-fn nameless(process: GlobalPid, role: u32) -> uapi::ProcInfo {
+fn base_entry(process: GlobalPid, role: u32) -> uapi::ProcInfo {
     uapi::ProcInfo {
         job: process.job.0,
         pid: i32::try_from(process.pid.0).unwrap_or(0),
@@ -44,7 +44,7 @@ fn nameless(process: GlobalPid, role: u32) -> uapi::ProcInfo {
 }
 
 /// Adds whether the process is being moved, and how many of its pages are on which other node.
-fn tell_state(tables: &Tables, process: GlobalPid, entry: &mut uapi::ProcInfo) {
+fn add_state(tables: &Tables, process: GlobalPid, entry: &mut uapi::ProcInfo) {
     if tables[&OUTGOING].get(process).is_some() {
         entry.state |= uapi::PSTATE_MOVING;
     }
@@ -55,7 +55,7 @@ fn tell_state(tables: &Tables, process: GlobalPid, entry: &mut uapi::ProcInfo) {
     }
 }
 
-fn recorded(tables: &Tables, process: GlobalPid, record: &Record) -> uapi::ProcInfo {
+fn record_entry(tables: &Tables, process: GlobalPid, record: &Record) -> uapi::ProcInfo {
     let (slot, epoch) = record.peer();
     let role = match record.role() {
         Role::Surrogate => uapi::ROLE_SURROGATE,
@@ -67,7 +67,7 @@ fn recorded(tables: &Tables, process: GlobalPid, record: &Record) -> uapi::ProcI
     entry.state |= if state.saved_exec.is_some() { uapi::PSTATE_PLACED } else { 0 };
     entry.kept_pages = u64::from(state.keeps_memory);
     drop(state);
-    tell_state(tables, process, &mut entry);
+    add_state(tables, process, &mut entry);
     entry
 }
 
@@ -75,14 +75,14 @@ fn infos(tables: &Tables) -> Result<Vec<uapi::ProcInfo>> {
     let mut list = Vec::new();
     list.try_reserve(tables[&RECORDS].len() + tables[&WITHOUT_SURROGATE].len())?;
     for (process, record) in tables[&RECORDS].iter() {
-        list.push(recorded(tables, process, record));
+        list.push(record_entry(tables, process, record));
     }
     // A process that has arrived here becomes a surrogate if one of its execs is placed.
     for process in
         tables[&WITHOUT_SURROGATE].iter().filter(|it| tables[&RECORDS].get(**it).is_none())
     {
-        let mut entry = nameless(*process, uapi::ROLE_HOME);
-        tell_state(tables, *process, &mut entry);
+        let mut entry = base_entry(*process, uapi::ROLE_HOME);
+        add_state(tables, *process, &mut entry);
         list.push(entry);
     }
     for (_, incoming) in tables[&INCOMING].iter() {
@@ -99,7 +99,7 @@ fn infos(tables: &Tables) -> Result<Vec<uapi::ProcInfo>> {
 }
 
 pub(crate) fn proc_list(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: uapi::ProcList = take(arg)?;
+    let mut call: uapi::ProcList = read_arg(arg)?;
     let list = infos(&*job::lock()?)?;
     let room = call.count_max as usize;
     let fitting = list.len().min(room);
@@ -110,18 +110,19 @@ pub(crate) fn proc_list(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 pub(crate) fn proc_find(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: uapi::ProcInfo = take(arg)?;
+    let call: uapi::ProcInfo = read_arg(arg)?;
     let process = process_of(call.job, call.pid)?;
     let entry = {
         let tables = job::lock()?;
         match tables[&RECORDS].get(process) {
-            Some(record) => recorded(&tables, process, record),
+            Some(record) => record_entry(&tables, process, record),
             None => {
                 let task = tables.jobs.find(process)?;
-                let is_coming = images_of(&tables, process).next().is_some();
-                let mut entry = nameless(process, if is_coming { uapi::ROLE_RESTORING } else { 0 });
+                let is_coming = restores_of(&tables, process).next().is_some();
+                let mut entry =
+                    base_entry(process, if is_coming { uapi::ROLE_RESTORING } else { 0 });
                 (entry.host_pid, entry.comm) = (task.pid_here(), task.comm());
-                tell_state(&tables, process, &mut entry);
+                add_state(&tables, process, &mut entry);
                 entry
             }
         }

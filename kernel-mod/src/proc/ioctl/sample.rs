@@ -14,13 +14,13 @@ use netproto::GlobalPid;
 use zerocopy::IntoBytes;
 
 use crate::{
-    base::ioctl::{take, OpenFile},
+    base::ioctl::{read_arg, OpenFile},
     job::{self, Tables},
-    proc::{restore::incoming::images_of, surrogate::record::is_surrogate},
+    proc::{restore::incoming::restores_of, surrogate::record::is_surrogate},
 };
 
 pub(crate) fn load_list(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let mut call: LoadList = take(arg)?;
+    let mut call: LoadList = read_arg(arg)?;
     let sample = load::sample(call.count_max.min(LOAD_ENTRIES_MAX))?;
     let entries = {
         let tables = job::lock()?;
@@ -38,7 +38,7 @@ fn entry(tables: &Tables, load: &load::Process) -> ProcessLoad {
     let process = GlobalPid::new(load.job, load.pid);
     let role = if is_surrogate(tables, process) {
         ROLE_SURROGATE
-    } else if images_of(tables, process).next().is_some() {
+    } else if restores_of(tables, process).next().is_some() {
         ROLE_RESTORING
     } else {
         0

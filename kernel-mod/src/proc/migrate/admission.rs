@@ -5,27 +5,27 @@
 use core::sync::atomic::{AtomicBool, Ordering};
 
 use ckpt::Manifest;
-use holon_uapi::gate as uapi;
+use holon_uapi::admission as uapi;
 use kapi::{
     alloc::Memory,
     task::{keyed::Keyed, Task},
     uaccess, Errno, Result,
 };
 use netproto::GlobalPid;
-use sched_migrate::{Failure, Gate};
-use vm_remote::rswap::lending::Gate as Lending;
+use sched_migrate::{Admission, Failure};
+use vm_remote::rswap::lending::LendingMode as Lending;
 
 use crate::{
-    base::ioctl::{take, OpenFile},
+    base::ioctl::{read_arg, OpenFile},
     job::{list::Relocation, Tables},
     net,
     proc::{
         dump::manifest,
         restore::incoming::INCOMING,
-        runtime::{self, residents::SPACES, with_mover, Proc},
+        runtime::{self, residents::SPACES, with_mover, Runtime},
         surrogate::{
             record::{Role, RECORDS},
-            shutdown::set_ending,
+            shutdown::set_shutting_down,
         },
     },
     rswap,
@@ -35,14 +35,14 @@ use crate::{
 static CORDON_REASON: Keyed<[u8; uapi::WHY_LEN]> = Keyed::new([0; uapi::WHY_LEN]);
 
 /// Incoming processes must leave 1/`SPARE_PART` of the memory free.
-const SPARE_PART: u64 = 32;
+const RESERVE_DIVISOR: u64 = 32;
 const PAGE_LEN: u64 = 4096;
 
 /// See [`uapi::GATE_NO_GUESTS`].
 static NO_GUESTS: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let gate: uapi::Gate = take(arg)?;
+    let gate: uapi::Gate = read_arg(arg)?;
     let flags = gate.flags & !uapi::GATE_ENDING;
     let known =
         [0, uapi::GATE_CORDONED, uapi::GATE_CORDONED | uapi::GATE_LEAVING, uapi::GATE_NO_GUESTS];
@@ -56,20 +56,20 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
     let cordoned = flags & uapi::GATE_CORDONED != 0;
     let proc = runtime::get()?;
     let was = with_mover(proc, |mover, _| {
-        let was = mover.gate();
-        mover.set_gate(Gate { cordoned, bodies_max });
+        let was = mover.admission();
+        mover.set_admission(Admission { cordoned, bodies_max });
         was
     })
     .ok_or(Errno::ENOTCONN)?;
-    set_ending(gate.flags & uapi::GATE_ENDING != 0);
+    set_shutting_down(gate.flags & uapi::GATE_ENDING != 0);
     proc.tables.lock()[&CORDON_REASON] = gate.why;
     let no_guests = flags == uapi::GATE_NO_GUESTS;
     NO_GUESTS.store(no_guests, Ordering::Relaxed);
-    rswap::set_gate(match (cordoned, flags & uapi::GATE_LEAVING != 0) {
-        _ if no_guests => Lending::Leaving,
+    rswap::set_lending_mode(match (cordoned, flags & uapi::GATE_LEAVING != 0) {
+        _ if no_guests => Lending::Draining,
         (false, _) => Lending::Open,
         (true, false) => Lending::Closed,
-        (true, true) => Lending::Leaving,
+        (true, true) => Lending::Draining,
     });
     if was.cordoned != cordoned {
         log::info!("{}", if cordoned { "node cordoned" } else { "node uncordoned" });
@@ -79,12 +79,12 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
     let proc = runtime::get()?;
-    let gate = with_mover(proc, |mover, _| mover.gate()).unwrap_or(Gate::OPEN);
+    let gate = with_mover(proc, |mover, _| mover.admission()).unwrap_or(Admission::OPEN);
     let record = uapi::Gate {
-        flags: match (gate.cordoned, rswap::gate()) {
+        flags: match (gate.cordoned, rswap::lending_mode()) {
             (false, _) if NO_GUESTS.load(Ordering::Relaxed) => uapi::GATE_NO_GUESTS,
             (false, _) => 0,
-            (true, Lending::Leaving) => uapi::GATE_CORDONED | uapi::GATE_LEAVING,
+            (true, Lending::Draining) => uapi::GATE_CORDONED | uapi::GATE_LEAVING,
             (true, Lending::Open | Lending::Closed) => uapi::GATE_CORDONED,
         },
         bodies_max: u32::try_from(gate.bodies_max).unwrap_or(0),
@@ -96,7 +96,7 @@ pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 /// Whether this node is the home of a process's job. A job whose home is only moving here is new
 /// work, which a cordon has to keep out.
-pub(crate) fn is_of_own_job(proc: &Proc, process: GlobalPid) -> bool {
+pub(crate) fn is_of_own_job(proc: &Runtime, process: GlobalPid) -> bool {
     let tables = proc.tables.lock();
     let job = tables.jobs.get(process.job);
     job.is_ok_and(|job| !job.is_away() && job.relocation != Relocation::Arriving)
@@ -104,7 +104,7 @@ pub(crate) fn is_of_own_job(proc: &Proc, process: GlobalPid) -> bool {
 
 /// Decides from its manifests whether a tree may move to this node.
 pub(crate) fn admit(
-    proc: &Proc,
+    proc: &Runtime,
     root: GlobalPid,
     members: &[Manifest],
 ) -> core::result::Result<(), Failure> {
@@ -123,12 +123,12 @@ pub(crate) fn admit(
     if !has_room(&proc.tables.lock(), root, members, freed) {
         return Err(Failure::Full);
     }
-    surrogate.map_or(Ok(()), |record| may_become(&record.task, members))
+    surrogate.map_or(Ok(()), |record| check_surrogate(&record.task, members))
 }
 
 /// Checks that a surrogate may turn back into its process. Whoever traces it or shares its state
 /// would get the process's memory, and any privileges that the surrogate never had.
-fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<(), Failure> {
+fn check_surrogate(surrogate: &Task, members: &[Manifest]) -> core::result::Result<(), Failure> {
     let inspect = || {
         let facts = surrogate.facts(surrogate)?;
         let groups = surrogate.groups(facts.groups_count)?;
@@ -151,7 +151,7 @@ fn may_become(surrogate: &Task, members: &[Manifest]) -> core::result::Result<()
 /// in full.
 fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u64) -> bool {
     let memories = || members.iter().filter_map(Manifest::memory);
-    let segments = memories().flat_map(|it| &it.belongings.segments);
+    let segments = memories().flat_map(|it| &it.process_state.segments);
     let shared: u64 = segments.map(|it| (it.len() as u64).div_ceil(PAGE_LEN)).sum();
     let pages = memories().fold(shared, |sum, it| sum.saturating_add(it.pagemap.pages()));
     let others = tables[&INCOMING].iter().filter(|(_, incoming)| incoming.process != process);
@@ -160,5 +160,5 @@ fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u6
     let memory = Memory::now();
     let wanted = pages.saturating_add(coming + fetching).saturating_sub(freed);
     let wanted = wanted.saturating_mul(PAGE_LEN);
-    wanted.saturating_add(memory.total / SPARE_PART) <= memory.available
+    wanted.saturating_add(memory.total / RESERVE_DIVISOR) <= memory.available
 }

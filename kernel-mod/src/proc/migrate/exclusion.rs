@@ -23,7 +23,7 @@ use sched_migrate::{table::Table, Failure};
 use crate::{
     job::Tables,
     net,
-    proc::{dump::outgoing::is_moving, runtime::Proc},
+    proc::{dump::outgoing::is_moving, runtime::Runtime},
 };
 
 /// The number of inspections in progress in each job.
@@ -34,12 +34,12 @@ static INSPECTIONS: Keyed<Table<JobId, u32>> = Keyed::new(Table::new());
 const WAIT: Duration = Duration::from_secs(2);
 
 /// Counts finished inspections, and wakes the migrations that wait for them.
-pub(crate) struct Looks {
+pub(crate) struct Completions {
     over: AtomicU64,
     wake: WaitQueue,
 }
 
-impl Looks {
+impl Completions {
     fn new() -> Result<Self> {
         Ok(Self { over: AtomicU64::new(0), wake: WaitQueue::new()? })
     }
@@ -47,14 +47,17 @@ impl Looks {
 
 /// Keeps a migration from starting during an inspection. Create it before taking file references,
 /// so that it is dropped after them.
-pub(crate) struct Look<'a> {
-    proc: &'a Proc,
+pub(crate) struct Inspection<'a> {
+    proc: &'a Runtime,
     process: GlobalPid,
 }
 
-impl<'a> Look<'a> {
+impl<'a> Inspection<'a> {
     /// Starts an inspection, unless the process is being moved.
-    pub(crate) fn begin(proc: &'a Proc, process: GlobalPid) -> core::result::Result<Self, Failure> {
+    pub(crate) fn begin(
+        proc: &'a Runtime,
+        process: GlobalPid,
+    ) -> core::result::Result<Self, Failure> {
         let mut tables = proc.tables.lock();
         if is_moving(&tables, process) {
             return Err(Failure::BeingMoved);
@@ -65,7 +68,7 @@ impl<'a> Look<'a> {
     }
 }
 
-impl Drop for Look<'_> {
+impl Drop for Inspection<'_> {
     fn drop(&mut self) {
         let mut tables = self.proc.tables.lock();
         match tables[&INSPECTIONS].get_mut(self.process.job) {
@@ -81,11 +84,11 @@ impl Drop for Look<'_> {
 }
 
 /// Waits until no process of the job is being inspected, and returns the locked tables.
-pub(crate) fn unseen(
-    proc: &Proc,
+pub(crate) fn wait_for_inspections(
+    proc: &Runtime,
     process: GlobalPid,
 ) -> core::result::Result<MutexGuard<'_, Tables>, Failure> {
-    let Looks { over, wake } = FINISHED.get().ok_or(Failure::Aborted)?;
+    let Completions { over, wake } = FINISHED.get().ok_or(Failure::Aborted)?;
     let end_ns =
         clock::now_ns().saturating_add(kapi::task::current::nanos(WAIT * net::timescale()));
     loop {
@@ -108,10 +111,10 @@ pub(crate) fn clear(tables: &mut Tables) {
     tables[&INSPECTIONS] = Table::new();
 }
 
-static FINISHED: Global<Looks> = Global::new();
+static FINISHED: Global<Completions> = Global::new();
 
 pub(crate) fn load() -> Result {
-    FINISHED.set(Looks::new()?).map(drop)
+    FINISHED.set(Completions::new()?).map(drop)
 }
 
 pub(crate) fn unload(token: &Unloading) {

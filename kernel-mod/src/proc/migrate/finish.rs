@@ -7,20 +7,20 @@ use netproto::GlobalPid;
 use crate::{
     job::Tables,
     proc::{
-        dump::outgoing::{Leaving, OUTGOING},
+        dump::outgoing::{Outgoing, OUTGOING},
         placement::{learn::LEARNING, listed::LOCAL_PROGRAMS},
-        restore::incoming::images_of,
+        restore::incoming::restores_of,
         runtime::{
             residents::{SPACES, WITHOUT_SURROGATE},
             watches::WATCHES,
-            Proc,
+            Runtime,
         },
         surrogate::record::RECORDS,
     },
 };
 
 /// Removes the state of an outgoing migration that has ended, and wakes its waiters.
-pub(crate) fn forget_leaving(proc: &Proc, process: GlobalPid) -> Option<Arc<Leaving>> {
+pub(crate) fn remove_outgoing(proc: &Runtime, process: GlobalPid) -> Option<Arc<Outgoing>> {
     let mut tables = proc.tables.lock();
     let outgoing = tables[&OUTGOING].remove(process);
     if let Some(outgoing) = &outgoing {
@@ -38,7 +38,7 @@ pub(crate) fn drop_watch(tables: &mut Tables, process: GlobalPid) {
         || tables[&WITHOUT_SURROGATE].contains(&process)
         || tables[&LOCAL_PROGRAMS].contains(&process)
         || tables[&LEARNING].measures(process)
-        || images_of(tables, process).next().is_some();
+        || restores_of(tables, process).next().is_some();
     if !known {
         tables[&WATCHES].remove(process);
     }

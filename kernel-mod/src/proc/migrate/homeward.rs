@@ -12,8 +12,8 @@ use kapi::{
     alloc::shared,
     clock,
     task::{
-        current::{self, Own},
-        park::{self, Parked, Then},
+        current::{self, CurrentTask},
+        park::{self, AfterPark, Parked},
         Task,
     },
     Errno, Result,
@@ -25,7 +25,7 @@ use crate::{
     net,
     proc::{
         dump::outgoing::move_of,
-        runtime::{self, Proc},
+        runtime::{self, Runtime},
     },
 };
 
@@ -37,7 +37,7 @@ const TRIES_MAX: u8 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A reason why processes have to migrate home.
-pub(crate) trait Need: Send + Sync + 'static {
+pub(crate) trait ReturnReason: Send + Sync + 'static {
     /// Distinguishes this need from others of the same process.
     fn key(&self) -> u64 {
         0
@@ -65,28 +65,29 @@ pub(crate) trait Need: Send + Sync + 'static {
     }
 
     /// Reports that a process has started to migrate, or that it cannot.
-    fn tell(&self, _process: GlobalPid, _goes: bool) {}
+    fn report(&self, _process: GlobalPid, _goes: bool) {}
 }
 
 fn wait_ns() -> u64 {
     current::nanos(WAIT * net::timescale())
 }
 
-fn left(until_ns: u64) -> Duration {
+fn time_left(until_ns: u64) -> Duration {
     Duration::from_nanos(until_ns.saturating_sub(clock::now_ns()))
 }
 
 /// Has the caller wait for its migration home. Returns `true` if it must then restart its system
 /// call with `ERESTARTNOINTR` or repeat its fault, and `false` if it cannot move and has to fail.
-pub(crate) fn restarts(reason: impl Need) -> bool {
+pub(crate) fn request_return(reason: impl ReturnReason) -> bool {
     let key = reason.key();
-    let was_refused = || pending::get().and_then(|all| all.with_own(key, |entry| entry.stays));
+    let was_refused =
+        || pending::get().and_then(|all| all.with_current(key, |entry| entry.is_refused));
     if reason.is_optional() && was_refused() == Ok(true) {
         return false;
     }
     let request = || {
         let thread = Task::current_thread()?;
-        pending::get()?.with_own(key, |entry| entry.ask(&thread))??;
+        pending::get()?.with_current(key, |entry| entry.register(&thread))??;
         park::request(&thread, shared(Waiter(reason))?)
     };
     request().inspect_err(|_| forget(key)).is_ok()
@@ -98,7 +99,7 @@ pub(crate) fn forget(reason: u64) {
 }
 
 /// Starts the migrations of all processes that have a need, without waiting for them to finish.
-pub(crate) fn send(job: JobId, reason: &dyn Need) -> Result {
+pub(crate) fn start_returns(job: JobId, reason: &dyn ReturnReason) -> Result {
     let (proc, until_ns) = (runtime::get()?, clock::now_ns().saturating_add(wait_ns()));
     let _guard = pending::get()?.lock_job(job, until_ns)?;
     Start { proc, job, reason, until_ns }.all(&reason.processes()?).map(drop)
@@ -108,55 +109,56 @@ struct Waiter<N>(N);
 
 /// Starts the caller's migration and waits for it. Fails if the caller has to stay. The freeze
 /// interrupts each wait, as a signal does.
-fn go(proc: &'static Proc, reason: &dyn Need) -> Result {
+fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
     let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
     let under_way = || move_of(&proc.tables.lock(), process).cloned();
     let returns = pending::get()?;
     let Some(until_ns) = returns.arrive(reason.key()) else { return Ok(()) };
     let Some(guard) = returns.lock_job(process.job, until_ns)? else { return Ok(()) };
     // Most of the wait is kept for the migration itself.
-    let is_overdue = left(until_ns) < WAIT * net::timescale() * 3 / 4;
+    let is_overdue = time_left(until_ns) < WAIT * net::timescale() * 3 / 4;
     if under_way().is_none() && (reason.is_certain() || is_overdue) {
         begin(&Start { proc, job: process.job, reason, until_ns })?;
     }
     drop(guard);
     let pause = PAUSE * net::timescale();
     match under_way() {
-        Some(outgoing) => outgoing.wait_over(left(until_ns)),
+        Some(outgoing) => outgoing.wait_finished(time_left(until_ns)),
         None => returns.pause(pause),
     }
-    (left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
+    (time_left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
 }
 
 /// Starts the migration of the caller, or of an ancestor with the same need.
 fn begin(start: &Start<'_>) -> Result {
     let (returns, key) = (pending::get()?, start.reason.key());
-    if returns.with_own(key, |entry| entry.stays || entry.tries == TRIES_MAX)? {
+    if returns.with_current(key, |entry| entry.is_refused || entry.tries == TRIES_MAX)? {
         return Err(Errno::EPERM);
     }
     let (own, mut line) = (Task::current()?, start.reason.processes()?);
     if !start.reason.takes_whole_tree() {
-        line.retain(|other| other.identity() != own.identity() && own.goes_with(other));
+        line.retain(|other| other.identity() != own.identity() && own.is_in_tree_of(other));
         line.try_reserve(1)?;
         line.push(own);
     }
     match start.all(&line)? {
-        Outcome::Goes => returns.with_own(key, |entry| entry.tries += 1),
+        Outcome::Started => returns.with_current(key, |entry| entry.tries += 1),
         Outcome::Scattered if start.reason.is_optional() => Err(Errno::EPERM),
-        Outcome::Later | Outcome::Scattered => Ok(()),
-        Outcome::Stays => Err(Errno::EPERM),
+        Outcome::Retry | Outcome::Scattered => Ok(()),
+        Outcome::Refused => Err(Errno::EPERM),
     }
 }
 
-impl<N: Need> Parked for Waiter<N> {
-    fn parked(self: Arc<Self>, current: &Own) -> Then {
+impl<N: ReturnReason> Parked for Waiter<N> {
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         if let Some(proc) = runtime::get().ok().filter(|_| !current.exiting()) {
-            if go(proc, &self.0).is_err() {
+            if return_home(proc, &self.0).is_err() {
                 // If this fails for lack of memory, the restarted call will fail for it too.
-                let _ = pending::get()
-                    .and_then(|all| all.with_own(self.0.key(), |entry| entry.stays = true));
+                let _ = pending::get().and_then(|all| {
+                    all.with_current(self.0.key(), |entry| entry.is_refused = true)
+                });
             }
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 }

@@ -14,10 +14,10 @@ use netproto::{JobId, Slot};
 use sched_migrate::{Failure, Timing};
 
 use crate::{
-    base::ioctl::{take, OpenFile},
+    base::ioctl::{read_arg, OpenFile},
     job::{
         self,
-        events::{self, What},
+        events::{self, ProcessEvent},
         list::Relocation,
         Tables,
     },
@@ -25,16 +25,16 @@ use crate::{
     proc::{
         dump::{
             frozen, gate,
-            outgoing::{Leaving, Verdict, OUTGOING},
+            outgoing::{Outgoing, Verdict, OUTGOING},
         },
         object::fd::path,
-        types::outcome::capture,
+        types::outcome::dump_failure,
     },
 };
 
 /// [`uapi::RELOCATE`].
 pub(crate) fn step(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: uapi::Relocate = take(arg)?;
+    let call: uapi::Relocate = read_arg(arg)?;
     let (id, mut tables) = (JobId(call.job), job::lock()?);
     let outgoing = in_progress(&tables, id);
     let job = tables.jobs.get_mut(id)?;
@@ -44,7 +44,7 @@ pub(crate) fn step(_file: &OpenFile, arg: u64) -> Result<u64> {
             Ok(0)
         }
         (uapi::STEP_BEGIN, ..) => Err(Errno::EBUSY),
-        (uapi::STEP_PROCEED, _, Some(outgoing)) if outgoing.go() => Ok(0),
+        (uapi::STEP_PROCEED, _, Some(outgoing)) if outgoing.proceed() => Ok(0),
         (uapi::STEP_PROCEED, ..) => Err(Errno::ESTALE),
         (uapi::STEP_END, Relocation::Left, _) => Ok(uapi::END_LEFT),
         (uapi::STEP_END, _, Some(outgoing)) => {
@@ -59,7 +59,7 @@ pub(crate) fn step(_file: &OpenFile, arg: u64) -> Result<u64> {
     }
 }
 
-fn in_progress(tables: &Tables, job: JobId) -> Option<Arc<Leaving>> {
+fn in_progress(tables: &Tables, job: JobId) -> Option<Arc<Outgoing>> {
     let mut all = tables[&OUTGOING].iter();
     all.find(|(process, it)| process.job == job && it.is_relocation()).map(|(_, it)| it.clone())
 }
@@ -68,33 +68,33 @@ fn in_progress(tables: &Tables, job: JobId) -> Option<Arc<Leaving>> {
 /// migration ends.
 #[inline(never)]
 pub(super) fn freeze_and_wait(
-    outgoing: &Leaving,
+    outgoing: &Outgoing,
     target: Slot,
 ) -> core::result::Result<(), Failure> {
-    let freezer = outgoing.held().ok_or(Failure::Aborted)?;
+    let freezer = outgoing.active_freezer().ok_or(Failure::Aborted)?;
     // Only a running job can accept the connections that are waiting.
     gate::drain(&freezer, outgoing.process.job, &outgoing.task);
-    let members = frozen::look(outgoing, &freezer)?;
+    let members = frozen::inspect(outgoing, &freezer)?;
     // The daemon can try again only as long as it has not finished the copy.
-    gate::check_backlog(&members).map_err(|obstacles| outgoing.stays(&obstacles))?;
+    gate::check_backlog(&members).map_err(|obstacles| outgoing.record_obstacles(&obstacles))?;
     // The new home is another NFS client, and sees only what has reached the server.
     let open = members.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
     let written = open.filter(|it| path::is_on_nfs(&it.info()) && it.describe().writable);
-    let written = collected(written.map(|file| Ok(file.clone()))).map_err(capture)?;
+    let written = collected(written.map(|file| Ok(file.clone()))).map_err(dump_failure)?;
     // The writeback can outlast the freeze. References to the job's other files would then delay
     // the effects of closing them, such as the end of file on a pipe.
     drop(members);
     for file in written.into_iter().take_while(|_| !outgoing.is_over()) {
-        client::write_back(&file).map_err(capture)?;
+        client::write_back(&file).map_err(dump_failure)?;
     }
     // The daemon would take a late report for that of its next attempt.
     if outgoing.is_over() {
         return Err(Failure::Aborted);
     }
-    events::process(outgoing.process, What::Frozen, target, 0);
+    events::process(outgoing.process, ProcessEvent::Frozen, target, 0);
     let limit = Timing::standard().scaled(net::timescale()).prepare;
-    match outgoing.wait_go(Duration::from_nanos(limit.as_ns())) {
-        Verdict::Go => Ok(()),
-        Verdict::Stay => Err(Failure::Aborted),
+    match outgoing.wait_to_proceed(Duration::from_nanos(limit.as_ns())) {
+        Verdict::Proceed => Ok(()),
+        Verdict::Cancel => Err(Failure::Aborted),
     }
 }

@@ -11,18 +11,18 @@ use crate::{
     fs, net,
     proc::dump::{
         image::{self, Plan},
-        outgoing::Leaving,
+        outgoing::Outgoing,
     },
 };
 
 /// The size of an image fragment. It is a quarter of the largest message, so that other traffic is
 /// not held up.
-const PIECE_LEN: usize = 16 << 10;
+const FRAGMENT_LEN: usize = 16 << 10;
 /// How long a fragment may wait for space in the send queue, times the time scale.
-const PIECE_WAIT: Duration = Duration::from_millis(2000);
+const FRAGMENT_WAIT: Duration = Duration::from_millis(2000);
 
 /// Takes the manifests and sends them.
-pub(crate) fn prepare(outgoing: &Leaving, plan: &Plan) -> Result<(), Failure> {
+pub(crate) fn prepare(outgoing: &Outgoing, plan: &Plan) -> Result<(), Failure> {
     if outgoing.is_relocation() {
         relocation::freeze_and_wait(outgoing, plan.target)?;
     }
@@ -31,15 +31,15 @@ pub(crate) fn prepare(outgoing: &Leaving, plan: &Plan) -> Result<(), Failure> {
 
 /// Splits an image into fragments with their offsets. An empty image has one empty fragment.
 fn fragments(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
-    let count = bytes.len().div_ceil(PIECE_LEN).max(1);
+    let count = bytes.len().div_ceil(FRAGMENT_LEN).max(1);
     (0..count).map(move |index| {
-        let start = index * PIECE_LEN;
-        (start, &bytes[start..bytes.len().min(start + PIECE_LEN)])
+        let start = index * FRAGMENT_LEN;
+        (start, &bytes[start..bytes.len().min(start + FRAGMENT_LEN)])
     })
 }
 
 #[inline(never)]
-fn send_manifest(outgoing: &Leaving, plan: &Plan, bytes: &[u8]) -> Result<(), Failure> {
+fn send_manifest(outgoing: &Outgoing, plan: &Plan, bytes: &[u8]) -> Result<(), Failure> {
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
     for (offset, fragment) in fragments(bytes) {
         let header = migrate::Prepare {
@@ -51,30 +51,30 @@ fn send_manifest(outgoing: &Leaving, plan: &Plan, bytes: &[u8]) -> Result<(), Fa
             total_len,
             offset: offset as u32,
         };
-        send_piece(plan.target, migrate::Prepare::KIND, &[&header.encode(), fragment])?;
+        send_fragment(plan.target, migrate::Prepare::KIND, &[&header.encode(), fragment])?;
     }
     Ok(())
 }
 
 /// Sends the freeze image.
-pub(crate) fn send_final(
-    outgoing: &Leaving,
+pub(crate) fn send_freeze_image(
+    outgoing: &Outgoing,
     attempt: AttemptId,
     target: Slot,
 ) -> Result<(), Failure> {
-    let bytes = image::take_final(outgoing, attempt)?;
+    let bytes = image::take_freeze_image(outgoing, attempt)?;
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
     for (offset, fragment) in fragments(&bytes) {
-        let header = migrate::Final { attempt, total_len, offset: offset as u32 };
-        send_piece(target, migrate::Final::KIND, &[&header.encode(), fragment])?;
+        let header = migrate::FreezeChunk { attempt, total_len, offset: offset as u32 };
+        send_fragment(target, migrate::FreezeChunk::KIND, &[&header.encode(), fragment])?;
     }
     Ok(())
 }
 
-fn send_piece(target: Slot, kind: Kind, parts: &[&[u8]]) -> Result<(), Failure> {
+fn send_fragment(target: Slot, kind: Kind, parts: &[&[u8]]) -> Result<(), Failure> {
     let class: Class = kind.class();
     fs::send_recalls();
-    net::send_waiting(target, class, kind, parts, PIECE_WAIT).map_err(|error| {
+    net::send_waiting(target, class, kind, parts, FRAGMENT_WAIT).map_err(|error| {
         log::debug!("cannot send an image to node {target}: {error:?}");
         Failure::TargetDown
     })

@@ -13,21 +13,21 @@ use netproto::{GlobalPid, RequestId, Slot};
 use sched_migrate::{eligible::Reason, source::Work, Failure, Request, Timing};
 
 use super::{
-    exclusion::{unseen, Look},
-    finish::forget_leaving,
+    exclusion::{wait_for_inspections, Inspection},
+    finish::remove_outgoing,
 };
 use crate::{
     job::{list::Relocation, Tables},
     net, postcopy,
     proc::{
-        dump::outgoing::{inspect_tree, is_moving, Leaving, What, OUTGOING},
+        dump::outgoing::{inspect_tree, is_moving, Outgoing, OutgoingKind, OUTGOING},
         inspect::{blockers, facts, paths},
-        object::stores::Stored,
-        runtime::{residents::SPACES, watches::watch, with_mover, Input, Proc},
+        object::stores::WritableFiles,
+        runtime::{residents::SPACES, watches::watch, with_mover, Input, Runtime},
         surrogate::record::{is_surrogate, RECORDS},
         types::{
             cause::Cause,
-            outcome::{capture, Trouble},
+            outcome::{dump_failure, Obstacles},
             tree::Member,
         },
     },
@@ -35,19 +35,19 @@ use crate::{
 
 /// How long placement stays suspended after a move was refused because a descendant is on another
 /// node, times the time scale. The daemon retries within this time.
-const GATHERING: Duration = Duration::from_secs(2);
+const PLACEMENT_PAUSE: Duration = Duration::from_secs(2);
 
 /// Why a process was not moved.
-pub(crate) struct Stays {
+pub(crate) struct Blocked {
     pub(crate) failure: Failure,
-    pub(crate) obstacles: Trouble,
+    pub(crate) obstacles: Obstacles,
     /// The NUL-terminated path of each blocker's file.
     pub(crate) paths: Vec<u8>,
 }
 
-impl Stays {
+impl Blocked {
     /// Adds the paths of the files that the blockers refer to, as far as memory allows.
-    fn with_paths(obstacles: Trouble, member: &Member) -> Self {
+    fn with_paths(obstacles: Obstacles, member: &Member) -> Self {
         let mut blocked = Self::from(obstacles);
         for blocker in obstacles.blockers.iter() {
             let file = member.snapshot.file_of(blocker.object);
@@ -61,15 +61,15 @@ impl Stays {
     }
 }
 
-impl From<Trouble> for Stays {
-    fn from(obstacles: Trouble) -> Self {
+impl From<Obstacles> for Blocked {
+    fn from(obstacles: Obstacles) -> Self {
         Self { failure: Failure::Ineligible, obstacles, paths: Vec::new() }
     }
 }
 
-impl From<Failure> for Stays {
+impl From<Failure> for Blocked {
     fn from(failure: Failure) -> Self {
-        Self { failure, obstacles: Trouble::default(), paths: Vec::new() }
+        Self { failure, obstacles: Obstacles::default(), paths: Vec::new() }
     }
 }
 
@@ -81,11 +81,11 @@ fn find(tables: &Tables, process: GlobalPid) -> Result<(Task, Task)> {
 /// Returns the process, its job's init and the files to write back first, if it runs on this node
 /// and its tree can move.
 #[inline(never)]
-pub(crate) fn movable(
-    proc: &Proc,
+pub(crate) fn check_movable(
+    proc: &Runtime,
     process: GlobalPid,
     cause: Cause,
-) -> core::result::Result<(Task, Task, Stored), Stays> {
+) -> core::result::Result<(Task, Task, WritableFiles), Blocked> {
     let (task, init) = {
         let tables = proc.tables.lock();
         if is_surrogate(&tables, process) {
@@ -99,43 +99,43 @@ pub(crate) fn movable(
     };
     // This takes a while but holds no file, so it need not keep migrations from starting.
     let mut is_stuck = task.is_stuck(facts::STUCK_US);
-    let _inspection = Look::begin(proc, process).map_err(|failure| match failure {
-        Failure::BeingMoved => Stays::from(facts::being_moved()),
+    let _inspection = Inspection::begin(proc, process).map_err(|failure| match failure {
+        Failure::BeingMoved => Blocked::from(facts::being_moved()),
         other => other.into(),
     })?;
-    let members = inspect_tree(process, &task, &init, cause).map_err(capture)?;
+    let members = inspect_tree(process, &task, &init, cause).map_err(dump_failure)?;
     for member in &members.all {
         if let Some(obstacles) = blockers::forbidden(&members, member) {
             return Err(obstacles.into());
         }
-        let mut obstacles = Trouble { culprit: member.culprit(), ..Trouble::default() };
+        let mut obstacles = Obstacles { culprit: member.culprit(), ..Obstacles::default() };
         match paths::check(&members, member, &mut obstacles) {
             _ if member.process != process && member.task.dead() => continue,
-            checked => checked.map_err(capture)?,
+            checked => checked.map_err(dump_failure)?,
         }
         // This comes second, because the lookups reveal files that were replaced at home.
         blockers::check(&members, member, core::mem::take(&mut is_stuck), &mut obstacles);
         if !obstacles.reasons.is_empty() {
-            return Err(Stays::with_paths(obstacles, member));
+            return Err(Blocked::with_paths(obstacles, member));
         }
     }
-    let stored = Stored::of(&members).map_err(capture)?;
+    let stored = WritableFiles::of(&members).map_err(dump_failure)?;
     blockers::shape(&members).map_or(Ok((task, init, stored)), |obstacles| Err(obstacles.into()))
 }
 
 pub(crate) fn start_if_movable(
-    proc: &'static Proc,
+    proc: &'static Runtime,
     process: GlobalPid,
     (target, cause): (Slot, Cause),
     until_ns: u64,
-) -> core::result::Result<u64, Stays> {
+) -> core::result::Result<u64, Blocked> {
     if is_moving(&proc.tables.lock(), process) {
         return Err(Failure::BeingMoved.into());
     }
-    let found = movable(proc, process, cause).inspect_err(|blocked| {
+    let found = check_movable(proc, process, cause).inspect_err(|blocked| {
         if blocked.obstacles.reasons.contains(Reason::DescendantAway) {
-            let end_ns = clock::now_ns() + current::nanos(GATHERING * net::timescale());
-            proc.tables.lock().jobs.gather(process.job, end_ns);
+            let end_ns = clock::now_ns() + current::nanos(PLACEMENT_PAUSE * net::timescale());
+            proc.tables.lock().jobs.suspend_placement(process.job, end_ns);
         }
     })?;
     Ok(start(proc, process, found, (target, cause), until_ns)?)
@@ -143,9 +143,9 @@ pub(crate) fn start_if_movable(
 
 /// Starts a migration, and returns the number under which its outcome will be reported.
 fn start(
-    proc: &'static Proc,
+    proc: &'static Runtime,
     process: GlobalPid,
-    (task, init, stored): (Task, Task, Stored),
+    (task, init, stored): (Task, Task, WritableFiles),
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
@@ -159,11 +159,11 @@ fn start(
     if is_relocation && !is_adopted {
         return Err(Failure::NotHere);
     }
-    let what = What::Tree { is_adopted, cause };
-    let outgoing = Leaving::new(process, task.clone(), init, id, what).map_err(capture)?;
-    outgoing.set_patience(until_ns);
+    let what = OutgoingKind::Tree { is_adopted, cause };
+    let outgoing = Outgoing::new(process, task.clone(), init, id, what).map_err(dump_failure)?;
+    outgoing.set_deadline(until_ns);
     let spaces = {
-        let mut tables = unseen(proc, process)?;
+        let mut tables = wait_for_inspections(proc, process)?;
         let needed = if is_relocation { Relocation::Outgoing } else { Relocation::Idle };
         let may_leave = tables
             .jobs
@@ -172,14 +172,15 @@ fn start(
         if is_moving(&tables, process) || !may_leave {
             return Err(Failure::BeingMoved);
         }
-        let spaces = unfetched(&tables, &task).map_err(capture)?;
-        watch(&mut tables, process, &task).map_err(capture)?;
+        let spaces = unfetched(&tables, &task).map_err(dump_failure)?;
+        watch(&mut tables, process, &task).map_err(dump_failure)?;
         tables[&OUTGOING].insert(process, outgoing.clone()).map_err(|_| Failure::NoMemory)?;
         spaces
     };
     // The first writeback can exceed the preparation's time limit, so it runs beforehand. Its
     // errors are ignored here, because the preparation repeats it and reports them.
-    let stored = Some(stored).filter(|it| matches!(cause, Cause::Asked { .. }) && !it.is_empty());
+    let stored =
+        Some(stored).filter(|it| matches!(cause, Cause::Requested { .. }) && !it.is_empty());
     let fetching = !spaces.is_empty() || stored.is_some();
     let request = RequestId(id);
     let request = Request {
@@ -193,28 +194,28 @@ fn start(
     // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));
-    let attempt = started.inspect_err(|_| drop(forget_leaving(proc, process)))?;
+    let attempt = started.inspect_err(|_| drop(remove_outgoing(proc, process)))?;
     if fetching {
         // If the fetch fails or times out, the state machine's equal timeout ends the move.
         let bound = Timing::standard().scaled(net::timescale()).fetch;
         let bound = Duration::from_nanos(bound.as_ns());
         let waits = proc.fetches.push(move || {
-            let _ = stored.map(Stored::write_back);
+            let _ = stored.map(WritableFiles::write_back);
             if spaces.iter().all(|it| it.wait_complete(bound).is_ok()) && !outgoing.is_over() {
                 proc.push(Input::Fetched(process));
             }
         });
         if let Err(errno) = waits {
-            proc.push(Input::Source(attempt, Err(capture(errno))));
+            proc.push(Input::Source(attempt, Err(dump_failure(errno))));
         }
     }
-    proc.look();
+    proc.wake_driver();
     Ok(id)
 }
 
 /// The address spaces in a tree that are still fetching pages after their previous move.
-fn unfetched(tables: &Tables, root: &Task) -> Result<Vec<Arc<postcopy::space::Target>>> {
+fn unfetched(tables: &Tables, root: &Task) -> Result<Vec<Arc<postcopy::address_space::Target>>> {
     let coming = tables[&SPACES].iter().filter(|(_, space)| space.stat().outstanding != 0);
-    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.goes_with(root));
+    let is_member = |process| tables.jobs.find(process).is_ok_and(|task| task.is_in_tree_of(root));
     collected(coming.filter(|(process, _)| is_member(*process)).map(|(_, it)| Ok(it.clone())))
 }

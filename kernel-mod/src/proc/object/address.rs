@@ -15,12 +15,12 @@ use kapi::{
 };
 use sched_migrate::{eligible::Fact, table::Table};
 
-use crate::proc::types::tree::Members;
+use crate::proc::types::tree::ProcessTree;
 
 const _: () = assert!(inet::STATE_LEN == address::STATE_LEN);
 
 /// Why a socket of the job's address keeps its tree from moving.
-pub(crate) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
+pub(crate) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     match () {
         () if !tree.takes_address => Some(Fact::AddressSplit),
         () if !file.is_movable_socket() => Some(Fact::AddressSocket),
@@ -39,7 +39,7 @@ pub(crate) struct Dumped {
 
 /// Dumps all sockets behind the closed gate.
 #[inline(never)]
-pub(crate) fn dump(tree: &Members, init: &Task) -> Result<Dumped> {
+pub(crate) fn dump(tree: &ProcessTree, init: &Task) -> Result<Dumped> {
     let mut dumped = Dumped::default();
     let Some(address) = tree.address.as_ref().filter(|_| tree.takes_address) else {
         return Ok(dumped);

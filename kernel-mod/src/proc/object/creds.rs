@@ -9,7 +9,7 @@ use ckpt::{
 use kapi::{
     task::{
         creds::{Attributes, Creds as Raw, NewCreds},
-        current::{Limits, Own},
+        current::{CurrentTask, Limits},
     },
     Result,
 };
@@ -17,7 +17,7 @@ use kapi::{
 use super::usage;
 
 /// Builds the credentials that an image records, without applying them to the calling thread.
-pub(crate) fn make(current: &Own, creds: &Creds) -> Result<NewCreds> {
+pub(crate) fn prepare(current: &CurrentTask, creds: &Creds) -> Result<NewCreds> {
     let Creds { user, group, caps, .. } = creds;
     let raw = Raw {
         uid: user.real,
@@ -37,17 +37,17 @@ pub(crate) fn make(current: &Own, creds: &Creds) -> Result<NewCreds> {
         no_new_privs: u32::from(creds.no_new_privs),
         ..Raw::default()
     };
-    current.make_creds(raw, &creds.groups)
+    current.prepare_creds(raw, &creds.groups)
 }
 
 /// Sets the CPU times and attributes of a placed program, which its exec then preserves.
-pub(crate) fn set_attributes(current: &Own, manifest: &Manifest) {
+pub(crate) fn set_attributes(current: &CurrentTask, manifest: &Manifest) {
     usage::set_process(current, &manifest.task.times);
     current.set_attributes(&attributes(manifest, &manifest.attributes));
 }
 
 /// Restores the name, nice value, personality and other attributes of the calling thread.
-pub(crate) fn set_thread(current: &Own, manifest: &Manifest, thread: &Thread) {
+pub(crate) fn set_thread(current: &CurrentTask, manifest: &Manifest, thread: &Thread) {
     let Thread { nice, personality, .. } = *thread;
     current.set_comm(&thread.name);
     current.set_attributes(&Attributes {
@@ -84,7 +84,7 @@ fn attributes(manifest: &Manifest, saved: &SavedAttributes) -> Attributes {
 
 /// Applies the resource limits of an image. This comes late in the restore, because the helper
 /// might not be able to work within them.
-pub(crate) fn limit(current: &Own, task: &Task) {
+pub(crate) fn set_limits(current: &CurrentTask, task: &Task) {
     let mut limits = Limits::default();
     for ((soft, hard), limit) in limits.soft.iter_mut().zip(&mut limits.hard).zip(&task.rlimits) {
         (*soft, *hard) = (limit.soft.min(limit.hard), limit.hard);

@@ -31,15 +31,15 @@ use kapi::{
 use sched_migrate::eligible::{Fact, Object};
 
 use crate::proc::types::{
-    outcome::Trouble,
-    tree::{Member, Members},
+    outcome::Obstacles,
+    tree::{Member, ProcessTree},
 };
 
 pub(crate) const O_PATH: u32 = 0o10_000_000;
 
 /// Why an object cannot be dumped.
 enum Refusal {
-    Because(Fact),
+    Blocked(Fact),
     Failed(Errno),
 }
 
@@ -53,12 +53,12 @@ impl From<Errno> for Refusal {
 #[derive(Clone, Copy)]
 struct Holder<'a> {
     member: &'a Member,
-    tree: &'a Members,
+    tree: &'a ProcessTree,
 }
 
 /// A kind of kernel object that no proxy can stand for.
 struct ObjectKind {
-    is_one: fn(&FileRef, &FileInfo) -> bool,
+    matches: fn(&FileRef, &FileInfo) -> bool,
     /// The blocker if a process that stays behind has it open too.
     shared: Fact,
     /// The blocker for an automatic move, if the program could notice a move, or could get the
@@ -72,7 +72,7 @@ static OBJECTS: [&ObjectKind; 6] =
 
 fn kind_of(file: &FileRef, info: &FileInfo) -> Option<&'static ObjectKind> {
     // An `O_PATH` descriptor from `/proc/PID/fd` has the object's name, but none of its state.
-    OBJECTS.into_iter().find(|kind| info.flags & O_PATH == 0 && (kind.is_one)(file, info))
+    OBJECTS.into_iter().find(|kind| info.flags & O_PATH == 0 && (kind.matches)(file, info))
 }
 
 /// Whether it is an anonymous inode of this name.
@@ -86,7 +86,7 @@ pub(crate) fn blocker_if_shared(file: &FileRef, info: &FileInfo) -> Option<Fact>
 }
 
 /// Whether the target creates the file anew, provided that the tree can move at all.
-pub(crate) fn is_recreated(tree: &Members, file: &FileRef) -> bool {
+pub(crate) fn is_recreated(tree: &ProcessTree, file: &FileRef) -> bool {
     let info = file.info();
     kind_of(file, &info).is_some()
         || tree.sharing.is_private_pipe(file)
@@ -97,12 +97,12 @@ pub(crate) fn is_recreated(tree: &Members, file: &FileRef) -> bool {
 
 /// Whether the process has an epoll instance.
 pub(crate) fn has_epoll(member: &Member) -> bool {
-    member.snapshot.outline.fds.iter().any(|fd| (epoll::KIND.is_one)(&fd.file, &fd.file.info()))
+    member.snapshot.outline.fds.iter().any(|fd| (epoll::KIND.matches)(&fd.file, &fd.file.info()))
 }
 
 /// Adds a blocker for each object of a process that cannot move.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) {
     for fd in &member.snapshot.outline.fds {
         if !tree.sharing.is_first_holder(member, &fd.file) {
             continue;
@@ -126,7 +126,7 @@ pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
             None if tree.is_used_outside(&fd.file) => kind.shared,
             None if fd.file.is_polled() && !tree.all.iter().any(has_epoll) => kind.shared,
             None => match (kind.describe)(Holder { member, tree }, &fd.file) {
-                Err(Refusal::Because(fact)) => fact,
+                Err(Refusal::Blocked(fact)) => fact,
                 // The dump reports any other failure.
                 Ok(_) | Err(Refusal::Failed(_)) => continue,
             },

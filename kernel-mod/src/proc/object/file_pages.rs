@@ -25,7 +25,7 @@ use kapi::{
 use sched_migrate::table::Table;
 use vm_remote::limits::HUGE_PAGES;
 
-use crate::{net, proc::types::process::Survey};
+use crate::{net, proc::types::process::ProcessSnapshot};
 
 /// The most address space that is examined for a process.
 const EXAMINED_MAX: u64 = 1 << 30;
@@ -39,7 +39,7 @@ const READ_PAGES: u64 = 60;
 
 /// Lists the pages that a running process has mapped from the files whose code it executes.
 #[inline(never)]
-pub(crate) fn list(snapshot: &Survey) -> Result<FilePages> {
+pub(crate) fn list(snapshot: &ProcessSnapshot) -> Result<FilePages> {
     let inode = |it: &Mapping| it.file.as_ref().map(FileRef::inode_identity);
     let mut code = Table::new();
     for inode in
@@ -56,7 +56,7 @@ pub(crate) fn list(snapshot: &Survey) -> Result<FilePages> {
         for first in (mapping.start / Mm::PAGE..end).step_by(HUGE_PAGES as usize) {
             let count = HUGE_PAGES.min(end - first);
             let mapped = snapshot.mm.file_pages(first * Mm::PAGE, count)?;
-            for page in (0..count).filter(|at| mapped.has(*at)).map(|at| first + at) {
+            for page in (0..count).filter(|at| mapped.contains(*at)).map(|at| first + at) {
                 if room == 0 || list.0.len() == RANGES_MAX {
                     return Ok(list);
                 }

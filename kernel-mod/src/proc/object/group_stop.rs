@@ -1,7 +1,7 @@
 //! Dumps and restores the state of a process that a signal has stopped.
 
 use ckpt::object::signal::GroupStop;
-use kapi::task::{current::Own, group_stop as raw, Task};
+use kapi::task::{current::CurrentTask, group_stop as raw, Task};
 
 /// `SIGSTOP`, `SIGTSTP`, `SIGTTIN` and `SIGTTOU`.
 pub(crate) const SIGNALS: [u32; 4] = [19, 20, 21, 22];
@@ -21,12 +21,12 @@ pub(crate) fn of(task: &Task) -> GroupStop {
 }
 
 /// Ends the caller's suspended stop without notifying its parent.
-pub(crate) fn take(current: &Own) -> GroupStop {
+pub(crate) fn take(current: &CurrentTask) -> GroupStop {
     from_raw(current.take_group_stop())
 }
 
 /// Puts the caller's process into this state, from its return to user mode on.
-pub(crate) fn restore(current: &Own, stop: GroupStop) {
+pub(crate) fn restore(current: &CurrentTask, stop: GroupStop) {
     let phase = match stop {
         GroupStop::None => raw::NONE,
         GroupStop::Begun(_) => raw::BEGUN,

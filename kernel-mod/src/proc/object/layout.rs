@@ -7,7 +7,7 @@ use ckpt::{
 use kapi::{
     fd::file_ref::FileRef,
     mm::{vm_flags, Mm},
-    task::current::Own,
+    task::current::CurrentTask,
     Result,
 };
 
@@ -23,7 +23,7 @@ const MAP_NORESERVE: u64 = 0x4000;
 const SMALL_LEN: u64 = 32 << 20;
 
 /// Maps everything in a manifest. `files` has an entry for each mapping.
-pub(crate) fn map_all(current: &Own, memory: &Memory, files: &[Option<FileRef>]) -> Result {
+pub(crate) fn map_all(current: &CurrentTask, memory: &Memory, files: &[Option<FileRef>]) -> Result {
     let all = || memory.vmas.0.iter().zip(files).filter(|(vma, _)| vma.kind != VmaKind::Special);
     // A hint can only be set on a mapping that the kernel has not merged with a neighbour. A new
     // mapping is never merged with one that has hints, so those come first.
@@ -56,7 +56,7 @@ pub(crate) fn hints(vma: &Vma) -> u64 {
 }
 
 /// Maps one mapping, without its hints.
-pub(crate) fn map(current: &Own, vma: &Vma, file: Option<&FileRef>) -> Result {
+pub(crate) fn map(current: &CurrentTask, vma: &Vma, file: Option<&FileRef>) -> Result {
     let bit = |flag, value| if vma.flags.contains(flag) { value } else { 0 };
     let (kind, page_offset) = match &vma.kind {
         VmaKind::Special => return Ok(()),
@@ -93,12 +93,12 @@ fn charged_len_max() -> u64 {
 }
 
 /// Keeps a range of addresses free for later use.
-pub(crate) fn reserve(current: &Own, start: u64, end: u64) -> Result {
+pub(crate) fn reserve(current: &CurrentTask, start: u64, end: u64) -> Result {
     current.map(start, end - start, 0, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, None)
 }
 
 /// Maps executable private memory with this content.
-pub(crate) fn map_code(current: &Own, start: u64, code: &[u8]) -> Result {
+pub(crate) fn map_code(current: &CurrentTask, start: u64, code: &[u8]) -> Result {
     let prot = (VmaFlags::READ | VmaFlags::EXEC).protection();
     current.map(start, code.len() as u64, prot, MAP_PRIVATE | MAP_ANONYMOUS, None)?;
     current.write_code(start, code)

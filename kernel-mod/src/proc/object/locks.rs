@@ -13,7 +13,7 @@ use kapi::{
         file_ref::{self, FileRef},
     },
     fs::client,
-    task::{current::Own, Fd},
+    task::{current::CurrentTask, Fd},
     Result,
 };
 use netproto::GlobalPid;
@@ -23,14 +23,14 @@ use super::fd::handle;
 use crate::{
     fs::{lock_owner, LockRef},
     proc::types::{
-        outcome::Trouble,
-        tree::{Member, Members},
+        outcome::Obstacles,
+        tree::{Member, ProcessTree},
     },
 };
 
 /// Adds a blocker for each lock of a process that cannot move.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) {
     let snapshot = &member.snapshot;
     for (object, locks) in &snapshot.outline.locks {
         let fact = snapshot.file_of(*object).and_then(|file| blocker(tree, member, file, *locks));
@@ -45,7 +45,7 @@ pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
     }
 }
 
-fn blocker(tree: &Members, member: &Member, file: &FileRef, locks: Locks) -> Option<Fact> {
+fn blocker(tree: &ProcessTree, member: &Member, file: &FileRef, locks: Locks) -> Option<Fact> {
     let is_regular = file.info().kind == file_ref::KIND_REGULAR;
     Some(match () {
         () if locks.has(Locks::LEASE) => Fact::FileLease,
@@ -93,7 +93,11 @@ pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> R
 
 /// Finds the detached locks of the calling process on the target, and keeps them from being
 /// released with the source's files.
-pub(crate) fn claim(current: &Own, process: GlobalPid, files: &[FileRef]) -> Result<Vec<Detached>> {
+pub(crate) fn claim(
+    current: &CurrentTask,
+    process: GlobalPid,
+    files: &[FileRef],
+) -> Result<Vec<Detached>> {
     let (owner, mut all) = (lock_owner(process), Vec::new());
     for file in files {
         let detached = match (client::open_of(file), owner) {
@@ -118,7 +122,7 @@ impl Detached {
     }
 
     /// Gives the locks to the calling process, none of whose threads may have resumed.
-    pub(crate) fn attach(&self, current: &Own, process: GlobalPid) {
+    pub(crate) fn attach(&self, current: &CurrentTask, process: GlobalPid) {
         match self {
             Self::AtHome(locks) => locks.file().attach_locks(current, locks.owner()),
             Self::Away(file) => {

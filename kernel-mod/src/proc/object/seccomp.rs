@@ -8,8 +8,8 @@ use kapi::{task::Task, Errno, Result};
 use sched_migrate::eligible::{Fact, Object};
 
 use crate::proc::types::{
-    outcome::Trouble,
-    tree::{Member, Members},
+    outcome::Obstacles,
+    tree::{Member, ProcessTree},
 };
 
 const CAP_SYS_ADMIN: u64 = 1 << 21;
@@ -27,7 +27,7 @@ pub(crate) fn dump(task: &Task) -> Result<Vec<Filter>> {
 
 /// Adds a blocker if the filters of a process cannot move.
 #[inline(never)]
-pub(crate) fn check(tree: &Members, member: &Member, obstacles: &mut Trouble) {
+pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) {
     let facts = &member.snapshot.outline.facts;
     let may_install = facts.no_new_privs != 0 || facts.cap_effective & CAP_SYS_ADMIN != 0;
     let fact = match () {

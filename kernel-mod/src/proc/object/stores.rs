@@ -13,15 +13,15 @@ use sched_migrate::{eligible::Fact, table::Table};
 
 use super::fd::handle;
 use crate::proc::types::{
-    file::stored_to,
-    tree::{Member, Members},
+    file::writable_holonfs_file,
+    tree::{Member, ProcessTree},
 };
 
 const O_ACCMODE: u32 = 3;
 
 /// Why a writable shared mapping of this file keeps its tree from moving.
 #[inline(never)]
-pub(crate) fn blocker(tree: &Members, member: &Member, file: &FileRef) -> Option<Fact> {
+pub(crate) fn blocker(tree: &ProcessTree, member: &Member, file: &FileRef) -> Option<Fact> {
     match () {
         () if tree.takes_stores && client::open_of(file).is_some() => None,
         () if !handle::can_share(tree, member, file) => Some(Fact::SharedFile),
@@ -34,7 +34,7 @@ pub(crate) fn blocker(tree: &Members, member: &Member, file: &FileRef) -> Option
 /// The same for any mapping of shared memory that stays on the job's home. holonfs would not notice
 /// the stores of a process that stays there too, so the tree must be its only user.
 #[inline(never)]
-pub(crate) fn memory_blocker(tree: &Members, member: &Member, file: &FileRef) -> Option<Fact> {
+pub(crate) fn memory_blocker(tree: &ProcessTree, member: &Member, file: &FileRef) -> Option<Fact> {
     let mapped = tree.all.iter().flat_map(|it| &it.snapshot.mappings).flat_map(|it| &it.file);
     let own = mapped.filter(|it| it.inode_identity() == file.inode_identity()).count() as u64;
     // A segment has no descriptors, and its loan holds a reference.
@@ -49,12 +49,12 @@ pub(crate) fn memory_blocker(tree: &Members, member: &Member, file: &FileRef) ->
 
 /// The children of a running server come and go while they are inspected, and would be taken for
 /// outsiders. Such a tree is checked when it is frozen.
-fn can_count_users(tree: &Members) -> bool {
+fn can_count_users(tree: &ProcessTree) -> bool {
     tree.is_frozen || tree.all.len() == 1 && !tree.is_partial
 }
 
 /// Whether the tree accounts for all writable open files and shared mappings of the inode.
-fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
+fn is_only_writer(tree: &ProcessTree, file: &FileRef) -> Result<bool> {
     let inode = file.inode_identity();
     let mappings = || tree.all.iter().flat_map(|it| &it.snapshot.mappings);
     let shared = mappings().filter(|it| it.flags & vm_flags::SHARED != 0).flat_map(|it| &it.file);
@@ -84,12 +84,14 @@ fn is_only_writer(tree: &Members, file: &FileRef) -> Result<bool> {
 
 /// The files of holonfs that a tree can store to. Each appears once, however many processes map it,
 /// because a running tree would make its pages dirty again after each writeback.
-pub(crate) struct Stored(Table<usize, FileRef>);
+pub(crate) struct WritableFiles(Table<usize, FileRef>);
 
-impl Stored {
-    pub(crate) fn of(tree: &Members) -> Result<Self> {
+impl WritableFiles {
+    pub(crate) fn of(tree: &ProcessTree) -> Result<Self> {
         let mut by_inode = Table::new();
-        for file in tree.all.iter().flat_map(|it| &it.snapshot.mappings).filter_map(stored_to) {
+        for file in
+            tree.all.iter().flat_map(|it| &it.snapshot.mappings).filter_map(writable_holonfs_file)
+        {
             if by_inode.get(file.inode_identity()).is_none() {
                 by_inode.insert(file.inode_identity(), file.clone())?;
             }

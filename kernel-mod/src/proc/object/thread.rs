@@ -20,7 +20,7 @@ use kapi::{
     alloc::boxed,
     task::{
         creds::Attributes as RawAttributes,
-        current::{self, Own, SigInfo, ThreadState},
+        current::{self, CurrentTask, SigInfo, ThreadState},
         Task,
     },
     wait::Mode,
@@ -40,7 +40,7 @@ const FUTEX_HAS_TIMEOUT: u32 = 0x40;
 /// Dumps the calling thread just before it returns to user mode. Its pending signals are added
 /// later, when no thread of the tree can send one any more.
 #[inline(never)]
-pub(crate) fn capture(current: &Own, task: &Task) -> Result<Box<Thread>> {
+pub(crate) fn dump(current: &CurrentTask, task: &Task) -> Result<Box<Thread>> {
     current.restart_syscall();
     // If the tree still has the ring open, the inspection reports it before this error is seen.
     if current.is_using_a_ring() {
@@ -74,7 +74,7 @@ pub(crate) fn capture(current: &Own, task: &Task) -> Result<Box<Thread>> {
             rseq_ids: [state.rseq_cpu, state.rseq_mm_cid, state.rseq_node],
             rseq_extends_slice: state.rseq_extends_slice != 0,
         },
-        restart: restart_out(&shifted(current.restart(), task, 1)),
+        restart: dump_restart(&shifted(current.restart(), task, 1)),
         blocked: state.blocked,
         saved: (state.has_saved_mask != 0).then_some(state.saved_mask),
         alt_stack: AltStack {
@@ -94,7 +94,7 @@ fn clock_of(raw: &current::Restart) -> i32 {
     }
 }
 
-fn restart_out(raw: &current::Restart) -> Restart {
+fn dump_restart(raw: &current::Restart) -> Restart {
     match raw.kind {
         current::RESTART_NANOSLEEP => Restart::Nanosleep {
             deadline: Deadline { clock: raw.clock, at_ns: raw.expires_ns },
@@ -126,7 +126,7 @@ fn shifted(raw: current::Restart, task: &Task, direction: i64) -> current::Resta
     current::Restart { expires_ns: at.max(0) as u64, ..raw }
 }
 
-fn restart_in(restart: &Restart) -> current::Restart {
+fn restore_restart(restart: &Restart) -> current::Restart {
     let mut raw = current::Restart::default();
     match *restart {
         Restart::None => raw.kind = current::RESTART_NONE,
@@ -162,9 +162,9 @@ const EINTR: u64 = -4i64 as u64;
 
 /// Restores the registers and state of the calling thread, but leaves all signals blocked.
 #[inline(never)]
-pub(crate) fn put_back(current: &Own, task: &Task, image: &Thread) {
+pub(crate) fn restore(current: &CurrentTask, task: &Task, image: &Thread) {
     let mut regs = image.regs.0;
-    let restart = shifted(restart_in(&image.restart), task, -1);
+    let restart = shifted(restore_restart(&image.restart), task, -1);
     let lost = current.set_restart(&restart).is_err() || matches!(image.restart, Restart::None);
     if lost && regs[Regs::RAX] == RESTART_BLOCK && regs[Regs::ORIG_RAX] != u64::MAX {
         regs[Regs::RAX] = EINTR;
@@ -202,10 +202,10 @@ pub(crate) fn pending(all: &[Pending], shared: bool) -> impl Iterator<Item = Sig
 
 /// Restores the signal mask of the calling thread. It first gives the main thread time to take the
 /// process's signals, because programs rely on that thread's system call being interrupted.
-pub(crate) fn unblock(current: &Own, blocked: u64, idle: &WaitQueue) {
+pub(crate) fn unblock(current: &CurrentTask, blocked: u64, idle: &WaitQueue) {
     const PAUSES_MAX: usize = 100;
     let pause = || idle.wait(Mode::Killable, Some(Duration::from_millis(1)), || false).is_ok();
-    (0..PAUSES_MAX).all(|_| current.signals_of_first() & !blocked != 0 && pause());
+    (0..PAUSES_MAX).all(|_| current.main_thread_signals() & !blocked != 0 && pause());
     current.set_mask(blocked);
 }
 

@@ -9,7 +9,7 @@ use ckpt::{
 use kapi::{
     alloc::collected,
     task::{
-        current::{clock_now, Own},
+        current::{clock_now, CurrentTask},
         Task,
     },
     wait::Mode,
@@ -76,7 +76,7 @@ pub(crate) fn of(task: &Task) -> Result<Timers> {
 }
 
 /// Restores the state of the calling process's POSIX timers that no system call can set.
-pub(crate) fn finish(current: &Own, timers: &Timers) -> Result {
+pub(crate) fn finish(current: &CurrentTask, timers: &Timers) -> Result {
     let wanting = timers.posix.iter().filter(|timer| timer.overruns != 0 || timer.is_relative);
     let mut all = collected(wanting.map(|timer| {
         Ok(kapi::task::timers::Timer {

@@ -6,7 +6,7 @@ use ckpt::object::{
     thread::Thread,
     usage::{Times, Usage},
 };
-use kapi::task::{current::Own, relatives::Relative, usage as raw, Facts};
+use kapi::task::{current::CurrentTask, relatives::Relative, usage as raw, Facts};
 use netproto::Pid;
 
 pub(crate) fn from_raw(usage: &raw::Usage) -> Usage {
@@ -41,14 +41,14 @@ pub(crate) fn zombie(Relative { task, is }: &Relative) -> Zombie {
 }
 
 /// Restores the values of the calling thread.
-pub(crate) fn set_thread(current: &Own, thread: &Thread) {
+pub(crate) fn set_thread(current: &CurrentTask, thread: &Thread) {
     current.set_started(thread.started_ns);
     current.set_thread_usage(&to_raw(&thread.usage));
 }
 
 /// Restores the values of the calling process, after those of all its threads.
 #[inline(never)]
-pub(crate) fn set_process(current: &Own, times: &Times) {
+pub(crate) fn set_process(current: &CurrentTask, times: &Times) {
     current.set_times(&raw::Times {
         own: to_raw(&times.own),
         children: to_raw(&times.children),
@@ -59,7 +59,7 @@ pub(crate) fn set_process(current: &Own, times: &Times) {
 }
 
 /// Makes the calling process exit with a wait status, and with this usage for its parent to see.
-pub(crate) fn exit(current: &Own, status: i32, usage: &Usage) {
+pub(crate) fn exit(current: &CurrentTask, status: i32, usage: &Usage) {
     current.set_total_usage(&to_raw(usage));
     current.exit(status);
 }

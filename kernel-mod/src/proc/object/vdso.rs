@@ -5,9 +5,9 @@ use core::ops::Range;
 use ckpt::{
     manifest::Memory,
     object::{subject::ANY_KERNEL, vma::VmaKind},
-    Bytes, Final, Manifest,
+    Bytes, FreezeImage, Manifest,
 };
-use kapi::{mm::vdso, task::current::Own, Errno, Result};
+use kapi::{mm::vdso, task::current::CurrentTask, Errno, Result};
 use sched_migrate::Failure;
 
 use super::layout;
@@ -63,7 +63,11 @@ fn new_range(memory: &Memory) -> Option<Range<u64>> {
 
 /// Maps a forwarder if the calling process needs one. Returns where this kernel's vDSO belongs.
 #[inline(never)]
-pub(crate) fn restore(current: &Own, root: &Manifest, memory: &Memory) -> Result<Range<u64>> {
+pub(crate) fn restore(
+    current: &CurrentTask,
+    root: &Manifest,
+    memory: &Memory,
+) -> Result<Range<u64>> {
     let Some(old) = foreign(root).filter(|_| has_vdso(memory)) else {
         return Ok(memory.mm.vdso_start..memory.mm.vdso_end);
     };
@@ -77,7 +81,7 @@ pub(crate) fn restore(current: &Own, root: &Manifest, memory: &Memory) -> Result
 }
 
 /// Whether a frozen process can resume. A thread cannot return into the middle of other code.
-pub(crate) fn can_resume(root: &Manifest, memory: &Memory, part: &Final) -> bool {
+pub(crate) fn can_resume(root: &Manifest, memory: &Memory, part: &FreezeImage) -> bool {
     if different(root).is_none() || !has_vdso(memory) {
         return true;
     }

@@ -28,10 +28,10 @@ use sched_migrate::{
 use zerocopy::{FromBytes, IntoBytes};
 
 use crate::{
-    base::ioctl::{must_be_zero, take, OpenFile},
+    base::ioctl::{must_be_zero, read_arg, OpenFile},
     job::{
         self,
-        events::{self, What},
+        events::{self, ProcessEvent},
         list::Job,
         Tables,
     },
@@ -39,7 +39,7 @@ use crate::{
     proc::{
         object::usage,
         runtime::{residents::WITHOUT_SURROGATE, watches::watch},
-        surrogate::record::{is_surrogate, Ended, Role, RECORDS},
+        surrogate::record::{is_surrogate, ExitStatus, Role, RECORDS},
         types::ids::slot_of,
     },
 };
@@ -153,7 +153,7 @@ pub(crate) fn begin(tables: &mut Tables, process: GlobalPid, pair: Pair) -> Opti
 
 /// Counts the run of a process that has exited. Must be called before its record is removed.
 #[inline(never)]
-pub(crate) fn exited(tables: &mut Tables, process: GlobalPid, ended: &Ended) {
+pub(crate) fn exited(tables: &mut Tables, process: GlobalPid, ended: &ExitStatus) {
     // A run that a signal or the loss of its node has cut short says nothing about the program.
     let is_complete = ended.status & 0x7f == 0 && ended.status >> 8 != EXIT_NODE_LOST as i32;
     if let Some(usage) = ended.usage.as_ref().filter(|_| is_complete) {
@@ -222,14 +222,14 @@ pub(crate) fn choose(
     job.rooms.close(|slot| !net::is_up(slot));
     let target = job.rooms.take(now, pages, home, |slot| count_at(&counts, slot));
     if let Some(is_short) = job.rooms.ask(now) {
-        events::process(process, What::WantsRoom, own, is_short.into());
+        events::process(process, ProcessEvent::NeedsCapacity, own, is_short.into());
     }
     tables[&LEARNING].runs.get_mut(process)?.target = target;
     target
 }
 
 /// The program runs at home after all. If its target was at fault, that gets no others for now.
-pub(crate) fn stays(tables: &mut Tables, process: GlobalPid, target_failed: bool) {
+pub(crate) fn cancel_placement(tables: &mut Tables, process: GlobalPid, target_failed: bool) {
     let target = tables[&LEARNING].runs.get_mut(process).and_then(|run| run.target.take());
     if let (true, Ok(job)) = (target_failed, tables.jobs.get_mut(process.job)) {
         job.rooms.close(|slot| Some(slot) == target);
@@ -244,7 +244,7 @@ fn read_array<T: FromBytes>(address: u64, count: u32, count_max: usize) -> Resul
 }
 
 pub(crate) fn room_set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: RoomSet = take(arg)?;
+    let call: RoomSet = read_arg(arg)?;
     must_be_zero(&[call.reserved])?;
     let mut entries: Vec<RoomEntry> = read_array(call.entries, call.count, SLOTS)?;
     let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
@@ -266,7 +266,7 @@ pub(crate) fn room_set(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 pub(crate) fn hold_set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: HoldSet = take(arg)?;
+    let call: HoldSet = read_arg(arg)?;
     if call.paused > 1 {
         return Err(Errno::EINVAL);
     }

@@ -18,7 +18,7 @@ use sched_migrate::policy::{
 use crate::{
     job::Tables,
     net,
-    proc::{runtime::watches::watch, surrogate::record::Record, types::saved_exec::Counted},
+    proc::{runtime::watches::watch, surrogate::record::Record, types::saved_exec::LoadCharge},
 };
 
 pub(crate) static PLACEMENT: Keyed<Placement> = Keyed::new(Placement::EMPTY);
@@ -116,7 +116,7 @@ impl Placement {
     }
 
     /// Counts a placed program on a different node from now on, or on none.
-    pub(crate) fn change(&mut self, counted: &Counted, to: Option<Slot>) {
+    pub(crate) fn change(&mut self, counted: &LoadCharge, to: Option<Slot>) {
         if let Some(slot) = counted.replace(to) {
             self.end(slot);
         }
@@ -137,12 +137,12 @@ impl Placement {
 pub(crate) fn count(tables: &mut Tables, record: &Record, at: Option<Slot>) {
     let saved_exec = record.state.lock().saved_exec.clone();
     if let Some(saved_exec) = saved_exec {
-        tables[&PLACEMENT].change(&saved_exec.counted, at);
+        tables[&PLACEMENT].change(&saved_exec.charge, at);
     }
 }
 
 /// Counts a program that was placed on this node in the local load until it exits.
-pub(crate) fn note_stayed(tables: &mut Tables, process: GlobalPid, own: Slot) {
+pub(crate) fn count_local(tables: &mut Tables, process: GlobalPid, own: Slot) {
     let known = tables[&LOCAL_PROGRAMS].contains(&process)
         || tables[&LOCAL_PROGRAMS].try_reserve(1).is_err();
     let Ok(task) = Task::current() else { return };
@@ -153,7 +153,7 @@ pub(crate) fn note_stayed(tables: &mut Tables, process: GlobalPid, own: Slot) {
 }
 
 /// Takes a listed program that runs on this node out of its load. Ignores other processes.
-pub(crate) fn uncount_stayed(tables: &mut Tables, process: GlobalPid) {
+pub(crate) fn uncount_local(tables: &mut Tables, process: GlobalPid) {
     let stayed = tables[&LOCAL_PROGRAMS].len();
     tables[&LOCAL_PROGRAMS].retain(|one| *one != process);
     if let (true, Some(own)) = (tables[&LOCAL_PROGRAMS].len() < stayed, net::own_slot()) {

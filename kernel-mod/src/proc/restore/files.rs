@@ -9,7 +9,7 @@ use ckpt::{
         fs::HomeFile,
     },
 };
-use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::Own, Errno, Result};
+use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::CurrentTask, Errno, Result};
 
 use super::incoming::{Incoming, Member};
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 
 /// Opens the files of a manifest in its restore helper. A placed program gets them under their
 /// numbers. For a running process they are kept until the freeze image says which it still has.
-pub(crate) fn open_ahead(current: &Own, incoming: &Incoming, member: &Member) -> Result {
+pub(crate) fn open_ahead(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
     let files = &member.manifest.files;
     let kinds = files.descriptions.iter();
     if incoming.is_exec() {
@@ -41,7 +41,7 @@ pub(crate) fn open_ahead(current: &Own, incoming: &Incoming, member: &Member) ->
 /// restorer's own descriptor `control` gets a number that is not in the table, which is returned.
 #[inline(never)]
 pub(crate) fn finish(
-    current: &Own,
+    current: &CurrentTask,
     incoming: &Incoming,
     member: &Member,
     files: &Files,
@@ -57,7 +57,7 @@ pub(crate) fn finish(
     };
     table.opened.try_reserve_exact(files.descriptions.len())?;
     // The exec of the image has given the helper its own credentials back.
-    current.with_creds(creds::make(current, &member.manifest.creds)?, || {
+    current.with_creds(creds::prepare(current, &member.manifest.creds)?, || {
         table.remote = remote::open_late(files, &member.manifest.files)?.into_iter();
         files.each().try_for_each(|(first, kind)| table.add(first.fd, kind))
     })?;
@@ -135,7 +135,7 @@ impl Rebuilt<'_> {
         let Some(other) = self.finished(of.member)? else {
             return self.opened.get(of.group as usize).cloned().ok_or(Errno::EINVAL);
         };
-        other.task()?.file(other.part()?.files.number_of(of.group).ok_or(Errno::EBADF)?)
+        other.task()?.file(other.freeze_image()?.files.number_of(of.group).ok_or(Errno::EBADF)?)
     }
 
     /// Waits until an earlier process has its descriptors; waiting for a later one could deadlock.
@@ -173,7 +173,7 @@ fn adjust(file: &FileRef, kind: &FileKind) -> Result {
     position.filter(|it| *it != file.info().pos).map_or(Ok(()), |it| file.seek(it))
 }
 
-fn install(current: &Own, files: &Files, opened: &[FileRef]) -> Result {
+fn install(current: &CurrentTask, files: &Files, opened: &[FileRef]) -> Result {
     files.fds.iter().try_for_each(|fd| {
         current.install_at(opened.get(fd.group as usize).ok_or(Errno::EBADF)?, fd.fd, fd.cloexec)
     })

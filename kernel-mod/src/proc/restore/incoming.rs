@@ -11,11 +11,11 @@ use kapi::{
     alloc::{collected, shared},
     fd::file_ref::FileRef,
     lock_class,
-    module::Hold,
+    module::ModuleRef,
     task::{
-        current::Own,
+        current::CurrentTask,
         keyed::Keyed,
-        park::{self, Parked, Then},
+        park::{self, AfterPark, Parked},
         Task,
     },
     wait::Mode,
@@ -37,7 +37,7 @@ use crate::{
             self,
             record::{Record, RECORDS},
         },
-        types::{ids::is_local, outcome::Done},
+        types::{ids::is_local, outcome::StepResult},
     },
 };
 
@@ -45,7 +45,7 @@ use crate::{
 pub(crate) static INCOMING: Keyed<Table<AttemptId, Arc<Incoming>>> = Keyed::new(Table::new());
 
 /// Reports a restore that has run out of memory as [`Failure::Full`].
-fn named(failure: Failure) -> Failure {
+fn map_out_of_memory(failure: Failure) -> Failure {
     match failure {
         Failure::Helper { errno, .. } if -i32::from(errno) == Errno::ENOMEM.code() => Failure::Full,
         other => other,
@@ -72,8 +72,8 @@ struct State {
     /// The surrogate's task was lent `CAP_CHECKPOINT_RESTORE`, to choose PIDs.
     has_lent: bool,
     /// The root's helper has to turn back into the surrogate. `has_reverted` is set once it has.
-    turns_back: bool,
-    is_back: bool,
+    must_revert: bool,
+    has_reverted: bool,
 }
 
 /// A process tree that is being restored on this node.
@@ -83,7 +83,7 @@ pub(crate) struct Incoming {
     pub(crate) process: GlobalPid,
     pub(crate) source: Slot,
     pub(crate) epoch: Epoch,
-    pub(crate) into: Arrival,
+    pub(crate) arrival: Arrival,
     /// The processes of the tree, root first. Never empty.
     pub(crate) members: Vec<Arc<Member>>,
     pub(crate) manifest_bytes: Vec<u8>,
@@ -95,14 +95,14 @@ pub(crate) struct Incoming {
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
     state: SpinLock<State>,
-    _hold: Hold,
+    _hold: ModuleRef,
 }
 
 /// The arguments of [`Incoming::new`].
-pub(crate) struct Parts {
+pub(crate) struct IncomingParams {
     pub(crate) attempt: AttemptId,
     pub(crate) source: Slot,
-    pub(crate) into: Arrival,
+    pub(crate) arrival: Arrival,
     pub(crate) manifests: Vec<Manifest>,
     pub(crate) manifest_bytes: Vec<u8>,
     pub(crate) record: Option<Arc<Record>>,
@@ -110,11 +110,11 @@ pub(crate) struct Parts {
 
 impl Incoming {
     #[inline(never)]
-    pub(crate) fn new(parts: Parts) -> Result<Arc<Self>> {
+    pub(crate) fn new(parts: IncomingParams) -> Result<Arc<Self>> {
         let members = collected(parts.manifests.into_iter().map(Member::new))?;
         let root = &members.first().ok_or(Errno::EINVAL)?.manifest.subject;
         let further =
-            members.iter().flat_map(|it| it.memory()).map(|it| it.belongings.threads.len());
+            members.iter().flat_map(|it| it.memory()).map(|it| it.process_state.threads.len());
         let unready = members.len() + further.sum::<usize>();
         let state = State { unready, unapplied: members.len(), ..State::default() };
         shared(Self {
@@ -122,7 +122,7 @@ impl Incoming {
             process: root.process,
             source: parts.source,
             epoch: root.epoch,
-            into: parts.into,
+            arrival: parts.arrival,
             members,
             manifest_bytes: parts.manifest_bytes,
             record: parts.record,
@@ -130,7 +130,7 @@ impl Incoming {
             segments: Mutex::new(lock_class!(c"holon-segments"), Vec::new())?,
             files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
             state: SpinLock::new(lock_class!(c"holon-incoming"), state)?,
-            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }
 
@@ -143,7 +143,7 @@ impl Incoming {
     }
 
     /// The process whose restore helper has the caller as its main thread.
-    pub(crate) fn mine(&self) -> Option<&Arc<Member>> {
+    pub(crate) fn current_member(&self) -> Option<&Arc<Member>> {
         self.members.iter().find(|member| member.task().is_ok_and(|task| task.is_this_thread()))
     }
 
@@ -206,8 +206,8 @@ impl Incoming {
     }
 
     /// Lets the helper of a returning process choose thread IDs and PIDs, until its next exec.
-    pub(crate) fn lend(&self, current: &Own) -> Result {
-        if self.into == Arrival::Home && !self.is_exec() && current.may_choose_pids(true)? {
+    pub(crate) fn lend_capability(&self, current: &CurrentTask) -> Result {
+        if self.arrival == Arrival::Home && !self.is_exec() && current.may_choose_pids(true)? {
             self.state.lock().has_lent |= current.id() == self.process.pid.0;
         }
         Ok(())
@@ -218,9 +218,9 @@ impl Incoming {
         *self.files.lock() = files;
     }
 
-    pub(crate) fn tell(&self, outcome: core::result::Result<Done, Failure>) {
+    pub(crate) fn report(&self, outcome: core::result::Result<StepResult, Failure>) {
         if let Ok(proc) = runtime::get() {
-            proc.push(Input::Target(self.attempt, outcome.map_err(named)));
+            proc.push(Input::Target(self.attempt, outcome.map_err(map_out_of_memory)));
         }
     }
 
@@ -228,7 +228,7 @@ impl Incoming {
     /// done.
     pub(crate) fn ready(&self) {
         if count_down(&mut self.state.lock().unready) {
-            self.tell(Ok(Done::Restored));
+            self.report(Ok(StepResult::Restored));
         }
     }
 
@@ -236,7 +236,9 @@ impl Incoming {
     pub(crate) fn applied(&self) {
         if count_down(&mut self.state.lock().unapplied) {
             let away = |it: &Arc<Member>| it.space.lock().as_ref().map(|it| it.stat().outstanding);
-            self.tell(Ok(Done::Applied(self.members.iter().filter_map(away).sum::<u64>() * 4096)));
+            self.report(Ok(StepResult::Applied(
+                self.members.iter().filter_map(away).sum::<u64>() * 4096,
+            )));
         }
     }
 
@@ -281,9 +283,9 @@ impl Incoming {
     /// gone.
     pub(crate) fn discard(self: &Arc<Self>) {
         let at_work = self.record.as_ref().filter(|record| {
-            record.state.lock().helping.is_some_and(|it| it.attempt == self.attempt)
+            record.state.lock().helper.is_some_and(|it| it.attempt == self.attempt)
         });
-        self.state.lock().turns_back = at_work.is_some();
+        self.state.lock().must_revert = at_work.is_some();
         self.enter(Phase::Discard);
         for member in &self.members {
             member.threads.wake_all();
@@ -294,11 +296,11 @@ impl Incoming {
         // The helper may be in user mode, where it would exit on finding that its image is gone.
         if let Some(Err(errno)) = at_work.map(|record| park::request(&record.task, self.clone())) {
             log::warn!("{}: cannot interrupt the restore helper: {errno}", self.process);
-            self.state.lock().turns_back = false;
+            self.state.lock().must_revert = false;
         }
         // If this fails, a helper that `SIGSTOP` has stopped turns back when it is continued.
         let _ = at_work.map(|record| record.task.run_work_despite_stop());
-        self.tell_if_gone();
+        self.report_if_discarded();
     }
 
     /// Forgets a helper that has exited or is the surrogate again. Returns whether there was one.
@@ -306,16 +308,16 @@ impl Incoming {
         let had = member.helper.lock().take().is_some();
         member.prepared.lock().clear();
         if self.surrogate_of(member).is_some() {
-            self.state.lock().is_back = true;
+            self.state.lock().has_reverted = true;
         }
-        self.tell_if_gone();
+        self.report_if_discarded();
         had
     }
 
-    fn tell_if_gone(&self) {
+    fn report_if_discarded(&self) {
         let is_due = {
             let state = self.state.lock();
-            state.phase == Phase::Discard && (state.is_back || !state.turns_back)
+            state.phase == Phase::Discard && (state.has_reverted || !state.must_revert)
         };
         if is_due && self.members.iter().all(|member| member.task().is_err()) {
             self.members.iter().for_each(|member| drop(member.space.lock().take()));
@@ -325,7 +327,7 @@ impl Incoming {
 
     /// Makes a discarded helper exit, or turn back into the surrogate. Called by its main thread.
     #[inline(never)]
-    pub(crate) fn leave(&self, current: &Own, member: &Member) {
+    pub(crate) fn leave(&self, current: &CurrentTask, member: &Member) {
         if kapi::thread::fatal_signal_pending() {
             return;
         }
@@ -335,9 +337,9 @@ impl Incoming {
         self.purge_address();
         let has_lent = self.state.lock().has_lent;
         // The user can trace the surrogate, so the lent capability must be revoked first.
-        let back = surrogate::wait_alone(current, record)
+        let back = surrogate::wait_for_other_threads(current, record)
             .and_then(|()| has_lent.then(|| current.may_choose_pids(false)).transpose())
-            .and_then(|_| surrogate::become_one(current, record));
+            .and_then(|_| surrogate::enter(current, record));
         if let Err(errno) = back {
             log::error!(
                 "{}: killed, because it cannot become a surrogate again: {errno}",
@@ -350,7 +352,7 @@ impl Incoming {
 
     /// Turns a helper that has failed in user mode back into the surrogate when its ioctl returns.
     /// If this waited for the driver, the helper could exit first, which would kill the body.
-    pub(crate) fn turn_back(self: &Arc<Self>) -> Result {
+    pub(crate) fn revert_to_surrogate(self: &Arc<Self>) -> Result {
         match self.record.as_ref().filter(|_| !is_local(self.attempt)) {
             Some(record) => park::request(&record.task, self.clone()),
             None => Ok(()),
@@ -358,7 +360,7 @@ impl Incoming {
     }
 
     /// Waits in the helper of a placed exec until the driver releases or discards it.
-    pub(crate) fn wait_exec(&self, current: &Own) -> Result {
+    pub(crate) fn wait_exec(&self, current: &CurrentTask) -> Result {
         self.ready();
         if self.wait_for(self.root(), Phase::Release).is_err() {
             self.leave(current, self.root());
@@ -387,16 +389,16 @@ pub(crate) fn count_down(left: &mut usize) -> bool {
 
 /// Interrupts a helper in user mode, and turns it back into the surrogate.
 impl Parked for Incoming {
-    fn parked(self: Arc<Self>, current: &Own) -> Then {
-        if !current.exiting() && !self.state.lock().is_back {
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
+        if !current.exiting() && !self.state.lock().has_reverted {
             self.leave(current, self.root());
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 }
 
 /// The incoming trees that include a process.
-pub(crate) fn images_of(
+pub(crate) fn restores_of(
     tables: &Tables,
     process: GlobalPid,
 ) -> impl Iterator<Item = &Arc<Incoming>> + '_ {

@@ -11,14 +11,14 @@ use ckpt::{
         fs::Inode,
         vma::{MappedFile, Vma, VmaKind},
     },
-    Final,
+    FreezeImage,
 };
 use kapi::{
     alloc::{boxed, collected, shared},
     fd::file_ref::FileRef,
     fs::client,
-    mm::shrinker::group_pages_max,
-    task::{binfmt::Bprm, control_file, current::Own, MmInfo},
+    mm::shrinker::memcg_max_pages,
+    task::{binfmt::Bprm, control_file, current::CurrentTask, MmInfo},
     Errno, Result,
 };
 use sched_migrate::Step;
@@ -36,7 +36,7 @@ use crate::{
             file_pages, layout, stores, vdso,
         },
         surrogate::{self, record::Record},
-        types::outcome::failure,
+        types::outcome::restore_failure,
     },
 };
 
@@ -46,17 +46,17 @@ const O_NONBLOCK: u32 = 0o4000;
 
 /// Loads an image that its restore helper has executed.
 pub(crate) fn image(
-    current: &Own,
+    current: &CurrentTask,
     bprm: &Bprm<'_>,
     incoming: &Arc<Incoming>,
     member: &Arc<Member>,
 ) -> Result {
     let memory = member.memory()?;
     // Do the steps that can fail before the point of no return.
-    if incoming.pages() > group_pages_max() {
+    if incoming.pages() > memcg_max_pages() {
         return Err(Errno::ENOMEM);
     }
-    share(current, incoming, member)?;
+    create_segments(current, incoming, member)?;
     if member.process() == incoming.process {
         incoming.purge_address();
     }
@@ -66,12 +66,12 @@ pub(crate) fn image(
     };
     let files = open_mapped(incoming, memory)?;
     let info = mm_info(memory)?;
-    let format = bprm.format_now();
+    let format = bprm.current_format();
     // The process must not be dumpable until it has its own credentials.
-    bprm.hide();
+    bprm.set_nondumpable();
     bprm.begin(member.manifest.task.personality)?;
-    bprm.keep_format(&format);
-    let made = make(current, member, memory, (&exe, &files, &info))
+    bprm.restore_format(&format);
+    let made = build_address_space(current, member, memory, (&exe, &files, &info))
         .map(|()| file_pages::read_ahead(memory, &files, || incoming.phase() != Phase::Restore))
         .and_then(|()| enter_restorer(current, bprm, incoming, member));
     match (made, incoming.surrogate_of(member)) {
@@ -81,10 +81,10 @@ pub(crate) fn image(
 }
 
 /// Creates the shared memory of the tree, if this is its root.
-fn share(current: &Own, incoming: &Incoming, member: &Member) -> Result {
+fn create_segments(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
     if member.process() == incoming.process {
-        let made = collected(member.memory()?.belongings.segments.iter().map(|bytes| {
-            let segment = current.make_segment(bytes.len())?;
+        let made = collected(member.memory()?.process_state.segments.iter().map(|bytes| {
+            let segment = current.create_segment(bytes.len())?;
             segment.write_segment(0, bytes).map(|()| segment)
         }))?;
         *incoming.segments.lock() = made;
@@ -108,7 +108,7 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
             let is_local = client::open_of(&file).is_none() && file.info().nameless == 0;
             let reopens = is_contested && is_local && file.locks_of(1).is_empty();
             if reopens {
-                file.open_again().map(Some)
+                file.reopen().map(Some)
             } else {
                 Ok(Some(file))
             }
@@ -118,8 +118,8 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
 }
 
 #[inline(never)]
-fn make(
-    current: &Own,
+fn build_address_space(
+    current: &CurrentTask,
     member: &Member,
     memory: &Memory,
     (exe, files, info): (&FileRef, &[Option<FileRef>], &MmInfo),
@@ -138,7 +138,7 @@ fn make(
 /// kernel would otherwise kill the task, and with it the body on the other node.
 #[inline(never)]
 fn back_to_surrogate(
-    current: &Own,
+    current: &CurrentTask,
     bprm: &Bprm<'_>,
     incoming: &Incoming,
     record: &Arc<Record>,
@@ -148,7 +148,7 @@ fn back_to_surrogate(
     let stub = record.state.lock().stub.ok_or(Errno::EIO)?;
     bprm.start(stub.code, u64::from(fd), stub.data)?;
     log::warn!("{}: cannot rebuild the address space: {errno}", incoming.process);
-    incoming.tell(Err(failure(Step::Layout, errno)));
+    incoming.report(Err(restore_failure(Step::Layout, errno)));
     incoming.forget_helper(incoming.root());
     Ok(())
 }
@@ -214,7 +214,7 @@ fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
 }
 
 fn enter_restorer(
-    current: &Own,
+    current: &CurrentTask,
     bprm: &Bprm<'_>,
     incoming: &Arc<Incoming>,
     member: &Arc<Member>,
@@ -233,13 +233,18 @@ fn enter_restorer(
     current.close_all();
     lists.fd = control_file::open(current, shared(Control(incoming.clone(), member.clone()))?, 0)?;
     let entry = lists.entry(0)?;
-    incoming.lend(current)?;
+    incoming.lend_capability(current)?;
     bprm.start(entry.code, u64::from(lists.fd), entry.data)
 }
 
 /// Applies the freeze image's changes to the layout, and what belongs to the tree as a whole.
 #[inline(never)]
-pub(crate) fn apply(current: &Own, incoming: &Incoming, member: &Member, part: &Final) -> Result {
+pub(crate) fn apply(
+    current: &CurrentTask,
+    incoming: &Incoming,
+    member: &Member,
+    part: &FreezeImage,
+) -> Result {
     let memory = member.memory()?;
     *member.stored.lock() = stores::invalidate(&incoming.adopted, memory)?;
     for span in &part.change.unmap {

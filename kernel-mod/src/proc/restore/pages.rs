@@ -6,18 +6,18 @@ use alloc::vec::Vec;
 use ckpt::{
     manifest::Memory,
     object::{
-        pagemap::{PageRange, Pagemap, Piece},
+        pagemap::{PageRange, PageRun, Pagemap},
         vma::VmaKind,
     },
-    Final,
+    FreezeImage,
 };
-use kapi::{mm::Mm, task::current::Own, Errno, Result};
+use kapi::{mm::Mm, task::current::CurrentTask, Errno, Result};
 
 use super::incoming::Member;
-use crate::postcopy::space::Target;
+use crate::postcopy::address_space::Target;
 
 struct Inserter<'a> {
-    current: &'a Own,
+    current: &'a CurrentTask,
     space: &'a Target,
     mm: Mm,
     memory: &'a Memory,
@@ -26,7 +26,7 @@ struct Inserter<'a> {
 }
 
 /// Inserts the pages that the manifest lists.
-pub(crate) fn insert(current: &Own, member: &Member) -> Result {
+pub(crate) fn insert(current: &CurrentTask, member: &Member) -> Result {
     let beyond_end = insert_all(current, member, &member.memory()?.pagemap, &[])?;
     *member.beyond_end.lock() = beyond_end;
     Ok(())
@@ -37,14 +37,14 @@ pub(crate) fn insert(current: &Own, member: &Member) -> Result {
 /// A file may have grown again since pages were found beyond its end, so those are tried once more.
 /// What still lies beyond it stays out: truncation discards private copies of a file's pages too,
 /// and an access gets `SIGBUS` as it would on a single machine.
-pub(crate) fn insert_changed(current: &Own, member: &Member, part: &Final) -> Result {
+pub(crate) fn insert_changed(current: &CurrentTask, member: &Member, part: &FreezeImage) -> Result {
     let left_out = core::mem::take(&mut *member.beyond_end.lock());
     insert_all(current, member, &part.pagemap, &left_out).map(drop)
 }
 
 /// Returns the pages that lie beyond the end of their file.
 fn insert_all(
-    current: &Own,
+    current: &CurrentTask,
     member: &Member,
     pagemap: &Pagemap,
     further: &[PageRange],
@@ -87,7 +87,7 @@ impl Inserter<'_> {
     }
 
     fn anonymous(&self, pagemap: &Pagemap, range: PageRange) -> Result {
-        for Piece { range, huge } in pagemap.pieces(range) {
+        for PageRun { range, huge } in pagemap.runs(range) {
             match huge {
                 true => self.space.insert_huge(&self.mm, range.start * Mm::PAGE, range.count)?,
                 false => self.space.insert(&self.mm, range.start * Mm::PAGE, range.count)?,

@@ -11,14 +11,14 @@ use alloc::{sync::Arc, vec::Vec};
 
 use ckpt::{
     object::{fd::FileKind, signal::Action, thread::Thread},
-    tree, Final, Manifest,
+    tree, FreezeImage, Manifest,
 };
 use kapi::{
     alloc::{collected, shared},
     task::{
-        control_file::{self, Ctl},
-        current::{self, CpuBounds, Own},
-        park::{self, Parked, Then},
+        control_file::{self, ControlOps},
+        current::{self, CpuBounds, CurrentTask},
+        park::{self, AfterPark, Parked},
         Task,
     },
     Errno, Result,
@@ -30,43 +30,43 @@ use super::{
     files,
     incoming::{count_down, Incoming, Member, Phase},
     load,
-    syscalls::{self, Ending},
+    syscalls::{self, FreezeInput},
 };
 use crate::proc::{
     object::{creds, fd, group_stop, stores, thread, timers, usage, vdso},
     surrogate::{delegation, signals},
-    types::outcome::failure,
+    types::outcome::restore_failure,
 };
 
 /// The control file on which the restorer reports the end of a list.
 pub(crate) struct Control(pub(crate) Arc<Incoming>, pub(crate) Arc<Member>);
 
-impl Ctl for Control {
-    fn ioctl(&self, current: &Own, cmd: u32, code: u64) -> Result<u64> {
+impl ControlOps for Control {
+    fn ioctl(&self, current: &CurrentTask, cmd: u32, code: u64) -> Result<u64> {
         let (incoming, member, task) = (self.0.clone(), self.1.clone(), current.thread()?);
         if cmd != control_file::DONE || !member.task()?.is_current() {
             return Err(Errno::ENOTTY);
         }
-        let parked = shared(Seat { incoming, member, task: task.clone(), code });
+        let parked = shared(ParkedThread { incoming, member, task: task.clone(), code });
         // If this fails for lack of memory, the restorer repeats the ioctl.
         parked.and_then(|it| park::request(&task, it)).map(|()| 0)
     }
 }
 
 /// A thread at the end of a list.
-struct Seat {
+struct ParkedThread {
     incoming: Arc<Incoming>,
     member: Arc<Member>,
     task: Task,
     code: u64,
 }
 
-impl Parked for Seat {
-    fn parked(self: Arc<Self>, current: &Own) -> Then {
+impl Parked for ParkedThread {
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         let Self { incoming, member, code, .. } = &*self;
         // If the helper is gone, the task has turned back into the surrogate.
         if current.exiting() || member.task().is_err() {
-            return Then::GoOn;
+            return AfterPark::Resume;
         }
         let outcome = match *code {
             syscalls::BORN => self.born(current),
@@ -81,41 +81,41 @@ impl Parked for Seat {
             current.clear_thread_state();
             let step = if *code > syscalls::FINISHED { Step::Restorer } else { Step::Apply };
             if incoming.phase() < Phase::Release {
-                incoming.tell(Err(failure(step, errno)));
+                incoming.report(Err(restore_failure(step, errno)));
             }
             if current.id() != member.process().pid.0 {
-                return Then::End;
+                return AfterPark::ExitThread;
             }
             let _ = incoming.wait_for(member, Phase::Discard);
             incoming.leave(current, member);
-            Then::GoOn
+            AfterPark::Resume
         })
     }
 }
 
-impl Seat {
-    fn born(&self, current: &Own) -> Result<Then> {
+impl ParkedThread {
+    fn born(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, .. } = self;
         incoming.ready();
         incoming.wait(&member.threads, || member.progress.lock().unloaded.is_some())?;
-        let Some((index, _)) = member.part()?.threads.find(Pid(current.id())) else {
+        let Some((index, _)) = member.freeze_image()?.threads.find(Pid(current.id())) else {
             // The thread has exited on the source since the manifest was taken.
             self.count_loaded();
-            return Ok(Then::End);
+            return Ok(AfterPark::ExitThread);
         };
-        member.lists.lock().enter(current, index).map(|()| Then::GoOn)
+        member.lists.lock().enter(current, index).map(|()| AfterPark::Resume)
     }
 
     /// Keeps the thread on CPUs whose numbers it is prepared to see. One that has chosen its CPUs
     /// itself is bound to those by its list of calls.
-    fn confine(&self, current: &Own, thread: &Thread) -> Result {
+    fn confine(&self, current: &CurrentTask, thread: &Thread) -> Result {
         if !thread.affinity.is_empty() {
             return Ok(());
         }
         let bounds = CpuBounds { cpus: thread.cpus_max, nodes: thread.numa_nodes_max };
         current.set_cpu_bounds(bounds).inspect_err(|errno| {
             if *errno == Errno::EOPNOTSUPP {
-                self.incoming.tell(Err(Failure::Processor));
+                self.incoming.report(Err(Failure::Processor));
             }
         })
     }
@@ -129,35 +129,40 @@ impl Seat {
     /// Restores a thread other than the main one. Everything that other threads could observe about
     /// it is in place before any of them runs.
     #[inline(never)]
-    fn loaded(&self, current: &Own) -> Result<Then> {
+    fn loaded(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, task, .. } = self;
-        let part = member.part()?;
+        let part = member.freeze_image()?;
         let (_, thread) = part.threads.find(Pid(current.id())).ok_or(Errno::EINVAL)?;
-        current.take_on(creds::make(current, &member.manifest.creds)?);
+        current.commit_creds(creds::prepare(current, &member.manifest.creds)?);
         creds::set_thread(current, &member.manifest, thread);
         self.confine(current, thread)?;
         usage::set_thread(current, thread);
         thread::pending(&thread.pending, false).try_for_each(|signal| task.signal(&signal))?;
-        thread::put_back(current, task, thread);
+        thread::restore(current, task, thread);
         current.resume_seccomp();
         self.count_loaded();
         incoming.wait(&member.threads, || member.progress.lock().runs)?;
         thread::unblock(current, thread.blocked, &member.threads);
-        Ok(Then::GoOn)
+        Ok(AfterPark::Resume)
     }
 
     #[inline(never)]
-    fn prepared(&self, current: &Own) -> Result<Then> {
+    fn prepared(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, task, .. } = self;
         incoming.ready();
         incoming.wait_for(member, Phase::Apply)?;
-        let part = &*member.part()?;
-        if !part.threads.0.iter().all(|thread| current.can_be(&thread.xstate.0, &thread.affinity)) {
-            incoming.tell(Err(Failure::Processor));
+        let part = &*member.freeze_image()?;
+        if !part
+            .threads
+            .0
+            .iter()
+            .all(|thread| current.supports_cpu_state(&thread.xstate.0, &thread.affinity))
+        {
+            incoming.report(Err(Failure::Processor));
             return Err(Errno::EOPNOTSUPP);
         }
         if !vdso::can_resume(&incoming.root().manifest, member.memory()?, part) {
-            incoming.tell(Err(Failure::Kernel));
+            incoming.report(Err(Failure::Kernel));
             return Err(Errno::EOPNOTSUPP);
         }
         // A mapping that is newer than the manifest may overlap the restorer.
@@ -167,16 +172,16 @@ impl Seat {
         let all = incoming.members.iter().map(|it| &it.manifest);
         let group = tree::group_to_join(&member.manifest.subject, all);
         let now = timers::catch_up(task, &part.freeze.clocks)?;
-        member.lists.lock().end(current, &Ending { part, late, group, now })?;
+        member.lists.lock().end(current, &FreezeInput { part, late, group, now })?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {
             return self.created(current);
         }
-        member.lists.lock().enter(current, part.threads.0.len() + 1).map(|()| Then::GoOn)
+        member.lists.lock().enter(current, part.threads.0.len() + 1).map(|()| AfterPark::Resume)
     }
 
     /// The threads that are newer than the manifest.
-    fn late_threads(&self, current: &Own, part: &Final) -> Result<Vec<Pid>> {
-        let made = &self.member.memory()?.belongings.threads;
+    fn late_threads(&self, current: &CurrentTask, part: &FreezeImage) -> Result<Vec<Pid>> {
+        let made = &self.member.memory()?.process_state.threads;
         let is_late = |id: &Pid| id.0 != current.id() && made.binary_search(id).is_err();
         collected(part.threads.0.iter().map(|it| it.id).filter(is_late).map(Ok))
     }
@@ -184,50 +189,50 @@ impl Seat {
     /// Installs the descriptors. That renumbers the restorer's own, so the other threads start
     /// their lists only afterwards.
     #[inline(never)]
-    fn created(&self, current: &Own) -> Result<Then> {
+    fn created(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, .. } = self;
-        let (part, control) = (&*member.part()?, member.lists.lock().fd);
+        let (part, control) = (&*member.freeze_image()?, member.lists.lock().fd);
         let control = files::finish(current, incoming, member, &part.files, control)
-            .inspect_err(|errno| incoming.tell(Err(failure(Step::Files, *errno))))?;
+            .inspect_err(|errno| incoming.report(Err(restore_failure(Step::Files, *errno))))?;
         member.lists.lock().fd = control;
         let (made, late) =
-            (&member.memory()?.belongings.threads, self.late_threads(current, part)?);
+            (&member.memory()?.process_state.threads, self.late_threads(current, part)?);
         member.progress.lock().unloaded = Some(made.len() + late.len());
         member.threads.wake_all();
         if late.is_empty() {
             return self.cloned(current);
         }
-        member.lists.lock().enter(current, part.threads.0.len()).map(|()| Then::GoOn)
+        member.lists.lock().enter(current, part.threads.0.len()).map(|()| AfterPark::Resume)
     }
 
     /// Starts the main thread's last list. That arms the timers, so all CPU clocks must be set
     /// first.
-    fn cloned(&self, current: &Own) -> Result<Then> {
+    fn cloned(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, .. } = self;
         incoming.wait(&member.wake, || member.progress.lock().unloaded == Some(0))?;
-        let part = member.part()?;
+        let part = member.freeze_image()?;
         let (index, thread) = part.threads.find(Pid(current.id())).ok_or(Errno::EINVAL)?;
         self.confine(current, thread)?;
         usage::set_thread(current, thread);
         usage::set_process(current, &part.freeze.times);
-        member.lists.lock().enter(current, index).map(|()| Then::GoOn)
+        member.lists.lock().enter(current, index).map(|()| AfterPark::Resume)
     }
 
     #[inline(never)]
-    fn finished(&self, current: &Own) -> Result<Then> {
+    fn finished(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, task, .. } = self;
-        let (manifest, part) = (&member.manifest, member.part()?);
+        let (manifest, part) = (&member.manifest, member.freeze_image()?);
         let (_, thread) = part.threads.find(Pid(current.id())).ok_or(Errno::EINVAL)?;
         self.clean_up(current, &part)?;
         self.catch_up_with_group()?;
         fd::terminal::restore_foreground(task, &manifest.subject)?;
         // Build the credentials before the commit, while a failure only aborts the move.
-        let mut new_creds = Some(creds::make(current, &manifest.creds)?);
+        let mut new_creds = Some(creds::prepare(current, &manifest.creds)?);
         let switch_identity = |new_creds| {
-            creds::limit(current, &manifest.task);
-            current.take_on(new_creds);
+            creds::set_limits(current, &manifest.task);
+            current.commit_creds(new_creds);
             creds::set_thread(current, manifest, thread);
-            thread::put_back(current, task, thread);
+            thread::restore(current, task, thread);
             current.resume_seccomp();
         };
         // Switch a descendant now, because its parent may run first. A surrogate switches after the
@@ -269,7 +274,7 @@ impl Seat {
         current.set_mask(thread.blocked);
         member.progress.lock().runs = true;
         member.threads.wake_all();
-        Ok(Then::GoOn)
+        Ok(AfterPark::Resume)
     }
 
     /// Delivers the group signals that only the surrogate has received, because this helper did not
@@ -293,7 +298,7 @@ impl Seat {
         Ok(())
     }
 
-    fn clean_up(&self, current: &Own, part: &Final) -> Result {
+    fn clean_up(&self, current: &CurrentTask, part: &FreezeImage) -> Result {
         let mut lists = self.member.lists.lock();
         lists.unmap(current)?;
         current.close(lists.fd)?;

@@ -6,12 +6,12 @@ use ckpt::{
     calls::{Program, Start, FIRST_FREE_FD},
     freeze::Clocks,
     manifest::Memory,
-    EncodeError, Final, Manifest,
+    EncodeError, FreezeImage, Manifest,
 };
 use kapi::{
     alloc::collected,
     mm::Mm,
-    task::current::{Own, Stub},
+    task::current::{CurrentTask, Stub},
     uaccess::UserSlice,
     Errno, Result,
 };
@@ -44,14 +44,14 @@ pub(crate) struct Lists {
 }
 
 /// The input for the lists that run during the freeze.
-pub(crate) struct Ending<'a> {
-    pub(crate) part: &'a Final,
+pub(crate) struct FreezeInput<'a> {
+    pub(crate) part: &'a FreezeImage,
     pub(crate) late: &'a [Pid],
     pub(crate) group: Option<Pid>,
     pub(crate) now: Clocks,
 }
 
-impl Ending<'_> {
+impl FreezeInput<'_> {
     fn write(
         &self,
         program: &mut Program,
@@ -85,7 +85,7 @@ impl Lists {
     /// Maps the list that runs before the freeze. `vdso_start` is 0 for a process without a vDSO.
     pub(crate) fn prepare(
         &mut self,
-        current: &Own,
+        current: &CurrentTask,
         manifest: &Manifest,
         memory: &Memory,
         vdso_start: u64,
@@ -95,7 +95,7 @@ impl Lists {
         if vdso_start != 0 {
             program.map_vdso(vdso_start).map_err(|_| Errno::ENOMEM)?;
         }
-        let has_filters = !memory.belongings.filters.is_empty();
+        let has_filters = !memory.process_state.filters.is_empty();
         self.seccomp_page = has_filters.then(|| current.map_seccomp_page()).transpose()?;
         program
             .prepare(manifest, memory, self.seccomp_page.unwrap_or(0))
@@ -105,13 +105,13 @@ impl Lists {
     }
 
     /// Maps the lists that run during the freeze.
-    pub(crate) fn end(&mut self, current: &Own, ending: &Ending<'_>) -> Result {
+    pub(crate) fn end(&mut self, current: &CurrentTask, ending: &FreezeInput<'_>) -> Result {
         let mut program = Program::default();
         let starts = ending.write(&mut program, current.xstate_len() as usize);
         self.map(current, program, &starts.map_err(|_| Errno::ENOMEM)?)
     }
 
-    fn map(&mut self, current: &Own, program: Program, starts: &[Start]) -> Result {
+    fn map(&mut self, current: &CurrentTask, program: Program, starts: &[Start]) -> Result {
         self.len = program.size();
         self.pages = current.map_restorer(self.len)?;
         let (bytes, placed) = program.place(self.pages.data).map_err(|_| Errno::ENOMEM)?;
@@ -120,7 +120,7 @@ impl Lists {
     }
 
     /// Unmaps the restorer. No thread of the process may be in user mode.
-    pub(crate) fn unmap(&mut self, current: &Own) -> Result {
+    pub(crate) fn unmap(&mut self, current: &CurrentTask) -> Result {
         self.seccomp_page.take().map_or(Ok(()), |page| current.unmap(page, Mm::PAGE))?;
         current.unmap(self.pages.code, Mm::PAGE)?;
         current.unmap(self.pages.data, self.len)
@@ -132,7 +132,7 @@ impl Lists {
     }
 
     /// Makes the calling thread execute the list `index` when it returns to user mode.
-    pub(crate) fn enter(&self, current: &Own, index: usize) -> Result {
+    pub(crate) fn enter(&self, current: &CurrentTask, index: usize) -> Result {
         self.entry(index).map(|entry| current.enter_stub(&entry, self.fd))
     }
 }

@@ -10,11 +10,11 @@ use crate::net;
 
 /// The most messages that may be queued for one peer. If a link falls further behind, its session
 /// is ended, from which both nodes can recover.
-const WAITING_MAX: usize = 1 << 14;
+const MESSAGES_MAX: usize = 1 << 14;
 /// The most bytes that may be queued for one peer, which bounds the memory that a slow peer pins.
 const BYTES_MAX: usize = 16 << 20;
 
-struct Waiting {
+struct QueuedMessage {
     class: Class,
     kind: Kind,
     payload: Vec<u8>,
@@ -22,7 +22,7 @@ struct Waiting {
 
 /// The queued messages for one peer.
 struct Queue {
-    messages: VecDeque<Waiting>,
+    messages: VecDeque<QueuedMessage>,
     bytes: usize,
 }
 
@@ -55,7 +55,7 @@ impl Outbox {
                 }
             }
         }
-        if queue.keep(class, kind, payload).is_err() {
+        if queue.enqueue(class, kind, payload).is_err() {
             log::error!("closing the session with node {to}: it does not accept messages");
             queue.clear();
             net::end_session(to);
@@ -88,16 +88,16 @@ impl Outbox {
 
 impl Queue {
     /// Queues a message, or fails with `ENOMEM` and leaves the queue unchanged.
-    fn keep(&mut self, class: Class, kind: Kind, payload: &[u8]) -> Result {
+    fn enqueue(&mut self, class: Class, kind: Kind, payload: &[u8]) -> Result {
         let bytes = self.bytes.saturating_add(payload.len());
-        if self.messages.len() >= WAITING_MAX || bytes > BYTES_MAX {
+        if self.messages.len() >= MESSAGES_MAX || bytes > BYTES_MAX {
             return Err(Errno::ENOMEM);
         }
         let mut copy = Vec::new();
         copy.try_reserve_exact(payload.len())?;
         self.messages.try_reserve(1)?;
         copy.extend_from_slice(payload);
-        self.messages.push_back(Waiting { class, kind, payload: copy });
+        self.messages.push_back(QueuedMessage { class, kind, payload: copy });
         self.bytes = bytes;
         Ok(())
     }

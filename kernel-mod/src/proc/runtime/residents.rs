@@ -6,13 +6,14 @@ use kapi::task::keyed::Keyed;
 use netproto::GlobalPid;
 use sched_migrate::table::Table;
 
-use crate::{job::Tables, postcopy::space};
+use crate::{job::Tables, postcopy::address_space};
 
 /// The processes that have returned to their origin, or came as descendants.
 pub(crate) static WITHOUT_SURROGATE: Keyed<Vec<GlobalPid>> = Keyed::new(Vec::new());
 
 /// The post-copy state of each process, until it exits.
-pub(crate) static SPACES: Keyed<Table<GlobalPid, Arc<space::Target>>> = Keyed::new(Table::new());
+pub(crate) static SPACES: Keyed<Table<GlobalPid, Arc<address_space::Target>>> =
+    Keyed::new(Table::new());
 
 /// Frees this module's tables at unload.
 pub(crate) fn clear(tables: &mut Tables) {

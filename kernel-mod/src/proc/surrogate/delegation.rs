@@ -7,7 +7,7 @@
 
 use kapi::{
     task::{
-        current::{Own, SigInfo},
+        current::{CurrentTask, SigInfo},
         Task,
     },
     Result,
@@ -68,7 +68,7 @@ pub(crate) fn arrive(record: &Record) {
 
 /// Passes on the terminal's signals that the surrogate has received while it was the helper.
 #[inline(never)]
-pub(crate) fn pass_on_pending(current: &Own, record: &Record) {
+pub(crate) fn pass_on_pending(current: &CurrentTask, record: &Record) {
     let Some(delegation @ Delegation { group, .. }) = record.state.lock().delegation else {
         return;
     };

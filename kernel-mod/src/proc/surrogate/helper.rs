@@ -9,9 +9,9 @@ use kapi::{
     mm::Mm,
     task::{
         binfmt::Bprm,
-        current::{Own, STUB_ARGS_AT},
+        current::{CurrentTask, STUB_ARGS_AT},
         keyed::Keyed,
-        park::{self, Parked, Then},
+        park::{self, AfterPark, Parked},
     },
     uaccess, Errno, Result,
 };
@@ -19,14 +19,15 @@ use netproto::AttemptId;
 use sched_migrate::{Failure, Step};
 
 use super::{
-    confine, end_help,
-    record::{Ended, Helping, Record, RECORDS},
+    confine,
+    record::{ExitStatus, HelperState, Record, RECORDS},
+    restore_attributes,
 };
 use crate::{
     job,
     proc::{
-        runtime::{self, Proc},
-        types::{ids::is_local, outcome::failure},
+        runtime::{self, Runtime},
+        types::{ids::is_local, outcome::restore_failure},
     },
 };
 
@@ -41,14 +42,14 @@ pub(crate) struct Helper {
 
 /// If the stub was told to execute the helper, that exec has failed. Undoes the preparations and
 /// reports the failure.
-pub(super) fn came_back(current: &Own, record: &Record) {
-    let helping = record.state.lock().helping;
-    let Some(Helping { attempt, fds, .. }) = helping else { return };
+pub(super) fn recover_from_failed_exec(current: &CurrentTask, record: &Record) {
+    let helping = record.state.lock().helper;
+    let Some(HelperState { attempt, fds, .. }) = helping else { return };
     for fd in fds.into_iter().flatten() {
         // It is harmless if the descriptor is already closed.
         let _ = current.close(fd);
     }
-    end_help(current, record);
+    restore_attributes(current, record);
     confine(current, record);
     helper_failed(record, attempt, Errno::ENOEXEC);
 }
@@ -56,26 +57,26 @@ pub(super) fn came_back(current: &Own, record: &Record) {
 /// Handles an exec of the restore helper. A surrogate that was told to execute it gets what the
 /// helper needs at this point, where the program can no longer be substituted. `ENOEXEC` passes the
 /// exec on to the ELF loader.
-pub(crate) fn executes_helper(current: &Own, bprm: &Bprm<'_>, proc: &Proc) -> Result {
+pub(crate) fn executes_helper(current: &CurrentTask, bprm: &Bprm<'_>, proc: &Runtime) -> Result {
     let record = {
         let tables = proc.tables.lock();
         let process = tables.jobs.current().map(|(_, process)| process);
         process.and_then(|process| tables[&RECORDS].get(process).cloned())
     };
     let told =
-        |record: &Arc<Record>| record.task.is_current() && record.state.lock().helping.is_some();
+        |record: &Arc<Record>| record.task.is_current() && record.state.lock().helper.is_some();
     // Any other caller gets nothing, and its helper will find no image.
     let Some(record) = record.filter(told) else { return Err(Errno::ENOEXEC) };
     // A tracer may have made it fork a child, which could pose as the helper of a descendant.
     let left = current.leftovers();
-    if bprm.is_steered() || left.children != 0 || left.threads != 0 {
+    if bprm.is_unsafe() || left.children != 0 || left.threads != 0 {
         return Err(Errno::EPERM);
     }
-    let memory = Mm::current().ok_or(Errno::EINVAL)?.identity();
+    let memory = Mm::current().ok_or(Errno::EINVAL)?.id();
     park::request(&record.task, shared(Executed { record: record.clone(), memory })?)?;
-    bprm.hide();
+    bprm.set_nondumpable();
     let limits = current.lift_limits();
-    if let Some(before) = record.before.lock().as_mut() {
+    if let Some(before) = record.saved.lock().as_mut() {
         before.limits.get_or_insert(limits);
     }
     Err(Errno::ENOEXEC)
@@ -91,15 +92,15 @@ struct Executed {
 }
 
 impl Parked for Executed {
-    fn parked(self: Arc<Self>, current: &Own) -> Then {
-        match Mm::current().map(|now| now.identity() != self.memory) {
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
+        match Mm::current().map(|now| now.id() != self.memory) {
             _ if current.exiting() => {}
-            Some(true) => self.record.change(|state| {
-                state.helping.iter_mut().for_each(|helping| helping.trusted = true);
+            Some(true) => self.record.update(|state| {
+                state.helper.iter_mut().for_each(|helping| helping.trusted = true);
             }),
-            _ => came_back(current, &self.record),
+            _ => recover_from_failed_exec(current, &self.record),
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 }
 
@@ -116,14 +117,19 @@ const STRING_LEN: usize = 32;
 const _: () = assert!(STRINGS_AT + 5 * STRING_LEN <= STUB_ARGS_AT);
 
 #[inline(never)]
-pub(super) fn exec_helper(current: &Own, record: &Record, attempt: AttemptId, page: u64) -> Result {
+pub(super) fn exec_helper(
+    current: &CurrentTask,
+    record: &Record,
+    attempt: AttemptId,
+    page: u64,
+) -> Result {
     let (exec, device) = {
         let tables = job::lock()?;
         let helper = tables[&HELPER].as_ref().ok_or(Errno::ENOENT)?;
         (helper.exec.clone(), helper.device.clone())
     };
     let dumpable = current.set_dumpable(0);
-    if let Some(before) = record.before.lock().as_mut() {
+    if let Some(before) = record.saved.lock().as_mut() {
         before.dumpable.get_or_insert(dumpable);
     }
     let (exec_fd, device_fd) = current.without_limits(|| {
@@ -148,14 +154,14 @@ pub(super) fn exec_helper(current: &Own, record: &Record, attempt: AttemptId, pa
     uaccess::UserSlice::new(page, data.len()).write(&data)?;
     // Restore the OOM score here, because an unprivileged helper could not, and a returning process
     // must not stay exempt. The exec also needs the original resource limits.
-    if let Some(before) = record.before.lock().as_mut() {
+    if let Some(before) = record.saved.lock().as_mut() {
         current.set_oom_score(before.oom_score);
         if let Some(limits) = before.limits.take() {
             current.set_limits(&limits);
         }
     }
-    record.change(|state| {
-        if let Some(helping) = &mut state.helping {
+    record.update(|state| {
+        if let Some(helping) = &mut state.helper {
             helping.fds = Some([exec_fd, device_fd]);
         }
     });
@@ -181,13 +187,13 @@ fn decimal(number: u32) -> [u8; 10] {
 }
 
 pub(super) fn helper_failed(record: &Record, attempt: AttemptId, errno: Errno) {
-    give_up(record, attempt, failure(Step::Fork, errno));
+    abort_restore(record, attempt, restore_failure(Step::Fork, errno));
 }
 
-pub(super) fn give_up(record: &Record, attempt: AttemptId, failure: Failure) {
-    record.change(|state| state.helping = None);
+pub(super) fn abort_restore(record: &Record, attempt: AttemptId, failure: Failure) {
+    record.update(|state| state.helper = None);
     if is_local(attempt) {
-        not_run(record);
+        exit_not_executable(record);
     } else if let Ok(proc) = runtime::get() {
         proc.push(runtime::Input::Target(attempt, Err(failure)));
     }
@@ -198,11 +204,11 @@ const STATUS_NOT_RUN: i32 = 126 << 8;
 
 /// Ends a surrogate that could not execute the restore helper for a restart on this node.
 /// The driver drops the image when it handles the exit.
-fn not_run(record: &Record) {
+fn exit_not_executable(record: &Record) {
     log::error!(
         "{}: cannot restart the placed program: no restore helper; is holond running?",
         record.process
     );
-    let ended = Ended::with_status(STATUS_NOT_RUN);
-    record.change(|state| state.ended = Some(ended));
+    let ended = ExitStatus::with_status(STATUS_NOT_RUN);
+    record.update(|state| state.exit = Some(ended));
 }

@@ -8,7 +8,7 @@ use ckpt::object::signal::GroupStop;
 use kapi::{
     alloc::shared,
     lock_class,
-    module::Hold,
+    module::ModuleRef,
     task::{current::Stub, group_stop, keyed::Keyed, Task},
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
@@ -16,12 +16,12 @@ use kapi::{
 use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
 use sched_migrate::table::Table;
 
-use super::{delegation::Delegation, Before};
+use super::{delegation::Delegation, SavedAttributes};
 use crate::{
     job::{self, Tables},
     proc::{
-        runtime::{self, Proc},
-        types::saved_exec::Kept,
+        runtime::{self, Runtime},
+        types::saved_exec::SavedExec,
     },
 };
 
@@ -42,13 +42,13 @@ pub(crate) enum Role {
 
 /// The exit status and resource usage of a body.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct ExitStatus {
     pub(crate) status: i32,
     /// Unknown if the process was lost or never ran; the surrogate then reports its own.
     pub(crate) usage: Option<Usage>,
 }
 
-impl Ended {
+impl ExitStatus {
     /// An exit of which only the wait status is known.
     pub(crate) const fn with_status(status: i32) -> Self {
         Self { status, usage: None }
@@ -57,7 +57,7 @@ impl Ended {
 
 /// The state of a surrogate that runs the restore helper, because its process is returning.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Helping {
+pub(crate) struct HelperState {
     pub(crate) attempt: AttemptId,
     /// The descriptors of the helper's executable and of the module's device.
     pub(crate) fds: Option<[u32; 2]>,
@@ -89,7 +89,7 @@ pub(crate) struct State {
     /// Surrogate: whether it led its process group when it became one.
     pub(crate) leads_group: bool,
     /// Surrogate: the status and usage with which it has to exit.
-    pub(crate) ended: Option<Ended>,
+    pub(crate) exit: Option<ExitStatus>,
     /// Surrogate: the signal with which it has yet to stop.
     pub(crate) stop: Option<u32>,
     /// The body is stopped.
@@ -106,20 +106,20 @@ pub(crate) struct State {
     /// Surrogate: post-copy still serves pages from the old memory.
     pub(crate) keeps_memory: bool,
     /// Surrogate: the number of the migration request that left the old memory.
-    pub(crate) left_with: u64,
+    pub(crate) memory_request: u64,
     /// Surrogate: the attempt for which it has to execute the restore helper.
     pub(crate) become_helper: Option<AttemptId>,
     /// Surrogate: set while it acts as the restore helper.
-    pub(crate) helping: Option<Helping>,
+    pub(crate) helper: Option<HelperState>,
     pub(crate) stub: Option<Stub>,
     /// The saved exec of a placed program, from which it can be restarted.
-    pub(crate) saved_exec: Option<Arc<Kept>>,
+    pub(crate) saved_exec: Option<Arc<SavedExec>>,
 }
 
 impl State {
     /// Whether the surrogate has something to do that cannot wait for the end of a stop.
     pub(crate) fn has_work(&self) -> bool {
-        self.ended.is_some() || self.release || self.become_helper.is_some()
+        self.exit.is_some() || self.release || self.become_helper.is_some()
     }
 
     /// Records that the process has been continued.
@@ -137,9 +137,9 @@ pub(crate) struct Record {
     pub(crate) user: u32,
     pub(crate) state: SpinLock<State>,
     /// Surrogate: the saved attributes of the original process.
-    pub(crate) before: Mutex<Option<Before>>,
+    pub(crate) saved: Mutex<Option<SavedAttributes>>,
     pub(crate) wake: WaitQueue,
-    _hold: Hold,
+    _hold: ModuleRef,
 }
 
 impl Record {
@@ -158,7 +158,7 @@ impl Record {
             home_ids: None,
             hangups: 0,
             leads_group: false,
-            ended: None,
+            exit: None,
             stop: None,
             stopped: false,
             hidden_stop: GroupStop::None,
@@ -166,9 +166,9 @@ impl Record {
             swallow_continue: false,
             release: false,
             keeps_memory: false,
-            left_with: 0,
+            memory_request: 0,
             become_helper: None,
-            helping: None,
+            helper: None,
             stub: None,
             saved_exec: None,
         };
@@ -177,9 +177,9 @@ impl Record {
             task,
             user,
             state: SpinLock::new(lock_class!(c"holon-record"), state)?,
-            before: Mutex::new(lock_class!(c"holon-before"), None)?,
+            saved: Mutex::new(lock_class!(c"holon-before"), None)?,
             wake: WaitQueue::new()?,
-            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }
 
@@ -196,11 +196,11 @@ impl Record {
 
     /// Whether the caller is this surrogate, and runs the trusted restore helper.
     pub(crate) fn is_helper(&self) -> bool {
-        self.task.is_current() && self.state.lock().helping.is_some_and(|helping| helping.trusted)
+        self.task.is_current() && self.state.lock().helper.is_some_and(|helping| helping.trusted)
     }
 
     /// Changes the state and wakes the surrogate.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut State)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
         self.wake.wake_all();
         self.suspend_stop_for_work();
@@ -227,7 +227,7 @@ impl Record {
     /// Returns whether the surrogate is stopped and has work.
     fn suspend_stop_once(&self) -> bool {
         let state = self.state.lock();
-        let is_idle = state.stub.is_some() && state.helping.is_none() && !self.task.dead();
+        let is_idle = state.stub.is_some() && state.helper.is_none() && !self.task.dead();
         let is_due =
             is_idle && state.has_work() && self.task.group_stop().phase != group_stop::NONE;
         if is_due {
@@ -237,7 +237,7 @@ impl Record {
     }
 }
 
-pub(crate) fn record(proc: &Proc, process: GlobalPid) -> Option<Arc<Record>> {
+pub(crate) fn record(proc: &Runtime, process: GlobalPid) -> Option<Arc<Record>> {
     proc.tables.lock()[&RECORDS].get(process).cloned()
 }
 
@@ -250,8 +250,8 @@ pub(crate) fn memory_released(process: GlobalPid, request: u64) {
         return;
     };
     // Ignore the release of memory that an earlier migration had left.
-    if record.state.lock().left_with == request {
-        record.change(|state| {
+    if record.state.lock().memory_request == request {
+        record.update(|state| {
             state.keeps_memory = false;
             state.release = true;
         });

@@ -4,39 +4,39 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use netproto::Slot;
 
-use super::record::Ended;
+use super::record::ExitStatus;
 use crate::net;
 
-/// See [`holon_uapi::gate::GATE_ENDING`].
-static ENDING: AtomicBool = AtomicBool::new(false);
+/// See [`holon_uapi::admission::GATE_ENDING`].
+static SHUTTING_DOWN: AtomicBool = AtomicBool::new(false);
 
 /// A bit for each origin node that was not notified of an exit because of the shutdown.
-static UNTOLD: AtomicU64 = AtomicU64::new(0);
+static UNNOTIFIED_ORIGINS: AtomicU64 = AtomicU64::new(0);
 
 const SIGKILL: i32 = 9;
 
 /// Whether this node is shutting down and killing its remaining processes.
-pub(crate) fn is_ending() -> bool {
-    ENDING.load(Ordering::SeqCst)
+pub(crate) fn is_shutting_down() -> bool {
+    SHUTTING_DOWN.load(Ordering::SeqCst)
 }
 
 /// Whether a process was killed by this node's shutdown. Its exit is then not reported: the origin
 /// learns of it when the session ends, as it would after a power failure.
-pub(crate) fn is_lost(origin: Slot, ended: &Ended) -> bool {
-    if !is_ending() || ended.status & 0x7f != SIGKILL {
+pub(crate) fn is_lost(origin: Slot, ended: &ExitStatus) -> bool {
+    if !is_shutting_down() || ended.status & 0x7f != SIGKILL {
         return false;
     }
-    UNTOLD.fetch_or(1 << origin.get(), Ordering::SeqCst);
+    UNNOTIFIED_ORIGINS.fetch_or(1 << origin.get(), Ordering::SeqCst);
     // If the shutdown was cancelled just now, the bit may never be read.
-    is_ending()
+    is_shutting_down()
 }
 
 /// Starts or cancels a shutdown. Cancelling ends the sessions with the origins in
 /// `UNNOTIFIED_ORIGINS`.
-pub(crate) fn set_ending(is_ending: bool) {
-    ENDING.store(is_ending, Ordering::SeqCst);
+pub(crate) fn set_shutting_down(is_ending: bool) {
+    SHUTTING_DOWN.store(is_ending, Ordering::SeqCst);
     if !is_ending {
-        let untold = UNTOLD.swap(0, Ordering::SeqCst);
+        let untold = UNNOTIFIED_ORIGINS.swap(0, Ordering::SeqCst);
         Slot::all().filter(|slot| untold & 1 << slot.get() != 0).for_each(net::end_session);
     }
 }

@@ -13,15 +13,15 @@ use netproto::{
 
 use super::{
     departures::DEPARTURES,
-    record::{Ended, Record, Role, RECORDS},
+    record::{ExitStatus, Record, Role, RECORDS},
     shutdown,
 };
 use crate::{
-    proc::runtime::{self, residents::SPACES, Proc},
+    proc::runtime::{self, residents::SPACES, Runtime},
     remote_fd,
 };
 
-pub(crate) static EXITED_GROUPS: Keyed<LeftGroups> = Keyed::new(LeftGroups(VecDeque::new()));
+pub(crate) static EXITED_GROUPS: Keyed<ExitedGroups> = Keyed::new(ExitedGroups(VecDeque::new()));
 
 const KILL: SigInfo = SigInfo { bytes: [0; 48], signo: 9, shared: 1, group: 0 };
 pub(crate) const SIGHUP: u32 = 1;
@@ -158,9 +158,9 @@ pub(crate) fn forward_stop(record: &Record) {
 /// A signal to a group is addressed to a body, and must reach the rest of the group even if that
 /// body has exited while the signal was on its way.
 #[derive(Default)]
-pub(crate) struct LeftGroups(VecDeque<(GlobalPid, u32)>);
+pub(crate) struct ExitedGroups(VecDeque<(GlobalPid, u32)>);
 
-impl LeftGroups {
+impl ExitedGroups {
     const LEN_MAX: usize = 256;
 
     pub(crate) fn note(&mut self, record: &Record) {
@@ -192,7 +192,7 @@ pub(crate) fn kill_body(process: GlobalPid, slot: Slot, epoch: Epoch) {
 /// Forwards the kill of a task whose process has already moved. This is skipped on a node that is
 /// shutting down, which kills all its remaining tasks: the process has been evacuated.
 pub(crate) fn pass_on_kill(process: GlobalPid, member: u32, slot: Slot, epoch: Epoch) {
-    if !shutdown::is_ending() {
+    if !shutdown::is_shutting_down() {
         forward_to(process, member, slot, epoch, &KILL);
     }
 }
@@ -214,7 +214,7 @@ fn to_info(message: &Signal) -> SigInfo {
 
 /// Handles a message of the SURROGATE class, on the driver thread.
 #[inline(never)]
-pub(crate) fn message(proc: &'static Proc, message: &Message) {
+pub(crate) fn message(proc: &'static Runtime, message: &Message) {
     let bytes = &message.payload[..];
     let known = match message.kind {
         Kind::SURROGATE_SIGNAL => {
@@ -244,19 +244,19 @@ pub(crate) fn message(proc: &'static Proc, message: &Message) {
 fn may_send(body: &Record, signal: &Signal) -> bool {
     let is_roots = matches!(signal.code, SI_USER | SI_TKILL) && signal.sender_uid == 0;
     body.user == 0
-        || body.task.is_of(body.user)
+        || body.task.is_owned_by(body.user)
         || signal.code > 0
         || [KILL.signo, SIGSTOP, SIGCONT].contains(&signal.signo.unsigned_abs())
         || is_roots
 }
 
-fn receive(proc: &Proc, from: Slot, signal: &Signal) {
+fn receive(proc: &Runtime, from: Slot, signal: &Signal) {
     const SIGIO: i32 = 29;
     /// The `si_code` values from `POLL_IN` to `POLL_HUP`.
     const POLL_CODES: RangeInclusive<i32> = 1..=6;
     let is_for_it = {
         let mover = proc.mover.lock();
-        mover.as_ref().is_some_and(|mover| mover.takes_signal(signal.process, from, signal.epoch))
+        mover.as_ref().is_some_and(|mover| mover.accepts_signal(signal.process, from, signal.epoch))
     };
     let next = proc.tables.lock()[&DEPARTURES].redirect(from, signal);
     if let Some((slot, signal)) = next.filter(|_| !is_for_it) {
@@ -268,7 +268,7 @@ fn receive(proc: &Proc, from: Slot, signal: &Signal) {
     deliver(proc, from, signal, is_for_it);
 }
 
-fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
+fn deliver(proc: &Runtime, from: Slot, signal: &Signal, is_for_it: bool) {
     let process = signal.process;
     let tables = proc.tables.lock();
     let Ok(job) = tables.jobs.get(process.job) else { return };
@@ -327,15 +327,15 @@ fn deliver(proc: &Proc, from: Slot, signal: &Signal, is_for_it: bool) {
 }
 
 /// Whether `from` runs the body in this epoch, and so may report on it.
-fn speaks_for(proc: &Proc, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
+fn runs_body(proc: &Runtime, process: GlobalPid, from: Slot, epoch: Epoch) -> bool {
     let mover = proc.mover.lock();
-    mover.as_ref().is_some_and(|mover| mover.speaks_for(process, from, epoch))
+    mover.as_ref().is_some_and(|mover| mover.runs_body(process, from, epoch))
 }
 
-fn body_exited(proc: &Proc, from: Slot, exited: &Exited) {
+fn body_exited(proc: &Runtime, from: Slot, exited: &Exited) {
     let Exited { process, epoch, .. } = *exited;
     runtime::send(from, ExitedAck::KIND, &ExitedAck { process, epoch }.encode());
-    if !speaks_for(proc, process, from, epoch) {
+    if !runs_body(proc, process, from, epoch) {
         return;
     }
     let record = proc.tables.lock()[&RECORDS].get(process).cloned();
@@ -346,26 +346,26 @@ fn body_exited(proc: &Proc, from: Slot, exited: &Exited) {
             ..exited.usage
         };
         let usage = Some(usage).filter(|usage| *usage != Usage::default());
-        let ended = Ended { status: exited.status as i32, usage };
-        record.change(|state| state.ended = Some(ended));
+        let ended = ExitStatus { status: exited.status as i32, usage };
+        record.update(|state| state.exit = Some(ended));
     }
 }
 
-fn body_stopped(proc: &Proc, from: Slot, stopped: &Stopped) {
-    if !speaks_for(proc, stopped.process, from, stopped.epoch) {
+fn body_stopped(proc: &Runtime, from: Slot, stopped: &Stopped) {
+    if !runs_body(proc, stopped.process, from, stopped.epoch) {
         return;
     }
     let record = proc.tables.lock()[&RECORDS].get(stopped.process).cloned();
     if let Some(record) = record {
-        record.change(|state| {
+        record.update(|state| {
             state.stop = (!state.stopped).then_some(stopped.signo.into());
             state.stopped = true;
         });
     }
 }
 
-fn body_continued(proc: &Proc, from: Slot, continued: &Continued) {
-    if !speaks_for(proc, continued.process, from, continued.epoch) {
+fn body_continued(proc: &Runtime, from: Slot, continued: &Continued) {
+    if !runs_body(proc, continued.process, from, continued.epoch) {
         return;
     }
     let record = proc.tables.lock()[&RECORDS].get(continued.process).cloned();
@@ -384,7 +384,7 @@ fn body_continued(proc: &Proc, from: Slot, continued: &Continued) {
 
 /// Reports to the surrogate that the job's init has seen a child stop or continue. Returns whether
 /// the child is a body.
-pub(crate) fn body_state(proc: &Proc, process: GlobalPid, stopped: Option<u32>) -> bool {
+pub(crate) fn body_state(proc: &Runtime, process: GlobalPid, stopped: Option<u32>) -> bool {
     let record = proc.tables.lock()[&RECORDS].get(process).cloned();
     let Some(record) = record.filter(|record| record.role() == Role::Body) else {
         return false;
@@ -397,14 +397,14 @@ pub(crate) fn body_state(proc: &Proc, process: GlobalPid, stopped: Option<u32>) 
         }
         None => runtime::send(slot, Continued::KIND, &Continued { process, epoch }.encode()),
     }
-    record.change(|state| state.stopped = stopped.is_some());
+    record.update(|state| state.stopped = stopped.is_some());
     true
 }
 
 /// Reports the exit of a body to its surrogate. A body that is lost together with this node is not
 /// reported. The origin waits for the loss of the node instead, so that a restarted program cannot
 /// overlap with what remains here.
-pub(crate) fn tell_exit(process: GlobalPid, slot: Slot, epoch: Epoch, ended: &Ended) {
+pub(crate) fn report_exit(process: GlobalPid, slot: Slot, epoch: Epoch, ended: &ExitStatus) {
     if shutdown::is_lost(slot, ended) {
         return;
     }

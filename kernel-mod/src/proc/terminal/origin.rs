@@ -32,7 +32,7 @@ fn surrogate(process: GlobalPid) -> Result<Arc<Record>> {
     let find = || proc.tables.lock()[&RECORDS].get(process).cloned();
     let outgoing = proc.tables.lock()[&OUTGOING].get(process).cloned();
     if let Some(outgoing) = outgoing.filter(|_| find().is_none()) {
-        outgoing.wait_over(COMMIT_TIME * net::timescale());
+        outgoing.wait_finished(COMMIT_TIME * net::timescale());
     }
     find().filter(|it| it.role() == Role::Surrogate).ok_or(Errno::ENOTTY)
 }

@@ -7,7 +7,7 @@ pub(crate) const ROOT: u32 = 0;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The user with this UID has requested it.
-    Asked { by: u32 },
+    Requested { by: u32 },
     /// The balancer has chosen it, with the rights of this user.
     Balancing { owner: u32 },
     /// The process can continue only on its job's home. Unlike other moves, this one may take

@@ -12,7 +12,7 @@ use kapi::{
 use sched_migrate::guard::O_ASYNC;
 
 /// Whether another node could pass this path to `open`.
-pub(crate) fn is_plain(path: &[u8]) -> bool {
+pub(crate) fn is_openable_path(path: &[u8]) -> bool {
     path.first() == Some(&b'/') && !path.ends_with(ckpt::object::fs::DELETED_SUFFIX)
 }
 
@@ -22,12 +22,12 @@ pub(crate) fn is_proxy(file: &FileRef) -> bool {
 }
 
 /// Whether a file is set up to send signals.
-pub(crate) fn is_set_up(info: &FileInfo) -> bool {
+pub(crate) fn has_sigio(info: &FileInfo) -> bool {
     info.flags & O_ASYNC != 0 || info.has_owner != 0
 }
 
 /// The holonfs file behind a writable shared mapping.
-pub(crate) fn stored_to(mapping: &Mapping) -> Option<&FileRef> {
+pub(crate) fn writable_holonfs_file(mapping: &Mapping) -> Option<&FileRef> {
     let is_shared = mapping.flags & vm_flags::SHARED != 0;
     mapping.file.as_ref().filter(|file| is_shared && client::open_of(file).is_some())
 }

@@ -2,7 +2,7 @@
 
 use kapi::{Errno, Result};
 use netproto::{AttemptId, GlobalPid, Slot};
-use sched_migrate::attempt::Maker;
+use sched_migrate::attempt::Issuer;
 
 pub(crate) fn slot_of(number: u32) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)
@@ -18,5 +18,5 @@ pub(crate) fn process_of(job: u32, pid: i32) -> Result<GlobalPid> {
 
 /// Whether an image never leaves this node.
 pub(crate) fn is_local(attempt: AttemptId) -> bool {
-    Maker::Module.made(attempt)
+    Issuer::Module.has_issued(attempt)
 }

@@ -8,14 +8,14 @@ use sched_migrate::{
 
 /// Everything that prevents one process from moving.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Trouble {
+pub(crate) struct Obstacles {
     pub(crate) reasons: Reasons,
     pub(crate) blockers: Blockers,
     /// The descendant that it concerns, by its PID in the caller's namespace; else 0.
     pub(crate) culprit: i32,
 }
 
-impl Trouble {
+impl Obstacles {
     /// A single fact about a process as a whole.
     pub(crate) fn of(fact: Fact, culprit: i32) -> Self {
         let mut obstacles = Self { culprit, ..Self::default() };
@@ -30,7 +30,7 @@ impl Trouble {
 }
 
 /// The result of a dump or restore step that has succeeded.
-pub(crate) enum Done {
+pub(crate) enum StepResult {
     /// The tree is frozen and dumped, and the freeze image can carry all changes.
     Frozen,
     /// The tree is frozen, but has changed too much since its manifests.
@@ -42,7 +42,7 @@ pub(crate) enum Done {
 }
 
 /// Converts an error on the source into the failure of the migration.
-pub(crate) fn capture(errno: Errno) -> Failure {
+pub(crate) fn dump_failure(errno: Errno) -> Failure {
     match errno {
         Errno::ESRCH => Failure::Killed,
         Errno::ENOMEM => Failure::NoMemory,
@@ -51,6 +51,6 @@ pub(crate) fn capture(errno: Errno) -> Failure {
 }
 
 /// Converts an error of the restore helper into the failure that is sent to the source.
-pub(crate) fn failure(step: Step, errno: Errno) -> Failure {
+pub(crate) fn restore_failure(step: Step, errno: Errno) -> Failure {
     Failure::Helper { step, errno: u16::try_from(-errno.code()).unwrap_or(u16::MAX) }
 }

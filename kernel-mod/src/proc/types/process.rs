@@ -25,7 +25,7 @@ pub(crate) struct Outline {
 }
 
 /// The state of a process, including its address space. It holds references to all its files.
-pub(crate) struct Survey {
+pub(crate) struct ProcessSnapshot {
     pub(crate) outline: Outline,
     /// It has more mappings than an image can hold, and `mappings` is empty.
     pub(crate) too_many_mappings: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Survey {
     pub(crate) exe: FileRef,
 }
 
-impl Survey {
+impl ProcessSnapshot {
     /// The file that a blocker's object refers to, if any.
     pub(crate) fn file_of(&self, object: Object) -> Option<&FileRef> {
         match object {

@@ -10,7 +10,7 @@ use netproto::Slot;
 use super::{process::Outline, streams::Streams};
 
 /// The saved state of a placed exec, from which it can be restarted if its node dies.
-pub(crate) struct Kept {
+pub(crate) struct SavedExec {
     pub(crate) outline: Outline,
     pub(crate) path: Vec<u8>,
     /// The name it was invoked by. Empty for a script and for an exec through a descriptor.
@@ -18,17 +18,17 @@ pub(crate) struct Kept {
     pub(crate) strings: Strings,
     pub(crate) blocked: u64,
     pub(crate) ignored: u64,
-    pub(crate) gives_rights: bool,
+    pub(crate) is_set_id: bool,
     /// The program is not listed, so nobody has declared it safe to run twice.
     pub(crate) is_learned: bool,
     pub(crate) streams: Streams,
-    pub(crate) counted: Counted,
+    pub(crate) charge: LoadCharge,
 }
 
-impl Kept {
+impl SavedExec {
     /// Whether it is safe to restart. A set-ID program may already have used its privileges.
     pub(crate) fn is_repeatable(&self) -> bool {
-        !self.is_learned && !self.gives_rights && !self.streams.may_be_used()
+        !self.is_learned && !self.is_set_id && !self.streams.may_be_used()
     }
 
     /// How many references to a file the saved descriptors hold.
@@ -63,9 +63,9 @@ fn take<'a>(strings: &mut impl Iterator<Item = &'a [u8]>, count: usize) -> Resul
 
 /// The node whose load includes a placed exec: its slot plus one, or 0 for none. It changes only
 /// under the lock of the tables.
-pub(crate) struct Counted(AtomicU8);
+pub(crate) struct LoadCharge(AtomicU8);
 
-impl Counted {
+impl LoadCharge {
     /// For a learned program, which is counted by its run instead.
     pub(crate) fn nowhere() -> Self {
         Self(AtomicU8::new(0))

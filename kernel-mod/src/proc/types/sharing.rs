@@ -21,7 +21,7 @@ use netproto::Pid;
 use sched_migrate::table::Table;
 
 use super::{
-    file::{is_proxy, is_set_up},
+    file::{has_sigio, is_proxy},
     tree::Member,
 };
 
@@ -54,7 +54,7 @@ pub(crate) struct Sharing {
     /// The total size of the queues of its idle io_uring instances.
     pub(crate) ring_bytes: usize,
     /// While the tree runs, an extra reference may come from its own system call, fork or close.
-    pub(crate) is_unsure: bool,
+    pub(crate) is_uncertain: bool,
 }
 
 impl Sharing {
@@ -79,10 +79,10 @@ impl Sharing {
         }
 
         for file in files {
-            let (info, is_alone) = (file.info(), this.is_alone(file));
+            let (info, is_alone) = (file.info(), this.is_private(file));
             if let Some(pipe) = file.pipe() {
                 let left = this.pipes.get(info.ino).copied().unwrap_or(pipe.open_files);
-                let can_leave = is_alone && !is_set_up(&info);
+                let can_leave = is_alone && !has_sigio(&info);
                 this.pipes.insert(info.ino, left.saturating_sub(can_leave.into()))?;
             }
             if let Some(open_files) = file.fifo() {
@@ -94,14 +94,14 @@ impl Sharing {
             }
             this.ring_bytes += file.ring(&mut []).map_or(0, |ring| ring.len as usize);
             let could_go = file.pipe().is_some() || info.kind == file_ref::KIND_REGULAR;
-            this.is_unsure |= !is_alone && could_go && !is_proxy(file);
+            this.is_uncertain |= !is_alone && could_go && !is_proxy(file);
         }
-        this.is_unsure |= this.pipes.iter().any(|(_, others)| *others != 0);
+        this.is_uncertain |= this.pipes.iter().any(|(_, others)| *others != 0);
         this.note_pinned(members)?;
         let mut room = SHARED_LEN_MAX;
         for file in unopened {
             let len = file.info().size as usize;
-            if !this.is_alone(file) || !file.is_segment() || len == 0 {
+            if !this.is_private(file) || !file.is_segment() || len == 0 {
                 continue;
             }
             if len > room {
@@ -125,7 +125,7 @@ impl Sharing {
             for file in shared.flat_map(|it| &it.file) {
                 self.stored.insert(file.inode_identity(), ())?;
                 // Only a frozen tree's references to the file can be counted.
-                self.is_unsure |= !self.is_alone(file);
+                self.is_uncertain |= !self.is_private(file);
             }
         }
         Ok(())
@@ -149,7 +149,7 @@ impl Sharing {
     }
 
     /// Corrects the count of a file whose other references belong to the move itself.
-    pub(crate) fn set_alone(&mut self, file: &FileRef) {
+    pub(crate) fn set_private(&mut self, file: &FileRef) {
         self.others.get_mut(file.identity()).into_iter().for_each(|refs| *refs = 0);
     }
 
@@ -166,7 +166,7 @@ impl Sharing {
         Ok(new)
     }
 
-    pub(crate) fn is_alone(&self, file: &FileRef) -> bool {
+    pub(crate) fn is_private(&self, file: &FileRef) -> bool {
         self.others.get(file.identity()) == Some(&0)
     }
 

@@ -11,12 +11,12 @@ use sched_migrate::policy::{
 };
 
 use super::process::Outline;
-use crate::remote_fd::{hand_over, HandOver, Traffic};
+use crate::remote_fd::{export_file, ExportedFile, Traffic};
 
 const STDERR: u32 = 2;
 
 struct Stream {
-    handed: HandOver,
+    handed: ExportedFile,
     before: Option<Traffic>,
     /// It is standard error, where repeated output is tolerated.
     is_log: bool,
@@ -63,7 +63,7 @@ impl Streams {
             return Ok(());
         }
         let is_log = self.stderr_is_log && numbers().any(|fd| fd.fd == STDERR);
-        let handed = hand_over(file)?;
+        let handed = export_file(file)?;
         let mut all = self.all.lock();
         all.try_reserve(1)?;
         all.push(Stream { before: handed.traffic(), handed, is_log });

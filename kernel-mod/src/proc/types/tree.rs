@@ -7,7 +7,7 @@ use kapi::{fd::file_ref::FileRef, fs::client, task::Task, Result};
 use netproto::{GlobalPid, Pid};
 use sched_migrate::eligible::Fact;
 
-use super::{process::Survey, sharing::Sharing};
+use super::{process::ProcessSnapshot, sharing::Sharing};
 use crate::job::address::JobAddress;
 
 /// One process of a tree, with its threads and its zombie children.
@@ -19,7 +19,7 @@ pub(crate) struct Member {
     /// All its threads, by ascending ID.
     pub(crate) threads: Vec<(Pid, Task)>,
     pub(crate) zombies: Vec<Zombie>,
-    pub(crate) snapshot: Survey,
+    pub(crate) snapshot: ProcessSnapshot,
     /// Its process group lies within the tree, and the leader has exited.
     pub(crate) is_group_leaderless: bool,
     /// Its GID is none of the groups of the job's user.
@@ -28,7 +28,7 @@ pub(crate) struct Member {
 
 /// A snapshot of a process tree.
 #[derive(Default)]
-pub(crate) struct Members {
+pub(crate) struct ProcessTree {
     /// The root comes first, and parents come before their children.
     pub(crate) all: Vec<Member>,
     pub(crate) sharing: Sharing,
@@ -43,7 +43,7 @@ pub(crate) struct Members {
     /// The target becomes the job's home, so nothing may stay behind.
     pub(crate) is_relocation: bool,
     /// A problem with the structure of the tree, and the descendant that it concerns.
-    pub(crate) shape: Option<(Fact, i32)>,
+    pub(crate) structural_blocker: Option<(Fact, i32)>,
     /// The user who asked for the move. None if the root of the tree itself needs to go home.
     pub(crate) requester: Option<u32>,
     /// It has to go home, where its writable mappings can follow it despite other writers.
@@ -72,7 +72,7 @@ impl Member {
     }
 }
 
-impl Members {
+impl ProcessTree {
     /// Marks the snapshot as that of a frozen tree.
     pub(crate) fn frozen(self) -> Self {
         Self { is_frozen: true, ..self }
@@ -82,7 +82,7 @@ impl Members {
     /// calls hold references too, so only the descriptors of the job's other processes count.
     pub(crate) fn is_used_outside(&self, file: &FileRef) -> bool {
         let is_found = || self.all.first().is_some_and(|root| file.is_open_outside(&root.task));
-        !self.sharing.is_alone(file) && (self.is_frozen || is_found())
+        !self.sharing.is_private(file) && (self.is_frozen || is_found())
     }
 
     /// Whether the root's task stays on the job's home, where it keeps its PID and its System V
@@ -96,6 +96,6 @@ impl Members {
         let (Some(open), Some(root)) = (client::open_of(file), self.all.first()) else {
             return Ok(false);
         };
-        Ok(open.sole_storers()?.iter().any(|other| !other.goes_with(&root.task)))
+        Ok(open.exclusive_mappers()?.iter().any(|other| !other.is_in_tree_of(&root.task)))
     }
 }

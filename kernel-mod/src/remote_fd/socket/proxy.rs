@@ -13,7 +13,7 @@ use netproto::{
     msg::{
         file::{Flags, Op},
         fs::{GROUPS_MAX, NO_USER},
-        socket::{Action, Fields, Message, Passed},
+        socket::{Action, Fields, Message, PassedFile},
     },
     FileId, JobId,
 };
@@ -23,7 +23,7 @@ use crate::{
     job,
     net::{self, session::Session},
     remote_fd::{
-        calls::{self, Answer, Ask, Ends},
+        calls::{self, ReplyData, RequestArgs, WaitPolicy},
         client::Client,
         handover,
         state::files,
@@ -54,7 +54,7 @@ fn perform(
     file: FileId,
     proxy_job: JobId,
     call: Call<'_>,
-    send: impl FnOnce(Ask, &[u8], Ends) -> Result<Answer>,
+    send: impl FnOnce(RequestArgs, &[u8], WaitPolicy) -> Result<ReplyData>,
 ) -> Result<Outcome> {
     let action = Action(call.action as u16);
     if action.version_needed(call.args).is_some_and(|it| is_older(session, it)) {
@@ -63,18 +63,18 @@ fn perform(
     let job = acting_job(session, proxy_job, call);
     if matches!(action, Action::SEND | Action::CONNECT | Action::SHUTDOWN) {
         // The peer may read a file next, and must find what the caller has written to it.
-        client::settle()?;
+        client::flush_writes()?;
     }
     let exported = collected(call.files.iter().map(pass))?;
     let encoded = encode(call, job, &collected(exported.iter().map(|(passed, _)| Ok(*passed)))?)?;
     let (flags, mode) = match call.may_wait {
-        true => (Flags::default(), Ends::Cancelled),
+        true => (Flags::default(), WaitPolicy::Interruptible),
         false if matches!(action, Action::CREATE | Action::GET_OPTION | Action::IOCTL) => {
-            (Flags::NOWAIT, Ends::Bounded)
+            (Flags::NOWAIT, WaitPolicy::Timed)
         }
-        false => (Flags::NOWAIT, Ends::Killed),
+        false => (Flags::NOWAIT, WaitPolicy::Killable),
     };
-    let request = Ask { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
+    let request = RequestArgs { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
     let (value, bytes) = send(request, &encoded, mode).map_err(|errno| match errno {
         // See `serve::interrupted`.
         Errno::ETIME => Errno::EINTR,
@@ -101,7 +101,7 @@ fn acting_job(holder: Session, proxy_job: JobId, call: Call<'_>) -> JobId {
 }
 
 #[inline(never)]
-fn encode(call: Call<'_>, job: JobId, files: &[Passed]) -> Result<Vec<u8>> {
+fn encode(call: Call<'_>, job: JobId, files: &[PassedFile]) -> Result<Vec<u8>> {
     let mut fields = Fields {
         action: (call.action as u16).into(),
         job: job.0.into(),
@@ -141,13 +141,13 @@ fn decode(session: Session, job: JobId, action: Action, bytes: &[u8]) -> Result<
 }
 
 /// Opens the files of a received message up to the first failure, as the kernel does.
-fn received_files(session: Session, job: JobId, passed: &[Passed]) -> Result<Vec<FileRef>> {
+fn received_files(session: Session, job: JobId, passed: &[PassedFile]) -> Result<Vec<FileRef>> {
     let opened = collected(passed.iter().map_while(|it| open_passed(it, job).ok()).map(Ok));
     release(session, passed);
     opened
 }
 
-fn release(session: Session, passed: &[Passed]) {
+fn release(session: Session, passed: &[PassedFile]) {
     passed.iter().for_each(|it| calls::close(session, FileId(it.kept.get())));
 }
 
@@ -165,6 +165,6 @@ pub(super) fn discard(session: Session, reply: &[u8]) {
 pub(crate) fn revoke_sockets(job: JobId) {
     if let Ok(files) = files() {
         // Without memory, they last until the session with their node ends.
-        let _ = files.late.push(move || files.clients.revoke_sockets(job.0));
+        let _ = files.deferred.push(move || files.clients.revoke_sockets(job.0));
     }
 }

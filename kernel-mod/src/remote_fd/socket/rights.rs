@@ -1,21 +1,21 @@
 //! The files that a socket message carries as `SCM_RIGHTS`.
 
 use kapi::{fd::file_ref::FileRef, Errno, Result};
-use netproto::{msg::socket::Passed, FileId, JobId};
+use netproto::{msg::socket::PassedFile, FileId, JobId};
 
 use crate::{
     job, net,
-    remote_fd::handover::{flags_of, hand_over, slot_of, take_over, HandOver},
+    remote_fd::handover::{export_file, flags_of, import_file, slot_of, ExportedFile},
 };
 
 /// Exports a file of a message. It is available to other nodes until the result is dropped.
-pub(super) fn pass(file: &FileRef) -> Result<(Passed, HandOver)> {
+pub(super) fn pass(file: &FileRef) -> Result<(PassedFile, ExportedFile)> {
     // Only its own user may be made to wait for a FUSE server.
     if file.info().by_program != 0 {
         return Err(Errno::EOPNOTSUPP);
     }
-    let exported = hand_over(file)?;
-    let passed = Passed {
+    let exported = export_file(file)?;
+    let passed = PassedFile {
         holder: u32::from(exported.holder.get()).into(),
         flags: flags_of(file).into(),
         file: exported.file.0.into(),
@@ -25,9 +25,9 @@ pub(super) fn pass(file: &FileRef) -> Result<(Passed, HandOver)> {
 }
 
 /// The file itself if this node has it, and otherwise a proxy. `job` is that of the request.
-pub(super) fn open_passed(passed: &Passed, job: JobId) -> Result<FileRef> {
+pub(super) fn open_passed(passed: &PassedFile, job: JobId) -> Result<FileRef> {
     let holder = slot_of(passed.holder.get())?;
-    let file = take_over(holder, FileId(passed.file.get()), passed.flags.get())?;
+    let file = import_file(holder, FileId(passed.file.get()), passed.flags.get())?;
     Ok(if net::own_slot() == Some(holder) { file } else { with_job(file, job) })
 }
 

@@ -14,8 +14,8 @@ use kapi::{
     lock_class,
     net::socket::{Call, Outcome},
     task::{
-        current::Own,
-        park::{self, Parked, Then},
+        current::CurrentTask,
+        park::{self, AfterPark, Parked},
         Task,
     },
     wait::Completion,
@@ -24,7 +24,7 @@ use kapi::{
 use netproto::{
     msg::{
         file::{Flags, Request},
-        socket::{Action, Fields, Message, Passed},
+        socket::{Action, Fields, Message, PassedFile},
     },
     FileId, JobId, Slot,
 };
@@ -35,9 +35,9 @@ use crate::{
     net::session::Session,
     remote_fd::{
         hooks::{self, SocketRequest},
-        request::{Answer, Step, Want},
+        request::{Interest, Response, Step},
         server,
-        state::{files, object_of},
+        state::{files, find_served},
     },
 };
 
@@ -51,7 +51,7 @@ const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 /// A request, with everything that an attempt needs.
 struct Operation {
     from: Session,
-    head: Request,
+    header: Request,
     bytes: Vec<u8>,
 }
 
@@ -59,7 +59,7 @@ impl Operation {
     /// Runs on the driver thread, so the current session is the one that has brought the request.
     fn new(from: Slot, header: Request, bytes: &[u8]) -> Result<Arc<Self>> {
         let from = Session::with(from).ok_or(Errno::EIO)?;
-        shared(Self { from, head: header, bytes: copied_vec(bytes)? })
+        shared(Self { from, header, bytes: copied_vec(bytes)? })
     }
 
     fn message(&self) -> Result<Message<'_>> {
@@ -67,7 +67,7 @@ impl Operation {
     }
 
     fn may_wait(&self) -> bool {
-        !self.head.flags.has(Flags::NOWAIT)
+        !self.header.flags.has(Flags::NOWAIT)
     }
 
     /// The call for the remainder after `sent` bytes.
@@ -107,7 +107,9 @@ impl Operation {
         match (hooks::fs()?.authorize)(job, claimed) {
             Some(caller) => call.attempt(socket, caller),
             None if matches!(message.action(), Action::CREATE | Action::BIND) => Err(Errno::EACCES),
-            None if call.name.is_empty() && job::guest_may_be(job, claimed.uid, claimed.gid) => {
+            None if call.name.is_empty()
+                && job::guest_may_have_ids(job, claimed.uid, claimed.gid) =>
+            {
                 call.attempt(socket, Caller { groups: &[], caps: 0, ..claimed })
             }
             None => call.attempt(socket, Caller::NOBODY),
@@ -129,10 +131,10 @@ impl Operation {
 
     /// Encodes the reply. The requester gets a reference to each of its files.
     #[inline(never)]
-    fn reply(&self, outcome: &Outcome) -> Result<Answer> {
+    fn reply(&self, outcome: &Outcome) -> Result<Response> {
         let is_new = matches!(self.message()?.action(), Action::CREATE | Action::ACCEPT);
-        let status = outcome.files.first().filter(|_| is_new).map(|it| Answer::status(it, &[]));
-        let mut refs = Lent { to: self.from, files: Vec::new() };
+        let status = outcome.files.first().filter(|_| is_new).map(|it| Response::status(it, &[]));
+        let mut refs = PassedRefs { to: self.from, files: Vec::new() };
         let is_complete = outcome.files.iter().try_for_each(|file| refs.add(file));
         if is_new {
             is_complete?;
@@ -148,37 +150,37 @@ impl Operation {
         };
         let data = reply.encode()?;
         refs.files.clear();
-        Ok(Answer { result: outcome.value as i64, data })
+        Ok(Response { result: outcome.value as i64, data })
     }
 
-    fn answer(&self, outcome: Result<Outcome>) -> Answer {
+    fn respond(&self, outcome: Result<Outcome>) -> Response {
         outcome.and_then(|it| self.reply(&it)).unwrap_or_else(|errno| {
             // `ESTALE` would tell the proxy that its socket is gone.
-            Answer::number(Err(if errno == Errno::ESTALE { Errno::EIO } else { errno }))
+            Response::from_result(Err(if errno == Errno::ESTALE { Errno::EIO } else { errno }))
         })
     }
 }
 
 /// The references that a reply is about to give to the requester. Dropping takes them back.
-struct Lent {
+struct PassedRefs {
     to: Session,
-    files: Vec<Passed>,
+    files: Vec<PassedFile>,
 }
 
-impl Lent {
+impl PassedRefs {
     fn add(&mut self, file: &FileRef) -> Result {
         self.files.try_reserve(1)?;
         let (passed, _handed) = pass(file)?;
         let kept = files()?.table.add(file, self.to)?;
-        self.files.push(Passed { kept: kept.0.into(), ..passed });
+        self.files.push(PassedFile { kept: kept.0.into(), ..passed });
         Ok(())
     }
 }
 
-impl Drop for Lent {
+impl Drop for PassedRefs {
     fn drop(&mut self) {
         if let Ok(files) = files() {
-            self.files.iter().for_each(|it| files.table.give(FileId(it.kept.get()), self.to, 1));
+            self.files.iter().for_each(|it| files.table.release(FileId(it.kept.get()), self.to, 1));
         }
     }
 }
@@ -190,28 +192,28 @@ struct Creation(Arc<Operation>);
 /// Queues a request to create a socket. Runs on the driver thread.
 pub(super) fn create(from: Slot, header: Request, bytes: &[u8]) -> Result {
     let operation = Operation::new(from, header, bytes)?;
-    files()?.late.push(move || {
+    files()?.deferred.push(move || {
         let creation = shared(Creation(operation.clone()));
         if let Err(errno) = creation.and_then(|it| park::request(&operation.init()?, it)) {
-            server::answer(from, &header, &Answer::number(Err(errno)));
+            server::send_reply(from, &header, &Response::from_result(Err(errno)));
         }
     })
 }
 
 impl Parked for Creation {
-    fn parked(self: Arc<Self>, _own: &Own) -> Then {
+    fn parked(self: Arc<Self>, _own: &CurrentTask) -> AfterPark {
         let Self(operation) = &*self;
         let outcome = operation.call(0, &[]).and_then(|call| operation.attempt(None, call));
         if let Ok(files) = files() {
-            let response = operation.answer(outcome);
-            server::reply_late(files, operation.from.slot, &operation.head, response);
+            let response = operation.respond(outcome);
+            server::defer_reply(files, operation.from.slot, &operation.header, response);
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 }
 
 /// An attempt that the job's init makes.
-struct InInit {
+struct InitAttempt {
     operation: Arc<Operation>,
     socket: FileRef,
     sent: usize,
@@ -219,15 +221,15 @@ struct InInit {
     outcome: Completion<Result<Outcome>>,
 }
 
-impl Parked for InInit {
-    fn parked(self: Arc<Self>, _own: &Own) -> Then {
+impl Parked for InitAttempt {
+    fn parked(self: Arc<Self>, _own: &CurrentTask) -> AfterPark {
         let Self { operation, socket, sent, files, outcome } = &*self;
         let call = operation.call(*sent, files);
         drop(outcome.complete(call.and_then(|call| operation.attempt(Some(socket), call))));
-        if let Some(served) = object_of(operation.head.file.0) {
+        if let Some(served) = find_served(operation.header.file.0) {
             served.kick();
         }
-        Then::GoOn
+        AfterPark::Resume
     }
 }
 
@@ -239,10 +241,10 @@ struct Progress {
     /// The files that it sends, once they have been opened.
     files: Option<Vec<FileRef>>,
     sent: usize,
-    in_init: Option<Arc<InInit>>,
+    in_init: Option<Arc<InitAttempt>>,
     not_before_ns: u64,
     /// When the socket's timeout ends the wait.
-    until_ns: Option<u64>,
+    deadline_ns: Option<u64>,
 }
 
 pub(super) fn begin(from: Slot, header: Request, bytes: &[u8]) -> Result<Box<dyn SocketRequest>> {
@@ -257,7 +259,7 @@ pub(super) fn begin(from: Slot, header: Request, bytes: &[u8]) -> Result<Box<dyn
         sent: 0,
         in_init,
         not_before_ns: 0,
-        until_ns: deadline_ns,
+        deadline_ns,
     })?)
 }
 
@@ -268,14 +270,14 @@ impl SocketRequest for Progress {
 
     /// While the init has the request, only the init's result can end it.
     fn deadline_ns(&self) -> Option<u64> {
-        self.until_ns.filter(|_| self.in_init.is_none())
+        self.deadline_ns.filter(|_| self.in_init.is_none())
     }
 
-    fn interest(&self) -> Option<Want> {
+    fn interest(&self) -> Option<Interest> {
         match self.action {
             _ if self.in_init.is_some() => None,
-            Action::ACCEPT | Action::RECEIVE => Some(Want::Input),
-            Action::BIND | Action::CONNECT | Action::SEND => Some(Want::Output),
+            Action::ACCEPT | Action::RECEIVE => Some(Interest::Input),
+            Action::BIND | Action::CONNECT | Action::SEND => Some(Interest::Output),
             _ => None,
         }
     }
@@ -292,12 +294,12 @@ impl SocketRequest for Progress {
                 }
                 Some(Err(Errno::EAGAIN)) if self.action == Action::BIND => {
                     let now = clock::now_ns();
-                    match now < *self.until_ns.get_or_insert(now + CLOSE_WAIT_NS) {
+                    match now < *self.deadline_ns.get_or_insert(now + CLOSE_WAIT_NS) {
                         true => return Step::Wait,
                         false => break Err(Errno::EADDRINUSE),
                     }
                 }
-                Some(Err(Errno::EAGAIN)) if self.may_wait() => match self.is_overdue(socket) {
+                Some(Err(Errno::EAGAIN)) if self.may_wait() => match self.has_timed_out(socket) {
                     true if self.action == Action::CONNECT => break Err(Errno::EINPROGRESS),
                     true => break Err(Errno::EAGAIN),
                     false if is_cancelled => break Err(self.interrupted()),
@@ -307,7 +309,7 @@ impl SocketRequest for Progress {
             }
         };
         let sent = Outcome { value: self.sent as u64, ..Outcome::default() };
-        Step::Done(self.operation.answer(if self.sent == 0 { last } else { Ok(sent) }))
+        Step::Done(self.operation.respond(if self.sent == 0 { last } else { Ok(sent) }))
     }
 }
 
@@ -319,15 +321,15 @@ impl Progress {
     /// A call on a socket with a timeout is not restarted after a signal handler. `EINTR` would
     /// make the proxy restart it, so that case is reported as `ETIME`.
     fn interrupted(&self) -> Errno {
-        self.until_ns.map_or(Errno::EINTR, |_| Errno::ETIME)
+        self.deadline_ns.map_or(Errno::EINTR, |_| Errno::ETIME)
     }
 
-    fn is_overdue(&mut self, socket: &FileRef) -> bool {
-        let (now, of_send) = (clock::now_ns(), self.interest() == Some(Want::Output));
-        if self.until_ns.is_none() {
-            self.until_ns = socket.socket_timeout_ms(of_send).map(|ms| now + ms * 1_000_000);
+    fn has_timed_out(&mut self, socket: &FileRef) -> bool {
+        let (now, of_send) = (clock::now_ns(), self.interest() == Some(Interest::Output));
+        if self.deadline_ns.is_none() {
+            self.deadline_ns = socket.socket_timeout_ms(of_send).map(|ms| now + ms * 1_000_000);
         }
-        self.until_ns.is_some_and(|until| until <= now)
+        self.deadline_ns.is_some_and(|until| until <= now)
     }
 
     /// `None` while the job's init is making the attempt.
@@ -336,7 +338,8 @@ impl Progress {
         if let Some(in_init) = &self.in_init {
             let outcome = in_init.outcome.try_take();
             self.in_init.take_if(|_| outcome.is_some());
-            if matches!(outcome, Some(Err(Errno::EAGAIN))) && self.interest() == Some(Want::Output)
+            if matches!(outcome, Some(Err(Errno::EAGAIN)))
+                && self.interest() == Some(Interest::Output)
             {
                 self.not_before_ns = clock::now_ns() + FULL_PAUSE_NS;
             }
@@ -361,7 +364,7 @@ impl Progress {
             Some(Err(errno)) if needs_process => return Err(errno),
             _ => return operation.attempt(Some(socket), call).map(Some),
         };
-        let in_init = shared(InInit {
+        let in_init = shared(InitAttempt {
             operation: operation.clone(),
             socket: socket.clone(),
             sent: self.sent,

@@ -6,7 +6,7 @@ use kapi::{
     mm::page::{Page, PAGE_LEN},
     Result,
 };
-use netproto::msg::rswap::Seal;
+use netproto::msg::rswap::PageCheck;
 use vm_remote::rswap::holder::Frame;
 
 /// The pages that this node lends. The table does not allocate after [`Frames::new`].
@@ -26,32 +26,32 @@ impl Frames {
         Ok(Self { pages, unused })
     }
 
-    pub(super) fn room(&self) -> u32 {
+    pub(super) fn capacity(&self) -> u32 {
         self.pages.len() as u32
     }
 
     /// Assigns a frame number to a page. Returns the page if the table is full.
-    pub(super) fn put(&mut self, page: Page) -> core::result::Result<Frame, Page> {
+    pub(super) fn insert(&mut self, page: Page) -> core::result::Result<Frame, Page> {
         let Some(number) = self.unused.pop() else { return Err(page) };
         self.pages[number as usize] = Some(page);
         Ok(Frame(number))
     }
 
     /// Removes a frame, and returns its page.
-    pub(super) fn take(&mut self, frame: Frame) -> Option<Page> {
+    pub(super) fn remove(&mut self, frame: Frame) -> Option<Page> {
         let page = self.pages.get_mut(frame.0 as usize)?.take()?;
         self.unused.push(frame.0);
         Some(page)
     }
 
     /// The data stored in a frame. Only the length of `check` is used; nothing is verified.
-    pub(super) fn content(&self, frame: Frame, check: Seal) -> Option<&[u8]> {
+    pub(super) fn content(&self, frame: Frame, check: PageCheck) -> Option<&[u8]> {
         self.pages.get(frame.0 as usize)?.as_ref()?.bytes().get(..check.len.into())
     }
 
     /// Flips one bit in every frame.
     #[cfg(feature = "selftest")]
-    pub(super) fn rot(&mut self) {
+    pub(super) fn corrupt(&mut self) {
         for page in self.pages.iter_mut().flatten() {
             page.bytes_mut()[0] ^= 1;
         }

@@ -5,11 +5,11 @@
 
 use netproto::{
     limits::SWAP_CONTENTS_LEN_MAX,
-    msg::rswap::{Batch, BatchFlags, Horizon, Item, Limit, Parts, Seal, Status, ITEM_LEN},
+    msg::rswap::{Batch, BatchFlags, Horizon, Item, Limit, PageCheck, Parts, Status, ITEM_LEN},
     Class, Kind, Message, RequestId,
 };
 use vm_remote::rswap::{
-    holder::{Frame, Store},
+    holder::{Frame, StoreAction},
     Items, Peer,
 };
 
@@ -20,7 +20,7 @@ const ITEMS_MAX: usize = 32;
 const ITEMS_LEN: usize = ITEMS_MAX * ITEM_LEN;
 
 /// Replies to a request. Returns false if it is malformed.
-pub(super) fn message(state: &mut State, from: Peer, message: &Message) -> bool {
+pub(super) fn handle_request(state: &mut State, from: Peer, message: &Message) -> bool {
     if message.kind == Kind::SWAP_RESERVE {
         return Limit::decode(&message.payload)
             .map(|request| reserve(state, from, &request))
@@ -39,22 +39,23 @@ pub(super) fn message(state: &mut State, from: Peer, message: &Message) -> bool 
 
 fn reserve(state: &mut State, from: Peer, request: &Limit) {
     if let Some(grant) = state.machine.reserve(from, request) {
-        state.told[from.slot.index()] = Some(grant.spare);
+        state.offered[from.slot.index()] = Some(grant.spare);
         // The owner retries if this fails.
         let _ = wire::send(from, Class::Control, Kind::SWAP_GRANT, &[&grant.encode()]);
     }
 }
 
 /// Sends a reply that has a status for each page, but no data.
-fn answer(to: Peer, kind: Kind, request: RequestId, items: &Items) {
+fn send_reply(to: Peer, kind: Kind, request: RequestId, items: &Items) {
     let mut bytes = [0; ITEMS_LEN];
-    let list = encode(items.iter().map(|item| Item { seal: Seal::NONE, ..*item }), &mut bytes);
-    let header = head(request, items.len()).encode();
+    let list =
+        encode(items.iter().map(|item| Item { check: PageCheck::NONE, ..*item }), &mut bytes);
+    let header = reply_header(request, items.len()).encode();
     // The owner retries if this fails.
     let _ = wire::send(to, kind.class(), kind, &[&header, list]);
 }
 
-fn head(request: RequestId, count: u16) -> Batch {
+fn reply_header(request: RequestId, count: u16) -> Batch {
     Batch { request, horizon: Horizon(0), count, flags: BatchFlags::empty() }
 }
 
@@ -68,22 +69,22 @@ fn encode(items: impl Iterator<Item = Item>, bytes: &mut [u8; ITEMS_LEN]) -> &[u
 }
 
 fn store(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
-    if !state.keeps_module() {
+    if !state.pin_module() {
         return;
     }
     let mut items = Items::new();
     for (item, content) in parts.iter() {
         let status = match state.machine.store(from, (header.request, header.horizon), &item) {
-            Store::Into(frame) => {
+            StoreAction::CopyInto(frame) => {
                 // Checksum the frame rather than the message, so that a bad copy is detected too.
-                let check = state.fill(frame, content).map_or(Seal::NONE, Seal::of);
-                state.machine.stored(from, &item, check)
+                let check = state.fill(frame, content).map_or(PageCheck::NONE, PageCheck::of);
+                state.machine.finish_store(from, &item, check)
             }
-            Store::Answer(status) => status,
+            StoreAction::Reply(status) => status,
         };
         items.push(Item { status, ..item });
     }
-    answer(from, Kind::SWAP_STORED, header.request, &items);
+    send_reply(from, Kind::SWAP_STORED, header.request, &items);
 }
 
 fn release(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
@@ -92,15 +93,15 @@ fn release(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
         let status = state.machine.release(from, (header.request, header.horizon), &item);
         items.push(Item { status, ..item });
     }
-    answer(from, Kind::SWAP_RELEASED, header.request, &items);
+    send_reply(from, Kind::SWAP_RELEASED, header.request, &items);
 }
 
 fn fetch(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
-    let mut list = PageList::new();
+    let mut list = PagesReply::new();
     for (item, _) in parts.iter() {
         let found = state.machine.fetch(from, &item);
         let len = found.map_or(0, |(_, check)| usize::from(check.len));
-        if len > list.room {
+        if len > list.bytes_left {
             list.send(state, from, header.request);
         }
         list.add(&item, found);
@@ -109,29 +110,29 @@ fn fetch(state: &mut State, from: Peer, header: &Batch, parts: &Parts<'_>) {
 }
 
 /// A PAGES reply under construction: its items, and the frames of the pages that were found.
-struct PageList {
+struct PagesReply {
     items: Items,
-    frames: [(Frame, Seal); ITEMS_MAX],
+    frames: [(Frame, PageCheck); ITEMS_MAX],
     count: usize,
     /// The number of data bytes that still fit in the message.
-    room: usize,
+    bytes_left: usize,
 }
 
-impl PageList {
+impl PagesReply {
     fn new() -> Self {
-        let (items, frames) = (Items::new(), [(Frame(0), Seal::NONE); ITEMS_MAX]);
-        Self { items, frames, count: 0, room: SWAP_CONTENTS_LEN_MAX }
+        let (items, frames) = (Items::new(), [(Frame(0), PageCheck::NONE); ITEMS_MAX]);
+        Self { items, frames, count: 0, bytes_left: SWAP_CONTENTS_LEN_MAX }
     }
 
-    fn add(&mut self, item: &Item, found: Result<(Frame, Seal), Status>) {
+    fn add(&mut self, item: &Item, found: Result<(Frame, PageCheck), Status>) {
         match found {
             Ok((frame, check)) => {
                 self.frames[self.count] = (frame, check);
                 self.count += 1;
-                self.room = self.room.saturating_sub(check.len.into());
-                self.items.push(Item { status: Status::Done, seal: check, ..*item });
+                self.bytes_left = self.bytes_left.saturating_sub(check.len.into());
+                self.items.push(Item { status: Status::Done, check, ..*item });
             }
-            Err(status) => self.items.push(Item { status, seal: Seal::NONE, ..*item }),
+            Err(status) => self.items.push(Item { status, check: PageCheck::NONE, ..*item }),
         }
     }
 
@@ -142,7 +143,7 @@ impl PageList {
         }
         let mut bytes = [0; ITEMS_LEN];
         let list = encode(self.items.iter().copied(), &mut bytes);
-        let header = head(request, self.items.len()).encode();
+        let header = reply_header(request, self.items.len()).encode();
         let mut parts: [&[u8]; ITEMS_MAX + 2] = [&[]; ITEMS_MAX + 2];
         (parts[0], parts[1]) = (&header, list);
         for (part, (frame, check)) in parts[2..].iter_mut().zip(&self.frames[..self.count]) {

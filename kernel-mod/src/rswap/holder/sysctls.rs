@@ -15,16 +15,16 @@ use vm_remote::rswap::{holder::Stats, lending::Limits};
 
 use crate::base::stats::{counters, counters_of, Counter};
 
-const MB: u64 = 256;
+const PAGES_PER_MB: u64 = 256;
 /// The defaults of `lend_max_mb` and `lend_keep_mb` are total memory divided by these.
-const LEND_PART: u64 = 4;
-const KEEP_PART: u64 = 8;
+const LEND_DIVISOR: u64 = 4;
+const KEEP_DIVISOR: u64 = 8;
 const KEEP_MAX_MB: u64 = 4096;
 /// The lending limit divided by this is allocated ahead of demand, so that an owner which evicts at
 /// full speed is not held up by its reservations.
-const AHEAD_PART: u64 = 8;
-const AHEAD_MIN: u64 = 4 * MB;
-const AHEAD_MAX: u64 = 64 * MB;
+const PREALLOC_DIVISOR: u64 = 8;
+const PREALLOC_MIN: u64 = 4 * PAGES_PER_MB;
+const PREALLOC_MAX: u64 = 64 * PAGES_PER_MB;
 
 /// Maximum memory, in MiB, that this node lends to other nodes in total.
 static LEND_MAX_MB: AtomicU64 = AtomicU64::new(0);
@@ -62,19 +62,19 @@ counters! {
 }
 
 static FRAMES: TextFn = |out: &mut dyn Write| {
-    let seen = super::look();
+    let seen = super::snapshot();
     let _ = write!(
         out,
         "frames {} promised {} held {} tombs {}",
-        seen.frames, seen.promised, seen.held, seen.tombstones
+        seen.frames, seen.reserved, seen.held, seen.tombstones
     );
 };
 
 /// Derives the defaults from the size of this node's memory.
 pub(super) fn load() {
     let total_mb = Memory::now().total >> 20;
-    LEND_MAX_MB.store(total_mb / LEND_PART, Ordering::Relaxed);
-    LEND_KEEP_MB.store((total_mb / KEEP_PART).min(KEEP_MAX_MB), Ordering::Relaxed);
+    LEND_MAX_MB.store(total_mb / LEND_DIVISOR, Ordering::Relaxed);
+    LEND_KEEP_MB.store((total_mb / KEEP_DIVISOR).min(KEEP_MAX_MB), Ordering::Relaxed);
 }
 
 /// Appends the holder's sysctls and counters.
@@ -87,24 +87,25 @@ pub(crate) fn entries(entries: &mut Vec<Entry>) -> Result {
         (c"lend_owner_max_mb", &LEND_OWNER_MAX_MB),
     ];
     entries.extend(
-        tunables.map(|(name, variable)| Entry { name, value: Value::Knob(variable, 0, 1 << 24) }),
+        tunables
+            .map(|(name, variable)| Entry { name, value: Value::Tunable(variable, 0, 1 << 24) }),
     );
     entries.push(Entry { name: c"lend_frames", value: Value::Text(&FRAMES) });
     Ok(())
 }
 
 fn pages(mb: &AtomicU64) -> u32 {
-    u32::try_from(mb.load(Ordering::Relaxed).saturating_mul(MB)).unwrap_or(u32::MAX)
+    u32::try_from(mb.load(Ordering::Relaxed).saturating_mul(PAGES_PER_MB)).unwrap_or(u32::MAX)
 }
 
 /// The configured limits, capped at the `capacity` of the frame table.
 pub(super) fn limits(capacity: u32) -> Limits {
     let max = lend_max().min(capacity);
-    let prealloc = (u64::from(max) / AHEAD_PART).clamp(AHEAD_MIN, AHEAD_MAX);
+    let prealloc = (u64::from(max) / PREALLOC_DIVISOR).clamp(PREALLOC_MIN, PREALLOC_MAX);
     Limits {
         max,
         keep: u64::from(pages(&LEND_KEEP_MB)),
-        ahead: u32::try_from(prealloc).unwrap_or(max),
+        prealloc: u32::try_from(prealloc).unwrap_or(max),
     }
 }
 

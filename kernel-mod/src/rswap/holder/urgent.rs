@@ -7,14 +7,14 @@ use alloc::collections::VecDeque;
 
 use kapi::{lock_class, net::udp::Scratch, thread, wait::Mode, Result, SpinLock, WaitQueue};
 use netproto::{
-    msg::rswap::{BatchFlags, Item, Seal, Status, SwapGet},
-    piece::Subject,
+    fault_reply::Subject,
+    msg::rswap::{BatchFlags, Item, PageCheck, Status, SwapGet},
 };
 use vm_remote::rswap::Peer;
 
 use super::{HolderDriver, DRIVER};
 use crate::{
-    net::{self, Answer},
+    net::{self, PageReply},
     rswap::{peers, stats},
 };
 
@@ -22,12 +22,12 @@ use crate::{
 const QUEUE_LEN: usize = 512;
 
 /// The pending requests. The queue is preallocated, because it is filled in softirq context.
-pub(super) struct Asked {
+pub(super) struct GetQueue {
     queue: SpinLock<VecDeque<(Peer, SwapGet)>>,
     wake: WaitQueue,
 }
 
-impl Asked {
+impl GetQueue {
     pub(super) fn new() -> Result<Self> {
         let mut queue = VecDeque::new();
         queue.try_reserve_exact(QUEUE_LEN)?;
@@ -55,18 +55,18 @@ impl Asked {
 }
 
 /// Queues a GET, in softirq context.
-pub(crate) fn asked(from: Peer, get: SwapGet) {
+pub(crate) fn handle_get(from: Peer, get: SwapGet) {
     if let Some(driver) = DRIVER.get() {
-        driver.asked.push(from, get);
+        driver.gets.push(from, get);
     }
 }
 
 pub(super) fn run(driver: &HolderDriver, mut scratch: Scratch) {
-    let gets = &driver.asked;
+    let gets = &driver.gets;
     while !thread::should_stop() {
         while let Some((from, get)) = gets.pop() {
             // The owner repeats its request if the reply cannot be sent.
-            let _ = answer(driver, from, &get, &mut scratch);
+            let _ = reply(driver, from, &get, &mut scratch);
             thread::cond_resched();
         }
         let ready = || thread::should_stop() || !gets.is_empty();
@@ -75,14 +75,14 @@ pub(super) fn run(driver: &HolderDriver, mut scratch: Scratch) {
     }
 }
 
-fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratch) -> Result {
+fn reply(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratch) -> Result {
     let &SwapGet { request, entry, generation, flags } = get;
-    let again = flags.contains(BatchFlags::AGAIN);
+    let again = flags.contains(BatchFlags::RETRY);
     let mut send = |status, check, content: &[u8]| {
         let subject = Subject::Swapped { entry, generation, status };
-        net::send_answer(
+        net::send_reply(
             from.slot,
-            &Answer { request, subject, seal: check, again, content },
+            &PageReply { request, subject, check, is_retry: again, content },
             scratch,
         )
     };
@@ -92,16 +92,17 @@ fn answer(driver: &HolderDriver, from: Peer, get: &SwapGet, scratch: &mut Scratc
     let known = guard.as_mut().filter(|state| state.up[from.slot.index()] == Some(from));
     let Some(state) = known else {
         drop(guard);
-        return if is_dead(from) { send(Status::Gone, Seal::NONE, &[]) } else { Ok(()) };
+        return if is_dead(from) { send(Status::Gone, PageCheck::NONE, &[]) } else { Ok(()) };
     };
-    let item = Item { position: 0, status: Status::Ask, entry, seal: Seal::NONE, generation };
+    let item =
+        Item { position: 0, status: Status::Request, entry, check: PageCheck::NONE, generation };
     match state.machine.fetch(from, &item) {
         Ok((frame, check)) => match state.frames.content(frame, check) {
             // The lock keeps the frame from being reused during the send.
             Some(content) => send(Status::Done, check, content),
-            None => send(Status::Gone, Seal::NONE, &[]),
+            None => send(Status::Gone, PageCheck::NONE, &[]),
         },
-        Err(status) => send(status, Seal::NONE, &[]),
+        Err(status) => send(status, PageCheck::NONE, &[]),
     }
 }
 

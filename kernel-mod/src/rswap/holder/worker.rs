@@ -11,7 +11,7 @@ use netproto::{
     Class, Slot,
 };
 use vm_remote::rswap::{
-    lending::{Now, Plan},
+    lending::{Plan, Usage},
     Peer,
 };
 
@@ -19,29 +19,29 @@ use super::{sysctls, HolderDriver, State};
 use crate::{net, rswap::wire};
 
 /// The maximum interval between passes.
-const TURN_TIME: Duration = Duration::from_millis(500);
+const PASS_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of frames to add or remove per acquisition of the lock.
 const BATCH: usize = 32;
 
 pub(super) fn run(driver: &HolderDriver) {
     while !thread::should_stop() {
-        driver.poked.store(false, Ordering::Release);
-        let pause = turn(driver);
-        let ready = || thread::should_stop() || driver.poked.load(Ordering::Acquire);
+        driver.wake_pending.store(false, Ordering::Release);
+        let pause = run_pass(driver);
+        let ready = || thread::should_stop() || driver.wake_pending.load(Ordering::Acquire);
         // An idle wait cannot be interrupted, and a timeout starts the next pass too.
         let _ = driver.wake.wait(Mode::Idle, Some(pause), ready);
     }
 }
 
 /// Runs one pass, and returns the time until the next.
-fn turn(driver: &HolderDriver) -> Duration {
-    driver.turn_ns.store(clock::now_ns(), Ordering::Relaxed);
-    driver.make_room();
+fn run_pass(driver: &HolderDriver) -> Duration {
+    driver.last_pass_ns.store(clock::now_ns(), Ordering::Relaxed);
+    driver.ensure_capacity();
     while driver.with(|state| state.machine.walk()) == Some(true) && !thread::should_stop() {
         thread::cond_resched();
     }
-    let Some(plan) = plan(driver) else { return TURN_TIME };
-    fit(driver, &plan);
+    let Some(plan) = plan(driver) else { return PASS_INTERVAL };
+    resize(driver, &plan);
     offer(driver);
     hand_back(driver)
 }
@@ -49,15 +49,15 @@ fn turn(driver: &HolderDriver) -> Duration {
 fn plan(driver: &HolderDriver) -> Option<Plan> {
     let mut guard = driver.state.lock();
     let state = guard.as_mut()?;
-    let limits = sysctls::limits(state.frames.room());
-    let (frames, reserved) = (state.machine.frames(), state.machine.promised());
-    let usage = Now { available: super::available(), frames, promised: reserved };
-    let mode = driver.gate();
+    let limits = sysctls::limits(state.frames.capacity());
+    let (frames, reserved) = (state.machine.frames(), state.machine.reserved());
+    let usage = Usage { available: super::available(), frames, reserved };
+    let mode = driver.lending_mode();
     let mut plan = state.lending.plan(&limits, &usage, mode);
-    if clock::now_ns() < driver.shrunk_ns.load(Ordering::Relaxed) {
+    if clock::now_ns() < driver.backoff_until_ns.load(Ordering::Relaxed) {
         plan.frames = plan.frames.min(frames);
     }
-    state.set(mode, plan.pressure);
+    state.apply_policy(mode, plan.pressure);
     let quota = sysctls::owner_max();
     Slot::all().for_each(|slot| state.machine.set_quota(slot, quota));
     sysctls::publish(state.machine.stats());
@@ -65,13 +65,13 @@ fn plan(driver: &HolderDriver) -> Option<Plan> {
 }
 
 /// Allocates or frees frames until the plan is met or no progress is possible.
-fn fit(driver: &HolderDriver, plan: &Plan) {
+fn resize(driver: &HolderDriver, plan: &Plan) {
     while !thread::should_stop() {
         let have = driver.with(|state| state.machine.frames()).unwrap_or(plan.frames);
         let moved = if have < plan.frames {
-            take_some(driver, (plan.frames - have) as usize)
+            alloc_frames(driver, (plan.frames - have) as usize)
         } else if have > plan.frames {
-            give_some(driver, (have - plan.frames) as usize)
+            free_frames(driver, (have - plan.frames) as usize)
         } else {
             0
         };
@@ -83,10 +83,10 @@ fn fit(driver: &HolderDriver, plan: &Plan) {
 }
 
 /// Adds up to `max` frames, and returns their number. They are allocated before the lock is taken.
-fn take_some(driver: &HolderDriver, max: usize) -> usize {
+fn alloc_frames(driver: &HolderDriver, max: usize) -> usize {
     let mut pages: [Option<Page>; BATCH] = [const { None }; BATCH];
     for dest in pages.iter_mut().take(max) {
-        *dest = Page::spare().inspect_err(|_| sysctls::FRAMES_FAILED.add(1)).ok();
+        *dest = Page::new_noretry().inspect_err(|_| sysctls::FRAMES_FAILED.add(1)).ok();
         if dest.is_none() {
             break;
         }
@@ -99,7 +99,7 @@ fn take_some(driver: &HolderDriver, max: usize) -> usize {
 }
 
 /// Returns up to `max` unreserved frames to the kernel, and returns their number.
-fn give_some(driver: &HolderDriver, max: usize) -> usize {
+fn free_frames(driver: &HolderDriver, max: usize) -> usize {
     let mut pages: [Option<Page>; BATCH] = [const { None }; BATCH];
     let freed = driver.with(|state| {
         for page in pages.iter_mut().take(max) {
@@ -113,7 +113,7 @@ fn give_some(driver: &HolderDriver, max: usize) -> usize {
 
 /// Whether a new OFFER is worthwhile: it is the first, the amount has changed to or from zero, or
 /// it has changed by more than a quarter and at least 64 frames.
-fn is_news(offered: Option<u32>, spare: u32) -> bool {
+fn should_offer(offered: Option<u32>, spare: u32) -> bool {
     offered.is_none_or(|offered| {
         let change = offered.abs_diff(spare);
         change > offered / 4 && change >= 64 || (offered == 0) != (spare == 0)
@@ -125,9 +125,9 @@ fn offer(driver: &HolderDriver) {
     for slot in Slot::all() {
         let update = driver.with(|state| {
             let owner = state.up[slot.index()]?;
-            let (_, limit) = state.machine.of(slot);
+            let (_, limit) = state.machine.usage_of(slot);
             let spare = state.machine.spare().min(sysctls::owner_max().saturating_sub(limit));
-            is_news(state.told[slot.index()], spare).then_some((owner, spare))
+            should_offer(state.offered[slot.index()], spare).then_some((owner, spare))
         });
         if let Some((owner, spare)) = update.flatten() {
             send_offer(driver, owner, spare);
@@ -140,7 +140,7 @@ fn send_offer(driver: &HolderDriver, owner: Peer, spare: u32) {
     // An offer that fails is not recorded, so the next pass repeats it.
     if wire::send(owner, Class::Control, Offer::KIND, &[&offer]).is_ok() {
         sysctls::count_offer();
-        driver.with(|state| state.told[owner.slot.index()] = Some(spare));
+        driver.with(|state| state.offered[owner.slot.index()] = Some(spare));
     }
 }
 
@@ -154,5 +154,5 @@ fn hand_back(driver: &HolderDriver) -> Duration {
         let _ = wire::send(owner, Class::Control, HandBack::KIND, &[&message.encode()]);
     }
     let next = driver.with(|state: &mut State| state.machine.poll_timeout(now)).flatten();
-    next.map_or(TURN_TIME, |at| Duration::from_nanos(at.since(now).as_ns()).min(TURN_TIME))
+    next.map_or(PASS_INTERVAL, |at| Duration::from_nanos(at.since(now).as_ns()).min(PASS_INTERVAL))
 }

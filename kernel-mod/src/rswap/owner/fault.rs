@@ -25,34 +25,34 @@
 use kapi::{
     mm::{
         page::Page,
-        page_fault::{give_way, PageFault, Put},
+        page_fault::{backoff, InstallResult, PageFault},
     },
     wait::{Mode, Waited},
     Errno, Mutex, Result,
 };
 use netproto::{msg::rswap::BatchFlags, Instant};
 use vm_remote::{
-    gather::Gather,
+    reassembly::Reassembly,
     rswap::owner::{EntryId, FetchRefused, Loss, OpId, Stage},
 };
 
 use super::{
     driver,
-    prefetch::{Ahead, Left},
+    prefetch::{DeferredPrefetch, FaultState},
     reclaim,
-    send::Full,
-    state::{Batch, Fetch, OwnerDriver, State, PAGES},
+    send::WhenFull,
+    state::{Batch, Fetch, OwnerDriver, State, BATCH_PAGES},
     stats, sysctls,
 };
 use crate::{
     net::now,
-    pager::{lost, page_for},
+    pager::{alloc_fault_page, lost},
     rswap::content,
 };
 
 /// Identifies a page in a fetch batch.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct PageRef {
     pub(super) op: OpId,
     /// Distinguishes the batch from others that use the same index before or after it.
     pub(super) serial: u64,
@@ -60,31 +60,31 @@ pub(super) struct Place {
 }
 
 /// The reason why a fault fails.
-enum Failed {
+enum FaultError {
     /// No readable copy remains.
     Lost(Loss),
     /// A copy may exist, but it did not arrive in time.
-    TooLong,
+    TimedOut,
 }
 
 /// A page that has arrived and has been taken out of its batch.
-struct Here {
-    place: Place,
+struct ArrivedPage {
+    page_ref: PageRef,
     page: Page,
     /// The length of the compressed data in `page`, or zero if it is ready to map.
-    packed_len: usize,
+    compressed_len: usize,
     /// Whether the page was requested by a prefetch or a recall rather than by a fault.
-    is_ahead: bool,
+    is_prefetched: bool,
 }
 
 /// The state of the page that a fault needs.
-enum Found {
-    Here(Here),
+enum Lookup {
+    Arrived(ArrivedPage),
     /// A batch is fetching the page, or another task is mapping it.
-    Coming(Place),
+    InFlight(PageRef),
     /// No batch contains the page.
-    Nowhere,
-    Failed(Failed),
+    NotRequested,
+    Failed(FaultError),
 }
 
 /// Maps a swapped-out page, or requests it and waits. After `Ok`, the access is retried.
@@ -94,16 +94,16 @@ enum Found {
 pub(crate) fn page_fault(fault: PageFault<'_>, entry: u32) -> Result {
     let driver = driver().ok_or(Errno::EIO)?;
     let entry = EntryId(entry);
-    match driver.find(entry) {
-        Found::Here(arrived) => driver.put_in(fault, arrived),
-        Found::Coming(page_ref) => {
+    match driver.look_up(entry) {
+        Lookup::Arrived(arrived) => driver.map_page(fault, arrived),
+        Lookup::InFlight(page_ref) => {
             stats::JOINED.add(1);
-            let deferred = driver.fetch_ahead(&fault, false);
+            let deferred = driver.prefetch(&fault, false);
             driver.wait_for(fault, page_ref, deferred)
         }
-        Found::Nowhere => driver.ask(fault, entry),
-        Found::Failed(failed) => {
-            tell_lost(&fault, &failed);
+        Lookup::NotRequested => driver.request_page(fault, entry),
+        Lookup::Failed(failed) => {
+            report_loss(&fault, &failed);
             Err(Errno::EIO)
         }
     }
@@ -117,38 +117,38 @@ pub(crate) fn make_room() {
 /// Called in any context when the kernel frees the device page of an entry.
 pub(crate) fn page_freed(entry: u32) {
     if let Some(driver) = driver() {
-        driver.gave_up(EntryId(entry));
+        driver.queue_freed(EntryId(entry));
     }
 }
 
 /// Counts and reports a failed access.
-fn tell_lost(fault: &PageFault<'_>, failed: &Failed) {
+fn report_loss(fault: &PageFault<'_>, failed: &FaultError) {
     let cause = match *failed {
-        Failed::Lost(Loss::HolderDied(slot)) => lost::Cause::PeerDown(slot),
-        Failed::Lost(Loss::NotHeld(slot)) => lost::Cause::Refused(slot),
-        Failed::Lost(Loss::Damaged(slot)) => lost::Cause::Damaged(slot),
-        Failed::TooLong => lost::Cause::TimedOut,
+        FaultError::Lost(Loss::HolderDied(slot)) => lost::Cause::PeerDown(slot),
+        FaultError::Lost(Loss::NotHeld(slot)) => lost::Cause::Refused(slot),
+        FaultError::Lost(Loss::Corrupt(slot)) => lost::Cause::Corrupt(slot),
+        FaultError::TimedOut => lost::Cause::TimedOut,
     };
     stats::LOST.add(1);
     lost::report(fault, cause);
 }
 
-fn span_until(end: Instant) -> core::time::Duration {
+fn time_until(end: Instant) -> core::time::Duration {
     core::time::Duration::from_nanos(end.since(now()).as_ns())
 }
 
 impl Fetch {
     /// Takes out a page that has arrived. The caller must follow up with [`Self::put_back`].
     pub(super) fn take(&mut self, position: u8) -> Option<Page> {
-        let has_arrived = self.came >> position & 1 != 0;
+        let has_arrived = self.arrived >> position & 1 != 0;
         let page = self.pages.get_mut(usize::from(position)).filter(|_| has_arrived)?.take()?;
-        self.came &= !(1 << position);
+        self.arrived &= !(1 << position);
         Some(page)
     }
 
     /// Returns a page that could not be mapped, or records with `None` that it was consumed.
-    pub(super) fn give_back(&mut self, position: u8, page: Option<Page>) {
-        self.came |= 1 << position;
+    pub(super) fn put_back(&mut self, position: u8, page: Option<Page>) {
+        self.arrived |= 1 << position;
         if let Some(dest) = self.pages.get_mut(usize::from(position)) {
             *dest = page;
         }
@@ -162,77 +162,80 @@ impl State {
     pub(super) fn begin_fetch(
         &mut self,
         op: OpId,
-        pages: &mut [Option<Page>; PAGES],
+        pages: &mut [Option<Page>; BATCH_PAGES],
         is_demand: bool,
-        fault_state: Option<Ahead>,
+        fault_state: Option<FaultState>,
     ) -> u64 {
         self.serial += 1;
         let serial = self.serial;
-        let pages = core::mem::replace(pages, [const { None }; PAGES]);
+        let pages = core::mem::replace(pages, [const { None }; BATCH_PAGES]);
         if let Some(batch) = self.batches.get_mut(usize::from(op.0)) {
-            let reassembly = Gather::new();
+            let reassembly = Reassembly::new();
             let (arrived, compressed_len, is_finished) = (0, 0, false);
-            *batch = Batch::In(Fetch {
+            *batch = Batch::Fetch(Fetch {
                 serial,
                 pages,
-                came: arrived,
-                gather: reassembly,
-                packed_len: compressed_len,
-                over: is_finished,
-                lead: is_demand,
-                ahead: fault_state,
+                arrived,
+                reassembly,
+                compressed_len,
+                is_finished,
+                is_demand,
+                fault_state,
             });
         }
         serial
     }
 
     /// Finds an entry in the batch that is fetching it.
-    fn place_of(&self, entry: EntryId) -> Option<Place> {
-        let op = self.owner.under_way(entry)?;
-        let Some(Batch::In(fetch)) = self.batches.get(usize::from(op.0)) else { return None };
-        let position = (0..PAGES as u8).find(|at| self.owner.entry_at(op, *at) == Some(entry))?;
-        Some(Place { op, serial: fetch.serial, position })
+    fn locate(&self, entry: EntryId) -> Option<PageRef> {
+        let op = self.owner.fetching_batch(entry)?;
+        let Some(Batch::Fetch(fetch)) = self.batches.get(usize::from(op.0)) else { return None };
+        let position =
+            (0..BATCH_PAGES as u8).find(|at| self.owner.entry_at(op, *at) == Some(entry))?;
+        Some(PageRef { op, serial: fetch.serial, position })
     }
 }
 
 impl OwnerDriver {
     /// Looks up an entry, and takes its page out of the batch if it has arrived.
     #[inline(never)]
-    fn find(&self, entry: EntryId) -> Found {
+    fn look_up(&self, entry: EntryId) -> Lookup {
         let mut state = self.state.lock();
         match state.owner.stage(entry) {
             Stage::Swapped => (),
-            Stage::Lost(loss) => return Found::Failed(Failed::Lost(loss)),
-            Stage::Free | Stage::Evicting | Stage::Ending => {
+            Stage::Lost(loss) => return Lookup::Failed(FaultError::Lost(loss)),
+            Stage::Free | Stage::Evicting | Stage::Releasing => {
                 drop(state);
                 log::error!("fault on remote swap entry {entry:?}, which is not swapped out");
-                return Found::Failed(Failed::TooLong);
+                return Lookup::Failed(FaultError::TimedOut);
             }
         }
-        let Some(page_ref) = state.place_of(entry) else { return Found::Nowhere };
-        let outcome = state.settled(page_ref.op, page_ref.serial, page_ref.position);
-        let Some(fetch) = state.fetch(page_ref.op, page_ref.serial) else { return Found::Nowhere };
+        let Some(page_ref) = state.locate(entry) else { return Lookup::NotRequested };
+        let outcome = state.outcome(page_ref.op, page_ref.serial, page_ref.position);
+        let Some(fetch) = state.fetch(page_ref.op, page_ref.serial) else {
+            return Lookup::NotRequested;
+        };
         match outcome {
             Some(true) => {
                 if let Some(page) = fetch.take(page_ref.position) {
                     let is_first = page_ref.position == 0;
                     let compressed_len =
-                        if is_first { core::mem::take(&mut fetch.packed_len) } else { 0 };
-                    let is_prefetched = !fetch.lead;
-                    return Found::Here(Here {
-                        place: page_ref,
+                        if is_first { core::mem::take(&mut fetch.compressed_len) } else { 0 };
+                    let is_prefetched = !fetch.is_demand;
+                    return Lookup::Arrived(ArrivedPage {
+                        page_ref,
                         page,
-                        packed_len: compressed_len,
-                        is_ahead: is_prefetched,
+                        compressed_len,
+                        is_prefetched,
                     });
                 }
             }
-            Some(false) if fetch.lead => return Found::Failed(Failed::TooLong),
+            Some(false) if fetch.is_demand => return Lookup::Failed(FaultError::TimedOut),
             Some(false) => (),
-            None if fetch.ahead.as_mut().is_some_and(Ahead::is_late) => {
-                return Found::Failed(Failed::TooLong)
+            None if fetch.fault_state.as_mut().is_some_and(FaultState::has_timed_out) => {
+                return Lookup::Failed(FaultError::TimedOut)
             }
-            None => return Found::Coming(page_ref),
+            None => return Lookup::InFlight(page_ref),
         }
         // The batch cannot supply the page: it failed, or another task has consumed the page, as
         // can happen after a fork. Remove the batch, so that the page can be requested again.
@@ -243,22 +246,22 @@ impl OwnerDriver {
         if let Some(queue) = self.waits.get(usize::from(page_ref.op.0)) {
             queue.wake_all();
         }
-        self.room.wake_all();
-        Found::Nowhere
+        self.batch_freed.wake_all();
+        Lookup::NotRequested
     }
 
     /// Requests a page and waits for it. If the batch table is full, waits for a free index
     /// instead.
     #[inline(never)]
-    fn ask(&self, fault: PageFault<'_>, entry: EntryId) -> Result {
-        let (fault, page) = match page_for(fault) {
+    fn request_page(&self, fault: PageFault<'_>, entry: EntryId) -> Result {
+        let (fault, page) = match alloc_fault_page(fault) {
             Ok(found) => found,
             Err(result) => return result,
         };
         match self.begin_fault(entry, page) {
             Ok(page_ref) => {
                 // Prefetch before waiting, so that the round trips overlap.
-                let deferred = self.fetch_ahead(&fault, true);
+                let deferred = self.prefetch(&fault, true);
                 self.wait_for(fault, page_ref, deferred)
             }
             Err(FetchRefused::NoBatch) => {
@@ -266,14 +269,15 @@ impl OwnerDriver {
                 if !fault.may_wait() {
                     return Err(Errno::EAGAIN);
                 }
-                let _unlocked = fault.let_go();
-                let timeout = span_until(now().after(sysctls::fetch_policy().give_up));
-                let has_free_batch = || self.state.lock().owner.has_room();
-                let waited = self.room.wait_in_turn(&self.room_turn, timeout, has_free_batch);
+                let _unlocked = fault.unlock();
+                let timeout = time_until(now().after(sysctls::fetch_policy().give_up));
+                let has_free_batch = || self.state.lock().owner.has_free_batch();
+                let waited =
+                    self.batch_freed.wait_in_turn(&self.batch_order, timeout, has_free_batch);
                 waited.map(drop).map_err(|_| Errno::EINTR)
             }
             // The entry has changed since the lookup. The next attempt sees its new state.
-            Err(FetchRefused::UnderWay(_) | FetchRefused::Lost(_) | FetchRefused::Unknown) => {
+            Err(FetchRefused::InFlight(_) | FetchRefused::Lost(_) | FetchRefused::Unknown) => {
                 Ok(())
             }
         }
@@ -281,15 +285,19 @@ impl OwnerDriver {
 
     /// Starts a demand fetch into `page`, and sends its GET.
     #[inline(never)]
-    fn begin_fault(&self, entry: EntryId, page: Page) -> core::result::Result<Place, FetchRefused> {
-        let mut pages = [const { None }; PAGES];
+    fn begin_fault(
+        &self,
+        entry: EntryId,
+        page: Page,
+    ) -> core::result::Result<PageRef, FetchRefused> {
+        let mut pages = [const { None }; BATCH_PAGES];
         pages[0] = Some(page);
         let mut state = self.state.lock();
         let op = state.owner.fetch(now(), entry, &[], BatchFlags::FAULT)?;
-        let serial = state.begin_fetch(op, &mut pages, true, Some(Ahead::of_fault()));
+        let serial = state.begin_fetch(op, &mut pages, true, Some(FaultState::for_demand()));
         drop(state);
-        self.send_all_of(op, Full::Leave);
-        Ok(Place { op, serial, position: 0 })
+        self.send_batch(op, WhenFull::Drop);
+        Ok(PageRef { op, serial, position: 0 })
     }
 
     /// Drops the locks of the fault, and waits until the page has arrived, has failed or has timed
@@ -298,85 +306,84 @@ impl OwnerDriver {
     fn wait_for(
         &self,
         fault: PageFault<'_>,
-        page_ref: Place,
-        mut deferred: Option<Left>,
+        page_ref: PageRef,
+        mut deferred: Option<DeferredPrefetch>,
     ) -> Result {
         if !fault.may_wait() {
             return Err(Errno::EAGAIN);
         }
-        let _unlocked = fault.let_go();
+        let _unlocked = fault.unlock();
         if let Some(deferred) = &mut deferred {
-            self.fetch_left(deferred);
+            self.retry_prefetch(deferred);
         }
         let Some(queue) = self.waits.get(usize::from(page_ref.op.0)) else { return Ok(()) };
-        let Place { op, serial, position } = page_ref;
-        let is_done = || self.state.lock().settled(op, serial, position).is_some();
-        while let Some(timeout) = self.next_look(page_ref) {
+        let PageRef { op, serial, position } = page_ref;
+        let is_done = || self.state.lock().outcome(op, serial, position).is_some();
+        while let Some(timeout) = self.next_timeout(page_ref) {
             let waited = queue.wait(Mode::Killable, Some(timeout), is_done);
             if waited.map_err(|_| Errno::EINTR)? == Waited::Ready {
                 break;
             }
             // The waiting task retransmits, which saves waking the worker.
-            self.send_all_of(op, Full::Leave);
+            self.send_batch(op, WhenFull::Drop);
         }
         Ok(())
     }
 
     /// The time until the next retransmission or the deadline. Returns `None` if the deadline has
     /// passed or the batch has been removed.
-    fn next_look(&self, page_ref: Place) -> Option<core::time::Duration> {
+    fn next_timeout(&self, page_ref: PageRef) -> Option<core::time::Duration> {
         let mut state = self.state.lock();
         let next = state.owner.poll_timeout_of(now(), page_ref.op);
         let give_up = now().after(sysctls::fetch_policy().give_up);
         let fetch = state.fetch(page_ref.op, page_ref.serial)?;
-        let end = fetch.ahead.as_mut().map_or(Some(give_up), Ahead::wait)?;
-        Some(span_until(next.map_or(end, |next| next.min(end))))
+        let end = fetch.fault_state.as_mut().map_or(Some(give_up), FaultState::begin_wait)?;
+        Some(time_until(next.map_or(end, |next| next.min(end))))
     }
 
     /// Maps the faulting page and its prefetched neighbours.
     #[inline(never)]
-    fn put_in(&self, fault: PageFault<'_>, arrived: Here) -> Result {
-        let Here { place: page_ref, mut page, packed_len: compressed_len, is_ahead: is_prefetched } =
-            arrived;
+    fn map_page(&self, fault: PageFault<'_>, arrived: ArrivedPage) -> Result {
+        let ArrivedPage { page_ref, mut page, compressed_len, is_prefetched } = arrived;
         let began = now();
-        if compressed_len != 0 && !self.unpack(&mut page, compressed_len) {
+        if compressed_len != 0 && !self.decompress(&mut page, compressed_len) {
             // The checksum matched, so local memory is corrupt. A later access fetches again.
             drop(page);
             self.settle(page_ref, core::iter::once((page_ref.position, None)));
-            tell_lost(&fault, &Failed::TooLong);
+            report_loss(&fault, &FaultError::TimedOut);
             return Err(Errno::EIO);
         }
         // Request the next window first, so that it is in flight while these pages are mapped.
-        let mut deferred = if is_prefetched { self.fetch_ahead(&fault, false) } else { None };
-        match fault.put(page) {
-            Put::Done => {
+        let mut deferred = if is_prefetched { self.prefetch(&fault, false) } else { None };
+        match fault.install(page) {
+            InstallResult::Done => {
                 stats::FETCHED_FAULT.add(1);
-                self.note_wait(page_ref, began);
+                self.record_latency(page_ref, began);
                 self.fault_around(&fault, page_ref);
             }
             // The mapping has changed, but a forked process may still need the page.
-            Put::Gone(page) => {
+            InstallResult::Stale(page) => {
                 self.settle(page_ref, core::iter::once((page_ref.position, Some(page))))
             }
-            Put::Held(page) => {
+            InstallResult::Busy(page) => {
                 self.settle(page_ref, core::iter::once((page_ref.position, Some(page))));
-                if self.is_refused_often(page_ref) {
-                    give_way();
+                if self.should_back_off(page_ref) {
+                    backoff();
                 }
             }
         }
         if let Some(deferred) = deferred.as_mut().filter(|_| fault.may_wait()) {
-            let _unlocked = fault.let_go();
-            self.fetch_left(deferred);
+            let _unlocked = fault.unlock();
+            self.retry_prefetch(deferred);
         }
         Ok(())
     }
 
     /// Records the latency of a completed fault, and charges it to the task.
-    fn note_wait(&self, page_ref: Place, began: Instant) {
+    fn record_latency(&self, page_ref: PageRef, began: Instant) {
         let mut state = self.state.lock();
         let fetch = state.fetch(page_ref.op, page_ref.serial);
-        let waited = fetch.and_then(|fetch| fetch.ahead.as_mut()?.end_wait());
+        let waited = fetch.and_then(|fetch| fetch.fault_state.as_mut()?.end_wait());
         let took = now().since(waited.unwrap_or(began));
         state.latency.record(took.as_ns());
         kapi::task::load::charge_swap_wait(took.as_ns());
@@ -384,21 +391,26 @@ impl OwnerDriver {
 
     /// Whether the device page has repeatedly been busy. Other tasks that faulted on it hold
     /// references, and need CPU time to drop them.
-    fn is_refused_often(&self, page_ref: Place) -> bool {
+    fn should_back_off(&self, page_ref: PageRef) -> bool {
         let mut state = self.state.lock();
         let fetch = state.fetch(page_ref.op, page_ref.serial);
-        fetch.and_then(|fetch| fetch.ahead.as_mut()).is_some_and(Ahead::is_refused_often)
+        fetch.and_then(|fetch| fetch.fault_state.as_mut()).is_some_and(FaultState::should_back_off)
     }
 
     /// Accounts for pages that were taken out of a batch: `None` if a position was consumed, or
     /// else the page to put back. Removes the batch if it is finished and empty.
     #[inline(never)]
-    pub(super) fn settle(&self, page_ref: Place, pages: impl Iterator<Item = (u8, Option<Page>)>) {
+    pub(super) fn settle(
+        &self,
+        page_ref: PageRef,
+        pages: impl Iterator<Item = (u8, Option<Page>)>,
+    ) {
         let mut state = self.state.lock();
         let (done, _) = state.owner.fetched(page_ref.op);
         let Some(fetch) = state.fetch(page_ref.op, page_ref.serial) else { return };
-        pages.for_each(|(position, page)| fetch.give_back(position, page));
-        let is_complete = fetch.over && done & !fetch.came == 0 && !fetch.has_left();
+        pages.for_each(|(position, page)| fetch.put_back(position, page));
+        let is_complete =
+            fetch.is_finished && done & !fetch.arrived == 0 && !fetch.has_ready_pages();
         let ended = is_complete.then(|| self.end_fetch(&mut state, page_ref.op));
         drop(state);
         // Another task may have faulted on one of the pages while it was taken out.
@@ -407,22 +419,22 @@ impl OwnerDriver {
         }
         if ended.is_some() {
             drop(ended);
-            self.room.wake_all();
+            self.batch_freed.wake_all();
         }
     }
 
     /// Decompresses the first `len` bytes of `page` in place. The faulting task does this, to keep
     /// the work out of softirq context.
     #[inline(never)]
-    fn unpack(&self, page: &mut Page, len: usize) -> bool {
-        let free = self.unpacking.iter().find_map(Mutex::try_lock);
-        let Some(mut scratch) = free.or_else(|| self.unpacking.first().map(Mutex::lock)) else {
+    fn decompress(&self, page: &mut Page, len: usize) -> bool {
+        let free = self.scratch.iter().find_map(Mutex::try_lock);
+        let Some(mut scratch) = free.or_else(|| self.scratch.first().map(Mutex::lock)) else {
             return false;
         };
         let is_decoded = match (scratch.get_mut(..len), page.bytes().get(..len)) {
             (Some(input), Some(bytes)) => {
                 input.copy_from_slice(bytes);
-                content::take(input, page.bytes_mut())
+                content::decode(input, page.bytes_mut())
             }
             _ => false,
         };

@@ -10,7 +10,7 @@ use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use kapi::Result;
 
 /// A bitmap of entry numbers, with a summary bit for each word that may be nonzero.
-pub(super) struct Freed {
+pub(super) struct FreedEntries {
     words: Vec<AtomicU64>,
     summary: Vec<AtomicU64>,
     count: AtomicU32,
@@ -23,7 +23,7 @@ fn zeros(len: usize) -> Result<Vec<AtomicU64>> {
     Ok(words)
 }
 
-impl Freed {
+impl FreedEntries {
     /// Allocates an empty set for numbers below `end`.
     pub(super) fn new(end: u32) -> Result<Self> {
         let len = end.div_ceil(64) as usize;

@@ -27,65 +27,65 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use kapi::{
     alloc::zeroed_vec,
     mm::{
-        compress::{Packer, PACKED_MAX},
-        evict::{MmName, SwapBatch},
+        compress::{Compressor, COMPRESSED_MAX},
+        evict::{EvictBatch, WeakMm},
         page::Page,
     },
-    module::Hold,
+    module::ModuleRef,
     wait::Turn,
     Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{Instant, RequestId};
 use vm_remote::{
     cold::{
-        job_usage::{Place, Shares},
+        job_usage::{CounterId, JobUsage},
         regions::RegionId,
     },
-    gather::Gather,
     latency::Histogram,
+    reassembly::Reassembly,
     rswap::owner::{OpId, OpKind, Owner},
 };
 
 use super::{
-    freed::Freed,
-    prefetch::{Ahead, Programs},
+    freed::FreedEntries,
+    prefetch::{FaultState, Predictors},
     BASE,
 };
 use crate::net::now;
 
 /// The maximum number of pages in a batch.
-pub(super) const PAGES: usize = 32;
+pub(super) const BATCH_PAGES: usize = 32;
 
 /// The destination pages and the progress of a fetch.
 pub(super) struct Fetch {
     /// Distinguishes this batch from others that use the same index before or after it.
     pub(super) serial: u64,
     /// The destination page of each position.
-    pub(super) pages: [Option<Page>; PAGES],
+    pub(super) pages: [Option<Page>; BATCH_PAGES],
     /// The mask of the positions that are ready to map or consumed.
-    pub(super) came: u32,
+    pub(super) arrived: u32,
     /// The fragments of the first page that have been received.
-    pub(super) gather: Gather,
+    pub(super) reassembly: Reassembly,
     /// The length of the first page's data if it is still compressed, and otherwise zero.
-    pub(super) packed_len: usize,
+    pub(super) compressed_len: usize,
     /// Whether the state machine expects no more replies.
-    pub(super) over: bool,
+    pub(super) is_finished: bool,
     /// Whether a fault started the batch for its first page.
-    pub(super) lead: bool,
+    pub(super) is_demand: bool,
     /// `None` for a recall.
-    pub(super) ahead: Option<Ahead>,
+    pub(super) fault_state: Option<FaultState>,
 }
 
 impl Fetch {
     /// Whether any page is ready to map.
-    pub(super) fn has_left(&self) -> bool {
-        self.left() != 0
+    pub(super) fn has_ready_pages(&self) -> bool {
+        self.ready_pages() != 0
     }
 
     /// The number of pages that are ready to map.
-    pub(super) fn left(&self) -> u32 {
+    pub(super) fn ready_pages(&self) -> u32 {
         let has_arrived =
-            |at: &(usize, &Option<Page>)| at.1.is_some() && self.came >> at.0 & 1 != 0;
+            |at: &(usize, &Option<Page>)| at.1.is_some() && self.arrived >> at.0 & 1 != 0;
         self.pages.iter().enumerate().filter(has_arrived).count() as u32
     }
 }
@@ -96,9 +96,9 @@ pub(super) enum Batch {
     /// The index is free, or is used by a release or a repair.
     None,
     /// An eviction, with the index of its buffer.
-    Out { store: usize, over: bool },
+    Evict { buffer: usize, is_finished: bool },
     /// A demand fetch, prefetch or recall.
-    In(Fetch),
+    Fetch(Fetch),
 }
 
 /// The state under the owner's spinlock.
@@ -107,14 +107,14 @@ pub(super) struct State {
     pub(super) batches: Vec<Batch>,
     pub(super) serial: u64,
     /// The module reference that prevents an unload while pages are swapped out.
-    pub(super) hold: Option<Hold>,
+    pub(super) hold: Option<ModuleRef>,
     pub(super) latency: Box<Histogram>,
     /// The number of swapped-out pages of each job.
-    pub(super) shares: Shares,
+    pub(super) job_usage: JobUsage,
 }
 
 /// Builds an entry's tag from the PID and the index of the job's counter.
-pub(super) fn tag_of(pid: u32, counter: Place) -> u64 {
+pub(super) fn tag_of(pid: u32, counter: CounterId) -> u64 {
     u64::from(counter) << 32 | u64::from(pid)
 }
 
@@ -122,42 +122,42 @@ pub(crate) fn pid_of(tag: u64) -> u32 {
     tag as u32
 }
 
-pub(super) fn share_of(tag: u64) -> Place {
-    (tag >> 32) as Place
+pub(super) fn counter_of(tag: u64) -> CounterId {
+    (tag >> 32) as CounterId
 }
 
 /// The copies of the pages in one eviction.
-pub(super) struct Store {
+pub(super) struct EvictBuffer {
     /// The batch that uses the buffer, or `None` if it is free.
     pub(super) op: Option<OpId>,
-    pub(super) pages: SwapBatch,
-    pub(super) whose: Option<Whose>,
+    pub(super) pages: EvictBatch,
+    pub(super) victim: Option<Victim>,
     /// The compressed data of each position. A length of zero means that the page is sent as is.
-    pub(super) packed: Vec<u8>,
-    pub(super) packed_len: [usize; PAGES],
+    pub(super) compressed: Vec<u8>,
+    pub(super) compressed_len: [usize; BATCH_PAGES],
 }
 
-impl Store {
+impl EvictBuffer {
     pub(super) fn new() -> Result<Self> {
-        let (pages, compressed) = (SwapBatch::new()?, zeroed_vec(PAGES * PACKED_MAX)?);
-        Ok(Self { op: None, pages, whose: None, packed: compressed, packed_len: [0; PAGES] })
+        let (pages, compressed) = (EvictBatch::new()?, zeroed_vec(BATCH_PAGES * COMPRESSED_MAX)?);
+        Ok(Self { op: None, pages, victim: None, compressed, compressed_len: [0; BATCH_PAGES] })
     }
 
     /// Compresses a page, if a compressor is given and the result is small enough.
-    pub(super) fn pack(&mut self, position: usize, compressor: Option<&mut Packer>) {
-        let rest = self.packed.get_mut(position * PACKED_MAX..).unwrap_or_default();
-        let outputs = (rest.first_chunk_mut(), self.packed_len.get_mut(position));
+    pub(super) fn compress(&mut self, position: usize, compressor: Option<&mut Compressor>) {
+        let rest = self.compressed.get_mut(position * COMPRESSED_MAX..).unwrap_or_default();
+        let outputs = (rest.first_chunk_mut(), self.compressed_len.get_mut(position));
         let (Some(dest), Some(len)) = outputs else { return };
-        let compressed =
-            compressor.and_then(|compressor| compressor.pack(self.pages.content(position), dest));
+        let compressed = compressor
+            .and_then(|compressor| compressor.compress(self.pages.content(position), dest));
         *len = compressed.unwrap_or(0);
     }
 
     /// The data to send for a page.
     pub(super) fn content(&self, position: usize) -> &[u8] {
-        let len = self.packed_len.get(position).copied().unwrap_or(0);
-        let at = position * PACKED_MAX;
-        match self.packed.get(at..at + len) {
+        let len = self.compressed_len.get(position).copied().unwrap_or(0);
+        let at = position * COMPRESSED_MAX;
+        match self.compressed.get(at..at + len) {
             Some(compressed) if len != 0 => compressed,
             _ => self.pages.content(position),
         }
@@ -166,8 +166,8 @@ impl Store {
 
 /// The process from which a batch evicts.
 #[derive(Clone)]
-pub(super) struct Whose {
-    pub(super) mm: MmName,
+pub(super) struct Victim {
+    pub(super) mm: WeakMm,
     pub(super) pid: u32,
     /// The job's PID namespace, or zero outside a job.
     pub(super) job: u64,
@@ -176,7 +176,7 @@ pub(super) struct Whose {
 }
 
 /// Holds the pages of a repair between reading them from one holder and storing them on another.
-pub(super) struct Repair {
+pub(super) struct RepairBuffer {
     pub(super) op: Option<OpId>,
     pub(super) contents: Vec<u8>,
 }
@@ -187,28 +187,28 @@ pub(super) struct OwnerDriver {
     /// One queue per batch, woken when a page becomes ready or the batch finishes.
     pub(super) waits: Vec<WaitQueue>,
     /// Woken when a batch index may have become free.
-    pub(super) room: WaitQueue,
+    pub(super) batch_freed: WaitQueue,
     /// Orders the faults that wait on `batch_freed`.
-    pub(super) room_turn: Turn,
-    pub(super) stores: Vec<Mutex<Store>>,
-    pub(super) repairs: Vec<Mutex<Repair>>,
+    pub(super) batch_order: Turn,
+    pub(super) evict_buffers: Vec<Mutex<EvictBuffer>>,
+    pub(super) repair_buffers: Vec<Mutex<RepairBuffer>>,
     /// Scratch buffers for decompression in faults. There are several, so that a task which is
     /// preempted while it holds one does not block all other faults.
-    pub(super) unpacking: Vec<Mutex<Vec<u8>>>,
-    pub(super) programs: Programs,
+    pub(super) scratch: Vec<Mutex<Vec<u8>>>,
+    pub(super) predictors: Predictors,
     /// The entries that the worker has yet to discard.
-    pub(super) freed: Freed,
+    pub(super) freed: FreedEntries,
     /// The number of device pages that represent swapped-out pages.
-    pub(super) far: AtomicU64,
+    pub(super) swapped: AtomicU64,
     /// Set to make the worker, which sleeps on `work`, run a pass.
     pub(super) due: AtomicBool,
     pub(super) work: WaitQueue,
     /// Set to make `holon-pool`, which sleeps on `pool`, grow the pool and the entry table.
-    pub(super) is_pool_wanted: AtomicBool,
+    pub(super) should_grow: AtomicBool,
     pub(super) pool: WaitQueue,
     /// Incremented when a link's queue has room again. A sender reads it before trying to send, so
     /// that it cannot miss a wakeup on `sending`.
-    pub(super) sendable: AtomicU64,
+    pub(super) writable_seq: AtomicU64,
     pub(super) sending: WaitQueue,
 }
 
@@ -217,28 +217,28 @@ impl OwnerDriver {
     pub(super) fn with<R>(&self, event: impl FnOnce(&mut Owner, Instant) -> R) -> R {
         let mut state = self.state.lock();
         let result = event(&mut state.owner, now());
-        let wakeups = self.look(&mut state);
+        let wakeups = self.collect_finished(&mut state);
         drop(state);
         self.wake(wakeups);
-        self.make_due();
+        self.wake_worker();
         result
     }
 
     /// Marks the batches that have finished. Pass the result to [`Self::wake`] after unlocking.
-    pub(super) fn look(&self, state: &mut State) -> Woken {
-        let mut wakeups = Woken::default();
-        while let Some((op, kind)) = state.owner.poll_over() {
+    pub(super) fn collect_finished(&self, state: &mut State) -> Wakeups {
+        let mut wakeups = Wakeups::default();
+        while let Some((op, kind)) = state.owner.poll_finished() {
             match (kind, state.batches.get_mut(usize::from(op.0))) {
-                (OpKind::Evict, Some(Batch::Out { over: is_finished, .. })) => {
+                (OpKind::Evict, Some(Batch::Evict { is_finished, .. })) => {
                     *is_finished = true;
                     wakeups.evict = true;
                 }
-                (OpKind::Fetch, Some(Batch::In(fetch))) => {
-                    fetch.over = true;
-                    if fetch.lead || fetch.ahead.is_some() {
+                (OpKind::Fetch, Some(Batch::Fetch(fetch))) => {
+                    fetch.is_finished = true;
+                    if fetch.is_demand || fetch.fault_state.is_some() {
                         wakeups.waits |= 1 << (op.0 % 64);
                     } else {
-                        wakeups.thread = true;
+                        wakeups.worker = true;
                     }
                 }
                 _ => (),
@@ -247,7 +247,7 @@ impl OwnerDriver {
         wakeups
     }
 
-    pub(super) fn wake(&self, wakeups: Woken) {
+    pub(super) fn wake(&self, wakeups: Wakeups) {
         if wakeups.evict {
             if let Some(base) = BASE.get() {
                 base.evict.wake_all();
@@ -257,34 +257,34 @@ impl OwnerDriver {
             let is_selected = |at: &(usize, &WaitQueue)| wakeups.waits >> (at.0 % 64) & 1 != 0;
             self.waits.iter().enumerate().filter(is_selected).for_each(|(_, wait)| wait.wake_all());
         }
-        if wakeups.thread {
-            self.make_due();
+        if wakeups.worker {
+            self.wake_worker();
         }
     }
 
-    pub(super) fn make_due(&self) {
+    pub(super) fn wake_worker(&self) {
         if !self.due.swap(true, Ordering::AcqRel) {
             self.work.wake_one();
         }
     }
 
     /// Asks `holon-pool` to grow the pool and the entry table.
-    pub(super) fn want_pool(&self) {
-        if !self.is_pool_wanted.swap(true, Ordering::AcqRel) {
+    pub(super) fn request_growth(&self) {
+        if !self.should_grow.swap(true, Ordering::AcqRel) {
             self.pool.wake_one();
         }
     }
 
     /// Wakes the senders that are waiting for room in a link's queue.
-    pub(super) fn made_room(&self) {
-        self.sendable.fetch_add(1, Ordering::AcqRel);
+    pub(super) fn notify_writable(&self) {
+        self.writable_seq.fetch_add(1, Ordering::AcqRel);
         self.sending.wake_all();
     }
 
     /// The index of an eviction's buffer.
-    pub(super) fn store_of(&self, op: OpId) -> Option<usize> {
+    pub(super) fn evict_buffer_of(&self, op: OpId) -> Option<usize> {
         match self.state.lock().batches.get(usize::from(op.0)) {
-            Some(Batch::Out { store: buffer, .. }) => Some(*buffer),
+            Some(Batch::Evict { buffer, .. }) => Some(*buffer),
             _ => None,
         }
     }
@@ -292,9 +292,9 @@ impl OwnerDriver {
 
 /// Wakeups that are collected under the spinlock and delivered after it is dropped.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Woken {
+pub(super) struct Wakeups {
     pub(super) evict: bool,
-    pub(super) thread: bool,
+    pub(super) worker: bool,
     /// One bit per batch index, modulo 64. A collision only causes a spurious wakeup.
     pub(super) waits: u64,
 }
@@ -303,25 +303,25 @@ impl State {
     /// Looks up a fetch, unless it has been removed since `serial` was read.
     pub(super) fn fetch(&mut self, op: OpId, serial: u64) -> Option<&mut Fetch> {
         match self.batches.get_mut(usize::from(op.0)) {
-            Some(Batch::In(fetch)) if fetch.serial == serial => Some(fetch),
+            Some(Batch::Fetch(fetch)) if fetch.serial == serial => Some(fetch),
             _ => None,
         }
     }
 
     /// Whether a page has arrived (`true`) or will not arrive in this batch (`false`). Returns
     /// `None` while it is in flight or taken out.
-    pub(super) fn settled(&mut self, op: OpId, serial: u64, position: u8) -> Option<bool> {
+    pub(super) fn outcome(&mut self, op: OpId, serial: u64, position: u8) -> Option<bool> {
         let (done, failed) = self.owner.fetched(op);
         let Some(fetch) = self.fetch(op, serial) else { return Some(false) };
         let is_set = |mask: u32| mask >> position & 1 != 0;
-        if is_set(fetch.came) {
+        if is_set(fetch.arrived) {
             return Some(true);
         }
-        (is_set(failed) || fetch.over && !is_set(done)).then_some(false)
+        (is_set(failed) || fetch.is_finished && !is_set(done)).then_some(false)
     }
 
     /// Whether `request` is still the current request of the batch at this index.
-    pub(super) fn is_now(&self, op: OpId, request: RequestId) -> bool {
+    pub(super) fn is_current(&self, op: OpId, request: RequestId) -> bool {
         self.owner.request(op) == Some(request)
     }
 }

@@ -74,7 +74,7 @@ pub(super) fn latency_text(out: &mut dyn Write) {
 /// Formats `swap/owner`.
 pub(super) fn owner_text(out: &mut dyn Write) {
     let Some(driver) = driver() else { return };
-    let far = driver.far.load(core::sync::atomic::Ordering::Relaxed);
+    let far = driver.swapped.load(core::sync::atomic::Ordering::Relaxed);
     let state = driver.state.lock();
     let (in_use, batches) = (state.owner.in_use(), state.owner.batches());
     let (unused, to_repair, stats) =

@@ -5,7 +5,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     mm::page::PAGE_LEN,
-    sysctl::{Entry, TextFn, ToldFn, Value},
+    sysctl::{Entry, OnWriteFn, TextFn, Value},
 };
 use netproto::Duration;
 use vm_remote::retry::Policy;
@@ -44,7 +44,7 @@ static FETCH_LEAST_MS: AtomicU64 = AtomicU64::new(5);
 static GIVE_UP_MS: AtomicU64 = AtomicU64::new(30_000);
 
 /// A write to `force_pages` wakes the evictor.
-static FORCED: ToldFn = evict::poke;
+static FORCED: OnWriteFn = evict::wake;
 
 static LATENCY: TextFn = stats::latency_text;
 static OWNER: TextFn = stats::owner_text;
@@ -82,16 +82,16 @@ pub(super) fn reserve_pages() -> u32 {
     u32::try_from(RESERVE_PAGES.load(Ordering::Relaxed)).unwrap_or(u32::MAX)
 }
 
-pub(super) fn prefetches() -> bool {
+pub(super) fn is_prefetch_enabled() -> bool {
     PREFETCH.load(Ordering::Relaxed) != 0
 }
 
-pub(super) fn packs() -> bool {
+pub(super) fn is_compression_enabled() -> bool {
     PACK.load(Ordering::Relaxed) != 0
 }
 
 /// Whether root has requested that all pages be fetched back.
-pub(super) fn recalls() -> bool {
+pub(super) fn is_recall_requested() -> bool {
     RECALL.load(Ordering::Relaxed) != 0
 }
 
@@ -100,7 +100,7 @@ pub(super) fn end_recall() {
 }
 
 /// Reads and clears `force_pages`.
-pub(super) fn take_force() -> u64 {
+pub(super) fn take_force_pages() -> u64 {
     FORCE_PAGES.swap(0, Ordering::Relaxed)
 }
 
@@ -118,7 +118,7 @@ pub(super) fn fetch_policy() -> Policy {
 }
 
 /// The lower bound of a fault's retransmission timeout, which follows the round-trip time.
-pub(super) fn fetch_least() -> Duration {
+pub(super) fn fetch_timeout_min() -> Duration {
     let min = Duration::from_ms(FETCH_LEAST_MS.load(Ordering::Relaxed));
     min.times(u64::from(net::timescale()))
 }
@@ -144,15 +144,13 @@ pub(super) fn entries(entries: &mut Vec<Entry>) -> Result<(), TryReserveError> {
     ];
     entries.try_reserve(stats::ALL.len() + tunables.len() + 5)?;
     entries.extend(stats::ALL.iter().map(|counter| counter.entry()));
-    entries.extend(
-        tunables.map(|(name, variable, min, max)| Entry {
-            name,
-            value: Value::Knob(variable, min, max),
-        }),
-    );
-    let value = Value::Told(&FORCE_PAGES, 0, 1 << 32, &FORCED);
+    entries.extend(tunables.map(|(name, variable, min, max)| Entry {
+        name,
+        value: Value::Tunable(variable, min, max),
+    }));
+    let value = Value::Notifying(&FORCE_PAGES, 0, 1 << 32, &FORCED);
     entries.push(Entry { name: c"force_pages", value });
-    entries.push(Entry { name: c"kept_pages", value: Value::Counter(&demand::KEPT) });
+    entries.push(Entry { name: c"kept_pages", value: Value::Counter(&demand::LOW_WATERMARK) });
     // `lodged_latency` is the former name of `fault_latency`.
     let texts = [(c"fault_latency", &LATENCY), (c"lodged_latency", &LATENCY), (c"owner", &OWNER)];
     entries.extend(texts.map(|(name, text)| Entry { name, value: Value::Text(text) }));

@@ -18,39 +18,39 @@ use netproto::Instant;
 use vm_remote::rswap::owner::{Block, EntryId};
 
 use super::{
-    recall::BringBack,
-    send::Full,
-    state::{share_of, Batch, OwnerDriver},
+    recall::Recall,
+    send::WhenFull,
+    state::{counter_of, Batch, OwnerDriver},
 };
 use crate::{net::now, pager::pool};
 
 /// The backlog of freed entries that wakes the worker. Batching saves a wakeup per fault.
-const FREED_MANY: u32 = 128;
+const FREED_BATCH: u32 = 128;
 
 /// The maximum interval between passes during a recall.
-const BUSY: Duration = Duration::from_millis(20);
+const RECALL_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum interval while pages are swapped out. It bounds the delay of a release.
-const FAR: Duration = Duration::from_millis(200);
+const SWAPPED_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum interval otherwise.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after a failure to grow, because each attempt adds to the memory pressure.
 const GROW_PAUSE: Duration = Duration::from_millis(200);
 
 /// The worker's main loop.
-pub(super) fn run(driver: &OwnerDriver, mut recall: BringBack) {
+pub(super) fn run(driver: &OwnerDriver, mut recall: Recall) {
     while !should_stop() {
         driver.due.store(false, Ordering::Release);
-        let next = driver.turn();
-        let is_busy = recall.turn(driver);
+        let next = driver.run_pass();
+        let is_busy = recall.run_pass(driver);
         let left = next.map_or(u64::MAX, |next| next.since(now()).as_ns());
-        let has_swapped = driver.far.load(Ordering::Acquire) != 0 || !driver.freed.is_empty();
+        let has_swapped = driver.swapped.load(Ordering::Acquire) != 0 || !driver.freed.is_empty();
         let longest = if is_busy {
-            BUSY
+            RECALL_INTERVAL
         } else if has_swapped {
-            FAR
+            SWAPPED_INTERVAL
         } else {
-            IDLE
+            IDLE_INTERVAL
         };
         let wait = Duration::from_nanos(left).min(longest);
         if !wait.is_zero() {
@@ -64,18 +64,18 @@ pub(super) fn run(driver: &OwnerDriver, mut recall: BringBack) {
 
 /// The number of entries to keep free for the evictor. Each evicted page needs one entry and one
 /// device page, so this matches the pool.
-const ENTRIES_AHEAD: u32 = pool::AHEAD as u32;
+const FREE_ENTRIES_MIN: u32 = pool::LOW_WATERMARK as u32;
 
 /// The main loop of `holon-pool`.
 pub(super) fn grow_pool(driver: &OwnerDriver) {
     while !should_stop() {
-        let is_wanted = || driver.is_pool_wanted.load(Ordering::Acquire) || should_stop();
+        let is_wanted = || driver.should_grow.load(Ordering::Acquire) || should_stop();
         // An idle wait without a timeout cannot fail.
         let _ = driver.pool.wait(Mode::Idle, None, is_wanted);
-        if driver.is_pool_wanted.swap(false, Ordering::AcqRel) {
+        if driver.should_grow.swap(false, Ordering::AcqRel) {
             // Grow the table first: it needs less than a megabyte and never waits, unlike the pool.
             let table = driver.grow_table();
-            let pool = pool::grow_ahead();
+            let pool = pool::refill();
             if let Err(errno) = table.and(pool) {
                 log::debug!("cannot grow the remote swap tables: {errno}");
                 // A timeout is the expected result.
@@ -88,7 +88,7 @@ pub(super) fn grow_pool(driver: &OwnerDriver) {
 impl OwnerDriver {
     /// Runs one pass of the worker, and returns the state machine's next deadline.
     #[inline(never)]
-    fn turn(&self) -> Option<Instant> {
+    fn run_pass(&self) -> Option<Instant> {
         // Eviction depends on reservations and releases, so they may use the emergency reserves and
         // must not enter reclaim.
         let _reserves = NoReclaim::enter();
@@ -98,25 +98,25 @@ impl OwnerDriver {
         }
         let mut state = self.state.lock();
         state.owner.handle_timeout(now());
-        let wakeups = self.look(&mut state);
+        let wakeups = self.collect_finished(&mut state);
         drop(state);
         self.wake(wakeups);
         loop {
             let transmit = self.state.lock().owner.poll_transmit();
             match transmit {
-                Some(transmit) => self.send(&transmit, Full::Leave),
+                Some(transmit) => self.send(&transmit, WhenFull::Drop),
                 None => break,
             }
         }
-        self.room.wake_all();
-        self.let_module_go();
+        self.batch_freed.wake_all();
+        self.unpin_module();
         let state = self.state.lock();
         state.owner.poll_timeout(now())
     }
 
     /// The number of entries to add so that [`FREE_ENTRIES_MIN`] are free.
     pub(super) fn entries_missing(&self) -> u32 {
-        self.state.lock().owner.missing(ENTRIES_AHEAD)
+        self.state.lock().owner.entries_missing(FREE_ENTRIES_MIN)
     }
 
     /// Adds the missing entries. They may come from the emergency reserves, and never trigger the
@@ -133,14 +133,14 @@ impl OwnerDriver {
     }
 
     /// Queues an entry whose device page was freed. May be called in any context.
-    pub(super) fn gave_up(&self, entry: EntryId) {
-        let is_last = self.far.load(Ordering::Acquire) == 1;
+    pub(super) fn queue_freed(&self, entry: EntryId) {
+        let is_last = self.swapped.load(Ordering::Acquire) == 1;
         let before = self.freed.add(entry.0);
-        if is_last || before == FREED_MANY {
-            self.make_due();
+        if is_last || before == FREED_BATCH {
+            self.wake_worker();
         }
         // This must be the last access to `self`: at zero, the module may be unloaded.
-        self.far.fetch_sub(1, Ordering::AcqRel);
+        self.swapped.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// Uncharges the freed entries, and schedules their copies for release.
@@ -149,8 +149,8 @@ impl OwnerDriver {
             let mut state = self.state.lock();
             while bits != 0 {
                 let entry = EntryId(first + bits.trailing_zeros());
-                let counter = state.owner.tag(entry).map_or(0, share_of);
-                state.shares.end(counter, 1);
+                let counter = state.owner.tag(entry).map_or(0, counter_of);
+                state.job_usage.uncharge(counter, 1);
                 state.owner.discard(entry);
                 bits &= bits - 1;
             }
@@ -158,12 +158,12 @@ impl OwnerDriver {
     }
 
     /// Drops the module reference if no page is swapped out or being evicted.
-    fn let_module_go(&self) {
-        if self.far.load(Ordering::Acquire) != 0 {
+    fn unpin_module(&self) {
+        if self.swapped.load(Ordering::Acquire) != 0 {
             return;
         }
         let mut state = self.state.lock();
-        let is_evicting = state.batches.iter().any(|batch| matches!(batch, Batch::Out { .. }));
+        let is_evicting = state.batches.iter().any(|batch| matches!(batch, Batch::Evict { .. }));
         let hold = if is_evicting { None } else { state.hold.take() };
         drop(state);
         drop(hold);

@@ -15,7 +15,7 @@ fn round(copa: &mut Copa, now_ms: u64, round_trip_us: u64, lost_packets: u64) {
     let window = copa.window();
     let packets = (window / PACKET).max(1);
     for packet in 1..=packets {
-        let ack = Arrival {
+        let ack = AckSample {
             acked_bytes: PACKET,
             lost_bytes: if packet == packets { lost_packets * PACKET } else { 0 },
             sample: Some(Duration::from_us(round_trip_us)),
@@ -79,31 +79,31 @@ fn a_drain_probe_detects_that_there_is_no_competitor() {
     let mut copa = copa();
     round(&mut copa, 10, 10_000, 0);
     let mut now_ms = 100;
-    while copa.retreat.is_none() {
+    while copa.drain_probe.is_none() {
         now_ms += 30;
         round(&mut copa, now_ms, 30_000, 0);
         assert!(now_ms < 3_000, "no retreat");
     }
     let window = copa.window();
-    let before = copa.retreat.map_or(0, |retreat| retreat.window_before);
+    let before = copa.drain_probe.map_or(0, |retreat| retreat.window_before);
     assert!(window < before / 3, "{window} of {before}");
     // The queue stays full, so the window is restored and the next drain probe is scheduled.
     (1..=3).for_each(|at| round(&mut copa, now_ms + 30 * at, 30_000, 0));
-    assert!(copa.retreat.is_none() && copa.retreat_in == 2 * RETREAT_FIRST);
+    assert!(copa.drain_probe.is_none() && copa.probe_in == 2 * PROBE_INTERVAL_INITIAL);
     assert!(copa.window() > before / 2);
-    while copa.retreat.is_none() {
+    while copa.drain_probe.is_none() {
         now_ms += 30;
         round(&mut copa, now_ms, 30_000, 0);
     }
     round(&mut copa, now_ms + 100, 10_000, 0);
-    assert!(!copa.is_competing() && copa.retreat.is_none());
+    assert!(!copa.is_competing() && copa.drain_probe.is_none());
     assert_eq!(copa.inverse_delta_before, INVERSE_DELTA);
 }
 
 /// Acknowledges `packets` packets at one instant, with a window of 40 packets.
 fn ack_aggregate(copa: &mut Copa, now_us: u64, round_trip_us: u64, packets: u64) {
     copa.window = 40 * PACKET;
-    let ack = Arrival {
+    let ack = AckSample {
         acked_bytes: packets * PACKET,
         lost_bytes: 0,
         sample: Some(Duration::from_us(round_trip_us)),
@@ -120,13 +120,17 @@ fn the_unit_follows_the_aggregate_size() {
     for at in 0..100 {
         ack_aggregate(&mut copa, at * 200, 10_000, u64::from(ACK_EVERY));
     }
-    assert_eq!((copa.unit(), copa.ahead()), (PACKET, Duration::ZERO), "as many as wait for one");
+    assert_eq!(
+        (copa.unit(), copa.pacing_allowance()),
+        (PACKET, Duration::ZERO),
+        "as many as wait for one"
+    );
     for at in 0..200 {
         ack_aggregate(&mut copa, 20_000 + at * 1000, 10_000, 10);
     }
     let unit = copa.unit();
     assert!((8 * PACKET..10 * PACKET).contains(&unit), "{unit}");
-    assert_eq!(copa.ahead(), copa.spacing(unit - PACKET));
+    assert_eq!(copa.pacing_allowance(), copa.spacing(unit - PACKET));
     // One large aggregate has little effect, and simultaneous acknowledgements form one aggregate.
     ack_aggregate(&mut copa, 220_000, 10_000, 40);
     assert!(copa.unit() < 2 * unit);
@@ -137,21 +141,21 @@ fn the_unit_follows_the_aggregate_size() {
     for at in 0..2000 {
         ack_aggregate(&mut copa, 500_000 + at * 1000, 10_000, 100);
     }
-    assert_eq!(copa.unit(), BUNCH_MAX, "no longer than what leaves a host in one piece");
+    assert_eq!(copa.unit(), AGGREGATE_MAX, "no longer than what leaves a host in one piece");
 }
 
 /// Aggregates increase both the step and the tolerated queueing delay.
 #[test]
 fn aggregation_at_most_doubles_the_window() {
     let mut copa = copa();
-    copa.is_starting = false;
+    copa.in_slow_start = false;
     copa.window = 100 * PACKET;
     copa.velocity = 8;
     let alone = copa.step(PACKET);
     assert!(alone < PACKET / 6);
-    copa.bunch = 3 * PACKET;
+    copa.aggregate = 3 * PACKET;
     assert_eq!(copa.step(PACKET), 2 * alone);
-    copa.bunch = 20 * PACKET;
+    copa.aggregate = 20 * PACKET;
     assert_eq!(copa.step(PACKET), PACKET);
     copa.velocity = VELOCITY_MAX;
     assert_eq!(copa.step(PACKET), 1024 * 2 * PACKET / 100, "never less than for packets alone");
@@ -161,9 +165,9 @@ fn aggregation_at_most_doubles_the_window() {
         ack_aggregate(copa, 20_000, 12_000, 1);
         copa.window > 40 * PACKET
     };
-    copa.bunch = 0;
+    copa.aggregate = 0;
     assert!(!target(&mut copa), "40 packets in 12 ms are more than 2 in 2");
-    copa.bunch = 20 * PACKET;
+    copa.aggregate = 20 * PACKET;
     assert!(target(&mut copa), "and less than 2 times 19 in 2");
 }
 
@@ -173,7 +177,7 @@ fn stays_in_its_bounds_whatever_is_measured() {
     let mut x = 3_u64;
     for at in 0..20_000_u64 {
         x = x.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        let ack = Arrival {
+        let ack = AckSample {
             acked_bytes: (x >> 20) % (1 << (x % 40)),
             lost_bytes: (x >> 24) % (1 << (x % 20)),
             sample: (x % 3 > 0).then_some(Duration::from_ns(x >> (x % 60))),

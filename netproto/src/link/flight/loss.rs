@@ -4,7 +4,7 @@
 //! has passed since it was sent. Spurious losses widen that window. If acknowledgements stop, one
 //! tail loss probe is sent, and then the retransmission timeout (RFC 6298) applies.
 
-use super::{Carried, Fate, Flight, Outcome, State};
+use super::{Delivery, Outcome, SentFrame, SentPackets, State};
 use crate::limits::REORDER_PACKETS_MAX;
 use crate::link::rtt::Rtt;
 use crate::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use crate::time::{Duration, Instant};
 /// The number of round trips after which a widened reordering window is reset.
 const REORDER_ROUNDS: u64 = 16;
 /// The number of consecutive timeouts after which an MTU black hole is suspected.
-const DOUBLINGS_LONG: u32 = 3;
+const BLACK_HOLE_TIMEOUTS: u32 = 3;
 
-impl Flight {
+impl SentPackets {
     /// The extra delay allowed for reordering before a packet is declared lost.
     fn reorder_window(&self, rtt: &Rtt) -> Duration {
-        let least = rtt.least().unwrap_or(Duration::ZERO);
+        let least = rtt.min_rtt().unwrap_or(Duration::ZERO);
         let most = rtt.smoothed().unwrap_or(Duration::ZERO);
         least.times(self.reorder_quarters).over(4).min(most)
     }
@@ -28,7 +28,7 @@ impl Flight {
         now: Instant,
         rtt: &Rtt,
         outcome: &mut Outcome,
-        report: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(SentFrame, Delivery),
     ) {
         self.reorder_at = None;
         let rounds = rtt.smoothed().unwrap_or(Duration::ZERO).times(REORDER_ROUNDS);
@@ -52,29 +52,29 @@ impl Flight {
                 !self.is_reordered && latest.saturating_sub(number) >= REORDER_PACKETS_MAX;
             let due = packet.sent_at.after(round_trip.plus(window));
             if is_passed || due <= now {
-                self.give_up(index, outcome, report);
+                self.declare_lost(index, outcome, report);
             } else {
                 self.reorder_at = Some(self.reorder_at.map_or(due, |at| at.min(due)));
             }
         }
     }
 
-    fn give_up(
+    fn declare_lost(
         &mut self,
         index: usize,
         outcome: &mut Outcome,
-        report: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(SentFrame, Delivery),
     ) {
         let Some(packet) = self.packets.get_mut(index) else {
             return;
         };
         packet.state = State::Lost;
         let packet = *packet;
-        self.leave(packet.class, packet.bytes);
+        self.remove_in_flight(packet.class, packet.bytes);
         self.lost_bytes_max = self.lost_bytes_max.max(packet.bytes);
         outcome.lost_bytes = outcome.lost_bytes.saturating_add(u64::from(packet.bytes));
         outcome.lost_packets = outcome.lost_packets.saturating_add(1);
-        self.each_carried(&packet, |carried| report(carried, Fate::Lost));
+        self.for_each_frame(&packet, |carried| report(carried, Delivery::Lost));
     }
 
     /// The earliest of the reordering, probe and retransmission deadlines.
@@ -91,7 +91,7 @@ impl Flight {
         &mut self,
         now: Instant,
         rtt: &Rtt,
-        mut report: impl FnMut(Carried, Fate),
+        mut report: impl FnMut(SentFrame, Delivery),
     ) -> Outcome {
         let mut outcome = Outcome::default();
         if self.reorder_at.is_some_and(|at| at <= now) {
@@ -108,9 +108,9 @@ impl Flight {
             self.time_out(now, rtt, &mut outcome, &mut report);
         } else if !self.is_probed && self.doublings == 0 && from.after(rtt.probe_timeout()) <= now {
             self.is_probed = true;
-            self.is_probe_owed = true;
+            self.is_probe_pending = true;
             outcome.is_probe = true;
-            self.repeat_last(&mut report);
+            self.queue_probe(&mut report);
             // The retransmission timer restarts with the probe (RFC 8985, 7.3).
             self.timer_from = Some(now);
         }
@@ -119,10 +119,10 @@ impl Flight {
     }
 
     /// Requeues the last packet's frames as a probe, without declaring the packet lost.
-    fn repeat_last(&self, report: &mut impl FnMut(Carried, Fate)) {
+    fn queue_probe(&self, report: &mut impl FnMut(SentFrame, Delivery)) {
         let last = self.packets.iter().rev().find(|packet| packet.state == State::InFlight);
         if let Some(packet) = last {
-            self.each_carried(packet, |carried| report(carried, Fate::Lost));
+            self.for_each_frame(packet, |carried| report(carried, Delivery::Lost));
         }
     }
 
@@ -132,7 +132,7 @@ impl Flight {
         now: Instant,
         rtt: &Rtt,
         outcome: &mut Outcome,
-        report: &mut impl FnMut(Carried, Fate),
+        report: &mut impl FnMut(SentFrame, Delivery),
     ) {
         let trips = self.latest.iter().flatten().map(|latest| latest.1);
         let round_trip = trips.max().unwrap_or(Duration::ZERO);
@@ -146,7 +146,7 @@ impl Flight {
                 continue;
             }
             if is_first || packet.sent_at.after(threshold) <= now {
-                self.give_up(index, outcome, report);
+                self.declare_lost(index, outcome, report);
             }
             is_first = false;
         }
@@ -157,9 +157,9 @@ impl Flight {
 
     /// Whether the path seems to drop packets of size `bytes`: timeouts keep occurring, such a
     /// packet was lost, and none has been acknowledged in this session.
-    pub(crate) fn has_long_losses(&self, bytes: u16) -> bool {
-        self.doublings >= DOUBLINGS_LONG
-            && self.arrived_bytes_max < bytes
+    pub(crate) fn suspects_black_hole(&self, bytes: u16) -> bool {
+        self.doublings >= BLACK_HOLE_TIMEOUTS
+            && self.acked_bytes_max < bytes
             && self.lost_bytes_max >= bytes
     }
 }

@@ -3,14 +3,14 @@
 use super::*;
 use crate::config::Config;
 use crate::id::{Incarnation, Slot};
-use crate::link::seen::Seen;
+use crate::link::received::ReceivedPackets;
 use alloc::vec;
 use alloc::vec::Vec;
 
 struct Fixture {
-    flight: Flight,
+    flight: SentPackets,
     rtt: Rtt,
-    reported: Vec<(u64, Fate)>,
+    reported: Vec<(u64, Delivery)>,
 }
 
 fn ms(ms: u64) -> Instant {
@@ -21,23 +21,23 @@ impl Fixture {
     fn new() -> Self {
         let slot = Slot::new(1).expect("in range");
         let rtt = Rtt::new(&Config::new(slot, Incarnation([1; 16]), || 0));
-        Self { flight: Flight::new().expect("memory"), rtt, reported: Vec::new() }
+        Self { flight: SentPackets::new().expect("memory"), rtt, reported: Vec::new() }
     }
 
     /// Sends a packet that carries a fragment of the message with the packet's number.
     fn send(&mut self, now: Instant, class: Class) {
         let number = self.flight.next();
-        let carried = Carried::Fragment { class, number, index: 0, cutting: 0 };
+        let carried = SentFrame::Fragment { class, number, index: 0, fragmentation: 0 };
         self.flight.on_sent(now, 1000, class, &[carried]);
     }
 
     fn ack(&mut self, now: Instant, packets: &[u64]) -> Result<Outcome, BadAck> {
-        let mut seen = Seen::new();
+        let mut seen = ReceivedPackets::new();
         packets.iter().for_each(|packet| seen.on_packet(now, Duration::ZERO, *packet));
         let ack = seen.ack(now).expect("due");
         let reported = &mut self.reported;
         self.flight.on_ack(now, &ack, &mut self.rtt, |carried, fate| {
-            if let Carried::Fragment { number, .. } = carried {
+            if let SentFrame::Fragment { number, .. } = carried {
                 reported.push((number, fate));
             }
         })
@@ -46,15 +46,15 @@ impl Fixture {
     fn pass(&mut self, now: Instant) -> Outcome {
         let reported = &mut self.reported;
         self.flight.on_time(now, &self.rtt, |carried, fate| {
-            if let Carried::Fragment { number, .. } = carried {
+            if let SentFrame::Fragment { number, .. } = carried {
                 reported.push((number, fate));
             }
         })
     }
 }
 
-fn lost(reported: &[(u64, Fate)]) -> Vec<u64> {
-    reported.iter().filter(|(_, fate)| *fate == Fate::Lost).map(|(number, _)| *number).collect()
+fn lost(reported: &[(u64, Delivery)]) -> Vec<u64> {
+    reported.iter().filter(|(_, fate)| *fate == Delivery::Lost).map(|(number, _)| *number).collect()
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_spurious_loss_widens_the_reordering_window() {
     fixture.pass(ms(25));
     assert_eq!(lost(&fixture.reported), [2]);
     fixture.ack(ms(26), &[2]).expect("late");
-    assert_eq!(fixture.reported.last(), Some(&(2, Fate::Arrived)));
+    assert_eq!(fixture.reported.last(), Some(&(2, Delivery::Acked)));
     // The spurious loss disabled the packet threshold, and widened the window to half a round trip.
     (0..9).for_each(|_| fixture.send(ms(100), Class::Bulk));
     fixture.ack(ms(120), &[5, 6, 7, 8, 9, 10, 11, 12]).expect("good");
@@ -115,10 +115,10 @@ fn the_tail_is_probed_once_and_then_times_out() {
     let probe_at = fixture.flight.deadline(&fixture.rtt).expect("a probe");
     assert_eq!(probe_at, ms(141), "two round trips and the delay of an ack");
     let outcome = fixture.pass(probe_at);
-    assert!(outcome.is_probe && fixture.flight.is_probe_owed());
+    assert!(outcome.is_probe && fixture.flight.is_probe_pending());
     assert_eq!((lost(&fixture.reported), outcome.lost_packets), (vec![3], 0), "the last one again");
     fixture.send(probe_at, Class::Control);
-    assert!(!fixture.flight.is_probe_owed());
+    assert!(!fixture.flight.is_probe_pending());
     let timeout_at = fixture.flight.deadline(&fixture.rtt).expect("a timeout");
     assert!(fixture.pass(timeout_at).is_timeout);
     assert_eq!(lost(&fixture.reported), [3, 2, 3, 4]);
@@ -147,6 +147,6 @@ fn capacity_is_bounded() {
     assert_eq!(fixture.flight.packets.len(), FLIGHT_MAX);
     let capacity = fixture.flight.packets.capacity();
     fixture.ack(ms(9), &(1..=2048).collect::<Vec<_>>()).expect("good");
-    assert!(fixture.flight.packets.is_empty() && fixture.flight.carried.is_empty());
+    assert!(fixture.flight.packets.is_empty() && fixture.flight.frames.is_empty());
     assert_eq!(fixture.flight.packets.capacity(), capacity);
 }

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use holon_simkit::mutate::{mutate, rounds};
 use holon_simkit::Rng;
 
-fn shape(message_len: u32) -> Shape {
-    Shape { kind: Kind(0x0102), message_len, after: After::Distance(3) }
+fn shape(message_len: u32) -> MessageInfo {
+    MessageInfo { kind: Kind(0x0102), message_len, after: After::Distance(3) }
 }
 
 fn ranges(runs: &[(u64, u64)]) -> Ranges {
@@ -24,7 +24,7 @@ fn golden_frames() {
     let fragment = Fragment {
         class: Class::Bulk,
         number: 0x1122,
-        shape: shape(0x7003),
+        info: shape(0x7003),
         offset: 0x7000,
         data: b"abc",
     };
@@ -76,7 +76,7 @@ fn lengths_that_contradict_are_refused() {
         let mut buffer = [0; 64];
         let mut w = Writer::new(&mut buffer);
         let fragment =
-            Fragment { class: Class::Fault, number: 0, shape: shape(message_len), offset, data };
+            Fragment { class: Class::Fault, number: 0, info: shape(message_len), offset, data };
         fragment.encode(&mut w).expect("fits");
         let len = w.len();
         let mut r = Reader::new(buffer.get(..len).expect("written"));
@@ -200,14 +200,14 @@ fn decoded_frame(bytes: &[u8]) -> Option<(usize, Vec<u64>, Vec<u8>)> {
     let values = match frame {
         Frame::Fragment(it) => {
             it.encode(&mut w).expect("fits");
-            let after = match it.shape.after {
+            let after = match it.info.after {
                 After::Nothing => 0,
                 After::All => 65_535,
                 After::Distance(distance) => u64::from(distance),
             };
-            let (class, kind) = (u64::from(it.class.number()), u64::from(it.shape.kind.0));
+            let (class, kind) = (u64::from(it.class.number()), u64::from(it.info.kind.0));
             let len = u64::try_from(it.data.len()).expect("small");
-            let whole = u64::from(it.shape.message_len);
+            let whole = u64::from(it.info.message_len);
             vec![class, kind, it.number, whole, u64::from(it.offset), after, len]
         }
         Frame::Ack(it) => {

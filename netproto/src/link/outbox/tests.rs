@@ -18,36 +18,36 @@ type Queue = Outbox<&'static [u8]>;
 fn push(outbox: &mut Queue, pool: &mut Pool, lane: Lane, len: usize) -> Result<bool, SendError> {
     let payload = vec![7; len];
     let (kind, purpose) = (Kind(1), Purpose::Other);
-    let pieces = [Piece::Bytes(&payload[..])].into_iter();
-    let out = Outgoing { kind, lane, purpose, answers: None, pieces };
+    let pieces = [PayloadPart::Bytes(&payload[..])].into_iter();
+    let out = Outgoing { kind, lane, purpose, reply_key: None, parts: pieces };
     outbox.push(out, pool).map(|taken| taken.is_some())
 }
 
 /// The next fragment: message, offset, length, after.
-fn next(outbox: &mut Queue, data_max: u16) -> Option<((u64, u16, usize, After), Carried)> {
+fn next(outbox: &mut Queue, data_max: u16) -> Option<((u64, u16, usize, After), SentFrame)> {
     let mut buffer = [0; 9000];
     let mut w = Writer::new(&mut buffer);
-    let mut segments = Contents::new();
+    let mut segments = Segments::new();
     let (carried, _) = outbox.write_next(data_max, (&mut w, &mut segments))?;
     let head_len = w.len();
-    let transmit = Transmit { slot: Slot::new(1).expect("slot"), head_len, contents: segments };
-    let parts = transmit.parts(&buffer, |content| outbox.content(content));
+    let transmit = Transmit { slot: Slot::new(1).expect("slot"), inline_len: head_len, segments };
+    let parts = transmit.parts(&buffer, |content| outbox.segment(content));
     let bytes = parts.collect::<Vec<_>>().concat();
     let Ok(Frame::Fragment(fragment)) = Frame::decode(&mut Reader::new(&bytes)) else {
         panic!("not a fragment");
     };
-    let what = (fragment.number, fragment.offset, fragment.data.len(), fragment.shape.after);
+    let what = (fragment.number, fragment.offset, fragment.data.len(), fragment.info.after);
     Some((what, carried))
 }
 
-fn arrive(outbox: &mut Queue, pool: &mut Pool, carried: Carried) {
-    if let Carried::Fragment { number, index, cutting: fragmentation, .. } = carried {
-        outbox.on_arrived(number, index, fragmentation, pool);
+fn arrive(outbox: &mut Queue, pool: &mut Pool, carried: SentFrame) {
+    if let SentFrame::Fragment { number, index, fragmentation, .. } = carried {
+        outbox.on_acked(number, index, fragmentation, pool);
     }
 }
 
-fn lose(outbox: &mut Queue, carried: Carried) {
-    if let Carried::Fragment { number, index, cutting: fragmentation, .. } = carried {
+fn lose(outbox: &mut Queue, carried: SentFrame) {
+    if let SentFrame::Fragment { number, index, fragmentation, .. } = carried {
         outbox.on_lost(number, index, fragmentation);
     }
 }
@@ -69,7 +69,7 @@ fn lost_fragments_leave_before_new_ones_and_once() {
     let again: Vec<_> = (0..3).map(|_| next(&mut outbox, 1200).expect("more").0).collect();
     let places: Vec<_> = again.iter().map(|what| (what.0, what.1)).collect();
     assert_eq!(places, [(0, 1200), (1, 0), (2, 0)]);
-    assert!(!outbox.wants());
+    assert!(!outbox.can_send());
     for (_, carried) in &sent {
         arrive(&mut outbox, &mut pool, *carried);
     }
@@ -90,7 +90,7 @@ fn a_smaller_mtu_refragments_and_ignores_stale_acks() {
     assert_eq!(news.len(), 4);
     arrive(&mut outbox, &mut pool, old);
     lose(&mut outbox, old);
-    assert!(!outbox.wants());
+    assert!(!outbox.can_send());
     news.into_iter().for_each(|carried| arrive(&mut outbox, &mut pool, carried));
     assert_eq!((outbox.queued_bytes(), outbox.base), (0, 1));
 }
@@ -137,10 +137,10 @@ fn credit_and_bounds_hold_the_sender() {
     assert_eq!(sent.len(), 256);
     sent.iter().take(200).for_each(|(_, carried)| arrive(&mut outbox, &mut pool, *carried));
     assert_eq!(push(&mut outbox, &mut pool, Lane::Free, 1), Ok(true));
-    assert!(!outbox.wants(), "the peer's caller has taken nothing");
+    assert!(!outbox.can_send(), "the peer's caller has taken nothing");
     let class = Class::Control;
     outbox.on_credit(&Credit { class, messages: 257, bytes: 0 });
-    assert!(outbox.wants());
+    assert!(outbox.can_send());
     outbox.reset(&mut pool);
     for _ in 0..16 {
         assert_eq!(push(&mut outbox, &mut pool, Lane::Free, MESSAGE_LEN_MAX), Ok(true));
@@ -149,7 +149,7 @@ fn credit_and_bounds_hold_the_sender() {
         arrive(&mut outbox, &mut pool, carried);
     }
     assert_eq!(push(&mut outbox, &mut pool, Lane::Free, 1), Ok(true));
-    assert!(!outbox.wants(), "the bytes count too");
+    assert!(!outbox.can_send(), "the bytes count too");
     outbox.on_credit(&Credit { class, messages: 0, bytes: (1 << 20) + 1 });
-    assert!(outbox.wants(), "credit is never taken back");
+    assert!(outbox.can_send(), "credit is never taken back");
 }

@@ -1,6 +1,6 @@
 //! The operations of holonfs, and the validation of their arguments.
 
-use super::{Found, Request, DIGEST_LEN, LOOKUPS_MAX, NAME_LEN_MAX, STAGED_MAX};
+use super::{LookupEntry, Request, DIGEST_LEN, LOOKUPS_MAX, NAME_LEN_MAX, STAGED_MAX};
 use crate::limits::CHUNK_LEN_MAX;
 
 /// The operation of a [`Request`]. Below, *args* lists the request's `args` in order, and *value*
@@ -44,14 +44,14 @@ impl Op {
     /// [`transfer`]. Value: the end offset.
     pub const WRITE: Self = Self(14);
     /// Returns [`super::DirEntry`] items. Args: position. Value: the next position.
-    pub const LIST: Self = Self(15);
+    pub const READDIR: Self = Self(15);
     /// Requests write access through shared mappings until the next recall. Args: a [`map`] mode.
     pub const MAP: Self = Self(16);
     /// Returns a file's path, or `ENOENT` if it was removed. Value: 1 if the mount has not looked
     /// it up through another hard link.
     pub const PATH: Self = Self(17);
     /// Creates a directory, file, FIFO, socket or device node. Args: mode, device.
-    pub const MAKE: Self = Self(18);
+    pub const MKNOD: Self = Self(18);
     /// Creates a symbolic link whose target is the data.
     pub const SYMLINK: Self = Self(19);
     /// Creates a hard link to the handle `other`.
@@ -123,7 +123,7 @@ impl Op {
     pub fn changes_names(self) -> bool {
         matches!(
             self,
-            Self::CREATE | Self::MAKE | Self::SYMLINK | Self::LINK | Self::REMOVE | Self::RENAME
+            Self::CREATE | Self::MKNOD | Self::SYMLINK | Self::LINK | Self::REMOVE | Self::RENAME
         )
     }
 }
@@ -149,7 +149,7 @@ pub mod map {
     /// Requests access for an open file.
     pub const OPEN: u64 = 0;
     /// Renews the access of the open files that had it before, while no page is in use.
-    pub const AGAIN: u64 = 1;
+    pub const RENEW: u64 = 1;
 }
 
 /// Flags of [`Op::SYNC`]. 0 means `fsync`.
@@ -175,7 +175,7 @@ pub mod open {
     /// An executable. Writes are denied while it is open.
     pub const EXEC: u64 = 1;
     /// The deferred open of a file that the client has already opened locally for reading.
-    pub const LATE: u64 = 2;
+    pub const DEFERRED: u64 = 2;
     /// A FIFO or device, whose open may block.
     pub const STREAM: u64 = 3;
     /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_NOATIME`, `O_SYNC`.
@@ -197,9 +197,9 @@ pub mod lock {
     /// The bits of `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
     pub const TYPE: u32 = 3;
     /// A `flock` lock.
-    pub const WHOLE: u32 = 4;
+    pub const FLOCK: u32 = 4;
     /// The open file description owns the lock.
-    pub const OF_OPEN: u32 = 8;
+    pub const OFD: u32 = 8;
     /// Blocks until the lock is available.
     pub const WAIT: u32 = 16;
     /// Only returns the conflicting lock, like `F_GETLK`.
@@ -221,22 +221,22 @@ impl<'a> Request<'a> {
     /// The operation.
     #[must_use]
     pub fn op(&self) -> Op {
-        Op(self.head.op.get())
+        Op(self.header.op.get())
     }
 
     /// The arguments in native byte order.
     #[must_use]
     pub fn args(&self) -> [u64; 4] {
-        self.head.args.map(|arg| arg.get())
+        self.header.args.map(|arg| arg.get())
     }
 
     /// Whether the request can block indefinitely on another program.
     #[must_use]
-    pub fn waits(&self) -> bool {
+    pub fn may_block(&self) -> bool {
         let [how, ..] = self.args();
         match self.op() {
             Op::OPEN => how == open::STREAM,
-            Op::LOCK => self.head.flags.get() & lock::WAIT != 0,
+            Op::LOCK => self.header.flags.get() & lock::WAIT != 0,
             _ => false,
         }
     }
@@ -245,7 +245,7 @@ impl<'a> Request<'a> {
     #[must_use]
     pub fn can_be_cancelled(&self) -> bool {
         let op = self.op();
-        self.waits()
+        self.may_block()
             || op.changes_names()
             || matches!(op, Op::WRITE | Op::TRUNCATE | Op::ALLOCATE | Op::LOCK)
             || matches!(op, Op::CHMOD | Op::CHOWN | Op::UTIMES | Op::SET_XATTR | Op::REMOVE_XATTR)
@@ -254,13 +254,13 @@ impl<'a> Request<'a> {
     /// Whether it is a close that may release a lock.
     #[must_use]
     pub fn releases_lock(&self) -> bool {
-        matches!(self.op(), Op::CLOSE | Op::FLUSH) && self.head.flags.get() == lock::RELEASES
+        matches!(self.op(), Op::CLOSE | Op::FLUSH) && self.header.flags.get() == lock::RELEASES
     }
 
     /// Whether it is a close that later requests must not overtake.
     #[must_use]
     pub fn is_ordered_close(&self) -> bool {
-        self.op() == Op::CLOSE && self.head.flags.get() == close::ORDERED
+        self.op() == Op::CLOSE && self.header.flags.get() == close::ORDERED
     }
 
     /// Whether it has to wait for earlier ordered closes. Requests that only read cannot tell
@@ -269,7 +269,7 @@ impl<'a> Request<'a> {
     pub fn follows_closes(&self) -> bool {
         let op = self.op();
         let only_reads = matches!(op, Op::LOOKUP | Op::LOOKUP_MANY | Op::ACCESS | Op::READLINK)
-            || matches!(op, Op::READ | Op::LIST | Op::RENEW | Op::FORGET);
+            || matches!(op, Op::READ | Op::READDIR | Op::RENEW | Op::FORGET);
         !only_reads && !self.serves_recall()
     }
 
@@ -280,8 +280,8 @@ impl<'a> Request<'a> {
 
     /// Whether it reads or writes pages of the node's page cache.
     #[must_use]
-    pub fn is_pages(&self) -> bool {
-        matches!(self.op(), Op::READ | Op::WRITE) && self.head.flags.get() == transfer::PAGES
+    pub fn is_page_io(&self) -> bool {
+        matches!(self.op(), Op::READ | Op::WRITE) && self.header.flags.get() == transfer::PAGES
     }
 
     /// Whether a recall's ack may depend on this request. It must then not queue behind ordinary
@@ -290,16 +290,16 @@ impl<'a> Request<'a> {
     pub fn serves_recall(&self) -> bool {
         match self.op() {
             Op::EVENTS | Op::PATH => true,
-            Op::MAP => self.head.open.get() == 0,
-            Op::WATCH => self.head.flags.get() == watch::NARROW,
-            Op::WRITE => self.is_pages(),
+            Op::MAP => self.header.open.get() == 0,
+            Op::WATCH => self.header.flags.get() == watch::NARROW,
+            Op::WRITE => self.is_page_io(),
             _ => false,
         }
     }
 
     /// Whether the request only reads metadata.
     #[must_use]
-    pub fn only_looks(&self) -> bool {
+    pub fn reads_only_metadata(&self) -> bool {
         matches!(self.op(), Op::MOUNT | Op::LOOKUP | Op::ACCESS | Op::READLINK | Op::STATFS)
             || matches!(self.op(), Op::PROTECTED | Op::LOOKUP_MANY)
     }
@@ -307,8 +307,8 @@ impl<'a> Request<'a> {
     /// Whether a system call could have produced these arguments. The VFS functions that the server
     /// calls rely on their callers to check this.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
-        let Self { head, name, data, .. } = *self;
+    pub fn is_valid(&self) -> bool {
+        let Self { header: head, name, data, .. } = *self;
         let ([first, second, third, _], flags) = (self.args(), head.flags.get());
         let only = |known: u32| flags & !known == 0;
         let is_offset = |offset: u64| i64::try_from(offset).is_ok();
@@ -321,14 +321,15 @@ impl<'a> Request<'a> {
             Op::EVENTS | Op::BARRIER | Op::WRITERS => true,
             Op::LOOKUP_MANY => {
                 let count = self.names().count();
-                let room = usize::try_from(head.room.get()).unwrap_or(0);
-                count <= LOOKUPS_MAX.min(room / size_of::<Found>()) && self.names().all(is_name)
+                let room = usize::try_from(head.reply_len_max.get()).unwrap_or(0);
+                count <= LOOKUPS_MAX.min(room / size_of::<LookupEntry>())
+                    && self.names().all(is_name)
             }
             Op::WATCH => flags <= watch::NARROW,
             Op::PROTECTED => flags <= protected::FIFOS && matches!(first, 1 | 2),
             Op::LOOKUP => is_name(name) && only(1),
             Op::ACCESS => only(0x17),
-            Op::MAP => first == if has_open { map::OPEN } else { map::AGAIN },
+            Op::MAP => first == if has_open { map::OPEN } else { map::RENEW },
             Op::OPEN => only(open::FLAGS) && first <= open::STREAM,
             Op::CREATE => only(open::FLAGS) && first <= 0o7777 && (name == b"" || is_name(name)),
             Op::READ if data.len() == DIGEST_LEN => flags == transfer::PAGES && is_offset(first),
@@ -336,8 +337,10 @@ impl<'a> Request<'a> {
             Op::STAGE => has_open && has_room(first) && data.len() == CHUNK_LEN_MAX,
             Op::WRITE if flags == transfer::PAGES => is_offset(first) && second == 0,
             Op::WRITE => only(transfer::APPEND | transfer::SYNC) && is_offset(first) && has_open,
-            Op::LIST | Op::TRUNCATE => is_offset(first),
-            Op::MAKE => is_name(name) && matches!(first >> 12, 0o1 | 0o2 | 0o4 | 0o6 | 0o10 | 0o14),
+            Op::READDIR | Op::TRUNCATE => is_offset(first),
+            Op::MKNOD => {
+                is_name(name) && matches!(first >> 12, 0o1 | 0o2 | 0o4 | 0o6 | 0o10 | 0o14)
+            }
             Op::SYMLINK => is_name(name) && is_text(data, 4095),
             Op::LINK => is_name(name) && has_other,
             Op::REMOVE => is_name(name) && only(1),
@@ -358,38 +361,39 @@ impl<'a> Request<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Head;
+    use super::super::RequestHeader;
     use super::*;
 
-    fn is_sound(op: Op, flags: u32, first: u64, name: &[u8], data: &[u8]) -> bool {
-        let head = Head {
+    fn is_valid(op: Op, flags: u32, first: u64, name: &[u8], data: &[u8]) -> bool {
+        let head = RequestHeader {
             op: op.0.into(),
             flags: flags.into(),
             args: [first, 0, 0, 0].map(Into::into),
             other: 1.into(),
             open: 1.into(),
-            room: u32::try_from(CHUNK_LEN_MAX).expect("small").into(),
-            ..Head::default()
+            reply_len_max: u32::try_from(CHUNK_LEN_MAX).expect("small").into(),
+            ..RequestHeader::default()
         };
-        Request { head: &head, groups: &[], name, data }.is_sound()
+        Request { header: &head, groups: &[], name, data }.is_valid()
     }
 
     #[test]
     fn no_name_leads_out_of_its_directory() {
-        let ops = [Op::LOOKUP, Op::CREATE, Op::MAKE, Op::SYMLINK, Op::LINK, Op::REMOVE, Op::RENAME];
+        let ops =
+            [Op::LOOKUP, Op::CREATE, Op::MKNOD, Op::SYMLINK, Op::LINK, Op::REMOVE, Op::RENAME];
         for op in ops {
-            let mode = if op == Op::MAKE { 0o40_755 } else { 0 };
-            assert!(is_sound(op, 0, mode, b"..a\xff\n", b"b"), "{op:?}");
+            let mode = if op == Op::MKNOD { 0o40_755 } else { 0 };
+            assert!(is_valid(op, 0, mode, b"..a\xff\n", b"b"), "{op:?}");
             for name in [&b".."[..], b".", b"/", b"a/b", b"..\0a"] {
-                assert!(!is_sound(op, 0, mode, name, b"b"), "{op:?} {name:?}");
-                assert!(!is_sound(Op::RENAME, 0, 0, b"a", name), "{name:?}");
+                assert!(!is_valid(op, 0, mode, name, b"b"), "{op:?} {name:?}");
+                assert!(!is_valid(Op::RENAME, 0, 0, b"a", name), "{name:?}");
             }
         }
     }
 
     #[test]
     fn a_batch_of_lookups_is_bounded_and_has_only_names() {
-        let batch = |names: &[u8]| is_sound(Op::LOOKUP_MANY, 0, 0, b"", names);
+        let batch = |names: &[u8]| is_valid(Op::LOOKUP_MANY, 0, 0, b"", names);
         let repeated = |count| b"/a".repeat(count).split_off(1);
         assert!(batch(b"a") && batch(&repeated(LOOKUPS_MAX)));
         assert!(!batch(&repeated(LOOKUPS_MAX + 1)));
@@ -400,39 +404,39 @@ mod tests {
 
     #[test]
     fn only_a_page_read_carries_a_digest() {
-        assert!(is_sound(Op::READ, transfer::PAGES, 0, b"", &[0; DIGEST_LEN]));
-        assert!(!is_sound(Op::READ, 0, 0, b"", &[0; DIGEST_LEN]));
-        assert!(!is_sound(Op::READ, transfer::PAGES, 0, b"", &[0; DIGEST_LEN - 1]));
+        assert!(is_valid(Op::READ, transfer::PAGES, 0, b"", &[0; DIGEST_LEN]));
+        assert!(!is_valid(Op::READ, 0, 0, b"", &[0; DIGEST_LEN]));
+        assert!(!is_valid(Op::READ, transfer::PAGES, 0, b"", &[0; DIGEST_LEN - 1]));
     }
 
     #[test]
     fn staged_chunks_are_limited_to_a_mebibyte() {
         static CHUNK: [u8; CHUNK_LEN_MAX] = [0; CHUNK_LEN_MAX];
-        let is_accepted = |before: &u64| is_sound(Op::STAGE, 0, *before, b"", &CHUNK);
+        let is_accepted = |before: &u64| is_valid(Op::STAGE, 0, *before, b"", &CHUNK);
         let chunks = (0..100).take_while(is_accepted).count() + 1;
         assert_eq!(chunks, (1usize << 20).div_ceil(CHUNK_LEN_MAX));
     }
 
     #[test]
     fn rejects_arguments_that_no_system_call_produces() {
-        assert!(is_sound(Op::OPEN, 2, open::PLAIN, b"", b""));
+        assert!(is_valid(Op::OPEN, 2, open::PLAIN, b"", b""));
         let wrong = [
             (Op::OPEN, 0o10_000_000, open::PLAIN),
             (Op::OPEN, 0, 4),
             (Op::TRUNCATE, 0, 1 << 63),
             (Op::CHMOD, 0, 0o40_000),
-            (Op::MAKE, 0, 0o120_777),
+            (Op::MKNOD, 0, 0o120_777),
             (Op::RENAME, 3, 0),
             (Op::LOCK, lock::TYPE, 0),
             (Op::WRITE, transfer::PAGES | transfer::APPEND, 0),
-            (Op::MAP, 0, map::AGAIN),
+            (Op::MAP, 0, map::RENEW),
             (Op::STAGE, 0, 0),
             (Op::PROTECTED, protected::FIFOS + 1, 1),
             (Op::PROTECTED, protected::FIFOS, 0),
             (Op(0), 0, 0),
         ];
         for (op, flags, first) in wrong {
-            assert!(!is_sound(op, flags, first, b"a", b"b"), "{op:?} {flags} {first}");
+            assert!(!is_valid(op, flags, first, b"a", b"b"), "{op:?} {flags} {first}");
         }
     }
 }

@@ -6,7 +6,7 @@ use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligne
 use super::BatchFlags;
 use crate::error::DecodeError;
 use crate::id::RequestId;
-use crate::limits::PAGE_HEAD_LEN;
+use crate::limits::PAGE_HEADER_LEN;
 use crate::msg::{check_zero, exact};
 
 /// Requests one page from its holder in a single datagram. See [`crate::fault_reply`] for the
@@ -35,7 +35,7 @@ struct Wire {
 
 impl SwapGet {
     /// The encoded length.
-    pub const LEN: usize = PAGE_HEAD_LEN;
+    pub const LEN: usize = PAGE_HEADER_LEN;
 
     /// Encodes the payload.
     #[must_use]

@@ -8,7 +8,7 @@
 use super::proto::{InitConfig, View};
 use crate::kernel::Device;
 use anyhow::{Context, Result};
-use holon_uapi::file::TREE_TYPE;
+use holon_uapi::file::FS_TYPE;
 use nix::fcntl::{open, OFlag};
 use nix::mount::{mount, umount2, MntFlags, MsFlags};
 use nix::sys::stat::Mode;
@@ -56,7 +56,7 @@ pub(super) fn proc_at(path: &Path) -> Result<()> {
 fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
     // Set-ID programs gain their privileges only at home.
     let flags = MsFlags::MS_NOSUID;
-    mount(Some(format!("{home}:{job}").as_str()), root, Some(TREE_TYPE), flags, NONE)
+    mount(Some(format!("{home}:{job}").as_str()), root, Some(FS_TYPE), flags, NONE)
         .context("cannot mount the home's files (holonfs)")?;
     let of_home = ["dev/shm", "dev/tty", "dev/ptmx", "dev/pts"].map(|name| {
         let path = root.join(name);

@@ -1,7 +1,7 @@
 //! Decodes the events that the daemon reads from `/dev/holon`.
 
 use holon_api::ProcessId;
-use holon_uapi::event::{self as uapi, Head, PeerDown};
+use holon_uapi::event::{self as uapi, Header, PeerDown};
 use holon_uapi::memory;
 use holon_uapi::proc::{self, EvMigrated, EvProcess, EvRestore};
 use zerocopy::FromBytes;
@@ -70,8 +70,8 @@ impl Lost {
         match self.reason {
             memory::LOST_PEER_DOWN => "the node that stored its memory has failed",
             memory::LOST_REFUSED => "the node that should store its memory does not have it",
-            memory::LOST_DAMAGED => "its remote memory came back corrupted",
-            memory::LOST_TOO_LONG => "fetching its remote memory timed out",
+            memory::LOST_CORRUPT => "its remote memory came back corrupted",
+            memory::LOST_TIMED_OUT => "fetching its remote memory timed out",
             _ => "its remote memory is unavailable",
         }
     }
@@ -81,7 +81,7 @@ impl Lost {
 pub(crate) fn decode(bytes: &[u8]) -> (Vec<Event>, usize) {
     let mut events = Vec::new();
     let mut rest = bytes;
-    while let Ok((head, after)) = Head::read_from_prefix(rest) {
+    while let Ok((head, after)) = Header::read_from_prefix(rest) {
         let len = usize::try_from(head.len.get()).unwrap_or(usize::MAX);
         let Some((payload, after)) = after.split_at_checked(len) else {
             break;
@@ -98,7 +98,7 @@ pub(crate) fn decode(bytes: &[u8]) -> (Vec<Event>, usize) {
     (events, bytes.len() - rest.len())
 }
 
-fn one(head: &Head, payload: &[u8]) -> Option<Event> {
+fn one(head: &Header, payload: &[u8]) -> Option<Event> {
     let slot = head.slot.get();
     let kind = head.kind.get();
     match kind {
@@ -181,7 +181,7 @@ mod tests {
     use zerocopy::IntoBytes;
 
     fn record(kind: u16, flags: u16, payload: &[u8]) -> Vec<u8> {
-        let head = Head {
+        let head = Header {
             len: U32::new(u32::try_from(payload.len()).expect("short")),
             kind: U16::new(kind),
             flags: U16::new(flags),
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_lost_page_has_a_process_and_a_reason() {
-        let numbers = [7, memory::LOST_DAMAGED, 3, 65_540, 1].map(U32::new);
+        let numbers = [7, memory::LOST_CORRUPT, 3, 65_540, 1].map(U32::new);
         let payload = [numbers.as_bytes(), b"make\0an old name"].concat();
         let (events, _) = decode(&record(memory::PAGE_LOST, 0, &payload));
         let Some(Event::PageLost(lost)) = events.first() else { panic!("{events:?}") };

@@ -41,12 +41,12 @@ impl Device {
     /// just the pages whose only copy is on that node.
     pub(crate) fn memory_of(&self, only_at: Option<u32>) -> Result<HashMap<u32, u64>> {
         let mut entries = vec![uapi::MemProcess::new_zeroed(); PROCESSES_MAX];
-        let mut record = uapi::MemBlast {
+        let mut record = uapi::MemImpact {
             ptr: address(entries.as_mut_ptr()),
             count: u32::try_from(PROCESSES_MAX).unwrap_or(0),
             slot: only_at.unwrap_or(uapi::MEM_ANYWHERE),
         };
-        ioctl_record(self.as_fd(), uapi::MEM_BLAST, &mut record)?;
+        ioctl_record(self.as_fd(), uapi::MEM_IMPACT, &mut record)?;
         entries.truncate(count_of(record.count, PROCESSES_MAX));
         Ok(entries.into_iter().map(|entry| (entry.pid, entry.pages)).collect())
     }
@@ -80,7 +80,8 @@ impl Device {
     /// The incarnation of a node that was declared dead, unless a newer one is known.
     pub(crate) fn given_up(&self, slot: u32) -> Result<Option<[u8; 16]>> {
         let peers = self.memory_peers()?;
-        let incarnation = peers.iter().find(|peer| peer.slot == slot).map(|peer| peer.given_up);
+        let incarnation =
+            peers.iter().find(|peer| peer.slot == slot).map(|peer| peer.declared_dead);
         Ok(incarnation.filter(|it| *it != [0; 16]))
     }
 

@@ -6,7 +6,7 @@ use super::Device;
 use crate::host::sys::{address, ioctl_record};
 use holon_api::id::SLOTS_MAX;
 use holon_api::ProcessId;
-use holon_uapi::gate as gate_uapi;
+use holon_uapi::admission as gate_uapi;
 use holon_uapi::proc as uapi;
 use nix::unistd::{getgrouplist, Gid, Uid, User};
 use nix::Result;
@@ -80,8 +80,8 @@ impl Device {
 
     /// Serves the caller's files as a job's, for as long as this device is open.
     pub(crate) fn tree_serve(&self, job: u32) -> Result<()> {
-        let mut record = holon_uapi::file::TreeServe { job, reserved: 0 };
-        ioctl_record(self.as_fd(), holon_uapi::file::TREE_SERVE, &mut record).map(drop)
+        let mut record = holon_uapi::file::FsServe { job, reserved: 0 };
+        ioctl_record(self.as_fd(), holon_uapi::file::FS_SERVE, &mut record).map(drop)
     }
 
     /// Makes this node answer for a job's addresses. No other node may be doing so.

@@ -80,7 +80,7 @@ fn become_process(
     let manifest = &members[own];
     raise(device, own_fd_min(manifest)).map_err(failed_at(Step::Files))?;
     context::begin(manifest, place).map_err(failed_at(Step::Creds))?;
-    for zombie in manifest.memory().iter().flat_map(|memory| &memory.belongings.zombies) {
+    for zombie in manifest.memory().iter().flat_map(|memory| &memory.process_state.zombies) {
         descendants::make_zombie(device, image.id, zombie).map_err(failed_at(Step::Fork))?;
     }
     descendants::drop_child_signal().map_err(failed_at(Step::Fork))?;

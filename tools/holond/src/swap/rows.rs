@@ -52,12 +52,12 @@ fn fill(row: &mut MemoryRow, status: &uapi::MemStatus) {
     row.promised_bytes = bytes(status.promised);
     row.held_bytes = bytes(status.held);
     row.short = status.flags & uapi::MEM_SHORT != 0;
-    row.leaving = status.flags & uapi::MEM_LEAVING != 0;
+    row.leaving = status.flags & uapi::MEM_DRAINING != 0;
     row.swapped_bytes = bytes(status.swapped);
     row.to_repair_bytes = bytes(status.to_repair);
     row.evicted_pages = status.evicted;
     row.fetched_pages = status.fetched;
-    row.ahead_pages = status.ahead;
+    row.ahead_pages = status.prefetched;
     row.lost_pages = status.lost;
     row.repaired_pages = status.repaired;
     row.misread_pages = status.misread;
@@ -88,7 +88,7 @@ fn shared(node: String, peer: &uapi::MemPeer) -> MemoryPeer {
         state: match peer.link {
             uapi::MEM_UP => "up",
             uapi::MEM_SILENT => "silent",
-            _ if peer.given_up != [0; 16] => "given-up",
+            _ if peer.declared_dead != [0; 16] => "given-up",
             _ => "dead",
         }
         .into(),

@@ -237,7 +237,7 @@ impl World {
                 self.relieve(node);
             }
         }
-        if self.life(node).is_drained && self.life(node).holder.is_clear() {
+        if self.life(node).is_drained && self.life(node).holder.is_unused() {
             self.saw("drained");
             self.relieve(node);
         }

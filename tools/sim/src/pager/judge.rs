@@ -36,14 +36,14 @@ impl World {
             Status::NoRoom => {
                 let owner = from.slot.index();
                 // A holder that heard of its owner's death owes it nothing.
-                let is_known = self.life(node).holder.of(from.slot) != (0, 0);
+                let is_known = self.life(node).holder.usage_of(from.slot) != (0, 0);
                 let is_alive = self.nodes[owner].life.is_some()
                     && from == peer(owner, self.nodes[owner].lives);
                 if is_known && is_alive {
                     self.fail(&format!("node {node} has no room for what it granted {from:?}"));
                 }
             }
-            Status::Damaged => self.saw("damaged while it was stored"),
+            Status::Corrupt => self.saw("damaged while it was stored"),
             Status::Stale => self.saw("late STORE refused"),
             _ => (),
         }
@@ -67,7 +67,7 @@ impl World {
         let is_given_up = self.given_up.contains(&(node, self.nodes[node].lives));
         let is_excused = match loss {
             Loss::HolderDied(slot) => self.died.contains(&slot.index()),
-            Loss::Damaged(slot) => self.rotten.contains(&slot.index()),
+            Loss::Corrupt(slot) => self.rotten.contains(&slot.index()),
             Loss::NotHeld(_) => false,
         };
         // The others have freed all that one had whom they gave up: it is to restart.
@@ -77,7 +77,7 @@ impl World {
         self.saw(match loss {
             Loss::HolderDied(_) => "lost: holder died",
             Loss::NotHeld(_) => "lost: given up itself",
-            Loss::Damaged(_) => "lost: damaged",
+            Loss::Corrupt(_) => "lost: damaged",
         });
         let life = self.life(node);
         if let Place::Away(entry) = life.pages[page].place {
@@ -95,7 +95,7 @@ impl World {
                 continue;
             };
             let holder = &life.holder;
-            if holder.promised() > holder.frames() || holder.held() > holder.promised() {
+            if holder.reserved() > holder.frames() || holder.held() > holder.reserved() {
                 self.fail(&format!("node {number} promised more than it has"));
             }
             if holder.frames() != u32::try_from(life.frames.len()).expect("few") {
@@ -131,7 +131,7 @@ impl World {
     /// Whether nothing of anybody is anywhere.
     pub(super) fn is_clear(&mut self) -> bool {
         self.nodes.iter().filter_map(|node| node.life.as_ref()).all(|life| {
-            life.owner.in_use() == 0 && life.owner.batches() == 0 && life.holder.is_clear()
+            life.owner.in_use() == 0 && life.owner.batches() == 0 && life.holder.is_unused()
         })
     }
 

@@ -102,7 +102,7 @@ impl Life {
             ops: options.ops,
             repairs: 3,
             fetch: policy(1_500),
-            fetch_least: Duration::from_ms(3),
+            fetch_timeout_min: Duration::from_ms(3),
             evict: policy(600),
             shed_pause: Duration::from_ms(120),
             repair_pause: Duration::from_ms(15),

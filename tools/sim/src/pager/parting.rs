@@ -29,7 +29,7 @@ fn under_way(life: &Life, entries: u32, with: usize) -> BTreeSet<&'static str> {
                 (Stage::Swapped, CopyStage::Sending) => "a repair",
                 (Stage::Swapped, CopyStage::Held) if fetched.contains(&entry) => "a fetch",
                 (Stage::Swapped, CopyStage::Unwanted) => "handing back",
-                (_, CopyStage::Told) => "a release",
+                (_, CopyStage::ReleaseSent) => "a release",
                 _ => continue,
             });
         }
@@ -136,7 +136,7 @@ impl World {
             return;
         }
         let is_clear = life.owner.in_use() == 0 && life.owner.batches() == 0;
-        if !is_clear || !life.holder.is_clear() {
+        if !is_clear || !life.holder.is_unused() {
             return;
         }
         self.note(format!("node {node} leaves"));

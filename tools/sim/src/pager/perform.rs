@@ -1,9 +1,9 @@
 //! A node's driver: what the module does with the machines.
 
 use netproto::limits::SWAP_CONTENTS_LEN_MAX;
-use netproto::msg::rswap::{Batch, BatchFlags, HandBack, Horizon, Item, Limit, Seal, Status};
+use netproto::msg::rswap::{Batch, BatchFlags, HandBack, Horizon, Item, Limit, PageCheck, Status};
 use netproto::{Kind, RequestId};
-use vm_remote::rswap::holder::Store;
+use vm_remote::rswap::holder::StoreAction;
 use vm_remote::rswap::owner::{OpId, OpKind};
 use vm_remote::rswap::{positions, Body, Items, Peer, Transmit};
 
@@ -35,12 +35,12 @@ impl World {
         let now = self.now();
         self.life(node).owner.handle_timeout(now);
         loop {
-            if let Some((op, kind)) = self.life(node).owner.poll_over() {
+            if let Some((op, kind)) = self.life(node).owner.poll_finished() {
                 match kind {
                     OpKind::Evict => self.evicted(node, op),
                     _ => self.fetched(node, op),
                 }
-            } else if let Some((entry, tag)) = self.life(node).owner.poll_returning() {
+            } else if let Some((entry, tag)) = self.life(node).owner.poll_recall() {
                 let page = usize::try_from(tag).expect("a page");
                 self.saw("sent back");
                 self.fetch(node, entry, page, 0, BatchFlags::empty());
@@ -60,7 +60,7 @@ impl World {
                 self.post(node, transmit.to, Kind::SWAP_RESERVE, &limit.encode());
             }
             Body::Get(get) => self.ask(node, transmit.to, get),
-            Body::Batch { kind, op, head, items } => {
+            Body::Batch { kind, op, header: head, items } => {
                 let life = self.nodes[node].life.as_ref().expect("awake");
                 let items: Vec<Item> = items.iter().copied().collect();
                 let is_repairing = life.owner.kind(*op) == Some(OpKind::RepairStore);
@@ -137,7 +137,7 @@ impl World {
     ) {
         let now = self.now();
         let (item, content) = item;
-        let seal = content.map(Seal::of);
+        let seal = content.map(PageCheck::of);
         let life = self.life(node);
         let Some(accepted) = life.owner.handle_page(now, from, request, &item, seal) else {
             return;
@@ -231,7 +231,7 @@ impl World {
         let flags = BatchFlags::empty();
         let head = Batch { request, horizon: Horizon(0), count: items.len(), flags };
         let items: Vec<Item> =
-            items.iter().map(|item| Item { seal: Seal::NONE, ..*item }).collect();
+            items.iter().map(|item| Item { check: PageCheck::NONE, ..*item }).collect();
         self.post(node, to, kind, &wire::batch(&head, &items, &[]));
     }
 
@@ -244,13 +244,13 @@ impl World {
             let request = (head.request, head.horizon);
             let life = self.life(node);
             let status = match life.holder.store(from, request, item) {
-                Store::Into(frame) => {
+                StoreAction::CopyInto(frame) => {
                     let content = copied(content.expect("STORE has contents"), is_bad);
-                    let seal = Seal::of(&content);
+                    let seal = PageCheck::of(&content);
                     assert!(life.frames.insert(frame, content).is_some(), "an unknown frame");
-                    life.holder.stored(from, item, seal)
+                    life.holder.finish_store(from, item, seal)
                 }
-                Store::Answer(status) => status,
+                StoreAction::Reply(status) => status,
             };
             self.judge_refusal(node, from, status);
             items.push(Item { status, ..*item });
@@ -280,12 +280,12 @@ impl World {
             let life = self.life(node);
             let (item, content) = match life.holder.fetch(to, item) {
                 Ok((frame, seal)) => {
-                    let item = Item { status: Status::Done, seal, ..*item };
+                    let item = Item { status: Status::Done, check: seal, ..*item };
                     (item, Some(life.frames[&frame].clone()))
                 }
                 Err(status) => (Item { status, ..*item }, None),
             };
-            let len = usize::from(item.seal.len);
+            let len = usize::from(item.check.len);
             if len > room {
                 let full = (std::mem::take(&mut items), std::mem::take(&mut contents));
                 self.send_pages(node, to, head.request, full);

@@ -2,7 +2,7 @@
 
 use vm_remote::rswap::owner::{EntryId, EvictRefused, FetchRefused, Page};
 
-use netproto::msg::rswap::{BatchFlags, Seal};
+use netproto::msg::rswap::{BatchFlags, PageCheck};
 
 use super::node::{pattern, Place};
 use super::urgent::Parts;
@@ -69,9 +69,10 @@ impl World {
         let copies = self.options.copies;
         let life = self.nodes[node].life.as_mut().expect("awake");
         let here = |(at, page): (usize, &super::node::Page)| match &page.place {
-            Place::Here(content) => {
-                Some((at, Page { tag: u64::try_from(at).expect("small"), seal: Seal::of(content) }))
-            }
+            Place::Here(content) => Some((
+                at,
+                Page { tag: u64::try_from(at).expect("small"), check: PageCheck::of(content) },
+            )),
             Place::Leaving(_) | Place::Away(_) => None,
         };
         let found: Vec<(usize, Page)> =
@@ -131,7 +132,7 @@ impl World {
                 life.gathering.insert(op, Parts::new());
             }
             Err(FetchRefused::Lost(loss)) => self.lose(node, page, loss),
-            Err(FetchRefused::UnderWay(_)) => self.saw("fetch joins another"),
+            Err(FetchRefused::InFlight(_)) => self.saw("fetch joins another"),
             Err(FetchRefused::NoBatch) => self.saw("fetch refused: no batch"),
             Err(FetchRefused::Unknown) => {
                 self.fail(&format!("node {node}, page {page}: its owner does not know {entry:?}"));

@@ -22,7 +22,7 @@ impl Holder {
     /// The number of frames that are neither reserved nor occupied.
     #[must_use]
     pub fn idle(&self) -> u32 {
-        self.frames.saturating_sub(self.walk.frames).saturating_sub(self.promised())
+        self.frames.saturating_sub(self.walk.frames).saturating_sub(self.reserved())
     }
 
     /// The number of frames available for new reservations: zero under pressure or in a drain.
@@ -37,7 +37,7 @@ impl Holder {
     /// Returns an unreserved frame to the driver. Under pressure, the number of frames does not
     /// fall below the target.
     pub fn take_frame(&mut self) -> Option<Frame> {
-        let floor = self.target.map_or(0, |(target, _)| target).max(self.promised());
+        let floor = self.target.map_or(0, |(target, _)| target).max(self.reserved());
         if self.frames.saturating_sub(self.walk.frames) <= floor {
             return None;
         }
@@ -74,16 +74,16 @@ impl Holder {
 
     /// Whether no page is held and no frame is reserved.
     #[must_use]
-    pub fn is_clear(&self) -> bool {
-        self.promised() == 0 && self.held() == 0
+    pub fn is_unused(&self) -> bool {
+        self.reserved() == 0 && self.held() == 0
     }
 
     /// Takes over the owners and tombstones of a holder that is being replaced, because old STOREs
     /// may still be in flight. Returns false unless `old` [is unused](Self::is_unused) and its
     /// tombstones fit.
     #[must_use]
-    pub fn succeed(&mut self, old: &Self) -> bool {
-        if !old.is_clear() || self.config.tombstones < old.tombstones {
+    pub fn take_over(&mut self, old: &Self) -> bool {
+        if !old.is_unused() || self.config.tombstones < old.tombstones {
             return false;
         }
         self.tenants.clone_from(&old.tenants);
@@ -94,10 +94,10 @@ impl Holder {
             let Some(record) = records.next() else { break };
             let tenant = self.tenant(record.key.owner);
             if record.state == State::Tombstone
-                && tenant.is_some_and(|it| it.life == record.key.life)
+                && tenant.is_some_and(|it| it.epoch == record.key.epoch)
             {
                 self.tombstones =
-                    self.tombstones.saturating_add(u32::from(self.table.put(*record)));
+                    self.tombstones.saturating_add(u32::from(self.table.insert(*record)));
                 left = left.saturating_sub(1);
             }
         }
@@ -108,7 +108,7 @@ impl Holder {
     /// The new limit is never below the number of pages held for the owner.
     pub fn reserve(&mut self, from: Peer, request: &Limit) -> Option<Limit> {
         let spare = self.spare();
-        let tenant = self.known(from)?;
+        let tenant = self.lookup(from)?;
         if request.sequence > tenant.sequence {
             tenant.sequence = request.sequence;
             let max = tenant.limit.saturating_add(spare).min(tenant.quota.max(tenant.limit));
@@ -124,14 +124,14 @@ impl Holder {
     /// The number of reserved frames above the target, and the reason for the target.
     fn excess(&self) -> Option<(u32, HandBackReason)> {
         let (target, reason) = self.target?;
-        let excess = self.promised().saturating_sub(target);
+        let excess = self.reserved().saturating_sub(target);
         (excess > 0).then_some((excess, reason))
     }
 
     /// Returns the next HAND_BACK to send. Owners share the excess in proportion to their limits.
     pub fn poll_hand_back(&mut self, now: Instant) -> Option<(Peer, HandBack)> {
         let (excess, reason) = self.excess()?;
-        let reserved = u64::from(self.promised());
+        let reserved = u64::from(self.reserved());
         let pause = self.config.hand_back_pause;
         let is_due =
             |tenant: &&mut Tenant| tenant.is_up && tenant.limit > 0 && tenant.hand_back_at <= now;
@@ -155,10 +155,10 @@ impl Holder {
 
 #[cfg(test)]
 mod tests {
-    use netproto::msg::rswap::{Horizon, Item, Seal, Status};
+    use netproto::msg::rswap::{Horizon, Item, PageCheck, Status};
     use netproto::{Duration, Incarnation, RequestId};
 
-    use super::super::{Config, Store};
+    use super::super::{Config, StoreAction};
     use super::*;
 
     fn peer(slot: u8) -> Peer {
@@ -178,26 +178,34 @@ mod tests {
         old.peer_up(peer(1));
         let limit = |sequence, limit| Limit { sequence, limit, spare: 0 };
         let _ = old.reserve(peer(1), &limit(1, 1));
-        let item =
-            Item { position: 0, status: Status::Ask, entry: 7, seal: Seal::NONE, generation: 1 };
+        let item = Item {
+            position: 0,
+            status: Status::Request,
+            entry: 7,
+            check: PageCheck::NONE,
+            generation: 1,
+        };
         // The RELEASE overtakes its STORE.
         let released = old.release(peer(1), (RequestId(6), Horizon(5)), &item);
         assert_eq!(released, Status::Done);
         let mut new = Holder::new(config(8)).expect("memory");
-        assert!(!new.succeed(&old), "a frame is still reserved");
+        assert!(!new.take_over(&old), "a frame is still reserved");
         let _ = old.reserve(peer(1), &limit(2, 0));
 
-        assert!(new.succeed(&old));
+        assert!(new.take_over(&old));
         assert_eq!(new.tombstones(), 1);
         assert!(new.add_frame(Frame(0)));
         assert_eq!(new.reserve(peer(1), &limit(1, 1)), None, "a stale request");
         assert!(new.reserve(peer(1), &limit(3, 1)).is_some());
         let late = new.store(peer(1), (RequestId(5), Horizon(5)), &item);
-        assert_eq!(late, Store::Answer(Status::Stale));
+        assert_eq!(late, StoreAction::Reply(Status::Stale));
         let next = Item { entry: 8, ..item };
         let older = new.store(peer(1), (RequestId(4), Horizon(4)), &next);
-        assert_eq!(older, Store::Answer(Status::Stale), "from before the horizon");
-        assert_eq!(new.store(peer(1), (RequestId(7), Horizon(5)), &next), Store::Into(Frame(0)));
+        assert_eq!(older, StoreAction::Reply(Status::Stale), "from before the horizon");
+        assert_eq!(
+            new.store(peer(1), (RequestId(7), Horizon(5)), &next),
+            StoreAction::CopyInto(Frame(0))
+        );
     }
 
     #[test]

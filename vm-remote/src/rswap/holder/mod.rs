@@ -27,6 +27,6 @@ mod state;
 mod table;
 mod walk;
 
-pub use pages::Store;
+pub use pages::StoreAction;
 pub use state::{Config, Holder, Stats};
 pub use table::Frame;

@@ -1,6 +1,6 @@
 //! Handles requests to store, fetch and release pages.
 
-use netproto::msg::rswap::{Horizon, Item, Seal, Status};
+use netproto::msg::rswap::{Horizon, Item, PageCheck, Status};
 use netproto::RequestId;
 
 use crate::rswap::holder::state::Tenant;
@@ -9,53 +9,54 @@ use crate::rswap::holder::Holder;
 use crate::rswap::Peer;
 
 /// The number of table buckets that may be scanned for each page that an owner stores or releases.
-const PLACES_PER_PAGE: u32 = 1024;
+const BUCKETS_PER_PAGE: u32 = 1024;
 
 /// The driver's action for a page in a STORE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Store {
+pub enum StoreAction {
     /// Copy the data into this frame, then call [`Holder::finish_store`] with the checksum of the
     /// copy.
-    Into(Frame),
+    CopyInto(Frame),
     /// Copy nothing, and reply with this status.
-    Answer(Status),
+    Reply(Status),
 }
 
 impl Holder {
     fn key(&self, from: Peer, item: &Item) -> Key {
-        let epoch = self.tenant(from.slot).map_or(0, |tenant| tenant.life);
-        Key { owner: from.slot, life: epoch, entry: item.entry }
+        let epoch = self.tenant(from.slot).map_or(0, |tenant| tenant.epoch);
+        Key { owner: from.slot, epoch, entry: item.entry }
     }
 
     /// Advances an owner's horizon, which makes the tombstones up to it obsolete.
-    fn advance(&mut self, from: Peer, horizon: Horizon) {
-        let Some(tenant) = self.known(from) else {
+    fn advance_horizon(&mut self, from: Peer, horizon: Horizon) {
+        let Some(tenant) = self.lookup(from) else {
             return;
         };
-        tenant.named = tenant.named.saturating_add(1);
+        tenant.items_since_scan = tenant.items_since_scan.saturating_add(1);
         tenant.horizon = tenant.horizon.max(horizon);
         // A scan of the table is worthwhile only when there are many tombstones.
         if self.tombstones > self.config.tombstones / 2 {
-            self.bury(from);
+            self.collect_tombstones(from);
         }
     }
 
     /// Scans for obsolete tombstones. An owner can start another scan only after its horizon has
     /// advanced and it has sent enough items, so that it cannot keep this node busy with scans.
-    fn bury(&mut self, from: Peer) {
-        let buckets = self.table.places();
-        let pause = buckets / PLACES_PER_PAGE;
-        let is_due = |it: &&mut Tenant| it.horizon > it.buried && it.named >= pause;
-        if let Some(tenant) = self.known(from).filter(is_due) {
-            (tenant.buried, tenant.named) = (tenant.horizon, 0);
-            self.walk.clean(buckets);
+    fn collect_tombstones(&mut self, from: Peer) {
+        let buckets = self.table.buckets();
+        let pause = buckets / BUCKETS_PER_PAGE;
+        let is_due =
+            |it: &&mut Tenant| it.horizon > it.scanned_horizon && it.items_since_scan >= pause;
+        if let Some(tenant) = self.lookup(from).filter(is_due) {
+            (tenant.scanned_horizon, tenant.items_since_scan) = (tenant.horizon, 0);
+            self.walk.schedule_tombstone_scan(buckets);
         }
         self.walk();
     }
 
     fn forget_tombstones(&mut self, from: Peer, count: u32) {
         self.tombstones = self.tombstones.saturating_sub(count);
-        if let Some(tenant) = self.known(from) {
+        if let Some(tenant) = self.lookup(from) {
             tenant.tombstones = tenant.tombstones.saturating_sub(count);
         }
     }
@@ -66,18 +67,18 @@ impl Holder {
         from: Peer,
         (request, horizon): (RequestId, Horizon),
         item: &Item,
-    ) -> Store {
-        self.advance(from, horizon);
-        let Some(tenant) = self.known(from).copied() else {
-            return Store::Answer(Status::NoRoom);
+    ) -> StoreAction {
+        self.advance_horizon(from, horizon);
+        let Some(tenant) = self.lookup(from).copied() else {
+            return StoreAction::Reply(Status::NoRoom);
         };
         let key = self.key(from, item);
         let known = self.table.get(key).copied();
         if let Some(record) = known {
-            let is_same = record.generation == item.generation && record.seal == item.seal;
+            let is_same = record.generation == item.generation && record.check == item.check;
             match record.state {
-                State::Held(_) if is_same => return Store::Answer(Status::Done),
-                State::Filling(frame) if is_same => return Store::Into(frame),
+                State::Held(_) if is_same => return StoreAction::Reply(Status::Done),
+                State::Filling(frame) if is_same => return StoreAction::CopyInto(frame),
                 _ => (),
             }
         }
@@ -88,7 +89,7 @@ impl Holder {
         });
         if is_old || request.0 < tenant.horizon.0 {
             self.stats.refused_stale = self.stats.refused_stale.saturating_add(1);
-            return Store::Answer(Status::Stale);
+            return StoreAction::Reply(Status::Stale);
         }
         let (frame, is_new) = match known.map(|record| record.state) {
             // A newer generation supersedes the old data, so its frame can be reused.
@@ -100,29 +101,29 @@ impl Holder {
         };
         let Some(frame) = frame else {
             self.stats.refused_no_room = self.stats.refused_no_room.saturating_add(1);
-            return Store::Answer(Status::NoRoom);
+            return StoreAction::Reply(Status::NoRoom);
         };
         let record = Record {
             key,
             generation: item.generation,
             request: request.0,
-            seal: item.seal,
+            check: item.check,
             state: State::Filling(frame),
         };
         // This cannot fail: the table has room for all frames and all tombstones.
-        self.table.put(record);
+        self.table.insert(record);
         if known.is_some_and(|record| record.state == State::Tombstone) {
             self.forget_tombstones(from, 1);
         }
-        if let Some(tenant) = self.known(from).filter(|_| is_new) {
+        if let Some(tenant) = self.lookup(from).filter(|_| is_new) {
             tenant.held = tenant.held.saturating_add(1);
         }
-        Store::Into(frame)
+        StoreAction::CopyInto(frame)
     }
 
     /// Completes a store, and returns the status for the reply. `check` must be computed from the
     /// data in the frame.
-    pub fn stored(&mut self, from: Peer, item: &Item, check: Seal) -> Status {
+    pub fn finish_store(&mut self, from: Peer, item: &Item, check: PageCheck) -> Status {
         let key = self.key(from, item);
         let Some(record) = self.table.get_mut(key) else {
             return Status::Busy;
@@ -133,7 +134,7 @@ impl Holder {
         if record.generation != item.generation {
             return Status::Busy;
         }
-        if check == record.seal {
+        if check == record.check {
             record.state = State::Held(frame);
             self.stats.stored = self.stats.stored.saturating_add(1);
             return Status::Done;
@@ -141,24 +142,24 @@ impl Holder {
         // Discard the corrupt data. The owner will retransmit it.
         self.table.remove(key);
         self.free.push(frame);
-        if let Some(tenant) = self.known(from) {
+        if let Some(tenant) = self.lookup(from) {
             tenant.held = tenant.held.saturating_sub(1);
         }
         self.stats.damaged = self.stats.damaged.saturating_add(1);
-        Status::Damaged
+        Status::Corrupt
     }
 
     /// Looks up a page, and returns its frame and the checksum with which it was stored.
     ///
     /// # Errors
     /// The status for the reply: `Busy` while the frame is being filled, and otherwise `Gone`.
-    pub fn fetch(&mut self, from: Peer, item: &Item) -> Result<(Frame, Seal), Status> {
-        if self.known(from).is_none() {
+    pub fn fetch(&mut self, from: Peer, item: &Item) -> Result<(Frame, PageCheck), Status> {
+        if self.lookup(from).is_none() {
             return Err(Status::Gone);
         }
         let record = self.table.get(self.key(from, item));
         match record.filter(|record| record.generation == item.generation) {
-            Some(Record { state: State::Held(frame), seal: check, .. }) => {
+            Some(Record { state: State::Held(frame), check, .. }) => {
                 self.stats.read = self.stats.read.saturating_add(1);
                 Ok((*frame, *check))
             }
@@ -177,8 +178,8 @@ impl Holder {
         (request, horizon): (RequestId, Horizon),
         item: &Item,
     ) -> Status {
-        self.advance(from, horizon);
-        let Some(tenant) = self.known(from).copied() else {
+        self.advance_horizon(from, horizon);
+        let Some(tenant) = self.lookup(from).copied() else {
             return Status::Busy;
         };
         let key = self.key(from, item);
@@ -199,14 +200,14 @@ impl Holder {
             Some(State::Held(frame) | State::Filling(frame)) => {
                 // A tombstone is needed while an earlier STORE may be in flight.
                 let needs_tombstone = request.0 > tenant.horizon.0;
-                if needs_tombstone && !self.remember(from, key, item.generation, request) {
+                if needs_tombstone && !self.add_tombstone(from, key, item.generation, request) {
                     return Status::Busy;
                 }
                 if !needs_tombstone {
                     self.table.remove(key);
                 }
                 self.free.push(frame);
-                if let Some(tenant) = self.known(from) {
+                if let Some(tenant) = self.lookup(from) {
                     tenant.held = tenant.held.saturating_sub(1);
                 }
                 self.stats.released = self.stats.released.saturating_add(1);
@@ -214,7 +215,7 @@ impl Holder {
             }
             None => {
                 let needs_tombstone = request.0 > tenant.horizon.0;
-                if needs_tombstone && !self.remember(from, key, item.generation, request) {
+                if needs_tombstone && !self.add_tombstone(from, key, item.generation, request) {
                     return Status::Busy;
                 }
                 Status::Done
@@ -222,19 +223,19 @@ impl Holder {
         }
     }
 
-    fn remember(&mut self, from: Peer, key: Key, generation: u64, request: RequestId) -> bool {
-        if !self.has_tombstone_for(from) {
-            self.bury(from);
+    fn add_tombstone(&mut self, from: Peer, key: Key, generation: u64, request: RequestId) -> bool {
+        if !self.may_add_tombstone(from) {
+            self.collect_tombstones(from);
         }
-        if !self.has_tombstone_for(from) {
+        if !self.may_add_tombstone(from) {
             self.stats.busy = self.stats.busy.saturating_add(1);
             return false;
         }
-        let (request, check) = (request.0, Seal::NONE);
-        let record = Record { key, generation, request, seal: check, state: State::Tombstone };
-        let is_put = self.table.put(record);
+        let (request, check) = (request.0, PageCheck::NONE);
+        let record = Record { key, generation, request, check, state: State::Tombstone };
+        let is_put = self.table.insert(record);
         self.tombstones = self.tombstones.saturating_add(u32::from(is_put));
-        if let Some(tenant) = self.known(from).filter(|_| is_put) {
+        if let Some(tenant) = self.lookup(from).filter(|_| is_put) {
             tenant.tombstones = tenant.tombstones.saturating_add(1);
         }
         is_put
@@ -243,7 +244,7 @@ impl Holder {
     /// Whether an owner may add a tombstone: it must have fewer than remain free. An owner whose
     /// horizon is stuck thus leaves room for the others. Switches share their buffers between ports
     /// in the same way (dynamic thresholds).
-    fn has_tombstone_for(&self, owner: Peer) -> bool {
+    fn may_add_tombstone(&self, owner: Peer) -> bool {
         let free = self.config.tombstones.saturating_sub(self.tombstones);
         self.tenant(owner.slot).is_some_and(|tenant| tenant.tombstones < free)
     }

@@ -49,15 +49,15 @@ pub struct Stats {
 pub(super) struct Tenant {
     pub(super) peer: Peer,
     /// Incremented when an incarnation dies, which makes its records unreachable.
-    pub(super) life: u16,
+    pub(super) epoch: u16,
     pub(super) is_up: bool,
     pub(super) limit: u32,
     pub(super) held: u32,
     pub(super) tombstones: u32,
     /// The horizon at the start of the last tombstone scan. `items_since_scan` counts the items
     /// since then.
-    pub(super) buried: Horizon,
-    pub(super) named: u32,
+    pub(super) scanned_horizon: Horizon,
+    pub(super) items_since_scan: u32,
     pub(super) quota: u32,
     pub(super) sequence: u64,
     pub(super) horizon: Horizon,
@@ -92,13 +92,13 @@ impl Holder {
         tenants.try_reserve_exact(usize::from(SLOT_COUNT))?;
         tenants.extend(Slot::all().map(|slot| Tenant {
             peer: Peer { slot, incarnation: Incarnation::NONE },
-            life: 0,
+            epoch: 0,
             is_up: false,
             limit: 0,
             held: 0,
             tombstones: 0,
-            buried: Horizon(0),
-            named: 0,
+            scanned_horizon: Horizon(0),
+            items_since_scan: 0,
             quota: u32::MAX,
             sequence: 0,
             horizon: Horizon(0),
@@ -124,7 +124,7 @@ impl Holder {
     }
 
     /// Looks up an owner by slot and incarnation. A mismatch is counted as stray.
-    pub(super) fn known(&mut self, peer: Peer) -> Option<&mut Tenant> {
+    pub(super) fn lookup(&mut self, peer: Peer) -> Option<&mut Tenant> {
         let tenant = self.tenants.get_mut(peer.slot.index()).filter(|it| it.peer == peer);
         self.stats.stray = self.stats.stray.saturating_add(u64::from(tenant.is_none()));
         tenant
@@ -146,7 +146,7 @@ impl Holder {
 
     /// Marks an owner as unreachable. Its pages are kept, because it may only be partitioned.
     pub fn peer_silent(&mut self, peer: Peer) {
-        if let Some(tenant) = self.known(peer) {
+        if let Some(tenant) = self.lookup(peer) {
             tenant.is_up = false;
         }
     }
@@ -154,16 +154,16 @@ impl Holder {
     /// Handles an owner that has been declared dead. Its pages become inaccessible immediately, and
     /// [`Self::walk`] frees them later.
     pub fn peer_dead(&mut self, peer: Peer) {
-        let Some(tenant) = self.known(peer).copied() else {
+        let Some(tenant) = self.lookup(peer).copied() else {
             return;
         };
-        self.walk.bury(tenant.held, tenant.tombstones);
+        self.walk.add_dead_owner(tenant.held, tenant.tombstones);
         self.stats.dropped = self.stats.dropped.saturating_add(tenant.held.into());
         if let Some(tenant) = self.tenants.get_mut(peer.slot.index()) {
-            tenant.life = tenant.life.wrapping_add(1);
+            tenant.epoch = tenant.epoch.wrapping_add(1);
             (tenant.limit, tenant.held, tenant.tombstones, tenant.sequence) = (0, 0, 0, 0);
             (tenant.horizon, tenant.is_up) = (Horizon(0), false);
-            (tenant.buried, tenant.named) = (Horizon(0), 0);
+            (tenant.scanned_horizon, tenant.items_since_scan) = (Horizon(0), 0);
             tenant.peer.incarnation = Incarnation::NONE;
         }
     }
@@ -176,7 +176,7 @@ impl Holder {
 
     /// The number of reserved frames, whether occupied or not.
     #[must_use]
-    pub fn promised(&self) -> u32 {
+    pub fn reserved(&self) -> u32 {
         self.tenants.iter().fold(0, |sum, tenant| sum.saturating_add(tenant.limit))
     }
 
@@ -194,14 +194,14 @@ impl Holder {
 
     /// The number of pages held for an owner, and its limit.
     #[must_use]
-    pub fn of(&self, slot: Slot) -> (u32, u32) {
+    pub fn usage_of(&self, slot: Slot) -> (u32, u32) {
         self.tenant(slot).map_or((0, 0), |tenant| (tenant.held, tenant.limit))
     }
 
     /// Iterates over the frames that hold an owner's pages.
     pub fn frames_of(&self, slot: Slot) -> impl Iterator<Item = Frame> + '_ {
-        let epoch = self.tenant(slot).map(|tenant| tenant.life);
-        let is_owned = move |key: &Key| key.owner == slot && Some(key.life) == epoch;
+        let epoch = self.tenant(slot).map(|tenant| tenant.epoch);
+        let is_owned = move |key: &Key| key.owner == slot && Some(key.epoch) == epoch;
         self.table.iter().filter_map(move |record| match record.state {
             State::Held(frame) if is_owned(&record.key) => Some(frame),
             State::Held(_) | State::Filling(_) | State::Tombstone => None,

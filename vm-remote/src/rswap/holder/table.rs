@@ -3,7 +3,7 @@
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
-use netproto::msg::rswap::Seal;
+use netproto::msg::rswap::PageCheck;
 use netproto::Slot;
 
 /// Identifies a page by its owner and the owner's entry number.
@@ -11,7 +11,7 @@ use netproto::Slot;
 pub(super) struct Key {
     pub(super) owner: Slot,
     /// Distinguishes the owner's incarnations, so that none finds the records of an earlier one.
-    pub(super) life: u16,
+    pub(super) epoch: u16,
     pub(super) entry: u32,
 }
 
@@ -35,20 +35,20 @@ pub(super) struct Record {
     pub(super) generation: u64,
     /// The ID of the STORE or RELEASE that wrote this record, for detecting stale requests.
     pub(super) request: u64,
-    pub(super) seal: Seal,
+    pub(super) check: PageCheck,
     pub(super) state: State,
 }
 
 /// The hash table. Its load factor is at most 1/2, which keeps probe sequences short.
 #[derive(Debug)]
 pub(super) struct Table {
-    places: Vec<Option<Record>>,
+    buckets: Vec<Option<Record>>,
     len: u32,
-    room: u32,
+    capacity: u32,
 }
 
 fn hash(key: Key) -> u64 {
-    let epoch = u64::from(key.life) << 40;
+    let epoch = u64::from(key.epoch) << 40;
     let word = epoch | u64::from(key.entry) << 8 | u64::from(key.owner.get());
     let mixed = (word ^ (word >> 29)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed ^ (mixed >> 32)
@@ -62,25 +62,25 @@ impl Table {
         let mut buckets = Vec::new();
         buckets.try_reserve_exact(len)?;
         buckets.resize(len, None);
-        Ok(Self { places: buckets, len: 0, room: capacity })
+        Ok(Self { buckets, len: 0, capacity })
     }
 
     pub(super) const fn is_full(&self) -> bool {
-        self.len >= self.room
+        self.len >= self.capacity
     }
 
     fn mask(&self) -> usize {
-        self.places.len().saturating_sub(1)
+        self.buckets.len().saturating_sub(1)
     }
 
-    fn home(&self, key: Key) -> usize {
+    fn ideal_bucket(&self, key: Key) -> usize {
         usize::try_from(hash(key)).unwrap_or(0) & self.mask()
     }
 
     /// The bucket that contains `key`, or the empty bucket in which it would be inserted.
     fn find(&self, key: Key) -> usize {
-        let mut at = self.home(key);
-        while let Some(Some(record)) = self.places.get(at) {
+        let mut at = self.ideal_bucket(key);
+        while let Some(Some(record)) = self.buckets.get(at) {
             if record.key == key {
                 break;
             }
@@ -90,19 +90,19 @@ impl Table {
     }
 
     pub(super) fn get(&self, key: Key) -> Option<&Record> {
-        self.places.get(self.find(key))?.as_ref()
+        self.buckets.get(self.find(key))?.as_ref()
     }
 
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Record> {
         let at = self.find(key);
-        self.places.get_mut(at)?.as_mut()
+        self.buckets.get_mut(at)?.as_mut()
     }
 
     /// Inserts or replaces a record. Returns false if the key is new and the table is full.
-    pub(super) fn put(&mut self, record: Record) -> bool {
+    pub(super) fn insert(&mut self, record: Record) -> bool {
         let at = self.find(record.key);
         let is_full = self.is_full();
-        match self.places.get_mut(at) {
+        match self.buckets.get_mut(at) {
             Some(Some(old)) => {
                 *old = record;
                 true
@@ -124,19 +124,19 @@ impl Table {
     /// Empties a bucket by backward-shift deletion, so that lookups need no deletion markers.
     fn remove_at(&mut self, at: usize) {
         let mask = self.mask();
-        if self.places.get_mut(at).and_then(Option::take).is_none() {
+        if self.buckets.get_mut(at).and_then(Option::take).is_none() {
             return;
         }
         self.len = self.len.saturating_sub(1);
         let (mut hole, mut next) = (at, at.wrapping_add(1) & mask);
-        while let Some(Some(record)) = self.places.get(next).copied() {
-            let distance_home = next.wrapping_sub(self.home(record.key)) & mask;
+        while let Some(Some(record)) = self.buckets.get(next).copied() {
+            let distance_home = next.wrapping_sub(self.ideal_bucket(record.key)) & mask;
             let distance_hole = next.wrapping_sub(hole) & mask;
             if distance_home >= distance_hole {
-                if let Some(bucket) = self.places.get_mut(hole) {
+                if let Some(bucket) = self.buckets.get_mut(hole) {
                     *bucket = Some(record);
                 }
-                if let Some(bucket) = self.places.get_mut(next) {
+                if let Some(bucket) = self.buckets.get_mut(next) {
                     *bucket = None;
                 }
                 hole = next;
@@ -156,7 +156,7 @@ impl Table {
     ) -> (usize, u32) {
         let (mut at, mut passed) = (from & self.mask(), 0_u32);
         for _ in 0..steps {
-            let record = self.places.get(at).copied().flatten();
+            let record = self.buckets.get(at).copied().flatten();
             if record.is_some_and(|record| should_remove(&record)) {
                 // Do not advance: another record may shift into this bucket.
                 self.remove_at(at);
@@ -169,12 +169,12 @@ impl Table {
     }
 
     /// The number of buckets.
-    pub(super) fn places(&self) -> u32 {
-        u32::try_from(self.places.len()).unwrap_or(u32::MAX)
+    pub(super) fn buckets(&self) -> u32 {
+        u32::try_from(self.buckets.len()).unwrap_or(u32::MAX)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
-        self.places.iter().flatten()
+        self.buckets.iter().flatten()
     }
 }
 
@@ -184,7 +184,7 @@ mod tests {
     use alloc::collections::BTreeMap;
 
     fn key(owner: u8, entry: u32) -> Key {
-        Key { owner: Slot::new(owner).expect("a slot"), life: 0, entry }
+        Key { owner: Slot::new(owner).expect("a slot"), epoch: 0, entry }
     }
 
     #[test]
@@ -202,10 +202,10 @@ mod tests {
             let state = State::Held(Frame(0));
             match next(8) {
                 0..4 => {
-                    let (key, check) = (key(owner, entry), Seal::NONE);
-                    let record = Record { key, generation, request: 0, seal: check, state };
+                    let (key, check) = (key(owner, entry), PageCheck::NONE);
+                    let record = Record { key, generation, request: 0, check, state };
                     let fits = map.len() < 64 || map.contains_key(&(owner, entry));
-                    assert_eq!(table.put(record), fits);
+                    assert_eq!(table.insert(record), fits);
                     if fits {
                         map.insert((owner, entry), generation);
                     }
@@ -215,7 +215,7 @@ mod tests {
                     map.remove(&(owner, entry));
                 }
                 _ if next(20) == 0 => {
-                    let steps = 2 * table.places();
+                    let steps = 2 * table.buckets();
                     table.remove_some(77, steps, |record| record.key.owner.get() == owner);
                     map.retain(|(other, _), _| *other != owner);
                 }

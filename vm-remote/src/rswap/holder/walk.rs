@@ -17,17 +17,17 @@ pub(super) struct Walk {
 
 impl Walk {
     /// Schedules the removal of a dead owner's records.
-    pub(super) const fn bury(&mut self, frames: u32, tombstones: u32) {
+    pub(super) const fn add_dead_owner(&mut self, frames: u32, tombstones: u32) {
         self.frames = self.frames.saturating_add(frames);
         self.tombstones = self.tombstones.saturating_add(tombstones);
     }
 
     /// Schedules a scan of `buckets` buckets for obsolete tombstones.
-    pub(super) const fn clean(&mut self, buckets: u32) {
+    pub(super) const fn schedule_tombstone_scan(&mut self, buckets: u32) {
         self.left = buckets;
     }
 
-    pub(super) const fn is_on(&self) -> bool {
+    pub(super) const fn is_active(&self) -> bool {
         self.frames > 0 || self.tombstones > 0 || self.left > 0
     }
 }
@@ -36,14 +36,14 @@ impl Holder {
     /// Scans up to [`Config::step`](super::Config::step) buckets, and returns whether work remains.
     pub fn walk(&mut self) -> bool {
         let (walk, tenants) = (&mut self.walk, &mut self.tenants);
-        if !walk.is_on() {
+        if !walk.is_active() {
             return false;
         }
         let (frames, tombstones) = (&mut walk.frames, &mut walk.tombstones);
         let (free, all_tombstones) = (&mut self.free, &mut self.tombstones);
         let (cursor, passed) = self.table.remove_some(walk.cursor, self.config.step, |record| {
             let tenant = tenants.get_mut(record.key.owner.index());
-            let tenant = tenant.filter(|tenant| tenant.life == record.key.life);
+            let tenant = tenant.filter(|tenant| tenant.epoch == record.key.epoch);
             match (record.state, tenant) {
                 (State::Filling(_) | State::Held(_), Some(_)) => false,
                 (State::Filling(frame) | State::Held(frame), None) => {
@@ -66,6 +66,6 @@ impl Holder {
         });
         walk.cursor = cursor;
         walk.left = walk.left.saturating_sub(passed);
-        walk.is_on()
+        walk.is_active()
     }
 }

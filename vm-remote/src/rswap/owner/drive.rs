@@ -1,13 +1,13 @@
 //! Runs the owner's timers, and builds its outgoing messages.
 
 use netproto::limits::SWAP_CONTENTS_LEN_MAX;
-use netproto::msg::rswap::{Batch, BatchFlags, Horizon, Item, Seal, Status, SwapGet};
+use netproto::msg::rswap::{Batch, BatchFlags, Horizon, Item, PageCheck, Status, SwapGet};
 use netproto::{Instant, Kind, RequestId, Slot};
 
 use crate::retry::{Retry, Step};
 use crate::rswap::owner::op::{Op, OpId, OpKind};
 use crate::rswap::owner::state::OP_BITS;
-use crate::rswap::owner::{Link, Owner};
+use crate::rswap::owner::{Owner, Reachability};
 use crate::rswap::{bit, Body, Items, Transmit};
 
 /// The time at which a request next needs attention. Polls a copy, so the timer is unchanged.
@@ -20,12 +20,12 @@ fn due(mut retry: Retry, now: Instant) -> Instant {
 
 impl Owner {
     /// Completes a batch or starts its next phase, if it has no open position left.
-    pub(super) fn check_over(&mut self, now: Instant, id: OpId) {
+    pub(super) fn finish_if_done(&mut self, now: Instant, id: OpId) {
         let Some(op) = self.op_mut(id).filter(|op| op.open() == 0) else {
             return;
         };
         match op.kind {
-            OpKind::Evict | OpKind::Fetch => op.is_over = true,
+            OpKind::Evict | OpKind::Fetch => op.is_finished = true,
             OpKind::RepairRead => self.store_repaired(now, id),
             OpKind::RepairStore => self.end_repair(id),
             OpKind::Release => {
@@ -35,13 +35,13 @@ impl Owner {
     }
 
     fn drive(&mut self, now: Instant, id: OpId) {
-        let Some(op) = self.op_mut(id).filter(|op| !op.is_over) else {
+        let Some(op) = self.op_mut(id).filter(|op| !op.is_finished) else {
             return;
         };
         match op.retry.poll(now) {
             Step::Wait(_) => (),
             Step::Send => {
-                let transmissions = op.retry.sendings();
+                let transmissions = op.retry.transmissions();
                 let source = (op.is_reading() && transmissions > 1)
                     .then(|| (0..32_u8).find(|at| op.open() & bit(*at) != 0))
                     .flatten()
@@ -61,7 +61,7 @@ impl Owner {
                 crate::rswap::positions(open).for_each(|at| op.fail(at));
             }
         }
-        self.check_over(now, id);
+        self.finish_if_done(now, id);
     }
 
     /// Performs all work that is due. Call it on timeouts, and also after commands and messages.
@@ -73,18 +73,20 @@ impl Owner {
         for id in self.op_ids() {
             self.drive(now, id);
         }
-        for holder in self.holders.iter_mut().filter(|holder| holder.link == Link::Up) {
-            if let Some((_, retry)) = &mut holder.asked {
-                holder.ask_unsent |= retry.poll(now) == Step::Send;
+        for holder in
+            self.holders.iter_mut().filter(|holder| holder.reachability == Reachability::Up)
+        {
+            if let Some((_, retry)) = &mut holder.pending_reserve {
+                holder.reserve_unsent |= retry.poll(now) == Step::Send;
             }
         }
     }
 
     /// Whether [`Self::handle_timeout`] has background work: releases, repairs or a table scan.
     #[must_use]
-    pub fn has_chores(&self) -> bool {
-        self.walk.is_on()
-            || !self.leaving.is_empty()
+    pub fn has_background_work(&self) -> bool {
+        self.walk.is_active()
+            || !self.to_release.is_empty()
             || !self.unrepaired.is_empty()
             || self.ops.iter().flatten().any(|op| op.kind == OpKind::RepairStore)
     }
@@ -93,30 +95,31 @@ impl Owner {
     #[must_use]
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let wait = |retry: &Retry| due(*retry, now);
-        let ops = self.ops.iter().flatten().filter(|op| !op.is_over).map(|op| wait(&op.retry));
-        let up = self.holders.iter().filter(|holder| holder.link == Link::Up);
-        let reserves = up.filter_map(|holder| holder.asked.as_ref()).map(|(_, retry)| wait(retry));
+        let ops = self.ops.iter().flatten().filter(|op| !op.is_finished).map(|op| wait(&op.retry));
+        let up = self.holders.iter().filter(|holder| holder.reachability == Reachability::Up);
+        let reserves =
+            up.filter_map(|holder| holder.pending_reserve.as_ref()).map(|(_, retry)| wait(retry));
         let repair = (!self.unrepaired.is_empty()).then_some(self.repair_after.max(now));
-        let release = (!self.leaving.is_empty()).then(|| now.after(self.config.fetch.first));
-        let walk = self.walk.is_on().then_some(now);
+        let release = (!self.to_release.is_empty()).then(|| now.after(self.config.fetch.first));
+        let walk = self.walk.is_active().then_some(now);
         ops.chain(reserves).chain(repair).chain(release).chain(walk).min()
     }
 
     /// The time at which [`Self::poll_transmit_of`] is next due for an unfinished batch.
     #[must_use]
     pub fn poll_timeout_of(&self, now: Instant, id: OpId) -> Option<Instant> {
-        self.op(id).filter(|op| !op.is_over).map(|op| due(op.retry, now))
+        self.op(id).filter(|op| !op.is_finished).map(|op| due(op.retry, now))
     }
 
     /// Reports each finished eviction or fetch once. The batch can be queried until
     /// [`Self::commit`] or [`Self::end_fetch`] removes it.
-    pub fn poll_over(&mut self) -> Option<(OpId, OpKind)> {
-        let is_unreported = |op: &&mut Op| op.is_over && !op.is_told;
+    pub fn poll_finished(&mut self) -> Option<(OpId, OpKind)> {
+        let is_unreported = |op: &&mut Op| op.is_finished && !op.is_reported;
         let at =
             self.ops.iter_mut().position(|op| op.as_mut().as_ref().is_some_and(is_unreported))?;
         let id = OpId(u16::try_from(at).ok()?);
         let op = self.op_mut(id)?;
-        op.is_told = true;
+        op.is_reported = true;
         Some((id, op.kind))
     }
 
@@ -130,23 +133,23 @@ impl Owner {
     }
 
     /// Builds the GET for the page that a task is waiting for.
-    fn get_of(&self, id: OpId) -> Option<Transmit> {
+    fn build_get(&self, id: OpId) -> Option<Transmit> {
         let op = self.op(id)?;
         let to = self.holders.get(op.source(0)?)?.peer;
         let entry = op.entry(0)?;
         let generation = self.entry(entry)?.generation;
-        let (request, flags) = (op.request, op.flags | op.again());
+        let (request, flags) = (op.request, op.flags | op.retransmit_flag());
         let get = SwapGet { request, entry: entry.0, generation, flags };
         Some(Transmit { to, body: Body::Get(get) })
     }
 
-    fn transmit_of(&mut self, id: OpId) -> Option<Transmit> {
+    fn build_transmit(&mut self, id: OpId) -> Option<Transmit> {
         let op = self.op(id)?;
         let at = op.lanes.iter().position(|lane| lane.unsent != 0)?;
         let lane = *op.lanes.get(at)?;
         if op.flags.contains(BatchFlags::FAULT) && lane.unsent & bit(0) != 0 {
             self.op_mut(id)?.lanes.get_mut(at)?.unsent &= !bit(0);
-            return self.get_of(id);
+            return self.build_get(id);
         }
         let first = u8::try_from(lane.unsent.trailing_zeros()).ok()?;
         let slot = lane.holder.or_else(|| op.source(first));
@@ -159,28 +162,28 @@ impl Owner {
             let (Some(entry_id), Some(entry)) = (entry_id, entry.filter(|_| is_there)) else {
                 continue;
             };
-            let check = if op.is_storing() { entry.seal } else { Seal::NONE };
+            let check = if op.is_storing() { entry.check } else { PageCheck::NONE };
             let Some(left) = bytes_left.checked_sub(check.len.into()) else {
                 break;
             };
             (taken, bytes_left) = (taken | bit(position), left);
-            let (status, entry_id) = (Status::Ask, entry_id.0);
+            let (status, entry_id) = (Status::Request, entry_id.0);
             let generation = entry.generation;
-            items.push(Item { position, status, entry: entry_id, seal: check, generation });
+            items.push(Item { position, status, entry: entry_id, check, generation });
         }
         let kind = match op.kind {
             OpKind::Evict | OpKind::RepairStore => Kind::SWAP_STORE,
             OpKind::Fetch | OpKind::RepairRead => Kind::SWAP_FETCH,
             OpKind::Release => Kind::SWAP_RELEASE,
         };
-        let (request, flags) = (op.request, op.again());
+        let (request, flags) = (op.request, op.retransmit_flag());
         let lane = self.op_mut(id)?.lanes.get_mut(at)?;
         // If no page could be included, clear the mask so that the caller's loop ends.
         lane.unsent &= if taken == 0 { 0 } else { !taken };
         let slot = slot.filter(|_| taken != 0)?;
         let to = self.holders.get(slot)?.peer;
         let header = Batch { request, horizon: self.horizon(slot), count: items.len(), flags };
-        Some(Transmit { to, body: Body::Batch { kind, op: id, head: header, items } })
+        Some(Transmit { to, body: Body::Batch { kind, op: id, header, items } })
     }
 
     /// Combines [`Self::handle_timeout`] and [`Self::poll_transmit`] for one batch, so that the
@@ -188,7 +191,7 @@ impl Owner {
     pub fn poll_transmit_of(&mut self, now: Instant, id: OpId) -> Option<Transmit> {
         self.drive(now, id);
         while self.op(id).is_some_and(|op| op.lanes.iter().any(|lane| lane.unsent != 0)) {
-            if let Some(transmit) = self.transmit_of(id) {
+            if let Some(transmit) = self.build_transmit(id) {
                 return Some(transmit);
             }
         }
@@ -197,15 +200,15 @@ impl Owner {
 
     /// The next message to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        if let Some(holder) = self.holders.iter_mut().find(|holder| holder.ask_unsent) {
-            holder.ask_unsent = false;
-            if let Some((request, _)) = holder.asked {
+        if let Some(holder) = self.holders.iter_mut().find(|holder| holder.reserve_unsent) {
+            holder.reserve_unsent = false;
+            if let Some((request, _)) = holder.pending_reserve {
                 return Some(Transmit { to: holder.peer, body: Body::Reserve(request) });
             }
         }
         for id in self.op_ids() {
             while self.op(id).is_some_and(|op| op.lanes.iter().any(|lane| lane.unsent != 0)) {
-                if let Some(transmit) = self.transmit_of(id) {
+                if let Some(transmit) = self.build_transmit(id) {
                     return Some(transmit);
                 }
             }

@@ -21,10 +21,10 @@
 //!   the entry's next use.
 //! - An entry has at most one copy on each holder.
 
-use netproto::msg::rswap::Seal;
+use netproto::msg::rswap::PageCheck;
 use netproto::Slot;
 
-use crate::rswap::owner::walk::Slots;
+use crate::rswap::owner::walk::SlotSet;
 use crate::rswap::owner::OpId;
 
 /// The index of an entry in the owner's table.
@@ -42,7 +42,7 @@ pub enum Loss {
     /// The last holder reported that it does not have the page.
     NotHeld(Slot),
     /// The last copy failed its checksum.
-    Damaged(Slot),
+    Corrupt(Slot),
 }
 
 /// The state of an entry.
@@ -57,7 +57,7 @@ pub enum Stage {
     /// No readable copy remains.
     Lost(Loss),
     /// The entry is no longer needed, and its copies are being released.
-    Ending,
+    Releasing,
 }
 
 /// The state of one copy.
@@ -72,9 +72,9 @@ pub enum CopyStage {
     /// Like `Held`, but selected for removal because the holder wants its memory back.
     Unwanted,
     /// The copy is waiting to be included in a RELEASE.
-    Leaving,
+    ReleasePending,
     /// The copy is part of a RELEASE that has not been acknowledged.
-    Told,
+    ReleaseSent,
 }
 
 /// One copy of a page.
@@ -85,7 +85,7 @@ pub struct PageCopy {
     /// The state of the copy.
     pub stage: CopyStage,
     /// The number of reads that failed the checksum.
-    pub(super) misreads: u8,
+    pub(super) checksum_failures: u8,
 }
 
 impl PageCopy {
@@ -97,13 +97,13 @@ impl PageCopy {
 
     /// Whether the copy counts against the reservation on its holder.
     #[must_use]
-    pub const fn counts(&self) -> bool {
+    pub const fn exists(&self) -> bool {
         !matches!(self.stage, CopyStage::None)
     }
 }
 
 /// The maximum number of copies of an entry: two, and a replacement during a repair.
-pub(super) const COPIES_ROOM: usize = 3;
+pub(super) const COPIES_MAX: usize = 3;
 
 /// The owner's record of one page.
 #[derive(Debug, Clone, Copy)]
@@ -113,10 +113,10 @@ pub(super) struct Entry {
     pub(super) tag: u64,
     /// An opaque value by which the driver locates the page in that process.
     pub(super) frame: u64,
-    pub(super) seal: Seal,
+    pub(super) check: PageCheck,
     pub(super) stage: Stage,
-    pub(super) wanted: u8,
-    pub(super) copies: [PageCopy; COPIES_ROOM],
+    pub(super) wanted_copies: u8,
+    pub(super) copies: [PageCopy; COPIES_MAX],
     /// The batch that is fetching this entry. `repair` is the batch that is repairing it.
     pub(super) fetch: Option<OpId>,
     pub(super) repair: Option<OpId>,
@@ -126,15 +126,15 @@ pub(super) struct Entry {
 
 impl Entry {
     pub(super) fn new(none: Slot) -> Self {
-        let copy = PageCopy { slot: none, stage: CopyStage::None, misreads: 0 };
+        let copy = PageCopy { slot: none, stage: CopyStage::None, checksum_failures: 0 };
         Self {
             generation: 0,
             tag: 0,
             frame: 0,
-            seal: Seal::NONE,
+            check: PageCheck::NONE,
             stage: Stage::Free,
-            wanted: 1,
-            copies: [copy; COPIES_ROOM],
+            wanted_copies: 1,
+            copies: [copy; COPIES_MAX],
             fetch: None,
             repair: None,
             next_free: NO_ENTRY,
@@ -154,7 +154,7 @@ impl Entry {
     pub(super) fn add_copy(&mut self, slot: Slot) -> bool {
         let unused = self.copies.iter_mut().find(|copy| copy.stage == CopyStage::None);
         unused.is_some_and(|unused| {
-            *unused = PageCopy { slot, stage: CopyStage::Sending, misreads: 0 };
+            *unused = PageCopy { slot, stage: CopyStage::Sending, checksum_failures: 0 };
             true
         })
     }
@@ -169,9 +169,10 @@ impl Entry {
 
     /// Forgets the copies on the dead holders in `dead_slots`, and returns one of the holders
     /// affected.
-    pub(super) fn bury(&mut self, dead_slots: Slots) -> Option<Slot> {
+    pub(super) fn drop_dead_copies(&mut self, dead_slots: SlotSet) -> Option<Slot> {
         let mut dropped = None;
-        for copy in self.copies.iter_mut().filter(|copy| copy.counts() && dead_slots.has(copy.slot))
+        for copy in
+            self.copies.iter_mut().filter(|copy| copy.exists() && dead_slots.contains(copy.slot))
         {
             copy.stage = CopyStage::None;
             dropped = Some(copy.slot);
@@ -180,8 +181,8 @@ impl Entry {
     }
 
     /// Whether `slot` has the only readable copy, ignoring the dead holders in `dead_slots`.
-    pub(super) fn is_only_at(&self, slot: Slot, dead_slots: Slots) -> bool {
-        let is_readable = |copy: &&PageCopy| copy.is_readable() && !dead_slots.has(copy.slot);
+    pub(super) fn is_only_at(&self, slot: Slot, dead_slots: SlotSet) -> bool {
+        let is_readable = |copy: &&PageCopy| copy.is_readable() && !dead_slots.contains(copy.slot);
         let mut readable = self.copies.iter().filter(is_readable).peekable();
         self.stage == Stage::Swapped
             && readable.peek().is_some()
@@ -192,26 +193,27 @@ impl Entry {
     /// `avoid`, and have had no checksum failure for this copy.
     pub(super) fn source(&self, avoid: Option<Slot>, good: impl Fn(Slot) -> bool) -> Option<Slot> {
         let readable = || self.copies.iter().filter(|copy| copy.is_readable());
-        let rank =
-            |copy: &&PageCopy| (good(copy.slot), Some(copy.slot) != avoid, copy.misreads == 0);
+        let rank = |copy: &&PageCopy| {
+            (good(copy.slot), Some(copy.slot) != avoid, copy.checksum_failures == 0)
+        };
         readable().max_by_key(rank).map(|copy| copy.slot)
     }
 
     /// Whether the page has too few copies, or one that must be handed back.
     pub(super) fn needs_repair(&self) -> bool {
-        let is_short = self.count(CopyStage::Held) < usize::from(self.wanted);
+        let is_short = self.count(CopyStage::Held) < usize::from(self.wanted_copies);
         self.stage == Stage::Swapped && (is_short || self.count(CopyStage::Unwanted) > 0)
     }
 
-    pub(super) fn has_leaving(&self) -> bool {
-        self.count(CopyStage::Leaving) > 0
+    pub(super) fn has_pending_release(&self) -> bool {
+        self.count(CopyStage::ReleasePending) > 0
     }
 
     /// Schedules all copies for release.
-    pub(super) fn leave_all(&mut self) {
+    pub(super) fn release_all(&mut self) {
         for copy in &mut self.copies {
-            if !matches!(copy.stage, CopyStage::None | CopyStage::Told) {
-                copy.stage = CopyStage::Leaving;
+            if !matches!(copy.stage, CopyStage::None | CopyStage::ReleaseSent) {
+                copy.stage = CopyStage::ReleasePending;
             }
         }
     }

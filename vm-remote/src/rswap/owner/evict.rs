@@ -1,7 +1,7 @@
 //! Eviction: stores pages on their holders, after which the driver may drop them locally.
 
 use netproto::limits::SWAP_PAGES_MAX;
-use netproto::msg::rswap::{Item, Seal, Status};
+use netproto::msg::rswap::{Item, PageCheck, Status};
 use netproto::{Instant, RequestId, Slot};
 
 use crate::rswap::owner::entry::{CopyStage, EntryId, Loss, Stage};
@@ -15,7 +15,7 @@ pub struct Page {
     /// An opaque value by which the driver identifies the page's process.
     pub tag: u64,
     /// The checksum and length of the data as the holders will store it.
-    pub seal: Seal,
+    pub check: PageCheck,
 }
 
 /// The reason why an eviction could not start. The owner's state is unchanged.
@@ -65,7 +65,7 @@ impl Owner {
         let mut ids = [EntryId(0); PAGES_MAX];
         let ids = ids.get_mut(..pages.len()).ok_or(EvictRefused::BadCount)?;
         for dest in ids.iter_mut() {
-            *dest = self.entries.take().ok_or(EvictRefused::NoEntries)?;
+            *dest = self.entries.allocate().ok_or(EvictRefused::NoEntries)?;
         }
         let ids = &*ids;
         for (id, page) in ids.iter().zip(pages) {
@@ -73,7 +73,7 @@ impl Owner {
                 continue;
             };
             entry.generation = entry.generation.saturating_add(1);
-            (entry.tag, entry.seal, entry.wanted) = (page.tag, page.seal, copies);
+            (entry.tag, entry.check, entry.wanted_copies) = (page.tag, page.check, copies);
             entry.stage = Stage::Evicting;
             for target in targets.iter().flatten() {
                 entry.add_copy(*target);
@@ -84,7 +84,7 @@ impl Owner {
         for (lane, target) in targets.iter().enumerate() {
             if let Some(target) = target {
                 op.open_lane(lane, Some(*target));
-                self.holders.take(*target, count);
+                self.holders.charge(*target, count);
             }
         }
         self.put_op(id, op);
@@ -93,7 +93,7 @@ impl Owner {
 
     /// Handles one item of the reply to a STORE.
     pub fn handle_stored(&mut self, now: Instant, from: Peer, request: RequestId, item: &Item) {
-        let found = self.holders.known(from).is_some().then(|| self.op_of(request)).flatten();
+        let found = self.holders.lookup(from).is_some().then(|| self.op_of(request)).flatten();
         let found = found.filter(|id| self.op(*id).is_some_and(Op::is_storing));
         let lane = found.and_then(|id| self.op(id)?.lane_for(from.slot, item.position));
         let entry_id = found.and_then(|id| self.op(id)?.entry(item.position));
@@ -124,8 +124,8 @@ impl Owner {
             }
             // The holder was busy, or the data was corrupted in transit or in the frame. Leave the
             // position open, so that it is retransmitted.
-            Status::Damaged | Status::Busy => (),
-            Status::NoRoom | Status::Gone | Status::Stale | Status::Ask => {
+            Status::Corrupt | Status::Busy => (),
+            Status::NoRoom | Status::Gone | Status::Stale | Status::Request => {
                 // `NoRoom` means that the holder has lost the reservation, so it must be renewed.
                 if let Some(holder) =
                     self.holders.get_mut(from.slot).filter(|_| item.status == Status::NoRoom)
@@ -137,20 +137,20 @@ impl Owner {
                 }
             }
         }
-        self.check_over(now, id);
+        self.finish_if_done(now, id);
     }
 
     /// The mask of the pages in a finished eviction that all their holders have stored. The driver
     /// may drop these pages.
     #[must_use]
     pub fn stored(&self, id: OpId) -> u32 {
-        let Some(op) = self.op(id).filter(|op| op.kind == OpKind::Evict && op.is_over) else {
+        let Some(op) = self.op(id).filter(|op| op.kind == OpKind::Evict && op.is_finished) else {
             return 0;
         };
         let is_stored = |position: &u8| {
-            op.entry(*position)
-                .and_then(|id| self.entry(id))
-                .is_some_and(|entry| entry.count(CopyStage::Held) == usize::from(entry.wanted))
+            op.entry(*position).and_then(|id| self.entry(id)).is_some_and(|entry| {
+                entry.count(CopyStage::Held) == usize::from(entry.wanted_copies)
+            })
         };
         positions(u32::MAX).filter(is_stored).fold(0, |mask, position| mask | bit(position))
     }
@@ -162,13 +162,13 @@ impl Owner {
     }
 
     /// Moves an entry to `Releasing`, and schedules its copies for release.
-    pub(super) fn end(&mut self, id: EntryId) {
+    pub(super) fn release_entry(&mut self, id: EntryId) {
         let (entries, holders) = (&mut self.entries, &mut self.holders);
         if let Some(entry) = entries.get_mut(id) {
             let held = entry.copies.iter().filter(|copy| copy.stage == CopyStage::Held);
-            held.for_each(|copy| holders.let_go(copy.slot));
-            entry.stage = Stage::Ending;
-            entry.leave_all();
+            held.for_each(|copy| holders.decrement_held(copy.slot));
+            entry.stage = Stage::Releasing;
+            entry.release_all();
         }
     }
 
@@ -194,19 +194,19 @@ impl Owner {
                 entry.stage = Stage::Swapped;
                 for copy in &mut entry.copies {
                     if copy.stage == CopyStage::Sending {
-                        copy.stage = CopyStage::Leaving;
+                        copy.stage = CopyStage::ReleasePending;
                     }
                 }
             }
             let slot = entry.copies.first().map(|copy| copy.slot);
             if !is_evicted {
-                self.end(entry_id);
+                self.release_entry(entry_id);
             }
             let count =
                 if is_evicted { &mut self.stats.evicted } else { &mut self.stats.evict_failed };
             *count = count.saturating_add(1);
             if let Some(slot) = slot {
-                self.settle(entry_id, Loss::HolderDied(slot));
+                self.update_entry(entry_id, Loss::HolderDied(slot));
             }
         }
     }

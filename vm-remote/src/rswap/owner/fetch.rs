@@ -1,18 +1,18 @@
 //! Fetches pages from their holders, which keep them until the driver calls [`Owner::discard`].
 
 use netproto::limits::SWAP_PAGES_MAX;
-use netproto::msg::rswap::{BatchFlags, Item, Seal, Status};
+use netproto::msg::rswap::{BatchFlags, Item, PageCheck, Status};
 use netproto::{Instant, RequestId, Slot};
 
 use crate::retry::Retry;
 use crate::rswap::owner::entry::{CopyStage, Entry, EntryId, Loss, PageCopy, Stage};
 use crate::rswap::owner::op::{Op, OpId, OpKind};
-use crate::rswap::owner::{Link, Owner};
+use crate::rswap::owner::{Owner, Reachability};
 use crate::rswap::{bit, Peer, PAGES_MAX};
 
 /// The number of checksum failures after which a copy is abandoned. The first may have been caused
 /// by the network.
-const MISREADS_MAX: u8 = 2;
+const CHECKSUM_FAILURES_MAX: u8 = 2;
 
 /// The reason why a fetch could not start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub enum FetchRefused {
     /// The page is lost.
     Lost(Loss),
     /// The given batch is already fetching the page.
-    UnderWay(OpId),
+    InFlight(OpId),
     /// The entry does not refer to a swapped-out page.
     Unknown,
     /// The maximum number of batches is in progress.
@@ -56,9 +56,9 @@ impl Owner {
         let entry = self.entry(first).ok_or(FetchRefused::Unknown)?;
         match (entry.stage, entry.fetch) {
             (Stage::Swapped, None) => (),
-            (Stage::Swapped, Some(op)) => return Err(FetchRefused::UnderWay(op)),
+            (Stage::Swapped, Some(op)) => return Err(FetchRefused::InFlight(op)),
             (Stage::Lost(loss), _) => return Err(FetchRefused::Lost(loss)),
-            (Stage::Free | Stage::Evicting | Stage::Ending, _) => {
+            (Stage::Free | Stage::Evicting | Stage::Releasing, _) => {
                 return Err(FetchRefused::Unknown)
             }
         }
@@ -86,16 +86,16 @@ impl Owner {
         self.put_op(id, op);
         self.choose_sources(id, None);
         if flags.contains(BatchFlags::FAULT) {
-            self.tune(now, id);
+            self.adapt_timeout(now, id);
         }
         Ok(id)
     }
 
     /// Adapts a fault's first retransmission timeout to the holder's round-trip time.
-    fn tune(&mut self, now: Instant, id: OpId) {
-        let (policy, min) = (self.config.fetch, self.config.fetch_least);
+    fn adapt_timeout(&mut self, now: Instant, id: OpId) {
+        let (policy, min) = (self.config.fetch, self.config.fetch_timeout_min);
         let holder = self.op(id).and_then(|op| self.holders.get(op.source(0)?));
-        let tuned = holder.map(|holder| holder.trip.tune_above(policy, min));
+        let tuned = holder.map(|holder| holder.rtt.tune_above(policy, min));
         if let Some((op, policy)) = self.op_mut(id).zip(tuned) {
             op.retry = Retry::new(policy, now);
         }
@@ -129,10 +129,10 @@ impl Owner {
 
     /// The generation and checksum of a swapped-out page, if `holder` has a readable copy.
     #[must_use]
-    pub fn kept_by(&self, id: EntryId, holder: Slot) -> Option<(u64, u32)> {
+    pub fn held_by(&self, id: EntryId, holder: Slot) -> Option<(u64, u32)> {
         let entry = self.entry(id).filter(|entry| entry.stage == Stage::Swapped)?;
         let is_there = |copy: &PageCopy| copy.slot == holder && copy.is_readable();
-        self.copies(id).any(is_there).then_some((entry.generation, entry.seal.sum))
+        self.copies(id).any(is_there).then_some((entry.generation, entry.check.sum))
     }
 
     /// Handles one page of a reply to a fetch. `check` must be computed from the received data.
@@ -144,11 +144,11 @@ impl Owner {
         from: Peer,
         request: RequestId,
         item: &Item,
-        check: Option<Seal>,
+        check: Option<PageCheck>,
     ) -> Option<Accepted> {
         let accepted = self.match_page(now, from, request, item, check);
         if let Some(id) = self.op_of(request) {
-            self.check_over(now, id);
+            self.finish_if_done(now, id);
         }
         accepted
     }
@@ -156,7 +156,13 @@ impl Owner {
     /// Handles data from urgent datagrams that does not match the checksum sent with it. The
     /// transport does not verify such data, so the failure is not counted against the copy. The
     /// page is requested again over the link, which does detect corruption.
-    pub fn came_damaged(&mut self, now: Instant, from: Peer, request: RequestId, item: &Item) {
+    pub fn handle_corrupt_reply(
+        &mut self,
+        now: Instant,
+        from: Peer,
+        request: RequestId,
+        item: &Item,
+    ) {
         let Some((id, ..)) = self.find_page(from, request, item) else {
             self.stats.stray = self.stats.stray.saturating_add(1);
             return;
@@ -172,7 +178,7 @@ impl Owner {
     /// The batch that expects this page from this holder, if any. The position stays open, so this
     /// can be called for each fragment of a page.
     #[must_use]
-    pub fn awaits(&mut self, from: Peer, request: RequestId, item: &Item) -> Option<OpId> {
+    pub fn expecting_batch(&mut self, from: Peer, request: RequestId, item: &Item) -> Option<OpId> {
         self.find_page(from, request, item).map(|(id, ..)| id)
     }
 
@@ -182,7 +188,7 @@ impl Owner {
         request: RequestId,
         item: &Item,
     ) -> Option<(OpId, usize, EntryId)> {
-        self.holders.known(from)?;
+        self.holders.lookup(from)?;
         let id = self.op_of(request)?;
         let op = self.op(id).filter(|op| op.is_reading())?;
         let lane = op.lane_for(from.slot, item.position)?;
@@ -198,17 +204,17 @@ impl Owner {
         from: Peer,
         request: RequestId,
         item: &Item,
-        check: Option<Seal>,
+        check: Option<PageCheck>,
     ) -> Option<Accepted> {
         let Some((id, lane, entry_id)) = self.find_page(from, request, item) else {
             self.stats.stray = self.stats.stray.saturating_add(1);
             return None;
         };
         let entry = self.entry(entry_id)?;
-        let is_valid = item.seal == entry.seal && check == Some(entry.seal);
+        let is_valid = item.check == entry.check && check == Some(entry.check);
         match item.status {
             Status::Done if is_valid => {
-                self.sample(now, id, (from.slot, item.position));
+                self.sample_rtt(now, id, (from.slot, item.position));
                 let op = self.op_mut(id)?;
                 op.close(lane, item.position);
                 op.done |= bit(item.position);
@@ -216,11 +222,11 @@ impl Owner {
                 Some(Accepted { op: id, position: item.position, kind: op.kind })
             }
             Status::Done => {
-                self.misread(now, id, item.position, from.slot);
+                self.handle_bad_checksum(now, id, item.position, from.slot);
                 None
             }
             Status::Busy => None,
-            Status::Gone | Status::Stale | Status::Ask | Status::NoRoom | Status::Damaged => {
+            Status::Gone | Status::Stale | Status::Request | Status::NoRoom | Status::Corrupt => {
                 self.drop_copy(entry_id, from.slot, Loss::NotHeld(from.slot));
                 self.read_elsewhere(now, id, item.position, from.slot);
                 None
@@ -228,18 +234,18 @@ impl Owner {
         }
     }
 
-    fn misread(&mut self, now: Instant, id: OpId, position: u8, slot: Slot) {
+    fn handle_bad_checksum(&mut self, now: Instant, id: OpId, position: u8, slot: Slot) {
         self.stats.misread = self.stats.misread.saturating_add(1);
         let Some(entry_id) = self.op(id).and_then(|op| op.entry(position)) else {
             return;
         };
         let copy = self.entry_mut(entry_id).and_then(|entry| entry.copy_at(slot));
         let is_bad = copy.is_some_and(|copy| {
-            copy.misreads = copy.misreads.saturating_add(1);
-            copy.misreads >= MISREADS_MAX
+            copy.checksum_failures = copy.checksum_failures.saturating_add(1);
+            copy.checksum_failures >= CHECKSUM_FAILURES_MAX
         });
         if is_bad {
-            self.drop_copy(entry_id, slot, Loss::Damaged(slot));
+            self.drop_copy(entry_id, slot, Loss::Corrupt(slot));
         }
         self.read_elsewhere(now, id, position, slot);
     }
@@ -249,12 +255,12 @@ impl Owner {
         let copy = self.entry_mut(id).and_then(|entry| entry.copy_at(slot));
         if let Some(copy) = copy.filter(|copy| copy.is_readable()) {
             let was_held = copy.stage == CopyStage::Held;
-            copy.stage = CopyStage::Leaving;
+            copy.stage = CopyStage::ReleasePending;
             if was_held {
-                self.holders.let_go(slot);
+                self.holders.decrement_held(slot);
             }
         }
-        self.settle(id, loss);
+        self.update_entry(id, loss);
     }
 
     fn read_elsewhere(&mut self, now: Instant, id: OpId, position: u8, avoid: Slot) {
@@ -307,9 +313,9 @@ impl Owner {
     pub fn discard(&mut self, id: EntryId) {
         match self.stage(id) {
             Stage::Swapped | Stage::Lost(_) => (),
-            Stage::Free | Stage::Evicting | Stage::Ending => return,
+            Stage::Free | Stage::Evicting | Stage::Releasing => return,
         }
-        self.end(id);
+        self.release_entry(id);
         let Some(entry) = self.entry_mut(id) else {
             return;
         };
@@ -322,22 +328,23 @@ impl Owner {
             }
         }
         if let Some(slot) = slot {
-            self.settle(id, Loss::HolderDied(slot));
+            self.update_entry(id, Loss::HolderDied(slot));
         }
     }
 
     /// Updates the round-trip estimate from the reply to a fault. Other replies are not sampled,
     /// because they include queueing delays on both nodes.
-    fn sample(&mut self, now: Instant, id: OpId, (slot, position): (Slot, u8)) {
+    fn sample_rtt(&mut self, now: Instant, id: OpId, (slot, position): (Slot, u8)) {
         let is_urgent = |op: &&Op| op.flags.contains(BatchFlags::FAULT) && position == 0;
         let Some(op) = self.op(id).filter(is_urgent) else {
             return;
         };
-        let (took, transmissions) = (now.since(op.retry.since()), op.retry.sendings());
-        let holder = self.holders.get_mut(slot).filter(|holder| holder.link == Link::Up);
+        let (took, transmissions) = (now.since(op.retry.since()), op.retry.transmissions());
+        let holder =
+            self.holders.get_mut(slot).filter(|holder| holder.reachability == Reachability::Up);
         match holder {
-            Some(holder) if transmissions == 1 => holder.trip.sample(took),
-            Some(holder) => holder.trip.unclear(),
+            Some(holder) if transmissions == 1 => holder.rtt.sample(took),
+            Some(holder) => holder.rtt.back_off(),
             None => (),
         }
     }

@@ -4,7 +4,7 @@ use netproto::msg::rswap::{HandBack, HandBackReason, Limit};
 use netproto::{Instant, Slot};
 
 use crate::rswap::owner::op::OpKind;
-use crate::rswap::owner::{KnownHolder, Link, Owner};
+use crate::rswap::owner::{HolderRecord, Owner, Reachability};
 use crate::rswap::{bit, Peer};
 
 impl Owner {
@@ -14,15 +14,15 @@ impl Owner {
             return;
         };
         if holder.peer == peer {
-            if let Some(holder) = self.holders.known(peer) {
-                holder.link = Link::Up;
+            if let Some(holder) = self.holders.lookup(peer) {
+                holder.reachability = Reachability::Up;
             }
             return;
         }
         self.peer_dead(now, holder.peer);
         if let Some(holder) = self.holders.get_mut(peer.slot) {
             holder.peer = peer;
-            holder.link = Link::Up;
+            holder.reachability = Reachability::Up;
             (holder.is_drained, holder.shed_until) = (false, Instant::ZERO);
         }
     }
@@ -30,28 +30,28 @@ impl Owner {
     /// Marks a holder as unreachable. Pending stores to it fail, and fetches switch to another copy
     /// or keep waiting.
     pub fn peer_silent(&mut self, now: Instant, peer: Peer) {
-        let Some(holder) = self.holders.known(peer) else {
+        let Some(holder) = self.holders.lookup(peer) else {
             return;
         };
-        holder.link = Link::Silent;
+        holder.reachability = Reachability::Silent;
         self.stop_storing(now, peer.slot);
-        self.read_without(now, peer.slot);
+        self.redirect_reads(now, peer.slot);
     }
 
     /// Handles a holder that has been declared dead. All its copies are lost.
     pub fn peer_dead(&mut self, now: Instant, peer: Peer) {
-        let Some(holder) = self.holders.known(peer) else {
+        let Some(holder) = self.holders.lookup(peer) else {
             return;
         };
-        holder.link = Link::Dead;
+        holder.reachability = Reachability::Dead;
         let has_any = holder.used > 0;
-        holder.has_past |= has_any;
+        holder.has_dead_copies |= has_any;
         (holder.limit, holder.used, holder.spare) = (0, 0, 0);
         (holder.held, holder.to_shed) = (0, 0);
-        holder.asked = None;
-        holder.ask_unsent = false;
+        holder.pending_reserve = None;
+        holder.reserve_unsent = false;
         if has_any {
-            self.walk.bury(peer.slot, self.entries.made());
+            self.walk.add_dead_holder(peer.slot, self.entries.size());
             // Update the entries of active batches now. The incremental scan handles the rest.
             for id in self.op_ids() {
                 for position in 0..32 {
@@ -71,7 +71,7 @@ impl Owner {
                 self.forget_repair(id, &op);
             }
         }
-        self.read_without(now, peer.slot);
+        self.redirect_reads(now, peer.slot);
     }
 
     fn stop_storing(&mut self, now: Instant, slot: Slot) {
@@ -82,11 +82,11 @@ impl Owner {
             let lanes = op.lanes.iter().filter(|lane| lane.holder == Some(slot));
             let open = lanes.fold(0, |open, lane| open | lane.open);
             crate::rswap::positions(open).for_each(|position| op.fail(position));
-            self.check_over(now, id);
+            self.finish_if_done(now, id);
         }
     }
 
-    fn read_without(&mut self, now: Instant, slot: Slot) {
+    fn redirect_reads(&mut self, now: Instant, slot: Slot) {
         for id in self.op_ids() {
             let Some(op) = self.op(id).filter(|op| op.is_reading()) else {
                 continue;
@@ -101,7 +101,7 @@ impl Owner {
             if let Some(op) = self.op_mut(id) {
                 crate::rswap::positions(affected).for_each(|at| op.send_again(at));
             }
-            self.check_over(now, id);
+            self.finish_if_done(now, id);
         }
     }
 
@@ -131,8 +131,9 @@ impl Owner {
     pub(super) fn reserve(&mut self, now: Instant) {
         let policy = self.config.fetch;
         let goal = self.goal;
-        let is_target = |holder: &&mut KnownHolder| holder.is_target(now);
-        let targets = self.holders.iter_mut().filter(is_target).filter(|it| it.has_any()).count();
+        let is_target = |holder: &&mut HolderRecord| holder.is_target(now);
+        let targets =
+            self.holders.iter_mut().filter(is_target).filter(|it| it.has_frames()).count();
         // Two copies need two holders, so if there are several, each covers at most half the goal.
         let cap = if targets > 1 { goal.div_ceil(2) } else { goal };
         loop {
@@ -140,22 +141,23 @@ impl Owner {
             let have = have.map(|holder| holder.expected().min(cap));
             let missing = goal.saturating_sub(have.fold(0, u32::saturating_add));
             let free = self.holders.iter_mut().filter(is_target);
-            let free = free.filter(|it| it.asked.is_none() && it.spare > 0 && it.expected() < cap);
+            let free = free
+                .filter(|it| it.pending_reserve.is_none() && it.spare > 0 && it.expected() < cap);
             let Some(holder) = free.max_by_key(|holder| holder.spare).filter(|_| missing > 0)
             else {
                 break;
             };
             let more = cap.saturating_sub(holder.expected()).min(missing).min(holder.spare);
-            holder.ask(now, holder.limit.max(holder.used).saturating_add(more), policy);
+            holder.request_limit(now, holder.limit.max(holder.used).saturating_add(more), policy);
         }
         self.reserve_anywhere(now);
         let unused = self.unused();
         if unused > goal.saturating_mul(2).saturating_add(64) {
             let surplus = unused.saturating_sub(goal);
-            let free = self.holders.iter_mut().filter(|holder| holder.asked.is_none());
+            let free = self.holders.iter_mut().filter(|holder| holder.pending_reserve.is_none());
             if let Some(holder) = free.max_by_key(|holder| holder.unused()) {
                 let less = surplus.min(holder.unused());
-                holder.ask(now, holder.limit.saturating_sub(less), policy);
+                holder.request_limit(now, holder.limit.saturating_sub(less), policy);
             }
         }
     }
@@ -165,22 +167,22 @@ impl Owner {
         let (policy, goal) = (self.config.fetch, self.goal);
         loop {
             let have = self.holders.iter().filter(|it| it.is_target(now));
-            let have = have.map(KnownHolder::expected).fold(0, u32::saturating_add);
+            let have = have.map(HolderRecord::expected).fold(0, u32::saturating_add);
             let missing = goal.saturating_sub(have);
             let free = self.holders.iter_mut().filter(|holder| holder.is_target(now));
-            let free = free.filter(|holder| holder.asked.is_none() && holder.spare > 0);
+            let free = free.filter(|holder| holder.pending_reserve.is_none() && holder.spare > 0);
             let Some(holder) = free.max_by_key(|holder| holder.spare).filter(|_| missing > 0)
             else {
                 return;
             };
             let more = missing.min(holder.spare);
-            holder.ask(now, holder.limit.max(holder.used).saturating_add(more), policy);
+            holder.request_limit(now, holder.limit.max(holder.used).saturating_add(more), policy);
         }
     }
 
     /// Handles the reply to a RESERVE.
     pub fn handle_grant(&mut self, from: Peer, grant: &Limit) {
-        let is_known = self.holders.known(from).is_some_and(|holder| holder.granted(grant));
+        let is_known = self.holders.lookup(from).is_some_and(|holder| holder.handle_grant(grant));
         self.stats.stray = self.stats.stray.saturating_add(u64::from(!is_known));
     }
 
@@ -188,7 +190,9 @@ impl Owner {
     /// `Unwanted`. These are released once the page is on another holder or resident again.
     pub fn handle_hand_back(&mut self, now: Instant, from: Peer, message: &HandBack) {
         let (policy, pause) = (self.config.fetch, self.config.shed_pause);
-        let Some(holder) = self.holders.known(from).filter(|holder| holder.link == Link::Up) else {
+        let Some(holder) =
+            self.holders.lookup(from).filter(|holder| holder.reachability == Reachability::Up)
+        else {
             return;
         };
         holder.shed_until = now.after(pause);
@@ -197,14 +201,14 @@ impl Owner {
         let returned = holder.unused().min(message.pages);
         // The same request corrects the holder's limit if the two sides disagree.
         if returned > 0 || message.limit != holder.limit {
-            holder.ask(now, holder.limit.saturating_sub(returned), policy);
+            holder.request_limit(now, holder.limit.saturating_sub(returned), policy);
         }
         // Copies that are already being removed count towards the request.
         let leaving = holder.used.saturating_sub(holder.held);
         let left = message.pages.saturating_sub(returned).saturating_sub(leaving);
         holder.to_shed = left.min(holder.held);
         if holder.to_shed > 0 {
-            self.walk.shed(self.entries.made());
+            self.walk.shed(self.entries.size());
         }
     }
 }

@@ -39,6 +39,6 @@ pub use entry::{CopyStage, EntryId, Loss, PageCopy, Stage};
 pub use evict::{EvictRefused, Page};
 pub use fetch::{Accepted, FetchRefused};
 pub use op::{OpId, OpKind};
-pub use peers::{KnownHolder, Link};
+pub use peers::{HolderRecord, Reachability};
 pub use state::{Config, Owner, Stats};
 pub use table::Block;

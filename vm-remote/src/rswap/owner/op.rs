@@ -60,9 +60,9 @@ pub(super) struct Op {
     /// Positions that were read.
     pub(super) done: u32,
     pub(super) retry: Retry,
-    pub(super) is_over: bool,
+    pub(super) is_finished: bool,
     /// Whether `poll_finished` has reported the batch.
-    pub(super) is_told: bool,
+    pub(super) is_reported: bool,
 }
 
 impl Op {
@@ -82,8 +82,8 @@ impl Op {
             failed: 0,
             done: 0,
             retry: Retry::new(policy, now),
-            is_over: false,
-            is_told: false,
+            is_finished: false,
+            is_reported: false,
         };
         let max = usize::from(SWAP_PAGES_MAX);
         for (dest, entry) in op.entries.iter_mut().zip(entries.iter().take(max)) {
@@ -128,9 +128,9 @@ impl Op {
     }
 
     /// Flags a retransmitted read, because the path may be dropping large datagrams.
-    pub(super) fn again(&self) -> BatchFlags {
-        if self.is_reading() && self.retry.sendings() > 1 {
-            BatchFlags::AGAIN
+    pub(super) fn retransmit_flag(&self) -> BatchFlags {
+        if self.is_reading() && self.retry.transmissions() > 1 {
+            BatchFlags::RETRY
         } else {
             BatchFlags::empty()
         }

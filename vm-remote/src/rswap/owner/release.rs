@@ -7,8 +7,8 @@ use netproto::{Duration, Instant, RequestId, Slot};
 use crate::retry::Policy;
 use crate::rswap::owner::entry::{CopyStage, EntryId, Loss};
 use crate::rswap::owner::op::{Op, OpKind};
-use crate::rswap::owner::walk::Slots;
-use crate::rswap::owner::{Link, Owner};
+use crate::rswap::owner::walk::SlotSet;
+use crate::rswap::owner::{Owner, Reachability};
 use crate::rswap::{Peer, PAGES_MAX};
 
 /// The number of entries to examine when filling a batch.
@@ -20,7 +20,7 @@ const BATCHES_MAX: usize = 4;
 
 impl Owner {
     /// Whether a holder has reached its limit of concurrent releases.
-    fn is_releasing(&self, slot: Slot) -> bool {
+    fn is_at_release_limit(&self, slot: Slot) -> bool {
         let releases = || self.ops.iter().flatten().filter(|op| op.kind == OpKind::Release);
         let targets_slot =
             |op: &&Op| op.lanes.first().is_some_and(|lane| lane.holder == Some(slot));
@@ -30,28 +30,31 @@ impl Owner {
 
     /// Starts batches for the copies in the `ReleasePending` stage.
     pub(super) fn release(&mut self, now: Instant) {
-        if self.leaving.is_empty() {
+        if self.to_release.is_empty() {
             return;
         }
-        let mut busy = Slots::default();
+        let mut busy = SlotSet::default();
         // Defer silent holders until they return. Copies on a dead incarnation need no release.
         for holder in self.holders.iter() {
             let slot = holder.peer.slot;
-            if holder.link != Link::Up || holder.has_past || self.is_releasing(slot) {
+            if holder.reachability != Reachability::Up
+                || holder.has_dead_copies
+                || self.is_at_release_limit(slot)
+            {
                 busy.insert(slot);
             }
         }
-        while !self.leaving.is_empty() {
+        while !self.to_release.is_empty() {
             let Some(id) = self.free_op() else {
                 return;
             };
             let (mut holder, mut list, mut count) = (None, [EntryId(0); PAGES_MAX], 0_usize);
             let entries = &self.entries;
-            self.leaving.visit(VISITS_MAX, |number| {
+            self.to_release.visit(VISITS_MAX, |number| {
                 let entry = entries.get(EntryId(number));
                 let found = entry.into_iter().flat_map(|entry| &entry.copies).find(|copy| {
-                    let is_free = !busy.has(copy.slot);
-                    copy.stage == CopyStage::Leaving
+                    let is_free = !busy.contains(copy.slot);
+                    copy.stage == CopyStage::ReleasePending
                         && holder.map_or(is_free, |holder: Slot| holder == copy.slot)
                 });
                 if let (Some(copy), Some(dest)) = (found, list.get_mut(count)) {
@@ -69,16 +72,16 @@ impl Owner {
                 if let Some(copy) =
                     self.entry_mut(*entry_id).and_then(|entry| entry.copy_at(holder))
                 {
-                    copy.stage = CopyStage::Told;
+                    copy.stage = CopyStage::ReleaseSent;
                 }
-                self.settle(*entry_id, Loss::HolderDied(holder));
+                self.update_entry(*entry_id, Loss::HolderDied(holder));
             }
             let forever = Policy { give_up: Duration::from_ns(u64::MAX), ..self.config.fetch };
             let request = self.next_request(id);
             let mut op = Op::new(OpKind::Release, request, list, (forever, now));
             op.open_lane(0, Some(holder));
             self.put_op(id, op);
-            if self.is_releasing(holder) {
+            if self.is_at_release_limit(holder) {
                 busy.insert(holder);
             }
         }
@@ -86,7 +89,7 @@ impl Owner {
 
     /// Handles one item of the reply to a RELEASE.
     pub fn handle_released(&mut self, now: Instant, from: Peer, request: RequestId, item: &Item) {
-        let found = self.holders.known(from).is_some().then(|| self.op_of(request)).flatten();
+        let found = self.holders.lookup(from).is_some().then(|| self.op_of(request)).flatten();
         let found = found.filter(|id| self.op(*id).is_some_and(|op| op.kind == OpKind::Release));
         let lane = found.and_then(|id| self.op(id)?.lane_for(from.slot, item.position));
         let entry_id = found.and_then(|id| self.op(id)?.entry(item.position));
@@ -105,12 +108,12 @@ impl Owner {
             op.retry.progress(now);
         }
         let copy = self.entry_mut(entry_id).and_then(|entry| entry.copy_at(from.slot));
-        if let Some(copy) = copy.filter(|copy| copy.stage == CopyStage::Told) {
+        if let Some(copy) = copy.filter(|copy| copy.stage == CopyStage::ReleaseSent) {
             copy.stage = CopyStage::None;
-            self.holders.give(from.slot, 1);
+            self.holders.uncharge(from.slot, 1);
             self.stats.released = self.stats.released.saturating_add(1);
         }
-        self.settle(entry_id, Loss::HolderDied(from.slot));
-        self.check_over(now, id);
+        self.update_entry(entry_id, Loss::HolderDied(from.slot));
+        self.finish_if_done(now, id);
     }
 }

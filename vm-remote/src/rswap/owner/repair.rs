@@ -5,7 +5,7 @@
 
 use netproto::{Instant, Slot};
 
-use crate::rswap::owner::entry::{CopyStage, EntryId, Loss, COPIES_ROOM};
+use crate::rswap::owner::entry::{CopyStage, EntryId, Loss, COPIES_MAX};
 use crate::rswap::owner::op::{Lane, Op, OpId, OpKind};
 use crate::rswap::owner::Owner;
 use crate::rswap::{bit, PAGES_MAX};
@@ -21,14 +21,14 @@ impl Owner {
 
     /// Fills `list` with entries to repair, and returns their new holder and their number.
     fn pick(&mut self, now: Instant, list: &mut [EntryId; PAGES_MAX]) -> Option<(Slot, usize)> {
-        let (entries, holders, to_recall) = (&self.entries, &self.holders, &mut self.returning);
+        let (entries, holders, to_recall) = (&self.entries, &self.holders, &mut self.to_recall);
         let (mut target, mut room, mut count) = (None, 0, 0_usize);
         self.unrepaired.visit(VISITS_MAX, |number| {
             let Some(entry) = entries.get(EntryId(number)) else {
                 return true;
             };
-            let copies = entry.copies.iter().filter(|copy| copy.counts()).count();
-            if entry.repair.is_some() || entry.fetch.is_some() || copies == COPIES_ROOM {
+            let copies = entry.copies.iter().filter(|copy| copy.exists()).count();
+            if entry.repair.is_some() || entry.fetch.is_some() || copies == COPIES_MAX {
                 return true;
             }
             let fits = |slot: Slot| !entry.has_copy_at(slot);
@@ -56,7 +56,8 @@ impl Owner {
 
     /// Starts repair batches, unless the scan for a dead holder's copies is still running.
     pub(super) fn repair(&mut self, now: Instant) {
-        if self.unrepaired.is_empty() || now < self.repair_after || !self.walk.past.is_empty() {
+        if self.unrepaired.is_empty() || now < self.repair_after || !self.walk.dead_slots.is_empty()
+        {
             return;
         }
         while self.repairs() < usize::from(self.config.repairs) {
@@ -74,7 +75,7 @@ impl Owner {
                     entry.add_copy(target);
                 }
             }
-            self.holders.take(target, u32::try_from(count).unwrap_or(0));
+            self.holders.charge(target, u32::try_from(count).unwrap_or(0));
             let request = self.next_request(id);
             let mut op = Op::new(OpKind::RepairRead, request, list, (self.config.fetch, now));
             op.open_lane(0, None);
@@ -125,14 +126,14 @@ impl Owner {
             entry.repair = None;
             if let Some(copy) = entry.copy_at(target) {
                 match copy.stage {
-                    CopyStage::Sending => copy.stage = CopyStage::Leaving,
+                    CopyStage::Sending => copy.stage = CopyStage::ReleasePending,
                     CopyStage::Held => repaired = 1,
                     _ => (),
                 }
             }
         }
         self.stats.repaired = self.stats.repaired.saturating_add(repaired);
-        self.settle(id, Loss::HolderDied(target));
+        self.update_entry(id, Loss::HolderDied(target));
     }
 
     /// Detaches the entries of a batch that was removed because its destination died.
@@ -158,14 +159,14 @@ impl Owner {
 
     /// Returns the entry and tag of a page that must be handed back and fits on no other holder.
     /// The driver fetches it if there is enough local memory. Otherwise the holder keeps it.
-    pub fn poll_returning(&mut self) -> Option<(EntryId, u64)> {
+    pub fn poll_recall(&mut self) -> Option<(EntryId, u64)> {
         let mut found = None;
-        self.returning.visit(1, |number| {
+        self.to_recall.visit(1, |number| {
             found = Some(EntryId(number));
             false
         });
         let id = found?;
-        self.returning.remove(id.0);
+        self.to_recall.remove(id.0);
         self.stats.sent_back = self.stats.sent_back.saturating_add(1);
         self.tag(id).map(|tag| (id, tag))
     }

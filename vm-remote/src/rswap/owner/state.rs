@@ -6,11 +6,11 @@ use alloc::vec::Vec;
 use netproto::{Duration, Instant, RequestId, Slot};
 
 use crate::retry::Policy;
-use crate::rswap::entry_set::Marks;
+use crate::rswap::entry_set::EntrySet;
 use crate::rswap::owner::entry::{CopyStage, Entry, EntryId, Loss, PageCopy, Stage};
 use crate::rswap::owner::op::{Op, OpId, OpKind};
-use crate::rswap::owner::peers::{Holders, KnownHolder};
-use crate::rswap::owner::table::{Block, Entries};
+use crate::rswap::owner::peers::{HolderRecord, Holders};
+use crate::rswap::owner::table::{Block, EntryTable};
 use crate::rswap::owner::walk::Walk;
 use crate::tag::swapped_word;
 
@@ -28,7 +28,7 @@ pub struct Config {
     pub fetch: Policy,
     /// The minimum retransmission timeout for a fault. The timeout follows the round-trip time
     /// between this value and `fetch.first`.
-    pub fetch_least: Duration,
+    pub fetch_timeout_min: Duration,
     /// The timeouts for stores. A page whose eviction times out stays resident.
     pub evict: Policy,
     /// How long a holder receives no new pages after a HAND_BACK.
@@ -67,12 +67,12 @@ pub(super) const OP_BITS: u32 = 10;
 #[derive(Debug)]
 pub struct Owner {
     pub(super) config: Config,
-    pub(super) entries: Entries,
+    pub(super) entries: EntryTable,
     pub(super) ops: Vec<Option<Op>>,
     pub(super) holders: Holders,
-    pub(super) leaving: Marks,
-    pub(super) unrepaired: Marks,
-    pub(super) returning: Marks,
+    pub(super) to_release: EntrySet,
+    pub(super) unrepaired: EntrySet,
+    pub(super) to_recall: EntrySet,
     pub(super) sequence: u64,
     pub(super) goal: u32,
     pub(super) repair_after: Instant,
@@ -92,12 +92,12 @@ impl Owner {
         ops.resize(op_count, None);
         Ok(Self {
             config,
-            entries: Entries::new(config.entries)?,
+            entries: EntryTable::new(config.entries)?,
             ops,
             holders: Holders::new()?,
-            leaving: Marks::new(config.entries)?,
-            unrepaired: Marks::new(config.entries)?,
-            returning: Marks::new(config.entries)?,
+            to_release: EntrySet::new(config.entries)?,
+            unrepaired: EntrySet::new(config.entries)?,
+            to_recall: EntrySet::new(config.entries)?,
             sequence: 0,
             goal: 0,
             repair_after: Instant::ZERO,
@@ -155,42 +155,42 @@ impl Owner {
 
     /// Updates an entry's stage and its membership in the work sets after its copies have changed.
     /// `loss` is the cause to record if no readable copy remains.
-    pub(super) fn settle(&mut self, id: EntryId, loss: Loss) {
-        let dead_slots = self.walk.past;
+    pub(super) fn update_entry(&mut self, id: EntryId, loss: Loss) {
+        let dead_slots = self.walk.dead_slots;
         let Some(entry) = self.entry_mut(id) else {
             return;
         };
-        let loss = entry.bury(dead_slots).map_or(loss, Loss::HolderDied);
+        let loss = entry.drop_dead_copies(dead_slots).map_or(loss, Loss::HolderDied);
         if entry.stage == Stage::Swapped {
             // Release surplus copies even if the remaining ones are unwanted too. Otherwise the
             // entry might have no room for their replacements.
             let readable = entry.copies.iter().filter(|copy| copy.is_readable()).count();
-            let surplus = readable.saturating_sub(usize::from(entry.wanted));
+            let surplus = readable.saturating_sub(usize::from(entry.wanted_copies));
             let is_unwanted = |copy: &&mut PageCopy| copy.stage == CopyStage::Unwanted;
             for copy in entry.copies.iter_mut().filter(is_unwanted).take(surplus) {
-                copy.stage = CopyStage::Leaving;
+                copy.stage = CopyStage::ReleasePending;
             }
         }
         let is_lost = entry.stage == Stage::Swapped && !entry.is_readable();
         if is_lost {
             entry.stage = Stage::Lost(loss);
         }
-        let (needs_release, needs_repair) = (entry.has_leaving(), entry.needs_repair());
-        let is_free = entry.stage == Stage::Ending && !entry.copies.iter().any(PageCopy::counts);
+        let (needs_release, needs_repair) = (entry.has_pending_release(), entry.needs_repair());
+        let is_free = entry.stage == Stage::Releasing && !entry.copies.iter().any(PageCopy::exists);
         if is_free {
-            self.entries.give(id);
+            self.entries.release(id);
         }
         self.stats.lost = self.stats.lost.saturating_add(u64::from(is_lost));
         if needs_release {
-            self.leaving.insert(id.0);
+            self.to_release.insert(id.0);
         } else {
-            self.leaving.remove(id.0);
+            self.to_release.remove(id.0);
         }
         if needs_repair {
             self.unrepaired.insert(id.0);
         } else {
             self.unrepaired.remove(id.0);
-            self.returning.remove(id.0);
+            self.to_recall.remove(id.0);
         }
     }
 
@@ -208,8 +208,8 @@ impl Owner {
 
     /// Iterates over an entry's copies, except those on dead holders.
     pub fn copies(&self, id: EntryId) -> impl Iterator<Item = &PageCopy> {
-        let dead_slots = self.walk.past;
-        let is_there = move |copy: &&PageCopy| copy.counts() && !dead_slots.has(copy.slot);
+        let dead_slots = self.walk.dead_slots;
+        let is_there = move |copy: &&PageCopy| copy.exists() && !dead_slots.contains(copy.slot);
         self.entry(id).into_iter().flat_map(|entry| &entry.copies).filter(is_there)
     }
 
@@ -220,8 +220,8 @@ impl Owner {
         (first, count): (u32, u32),
         only_at: Option<Slot>,
     ) -> impl Iterator<Item = u64> + '_ {
-        let end = first.saturating_add(count).min(self.entries.made());
-        let dead_slots = self.walk.past;
+        let end = first.saturating_add(count).min(self.entries.size());
+        let dead_slots = self.walk.dead_slots;
         (first..end)
             .filter_map(|number| self.entry(EntryId(number)))
             .filter(move |entry| match only_at {
@@ -233,14 +233,14 @@ impl Owner {
 
     /// The current size of the entry table. All entry numbers are below it.
     #[must_use]
-    pub const fn room(&self) -> u32 {
-        self.entries.made()
+    pub const fn table_len(&self) -> u32 {
+        self.entries.size()
     }
 
     /// The number of entries to add so that `min_free` are free, within the table's maximum size.
     #[must_use]
-    pub const fn missing(&self, min_free: u32) -> u32 {
-        let left = self.entries.most().saturating_sub(self.entries.made());
+    pub const fn entries_missing(&self, min_free: u32) -> u32 {
+        let left = self.entries.max_len().saturating_sub(self.entries.size());
         let missing = min_free.saturating_sub(self.entries.free());
         if missing < left {
             missing
@@ -251,9 +251,9 @@ impl Owner {
 
     /// Adds a block without allocating. Returns the block if the table has its maximum size.
     pub fn grow(&mut self, block: Block) -> Option<Block> {
-        let before = self.entries.made();
+        let before = self.entries.size();
         let left = self.entries.grow(block);
-        self.walk.grew(self.entries.made().saturating_sub(before));
+        self.walk.extend(self.entries.size().saturating_sub(before));
         left
     }
 
@@ -273,32 +273,32 @@ impl Owner {
     /// The tag word for the device-private page that represents an entry. It changes each time the
     /// entry is reused.
     #[must_use]
-    pub fn word(&self, id: EntryId) -> u64 {
+    pub fn tag_word(&self, id: EntryId) -> u64 {
         swapped_word(id.0, self.entry(id).map_or(0, |entry| entry.generation))
     }
 
     /// Looks up the record of a holder.
     #[must_use]
-    pub fn holder(&self, slot: Slot) -> Option<&KnownHolder> {
+    pub fn holder(&self, slot: Slot) -> Option<&HolderRecord> {
         self.holders.get(slot)
     }
 
     /// The number of entries in use.
     #[must_use]
     pub fn in_use(&self) -> usize {
-        let in_use = self.entries.made().saturating_sub(self.entries.free());
+        let in_use = self.entries.size().saturating_sub(self.entries.free());
         usize::try_from(in_use).unwrap_or(usize::MAX)
     }
 
     /// The batch that is fetching an entry, if any.
     #[must_use]
-    pub fn under_way(&self, id: EntryId) -> Option<OpId> {
+    pub fn fetching_batch(&self, id: EntryId) -> Option<OpId> {
         self.entry(id)?.fetch
     }
 
     /// Whether one more batch may begin.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_free_batch(&self) -> bool {
         self.free_op().is_some()
     }
 

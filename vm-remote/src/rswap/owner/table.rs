@@ -33,20 +33,20 @@ impl Block {
 
 /// The entries, with a free list.
 #[derive(Debug)]
-pub(super) struct Entries {
+pub(super) struct EntryTable {
     /// All but the last have [`BLOCK_LEN`] entries.
     blocks: Vec<Vec<Entry>>,
-    most: u32,
-    made: u32,
+    max_len: u32,
+    size: u32,
     /// The head of the free list, which is linked through `next_free`.
     free: EntryId,
     free_count: u32,
     /// Counts accesses, so that tests can bound the work of a call.
     #[cfg(test)]
-    pub(super) looks: core::cell::Cell<u32>,
+    pub(super) accesses: core::cell::Cell<u32>,
 }
 
-impl Entries {
+impl EntryTable {
     /// Allocates the first block of a table that can grow to `max_len` entries.
     pub(super) fn new(max_len: u32) -> Result<Self, TryReserveError> {
         let mut blocks = Vec::new();
@@ -55,12 +55,12 @@ impl Entries {
         )?;
         let mut entries = Self {
             blocks,
-            most: max_len,
-            made: 0,
+            max_len,
+            size: 0,
             free: NO_ENTRY,
             free_count: 0,
             #[cfg(test)]
-            looks: core::cell::Cell::new(0),
+            accesses: core::cell::Cell::new(0),
         };
         entries.grow(Block::new()?);
         Ok(entries)
@@ -69,40 +69,40 @@ impl Entries {
     /// Adds a block without allocating. Returns the block if the table has its maximum size.
     pub(super) fn grow(&mut self, block: Block) -> Option<Block> {
         let Block(mut block) = block;
-        let left = self.most.saturating_sub(self.made);
+        let left = self.max_len.saturating_sub(self.size);
         if left == 0 || self.blocks.len() == self.blocks.capacity() {
             return Some(Block(block));
         }
         block.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-        let first = self.made;
-        self.made = first.saturating_add(u32::try_from(block.len()).unwrap_or(0));
+        let first = self.size;
+        self.size = first.saturating_add(u32::try_from(block.len()).unwrap_or(0));
         self.blocks.push(block);
-        (first..self.made).rev().for_each(|number| self.give(EntryId(number)));
+        (first..self.size).rev().for_each(|number| self.release(EntryId(number)));
         None
     }
 
     pub(super) fn get(&self, id: EntryId) -> Option<&Entry> {
         #[cfg(test)]
-        self.looks.update(|accesses| accesses.saturating_add(1));
+        self.accesses.update(|accesses| accesses.saturating_add(1));
         let block = self.blocks.get(usize::try_from(id.0 / BLOCK_LEN).ok()?)?;
         block.get(usize::try_from(id.0 % BLOCK_LEN).ok()?)
     }
 
     pub(super) fn get_mut(&mut self, id: EntryId) -> Option<&mut Entry> {
         #[cfg(test)]
-        self.looks.update(|accesses| accesses.saturating_add(1));
+        self.accesses.update(|accesses| accesses.saturating_add(1));
         let block = self.blocks.get_mut(usize::try_from(id.0 / BLOCK_LEN).ok()?)?;
         block.get_mut(usize::try_from(id.0 % BLOCK_LEN).ok()?)
     }
 
     /// The current size of the table. All entry numbers are below it.
-    pub(super) const fn made(&self) -> u32 {
-        self.made
+    pub(super) const fn size(&self) -> u32 {
+        self.size
     }
 
     /// The maximum size of the table.
-    pub(super) const fn most(&self) -> u32 {
-        self.most
+    pub(super) const fn max_len(&self) -> u32 {
+        self.max_len
     }
 
     /// The number of free entries.
@@ -111,7 +111,7 @@ impl Entries {
     }
 
     /// Takes a free entry.
-    pub(super) fn take(&mut self) -> Option<EntryId> {
+    pub(super) fn allocate(&mut self) -> Option<EntryId> {
         let id = self.free;
         self.free = self.get(id)?.next_free;
         self.free_count = self.free_count.saturating_sub(1);
@@ -119,7 +119,7 @@ impl Entries {
     }
 
     /// Returns an entry to the free list.
-    pub(super) fn give(&mut self, id: EntryId) {
+    pub(super) fn release(&mut self, id: EntryId) {
         let next_free = self.free;
         if let Some(entry) = self.get_mut(id) {
             (entry.stage, entry.next_free) = (Stage::Free, next_free);
@@ -133,19 +133,19 @@ impl Entries {
 mod tests {
     use super::*;
 
-    fn taken(entries: &mut Entries) -> Vec<u32> {
-        core::iter::from_fn(|| entries.take()).map(|id| id.0).collect()
+    fn taken(entries: &mut EntryTable) -> Vec<u32> {
+        core::iter::from_fn(|| entries.allocate()).map(|id| id.0).collect()
     }
 
     #[test]
     fn growth_stops_at_the_maximum() {
         let max_len = 2 * BLOCK_LEN + 10;
-        let mut entries = Entries::new(max_len).expect("memory");
-        assert_eq!((entries.made(), entries.free()), (BLOCK_LEN, BLOCK_LEN));
+        let mut entries = EntryTable::new(max_len).expect("memory");
+        assert_eq!((entries.size(), entries.free()), (BLOCK_LEN, BLOCK_LEN));
         assert!(entries.get(EntryId(BLOCK_LEN)).is_none());
         for size in [2 * BLOCK_LEN, max_len] {
             assert!(entries.grow(Block::new().expect("memory")).is_none());
-            assert_eq!(entries.made(), size);
+            assert_eq!(entries.size(), size);
         }
         assert!(entries.grow(Block::new().expect("memory")).is_some());
         assert!(entries.get(EntryId(max_len)).is_none());
@@ -157,11 +157,11 @@ mod tests {
 
     #[test]
     fn released_entries_are_reused() {
-        let mut entries = Entries::new(4).expect("memory");
+        let mut entries = EntryTable::new(4).expect("memory");
         assert_eq!(taken(&mut entries), [0, 1, 2, 3]);
-        entries.give(EntryId(2));
-        entries.give(EntryId(0));
-        entries.give(EntryId(4));
+        entries.release(EntryId(2));
+        entries.release(EntryId(0));
+        entries.release(EntryId(4));
         assert_eq!(entries.free(), 2, "entry 4 does not exist");
         assert_eq!(taken(&mut entries), [0, 2]);
     }

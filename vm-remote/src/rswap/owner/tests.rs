@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use netproto::msg::rswap::{BatchFlags, HandBack, HandBackReason, Item, Limit, Seal, Status};
+use netproto::msg::rswap::{BatchFlags, HandBack, HandBackReason, Item, Limit, PageCheck, Status};
 use netproto::{Duration, Incarnation, Instant, Slot};
 
 use super::{
@@ -14,7 +14,7 @@ use crate::rswap::{Body, Peer, Transmit};
 const ENTRIES: u32 = 1 << 15;
 const STEP: u32 = 64;
 /// The maximum number of entry accesses per call, regardless of the table's size.
-const LOOKS_MAX: u32 = 4096;
+const ACCESSES_MAX: u32 = 4096;
 
 fn peer(slot: u8) -> Peer {
     Peer { slot: Slot::new(slot).expect("a slot"), incarnation: Incarnation([slot; 16]) }
@@ -24,13 +24,13 @@ fn at(ms: u64) -> Instant {
     Instant::ZERO.after(Duration::from_ms(ms))
 }
 
-fn answer(owner: &mut Owner, transmit: &Transmit) {
+fn reply(owner: &mut Owner, transmit: &Transmit) {
     match &transmit.body {
         Body::Reserve(request) => {
             owner.handle_grant(transmit.to, &Limit { spare: ENTRIES, ..*request });
         }
         Body::Get(_) => panic!("no task waits for a page"),
-        Body::Batch { head: header, items, .. } => {
+        Body::Batch { header, items, .. } => {
             for item in items.iter() {
                 let item = Item { status: Status::Done, ..*item };
                 owner.handle_stored(at(0), transmit.to, header.request, &item);
@@ -40,10 +40,10 @@ fn answer(owner: &mut Owner, transmit: &Transmit) {
 }
 
 fn evict(owner: &mut Owner) -> OpId {
-    let pages = [Page { tag: 0, seal: Seal::NONE }; 32];
+    let pages = [Page { tag: 0, check: PageCheck::NONE }; 32];
     let op = owner.evict(at(0), &pages, 1).expect("room");
     while let Some(transmit) = owner.poll_transmit_of(at(0), op) {
-        answer(owner, &transmit);
+        reply(owner, &transmit);
     }
     op
 }
@@ -60,14 +60,14 @@ fn full() -> Owner {
         ops: 32,
         repairs: 2,
         fetch: policy,
-        fetch_least: Duration::from_ms(1),
+        fetch_timeout_min: Duration::from_ms(1),
         evict: policy,
         shed_pause: Duration::from_ms(100),
         repair_pause: Duration::from_ms(10),
         step: STEP,
     })
     .expect("memory");
-    while owner.missing(ENTRIES) > 0 {
+    while owner.entries_missing(ENTRIES) > 0 {
         assert!(owner.grow(Block::new().expect("memory")).is_none());
     }
     owner.peer_up(at(0), peer(1));
@@ -75,7 +75,7 @@ fn full() -> Owner {
     owner.set_goal(ENTRIES);
     owner.handle_timeout(at(0));
     while let Some(transmit) = owner.poll_transmit() {
-        answer(&mut owner, &transmit);
+        reply(&mut owner, &transmit);
     }
     for _ in 0..ENTRIES / 32 {
         let op = evict(&mut owner);
@@ -87,11 +87,11 @@ fn full() -> Owner {
 }
 
 /// Runs `act`, and asserts that it stays within `ACCESSES_MAX`.
-fn short<R>(owner: &mut Owner, act: impl FnOnce(&mut Owner) -> R) -> R {
-    owner.entries.looks.set(0);
+fn bounded<R>(owner: &mut Owner, act: impl FnOnce(&mut Owner) -> R) -> R {
+    owner.entries.accesses.set(0);
     let result = act(owner);
-    let looks = owner.entries.looks.get();
-    assert!(looks <= LOOKS_MAX, "{looks} accesses");
+    let looks = owner.entries.accesses.get();
+    assert!(looks <= ACCESSES_MAX, "{looks} accesses");
     result
 }
 
@@ -103,24 +103,24 @@ fn count(owner: &Owner, matches: impl Fn(&PageCopy) -> bool) -> usize {
 fn a_holders_death_is_processed_incrementally() {
     let mut owner = full();
     let read = owner.fetch(at(1), EntryId(7), &[], BatchFlags::FAULT).expect("fetches");
-    short(&mut owner, |owner| owner.peer_dead(at(1), peer(1)));
+    bounded(&mut owner, |owner| owner.peer_dead(at(1), peer(1)));
     let loss = Loss::HolderDied(peer(1).slot);
     assert_eq!((owner.stage(EntryId(7)), owner.fetched(read)), (Stage::Lost(loss), (0, 1)));
     assert_eq!(count(&owner, |_| true), 0, "dead copies are not listed");
     assert_eq!(owner.tags_of((0, ENTRIES), Some(peer(1).slot)).count(), 0);
     let last = EntryId(ENTRIES - 1);
-    let refused = short(&mut owner, |owner| owner.fetch(at(1), last, &[], BatchFlags::FAULT));
+    let refused = bounded(&mut owner, |owner| owner.fetch(at(1), last, &[], BatchFlags::FAULT));
     assert_eq!(refused, Err(FetchRefused::Lost(loss)), "before the scan reaches it");
     // The new incarnation receives nothing until the scan has removed the old one's copies.
     let reborn = Peer { incarnation: Incarnation([9; 16]), ..peer(1) };
-    short(&mut owner, |owner| owner.peer_up(at(1), reborn));
+    bounded(&mut owner, |owner| owner.peer_up(at(1), reborn));
     owner.set_spare(reborn.slot, ENTRIES);
     owner.end_fetch(read);
     owner.discard(EntryId(3));
     let mut steps = 0;
-    while owner.poll_timeout(at(2)) == Some(at(2)) && owner.has_chores() {
+    while owner.poll_timeout(at(2)) == Some(at(2)) && owner.has_background_work() {
         assert!(owner.poll_transmit().is_none(), "a request was sent during the scan");
-        short(&mut owner, |owner| owner.handle_timeout(at(2)));
+        bounded(&mut owner, |owner| owner.handle_timeout(at(2)));
         steps += 1;
     }
     assert!(steps >= ENTRIES / STEP, "{steps} steps");
@@ -143,13 +143,13 @@ fn a_hand_back_is_processed_incrementally() {
     let unwanted = |owner: &Owner| count(owner, |copy| copy.stage == CopyStage::Unwanted);
     // The holder repeats HAND_BACK until the pages are gone.
     for ms in 1..100 {
-        short(&mut owner, |owner| owner.handle_hand_back(at(ms), peer(1), &back));
-        short(&mut owner, |owner| owner.handle_timeout(at(ms)));
+        bounded(&mut owner, |owner| owner.handle_hand_back(at(ms), peer(1), &back));
+        bounded(&mut owner, |owner| owner.handle_timeout(at(ms)));
     }
     assert_eq!(unwanted(&owner), usize::try_from(PAGES).expect("fits"), "as many as it wants");
     assert!(!owner.walk(), "the scan has ended");
     let more = HandBack { pages: PAGES + 10, ..back };
-    short(&mut owner, |owner| owner.handle_hand_back(at(200), peer(1), &more));
-    while short(&mut owner, Owner::walk) {}
+    bounded(&mut owner, |owner| owner.handle_hand_back(at(200), peer(1), &more));
+    while bounded(&mut owner, Owner::walk) {}
     assert_eq!(unwanted(&owner), usize::try_from(PAGES + 10).expect("fits"));
 }

@@ -11,14 +11,14 @@ use crate::rswap::owner::Owner;
 
 /// A set of slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Slots(u64);
+pub(super) struct SlotSet(u64);
 
-impl Slots {
+impl SlotSet {
     pub(super) const fn insert(&mut self, slot: Slot) {
         self.0 |= 1 << slot.get();
     }
 
-    pub(super) const fn has(self, slot: Slot) -> bool {
+    pub(super) const fn contains(self, slot: Slot) -> bool {
         self.0 & (1 << slot.get()) != 0
     }
 
@@ -32,22 +32,22 @@ impl Slots {
 pub(super) struct Walk {
     /// The dead holders to which entries may still refer. These slots receive no new pages until
     /// the scan is complete.
-    pub(super) past: Slots,
+    pub(super) dead_slots: SlotSet,
     /// The entries left to scan for dead holders and, in `shed_left`, for hand-backs.
-    past_left: u32,
+    dead_left: u32,
     shed_left: u32,
     cursor: u32,
 }
 
 impl Walk {
-    pub(super) const fn is_on(&self) -> bool {
-        self.past_left > 0 || self.shed_left > 0
+    pub(super) const fn is_active(&self) -> bool {
+        self.dead_left > 0 || self.shed_left > 0
     }
 
     /// Schedules a scan of all `table_len` entries for copies on a dead holder.
-    pub(super) const fn bury(&mut self, slot: Slot, table_len: u32) {
-        self.past.insert(slot);
-        self.past_left = table_len;
+    pub(super) const fn add_dead_holder(&mut self, slot: Slot, table_len: u32) {
+        self.dead_slots.insert(slot);
+        self.dead_left = table_len;
     }
 
     /// Schedules a scan of up to `table_len` entries for copies to hand back.
@@ -56,9 +56,9 @@ impl Walk {
     }
 
     /// Extends the scan by `count` new entries, which the cursor passes before it wraps around.
-    pub(super) const fn grew(&mut self, count: u32) {
-        if self.past_left > 0 {
-            self.past_left = self.past_left.saturating_add(count);
+    pub(super) const fn extend(&mut self, count: u32) {
+        if self.dead_left > 0 {
+            self.dead_left = self.dead_left.saturating_add(count);
         }
     }
 }
@@ -67,22 +67,22 @@ impl Owner {
     /// Scans up to [`Config::step`](super::Config::step) entries, and returns whether work remains.
     /// [`Self::handle_timeout`] also performs one step.
     pub fn walk(&mut self) -> bool {
-        if !self.walk.is_on() {
+        if !self.walk.is_active() {
             return false;
         }
-        let left = self.walk.past_left.max(self.walk.shed_left).min(self.config.step);
+        let left = self.walk.dead_left.max(self.walk.shed_left).min(self.config.step);
         for _ in 0..left {
             let id = EntryId(self.walk.cursor);
             let next = self.walk.cursor.saturating_add(1);
-            self.walk.cursor = if next < self.room() { next } else { 0 };
+            self.walk.cursor = if next < self.table_len() { next } else { 0 };
             self.refresh(id);
             self.shed(id);
         }
-        self.walk.past_left = self.walk.past_left.saturating_sub(left);
+        self.walk.dead_left = self.walk.dead_left.saturating_sub(left);
         self.walk.shed_left = self.walk.shed_left.saturating_sub(left);
-        if self.walk.past_left == 0 && !self.walk.past.is_empty() {
-            self.walk.past = Slots::default();
-            self.holders.iter_mut().for_each(|holder| holder.has_past = false);
+        if self.walk.dead_left == 0 && !self.walk.dead_slots.is_empty() {
+            self.walk.dead_slots = SlotSet::default();
+            self.holders.iter_mut().for_each(|holder| holder.has_dead_copies = false);
         }
         // Drop any shortfall after a full pass. The holder will repeat its request.
         let is_finished = self.walk.shed_left == 0;
@@ -90,19 +90,19 @@ impl Owner {
             self.walk.shed_left = 0;
             self.holders.iter_mut().for_each(|holder| holder.to_shed = 0);
         }
-        self.walk.is_on()
+        self.walk.is_active()
     }
 
     /// Removes an entry's copies on dead holders.
     pub(super) fn refresh(&mut self, id: EntryId) {
-        let dead_slots = self.walk.past;
+        let dead_slots = self.walk.dead_slots;
         if dead_slots.is_empty() {
             return;
         }
         let copies = self.entry(id).into_iter().flat_map(|entry| &entry.copies);
-        let is_dead = |copy: &&PageCopy| copy.counts() && dead_slots.has(copy.slot);
+        let is_dead = |copy: &&PageCopy| copy.exists() && dead_slots.contains(copy.slot);
         if let Some(slot) = copies.filter(is_dead).map(|copy| copy.slot).next() {
-            self.settle(id, Loss::HolderDied(slot));
+            self.update_entry(id, Loss::HolderDied(slot));
         }
     }
 
@@ -121,7 +121,7 @@ impl Owner {
             }
         }
         if let Some(slot) = shed {
-            self.settle(id, Loss::HolderDied(slot));
+            self.update_entry(id, Loss::HolderDied(slot));
         }
     }
 }

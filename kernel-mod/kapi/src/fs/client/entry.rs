@@ -5,7 +5,7 @@ use core::{ffi::c_void, marker::PhantomData, mem::MaybeUninit, ptr::NonNull, sli
 
 use rust_alloc::boxed::Box;
 
-use super::{Attr, Call, Entries, Node, Open, PageRun, Super, MOUNT};
+use super::{Attr, Call, Entries, FileOps, InodeOps, PageRun, SuperBlock, MOUNT};
 use crate::{
     alloc::boxed,
     errno::{to_code, Errno, Result},
@@ -13,15 +13,15 @@ use crate::{
     raw,
 };
 
-type AnyNode = Box<dyn Node>;
-type AnyOpen = Box<dyn Open>;
+type BoxedInode = Box<dyn InodeOps>;
+type BoxedFile = Box<dyn FileOps>;
 type Out<'a, T> = &'a mut MaybeUninit<Box<T>>;
 
 /// # Safety
 /// `open` was written to an `Out<BoxedFile>`, and lives for `'a`.
-pub(super) unsafe fn open<'a>(open: *mut c_void) -> &'a dyn Open {
+pub(super) unsafe fn open<'a>(open: *mut c_void) -> &'a dyn FileOps {
     // SAFETY: by the function's contract.
-    unsafe { (*open.cast::<AnyOpen>()).as_ref() }
+    unsafe { (*open.cast::<BoxedFile>()).as_ref() }
 }
 
 /// # Safety
@@ -39,9 +39,9 @@ pub(crate) unsafe fn bytes<'a>(start: *const u8, len: usize) -> &'a [u8] {
 /// # Invariants
 /// `name` and `data` are readable, and `out` is exclusively writable, for their lengths.
 #[repr(transparent)]
-struct Made<'a>(&'a raw::kpi_op);
+struct RawCall<'a>(&'a raw::kpi_op);
 
-impl<'a> Made<'a> {
+impl<'a> RawCall<'a> {
     fn call(self) -> Call<'a> {
         let raw::kpi_op { code, flags, args, other, .. } = *self.0;
         let op = self.0;
@@ -56,7 +56,7 @@ impl<'a> Made<'a> {
     }
 }
 
-fn give<T>(made: Result<T>, out: Out<'_, T>) -> i32 {
+fn store_boxed<T>(made: Result<T>, out: Out<'_, T>) -> i32 {
     to_code(made.and_then(boxed).map(|made| {
         out.write(made);
     }))
@@ -65,69 +65,73 @@ fn give<T>(made: Result<T>, out: Out<'_, T>) -> i32 {
 /// # Safety
 /// `source` is readable for its length.
 #[no_mangle]
-unsafe extern "C" fn kapi_fs_mount(source: *const u8, len: usize, root: Out<'_, AnyNode>) -> i32 {
+unsafe extern "C" fn kapi_fs_mount(
+    source: *const u8,
+    len: usize,
+    root: Out<'_, BoxedInode>,
+) -> i32 {
     // SAFETY: by the function's contract.
     let source = unsafe { bytes(source, len) };
-    give(MOUNT.get().ok_or(Errno::ENODEV).and_then(|mount| mount(source)), root)
+    store_boxed(MOUNT.get().ok_or(Errno::ENODEV).and_then(|mount| mount(source)), root)
 }
 
 /// # Safety
 /// The superblock lives until this is called without one.
 #[no_mangle]
-unsafe extern "C" fn kapi_fs_mounted(root: &AnyNode, sb: Option<NonNull<raw::super_block>>) {
-    *root.mounted().0.lock() = sb.map(Super);
+unsafe extern "C" fn kapi_fs_mounted(root: &BoxedInode, sb: Option<NonNull<raw::super_block>>) {
+    *root.mounted().0.lock() = sb.map(SuperBlock);
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_drop(_node: Box<AnyNode>) {}
+extern "C" fn kapi_inode_drop(_node: Box<BoxedInode>) {}
 
 #[no_mangle]
-extern "C" fn kapi_inode_handle(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_handle(node: &BoxedInode) -> u64 {
     node.handle()
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_lease(node: &AnyNode) -> u64 {
-    node.grant()
+extern "C" fn kapi_inode_lease(node: &BoxedInode) -> u64 {
+    node.lease()
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_perm_lease(node: &AnyNode) -> u64 {
-    node.rights()
+extern "C" fn kapi_inode_perm_lease(node: &BoxedInode) -> u64 {
+    node.permission_lease()
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_recalls(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_recalls(node: &BoxedInode) -> u64 {
     node.recalls()
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_in_term(node: &AnyNode) -> bool {
+extern "C" fn kapi_inode_in_term(node: &BoxedInode) -> bool {
     node.is_in_term()
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_attr(node: &AnyNode, out: &mut MaybeUninit<Attr>) {
+extern "C" fn kapi_inode_attr(node: &BoxedInode, out: &mut MaybeUninit<Attr>) {
     out.write(node.attr());
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_renew(node: &AnyNode) -> i32 {
+extern "C" fn kapi_inode_renew(node: &BoxedInode) -> i32 {
     to_code(node.renew())
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_await_closes(node: &AnyNode) -> i32 {
+extern "C" fn kapi_inode_await_closes(node: &BoxedInode) -> i32 {
     to_code(node.await_closes())
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_next_dirty(node: &AnyNode, after: u64) -> u64 {
-    node.next_stored(after)
+extern "C" fn kapi_inode_next_dirty(node: &BoxedInode, after: u64) -> u64 {
+    node.next_dirty(after)
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_call(node: &AnyNode, op: Made<'_>) -> i64 {
+extern "C" fn kapi_inode_call(node: &BoxedInode, op: RawCall<'_>) -> i64 {
     let room = op.0.out_len as u64;
     // The shims take the result for a length.
     let fits = |len| if room == 0 || len <= room { Ok(len) } else { Err(Errno::EIO) };
@@ -138,22 +142,22 @@ extern "C" fn kapi_inode_call(node: &AnyNode, op: Made<'_>) -> i64 {
 /// `name` is readable for its length.
 #[no_mangle]
 unsafe extern "C" fn kapi_inode_lookup(
-    node: &AnyNode,
+    node: &BoxedInode,
     name: *const u8,
     len: usize,
     automount: bool,
-    found: Out<'_, AnyNode>,
+    found: Out<'_, BoxedInode>,
 ) -> i32 {
     // SAFETY: by the function's contract.
-    give(node.lookup(unsafe { bytes(name, len) }, automount), found)
+    store_boxed(node.lookup(unsafe { bytes(name, len) }, automount), found)
 }
 
 #[no_mangle]
 extern "C" fn kapi_inode_create(
-    node: &AnyNode,
-    op: Made<'_>,
-    made: Out<'_, AnyNode>,
-    open: Out<'_, AnyOpen>,
+    node: &BoxedInode,
+    op: RawCall<'_>,
+    made: Out<'_, BoxedInode>,
+    open: Out<'_, BoxedFile>,
 ) -> i32 {
     to_code(node.create(op.call()).and_then(|both| {
         let both = (boxed(both.0)?, boxed(both.1)?);
@@ -164,14 +168,14 @@ extern "C" fn kapi_inode_create(
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_open(node: &AnyNode, op: Made<'_>, open: Out<'_, AnyOpen>) -> i32 {
-    give(node.open(op.call()), open)
+extern "C" fn kapi_inode_open(node: &BoxedInode, op: RawCall<'_>, open: Out<'_, BoxedFile>) -> i32 {
+    store_boxed(node.open(op.call()), open)
 }
 
 #[no_mangle]
 extern "C" fn kapi_inode_stream(
-    node: &AnyNode,
-    op: Made<'_>,
+    node: &BoxedInode,
+    op: RawCall<'_>,
     out: &mut MaybeUninit<*mut raw::kpi_file>,
 ) -> i32 {
     to_code(node.stream(op.call()).and_then(|file| {
@@ -182,12 +186,12 @@ extern "C" fn kapi_inode_stream(
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_take_lookups(node: &AnyNode) -> u64 {
-    node.give_up()
+extern "C" fn kapi_inode_take_lookups(node: &BoxedInode) -> u64 {
+    node.take_lookup_count()
 }
 
 #[no_mangle]
-extern "C" fn kapi_inode_stall_ns(node: &AnyNode) -> u64 {
+extern "C" fn kapi_inode_stall_ns(node: &BoxedInode) -> u64 {
     node.stall_ns()
 }
 
@@ -195,7 +199,7 @@ extern "C" fn kapi_inode_stall_ns(node: &AnyNode) -> u64 {
 /// `runs` points to `count` runs that nobody else uses.
 #[no_mangle]
 unsafe extern "C" fn kapi_inode_write_pages(
-    node: &AnyNode,
+    node: &BoxedInode,
     runs: *mut PageRun,
     count: usize,
     mut from: Buffers<'_>,
@@ -205,26 +209,31 @@ unsafe extern "C" fn kapi_inode_write_pages(
 }
 
 #[no_mangle]
-extern "C" fn kapi_open_drop(_open: Box<AnyOpen>) {}
+extern "C" fn kapi_open_drop(_open: Box<BoxedFile>) {}
 
 #[no_mangle]
-extern "C" fn kapi_open_drop_one_way(mut open: Box<AnyOpen>) {
+extern "C" fn kapi_open_drop_one_way(mut open: Box<BoxedFile>) {
     open.close_one_way();
 }
 
 #[no_mangle]
-extern "C" fn kapi_open_call(open: &AnyOpen, op: Made<'_>) -> i64 {
+extern "C" fn kapi_open_call(open: &BoxedFile, op: RawCall<'_>) -> i64 {
     to_value(open.call(op.call()))
 }
 
 #[no_mangle]
-extern "C" fn kapi_open_read(open: &AnyOpen, offset: u64, mut to: Buffers<'_>, flags: u32) -> i64 {
+extern "C" fn kapi_open_read(
+    open: &BoxedFile,
+    offset: u64,
+    mut to: Buffers<'_>,
+    flags: u32,
+) -> i64 {
     to_value(open.read(offset, &mut to, flags))
 }
 
 #[no_mangle]
 extern "C" fn kapi_open_write(
-    open: &AnyOpen,
+    open: &BoxedFile,
     offset: &mut u64,
     mut from: Buffers<'_>,
     flags: u32,
@@ -236,7 +245,7 @@ extern "C" fn kapi_open_write(
 /// `to` is the context of a running call.
 #[no_mangle]
 unsafe extern "C" fn kapi_open_list(
-    open: &AnyOpen,
+    open: &BoxedFile,
     position: i64,
     to: NonNull<raw::dir_context>,
 ) -> i64 {

@@ -16,12 +16,12 @@ use crate::proc::{
         fd::{handle, io_uring, path::TMPFS_MAGIC},
         stores,
     },
-    types::{file::is_writable_shared, process::Survey, sharing},
+    types::{file::is_writable_shared, process::ProcessSnapshot, sharing},
 };
 
 const DEVICE: u64 = vm_flags::PFNMAP | vm_flags::IO | vm_flags::MIXEDMAP;
 
-pub(super) fn check(snapshot: &Survey, context: Context<'_>, findings: &mut Findings<'_>) {
+pub(super) fn check(snapshot: &ProcessSnapshot, context: Context<'_>, findings: &mut Findings<'_>) {
     findings.note(Object::Process, &[(Fact::TooManyMappings, snapshot.too_many_mappings)]);
     let (exe, tree) = (&snapshot.exe, context.tree);
     let is_lost = exe.info().unlinked != 0 && !handle::is_of_home(exe, tree.is_at_home);

@@ -8,7 +8,7 @@ use core::{
 
 use kapi::{
     clock, lock_class,
-    mm::{evict::MmName, Mm},
+    mm::{evict::WeakMm, Mm},
     module::Unloading,
     task::Task,
     wait::{Mode, Waited},
@@ -17,69 +17,81 @@ use kapi::{
 use netproto::JobId;
 use sched_migrate::table::Table;
 
-use super::{left, wait_ns};
+use super::{time_left, wait_ns};
 
-fn own_space() -> Result<MmName> {
-    Mm::current().map(|mm| MmName::of(&mm)).ok_or(Errno::ESRCH)
+fn current_mm() -> Result<WeakMm> {
+    Mm::current().map(|mm| WeakMm::of(&mm)).ok_or(Errno::ESRCH)
 }
 
 /// State kept across system call restarts while one process waits to migrate home.
-pub(super) struct Way {
+pub(super) struct PendingReturn {
     /// The address space that identifies the process. A migration or an exec replaces it, so the
     /// process then starts with new state.
-    _space: MmName,
+    _mm: WeakMm,
     until_ns: u64,
     pub(super) tries: u8,
-    pub(super) stays: bool,
+    pub(super) is_refused: bool,
     /// Threads that have requested the wait and have not reached it yet.
-    asking: Table<usize, ()>,
+    requesters: Table<usize, ()>,
 }
 
-impl Way {
+impl PendingReturn {
     /// Registers a thread that is about to wait. A second request fails: it comes from a page fault
     /// in kernel mode, which is retried without ever reaching the wait.
-    pub(super) fn ask(&mut self, thread: &Task) -> Result {
-        if self.stays || self.asking.get(thread.identity()).is_some() {
+    pub(super) fn register(&mut self, thread: &Task) -> Result {
+        if self.is_refused || self.requesters.get(thread.identity()).is_some() {
             return Err(Errno::EPERM);
         }
-        Ok(self.asking.insert(thread.identity(), ())?)
+        Ok(self.requesters.insert(thread.identity(), ())?)
     }
 }
 
 /// All processes that wait to migrate home. Its locks nest inside an address space's lock.
-pub(crate) struct Ways {
+pub(crate) struct PendingReturns {
     /// Indexed by address space and [`super::ReturnReason::key`].
-    all: Mutex<Table<(u64, u64), Way>>,
+    all: Mutex<Table<(u64, u64), PendingReturn>>,
     /// The jobs in which a migration is being started. Two concurrent inspections would mistake
     /// each other's file references for those of a process outside the tree.
     busy: Mutex<Table<JobId, ()>>,
-    turns: AtomicU64,
-    turn_over: WaitQueue,
+    unlocks: AtomicU64,
+    unlocked: WaitQueue,
 }
 
 /// The exclusive right to start migrations home for one job.
-pub(super) struct Turn<'a>(&'a Ways, JobId);
+pub(super) struct JobGuard<'a>(&'a PendingReturns, JobId);
 
-impl Ways {
+impl PendingReturns {
     fn new() -> Result<Self> {
         Ok(Self {
             all: Mutex::new(lock_class!(c"holon-ways"), Table::new())?,
             busy: Mutex::new(lock_class!(c"holon-ways-busy"), Table::new())?,
-            turns: 0.into(),
-            turn_over: WaitQueue::new()?,
+            unlocks: 0.into(),
+            unlocked: WaitQueue::new()?,
         })
     }
 
     /// Calls `act` on the state of the calling process, which is created if necessary.
-    pub(super) fn with_own<T>(&self, reason: u64, act: impl FnOnce(&mut Way) -> T) -> Result<T> {
-        let (space, now_ns, mut all) = (own_space()?, clock::now_ns(), self.all.lock());
-        let key = (space.number(), reason);
-        all.retain(|_, entry| now_ns < entry.until_ns + if entry.stays { wait_ns() } else { 0 });
+    pub(super) fn with_current<T>(
+        &self,
+        reason: u64,
+        act: impl FnOnce(&mut PendingReturn) -> T,
+    ) -> Result<T> {
+        let (space, now_ns, mut all) = (current_mm()?, clock::now_ns(), self.all.lock());
+        let key = (space.id(), reason);
+        all.retain(|_, entry| {
+            now_ns < entry.until_ns + if entry.is_refused { wait_ns() } else { 0 }
+        });
         if all.get(key).is_none() {
             let until_ns = now_ns.saturating_add(wait_ns());
             all.insert(
                 key,
-                Way { _space: space, until_ns, tries: 0, stays: false, asking: Table::new() },
+                PendingReturn {
+                    _mm: space,
+                    until_ns,
+                    tries: 0,
+                    is_refused: false,
+                    requesters: Table::new(),
+                },
             )?;
         }
         all.get_mut(key).map(act).ok_or(Errno::ESRCH)
@@ -88,35 +100,35 @@ impl Ways {
     /// Notes that the calling thread has reached its wait, and returns the deadline. Returns `None`
     /// if another thread has resolved the need in the meantime.
     pub(super) fn arrive(&self, reason: u64) -> Option<u64> {
-        let (key, thread) = ((own_space().ok()?.number(), reason), Task::current_thread().ok()?);
+        let (key, thread) = ((current_mm().ok()?.id(), reason), Task::current_thread().ok()?);
         let mut all = self.all.lock();
         let entry = all.get_mut(key)?;
-        entry.asking.remove(thread.identity()).map(|()| entry.until_ns)
+        entry.requesters.remove(thread.identity()).map(|()| entry.until_ns)
     }
 
     pub(super) fn forget(&self, reason: u64) {
-        if let Ok(space) = own_space() {
-            self.all.lock().remove((space.number(), reason));
+        if let Ok(space) = current_mm() {
+            self.all.lock().remove((space.id(), reason));
         }
     }
 
     /// Sleeps for `time`, or until a signal arrives.
     pub(super) fn pause(&self, time: Duration) {
-        let _ = self.turn_over.wait(Mode::Interruptible, Some(time), || false);
+        let _ = self.unlocked.wait(Mode::Interruptible, Some(time), || false);
     }
 
     /// Takes the job's lock. Returns `None` if a signal or a freeze interrupts the wait, which is
     /// interruptible because an uninterruptible sleep would block the caller's migration.
-    pub(super) fn lock_job(&self, job: JobId, until_ns: u64) -> Result<Option<Turn<'_>>> {
+    pub(super) fn lock_job(&self, job: JobId, until_ns: u64) -> Result<Option<JobGuard<'_>>> {
         loop {
-            let (before, mut busy) = (self.turns.load(Ordering::Acquire), self.busy.lock());
+            let (before, mut busy) = (self.unlocks.load(Ordering::Acquire), self.busy.lock());
             if busy.get(job).is_none() {
                 busy.insert(job, ())?;
-                return Ok(Some(Turn(self, job)));
+                return Ok(Some(JobGuard(self, job)));
             }
             drop(busy);
-            let is_over = || self.turns.load(Ordering::Acquire) != before;
-            match self.turn_over.wait(Mode::Interruptible, Some(left(until_ns)), is_over) {
+            let is_over = || self.unlocks.load(Ordering::Acquire) != before;
+            match self.unlocked.wait(Mode::Interruptible, Some(time_left(until_ns)), is_over) {
                 Ok(Waited::Ready) => {}
                 Ok(Waited::TimedOut) => return Err(Errno::ETIMEDOUT),
                 Err(_) => return Ok(None),
@@ -125,24 +137,24 @@ impl Ways {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
         self.0.busy.lock().remove(self.1);
-        self.0.turns.fetch_add(1, Ordering::Release);
-        self.0.turn_over.wake_all();
+        self.0.unlocks.fetch_add(1, Ordering::Release);
+        self.0.unlocked.wake_all();
     }
 }
 
-static PENDING: Global<Ways> = Global::new();
+static PENDING: Global<PendingReturns> = Global::new();
 
 pub(crate) fn load() -> Result {
-    PENDING.set(Ways::new()?).map(drop)
+    PENDING.set(PendingReturns::new()?).map(drop)
 }
 
 pub(crate) fn unload(token: &Unloading) {
     PENDING.clear(token);
 }
 
-pub(super) fn get() -> Result<&'static Ways> {
+pub(super) fn get() -> Result<&'static PendingReturns> {
     PENDING.get().ok_or(Errno::ENODEV)
 }

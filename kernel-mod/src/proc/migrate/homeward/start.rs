@@ -5,44 +5,44 @@ use kapi::{alloc::collected, task::Task, Result};
 use netproto::{GlobalPid, JobId, Slot};
 use sched_migrate::{eligible::Reason, Failure};
 
-use super::Need;
+use super::ReturnReason;
 use crate::proc::{
     dump::outgoing::is_moving,
-    migrate::start::{start_if_movable, Stays},
-    runtime::Proc,
+    migrate::start::{start_if_movable, Blocked},
+    runtime::Runtime,
     types::cause::Cause,
 };
 
 /// The result of an attempt to start a migration home.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    Goes,
+    Started,
     /// The blockers may clear by themselves.
-    Later,
+    Retry,
     /// A descendant runs on another node. The descendants on this node need not wait for it.
     Scattered,
-    Stays,
+    Refused,
 }
 
-impl From<&Stays> for Outcome {
-    fn from(blocked: &Stays) -> Self {
+impl From<&Blocked> for Outcome {
+    fn from(blocked: &Blocked) -> Self {
         use Reason::{BeingMoved, DescendantAway, Exiting, Uninterruptible, Vfork};
         let reasons = blocked.obstacles.reasons;
         let passes = |reason| matches!(reason, BeingMoved | Exiting | Uninterruptible | Vfork);
         match blocked.failure {
-            Failure::Ineligible if reasons.iter().all(passes) => Self::Later,
+            Failure::Ineligible if reasons.iter().all(passes) => Self::Retry,
             Failure::Ineligible if reasons.contains(DescendantAway) => Self::Scattered,
-            Failure::BeingMoved | Failure::BeingLookedAt | Failure::NoMemory => Self::Later,
-            _ => Self::Stays,
+            Failure::BeingMoved | Failure::BeingLookedAt | Failure::NoMemory => Self::Retry,
+            _ => Self::Refused,
         }
     }
 }
 
 /// One attempt to start migrations. The caller holds the job's `JobGuard`.
 pub(super) struct Start<'a> {
-    pub(super) proc: &'static Proc,
+    pub(super) proc: &'static Runtime,
     pub(super) job: JobId,
-    pub(super) reason: &'a dyn Need,
+    pub(super) reason: &'a dyn ReturnReason,
     pub(super) until_ns: u64,
 }
 
@@ -50,13 +50,13 @@ impl Start<'_> {
     /// Starts the migrations, and returns the outcome of the last. Ancestors come first, because a
     /// tree moves as a whole, and cannot move once a descendant has left.
     pub(super) fn all(&self, tasks: &[Task]) -> Result<Outcome> {
-        let depth = |task: &Task| tasks.iter().filter(|other| task.goes_with(other)).count();
+        let depth = |task: &Task| tasks.iter().filter(|other| task.is_in_tree_of(other)).count();
         let mut order = collected(tasks.iter().map(|task| Ok((depth(task), task))))?;
         netproto::sort::by_key(&mut order, |(depth, _)| *depth);
-        let mut outcome = Outcome::Stays;
+        let mut outcome = Outcome::Refused;
         for (_, task) in order {
             outcome = self.one(task);
-            if outcome == Outcome::Later {
+            if outcome == Outcome::Retry {
                 break;
             }
         }
@@ -65,16 +65,16 @@ impl Start<'_> {
 
     /// Starts the migration of one task, with as many ancestors as share its memory.
     fn one(&self, task: &Task) -> Outcome {
-        let Some((process, home)) = self.find(task) else { return Outcome::Stays };
+        let Some((process, home)) = self.find(task) else { return Outcome::Refused };
         if is_moving(&self.proc.tables.lock(), process) {
-            return Outcome::Goes;
+            return Outcome::Started;
         }
         let (mut root, mut at) = (process, task.clone());
         let blocked = loop {
             let to = (home, Cause::Homeward);
             let Err(blocked) = start_if_movable(self.proc, root, to, self.until_ns) else {
-                self.reason.tell(process, true);
-                return Outcome::Goes;
+                self.reason.report(process, true);
+                return Outcome::Started;
             };
             let shares = blocked.obstacles.reasons.contains(Reason::SharedMapping);
             let parent = at.parent().ok().filter(|_| shares);
@@ -85,8 +85,8 @@ impl Start<'_> {
         };
         log::debug!("{root}: can't go home: {:?} {}", blocked.failure, blocked.obstacles.reasons);
         let outcome = Outcome::from(&blocked);
-        if outcome != Outcome::Later {
-            self.reason.tell(process, false);
+        if outcome != Outcome::Retry {
+            self.reason.report(process, false);
         }
         outcome
     }

@@ -18,8 +18,8 @@ use super::{
     terminal, Holder, Refusal, O_PATH,
 };
 use crate::{
-    proc::types::tree::{Member, Members},
-    remote_fd::{hand_over, hand_over_inotify, HandOver},
+    proc::types::tree::{Member, ProcessTree},
+    remote_fd::{export_file, export_inotify, ExportedFile},
 };
 
 /// How the target gets a described file, with the reference that keeps it available until then.
@@ -27,9 +27,9 @@ pub(crate) enum Exported {
     /// The target reopens it by path.
     ByPath,
     /// The target adopts the home's open file. At home, the hand-over keeps that file open.
-    ByHandle(Option<HandOver>),
+    ByHandle(Option<ExportedFile>),
     /// It stays on this node and is used remotely.
-    Remote(HandOver),
+    Remote(ExportedFile),
 }
 
 /// Builds a table. `describe` is called once for each open file, with its first descriptor and its
@@ -60,7 +60,7 @@ pub(crate) fn table(
 /// Whether [`export`] can handle the file. It cannot for FUSE, because only the server's own user
 /// may be made to wait for it.
 pub(crate) fn can_export(file: &FileRef, info: &FileInfo) -> bool {
-    let is_served = || info.flags & O_PATH == 0 && file.describe().steps;
+    let is_served = || info.flags & O_PATH == 0 && file.describe().can_serve;
     info.by_program == 0 && (path::applies_to(file, info) || is_served())
 }
 
@@ -88,8 +88,8 @@ pub(crate) fn export(
         }
     }
     let handed = match file.is_inotify() && opener.is_at_home {
-        true => hand_over_inotify(file, opener.job)?,
-        false => hand_over(file)?,
+        true => export_inotify(file, opener.job)?,
+        false => export_file(file)?,
     };
     Ok((remote::describe(file, &handed), Exported::Remote(handed)))
 }
@@ -101,9 +101,9 @@ pub(crate) fn export(
 /// are therefore released here, before the process resumes, and are handed over during the freeze.
 /// So are all sockets, whose peers would not see a close while this held a reference, and
 /// pinned files, whose locks would outlast it.
-pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
+pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
     let polls = tree.all.iter().any(has_epoll);
-    let Members { all, sharing, is_relocation, .. } = tree;
+    let ProcessTree { all, sharing, is_relocation, .. } = tree;
     for member in all {
         let mut fds = core::mem::take(&mut member.snapshot.outline.fds);
         fds.retain(|Fd { file, .. }| {
@@ -114,7 +114,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
                 || *is_relocation && (file.fifo().is_some() || is_terminal())
                 || kind_of(file, &info).is_some();
             let is_by_path = path::applies_to(file, &info) || *is_relocation && info.unlinked != 0;
-            let may_be_polled = polls && !is_by_path && sharing.is_alone(file);
+            let may_be_polled = polls && !is_by_path && sharing.is_private(file);
             let is_late =
                 may_be_polled || info.kind == file_ref::KIND_SOCKET || sharing.is_pinned(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late
@@ -125,7 +125,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut Members) {
 
 /// Whether a process still has all files that its manifest names by path, under the same names.
 #[inline(never)]
-pub(crate) fn has_same_paths(tree: &Members, member: &Member, manifest: &Files) -> bool {
+pub(crate) fn has_same_paths(tree: &ProcessTree, member: &Member, manifest: &Files) -> bool {
     manifest.each().filter(|(_, kind)| matches!(kind, FileKind::Path(_))).all(|(first, _)| {
         let file = member.snapshot.file_of(Object::Descriptor(first.fd));
         let now = file.and_then(|file| match replaced::describe(tree, file).ok()? {
@@ -138,7 +138,7 @@ pub(crate) fn has_same_paths(tree: &Members, member: &Member, manifest: &Files) 
 
 /// The dump of all tables of a frozen tree.
 pub(crate) struct Frozen<'a> {
-    tree: &'a Members,
+    tree: &'a ProcessTree,
     /// By file identity. It starts with the files that were exported for the manifests.
     exported: &'a mut Table<usize, Exported>,
     /// By file identity, where each file is described.
@@ -161,14 +161,14 @@ impl Prepared {
     /// Takes the files out of a manifest that has been sent.
     pub(crate) fn take(manifest: &mut Manifest) -> Self {
         let is_sandboxed =
-            manifest.memory().is_some_and(|it| it.belongings.sandbox != Default::default());
+            manifest.memory().is_some_and(|it| it.process_state.sandbox != Default::default());
         Self { files: core::mem::take(&mut manifest.files), is_sandboxed }
     }
 }
 
 impl<'a> Frozen<'a> {
     pub(crate) fn new(
-        tree: &'a Members,
+        tree: &'a ProcessTree,
         exported: &'a mut Table<usize, Exported>,
         sockets: Table<usize, Inet>,
     ) -> Self {
@@ -219,7 +219,7 @@ impl<'a> Frozen<'a> {
         };
         (kind.describe)(Holder { member, tree: self.tree }, file).map(Some).map_err(|it| match it {
             // The next inspection reports it as a blocker.
-            Refusal::Because(_) => Errno::ESTALE,
+            Refusal::Blocked(_) => Errno::ESTALE,
             Refusal::Failed(errno) => errno,
         })
     }
@@ -236,7 +236,7 @@ impl<'a> Frozen<'a> {
         if let Some(kind) = replaced::describe(self.tree, file)? {
             return Ok(kind);
         }
-        let mut is_alone = self.tree.sharing.is_alone(file);
+        let mut is_alone = self.tree.sharing.is_private(file);
         match self.exported.get(file.identity()) {
             Some(Exported::Remote(handed)) => return Ok(remote::describe(file, handed)),
             // The other reference is that of the hand-over.

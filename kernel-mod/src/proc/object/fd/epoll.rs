@@ -16,7 +16,7 @@ use sched_migrate::eligible::Fact;
 use super::{eventfd, is_named, kind_of, signalfd, timerfd, Holder, ObjectKind, Refusal};
 
 pub(super) static KIND: ObjectKind = ObjectKind {
-    is_one: |file, info| is_named(file, info, b"[eventpoll]"),
+    matches: |file, info| is_named(file, info, b"[eventpoll]"),
     shared: Fact::Epoll,
     automatic: Some(Fact::EpollBalanced),
     describe,
@@ -36,14 +36,14 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
             let info = watched.info();
             (info.ino, info.dev, info.pos) == (inode, device, position)
         });
-        let watched = watched.ok_or(Refusal::Because(Fact::EpollStale))?;
+        let watched = watched.ok_or(Refusal::Blocked(Fact::EpollStale))?;
         if item.is_disabled() && !stays_quiet(watched) {
-            return Err(Refusal::Because(Fact::EpollDisabled));
+            return Err(Refusal::Blocked(Fact::EpollDisabled));
         }
         // A signalfd reports the signals of the process that has added it, which is not recorded.
         // A child that has just inherited the instance can be ruled out, because it watches none.
-        if (signalfd::KIND.is_one)(watched, &watched.info()) && has_other_watcher(holder, file) {
-            return Err(Refusal::Because(Fact::EpollSignals));
+        if (signalfd::KIND.matches)(watched, &watched.info()) && has_other_watcher(holder, file) {
+            return Err(Refusal::Blocked(Fact::EpollSignals));
         }
         items.try_reserve(1).map_err(Errno::from)?;
         items.push(item);
@@ -63,7 +63,7 @@ fn has_other_watcher(Holder { member, tree }: Holder<'_>, file: &FileRef) -> boo
 fn stays_quiet(file: &FileRef) -> bool {
     let info = file.info();
     let kinds = [&KIND, &eventfd::KIND, &signalfd::KIND, &timerfd::KIND];
-    kinds.iter().any(|kind| (kind.is_one)(file, &info))
+    kinds.iter().any(|kind| (kind.matches)(file, &info))
 }
 
 /// Gives each pipe and object of a frozen process a different position, until it is dropped.
@@ -76,7 +76,7 @@ impl<'a> Marks<'a> {
     fn set(Holder { member, tree }: Holder<'a>) -> kapi::Result<Self> {
         let (fds, mut this) = (&member.snapshot.outline.fds, Self(Vec::new()));
         this.0.try_reserve_exact(fds.len())?;
-        for fd in fds.iter().filter(|fd| tree.sharing.is_alone(&fd.file)) {
+        for fd in fds.iter().filter(|fd| tree.sharing.is_private(&fd.file)) {
             let info = fd.file.info();
             let is_pipe = fd.file.pipe().is_some() || fd.file.fifo().is_some();
             if is_pipe || fd.file.is_inotify() || kind_of(&fd.file, &info).is_some() {

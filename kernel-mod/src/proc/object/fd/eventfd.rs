@@ -7,7 +7,7 @@ use sched_migrate::eligible::Fact;
 use super::{is_named, Holder, ObjectKind, Refusal};
 
 pub(super) static KIND: ObjectKind = ObjectKind {
-    is_one: |file, info| is_named(file, info, b"[eventfd]"),
+    matches: |file, info| is_named(file, info, b"[eventfd]"),
     shared: Fact::EventFd,
     automatic: None,
     describe,

@@ -10,12 +10,12 @@ use kapi::{fd::file_ref::FileRef, Errno, Result};
 use sched_migrate::table::Table;
 
 use super::{opener::Opener, Holder, O_PATH};
-use crate::proc::types::{file::is_plain, tree::Members};
+use crate::proc::types::{file::is_openable_path, tree::ProcessTree};
 
 const S_IFIFO: u32 = 0o10_000;
 
 /// Whether the file is an end of such a pipe. Its other users are known only during the freeze.
-pub(super) fn is_carried(tree: &Members, file: &FileRef) -> bool {
+pub(super) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
     let is_named = || file.fifo().is_some() && file.info().unlinked == 0;
     tree.is_relocation && is_named() && (!tree.is_frozen || tree.sharing.is_private_fifo(file))
 }
@@ -39,7 +39,7 @@ impl Described {
         if !Opener::new(&member.task, member.process.job)?.finds_open(file, &file.info()) {
             return Err(Errno::ESTALE);
         }
-        let path = Some(file.path()?).filter(|it| is_plain(it)).ok_or(Errno::ESTALE)?;
+        let path = Some(file.path()?).filter(|it| is_openable_path(it)).ok_or(Errno::ESTALE)?;
         let mut unread = Bytes::default();
         if self.0.get(file.inode_identity()).is_none() {
             self.0.insert(file.inode_identity(), ())?;
@@ -51,5 +51,5 @@ impl Described {
 
 /// Opens one end, without waiting for the other.
 pub(crate) fn open(fifo: &Fifo) -> Result<FileRef> {
-    FileRef::open_exactly(&fifo.path, O_PATH, S_IFIFO)?.open_fifo(fifo.flags, &fifo.unread)
+    FileRef::open_no_symlinks(&fifo.path, O_PATH, S_IFIFO)?.open_fifo(fifo.flags, &fifo.unread)
 }

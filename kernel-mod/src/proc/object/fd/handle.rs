@@ -21,9 +21,9 @@ use crate::{
     job, net,
     proc::types::{
         file::is_proxy,
-        tree::{Member, Members},
+        tree::{Member, ProcessTree},
     },
-    remote_fd::{hand_over, take_over, HandOver},
+    remote_fd::{export_file, import_file, ExportedFile},
 };
 
 const O_DIRECTORY: u32 = 0o200_000;
@@ -34,7 +34,8 @@ const FLAGS_KEPT: u32 = 3 | 0o2000 | 0o4000 | 0o10_000 | 0o40_000 | 0o100_000 | 
 /// Whether it is a regular file or shared memory of the job's home.
 pub(crate) fn is_of_home(file: &FileRef, is_at_home: bool) -> bool {
     let info = file.info();
-    let is_served = || info.by_program == 0 && !path::is_node_local(&info) && file.describe().steps;
+    let is_served =
+        || info.by_program == 0 && !path::is_node_local(&info) && file.describe().can_serve;
     if info.nameless != 0 {
         return is_at_home && file.is_lendable_memory();
     }
@@ -54,7 +55,7 @@ fn is_open_regular(file: &FileRef) -> bool {
 
 /// Whether a process can get this open file on any node during the freeze. It cannot if it is in
 /// a Landlock sandbox by then.
-pub(crate) fn can_share(tree: &Members, member: &Member, file: &FileRef) -> bool {
+pub(crate) fn can_share(tree: &ProcessTree, member: &Member, file: &FileRef) -> bool {
     is_of_home(file, tree.is_at_home) && member.snapshot.outline.facts.sandboxed == 0
 }
 
@@ -65,12 +66,12 @@ pub(crate) fn is_mapped_by_id(mapping: &Mapping) -> bool {
 }
 
 /// The ID of a file for which [`is_of_home`] holds. At home, it is valid while a hand-over exists.
-pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<HandOver>)> {
+pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<ExportedFile>)> {
     let (id, kept) = match client::open_of(file) {
         Some(open) => (FileId(open.export()?), None),
         None => {
             file.prepare_for_lending();
-            hand_over(file).map(|handed| (handed.file, Some(handed)))?
+            export_file(file).map(|handed| (handed.file, Some(handed)))?
         }
     };
     Ok((HomeFile { id, flags: file.info().flags & FLAGS_KEPT }, kept))
@@ -78,16 +79,16 @@ pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<HandOver>)> {
 
 /// Like [`export`], for a file that a tree maps.
 pub(crate) fn export_mapped(
-    tree: &Members,
+    tree: &ProcessTree,
     file: &FileRef,
-) -> Result<(HomeFile, Option<HandOver>)> {
+) -> Result<(HomeFile, Option<ExportedFile>)> {
     match tree.all.first().filter(|_| file.is_attached_segment()) {
         Some(root) => export(&file.lend_segment(&root.task)?),
         None => export(file),
     }
 }
 
-pub(super) fn describe(file: &FileRef) -> Result<(FileKind, Option<HandOver>)> {
+pub(super) fn describe(file: &FileRef) -> Result<(FileKind, Option<ExportedFile>)> {
     let (HomeFile { id, flags }, kept) = export(file)?;
     Ok((FileKind::Handle(Handle { file: id, flags, position: file.info().pos }), kept))
 }
@@ -100,7 +101,7 @@ pub(crate) type Adopted = Mutex<Table<u64, FileRef>>;
 pub(crate) fn open(job: JobId, adopted: &Adopted, wanted: HomeFile) -> Result<FileRef> {
     let home = job::lock()?.jobs.get(job)?.home;
     if Some(home) == net::own_slot() {
-        let file = take_over(home, wanted.id, 0)?;
+        let file = import_file(home, wanted.id, 0)?;
         let file = file.lent_segment().unwrap_or(file);
         // Away from home, the source could not tell what kind of file system it is on.
         return is_open_regular(&file).then_some(file).ok_or(Errno::EINVAL);

@@ -13,7 +13,7 @@ use kapi::{
     alloc::zeroed_vec,
     fd::file_ref::FileRef,
     mm::vm_flags,
-    task::{current::Own, Fd, Mapping},
+    task::{current::CurrentTask, Fd, Mapping},
     Errno, Result,
 };
 use sched_migrate::{eligible::Fact, table::Table};
@@ -21,14 +21,14 @@ use sched_migrate::{eligible::Fact, table::Table};
 use super::{is_named, Holder, ObjectKind, Refusal};
 use crate::proc::{
     object::layout,
-    types::process::{Outline, Survey},
+    types::process::{Outline, ProcessSnapshot},
 };
 
 /// `IORING_OFF_SQ_RING`, `IORING_OFF_CQ_RING` and `IORING_OFF_SQES`, in pages.
 const REGIONS: [u64; 3] = [0, 0x8000, 0x1_0000];
 
 pub(super) static KIND: ObjectKind = ObjectKind {
-    is_one: |file, info| is_named(file, info, b"[io_uring]"),
+    matches: |file, info| is_named(file, info, b"[io_uring]"),
     shared: Fact::IoUring,
     automatic: Some(Fact::IoUringBalanced),
     describe,
@@ -37,13 +37,13 @@ pub(super) static KIND: ObjectKind = ObjectKind {
 fn describe(holder: Holder<'_>, file: &FileRef) -> core::result::Result<FileKind, Refusal> {
     let refusal = |errno| match errno {
         // The requests of a running process may have completed by the time that it is frozen.
-        Errno::EBUSY if holder.tree.is_frozen => Refusal::Because(Fact::IoUringBusy),
-        Errno::EOPNOTSUPP => Refusal::Because(Fact::IoUringState),
+        Errno::EBUSY if holder.tree.is_frozen => Refusal::Blocked(Fact::IoUringBusy),
+        Errno::EOPNOTSUPP => Refusal::Blocked(Fact::IoUringState),
         other => Refusal::Failed(other),
     };
     let len = file.ring(&mut []).map_err(refusal)?.len as usize;
     if len.max(holder.tree.sharing.ring_bytes) > SHARED_LEN_MAX {
-        return Err(Refusal::Because(Fact::IoUringState));
+        return Err(Refusal::Blocked(Fact::IoUringState));
     }
     let mut memory = zeroed_vec(len)?;
     let ring = file.ring(&mut memory).map_err(refusal)?;
@@ -65,7 +65,7 @@ pub(crate) fn descriptors(outline: &Outline, mappings: &[Mapping]) -> Result<Tab
     let is_whole =
         |it: &&Mapping| it.flags & vm_flags::SHARED != 0 && REGIONS.contains(&it.page_off);
     for mapping in mappings.iter().filter(is_whole) {
-        let file = mapping.file.as_ref().filter(|file| (KIND.is_one)(file, &file.info()));
+        let file = mapping.file.as_ref().filter(|file| (KIND.matches)(file, &file.info()));
         let is_its = |fd: &&Fd| file.is_some_and(|file| file.identity() == fd.file.identity());
         if let Some(fd) = file.and_then(|_| outline.fds.iter().find(is_its)) {
             found.insert(mapping.start, fd.fd)?;
@@ -75,7 +75,7 @@ pub(crate) fn descriptors(outline: &Outline, mappings: &[Mapping]) -> Result<Tab
 }
 
 /// The kind of a mapping, if it is one of those.
-pub(crate) fn mapping(snapshot: &Survey, mapping: &Mapping) -> Option<VmaKind> {
+pub(crate) fn mapping(snapshot: &ProcessSnapshot, mapping: &Mapping) -> Option<VmaKind> {
     let fd = *snapshot.ring_fds.get(mapping.start)?;
     Some(VmaKind::IoUring { fd, page_offset: mapping.page_off })
 }
@@ -86,7 +86,7 @@ pub(crate) fn fill(file: FileRef, ring: &IoUring) -> Result<FileRef> {
 }
 
 /// Replaces the placeholders of the calling process's mappings of instances.
-pub(crate) fn map_all(current: &Own, vmas: &[Vma]) -> Result {
+pub(crate) fn map_all(current: &CurrentTask, vmas: &[Vma]) -> Result {
     for vma in vmas {
         let VmaKind::IoUring { fd, page_offset } = vma.kind else { continue };
         let (file, len) = (FileRef::of_fd(fd as i32)?, vma.end - vma.start);

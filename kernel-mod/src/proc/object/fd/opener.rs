@@ -1,7 +1,7 @@
 //! Finds out whether a process could open one of its files again by its path.
 
 use kapi::{
-    fd::file_ref::{FileInfo, FileRef, Fresh},
+    fd::file_ref::{FileInfo, FileRef, Revalidate},
     task::Task,
     Errno, Result,
 };
@@ -37,15 +37,15 @@ impl<'a> Opener<'a> {
     /// Whether the process could open this file again in the same mode. The path may lead to a
     /// different file by now, or the process may have dropped the privileges that it used.
     pub(crate) fn finds_open(&self, file: &FileRef, info: &FileInfo) -> bool {
-        self.check(file, path::may(info), Fresh::Now).is_none()
+        self.check(file, path::may(info), Revalidate::Always).is_none()
     }
 
-    pub(crate) fn check(&self, file: &FileRef, may: u32, fresh: Fresh) -> Option<Unreachable> {
+    pub(crate) fn check(&self, file: &FileRef, may: u32, fresh: Revalidate) -> Option<Unreachable> {
         // A FUSE server belongs to a user and need not reply, so it is never asked.
         if file.info().by_program != 0 {
             return Some(Unreachable::Fuse);
         }
-        Some(match file.found_by(self.task, may, fresh).err()? {
+        Some(match file.check_reachable(self.task, may, fresh).err()? {
             _ if file.info().unlinked != 0 => Unreachable::Deleted,
             Errno::EACCES | Errno::EPERM => Unreachable::Denied,
             _ => Unreachable::Hidden,

@@ -20,7 +20,7 @@ use kapi::{
 use super::{replaced, O_PATH};
 use crate::{
     job,
-    proc::types::file::{is_plain, is_proxy},
+    proc::types::file::{is_openable_path, is_proxy},
 };
 
 const O_ACCMODE: u32 = 3;
@@ -91,7 +91,7 @@ pub(crate) fn inode(file: &FileRef) -> Result<Inode> {
 /// A portable job's new home shares only NFS files with the old one. Its other files are copies,
 /// whose content the daemons have compared while the job was frozen.
 pub(crate) fn is_same(file: &FileRef, wanted: Inode) -> Result<bool> {
-    Ok(inode(file)?.is_same(wanted) || !is_on_nfs(&file.info()) && job::arrives_to_copies())
+    Ok(inode(file)?.is_same(wanted) || !is_on_nfs(&file.info()) && job::is_portable_arriving())
 }
 
 /// The `MAY_*` permissions needed to reopen a file with the same flags.
@@ -119,7 +119,7 @@ pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<Option<FileKin
         return Ok(None);
     }
     let path = file.path()?;
-    is_plain(&path).then(|| named(file, info, path)).transpose()
+    is_openable_path(&path).then(|| named(file, info, path)).transpose()
 }
 
 /// Describes the file by the given path.
@@ -130,11 +130,12 @@ pub(crate) fn named(file: &FileRef, info: &FileInfo, path: Vec<u8>) -> Result<Fi
 
 /// Opens the file with the caller's credentials. `ESTALE` if its path names another file by now.
 pub(crate) fn open(wanted: &Path) -> Result<FileRef> {
-    let open = |path: &[u8]| FileRef::open_exactly(path, wanted.flags & FLAGS_KEPT, wanted.mode);
+    let open =
+        |path: &[u8]| FileRef::open_no_symlinks(path, wanted.flags & FLAGS_KEPT, wanted.mode);
     let file = replaced::open(&wanted.path, wanted.inode, open)?;
     is_same(&file, wanted.inode)?.then_some(file).ok_or(Errno::ESTALE)
 }
 
 pub(crate) fn open_device(wanted: &Device) -> Result<FileRef> {
-    FileRef::open_exactly(&wanted.path, wanted.flags & FLAGS_KEPT, S_IFCHR)
+    FileRef::open_no_symlinks(&wanted.path, wanted.flags & FLAGS_KEPT, S_IFCHR)
 }

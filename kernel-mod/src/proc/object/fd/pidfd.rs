@@ -13,7 +13,7 @@ const PID_FS_MAGIC: u64 = 0x5049_4446;
 const FLAGS_KNOWN: u32 = 3 | 0o2000 | 0o4000 | 0o100_000;
 
 pub(super) static KIND: ObjectKind = ObjectKind {
-    is_one: |_, info| info.magic == PID_FS_MAGIC,
+    matches: |_, info| info.magic == PID_FS_MAGIC,
     shared: Fact::PidFd,
     automatic: Some(Fact::PidFdBalanced),
     describe,
@@ -25,6 +25,6 @@ fn describe(Holder { member, tree }: Holder<'_>, file: &FileRef) -> Result<FileK
     match tree.all.iter().any(has) && flags & !FLAGS_KNOWN == 0 {
         true => Ok(FileKind::PidFd(PidFd { flags, pid })),
         false if tree.is_partial => Err(Errno::EAGAIN.into()),
-        false => Err(Refusal::Because(Fact::PidFd)),
+        false => Err(Refusal::Blocked(Fact::PidFd)),
     }
 }

@@ -5,17 +5,19 @@ use alloc::vec::Vec;
 use ckpt::object::fd::{remote::Remote, FileKind, Files};
 use kapi::{alloc::collected, fd::file_ref::FileRef, Result};
 
-use crate::remote_fd::{flags_of, take_over, take_over_all, HandOver, Wanted, NONBLOCK_CHANGED};
+use crate::remote_fd::{
+    flags_of, import_file, import_files, ExportedFile, FileImport, NONBLOCK_CHANGED,
+};
 
 /// Describes a file that has been handed over. Its flags may have changed since then.
-pub(super) fn describe(file: &FileRef, handed: &HandOver) -> FileKind {
+pub(super) fn describe(file: &FileRef, handed: &ExportedFile) -> FileKind {
     let flags = flags_of(file);
     FileKind::Remote(Remote { holder: handed.holder, file: handed.file, flags })
 }
 
 /// Makes a proxy, or finds the file itself if this node has it.
 pub(crate) fn open(remote: &Remote) -> Result<FileRef> {
-    take_over(remote.holder, remote.file, remote.flags)
+    import_file(remote.holder, remote.file, remote.flags)
 }
 
 /// Opens the remote files of a freeze image that the manifest's table did not have, in their order.
@@ -24,11 +26,11 @@ pub(crate) fn open_late(files: &Files, manifest: &Files) -> Result<Vec<FileRef>>
     let all = files.each().zip(files.watched_events()?);
     let wanted = all.filter_map(|((first, kind), events)| match *kind {
         FileKind::Remote(Remote { holder, file, flags }) if is_late(first.fd, kind, manifest) => {
-            Some(Ok(Wanted { holder, file, flags, events }))
+            Some(Ok(FileImport { holder, file, flags, events }))
         }
         _ => None,
     });
-    take_over_all(&collected(wanted)?)
+    import_files(&collected(wanted)?)
 }
 
 /// Whether [`open_late`] opens the remote file whose first descriptor is `fd`.

@@ -15,12 +15,12 @@ use kapi::{
 };
 
 use super::path;
-use crate::{job, proc::types::tree::Members};
+use crate::{job, proc::types::tree::ProcessTree};
 
 /// Whether the file has been deleted, and a copy can stand for it in this move. The daemon applies
 /// the same rule in `is_replaced`.
 #[inline(never)]
-pub(crate) fn is_copied(tree: &Members, file: &FileRef) -> bool {
+pub(crate) fn is_copied(tree: &ProcessTree, file: &FileRef) -> bool {
     let info = file.info();
     let is_on_disk = info.nameless == 0
         && info.by_program == 0
@@ -33,7 +33,7 @@ pub(crate) fn is_copied(tree: &Members, file: &FileRef) -> bool {
 }
 
 /// Describes an open file if [`is_copied`] holds for it.
-pub(crate) fn describe(tree: &Members, file: &FileRef) -> Result<Option<FileKind>> {
+pub(crate) fn describe(tree: &ProcessTree, file: &FileRef) -> Result<Option<FileKind>> {
     is_copied(tree, file).then(|| path::named(file, &file.info(), file.path()?)).transpose()
 }
 

@@ -13,8 +13,8 @@ use sched_migrate::{eligible::Fact, guard::O_ASYNC};
 
 use super::{kind_of, path, socket};
 use crate::proc::types::{
-    file::{is_proxy, is_set_up},
-    tree::Members,
+    file::{has_sigio, is_proxy},
+    tree::ProcessTree,
 };
 
 /// Whether [`blocker`] decides about its signals. Those of other files always prevent a move.
@@ -26,8 +26,8 @@ pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
 
 /// Why the signals of a file keep its tree from moving.
 #[inline(never)]
-pub(super) fn blocker(tree: &Members, file: &FileRef, info: &FileInfo) -> Option<Fact> {
-    if !is_set_up(info) || !applies_to(file, info) {
+pub(super) fn blocker(tree: &ProcessTree, file: &FileRef, info: &FileInfo) -> Option<Fact> {
+    if !has_sigio(info) || !applies_to(file, info) {
         return None;
     }
     let can_move = if is_proxy(file) {
@@ -47,7 +47,7 @@ pub(super) fn blocker(tree: &Members, file: &FileRef, info: &FileInfo) -> Option
 pub(crate) struct Pairs(Vec<(u32, u32)>);
 
 impl Pairs {
-    pub(crate) fn of(tree: &Members) -> Result<Self> {
+    pub(crate) fn of(tree: &ProcessTree) -> Result<Self> {
         let fds =
             tree.all.iter().flat_map(|it| it.snapshot.outline.fds.iter().map(move |fd| (it, fd)));
         let pairs = fds.filter(|(member, fd)| {

@@ -15,11 +15,14 @@ use kapi::{
 };
 use sched_migrate::{eligible::Fact, table::Table};
 
-use crate::proc::{object::address, types::tree::Members};
+use crate::proc::{object::address, types::tree::ProcessTree};
 
 /// The ends of a pair that can be recreated, starting with `file`. While the tree runs, its system
 /// calls hold references too, so it is only checked that the tree has both ends.
-fn ends<'a>(tree: &'a Members, file: &'a FileRef) -> Option<[(&'a FileRef, socket_pair::End); 2]> {
+fn ends<'a>(
+    tree: &'a ProcessTree,
+    file: &'a FileRef,
+) -> Option<[(&'a FileRef, socket_pair::End); 2]> {
     let viewer = &tree.all.first()?.task;
     let own = file.pair_end(viewer)?;
     let open = || {
@@ -36,22 +39,22 @@ fn ends<'a>(tree: &'a Members, file: &'a FileRef) -> Option<[(&'a FileRef, socke
         [end.creator, end.creator_uid, end.creator_gid]
             == [first.process.pid.0, facts.euid, facts.egid]
             && is_in_tree(end.settings.owner)
-            && (!tree.is_frozen || tree.sharing.is_alone(file))
+            && (!tree.is_frozen || tree.sharing.is_private(file))
     };
     Some([(file, own), (peer, other)]).filter(|ends| ends.iter().all(can_move))
 }
 
 /// Whether it is an end of a pair that can be recreated.
 #[inline(never)]
-pub(super) fn is_private_pair(tree: &Members, file: &FileRef) -> bool {
+pub(super) fn is_private_pair(tree: &ProcessTree, file: &FileRef) -> bool {
     ends(tree, file).is_some()
 }
 
 /// Why a socket keeps its tree from moving.
 #[inline(never)]
-pub(super) fn blocker(tree: &Members, file: &FileRef) -> Option<Fact> {
+pub(super) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     match () {
-        () if !file.describe().steps => Some(Fact::SocketFamily),
+        () if !file.describe().can_serve => Some(Fact::SocketFamily),
         () if tree.is_automatic => Some(Fact::SocketBalanced),
         () if tree.address.as_ref().is_some_and(|it| it.has(file)) => address::blocker(tree, file),
         () => None,
@@ -67,7 +70,7 @@ impl Described {
     #[inline(never)]
     pub(super) fn describe(
         &mut self,
-        tree: &Members,
+        tree: &ProcessTree,
         file: &FileRef,
         at: Earlier,
     ) -> Result<Option<FileKind>> {
@@ -88,7 +91,7 @@ impl Described {
     }
 }
 
-fn dump(tree: &Members, file: &FileRef, end: &socket_pair::End) -> Result<End> {
+fn dump(tree: &ProcessTree, file: &FileRef, end: &socket_pair::End) -> Result<End> {
     let settings = &end.settings;
     let mut fds = tree.all.iter().flat_map(|it| &it.snapshot.outline.fds);
     Ok(End {

@@ -12,11 +12,11 @@ use ckpt::{
 use holon_uapi::relocate::TERMINAL_PATH;
 use kapi::{fd::file_ref::FileRef, task::Task, Result};
 
-use crate::proc::types::tree::{Member, Members};
+use crate::proc::types::tree::{Member, ProcessTree};
 
 /// Whether the file is the controlling terminal of the tree's root, under one of its usual names.
 #[inline(never)]
-pub(crate) fn is_carried(tree: &Members, file: &FileRef) -> bool {
+pub(crate) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
     let is_usual = |path: &[u8]| path == TERMINAL_PATH.as_bytes() || path == b"/dev/tty";
     tree.is_relocation
         && tree.all.first().is_some_and(|root| root.task.is_controlled_by(file))
@@ -25,7 +25,7 @@ pub(crate) fn is_carried(tree: &Members, file: &FileRef) -> bool {
 
 /// Whether it is `/dev/tty`, and the process could not open that again for lack of a controlling
 /// terminal.
-pub(crate) fn is_out_of_reach(tree: &Members, member: &Member, file: &FileRef) -> bool {
+pub(crate) fn is_out_of_reach(tree: &ProcessTree, member: &Member, file: &FileRef) -> bool {
     is_carried(tree, file)
         && member.task.terminal().is_none()
         && file.path().is_ok_and(|path| path == b"/dev/tty")
@@ -39,7 +39,7 @@ pub(super) fn describe(file: &FileRef) -> Result<FileKind> {
 }
 
 /// A process that has a terminal other than the root's cannot move at all.
-pub(crate) fn role(tree: &Members, member: &Member) -> TerminalRole {
+pub(crate) fn role(tree: &ProcessTree, member: &Member) -> TerminalRole {
     match member.task.terminal().filter(|_| tree.is_relocation) {
         None => TerminalRole::None,
         Some(it) if it.foreground == member.task.group() => TerminalRole::Foreground,
@@ -49,7 +49,7 @@ pub(crate) fn role(tree: &Members, member: &Member) -> TerminalRole {
 
 /// Whether the terminal's foreground process group has no living member. The restore would then
 /// leave the root's group in the foreground.
-pub(crate) fn has_empty_foreground(tree: &Members) -> bool {
+pub(crate) fn has_empty_foreground(tree: &ProcessTree) -> bool {
     let has = |wanted| tree.all.iter().any(|member| role(tree, member) == wanted);
     has(TerminalRole::Background) && !has(TerminalRole::Foreground)
 }

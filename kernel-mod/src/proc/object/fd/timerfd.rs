@@ -13,7 +13,7 @@ use super::{is_named, Holder, ObjectKind, Refusal};
 const READS_MAX: usize = 1000;
 
 pub(super) static KIND: ObjectKind = ObjectKind {
-    is_one: |file, info| is_named(file, info, b"[timerfd]"),
+    matches: |file, info| is_named(file, info, b"[timerfd]"),
     shared: Fact::TimerFd,
     automatic: None,
     describe,
@@ -28,7 +28,7 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
     let (status, expiry_ns) = read(file)?;
     let offset = holder.member.task.clock_offset(status.expiry_clock() as i32);
     let timer = status.with_expiry(expiry_ns.saturating_add_signed(offset), file.info().flags);
-    timer.map(FileKind::TimerFd).ok_or(Refusal::Because(Fact::OddTimerFd))
+    timer.map(FileKind::TimerFd).ok_or(Refusal::Blocked(Fact::OddTimerFd))
 }
 
 /// Corrects the flags that a restored timer shows. The restorer arms even a relative timer with
@@ -45,7 +45,7 @@ pub(crate) fn restore_flags(file: FileRef, timer: &TimerFd) -> kapi::Result<File
 }
 
 fn status(file: &FileRef) -> Result<Status, Refusal> {
-    Status::parse(&file.fdinfo()?).ok_or(Refusal::Because(Fact::OddTimerFd))
+    Status::parse(&file.fdinfo()?).ok_or(Refusal::Blocked(Fact::OddTimerFd))
 }
 
 /// The status and the expiry of the kernel's timer, both from the same side of that expiry.
@@ -57,7 +57,7 @@ fn read(file: &FileRef) -> Result<(Status, u64), Refusal> {
                 let remaining_ns = if is_queued { status.remaining_ns.max(1) } else { 0 };
                 return Ok((Status { remaining_ns, ..status }, expiry_ns));
             }
-            (Err(Errno::EOPNOTSUPP), ..) => return Err(Refusal::Because(Fact::OddTimerFd)),
+            (Err(Errno::EOPNOTSUPP), ..) => return Err(Refusal::Blocked(Fact::OddTimerFd)),
             _ => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use alloc::{sync::Arc, vec::Vec};
 
-use ckpt::{manifest::Memory, object::pagemap::PageRange, Final, Manifest};
+use ckpt::{manifest::Memory, object::pagemap::PageRange, FreezeImage, Manifest};
 use kapi::{
     fd::file_ref::FileRef, lock_class, task::Task, Errno, Mutex, Result, SpinLock, WaitQueue,
 };
@@ -10,7 +10,7 @@ use netproto::GlobalPid;
 use sched_migrate::table::Table;
 
 use crate::{
-    postcopy::space,
+    postcopy::address_space,
     proc::{object::locks::Detached, restore::syscalls::Lists},
 };
 
@@ -31,8 +31,8 @@ pub(crate) struct Progress {
 pub(crate) struct Member {
     pub(crate) manifest: Manifest,
     pub(crate) helper: Mutex<Option<Task>>,
-    pub(crate) final_part: SpinLock<Option<Arc<Final>>>,
-    pub(crate) space: Mutex<Option<space::Target>>,
+    pub(crate) freeze_image: SpinLock<Option<Arc<FreezeImage>>>,
+    pub(crate) space: Mutex<Option<address_space::Target>>,
     /// Pages of the manifest that were not inserted, because they lie beyond the end of their file.
     pub(crate) beyond_end: Mutex<Vec<PageRange>>,
     /// The files of the manifest, until the freeze image says which of them are still open.
@@ -56,7 +56,7 @@ impl Member {
     pub(super) fn new(manifest: Manifest) -> Result<Arc<Self>> {
         kapi::alloc::shared(Self {
             helper: Mutex::new(lock_class!(c"holon-helper"), None)?,
-            final_part: SpinLock::new(lock_class!(c"holon-final"), None)?,
+            freeze_image: SpinLock::new(lock_class!(c"holon-final"), None)?,
             space: Mutex::new(lock_class!(c"holon-space"), None)?,
             beyond_end: Mutex::new(lock_class!(c"holon-beyond-end"), Vec::new())?,
             prepared: Mutex::new(lock_class!(c"holon-prepared"), Vec::new())?,
@@ -79,8 +79,8 @@ impl Member {
         self.manifest.memory().ok_or(Errno::EINVAL)
     }
 
-    pub(crate) fn part(&self) -> Result<Arc<Final>> {
-        self.final_part.lock().clone().ok_or(Errno::EINVAL)
+    pub(crate) fn freeze_image(&self) -> Result<Arc<FreezeImage>> {
+        self.freeze_image.lock().clone().ok_or(Errno::EINVAL)
     }
 
     pub(crate) fn task(&self) -> Result<Task> {

@@ -6,7 +6,7 @@
 
 use super::Refusal;
 use crate::host::text;
-use holon_uapi::file::TREE_TYPE;
+use holon_uapi::file::FS_TYPE;
 use sched_migrate::eligible::{Fact, Object};
 use std::path::Path;
 
@@ -28,10 +28,10 @@ fn local_mount(table: &str) -> Option<&str> {
             Some((mount.split(' ').nth(4)?, source.split(' ').next()?))
         })
     };
-    mounts().find(|mount| *mount == ("/", TREE_TYPE))?;
+    mounts().find(|mount| *mount == ("/", FS_TYPE))?;
     let is_ours = |(path, kind): &(&str, &str)| match *path {
         "/" => true,
-        "/dev/shm" => *kind == TREE_TYPE,
+        "/dev/shm" => *kind == FS_TYPE,
         _ => NODE_LOCAL.iter().any(|top| Path::new(path).starts_with(top)),
     };
     mounts().find(|mount| !is_ours(mount)).map(|(path, _)| path)
@@ -47,10 +47,10 @@ mod tests {
             format!("9 1 0:5 / / rw - {root} 0:3 rw\n10 9 0:6 / /dev/pts rw - devpts x rw\n{more}")
         };
         let mount = "11 9 0:7 / /devel rw shared:1 - tmpfs none rw\n";
-        assert_eq!(local_mount(&table(TREE_TYPE, "")), None);
-        assert_eq!(local_mount(&table(TREE_TYPE, mount)), Some("/devel"));
-        let shm = |kind| table(TREE_TYPE, &format!("11 10 0:7 / /dev/shm rw - {kind} x rw\n"));
-        assert_eq!(local_mount(&shm(TREE_TYPE)), None);
+        assert_eq!(local_mount(&table(FS_TYPE, "")), None);
+        assert_eq!(local_mount(&table(FS_TYPE, mount)), Some("/devel"));
+        let shm = |kind| table(FS_TYPE, &format!("11 10 0:7 / /dev/shm rw - {kind} x rw\n"));
+        assert_eq!(local_mount(&shm(FS_TYPE)), None);
         assert_eq!(local_mount(&shm("tmpfs")), Some("/dev/shm"));
         assert_eq!(local_mount(&table("ext4", mount)), None);
     }

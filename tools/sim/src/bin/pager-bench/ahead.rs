@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use holon_sim::trace::Trace;
-use vm_remote::prefetch::{Prefetch, Shape};
+use vm_remote::prefetch::{Prefetcher, Shape};
 
 use crate::memory;
 use crate::policy;
@@ -56,7 +56,7 @@ impl Ahead for Block {
 
 /// Ours.
 struct Adaptive {
-    prefetch: Prefetch,
+    prefetch: Prefetcher,
     shape: Shape,
     open: HashMap<u64, Shape>,
 }
@@ -74,13 +74,13 @@ impl Ahead for Adaptive {
 
     fn touched(&mut self, page: u64) {
         if let Some(shape) = self.open.remove(&page) {
-            self.prefetch.touched(shape, Some(page));
+            self.prefetch.hit(shape, Some(page));
         }
     }
 
     fn went(&mut self, page: u64) {
         if let Some(shape) = self.open.remove(&page) {
-            self.prefetch.wasted(shape);
+            self.prefetch.miss(shape);
         }
     }
 }
@@ -90,7 +90,7 @@ fn make(name: &str) -> Box<dyn Ahead> {
         "nothing" => Box::new(Nothing),
         "block-of-8" => Box::new(Block),
         _ => Box::new(Adaptive {
-            prefetch: Prefetch::new(),
+            prefetch: Prefetcher::new(),
             shape: Shape::Around,
             open: HashMap::new(),
         }),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use holon_sim::trace::Trace;
-use vm_remote::cold::bits::Bits;
+use vm_remote::cold::bits::PageBitmap;
 use vm_remote::cold::regions::{RegionId, Regions};
 
 /// Pages that go at once.
@@ -252,7 +252,7 @@ impl Policy for Coldness {
         let (key, offset) = split(page);
         let id = self.id(key);
         if is_back {
-            self.regions.returned(id, offset);
+            self.regions.refaulted(id, offset);
         }
     }
 
@@ -291,7 +291,7 @@ impl Policy for Coldness {
 impl Coldness {
     fn round(&mut self, here: &HashSet<u64>) {
         for (number, key) in (0_u32..).zip(&self.keys) {
-            let (mut present, mut young) = (Bits::NONE, Bits::NONE);
+            let (mut present, mut young) = (PageBitmap::NONE, PageBitmap::NONE);
             for offset in 0..1_u16 << REGION_BITS {
                 let page = key << REGION_BITS | u64::from(offset);
                 if here.contains(&page) {
@@ -317,7 +317,7 @@ impl Coldness {
             for offset in pages.iter() {
                 let page = key << REGION_BITS | u64::from(offset);
                 if self.touched.contains(&page) {
-                    self.regions.kept(id, offset);
+                    self.regions.reset_age(id, offset);
                 } else if out.len() < BATCH {
                     self.regions.evicted(id, offset);
                     out.push(page);

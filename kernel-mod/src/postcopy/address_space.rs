@@ -25,7 +25,7 @@ pub(crate) use vm_remote::source::Release;
 
 use super::{
     get,
-    insert::{insert, Over},
+    insert::{insert, RangeKind},
     target::TargetSpace,
 };
 
@@ -74,7 +74,7 @@ pub(crate) fn settle_source(id: SpaceId) {
 /// Releases the address space of a cancelled move. Further requests get the reply "gone".
 pub(crate) fn drop_source(id: SpaceId) {
     if let Ok(postcopy) = get() {
-        postcopy.sources.call_off(id);
+        postcopy.sources.cancel(id);
     }
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn wait_for_dropped(limit: Duration) {
 
 /// The progress of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stat {
+pub(crate) struct TransferStatus {
     /// The number of remote pages that have been inserted.
     pub(crate) inserted: u64,
     /// How many of them have been neither fetched nor unmapped.
@@ -111,17 +111,17 @@ impl Target {
     /// Inserts remote pages into unpopulated anonymous memory, and returns how many were new. Fails
     /// with `EBUSY` if the range contains a local page.
     pub(crate) fn insert(&self, mm: &Mm, start: u64, pages: u64) -> Result<u64> {
-        insert(get()?, &self.space, mm, start, pages, Over::Holes)
+        insert(get()?, &self.space, mm, start, pages, RangeKind::Anon)
     }
 
     /// Like [`Self::insert`], but uses huge pages where no part has been inserted yet, if possible.
     pub(crate) fn insert_huge(&self, mm: &Mm, start: u64, pages: u64) -> Result<u64> {
-        insert(get()?, &self.space, mm, start, pages, Over::HugeHoles)
+        insert(get()?, &self.space, mm, start, pages, RangeKind::AnonHuge)
     }
 
     /// Like [`Self::insert`], but replaces pages of a private file mapping.
     pub(crate) fn replace(&self, mm: &Mm, start: u64, pages: u64) -> Result<u64> {
-        insert(get()?, &self.space, mm, start, pages, Over::Private)
+        insert(get()?, &self.space, mm, start, pages, RangeKind::PrivateFile)
     }
 
     /// Starts the stream when the process resumes. Fails with `EIO` if the memory is already lost.
@@ -138,9 +138,9 @@ impl Target {
         self.space.source
     }
 
-    pub(crate) fn stat(&self) -> Stat {
+    pub(crate) fn stat(&self) -> TransferStatus {
         let outstanding = get().map_or(0, |postcopy| self.outstanding(postcopy));
-        Stat {
+        TransferStatus {
             inserted: self.space.inserted.load(Ordering::Relaxed),
             outstanding,
             lost: self.space.is_lost(),
@@ -149,21 +149,21 @@ impl Target {
 
     // After the transfer has finished, the handle's counter may belong to another address space.
     fn outstanding(&self, postcopy: &super::Postcopy) -> u64 {
-        if self.is_over() {
+        if self.is_finished() {
             return 0;
         }
         postcopy.targets.outstanding(self.space.handle)
     }
 
-    fn is_over(&self) -> bool {
-        self.space.state(|state| state.phase()) == vm_remote::target::Phase::Over
+    fn is_finished(&self) -> bool {
+        self.space.state(|state| state.phase()) == vm_remote::target::Phase::Finished
     }
 
     /// Waits until no page is outstanding. Fails with `ETIMEDOUT`, with `EIO` if pages were lost,
     /// or with `ERESTARTSYS` on a fatal signal.
     pub(crate) fn wait_complete(&self, timeout: Duration) -> Result {
         let postcopy = get()?;
-        let ready = || self.is_over() || self.space.is_lost();
+        let ready = || self.is_finished() || self.space.is_lost();
         match postcopy.targets.changed.wait(Mode::Killable, Some(timeout), ready)? {
             Waited::TimedOut => Err(Errno::ETIMEDOUT),
             Waited::Ready if self.space.is_lost() => Err(Errno::EIO),
@@ -176,7 +176,7 @@ impl Drop for Target {
     fn drop(&mut self) {
         self.space.state(|state| state.abandon());
         if let Ok(postcopy) = get() {
-            if postcopy.targets.wants_attention(&self.space) {
+            if postcopy.targets.has_work(&self.space) {
                 postcopy.targets.enqueue(self.space.handle);
             }
         }

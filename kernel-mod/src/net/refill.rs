@@ -11,14 +11,14 @@ use super::transport::{Inner, Net};
 /// Wakes the thread if a pool is short of buffers. Never sleeps.
 pub(super) fn check(net: &Net, inner: &Inner) {
     if inner.transport.shortage().is_some() {
-        net.stock.notify();
+        net.refill.notify();
     }
 }
 
 pub(super) fn start(net: &'static Net) -> Result<KThread> {
     KThread::spawn(c"holon-stock", move || {
         while !thread::should_stop() {
-            net.stock.wait();
+            net.refill.wait();
             fill(net);
         }
     })

@@ -14,14 +14,14 @@ enum Due {
 
 /// The most recent ranges of packets received in a session.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Seen {
+pub(crate) struct ReceivedPackets {
     ranges: Ranges,
     largest_at: Instant,
     due: Due,
     unacked: u32,
 }
 
-impl Seen {
+impl ReceivedPackets {
     pub(crate) const fn new() -> Self {
         Self { ranges: Ranges::new(), largest_at: Instant::ZERO, due: Due::Never, unacked: 0 }
     }
@@ -116,7 +116,7 @@ mod tests {
     fn ranges_match_the_received_packets() {
         let mut x = 99_u64;
         for round in 0..200_u64 {
-            let mut seen = Seen::new();
+            let mut seen = ReceivedPackets::new();
             let mut all = BTreeSet::new();
             for _ in 0..60 {
                 x = x.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_runs_are_kept() {
-        let mut seen = Seen::new();
+        let mut seen = ReceivedPackets::new();
         for packet in (2..=200).step_by(2) {
             seen.on_packet(Instant::ZERO, Duration::from_ms(1), packet);
         }
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn acks_are_delayed_for_a_bounded_time() {
-        let mut seen = Seen::new();
+        let mut seen = ReceivedPackets::new();
         let delay = Duration::from_ms(1);
         for packet in 1..u64::from(ACK_EVERY) {
             seen.on_packet(Instant::ZERO, delay, packet);

@@ -9,7 +9,7 @@ use core::{
 use kapi::{
     alloc::boxed,
     fd::{file_ref::FileRef, proxy::Buffers},
-    fs::client::{Attr, Call, Mounted, Node, Open, PageRun},
+    fs::client::{Attr, Call, FileOps, InodeOps, Mounted, PageRun},
     lock_class, Errno, Result, SpinLock,
 };
 use netproto::{
@@ -19,9 +19,9 @@ use netproto::{
 
 use super::{
     cache::Content,
-    calls::{Answer, Ask},
+    calls::{RequestArgs, Response},
     file::File,
-    mount::View,
+    mount::Mount,
     names::Names,
     write,
 };
@@ -31,7 +31,7 @@ use crate::{
         wire::{self, DIRECTORY, REGULAR},
     },
     net,
-    remote_fd::take_over,
+    remote_fd::import_file,
 };
 
 /// Longer than the silence that ends a session, so a network fault alone never counts as a stall.
@@ -39,7 +39,7 @@ const STALL_TERMS: u64 = 5;
 
 /// A file of the home that the mount has a handle for.
 pub(super) struct Entry {
-    pub(super) view: Arc<View>,
+    pub(super) mount: Arc<Mount>,
     pub(super) handle: u64,
     /// The file type bits of its mode.
     pub(super) kind: u32,
@@ -55,18 +55,18 @@ pub(super) struct Entry {
     lookups: AtomicU64,
     inodes: AtomicU32,
     /// The number of the current lease, or 0. It is changed under the mount's lock.
-    grant: AtomicU64,
+    lease: AtomicU64,
     /// The number of a lease on only the mode and owner of a directory, or 0.
-    rights: AtomicU64,
+    permission_lease: AtomicU64,
     /// That lease is used for only one term, so that the next request can obtain a full one.
-    rights_until_ns: AtomicU64,
+    permission_lease_until_ns: AtomicU64,
     recalls: AtomicU64,
-    pub(super) known: SpinLock<Known>,
+    pub(super) cached: SpinLock<Cached>,
 }
 
 /// The cached attributes and directory listing of a file.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct Cached {
     pub(super) attr: Attr,
     /// The ID of the latest request that has updated the attributes.
     request: u64,
@@ -74,13 +74,13 @@ pub(super) struct Known {
 }
 
 impl Entry {
-    pub(super) fn new(mount: Arc<View>, handle: u64, kind: u32) -> Result<Self> {
-        let cached = SpinLock::new(lock_class!(c"holon-tree-known"), Known::default())?;
+    pub(super) fn new(mount: Arc<Mount>, handle: u64, kind: u32) -> Result<Self> {
+        let cached = SpinLock::new(lock_class!(c"holon-tree-known"), Cached::default())?;
         let (was_locked, lookups, inodes, lease, recalls) = Default::default();
         let (permission_lease, permission_lease_until_ns) = Default::default();
         let (was_chmoded, lacks_local_copy, has_own_change) = Default::default();
         Ok(Self {
-            view: mount,
+            mount,
             handle,
             kind,
             was_locked,
@@ -89,17 +89,17 @@ impl Entry {
             has_own_change,
             lookups,
             inodes,
-            grant: lease,
-            rights: permission_lease,
-            rights_until_ns: permission_lease_until_ns,
+            lease,
+            permission_lease,
+            permission_lease_until_ns,
             recalls,
-            known: cached,
+            cached,
         })
     }
 
     /// The number of the current lease, or 0 if there is none.
-    pub(super) fn grant(&self) -> u64 {
-        self.grant.load(Ordering::Acquire)
+    pub(super) fn lease(&self) -> u64 {
+        self.lease.load(Ordering::Acquire)
     }
 
     pub(super) fn recalls(&self) -> u64 {
@@ -107,30 +107,30 @@ impl Entry {
     }
 
     pub(super) fn has(&self, flag: u32) -> bool {
-        self.known.lock().attr.flags & flag != 0
+        self.cached.lock().attr.flags & flag != 0
     }
 
     /// The number of the file's lease and the content that it covers, if the home has named one.
     pub(super) fn content(&self) -> Result<Option<(u64, Content)>> {
-        if self.grant() != 0 && !self.view.is_in_term() {
+        if self.lease() != 0 && !self.mount.is_in_term() {
             self.renew_term()?;
         }
         // A lease begins only under this lock, so the attributes are those that came with it.
-        let cached = self.known.lock();
-        let (lease, Attr { version, size, .. }) = (self.grant(), cached.attr);
-        let content = Content { home: self.view.home, version, size };
+        let cached = self.cached.lock();
+        let (lease, Attr { version, size, .. }) = (self.lease(), cached.attr);
+        let content = Content { home: self.mount.home, version, size };
         Ok((lease != 0 && version != 0).then_some((lease, content)))
     }
 
     fn renew_term(&self) -> Result {
-        self.view.ask(&Ask::new(Op::RENEW, 0, 0)).map(drop)
+        self.mount.request(&RequestArgs::new(Op::RENEW, 0, 0)).map(drop)
     }
 
     /// Caches attributes. Replies can arrive out of order, so attributes without a lease replace
     /// neither newer nor leased ones.
-    pub(super) fn learn(&self, attr: &Attr, request: u64, lease: Option<u64>) {
-        let (mut cached, had) = (self.known.lock(), self.grant() != 0);
-        let (lease, permission_lease) = match attr.flags & fs::Attr::GRANTED {
+    pub(super) fn update_attr(&self, attr: &Attr, request: u64, lease: Option<u64>) {
+        let (mut cached, had) = (self.cached.lock(), self.lease() != 0);
+        let (lease, permission_lease) = match attr.flags & fs::Attr::LEASED {
             0 => (None, lease),
             _ => (lease, None),
         };
@@ -138,8 +138,8 @@ impl Entry {
             return;
         }
         let Attr { mode, uid, gid, flags, .. } = cached.attr;
-        let keeps_permissions =
-            lease.or(permission_lease).is_none() && self.rights.load(Ordering::Acquire) != 0;
+        let keeps_permissions = lease.or(permission_lease).is_none()
+            && self.permission_lease.load(Ordering::Acquire) != 0;
         let attr = &if keeps_permissions { Attr { mode, uid, gid, flags, ..*attr } } else { *attr };
         let version = |attr: &Attr| (attr.size, attr.seconds[2], attr.nanos[2]);
         let others_may_write =
@@ -149,19 +149,20 @@ impl Entry {
         }
         (cached.attr, cached.request) = (*attr, request.max(cached.request));
         if let Some(lease) = lease.filter(|_| !had) {
-            self.grant.store(lease, Ordering::Release);
+            self.lease.store(lease, Ordering::Release);
         }
         if let Some(permission_lease) = permission_lease {
-            self.rights.store(permission_lease, Ordering::Release);
-            self.rights_until_ns.store(net::now().after(wire::term()).as_ns(), Ordering::Release);
+            self.permission_lease.store(permission_lease, Ordering::Release);
+            self.permission_lease_until_ns
+                .store(net::now().after(wire::term()).as_ns(), Ordering::Release);
         }
     }
 
-    pub(super) fn recalled(&self) {
-        self.rights.store(0, Ordering::Release);
-        self.grant.store(0, Ordering::Release);
+    pub(super) fn end_lease(&self) {
+        self.permission_lease.store(0, Ordering::Release);
+        self.lease.store(0, Ordering::Release);
         self.recalls.fetch_add(1, Ordering::AcqRel);
-        let names = core::mem::take(&mut self.known.lock().names);
+        let names = core::mem::take(&mut self.cached.lock().names);
         drop(names);
     }
 
@@ -174,18 +175,18 @@ impl Entry {
         self.inodes.load(Ordering::Acquire) != 0
     }
 
-    pub(super) fn give_up(&self) -> u64 {
-        self.recalled();
+    pub(super) fn take_lookup_count(&self) -> u64 {
+        self.end_lease();
         self.lookups.swap(0, Ordering::AcqRel)
     }
 
     /// Sends a request about this file, and caches the attributes from the reply.
-    pub(super) fn ask(&self, request: &Ask<'_>) -> Result<Answer> {
-        let mut response = self.view.ask(request)?;
+    pub(super) fn request(&self, request: &RequestArgs<'_>) -> Result<Response> {
+        let mut response = self.mount.request(request)?;
         if request.op.changes_names() {
-            self.view.learn_changed(request, &mut response)?;
+            self.mount.update_changed_dirs(request, &mut response)?;
         }
-        self.view.learn(self, &mut response).map(|()| response)
+        self.mount.update_attr(self, &mut response).map(|()| response)
     }
 }
 
@@ -194,14 +195,14 @@ pub(super) struct Inode(Arc<Entry>);
 
 impl Inode {
     /// Counts a lookup that has returned this handle. The caller holds the mount's lock.
-    pub(super) fn once_more(entry: &Arc<Entry>) -> Self {
+    pub(super) fn from_lookup(entry: &Arc<Entry>) -> Self {
         entry.lookups.fetch_add(1, Ordering::AcqRel);
         entry.inodes.fetch_add(1, Ordering::AcqRel);
         Self(entry.clone())
     }
 
-    fn opening<'a>(&self, call: &Call<'a>) -> Ask<'a> {
-        Ask { flags: call.flags & open::FLAGS, ..Ask::of(call, self.handle) }
+    fn open_request<'a>(&self, call: &Call<'a>) -> RequestArgs<'a> {
+        RequestArgs { flags: call.flags & open::FLAGS, ..RequestArgs::of(call, self.handle) }
     }
 }
 
@@ -223,24 +224,24 @@ impl Deref for Inode {
 impl Drop for Inode {
     fn drop(&mut self) {
         if self.inodes.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.view.note_unused();
+            self.mount.note_unused();
         }
     }
 }
 
-impl Node for Inode {
+impl InodeOps for Inode {
     fn handle(&self) -> u64 {
         self.handle
     }
 
-    fn grant(&self) -> u64 {
-        self.0.grant()
+    fn lease(&self) -> u64 {
+        self.0.lease()
     }
 
-    fn rights(&self) -> u64 {
-        match self.0.grant() {
-            0 if net::now().as_ns() < self.rights_until_ns.load(Ordering::Acquire) => {
-                self.rights.load(Ordering::Acquire)
+    fn permission_lease(&self) -> u64 {
+        match self.0.lease() {
+            0 if net::now().as_ns() < self.permission_lease_until_ns.load(Ordering::Acquire) => {
+                self.permission_lease.load(Ordering::Acquire)
             }
             lease => lease,
         }
@@ -251,11 +252,11 @@ impl Node for Inode {
     }
 
     fn is_in_term(&self) -> bool {
-        self.view.is_in_term()
+        self.mount.is_in_term()
     }
 
     fn attr(&self) -> Attr {
-        self.known.lock().attr
+        self.cached.lock().attr
     }
 
     fn stall_ns(&self) -> u64 {
@@ -267,25 +268,25 @@ impl Node for Inode {
     }
 
     fn await_closes(&self) -> Result {
-        self.view.closes.wait(&self.view)
+        self.mount.closes.wait(&self.mount)
     }
 
     fn mounted(&self) -> &Mounted {
-        &self.view.mounted
+        &self.mount.mounted
     }
 
-    fn next_stored(&self, after: u64) -> u64 {
-        self.view.next_stored(after).unwrap_or(0)
+    fn next_dirty(&self, after: u64) -> u64 {
+        self.mount.next_dirty(after).unwrap_or(0)
     }
 
     fn call(&self, mut call: Call<'_>) -> Result<u64> {
         if matches!(Op(call.code), Op::CHMOD | Op::SET_XATTR) {
             self.was_chmoded.store(true, Ordering::Release);
         }
-        self.ask(&Ask::of(&call, self.handle))?.result(&mut call)
+        self.request(&RequestArgs::of(&call, self.handle))?.result(&mut call)
     }
 
-    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn Node>> {
+    fn lookup(&self, name: &[u8], automount: bool) -> Result<Box<dyn InodeOps>> {
         if self.lacks(name) {
             counters::MISSING_KNOWN.add(1);
             return Err(Errno::ENOENT);
@@ -296,28 +297,32 @@ impl Node for Inode {
         // The directory is being read as well as changed, so have the next path lookup ask for a
         // full lease.
         if self.has_own_change.swap(false, Ordering::Relaxed) {
-            self.rights_until_ns.store(0, Ordering::Release);
+            self.permission_lease_until_ns.store(0, Ordering::Release);
         }
         counters::LOOKUPS.add(1);
         let flags = automount.into();
-        let response = self.view.ask(&Ask { name, flags, ..Ask::new(Op::LOOKUP, self.handle, 0) });
+        let response = self.mount.request(&RequestArgs {
+            name,
+            flags,
+            ..RequestArgs::new(Op::LOOKUP, self.handle, 0)
+        });
         if matches!(response, Err(Errno::ENOENT)) {
-            self.missed();
+            self.count_miss();
         }
-        let inode = self.view.take(&mut response?)?;
+        let inode = self.mount.take_inode(&mut response?)?;
         if inode.kind != DIRECTORY {
             self.count_lookup();
         }
         Ok(boxed(inode)?)
     }
 
-    fn create(&self, mut call: Call<'_>) -> Result<(Box<dyn Node>, Box<dyn Open>)> {
-        let request = self.opening(&call);
-        let mut response = self.view.ask(&request)?;
+    fn create(&self, mut call: Call<'_>) -> Result<(Box<dyn InodeOps>, Box<dyn FileOps>)> {
+        let request = self.open_request(&call);
+        let mut response = self.mount.request(&request)?;
         if request.op.changes_names() {
-            self.view.learn_changed(&request, &mut response)?;
+            self.mount.update_changed_dirs(&request, &mut response)?;
         }
-        let inode = self.view.take(&mut response)?;
+        let inode = self.mount.take_inode(&mut response)?;
         let file = File::new(&inode.0, response.take_open()?, call.flags, open::PLAIN);
         response.result(&mut call)?;
         if request.op == Op::ADOPT {
@@ -330,21 +335,25 @@ impl Node for Inode {
         Ok((boxed(inode)?, boxed(file)?))
     }
 
-    fn open(&self, call: Call<'_>) -> Result<Box<dyn Open>> {
+    fn open(&self, call: Call<'_>) -> Result<Box<dyn FileOps>> {
         let [how, ..] = call.args;
-        let id = if how == open::LATE { 0 } else { self.ask(&self.opening(&call))?.take_open()? };
+        let id = if how == open::DEFERRED {
+            0
+        } else {
+            self.request(&self.open_request(&call))?.take_open()?
+        };
         Ok(boxed(File::new(&self.0, id, call.flags, how))?)
     }
 
     fn stream(&self, call: Call<'_>) -> Result<FileRef> {
-        let mut response = self.ask(&self.opening(&call))?;
+        let mut response = self.request(&self.open_request(&call))?;
         // This keeps the remote file open at home until we have our own reference.
         let _open = File::new(&self.0, response.take_open()?, call.flags, open::STREAM);
-        take_over(self.view.home, FileId(response.head()?.value.get()), call.flags)
+        import_file(self.mount.home, FileId(response.header()?.value.get()), call.flags)
     }
 
-    fn give_up(&self) -> u64 {
-        self.0.give_up()
+    fn take_lookup_count(&self) -> u64 {
+        self.0.take_lookup_count()
     }
 
     fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>) {

@@ -32,7 +32,7 @@ impl Ceiling {
 
 /// The capabilities allowed with these credentials, or `None` if no ceiling covers them.
 #[must_use]
-pub fn admit(ceilings: &[Ceiling], user: u32, group: u32, groups: &[u32]) -> Option<u64> {
+pub fn authorize(ceilings: &[Ceiling], user: u32, group: u32, groups: &[u32]) -> Option<u64> {
     let covering = ceilings.iter().filter(|ceiling| ceiling.covers(user, group, groups));
     covering.map(|ceiling| ceiling.caps).reduce(|all, caps| all | caps)
 }
@@ -48,18 +48,18 @@ mod tests {
     #[test]
     fn an_unprivileged_job_has_only_its_own_credentials() {
         let job = [of(1000, 0)];
-        assert_eq!(admit(&job, 1000, 1000, &[20, 787]), Some(0));
-        assert_eq!(admit(&job, 0, 1000, &[20, 787]), None);
-        assert_eq!(admit(&job, 1000, 0, &[20, 787]), None);
-        assert_eq!(admit(&job, 1000, 1000, &[6, 20, 787]), None);
-        assert_eq!(admit(&job, 1000, 1000, &[787]), None);
-        assert_eq!(admit(&[], 1000, 1000, &[20, 787]), None);
+        assert_eq!(authorize(&job, 1000, 1000, &[20, 787]), Some(0));
+        assert_eq!(authorize(&job, 0, 1000, &[20, 787]), None);
+        assert_eq!(authorize(&job, 1000, 0, &[20, 787]), None);
+        assert_eq!(authorize(&job, 1000, 1000, &[6, 20, 787]), None);
+        assert_eq!(authorize(&job, 1000, 1000, &[787]), None);
+        assert_eq!(authorize(&[], 1000, 1000, &[20, 787]), None);
     }
 
     #[test]
     fn root_needs_capabilities_to_assume_other_ids() {
-        assert_eq!(admit(&[of(0, u64::MAX)], 5, 6, &[]), Some(u64::MAX));
-        assert_eq!(admit(&[of(0, CAP_SETGID)], 5, 6, &[]), None);
-        assert_eq!(admit(&[of(0, 2), of(1000, 0)], 1000, 1000, &[20, 787]), Some(0));
+        assert_eq!(authorize(&[of(0, u64::MAX)], 5, 6, &[]), Some(u64::MAX));
+        assert_eq!(authorize(&[of(0, CAP_SETGID)], 5, 6, &[]), None);
+        assert_eq!(authorize(&[of(0, 2), of(1000, 0)], 1000, 1000, &[20, 787]), Some(0));
     }
 }

@@ -10,24 +10,24 @@ use crate::stream::Chunk;
 
 /// The progress of one huge page's transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Whole {
+pub struct HugeFetch {
     frame: u64,
     page: u64,
-    asked: u64,
-    came: u64,
+    requested: u64,
+    received: u64,
 }
 
-impl Whole {
+impl HugeFetch {
     /// Starts tracking the huge page that contains `page`, which `frame` represents. Returns `None`
     /// if the two have different offsets within a huge page.
     #[must_use]
-    pub fn around(frame: u64, page: u64) -> Option<Self> {
+    pub fn containing(frame: u64, page: u64) -> Option<Self> {
         let offset = page % HUGE_PAGES;
         (frame % HUGE_PAGES == offset).then(|| Self {
             frame: frame.saturating_sub(offset),
             page: page.saturating_sub(offset),
-            asked: 0,
-            came: 0,
+            requested: 0,
+            received: 0,
         })
     }
 
@@ -45,31 +45,31 @@ impl Whole {
 
     /// Whether `frame` belongs to this huge page.
     #[must_use]
-    pub fn has(&self, frame: u64) -> bool {
+    pub fn contains(&self, frame: u64) -> bool {
         frame.checked_sub(self.frame).is_some_and(|offset| offset < HUGE_PAGES)
     }
 
     /// Returns up to `max` pages to request next, or `None` if all have been requested.
     pub fn next(&mut self, max: u64) -> Option<Chunk> {
-        let pages = HUGE_PAGES.saturating_sub(self.asked).min(max);
+        let pages = HUGE_PAGES.saturating_sub(self.requested).min(max);
         let chunk = Chunk {
-            frame: self.frame.saturating_add(self.asked),
-            page: self.page.saturating_add(self.asked),
+            frame: self.frame.saturating_add(self.requested),
+            page: self.page.saturating_add(self.requested),
             pages,
         };
-        self.asked = self.asked.saturating_add(pages);
+        self.requested = self.requested.saturating_add(pages);
         (pages > 0).then_some(chunk)
     }
 
     /// Undoes the last [`Self::next`], whose request could not be started.
-    pub fn take_back(&mut self, chunk: &Chunk) {
-        self.asked = self.asked.saturating_sub(chunk.pages);
+    pub fn undo_next(&mut self, chunk: &Chunk) {
+        self.requested = self.requested.saturating_sub(chunk.pages);
     }
 
     /// Records replies for `pages` pages, and returns whether the huge page is complete.
-    pub fn came(&mut self, pages: u64) -> bool {
-        self.came = self.came.saturating_add(pages);
-        self.came >= HUGE_PAGES
+    pub fn receive(&mut self, pages: u64) -> bool {
+        self.received = self.received.saturating_add(pages);
+        self.received >= HUGE_PAGES
     }
 }
 
@@ -79,15 +79,20 @@ mod tests {
 
     #[test]
     fn is_found_from_any_of_its_pages() {
-        let huge = Whole::around(1024 + 7, 512 * 9 + 7).expect("equal offsets");
+        let huge = HugeFetch::containing(1024 + 7, 512 * 9 + 7).expect("equal offsets");
         assert_eq!((huge.frame(), huge.page()), (1024, 512 * 9));
-        assert!(huge.has(1024) && huge.has(1535) && !huge.has(1023) && !huge.has(1536));
-        assert_eq!(Whole::around(1024, 7), None);
+        assert!(
+            huge.contains(1024)
+                && huge.contains(1535)
+                && !huge.contains(1023)
+                && !huge.contains(1536)
+        );
+        assert_eq!(HugeFetch::containing(1024, 7), None);
     }
 
     #[test]
     fn requests_each_page_once_in_order() {
-        let mut huge = Whole::around(512, 2048).expect("equal offsets");
+        let mut huge = HugeFetch::containing(512, 2048).expect("equal offsets");
         let mut next = 0;
         for max in [32, 16, 32, 500] {
             let chunk = huge.next(max).expect("more");
@@ -102,12 +107,12 @@ mod tests {
 
     #[test]
     fn completes_when_every_page_has_arrived() {
-        let mut huge = Whole::around(0, 0).expect("equal offsets");
+        let mut huge = HugeFetch::containing(0, 0).expect("equal offsets");
         let chunk = huge.next(32).expect("more");
-        huge.take_back(&chunk);
+        huge.undo_next(&chunk);
         assert_eq!(huge.next(32), Some(chunk));
-        assert!(!huge.came(480));
-        assert!(!huge.came(31));
-        assert!(huge.came(1));
+        assert!(!huge.receive(480));
+        assert!(!huge.receive(31));
+        assert!(huge.receive(1));
     }
 }

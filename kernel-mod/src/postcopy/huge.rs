@@ -10,27 +10,27 @@
 use alloc::vec::Vec;
 
 use kapi::mm::{
-    evict::MmName,
-    page::{frame_kind, BackBatch, FrameKind, HugePage, Page},
+    evict::WeakMm,
+    page::{frame_kind, FrameKind, HugePage, Page, SwapInBatch},
 };
-use vm_remote::{fetch::Fetch, limits::HUGE_PAGES, stream::Chunk, tag::Tag, whole::Whole};
+use vm_remote::{fetch::Fetch, huge::HugeFetch, limits::HUGE_PAGES, stream::Chunk, tag::Tag};
 
 use super::{
     batch::Batch,
     fetch::{Fetches, PageSet},
     stats,
-    stream::hold_back,
+    stream::yield_to_faults,
     target::TargetSpace,
 };
 
 /// Two transfers overlap, so that the window stays full while the last replies of one arrive.
-const MOST: usize = 2;
+const TRANSFERS_MAX: usize = 2;
 
 /// The attempts to install a huge page. A concurrent fault can keep the frame busy for a moment.
 const TRIES: u32 = 4;
 
-struct Filling {
-    whole: Whole,
+struct Transfer {
+    progress: HugeFetch,
     huge: HugePage,
     /// The base pages of `huge`. An entry is `None` while a request has it, or if it is gone.
     parts: Vec<Option<Page>>,
@@ -38,89 +38,89 @@ struct Filling {
 
 /// A worker's huge page transfers, which all belong to one address space.
 #[derive(Default)]
-pub(super) struct Wholes([Option<Filling>; MOST]);
+pub(super) struct HugeFetches([Option<Transfer>; TRANSFERS_MAX]);
 
 /// How to fetch a remote page.
-pub(super) enum Way {
+pub(super) enum FetchMode {
     /// As a base page.
     Single,
     /// As part of a huge page, whose transfer has begun. The value is its last page number.
-    Whole(u64),
+    Huge(u64),
     /// After one of the current transfers has finished.
-    Full,
+    Wait,
     /// In a later pass, because its huge page can be neither allocated nor split now. The value is
     /// the last page number to skip.
-    Later(u64),
+    Skip(u64),
 }
 
 /// The outcome of a finished request.
 #[derive(Default)]
-pub(super) struct Came {
+pub(super) struct Outcome {
     /// The number of pages installed, which is zero until the huge page is complete.
-    pub(super) moved: u64,
+    pub(super) installed: u64,
     /// Whether the source reported a page as gone.
     pub(super) gone: bool,
 }
 
-impl Filling {
-    fn new(progress: Whole) -> Option<Self> {
+impl Transfer {
+    fn new(progress: HugeFetch) -> Option<Self> {
         #[cfg(feature = "selftest")]
-        if !super::selftest::has_huge() {
+        if !super::selftest::may_allocate_huge() {
             return None;
         }
         let mut parts = Vec::new();
         parts.try_reserve_exact(HUGE_PAGES as usize).ok()?;
         let mut huge = HugePage::new()?;
-        parts.extend(huge.parts().map(Some));
-        Some(Self { whole: progress, huge, parts })
+        parts.extend(huge.subpages().map(Some));
+        Some(Self { progress, huge, parts })
     }
 
-    fn places(&mut self, chunk: &Chunk) -> impl Iterator<Item = &mut Option<Page>> {
-        let first = chunk.frame.saturating_sub(self.whole.frame());
+    fn parts_of(&mut self, chunk: &Chunk) -> impl Iterator<Item = &mut Option<Page>> {
+        let first = chunk.frame.saturating_sub(self.progress.frame());
         self.parts.iter_mut().skip(first as usize).take(chunk.pages as usize)
     }
 }
 
-impl Wholes {
+impl HugeFetches {
     pub(super) fn is_empty(&self) -> bool {
         self.0.iter().all(Option::is_none)
     }
 
     /// Whether `frame` belongs to one of the transfers.
-    pub(super) fn has(&self, frame: u64) -> bool {
-        self.0.iter().flatten().any(|transfer| transfer.whole.has(frame))
+    pub(super) fn contains(&self, frame: u64) -> bool {
+        self.0.iter().flatten().any(|transfer| transfer.progress.contains(frame))
     }
 
     /// Returns the next chunk to request, and the index of its transfer.
     pub(super) fn next(&mut self, max: u64) -> Option<(Chunk, usize)> {
         let mut all = self.0.iter_mut().enumerate();
-        all.find_map(|(at, transfer)| Some((transfer.as_mut()?.whole.next(max)?, at)))
+        all.find_map(|(at, transfer)| Some((transfer.as_mut()?.progress.next(max)?, at)))
     }
 
     /// Takes the destination pages for `chunk` out of a transfer.
-    pub(super) fn pages(&mut self, at: usize, chunk: &Chunk) -> PageSet {
+    pub(super) fn take_pages(&mut self, at: usize, chunk: &Chunk) -> PageSet {
         let mut set = PageSet::empty();
         if let Some(transfer) = &mut self.0[at] {
-            for (entry, part) in set.pages.iter_mut().zip(transfer.places(chunk)) {
+            for (entry, part) in set.pages.iter_mut().zip(transfer.parts_of(chunk)) {
                 *entry = part.take();
             }
         }
         set
     }
 
-    fn give_back(&mut self, at: usize, chunk: &Chunk, set: PageSet) {
+    fn return_pages(&mut self, at: usize, chunk: &Chunk, set: PageSet) {
         if let Some(transfer) = &mut self.0[at] {
-            for (entry, part) in set.pages.into_iter().zip(transfer.places(chunk)) {
+            for (entry, part) in set.pages.into_iter().zip(transfer.parts_of(chunk)) {
                 *part = entry;
             }
         }
     }
 
     /// Undoes [`Self::next`] and [`Self::take_pages`] for a request that could not be registered.
-    pub(super) fn take_back(&mut self, at: usize, chunk: &Chunk, set: PageSet) {
-        self.give_back(at, chunk, set);
+    pub(super) fn undo_next(&mut self, at: usize, chunk: &Chunk, set: PageSet) {
+        self.return_pages(at, chunk, set);
         if let Some(transfer) = &mut self.0[at] {
-            transfer.whole.take_back(chunk);
+            transfer.progress.undo_next(chunk);
         }
     }
 
@@ -128,44 +128,44 @@ impl Wholes {
     #[inline(never)]
     pub(super) fn begin(
         &mut self,
-        installer: &mut BackBatch,
+        installer: &mut SwapInBatch,
         space: &TargetSpace,
-        mm: Option<&MmName>,
+        mm: Option<&WeakMm>,
         (frame, page): (u64, u64),
-    ) -> Way {
-        let Some(progress) = Whole::around(frame, page) else { return Way::Single };
+    ) -> FetchMode {
+        let Some(progress) = HugeFetch::containing(frame, page) else { return FetchMode::Single };
         let last = progress.page() + (HUGE_PAGES - 1);
         let kind = frame_kind(progress.frame());
         if kind == FrameKind::Single {
-            return Way::Single;
+            return FetchMode::Single;
         }
         let Some(free) = self.0.iter_mut().find(|transfer| transfer.is_none()) else {
-            return Way::Full;
+            return FetchMode::Wait;
         };
         // Prefer to split a frame that is only partly mapped, and to fetch any other as a huge
         // page. Each method is the fallback for the other.
-        let is_split = kind == FrameKind::Parts && split(installer, space, mm, &progress);
+        let is_split = kind == FrameKind::PteMapped && split(installer, space, mm, &progress);
         if !is_split {
-            *free = Filling::new(progress);
+            *free = Transfer::new(progress);
         }
         if free.is_some() {
-            Way::Whole(last)
+            FetchMode::Huge(last)
         } else if is_split || split(installer, space, mm, &progress) {
-            Way::Single
+            FetchMode::Single
         } else {
-            Way::Later(last)
+            FetchMode::Skip(last)
         }
     }
 
     /// Takes back the pages of a finished request, and installs the huge page if it is complete.
     #[inline(never)]
-    pub(super) fn came(
+    pub(super) fn handle_reply(
         &mut self,
         at: usize,
         (chunk, fetch, set): (&Chunk, &Fetch, PageSet),
-        (installer, space, fetches): (&mut BackBatch, &TargetSpace, &Fetches),
-    ) -> Came {
-        let mut outcome = Came::default();
+        (installer, space, fetches): (&mut SwapInBatch, &TargetSpace, &Fetches),
+    ) -> Outcome {
+        let mut outcome = Outcome::default();
         let mut set = set;
         for (entry, offset) in set.pages.iter_mut().zip(0u16..) {
             if entry.is_some() && fetch.is_gone(offset) {
@@ -173,37 +173,37 @@ impl Wholes {
                 outcome.gone = true;
             }
         }
-        self.give_back(at, chunk, set);
+        self.return_pages(at, chunk, set);
         let is_complete =
-            self.0[at].as_mut().is_some_and(|transfer| transfer.whole.came(chunk.pages));
+            self.0[at].as_mut().is_some_and(|transfer| transfer.progress.receive(chunk.pages));
         if let Some(transfer) = self.0[at].take_if(|_| is_complete) {
-            outcome.moved = finish(transfer, installer, space, fetches);
+            outcome.installed = install(transfer, installer, space, fetches);
         }
         outcome
     }
 }
 
 fn split(
-    installer: &mut BackBatch,
+    installer: &mut SwapInBatch,
     space: &TargetSpace,
-    mm: Option<&MmName>,
-    progress: &Whole,
+    mm: Option<&WeakMm>,
+    progress: &HugeFetch,
 ) -> bool {
     let tag = Tag::new(space.handle, progress.page());
-    let mm = mm.and_then(MmName::get);
+    let mm = mm.and_then(WeakMm::pin);
     tag.zip(mm).is_some_and(|(tag, mm)| installer.split(&mm, progress.frame(), tag.word()).is_ok())
 }
 
 /// Installs a fetched huge page, as base pages if necessary. Returns the number of base pages that
 /// became local.
 #[inline(never)]
-fn finish(
-    transfer: Filling,
-    installer: &mut BackBatch,
+fn install(
+    transfer: Transfer,
+    installer: &mut SwapInBatch,
     space: &TargetSpace,
     fetches: &Fetches,
 ) -> u64 {
-    let Filling { whole: progress, mut huge, parts } = transfer;
+    let Transfer { progress, mut huge, parts } = transfer;
     let Some(tag) = Tag::new(space.handle, progress.page()) else { return 0 };
     let mut fetched = [false; HUGE_PAGES as usize];
     for (fetched, part) in fetched.iter_mut().zip(parts) {
@@ -213,7 +213,7 @@ fn finish(
         if fetched.contains(&false) || frame_kind(progress.frame()) != FrameKind::Huge {
             break;
         }
-        huge = match installer.run_huge(progress.frame(), tag.word(), huge) {
+        huge = match installer.swap_in_huge(progress.frame(), tag.word(), huge) {
             Ok(()) => {
                 stats::PAGES_FETCHED_STREAM.add(HUGE_PAGES);
                 stats::HUGE_HOME.add(1);
@@ -221,33 +221,33 @@ fn finish(
             }
             Err(huge) => huge,
         };
-        hold_back(fetches);
+        yield_to_faults(fetches);
     }
     if frame_kind(progress.frame()) != FrameKind::Single {
-        let mm = space.places.lock().mm.clone();
+        let mm = space.pages.lock().mm.clone();
         // If the split fails too, a later pass fetches the pages again.
         split(installer, space, mm.as_ref(), &progress);
     }
-    by_page(huge, &progress, &fetched, installer, space)
+    install_base_pages(huge, &progress, &fetched, installer, space)
 }
 
 #[inline(never)]
-fn by_page(
+fn install_base_pages(
     mut huge: HugePage,
-    progress: &Whole,
+    progress: &HugeFetch,
     fetched: &[bool],
-    installer: &mut BackBatch,
+    installer: &mut SwapInBatch,
     space: &TargetSpace,
 ) -> u64 {
     let chunk = Chunk { frame: progress.frame(), page: progress.page(), pages: HUGE_PAGES };
     let (mut batch, mut installed) = (Batch::default(), 0);
-    for ((part, fetched), offset) in huge.parts().zip(fetched).zip(0..) {
+    for ((part, fetched), offset) in huge.subpages().zip(fetched).zip(0..) {
         let Some(mut page) = fetched.then(Page::new).and_then(Result::ok) else { continue };
         page.bytes_mut().copy_from_slice(part.bytes());
         if batch.is_full() {
-            installed += core::mem::take(&mut batch).bring_back(installer);
+            installed += core::mem::take(&mut batch).install(installer);
         }
         batch.push(space, &chunk, offset, page);
     }
-    installed + batch.bring_back(installer)
+    installed + batch.install(installer)
 }

@@ -12,39 +12,39 @@ use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligne
 
 use crate::error::{DatagramError, DecodeError};
 use crate::id::{RequestId, SpaceId};
-use crate::limits::{LINK_HEADER_LEN, PAGE_LEN, PARTS_MAX};
+use crate::limits::{FRAGMENTS_MAX, LINK_HEADER_LEN, PAGE_LEN};
 use crate::msg::page::{PageStatus, INDEX_END};
-use crate::msg::rswap::{Seal, Status};
+use crate::msg::rswap::{PageCheck, Status};
 use crate::msg::{check_zero, exact};
 use crate::page::Addresses;
 use crate::wire::header::{tag, DatagramKind, Header, Incarnations};
 
 /// The length of the reply header, which follows the datagram header.
-const HEAD_LEN: usize = 32;
+const REPLY_HEADER_LEN: usize = 32;
 
 /// The length of both headers, which precede the data.
-pub const FRONT_LEN: usize = LINK_HEADER_LEN + HEAD_LEN;
+pub const DATA_OFFSET: usize = LINK_HEADER_LEN + REPLY_HEADER_LEN;
 
 // A fragment must fit the minimum MTU, less the IP and UDP headers.
-const _: () = assert!(FRONT_LEN + PAGE_LEN.div_ceil(PARTS_MAX) <= 1280 - 48);
+const _: () = assert!(DATA_OFFSET + PAGE_LEN.div_ceil(FRAGMENTS_MAX) <= 1280 - 48);
 
 /// One fragment of a page's data. All fragments except the last have the same length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Part {
+pub struct Fragment {
     /// The index in `0..count`, or zero if there is no data.
     pub number: u8,
     /// The number of fragments, or zero if there is no data.
     pub count: u8,
 }
 
-impl Part {
+impl Fragment {
     /// The value for a reply without data.
     pub const NONE: Self = Self { number: 0, count: 0 };
 
     /// Splits `len` bytes into nonempty fragments for datagrams of at most `payload_max` bytes.
     pub fn all(len: usize, payload_max: usize) -> impl Iterator<Item = Self> {
-        let most = PARTS_MAX.min(len);
-        let fits = |count: &usize| FRONT_LEN.saturating_add(len.div_ceil(*count)) <= payload_max;
+        let most = FRAGMENTS_MAX.min(len);
+        let fits = |count: &usize| DATA_OFFSET.saturating_add(len.div_ceil(*count)) <= payload_max;
         let count = (1..=most).find(fits).unwrap_or(most);
         // Recompute the count, because rounding the fragment length up may leave the last fragment
         // empty.
@@ -79,7 +79,7 @@ impl Part {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
     /// A page of a space, in answer to a [`crate::msg::page::PageGet`].
-    Space {
+    PostCopy {
         /// The address space.
         space: SpaceId,
         /// The page's number.
@@ -101,7 +101,7 @@ pub enum Subject {
 impl Subject {
     const fn has_content(self) -> bool {
         match self {
-            Self::Space { status, .. } => matches!(status, PageStatus::Data),
+            Self::PostCopy { status, .. } => matches!(status, PageStatus::Data),
             Self::Swapped { status, .. } => matches!(status, Status::Done),
         }
     }
@@ -109,22 +109,22 @@ impl Subject {
 
 /// The header of one reply datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Piece {
+pub struct FaultReply {
     /// The request that is answered.
     pub request: RequestId,
     /// The page.
     pub subject: Subject,
     /// The checksum and length of the complete data, or [`PageCheck::NONE`] if there is none.
-    pub seal: Seal,
+    pub check: PageCheck,
     /// The fragment that this datagram carries.
-    pub part: Part,
+    pub fragment: Fragment,
 }
 
-impl Piece {
+impl FaultReply {
     /// The byte range of this fragment within the complete data.
     #[must_use]
     pub fn range(&self) -> Range<usize> {
-        self.part.range(self.seal.len.into())
+        self.fragment.range(self.check.len.into())
     }
 }
 
@@ -134,45 +134,45 @@ struct Wire {
     name: U64,
     number: U64,
     page_sum: U32,
-    sort: u8,
+    subject_type: u8,
     status: u8,
-    part: u8,
+    fragment: u8,
     count: u8,
     len: U16,
     zero: [u8; 6],
 }
 
-const _: () = assert!(size_of::<Wire>() == HEAD_LEN);
+const _: () = assert!(size_of::<Wire>() == REPLY_HEADER_LEN);
 
-const SPACE: u8 = 1;
+const POST_COPY: u8 = 1;
 const SWAPPED: u8 = 2;
 
 /// Encodes the headers that precede a fragment's data.
 #[must_use]
-pub fn encode(addresses: &Addresses, reply: &Piece) -> [u8; FRONT_LEN] {
+pub fn encode(addresses: &Addresses, reply: &FaultReply) -> [u8; DATA_OFFSET] {
     let (name, number, subject_type, status) = match reply.subject {
-        Subject::Space { space, index, status } => (space.0, index, SPACE, status.number()),
+        Subject::PostCopy { space, index, status } => (space.0, index, POST_COPY, status.number()),
         Subject::Swapped { entry, generation, status } => {
             (u64::from(entry), generation, SWAPPED, status.number())
         }
     };
-    let head: [u8; HEAD_LEN] = transmute!(Wire {
+    let head: [u8; REPLY_HEADER_LEN] = transmute!(Wire {
         name: U64::new(name),
         number: U64::new(number),
-        page_sum: U32::new(reply.seal.sum),
-        sort: subject_type,
+        page_sum: U32::new(reply.check.sum),
+        subject_type,
         status,
-        part: reply.part.number,
-        count: reply.part.count,
-        len: U16::new(reply.seal.len),
+        fragment: reply.fragment.number,
+        count: reply.fragment.count,
+        len: U16::new(reply.check.len),
         zero: [0; 6],
     });
-    let mut front = [0; FRONT_LEN];
-    if let Some(place) = front.last_chunk_mut::<HEAD_LEN>() {
+    let mut front = [0; DATA_OFFSET];
+    if let Some(place) = front.last_chunk_mut::<REPLY_HEADER_LEN>() {
         *place = head;
     }
     let header = Header {
-        kind: DatagramKind::Piece,
+        kind: DatagramKind::FaultReply,
         source: addresses.source,
         destination: addresses.destination,
         incarnations: Incarnations::Tag(tag(
@@ -196,30 +196,30 @@ pub fn encode(addresses: &Addresses, reply: &Piece) -> [u8; FRONT_LEN] {
 /// # Errors
 /// The first check that fails, or [`DatagramError::WrongPath`] if the datagram is not a reply.
 pub fn decode(
-    front: &[u8; FRONT_LEN],
+    front: &[u8; DATA_OFFSET],
     content_len: usize,
-) -> Result<(Header, Piece), DatagramError> {
+) -> Result<(Header, FaultReply), DatagramError> {
     let (header, body) = Header::decode(front)?;
-    if header.kind != DatagramKind::Piece {
+    if header.kind != DatagramKind::FaultReply {
         return Err(DatagramError::WrongPath);
     }
     if header.source_session != 0 || header.destination_session != 0 {
         return Err(DatagramError::BadField);
     }
     let request = RequestId(header.packet);
-    let reply = decode_head(request, body).map_err(|_| DatagramError::Malformed)?;
+    let reply = decode_header(request, body).map_err(|_| DatagramError::Malformed)?;
     if reply.range().len() != content_len {
         return Err(DatagramError::BadLength);
     }
     Ok((header, reply))
 }
 
-fn decode_head(request: RequestId, body: &[u8]) -> Result<Piece, DecodeError> {
+fn decode_header(request: RequestId, body: &[u8]) -> Result<FaultReply, DecodeError> {
     let wire: &Wire = exact(body)?;
     check_zero(&wire.zero)?;
     let (name, number) = (wire.name.get(), wire.number.get());
-    let subject = match wire.sort {
-        SPACE if number < INDEX_END => Subject::Space {
+    let subject = match wire.subject_type {
+        POST_COPY if number < INDEX_END => Subject::PostCopy {
             space: SpaceId(name),
             index: number,
             status: PageStatus::from_number(wire.status)
@@ -230,28 +230,28 @@ fn decode_head(request: RequestId, body: &[u8]) -> Result<Piece, DecodeError> {
             entry: u32::try_from(name).map_err(|_| DecodeError::value("entry"))?,
             generation: number,
             status: Status::from_number(wire.status)
-                .filter(|status| *status != Status::Ask)
+                .filter(|status| *status != Status::Request)
                 .ok_or(DecodeError::value("status"))?,
         },
-        SPACE | SWAPPED => return Err(DecodeError::value("number")),
+        POST_COPY | SWAPPED => return Err(DecodeError::value("number")),
         _ => return Err(DecodeError::value("sort")),
     };
-    let fragment = Part { number: wire.part, count: wire.count };
-    let check = Seal { sum: wire.page_sum.get(), len: wire.len.get() };
-    let reply = Piece { request, subject, seal: check, part: fragment };
+    let fragment = Fragment { number: wire.fragment, count: wire.count };
+    let check = PageCheck { sum: wire.page_sum.get(), len: wire.len.get() };
+    let reply = FaultReply { request, subject, check, fragment };
     if !subject.has_content() {
         return match (fragment, check) {
-            (Part::NONE, Seal::NONE) => Ok(reply),
-            (Part::NONE, _) => Err(DecodeError::value("page_sum")),
+            (Fragment::NONE, PageCheck::NONE) => Ok(reply),
+            (Fragment::NONE, _) => Err(DecodeError::value("page_sum")),
             _ => Err(DecodeError::value("part")),
         };
     }
     // Only the data of a swapped-out page, if compressed, may be shorter than a page.
     let is_whole = usize::from(check.len) == PAGE_LEN;
-    if !is_whole && (wire.sort == SPACE || !check.is_some()) {
+    if !is_whole && (wire.subject_type == POST_COPY || !check.is_some()) {
         return Err(DecodeError::value("len"));
     }
-    let is_part = fragment.number < fragment.count && usize::from(fragment.count) <= PARTS_MAX;
+    let is_part = fragment.number < fragment.count && usize::from(fragment.count) <= FRAGMENTS_MAX;
     if !is_part || reply.range().is_empty() {
         return Err(DecodeError::value("part"));
     }
@@ -274,54 +274,54 @@ mod tests {
         }
     }
 
-    fn reply() -> Piece {
+    fn reply() -> FaultReply {
         let subject = Subject::Swapped { entry: 7, generation: 9, status: Status::Done };
-        let fragment = Part { number: 1, count: 3 };
-        let check = Seal { sum: 0xdead_beef, len: 4096 };
-        Piece { request: RequestId(77), subject, seal: check, part: fragment }
+        let fragment = Fragment { number: 1, count: 3 };
+        let check = PageCheck { sum: 0xdead_beef, len: 4096 };
+        FaultReply { request: RequestId(77), subject, check, fragment }
     }
 
     #[test]
     fn parts_cover_the_page_once_and_fit() {
         // The last size is below the minimum MTU.
         let paths =
-            [(8952, 1), (4176, 1), (4175, 2), (1472, 3), (1392, 4), (1232, 4), (0, PARTS_MAX)];
+            [(8952, 1), (4176, 1), (4175, 2), (1472, 3), (1392, 4), (1232, 4), (0, FRAGMENTS_MAX)];
         for (payload, count) in paths {
-            assert_eq!(Part::all(PAGE_LEN, payload).count(), count, "{payload}");
+            assert_eq!(Fragment::all(PAGE_LEN, payload).count(), count, "{payload}");
             for len in 1..=PAGE_LEN {
                 let mut end = 0;
-                for fragment in Part::all(len, payload) {
+                for fragment in Fragment::all(len, payload) {
                     let range = fragment.range(len);
                     assert_eq!(range.start, end);
-                    assert!(FRONT_LEN + range.len() <= payload || payload == 0);
+                    assert!(DATA_OFFSET + range.len() <= payload || payload == 0);
                     assert!(!range.is_empty(), "{len} {payload}");
                     end = range.end;
                 }
                 assert_eq!(end, len);
             }
         }
-        assert_eq!(Part::all(0, 1472).count(), 0);
+        assert_eq!(Fragment::all(0, 1472).count(), 0);
     }
 
     #[test]
     fn round_trips() {
-        let space = |status| Subject::Space { space: SpaceId(4), index: INDEX_END - 1, status };
+        let space = |status| Subject::PostCopy { space: SpaceId(4), index: INDEX_END - 1, status };
         let swapped = |status| Subject::Swapped { entry: u32::MAX, generation: 1, status };
         let mut replies = vec![reply()];
         for status in [PageStatus::Zero, PageStatus::Gone, PageStatus::Busy] {
-            let (check, fragment) = (Seal::NONE, Part::NONE);
-            replies.push(Piece { subject: space(status), seal: check, part: fragment, ..reply() });
+            let (check, fragment) = (PageCheck::NONE, Fragment::NONE);
+            replies.push(FaultReply { subject: space(status), check, fragment, ..reply() });
         }
         for status in [Status::Gone, Status::Stale, Status::Busy, Status::NoRoom] {
-            replies.push(Piece {
+            replies.push(FaultReply {
                 subject: swapped(status),
-                seal: Seal::NONE,
-                part: Part::NONE,
+                check: PageCheck::NONE,
+                fragment: Fragment::NONE,
                 ..reply()
             });
         }
-        replies.push(Piece { subject: space(PageStatus::Data), ..reply() });
-        replies.push(Piece { seal: Seal { sum: 1, len: 100 }, ..reply() });
+        replies.push(FaultReply { subject: space(PageStatus::Data), ..reply() });
+        replies.push(FaultReply { check: PageCheck { sum: 1, len: 100 }, ..reply() });
         for reply in replies {
             let front = encode(&addresses(), &reply);
             let len = reply.range().len();
@@ -351,34 +351,35 @@ mod tests {
     /// Invalid fields are rejected even if the checksum is correct.
     #[test]
     fn wrong_values_are_refused() {
-        let is_good = |reply: Piece| {
+        let is_good = |reply: FaultReply| {
             let front = encode(&addresses(), &reply);
             decode(&front, reply.range().len()).is_ok()
         };
         assert!(is_good(reply()));
         for (number, count) in [(0, 0), (3, 3), (255, 3), (0, 5), (4, 5), (1, 0), (255, 255)] {
             assert!(
-                !is_good(Piece { part: Part { number, count }, ..reply() }),
+                !is_good(FaultReply { fragment: Fragment { number, count }, ..reply() }),
                 "{number} {count}"
             );
         }
-        let swapped = |generation, status| Piece {
+        let swapped = |generation, status| FaultReply {
             subject: Subject::Swapped { entry: 7, generation, status },
             ..reply()
         };
         assert!(!is_good(swapped(0, Status::Done)));
-        assert!(!is_good(swapped(1, Status::Ask)));
+        assert!(!is_good(swapped(1, Status::Request)));
         assert!(!is_good(swapped(1, Status::Gone)), "a content that can't be");
-        let gone = Piece { part: Part::NONE, ..swapped(1, Status::Gone) };
+        let gone = FaultReply { fragment: Fragment::NONE, ..swapped(1, Status::Gone) };
         assert!(!is_good(gone), "a checksum of nothing");
-        assert!(is_good(Piece { seal: Seal::NONE, ..gone }));
-        let far = Subject::Space { space: SpaceId(1), index: INDEX_END, status: PageStatus::Data };
-        assert!(!is_good(Piece { subject: far, ..reply() }));
-        let long = |len| Piece { seal: Seal { sum: 1, len }, ..reply() };
+        assert!(is_good(FaultReply { check: PageCheck::NONE, ..gone }));
+        let far =
+            Subject::PostCopy { space: SpaceId(1), index: INDEX_END, status: PageStatus::Data };
+        assert!(!is_good(FaultReply { subject: far, ..reply() }));
+        let long = |len| FaultReply { check: PageCheck { sum: 1, len }, ..reply() };
         assert!(is_good(long(3)) && is_good(long(4095)));
         assert!(!is_good(long(0)) && !is_good(long(4097)) && !is_good(long(u16::MAX)));
         assert!(!is_good(long(1)), "the second part of one byte");
-        let near = Subject::Space { space: SpaceId(1), index: 0, status: PageStatus::Data };
-        assert!(!is_good(Piece { subject: near, ..long(4095) }), "a page of a space is whole");
+        let near = Subject::PostCopy { space: SpaceId(1), index: 0, status: PageStatus::Data };
+        assert!(!is_good(FaultReply { subject: near, ..long(4095) }), "a page of a space is whole");
     }
 }

@@ -23,7 +23,7 @@ use kapi::{
         proxy,
     },
     lock_class,
-    module::Hold,
+    module::ModuleRef,
     Errno, Mutex, Result,
 };
 use netproto::{
@@ -33,9 +33,9 @@ use netproto::{
 
 use super::{
     counters,
-    request::{Answer, Step, Task, Waits, Want},
+    request::{Interest, InterestSet, QueuedRequest, Response, Step},
     server,
-    state::{files, object_of},
+    state::{files, find_served},
 };
 
 /// `EPOLLIN`, `EPOLLRDHUP`, `EPOLLERR`, `EPOLLHUP`: a read would not wait.
@@ -46,7 +46,7 @@ const OUTPUT: u32 = 0x001c;
 const ALWAYS: u32 = 0x0018;
 
 /// The most requests that one file may have, and the most bytes that they may buffer.
-const TASKS_MAX: usize = 4096;
+const REQUESTS_MAX: usize = 4096;
 const BYTES_MAX: usize = 16 << 20;
 /// Bounds one run, so that a file that polls as ready but would block cannot occupy the worker.
 const ROUNDS_MAX: usize = 4;
@@ -61,12 +61,12 @@ pub(crate) struct Traffic {
 
 #[derive(Default)]
 struct Inbox {
-    tasks: Vec<Task>,
+    requests: Vec<QueuedRequest>,
     cancels: Vec<(Slot, RequestId)>,
     /// Lost nodes, each with the last sequence number at that time. There is spare capacity for
     /// every node that holds a reference, because recording a loss must not fail.
-    gone: Vec<(Slot, u64)>,
-    taken: u64,
+    lost_nodes: Vec<(Slot, u64)>,
+    last_sequence: u64,
     traffic: Traffic,
     /// The totals over all requests, including the parked ones.
     len: usize,
@@ -75,14 +75,14 @@ struct Inbox {
 
 /// The parked requests and the polling nodes. The worker keeps this locked during I/O.
 #[derive(Default)]
-struct Desk {
-    tasks: Vec<Task>,
+struct WorkerState {
+    requests: Vec<QueuedRequest>,
     pollers: Vec<(Slot, u32)>,
     changed: bool,
 }
 
 /// A served file with its requests.
-pub(super) struct Object {
+pub(super) struct ServedFile {
     id: FileId,
     file: FileRef,
     is_socket: bool,
@@ -90,36 +90,36 @@ pub(super) struct Object {
     watching_job: AtomicU32,
     watch: Watch,
     inbox: Mutex<Inbox>,
-    desk: Mutex<Desk>,
-    _hold: Hold,
+    worker: Mutex<WorkerState>,
+    _hold: ModuleRef,
 }
 
 /// The worker's entry point. It never runs concurrently for the same file.
 pub(super) fn run(id: u64) {
-    if let Some(served) = object_of(id) {
+    if let Some(served) = find_served(id) {
         served.run();
     }
 }
 
 /// Requests that are left belong to callers who have stopped waiting. Their nodes keep a record of
 /// each until it is answered.
-impl Drop for Object {
+impl Drop for ServedFile {
     fn drop(&mut self) {
         let Ok(files) = files() else { return };
-        let queued = take(&mut self.inbox.lock().tasks);
-        let parked = take(&mut self.desk.lock().tasks);
+        let queued = take(&mut self.inbox.lock().requests);
+        let parked = take(&mut self.worker.lock().requests);
         for request in queued.iter().chain(&parked) {
-            server::reply_late(
+            server::defer_reply(
                 files,
                 request.from,
-                &request.head,
-                Answer::number(Err(Errno::EINTR)),
+                &request.header,
+                Response::from_result(Err(Errno::EINTR)),
             );
         }
     }
 }
 
-impl Object {
+impl ServedFile {
     pub(super) fn new(file: &FileRef, id: FileId) -> Result<Arc<Self>> {
         shared(Self {
             id,
@@ -128,8 +128,8 @@ impl Object {
             watching_job: 0.into(),
             watch: Watch::new(file, id.0)?,
             inbox: Mutex::new(lock_class!(c"holon-file-inbox"), Inbox::default())?,
-            desk: Mutex::new(lock_class!(c"holon-file-desk"), Desk::default())?,
-            _hold: Hold::new().ok_or(Errno::ESHUTDOWN)?,
+            worker: Mutex::new(lock_class!(c"holon-file-desk"), WorkerState::default())?,
+            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }
 
@@ -164,24 +164,24 @@ impl Object {
     }
 
     /// Reserves the memory to record the loss of this many nodes.
-    pub(super) fn expect(&self, nodes: usize) -> Result {
-        Ok(self.inbox.lock().gone.try_reserve(nodes)?)
+    pub(super) fn reserve_for_nodes(&self, nodes: usize) -> Result {
+        Ok(self.inbox.lock().lost_nodes.try_reserve(nodes)?)
     }
 
     /// Queues a request. If this fails, the caller has to reply.
-    pub(super) fn push(&self, mut request: Task) -> Result {
+    pub(super) fn push(&self, mut request: QueuedRequest) -> Result {
         let mut inbox = self.inbox.lock();
-        if inbox.len >= TASKS_MAX || inbox.bytes + request.len() > BYTES_MAX {
+        if inbox.len >= REQUESTS_MAX || inbox.bytes + request.len() > BYTES_MAX {
             return Err(Errno::EBUSY);
         }
-        inbox.tasks.try_reserve(1)?;
+        inbox.requests.try_reserve(1)?;
         inbox.len += 1;
         inbox.bytes += request.len();
-        inbox.taken += 1;
-        inbox.traffic.reads += u64::from(request.head.op == Op::READ);
-        inbox.traffic.writes += u64::from(request.head.op == Op::WRITE);
-        request.number = inbox.taken;
-        inbox.tasks.push(request);
+        inbox.last_sequence += 1;
+        inbox.traffic.reads += u64::from(request.header.op == Op::READ);
+        inbox.traffic.writes += u64::from(request.header.op == Op::WRITE);
+        request.sequence = inbox.last_sequence;
+        inbox.requests.push(request);
         drop(inbox);
         self.watch.kick();
         Ok(())
@@ -190,7 +190,7 @@ impl Object {
     /// Cancels a request, unless it has completed.
     pub(super) fn cancel(&self, from: Slot, request: RequestId) -> Result {
         let mut inbox = self.inbox.lock();
-        if inbox.cancels.len() >= TASKS_MAX {
+        if inbox.cancels.len() >= REQUESTS_MAX {
             return Err(Errno::EBUSY);
         }
         inbox.cancels.try_reserve(1)?;
@@ -201,22 +201,22 @@ impl Object {
     }
 
     /// Drops the requests of a lost node. Those that arrive later belong to its next session.
-    pub(super) fn forget(&self, from: Slot) {
+    pub(super) fn node_lost(&self, from: Slot) {
         let mut inbox = self.inbox.lock();
-        let last_sequence = inbox.taken;
+        let last_sequence = inbox.last_sequence;
         inbox.cancels.retain(|(slot, _)| *slot != from);
-        inbox.gone.retain(|(slot, _)| *slot != from);
-        inbox.gone.push((from, last_sequence));
+        inbox.lost_nodes.retain(|(slot, _)| *slot != from);
+        inbox.lost_nodes.push((from, last_sequence));
         drop(inbox);
         self.watch.kick();
     }
 
     fn run(&self) {
-        let mut worker = self.desk.lock();
+        let mut worker = self.worker.lock();
         for _ in 0..ROUNDS_MAX {
-            self.receive(&mut worker);
+            self.drain_inbox(&mut worker);
             self.attempt(&mut worker);
-            if !self.settle(&mut worker) {
+            if !self.rearm(&mut worker) {
                 return;
             }
         }
@@ -224,18 +224,18 @@ impl Object {
     }
 
     /// Takes over the new requests, and applies cancellations and the loss of nodes.
-    fn receive(&self, worker: &mut Desk) {
+    fn drain_inbox(&self, worker: &mut WorkerState) {
         let inbox = &mut *self.inbox.lock();
-        if worker.tasks.try_reserve(inbox.tasks.len()).is_err() {
+        if worker.requests.try_reserve(inbox.requests.len()).is_err() {
             self.watch.kick_after_ms(RETRY_MS);
             return;
         }
         let (requests, cancels, lost_nodes) =
-            (take(&mut inbox.tasks), take(&mut inbox.cancels), &mut inbox.gone);
-        worker.tasks.extend(requests);
-        worker.tasks.retain_mut(|request| {
+            (take(&mut inbox.requests), take(&mut inbox.cancels), &mut inbox.lost_nodes);
+        worker.requests.extend(requests);
+        worker.requests.retain_mut(|request| {
             let lost = |(slot, last_sequence): &(Slot, u64)| {
-                *slot == request.from && request.number <= *last_sequence
+                *slot == request.from && request.sequence <= *last_sequence
             };
             if lost_nodes.iter().any(lost) {
                 inbox.len -= 1;
@@ -243,7 +243,7 @@ impl Object {
                 counters::ORPHANED.add(1);
                 return false;
             }
-            if !request.cancelled && cancels.contains(&(request.from, request.head.request)) {
+            if !request.cancelled && cancels.contains(&(request.from, request.header.request)) {
                 request.cancelled = true;
                 counters::CANCELLED.add(1);
             }
@@ -256,80 +256,80 @@ impl Object {
 
     /// Attempts each request in the order of arrival. A blocking request is skipped while an
     /// earlier one is blocked in the same direction, so that it cannot overtake that one.
-    fn attempt(&self, worker: &mut Desk) {
-        let mut blocked = Waits::default();
-        let mut requests = take(&mut worker.tasks);
+    fn attempt(&self, worker: &mut WorkerState) {
+        let mut blocked = InterestSet::default();
+        let mut requests = take(&mut worker.requests);
         requests.retain_mut(|request| {
-            if request.can_wait(&self.file)
-                && request.want().is_some_and(|interest| blocked.has(interest))
+            if request.waits_indefinitely(&self.file)
+                && request.interest().is_some_and(|interest| blocked.has(interest))
             {
                 return true;
             }
-            let step = match request.head.op {
+            let step = match request.header.op {
                 Op::POLL => Step::Done(self.poll(worker, request)),
                 _ => request.step(&self.file, JobId(self.watching_job.load(Ordering::Relaxed))),
             };
             match step {
                 Step::Done(response) => {
-                    server::answer(request.from, &request.head, &response);
+                    server::send_reply(request.from, &request.header, &response);
                     let mut inbox = self.inbox.lock();
                     inbox.len -= 1;
                     inbox.bytes -= request.len();
                     false
                 }
                 Step::Wait => {
-                    blocked.add(request.want());
+                    blocked.add(request.interest());
                     true
                 }
             }
         });
-        worker.tasks = requests;
+        worker.requests = requests;
     }
 
-    fn poll(&self, worker: &mut Desk, request: &Task) -> Answer {
-        let events = u32::try_from(request.head.arg0).unwrap_or(u32::MAX) | ALWAYS;
+    fn poll(&self, worker: &mut WorkerState, request: &QueuedRequest) -> Response {
+        let events = u32::try_from(request.header.arg0).unwrap_or(u32::MAX) | ALWAYS;
         // Arm before polling, so that no change in between is missed.
         worker.changed |= self.watch.arm();
-        let mask = self.file.step_poll();
+        let mask = self.file.poll();
         if worker.pollers.try_reserve(1).is_err() {
-            return Answer::number(Err(Errno::ENOMEM));
+            return Response::from_result(Err(Errno::ENOMEM));
         }
         match worker.pollers.iter_mut().find(|(slot, _)| *slot == request.from) {
             Some((_, wanted)) => *wanted |= events,
             None => worker.pollers.push((request.from, events)),
         }
-        Answer::number(Ok(mask.into()))
+        Response::from_result(Ok(mask.into()))
     }
 
     /// Arms the watch if requests or pollers remain. Returns whether a request can proceed now.
-    fn settle(&self, worker: &mut Desk) -> bool {
-        if worker.tasks.is_empty() && worker.pollers.is_empty() {
+    fn rearm(&self, worker: &mut WorkerState) -> bool {
+        if worker.requests.is_empty() && worker.pollers.is_empty() {
             return false;
         }
         worker.changed |= self.watch.arm();
-        let mask = self.file.step_poll();
+        let mask = self.file.poll();
         if take(&mut worker.changed) {
-            self.tell(worker, mask);
+            self.notify_pollers(worker, mask);
         }
-        if let Some(until) = worker.tasks.iter().filter_map(Task::until_ns).min() {
+        if let Some(until) = worker.requests.iter().filter_map(QueuedRequest::deadline_ns).min() {
             let left_ms = until.saturating_sub(clock::now_ns()) / 1_000_000 + 1;
             self.watch.kick_after_ms(u32::try_from(left_ms).unwrap_or(u32::MAX));
         }
-        worker.tasks.iter().any(|request| match request.want() {
-            Some(Want::Input) => mask & INPUT != 0,
-            Some(Want::Output) => mask & OUTPUT != 0,
+        worker.requests.iter().any(|request| match request.interest() {
+            Some(Interest::Input) => mask & INPUT != 0,
+            Some(Interest::Output) => mask & OUTPUT != 0,
             None => false,
         })
     }
 
     /// Sends an event to each node that polls for one of the ready events, and unregisters it.
-    fn tell(&self, worker: &mut Desk, mask: u32) {
+    fn notify_pollers(&self, worker: &mut WorkerState, mask: u32) {
         worker.pollers.retain(|(slot, events)| {
             if mask & events == 0 {
                 return true;
             }
             counters::EVENT_SENT.add(1);
-            server::event(*slot, Event { file: self.id, mask });
+            server::send_event(*slot, Event { file: self.id, mask });
             false
         });
     }
