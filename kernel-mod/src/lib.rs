@@ -8,8 +8,8 @@
 //! - [`subsystems`] lists the subsystems and connects their callbacks.
 //! - [`control`] implements `/dev/holon`, and the ioctls and sysctls of the node as a whole.
 //! - [`proc`] dumps, restores and migrates processes, and runs their surrogates.
-//! - [`remote_fd`] forwards operations on pipes, terminals and sockets.
 //! - [`fs`] is the client and the server of holonfs.
+//! - [`remote_fd`] forwards operations on pipes, terminals and sockets.
 //! - [`rswap`] swaps cold pages to other nodes.
 //! - [`postcopy`] fetches the memory that a moved process left behind.
 //! - [`pager`] dispatches faults on remote pages to the previous two.

@@ -108,7 +108,9 @@ void *kpi_proxy_ctx(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
-	return holon_is_proxy_file(file) ? holon_proxy_inode_of(file)->ctx : holon_proxy_socket_ctx(file);
+	if (holon_is_proxy_file(file))
+		return holon_proxy_inode_of(file)->ctx;
+	return holon_proxy_socket_ctx(file);
 }
 
 static void proxy_inode_init(struct inode *inode, const struct kpi_file_info *info)

@@ -315,7 +315,9 @@ u64 kpi_fd_home_fs_type(u32 number)
 {
 	struct file *file __free(fput) = fget(number);
 
-	return file && is_holonfs(file_inode(file)->i_sb) ? holonfs_home_fs_type(file_inode(file)) : 0;
+	if (!file || !is_holonfs(file_inode(file)->i_sb))
+		return 0;
+	return holonfs_home_fs_type(file_inode(file));
 }
 
 bool kpi_fd_is_on_root_mount(u32 number)
