@@ -36,6 +36,6 @@ pub use base::panic::poisoned;
 pub use base::rt_mutex::{RtMutex, RtMutexGuard};
 pub use base::wait::WaitQueue;
 pub use base::{
-    alloc, chardev, clock, errno, fault_injection, global, lock, logger, module, rt_mutex, sysctl,
-    thread, uaccess, wait, workqueue,
+    alloc, chardev, clock, errno, fault_injection, global, keyed, lock, logger, module, rt_mutex,
+    sysctl, thread, uaccess, wait, workqueue,
 };

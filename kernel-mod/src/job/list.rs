@@ -8,7 +8,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId, Slot};
-use sched_migrate::policy::{learned::History, rooms::Rooms};
+use sched_migrate::policy::{learned::History, targets::Rooms};
 
 use super::address::JobAddress;
 

@@ -12,12 +12,10 @@ use core::{
 };
 
 use kapi::{
+    keyed::{Key, Keyed},
     lock_class,
     module::Unloading,
-    task::{
-        keyed::{Key, Keyed},
-        Task,
-    },
+    task::Task,
     Errno, Global, Mutex, MutexGuard, Result,
 };
 use netproto::{msg::fs::NO_USER, JobId, Slot};

@@ -1,7 +1,7 @@
 //! Learns from the finished runs of one job which of its programs are worth placing at exec.
 //!
 //! A program is identified together with its parent's program, because the same interpreter does
-//! long work under `xargs` and trivial work under a script. [`super::rooms`] chooses the node.
+//! long work under `xargs` and trivial work under a script. [`super::targets`] chooses the node.
 
 use netproto::time::Duration;
 

@@ -8,4 +8,4 @@ pub mod compilers;
 pub mod exec_placement;
 pub mod learned;
 pub mod names;
-pub mod rooms;
+pub mod targets;

@@ -6,6 +6,7 @@ pub mod clock;
 pub mod errno;
 pub mod fault_injection;
 pub mod global;
+pub mod keyed;
 pub mod lock;
 pub mod logger;
 pub mod module;

@@ -7,7 +7,6 @@ pub mod current;
 pub mod exits;
 pub mod group_stop;
 mod handle;
-pub mod keyed;
 pub mod load;
 pub mod park;
 pub mod relatives;

@@ -5,12 +5,8 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ckpt::Manifest;
 use kapi::{
-    alloc::shared,
-    lock_class,
-    module::ModuleRef,
-    task::{keyed::Keyed, Task},
-    wait::Mode,
-    Errno, Mutex, Result, SpinLock, WaitQueue,
+    alloc::shared, keyed::Keyed, lock_class, module::ModuleRef, task::Task, wait::Mode, Errno,
+    Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
 use sched_migrate::{table::Table, Failure};

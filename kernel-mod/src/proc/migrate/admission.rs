@@ -6,11 +6,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 
 use ckpt::Manifest;
 use holon_uapi::admission as uapi;
-use kapi::{
-    alloc::Memory,
-    task::{keyed::Keyed, Task},
-    uaccess, Errno, Result,
-};
+use kapi::{alloc::Memory, keyed::Keyed, task::Task, uaccess, Errno, Result};
 use netproto::GlobalPid;
 use sched_migrate::{Admission, Failure};
 use vm_remote::rswap::lending::LendingMode as Lending;

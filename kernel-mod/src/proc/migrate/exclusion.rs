@@ -12,8 +12,8 @@ use core::{
 
 use kapi::{
     clock,
+    keyed::Keyed,
     module::Unloading,
-    task::keyed::Keyed,
     wait::{Mode, Waited},
     Global, MutexGuard, Result, WaitQueue,
 };

@@ -1,5 +1,5 @@
 //! Learned placement: measures each program that a balanced job runs at its home, and applies the
-//! decisions of [`sched_migrate::policy::learned`] and [`sched_migrate::policy::rooms`].
+//! decisions of [`sched_migrate::policy::learned`] and [`sched_migrate::policy::targets`].
 //!
 //! A *run* lasts from an exec to the next exec or the exit. A surrogate exits with the usage of its
 //! body, so the home measures the runs on other nodes too.
@@ -13,7 +13,8 @@ use holon_uapi::{
 use kapi::{
     alloc::collected,
     fd::file_ref::FileRef,
-    task::{binfmt::Bprm, keyed::Keyed, load, Task},
+    keyed::Keyed,
+    task::{binfmt::Bprm, load, Task},
     uaccess::UserSlice,
     Errno, Result,
 };
@@ -21,7 +22,7 @@ use netproto::{msg::surrogate, time::Duration, GlobalPid, JobId, Slot};
 use sched_migrate::{
     policy::{
         learned::{Course, Pair, Program, Thresholds, Usage},
-        rooms::{Home, Report},
+        targets::{Home, Report},
     },
     table::Table,
 };

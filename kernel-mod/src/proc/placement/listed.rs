@@ -4,11 +4,7 @@
 use alloc::vec::Vec;
 
 use holon_uapi::proc::PlaceNode;
-use kapi::{
-    alloc::collected,
-    task::{keyed::Keyed, Task},
-    Errno, Result,
-};
+use kapi::{alloc::collected, keyed::Keyed, task::Task, Errno, Result};
 use netproto::{limits::SLOT_COUNT, GlobalPid, Slot};
 use sched_migrate::policy::{
     exec_placement::{self, Candidate},

@@ -10,11 +10,11 @@ use ckpt::{object::fs::HomeFile, Manifest};
 use kapi::{
     alloc::{collected, shared},
     fd::file_ref::FileRef,
+    keyed::Keyed,
     lock_class,
     module::ModuleRef,
     task::{
         current::CurrentTask,
-        keyed::Keyed,
         park::{self, AfterPark, Parked},
         Task,
     },

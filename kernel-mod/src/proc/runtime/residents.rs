@@ -2,7 +2,7 @@
 
 use alloc::{sync::Arc, vec::Vec};
 
-use kapi::task::keyed::Keyed;
+use kapi::keyed::Keyed;
 use netproto::GlobalPid;
 use sched_migrate::table::Table;
 

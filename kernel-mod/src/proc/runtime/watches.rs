@@ -1,7 +1,8 @@
 //! Reports the exits of processes to the driver thread.
 
 use kapi::{
-    task::{exits::Watch, keyed::Keyed, Task},
+    keyed::Keyed,
+    task::{exits::Watch, Task},
     Result,
 };
 use netproto::GlobalPid;

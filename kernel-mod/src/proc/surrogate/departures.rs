@@ -2,7 +2,7 @@
 
 use alloc::collections::VecDeque;
 
-use kapi::task::keyed::Keyed;
+use kapi::keyed::Keyed;
 use netproto::{
     msg::surrogate::{Signal, SignalFlags},
     Epoch, GlobalPid, Slot,

@@ -6,11 +6,11 @@ use alloc::sync::Arc;
 use kapi::{
     alloc::shared,
     fd::file_ref::FileRef,
+    keyed::Keyed,
     mm::Mm,
     task::{
         binfmt::Bprm,
         current::{CurrentTask, STUB_ARGS_AT},
-        keyed::Keyed,
         park::{self, AfterPark, Parked},
     },
     uaccess, Errno, Result,

@@ -7,9 +7,10 @@ use core::time::Duration;
 use ckpt::object::signal::GroupStop;
 use kapi::{
     alloc::shared,
+    keyed::Keyed,
     lock_class,
     module::ModuleRef,
-    task::{current::Stub, group_stop, keyed::Keyed, Task},
+    task::{current::Stub, group_stop, Task},
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };

@@ -5,7 +5,10 @@ use alloc::collections::VecDeque;
 use core::ops::RangeInclusive;
 
 use ckpt::limits::TIME_NS_MAX;
-use kapi::task::{current::SigInfo, keyed::Keyed, Task};
+use kapi::{
+    keyed::Keyed,
+    task::{current::SigInfo, Task},
+};
 use netproto::{
     msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped, Usage},
     Epoch, GlobalPid, Kind, Message, Slot,

@@ -1,7 +1,7 @@
 //! Exec placement: gives the module the capacity of each node, and prepares other nodes for the
 //! jobs that place programs.
 
-mod rooms;
+mod targets;
 
 use crate::cluster::{load, Cluster};
 use crate::host::tasks;
@@ -14,11 +14,11 @@ use holon_uapi::proc::PlaceNode;
 use netproto::time;
 use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
-use rooms::Searches;
-pub(crate) use rooms::{node_lost, room_wanted};
 use sched_migrate::policy::learned::Thresholds;
 use std::sync::Arc;
 use std::time::Duration;
+use targets::Searches;
+pub(crate) use targets::{node_lost, room_wanted};
 
 /// How long an exec may wait for the chosen node, at timescale 1.
 const PLACE_TIME: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ impl Placement {
 
 /// Keeps other nodes ready for the jobs that are placing learned programs. Called once a second.
 pub(crate) fn prepare_peers(placement: &Arc<Placement>) {
-    rooms::tick(placement);
+    targets::tick(placement);
 }
 
 /// Has all other nodes create the namespaces of a job whose listed programs begin to leave.
