@@ -1,9 +1,10 @@
 //! Declares ioctls and reads their arguments.
 
+use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use holon_uapi::number::size_of_number;
-use kapi::{uaccess, Errno, Result};
+use kapi::{alloc::collected, uaccess, Errno, Result};
 use zerocopy::{FromBytes, IntoBytes};
 
 static OPENED: AtomicU64 = AtomicU64::new(0);
@@ -61,4 +62,15 @@ pub(crate) fn must_be_zero(fields: &[u32]) -> Result {
     } else {
         Err(Errno::EINVAL)
     }
+}
+
+/// Copies an array of at most `count_max` entries from the caller.
+pub(crate) fn read_array<T: FromBytes>(
+    address: u64,
+    count: u32,
+    count_max: usize,
+) -> Result<Vec<T>> {
+    let len = size_of::<T>();
+    let bytes = uaccess::UserSlice::new(address, count as usize * len).read_all(count_max * len)?;
+    collected(bytes.chunks_exact(len).map(|it| T::read_from_bytes(it).map_err(|_| Errno::EINVAL)))
 }

@@ -8,7 +8,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId, Slot};
-use sched_migrate::policy::{learned::History, targets::Rooms};
+use sched_migrate::policy::{learned::History, targets::Targets};
 
 use super::address::JobAddress;
 
@@ -40,8 +40,8 @@ pub(crate) struct Job {
     pub(crate) first_listed_ns: Option<u64>,
     /// Which other programs are worth placing.
     pub(crate) history: History,
-    /// The nodes that have capacity for those programs.
-    pub(crate) rooms: Rooms,
+    /// The nodes that may run those programs.
+    pub(crate) targets: Targets,
     /// Called when the job is dropped after its init has exited, unless this node is its home.
     pub(crate) on_guest_exit: fn(JobId),
 }

@@ -42,7 +42,7 @@ use super::{
     },
     placement::{
         learn,
-        listed::{count_local, uncount_local, PLACEMENT},
+        listed::{self, count_local, uncount_local, PLACEMENT},
     },
     restore::incoming::restores_of,
     runtime::{self, watches::watch, Input, Runtime},
@@ -181,7 +181,7 @@ fn choose(proc: &Runtime, bprm: &Bprm<'_>, called: &[u8], path: &[u8]) -> Option
 fn is_long(proc: &Runtime, bprm: &Bprm<'_>, process: GlobalPid) -> bool {
     let Ok(pair) = learn::pair_of(bprm) else { return false };
     let mut tables = proc.tables.lock();
-    may_place(process, &tables) && learn::begin(&mut tables, process, pair).is_some()
+    may_place(process, &tables) && learn::begin_listed(&mut tables, process, pair)
 }
 
 /// Counts a listed program on the node that is to run it. `None` if that is this one.
@@ -189,7 +189,7 @@ fn is_long(proc: &Runtime, bprm: &Bprm<'_>, process: GlobalPid) -> bool {
 fn choose_listed(proc: &Runtime, process: GlobalPid, may_leave: bool) -> Option<Choice> {
     let own = net::own_slot()?;
     // Only reported work needs to be confirmed, which takes a walk of the task list.
-    let has_others = may_leave && proc.tables.lock()[&PLACEMENT].has_others(own);
+    let has_others = may_leave && listed::has_others(&proc.tables.lock(), own);
     let runnable = has_others.then(|| load::sample(0).ok()).flatten().map(|it| it.node.runnable);
     let mut tables = proc.tables.lock();
     if is_placement_suspended(process, &tables) || !may_place(process, &tables) {
@@ -200,7 +200,7 @@ fn choose_listed(proc: &Runtime, process: GlobalPid, may_leave: bool) -> Option<
     // The program replaces the one that executes it, or runs while a driver such as clang waits.
     let parent = learn::lineage(job).nth(1);
     [Some(process), parent].into_iter().flatten().for_each(|it| uncount_local(&mut tables, it));
-    let target = if may_leave { tables[&PLACEMENT].choose(own, None, runnable)? } else { own };
+    let target = if may_leave { listed::choose(&mut tables, own, None, runnable)? } else { own };
     if target == own {
         count_local(&mut tables, process, own);
         return None;

@@ -29,6 +29,7 @@ use super::{
         start::{check_movable, start_if_movable, Blocked},
     },
     placement::{
+        capacity,
         learn::{self, LEARNING},
         listed::PLACEMENT,
     },
@@ -74,7 +75,8 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
     Ioctl::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
     Ioctl::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),
-    Ioctl::new(load_uapi::ROOM_SET, "room_set", ADMIN, learn::room_set),
+    Ioctl::new(load_uapi::CAPACITY_SET, "capacity_set", ADMIN, capacity::set),
+    Ioctl::new(load_uapi::TARGETS_SET, "targets_set", ADMIN, learn::targets_set),
     Ioctl::new(load_uapi::HOLD_SET, "hold_set", ADMIN, learn::hold_set),
     Ioctl::new(uapi::IMAGE_ATTACH, "image_attach", None, images::attach),
     Ioctl::new(uapi::IMAGE_READ, "image_read", None, images::read),
@@ -126,7 +128,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         relocation: if is_arriving { Relocation::Arriving } else { Relocation::Idle },
         first_listed_ns: None,
         history: Default::default(),
-        rooms: Default::default(),
+        targets: Default::default(),
         on_guest_exit: remote_fd::revoke_sockets,
     };
     let mut tables = job::lock()?;

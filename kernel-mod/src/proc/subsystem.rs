@@ -22,7 +22,7 @@ use super::{
     guard::{displaced, Guard},
     ioctl,
     migrate::{exclusion, homeward::pending},
-    placement::{learn, listed},
+    placement::{capacity, learn, listed},
     restore::{
         incoming::{self, INCOMING},
         load,
@@ -126,6 +126,7 @@ fn unload(token: &Unloading) {
             residents::clear,
             listed::clear,
             learn::clear,
+            capacity::clear,
         ] {
             clear(&mut tables);
         }

@@ -1,4 +1,4 @@
-//! The measurements of the load balancer, and the inputs of learned placement. The ioctls need
+//! The measurements of the load balancer, and the inputs of exec placement. The ioctls need
 //! CAP_SYS_ADMIN.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
@@ -10,7 +10,9 @@ pub const LOAD_LIST: u32 = iowr::<LoadList>(0x52);
 /// The most entries that one call returns.
 pub const LOAD_ENTRIES_MAX: u32 = 65_536;
 /// Replaces the nodes on which a job may place learned programs.
-pub const ROOM_SET: u32 = iowr::<RoomSet>(0x58);
+pub const TARGETS_SET: u32 = iowr::<TargetsSet>(0x58);
+/// Reports the capacity of some nodes.
+pub const CAPACITY_SET: u32 = iowr::<CapacitySet>(0x5e);
 /// Replaces the pause and the pins, which keep learned programs at home.
 pub const HOLD_SET: u32 = iowr::<HoldSet>(0x59);
 /// The most pins that `HOLD_SET` accepts.
@@ -67,34 +69,44 @@ pub struct ProcessLoad {
     pub comm: [u8; 16],
 }
 
-/// `ROOM_SET`.
+/// `TARGETS_SET`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
-pub struct RoomSet {
-    /// Address of [`RoomEntry`] entries, at most one for each other node.
+pub struct TargetsSet {
+    /// The nodes, which must have the job's namespaces, as one bit per slot.
+    pub slots: u64,
+    /// Out: the nodes that have a free CPU, not counting the programs that this node runs there.
+    pub free: u64,
+    /// Job number.
+    pub job: u32,
+    /// How long the nodes may be used.
+    pub valid_ms: u32,
+}
+
+/// `CAPACITY_SET`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct CapacitySet {
+    /// Address of [`NodeCapacity`] entries, at most one for each node.
     pub entries: u64,
     /// Their number.
     pub count: u32,
-    /// Job number.
-    pub job: u32,
     /// How long they may be used.
     pub valid_ms: u32,
-    /// Zero.
-    pub reserved: u32,
 }
 
-/// The capacity of a node that has the job's namespaces.
+/// The capacity of a node.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
-pub struct RoomEntry {
+pub struct NodeCapacity {
     /// Its slot.
     pub slot: u32,
     /// Its CPUs.
     pub cpus: u32,
-    /// Its runnable threads.
+    /// Its runnable threads, including the programs that were placed there.
     pub busy: u32,
-    /// Out: its free CPUs, not counting the learned programs that this node runs there.
-    pub limit: u32,
+    /// Zero.
+    pub reserved: u32,
     /// Its available memory.
     pub free_pages: u64,
 }

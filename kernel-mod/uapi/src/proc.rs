@@ -115,7 +115,7 @@ pub struct JobDel {
     pub reserved: u32,
 }
 
-/// The capacity of a node for listed programs.
+/// The size of a node, for listed programs.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]
 pub struct PlaceNode {
@@ -123,8 +123,6 @@ pub struct PlaceNode {
     pub cpus: u16,
     /// The relative speed of one CPU, in per cent.
     pub speed: u16,
-    /// Its runnable threads, including the programs that were placed there.
-    pub busy: u16,
 }
 
 /// `PLACE_SET`.
@@ -499,7 +497,7 @@ pub const PEV_NEEDS_HOME: u32 = 9;
 pub const PEV_HOME_REFUSED: u32 = 10;
 /// It is the first process of its job on this node whose listed program is to run elsewhere.
 pub const PEV_FIRST_LISTED: u32 = 11;
-/// Its job wants `ROOM_SET`, because the home has no CPU for a learned program. Sent at most once a
+/// Its job wants `TARGETS_SET`: the home has no CPU for a learned program. Sent at most once a
 /// second for each job. Detail: 1 if a program has found no room since the previous event.
 pub const PEV_WANTS_ROOM: u32 = 12;
 /// Its tree is frozen for a relocation to `slot`, and waits for [`crate::relocate::STEP_PROCEED`].

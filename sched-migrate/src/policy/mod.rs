@@ -1,9 +1,11 @@
 //! Where work should run. [`names`] and [`compilers`] choose which programs are placed at exec, and
-//! [`exec_placement`] on which node. [`learned`] and [`rooms`] do the same for unlisted programs of
-//! balanced jobs. `balancer`, behind the feature of that name, moves running processes.
+//! [`exec_placement`] on which node. [`learned`] and [`targets`] do the same for unlisted programs
+//! of balanced jobs. Both go by [`capacity`]. `balancer`, behind the feature of that name, moves
+//! running processes.
 
 #[cfg(feature = "balancer")]
 pub mod balancer;
+pub mod capacity;
 pub mod compilers;
 pub mod exec_placement;
 pub mod learned;

@@ -31,7 +31,7 @@ use crate::{
         },
         placement::{
             learn,
-            listed::{count, PLACEMENT},
+            listed::{self, count, PLACEMENT},
         },
         restore::incoming::{Incoming, IncomingParams, INCOMING},
         runtime::{with_mover, Runtime},
@@ -57,7 +57,7 @@ pub(crate) fn place(proc: &'static Runtime, process: GlobalPid, epoch: Epoch, no
     } else {
         let mut tables = proc.tables.lock();
         count(&mut tables, &record, None);
-        let target = tables[&PLACEMENT].choose(own, Some(not_at), None).filter(|it| *it != own);
+        let target = listed::choose(&mut tables, own, Some(not_at), None).filter(|it| *it != own);
         count(&mut tables, &record, target);
         target
     };

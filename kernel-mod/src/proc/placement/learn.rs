@@ -7,29 +7,28 @@
 use alloc::vec::Vec;
 
 use holon_uapi::{
-    load::{Hold, HoldSet, RoomEntry, RoomSet, HOLDS_MAX},
-    proc::{EXIT_NODE_LOST, SLOTS},
+    load::{Hold, HoldSet, TargetsSet, HOLDS_MAX},
+    proc::EXIT_NODE_LOST,
 };
 use kapi::{
     alloc::collected,
     fd::file_ref::FileRef,
     keyed::Keyed,
     task::{binfmt::Bprm, load, Task},
-    uaccess::UserSlice,
-    Errno, Result,
+    uaccess, Errno, Result,
 };
 use netproto::{msg::surrogate, time::Duration, GlobalPid, JobId, Slot};
 use sched_migrate::{
     policy::{
         learned::{Course, Pair, Program, Thresholds, Usage},
-        targets::{Home, Report},
+        targets::Home,
     },
     table::Table,
 };
-use zerocopy::{FromBytes, IntoBytes};
 
+use super::capacity::{Counts, CAPACITIES};
 use crate::{
-    base::ioctl::{must_be_zero, read_arg, OpenFile},
+    base::ioctl::{read_arg, read_array, OpenFile},
     job::{
         self,
         events::{self, ProcessEvent},
@@ -41,7 +40,6 @@ use crate::{
         object::usage,
         runtime::{residents::WITHOUT_SURROGATE, watches::watch},
         surrogate::record::{is_surrogate, ExitStatus, Role, RECORDS},
-        types::ids::slot_of,
     },
 };
 
@@ -152,6 +150,17 @@ pub(crate) fn begin(tables: &mut Tables, process: GlobalPid, pair: Pair) -> Opti
     pages
 }
 
+/// Like [`begin`], for a listed program that is often too short to place. Returns whether its
+/// recent runs were long enough.
+pub(crate) fn begin_listed(tables: &mut Tables, process: GlobalPid, pair: Pair) -> bool {
+    let is_long = begin(tables, process, pair).is_some();
+    if let Some(run) = tables[&LEARNING].runs.get_mut(process) {
+        // It is counted as a listed program, and must not count twice.
+        run.is_learned = false;
+    }
+    is_long
+}
+
 /// Counts the run of a process that has exited. Must be called before its record is removed.
 #[inline(never)]
 pub(crate) fn exited(tables: &mut Tables, process: GlobalPid, ended: &ExitStatus) {
@@ -177,8 +186,8 @@ fn finish(tables: &mut Tables, process: GlobalPid, total: Usage) {
 
 /// How many learned programs of all jobs run on each node, not counting `except`. This includes
 /// those that the balancer has moved, so that their CPUs count as free as soon as they exit.
-fn running(tables: &Tables, own: Slot, except: Option<GlobalPid>) -> [u16; SLOTS] {
-    let mut counts = [0; SLOTS];
+pub(super) fn running(tables: &Tables, own: Slot, except: Option<GlobalPid>) -> Counts {
+    let mut counts = Counts::ZERO;
     let others = tables[&LEARNING].runs.iter().filter(|(process, _)| Some(*process) != except);
     for (process, run) in others.filter(|(_, run)| run.is_learned) {
         let surrogate = tables[&RECORDS].get(process).filter(|it| it.role() == Role::Surrogate);
@@ -187,15 +196,9 @@ fn running(tables: &Tables, own: Slot, except: Option<GlobalPid>) -> [u16; SLOTS
             (None, Some(target)) if !tables[&WITHOUT_SURROGATE].contains(&process) => target,
             (None, _) => own,
         };
-        if let Some(count) = counts.get_mut(slot.index()) {
-            *count += 1;
-        }
+        counts.add(slot, 1);
     }
     counts
-}
-
-fn count_at(counts: &[u16; SLOTS], slot: Slot) -> u32 {
-    counts.get(slot.index()).copied().unwrap_or(0).into()
 }
 
 fn is_held(learning: &Learning, job: &Job) -> bool {
@@ -215,14 +218,16 @@ pub(crate) fn choose(
 ) -> Option<Slot> {
     let (own, now) = (net::own_slot()?, net::now());
     let counts = running(tables, own, Some(process));
+    let (learned, counts) = (counts.at(own), counts.with_listed(tables));
     let job = tables.jobs.get_mut(process.job).ok()?;
-    let home = Home { cpus: home.cpus, runnable: home.runnable, learned: count_at(&counts, own) };
+    let home = Home { cpus: home.cpus, runnable: home.runnable, learned };
     if !home.is_full() || is_held(LEARNING.get(&tables.key), job) {
         return None;
     }
-    job.rooms.close(|slot| !net::is_up(slot));
-    let target = job.rooms.take(now, pages, home, |slot| count_at(&counts, slot));
-    if let Some(is_short) = job.rooms.ask(now) {
+    job.targets.close(|slot| !net::is_up(slot));
+    let nodes = CAPACITIES.get_mut(&mut tables.key);
+    let target = job.targets.take(nodes, now, pages, home, |slot| counts.at(slot));
+    if let Some(is_short) = job.targets.ask(now) {
         events::process(process, ProcessEvent::NeedsCapacity, own, is_short.into());
     }
     tables[&LEARNING].runs.get_mut(process)?.target = target;
@@ -233,37 +238,25 @@ pub(crate) fn choose(
 pub(crate) fn cancel_placement(tables: &mut Tables, process: GlobalPid, target_failed: bool) {
     let target = tables[&LEARNING].runs.get_mut(process).and_then(|run| run.target.take());
     if let (true, Ok(job)) = (target_failed, tables.jobs.get_mut(process.job)) {
-        job.rooms.close(|slot| Some(slot) == target);
+        job.targets.close(|slot| Some(slot) == target);
     }
 }
 
-/// Copies an array of at most `count_max` entries from the caller.
-fn read_array<T: FromBytes>(address: u64, count: u32, count_max: usize) -> Result<Vec<T>> {
-    let len = size_of::<T>();
-    let bytes = UserSlice::new(address, count as usize * len).read_all(count_max * len)?;
-    collected(bytes.chunks_exact(len).map(|it| T::read_from_bytes(it).map_err(|_| Errno::EINVAL)))
-}
-
-pub(crate) fn room_set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let call: RoomSet = read_arg(arg)?;
-    must_be_zero(&[call.reserved])?;
-    let mut entries: Vec<RoomEntry> = read_array(call.entries, call.count, SLOTS)?;
-    let own = net::own_slot().ok_or(Errno::ENOTCONN)?;
-    let until = net::now().after(Duration::from_ms(call.valid_ms.into()));
+pub(crate) fn targets_set(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: TargetsSet = read_arg(arg)?;
+    let (own, now) = (net::own_slot().ok_or(Errno::ENOTCONN)?, net::now());
+    if call.slots >> own.get() & 1 != 0 {
+        return Err(Errno::EINVAL);
+    }
     {
         let mut tables = job::lock()?;
-        let counts = running(&tables, own, None);
-        let rooms = &mut tables.jobs.get_mut(JobId(call.job))?.rooms;
-        rooms.close(|slot| entries.iter().all(|entry| entry.slot != u32::from(slot.get())));
-        for entry in &mut entries {
-            let slot = slot_of(entry.slot).ok().filter(|it| *it != own).ok_or(Errno::EINVAL)?;
-            let report =
-                Report { cpus: entry.cpus, busy: entry.busy, free_pages: entry.free_pages };
-            entry.limit = rooms.report(slot, report, count_at(&counts, slot), until);
-        }
+        let until = now.after(Duration::from_ms(call.valid_ms.into()));
+        tables.jobs.get_mut(JobId(call.job))?.targets.set(call.slots, until);
+        let is_free =
+            |slot: &Slot| tables[&CAPACITIES].latest(*slot).is_some_and(|it| it.others < it.cpus);
+        call.free = Slot::all().filter(is_free).map(|slot| 1 << slot.get()).sum();
     }
-    let bytes = entries.as_bytes();
-    UserSlice::new(call.entries, bytes.len()).write(bytes).map(|()| 0)
+    uaccess::write(arg, &call).map(|()| 0)
 }
 
 pub(crate) fn hold_set(_file: &OpenFile, arg: u64) -> Result<u64> {

@@ -1,16 +1,19 @@
-//! The exec placement table: the program names and capacities that the daemon has set, and the
-//! number of placeable programs that this node has running on each node.
+//! The placement of listed programs: their names, and how many of them run on each node.
 
 use alloc::vec::Vec;
 
 use holon_uapi::proc::PlaceNode;
 use kapi::{alloc::collected, keyed::Keyed, task::Task, Errno, Result};
-use netproto::{limits::SLOT_COUNT, GlobalPid, Slot};
+use netproto::{GlobalPid, Slot};
 use sched_migrate::policy::{
     exec_placement::{self, Candidate},
     names::{self, Listing},
 };
 
+use super::{
+    capacity::{Counts, CAPACITIES},
+    learn,
+};
 use crate::{
     job::Tables,
     net,
@@ -22,44 +25,26 @@ pub(crate) static PLACEMENT: Keyed<Placement> = Keyed::new(Placement::EMPTY);
 /// Listed programs that placement has left on this node. They count as its load until they exit.
 pub(crate) static LOCAL_PROGRAMS: Keyed<Vec<GlobalPid>> = Keyed::new(Vec::new());
 
-const SLOTS: usize = SLOT_COUNT as usize;
-
-/// What the daemon has last reported about a node.
-struct Node {
-    cpus: u16,
-    speed: u16,
-    /// Its runnable threads that are not listed programs of this node.
-    others: u32,
-    /// The most listed programs of this node that have run there at once since the report.
-    peak: u32,
-}
-
 /// The daemon's placement policy and the current load.
 pub(crate) struct Placement {
     /// The names of the programs to place, each terminated by a NUL.
     names: Vec<u8>,
     /// By slot. Empty until the daemon has set them.
-    nodes: Vec<Node>,
-    outstanding: [u32; SLOTS],
+    nodes: Vec<PlaceNode>,
+    pub(super) running: Counts,
     pub(crate) timeout_ms: u32,
 }
 
 impl Placement {
     const EMPTY: Self =
-        Self { names: Vec::new(), nodes: Vec::new(), outstanding: [0; SLOTS], timeout_ms: 0 };
+        Self { names: Vec::new(), nodes: Vec::new(), running: Counts::ZERO, timeout_ms: 0 };
 
     /// Sets the policy, and keeps the counts of running programs.
     pub(crate) fn set(&mut self, names: Vec<u8>, nodes: &[PlaceNode], timeout_ms: u32) -> Result {
         if names.last().is_some_and(|last| *last != 0) {
             return Err(Errno::EINVAL);
         }
-        let nodes = nodes.iter().zip(&self.outstanding).enumerate().map(|(index, (new, &peak))| {
-            // The report may include programs that have exited since.
-            let ours = self.nodes.get(index).map_or(peak, |old| old.peak);
-            let others = u32::from(new.busy).saturating_sub(ours);
-            Ok(Node { cpus: new.cpus, speed: new.speed, others, peak })
-        });
-        self.nodes = collected(nodes)?;
+        self.nodes = collected(nodes.iter().copied().map(Ok))?;
         self.names = names;
         self.timeout_ms = timeout_ms;
         Ok(())
@@ -75,40 +60,9 @@ impl Placement {
         names::listing(&self.names, called, path)
     }
 
-    /// Whether a node was reported to have work besides the listed programs of this one.
-    pub(crate) fn has_others(&self, slot: Slot) -> bool {
-        self.nodes.get(slot.index()).is_some_and(|node| node.others > 0)
-    }
-
-    /// The best node that is up, other than `not_at`. `runnable` is the current number of runnable
-    /// threads on this node, if the caller has counted them.
-    pub(crate) fn choose(
-        &self,
-        own: Slot,
-        not_at: Option<Slot>,
-        runnable: Option<u32>,
-    ) -> Option<Slot> {
-        let all = Slot::all().zip(self.nodes.iter().zip(&self.outstanding));
-        let all = all.map(|(slot, (node, &running))| {
-            let others = match runnable.filter(|_| slot == own) {
-                Some(runnable) => exec_placement::others_at_home(node.others, runnable, running),
-                None => node.others,
-            };
-            Candidate { slot, cpus: node.cpus, speed: node.speed, running, others }
-        });
-        let usable = |it: &Candidate| {
-            it.cpus > 0 && Some(it.slot) != not_at && (it.slot == own || net::is_up(it.slot))
-        };
-        exec_placement::choose(all.filter(usable), own)
-    }
-
     /// Counts a program on a node, which may be this one.
     pub(crate) fn begin(&mut self, slot: Slot) {
-        let Some(count) = self.outstanding.get_mut(slot.index()) else { return };
-        *count = count.saturating_add(1);
-        if let Some(node) = self.nodes.get_mut(slot.index()) {
-            node.peak = node.peak.max(*count);
-        }
+        self.running.add(slot, 1);
     }
 
     /// Counts a placed program on a different node from now on, or on none.
@@ -123,10 +77,42 @@ impl Placement {
 
     /// A program that was counted on this node has exited.
     pub(crate) fn end(&mut self, slot: Slot) {
-        if let Some(count) = self.outstanding.get_mut(slot.index()) {
-            *count = count.saturating_sub(1);
-        }
+        self.running.add(slot, -1);
     }
+}
+
+/// Whether this node may have work besides its listed programs.
+pub(crate) fn has_others(tables: &Tables, own: Slot) -> bool {
+    tables[&CAPACITIES].latest(own).is_some_and(|node| node.others > 0)
+        || learn::running(tables, own, None).at(own) > 0
+}
+
+/// The best node that is up, other than `not_at`. `runnable` is the current number of runnable
+/// threads on this node, if the caller has counted them.
+pub(crate) fn choose(
+    tables: &mut Tables,
+    own: Slot,
+    not_at: Option<Slot>,
+    runnable: Option<u32>,
+) -> Option<Slot> {
+    let (placement, capacities) = (&tables[&PLACEMENT], &tables[&CAPACITIES]);
+    let (learned, now) = (learn::running(tables, own, None), net::now());
+    let all = Slot::all().zip(&placement.nodes).map(|(slot, node)| {
+        let (running, runnable) = (placement.running.at(slot), runnable.filter(|_| slot == own));
+        // An old report is good enough if the runnable threads confirm it.
+        let report = runnable.map_or(capacities.get(slot, now), |_| capacities.latest(slot));
+        let others = report.map_or(0, |it| it.others).saturating_add(learned.at(slot));
+        let others =
+            runnable.map_or(others, |it| exec_placement::others_at_home(others, it, running));
+        Candidate { slot, cpus: node.cpus, speed: node.speed, running, others }
+    });
+    let usable = |it: &Candidate| {
+        it.cpus > 0 && Some(it.slot) != not_at && (it.slot == own || net::is_up(it.slot))
+    };
+    let slot = exec_placement::choose(all.filter(usable), own)?;
+    let running = learned.with_listed(tables).at(slot);
+    tables[&CAPACITIES].charge(slot, running, 0);
+    Some(slot)
 }
 
 /// Counts a placed program in the load of a node, or of none. Ignores other surrogates.

@@ -329,7 +329,8 @@ impl Balancer {
 
     fn offered(&self) -> Capacity {
         if self.is_paused {
-            Capacity::default()
+            // Listed programs are still placed during a pause, and go by the demand.
+            Capacity { demand: self.capacity().demand, ..Capacity::default() }
         } else {
             self.capacity()
         }

@@ -1,5 +1,5 @@
 //! Measures the load of this node, polls that of the others, and ranks nodes as targets for
-//! takeovers, moves and exec placement.
+//! takeovers and moves.
 
 use super::record::JobRecord;
 use super::requests::GetLoad;

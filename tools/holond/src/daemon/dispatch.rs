@@ -93,7 +93,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
         uapi::PEV_FROZEN => return daemon.relocator.on_frozen(event.job),
         uapi::PEV_FIRST_LISTED => return placement::prepare_all(&daemon.placement, event.job),
         uapi::PEV_WANTS_ROOM => {
-            return placement::room_wanted(&daemon.placement, event.job, event.detail != 0);
+            return placement::targets_wanted(&daemon.placement, event.job, event.detail != 0);
         }
         uapi::PEV_NODE_LOST => {
             daemon.jobs.lost().insert((event.job, process.pid));

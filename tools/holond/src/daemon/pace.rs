@@ -16,6 +16,8 @@ pub(super) const SLOW_TICKS: u64 = 15;
 pub(crate) struct Due {
     /// Poll the load of all nodes.
     pub(crate) loads: bool,
+    /// Poll the free capacity of all nodes.
+    pub(crate) capacity: bool,
     /// Update the placement weights.
     pub(crate) weights: bool,
     /// Trim logs and clean up after jobs.
@@ -45,7 +47,8 @@ impl Pace {
         let has_changed = self.generation != state.jobs.generation();
         *self = Self { generation: state.jobs.generation(), known };
         Due {
-            loads: is_active || needs_home,
+            loads: needs_home,
+            capacity: is_active,
             weights: is_slow_tick || is_active || is_stale || needs_home,
             jobs: is_slow_tick || has_inits || has_jobs || has_changed,
         }
@@ -68,10 +71,13 @@ mod tests {
         (jobs, pace)
     }
 
-    /// How many ticks of one minute poll loads, and how many do job housekeeping.
+    /// How many ticks of one minute poll peers, and how many do job housekeeping.
     fn minute(jobs: &Jobs, pace: &mut Pace) -> (usize, usize) {
         let all: Vec<Due> = (1..=60).map(|count| pace.due(jobs, count)).collect();
-        (all.iter().filter(|it| it.loads).count(), all.iter().filter(|it| it.jobs).count())
+        (
+            all.iter().filter(|it| it.loads || it.capacity).count(),
+            all.iter().filter(|it| it.jobs).count(),
+        )
     }
 
     #[test]

@@ -87,7 +87,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         (Exclusive::default(), Exclusive::default(), Exclusive::default());
     let (mut balancer, mut mirrorer) = (Exclusive::default(), Exclusive::default());
     let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
-    let mut sessions = Exclusive::default();
+    let (mut sessions, mut poller) = (Exclusive::default(), Exclusive::default());
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -112,6 +112,11 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             sessions.run(&daemon.jobs, |jobs| logout::reconcile(jobs));
         }
         peer_work.tick(&daemon.cluster, count, due);
+        if due.capacity {
+            poller.run(&daemon.placement, placement::poll_all);
+        } else if count.is_multiple_of(SLOW_TICKS) && !daemon.jobs.inits.jobs().is_empty() {
+            poller.run(&daemon.placement, placement::poll_own);
+        }
         if due.weights {
             placement::refresh_placement(&daemon.placement);
         }

@@ -72,10 +72,14 @@ fn an_idle_node_sends_as_many_requests_among_64_nodes_as_among_3() {
 }
 
 #[test]
-fn a_node_that_places_programs_polls_all_peers() {
+fn placement_polls_all_peers_and_drops_those_that_do_not_reply() {
     let node = Fixture::new(64, 2);
-    node.daemon.jobs.note_activity();
-    assert_eq!(node.run(1).len(), 63);
+    node.sent.lock().clear();
+    node.stopped.lock().extend(0..64);
+    placement::poll_all(&node.daemon.placement);
+    placement::poll_all(&node.daemon.placement);
+    assert_eq!(node.sent.lock().len(), 63);
+    assert_eq!(load::silent(&node.daemon.cluster).len(), 63);
 }
 
 #[test]

@@ -1,26 +1,36 @@
-//! The ioctls that sample the load of this node and its balanced jobs, and steer learned placement.
+//! The ioctls that sample the load of this node and its balanced jobs, and steer exec placement.
 
 use super::process::millis;
 use super::Device;
 use crate::host::sys::{address, ioctl_record};
 use holon_api::ProcessId;
-use holon_uapi::load::{Hold, HoldSet, RoomEntry, RoomSet, HOLDS_MAX, HOLD_SET, ROOM_SET};
+use holon_uapi::load::{CapacitySet, NodeCapacity, TargetsSet, CAPACITY_SET, TARGETS_SET};
+use holon_uapi::load::{Hold, HoldSet, HOLDS_MAX, HOLD_SET};
 use holon_uapi::load::{LoadList, ProcessLoad, LOAD_ENTRIES_MAX, LOAD_LIST};
 use nix::Result;
+use std::collections::BTreeSet;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 impl Device {
-    /// Sets the nodes on which a job may place learned programs, and fills in their limits.
-    pub(crate) fn room_set(
+    /// Reports the capacity of some nodes.
+    pub(crate) fn capacity_set(&self, nodes: &[NodeCapacity], valid: Duration) -> Result<()> {
+        let (entries, count) = (address(nodes.as_ptr()), nodes.len().try_into().unwrap_or(0));
+        let mut record = CapacitySet { entries, count, valid_ms: millis(valid) };
+        ioctl_record(self.as_fd(), CAPACITY_SET, &mut record).map(drop)
+    }
+
+    /// Sets the nodes on which a job may place learned programs. Returns those with a free CPU.
+    pub(crate) fn targets_set(
         &self,
         job: u32,
-        nodes: &mut [RoomEntry],
+        nodes: &BTreeSet<u32>,
         valid: Duration,
-    ) -> Result<()> {
-        let (entries, count) = (address(nodes.as_mut_ptr()), nodes.len().try_into().unwrap_or(0));
-        let mut record = RoomSet { entries, count, job, valid_ms: millis(valid), reserved: 0 };
-        ioctl_record(self.as_fd(), ROOM_SET, &mut record).map(drop)
+    ) -> Result<BTreeSet<u32>> {
+        let slots = nodes.iter().map(|slot| 1 << slot).sum();
+        let mut record = TargetsSet { slots, free: 0, job, valid_ms: millis(valid) };
+        ioctl_record(self.as_fd(), TARGETS_SET, &mut record)?;
+        Ok(nodes.iter().copied().filter(|slot| record.free >> slot & 1 != 0).collect())
     }
 
     /// Tells learned placement about the pause and the pins. Too many pins count as a pause.

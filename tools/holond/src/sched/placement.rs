@@ -1,6 +1,7 @@
 //! Exec placement: gives the module the capacity of each node, and prepares other nodes for the
 //! jobs that place programs.
 
+mod capacity;
 mod targets;
 
 use crate::cluster::{load, Cluster};
@@ -16,9 +17,9 @@ use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use sched_migrate::policy::learned::Thresholds;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use targets::Searches;
-pub(crate) use targets::{node_lost, room_wanted};
+pub(crate) use targets::{node_lost, targets_wanted};
 
 /// How long an exec may wait for the chosen node, at timescale 1.
 const PLACE_TIME: Duration = Duration::from_secs(2);
@@ -31,13 +32,15 @@ pub(crate) struct Placement {
     /// Why the module refused the latest placement table.
     placing: Mutex<Option<Errno>>,
     searches: Mutex<Searches>,
+    /// The latest poll of all nodes, and when it ended.
+    polled: Mutex<Option<(Instant, capacity::Capacities)>>,
 }
 
 impl Placement {
     pub(crate) fn new(jobs: &Arc<Jobs>) -> Arc<Self> {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
-        let (placing, searches) = Default::default();
-        Arc::new(Self { node, cluster, jobs: jobs.clone(), placing, searches })
+        let (placing, searches, polled) = Default::default();
+        Arc::new(Self { node, cluster, jobs: jobs.clone(), placing, searches, polled })
     }
 
     fn searches(&self) -> MutexGuard<'_, Searches> {
@@ -77,20 +80,22 @@ fn thresholds(node: &Node) -> Thresholds {
     }
 }
 
-/// A node's runnable threads, as far as its load average confirms that they are not a brief burst.
-fn busy(info: &load::NodeInfo) -> u16 {
-    // The conversion saturates.
-    u16::try_from(info.running).unwrap_or(u16::MAX).min(info.load.round() as u16)
+/// Gives the module the free capacity of all nodes.
+pub(crate) fn poll_all(placement: &Arc<Placement>) {
+    capacity::current(placement);
 }
 
-/// Gives the module the names of the programs to place and the current capacity of each node.
+/// Gives the module the free capacity of this node, which decides whether programs begin to leave.
+pub(crate) fn poll_own(placement: &Arc<Placement>) {
+    capacity::poll(placement, &[placement.node.own()]);
+}
+
+/// Gives the module the names of the programs to place and the CPUs that each node offers.
 pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
     let Some(device) = &placement.node.device else { return };
     // Hold the lock throughout, so that an older table never replaces a newer one.
     let mut problem = placement.placing.lock();
     let (node, mut nodes) = (&placement.node, [PlaceNode::default(); SLOTS_MAX as usize]);
-    // The table of loads is polled only while programs leave, and they leave by this node's load.
-    let own = load::measure();
     let state = placement.cluster.state();
     for config in &node.config.nodes {
         let (slot, is_own) = (config.slot, config.slot == node.own());
@@ -99,7 +104,6 @@ pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
             *entry = PlaceNode {
                 cpus: load::offered_cpus(info, state.cordons.has(slot)),
                 speed: u16::try_from(config.hosting.speed_percent).unwrap_or(u16::MAX),
-                busy: busy(if is_own { &own } else { info }),
             };
         }
     }
