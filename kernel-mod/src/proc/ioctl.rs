@@ -23,7 +23,7 @@ use sched_migrate::policy::learned::Thresholds;
 
 use super::{
     dump::outgoing::OUTGOING,
-    guard::displaced,
+    guard::{displaced, relatives},
     migrate::{
         admission, relocation,
         start::{check_movable, start_if_movable, Blocked},
@@ -85,6 +85,7 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::EXEC_GO, "exec_go", None, images::exec_go),
     Ioctl::new(uapi::BODY_STATE, "body_state", ADMIN, body_state),
     Ioctl::new(uapi::SHOW_CPU_TIME, "show_cpu_time", ADMIN, show_cpu_time),
+    Ioctl::new(uapi::KILL, "kill", ADMIN, relatives::kill_ioctl),
     Ioctl::new(uapi::PROC_COUNTS, "proc_counts", ADMIN, proc_counts),
     Ioctl::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
     Ioctl::new(gate_uapi::GATE_SET, "gate_set", ADMIN, admission::set),

@@ -46,7 +46,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (10, 0x1943_0cda_4c80_dcef),
+            (11, 0x971a_32c1_ed64_7f22),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

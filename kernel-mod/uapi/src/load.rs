@@ -134,8 +134,9 @@ pub struct Hold {
 }
 
 const _: () = {
-    assert!(size_of::<RoomSet>() == 24);
-    assert!(size_of::<RoomEntry>() == 24);
+    assert!(size_of::<TargetsSet>() == 24);
+    assert!(size_of::<CapacitySet>() == 16);
+    assert!(size_of::<NodeCapacity>() == 24);
     assert!(size_of::<HoldSet>() == 16);
     assert!(size_of::<LoadList>() == 32);
     assert!(size_of::<ProcessLoad>() == 88);

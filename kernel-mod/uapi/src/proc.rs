@@ -55,6 +55,9 @@ pub const IMAGE_FILES: u32 = iowr::<ImageFiles>(0x50);
 
 /// Raises the CPU time that `/proc` reports for a surrogate or a proxy to that of its process.
 pub const SHOW_CPU_TIME: u32 = iowr::<ShowCpuTime>(0x5a);
+/// Signals a process of a job on whichever node has it, without a permission check. After any error
+/// but `ESRCH`, the signal may have arrived.
+pub const KILL: u32 = iowr::<Kill>(0x5f);
 
 /// The saved GID that marks a proxy: a task on a job's home that only stands for a process on
 /// another node. Only root can set it. The module does not count such a task as a process.
@@ -146,6 +149,24 @@ pub struct PlaceSet {
     pub round_trip_us: u32,
     /// Zero.
     pub reserved: u32,
+}
+
+/// `KILL`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct Kill {
+    /// Job number.
+    pub job: u32,
+    /// PID inside the job.
+    pub pid: u32,
+    /// Signal number.
+    pub signal: u32,
+    /// The sender's PID inside the job, or 0.
+    pub sender_pid: u32,
+    /// The sender's real UID.
+    pub sender_uid: u32,
+    /// The node to try first.
+    pub slot: u32,
 }
 
 /// `HELPER_SET`.
@@ -505,7 +526,8 @@ pub const PEV_FROZEN: u32 = 13;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);
-    assert!(size_of::<PlaceSet>() == 416);
+    assert!(size_of::<PlaceSet>() == 288);
+    assert!(size_of::<Kill>() == 24);
     assert!(size_of::<Migrate>() == 128);
     assert!(size_of::<Explain>() == 112);
     assert!(size_of::<ProcInfo>() == 72);

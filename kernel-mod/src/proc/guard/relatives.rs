@@ -1,24 +1,31 @@
 //! `getppid` and `kill` for a process whose relatives run on other nodes.
+//!
+//! A signal for a PID that has no task on this node goes through [`route`], whether it comes from a
+//! system call or from a proxy on the job's home. It is raised on the task that has the PID. If
+//! that is a surrogate, it forwards the signal like any other.
 
 use kapi::{
+    fs::client,
     task::{syscall_guard::Current, Task},
     Errno, Result,
 };
 use netproto::{msg::file::Sender, GlobalPid, Slot};
 
 use crate::{
+    base::ioctl::{read_arg, OpenFile},
     job, net,
     proc::{
         restore::incoming::{restores_of, Phase},
-        runtime::rpc,
+        runtime::rpc::{self, Kill},
         surrogate::{
             record::{is_surrogate, Role, RECORDS},
             signals,
         },
+        types::ids::slot_of,
     },
 };
 
-const SIGNAL_MAX: u64 = 64;
+const SIGNAL_MAX: u32 = 64;
 
 /// The caller's parent, if the caller has a surrogate whose node responds.
 pub(super) fn own_parent() -> Option<u32> {
@@ -47,13 +54,33 @@ pub(super) fn kill(current: &Current, pid: u32, signal: u32) -> Option<Result> {
         euid: rights.euid.into(),
         may_signal_all: u32::from(rights.may_signal_all).into(),
     };
-    let others = Slot::all().filter(|it| *it != home && Some(*it) != net::own_slot());
-    let mut results = [home]
-        .into_iter()
-        .chain(others.filter(|it| net::is_up(*it)))
-        .map(|slot| rpc::kill(slot, GlobalPid::new(caller.job.0, pid), signal, &sender));
+    let (process, kill) =
+        (GlobalPid::new(caller.job.0, pid), Kill { signal, sender_pid: caller.pid.0, sender });
+    // The receiver may read a file next, and must find what the caller has written to it.
+    let result = client::flush_writes().and_then(|()| route(process, home, &kill));
+    Some(result).filter(|result| *result != Err(Errno::ESRCH))
+}
+
+/// Passes on a signal that a proxy has received. This kernel has checked the sender's permission.
+pub(crate) fn kill_ioctl(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let holon_uapi::proc::Kill { job, pid, signal, sender_pid, sender_uid, slot } = read_arg(arg)?;
+    let sender =
+        Sender { uid: sender_uid.into(), euid: sender_uid.into(), may_signal_all: 1.into() };
+    route(GlobalPid::new(job, pid), slot_of(slot)?, &Kill { signal, sender_pid, sender })
+        .map(|()| 0)
+}
+
+/// Offers a signal to one node after the other, so that it is delivered at most once.
+fn route(process: GlobalPid, first: Slot, kill: &Kill) -> Result {
+    let own = net::own_slot();
+    let slots = [first].into_iter().chain(Slot::all().filter(|it| *it != first));
+    let mut results = slots.filter_map(|slot| match Some(slot) == own {
+        true => Some(serve_kill(process, kill)),
+        false => net::is_up(slot).then(|| rpc::kill(slot, process, kill)),
+    });
     // The processes of a node that has just been lost are gone too.
-    results.find(|result| !matches!(*result, Err(Errno::ESRCH | Errno::EIO)))
+    let found = results.find(|result| !matches!(*result, Err(Errno::ESRCH | Errno::EIO)));
+    found.unwrap_or(Err(Errno::ESRCH))
 }
 
 /// A process or surrogate on this node. A restore helper is neither, and may yet be discarded.
@@ -71,8 +98,9 @@ pub(crate) fn serve_parent(process: GlobalPid) -> Result<u32> {
     u32::try_from(pid).map_err(|_| Errno::ESRCH)
 }
 
-/// Serves [`kill`] for another node.
-pub(crate) fn serve_kill(process: GlobalPid, signal: u64, sender: &Sender) -> Result {
+/// Raises a signal on the task that has the PID on this node.
+pub(crate) fn serve_kill(process: GlobalPid, kill: &Kill) -> Result {
+    let Kill { signal, sender_pid, ref sender } = *kill;
     let task = find(process)?;
     if signal > SIGNAL_MAX {
         return Err(Errno::EINVAL);
@@ -83,6 +111,6 @@ pub(crate) fn serve_kill(process: GlobalPid, signal: u64, sender: &Sender) -> Re
     }
     match signal {
         0 => Ok(()),
-        _ => task.signal(&signals::from_user(signal as u32, uid)),
+        _ => task.signal(&signals::from_user(signal, sender_pid, uid)),
     }
 }

@@ -1,8 +1,10 @@
 //! The event loop of a job's PID 1: serves the daemon, reaps children, and checks the PID cursor.
 
 use super::cursor::Cursor;
-use super::proto::{Arrival, InitConfig, InitReply, InitRequest, Numbered, SpawnStep, View};
-use super::proxies::{Proxies, Received};
+use super::proto::{
+    Arrival, InitConfig, InitReply, InitRequest, Numbered, Received, SpawnStep, View,
+};
+use super::proxies::Proxies;
 use super::spawn::{self, Pending};
 use crate::host::caller::Caller;
 use crate::host::sys;
@@ -349,8 +351,8 @@ impl Init {
         }
     }
 
-    fn forward(&mut self, Received { pid, signal }: Received) {
-        self.say(0, InitReply::Signalled { pid, signal });
+    fn forward(&mut self, received: Received) {
+        self.say(0, InitReply::Signalled(received));
     }
 
     fn body_state(&self, pid: i32, state: Stop) {

@@ -137,6 +137,18 @@ pub(crate) enum InitRequest {
     },
 }
 
+/// A signal for the process that a proxy stands for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Received {
+    /// The PID of both.
+    pub(crate) pid: i32,
+    pub(crate) signal: i32,
+    /// The sender's IDs. Both are 0 for `SIGKILL` and `SIGSTOP`, which a proxy cannot catch.
+    pub(crate) sender_pid: u32,
+    pub(crate) sender_uid: u32,
+}
+
 /// What a proxy shows of a process on another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proxied {
@@ -200,12 +212,7 @@ pub(crate) enum InitReply {
         status: i32,
     },
     /// Notification: a proxy has received a signal for its process.
-    Signalled {
-        /// The PID of both.
-        pid: i32,
-        /// Signal number.
-        signal: i32,
-    },
+    Signalled(Received),
     /// Notification: the job's last process on this node has gone, or its first has appeared.
     Count {
         /// Whether there are processes other than the init.

@@ -8,7 +8,7 @@
 //! A proxy occupies a PID that its process needs if it returns. The restore helper then asks it to
 //! exit, and the init does not create it again for a while.
 
-use super::proto::Proxied;
+use super::proto::{Proxied, Received};
 use crate::host::sys;
 use crate::restore::proxy::is_yield_request;
 use holon_uapi::proc::PROXY_SAVED_GID;
@@ -31,22 +31,15 @@ use std::time::{Duration, Instant};
 /// How long the PID of a proxy that has yielded is left free.
 const YIELD_TIME: Duration = Duration::from_secs(10);
 
-/// A signal for the process that a proxy stands for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Received {
-    pub(super) pid: i32,
-    pub(super) signal: i32,
-}
-
 impl Received {
-    fn to_bytes(self) -> [u8; 8] {
-        (u64::from(self.pid.cast_unsigned()) << 32 | u64::from(self.signal.cast_unsigned()))
-            .to_ne_bytes()
+    fn to_bytes(self) -> [u8; 16] {
+        let Self { pid, signal, sender_pid, sender_uid } = self;
+        zerocopy::transmute!([pid.cast_unsigned(), signal.cast_unsigned(), sender_pid, sender_uid])
     }
 
-    fn from_bytes(bytes: [u8; 8]) -> Self {
-        let word = u64::from_ne_bytes(bytes);
-        Self { pid: ((word >> 32) as u32).cast_signed(), signal: (word as u32).cast_signed() }
+    fn from_bytes(bytes: [u8; 16]) -> Self {
+        let [pid, signal, sender_pid, sender_uid]: [u32; 4] = zerocopy::transmute!(bytes);
+        Self { pid: pid.cast_signed(), signal: signal.cast_signed(), sender_pid, sender_uid }
     }
 }
 
@@ -72,7 +65,7 @@ impl Proxies {
 
     /// The next signal that a proxy has reported.
     pub(super) fn next_report(&self) -> Option<Received> {
-        let mut bytes = [0; 8];
+        let mut bytes = [0; 16];
         (read(&self.reports.0, &mut bytes) == Ok(bytes.len())).then(|| Received::from_bytes(bytes))
     }
 
@@ -105,7 +98,11 @@ impl Proxies {
     pub(super) fn exited(&mut self, pid: i32, status: i32) -> Option<Received> {
         self.running.remove(&pid)?;
         self.reserved.insert(pid, Instant::now() + YIELD_TIME);
-        (status == libc::SIGKILL).then_some(Received { pid, signal: libc::SIGKILL })
+        (status == libc::SIGKILL).then_some(Received {
+            pid,
+            signal: libc::SIGKILL,
+            ..Received::default()
+        })
     }
 
     /// Handles the stop of a child of the init. A proxy is continued at once, so that it can yield.
@@ -113,7 +110,7 @@ impl Proxies {
         self.running.get(&pid)?;
         // Sent to the process, this signal would merge with a user's own `SIGCONT`.
         let _ = sys::signal_main_thread(pid, libc::SIGCONT);
-        Some(Received { pid, signal: libc::SIGSTOP })
+        Some(Received { pid, signal: libc::SIGSTOP, ..Received::default() })
     }
 
     /// The child inherits the saved GID that marks it, so it never looks like a process of the job.
@@ -153,8 +150,10 @@ fn serve(process: &Proxied, reports: &OwnedFd) -> nix::Result<Infallible> {
             std::process::exit(0);
         }
         if is_from_job(info.ssi_pid) {
+            let (sender_pid, sender_uid) = (info.ssi_pid, info.ssi_uid);
+            let received = Received { pid: process.pid, signal, sender_pid, sender_uid };
             // If the pipe is full the signal is lost, as it is when a signal queue overflows.
-            let _ = write(reports, &Received { pid: process.pid, signal }.to_bytes());
+            let _ = write(reports, &received.to_bytes());
         }
     }
 }
@@ -178,7 +177,10 @@ mod tests {
     #[test]
     fn reports_arrive_in_order() {
         let proxies = Proxies::new().expect("a pipe");
-        let sent = [Received { pid: 4_000_000, signal: 64 }, Received { pid: 2, signal: 1 }];
+        let sent = [
+            Received { pid: 4_000_000, signal: 64, sender_pid: 7, sender_uid: 1000 },
+            Received { pid: 2, signal: 1, ..Received::default() },
+        ];
         for report in sent {
             write(&proxies.reports.1, &report.to_bytes()).expect("written");
         }
@@ -187,7 +189,7 @@ mod tests {
 
     #[test]
     fn only_a_killed_proxy_kills_its_process() {
-        let killed = Received { pid: 70_000, signal: libc::SIGKILL };
+        let killed = Received { pid: 70_000, signal: libc::SIGKILL, ..Received::default() };
         assert_eq!(with_proxy(70_000).exited(70_000, libc::SIGKILL), Some(killed));
         assert_eq!(with_proxy(70_000).exited(70_001, libc::SIGKILL), None);
         let mut proxies = with_proxy(70_000);

@@ -48,10 +48,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
                 tasks::spawn(move || main_ended(&jobs, job, pid, status));
             }
         }
-        InitEvent::Signalled(pid, signal) => {
-            let process = ProcessId { job, pid: pid.unsigned_abs() };
-            super::mirror::signals::forward(jobs, process, signal);
-        }
+        InitEvent::Signalled(received) => super::mirror::signals::forward(jobs, job, received),
         InitEvent::Count => {
             let is_finishing = |r: JobRecord| r.state == JobState::Finishing;
             if jobs.cluster.job(job).is_some_and(is_finishing) {

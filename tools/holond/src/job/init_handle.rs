@@ -5,7 +5,7 @@
 
 use crate::host::cgroup::Instance;
 use crate::host::sys;
-use crate::init::proto::{InitReply, InitRequest, Numbered};
+use crate::init::proto::{InitReply, InitRequest, Numbered, Received};
 use anyhow::{bail, Context, Result};
 use holon_api::frame::Connection;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -50,8 +50,8 @@ pub(crate) struct InitHandle {
 pub(crate) enum InitEvent {
     /// A command has exited: its PID in the job, and its wait status.
     Exited(i32, i32),
-    /// A proxy has received a signal: its PID in the job, and the signal number.
-    Signalled(i32, i32),
+    /// A proxy has received a signal.
+    Signalled(Received),
     /// The job has gained its first process on this node besides the init, or has lost its last.
     Count,
     /// The init itself is gone, and with it all processes of the job here.
@@ -133,7 +133,7 @@ impl InitHandle {
     fn take(&self, said: Numbered<InitReply>, news: &dyn Fn(&Self, InitEvent)) {
         match said.what {
             InitReply::Exited { pid, status } => news(self, InitEvent::Exited(pid, status)),
-            InitReply::Signalled { pid, signal } => news(self, InitEvent::Signalled(pid, signal)),
+            InitReply::Signalled(received) => news(self, InitEvent::Signalled(received)),
             InitReply::Count { empty } => {
                 self.empty.store(empty, Ordering::Release);
                 news(self, InitEvent::Count);

@@ -53,7 +53,7 @@ pub(super) struct Mirror {
     seen: Mutex<BTreeMap<u32, BTreeMap<i32, u32>>>,
     /// For each job that is older than this daemon, the nodes that have yet to describe it.
     unsearched: Mutex<BTreeMap<u32, BTreeSet<u32>>>,
-    signals: signals::Queues,
+    signals: Arc<signals::Queues>,
 }
 
 /// Adds the handlers of this file.
@@ -193,7 +193,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     /// The first of several connected nodes. `peers` gets the slot, name and body of each request.
-    pub(super) fn home_with_peers(
+    fn home_with_peers(
         nodes: u32,
         peers: impl Fn(u32, &str, &str) -> Result<Value, CallError> + Send + Sync + 'static,
     ) -> Arc<Jobs> {

@@ -279,6 +279,11 @@ impl Device {
         ioctl_record(self.as_fd(), uapi::SHOW_CPU_TIME, &mut record).map(drop)
     }
 
+    /// Signals a process on any node, and waits for that node's reply.
+    pub(crate) fn kill(&self, mut kill: uapi::Kill) -> Result<()> {
+        ioctl_record(self.as_fd(), uapi::KILL, &mut kill).map(drop)
+    }
+
     /// Binds the caller to an image.
     pub(crate) fn image_attach(&self, image: u64) -> Result<Image> {
         let mut record = uapi::ImageAttach { image, manifest_bytes: 0 };

@@ -1,236 +1,160 @@
-//! Forwards the signals that proxies receive to the nodes on which their processes run.
-//!
-//! A request that gets no reply may still be carried out, for example by a daemon that was only
-//! slow. The process is therefore first located with a request that can be repeated freely, and the
-//! signal goes only to the node that has it.
+//! Hands the signals that proxies receive to the module, which finds their processes.
 
 use crate::host::tasks;
-use crate::init::proto::{InitReply, InitRequest};
+use crate::init::proto::Received;
 use crate::job::{inventory, Jobs};
-use crate::rpc::{request, CallError, QUERY_TIME};
-use holon_api::{ApiError, Code, ProcessId};
-use parking_lot::Mutex;
+use crate::rpc::request;
+use holon_api::ProcessId;
+use holon_uapi::proc::Kill;
+use nix::errno::Errno;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The most signals of one job that wait to be forwarded.
 const SIGNALS_MAX: usize = 4096;
-/// How long a process that no node has is looked for, since it may be in the middle of a move.
-const MOVE_TIME: Duration = Duration::from_millis(500);
-/// How long a process is looked for while the daemon of some node cannot be reached.
-const RESTART_TIME: Duration = Duration::from_secs(15);
+/// A process that no node has may be in the middle of a move, so it is looked for several times.
+const ATTEMPTS: u32 = 4;
+/// The time between two attempts, at timescale 1.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Asks whether a process runs on the receiver.
+/// Asks whether a process runs on the receiver. Only homes of cluster version 8 send this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct HasProcess {
     process: ProcessId,
 }
 request!(HasProcess => bool);
 
-/// Signals a process if it runs on the receiver, and replies whether it does. The home's kernel has
-/// checked the sender's permission.
+/// Signals a process, and replies whether it exists. Only homes of cluster version 8 send this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct SignalProcess {
     process: ProcessId,
-    signal: i32,
+    signal: u32,
 }
 request!(SignalProcess => bool);
-
-/// By job, the signals that wait to be forwarded in order. Each queue has a thread, which is
-/// sending its first signal, so one job never waits for another.
-#[derive(Default)]
-pub(super) struct Queues(Mutex<BTreeMap<u32, VecDeque<SignalProcess>>>);
 
 /// Adds the handlers of this file.
 pub(super) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
-    handlers.add(jobs, |jobs, HasProcess { process }, _| Ok(is_here(jobs, process)));
-    handlers.add(jobs, |jobs, SignalProcess { process, signal }, _| {
-        let init = jobs.inits.get(process.job).filter(|_| is_here(jobs, process));
-        let Some(init) = init else { return Ok(false) };
-        let request = InitRequest::Signal { pid: process.pid.cast_signed(), signal };
-        match init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
-            Ok(reply) => Ok(matches!(reply, InitReply::Done { .. })),
-            Err(error) => Err(ApiError::new(Code::Failure, "cannot send a signal", error)),
-        }
+    handlers.add(jobs, |jobs, HasProcess { process }, _| {
+        Ok(inventory::numbered_rows(jobs).values().any(|row| row.id == process))
+    });
+    handlers.add(jobs, |jobs, SignalProcess { process: ProcessId { job, pid }, signal }, _| {
+        let kill = Kill { job, pid, signal, slot: jobs.node.own(), ..Kill::default() };
+        Ok(jobs.node.device.as_ref().is_some_and(|it| it.kill(kill) != Err(Errno::ESRCH)))
     });
 }
 
-fn is_here(jobs: &Jobs, process: ProcessId) -> bool {
-    inventory::numbered_rows(jobs).values().any(|row| row.id == process)
-}
-
 /// Forwards a signal that a proxy has received. This does not wait for other nodes.
-pub(in crate::job) fn forward(jobs: &Arc<Jobs>, process: ProcessId, signal: i32) {
-    let (job, mut queues) = (process.job, jobs.mirror.signals.0.lock());
-    let queue = queues.entry(job).or_default();
-    if queue.len() == SIGNALS_MAX {
-        return log::warn!("dropped signal {signal} for {process}: too many signals are waiting");
-    }
-    queue.push_back(SignalProcess { process, signal });
-    if queue.len() > 1 {
-        return;
-    }
-    drop(queues);
-    let sender = jobs.clone();
-    if !tasks::spawn(move || send_queued(&sender, job)) {
-        // A queue without a thread would hold back all later signals.
-        jobs.mirror.signals.0.lock().remove(&job);
-    }
+pub(in crate::job) fn forward(jobs: &Jobs, job: u32, received: Received) {
+    let Received { pid, signal, sender_pid, sender_uid } = received;
+    let last_seen = jobs.mirror.seen.lock().get(&job).and_then(|seen| seen.get(&pid).copied());
+    let (node, slot) = (jobs.node.clone(), last_seen.unwrap_or(jobs.node.own()));
+    let (pid, signal) = (pid.unsigned_abs(), signal.unsigned_abs());
+    jobs.mirror.signals.push(
+        Kill { job, pid, signal, sender_pid, sender_uid, slot },
+        move |kill| {
+            let Some(device) = &node.device else { return };
+            let Kill { job, pid, signal, .. } = kill;
+            if let Err(errno) = with_retries(signal, node.time(RETRY_PAUSE), || device.kill(kill)) {
+                log::info!("signal {signal} for {job}.{pid} may be lost: {errno}");
+            }
+        },
+    );
 }
 
-fn send_queued(jobs: &Jobs, job: u32) {
-    let mut queues = jobs.mirror.signals.0.lock();
-    while let Some(request) = queues.get(&job).and_then(VecDeque::front).cloned() {
+/// Delivers a signal at most once. Only `SIGKILL` is sent again after it may have arrived.
+fn with_retries(
+    signal: u32,
+    pause: Duration,
+    mut send: impl FnMut() -> nix::Result<()>,
+) -> nix::Result<()> {
+    for _ in 1..ATTEMPTS {
+        match send() {
+            Err(errno) if errno == Errno::ESRCH || signal.cast_signed() == libc::SIGKILL => {}
+            result => return result,
+        }
+        std::thread::sleep(pause);
+    }
+    send()
+}
+
+/// By job, the signals that wait to be forwarded in order. Each queue has a thread, which is
+/// sending its first signal, so one job never waits for another.
+#[derive(Default)]
+pub(super) struct Queues(Mutex<BTreeMap<u32, VecDeque<Kill>>>);
+
+impl Queues {
+    /// Queues a signal. If its job has no thread, starts one that calls `send` for each signal.
+    fn push(self: &Arc<Self>, kill: Kill, send: impl Fn(Kill) + Send + 'static) {
+        let (Kill { job, pid, signal, .. }, mut queues) = (kill, self.0.lock());
+        let queue = queues.entry(job).or_default();
+        if queue.len() == SIGNALS_MAX {
+            return log::warn!("dropped signal {signal} for {job}.{pid}: too many are waiting");
+        }
+        queue.push_back(kill);
+        if queue.len() > 1 {
+            return;
+        }
         drop(queues);
-        send(jobs, &request);
-        queues = jobs.mirror.signals.0.lock();
-        queues.get_mut(&job).and_then(VecDeque::pop_front);
-    }
-    queues.remove(&job);
-}
-
-/// Where a process runs.
-enum Location {
-    At(u32),
-    /// No node has it: it has exited, or is in the middle of a move.
-    Nowhere,
-    /// No node that has replied has it.
-    Unknown,
-}
-
-/// Asks the node on which the process was last seen, and then all nodes at once.
-fn locate(jobs: &Jobs, process: ProcessId) -> Location {
-    let (request, pid) = (HasProcess { process }, process.pid.cast_signed());
-    let last = jobs.mirror.seen.lock().get(&process.job).and_then(|seen| seen.get(&pid).copied());
-    let has_it = |slot: &u32| jobs.cluster.call(*slot, &request, QUERY_TIME) == Ok(true);
-    if let Some(slot) = last.filter(has_it) {
-        return Location::At(slot);
-    }
-    let mut location = Location::Nowhere;
-    for (slot, reply) in jobs.cluster.start_calls(&jobs.cluster.all_up(), &request, QUERY_TIME) {
-        match reply {
-            Ok(true) => return Location::At(slot),
-            Ok(false) | Err(CallError::Down) => {}
-            Err(_) => location = Location::Unknown,
+        let shared = self.clone();
+        if !tasks::spawn(move || shared.send_all(job, send)) {
+            // A queue without a thread would hold back all later signals.
+            self.0.lock().remove(&job);
         }
     }
-    location
-}
 
-/// Delivers a signal at most once. Only `SIGKILL` is sent again after a request that may have been
-/// carried out.
-fn send(jobs: &Jobs, request: &SignalProcess) {
-    let SignalProcess { process, signal } = *request;
-    let search_end = Instant::now() + jobs.node.time(RESTART_TIME);
-    // A slow search must not use up the time that a moving process has to reappear.
-    let mut missing_end = None;
-    loop {
-        let is_missing = match locate(jobs, process) {
-            Location::At(slot) => match jobs.cluster.call(slot, request, QUERY_TIME) {
-                Ok(true) => return,
-                Ok(false) => true,
-                Err(CallError::Busy(_)) => false,
-                Err(_) if signal == libc::SIGKILL => false,
-                Err(error) => {
-                    let node = jobs.node.config.name(slot);
-                    log::warn!("signal {signal} for {process} may be lost: {node}: {error}");
-                    return;
-                }
-            },
-            Location::Nowhere => true,
-            Location::Unknown => false,
-        };
-        let now = Instant::now();
-        let end = match is_missing {
-            true => *missing_end.get_or_insert(now + jobs.node.time(MOVE_TIME)),
-            false => search_end,
-        };
-        if now > end {
-            return log::info!("dropped signal {signal} for {process}: no node has that process");
+    fn send_all(&self, job: u32, send: impl Fn(Kill)) {
+        let mut queues = self.0.lock();
+        while let Some(&kill) = queues.get(&job).and_then(VecDeque::front) {
+            MutexGuard::unlocked(&mut queues, || send(kill));
+            queues.get_mut(&job).and_then(VecDeque::pop_front);
         }
-        std::thread::sleep(RETRY_PAUSE);
+        queues.remove(&job);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::home_with_peers;
     use super::*;
     use crate::rpc::ACTION_TIME;
-    use crossbeam_channel::{unbounded, Receiver};
-    use serde_json::json;
+    use crossbeam_channel::unbounded;
 
-    /// A home whose processes all run in slot 2, while the daemon in slot 1 does not respond. The
-    /// receiver gets the target and content of each signal request, which `reply` then answers.
-    fn home(
-        reply: impl Fn(&SignalProcess) -> Result<bool, CallError> + Send + Sync + 'static,
-    ) -> (Arc<Jobs>, Receiver<(u32, u32, i32)>) {
-        let (sender, sent) = unbounded();
-        let jobs = home_with_peers(3, move |slot, name, body| {
-            let answer = if name == "SignalProcess" {
-                let request: SignalProcess = serde_json::from_str(body).expect("a request");
-                sender.send((slot, request.process.job, request.signal)).expect("a receiver");
-                reply(&request)?
-            } else {
-                true
-            };
-            (slot == 2).then(|| json!(answer)).ok_or(CallError::TimedOut)
-        });
-        (jobs, sent)
-    }
-
-    fn process_of(job: u32) -> ProcessId {
-        ProcessId { job, pid: 4_000_000 }
+    /// The result if the first attempt fails and the second would succeed.
+    fn after(errno: Errno, signal: i32) -> nix::Result<()> {
+        let mut replies = vec![Ok(()), Err(errno)];
+        with_retries(signal.unsigned_abs(), Duration::ZERO, || replies.pop().expect("two attempts"))
     }
 
     #[test]
-    fn a_signal_that_may_have_arrived_is_not_repeated() {
-        let slow_init = ApiError::new(Code::Failure, "cannot send a signal", "timed out");
-        for error in [CallError::TimedOut, CallError::Refused(slow_init)] {
-            let (jobs, sent) = home(move |_| Err(error.clone()));
-            send(&jobs, &SignalProcess { process: process_of(7), signal: libc::SIGUSR1 });
-            assert_eq!(sent.try_iter().collect::<Vec<_>>(), [(2, 7, libc::SIGUSR1)]);
-        }
+    fn only_sigkill_is_repeated_if_it_may_have_arrived() {
+        assert_eq!(after(Errno::ETIMEDOUT, libc::SIGUSR1), Err(Errno::ETIMEDOUT));
+        assert_eq!(after(Errno::ETIMEDOUT, libc::SIGKILL), Ok(()));
     }
 
     #[test]
-    fn sigkill_is_repeated_until_it_arrives() {
-        let replies = Mutex::new(vec![Ok(true), Err(CallError::TimedOut)]);
-        let (jobs, sent) = home(move |_| replies.lock().pop().expect("only two requests"));
-        send(&jobs, &SignalProcess { process: process_of(7), signal: libc::SIGKILL });
-        assert_eq!(sent.try_iter().collect::<Vec<_>>(), [(2, 7, libc::SIGKILL); 2]);
-    }
-
-    #[test]
-    fn a_process_that_left_during_a_slow_request_is_looked_for_again() {
-        let replies = Mutex::new(vec![true, false]);
-        let timescale = crate::daemon::tests::daemon_of(3).jobs.node.config.timescale;
-        let (jobs, sent) = home(move |_| {
-            let has_it = replies.lock().pop().expect("only two requests");
-            if !has_it {
-                std::thread::sleep(MOVE_TIME * timescale + RETRY_PAUSE);
-            }
-            Ok(has_it)
-        });
-        send(&jobs, &SignalProcess { process: process_of(7), signal: libc::SIGTERM });
-        assert_eq!(sent.try_iter().count(), 2);
+    fn a_missing_process_is_looked_for_again() {
+        assert_eq!(after(Errno::ESRCH, libc::SIGTERM), Ok(()));
+        assert_eq!(with_retries(1, Duration::ZERO, || Err(Errno::ESRCH)), Err(Errno::ESRCH));
     }
 
     #[test]
     fn a_signal_waits_only_for_those_of_its_own_job() {
-        let (release, released) = unbounded();
-        let (jobs, sent) =
-            home(move |request| Ok(request.signal != libc::SIGHUP || released.recv() == Ok(())));
-        forward(&jobs, process_of(7), libc::SIGHUP);
-        assert_eq!(sent.recv_timeout(ACTION_TIME), Ok((2, 7, libc::SIGHUP)));
-        forward(&jobs, process_of(7), libc::SIGINT);
-        forward(&jobs, process_of(8), libc::SIGTERM);
-        assert_eq!(sent.recv_timeout(ACTION_TIME), Ok((2, 8, libc::SIGTERM)));
-        release.send(()).expect("the first request waits");
-        assert_eq!(sent.recv_timeout(ACTION_TIME), Ok((2, 7, libc::SIGINT)));
+        let ((release, released), (sender, sent)) = (unbounded(), unbounded());
+        let send = move |Kill { job, signal, .. }| {
+            sender.send((job, signal)).expect("a receiver");
+            assert!(signal != 1 || released.recv() == Ok(()));
+        };
+        let queues = Arc::new(Queues::default());
+        let push = |job, signal| queues.push(Kill { job, signal, ..Kill::default() }, send.clone());
+        push(7, 1);
+        assert_eq!(sent.recv_timeout(ACTION_TIME), Ok((7, 1)));
+        push(7, 2);
+        push(8, 3);
+        assert_eq!(sent.recv_timeout(ACTION_TIME), Ok((8, 3)));
+        release.send(()).expect("the first signal waits");
+        assert_eq!(sent.recv_timeout(ACTION_TIME), Ok((7, 2)));
     }
 }
