@@ -256,12 +256,13 @@ impl Task {
         let mut next = 0u32;
         let mut fds = Vec::new();
         while next != u32::MAX {
+            // Failing after the call would leak the references that it returns.
+            fds.try_reserve(BATCH)?;
             let mut batch = [raw::kpi_fd::default(); BATCH];
             // SAFETY: a live task, room for BATCH entries.
             let n = unsafe {
                 raw::kpi_fds(self.as_raw(), &raw mut next, batch.as_mut_ptr(), BATCH as u32)
             };
-            fds.try_reserve(BATCH)?;
             for entry in batch.iter().take(Errno::check_len(n)?) {
                 // SAFETY: the entry came with a reference.
                 if let Some(file) = unsafe { FileRef::from_raw(entry.file) } {
