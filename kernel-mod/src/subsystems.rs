@@ -29,6 +29,7 @@ pub(crate) static PAGERS: Pagers = Pagers {
 /// All subsystems, in load order.
 pub(crate) static SUBSYSTEMS: &[&Subsystem] = &[
     &crate::control::SUBSYSTEM,
+    &crate::job::SUBSYSTEM,
     // Memory.
     &Subsystem { load: || pager::load(&PAGERS), unload: pager::unload, ..Subsystem::NONE },
     &crate::postcopy::SUBSYSTEM,

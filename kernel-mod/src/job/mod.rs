@@ -7,5 +7,5 @@ mod tables;
 
 pub(crate) use self::tables::{
     address_of, current_job, guest_may_have_ids, has_jobs, has_left, init_of, is_arriving,
-    is_foreign_group, is_portable_arriving, list_pid_namespaces, load, lock, unload, Tables,
+    is_foreign_group, is_portable_arriving, list_pid_namespaces, lock, tables, Tables, SUBSYSTEM,
 };

@@ -14,7 +14,6 @@ use core::{
 use kapi::{
     keyed::{Key, Keyed},
     lock_class,
-    module::Unloading,
     task::Task,
     Errno, Global, Mutex, MutexGuard, Result,
 };
@@ -24,6 +23,7 @@ use super::{
     address::JobAddress,
     list::{Job, Jobs, Relocation},
 };
+use crate::base::subsystem::Subsystem;
 
 /// The job table, and access to every [`Keyed`] table.
 pub(crate) struct Tables {
@@ -47,19 +47,22 @@ impl<T> IndexMut<&'static Keyed<T>> for Tables {
 
 static TABLES: Global<Mutex<Tables>> = Global::new();
 
-pub(crate) fn load() -> Result<&'static Mutex<Tables>> {
+/// Is loaded before its users and unloaded after them, because their threads read the tables.
+pub(crate) static SUBSYSTEM: Subsystem =
+    Subsystem { load, unload: |token| TABLES.clear(token), ..Subsystem::NONE };
+
+fn load() -> Result {
     let tables = Tables { jobs: Jobs::default(), key: Key::take()? };
-    TABLES.set(Mutex::new(lock_class!(c"holon-proc"), tables)?)
+    TABLES.set(Mutex::new(lock_class!(c"holon-proc"), tables)?).map(|_| ())
 }
 
-/// Drops the jobs. The owners of the other tables must have emptied them.
-pub(crate) fn unload(token: &Unloading) {
-    TABLES.clear(token);
+pub(crate) fn tables() -> Result<&'static Mutex<Tables>> {
+    TABLES.get().ok_or(Errno::ENODEV)
 }
 
 /// Locks the tables. Fails only while the module is being loaded or unloaded.
 pub(crate) fn lock() -> Result<MutexGuard<'static, Tables>> {
-    TABLES.get().map(Mutex::lock).ok_or(Errno::ENODEV)
+    tables().map(Mutex::lock)
 }
 
 /// Whether `gid` is none of the groups of a job's user, as after `sudo -g`. Locks the tables.

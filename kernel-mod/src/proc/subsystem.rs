@@ -88,7 +88,7 @@ fn load() -> Result {
     exclusion::load()?;
     pending::load()?;
     displaced::load()?;
-    let proc = runtime::global().set(Runtime::new(job::load()?)?)?;
+    let proc = runtime::global().set(Runtime::new(job::tables()?)?)?;
     file_hooks::register()?;
     let hooks = HOOKS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
     let hook = exits::Hook::new(&proc.wake)?;
@@ -130,8 +130,8 @@ fn unload(token: &Unloading) {
         ] {
             clear(&mut tables);
         }
+        tables.jobs = Default::default();
     }
-    job::unload(token);
     displaced::unload(token);
     pending::unload(token);
     exclusion::unload(token);

@@ -164,7 +164,9 @@ impl OwnerDriver {
         }
         let mut state = self.state.lock();
         let is_evicting = state.batches.iter().any(|batch| matches!(batch, Batch::Evict { .. }));
-        let hold = if is_evicting { None } else { state.hold.take() };
+        // An eviction may have committed before the lock was taken.
+        let has_swapped = self.swapped.load(Ordering::Acquire) != 0;
+        let hold = if is_evicting || has_swapped { None } else { state.hold.take() };
         drop(state);
         drop(hold);
     }
