@@ -21,7 +21,7 @@
 //!
 //! # Invariants
 //! - A lost address space never fetches again.
-//! - SPACE_DONE is requested once, and only for an address space that ran and was not lost.
+//! - SPACE_DONE is requested once, and only for an address space that ran and whose source is up.
 //! - The handle is not reused while a page is outstanding.
 
 /// The reason why the remaining pages cannot be fetched.
@@ -112,7 +112,8 @@ impl Target {
         let changed = matches!(self.phase, Phase::Filling | Phase::Running);
         if changed {
             self.phase = Phase::Lost(reason);
-            self.done_pending = false;
+            // A source that lacks only some pages still holds the others.
+            self.done_pending &= reason == Loss::Refused;
         }
         changed
     }
@@ -159,6 +160,13 @@ mod tests {
         assert_eq!(target.phase(), Phase::Lost(Loss::PeerDown));
         assert_eq!(target.poll(1), None);
         assert_eq!(target.poll(0), Some(Effect::Remove));
+    }
+
+    #[test]
+    fn a_source_that_has_refused_a_page_is_told_to_release_the_rest() {
+        let [mut refused, mut complete] = [Target::new(); 2];
+        assert!(refused.run() && complete.run() && refused.lose(Loss::Refused));
+        assert_eq!(refused.poll(0), complete.poll(0));
     }
 
     #[test]
