@@ -168,8 +168,7 @@ fn was_served(story: &mut Story, (job, client): (u32, Begun)) -> Result<()> {
 /// and so does a portable job that was started there.
 pub(super) fn drain(story: &mut Story) -> Result<()> {
     let server = serve(story)?;
-    let count =
-        "seq 60 | while read -r n; do echo $n >>/tmp/numbers; sleep 1; done; wc -l </tmp/numbers";
+    let count = "seq 60 >numbers; until [ -e stop ]; do sleep 2; done; wc -l <numbers";
     let portable =
         start(story, 2, &format!("--portable --name count --cwd /tmp -- sh -c '{count}'"))?;
     let job = start(story, 1, &format!("-- {PROGRAMS}/counter drain.out 8000 300000"))?;
@@ -187,6 +186,7 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
     story.cluster().ended(1, job, RUN)?;
     counted(story, 1, "drain.out", 8000)?;
     was_served(story, server)?;
+    story.user_types(1, "clusterctl job exec count -- touch /tmp/stop")?;
     let log = story.user_types(1, "clusterctl job wait count && clusterctl job logs count")?;
     let what = format!("job {portable} has outlived its first home, with its file in /tmp");
     story.verify(&what, log.trim() == "60")?;
