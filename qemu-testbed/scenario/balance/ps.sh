@@ -17,6 +17,11 @@ is_gone() {
 
 case ${1:-} in
 tree)
+    python3 -S -c 'import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
+print(os.getpid(), flush=True)
+info = signal.sigwaitinfo([signal.SIGUSR2])
+print("sender", info.si_pid, info.si_uid)' >listener &
     sleep 1001 &
     sleep 1002 &
     victim=$!
@@ -38,6 +43,7 @@ esac
 
 dash "$0" tree 2>/dev/null &
 wait_for test -e started
+wait_for test -s listener
 echo ready
 wait_for test -e moved
 wait_for pgrep -f 'ps.sh worker' >worker.pid
@@ -49,6 +55,9 @@ wait_for has_cpu_seconds "$worker" $((before + 4))
 echo listed
 
 wait_for test -e signal
+kill -USR2 "$(cat listener)"
+wait_for grep -q sender listener
+grep -qx "sender $$ $(id -u)" listener || echo "failed: $$ appears as $(tail -n 1 listener)"
 kill -USR1 "$worker"
 pkill -KILL -xf 'sleep 1002'
 wait_for test -s victim.status
