@@ -72,7 +72,7 @@ pub struct Pressure {
 }
 
 impl Pressure {
-    /// Starts in [`State::Calm`].
+    /// Starts in [`State::Idle`].
     #[must_use]
     pub const fn new(limits: Limits) -> Self {
         Self { limits, state: State::Idle, evicted: 0, refaulted: 0 }

@@ -30,7 +30,7 @@ use crate::{
 /// The administrator's reason for the cordon, padded with NUL bytes.
 static CORDON_REASON: Keyed<[u8; uapi::WHY_LEN]> = Keyed::new([0; uapi::WHY_LEN]);
 
-/// Incoming processes must leave 1/`SPARE_PART` of the memory free.
+/// Incoming processes must leave 1/`RESERVE_DIVISOR` of the memory free.
 const RESERVE_DIVISOR: u64 = 32;
 const PAGE_LEN: u64 = 4096;
 
