@@ -6,7 +6,7 @@ mod sample;
 
 use ckpt::limits::TIME_NS_MAX;
 use holon_uapi::{
-    admission as gate_uapi, load as load_uapi,
+    admission as admission_uapi, load as load_uapi,
     proc::{self as uapi, ShowCpuTime},
     relocate,
 };
@@ -88,8 +88,8 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::KILL, "kill", ADMIN, relatives::kill_ioctl),
     Ioctl::new(uapi::PROC_COUNTS, "proc_counts", ADMIN, proc_counts),
     Ioctl::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
-    Ioctl::new(gate_uapi::GATE_SET, "gate_set", ADMIN, admission::set),
-    Ioctl::new(gate_uapi::GATE_GET, "gate_get", ADMIN, admission::get),
+    Ioctl::new(admission_uapi::ADMISSION_SET, "admission_set", ADMIN, admission::set),
+    Ioctl::new(admission_uapi::ADMISSION_GET, "admission_get", ADMIN, admission::get),
 ];
 
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {

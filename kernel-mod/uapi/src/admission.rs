@@ -4,11 +4,11 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::number::{ior, iow};
 
-/// Sets a [`Gate`]. It stays in effect until the module is unloaded, even if the caller exits.
+/// Sets an [`Admission`]. It stays in effect until the module is unloaded, even if the caller exits.
 /// Fails with `ENOTCONN` before `CONFIG`.
-pub const GATE_SET: u32 = iow::<Gate>(0x4e);
-/// Fills a [`Gate`].
-pub const GATE_GET: u32 = ior::<Gate>(0x4f);
+pub const ADMISSION_SET: u32 = iow::<Admission>(0x4e);
+/// Fills an [`Admission`].
+pub const ADMISSION_GET: u32 = ior::<Admission>(0x4f);
 
 /// The size of the cordon's reason, including the terminating NUL.
 pub const WHY_LEN: usize = 112;
@@ -16,8 +16,8 @@ pub const WHY_LEN: usize = 112;
 /// Which processes and pages a node accepts. Migrations in progress are not affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-pub struct Gate {
-    /// `GATE_*`.
+pub struct Admission {
+    /// `ADMISSION_*`.
     pub flags: u32,
     /// The maximum number of processes from other nodes; 0 for no limit.
     pub bodies_max: u32,
@@ -27,15 +27,15 @@ pub struct Gate {
     pub why: [u8; WHY_LEN],
 }
 /// Only processes that return home are accepted, and no more memory is lent.
-pub const GATE_CORDONED: u32 = 1;
-/// Pages held here are to leave; only along with [`GATE_CORDONED`].
-pub const GATE_LEAVING: u32 = 2;
+pub const ADMISSION_CORDONED: u32 = 1;
+/// Pages held here are to leave; only along with [`ADMISSION_CORDONED`].
+pub const ADMISSION_LEAVING: u32 = 2;
 /// The node is shutting down. The exit of a killed body is not reported, so its origin treats it as
-/// lost with the node. [`GATE_GET`] omits this flag. Clearing it ends the sessions with those
+/// lost with the node. [`ADMISSION_GET`] omits this flag. Clearing it ends the sessions with those
 /// origins, so that they learn of the loss.
-pub const GATE_ENDING: u32 = 4;
+pub const ADMISSION_ENDING: u32 = 4;
 /// Only the processes of this node's own jobs and those that return are accepted, and pages held
-/// here are to leave. Not together with [`GATE_CORDONED`].
-pub const GATE_NO_GUESTS: u32 = 8;
+/// here are to leave. Not together with [`ADMISSION_CORDONED`].
+pub const ADMISSION_NO_GUESTS: u32 = 8;
 
-const _: () = assert!(size_of::<Gate>() == 128);
+const _: () = assert!(size_of::<Admission>() == 128);

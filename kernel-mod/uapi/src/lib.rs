@@ -46,7 +46,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (11, 0x971a_32c1_ed64_7f22),
+            (11, 0x9ce3_5285_c050_0e32),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -4,7 +4,7 @@ use crate::arg::Arg;
 use crate::error::ApiError;
 use crate::id::ProcessId;
 use crate::rows::{
-    BalanceRow, Blast, DrainResult, EventRow, Explanation, JobMoved, JobRow, List, MemoryRow,
+    BalanceRow, DrainResult, EventRow, Explanation, Impact, JobMoved, JobRow, List, MemoryRow,
     Moved, NodeRow, ProcessRow, Status,
 };
 use crate::trace::{Batch, TraceSpec};
@@ -350,7 +350,7 @@ pub enum Reply {
     /// To [`Request::Balance`].
     Balance(List<BalanceRow>),
     /// To [`Request::Blast`].
-    Blast(Box<Blast>),
+    Blast(Box<Impact>),
     /// To [`Request::Events`]; with `follow`, many.
     Events(List<EventRow>),
     /// To [`Request::Run`]: the job has its number.

@@ -8,8 +8,8 @@ mod drain;
 mod memory;
 
 pub use balance::{BalanceRow, DecisionRow};
-pub use drain::{DrainResult, JobFate, JobOutcome, Left, Stays};
-pub use memory::{Blast, Hurt, Latencies, MemoryPeer, MemoryRow};
+pub use drain::{Blocked, DrainResult, JobFate, JobOutcome, Remaining};
+pub use memory::{Hurt, Impact, Latencies, MemoryPeer, MemoryRow};
 
 use crate::id::ProcessId;
 use crate::request::Resources;

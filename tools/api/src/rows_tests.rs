@@ -90,7 +90,7 @@ fn a_field_that_another_version_lacks_is_no_error() {
     lacks_all::<EventRow>();
     lacks_all::<MemoryRow>();
     lacks_all::<Hurt>();
-    lacks_all::<Left>();
+    lacks_all::<Remaining>();
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn drained(result: &DrainResult) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holon_api::rows::{Left, Stays};
+    use holon_api::rows::{Blocked, Remaining};
     use holon_api::ProcessId;
 
     #[test]
@@ -138,7 +138,7 @@ mod tests {
             node: "node2".into(),
             moved: 2,
             stays: vec![],
-            left: Left::default(),
+            left: Remaining::default(),
             safe: true,
             because: vec![],
             seconds: 1.25,
@@ -153,7 +153,7 @@ mod tests {
         );
         let process = ProcessId { job: 3, pid: 17 };
         let (command, reason) = ("nc -l".into(), "it has a socket".into());
-        result.stays.push(Stays { process, command, reason });
+        result.stays.push(Blocked { process, command, reason });
         result.safe = false;
         result.because = vec!["1 process runs here".into(), "3.17 stays".into()];
         let text = drained(&result);

@@ -33,7 +33,7 @@ fn add_to(fields: &mut Map<String, Value>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holon_api::rows::{DrainResult, Left, List, MemoryRow};
+    use holon_api::rows::{DrainResult, List, MemoryRow, Remaining};
 
     #[test]
     fn renamed_fields_have_both_names() {
@@ -43,7 +43,7 @@ mod tests {
         let row = &list["items"][0];
         assert_eq!((&row["swapped_bytes"], &row["lodged_bytes"]), (&4096.into(), &4096.into()));
 
-        let left = Left { held_pages: 7, ..Left::default() };
+        let left = Remaining { held_pages: 7, ..Remaining::default() };
         let drained = DrainResult { left, ..DrainResult::default() };
         let mut drained = serde_json::to_value(drained).expect("encodes");
         add_names(&mut drained);

@@ -1,7 +1,7 @@
 //! The text output of `mem status` and `blast`.
 
 use crate::table::{lay_out, left, loose, render, right, size, Align, Column, Room};
-use holon_api::rows::{Blast, Hurt, MemoryPeer, MemoryRow};
+use holon_api::rows::{Hurt, Impact, MemoryPeer, MemoryRow};
 use std::collections::BTreeSet;
 
 const NODES: &[Column<MemoryRow>] = &[
@@ -132,7 +132,7 @@ fn name(hurt: &Hurt) -> String {
 }
 
 /// `blast`.
-pub(crate) fn blast(blast: &Blast, room: Room) -> String {
+pub(crate) fn blast(blast: &Impact, room: Room) -> String {
     if blast.processes.is_empty() && blast.homes.is_empty() && blast.missing.is_empty() {
         return format!("a failure of {} would affect nothing\n", blast.node);
     }
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn who_would_be_hurt() {
-        let mut it = Blast {
+        let mut it = Impact {
             api_version: "clusterctl/v1".into(),
             kind: "Blast".into(),
             node: "node2".into(),

@@ -2,7 +2,7 @@
 
 use holon_api::frame::Connection;
 use holon_api::request::{Attach, Reply, Request};
-use holon_api::rows::{DrainResult, Left, List, ModuleRow, Moved, ProcessRow, Status};
+use holon_api::rows::{DrainResult, List, ModuleRow, Moved, ProcessRow, Remaining, Status};
 use holon_api::{ApiError, Code, ProcessId, API_VERSION, EXIT_NODE_LOST};
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
@@ -77,7 +77,7 @@ fn a_drain_goes_on_when_nobody_reads() {
         node: "node2".into(),
         moved: 1,
         stays: Vec::new(),
-        left: Left::default(),
+        left: Remaining::default(),
         safe: false,
         because: vec!["1 process runs here".into()],
         seconds: 1.0,

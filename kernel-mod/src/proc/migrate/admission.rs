@@ -34,14 +34,18 @@ static CORDON_REASON: Keyed<[u8; uapi::WHY_LEN]> = Keyed::new([0; uapi::WHY_LEN]
 const RESERVE_DIVISOR: u64 = 32;
 const PAGE_LEN: u64 = 4096;
 
-/// See [`uapi::GATE_NO_GUESTS`].
+/// See [`uapi::ADMISSION_NO_GUESTS`].
 static NO_GUESTS: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let gate: uapi::Gate = read_arg(arg)?;
-    let flags = gate.flags & !uapi::GATE_ENDING;
-    let known =
-        [0, uapi::GATE_CORDONED, uapi::GATE_CORDONED | uapi::GATE_LEAVING, uapi::GATE_NO_GUESTS];
+    let gate: uapi::Admission = read_arg(arg)?;
+    let flags = gate.flags & !uapi::ADMISSION_ENDING;
+    let known = [
+        0,
+        uapi::ADMISSION_CORDONED,
+        uapi::ADMISSION_CORDONED | uapi::ADMISSION_LEAVING,
+        uapi::ADMISSION_NO_GUESTS,
+    ];
     if !known.contains(&flags) || gate.reserved != 0 || gate.why.last() != Some(&0) {
         return Err(Errno::EINVAL);
     }
@@ -49,7 +53,7 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
         0 => usize::MAX,
         bound => bound as usize,
     };
-    let cordoned = flags & uapi::GATE_CORDONED != 0;
+    let cordoned = flags & uapi::ADMISSION_CORDONED != 0;
     let proc = runtime::get()?;
     let was = with_mover(proc, |mover, _| {
         let was = mover.admission();
@@ -57,11 +61,11 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
         was
     })
     .ok_or(Errno::ENOTCONN)?;
-    set_shutting_down(gate.flags & uapi::GATE_ENDING != 0);
+    set_shutting_down(gate.flags & uapi::ADMISSION_ENDING != 0);
     proc.tables.lock()[&CORDON_REASON] = gate.why;
-    let no_guests = flags == uapi::GATE_NO_GUESTS;
+    let no_guests = flags == uapi::ADMISSION_NO_GUESTS;
     NO_GUESTS.store(no_guests, Ordering::Relaxed);
-    rswap::set_lending_mode(match (cordoned, flags & uapi::GATE_LEAVING != 0) {
+    rswap::set_lending_mode(match (cordoned, flags & uapi::ADMISSION_LEAVING != 0) {
         _ if no_guests => Lending::Draining,
         (false, _) => Lending::Open,
         (true, false) => Lending::Closed,
@@ -76,12 +80,12 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
 pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
     let proc = runtime::get()?;
     let gate = with_mover(proc, |mover, _| mover.admission()).unwrap_or(Admission::OPEN);
-    let record = uapi::Gate {
+    let record = uapi::Admission {
         flags: match (gate.cordoned, rswap::lending_mode()) {
-            (false, _) if NO_GUESTS.load(Ordering::Relaxed) => uapi::GATE_NO_GUESTS,
+            (false, _) if NO_GUESTS.load(Ordering::Relaxed) => uapi::ADMISSION_NO_GUESTS,
             (false, _) => 0,
-            (true, Lending::Draining) => uapi::GATE_CORDONED | uapi::GATE_LEAVING,
-            (true, Lending::Open | Lending::Closed) => uapi::GATE_CORDONED,
+            (true, Lending::Draining) => uapi::ADMISSION_CORDONED | uapi::ADMISSION_LEAVING,
+            (true, Lending::Open | Lending::Closed) => uapi::ADMISSION_CORDONED,
         },
         bodies_max: u32::try_from(gate.bodies_max).unwrap_or(0),
         reserved: 0,

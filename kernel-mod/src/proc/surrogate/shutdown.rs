@@ -7,7 +7,7 @@ use netproto::Slot;
 use super::record::ExitStatus;
 use crate::net;
 
-/// See [`holon_uapi::admission::GATE_ENDING`].
+/// See [`holon_uapi::admission::ADMISSION_ENDING`].
 static SHUTTING_DOWN: AtomicBool = AtomicBool::new(false);
 
 /// A bit for each origin node that was not notified of an exit because of the shutdown.

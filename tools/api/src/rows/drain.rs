@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The cluster state that remains on a node, which a drain tries to bring to zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Left {
+pub struct Remaining {
     /// Jobs whose home it is and which have not ended.
     pub jobs: u32,
     /// Processes of jobs that run there, whatever their home.
@@ -44,9 +44,9 @@ pub struct DrainResult {
     /// How many processes were moved off.
     pub moved: u32,
     /// What could not be moved, with reasons.
-    pub stays: Vec<Stays>,
+    pub stays: Vec<Blocked>,
     /// What is left.
-    pub left: Left,
+    pub left: Remaining,
     /// Whether the node may be switched off and nothing suffers.
     pub safe: bool,
     /// Why not.
@@ -64,7 +64,7 @@ pub struct DrainResult {
 /// A process that a drain could not move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Stays {
+pub struct Blocked {
     /// The process.
     pub process: ProcessId,
     /// Its command.

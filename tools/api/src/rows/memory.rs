@@ -93,7 +93,7 @@ pub struct MemoryPeer {
 /// The processes and jobs that the failure of a node would affect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "snake_case")]
-pub struct Blast {
+pub struct Impact {
     /// Always [`crate::API_VERSION`].
     #[serde(rename = "apiVersion")]
     pub api_version: String,

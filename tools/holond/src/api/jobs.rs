@@ -4,7 +4,7 @@ use super::Api;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::job::requests::{MarkKilled, SignalJob};
-use crate::relocate::requests::{CheckHome, GetHomeProgress, MoveHome, Stays, MOVE_TIME};
+use crate::relocate::requests::{Blocked, CheckHome, GetHomeProgress, MoveHome, MOVE_TIME};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
@@ -68,7 +68,7 @@ pub(super) fn move_home(
     }
     let (target, requester) = (api.node.config.slot_of(to, &what)?, caller.uid);
     let unreached = |error: CallError| error.for_user(&what, &api.node.config.name(home));
-    let refused = |stays: Stays| stays.error;
+    let refused = |stays: Blocked| stays.error;
     if dry_run {
         let checked = api.cluster.call(home, &CheckHome { job, to: target, requester }, MOVE_TIME);
         checked.map_err(unreached)?.map_err(refused)?;

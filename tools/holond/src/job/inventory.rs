@@ -4,7 +4,7 @@
 use super::{end, Jobs};
 use crate::cluster::load;
 use crate::host::{cgroup, ps};
-use holon_api::rows::{Left, ProcessRow, WaitsFor};
+use holon_api::rows::{ProcessRow, Remaining, WaitsFor};
 use holon_api::{ApiError, Code, ProcessId, ProcessState};
 use holon_uapi::proc::{ProcInfo, ROLE_HOME};
 use nix::errno::Errno;
@@ -113,12 +113,12 @@ fn look_at(jobs: &Jobs, instances: &[cgroup::Instance]) -> Seen {
 }
 
 /// Counts what remains of the cluster's state on this node.
-pub(crate) fn left(jobs: &Jobs) -> Result<Left, ApiError> {
+pub(crate) fn left(jobs: &Jobs) -> Result<Remaining, ApiError> {
     let seen = look(jobs);
     let running = u32::try_from(seen.rows.len()).unwrap_or(u32::MAX).saturating_add(seen.unread);
     let homed = load::count_jobs(jobs.cluster.state().jobs.all(), jobs.node.own());
     let clients = u32::try_from(jobs.sessions.count_remotes()).unwrap_or(u32::MAX);
-    let left = Left { jobs: homed, running, clients, ..Left::default() };
+    let left = Remaining { jobs: homed, running, clients, ..Remaining::default() };
     let what = "cannot determine what remains on the node";
     if jobs.node.is_blind() {
         return Err(ApiError::new(Code::NotReady, what, &jobs.node.module_problem));
@@ -127,7 +127,7 @@ pub(crate) fn left(jobs: &Jobs) -> Result<Left, ApiError> {
         return Ok(left);
     };
     let counts = device.counts().map_err(|e| ApiError::new(Code::Failure, what, e))?;
-    Ok(Left {
+    Ok(Remaining {
         bodies: counts.bodies,
         surrogates: counts.surrogates,
         spaces: counts.spaces,

@@ -7,7 +7,7 @@ use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
 use crate::rpc::request;
-use holon_api::rows::{Left, ProcessRow};
+use holon_api::rows::{ProcessRow, Remaining};
 use holon_api::{ApiError, Code, ProcessId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -136,7 +136,7 @@ request!(DeliverOutput => ());
 /// Counts the cluster state that remains on the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CountRemaining;
-request!(CountRemaining => Left);
+request!(CountRemaining => Remaining);
 
 /// Removes the receiver's empty namespaces of other homes' jobs.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use super::Device;
 use crate::host::sys::{address, ioctl_record};
 use holon_api::id::SLOTS_MAX;
 use holon_api::ProcessId;
-use holon_uapi::admission as gate_uapi;
+use holon_uapi::admission as admission_uapi;
 use holon_uapi::proc as uapi;
 use nix::unistd::{getgrouplist, Gid, Uid, User};
 use nix::Result;
@@ -133,27 +133,27 @@ impl Device {
     /// Sets or lifts the cordon in the module.
     pub(crate) fn set_cordon(&self, why: Option<&str>, takes_guests: bool) -> Result<()> {
         // Lent memory must be returned too, because the node is about to be switched off.
-        let closed = gate_uapi::GATE_CORDONED | gate_uapi::GATE_LEAVING;
-        let uncordoned = if takes_guests { 0 } else { gate_uapi::GATE_NO_GUESTS };
+        let closed = admission_uapi::ADMISSION_CORDONED | admission_uapi::ADMISSION_LEAVING;
+        let uncordoned = if takes_guests { 0 } else { admission_uapi::ADMISSION_NO_GUESTS };
         let flags = if why.is_some() { closed } else { uncordoned };
         let why = name_field(why.unwrap_or_default());
-        let mut gate = gate_uapi::Gate { flags, bodies_max: 0, reserved: 0, why };
-        ioctl_record(self.as_fd(), gate_uapi::GATE_SET, &mut gate).map(drop)
+        let mut record = admission_uapi::Admission { flags, bodies_max: 0, reserved: 0, why };
+        ioctl_record(self.as_fd(), admission_uapi::ADMISSION_SET, &mut record).map(drop)
     }
 
     /// Makes other nodes' processes that are killed here from now on count as lost with this node.
     pub(crate) fn lose_bodies(&self) -> Result<()> {
-        let mut gate = gate_uapi::Gate::new_zeroed();
-        ioctl_record(self.as_fd(), gate_uapi::GATE_GET, &mut gate)?;
-        gate.flags |= gate_uapi::GATE_ENDING;
-        ioctl_record(self.as_fd(), gate_uapi::GATE_SET, &mut gate).map(drop)
+        let mut record = admission_uapi::Admission::new_zeroed();
+        ioctl_record(self.as_fd(), admission_uapi::ADMISSION_GET, &mut record)?;
+        record.flags |= admission_uapi::ADMISSION_ENDING;
+        ioctl_record(self.as_fd(), admission_uapi::ADMISSION_SET, &mut record).map(drop)
     }
 
     /// The reason for the cordon that the module has, if any.
     pub(crate) fn cordon(&self) -> Result<Option<String>> {
-        let mut gate = gate_uapi::Gate::new_zeroed();
-        ioctl_record(self.as_fd(), gate_uapi::GATE_GET, &mut gate)?;
-        Ok((gate.flags & gate_uapi::GATE_CORDONED != 0).then(|| text_of(&gate.why)))
+        let mut record = admission_uapi::Admission::new_zeroed();
+        ioctl_record(self.as_fd(), admission_uapi::ADMISSION_GET, &mut record)?;
+        Ok((record.flags & admission_uapi::ADMISSION_CORDONED != 0).then(|| text_of(&record.why)))
     }
 
     /// Lets the module inspect a sleeping process, and returns the kinds of call that it now knows.

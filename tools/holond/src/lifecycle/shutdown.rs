@@ -5,7 +5,7 @@
 //! That asks the daemon to drain the node ([`serve`]). If the daemon is not running or takes too
 //! long, [`run`] ends the jobs itself. If [`run`] does not get that far, [`finish`] does.
 
-use super::teardown::Left;
+use super::teardown::Remaining;
 use crate::cluster::record::JobRecord;
 use crate::cluster::store;
 use crate::config;
@@ -203,7 +203,7 @@ fn left_here(is_guest: impl Fn(u32) -> bool) -> (Vec<Instance>, Vec<Instance>) {
 
 /// Ends the local processes of this home's jobs, including their inits.
 fn end_jobs(instances: &[Instance], say: impl Fn(String)) {
-    if let Some(names) = Left::look().names() {
+    if let Some(names) = Remaining::look().names() {
         say(format!("ending the remaining jobs on this node: {names}"));
     }
     instances.iter().copied().for_each(cgroup::ask_to_end);

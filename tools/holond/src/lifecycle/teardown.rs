@@ -22,12 +22,12 @@ const HELD: &str = "/proc/sys/holon/held";
 const INIT_TIME: Duration = Duration::from_secs(10);
 
 /// The jobs that still have processes on this node, according to their cgroups.
-pub(crate) struct Left {
+pub(crate) struct Remaining {
     records: HashMap<u32, JobRecord>,
     busy: Vec<Instance>,
 }
 
-impl Left {
+impl Remaining {
     pub(crate) fn look() -> Self {
         let records = store::read().into_iter().map(|record| (record.job, record)).collect();
         // The init counts as one process. A cgroup that cannot be read is assumed to be busy.
@@ -58,7 +58,7 @@ impl Left {
 /// that may be using the exports from other nodes.
 pub(crate) fn clean_up_nfs() {
     let has_own_jobs = || {
-        let left = Left::look();
+        let left = Remaining::look();
         // An error in nodes.toml must not take the files away from running jobs.
         let own = Config::load(Path::new(config::PATH)).map(|config| config.own);
         own.map_or(!left.busy.is_empty(), |own| left.has_own(own))
@@ -76,7 +76,7 @@ pub(crate) fn clean_up_nfs() {
 /// Runs after the daemon has stopped: logs what keeps running, or unloads the module at shutdown.
 pub fn ended() -> Result<()> {
     clean_up_nfs();
-    if let Some(names) = Left::look().names() {
+    if let Some(names) = Remaining::look().names() {
         log::warn!("still running without holond: {names}");
     }
     if systemd::is_shutting_down() {
@@ -94,7 +94,7 @@ pub fn ended() -> Result<()> {
 /// Stops Holon on this machine and unloads the module, unless jobs are still running.
 pub fn leave() -> Result<()> {
     let ensure_idle = || {
-        let names = Left::look().names();
+        let names = Remaining::look().names();
         ensure!(
             names.is_none(),
             "jobs are still running here: {}; move them with `clusterctl drain`, or end them with \
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn files_stay_exported_for_own_jobs_alone() {
-        let left = |jobs: &[(u32, u32)], busy: &[u32]| Left {
+        let left = |jobs: &[(u32, u32)], busy: &[u32]| Remaining {
             records: jobs.iter().map(|(job, home)| (*job, record(*job, *home))).collect(),
             busy: busy.iter().map(|job| Instance { job: *job, restarts: 0 }).collect(),
         };

@@ -1,6 +1,6 @@
 //! Decides whether a job's home can move to a node, without disturbing the job.
 
-use super::requests::{Cause, OfferHome, Stays};
+use super::requests::{Blocked, Cause, OfferHome};
 use super::{displace, software, system_files, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::mounts::{self, NfsMount};
@@ -41,9 +41,9 @@ impl Candidate {
     }
 
     /// The links in `/proc` to the files and directories that the job's processes use.
-    pub(super) fn links(&self) -> Result<Vec<PathBuf>, Stays> {
-        let pids =
-            cgroup::processes(self.init.instance).map_err(|error| Stays::new(Cause::Job, error))?;
+    pub(super) fn links(&self) -> Result<Vec<PathBuf>, Blocked> {
+        let pids = cgroup::processes(self.init.instance)
+            .map_err(|error| Blocked::new(Cause::Job, error))?;
         let of_process = |pid| {
             let path = move |name| PathBuf::from(format!("/proc/{pid}/{name}"));
             let entries =
@@ -68,15 +68,15 @@ impl Candidate {
 }
 
 /// Makes all checks.
-pub(super) fn all(it: &Relocator, job: u32, to: u32, requester: u32) -> Result<Candidate, Stays> {
+pub(super) fn all(it: &Relocator, job: u32, to: u32, requester: u32) -> Result<Candidate, Blocked> {
     let candidate = of_job(it, job)?;
     of_processes(it, &candidate, requester)?;
     of_target(it, &candidate, to)?;
     Ok(candidate)
 }
 
-fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Stays> {
-    let refuse = |why: &str| Stays::new(Cause::Job, why);
+fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Blocked> {
+    let refuse = |why: &str| Blocked::new(Cause::Job, why);
     let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
     let record = it.cluster.job(job).filter(|r| r.home == it.node.own() && runs(r.state));
     let Some((record, init)) = record.zip(it.jobs.inits.get(job)) else {
@@ -96,7 +96,7 @@ fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Stays> {
         return Err(refuse("its home is already moving"));
     }
     let device = it.node.device.clone().ok_or_else(|| refuse(&it.node.module_problem))?;
-    let nfs = mounts::nfs_of(init.pid).map_err(|error| Stays::new(Cause::Job, error))?;
+    let nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
     let mut candidate = Candidate { record, init, device, nfs };
     if candidate.record.uses_home_disk() {
         // It sees all mounts of its home, but can open no further file while it is displaced.
@@ -104,7 +104,7 @@ fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Stays> {
         let is_used = |it: &NfsMount| used.iter().any(|path| path.starts_with(it.path()));
         candidate.nfs.retain(|it| is_used(it) && !it.is_served_here());
     }
-    has_no_own_mount(&candidate).map_err(|error| Stays::new(Cause::Job, error))?;
+    has_no_own_mount(&candidate).map_err(|error| Blocked::new(Cause::Job, error))?;
     Ok(candidate)
 }
 
@@ -132,7 +132,7 @@ fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
 
 /// Asks the module about the processes that are here. Those on other nodes can be inspected only
 /// once they have returned.
-fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), Stays> {
+fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), Blocked> {
     let end = Instant::now() + it.node.time(PATIENCE);
     loop {
         let head = match root_process(it, job) {
@@ -146,7 +146,7 @@ fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), S
             Err(stays) => return Err(stays),
         };
         let why = job.device.explain_relocation(head, requester);
-        match why.map_err(|errno| Stays::new(Cause::Job, errno.desc()))? {
+        match why.map_err(|errno| Blocked::new(Cause::Job, errno.desc()))? {
             None => return Ok(()),
             Some(why) if why.is_scattered() => return Ok(()),
             Some(why) if may_pass(&why) && Instant::now() < end => {
@@ -164,7 +164,7 @@ pub(super) fn may_pass(why: &Refusal) -> bool {
 }
 
 /// Converts a refusal of the module.
-pub(super) fn refused(why: &Refusal, head: ProcessId) -> Stays {
+pub(super) fn refused(why: &Refusal, head: ProcessId) -> Blocked {
     let cause = match why.failure {
         Failure::Ineligible | Failure::NotStopped => Cause::Job,
         Failure::ChangesTooFast | Failure::Killed => Cause::Change,
@@ -175,13 +175,13 @@ pub(super) fn refused(why: &Refusal, head: ProcessId) -> Stays {
         // `explain` reports only what prevents an ordinary move.
         error.fix.clear();
     }
-    Stays { cause, error }
+    Blocked { cause, error }
 }
 
 /// The root of the job's only process tree, or `None` if some of its processes are on other nodes.
-pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<ProcessId>, Stays> {
+pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<ProcessId>, Blocked> {
     let number = job.record.job;
-    let known = job.device.processes().map_err(|errno| Stays::new(Cause::Job, errno.desc()))?;
+    let known = job.device.processes().map_err(|errno| Blocked::new(Cause::Job, errno.desc()))?;
     if known.iter().any(|it| it.job == number && it.role == ROLE_SURROGATE) {
         return Ok(None);
     }
@@ -196,7 +196,7 @@ pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<Pro
             let why = format!(
                 "{first} and {second} are in separate process trees, and only one can move"
             );
-            Err(Stays::new(Cause::Job, why).fix(match job.record.disk_node {
+            Err(Blocked::new(Cause::Job, why).fix(match job.record.disk_node {
                 Some(_) => format!(
                     "neither can exit while the job is displaced; kill one on {}",
                     it.node.name()
@@ -207,7 +207,7 @@ pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<Pro
     }
 }
 
-fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
+fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
     let name = it.node.config.name(to);
     let (cordon, refuses_guests) = {
         let state = it.cluster.state();
@@ -222,7 +222,7 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
         Some(reason) => Some(format!("{name} is cordoned: {reason}")),
         None => refuses_guests.then(|| format!("{name} takes no guests")),
     };
-    problem.map_or(Ok(()), |why| Err(Stays::new(Cause::Target, why)))?;
+    problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
     if !record.is_portable {
         it.ask_target(to, &OfferHome { record, nfs, files: Vec::new() }, &[])?;

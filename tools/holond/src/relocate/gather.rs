@@ -2,7 +2,7 @@
 //! the files of the old home, and so cannot be used after the move.
 
 use super::check::{Candidate, PAUSE};
-use super::requests::{Cause, Stays, Vacate};
+use super::requests::{Blocked, Cause, Vacate};
 use super::Relocator;
 use crate::cluster::merge;
 use crate::cluster::record::JobRecord;
@@ -22,7 +22,7 @@ pub(super) fn run(
     job: &Candidate,
     record: &JobRecord,
     requester: u32,
-) -> Result<(), Stays> {
+) -> Result<(), Blocked> {
     let end = Instant::now() + it.node.time(GATHER_TIME);
     loop {
         let obstacle = match is_fetching(job) {
@@ -34,7 +34,7 @@ pub(super) fn run(
         };
         let obstacle = bring_home(it, record.job, requester).unwrap_or(obstacle);
         if Instant::now() > end {
-            return Err(Stays::new(Cause::Job, obstacle));
+            return Err(Blocked::new(Cause::Job, obstacle));
         }
         std::thread::sleep(it.node.time(PAUSE));
     }
@@ -47,12 +47,13 @@ fn is_fetching(job: &Candidate) -> bool {
 
 /// Has all peers vacate, and returns the name of one that cannot yet. Every peer must hear of the
 /// move, or it could later create namespaces with the old home's files.
-fn occupied(it: &Relocator, record: &JobRecord) -> Result<Option<String>, Stays> {
+fn occupied(it: &Relocator, record: &JobRecord) -> Result<Option<String>, Blocked> {
     let peers: Vec<u32> = it.cluster.state().up.iter().copied().collect();
     let mut occupied = None;
     for (slot, reply) in it.cluster.call_each(&peers, &Vacate(record.clone()), ACTION_TIME) {
         let name = it.node.config.name(slot);
-        let is_free = reply.map_err(|error| Stays::new(Cause::Job, format!("{name}: {error}")))?;
+        let is_free =
+            reply.map_err(|error| Blocked::new(Cause::Job, format!("{name}: {error}")))?;
         occupied = occupied.or((!is_free).then_some(name));
     }
     Ok(occupied)

@@ -30,12 +30,12 @@ pub(crate) enum Cause {
 
 /// Why a job's home has not moved.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Stays {
+pub(crate) struct Blocked {
     pub(crate) cause: Cause,
     pub(crate) error: ApiError,
 }
 
-impl Stays {
+impl Blocked {
     pub(crate) fn new(cause: Cause, why: impl std::fmt::Display) -> Self {
         Self { cause, error: ApiError::new(Code::Refused, "", format!("{why:#}")) }
     }
@@ -58,20 +58,20 @@ pub(crate) struct MoveHome {
     /// The UID on whose behalf it moves, which is 0 for a drain.
     pub(crate) requester: u32,
 }
-request!(MoveHome => Result<JobMoved, Stays>);
+request!(MoveHome => Result<JobMoved, Blocked>);
 
 /// Like [`MoveHome`], but replies before the files that the job leaves behind are saved. A node
 /// sends this and [`ConfirmHome`] only to itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaveHome(pub(crate) MoveHome);
-request!(LeaveHome => Result<JobMoved, Stays>);
+request!(LeaveHome => Result<JobMoved, Blocked>);
 
 /// Waits for the end of a move for which [`LeaveHome`] has succeeded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ConfirmHome {
     pub(crate) job: u32,
 }
-request!(ConfirmHome => Result<(), Stays>);
+request!(ConfirmHome => Result<(), Blocked>);
 
 /// Makes the checks of [`MoveHome`] without disturbing the job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ pub(crate) struct CheckHome {
     pub(crate) to: u32,
     pub(crate) requester: u32,
 }
-request!(CheckHome => Result<(), Stays>);
+request!(CheckHome => Result<(), Blocked>);
 
 /// Asks what a [`MoveHome`] is doing; `None` if none is in progress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -199,7 +199,7 @@ impl Relocator {
         to: u32,
         request: &R,
         blob: &[u8],
-    ) -> Result<R::Reply, Stays> {
+    ) -> Result<R::Reply, Blocked> {
         /// Comparing files may take the target long. Its loss ends the wait sooner.
         const TIME: Duration = Duration::from_secs(120);
         self.cluster.call_with_blob(to, request, blob, TIME).map_err(|error| {
@@ -207,7 +207,7 @@ impl Relocator {
                 crate::rpc::CallError::Refused(error) => error.why,
                 other => other.to_string(),
             };
-            Stays::new(Cause::Target, format!("{}: {why}", self.node.config.name(to)))
+            Blocked::new(Cause::Target, format!("{}: {why}", self.node.config.name(to)))
         })
     }
 }

@@ -5,7 +5,7 @@
 //! like an upgrade while it runs. Software that no package manages must be the same.
 
 use super::digest::path_of;
-use super::requests::{Cause, CompareContents, CompareListing, ComparePackages, Stays};
+use super::requests::{Blocked, Cause, CompareContents, CompareListing, ComparePackages};
 use super::Relocator;
 use crate::host::{mounts, text};
 use anyhow::{bail, ensure, Context, Result};
@@ -55,14 +55,14 @@ enum Content {
 }
 
 /// Checks the node in slot `to`.
-pub(super) fn check(it: &Relocator, to: u32) -> Result<(), Stays> {
+pub(super) fn check(it: &Relocator, to: u32) -> Result<(), Blocked> {
     // Moves to one node share a check, and do not wait for that of another.
     let of_node = it.software.0.lock().entry(to).or_default().clone();
     let mut checked = of_node.lock();
     if checked.is_some_and(|time| time.elapsed() < it.node.time(VALID_TIME)) {
         return Ok(());
     }
-    let unreadable = |error| Stays::new(Cause::Job, error);
+    let unreadable = |error| Blocked::new(Cause::Job, error);
     let packages = installed(&text::read(PACKAGES).context(PACKAGES).map_err(unreadable)?);
     it.ask_target(to, &ComparePackages(packages.into_iter().collect()), &[])?;
     for batch in unmanaged().map_err(unreadable)?.chunks(BATCH_LEN) {

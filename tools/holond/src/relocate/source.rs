@@ -2,7 +2,7 @@
 
 use super::check::{self, Candidate, PATIENCE, PAUSE};
 use super::copy::send::Sender;
-use super::requests::{Cause, CopyFiles, PrepareHome, Stays};
+use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
 use super::{displace, gather, terminal, Relocator};
@@ -115,7 +115,7 @@ pub(super) fn relocate(
     job: u32,
     to: u32,
     requester: u32,
-) -> Result<JobMoved, Stays> {
+) -> Result<JobMoved, Blocked> {
     let moved = leave(it, job, to, requester)?;
     let began = Instant::now();
     confirm(it, job)?;
@@ -125,10 +125,15 @@ pub(super) fn relocate(
 /// The first half of [`relocate`], which does not wait until the files that a displaced job leaves
 /// behind are saved. One save can then serve many jobs. [`settle::tick`] or [`confirm`] ends the
 /// move, whichever comes first.
-pub(super) fn leave(it: &Relocator, job: u32, to: u32, requester: u32) -> Result<JobMoved, Stays> {
+pub(super) fn leave(
+    it: &Relocator,
+    job: u32,
+    to: u32,
+    requester: u32,
+) -> Result<JobMoved, Blocked> {
     let began = Instant::now();
     let turn = it.outgoing.take_turn(job);
-    let turn = turn.ok_or_else(|| Stays::new(Cause::Job, "its home is already moving"))?;
+    let turn = turn.ok_or_else(|| Blocked::new(Cause::Job, "its home is already moving"))?;
     turn.wait_for_admission();
     let mut attempts = 0;
     loop {
@@ -166,7 +171,7 @@ pub(super) fn leave(it: &Relocator, job: u32, to: u32, requester: u32) -> Result
 }
 
 /// Waits for the end of a move for which [`leave`] has succeeded.
-pub(super) fn confirm(it: &Relocator, job: u32) -> Result<(), Stays> {
+pub(super) fn confirm(it: &Relocator, job: u32) -> Result<(), Blocked> {
     let turn = it.outgoing.wait_for_turn(job);
     turn.report("saving its temporary files");
     let Some(departure) = it.outgoing.departed.lock().get(&job).copied() else { return Ok(()) };
@@ -179,14 +184,14 @@ pub(super) fn confirm(it: &Relocator, job: u32) -> Result<(), Stays> {
     require_moved(&settled, job)
 }
 
-fn require_moved(settled: &Settled, job: u32) -> Result<(), Stays> {
+fn require_moved(settled: &Settled, job: u32) -> Result<(), Blocked> {
     let why = match settled {
         Settled::Moved => return Ok(()),
         Settled::Stayed => "it has ended",
         Settled::Lost => "the new home failed during the move, and the job is lost",
         Settled::Undecided => "the move is not confirmed yet; the journal of holond says why",
     };
-    Err(Stays::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))
+    Err(Blocked::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))
 }
 
 fn micros_since(began: Instant) -> u64 {
@@ -204,7 +209,7 @@ struct Attempt<'a> {
 impl Attempt<'_> {
     /// Returns the downtime in microseconds and the bytes that were copied. Whatever the result,
     /// the move has to be settled afterwards.
-    fn run(&self) -> Result<(u64, u64), Stays> {
+    fn run(&self) -> Result<(u64, u64), Blocked> {
         let Self { it, turn, job, to, requester } = *self;
         let (number, name) = (job.record.job, it.node.config.name(to));
         let record = self.announce()?;
@@ -244,7 +249,7 @@ impl Attempt<'_> {
     }
 
     /// Records that the home is moving, and keeps the job's processes from leaving this node.
-    fn announce(&self) -> Result<JobRecord, Stays> {
+    fn announce(&self) -> Result<JobRecord, Blocked> {
         let (it, before) = (self.it, &self.job.record);
         if before.runs_again() {
             it.jobs.unaccepted().insert(before.job);
@@ -261,32 +266,32 @@ impl Attempt<'_> {
             self.it.jobs.restartables.drop_job(before.job);
         }
         let begun = self.job.device.begin_relocation(before.job);
-        begun.map(|()| record).map_err(|errno| Stays::new(Cause::Job, errno.desc()))
+        begun.map(|()| record).map_err(|errno| Blocked::new(Cause::Job, errno.desc()))
     }
 
-    fn record_move(&self) -> Result<JobRecord, Stays> {
+    fn record_move(&self) -> Result<JobRecord, Blocked> {
         let (cluster, before) = (&self.it.cluster, &self.job.record);
         let is_same = |it: &JobRecord| (it.restarts, it.state) == (before.restarts, before.state);
         let mark = |record: &mut JobRecord| record.moving_to = is_same(record).then_some(self.to);
         let record = cluster.change_job(before.job, mark).filter(is_same).ok_or_else(changed)?;
         store::commit(cluster).map_err(|error| {
-            Stays::new(Cause::Job, format!("cannot write the job table: {error}"))
+            Blocked::new(Cause::Job, format!("cannot write the job table: {error}"))
         })?;
         // Otherwise a majority could restart the job after the loss of this node, although it has
         // moved and is running.
         if before.runs_again() && !takeover::is_accepted(cluster, &record) {
             let why = "it is restartable, and no majority of the nodes has accepted the move";
-            return Err(Stays::new(Cause::Job, why).fix("see `clusterctl status`"));
+            return Err(Blocked::new(Cause::Job, why).fix("see `clusterctl status`"));
         }
         cluster.job(before.job).filter(is_same).map(|_| record).ok_or_else(changed)
     }
 
-    fn root_process(&self) -> Result<ProcessId, Stays> {
+    fn root_process(&self) -> Result<ProcessId, Blocked> {
         match check::root_process(self.it, self.job) {
             Ok(Some(head)) => Ok(head),
             Ok(None) => Err(changed()),
             // The next attempt reports this if it lasts.
-            Err(stays) => Err(Stays { cause: Cause::Change, ..stays }),
+            Err(stays) => Err(Blocked { cause: Cause::Change, ..stays }),
         }
     }
 
@@ -297,7 +302,7 @@ impl Attempt<'_> {
         record: &JobRecord,
         sender: &mut Sender<'_>,
         software: &mut Provider<'_>,
-    ) -> Result<Result<Moved, Refusal>, Stays> {
+    ) -> Result<Result<Moved, Refusal>, Blocked> {
         let Self { it, job, to, requester, .. } = *self;
         let (news, received) = mpsc::channel();
         self.turn.change(|entry| entry.news = Some(news.clone()));
@@ -308,14 +313,14 @@ impl Attempt<'_> {
             };
             let spawned = std::thread::Builder::new().spawn_scoped(scope, migrate);
             spawned.map_err(|error| {
-                Stays::new(Cause::Job, format!("cannot create a thread: {error}"))
+                Blocked::new(Cause::Job, format!("cannot create a thread: {error}"))
             })?;
             let mut copied = Ok(());
             for news in &received {
                 match news {
                     News::Finished(result) => {
                         return copied
-                            .and(result.map_err(|error| Stays { cause: Cause::Job, error }));
+                            .and(result.map_err(|error| Blocked { cause: Cause::Job, error }));
                     }
                     News::Frozen => copied = self.finish_copy(head, record, sender, software),
                 }
@@ -336,7 +341,7 @@ impl Attempt<'_> {
         record: &JobRecord,
         sender: &mut Sender<'_>,
         software: &mut Provider<'_>,
-    ) -> Result<(), Stays> {
+    ) -> Result<(), Blocked> {
         // The new home expects the command that the record names, and nothing may be left behind.
         let has_exited = inits::noted_exit(self.job.init.instance, record.main_pid).is_some();
         let has_command =
@@ -354,6 +359,6 @@ impl Attempt<'_> {
     }
 }
 
-fn changed() -> Stays {
-    Stays::new(Cause::Change, "its processes keep changing").fix("try again")
+fn changed() -> Blocked {
+    Blocked::new(Cause::Change, "its processes keep changing").fix("try again")
 }

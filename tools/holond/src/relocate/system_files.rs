@@ -7,7 +7,7 @@
 use super::check::{open_regular, pin, Candidate};
 use super::digest::FileDigest;
 use super::displace::{self, UsedFile};
-use super::requests::{refusal, Cause, Stays};
+use super::requests::{refusal, Blocked, Cause};
 use super::Relocator;
 use crate::init::portable::{CONFIGURATION, SYSTEM};
 use crate::rpc::request;
@@ -64,7 +64,7 @@ fn can_be_copied(file: &UsedFile) -> bool {
 }
 
 /// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
-fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Stays> {
+fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
     let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
     let is_system = |path: &Path| {
         let mut tops = SYSTEM.iter().chain(&OTHER_DIRS);
@@ -81,7 +81,7 @@ fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Stays>
         // The new home would open its own pipe of that name, which other programs may be using.
         if data.file_type().is_fifo() && !is_deleted(&path) {
             let why = format!("it has the named pipe {} open", path.display());
-            return Err(Stays::new(Cause::Job, why).fix("move the job when it has closed that"));
+            return Err(Blocked::new(Cause::Job, why).fix("move the job when it has closed that"));
         }
         if data.is_file() && !is_deleted(&path) || is_replaced(&path, &file) {
             let version = is_deleted(&path).then_some(data.ino());
@@ -91,13 +91,13 @@ fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Stays>
     let described = found.into_iter().map(|((path, _), file)| {
         let used = open_regular(&file).and_then(|open| UsedFile::with_content(it, &open, &path));
         let used = used.with_context(|| path.display().to_string());
-        Ok((used.map_err(|error| Stays::new(Cause::Job, error))?, file))
+        Ok((used.map_err(|error| Blocked::new(Cause::Job, error))?, file))
     });
     described.collect()
 }
 
 /// The digests of the files that a node must have to become the job's home.
-pub(super) fn required(it: &Relocator, job: &Candidate) -> Result<Vec<FileDigest>, Stays> {
+pub(super) fn required(it: &Relocator, job: &Candidate) -> Result<Vec<FileDigest>, Blocked> {
     let is_configuration =
         |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
     let files = list(it, job)?.into_iter().map(|(file, _)| file);
@@ -121,7 +121,7 @@ impl<'a> Provider<'a> {
 
     /// Sends the copies that the target lacks, and returns what it must now find in the job's root.
     /// In the freeze this makes a request only if the job has opened further files.
-    pub(super) fn provide(&mut self) -> Result<Vec<FileDigest>, Stays> {
+    pub(super) fn provide(&mut self) -> Result<Vec<FileDigest>, Blocked> {
         let (all, job) = (list(self.it, self.job)?, self.job.record.job);
         let is_new = |file: &UsedFile| can_be_copied(file) && !self.provided.contains_key(file);
         let new: Vec<_> = all.iter().filter(|(file, _)| is_new(file)).collect();

@@ -9,7 +9,7 @@ mod state;
 pub(super) use state::State;
 
 use super::check::PATIENCE;
-use super::requests::{Cause, SetTerminal, Stays};
+use super::requests::{Blocked, Cause, SetTerminal};
 use super::Relocator;
 use crate::attach::reattach;
 use crate::cluster::record::JobRecord;
@@ -27,7 +27,7 @@ const FOLLOW_TIME: Duration = Duration::from_secs(5);
 
 /// Sends the state of a frozen job's terminal, if it has one. Its input stays paused until the move
 /// is settled. This must precede the last copy of the log.
-pub(super) fn send(it: &Relocator, job: u32, to: u32) -> Result<(), Stays> {
+pub(super) fn send(it: &Relocator, job: u32, to: u32) -> Result<(), Blocked> {
     let Some(master) = it.jobs.sessions.terminal_of(job) else { return Ok(()) };
     let take = || {
         let (sessions, time) = (&it.jobs.sessions, it.node.time(PATIENCE));
@@ -37,7 +37,7 @@ pub(super) fn send(it: &Relocator, job: u32, to: u32) -> Result<(), Stays> {
         Ok(state)
     };
     let state = take().context("its terminal cannot move");
-    let state = state.map_err(|error| Stays::new(Cause::Job, error).fix("try again"))?;
+    let state = state.map_err(|error| Blocked::new(Cause::Job, error).fix("try again"))?;
     let has_client = it.jobs.sessions.of_job(job).is_some_and(|session| session.has_client());
     it.ask_target(to, &SetTerminal { job, state, has_client }, &[])
 }

@@ -4,7 +4,7 @@ use super::requests::ListAffected;
 use crate::host::ps;
 use crate::job::{inventory, list, Jobs};
 use crate::rpc::QUERY_TIME;
-use holon_api::rows::{Blast, Hurt, ProcessRow};
+use holon_api::rows::{Hurt, Impact, ProcessRow};
 use holon_api::{ApiError, Code, ProcessId, API_VERSION};
 use holon_uapi::proc::ProcInfo;
 use std::collections::HashMap;
@@ -113,7 +113,7 @@ fn left_behind(records: &[ProcInfo], slot: u32) -> Vec<(ProcessId, u64)> {
 }
 
 /// Collects from all nodes what the failure of the node `name` would affect.
-pub(crate) fn all(jobs: &Arc<Jobs>, name: &str) -> Result<Blast, ApiError> {
+pub(crate) fn all(jobs: &Arc<Jobs>, name: &str) -> Result<Impact, ApiError> {
     let found = jobs.node.config.by_name(name).map(|config| config.slot);
     let slot = found.ok_or_else(|| {
         let what = "cannot show the effect of a node failure";
@@ -136,7 +136,7 @@ pub(crate) fn all(jobs: &Arc<Jobs>, name: &str) -> Result<Blast, ApiError> {
     let homes =
         list::jobs(jobs, false, false).items.into_iter().filter(|job| job.home == name).collect();
     let (api_version, kind) = (API_VERSION.into(), "Blast".into());
-    Ok(Blast { api_version, kind, node: name.into(), processes, homes, missing })
+    Ok(Impact { api_version, kind, node: name.into(), processes, homes, missing })
 }
 
 /// The processes that run on the node `name`, or have it as their origin.

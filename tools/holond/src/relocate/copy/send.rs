@@ -5,7 +5,7 @@ use super::{Kind, Object, Op, CHUNK_LEN};
 use crate::cluster::record::log_path;
 use crate::init::portable::{below, Store, CONFIGURATION, SCRATCH, STAGING};
 use crate::relocate::digest::FileDigest;
-use crate::relocate::requests::{Cause, Stays};
+use crate::relocate::requests::{Blocked, Cause};
 use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::unistd::{lseek, Whence};
@@ -22,7 +22,7 @@ const OPS_MAX: usize = 1024;
 const SKIP_MAX: u64 = 20_000;
 
 /// Sends a batch with its data. The number is that of all bytes so far.
-type Send<'a> = &'a dyn Fn(Vec<Op>, &[u8], u64) -> Result<(), Stays>;
+type Send<'a> = &'a dyn Fn(Vec<Op>, &[u8], u64) -> Result<(), Blocked>;
 
 /// What the receiver has of an object.
 #[derive(Default)]
@@ -47,14 +47,14 @@ pub(crate) struct Sender<'a> {
     copied_bytes: u64,
     is_finished: bool,
     /// Why the copy has ended, if that was not a local error.
-    refusal: Option<Stays>,
+    refusal: Option<Blocked>,
 }
 
 impl<'a> Sender<'a> {
     /// `root` is the root directory of the job.
-    pub(crate) fn new(root: &Path, job: u32, send: Send<'a>) -> Result<Self, Stays> {
+    pub(crate) fn new(root: &Path, job: u32, send: Send<'a>) -> Result<Self, Blocked> {
         let staging = below(root, SCRATCH.path).join(STAGING);
-        let last = std::fs::metadata(staging).map_err(|error| Stays::new(Cause::Job, error))?;
+        let last = std::fs::metadata(staging).map_err(|error| Blocked::new(Cause::Job, error))?;
         Ok(Self { next_number: last.ino() + 1, ..Self::of_log(root, job, send) })
     }
 
@@ -76,7 +76,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Brings the copy of the log up to date.
-    pub(crate) fn send_log(&mut self) -> Result<(), Stays> {
+    pub(crate) fn send_log(&mut self) -> Result<(), Blocked> {
         self.pass(Vec::new(), |_| Ok(()))
     }
 
@@ -90,7 +90,7 @@ impl<'a> Sender<'a> {
     }
 
     /// The first pass. `files` are compared too, so that the receiver has their digests later.
-    pub(crate) fn send_ahead(&mut self, files: Vec<FileDigest>) -> Result<(), Stays> {
+    pub(crate) fn send_ahead(&mut self, files: Vec<FileDigest>) -> Result<(), Blocked> {
         self.pass(files, |this| {
             this.configuration()?;
             this.copied_bytes = 0;
@@ -103,7 +103,7 @@ impl<'a> Sender<'a> {
     }
 
     /// The second pass, for which the job must be frozen.
-    pub(crate) fn finish(&mut self, files: Vec<FileDigest>) -> Result<(), Stays> {
+    pub(crate) fn finish(&mut self, files: Vec<FileDigest>) -> Result<(), Blocked> {
         self.is_finished = true;
         self.pass(files, |this| {
             let all = this.scratch(None)?;
@@ -118,7 +118,7 @@ impl<'a> Sender<'a> {
         &mut self,
         files: Vec<FileDigest>,
         trees: impl FnOnce(&mut Self) -> Result<()>,
-    ) -> Result<(), Stays> {
+    ) -> Result<(), Blocked> {
         let result = trees(self).and_then(|()| {
             let log = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&self.log);
             self.content(Object::Log, &log.context("its log")?)?;
@@ -126,7 +126,7 @@ impl<'a> Sender<'a> {
             self.flush()
         });
         result.map_err(|error| {
-            let local = || Stays::new(Cause::Job, error.context("cannot copy its files"));
+            let local = || Blocked::new(Cause::Job, error.context("cannot copy its files"));
             self.refusal.take().unwrap_or_else(local)
         })
     }
@@ -172,7 +172,7 @@ impl<'a> Sender<'a> {
             if !self.sent.contains_key(&object) {
                 if number < self.next_number {
                     let why = format!("{} was renamed during the copy", tree.shown(entry));
-                    return Err(self.refuse(Stays::new(Cause::Change, why).fix("try again")));
+                    return Err(self.refuse(Blocked::new(Cause::Change, why).fix("try again")));
                 }
                 self.skip_to(number)?;
                 self.push(Op::Create(object, entry.kind.clone()))?;
@@ -280,7 +280,7 @@ impl<'a> Sender<'a> {
         sent.map_err(|stays| self.refuse(stays))
     }
 
-    fn refuse(&mut self, stays: Stays) -> anyhow::Error {
+    fn refuse(&mut self, stays: Blocked) -> anyhow::Error {
         self.refusal.insert(stays).error.clone().into()
     }
 }

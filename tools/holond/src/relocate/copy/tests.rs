@@ -5,7 +5,7 @@ use super::send::Sender;
 use crate::cluster::record::log_path;
 use crate::init::portable::{self, below, CONFIGURATION, SCRATCH};
 use crate::relocate::digest::Cache;
-use crate::relocate::requests::{Cause, Stays};
+use crate::relocate::requests::{Blocked, Cause};
 use nix::mount::{mount, MsFlags};
 use nix::sched::{unshare, CloneFlags};
 use std::cell::RefCell;
@@ -20,7 +20,7 @@ fn sh(root: &Path, script: &str) -> String {
 
 /// Runs `before`, the first pass, `between` and the second pass, and compares the two roots.
 /// Returns the number of bytes that the second pass has sent.
-fn copy(before: &'static str, between: &'static str) -> Result<u64, Stays> {
+fn copy(before: &'static str, between: &'static str) -> Result<u64, Blocked> {
     let top = tempfile::tempdir().expect("a directory");
     let (source, target) = (top.path().join("source"), top.path().join("target"));
     // The namespace belongs to this thread, and its mounts end with it.
@@ -40,7 +40,7 @@ fn copy(before: &'static str, between: &'static str) -> Result<u64, Stays> {
         let (receiver, digests) = (RefCell::new(receiver), Cache::default());
         let send = |ops: Vec<_>, blob: &[u8], _| {
             let applied = receiver.borrow_mut().apply(&ops, blob, &digests);
-            applied.map_err(|error| Stays::new(Cause::Target, error))
+            applied.map_err(|error| Blocked::new(Cause::Target, error))
         };
         sh(&source, before);
         let mut sender = Sender::new(&source, 3, &send)?;

@@ -6,7 +6,7 @@ use super::temporary;
 use crate::init::portable::SYSTEM;
 use crate::relocate::check::{link_to, open_regular, pin, Candidate};
 use crate::relocate::digest::{path_of, FileDigest};
-use crate::relocate::requests::{Cause, Stays};
+use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::system_files::{is_deleted, is_replaced};
 use crate::relocate::Relocator;
 use anyhow::{ensure, Context, Result};
@@ -109,7 +109,10 @@ struct Usage {
 }
 
 /// The files, and an `O_PATH` descriptor for each. The list is exact only if the job is frozen.
-pub(super) fn files(it: &Relocator, job: &Candidate) -> Result<(Vec<UsedFile>, Vec<File>), Stays> {
+pub(super) fn files(
+    it: &Relocator,
+    job: &Candidate,
+) -> Result<(Vec<UsedFile>, Vec<File>), Blocked> {
     let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
     let mut found: BTreeMap<PathBuf, (File, Usage)> = BTreeMap::new();
     for link in job.links()? {
@@ -139,12 +142,12 @@ pub(super) fn files(it: &Relocator, job: &Candidate) -> Result<(Vec<UsedFile>, V
     let copied = found.values().filter(|it| it.1.has_content).flat_map(|it| it.0.metadata());
     if copied.fold(0_u64, |sum, data| sum.saturating_add(data.len())) > CONTENT_LEN_MAX {
         let why = format!("its mapped files exceed {} GiB", CONTENT_LEN_MAX >> 30);
-        return Err(Stays::new(Cause::Job, why));
+        return Err(Blocked::new(Cause::Job, why));
     }
     let described = found.into_iter().filter_map(|(path, (file, usage))| {
         let used = describe(it, job, &path, &file, usage);
         let used = used.with_context(|| format!("it uses {}", path.display())).transpose()?;
-        Some(used.map(|used| (used, file)).map_err(|error| Stays::new(Cause::Job, error)))
+        Some(used.map(|used| (used, file)).map_err(|error| Blocked::new(Cause::Job, error)))
     });
     described.collect()
 }

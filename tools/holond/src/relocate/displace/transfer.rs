@@ -10,7 +10,7 @@ use super::{placeholders, temporary};
 use crate::cluster::record::JobRecord;
 use crate::relocate::check::{open_regular, Candidate};
 use crate::relocate::digest::path_of;
-use crate::relocate::requests::{refusal, Cause, Stays};
+use crate::relocate::requests::{refusal, Blocked, Cause};
 use crate::relocate::Relocator;
 use crate::rpc::request;
 use anyhow::{Context, Result};
@@ -58,7 +58,7 @@ struct WriteContent {
 request!(WriteContent => ());
 
 /// Checks the files of a job that is not portable, without disturbing it.
-pub(in crate::relocate) fn check(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Stays> {
+pub(in crate::relocate) fn check(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
     let (record, (files, _)) = (job.record.clone(), survey::files(it, job)?);
     let is_saved_for_root = |other: &JobRecord| {
         let may_leave = other.uses_home_disk() && other.has_log && !other.has_terminal;
@@ -69,7 +69,7 @@ pub(in crate::relocate) fn check(it: &Relocator, job: &Candidate, to: u32) -> Re
     match record.disk_node {
         None => temporary::Store::of(it, &record.account)
             .check(beside_root)
-            .map_err(|error| Stays::new(Cause::Job, error)),
+            .map_err(|error| Blocked::new(Cause::Job, error)),
         Some(disk) if disk == to => it.ask_target(to, &CheckDisk { record, files }, &[]),
         Some(_) => Ok(()),
     }
@@ -80,7 +80,7 @@ pub(in crate::relocate) fn provide_files(
     it: &Relocator,
     job: &Candidate,
     to: u32,
-) -> Result<bool, Stays> {
+) -> Result<bool, Blocked> {
     for _ in 0..ROUNDS_MAX {
         let ((files, pinned), job) = (survey::files(it, job)?, job.record.job);
         let request = ProvideFiles { job, files };
@@ -90,7 +90,8 @@ pub(in crate::relocate) fn provide_files(
         }
         for (index, needed) in all {
             let found = request.files.get(index).zip(pinned.get(index));
-            let (file, pinned) = found.ok_or_else(|| Stays::new(Cause::Target, "invalid reply"))?;
+            let (file, pinned) =
+                found.ok_or_else(|| Blocked::new(Cause::Target, "invalid reply"))?;
             match needed {
                 Needed::Content => send_content(it, (job, to), file, pinned)?,
                 // Another placeholder has this name until a later round.
@@ -105,8 +106,8 @@ pub(in crate::relocate) fn provide_files(
     Ok(false)
 }
 
-fn failed<E: std::fmt::Display>(file: &UsedFile) -> impl Fn(E) -> Stays + '_ {
-    |error| Stays::new(Cause::Job, format!("{}: {error:#}", file.path().display()))
+fn failed<E: std::fmt::Display>(file: &UsedFile) -> impl Fn(E) -> Blocked + '_ {
+    |error| Blocked::new(Cause::Job, format!("{}: {error:#}", file.path().display()))
 }
 
 /// Writes a file's content to the place that the node in slot `to` has created for it.
@@ -115,7 +116,7 @@ pub(in crate::relocate) fn send_content(
     (job, to): (u32, u32),
     file: &UsedFile,
     pinned: &File,
-) -> Result<(), Stays> {
+) -> Result<(), Blocked> {
     let source = open_regular(pinned).map_err(failed(file))?;
     let (mut request, mut buffer) =
         (WriteContent { job, file: file.clone(), offset: 0 }, vec![0; CHUNK_LEN]);

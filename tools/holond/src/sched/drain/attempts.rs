@@ -1,7 +1,7 @@
 //! Remembers the attempts of a drain, so that the next plan does not repeat those that failed.
 
 use super::plan::{Fate, Item};
-use holon_api::rows::{ProcessRow, Stays};
+use holon_api::rows::{Blocked, ProcessRow};
 use holon_api::ProcessId;
 use std::collections::{HashMap, HashSet};
 
@@ -68,7 +68,7 @@ impl Attempts {
         let find = |id: ProcessId| items.iter().find(|it| it.row.id == id);
         let up = |item: &&Item| find(ProcessId { pid: item.row.parent, ..part });
         for above in std::iter::successors(find(part), up).take(items.len()) {
-            let Fate::Stays(reason) = &above.fate else { continue };
+            let Fate::Blocked(reason) = &above.fate else { continue };
             let split = self.split.entry(above.row.id).or_default();
             let was_fetched_back = !split.parts.insert(part);
             if above.is_kept_as_tree || was_fetched_back {
@@ -120,9 +120,9 @@ pub(super) fn stays(
     items: &[Item],
     outcomes: &HashMap<ProcessId, Outcome>,
     untried: &str,
-) -> Vec<Stays> {
+) -> Vec<Blocked> {
     let reason = |item: &Item| match &item.fate {
-        Fate::Stays(reason) => Some(reason.clone()),
+        Fate::Blocked(reason) => Some(reason.clone()),
         Fate::Moves(_) => match outcomes.get(&item.row.id) {
             Some(Outcome::Moved | Outcome::Ended) => None,
             Some(Outcome::Failed(why)) => Some(why.clone()),
@@ -134,7 +134,10 @@ pub(super) fn stays(
             Some(Outcome::Failed(_)) | None => Some(format!("its ancestor {head} did not move")),
         },
     };
-    let named =
-        |row: &ProcessRow, reason| Stays { process: row.id, command: row.command.clone(), reason };
+    let named = |row: &ProcessRow, reason| Blocked {
+        process: row.id,
+        command: row.command.clone(),
+        reason,
+    };
     items.iter().filter_map(|item| Some(named(&item.row, reason(item)?))).collect()
 }

@@ -7,7 +7,7 @@ use crate::cluster::{load, Cluster};
 use crate::host::mounts;
 use crate::job::Jobs;
 use crate::relocate::requests::{
-    Cause, CheckHome, ConfirmHome, LeaveHome, MoveHome, Stays, MOVE_TIME,
+    Blocked, Cause, CheckHome, ConfirmHome, LeaveHome, MoveHome, MOVE_TIME,
 };
 use crate::relocate::CONCURRENT_MAX;
 use crate::rpc::CallError;
@@ -129,8 +129,8 @@ fn choose(
     Err(why)
 }
 
-fn flatten<T>(reply: Result<Result<T, Stays>, CallError>) -> Result<T, Stays> {
-    reply.unwrap_or_else(|error| Err(Stays::new(Cause::Job, error)))
+fn flatten<T>(reply: Result<Result<T, Blocked>, CallError>) -> Result<T, Blocked> {
+    reply.unwrap_or_else(|error| Err(Blocked::new(Cause::Job, error)))
 }
 
 /// Carries out a plan, several jobs at a time. No move is started after `end`.
@@ -195,7 +195,7 @@ fn move_one(
                 let fate = home.moved(cluster, to, moved.freeze_us);
                 return Ok(outcome(&home.record, fate));
             }
-            Err(Stays { cause, error }) => {
+            Err(Blocked { cause, error }) => {
                 report(format!("did not move: {}", error.why))?;
                 reason = error.why;
                 if cause != Cause::Target {

@@ -3,7 +3,7 @@
 
 use super::attempts::Attempts;
 use crate::cluster::load::{self, NodeInfo};
-use holon_api::rows::{Left, ProcessRow, Stays};
+use holon_api::rows::{Blocked, ProcessRow, Remaining};
 use holon_api::{ProcessId, ProcessState};
 use sched_migrate::eligible::{Reason, Reasons};
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ pub(crate) enum Fate {
     /// It moves with this ancestor.
     With(ProcessId),
     /// It cannot move, for this reason.
-    Stays(String),
+    Blocked(String),
 }
 
 /// Why a process tree cannot leave the node.
@@ -91,15 +91,15 @@ pub(super) fn make(
         let obstacle = attempts.why_split(head.id).map(Obstacle::other).or_else(|| obstacle(head));
         let is_kept_as_tree = obstacle.as_ref().is_none_or(Obstacle::is_about_shape);
         let fate = match obstacle {
-            Some(obstacle) => Fate::Stays(obstacle.text),
+            Some(obstacle) => Fate::Blocked(obstacle.text),
             None => choose(head.id, origin, bytes, &mut room, attempts),
         };
         let mut below = Fate::With(head.id);
         match fate {
-            Fate::Stays(_) if attempts.keeps_whole => {
-                below = Fate::Stays(format!("its ancestor {} cannot move", head.id));
+            Fate::Blocked(_) if attempts.keeps_whole => {
+                below = Fate::Blocked(format!("its ancestor {} cannot move", head.id));
             }
-            Fate::Stays(_) => {
+            Fate::Blocked(_) => {
                 heads.extend(&children[&head.id]);
                 tree.truncate(1);
             }
@@ -130,7 +130,7 @@ fn choose(
         } else {
             "no other node has enough free memory"
         };
-        return Fate::Stays(attempts.last_refusal(head).unwrap_or_else(|| why.into()));
+        return Fate::Blocked(attempts.last_refusal(head).unwrap_or_else(|| why.into()));
     };
     if let Some(target) = room.iter_mut().find(|c| c.0 == slot) {
         target.2 += 1;
@@ -166,7 +166,7 @@ pub(crate) fn pause(items: &[Item], has_news: bool, has_refuge: bool) -> Option<
 
 /// The number of processes that the plan moves.
 pub(crate) fn moving(items: &[Item]) -> u32 {
-    let count = items.iter().filter(|item| !matches!(item.fate, Fate::Stays(_))).count();
+    let count = items.iter().filter(|item| !matches!(item.fate, Fate::Blocked(_))).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -175,11 +175,11 @@ pub(crate) fn lines(
     (node, reason): (&str, &str),
     items: &[Item],
     homes: &[String],
-    left: &Left,
+    left: &Remaining,
     name: &dyn Fn(u32) -> String,
 ) -> Vec<String> {
     let mut out = vec![format!("Plan for {node} (reason: \"{reason}\")")];
-    let moving: Vec<&Item> = items.iter().filter(|i| !matches!(i.fate, Fate::Stays(_))).collect();
+    let moving: Vec<&Item> = items.iter().filter(|i| !matches!(i.fate, Fate::Blocked(_))).collect();
     let bytes: u64 = moving.iter().map(|i| i.row.local_bytes + i.row.remote_bytes).sum();
     // The items leave out the processes that move with their job's home.
     let present = items.len().max(left.running as usize);
@@ -190,7 +190,7 @@ pub(crate) fn lines(
         let fate = match &item.fate {
             Fate::Moves(slot) => format!("-> {}", name(*slot)),
             Fate::With(head) => format!("with {head}"),
-            Fate::Stays(reason) => format!("cannot move: {reason}"),
+            Fate::Blocked(reason) => format!("cannot move: {reason}"),
         };
         out.push(format!("     {} {}  {fate}", row.id, short(&row.command)));
     }
@@ -224,7 +224,7 @@ pub(crate) fn short(command: &str) -> String {
 }
 
 /// What is left on a node, as reasons why it must not be switched off yet.
-pub(crate) fn obstacles(left: &Left, stays: &[Stays]) -> Vec<String> {
+pub(crate) fn obstacles(left: &Remaining, stays: &[Blocked]) -> Vec<String> {
     let mut out = Vec::new();
     let mut say = |count: u32, one: &str, many: &str| {
         if count > 0 {
@@ -311,7 +311,7 @@ mod tests {
             choose(head, Some(origin), 1, &mut [(1, info.clone(), 0)], &Attempts::default())
         };
         assert!(matches!(fate(1), Fate::Moves(1)));
-        assert!(matches!(fate(2), Fate::Stays(why) if why == "no other node takes guests"));
+        assert!(matches!(fate(2), Fate::Blocked(why) if why == "no other node takes guests"));
     }
 
     fn candidate(slot: u32, cpus: u32, mem_free: u64) -> Candidate {
@@ -339,7 +339,7 @@ mod tests {
         let items = make(rows, &[candidate(0, 1, 15), candidate(2, 1, 100)]);
         let fates: Vec<_> = items.into_iter().map(|it| (it.row.pid, it.fate)).collect();
         let with = Fate::With(ProcessId { job: 3, pid: 9 });
-        assert_eq!(fates, [(2, Fate::Stays("a socket".into())), (9, Fate::Moves(2)), (3, with)]);
+        assert_eq!(fates, [(2, Fate::Blocked("a socket".into())), (9, Fate::Moves(2)), (3, with)]);
     }
 
     #[test]
@@ -358,7 +358,7 @@ mod tests {
                 Fate::Moves(0),
                 Fate::Moves(2),
                 Fate::Moves(0),
-                Fate::Stays("it has 3 threads".into())
+                Fate::Blocked("it has 3 threads".into())
             ]
         );
     }
@@ -376,7 +376,11 @@ mod tests {
     fn a_failed_try_is_not_the_last_while_there_is_time() {
         let [busy, zombie] = [ProcessState::Running, ProcessState::Zombie].map(|state| {
             let row = ProcessRow { state, ..row(2, 10) };
-            vec![Item { row, fate: Fate::Stays("it has children".into()), is_kept_as_tree: false }]
+            vec![Item {
+                row,
+                fate: Fate::Blocked("it has children".into()),
+                is_kept_as_tree: false,
+            }]
         });
         assert!(pause(&busy, false, true).is_some_and(|pause| !pause.is_zero()));
         assert_eq!(pause(&busy, true, true), Some(Duration::ZERO), "more may have come");
@@ -387,7 +391,7 @@ mod tests {
     #[test]
     fn nowhere_to_go_is_said() {
         let stays = |items: Vec<Item>| match &items[0].fate {
-            Fate::Stays(why) => why.clone(),
+            Fate::Blocked(why) => why.clone(),
             other => format!("{other:?}"),
         };
         assert_eq!(
@@ -415,7 +419,7 @@ mod tests {
             vec![(row(2, 5 << 20), None), (row(3, 0), Some("it has a socket (socket)".into()))],
             &[candidate(0, 1, 1 << 30)],
         );
-        let (homes, left) = (["     job 4".to_owned()], Left::default());
+        let (homes, left) = (["     job 4".to_owned()], Remaining::default());
         let text =
             lines(("node2", "fan"), &items, &homes, &left, &|slot| format!("node{}", slot + 1));
         assert_eq!(
@@ -434,15 +438,15 @@ mod tests {
 
     #[test]
     fn safe_only_if_nothing_is_left() {
-        assert!(obstacles(&Left::default(), &[]).is_empty());
-        let left = Left { jobs: 1, surrogates: 2, ..Left::default() };
+        assert!(obstacles(&Remaining::default(), &[]).is_empty());
+        let left = Remaining { jobs: 1, surrogates: 2, ..Remaining::default() };
         assert_eq!(
             obstacles(&left, &[]),
             ["1 job has its home here", "2 processes on other nodes have their surrogates here"]
         );
-        let left = Left { bodies: 1, ..Left::default() };
+        let left = Remaining { bodies: 1, ..Remaining::default() };
         assert_eq!(obstacles(&left, &[]), ["1 process runs here"], "not seen, and yet there");
-        let left = Left { held_pages: 7, ..Left::default() };
+        let left = Remaining { held_pages: 7, ..Remaining::default() };
         assert_eq!(obstacles(&left, &[]), ["7 pages of other nodes are stored here"]);
     }
 
@@ -467,7 +471,7 @@ mod tests {
             attempts.note(&items, HEAD, to, &Outcome::Failed("not stopped".into()));
         }
         let items = super::make(&family(), |_| None, &nodes, &attempts);
-        assert_eq!(fates(&items), [Fate::Stays("not stopped".into()), Fate::Moves(0)]);
+        assert_eq!(fates(&items), [Fate::Blocked("not stopped".into()), Fate::Moves(0)]);
         attempts.note(&items, CHILD, 0, &Outcome::Moved);
         assert_eq!(attempts.moved(), 1);
     }
@@ -505,9 +509,9 @@ mod tests {
     #[test]
     fn a_split_tree_does_not_fetch_its_part_back() {
         let odd = "any text";
-        assert_eq!(after_split(Some((Reason::Children, odd)), 100, 1).0, Fate::Stays(odd.into()));
+        assert_eq!(after_split(Some((Reason::Children, odd)), 100, 1).0, Fate::Blocked(odd.into()));
         let (fate, mut attempts) = after_split(None, 15, 1);
-        assert_eq!(fate, Fate::Stays("no other node has enough free memory".into()));
+        assert_eq!(fate, Fate::Blocked("no other node has enough free memory".into()));
         attempts.forget_ended(|_| false);
         assert!(attempts.why_split(HEAD).is_some());
         attempts.forget_ended(|part| part == CHILD);
@@ -520,7 +524,7 @@ mod tests {
         assert_eq!(after_split(Some((Reason::Vfork, moment)), 100, 1).0, Fate::Moves(0));
         assert_eq!(
             after_split(Some((Reason::Vfork, moment)), 100, 2).0,
-            Fate::Stays(moment.into())
+            Fate::Blocked(moment.into())
         );
     }
 

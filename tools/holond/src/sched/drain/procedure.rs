@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::relocate::displace;
 use holon_api::request::Reply;
-use holon_api::rows::{DrainResult, JobFate, JobOutcome, Left, Stays};
+use holon_api::rows::{Blocked, DrainResult, JobFate, JobOutcome, Remaining};
 use holon_api::{ApiError, EventKind, API_VERSION};
 use holon_uapi::proc::ROLE_SURROGATE;
 use std::collections::{BTreeMap, HashMap};
@@ -93,7 +93,7 @@ pub(super) fn perform(
 /// Adds what the saves of temporary files have left out to the verdict, and logs it as an event.
 fn conclude(jobs: &Jobs, mut result: DrainResult) -> Reply {
     // All users can read events, and a reason may contain paths.
-    let named = result.stays.iter().map(|one| Stays { reason: EXPLAIN.into(), ..one.clone() });
+    let named = result.stays.iter().map(|one| Blocked { reason: EXPLAIN.into(), ..one.clone() });
     let mut told = plan::obstacles(&result.left, &named.collect::<Vec<_>>());
     told.extend(quorum::obstacle(&jobs.cluster, &result.jobs));
     let unsaved = displace::unsaved_temporary_files(&jobs.node.state_dir);
@@ -117,12 +117,12 @@ pub(super) fn predict(jobs: &Arc<Jobs>, order: &Order) -> Result<Vec<Reply>, Api
     let mut stays = attempts::stays(&items, &moved, "");
     let mut fates: Vec<JobOutcome> = homes.iter().map(|home| home.outcome(cluster)).collect();
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let mut left = Left {
+    let mut left = Remaining {
         jobs: count(homes.iter().filter(|home| home.target.is_err()).count()),
         running: count(stays.len()),
         surrogates: count(surrogates_after(jobs, &homes, &items)),
         clients: now.clients,
-        ..Left::default()
+        ..Remaining::default()
     };
     if order.spec.force {
         let is_doomed = |record: &&JobRecord| {
@@ -135,7 +135,7 @@ pub(super) fn predict(jobs: &Arc<Jobs>, order: &Order) -> Result<Vec<Reply>, Api
         fates.extend(
             all.iter().filter(is_doomed).map(|it| homes::outcome(it, force::fate(jobs, it))),
         );
-        (left, stays) = (Left { clients: now.clients, ..Left::default() }, Vec::new());
+        (left, stays) = (Remaining { clients: now.clients, ..Remaining::default() }, Vec::new());
     }
     let result = result(cluster, order, plan::moving(&items), (left, stays), fates);
     let result = Reply::Drained(Box::new(DrainResult { dry_run: true, ..result }));
@@ -171,7 +171,13 @@ fn make_plan(
     Ok((homes, items))
 }
 
-fn plan_reply(jobs: &Jobs, order: &Order, homes: &[Home], items: &[Item], left: &Left) -> Reply {
+fn plan_reply(
+    jobs: &Jobs,
+    order: &Order,
+    homes: &[Home],
+    items: &[Item],
+    left: &Remaining,
+) -> Reply {
     let homes: Vec<String> = homes.iter().map(|home| home.line(&jobs.cluster)).collect();
     let name = |slot| jobs.node.config.name(slot);
     Reply::Plan {
@@ -183,7 +189,7 @@ fn result(
     cluster: &Cluster,
     order: &Order,
     moved: u32,
-    (left, stays): (Left, Vec<Stays>),
+    (left, stays): (Remaining, Vec<Blocked>),
     jobs: Vec<JobOutcome>,
 ) -> DrainResult {
     let mut because = plan::obstacles(&left, &stays);

@@ -8,7 +8,7 @@ use crate::job::requests::{CountRemaining, ListProcesses, RemoveIdleInits};
 use crate::migrate::executor::{self, Move, Progress};
 use crate::migrate::requests::{Explain, Locate, Migrate};
 use crate::rpc::{CallError, Request, ACTION_TIME, QUERY_TIME};
-use holon_api::rows::{Left, ProcessRow, Stays};
+use holon_api::rows::{Blocked, ProcessRow, Remaining};
 use holon_api::{ApiError, Code, ProcessState};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) struct Drain<'a> {
     pub(super) only_guests: bool,
     pub(super) end: Instant,
     pub(super) attempts: Attempts,
-    pub(super) stays: Vec<Stays>,
+    pub(super) stays: Vec<Blocked>,
 }
 
 impl<'a> Drain<'a> {
@@ -88,7 +88,7 @@ impl<'a> Drain<'a> {
         Ok(rows)
     }
 
-    pub(super) fn left(&self) -> Result<Left, ApiError> {
+    pub(super) fn left(&self) -> Result<Remaining, ApiError> {
         let what = "cannot determine what remains on the node";
         self.query(&CountRemaining).map_err(|error| self.failed(what, error))
     }
