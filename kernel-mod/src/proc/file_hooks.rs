@@ -12,7 +12,6 @@ use zerocopy::{FromBytes, IntoBytes};
 use super::{
     guard::relatives,
     migrate::homeward::{self, ReturnReason},
-    runtime::rpc::Kill,
     terminal::{origin, Proxy},
 };
 use crate::{
@@ -48,10 +47,8 @@ fn serve(from: Slot, header: Request, data: &[u8]) -> Option<Result> {
     let empty = |()| (0, Vec::new());
     Some(match op {
         Op::KILL => Sender::read_from_bytes(data).map_err(|_| Errno::EPROTO).and_then(|sender| {
-            let kill = Kill { signal: arg1 as u32, sender_pid: (arg1 >> 32) as u32, sender };
-            reply_from_worker(from, header, move || {
-                relatives::serve_kill(process, &kill).map(empty)
-            })
+            let kill = move || relatives::serve_kill(process, arg1, &sender).map(empty);
+            reply_from_worker(from, header, kill)
         }),
         Op::PARENT => reply_from_worker(from, header, move || {
             Ok((relatives::serve_parent(process)?, Vec::new()))

@@ -161,8 +161,6 @@ pub struct Kill {
     pub pid: u32,
     /// Signal number.
     pub signal: u32,
-    /// The sender's PID inside the job, or 0.
-    pub sender_pid: u32,
     /// The sender's real UID.
     pub sender_uid: u32,
     /// The node to try first.
@@ -527,7 +525,7 @@ pub const PEV_FROZEN: u32 = 13;
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);
     assert!(size_of::<PlaceSet>() == 288);
-    assert!(size_of::<Kill>() == 24);
+    assert!(size_of::<Kill>() == 20);
     assert!(size_of::<Migrate>() == 128);
     assert!(size_of::<Explain>() == 112);
     assert!(size_of::<ProcInfo>() == 72);

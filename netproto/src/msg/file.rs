@@ -37,7 +37,6 @@ impl Op {
     /// lower. Result: a PID.
     pub const PARENT: Self = Self(10);
     /// For file 0: `kill`. `arg0` as for [`Self::PARENT`], `arg1` = signal, data = a [`Sender`].
-    /// From cluster version 9 on, the upper half of `arg1` is the sender's PID.
     pub const KILL: Self = Self(11);
     /// For file 0: the controlling terminal of a surrogate. `arg0` as for [`Self::PARENT`]. The
     /// data of the reply is a [`Terminal`].

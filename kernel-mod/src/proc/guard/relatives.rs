@@ -16,7 +16,7 @@ use crate::{
     job, net,
     proc::{
         restore::incoming::{restores_of, Phase},
-        runtime::rpc::{self, Kill},
+        runtime::rpc,
         surrogate::{
             record::{is_surrogate, Role, RECORDS},
             signals,
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-const SIGNAL_MAX: u32 = 64;
+const SIGNAL_MAX: u64 = 64;
 
 /// The caller's parent, if the caller has a surrogate whose node responds.
 pub(super) fn own_parent() -> Option<u32> {
@@ -54,29 +54,27 @@ pub(super) fn kill(current: &Current, pid: u32, signal: u32) -> Option<Result> {
         euid: rights.euid.into(),
         may_signal_all: u32::from(rights.may_signal_all).into(),
     };
-    let (process, kill) =
-        (GlobalPid::new(caller.job.0, pid), Kill { signal, sender_pid: caller.pid.0, sender });
+    let process = GlobalPid::new(caller.job.0, pid);
     // The receiver may read a file next, and must find what the caller has written to it.
-    let result = client::flush_writes().and_then(|()| route(process, home, &kill));
+    let result = client::flush_writes().and_then(|()| route(process, home, signal, &sender));
     Some(result).filter(|result| *result != Err(Errno::ESRCH))
 }
 
 /// Passes on a signal that a proxy has received. This kernel has checked the sender's permission.
 pub(crate) fn kill_ioctl(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let holon_uapi::proc::Kill { job, pid, signal, sender_pid, sender_uid, slot } = read_arg(arg)?;
+    let holon_uapi::proc::Kill { job, pid, signal, sender_uid, slot } = read_arg(arg)?;
     let sender =
         Sender { uid: sender_uid.into(), euid: sender_uid.into(), may_signal_all: 1.into() };
-    route(GlobalPid::new(job, pid), slot_of(slot)?, &Kill { signal, sender_pid, sender })
-        .map(|()| 0)
+    route(GlobalPid::new(job, pid), slot_of(slot)?, signal, &sender).map(|()| 0)
 }
 
 /// Offers a signal to one node after the other, so that it is delivered at most once.
-fn route(process: GlobalPid, first: Slot, kill: &Kill) -> Result {
+fn route(process: GlobalPid, first: Slot, signal: u32, sender: &Sender) -> Result {
     let own = net::own_slot();
     let slots = [first].into_iter().chain(Slot::all().filter(|it| *it != first));
     let mut results = slots.filter_map(|slot| match Some(slot) == own {
-        true => Some(serve_kill(process, kill)),
-        false => net::is_up(slot).then(|| rpc::kill(slot, process, kill)),
+        true => Some(serve_kill(process, signal.into(), sender)),
+        false => net::is_up(slot).then(|| rpc::kill(slot, process, signal, sender)),
     });
     // The processes of a node that has just been lost are gone too.
     let found = results.find(|result| !matches!(*result, Err(Errno::ESRCH | Errno::EIO)));
@@ -99,8 +97,7 @@ pub(crate) fn serve_parent(process: GlobalPid) -> Result<u32> {
 }
 
 /// Raises a signal on the task that has the PID on this node.
-pub(crate) fn serve_kill(process: GlobalPid, kill: &Kill) -> Result {
-    let Kill { signal, sender_pid, ref sender } = *kill;
+pub(crate) fn serve_kill(process: GlobalPid, signal: u64, sender: &Sender) -> Result {
     let task = find(process)?;
     if signal > SIGNAL_MAX {
         return Err(Errno::EINVAL);
@@ -111,6 +108,6 @@ pub(crate) fn serve_kill(process: GlobalPid, kill: &Kill) -> Result {
     }
     match signal {
         0 => Ok(()),
-        _ => task.signal(&signals::from_user(signal, sender_pid, uid)),
+        _ => task.signal(&signals::from_user(signal as u32, uid)),
     }
 }

@@ -8,10 +8,7 @@ use netproto::{
 };
 use zerocopy::{FromBytes, IntoBytes};
 
-use crate::{
-    net,
-    remote_fd::{call_node, WaitPolicy},
-};
+use crate::remote_fd::{call_node, WaitPolicy};
 
 fn args(process: GlobalPid, arg: u32) -> [u64; 2] {
     [u64::from(process.job.0) << 32 | u64::from(process.pid.0), arg.into()]
@@ -36,20 +33,7 @@ pub(crate) fn query_parent(slot: Slot, process: GlobalPid) -> Result<u32> {
     u32::try_from(pid).map_err(|_| Errno::EPROTO)
 }
 
-/// A signal and its sender.
-pub(crate) struct Kill {
-    pub(crate) signal: u32,
-    pub(crate) sender_pid: u32,
-    pub(crate) sender: Sender,
-}
-
 /// Signals a process or surrogate on the node `slot`, with the results of `kill`.
-pub(crate) fn kill(slot: Slot, process: GlobalPid, kill: &Kill) -> Result {
-    /// Older nodes take all of `arg1` for the signal number.
-    const SENDER_PID_VERSION: u32 = 9;
-    let mut args = args(process, kill.signal);
-    if net::peer(slot).is_some_and(|(_, info, _)| info.module_version >= SENDER_PID_VERSION) {
-        args[1] |= u64::from(kill.sender_pid) << 32;
-    }
-    call_node(slot, Op::KILL, args, kill.sender.as_bytes(), WaitPolicy::Timed).map(drop)
+pub(crate) fn kill(slot: Slot, process: GlobalPid, signal: u32, sender: &Sender) -> Result {
+    call_node(slot, Op::KILL, args(process, signal), sender.as_bytes(), WaitPolicy::Timed).map(drop)
 }

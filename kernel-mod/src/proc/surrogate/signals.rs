@@ -143,11 +143,9 @@ pub(crate) fn to_group(signo: u32, sender: u32) -> SigInfo {
     signal
 }
 
-/// Builds the signal that `kill` sends to a process, for a caller with this PID and UID.
-pub(crate) fn from_user(signo: u32, pid: u32, uid: u32) -> SigInfo {
-    let mut signal = SigInfo { group: 0, ..to_group(signo, uid) };
-    signal.bytes[at::PID..][..4].copy_from_slice(&pid.to_ne_bytes());
-    signal
+/// Builds a signal that the user `sender` has sent to a process.
+pub(crate) fn from_user(signo: u32, sender: u32) -> SigInfo {
+    SigInfo { group: 0, ..to_group(signo, sender) }
 }
 
 /// Forwards the `SIGSTOP` that a surrogate has received and cannot forward itself.

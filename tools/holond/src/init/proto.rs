@@ -144,8 +144,7 @@ pub(crate) struct Received {
     /// The PID of both.
     pub(crate) pid: i32,
     pub(crate) signal: i32,
-    /// The sender's IDs. Both are 0 for `SIGKILL` and `SIGSTOP`, which a proxy cannot catch.
-    pub(crate) sender_pid: u32,
+    /// This is 0 for `SIGKILL` and `SIGSTOP`, which a proxy cannot catch.
     pub(crate) sender_uid: u32,
 }
 

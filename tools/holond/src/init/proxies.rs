@@ -32,14 +32,14 @@ use std::time::{Duration, Instant};
 const YIELD_TIME: Duration = Duration::from_secs(10);
 
 impl Received {
-    fn to_bytes(self) -> [u8; 16] {
-        let Self { pid, signal, sender_pid, sender_uid } = self;
-        zerocopy::transmute!([pid.cast_unsigned(), signal.cast_unsigned(), sender_pid, sender_uid])
+    fn to_bytes(self) -> [u8; 12] {
+        let Self { pid, signal, sender_uid } = self;
+        zerocopy::transmute!([pid.cast_unsigned(), signal.cast_unsigned(), sender_uid])
     }
 
-    fn from_bytes(bytes: [u8; 16]) -> Self {
-        let [pid, signal, sender_pid, sender_uid]: [u32; 4] = zerocopy::transmute!(bytes);
-        Self { pid: pid.cast_signed(), signal: signal.cast_signed(), sender_pid, sender_uid }
+    fn from_bytes(bytes: [u8; 12]) -> Self {
+        let [pid, signal, sender_uid]: [u32; 3] = zerocopy::transmute!(bytes);
+        Self { pid: pid.cast_signed(), signal: signal.cast_signed(), sender_uid }
     }
 }
 
@@ -65,7 +65,7 @@ impl Proxies {
 
     /// The next signal that a proxy has reported.
     pub(super) fn next_report(&self) -> Option<Received> {
-        let mut bytes = [0; 16];
+        let mut bytes = [0; 12];
         (read(&self.reports.0, &mut bytes) == Ok(bytes.len())).then(|| Received::from_bytes(bytes))
     }
 
@@ -150,8 +150,10 @@ fn serve(process: &Proxied, reports: &OwnedFd) -> nix::Result<Infallible> {
             std::process::exit(0);
         }
         if is_from_job(info.ssi_pid) {
-            let (sender_pid, sender_uid) = (info.ssi_pid, info.ssi_uid);
-            let received = Received { pid: process.pid, signal, sender_pid, sender_uid };
+            // The caller of `sigqueue` can claim any UID.
+            let is_verified = matches!(info.ssi_code, libc::SI_USER | libc::SI_TKILL);
+            let sender_uid = if is_verified { info.ssi_uid } else { process.uid };
+            let received = Received { pid: process.pid, signal, sender_uid };
             // If the pipe is full the signal is lost, as it is when a signal queue overflows.
             let _ = write(reports, &received.to_bytes());
         }
@@ -178,7 +180,7 @@ mod tests {
     fn reports_arrive_in_order() {
         let proxies = Proxies::new().expect("a pipe");
         let sent = [
-            Received { pid: 4_000_000, signal: 64, sender_pid: 7, sender_uid: 1000 },
+            Received { pid: 4_000_000, signal: 64, sender_uid: 1000 },
             Received { pid: 2, signal: 1, ..Received::default() },
         ];
         for report in sent {
