@@ -96,11 +96,11 @@ pub(crate) fn choose(
     runnable: Option<u32>,
 ) -> Option<Slot> {
     let (placement, capacities) = (&tables[&PLACEMENT], &tables[&CAPACITIES]);
-    let (learned, now) = (learn::running(tables, own, None), net::now());
+    let learned = learn::running(tables, own, None);
     let all = Slot::all().zip(&placement.nodes).map(|(slot, node)| {
         let (running, runnable) = (placement.running.at(slot), runnable.filter(|_| slot == own));
-        // An old report is good enough if the runnable threads confirm it.
-        let report = runnable.map_or(capacities.get(slot, now), |_| capacities.latest(slot));
+        // Polling resumes only when programs leave, so the first ones go by an old report.
+        let report = capacities.latest(slot);
         let others = report.map_or(0, |it| it.others).saturating_add(learned.at(slot));
         let others =
             runnable.map_or(others, |it| exec_placement::others_at_home(others, it, running));

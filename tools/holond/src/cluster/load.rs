@@ -112,6 +112,11 @@ pub(crate) fn silent(cluster: &Cluster) -> Vec<u32> {
     up
 }
 
+/// Polls all [`silent`] nodes at once.
+pub(crate) fn poll_all_silent(cluster: &Arc<Cluster>) {
+    poll(cluster, &silent(cluster));
+}
+
 /// Polls one of the [`silent`] nodes, a different one in each round.
 pub(crate) fn poll_silent(cluster: &Arc<Cluster>, round: u64) {
     let silent = silent(cluster);

@@ -61,7 +61,11 @@ impl PeerWork {
             load::refresh_loads(cluster);
         } else if !load::silent(cluster).is_empty() {
             let round = self.polls;
-            let is_started = self.silent.run(cluster, move |it| load::poll_silent(it, round));
+            let is_started = self.silent.run(cluster, move |it| match due.capacity {
+                // Each silent node is one that gets no programs.
+                true => load::poll_all_silent(it),
+                false => load::poll_silent(it, round),
+            });
             self.polls += u64::from(is_started);
         }
         if count.is_multiple_of(SLOW_TICKS) {
@@ -114,7 +118,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         peer_work.tick(&daemon.cluster, count, due);
         if due.capacity {
             poller.run(&daemon.placement, placement::poll_all);
-        } else if count.is_multiple_of(SLOW_TICKS) && !daemon.jobs.inits.jobs().is_empty() {
+        } else if count.is_multiple_of(SLOW_TICKS) {
             poller.run(&daemon.placement, placement::poll_own);
         }
         if due.weights {

@@ -80,6 +80,10 @@ fn placement_polls_all_peers_and_drops_those_that_do_not_reply() {
     placement::poll_all(&node.daemon.placement);
     assert_eq!(node.sent.lock().len(), 63);
     assert_eq!(load::silent(&node.daemon.cluster).len(), 63);
+    node.stopped.lock().clear();
+    node.daemon.jobs.note_activity();
+    node.run(1);
+    assert_eq!(load::silent(&node.daemon.cluster), [0; 0]);
 }
 
 #[test]
