@@ -41,9 +41,10 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     name: "trees",
     load,
     unload: |token| {
+        // This waits for the sysctl handlers, which use the client's cache.
+        SYSCTLS.clear(token);
         client::unload(token);
         server::unload(token);
-        SYSCTLS.clear(token);
     },
     held: || server::export_count() + client::mount_count(),
     kind_classes: &[0x08],
