@@ -4,7 +4,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::number::{ior, iow};
 
-/// Sets an [`Admission`]. It stays in effect until the module is unloaded, even if the caller exits.
+/// Sets an [`Admission`]. It applies until the module is unloaded, even if the caller exits.
 /// Fails with `ENOTCONN` before `CONFIG`.
 pub const ADMISSION_SET: u32 = iow::<Admission>(0x4e);
 /// Fills an [`Admission`].
