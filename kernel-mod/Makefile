@@ -37,12 +37,11 @@ else
 RUST_OBJ := $(abspath $(OUT))/holon_rust.o
 endif
 
-# As the C compiler's limit in kernels, and the room that one large link table needs, with some
-# bytes more for newer compilers.
+# The largest stack frame. It has room for a link's tables, and a margin for newer compilers.
 FRAME_LEN_MAX := 3136
-# All frames below a fault on a page that is swapped out. It may come deep in a system call, and
-# the network's own are below it: the stack has 16 KiB.
-FAULT_DEPTH_MAX := 7168
+# The sum of the frames in a fault on a swapped page. The 16 KiB stack must also hold the system
+# call that faults and the network stack.
+FAULT_DEPTH_MAX := 7680
 
 # Compilers name two of the options in different ways; only a build that calls one has to ask.
 RUSTC_OPTIONS = $(shell RUSTC_BOOTSTRAP=1 $(RUSTC) -Z help)
