@@ -95,19 +95,7 @@ pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
     let Some(device) = &placement.node.device else { return };
     // Hold the lock throughout, so that an older table never replaces a newer one.
     let mut problem = placement.placing.lock();
-    let (node, mut nodes) = (&placement.node, [PlaceNode::default(); SLOTS_MAX as usize]);
-    let state = placement.cluster.state();
-    for config in &node.config.nodes {
-        let (slot, is_own) = (config.slot, config.slot == node.own());
-        let info = state.loads.get(&slot).filter(|_| is_own || state.up.contains(&slot));
-        if let (Some(info), Some(entry)) = (info, nodes.get_mut(slot as usize)) {
-            *entry = PlaceNode {
-                cpus: load::offered_cpus(info, state.cordons.has(slot)),
-                speed: u16::try_from(config.hosting.speed_percent).unwrap_or(u16::MAX),
-            };
-        }
-    }
-    drop(state);
+    let (node, nodes) = (&placement.node, offers(placement));
     let result =
         device.place_set(&node.config.place, nodes, node.time(PLACE_TIME), &thresholds(node));
     // This runs every second, so log an error only when it changes.
@@ -116,5 +104,37 @@ pub(crate) fn refresh_placement(placement: &Arc<Placement>) {
         if let Err(errno) = result {
             log::warn!("the module refused the placement table: {errno}");
         }
+    }
+}
+
+/// The CPUs that each node offers to listed programs, by slot.
+fn offers(placement: &Placement) -> [PlaceNode; SLOTS_MAX as usize] {
+    let mut nodes = [PlaceNode::default(); SLOTS_MAX as usize];
+    // A daemon that has just started may know its peers before it has polled itself.
+    let own = load::info(&placement.cluster);
+    let state = placement.cluster.state();
+    for config in &placement.node.config.nodes {
+        let slot = config.slot;
+        let info = match slot == placement.node.own() {
+            true => Some(&own),
+            false => state.loads.get(&slot).filter(|_| state.up.contains(&slot)),
+        };
+        if let (Some(info), Some(entry)) = (info, nodes.get_mut(slot as usize)) {
+            *entry = PlaceNode {
+                cpus: load::offered_cpus(info, state.cordons.has(slot)),
+                speed: u16::try_from(config.hosting.speed_percent).unwrap_or(u16::MAX),
+            };
+        }
+    }
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_new_daemon_offers_its_own_cpus() {
+        let placement = super::Placement::new(&crate::daemon::tests::daemon().jobs);
+        let [own, peer, ..] = super::offers(&placement);
+        assert!(own.cpus > 0 && peer.cpus == 0);
     }
 }
