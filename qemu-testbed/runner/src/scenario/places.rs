@@ -219,7 +219,13 @@ fn mounted(cluster: &mut Cluster) -> Result<()> {
     settle(cluster, "mounted")?;
     let before = placed(cluster)?;
     let line = format!("cd mounted && {{ {COMPILE}; }}");
-    let made = run(&format!("su - {USER} -c {}", quote(&line)))?;
+    // With logind, `su` moves to a new session's cgroup, where the job's processes cannot move.
+    let in_session = format!("grep -q /session- /proc/self/cgroup && {line} && rm *.o");
+    let made = run(&format!("su - {USER} -c {}", quote(&in_session)))?;
+    ensure!(made == "12", "of a session's 12 objects there are {made}");
+    ensure!(placed(cluster)?.is_subset(&before), "compilers outside the job's cgroup have left");
+    let no_logind = "DBUS_SYSTEM_BUS_ADDRESS=unix:path=/nonexistent";
+    let made = run(&format!("{no_logind} su - {USER} -c {}", quote(&line)))?;
     ensure!(made == "12", "of a login's 12 objects there are {made}");
     ensure!(!placed(cluster)?.is_subset(&before), "a login's compilers stay at home");
     Ok(())
