@@ -186,7 +186,7 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
     story.cluster().ended(1, job, RUN)?;
     counted(story, 1, "drain.out", 8000)?;
     was_served(story, server)?;
-    story.user_types(1, "clusterctl job exec count -- touch /tmp/stop")?;
+    story.user_types(1, "cd /tmp && clusterctl job exec count -- touch stop")?;
     let log = story.user_types(1, "clusterctl job wait count && clusterctl job logs count")?;
     let what = format!("job {portable} has outlived its first home, with its file in /tmp");
     story.verify(&what, log.trim() == "60")?;
