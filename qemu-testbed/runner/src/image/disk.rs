@@ -44,6 +44,11 @@ impl Image {
                 " slab_debug=FZP,kmalloc-*,holon*,cred,pid*,task_struct,mm_struct,TCP*,UNIX* \
                  kfence.sample_interval=50"
             }
+            // This kernel has no NFS, and a failed unit would fail the boot.
+            false if super::kernel() == super::Kernel::Lockdep => {
+                " systemd.mask=proc-fs-nfsd.mount systemd.mask=run-rpc_pipefs.mount \
+                 systemd.mask=nfs-server.service systemd.mask=nfs-client.target"
+            }
             false => "",
         }
     }
