@@ -18,6 +18,9 @@ pub(crate) struct Cli {
     /// Kernel that the guests run
     #[arg(long, global = true, env = "HOLON_TESTBED_KERNEL", value_enum, default_value_t)]
     pub kernel: Kernel,
+    /// Use a guest image that has the servers and runtimes which long scenarios would unpack
+    #[arg(long, global = true, env = "HOLON_TESTBED_PRELOAD")]
+    pub preload: bool,
     /// The command to run
     #[command(subcommand)]
     pub command: Command,

@@ -55,6 +55,7 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<ExitCode> {
     let dir = cli.dir.unwrap_or_else(place::default_instance);
     image::choose(cli.kernel);
+    image::choose_preload(cli.preload);
     match cli.command {
         Command::Prepare(args) => prepare(&args)?,
         Command::Build(args) => build(&args)?,

@@ -36,7 +36,7 @@ def assert_on(node: str, command: str = BASH) -> None:
 
 
 class Shell:
-    def __init__(self, options: str = "--no-balance") -> None:
+    def __init__(self, options: str = "") -> None:
         self.connect(f"run {options} -- {BASH}", DIR)
         self.expect("ready:")
 

@@ -137,11 +137,10 @@ def multiplexer() -> None:
 
 
 def drain() -> None:
-    """node2 has a shell with a stopped job, and the stopped command of a balanced shell."""
+    """node2 has a shell with a stopped job, and the stopped command of a shell at home."""
     shells = {}
-    for options, command, root in (("--no-balance", "sleep 9108", BASH),
-                                   ("--balance", "sleep 9109", "sleep 9109")):
-        shells[command] = shell = Shell(options)
+    for command, root in (("sleep 9108", BASH), ("sleep 9109", "sleep 9109")):
+        shells[command] = shell = Shell()
         shell.start(command)
         move(root, "node2")
         shell.run(CTRL_Z, "Stopped")

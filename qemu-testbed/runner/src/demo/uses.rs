@@ -14,9 +14,9 @@ const BUILD_S: u32 = 60;
 /// Prints how many nodes are up.
 const NODES_UP: &str = "clusterctl status -o json | jq .nodes_up";
 
-/// Starts a job whose processes move only on request, and returns its number.
+/// Starts a job in the background, and returns its number.
 fn start(story: &mut Story, node: usize, words: &str) -> Result<u32> {
-    let text = story.user_types(node, &format!("clusterctl run -d --no-balance {words}"))?;
+    let text = story.user_types(node, &format!("clusterctl run -d {words}"))?;
     text.trim().parse().with_context(|| format!("`clusterctl run -d` printed {text:?}"))
 }
 

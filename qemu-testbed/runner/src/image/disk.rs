@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{bail, Context, Result};
 use serde::{Deserialize, Serialize};
 
-use super::{initramfs, root};
+use super::{extras, initramfs, root};
 use crate::build::compiler;
 use crate::place::{self, Key};
 use crate::ui::Step;
@@ -84,26 +84,33 @@ pub(crate) fn ssh_key() -> Result<PathBuf> {
 
 /// The image of the present recipe, made if it is not there.
 pub(crate) fn ensure() -> Result<Image> {
-    ensure_of(super::chosen_root()?, index_module)
+    ensure_of(super::chosen_root()?, index_module, super::is_preloaded())
 }
 
 /// The image with the previous kernel, whichever kernel was chosen.
 pub(crate) fn ensure_previous() -> Result<Image> {
-    ensure_of(super::kernels::previous()?, index_module)
+    ensure_of(super::kernels::previous()?, index_module, false)
 }
 
 /// The same of a plain machine.
 pub(crate) fn ensure_plain() -> Result<Image> {
-    ensure_of(root::ensure_plain()?, |_| Ok(()))
+    ensure_of(root::ensure_plain()?, |_| Ok(()), false)
 }
 
-fn ensure_of(root: root::Root, prepare: fn(&root::Root) -> Result<()>) -> Result<Image> {
+fn ensure_of(
+    root: root::Root,
+    prepare: fn(&root::Root) -> Result<()>,
+    preload: bool,
+) -> Result<Image> {
     let public_key = ssh_key()?.with_extension("pub");
     let recipe = place::recipe();
     let mut key = Key::default();
     key.add(VERSION).add(&root.key).add(&root.kernel);
     key.add_tree(&recipe.join("overlay"))?.add_tree(&recipe.join("init"))?;
     key.add_tree(&recipe.join(initramfs::STALE_INT3))?;
+    if preload {
+        key.add(extras::PRELOADED);
+    }
     let key = key.add_tree(&public_key)?.finish();
     let dir = place::cache()?.join(format!("image-{key}"));
     let image = Image { dir, key, root, slab_debug: super::has_slab_debug() };
@@ -111,7 +118,7 @@ fn ensure_of(root: root::Root, prepare: fn(&root::Root) -> Result<()>) -> Result
     if !image.dir.exists() {
         host::require_root("making the guest's disk")?;
         prepare(&image.root)?;
-        make(&image)?;
+        make(&image, preload)?;
     }
     Ok(image)
 }
@@ -128,7 +135,7 @@ pub(crate) fn discard() -> Result<()> {
     Ok(())
 }
 
-fn make(image: &Image) -> Result<()> {
+fn make(image: &Image, preload: bool) -> Result<()> {
     let step = Step::start("make the guest's disk and initramfs (once)");
     let root = &image.root.path;
     let half_made = image.dir.with_extension("part");
@@ -163,6 +170,20 @@ fn make(image: &Image) -> Result<()> {
     initramfs::write(&image.root, &half_made.join("initramfs.cpio"))?;
 
     let disk = half_made.join("disk.raw");
+    if preload {
+        let copy = half_made.join("root");
+        extras::preload(root, &copy)?;
+        write_disk(&copy, &disk)?;
+        fs::remove_dir_all(copy)?;
+    } else {
+        write_disk(root, &disk)?;
+    }
+    fs::rename(&half_made, &image.dir)?;
+    step.done();
+    Ok(())
+}
+
+fn write_disk(root: &Path, disk: &Path) -> Result<()> {
     let mke2fs = ["/usr/sbin/mke2fs", "/sbin/mke2fs"]
         .into_iter()
         .find(|p| fs::exists(p).is_ok_and(|found| found));
@@ -172,11 +193,9 @@ fn make(image: &Image) -> Result<()> {
             .args(["-q", "-F", "-t", "ext4", "-m", "0", "-L", "root", "-E", "lazy_itable_init=1"])
             .args(["-O", "^metadata_csum_seed,^orphan_file", "-d"])
             .arg(root)
-            .arg(&disk)
+            .arg(disk)
             .arg(format!("{DISK_GB}G")),
     )?;
-    fs::rename(&half_made, &image.dir)?;
-    step.done();
     Ok(())
 }
 

@@ -11,6 +11,13 @@ use crate::place::{self, Key};
 use crate::ui::Step;
 use crate::{host, process};
 
+/// The packages that `--preload` puts on the guests' disk.
+pub(super) const PRELOADED: &str = "nginx caddy nodejs curl git rsync postgresql-17 \
+    default-jre-headless zstd sqlite3 vim tmux screen parallel cmake python3-joblib python3-pytest \
+    python3-pytest-xdist";
+/// A guest has an empty file in this directory for each extra package that it has.
+pub(crate) const UNPACKED: &str = "/var/lib/testbed/unpacked";
+
 /// A folder with these packages and what the guests lack for them, and a source unpacked in `src`.
 pub(crate) fn ensure(packages: &str, source: Option<&str>) -> Result<PathBuf> {
     let root = root::ensure()?;
@@ -42,25 +49,46 @@ pub(crate) fn ensure(packages: &str, source: Option<&str>) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Like [`ensure`], but compressed with zstd. An emulated guest needs minutes for Debian's xz.
-pub(crate) fn quick_to_unpack(packages: &str) -> Result<PathBuf> {
-    const REPACK: &str = r#"rm -rf "$0"; mkdir "$0"; for deb in *.deb; do
-        dpkg-deb -R "$deb" "$0/files"; dpkg-deb --nocheck -Zzstd -b "$0/files" "$0/$deb"
-        rm -r "$0/files"; done"#;
+/// One package with the files of these packages and of what the guests lack for them.
+///
+/// The host does the work for which an emulated guest needs minutes: it replaces xz with zstd,
+/// drops the documentation and compiles the Python modules.
+pub(crate) fn bundle(packages: &str) -> Result<PathBuf> {
+    const REPACK: &str = r"cd /mnt; umask 22; rm -rf files; mkdir -p files/DEBIAN
+        for deb in *.deb; do dpkg-deb -x $deb files; done
+        (cd files; rm -rf usr/share/doc usr/share/info usr/share/locale usr/share/man)
+        [ ! -d files/usr/lib/python3 ] ||
+            python3 -B -m compileall -q -x '/tests?/' -s files -p / files/usr/lib/python3
+        echo 'Package: extras' >files/DEBIAN/control
+        dpkg-deb --nocheck -Zzstd -z1 -b files bundle; rm -r files";
     let fetched = ensure(packages, None)?;
-    let (path, _lock) = (fetched.with_extension("zstd"), place::lock("extras-zstd")?);
+    let (path, _lock) = (fetched.with_extension("deb"), place::lock("extras-bundle")?);
     if !path.exists() {
-        let part = fetched.with_extension("zstd-part");
-        process::output(Command::new("sh").args(["-ec", REPACK]).arg(&part).current_dir(&fetched))?;
-        fs::rename(&part, &path)?;
+        run_in(&root::ensure()?.path, &fetched, REPACK)?;
+        fs::rename(fetched.join("bundle"), &path)?;
     }
     Ok(path)
+}
+
+/// Creates `copy` with the files of a guest root and those of the [`PRELOADED`] packages.
+pub(super) fn preload(root: &Path, copy: &Path) -> Result<()> {
+    // tar replaces a file instead of writing to it, so the copy can consist of hard links. The boot
+    // must not act on packages that were never configured.
+    let script = format!(
+        r#"cp -al "$0" "$1"; cd "$1"; dpkg-deb --fsys-tarfile "$2" |
+           tar -x --keep-directory-symlink --exclude ./usr/lib/systemd --exclude ./etc/init.d \
+               --exclude ./usr/lib/tmpfiles.d --exclude ./usr/lib/sysusers.d
+           mkdir -p .{UNPACKED}; cd .{UNPACKED}; touch {PRELOADED}"#
+    );
+    let mut command = Command::new("sh");
+    command.args(["-ec", &script]).arg(root).arg(copy).arg(bundle(PRELOADED)?);
+    process::output(&mut command).map(drop)
 }
 
 /// A tar archive with the bytecode of some of a package's Python modules, to unpack in `directory`,
 /// where they are installed. Unpacking a package compiles nothing, and a guest is slow to do it.
 pub(crate) fn bytecode(package: &str, directory: &str, modules: &str) -> Result<PathBuf> {
-    let (root, fetched) = (root::ensure()?, quick_to_unpack(package)?);
+    let (root, fetched) = (root::ensure()?, ensure(package, None)?);
     let key = Key::default().add(directory).add(modules).finish();
     let path = fetched.with_extension(format!("{key}.tar"));
     let _lock = place::lock("extras-bytecode")?;

@@ -76,6 +76,17 @@ pub(crate) fn has_slab_debug() -> bool {
     SLAB_DEBUG.load(Ordering::Relaxed)
 }
 
+static PRELOAD: AtomicBool = AtomicBool::new(false);
+
+/// Chooses whether the guests of this process have the large test packages on their disk.
+pub(crate) fn choose_preload(is_on: bool) {
+    PRELOAD.store(is_on, Ordering::Relaxed);
+}
+
+fn is_preloaded() -> bool {
+    PRELOAD.load(Ordering::Relaxed)
+}
+
 /// The root with the chosen kernel, made if it is not there.
 fn chosen_root() -> Result<root::Root> {
     match kernel() {

@@ -61,11 +61,11 @@ pub(crate) struct Config {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Balance {
-    /// Only those that ask for it. Scenarios and benchmarks need this, because they assert where
-    /// processes run.
+    /// Only those that ask for it. Tests of a mechanism use this, so that nothing else moves their
+    /// processes.
     #[default]
     Asked,
-    /// All jobs, as in a new installation.
+    /// All jobs, with the whole `[balance]` table of a new installation.
     All,
 }
 

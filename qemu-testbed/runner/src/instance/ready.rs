@@ -173,12 +173,19 @@ fn give_key(instance: &Instance, node: usize) -> Result<()> {
 /// Where a node keeps its private key.
 pub(crate) const KEY: &str = "/var/lib/holon/wireguard.key";
 
-/// Rewrites `nodes.toml` on all nodes, and restarts the daemons that are running.
-pub(super) fn reconfigure(instance: &Instance) -> Result<()> {
+/// Rewrites `nodes.toml` on all nodes and restarts their daemons, unless they have this setting.
+pub(crate) fn reconfigure(instance: &mut Instance, balance: Balance) -> Result<()> {
+    if instance.config.balance == balance {
+        return Ok(());
+    }
+    instance.config.balance = balance;
+    instance.config.store()?;
     on_all(instance, |instance, node| {
         configure(instance, node)?;
-        instance.ssh_unchecked(node)?.sh("systemctl try-restart holond.service").map(drop)
-    })
+        let restart = "systemctl reset-failed holond.service; systemctl restart holond.service";
+        instance.ssh_unchecked(node)?.sh(restart).map(drop)
+    })?;
+    await_all_members(instance)
 }
 
 /// Writes a node's `nodes.toml`.
@@ -213,6 +220,15 @@ fn begin(instance: &Instance, node: usize) -> Result<()> {
 /// A shutdown waits for emulated guests.
 const SETTINGS: &str = "shutdown_drain_s = 600\njob_addresses = [\"10.77.0.64/26\", \"fd77::/64\"]";
 
+/// The `[balance]` table of the example that a new installation copies, without its comments.
+fn packaged_balance() -> String {
+    const EXAMPLE: &str = include_str!("../../../../tools/holond/pkg/nodes.toml.example");
+    let lines = EXAMPLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let rest = lines.skip_while(|line| *line != "[balance]").skip(1);
+    let keys: Vec<_> = rest.take_while(|line| !line.starts_with('[')).collect();
+    format!("[balance]\n{}\n", keys.join("\n"))
+}
+
 fn nodes_toml(config: &Config) -> Result<String> {
     let word = config.encryption.word();
     // Emulated guests are slow.
@@ -224,7 +240,7 @@ fn nodes_toml(config: &Config) -> Result<String> {
     let mut toml =
         format!("[holon]\ntimescale = {timescale}\n{SETTINGS}\nencryption = \"{word}\"\n");
     if config.balance == Balance::All {
-        toml += "[balance]\njobs = \"all\"\n";
+        toml += &packaged_balance();
     }
     for n in 1..=config.nodes {
         let slot = n - 1;
@@ -255,4 +271,13 @@ fn await_members(instance: &mut Instance, node: usize, seen: usize) -> Result<()
         bail!("does not see {seen} nodes up after {JOIN_MAX_S} s:\n{said}");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_packaged_table_balances_all_jobs_and_ends_before_the_nodes() {
+        let table = super::packaged_balance();
+        assert!(table.contains("\njobs = \"all\"\n") && !table.contains("slot"), "{table}");
+    }
 }

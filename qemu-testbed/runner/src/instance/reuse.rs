@@ -12,7 +12,7 @@ use crate::host::Consent;
 use crate::{build, image, ui};
 
 /// The cluster that runs in `dir`, if it matches `spec`. Its link faults are cleared, all of its
-/// nodes and daemons run, it balances the jobs that `spec` says, and it has the last build.
+/// nodes and daemons run, and it has the last build.
 pub(crate) fn running(dir: &Path, spec: Spec) -> Result<Option<Instance>> {
     let Ok(mut instance) = Instance::open(dir) else {
         return Ok(None);
@@ -26,7 +26,6 @@ pub(crate) fn running(dir: &Path, spec: Spec) -> Result<Option<Instance>> {
         ui::note("the running cluster is not of the kind that these scenarios need; replacing it");
         return Ok(None);
     }
-    let needs_new_settings = config.balance != spec.balance;
     instance.config.seed = spec.seed;
     instance.config.store()?;
     instance.link_clear()?;
@@ -39,12 +38,6 @@ pub(crate) fn running(dir: &Path, spec: Spec) -> Result<Option<Instance>> {
         let boot = if size.wide == Some(node) { Boot::Cold } else { Boot::Warm };
         instance.start(node, boot)?;
         ready::booted(&mut instance, node, boot)?;
-    }
-    if needs_new_settings {
-        ui::note("changing which jobs the running cluster balances");
-        instance.config.balance = spec.balance;
-        instance.config.store()?;
-        ready::reconfigure(&instance)?;
     }
     let packages = build::last()?;
     if reload::changed(&instance.config.packages, &packages)?.is_empty() {

@@ -101,7 +101,7 @@ fn record(cluster: &mut Cluster) -> Result<Recording> {
 fn start(cluster: &Cluster, program: &Program) -> Result<String> {
     let Program { name, command, home } = *program;
     cluster.sh(home, SCRIPTS)?;
-    let words = format!("--no-balance -- sh -c 'PATH={PROGRAMS}:$PATH; exec {command}'");
+    let words = format!("-- sh -c 'PATH={PROGRAMS}:$PATH; exec {command}'");
     let job = cluster.run(home, &words)?;
     let id = cluster.find(home, job, name)?;
     makes_progress(cluster, program)?;

@@ -12,23 +12,28 @@ use crate::switch::Faults;
 pub(crate) const ALL: &[Scenario] = &[
     quick("address-move", |cluster| {
         play(cluster, "address/cases.py streams_continue_on_every_node")
-    }),
-    long("address-cases", |cluster| play(cluster, "address/cases.py")),
+    })
+    .packaged(),
+    long("address-cases", |cluster| play(cluster, "address/cases.py")).packaged(),
     long("address-servers", |cluster| {
         servers(cluster, "support/servers.py --addr tour redis nginx postgres")
-    }),
+    })
+    .packaged(),
     long("address-all-servers", |cluster| {
         servers(cluster, "support/servers.py --addr tour asyncio caddy node sqlite")
-    }),
+    })
+    .packaged(),
     long("address-all-runtimes", |cluster| {
         servers(cluster, "support/servers.py --addr tour java pools")
-    }),
-    long("address-drain", |cluster| drain(cluster, "support/servers.py --addr drain")),
-    long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
-    long("address-late-peer", late_peer),
-    long("address-cut-off", cut_off),
-    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")),
-    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")),
+    })
+    .packaged(),
+    long("address-drain", |cluster| drain(cluster, "support/servers.py --addr drain")).packaged(),
+    long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts"))
+        .packaged(),
+    long("address-late-peer", late_peer).packaged(),
+    long("address-cut-off", cut_off).packaged(),
+    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")).packaged(),
+    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")).packaged(),
 ];
 
 /// The clients get their reset even if a third node is late to confirm that it has no process of

@@ -1,5 +1,6 @@
 //! Everyday programs, each moved with its shell in the middle of its work, beside the same at home.
 
+mod away;
 mod moments;
 
 use anyhow::{ensure, Result};
@@ -12,13 +13,14 @@ use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("everyday", |cluster| all(cluster, IN_THE_IMAGE)),
-    long("everyday-extras", with_extras),
-    long("everyday-moments-1", |cluster| moments::part(cluster, IN_THE_IMAGE, 0)),
-    long("everyday-moments-2", |cluster| moments::part(cluster, IN_THE_IMAGE, 1)),
-    long("everyday-moments-3", |cluster| moments::part(cluster, IN_THE_IMAGE, 2)),
-    long("everyday-moments-4", |cluster| moments::part(cluster, IN_THE_IMAGE, 3)),
-    long("everyday-moments-5", |cluster| moments::part(cluster, IN_THE_IMAGE, 4)),
+    long("everyday", |cluster| all(cluster, IN_THE_IMAGE)).packaged(),
+    long("everyday-away", away::all).packaged(),
+    long("everyday-extras", with_extras).packaged(),
+    long("everyday-moments-1", |cluster| moments::part(cluster, IN_THE_IMAGE, 0)).packaged(),
+    long("everyday-moments-2", |cluster| moments::part(cluster, IN_THE_IMAGE, 1)).packaged(),
+    long("everyday-moments-3", |cluster| moments::part(cluster, IN_THE_IMAGE, 2)).packaged(),
+    long("everyday-moments-4", |cluster| moments::part(cluster, IN_THE_IMAGE, 3)).packaged(),
+    long("everyday-moments-5", |cluster| moments::part(cluster, IN_THE_IMAGE, 4)).packaged(),
 ];
 
 const PACKAGES: &str = "rsync zstd default-jre-headless";

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{ensure, Result};
 
-use crate::image::extras;
 use crate::process::quote;
 use crate::support::builds::FILL_HOME;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::packages::unpack;
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
 
@@ -122,14 +122,7 @@ fn cargo(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn install_clang(cluster: &Cluster) -> Result<()> {
-    if cluster.capture(1, "command -v clang-19 && command -v ninja")?.status.success() {
-        return Ok(());
-    }
-    cluster.push(1, &extras::quick_to_unpack("clang-19 ninja-build")?, "/var/tmp/clang")?;
-    let unpack = "cd /var/tmp/clang && for deb in *.deb; do dpkg -x $deb /; done && rm -r $PWD";
-    let output = cluster.capture_within(1, unpack, BUILD)?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
+    unpack(cluster, "clang-19 ninja-build")
 }
 
 /// Both compilations leave. The query and the link stay.

@@ -5,21 +5,24 @@ use crate::support::scripts::play;
 use crate::support::servers::{drain, node_killed, servers, source_killed, target_killed};
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("sockets-move", |cluster| play(cluster, QUICK)),
-    long("sockets-cases", |cluster| play(cluster, "sockets/cases.py")),
-    long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")),
+    quick("sockets-move", |cluster| play(cluster, QUICK)).packaged(),
+    long("sockets-cases", |cluster| play(cluster, "sockets/cases.py")).packaged(),
+    long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
     long("sockets-servers", |cluster| {
         servers(cluster, "support/servers.py tour redis nginx asyncio caddy node")
-    }),
+    })
+    .packaged(),
     long("sockets-databases", |cluster| {
         servers(cluster, "support/servers.py tour postgres sqlite")
-    }),
-    long("sockets-runtimes", |cluster| servers(cluster, "support/servers.py tour java pools")),
-    long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")),
-    long("sockets-drain", |cluster| drain(cluster, "support/servers.py drain")),
-    long("sockets-node-killed", |cluster| node_killed(cluster, "killed ends")),
-    long("sockets-source-killed", |cluster| source_killed(cluster, "killed")),
-    long("sockets-target-killed", |cluster| target_killed(cluster, "killed")),
+    })
+    .packaged(),
+    long("sockets-runtimes", |cluster| servers(cluster, "support/servers.py tour java pools"))
+        .packaged(),
+    long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")).packaged(),
+    long("sockets-drain", |cluster| drain(cluster, "support/servers.py drain")).packaged(),
+    long("sockets-node-killed", |cluster| node_killed(cluster, "killed ends")).packaged(),
+    long("sockets-source-killed", |cluster| source_killed(cluster, "killed")).packaged(),
+    long("sockets-target-killed", |cluster| target_killed(cluster, "killed")).packaged(),
 ];
 
 const QUICK: &str =

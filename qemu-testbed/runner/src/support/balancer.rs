@@ -3,6 +3,13 @@
 use anyhow::Result;
 
 use super::cluster::Cluster;
+use crate::instance::control::Balance;
+use crate::instance::ready;
+
+/// Changes which jobs the cluster balances, if necessary. Jobs that are running keep their setting.
+pub(crate) fn configure(cluster: &mut Cluster, balance: Balance) -> Result<()> {
+    ready::reconfigure(cluster.instance(), balance)
+}
 
 pub(crate) fn timescale(cluster: &Cluster) -> Result<f64> {
     Ok(cluster.sh(1, "sed -n 's/^timescale = //p' /etc/holon/nodes.toml")?.parse()?)

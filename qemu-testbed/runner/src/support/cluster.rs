@@ -46,7 +46,7 @@ pub(crate) struct Process {
 }
 
 /// The fields that scenarios need from a row of `clusterctl events -o json`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, PartialEq)]
 pub(crate) struct Event {
     /// When it happened, in RFC 3339 format.
     pub time: String,
@@ -54,6 +54,7 @@ pub(crate) struct Event {
     pub kind: String,
     /// JOB.PID.
     pub process: Option<String>,
+    pub job: Option<u32>,
     /// The name of the target node.
     pub to: Option<String>,
     pub reason: Option<String>,

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::cluster::Cluster;
+use crate::instance::control::Balance;
 
 /// One scenario.
 #[derive(Clone, Copy)]
@@ -13,16 +14,26 @@ pub(crate) struct Scenario {
     pub run: Test,
     /// Whether it is in the quick set, which CI runs.
     pub quick: bool,
+    /// The configuration that the cluster gets before the test starts.
+    pub balance: Balance,
+}
+
+impl Scenario {
+    /// Runs it with the `[balance]` table of a new installation. Changing the table restarts the
+    /// daemons, so such scenarios should be listed next to each other.
+    pub(crate) const fn packaged(self) -> Self {
+        Self { balance: Balance::All, ..self }
+    }
 }
 
 pub(crate) type Test = fn(&mut Cluster) -> Result<()>;
 
 /// A scenario of the quick set. It should take less than a minute on two cores without KVM.
 pub(crate) const fn quick(name: &'static str, run: Test) -> Scenario {
-    Scenario { name, run, quick: true }
+    Scenario { name, run, quick: true, balance: Balance::Asked }
 }
 
 /// A scenario that runs only by name or with `--all`.
 pub(crate) const fn long(name: &'static str, run: Test) -> Scenario {
-    Scenario { name, run, quick: false }
+    Scenario { name, run, quick: false, balance: Balance::Asked }
 }

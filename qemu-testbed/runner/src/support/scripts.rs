@@ -19,6 +19,16 @@ pub(crate) fn script(cluster: &Cluster, words: &str) -> Result<String> {
 
 /// Like [`script`], on any node.
 pub(crate) fn script_on(cluster: &Cluster, node: usize, words: &str) -> Result<String> {
+    Ok(format!("{} && {}", copy(cluster, node, words)?, command(words)))
+}
+
+/// Like [`script`], but any user can run the command.
+pub(crate) fn installed(cluster: &Cluster, words: &str) -> Result<String> {
+    cluster.sh(1, &copy(cluster, 1, words)?).map(|_| command(words))
+}
+
+/// Copies a script's folder to a node, and returns the command with which root completes it.
+fn copy(cluster: &Cluster, node: usize, words: &str) -> Result<String> {
     let (folder, _) = words.split_once('/').with_context(|| format!("no folder in `{words}`"))?;
     let push = |name| cluster.push(node, &place::repo().join(SOURCE).join(name), TARGET);
     push(folder)?;
@@ -28,8 +38,12 @@ pub(crate) fn script_on(cluster: &Cluster, node: usize, words: &str) -> Result<S
         push("support")?;
         prepare = format!("cp -p {TARGET}/support/*.py {TARGET}/{folder} && {prepare}");
     }
+    Ok(prepare)
+}
+
+fn command(words: &str) -> String {
     let soak = if soak::is_on() { "SOAK=1 " } else { "" };
-    Ok(format!("{prepare} && {soak}python3 -S {TARGET}/{words}"))
+    format!("{soak}python3 -S {TARGET}/{words}")
 }
 
 /// Runs a script on node1.

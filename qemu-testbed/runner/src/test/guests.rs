@@ -20,7 +20,7 @@ use crate::instance::{ready, reuse};
 use crate::scenario::order::{self, ENCRYPTED, PLAIN, WIDE};
 use crate::support::cluster::Cluster;
 use crate::support::scenario::Scenario;
-use crate::support::{checks, soak};
+use crate::support::{balancer, checks, soak};
 use crate::ui;
 
 /// A scenario that takes longer is considered hung, and its guests are powered off to end it.
@@ -115,7 +115,8 @@ impl Plan {
         for mut group in std::mem::take(&mut self.groups) {
             while !group.scenarios.is_empty() && tally.may_continue() {
                 kept = None;
-                let Some(mut cluster) = self.start(dir, group.spec, tally)? else { break };
+                let spec = Spec { balance: group.scenarios[0].balance, ..group.spec };
+                let Some(mut cluster) = self.start(dir, spec, tally)? else { break };
                 let passed = self.run_on(dir, &mut cluster, &mut group, tally)?;
                 if !passed {
                     save_evidence(&cluster, dir);
@@ -224,7 +225,8 @@ fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payl
         }
         late
     });
-    let result = (scenario.run)(cluster);
+    let result =
+        balancer::configure(cluster, scenario.balance).and_then(|()| (scenario.run)(cluster));
     drop(end);
     if watchdog.join().unwrap_or(false) {
         let minutes = limit.as_secs() / 60;

@@ -28,9 +28,9 @@ pub(crate) fn all(cluster: &mut Cluster) -> Result<()> {
 /// Returns whether the program was still on node2 when it paused.
 fn one(cluster: &Cluster, line: &str) -> Result<bool> {
     let script = format!("seconds=2; {PRELUDE}; {line} | cksum; cat bad; echo ok");
-    let at_home = Resting::start_with(cluster, "--no-balance", &script)?.finish()?;
+    let at_home = Resting::start(cluster, &script)?.finish()?;
     let script = format!("echo ready; until [ -e begin ]; do sleep 0.5; done; {script}");
-    let job = Resting::start_with(cluster, "--balance", &script)?;
+    let job = Resting::start(cluster, &script)?;
     job.travel("2")?;
     job.says(":>out; :>begin", "ready")?;
     let has_stayed = not_on(cluster, job.job, line, 2)?.is_empty();

@@ -163,13 +163,14 @@ fn namespaces(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("clusterctl job kill {job}")).map(drop)
 }
 
-/// Runs an interactive shell in a balanced job. Prints the result of moving it, then that of moving
-/// its foreground command, and checks that Ctrl-C still interrupts the command.
+/// Runs an interactive shell that shares its process group with `cat`. Prints the result of moving
+/// it, then that of moving its foreground command, and checks that Ctrl-C still interrupts that.
 const TERMINAL: &str = r#"
 import json, os, pty, subprocess, sys, time
+pipeline = sys.argv[1] + " -i | cat"
 pid, master = pty.fork()
 if pid == 0:
-    os.execvp("clusterctl", ["clusterctl", "run", "--balance", "--", sys.argv[1], "-i"])
+    os.execvp("clusterctl", ["clusterctl", "run", "--balance", "--", "sh", "-mc", pipeline])
 def expect(word):
     seen = b""
     while word not in seen:
