@@ -39,7 +39,9 @@ fn tree(args: &Args, process: ProcessId, to: &str) -> Result<Moved, ApiError> {
         Reply::Moved(moved) => moved,
         other => return Err(odd(&other)),
     };
-    if args.output != Format::Json {
+    if args.output != Format::Json && moved.total_us == 0 {
+        output::print(&format!("{process} is on {} already, and is pinned to it\n", moved.to))?;
+    } else if args.output != Format::Json {
         let Moved { from, to, .. } = &moved;
         let (stopped, total) = (text::ms(moved.freeze_us), text::ms(moved.total_us));
         output::print(&format!(
@@ -64,6 +66,7 @@ impl Work {
             ApiError::new(Code::NotFound, &*what, "it has no running processes")
                 .fix("see `clusterctl ps`")
         };
+        keep_present(args, job, to)?;
         let mut now = heads(args, job, to)?.ok_or_else(gone)?;
         let mut left: Vec<_> = now.iter().map(|row| row.id).collect();
         for _ in 0..ROUNDS_MAX {
@@ -102,6 +105,21 @@ impl Work {
     }
 }
 
+/// Keeps the balancer from taking away the trees that are on the target already.
+fn keep_present(args: &Args, job: u32, to: &str) -> Result<(), ApiError> {
+    for row in processes(args)?.items {
+        if row.job == job && row.parent == 0 && is_on(&row, to) {
+            // The request pins the tree, even though there is nothing to move.
+            let _ = client::ask(args, &Request::Migrate { process: row.id, to: to.into() });
+        }
+    }
+    Ok(())
+}
+
+fn is_on(row: &ProcessRow, node: &str) -> bool {
+    row.node == if node == "home" { &row.home } else { node }
+}
+
 /// All that went wrong as one error.
 fn verdict(job: u32, has_moved: bool, errors: Vec<ApiError>) -> Result<(), ApiError> {
     let Some(first) = errors.first().cloned() else { return Ok(()) };
@@ -136,7 +154,7 @@ fn heads(args: &Args, job: u32, to: &str) -> Result<Option<Vec<ProcessRow>>, Api
     if items.is_empty() {
         return Ok(None);
     }
-    items.retain(|row| row.node != if to == "home" { &row.home } else { to });
+    items.retain(|row| !is_on(row, to));
     items.sort_by_key(|row| std::cmp::Reverse((row.origin != row.home, row.pid)));
     Ok(Some(items))
 }
