@@ -1,6 +1,6 @@
 """Logs the ordinary user in to this node's sshd, with Holon's login shell.
 
-Runs as root on node1. The argument names the case.
+Runs as root on node1. The arguments name the cases.
 """
 
 import contextlib
@@ -71,10 +71,9 @@ def account():
         yield
     finally:
         sh(f"usermod -p {password} -s /bin/bash user; rm -rf {KEY} {KEY}.pub {WORK} ~user/.ssh")
-        for job in json.loads(sh("clusterctl job list -o json"))["items"]:
-            if "--supervise-login" in job["command"]:
-                # It fails if the job has just ended.
-                sh(f"clusterctl job kill {job['job']} -s KILL || true")
+        for job in login_jobs():
+            # It fails if the job has just ended.
+            sh(f"clusterctl job kill {job['job']} -s KILL || true")
     # Some time after the last session, logind removes the user's files in /dev/shm, which must not
     # hit a later scenario. It does so between removing the first and the second of these paths.
     left = ("/run/user/1000", "/run/systemd/users/1000")
@@ -87,7 +86,7 @@ def batch():
         "until [ -e go ]; do i=0; while [ $i -lt 9999 ]; do i=$((i+1)); done; done;"
         " seq $0 999 | cksum"
     )
-    line = f"cd {WORK} && seq 4 | xargs -P 4 -n 1 dash -c '{task}' | sort"
+    line = f"cd {WORK} && seq 4 | xargs -P $(nproc) -n 1 dash -c '{task}' | sort"
     client = subprocess.Popen([*SSH, line], **PIPES)
     eventually(
         "two tasks to leave node1",
@@ -220,6 +219,138 @@ def terminal():
     assert processes("sleep 9001"), "the hangup has killed a command under nohup"
 
 
+def begin(line):
+    """Starts a login, and returns its client."""
+    return subprocess.Popen([*SSH, line], text=True, **PIPES)
+
+
+def next_line(client):
+    assert select.select([client.stdout], [], [], LIMIT)[0], f"no output from {client.args[-1]}"
+    return client.stdout.readline().strip()
+
+
+def output_of(line):
+    status, output, errors = login(line)
+    assert (status, errors) == (0, b""), f"{line}: {status}, {output!r}, {errors!r}"
+    return output.decode().split()
+
+
+def login_jobs():
+    jobs = json.loads(sh("clusterctl job list -o json"))["items"]
+    return [job for job in jobs if "--supervise-login" in job["command"]]
+
+
+@contextlib.contextmanager
+def changed(line, undo):
+    sh(line)
+    try:
+        yield
+    finally:
+        sh(undo)
+
+
+def one_job():
+    """Logins share their PIDs and IPC objects, and nothing that belongs to a process."""
+    limits = "/usr/sbin/sysctl -n kernel.msgmax fs.mqueue.msg_max"
+    change = "sysctl kernel.msgmax={} fs.mqueue.msg_max={}"
+    with changed(change.format(4321, 77), change.format(*sh(limits).split())):
+        line = f"echo $(readlink /proc/self/ns/pid; {limits}); cat"
+        clients = [begin(line), begin(line)]
+        first, second = map(next_line, clients)
+    same(first, second)
+    same(first.split()[1:], ["4321", "77"])
+
+    own = "cat /proc/self/sessionid; echo; echo $SSH_CLIENT | cut -d' ' -f2; ulimit -Hn; id -G"
+    conf = "/etc/security/limits.d/login-test.conf"
+    with changed(
+        f"gpasswd -a user games; echo 'user - nofile 777' >{conf}",
+        f"gpasswd -d user games; rm {conf}",
+    ):
+        task = f"nohup sleep 9004 >/dev/null 2>&1 & echo $! >{WORK}/pid"
+        before = output_of(f"{task}; perl -e 'msgget 0x1234, 01600'; {own}")
+    games = sh("getent group games").split(":")[2]
+    assert before[2] == "777" and games in before[3:], before
+    for client in clients:
+        same((client.communicate(timeout=LIMIT), client.returncode), (("", ""), 0))
+
+    with changed("clusterctl cordon node1", "clusterctl uncordon node1"):
+        plain_login(b"clusterctl job exec")
+    sh("systemctl restart holond")
+    same([job["state"] for job in login_jobs()], ["running"])
+    name, *after = output_of(
+        f"set -e; read pid <{WORK}/pid; ps -o comm= $pid; kill $pid; ipcrm -Q 0x1234; {own}"
+    )
+    same(name, "sleep")
+    assert all(before[i] != after[i] for i in range(3)) and games not in after[3:], (before, after)
+    eventually("the job to end with its last process", lambda: not login_jobs())
+
+
+ORPHAN = r"""
+$| = 1; $SIG{PIPE} = "IGNORE"; $parent = getppid; print "ready\n";
+select undef, undef, undef, 0.2 while getppid == $parent;
+select undef, undef, undef, 0.2 while syswrite STDOUT, "x";
+symlink getppid . " $!", $ARGV[0]; sleep;
+"""
+
+
+def disconnect():
+    """Without a terminal, a lost connection changes the parent and breaks the pipes. It sends no
+    signal, but the end of the logind session does."""
+    (WORK / "orphan").write_text(ORPHAN)
+    for node in ("node1", "node2"):
+        client = begin(f"cd {WORK}; echo $XDG_SESSION_ID >session; exec perl orphan {node}")
+        same(next_line(client), "ready")
+        if node != "node1":
+            sh(f"clusterctl migrate {processes('perl orphan')[0]['id']} --to {node}")
+        client.kill()
+        client.wait()
+        eventually(f"the command to notice on {node}", (WORK / node).is_symlink)
+        same(os.readlink(WORK / node), "1 Broken pipe")
+        assert processes("perl orphan"), "the command has not survived"
+        sh(f"loginctl terminate-session $(cat {WORK}/session)")
+        eventually("the end of the session", lambda: not processes("perl orphan"))
+
+
+def multiplexers():
+    """The next login attaches to the sessions of screen and tmux."""
+    directories = f"export SCREENDIR={WORK}/screen TMUX_TMPDIR={WORK}"
+    script = WORK / "window"
+    script.write_text('echo "$1-asks"; read word; echo "$1-got-$word"; read word')
+    output_of(f"{directories}; screen -dm sh {script} screen; tmux new -d sh {script} tmux")
+    eventually("both windows", lambda: len(processes(f"sh {script}")) == 2)
+    term = Terminal()
+    term.run(directories)
+    for name, attach in (("screen", "-r"), ("tmux", "attach")):
+        term.type(f"{name} {attach}\n")
+        term.expect(f"{name}-asks")
+        term.type("this\r")
+        term.expect(f"{name}-got-this")
+        term.run("")
+    term.hang_up()
+
+
+def cpu_counts():
+    """Tools count the cluster in a job, on another node and in a login, unless told otherwise."""
+    node = int(sh("nproc"))
+    cluster = node * min(4, len(json.loads(sh("clusterctl node list -o json"))["items"]))
+    run = f"cd {WORK} && runuser -u user -- clusterctl run"
+    eventually("all nodes to be counted", lambda: sh(f"{run} nproc") == str(cluster))
+    same(sh(f"{run} bash /var/tmp/cpu-counts.sh {cluster} {node}"), "")
+
+    term = Terminal()
+    show = "echo counts $(nproc) ${PYTHON_CPU_COUNT-none}."
+    term.start_on_node2(f"read word; {show}")
+    term.run("", f"counts {cluster} {cluster}.")
+    for nested, expected in (
+        ("clusterctl run --node-cpus", f"{node} none"),
+        ("clusterctl run --cpus 1", f"{node} none"),
+        ("PYTHON_CPU_COUNT=11 clusterctl run --on node2 --cwd /", f"{cluster} 11"),
+        ("unset HOLON_NPROC $HOLON_NPROC_VARS;", f"{node} none"),
+    ):
+        term.run(f"{nested} sh -c '{show}' </dev/null", f"counts {expected}.")
+    term.hang_up()
+
+
 def plain_login(reason):
     status, output, errors = login("cat /proc/1/comm; echo $SHELL")
     same((status, output), (0, b"systemd\n/bin/bash\n"))
@@ -309,6 +440,6 @@ def logout():
 
 
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (batch, streams, terminal, no_daemon, logout)}
     with account():
-        cases[sys.argv[1]]()
+        for case in sys.argv[1:]:
+            globals()[case]()

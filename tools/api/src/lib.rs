@@ -11,6 +11,7 @@
 //! ```
 
 pub mod arg;
+pub mod cpu_count;
 pub mod error;
 pub mod event;
 pub mod frame;

@@ -234,6 +234,12 @@ pub struct RunSpec {
     /// Its own IP addresses, which move with its processes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<ipnet::IpNet>,
+    /// Its tools count the CPUs of one node, even if it is balanced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub node_cpus: bool,
+    /// It is a login, which joins the job of its user's other logins on this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub login: bool,
 }
 
 /// The entry of [`RunSpec::env`] that names a trace. The job's home removes it, so it is neither

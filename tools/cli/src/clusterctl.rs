@@ -234,6 +234,12 @@ pub struct RunArgs {
     /// Move the job's processes only on request
     #[arg(long, overrides_with = "balance")]
     pub no_balance: bool,
+    /// Let nproc, Python, cargo and similar tools count the CPUs of one node, not of the cluster
+    ///
+    /// --cpus, --memory and --no-balance imply this. The default is set by the key
+    /// "cpu_count_factor" under [balance] in nodes.toml.
+    #[arg(long)]
+    pub node_cpus: bool,
     /// Run as this user, given by name or UID (root only)
     #[arg(long, value_name = "USER")]
     pub uid: Option<String>,

@@ -27,13 +27,14 @@ mod terminal;
 mod text;
 mod top;
 mod trace;
+mod wrapper;
 
 use clap::Parser;
 use holon_cli::clusterctl as args;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    if let Some(status) = login::intercept() {
+    if let Some(status) = wrapper::intercept().or_else(login::intercept) {
         return status;
     }
     complete::intercept();

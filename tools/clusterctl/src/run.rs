@@ -13,6 +13,7 @@ use crate::link::Link;
 use crate::terminal::Raw;
 use crate::{client, output, signals, sys, trace};
 use holon_api::arg::Arg;
+use holon_api::cpu_count::Environment;
 use holon_api::request::{
     Attach, Reply, Request, Resources, Restart, RunInput, RunSpec, WindowSize, REQUEST_LEN_MAX,
 };
@@ -269,9 +270,8 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
     })?;
     let mask = umask(Mode::empty());
     umask(mask);
-    let env = std::env::vars_os().map(|(name, value)| {
-        Arg::from(OsStr::from_bytes(&[name.as_bytes(), b"=", value.as_bytes()].concat()))
-    });
+    let mut env = environment();
+    Environment(&mut env).leave_job();
     let ours = [
         std::io::stdin().is_terminal(),
         std::io::stdout().is_terminal(),
@@ -283,7 +283,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
     };
     Ok(RunSpec {
         argv: run.command.iter().map(|word| Arg::from(word.as_os_str())).collect(),
-        env: env.collect(),
+        env,
         cwd: Arg::from(cwd.as_os_str()),
         umask: mask.bits(),
         limits: sys::limits(),
@@ -297,7 +297,17 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         resources: Resources { memory_bytes: run.memory, cpu_percent: run.cpus },
         portable: run.portable,
         addresses: run.addresses.clone(),
+        node_cpus: run.node_cpus,
+        login: false,
     })
+}
+
+/// This process's environment.
+pub(crate) fn environment() -> Vec<Arg> {
+    let entries = std::env::vars_os().map(|(name, value)| {
+        Arg::from(OsStr::from_bytes(&[name.as_bytes(), b"=", value.as_bytes()].concat()))
+    });
+    entries.collect()
 }
 
 /// The daemon reads no more than that of anybody.

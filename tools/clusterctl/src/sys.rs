@@ -3,9 +3,10 @@
 use holon_api::request::{Limit, WindowSize};
 use nix::errno::Errno;
 use nix::sys::signal::{SigHandler, SigSet, Signal};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How many resource limits Linux has.
 const LIMITS: u32 = 16;
@@ -35,6 +36,45 @@ pub(crate) fn limits() -> Vec<Limit> {
 pub(crate) fn default_action(signal: Signal) -> nix::Result<()> {
     // SAFETY: SIG_DFL runs no code of ours.
     unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl) }.map(drop)
+}
+
+static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
+
+/// Runs before the Rust runtime, which ignores `SIGPIPE` without saving its action.
+#[used]
+#[link_section = ".init_array"]
+static SAVE_SIGPIPE: extern "C" fn() = {
+    extern "C" fn save() {
+        // SAFETY: SIG_IGN runs no code of ours.
+        let before = unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+        WAS_SIGPIPE_IGNORED.store(before == libc::SIG_IGN, Ordering::Relaxed);
+    }
+    save
+};
+
+/// Gives `SIGPIPE` the action with which this program was executed.
+pub(crate) fn restore_sigpipe() -> nix::Result<()> {
+    if WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    default_action(Signal::SIGPIPE)
+}
+
+/// A descriptor for a process, which is valid in outer PID namespaces too.
+pub(crate) fn pidfd_open(pid: u32) -> nix::Result<OwnedFd> {
+    // SAFETY: takes numbers, no memory.
+    let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
+    let fd = RawFd::try_from(fd).map_err(|_| Errno::EBADF)?;
+    // SAFETY: the descriptor is new, so it has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Signals the process group that the process of a pidfd leads.
+pub(crate) fn signal_group(leader: BorrowedFd<'_>, signal: Signal) -> nix::Result<()> {
+    let (fd, info) = (leader.as_raw_fd(), std::ptr::null::<libc::siginfo_t>());
+    let (call, scope) = (libc::SYS_pidfd_send_signal, libc::PIDFD_SIGNAL_PROCESS_GROUP);
+    // SAFETY: the only pointer is null, which the call allows.
+    Errno::result(unsafe { libc::syscall(call, fd, signal as i32, info, scope) }).map(drop)
 }
 
 /// Ends this process by a signal, which may be a real-time one, without a core dump.

@@ -83,6 +83,7 @@ fn each_package_has_its_files() {
         "clusterctl",
         &[
             "/usr/bin/clusterctl",
+            "/usr/lib/holon/cpus/nproc/nproc",
             "/usr/share/bash-completion/completions/clusterctl",
             "/usr/share/fish/vendor_completions.d/clusterctl.fish",
             "/usr/share/man/man1/clusterctl.1.gz",
@@ -94,6 +95,7 @@ fn each_package_has_its_files() {
         "holond",
         &[
             "/etc/holon/",
+            "/etc/profile.d/holon.sh",
             "/usr/sbin/holond",
             "/usr/libexec/holon/holon-restore",
             "/usr/lib/systemd/system/holond.service",

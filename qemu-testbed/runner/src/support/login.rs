@@ -5,7 +5,7 @@ use anyhow::Result;
 use super::cluster::Cluster;
 use crate::place;
 
-/// Runs a case of `login.py` on node1. The script restores what it changes.
+/// Runs one or more cases of `login.py` on node1. The script restores what it changes.
 pub(crate) fn play(cluster: &mut Cluster, case: &str) -> Result<()> {
     let script = place::repo().join("qemu-testbed/scenario/support/login.py");
     cluster.push(1, &script, "/var/tmp/login.py")?;

@@ -1,24 +1,25 @@
 //! The process that sshd has started. It stands in for the shell, or becomes the plain shell.
 
 use super::shell::Shell;
-use super::{Order, Report, SUPERVISE};
+use super::stand_in::{self, Login};
+use super::{report, Order, Report, SUPERVISE};
 use crate::args::RunArgs;
-use crate::{client, output, signals, sys};
+use crate::{client, output, sys};
 use holon_api::arg::Arg;
-use holon_api::frame::Connection;
+use holon_api::frame::{Connection, Frame};
 use holon_api::request::{Reply, Request, RunSpec};
 use holon_api::{ApiError, Code};
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
-use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout, getpid, getsid, getuid, tcgetpgrp};
+use nix::unistd::{getpid, getsid, getuid, tcgetpgrp};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::parent_id;
 use std::path::Path;
-use std::process::{ExitCode, ExitStatus};
-use std::sync::{mpsc, Arc};
+use std::process::ExitCode;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ const START_TIME: Duration = Duration::from_secs(20);
 /// A job whose supervisor waits for its order.
 struct Job {
     supervisor: Connection,
-    /// When this is closed, `holond` sends `SIGHUP` to the supervisor's process group. It must stay
-    /// open until the shell has left that group.
+    /// When this is closed, `holond` may send `SIGHUP` to the supervisor's process group. It must
+    /// stay open until the shell has left that group.
     daemon: Connection,
 }
 
@@ -40,8 +41,10 @@ pub(super) fn run(shell: &Shell) -> ExitCode {
     if !is_remote_login() {
         return shell.exec();
     }
-    match start_job(shell).and_then(|job| hand_over(job, shell)) {
-        Ok(supervisor) => stand_in(supervisor),
+    let sshd =
+        sys::pidfd_open(parent_id()).map_err(|it| failed(format!("cannot watch sshd: {it}")));
+    match sshd.and_then(|sshd| Ok((hand_over(start_job(shell)?, shell)?, sshd))) {
+        Ok((login, sshd)) => stand_in::run(login, &sshd),
         Err(error) => {
             // An account that may not use the cluster is no fault to report at each login.
             if error.code != Code::Permission {
@@ -76,6 +79,7 @@ fn job_spec(shell: &Shell) -> Result<RunSpec, ApiError> {
     let command = vec![program.into(), SUPERVISE.into()];
     let mut spec = crate::run::spec(&RunArgs { command, balance: true, ..RunArgs::default() })?;
     spec.terminal = None;
+    spec.login = true;
     spec.env.retain(|entry| !entry.as_bytes().starts_with(b"SHELL="));
     spec.env.push(Arg::Text(format!("SHELL={}", shell.program.display())));
     Ok(spec)
@@ -111,18 +115,14 @@ fn request_job(socket: &Path, spec: RunSpec) -> Result<Job, ApiError> {
     drop(theirs);
     while matches!(client::receive(&daemon)?.0, Reply::Progress { .. }) {}
     let supervisor = Connection::new(ours);
-    match report(&supervisor) {
+    match report(&supervisor).map(|frame| frame.value) {
         Some(Report::Ready) => Ok(Job { supervisor, daemon }),
         _ => Err(failed("its first process exited at once")),
     }
 }
 
-fn report(supervisor: &Connection) -> Option<Report> {
-    Some(supervisor.receive().ok()??.value)
-}
-
 /// Has the supervisor start the shell. After an error it has certainly not run.
-fn hand_over(Job { supervisor, daemon }: Job, shell: &Shell) -> Result<Connection, ApiError> {
+fn hand_over(Job { supervisor, daemon }: Job, shell: &Shell) -> Result<Login, ApiError> {
     let terminal = tcgetpgrp(io::stdin()).is_ok();
     if terminal {
         sys::release_terminal().map_err(failed)?;
@@ -134,11 +134,11 @@ fn hand_over(Job { supervisor, daemon }: Job, shell: &Shell) -> Result<Connectio
     };
     let why = match supervisor.send_with(&order, &[], &[0, 1, 2]).map(|()| report(&supervisor)) {
         Err(error) => error.to_string(),
-        Ok(Some(Report::Failed(why))) => why,
+        Ok(Some(Frame { value: Report::Failed(why), .. })) => why,
         // Without a report the supervisor was killed, and the shell may have run.
-        Ok(_) => {
+        Ok(started) => {
             drop(daemon);
-            return Ok(supervisor);
+            return Ok(Login { supervisor, shell: started.and_then(|mut it| it.fds.pop()) });
         }
     };
     if terminal && sys::acquire_terminal() == Err(Errno::EIO) {
@@ -146,30 +146,6 @@ fn hand_over(Job { supervisor, daemon }: Job, shell: &Shell) -> Result<Connectio
         sys::die_by(Signal::SIGHUP as i32);
     }
     Err(failed(why))
-}
-
-/// Forwards signals to the shell, and ends as it does.
-fn stand_in(supervisor: Connection) -> ExitCode {
-    // sshd must see the end of a stream as soon as the shell closes it.
-    if let Ok(null) = File::options().read(true).write(true).open("/dev/null") {
-        let _ = (dup2_stdin(&null), dup2_stdout(&null), dup2_stderr(&null));
-    }
-    let supervisor = Arc::new(supervisor);
-    let (blocked, link) = (signals::block(), supervisor.clone());
-    // Without this thread the login still works, and that is better than ending it.
-    let _ = thread::Builder::new().spawn(move || {
-        while let Ok(signal) = blocked.wait() {
-            let _ = link.send(&Order::Signal(signal as i32));
-        }
-    });
-    let status = match report(&supervisor) {
-        Some(Report::Ended(status)) => ExitStatus::from_raw(status),
-        _ => ExitStatus::from_raw(Signal::SIGKILL as i32),
-    };
-    match status.signal() {
-        Some(signal) => sys::die_by(signal),
-        None => ExitCode::from(status.code().and_then(|it| it.try_into().ok()).unwrap_or(u8::MAX)),
-    }
 }
 
 #[cfg(test)]

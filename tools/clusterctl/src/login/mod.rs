@@ -1,5 +1,5 @@
 //! The login shell: `/usr/lib/holon/bash` and the like are links to this program, which runs the
-//! real shell in a balanced job.
+//! real shell in a balanced job. All of a user's logins on a node share that job.
 //!
 //! ```text
 //! sshd ── front (this module) ══ socket pair ══ supervisor ── shell
@@ -10,12 +10,16 @@
 //! and controlling terminal, so no data is relayed, and the login survives a stop of the daemon.
 //! The shell starts only on the front's request. A job that starts after the front has given up
 //! therefore cannot run the user's command a second time.
+//!
+//! The supervisor takes sshd's place as the shell's parent, so it exits when sshd does.
 
 mod front;
 mod shell;
+mod stand_in;
 mod supervisor;
 
 use holon_api::arg::Arg;
+use holon_api::frame::{Connection, Frame};
 use serde::{Deserialize, Serialize};
 use shell::Shell;
 use std::ffi::OsString;
@@ -34,8 +38,8 @@ enum Order {
         /// Whether stdin is to become its controlling terminal.
         terminal: bool,
     },
-    /// Send this signal to the shell's process group.
-    Signal(i32),
+    /// Exit and leave the shell running, as sshd has done.
+    Orphan,
 }
 
 /// A message from the supervisor to the front.
@@ -43,11 +47,16 @@ enum Order {
 enum Report {
     /// The supervisor runs, and waits for [`Order::Start`].
     Ready,
+    /// The shell runs. Its pidfd comes with the frame.
     Started,
     /// The shell was not executed, for this reason.
     Failed(String),
     /// The shell has ended with this wait status.
     Ended(i32),
+}
+
+fn report(supervisor: &Connection) -> Option<Frame<Report>> {
+    supervisor.receive().ok()?
 }
 
 /// Acts as the login shell or as its supervisor, if the program was called as one of them.

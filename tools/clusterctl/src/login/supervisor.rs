@@ -1,21 +1,23 @@
-//! The first process of a login's job. It starts the shell, and reports how that ends.
+//! A login's first process in its job. It starts the shell, and reports how that ends.
 
 use super::{Order, Report};
 use crate::sys;
 use holon_api::frame::{Connection, Frame};
-use nix::sys::signal::{kill, killpg, SigSet, Signal};
+use nix::sys::signal::{kill, SigSet, Signal};
 use nix::unistd::Pid;
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitCode, ExitStatus};
 use std::sync::{mpsc, Arc};
 use std::thread;
 
 const SIGNAL_BASE: i32 = 128;
+/// What ssh reports for a lost connection.
+const EXIT_DISCONNECTED: i32 = 255;
 
-/// Serves the front at the other end of stdin. The job's exit status is the shell's.
+/// Serves the front at the other end of stdin, and exits with the shell's status.
 pub(super) fn run() -> ExitCode {
     // Signals to the whole job are meant for the shell, which may well survive them.
     let _ = SigSet::all().thread_block();
@@ -31,16 +33,19 @@ fn supervise(front: Connection) -> Option<ExitStatus> {
     front.send(&Report::Ready).ok()?;
     let order = front.receive::<Order>().ok()??;
     // The thread comes first, because nothing may fail once the shell runs.
-    let (link, (sender, group)) = (front.clone(), mpsc::channel());
-    let forwarder = thread::Builder::new().spawn(move || group.recv().map(|it| forward(&link, it)));
-    let mut shell = match forwarder.and_then(|_| start(order)) {
+    let (link, (sender, pid)) = (front.clone(), mpsc::channel());
+    let watcher = thread::Builder::new().spawn(move || pid.recv().map(|it| watch(&link, it)));
+    let mut shell = match watcher.and_then(|_| start(order)) {
         Ok(shell) => shell,
         Err(error) => {
             let _ = front.send(&Report::Failed(error.to_string()));
             return None;
         }
     };
-    let _ = front.send(&Report::Started);
+    let _ = match sys::pidfd_open(shell.id()) {
+        Ok(pidfd) => front.send_with(&Report::Started, &[], &[pidfd.as_raw_fd()]),
+        Err(_) => front.send(&Report::Started),
+    };
     let _ = sender.send(Pid::from_raw(shell.id().cast_signed()));
     let status = shell.wait().ok()?;
     let _ = front.send(&Report::Ended(status.into_raw()));
@@ -61,10 +66,11 @@ fn start(order: Frame<Order>) -> io::Result<Child> {
     command.spawn()
 }
 
-/// Passes the front's signals on. If the front is killed, the shell is hung up on.
-fn forward(front: &Connection, shell: Pid) {
-    while let Ok(Some(Frame { value: Order::Signal(number), .. })) = front.receive() {
-        let _ = Signal::try_from(number).and_then(|signal| killpg(shell, signal));
+/// Waits for the loss of the connection. If the front is killed instead, the shell is hung up on.
+fn watch(front: &Connection, shell: Pid) {
+    if let Ok(Some(Frame { value: Order::Orphan, .. })) = front.receive() {
+        // sshd sends no signal either. A shell with a terminal gets `SIGHUP` from the kernel.
+        std::process::exit(EXIT_DISCONNECTED);
     }
     // Not the group: the front also exits at a normal logout, which background commands survive.
     let _ = (kill(shell, Signal::SIGHUP), kill(shell, Signal::SIGCONT));
@@ -74,7 +80,6 @@ fn forward(front: &Connection, shell: Pid) {
 mod tests {
     use super::*;
     use std::io::{PipeReader, Read};
-    use std::os::fd::AsRawFd;
     use std::os::unix::net::UnixStream;
     use std::thread::JoinHandle;
 
@@ -118,8 +123,12 @@ mod tests {
     fn a_forwarded_signal_kills_the_shell() {
         let (front, _) = ready();
         let _output = order(&front, "/bin/sh", "exec sleep 600");
-        assert_eq!(report(&front), Report::Started);
-        front.send(&Order::Signal(libc::SIGTERM)).expect("sent");
+        let started = front.receive::<Report>().expect("valid").expect("a report");
+        match sys::signal_group(started.fds[0].as_fd(), Signal::SIGTERM) {
+            // The build host is older than Linux 6.9.
+            Err(nix::errno::Errno::EINVAL) => return,
+            sent => sent.expect("sent"),
+        }
         assert_eq!(report(&front), Report::Ended(libc::SIGTERM));
     }
 

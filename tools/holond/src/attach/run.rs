@@ -8,7 +8,7 @@ use crate::host::caller::{permission, stray, Caller, Credentials, OF_A_JOB};
 use crate::host::users::{account, Account};
 use crate::job::session::Client;
 use crate::job::start::{self, Started};
-use crate::job::{exec, namespaces, other_user, Jobs};
+use crate::job::{exec, login, namespaces, other_user, Jobs};
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
@@ -129,7 +129,8 @@ fn here(
     if spec.balance == Some(true) && !jobs.node.config.balance.applies(spec.balance) {
         warn_unbalanced(connection, jobs.node.name());
     }
-    let started = start::start(jobs, spec, account, client, fds)?;
+    let start = if spec.login { login::start } else { start::start };
+    let started = start(jobs, spec, account, client, fds)?;
     let (job, process) = (started.process.job, started.process);
     let _ = connection.send(&Reply::Started { job, process, streamed });
     if started.session != 0 {

@@ -129,6 +129,12 @@ pub(crate) struct JobRecord {
     /// would drop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) login_uid: Option<u32>,
+    /// Whether its user's further logins on its home join it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_login: bool,
+    /// Whether its tools count the CPUs of one node, even if it is balanced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) node_cpus: bool,
     /// The fields that a newer release has added. This node stores and replicates them, because a
     /// copy without them would have the same revision, and would never be replaced.
     #[serde(flatten)]
@@ -226,7 +232,11 @@ impl JobRecord {
 
     /// The row for `clusterctl job list`.
     pub(crate) fn row(&self, config: &Config, processes: u32) -> JobRow {
-        let pid = self.main_pid;
+        // The end of the first login says nothing about the others.
+        let (state, pid, status) = match self.state {
+            JobState::Finishing if self.is_login => (JobState::Running, 0, None),
+            state => (state, self.main_pid, self.status),
+        };
         JobRow {
             job: self.job,
             home: config.name(self.home),
@@ -234,13 +244,13 @@ impl JobRecord {
             uid: self.account.uid,
             restart: self.restart.name().into(),
             balance: self.balance,
-            state: self.state.name().into(),
+            state: state.name().into(),
             processes,
             main: (pid != 0).then_some(ProcessId { job: self.job, pid }),
             restarts: self.restarts.saturating_sub(self.moves),
             command: self.command.clone(),
             started: self.started.clone(),
-            status: self.status,
+            status,
             output: self.has_log.then(|| log_path(self.job).display().to_string()),
             output_dropped: self.output_dropped,
             oom_kills: self.oom_kills.iter().map(|(_, count)| count).sum(),
@@ -305,6 +315,8 @@ pub(crate) mod tests {
             moving_to: None,
             disk_node: None,
             login_uid: None,
+            is_login: false,
+            node_cpus: false,
             unknown: Default::default(),
         }
     }

@@ -1,6 +1,8 @@
-//! The `[balance]` table, which says which jobs the load balancer may move.
+//! The `[balance]` table, which says which jobs the load balancer may move, and how many CPUs
+//! their tools count.
 
 use super::table::{Source, Table};
+use std::num::NonZeroU32;
 
 /// Printed by `holond check` for a file that does not set `jobs`.
 pub(super) const NOTICE: &str =
@@ -19,14 +21,22 @@ enum Scope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BalanceConfig {
     jobs: Option<Scope>,
+    cpu_count_factor: u32,
 }
 
 impl BalanceConfig {
     pub(super) fn read(source: &mut Source<'_>, mut table: Table<'_>) -> Self {
         let words = [("none", Scope::None), ("asked", Scope::Asked), ("all", Scope::All)];
         let jobs = table.word(source, "jobs", &words);
+        let wanted = "a whole number of at least 1; with 1, tools count the CPUs of one node";
+        let factor = table.value::<NonZeroU32>(source, "cpu_count_factor", wanted);
         table.finish(source);
-        Self { jobs }
+        Self { jobs, cpu_count_factor: factor.map_or(1, |it| it.value.get()) }
+    }
+
+    /// How many CPUs the tools of a job count, given those of its home and of the other nodes.
+    pub(crate) fn cpu_count(self, home: u32, others: u32) -> u32 {
+        home.saturating_add(others).min(home.saturating_mul(self.cpu_count_factor))
     }
 
     /// Whether the file leaves the choice to the default.
@@ -48,11 +58,29 @@ impl BalanceConfig {
 mod tests {
     use crate::config::Config;
 
-    /// For a job that says nothing, `--balance` and `--no-balance`.
-    fn balanced(table: &str) -> Option<[bool; 3]> {
+    fn parse(table: &str) -> Option<Config> {
         let node = "[[node]]\nslot=0\nname=\"a\"\naddr=\"10.0.0.1\"";
         let text = format!("[holon]\nencryption=\"plain\"\n{table}\n{node}\n");
-        let config = Config::parse(&text, "a").ok()?;
+        Config::parse(&text, "a").ok()
+    }
+
+    /// For a home with 8 CPUs, in a small and in a large cluster.
+    fn counts(table: &str) -> Option<[u32; 2]> {
+        parse(table).map(|config| [4, 500].map(|others| config.balance.cpu_count(8, others)))
+    }
+
+    #[test]
+    fn the_cpu_count_is_bounded_and_off_in_an_older_file() {
+        assert_eq!(counts("[balance]\njobs=\"all\""), Some([8, 8]));
+        let with = |value| counts(&format!("[balance]\r\nCPU_Count_Factor = {value}"));
+        assert_eq!(["2", "\" 2 \"", "+2 # twice"].map(with), [Some([12, 16]); 3]);
+        assert_eq!(["1", "4294967295"].map(with), [Some([8, 8]), Some([12, 508])]);
+        assert_eq!(["0", "-1", "1.5", "\"1,5\"", "false", "\"off\""].map(with), [None; 6]);
+    }
+
+    /// For a job that says nothing, `--balance` and `--no-balance`.
+    fn balanced(table: &str) -> Option<[bool; 3]> {
+        let config = parse(table)?;
         Some([None, Some(true), Some(false)].map(|asked| config.balance.applies(asked)))
     }
 
@@ -69,5 +97,6 @@ mod tests {
         let example = include_str!("../../pkg/nodes.toml.example");
         let table = example.split("\n\n").find(|part| part.contains("\n[balance]\n"));
         assert_eq!(balanced(table.expect("a [balance] table")), Some([true, true, false]));
+        assert_eq!(table.and_then(counts), Some([12, 32]));
     }
 }

@@ -8,6 +8,7 @@
 
 mod cursor;
 mod displaced;
+mod ipc_limits;
 mod main_loop;
 pub(crate) mod portable;
 pub(crate) mod proto;

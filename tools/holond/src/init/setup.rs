@@ -1,6 +1,7 @@
 //! Creates a job's namespaces and forks its PID 1.
 
 use super::cursor::{self, Cursor};
+use super::ipc_limits::IpcLimits;
 use super::proto::InitConfig;
 use super::{main_loop, view};
 use crate::host::{cgroup, sys};
@@ -38,7 +39,9 @@ pub fn run(config: &str) -> Result<()> {
         | CloneFlags::CLONE_NEWPID;
     // Bind before the root changes, so that the socket is at the path that the daemon uses.
     let listener = UnixListener::bind(&config.socket).context("cannot create the init's socket")?;
+    let ipc_limits = IpcLimits::read()?;
     unshare(flags).context("cannot create the job's namespaces")?;
+    ipc_limits.apply()?;
     config.lead.map_or(Ok(()), crate::host::clock::Clocks::give_to_children)?;
     let (gate_out, gate_in) = std::io::pipe().context("pipe")?;
     match sys::fork_single_threaded().context("cannot fork the job's PID 1")? {

@@ -3,6 +3,7 @@
 use super::proto::{InitReply, SpawnSpec, SpawnStep};
 use crate::host::sys;
 use holon_api::arg::Arg;
+use holon_api::cpu_count::Environment;
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::stat::{umask, Mode};
@@ -117,7 +118,9 @@ fn become_command(
     }
     let cwd: OsString = spec.run.cwd.clone().into();
     nix::unistd::chdir(cwd.as_os_str()).map_err(at(SpawnStep::Directory))?;
-    exec(&spec.run.argv, &spec.run.env).map_err(at(SpawnStep::Exec))
+    let mut env = spec.run.env.clone();
+    Environment(&mut env).add_wrappers();
+    exec(&spec.run.argv, &env).map_err(at(SpawnStep::Exec))
 }
 
 /// Also starts a new audit session. A kernel without audit support lacks the file.

@@ -103,13 +103,19 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         r.home == jobs.node.own() && r.state == JobState::Finishing && r.moving_to.is_none()
     };
     let is_finishing = jobs.cluster.job(job).as_ref().is_some_and(ours);
-    let is_empty_here = jobs.inits.get(job).is_none_or(|init| init.is_empty());
-    if !is_finishing || !is_empty_here || jobs.address_holds.contains(job) {
+    if !is_finishing || jobs.address_holds.contains(job) {
         return;
     }
-    oom::report(jobs, job);
-    // A node that does not reply is asked again at the next tick.
-    if !may_run_elsewhere(jobs, job) {
+    let init = jobs.inits.get(job);
+    let is_empty = || {
+        if init.as_ref().is_some_and(|init| !init.is_empty()) {
+            return false;
+        }
+        oom::report(jobs, job);
+        // A node that does not reply is asked again at the next tick.
+        !may_run_elsewhere(jobs, job)
+    };
+    if init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty)) {
         over(jobs, job, JobState::Ended, None);
     }
 }

@@ -56,6 +56,7 @@ pub(crate) fn start(
     let Some((record, init)) = record.zip(jobs.inits.get(job)) else {
         return Err(refuse(format!("it is not running on {}", jobs.node.name())));
     };
+    let _starting = init.admission.begin().ok_or_else(|| refuse("it has ended".into()))?;
     if record.moving_to.is_some() {
         return Err(refuse("its home is moving".into()).fix("try again"));
     }

@@ -3,6 +3,7 @@
 //! Each reply carries the ID of its request, so a late reply is dropped safely. A broken connection
 //! is reestablished; only the exit of the init process counts as its end.
 
+use super::admission::Admission;
 use crate::host::cgroup::Instance;
 use crate::host::sys;
 use crate::init::proto::{InitReply, InitRequest, Numbered, Received};
@@ -37,6 +38,7 @@ pub(crate) struct InitHandle {
     pub(super) oom_kills: Mutex<u64>,
     /// Whether the job was sent a signal that asks it to end.
     pub(super) stop_requested: AtomicBool,
+    pub(super) admission: Admission,
     process: OwnedFd,
     socket: PathBuf,
     connection: Mutex<Arc<Connection>>,
@@ -74,6 +76,7 @@ impl InitHandle {
             pid,
             oom_kills: Mutex::default(),
             stop_requested: AtomicBool::new(false),
+            admission: Admission::default(),
             process,
             socket,
             connection: Mutex::new(connection(stream)),

@@ -3,6 +3,7 @@
 
 pub(crate) mod address;
 mod address_recovery;
+mod admission;
 pub(crate) mod adopt;
 pub(crate) mod end;
 pub(crate) mod exec;
@@ -13,6 +14,7 @@ pub(crate) mod inits;
 pub(crate) mod inventory;
 pub(crate) mod list;
 pub(crate) mod log_reader;
+pub(crate) mod login;
 pub(crate) mod logout;
 pub(crate) mod logs;
 pub(crate) mod lost_memory;
@@ -54,6 +56,7 @@ pub(crate) struct Jobs {
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
     pub(crate) memory_victims: lost_memory::Victims,
+    login_turns: login::Turns,
     mirror: mirror::Mirror,
     address_holds: address_recovery::Holds,
     lost: Mutex<BTreeSet<(u32, u32)>>,
@@ -74,6 +77,7 @@ impl Jobs {
             restartables: Restartables::default(),
             commands: Commands::default(),
             memory_victims: lost_memory::Victims::default(),
+            login_turns: login::Turns::default(),
             mirror: mirror::Mirror::default(),
             address_holds: address_recovery::Holds::default(),
             lost: Mutex::default(),

@@ -5,7 +5,7 @@ use super::namespaces::ensure_init;
 use super::requests::BindTrace;
 use super::session::{self, Client, Purpose};
 use super::stdio::{self, Stdio};
-use super::{address, end, logout, quota, rivals, Jobs};
+use super::{address, end, login, logout, quota, rivals, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{load, number, store};
@@ -16,6 +16,7 @@ use crate::init::proto::{InitReply, InitRequest, SpawnSpec, SpawnStep};
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::Result;
 use holon_api::arg::{command_line, Arg};
+use holon_api::cpu_count::{self, Environment};
 use holon_api::request::{Restart, RunSpec};
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code, EventKind, ProcessId};
@@ -34,7 +35,7 @@ pub(crate) struct Started {
     pub(crate) session: u64,
 }
 
-fn cant(why: impl std::fmt::Display) -> ApiError {
+pub(super) fn cant(why: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::RunFailed, "cannot start the job", why)
 }
 
@@ -48,11 +49,7 @@ pub(crate) fn start(
 ) -> Result<Started, ApiError> {
     let trace = spec.take_trace();
     check(&spec)?;
-    let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
-    if let Some(reason) = cordoned {
-        return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
-            .fix("choose another node with --on, or run `clusterctl uncordon` for this one"));
-    }
+    check_not_cordoned(jobs)?;
     address::check(jobs, &spec, account.uid)?;
     let new = record(jobs, 0, &spec, &account);
     if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), &account, &new) {
@@ -89,6 +86,15 @@ pub(crate) fn start(
         end::forget_logged(jobs, job, record.restarts);
     }
     result
+}
+
+pub(super) fn check_not_cordoned(jobs: &Jobs) -> Result<(), ApiError> {
+    let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
+    if let Some(reason) = cordoned {
+        return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
+            .fix("choose another node with --on, or run `clusterctl uncordon` for this one"));
+    }
+    Ok(())
 }
 
 /// Fails if another job has the name or an address of this new one.
@@ -142,6 +148,9 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         ended: None,
         moving_to: None,
         disk_node: None,
+        is_login: spec.login && login::is_plain(spec),
+        // Workers start at home, where they would exceed limits that were chosen for fewer.
+        node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
         unknown: Default::default(),
     }
 }
@@ -299,7 +308,7 @@ fn set_account_env(spec: &mut RunSpec, account: &Account) {
     }
 }
 
-/// Sets `HOLON_CPUS`. Programs count the CPUs of one node, so `-j$(nproc)` would never overload it.
+/// Tells a command of a balanced job how many CPUs the cluster has.
 fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     if !record.balance {
         return;
@@ -309,8 +318,13 @@ fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     let open =
         state.up.iter().filter(|slot| !state.cordons.has(**slot) && !state.refuses_guests(**slot));
     let others: u32 = open.filter_map(|slot| state.loads.get(slot)).map(|it| it.cpus).sum();
-    spec.env.retain(|entry| !entry.as_bytes().starts_with(b"HOLON_CPUS="));
-    spec.env.push(Arg::Text(format!("HOLON_CPUS={}", own + others)));
+    drop(state);
+    let mut env = Environment(&mut spec.env);
+    env.set(cpu_count::TOTAL, (own + others).to_string());
+    let count = jobs.node.config.balance.cpu_count(own, others);
+    if count > own && !record.node_cpus {
+        env.set_count(count);
+    }
 }
 
 pub(super) fn spawn(

@@ -1,14 +1,37 @@
-//! Scenarios for the login shell, job control and `clusterctl top`.
+//! Scenarios for the login shell, job control, `clusterctl top`, and the CPUs that tools count.
 
+use anyhow::Result;
+
+use crate::place;
 use crate::support::balancer::forget_failures;
+use crate::support::cluster::Cluster;
 use crate::support::login::play;
+use crate::support::packages::unpack;
 use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("balance-login-batch", |cluster| {
-        forget_failures(cluster).and_then(|()| play(cluster, "batch"))
-    }),
-    long("balance-login-streams", |cluster| play(cluster, "streams")),
-    long("balance-login-terminal", |cluster| play(cluster, "terminal")),
-    long("balance-login-no-daemon", |cluster| play(cluster, "no_daemon")),
+    long("balance-cpu-counts", cpu_counts).packaged(),
+    long("balance-login-batch", batch).packaged(),
+    long("balance-login-streams", |cluster| play(cluster, "streams")).packaged(),
+    long("balance-login-terminal", |cluster| play(cluster, "terminal")).packaged(),
+    long("balance-login-disconnect", |cluster| play(cluster, "disconnect")).packaged(),
+    long("balance-login-shared", shared).packaged(),
+    long("balance-login-no-daemon", |cluster| play(cluster, "no_daemon")).packaged(),
 ];
+
+fn cpu_counts(cluster: &mut Cluster) -> Result<()> {
+    unpack(cluster, "parallel cmake")?;
+    let script = place::repo().join("qemu-testbed/scenario/support/cpu-counts.sh");
+    cluster.push(1, &script, "/var/tmp/cpu-counts.sh")?;
+    play(cluster, "cpu_counts")
+}
+
+fn batch(cluster: &mut Cluster) -> Result<()> {
+    forget_failures(cluster)?;
+    play(cluster, "batch")
+}
+
+fn shared(cluster: &mut Cluster) -> Result<()> {
+    unpack(cluster, "screen tmux")?;
+    play(cluster, "one_job multiplexers")
+}
