@@ -41,7 +41,7 @@ impl Node {
             run_time: Duration::from_ms(5000),
             run_delay: Duration::ZERO,
             io_calls: 0,
-            home_requests: 0,
+            home_wait: Duration::ZERO,
             swap_wait: Duration::ZERO,
             resident: 1 << 20,
             swapped: 0,
@@ -230,4 +230,29 @@ fn swapped_pages_need_not_be_on_the_target() {
         source.balancer.reply(source.now, probe, Some(reply));
         assert_eq!(source.balancer.status().leaving, 1);
     }
+}
+
+#[test]
+fn the_idle_threads_of_a_guest_do_not_wait_for_its_home() {
+    let mut node = Node::new(1, 1);
+    (node.processes[0].home, node.processes[0].threads) = (0, 12);
+    for _ in 0..40 {
+        node.processes[0].home_wait = node.processes[0].home_wait.plus(Duration::from_ms(50));
+        node.run(200);
+    }
+    assert_eq!(node.balancer.decisions()[&id(1)].figures.file_wait, ONE / 4);
+}
+
+#[test]
+fn a_young_process_is_tried_again_sooner_after_a_refusal() {
+    let (mut source, mut target, id, claim) = reserving();
+    let reply = target.balancer.request(target.now, 0, &Request::Reserve(claim));
+    source.balancer.reply(source.now, id, Some(reply));
+    let refused = Outcome::Refused { reason: None, try_parent: false };
+    source.balancer.moved(source.now, claim.unit, refused);
+    let samples = (1..100).find(|_| {
+        source.run(250);
+        source.verdict(claim.unit.pid) != Verdict::Stays(Stay::Refused(None))
+    });
+    assert_eq!(samples, Some(claim.history.age_ms.div_ceil(250)));
 }

@@ -24,6 +24,7 @@ use kapi::{
     alloc::shared,
     clock,
     lock::LockClass,
+    task::load,
     wait::{Completion, Mode},
     Errno, Mutex, Result,
 };
@@ -36,6 +37,19 @@ use super::timescale;
 /// over before its exit is reported. Otherwise a read could consume data that is meant for another
 /// process, such as a token in make's jobserver pipe.
 const CANCEL_GRACE: Duration = Duration::from_millis(200);
+
+/// The most that one request adds to its caller's wait for other nodes, times the time scale: about
+/// ten round trips. A longer one waits for a disk or another process, as it would at home.
+const CHARGE_MAX_NS: u64 = 2_000_000;
+
+/// Runs `wait`, which waits for a reply, and counts its time for the load balancer.
+pub(crate) fn charged<T>(wait: impl FnOnce() -> T) -> T {
+    let began_ns = clock::now_ns();
+    let result = wait();
+    let waited_ns = clock::now_ns().saturating_sub(began_ns);
+    load::charge_home_wait(waited_ns.min(CHARGE_MAX_NS * u64::from(timescale())));
+    result
+}
 
 /// A request in flight. `R` is the reply, and `C` the context that the reply's handler needs.
 pub(crate) struct Rpc<R, C = ()> {
@@ -60,7 +74,7 @@ impl<R, C> Rpc<R, C> {
 
     /// Waits for the reply. The outer error is `ETIMEDOUT`, or `ERESTARTSYS` after a signal.
     pub(crate) fn wait(&self, mode: Mode, timeout: Option<Duration>) -> Result<Result<R>> {
-        self.reply.wait(mode, timeout)
+        charged(|| self.reply.wait(mode, timeout))
     }
 
     /// Waits for the reply. Returns `None` if the caller is killed and [`CANCEL_GRACE`] passes.

@@ -56,11 +56,12 @@ pub struct ProcessLoad {
     pub run_ns: u64,
     /// Time that its live threads have waited for a CPU. A wait counts when it has ended.
     pub delay_ns: u64,
-    /// Read and write system calls of its live threads.
+    /// Read and write system calls of its live threads, plus its transfers on sockets and its
+    /// operations on file locks. A `read` or `write` on a socket thus counts twice.
     pub io_calls: u64,
-    /// File requests to other nodes since it was first sampled, including those of descendants
-    /// that have not been sampled.
-    pub requests: u64,
+    /// Time that it has waited for replies from other nodes since it was first sampled, including
+    /// that of descendants that have not been sampled.
+    pub home_wait_ns: u64,
     /// Time in faults on pages that were swapped to other nodes, counted in the same way.
     pub swap_wait_ns: u64,
     /// Its anonymous and shared pages, including those on other nodes.

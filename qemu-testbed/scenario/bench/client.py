@@ -1,7 +1,6 @@
 """client.py PORT REQUESTS: a socket-bound task, which talks to a redis-server on localhost.
 
-It opens a connection for each request and computes a little in between. It therefore has no socket
-for much of the time, so it can be moved, and would have to return for its next request.
+It opens a connection for each request and computes a little in between.
 """
 
 import socket

@@ -60,8 +60,6 @@ reasons! {
         SharedWriters: Move
             "is a writable shared mapping of a file that a process outside the tree can write to."
             "Move a common ancestor of these processes, or wait until the others have closed it.";
-        SharedBalanced: Move "is a writable shared mapping, which is slow on another node."
-            "The balancer leaves such a process where it is. Use clusterctl migrate.";
         SharedOutside: Move "is shared memory that a process outside the tree also uses."
             "Move a common ancestor of all processes that share it.";
         SharedOpen: Move "is shared memory that is also open as a descriptor, and was created away \
@@ -75,8 +73,10 @@ reasons! {
         Socket: Exec "is a socket." "Close it before the exec, or mark it close-on-exec.";
         SocketFamily: Move "is a socket of a family that cannot be used from another node."
             "Move the process when the descriptor is closed.";
-        SocketBalanced: Move "is a socket, and is much slower to use from another node."
+        AddressBalanced: Move "is a socket of the job's address, whose clients could notice a move."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
+        SocketBalanced: Move "is a socket."
+            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R09 Epoll "epoll"
     "An epoll instance is shared with a process that would stay behind, or has an entry that \
@@ -92,8 +92,8 @@ reasons! {
         EpollSignals: Move "is an epoll instance that watches a signalfd, and that several \
             processes have open."
             "Move the process when the others have closed the instance.";
-        EpollBalanced: Move "is an epoll instance, and a move could interrupt a wait for it."
-            "The balancer leaves such a process where it is. Use clusterctl migrate.";
+        EpollBalanced: Move "is an epoll instance."
+            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R10 Notify "file-watch"
     "The process watches files with fanotify or dnotify, or has created an inotify instance away \
@@ -102,8 +102,8 @@ reasons! {
             "Close it before the exec, or mark it close-on-exec.";
         InotifyAway: Move "is an inotify instance that was created away from the job's home."
             "Move the process when the descriptor is closed.";
-        InotifyBalanced: Move "is an inotify instance, which is slow on another node."
-            "The balancer leaves such a process where it is. Use clusterctl migrate.";
+        InotifyBalanced: Move "is an inotify instance."
+            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
         Fanotify: Both "is a fanotify group." "Move the process when the descriptor is closed.";
         Dnotify: Both "is a directory set up to send signals (dnotify)."
             "Move the process when the descriptor is closed.";
@@ -140,8 +140,8 @@ reasons! {
         IoUringState: Move "is an io_uring instance with a polling thread, a single issuer, \
             registered resources or settings, or the tree has more than 16 MiB of queues."
             "Configure the program not to use io_uring.";
-        IoUringBalanced: Move "is an io_uring instance, which could keep it from returning home."
-            "The balancer leaves such a process where it is. Use clusterctl migrate.";
+        IoUringBalanced: Move "is an io_uring instance."
+            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R16 Traced "traced" "The process is being traced, or traces another process." {
         Traced: Both "is being traced with ptrace." "Detach the debugger or tracer.";
@@ -229,8 +229,8 @@ reasons! {
         PidFd: Both "is a pidfd that refers to a thread or to a process outside the tree, or that \
             such a process also has open."
             "Move a common ancestor of these processes, or wait until the descriptor is closed.";
-        PidFdBalanced: Move "is a pidfd, which could keep the process from returning home."
-            "The balancer leaves such a process where it is. Use clusterctl migrate.";
+        PidFdBalanced: Move "is a pidfd."
+            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R31 FileLock "file-lock" "The process holds a lease, or a file lock that cannot move." {
         FileLock: Exec "holds a file lock or lease."
@@ -243,8 +243,8 @@ reasons! {
             "Move a common ancestor of the processes that share it.";
         MappedFileLock: Move "is a private or read-only mapping that keeps a locked file open."
             "Move the process after the lock has been released.";
-        LockBalanced: Move "holds a file lock, which others may be waiting for."
-            "The balancer leaves such a process where it is. Use clusterctl migrate.";
+        LockBalanced: Move "holds a file lock."
+            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R32 Async "async-io"
     "The process has io_uring workers, or gets I/O signals that cannot be forwarded." {

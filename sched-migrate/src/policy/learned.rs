@@ -3,7 +3,7 @@
 //! A program is identified together with its parent's program, because the same interpreter does
 //! long work under `xargs` and trivial work under a script. [`super::targets`] chooses the node.
 
-use netproto::time::Duration;
+use netproto::time::{Duration, Instant};
 
 use crate::table::Table;
 
@@ -11,6 +11,9 @@ use crate::table::Table;
 const PAIRS_MAX: usize = 128;
 /// How often the number of runs that a pair needs may double.
 const SETBACKS_MAX: u8 = 6;
+/// A pair is forgotten if it has not been used in a whole period of this length. A login job lasts
+/// for weeks, in which the same interpreter does very different work.
+const PERIOD: Duration = Duration::from_ms(30 * 60 * 1000);
 
 /// The device and inode numbers of an executable file.
 pub type Program = (u64, u64);
@@ -107,9 +110,21 @@ impl Record {
 pub struct History {
     pairs: Table<Pair, Record>,
     uses: u64,
+    /// When the current period began, and the value of `uses` at that time.
+    period: Option<(Instant, u64)>,
 }
 
 impl History {
+    /// Forgets the pairs that have not been used for a long time.
+    pub fn expire(&mut self, now: Instant) {
+        let (began, uses) = *self.period.get_or_insert((now, self.uses));
+        if now.since(began) >= PERIOD {
+            let was_idle = now.since(began) >= PERIOD.times(2);
+            self.pairs.retain(|_, it| !was_idle && it.last_used > uses);
+            self.period = Some((now, self.uses));
+        }
+    }
+
     /// The pages that the next run is expected to need, if the pair is worth placing.
     pub fn learned(&self, pair: Pair, thresholds: &Thresholds) -> Option<u64> {
         self.pairs.get(pair).filter(|it| it.is_learned(thresholds)).map(|it| it.pages)
@@ -249,6 +264,20 @@ mod tests {
         }
         assert_eq!(history.pairs.len(), PAIRS_MAX);
         assert!(!is_learned(&history, pair(2)));
+    }
+
+    #[test]
+    fn an_unused_pair_is_forgotten() {
+        let mut history = History::default();
+        history.started_listed(pair(2));
+        for periods in 0..3 {
+            teach(&mut history, XZ);
+            history.expire(Instant::ZERO.after(PERIOD.times(periods)));
+            assert!(is_learned(&history, XZ));
+        }
+        assert_eq!(teach(&mut history, pair(2)), Some(3));
+        history.expire(Instant::ZERO.after(PERIOD.times(4)));
+        assert!(!is_learned(&history, XZ));
     }
 
     #[test]

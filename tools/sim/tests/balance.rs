@@ -161,7 +161,7 @@ fn guests_return_when_their_home_has_room() {
             cluster.exec(guest, Program { sleeps, ..ENDLESS });
             cluster.run_for(9.0);
             assert_eq!(cluster.node_of(guest), Some(1));
-            cluster.run_for(15.0);
+            cluster.run_for(25.0);
             assert_eq!(causes(cluster), [Cause::Cpu, Cause::Home]);
         });
     }
@@ -187,6 +187,61 @@ fn a_guest_that_turns_out_file_bound_returns_and_stays() {
         assert!(cluster.totals.moves[1].at < 15.0, "{:?}", cluster.totals.moves);
         assert_stays(cluster, id, Stay::FileBound);
     });
+}
+
+#[test]
+fn of_two_processes_with_a_socket_the_one_that_computes_leaves() {
+    with_both_costs(2, |cluster| {
+        let server = cluster.start(0, Program { io_calls: 2e4, home_requests: 2e4, ..ENDLESS });
+        let logger = cluster.start(0, Program { io_calls: 15.0, home_requests: 15.0, ..ENDLESS });
+        cluster.run_for(300.0);
+        assert_eq!([server, logger].map(|id| cluster.node_of(id)), [Some(0), Some(1)]);
+        assert_eq!(causes(cluster), [Cause::Cpu]);
+    });
+}
+
+#[test]
+fn a_guest_returns_when_its_socket_gets_busy_and_leaves_when_that_is_over() {
+    with_both_costs(2, |cluster| {
+        let id = displace(cluster, ENDLESS, f64::INFINITY);
+        cluster.run_for(120.0);
+        cluster.exec(id, Program { io_calls: 2e4, home_requests: 2e4, ..ENDLESS });
+        cluster.run_for(60.0);
+        assert_eq!((cluster.node_of(id), cluster.totals.moves.len()), (Some(0), 2));
+        cluster.exec(id, ENDLESS);
+        cluster.run_for(60.0);
+        assert_eq!((cluster.node_of(id), cluster.totals.moves.len()), (Some(1), 3));
+    });
+}
+
+#[test]
+fn loading_a_large_program_does_not_send_it_home() {
+    with_both_costs(2, |cluster| {
+        // An old process has the budget for another move.
+        cluster.start(0, Program { loading_requests: 900.0, ..ENDLESS });
+        cluster.run_for(100.0);
+        cluster.start(0, Program { pinned: true, ..ENDLESS });
+        cluster.run_for(60.0);
+        assert_eq!(causes(cluster), [Cause::Cpu]);
+    });
+}
+
+#[test]
+fn the_last_task_of_a_batch_finishes_where_it_is() {
+    with_both_costs(2, |cluster| {
+        displace(cluster, Program::computing(61.0), 60.0);
+        cluster.run_for(80.0);
+        assert_eq!((cluster.totals.finished, causes(cluster)), (2, vec![Cause::Cpu]));
+    });
+}
+
+#[test]
+fn a_batch_with_one_task_for_each_cpu_uses_both_nodes() {
+    let batch = Workload::Batch { tasks: 6, parallel: 2, work: 10.0 };
+    for seed in 0..4 {
+        let report = batch.run(Setup::new(2), seed);
+        assert!(report.seconds < 0.6 * 60.0, "seed {seed}: {report:?}");
+    }
 }
 
 #[test]

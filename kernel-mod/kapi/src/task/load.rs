@@ -1,4 +1,4 @@
-//! The scheduler's counters for the processes of balanced jobs, and two of the module's own.
+//! The scheduler's counters for the processes of balanced jobs, and the module's own.
 
 use rust_alloc::vec::Vec;
 
@@ -28,10 +28,10 @@ pub fn sample(room: u32) -> Result<Sample> {
     Ok(Sample { node, processes, count })
 }
 
-/// Counts a request to another node for the calling process. Does not sleep.
-pub fn charge_request() {
+/// Counts time that the calling process has waited for another node's reply. Does not sleep.
+pub fn charge_home_wait(ns: u64) {
     // SAFETY: no condition on the caller.
-    unsafe { raw::kpi_load_charge(1, 0) }
+    unsafe { raw::kpi_load_charge(ns, 0) }
 }
 
 /// Counts time that the calling process has waited for a swapped page. Does not sleep.

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Reads the scheduler's counters for the load balancer, and keeps two of the module's own for each
+ * Reads the scheduler's counters for the load balancer, and keeps some of the module's own for each
  * process that has been sampled. A node whose load nobody samples counts nothing.
  */
+#include <linux/filelock.h>
 #include <linux/hashtable.h>
 #include <linux/kernel_stat.h>
 #include <linux/mm.h>
@@ -10,17 +11,22 @@
 #include <linux/sched/signal.h>
 #include <linux/slab.h>
 #include <linux/tick.h>
+#include <linux/tracepoint.h>
+#include <linux/workqueue.h>
+#include <net/sock.h>
 
 #include "job_namespaces.h"
 
 /* How far up a process that has not been sampled looks for an ancestor to charge. */
 #define LOAD_GENERATIONS_MAX 8
+/* How long the probes stay registered after the last sample that showed a process. */
+#define LOAD_PROBE_LINGER (30 * HZ)
 
 struct load_counts {
 	struct hlist_node node;
 	struct rcu_head rcu;
 	struct pid *tgid;
-	atomic64_t requests, swap_wait_ns;
+	atomic64_t calls, home_wait_ns, swap_wait_ns;
 };
 
 /* Readers use RCU, and writers hold the mutex. */
@@ -38,23 +44,104 @@ static struct load_counts *load_find(const struct pid *tgid)
 	return NULL;
 }
 
-void kpi_load_charge(u64 requests, u64 swap_wait_ns)
+/* The counts that the caller adds to, if any. Runs under RCU. */
+static struct load_counts *load_of_current(void)
 {
 	struct task_struct *task = current;
 
-	if (!READ_ONCE(load_tracked))
-		return;
-	guard(rcu)();
+	if (!READ_ONCE(load_tracked) || task_active_pid_ns(task) == &init_pid_ns)
+		return NULL;
 	for (int i = 0; i < LOAD_GENERATIONS_MAX && pid_alive(task); i++) {
 		struct load_counts *counts = load_find(task_tgid(task));
 
-		if (counts) {
-			atomic64_add(requests, &counts->requests);
-			atomic64_add(swap_wait_ns, &counts->swap_wait_ns);
-			return;
-		}
+		if (counts)
+			return counts;
 		task = rcu_dereference(task->real_parent);
 	}
+	return NULL;
+}
+
+void kpi_load_charge(u64 home_wait_ns, u64 swap_wait_ns)
+{
+	struct load_counts *counts;
+
+	guard(rcu)();
+	counts = load_of_current();
+	if (!counts)
+		return;
+	atomic64_add(home_wait_ns, &counts->home_wait_ns);
+	atomic64_add(swap_wait_ns, &counts->swap_wait_ns);
+}
+
+static void load_count_call(void)
+{
+	struct load_counts *counts;
+
+	guard(rcu)();
+	counts = in_task() ? load_of_current() : NULL;
+	if (counts)
+		atomic64_inc(&counts->calls);
+}
+
+static void load_on_transfer(void *unused, struct sock *sk, int ret, int flags)
+{
+	/* The module and network file systems send their messages in the caller's context. */
+	if (!sk || !sk->sk_kern_sock)
+		load_count_call();
+}
+
+static void load_on_lock(void *unused, struct inode *inode, int type, struct file_lock_context *ctx)
+{
+	load_count_call();
+}
+
+/* Operations that would be forwarded from another node, and that the kernel does not count. */
+static struct load_probe {
+	const char *name;
+	void *function;
+	struct tracepoint *point; /* while it is registered */
+} load_probes[] = {
+	{ "sock_send_length", load_on_transfer },
+	{ "sock_recv_length", load_on_transfer },
+	{ "locks_get_lock_context", load_on_lock },
+};
+
+static bool load_is_probing;
+
+/* If a probe is missing, the cost of its operations shows only after a move. */
+static void load_register(struct tracepoint *point, void *unused)
+{
+	for (int i = 0; i < ARRAY_SIZE(load_probes); i++) {
+		struct load_probe *probe = &load_probes[i];
+
+		if (!strcmp(point->name, probe->name) &&
+		    !tracepoint_probe_register(point, probe->function, NULL))
+			probe->point = point;
+	}
+}
+
+static void load_stop_probing(struct work_struct *unused)
+{
+	guard(mutex)(&load_mutex);
+	for (int i = 0; i < ARRAY_SIZE(load_probes); i++) {
+		struct load_probe *probe = &load_probes[i];
+
+		if (probe->point)
+			tracepoint_probe_unregister(probe->point, probe->function, NULL);
+		probe->point = NULL;
+	}
+	load_is_probing = false;
+}
+
+static DECLARE_DELAYED_WORK(load_probes_expiry, load_stop_probing);
+
+/* The caller holds the mutex. */
+static void load_keep_probing(void)
+{
+	if (!load_is_probing)
+		for_each_kernel_tracepoint(load_register, NULL);
+	load_is_probing = true;
+	mod_delayed_work(system_dfl_wq, &load_probes_expiry, LOAD_PROBE_LINGER);
 }
 
 /* Runs under RCU. Without memory, the process is tracked from a later sample on. */
@@ -115,7 +202,8 @@ static void load_fill(struct kpi_load *out, struct task_struct *task, u32 job)
 		.host_pid = task_tgid_vnr(task),
 		/* The threads that have exited. */
 		.run_ns = READ_ONCE(task->signal->sum_sched_runtime),
-		.requests = counts ? atomic64_read(&counts->requests) : 0,
+		.io_calls = counts ? atomic64_read(&counts->calls) : 0,
+		.home_wait_ns = counts ? atomic64_read(&counts->home_wait_ns) : 0,
 		.swap_wait_ns = counts ? atomic64_read(&counts->swap_wait_ns) : 0,
 	};
 	for_each_thread(task, thread)
@@ -161,7 +249,7 @@ u32 kpi_load_list(struct kpi_node_load *node, struct kpi_load *list, u32 room)
 	*node = (struct kpi_node_load){ .cpus = num_online_cpus(), .busy_ns = load_busy_ns() };
 	guard(mutex)(&load_mutex);
 	load_prune(false);
-	guard(rcu)();
+	rcu_read_lock();
 	for_each_process(task) {
 		u32 job = holon_job_balanced(task);
 
@@ -175,11 +263,17 @@ u32 kpi_load_list(struct kpi_node_load *node, struct kpi_load *list, u32 room)
 			load_fill(&list[count], task, job);
 		count++;
 	}
+	rcu_read_unlock();
+	if (count && room)
+		load_keep_probing();
 	return count;
 }
 
 void kpi_load_fini(void)
 {
+	cancel_delayed_work_sync(&load_probes_expiry);
+	load_stop_probing(NULL);
+	tracepoint_synchronize_unregister();
 	guard(mutex)(&load_mutex);
 	load_prune(true);
 }

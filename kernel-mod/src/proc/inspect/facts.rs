@@ -7,6 +7,7 @@ mod mappings;
 use kapi::task::{control, Facts};
 use sched_migrate::eligible::{Fact, Object, Purpose, Reasons};
 
+use crate::proc::object::directory;
 use crate::proc::types::{
     cause::ROOT,
     file::is_openable_path,
@@ -77,13 +78,16 @@ pub(crate) fn check_move(
 ) {
     let mut findings = Findings { purpose: Purpose::Move, obstacles };
     check_outline(&snapshot.outline, context.is_stuck, &mut findings);
+    if !directory::is_carried(context.tree, context.member) {
+        check_directory(&snapshot.outline, &mut findings);
+    }
     let is_stopped = context.tree.is_automatic && snapshot.outline.facts.stopped != 0;
     findings.note(Object::Process, &[(Fact::StoppedBalanced, is_stopped)]);
     // The home serves the segments that are attached, and every other use of a System V object
-    // takes a process there. The balancer would gain nothing by moving the users of the others.
+    // takes a process there.
     let (tree, seen) = (context.tree, &snapshot.outline.facts);
     let serves_segments = tree.is_at_home && !tree.is_relocation;
-    let keeps_all = serves_segments && !tree.is_automatic;
+    let keeps_all = serves_segments && !tree.lacks_forwarding;
     check_job(seen, SystemV { serves_segments, keeps_all }, &mut findings);
     // The exit of the old task would apply the adjustments, and so release a lock that is held.
     let keeps_task = context.member.parent.0 == 0
@@ -107,6 +111,7 @@ pub(crate) fn reasons_at_exec(
     let mut obstacles = privilege.map(|fact| Obstacles::of(fact, 0)).unwrap_or_default();
     let mut findings = Findings { purpose: Purpose::Exec, obstacles: &mut obstacles };
     check_outline(outline, false, &mut findings);
+    check_directory(outline, &mut findings);
     if !is_set_id {
         check_job(&outline.facts, SystemV::default(), &mut findings);
     }
@@ -121,6 +126,9 @@ fn check_outline(outline: &Outline, is_stuck: bool, findings: &mut Findings<'_>)
     check_cpu(seen, findings);
     descriptors::check(outline, findings);
     findings.note(Object::Process, &[(Fact::Root, outline.root != outline.init_root)]);
+}
+
+fn check_directory(outline: &Outline, findings: &mut Findings<'_>) {
     let has_path = outline.cwd.path().is_ok_and(|path| is_openable_path(&path));
     let is_deleted = outline.cwd.info().unlinked != 0;
     findings

@@ -14,12 +14,12 @@ use kapi::{
     },
     Errno, Result,
 };
-use netproto::{GlobalPid, Pid};
+use netproto::{GlobalPid, Pid, Slot};
 use sched_migrate::eligible::Fact;
 
 use super::snapshot;
 use crate::{
-    job,
+    job, net,
     proc::{
         object::{fd, usage},
         surrogate::record::RECORDS,
@@ -31,6 +31,9 @@ use crate::{
         },
     },
 };
+
+/// The first cluster version that forwards the calls of balanced jobs.
+const FORWARDING_VERSION: u32 = 9;
 
 /// Tells whether a process runs on another node or is leaving for one.
 type IsAway = fn(GlobalPid) -> Result<bool>;
@@ -45,7 +48,7 @@ pub(crate) fn snapshot(
     is_away: IsAway,
 ) -> Result<ProcessTree> {
     let requester = match cause {
-        Cause::Requested { by } | Cause::Balancing { owner: by } | Cause::Relocation { by } => {
+        Cause::Requested { by } | Cause::Balancing { owner: by, .. } | Cause::Relocation { by } => {
             Some(by)
         }
         Cause::Homeward => None,
@@ -54,12 +57,14 @@ pub(crate) fn snapshot(
     let is_relocation = matches!(cause, Cause::Relocation { .. });
     let record = job::lock()?[&RECORDS].get(root).cloned();
     let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
-    let (is_at_home, is_balanced) =
-        job::lock()?.jobs.get(root.job).map(|it| (!it.is_away(), it.balance))?;
+    let (home, is_at_home, is_balanced) =
+        job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away(), it.balance))?;
     let mut members = ProcessTree {
         requester,
         former_group,
         is_automatic,
+        lacks_forwarding: lacks_forwarding(cause, home),
+        takes_removed_directories: cause == Cause::Homeward && !is_older(home),
         is_relocation,
         is_at_home,
         is_balanced,
@@ -96,6 +101,17 @@ pub(crate) fn snapshot(
         members.sharing.unpin_writers();
     }
     Ok(members)
+}
+
+#[inline(never)]
+fn is_older(slot: Slot) -> bool {
+    Some(slot) != net::own_slot()
+        && net::peer(slot).is_some_and(|(_, info, _)| info.module_version < FORWARDING_VERSION)
+}
+
+fn lacks_forwarding(cause: Cause, home: Slot) -> bool {
+    let Cause::Balancing { target: Some(target), .. } = cause else { return false };
+    target != home && (is_older(target) || is_older(home))
 }
 
 /// A process that has to go home may leave the address behind. Any other would be cut off from

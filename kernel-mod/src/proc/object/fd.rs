@@ -61,8 +61,7 @@ struct ObjectKind {
     matches: fn(&FileRef, &FileInfo) -> bool,
     /// The blocker if a process that stays behind has it open too.
     shared: Fact,
-    /// The blocker for an automatic move, if the program could notice a move, or could get the
-    /// object into a state that prevents its return home.
+    /// The blocker for an automatic move that [lacks forwarding](ProcessTree::lacks_forwarding).
     automatic: Option<Fact>,
     describe: fn(Holder<'_>, &FileRef) -> Result<FileKind, Refusal>,
 }
@@ -116,12 +115,12 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
             obstacles.add(fact.about(Object::Descriptor(fd.fd)));
         }
         // An inotify instance stays where it is, and a process returns there to change it.
-        if fd.file.is_inotify() && (tree.is_automatic || !tree.is_at_home) {
+        if fd.file.is_inotify() && (tree.lacks_forwarding || !tree.is_at_home) {
             let fact = if tree.is_at_home { Fact::InotifyBalanced } else { Fact::InotifyAway };
             obstacles.add(fact.about(Object::Descriptor(fd.fd)));
         }
         let Some(kind) = kind_of(&fd.file, &info) else { continue };
-        let fact = match kind.automatic.filter(|_| tree.is_automatic) {
+        let fact = match kind.automatic.filter(|_| tree.lacks_forwarding) {
             Some(fact) => fact,
             None if tree.is_used_outside(&fd.file) => kind.shared,
             None if fd.file.is_polled() && !tree.all.iter().any(has_epoll) => kind.shared,

@@ -49,7 +49,7 @@ fn blocker(tree: &ProcessTree, member: &Member, file: &FileRef, locks: Locks) ->
     let is_regular = file.info().kind == file_ref::KIND_REGULAR;
     Some(match () {
         () if locks.has(Locks::LEASE) => Fact::FileLease,
-        () if tree.is_automatic => Fact::LockBalanced,
+        () if tree.lacks_forwarding => Fact::LockBalanced,
         () if !is_regular || !handle::can_share(tree, member, file) => Fact::LockedKind,
         () if locks.has(Locks::FIXED_OWNER) => Fact::LockedKind,
         () if tree.is_used_outside(file) => Fact::LockedShared,

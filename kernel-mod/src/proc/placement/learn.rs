@@ -135,6 +135,7 @@ pub(crate) fn starts_listed(tables: &mut Tables, process: GlobalPid) {
 pub(crate) fn begin(tables: &mut Tables, process: GlobalPid, pair: Pair) -> Option<u64> {
     let task = Task::current().ok()?;
     let before = used_by(&task);
+    tables.jobs.get_mut(process.job).ok()?.history.expire(net::now());
     finish(tables, process, before);
     if tables[&LEARNING].runs.len() >= RUNS_MAX {
         return None;

@@ -1,5 +1,7 @@
 //! The causes of a migration, which decide whose rights and which rules apply to it.
 
+use netproto::Slot;
+
 /// The UID that may move any process.
 pub(crate) const ROOT: u32 = 0;
 
@@ -8,8 +10,8 @@ pub(crate) const ROOT: u32 = 0;
 pub(crate) enum Cause {
     /// The user with this UID has requested it.
     Requested { by: u32 },
-    /// The balancer has chosen it, with the rights of this user.
-    Balancing { owner: u32 },
+    /// The balancer has chosen it, with the rights of this user. A mere inspection has no target.
+    Balancing { owner: u32, target: Option<Slot> },
     /// The process can continue only on its job's home. Unlike other moves, this one may take
     /// writable file mappings along.
     Homeward,

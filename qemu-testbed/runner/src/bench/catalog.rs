@@ -2,6 +2,7 @@
 
 use anyhow::{bail, Result};
 
+use super::balance::defaults;
 use super::report::Report;
 use super::{balance, build, connections, drain, files, idle, migrate, paging, transport};
 use crate::support::cluster::Cluster;
@@ -30,6 +31,22 @@ const OF_TWO: &[Bench] = &[
     ("transport", transport::run),
 ];
 
+/// These share two guests with the packaged configuration.
+const PACKAGED: &[Bench] = &[
+    ("balance-default-pool-long", |cluster, report| {
+        defaults::pool(cluster, report, (6, 10.0), 0.6)
+    }),
+    ("balance-default-pool-short", |cluster, report| {
+        defaults::pool(cluster, report, (24, 1.0), 0.75)
+    }),
+    ("balance-default-make", defaults::make),
+    ("balance-default-node", defaults::node),
+    ("balance-default-java", defaults::java),
+    ("balance-default-asyncio", defaults::asyncio),
+    ("balance-default-configure", defaults::configure),
+    ("balance-default-redis", defaults::redis),
+];
+
 const OF_THREE: &[Bench] = &[
     ("migrate-connections-few", |cluster, report| connections::run(cluster, report, &[1, 100])),
     ("migrate-connections-many", |cluster, report| connections::run(cluster, report, &[1000])),
@@ -53,7 +70,11 @@ const TUNING: &[Bench] = &[
 
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {
-    [OF_TWO, OF_THREE, BUILDS, TUNING].concat().into_iter().map(|(name, _)| name).collect()
+    [PACKAGED, OF_TWO, OF_THREE, BUILDS, TUNING]
+        .concat()
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect()
 }
 
 /// The selected benchmarks, in groups that share a cluster of so many nodes. A word selects the
@@ -72,7 +93,7 @@ pub(super) fn select(words: &[String]) -> Result<Vec<(usize, Vec<Bench>)>> {
         _ => words.iter().any(|word| selects(word, name)),
     };
     let builds = BUILDS.chunks(1).chain(TUNING.chunks(1)).map(|one| (2, one));
-    let groups = [(2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
+    let groups = [(2, PACKAGED), (2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
     let groups =
         groups.map(|(nodes, all)| (nodes, all.iter().copied().filter(is_wanted).collect()));
     Ok(groups.filter(|(_, all): &(_, Vec<_>)| !all.is_empty()).collect())

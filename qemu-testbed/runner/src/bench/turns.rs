@@ -19,6 +19,8 @@ pub(super) enum Side {
     Unbalanced,
     /// In a job with the default settings, which places the listed programs.
     Job,
+    /// The same, with the number of CPUs given by hand.
+    Explicit,
     /// On node1, outside of any job.
     Alone,
     /// The same, with swap on a network block device.
@@ -41,6 +43,7 @@ impl Side {
             Self::Balanced => "balanced",
             Self::Unbalanced => "balancing off",
             Self::Job => "Holon",
+            Self::Explicit => "explicit -j2",
             Self::Alone => "one node",
             Self::Nbd => "NBD swap",
             Self::Parallel => "GNU parallel",
@@ -66,7 +69,7 @@ impl Side {
         match self {
             Self::Balanced => "clusterctl run --balance --",
             Self::Unbalanced => "clusterctl run --no-balance --",
-            Self::Job => "clusterctl run --",
+            Self::Job | Self::Explicit => "clusterctl run --",
             _ => "",
         }
     }
@@ -219,11 +222,16 @@ fn last_event(cluster: &Cluster) -> String {
     cluster.events(1).unwrap_or_default().into_iter().map(|it| it.time).max().unwrap_or_default()
 }
 
-/// Describes what Holon has done since then, to explain a figure.
+/// Describes what Holon has done since then, with the first reason for each kind of event.
 fn moves(cluster: &Cluster, since: &str) -> String {
-    let Ok(events) = cluster.events(1) else { return "  (cannot list the events)".into() };
-    let count = |kind| events.iter().filter(|it| it.kind == kind && *it.time > *since).count();
-    let counts = ["balanced", "placed", "needs-home"].map(|kind| format!("{kind} {}", count(kind)));
+    let Ok(mut events) = cluster.events(1) else { return "  (cannot list the events)".into() };
+    events.retain(|it| *it.time > *since);
+    let describe = |kind| {
+        let all = events.iter().filter(|it| it.kind == kind);
+        let first = all.clone().find_map(|it| it.reason.as_ref()).map(|it| format!(" [{it}]"));
+        format!("{kind} {}{}", all.count(), first.unwrap_or_default())
+    };
+    let counts = ["balanced", "placed", "needs-home", "migrate-failed"].map(describe);
     format!("  (events: {})", counts.join(", "))
 }
 

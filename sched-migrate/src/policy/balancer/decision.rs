@@ -120,7 +120,7 @@ pub enum Stay {
     Failed,
     /// No compatible peer that takes guests has answered.
     NoPeer,
-    /// It waits for replies to probes, or for other moves to finish.
+    /// It waits for replies to probes, for other moves to finish, or for its home to stay free.
     Waiting,
 }
 
@@ -185,7 +185,7 @@ pub struct Figures {
     pub cost_ms: u64,
     /// The cost of its earlier moves in milliseconds.
     pub spent_ms: u64,
-    /// Its read and write calls per second of CPU time.
+    /// Its calls on files, sockets and locks per second of CPU time.
     pub io_rate: u64,
     /// Its wait for its home per second of CPU time: measured for a guest, otherwise expected.
     pub file_wait: u64,

@@ -60,6 +60,11 @@ impl Config {
             top_speed: 0,
         }
     }
+
+    /// How long a program may wait for its home just to load its code on another node.
+    pub(super) fn warm_up(&self) -> Duration {
+        self.round_trip.times(5000)
+    }
 }
 
 /// One node's load balancer.
@@ -138,7 +143,7 @@ impl Balancer {
         for sample in processes {
             let mut process = known.remove(&sample.id);
             if let Some(process) = &mut process {
-                process.update(*sample, elapsed, self.config.round_trip);
+                process.update(*sample, elapsed);
             }
             let process = process.unwrap_or_else(|| Process::new(now, *sample));
             self.processes.insert(sample.id, process);

@@ -83,6 +83,6 @@ pub struct History {
     pub spent_ms: u64,
     /// Its wait for its home per second of CPU time, as last measured on another node.
     pub file_wait: u64,
-    /// Its read and write calls per second of CPU time during that measurement.
+    /// Its calls on files, sockets and locks per second of CPU time during that measurement.
     pub io_rate: u64,
 }

@@ -5,10 +5,12 @@ use alloc::vec::Vec;
 
 use netproto::time::{Duration, Instant};
 
-use super::{Capacity, NodeId};
+use super::{Capacity, NodeId, ONE};
 
 /// How long an answer is used to choose a target. The reservation checks it again.
 const ANSWER_LIFETIME: Duration = Duration::from_ms(1500);
+/// A peer counts as free throughout if it says so this often. Single answers are lost or noisy.
+const FREE_GAP_MAX: Duration = Duration::from_ms(3500);
 /// After this time a request counts as lost, even if the driver has not said so.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_ms(3000);
 
@@ -21,6 +23,8 @@ pub(super) struct Peers {
     /// The ID and time of each unanswered probe.
     probes: BTreeMap<NodeId, (u64, Instant)>,
     answers: BTreeMap<NodeId, (Capacity, Instant)>,
+    /// The first and the last of the recent answers in which a peer had a free CPU.
+    free: BTreeMap<NodeId, (Instant, Instant)>,
     /// The highest speed that a peer is known to have.
     pub(super) top_speed: u64,
     random: u64,
@@ -56,6 +60,7 @@ impl Peers {
         self.quarantined.retain(|_, until| now < *until);
         self.probes.retain(|_, (_, sent)| now.since(*sent) < REPLY_TIMEOUT);
         self.answers.retain(|_, (_, received)| now.since(*received) < ANSWER_LIFETIME);
+        self.free.retain(|_, (_, last)| now.since(*last) < FREE_GAP_MAX);
     }
 
     /// Draws up to `count` different peers that may get guests and are not being probed.
@@ -107,7 +112,15 @@ impl Peers {
         if self.is_live(node) {
             self.top_speed = self.top_speed.max(capacity.speed);
             self.answers.insert(node, (capacity, now));
+            if capacity.demand.saturating_add(ONE / 2) <= u64::from(capacity.cpus) * ONE {
+                self.free.entry(node).or_insert((now, now)).1 = now;
+            }
         }
+    }
+
+    /// For how long a peer is known to have had a free CPU.
+    pub(super) fn free_for(&self, now: Instant, node: NodeId) -> Duration {
+        self.free.get(&node).map_or(Duration::ZERO, |(first, _)| now.since(*first))
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {

@@ -123,6 +123,7 @@ impl Balancer {
                 let figures = figures(unit, &claim, Some(node), rating);
                 match rating.objection {
                     Some(stay) => (stay, figures),
+                    None if self.is_early(now, &claim, rating) => (Stay::Waiting, figures),
                     None => return self.depart(now, unit, node, claim, figures),
                 }
             }
@@ -132,6 +133,14 @@ impl Balancer {
         }
         wanted.random += usize::from(abroad.objection.is_none());
         stays(stay, figures)
+    }
+
+    /// Whether a return that gains little but safety should wait. A home is also free between two
+    /// tasks of a batch, and just before the guest finishes the last one.
+    fn is_early(&self, now: Instant, claim: &Claim, rating: Rating) -> bool {
+        claim.cause == Cause::Home
+            && rating.gain.unsigned_abs() <= scale(claim.weight, 2 * RISK, ONE)
+            && self.peers.free_for(now, claim.home) < self.config.warm_up().times(2)
     }
 
     /// Describes a unit and what its departure would save here.
@@ -149,11 +158,18 @@ impl Balancer {
         let thrashes = is_short && unit.swap_wait >= THRASHING;
         let swap_wait = if thrashes { unit.per_cpu_second(unit.swap_wait) } else { 0 };
 
-        let file_wait = unit.file_wait(self.config.round_trip);
-        let (home_wait, risk) = if unit.is_guest { (file_wait, RISK) } else { (0, 0) };
-        let measured = History { file_wait, io_rate: unit.io_rate(), ..unit.history };
         let bytes = sum([unit.resident, unit.swapped]);
         let cost = self.cost.of(bytes);
+        // Any program waits for its home while it starts or has just arrived. That counts only when
+        // it goes on, or has cost more than going there and back would.
+        let warm_up = self.config.warm_up();
+        let has_waited = unit.file_excess > cost.times(2).max(warm_up);
+        let warms_up =
+            unit.is_guest && !has_waited && now.since(unit.first_seen) < warm_up.times(3);
+        let file_wait = if warms_up { 0 } else { unit.file_wait(self.config.round_trip) };
+        let is_file_bound = has_waited && file_wait >= FILE_BOUND;
+        let (home_wait, risk) = if unit.is_guest { (file_wait, RISK) } else { (0, 0) };
+        let measured = History { file_wait, io_rate: unit.io_rate(), ..unit.history };
         let cause = if thrashes { Cause::Memory } else { Cause::Cpu };
         // A guest that mostly sleeps gains nothing but safety, and returns when its home is free.
         let sleeps = unit.is_guest && unit.weight < ONE / 3;
@@ -162,7 +178,7 @@ impl Balancer {
         Claim {
             unit: unit.id,
             home: unit.home,
-            cause: recall(unit, &here, file_wait, cost, thrashes).unwrap_or(cause),
+            cause: recall(unit, &here, is_file_bound, thrashes).unwrap_or(cause),
             weight,
             cpus: unit.threads.min(here.cpus),
             slowdown,
@@ -268,16 +284,7 @@ impl Balancer {
 }
 
 /// Why a guest must go home regardless of the load there.
-fn recall(
-    unit: &Unit,
-    here: &Capacity,
-    file_wait: u64,
-    cost: Duration,
-    thrashes: bool,
-) -> Option<Cause> {
-    // Any program waits for its home while it starts or has just arrived. It returns only when
-    // that has cost more than going there and back would.
-    let has_waited = unit.file_excess > cost.times(2).max(SLOW);
+fn recall(unit: &Unit, here: &Capacity, is_file_bound: bool, thrashes: bool) -> Option<Cause> {
     let has_grown = unit.arrival_weight.is_none_or(|weight| unit.demand > sum([weight, ONE / 2]));
     let exceeds_node = unit.demand > u64::from(here.cpus) * ONE + 2 * SLACK;
     if !unit.is_guest {
@@ -286,7 +293,7 @@ fn recall(
         Some(Cause::Owner)
     } else if thrashes {
         None
-    } else if file_wait >= FILE_BOUND && has_waited {
+    } else if is_file_bound {
         Some(Cause::Files)
     } else {
         (unit.active_members > 1 && has_grown && exceeds_node).then_some(Cause::Split)

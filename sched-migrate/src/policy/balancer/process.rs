@@ -7,8 +7,6 @@ use super::{History, NodeId, ProcessSample, Stay};
 
 /// The window of the moving averages.
 const WINDOW: Duration = Duration::from_ms(500);
-/// A request to the home includes work there, so it may take up to this many round trips.
-const ROUND_TRIPS_PER_REQUEST: u64 = 10;
 /// How long a wait for the home that was measured on another node is trusted.
 const FILE_WAIT_LIFETIME: Duration = Duration::from_ms(15 * 60 * 1000);
 
@@ -42,6 +40,8 @@ pub(super) struct Process {
     pub(super) file_excess: Duration,
     /// The weight of its unit when it arrived.
     pub(super) arrival_weight: Option<u64>,
+    /// When a sample first showed it on this node.
+    pub(super) first_seen: Instant,
     age: Duration,
     history: History,
     history_since: Instant,
@@ -55,13 +55,14 @@ impl Process {
             setback: None,
             file_excess: Duration::ZERO,
             arrival_weight: None,
+            first_seen: now,
             age: sample.run_time,
             history: History::default(),
             history_since: now,
         }
     }
 
-    pub(super) fn update(&mut self, new: ProcessSample, elapsed: Duration, round_trip: Duration) {
+    pub(super) fn update(&mut self, new: ProcessSample, elapsed: Duration) {
         let old = core::mem::replace(&mut self.sample, new);
         let run = new.run_time.minus(old.run_time);
         let possible = elapsed.times(new.threads.max(old.threads).max(1).into());
@@ -72,9 +73,8 @@ impl Process {
         // Delay is credited only when the task gets a CPU, so it may exceed one interval.
         let delay = new.run_delay.minus(old.run_delay).min(possible.times(8));
         let swap_wait = new.swap_wait.minus(old.swap_wait).min(possible);
-        let requests = new.home_requests.saturating_sub(old.home_requests);
         let asleep = possible.minus(run).minus(delay).minus(swap_wait);
-        let home_wait = round_trip.times(ROUND_TRIPS_PER_REQUEST).times(requests).min(asleep);
+        let home_wait = new.home_wait.minus(old.home_wait).min(asleep);
         self.age = self.age.plus(run).plus(swap_wait);
         self.file_excess = self.file_excess.plus(home_wait).minus(run);
 
@@ -114,7 +114,13 @@ impl Process {
 
     /// Records a refusal or failure. The pause doubles with each one, up to 32 times the first.
     pub(super) fn set_back(&mut self, now: Instant, stay: Stay, target: NodeId, try_parent: bool) {
-        let first = Duration::from_ms(if stay == Stay::Failed { 2000 } else { 10_000 });
+        let (short, long) = (Duration::from_ms(2000), Duration::from_ms(10_000));
+        let first = match stay {
+            Stay::Failed => short,
+            _ if try_parent => long,
+            // What blocks a program during its start is usually gone soon.
+            _ => self.age.clamp(short.over(2), long),
+        };
         let count = self.setback.map_or(0, |it| (it.count + 1).min(5));
         let until = now.after(first.times(1 << count));
         self.setback = Some(Setback { stay, until, target, try_parent, count });

@@ -56,10 +56,10 @@ pub struct ProcessSample {
     pub run_time: Duration,
     /// Time spent waiting for a CPU.
     pub run_delay: Duration,
-    /// Read and write system calls.
+    /// Operations that another node would forward: reads, writes, and those on sockets and locks.
     pub io_calls: u64,
-    /// Requests sent to its home.
-    pub home_requests: u64,
+    /// Time spent waiting for the replies to forwarded operations.
+    pub home_wait: Duration,
     /// Time spent waiting for pages that were swapped to other nodes.
     pub swap_wait: Duration,
     /// Bytes in this node's memory.

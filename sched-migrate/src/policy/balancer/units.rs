@@ -39,6 +39,7 @@ pub(super) struct Unit {
     pub(super) holder: Option<(NodeId, u64)>,
     pub(super) history: History,
     pub(super) file_excess: Duration,
+    pub(super) first_seen: Instant,
     pub(super) arrival_weight: Option<u64>,
     pub(super) active_members: u64,
     parent: Option<usize>,
@@ -119,6 +120,7 @@ impl Unit {
             holder: sample.holder,
             history: process.history(now),
             file_excess: process.file_excess,
+            first_seen: process.first_seen,
             arrival_weight: process.arrival_weight,
             active_members: (weight >= ONE / 2).into(),
             parent: None,
@@ -208,7 +210,7 @@ impl Unit {
             let is_active = self.weight >= ACTIVE;
             return if is_active { self.per_cpu_second(self.home_wait) } else { 0 };
         }
-        // The home sees only reads and writes. A measurement from another node is better, for as
+        // The home sees only some operations. A measurement from another node is better, for as
         // long as the process keeps making calls at a similar rate.
         let expected = scale(self.io_rate(), round_trip.as_us(), 1000).min(WAIT_MAX);
         let is_unchanged = self.io_rate() >= self.history.io_rate / 2;

@@ -7,6 +7,7 @@ mod follow;
 pub(crate) mod hidepid;
 mod jobs;
 pub(crate) mod listener;
+mod migrate;
 pub(crate) mod server;
 pub(crate) mod status;
 

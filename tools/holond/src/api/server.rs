@@ -1,6 +1,7 @@
 //! Serves the requests of `clusterctl`: checks permissions and dispatches each request.
 
 use super::jobs::{self, own_job, owned};
+use super::migrate::migrate;
 use super::{balance, drain, events, follow, hidepid, status, Api};
 use crate::attach::{reattach, run, stand_in};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
@@ -8,9 +9,8 @@ use crate::job::list;
 use crate::job::log_reader::Cursor;
 use crate::kernel::blockers::Refusal;
 use crate::lifecycle::shutdown;
-use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::locate;
-use crate::migrate::requests::{Explain, Migrate};
+use crate::migrate::requests::Explain;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use crate::sched::balance::requests::GetDecision;
 use crate::{swap, trace};
@@ -216,42 +216,6 @@ fn wait(api: &Api, connection: &Connection, caller: Caller, job: u32) -> Result<
 
 pub(super) fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {
     caller.is_root().then_some(()).ok_or_else(|| permission(what))
-}
-
-fn migrate(
-    api: &Arc<Api>,
-    caller: Caller,
-    process: ProcessId,
-    to: &str,
-) -> Result<Reply, ApiError> {
-    let what = format!("cannot move {process}");
-    let target = match api.cluster.job(process.job).filter(|_| to == "home") {
-        Some(record) => record.home,
-        None => api.node.config.slot_of(to, &what)?,
-    };
-    let request = Migrate { process, to: target, requester: caller.uid };
-    locate::follow(&api.cluster, process, &what, |slot| migrate_from(api, slot, request.clone()))
-}
-
-fn migrate_from(api: &Arc<Api>, slot: u32, request: Migrate) -> Result<Reply, ApiError> {
-    let (process, target) = (request.process, request.to);
-    let pin = |pinned| {
-        if slot != target {
-            balance::pin_on_target(&api.cluster, process, target, pinned);
-        }
-    };
-    pin(true);
-    let outcome =
-        executor::execute(&api.cluster, &Move { from: slot, request }, executor::TOTAL_TIME);
-    // After a timeout the move may still complete; otherwise the pin expires.
-    if matches!(&outcome, Outcome::Failed(it) if it.error.code != Code::TimedOut) {
-        pin(false);
-    }
-    match outcome {
-        Outcome::Moved(moved) => Ok(Reply::Moved(moved)),
-        Outcome::Exited(error) => Err(error),
-        Outcome::Failed(failed) => Err(failed.error),
-    }
 }
 
 fn explain(api: &Arc<Api>, caller: Caller, process: ProcessId) -> Result<Reply, ApiError> {

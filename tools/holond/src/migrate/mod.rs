@@ -4,12 +4,14 @@ pub(crate) mod descendants;
 pub(crate) mod executor;
 pub(crate) mod locate;
 pub(crate) mod outcome;
+mod precedence;
 pub(crate) mod requests;
 pub(crate) mod tree;
 
 use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::node::Node;
+use precedence::Precedence;
 use std::sync::Arc;
 use tree::Completions;
 
@@ -19,6 +21,7 @@ pub(crate) struct Migrator {
     cluster: Arc<Cluster>,
     jobs: Arc<Jobs>,
     completions: Completions,
+    precedence: Precedence,
 }
 
 impl Migrator {
@@ -29,6 +32,7 @@ impl Migrator {
             cluster,
             jobs: jobs.clone(),
             completions: Completions::default(),
+            precedence: Precedence::default(),
         });
         requests::register(&migrator);
         migrator

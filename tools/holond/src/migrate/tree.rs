@@ -11,7 +11,9 @@ use crate::kernel::Device;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING, CAUSE_RELOCATION, ROLE_BODY};
+use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING, CAUSE_RELOCATION};
+use holon_uapi::proc::{ROLE_BODY, ROLE_SURROGATE};
+use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use sched_migrate::{eligible, Failure};
 use std::collections::BTreeMap;
@@ -90,6 +92,8 @@ pub(crate) fn migrate(
         let why = format!("{}: {}", migrator.node.name(), migrator.node.module_problem);
         return Err(ApiError::new(Code::NotReady, what, why).into());
     };
+    let _turn = migrator.precedence.requested(process.job, migrator.node.time(MOVE_TIME));
+    check_here(device, process, &what)?;
     check_target(migrator, process, to, &what)?;
     check_user(migrator, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
     note(migrator, EventKind::MigrateStart, process, to, None);
@@ -114,6 +118,10 @@ pub(crate) fn migrate(
                 return Err(ApiError::new(Code::Failure, what, errno.desc()).into());
             }
         };
+        if is_moving_by_itself(migrator, process, &why) && Instant::now() < end {
+            std::thread::sleep(migrator.node.time(AGAIN_TIME));
+            continue;
+        }
         let may_retry = tries.count(&why);
         let away = why.culprit.as_ref().filter(|_| why.is_scattered()).map(|it| it.id);
         // A database can be in a long `fsync`. A thread that is late twice in a row is stuck.
@@ -141,6 +149,23 @@ pub(crate) fn migrate(
     }
 }
 
+/// Fails with [`Code::NotFound`] if the process has left, so that the requester looks for it again.
+fn check_here(device: &Device, process: ProcessId, what: &str) -> Result<(), ApiError> {
+    let why = match device.process(process) {
+        Ok(known) if known.role == ROLE_SURROGATE => "it has just moved to another node",
+        Err(Errno::ESRCH | Errno::ENOENT) => "no such process",
+        _ => return Ok(()),
+    };
+    Err(ApiError::new(Code::NotFound, what, why).fix("see `clusterctl ps`"))
+}
+
+/// Whether the obstacle is a move that this daemon does not control, such as an arrival, a
+/// placement or a forced return.
+fn is_moving_by_itself(migrator: &Migrator, process: ProcessId, why: &Refusal) -> bool {
+    (why.failure == Failure::BeingMoved || why.reasons.contains(eligible::Reason::BeingMoved))
+        && migrator.cluster.job(process.job).is_some_and(|record| record.balance)
+}
+
 /// Makes one attempt at a move that the balancer has chosen. `None` if the module was not asked, or
 /// has not answered.
 pub(super) fn migrate_once(
@@ -150,8 +175,13 @@ pub(super) fn migrate_once(
     requester: u32,
 ) -> Option<Result<Moved, Refusal>> {
     let device = migrator.node.device.as_ref()?;
+    let turn = migrator.precedence.automatic(process.job)?;
     check_target(migrator, process, to, "").ok()?;
     check_user(migrator, process, to).ok()?;
+    // The target has taken a while to prepare, in which a request or a drain may have begun.
+    if turn.is_overruled() || migrator.cluster.state().cordons.has(migrator.node.own()) {
+        return None;
+    }
     send_command(migrator, device, process, to);
     match device
         .migrate(process, to, migrator.node.time(MOVE_TIME), requester, CAUSE_BALANCING)

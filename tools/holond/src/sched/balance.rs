@@ -5,6 +5,7 @@ mod holds;
 mod report;
 pub(crate) mod requests;
 mod sample;
+mod visits;
 mod wire;
 
 use crate::cluster::Cluster;
@@ -16,23 +17,28 @@ use crate::migrate::Migrator;
 use crate::node::Node;
 use crate::rpc::QUERY_TIME;
 use holds::Holds;
-use holon_api::rows::EventRow;
+use holon_api::rows::{EventRow, Moved};
 use holon_api::{EventKind, ProcessId};
 use netproto::time;
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use requests::{AskBalancer, ForcedHome};
+use requests::{AskBalancer, ForcedHome, SetPinned};
 use sample::Sampler;
 use sched_migrate::policy::balancer::{self, Action, Balancer, Config, Move, Outcome};
 use sched_migrate::policy::balancer::{Cause, Decision, Verdict, ONE};
 use sched_migrate::Reason;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use visits::{Visits, VISIT_TIME};
 
 /// The sampling interval while balanced jobs run here and the balancer asks for no shorter one.
 const WATCH_TIME: Duration = Duration::from_millis(500);
 
 /// The balancer ignores a sample that follows another more closely than this.
 const SAMPLE_GAP: Duration = Duration::from_millis(51);
+
+/// The refusals that can mean that a process shares something with its parent.
+const SHARED: [Reason; 4] =
+    [Reason::SharedMapping, Reason::FilesShared, Reason::MemoryShared, Reason::FileLock];
 
 /// This node's load balancer.
 pub(crate) struct Balance {
@@ -51,6 +57,7 @@ struct State {
     balancer: Balancer,
     sampler: Sampler,
     holds: Holds,
+    visits: Visits,
     /// When the last sample was taken, if it showed a process. Otherwise the thread has no reason
     /// of its own to wake up.
     watching: Option<Instant>,
@@ -63,6 +70,7 @@ impl Balance {
             balancer: Balancer::new(config(&node)),
             sampler: Sampler::default(),
             holds: Holds::default(),
+            visits: Visits::new(node.time(VISIT_TIME)),
             watching: None,
         };
         let balance = Arc::new(Self {
@@ -114,9 +122,12 @@ impl Balance {
     }
 
     /// A guest returns home for a system call. Its home must not send it straight back.
-    pub(crate) fn forced_home(&self, process: ProcessId, home: u32) {
-        let cluster = self.cluster.clone();
-        tasks::spawn(move || drop(cluster.call(home, &ForcedHome { process }, QUERY_TIME)));
+    pub(crate) fn forced_home(self: &Arc<Self>, process: ProcessId, home: u32) {
+        let balance = self.clone();
+        tasks::spawn(move || {
+            let is_pinned = balance.lock().holds.is_pinned(process);
+            drop(balance.cluster.call(home, &ForcedHome { process, is_pinned }, QUERY_TIME));
+        });
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -198,6 +209,7 @@ impl Balance {
     }
 
     fn act(self: &Arc<Self>, state: &mut State) {
+        self.end_visits(state);
         while let Some(action) = state.balancer.next_action() {
             let balance = self.clone();
             match action {
@@ -225,26 +237,56 @@ impl Balance {
         }
     }
 
+    fn end_visits(self: &Arc<Self>, state: &mut State) {
+        if state.holds.is_paused() {
+            return;
+        }
+        for (process, to) in state.visits.take_due(Instant::now()) {
+            let is_here = state.balancer.decisions().contains_key(&unit(process));
+            if is_here && state.holds.is_pinned(process) {
+                let balance = self.clone();
+                tasks::spawn(move || balance.send_back(process, to));
+            }
+        }
+    }
+
+    /// Moves a tree back to the node that it was pinned to.
+    fn send_back(&self, process: ProcessId, to: u32) {
+        let Some(record) = self.cluster.job(process.job) else { return };
+        let pin = || self.cluster.call(to, &SetPinned { process, pinned: true }, QUERY_TIME);
+        let attempt = || executor::attempt(&self.migrator, process, to, record.account.uid);
+        // An unused pin expires. Removing it could undo a request for the same move.
+        match pin().map(|()| attempt()) {
+            Ok(Attempt::Moved(moved)) => {
+                self.note(moved, "pinned: it was at home only for a system call".into());
+            }
+            _ => self.lock().visits.extend(Instant::now(), process),
+        }
+    }
+
+    fn note(&self, moved: Moved, reason: String) {
+        self.node.note(EventRow {
+            kind: EventKind::Balanced.into(),
+            process: Some(moved.process),
+            job: Some(moved.process.job),
+            from: Some(moved.from),
+            to: Some(moved.to),
+            reason: Some(reason),
+            ..EventRow::default()
+        });
+    }
+
     fn execute(&self, order: &Move) -> Outcome {
         let process = ProcessId { job: order.unit.job, pid: order.unit.pid };
         let Some(record) = self.cluster.job(process.job) else { return Outcome::Failed };
         match executor::attempt(&self.migrator, process, order.to, record.account.uid) {
             Attempt::Moved(moved) => {
-                self.node.note(EventRow {
-                    kind: EventKind::Balanced.into(),
-                    process: Some(process),
-                    job: Some(process.job),
-                    from: Some(moved.from),
-                    to: Some(moved.to),
-                    reason: Some(report::cause(order)),
-                    ..EventRow::default()
-                });
                 let duration = time::Duration::from_us(moved.total_us);
+                self.note(moved, report::cause(order));
                 Outcome::Done { duration, bytes: order.figures.bytes }
             }
             Attempt::Blocked(reasons) => {
-                let shared = [Reason::SharedMapping, Reason::FilesShared, Reason::MemoryShared];
-                let try_parent = shared.into_iter().any(|reason| reasons.contains(reason));
+                let try_parent = SHARED.into_iter().any(|reason| reasons.contains(reason));
                 Outcome::Refused { reason: reasons.iter().next(), try_parent }
             }
             Attempt::Failed => Outcome::Failed,

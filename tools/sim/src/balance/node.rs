@@ -66,7 +66,7 @@ impl Node {
         let swapped_share = self.swapped as f64 / used.max(1) as f64;
         let swap_wait = swapped_share * SWAP_WAIT;
         let id = self.id;
-        let requests = |task: &Task| if task.home == id { 0.0 } else { task.program.home_requests };
+        let requests = |task: &Task| if task.home == id { 0.0 } else { task.request_rate() };
         let wait =
             |task: &Task| swap_wait + requests(task) * ROUND_TRIPS_PER_REQUEST * setup.round_trip;
 
@@ -85,8 +85,9 @@ impl Node {
             task.done += run * self.machine.speed;
             task.run_here += run;
             task.counters.run += run;
+            task.counters.io_calls += run * task.program.io_calls;
             task.counters.swap_wait += run * swap_wait;
-            task.counters.home_requests += run * requests(task);
+            task.counters.home_wait += run * (wait(task) - swap_wait);
             task.hidden_delay += run * (self.stretch - 1.0);
             if rng.unit() < run / setup.time_slice {
                 task.counters.delay += std::mem::take(&mut task.hidden_delay);

@@ -10,10 +10,12 @@ pub struct Program {
     pub work: f64,
     /// Whether it only waits, like a shell.
     pub sleeps: bool,
-    /// Its read and write calls per second of CPU time.
+    /// Its calls on files, sockets and locks per second of CPU time.
     pub io_calls: f64,
     /// Its requests to its home per second of CPU time as a guest. Each takes five round trips.
     pub home_requests: f64,
+    /// The further requests with which it loads its code, in its first 0.1 s on another node.
+    pub loading_requests: f64,
     /// Its memory in bytes, all of which it keeps using.
     pub bytes: u64,
     /// Whether it is pinned.
@@ -32,6 +34,7 @@ impl Program {
             sleeps: false,
             io_calls: 0.0,
             home_requests: 0.0,
+            loading_requests: 0.0,
             bytes: 1 << 20,
             pinned: false,
             needs_parent: false,
@@ -50,7 +53,8 @@ pub(super) struct Counters {
     pub(super) run: f64,
     pub(super) delay: f64,
     pub(super) swap_wait: f64,
-    pub(super) home_requests: f64,
+    pub(super) io_calls: f64,
+    pub(super) home_wait: f64,
 }
 
 #[derive(Debug, Clone)]
@@ -107,6 +111,14 @@ impl Task {
         !self.program.sleeps && self.moves_with.is_none()
     }
 
+    /// Its requests per second of CPU time as a guest.
+    pub(super) fn request_rate(&self) -> f64 {
+        const LOADING_TIME: f64 = 0.1;
+        let loading =
+            if self.run_here < LOADING_TIME { self.program.loading_requests } else { 0.0 };
+        self.program.home_requests + loading / LOADING_TIME
+    }
+
     pub(super) fn sample(&mut self, holder: NodeId) -> ProcessSample {
         let is_restored = !std::mem::take(&mut self.has_just_arrived);
         let counters = if is_restored { self.counters } else { Counters::default() };
@@ -119,8 +131,8 @@ impl Task {
             threads: 1,
             run_time: duration(counters.run),
             run_delay: duration(counters.delay),
-            io_calls: (counters.run * self.program.io_calls) as u64,
-            home_requests: counters.home_requests as u64,
+            io_calls: counters.io_calls as u64,
+            home_wait: duration(counters.home_wait),
             swap_wait: duration(counters.swap_wait),
             resident: self.program.bytes - self.swapped,
             swapped: self.swapped,

@@ -3,6 +3,7 @@
 
 pub(super) mod arrivals;
 pub(super) mod batch;
+pub(super) mod defaults;
 pub(super) mod memory;
 pub(super) mod overhead;
 mod peers;

@@ -12,9 +12,6 @@ use crate::support::cluster::{eventually, Cluster, SOON};
 /// About how long each of two tasks takes by itself.
 const TASK_SECONDS: f64 = 3.0;
 const REDIS_PORT: u16 = 7412;
-/// The guest image has the sources of zlib.
-const CONFIGURE: &str = "cd \"$(mktemp -d -p \"$HOME\")\" && /usr/src/zlib-*/configure && \
-                         cksum Makefile zconf.h && rm -r \"$PWD\"";
 
 /// Prepares a load, and returns its shell line.
 type Load = fn(&Cluster) -> Result<String>;
@@ -22,11 +19,8 @@ type Load = fn(&Cluster) -> Result<String>;
 /// Compares each load in a balanced job with the same in a job that is not balanced.
 pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let _pinned = guests::prepare(cluster)?;
-    let loads: [(&str, Load); 3] = [
-        ("configure", configure),
-        ("2 file-bound tasks", file_bound),
-        ("2 socket-bound tasks", socket_bound),
-    ];
+    let loads: [(&str, Load); 2] =
+        [("2 file-bound tasks", file_bound), ("2 socket-bound tasks", socket_bound)];
     for (name, load) in loads {
         match load(cluster) {
             Ok(line) => {
@@ -40,12 +34,6 @@ pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Resul
         }
     }
     cluster.capture(1, &format!("redis-cli -p {REDIS_PORT} shutdown nosave")).map(drop)
-}
-
-fn configure(cluster: &Cluster) -> Result<String> {
-    // Otherwise the first side would read the compiler from the disk.
-    guests::run(cluster, CONFIGURE)?;
-    Ok(CONFIGURE.into())
 }
 
 fn file_bound(cluster: &Cluster) -> Result<String> {

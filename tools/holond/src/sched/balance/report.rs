@@ -103,8 +103,8 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
             ratio(figures.slowdown_there)
         ),
         Stay::FileBound => format!(
-            "it makes {} reads and writes per second of CPU time, and elsewhere would wait {:.1} s \
-             for them",
+            "it makes {} calls on files, pipes, sockets and locks per second of CPU time, and \
+             elsewhere would wait {:.1} s for its home",
             figures.io_rate,
             ratio(figures.file_wait)
         ),
@@ -119,6 +119,9 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
         Stay::Refused(None) => "its last move was refused".into(),
         Stay::Failed => "its last move failed; see `clusterctl events`".into(),
         Stay::NoPeer => "no node with the same kernel has offered to take it".into(),
-        Stay::Waiting => "other nodes are being asked, or other moves are in progress".into(),
+        Stay::Waiting => {
+            "it waits for other nodes to answer, for other moves, or for its home to stay free"
+                .into()
+        }
     }
 }

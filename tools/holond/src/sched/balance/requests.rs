@@ -7,6 +7,7 @@ use holon_api::ProcessId;
 use sched_migrate::policy::balancer;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// A message from one balancer to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -20,6 +21,9 @@ pub(crate) struct BalancerReply(#[serde(with = "wire::ReplyDef")] pub(crate) bal
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ForcedHome {
     pub(crate) process: ProcessId,
+    /// It is pinned to the sender. Version 8 neither sends nor reads this.
+    #[serde(default)]
+    pub(crate) is_pinned: bool,
 }
 request!(ForcedHome => ());
 
@@ -59,8 +63,15 @@ pub(super) fn register(balance: &Arc<Balance>) {
             balance.refreshed(|state, now| state.balancer.request(now, from, &request)),
         ))
     });
-    handlers.add(balance, |balance, ForcedHome { process }, _| {
-        balance.update(|state, now| state.balancer.forced_home(now, unit(process)));
+    handlers.add(balance, |balance, ForcedHome { process, is_pinned }, envelope| {
+        balance.update(|state, now| {
+            state.balancer.forced_home(now, unit(process));
+            if is_pinned {
+                // The pin keeps the tree together until it goes back.
+                state.holds.set_pinned(process, true);
+                state.visits.begin(Instant::now(), process, envelope.from);
+            }
+        });
         Ok(())
     });
     handlers.add(balance, |balance, GetBalance, _| {
@@ -83,6 +94,7 @@ pub(super) fn register(balance: &Arc<Balance>) {
     handlers.add(balance, |balance, SetPinned { process, pinned }, _| {
         balance.update(|state, _| {
             state.holds.set_pinned(process, pinned);
+            state.visits.cancel(process);
             // The balancer learns of pins from samples, and must not ignore this one. The lock
             // keeps it from deciding anything meanwhile.
             std::thread::sleep(SAMPLE_GAP);

@@ -74,7 +74,7 @@ impl Sampler {
                 run_time: Duration::from_ns(it.run_ns),
                 run_delay: Duration::from_ns(it.delay_ns),
                 io_calls: it.io_calls,
-                home_requests: it.requests,
+                home_wait: Duration::from_ns(it.home_wait_ns),
                 swap_wait: Duration::from_ns(it.swap_wait_ns),
                 resident: it.pages.saturating_sub(swapped.pages) * PAGE_LEN,
                 swapped: swapped.pages * PAGE_LEN,

@@ -38,6 +38,7 @@ pub(super) fn perform(
     let mut record =
         |outcomes: Vec<JobOutcome>| fates.extend(outcomes.into_iter().map(|it| (it.job, it)));
     homes::wait_for_others(cluster, drain.end, observer)?;
+    drain.wait_for_moves()?;
     let (mut homes, items) = make_plan(jobs, order, &mut drain)?;
     observer.say(plan_reply(jobs, order, &homes, &items, &drain.left()?))?;
     note(cluster, EventKind::DrainStart, jobs.node.name(), Some(spec.reason.clone()));

@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 const ROOT: u32 = 0;
 /// The interval for polling what remains while other nodes fetch their memory.
 const LOOK_TIME: Duration = Duration::from_millis(250);
+/// How long a drain waits for the moves that were begun before it, at timescale 1.
+const EARLIER_MOVES_TIME: Duration = Duration::from_secs(5);
 /// Progress is reported each time this many lent pages have been returned.
 const HELD_STEP: u64 = 4096;
 /// The most rounds that move newly found processes.
@@ -116,6 +118,16 @@ impl<'a> Drain<'a> {
         let others = state.targets().filter(|(slot, _)| *slot != self.slot);
         let name = |slot| self.cluster.node.config.name(slot);
         others.map(|(slot, info)| Candidate { slot, name: name(slot), info }).collect()
+    }
+
+    /// Lets the moves to and from this node end. A plan would miss a process that is arriving, and
+    /// report one that is leaving as blocked.
+    pub(super) fn wait_for_moves(&self) -> Result<(), ApiError> {
+        let end = self.end.min(Instant::now() + self.cluster.node.time(EARLIER_MOVES_TIME));
+        while self.left()?.attempts > 0 && Instant::now() < end {
+            self.observer.pause(LOOK_TIME)?;
+        }
+        Ok(())
     }
 
     pub(super) fn plan(&mut self) -> Result<Vec<Item>, ApiError> {

@@ -1,0 +1,131 @@
+//! Everyday parallel work with the packaged configuration, and with no option or variable of Holon.
+//! Each time includes the start and the end of a job.
+
+use anyhow::{Context, Result};
+
+use crate::bench::guests::{self, SCRIPTS};
+use crate::bench::report::{Bar, Report};
+use crate::bench::turns::{Side, Turns};
+use crate::instance::control::Balance;
+use crate::instance::cores::Pinned;
+use crate::process::quote;
+use crate::support::cluster::Cluster;
+use crate::support::{balancer, packages};
+
+/// The tasks under `xargs`, and the seconds that each computes. Under emulation, their runtimes
+/// take seconds just to start.
+const XARGS_TASKS: usize = 2;
+const XARGS_SECONDS: f64 = 20.0;
+const JAVA: &str = "/usr/lib/jvm/default-java/bin/java";
+/// The guest image has the sources of zlib.
+const CONFIGURE: &str = "/usr/src/zlib-*/configure && cksum Makefile zconf.h";
+const MAKE: &str = "make -s -j$jobs VPATH=$(echo /usr/src/zlib-*/) CFLAGS=-O1 \
+                    inftrees.o inffast.o adler32.o zutil.o compress.o uncompr.o && cksum *.o";
+
+fn prepare(cluster: &mut Cluster, packages: &str) -> Result<Pinned> {
+    balancer::configure(cluster, Balance::All)?;
+    (1..=cluster.len()).try_for_each(|node| packages::unpack_on(cluster, node, packages))?;
+    guests::prepare(cluster)
+}
+
+/// Times a shell line in a plain job and on another side, each time in an empty directory.
+fn compare(
+    cluster: &Cluster,
+    report: &mut Report,
+    name: &str,
+    (other, target): (Side, f64),
+    line: impl Fn(Side) -> String,
+) {
+    let turns = Turns::take(cluster, name, &[other, Side::Job], |side, _| {
+        guests::run(cluster, "rm -rf load && mkdir load")?;
+        guests::timed(cluster, &format!("cd load && {} sh -c {}", side.job(), quote(&line(side))))
+    });
+    turns.compare(report, other, Bar::AtMost(target));
+}
+
+/// How many steps a program does in so many seconds. It measures that itself, to exclude its start.
+fn steps(cluster: &Cluster, program: &str, seconds: f64) -> Result<usize> {
+    let said = guests::run(cluster, &format!("{program} rate"))?;
+    let rate: f64 = said.trim().parse().with_context(|| format!("{program} printed {said:?}"))?;
+    Ok((rate * seconds) as usize)
+}
+
+fn python() -> String {
+    format!("python3 {SCRIPTS}/tasks.py")
+}
+
+/// `Pool().map` over a number of tasks, each of so many seconds.
+pub(in crate::bench) fn pool(
+    cluster: &mut Cluster,
+    report: &mut Report,
+    (tasks, seconds): (usize, f64),
+    target: f64,
+) -> Result<()> {
+    let _pinned = prepare(cluster, "")?;
+    let steps = steps(cluster, &python(), seconds)?;
+    let name = format!("Pool().map, {tasks} tasks of {seconds} s");
+    let line = |_| format!("{} pool {tasks} {steps}", python());
+    compare(cluster, report, &name, (Side::Alone, target), line);
+    Ok(())
+}
+
+/// Both sides print their number of jobs, which must therefore be equal. The bar allows for noise.
+pub(in crate::bench) fn make(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let _pinned = prepare(cluster, "")?;
+    compare(cluster, report, "make -j$(nproc)", (Side::Explicit, 1.1), |side| {
+        let jobs = if side == Side::Explicit { "2" } else { "$(nproc)" };
+        format!("jobs={jobs} && echo $jobs && {MAKE}")
+    });
+    Ok(())
+}
+
+fn xargs(cluster: &Cluster, report: &mut Report, language: &str, task: &str, steps: usize) {
+    let name = format!("xargs, {XARGS_TASKS} {language} tasks of {XARGS_SECONDS} s");
+    let last = steps + XARGS_TASKS - 1;
+    let line = |_| format!("seq {steps} {last} | xargs -P$(nproc) -n1 {task}");
+    compare(cluster, report, &name, (Side::Alone, 0.6), line);
+}
+
+/// Node.js has threads, epoll instances, eventfds and io_uring instances.
+pub(in crate::bench) fn node(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let _pinned = prepare(cluster, "nodejs")?;
+    let task = format!("node {SCRIPTS}/task.js");
+    xargs(cluster, report, "Node.js", &task, steps(cluster, &task, XARGS_SECONDS)?);
+    Ok(())
+}
+
+/// The JVM has threads, and keeps its counters in a file that it has locked and mapped.
+pub(in crate::bench) fn java(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let _pinned = prepare(cluster, "default-jre-headless")?;
+    let javac = format!("{JAVA} -XX:TieredStopAtLevel=1 -m jdk.compiler/com.sun.tools.javac.Main");
+    guests::run(cluster, &format!("{javac} -proc:none -d classes {SCRIPTS}/Task.java"))?;
+    let task = format!("{JAVA} -cp ~/classes Task");
+    xargs(cluster, report, "Java", &task, steps(cluster, &task, XARGS_SECONDS)?);
+    Ok(())
+}
+
+/// Python with an event loop, and a socket to syslog.
+pub(in crate::bench) fn asyncio(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let _pinned = prepare(cluster, "")?;
+    let steps = steps(cluster, &python(), XARGS_SECONDS)?;
+    xargs(cluster, report, "asyncio", &format!("{} logger", python()), steps);
+    Ok(())
+}
+
+/// Short commands, one after another.
+pub(in crate::bench) fn configure(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let _pinned = prepare(cluster, "")?;
+    // Otherwise the first side would read the compiler from the disk.
+    guests::run(cluster, &format!("mkdir -p load && cd load && {CONFIGURE}"))?;
+    compare(cluster, report, "configure", (Side::Unbalanced, 1.1), |_| CONFIGURE.into());
+    Ok(())
+}
+
+/// Two processes that overload node1, and would both be slower on node2.
+pub(in crate::bench) fn redis(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let _pinned = prepare(cluster, "")?;
+    let line = |requests: u32| format!("sh {SCRIPTS}/redis.sh {requests}");
+    guests::run(cluster, &line(1))?;
+    compare(cluster, report, "redis with its client", (Side::Unbalanced, 1.1), |_| line(25_000));
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Serves `clusterctl migrate`. In a balanced job, the process ends up pinned to the target,
+//! wherever the balancer is taking it meanwhile.
+
+use super::{balance, Api};
+use crate::cluster::Cluster;
+use crate::host::caller::Caller;
+use crate::migrate::executor::{self, Move, Outcome};
+use crate::migrate::locate;
+use crate::migrate::requests::Migrate;
+use crate::rpc::QUERY_TIME;
+use crate::sched::balance::requests::GetDecision;
+use holon_api::request::Reply;
+use holon_api::rows::Moved;
+use holon_api::{ApiError, Code, ProcessId};
+use sched_migrate::policy::balancer::Stay;
+use sched_migrate::Failure;
+
+pub(super) fn migrate(
+    api: &Api,
+    caller: Caller,
+    process: ProcessId,
+    to: &str,
+) -> Result<Reply, ApiError> {
+    let (cluster, what) = (&api.cluster, format!("cannot move {process}"));
+    let target = match cluster.job(process.job).filter(|_| to == "home") {
+        Some(record) => record.home,
+        None => api.node.config.slot_of(to, &what)?,
+    };
+    let request = Migrate { process, to: target, requester: caller.uid };
+    let mut first_slot = None;
+    locate::follow(cluster, process, &what, |slot| {
+        let from = *first_slot.get_or_insert(slot);
+        // The user cannot know where the balancer has put a process, so that is no mistake.
+        let may_be_there = from != target || is_up_to_balancer(cluster, process, slot);
+        balance::pin_on_target(cluster, process, target, true);
+        let planned = Move { from: slot, request: request.clone() };
+        let failed = match executor::execute(cluster, &planned, executor::TOTAL_TIME) {
+            Outcome::Moved(moved) => return Ok(Reply::Moved(moved)),
+            Outcome::Exited(error) => return Err(error),
+            Outcome::Failed(failed) => failed,
+        };
+        match failed.failure() {
+            Some(Failure::SameNode) if may_be_there => {
+                let [from, to] = [from, target].map(|slot| api.node.config.name(slot));
+                Ok(Reply::Moved(Moved { process, from, to, freeze_us: 0, total_us: 0 }))
+            }
+            Some(Failure::NotHere) => Err(ApiError { code: Code::NotFound, ..failed.error }),
+            _ => {
+                // After a timeout the move may still complete; otherwise the pin expires.
+                if slot != target && failed.error.code != Code::TimedOut {
+                    balance::pin_on_target(cluster, process, target, false);
+                }
+                Err(failed.error)
+            }
+        }
+    })
+}
+
+/// Whether the balancer of the node `slot` is moving a process, or is free to send it home.
+fn is_up_to_balancer(cluster: &Cluster, process: ProcessId, slot: u32) -> bool {
+    let Some(job) = cluster.job(process.job).filter(|job| job.balance) else { return false };
+    let Ok(decision) = cluster.call(slot, &GetDecision { process }, QUERY_TIME) else {
+        return false;
+    };
+    let is_held = |name: &str| [Stay::Pinned, Stay::Paused].iter().any(|it| it.name() == name);
+    let is_guest = job.home != slot;
+    // There is no decision yet on a process that has just arrived.
+    decision.map_or(is_guest, |it| it.moves || is_guest && !is_held(&it.name))
+}
