@@ -51,7 +51,7 @@ kinds! {
     MigrateDone "migrate-done" "A process was moved."
     MigrateFailed "migrate-failed" "A move failed; the reason gives the cause."
     Balanced "balanced" "The load balancer moved a process; the reason gives its figures."
-    NeedsHome "needs-home" "A process returns home to make a system call."
+    NeedsHome "needs-home" "A process returns home for a system call on `object`."
     HomeRefused "home-refused" "A system call failed with EREMOTE: its process cannot return home."
     Placed "placed" "Exec placement started a program on another node."
     PlacedAgain "placed-again" "A placed program was restarted because its node failed."

@@ -221,6 +221,9 @@ pub struct EventRow {
     /// Why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The command and the file of a system call. Only root and the job's owner get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
     /// The downtime of the move, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub freeze_us: Option<u64>,

@@ -30,6 +30,9 @@ fn event(row: &EventRow) -> String {
     if let Some(reason) = &row.reason {
         out += &format!(" ({reason})");
     }
+    if let Some(object) = &row.object {
+        out += &format!(" {object}");
+    }
     out
 }
 
