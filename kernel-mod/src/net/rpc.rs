@@ -41,14 +41,26 @@ const CANCEL_GRACE: Duration = Duration::from_millis(200);
 /// The most that one request adds to its caller's wait for other nodes, times the time scale: about
 /// ten round trips. A longer one waits for a disk or another process, as it would at home.
 const CHARGE_MAX_NS: u64 = 2_000_000;
+/// On a slow link, the limit is this many of its measured round trips.
+const CHARGE_MAX_ROUND_TRIPS: u64 = 2;
 
-/// Runs `wait`, which waits for a reply, and counts its time for the load balancer.
-pub(crate) fn charged<T>(wait: impl FnOnce() -> T) -> T {
+/// Runs `wait`, which waits for a reply from `peer`, and counts its time for the load balancer.
+pub(crate) fn charged<T>(peer: Slot, wait: impl FnOnce() -> T) -> T {
     let began_ns = clock::now_ns();
     let result = wait();
-    let waited_ns = clock::now_ns().saturating_sub(began_ns);
-    load::charge_home_wait(waited_ns.min(CHARGE_MAX_NS * u64::from(timescale())));
+    charge(peer, clock::now_ns().saturating_sub(began_ns));
     result
+}
+
+#[inline(never)]
+fn charge(peer: Slot, waited_ns: u64) {
+    let mut limit_ns = CHARGE_MAX_NS * u64::from(timescale());
+    // The usual request avoids the transport's lock.
+    if waited_ns > limit_ns {
+        let rtt_ns = super::peer(peer).and_then(|(_, info, _)| info.rtt).map_or(0, |it| it.as_ns());
+        limit_ns = limit_ns.max(rtt_ns.saturating_mul(CHARGE_MAX_ROUND_TRIPS));
+    }
+    load::charge_home_wait(waited_ns.min(limit_ns));
 }
 
 /// A request in flight. `R` is the reply, and `C` the context that the reply's handler needs.
@@ -74,7 +86,7 @@ impl<R, C> Rpc<R, C> {
 
     /// Waits for the reply. The outer error is `ETIMEDOUT`, or `ERESTARTSYS` after a signal.
     pub(crate) fn wait(&self, mode: Mode, timeout: Option<Duration>) -> Result<Result<R>> {
-        charged(|| self.reply.wait(mode, timeout))
+        charged(self.peer, || self.reply.wait(mode, timeout))
     }
 
     /// Waits for the reply. Returns `None` if the caller is killed and [`CANCEL_GRACE`] passes.

@@ -60,6 +60,9 @@ reasons! {
         SharedWriters: Move
             "is a writable shared mapping of a file that a process outside the tree can write to."
             "Move a common ancestor of these processes, or wait until the others have closed it.";
+        SharedOlderNode: Move
+            "shares memory with a process outside the tree, and the target runs an older release."
+            "Upgrade Holon on the target, or move a common ancestor of these processes.";
         SharedOutside: Move "is shared memory that a process outside the tree also uses."
             "Move a common ancestor of all processes that share it.";
         SharedOpen: Move "is shared memory that is also open as a descriptor, and was created away \

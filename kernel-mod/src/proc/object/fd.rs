@@ -11,6 +11,7 @@ mod eventfd;
 pub(crate) mod fifo;
 pub(crate) mod handle;
 pub(crate) mod io_uring;
+pub(crate) mod kernel_file;
 pub(crate) mod opener;
 pub(crate) mod path;
 mod pidfd;

@@ -30,9 +30,12 @@ pub(super) fn migrate(
     let mut first_slot = None;
     locate::follow(cluster, process, &what, |slot| {
         let from = *first_slot.get_or_insert(slot);
-        // The user cannot know where the balancer has put a process, so that is no mistake.
-        let may_be_there = from != target || is_up_to_balancer(cluster, process, slot);
-        balance::pin_on_target(cluster, process, target, true);
+        let standing =
+            if from == target { standing(cluster, process, slot) } else { Standing::Loose };
+        // A refused request must not pin, but renewing a pin ends a visit to the home.
+        if slot != target || standing != Standing::Other {
+            balance::pin_on_target(cluster, process, target, true);
+        }
         let planned = Move { from: slot, request: request.clone() };
         let failed = match executor::execute(cluster, &planned, executor::TOTAL_TIME) {
             Outcome::Moved(moved) => return Ok(Reply::Moved(moved)),
@@ -40,7 +43,8 @@ pub(super) fn migrate(
             Outcome::Failed(failed) => failed,
         };
         match failed.failure() {
-            Some(Failure::SameNode) if may_be_there => {
+            // The user cannot know where the balancer has put a process, so that is no mistake.
+            Some(Failure::SameNode) if standing == Standing::Loose => {
                 let [from, to] = [from, target].map(|slot| api.node.config.name(slot));
                 Ok(Reply::Moved(Moved { process, from, to, freeze_us: 0, total_us: 0 }))
             }
@@ -56,14 +60,25 @@ pub(super) fn migrate(
     })
 }
 
-/// Whether the balancer of the node `slot` is moving a process, or is free to send it home.
-fn is_up_to_balancer(cluster: &Cluster, process: ProcessId, slot: u32) -> bool {
-    let Some(job) = cluster.job(process.job).filter(|job| job.balance) else { return false };
-    let Ok(decision) = cluster.call(slot, &GetDecision { process }, QUERY_TIME) else {
-        return false;
+/// Why a process is on its node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    /// The balancer is moving it, or is free to send it home.
+    Loose,
+    Pinned,
+    Other,
+}
+
+fn standing(cluster: &Cluster, process: ProcessId, slot: u32) -> Standing {
+    let Some(job) = cluster.job(process.job).filter(|job| job.balance) else {
+        return Standing::Other;
     };
-    let is_held = |name: &str| [Stay::Pinned, Stay::Paused].iter().any(|it| it.name() == name);
-    let is_guest = job.home != slot;
-    // There is no decision yet on a process that has just arrived.
-    decision.map_or(is_guest, |it| it.moves || is_guest && !is_held(&it.name))
+    match cluster.call(slot, &GetDecision { process }, QUERY_TIME) {
+        Ok(Some(it)) if it.moves => Standing::Loose,
+        Ok(Some(it)) if it.name == Stay::Pinned.name() => Standing::Pinned,
+        Ok(Some(it)) if it.name == Stay::Paused.name() => Standing::Other,
+        // There is no decision yet on a process that has just arrived.
+        Ok(_) if job.home != slot => Standing::Loose,
+        _ => Standing::Other,
+    }
 }

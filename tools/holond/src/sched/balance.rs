@@ -242,8 +242,8 @@ impl Balance {
             return;
         }
         for (process, to) in state.visits.take_due(Instant::now()) {
-            let is_here = state.balancer.decisions().contains_key(&unit(process));
-            if is_here && state.holds.is_pinned(process) {
+            // The pin ends when the tree exits or leaves.
+            if state.holds.is_pinned(process) {
                 let balance = self.clone();
                 tasks::spawn(move || balance.send_back(process, to));
             }
@@ -253,14 +253,18 @@ impl Balance {
     /// Moves a tree back to the node that it was pinned to.
     fn send_back(&self, process: ProcessId, to: u32) {
         let Some(record) = self.cluster.job(process.job) else { return };
-        let pin = || self.cluster.call(to, &SetPinned { process, pinned: true }, QUERY_TIME);
-        let attempt = || executor::attempt(&self.migrator, process, to, record.account.uid);
         // An unused pin expires. Removing it could undo a request for the same move.
-        match pin().map(|()| attempt()) {
-            Ok(Attempt::Moved(moved)) => {
-                self.note(moved, "pinned: it was at home only for a system call".into());
+        let pinned = self.cluster.call(to, &SetPinned { process, pinned: true }, QUERY_TIME);
+        if pinned.is_ok() && !self.lock().visits.is_cancelled(process) {
+            let attempt = executor::attempt(&self.migrator, process, to, record.account.uid);
+            if let Attempt::Moved(moved) = attempt {
+                return self.note(moved, "pinned: it was at home only for a system call".into());
             }
-            _ => self.lock().visits.extend(Instant::now(), process),
+        }
+        let mut state = self.lock();
+        if state.visits.fail(Instant::now(), process) {
+            log::info!("{process} cannot go back to {}; unpinning it", self.node.config.name(to));
+            state.holds.set_pinned(process, false);
         }
     }
 

@@ -36,11 +36,17 @@ impl Visits {
         self.all.insert(process, Visit { node, began: now, doublings, is_over: false });
     }
 
-    /// A tree has failed to go back, and tries again later.
-    pub(super) fn extend(&mut self, now: Instant, process: ProcessId) {
-        if let Some(node) = self.all.get(&process).map(|it| it.node) {
+    /// A tree has failed to go back, and tries again later. Returns whether it gives up instead.
+    pub(super) fn fail(&mut self, now: Instant, process: ProcessId) -> bool {
+        let Some(&Visit { node, doublings, .. }) = self.all.get(&process) else { return false };
+        if doublings < DOUBLINGS_MAX {
             self.begin(now, process, node);
         }
+        doublings == DOUBLINGS_MAX
+    }
+
+    pub(super) fn is_cancelled(&self, process: ProcessId) -> bool {
+        !self.all.contains_key(&process)
     }
 
     pub(super) fn cancel(&mut self, process: ProcessId) {
@@ -87,14 +93,15 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_move_is_repeated_unless_the_visit_was_cancelled() {
+    fn a_failed_move_is_repeated_a_few_times_unless_the_visit_was_cancelled() {
         let (mut visits, now) = (Visits::new(Duration::ZERO), Instant::now());
         visits.begin(now, PROCESS, 2);
-        visits.take_due(now);
-        visits.extend(now, PROCESS);
-        assert_eq!(visits.take_due(now), [(PROCESS, 2)]);
+        for failures in 0..=DOUBLINGS_MAX {
+            assert_eq!(visits.take_due(now), [(PROCESS, 2)]);
+            assert_eq!(visits.fail(now, PROCESS), failures == DOUBLINGS_MAX);
+        }
         visits.cancel(PROCESS);
-        visits.extend(now, PROCESS);
+        assert!(visits.is_cancelled(PROCESS) && !visits.fail(now, PROCESS));
         assert_eq!(visits.take_due(now), []);
     }
 }
