@@ -10,7 +10,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
 use holon_api::request::RunSpec;
 use holon_api::{ApiError, ProcessId};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -39,12 +39,17 @@ pub(crate) fn start(
         return Err(cant("a login needs three standard streams, and takes no options"));
     }
     let turn = jobs.login_turns.of(account.uid);
-    let _turn = turn.lock();
-    if let Some(record) = shared_job(jobs, account.uid) {
-        if let Some(process) = join(jobs, &record, spec.clone(), &account, &fds)? {
+    let mut held = turn.lock();
+    let mut ending = None;
+    // Another login may have replaced a job that was ending.
+    while let Some(record) = shared_job(jobs, account.uid).filter(|it| Some(it.job) != ending) {
+        // A login that waits for a file system must not hold up the others.
+        let attempt = || join(jobs, &record, spec.clone(), &account, &fds);
+        if let Some(process) = MutexGuard::unlocked(&mut held, attempt)? {
             // Nothing is relayed, and the login learns its exit status without the daemon.
             return Ok(Started { process, session: 0 });
         }
+        ending = Some(record.job);
     }
     start::start(jobs, spec, account, client, fds)
 }
