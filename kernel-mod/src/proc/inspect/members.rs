@@ -48,9 +48,9 @@ pub(crate) fn snapshot(
     is_away: IsAway,
 ) -> Result<ProcessTree> {
     let requester = match cause {
-        Cause::Requested { by } | Cause::Balancing { owner: by, .. } | Cause::Relocation { by } => {
-            Some(by)
-        }
+        Cause::Requested { by, .. }
+        | Cause::Balancing { owner: by, .. }
+        | Cause::Relocation { by } => Some(by),
         Cause::Homeward => None,
     };
     let is_automatic = matches!(cause, Cause::Balancing { .. });
@@ -64,7 +64,7 @@ pub(crate) fn snapshot(
         former_group,
         is_automatic,
         lacks_forwarding: lacks_forwarding(cause, home),
-        takes_removed_directories: cause == Cause::Homeward && !is_older(home),
+        returns_home: !is_at_home && leads_to(cause, home) && !is_older(home),
         is_relocation,
         is_at_home,
         is_balanced,
@@ -107,6 +107,17 @@ pub(crate) fn snapshot(
 fn is_older(slot: Slot) -> bool {
     Some(slot) != net::own_slot()
         && net::peer(slot).is_some_and(|(_, info, _)| info.module_version < FORWARDING_VERSION)
+}
+
+/// An inspection assumes the home, since that is where a drain sends a guest.
+fn leads_to(cause: Cause, home: Slot) -> bool {
+    match cause {
+        Cause::Requested { target, .. } | Cause::Balancing { target, .. } => {
+            target.is_none_or(|target| target == home)
+        }
+        Cause::Homeward => true,
+        Cause::Relocation { .. } => false,
+    }
 }
 
 fn lacks_forwarding(cause: Cause, home: Slot) -> bool {

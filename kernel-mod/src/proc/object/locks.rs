@@ -23,6 +23,7 @@ use super::fd::handle;
 use crate::{
     fs::{lock_owner, LockRef},
     proc::types::{
+        file::is_proxy,
         outcome::Obstacles,
         tree::{Member, ProcessTree},
     },
@@ -50,8 +51,12 @@ fn blocker(tree: &ProcessTree, member: &Member, file: &FileRef, locks: Locks) ->
     Some(match () {
         () if locks.has(Locks::LEASE) => Fact::FileLease,
         () if tree.lacks_forwarding => Fact::LockBalanced,
-        () if !is_regular || !handle::can_share(tree, member, file) => Fact::LockedKind,
         () if locks.has(Locks::FIXED_OWNER) => Fact::LockedKind,
+        // Locks on forwarded files and on directories can follow a process only to its home.
+        () if is_proxy(file) && tree.returns_home => return None,
+        () if is_proxy(file) => Fact::LockedShared,
+        () if handle::is_directory_of_home(file) && tree.returns_home => return None,
+        () if !is_regular || !handle::can_share(tree, member, file) => Fact::LockedKind,
         () if tree.is_used_outside(file) => Fact::LockedShared,
         // The lock keeps this open file, which would then count as a writer on another node.
         () if file.describe().writable && tree.has_outside_storer(file) != Ok(false) => {
@@ -75,6 +80,7 @@ pub(crate) fn detach(member: &Member, all: &mut Vec<(GlobalPid, Detached)>) -> R
     // This includes files without a lock: the process may take one on the target, before its task
     // on this node has closed the file.
     for Fd { file, .. } in &snapshot.outline.fds {
+        let file = &file.lock_file();
         all.try_reserve(1)?;
         if client::open_of(file).is_some_and(|it| it.detach_locks(task.lock_owner(), process.pid.0))
         {

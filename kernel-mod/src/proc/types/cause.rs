@@ -5,12 +5,12 @@ use netproto::Slot;
 /// The UID that may move any process.
 pub(crate) const ROOT: u32 = 0;
 
-/// What has started a migration.
+/// What has started a migration. A mere inspection has no `target`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The user with this UID has requested it.
-    Requested { by: u32 },
-    /// The balancer has chosen it, with the rights of this user. A mere inspection has no target.
+    Requested { by: u32, target: Option<Slot> },
+    /// The balancer has chosen it, with the rights of this user.
     Balancing { owner: u32, target: Option<Slot> },
     /// The process can continue only on its job's home. Unlike other moves, this one may take
     /// writable file mappings along.

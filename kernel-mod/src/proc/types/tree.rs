@@ -43,8 +43,9 @@ pub(crate) struct ProcessTree {
     /// The move is automatic, and its target or the home is too old to forward a balanced job's
     /// calls on sockets, locks and the like. Each such call would bring the tree back.
     pub(crate) lacks_forwarding: bool,
-    /// The target is the home, and can find a working directory that has been removed.
-    pub(crate) takes_removed_directories: bool,
+    /// The target is the home, and recent enough to take back what no other node can: a removed
+    /// working directory, and locks on forwarded files and directories.
+    pub(crate) returns_home: bool,
     /// The target becomes the job's home, so nothing may stay behind.
     pub(crate) is_relocation: bool,
     /// A problem with the structure of the tree, and the descendant that it concerns.
