@@ -123,8 +123,9 @@ fn return_events(cluster: &Cluster, job: u32) -> Result<Vec<Event>> {
     Ok(events)
 }
 
-fn describe(Event { kind, reason, .. }: &Event) -> String {
-    reason.as_ref().map_or_else(|| kind.clone(), |reason| format!("{kind}: {reason}"))
+fn describe(Event { kind, reason, object, .. }: &Event) -> String {
+    let object = object.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
+    reason.as_ref().map_or_else(|| kind.clone(), |reason| format!("{kind}: {reason}{object}"))
 }
 
 #[cfg(test)]

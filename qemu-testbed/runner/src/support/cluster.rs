@@ -58,6 +58,8 @@ pub(crate) struct Event {
     /// The name of the target node.
     pub to: Option<String>,
     pub reason: Option<String>,
+    /// The command and the file of a system call.
+    pub object: Option<String>,
     /// How long the process was frozen.
     pub freeze_us: Option<u64>,
     /// The duration of the whole move.
