@@ -140,12 +140,19 @@ pub(crate) enum InitRequest {
 /// A signal for the process that a proxy stands for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[derive(zerocopy::FromBytes, zerocopy::IntoBytes, zerocopy::Immutable)]
+#[repr(C)]
 pub(crate) struct Received {
     /// The PID of both.
     pub(crate) pid: i32,
     pub(crate) signal: i32,
-    /// This is 0 for `SIGKILL` and `SIGSTOP`, which a proxy cannot catch.
+    /// This and the rest are 0 for `SIGKILL` and `SIGSTOP`, which a proxy cannot catch.
     pub(crate) sender_uid: u32,
+    pub(crate) sender_pid: u32,
+    /// `si_code`.
+    pub(crate) code: i32,
+    /// The value of a queued signal.
+    pub(crate) value: [u32; 2],
 }
 
 /// What a proxy shows of a process on another node.

@@ -27,21 +27,10 @@ use std::convert::Infallible;
 use std::ffi::CString;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
+use zerocopy::IntoBytes;
 
 /// How long the PID of a proxy that has yielded is left free.
 const YIELD_TIME: Duration = Duration::from_secs(10);
-
-impl Received {
-    fn to_bytes(self) -> [u8; 12] {
-        let Self { pid, signal, sender_uid } = self;
-        zerocopy::transmute!([pid.cast_unsigned(), signal.cast_unsigned(), sender_uid])
-    }
-
-    fn from_bytes(bytes: [u8; 12]) -> Self {
-        let [pid, signal, sender_uid]: [u32; 3] = zerocopy::transmute!(bytes);
-        Self { pid: pid.cast_signed(), signal: signal.cast_signed(), sender_uid }
-    }
-}
 
 /// The proxies of one job. All are children of the init.
 pub(super) struct Proxies {
@@ -65,8 +54,9 @@ impl Proxies {
 
     /// The next signal that a proxy has reported.
     pub(super) fn next_report(&self) -> Option<Received> {
-        let mut bytes = [0; 12];
-        (read(&self.reports.0, &mut bytes) == Ok(bytes.len())).then(|| Received::from_bytes(bytes))
+        let mut report = Received::default();
+        let len = read(&self.reports.0, report.as_mut_bytes());
+        (len == Ok(size_of::<Received>())).then_some(report)
     }
 
     /// Creates and removes proxies so that they match `wanted`.
@@ -150,12 +140,16 @@ fn serve(process: &Proxied, reports: &OwnedFd) -> nix::Result<Infallible> {
             std::process::exit(0);
         }
         if is_from_job(info.ssi_pid) {
-            // The caller of `sigqueue` can claim any UID.
-            let is_verified = matches!(info.ssi_code, libc::SI_USER | libc::SI_TKILL);
-            let sender_uid = if is_verified { info.ssi_uid } else { process.uid };
-            let received = Received { pid: process.pid, signal, sender_uid };
+            let received = Received {
+                pid: process.pid,
+                signal,
+                sender_uid: info.ssi_uid,
+                sender_pid: info.ssi_pid,
+                code: info.ssi_code,
+                value: zerocopy::transmute!(info.ssi_ptr),
+            };
             // If the pipe is full the signal is lost, as it is when a signal queue overflows.
-            let _ = write(reports, &received.to_bytes());
+            let _ = write(reports, received.as_bytes());
         }
     }
 }
@@ -180,11 +174,11 @@ mod tests {
     fn reports_arrive_in_order() {
         let proxies = Proxies::new().expect("a pipe");
         let sent = [
-            Received { pid: 4_000_000, signal: 64, sender_uid: 1000 },
+            Received { pid: 4_000_000, signal: 64, value: [1, 2], ..Received::default() },
             Received { pid: 2, signal: 1, ..Received::default() },
         ];
         for report in sent {
-            write(&proxies.reports.1, &report.to_bytes()).expect("written");
+            write(&proxies.reports.1, report.as_bytes()).expect("written");
         }
         assert_eq!(std::iter::from_fn(|| proxies.next_report()).collect::<Vec<_>>(), sent);
     }
