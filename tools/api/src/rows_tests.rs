@@ -55,6 +55,7 @@ fn event_list_has_only_what_applies() {
         from: Some("node1".into()),
         to: Some("node2".into()),
         reason: None,
+        object: None,
         freeze_us: Some(900),
         total_us: Some(12_000),
         seq: 7,

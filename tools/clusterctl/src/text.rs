@@ -130,6 +130,7 @@ mod tests {
             from: Some("node1".into()),
             to: Some("node2".into()),
             reason: None,
+            object: None,
             freeze_us: Some(1250),
             total_us: Some(99_900),
             seq: 1,
