@@ -120,7 +120,6 @@ impl Calls {
         mode: WaitPolicy,
     ) -> Result<ReplyData> {
         let rpc = self.send(request, data, OnReply::Plain)?;
-        kapi::task::load::charge_request();
         let reply = if mode == WaitPolicy::Interruptible {
             match rpc.wait_or_cancel(|| cancel(request, RequestId(rpc.id))) {
                 (Some(Err(Errno::EINTR)), true) => return Err(Errno::ERESTARTSYS),
@@ -160,6 +159,11 @@ impl Calls {
         let (op, flags) = (Op::OPEN_REF, Flags::default());
         let request = RequestArgs { session, file, op, flags, arg0: 0, arg1: 0 };
         self.start(request, OnReply::Open(file))
+    }
+
+    /// Sends an [`Op::REOPEN`], whose reply brings a reference too.
+    pub(super) fn reopen(&self, request: RequestArgs) -> Result<Pending<'_>> {
+        self.start(request, OnReply::Open(FileId(request.arg1)))
     }
 
     fn start(&self, request: RequestArgs, on_reply: OnReply) -> Result<Pending<'_>> {

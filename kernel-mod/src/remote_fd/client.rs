@@ -1,36 +1,42 @@
-//! The client side: the operations of proxy files, and their cached poll state.
+//! The client side: a reference to a remote file, with its cached poll state and status flags.
 
 use alloc::sync::{Arc, Weak};
-use core::sync::atomic::{AtomicU32, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use kapi::{
-    alloc::{shared, zeroed_vec},
-    chardev::{Blocking, PollTable},
+    alloc::shared,
+    chardev::PollTable,
     fd::{
-        io::{ioctl_arg, At, Info, IoctlArg, Kind},
-        proxy::{sigpipe, wake_poll, Buffers, Operations},
+        file_ref::FileRef,
+        io::{At, Info, Kind},
+        proxy::{has_pollers, wake_poll, Blocking, Buffers},
     },
     lock_class,
-    net::socket::{Call, Outcome},
-    uaccess::UserSlice,
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::file::{Event, Flags, Op, Status},
+    msg::file::{Event, Flags, Op, CONTROL_VERSION},
     FileId, JobId, Slot,
 };
-use sched_migrate::{guard::O_ASYNC, table::Table};
+use sched_migrate::{
+    guard::{files::O_NONBLOCK, O_ASYNC},
+    table::Table,
+};
 
 use super::{
     calls::{self, Pending, ReplyData, RequestArgs, WaitPolicy},
     counters,
-    hooks::{self, TerminalId},
+    hooks::TerminalId,
     state::{files, FILES},
 };
-use crate::net::session::Session;
+use crate::net::{self, session::Session};
 
+/// Among the flags of a file: `O_NONBLOCK` has been changed on a proxy, and not on the file itself.
+pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
+
+const AF_UNIX: u32 = 1;
 /// `EPOLLERR` and `EPOLLHUP`.
 const DEAD: u32 = 0x0018;
 /// The bits of a poll mask that are events, as opposed to the flags of an epoll entry.
@@ -87,7 +93,7 @@ impl Clients {
     pub(super) fn wake_signalling(&self) {
         self.for_each(|client| {
             if client.info.flags & O_ASYNC != 0 {
-                let armed = core::mem::take(&mut client.poll_state.lock().armed);
+                let armed = core::mem::take(&mut client.state.lock().armed);
                 wake_poll(&client.queue, armed & EVENTS);
             }
         });
@@ -121,7 +127,7 @@ pub(super) struct PollReply {
     pub(super) is_abandoned: bool,
 }
 
-struct PollState {
+struct State {
     /// The ready events, according to the last reply or event.
     mask: u32,
     /// The events that the holder will report. It reports only once, which resets this to 0.
@@ -130,30 +136,43 @@ struct PollState {
     /// was ready. That only puts the entry on the ready list, and `epoll_wait` polls it again.
     is_for_restore: bool,
     lost: bool,
+    /// The status flags that the holder has last reported, or those of the import.
+    flags: u32,
 }
 
 /// A file of another node, with one reference to it there.
 pub(super) struct Client {
     pub(super) session: Session,
     pub(super) file: FileId,
-    info: Info,
+    pub(super) info: Info,
+    pub(super) has_old_holder: bool,
+    /// The open file may have users other than this proxy.
+    pub(super) is_shared: AtomicBool,
     /// The job that uses it, or 0.
     job: AtomicU32,
     queue: WaitQueue,
-    poll_state: SpinLock<PollState>,
+    state: SpinLock<State>,
 }
 
 impl Client {
     /// Takes over a reference that this node has.
     pub(super) fn new(session: Session, file: FileId, info: Info) -> Result<Arc<Self>> {
-        let state = PollState { mask: 0, armed: 0, is_for_restore: false, lost: false };
+        let state =
+            State { mask: 0, armed: 0, is_for_restore: false, lost: false, flags: info.flags };
         let made = WaitQueue::new()
             .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), state)?)));
         match made {
             // If the allocation fails, the drop releases the reference.
-            Ok((queue, state)) => {
-                shared(Self { session, file, info, job: 0.into(), queue, poll_state: state })
-            }
+            Ok((queue, state)) => shared(Self {
+                session,
+                file,
+                info,
+                has_old_holder: is_old(session),
+                is_shared: false.into(),
+                job: 0.into(),
+                queue,
+                state,
+            }),
             Err(errno) => {
                 calls::close(session, file);
                 Err(errno)
@@ -167,7 +186,7 @@ impl Client {
 
     /// Handles the reply to a poll. Runs on the driver thread, in order with the file's events.
     pub(super) fn handle_poll_reply(&self, polled: PollReply) {
-        let mut state = self.poll_state.lock();
+        let mut state = self.state.lock();
         state.mask = polled.mask;
         state.armed |= polled.events;
         drop(state);
@@ -177,7 +196,7 @@ impl Client {
     }
 
     fn handle_event(&self, mask: u32) {
-        let mut state = self.poll_state.lock();
+        let mut state = self.state.lock();
         state.mask = mask;
         let armed = core::mem::take(&mut state.armed);
         drop(state);
@@ -186,7 +205,7 @@ impl Client {
     }
 
     fn mark_lost(&self) {
-        self.poll_state.lock().lost = true;
+        self.state.lock().lost = true;
         wake_poll(&self.queue, DEAD);
     }
 
@@ -199,19 +218,19 @@ impl Client {
     }
 
     /// Releases the reference before the drop. Returns whether it still had one.
-    fn close_early(&self) -> bool {
-        let had_one = !core::mem::replace(&mut self.poll_state.lock().lost, true);
+    pub(super) fn close_early(&self) -> bool {
+        let had_one = !core::mem::replace(&mut self.state.lock().lost, true);
         if had_one {
             calls::close(self.session, self.file);
         }
         had_one
     }
 
-    fn is_lost(&self) -> bool {
-        self.poll_state.lock().lost
+    pub(super) fn is_lost(&self) -> bool {
+        self.state.lock().lost
     }
 
-    fn request(&self, op: Op, arg0: u64, arg1: u64) -> RequestArgs {
+    pub(super) fn request(&self, op: Op, arg0: u64, arg1: u64) -> RequestArgs {
         RequestArgs {
             session: self.session,
             file: self.file,
@@ -241,12 +260,29 @@ impl Client {
         }
     }
 
-    fn terminal(&self) -> Option<TerminalId> {
+    pub(super) fn terminal(&self) -> Option<TerminalId> {
         (self.info.kind == Kind::Terminal).then_some((self.session.slot, self.info.rdev))
     }
 
-    fn is_seekable(&self) -> bool {
+    pub(super) fn is_seekable(&self) -> bool {
         matches!(self.info.kind, Kind::Regular | Kind::Deleted)
+    }
+
+    pub(super) fn is_pipe(&self) -> bool {
+        matches!(self.info.kind, Kind::Pipe | Kind::Fifo)
+    }
+
+    /// Whether a proxy with these flags has an `O_NONBLOCK` that the holder has not been told of.
+    pub(super) fn has_own_nonblock(&self, flags: impl FnOnce() -> u32) -> bool {
+        let state = self.state.lock();
+        (state.flags ^ flags()) & (O_NONBLOCK | NONBLOCK_CHANGED) != 0
+    }
+
+    /// Gives the proxy the flags that the holder has reported.
+    pub(super) fn adopt_flags(&self, proxy: &FileRef, flags: u32) {
+        let mut state = self.state.lock();
+        state.flags = flags & !NONBLOCK_CHANGED;
+        proxy.set_flags(flags);
     }
 
     /// One request of a longer read or write.
@@ -263,13 +299,16 @@ impl Client {
             At::Offset(offset) => offset.wrapping_add(done as u64),
         };
         let mut request = self.request(op, len as u64, offset);
-        if blocking == Blocking::DontWait {
+        let flags = || if blocking.is_nowait { O_NONBLOCK } else { 0 };
+        if blocking.follows_holder && !self.has_old_holder && !self.has_own_nonblock(flags) {
+            request.flags = Flags::AS_FILE;
+        } else if blocking.is_nowait {
             request.flags = Flags::NOWAIT;
         }
         request
     }
 
-    fn read_chunk(
+    pub(super) fn read_chunk(
         &self,
         to: &mut Buffers<'_>,
         at: At,
@@ -292,7 +331,13 @@ impl Client {
         }
     }
 
-    fn write_chunk(&self, data: &[u8], at: At, done: usize, blocking: Blocking) -> Result<usize> {
+    pub(super) fn write_chunk(
+        &self,
+        data: &[u8],
+        at: At,
+        done: usize,
+        blocking: Blocking,
+    ) -> Result<usize> {
         let request = self.chunk_request(Op::WRITE, data.len(), at, done, blocking);
         let (len, _) = self.call(request, data, WaitPolicy::Interruptible)?;
         usize::try_from(len).ok().filter(|len| *len <= data.len()).ok_or(Errno::EPROTO)
@@ -304,8 +349,34 @@ impl Client {
 
     /// Sends the poll that adding the file to a restored epoll instance will need.
     pub(super) fn prefetch_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
-        self.poll_state.lock().is_for_restore = true;
+        self.state.lock().is_for_restore = true;
         self.send_poll(events)
+    }
+
+    pub(super) fn poll(self: &Arc<Self>, table: &PollTable<'_>, events: u32) -> u32 {
+        table.register(&self.queue);
+        // A poll that does not wait would miss data whose event is still on its way. Programs
+        // expect such a delay from a network, but not from a pipe or a Unix socket.
+        let is_unix = self.info.kind == Kind::Socket && self.info.rdev >> 16 == AF_UNIX;
+        let must_ask = (self.is_pipe() || is_unix) && !has_pollers(&self.queue);
+        let mut state = self.state.lock();
+        // The holder reports when a file becomes ready, but not when it ceases to be.
+        let may_be_stale = core::mem::take(&mut state.is_for_restore);
+        let known =
+            state.armed & events == events && (may_be_stale || state.mask & (events | DEAD) == 0);
+        // The signal of a file with `O_ASYNC` can overtake the event.
+        let known = known && !must_ask && self.info.flags & O_ASYNC == 0;
+        let lost = state.lost;
+        drop(state);
+        if !known && !lost && !self.poll_now(events) {
+            return 0;
+        }
+        let state = self.state.lock();
+        if state.lost {
+            DEAD
+        } else {
+            state.mask
+        }
     }
 
     /// Asks the holder what is ready. Returns false if a signal has ended the wait.
@@ -318,6 +389,11 @@ impl Client {
     }
 }
 
+#[inline(never)]
+fn is_old(holder: Session) -> bool {
+    net::peer(holder.slot).is_none_or(|(_, info, _)| info.module_version < CONTROL_VERSION)
+}
+
 impl Drop for Client {
     fn drop(&mut self) {
         if let Some(files) = FILES.get() {
@@ -327,200 +403,4 @@ impl Drop for Client {
             calls::close(self.session, self.file);
         }
     }
-}
-
-/// The result of a transfer that has failed after `done` bytes. A partial count hides the error.
-fn partial_result(done: usize, errno: Errno) -> Result<usize> {
-    if done == 0 {
-        Err(errno)
-    } else {
-        Ok(done)
-    }
-}
-
-/// A proxy file's reference to its [`Client`].
-pub(super) struct ProxyFile(pub(super) Arc<Client>);
-
-impl Drop for ProxyFile {
-    fn drop(&mut self) {
-        if let (Some(terminal), Ok(hooks)) = (self.0.terminal(), hooks::process()) {
-            (hooks.terminal_release)(terminal, &|| self.close_and_wait());
-        }
-    }
-}
-
-impl Operations for ProxyFile {
-    fn read(&self, to: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
-        self.0.terminal().map_or(Ok(()), |it| (hooks::process()?.terminal_read)(it))?;
-        let mut done = 0;
-        while !to.is_empty() {
-            let wanted = to.len().min(CHUNK_LEN_MAX);
-            match self.0.read_chunk(to, at, done, blocking) {
-                Ok(len) => {
-                    done += len;
-                    if len < wanted || !self.0.is_seekable() {
-                        break;
-                    }
-                }
-                Err(errno) => return partial_result(done, errno),
-            }
-        }
-        Ok(done)
-    }
-
-    fn write(&self, from: &mut Buffers<'_>, at: At, blocking: Blocking) -> Result<usize> {
-        self.0.terminal().map_or(Ok(()), |it| (hooks::process()?.terminal_write)(it))?;
-        // The reader may open a file next, and must see the writer's stores through mappings.
-        kapi::fs::client::flush_writes()?;
-        let mut done = 0;
-        let mut buffer = zeroed_vec(from.len().min(CHUNK_LEN_MAX))?;
-        while !from.is_empty() {
-            let len = from.len().min(CHUNK_LEN_MAX);
-            let chunk = &mut buffer[..len];
-            if from.take(chunk) != len {
-                return partial_result(done, Errno::EFAULT);
-            }
-            match self.0.write_chunk(chunk, at, done, blocking) {
-                Ok(written) => {
-                    done += written;
-                    if written < len {
-                        break;
-                    }
-                }
-                Err(errno) => {
-                    if errno == Errno::EPIPE && matches!(self.0.info.kind, Kind::Pipe | Kind::Fifo)
-                    {
-                        sigpipe();
-                    }
-                    return partial_result(done, errno);
-                }
-            }
-        }
-        Ok(done)
-    }
-
-    fn poll(&self, table: &PollTable<'_>, events: u32) -> u32 {
-        let client = &self.0;
-        table.register(&client.queue);
-        let mut state = client.poll_state.lock();
-        // The holder reports when a file becomes ready, but not when it ceases to be.
-        let may_be_stale = core::mem::take(&mut state.is_for_restore);
-        let known =
-            state.armed & events == events && (may_be_stale || state.mask & (events | DEAD) == 0);
-        // The signal of a file with `O_ASYNC` can overtake the event.
-        let known = known && client.info.flags & O_ASYNC == 0;
-        let lost = state.lost;
-        drop(state);
-        if !known && !lost && !client.poll_now(events) {
-            return 0;
-        }
-        let state = client.poll_state.lock();
-        if state.lost {
-            DEAD
-        } else {
-            state.mask
-        }
-    }
-
-    fn ioctl(&self, cmd: u32, arg: u64) -> Result<u64> {
-        if self
-            .0
-            .terminal()
-            .map_or(Ok(false), |it| (hooks::process()?.terminal_ioctl)(it, cmd, arg))?
-        {
-            return Ok(0);
-        }
-        let request = self.0.request(Op::IOCTL, cmd.into(), 0);
-        match ioctl_arg(cmd).ok_or(Errno::ENOTTY)? {
-            IoctlArg::Number => self
-                .0
-                .call(RequestArgs { arg1: arg, ..request }, &[], WaitPolicy::Killable)
-                .map(|(value, _)| value),
-            IoctlArg::In(len) => {
-                let data = UserSlice::new(arg, len).read_all(len)?;
-                self.0.call(request, &data, WaitPolicy::Killable).map(|(value, _)| value)
-            }
-            IoctlArg::Out(len) => {
-                let (value, data) = self.0.call(request, &[], WaitPolicy::Killable)?;
-                if data.len() != len {
-                    return Err(Errno::EPROTO);
-                }
-                UserSlice::new(arg, len).write(&data).map(|()| value)
-            }
-        }
-    }
-
-    fn llseek(&self, offset: i64, whence: u32) -> Result<u64> {
-        let request = self.0.request(Op::LSEEK, offset as u64, whence.into());
-        self.0.call(request, &[], WaitPolicy::Killable).map(|(pos, _)| pos)
-    }
-
-    fn fsync(&self, data_only: bool) -> Result {
-        let request = self.0.request(Op::FSYNC, data_only.into(), 0);
-        self.0.call(request, &[], WaitPolicy::Killable).map(drop)
-    }
-
-    fn stat(&self) -> Result<Info> {
-        if !self.0.is_seekable() {
-            return Ok(self.0.info);
-        }
-        let (_, data) = self.0.call(self.0.request(Op::FSTAT, 0, 0), &[], WaitPolicy::Killable)?;
-        let (status, _) = Status::decode(&data).map_err(|_| Errno::EPROTO)?;
-        info_of(&status, self.0.info.flags)
-    }
-
-    fn socket_call(&self, call: Call<'_>) -> Result<Outcome> {
-        (files()?.sockets.call)(&self.0, call).map_err(|errno| match errno {
-            Errno::EIO if self.0.is_lost() => Errno::ECONNRESET,
-            other => other,
-        })
-    }
-
-    fn close_and_wait(&self) {
-        let Self(client) = self;
-        if !client.close_early() {
-            return;
-        }
-        // Messages about one file arrive in order, so any reply to this confirms the close.
-        let _ = files().and_then(|it| {
-            it.calls.call(client.request(Op::FSTAT, 0, 0), &[], WaitPolicy::Killable)
-        });
-    }
-
-    fn set_job(&self, job: u32) {
-        self.0.set_job(job);
-    }
-
-    fn location(&self) -> (u32, u64) {
-        (self.0.session.slot.get().into(), self.0.file.0)
-    }
-}
-
-/// Validates and converts the status that a holder has sent.
-pub(super) fn info_of(status: &Status, flags: u32) -> Result<Info> {
-    const TYPE: u32 = 0o170_000;
-    const TYPES: [u32; 3] = [0o010_000, 0o020_000, 0o100_000];
-    let kind = Kind::from_number(status.kind).ok_or(Errno::EPROTO)?;
-    // The kernel takes any inode with the mode of a socket for one of its socket file system.
-    let types = if kind == Kind::Socket { &[0o140_000] } else { &TYPES[..] };
-    if !types.contains(&(status.mode & TYPE)) || status.mode & !0o177_777 != 0 {
-        return Err(Errno::EPROTO);
-    }
-    Ok(Info {
-        kind,
-        flags,
-        readable: flags & 3 != 1,
-        writable: flags & 3 != 0,
-        can_serve: false,
-        mode: status.mode,
-        uid: status.uid,
-        gid: status.gid,
-        rdev: status.rdev,
-        dev: status.dev,
-        nlink: status.nlink,
-        blksize: status.blksize,
-        ino: status.ino,
-        size: status.size,
-        pos: 0,
-    })
 }

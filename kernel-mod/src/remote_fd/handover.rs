@@ -1,35 +1,28 @@
 //! Passes open files between nodes: one node exports a file, and another imports it by its ID.
 
-use alloc::{ffi::CString, sync::Arc, vec::Vec};
+use alloc::vec::Vec;
+use core::sync::atomic::Ordering;
 
 use kapi::{
-    alloc::{collected, shared},
+    alloc::collected,
     fd::{
-        file_ref::{FileRef, KIND_REGULAR},
+        file_ref::{FileRef, KIND_DIR, KIND_REGULAR},
         io::Kind,
         proxy,
     },
     wait::Mode,
     Errno, Result,
 };
-use netproto::{msg::file::Status, FileId, JobId, Slot};
-use sched_migrate::guard::O_ASYNC;
+use netproto::{FileId, JobId, Slot};
 
 use super::{
-    calls::{self, session_with},
-    client::{info_of, Client, ProxyFile},
+    calls::session_with,
+    client::NONBLOCK_CHANGED,
+    proxy_file::proxy_and_client,
     served_file::Traffic,
     state::{files, FILES},
 };
-use crate::net::{self, session::Session};
-
-/// The flags that a proxy has too. The numbers are `O_ACCMODE`, `O_APPEND` and `O_LARGEFILE`.
-const FLAGS: u32 = 0o003 | 0o2000 | 0o100_000 | O_NONBLOCK | O_ASYNC;
-const O_NONBLOCK: u32 = 0o4000;
-/// Among the flags of a file: `O_NONBLOCK` has been changed on a proxy, and not on the file itself.
-pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
-/// The maximum length of the name that a proxy file shows.
-const NAME_LEN_MAX: usize = 255;
+use crate::net;
 
 /// The reference that keeps the file available until the importer has its own.
 enum Reference {
@@ -67,6 +60,7 @@ impl Drop for ExportedFile {
 pub(crate) fn export_file(file: &FileRef) -> Result<ExportedFile> {
     let info = file.describe();
     if let Some(operations) = proxy::operations_of(file) {
+        operations.mark_shared();
         let (slot, id) = operations.location();
         let reference = Reference::Remote { _file: file.clone() };
         return Ok(ExportedFile { holder: slot_of(slot)?, file: FileId(id), reference });
@@ -74,6 +68,19 @@ pub(crate) fn export_file(file: &FileRef) -> Result<ExportedFile> {
     if !info.can_serve || info.kind == Kind::Remote {
         return Err(Errno::EOPNOTSUPP);
     }
+    serve(file)
+}
+
+/// Like [`export_file`], for a file that holonfs has open. A directory can be imported only here.
+pub(crate) fn export_home_file(file: &FileRef) -> Result<ExportedFile> {
+    if file.info().kind == KIND_DIR {
+        serve(file)
+    } else {
+        export_file(file)
+    }
+}
+
+fn serve(file: &FileRef) -> Result<ExportedFile> {
     let holder = net::own_slot().ok_or(Errno::ENOTCONN)?;
     let id = files()?.table.add(file, holder)?;
     Ok(ExportedFile { holder, file: id, reference: Reference::Served })
@@ -81,10 +88,8 @@ pub(crate) fn export_file(file: &FileRef) -> Result<ExportedFile> {
 
 /// Like [`export_file`], for an inotify instance of a job whose home is this node.
 pub(crate) fn export_inotify(file: &FileRef, job: JobId) -> Result<ExportedFile> {
-    let (holder, table) = (net::own_slot().ok_or(Errno::ENOTCONN)?, &files()?.table);
-    let exported =
-        ExportedFile { holder, file: table.add(file, holder)?, reference: Reference::Served };
-    table.get(exported.file.0).ok_or(Errno::EIO)?.set_watching_job(job);
+    let exported = serve(file)?;
+    files()?.table.get(exported.file.0).ok_or(Errno::EIO)?.set_watching_job(job);
     Ok(exported)
 }
 
@@ -93,10 +98,8 @@ pub(crate) fn export_inotify(file: &FileRef, job: JobId) -> Result<ExportedFile>
 pub(crate) fn flags_of(file: &FileRef) -> u32 {
     let flags = file.describe().flags;
     let proxy = proxy::operations_of(file).filter(|_| file.info().kind != KIND_REGULAR);
-    match proxy.and_then(|it| it.stat().ok()) {
-        Some(first) if (first.flags ^ flags) & (O_NONBLOCK | NONBLOCK_CHANGED) != 0 => {
-            flags | NONBLOCK_CHANGED
-        }
+    match proxy {
+        Some(it) if !file.is_proxy_alias() && it.has_own_nonblock(file) => flags | NONBLOCK_CHANGED,
         _ => flags,
     }
 }
@@ -133,10 +136,10 @@ pub(crate) fn import_files(all: &[FileImport]) -> Result<Vec<FileRef>> {
     polls.try_reserve_exact(all.iter().filter(|it| it.events != 0).count())?;
     let taken = collected(all.iter().zip(opens).map(|(import, open)| {
         let Some(open) = open else { return local(import) };
-        kapi::task::load::charge_request();
         let session = open.session;
         let (_, status) = open.wait(Mode::Killable)?;
         let (proxy, client) = proxy_and_client(session, import.file, &status, import.flags)?;
+        client.is_shared.store(true, Ordering::Relaxed);
         if import.events != 0 {
             polls.push(client.prefetch_poll(import.events)?);
         }
@@ -154,47 +157,4 @@ fn local(import: &FileImport) -> Result<FileRef> {
         served.file().set_flags(import.flags);
     }
     Ok(served.file().clone())
-}
-
-/// Makes a proxy from a file's encoded status and name. Takes over this node's reference to it.
-pub(super) fn make_proxy(
-    holder: Session,
-    file: FileId,
-    status: &[u8],
-    flags: u32,
-) -> Result<FileRef> {
-    proxy_and_client(holder, file, status, flags).map(|(proxy, _)| proxy)
-}
-
-#[inline(never)]
-fn proxy_and_client(
-    holder: Session,
-    file: FileId,
-    status: &[u8],
-    flags: u32,
-) -> Result<(FileRef, Arc<Client>)> {
-    let (mut info, name) = Status::decode(status)
-        .map_err(|_| Errno::EPROTO)
-        .and_then(|(status, name)| Ok((info_of(&status, flags & FLAGS)?, name_of(name)?)))
-        .inspect_err(|_| calls::close(holder, file))?;
-    info.flags |= flags & NONBLOCK_CHANGED;
-    let client = Client::new(holder, file, info)?;
-    client.set_job(crate::job::current_job().map_or(0, |(job, _)| job.0));
-    files()?.clients.add(&client)?;
-    if !holder.is_current() {
-        // The session ended before the client was listed.
-        return Err(Errno::EIO);
-    }
-    let proxy =
-        proxy::create(shared(ProxyFile(client.clone()))?, &info, &name, info.flags & FLAGS)?;
-    Ok((proxy, client))
-}
-
-fn name_of(bytes: &[u8]) -> Result<CString> {
-    let bytes = bytes.get(..bytes.len().min(NAME_LEN_MAX)).unwrap_or_default();
-    let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-    let mut name = Vec::new();
-    name.try_reserve_exact(end + 1)?;
-    name.extend_from_slice(&bytes[..end]);
-    CString::new(name).map_err(|_| Errno::EPROTO)
 }

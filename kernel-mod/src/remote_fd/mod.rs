@@ -6,7 +6,7 @@
 //!               |        +-----------FILE_REPLY-------------------------+
 //!               +-----------------FILE_EVENT (poll)---------------------+
 //! ```
-//! FireOn the *holder*, a [`served_file`] has a reference to the real file and queues its requests.
+//! On the *holder*, a [`served_file`] has a reference to the real file and queues its requests.
 //! It stays in the [`table`] while any node has a reference. `docs/internals/remote-files.md`
 //! explains how requests are parked instead of blocking a thread, and how references are passed on.
 
@@ -17,17 +17,20 @@ mod dispatch;
 mod handover;
 mod hooks;
 mod ioctl;
+mod proxy_file;
 mod request;
 mod served_file;
 mod server;
 mod socket;
 mod state;
 mod table;
+mod transfer;
 
 pub(crate) use calls::{call_node, WaitPolicy};
+pub(crate) use client::NONBLOCK_CHANGED;
 pub(crate) use handover::{
-    export_file, export_inotify, flags_of, import_file, import_files, ExportedFile, FileImport,
-    NONBLOCK_CHANGED,
+    export_file, export_home_file, export_inotify, flags_of, import_file, import_files,
+    ExportedFile, FileImport,
 };
 pub(crate) use hooks::{FsHooks, ProcessHooks, TerminalId};
 use kapi::{fd::io::WatchWorkers, module::Unloading, workqueue::WorkQueue, Result, WaitQueue};
@@ -36,6 +39,7 @@ pub(crate) use served_file::Traffic;
 pub(crate) use server::reply_from_worker;
 pub(crate) use socket::proxy::revoke_sockets;
 use state::{Files, FILES};
+pub(crate) use transfer::{End, Transfer};
 
 use crate::{base::subsystem::Subsystem, net::Down};
 

@@ -6,19 +6,34 @@ use kapi::{
     alloc::{copied_vec, zeroed_vec},
     clock,
     fd::{
+        control::{numbers::*, CONTROL_LEN_MAX},
         file_ref::FileRef,
-        io::{ioctl_arg, At, IoctlArg, IOCTL_LEN_MAX},
+        io::{ioctl_arg, At, IoctlArg, Kind, IOCTL_LEN_MAX},
     },
     Errno, Result,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::file::{Flags, Op, Request, Status},
-    JobId, Slot,
+    msg::file::{Control, Flags, Op, Request, Status},
+    FileId, JobId, Slot,
 };
+use sched_migrate::guard::files::FIONREAD;
 
 use super::{counters, hooks::SocketRequest, state::files};
-use crate::job::init_of;
+use crate::{job::init_of, net::session::Session};
+
+/// How soon an operation is attempted again that has found a pipe locked. No event reports that.
+const LOCKED_RETRY_NS: u64 = 5_000_000;
+
+// The numbers pass between the wire and the shims unchanged.
+const _: () = assert!(
+    Control::FLAGS.0 == KPI_CONTROL_FLAGS
+        && Control::PIPE_SIZE.0 == KPI_CONTROL_PIPE_SIZE
+        && Control::RESIZE_PIPE.0 == KPI_CONTROL_RESIZE_PIPE
+        && Control::PIPE_ROOM.0 == KPI_CONTROL_PIPE_ROOM
+        && Control::STAT.0 == KPI_CONTROL_STAT
+        && Control::STATFS.0 == KPI_CONTROL_STATFS
+);
 
 /// The readiness that a parked request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,11 +121,12 @@ pub(super) enum Step {
 /// A request and its progress.
 pub(super) struct QueuedRequest {
     pub(super) from: Slot,
+    session: Session,
     pub(super) header: Request,
     data: Vec<u8>,
     /// The number of bytes of `data` that have been written.
     done: usize,
-    /// When a read from a terminal times out.
+    /// When a read from a terminal times out, or a locked pipe is tried again.
     deadline_ns: Option<u64>,
     /// The state of an operation on a socket, which has its own data and timeout.
     socket: Option<Box<dyn SocketRequest>>,
@@ -128,6 +144,7 @@ impl QueuedRequest {
         };
         Ok(Self {
             from,
+            session: Session::with(from).ok_or(Errno::EIO)?,
             header,
             data,
             done: 0,
@@ -193,9 +210,10 @@ impl QueuedRequest {
         let Request { arg0, arg1, .. } = self.header;
         match self.header.op {
             Op::READ => self.read(file, watcher),
-            Op::IOCTL if file.is_inotify() => Step::Done(self.unread_events(file, watcher)),
             Op::WRITE => self.write(file),
-            Op::IOCTL => Step::Done(self.ioctl(file)),
+            Op::IOCTL => self.finish_or_retry(file, self.ioctl(file, watcher)),
+            Op::CONTROL => self.finish_or_retry(file, self.control(file)),
+            Op::REOPEN => self.finish_or_retry(file, self.reopen(file)),
             Op::LSEEK => {
                 let whence = u32::try_from(arg1).unwrap_or(u32::MAX);
                 Step::Done(Response::from_result(file.llseek(arg0 as i64, whence)))
@@ -235,14 +253,36 @@ impl QueuedRequest {
         }
     }
 
-    fn unread_events(&self, file: &FileRef, watcher: JobId) -> Response {
-        const FIONREAD: u64 = 0x541b;
-        let init = init_of(watcher).filter(|_| self.header.arg0 == FIONREAD).ok_or(Errno::ENOTTY);
-        let len = init.and_then(|init| file.inotify_unread(&init));
-        match len.and_then(|len| copied_vec(&(len as u32).to_ne_bytes())) {
-            Ok(data) => Response { result: 0, data },
+    fn finish_or_retry(&mut self, file: &FileRef, response: Result<Response>) -> Step {
+        let is_pipe = matches!(file.describe().kind, Kind::Pipe | Kind::Fifo);
+        Step::Done(match response {
+            Err(Errno::EAGAIN) if self.cancelled => Response::from_result(Err(Errno::EINTR)),
+            Err(Errno::EAGAIN) if is_pipe => {
+                self.deadline_ns = Some(clock::now_ns() + LOCKED_RETRY_NS);
+                return self.wait();
+            }
             Err(errno) => Response::from_result(Err(errno)),
+            Ok(response) => response,
+        })
+    }
+
+    #[inline(never)]
+    fn control(&self, file: &FileRef) -> Result<Response> {
+        let control = u32::try_from(self.header.arg0).map_err(|_| Errno::EOPNOTSUPP)?;
+        let mut out = [0; CONTROL_LEN_MAX];
+        let value = file.control(control, self.header.arg1, &mut out)?;
+        let has_data = matches!(Control(control), Control::STAT | Control::STATFS);
+        Ok(Response { result: value as i64, data: copied_vec(if has_data { &out } else { &[] })? })
+    }
+
+    #[inline(never)]
+    fn reopen(&self, file: &FileRef) -> Result<Response> {
+        let new = file.reopen_served(self.header.arg0 as u32)?;
+        let status = Response::status(&new, &[]);
+        if status.result == 0 {
+            files()?.table.add_as(&new, self.session.into(), FileId(self.header.arg1))?;
         }
+        Ok(status)
     }
 
     /// Whether a terminal's `VTIME` has expired. The first call starts that timer.
@@ -281,12 +321,14 @@ impl QueuedRequest {
         Step::Done(Response::from_result(result.map(|len| len as u64)))
     }
 
-    fn ioctl(&self, file: &FileRef) -> Response {
-        self.try_ioctl(file).unwrap_or_else(|errno| Response::from_result(Err(errno)))
-    }
-
-    fn try_ioctl(&self, file: &FileRef) -> Result<Response> {
+    #[inline(never)]
+    fn ioctl(&self, file: &FileRef, watcher: JobId) -> Result<Response> {
         let cmd = u32::try_from(self.header.arg0).map_err(|_| Errno::ENOTTY)?;
+        if cmd == FIONREAD && (file.is_inotify() || file.describe().kind == Kind::Terminal) {
+            let job = if file.is_inotify() { watcher } else { JobId(self.header.arg1 as u32) };
+            let len = file.unread(&init_of(job).ok_or(Errno::ENOTTY)?)?;
+            return Ok(Response { result: 0, data: copied_vec(&(len as u32).to_ne_bytes())? });
+        }
         let kind = ioctl_arg(cmd).ok_or(Errno::ENOTTY)?;
         let mut buffer = [0; IOCTL_LEN_MAX];
         if let IoctlArg::In(len) = kind {

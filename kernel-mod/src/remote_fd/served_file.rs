@@ -18,7 +18,7 @@ use kapi::{
     alloc::shared,
     clock,
     fd::{
-        file_ref::{FileRef, KIND_SOCKET},
+        file_ref::{FileRef, KIND_DIR, KIND_SOCKET},
         io::Watch,
         proxy,
     },
@@ -85,7 +85,8 @@ struct WorkerState {
 pub(super) struct ServedFile {
     id: FileId,
     file: FileRef,
-    is_socket: bool,
+    /// A `KIND_*` number.
+    kind: u32,
     /// For an inotify instance, the job in whose init it is read; otherwise 0.
     watching_job: AtomicU32,
     watch: Watch,
@@ -124,7 +125,7 @@ impl ServedFile {
         shared(Self {
             id,
             file: file.clone(),
-            is_socket: file.info().kind == KIND_SOCKET,
+            kind: file.info().kind,
             watching_job: 0.into(),
             watch: Watch::new(file, id.0)?,
             inbox: Mutex::new(lock_class!(c"holon-file-inbox"), Inbox::default())?,
@@ -141,12 +142,13 @@ impl ServedFile {
         self.watching_job.store(job.0, Ordering::Relaxed);
     }
 
-    /// Whether other nodes may ask for this. A proxy is in the table only to keep its file open,
-    /// and a socket is used only through requests that carry the caller's credentials.
+    /// Whether other nodes may ask for this. A proxy or directory is in the table only to be kept
+    /// open, and a socket's data is used only through requests that carry the caller's credentials.
     pub(super) fn supports(&self, op: Op) -> bool {
         match () {
-            () if proxy::operations_of(&self.file).is_some() => false,
-            () if self.is_socket => matches!(op, Op::SOCKET | Op::POLL | Op::FSTAT),
+            () if proxy::operations_of(&self.file).is_some() || self.kind == KIND_DIR => false,
+            () if op == Op::CONTROL => true,
+            () if self.kind == KIND_SOCKET => matches!(op, Op::SOCKET | Op::POLL | Op::FSTAT),
             () if self.file.is_inotify() => {
                 matches!(op, Op::READ | Op::POLL | Op::IOCTL | Op::FSTAT)
             }
@@ -157,6 +159,11 @@ impl ServedFile {
     /// Makes the worker look at the requests again.
     pub(super) fn kick(&self) {
         self.watch.kick();
+    }
+
+    /// Records that its last reference has been released.
+    pub(super) fn begin_close(&self) {
+        self.watch.begin_close();
     }
 
     pub(super) fn traffic(&self) -> Traffic {

@@ -3,11 +3,12 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use kapi::{wait::Mode, Errno, Result};
+use kapi::{fd::io::Watch, wait::Mode, Errno, Result};
 use netproto::{
     msg::file::{Cancel, Event, Flags, Op, Ref, Reply, Request},
     FileId, Kind, Lane, SendError, Slot,
 };
+use sched_migrate::guard::files::O_NONBLOCK;
 
 use super::{
     counters, hooks,
@@ -31,12 +32,18 @@ pub(super) fn handle_request(files: &'static Files, from: Slot, request: Request
     }
 }
 
-fn accept(files: &'static Files, from: Slot, header: Request, data: &[u8]) -> Result {
-    if header.flags != Flags::default() && header.flags != Flags::NOWAIT {
+fn accept(files: &'static Files, from: Slot, mut header: Request, data: &[u8]) -> Result {
+    if ![Flags::default(), Flags::NOWAIT, Flags::AS_FILE].contains(&header.flags) {
         return Err(Errno::EINVAL);
     }
     if header.op == Op::OPEN_REF {
         return open(files, from, header);
+    }
+    if header.op == Op::AWAIT_CLOSE {
+        return reply_from_worker(from, header, move || {
+            Watch::await_close(header.file.0);
+            Ok((0, Vec::new()))
+        });
     }
     if header.op == Op::SOCKET && header.file == FileId(0) {
         return (files.sockets.create)(from, header, data);
@@ -57,6 +64,9 @@ fn accept(files: &'static Files, from: Slot, header: Request, data: &[u8]) -> Re
     let served = files.table.held_by(header.file, from).ok_or(Errno::ESTALE)?;
     if !served.supports(header.op) {
         return Err(Errno::EOPNOTSUPP);
+    }
+    if header.flags == Flags::AS_FILE && served.file().describe().flags & O_NONBLOCK != 0 {
+        header.flags = Flags::NOWAIT;
     }
     served.push(QueuedRequest::new(from, header, data)?)
 }

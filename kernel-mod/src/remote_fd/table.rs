@@ -70,9 +70,15 @@ impl Inner {
         if !entry.refs.is_empty() {
             return None;
         }
+        entry.served.begin_close();
         self.by_file.remove(entry.served.file().identity());
         self.by_id.remove(id)
     }
+}
+
+/// An ID for a file. It cannot be guessed, and 64 bits make a collision unlikely enough.
+pub(super) fn random_id() -> FileId {
+    FileId(u64::from_ne_bytes(clock::random()))
 }
 
 /// The served files by their IDs, which are random and never 0.
@@ -104,7 +110,17 @@ impl ServedFiles {
 
     /// Serves a file, with a reference for `user`. A file that is already served keeps its ID.
     pub(super) fn add(&self, file: &FileRef, user: impl Into<Recipient>) -> Result<FileId> {
-        let (mut inner, user) = (self.inner.lock(), user.into());
+        self.add_as(file, user.into(), random_id())
+    }
+
+    /// Like [`Self::add`], with the ID for a file that is not served yet.
+    pub(super) fn add_as(
+        &self,
+        file: &FileRef,
+        user: Recipient,
+        FileId(id): FileId,
+    ) -> Result<FileId> {
+        let mut inner = self.inner.lock();
         // The end of the session may already have been handled, so the reference would leak.
         if user.has_ended() {
             return Err(Errno::EIO);
@@ -117,12 +133,9 @@ impl ServedFiles {
         if inner.by_id.len() >= FILES_MAX {
             return Err(Errno::ENOSPC);
         }
-        let id = loop {
-            let id = u64::from_ne_bytes(clock::random());
-            if id != 0 && inner.by_id.get(id).is_none() {
-                break id;
-            }
-        };
+        if id == 0 || inner.by_id.get(id).is_some() {
+            return Err(Errno::EEXIST);
+        }
         let mut entry = Entry { served: ServedFile::new(file, FileId(id))?, refs: Vec::new() };
         entry.acquire(slot)?;
         inner.by_id.reserve(1)?;

@@ -23,7 +23,7 @@ impl Op {
     /// Returns the ready events among `arg0`. An [`Event`] follows when others become ready.
     pub const POLL: Self = Self(4);
     /// Runs the ioctl `arg0`. An integer argument is in `arg1`. A structure is passed as the data
-    /// of the request and the reply.
+    /// of the request and the reply. For `FIONREAD`, `arg1` is the job of the caller.
     pub const IOCTL: Self = Self(5);
     /// Seeks by the signed offset `arg0` with whence `arg1`. Returns the new position.
     pub const LSEEK: Self = Self(6);
@@ -47,6 +47,40 @@ impl Op {
     pub const DELEGATE_FOREGROUND: Self = Self(14);
     /// Likewise: sends `SIGTTIN` or `SIGTTOU` (`arg1`) to the rest of the surrogate's group.
     pub const STOP_GROUP: Self = Self(15);
+    /// For file 0, since version 9: by how many ns the tick counter is ahead of the monotonic clock
+    /// of the job in the upper half of `arg0`. The data of the reply is a little-endian `i64`.
+    pub const TICKS: Self = Self(48);
+    /// Executes the [`Control`] `arg0` with the argument `arg1`.
+    pub const CONTROL: Self = Self(16);
+    /// Opens the file again with the flags `arg0`, and serves the new open file under the unused ID
+    /// `arg1`. The reply is that of [`Self::OPEN_REF`].
+    pub const REOPEN: Self = Self(17);
+    /// Replies once the file has been closed, if the last reference to it has been released.
+    pub const AWAIT_CLOSE: Self = Self(18);
+}
+
+/// The cluster version that has added [`Op::CONTROL`], [`Op::REOPEN`], [`Op::AWAIT_CLOSE`] and
+/// [`Flags::AS_FILE`].
+pub const CONTROL_VERSION: u32 = 9;
+
+/// An operation that the kernel implements outside of a file's own operations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Control(pub u32);
+
+impl Control {
+    /// Sets the status flags in the upper half of the argument to their values in the lower half.
+    /// Returns all flags.
+    pub const FLAGS: Self = Self(1);
+    /// As `F_GETPIPE_SZ`.
+    pub const PIPE_SIZE: Self = Self(2);
+    /// As `F_SETPIPE_SZ`, without privileges.
+    pub const RESIZE_PIPE: Self = Self(3);
+    /// Returns how many bytes a pipe can take at once, or `-EPIPE`.
+    pub const PIPE_ROOM: Self = Self(4);
+    /// The data of the reply begins with a `struct stat` of x86-64.
+    pub const STAT: Self = Self(5);
+    /// The same with a `struct statfs`.
+    pub const STATFS: Self = Self(6);
 }
 
 /// A controlling terminal.
@@ -92,6 +126,8 @@ pub struct Flags(pub u16);
 impl Flags {
     /// The operation must not block.
     pub const NOWAIT: Self = Self(1);
+    /// It must not block if the open file has `O_NONBLOCK`.
+    pub const AS_FILE: Self = Self(2);
 
     /// Whether all flags of `other` are set.
     #[must_use]

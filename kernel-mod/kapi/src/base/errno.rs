@@ -43,11 +43,13 @@ numbers! {
     EFAULT = 14, "A bad address.";
     EBUSY = 16, "In use.";
     EEXIST = 17, "The object already exists.";
+    EXDEV = 18, "The files are on different file systems.";
     ENODEV = 19, "No such device.";
     EINVAL = 22, "A bad argument.";
     ENFILE = 23, "Too many files are open.";
     ENOTTY = 25, "No such ioctl.";
     ENOSPC = 28, "No space is left.";
+    ESPIPE = 29, "The file has no position.";
     EPIPE = 32, "The reading end is closed.";
     ERANGE = 34, "Out of range.";
     ENAMETOOLONG = 36, "A name is too long.";

@@ -161,7 +161,7 @@ impl At {
         u64::try_from(pos).map_or(Self::Position, Self::Offset)
     }
 
-    fn raw(self) -> Result<i64> {
+    pub(crate) fn raw(self) -> Result<i64> {
         match self {
             Self::Position => Ok(-1),
             Self::Offset(offset) => i64::try_from(offset).map_err(|_| Errno::EINVAL),
@@ -318,6 +318,18 @@ impl Watch {
     pub fn kick_after_ms(&self, delay_ms: u32) {
         // SAFETY: a live watch.
         unsafe { raw::kpi_watch_kick_after(self.raw.as_ptr(), delay_ms) }
+    }
+
+    /// Announces that it is about to be dropped, for [`Self::await_close`].
+    pub fn begin_close(&self) {
+        // SAFETY: a live watch.
+        unsafe { raw::kpi_watch_begin_close(self.raw.as_ptr()) }
+    }
+
+    /// If the watch with this ID is being dropped, waits up to a second until its file is closed.
+    pub fn await_close(id: u64) {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_watch_await_close(id) }
     }
 
     /// Requests one run of the handler at the next change. Poll the file afterwards, so that no

@@ -1,7 +1,8 @@
 //! Open files: their state, I/O on behalf of other nodes, and proxies for remote files.
 
-mod anon_files;
+pub mod anon_files;
 pub mod contents;
+pub mod control;
 pub mod file_locks;
 pub mod file_ref;
 pub mod io;

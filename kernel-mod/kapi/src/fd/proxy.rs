@@ -11,11 +11,11 @@ use rust_alloc::{boxed::Box, sync::Arc};
 use crate::{
     alloc::boxed,
     base::panic::poisoned,
-    chardev::{Blocking, PollTable},
+    chardev::PollTable,
     errno::{to_code, Errno, Result},
     fd::{
         file_ref::FileRef,
-        io::{At, Info},
+        io::{At, Info, Kind},
     },
     net::socket,
     raw,
@@ -46,6 +46,33 @@ pub trait Operations: Send + Sync {
     fn set_job(&self, job: u32);
     /// The holder's slot, and the file's ID there.
     fn location(&self) -> (u32, u64);
+    /// The type of the remote file.
+    fn kind(&self) -> Kind;
+    /// Whether the holder is the home of the caller's job.
+    fn is_on_home(&self) -> bool;
+    /// Whether the holder is too old for [`Self::control`] and [`Self::reopen`].
+    fn has_old_holder(&self) -> bool;
+    /// Executes [`FileRef::control`] on the holder.
+    fn control(&self, control: u32, arg: u64, out: &mut [u8]) -> Result<u64>;
+    /// Opens the remote file again, and returns a proxy for the new open file.
+    fn reopen(&self, flags: u32) -> Result<FileRef>;
+    /// Records that another node may use the same open file.
+    fn mark_shared(&self);
+    /// Whether the status flags of this proxy are read and changed with [`Self::change_flags`].
+    fn shares_flags(&self, proxy: &FileRef) -> bool;
+    /// Sets the status flags in `mask` on the holder, updates the proxy, and returns all flags.
+    fn change_flags(&self, proxy: &FileRef, mask: u32, flags: u32) -> Result<u32>;
+    /// Whether `O_NONBLOCK` has been changed on the proxy alone.
+    fn has_own_nonblock(&self, proxy: &FileRef) -> bool;
+}
+
+/// Whether a read or write may wait.
+#[derive(Clone, Copy)]
+pub struct Blocking {
+    /// It may not, according to the call or the proxy's flags.
+    pub is_nowait: bool,
+    /// The flags of the holder's file take precedence.
+    pub follows_holder: bool,
 }
 
 /// The buffers of a read or write: an `iov_iter`, which advances with each copy.
@@ -110,6 +137,12 @@ pub fn wake_poll(queue: &WaitQueue, events: u32) {
     unsafe { raw::kpi_waitq_wake_poll(queue.as_raw(), events) }
 }
 
+/// Whether any poller has registered with the queue.
+pub fn has_pollers(queue: &WaitQueue) -> bool {
+    // SAFETY: a live queue.
+    unsafe { raw::kpi_waitq_has_pollers(queue.as_raw()) }
+}
+
 /// Sends `SIGPIPE` to the calling task.
 pub fn sigpipe() {
     // SAFETY: no condition on the caller.
@@ -141,10 +174,10 @@ pub(crate) fn to_value(result: Result<u64>) -> i64 {
     result.map_or_else(|errno| errno.code().into(), |value| value as i64)
 }
 
-fn blocking(nowait: bool) -> Blocking {
-    match nowait {
-        true => Blocking::DontWait,
-        false => Blocking::Wait,
+fn blocking(flags: u32) -> Blocking {
+    Blocking {
+        is_nowait: flags & raw::KPI_IO_NOWAIT != 0,
+        follows_holder: flags & raw::KPI_IO_SHARED_FLAGS != 0,
     }
 }
 
@@ -155,12 +188,12 @@ unsafe extern "C" fn kapi_proxy_read(
     ctx: *mut c_void,
     to: NonNull<raw::kpi_iter>,
     pos: i64,
-    nowait: bool,
+    flags: u32,
 ) -> i64 {
     let mut to = Buffers { raw: to, _call: PhantomData };
     // SAFETY: by the function's contract.
     let ops = unsafe { unless_poisoned(ctx) };
-    to_len(ops.and_then(|ops| ops.read(&mut to, At::from_raw(pos), blocking(nowait))))
+    to_len(ops.and_then(|ops| ops.read(&mut to, At::from_raw(pos), blocking(flags))))
 }
 
 /// # Safety
@@ -170,12 +203,12 @@ unsafe extern "C" fn kapi_proxy_write(
     ctx: *mut c_void,
     from: NonNull<raw::kpi_iter>,
     pos: i64,
-    nowait: bool,
+    flags: u32,
 ) -> i64 {
     let mut from = Buffers { raw: from, _call: PhantomData };
     // SAFETY: by the function's contract.
     let ops = unsafe { unless_poisoned(ctx) };
-    to_len(ops.and_then(|ops| ops.write(&mut from, At::from_raw(pos), blocking(nowait))))
+    to_len(ops.and_then(|ops| ops.write(&mut from, At::from_raw(pos), blocking(flags))))
 }
 
 /// # Safety
@@ -227,6 +260,44 @@ unsafe extern "C" fn kapi_proxy_stat(ctx: *mut c_void, out: *mut raw::kpi_file_i
         // SAFETY: by the function's contract.
         unsafe { *out = info.to_raw() };
     }))
+}
+
+/// # Safety
+/// As [`stored`]; `out` is writable for `len` bytes.
+#[no_mangle]
+unsafe extern "C" fn kapi_proxy_control(
+    ctx: *mut c_void,
+    control: u32,
+    out: *mut u8,
+    len: usize,
+) -> i64 {
+    // SAFETY: by the function's contract. The bytes are initialized before they become a slice.
+    let (ops, out) = unsafe {
+        out.write_bytes(0, len);
+        (unless_poisoned(ctx), core::slice::from_raw_parts_mut(out, len))
+    };
+    to_value(ops.and_then(|ops| ops.control(control, 0, out)))
+}
+
+/// # Safety
+/// As [`stored`].
+#[no_mangle]
+unsafe extern "C" fn kapi_proxy_reopen(
+    ctx: *mut c_void,
+    flags: u32,
+    out: &mut *mut raw::kpi_file,
+) -> i32 {
+    // SAFETY: by the function's contract.
+    let file = unsafe { unless_poisoned(ctx) }.and_then(|ops| ops.reopen(flags));
+    to_code(file.map(|file| *out = core::mem::ManuallyDrop::new(file).as_raw()))
+}
+
+/// # Safety
+/// As [`stored`].
+#[no_mangle]
+unsafe extern "C" fn kapi_proxy_is_on_home(ctx: *mut c_void) -> bool {
+    // SAFETY: by the function's contract.
+    unsafe { unless_poisoned(ctx) }.is_ok_and(Operations::is_on_home)
 }
 
 /// # Safety

@@ -53,6 +53,11 @@ u32 holon_lock_process(struct task_struct *task)
 
 u32 kpi_task_locks(struct kpi_file *f, struct task_struct *task)
 {
+	struct file *adopted = (struct file *)kpi_proxy_lock_file(f);
+
+	/* Locks that belong to the open file go wherever a proxy for it goes. */
+	if (adopted)
+		return holonfs_locks(adopted, task) & (KPI_LOCKS_POSIX | KPI_LOCKS_FIXED_OWNER);
 	return kpi_fs_open_of(f) ? holonfs_locks((struct file *)f, task) :
 				     kpi_owner_locks(f, kpi_lock_owner(task));
 }

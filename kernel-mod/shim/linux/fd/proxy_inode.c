@@ -19,11 +19,21 @@
 
 #include "remote.h"
 #include "../net/socket.h"
-
-#define HOLON_FS_MAGIC 0x484f4c4e
+#include "../task/syscall_guard.h"
 
 static struct vfsmount *mount;
 static int mount_users;
+
+/*
+ * A program expects the end of file, and the release of its locks, once close(2) has returned. An
+ * exit takes longer to reach the home than the close does, and terminals have rules of their own.
+ */
+static bool proxy_close_is_synchronous(const struct holon_proxy_inode *r)
+{
+	if ((current->flags & PF_KTHREAD) || r->info.kind == KPI_FILE_TTY)
+		return false;
+	return r->lock_file || (!(current->flags & PF_EXITING) && holon_syscall_is_away());
+}
 
 static void evict(struct inode *inode)
 {
@@ -33,16 +43,22 @@ static void evict(struct inode *inode)
 	clear_inode(inode);
 	if (!r)
 		return; /* the root */
+	if (proxy_close_is_synchronous(r))
+		kapi_socket_close(r->ctx);
 	kapi_proxy_release(r->ctx);
+	if (r->lock_file)
+		fput(r->lock_file);
 	kfree(r);
 	simple_release_fs(&mount, &mount_users);
 }
 
-/* The file systems of kernel objects have no sizes, so the holder need not be asked. */
 static int proxy_inode_statfs(struct dentry *dentry, struct kstatfs *out)
 {
 	const struct holon_proxy_inode *r = d_inode(dentry)->i_private;
 
+	if (r && !kapi_proxy_control(r->ctx, KPI_CONTROL_STATFS, (u8 *)out, sizeof(*out)))
+		return 0;
+	/* The holder is lost, or has cluster version 8. */
 	simple_statfs(dentry, out);
 	if (!r)
 		return 0;
@@ -81,12 +97,14 @@ static const struct dentry_operations dentry_ops = {
 
 static int init_context(struct fs_context *fc)
 {
-	struct pseudo_fs_context *ctx = init_pseudo(fc, HOLON_FS_MAGIC);
+	struct pseudo_fs_context *ctx = init_pseudo(fc, HOLON_PROXY_MAGIC);
 
 	if (!ctx)
 		return -ENOMEM;
 	ctx->ops = &super_ops;
 	ctx->dops = &dentry_ops;
+	ctx->xattr = holon_proxy_xattr_handlers;
+	fc->sb_flags |= SB_POSIXACL;
 	fc->s_iflags &= ~SB_I_NODEV; /* /dev/stdout of a terminal can be opened */
 	return 0;
 }
@@ -121,6 +139,8 @@ static void proxy_inode_init(struct inode *inode, const struct kpi_file_info *in
 	inode->i_uid = make_kuid(&init_user_ns, info->uid);
 	inode->i_gid = make_kgid(&init_user_ns, info->gid);
 	inode->i_flags |= S_PRIVATE | S_NOATIME | S_NOCMTIME;
+	inode->i_acl = ACL_DONT_CACHE;
+	inode->i_default_acl = ACL_DONT_CACHE;
 	simple_inode_init_ts(inode);
 	inode->i_op = &holon_proxy_inode_ops;
 	inode->i_fop = S_ISREG(info->mode) ? &holon_proxy_disk_ops : &holon_proxy_stream_ops;
@@ -171,6 +191,7 @@ int kpi_proxy_new(void *ctx, const struct kpi_file_info *info, const char *name,
 		return PTR_ERR(file);
 	}
 	__module_get(THIS_MODULE); /* the last fput() drops a reference to f_op->owner */
+	holon_proxy_inode_of(file)->first = file;
 	file->f_op->open(inode, file);
 	*out = (struct kpi_file *)file;
 	return 0;

@@ -8,11 +8,13 @@
 
 #include "kpi.h"
 
-struct inode;
+#define HOLON_PROXY_MAGIC 0x484f4c4e
 
 /* The i_private of a proxy inode, shared by all files that are open on it. */
 struct holon_proxy_inode {
 	void *ctx;
+	const struct file *first; /* the file that it was created for, until that is closed */
+	struct file *lock_file; /* see holon_proxy_lock() */
 	struct kpi_file_info info;
 	char name[];
 };
@@ -25,11 +27,25 @@ bool holon_is_proxy_file(const struct file *file);
 bool holon_is_tty(const struct inode *inode);
 u32 holon_file_kind(struct file *file);
 
+/* proxy_ops.c; a `pos` of -1 means the position that all nodes share */
+ssize_t holon_proxy_disk_io(struct file *file, struct iov_iter *iter, loff_t pos);
+
+/* proxy_attr.c */
+extern const struct xattr_handler *const holon_proxy_xattr_handlers[];
+int holon_proxy_lock(struct file *file, int cmd, struct file_lock *lock);
+int holon_proxy_flush(struct file *file, fl_owner_t owner);
+long holon_proxy_fallocate(struct file *file, int mode, loff_t offset, loff_t len);
+
+/* serve_control.c, serve_pipe.c */
+int holon_statfs(const struct path *path, struct kstatfs *out);
+s64 holon_pipe_control(struct file *file, u32 control, u64 arg);
+s64 holon_pipe_unread(struct file *file);
+
 /* task/terminal.c */
 struct tty_struct *holon_controlling_tty(struct task_struct *task); /* a reference, or NULL */
 int holon_tty_set_foreground(struct tty_struct *tty, struct pid *group); /* under RCU */
 
-/* A pipe or device that was opened through holonfs has its proxy file in private_data. */
+/* A file that was opened through holonfs or /proc/PID/fd has its proxy file in private_data. */
 static inline struct holon_proxy_inode *holon_proxy_inode_of(const struct file *file)
 {
 	return file_inode(file->private_data ?: file)->i_private;

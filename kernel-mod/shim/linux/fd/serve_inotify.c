@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Reads an inotify instance on behalf of a process on another node. */
+/* Served operations that need user memory: reading an inotify instance, and FIONREAD. */
 #include <asm/ioctls.h>
 #include <linux/magic.h>
 #include <linux/poll.h>
@@ -38,13 +38,15 @@ s64 kpi_inotify_read(struct kpi_file *f, struct task_struct *init, u8 *buf, size
 	return rc == -ERESTARTSYS ? -EAGAIN : rc;
 }
 
-s64 kpi_inotify_unread(struct kpi_file *f, struct task_struct *init)
+s64 kpi_file_unread(struct kpi_file *f, struct task_struct *init)
 {
 	struct file *file = (struct file *)f;
 	struct holon_scratch scratch;
 	int len = 0, rc;
 
-	rc = kpi_file_is_inotify(f) ? holon_scratch_begin(&scratch, init, sizeof(len)) : -EINVAL;
+	if (!kpi_file_is_inotify(f) && holon_file_kind(file) != KPI_FILE_TTY)
+		return -ENOTTY;
+	rc = holon_scratch_begin(&scratch, init, sizeof(len));
 	if (rc)
 		return rc;
 	rc = file->f_op->unlocked_ioctl(file, FIONREAD, (unsigned long)scratch.at) ?:

@@ -5,6 +5,7 @@
  * worker sets TIF_SIGPENDING instead, which ends every interruptible sleep at once and has no other
  * effect on a kernel thread.
  */
+#include <linux/cred.h>
 #include <linux/fs.h>
 #include <linux/poll.h>
 #include <linux/sched/signal.h>
@@ -39,15 +40,19 @@ static s64 disk_read(struct file *file, u8 *buf, size_t len, s64 pos)
 	return rc;
 }
 
+/* With the worker's own credentials, a write would ignore quotas and keep set-ID bits. */
 static s64 disk_write(struct file *file, const u8 *buf, size_t len, s64 pos)
 {
+	const struct cred *own = override_creds(file->f_cred);
 	s64 rc;
 
-	if (pos >= 0)
-		return kernel_write(file, buf, len, &pos);
-	mutex_lock(&file->f_pos_lock);
-	rc = kernel_write(file, buf, len, &file->f_pos);
-	mutex_unlock(&file->f_pos_lock);
+	if (pos >= 0) {
+		rc = kernel_write(file, buf, len, &pos);
+	} else {
+		guard(mutex)(&file->f_pos_lock);
+		rc = kernel_write(file, buf, len, &file->f_pos);
+	}
+	revert_creds(own);
 	return rc;
 }
 

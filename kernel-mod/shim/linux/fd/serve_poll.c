@@ -31,7 +31,8 @@ struct kpi_watch {
 	poll_table table;
 	struct entry entries[QUEUES_MAX];
 	u32 entries_len;
-	bool hooked;
+	struct list_head closing;
+	bool hooked, is_of_master;
 	atomic_t armed;
 };
 
@@ -92,27 +93,37 @@ static void run_later(struct work_struct *work)
 	kpi_watch_kick(container_of(to_delayed_work(work), struct kpi_watch, later));
 }
 
-/* Masters of pseudo-terminals that other nodes have released, and a worker has yet to close. */
-static atomic_t masters_closing = ATOMIC_INIT(0);
-static DECLARE_WAIT_QUEUE_HEAD(masters_closed);
+/* The watches of files that no node uses any more, and that a worker has yet to close. */
+static LIST_HEAD(watches_closing);
+static DEFINE_SPINLOCK(watches_closing_lock);
+static DECLARE_WAIT_QUEUE_HEAD(watches_closed);
 
-static bool watch_is_of_master(const struct kpi_watch *w)
+void kpi_watch_begin_close(struct kpi_watch *w)
 {
-	return holon_file_kind(w->file) == KPI_FILE_TTY &&
-	       file_inode(w->file)->i_rdev == MKDEV(TTYAUX_MAJOR, 2);
+	guard(spinlock)(&watches_closing_lock);
+	list_move(&w->closing, &watches_closing);
 }
 
-/* In a kernel thread, fput() would put the hangup off until an unknown time. */
-static void watch_close_master(struct file *file)
+/* The ID 0 stands for the masters of all pseudo-terminals. */
+static bool watch_is_closing(u64 id)
 {
-	__fput_sync(file);
-	if (atomic_dec_and_test(&masters_closing))
-		wake_up_all(&masters_closed);
+	struct kpi_watch *w;
+
+	guard(spinlock)(&watches_closing_lock);
+	list_for_each_entry(w, &watches_closing, closing)
+		if (id ? w->id == id : w->is_of_master)
+			return true;
+	return false;
+}
+
+void kpi_watch_await_close(u64 id)
+{
+	wait_event_idle_timeout(watches_closed, !watch_is_closing(id), HZ);
 }
 
 void kpi_terminal_await_closes(void)
 {
-	wait_event_idle_timeout(masters_closed, !atomic_read(&masters_closing), HZ);
+	kpi_watch_await_close(0);
 }
 
 static void end(struct work_struct *work)
@@ -126,10 +137,11 @@ static void end(struct work_struct *work)
 	cancel_work_sync(&w->work);
 	if (holon_real_socket(w->file))
 		holon_socket_close_finish(w->file);
-	else if (watch_is_of_master(w))
-		watch_close_master(w->file);
 	else
-		fput(w->file);
+		__fput_sync(w->file); /* in a kernel thread, fput() would put the close off */
+	scoped_guard(spinlock, &watches_closing_lock)
+		list_del(&w->closing);
+	wake_up_all(&watches_closed);
 	kfree(w);
 }
 
@@ -143,6 +155,9 @@ struct kpi_watch *kpi_watch_new(struct kpi_file *f, u64 id)
 	w->workers = strcmp(file_inode(w->file)->i_sb->s_type->name, "fuse") ? workers :
 									       fuse_workers;
 	w->id = id;
+	w->is_of_master = holon_file_kind(w->file) == KPI_FILE_TTY &&
+			  file_inode(w->file)->i_rdev == MKDEV(TTYAUX_MAJOR, 2);
+	INIT_LIST_HEAD(&w->closing);
 	INIT_WORK(&w->work, watch_run);
 	INIT_DELAYED_WORK(&w->later, run_later);
 	INIT_WORK(&w->end, end);
@@ -175,7 +190,5 @@ void kpi_watch_free(struct kpi_watch *w)
 {
 	if (holon_real_socket(w->file))
 		holon_socket_close_begin();
-	else if (watch_is_of_master(w))
-		atomic_inc(&masters_closing);
 	queue_work(w->workers, &w->end);
 }

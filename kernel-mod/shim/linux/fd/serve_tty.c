@@ -6,7 +6,6 @@
  */
 #include <linux/fs.h>
 #include <linux/pid_namespace.h>
-#include <linux/pipe_fs_i.h>
 #include <linux/sched/signal.h>
 #include <linux/tty.h>
 #include <linux/tty_driver.h>
@@ -165,19 +164,6 @@ static s64 put_int(u8 *buf, int value)
 	return 0;
 }
 
-static s64 pipe_unread(struct file *file, u8 *buf)
-{
-	struct pipe_inode_info *pipe = file->private_data;
-	unsigned int i;
-	int sum = 0;
-
-	mutex_lock(&pipe->mutex);
-	for (i = pipe->tail; i != pipe->head; i++)
-		sum += pipe_buf(pipe, i)->len;
-	mutex_unlock(&pipe->mutex);
-	return put_int(buf, sum);
-}
-
 static s64 line_discipline(struct tty_struct *tty, u8 *buf)
 {
 	struct tty_ldisc *ld = tty_ldisc_ref_wait(tty);
@@ -268,8 +254,10 @@ s64 kpi_try_ioctl(struct kpi_file *f, u32 cmd, u64 arg, u8 *buf)
 	u32 dir = kpi_ioctl_dir(cmd, &len);
 	s64 rc = -ENOTTY;
 
-	if ((kind == KPI_FILE_PIPE || kind == KPI_FILE_FIFO) && cmd == FIONREAD)
-		return pipe_unread(file, buf);
+	if (cmd == FIONREAD) {
+		rc = holon_pipe_unread(file);
+		return rc < 0 ? rc : put_int(buf, rc);
+	}
 	if (kind != KPI_FILE_TTY)
 		return rc;
 	if (tty_hung_up_p(file))

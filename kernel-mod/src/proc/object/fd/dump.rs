@@ -14,8 +14,8 @@ use kapi::{
 use sched_migrate::{eligible::Object, table::Table};
 
 use super::{
-    fifo, handle, has_epoll, kind_of, opener::Opener, path, pipe, remote, replaced, socket,
-    terminal, Holder, Refusal, O_PATH,
+    fifo, handle, has_epoll, kernel_file, kind_of, opener::Opener, path, pipe, remote, replaced,
+    socket, terminal, Holder, Refusal, O_PATH,
 };
 use crate::{
     proc::types::tree::{Member, ProcessTree},
@@ -75,6 +75,9 @@ pub(crate) fn export(
     opener: &Opener<'_>,
 ) -> Result<(FileKind, Exported)> {
     let info = file.info();
+    if kernel_file::is_in_view(&info) || kernel_file::applies_to(file, &info) {
+        return Ok((kernel_file::describe(file, &info)?, Exported::ByPath));
+    }
     let may_leave = is_alone || path::is_required(&info);
     if let Some(kind) = path::describe(file, &info)? {
         if matches!(kind, FileKind::Device(_)) || may_leave && opener.finds_open(file, &info) {
@@ -112,6 +115,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
             let is_terminal = || info.kind == file_ref::KIND_CHAR && !path::applies_to(file, &info);
             let is_created = sharing.is_private_pipe(file)
                 || *is_relocation && (file.fifo().is_some() || is_terminal())
+                || kernel_file::applies_to(file, &info)
                 || kind_of(file, &info).is_some();
             let is_by_path = path::applies_to(file, &info) || *is_relocation && info.unlinked != 0;
             let may_be_polled = polls && !is_by_path && sharing.is_private(file);
@@ -228,7 +232,9 @@ impl<'a> Frozen<'a> {
     fn outside(&mut self, fd: &Fd, prepared: &Prepared, opener: &Opener<'_>) -> Result<FileKind> {
         let (file, info) = (&fd.file, fd.file.info());
         let is_prepared = |kind: &FileKind| prepared.files.prepared(fd.fd, kind).is_some();
-        if self.tree.sharing.is_pinned(file) && handle::is_of_home(file, opener.is_at_home) {
+        let has_handle =
+            || handle::is_of_home(file, opener.is_at_home) || handle::is_directory_of_home(file);
+        if self.tree.sharing.is_pinned(file) && has_handle() {
             let (kind, kept) = handle::describe(file)?;
             self.exported.insert(file.identity(), Exported::ByHandle(kept))?;
             return Ok(kind);

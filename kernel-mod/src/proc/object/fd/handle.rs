@@ -42,6 +42,11 @@ pub(crate) fn is_of_home(file: &FileRef, is_at_home: bool) -> bool {
     is_open_regular(file) && (client::open_of(file).is_some() || is_at_home && is_served())
 }
 
+/// Whether it is a directory of holonfs. Only the home can take over its open file.
+pub(crate) fn is_directory_of_home(file: &FileRef) -> bool {
+    file.info().kind == file_ref::KIND_DIR && client::open_of(file).is_some()
+}
+
 /// Whether no path leads to a regular file.
 pub(crate) fn has_no_path(file: &FileRef) -> bool {
     let info = file.info();
@@ -62,7 +67,7 @@ pub(crate) fn can_share(tree: &ProcessTree, member: &Member, file: &FileRef) -> 
 /// Whether the image names the file of a mapping by its ID, unless the mapping is a segment.
 pub(crate) fn is_mapped_by_id(mapping: &Mapping) -> bool {
     let is_shared = mapping.flags & vm_flags::SHARED != 0;
-    mapping.file.as_ref().is_some_and(|file| is_shared || has_no_path(file))
+    mapping.file.as_ref().is_some_and(|file| is_shared || mapping.keeps_lock || has_no_path(file))
 }
 
 /// The ID of a file for which [`is_of_home`] holds. At home, it is valid while a hand-over exists.
@@ -104,7 +109,8 @@ pub(crate) fn open(job: JobId, adopted: &Adopted, wanted: HomeFile) -> Result<Fi
         let file = import_file(home, wanted.id, 0)?;
         let file = file.lent_segment().unwrap_or(file);
         // Away from home, the source could not tell what kind of file system it is on.
-        return is_open_regular(&file).then_some(file).ok_or(Errno::EINVAL);
+        let is_usable = is_open_regular(&file) || file.info().kind == file_ref::KIND_DIR;
+        return is_usable.then_some(file).ok_or(Errno::EINVAL);
     }
     let known = || adopted.lock().get(wanted.id.0).cloned();
     if let Some(file) = known() {

@@ -1,0 +1,273 @@
+//! The calls whose verdict depends on the kind of file that they use.
+
+#[cfg(test)]
+pub(super) mod tests;
+
+use super::{
+    calls::Call,
+    int, sockets, Caller, Cause, FileClass, Forward,
+    Verdict::{self, Home, Local, PreferHome},
+};
+
+/// The status flag that makes each write append.
+pub const O_APPEND: u32 = 0o2000;
+/// The status flag that makes reads and writes fail instead of waiting.
+pub const O_NONBLOCK: u32 = 0o4000;
+/// The ioctl that counts the unread bytes.
+pub const FIONREAD: u32 = 0x541b;
+
+/// A call that the module makes itself, because the kernel would not ask the node with the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// `F_GETFL`.
+    GetFlags,
+    /// `F_SETFL`.
+    SetFlags,
+    /// `FIONBIO`.
+    SetNonblocking,
+    /// `F_GETPIPE_SZ`.
+    GetPipeSize,
+    /// `F_SETPIPE_SZ`.
+    SetPipeSize,
+    /// `FIONREAD` of a regular file.
+    Unread,
+    /// `statfs`.
+    Statfs,
+    /// `fstatfs`.
+    Fstatfs,
+    /// `writev` to a regular file, which the kernel would split into a write for each buffer.
+    Writev,
+    /// `splice`.
+    Splice,
+    /// `sendfile`.
+    Sendfile,
+    /// `copy_file_range`.
+    CopyRange,
+}
+
+/// The type of a file, on whichever node it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileType {
+    /// A regular file.
+    Regular,
+    /// A directory.
+    Directory,
+    /// A pipe, with or without a name.
+    Pipe,
+    /// A socket.
+    Socket,
+    /// A terminal.
+    Terminal,
+    /// Any other device.
+    Device,
+    /// An anonymous inode, such as an inotify instance.
+    Anonymous,
+}
+
+/// What the rules need to know about an open descriptor, beyond its [`FileClass`].
+#[derive(Clone, Copy, Debug)]
+pub struct Descriptor {
+    /// The type of its file.
+    pub kind: FileType,
+    /// It is a proxy for a file on a node of cluster version 8.
+    pub has_old_holder: bool,
+    /// It is a proxy whose status flags are those of the holder's file.
+    pub shares_flags: bool,
+    /// A proxy for such a file forwards the ioctl in question.
+    pub forwards_ioctl: bool,
+}
+
+pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    let [first, second, third, _, fifth, _] = args.map(int);
+    let is_regular = |fd| caller.file(fd) == FileClass::RemoteRegular;
+    let is_pipe = |fd| is_remote(caller.file(fd)) && type_of(fd, caller) == Some(FileType::Pipe);
+    match call {
+        Call::writev if is_regular(first) => forward(Request::Writev),
+        Call::splice if [first, third].into_iter().any(|fd| is_regular(fd) || is_pipe(fd)) => {
+            forward(Request::Splice)
+        }
+        Call::sendfile if is_regular(first) || is_regular(second) => {
+            match type_of(second, caller) {
+                Some(FileType::Device) => unsupported(caller),
+                _ => forward(Request::Sendfile),
+            }
+        }
+        // Only a real pipe can take the data of a socket.
+        Call::sendfile if type_of(second, caller) == Some(FileType::Socket) && is_pipe(first) => {
+            unsupported(caller)
+        }
+        Call::copy_file_range if is_regular(first) || is_regular(third) => {
+            forward(Request::CopyRange)
+        }
+        Call::tee => unless_remote(&[first, second], caller),
+        Call::vmsplice => unless_remote(&[first], caller),
+        Call::mmap if is_regular(fifth) || type_of(fifth, caller) == Some(FileType::Device) => {
+            unless_remote(&[fifth], caller)
+        }
+        // Proxies for pipes, sockets and terminals fail the last three as the real files do.
+        Call::writev
+        | Call::splice
+        | Call::sendfile
+        | Call::copy_file_range
+        | Call::mmap
+        | Call::ftruncate
+        | Call::fallocate => Local,
+        Call::ioctl => ioctl(first, second, caller),
+        Call::fcntl => fcntl(first, second, caller),
+        Call::flock => lock(first, caller),
+        // An instance that has stayed at home can be read from anywhere, but changed only there.
+        Call::inotify_add_watch | Call::inotify_rm_watch => match caller.file(first) {
+            FileClass::Remote => Home(Cause::FileOperation),
+            _ => Local,
+        },
+        Call::statfs if caller.home_forwards() => forward(Request::Statfs),
+        Call::fstatfs if caller.home_forwards() => forward(Request::Fstatfs),
+        Call::statfs if is_selinux(args[0], caller) => Local,
+        Call::statfs | Call::fstatfs => unsupported(caller),
+        Call::fchmod | Call::fchown
+            if type_of(first, caller) == Some(FileType::Socket) && caller.home_forwards() =>
+        {
+            Local
+        }
+        // The rest concern attributes. Those with a path use the descriptor if the path is empty.
+        _ if is_regular(first) => Local,
+        _ => unless_remote(&[first], caller),
+    }
+}
+
+fn forward(request: Request) -> Verdict {
+    Verdict::Forward(Forward::Files(request))
+}
+
+fn unsupported(caller: &dyn Caller) -> Verdict {
+    Home(Cause::FileOperation).if_balanced(caller)
+}
+
+fn type_of(fd: u32, caller: &dyn Caller) -> Option<FileType> {
+    caller.descriptor(fd, None).map(|it| it.kind)
+}
+
+fn is_remote(file: FileClass) -> bool {
+    !matches!(file, FileClass::Holonfs | FileClass::Local)
+}
+
+fn unless_remote(fds: &[u32], caller: &dyn Caller) -> Verdict {
+    if fds.iter().any(|fd| is_remote(caller.file(*fd))) {
+        unsupported(caller)
+    } else {
+        Local
+    }
+}
+
+fn status_flags(fd: u32, request: Request, caller: &dyn Caller) -> Verdict {
+    match caller.descriptor(fd, None) {
+        Some(it) if it.shares_flags => forward(request),
+        Some(it) if it.has_old_holder && request != Request::GetFlags => {
+            PreferHome(Cause::FileOperation).if_balanced(caller)
+        }
+        _ => Local,
+    }
+}
+
+/// A lock is taken away from home only if the process can return with it.
+fn lock(fd: u32, caller: &dyn Caller) -> Verdict {
+    match (caller.file(fd), type_of(fd, caller)) {
+        (_, None) | (FileClass::Holonfs, Some(FileType::Regular)) => Local,
+        (FileClass::RemoteRegular | FileClass::Holonfs, _) if caller.home_forwards() => Local,
+        (FileClass::Holonfs | FileClass::Local, _) => PreferHome(Cause::Pins).if_balanced(caller),
+        _ => unsupported(caller),
+    }
+}
+
+fn ioctl(fd: u32, request: u32, caller: &dyn Caller) -> Verdict {
+    const TCGETS: u32 = 0x5401;
+    const TIOCGPGRP: u32 = 0x540f;
+    const TIOCGWINSZ: u32 = 0x5413;
+    const FIONBIO: u32 = 0x5421;
+    const FIONCLEX: u32 = 0x5450;
+    const FIOCLEX: u32 = 0x5451;
+    const FICLONE: u32 = 0x4004_9409;
+    const TCGETS2: u32 = 0x802c_542a;
+    /// `TIOCSCTTY`, `TIOCPKT`, `TIOCNOTTY`, `TIOCGPTPEER` and `TIOCSPTLCK`.
+    const TERMINAL_SETUP: [u32; 5] = [0x540e, 0x5420, 0x5422, 0x5441, 0x4004_5431];
+    let class = caller.file(fd);
+    if class == FileClass::Local {
+        return Local;
+    }
+    let Some(file) = caller.descriptor(fd, Some(request)) else { return Local };
+    match (file.kind, request) {
+        (FileType::Terminal, _) if TERMINAL_SETUP.contains(&request) => Home(Cause::JobControl),
+        _ if class == FileClass::Remote && sockets::bypasses_proxy(request) => Home(Cause::Network),
+        (_, FIONBIO) => status_flags(fd, Request::SetNonblocking, caller),
+        (FileType::Regular, FIONREAD) => forward(Request::Unread),
+        (FileType::Terminal, FIONREAD) if file.has_old_holder => unsupported(caller),
+        (_, TCGETS | TCGETS2 | TIOCGPGRP | TIOCGWINSZ | FIONCLEX | FIOCLEX) => Local,
+        // Those of terminals fail with `ENOTTY` on other files, except perhaps on devices.
+        _ if file.forwards_ioctl && file.kind != FileType::Device || !caller.is_balanced() => Local,
+        (_, FICLONE) if class == FileClass::Holonfs => reflink(caller.home_fs_type(fd)),
+        (FileType::Terminal, _) => PreferHome(Cause::JobControl),
+        _ => Home(Cause::FileOperation),
+    }
+}
+
+/// `cp` tries a reflink for every file, so it stays if the attempt would fail at home too.
+fn reflink(fs_type: Option<u64>) -> Verdict {
+    const EXT4: u64 = 0xef53;
+    const TMPFS: u64 = 0x0102_1994;
+    const F2FS: u64 = 0xf2f5_2010;
+    match fs_type {
+        Some(EXT4 | TMPFS | F2FS) => Local,
+        _ => PreferHome(Cause::FileOperation),
+    }
+}
+
+fn fcntl(fd: u32, command: u32, caller: &dyn Caller) -> Verdict {
+    const DUPFD: u32 = 0;
+    const SETFD: u32 = 2;
+    const GETFL: u32 = 3;
+    const SETFL: u32 = 4;
+    const GETLK: u32 = 5;
+    const SETLKW: u32 = 7;
+    const GETOWN: u32 = 9;
+    const GETSIG: u32 = 11;
+    const GETOWN_EX: u32 = 16;
+    const OFD_GETLK: u32 = 36;
+    const OFD_SETLKW: u32 = 38;
+    const DUPFD_QUERY: u32 = 1027;
+    const DUPFD_CLOEXEC: u32 = 1030;
+    const SETPIPE_SZ: u32 = 1031;
+    const GETPIPE_SZ: u32 = 1032;
+    const ADD_SEALS: u32 = 1033;
+    const GET_SEALS: u32 = 1034;
+    match command {
+        DUPFD..=SETFD | DUPFD_QUERY | DUPFD_CLOEXEC => Local,
+        GETFL => status_flags(fd, Request::GetFlags, caller),
+        SETFL => status_flags(fd, Request::SetFlags, caller),
+        GETPIPE_SZ => pipe_size(fd, Request::GetPipeSize, caller),
+        SETPIPE_SZ => pipe_size(fd, Request::SetPipeSize, caller),
+        GETLK..=SETLKW | OFD_GETLK..=OFD_SETLKW => lock(fd, caller),
+        _ if caller.file(fd) == FileClass::Local => match (command, type_of(fd, caller)) {
+            // A socket pair moves with its owner and its signal.
+            (GETOWN | GETSIG | GETOWN_EX | GET_SEALS, _) | (_, None | Some(FileType::Socket)) => {
+                Local
+            }
+            _ => PreferHome(Cause::Pins).if_balanced(caller),
+        },
+        ADD_SEALS | GET_SEALS => PreferHome(Cause::FileOperation),
+        _ => unsupported(caller),
+    }
+}
+
+fn pipe_size(fd: u32, request: Request, caller: &dyn Caller) -> Verdict {
+    match caller.descriptor(fd, None).filter(|it| it.kind == FileType::Pipe) {
+        Some(it) if it.has_old_holder => unsupported(caller),
+        Some(_) if is_remote(caller.file(fd)) => forward(request),
+        _ => Local,
+    }
+}
+
+/// libselinux looks for its file system whenever `ls`, `cp` or `sed` starts, and what it finds is a
+/// property of the kernel.
+fn is_selinux(path: u64, caller: &dyn Caller) -> bool {
+    matches!(caller.string(path, &mut [0; 32]), Some(b"/sys/fs/selinux" | b"/selinux"))
+}
