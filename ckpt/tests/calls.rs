@@ -5,7 +5,7 @@ mod common;
 use ckpt::calls::{Program, END, LOAD_VECTORS};
 use ckpt::freeze::Clocks;
 use ckpt::id::Pid;
-use ckpt::object::fd::epoll::{Epoll, Item, Listed};
+use ckpt::object::fd::epoll::{Epoll, Item};
 use ckpt::object::fd::{eventfd::EventFd, path::Path, Earlier, Fd, FileKind, Files};
 use ckpt::object::timer::{Setting, Timer, Timers};
 use ckpt::EncodeError;
@@ -106,9 +106,8 @@ fn table(descriptions: Vec<FileKind>, fds: &[(u32, u32)]) -> Files {
 #[test]
 fn objects_are_created_in_order_and_connected_under_their_own_numbers() {
     let line = "tfd:        9 events: 8000001d data:   7f0000000009  pos:3 ino:c1f sdev:11";
-    let listed = Listed::parse(line).expect("parsed");
-    let item = Item { fd: 9, events: 0x8000_001d, data: 0x7f00_0000_0009 };
-    assert_eq!(listed, Listed { item, position: 3, inode: 0xc1f, device: 0x11 });
+    let item = Item { fd: 9, events: 0x8000_001d, data: 0x7f00_0000_0009, source: None };
+    assert_eq!(Item::parse(line), Some(item));
     let text = "eventfd-count:       100000000a\neventfd-id: 4\neventfd-semaphore: 1\n";
     let descriptions = vec![
         FileKind::Shared(Earlier { member: 0, group: 0 }),

@@ -121,16 +121,19 @@ fn the_freeze_image_has_only_changed_shared_pages() {
 
 #[test]
 fn a_mapping_of_a_held_file_has_to_stay_as_it_was_prepared() {
-    let with = |file, page_offset| {
+    use ckpt::object::vma::Writers::{OnlyTree, Uncached};
+    let with = |file, page_offset, writers| {
         let mut it = member(9, 0);
         let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
         let file = ckpt::object::fs::HomeFile { id: ckpt::id::FileId(file), flags: 2 };
-        let kind = VmaKind::Held { file, is_contested: false, page_offset };
+        let kind = VmaKind::Held { file, writers, page_offset };
         memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
         Manifest::decode(&image(&[it])).expect("decodes")
     };
-    let fits = |now| diff(&with(7, 1), &now, DiffLimits { changes_max: 9 }).is_ok();
-    assert_eq!([with(7, 1), with(8, 1), with(7, 2)].map(fits), [true, false, false]);
+    let fits = |now| diff(&with(7, 1, Uncached), &now, DiffLimits { changes_max: 9 }).is_ok();
+    assert!(fits(with(7, 1, Uncached)));
+    let changed = [with(8, 1, Uncached), with(7, 2, Uncached), with(7, 1, OnlyTree)];
+    assert_eq!(changed.map(fits), [false; 3]);
 }
 
 #[test]

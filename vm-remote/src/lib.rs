@@ -5,6 +5,7 @@
 //! - Remote swap ([`rswap`]) evicts pages to other nodes when memory is short. [`cold`] selects the
 //!   pages to evict, and [`prefetch`] those to fetch ahead of a fault.
 //! - [`fs`] contains the caching rules of holonfs.
+//! - [`uncached`] emulates the accesses to shared memory that stays at home.
 //!
 //! Post-copy exchanges these messages:
 //!
@@ -44,3 +45,4 @@ pub mod source;
 pub mod stream;
 pub mod tag;
 pub mod target;
+pub mod uncached;

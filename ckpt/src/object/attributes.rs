@@ -26,7 +26,7 @@ pub struct Attributes {
     /// `PR_SET_CHILD_SUBREAPER`.
     pub subreaper: bool,
     /// `mm->flags` that are inherited over an exec or set by `prctl`, as kernels of one build have
-    /// them.
+    /// them. The top 16 bits are the protection keys that the process has allocated.
     pub mm_flags: u64,
     /// It has executed nothing since its fork: its parent may still choose its group.
     pub is_fork: bool,

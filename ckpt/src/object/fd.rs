@@ -13,6 +13,7 @@ pub mod fifo;
 pub mod handle;
 pub mod inet;
 pub mod io_uring;
+pub mod kernel_file;
 pub mod path;
 pub mod pidfd;
 pub mod pipe;
@@ -44,11 +45,6 @@ pub(crate) trait Description: Sized {
 
     /// Adds the system calls that create it. They leave one new descriptor, which is `fd`.
     fn create(&self, _calls: &mut Program, _fd: u32, _now: &Clocks) -> Result<(), EncodeError> {
-        Ok(())
-    }
-
-    /// Adds the system calls that have to wait until all descriptors have their numbers.
-    fn connect(&self, _calls: &mut Program, _fd: u32) -> Result<(), EncodeError> {
         Ok(())
     }
 
@@ -111,12 +107,6 @@ macro_rules! file_kinds {
                 }
             }
 
-            fn connect(&self, calls: &mut Program, fd: u32) -> Result<(), EncodeError> {
-                match self {
-                    $(Self::$name(it) => it.connect(calls, fd),)+
-                }
-            }
-
             fn can_reuse(&self, earlier: &Self) -> bool {
                 match (self, earlier) {
                     $((Self::$name(it), Self::$name(earlier)) => it.can_reuse(earlier),)+
@@ -162,6 +152,10 @@ file_kinds! {
     16 Fifo(fifo::Fifo),
     /// By creating a TCP or UDP socket on the job's own address.
     17 Inet(inet::Inet),
+    /// By creating a process with a pidfd, and reaping it.
+    18 ReapedPidFd(pidfd::Reaped),
+    /// By opening a file of `/proc` or `/sys` again. Since cluster version 9.
+    24 KernelFile(kernel_file::KernelFile),
 }
 
 /// A description that comes earlier in a tree's image.
@@ -245,7 +239,7 @@ impl Files {
         all.resize(self.descriptions.len(), 0);
         for kind in &self.descriptions {
             let FileKind::Epoll(epoll) = kind else { continue };
-            for item in &epoll.items {
+            for item in epoll.items.iter().filter(|it| it.source.is_none()) {
                 if let Some(events) = self.group_of(item.fd).and_then(|group| all.get_mut(group)) {
                     *events |= item.events;
                 }
@@ -259,11 +253,6 @@ impl Files {
     pub fn create(&self, calls: &mut Program, first: u32, now: &Clocks) -> Result<(), EncodeError> {
         let created = self.descriptions.iter().filter(|kind| kind.is_created());
         (first..).zip(created).try_for_each(|(fd, kind)| kind.create(calls, fd, now))
-    }
-
-    /// Adds the calls that complete the descriptions once the table is in place.
-    pub fn connect(&self, calls: &mut Program) -> Result<(), EncodeError> {
-        self.each().try_for_each(|(first, kind)| kind.connect(calls, first.fd))
     }
 }
 

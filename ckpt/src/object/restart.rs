@@ -37,7 +37,7 @@ pub enum Restart {
         /// The deadline on the monotonic clock, if there is one.
         deadline_ns: Option<u64>,
     },
-    /// A private `futex` wait.
+    /// A `futex` wait.
     Futex {
         /// The word's address.
         address: u64,
@@ -50,7 +50,16 @@ pub enum Restart {
         /// The deadline, if there is one.
         deadline: Option<Deadline>,
     },
+    /// A call without a restart block, such as `epoll_wait`. It is made again, and ended early.
+    Timeout {
+        /// The deadline on the monotonic clock.
+        deadline_ns: u64,
+    },
 }
+
+/// [`Restart::Timeout`] is encoded as a `poll` of this impossible length. Cluster version 8 accepts
+/// that, and never acts on it because the registers do not ask for `restart_syscall`.
+const TIMEOUT_FDS_LEN: u32 = u32::MAX;
 
 impl Record for Restart {
     const KIND: Kind = Kind::Restart;
@@ -67,6 +76,7 @@ impl Record for Restart {
                 (fds_address, deadline_ns.map(|at_ns| Deadline { clock: 1, at_ns }))
             }
             Self::Futex { address, deadline, .. } => (address, deadline),
+            Self::Timeout { deadline_ns: at_ns } => (0, Some(Deadline { clock: 1, at_ns })),
         };
         if address >= ADDRESS_MAX {
             return Err(Field::Address);
@@ -84,6 +94,10 @@ impl Record for Restart {
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         match *self {
             Self::None => out.u16(0),
+            Self::Timeout { deadline_ns } => {
+                let deadline_ns = Some(deadline_ns);
+                Self::Poll { fds_address: 0, fds_len: TIMEOUT_FDS_LEN, deadline_ns }.encode(out)
+            }
             Self::Nanosleep { deadline, remaining_address, remaining_kind } => {
                 out.u16(1)?;
                 encode_deadline(Some(deadline), out)?;
@@ -115,15 +129,7 @@ impl Record for Restart {
                 remaining_address: reader.u64()?,
                 remaining_kind: reader.u8()?,
             },
-            2 => Self::Poll {
-                fds_address: reader.u64()?,
-                fds_len: reader.u32()?,
-                deadline_ns: match decode_deadline(reader)? {
-                    Some(Deadline { clock: 1, at_ns }) => Some(at_ns),
-                    Some(_) => return Err(DecodeError::Unknown(Field::Time)),
-                    None => None,
-                },
-            },
+            2 => decode_poll(reader)?,
             3 => Self::Futex {
                 address: reader.u64()?,
                 value: reader.u32()?,
@@ -134,6 +140,19 @@ impl Record for Restart {
             _ => return Err(DecodeError::Unknown(Field::RestartKind)),
         })
     }
+}
+
+fn decode_poll(reader: &mut Reader<'_>) -> Result<Restart, DecodeError> {
+    let (fds_address, fds_len) = (reader.u64()?, reader.u32()?);
+    let deadline_ns = match decode_deadline(reader)? {
+        Some(Deadline { clock: 1, at_ns }) => Some(at_ns),
+        Some(_) => return Err(DecodeError::Unknown(Field::Time)),
+        None => None,
+    };
+    Ok(match (fds_address, fds_len, deadline_ns) {
+        (0, TIMEOUT_FDS_LEN, Some(deadline_ns)) => Restart::Timeout { deadline_ns },
+        _ => Restart::Poll { fds_address, fds_len, deadline_ns },
+    })
 }
 
 fn encode_deadline(deadline: Option<Deadline>, out: &mut Writer) -> Result<(), EncodeError> {
@@ -150,4 +169,18 @@ fn decode_deadline(reader: &mut Reader<'_>) -> Result<Option<Deadline>, DecodeEr
         return Ok(None);
     }
     Ok(Some(Deadline { clock: reader.i32()?, at_ns: reader.u64()? }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_has_the_layout_of_a_poll() {
+        let (timeout, mut out) = (Restart::Timeout { deadline_ns: 77 }, Writer::new());
+        timeout.encode(&mut out).expect("encoded");
+        let bytes = out.into_bytes();
+        assert!(bytes.starts_with(&[2, 0]));
+        assert_eq!(Restart::decode(&mut Reader::new(&bytes)), Ok(timeout));
+    }
 }

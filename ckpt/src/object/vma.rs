@@ -3,7 +3,6 @@
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
-use super::creds::flag;
 use super::fs::{encode_path, path, HomeFile, Inode};
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
@@ -77,6 +76,18 @@ impl MappedFile {
     }
 }
 
+/// Who else writes to the file of a [`VmaKind::Held`] mapping.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Writers {
+    /// Nobody, so the target may cache its pages.
+    OnlyTree,
+    /// Possibly others. The target is the home then, and opens the file again, so that their nodes
+    /// learn of the additional writer.
+    Contested,
+    /// Others, and the mapping is uncached unless the target is the home. Needs cluster version 9.
+    Uncached,
+}
+
 /// The backing of a mapping.
 #[derive(Debug, PartialEq, Eq)]
 pub enum VmaKind {
@@ -101,9 +112,8 @@ pub enum VmaKind {
     Held {
         /// The open file that it maps.
         file: HomeFile,
-        /// Others may write to the file too. The target is the home then, and opens it again, so
-        /// that their nodes learn of the additional writer.
-        is_contested: bool,
+        /// Who else writes to the file.
+        writers: Writers,
         /// Where in it the mapping starts, in pages.
         page_offset: u64,
     },
@@ -162,9 +172,9 @@ impl Vma {
             VmaKind::FilePrivate(file) => VmaKind::FilePrivate(moved(file)?),
             VmaKind::FileShared(file) => VmaKind::FileShared(moved(file)?),
             VmaKind::Special => VmaKind::Special,
-            VmaKind::Held { file, is_contested, page_offset } => VmaKind::Held {
+            VmaKind::Held { file, writers, page_offset } => VmaKind::Held {
                 file: *file,
-                is_contested: *is_contested,
+                writers: *writers,
                 page_offset: page_offset.saturating_add(shift),
             },
             VmaKind::IoUring { fd, page_offset } => {
@@ -264,9 +274,13 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
             out.u32(number)?;
             out.u64(page_offset)?;
         }
-        if let VmaKind::Held { file, is_contested, page_offset } = vma.kind {
+        if let VmaKind::Held { file, writers, page_offset } = vma.kind {
             HomeFile::encode(Some(file), out)?;
-            out.u8(is_contested.into())?;
+            out.u8(match writers {
+                Writers::OnlyTree => 0,
+                Writers::Contested => 1,
+                Writers::Uncached => 2,
+            })?;
             out.u64(page_offset)?;
         }
         if let Some(file) = file {
@@ -296,7 +310,12 @@ pub(crate) fn decode_vmas(reader: &mut Reader<'_>) -> Result<Vec<Vma>, DecodeErr
                 6 => VmaKind::Segment { segment: reader.u32()?, page_offset: reader.u64()? },
                 7 => VmaKind::Held {
                     file: HomeFile::decode(reader)?.ok_or(DecodeError::Bound(Field::Vma))?,
-                    is_contested: flag(reader)?,
+                    writers: match reader.u8()? {
+                        0 => Writers::OnlyTree,
+                        1 => Writers::Contested,
+                        2 => Writers::Uncached,
+                        _ => return Err(DecodeError::Unknown(Field::VmaKind)),
+                    },
                     page_offset: reader.u64()?,
                 },
                 8 => VmaKind::IoUring { fd: reader.u32()?, page_offset: reader.u64()? },

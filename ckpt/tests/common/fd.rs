@@ -71,7 +71,8 @@ fn kind_within(rng: &mut Rng) -> FileKind {
     let (of, flags) = (Earlier { member: rng.byte().into(), group: rng.u32() }, rng.u32());
     let [a, b, c, d] = [(); 4].map(|()| rng.u32());
     let (x, y) = (rng.below(u64::MAX), rng.draw());
-    let item = |rng: &mut Rng| Item { fd: rng.u32(), events: rng.u32(), data: rng.draw() };
+    let item =
+        |rng: &mut Rng| Item { fd: rng.u32(), events: rng.u32(), data: rng.draw(), source: None };
     match rng.below(11) {
         0 => FileKind::Shared(of),
         1 => FileKind::Pipe(Pipe { flags, size: a, user: b, group: c, mode: d, unread: path(rng) }),

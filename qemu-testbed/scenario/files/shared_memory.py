@@ -253,11 +253,14 @@ def objects_are_created_at_home(s: Stage) -> None:
 
 
 @case
-def memory_of_a_process_that_stays_does_not_move(s: Stage) -> None:
+def locked_memory_of_a_process_that_stays_does_not_move(s: Stage) -> None:
     if not s.is_spread:
         return
     at_home(s)
-    s.far(f"m = mmap.mmap(-1, {LARGE}); child = os.fork() or signal.pause()")
+    s.far(f"m = mmap.mmap(-1, {LARGE})")
+    lock = "c_library().mlock(ctypes.byref(ctypes.c_char.from_buffer(m)), 1)"
+    s.far(f"if not (child := os.fork()): m[0] = 1 + {lock}; signal.pause()")
+    eventually("the child to lock a page", lambda: s.far.ask("m[0]"))
     assert_refused(s.far, s.far.ask("child"), "a process outside the tree also uses")
     s.far("os.kill(child, 9); _ = os.waitpid(child, 0); m.close()")
 

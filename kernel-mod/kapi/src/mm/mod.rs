@@ -7,11 +7,13 @@
 mod address_space;
 pub mod compress;
 pub mod evict;
+pub mod futex_agent;
 pub mod page;
 pub mod page_fault;
 mod shared_memory;
 pub mod shrinker;
 pub mod stable_page;
+pub mod uncached;
 pub mod vdso;
 pub mod vm_flags;
 

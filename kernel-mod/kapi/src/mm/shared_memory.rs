@@ -1,5 +1,7 @@
 //! Anonymous shared memory, memfds and System V segments that a job's home serves through holonfs.
 
+use core::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
 use crate::{
     errno::{Errno, Result},
     fd::file_ref::FileRef,
@@ -12,6 +14,27 @@ impl FileRef {
     pub fn is_lendable_memory(&self) -> bool {
         // SAFETY: `self` holds a reference to the file.
         unsafe { raw::kpi_shm_can_lend(self.as_raw()) }
+    }
+
+    /// Whether this is a file of tmpfs that could be mapped shared and writable.
+    pub fn is_writable_memory(&self) -> bool {
+        // SAFETY: `self` holds a reference to the file.
+        unsafe { raw::kpi_shm_is_writable(self.as_raw()) }
+    }
+
+    /// Atomically replaces an aligned word of such a file, unless `update` returns `None`. Returns
+    /// the previous value. `update` may be called several times.
+    pub fn update_word(&self, offset: u64, update: impl Fn(u64) -> Option<u64>) -> Result<u64> {
+        let mut word = core::ptr::null_mut();
+        // SAFETY: the file is referenced, and the shim checks it and the offset.
+        Errno::check(unsafe { raw::kpi_shm_word_lock(self.as_raw(), offset, &raw mut word) })?;
+        // SAFETY: the word is aligned and its page is held. Its other users are outside Rust's
+        // memory model, and any value is valid.
+        let result = unsafe { AtomicU64::from_ptr(word) }.fetch_update(SeqCst, SeqCst, update);
+        // SAFETY: locked above.
+        unsafe { raw::kpi_shm_word_unlock(word, result.is_ok()) };
+        let (Ok(old) | Err(old)) = result;
+        Ok(old)
     }
 
     /// Whether this is a file that `shmat` created to map a System V segment.

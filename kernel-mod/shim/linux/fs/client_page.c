@@ -8,6 +8,7 @@
 #include <linux/pagemap.h>
 #include <linux/wait_bit.h>
 
+#include "../mm/uncached.h"
 #include "internal.h"
 
 /*
@@ -204,7 +205,8 @@ struct task_struct *kpi_fs_next_mapper(struct super_block *sb, u64 handle, size_
 		struct vm_area_struct *vma = rb_entry(at, struct vm_area_struct, shared.rb);
 		struct task_struct *task = rcu_dereference(vma->vm_mm->owner);
 
-		if (!task || (~vma->vm_flags & (VM_SHARED | VM_WRITE)))
+		if (!task || (~vma->vm_flags & (VM_SHARED | VM_WRITE)) ||
+		    vma->vm_ops == &holon_uncached_ops)
 			continue;
 		/* A child has mappings before it has a PID, and is freed if the fork fails. */
 		if (pid_task(READ_ONCE(task->thread_pid), PIDTYPE_PID) != task)
@@ -329,6 +331,15 @@ static bool holonfs_can_restart(void)
 	return !(args[3] & MAP_FIXED);
 }
 
+/* The futex calls on an uncached mapping rely on the system call guard. */
+static bool holonfs_maps_uncached(struct file *file, const struct vm_area_struct *vma)
+{
+	const bool may_begin = (vma->vm_flags & (VM_WRITE | VM_EXEC | VM_LOCKED)) == VM_WRITE &&
+			       !current->in_execve && holon_syscall_is_away();
+
+	return kapi_file_maps_uncached((struct kpi_file *)file, may_begin);
+}
+
 int holonfs_mmap(struct file *file, struct vm_area_struct *vma)
 {
 	struct inode *inode = file_inode(file);
@@ -344,6 +355,10 @@ int holonfs_mmap(struct file *file, struct vm_area_struct *vma)
 		if (vma->vm_flags & VM_EXEC)
 			return -EPERM;
 		vm_flags_clear(vma, VM_MAYEXEC);
+	}
+	if (is_shared && holonfs_maps_uncached(file, vma)) {
+		vma->vm_ops = &holon_uncached_ops;
+		return 0;
 	}
 	/* A restore maps its files in exec, while the source may still store. It asks later. */
 	if (is_shared && (vma->vm_flags & VM_WRITE) && !current->in_execve)

@@ -88,6 +88,47 @@ void kpi_shm_prepare(struct kpi_file *f)
 		file_set_fsnotify_mode(file, FMODE_NONOTIFY_PERM);
 }
 
+/* System V segments and their loans have other file operations. */
+bool kpi_shm_is_writable(struct kpi_file *f)
+{
+	const struct file *file = (struct file *)f;
+	struct inode *inode = file_inode(file);
+
+	return S_ISREG(inode->i_mode) && shmem_mapping(inode->i_mapping) &&
+	       file->f_op == inode->i_fop && !(~file->f_mode & (FMODE_READ | FMODE_WRITE)) &&
+	       !IS_APPEND(inode) &&
+	       !(READ_ONCE(SHMEM_I(inode)->seals) & (F_SEAL_WRITE | F_SEAL_FUTURE_WRITE));
+}
+
+/* Like a fault, this fills a hole, and fails for a page beyond the end of the file. */
+int kpi_shm_word_lock(struct kpi_file *f, u64 offset, u64 **word)
+{
+	struct inode *inode = file_inode((struct file *)f);
+	struct folio *folio;
+	int rc;
+
+	if (!kpi_shm_is_writable(f) || !IS_ALIGNED(offset, sizeof(**word)))
+		return -EINVAL;
+	rc = shmem_get_folio(inode, offset >> PAGE_SHIFT, 0, &folio, SGP_CACHE);
+	if (rc)
+		return rc;
+	*word = folio_address(folio) + offset_in_folio(folio, offset);
+	if (!folio_contain_hwpoisoned_page(folio))
+		return 0;
+	kpi_shm_word_unlock(*word, false);
+	return -EIO;
+}
+
+void kpi_shm_word_unlock(u64 *word, bool is_dirty)
+{
+	struct folio *folio = virt_to_folio(word);
+
+	if (is_dirty)
+		folio_mark_dirty(folio);
+	folio_unlock(folio);
+	folio_put(folio);
+}
+
 #define shm_for_each_mapping(mapping, node) \
 	for (struct rb_node *node = rb_first_cached(&(mapping)->i_mmap); node; node = rb_next(node))
 

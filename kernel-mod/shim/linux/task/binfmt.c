@@ -14,6 +14,7 @@
 #include <linux/unaligned.h>
 #include <linux/xattr.h>
 
+#include "../mm/uncached.h"
 #include "affinity.h"
 #include "job_namespaces.h"
 
@@ -34,6 +35,8 @@ static bool needs_exec_hook(const struct inode *inode)
 
 static int load(struct linux_binprm *bprm)
 {
+	if (holon_is_futex_agent())
+		return holon_futex_agent_load(bprm);
 	if (!memcmp(bprm->buf, "HOLONIMG", 8))
 		return kapi_image_load(bprm, get_unaligned_le64(bprm->buf + 8));
 	if (memcmp(bprm->buf, ELFMAG, SELFMAG))

@@ -1,5 +1,6 @@
 //! Handles a shared writable mapping of a file that also has a writer on another node. Two kernels
-//! can share neither a page nor a futex, so the processes that map the file migrate home.
+//! can share neither a page nor a futex, so the processes that have cached mappings of the file
+//! migrate home.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -107,6 +108,12 @@ pub(super) fn recalled(mount: &Arc<Mount>, handle: u64) {
 pub(super) fn recheck_contested(mount: &Arc<Mount>) {
     let all = core::iter::successors(mount.next_dirty(0), |last| mount.next_dirty(*last));
     all.filter(|handle| !mount.is_sole_writer(*handle)).for_each(|handle| recheck(mount, handle));
+}
+
+/// Whether a refusal should make a new mapping uncached. During a [`Grace`] period the other writer
+/// may be about to go, and processes with cached mappings take their relatives home anyway.
+pub(super) fn may_uncache(mount: &Mount, handle: u64) -> bool {
+    mount.grace.is_over() && mount.next_dirty(handle.saturating_sub(1)) != Some(handle)
 }
 
 /// Handles the home's refusal of a store.

@@ -47,7 +47,7 @@ use crate::{
         object::{
             address,
             fd::{dump, handle, sigio, terminal},
-            group_stop, timers, usage,
+            group_stop, stores, timers, usage,
         },
         surrogate::signals::SIGSTOP,
         types::{
@@ -73,7 +73,7 @@ pub(crate) fn inspect(
     let (members, obstacles) =
         recounted(outgoing, freezer, freeze_and_snapshot(outgoing, freezer)?)?;
     obstacles.map_or(Ok(()), |obstacles| Err(outgoing.record_obstacles(&obstacles)))?;
-    outgoing.were_writers_counted.store(true, Ordering::Relaxed);
+    outgoing.were_writers_counted.store(members.sharing.uncached.is_empty(), Ordering::Relaxed);
     Ok(members)
 }
 
@@ -88,7 +88,11 @@ fn recounted(
     let mut recounts = 0;
     loop {
         let obstacles = blockers::first(&members);
-        if recounts == RECOUNTS || !obstacles.is_some_and(|it| it.reasons.iter().all(is_counted)) {
+        let may_change = match obstacles {
+            Some(obstacles) => obstacles.reasons.iter().all(is_counted),
+            None => stores::is_choice_doubtful(&members),
+        };
+        if recounts == RECOUNTS || !may_change {
             return Ok((members, obstacles));
         }
         recounts += 1;
@@ -116,6 +120,7 @@ fn freeze_and_snapshot(
     let mut members = outgoing.members().map(ProcessTree::frozen).map_err(dump_failure)?;
     members.were_writers_counted = outgoing.were_writers_counted.load(Ordering::Relaxed);
     discount_own_references(outgoing, &mut members);
+    stores::choose_uncached(&mut members).map_err(dump_failure)?;
     Ok(members)
 }
 

@@ -17,8 +17,11 @@ use kapi::{
     task::{current, Facts, Fd},
     Errno, Result,
 };
-use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, Pid, Slot, SpaceId};
-use sched_migrate::Failure;
+use netproto::{
+    msg::{fs::memory, migrate::ImageKind},
+    AttemptId, Epoch, Pid, Slot, SpaceId,
+};
+use sched_migrate::{eligible::Fact, Failure};
 
 use super::{
     freeze::Command,
@@ -40,7 +43,10 @@ use crate::{
             vdso::kernel_build,
         },
         surrogate::record::{self, Role, RECORDS},
-        types::{outcome::dump_failure, tree::ProcessTree},
+        types::{
+            outcome::{dump_failure, Obstacles},
+            tree::ProcessTree,
+        },
     },
 };
 
@@ -132,7 +138,11 @@ pub(crate) fn manifests(
     plan: &Plan,
 ) -> core::result::Result<Vec<u8>, Failure> {
     let out = match outgoing.kind {
-        ImageKind::Live => prepare_live(outgoing, plan, &inspect(outgoing)?),
+        ImageKind::Live => {
+            let tree = inspect(outgoing)?;
+            check_target(outgoing, plan.target, &tree)?;
+            prepare_live(outgoing, plan, &tree)
+        }
         ImageKind::Exec => prepare_exec(outgoing, plan),
     };
     let (out, mut bytes) = (out.map_err(dump_failure)?, Vec::new());
@@ -143,6 +153,20 @@ pub(crate) fn manifests(
     // From here on, its references are released however the attempt ends.
     *outgoing.dump.lock() = Some(out);
     Ok(bytes)
+}
+
+/// Refuses a tree whose image the target is too old for.
+#[inline(never)]
+fn check_target(
+    outgoing: &Outgoing,
+    target: Slot,
+    tree: &ProcessTree,
+) -> core::result::Result<(), Failure> {
+    let is_older = || net::peer(target).is_some_and(|it| it.1.module_version < memory::VERSION);
+    if tree.sharing.uncached.is_empty() || !is_older() {
+        return Ok(());
+    }
+    Err(outgoing.record_obstacles(&Obstacles::of(Fact::SharedOlderNode, 0)))
 }
 
 /// Takes the freeze image that [`frozen::compare`] has built, and starts to serve the memory.

@@ -32,7 +32,7 @@ use crate::{
     proc::{
         object::{
             fd::{handle, io_uring, path::inode, replaced},
-            seccomp,
+            seccomp, stores,
             thread::dump_attributes,
             usage, vdso,
         },
@@ -244,8 +244,9 @@ fn shared(file: &FileRef, mapping: &Mapping, tree: &ProcessTree) -> Result<VmaKi
     if let Some(segment) = segment(mapping, &tree.sharing) {
         return Ok(segment);
     }
+    let writers = stores::writers(tree, file);
     let (file, _) = handle::export_mapped(tree, file)?;
-    Ok(VmaKind::Held { file, is_contested: tree.takes_stores, page_offset: mapping.page_off })
+    Ok(VmaKind::Held { file, writers, page_offset: mapping.page_off })
 }
 
 fn if_unlinked(tree: &ProcessTree, file: &FileRef) -> Result<Option<HomeFile>> {
@@ -280,6 +281,9 @@ fn mapped(tree: &ProcessTree, file: &FileRef, mapping: &Mapping) -> Result<Mappe
         page_offset: mapping.page_off,
         dev: file.info().dev,
         inode: inode(file)?,
-        open: if_unlinked(tree, file)?,
+        open: match mapping.keeps_lock {
+            true => Some(handle::export(file)?.0),
+            false => if_unlinked(tree, file)?,
+        },
     })
 }

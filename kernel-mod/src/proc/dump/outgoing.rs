@@ -17,7 +17,7 @@ use crate::{
     postcopy::address_space,
     proc::{
         inspect::members,
-        object::fd::dump::Exported,
+        object::{fd::dump::Exported, stores},
         surrogate::record::RECORDS,
         types::{
             cause::{Cause, ROOT},
@@ -142,7 +142,7 @@ impl Outgoing {
     ) -> Result<Arc<Self>> {
         let (saved_exec, is_adopted, cause) = match kind {
             OutgoingKind::Exec(saved_exec) => {
-                (Some(saved_exec), false, Cause::Requested { by: ROOT })
+                (Some(saved_exec), false, Cause::Requested { by: ROOT, target: None })
             }
             OutgoingKind::Tree { is_adopted, cause } => (None, is_adopted, cause),
         };
@@ -304,10 +304,12 @@ pub(crate) fn inspect_tree(
     init: &Task,
     cause: Cause,
 ) -> Result<ProcessTree> {
-    members::snapshot(root, task, init, cause, |process| {
+    let mut tree = members::snapshot(root, task, init, cause, |process| {
         let tables = job::lock()?;
         Ok(tables[&RECORDS].get(process).is_some() || tables[&OUTGOING].get(process).is_some())
-    })
+    })?;
+    stores::choose_uncached(&mut tree)?;
+    Ok(tree)
 }
 
 /// Whether the process is migrating away, or a running ancestor or descendant of it is.

@@ -15,8 +15,8 @@ use super::incoming::{Incoming, Member};
 use crate::{
     job,
     proc::object::{
-        creds,
-        fd::{fifo, io_uring, path, pipe, remote, socket, timerfd, O_PATH},
+        creds, directory,
+        fd::{fifo, io_uring, kernel_file, path, pipe, remote, socket, timerfd, O_PATH},
         locks,
     },
 };
@@ -24,6 +24,7 @@ use crate::{
 /// Opens the files of a manifest in its restore helper. A placed program gets them under their
 /// numbers. For a running process they are kept until the freeze image says which it still has.
 pub(crate) fn open_ahead(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
+    directory::enter_if_removed(current, incoming.process.job, &member.manifest.fs)?;
     let files = &member.manifest.files;
     let kinds = files.descriptions.iter();
     if incoming.is_exec() {
@@ -71,7 +72,20 @@ pub(crate) fn finish(
     *member.locks.lock() = locks::claim(current, member.process(), &table.opened)?;
     member.progress.lock().has_files = true;
     member.wake.wake_all();
-    Ok(number)
+    install_watched(current, incoming, files).map(|()| number)
+}
+
+/// Installs the spare descriptors under which the epoll entries of closed ones are added. It may
+/// wait for any process, because none has to wait for this one any more.
+#[inline(never)]
+fn install_watched(current: &CurrentTask, incoming: &Incoming, files: &Files) -> Result {
+    for (fd, source) in files.epoll_entries().filter_map(|it| Some((it.fd, it.item.source?))) {
+        let other = incoming.members.get(usize::from(source.member)).ok_or(Errno::EINVAL)?;
+        incoming.wait(&other.wake, || other.progress.lock().has_files)?;
+        let file = other.task()?.file(source.fd)?;
+        current.without_limits(|| current.install_at(&file, fd, false))?;
+    }
+    Ok(())
 }
 
 /// The open files of a table that is being rebuilt.
@@ -157,6 +171,7 @@ impl Rebuilt<'_> {
 fn open(incoming: &Incoming, kind: &FileKind) -> Result<FileRef> {
     match kind {
         FileKind::Path(it) => path::open(it),
+        FileKind::KernelFile(it) => kernel_file::open(it),
         FileKind::Device(it) => path::open_device(it),
         FileKind::Handle(it) => incoming.open_home_file(HomeFile { id: it.file, flags: it.flags }),
         FileKind::Remote(it) => remote::open(it),

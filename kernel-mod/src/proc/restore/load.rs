@@ -9,7 +9,7 @@ use ckpt::{
     manifest::Memory,
     object::{
         fs::Inode,
-        vma::{MappedFile, Vma, VmaKind},
+        vma::{MappedFile, Vma, VmaKind, Writers},
     },
     FreezeImage,
 };
@@ -102,11 +102,14 @@ fn without_path(incoming: &Incoming, vma: &Vma) -> Result<Option<FileRef>> {
             incoming.wait(&root.wake, || root.progress.lock().has_segments)?;
             incoming.segments.lock().get(segment as usize).cloned().map(Some).ok_or(Errno::EINVAL)
         }
-        VmaKind::Held { file, is_contested, .. } => {
+        VmaKind::Held { file, writers, .. } => {
             let file = incoming.open_home_file(file)?;
+            if let (Writers::Uncached, Some(ops)) = (writers, file.uncached_ops()) {
+                ops.uncache()?;
+            }
             // A lock that belongs to the open file would not be on the new one.
             let is_local = client::open_of(&file).is_none() && file.info().nameless == 0;
-            let reopens = is_contested && is_local && file.locks_of(1).is_empty();
+            let reopens = writers == Writers::Contested && is_local && file.locks_of(1).is_empty();
             if reopens {
                 file.reopen().map(Some)
             } else {

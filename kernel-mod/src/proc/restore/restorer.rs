@@ -44,8 +44,11 @@ pub(crate) struct Control(pub(crate) Arc<Incoming>, pub(crate) Arc<Member>);
 impl ControlOps for Control {
     fn ioctl(&self, current: &CurrentTask, cmd: u32, code: u64) -> Result<u64> {
         let (incoming, member, task) = (self.0.clone(), self.1.clone(), current.thread()?);
-        if cmd != control_file::DONE || !member.task()?.is_current() {
+        if cmd != control_file::DONE {
             return Err(Errno::ENOTTY);
+        }
+        if !member.task()?.is_current() {
+            return fd::pidfd::exit_as_reaped(current, &member.freeze_image()?.files).map(|()| 0);
         }
         let parked = shared(ParkedThread { incoming, member, task: task.clone(), code });
         // If this fails for lack of memory, the restorer repeats the ioctl.
@@ -302,6 +305,7 @@ impl ParkedThread {
         let mut lists = self.member.lists.lock();
         lists.unmap(current)?;
         current.close(lists.fd)?;
+        fd::epoll::finish(current, &part.files)?;
         part.regions.fully_locked.iter().for_each(|span| current.lock_fully(span.start, span.end));
         timers::finish(current, &part.timers)?;
         current.set_actions(part.signals.actions.iter().map(

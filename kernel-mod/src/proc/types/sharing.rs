@@ -51,6 +51,8 @@ pub(crate) struct Sharing {
     locked: Table<usize, bool>,
     /// The identities of the inodes that the tree maps shared and writable.
     stored: Table<usize, ()>,
+    /// Those among them whose pages stay at home, because other processes use them too.
+    pub(crate) uncached: Table<usize, ()>,
     /// The total size of the queues of its idle io_uring instances.
     pub(crate) ring_bytes: usize,
     /// While the tree runs, an extra reference may come from its own system call, fork or close.
@@ -134,8 +136,11 @@ impl Sharing {
     /// Whether the target must share this open file with the source instead of opening it again,
     /// because it has a lock, or would otherwise be a second writer of a mapped file.
     pub(crate) fn is_pinned(&self, file: &FileRef) -> bool {
+        let inode = file.inode_identity();
+        // An uncached file may have other writers, and they may share its position.
+        let may_stay = || self.uncached.get(inode).is_some() && !self.is_private(file);
         self.locked.get(file.identity()).is_some()
-            || file.describe().writable && self.stored.get(file.inode_identity()).is_some()
+            || file.describe().writable && self.stored.get(inode).is_some() && !may_stay()
     }
 
     /// For a tree that goes home, where a mapped file can have any number of writers.

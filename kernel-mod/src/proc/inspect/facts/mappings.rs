@@ -1,5 +1,6 @@
 //! The eligibility rules for the address space.
 
+use ckpt::object::vma::Writers;
 use kapi::{
     fd::file_ref::{self, FileRef},
     mm::vm_flags,
@@ -60,6 +61,12 @@ struct Verdicts(Table<(usize, bool), Option<Fact>>);
 
 impl Verdicts {
     fn of(&mut self, mapping: &Mapping, file: &FileRef, context: Context<'_>) -> Option<Fact> {
+        if is_writable_shared(mapping) && stores::writers(context.tree, file) == Writers::Uncached {
+            return stores::uncached_blocker(context.tree, context.member, mapping);
+        }
+        if stores::reads_foreign_stores(context.tree, mapping, file) {
+            return Some(Fact::SharedOutside);
+        }
         let key = (file.identity(), is_writable_shared(mapping));
         if let Some(known) = self.0.get(key) {
             return *known;

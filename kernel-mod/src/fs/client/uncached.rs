@@ -1,0 +1,121 @@
+//! Open files whose writable shared mappings are uncached: the pages stay at home, which executes
+//! each access. To the caching rules, such a file is like a writer on the home.
+
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use kapi::{clock, mm::uncached::UncachedOps, Errno, Result};
+use netproto::msg::fs::{memory, Op};
+use vm_remote::uncached::Budget;
+
+use super::{calls::RequestArgs, file::File, inode::Entry, mapping};
+use crate::{fs::counters, net};
+
+/// The number of uncached open files of a job on this node, and of other jobs with the same hash.
+fn files_of(job: u32) -> &'static AtomicU32 {
+    static COUNTS: [AtomicU32; 251] = [const { AtomicU32::new(0) }; 251];
+    &COUNTS[job as usize % COUNTS.len()]
+}
+
+/// Whether a job may have uncached mappings. If not, its system calls need not search for one.
+pub(crate) fn has_uncached_files(job: u32) -> bool {
+    files_of(job).load(Ordering::Acquire) != 0
+}
+
+/// The state that every open file has for this purpose.
+#[derive(Default)]
+pub(super) struct Uncached {
+    /// The job that it is counted for, or 0 while its mappings are cached.
+    job: AtomicU32,
+    /// The state of its [`Budget`]. Concurrent accesses may count as one.
+    settled_at_ns: AtomicU64,
+}
+
+impl Uncached {
+    fn is_enabled(&self) -> bool {
+        self.job.load(Ordering::Acquire) != 0
+    }
+
+    fn budget(&self) -> Budget {
+        Budget { settled_at_ns: self.settled_at_ns.load(Ordering::Relaxed) }
+    }
+}
+
+impl Drop for Uncached {
+    fn drop(&mut self) {
+        if self.is_enabled() {
+            files_of(*self.job.get_mut()).fetch_sub(1, Ordering::Release);
+        }
+    }
+}
+
+impl UncachedOps for File {
+    fn is_uncached(&self) -> bool {
+        self.uncached.is_enabled()
+    }
+
+    fn uncache(&self) -> Result {
+        let Entry { mount, handle, .. } = &*self.entry;
+        if self.uncached.is_enabled() {
+            return Ok(());
+        }
+        let home = net::peer(mount.home).ok_or(Errno::EIO)?.1;
+        if home.module_version < memory::VERSION {
+            return Err(Errno::ENODEV);
+        }
+        self.request_value(Op::UNCACHE, Default::default())?;
+        // It has to be counted before another thread can map it.
+        files_of(mount.job).fetch_add(1, Ordering::Release);
+        if self.uncached.job.swap(mount.job, Ordering::AcqRel) != 0 {
+            files_of(mount.job).fetch_sub(1, Ordering::Release);
+        }
+        // The home sends no recall for what this mount does.
+        self.drop_pages();
+        mapping::contest(mount, *handle);
+        Ok(())
+    }
+
+    fn uncache_if_contested(&self) -> bool {
+        let Entry { mount, handle, .. } = &*self.entry;
+        mapping::may_uncache(mount, *handle)
+            && self.may_store() == Err(Errno::ENODEV)
+            && self.uncache().is_ok()
+    }
+
+    fn access(&self, request: (u32, [u64; 4])) -> Result<u64> {
+        counters::MEMORY_ACCESSES.add(1);
+        let began_ns = clock::now_ns();
+        let old = self.request_value(Op::MEMORY, request)?;
+        let budget = self.uncached.budget().charged(began_ns, clock::now_ns(), net::timescale());
+        self.uncached.settled_at_ns.store(budget.settled_at_ns, Ordering::Relaxed);
+        // Read-only mappings of the file must not show anything older than this access has seen.
+        self.drop_pages();
+        Ok(old)
+    }
+
+    fn futex(&self, request: (u32, [u64; 4])) -> Result<u64> {
+        counters::FUTEX_CALLS.add(1);
+        self.request_value(Op::FUTEX, request)
+    }
+
+    fn is_over_budget(&self) -> bool {
+        self.uncached.budget().is_spent(clock::now_ns(), net::timescale())
+    }
+}
+
+impl File {
+    fn drop_pages(&self) {
+        self.entry.invalidate_pages();
+        self.entry.mount.mounted.with(|sb| sb.invalidate(self.entry.handle));
+    }
+
+    fn request_value(&self, op: Op, (flags, args): (u32, [u64; 4])) -> Result<u64> {
+        let request = RequestArgs {
+            open: self.open_id()?,
+            is_anonymous: true,
+            flags,
+            args,
+            ..RequestArgs::new(op, self.entry.handle, 0)
+        };
+        Ok(self.entry.mount.request(&request)?.header()?.value.get())
+    }
+}

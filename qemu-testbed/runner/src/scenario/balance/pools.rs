@@ -1,0 +1,71 @@
+//! Processes that share semaphores and memory with others move singly.
+
+use anyhow::{ensure, Context, Result};
+
+use crate::support::away::forced_returns;
+use crate::support::balancer::forget_failures;
+use crate::support::cluster::{Cluster, PROGRAMS};
+use crate::support::packages::unpack;
+use crate::support::resting::Resting;
+use crate::support::{counters, scripts};
+
+/// Starts cases of `semaphores.c`, and waits until it prints `word`.
+fn start_cases<'a>(cluster: &'a Cluster, cases: &str, word: &str) -> Result<Resting<'a>> {
+    let script = format!("mkfifo id; echo ready; exec {PROGRAMS}/semaphores $(cat id) {cases}");
+    let job = Resting::start(cluster, &script)?;
+    job.says(&format!("echo {} >id", job.job), word).with_context(|| diagnostics(cluster))?;
+    Ok(job)
+}
+
+fn diagnostics(cluster: &Cluster) -> String {
+    let line = "clusterctl ps; clusterctl balance; clusterctl events | tail -n 20";
+    cluster.sh(1, line).unwrap_or_default()
+}
+
+/// Semaphores and futexes work across nodes, and other uses of their memory take a process home.
+pub(super) fn semaphores(cluster: &mut Cluster) -> Result<()> {
+    let before = counters::read(cluster, 2, "tree/futex_calls")?;
+    start_cases(cluster, "counter waits travels remaps", "ok")?;
+    ensure!(counters::read(cluster, 2, "tree/futex_calls")? > before, "no call was counted");
+    start_cases(cluster, "returns robust hammers", "ok").map(drop)
+}
+
+/// A post that goes to a waiter on a dead node still reaches a living one.
+pub(super) fn node_killed(cluster: &mut Cluster) -> Result<()> {
+    let job = start_cases(cluster, "lost-node", "waiting")?;
+    cluster.instance_again()?.kill(3)?;
+    let finished = job.finish();
+    cluster.start(3)?;
+    finished.and(forget_failures(cluster))
+}
+
+pub(super) fn multiprocessing(cluster: &mut Cluster) -> Result<()> {
+    spread(cluster, &["pool-fork", "pool-spawn", "pool-forkserver"])
+}
+
+pub(super) fn executors(cluster: &mut Cluster) -> Result<()> {
+    spread(cluster, &["executor-fork", "executor-spawn", "executor-forkserver"])
+}
+
+pub(super) fn libraries(cluster: &mut Cluster) -> Result<()> {
+    unpack(cluster, "python3-joblib python3-pytest python3-pytest-xdist")?;
+    spread(cluster, &["joblib", "pytest"])
+}
+
+/// The balancer spreads the workers of these kinds of pools, and their results are exact.
+fn spread(cluster: &Cluster, kinds: &[&str]) -> Result<()> {
+    forget_failures(cluster)?;
+    // Debian's packages are found only with the `site` module.
+    let program = scripts::installed(cluster, "pools/spread.py")?.replace(" -S ", " ");
+    for kind in kinds {
+        let script = format!(
+            "echo ready; HOME_SLOT=$(cat /proc/sys/holon/slot) {program} {kind} && echo ok \
+             || echo failed"
+        );
+        let job = Resting::start(cluster, &script)?;
+        job.says(":", "ok").with_context(|| format!("{kind}:\n{}", diagnostics(cluster)))?;
+        let returns = forced_returns(cluster, job.job)?;
+        ensure!(returns.is_empty(), "a process of {kind} needed its home: {returns:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,333 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+//
+// semaphores JOB CASE...: a child moves to other nodes, and shares memory with its parent, which
+// stays. With the JOB "none" nothing moves, which checks the cases against Linux itself.
+#include "suite.h"
+
+#include <emmintrin.h>
+#include <linux/futex.h>
+#include <semaphore.h>
+#include <sys/time.h>
+#include <sys/uio.h>
+
+#define CASE_SECONDS 100
+#define ROUNDS 20
+
+static struct {
+	sem_t there, back;
+	pthread_mutex_t mutex;
+	volatile int counter;
+	int atomic, word;
+	char text[16];
+} *shared;
+
+static const char *job;
+static int home_slot;
+
+static int slot(void)
+{
+	FILE *file = fopen("/proc/sys/holon/slot", "r");
+	int number;
+
+	MUST(file && fscanf(file, "%d", &number) == 1 && !fclose(file));
+	return number;
+}
+
+#define MUST_BE_AWAY() MUST(!job || slot() != home_slot)
+#define MUST_BE_HOME() MUST(!job || slot() == home_slot)
+
+static void move(pid_t child, int node)
+{
+	char line[100];
+
+	if (!job)
+		return;
+	snprintf(line, sizeof(line), "clusterctl migrate %s.%d --to node%d", job, child, node);
+	MUST(!system(line));
+}
+
+// In glibc, the second word of a semaphore counts its waiters.
+static void await_waiters(sem_t *sem, int count)
+{
+	while (__atomic_load_n((int *)sem + 1, __ATOMIC_ACQUIRE) != count)
+		usleep(20000);
+}
+
+// Like fork(), but the child continues on that node. It moves while it waits for a semaphore.
+static pid_t fork_on(int node)
+{
+	pid_t child = fork();
+
+	MUST(child >= 0);
+	if (!child) {
+		MUST(!sem_wait(&shared->there));
+		MUST_BE_AWAY();
+		return 0;
+	}
+	await_waiters(&shared->there, 1);
+	move(child, node);
+	MUST(!sem_post(&shared->there));
+	await_waiters(&shared->there, 0);
+	return child;
+}
+
+static void reap(pid_t child)
+{
+	int status;
+
+	MUST(waitpid(child, &status, 0) == child && status == 0);
+}
+
+static long futex(int op, int value, const struct timespec *timeout, int bitset)
+{
+	return syscall(SYS_futex, &shared->word, op, value, timeout, NULL, bitset);
+}
+
+static void add_under(sem_t *lock)
+{
+	for (int round = 0; round < ROUNDS; round++) {
+		MUST(!sem_wait(lock));
+		int seen = shared->counter;
+
+		usleep(20000);
+		shared->counter = seen + 1;
+		MUST(!sem_post(lock));
+		__atomic_fetch_add(&shared->atomic, 1, __ATOMIC_RELAXED);
+	}
+}
+
+// One child inherits the named semaphore. Another opens it away from home, and forks there.
+static void counter(void)
+{
+	pid_t heir, opener, grandchild;
+	char name[32];
+	sem_t *lock;
+
+	snprintf(name, sizeof(name), "/counter-%d", getpid());
+	MUST((lock = sem_open(name, O_CREAT | O_EXCL, 0600, 0)) != SEM_FAILED);
+	if (!(heir = fork_on(2))) {
+		add_under(lock);
+		_exit(0);
+	}
+	if (!(opener = fork_on(3))) {
+		MUST(!sem_close(lock) && (lock = sem_open(name, 0)) != SEM_FAILED);
+		MUST(sem_trywait(lock) == -1 && errno == EAGAIN);
+		MUST_BE_AWAY();
+		grandchild = fork();
+		add_under(lock);
+		if (grandchild)
+			reap(grandchild);
+		_exit(0);
+	}
+	await_waiters(lock, 3);
+	MUST(!sem_unlink(name) && !sem_post(lock));
+	add_under(lock);
+	reap(heir);
+	reap(opener);
+	MUST(shared->counter == 4 * ROUNDS && shared->atomic == 4 * ROUNDS);
+}
+
+static void on_alarm(int signo)
+{
+}
+
+static void times_out(clockid_t clock)
+{
+	const long end = now(clock) + 100 * MS;
+	const struct timespec limit = span(end);
+
+	MUST(sem_clockwait(&shared->there, clock, &limit) == -1 && errno == ETIMEDOUT);
+	MUST(now(clock) >= end);
+}
+
+static void waits(void)
+{
+	const struct timespec brief = span(MS), far = span(now(CLOCK_REALTIME) + 999 * SECOND);
+	struct sigaction action = { .sa_handler = on_alarm };
+	pid_t child = fork_on(2);
+
+	if (child) {
+		MUST(!futex(FUTEX_WAIT_BITSET, 0, NULL, 2));
+		return reap(child);
+	}
+	times_out(CLOCK_REALTIME);
+	times_out(CLOCK_MONOTONIC);
+	MUST(futex(FUTEX_WAIT, 0, &brief, 0) == -1 && errno == ETIMEDOUT);
+	MUST(futex(FUTEX_WAIT, 1, NULL, 0) == -1 && errno == EAGAIN);
+	MUST(!sigaction(SIGALRM, &action, NULL) && !ualarm(300000, 300000));
+	MUST(sem_wait(&shared->there) == -1 && errno == EINTR);
+	MUST(sem_timedwait(&shared->there, &far) == -1 && errno == EINTR);
+	ualarm(0, 0);
+	MUST(futex(FUTEX_WAKE_BITSET, 9, NULL, 1) == 0);
+	while (futex(FUTEX_WAKE_BITSET, 9, NULL, 2) != 1)
+		usleep(20000);
+	MUST_BE_AWAY();
+}
+
+// A wait with a timeout lasts through each kind of move, and a killed waiter takes no wake-up.
+static void travels(void)
+{
+	const struct timespec far = span(now(CLOCK_MONOTONIC) + 999 * SECOND);
+	pid_t victim, child = fork_on(2);
+
+	if (!child) {
+		MUST(!sem_clockwait(&shared->back, CLOCK_MONOTONIC, &far));
+		MUST_BE_AWAY();
+		_exit(0);
+	}
+	if (!(victim = fork_on(2)))
+		_exit(sem_wait(&shared->back));
+	await_waiters(&shared->back, 2);
+	move(child, 3);
+	MUST(!kill(victim, SIGKILL) && waitpid(victim, NULL, 0) == victim);
+	move(child, 1);
+	move(child, 2);
+	MUST(!sem_post(&shared->back));
+	reap(child);
+}
+
+static void on_segv(int signo)
+{
+	MUST(!mprotect(shared, PAGE, PROT_READ | PROT_WRITE));
+	shared->atomic++;
+}
+
+static void remaps(void)
+{
+	const int flags = MREMAP_MAYMOVE | MREMAP_FIXED;
+	pid_t child = fork_on(2);
+
+	if (child) {
+		reap(child);
+		MUST(shared->counter == 7 && shared->atomic == 1);
+		return;
+	}
+	MUST((shared = mremap(shared, PAGE, PAGE, flags, pages(PAGE, MAP_PRIVATE))) != MAP_FAILED);
+	signal(SIGSEGV, on_segv);
+	MUST(!mprotect(shared, PAGE, PROT_READ) && shared->counter == 0);
+	shared->counter = 7;
+	MUST(!munmap(shared, PAGE));
+	MUST_BE_AWAY();
+}
+
+static void goes_home_for(void (*act)(void))
+{
+	pid_t child = fork_on(2);
+
+	if (child)
+		return reap(child);
+	act();
+	MUST_BE_HOME();
+	_exit(0);
+}
+
+static int ends[2];
+
+static void store_vector(void)
+{
+	_mm_storeu_si128((__m128i *)shared->text, _mm_set1_epi8('v'));
+}
+
+static void read_scattered(void)
+{
+	char first;
+
+	MUST(readv(ends[0], (struct iovec[]){ { &first, 1 }, { shared->text, 2 } }, 2) == 3);
+}
+
+static void pass_path(void)
+{
+	MUST(!access(shared->text, F_OK));
+}
+
+static void returns(void)
+{
+	goes_home_for(store_vector);
+	MUST(shared->text[15] == 'v' && !pipe(ends) && write(ends[1], "./", 3) == 3);
+	goes_home_for(read_scattered);
+	MUST(!strcmp(shared->text, "/"));
+	goes_home_for(pass_path);
+}
+
+static void lock_mutex(void)
+{
+	MUST(!pthread_mutex_lock(&shared->mutex));
+}
+
+static void robust(void)
+{
+	pthread_mutexattr_t attr;
+
+	MUST(!pthread_mutexattr_init(&attr));
+	MUST(!pthread_mutexattr_setpshared(&attr, PTHREAD_PROCESS_SHARED));
+	MUST(!pthread_mutexattr_setrobust(&attr, PTHREAD_MUTEX_ROBUST));
+	MUST(!pthread_mutex_init(&shared->mutex, &attr));
+	goes_home_for(lock_mutex);
+	MUST(pthread_mutex_lock(&shared->mutex) == EOWNERDEAD);
+}
+
+static void count_to_a_million(void)
+{
+	for (int i = 0; i < 1000000; i++)
+		shared->counter++;
+}
+
+static void hammers(void)
+{
+	goes_home_for(count_to_a_million);
+	MUST(shared->counter == 1000000);
+}
+
+// The first waiter is on node3, which is switched off during rest(). The second must get the post.
+static void lost_node(void)
+{
+	pid_t second;
+
+	if (!fork_on(3))
+		_exit(sem_wait(&shared->back));
+	await_waiters(&shared->back, 1);
+	if (!(second = fork_on(2)))
+		_exit(sem_wait(&shared->back));
+	await_waiters(&shared->back, 2);
+	dprintf(1, "waiting\n");
+	rest();
+	MUST(!sem_post(&shared->back));
+	reap(second);
+}
+
+static const struct test tests[] = {
+	{ "counter", counter }, { "waits", waits }, { "travels", travels }, { "remaps", remaps },
+	{ "returns", returns }, { "robust", robust }, { "hammers", hammers },
+	{ "lost-node", lost_node },
+};
+
+static bool passes(const char *name)
+{
+	int status, index = 0;
+
+	while (strcmp(tests[index].name, name))
+		MUST(++index < COUNT(tests));
+	if (!fork()) {
+		alarm(CASE_SECONDS);
+		shared = pages(PAGE, MAP_SHARED);
+		MUST(!sem_init(&shared->there, 1, 0) && !sem_init(&shared->back, 1, 0));
+		tests[index].run();
+		_exit(0);
+	}
+	MUST(wait(&status) > 0);
+	dprintf(1, "%s: %s, status %#x\n", status ? "failed" : "passed", name, status);
+	return !status;
+}
+
+int main(int argc, char **argv)
+{
+	bool is_ok = true;
+
+	MUST(argc > 2);
+	job = strcmp(argv[1], "none") ? argv[1] : NULL;
+	home_slot = job ? slot() : 0;
+	for (int i = 2; i < argc; i++)
+		is_ok &= passes(argv[i]);
+	dprintf(1, is_ok ? "ok\n" : "failed\n");
+	return !is_ok;
+}
