@@ -14,7 +14,7 @@ struct kpi_syscall {
 enum {
 	KPI_HOOK_NONE,
 	KPI_HOOK_AWAY, /* this is not its home */
-	KPI_HOOK_GUARDED, /* the same for a balanced job, whose path lookups are seen too */
+	KPI_HOOK_GUARDED, /* the same for a balanced job */
 	KPI_HOOK_DISPLACED, /* this is its home, but another node has its disk */
 };
 
@@ -29,8 +29,9 @@ enum { KPI_FD_LOCAL, KPI_FD_HOLONFS, KPI_FD_REMOTE, KPI_FD_REMOTE_REGULAR, KPI_F
 
 /* IDs in the caller's PID namespace. */
 struct kpi_caller_ids {
-	u64 age_ns; /* since the process was created, on any node */
 	u32 pid, parent, group, session;
+	u32 threads;
+	u32 tasks_here; /* an upper bound for the whole namespace */
 	bool is_vfork_child, is_main_thread;
 };
 
@@ -55,11 +56,14 @@ void kpi_syscall_guard_fini(void);
 int kpi_syscall_hook_job(u32 hook);
 bool kpi_syscall_is_probing(void);
 bool kpi_syscall_guarded(void); /* whether the caller is a program of a guarded job */
+bool kpi_syscall_current(struct kpi_syscall *out); /* false if the caller is in none */
 void kpi_caller_ids_get(struct kpi_caller_ids *out);
 void kpi_caller_rights_get(struct kpi_caller_rights *out);
 bool kpi_caller_is_last(void); /* no other process but the init lives in its PID namespace */
 u64 kpi_syscall_address(void); /* of the instruction with which the caller has entered the kernel */
 void kpi_divert_to_exit(u64 address, u64 status, u64 mark);
+s64 kpi_tick_offset_ns(void); /* of the result of times(2) from the monotonic clock */
+u32 kpi_caller_descriptors(void);
 u32 kpi_fd_class(u32 fd);
 bool kpi_fd_is_netlink_proxy(u32 fd);
 u64 kpi_fd_home_fs_type(u32 fd);
@@ -71,10 +75,18 @@ s64 kpi_user_string(u8 *out, u64 address, size_t len); /* as strncpy_from_user()
 
 /* These run in the calling task's context, and may sleep. */
 u32 kapi_syscall_enter(const struct kpi_syscall *call, u32 hook, s64 *result);
-/* The call's path lookup enters the mount on this entry of the root. Returns 0 or its error. */
-int kapi_syscall_lookup(const struct kpi_syscall *call, const u8 *name, size_t len);
-/* The call with this number opens a file that it must open at home. Returns its error. */
-int kapi_syscall_open_at_home(u32 number);
+/* The call in progress opens a file that it must open at home. Returns its error. */
+int kapi_syscall_open_at_home(void);
+/* It exceeds what a proxy socket can do. Returns `error`, or restarts it at home. */
+int kapi_syscall_socket_limit(int error);
+
+/* --- work on an intercepted call after the tracepoint (task/syscall_defer.c) --- */
+
+/* The verdict must be KPI_SYSCALL_RESTART. On success, kapi_syscall_deferred() is called once. */
+int kpi_syscall_defer(void *data);
+int kpi_syscall_replace_result(u64 value); /* the verdict must be KPI_SYSCALL_RUN */
+int kpi_syscall_replace_argument(size_t index, u64 value); /* likewise; the first or second */
+s64 kapi_syscall_deferred(void *data, bool runs);
 
 /* --- load (task/load.c); the fields are described in uapi/src/load.rs --- */
 
@@ -84,14 +96,14 @@ struct kpi_node_load {
 };
 
 struct kpi_load {
-	u64 run_ns, delay_ns, io_calls, requests, swap_wait_ns, pages;
+	u64 run_ns, delay_ns, io_calls, home_wait_ns, swap_wait_ns, pages;
 	u32 job, pid, parent, host_pid, threads;
 	u8 comm[16];
 };
 
 /* Fills in up to room processes of balanced jobs, and returns how many there are. Sleeps. */
 u32 kpi_load_list(struct kpi_node_load *node, struct kpi_load *list, u32 room);
-void kpi_load_charge(u64 requests, u64 swap_wait_ns); /* to the caller; does not sleep */
+void kpi_load_charge(u64 home_wait_ns, u64 swap_wait_ns); /* to the caller; does not sleep */
 void kpi_load_fini(void);
 
 #endif

@@ -1,34 +1,30 @@
-//! The system call guard: decides which calls a process of a balanced job may make away from home.
+//! The system call guard: decides where the calls of a process run while it is away from home.
 //!
-//! Nobody asked for the moves of such a process, so it must not notice them. Each call either has
-//! the same result on every node, is answered with the home's value, or makes the process return
-//! home first. The table is an allow-list: a call that it does not know goes home.
+//! Each call either has the same result on every node, is forwarded, or makes the process return
+//! home first. One table serves all jobs. It is an allow-list: a call that it does not know takes a
+//! process of a balanced job home; see [`Verdict::if_balanced`].
 //!
 //! This is not a security boundary. A program that changes a path while its call is in progress
 //! only gets the answer of the node that it runs on.
 
-mod arguments;
 mod calls;
 pub mod displaced;
-mod paths;
+pub mod files;
+mod own_state;
+pub mod paths;
+pub mod relatives;
 mod ring;
 mod sigio;
 mod sockets;
+pub mod subject;
 #[cfg(test)]
 mod tests;
-mod unbalanced;
-
-use core::time::Duration;
+pub mod uncached;
 
 use calls::{Call, Class};
-pub use paths::{enter, Mount, PATH_LEN_MAX};
+pub use own_state::SHARED_LEN_MAX;
 pub use ring::{RingRequest, MOVABLE_RING_FLAGS};
 pub use sigio::O_ASYNC;
-pub use unbalanced::check_unbalanced;
-
-/// For how long after its creation a moved process is told the parent that it had when it left, at
-/// timescale 1. That answer is younger than the process, so it is never more out of date than this.
-pub const STARTUP_TIME: Duration = Duration::from_secs(2);
 
 /// A system call as the program made it.
 #[derive(Clone, Copy, Debug)]
@@ -44,30 +40,42 @@ pub struct Syscall {
 pub enum Verdict {
     /// On this node.
     Local,
-    /// Nowhere: it returns this value, as it would at home.
-    Answer(u32),
     /// At home if the process can return, and otherwise on this node.
     PreferHome(Cause),
-    /// At home if the process can return. Otherwise it returns this value, which was the home's
-    /// answer when the process left.
-    HomeOrAnswer(Cause, u32),
     /// At home. If the process cannot return, the call fails.
     Home(Cause),
-    /// On the node of the caller's surrogate, which knows its parent.
-    AskParent,
-    /// On whichever node has the process that it signals.
-    Forward {
-        /// That process.
-        pid: u32,
-        /// The signal.
-        signal: u32,
-    },
+    /// On another node, while the process stays here.
+    Forward(Forward),
+}
+
+impl Verdict {
+    /// Restricts a verdict to balanced jobs, which must not notice moves that nobody has asked for.
+    /// In other jobs the call runs on the node where the user has put the process.
+    #[must_use]
+    pub fn if_balanced(self, caller: &dyn Caller) -> Self {
+        if caller.is_balanced() {
+            self
+        } else {
+            Self::Local
+        }
+    }
+}
+
+/// What another node is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Forward {
+    /// An operation on a file.
+    Files(files::Request),
+    /// Something that concerns other processes.
+    Relatives(relatives::Request),
+    /// The tick counter, which `times` returns.
+    Ticks,
 }
 
 /// Why a call needs the home. The names appear in events, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// It creates or addresses a socket.
+    /// It uses a socket in a way that is not forwarded.
     Network,
     /// It uses System V IPC or a POSIX message queue.
     Ipc,
@@ -124,33 +132,24 @@ pub enum FileClass {
     Local,
 }
 
-/// The process group or the session of a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Membership {
-    /// Its process group.
-    Group,
-    /// Its session.
-    Session,
-}
-
 /// The process that makes a call. The guard asks only what the call depends on.
 pub trait Caller {
+    /// Whether its job is balanced.
+    fn is_balanced(&self) -> bool;
+    /// Whether its home serves the requests that were added in cluster version 9.
+    fn home_forwards(&self) -> bool;
     /// Its process ID in the job.
     fn pid(&self) -> u32;
     /// What one of its descriptors refers to.
     fn file(&self, fd: u32) -> FileClass;
     /// The status flags of one of its descriptors, or 0 if that is not open.
     fn file_flags(&self, fd: u32) -> u32;
+    /// More about one of its descriptors, if that is open. `ioctl` is the request of such a call.
+    fn descriptor(&self, fd: u32, ioctl: Option<u32>) -> Option<files::Descriptor>;
     /// Whether the process or thread with this ID runs on this node. The job's init does not count.
     fn runs_here(&self, id: u32) -> bool;
     /// Whether its parent on this node is its real one.
     fn has_parent_here(&self) -> bool;
-    /// The parent that it had at home, if this node knows it.
-    fn home_parent(&self) -> Option<u32>;
-    /// Whether it was created less than [`STARTUP_TIME`] ago, on any node.
-    fn is_starting(&self) -> bool;
-    /// The ID that its group or session has at home, if this node knows it.
-    fn home_id(&self, of: Membership) -> Option<u32>;
     /// Whether one of its descriptors is a proxy for a netlink socket.
     fn is_netlink_proxy(&self, fd: u32) -> bool;
     /// The magic number of the home's file system that has a file of holonfs, if the home tells it.
@@ -161,6 +160,14 @@ pub trait Caller {
     fn can_forward_socket(&self, family: u32, kind: u32, protocol: u32) -> bool;
     /// Whether it is confined or has namespaces of its own, so that it gets no new proxies.
     fn is_sandboxed(&self) -> bool;
+    /// Whether it has almost as many descriptors as a move can carry.
+    fn is_near_descriptor_limit(&self) -> bool;
+    /// The same for the processes or the threads of its tree.
+    fn is_near_task_limit(&self) -> bool;
+    /// The bytes of anonymous shared memory of this node that it maps.
+    fn shared_len(&self) -> u64;
+    /// Whether it is the main thread of a process that has others.
+    fn leads_other_threads(&self) -> bool;
     /// A request that one of its io_uring instances has queued, counted from the queue's head.
     fn queued(&self, ring: u32, is_registered: bool, index: u32) -> Option<RingRequest>;
     /// Fills a buffer from its memory. Returns false if that is not readable.
@@ -176,21 +183,33 @@ pub trait Caller {
 
 /// Decides where a call runs, when it enters the kernel.
 pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
-    let Some(call) = Call::from_number(syscall.number) else { return Verdict::Home(Cause::Node) };
-    if let Some(verdict) = check_proxies(call, &syscall.args, caller) {
+    let (args, unknown) = (&syscall.args, Verdict::Home(Cause::Node));
+    let Some(call) = Call::from_number(syscall.number) else { return unknown.if_balanced(caller) };
+    if let Some(verdict) = check_proxies(call, args, caller) {
         return verdict;
     }
-    match call.class() {
+    let verdict = match call.class() {
         Class::Local => Verdict::Local,
-        Class::ByArguments => arguments::check(call, &syscall.args, caller),
+        Class::Files => files::check(call, args, caller),
+        Class::OwnState => own_state::check(call, args, caller),
+        Class::Relatives => relatives::check(call, args, caller),
+        Class::Ring => ring::check(call, args, caller),
+        Class::Sockets => sockets::check(call, args, caller),
+        Class::Ticks if caller.home_forwards() => Verdict::Forward(Forward::Ticks),
+        Class::Ticks => unknown.if_balanced(caller),
+        Class::IfBalanced(verdict) => verdict.if_balanced(caller),
         Class::PreferHome(cause) => Verdict::PreferHome(cause),
         Class::Home(cause) => Verdict::Home(cause),
+    };
+    match verdict {
+        Verdict::Local => own_state::check_descriptors(call, caller).unwrap_or(verdict),
+        _ => verdict,
     }
 }
 
-/// The verdict, in every job, on a call that a proxy cannot carry out.
+/// The verdict on a call that a proxy cannot carry out.
 fn check_proxies(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
-    sigio::check(call, args, caller).or_else(|| sockets::check(call, args, caller))
+    sigio::check(call, args, caller).or_else(|| sockets::check_proxy(call, args, caller))
 }
 
 /// The name of a system call, if the guard knows it.

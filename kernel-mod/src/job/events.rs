@@ -1,6 +1,7 @@
 //! The process events that the module sends to the daemon.
 
 use holon_uapi::proc as uapi;
+use kapi::alloc::collected;
 use netproto::{GlobalPid, Slot};
 use zerocopy::IntoBytes;
 
@@ -47,6 +48,17 @@ pub(crate) fn signed(pid: u32) -> i32 {
 
 /// Reports an event about a process.
 pub(crate) fn process(process: GlobalPid, what: ProcessEvent, slot: Slot, detail: u64) {
+    process_with(process, what, slot, detail, &[]);
+}
+
+/// The same with a text, which is left out if memory is short.
+pub(crate) fn process_with(
+    process: GlobalPid,
+    what: ProcessEvent,
+    slot: Slot,
+    detail: u64,
+    text: &[u8],
+) {
     let what = match what {
         ProcessEvent::Exited => uapi::PEV_EXITED,
         ProcessEvent::NodeLost => uapi::PEV_NODE_LOST,
@@ -69,5 +81,6 @@ pub(crate) fn process(process: GlobalPid, what: ProcessEvent, slot: Slot, detail
         slot: u32::from(slot.get()),
         detail,
     };
-    emit(uapi::EV_PROCESS as u16, own_slot(), event.as_bytes());
+    let whole = collected(event.as_bytes().iter().chain(text).map(|byte| Ok(*byte)));
+    emit(uapi::EV_PROCESS as u16, own_slot(), whole.as_deref().unwrap_or(event.as_bytes()));
 }

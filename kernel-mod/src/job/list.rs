@@ -38,6 +38,8 @@ pub(crate) struct Job {
     pub(crate) relocation: Relocation,
     /// When this node first chose another one for one of its listed programs.
     pub(crate) first_listed_ns: Option<u64>,
+    /// By how much its home's tick counter is ahead of its monotonic clock, once that was needed.
+    pub(crate) tick_offset_ns: Option<i64>,
     /// Which other programs are worth placing.
     pub(crate) history: History,
     /// The nodes that may run those programs.
@@ -57,7 +59,7 @@ impl Job {
         self.relocation != Relocation::Idle
     }
 
-    /// Whether the system call guard applies to its processes on this node.
+    /// Whether it is balanced, and this node is not its home.
     pub(crate) fn is_guarded(&self) -> bool {
         self.balance && self.is_away()
     }

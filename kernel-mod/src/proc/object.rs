@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod creds;
+pub(crate) mod directory;
 pub(crate) mod fd;
 pub(crate) mod file_pages;
 pub(crate) mod group_stop;

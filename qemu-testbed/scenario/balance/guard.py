@@ -1,124 +1,76 @@
-"""Makes one kind of system call at home and again after a move, and compares the results.
-
-For each case it prints "readyN: NAME NODE", with the node where it should be after the call. It
-then waits for the file goN, which the scenario creates once it has moved this process to node2.
-The argument is the cluster's timescale.
-"""
-
-import errno
-import fcntl
+"""guard.py [--all]: in a default job, each call gives the home's result, and only a rare one takes
+its process home. The calls are in guard_calls.py."""
+import json
 import os
-import select
+import resource
 import socket
-import subprocess
 import sys
-import time
-from collections.abc import Callable
-from pathlib import Path
 
-BOOT_ID = "/proc/sys/kernel/random/boot_id"
-PARENT = os.getppid()
-STARTUP_END = time.monotonic() + 2 * float(sys.argv[1]) + 1
-FOLDER = Path.cwd()
-EVERYDAY = """
-ls /usr | sort | sed 1q; grep -c . /etc/passwd; echo >/dev/null; cat <(echo a) | tee /dev/null
-xz </etc/passwd | cksum; cp /etc/passwd copy; perl -e 'print 1'; awk 'BEGIN { print 2 }'
-"""
+from stage import AS_USER, Actor, job, process, sh
 
-
-def commands() -> object:
-    return subprocess.run(["bash", "-ec", EVERYDAY], capture_output=True, check=True).stdout
-
-
-def group() -> object:
-    return os.getpgrp(), os.getsid(0)
-
-
-def localhost() -> object:
-    with socket.create_connection(("127.0.0.1", 7411)) as connection:
-        return connection.recv(100)
+STAYING = ["commands()", "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
+           "progress_report()", "reloads()"]
+# Each with a part of its event's reason and object.
+RETURNING = {
+    "with_state_from_away()": "ipc: mq_unlink missing",
+    "in_removed_directory()": "ipc: mq_unlink missing",
+}
+RETURNING_SLOWLY = {
+    "with_passing_blocker()": "ipc: mq_unlink missing",
+    "rare_option()": "network: getsockopt level 1 option 60",
+    "large_datagram()": "network: sendto",
+    "lease()": "fcntl F_SETLEASE /var/tmp/guard/leased",
+    "with_many_descriptors()": "immovable-state: fcntl",
+}
+AS_STRANGER = "setpriv --reuid nobody --regid holon --clear-groups"
+failures: list[str] = []
 
 
-def poll_parent() -> object:
-    """Only a starting process is answered without a move, so polling must lead home."""
-    answers = set()
-    while time.monotonic() < STARTUP_END:
-        answers.add(os.getppid())
-        time.sleep(0.2)
-    return answers | {os.getppid()}
+def expect(what: str, got: object, wanted: object) -> None:
+    if got != wanted:
+        failures.append(f"{what}: {got!r}, not {wanted!r}")
+        print(failures[-1], file=sys.stderr, flush=True)
 
 
-def signal_parent() -> object:
-    os.kill(PARENT, 0)
-    return Path(BOOT_ID).read_text()
+def returns(number: int, viewer: str = AS_USER) -> list[str]:
+    events = json.loads(sh(f"{viewer} clusterctl events -o json"))["items"]
+    return [f"{it['type']}: {it['reason']} {it.get('object', '')}".strip() for it in events
+            if it.get("job") == number and it["type"] in ("needs-home", "home-refused")]
 
 
-def through_link() -> object:
-    return Path("link").read_text()
-
-
-def relative_path() -> object:
-    return Path(os.path.relpath(BOOT_ID, FOLDER)).read_text()
-
-
-def device() -> object:
-    return sorted(os.listdir("/dev"))
-
-
-def from_a_child() -> object:
-    return subprocess.check_output(["cat", BOOT_ID])
-
-
-def lock() -> None:
-    with open("out") as file:
-        fcntl.flock(file, fcntl.LOCK_SH)
-
-
-def epoll() -> object:
-    with select.epoll() as instance:
-        return instance.poll(0)
-
-
-def before_exec() -> object:
-    """The child of a vfork cannot move, so its call must fail rather than read the wrong file."""
-    opening = [(os.POSIX_SPAWN_OPEN, 0, BOOT_ID, os.O_RDONLY, 0)]
-    try:
-        return os.waitpid(os.posix_spawn("/bin/true", ["true"], {}, file_actions=opening), 0)[1]
-    except OSError as error:
-        return error.errno
-
-
-CASES: list[tuple[Callable[[], object], str]] = [
-    (commands, "node2"),
-    (group, "node2"),
-    (before_exec, "node2"),
-    (localhost, "node1"),
-    (poll_parent, "node1"),
-    (signal_parent, "node1"),
-    (through_link, "node1"),
-    (relative_path, "node1"),
-    (device, "node1"),
-    (from_a_child, "node1"),
-    (lock, "node1"),
-    (epoll, "node1"),
-]
+def check_ticks(actor: Actor) -> None:
+    """The job's clock is exact only to a round trip, and this node's counter to a late tick."""
+    for _ in range(2):
+        before, away, after = os.times().elapsed, actor.ask("os.times()[4]"), os.times().elapsed
+        expect(f"{before} <= {away} <= {after}", before - 0.1 <= away <= after + 0.1, True)
 
 
 def main() -> None:
-    os.symlink(BOOT_ID, "link")
-    known: dict[Callable[[], object], object] = {before_exec: errno.EREMOTE, poll_parent: {PARENT}}
-    expected = [known[case] if case in known else case() for case, _ in CASES]
-    for number, (case, node) in enumerate(CASES):
-        print(f"ready{number}: {case.__name__} {node}", flush=True)
-        while not os.path.exists(f"go{number}"):
-            time.sleep(0.2)
-        if (result := case()) != expected[number]:
-            print(f"failed: {case.__name__} gave {result}, and at home {expected[number]}")
-            return
-    print(f"ready{len(CASES)}: end", flush=True)
-    while not os.path.exists("go"):
-        time.sleep(0.2)
-    print("ok")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (5000, 5000))
+    sh(f"rm -rf /var/tmp/guard && {AS_USER} mkdir /var/tmp/guard")
+    server, actor = socket.create_server(("127.0.0.1", 0)), job("node2")
+    actor(f"sys.path.append({os.path.dirname(os.path.abspath(__file__))!r})")
+    actor(f"from guard_calls import *; port = {server.getsockname()[1]}")
+    actor("os.chdir('/var/tmp/guard')")
+    returning = RETURNING | (RETURNING_SLOWLY if "--all" in sys.argv else {})
+    at_home = {call: actor.ask(call) for call in [*STAYING, *returning]}
+    expect("errors at home", [it for it in at_home.values() if str(it).startswith("E")], [])
+    number = process(actor.mark)["job"]
+    actor.move("node2")
+    check_ticks(actor)
+    for call in STAYING:
+        expect(call, actor.ask(call), at_home[call])
+    expect("the returns for common calls", seen := returns(number), [])
+    for call, event in returning.items():
+        if process(actor.mark)["node"] == "node1":
+            actor.move("node2")
+        expect(call, actor.ask(call), at_home[call])
+        new = returns(number)[len(seen):]
+        expect(f"{call} has the events {new}", [event in it for it in new], [True])
+        seen += new
+    expect("another user's view", returns(number, AS_STRANGER)[:1], ["needs-home: ipc: mq_unlink"])
+    actor.end()
+    assert not failures
 
 
 main()

@@ -66,9 +66,16 @@ def io_uring() -> None:
     actor("option = _socket.SO_ACCEPTCONN << 32 | _socket.SOL_SOCKET")
     get_option = f"ring.run({URING_CMD}, server.fileno(), 2, option, 4, ctypes.addressof(value))"
     ends_on("node1", actor, f"{get_option}, value.value", (4, 1))
+    actor.end()
+
+
+def cannot_return() -> None:
+    """Only a job that is not balanced can get a socket of the node, which keeps it there."""
+    actor = start()
     actor.move("node2")
     actor("anchor = pin()")
-    actor(get_option, "EREMOTE")
+    actor("_socket.socket(_socket.AF_VSOCK)", "EREMOTE")
+    assert "(network: socket) AF_VSOCK" in sh("clusterctl events | grep home-refused")
     actor.end()
 
 
@@ -106,7 +113,7 @@ def reflinks() -> None:
         sh(f"umount -l {base}/both && rm -r {base}")
 
 
-CASES = {case.__name__: case for case in (io_uring, netlink, daemon, reflinks)}
+CASES = {case.__name__: case for case in (io_uring, cannot_return, netlink, daemon, reflinks)}
 for name in sys.argv[1:] or CASES:
     print(name, file=sys.stderr, flush=True)
     CASES[name]()

@@ -3,7 +3,7 @@ files/cases.py."""
 import sys
 
 from runner import case, main
-from stage import IS_DEBUG, Stage, eventually, job, sh
+from stage import IS_DEBUG, Actor, Stage, eventually, job, sh
 
 HELPERS = """
 import select, threading, time
@@ -37,6 +37,14 @@ def close_sockets():
         if isinstance(value, (socket, select.epoll)):
             value.close()
 """
+
+
+def unbalanced(node: str) -> Actor:
+    """An actor that stays on the node for calls that would take a default job home."""
+    actor = Actor("clusterctl run --no-balance -- python3")
+    actor("from _socket import *")
+    actor.move(node)
+    return actor
 
 
 def begin(s: Stage) -> None:
@@ -167,10 +175,15 @@ def proxy_works_outside_its_job(s: Stage) -> None:
     s.home("d.getsockopt(SOL_SOCKET, SO_TYPE), b.send(b'back')", (1, 4))
     s.far("a.recv(9)", b"back")
     s.home("b.sendto(b'.', 'missing')", "EACCES" if s.is_spread else "ENOENT")
-    s.far("""if not (child := os.fork()):
+    if not s.is_spread:
+        return
+    actor = unbalanced("node2")
+    actor("unix = socket(AF_UNIX)")
+    actor("""if not (child := os.fork()):
  os.unshare(os.CLONE_NEWUSER | os.CLONE_NEWPID)
  os._exit(os.wait()[1] >> 8 if os.fork() else perform('unix.getsockopt(1, SO_TYPE)') == 1)""")
-    s.far("os.waitpid(child, 0)[1] >> 8", 1)
+    actor("os.waitpid(child, 0)[1] >> 8", 1)
+    actor.end()
 
 
 @case
@@ -371,7 +384,8 @@ def datagrams(s: Stage) -> None:
     s.far("udp.recvfrom(9)", (b"", home))
     s.far("data, control, flags, _ = udp.recvmsg(5, 99)")
     s.far("data, control[0][2][:16], flags == MSG_TRUNC", (b"trunc", bytes(15) + b"\1", True))
-    s.far("len(udp.recv(65536))", "EMSGSIZE" if s.is_spread else 60000)
+    s.far("len(udp.recv(65536))", 60000)
+    s.comes_back(s.far)
     s.far(f"udp.sendmsg([b'a', b'b'], control, 0, {home})", 2)
     s.home("udp.recvfrom(9)", (b"ab", far))
 
@@ -488,23 +502,22 @@ def pairs_move_with_the_tree(s: Stage) -> None:
 def options_with_pointers_are_not_forwarded(s: Stage) -> None:
     if not s.is_spread:
         return
-    connect(s)
+    actor = unbalanced("node2")
+    actor("tcp = socket()")
     attach_filter, get_filter, zerocopy_receive = 26, 26, 35
-    s.far(f"tcp.setsockopt(SOL_SOCKET, {attach_filter}, bytes(16))", "ENOPROTOOPT")
-    s.far(f"tcp.getsockopt(SOL_SOCKET, {get_filter}, 8)", "ENOPROTOOPT")
-    s.far(f"tcp.getsockopt(IPPROTO_TCP, {zerocopy_receive}, 64)", "ENOPROTOOPT")
-    s.far("close_sockets()")
+    actor(f"tcp.setsockopt(SOL_SOCKET, {attach_filter}, bytes(16))", "ENOPROTOOPT")
+    actor(f"tcp.getsockopt(SOL_SOCKET, {get_filter}, 8)", "ENOPROTOOPT")
+    actor(f"tcp.getsockopt(IPPROTO_TCP, {zerocopy_receive}, 64)", "ENOPROTOOPT")
+    actor.end()
 
 
 @case
 def drain_names_the_sockets_that_stay(s: Stage) -> None:
     if not s.is_spread:
         return
-    actor = job("node3")
-    actor("import socket")
-    actor.move("node3")
+    actor = unbalanced("node3")
     # A pair with an address stays on the node where it was created.
-    actor("a, b = socket.socketpair(); a.bind('')")
+    actor("a, b = socketpair(); a.bind('')")
     name = f"socket:[{actor.ask('os.fstat(a.fileno()).st_ino')}]"
     actor.move("node1")
     said = sh("clusterctl drain node3 --timeout 20s 2>&1; clusterctl undrain node3")

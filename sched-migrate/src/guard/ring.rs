@@ -1,7 +1,6 @@
 //! The io_uring requests that would bypass the interception of the system calls they stand for.
 //!
-//! The guard reads the submission queue before the kernel does. Only jobs that are not balanced
-//! need this, because a process of a balanced job uses io_uring only at home.
+//! The guard reads the submission queue before the kernel does.
 
 use super::{calls::Call, check_proxies, int, Caller, Cause, FileClass, Verdict};
 
@@ -25,6 +24,7 @@ pub struct RingRequest {
 /// The `IORING_SETUP_*` flags with which a ring can move.
 pub const MOVABLE_RING_FLAGS: u32 = 0x1_0f98;
 
+const NOP: u8 = 0;
 const WRITEV: u8 = 2;
 const WRITE_FIXED: u8 = 5;
 const SENDMSG: u8 = 9;
@@ -32,6 +32,7 @@ const CONNECT: u8 = 16;
 const CLOSE: u8 = 19;
 const WRITE: u8 = 23;
 const SEND: u8 = 26;
+const EPOLL_CTL: u8 = 29;
 const SOCKET: u8 = 45;
 const URING_CMD: u8 = 46;
 const WRITEV_FIXED: u8 = 61;
@@ -40,8 +41,15 @@ const URING_CMD128: u8 = 64;
 /// `GETSOCKOPT` and `TX_TIMESTAMP`.
 const SOCKET_QUERIES: [u32; 4] = [0, 1, 2, 4];
 
+pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    match call {
+        Call::io_uring_setup => setup(args[1], caller),
+        _ => enter(args, caller),
+    }
+}
+
 /// Decides on `io_uring_setup`, given the address of its parameters.
-pub(super) fn setup(params: u64, caller: &dyn Caller) -> Verdict {
+fn setup(params: u64, caller: &dyn Caller) -> Verdict {
     const FLAGS_OFFSET: u64 = 8;
     const SQPOLL: u32 = 2;
     match caller.word(params.wrapping_add(FLAGS_OFFSET)).map(int) {
@@ -54,15 +62,19 @@ pub(super) fn setup(params: u64, caller: &dyn Caller) -> Verdict {
 }
 
 /// Decides on `io_uring_enter` by the strictest verdict on the requests that it submits.
-pub(super) fn enter(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+fn enter(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const REGISTERED_RING: u32 = 0x10;
     let [ring, count, _, flags, ..] = args.map(int);
     let requests = (0..count).map_while(|at| caller.queued(ring, flags & REGISTERED_RING != 0, at));
-    let verdicts = requests.filter_map(|request| check(&request, caller));
+    let verdicts = requests.filter_map(|request| {
+        // A ring moves only while it is idle. These requests, which libuv uses, complete at once.
+        let pins = !matches!(request.opcode, NOP | EPOLL_CTL) && caller.is_balanced();
+        check_request(&request, caller).or_else(|| pins.then_some(Verdict::PreferHome(Cause::Pins)))
+    });
     verdicts.max_by_key(|verdict| matches!(verdict, Verdict::Home(_))).unwrap_or(Verdict::Local)
 }
 
-fn check(request: &RingRequest, caller: &dyn Caller) -> Option<Verdict> {
+fn check_request(request: &RingRequest, caller: &dyn Caller) -> Option<Verdict> {
     let RingRequest { opcode, fd, is_fixed_file, off, addr, len } = *request;
     let home_if = |is_so: bool| if is_so { Some(Verdict::Home(Cause::Network)) } else { None };
     let like = |call, third| check_proxies(call, &[fd.into(), addr, third, 0, 0, 0], caller);

@@ -1,34 +1,50 @@
 //! The socket calls that a proxy cannot carry out. Most depend on which process makes them, and
 //! through a proxy that would be the job's init or a kernel worker.
 
-use super::{calls::Call, int, Caller, Cause, Verdict};
+use super::{calls::Call, int, Caller, Cause, FileClass, Verdict};
 
 /// The file name of the daemon's socket. The directory is ignored, because it has several names.
 const DAEMON_SOCKET: &[u8] = b"holond.sock";
+const AF_UNIX: u16 = 1;
 const NETLINK_HEADER_LEN: u64 = 16;
 /// A call with more netlink messages or buffers than this goes home without being read further.
 const PARTS_MAX: u64 = 16;
 
-/// Whether `socket` with these arguments can return a proxy.
-pub(super) fn is_forwarded(args: &[u64; 6], caller: &dyn Caller) -> bool {
-    const TYPE_MASK: u32 = 0xf;
-    let [family, kind, protocol, ..] = args.map(int);
-    caller.can_forward_socket(family, kind & TYPE_MASK, protocol)
+/// Decides on `socket`, `connect` and `bind`.
+pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    if call == Call::socket {
+        return create(args, caller);
+    }
+    let mut family = [0; 2];
+    // A proxy forwards the address to the home. One end of a pair would look for it on this node.
+    let is_of_node = caller.file(int(args[0])) == FileClass::Local
+        && caller.read(args[1], &mut family)
+        && u16::from_le_bytes(family) == AF_UNIX;
+    if is_of_node {
+        Verdict::Home(Cause::Network).if_balanced(caller)
+    } else {
+        Verdict::Local
+    }
 }
 
-/// Decides on `socket` in a job that is not balanced.
-pub(super) fn create_unbalanced(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+fn create(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    const TYPE_MASK: u32 = 0xf;
     const AF_NETLINK: u32 = 16;
     const AF_ALG: u32 = 38;
     const NETLINK_AUDIT: u32 = 9;
     const NETLINK_KOBJECT_UEVENT: u32 = 15;
-    let [family, _, protocol, ..] = args.map(int);
-    if is_forwarded(args, caller) || caller.has_own_network(family) || caller.is_sandboxed() {
+    let [family, kind, protocol, ..] = args.map(int);
+    if caller.is_sandboxed() {
+        return Verdict::Home(Cause::Network).if_balanced(caller);
+    }
+    if caller.can_forward_socket(family, kind & TYPE_MASK, protocol)
+        || caller.has_own_network(family)
+    {
         return Verdict::Local;
     }
     match (family, protocol) {
-        // Such a job sees the devices of the node that it runs on.
-        (AF_NETLINK, NETLINK_KOBJECT_UEVENT) => Verdict::Local,
+        // A job that is not balanced sees the devices of the node that it runs on.
+        (AF_NETLINK, NETLINK_KOBJECT_UEVENT) => Verdict::Home(Cause::Network).if_balanced(caller),
         // These work on any node, but keep the process there.
         (AF_NETLINK, NETLINK_AUDIT) | (AF_ALG, _) => Verdict::PreferHome(Cause::Pins),
         _ => Verdict::Home(Cause::Network),
@@ -46,7 +62,7 @@ pub(super) fn bypasses_proxy(request: u32) -> bool {
 }
 
 /// The verdict if the call connects to the daemon, or sends a netlink message that is not a query.
-pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
+pub(super) fn check_proxy(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
     let [fd, address, len, ..] = *args;
     let is_netlink = || caller.is_netlink_proxy(int(fd));
     let can_forward = match call {
@@ -70,7 +86,6 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<
 
 /// None for an argument that the kernel will reject, as in the functions below.
 fn is_daemon(address: u64, len: u32, caller: &dyn Caller) -> Option<bool> {
-    const AF_UNIX: u16 = 1;
     const SOCKADDR_UN_LEN: usize = 110;
     let mut buffer = [0; SOCKADDR_UN_LEN];
     let name = buffer.get_mut(..usize::try_from(len).ok()?)?;

@@ -1,36 +1,48 @@
 use super::{Verdict::*, *};
 
 /// Process 20, which has moved here alone. Its child 21 runs here too.
-struct Moved<'a> {
-    path: &'static str,
-    home_parent: Option<u32>,
-    is_starting: bool,
+pub(super) struct Fake<'a> {
+    pub(super) is_balanced: bool,
+    pub(super) home_forwards: bool,
+    pub(super) path: &'static str,
     /// Starts at address 0.
-    memory: &'a [u8],
-    queue: &'a [RingRequest],
-    fs_type: Option<u64>,
-    has_address: bool,
+    pub(super) memory: &'a [u8],
+    pub(super) queue: &'a [RingRequest],
+    pub(super) fs_type: Option<u64>,
+    /// It has all that a move can carry.
+    pub(super) is_full: bool,
+    pub(super) has_address: bool,
 }
 
-const MOVED: Moved<'_> = Moved {
+pub(super) const MOVED: Fake<'_> = Fake {
+    is_balanced: true,
+    home_forwards: true,
     path: "/home",
-    home_parent: Some(5),
-    is_starting: false,
     memory: &[],
     queue: &[],
     fs_type: None,
+    is_full: false,
     has_address: false,
 };
+pub(super) const UNBALANCED: Fake<'_> = Fake { is_balanced: false, ..MOVED };
 
-const TERMINAL: u64 = 0;
-const PIPE: u64 = 1;
-const LOG: u64 = 2;
-const FILE: u64 = 3;
-const LOCAL_PIPE: u64 = 4;
-const NETLINK: u64 = 5;
-const SIGNALLING: u64 = 55;
+pub(super) const TERMINAL: u64 = 0;
+pub(super) const PIPE: u64 = 1;
+pub(super) const LOG: u64 = 2;
+pub(super) const FILE: u64 = 3;
+pub(super) const LOCAL_PIPE: u64 = 4;
+pub(super) const NETLINK: u64 = 5;
+pub(super) const SIGNALLING: u64 = 55;
 
-impl Caller for Moved<'_> {
+impl Caller for Fake<'_> {
+    fn is_balanced(&self) -> bool {
+        self.is_balanced
+    }
+
+    fn home_forwards(&self) -> bool {
+        self.home_forwards
+    }
+
     fn pid(&self) -> u32 {
         20
     }
@@ -43,6 +55,10 @@ impl Caller for Moved<'_> {
             FILE => FileClass::Holonfs,
             _ => FileClass::Local,
         }
+    }
+
+    fn descriptor(&self, fd: u32, ioctl: Option<u32>) -> Option<files::Descriptor> {
+        files::tests::descriptor(self, fd, ioctl)
     }
 
     fn file_flags(&self, fd: u32) -> u32 {
@@ -59,18 +75,6 @@ impl Caller for Moved<'_> {
 
     fn has_parent_here(&self) -> bool {
         false
-    }
-
-    fn home_parent(&self) -> Option<u32> {
-        self.home_parent
-    }
-
-    fn is_starting(&self) -> bool {
-        self.is_starting
-    }
-
-    fn home_id(&self, of: Membership) -> Option<u32> {
-        (of == Membership::Group).then_some(7)
     }
 
     fn is_netlink_proxy(&self, fd: u32) -> bool {
@@ -91,6 +95,26 @@ impl Caller for Moved<'_> {
 
     fn is_sandboxed(&self) -> bool {
         false
+    }
+
+    fn is_near_descriptor_limit(&self) -> bool {
+        self.is_full
+    }
+
+    fn is_near_task_limit(&self) -> bool {
+        self.is_full
+    }
+
+    fn leads_other_threads(&self) -> bool {
+        self.is_full
+    }
+
+    fn shared_len(&self) -> u64 {
+        if self.is_full {
+            SHARED_LEN_MAX
+        } else {
+            0
+        }
     }
 
     fn queued(&self, _ring: u32, _is_registered: bool, index: u32) -> Option<RingRequest> {
@@ -116,113 +140,102 @@ pub(super) fn syscall(name: &str, given: &[u64]) -> Syscall {
     Syscall { number, args }
 }
 
-fn verdict(name: &str, args: &[u64]) -> Verdict {
+pub(super) fn verdict(name: &str, args: &[u64]) -> Verdict {
     check(&syscall(name, args), &MOVED)
 }
 
-/// The verdict on a call whose first argument points to this word.
-fn with_word(name: &str, word: u64) -> Verdict {
-    check(&syscall(name, &[]), &Moved { memory: &word.to_le_bytes(), ..MOVED })
-}
-
 /// A verdict that must not depend on whether the job is balanced.
-fn in_any_job(name: &str, args: &[u64], memory: &[u8]) -> Verdict {
-    let (call, caller) = (syscall(name, args), Moved { memory, ..MOVED });
-    assert_eq!(check(&call, &caller), check_unbalanced(&call, &caller));
+pub(super) fn in_any_job(name: &str, args: &[u64], memory: &[u8]) -> Verdict {
+    let (call, caller) = (syscall(name, args), Fake { memory, ..MOVED });
+    assert_eq!(check(&call, &caller), check(&call, &Fake { is_balanced: false, ..caller }));
     check(&call, &caller)
 }
 
-fn stays(name: &str, args: &[u64], mount: Mount, path: &'static str) -> bool {
-    enter(mount, &syscall(name, args), &Moved { path, ..MOVED }) == Local
-}
-
 #[test]
-fn unknown_calls_and_sockets_go_home() {
+fn unknown_calls_take_only_a_balanced_job_home() {
     let unknown = Syscall { number: 9999, args: [0; 6] };
     assert_eq!(check(&unknown, &MOVED), Home(Cause::Node));
-    assert_eq!(verdict("socket", &[2, 1]), PreferHome(Cause::Network));
-    assert_eq!(verdict("socket", &[17, 3]), Home(Cause::Network));
-    assert_eq!(verdict("connect", &[PIPE]), Local);
-    assert_eq!(verdict("connect", &[LOCAL_PIPE]), Home(Cause::Network));
-    assert_eq!(verdict("epoll_create1", &[]), PreferHome(Cause::Pins));
-    assert_eq!(verdict("write", &[TERMINAL]), Local);
+    assert_eq!(check(&unknown, &UNBALANCED), Local);
 }
 
 #[test]
-fn only_processes_on_this_node_are_signalled_from_here() {
-    assert_eq!(verdict("kill", &[21, 15]), Local);
-    for target in [0, 1, 5, u64::MAX, 21u64.wrapping_neg()] {
-        assert_eq!(verdict("kill", &[target, 15]), Home(Cause::OtherProcess), "{target}");
+fn the_calls_of_ordinary_programs_stay() {
+    let calls: [(_, &[u64]); 14] = [
+        ("socket", &[2, 1]),
+        ("connect", &[PIPE]),
+        ("socketpair", &[1, 1]),
+        ("epoll_create1", &[]),
+        ("eventfd2", &[]),
+        ("timerfd_create", &[1]),
+        ("signalfd4", &[]),
+        ("pidfd_open", &[21]),
+        ("flock", &[FILE, 2]),
+        ("mmap", &[0, 4096, 3, 1, FILE]),
+        ("read", &[TERMINAL]),
+        ("pkey_alloc", &[0, 1]),
+        ("prctl", &[15]),
+        ("sched_setscheduler", &[0, 3]),
+    ];
+    for (name, args) in calls {
+        assert_eq!(in_any_job(name, args, &[]), Local, "{name}");
     }
-    assert_eq!(verdict("prlimit64", &[0]), Local);
-    assert_eq!(verdict("setpriority", &[1, 0]), Home(Cause::OtherProcess));
 }
 
 #[test]
-fn relatives_have_the_numbers_of_the_home() {
-    assert_eq!(verdict("getpgrp", &[]), Answer(7));
-    assert_eq!(verdict("getpgid", &[20]), Answer(7));
-    assert_eq!(verdict("getsid", &[0]), Home(Cause::OtherProcess));
-    assert_eq!(verdict("getppid", &[]), HomeOrAnswer(Cause::OtherProcess, 5));
-    assert_eq!(verdict("prctl", &[1, 9]), Home(Cause::OtherProcess));
+fn only_a_current_home_tells_its_ticks() {
+    assert_eq!(in_any_job("times", &[], &[]), Verdict::Forward(super::Forward::Ticks));
+    let times = syscall("times", &[]);
+    assert_eq!(check(&times, &Fake { home_forwards: false, ..MOVED }), Home(Cause::Node));
+    assert_eq!(check(&times, &Fake { home_forwards: false, ..UNBALANCED }), Local);
 }
 
 #[test]
-fn only_a_starting_process_learns_its_parent_without_a_move() {
-    let starting = |name, args: &[u64], home_parent| {
-        check(&syscall(name, args), &Moved { home_parent, is_starting: true, ..MOVED })
-    };
-    assert_eq!(starting("getppid", &[], Some(5)), Answer(5));
-    assert_eq!(starting("getppid", &[], Some(1)), HomeOrAnswer(Cause::OtherProcess, 1));
-    assert_eq!(starting("getppid", &[], None), Home(Cause::OtherProcess));
-    assert_eq!(starting("prctl", &[1, 9], Some(5)), Home(Cause::OtherProcess));
-}
-
-#[test]
-fn the_kind_of_file_decides() {
-    assert_eq!(verdict("read", &[TERMINAL]), PreferHome(Cause::JobControl));
-    assert_eq!(verdict("read", &[PIPE | 1 << 40]), Local);
-    assert_eq!(verdict("ioctl", &[TERMINAL, 0x5401]), Local);
-    assert_eq!(verdict("ioctl", &[TERMINAL, 0x5402]), PreferHome(Cause::JobControl));
-    assert_eq!(verdict("ioctl", &[PIPE, 0x541b]), Home(Cause::FileOperation));
-    assert_eq!(verdict("ioctl", &[LOCAL_PIPE, 0x541b]), Local);
-    assert_eq!(verdict("fcntl", &[PIPE, 4]), PreferHome(Cause::FileOperation));
-    assert_eq!(verdict("splice", &[FILE, 0, PIPE]), Home(Cause::FileOperation));
-    assert_eq!(verdict("utimensat", &[LOG, 0]), Home(Cause::FileOperation));
-    assert_eq!(verdict("fcntl", &[FILE, 6]), PreferHome(Cause::Pins));
-    assert_eq!(verdict("mmap", &[0, 4096, 3, 2, FILE]), Local);
-    assert_eq!(verdict("mmap", &[0, 4096, 3, 1, FILE]), PreferHome(Cause::Pins));
-    assert_eq!(verdict("mmap", &[0, 4096, 1, 2, PIPE]), Home(Cause::FileOperation));
+fn a_balanced_job_returns_before_it_becomes_unable_to() {
+    let calls: [(_, &[u64], _); 11] = [
+        ("openat", &[], true),
+        ("accept4", &[PIPE], true),
+        ("fork", &[], true),
+        ("exit", &[], true),
+        ("mmap", &[0, 1 << 20, 3, 0x21], true),
+        ("mprotect", &[0, 4096, 4], false),
+        ("pkey_mprotect", &[0, 4096, 3, 1], false),
+        ("timerfd_create", &[8], false),
+        ("sched_setscheduler", &[0, 1], false),
+        ("setgroups", &[513], false),
+        ("ptrace", &[16, 21], false),
+    ];
+    for (name, args, is_full) in calls {
+        let call = syscall(name, args);
+        assert_eq!(check(&call, &Fake { is_full, ..MOVED }), PreferHome(Cause::Pins), "{name}");
+        assert_eq!(check(&call, &Fake { is_full, ..UNBALANCED }), Local, "{name}");
+        assert_eq!(check(&call, &MOVED) == Local, is_full, "{name}");
+    }
 }
 
 #[test]
 fn threads_and_children_start_here_but_containers_do_not() {
-    for flags in [0x3d_0f00, 0x120_0000, 0x4100] {
-        assert_eq!(verdict("clone", &[flags | 17]), Local, "{flags:#x}");
-        assert_eq!(with_word("clone3", flags), Local, "{flags:#x}");
+    let pins = PreferHome(Cause::Pins);
+    for (flags, signal, wanted) in [
+        (0x3d_0f00, 0, Local),
+        (0x120_0000, 17, Local),
+        (0x5100, 0, Local),
+        (0x1000_0000, 17, Home(Cause::Node)),
+        (0x400, 17, pins),
+        (0x1_0900, 0, pins),
+        (0, 10, pins),
+    ] {
+        assert_eq!(verdict("clone", &[flags | signal]), wanted, "{flags:#x}");
+        let words = [flags, 0, 0, 0, signal].map(u64::to_le_bytes);
+        let caller = Fake { memory: words.as_flattened(), ..MOVED };
+        assert_eq!(check(&syscall("clone3", &[]), &caller), wanted, "{flags:#x}");
     }
-    assert_eq!(with_word("clone3", 0x1000_0000), Home(Cause::Node));
-    assert_eq!(with_word("clone3", 1 << 37), Home(Cause::Node));
-    assert_eq!(verdict("clone", &[0x400]), PreferHome(Cause::Pins));
 }
 
 #[test]
-fn only_listed_paths_of_the_node_are_used_here() {
-    let (read, write) = (&[0, 0, 0][..], &[0, 0, 1][..]);
-    assert!(stays("openat", write, Mount::Dev, "/dev/null"));
-    assert!(stays("openat", write, Mount::Proc, "/dev/fd/63"));
-    assert!(stays("openat", read, Mount::Proc, "/proc/20/maps"));
-    assert!(stays("openat", read, Mount::Proc, "/proc/sys/vm/overcommit_memory"));
-    assert!(stays("unlink", &[], Mount::Dev, "/dev/shm/sem.a"));
-    assert!(!stays("openat", write, Mount::Proc, "/proc/sys/vm/overcommit_memory"));
-    assert!(stays("openat", write, Mount::Dev, "/dev/stdout"));
-    assert!(!stays("openat", write, Mount::Dev, "/dev/stderr"));
-    assert!(!stays("unlink", &[], Mount::Dev, "/dev/null"));
-    for path in ["/proc", "/proc/5/maps", "/proc/self/stat", "/etc/mtab", "/dev/shm/link"] {
-        assert!(!stays("openat", read, Mount::Proc, path), "{path}");
-    }
-    for path in ["/dev/nvidia0", "/dev/ptmx", "/dev/shm/../sda", "dev/null"] {
-        assert!(!stays("openat", read, Mount::Dev, path), "{path}");
+fn a_balanced_job_keeps_its_rings_idle() {
+    for (opcode, wanted) in [(29, Local), (22, PreferHome(Cause::Pins))] {
+        let caller = Fake { queue: &[RingRequest { opcode, ..Default::default() }], ..MOVED };
+        assert_eq!(check(&syscall("io_uring_enter", &[9, 1]), &caller), wanted);
     }
 }
 
@@ -235,24 +248,16 @@ fn causes_have_stable_numbers() {
 
 #[test]
 fn a_job_that_is_not_balanced_goes_home_only_for_the_homes_objects() {
-    let verdict = |name, args: &[u64]| check_unbalanced(&syscall(name, args), &MOVED);
+    let verdict = |name, args: &[u64]| check(&syscall(name, args), &UNBALANCED);
     assert_eq!(verdict("shmget", &[]), Home(Cause::Ipc));
     assert_eq!(verdict("inotify_add_watch", &[PIPE]), Home(Cause::FileOperation));
-    assert_eq!(verdict("fcntl", &[FILE, 1034]), PreferHome(Cause::FileOperation));
-    assert_eq!(verdict("getppid", &[]), AskParent);
-    assert_eq!(verdict("kill", &[9, 15]), Forward { pid: 9, signal: 15 });
     assert_eq!(verdict("ioctl", &[TERMINAL, 0x540e]), Home(Cause::JobControl));
     assert_eq!(verdict("mmap", &[0, 17 << 20, 3, 0x21]), PreferHome(Cause::Pins));
-    let local: [(_, &[u64]); 11] = [
-        ("ioctl", &[TERMINAL, 0x5410]),
+    let local: [(_, &[u64]); 6] = [
         ("mmap", &[0, 4096, 3, 0x21]),
         ("mmap", &[0, 17 << 20, 3, 1, FILE]),
         ("shmdt", &[]),
         ("inotify_rm_watch", &[LOCAL_PIPE]),
-        ("fcntl", &[FILE, 4]),
-        ("kill", &[21, 15]),
-        ("kill", &[1, 15]),
-        ("kill", &[u64::MAX, 15]),
         ("socket", &[2]),
         ("mount", &[]),
     ];
@@ -267,34 +272,15 @@ fn io_signals_of_a_remote_file_are_set_up_at_home() {
     let at_home = [[PIPE, 4, on], [SIGNALLING, 4, 0], [TERMINAL, 8, 20], [SIGNALLING, 9, 0]];
     for call in at_home.map(|args| syscall("fcntl", &args)) {
         assert_eq!(check(&call, &MOVED), Home(Cause::FileOperation), "{call:?}");
-        assert_eq!(check_unbalanced(&call, &MOVED), Home(Cause::FileOperation), "{call:?}");
+        assert_eq!(check(&call, &UNBALANCED), Home(Cause::FileOperation), "{call:?}");
     }
     assert_eq!(verdict("close", &[SIGNALLING]), PreferHome(Cause::FileOperation));
     assert_eq!(verdict("dup2", &[PIPE, SIGNALLING]), PreferHome(Cause::FileOperation));
     assert_eq!(verdict("dup2", &[SIGNALLING, PIPE]), Local);
     for args in [[PIPE, 4, 0], [SIGNALLING, 4, on], [LOCAL_PIPE, 4, on]] {
-        assert_eq!(check_unbalanced(&syscall("fcntl", &args), &MOVED), Local, "{args:?}");
+        let verdict = check(&syscall("fcntl", &args), &UNBALANCED);
+        assert!(matches!(verdict, Local | Verdict::Forward(_)), "{args:?}");
     }
-}
-
-#[test]
-fn clocks_and_capabilities_of_other_processes_are_read_at_home() {
-    for (pid, wanted) in [(0u64, Local), (21, Local), (5, Home(Cause::OtherProcess))] {
-        assert_eq!(with_word("capget", pid << 32 | 0x2008_0522), wanted);
-        for name in ["clock_gettime", "clock_getres", "clock_nanosleep", "timer_create"] {
-            assert_eq!(verdict(name, &[!pid << 3 | 2]), wanted, "{name}");
-            assert_eq!(verdict(name, &[!pid << 3 | 3]), Local, "{name}");
-            assert_eq!(verdict(name, &[1]), Local, "{name}");
-        }
-    }
-}
-
-#[test]
-fn a_reflink_is_tried_at_home_unless_it_would_fail_there() {
-    let on = |fs_type| check(&syscall("ioctl", &[FILE, 0x4004_9409]), &Moved { fs_type, ..MOVED });
-    assert_eq!(on(Some(0xef53)), Local);
-    assert_eq!(on(Some(0x9123_683e)), PreferHome(Cause::FileOperation));
-    assert_eq!(on(None), PreferHome(Cause::FileOperation));
 }
 
 #[test]
@@ -336,8 +322,8 @@ fn only_netlink_queries_are_forwarded() {
 fn ring_requests_are_decided_like_their_system_calls() {
     let request = |opcode, fd, off| RingRequest { opcode, fd: int(fd), off, ..Default::default() };
     let enter = |count, queue: &[RingRequest], has_address| {
-        let caller = Moved { queue, has_address, memory: b"\x01\0holond.sock", ..MOVED };
-        check_unbalanced(&syscall("io_uring_enter", &[9, count]), &caller)
+        let caller = Fake { queue, has_address, memory: b"\x01\0holond.sock", ..UNBALANCED };
+        check(&syscall("io_uring_enter", &[9, count]), &caller)
     };
     let (nop, socket, close) = (request(0, 0, 0), request(45, 2, 1), request(19, SIGNALLING, 0));
     assert_eq!(enter(1, &[nop, socket], false), Local);
@@ -352,7 +338,7 @@ fn ring_requests_are_decided_like_their_system_calls() {
 fn rings_that_cannot_move_are_created_at_home() {
     let setup = |flags: u128| {
         let memory = &(flags << 64).to_le_bytes();
-        check_unbalanced(&syscall("io_uring_setup", &[4, 0]), &Moved { memory, ..MOVED })
+        check(&syscall("io_uring_setup", &[4, 0]), &Fake { memory, ..UNBALANCED })
     };
     assert_eq!(setup(1 << 16), Local);
     assert_eq!(setup(1 << 12), PreferHome(Cause::Pins));
@@ -363,7 +349,7 @@ fn rings_that_cannot_move_are_created_at_home() {
 fn sockets_without_a_proxy_are_created_at_home() {
     assert_eq!(in_any_job("socket", &[17, 3], &[]), Home(Cause::Network));
     assert_eq!(in_any_job("socket", &[2, 1, 132], &[]), Home(Cause::Network));
-    let verdict = |name, args: &[u64]| check_unbalanced(&syscall(name, args), &MOVED);
+    let verdict = |name, args: &[u64]| check(&syscall(name, args), &UNBALANCED);
     assert_eq!(verdict("socket", &[2, 0x8_0001]), Local);
     assert_eq!(verdict("socket", &[16, 3, 15]), Local);
     assert_eq!(verdict("socket", &[16, 3, 9]), PreferHome(Cause::Pins));

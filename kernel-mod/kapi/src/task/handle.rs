@@ -439,6 +439,7 @@ impl Mm {
                     file,
                     anon: vma.anon != 0,
                     special: vma.special != 0,
+                    keeps_lock: false,
                 });
             }
         }
@@ -463,4 +464,6 @@ pub struct Mapping {
     pub anon: bool,
     /// The kernel has created it, as it does the vDSO.
     pub special: bool,
+    /// Its open file owns a lock on another node. The caller finds that out.
+    pub keeps_lock: bool,
 }

@@ -1,10 +1,13 @@
 //! Hooks on the system calls of guarded jobs.
 
-use core::{marker::PhantomData, slice};
+use core::{ffi::c_void, marker::PhantomData};
+
+use rust_alloc::boxed::Box;
 
 use crate::{
+    alloc::boxed,
     base::panic::poisoned,
-    errno::{to_code, Errno, Result},
+    errno::{Errno, Result},
     global::Global,
     module::Unloading,
     raw,
@@ -25,7 +28,7 @@ pub enum Action {
     /// It runs.
     Run,
     /// It returns this result instead.
-    Return(Result<u32>),
+    Return(Result<u64>),
     /// It is made again, once the task work that the hook has added has run.
     Restart,
 }
@@ -50,7 +53,7 @@ pub enum FdClass {
 pub enum Hooked {
     /// This node is not its home.
     Away = raw::KPI_HOOK_AWAY,
-    /// The same for a balanced job, whose lookups the hook sees too.
+    /// The same for a balanced job.
     Guarded = raw::KPI_HOOK_GUARDED,
     /// This node is its home, but another one has its disk.
     Displaced = raw::KPI_HOOK_DISPLACED,
@@ -60,10 +63,10 @@ pub enum Hooked {
 pub trait Hook: Sync {
     /// A call has entered the kernel.
     fn enter(&self, current: &Current, call: &Syscall, why: Hooked) -> Action;
-    /// A call's path lookup enters the mount on this entry of the root directory.
-    fn lookup(&self, current: &Current, call: &Syscall, name: &[u8]) -> Action;
-    /// The call with this number opens a file that it must open at home. Returns its error.
-    fn open_at_home(&self, number: u32) -> Errno;
+    /// The call in progress opens a file that it must open at home. Returns its error.
+    fn open_at_home(&self) -> Errno;
+    /// It exceeds what a proxy socket can do. Returns whether it is to be made again at home.
+    fn returns_for_socket(&self) -> bool;
 }
 
 static HOOK: Global<&'static dyn Hook> = Global::new();
@@ -105,10 +108,16 @@ pub fn is_probing() -> bool {
     unsafe { raw::kpi_syscall_is_probing() }
 }
 
-/// Whether the caller is a program of a guarded job.
+/// Whether the caller is a program of a balanced job, and away from home.
 pub fn is_guarded() -> bool {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_syscall_guarded() }
+}
+
+/// By how much the counter that `times` returns is ahead of this node's monotonic clock.
+pub fn tick_offset_ns() -> i64 {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_tick_offset_ns() }
 }
 
 /// Whether the caller is the child of a `vfork` that has not completed.
@@ -124,10 +133,53 @@ pub fn divert_to_exit(_own: &CurrentTask, address: u64, status: u64, mark: u64) 
     unsafe { raw::kpi_divert_to_exit(address, status, mark) }
 }
 
+/// Passes the system call that the caller is in to `act`. None if it is in none, like a worker.
+pub fn with_call<T>(act: impl FnOnce(&Current, &Syscall) -> T) -> Option<T> {
+    let mut call = Syscall::default();
+    // SAFETY: a writable structure.
+    let is_in_call = unsafe { raw::kpi_syscall_current(&raw mut call) };
+    is_in_call.then(|| act(&Current(PhantomData), &call))
+}
+
+type Deferred = Box<dyn FnOnce(&Current) -> Result<u64>>;
+
 /// The task that is making a call.
 pub struct Current(PhantomData<*const ()>);
 
 impl Current {
+    /// Runs `body` in place of the call, after the task has left the tracepoint, where a long sleep
+    /// would stall all tracing. [`Hook::enter`] must return the result of this method.
+    ///
+    /// Signals, a freeze and the `ERESTART*` codes act on `body` as they do on a system call. If
+    /// other task work is pending, it is dropped and the call is made again.
+    #[must_use]
+    pub fn defer(&self, body: impl FnOnce(&Self) -> Result<u64> + 'static) -> Action {
+        let queued = boxed(body).and_then(|body| boxed::<Deferred>(body)).and_then(|stored| {
+            let stored = Box::into_raw(stored);
+            // SAFETY: `kapi_syscall_deferred` takes over the box, in this task, if this succeeds.
+            Errno::check(unsafe { raw::kpi_syscall_defer(stored.cast()) })
+                // SAFETY: the call failed, so we still own the box.
+                .inspect_err(|_| drop(unsafe { Box::from_raw(stored) }))
+        });
+        queued.map_or_else(|errno| Action::Return(Err(errno)), |_| Action::Restart)
+    }
+
+    /// Lets the call run, and replaces its result unless that is an error.
+    #[must_use]
+    pub fn run_with_result(&self, value: u64) -> Action {
+        // SAFETY: a task in a system call has saved registers.
+        let queued = Errno::check(unsafe { raw::kpi_syscall_replace_result(value) });
+        queued.map_or_else(|errno| Action::Return(Err(errno)), |_| Action::Run)
+    }
+
+    /// Lets the call run with another first or second argument.
+    #[must_use]
+    pub fn run_with_argument(&self, index: usize, value: u64) -> Action {
+        // SAFETY: a task in a system call has saved registers; the shim checks the index.
+        let queued = Errno::check(unsafe { raw::kpi_syscall_replace_argument(index, value) });
+        queued.map_or_else(|errno| Action::Return(Err(errno)), |_| Action::Run)
+    }
+
     /// Its IDs.
     pub fn ids(&self) -> CallerIds {
         let mut ids = CallerIds::default();
@@ -140,6 +192,12 @@ impl Current {
     pub fn address(&self) -> u64 {
         // SAFETY: a task in a system call has saved registers.
         unsafe { raw::kpi_syscall_address() }
+    }
+
+    /// How many descriptors it has open.
+    pub fn descriptors(&self) -> usize {
+        // SAFETY: a task in a system call has a descriptor table.
+        unsafe { raw::kpi_caller_descriptors() as usize }
     }
 
     /// Its rights.
@@ -232,7 +290,7 @@ unsafe extern "C" fn kapi_syscall_enter(call: *const Syscall, why: u32, result: 
         Action::Run => raw::KPI_SYSCALL_RUN,
         Action::Restart => raw::KPI_SYSCALL_RESTART,
         Action::Return(value) => {
-            let value = value.map_or_else(|errno| i64::from(errno.code()), i64::from);
+            let value = value.map_or_else(|errno| i64::from(errno.code()), |it| it as i64);
             // SAFETY: by the function's contract.
             unsafe { result.write(value) };
             raw::KPI_SYSCALL_RETURN
@@ -241,20 +299,25 @@ unsafe extern "C" fn kapi_syscall_enter(call: *const Syscall, why: u32, result: 
 }
 
 /// # Safety
-/// `call` is the calling task's system call, and `name` has `len` bytes.
+/// `data` is from [`Current::defer`] in the calling task, which is not exiting if `runs` is set.
 #[no_mangle]
-unsafe extern "C" fn kapi_syscall_lookup(call: *const Syscall, name: *const u8, len: usize) -> i32 {
-    let Some(hook) = HOOK.get().filter(|_| !poisoned()) else { return 0 };
+unsafe extern "C" fn kapi_syscall_deferred(data: *mut c_void, runs: bool) -> i64 {
     // SAFETY: by the function's contract.
-    let (call, name) = unsafe { (&*call, slice::from_raw_parts(name, len)) };
-    to_code(match hook.lookup(&Current(PhantomData), call, name) {
-        Action::Run => Ok(()),
-        Action::Restart => Err(Errno::ERESTARTNOINTR),
-        Action::Return(result) => result.map(drop),
-    })
+    let body = unsafe { Box::from_raw(data.cast::<Deferred>()) };
+    let result = if runs && !poisoned() { body(&Current(PhantomData)) } else { Err(Errno::EIO) };
+    result.map_or_else(|errno| i64::from(errno.code()), |it| it as i64)
 }
 
 #[no_mangle]
-extern "C" fn kapi_syscall_open_at_home(number: u32) -> i32 {
-    HOOK.get().filter(|_| !poisoned()).map_or(Errno::EIO, |hook| hook.open_at_home(number)).code()
+extern "C" fn kapi_syscall_open_at_home() -> i32 {
+    HOOK.get().filter(|_| !poisoned()).map_or(Errno::EIO, |hook| hook.open_at_home()).code()
+}
+
+#[no_mangle]
+extern "C" fn kapi_syscall_socket_limit(error: i32) -> i32 {
+    let hook = HOOK.get().filter(|_| !poisoned() && is_guarded());
+    match hook.is_some_and(|hook| hook.returns_for_socket()) {
+        true => Errno::ERESTARTNOINTR.code(),
+        false => error,
+    }
 }

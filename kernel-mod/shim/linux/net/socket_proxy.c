@@ -14,6 +14,7 @@
 
 #include "socket_proxy.h"
 #include "../task/syscall_guard.h"
+#include "../task/syscall_resume.h"
 
 static struct proto proxy_proto = {
 	.name = "HOLON",
@@ -33,6 +34,24 @@ void *holon_proxy_socket_ctx(struct file *file)
 int holon_proxy_socket_family(struct file *file)
 {
 	return holon_proxy_socket_ctx(file) ? proxy_of(sock_from_file(file))->family : AF_UNSPEC;
+}
+
+noinline void holon_proxy_note_deadline(struct socket *sock, u32 action, ktime_t began)
+{
+	const bool sends = action == KPI_SOCKET_SEND || action == KPI_SOCKET_CONNECT;
+	struct __kernel_old_timeval limit = {};
+	struct kpi_socket_call call = {
+		.action = KPI_SOCKET_GET_OPTION,
+		.args = { SOL_SOCKET, sends ? SO_SNDTIMEO_OLD : SO_RCVTIMEO_OLD },
+		.output.data = { (u8 *)&limit, sizeof(limit) },
+	};
+	ktime_t timeout;
+
+	if (kapi_socket_call(proxy_of(sock)->ctx, &call))
+		return;
+	timeout = ktime_set(limit.tv_sec, limit.tv_usec * NSEC_PER_USEC);
+	if (timeout > 0)
+		holon_timeout_note(ktime_add_safe(began, timeout));
 }
 
 /* The real inode decides the mode of a bound path, and the owner that routing rules see. */
@@ -136,7 +155,7 @@ s64 holon_proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void 
 		return -EINVAL;
 	/* The other node knows nothing of the caller's sandbox, so it must not become a way out. */
 	if (!holon_socket_caller_is_plain(proxy_of(sock)->family))
-		return -EACCES;
+		return kapi_syscall_socket_limit(-EACCES);
 	call->input.name = (struct kpi_bytes){ name, len };
 	if (proxy_of(sock)->family == AF_UNIX && holon_socket_path_len(&call->input.name))
 		return holon_socket_path_call(proxy_of(sock)->ctx, call);
@@ -245,6 +264,14 @@ static int proxy_ioctl(struct socket *sock, unsigned int cmd, unsigned long arg)
 	return copy_to_user((void __user *)arg, &value, len) ? -EFAULT : 0;
 }
 
+/* The holder refuses an option that is not listed, unless the caller returns home for it. */
+static int proxy_option_call(struct socket *sock, struct kpi_socket_call *call)
+{
+	if (holon_socket_option_allowed(call->args[0], call->args[1]))
+		return proxy_call(sock, call);
+	return kapi_syscall_socket_limit(0) ?: proxy_call(sock, call);
+}
+
 static int proxy_setsockopt(struct socket *sock, int level, int name, sockptr_t value,
 			    unsigned int len)
 {
@@ -261,7 +288,7 @@ static int proxy_setsockopt(struct socket *sock, int level, int name, sockptr_t 
 	if (copy_from_sockptr(copy, value, len))
 		return -EFAULT;
 	call.input.data = (struct kpi_bytes){ copy, len };
-	return proxy_call(sock, &call);
+	return proxy_option_call(sock, &call);
 }
 
 int holon_proxy_getsockopt(struct socket *sock, int level, int name, char __user *value,
@@ -283,7 +310,7 @@ int holon_proxy_getsockopt(struct socket *sock, int level, int name, char __user
 	if (!copy)
 		return -ENOMEM;
 	call.output.data = (struct kpi_bytes){ copy, room };
-	rc = proxy_call(sock, &call);
+	rc = proxy_option_call(sock, &call);
 	/* A positive result is the length that the value needs. */
 	if (rc)
 		return rc < 0 ? rc : put_user(rc, len) ?: -ERANGE;

@@ -82,7 +82,7 @@ static int proxy_take_control(struct socket *sock, struct msghdr *msg,
 			struct file *file;
 
 			if (input->files_len == KPI_SOCKET_FILES_MAX)
-				return -ETOOMANYREFS;
+				return kapi_syscall_socket_limit(-ETOOMANYREFS);
 			file = fget_raw(fds[i]);
 			if (!file)
 				return -EBADF;
@@ -126,7 +126,7 @@ int holon_proxy_sendmsg(struct socket *sock, struct msghdr *msg, size_t len)
 	int rc = 0;
 
 	if (sock->type != SOCK_STREAM && len > KPI_SOCKET_DATA_MAX)
-		return -EMSGSIZE;
+		return kapi_syscall_socket_limit(-EMSGSIZE);
 	message = proxy_message_new(len);
 	if (!message)
 		return -ENOMEM;
@@ -138,10 +138,13 @@ int holon_proxy_sendmsg(struct socket *sock, struct msghdr *msg, size_t len)
 	if (proxy_of(sock)->family == AF_UNIX)
 		rc = proxy_take_control(sock, msg, message);
 	else if (msg->msg_controllen > KPI_SOCKET_CONTROL_MAX)
-		rc = -ENOBUFS;
+		rc = kapi_syscall_socket_limit(-ENOBUFS);
 	else if (msg->msg_controllen)
 		input->control = (struct kpi_bytes){ msg->msg_control, msg->msg_controllen };
 	rc = rc ?: proxy_send_parts(sock, msg, message);
+	/* Some kinds of file cannot be passed to another node. */
+	if (rc == -EOPNOTSUPP && input->files_len)
+		rc = kapi_syscall_socket_limit(rc);
 	proxy_put_files(input);
 	if (rc == -EPIPE && sock->type == SOCK_STREAM && !(msg->msg_flags & MSG_NOSIGNAL))
 		send_sig(SIGPIPE, current, 0);
@@ -224,6 +227,18 @@ static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wa
 	return call->args[0] & MSG_TRUNC ? rc : output->data.len;
 }
 
+/* Waits for a datagram, and takes the caller home if one reply could not carry it. */
+static int proxy_check_datagram(struct socket *sock, struct kpi_socket_call *call)
+{
+	const s32 flags = call->args[0];
+	int len;
+
+	call->args[0] |= MSG_PEEK | MSG_TRUNC;
+	len = proxy_call(sock, call);
+	call->args[0] = flags;
+	return len > (int)KPI_SOCKET_DATA_MAX ? kapi_syscall_socket_limit(0) : min(len, 0);
+}
+
 /*
  * A stream is read until the buffer is full or the socket is empty, even if that takes several
  * requests. Programs with edge-triggered epoll take a short read to mean that nothing is left.
@@ -244,6 +259,13 @@ int holon_proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, int
 		.may_wait = !(flags & (MSG_DONTWAIT | MSG_ERRQUEUE)) &&
 			    !(sock->type == SOCK_STREAM && (flags & MSG_OOB)),
 	};
+	/* The error queue ignores MSG_PEEK. */
+	if (sock->type != SOCK_STREAM && len > KPI_SOCKET_DATA_MAX && !(flags & MSG_ERRQUEUE) &&
+	    kpi_syscall_guarded()) {
+		rc = proxy_check_datagram(sock, &message->call);
+		if (rc)
+			return rc;
+	}
 	message->control_room = 0;
 	if (msg->msg_control_is_user && msg->msg_control_user &&
 	    !(msg->msg_flags & MSG_CMSG_COMPAT))

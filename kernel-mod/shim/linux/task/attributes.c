@@ -20,6 +20,33 @@ static_assert(MMF_DUMP_FILTER_MASK == 0x7fc && MMF_DISABLE_THP_EXCEPT_ADVISED ==
 	      MMF_DISABLE_THP_COMPLETELY == 24 && MMF_HAS_MDWE == 28 &&
 	      MMF_HAS_MDWE_NO_INHERIT == 29 && MMF_VM_MERGE_ANY == 30);
 
+/* The top of kpi_attributes.mm_flags has the keys from pkey_alloc(2). Older releases ignore it. */
+#define PKEYS_SHIFT 48
+
+static u64 get_mm_flags(struct mm_struct *mm)
+{
+	u64 keys = 0;
+
+#ifdef CONFIG_X86_INTEL_MEMORY_PROTECTION_KEYS
+	const int execute_only = READ_ONCE(mm->context.execute_only_pkey);
+
+	keys = READ_ONCE(mm->context.pkey_allocation_map) & ~BIT(0) & ~BIT(max(execute_only, 0));
+#endif
+	return (__mm_flags_get_word(mm) & MM_FLAGS) | keys << PKEYS_SHIFT;
+}
+
+static void set_mm_flags(struct mm_struct *mm, u64 flags)
+{
+	__mm_flags_set_mask_bits_word(mm, MM_FLAGS, flags & MM_FLAGS);
+#ifdef CONFIG_X86_INTEL_MEMORY_PROTECTION_KEYS
+	if (cpu_feature_enabled(X86_FEATURE_OSPKE) && flags >> PKEYS_SHIFT &&
+	    !mmap_write_lock_killable(mm)) {
+		mm->context.pkey_allocation_map |= flags >> PKEYS_SHIFT;
+		mmap_write_unlock(mm);
+	}
+#endif
+}
+
 /* The permissions of ARCH_REQ_XCOMP_PERM, which belong to the process and end with an exec. */
 static void get_amx_permissions(struct task_struct *task, struct kpi_attributes *out)
 {
@@ -57,7 +84,7 @@ void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out)
 	get_amx_permissions(task, out);
 	task_lock(task);
 	out->io_priority = task->io_context ? task->io_context->ioprio : IOPRIO_DEFAULT;
-	out->mm_flags = task->mm ? __mm_flags_get_word(task->mm) & MM_FLAGS : 0;
+	out->mm_flags = task->mm ? get_mm_flags(task->mm) : 0;
 	task_unlock(task);
 }
 
@@ -95,5 +122,5 @@ void kpi_attributes_set(const struct kpi_attributes *in)
 		current->sessionid = in->audit_session;
 	}
 #endif
-	__mm_flags_set_mask_bits_word(current->mm, MM_FLAGS, in->mm_flags & MM_FLAGS);
+	set_mm_flags(current->mm, in->mm_flags);
 }

@@ -5,10 +5,9 @@
  * task of the node on the slow entry path, so it is registered only while the node needs it.
  */
 #include <linux/compat.h>
+#include <linux/fdtable.h>
 #include <linux/file.h>
 #include <linux/fs_struct.h>
-#include <linux/math.h>
-#include <linux/namei.h>
 #include <linux/pid_namespace.h>
 #include <linux/sched/task_stack.h>
 #include <linux/timekeeping.h>
@@ -21,13 +20,13 @@
 #include "../fd/remote.h"
 #include "../net/socket.h"
 #include "syscall_guard.h"
+#include "syscall_resume.h"
 #include "../fs/internal.h"
 
 /* Registering patches kernel text on all CPUs, which a series of short jobs should do only once. */
 #define GUARD_LINGER (60 * HZ)
 /* How often jobs are checked for having left. Their init stays on the node until they end. */
 #define GUARD_SWEEP_PERIOD (5 * HZ)
-#define SYSCALL_INSN_LEN 2
 
 static struct tracepoint *guard_point;
 /* Protects guard_probing, and orders increments of guard_users against the unregistration. */
@@ -72,6 +71,18 @@ static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
 	call->number = in_compat_syscall() ? U32_MAX : syscall_get_nr(current, regs);
 }
 
+bool kpi_syscall_current(struct kpi_syscall *out)
+{
+	struct pt_regs *regs = task_pt_regs(current);
+
+	/* Only a call in progress still has the preset result, unlike the task work after it. */
+	if ((current->flags & (PF_KTHREAD | PF_USER_WORKER | PF_EXITING)) ||
+	    syscall_get_nr(current, regs) == -1 || regs->ax != -ENOSYS)
+		return false;
+	guard_read_call(regs, out);
+	return true;
+}
+
 static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 {
 	const u32 hook = holon_job_hook();
@@ -86,7 +97,9 @@ static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 	    !(holon_socket_syscall(regs, number, result) ||
 	      holon_shm_syscall(regs, number, result)))
 		return action;
-	return *result == -ERESTARTSYS ? KPI_SYSCALL_RESTART : KPI_SYSCALL_RETURN;
+	if (*result == -ERESTARTSYS || *result == -ERESTARTNOINTR)
+		return KPI_SYSCALL_RESTART;
+	return KPI_SYSCALL_RETURN;
 }
 
 static void guard_on_enter(void *data, struct pt_regs *regs, long number)
@@ -98,6 +111,7 @@ static void guard_on_enter(void *data, struct pt_regs *regs, long number)
 	switch (guard_decide(regs, number, &result)) {
 	case KPI_SYSCALL_RETURN:
 		regs->ax = result;
+		holon_timeout_enter(regs);
 		break;
 	case KPI_SYSCALL_RESTART:
 		/* The kernel ignores -ERESTARTNOINTR for a skipped call, so rewind by hand. */
@@ -105,29 +119,11 @@ static void guard_on_enter(void *data, struct pt_regs *regs, long number)
 		regs->ip -= SYSCALL_INSN_LEN;
 		break;
 	default:
+		holon_timeout_enter(regs);
 		return;
 	}
 	/* The entry code reads the number again, and leaves the registers alone for this one. */
 	regs->orig_ax = -1;
-}
-
-int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
-			       unsigned int flags)
-{
-	struct pt_regs *regs;
-	struct kpi_syscall call;
-
-	if (!d_mountpoint(dentry) || !IS_ROOT(READ_ONCE(dentry->d_parent)) ||
-	    !kpi_syscall_guarded())
-		return 0;
-	/* Only a call in progress still has the preset result. Task work can look up paths too. */
-	regs = task_pt_regs(current);
-	if (syscall_get_nr(current, regs) == -1 || regs->ax != -ENOSYS)
-		return 0;
-	if (flags & LOOKUP_RCU)
-		return -ECHILD;
-	guard_read_call(regs, &call);
-	return kapi_syscall_lookup(&call, name->name, name->len);
 }
 
 int holon_syscall_hook_get(void)
@@ -204,6 +200,7 @@ int kpi_syscall_guard_init(void)
 /* Jobs that are unregistered after this call no longer schedule the work. */
 void kpi_syscall_guard_fini(void)
 {
+	holon_timeout_fini();
 	disable_delayed_work_sync(&guard_sweep);
 	disable_delayed_work_sync(&guard_stop);
 	if (guard_probing)
@@ -214,20 +211,38 @@ void kpi_syscall_guard_fini(void)
 
 void kpi_caller_ids_get(struct kpi_caller_ids *out)
 {
-	s64 age_ns;
-
 	guard(rcu)();
-	/* A restored start time is only as exact as the job's clock, and may be ahead. */
-	age_ns = ktime_get_boottime_ns() - current->group_leader->start_boottime;
 	*out = (struct kpi_caller_ids){
-		.age_ns = abs(age_ns),
 		.pid = task_tgid_vnr(current),
 		.parent = task_tgid_vnr(rcu_dereference(current->real_parent)),
 		.group = task_pgrp_vnr(current),
 		.session = task_session_vnr(current),
+		.threads = get_nr_threads(current),
+		.tasks_here = READ_ONCE(task_active_pid_ns(current)->pid_allocated) & ~PIDNS_ADDING,
 		.is_vfork_child = !!current->vfork_done,
 		.is_main_thread = thread_group_leader(current),
 	};
+}
+
+s64 kpi_tick_offset_ns(void)
+{
+	u64 ticks, now_ns;
+
+	/* The coarse clock advances with the counter, so a late tick does not change the result. */
+	do {
+		ticks = get_jiffies_64();
+		now_ns = ktime_get_coarse_ns();
+	} while (ticks != get_jiffies_64());
+	return ticks * TICK_NSEC - now_ns;
+}
+
+u32 kpi_caller_descriptors(void)
+{
+	const struct fdtable *table;
+
+	guard(rcu)();
+	table = files_fdtable(current->files);
+	return bitmap_weight(table->open_fds, table->max_fds);
 }
 
 bool kpi_caller_is_last(void)

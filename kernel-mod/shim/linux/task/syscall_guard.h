@@ -10,11 +10,10 @@
 /* The probe is registered while anything has a reference. Only the first of these may sleep. */
 int holon_syscall_hook_get(void);
 void holon_syscall_hook_put(void);
-/* For ->d_revalidate() of holonfs. Returns 0, or the error that ends the lookup. */
-int holon_syscall_guard_lookup(const struct dentry *dentry, const struct qstr *name,
-			       unsigned int flags);
 
 /* In mm/shared_memory.c. Returns whether it has completed or failed the system call. */
 bool holon_shm_syscall(struct pt_regs *regs, long number, s64 *result);
+
+#define SYSCALL_INSN_LEN 2
 
 #endif

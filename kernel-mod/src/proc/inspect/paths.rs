@@ -11,10 +11,13 @@ use kapi::{
 use sched_migrate::eligible::Object;
 
 use crate::proc::{
-    object::fd::{
-        handle,
-        opener::{Opener, Unreachable},
-        path, terminal,
+    object::{
+        directory,
+        fd::{
+            handle,
+            opener::{Opener, Unreachable},
+            path, terminal,
+        },
     },
     types::{
         file::{is_proxy, is_writable_shared, writable_holonfs_file},
@@ -39,6 +42,8 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
             // The target maps the home's open file instead.
             Some(Unreachable::Deleted)
                 if is_mapped && handle::is_of_home(file, opener.is_at_home) => {}
+            Some(Unreachable::Deleted)
+                if object == Object::Directory && directory::is_carried(tree, member) => {}
             Some(cause) => obstacles.add(cause.fact(object).about(object)),
             None => {}
         }

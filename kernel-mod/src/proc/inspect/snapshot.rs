@@ -6,6 +6,7 @@ use ckpt::limits::{FDS_MAX, VMAS_MAX};
 use kapi::{
     alloc::collected,
     fd::{file_locks::Locks, file_ref::FileRef},
+    fs::client,
     task::{Facts, Fd, Shared, Task},
     Errno, Result,
 };
@@ -61,12 +62,18 @@ pub(crate) fn of_process(task: &Task, init: &Task, shared: Shared) -> Result<Pro
     let mut outline = outline(task, init, task.facts_with(init, shared)?, |_| true)?;
     let mm = task.mm()?;
     let too_many_mappings = outline.facts.map_count > VMAS_MAX as u64;
-    let mappings = if too_many_mappings { Vec::new() } else { mm.vmas(VMAS_MAX)? };
+    let mut mappings = if too_many_mappings { Vec::new() } else { mm.vmas(VMAS_MAX)? };
     // A mapping keeps the locks of its open file after the descriptor has been closed.
     let mapped = (0..).zip(&mappings).filter_map(|(index, it)| Some((index, it.file.as_ref()?)));
     for found in locks(task, mapped.map(|(index, file)| (Object::Mapping(index), file))) {
         outline.locks.try_reserve(1)?;
         outline.locks.extend(Some(found?).filter(|(_, locks)| *locks != Locks::POSIX));
+    }
+    for (object, locks) in &outline.locks {
+        let Object::Mapping(index) = *object else { continue };
+        let Some(mapping) = mappings.get_mut(index as usize) else { continue };
+        let is_remote = mapping.file.as_ref().is_some_and(|it| client::open_of(it).is_some());
+        mapping.keeps_lock = is_remote && locks.has(Locks::OF_FILE);
     }
     Ok(ProcessSnapshot {
         ring_fds: io_uring::descriptors(&outline, &mappings)?,

@@ -31,7 +31,9 @@ use crate::{
 
 /// How long a process waits, times the time scale.
 const WAIT: Duration = Duration::from_secs(10);
-/// The most migrations that a process starts during that time.
+/// How many times longer a [patient](ReturnReason::is_patient) one waits, unless it is blocked.
+const PATIENT_WAITS: u64 = 6;
+/// The most migrations that any other process starts.
 const TRIES_MAX: u8 = 3;
 /// The delay before a temporarily blocked process is inspected again, times the time scale.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -56,6 +58,12 @@ pub(crate) trait ReturnReason: Send + Sync + 'static {
     /// Whether the caller can do without the move. It then waits for no descendant on another
     /// node, and after a refusal does not try again for a while.
     fn is_optional(&self) -> bool {
+        false
+    }
+
+    /// Whether the caller keeps trying after refusals and failed moves. Another thread or process
+    /// may be about to close the file that blocks the move, and the home may find room.
+    fn is_patient(&self) -> bool {
         false
     }
 
@@ -102,7 +110,7 @@ pub(crate) fn forget(reason: u64) {
 pub(crate) fn start_returns(job: JobId, reason: &dyn ReturnReason) -> Result {
     let (proc, until_ns) = (runtime::get()?, clock::now_ns().saturating_add(wait_ns()));
     let _guard = pending::get()?.lock_job(job, until_ns)?;
-    Start { proc, job, reason, until_ns }.all(&reason.processes()?).map(drop)
+    Start { proc, job, reason, until_ns, is_reported: false }.all(&reason.processes()?).map(drop)
 }
 
 struct Waiter<N>(N);
@@ -113,12 +121,13 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
     let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
     let under_way = || move_of(&proc.tables.lock(), process).cloned();
     let returns = pending::get()?;
-    let Some(until_ns) = returns.arrive(reason.key()) else { return Ok(()) };
+    let span_ns = wait_ns() * if reason.is_patient() { PATIENT_WAITS } else { 1 };
+    let Some(until_ns) = returns.arrive(reason.key(), span_ns) else { return Ok(()) };
     let Some(guard) = returns.lock_job(process.job, until_ns)? else { return Ok(()) };
     // Most of the wait is kept for the migration itself.
     let is_overdue = time_left(until_ns) < WAIT * net::timescale() * 3 / 4;
     if under_way().is_none() && (reason.is_certain() || is_overdue) {
-        begin(&Start { proc, job: process.job, reason, until_ns })?;
+        begin(&Start { proc, job: process.job, reason, until_ns, is_reported: false })?;
     }
     drop(guard);
     let pause = PAUSE * net::timescale();
@@ -132,8 +141,14 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
 /// Starts the migration of the caller, or of an ancestor with the same need.
 fn begin(start: &Start<'_>) -> Result {
     let (returns, key) = (pending::get()?, start.reason.key());
-    if returns.with_current(key, |entry| entry.is_refused || entry.tries == TRIES_MAX)? {
+    let (is_patient, now_ns) = (start.reason.is_patient(), clock::now_ns());
+    let (is_refused, tries, since_ns, retry_ns) =
+        returns.with_current(key, |it| (it.is_refused, it.tries, it.since_ns, it.retry_ns))?;
+    if is_refused || tries >= TRIES_MAX && !is_patient {
         return Err(Errno::EPERM);
+    }
+    if is_patient && now_ns < retry_ns {
+        return Ok(());
     }
     let (own, mut line) = (Task::current()?, start.reason.processes()?);
     if !start.reason.takes_whole_tree() {
@@ -141,8 +156,15 @@ fn begin(start: &Start<'_>) -> Result {
         line.try_reserve(1)?;
         line.push(own);
     }
+    // Each attempt may freeze the tree, so the pauses between them grow.
+    let waited_ns = now_ns.saturating_sub(since_ns);
+    let back_off = |tries| {
+        returns.with_current(key, |it| (it.tries, it.retry_ns) = (tries, now_ns + waited_ns / 2))
+    };
+    let start = Start { is_reported: is_patient && tries != 0, ..*start };
     match start.all(&line)? {
-        Outcome::Started => returns.with_current(key, |entry| entry.tries += 1),
+        Outcome::Started => back_off(tries.saturating_add(1)),
+        Outcome::Refused if is_patient && waited_ns < wait_ns() => back_off(tries),
         Outcome::Scattered if start.reason.is_optional() => Err(Errno::EPERM),
         Outcome::Retry | Outcome::Scattered => Ok(()),
         Outcome::Refused => Err(Errno::EPERM),
@@ -153,6 +175,10 @@ impl<N: ReturnReason> Parked for Waiter<N> {
     fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         if let Some(proc) = runtime::get().ok().filter(|_| !current.exiting()) {
             if return_home(proc, &self.0).is_err() {
+                let process = proc.tables.lock().jobs.current().map(|(_, process)| process);
+                if let Some(process) = process.filter(|_| self.0.is_patient()) {
+                    self.0.report(process, false);
+                }
                 // If this fails for lack of memory, the restarted call will fail for it too.
                 let _ = pending::get().and_then(|all| {
                     all.with_current(self.0.key(), |entry| entry.is_refused = true)

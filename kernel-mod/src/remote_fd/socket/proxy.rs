@@ -25,7 +25,7 @@ use crate::{
     remote_fd::{
         calls::{self, ReplyData, RequestArgs, WaitPolicy},
         client::Client,
-        handover,
+        proxy_file::make_proxy,
         state::files,
     },
 };
@@ -129,7 +129,7 @@ fn decode(session: Session, job: JobId, action: Action, bytes: &[u8]) -> Result<
     let reply = Message::decode(bytes).map_err(|_| Errno::EPROTO)?;
     let mut outcome = Outcome { flags: reply.fields.flags.get(), ..Outcome::default() };
     if let (Action::CREATE | Action::ACCEPT, [new]) = (action, reply.files) {
-        let socket = handover::make_proxy(session, FileId(new.kept.get()), reply.data, O_RDWR);
+        let socket = make_proxy(session, FileId(new.kept.get()), reply.data, O_RDWR);
         outcome.files = collected([socket.map(|it| with_job(it, job))])?;
     } else {
         outcome.files = received_files(session, job, reply.files)?;

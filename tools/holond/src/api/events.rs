@@ -17,7 +17,7 @@ use std::time::Duration;
 const FOLLOW_TIME: Duration = Duration::from_millis(500);
 /// The size limit of one list. A client accepts messages of up to 16 MiB.
 const LIST_LEN_MAX: usize = 8 << 20;
-/// The approximate size of an event without its reason.
+/// The approximate size of an event without its reason and object.
 const EVENT_LEN: usize = 400;
 
 /// Sends the logged events. With `follow`, it then sends new ones until the client disconnects.
@@ -81,7 +81,8 @@ fn collect(cluster: &Arc<Cluster>, seen: &mut HashMap<u32, u64>) -> List<EventRo
 /// Drops the oldest events if all take up more than `room`.
 fn keep_latest(events: &mut Vec<EventRow>, mut room: usize) {
     let fits = |event: &&EventRow| {
-        let len = EVENT_LEN + event.reason.as_ref().map_or(0, String::len);
+        let len =
+            EVENT_LEN + event.reason.iter().chain(&event.object).map(String::len).sum::<usize>();
         let is_room = len <= room;
         room = room.saturating_sub(len);
         is_room

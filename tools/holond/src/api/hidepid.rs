@@ -57,6 +57,10 @@ pub(crate) fn filtered(
         let others = list.items.iter_mut().filter(|row| row.waits_for.is_some() && !own(row.job));
         others.flat_map(|row| &mut row.waits_for).for_each(|wait| wait.path = None);
     }
+    if let (Reply::Events(list), false) = (&mut reply, caller.is_root()) {
+        let named = list.items.iter_mut().filter(|event| event.object.is_some());
+        named.filter(|event| !event.job.is_some_and(own)).for_each(|event| event.object = None);
+    }
     let groups =
         || caller.credentials(socket).map(|credentials| credentials.groups).unwrap_or_default();
     if caller.is_root() || Hidden::now().is_shown_to(caller.uid, &groups()) {

@@ -53,7 +53,7 @@ pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
             tasks::spawn(move || namespaces::restore(&daemon.jobs, &restore));
         }
         Event::Migrated(migrated) => tree::on_migrated(&daemon.migrator, migrated),
-        Event::Process(process) => on_process(daemon, &process),
+        Event::Process(process, object) => on_process(daemon, &process, object),
         Event::PageLost(lost) => {
             let daemon = daemon.clone();
             tasks::spawn(move || monitor::on_lost(&daemon.swap, &lost));
@@ -81,7 +81,7 @@ fn resync_peers(daemon: &Arc<Daemon>) {
     }
 }
 
-fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
+fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<String>) {
     let process = end::process(event.job, event.pid);
     let other = Some(daemon.node.config.name(event.slot));
     if matches!(event.what, uapi::PEV_PLACED | uapi::PEV_PLACED_AGAIN) {
@@ -103,7 +103,10 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
         uapi::PEV_PLACED => (holon_api::EventKind::Placed, None, other),
         uapi::PEV_PLACED_AGAIN => (holon_api::EventKind::PlacedAgain, None, other),
         uapi::PEV_MAPPING_REFUSED => (holon_api::EventKind::MappingRefused, other, None),
-        uapi::PEV_MAPPING_AT_HOME => (holon_api::EventKind::MappingAtHome, None, other),
+        uapi::PEV_MAPPING_AT_HOME => {
+            daemon.balance.forced_home(process, event.slot);
+            (holon_api::EventKind::MappingAtHome, None, other)
+        }
         uapi::PEV_FILE_SLOW => (holon_api::EventKind::FileSlow, other, None),
         uapi::PEV_NEEDS_HOME => {
             daemon.balance.forced_home(process, event.slot);
@@ -120,6 +123,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess) {
         to,
         reason: matches!(event.what, uapi::PEV_NEEDS_HOME | uapi::PEV_HOME_REFUSED)
             .then(|| held_call(event.detail)),
+        object,
         ..EventRow::default()
     });
 }

@@ -19,8 +19,8 @@ pub(crate) enum Event {
     Restore(EvRestore),
     /// A migration has finished or failed.
     Migrated(EvMigrated),
-    /// An event about a process.
-    Process(EvProcess),
+    /// An event about a process, with the object of its system call if it names one.
+    Process(EvProcess, Option<String>),
     /// A process of this node lost memory that was on another.
     PageLost(Lost),
     /// Events were lost before this point.
@@ -124,7 +124,12 @@ fn one(head: &Header, payload: &[u8]) -> Option<Event> {
     match u32::from(kind) {
         proc::EV_RESTORE => Some(Event::Restore(EvRestore::read_from_prefix(payload).ok()?.0)),
         proc::EV_MIGRATED => Some(Event::Migrated(EvMigrated::read_from_prefix(payload).ok()?.0)),
-        proc::EV_PROCESS => Some(Event::Process(EvProcess::read_from_prefix(payload).ok()?.0)),
+        proc::EV_PROCESS => {
+            let (event, text) = EvProcess::read_from_prefix(payload).ok()?;
+            // A program chooses this text, which must not control a reader's terminal.
+            let object = String::from_utf8_lossy(text).replace(char::is_control, "?");
+            Some(Event::Process(event, Some(object).filter(|it| !it.is_empty())))
+        }
         _ => None,
     }
 }

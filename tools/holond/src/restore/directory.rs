@@ -1,6 +1,6 @@
 //! Restores the working directory of a process.
 
-use ckpt::object::fs::{Fs, Inode};
+use ckpt::object::fs::{Fs, Inode, DELETED_SUFFIX};
 use nix::errno::Errno;
 use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag, AT_FDCWD};
 use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC};
@@ -13,6 +13,14 @@ use std::time::UNIX_EPOCH;
 
 /// Changes to the process's working directory, if its path still leads there.
 pub(super) fn enter(fs: &Fs, has_copies: bool) -> nix::Result<()> {
+    if fs.cwd.ends_with(DELETED_SUFFIX) {
+        // The module has entered it when it opened the files.
+        return Ok(());
+    }
+    if sched_migrate::guard::paths::is_kernel_path(&fs.cwd) {
+        // Each kernel numbers these inodes itself.
+        return fchdir(open(&fs.cwd)?);
+    }
     if has_copies {
         // A job's new home shares only NFS directories with the old one. The others are copies.
         let directory = open(&fs.cwd)?;

@@ -28,7 +28,10 @@ pub(super) struct PendingReturn {
     /// The address space that identifies the process. A migration or an exec replaces it, so the
     /// process then starts with new state.
     _mm: WeakMm,
+    pub(super) since_ns: u64,
     until_ns: u64,
+    /// The earliest time for the next attempt of a patient process.
+    pub(super) retry_ns: u64,
     pub(super) tries: u8,
     pub(super) is_refused: bool,
     /// Threads that have requested the wait and have not reached it yet.
@@ -87,7 +90,9 @@ impl PendingReturns {
                 key,
                 PendingReturn {
                     _mm: space,
+                    since_ns: now_ns,
                     until_ns,
+                    retry_ns: 0,
                     tries: 0,
                     is_refused: false,
                     requesters: Table::new(),
@@ -99,10 +104,11 @@ impl PendingReturns {
 
     /// Notes that the calling thread has reached its wait, and returns the deadline. Returns `None`
     /// if another thread has resolved the need in the meantime.
-    pub(super) fn arrive(&self, reason: u64) -> Option<u64> {
+    pub(super) fn arrive(&self, reason: u64, span_ns: u64) -> Option<u64> {
         let (key, thread) = ((current_mm().ok()?.id(), reason), Task::current_thread().ok()?);
         let mut all = self.all.lock();
         let entry = all.get_mut(key)?;
+        entry.until_ns = entry.since_ns.saturating_add(span_ns);
         entry.requesters.remove(thread.identity()).map(|()| entry.until_ns)
     }
 

@@ -32,7 +32,9 @@ impl From<&Blocked> for Outcome {
         match blocked.failure {
             Failure::Ineligible if reasons.iter().all(passes) => Self::Retry,
             Failure::Ineligible if reasons.contains(DescendantAway) => Self::Scattered,
-            Failure::BeingMoved | Failure::BeingLookedAt | Failure::NoMemory => Self::Retry,
+            Failure::BeingMoved | Failure::BeingLookedAt | Failure::NoMemory | Failure::TooMany => {
+                Self::Retry
+            }
             _ => Self::Refused,
         }
     }
@@ -44,6 +46,8 @@ pub(super) struct Start<'a> {
     pub(super) job: JobId,
     pub(super) reason: &'a dyn ReturnReason,
     pub(super) until_ns: u64,
+    /// An earlier attempt has reported the migration.
+    pub(super) is_reported: bool,
 }
 
 impl Start<'_> {
@@ -69,11 +73,17 @@ impl Start<'_> {
         if is_moving(&self.proc.tables.lock(), process) {
             return Outcome::Started;
         }
+        if self.start_whole_tree(task) {
+            self.reason.report(process, true);
+            return Outcome::Started;
+        }
         let (mut root, mut at) = (process, task.clone());
         let blocked = loop {
             let to = (home, Cause::Homeward);
             let Err(blocked) = start_if_movable(self.proc, root, to, self.until_ns) else {
-                self.reason.report(process, true);
+                if !self.is_reported {
+                    self.reason.report(process, true);
+                }
                 return Outcome::Started;
             };
             let shares = blocked.obstacles.reasons.contains(Reason::SharedMapping);
@@ -85,10 +95,22 @@ impl Start<'_> {
         };
         log::debug!("{root}: can't go home: {:?} {}", blocked.failure, blocked.obstacles.reasons);
         let outcome = Outcome::from(&blocked);
-        if outcome != Outcome::Retry {
+        if outcome != Outcome::Retry && !self.reason.is_patient() {
             self.reason.report(process, false);
         }
         outcome
+    }
+
+    /// In a balanced job, a process takes its ancestors along if it can. They could not follow it
+    /// later, because a tree with a descendant on another node cannot move.
+    #[inline(never)]
+    fn start_whole_tree(&self, task: &Task) -> bool {
+        let is_balanced = self.proc.tables.lock().jobs.get(self.job).is_ok_and(|job| job.balance);
+        let ancestors = core::iter::successors(task.parent().ok(), |it| it.parent().ok());
+        let top = ancestors.take(ckpt::limits::MEMBERS_MAX).map_while(|it| self.find(&it)).last();
+        top.filter(|_| is_balanced).is_some_and(|(root, home)| {
+            start_if_movable(self.proc, root, (home, Cause::Homeward), self.until_ns).is_ok()
+        })
     }
 
     /// The ID of a task and its job's home. `None` for the job's init and for tasks outside the

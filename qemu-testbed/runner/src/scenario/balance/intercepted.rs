@@ -8,6 +8,10 @@ use crate::support::scenario::{long, Scenario};
 use crate::support::scripts::play;
 
 pub(crate) const ALL: &[Scenario] = &[
+    long("balance-relatives", |cluster| play(cluster, "signals/compare.py relatives.py"))
+        .packaged(),
+    long("balance-waits", |cluster| play(cluster, "signals/compare.py waits.py")).packaged(),
+    long("balance-returns", |cluster| play(cluster, "balance/guard.py --all")).packaged(),
     long("balance-intercepted", |cluster| play(cluster, "balance/intercepted.py")),
     long("balance-probe-ends", probe_ends),
 ];

@@ -1,0 +1,133 @@
+//! Answers the questions of the system call table about the calling process.
+
+use ckpt::limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX, VMAS_MAX};
+use kapi::{
+    fd::file_ref::FileRef,
+    mm::Mm,
+    task::{
+        syscall_guard::{self, Current, FdClass},
+        Task,
+    },
+    uaccess, Errno,
+};
+use netproto::GlobalPid;
+use sched_migrate::guard::{files::Descriptor, Caller, FileClass, RingRequest};
+
+use super::root_of_tree;
+use crate::{
+    job, net,
+    proc::{runtime, surrogate::record::is_surrogate},
+};
+
+/// Leaves room for what one message can pass, and for what other threads create before the freeze.
+const fn near(limit: usize) -> usize {
+    limit - limit / 16
+}
+
+/// A process away from home that is making a system call.
+pub(super) struct Guest<'a>(pub(super) &'a Current);
+
+impl Caller for Guest<'_> {
+    fn is_balanced(&self) -> bool {
+        syscall_guard::is_guarded()
+    }
+
+    fn home_forwards(&self) -> bool {
+        const VERSION: u32 = 9;
+        let home = job::lock().ok().and_then(|tables| Some(tables.jobs.current()?.0.home));
+        home.and_then(net::peer).is_some_and(|(_, info, _)| info.module_version >= VERSION)
+    }
+
+    fn pid(&self) -> u32 {
+        self.0.ids().pid
+    }
+
+    fn file(&self, fd: u32) -> FileClass {
+        match self.0.fd(fd) {
+            FdClass::Local => FileClass::Local,
+            FdClass::Holonfs => FileClass::Holonfs,
+            FdClass::Remote => FileClass::Remote,
+            FdClass::RemoteRegular => FileClass::RemoteRegular,
+            FdClass::Terminal => FileClass::Terminal,
+        }
+    }
+
+    fn descriptor(&self, fd: u32, ioctl: Option<u32>) -> Option<Descriptor> {
+        super::files::descriptor(fd, ioctl)
+    }
+
+    fn file_flags(&self, fd: u32) -> u32 {
+        FileRef::of_fd(fd as i32).map_or(0, |file| file.info().flags)
+    }
+
+    fn runs_here(&self, id: u32) -> bool {
+        let Ok(proc) = runtime::get() else { return false };
+        let tables = proc.tables.lock();
+        let Some((job, _)) = tables.jobs.current() else { return false };
+        id > 1
+            && Task::find_thread(&job.ns, id).is_ok()
+            && !is_surrogate(&tables, GlobalPid::new(job.id.0, id))
+    }
+
+    fn has_parent_here(&self) -> bool {
+        self.0.ids().parent > 1
+    }
+
+    fn is_netlink_proxy(&self, fd: u32) -> bool {
+        self.0.is_netlink_proxy(fd)
+    }
+
+    fn home_fs_type(&self, fd: u32) -> Option<u64> {
+        self.0.home_fs_type(fd)
+    }
+
+    fn has_own_network(&self, family: u32) -> bool {
+        self.0.has_own_network(family)
+    }
+
+    fn can_forward_socket(&self, family: u32, kind: u32, protocol: u32) -> bool {
+        kapi::net::socket::is_forwarded(family, kind, protocol)
+    }
+
+    fn is_sandboxed(&self) -> bool {
+        !self.0.rights().is_plain
+    }
+
+    fn is_near_descriptor_limit(&self) -> bool {
+        self.0.descriptors() >= near(FDS_MAX)
+    }
+
+    fn is_near_task_limit(&self) -> bool {
+        let count = || {
+            let tasks = root_of_tree()?.0.relatives(near(THREADS_MAX))?;
+            Ok(tasks.iter().filter(|it| it.is.pid == it.is.tid).count())
+        };
+        self.0.ids().tasks_here as usize >= near(MEMBERS_MAX)
+            && count().map_or_else(|errno: Errno| errno == Errno::E2BIG, |n| n >= near(MEMBERS_MAX))
+    }
+
+    fn shared_len(&self) -> u64 {
+        let mappings = Mm::current().and_then(|mm| mm.vmas(VMAS_MAX).ok()).unwrap_or_default();
+        let shared = mappings.iter().filter(|it| it.file.as_ref().is_some_and(FileRef::is_segment));
+        shared.map(|it| it.end - it.start).sum()
+    }
+
+    fn leads_other_threads(&self) -> bool {
+        let ids = self.0.ids();
+        ids.is_main_thread && ids.threads > 1
+    }
+
+    fn queued(&self, ring: u32, is_registered: bool, index: u32) -> Option<RingRequest> {
+        let syscall_guard::RingRequest { off, addr, fd, len, opcode, is_fixed_file } =
+            self.0.queued(ring, is_registered, index)?;
+        Some(RingRequest { opcode, fd, is_fixed_file, off, addr, len })
+    }
+
+    fn read(&self, address: u64, buffer: &mut [u8]) -> bool {
+        uaccess::UserSlice::new(address, buffer.len()).read_into(buffer).is_ok()
+    }
+
+    fn string<'b>(&self, address: u64, buffer: &'b mut [u8]) -> Option<&'b [u8]> {
+        self.0.string(address, buffer)
+    }
+}

@@ -1,0 +1,167 @@
+//! The calls that change the caller itself. One that would give it state which cannot move is made
+//! at home, because a later call that needs the home would otherwise have to fail.
+
+use super::{
+    calls::Call,
+    files, int, relatives, Caller, Cause, FileClass,
+    Verdict::{self, Home, Local, PreferHome},
+};
+
+/// The most anonymous shared memory that a move can copy.
+pub const SHARED_LEN_MAX: u64 = 16 << 20;
+const PROT_WRITE: u64 = 0x2;
+const PROT_EXEC: u64 = 0x4;
+const SIGCHLD: u64 = 17;
+
+pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    const EXIT_SIGNAL: u64 = 0xff;
+    const EXIT_SIGNAL_OFFSET: u64 = 32;
+    let first = int(args[0]);
+    match call {
+        Call::mmap => mmap(args, caller),
+        // The other rules concern only balanced jobs, and some of their questions are expensive.
+        _ if !caller.is_balanced() && call != Call::prctl => Local,
+        Call::fork | Call::vfork => clone(0, SIGCHLD, caller),
+        Call::clone => clone(args[0] & !EXIT_SIGNAL, args[0] & EXIT_SIGNAL, caller),
+        Call::clone3 => caller
+            .word(args[0])
+            .zip(caller.word(args[0].wrapping_add(EXIT_SIGNAL_OFFSET)))
+            .map_or(Local, |(flags, signal)| clone(flags, signal, caller)),
+        Call::prctl => prctl(args, caller),
+        Call::sched_setscheduler
+        | Call::sched_setparam
+        | Call::sched_setattr
+        | Call::sched_setaffinity
+        | Call::process_vm_readv
+        | Call::process_vm_writev
+            if first != 0 && !caller.runs_here(first) =>
+        {
+            Home(Cause::OtherProcess)
+        }
+        // Request 0 is `PTRACE_TRACEME`.
+        Call::ptrace if first == 0 && !caller.has_parent_here() => Home(Cause::OtherProcess),
+        Call::ptrace if first != 0 && !caller.runs_here(int(args[1])) => Home(Cause::OtherProcess),
+        _ if stays_movable(call, args, caller) => Local,
+        _ => pins(caller),
+    }
+}
+
+fn pins(caller: &dyn Caller) -> Verdict {
+    PreferHome(Cause::Pins).if_balanced(caller)
+}
+
+fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
+    const SCHED_RESET_ON_FORK: u32 = 0x4000_0000;
+    let [first, second, _, fourth, ..] = args.map(int);
+    match call {
+        // Execute-only memory takes a protection key.
+        Call::mprotect => args[2] != PROT_EXEC,
+        Call::pkey_mprotect => args[2] != PROT_EXEC && matches!(fourth, 0 | u32::MAX),
+        // An older home would forget which keys are allocated, and refuses some epoll entries.
+        Call::pkey_alloc | Call::epoll_create | Call::epoll_create1 => caller.home_forwards(),
+        // `ARCH_SET_CPUID`, `ARCH_ENABLE_TAGGED_ADDR` and `ARCH_SHSTK_ENABLE`.
+        Call::arch_prctl => !matches!(first, 0x1012 | 0x4002 | 0x5001),
+        // `CLOCK_REALTIME_ALARM` and `CLOCK_BOOTTIME_ALARM`.
+        Call::timerfd_create => !matches!(first, 8 | 9),
+        // `SECCOMP_GET_ACTION_AVAIL` and `SECCOMP_GET_NOTIF_SIZES`.
+        Call::seccomp => matches!(first, 2 | 3),
+        // `SCHED_OTHER`, `SCHED_BATCH` and `SCHED_IDLE`.
+        Call::sched_setscheduler => matches!(second & !SCHED_RESET_ON_FORK, 0 | 3 | 5),
+        Call::landlock_restrict_self => second == 0,
+        Call::setgroups => {
+            usize::try_from(first).is_ok_and(|count| count <= netproto::msg::fs::GROUPS_MAX)
+        }
+        Call::exit => !caller.leads_other_threads(),
+        Call::sched_setparam | Call::process_vm_readv | Call::process_vm_writev => true,
+        _ => false,
+    }
+}
+
+/// The verdict if the call could open more descriptors than a move carries.
+#[rustfmt::skip]
+pub(super) fn check_descriptors(call: Call, caller: &dyn Caller) -> Option<Verdict> {
+    use Call::*;
+    let may_open = matches!(
+        call,
+        open | openat | openat2 | creat | dup | dup2 | dup3 | fcntl | pipe | pipe2 | socket
+        | socketpair | accept | accept4 | recvmsg | recvmmsg | epoll_create | epoll_create1
+        | eventfd | eventfd2 | timerfd_create | signalfd | signalfd4 | pidfd_open | io_uring_setup
+    );
+    (may_open && caller.is_near_descriptor_limit()).then(|| pins(caller))
+}
+
+fn mmap(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    const SHARED: u64 = 0x1;
+    const FIXED: u64 = 0x10;
+    const ANONYMOUS: u64 = 0x20;
+    const HUGETLB: u64 = 0x4_0000;
+    /// Adding up the caller's shared memory takes too long for each small mapping.
+    const COUNTED_LEN_MIN: u64 = 64 << 10;
+    let [_, len, protection, flags, fd, _] = *args;
+    let is_too_much = || {
+        let is_counted = len >= COUNTED_LEN_MIN && caller.is_balanced();
+        len.saturating_add(if is_counted { caller.shared_len() } else { 0 }) > SHARED_LEN_MAX
+    };
+    // holonfs takes the caller home if the file has another writer, but a call that has already
+    // replaced a mapping cannot be made again.
+    let cannot_wait = flags & (SHARED | FIXED | ANONYMOUS) == SHARED | FIXED
+        && protection & PROT_WRITE != 0
+        && caller.file(int(fd)) == FileClass::Holonfs;
+    if (flags & HUGETLB != 0 || protection == PROT_EXEC || cannot_wait) && caller.is_balanced() {
+        PreferHome(Cause::Pins)
+    } else if flags & ANONYMOUS == 0 {
+        files::check(Call::mmap, args, caller)
+    } else if flags & SHARED != 0 && is_too_much() {
+        PreferHome(Cause::Pins)
+    } else {
+        Local
+    }
+}
+
+fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
+    const VM: u64 = 0x100;
+    const FS: u64 = 0x200;
+    const FILES: u64 = 0x400;
+    const PIDFD: u64 = 0x1000;
+    const VFORK: u64 = 0x4000;
+    const PARENT: u64 = 0x8000;
+    const THREAD: u64 = 0x1_0000;
+    /// The flags up to `CLONE_CHILD_SETTID` other than `CLONE_NEWNS`, and `CLONE_CLEAR_SIGHAND`.
+    /// The others create namespaces, choose a cgroup, or are newer than this table.
+    const KNOWN: u64 = 0x1_01fd_ff00;
+    let is_ordinary = match flags & (THREAD | VFORK) {
+        0 => flags & (VM | FS | FILES) == 0 && exit_signal == SIGCHLD && !caller.is_sandboxed(),
+        VFORK => !caller.is_sandboxed(),
+        _ => flags & (FS | FILES) == FS | FILES,
+    };
+    // An older home cannot restore a pidfd once its process has been reaped.
+    let may_block = flags & PIDFD != 0 && !caller.home_forwards();
+    if flags & !KNOWN != 0 {
+        Home(Cause::Node)
+    } else if flags & PARENT != 0 {
+        relatives::check(Call::clone, &[flags, 0, 0, 0, 0, 0], caller)
+    } else if !is_ordinary || may_block || caller.is_near_task_limit() {
+        pins(caller)
+    } else {
+        Local
+    }
+}
+
+fn prctl(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
+    const SET_PDEATHSIG: u32 = 1;
+    const GET_AUXV: u32 = 0x4155_5856;
+    const SET_VMA: u32 = 0x5356_4d41;
+    match int(args[0]) {
+        SET_PDEATHSIG => relatives::check(Call::prctl, args, caller),
+        // State that migrates: the dumpable flag, kept capabilities, the name, the bounding set,
+        // secure bits, timer slack, the subreaper flag, `no_new_privs`, huge pages, ambient
+        // capabilities, MDWE, timer IDs and the futex hash.
+        3 | 4 | 7 | 8 | 15 | 16 | 23 | 24 | 27..=30 | 36..=39 | 41 | 42 | 47 | 65 | 77 | 78 => {
+            Local
+        }
+        // The other `PR_GET_*` options.
+        2 | 13 | 21 | 25 | 34 | 40 | 52 | 58 | 66 | 68 => Local,
+        GET_AUXV | SET_VMA => Local,
+        _ => pins(caller),
+    }
+}
