@@ -76,7 +76,7 @@ struct kpi_attr {
 /* The data of replies to KPI_OP_STATFS and KPI_LOCK_TEST. */
 struct kpi_statfs {
 	u64 bsize, frsize, blocks, bfree, bavail, files, ffree, fsid, namelen;
-	u64 type; /* cluster version 8 neither sends it nor has room for it */
+	u64 type, flags; /* cluster version 8 neither sends these nor has room for them */
 };
 
 struct kpi_lock_found {
@@ -220,6 +220,9 @@ void kpi_path_put(const struct kpi_path *path);
 void kpi_path_of(struct kpi_file *file, struct kpi_path *out);
 /* Keys that identify its mount and its inode for as long as the path is held. */
 void kpi_path_key(const struct kpi_path *path, size_t *mount_key, size_t *inode_key);
+bool kpi_path_is_removed_directory(const struct kpi_path *path);
+struct kpi_file *kpi_path_open_path(const struct kpi_path *path); /* with O_PATH; NULL on failure */
+void kpi_path_enter(const struct kpi_path *path); /* makes it the caller's working directory */
 u32 kpi_path_mode(const struct kpi_path *path);
 s32 kpi_path_writers(const struct kpi_path *path);
 bool kpi_path_is_foreign(const struct kpi_path *path);
@@ -311,5 +314,39 @@ void kpi_triggers_poll(void);
 void kapi_trigger_event(u32 slot, u64 export, u64 handle, u32 mask, u32 cookie, const u8 *name,
 			size_t len);
 void kapi_trigger_wait(u64 file);
+
+/* --- /proc and /sys away from home (fs/sysview_*.c) --- */
+
+#define KPI_SYSVIEW_MAGIC 0x484f4c56
+
+#define KPI_SYSVIEW_INSPECT 0
+#define KPI_SYSVIEW_FOLLOW 1
+#define KPI_SYSVIEW_READ 2
+#define KPI_SYSVIEW_WRITE 3
+#define KPI_SYSVIEW_CHANGE 4
+
+struct kpi_sysview_route {
+	bool is_home;
+	u32 of_init_len; /* if not 0: this much of the path's end names an entry of /proc/1 */
+	u32 pid; /* if not 0: the text describes this process, and needs kapi_sysview_rewrite() */
+};
+
+struct kpi_sysview_caller {
+	bool is_plain; /* it is not confined, and has the job's user and network namespaces */
+	bool has_own_network;
+};
+
+void kpi_sysview_caller_get(struct kpi_sysview_caller *out);
+bool kpi_sysview_has_task(u32 pid);
+s64 kpi_sysview_read_home(struct super_block *sb, const u8 *name_z, u8 *out, size_t len);
+struct kpi_file *kpi_sysview_real(struct kpi_file *file);
+bool kpi_sysview_is_gone(struct kpi_file *file);
+s64 kpi_sysview_unread(struct kpi_file *file, u64 *index, u8 *out, size_t len);
+int kpi_sysview_resume(struct kpi_file *file, u64 pos, u64 index, const u8 *unread, size_t len);
+struct kpi_file *kpi_sysview_open_own(const u8 *path_z, u32 flags, u32 mode, int *err);
+
+bool kapi_sysview_is_seen(void); /* does not sleep */
+int kapi_sysview_route(const u8 *path, size_t len, u32 access, struct kpi_sysview_route *out);
+s64 kapi_sysview_rewrite(struct super_block *sb, u32 pid, u8 *text, size_t len, size_t room);
 
 #endif

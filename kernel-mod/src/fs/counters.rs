@@ -11,6 +11,9 @@ counters! {
     pub(super) static WRITES: c"writes";
     /// Bytes that these reads returned.
     pub(super) static READ_BYTES: c"read_bytes";
+    /// Instructions and futex calls on uncached mappings that this node forwarded.
+    pub(super) static MEMORY_ACCESSES: c"memory_accesses";
+    pub(super) static FUTEX_CALLS: c"futex_calls";
     /// Bytes of pages that came from the content cache.
     pub(super) static CACHED_BYTES: c"cached_bytes";
     /// Bytes of pages that came from this node's own files, after the home confirmed their digest.

@@ -15,7 +15,7 @@ mod server;
 mod sysctls;
 mod wire;
 
-pub(crate) use client::{Contested, MigrationHooks};
+pub(crate) use client::{has_uncached_files, Contested, MigrationHooks};
 use holon_uapi::file as uapi;
 use kapi::{
     sysctl::{self, OnWriteFn},
@@ -26,7 +26,9 @@ use netproto::{
     msg::fs::{Recall, RecallAck},
     JobId, Kind, Message,
 };
-pub(crate) use server::{allow_credentials, lock_owner, send_recalls, LockRef};
+pub(crate) use server::{
+    allow_credentials, lock_owner, removed_directories, send_recalls, LockRef,
+};
 
 use crate::{
     base::{
@@ -45,6 +47,7 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
         SYSCTLS.clear(token);
         client::unload(token);
         server::unload(token);
+        kapi::fs::sysview::unload(token);
     },
     held: || server::export_count() + client::mount_count(),
     kind_classes: &[0x08],

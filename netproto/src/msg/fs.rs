@@ -3,6 +3,7 @@
 //! A job has one *mount* on each client, with a matching export on the home. *Handles* identify the
 //! home's files, and *open IDs* its open files. Both are valid only within their mount.
 
+pub mod memory;
 mod op;
 
 use zerocopy::little_endian::{I64, U16, U32, U64};

@@ -1,66 +1,65 @@
-//! Decides on calls whose path lookup enters `/proc`, `/sys` or `/dev`, which belong to the node.
+//! Decides which node's file a path in `/proc` or `/sys` stands for, away from home.
 //!
-//! holonfs reports when a lookup reaches one of these mount points, so other paths cost nothing,
-//! and a symbolic link or a relative path cannot slip through. The call may continue only if its
-//! path is, literally, one whose file means the same on every node.
+//! The kernel has resolved the path, so it has no links or dots, and all calls get the same answer
+//! however they name the file. A file is the home's unless it describes what runs on this node.
 
-use super::{calls::Call, Caller, Cause, FileClass, Syscall, Verdict};
+pub mod relatives;
+#[cfg(test)]
+mod tests;
 
-/// The size of a buffer that holds every path which may stay on this node, except for very long
-/// names in `/dev/shm`.
-pub const PATH_LEN_MAX: usize = 128;
+use super::{calls::Call, Syscall};
 
-/// A file system of the node in a job's root directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mount {
-    /// `/proc`.
-    Proc,
-    /// `/sys`.
-    Sys,
-    /// `/dev`.
-    Dev,
-}
-
-impl Mount {
-    /// The one on this entry of the root directory.
-    pub fn named(name: &[u8]) -> Option<Self> {
-        match name {
-            b"proc" => Some(Self::Proc),
-            b"sys" => Some(Self::Sys),
-            b"dev" => Some(Self::Dev),
-            _ => None,
-        }
-    }
-}
-
-/// What a call does with a path, in ascending order of effect.
+/// What a call does with a file, in ascending order of effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Access {
+pub enum Access {
+    /// It looks up the name, or reads the attributes.
     Inspect,
+    /// It reads or follows a symbolic link.
+    Follow,
+    /// It opens a file or directory for reading.
     Read,
+    /// It opens a file for writing.
     Write,
+    /// It creates or removes the name, or changes the attributes.
     Change,
 }
 
-/// The caller's own entries of `/proc` that mention neither other processes nor mounts.
-const OWN: &[&[u8]] = &[
-    b"auxv",
-    b"cgroup",
-    b"cmdline",
-    b"comm",
-    b"cwd",
-    b"environ",
-    b"exe",
-    b"fd",
-    b"limits",
-    b"maps",
-    b"smaps",
-    b"smaps_rollup",
-    b"statm",
-];
+/// Where the real file is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source<'a> {
+    /// On this node.
+    Node,
+    /// On this node, but its text needs the [`relatives`] that this process has at home.
+    NodeWithRelatives(u32),
+    /// At home.
+    Home,
+    /// At home, where it is this entry of the job's init, which has the same namespaces.
+    HomeInit(&'a [u8]),
+    /// Only a process at home can use it. One that is not balanced gets this node's file.
+    OnlyAtHome,
+}
 
-/// Properties of the kernel, and the CPU counts, which libraries read when a program starts.
-const KERNEL: &[&[u8]] = &[
+/// The process that uses a path. It is asked only what the path depends on.
+pub trait Reader {
+    /// Whether this node has a process or thread of the job with this ID.
+    fn has_task(&self, id: u32) -> bool;
+    /// Whether its job has a network namespace, which is in use where the job runs.
+    fn has_own_network(&self) -> bool;
+    /// Whether the home serves `/proc` to it.
+    fn can_read_home_proc(&self) -> bool;
+}
+
+/// Files and directories that are this node's.
+const NODE: &[&[u8]] = &[
+    // Links to the caller's own entries.
+    b"/proc/mounts",
+    b"/proc/net",
+    b"/proc/self",
+    b"/proc/thread-self",
+    // Per-CPU arrays and thread pools must fit what `getcpu` and `sched_getaffinity` report.
+    b"/sys/devices/system/cpu",
+    b"/sys/devices/system/node",
+    // Properties of the kernel that executes the caller's system calls.
     b"/proc/filesystems",
     b"/proc/sys/crypto/fips_enabled",
     b"/proc/sys/kernel/cap_last_cap",
@@ -68,116 +67,157 @@ const KERNEL: &[&[u8]] = &[
     b"/proc/sys/kernel/osrelease",
     b"/proc/sys/kernel/random/uuid",
     b"/proc/sys/vm/overcommit_memory",
-    b"/sys/devices/system/cpu/online",
-    b"/sys/devices/system/cpu/possible",
     b"/sys/fs/selinux",
-    b"/sys/kernel/mm/transparent_hugepage/enabled",
-    b"/sys/kernel/mm/transparent_hugepage/hpage_pmd_size",
+    b"/sys/kernel/mm/transparent_hugepage",
+    // Settings of the PID namespace, which the home's workers cannot enter.
+    b"/proc/sys/kernel/ns_last_pid",
+    b"/proc/sys/kernel/pid_max",
+    b"/proc/sys/vm/memfd_noexec",
+    // Holon's own state.
+    b"/proc/sys/holon",
+    b"/sys/module/holon",
 ];
 
-/// Decides where a call runs when one of its lookups enters a file system of the node.
-pub fn enter(mount: Mount, syscall: &Syscall, caller: &dyn Caller) -> Verdict {
-    let mut buffer = [0; PATH_LEN_MAX];
-    let mut is_same = |address: u64, access| {
-        let path = caller.string(address, &mut buffer);
-        path.is_some_and(|path| is_same_everywhere(path, mount, access, caller))
+/// Files and directories whose reads can block, or depend on the reading thread.
+const ONLY_AT_HOME: &[&[u8]] = &[
+    b"/proc/kcore",
+    b"/proc/keys",
+    b"/proc/kmsg",
+    b"/proc/sys/fs/binfmt_misc",
+    b"/proc/sysvipc",
+    b"/sys/kernel/debug",
+    b"/sys/kernel/tracing",
+];
+
+/// Decides which file an absolute path stands for.
+pub fn source<'a>(path: &'a [u8], access: Access, reader: &dyn Reader) -> Source<'a> {
+    let source = match process_entry(path) {
+        Some((pid, entry)) if pid > 1 && reader.has_task(pid) => local(pid, entry, access, reader),
+        Some((_, entry)) => remote(entry, access, reader),
+        None => machine(path, access, reader),
     };
-    let [first, second, third, fourth, ..] = syscall.args;
-    let is_local = match Call::from_number(syscall.number) {
-        Some(Call::stat | Call::lstat | Call::access | Call::readlink | Call::statfs) => {
-            is_same(first, Access::Inspect)
-        }
-        Some(
-            Call::newfstatat | Call::statx | Call::faccessat | Call::faccessat2 | Call::readlinkat,
-        ) => is_same(second, Access::Inspect),
-        Some(Call::execve) => is_same(first, Access::Read),
-        Some(Call::open) => is_same(first, opening(second)),
-        Some(Call::openat) => is_same(second, opening(third)),
-        Some(Call::creat) => is_same(first, Access::Write),
-        Some(Call::unlink | Call::mkdir | Call::rmdir | Call::chmod) => {
-            is_same(first, Access::Change)
-        }
-        Some(Call::unlinkat | Call::mkdirat | Call::fchmodat) => is_same(second, Access::Change),
-        Some(Call::link | Call::rename) => {
-            is_same(first, Access::Change) && is_same(second, Access::Change)
-        }
-        Some(Call::linkat | Call::renameat | Call::renameat2) => {
-            is_same(second, Access::Change) && is_same(fourth, Access::Change)
-        }
-        _ => false,
-    };
-    if is_local {
-        Verdict::Local
-    } else {
-        Verdict::Home(Cause::NodeFile)
+    match source {
+        Source::Node | Source::OnlyAtHome => source,
+        _ if is_within(path, b"/proc") && !reader.can_read_home_proc() => Source::OnlyAtHome,
+        _ => source,
     }
 }
 
-fn opening(flags: u64) -> Access {
+fn machine(path: &[u8], access: Access, reader: &dyn Reader) -> Source<'static> {
+    let is_node =
+        |it: &&[u8]| is_within(path, it) || access == Access::Inspect && is_within(it, path);
+    // `df` and `ls -l` may inspect the entry itself.
+    let needs_home = |it: &&[u8]| is_within(path, it) && (access != Access::Inspect || path != *it);
+    if access >= Access::Write || ONLY_AT_HOME.iter().any(needs_home) {
+        Source::OnlyAtHome
+    } else if NODE.iter().any(is_node)
+        || is_job_cgroup(path)
+        || is_within(path, b"/proc/sys/net") && reader.has_own_network()
+    {
+        Source::Node
+    } else {
+        Source::Home
+    }
+}
+
+/// A job's limits apply to each node, and runtimes size their heaps and thread pools by them.
+fn is_job_cgroup(path: &[u8]) -> bool {
+    let directory = path.rsplit(|byte| *byte == b'/').nth(1).unwrap_or_default();
+    is_within(path, b"/sys/fs/cgroup") && directory.starts_with(b"holon-job-")
+}
+
+/// An entry of a process on this node.
+fn local<'a>(pid: u32, entry: &'a [u8], access: Access, reader: &dyn Reader) -> Source<'a> {
+    match (split_name(entry).0, access) {
+        (name, Access::Write) if is_carried(name) => Source::Node,
+        (_, Access::Write | Access::Change) => Source::OnlyAtHome,
+        (name, Access::Read) if is_immovable(name) => Source::OnlyAtHome,
+        // Each node has its own instances of the job's namespaces.
+        (b"ns", Access::Follow) => Source::OnlyAtHome,
+        (b"stat" | b"status", Access::Read) => Source::NodeWithRelatives(pid),
+        (b"mounts" | b"mountinfo", Access::Read) => Source::HomeInit(entry),
+        (b"net", _) if !reader.has_own_network() => Source::HomeInit(entry),
+        _ => Source::Node,
+    }
+}
+
+/// Whether what is written to an entry moves with the process.
+fn is_carried(name: &[u8]) -> bool {
+    matches!(name, b"comm" | b"coredump_filter" | b"oom_adj" | b"oom_score_adj")
+}
+
+/// An open `mem` must not come to refer to a program that the process has executed since, and only
+/// root may read the init's `mountstats`.
+fn is_immovable(name: &[u8]) -> bool {
+    matches!(name, b"mem" | b"mountstats")
+}
+
+/// An entry of the job's init, or of a process that is not on this node.
+fn remote(entry: &[u8], access: Access, reader: &dyn Reader) -> Source<'static> {
+    match (split_name(entry).0, access) {
+        (_, Access::Follow | Access::Write | Access::Change) => Source::OnlyAtHome,
+        // Yama grants these by the reader's place in the process tree.
+        (b"mem" | b"personality" | b"stack" | b"syscall", Access::Read) => Source::OnlyAtHome,
+        (b"net", _) if reader.has_own_network() => Source::OnlyAtHome,
+        _ => Source::Home,
+    }
+}
+
+/// Whether a call changes, watches or mounts the file that it names. A process that is not balanced
+/// does that to this node's file.
+pub fn needs_real_file(syscall: &Syscall) -> bool {
     const ACCESS_MODE: u64 = 3;
-    if flags & ACCESS_MODE == 0 {
-        Access::Read
-    } else {
-        Access::Write
+    let [_, second, third, ..] = syscall.args;
+    match Call::from_number(syscall.number) {
+        Some(Call::open) => second & ACCESS_MODE != 0,
+        Some(Call::openat) => third & ACCESS_MODE != 0,
+        Some(Call::stat | Call::lstat | Call::newfstatat | Call::statx | Call::statfs) => false,
+        Some(Call::access | Call::faccessat | Call::faccessat2 | Call::chdir) => false,
+        Some(Call::readlink | Call::readlinkat | Call::openat2) => false,
+        Some(Call::getxattr | Call::lgetxattr | Call::listxattr | Call::llistxattr) => false,
+        // A restore reopens files within these.
+        Some(Call::ioctl | Call::execve | Call::execveat) => false,
+        _ => true,
     }
 }
 
-fn is_same_everywhere(path: &[u8], mount: Mount, access: Access, caller: &dyn Caller) -> bool {
-    if path.split(|byte| *byte == b'/').any(|name| name == b"..") {
-        return false;
-    }
-    if let Some(name) = path.strip_prefix(b"/dev/") {
-        return is_same_device(name, mount, access, caller);
-    }
-    if let Some(entry) = own_entry(path, caller.pid()) {
-        return match entry.strip_prefix(b"fd/") {
-            Some(fd) => can_reopen(number(fd), access, caller),
-            None => OWN.contains(&entry) && access <= Access::Read,
-        };
-    }
-    match access {
-        // `realpath` inspects each directory on the way.
-        Access::Inspect if matches!(path, b"/dev" | b"/proc" | b"/proc/self") => true,
-        Access::Inspect | Access::Read => KERNEL.contains(&path) || is_cpu_quota(path),
-        Access::Write | Access::Change => false,
+/// Whether a file that is open under this path can be opened again on any node.
+pub fn can_reopen(path: &[u8], writes: bool) -> bool {
+    match process_entry(path) {
+        Some((_, entry)) => !is_immovable(entry) && (!writes || is_carried(entry)),
+        None => {
+            !writes && is_kernel_path(path) && !ONLY_AT_HOME.iter().any(|it| is_within(path, it))
+        }
     }
 }
 
-fn is_same_device(name: &[u8], mount: Mount, access: Access, caller: &dyn Caller) -> bool {
-    match name {
-        b"null" | b"zero" | b"full" | b"random" | b"urandom" | b"tty" => access <= Access::Write,
-        b"stdin" => can_reopen(Some(0), access, caller),
-        b"stdout" => can_reopen(Some(1), access, caller),
-        b"stderr" => can_reopen(Some(2), access, caller),
-        b"fd" => access <= Access::Read,
-        b"shm" => access == Access::Inspect,
-        // `/dev/shm` is the home's, but a symbolic link there may lead into another mount.
-        _ if name.starts_with(b"shm/") => mount == Mount::Dev,
-        _ => can_reopen(name.strip_prefix(b"fd/").and_then(number), access, caller),
-    }
+/// Whether an absolute path is in `/proc` or `/sys`.
+pub fn is_kernel_path(path: &[u8]) -> bool {
+    is_within(path, b"/proc") || is_within(path, b"/sys")
 }
 
-/// A forwarded regular file can be neither truncated nor given a position of its own.
-fn can_reopen(fd: Option<u32>, access: Access, caller: &dyn Caller) -> bool {
-    fd.is_some_and(|fd| match access {
-        Access::Inspect => true,
-        Access::Read | Access::Write => caller.file(fd) != FileClass::RemoteRegular,
-        Access::Change => false,
-    })
+/// Whether a path, which may come from a peer, names an entry directly in a process's directory.
+pub fn is_own_entry(path: &[u8], pid: u32) -> bool {
+    let is_name = |entry: &[u8]| entry.iter().all(|it| it.is_ascii_lowercase() || *it == b'_');
+    process_entry(path).is_some_and(|(owner, entry)| owner == pid && is_name(entry))
 }
 
-/// Runtimes limit their count of CPUs by the cgroup's quota.
-fn is_cpu_quota(path: &[u8]) -> bool {
-    path.starts_with(b"/sys/fs/cgroup/")
-        && (path.ends_with(b"/cpu.max") || path.ends_with(b"/cgroup.controllers"))
+/// The process whose directory a path leads into, and the rest below it or one of its threads.
+fn process_entry(path: &[u8]) -> Option<(u32, &[u8])> {
+    let (pid, entry) = split_name(path.strip_prefix(b"/proc/")?);
+    let thread = entry.strip_prefix(b"task/").map(split_name);
+    let of_thread = thread.filter(|(id, _)| number(id).is_some()).map(|(_, entry)| entry);
+    Some((number(pid)?, of_thread.unwrap_or(entry)))
 }
 
-/// The rest of a path that leads into the caller's own directory in `/proc`.
-fn own_entry(path: &[u8], pid: u32) -> Option<&[u8]> {
-    let mut parts = path.strip_prefix(b"/proc/")?.splitn(2, |byte| *byte == b'/');
-    let (directory, entry) = (parts.next()?, parts.next()?);
-    let is_own = matches!(directory, b"self" | b"thread-self") || number(directory) == Some(pid);
-    is_own.then(|| entry.strip_suffix(b"/").unwrap_or(entry))
+/// The first name of a relative path, and the rest.
+fn split_name(path: &[u8]) -> (&[u8], &[u8]) {
+    let mut parts = path.splitn(2, |byte| *byte == b'/');
+    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
+}
+
+fn is_within(path: &[u8], top: &[u8]) -> bool {
+    matches!(path.strip_prefix(top), Some([] | [b'/', ..]))
 }
 
 fn number(digits: &[u8]) -> Option<u32> {

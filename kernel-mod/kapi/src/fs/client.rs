@@ -16,7 +16,9 @@ pub use crate::raw::kpi_page_run as PageRun;
 use crate::{
     errno::{Errno, Result},
     fd::{file_ref::FileRef, proxy::Buffers},
-    lock_class, raw,
+    lock_class,
+    mm::uncached::UncachedOps,
+    raw,
     task::Task,
     Mutex,
 };
@@ -176,6 +178,8 @@ pub trait FileOps: Send + Sync {
     fn release_locks(&self, pid: u32);
     /// Requests permission to store through mappings of it.
     fn request_stores(&self) -> Result;
+    /// Its operations for uncached mappings.
+    fn uncached_ops(&self) -> &dyn UncachedOps;
 }
 
 /// An entry of a directory.

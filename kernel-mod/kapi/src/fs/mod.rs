@@ -2,4 +2,5 @@
 
 pub mod client;
 pub mod server;
+pub mod sysview;
 pub mod trigger;

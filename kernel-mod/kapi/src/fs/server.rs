@@ -16,6 +16,7 @@ use crate::{
     fd::file_ref::FileRef,
     fs::client::{Attr, Call, Caller, DirEntry},
     raw,
+    task::current::CurrentTask,
 };
 
 fn to_raw(call: &mut Call<'_>) -> raw::kpi_op {
@@ -163,6 +164,24 @@ unsafe impl Send for Path {}
 unsafe impl Sync for Path {}
 
 impl Path {
+    /// Whether it is a directory that has been removed.
+    pub fn is_removed_directory(&self) -> bool {
+        // SAFETY: a live path.
+        unsafe { raw::kpi_path_is_removed_directory(&self.0) }
+    }
+
+    /// Opens it with `O_PATH`.
+    pub fn open_path(&self) -> Result<FileRef> {
+        // SAFETY: a live path; the new file's one reference is ours.
+        unsafe { FileRef::from_raw(raw::kpi_path_open_path(&self.0)) }.ok_or(Errno::ENOMEM)
+    }
+
+    /// Makes a directory the caller's working directory, without a permission check.
+    pub fn enter(&self, _own: &CurrentTask) {
+        // SAFETY: a live path, and the task's own context.
+        unsafe { raw::kpi_path_enter(&self.0) }
+    }
+
     /// The root directory of this machine's init process.
     pub fn machine_root() -> Self {
         let mut path = raw::kpi_path::default();

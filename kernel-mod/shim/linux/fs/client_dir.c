@@ -7,7 +7,6 @@
 #include <linux/namei.h>
 
 #include "probed.h"
-#include "../task/syscall_guard.h"
 #include "internal.h"
 
 /* How often an open with O_CREAT retries while others keep creating and removing the name. */
@@ -61,17 +60,24 @@ static bool holonfs_was_renamed(struct dentry *dentry, struct inode *dir, const 
 	return d_inode(dentry->d_parent) != dir || !d_same_name(dentry, dentry->d_parent, name);
 }
 
+/* /proc, /sys and the standard devices get no lease, and are hidden by the job's own mounts. */
+static bool holonfs_is_covered(struct dentry *dentry, struct inode *inode)
+{
+	return inode && d_mountpoint(dentry) &&
+	       (S_ISCHR(inode->i_mode) || (HOLONFS_I(inode)->flags & KPI_ATTR_FOREIGN));
+}
+
 /* Returning 0 detaches the mounts below the dentry, so a failed request must not return that. */
 static int holonfs_revalidate(struct inode *dir, const struct qstr *name, struct dentry *dentry,
 			      unsigned int flags)
 {
 	struct inode *inode = d_inode_rcu(dentry);
-	int rc = holon_syscall_guard_lookup(dentry, name, flags);
 	void *found;
 	s64 lease;
+	int rc;
 
-	if (rc)
-		return rc;
+	if (holonfs_is_covered(dentry, inode))
+		return 1;
 	lease = holonfs_lease(dir, !(flags & LOOKUP_RCU));
 	if (lease < 0)
 		return lease;

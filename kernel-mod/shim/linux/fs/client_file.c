@@ -63,7 +63,7 @@ static int holonfs_open(struct inode *inode, struct file *file)
 		return 0;
 	/* holonfs keeps shared memory coherent only for the open file that has created it. */
 	if (HOLONFS_I(inode)->flags & KPI_ATTR_MEMORY)
-		return kapi_syscall_open_at_home(current_pt_regs()->orig_ax);
+		return kapi_syscall_open_at_home();
 	if (file->f_flags & __FMODE_EXEC)
 		op.args[0] = KPI_OPEN_EXEC;
 	else if (!(file->f_flags & O_ACCMODE) && holonfs_lease(inode, true) > 0 &&
@@ -85,6 +85,7 @@ static int holonfs_adopted_path(const struct path *root, const char *name, struc
 				struct path *path)
 {
 	if (!kern_path(name, LOOKUP_NO_SYMLINKS, path)) {
+		sysview_to_real(path);
 		if (d_inode(path->dentry) == inode) {
 			iput(inode);
 			return 0;
@@ -393,6 +394,14 @@ static int holonfs_open_local_device(struct inode *inode, struct file *file)
 	return rc;
 }
 
+static bool holonfs_opens_only_at_home(const struct inode *inode)
+{
+	/* A terminal cannot move, so one that was created here would prevent a drain. */
+	if (S_ISCHR(inode->i_mode) && holon_is_tty(inode))
+		return inode->i_rdev == HOLONFS_PTMX;
+	return (S_ISCHR(inode->i_mode) || S_ISBLK(inode->i_mode)) && kpi_syscall_guarded();
+}
+
 /* Named pipes and devices are opened at home, and are remote files from then on. */
 static int holonfs_open_stream(struct inode *inode, struct file *file)
 {
@@ -403,9 +412,8 @@ static int holonfs_open_stream(struct inode *inode, struct file *file)
 
 	if (holonfs_is_local_device(inode))
 		return holonfs_open_local_device(inode, file);
-	/* A terminal cannot move, so one that was created here would prevent a drain. */
-	if (S_ISCHR(inode->i_mode) && inode->i_rdev == HOLONFS_PTMX)
-		return kapi_syscall_open_at_home(current_pt_regs()->orig_ax);
+	if (holonfs_opens_only_at_home(inode))
+		return kapi_syscall_open_at_home();
 	rc = kapi_inode_stream(holonfs_priv(inode), &op, &remote);
 	if (rc)
 		return rc;

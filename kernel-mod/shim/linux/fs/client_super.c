@@ -221,7 +221,7 @@ struct inode *holonfs_ifind(struct super_block *sb, u64 handle)
 	return ilookup5(sb, handle, holonfs_has_key, &(struct holonfs_key){ handle });
 }
 
-/* Hides the home's file system type, because programs would expect its ioctls to work. */
+/* The flags reach the caller only through holon_statfs(). */
 static int holonfs_statfs(struct dentry *dentry, struct kstatfs *out)
 {
 	struct kpi_statfs got = {};
@@ -230,6 +230,8 @@ static int holonfs_statfs(struct dentry *dentry, struct kstatfs *out)
 
 	out->f_type = HOLONFS_I(d_inode(dentry))->flags & KPI_ATTR_MEMORY ? TMPFS_MAGIC :
 									    HOLONFS_MAGIC;
+	out->f_type = got.type ?: out->f_type;
+	out->f_flags = got.flags;
 	out->f_bsize = got.bsize;
 	out->f_frsize = got.frsize;
 	out->f_blocks = got.blocks;
@@ -396,13 +398,19 @@ int kpi_fs_register(void)
 	holonfs_inodes = kmem_cache_create("holon_inode", sizeof(struct holonfs_inode), 0,
 					   SLAB_RECLAIM_ACCOUNT | SLAB_ACCOUNT, holonfs_init_once);
 	rc = holonfs_unpins && holonfs_inodes ? register_filesystem(&holonfs_type) : -ENOMEM;
-	if (rc)
+	if (rc) {
 		holonfs_destroy_shared();
+		return rc;
+	}
+	rc = register_filesystem(&sysview_type);
+	if (rc)
+		kpi_fs_unregister();
 	return rc;
 }
 
 void kpi_fs_unregister(void)
 {
+	unregister_filesystem(&sysview_type);
 	unregister_filesystem(&holonfs_type);
 	holonfs_destroy_shared();
 }

@@ -4,7 +4,9 @@
 #define HOLON_FS_INTERNAL_H
 
 #include <linux/fs.h>
+#include <linux/magic.h>
 #include <linux/major.h>
+#include <linux/nsproxy.h>
 #include <linux/sched/signal.h>
 #include <linux/workqueue.h>
 
@@ -121,11 +123,18 @@ struct posix_acl *holonfs_get_acl(struct mnt_idmap *idmap, struct dentry *dentry
 int holonfs_set_acl(struct mnt_idmap *idmap, struct dentry *dentry, struct posix_acl *acl,
 		    int type);
 
+extern struct file_system_type sysview_type;
+void sysview_to_real(struct path *path); /* replaces a path of the system view by its real file */
+/* Reads into kernel memory from a file whose ->read() is seq_read(). */
+ssize_t holon_seq_read(struct file *file, u8 *out, size_t len, loff_t pos);
+
 struct kpi_server {
 	struct path root;
 	struct pid_namespace *pids;
 	struct mem_cgroup *memcg;
 	struct cgroup_subsys_state *io; /* NULL without the I/O controller */
+	struct nsproxy namespaces; /* those of a worker while it uses procfs */
+	struct file *pins[3];
 };
 
 struct kpi_worker {
@@ -148,6 +157,17 @@ const struct cred *holon_creds_for(const struct kpi_caller *caller, struct user_
 bool holon_creds_are_of(const struct cred *cred, const struct kpi_caller *caller);
 
 struct kpi_worker *server_worker(void); /* NULL unless the current task is a worker */
+
+static inline bool server_is_proc(const struct path *path)
+{
+	return path->dentry->d_sb->s_magic == PROC_SUPER_MAGIC;
+}
+
+void server_proc_init(struct kpi_server *server); /* in the job's init */
+void server_proc_exit(struct kpi_server *server);
+int server_proc_lookup(const struct path *dir, const char *name, struct path *out);
+/* Also for the files of other pseudo file systems that have no ->read_iter(). */
+ssize_t server_proc_read(struct file *file, u8 *out, size_t len, loff_t pos);
 
 struct fsnotify_group;
 void server_put_group(struct fsnotify_group *group);

@@ -92,6 +92,11 @@ int kpi_server_open(struct kpi_server *server, const struct kpi_path *of, const 
 	const struct path *path = server_path(of);
 	struct file *file;
 
+	/* Many writes to procfs act on the writing thread, and reads of /proc/kmsg would block. */
+	if (server_is_proc(path) && (flags & O_ACCMODE))
+		return -EACCES;
+	if (server_is_proc(path))
+		flags |= O_NONBLOCK;
 	if (op->code == KPI_OP_CREATE)
 		file = server_create(path, op, flags);
 	else if (op->args[0] == KPI_OPEN_STREAM)
@@ -164,6 +169,8 @@ s64 kpi_server_read(struct kpi_file *file, u8 *out, size_t len, s64 pos)
 	struct kvec vec = { out, len };
 	struct iov_iter to;
 
+	if (server_is_proc(&iocb.ki_filp->f_path) || !iocb.ki_filp->f_op->read_iter)
+		return server_proc_read(iocb.ki_filp, out, len, pos);
 	iov_iter_kvec(&to, ITER_DEST, &vec, 1, len);
 	return vfs_iocb_iter_read(iocb.ki_filp, &iocb, &to);
 }

@@ -5,6 +5,7 @@
  * The vfs_*() helpers do most of the work. The security_path_*() hooks that the system calls invoke
  * before them are left out: a process that a path-based security module confines does not migrate.
  */
+#include <linux/fs_struct.h>
 #include <linux/file.h>
 #include <linux/filelock.h>
 #include <linux/fsnotify.h>
@@ -45,6 +46,30 @@ void kpi_path_key(const struct kpi_path *path, size_t *mount_key, size_t *inode_
 {
 	*mount_key = (size_t)server_path(path)->mnt;
 	*inode_key = (size_t)server_inode(path);
+}
+
+bool kpi_path_is_removed_directory(const struct kpi_path *path)
+{
+	return d_can_lookup(server_path(path)->dentry) && d_unlinked(server_path(path)->dentry);
+}
+
+struct kpi_file *kpi_path_open_path(const struct kpi_path *path)
+{
+	struct file *file = dentry_open(server_path(path), O_PATH, current_cred());
+
+	return IS_ERR(file) ? NULL : (struct kpi_file *)file;
+}
+
+/* set_fs_pwd() is not exported. */
+void kpi_path_enter(const struct kpi_path *path)
+{
+	struct path other = *server_path(path);
+
+	path_get(&other);
+	write_seqlock(&current->fs->seq);
+	swap(current->fs->pwd, other);
+	write_sequnlock(&current->fs->seq);
+	path_put(&other);
 }
 
 u32 kpi_path_mode(const struct kpi_path *path)
@@ -158,11 +183,10 @@ int kpi_path_lookup(const struct kpi_path *dir, const u8 *name, size_t len, bool
 {
 	char *text __free(kfree) = kmemdup_nul(name, len, GFP_KERNEL);
 
-	/* The contents and permissions of procfs depend on the calling thread. */
-	if (server_inode(dir)->i_sb->s_magic == PROC_SUPER_MAGIC)
-		return -EACCES;
 	if (!text)
 		return -ENOMEM;
+	if (server_is_proc(server_path(dir)))
+		return server_proc_lookup(server_path(dir), text, (struct path *)out);
 	return vfs_path_lookup(server_path(dir)->dentry, server_path(dir)->mnt, text,
 			       automount ? LOOKUP_AUTOMOUNT : 0, (struct path *)out);
 }
@@ -449,7 +473,7 @@ static s64 server_statfs(const struct path *path, const struct kpi_op *op)
 		.bsize = got.f_bsize, .frsize = got.f_frsize, .blocks = got.f_blocks,
 		.bfree = got.f_bfree, .bavail = got.f_bavail, .files = got.f_files,
 		.ffree = got.f_ffree, .namelen = got.f_namelen, .type = got.f_type,
-		.fsid = (u32)got.f_fsid.val[0] | (u64)got.f_fsid.val[1] << 32,
+		.fsid = (u32)got.f_fsid.val[0] | (u64)got.f_fsid.val[1] << 32, .flags = got.f_flags,
 	};
 
 	return rc ?: server_copy_out(op, &out, min(sizeof(out), op->out_len));
@@ -472,7 +496,8 @@ s64 kpi_path_call(const struct kpi_path *of, const struct kpi_path *other, const
 	case KPI_OP_UTIMES:
 		return vfs_utimes(path, times);
 	case KPI_OP_READLINK:
-		return server_readlink(path, op);
+		/* A magic link has no text, and following it needs a path lookup in progress. */
+		return server_is_proc(path) ? -EACCES : server_readlink(path, op);
 	case KPI_OP_GET_XATTR:
 		return server_xattr(path, op);
 	case KPI_OP_SYNC_ALL:

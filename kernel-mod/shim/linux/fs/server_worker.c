@@ -42,12 +42,14 @@ struct kpi_server *kpi_server_new(void)
 		server->pids = get_pid_ns(task_active_pid_ns(current));
 		server->memcg = get_mem_cgroup_from_mm(current->mm);
 		server->io = server_get_io();
+		server_proc_init(server);
 	}
 	return server;
 }
 
 void kpi_server_free(struct kpi_server *server)
 {
+	server_proc_exit(server);
 	if (server->io)
 		css_put(server->io);
 	mem_cgroup_put(server->memcg);

@@ -223,7 +223,6 @@ impl Mount {
         // If the mount is lost, dropping `pending` removes the RPC from the table.
         pending.mark = self.mark()?;
         counters::CALLS.add(1);
-        kapi::task::load::charge_request();
         with_caller(|caller| {
             let caller = caller.filter(|_| !request.is_anonymous);
             let groups = caller.map_or(&[][..], |caller| caller.groups);

@@ -6,6 +6,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use kapi::{
     fd::{file_locks::Locks, proxy::Buffers},
     fs::client::{flush_writes, numbers::KPI_MAP_RESTARTS, Call, Entries, FileOps},
+    mm::uncached::UncachedOps,
     task::Task,
     Errno, Result,
 };
@@ -17,6 +18,7 @@ use super::{
     mapping::{self, Contested},
     mount::Mount,
     read::Read,
+    uncached::Uncached,
     write::Write,
 };
 use crate::{fs::wire, job::events::ProcessEvent};
@@ -65,7 +67,7 @@ impl Closes {
 
 /// An open file. One that was opened read-only under a lease is opened at home only when needed.
 pub(super) struct File {
-    entry: Arc<Entry>,
+    pub(super) entry: Arc<Entry>,
     /// The ID of the open file at home, or 0 until one is needed.
     open: AtomicU64,
     writes: bool,
@@ -77,6 +79,7 @@ pub(super) struct File {
     stores_at: AtomicU64,
     exported: AtomicU64,
     round_trips: AtomicU64,
+    pub(super) uncached: Uncached,
 }
 
 impl File {
@@ -93,11 +96,12 @@ impl File {
             stores_at,
             exported,
             round_trips,
+            uncached: Default::default(),
         }
     }
 
     /// Returns the ID of the open file at home, and opens it there first if necessary.
-    fn open_id(&self) -> Result<u64> {
+    pub(super) fn open_id(&self) -> Result<u64> {
         if self.open.load(Ordering::Acquire) == 0 {
             let mut response = self.entry.request(&RequestArgs::new(
                 Op::OPEN,
@@ -169,7 +173,7 @@ impl File {
         }
     }
 
-    fn may_store(&self) -> Result {
+    pub(super) fn may_store(&self) -> Result {
         let Entry { mount, handle, .. } = &*self.entry;
         let now = self.entry.recalls() + 1;
         if self.stores_at.load(Ordering::Acquire) == now {
@@ -315,6 +319,10 @@ impl FileOps for File {
         let call = Call { code: Op::FLUSH.0, args: [pid.into(), 0, 0, 0], ..Call::default() };
         // If this fails, the locks last until the open file is closed.
         let _ = self.call(call);
+    }
+
+    fn uncached_ops(&self) -> &dyn UncachedOps {
+        self
     }
 
     fn request_stores(&self) -> Result {

@@ -17,6 +17,7 @@ mod read;
 mod recall_thread;
 #[cfg(feature = "selftest")]
 pub(super) mod selftest;
+mod uncached;
 mod write;
 
 use alloc::sync::Arc;
@@ -29,6 +30,7 @@ use mount::Mount;
 use netproto::Slot;
 pub(super) use recall_thread::recall;
 use sched_migrate::table::Table;
+pub(crate) use uncached::has_uncached_files;
 
 use crate::net::rpc::RpcTable;
 

@@ -1,6 +1,6 @@
 //! The server's state of one job's mount on one node: its handles, open files and workers.
 
-use alloc::sync::Arc;
+use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kapi::{
@@ -9,13 +9,14 @@ use kapi::{
     fs::{server::Path, trigger::TriggerInfo},
     lock_class, Errno, Mutex, Result,
 };
-use netproto::{Duration, Instant, Slot};
+use netproto::{Duration, Instant, JobId, Slot};
 use sched_migrate::table::Table;
 
 use super::{
     events::Events,
     handle::{Handle, Open},
     jobs::Job,
+    memory::{self, Futexes},
     pool::Pool,
     Server,
 };
@@ -30,6 +31,7 @@ pub(super) struct Export {
     pub(super) job: Arc<Job>,
     pub(super) pool: Pool,
     pub(super) events: Events,
+    pub(super) futexes: Futexes,
     /// The number of writes that have staged chunks.
     pub(super) long_writes: Arc<AtomicU32>,
     /// Makes this export's lock owners differ from those of other exports.
@@ -55,12 +57,29 @@ impl Tables {
     }
 }
 
+/// The removed directories that other nodes still use for a job.
+pub(crate) fn removed_directories(job: JobId) -> Result<Vec<Path>> {
+    let all = super::server()?.exports.lock();
+    let exports = all.iter().filter(|(_, it)| it.job.id == job).map(|(_, it)| Ok(it.clone()));
+    let (exports, mut found) = (collected(exports)?, Vec::new());
+    drop(all);
+    for export in exports {
+        let handles = collected(export.tables.lock().handles.iter().map(|it| Ok(it.1 .0.clone())))?;
+        for path in handles.iter().map(|it| it.path()).filter(Path::is_removed_directory) {
+            found.try_reserve(1)?;
+            found.push(path);
+        }
+    }
+    Ok(found)
+}
+
 impl Export {
     pub(super) fn new(slot: Slot, id: u64, job: &Arc<Job>) -> Result<Arc<Self>> {
         let tables = Mutex::new(lock_class!(c"holon-tree-view"), Tables::default())?;
         let (job, salt) = (job.clone(), u64::from_ne_bytes(clock::random()));
         let (pool, events, long_writes) = (Pool::new()?, Events::new()?, shared(0.into())?);
-        shared(Self { slot, id, job, pool, events, long_writes, salt, last_id: 0.into(), tables })
+        let (futexes, last_id) = (Futexes::new()?, 0.into());
+        shared(Self { slot, id, job, pool, events, futexes, long_writes, salt, last_id, tables })
     }
 
     fn next_id(&self) -> u64 {
@@ -75,13 +94,17 @@ impl Export {
     /// How many of the export's writable opens of a handle do not count as writers of its own.
     ///
     /// Two opens of one adopted file are one writer. An open that has been exported may be in use
-    /// on the node that its process has moved to, so it is a rival of those that have not.
+    /// on the node that its process has moved to, so it is a rival of those that have not. An
+    /// uncached open is a rival of all, so this then fails with `ENODEV`.
     pub(super) fn foreign_writers(&self, handle: u64) -> Result<u32> {
         let (mut files, tables) = (Table::new(), self.tables.lock());
         let opens = tables.opens.iter().filter(|(_, it)| it.writes(handle));
         let opens = collected(opens.map(|(_, it)| Ok(it.clone())))?;
         drop(tables);
         for open in &opens {
+            if open.is_uncached.load(Ordering::Acquire) {
+                return Err(Errno::ENODEV);
+            }
             let file = open.file.as_file_ref().identity();
             let is_used_here = !open.is_exported() || files.get(file) == Some(&true);
             files.insert(file, is_used_here)?;
@@ -200,6 +223,6 @@ pub(super) fn end_all(server: &Server, ends: impl Fn(&Export) -> bool) {
         export.pool.close();
         server.recalls.update(export.slot, |pending| pending.forget(export.id));
         // If the work item cannot be allocated, the export is dropped here instead.
-        let _ = server.closers.push(move || drop(export));
+        let _ = server.closers.push(move || memory::wake_stranded(&export));
     }
 }

@@ -22,7 +22,7 @@ use crate::{
         wire::{self, DIRECTORY, FIFO, REGULAR, SYMLINK, TYPE},
     },
     net,
-    remote_fd::{export_file, ExportedFile},
+    remote_fd::{export_home_file, ExportedFile},
 };
 
 /// The most processes that can hold POSIX locks through one open file.
@@ -257,6 +257,8 @@ impl Drop for Writer {
 pub(super) struct Open {
     /// The node writes back the file's dirty pages through this open file.
     pub(super) stores: AtomicBool,
+    /// The node has uncached mappings of it.
+    pub(super) is_uncached: AtomicBool,
     /// The client has opened the file itself and has never passed it on, so no process outside its
     /// mount can have mapped it.
     pub(super) is_private: AtomicBool,
@@ -284,6 +286,7 @@ impl Open {
         let is_stream = !matches!(file.path().mode() & TYPE, REGULAR | DIRECTORY);
         Ok(Self {
             stores,
+            is_uncached: false.into(),
             is_private: true.into(),
             handle,
             is_stream,
@@ -300,7 +303,7 @@ impl Open {
     /// Serves it as a remote file for as long as it is open, and returns that file's ID.
     pub(super) fn export(&self) -> Result<u64> {
         self.is_private.store(false, Ordering::Release);
-        let handed = export_file(self.file.as_file_ref())?;
+        let handed = export_home_file(self.file.as_file_ref())?;
         self.is_exported.store(true, Ordering::Release);
         Ok(self.exported.lock().insert(handed).file.0)
     }

@@ -8,6 +8,7 @@ mod export;
 mod handle;
 mod jobs;
 mod locks;
+mod memory;
 mod names;
 mod pool;
 mod recalls;
@@ -17,6 +18,7 @@ mod staged;
 use alloc::{sync::Arc, vec::Vec};
 
 pub(super) use accept::request;
+pub(crate) use export::removed_directories;
 pub(crate) use jobs::{allow_credentials, authorize};
 pub(super) use jobs::{opener_closed, serve};
 use kapi::{

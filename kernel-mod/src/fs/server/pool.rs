@@ -264,6 +264,7 @@ fn start(export: &Arc<Export>) {
             while let Some(work) = owned.pool.next(&wakeup, &own) {
                 serve::run(worker, &owned, work, &mut buffer);
             }
+            owned.futexes.retire_agent();
         })
     });
     let Err(errno) = started else { return };

@@ -24,7 +24,7 @@ use super::{
     accept,
     export::Export,
     handle::{Handle, Open, Writer},
-    names,
+    memory, names,
     pool::Class,
     server,
     staged::Staged,
@@ -140,7 +140,7 @@ impl<'a> RequestContext<'a> {
         }
         match (op, self.open()) {
             (Op::RENEW | Op::BARRIER | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
-            (Op::WRITERS, _) => {}
+            (Op::UNCACHE | Op::MEMORY | Op::FUTEX | Op::WRITERS, _) => {}
             (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.header.uid == NO_USER => {
                 self.worker.act_as_opener(&open.file);
             }
@@ -178,6 +178,9 @@ impl<'a> RequestContext<'a> {
             Op::READDIR => return self.list(first as i64),
             Op::MAP if first == map::RENEW => self.map_again()?,
             Op::MAP => self.map()?,
+            Op::UNCACHE | Op::MEMORY | Op::FUTEX => {
+                self.reply.value = memory::serve(export, self.open()?, &request)?.into();
+            }
             Op::SYNC_ALL => {
                 export.mounts().try_for_each(|it| it.call(None, self.call()).map(drop))?
             }

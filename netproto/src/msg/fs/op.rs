@@ -1,5 +1,6 @@
 //! The operations of holonfs, and the validation of their arguments.
 
+use super::memory::{Access, Futex};
 use super::{LookupEntry, Request, DIGEST_LEN, LOOKUPS_MAX, NAME_LEN_MAX, STAGED_MAX};
 use crate::limits::CHUNK_LEN_MAX;
 
@@ -115,6 +116,13 @@ impl Op {
     pub const BARRIER: Self = Self(44);
     /// Value: the number of open files that can write to the file.
     pub const WRITERS: Self = Self(45);
+    /// Declares that the open file's shared mappings are uncached, which ends [`Self::MAP`] access
+    /// for the mount. Fails with `ENODEV` unless the file is in memory. Since cluster version 9.
+    pub const UNCACHE: Self = Self(60);
+    /// Executes an [`Access`] on such a file. Value: the previous value.
+    pub const MEMORY: Self = Self(61);
+    /// Executes a [`Futex`] operation on such a file. Value: its result.
+    pub const FUTEX: Self = Self(62);
 
     /// Whether it changes the names in a directory. If the request has room, the reply has the
     /// [`super::Attr`] of that directory, followed by that of the other one of a rename. Its value
@@ -236,6 +244,9 @@ impl<'a> Request<'a> {
         let [how, ..] = self.args();
         match self.op() {
             Op::OPEN => how == open::STREAM,
+            Op::FUTEX => {
+                Futex::decode(self.header.flags.get(), self.args()).is_some_and(Futex::waits)
+            }
             Op::LOCK => self.header.flags.get() & lock::WAIT != 0,
             _ => false,
         }
@@ -349,6 +360,9 @@ impl<'a> Request<'a> {
             Op::GET_XATTR => !name.contains(&0),
             Op::SET_XATTR | Op::REMOVE_XATTR => is_text(name, NAME_LEN_MAX) && only(3),
             Op::SYNC => has_open && matches!(flags, 0 | sync::DATA | sync::FS),
+            Op::UNCACHE => has_open,
+            Op::MEMORY => has_open && Access::decode(flags, self.args()).is_some(),
+            Op::FUTEX => has_open && Futex::decode(flags, self.args()).is_some(),
             Op::SEEK => has_open && (2..=4).contains(&flags),
             Op::LOCK => {
                 let is_known = only(63) && flags & lock::TYPE != lock::TYPE;

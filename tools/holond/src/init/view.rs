@@ -2,24 +2,24 @@
 //!
 //! On the home node the job sees the node's own root, with a `/proc` for its PID namespace,
 //! unless it is [portable](super::portable). On other nodes its root is a holonfs mount of the
-//! home's root. `/proc`, `/sys` and `/dev` are local there, except for `/dev/shm` and terminals,
-//! which come from the home.
+//! home's root. This node adds its stateless devices there, and its own `/proc` and `/sys`, which
+//! the module's system view combines with the home's.
 
 use super::proto::{InitConfig, View};
 use crate::kernel::Device;
 use anyhow::{Context, Result};
 use holon_uapi::file::FS_TYPE;
-use nix::fcntl::{open, OFlag};
 use nix::mount::{mount, umount2, MntFlags, MsFlags};
-use nix::sys::stat::Mode;
 use nix::unistd::{chdir, pivot_root};
 use std::fs::{self, File};
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
 /// Where the new root is mounted before it becomes the root; `holond` makes the directory.
 pub(crate) const STAGE: &str = "/run/holon/view";
+
+const SYSTEM_VIEW_TYPE: &str = "holonsys";
+const STATELESS_DEVICES: [&str; 5] = ["null", "zero", "full", "random", "urandom"];
 
 pub(super) const NONE: Option<&str> = None;
 
@@ -58,32 +58,27 @@ fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
     let flags = MsFlags::MS_NOSUID;
     mount(Some(format!("{home}:{job}").as_str()), root, Some(FS_TYPE), flags, NONE)
         .context("cannot mount the home's files (holonfs)")?;
-    let of_home = ["dev/shm", "dev/tty", "dev/ptmx", "dev/pts"].map(|name| {
-        let path = root.join(name);
-        (open(&path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()), path)
-    });
-    own_places(root)?;
-    // A mount on this link would be hidden by the home's `/dev/pts`.
-    let ptmx = root.join("dev/ptmx");
-    fs::remove_file(&ptmx)
-        .and_then(|()| File::create(&ptmx))
-        .context("cannot replace /dev/ptmx")?;
-    for (found, path) in of_home {
-        let bind = |found: OwnedFd| {
-            let found = format!("/proc/self/fd/{}", found.as_raw_fd());
-            mount(Some(found.as_str()), &path, NONE, MsFlags::MS_BIND, NONE)
-        };
-        found.and_then(bind).with_context(|| format!("cannot bind-mount {}", path.display()))?;
+    // The view goes between the home's directory and this node's mount, and uses both.
+    for name in ["proc", "sys"] {
+        let at = root.join(name);
+        mount(Some(&at), &at, Some(SYSTEM_VIEW_TYPE), quiet(), NONE)
+            .with_context(|| format!("cannot mount the view of the home's /{name}"))?;
     }
-    Ok(())
+    kernel_places(root)?;
+    // holonfs would open the same drivers, but only after asking the home.
+    STATELESS_DEVICES.iter().try_for_each(|name| bind_device(&root.join("dev"), name))
 }
 
 /// Mounts this node's `/proc`, `/sys` and `/dev` below `root`.
 pub(super) fn own_places(root: &Path) -> Result<()> {
+    kernel_places(root)?;
+    devices(&root.join("dev"))
+}
+
+fn kernel_places(root: &Path) -> Result<()> {
     proc_at(&root.join("proc"))?;
     mount(Some("/sys"), &root.join("sys"), NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
-        .context("cannot bind-mount /sys")?;
-    devices(&root.join("dev"))
+        .context("cannot bind-mount /sys")
 }
 
 /// Makes `root` the caller's root directory.
@@ -111,7 +106,7 @@ fn devices(dev: &Path) -> Result<()> {
     }
     let mounts =
         [("pts", "devpts", "newinstance,ptmxmode=0666,mode=620,gid=5"), ("mqueue", "mqueue", "")];
-    // The mount point for the home's `/dev/shm`.
+    // The mount point for the job's `/dev/shm`.
     fs::create_dir(dev.join("shm")).context("cannot create /dev/shm")?;
     for (name, kind, data) in mounts {
         let at = dev.join(name);
@@ -124,12 +119,14 @@ fn devices(dev: &Path) -> Result<()> {
 
 /// Bind-mounts this node's stateless devices in the directory `dev`.
 pub(super) fn standard_devices(dev: &Path) -> Result<()> {
-    for name in ["null", "zero", "full", "random", "urandom", "tty"] {
-        let node = dev.join(name);
-        File::create(&node).with_context(|| format!("cannot create /dev/{name}"))?;
-        let own = Path::new("/dev").join(name);
-        mount(Some(&own), &node, NONE, MsFlags::MS_BIND, NONE)
-            .with_context(|| format!("cannot bind-mount /dev/{name}"))?;
+    for name in STATELESS_DEVICES.into_iter().chain(["tty"]) {
+        File::create(dev.join(name)).with_context(|| format!("cannot create /dev/{name}"))?;
+        bind_device(dev, name)?;
     }
     Ok(())
+}
+
+fn bind_device(dev: &Path, name: &str) -> Result<()> {
+    mount(Some(&Path::new("/dev").join(name)), &dev.join(name), NONE, MsFlags::MS_BIND, NONE)
+        .with_context(|| format!("cannot bind-mount /dev/{name}"))
 }

@@ -11,7 +11,7 @@ use sched_migrate::{
 
 use super::Findings;
 use crate::proc::{
-    object::fd::{self, dump, path, sigio},
+    object::fd::{self, dump, kernel_file, path, sigio},
     types::{file::is_proxy, process::Outline},
 };
 
@@ -57,6 +57,10 @@ fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
     match info.kind {
         _ if is_proxy(file) => None,
         file_ref::KIND_ANON => Some(anonymous(&file.name())),
+        _ if kernel_file::applies_to(file, info) => None,
+        _ if kernel_file::is_in_view(info) && !kernel_file::can_serve(file) => {
+            Some(Fact::NodeLocalFile)
+        }
         _ if dump::can_export(file, info) => None,
         _ if info.by_program != 0 => Some(Fact::FuseFile),
         _ if path::is_node_local(info) => Some(Fact::NodeLocalFile),

@@ -8,7 +8,7 @@ use kapi::{
 use netproto::JobId;
 use sched_migrate::eligible::{Fact, Object};
 
-use super::path;
+use super::{kernel_file, path};
 use crate::{job, net};
 
 /// Looks up paths as a process would, with its root directory and its current credentials.
@@ -44,6 +44,10 @@ impl<'a> Opener<'a> {
         // A FUSE server belongs to a user and need not reply, so it is never asked.
         if file.info().by_program != 0 {
             return Some(Unreachable::Fuse);
+        }
+        // Only the job's own lookups enter the view.
+        if kernel_file::is_in_view(&file.info()) {
+            return (file.info().unlinked != 0).then_some(Unreachable::Deleted);
         }
         Some(match file.check_reachable(self.task, may, fresh).err()? {
             _ if file.info().unlinked != 0 => Unreachable::Deleted,

@@ -14,6 +14,7 @@ use ckpt::{
 };
 use kapi::{
     fd::file_ref::{self, FileInfo, FileRef},
+    fs::sysview,
     Errno, Result,
 };
 
@@ -23,7 +24,7 @@ use crate::{
     proc::types::file::{is_openable_path, is_proxy},
 };
 
-const O_ACCMODE: u32 = 3;
+pub(super) const O_ACCMODE: u32 = 3;
 /// The flags that apply to reopening: `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`,
 /// `O_DIRECTORY`, `O_NOFOLLOW`, `O_NOATIME`, `O_SYNC` and `O_PATH`.
 pub(super) const FLAGS_KEPT: u32 = O_ACCMODE | 0o16_000 | 0o640_000 | 0o5_000_000 | O_PATH;
@@ -54,9 +55,11 @@ fn device(file: &FileRef, info: &FileInfo) -> Option<&'static [u8]> {
     (is_standard && file.path().is_ok_and(|own| own == *path)).then_some(*path)
 }
 
-/// Whether the file is in proc, sysfs, cgroup2, debugfs or tracefs, which differ on each node.
+/// Whether the file is in proc, sysfs, cgroup2, debugfs, tracefs or the system view, which differ
+/// on each node.
 pub(crate) fn is_node_local(info: &FileInfo) -> bool {
-    [0x9fa0, 0x6265_6572, 0x6367_7270, 0x6462_6720, 0x7472_6163].contains(&info.magic)
+    [0x9fa0, 0x6265_6572, 0x6367_7270, 0x6462_6720, 0x7472_6163, sysview::MAGIC.into()]
+        .contains(&info.magic)
 }
 
 pub(crate) fn is_on_nfs(info: &FileInfo) -> bool {

@@ -1,0 +1,103 @@
+//! Applies the rules of [`sched_migrate::guard::paths`] to `/proc` and `/sys` away from home.
+
+use alloc::vec::Vec;
+use core::{ffi::CStr, fmt::Write};
+
+use kapi::{
+    alloc::Text,
+    fs::sysview::{self, Home, Policy, Route},
+    task::{syscall_guard, Task},
+    Errno, Result,
+};
+use sched_migrate::guard::{
+    paths::{self, relatives::Relatives, Access, Reader, Source},
+    Syscall,
+};
+
+use super::{calling_program, hold_path, root_of};
+use crate::{job, net};
+
+/// The first cluster version in which a home serves its `/proc`.
+const SERVES_PROC: u32 = 9;
+/// Holds the fields of a `stat` file up to the foreground group.
+const STAT_PREFIX_LEN: usize = 256;
+
+/// The policy of the system view, and the task that it is applied to.
+pub(crate) struct KernelFiles;
+
+impl Reader for KernelFiles {
+    fn has_task(&self, id: u32) -> bool {
+        sysview::has_task(id)
+    }
+
+    fn has_own_network(&self) -> bool {
+        sysview::caller().has_own_network
+    }
+
+    fn can_read_home_proc(&self) -> bool {
+        let home = job::lock().ok().and_then(|tables| Some(tables.jobs.current()?.0.home));
+        // The home knows nothing of a sandbox, which may forbid inspecting other processes.
+        sysview::caller().is_plain
+            && home.and_then(net::peer).is_some_and(|(_, it, _)| it.module_version >= SERVES_PROC)
+    }
+}
+
+impl Policy for KernelFiles {
+    fn is_seen(&self) -> bool {
+        let changes = || {
+            syscall_guard::with_call(|_, call| {
+                paths::needs_real_file(&Syscall { number: call.number, args: call.args })
+            })
+        };
+        syscall_guard::is_guarded() || sysview::caller().is_plain && changes() != Some(true)
+    }
+
+    fn route(&self, path: &[u8], access: u32) -> Result<Route> {
+        let access = match access {
+            sysview::INSPECT => Access::Inspect,
+            sysview::FOLLOW => Access::Follow,
+            sysview::READ => Access::Read,
+            sysview::WRITE => Access::Write,
+            _ => Access::Change,
+        };
+        let node = Route::default();
+        match paths::source(path, access, self) {
+            Source::OnlyAtHome if syscall_guard::is_guarded() && calling_program().is_some() => {
+                Err(hold_path(path))
+            }
+            Source::Node | Source::OnlyAtHome => Ok(node),
+            Source::NodeWithRelatives(pid) => Ok(Route { pid, ..node }),
+            Source::Home => Ok(Route { is_home: true, ..node }),
+            Source::HomeInit(entry) => {
+                Ok(Route { is_home: true, of_init_len: entry.len() as u32, ..node })
+            }
+        }
+    }
+
+    fn rewrite(&self, home: &Home, pid: u32, text: &[u8]) -> Result<Option<Vec<u8>>> {
+        let Some((root, group)) = tree_of(pid) else { return Ok(None) };
+        let mut path = Text::default();
+        write!(path, "{root}/stat\0").map_err(|_| Errno::ENOMEM)?;
+        let path = CStr::from_bytes_with_nul(path.as_bytes()).map_err(|_| Errno::ENOMEM)?;
+        let surrogate = match home.read(path, STAT_PREFIX_LEN) {
+            // The root has just exited.
+            Err(Errno::ENOENT | Errno::ESRCH) => return Ok(None),
+            result => result?,
+        };
+        let relatives = Relatives::of(&surrogate, pid == root, group).ok_or(Errno::EIO)?;
+        Ok(Some(relatives.rewrite(text)?))
+    }
+}
+
+/// The root of a process's tree, if its surrogate is at home, and the group that stands for the
+/// surrogate's on this node.
+fn tree_of(pid: u32) -> Option<(u32, Option<u32>)> {
+    let (task, home) = {
+        let tables = job::lock().ok()?;
+        let (job, _) = tables.jobs.current()?;
+        (Task::find_thread(&job.ns, pid).ok()?, job.home)
+    };
+    let record = root_of(task).ok()?.1?;
+    let (root, state) = (record.process.pid.0, record.state.lock());
+    (state.slot == home).then_some((root, state.group.filter(|group| *group != root)))
+}

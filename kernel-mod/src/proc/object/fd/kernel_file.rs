@@ -1,0 +1,93 @@
+//! Open files of `/proc` and `/sys`. The target opens them again during the freeze, when the
+//! processes and threads that they may describe exist there.
+
+use ckpt::{
+    object::fd::{
+        kernel_file::{KernelFile, UNREAD_LEN_MAX},
+        FileKind,
+    },
+    Bytes,
+};
+use kapi::{
+    fd::file_ref::{self, FileInfo, FileRef},
+    fs::{client, sysview},
+    Errno, Result,
+};
+use netproto::Slot;
+use sched_migrate::guard::paths;
+
+use super::{handle, path};
+use crate::{job, net};
+
+/// The last cluster version whose images cannot describe such a file.
+const VERSION_WITHOUT: u32 = 8;
+
+/// Whether every node can restore such a file. An inspection does not always know the target.
+fn is_supported() -> bool {
+    let mut peers = Slot::all().filter(|slot| net::is_up(*slot)).filter_map(net::peer);
+    !peers.any(|(_, it, _)| it.module_version == VERSION_WITHOUT)
+}
+
+/// Whether it belongs to the system view.
+pub(crate) fn is_in_view(info: &FileInfo) -> bool {
+    info.magic == u64::from(sysview::MAGIC)
+}
+
+/// Whether it can be used remotely. A file of the view always appears to.
+pub(crate) fn can_serve(file: &FileRef) -> bool {
+    sysview::real_file(file).is_some_and(|real| real.describe().can_serve)
+}
+
+/// Whether [`describe`] handles the file.
+pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
+    let writes = info.flags & path::O_ACCMODE != 0;
+    let is_wanted = || match is_in_view(info) {
+        // An old target refuses the image, but must not prevent a return to a new home.
+        true => !can_serve(file) || is_supported(),
+        false => !can_serve(file) && is_supported(),
+    };
+    path::is_node_local(info)
+        && info.unlinked == 0
+        && matches!(info.kind, file_ref::KIND_REGULAR | file_ref::KIND_DIR)
+        && !sysview::is_gone(file)
+        && is_wanted()
+        && file.path().is_ok_and(|path| paths::can_reopen(&path, writes))
+}
+
+/// A file that is partly read must continue with the same text, or a line would be torn.
+pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<FileKind> {
+    let is_begun = info.kind == file_ref::KIND_REGULAR && info.pos != 0;
+    let of_home = sysview::real_file(file).filter(|it| is_begun && client::open_of(it).is_some());
+    if let Some(Ok((FileKind::Handle(mut open), _))) = of_home.as_ref().map(handle::describe) {
+        open.position = info.pos;
+        return Ok(FileKind::Handle(open));
+    }
+    let unread = if is_begun { sysview::unread(file, UNREAD_LEN_MAX)? } else { None };
+    Ok(FileKind::KernelFile(KernelFile {
+        path: Bytes::from(file.path()?),
+        flags: info.flags & path::FLAGS_KEPT,
+        mode: info.mode,
+        position: info.pos,
+        unread: unread.map(|(index, text)| (index, Bytes::from(text))),
+    }))
+}
+
+/// Opens the file for the calling process, which is being restored.
+pub(crate) fn open(wanted: &KernelFile) -> Result<FileRef> {
+    if !paths::can_reopen(&wanted.path, wanted.flags & path::O_ACCMODE != 0) {
+        return Err(Errno::EINVAL);
+    }
+    let own = job::lock()?.jobs.current().ok_or(Errno::ESRCH)?.1.pid.0;
+    let open = match paths::is_own_entry(&wanted.path, own) {
+        true => sysview::open_own,
+        false => FileRef::open_no_symlinks,
+    };
+    let file = open(&wanted.path, wanted.flags & path::FLAGS_KEPT, wanted.mode)?;
+    if !path::is_node_local(&file.info()) {
+        return Err(Errno::ESTALE);
+    }
+    if let Some((index, text)) = &wanted.unread {
+        sysview::resume(&file, wanted.position, *index, text)?;
+    }
+    Ok(file)
+}

@@ -1,0 +1,116 @@
+use super::{relatives::Relatives, Access::*, Source::*, *};
+
+/// Process 7 runs on its node.
+#[derive(Default)]
+struct Guest {
+    has_own_network: bool,
+    has_old_home: bool,
+}
+
+impl Reader for Guest {
+    fn has_task(&self, id: u32) -> bool {
+        matches!(id, 1 | 7)
+    }
+
+    fn has_own_network(&self) -> bool {
+        self.has_own_network
+    }
+
+    fn can_read_home_proc(&self) -> bool {
+        !self.has_old_home
+    }
+}
+
+fn check(guest: &Guest, cases: &[(&str, Access, Source<'_>)]) {
+    for (path, access, expected) in cases {
+        assert_eq!(source(path.as_bytes(), *access, guest), *expected, "{access:?} {path}");
+    }
+}
+
+#[test]
+fn a_file_is_the_homes_unless_it_describes_what_runs_here() {
+    let cases = [
+        ("/proc", Read, Home),
+        ("/proc/meminfo", Read, Home),
+        ("/proc/sys", Inspect, Node),
+        ("/proc/sys", Read, Home),
+        ("/proc/sys/holon/held", Read, Node),
+        ("/proc/sys/holonx", Read, Home),
+        ("/proc/sys/vm/overcommit_memory", Write, OnlyAtHome),
+        ("/proc/sysvipc/shm", Read, OnlyAtHome),
+        ("/proc/self", Follow, Node),
+        ("/proc/7/fd/1", Follow, Node),
+        ("/proc/7/task/8/stat", Read, NodeWithRelatives(7)),
+        ("/proc/7/task/8/mounts", Read, HomeInit(b"mounts")),
+        ("/proc/7/net/tcp", Read, HomeInit(b"net/tcp")),
+        ("/proc/7/coredump_filter", Write, Node),
+        ("/proc/7/uid_map", Write, OnlyAtHome),
+        ("/proc/7/ns/pid", Follow, OnlyAtHome),
+        ("/proc/1/stat", Read, Home),
+        ("/proc/9/cmdline", Read, Home),
+        ("/proc/9/exe", Follow, OnlyAtHome),
+        ("/sys/class/net/eth0", Follow, Home),
+        ("/sys/devices/system/cpu/possible", Read, Node),
+        ("/sys/fs/cgroup/user.slice/holon-job-3.1.scope/cpu.max", Read, Node),
+        ("/sys/fs/cgroup/new", Change, OnlyAtHome),
+        ("/sys/kernel/debug", Inspect, Home),
+        ("/sys/kernel/debug/sched", Inspect, OnlyAtHome),
+    ];
+    check(&Guest::default(), &cases);
+}
+
+#[test]
+fn a_job_with_an_address_sees_its_own_network() {
+    let cases = [("/proc/7/net/tcp", Read, Node), ("/proc/sys/net/core/somaxconn", Read, Node)];
+    check(&Guest { has_own_network: true, ..Guest::default() }, &cases);
+}
+
+#[test]
+fn a_home_of_the_previous_release_is_not_asked_for_proc() {
+    let cases = [
+        ("/proc/meminfo", Inspect, OnlyAtHome),
+        ("/proc/7/stat", Read, OnlyAtHome),
+        ("/proc/7/maps", Read, Node),
+        ("/proc/sys/kernel", Inspect, Node),
+    ];
+    check(&Guest { has_old_home: true, ..Guest::default() }, &cases);
+}
+
+#[test]
+fn whatever_can_be_opened_away_from_home_can_be_opened_again() {
+    let entries = ["/proc/7/maps", "/proc/7/comm", "/proc/7/mountstats", "/proc/9/stat", "/sys"];
+    for path in NODE.iter().chain(ONLY_AT_HOME).copied().chain(entries.map(str::as_bytes)) {
+        for access in [Read, Write] {
+            let opens = source(path, access, &Guest::default()) != OnlyAtHome;
+            assert_eq!(can_reopen(path, access == Write), opens, "{}", path.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn no_own_entry_leads_out_of_the_directory() {
+    assert!(is_own_entry(b"/proc/7/task/8/environ", 7));
+    for path in ["/proc/8/mem", "/proc/7/../kcore", "/proc/7/task/../mem", "/proc/7/net/x"] {
+        assert!(!is_own_entry(path.as_bytes(), 7), "{path}");
+    }
+}
+
+#[test]
+fn only_substituted_relatives_are_replaced() {
+    let cases = [
+        (true, "7 (a) R 1) R 1 90 0 0 -1 64 2\n", "7 (a) R 1) R 5 4 3 34816 4 64 2\n"),
+        (false, "8 (b) S 7 8 0 0 -1 64\n", "8 (b) S 7 8 3 34816 4 64\n"),
+        (false, "8 (b) S 1 8 8 0 -1 64\n", "8 (b) S 1 8 8 0 -1 64\n"),
+        (
+            true,
+            "Name:\t)\nPPid:\t1\nNSpgid:\t90\nNSsid:\t0\nGroups:\t \n",
+            "Name:\t)\nPPid:\t5\nNSpgid:\t4\nNSsid:\t3\nGroups:\t \n",
+        ),
+    ];
+    for (is_root, here, expected) in cases {
+        let relatives = Relatives::of(b"7 (a) S 5 4 3 34816 4 0", is_root, Some(90));
+        let text = relatives.expect("a stat file").rewrite(here.as_bytes()).expect("memory");
+        assert_eq!(text, expected.as_bytes(), "{here}");
+    }
+    assert!(Relatives::of(b"7 (a) S 5", true, None).is_none());
+}
