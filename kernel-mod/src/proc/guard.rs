@@ -6,9 +6,12 @@ mod caller;
 pub(crate) mod displaced;
 pub(crate) mod files;
 mod futex;
+pub(crate) mod groups;
 mod held;
 pub(crate) mod kernel_files;
+pub(crate) mod kill;
 pub(crate) mod relatives;
+mod search;
 pub(crate) mod ticks;
 pub(crate) mod uncached;
 

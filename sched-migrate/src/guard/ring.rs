@@ -69,7 +69,7 @@ fn enter(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     let verdicts = requests.filter_map(|request| {
         // A ring moves only while it is idle. These requests, which libuv uses, complete at once.
         let pins = !matches!(request.opcode, NOP | EPOLL_CTL) && caller.is_balanced();
-        check_request(&request, caller).or_else(|| pins.then_some(Verdict::PreferHome(Cause::Pins)))
+        check_request(&request, caller).or(Some(Verdict::PreferHome(Cause::Pins)).filter(|_| pins))
     });
     verdicts.max_by_key(|verdict| matches!(verdict, Verdict::Home(_))).unwrap_or(Verdict::Local)
 }

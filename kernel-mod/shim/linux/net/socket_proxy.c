@@ -36,7 +36,8 @@ int holon_proxy_socket_family(struct file *file)
 	return holon_proxy_socket_ctx(file) ? proxy_of(sock_from_file(file))->family : AF_UNSPEC;
 }
 
-noinline void holon_proxy_note_deadline(struct socket *sock, u32 action, ktime_t began)
+/* Tells a freeze that has interrupted a call when the socket's timeout would have ended it. */
+static noinline void proxy_note_deadline(struct socket *sock, u32 action, ktime_t began)
 {
 	const bool sends = action == KPI_SOCKET_SEND || action == KPI_SOCKET_CONNECT;
 	struct __kernel_old_timeval limit = {};
@@ -54,6 +55,16 @@ noinline void holon_proxy_note_deadline(struct socket *sock, u32 action, ktime_t
 		holon_timeout_note(ktime_add_safe(began, timeout));
 }
 
+s64 holon_proxy_call(struct socket *sock, struct kpi_socket_call *call)
+{
+	const ktime_t began = call->may_wait ? ktime_get() : 0;
+	const s64 rc = kapi_socket_call(proxy_of(sock)->ctx, call);
+
+	if (began && rc == -EINTR && !task_sigpending(current))
+		proxy_note_deadline(sock, call->action, began);
+	return rc;
+}
+
 /* The real inode decides the mode of a bound path, and the owner that routing rules see. */
 static int proxy_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct iattr *attr)
 {
@@ -67,7 +78,7 @@ static int proxy_setattr(struct mnt_idmap *idmap, struct dentry *dentry, struct 
 	int rc = setattr_prepare(idmap, dentry, attr);
 
 	if (!rc && (attr->ia_valid & (ATTR_MODE | ATTR_UID | ATTR_GID)))
-		rc = proxy_call(sock, &call);
+		rc = holon_proxy_call(sock, &call);
 	return rc < 0 ? rc : proxy_of(sock)->sockfs_ops->setattr(idmap, dentry, attr);
 }
 
@@ -159,7 +170,7 @@ s64 holon_proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void 
 	call->input.name = (struct kpi_bytes){ name, len };
 	if (proxy_of(sock)->family == AF_UNIX && holon_socket_path_len(&call->input.name))
 		return holon_socket_path_call(proxy_of(sock)->ctx, call);
-	return proxy_call(sock, call);
+	return holon_proxy_call(sock, call);
 }
 
 static int proxy_bind(struct socket *sock, struct sockaddr_unsized *name, int len)
@@ -183,14 +194,14 @@ static int proxy_listen(struct socket *sock, int backlog)
 	struct kpi_socket_call call = { .action = KPI_SOCKET_LISTEN, .args = { backlog } };
 
 	proxy_of(sock)->may_be_bound = true;
-	return proxy_call(sock, &call);
+	return holon_proxy_call(sock, &call);
 }
 
 static int proxy_shutdown(struct socket *sock, int how)
 {
 	struct kpi_socket_call call = { .action = KPI_SOCKET_SHUTDOWN, .args = { how } };
 
-	return proxy_call(sock, &call);
+	return holon_proxy_call(sock, &call);
 }
 
 /* The reply brings a proxy file of its own, from which `new` takes the connection. */
@@ -203,7 +214,7 @@ static int proxy_accept(struct socket *sock, struct socket *new, struct proto_ac
 		.may_wait = !(arg->flags & O_NONBLOCK),
 		.output = { .name = { name, sizeof(name) }, .files = &got, .files_len = 1 },
 	};
-	int rc = proxy_call(sock, &call);
+	int rc = holon_proxy_call(sock, &call);
 	struct file *file;
 	void *ctx;
 
@@ -233,7 +244,7 @@ static int proxy_getname(struct socket *sock, struct sockaddr *name, int peer)
 		memcpy(call.output.name.at, proxy->accepted, proxy->accepted_len);
 		return proxy->accepted_len;
 	}
-	rc = proxy_call(sock, &call);
+	rc = holon_proxy_call(sock, &call);
 	return rc < 0 ? rc : call.output.name.len;
 }
 
@@ -258,7 +269,7 @@ static int proxy_ioctl(struct socket *sock, unsigned int cmd, unsigned long arg)
 		return is_socket_ioctl_cmd(cmd) ? -EOPNOTSUPP : -ENOTTY;
 	if (copy_from_user(&value, (void __user *)arg, len))
 		return -EFAULT;
-	rc = proxy_call(sock, &call);
+	rc = holon_proxy_call(sock, &call);
 	if (rc < 0)
 		return rc;
 	return copy_to_user((void __user *)arg, &value, len) ? -EFAULT : 0;
@@ -268,8 +279,8 @@ static int proxy_ioctl(struct socket *sock, unsigned int cmd, unsigned long arg)
 static int proxy_option_call(struct socket *sock, struct kpi_socket_call *call)
 {
 	if (holon_socket_option_allowed(call->args[0], call->args[1]))
-		return proxy_call(sock, call);
-	return kapi_syscall_socket_limit(0) ?: proxy_call(sock, call);
+		return holon_proxy_call(sock, call);
+	return kapi_syscall_socket_limit(0) ?: holon_proxy_call(sock, call);
 }
 
 static int proxy_setsockopt(struct socket *sock, int level, int name, sockptr_t value,
@@ -302,7 +313,7 @@ int holon_proxy_getsockopt(struct socket *sock, int level, int name, char __user
 	if (invalid) {
 		/* The protocol may reject the level before it reads the length. */
 		call.args[2] = true;
-		rc = proxy_call(sock, &call);
+		rc = holon_proxy_call(sock, &call);
 		return rc < 0 && rc != -EFAULT ? rc : invalid;
 	}
 	room = min(room, HOLON_SOCKET_VALUE_MAX);
@@ -347,7 +358,7 @@ static void proxy_splice_eof(struct socket *sock)
 	struct kpi_socket_call call = { .action = KPI_SOCKET_FLUSH };
 
 	if (proxy_of(sock)->family != AF_UNIX)
-		proxy_call(sock, &call);
+		holon_proxy_call(sock, &call);
 }
 
 /*

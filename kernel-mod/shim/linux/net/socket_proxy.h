@@ -22,20 +22,8 @@ static inline struct proxy_sock *proxy_of(const struct socket *sock)
 	return container_of(sock->sk, struct proxy_sock, sk);
 }
 
-/* Tells a freeze that has interrupted a call when the socket's timeout would have ended it. */
-void holon_proxy_note_deadline(struct socket *sock, u32 action, ktime_t began);
-
-static inline s64 proxy_call(struct socket *sock, struct kpi_socket_call *call)
-{
-	const ktime_t began = call->may_wait ? ktime_get() : 0;
-	const s64 rc = kapi_socket_call(proxy_of(sock)->ctx, call);
-
-	if (began && rc == -EINTR && !task_sigpending(current))
-		holon_proxy_note_deadline(sock, call->action, began);
-	return rc;
-}
-
 /* socket_proxy.c */
+s64 holon_proxy_call(struct socket *sock, struct kpi_socket_call *call);
 s64 holon_proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void *name, int len);
 
 /* socket_proxy_msg.c */

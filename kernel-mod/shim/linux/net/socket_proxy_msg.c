@@ -105,7 +105,7 @@ static int proxy_send_parts(struct socket *sock, struct msghdr *msg, struct prox
 		call->input.data = (struct kpi_bytes){ message->data, part };
 		rc = msg->msg_name && msg->msg_namelen && !done ?
 			     holon_proxy_call_to(sock, call, msg->msg_name, msg->msg_namelen) :
-			     proxy_call(sock, call);
+			     holon_proxy_call(sock, call);
 		rc = min(rc, part);
 		iov_iter_revert(&msg->msg_iter, part - max(rc, 0));
 		if (rc < 0)
@@ -205,7 +205,7 @@ static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wa
 		.files = message->files,
 		.files_len = message->control_room ? KPI_SOCKET_FILES_MAX : 0,
 	};
-	rc = proxy_call(sock, call);
+	rc = holon_proxy_call(sock, call);
 	if (rc < 0)
 		return rc;
 	*is_last = output->files_len;
@@ -234,7 +234,7 @@ static int proxy_check_datagram(struct socket *sock, struct kpi_socket_call *cal
 	int len;
 
 	call->args[0] |= MSG_PEEK | MSG_TRUNC;
-	len = proxy_call(sock, call);
+	len = holon_proxy_call(sock, call);
 	call->args[0] = flags;
 	return len > (int)KPI_SOCKET_DATA_MAX ? kapi_syscall_socket_limit(0) : min(len, 0);
 }
