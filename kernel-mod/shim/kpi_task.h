@@ -63,10 +63,19 @@ struct kpi_timerfd {
 	bool is_queued;
 };
 s64 kpi_file_fdinfo(struct kpi_file *file, u8 *out, size_t len);
-void kpi_file_mark(struct kpi_file *file, u64 position);
+struct kpi_epoll_entry {
+	u64 data;
+	u32 fd, events;
+};
+bool kpi_epoll_has(struct kpi_file *instance, struct kpi_file *watched,
+		   const struct kpi_epoll_entry *entry);
+bool kpi_epoll_amend(struct kpi_file *instance, struct kpi_file *watched,
+		     const struct kpi_epoll_entry *added, u32 fd, u32 events);
 int kpi_timerfd_state(struct kpi_file *file, struct kpi_timerfd *out);
 bool kpi_timerfd_swap_flags(struct kpi_file *file, u32 clock, u32 from, u32 to);
 u32 kpi_pidfd_process(struct kpi_file *file, struct task_struct *viewer);
+bool kpi_pidfd_is_reaped(struct kpi_file *file);
+int kpi_pidfd_exit_status(struct kpi_file *file, struct task_struct *init);
 bool kpi_file_is_polled(struct kpi_file *file); /* by any epoll instance */
 bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root);
 
@@ -258,7 +267,6 @@ u64 kpi_vdso_data_len(void); /* of the pages that the kernel maps below the imag
 /* --- registers (task/regs.c) --- */
 
 #define KPI_REGS 27
-void kpi_syscall_restart(void); /* own: restarts a call that only the module has interrupted */
 int kpi_regs_get(u64 *regs); /* own */
 void kpi_regs_set(const u64 *regs); /* own: except segment registers and bases */
 u32 kpi_xstate_len(void);
@@ -270,6 +278,7 @@ bool kpi_xstate_fits(const u8 *data, u32 len); /* own: it could be loaded in use
 #define KPI_RESTART_POLL 2
 #define KPI_RESTART_FUTEX 3
 #define KPI_RESTART_OTHER 4
+#define KPI_RESTART_TIMEOUT 5 /* of task/syscall_timeout.c; must be set after the registers */
 struct kpi_restart {
 	u32 kind;
 	s32 clock; /* nanosleep */
@@ -313,6 +322,17 @@ bool kpi_task_is_owned_by(struct task_struct *task, u32 uid);
 int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in);
 /* Signals the other members of the group that pid is in or has led, with the rights of uid. */
 void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid);
+/* A process on any node that sends a signal. */
+struct kpi_sender {
+	u32 uid, euid, session;
+	bool may_signal_all;
+};
+/* These two have the checks and results of kill(). The tree of `except`, if any, is left out. */
+int kpi_signal_as(struct task_struct *task, const struct kpi_siginfo *in,
+		  const struct kpi_sender *sender);
+int kpi_signal_members(struct pid_namespace *ns, u32 group, const struct kpi_siginfo *in,
+		       const struct kpi_sender *sender, struct task_struct *except);
+int kpi_death_signal_set(struct task_struct *thread, u64 signo);
 void kpi_kill(struct task_struct *task);
 bool kpi_task_watches_signals(struct task_struct *task);
 

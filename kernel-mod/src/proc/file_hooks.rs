@@ -4,13 +4,17 @@ use alloc::vec::Vec;
 
 use kapi::{alloc::copied_vec, task::Task, Errno, Result};
 use netproto::{
-    msg::file::{Op, Request, Sender, Terminal},
+    msg::{
+        file::{Op, Request, Sender, Terminal},
+        process::SignalRequest,
+    },
     GlobalPid, Slot,
 };
+use sched_migrate::guard::relatives::Membership;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
-    guard::relatives,
+    guard::{groups, kill::Signal, relatives},
     migrate::homeward::{self, ReturnReason},
     terminal::{origin, Proxy},
 };
@@ -47,12 +51,31 @@ fn serve(from: Slot, header: Request, data: &[u8]) -> Option<Result> {
     let empty = |()| (0, Vec::new());
     Some(match op {
         Op::KILL => Sender::read_from_bytes(data).map_err(|_| Errno::EPROTO).and_then(|sender| {
-            let kill = move || relatives::serve_kill(process, arg1, &sender).map(empty);
+            let kill = move || Signal::serve_older(process, arg1 as u32, sender).map(empty);
             reply_from_worker(from, header, kill)
+        }),
+        Op::SIGNAL => {
+            SignalRequest::read_from_bytes(data).map_err(|_| Errno::EPROTO).and_then(|request| {
+                let signal = Signal { to: process, number: arg1 as u32, request };
+                reply_from_worker(from, header, move || signal.raise().map(empty))
+            })
+        }
+        Op::IDS => reply_from_worker(from, header, move || {
+            Ok((0, copied_vec(groups::ids_here(process)?.as_bytes())?))
+        }),
+        Op::LEAD => reply_from_worker(from, header, move || {
+            let of = if arg1 == 1 { Membership::Session } else { Membership::Group };
+            origin::surrogate(process)?.lead(of).map(empty)
+        }),
+        Op::DEATH_SIGNAL => reply_from_worker(from, header, move || {
+            origin::surrogate(process)?.task.set_death_signal(arg1).map(empty)
         }),
         Op::PARENT => reply_from_worker(from, header, move || {
             Ok((relatives::serve_parent(process)?, Vec::new()))
         }),
+        Op::TICKS => {
+            reply_from_worker(from, header, move || super::guard::ticks::serve(process.job))
+        }
         Op::TERMINAL => reply_from_worker(from, header, move || {
             if arg1 == u64::from(Terminal::AFTER_CLOSES) {
                 kapi::task::terminal::await_closes();

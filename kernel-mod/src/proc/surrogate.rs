@@ -24,7 +24,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::AttemptId;
-use sched_migrate::{table::Table, Failure};
+use sched_migrate::{guard::relatives::Membership, table::Table, Failure};
 use zerocopy::IntoBytes;
 
 use self::{
@@ -158,6 +158,7 @@ enum Action {
     /// Stop, or stop again, on the way to user mode.
     Stop,
     Release,
+    Lead(Membership),
     ExecHelper(AttemptId),
     /// Forward any signals that have arrived.
     Listen,
@@ -176,15 +177,25 @@ fn take_action(record: &Record) -> Option<Action> {
         state.helper = Some(HelperState { attempt, fds: None, trusted: false });
         return Some(Action::ExecHelper(attempt));
     }
-    None
+    state.lead.take().map(Action::Lead)
 }
 
 fn has_action(record: &Record) -> bool {
     let state = record.state.lock();
-    state.has_work() || state.stop.is_some()
+    state.has_work() || state.stop.is_some() || state.lead.is_some()
+}
+
+/// Has the stub make a system call when the ioctl returns.
+fn call_from_stub(page: u64, call: &[u64]) -> Result<u64> {
+    uaccess::UserSlice::new(page, size_of_val(call)).write(call.as_bytes())?;
+    Ok(u64::from(control_file::STUB_CALL))
 }
 
 fn wait(current: &CurrentTask, record: &Record, arg: u64) -> Result<u64> {
+    const SETPGID: u64 = 109;
+    const SETSID: u64 = 112;
+    // The stub may have made the call that `Record::lead` waits for.
+    record.wake.wake_all();
     // The score was reset if the task has tried to execute the helper and failed.
     current.set_oom_score(OOM_NEVER);
     recover_from_failed_exec(current, record);
@@ -192,8 +203,7 @@ fn wait(current: &CurrentTask, record: &Record, arg: u64) -> Result<u64> {
     // Dequeue the signals that the cleanup has left, or a returning process would get them.
     forward(current, record)?;
     if let Some(call) = chore {
-        uaccess::UserSlice::new(arg, size_of_val(&call)).write(call.as_bytes())?;
-        return Ok(u64::from(control_file::STUB_CALL));
+        return call_from_stub(arg, &call);
     }
     loop {
         match next(current, record) {
@@ -208,6 +218,8 @@ fn wait(current: &CurrentTask, record: &Record, arg: u64) -> Result<u64> {
                 record.suspend_stop_for_work();
                 return Err(Errno::ERESTARTNOINTR);
             }
+            Action::Lead(Membership::Group) => return call_from_stub(arg, &[SETPGID, 0, 0]),
+            Action::Lead(Membership::Session) => return call_from_stub(arg, &[SETSID]),
             Action::Release => release(current, record),
             Action::ExecHelper(attempt) => {
                 hide_stop(current, record);

@@ -8,7 +8,7 @@ mod hangup;
 pub(crate) mod origin;
 
 use kapi::{
-    task::{syscall_guard, terminal, Task},
+    task::{terminal, Task},
     uaccess, Errno, Result,
 };
 use netproto::{
@@ -17,7 +17,11 @@ use netproto::{
 };
 use sched_migrate::guard::Cause;
 
-use super::{guard, runtime::rpc, surrogate::record::RECORDS};
+use super::{
+    guard::{self, groups},
+    runtime::rpc,
+    surrogate::record::RECORDS,
+};
 use crate::{job, net};
 
 const SIGTTIN: u32 = 21;
@@ -140,15 +144,15 @@ impl Proxy {
     pub(crate) fn ioctl(self, cmd: u32, arg: u64) -> Result<bool> {
         const TIOCGPGRP: u32 = 0x540f;
         const TIOCSPGRP: u32 = 0x5410;
-        const SYS_IOCTL: u32 = 16;
-        // In a balanced job, `getpgrp` returns the group's ID at home, as the terminal itself does.
-        if !terminal::is_change(cmd) && (cmd != TIOCGPGRP || syscall_guard::is_guarded()) {
+        if !terminal::is_change(cmd) && cmd != TIOCGPGRP {
             return Ok(false);
         }
         let caller = Task::current()?;
         let Some(state) = self.controls(&caller)? else { return Ok(false) };
+        let job = job::lock()?.jobs.current().ok_or(Errno::ENOTTY)?.0.id;
         if cmd == TIOCGPGRP {
-            return uaccess::write(arg, &state.foreground.get()).map(|()| true);
+            let group = groups::id_in_job(job, state.foreground.get())?;
+            return uaccess::write(arg, &group).map(|()| true);
         }
         let checked = check(&caller, state, SIGTTOU);
         if cmd != TIOCSPGRP {
@@ -156,8 +160,8 @@ impl Proxy {
         }
         checked.map_err(|errno| if errno == Errno::EIO { Errno::ENOTTY } else { errno })?;
         let group = u32::try_from(uaccess::read::<i32>(arg)?).map_err(|_| Errno::EINVAL)?;
-        match set_foreground(&caller, group) {
-            Err(Errno::EREMOTE) => Err(guard::hold_call(Cause::JobControl, SYS_IOCTL)),
+        match set_foreground(&caller, groups::id_here(job, group)?) {
+            Err(Errno::EREMOTE) => Err(guard::hold_call(Cause::JobControl)),
             other => other.map(|()| true),
         }
     }

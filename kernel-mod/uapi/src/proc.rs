@@ -165,6 +165,12 @@ pub struct Kill {
     pub sender_uid: u32,
     /// The node to try first.
     pub slot: u32,
+    /// The sender's PID inside the job.
+    pub sender_pid: u32,
+    /// `si_code`.
+    pub code: i32,
+    /// The two halves of a queued signal's value, in the order that they have in memory.
+    pub value: [u32; 2],
 }
 
 /// `HELPER_SET`.
@@ -510,7 +516,7 @@ pub const PEV_FILE_SLOW: u32 = 7;
 /// It moves to `slot`, because it maps a file of that node which is also written elsewhere.
 pub const PEV_MAPPING_AT_HOME: u32 = 8;
 /// Its tree returns to `slot` for a system call. Detail: the number of the call, and in the upper
-/// half that of a `sched_migrate::guard::Cause`.
+/// half that of a `sched_migrate::guard::Cause`. Its command and file follow the payload, as text.
 pub const PEV_NEEDS_HOME: u32 = 9;
 /// Its system call failed, because it could not return to `slot`. Detail: as above.
 pub const PEV_HOME_REFUSED: u32 = 10;
@@ -525,7 +531,7 @@ pub const PEV_FROZEN: u32 = 13;
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);
     assert!(size_of::<PlaceSet>() == 288);
-    assert!(size_of::<Kill>() == 20);
+    assert!(size_of::<Kill>() == 36);
     assert!(size_of::<Migrate>() == 128);
     assert!(size_of::<Explain>() == 112);
     assert!(size_of::<ProcInfo>() == 72);

@@ -21,7 +21,7 @@ tree)
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
 print(os.getpid(), flush=True)
 info = signal.sigwaitinfo([signal.SIGUSR2])
-print("sender", info.si_uid)' >listener &
+print("sender", info.si_uid, info.si_pid)' >listener &
     sleep 1001 &
     sleep 1002 &
     victim=$!
@@ -57,7 +57,7 @@ echo listed
 wait_for test -e signal
 kill -USR2 "$(cat listener)"
 wait_for grep -q sender listener
-grep -qx "sender $(id -u)" listener || echo "failed: the user appears as $(tail -n 1 listener)"
+grep -qx "sender $(id -u) $$" listener || echo "failed: the shell appears as $(tail -n 1 listener)"
 kill -USR1 "$worker"
 pkill -KILL -xf 'sleep 1002'
 wait_for test -s victim.status

@@ -94,6 +94,28 @@ thread = threading.Thread(target=churn, daemon=True)
 thread.start()
 """
 
+LEFTOVERS = """
+of_child, to_child = os.pipe()
+child = os.fork() or signal.pause()
+ep, reused, (source, sink) = select.epoll(), os.eventfd(0), os.pipe()
+kept = os.dup(reused)
+for fd in (reused, kept, of_child):
+    ep.register(fd, EPOLLIN)
+ep.register(os.dup2(os.eventfd(0), reused), EPOLLIN)
+ep.register(sink, EPOLLOUT | EPOLLONESHOT)
+assert ready(ep) == [(sink, EPOLLOUT)]
+pidfd = os.pidfd_open(os.fork() or os._exit(7))
+os.waitid(os.P_PIDFD, pidfd, os.WEXITED)
+os.close(of_child)
+def state():
+    with open(f'/proc/self/fdinfo/{ep.fileno()}') as file:
+        entries = sorted(line.split()[:6] for line in file if line.startswith('tfd'))
+    get_info, of_exit = 0xc040ff0b, struct.pack('Q56x', 8)
+    status = fcntl.ioctl(pidfd, get_info, of_exit)[60:]
+    assert (len(entries), status) == (5, struct.pack('i', 7 << 8)), (entries, status)
+    return entries, table(), select.select([pidfd], [], [], 0)
+"""
+
 WAITS = """
 ep, wake, results = select.epoll(), os.eventfd(0), {}
 ep.register(wake, EPOLLIN)
@@ -186,14 +208,34 @@ def files_are_renamed_during_moves(s: Stage) -> None:
 
 
 @case
-def only_a_wait_with_a_timeout_is_interrupted(s: Stage) -> None:
+def waits_are_not_interrupted(s: Stage) -> None:
     s.far(HELPERS)
     s.far(WAITS)
     eventually("both threads to wait", lambda: s.far.ask("are_waiting()"))
     s.tour("node3", "node2")
     s.far("os.eventfd_write(wake, 1); _ = [it.join() for it in threads]")
-    s.far("results", {-1: 1, 10**6: "EINTR" if s.is_spread else 1})
+    s.far("results", {-1: 1, 10**6: 1})
     s.far("ep.close(); close_all()")
+
+
+@case
+def leftovers_of_an_event_loop(s: Stage) -> None:
+    """Entries of closed descriptors, a fired one-shot entry, and the pidfd of a reaped child."""
+    s.far(HELPERS)
+    s.far(LEFTOVERS)
+    before = s.far.ask("state()")
+    for node in ("node3", "node1", "node2"):
+        s.tour(node)
+        s.far("state()", before)
+    s.far("os.close(source) or ready(ep)", [])
+    s.far("ep.modify(sink, EPOLLONESHOT) or ready(ep) == [(sink, select.EPOLLERR)]", True)
+    s.far("os.eventfd_write(kept, 1) or ready(ep) == [(reused, EPOLLIN), (kept, EPOLLIN)]", True)
+    s.far("ep.unregister(reused); os.dup2(kept, reused); ep.unregister(reused)")
+    s.far("ep.unregister(kept); _ = os.write(to_child, b'.')")
+    s.far("ready(ep) == [(of_child, EPOLLIN)]", True)
+    s.far("signal.pidfd_send_signal(pidfd, 0)", "ESRCH")
+    s.far("os.kill(child, signal.SIGKILL); _ = os.waitpid(child, 0); ep.close(); close_all()")
+    s.far("os.waitpid(-1, os.WNOHANG | 1 << 30)", "ECHILD")
 
 
 @case
@@ -225,20 +267,10 @@ def refusals(s: Stage) -> None:
         return
     s.far(HELPERS)
     pid = s.far.ask("os.getpid()")
-    s.far("ep, first, second = select.epoll(), os.eventfd(0), os.eventfd(0)")
-    s.far("ep.register(first, EPOLLIN); kept = os.dup(first); _ = os.dup2(second, first)")
-    assert_refused(s.far, pid, "epoll", "closed or reused")
-    s.far("os.close(kept); source, sink = os.pipe(); ep.register(sink, EPOLLOUT | EPOLLONESHOT)")
-    s.far("len(ready(ep))", 1)
-    assert_refused(s.far, pid, "epoll", "one-shot")
-    s.far("os.close(source); os.close(sink); import _socket; a, b = _socket.socketpair()")
-    s.far("ep.register(a, EPOLLOUT | EPOLLONESHOT), len(ready(ep))", (None, 1))
-    assert_refused(s.far, pid, "epoll", "for a socket")
-    s.far("ep.close(); a.close(); b.close()")
+    s.far("second = os.eventfd(0)")
     s.far("child = os.fork() or os._exit(os.eventfd_read(second))")
     assert_refused(s.far, s.far.ask("child"), "eventfd", "outside the tree")
-    s.far("pidfd = os.pidfd_open(child); os.eventfd_write(second, 1); _ = os.waitpid(child, 0)")
-    assert_refused(s.far, pid, "file-kind", "pidfd")
+    s.far("os.eventfd_write(second, 1); _ = os.waitpid(child, 0)")
     s.far("close_all(); ep, wake, watched = select.epoll(), os.eventfd(0), os.eventfd(0)")
     s.far("signals = libc.signalfd(-1, bytes(128), 0); ep.register(signals, EPOLLIN)")
     s.far("child = os.fork() or (os.eventfd_read(wake), ep.unregister(signals), "

@@ -10,6 +10,9 @@ use crate::{
     task::Task,
 };
 
+/// An entry of an epoll instance.
+pub use crate::raw::kpi_epoll_entry as EpollEntry;
+
 /// The sizes of the buffer for an `fdinfo`. The last holds an epoll instance with 10,000 entries.
 const FDINFO_LENS: [usize; 4] = [256, 4 << 10, 64 << 10, 1 << 20];
 
@@ -29,10 +32,25 @@ impl FileRef {
         Err(Errno::E2BIG)
     }
 
-    /// Sets the position of a pipe, pidfd or anonymous file. Does nothing to any other file.
-    pub fn set_unused_position(&self, position: u64) {
-        // SAFETY: a live file.
-        unsafe { raw::kpi_file_mark(self.as_raw(), position) }
+    /// Whether this epoll instance has such an entry for the file `watched`.
+    pub fn has_epoll_entry(&self, watched: &Self, entry: &EpollEntry) -> bool {
+        // SAFETY: live files and a readable structure.
+        unsafe { raw::kpi_epoll_has(self.as_raw(), watched.as_raw(), entry) }
+    }
+
+    /// Gives the newest such entry another descriptor, and removes all but `events` from it. If
+    /// that reorders the file's entries, `epoll_ctl` does not find them any more.
+    pub fn amend_epoll_entry(
+        &self,
+        watched: &Self,
+        added: &EpollEntry,
+        fd: u32,
+        events: u32,
+    ) -> Result {
+        // SAFETY: live files and a readable structure; the shim checks the entry's layout.
+        unsafe { raw::kpi_epoll_amend(self.as_raw(), watched.as_raw(), added, fd, events) }
+            .then_some(())
+            .ok_or(Errno::EOPNOTSUPP)
     }
 
     /// The kernel timer of a timerfd that is not on an alarm clock. `EAGAIN` while it is changing,
@@ -57,6 +75,19 @@ impl FileRef {
         unsafe { raw::kpi_pidfd_process(self.as_raw(), viewer.as_raw()) }
     }
 
+    /// Whether it is the pidfd of a process that has been reaped.
+    pub fn is_reaped_pidfd(&self) -> bool {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_pidfd_is_reaped(self.as_raw()) }
+    }
+
+    /// The wait status of that process. In kernel threads only; `init` is a job's.
+    pub fn pidfd_exit_status(&self, init: &Task) -> Result<u16> {
+        // SAFETY: a live file, whose kind the shim checks, and a live task.
+        Errno::check(unsafe { raw::kpi_pidfd_exit_status(self.as_raw(), init.as_raw()) })
+            .map(|status| status as u16)
+    }
+
     /// Whether its I/O signals still reach their owner once `root` is the surrogate of its tree.
     pub fn signals_follow(&self, root: &Task) -> bool {
         // SAFETY: a live file and a live task.
@@ -75,12 +106,6 @@ impl FileRef {
         Errno::check_len(unsafe {
             raw::kpi_inotify_read(self.as_raw(), init.as_raw(), to.as_mut_ptr(), to.len())
         })
-    }
-
-    /// How many bytes [`Self::read_inotify`] could get.
-    pub fn inotify_unread(&self, init: &Task) -> Result<usize> {
-        // SAFETY: a live file and a live task.
-        Errno::check_len(unsafe { raw::kpi_inotify_unread(self.as_raw(), init.as_raw()) })
     }
 
     /// Whether any epoll instance has an entry for it. Entries do not count as references.

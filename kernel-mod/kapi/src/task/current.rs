@@ -30,6 +30,7 @@ pub use crate::raw::kpi_thread_state as ThreadState;
 pub use crate::raw::{
     KPI_RESTART_FUTEX as RESTART_FUTEX, KPI_RESTART_NANOSLEEP as RESTART_NANOSLEEP,
     KPI_RESTART_NONE as RESTART_NONE, KPI_RESTART_POLL as RESTART_POLL,
+    KPI_RESTART_TIMEOUT as RESTART_TIMEOUT,
 };
 
 /// Where in the stub's data page the command line begins.
@@ -63,12 +64,6 @@ impl CurrentTask {
     /// The calling context is a user task's, and stays it while the value lives.
     pub(crate) unsafe fn new() -> Self {
         Self(PhantomData)
-    }
-
-    /// Restarts a system call that has failed with `EINTR` only because the module woke the task.
-    pub fn restart_syscall(&self) {
-        // SAFETY: own context, as all calls below.
-        unsafe { raw::kpi_syscall_restart() }
     }
 
     /// The saved user-mode registers.

@@ -1,4 +1,4 @@
-//! Listing the threads and descendants of a process.
+//! Listing and signalling the relatives of a process.
 
 use core::ptr::NonNull;
 
@@ -8,11 +8,16 @@ use crate::{
     alloc::{collected, default_vec},
     errno::{Errno, Result},
     raw,
-    task::{current::CurrentTask, PidNs, Task},
+    task::{
+        current::{CurrentTask, SigInfo},
+        PidNs, Task,
+    },
 };
 
 /// The other threads, the children and the timers of the calling process.
 pub use crate::raw::kpi_leftovers as Leftovers;
+/// The rights with which a signal is sent.
+pub use crate::raw::kpi_sender as Rights;
 pub use crate::raw::{
     KPI_LIFE_ENDING as ENDING, KPI_LIFE_OUTLIVED as OUTLIVED, KPI_LIFE_RUNS as RUNS,
     KPI_LIFE_VFORKED as VFORKED, KPI_LIFE_ZOMBIE as ZOMBIE,
@@ -99,6 +104,34 @@ impl Task {
     pub fn id_here(&self) -> i32 {
         // SAFETY: a live task.
         unsafe { raw::kpi_thread_id_here(self.as_raw()) }
+    }
+
+    /// Signals it, with the checks and results of `kill`.
+    pub fn signal_as(&self, signal: &SigInfo, sender: &Rights) -> Result {
+        // SAFETY: a live task and readable structures.
+        Errno::check(unsafe { raw::kpi_signal_as(self.as_raw(), signal, sender) }).map(drop)
+    }
+
+    /// `PR_SET_PDEATHSIG` for this thread.
+    pub fn set_death_signal(&self, signal: u64) -> Result {
+        // SAFETY: a live task; the shim checks the number.
+        Errno::check(unsafe { raw::kpi_death_signal_set(self.as_raw(), signal) }).map(drop)
+    }
+}
+
+impl PidNs {
+    /// Like [`Task::signal_as`], for the members of a group that are outside the tree of `except`.
+    pub fn signal_members(
+        &self,
+        group: u32,
+        signal: &SigInfo,
+        sender: &Rights,
+        except: Option<&Task>,
+    ) -> Result {
+        let (ns, except) = (self.0.as_ptr(), except.map_or(core::ptr::null_mut(), Task::as_raw));
+        // SAFETY: a live namespace, readable structures, and a live task or none.
+        Errno::check(unsafe { raw::kpi_signal_members(ns, group, signal, sender, except) })
+            .map(drop)
     }
 }
 

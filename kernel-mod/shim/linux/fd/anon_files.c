@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* The state of epoll instances, eventfds, timerfds, signalfds and pidfds. */
+#include <linux/eventpoll.h>
 #include <linux/fdtable.h>
 #include <linux/fs.h>
 #include <linux/hrtimer.h>
@@ -9,11 +10,13 @@
 #include <linux/sched/signal.h>
 #include <linux/seq_file.h>
 #include <linux/uaccess.h>
+#include <uapi/linux/pidfd.h>
 /* Without this header, hrtimer.h defines the clock bases. */
 #if __has_include(<linux/hrtimer_bases.h>)
 #include <linux/hrtimer_bases.h>
 #endif
 
+#include "../base/user_scratch.h"
 #include "kpi.h"
 
 s64 kpi_file_fdinfo(struct kpi_file *given, u8 *out, size_t len)
@@ -28,13 +31,54 @@ s64 kpi_file_fdinfo(struct kpi_file *given, u8 *out, size_t len)
 	return seq_has_overflowed(&text) ? -EOVERFLOW : (s64)text.count;
 }
 
-void kpi_file_mark(struct kpi_file *given, u64 position)
-{
-	struct file *file = (struct file *)given;
-	unsigned long magic = file_inode(file)->i_sb->s_magic;
+/* The expected layout of a private epoll entry, around its link in the list of the watched file. */
+struct epoll_entry_view {
+	struct file *file;
+	int fd;
+	void *queues, *instance;
+	struct hlist_node link;
+	void *wakeup_source;
+	struct epoll_event event;
+};
 
-	if (magic == ANON_INODE_FS_MAGIC || magic == PIPEFS_MAGIC || magic == PID_FS_MAGIC)
-		WRITE_ONCE(file->f_pos, position);
+/* Finds the newest such entry. It matches only if the layout is right. Needs file->f_lock. */
+static struct epoll_entry_view *epoll_entry_find(struct file *instance, struct file *file,
+						 const struct kpi_epoll_entry *wanted)
+{
+	struct epoll_entry_view *entry, seen;
+
+	if (!file->f_ep)
+		return NULL;
+	hlist_for_each_entry(entry, file->f_ep, link)
+		if (!get_kernel_nofault(seen, entry) && seen.instance == instance->private_data &&
+		    seen.file == file && seen.fd == wanted->fd && seen.event.data == wanted->data &&
+		    (__force u32)seen.event.events == wanted->events)
+			return entry;
+	return NULL;
+}
+
+bool kpi_epoll_has(struct kpi_file *instance, struct kpi_file *watched,
+		   const struct kpi_epoll_entry *entry)
+{
+	struct file *file = (struct file *)watched;
+
+	guard(spinlock)(&file->f_lock);
+	return epoll_entry_find((struct file *)instance, file, entry);
+}
+
+bool kpi_epoll_amend(struct kpi_file *instance, struct kpi_file *watched,
+		     const struct kpi_epoll_entry *added, u32 fd, u32 events)
+{
+	struct file *file = (struct file *)watched;
+	struct epoll_entry_view *entry;
+
+	guard(spinlock)(&file->f_lock);
+	entry = epoll_entry_find((struct file *)instance, file, added);
+	if (entry) {
+		entry->fd = fd;
+		entry->event.events &= (__force __poll_t)events;
+	}
+	return entry;
 }
 
 static bool is_timerfd(const struct file *file)
@@ -126,6 +170,34 @@ u32 kpi_pidfd_process(struct kpi_file *given, struct task_struct *viewer)
 	ns = task_active_pid_ns(viewer);
 	/* The number of a process that has been reaped may belong to another one by now. */
 	return ns && pid_has_task(pid, PIDTYPE_TGID) ? pid_nr_ns(pid, ns) : 0;
+}
+
+bool kpi_pidfd_is_reaped(struct kpi_file *given)
+{
+	const struct inode *inode = file_inode((struct file *)given);
+
+	return inode->i_sb->s_magic == PID_FS_MAGIC && inode->i_private &&
+	       !pid_has_task(inode->i_private, PIDTYPE_PID);
+}
+
+int kpi_pidfd_exit_status(struct kpi_file *given, struct task_struct *init)
+{
+	struct file *file = (struct file *)given;
+	struct pidfd_info __user *info;
+	struct holon_scratch scratch;
+	int status = 0, rc;
+
+	if (!kpi_pidfd_is_reaped(given) || !file->f_op->unlocked_ioctl)
+		return -EINVAL;
+	rc = holon_scratch_begin(&scratch, init, sizeof(*info));
+	if (rc)
+		return rc;
+	info = (void __user *)scratch.at;
+	rc = put_user(PIDFD_INFO_EXIT, &info->mask) ?:
+	     file->f_op->unlocked_ioctl(file, PIDFD_GET_INFO, (unsigned long)info) ?:
+	     get_user(status, &info->exit_code);
+	holon_scratch_end(&scratch);
+	return rc ?: status & U16_MAX;
 }
 
 bool kpi_file_is_polled(struct kpi_file *file)

@@ -8,8 +8,10 @@
 #include <linux/slab.h>
 #include <linux/tracepoint.h>
 #include <linux/wait.h>
+#include <trace/events/signal.h>
 
 #include "landlock.h"
+#include "signal.h"
 #include "task_work.h"
 #include "../fs/internal.h"
 
@@ -218,6 +220,8 @@ static void report_stop(struct task_struct *task, bool is_stopped)
 static void on_signal(void *data, int signo, struct kernel_siginfo *info, struct task_struct *task,
 		      int shared, int result)
 {
+	if (!shared && result == TRACE_SIGNAL_DELIVERED)
+		holon_signal_queued(task, signo);
 	if (!atomic_read(&count))
 		return;
 	/* SIGCONT and the stop signals remove each other from the queue. */

@@ -16,6 +16,7 @@
 #include <asm/vdso.h>
 
 #include "kpi.h"
+#include "syscall_resume.h"
 #include "task_work.h"
 
 /*
@@ -38,6 +39,7 @@ struct park {
 	struct task_struct *task;
 	struct hrtimer retry;
 	struct work_struct missed;
+	ktime_t deadline; /* of the system call in which it slept */
 	u32 tries;
 };
 
@@ -162,14 +164,31 @@ static void park_missed(struct work_struct *work)
 	module_put(THIS_MODULE);
 }
 
+/* Asks a thread to freeze. It cannot leave the call in which it sleeps without seeing the work. */
+static int park_add_with_deadline(struct park *park)
+{
+	struct task_struct *task = park->task;
+	int rc;
+
+	/* As soon as the work is added, the task may run it, free the request and exit. */
+	guard(rcu)();
+	scoped_guard(raw_spinlock_irqsave, &task->pi_lock) {
+		park->deadline = holon_timeout_of_sleeper(task);
+		rc = park->deadline ? holon_task_work_add(task, &park->work, TWA_RESUME) : -EAGAIN;
+	}
+	if (rc)
+		return holon_task_work_add(task, &park->work, TWA_SIGNAL);
+	/* If it has woken by itself and parked already, this has no effect. */
+	holon_task_interrupt(task);
+	return 0;
+}
+
 /* Task work that added itself again would run at once, before any user code. So a timer adds it. */
 static enum hrtimer_restart park_retry(struct hrtimer *timer)
 {
 	struct park *park = container_of(timer, struct park, retry);
 
-	/* As soon as the work is added, the task may run it, free the request and exit. */
-	guard(rcu)();
-	if (holon_task_work_add(park->task, &park->work, TWA_SIGNAL))
+	if (park_add_with_deadline(park))
 		schedule_work(&park->missed);
 	return HRTIMER_NORESTART;
 }
@@ -190,9 +209,15 @@ static void park_run(struct callback_head *work)
 		hrtimer_start(&park->retry, VDSO_PAUSE_NS(park->tries++), HRTIMER_MODE_REL);
 		return;
 	}
+	if (park->task)
+		holon_timeout_interrupted(park->deadline);
 	park_free(park);
 	kpi_restart_note();
 	ends = data && kapi_parked(data);
+	if (!ends) {
+		holon_timeout_resume();
+		holon_transfer_resume();
+	}
 	atomic64_dec(&outstanding);
 	module_put(THIS_MODULE);
 	if (ends && !kpi_current_exiting())
@@ -222,7 +247,10 @@ int kpi_park_request(struct task_struct *task, void *data, bool outside_vdso)
 		INIT_WORK(&park->missed, park_missed);
 	}
 	atomic64_inc(&outstanding);
-	rc = holon_task_work_add(task, &park->work, TWA_SIGNAL);
+	if (outside_vdso)
+		rc = park_add_with_deadline(park);
+	else
+		rc = holon_task_work_add(task, &park->work, TWA_SIGNAL);
 	if (rc) {
 		atomic64_dec(&outstanding);
 		park_free(park);

@@ -29,49 +29,6 @@ static const struct user_regset *regset(struct task_struct *task, u32 note)
 	return NULL;
 }
 
-/*
- * Calls that give EINTR for any wake-up and have no effect before it: see signal(7). The transfers
- * do so on a socket with a timeout.
- */
-static bool holon_can_restart(unsigned long nr)
-{
-	static const u16 calls[] = {
-		__NR_epoll_wait, __NR_epoll_pwait, __NR_epoll_pwait2, __NR_semop, __NR_semtimedop,
-		__NR_rt_sigtimedwait, __NR_recvfrom, __NR_recvmsg, __NR_accept, __NR_accept4,
-		__NR_io_getevents, __NR_io_uring_enter, __NR_connect, __NR_sendto, __NR_sendmsg,
-		__NR_sendmmsg, __NR_recvmmsg, __NR_read, __NR_readv, __NR_write, __NR_writev,
-		__NR_sendfile,
-	};
-	u32 i;
-
-	for (i = 0; i < ARRAY_SIZE(calls); i++)
-		if (calls[i] == nr)
-			return true;
-	return false;
-}
-
-/*
- * A restart would begin the timeout anew, and make every timer of an event loop late. The time that
- * is left is not recorded anywhere. The call therefore fails with EINTR, as it does when a process
- * is stopped and continued, and the loop computes its timeout again.
- */
-static bool is_timed_epoll_wait(const struct pt_regs *regs)
-{
-	if (regs->orig_ax == __NR_epoll_pwait2)
-		return regs->r10;
-	return (regs->orig_ax == __NR_epoll_wait || regs->orig_ax == __NR_epoll_pwait) &&
-	       (int)regs->r10 > 0;
-}
-
-void kpi_syscall_restart(void)
-{
-	struct pt_regs *regs = task_pt_regs(current);
-
-	if (regs->ax == -EINTR && (long)regs->orig_ax >= 0 && !task_sigpending(current) &&
-	    holon_can_restart(regs->orig_ax) && !is_timed_epoll_wait(regs))
-		regs->ax = -ERESTARTNOHAND;
-}
-
 int kpi_regs_get(u64 *regs)
 {
 	const struct user_regset *rs = regset(current, NT_PRSTATUS);

@@ -6,6 +6,7 @@
 #include <linux/signal.h>
 #include <linux/uaccess.h>
 
+#include "job_namespaces.h"
 #include "signal.h"
 
 static_assert(sizeof(kernel_siginfo_t) <= sizeof_field(struct kpi_siginfo, bytes));
@@ -272,6 +273,34 @@ static void pending_share(struct task_struct *thread, int signo)
 	spin_unlock_irq(held);
 }
 
+/* The signal that signal_send_to_thread() is sending on this CPU. */
+static DEFINE_PER_CPU(const kernel_siginfo_t *, signal_in_flight);
+
+/* The kernel has cleared si_pid if the caller is outside the receiver's PID namespace. */
+void holon_signal_queued(struct task_struct *thread, int signo)
+{
+	const kernel_siginfo_t *sent = in_task() ? this_cpu_read(signal_in_flight) : NULL;
+	struct sigqueue *queued;
+
+	if (!sent || list_empty(&thread->pending.list))
+		return;
+	queued = list_last_entry(&thread->pending.list, struct sigqueue, list);
+	if (signo == sent->si_signo && signo == queued->info.si_signo)
+		queued->info.si_pid = sent->si_pid;
+}
+
+static int signal_send_to_thread(struct task_struct *thread, const kernel_siginfo_t *info)
+{
+	kernel_siginfo_t copy = *info;
+	int rc;
+
+	guard(preempt)();
+	this_cpu_write(signal_in_flight, info);
+	rc = send_sig_info(info->si_signo, &copy, thread);
+	this_cpu_write(signal_in_flight, NULL);
+	return rc;
+}
+
 /* A module can send a siginfo only to a thread, so a process-wide signal is requeued afterwards. */
 static int signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 {
@@ -283,7 +312,7 @@ static int signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 	memcpy(&info, in->bytes, sizeof(info));
 	info.si_signo = signo;
 	if (!in->shared)
-		return send_sig_info(signo, &info, task);
+		return signal_send_to_thread(task, &info);
 	guard(rcu)();
 	task = signal_receiver(task, signo) ?: task;
 	if (signo < SIGRTMIN && sigismember(&task->signal->shared_pending.signal, signo))
@@ -291,7 +320,7 @@ static int signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 	if (signo == SIGKILL || kpi_task_dead(task) ||
 	    (signo < SIGRTMIN && sigismember(&task->pending.signal, signo)))
 		return kill_pid(task_tgid(task), signo, signo == SIGKILL);
-	rc = send_sig_info(signo, &info, task);
+	rc = signal_send_to_thread(task, &info);
 	if (!rc)
 		pending_share(task, signo);
 	return rc;
@@ -310,22 +339,65 @@ int kpi_signal_send(struct task_struct *task, const struct kpi_siginfo *in)
 	return in->shared ? kill_pid(task_tgid(task), SIGIO, true) : send_sig(SIGIO, task, true);
 }
 
-/* Walks the process list, so that a child which is forked meanwhile is found at its end. */
+int kpi_signal_as(struct task_struct *task, const struct kpi_siginfo *in,
+		  const struct kpi_sender *sender)
+{
+	if (!valid_signal(in->signo))
+		return -EINVAL;
+	if (!sender->may_signal_all && !kpi_task_is_owned_by(task, sender->uid) &&
+	    !kpi_task_is_owned_by(task, sender->euid) &&
+	    (in->signo != SIGCONT || sender->session <= 1 ||
+	     sender->session != kpi_task_session(task)))
+		return -EPERM;
+	if (in->group)
+		kpi_group_signal_note(task, in->signo, sender->may_signal_all ? 0 : sender->uid);
+	return in->signo ? kpi_signal_send(task, in) : 0;
+}
+
+/* Both walk the process list, so that a child which is forked meanwhile is found at its end. */
+int kpi_signal_members(struct pid_namespace *ns, u32 id, const struct kpi_siginfo *in,
+		       const struct kpi_sender *sender, struct task_struct *except)
+{
+	struct task_struct *task;
+	struct pid *group;
+	int rc = -ESRCH;
+
+	guard(rcu)();
+	group = id <= INT_MAX ? find_pid_ns(id, ns) : NULL;
+	holon_for_each_in_group(group, task) {
+		if (task_tgid_nr_ns(task, ns) > 1 && !(except && kpi_task_in_tree(task, except))) {
+			const int sent = kpi_signal_as(task, in, sender);
+
+			rc = rc ? sent : 0;
+		}
+	}
+	return rc;
+}
+
 void kpi_signal_group(struct pid_namespace *ns, s32 pid, const struct kpi_siginfo *in, u32 uid)
 {
+	const struct kpi_sender sender = { .uid = uid, .euid = uid, .may_signal_all = !uid };
+	struct kpi_siginfo signal = *in;
 	struct task_struct *other, *task;
 	struct pid *group;
 
+	signal.group = 1;
 	guard(rcu)();
 	group = find_pid_ns(pid, ns);
 	task = pid_task(group, PIDTYPE_TGID);
 	group = task ? task_pgrp(task) : group;
-	for_each_process(other)
-		if (group && task_pgrp(other) == group && other != task &&
-		    (!uid || kpi_task_is_owned_by(other, uid))) {
-			kpi_group_signal_note(other, in->signo, uid);
-			kpi_signal_send(other, in);
-		}
+	holon_for_each_in_group(group, other) {
+		if (other != task)
+			kpi_signal_as(other, &signal, &sender);
+	}
+}
+
+int kpi_death_signal_set(struct task_struct *thread, u64 signo)
+{
+	if (!valid_signal(signo))
+		return -EINVAL;
+	WRITE_ONCE(thread->pdeath_signal, signo);
+	return 0;
 }
 
 void kpi_kill(struct task_struct *task)

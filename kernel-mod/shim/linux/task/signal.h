@@ -9,5 +9,7 @@
 
 /* Takes a task's siglock, with interrupts off; NULL if it is gone. */
 spinlock_t *holon_signals_lock(struct task_struct *task);
+/* For the signal_generate probe, which runs under that lock: the thread has a new queue entry. */
+void holon_signal_queued(struct task_struct *thread, int signo);
 
 #endif

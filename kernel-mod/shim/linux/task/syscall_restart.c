@@ -8,6 +8,7 @@
 #include <linux/unistd.h>
 
 #include "kpi.h"
+#include "syscall_resume.h"
 
 /*
  * The kernel's restart functions are static, so their addresses are learned from tasks that park in
@@ -101,11 +102,31 @@ static unsigned long restart_fn(u32 kind)
 	return 0;
 }
 
+bool kpi_restart_futex(struct kpi_restart *out)
+{
+	const struct restart_block *rb = &current->restart_block;
+
+	if (restart_kind((unsigned long)rb->fn) != KPI_RESTART_FUTEX)
+		return false;
+	out->uaddr = (u64)rb->futex.uaddr;
+	out->uaddr2 = (u64)rb->futex.uaddr2;
+	out->val = rb->futex.val;
+	out->flags = rb->futex.flags;
+	out->bitset = rb->futex.bitset;
+	out->expires_ns = rb->futex.time;
+	return true;
+}
+
 void kpi_restart_get(struct kpi_restart *out)
 {
 	const struct restart_block *rb = &current->restart_block;
 
 	memset(out, 0, sizeof(*out));
+	out->expires_ns = holon_timeout_get();
+	if (out->expires_ns) {
+		out->kind = KPI_RESTART_TIMEOUT;
+		return;
+	}
 	/* It may be on its way back into the call already. */
 	if (!in_restart() && current_pt_regs()->ax != __NR_restart_syscall)
 		return;
@@ -121,12 +142,7 @@ void kpi_restart_get(struct kpi_restart *out)
 		out->has_timeout = rb->poll.has_timeout;
 		out->expires_ns = timespec64_to_ns(&rb->poll.end_time);
 	} else if (out->kind == KPI_RESTART_FUTEX) {
-		out->uaddr = (u64)rb->futex.uaddr;
-		out->uaddr2 = (u64)rb->futex.uaddr2;
-		out->val = rb->futex.val;
-		out->flags = rb->futex.flags;
-		out->bitset = rb->futex.bitset;
-		out->expires_ns = rb->futex.time;
+		kpi_restart_futex(out);
 	}
 }
 
@@ -158,6 +174,10 @@ int kpi_restart_set(const struct kpi_restart *in)
 
 	if (in->kind == KPI_RESTART_NONE)
 		return 0;
+	if (in->kind == KPI_RESTART_TIMEOUT) {
+		holon_timeout_set(max_t(s64, in->expires_ns, 1));
+		return 0;
+	}
 	fn = restart_fn(in->kind);
 	if (!fn)
 		return -ENOENT;

@@ -65,7 +65,7 @@ static bool task_work_push(struct task_struct *task, struct callback_head *work)
 }
 
 /* set_notify_signal() needs wake_up_state(), which is not exported either. */
-static void task_work_interrupt(struct task_struct *task)
+void holon_task_interrupt(struct task_struct *task)
 {
 	struct wait_queue_entry sleeper = { .private = task };
 
@@ -85,7 +85,7 @@ int holon_task_work_add(struct task_struct *task, struct callback_head *work,
 	if (!task_work_push(task, work))
 		return -ESRCH;
 	if (mode == TWA_SIGNAL)
-		task_work_interrupt(task);
+		holon_task_interrupt(task);
 	else if (mode == TWA_RESUME)
 		set_notify_resume(task);
 	return 0;

@@ -14,5 +14,7 @@ int holon_task_work_init(void);
  */
 int holon_task_work_add(struct task_struct *task, struct callback_head *work,
 			enum task_work_notify_mode mode);
+/* The notification of TWA_SIGNAL: ends an interruptible wait, as a signal would. */
+void holon_task_interrupt(struct task_struct *task);
 
 #endif

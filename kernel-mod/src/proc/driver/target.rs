@@ -4,7 +4,7 @@
 use alloc::sync::Arc;
 
 use kapi::{alloc::shared, task::Task, Errno, Result};
-use netproto::{AttemptId, Epoch, Slot};
+use netproto::{msg::process::Ids, AttemptId, Epoch, Slot};
 use sched_migrate::{effect::Arrival, Step};
 
 use super::notify;
@@ -20,7 +20,7 @@ use crate::{
         },
         surrogate::{
             delegation,
-            record::{HomeIds, Record, Role, RECORDS},
+            record::{Record, Role, RECORDS},
         },
         types::outcome::restore_failure,
     },
@@ -110,12 +110,9 @@ fn register_process(
             .find(|it| ckpt::tree::is_in_former_group(&it.manifest.subject, all.clone()));
         let group = stayed.and_then(|it| it.task().ok()).as_ref().unwrap_or(&record.task).group();
         let subject = &member.manifest.subject;
-        let is_from_home = tables.jobs.get(process.job)?.home == incoming.source;
-        let ids = HomeIds {
-            parent: subject.outside_parent.0,
-            group: subject.group_pid.0,
-            session: subject.session_pid.0,
-        };
+        let is_from_home =
+            tables.jobs.get(process.job)?.home == origin && origin == incoming.source;
+        let ids = Ids { group: subject.group_pid.0.into(), session: subject.session_pid.0.into() };
         let is_stopped = member.freeze_image().is_ok_and(|it| it.signals.stop.signal().is_some());
         record.update(|state| {
             state.stopped = is_stopped;

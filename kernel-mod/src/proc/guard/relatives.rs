@@ -1,113 +1,236 @@
-//! `getppid` and `kill` for a process whose relatives run on other nodes.
-//!
-//! A signal for a PID that has no task on this node goes through [`route`], whether it comes from a
-//! system call or from a proxy on the job's home. It is raised on the task that has the PID. If
-//! that is a surrogate, it forwards the signal like any other.
+//! The system calls of a process whose relatives may run on other nodes.
 
+use alloc::sync::Arc;
+
+use ckpt::limits::THREADS_MAX;
 use kapi::{
-    fs::client,
-    task::{syscall_guard::Current, Task},
+    alloc::shared,
+    task::{
+        current::CurrentTask,
+        park::{self, AfterPark, Parked},
+        syscall_guard::{Action, Current},
+        Task,
+    },
     Errno, Result,
 };
-use netproto::{msg::file::Sender, GlobalPid, Slot};
+use netproto::{msg::file::Op, GlobalPid};
+use sched_migrate::guard::{
+    relatives::{Membership, Request, Target},
+    Cause, Syscall, Verdict,
+};
 
+pub(crate) use super::kill::kill_ioctl;
+use super::{caller::Guest, calling_program, groups, kill::Signal, root_of_tree, search};
 use crate::{
-    base::ioctl::{read_arg, OpenFile},
-    job, net,
+    job,
     proc::{
-        restore::incoming::{restores_of, Phase},
         runtime::rpc,
-        surrogate::{
-            record::{is_surrogate, Role, RECORDS},
-            signals,
-        },
-        types::ids::slot_of,
+        surrogate::record::{Record, RECORDS},
     },
 };
 
-const SIGNAL_MAX: u64 = 64;
-
-/// The caller's parent, if the caller has a surrogate whose node responds.
-pub(super) fn own_parent() -> Option<u32> {
-    let record = {
-        let tables = job::lock().ok()?;
-        tables[&RECORDS].get(tables.jobs.current()?.1).cloned()?
-    };
-    let origin = Some(record.peer().0).filter(|_| record.role() == Role::Body)?;
-    rpc::query_parent(origin, record.process).ok()
+pub(super) fn forward(current: &Current, call: &Syscall, request: Request) -> Action {
+    let Some((process, _)) = calling_program() else { return Action::Run };
+    let call = Call { current, call, process };
+    match request {
+        Request::Parent => call.parent(),
+        Request::DeathSignal(signal) => call.set_death_signal(signal),
+        Request::Signal { target, number, info } => call.signal(target, number, info),
+        Request::Id(of, pid) => call.id(of, pid),
+        Request::Lead(of) => call.lead(of),
+        Request::Join { pid, group } => call.with_group(group, |here| call.join(pid, here)),
+        Request::Wait(group) => {
+            call.with_group(group, |here| call.run_with(0, here.wrapping_neg()))
+        }
+        Request::WaitId(group) => call.with_group(group, |here| call.run_with(1, here)),
+        Request::Open(pid) => call.open(pid),
+    }
 }
 
-/// Signals a process of the caller's job on whichever node has it or its surrogate. `None` leaves
-/// the call to this node's kernel.
-pub(super) fn kill(current: &Current, pid: u32, signal: u32) -> Option<Result> {
-    let (caller, home) = {
-        let tables = job::lock().ok()?;
-        let (job, caller) = tables.jobs.current()?;
-        // A surrogate on this node forwards the signal itself.
-        Task::find_thread(&job.ns, pid).err()?;
-        (caller, job.home)
-    };
-    // The other node could not apply a security module's rules.
-    let rights = Some(current.rights()).filter(|it| it.is_plain)?;
-    let sender = Sender {
-        uid: rights.uid.into(),
-        euid: rights.euid.into(),
-        may_signal_all: u32::from(rights.may_signal_all).into(),
-    };
-    let process = GlobalPid::new(caller.job.0, pid);
-    // The receiver may read a file next, and must find what the caller has written to it.
-    let result = client::flush_writes().and_then(|()| route(process, home, signal, &sender));
-    Some(result).filter(|result| *result != Err(Errno::ESRCH))
-}
-
-/// Passes on a signal that a proxy has received. This kernel has checked the sender's permission.
-pub(crate) fn kill_ioctl(_file: &OpenFile, arg: u64) -> Result<u64> {
-    let holon_uapi::proc::Kill { job, pid, signal, sender_uid, slot } = read_arg(arg)?;
-    let sender =
-        Sender { uid: sender_uid.into(), euid: sender_uid.into(), may_signal_all: 1.into() };
-    route(GlobalPid::new(job, pid), slot_of(slot)?, signal, &sender).map(|()| 0)
-}
-
-/// Offers a signal to one node after the other, so that it is delivered at most once.
-fn route(process: GlobalPid, first: Slot, signal: u32, sender: &Sender) -> Result {
-    let own = net::own_slot();
-    let slots = [first].into_iter().chain(Slot::all().filter(|it| *it != first));
-    let mut results = slots.filter_map(|slot| match Some(slot) == own {
-        true => Some(serve_kill(process, signal.into(), sender)),
-        false => net::is_up(slot).then(|| rpc::kill(slot, process, signal, sender)),
-    });
-    // The processes of a node that has just been lost are gone too.
-    let found = results.find(|result| !matches!(*result, Err(Errno::ESRCH | Errno::EIO)));
-    found.unwrap_or(Err(Errno::ESRCH))
-}
-
-/// A process or surrogate on this node. A restore helper is neither, and may yet be discarded.
-fn find(process: GlobalPid) -> Result<Task> {
-    let tables = job::lock()?;
-    let is_helper = restores_of(&tables, process).any(|it| it.phase() != Phase::Release);
-    let found = tables.jobs.find(process).ok();
-    found.filter(|_| !is_helper || is_surrogate(&tables, process)).ok_or(Errno::ESRCH)
-}
-
-/// Serves [`own_parent`] for another node.
+/// Serves [`Op::PARENT`].
 pub(crate) fn serve_parent(process: GlobalPid) -> Result<u32> {
-    let parent = find(process)?.parent()?;
-    let pid = parent.pid_in(&job::lock()?.jobs.get(process.job)?.ns);
+    let tables = job::lock()?;
+    let pid = tables.jobs.find(process)?.parent()?.pid_in(&tables.jobs.get(process.job)?.ns);
     u32::try_from(pid).map_err(|_| Errno::ESRCH)
 }
 
-/// Raises a signal on the task that has the PID on this node.
-pub(crate) fn serve_kill(process: GlobalPid, signal: u64, sender: &Sender) -> Result {
-    let task = find(process)?;
-    if signal > SIGNAL_MAX {
-        return Err(Errno::EINVAL);
+/// None of these calls can fail because a node is slow or a process is moving.
+fn restart_if_transient(errno: Errno) -> Errno {
+    match errno {
+        Errno::ETIMEDOUT | Errno::EBUSY | Errno::ENOMEM => Errno::ERESTARTNOINTR,
+        other => other,
     }
-    let (uid, euid) = (sender.uid.get(), sender.euid.get());
-    if sender.may_signal_all == 0 && !task.is_owned_by(uid) && !task.is_owned_by(euid) {
-        return Err(Errno::EPERM);
+}
+
+/// A root that is returning from `setpgid` or `setsid`.
+struct Leader {
+    body: Arc<Record>,
+    of: Membership,
+}
+
+impl Parked for Leader {
+    /// A surrogate refuses while its process is returning. That restore starts the group instead.
+    fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
+        let (body, is_session) = (&self.body, self.of == Membership::Session);
+        let (pid, origin) = (body.process.pid.0, body.peer().0);
+        let leads = !current.exiting() && body.task.group() == pid;
+        if leads && rpc::change_surrogate(origin, body.process, Op::LEAD, is_session.into()).is_ok()
+        {
+            body.state.lock().group = Some(pid);
+        }
+        AfterPark::Resume
     }
-    match signal {
-        0 => Ok(()),
-        _ => task.signal(&signals::from_user(signal as u32, uid)),
+}
+
+/// A call at its entry, where it must not wait for another node.
+struct Call<'a> {
+    current: &'a Current,
+    call: &'a Syscall,
+    process: GlobalPid,
+}
+
+impl Call<'_> {
+    fn if_balanced(&self, verdict: Verdict) -> Action {
+        super::apply(verdict.if_balanced(&Guest(self.current)), self.current, self.call)
+    }
+
+    fn at_home(&self) -> Action {
+        self.if_balanced(Verdict::Home(Cause::OtherProcess))
+    }
+
+    fn defer(&self, body: impl FnOnce(&Current) -> Result<u32> + 'static) -> Action {
+        self.current
+            .defer(move |current| body(current).map(u64::from).map_err(restart_if_transient))
+    }
+
+    fn run_with(&self, index: usize, value: u32) -> Action {
+        match self.call.args.get(index) {
+            Some(given) if *given as u32 != value => {
+                self.current.run_with_argument(index, value.into())
+            }
+            _ => Action::Run,
+        }
+    }
+
+    fn other(&self, pid: u32) -> GlobalPid {
+        GlobalPid::new(self.process.job.0, pid)
+    }
+
+    /// The caller's record, if it has a surrogate. An orphan has none, and is a child of the init.
+    fn body(&self) -> Option<Arc<Record>> {
+        job::lock().ok()?[&RECORDS].get(self.process).cloned()
+    }
+
+    /// The answer is not cached, because programs poll it to notice the death of their parent.
+    fn parent(&self) -> Action {
+        let Some(body) = self.body() else { return Action::Run };
+        self.defer(move |current| match rpc::query_parent(body.peer().0, body.process) {
+            Err(errno @ (Errno::ETIMEDOUT | Errno::ENOMEM)) => Err(errno),
+            // Without its surrogate, the caller is about to be killed.
+            result => Ok(result.unwrap_or_else(|_| current.ids().parent)),
+        })
+    }
+
+    /// The setting belongs to a thread, and the surrogate stands only for the main one.
+    fn set_death_signal(&self, signal: u32) -> Action {
+        let Some(body) = self.body() else { return Action::Run };
+        if !self.current.ids().is_main_thread || rpc::is_older(body.peer().0) {
+            return self.at_home();
+        }
+        self.defer(move |_| {
+            rpc::change_surrogate(body.peer().0, body.process, Op::DEATH_SIGNAL, signal)?;
+            Task::current()?.set_death_signal(signal.into()).map(|()| 0)
+        })
+    }
+
+    fn signal(&self, target: Target, number: u32, info: Option<u64>) -> Action {
+        let (caller, is_kill) =
+            (self.process, matches!((target, info), (Target::Process(_), None)));
+        // A surrogate on this node forwards the signal itself.
+        let is_local = match target {
+            Target::Process(id) | Target::Thread { id, .. } => search::find(self.other(id)).is_ok(),
+            Target::Group(0) => groups::is_local(caller.job, self.current.ids().group),
+            Target::Group(group) => groups::is_local(caller.job, group),
+        };
+        if is_local {
+            return Action::Run;
+        }
+        // Another node could not apply a security module's rules.
+        if !self.current.rights().is_plain || !is_kill && rpc::is_cluster_mixed() {
+            return match (self.at_home(), target) {
+                (Action::Run, Target::Group(group @ 1..)) => {
+                    self.with_group(group, |here| self.run_with(0, here.wrapping_neg()))
+                }
+                (action, _) => action,
+            };
+        }
+        self.defer(move |current| {
+            Signal::of_call(current, caller, target, number, info)?.send().map(|()| 0)
+        })
+    }
+
+    fn id(&self, of: Membership, pid: u32) -> Action {
+        let process = self.other(pid);
+        let is_known = || search::find(process).is_ok() && groups::root_without_ids().is_none();
+        match pid as i32 {
+            ..=1 => Action::Run,
+            _ if !is_known() && rpc::is_cluster_mixed() => self.at_home(),
+            _ => self.defer(move |_| {
+                let ids = groups::ids_anywhere(process)?;
+                Ok(if of == Membership::Group { ids.group.get() } else { ids.session.get() })
+            }),
+        }
+    }
+
+    /// The surrogate makes the same call afterwards.
+    fn lead(&self, of: Membership) -> Action {
+        let pid = self.process.pid.0;
+        let Some(body) = self.body().filter(|it| it.task.group() != pid) else {
+            return Action::Run;
+        };
+        // Descendants get the signals of the old group only while the surrogate is in it.
+        let is_alone =
+            body.task.relatives(THREADS_MAX).is_ok_and(|all| all.iter().all(|it| it.is.pid == pid));
+        let can_follow = is_alone && !rpc::is_older(body.peer().0);
+        let follow = || park::request(&Task::current_thread()?, shared(Leader { body, of })?);
+        if can_follow && follow().is_ok() {
+            return Action::Run;
+        }
+        self.if_balanced(Verdict::PreferHome(Cause::JobControl))
+    }
+
+    /// Calls `then` with the ID that a process group has on this node.
+    fn with_group(&self, group: u32, then: impl FnOnce(u32) -> Action) -> Action {
+        match groups::root_without_ids() {
+            Some(root) if rpc::is_older(root.peer().0) => self.at_home(),
+            Some(root) => {
+                self.defer(move |_| groups::ids_of_root(&root).and(Err(Errno::ERESTARTNOINTR)))
+            }
+            None => then(groups::id_here(self.process.job, group).unwrap_or(group)),
+        }
+    }
+
+    /// A descendant may join any group of its tree. The root would leave its surrogate behind.
+    fn join(&self, pid: u32, group: u32) -> Action {
+        let is_exact = root_of_tree().is_ok_and(|(root, record)| {
+            let is_root = record.is_some_and(|it| it.process.pid.0 == pid);
+            root.group() == group || !is_root && root.members_of_group(group).in_tree
+        });
+        let verdict =
+            if is_exact { Verdict::Local } else { Verdict::PreferHome(Cause::JobControl) };
+        match self.if_balanced(verdict) {
+            Action::Run => self.run_with(1, group),
+            held => held,
+        }
+    }
+
+    /// The pidfd of a process in another tree would keep the caller on this node.
+    fn open(&self, pid: u32) -> Action {
+        match (search::find(self.other(pid)), root_of_tree()) {
+            (Ok(task), Ok((root, _))) if !task.dead() && !task.is_in_tree_of(&root) => {
+                self.if_balanced(Verdict::PreferHome(Cause::Pins))
+            }
+            _ => Action::Run,
+        }
     }
 }

@@ -25,9 +25,9 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         // The terminal moves too, so job control stays local.
         () if tree.is_relocation => return,
         () if !is_shell && !has_own_group => return,
-        () if !tree.is_balanced && can_delegate(&root.task) && !is_group_split() => return,
+        () if !tree.is_automatic && can_delegate(&root.task) && !is_group_split() => return,
         () if !is_shell => Fact::ChildJobControl,
-        () if tree.is_balanced => Fact::JobControlBalanced,
+        () if tree.is_automatic => Fact::JobControlBalanced,
         () => Fact::JobControl,
     };
     obstacles.add(fact.about(Object::Process));

@@ -34,14 +34,13 @@ use super::{
 };
 
 /// The kernel's internal flags of a futex wait.
-const FUTEX_CLOCKRT: u32 = 0x20;
-const FUTEX_HAS_TIMEOUT: u32 = 0x40;
+pub(crate) const FUTEX_CLOCKRT: u32 = 0x20;
+pub(crate) const FUTEX_HAS_TIMEOUT: u32 = 0x40;
 
 /// Dumps the calling thread just before it returns to user mode. Its pending signals are added
 /// later, when no thread of the tree can send one any more.
 #[inline(never)]
 pub(crate) fn dump(current: &CurrentTask, task: &Task) -> Result<Box<Thread>> {
-    current.restart_syscall();
     // If the tree still has the ring open, the inspection reports it before this error is seen.
     if current.is_using_a_ring() {
         return Err(kapi::Errno::EBUSY);
@@ -63,7 +62,7 @@ pub(crate) fn dump(current: &CurrentTask, task: &Task) -> Result<Box<Thread>> {
         numa_nodes_max: bounds.nodes,
         started_ns: task.started_ns(),
         usage: usage::from_raw(&task.thread_usage()),
-        regs: Regs(current.regs()?),
+        regs: dump_regs(current)?,
         xstate: Xstate(Bytes::from(xstate)),
         addresses: Addresses {
             rseq_address: state.rseq,
@@ -84,6 +83,19 @@ pub(crate) fn dump(current: &CurrentTask, task: &Task) -> Result<Box<Thread>> {
         },
         pending: Vec::new(),
     })
+}
+
+/// A target of cluster version 8 ignores [`Restart::Timeout`]. An event loop is better off with
+/// `EINTR` there than with a timeout that starts again.
+fn dump_regs(current: &CurrentTask) -> Result<Regs> {
+    /// `epoll_wait`, `epoll_pwait` and `epoll_pwait2`.
+    const EPOLL_WAITS: [u64; 3] = [232, 281, 441];
+    let mut regs = current.regs()?;
+    let has_deadline = current.restart().kind == current::RESTART_TIMEOUT;
+    if has_deadline && EPOLL_WAITS.contains(&regs[Regs::ORIG_RAX]) {
+        regs[Regs::RAX] = EINTR;
+    }
+    Ok(Regs(regs))
 }
 
 fn clock_of(raw: &current::Restart) -> i32 {
@@ -114,6 +126,7 @@ fn dump_restart(raw: &current::Restart) -> Restart {
             deadline: (raw.flags & FUTEX_HAS_TIMEOUT != 0)
                 .then(|| Deadline { clock: clock_of(raw), at_ns: raw.expires_ns }),
         },
+        current::RESTART_TIMEOUT => Restart::Timeout { deadline_ns: raw.expires_ns },
         // There is no call to restart, or it is one that then fails with `EINTR`.
         _ => Restart::None,
     }
@@ -144,6 +157,10 @@ fn restore_restart(restart: &Restart) -> current::Restart {
             raw.has_timeout = u32::from(deadline_ns.is_some());
             raw.expires_ns = deadline_ns.unwrap_or(0);
         }
+        Restart::Timeout { deadline_ns } => {
+            raw.kind = current::RESTART_TIMEOUT;
+            raw.expires_ns = deadline_ns;
+        }
         Restart::Futex { address, value, flags, bitset, deadline } => {
             raw.kind = current::RESTART_FUTEX;
             raw.uaddr = address;
@@ -164,12 +181,13 @@ const EINTR: u64 = -4i64 as u64;
 #[inline(never)]
 pub(crate) fn restore(current: &CurrentTask, task: &Task, image: &Thread) {
     let mut regs = image.regs.0;
+    current.set_regs(&regs);
     let restart = shifted(restore_restart(&image.restart), task, -1);
     let lost = current.set_restart(&restart).is_err() || matches!(image.restart, Restart::None);
     if lost && regs[Regs::RAX] == RESTART_BLOCK && regs[Regs::ORIG_RAX] != u64::MAX {
         regs[Regs::RAX] = EINTR;
+        current.set_regs(&regs);
     }
-    current.set_regs(&regs);
     current.set_thread_state(&ThreadState {
         blocked: u64::MAX,
         saved_mask: image.saved.unwrap_or(0),

@@ -3,12 +3,31 @@
 
 use kapi::{task::Task, Errno, Result};
 use netproto::{
-    msg::file::{Op, Sender, Terminal},
+    msg::{
+        file::{Op, Terminal},
+        process::{self, Ids, Scope, SignalRequest},
+    },
     GlobalPid, Slot,
 };
 use zerocopy::{FromBytes, IntoBytes};
 
-use crate::remote_fd::{call_node, WaitPolicy};
+use crate::{
+    net,
+    remote_fd::{call_node, WaitPolicy},
+};
+
+/// Whether a connected node runs the previous release.
+#[inline(never)]
+pub(crate) fn is_older(slot: Slot) -> bool {
+    Some(slot) != net::own_slot()
+        && net::is_up(slot)
+        && net::peer(slot).is_some_and(|(_, info, _)| info.module_version < process::VERSION)
+}
+
+/// Whether any does.
+pub(crate) fn is_cluster_mixed() -> bool {
+    Slot::all().any(is_older)
+}
 
 fn args(process: GlobalPid, arg: u32) -> [u64; 2] {
     [u64::from(process.job.0) << 32 | u64::from(process.pid.0), arg.into()]
@@ -33,7 +52,26 @@ pub(crate) fn query_parent(slot: Slot, process: GlobalPid) -> Result<u32> {
     u32::try_from(pid).map_err(|_| Errno::EPROTO)
 }
 
-/// Signals a process or surrogate on the node `slot`, with the results of `kill`.
-pub(crate) fn kill(slot: Slot, process: GlobalPid, signal: u32, sender: &Sender) -> Result {
-    call_node(slot, Op::KILL, args(process, signal), sender.as_bytes(), WaitPolicy::Timed).map(drop)
+/// The group and session of a process or surrogate on the node `slot`.
+pub(crate) fn query_ids(slot: Slot, process: GlobalPid) -> Result<Ids> {
+    if is_older(slot) {
+        return Err(Errno::ESRCH);
+    }
+    let (_, data) = call_node(slot, Op::IDS, args(process, 0), &[], WaitPolicy::Timed)?;
+    Ids::read_from_bytes(&data).map_err(|_| Errno::EPROTO)
+}
+
+/// Changes a surrogate on the node `slot`. The request can be repeated.
+pub(crate) fn change_surrogate(slot: Slot, process: GlobalPid, op: Op, arg: u32) -> Result {
+    call_node(slot, op, args(process, arg), &[], WaitPolicy::Timed).map(drop)
+}
+
+/// Sends a signal on the node `slot`, with the results of `kill`.
+pub(crate) fn signal(slot: Slot, to: GlobalPid, signal: u32, request: &SignalRequest) -> Result {
+    let (op, data) = match (is_older(slot), request.scope) {
+        (false, _) => (Op::SIGNAL, request.as_bytes()),
+        (true, Scope::PROCESS) => (Op::KILL, request.sender.as_bytes()),
+        (true, _) => return Err(Errno::ESRCH),
+    };
+    call_node(slot, op, args(to, signal), data, WaitPolicy::Timed).map(drop)
 }

@@ -14,12 +14,16 @@ use kapi::{
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
-use netproto::{msg::surrogate::Usage, AttemptId, Epoch, GlobalPid, Slot};
-use sched_migrate::table::Table;
+use netproto::{
+    msg::{process::Ids, surrogate::Usage},
+    AttemptId, Epoch, GlobalPid, Slot,
+};
+use sched_migrate::{guard::relatives::Membership, table::Table};
 
 use super::{delegation::Delegation, SavedAttributes};
 use crate::{
     job::{self, Tables},
+    net,
     proc::{
         runtime::{self, Runtime},
         types::saved_exec::SavedExec,
@@ -29,6 +33,8 @@ use crate::{
 /// The surrogates and bodies on this node.
 pub(crate) static RECORDS: Keyed<Table<GlobalPid, Arc<Record>>> = Keyed::new(Table::new());
 
+/// How long a surrogate may take to start a group or session, times the time scale.
+const LEAD_TIME: Duration = Duration::from_millis(500);
 const SUSPEND_TRIES: usize = 100;
 const SUSPEND_PAUSE: Duration = Duration::from_millis(10);
 
@@ -66,14 +72,6 @@ pub(crate) struct HelperState {
     pub(crate) trusted: bool,
 }
 
-/// The parent, process group and session that a process has on its job's home.
-#[derive(Clone, Copy)]
-pub(crate) struct HomeIds {
-    pub(crate) parent: u32,
-    pub(crate) group: u32,
-    pub(crate) session: u32,
-}
-
 /// The mutable part of a [`Record`].
 pub(crate) struct State {
     pub(crate) role: Role,
@@ -83,8 +81,10 @@ pub(crate) struct State {
     /// Body: the process group that it was restored into. If it had left its surrogate's group
     /// before and descendants had stayed in it, the group that those were restored into.
     pub(crate) group: Option<u32>,
-    /// Body: its parent, group and session at home, if it came directly from there.
-    pub(crate) home_ids: Option<HomeIds>,
+    /// Body: the IDs that that group and the init's session stand for, once they are known.
+    pub(crate) home_ids: Option<Ids>,
+    /// Surrogate: what it has to start, because its body does.
+    pub(crate) lead: Option<Membership>,
     /// Body: how many hangups it has got all signals of.
     pub(crate) hangups: u64,
     /// Surrogate: whether it led its process group when it became one.
@@ -157,6 +157,7 @@ impl Record {
             epoch,
             group: None,
             home_ids: None,
+            lead: None,
             hangups: 0,
             leads_group: false,
             exit: None,
@@ -205,6 +206,29 @@ impl Record {
         change(&mut self.state.lock());
         self.wake.wake_all();
         self.suspend_stop_for_work();
+    }
+
+    /// Has a surrogate start a group or session, and waits until it has.
+    pub(crate) fn lead(&self, of: Membership) -> Result {
+        let leads = || match of {
+            Membership::Group => self.task.group() == self.process.pid.0,
+            Membership::Session => self.task.session() == self.process.pid.0,
+        };
+        {
+            let mut state = self.state.lock();
+            // A restore and a delegation both rely on the group that it has.
+            if state.helper.is_some() || state.become_helper.is_some() || state.delegation.is_some()
+            {
+                return Err(Errno::EBUSY);
+            }
+            state.lead = Some(of);
+        }
+        self.wake.wake_all();
+        let _ = self.wake.wait(Mode::Idle, Some(LEAD_TIME * net::timescale()), leads);
+        let mut state = self.state.lock();
+        state.lead = None;
+        state.leads_group |= leads();
+        leads().then_some(()).ok_or(Errno::EBUSY)
     }
 
     /// Lets a stopped surrogate run if it has work. It stops again when that is done.

@@ -10,8 +10,11 @@ use kapi::{
     task::{current::SigInfo, Task},
 };
 use netproto::{
-    msg::surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped, Usage},
-    Epoch, GlobalPid, Kind, Message, Slot,
+    msg::{
+        process::Ids,
+        surrogate::{Continued, Exited, ExitedAck, Signal, SignalFlags, Stopped, Usage},
+    },
+    Epoch, GlobalPid, JobId, Kind, Message, Slot,
 };
 
 use super::{
@@ -32,8 +35,8 @@ pub(crate) const SIGSTOP: u32 = 19;
 pub(crate) const SIGCONT: u32 = 18;
 
 /// The `si_code` values of `kill` and `tgkill`, which `sigqueue` cannot forge.
-const SI_USER: i32 = 0;
-const SI_TKILL: i32 = -6;
+pub(crate) const SI_USER: i32 = 0;
+pub(crate) const SI_TKILL: i32 = -6;
 
 /// The offsets of the fields in a `siginfo_t`.
 mod at {
@@ -143,9 +146,21 @@ pub(crate) fn to_group(signo: u32, sender: u32) -> SigInfo {
     signal
 }
 
-/// Builds a signal that the user `sender` has sent to a process.
-pub(crate) fn from_user(signo: u32, sender: u32) -> SigInfo {
-    SigInfo { group: 0, ..to_group(signo, sender) }
+/// Builds the `siginfo_t` of a signal that a process has sent.
+pub(crate) fn info_bytes(code: i32, pid: u32, uid: u32, value: u64) -> [u8; 48] {
+    let mut info = [0; 48];
+    let mut put = |at: usize, bytes: &[u8]| info[at..at + bytes.len()].copy_from_slice(bytes);
+    put(at::CODE, &code.to_ne_bytes());
+    put(at::PID, &pid.to_ne_bytes());
+    put(at::UID, &uid.to_ne_bytes());
+    put(at::VALUE, &value.to_ne_bytes());
+    info
+}
+
+/// Whether a process may pass this `siginfo_t` to another one.
+pub(crate) fn may_be_queued(info: &[u8; 48]) -> bool {
+    let code = word(info, at::CODE) as i32;
+    code < SI_USER && code != SI_TKILL
 }
 
 /// Forwards the `SIGSTOP` that a surrogate has received and cannot forward itself.
@@ -161,7 +176,7 @@ pub(crate) fn forward_stop(record: &Record) {
 /// A signal to a group is addressed to a body, and must reach the rest of the group even if that
 /// body has exited while the signal was on its way.
 #[derive(Default)]
-pub(crate) struct ExitedGroups(VecDeque<(GlobalPid, u32)>);
+pub(crate) struct ExitedGroups(VecDeque<(GlobalPid, u32, Option<Ids>)>);
 
 impl ExitedGroups {
     const LEN_MAX: usize = 256;
@@ -172,12 +187,19 @@ impl ExitedGroups {
             self.0.pop_back();
         }
         if self.0.try_reserve(1).is_ok() {
-            self.0.push_front((record.process, group));
+            self.0.push_front((record.process, group, record.state.lock().home_ids));
         }
     }
 
     fn of(&self, process: GlobalPid) -> Option<u32> {
-        self.0.iter().find(|(one, _)| *one == process).map(|(_, group)| *group)
+        self.0.iter().find(|(one, ..)| *one == process).map(|(_, group, _)| *group)
+    }
+
+    /// The IDs that the orphans in such a group have in their job.
+    pub(crate) fn ids(&self, job: JobId, group: u32) -> Option<Ids> {
+        let (root, _, ids) =
+            self.0.iter().find(|(root, its, _)| root.job == job && *its == group)?;
+        ids.map(|ids| if root.pid.0 == group { Ids { group: group.into(), ..ids } } else { ids })
     }
 }
 
@@ -201,18 +223,12 @@ pub(crate) fn pass_on_kill(process: GlobalPid, member: u32, slot: Slot, epoch: E
 }
 
 fn to_info(message: &Signal) -> SigInfo {
-    let mut info = SigInfo {
+    SigInfo {
+        bytes: info_bytes(message.code, message.sender_pid, message.sender_uid, message.value),
         signo: message.signo.unsigned_abs(),
         shared: u32::from(message.flags.contains(SignalFlags::PROCESS)),
-        ..SigInfo::default()
-    };
-    let mut put = |at: usize, bytes: &[u8]| info.bytes[at..at + bytes.len()].copy_from_slice(bytes);
-    put(0, &message.signo.to_ne_bytes());
-    put(at::CODE, &message.code.to_ne_bytes());
-    put(at::PID, &message.sender_pid.to_ne_bytes());
-    put(at::UID, &message.sender_uid.to_ne_bytes());
-    put(at::VALUE, &message.value.to_ne_bytes());
-    info
+        group: 0,
+    }
 }
 
 /// Handles a message of the SURROGATE class, on the driver thread.

@@ -27,7 +27,7 @@ use crate::{
 const COMMIT_TIME: Duration = Duration::from_secs(5);
 
 /// The body runs before its source has created the surrogate, so a request may have to wait.
-fn surrogate(process: GlobalPid) -> Result<Arc<Record>> {
+pub(crate) fn surrogate(process: GlobalPid) -> Result<Arc<Record>> {
     let proc = runtime::get()?;
     let find = || proc.tables.lock()[&RECORDS].get(process).cloned();
     let outgoing = proc.tables.lock()[&OUTGOING].get(process).cloned();

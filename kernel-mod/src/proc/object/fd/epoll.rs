@@ -1,19 +1,30 @@
 //! epoll(7).
 //!
 //! An entry belongs to an open file, not to a descriptor. The program may have closed the
-//! descriptor since it added the entry, or given its number to another file. The target adds the
-//! entries by descriptor, so each has to be matched with the file that has its number now.
+//! descriptor since it added the entry, or given its number to another file. The target then adds
+//! the entry under a spare descriptor, and the module gives it its old number. The module also
+//! disables the one-shot entries that have fired, which `epoll_ctl` cannot do.
 
-use alloc::{string::String, vec::Vec};
+use alloc::vec::Vec;
 
 use ckpt::object::fd::{
-    epoll::{Epoll, Listed},
-    FileKind,
+    epoll::{Added, Epoll, Item, Source},
+    FileKind, Files,
 };
-use kapi::{fd::file_ref::FileRef, Errno};
-use sched_migrate::eligible::Fact;
+use kapi::{
+    alloc::collected,
+    fd::{anon_files::EpollEntry, file_ref::FileRef},
+    task::current::CurrentTask,
+    Errno,
+};
+use sched_migrate::{eligible::Fact, table::Table};
 
-use super::{eventfd, is_named, kind_of, signalfd, timerfd, Holder, ObjectKind, Refusal};
+use super::{eventfd, is_named, signalfd, timerfd, Holder, ObjectKind, Refusal};
+
+/// The most entries of closed descriptors in an instance. Each takes a search of the whole tree.
+const CLOSED_MAX: usize = 256;
+/// `EPOLLERR` and `EPOLLHUP`, which `epoll_ctl` adds to every entry.
+const ALWAYS_WATCHED: u32 = 0x18;
 
 pub(super) static KIND: ObjectKind = ObjectKind {
     matches: |file, info| is_named(file, info, b"[eventpoll]"),
@@ -27,29 +38,70 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
     if !holder.tree.is_frozen {
         return Err(Errno::EAGAIN.into());
     }
-    let (marks, mut items) = (Marks::set(holder)?, Vec::new());
-    let (text, fds): (String, _) = (file.fdinfo()?, &holder.member.snapshot.outline.fds);
-    for line in text.lines() {
-        let Listed { item, position, inode, device } = Listed::parse(line).ok_or(Errno::EPROTO)?;
-        let found = fds.binary_search_by_key(&item.fd, |it| it.fd).ok().and_then(|at| fds.get(at));
-        let watched = found.map(|it| &it.file).filter(|watched| {
-            let info = watched.info();
-            (info.ino, info.dev, info.pos) == (inode, device, position)
-        });
-        let watched = watched.ok_or(Refusal::Blocked(Fact::EpollStale))?;
-        if item.is_disabled() && !stays_quiet(watched) {
+    let mut entries = Entries { holder, instance: file, found: Table::new(), closed: Vec::new() };
+    for line in file.fdinfo()?.lines() {
+        entries.add(Item::parse(line).ok_or(Errno::EPROTO)?)?;
+    }
+    // The kernel orders the entries of a file by descriptor, so either all or none get spare ones.
+    let items = entries.found.iter().map(|((_, identity), item)| {
+        let source = entries.closed.iter().find(|it| it.0 == identity).map(|it| it.1);
+        Ok(Item { source, ..*item })
+    });
+    Ok(FileKind::Epoll(Epoll { flags: file.info().flags, items: collected(items)? }))
+}
+
+/// The entries of an instance, matched with their files.
+struct Entries<'a> {
+    holder: Holder<'a>,
+    instance: &'a FileRef,
+    /// By descriptor and file identity.
+    found: Table<(u32, usize), Item>,
+    /// For each entry of a closed descriptor, the identity of its file and where that is open.
+    closed: Vec<(usize, Source)>,
+}
+
+impl<'a> Entries<'a> {
+    fn add(&mut self, item: Item) -> Result<(), Refusal> {
+        let Self { holder, instance, .. } = *self;
+        let fds = &holder.member.snapshot.outline.fds;
+        let open = fds.binary_search_by_key(&item.fd, |it| it.fd).ok().and_then(|at| fds.get(at));
+        let watched = match open.filter(|it| self.is_for(&item, &it.file)) {
+            Some(open) => &open.file,
+            None => self.find_closed(&item)?,
+        };
+        if item.is_disabled() && !stays_quiet(watched) && holder.may_go_to_older_node() {
             return Err(Refusal::Blocked(Fact::EpollDisabled));
         }
         // A signalfd reports the signals of the process that has added it, which is not recorded.
         // A child that has just inherited the instance can be ruled out, because it watches none.
-        if (signalfd::KIND.matches)(watched, &watched.info()) && has_other_watcher(holder, file) {
+        if (signalfd::KIND.matches)(watched, &watched.info()) && has_other_watcher(holder, instance)
+        {
             return Err(Refusal::Blocked(Fact::EpollSignals));
         }
-        items.try_reserve(1).map_err(Errno::from)?;
-        items.push(item);
+        Ok(self.found.insert((item.fd, watched.identity()), item).map_err(Errno::from)?)
     }
-    drop(marks);
-    Ok(FileKind::Epoll(Epoll { flags: file.info().flags, items }))
+
+    /// The entries of a closed descriptor and of its successor can look the same.
+    fn is_for(&self, &Item { fd, events, data, .. }: &Item, file: &FileRef) -> bool {
+        self.instance.has_epoll_entry(file, &EpollEntry { data, fd, events })
+            && self.found.get((fd, file.identity())).is_none()
+    }
+
+    fn find_closed(&mut self, item: &Item) -> Result<&'a FileRef, Refusal> {
+        let refusal = Refusal::Blocked(Fact::EpollStale);
+        if self.closed.len() == CLOSED_MAX || self.holder.may_go_to_older_node() {
+            return Err(refusal);
+        }
+        let found = (0..).zip(&self.holder.tree.all).find_map(|(member, process)| {
+            let open =
+                process.snapshot.outline.fds.iter().find(|it| self.is_for(item, &it.file))?;
+            Some((&open.file, Source { member, fd: open.fd }))
+        });
+        let (file, source) = found.ok_or(refusal)?;
+        self.closed.try_reserve(1).map_err(Errno::from)?;
+        self.closed.push((file.identity(), source));
+        Ok(file)
+    }
 }
 
 fn has_other_watcher(Holder { member, tree }: Holder<'_>, file: &FileRef) -> bool {
@@ -58,39 +110,26 @@ fn has_other_watcher(Holder { member, tree }: Holder<'_>, file: &FileRef) -> boo
     others.flat_map(|it| &it.snapshot.outline.fds).any(|fd| fd.file.identity() == file.identity())
 }
 
-/// Whether the file never reports `EPOLLERR` or `EPOLLHUP`. `epoll_ctl` adds those two to every
-/// entry, so it cannot recreate a disabled entry for any other file.
+/// Whether the file never reports [`ALWAYS_WATCHED`], so that cluster version 8 can recreate a
+/// disabled entry for it.
 fn stays_quiet(file: &FileRef) -> bool {
     let info = file.info();
     let kinds = [&KIND, &eventfd::KIND, &signalfd::KIND, &timerfd::KIND];
     kinds.iter().any(|kind| (kind.matches)(file, &info))
 }
 
-/// Gives each pipe and object of a frozen process a different position, until it is dropped.
-///
-/// `fdinfo` identifies the file of an entry by its inode and its position. All anonymous files
-/// share one inode, as do the ends of a pipe, and none of them has any use for its position.
-struct Marks<'a>(Vec<(&'a FileRef, u64)>);
-
-impl<'a> Marks<'a> {
-    fn set(Holder { member, tree }: Holder<'a>) -> kapi::Result<Self> {
-        let (fds, mut this) = (&member.snapshot.outline.fds, Self(Vec::new()));
-        this.0.try_reserve_exact(fds.len())?;
-        for fd in fds.iter().filter(|fd| tree.sharing.is_private(&fd.file)) {
-            let info = fd.file.info();
-            let is_pipe = fd.file.pipe().is_some() || fd.file.fifo().is_some();
-            if is_pipe || fd.file.is_inotify() || kind_of(&fd.file, &info).is_some() {
-                this.0.push((&fd.file, info.pos));
-                fd.file.set_unused_position(u64::from(fd.fd) + 1);
-            }
+/// Corrects the entries that the restorer has added, and closes their spare descriptors.
+#[inline(never)]
+pub(crate) fn finish(current: &CurrentTask, files: &Files) -> kapi::Result {
+    let inexact =
+        files.epoll_entries().filter(|it| it.item.source.is_some() || it.item.is_disabled());
+    for Added { instance, fd, item } in inexact {
+        let (instance, watched) = (FileRef::of_fd(instance as i32)?, FileRef::of_fd(fd as i32)?);
+        let added = EpollEntry { data: item.data, fd, events: item.events | ALWAYS_WATCHED };
+        instance.amend_epoll_entry(&watched, &added, item.fd, item.events)?;
+        if item.source.is_some() {
+            current.close(fd)?;
         }
-        Ok(this)
     }
-}
-
-impl Drop for Marks<'_> {
-    fn drop(&mut self) {
-        // A file with two descriptors is listed twice, the second time with its first mark.
-        self.0.iter().rev().for_each(|(file, position)| file.set_unused_position(*position));
-    }
+    Ok(())
 }

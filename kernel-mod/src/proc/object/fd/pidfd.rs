@@ -1,12 +1,18 @@
 //! Descriptors that refer to a process. Only the processes of the tree exist on the target.
 
-use ckpt::object::fd::{pidfd::PidFd, FileKind};
-use kapi::{fd::file_ref::FileRef, Errno};
+use ckpt::{
+    calls::FIRST_FREE_FD,
+    object::fd::{
+        pidfd::{PidFd, Reaped},
+        FileKind, Files,
+    },
+};
+use kapi::{fd::file_ref::FileRef, task::current::CurrentTask, Errno};
 use netproto::Pid;
 use sched_migrate::eligible::Fact;
 
 use super::{Holder, ObjectKind, Refusal};
-use crate::proc::types::tree::Member;
+use crate::{job, proc::types::tree::Member};
 
 const PID_FS_MAGIC: u64 = 0x5049_4446;
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK` and `O_LARGEFILE`. The other flags change its meaning.
@@ -19,12 +25,34 @@ pub(super) static KIND: ObjectKind = ObjectKind {
     describe,
 };
 
-fn describe(Holder { member, tree }: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
+fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
+    let Holder { member, tree } = holder;
     let (flags, pid) = (file.info().flags, Pid(file.pidfd_process(&member.task)));
+    if file.is_reaped_pidfd() && flags & !FLAGS_KNOWN == 0 && !holder.may_go_to_older_node() {
+        if !tree.is_frozen {
+            return Err(Errno::EAGAIN.into());
+        }
+        let init = job::lock()?.jobs.get(member.process.job)?.init.clone();
+        return Ok(FileKind::ReapedPidFd(Reaped { flags, status: file.pidfd_exit_status(&init)? }));
+    }
     let has = |it: &Member| it.process.pid == pid || it.zombies.iter().any(|it| it.pid == pid);
     match tree.all.iter().any(has) && flags & !FLAGS_KNOWN == 0 {
         true => Ok(FileKind::PidFd(PidFd { flags, pid })),
         false if tree.is_partial => Err(Errno::EAGAIN.into()),
         false => Err(Refusal::Blocked(Fact::PidFd)),
     }
+}
+
+/// Ends the calling process if the restorer has created it for one of these pidfds.
+#[inline(never)]
+pub(crate) fn exit_as_reaped(current: &CurrentTask, files: &Files) -> kapi::Result {
+    let own = current.thread()?;
+    let is_own =
+        |fd: u32| FileRef::of_fd(fd as i32).is_ok_and(|it| it.pidfd_process(&own) == current.id());
+    let created = files.descriptions.iter().filter(|kind| kind.is_created());
+    let status = (FIRST_FREE_FD..).zip(created).find_map(|(fd, kind)| match kind {
+        FileKind::ReapedPidFd(it) if is_own(fd) => Some(it.status),
+        _ => None,
+    });
+    status.map(|status| current.exit(status.into())).ok_or(Errno::ENOTTY)
 }

@@ -49,11 +49,12 @@ pub(super) fn register(jobs: &Arc<Jobs>) {
 
 /// Forwards a signal that a proxy has received. This does not wait for other nodes.
 pub(in crate::job) fn forward(jobs: &Jobs, job: u32, received: Received) {
-    let Received { pid, signal, sender_uid } = received;
+    let Received { pid, signal, sender_uid, sender_pid, code, value } = received;
     let last_seen = jobs.mirror.seen.lock().get(&job).and_then(|seen| seen.get(&pid).copied());
     let (node, slot) = (jobs.node.clone(), last_seen.unwrap_or(jobs.node.own()));
     let (pid, signal) = (pid.unsigned_abs(), signal.unsigned_abs());
-    jobs.mirror.signals.push(Kill { job, pid, signal, sender_uid, slot }, move |kill| {
+    let kill = Kill { job, pid, signal, sender_uid, slot, sender_pid, code, value };
+    jobs.mirror.signals.push(kill, move |kill| {
         let Some(device) = &node.device else { return };
         let Kill { job, pid, signal, .. } = kill;
         if let Err(errno) = with_retries(signal, node.time(RETRY_PAUSE), || device.kill(kill)) {

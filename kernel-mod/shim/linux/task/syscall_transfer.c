@@ -1,0 +1,193 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * Finishes a blocking transfer that a freeze has cut short. A program without signal handlers may
+ * rely on the full count. The registers say how much is left, so the image needs nothing else.
+ */
+#include <linux/compat.h>
+#include <linux/file.h>
+#include <linux/major.h>
+#include <linux/module.h>
+#include <linux/net.h>
+#include <linux/sched/signal.h>
+#include <linux/slab.h>
+#include <linux/uio.h>
+#include <asm/syscall.h>
+
+#include "../fd/remote.h"
+#include "syscall_resume.h"
+#include "task_work.h"
+
+/* The minor numbers of /dev/zero, /dev/random and /dev/urandom. */
+#define TRANSFER_ENDLESS_DEVICES (BIT(5) | BIT(8) | BIT(9))
+#define TRANSFER_SEND_FLAGS (MSG_NOSIGNAL | MSG_MORE | MSG_EOR)
+
+static unsigned int transfer_flags(const struct pt_regs *regs)
+{
+	if (regs->orig_ax == __NR_sendmsg)
+		return regs->dx;
+	return regs->orig_ax == __NR_sendto || regs->orig_ax == __NR_recvfrom ? regs->r10 : 0;
+}
+
+static bool transfer_may_be_short(const struct pt_regs *regs)
+{
+	/* A rewound call has its number in ax, but its ip is not the return address in cx. */
+	if ((long)regs->ax <= 0 || regs->ip != regs->cx || in_compat_syscall() || current->ptrace ||
+	    kpi_current_exiting())
+		return false;
+	switch (regs->orig_ax) {
+	case __NR_read:
+	case __NR_write:
+	case __NR_sendto:
+		return regs->ax < regs->dx && !(transfer_flags(regs) & ~TRANSFER_SEND_FLAGS);
+	case __NR_writev:
+	case __NR_sendmsg:
+		return !(transfer_flags(regs) & ~TRANSFER_SEND_FLAGS);
+	case __NR_recvfrom:
+		return regs->ax < regs->dx && transfer_flags(regs) == MSG_WAITALL;
+	default:
+		return false;
+	}
+}
+
+/* Whether the call would have gone on until it had transferred everything. */
+static bool transfer_is_complete_on(struct file *file, unsigned long number)
+{
+	const struct socket *socket = sock_from_file(file);
+	const struct inode *inode = file_inode(file);
+	u32 kind = holon_file_kind(file);
+
+	if (file->f_flags & O_NONBLOCK)
+		return false;
+	if (number == __NR_read)
+		return kind == KPI_FILE_CHAR && imajor(inode) == MEM_MAJOR &&
+		       iminor(inode) < BITS_PER_LONG &&
+		       (BIT(iminor(inode)) & TRANSFER_ENDLESS_DEVICES);
+	if (socket)
+		return socket->type == SOCK_STREAM;
+	if (kind == KPI_FILE_PROXY)
+		kind = holon_proxy_inode_of(file)->info.kind;
+	return (number == __NR_write || number == __NR_writev) &&
+	       (kind == KPI_FILE_PIPE || kind == KPI_FILE_FIFO || kind == KPI_FILE_TTY);
+}
+
+/* Returns a negative number on failure. `vectors` is as for import_iovec(), with room for one. */
+static ssize_t transfer_import(const struct pt_regs *regs, struct iovec **vectors,
+			       struct iov_iter *iter)
+{
+	const bool reads = regs->orig_ax == __NR_read || regs->orig_ax == __NR_recvfrom;
+	void __user *address = (void __user *)regs->si;
+	struct user_msghdr header = { .msg_iov = address, .msg_iovlen = regs->dx };
+
+	if (regs->orig_ax != __NR_writev && regs->orig_ax != __NR_sendmsg) {
+		*vectors = NULL;
+		return import_ubuf(reads ? ITER_DEST : ITER_SOURCE, address, regs->dx, iter);
+	}
+	if (regs->orig_ax == __NR_sendmsg && copy_from_user(&header, address, sizeof(header)))
+		return -EFAULT;
+	return import_iovec(ITER_SOURCE, header.msg_iov, header.msg_iovlen, 1, vectors, iter);
+}
+
+/* Control messages have gone with the first bytes. A socket raises no SIGPIPE after those. */
+static ssize_t transfer_once(struct file *file, struct msghdr *message, unsigned int flags)
+{
+	const bool reads = iov_iter_rw(&message->msg_iter) == READ;
+	struct socket *socket = sock_from_file(file);
+
+	if (!socket)
+		return (reads ? vfs_iter_read : vfs_iter_write)(file, &message->msg_iter, NULL, 0);
+	if (reads)
+		return sock_recvmsg(socket, message, flags);
+	message->msg_flags = flags | MSG_NOSIGNAL;
+	return sock_sendmsg(socket, message);
+}
+
+/* Returns whether something is left. After an error, the call returns the count so far. */
+static bool transfer_rest(struct pt_regs *regs)
+{
+	struct iovec first, *vectors = &first;
+	struct msghdr message = {};
+	ssize_t left, done = 0;
+	CLASS(fd, open)(regs->di);
+
+	if (fd_empty(open) || !transfer_is_complete_on(fd_file(open), regs->orig_ax) ||
+	    transfer_import(regs, &vectors, &message.msg_iter) < 0)
+		return false;
+	iov_iter_advance(&message.msg_iter, regs->ax);
+	left = iov_iter_count(&message.msg_iter);
+	if (left)
+		done = transfer_once(fd_file(open), &message, transfer_flags(regs));
+	kfree(vectors);
+	if (done > 0)
+		regs->ax += done;
+	return done < left;
+}
+
+/* A frozen thread blocks its signals, so even those that it ignores have been queued. */
+static void transfer_drop_ignored_signals(void)
+{
+	kernel_siginfo_t info;
+	enum pid_type type;
+	sigset_t kept;
+
+	guard(spinlock_irq)(&current->sighand->siglock);
+	kept = current->blocked;
+	for (int signo = 1; signo <= _NSIG; signo++) {
+		const __sighandler_t handler = current->sighand->action[signo - 1].sa.sa_handler;
+
+		if (handler != SIG_IGN && (handler != SIG_DFL || !sig_kernel_ignore(signo)))
+			sigaddset(&kept, signo);
+	}
+	while (dequeue_signal(&kept, &info, &type))
+		;
+	/* The parent has yet to be told of a SIGCONT. */
+	if (current->signal->flags & SIGNAL_CLD_MASK)
+		set_thread_flag(TIF_SIGPENDING);
+}
+
+/* Returns whether the work has to run again. */
+static bool transfer_step(struct callback_head *work)
+{
+	struct pt_regs *regs = current_pt_regs();
+
+	if (!transfer_may_be_short(regs))
+		return false;
+	/* Two of these would give way to each other forever. */
+	for (const struct callback_head *other = work->next; other; other = other->next)
+		if (other->func == work->func)
+			return false;
+	/* Work that is already queued could not interrupt a wait, and may be a freeze. */
+	clear_notify_signal();
+	if (work->next || task_work_pending(current))
+		return true;
+	transfer_drop_ignored_signals();
+	return !task_sigpending(current) && transfer_rest(regs) &&
+	       test_thread_flag(TIF_NOTIFY_SIGNAL);
+}
+
+static void transfer_queue(struct callback_head *work, bool is_needed)
+{
+	if (is_needed && !holon_task_work_add(current, work, TWA_NONE))
+		return;
+	kfree(work);
+	module_put(THIS_MODULE);
+}
+
+static void transfer_run(struct callback_head *work)
+{
+	transfer_queue(work, transfer_step(work));
+}
+
+/* The caller is task work, so the kernel runs the new work without a notification. */
+void holon_transfer_resume(void)
+{
+	struct callback_head *work;
+
+	if (!transfer_may_be_short(current_pt_regs()))
+		return;
+	work = kmalloc(sizeof(*work), GFP_KERNEL);
+	if (!work)
+		return;
+	__module_get(THIS_MODULE);
+	init_task_work(work, transfer_run);
+	transfer_queue(work, true);
+}

@@ -1,0 +1,213 @@
+//! Sends signals to processes, threads and groups on other nodes, for a system call or for a proxy
+//! on the job's home.
+//!
+//! A signal for a moved root is always raised on its surrogate, which forwards it like any other.
+//! Only one node therefore accepts it, even if a silent one acts on the request later.
+//!
+//! A signal for a group is raised on the members on one node. Surrogates among them pass it down
+//! to their trees, and the node passes it up to the rest of the group that its own tree has left.
+
+use holon_uapi::proc::{Kill, PROXY_SAVED_GID};
+use kapi::{
+    fs::client,
+    task::{current::SigInfo, relatives::Rights, syscall_guard::Current, Task},
+    uaccess, Errno, Result,
+};
+use netproto::{
+    msg::{
+        file::Sender,
+        process::{Scope, SignalRequest},
+    },
+    GlobalPid, Slot,
+};
+use sched_migrate::guard::relatives::Target;
+
+use super::{groups, search};
+use crate::{
+    base::ioctl::{read_arg, OpenFile},
+    job,
+    proc::{
+        runtime::rpc,
+        surrogate::{
+            record::{Role, RECORDS},
+            signals::{self, SIGCONT, SI_TKILL, SI_USER},
+        },
+        types::ids::slot_of,
+    },
+};
+
+/// A signal on its way.
+#[derive(Clone, Copy)]
+pub(crate) struct Signal {
+    pub(crate) to: GlobalPid,
+    pub(crate) number: u32,
+    pub(crate) request: SignalRequest,
+}
+
+/// Passes on a signal that a proxy has received. This kernel has checked the sender's permission.
+pub(crate) fn kill_ioctl(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let Kill { job, pid, signal, sender_uid, slot, sender_pid, code, value } = read_arg(arg)?;
+    let sender =
+        Sender { uid: sender_uid.into(), euid: sender_uid.into(), may_signal_all: 1.into() };
+    let info = signals::info_bytes(code, sender_pid, sender_uid, zerocopy::transmute!(value));
+    let signal = Signal::to_process(GlobalPid::new(job, pid), signal, sender, info);
+    signal.route(slot_of(slot)?).map_err(missing_if_moving).map(|()| 0)
+}
+
+fn missing_if_moving(errno: Errno) -> Errno {
+    match errno {
+        Errno::EBUSY => Errno::ESRCH,
+        other => other,
+    }
+}
+
+impl Signal {
+    fn to_process(to: GlobalPid, number: u32, sender: Sender, info: [u8; 48]) -> Self {
+        let (session, within, scope) = (0.into(), 0.into(), Scope::PROCESS);
+        Self { to, number, request: SignalRequest { info, sender, session, within, scope } }
+    }
+
+    fn addressed(&self, scope: Scope, id: u32, within: u32) -> Self {
+        let request = SignalRequest { scope, within: within.into(), ..self.request };
+        Self { to: GlobalPid::new(self.to.job.0, id), request, ..*self }
+    }
+
+    /// Serves a `kill` from a node of cluster version 8.
+    pub(crate) fn serve_older(to: GlobalPid, number: u32, sender: Sender) -> Result {
+        let info = signals::info_bytes(SI_USER, 0, sender.uid.get(), 0);
+        Self::to_process(to, number, sender, info).raise().map_err(missing_if_moving)
+    }
+
+    /// The signal of the caller's system call. `info` is the address of its `siginfo_t`.
+    #[inline(never)]
+    pub(super) fn of_call(
+        current: &Current,
+        caller: GlobalPid,
+        target: Target,
+        number: u32,
+        info: Option<u64>,
+    ) -> Result<Self> {
+        let rights = current.rights();
+        let code = if matches!(target, Target::Thread { .. }) { SI_TKILL } else { SI_USER };
+        let info = match info {
+            Some(at) => {
+                Some(uaccess::read(at)?).filter(signals::may_be_queued).ok_or(Errno::EPERM)?
+            }
+            None => signals::info_bytes(code, caller.pid.0, rights.uid, 0),
+        };
+        let may_signal_all = u32::from(rights.may_signal_all).into();
+        let sender = Sender { uid: rights.uid.into(), euid: rights.euid.into(), may_signal_all };
+        let mut signal = Self::to_process(caller, number, sender, info);
+        if number == SIGCONT {
+            signal.request.session = groups::session_in_job(caller.job, &Task::current()?)?.into();
+        }
+        let (scope, id, within) = match target {
+            Target::Process(pid) => (Scope::PROCESS, pid, 0),
+            Target::Thread { id, process } => (Scope::THREAD, id, process),
+            Target::Group(0) => (Scope::GROUP, current.ids().group, 0),
+            Target::Group(group) => (Scope::GROUP, groups::id_here(caller.job, group)?, 0),
+        };
+        Ok(signal.addressed(scope, id, within))
+    }
+
+    /// Sends it for the caller, which has it pending on return if it is one of the receivers.
+    pub(super) fn send(&self) -> Result {
+        // The receiver may read a file next, and must find what the caller has written to it.
+        client::flush_writes()?;
+        let (GlobalPid { job, pid }, home) = (self.to, search::home_of(self.to)?);
+        if self.request.scope == Scope::GROUP {
+            if groups::link(job, pid.0).is_some() {
+                return self.raise();
+            }
+            // No surrogate leads to the substitute of a root that has exited.
+            let original = groups::id_in_job(job, pid.0)?;
+            if original != pid.0 {
+                return match self.addressed(Scope::GROUP, original, 0).route(home) {
+                    unsent @ Err(Errno::EBUSY | Errno::ENOMEM) => unsent,
+                    others => others.or(self.raise()),
+                };
+            }
+        }
+        let mut result = self.route(home);
+        // The silent node still has the request, so only the result is asked for again.
+        if result == Err(Errno::ETIMEDOUT) {
+            result = Self { number: 0, ..*self }.route(home).or_else(|errno| match errno {
+                Errno::ETIMEDOUT | Errno::EBUSY => Ok(()),
+                other => Err(other),
+            });
+        }
+        result
+    }
+
+    fn route(&self, first: Slot) -> Result {
+        search::each_node(first, |slot| slot.map_or_else(|| self.raise(), |it| self.send_to(it)))
+    }
+
+    fn send_to(&self, slot: Slot) -> Result {
+        rpc::signal(slot, self.to, self.number, &self.request)
+    }
+
+    /// Raises it on this node. `ESRCH` if another node has to.
+    pub(crate) fn raise(&self) -> Result {
+        let within = Some(self.request.within.get()).filter(|it| *it != 0);
+        match (self.request.scope, search::find(self.to)) {
+            (Scope::PROCESS | Scope::THREAD, task) => self.raise_on_task(&task?, within),
+            (Scope::GROUP, Err(Errno::EBUSY)) => Err(Errno::EBUSY),
+            (Scope::GROUP, _) => self.raise_on_group(self.to.pid.0, None),
+            (Scope::REST_OF_GROUP, surrogate) => {
+                let surrogate = surrogate?;
+                self.raise_on_group(within.unwrap_or_else(|| surrogate.group()), Some(&surrogate))
+            }
+            _ => Err(Errno::EPROTO),
+        }
+    }
+
+    #[inline(never)]
+    fn raise_on_task(&self, task: &Task, within: Option<u32>) -> Result {
+        let tables = job::lock()?;
+        let pid = task.pid_in(&tables.jobs.get(self.to.job).map_err(|_| Errno::ESRCH)?.ns);
+        let is_body = tables[&RECORDS].get(self.to).is_some_and(|it| it.role() == Role::Body);
+        if is_body || within.is_some_and(|it| it != pid.unsigned_abs()) {
+            return Err(Errno::ESRCH);
+        }
+        task.signal_as(&self.info(), &self.rights())
+    }
+
+    /// The other nodes come first, because the signal may kill the caller.
+    #[inline(never)]
+    fn raise_on_group(&self, group: u32, except: Option<&Task>) -> Result {
+        let above = groups::link(self.to.job, group).map(|root| {
+            let pid = root.process.pid.0;
+            let within = if group == pid { group } else { 0 };
+            self.addressed(Scope::REST_OF_GROUP, pid, within).send_to(root.peer().0)
+        });
+        // Nobody has it yet, so the call can be made again.
+        if let Some(unsent @ Err(Errno::EBUSY | Errno::ENOMEM)) = above {
+            return unsent;
+        }
+        let tables = job::lock()?;
+        let ns = &tables.jobs.get(self.to.job).map_err(|_| Errno::ESRCH)?.ns;
+        // A proxy leads a group of its own, whether or not its process does.
+        if Task::find_thread(ns, group).is_ok_and(|it| it.saved_gid() == PROXY_SAVED_GID) {
+            return Err(Errno::ESRCH);
+        }
+        match (ns.signal_members(group, &self.info(), &self.rights(), except), above) {
+            (_, Some(Ok(()))) => Ok(()),
+            (Err(Errno::ESRCH), Some(Err(errno @ (Errno::EPERM | Errno::EINVAL)))) => Err(errno),
+            (here, _) => here,
+        }
+    }
+
+    fn info(&self) -> SigInfo {
+        let SignalRequest { info: bytes, scope, .. } = self.request;
+        let group = matches!(scope, Scope::GROUP | Scope::REST_OF_GROUP).into();
+        SigInfo { bytes, signo: self.number, shared: (scope != Scope::THREAD).into(), group }
+    }
+
+    fn rights(&self) -> Rights {
+        let SignalRequest { sender: Sender { uid, euid, may_signal_all }, session, .. } =
+            self.request;
+        let may_signal_all = may_signal_all != 0;
+        Rights { uid: uid.get(), euid: euid.get(), session: session.get(), may_signal_all }
+    }
+}
