@@ -87,7 +87,7 @@ pub(super) fn check_descriptors(call: Call, caller: &dyn Caller) -> Option<Verdi
         | socketpair | accept | accept4 | recvmsg | recvmmsg | epoll_create | epoll_create1
         | eventfd | eventfd2 | timerfd_create | signalfd | signalfd4 | pidfd_open | io_uring_setup
     );
-    (may_open && caller.is_near_descriptor_limit()).then(|| pins(caller))
+    (may_open && caller.is_balanced() && caller.is_near_descriptor_limit()).then(|| pins(caller))
 }
 
 fn mmap(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
@@ -138,7 +138,7 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
     let may_block = flags & PIDFD != 0 && !caller.home_forwards();
     if flags & !KNOWN != 0 {
         Home(Cause::Node)
-    } else if flags & PARENT != 0 {
+    } else if flags & PARENT != 0 && !caller.has_parent_here() {
         relatives::check(Call::clone, &[flags, 0, 0, 0, 0, 0], caller)
     } else if !is_ordinary || may_block || caller.is_near_task_limit() {
         pins(caller)

@@ -30,7 +30,11 @@ pub(super) fn forward(current: &Current) -> Action {
     });
     match offset_ns {
         Some(ns) => current.run_with_result(clock::now_ns().wrapping_add_signed(ns) / TICK_NS),
-        None => current.defer(|_| ask_home().and(Err(Errno::ERESTARTNOINTR))),
+        None => current.defer(|_| match ask_home() {
+            // The C library would take an error for a count. Any other means that the home is lost.
+            Ok(()) | Err(Errno::ENOMEM) => Err(Errno::ERESTARTNOINTR),
+            Err(errno) => Err(errno),
+        }),
     }
 }
 

@@ -20,7 +20,10 @@ use kapi::{
 };
 use netproto::{GlobalPid, JobId};
 
-use self::start::{Outcome, Start};
+use self::{
+    pending::PendingReturn,
+    start::{Outcome, Start},
+};
 use crate::{
     net,
     proc::{
@@ -91,6 +94,11 @@ pub(crate) fn request_return(reason: impl ReturnReason) -> bool {
     let was_refused =
         || pending::get().and_then(|all| all.with_current(key, |entry| entry.is_refused));
     if reason.is_optional() && was_refused() == Ok(true) {
+        return false;
+    }
+    if reason.is_patient() && was_refused() == Ok(true) {
+        // Without memory for this, the next call merely waits again.
+        let _ = pending::get().and_then(|all| all.with_current(key, PendingReturn::lose_patience));
         return false;
     }
     let request = || {

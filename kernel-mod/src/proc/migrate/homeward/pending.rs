@@ -39,6 +39,13 @@ pub(super) struct PendingReturn {
 }
 
 impl PendingReturn {
+    /// Lets the next calls try again, but not wait for a blocker that has outlasted one wait.
+    pub(super) fn lose_patience(&mut self) {
+        let now_ns = clock::now_ns();
+        (self.since_ns, self.until_ns) = (now_ns.saturating_sub(wait_ns()), now_ns + wait_ns());
+        (self.retry_ns, self.tries, self.is_refused) = (0, 0, false);
+    }
+
     /// Registers a thread that is about to wait. A second request fails: it comes from a page fault
     /// in kernel mode, which is retried without ever reaching the wait.
     pub(super) fn register(&mut self, thread: &Task) -> Result {
