@@ -46,7 +46,7 @@ reasons! {
         ChildTerminal: Move "has a controlling terminal of its own, as in tmux or script."
             "Move it separately, or wait for it to exit.";
         ChildJobControl: Both "is in a separate process group on a controlling terminal, and the \
-            job is balanced or a process outside the tree shares one of the tree's groups."
+            move is automatic or a process outside the tree shares one of the tree's groups."
             "Move it separately, or wait for it to exit.";
         ChildNoNewPrivs: Both "lacks the no_new_privs flag that the root of the tree has."
             "Move it separately, or wait for it to exit.";
@@ -87,11 +87,11 @@ reasons! {
         Epoll: Both "is an epoll instance that a process outside the tree also has open."
             "Move a common ancestor of the processes that share it.";
         EpollStale: Move "is an epoll instance that watches a file by a descriptor that has been \
-            closed or reused."
+            closed or reused, and that only a process outside the tree has open."
             "Have the program remove a descriptor with EPOLL_CTL_DEL before it closes it.";
         EpollDisabled: Move "is an epoll instance with a one-shot entry that has fired, for a \
             socket, pipe, terminal, pidfd or inotify instance."
-            "Move the process when it has rearmed or removed that entry.";
+            "Upgrade Holon on all nodes, or move the process when it has rearmed that entry.";
         EpollSignals: Move "is an epoll instance that watches a signalfd, and that several \
             processes have open."
             "Move the process when the others have closed the instance.";
@@ -367,9 +367,9 @@ reasons! {
         JobControl: Move "is an interactive shell that shares its process group or a remote \
             terminal with a process outside the tree."
             "Move a common ancestor of these processes, or the commands that the shell runs.";
-        JobControlBalanced: Move "is an interactive shell in a balanced job, and would return home \
-            as soon as it reads its terminal."
-            "Move the commands that it runs instead, or start the job with --no-balance.";
+        JobControlBalanced: Move "is an interactive shell, which the balancer leaves with its \
+            terminal."
+            "The commands that it runs move by themselves. Use clusterctl migrate for the shell.";
     }
     R49 Privileged "privileged"
     "The process runs as another user or with extra privileges, so only root may move it." {

@@ -19,9 +19,10 @@ use sched_migrate::eligible::Fact;
 
 use super::snapshot;
 use crate::{
-    job, net,
+    job,
     proc::{
         object::{fd, usage},
+        runtime::rpc::{is_cluster_mixed, is_older},
         surrogate::record::RECORDS,
         types::{
             cause::Cause,
@@ -31,9 +32,6 @@ use crate::{
         },
     },
 };
-
-/// The first cluster version that forwards the calls of balanced jobs.
-const FORWARDING_VERSION: u32 = 9;
 
 /// Tells whether a process runs on another node or is leaving for one.
 type IsAway = fn(GlobalPid) -> Result<bool>;
@@ -57,17 +55,18 @@ pub(crate) fn snapshot(
     let is_relocation = matches!(cause, Cause::Relocation { .. });
     let record = job::lock()?[&RECORDS].get(root).cloned();
     let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
-    let (home, is_at_home, is_balanced) =
-        job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away(), it.balance))?;
+    let (home, is_at_home) = job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away()))?;
+    let target = target_of(cause, home).filter(|slot| !is_at_home || *slot != home);
     let mut members = ProcessTree {
         requester,
         former_group,
         is_automatic,
-        lacks_forwarding: lacks_forwarding(cause, home),
-        returns_home: !is_at_home && leads_to(cause, home) && !is_older(home),
+        lacks_forwarding: is_automatic
+            && target.is_some_and(|it| it != home && (is_older(it) || is_older(home))),
+        returns_home: target == Some(home) && !is_older(home),
         is_relocation,
         is_at_home,
-        is_balanced,
+        has_older_target: target.map_or_else(is_cluster_mixed, is_older),
         has_surrogate: former_group.is_some(),
         ..ProcessTree::default()
     };
@@ -103,26 +102,13 @@ pub(crate) fn snapshot(
     Ok(members)
 }
 
-#[inline(never)]
-fn is_older(slot: Slot) -> bool {
-    Some(slot) != net::own_slot()
-        && net::peer(slot).is_some_and(|(_, info, _)| info.module_version < FORWARDING_VERSION)
-}
-
 /// An inspection assumes the home, since that is where a drain sends a guest.
-fn leads_to(cause: Cause, home: Slot) -> bool {
+fn target_of(cause: Cause, home: Slot) -> Option<Slot> {
     match cause {
-        Cause::Requested { target, .. } | Cause::Balancing { target, .. } => {
-            target.is_none_or(|target| target == home)
-        }
-        Cause::Homeward => true,
-        Cause::Relocation { .. } => false,
+        Cause::Requested { target, .. } | Cause::Balancing { target, .. } => target.or(Some(home)),
+        Cause::Homeward => Some(home),
+        Cause::Relocation { .. } => None,
     }
-}
-
-fn lacks_forwarding(cause: Cause, home: Slot) -> bool {
-    let Cause::Balancing { target: Some(target), .. } = cause else { return false };
-    target != home && (is_older(target) || is_older(home))
 }
 
 /// A process that has to go home may leave the address behind. Any other would be cut off from

@@ -6,7 +6,7 @@
 //! file stays on its node, and is used through a proxy ([`remote`]).
 
 pub(crate) mod dump;
-mod epoll;
+pub(crate) mod epoll;
 mod eventfd;
 pub(crate) mod fifo;
 pub(crate) mod handle;
@@ -14,7 +14,7 @@ pub(crate) mod io_uring;
 pub(crate) mod kernel_file;
 pub(crate) mod opener;
 pub(crate) mod path;
-mod pidfd;
+pub(crate) mod pidfd;
 pub(crate) mod pipe;
 pub(crate) mod remote;
 pub(crate) mod replaced;
@@ -55,6 +55,12 @@ impl From<Errno> for Refusal {
 struct Holder<'a> {
     member: &'a Member,
     tree: &'a ProcessTree,
+}
+
+impl Holder<'_> {
+    fn may_go_to_older_node(self) -> bool {
+        self.tree.has_older_target
+    }
 }
 
 /// A kind of kernel object that no proxy can stand for.

@@ -56,8 +56,8 @@ pub(crate) struct ProcessTree {
     pub(crate) takes_stores: bool,
     /// This node is the job's home.
     pub(crate) is_at_home: bool,
-    /// The job is balanced.
-    pub(crate) is_balanced: bool,
+    /// The target runs the previous release, or is not known and may do so.
+    pub(crate) has_older_target: bool,
     /// The root has come from another node, and has its surrogate there.
     pub(crate) has_surrogate: bool,
     /// The job's own IP address, and whether that moves with the tree.
