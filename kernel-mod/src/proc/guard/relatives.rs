@@ -19,7 +19,6 @@ use sched_migrate::guard::{
     Cause, Syscall, Verdict,
 };
 
-pub(crate) use super::kill::kill_ioctl;
 use super::{caller::Guest, calling_program, groups, kill::Signal, root_of_tree, search};
 use crate::{
     job,
