@@ -56,11 +56,12 @@ pub struct ProcessLoad {
     pub run_ns: u64,
     /// Time that its live threads have waited for a CPU. A wait counts when it has ended.
     pub delay_ns: u64,
-    /// Read and write system calls of its live threads, plus its transfers on sockets and its
-    /// operations on file locks. A `read` or `write` on a socket thus counts twice.
+    /// Read and write system calls of its live threads.
     pub io_calls: u64,
-    /// Time that it has waited for replies from other nodes since it was first sampled, including
-    /// that of descendants that have not been sampled.
+    /// Transfers on sockets and operations on file locks since it was first sampled, including
+    /// those of descendants that have not been sampled.
+    pub uncached_calls: u64,
+    /// Time that it has waited for replies from other nodes, counted in the same way.
     pub home_wait_ns: u64,
     /// Time in faults on pages that were swapped to other nodes, counted in the same way.
     pub swap_wait_ns: u64,
@@ -140,5 +141,5 @@ const _: () = {
     assert!(size_of::<NodeCapacity>() == 24);
     assert!(size_of::<HoldSet>() == 16);
     assert!(size_of::<LoadList>() == 32);
-    assert!(size_of::<ProcessLoad>() == 88);
+    assert!(size_of::<ProcessLoad>() == 96);
 };

@@ -202,7 +202,7 @@ static void load_fill(struct kpi_load *out, struct task_struct *task, u32 job)
 		.host_pid = task_tgid_vnr(task),
 		/* The threads that have exited. */
 		.run_ns = READ_ONCE(task->signal->sum_sched_runtime),
-		.io_calls = counts ? atomic64_read(&counts->calls) : 0,
+		.uncached_calls = counts ? atomic64_read(&counts->calls) : 0,
 		.home_wait_ns = counts ? atomic64_read(&counts->home_wait_ns) : 0,
 		.swap_wait_ns = counts ? atomic64_read(&counts->swap_wait_ns) : 0,
 	};

@@ -53,6 +53,7 @@ fn entry(tables: &Tables, load: &load::Process) -> ProcessLoad {
         run_ns: load.run_ns,
         delay_ns: load.delay_ns,
         io_calls: load.io_calls,
+        uncached_calls: load.uncached_calls,
         home_wait_ns: load.home_wait_ns,
         swap_wait_ns: load.swap_wait_ns,
         pages: load.pages,

@@ -2,20 +2,33 @@
 
 use netproto::time::Duration;
 
-use super::fixed::scale;
+use super::fixed::{blend, scale};
 
 const GIB: u64 = 1 << 30;
+/// The window in which estimates above the initial ones fade.
+const FADING: Duration = Duration::from_ms(10 * 60 * 1000);
 
 #[derive(Debug)]
 pub(super) struct Cost {
     fixed: Duration,
     per_gib: Duration,
+    initial: [Duration; 2],
 }
 
 impl Cost {
     pub(super) fn new(fixed: Duration, bytes_per_second: u64) -> Self {
         let per_gib = Duration::from_ns(scale(1_000_000_000, GIB, bytes_per_second));
-        Self { fixed: fixed.max(Duration::from_ms(1)), per_gib }
+        let fixed = fixed.max(Duration::from_ms(1));
+        Self { fixed, per_gib, initial: [fixed, per_gib] }
+    }
+
+    /// Lets time pass. A high estimate prevents the moves that would correct it, so the slow moves
+    /// of one bad moment must not count forever.
+    pub(super) fn fade(&mut self, elapsed: Duration) {
+        for (part, initial) in [&mut self.fixed, &mut self.per_gib].into_iter().zip(self.initial) {
+            let faded = blend(part.as_ns(), initial.as_ns(), elapsed, FADING);
+            *part = Duration::from_ns(faded.min(part.as_ns()));
+        }
     }
 
     pub(super) fn of(&self, bytes: u64) -> Duration {
@@ -44,6 +57,16 @@ impl Cost {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_high_estimate_fades() {
+        for (observed_ms, faded_ms) in [(500, 200), (20, 60)] {
+            let mut cost = Cost::new(Duration::from_ms(100), GIB);
+            cost.learn(Duration::from_ms(observed_ms), 0);
+            cost.fade(FADING);
+            assert_eq!(cost.of(0).as_ms(), faded_ms);
+        }
+    }
 
     #[test]
     fn both_parts_are_learned() {

@@ -138,6 +138,7 @@ impl Balancer {
             return;
         }
         self.sampled = Some(now);
+        self.cost.fade(elapsed);
         self.load.set_node(*node, elapsed);
         let mut known = core::mem::take(&mut self.processes);
         for sample in processes {

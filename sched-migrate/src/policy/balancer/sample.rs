@@ -56,7 +56,7 @@ pub struct ProcessSample {
     pub run_time: Duration,
     /// Time spent waiting for a CPU.
     pub run_delay: Duration,
-    /// Operations that another node would forward: reads, writes, and those on sockets and locks.
+    /// Reads and writes, plus their equivalent for the operations on sockets and locks.
     pub io_calls: u64,
     /// Time spent waiting for the replies to forwarded operations.
     pub home_wait: Duration,

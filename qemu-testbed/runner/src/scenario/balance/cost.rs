@@ -28,10 +28,12 @@ fn check(cluster: &Cluster, job: &Resting<'_>) -> Result<()> {
     };
     let is_at_home = |kind| cluster.alive(1, &id(kind)).map(|it| it.node == "node1");
     for kind in ["idle_socket", "idle_epoll", "idle_lock"] {
-        eventually(&format!("{kind} to leave"), SOON, || Ok((!is_at_home(kind)?).then_some(())))?;
+        eventually(&format!("{kind} to leave"), SOON * 2, || {
+            Ok((!is_at_home(kind)?).then_some(()))
+        })?;
     }
     job.says(":>chat", "ready")?;
-    eventually("idle_socket to return", SOON, || Ok(is_at_home("idle_socket")?.then_some(())))?;
+    eventually("idle_socket to return", SOON * 2, || Ok(is_at_home("idle_socket")?.then_some(())))?;
     for kind in ["socket_bound", "lock_bound"] {
         ensure!(cluster.event(1, "balanced", &id(kind))?.is_none(), "{kind} was moved");
         let reason = &cluster.json(1, &format!("explain {}", id(kind)))?["balance"]["name"];

@@ -103,8 +103,8 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
             ratio(figures.slowdown_there)
         ),
         Stay::FileBound => format!(
-            "it makes {} calls on files, pipes, sockets and locks per second of CPU time, and \
-             elsewhere would wait {:.1} s for its home",
+            "its use of files, sockets and locks amounts to {} reads and writes per second of CPU \
+             time, and elsewhere it would wait {:.1} s for its home",
             figures.io_rate,
             ratio(figures.file_wait)
         ),

@@ -16,6 +16,9 @@ use std::time::Instant;
 
 const SWAPPED_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 const PAGE_LEN: u64 = 4096;
+/// How many reads and writes an operation on a socket or lock counts as. No cache serves it on
+/// another node, and it often needs a poll too.
+const UNCACHED_WEIGHT: u64 = 4;
 /// The kernel cuts the name of a process to this length.
 const NAME_LEN_MAX: usize = 15;
 
@@ -73,7 +76,7 @@ impl Sampler {
                 threads: it.threads,
                 run_time: Duration::from_ns(it.run_ns),
                 run_delay: Duration::from_ns(it.delay_ns),
-                io_calls: it.io_calls,
+                io_calls: it.io_calls + it.uncached_calls * UNCACHED_WEIGHT,
                 home_wait: Duration::from_ns(it.home_wait_ns),
                 swap_wait: Duration::from_ns(it.swap_wait_ns),
                 resident: it.pages.saturating_sub(swapped.pages) * PAGE_LEN,
