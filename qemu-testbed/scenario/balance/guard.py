@@ -19,7 +19,7 @@ RETURNING_SLOWLY = {
     "with_passing_blocker()": "ipc: mq_unlink missing",
     "rare_option()": "network: getsockopt level 1 option 60",
     "large_datagram()": "network: sendto",
-    "lease()": "fcntl F_SETLEASE /var/tmp/guard/leased",
+    "lease()": "fcntl F_SETLEASE /var/tmp/guard/locked",
     "with_many_descriptors()": "immovable-state: fcntl",
 }
 AS_STRANGER = "setpriv --reuid nobody --regid holon --clear-groups"

@@ -172,5 +172,5 @@ def large_datagram() -> object:
 
 
 def lease() -> object:
-    with open("leased", "w") as file:
-        return fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+    with open("locked") as file:
+        return fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)

@@ -50,8 +50,8 @@ const IOCTLS: Names = &[
 const FCNTLS: Names = &[
     (4, "F_SETFL"), (5, "F_GETLK"), (6, "F_SETLK"), (7, "F_SETLKW"), (8, "F_SETOWN"),
     (9, "F_GETOWN"), (10, "F_SETSIG"), (11, "F_GETSIG"), (15, "F_SETOWN_EX"), (16, "F_GETOWN_EX"),
-    (1024, "F_SETLEASE"), (1025, "F_GETLEASE"), (1026, "F_NOTIFY"), (1033, "F_ADD_SEALS"),
-    (1034, "F_GET_SEALS"),
+    (1024, "F_SETLEASE"), (1025, "F_GETLEASE"), (1026, "F_NOTIFY"), (1030, "F_DUPFD_CLOEXEC"),
+    (1033, "F_ADD_SEALS"), (1034, "F_GET_SEALS"),
 ];
 #[rustfmt::skip]
 const PRCTLS: Names = &[

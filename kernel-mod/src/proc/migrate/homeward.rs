@@ -16,6 +16,7 @@ use kapi::{
         park::{self, AfterPark, Parked},
         Task,
     },
+    thread::fatal_signal_pending,
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId};
@@ -29,6 +30,7 @@ use crate::{
     proc::{
         dump::outgoing::move_of,
         runtime::{self, Runtime},
+        surrogate::record::is_surrogate,
     },
 };
 
@@ -127,6 +129,10 @@ struct Waiter<N>(N);
 /// interrupts each wait, as a signal does.
 fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
     let process = proc.tables.lock().jobs.current().ok_or(Errno::ESRCH)?.1;
+    // The freeze may have come first, and this is then the task that the process has left behind.
+    if fatal_signal_pending() || is_surrogate(&proc.tables.lock(), process) {
+        return Ok(());
+    }
     let under_way = || move_of(&proc.tables.lock(), process).cloned();
     let returns = pending::get()?;
     let span_ns = wait_ns() * if reason.is_patient() { PATIENT_WAITS } else { 1 };
