@@ -244,6 +244,11 @@ def invalid_options_fail_as_at_home(s: Stage) -> None:
             ('getsockopt', None, None), ('getsockopt', None, ctypes.byref(ctypes.c_int(-1))),
             ('getsockopt', None, ctypes.byref(ctypes.c_int(4))), ('setsockopt', bytes(4), 4))]"""
     s.far(errors, s.home.ask(errors))
+    s.comes_back(s.far)
+    if s.is_spread:
+        actor = unbalanced("node2")
+        actor(errors, s.home.ask(errors))
+        actor.end()
 
 
 @case

@@ -11,8 +11,8 @@ pub(crate) const ALL: &[Scenario] =
     &[long("balance-learned", learned), long("balance-learned-killed", killed)];
 
 /// A task that appends its name to `marks` and computes for `CPU_TIME` seconds. If the link `hold`
-/// exists when it starts, it goes on until that changes. It calls `getrusage` (98) because
-/// `times` needs the home.
+/// exists when it starts, it goes on until that changes. A task that asks for its parent also
+/// calls `mq_unlink` (241), which needs the home.
 const TASK: &str = r#"
 my ($name) = @ARGV;
 my $round = readlink "hold";
@@ -20,13 +20,8 @@ open my $marks, ">>", "marks" or die "failed: $!";
 print $marks "$name $round\n";
 close $marks;
 my $parent = $name =~ /^ask/ ? " of " . readlink("/proc/" . getppid . "/exe") =~ s|.*/||r : "";
-sub cpu_time {
-    my $usage = "\0" x 144;
-    syscall(98, 0, $usage);
-    my ($seconds, $micros) = unpack "qq", $usage;
-    return $seconds + $micros / 1e6;
-}
-until (cpu_time() > CPU_TIME && !($round && readlink("hold") eq $round)) { $x++ for 1 .. 50000 }
+syscall(241, 0) if $parent;
+until ((times)[0] > CPU_TIME && !($round && readlink("hold") eq $round)) { $x++ for 1 .. 50000 }
 print "task $name$parent\n" unless $name =~ /^quiet/;
 "#;
 
@@ -78,7 +73,7 @@ fn learned(cluster: &mut Cluster) -> Result<()> {
     let has_returned = |it: &&Event| returned.iter().any(|other| other.process == it.process);
     let (back, away): (Vec<&Event>, Vec<&Event>) = placed.iter().partition(has_returned);
     ensure!(away.len() >= 3, "too few tasks ran elsewhere: {placed:?}, of which {returned:?}");
-    ensure!(!back.is_empty(), "no placed task returned home to inspect its parent: {placed:?}");
+    ensure!(!back.is_empty(), "no placed task returned home for its rare call: {placed:?}");
     placed_shells(cluster, &job)
 }
 
