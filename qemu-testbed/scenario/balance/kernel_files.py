@@ -159,9 +159,10 @@ def main() -> None:
     os.mkdir(SHM)
     os.symlink(SHM, "link-to-shm")
     os.symlink("/proc", "link-to-proc")
-    at_home = observe()
+    # This comes first because df triggers automounts.
     for command in COMMANDS:
         expect(f"{command} at home", subprocess.getstatusoutput(command)[0], 0)
+    at_home = observe()
     move_with_open_files(0)
     for name, found in observe().items():
         expect(name, found, at_home[name])
