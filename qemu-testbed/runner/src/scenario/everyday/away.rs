@@ -21,12 +21,13 @@ pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
 
     let mut shell = Shell::start(cluster)?;
     let (mut stayed, mut failures) = (0, Vec::new());
-    println!("| program | forced returns | reasons |");
+    println!("| program | output | forced returns | reasons |");
     for name in names.lines() {
         let runs = shell
             .compare(&format!("exec sh {SCRIPT} {name}"))
             .with_context(|| format!("running {name}"))?;
-        println!("| {name} | {} | {} |", runs.returns.len(), runs.returns.join("; "));
+        let output = if runs.home == runs.away { "same" } else { "differs" };
+        println!("| {name} | {output} | {} | {} |", runs.returns.len(), runs.returns.join("; "));
         stayed += usize::from(runs.returns.is_empty());
         failures.extend(runs.same_and_stayed().err().map(|error| format!("{name}: {error}")));
     }
