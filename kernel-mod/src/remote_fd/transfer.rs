@@ -171,7 +171,11 @@ impl Transfer {
         }
         self.check_access(Errno::EINVAL)?;
         let Self { from, to, .. } = self;
-        let is_same = from.is_pipe() && to.is_pipe() && stat(from)?.0 == stat(to)?.0;
+        let holder = |end: &End| proxy::operations_of(&end.file).map(|it| it.location().0);
+        let is_same = from.is_pipe()
+            && to.is_pipe()
+            && holder(from) == holder(to)
+            && stat(from)?.0 == stat(to)?.0;
         if flags & !ALL != 0 || is_same || !from.is_pipe() && !to.is_pipe() {
             return Err(Errno::EINVAL);
         }

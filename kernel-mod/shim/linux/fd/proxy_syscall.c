@@ -70,7 +70,8 @@ s64 kpi_file_transfer(struct kpi_file *f, u8 *buf, size_t len, s64 pos, bool wri
 	iov_iter_kvec(&iter, writes ? ITER_SOURCE : ITER_DEST, &vec, 1, len);
 	if (file->f_op == &holon_proxy_disk_ops)
 		return holon_proxy_disk_io(file, &iter, pos);
-	if (writes ? !file->f_op->splice_write : !file->f_op->splice_read)
+	if (!S_ISFIFO(file_inode(file)->i_mode) &&
+	    (writes ? !file->f_op->splice_write : !file->f_op->splice_read))
 		return -EINVAL;
 	init_sync_kiocb(&iocb, file);
 	iocb.ki_pos = max(pos, 0);

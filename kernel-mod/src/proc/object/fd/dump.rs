@@ -75,7 +75,7 @@ pub(crate) fn export(
     opener: &Opener<'_>,
 ) -> Result<(FileKind, Exported)> {
     let info = file.info();
-    if kernel_file::is_in_view(&info) || kernel_file::applies_to(file, &info) {
+    if kernel_file::applies_to(file, &info) {
         return Ok((kernel_file::describe(file, &info)?, Exported::ByPath));
     }
     let may_leave = is_alone || path::is_required(&info);
