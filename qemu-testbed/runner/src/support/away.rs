@@ -4,7 +4,6 @@ use anyhow::{ensure, Context, Result};
 
 use super::cluster::{as_user, Cluster, Event};
 use super::resting::Resting;
-use super::scripts;
 use crate::process::quote;
 
 /// Runs the file `script` in the directory `work`, and prints its output and its exit status.
@@ -28,16 +27,9 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    /// Checks that both runs have printed the same.
-    pub(crate) fn same(&self) -> Result<()> {
-        let Self { home, away, returns, .. } = self;
-        ensure!(home == away, "{}\nforced returns: {returns:?}", difference(home, away));
-        Ok(())
-    }
-
-    /// Like [`Self::same`], and checks that the script never needed its home.
+    /// Checks that both runs have printed the same, and that the script never needed its home.
     pub(crate) fn same_and_stayed(&self) -> Result<()> {
-        self.same()?;
+        ensure!(self.home == self.away, "{}", difference(&self.home, &self.away));
         ensure!(self.returns.is_empty(), "it needed its home: {:?}", self.returns);
         ensure!(self.node == NODE, "it ended on {} without a forced return", self.node);
         Ok(())
@@ -100,16 +92,6 @@ impl<'a> Shell<'a> {
         self.reported.extend(events);
         Ok(Comparison { home, away, returns, node })
     }
-}
-
-/// Calls [`Shell::compare`] in a new job.
-pub(crate) fn compare(cluster: &Cluster, script: &str) -> Result<Comparison> {
-    Shell::start(cluster)?.compare(script)
-}
-
-/// Like [`compare`], for a Python script of `qemu-testbed/scenario` and its arguments.
-pub(crate) fn compare_script(cluster: &Cluster, words: &str) -> Result<Comparison> {
-    compare(cluster, &scripts::installed(cluster, words)?)
 }
 
 /// Each time that a process of the job needed its home, as "EVENT: REASON".
