@@ -256,3 +256,18 @@ fn a_young_process_is_tried_again_sooner_after_a_refusal() {
     });
     assert_eq!(samples, Some(claim.history.age_ms.div_ceil(250)));
 }
+
+#[test]
+fn a_process_that_has_just_returned_is_judged_by_its_waits_elsewhere() {
+    let ((.., claim), mut home) = (reserving(), Node::new(0, 2));
+    let history = History { age_ms: 60_000, spent_ms: 0, file_wait: 3 * ONE, io_rate: 9000 };
+    let claim = Claim { unit: id(2), cause: Cause::Files, history, ..claim };
+    let returning = home.processes.remove(1);
+    home.run(250);
+    assert!(home.balancer.request(home.now, 1, &Request::Reserve(claim)).granted);
+    home.processes.push(returning);
+    (0..4).for_each(|_| home.run(250));
+    assert_eq!(home.verdict(2), Verdict::Stays(Stay::FileBound));
+    (0..12).for_each(|_| home.run(250));
+    assert_ne!(home.verdict(2), Verdict::Stays(Stay::FileBound), "its calls have ended for good");
+}

@@ -164,9 +164,9 @@ impl Balancer {
         // it goes on, or has cost more than going there and back would.
         let warm_up = self.config.warm_up();
         let has_waited = unit.file_excess > cost.times(2).max(warm_up);
-        let warms_up =
-            unit.is_guest && !has_waited && now.since(unit.first_seen) < warm_up.times(3);
-        let file_wait = if warms_up { 0 } else { unit.file_wait(self.config.round_trip) };
+        let is_new = now.since(unit.first_seen) < warm_up.times(3);
+        let warms_up = unit.is_guest && is_new && !has_waited;
+        let file_wait = if warms_up { 0 } else { unit.file_wait(self.config.round_trip, is_new) };
         let is_file_bound = has_waited && file_wait >= FILE_BOUND;
         let (home_wait, risk) = if unit.is_guest { (file_wait, RISK) } else { (0, 0) };
         let measured = History { file_wait, io_rate: unit.io_rate(), ..unit.history };

@@ -204,16 +204,17 @@ impl Unit {
     }
 
     /// Its wait for its home per second of CPU time, when it runs on another node.
-    pub(super) fn file_wait(&self, round_trip: Duration) -> u64 {
+    pub(super) fn file_wait(&self, round_trip: Duration, is_new: bool) -> u64 {
         if self.is_guest {
             // The few requests of a sleeping guest say nothing about the time when it computes.
             let is_active = self.weight >= ACTIVE;
             return if is_active { self.per_cpu_second(self.home_wait) } else { 0 };
         }
         // The home sees only some operations. A measurement from another node is better, for as
-        // long as the process keeps making calls at a similar rate.
+        // long as the process keeps making calls at a similar rate. One that is new here makes few
+        // until it has its memory.
         let expected = scale(self.io_rate(), round_trip.as_us(), 1000).min(WAIT_MAX);
-        let is_unchanged = self.io_rate() >= self.history.io_rate / 2;
+        let is_unchanged = is_new || self.io_rate() >= self.history.io_rate / 2;
         expected.max(if is_unchanged { self.history.file_wait } else { 0 })
     }
 }
