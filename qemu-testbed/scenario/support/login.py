@@ -295,7 +295,7 @@ symlink getppid . " $!", $ARGV[0]; sleep;
 
 def disconnect():
     """Without a terminal, a lost connection changes the parent and breaks the pipes. It sends no
-    signal, but the end of the logind session does."""
+    signal, but those for the logind session still arrive."""
     (WORK / "orphan").write_text(ORPHAN)
     for node in ("node1", "node2"):
         client = begin(f"cd {WORK}; echo $XDG_SESSION_ID >session; exec perl orphan {node}")
@@ -307,7 +307,7 @@ def disconnect():
         eventually(f"the command to notice on {node}", (WORK / node).is_symlink)
         same(os.readlink(WORK / node), "1 Broken pipe")
         assert processes("perl orphan"), "the command has not survived"
-        sh(f"loginctl terminate-session $(cat {WORK}/session)")
+        sh(f"loginctl kill-session $(cat {WORK}/session)")
         eventually("the end of the session", lambda: not processes("perl orphan"))
 
 
