@@ -261,5 +261,6 @@ void kpi_interface_filter_free(struct kpi_interface_filter *filter);
 #include "kpi_socket.h"
 #include "kpi_address.h"
 #include "kpi_job_control.h"
+#include "kpi_uncached.h"
 
 #endif

@@ -23,7 +23,7 @@ use sched_migrate::policy::learned::Thresholds;
 
 use super::{
     dump::outgoing::OUTGOING,
-    guard::{displaced, relatives},
+    guard::{displaced, kill},
     migrate::{
         admission, relocation,
         start::{check_movable, start_if_movable, Blocked},
@@ -85,7 +85,7 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::EXEC_GO, "exec_go", None, images::exec_go),
     Ioctl::new(uapi::BODY_STATE, "body_state", ADMIN, body_state),
     Ioctl::new(uapi::SHOW_CPU_TIME, "show_cpu_time", ADMIN, show_cpu_time),
-    Ioctl::new(uapi::KILL, "kill", ADMIN, relatives::kill_ioctl),
+    Ioctl::new(uapi::KILL, "kill", ADMIN, kill::kill_ioctl),
     Ioctl::new(uapi::PROC_COUNTS, "proc_counts", ADMIN, proc_counts),
     Ioctl::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
     Ioctl::new(admission_uapi::ADMISSION_SET, "admission_set", ADMIN, admission::set),
@@ -128,6 +128,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         place_from_ns: 0,
         relocation: if is_arriving { Relocation::Arriving } else { Relocation::Idle },
         first_listed_ns: None,
+        tick_offset_ns: None,
         history: Default::default(),
         targets: Default::default(),
         on_guest_exit: remote_fd::revoke_sockets,
@@ -207,10 +208,10 @@ fn helper_set(_file: &OpenFile, arg: u64) -> Result<u64> {
     Ok(0)
 }
 
-fn cause_of(number: u32, user: u32) -> Result<Cause> {
+fn cause_of(number: u32, user: u32, target: Option<netproto::Slot>) -> Result<Cause> {
     match number {
-        uapi::CAUSE_ASKED => Ok(Cause::Requested { by: user }),
-        uapi::CAUSE_BALANCING => Ok(Cause::Balancing { owner: user }),
+        uapi::CAUSE_ASKED => Ok(Cause::Requested { by: user, target }),
+        uapi::CAUSE_BALANCING => Ok(Cause::Balancing { owner: user, target }),
         uapi::CAUSE_RELOCATION => Ok(Cause::Relocation { by: user }),
         _ => Err(Errno::EINVAL),
     }
@@ -220,7 +221,7 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Migrate = read_arg(arg)?;
     let process = process_of(call.job, call.pid)?;
     let target = slot_of(call.target)?;
-    let cause = cause_of(call.cause, call.requester)?;
+    let cause = cause_of(call.cause, call.requester, Some(target))?;
     let until_ns = match call.timeout_ms {
         0 => u64::MAX,
         given => clock::now_ns().saturating_add(u64::from(given) * 1_000_000),
@@ -234,7 +235,7 @@ fn migrate(_file: &OpenFile, arg: u64) -> Result<u64> {
 fn explain(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Explain = read_arg(arg)?;
     let process = process_of(call.job, call.pid)?;
-    let cause = cause_of(call.cause, call.requester)?;
+    let cause = cause_of(call.cause, call.requester, None)?;
     call.why = build_reply(&call.why, check_movable(runtime::get()?, process, cause).err())?;
     uaccess::write(arg, &call).map(|()| 0)
 }

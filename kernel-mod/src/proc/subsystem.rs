@@ -19,7 +19,7 @@ use super::{
     driver::{self, counters, MIGRATE, SURROGATE},
     dump::outgoing::{self, OUTGOING},
     exec, file_hooks,
-    guard::{displaced, Guard},
+    guard::{displaced, uncached, Guard},
     ioctl,
     migrate::{exclusion, homeward::pending},
     placement::{capacity, learn, listed},
@@ -90,9 +90,11 @@ fn load() -> Result {
     displaced::load()?;
     let proc = runtime::global().set(Runtime::new(job::tables()?)?)?;
     file_hooks::register()?;
+    kapi::fs::sysview::set_policy(&super::guard::kernel_files::KernelFiles)?;
     let hooks = HOOKS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
     let hook = exits::Hook::new(&proc.wake)?;
     let thread = KThread::spawn(c"holon-proc", move || driver::run(proc))?;
+    uncached::register();
     let guard = Some(syscall_guard::Installed::new(&Guard)?);
     let format = Some(Format::new(&LOADER)?);
     *hooks.lock() =

@@ -46,7 +46,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (11, 0xc6e3_3198_02d8_b732),
+            (11, 0xd388_c676_5721_a0a7),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -12,7 +12,7 @@ mod image;
 mod kind;
 pub mod migrate;
 pub mod page;
-mod process;
+pub mod process;
 pub mod rswap;
 pub mod socket;
 pub mod space;

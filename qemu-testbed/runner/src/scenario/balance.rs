@@ -1,73 +1,45 @@
 //! Scenarios for load balancing: processes move without a request, and do not notice.
 
+mod cost;
 pub(super) mod desktop;
 pub(super) mod everyday;
 pub(super) mod files;
+mod forwarded;
 pub(super) mod intercepted;
+mod kernel_files;
 pub(super) mod learned;
 pub(super) mod login;
+mod pools;
 pub(super) mod ps;
+mod requests;
 
 use std::collections::BTreeSet;
 
 use anyhow::{ensure, Context, Result};
 
 use crate::place;
-use crate::support::balancer::{forget_failures, timescale};
+use crate::support::balancer::forget_failures;
 use crate::support::cluster::{as_user, eventually, Cluster, Process, SOON};
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, quick, Scenario};
+use crate::support::scripts::play;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("balance-guard", guard),
+    quick("balance-guard", |cluster| play(cluster, "balance/guard.py")).packaged(),
+    long("balance-kernel-files", kernel_files::run).packaged(),
+    long("balance-forwarded", forwarded::run).packaged(),
+    quick("balance-semaphores", pools::semaphores).packaged(),
+    long("balance-pools", pools::multiprocessing).packaged(),
+    long("balance-executors", pools::executors).packaged(),
+    long("balance-pool-libraries", pools::libraries).packaged(),
+    long("balance-cost", cost::run).packaged(),
+    long("balance-requests", requests::run).packaged(),
+    long("balance-waiter-killed", pools::node_killed).packaged(),
     quick("balance-spread", spread),
     long("balance-holds", holds),
-    long("balance-epoll-stays", epoll_stays),
     long("balance-memory", memory),
     long("balance-node-killed", node_killed),
 ];
-
-/// Each kind of call gives the home's result, and takes the process home only if it must.
-fn guard(cluster: &mut Cluster) -> Result<()> {
-    let script = place::repo().join("qemu-testbed/scenario/balance/guard.py");
-    cluster.push(1, &script, "/var/tmp/guard.py")?;
-    for node in [1, 2] {
-        let server =
-            format!("socat TCP-LISTEN:7411,bind=127.0.0.1,fork,reuseaddr 'EXEC:echo {node}'");
-        cluster.sh(node, &format!("systemd-run --collect -p Type=exec -u greeter {server}"))?;
-    }
-    let result = guarded_calls(cluster);
-    [1, 2].iter().try_for_each(|node| cluster.sh(*node, "systemctl stop greeter").map(drop))?;
-    result
-}
-
-fn guarded_calls(cluster: &Cluster) -> Result<()> {
-    let script = format!("python3 -S /var/tmp/guard.py {}; :", timescale(cluster)?);
-    let job = Resting::start_with(cluster, "--balance", &script)?;
-    let id = cluster.find(1, job.job, "python3")?;
-    let (mut said, mut node) = (job.says(":", "ready0:")?, "node1".to_owned());
-    for number in 0.. {
-        let announcement = said.lines().last().unwrap_or_default().to_owned();
-        let [_, case, expected] = announcement.split(' ').collect::<Vec<_>>()[..] else { break };
-        if node == "node1" {
-            cluster.sh(1, &format!("clusterctl migrate {id} --to node2"))?;
-        }
-        said = job.says(&format!(":>go{number}"), &format!("ready{}:", number + 1))?;
-        node = cluster.alive(1, &id)?.node;
-        if node != expected {
-            let events = cluster.sh(1, "clusterctl events | tail -n 5")?;
-            anyhow::bail!("after the case {case} it runs on {node}:\n{events}");
-        }
-    }
-    let events = cluster.events(1)?;
-    for (kind, reason) in [("needs-home", "network: socket"), ("home-refused", "node-file: openat")]
-    {
-        let is_reported =
-            events.iter().any(|it| it.kind == kind && it.reason.as_deref() == Some(reason));
-        ensure!(is_reported, "there is no event {kind} for {reason}");
-    }
-    job.finish().map(drop)
-}
 
 /// Four tasks under `xargs` on a node with two CPUs. Each computes until `go` or `goN` exists.
 const BATCH: &str = "echo ready; seq 4 | xargs -P 4 -n 1 dash -c \
@@ -151,30 +123,6 @@ fn holds(cluster: &mut Cluster) -> Result<()> {
 
     let job = Resting::start_with(cluster, "--no-balance", BATCH)?;
     all_stay(cluster, &four_tasks(cluster, &job)?, "null")?;
-    job.finish().map(drop)
-}
-
-/// Four processes that compute until `go` exists. Each has an epoll instance of its own.
-const POLLERS: &str = "python3 -S -c 'import os, select
-os.fork(), os.fork()
-with select.epoll():
-    print(\"ready\", flush=True)
-    while not os.path.exists(\"go\"): sum(range(99999))'; echo ok";
-
-/// The balancer leaves a process alone if a move could interrupt its `epoll_wait`.
-fn epoll_stays(cluster: &mut Cluster) -> Result<()> {
-    forget_failures(cluster)?;
-    let job = Resting::start_with(cluster, "--balance", POLLERS)?;
-    let is_refused = |it: &Process| -> Result<bool> {
-        Ok(cluster.json(1, &format!("explain {}", it.id))?["balance"]["name"] == "refused")
-    };
-    let refused = eventually("the balancer to be refused", SOON * 2, || {
-        let mut all = cluster.processes(1)?;
-        all.retain(|it| it.job == job.job && it.command.starts_with("python3"));
-        ensure!(all.iter().all(|it| it.node == "node1"), "a process with epoll has left");
-        Ok(all.into_iter().find(|it| is_refused(it).unwrap_or(false)))
-    })?;
-    cluster.sh(1, &format!("clusterctl migrate {} --to node2", refused.id))?;
     job.finish().map(drop)
 }
 

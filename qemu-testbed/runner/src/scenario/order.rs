@@ -91,7 +91,7 @@ const ORDER: &[&[Scenario]] = &[
     ],
     tree::ALL,
     everyday::ALL,
-    &[long("balance-everyday", balance::everyday::all)],
+    &[long("balance-everyday", balance::everyday::all).packaged()],
     threads::ALL,
     same::ALL,
     &[
