@@ -160,7 +160,7 @@ fn unknown_calls_take_only_a_balanced_job_home() {
 
 #[test]
 fn the_calls_of_ordinary_programs_stay() {
-    let calls: [(_, &[u64]); 14] = [
+    let calls: [(_, &[u64]); 13] = [
         ("socket", &[2, 1]),
         ("connect", &[PIPE]),
         ("socketpair", &[1, 1]),
@@ -168,7 +168,6 @@ fn the_calls_of_ordinary_programs_stay() {
         ("eventfd2", &[]),
         ("timerfd_create", &[1]),
         ("signalfd4", &[]),
-        ("pidfd_open", &[21]),
         ("flock", &[FILE, 2]),
         ("mmap", &[0, 4096, 3, 1, FILE]),
         ("read", &[TERMINAL]),
@@ -179,6 +178,13 @@ fn the_calls_of_ordinary_programs_stay() {
     for (name, args) in calls {
         assert_eq!(in_any_job(name, args, &[]), Local, "{name}");
     }
+}
+
+#[test]
+fn a_pidfd_of_a_local_process_needs_no_return_to_a_current_home() {
+    assert!(matches!(in_any_job("pidfd_open", &[21], &[]), Verdict::Forward(_)));
+    let older = Fake { home_forwards: false, ..MOVED };
+    assert_eq!(check(&syscall("pidfd_open", &[21]), &older), Verdict::PreferHome(Cause::Pins));
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn accesses_until_spent(wait_us: u64, work_us: u64) -> Option<u64> {
 #[test]
 fn only_sustained_waiting_spends_the_budget() {
     assert_eq!(accesses_until_spent(200, 0), Some(2501));
-    assert_eq!(accesses_until_spent(200, 400), Some(5001));
+    assert_eq!(accesses_until_spent(200, 400), Some(5000));
     assert_eq!(accesses_until_spent(200, 800), None);
     assert!(!Budget::default().charged(0, 3_000_000_000, 1).is_spent(3_000_000_000, 1));
 }

@@ -23,6 +23,7 @@ use crate::support::cluster::{as_user, eventually, Cluster, Process, SOON};
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
+use crate::support::tasks::{four_tasks, number_of, tasks};
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("balance-guard", |cluster| play(cluster, "balance/guard.py")).packaged(),
@@ -46,16 +47,6 @@ const BATCH: &str = "echo ready; seq 4 | xargs -P 4 -n 1 dash -c \
     'until [ -e go -o -e go$0 ]; do i=0; while [ $i -lt 9999 ]; do i=$((i+1)); done; done; \
     echo task $0' | sort; echo ok";
 
-fn tasks(cluster: &Cluster, job: &Resting<'_>) -> Result<Vec<Process>> {
-    let mut all = cluster.processes(1)?;
-    all.retain(|it| it.job == job.job && it.command.starts_with("dash"));
-    Ok(all)
-}
-
-fn four_tasks(cluster: &Cluster, job: &Resting<'_>) -> Result<Vec<Process>> {
-    eventually("four tasks", SOON, || Ok(Some(tasks(cluster, job)?).filter(|it| it.len() == 4)))
-}
-
 /// Waits until the home has no more tasks than CPUs, and returns the others.
 fn guests(cluster: &Cluster, job: &Resting<'_>) -> Result<Vec<Process>> {
     let waited = eventually("two tasks to leave node1", SOON * 2, || {
@@ -64,10 +55,6 @@ fn guests(cluster: &Cluster, job: &Resting<'_>) -> Result<Vec<Process>> {
         Ok(Some(all).filter(|away| away.len() >= 2))
     });
     waited.with_context(|| cluster.sh(1, "clusterctl balance").unwrap_or_default())
-}
-
-fn number_of(task: &Process) -> &str {
-    task.command.rsplit(' ').next().unwrap_or_default()
 }
 
 /// The tasks spread while `xargs` stays, the last one returns to its idle home, and the output is

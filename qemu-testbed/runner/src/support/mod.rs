@@ -27,4 +27,5 @@ pub(crate) mod scripts;
 pub(crate) mod servers;
 pub(crate) mod soak;
 pub(crate) mod swap;
+pub(crate) mod tasks;
 pub(crate) mod upgrades;

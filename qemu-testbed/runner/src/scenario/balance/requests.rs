@@ -2,10 +2,10 @@
 
 use anyhow::{ensure, Context, Result};
 
-use super::{four_tasks, number_of, tasks};
 use crate::support::balancer::forget_failures;
 use crate::support::cluster::{eventually, Cluster, Process, SOON};
 use crate::support::resting::Resting;
+use crate::support::tasks::{four_tasks, number_of, tasks};
 
 /// Four tasks that compute until `rest` exists. Task N makes a call that needs the home when it
 /// finds the file `callN`.
