@@ -5,6 +5,7 @@ It prints "readyN", and continues when the file goN exists. The last stop is the
 
 import errno
 import os
+import shutil
 import socket
 import subprocess
 import threading
@@ -102,6 +103,7 @@ def observe() -> dict[str, object]:
         "thread's stat": lambda: text("/proc/thread-self/stat").split()[3:8],
         "child's stat": lambda: subprocess.check_output(["cat", "/proc/self/stat"]).split()[3:8],
         "status": lambda: lines("/proc/self/status", "PPid", "NSpgid", "NSsid", "Threads"),
+        "sendfile": lambda: lines(shutil.copyfile("/proc/self/status", "copy"), "PPid"),
         "meminfo": lambda: lines("/proc/meminfo", "MemTotal"),
         "cpuinfo": lambda: lines("/proc/cpuinfo", "processor", "bogomips"),
         "figures": lambda: [len(text(f"/proc/{it}").split()) for it in ("loadavg", "uptime")],

@@ -120,6 +120,9 @@ static ssize_t sysview_read_iter(struct kiocb *iocb, struct iov_iter *to)
 
 	if (!iov_iter_count(to))
 		return 0;
+	/* These cannot be spliced, and programs fall back to read() only if no byte was copied. */
+	if (seq && !user_backed_iter(to))
+		return -EINVAL;
 	if (seq && (!iocb->ki_pos || iocb->ki_pos != READ_ONCE(seq->read_pos)))
 		return sysview_read_rewritten(iocb, to);
 	if (open->real->f_op->read_iter)
