@@ -140,6 +140,8 @@ impl<'a> RequestContext<'a> {
         }
         match (op, self.open()) {
             (Op::RENEW | Op::BARRIER | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
+            // These fill holes, for which root would be exempt from the quota of a tmpfs.
+            (Op::MEMORY | Op::FUTEX, Ok(open)) => self.worker.act_as_opener(&open.file),
             (Op::UNCACHE | Op::MEMORY | Op::FUTEX | Op::WRITERS, _) => {}
             (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.header.uid == NO_USER => {
                 self.worker.act_as_opener(&open.file);
