@@ -3,6 +3,7 @@
 It prints "readyN", and continues when the file goN exists. The last stop is the home again.
 """
 
+import ctypes
 import errno
 import os
 import shutil
@@ -15,6 +16,7 @@ from functools import partial
 from pathlib import Path
 
 STOPS = 3
+PR_SET_DUMPABLE = 4
 PID, PARENT = os.getpid(), os.getppid()
 SHM = f"/dev/shm/kernel-files-{PID}"
 HERE = Path.cwd()
@@ -156,7 +158,36 @@ def move_with_open_files(stop: int) -> None:
         os.close(it)
 
 
+def expect_to_stay(what: str, prepare: Callable[[], object]) -> None:
+    """A child that has called `prepare` is refused a move because of a file in /proc."""
+    job = text("/proc/self/cgroup").split("holon-job-")[1].split(".")[0]
+    (prepared, report), (released, release) = os.pipe(), os.pipe()
+    if not (child := os.fork()):
+        os.close(release)
+        prepare()
+        os.close(report)
+        os.read(released, 1)
+        outcome(os.wait)
+        os._exit(0)
+    os.close(report)
+    os.read(prepared, 1)
+    said = subprocess.getoutput(f"clusterctl migrate {job}.{child} --to node2")
+    expect(what, "outside-view" in said or said, True)
+    for it in (prepared, released, release):
+        os.close(it)
+    os.waitpid(child, 0)
+
+
+def share_protected_file() -> None:
+    os.open("/proc/self/maps", os.O_RDONLY)
+    if os.fork():
+        ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 0)
+
+
 def main() -> None:
+    with open("/proc/self/limits"):
+        expect_to_stay("shared position", lambda: None)
+    expect_to_stay("shared rights", share_protected_file)
     threading.Thread(target=threading.Event().wait, daemon=True).start()
     os.mkdir(SHM)
     os.symlink(SHM, "link-to-shm")

@@ -88,7 +88,8 @@ fn is_named(file: &FileRef, info: &FileInfo, name: &[u8]) -> bool {
 
 /// If the file is an object that moves only with all of its users, the blocker for sharing it.
 pub(crate) fn blocker_if_shared(file: &FileRef, info: &FileInfo) -> Option<Fact> {
-    kind_of(file, info).map(|kind| kind.shared)
+    let of_kernel = || kernel_file::needs_all_users(file, info).then_some(Fact::NodeLocalFile);
+    kind_of(file, info).map(|kind| kind.shared).or_else(of_kernel)
 }
 
 /// Whether the target creates the file anew, provided that the tree can move at all.
@@ -120,6 +121,9 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         }
         if let Some(fact) = sigio::blocker(tree, &fd.file, &info) {
             obstacles.add(fact.about(Object::Descriptor(fd.fd)));
+        }
+        if kernel_file::must_stay(Holder { member, tree }, &fd.file, &info) {
+            obstacles.add(Fact::NodeLocalFile.about(Object::Descriptor(fd.fd)));
         }
         // An inotify instance stays where it is, and a process returns there to change it.
         if fd.file.is_inotify() && (tree.lacks_forwarding || !tree.is_at_home) {

@@ -16,8 +16,8 @@ use kapi::{
 use netproto::Slot;
 use sched_migrate::guard::paths;
 
-use super::{handle, path};
-use crate::{job, net};
+use super::{handle, path, Holder, O_PATH};
+use crate::{job, net, proc::types::tree::Member};
 
 /// The last cluster version whose images cannot describe such a file.
 const VERSION_WITHOUT: u32 = 8;
@@ -52,6 +52,37 @@ pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
         && !sysview::is_gone(file)
         && is_wanted()
         && file.path().is_ok_and(|path| paths::can_reopen(&path, writes))
+}
+
+/// Whether a process that stays behind would no longer share the file's position. A file of the
+/// view is exempt, because it must not prevent a return home.
+#[inline(never)]
+pub(super) fn needs_all_users(file: &FileRef, info: &FileInfo) -> bool {
+    let has_position = info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH == 0;
+    has_position && !is_in_view(info) && applies_to(file, info)
+}
+
+/// Whether the file's other users keep a tree at home.
+#[inline(never)]
+pub(super) fn must_stay(holder: Holder<'_>, file: &FileRef, info: &FileInfo) -> bool {
+    holder.tree.is_at_home
+        && needs_all_users(file, info)
+        && (holder.tree.is_used_outside(file) || would_lend_rights(holder, file))
+}
+
+/// procfs checks many rights only at the open, which the first holder repeats. If that has executed
+/// a set-ID program since, the others could read that program's `maps` or `environ`.
+fn would_lend_rights(Holder { member, tree }: Holder<'_>, file: &FileRef) -> bool {
+    let rights = |it: &Member| {
+        let facts = &it.snapshot.outline.facts;
+        (facts.euid, facts.fsuid, facts.egid, facts.fsgid, facts.cap_effective)
+    };
+    let is_dumpable = member.snapshot.outline.facts.dumpable == 1;
+    let others = tree.all.iter().filter(|it| it.process != member.process);
+    others
+        .filter(|it| !is_dumpable || rights(it) != rights(member))
+        .flat_map(|it| &it.snapshot.outline.fds)
+        .any(|fd| fd.file.identity() == file.identity())
 }
 
 /// A file that is partly read must continue with the same text, or a line would be torn.
