@@ -6,6 +6,7 @@ It prints "readyN", and continues when the file goN exists. The last stop is the
 import ctypes
 import errno
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -65,7 +66,8 @@ PATH_CALLS: list[Callable[[str], object]] = [
 
 
 def text(path: str) -> str:
-    return Path(path).read_text()
+    # The home formats this option of autofs mounts outside the job's PID namespace.
+    return re.sub(r",pgrp=\d+", "", Path(path).read_text())
 
 
 def lines(path: str, *starts: str) -> list[str]:
