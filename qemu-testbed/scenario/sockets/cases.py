@@ -396,6 +396,20 @@ def datagrams(s: Stage) -> None:
 
 
 @case
+def interrupted_batch_leaves_no_error(s: Stage) -> None:
+    # The kernel may leave ERESTARTSYS in a real socket too.
+    if not s.is_spread:
+        return
+    begin(s)
+    s.far("udp = socket(type=SOCK_DGRAM); udp.bind(('127.0.0.1', 0)); libc = c_library()")
+    s.far("batch = lambda count: libc.recvmmsg(udp.fileno(), (ctypes.c_long * 16)(), count, 0, 0)")
+    s.far("_ = signal.signal(signal.SIGALRM, lambda *_: None)")
+    send = "udp.sendto(b'.', udp.getsockname())"
+    s.far(f"{send}, signal.alarm(1), batch(2), {send}, batch(1)", (1, 0, 1, 1, 1))
+    s.far("_ = signal.signal(signal.SIGALRM, interrupt)")
+
+
+@case
 def network_is_the_homes(s: Stage) -> None:
     begin(s)
     address = "fcntl.ioctl(socket(), 0x8915, b'eth1'.ljust(40, b'\\0'))[20:24]"

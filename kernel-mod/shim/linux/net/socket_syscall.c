@@ -110,6 +110,24 @@ static bool syscall_sets_async(long number, const unsigned long *args, int *on)
 	       !get_user(*on, (int __user *)args[2]);
 }
 
+/*
+ * recvmmsg(2) saves the error that follows its first message in the socket, and the next call
+ * returns it. No signal is pending by then, so a restart code would reach the program.
+ */
+static void syscall_forget_interruption(unsigned int number)
+{
+	CLASS(fd, open)(number);
+	struct sock *sk;
+	int error;
+
+	if (fd_empty(open) || !holon_proxy_socket_ctx(fd_file(open)))
+		return;
+	sk = sock_from_file(fd_file(open))->sk;
+	error = READ_ONCE(sk->sk_err);
+	if (error == ERESTARTSYS || error == ERESTARTNOINTR || error == EINTR)
+		cmpxchg(&sk->sk_err, error, 0);
+}
+
 bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)
 {
 	bool gets_option, lists_interfaces;
@@ -118,6 +136,8 @@ bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)
 	void *ctx;
 	int on = 0;
 
+	if (number == __NR_recvmmsg && !in_compat_syscall())
+		syscall_forget_interruption(regs->di);
 	if ((number != __NR_socket && number != __NR_getsockopt && number != __NR_ioctl &&
 	     number != __NR_fcntl) || in_compat_syscall())
 		return false;
