@@ -31,6 +31,11 @@ enum kpi_socket_action {
 #define KPI_SOCKET_DATA_MAX (48 * 1024)
 #define KPI_SOCKET_FILES_MAX 128
 
+/* Flags in the third argument of KPI_SOCKET_RECEIVE. */
+#define KPI_SOCKET_REPEATS 1
+#define KPI_SOCKET_CHECK_LENGTH 2
+#define KPI_SOCKET_CHECK_CONTROL 4
+
 struct kpi_bytes {
 	u8 *at;
 	u32 len;

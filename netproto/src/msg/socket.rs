@@ -62,9 +62,13 @@ impl Action {
     pub const IOCTL: Self = Self(10);
     /// Arguments: `MSG_*`, and whether this continues a send. Returns the number of bytes sent.
     pub const SEND: Self = Self(11);
-    /// Arguments: `MSG_*`, the bytes that the call has received so far, and whether the proxy asks
-    /// again if it needs more. The result is the length of the message, which may exceed that of
-    /// the reply's data. The reply has `MSG_WAITALL` if the total is below `SO_RCVLOWAT`.
+    /// Arguments: `MSG_*`, the bytes that the call has received so far, and flags. The result is
+    /// the length of the message, which may exceed that of the reply's data. The reply has
+    /// `MSG_WAITALL` if the total is below `SO_RCVLOWAT`.
+    ///
+    /// Flag 1 says that the proxy asks again if it needs more. With flag 2 or 4, the request fails
+    /// with `EREMOTE` and consumes nothing if the reply would lack part of the datagram or of the
+    /// control data, respectively.
     pub const RECEIVE: Self = Self(12);
     /// Sends the data that `MSG_MORE` has held back.
     pub const FLUSH: Self = Self(13);
@@ -79,7 +83,7 @@ impl Action {
         let is_new = match self {
             Self::FLUSH | Self::SET_ATTRIBUTES => true,
             Self::BIND | Self::CONNECT | Self::SEND => third != 0,
-            Self::RECEIVE => first & MSG_PEEK != 0 && second != 0,
+            Self::RECEIVE => first & MSG_PEEK != 0 && second != 0 || third > 1,
             _ => false,
         };
         is_new.then_some(9)
@@ -255,6 +259,7 @@ mod tests {
             (Action::SET_ATTRIBUTES, [0o600, -1, -1], Some(9)),
             (Action::BIND, [0, 0, 1], Some(9)),
             (Action::RECEIVE, [2, 100, 1], Some(9)),
+            (Action::RECEIVE, [0, 0, 3], Some(9)),
             (Action::RECEIVE, [2, 0, 1], None),
             (Action::RECEIVE, [0, 100, 1], None),
             (Action::SEND, [0, 1, 0], None),

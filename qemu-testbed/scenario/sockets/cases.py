@@ -393,6 +393,11 @@ def datagrams(s: Stage) -> None:
     s.comes_back(s.far)
     s.far(f"udp.sendmsg([b'a', b'b'], control, 0, {home})", 2)
     s.home("udp.recvfrom(9)", (b"ab", far))
+    peek_offset = 42
+    s.far(f"udp.setsockopt(SOL_SOCKET, {peek_offset}, 0)")
+    s.home(f"[udp.sendto(it, {far}) for it in (b'one', b'two')]", [3, 3])
+    s.far("[udp.recv(65536, it) for it in (MSG_PEEK, MSG_PEEK, 0, 0)]", [b"one", b"two"] * 2)
+    s.comes_back(s.far)
 
 
 @case
@@ -447,7 +452,11 @@ def unix_paths_and_descriptors(s: Stage) -> None:
     s.home("os.mkfifo('fifo'); name = os.open('fifo', os.O_PATH)")
     s.home("send_fds(unix, [b'.'], [name]), os.close(name)", (1, None))
     s.far("_, got, flags, _ = recv_fds(unix, 1, 1); _ = list(map(os.close, got))")
-    s.far("len(got), flags == MSG_CTRUNC", (0, True) if s.is_spread else (1, False))
+    s.far("len(got), flags == MSG_CTRUNC", (1, False))
+    s.comes_back(s.far)
+    s.home("send_fds(unix, [b'.'], [0] * 200)", 1)
+    s.far("len(list(map(os.close, recv_fds(unix, 1, 200)[1])))", 200)
+    s.comes_back(s.far)
 
 
 @case

@@ -206,6 +206,11 @@ static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wa
 		.files_len = message->control_room ? KPI_SOCKET_FILES_MAX : 0,
 	};
 	rc = holon_proxy_call(sock, call);
+	/* A check has failed, or the holder has cluster version 8 and cannot make it. */
+	if ((rc == -EREMOTE || rc == -EOPNOTSUPP) && call->args[2] != KPI_SOCKET_REPEATS) {
+		call->args[2] = KPI_SOCKET_REPEATS;
+		rc = kapi_syscall_socket_limit(0) ?: holon_proxy_call(sock, call);
+	}
 	if (rc < 0)
 		return rc;
 	*is_last = output->files_len;
@@ -227,16 +232,17 @@ static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wa
 	return call->args[0] & MSG_TRUNC ? rc : output->data.len;
 }
 
-/* Waits for a datagram, and takes the caller home if one reply could not carry it. */
-static int proxy_check_datagram(struct socket *sock, struct kpi_socket_call *call)
+/* The limits of a reply for which the caller would return home. */
+static s32 proxy_receive_checks(struct socket *sock, size_t len, int flags, u32 control_room)
 {
-	const s32 flags = call->args[0];
-	int len;
+	s32 checks = 0;
 
-	call->args[0] |= MSG_PEEK | MSG_TRUNC;
-	len = holon_proxy_call(sock, call);
-	call->args[0] = flags;
-	return len > (int)KPI_SOCKET_DATA_MAX ? kapi_syscall_socket_limit(0) : min(len, 0);
+	if (sock->type != SOCK_STREAM && len > KPI_SOCKET_DATA_MAX)
+		checks |= KPI_SOCKET_CHECK_LENGTH;
+	if (proxy_of(sock)->family == AF_UNIX && control_room)
+		checks |= KPI_SOCKET_CHECK_CONTROL;
+	/* The holder checks by peeking, and the error queue ignores MSG_PEEK. */
+	return checks && !(flags & (MSG_ERRQUEUE | MSG_OOB)) && kpi_syscall_guarded() ? checks : 0;
 }
 
 /*
@@ -255,21 +261,15 @@ int holon_proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, int
 		return -ENOMEM;
 	message->call = (struct kpi_socket_call){
 		.action = KPI_SOCKET_RECEIVE,
-		.args = { flags, 0, true },
+		.args = { flags, 0, KPI_SOCKET_REPEATS },
 		.may_wait = !(flags & (MSG_DONTWAIT | MSG_ERRQUEUE)) &&
 			    !(sock->type == SOCK_STREAM && (flags & MSG_OOB)),
 	};
-	/* The error queue ignores MSG_PEEK. */
-	if (sock->type != SOCK_STREAM && len > KPI_SOCKET_DATA_MAX && !(flags & MSG_ERRQUEUE) &&
-	    kpi_syscall_guarded()) {
-		rc = proxy_check_datagram(sock, &message->call);
-		if (rc)
-			return rc;
-	}
 	message->control_room = 0;
 	if (msg->msg_control_is_user && msg->msg_control_user &&
 	    !(msg->msg_flags & MSG_CMSG_COMPAT))
 		message->control_room = min(msg->msg_controllen, KPI_SOCKET_CONTROL_MAX);
+	message->call.args[2] |= proxy_receive_checks(sock, len, flags, message->control_room);
 	do {
 		rc = proxy_receive_part(sock, msg, len - done, message, &is_last);
 		if (rc <= 0 || is_single)

@@ -186,8 +186,8 @@ static int socket_receive_after(struct socket *sock, struct msghdr *msg, int fla
 	return len < 0 ? len : max_t(int, len - skip, 0);
 }
 
-int holon_socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 __user *scratch,
-			 struct kpi_socket_parts *output)
+static int socket_receive_once(struct socket *sock, struct kpi_socket_call *call,
+			       u8 __user *scratch, struct kpi_socket_parts *output)
 {
 	const bool is_stream = sock->type == SOCK_STREAM, is_unix = sock->sk->sk_family == AF_UNIX;
 	const u32 room = call->output.control.len, done = call->args[1];
@@ -233,4 +233,62 @@ int holon_socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 _
 	    (socket_waits_for_proxy(sock, call) ? call->args[0] & MSG_WAITALL : done && !len))
 		return -EAGAIN;
 	return len;
+}
+
+/* As pass() in remote_fd/socket/rights.rs decides. */
+static noinline bool socket_can_pass(struct kpi_file *file)
+{
+	struct kpi_tfile_info traits;
+	struct kpi_file_info info;
+
+	kpi_file_info(file, &info);
+	kpi_tfile_info(file, &traits);
+	return info.can_serve && !traits.by_program;
+}
+
+/* Peeks at what the call would receive. Returns its length, or -EREMOTE if a check fails. */
+static noinline int socket_check_next(struct socket *sock, const struct kpi_socket_call *call,
+				      u8 __user *scratch, struct kpi_socket_parts *output)
+{
+	struct kpi_socket_call peek = *call;
+	bool is_whole = true;
+	int len;
+
+	/* The peek would see a later message, and advance the program's offset. */
+	if (READ_ONCE(sock->sk->sk_peek_off) >= 0)
+		return -EREMOTE;
+	if (!(call->args[0] & MSG_PEEK))
+		peek.args[1] = 0;
+	peek.args[0] |= MSG_PEEK;
+	len = socket_receive_once(sock, &peek, scratch, output);
+	if (call->args[2] & KPI_SOCKET_CHECK_LENGTH)
+		is_whole &= !(peek.result_flags & MSG_TRUNC);
+	if (call->args[2] & KPI_SOCKET_CHECK_CONTROL)
+		is_whole &= !(peek.result_flags & MSG_CTRUNC);
+	while (output->files_len) {
+		struct kpi_file *file = output->files[--output->files_len];
+
+		/* The owner of the array releases every entry that is not NULL. */
+		output->files[output->files_len] = NULL;
+		is_whole &= socket_can_pass(file);
+		kpi_file_put(file);
+	}
+	output->name.len = output->control.len = output->data.len = 0;
+	return is_whole ? len : -EREMOTE;
+}
+
+int holon_socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 __user *scratch,
+			 struct kpi_socket_parts *output)
+{
+	if ((call->args[2] & (KPI_SOCKET_CHECK_LENGTH | KPI_SOCKET_CHECK_CONTROL)) &&
+	    !socket_error_is_later(sock, call)) {
+		const int len = socket_check_next(sock, call, scratch, output);
+
+		if (len < 0)
+			return len;
+		/* Data that has arrived since the peek may bring descriptors. */
+		if (len && sock->type == SOCK_STREAM)
+			call->output.data.len = min_t(u32, call->output.data.len, len);
+	}
+	return socket_receive_once(sock, call, scratch, output);
 }
