@@ -204,6 +204,21 @@ def splices_neither_cork_nor_block(s: Stage) -> None:
 
 
 @case
+def sends_that_need_the_home(s: Stage) -> None:
+    connect(s)
+    connect_unix(s)
+    s.home("put('data', b'mapped')", 6)
+    s.far("with open('data') as file: send_fds(unix, [b'.'], [file.fileno()])")
+    s.home("got, = recv_fds(unix, 1, 1)[1]")
+    s.home("mapped(got) == crc32(b'mapped'), os.close(got)", (True, None))
+    so_zerocopy, msg_zerocopy = 60, 0x4000000
+    s.far(f"tcp.setsockopt(SOL_SOCKET, {so_zerocopy}, 1)")
+    s.comes_back(s.far)
+    s.far(f"tcp.send(b'.', {msg_zerocopy})", 1)
+    s.comes_back(s.far)
+
+
+@case
 def long_peeks(s: Stage) -> None:
     connect(s)
     connect_unix(s)

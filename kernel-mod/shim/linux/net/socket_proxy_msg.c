@@ -87,6 +87,10 @@ static int proxy_take_control(struct socket *sock, struct msghdr *msg,
 			if (!file)
 				return -EBADF;
 			input->files[input->files_len++] = (struct kpi_file *)file;
+			/* A receiver could neither map nor lock a file that this node holds. */
+			if (S_ISREG(file_inode(file)->i_mode) &&
+			    !kpi_proxy_ctx((struct kpi_file *)file) && kapi_syscall_socket_limit(0))
+				return -ERESTARTNOINTR;
 		}
 	}
 	return 0;
@@ -142,8 +146,9 @@ int holon_proxy_sendmsg(struct socket *sock, struct msghdr *msg, size_t len)
 	else if (msg->msg_controllen)
 		input->control = (struct kpi_bytes){ msg->msg_control, msg->msg_controllen };
 	rc = rc ?: proxy_send_parts(sock, msg, message);
-	/* Some kinds of file cannot be passed to another node. */
-	if (rc == -EOPNOTSUPP && input->files_len)
+	/* Some kinds of file cannot be passed to another node, and the holder refuses zero-copy. */
+	if ((rc == -EOPNOTSUPP && input->files_len) ||
+	    (rc == -ENOBUFS && (msg->msg_flags & MSG_ZEROCOPY)))
 		rc = kapi_syscall_socket_limit(rc);
 	proxy_put_files(input);
 	if (rc == -EPIPE && sock->type == SOCK_STREAM && !(msg->msg_flags & MSG_NOSIGNAL))
