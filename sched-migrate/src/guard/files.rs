@@ -43,6 +43,8 @@ pub enum Request {
     Sendfile,
     /// `copy_file_range`.
     CopyRange,
+    /// A record lock that is relative to the position or the size of a remote file. It fails.
+    RelativeLock,
 }
 
 /// The type of a file, on whichever node it is.
@@ -113,7 +115,7 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         | Call::ftruncate
         | Call::fallocate => Local,
         Call::ioctl => ioctl(first, second, caller),
-        Call::fcntl => fcntl(first, second, caller),
+        Call::fcntl => fcntl(first, second, args[2], caller),
         Call::flock => lock(first, caller),
         // An instance that has stayed at home can be read from anywhere, but changed only there.
         Call::inotify_add_watch | Call::inotify_rm_watch => match caller.file(first) {
@@ -179,6 +181,21 @@ fn lock(fd: u32, caller: &dyn Caller) -> Verdict {
     }
 }
 
+/// The kernel would resolve `SEEK_CUR` and `SEEK_END` by the proxy, which has no position or size.
+fn record_lock(fd: u32, address: u64, caller: &dyn Caller) -> Verdict {
+    let mut type_and_whence = [0; 4];
+    let is_relative = caller.file(fd) == FileClass::RemoteRegular
+        && caller.read(address, &mut type_and_whence)
+        && matches!(type_and_whence, [_, _, 1 | 2, 0]);
+    if !is_relative {
+        lock(fd, caller)
+    } else if caller.is_balanced() {
+        Home(Cause::FileOperation)
+    } else {
+        forward(Request::RelativeLock)
+    }
+}
+
 fn ioctl(fd: u32, request: u32, caller: &dyn Caller) -> Verdict {
     const TCGETS: u32 = 0x5401;
     const TIOCGPGRP: u32 = 0x540f;
@@ -221,7 +238,7 @@ fn reflink(fs_type: Option<u64>) -> Verdict {
     }
 }
 
-fn fcntl(fd: u32, command: u32, caller: &dyn Caller) -> Verdict {
+fn fcntl(fd: u32, command: u32, arg: u64, caller: &dyn Caller) -> Verdict {
     const DUPFD: u32 = 0;
     const SETFD: u32 = 2;
     const GETFL: u32 = 3;
@@ -245,7 +262,7 @@ fn fcntl(fd: u32, command: u32, caller: &dyn Caller) -> Verdict {
         SETFL => status_flags(fd, Request::SetFlags, caller),
         GETPIPE_SZ => pipe_size(fd, Request::GetPipeSize, caller),
         SETPIPE_SZ => pipe_size(fd, Request::SetPipeSize, caller),
-        GETLK..=SETLKW | OFD_GETLK..=OFD_SETLKW => lock(fd, caller),
+        GETLK..=SETLKW | OFD_GETLK..=OFD_SETLKW => record_lock(fd, arg, caller),
         _ if caller.file(fd) == FileClass::Local => match (command, type_of(fd, caller)) {
             // A socket pair moves with its owner and its signal.
             (GETOWN | GETSIG | GETOWN_EX | GET_SEALS, _) | (_, None | Some(FileType::Socket)) => {

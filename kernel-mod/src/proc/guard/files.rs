@@ -64,6 +64,7 @@ fn execute(request: Request, args: [u64; 6]) -> Result<u64> {
         Request::GetPipeSize => remote(&file()?)?.control(Control::PIPE_SIZE.0, 0, &mut []),
         Request::SetPipeSize => resize_pipe(&file()?, third as u32),
         Request::Unread => uaccess::write(third, &unread(&file()?)?).map(|()| 0),
+        Request::RelativeLock => Err(Errno::ENOLCK),
         Request::Statfs => control::statfs(first, second).map(|()| 0),
         Request::Fstatfs => control::fstatfs(first as u32, second).map(|()| 0),
         Request::Writev => file()?.write_gathered(second, third as u32).map(|len| len as u64),

@@ -82,6 +82,15 @@ fn rare_calls_take_only_a_balanced_job_home() {
 }
 
 #[test]
+fn a_proxy_takes_only_locks_with_an_absolute_range() {
+    let (call, memory) = (syscall("fcntl", &[LOG, 6, 0]), &[1, 0, 1, 0]);
+    assert_eq!(check(&call, &Fake { memory, ..MOVED }), Home(Cause::FileOperation));
+    assert_eq!(check(&call, &Fake { memory, ..UNBALANCED }), forward(Request::RelativeLock));
+    assert_eq!(in_any_job("fcntl", &[LOG, 6, 0], &[1, 0, 0, 0]), Local);
+    assert_eq!(in_any_job("fcntl", &[FILE, 6, 0], memory), Local);
+}
+
+#[test]
 fn an_old_home_gets_no_new_requests() {
     let old = |name, args: &[u64]| check(&syscall(name, args), &OLD_HOME);
     assert_eq!(old("fcntl", &[PIPE, 3]), Local);
