@@ -273,6 +273,10 @@ impl Transfer {
     /// Transfers a chunk of a stream.
     fn pass_on(&mut self, buffer: &mut [u8]) -> Result<usize> {
         let Self { from, to, .. } = self;
+        // Programs fall back to `read` and `write` after `EINVAL`, and must still find the data.
+        if proxy::operations_of(&to.file).is_none() {
+            to.file.write_now(&[], to.at)?;
+        }
         loop {
             let room = to.wait_for_room()?.min(buffer.len());
             match from.file.read_now(&mut buffer[..room], from.at) {

@@ -185,6 +185,14 @@ class Shared:
                 outcome(os.splice, self.reader, null, 9, 0),
                 outcome(os.splice, self.source, self.log, 9))
 
+    def probe_refused_splice(self) -> object:
+        counter = os.eventfd(0)
+        os.write(self.writer, b"kept")
+        refusal = outcome(os.splice, self.reader, counter, 9)
+        os.close(counter)
+        os.write(self.writer, b".")
+        return refusal, os.read(self.reader, 9)
+
     def probe_locks(self) -> object:
         seen, folder = [], os.open(".", os.O_RDONLY)
         for name, fd, path in (("flock", self.log, "log"), ("lockf", self.log, "log"),

@@ -73,6 +73,9 @@ s64 kpi_file_transfer(struct kpi_file *f, u8 *buf, size_t len, s64 pos, bool wri
 	if (!S_ISFIFO(file_inode(file)->i_mode) &&
 	    (writes ? !file->f_op->splice_write : !file->f_op->splice_read))
 		return -EINVAL;
+	/* An empty transfer only tests for support. A socket would send it as a datagram. */
+	if (!len && !holon_is_proxy_file(file))
+		return 0;
 	init_sync_kiocb(&iocb, file);
 	iocb.ki_pos = max(pos, 0);
 	if (!S_ISREG(file_inode(file)->i_mode))
