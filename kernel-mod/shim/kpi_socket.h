@@ -57,6 +57,7 @@ struct kpi_socket_call {
 	bool may_wait;
 	bool has_sender; /* the call is made as this user and group */
 	u32 sender_uid, sender_gid;
+	u32 caller_pid; /* on the holder: the caller's PID in its job, or 0 */
 	u32 result_flags; /* MSG_* of a received message */
 	struct kpi_bytes cwd; /* where a relative path starts, or where a resolved one leads */
 	struct kpi_socket_parts input, output;

@@ -120,7 +120,8 @@ pub struct Fields {
     pub caps: U64,
     /// The arguments of the action.
     pub args: [I32; 3],
-    /// The `MSG_*` flags of a received message.
+    /// In a reply, the `MSG_*` flags of a received message. In a request, the caller's PID in the
+    /// job or 0, which cluster version 8 ignores.
     pub flags: U32,
     /// The most data that the reply may have.
     pub data_room: U16,

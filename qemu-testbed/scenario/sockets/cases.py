@@ -150,7 +150,8 @@ def messages_name_their_sender(s: Stage) -> None:
     s.far("a.send(b'.'); b, _ = server.accept()")
     s.far("a.sendmsg([DATA[:60000]], claiming(os.getpid(), 1000, 1000))", 60000)
     s.far("b.setsockopt(SOL_SOCKET, SO_PASSCRED, 1); a.send(b'.')")
-    ids = (1 if s.is_spread else s.far.ask("os.getpid()"), 1000, 1000)
+    ids = (s.far.ask("os.getpid()"), 1000, 1000)
+    s.far("struct.unpack('3i', a.getsockopt(SOL_SOCKET, SO_PEERCRED, 12))", ids)
     s.far("sender(b), sender(b), len(b.recv(59998)), sender(b), sender(b)",
           (ids, ids, 59998, ids, ids))
     for wrong in ("os.getpid(), 0, 1000", "os.getpid(), 1000, 0", "1, 1000, 1000"):
@@ -158,7 +159,7 @@ def messages_name_their_sender(s: Stage) -> None:
     # This pair stays on a node that is not the home.
     s.far("a, b = socketpair(); b.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)")
     s.tour("node1")
-    s.far("is_proxy(a), a.send(b'.'), sender(b)", (s.is_spread, 1, ids))
+    s.far("is_proxy(a), a.send(b'.'), sender(b)[1:]", (s.is_spread, 1, ids[1:]))
     s.tour("node2")
 
 

@@ -43,6 +43,8 @@ pub struct Call<'a> {
     pub may_wait: bool,
     /// The user and group that a proxy's call is made as, instead of the file system IDs.
     pub sender: Option<(u32, u32)>,
+    /// In an attempt, the caller's PID in its job, or 0.
+    pub caller_pid: u32,
     /// A socket address.
     pub name: &'a [u8],
     /// Where a relative path in the name starts, or where a resolved one leads.
@@ -96,6 +98,7 @@ impl Call<'_> {
             action: self.action,
             args: self.args,
             may_wait: self.may_wait,
+            caller_pid: self.caller_pid,
             cwd: input(self.cwd),
             input: raw::kpi_socket_parts {
                 name: input(self.name),
@@ -223,6 +226,7 @@ unsafe fn serve(
             args: call.args,
             may_wait: call.may_wait,
             sender: call.has_sender.then_some((call.sender_uid, call.sender_gid)),
+            caller_pid: 0,
             name: values(input.name.at, input.name.len),
             cwd: values(call.cwd.at, call.cwd.len),
             control: values(input.control.at, input.control.len),

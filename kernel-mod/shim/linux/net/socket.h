@@ -38,6 +38,7 @@ s64 holon_socket_path_serve(struct socket *sock, const struct kpi_socket_call *c
 
 /* socket_serve.c */
 struct socket *holon_real_socket(struct file *file); /* NULL unless other nodes may use it */
+struct pid *holon_socket_caller_pid(const struct kpi_socket_call *call);
 void holon_socket_close_begin(void);
 void holon_socket_close_finish(struct file *file); /* drops the caller's reference */
 

@@ -124,6 +124,41 @@ bool kpi_socket_reveals_pid(struct kpi_file *f, const struct kpi_socket_call *ca
 	       socket_wants_credentials(unix_sk(sock->sk)->peer);
 }
 
+/*
+ * A reference to the PID of the surrogate or proxy that stands for the caller on this node, or
+ * NULL. The number comes from a peer, so it must be that of a process of the caller's job and user.
+ */
+struct pid *holon_socket_caller_pid(const struct kpi_socket_call *call)
+{
+	struct task_struct *task;
+	struct pid *pid;
+
+	if (!call->caller_pid || (current->flags & (PF_KTHREAD | PF_EXITING)))
+		return NULL;
+	guard(rcu)();
+	pid = find_vpid(call->caller_pid);
+	task = pid_task(pid, PIDTYPE_TGID);
+	return task && uid_eq(task_uid(task), current_uid()) ? get_pid(pid) : NULL;
+}
+
+/* Each client of a Unix socket copies the listener's PID for its SO_PEERCRED. */
+static int socket_listen(struct socket *sock, const struct kpi_socket_call *call)
+{
+	struct sock *sk = sock->sk;
+	const u32 limit = READ_ONCE(sock_net(sk)->core.sysctl_somaxconn);
+	const int rc = kernel_listen(sock, min_t(u32, call->args[0], limit));
+	struct pid *pid = !rc && sk->sk_family == AF_UNIX ? holon_socket_caller_pid(call) : NULL;
+
+	if (!pid)
+		return rc;
+	spin_lock(&unix_sk(sk)->lock);
+	scoped_guard(spinlock, &sk->sk_peer_lock)
+		swap(sk->sk_peer_pid, pid);
+	spin_unlock(&unix_sk(sk)->lock);
+	put_pid(pid);
+	return 0;
+}
+
 static int socket_create(const struct kpi_socket_call *call, struct kpi_socket_parts *output)
 {
 	struct socket *sock;
@@ -234,8 +269,7 @@ static s64 socket_dispatch(struct socket *sock, struct kpi_socket_call *call, u8
 	case KPI_SOCKET_CONNECT:
 		return socket_connect(sock, call);
 	case KPI_SOCKET_LISTEN:
-		return kernel_listen(sock, min_t(u32, call->args[0], READ_ONCE(
-			sock_net(sock->sk)->core.sysctl_somaxconn)));
+		return socket_listen(sock, call);
 	case KPI_SOCKET_ACCEPT:
 		return socket_accept(sock, call, output);
 	case KPI_SOCKET_NAME:

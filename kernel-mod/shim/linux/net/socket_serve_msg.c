@@ -73,6 +73,46 @@ static int socket_send_unix(struct socket *sock, struct msghdr *msg,
 	return rc;
 }
 
+/*
+ * Sends with the caller's PID in place of the init's, or returns -ESRCH. Claiming a PID takes
+ * CAP_SYS_ADMIN, which would also lift the limit on descriptors in flight.
+ */
+static noinline int socket_send_as_caller(struct socket *sock, struct msghdr *msg,
+					  const struct kpi_socket_call *call)
+{
+	struct pid *pid = holon_socket_caller_pid(call);
+	struct holon_socket_credentials claim = {
+		.ids = { 0, __kuid_val(current_uid()), __kgid_val(current_gid()) }
+	};
+	struct kpi_socket_parts input = call->input;
+	const struct cred *own;
+	struct cred *raised;
+	int rc;
+
+	if (!pid)
+		return -ESRCH;
+	put_pid(pid);
+	if (input.control.len == sizeof(claim))
+		memcpy(&claim, input.control.at, sizeof(claim));
+	else if (input.control.len)
+		return -EINVAL;
+	if (claim.ids.pid ||
+	    (input.files_len && READ_ONCE(current_user()->unix_inflight) > rlimit(RLIMIT_NOFILE)))
+		return -ESRCH;
+	raised = prepare_creds();
+	if (!raised)
+		return -ENOMEM;
+	cap_raise(raised->cap_effective, CAP_SYS_ADMIN);
+	claim.ids.pid = call->caller_pid;
+	input.control = (struct kpi_bytes){ (u8 *)&claim, sizeof(claim) };
+	own = override_creds(raised);
+	rc = socket_send_unix(sock, msg, &input);
+	put_cred(revert_creds(own));
+	msg->msg_control = NULL;
+	msg->msg_controllen = 0;
+	return rc;
+}
+
 int holon_socket_send(struct socket *sock, const struct kpi_socket_call *call)
 {
 	const struct kpi_socket_parts *input = &call->input;
@@ -94,8 +134,10 @@ int holon_socket_send(struct socket *sock, const struct kpi_socket_call *call)
 	if ((call->args[0] & MSG_ZEROCOPY) && sock_flag(sock->sk, SOCK_ZEROCOPY))
 		return -ENOBUFS;
 	iov_iter_kvec(&msg.msg_iter, ITER_SOURCE, &vec, 1, vec.iov_len);
-	if (sock->sk->sk_family == AF_UNIX)
-		return socket_send_unix(sock, &msg, input);
+	if (sock->sk->sk_family == AF_UNIX) {
+		rc = socket_send_as_caller(sock, &msg, call);
+		return rc == -ESRCH ? socket_send_unix(sock, &msg, input) : rc;
+	}
 	if (input->control.len) {
 		control = kmemdup(input->control.at, input->control.len, GFP_KERNEL);
 		if (!control)

@@ -100,6 +100,16 @@ fn acting_job(holder: Session, proxy_job: JobId, call: Call<'_>) -> JobId {
     }
 }
 
+/// The caller's PID, if it is in this job and the holder has a use for it.
+#[inline(never)]
+fn caller_pid(action: Action, job: JobId) -> Option<u32> {
+    if !matches!(action, Action::LISTEN | Action::SEND) {
+        return None;
+    }
+    let process = job::lock().ok()?.jobs.current()?.1;
+    (process.job == job).then_some(process.pid.0)
+}
+
 #[inline(never)]
 fn encode(call: Call<'_>, job: JobId, files: &[PassedFile]) -> Result<Vec<u8>> {
     let mut fields = Fields {
@@ -107,6 +117,7 @@ fn encode(call: Call<'_>, job: JobId, files: &[PassedFile]) -> Result<Vec<u8>> {
         job: job.0.into(),
         uid: NO_USER.into(),
         args: call.args.map(Into::into),
+        flags: caller_pid(Action(call.action as u16), job).unwrap_or(0).into(),
         data_room: (call.data_room as u16).into(),
         control_room: (call.control_room as u16).into(),
         ..Fields::default()

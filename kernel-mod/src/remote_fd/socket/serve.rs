@@ -78,6 +78,7 @@ impl Operation {
             args: fields.args.map(|it| it.get()),
             may_wait: self.may_wait(),
             sender: None,
+            caller_pid: fields.flags.get(),
             name,
             cwd,
             control,
