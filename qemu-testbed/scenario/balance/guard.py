@@ -14,6 +14,7 @@ STAYING = ["commands()", "relatives()", "connects(port)", "event_loop()", "locke
 RETURNING = {
     "with_state_from_away()": "ipc: mq_unlink missing",
     "in_removed_directory()": "ipc: mq_unlink missing",
+    "with_removed_directory()": "ipc: mq_unlink missing",
 }
 RETURNING_SLOWLY = {
     "with_passing_blocker()": "ipc: mq_unlink missing",

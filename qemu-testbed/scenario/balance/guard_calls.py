@@ -117,6 +117,16 @@ def in_removed_directory() -> object:
     return result
 
 
+def with_removed_directory() -> object:
+    os.mkdir("opened")
+    fd = os.open("opened", os.O_RDONLY)
+    before = os.stat(fd).st_ino
+    os.rmdir("opened")
+    result = needs_home(), os.stat(fd).st_ino == before, os.readlink(f"/proc/self/fd/{fd}")
+    os.close(fd)
+    return result
+
+
 def with_state_from_away() -> object:
     """The mapping alone keeps the lock at the end. The key is -1 on a CPU without keys."""
     key, pair = LIBC.pkey_alloc(0, 2), _socket.socketpair()
@@ -136,7 +146,7 @@ def with_state_from_away() -> object:
 def with_passing_blocker() -> object:
     """A removed directory stays open until the main thread waits for its return."""
     os.mkdir("held")
-    blocker, done = os.open("held", os.O_RDONLY), _thread.allocate_lock()
+    blocker, done = os.open("held", os.O_PATH), _thread.allocate_lock()
     os.rmdir("held")
 
     def release() -> None:

@@ -19,6 +19,7 @@ use crate::proc::types::{
 /// Collects the facts that matter for one operation.
 struct Findings<'a> {
     purpose: Purpose,
+    returns_home: bool,
     obstacles: &'a mut Obstacles,
 }
 
@@ -76,7 +77,8 @@ pub(crate) fn check_move(
     context: Context<'_>,
     obstacles: &mut Obstacles,
 ) {
-    let mut findings = Findings { purpose: Purpose::Move, obstacles };
+    let mut findings =
+        Findings { purpose: Purpose::Move, returns_home: context.tree.returns_home, obstacles };
     check_outline(&snapshot.outline, context.is_stuck, &mut findings);
     if !directory::is_carried(context.tree, context.member) {
         check_directory(&snapshot.outline, &mut findings);
@@ -109,7 +111,8 @@ pub(crate) fn reasons_at_exec(
     is_set_id: bool,
 ) -> Reasons {
     let mut obstacles = privilege.map(|fact| Obstacles::of(fact, 0)).unwrap_or_default();
-    let mut findings = Findings { purpose: Purpose::Exec, obstacles: &mut obstacles };
+    let mut findings =
+        Findings { purpose: Purpose::Exec, returns_home: is_set_id, obstacles: &mut obstacles };
     check_outline(outline, false, &mut findings);
     check_directory(outline, &mut findings);
     if !is_set_id {

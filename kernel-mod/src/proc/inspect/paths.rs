@@ -71,7 +71,8 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
             || fd.file.fifo().is_some()
             || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
-        if needs_path && !is_proxy(&fd.file) {
+        let has_handle = tree.returns_home && directory::is_removed(&fd.file);
+        if needs_path && !has_handle && !is_proxy(&fd.file) {
             check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Revalidate::Always);
         }
     }

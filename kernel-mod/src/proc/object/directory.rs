@@ -1,17 +1,22 @@
-//! A working directory that has been removed. No path leads to it, but the home still has it for
-//! the node on which the process runs, so the process can return there.
+//! A working or open directory that has been removed. No path leads to it, but the home still has
+//! it for the node on which the process runs, so the process can return there.
 
 use ckpt::object::fs::{Fs, DELETED_SUFFIX};
-use kapi::{task::current::CurrentTask, Errno, Result};
+use kapi::{fd::file_ref::FileRef, task::current::CurrentTask, Errno, Result};
 use netproto::JobId;
 
-use super::fd::path;
+use super::fd::{handle, path};
 use crate::{
     fs,
     proc::types::tree::{Member, ProcessTree},
 };
 
-/// Whether a process has such a directory, and keeps it in this move.
+/// Whether it is an open directory that only the home can take over, by its handle.
+pub(crate) fn is_removed(file: &FileRef) -> bool {
+    file.info().unlinked != 0 && handle::is_directory_of_home(file)
+}
+
+/// Whether a process has such a working directory, and keeps it in this move.
 pub(crate) fn is_carried(tree: &ProcessTree, member: &Member) -> bool {
     let cwd = &member.snapshot.outline.cwd;
     tree.returns_home

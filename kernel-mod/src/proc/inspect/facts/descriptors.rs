@@ -11,7 +11,10 @@ use sched_migrate::{
 
 use super::Findings;
 use crate::proc::{
-    object::fd::{self, dump, kernel_file, path, sigio},
+    object::{
+        directory,
+        fd::{self, dump, kernel_file, path, sigio},
+    },
     types::{file::is_proxy, process::Outline},
 };
 
@@ -21,6 +24,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
         // For a tree, see `locks::check`.
         findings.note(*object, &[(Fact::FileLock, true)]);
     }
+    let moves_home = findings.returns_home && findings.purpose == Purpose::Move;
     for fd in &outline.fds {
         let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
         if info.kind == file_ref::KIND_SOCKET && info.flags & fd::O_PATH == 0 {
@@ -31,6 +35,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
         // An exec usually shares its objects with its parent. For a tree, see `fd::check`.
         let fact = match fd::blocker_if_shared(&fd.file, &info) {
             Some(fact) => Some(fact).filter(|_| findings.purpose == Purpose::Exec),
+            None if moves_home && directory::is_removed(&fd.file) => None,
             None => unsupported(&fd.file, &info),
         };
         if let Some(fact) = fact {

@@ -18,7 +18,10 @@ use super::{
     socket, terminal, Holder, Refusal, O_PATH,
 };
 use crate::{
-    proc::types::tree::{Member, ProcessTree},
+    proc::{
+        object::directory,
+        types::tree::{Member, ProcessTree},
+    },
     remote_fd::{export_file, export_inotify, ExportedFile},
 };
 
@@ -119,8 +122,10 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
                 || kind_of(file, &info).is_some();
             let is_by_path = path::applies_to(file, &info) || *is_relocation && info.unlinked != 0;
             let may_be_polled = polls && !is_by_path && sharing.is_private(file);
-            let is_late =
-                may_be_polled || info.kind == file_ref::KIND_SOCKET || sharing.is_pinned(file);
+            let is_late = may_be_polled
+                || info.kind == file_ref::KIND_SOCKET
+                || sharing.is_pinned(file)
+                || directory::is_removed(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late
         });
         member.snapshot.outline.fds = fds;
@@ -234,7 +239,8 @@ impl<'a> Frozen<'a> {
         let is_prepared = |kind: &FileKind| prepared.files.prepared(fd.fd, kind).is_some();
         let has_handle =
             || handle::is_of_home(file, opener.is_at_home) || handle::is_directory_of_home(file);
-        if self.tree.sharing.is_pinned(file) && has_handle() {
+        let is_removed = self.tree.returns_home && directory::is_removed(file);
+        if is_removed || self.tree.sharing.is_pinned(file) && has_handle() {
             let (kind, kept) = handle::describe(file)?;
             self.exported.insert(file.identity(), Exported::ByHandle(kept))?;
             return Ok(kind);
