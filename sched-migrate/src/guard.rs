@@ -150,6 +150,9 @@ pub trait Caller {
     fn runs_here(&self, id: u32) -> bool;
     /// Whether its parent on this node is its real one.
     fn has_parent_here(&self) -> bool;
+    /// Whether this step would take a process out of its tree, although they share state with
+    /// which neither could then move.
+    fn splits_shared_state(&self, step: relatives::Detachment) -> bool;
     /// Whether one of its descriptors is a proxy for a netlink socket.
     fn is_netlink_proxy(&self, fd: u32) -> bool;
     /// The magic number of the home's file system that has a file of holonfs, if the home tells it.

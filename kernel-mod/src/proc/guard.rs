@@ -3,6 +3,7 @@
 //! tree migrates home, and the call is made again there.
 
 mod caller;
+mod daemons;
 pub(crate) mod displaced;
 pub(crate) mod files;
 mod futex;

@@ -9,7 +9,7 @@ import sys
 from stage import AS_USER, Actor, job, process, sh
 
 STAYING = ["commands()", "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
-           "progress_report()", "reloads()"]
+           "progress_report()", "reloads()", "with_daemon(False, os.getuid)"]
 # Each with a part of its event's reason and object.
 RETURNING = {
     "with_state_from_away()": "ipc: mq_unlink missing",
@@ -18,6 +18,8 @@ RETURNING = {
 }
 RETURNING_SLOWLY = {
     "with_passing_blocker()": "ipc: mq_unlink missing",
+    "daemon_with_epoll()": "immovable-state: exit_group",
+    "daemon_with_lock()": "immovable-state: setsid",
     "rare_option()": "network: getsockopt level 1 option 60",
     "large_datagram()": "network: sendto",
     "lease()": "fcntl F_SETLEASE /var/tmp/guard/locked",

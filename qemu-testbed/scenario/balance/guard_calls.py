@@ -10,6 +10,7 @@ import select
 import signal
 import sys
 import time
+from collections.abc import Callable
 
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -141,6 +142,38 @@ def with_state_from_away() -> object:
     with open("locked") as file:
         taken = LIBC.flock(file.fileno(), fcntl.LOCK_EX | fcntl.LOCK_NB)
     return result, taken, LIBC.munmap(ctypes.c_long(at), 1)
+
+
+def with_daemon(is_orphan_first: bool, then: Callable[[], object]) -> object:
+    """A daemon inherits all descriptors, and lives until `then` has returned."""
+    ours, its = _socket.socketpair()
+    if not (child := os.fork()):
+        if not is_orphan_first:
+            os.setsid()
+        if not os.fork():
+            its.recv(1)
+            if is_orphan_first:
+                os.setsid()
+            its.send(b".")
+            its.recv(1)
+        os._exit(0)
+    its.close()
+    os.waitpid(child, 0)
+    ours.send(b".")
+    result = len(ours.recv(1)), then()
+    ours.send(b".")
+    return result, len(ours.recv(1))
+
+
+def daemon_with_epoll() -> object:
+    with select.epoll():
+        return with_daemon(False, needs_home)
+
+
+def daemon_with_lock() -> object:
+    with open("inherited", "w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return with_daemon(True, needs_home)
 
 
 def with_passing_blocker() -> object:

@@ -58,7 +58,7 @@ calls! {
     }
     // Threads, children and the caller's own state.
     Local => {
-        exit_group = 231, getpid = 39, gettid = 186, set_tid_address = 218, set_robust_list = 273,
+        getpid = 39, gettid = 186, set_tid_address = 218, set_robust_list = 273,
         rseq = 334, sched_yield = 24, sched_get_priority_max = 146, sched_get_priority_min = 147,
         personality = 135, umask = 95, getrlimit = 97, setrlimit = 160, getrusage = 98,
         getrandom = 318, restart_syscall = 219, landlock_create_ruleset = 444,
@@ -143,7 +143,7 @@ calls! {
         prlimit64 = 302, get_robust_list = 274, sched_getaffinity = 204, sched_getparam = 143,
         sched_getscheduler = 145, sched_getattr = 315, sched_rr_get_interval = 148, capget = 125,
         clock_nanosleep = 230, clock_gettime = 228, clock_getres = 229, timer_create = 222,
-        wait4 = 61, waitid = 247,
+        wait4 = 61, waitid = 247, exit_group = 231,
     }
     Ring => {
         io_uring_setup = 425, io_uring_enter = 426,

@@ -15,6 +15,15 @@ pub enum Membership {
     Session,
 }
 
+/// One of the two steps, in either order, by which a process becomes a daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detachment {
+    /// The caller exits, and orphans its children.
+    Exit,
+    /// The caller starts a process group or session.
+    NewGroup,
+}
+
 /// The receiver of a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -77,7 +86,13 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
     let of_self = |pid| if pid == 0 { Local } else { process(pid, caller) };
     let or_own = |pid| if pid == 0 { caller.pid() } else { pid };
     let thread = Target::Thread { id: second, process: first };
+    let splits = |step| caller.is_balanced() && caller.splits_shared_state(step);
+    let leads = || [first, second].map(or_own) == [caller.pid(); 2];
+    let pins = Verdict::PreferHome(Cause::Pins);
     match call {
+        Call::exit_group if splits(Detachment::Exit) => pins,
+        Call::setsid if splits(Detachment::NewGroup) => pins,
+        Call::setpgid if leads() && splits(Detachment::NewGroup) => pins,
         // The first two stand for `CLONE_PARENT` and `PR_SET_PDEATHSIG`.
         Call::clone | Call::prctl | Call::getppid | Call::setsid if caller.has_parent_here() => {
             Local
@@ -98,11 +113,16 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::rt_sigqueueinfo => signal(Target::Process(first), second, Some(args[2]), caller),
         Call::rt_tgsigqueueinfo if is_id(first) => signal(thread, third, Some(args[3]), caller),
         // These name no group, or fail for their arguments.
-        Call::wait4 | Call::waitid | Call::prctl | Call::tgkill | Call::rt_tgsigqueueinfo => Local,
+        Call::exit_group
+        | Call::wait4
+        | Call::waitid
+        | Call::prctl
+        | Call::tgkill
+        | Call::rt_tgsigqueueinfo => Local,
         Call::pidfd_open if !is_id(first) || first == caller.pid() => Local,
         // An older home cannot restore a pidfd once its process has been reaped.
         Call::pidfd_open if caller.runs_here(first) && !caller.home_forwards() => {
-            Verdict::PreferHome(Cause::Pins).if_balanced(caller)
+            pins.if_balanced(caller)
         }
         Call::pidfd_open if caller.runs_here(first) => forward(Request::Open(first)),
         Call::getpriority | Call::setpriority if first == PRIO_PROCESS => of_self(second),

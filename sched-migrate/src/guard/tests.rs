@@ -77,6 +77,10 @@ impl Caller for Fake<'_> {
         false
     }
 
+    fn splits_shared_state(&self, _step: relatives::Detachment) -> bool {
+        self.is_full
+    }
+
     fn is_netlink_proxy(&self, fd: u32) -> bool {
         u64::from(fd) == NETLINK
     }
@@ -216,6 +220,21 @@ fn a_balanced_job_returns_before_it_becomes_unable_to() {
         assert_eq!(check(&call, &Fake { is_full, ..UNBALANCED }), Local, "{name}");
         assert_eq!(check(&call, &MOVED) == Local, is_full, "{name}");
     }
+}
+
+#[test]
+fn a_daemon_that_shares_state_detaches_at_home() {
+    let returns = |name, args: &[u64], caller: &Fake<'_>| {
+        check(&syscall(name, args), caller) == PreferHome(Cause::Pins)
+    };
+    let sharing = Fake { is_full: true, ..MOVED };
+    for name in ["exit_group", "setsid", "setpgid"] {
+        assert!(returns(name, &[], &sharing), "{name}");
+        assert!(!returns(name, &[], &MOVED), "{name}");
+        assert!(!returns(name, &[], &Fake { is_balanced: false, ..sharing }), "{name}");
+    }
+    assert!(!returns("setpgid", &[21, 0], &sharing));
+    assert_eq!(in_any_job("exit_group", &[], &[]), Local);
 }
 
 #[test]

@@ -11,7 +11,9 @@ use kapi::{
     uaccess, Errno,
 };
 use netproto::GlobalPid;
-use sched_migrate::guard::{files::Descriptor, Caller, FileClass, RingRequest};
+use sched_migrate::guard::{
+    files::Descriptor, relatives::Detachment, Caller, FileClass, RingRequest,
+};
 
 use super::root_of_tree;
 use crate::{
@@ -71,6 +73,10 @@ impl Caller for Guest<'_> {
 
     fn has_parent_here(&self) -> bool {
         self.0.ids().parent > 1
+    }
+
+    fn splits_shared_state(&self, step: Detachment) -> bool {
+        super::daemons::splits_shared_state(self.pid(), step).unwrap_or(false)
     }
 
     fn is_netlink_proxy(&self, fd: u32) -> bool {
