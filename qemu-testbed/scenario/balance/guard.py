@@ -8,7 +8,8 @@ import sys
 
 from stage import AS_USER, Actor, job, process, sh
 
-STAYING = ["commands()", "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
+STAYING = ["commands()", "set_id_with_socket()",
+           "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
            "progress_report()", "reloads()", "with_daemon(False, os.getuid)"]
 # Each with a part of its event's reason and object.
 RETURNING = {

@@ -34,6 +34,12 @@ def commands() -> object:
     return output_of("bash", "-ec", EVERYDAY), output_of("cat", source=BOOT_ID)
 
 
+def set_id_with_socket() -> object:
+    inherited = _socket.socket()
+    os.set_inheritable(inherited.fileno(), True)
+    return output_of("su", "--version")
+
+
 def relatives() -> object:
     os.kill(0, 0)
     return os.getppid(), os.getpgrp(), os.getsid(0)

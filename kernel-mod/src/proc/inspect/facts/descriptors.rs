@@ -15,7 +15,10 @@ use crate::proc::{
         directory,
         fd::{self, dump, kernel_file, path, sigio},
     },
-    types::{file::is_proxy, process::Outline},
+    types::{
+        file::{has_sigio, is_proxy},
+        process::Outline,
+    },
 };
 
 pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
@@ -28,8 +31,10 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
     for fd in &outline.fds {
         let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
         if info.kind == file_ref::KIND_SOCKET && info.flags & fd::O_PATH == 0 {
-            // For a tree, see `fd::check`.
-            findings.note(object, &[(Fact::Socket, true)]);
+            // For a tree, see `fd::check`. A set-ID program cannot run here instead, so it takes a
+            // forwarded socket along as it does a pipe.
+            let can_follow = findings.returns_home && is_proxy(&fd.file) && !has_sigio(&info);
+            findings.note(object, &[(Fact::Socket, !can_follow)]);
             continue;
         }
         // An exec usually shares its objects with its parent. For a tree, see `fd::check`.
