@@ -17,6 +17,7 @@ mod ring;
 mod sigio;
 mod sockets;
 pub mod subject;
+pub mod sysinfo;
 #[cfg(test)]
 mod tests;
 pub mod uncached;
@@ -70,6 +71,8 @@ pub enum Forward {
     Relatives(relatives::Request),
     /// The tick counter, which `times` returns.
     Ticks,
+    /// The memory and the load, which `sysinfo` returns.
+    Sysinfo,
 }
 
 /// Why a call needs the home. The names appear in events, so they never change.
@@ -192,7 +195,10 @@ pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         return verdict;
     }
     let verdict = match call.class() {
-        Class::Local => Verdict::Local,
+        Class::Sysinfo if caller.home_forwards() && !caller.is_sandboxed() => {
+            Verdict::Forward(Forward::Sysinfo).if_balanced(caller)
+        }
+        Class::Local | Class::Sysinfo => Verdict::Local,
         Class::Files => files::check(call, args, caller),
         Class::OwnState => own_state::check(call, args, caller),
         Class::Relatives => relatives::check(call, args, caller),

@@ -1,6 +1,6 @@
 //! The jobs that have processes on this node, each identified by its PID namespace.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{
@@ -8,7 +8,10 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId, Slot};
-use sched_migrate::policy::{learned::History, targets::Targets};
+use sched_migrate::{
+    guard::sysinfo::Sysinfo,
+    policy::{learned::History, targets::Targets},
+};
 
 use super::address::JobAddress;
 
@@ -40,6 +43,8 @@ pub(crate) struct Job {
     pub(crate) first_listed_ns: Option<u64>,
     /// By how much its home's tick counter is ahead of its monotonic clock, once that was needed.
     pub(crate) tick_offset_ns: Option<i64>,
+    /// Until when the last reading of its home's memory and load is used, and that reading.
+    pub(crate) home_sysinfo: (u64, Option<Box<Sysinfo>>),
     /// Which other programs are worth placing.
     pub(crate) history: History,
     /// The nodes that may run those programs.

@@ -13,6 +13,7 @@ pub(crate) mod kernel_files;
 pub(crate) mod kill;
 pub(crate) mod relatives;
 mod search;
+mod sysinfo;
 pub(crate) mod ticks;
 pub(crate) mod uncached;
 
@@ -69,6 +70,7 @@ fn apply(verdict: Verdict, current: &Current, call: &Syscall) -> Action {
         Verdict::Forward(Forward::Files(request)) => files::forward(current, call, request),
         Verdict::Forward(Forward::Relatives(request)) => relatives::forward(current, call, request),
         Verdict::Forward(Forward::Ticks) => ticks::forward(current),
+        Verdict::Forward(Forward::Sysinfo) => sysinfo::forward(current, call.args[0]),
         Verdict::PreferHome(cause) => hold(current, call, (cause, Otherwise::Runs), None),
         Verdict::Home(cause) => hold(current, call, (cause, Otherwise::Fails), None),
     }

@@ -6,6 +6,7 @@ import resource
 import socket
 import sys
 
+from guard_calls import machine
 from stage import AS_USER, Actor, job, process, sh
 
 STAYING = ["commands()", "set_id_with_socket()",
@@ -49,6 +50,16 @@ def check_ticks(actor: Actor) -> None:
         expect(f"{before} <= {away} <= {after}", before - 0.1 <= away <= after + 0.1, True)
 
 
+def check_sysinfo(actor: Actor) -> None:
+    """The nodes have equal memory, so only the use of it tells them apart."""
+    extra = 16 << 20
+    with open(os.memfd_create("extra"), "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, extra)
+        before, away, after = machine(), actor.ask("machine()"), machine()
+    for low, got, high, slack in zip(before, away, after, (1, 0, extra // 4), strict=True):
+        expect(f"sysinfo: {low} <= {got} <= {high}", low - slack <= got <= high + slack, True)
+
+
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (5000, 5000))
     sh(f"rm -rf /var/tmp/guard && {AS_USER} mkdir /var/tmp/guard")
@@ -62,6 +73,7 @@ def main() -> None:
     number = process(actor.mark)["job"]
     actor.move("node2")
     check_ticks(actor)
+    check_sysinfo(actor)
     for call in STAYING:
         expect(call, actor.ask(call), at_home[call])
     expect("the returns for common calls", seen := returns(number), [])

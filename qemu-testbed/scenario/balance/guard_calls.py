@@ -81,6 +81,13 @@ def progress_report() -> object:
     return os.times().user > 0, read("/proc/meminfo").splitlines()[0]
 
 
+def machine() -> tuple[int, int, int]:
+    """The uptime, the memory and the shared memory, as sysinfo reports them."""
+    words = (ctypes.c_long * 14)()
+    LIBC.sysinfo(words)
+    return words[0], words[4], words[6]
+
+
 def reloads() -> object:
     """A prefork server replaces its worker on SIGHUP."""
     server, workers = _socket.socket(), list[int]()

@@ -15,6 +15,8 @@ pub(super) enum Class {
     Sockets,
     /// It returns the home's tick counter.
     Ticks,
+    /// It returns the home's memory and load, if the caller sees the home's `/proc`.
+    Sysinfo,
     /// The verdict of that name, in every job.
     PreferHome(Cause),
     Home(Cause),
@@ -41,7 +43,7 @@ macro_rules! calls {
             pub(super) fn class(self) -> Class {
                 use Class::{
                     Files, Home, IfBalanced, Local, OwnState, PreferHome, Relatives, Ring,
-                    Sockets, Ticks,
+                    Sockets, Sysinfo, Ticks,
                 };
                 match self { $($(Self::$name)|* => $class,)* }
             }
@@ -76,10 +78,10 @@ calls! {
         gettimeofday = 96, time = 201, alarm = 37, getitimer = 36, setitimer = 38,
         timer_settime = 223, timer_gettime = 224, timer_getoverrun = 225, timer_delete = 226,
     }
-    // The host name is the job's, and the balancer stays within one kernel release. Programs size
-    // themselves by the rest, for which the node that they run on is the right one to ask.
+    // The host name is the job's, and the balancer stays within one kernel release. CPU numbers
+    // have to match those of rseq and the vDSO.
     Local => {
-        uname = 63, sysinfo = 99, getcpu = 309,
+        uname = 63, getcpu = 309,
     }
     // Open files, on which holonfs and remote files give the home's results.
     Local => {
@@ -150,6 +152,9 @@ calls! {
     }
     Sockets => {
         socket = 41, connect = 42, bind = 49,
+    }
+    Sysinfo => {
+        sysinfo = 99,
     }
     Ticks => {
         times = 100,
