@@ -1,4 +1,7 @@
-use super::{Verdict::*, *};
+use super::{
+    Verdict::{Home, Local, PreferHome},
+    *,
+};
 
 /// Process 20, which has moved here alone. Its child 21 runs here too.
 pub(super) struct Fake<'a> {
@@ -188,12 +191,12 @@ fn the_calls_of_ordinary_programs_stay() {
 fn a_pidfd_of_a_local_process_needs_no_return_to_a_current_home() {
     assert!(matches!(in_any_job("pidfd_open", &[21], &[]), Verdict::Forward(_)));
     let older = Fake { home_forwards: false, ..MOVED };
-    assert_eq!(check(&syscall("pidfd_open", &[21]), &older), Verdict::PreferHome(Cause::Pins));
+    assert_eq!(check(&syscall("pidfd_open", &[21]), &older), PreferHome(Cause::Pins));
 }
 
 #[test]
 fn only_a_current_home_tells_its_ticks() {
-    assert_eq!(in_any_job("times", &[], &[]), Verdict::Forward(super::Forward::Ticks));
+    assert_eq!(in_any_job("times", &[], &[]), Verdict::Forward(Forward::Ticks));
     let times = syscall("times", &[]);
     assert_eq!(check(&times, &Fake { home_forwards: false, ..MOVED }), Home(Cause::Node));
     assert_eq!(check(&times, &Fake { home_forwards: false, ..UNBALANCED }), Local);
