@@ -5,11 +5,14 @@
 //! are jobs. Work that sends nothing still runs every [`SLOW_TICKS`], which retries anything that
 //! failed.
 
+use crate::cluster::record::JobState;
 use crate::cluster::takeover;
 use crate::job::Jobs;
 
 /// The interval of work that has no reason to run sooner.
 pub(super) const SLOW_TICKS: u64 = 15;
+/// For how many ticks a change of a job is followed up. A worker may be busy during the first.
+const FOLLOW_UP_TICKS: u64 = 3;
 
 /// The work that one tick has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +25,16 @@ pub(crate) struct Due {
     pub(crate) weights: bool,
     /// Trim logs and clean up after jobs.
     pub(crate) jobs: bool,
+    /// As part of that, advance the jobs that are finishing or changing their home.
+    pub(crate) transitions: bool,
 }
 
 /// What the previous tick saw.
 #[derive(Default)]
 pub(crate) struct Pace {
     generation: u64,
+    /// The last tick at which a job had changed or was in a transition.
+    changed_at: u64,
     /// The nodes whose load was known, and whether they refused guests.
     known: Vec<(u32, bool)>,
 }
@@ -45,12 +52,17 @@ impl Pace {
         let is_stale = self.known != known;
         let has_jobs = state.jobs.all().any(|it| it.home == jobs.node.own() && !it.state.is_over());
         let has_changed = self.generation != state.jobs.generation();
-        *self = Self { generation: state.jobs.generation(), known };
+        let in_transition = state.jobs.all().filter(|it| !it.state.is_over()).any(|it| {
+            it.state == JobState::Finishing || it.moving_to.is_some() || it.disk_node.is_some()
+        });
+        let changed_at = if has_changed || in_transition { count } else { self.changed_at };
+        *self = Self { generation: state.jobs.generation(), changed_at, known };
         Due {
             loads: needs_home,
             capacity: is_active,
             weights: is_slow_tick || is_active || is_stale || needs_home,
             jobs: is_slow_tick || has_inits || has_jobs || has_changed,
+            transitions: is_slow_tick || count < changed_at + FOLLOW_UP_TICKS,
         }
     }
 }
@@ -59,7 +71,7 @@ impl Pace {
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
-    use crate::cluster::record::{JobRecord, JobState};
+    use crate::cluster::record::JobRecord;
     use std::sync::Arc;
 
     /// A node after its first tick, with all peers up.
@@ -94,6 +106,20 @@ mod tests {
         assert_eq!(minute(&jobs, &mut pace), (0, 60), "a quiet job needs no load figures");
         jobs.note_activity();
         assert_eq!(minute(&jobs, &mut pace), (10, 60));
+    }
+
+    #[test]
+    fn only_jobs_in_transition_are_advanced_on_every_tick() {
+        for (job, ticks) in [
+            (record(3, 0), 7),
+            (JobRecord { state: JobState::Finishing, ..record(3, 0) }, 60),
+            (JobRecord { moving_to: Some(0), ..record(3, 1) }, 60),
+            (JobRecord { disk_node: Some(1), ..record(3, 0) }, 60),
+        ] {
+            let (jobs, mut pace) = settled();
+            jobs.cluster.state().jobs.merge(job);
+            assert_eq!((1..=60).filter(|it| pace.due(&jobs, *it).transitions).count(), ticks);
+        }
     }
 
     #[test]

@@ -105,11 +105,13 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             placement::prepare_peers(&daemon.placement);
             balancer.run(&daemon.balance, Balance::tick);
             mirrorer.run(&daemon.jobs, mirror::tick);
-            // Ending a job's processes can take long.
-            finisher.run(&daemon.jobs, end::finish_jobs);
             reporter.run(&daemon.jobs, oom::report_all);
-            settler.run(&daemon.relocator, settle::tick);
-            returner.run(&daemon.relocator, displace::tick);
+            if due.transitions {
+                // Ending a job's processes can take long.
+                finisher.run(&daemon.jobs, end::finish_jobs);
+                settler.run(&daemon.relocator, settle::tick);
+                returner.run(&daemon.relocator, displace::tick);
+            }
             end::end_leftovers(&daemon.jobs);
         }
         if count == 1 || count.is_multiple_of(SLOW_TICKS) {

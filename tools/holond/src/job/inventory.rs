@@ -68,6 +68,12 @@ pub(crate) fn numbered_rows(jobs: &Jobs) -> HashMap<u32, ProcessRow> {
     look(jobs).rows
 }
 
+/// Like [`numbered_rows`] for one job, without reading the processes of the others.
+pub(super) fn numbered_rows_of(jobs: &Jobs, job: u32) -> HashMap<u32, ProcessRow> {
+    let known = jobs.inits.get(job).map(|init| vec![init.instance]);
+    look_at(jobs, &known.unwrap_or_else(|| cgroup::instances_of(job, u32::MAX))).rows
+}
+
 /// The processes of one run of a job on this node.
 pub(crate) fn rows_of(jobs: &Jobs, instance: cgroup::Instance) -> Vec<ProcessRow> {
     look_at(jobs, &[instance]).rows.into_values().collect()

@@ -53,7 +53,27 @@ pub(super) struct Mirror {
     seen: Mutex<BTreeMap<u32, BTreeMap<i32, u32>>>,
     /// For each job that is older than this daemon, the nodes that have yet to describe it.
     unsearched: Mutex<BTreeMap<u32, BTreeSet<u32>>>,
+    /// The jobs whose init has confirmed that it keeps no proxy.
+    without_proxies: Mutex<BTreeSet<u32>>,
     signals: Arc<signals::Queues>,
+}
+
+impl Mirror {
+    /// Sends a job's init its list of proxies, unless that stays empty. Other lists are repeated,
+    /// because the init may have failed to start a proxy. `send` returns whether the init replied.
+    fn set_proxies(
+        &self,
+        job: u32,
+        processes: Vec<Proxied>,
+        send: impl FnOnce(InitRequest) -> bool,
+    ) {
+        let was_empty = self.without_proxies.lock().remove(&job);
+        let is_empty = processes.is_empty();
+        let is_current = (was_empty && is_empty) || send(InitRequest::SetProxies { processes });
+        if is_current && is_empty {
+            self.without_proxies.lock().insert(job);
+        }
+    }
 }
 
 /// Adds the handlers of this file.
@@ -82,8 +102,8 @@ fn surrogates(known: &[ProcInfo], job: u32) -> BTreeMap<i32, u32> {
 
 fn describe(jobs: &Jobs, job: u32) -> Vec<Described> {
     let tick_ns = 1_000_000_000 / procfs::ticks_per_second();
-    let rows = inventory::numbered_rows(jobs).into_iter();
-    let living = rows.filter(|(_, row)| row.job == job && row.state != ProcessState::Zombie);
+    let rows = inventory::numbered_rows_of(jobs, job).into_iter();
+    let living = rows.filter(|(_, row)| row.state != ProcessState::Zombie);
     let mut living: Vec<_> = living.collect();
     living.sort_by_key(|(_, row)| row.pid);
     let described = living.into_iter().filter_map(|(host_pid, row)| {
@@ -111,6 +131,7 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
     jobs.mirror.unsearched.lock().retain(|job, _| present.contains(job));
     let ours: Vec<u32> = present.into_iter().filter(is_ours).collect();
     jobs.mirror.seen.lock().retain(|job, _| ours.contains(job));
+    jobs.mirror.without_proxies.lock().retain(|job| ours.contains(job));
     let Some(device) = jobs.node.device.as_ref().filter(|_| !ours.is_empty()) else { return };
     let Ok(known) = device.processes() else { return };
     for job in ours {
@@ -123,10 +144,11 @@ fn update(jobs: &Arc<Jobs>, job: u32, surrogates: &BTreeMap<i32, u32>) {
     let before = jobs.mirror.seen.lock().get(&job).cloned();
     let Some(all) = poll(jobs, job, surrogates) else { return };
     let processes = to_proxy(&all, before.as_ref(), surrogates);
-    let request = InitRequest::SetProxies { processes };
-    if let Err(error) = init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
-        log::debug!("cannot update the proxies of job {job}: {error:#}");
-    }
+    jobs.mirror.set_proxies(job, processes, |request| {
+        init.call(&request, &[], jobs.node.time(QUERY_TIME))
+            .inspect_err(|error| log::debug!("cannot update the proxies of job {job}: {error:#}"))
+            .is_ok()
+    });
     for Described { identity, user_ns, system_ns } in all {
         // This fails for a process that has no task here yet.
         let _ = device.show_cpu_time(job, identity.pid, user_ns, system_ns);
@@ -225,6 +247,21 @@ mod tests {
         };
         assert_eq!(pids(Some(&before)), [8]);
         assert_eq!(pids(None), [8, 9]);
+    }
+
+    #[test]
+    fn an_empty_list_of_proxies_is_sent_until_it_is_confirmed() {
+        let mirror = Mirror::default();
+        let rounds = [(0, false), (0, true), (0, true), (1, true), (1, false), (0, true)];
+        let sent = rounds.map(|(count, replies)| {
+            let mut is_sent = false;
+            mirror.set_proxies(7, vec![described(8).identity; count], |_| {
+                is_sent = true;
+                replies
+            });
+            is_sent
+        });
+        assert_eq!(sent, [true, true, false, true, true, true]);
     }
 
     /// Slots 1 and 2 each have an orphan. The daemon in slot 2 misses its first request.
