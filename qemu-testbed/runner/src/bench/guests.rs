@@ -1,5 +1,6 @@
 //! Prepares the guests, and times commands in them.
 
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{ensure, Context, Result};
@@ -48,7 +49,11 @@ pub(super) fn install(cluster: &Cluster, packages: &str) -> Result<()> {
 
 /// Runs a shell line as the ordinary user on node1, and returns its output.
 pub(super) fn run(cluster: &Cluster, line: &str) -> Result<String> {
-    let output = cluster.capture_within(1, &as_user(line), RUN_MAX)?;
+    run_on(cluster, 1, line)
+}
+
+fn run_on(cluster: &Cluster, node: usize, line: &str) -> Result<String> {
+    let output = cluster.capture_within(node, &as_user(line), RUN_MAX)?;
     if !output.status.success() {
         // What is left would compete with the next run.
         for node in 1..=cluster.len() {
@@ -63,8 +68,21 @@ pub(super) fn run(cluster: &Cluster, line: &str) -> Result<String> {
 /// Runs a shell line like [`run`], and measures its wall time in seconds. The guest reads the
 /// clock, so that the time excludes the login.
 pub(super) fn timed(cluster: &Cluster, line: &str) -> Result<Measured> {
+    timed_on(cluster, 1, line)
+}
+
+/// Times one line on node1 and another on node2, which run at the same time.
+pub(super) fn timed_on_both(cluster: &Cluster, [first, second]: [String; 2]) -> Result<Measured> {
+    thread::scope(|scope| {
+        let second = scope.spawn(|| timed_on(cluster, 2, &second));
+        let first = timed_on(cluster, 1, &first)?;
+        Ok(first.beside(&second.join().ok().context("the thread for node2 panicked")??))
+    })
+}
+
+fn timed_on(cluster: &Cluster, node: usize, line: &str) -> Result<Measured> {
     let line = format!("began=$EPOCHREALTIME && {line} && echo $began $EPOCHREALTIME");
-    let output = run(cluster, &line)?;
+    let output = run_on(cluster, node, &line)?;
     parse_timed(&output).with_context(|| format!("`{line}` printed no times: {output}"))
 }
 

@@ -25,6 +25,8 @@ pub(super) enum Side {
     Alone,
     /// The same, with swap on a network block device.
     Nbd,
+    /// Half on each node, outside of any job. No scheduler can do much better on this host.
+    Halves,
     /// By GNU parallel, over ssh.
     Parallel,
     /// By Slurm.
@@ -45,6 +47,7 @@ impl Side {
             Self::Job => "Holon",
             Self::Explicit => "explicit -j2",
             Self::Alone => "one node",
+            Self::Halves => "split by hand",
             Self::Nbd => "NBD swap",
             Self::Parallel => "GNU parallel",
             Self::Slurm => "Slurm",
@@ -91,6 +94,12 @@ impl Measured {
         let mut output: Vec<_> = lines.into_iter().map(String::from).collect();
         output.sort();
         Self { figure, output, detail: String::new() }
+    }
+
+    /// The result of two runs that began at the same time.
+    pub(super) fn beside(&self, other: &Self) -> Self {
+        let lines = self.output.iter().chain(&other.output).map(String::as_str);
+        Self::new(self.figure.max(other.figure), lines)
     }
 
     /// Fails unless the load printed this many lines.

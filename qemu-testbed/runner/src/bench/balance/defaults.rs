@@ -64,8 +64,14 @@ pub(in crate::bench) fn pool(
     let _pinned = prepare(cluster, "")?;
     let steps = steps(cluster, &python(), seconds)?;
     let name = format!("Pool().map, {tasks} tasks of {seconds} s");
-    let line = |_| format!("{} pool {tasks} {steps}", python());
-    compare(cluster, report, &name, (Side::Alone, target), line);
+    let line = |first: usize, count| format!("{} pool {count} {}", python(), steps + first);
+    let (half, sides) = (tasks / 2, [Side::Alone, Side::Job, Side::Halves]);
+    let turns = Turns::take(cluster, &name, &sides, |side, _| match side {
+        Side::Halves => guests::timed_on_both(cluster, [line(0, half), line(half, tasks - half)]),
+        _ => guests::timed(cluster, &format!("{} {}", side.job(), line(0, tasks))),
+    });
+    turns.compare(report, Side::Alone, Bar::AtMost(target));
+    turns.compare(report, Side::Halves, Bar::Shown);
     Ok(())
 }
 
