@@ -140,7 +140,7 @@ impl Balancer {
     fn is_early(&self, now: Instant, claim: &Claim, rating: Rating) -> bool {
         claim.cause == Cause::Home
             && rating.gain.unsigned_abs() <= scale(claim.weight, 2 * RISK, ONE)
-            && self.peers.free_for(now, claim.home) < self.config.warm_up().times(2)
+            && self.peers.free_for(now, claim.home) < self.config.warm_up().times(5)
     }
 
     /// Describes a unit and what its departure would save here.
