@@ -9,7 +9,8 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let threads = "import ctypes,threading,time; threading.Thread(target=lambda: \
         (ctypes.CDLL(None).unshare(0x200), time.sleep(60))).start()";
     let socket = "import socket,time; s=socket.socket(16,3,15); time.sleep(60)";
-    let shared = "import mmap,time; m=mmap.mmap(-1,17<<20); m[0]=1; time.sleep(60)";
+    let shared = "import mmap,os,time; f=os.memfd_create(\"m\"); os.ftruncate(f,1); \
+        m=mmap.mmap(f,1); g=open(f\"/proc/self/fd/{f}\"); time.sleep(60)";
     for (script, word) in [(threads, "threads"), (socket, "socket"), (shared, "shared")] {
         let job = cluster.run(1, &format!("-- python3 -c '{script}'"))?;
         let id = cluster.find(1, job, "python3")?;
