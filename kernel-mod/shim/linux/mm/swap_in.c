@@ -4,10 +4,20 @@
  * after fork() or mremap(). A device page may have been freed and reused since its data was
  * requested, so its tag is checked once the page is locked.
  */
+#include <linux/memcontrol.h>
 #include <linux/mm.h>
 #include <linux/mmap_lock.h>
 
 #include "internal.h"
+
+/*
+ * Whether a fault has just migrated this locked page. It keeps its tag until it is freed, but its
+ * charge has moved to the new page, and mem_cgroup_migrate() warns about a second migration.
+ */
+static bool swap_in_is_superseded(struct page *old)
+{
+	return !mem_cgroup_disabled() && !folio_memcg_charged(page_folio(old));
+}
 
 static void swap_in_set_dst(struct kpi_swap_in *batch)
 {
@@ -19,7 +29,7 @@ static void swap_in_set_dst(struct kpi_swap_in *batch)
 		batch->dst[i] = 0;
 		if (!old || !(batch->src[i] & MIGRATE_PFN_MIGRATE))
 			continue;
-		if (holon_pool_tag(old) != batch->tag[i])
+		if (holon_pool_tag(old) != batch->tag[i] || swap_in_is_superseded(old))
 			continue;
 		get_page(batch->page[i]);
 		lock_page(batch->page[i]);
@@ -92,7 +102,8 @@ int kpi_mm_swap_in_huge(struct kpi_huge_args *huge)
 	rc = migrate_device_range(src, huge->pfn, HOLON_HUGE_NR);
 	if (rc)
 		return rc;
-	if ((src[0] & MIGRATE_PFN_MIGRATE) && huge_matches(huge, migrate_pfn_to_page(src[0]))) {
+	if ((src[0] & MIGRATE_PFN_MIGRATE) && huge_matches(huge, migrate_pfn_to_page(src[0])) &&
+	    !swap_in_is_superseded(migrate_pfn_to_page(src[0]))) {
 		get_page(huge->page);
 		lock_page(huge->page);
 		dst[0] = migrate_pfn(page_to_pfn(huge->page)) | MIGRATE_PFN_COMPOUND;
