@@ -122,7 +122,10 @@ pub(crate) struct JobRecord {
     /// The slot of the node that is about to become its home, and may already be running it.
     #[serde(default)]
     pub(crate) moving_to: Option<u32>,
-    /// While it is displaced, the slot of the node that has its files, to which it will return.
+    /// Whether that move takes the files of an ordinary job along, instead of displacing it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) takes_files: bool,
+    /// For an ordinary job that a drain has moved, the slot of the node to which it will return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk_node: Option<u32>,
     /// The login UID of its command. It is kept outside `account`, whose new fields an older node
@@ -188,7 +191,28 @@ impl JobRecord {
 
     /// What `disk_node` becomes if its home moves to the node in slot `to`.
     pub(crate) fn disk_node_at(&self, to: u32) -> Option<u32> {
-        Some(self.disk_node.unwrap_or(self.home)).filter(|disk| !self.is_portable && *disk != to)
+        self.disk_node.or((!self.is_portable).then_some(self.home)).filter(|disk| *disk != to)
+    }
+
+    /// What `is_portable` becomes if its home moves to the node in slot `to`.
+    pub(crate) fn is_portable_at(&self, to: u32) -> bool {
+        self.copies_files() && self.disk_node != Some(to)
+    }
+
+    /// Whether its processes open copies of their files after the move of its home.
+    pub(crate) fn copies_files(&self) -> bool {
+        self.is_portable || self.takes_files
+    }
+
+    /// Whether it is an ordinary job that has left its disk node without its files.
+    pub(crate) fn is_displaced(&self) -> bool {
+        !self.is_portable && self.disk_node.is_some()
+    }
+
+    /// Whether it is an ordinary job that has left its disk node with its files, and is portable
+    /// until it returns.
+    pub(crate) fn is_carried_away(&self) -> bool {
+        self.is_portable && self.disk_node.is_some()
     }
 
     /// The state that it enters when its run is lost.
@@ -313,6 +337,7 @@ pub(crate) mod tests {
             moves: 0,
             moved_in_run: 0,
             moving_to: None,
+            takes_files: false,
             disk_node: None,
             login_uid: None,
             is_login: false,
@@ -327,6 +352,16 @@ pub(crate) mod tests {
         newer["volumes"] = serde_json::json!([{ "name": "work" }]);
         let known: JobRecord = serde_json::from_str(&newer.to_string()).expect("decoded");
         assert_eq!(serde_json::to_value(known).expect("encoded"), newer);
+    }
+
+    #[test]
+    fn an_ordinary_job_is_portable_only_while_it_is_away_with_its_files() {
+        let at = |job: &JobRecord, to| (job.is_portable_at(to), job.disk_node_at(to));
+        assert_eq!(at(&record(3, 0), 1), (false, Some(0)));
+        assert_eq!(at(&JobRecord { takes_files: true, ..record(3, 0) }, 1), (true, Some(0)));
+        let away = JobRecord { is_portable: true, disk_node: Some(0), ..record(3, 1) };
+        assert_eq!([at(&away, 2), at(&away, 0)], [(true, Some(0)), (false, None)]);
+        assert_eq!(at(&JobRecord { disk_node: None, ..away }, 0), (true, None));
     }
 
     #[test]

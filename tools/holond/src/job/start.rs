@@ -147,6 +147,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         moved_in_run: 0,
         ended: None,
         moving_to: None,
+        takes_files: false,
         disk_node: None,
         is_login: spec.login && login::is_plain(spec),
         // Workers start at home, where they would exceed limits that were chosen for fewer.
