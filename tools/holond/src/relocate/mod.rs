@@ -6,6 +6,7 @@
 //! answer, even after a restart of either daemon.
 
 mod check;
+pub(crate) mod checkpoint;
 mod copy;
 mod digest;
 pub(crate) mod displace;

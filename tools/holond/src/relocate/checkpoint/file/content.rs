@@ -1,0 +1,90 @@
+//! The map from the offsets of a file or an address space to the blocks of a checkpoint.
+
+use super::BLOCK;
+use anyhow::{ensure, Context, Result};
+use serde::{Deserialize, Serialize};
+
+/// The first block of a run of zeros. Block 0 is the header, so no data can be there.
+pub(super) const ZEROS: u64 = 0;
+
+/// In blocks: the distance from the previous run, the length, and the position in the checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Run(u64, u64, u64);
+
+/// Sparse bytes. Its extents are in order and within its length, even if it comes from a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Unchecked")]
+pub(crate) struct Content {
+    len: u64,
+    runs: Vec<Run>,
+    /// The offset after the last run, in blocks.
+    #[serde(skip)]
+    end: u64,
+}
+
+#[derive(Deserialize)]
+struct Unchecked {
+    len: u64,
+    runs: Vec<Run>,
+}
+
+/// A range of whole blocks, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Extent {
+    pub(crate) offset: u64,
+    pub(crate) len: u64,
+    /// Where it is in the checkpoint, or `None` if it consists of zeros.
+    pub(crate) position: Option<u64>,
+}
+
+impl TryFrom<Unchecked> for Content {
+    type Error = anyhow::Error;
+
+    fn try_from(Unchecked { len, runs }: Unchecked) -> Result<Self> {
+        const LEN_MAX: u64 = i64::MAX.cast_unsigned();
+        ensure!(len <= LEN_MAX, "a length is out of range");
+        let end = runs.iter().try_fold(0u64, |end, &Run(gap, count, first)| {
+            let is_valid = count != 0 && first.checked_add(count)? <= LEN_MAX / BLOCK;
+            end.checked_add(gap)?.checked_add(count).filter(|_| is_valid)
+        });
+        let end = end.filter(|end| *end <= len.div_ceil(BLOCK));
+        Ok(Self { len, runs, end: end.context("an extent is out of range")? })
+    }
+}
+
+impl Content {
+    pub(crate) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Extends it with a hole. It never shrinks.
+    pub(crate) fn set_len(&mut self, len: u64) {
+        self.len = self.len.max(len);
+    }
+
+    /// The space that it takes once it is restored.
+    pub(crate) fn stored_len(&self) -> u64 {
+        self.extents().filter(|it| it.position.is_some()).map(|it| it.len).sum()
+    }
+
+    pub(crate) fn extents(&self) -> impl Iterator<Item = Extent> + '_ {
+        self.runs.iter().scan(0, |end, &Run(gap, count, first)| {
+            let offset = (*end + gap) * BLOCK;
+            *end += gap + count;
+            let position = (first != ZEROS).then_some(first * BLOCK);
+            Some(Extent { offset, len: count * BLOCK, position })
+        })
+    }
+
+    /// Maps the block with this index to a block of the checkpoint.
+    pub(super) fn push(&mut self, index: u64, block: u64) -> Result<()> {
+        let gap = index.checked_sub(self.end).context("data was added out of order")?;
+        let next = |first, count| if first == ZEROS { ZEROS } else { first + count };
+        match self.runs.last_mut() {
+            Some(Run(_, count, first)) if gap == 0 && next(*first, *count) == block => *count += 1,
+            _ => self.runs.push(Run(gap, 1, block)),
+        }
+        self.end = index + 1;
+        Ok(())
+    }
+}

@@ -1,0 +1,69 @@
+//! The header, the trailer and the digest. Every later release has to read these.
+
+use super::BLOCK_LEN;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_secret};
+use zerocopy::little_endian::{U128, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes};
+
+pub(super) const HEADER_MAGIC: [u8; 16] = *b"\x89HolonCheckpoint";
+pub(super) const TRAILER_MAGIC: [u8; 16] = *b"\x89HolonCkptCommit";
+/// Increase this if an older release would restore a file wrongly instead of refusing it.
+pub(super) const VERSION: u32 = 1;
+/// The daemon parses sections in its own memory, so their total size is limited.
+pub(super) const SECTIONS_LEN_MAX: u64 = 256 << 20;
+
+/// The start of the first block.
+#[repr(C)]
+#[derive(FromBytes, IntoBytes, Immutable)]
+pub(super) struct Header {
+    pub(super) magic: [u8; 16],
+    pub(super) version: U32,
+    /// Random, so that a job's input cannot be chosen to have two blocks with the same hash.
+    pub(super) secret: [u8; 192],
+}
+
+impl Header {
+    pub(super) fn hash(&self, bytes: &[u8]) -> u128 {
+        xxh3_128_with_secret(bytes, &self.secret)
+    }
+}
+
+/// The start of the last block of a checkpoint.
+#[repr(C)]
+#[derive(FromBytes, IntoBytes, Immutable)]
+pub(super) struct Trailer {
+    pub(super) magic: [u8; 16],
+    /// The number of this block.
+    pub(super) block: U64,
+    /// The length of the [`Index`], which fills the blocks just before this one.
+    pub(super) index_len: U64,
+    /// The digest of all earlier blocks.
+    pub(super) digest: U128,
+}
+
+/// Consecutive blocks that hold `len` bytes of JSON.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Span {
+    pub(super) block: u64,
+    pub(super) len: u64,
+}
+
+/// The sections of a checkpoint, by name.
+pub(super) type Index = BTreeMap<String, Span>;
+
+pub(super) fn sections_len(index: &Index) -> u64 {
+    index.values().fold(0, |sum, span| span.len.saturating_add(sum))
+}
+
+/// Extends a digest, which starts as 0, with the hash of the next block.
+pub(super) fn chain(digest: u128, hash: u128) -> u128 {
+    xxh3_128([digest.to_le_bytes(), hash.to_le_bytes()].as_flattened())
+}
+
+/// Whether at most one block consists of zeros.
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; BLOCK_LEN] = [0; BLOCK_LEN];
+    ZEROS.starts_with(bytes)
+}

@@ -1,0 +1,156 @@
+//! Reads a checkpoint file. The digest detects damage, but anyone can compute it, and the owner can
+//! change the file at any time. A caller must therefore read each thing once, and check it then.
+
+use super::content::Content;
+use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer, SECTIONS_LEN_MAX};
+use super::{is_checkpoint, Commit, BLOCK, BLOCK_LEN, BUFFER_LEN};
+use anyhow::{ensure, Context, Result};
+use serde::de::DeserializeOwned;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use zerocopy::FromBytes;
+
+const INDEX_LEN_MAX: u64 = 1 << 20;
+
+/// What is wrong with a file.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Defect {
+    #[error("it is not a checkpoint")]
+    Foreign,
+    #[error("it has format {0}, which needs a newer release of Holon")]
+    Newer(u32),
+    #[error("it is truncated, or something was appended to it")]
+    Incomplete,
+    #[error("it is damaged")]
+    Damaged,
+    #[error("a part of it is larger than Holon allows")]
+    Oversized,
+}
+
+/// One checkpoint of a file whose blocks have all been verified.
+pub(crate) struct Reader {
+    file: File,
+    len: u64,
+    index: Index,
+}
+
+impl Reader {
+    /// Opens the checkpoint `at`, or else the one with which the file ends. `progress` receives the
+    /// bytes that have been verified, and their total.
+    pub(crate) fn open(
+        file: File,
+        at: Option<&Commit>,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Self> {
+        let metadata = file.metadata()?;
+        ensure!(metadata.is_file() && is_checkpoint(&file), Defect::Foreign);
+        let len = at.map_or(metadata.len(), |commit| commit.len);
+        ensure!((BLOCK..=metadata.len()).contains(&len), Defect::Incomplete);
+        let mut this = Self { file, len, index: Index::new() };
+        let (header, _) = this.record::<Header>(0)?;
+        ensure!(header.version.get() <= layout::VERSION, Defect::Newer(header.version.get()));
+        let last = len / BLOCK - 1;
+        let (trailer, is_padded) = this.record::<Trailer>(last)?;
+        let is_trailer = trailer.magic == layout::TRAILER_MAGIC && trailer.block == last;
+        ensure!(is_trailer && len.is_multiple_of(BLOCK), Defect::Incomplete);
+        let is_expected = at.is_none_or(|it| *it == Commit::new(len, trailer.digest.get()));
+        ensure!(is_padded && is_expected, Defect::Damaged);
+        let index_len = trailer.index_len.get();
+        ensure!(index_len <= INDEX_LEN_MAX, Defect::Oversized);
+        let block = last.checked_sub(index_len.div_ceil(BLOCK)).ok_or(Defect::Damaged)?;
+        this.index = this.parse(Span { block, len: index_len }).context(Defect::Damaged)?;
+        ensure!(layout::sections_len(&this.index) <= SECTIONS_LEN_MAX, Defect::Oversized);
+        ensure!(trailer.digest == this.digest(&header, progress)?, Defect::Damaged);
+        Ok(this)
+    }
+
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
+    pub(crate) fn section<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
+        self.optional_section(name)?.with_context(|| format!("it has no section \"{name}\""))
+    }
+
+    pub(crate) fn optional_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        let parsed = self.index.get(name).map(|span| self.parse(*span)).transpose();
+        parsed.with_context(|| format!("its section \"{name}\" is invalid"))
+    }
+
+    /// Checks that the file has all blocks of `content`.
+    pub(crate) fn check(&self, content: &Content) -> Result<()> {
+        let mut ends = content.extents().filter_map(|it| Some(it.position? + it.len));
+        ensure!(ends.all(|end| end < self.len), Defect::Damaged);
+        Ok(())
+    }
+
+    pub(crate) fn load(&self, content: &Content, len_max: usize) -> Result<Vec<u8>> {
+        ensure!(content.len() <= len_max as u64, Defect::Oversized);
+        let mut all = vec![0; content.len() as usize];
+        self.read(content, &mut |offset, bytes| {
+            all[offset as usize..][..bytes.len()].copy_from_slice(bytes);
+            Ok(())
+        })?;
+        Ok(all)
+    }
+
+    /// Passes the ranges of `content` that are not zeros to `visit`, with their offsets.
+    pub(crate) fn read(
+        &self,
+        content: &Content,
+        visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        self.check(content)?;
+        for extent in content.extents() {
+            let Some(position) = extent.position else { continue };
+            let len = extent.len.min(content.len() - extent.offset);
+            self.read_range(position, len, &mut |done, bytes| visit(extent.offset + done, bytes))?;
+        }
+        Ok(())
+    }
+
+    fn read_range(
+        &self,
+        position: u64,
+        len: u64,
+        visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let mut buffer = vec![0; BUFFER_LEN.min(len as usize)];
+        for done in (0..len).step_by(BUFFER_LEN) {
+            buffer.truncate((len - done) as usize);
+            self.file.read_exact_at(&mut buffer, position + done).context("cannot read it")?;
+            visit(done, &buffer)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the start of a block, and tells whether the rest consists of zeros.
+    fn record<T: FromBytes>(&self, block: u64) -> Result<(T, bool)> {
+        let mut bytes = [0; BLOCK_LEN];
+        self.file.read_exact_at(&mut bytes, block * BLOCK).context("cannot read it")?;
+        let (record, rest) = T::read_from_prefix(&bytes).map_err(|_| Defect::Damaged)?;
+        Ok((record, is_zero(rest)))
+    }
+
+    fn parse<T: DeserializeOwned>(&self, span: Span) -> Result<T> {
+        let position = span.block.saturating_mul(BLOCK);
+        ensure!(position.saturating_add(span.len) < self.len, Defect::Damaged);
+        let mut json = vec![0; span.len as usize];
+        self.file.read_exact_at(&mut json, position).context("cannot read it")?;
+        Ok(serde_json::from_slice(&json)?)
+    }
+
+    fn digest(&self, header: &Header, progress: &dyn Fn(u64, u64)) -> Result<u128> {
+        let mut digest = 0;
+        self.read_range(0, self.len - BLOCK, &mut |done, bytes| {
+            progress(done, self.len);
+            for block in bytes.chunks(BLOCK_LEN) {
+                // No such block is ever written, and a sparse file could have terabytes of them.
+                ensure!(!is_zero(block), Defect::Damaged);
+                digest = chain(digest, header.hash(block));
+            }
+            Ok(())
+        })?;
+        Ok(digest)
+    }
+}

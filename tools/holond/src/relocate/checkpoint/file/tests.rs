@@ -1,0 +1,142 @@
+use super::layout::{chain, Header, Trailer};
+use super::read::Defect;
+use super::*;
+use anyhow::{ensure, Result};
+use holon_simkit::mutate::{mutate, rounds, EDGES};
+use holon_simkit::Rng;
+use std::io::Read;
+use zerocopy::{FromBytes, IntoBytes};
+
+fn random(rng: &mut Rng, len: usize) -> Vec<u8> {
+    (0..len).map(|_| rng.byte()).collect()
+}
+
+fn save(writer: &mut Writer, data: &[u8]) -> Result<Commit> {
+    writer.begin();
+    let content = writer.store(data)?;
+    writer.section("data", &content)?;
+    writer.commit()
+}
+
+fn load(file: &File, at: Option<&Commit>) -> Result<Vec<u8>> {
+    let reader = Reader::open(file.try_clone()?, at, &|_, _| ())?;
+    reader.load(&reader.section("data")?, 4 << 20)
+}
+
+fn file_of(bytes: &[u8]) -> Result<File> {
+    let file = tempfile::tempfile()?;
+    file.write_all_at(bytes, 0)?;
+    Ok(file)
+}
+
+fn sample() -> Result<Vec<u8>> {
+    let (mut file, mut bytes) = (tempfile::tempfile()?, Vec::new());
+    save(&mut Writer::create(Box::new(file.try_clone()?))?, &random(&mut Rng::new(1), 5000))?;
+    file.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn defect(file: &File) -> Option<Defect> {
+    load(file, None).err()?.downcast().ok()
+}
+
+#[test]
+fn an_increment_holds_only_the_changed_blocks() -> Result<()> {
+    let file = tempfile::tempfile()?;
+    let mut writer = Writer::create(Box::new(file.try_clone()?))?;
+    let old = random(&mut Rng::new(1), BUFFER_LEN + 5000);
+    let mut new = old.clone();
+    new[9000] ^= 1;
+    new[10 * BLOCK_LEN..20 * BLOCK_LEN].fill(0);
+    let (first, second) = (save(&mut writer, &old)?, save(&mut writer, &new)?);
+    assert_eq!(second.len - first.len, 4 * BLOCK, "data, section, index and trailer");
+    assert!(load(&file, Some(&first))? == old && load(&file, None)? == new);
+    assert!(load(&file, Some(&Commit { len: first.len, ..second })).is_err());
+    Ok(())
+}
+
+#[test]
+fn a_full_disk_leaves_the_previous_checkpoint() -> Result<()> {
+    struct Disk(File, u64);
+    impl Sink for Disk {
+        fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
+            let fits = bytes.len().min((self.1 - position) as usize);
+            self.0.write_all_at(&bytes[..fits], position)?;
+            ensure!(fits == bytes.len(), "full");
+            Ok(())
+        }
+        fn sync(&mut self) -> Result<()> {
+            Ok(())
+        }
+    }
+    for size in (5 * BLOCK..9 * BLOCK).step_by(1024) {
+        let file = tempfile::tempfile()?;
+        let mut writer = Writer::create(Box::new(Disk(file.try_clone()?, size)))?;
+        let first = save(&mut writer, b"old")?;
+        assert!(save(&mut writer, b"new").is_err() && writer.is_broken());
+        assert_eq!(load(&file, Some(&first))?, b"old");
+    }
+    Ok(())
+}
+
+#[test]
+fn each_defect_is_named() -> Result<()> {
+    let good = sample()?;
+    let flipped = |at: usize| file_of(&[&good[..at], &[good[at] ^ 2], &good[at + 1..]].concat());
+    assert_eq!(defect(&flipped(0)?), Some(Defect::Foreign));
+    assert_eq!(defect(&flipped(16)?), Some(Defect::Newer(3)));
+    assert_eq!(defect(&flipped(5000)?), Some(Defect::Damaged));
+    assert_eq!(defect(&flipped(good.len() - BLOCK_LEN + 30)?), Some(Defect::Oversized));
+    for len in (512..good.len() as u64).step_by(512).chain([1 << 40]) {
+        let file = file_of(&good)?;
+        file.set_len(len)?;
+        assert_eq!(defect(&file), Some(Defect::Incomplete), "{len} bytes");
+    }
+    Ok(())
+}
+
+/// Corrects the digest, as somebody who edits a file on purpose would.
+fn reseal(bytes: &mut [u8]) {
+    let (body, last) = bytes.split_at_mut(bytes.len() - BLOCK_LEN);
+    let (header, _) = Header::read_from_prefix(body).expect("a block");
+    let (trailer, _) = Trailer::read_from_prefix(last).expect("a block");
+    let digest = body.chunks(BLOCK_LEN).map(|it| header.hash(it)).fold(0, chain).into();
+    Trailer { digest, ..trailer }.write_to_prefix(last).expect("a block");
+}
+
+#[test]
+fn fuzzed_files_are_refused_or_read_within_bounds() -> Result<()> {
+    let (good, mut accepted) = (sample()?, 0);
+    for seed in 0..rounds(2000) {
+        let (mut rng, mut bytes) = (Rng::new(seed), good.clone());
+        let block = &mut bytes[rng.index(good.len() / BLOCK_LEN) * BLOCK_LEN..][..BLOCK_LEN];
+        let mut changed = block.to_vec();
+        mutate(&mut changed, &mut rng);
+        changed.resize(BLOCK_LEN, 0);
+        block.copy_from_slice(&changed);
+        assert_eq!(load(&file_of(&bytes)?, None).is_ok(), bytes == good, "seed {seed}");
+        reseal(&mut bytes);
+        accepted += u64::from(bytes != good && load(&file_of(&bytes)?, None).is_ok());
+    }
+    assert!(accepted > 0, "no edited file got past the digest");
+    Ok(())
+}
+
+#[test]
+fn fuzzed_extents_are_refused_or_read_within_bounds() -> Result<()> {
+    let (reader, mut accepted) = (Reader::open(file_of(&sample()?)?, None, &|_, _| ())?, 0);
+    for seed in 0..rounds(20_000) {
+        let mut rng = Rng::new(seed);
+        let mut number = || if rng.one_in(4) { rng.pick(&EDGES) } else { rng.below(4) };
+        let runs = [(); 2].map(|()| [number(), number(), number()]);
+        let json = serde_json::json!({ "len": rng.pick(&EDGES), "runs": runs });
+        let Ok(content) = serde_json::from_value::<Content>(json) else { continue };
+        let read = reader.read(&content, &mut |offset, bytes| {
+            assert!(offset + bytes.len() as u64 <= content.len(), "seed {seed}");
+            Ok(())
+        });
+        accepted += u64::from(read.is_ok());
+    }
+    assert!(accepted > 0);
+    Ok(())
+}

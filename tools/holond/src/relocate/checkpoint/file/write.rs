@@ -1,0 +1,191 @@
+//! Appends checkpoints to a file.
+
+use super::content::{Content, ZEROS};
+use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer, SECTIONS_LEN_MAX};
+use super::{Commit, BLOCK, BLOCK_LEN, BUFFER_LEN};
+use anyhow::{ensure, Context, Result};
+use nix::fcntl::{posix_fadvise, PosixFadviseAdvice};
+use serde::Serialize;
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use zerocopy::{FromZeros, IntoBytes};
+
+/// Where a checkpoint file is written to.
+pub(crate) trait Sink: Send {
+    /// Each call continues where the last one has ended.
+    fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()>;
+    /// Makes everything durable that has been written.
+    fn sync(&mut self) -> Result<()>;
+}
+
+impl Sink for File {
+    fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
+        self.write_all_at(bytes, position)?;
+        // For dirty pages this only starts the writeback, which then overlaps with the hashing.
+        let (start, len) = (position.cast_signed(), bytes.len() as i64);
+        let _ = posix_fadvise(&*self, start, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<()> {
+        Ok(self.sync_data()?)
+    }
+}
+
+/// Writes a checkpoint file. It never overwrites anything, so no failure harms an earlier commit.
+pub(crate) struct Writer {
+    sink: Box<dyn Sink>,
+    header: Header,
+    /// The bytes that the sink has accepted, and those that follow them.
+    written: u64,
+    pending: Vec<u8>,
+    digest: u128,
+    /// The numbers of the data blocks, by hash. A `u128` key would add padding to each entry.
+    blocks: HashMap<[u8; 16], u64>,
+    is_indexing: bool,
+    /// The sections of all checkpoints, by hash.
+    sections: HashMap<u128, Span>,
+    index: Index,
+    is_broken: bool,
+}
+
+impl Writer {
+    /// Writes the header at once, so that a scan of the directory recognizes the file.
+    pub(crate) fn create(sink: Box<dyn Sink>) -> Result<Self> {
+        let (magic, version) = (layout::HEADER_MAGIC, layout::VERSION.into());
+        let mut header = Header { magic, version, ..Header::new_zeroed() };
+        File::open("/dev/urandom")?.read_exact(&mut header.secret)?;
+        let bytes = header.as_bytes().to_vec();
+        let mut this = Self {
+            sink,
+            header,
+            written: 0,
+            pending: Vec::new(),
+            digest: 0,
+            blocks: HashMap::new(),
+            is_indexing: true,
+            sections: HashMap::new(),
+            index: Index::new(),
+            is_broken: false,
+        };
+        this.append_span(&bytes)?;
+        this.flush().map(|()| this)
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.written + self.pending.len() as u64
+    }
+
+    /// Whether the sink has failed. Further checkpoints then need a new file.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
+    /// Stops remembering new blocks, which takes about 1 % of their size in memory and is of little
+    /// use if no further checkpoint follows.
+    pub(crate) fn stop_indexing(&mut self) {
+        self.is_indexing = false;
+    }
+
+    /// Starts a checkpoint. Every [`Content`] of this writer stays valid.
+    pub(crate) fn begin(&mut self) {
+        self.index.clear();
+    }
+
+    /// Adds data to `content`, after all that it has. Only its last block may be incomplete.
+    pub(crate) fn add(&mut self, content: &mut Content, offset: u64, bytes: &[u8]) -> Result<()> {
+        ensure!(offset.is_multiple_of(BLOCK), "data was added in the middle of a block");
+        for (index, block) in (offset / BLOCK..).zip(bytes.chunks(BLOCK_LEN)) {
+            let number = if is_zero(block) { ZEROS } else { self.find_or_append(&padded(block))? };
+            content.push(index, number)?;
+        }
+        content.set_len(offset + bytes.len() as u64);
+        Ok(())
+    }
+
+    pub(crate) fn store(&mut self, bytes: &[u8]) -> Result<Content> {
+        let mut content = Content::default();
+        self.add(&mut content, 0, bytes).map(|()| content)
+    }
+
+    /// Adds a section. It takes no space if an earlier checkpoint has the same one.
+    pub(crate) fn section(&mut self, name: &str, value: &impl Serialize) -> Result<()> {
+        let json = serde_json::to_vec(value)?;
+        let hash = self.header.hash(&json);
+        let span = self.sections.get(&hash).copied().map_or_else(|| self.append_span(&json), Ok)?;
+        self.sections.insert(hash, span);
+        self.index.insert(name.into(), span);
+        Ok(())
+    }
+
+    /// Completes the checkpoint, and makes it durable.
+    pub(crate) fn commit(&mut self) -> Result<Commit> {
+        ensure!(
+            layout::sections_len(&self.index) <= SECTIONS_LEN_MAX,
+            "the list of its files and pages is larger than {} MiB",
+            SECTIONS_LEN_MAX >> 20
+        );
+        let index = serde_json::to_vec(&std::mem::take(&mut self.index))?;
+        let index_len = self.append_span(&index)?.len.into();
+        let (block, digest) = ((self.len() / BLOCK).into(), self.digest.into());
+        let trailer = Trailer { magic: layout::TRAILER_MAGIC, block, index_len, digest };
+        self.append_span(trailer.as_bytes())?;
+        self.flush()?;
+        // A writer is idle for most of its life.
+        self.pending = Vec::new();
+        self.with_sink(|this| this.sink.sync())?;
+        Ok(Commit::new(self.written, digest.get()))
+    }
+
+    fn find_or_append(&mut self, block: &[u8]) -> Result<u64> {
+        let (hash, number) = (self.header.hash(block), self.len() / BLOCK);
+        if let Some(known) = self.blocks.get(&hash.to_ne_bytes()) {
+            return Ok(*known);
+        }
+        if self.is_indexing {
+            self.blocks.insert(hash.to_ne_bytes(), number);
+        }
+        self.append(block, hash).map(|()| number)
+    }
+
+    fn append_span(&mut self, bytes: &[u8]) -> Result<Span> {
+        let span = Span { block: self.len() / BLOCK, len: bytes.len() as u64 };
+        for block in bytes.chunks(BLOCK_LEN).map(padded) {
+            self.append(&block, self.header.hash(&block))?;
+        }
+        Ok(span)
+    }
+
+    fn append(&mut self, block: &[u8], hash: u128) -> Result<()> {
+        if self.pending.len() == BUFFER_LEN {
+            self.flush()?;
+        }
+        self.digest = chain(self.digest, hash);
+        self.pending.extend_from_slice(block);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        self.with_sink(|this| this.sink.write_at(this.written, &this.pending))?;
+        self.written = self.len();
+        self.pending.clear();
+        Ok(())
+    }
+
+    /// Nothing is retried, because a second `fsync` would succeed although the data is lost.
+    fn with_sink(&mut self, step: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        ensure!(!self.is_broken, "an earlier write to the checkpoint has failed");
+        step(self).inspect_err(|_| self.is_broken = true).context("cannot write the checkpoint")
+    }
+}
+
+fn padded(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let mut block = Cow::Borrowed(bytes);
+    if bytes.len() != BLOCK_LEN {
+        block.to_mut().resize(BLOCK_LEN, 0);
+    }
+    block
+}
