@@ -175,6 +175,9 @@ pub struct DrainSpec {
     /// Also move the jobs that use the node's disk.
     #[serde(default)]
     pub allow_wait: bool,
+    /// Whether ordinary jobs leave with their files. By default the node's `nodes.toml` decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub carry: Option<bool>,
 }
 
 /// The limits of a job's cgroup on each node.
@@ -231,6 +234,12 @@ pub struct RunSpec {
     /// Hide the home's own disk from it, so that its home can move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub portable: bool,
+    /// The absolute paths of further directories that move with a portable job.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub carry: Vec<Arg>,
+    /// The time between its checkpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint_every_ms: Option<u64>,
     /// Its own IP addresses, which move with its processes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<ipnet::IpNet>,

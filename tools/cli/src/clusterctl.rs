@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
-use values::{cpu_percent, duration_ms, interval, memory_bytes, sample_ms};
+use values::{cpu_percent, duration_ms, interval, memory_bytes, period_ms, sample_ms};
 
 pub use job::{ExecArgs, JobCommand, JobFilter, TraceArgs};
 
@@ -140,7 +140,7 @@ pub enum Command {
         #[arg(value_name = "JOB.PID")]
         process: ProcessId,
     },
-    /// Cordon a node and move its processes and portable jobs to other nodes
+    /// Cordon a node and move its processes and jobs to other nodes
     ///
     /// The node itself carries out the drain, which continues if clusterctl is interrupted. Running
     /// the command again joins a drain in progress, or resumes one that has ended.
@@ -210,10 +210,20 @@ pub struct RunArgs {
     pub cpus: Option<u32>,
     /// Let the job's home move, so that a drain can take the whole job off its node
     ///
-    /// The job sees the NFS mounts of its home, /usr, /opt and /etc read-only, and a private /tmp,
-    /// /var/tmp and /dev/shm. It does not see the rest of the home's disk.
+    /// The job carries its working directory. It also sees the NFS mounts of its home, /usr, /opt
+    /// and /etc read-only, and a private /tmp, /var/tmp and /dev/shm, but not the rest of the disk.
     #[arg(long, requires = "detach")]
     pub portable: bool,
+    /// Take DIR along too when the job moves or is saved; implies --portable, and may be repeated
+    #[arg(long, value_name = "DIR", requires = "detach")]
+    pub carry: Vec<PathBuf>,
+    /// Save the job at this interval (for example 5m), so that it survives the loss of any one node
+    ///
+    /// The job continues from its last checkpoint, with its files as they were then. This implies
+    /// --portable, and needs three nodes.
+    #[arg(long, value_name = "TIME", value_parser = period_ms, requires = "detach")]
+    #[arg(conflicts_with_all = ["balance", "restart"])]
+    pub checkpoint_every: Option<u64>,
     /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
     ///
     /// The job gets a network namespace with this address on the node's network. It is not
@@ -317,7 +327,7 @@ impl From<RestartArg> for Restart {
 #[derive(ClapArgs, Debug)]
 #[command(group = ArgGroup::new("existing")
     .conflicts_with_all(["reason", "dry_run", "timeout", "deadline", "force", "detach"])
-    .conflicts_with("allow_wait"))]
+    .conflicts_with_all(["allow_wait", "carry", "no_carry"]))]
 pub struct DrainArgs {
     /// The node
     pub node: String,
@@ -333,6 +343,14 @@ pub struct DrainArgs {
     /// Keep trying for this long, so that jobs which cannot move have time to finish
     #[arg(long, value_name = "TIME", value_parser = duration_ms, conflicts_with = "timeout")]
     pub deadline: Option<u64>,
+    /// Move ordinary jobs together with their files, so that they keep running and writing
+    ///
+    /// The default is set in the node's nodes.toml, and is on in a new installation.
+    #[arg(long, overrides_with = "no_carry")]
+    pub carry: bool,
+    /// Do not take the files of ordinary jobs along
+    #[arg(long, overrides_with = "carry")]
+    pub no_carry: bool,
     /// Also move jobs that use the node's disk; they wait when they need it, and return at uncordon
     #[arg(long)]
     pub allow_wait: bool,

@@ -30,6 +30,7 @@ pub(crate) fn run(args: &Args, drain: &DrainArgs) -> Result<u8, ApiError> {
         persist: drain.deadline.is_some(),
         force,
         allow_wait,
+        carry: (drain.carry || drain.no_carry).then_some(drain.carry),
     };
     let request = match (drain.watch, drain.cancel) {
         (true, _) => Request::DrainWatch { node },

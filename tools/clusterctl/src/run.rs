@@ -295,10 +295,18 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         balance: (run.balance || run.no_balance).then_some(run.balance),
         name: run.name.clone(),
         resources: Resources { memory_bytes: run.memory, cpu_percent: run.cpus },
-        portable: run.portable,
+        portable: run.portable || !run.carry.is_empty() || run.checkpoint_every.is_some(),
+        carry: run.carry.iter().map(|it| carried(it)).collect::<Result<_, _>>()?,
+        checkpoint_every_ms: run.checkpoint_every,
         addresses: run.addresses.clone(),
         node_cpus: run.node_cpus,
         login: false,
+    })
+}
+
+fn carried(directory: &std::path::Path) -> Result<Arg, ApiError> {
+    std::path::absolute(directory).map(|it| it.as_os_str().into()).map_err(|error| {
+        ApiError::new(Code::RunFailed, format!("cannot carry {}", directory.display()), error)
     })
 }
 

@@ -21,6 +21,11 @@ pub(super) fn duration_ms(text: &str) -> Result<u64, String> {
     number.checked_mul(factor).ok_or_else(|| "the duration is too large".into())
 }
 
+pub(super) fn period_ms(text: &str) -> Result<u64, String> {
+    let time = Some(duration_ms(text)?).filter(|time| *time >= 1000);
+    time.ok_or_else(|| "expected at least 1s".into())
+}
+
 pub(super) fn sample_ms(text: &str) -> Result<u64, String> {
     let time = Some(duration_ms(text)?).filter(|time| INTERVAL_MS.contains(time));
     time.ok_or_else(|| "expected 2ms to 10s".into())
