@@ -6,10 +6,12 @@
 mod balance;
 mod drain;
 mod memory;
+mod stored;
 
 pub use balance::{BalanceRow, DecisionRow};
 pub use drain::{Blocked, DrainResult, JobFate, JobOutcome, Remaining};
 pub use memory::{Hurt, Impact, Latencies, MemoryPeer, MemoryRow};
+pub use stored::StoredCheckpoint;
 
 use crate::id::ProcessId;
 use crate::request::Resources;
@@ -180,6 +182,15 @@ pub struct JobRow {
     /// Whether it is detached and has a terminal that `job attach` connects to.
     #[serde(skip_serializing_if = "is_default")]
     pub terminal: bool,
+    /// The interval of its periodic checkpoints, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint_every_ms: Option<u64>,
+    /// The last checkpoint that the cluster has stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<StoredCheckpoint>,
+    /// Why its periodic checkpoints do not protect it from the loss of a node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unprotected: Option<String>,
     /// How often its home has moved.
     #[serde(skip_serializing_if = "is_default")]
     pub moves: u32,
@@ -224,12 +235,18 @@ pub struct EventRow {
     /// The command and the file of a system call. Only root and the job's owner get it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
-    /// The downtime of the move, in microseconds.
+    /// The downtime of the move or checkpoint, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub freeze_us: Option<u64>,
     /// From the request to the commit, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total_us: Option<u64>,
+    /// What a checkpoint has added to the previous one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_bytes: Option<u64>,
+    /// The age of the job's last checkpoint, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
     /// Grows by one with each event of the node that says it.
     pub seq: u64,
 }

@@ -59,6 +59,7 @@ fn event_list_has_only_what_applies() {
         freeze_us: Some(900),
         total_us: Some(12_000),
         seq: 7,
+        ..EventRow::default()
     };
     let json = serde_json::to_string(&List::new("EventList", vec![event])).expect("encodes");
     assert_eq!(

@@ -1,7 +1,8 @@
 //! The tables of `ps`, `node list` and `job list`.
 
 use crate::table::{left, loose, render, right, size, Column, Room};
-use holon_api::rows::{JobRow, NodeRow, ProcessRow, WaitsFor};
+use crate::text;
+use holon_api::rows::{JobRow, NodeRow, ProcessRow, StoredCheckpoint, WaitsFor};
 use holon_api::NodeState;
 
 const WAITS_FOR: &str = "WAITS FOR";
@@ -93,6 +94,23 @@ pub(crate) fn jobs(rows: &[JobRow], room: Room) -> String {
     render(JOBS.iter().filter(|column| has_names || column.head != "NAME"), rows, room)
 }
 
+/// A stored checkpoint in one line, which begins with its number.
+pub(crate) fn checkpoint(it: &StoredCheckpoint) -> String {
+    let (age, pause) = (text::period(it.age_ms), text::ms(it.pause_us));
+    let (new, total) = (size(it.new_bytes), size(it.total_bytes));
+    let nodes = if it.nodes.is_empty() { "no node".into() } else { it.nodes.join(" and ") };
+    format!("{}, {age} ago: paused {pause}, {new} new of {total}; on {nodes}", it.number)
+}
+
+fn checkpoints(row: &JobRow) -> String {
+    let lines = [
+        row.checkpoint_every_ms.map(|ms| format!("  checkpoints every {}\n", text::period(ms))),
+        row.checkpoint.as_ref().map(|last| format!("  checkpoint {}\n", checkpoint(last))),
+        row.unprotected.as_ref().map(|why| format!("  unprotected: {why}\n")),
+    ];
+    lines.into_iter().flatten().collect()
+}
+
 /// One job with its processes.
 pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> String {
     let name = row.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
@@ -112,6 +130,7 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
     if let Some(disk) = &row.displaced_from {
         out += &format!("  displaced from {disk}; it returns when that is up and uncordoned\n");
     }
+    out += &checkpoints(row);
     let memory = row.resources.memory_bytes.map(|bytes| format!("{} of memory", size(bytes)));
     let cpus = row.resources.cpu_percent.map(|it| format!("{} CPUs", f64::from(it) / 100.0));
     let limits: Vec<String> = memory.into_iter().chain(cpus).collect();

@@ -1,7 +1,7 @@
 //! The text output of the commands, except for tables.
 
 use crate::lists;
-use crate::table::Room;
+use crate::table::{size, Room};
 use holon_api::rows::{EncryptionRow, EventRow, Explanation, Reason, Status};
 
 /// One line per event.
@@ -27,6 +27,12 @@ fn event(row: &EventRow) -> String {
     if let Some(us) = row.total_us {
         out += &format!(" total {}", ms(us));
     }
+    if let Some(bytes) = row.new_bytes {
+        out += &format!(" new {}", size(bytes));
+    }
+    if let Some(ms) = row.age_ms {
+        out += &format!(" age {}", period(ms));
+    }
     if let Some(reason) = &row.reason {
         out += &format!(" ({reason})");
     }
@@ -39,6 +45,15 @@ fn event(row: &EventRow) -> String {
 /// Microseconds as milliseconds for people.
 pub(crate) fn ms(us: u64) -> String {
     format!("{}.{} ms", us / 1000, us % 1000 / 100)
+}
+
+/// Milliseconds as whole seconds, minutes or hours.
+pub(crate) fn period(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
 }
 
 /// `status`.
@@ -134,6 +149,7 @@ mod tests {
             freeze_us: Some(1250),
             total_us: Some(99_900),
             seq: 1,
+            ..EventRow::default()
         };
         assert_eq!(
             events(&[row]),

@@ -1,6 +1,7 @@
 //! `clusterctl job logs` and `job wait`, which follow a job across restarts and moves of its home.
 
 use super::events::is_closed;
+use crate::cluster::checkpoints::Restored;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::Cluster;
 use crate::job::log_reader::Cursor;
@@ -18,6 +19,13 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 fn end_of(record: &JobRecord) -> Option<Reply> {
     let (status, note) = match record.state {
         JobState::Ended => (record.status.unwrap_or(EXIT_NODE_LOST), None),
+        JobState::Lost if record.checkpoints.last.is_some() => {
+            let note = format!(
+                "it was lost; `clusterctl restore {}` tries its last checkpoint",
+                record.job
+            );
+            (EXIT_NODE_LOST, Some(note))
+        }
         JobState::Lost => (EXIT_NODE_LOST, Some("its home failed".into())),
         JobState::Starting | JobState::Running | JobState::Finishing | JobState::Fenced => {
             return None
@@ -66,10 +74,22 @@ pub(super) fn logs(
             .fix("only jobs that were started with --detach have a log"));
     }
     let (news, mut home, mut moves) = (cluster.state().jobs.watch(), job.home, job.moves);
+    let mut restored = job.checkpoints.restored;
     while !is_closed(connection) {
         // Read before the log, so that all output of an ended job is sent.
         let record = current(cluster, job, what)?;
-        if record.home != home && record.moves == moves {
+        if awaits_restore(&record, follow) {
+            let _ = news.recv_timeout(LOOK_TIME);
+            continue;
+        }
+        if let Some(new) = record.checkpoints.restored.filter(|it| Some(*it) != restored) {
+            (restored, cursor) = (Some(new), rewound(cursor, new, record.output_dropped));
+            let line = format!(
+                "job {} went back to checkpoint {}; its output continues from there",
+                job.job, new.number
+            );
+            connection.send(&Reply::Progress { line }).map_err(|_| client_gone(what))?;
+        } else if record.home != home && record.moves == moves {
             // A move takes the log along, but a restart on another node begins a new one.
             cursor = Cursor::START;
         }
@@ -77,6 +97,8 @@ pub(super) fn logs(
         let end = end_of(&record);
         let wait = follow && end.is_none();
         match cluster.call(home, &ReadLog { job: job.job, cursor, wait }, QUERY_TIME) {
+            // The cursor does not apply to a log that was rolled back during the request.
+            _ if current(cluster, job, what)?.checkpoints.restored != restored => {}
             Ok(chunk) => {
                 cursor = chunk.next;
                 let sent = connection.send_with(&Reply::Stdout, chunk.data.as_bytes(), &[]);
@@ -98,6 +120,24 @@ pub(super) fn logs(
         }
     }
     Err(client_gone(what))
+}
+
+/// Whether a reader has to wait, because the log is incomplete until a restore has succeeded.
+fn awaits_restore(record: &JobRecord, follow: bool) -> bool {
+    record.is_restored_run()
+        && (record.state == JobState::Starting || follow && record.state == JobState::Fenced)
+}
+
+/// Where a reader continues in a log that was rolled back. It must not skip as many bytes as it has
+/// seen since the checkpoint, because the new run may print something else.
+fn rewound(cursor: Cursor, restored: Restored, was_trimmed: bool) -> Cursor {
+    let offset = match cursor {
+        Cursor::Tail(_) => return cursor,
+        // The two offsets are not comparable if the log was trimmed in between.
+        Cursor::At { .. } if was_trimmed => restored.log_len,
+        Cursor::At { offset, .. } => offset.min(restored.log_len),
+    };
+    Cursor::At { offset, removed: 0, life: 0 }
 }
 
 /// Whether a failure to read the log is likely to pass, because the job is getting another home or

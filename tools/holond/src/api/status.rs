@@ -1,6 +1,7 @@
 //! Collects the state of all nodes and the alarms, for `clusterctl status` and `node list`.
 
 use super::Api;
+use crate::cluster::checkpoints::unprotected;
 use crate::cluster::cordons::CordonUpdate;
 use crate::cluster::requests::GetLoad;
 use crate::config::differences;
@@ -139,7 +140,17 @@ fn alarms(
             row.name, row.version
         ));
     }
+    alarms.extend(unprotected_jobs(api));
     alarms
+}
+
+fn unprotected_jobs(api: &Api) -> Vec<String> {
+    let state = api.cluster.state();
+    let alarms = state.jobs.all().filter_map(|record| {
+        let why = unprotected(&state, &api.node.config, record)?;
+        Some(format!("job {} is unprotected: {why}", record.job))
+    });
+    alarms.collect()
 }
 
 /// Compares two module versions. That of a node without the module is empty.

@@ -1,5 +1,6 @@
 //! The record of a job, which every node replicates.
 
+use super::checkpoints::Checkpoints;
 use crate::config::Config;
 use crate::host::users::Account;
 use holon_api::request::{Limit, Resources, Restart, RunSpec};
@@ -83,6 +84,9 @@ pub(crate) struct JobRecord {
     pub(crate) status: Option<i32>,
     /// What is needed to start it again; only with `restart: exec`.
     pub(crate) spec: Option<Box<RunSpec>>,
+    /// The checkpoints that the cluster stores.
+    #[serde(default, skip_serializing_if = "Checkpoints::is_unused")]
+    pub(crate) checkpoints: Checkpoints,
     /// Whether its output goes to a log file on the home node.
     #[serde(default)]
     pub(crate) has_log: bool,
@@ -252,6 +256,9 @@ impl JobRecord {
             self.spec = None;
             self.limits = Vec::new();
         }
+        if let (JobState::Ended, Some(last)) = (self.state, &mut self.checkpoints.last) {
+            last.holders.clear();
+        }
     }
 
     /// The row for `clusterctl job list`.
@@ -283,6 +290,9 @@ impl JobRecord {
             portable: self.is_portable,
             addresses: self.addresses.clone(),
             terminal: self.has_terminal,
+            checkpoint_every_ms: self.checkpoints.every_ms,
+            checkpoint: self.checkpoints.last.as_ref().map(|last| last.row(config)),
+            unprotected: None,
             moves: self.moves,
             displaced_from: self
                 .disk_node
@@ -324,6 +334,7 @@ pub(crate) mod tests {
             revision: 0,
             status: None,
             spec: None,
+            checkpoints: Checkpoints::default(),
             has_log: false,
             output_dropped: false,
             oom_kills: Vec::new(),

@@ -1,9 +1,16 @@
 //! Wall-clock times as RFC 3339 text in UTC, such as `2026-11-21T03:08:29.120Z`.
 
 use jiff::Timestamp;
+use std::time::Duration;
 
 pub(crate) fn now_rfc3339() -> String {
     rfc3339(Timestamp::now())
+}
+
+/// How long ago a time was; zero if it is invalid, or ahead of this node's clock.
+pub(crate) fn age(time: &str) -> Duration {
+    let since = time.parse().ok().map(|then| Timestamp::now().duration_since(then));
+    since.and_then(|it| it.try_into().ok()).unwrap_or_default()
 }
 
 /// The fraction always has three digits, so that the texts sort by time.

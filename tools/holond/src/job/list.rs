@@ -3,6 +3,7 @@
 use super::inventory::Survey;
 use super::requests::SurveyProcesses;
 use super::Jobs;
+use crate::cluster::checkpoints::unprotected;
 use crate::cluster::record::JobState;
 use crate::host::ps;
 use crate::rpc::QUERY_TIME;
@@ -84,6 +85,7 @@ pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool, brief: bool) -> List<JobRow> {
         if !home_is_up && !record.state.is_over() {
             row.state = "home-down".into();
         }
+        row.unprotected = unprotected(&state, &jobs.node.config, record).map(|it| it.to_string());
         list.items.push(row);
     }
     list

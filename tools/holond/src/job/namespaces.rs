@@ -165,7 +165,8 @@ pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRec
     let job = init.instance.job;
     let is_arriving = awaits_arrival(init.instance, record);
     let disk_node = if is_arriving { record.disk_node_at(init.home) } else { record.disk_node };
-    let may_spread = record.addresses.is_empty() && disk_node.is_none();
+    let may_spread =
+        record.addresses.is_empty() && record.checkpoints.every_ms.is_none() && disk_node.is_none();
     let flags = [
         (JOB_PLACE, may_spread && !jobs.node.config.place.is_empty()),
         (JOB_BALANCE, may_spread && record.balance),

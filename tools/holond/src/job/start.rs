@@ -5,7 +5,8 @@ use super::namespaces::ensure_init;
 use super::requests::BindTrace;
 use super::session::{self, Client, Purpose};
 use super::stdio::{self, Stdio};
-use super::{address, end, login, logout, quota, rivals, Jobs};
+use super::{address, end, login, logout, periodic, quota, rivals, Jobs};
+use crate::cluster::checkpoints::Checkpoints;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{load, number, store};
@@ -48,6 +49,7 @@ pub(crate) fn start(
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
     let trace = spec.take_trace();
+    periodic::admit(jobs, &mut spec)?;
     check(&spec)?;
     check_not_cordoned(jobs)?;
     address::check(jobs, &spec, account.uid)?;
@@ -117,13 +119,16 @@ fn check(spec: &RunSpec) -> Result<(), ApiError> {
 }
 
 fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
+    let every_ms = spec.checkpoint_every_ms;
     JobRecord {
         job,
         home: jobs.node.own(),
         account: Account { login_uid: None, ..account.clone() },
         login_uid: account.login_uid,
         restart: spec.restart,
-        balance: jobs.node.config.balance.applies(spec.balance) && spec.addresses.is_empty(),
+        balance: jobs.node.config.balance.applies(spec.balance)
+            && spec.addresses.is_empty()
+            && every_ms.is_none(),
         command: command_line(&spec.argv),
         state: JobState::Starting,
         main_pid: 0,
@@ -132,7 +137,9 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         restarts: 0,
         revision: 0,
         status: None,
-        spec: (spec.restart == Restart::Exec).then(|| Box::new(spec.clone())),
+        // Without the command, not even an older release can start the job from its beginning.
+        spec: (spec.restart == Restart::Exec && every_ms.is_none()).then(|| Box::new(spec.clone())),
+        checkpoints: Checkpoints { every_ms, ..Checkpoints::default() },
         has_log: spec.detach,
         output_dropped: false,
         oom_kills: Vec::new(),
@@ -216,12 +223,20 @@ pub(crate) fn note_started(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
     else {
         return false;
     };
-    let restarts = record.restarts;
+    let restored = record.checkpoints.last.as_ref().filter(|_| record.is_restored_run());
+    let restored = restored.map(|last| last.row(&jobs.node.config));
+    let kind = match record.restarts {
+        0 => EventKind::JobStarted,
+        _ if restored.is_some() => EventKind::JobRestored,
+        _ => EventKind::JobRestarted,
+    };
     // Save the record now, because a restarted daemon kills jobs that it has no record of.
     store::write(&jobs.cluster);
     jobs.cluster.broadcast(UpdateJobs { records: vec![record] });
     jobs.node.note(EventRow {
-        kind: if restarts == 0 { EventKind::JobStarted } else { EventKind::JobRestarted }.into(),
+        kind: kind.into(),
+        reason: restored.as_ref().map(|it| format!("from checkpoint {}", it.number)),
+        age_ms: restored.map(|it| it.age_ms),
         job: Some(job),
         process: Some(ProcessId { job, pid }),
         to: Some(jobs.node.name().into()),

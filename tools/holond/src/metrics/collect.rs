@@ -1,6 +1,8 @@
 //! The metrics. `docs/guide/monitoring.md` lists them, and none may name a user or a command.
 
-use crate::cluster::load;
+use crate::cluster::checkpoints::unprotected;
+use crate::cluster::{load, Cluster};
+use crate::host::time::age;
 use crate::job::Jobs;
 use crate::sched::drain::operation::Drains;
 use crate::swap::{self, Swap};
@@ -8,6 +10,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use std::time::Duration;
 
 /// The present values, in the OpenMetrics text format.
 pub(super) fn page(jobs: &Jobs, swap: &Swap, drains: &Drains) -> String {
@@ -33,6 +36,7 @@ pub(super) fn page(jobs: &Jobs, swap: &Swap, drains: &Drains) -> String {
     for (name, help, value) in gauges {
         all.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
     }
+    register_checkpoints(&mut all, cluster);
     let counters = [
         ("pages_evicted", "The pages that were swapped to other nodes", memory.evicted_pages),
         ("pages_fetched", "The swapped pages that were fetched back", memory.fetched_pages),
@@ -57,6 +61,29 @@ pub(super) fn page(jobs: &Jobs, swap: &Swap, drains: &Drains) -> String {
     // Writing to a string cannot fail.
     let _ = prometheus_client::encoding::text::encode(&mut page, &all);
     page
+}
+
+/// Summarizes the periodic checkpoints of this home's jobs.
+fn register_checkpoints(all: &mut Registry, cluster: &Cluster) {
+    let (state, config) = (cluster.state(), &cluster.node.config);
+    let mut jobs = state.jobs.alive_at(config.own);
+    jobs.retain(|job| job.checkpoints.every_ms.is_some());
+    let at_risk = jobs.iter().filter_map(|job| unprotected(&state, config, job)).count();
+    let ages = jobs
+        .iter()
+        .map(|job| age(job.checkpoints.last.as_ref().map_or(&job.started, |it| &it.taken)));
+    let last = || jobs.iter().filter_map(|job| job.checkpoints.last.as_ref());
+    let pauses = last().map(|it| Duration::from_micros(it.pause_us));
+    let [oldest, pause] = [ages.max(), pauses.max()].map(|it| it.unwrap_or_default().as_secs_f64());
+    let new_bytes: u64 = last().map(|it| it.new_bytes).sum();
+    for (name, help, value) in [
+        ("jobs_unprotected", "The jobs that their checkpoints do not protect", at_risk as f64),
+        ("checkpoint_age_seconds", "The highest age of a job's last checkpoint", oldest),
+        ("checkpoint_pause_seconds", "The longest pause of a job's last checkpoint", pause),
+        ("checkpoint_new_bytes", "What the jobs' last checkpoints have added", new_bytes as f64),
+    ] {
+        all.register(name, help, ConstGauge::new(value));
+    }
 }
 
 #[cfg(test)]

@@ -41,6 +41,14 @@ groups:
         annotations:
           summary: "{{ $labels.node }} has logged {{ $labels.type }}"
           description: "`clusterctl events` names the jobs and processes."
+      - alert: HolonJobUnprotected
+        expr: holon_jobs_unprotected > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The checkpoints of a job on {{ $labels.node }} do not protect it"
+          description: "`clusterctl status` names the job and the cause."
       - alert: HolonMovesFailing
         expr: increase(holon_events_total{type="migrate-failed"}[15m]) > 10
         labels:

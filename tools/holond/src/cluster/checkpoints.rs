@@ -1,0 +1,194 @@
+//! What a job's record says about the checkpoints that the cluster stores, and whether they protect
+//! the job. `docs/internals/stored-checkpoints.md` explains the protocol.
+
+use super::record::{JobRecord, JobState};
+use super::state::State;
+use crate::config::Config;
+use crate::host::time::age;
+use holon_api::rows::StoredCheckpoint;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// On how many nodes a checkpoint is kept.
+pub(crate) const COPIES: usize = 2;
+/// The smallest cluster that has a quorum after the loss of a node.
+const NODES_MIN: usize = 3;
+/// After how many intervals without a checkpoint a job counts as unprotected.
+const OVERDUE_INTERVALS: u32 = 3;
+
+/// The part of a job's record that concerns stored checkpoints.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Checkpoints {
+    /// The interval of `--checkpoint-every`.
+    pub(crate) every_ms: Option<u64>,
+    pub(crate) last: Option<Stored>,
+    /// The latest attempt to continue the job from a checkpoint.
+    pub(crate) restored: Option<Restored>,
+}
+
+/// Names one of a job's checkpoint files. A file sorts after those that it supersedes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct FileId {
+    /// The run that writes it.
+    pub(crate) run: u32,
+    /// The number of its first checkpoint.
+    pub(crate) first: u64,
+    /// Distinguishes it from the files of failed attempts.
+    pub(crate) nonce: u32,
+}
+
+/// A checkpoint that is on the disks of its holders.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) number: u64,
+    pub(crate) file: FileId,
+    /// The checkpoint is the first `len` bytes of the file, whose trailer has this `digest`.
+    pub(crate) len: u64,
+    pub(crate) digest: String,
+    /// The slots of the nodes that have a copy.
+    pub(crate) holders: Vec<u32>,
+    /// Whether a majority has stored this, so that no takeover can use an earlier checkpoint.
+    pub(crate) is_committed: bool,
+    /// How often the job has been restored from it after a failure.
+    pub(crate) restores: u32,
+    /// When it was begun, RFC 3339.
+    pub(crate) taken: String,
+    pub(crate) pause_us: u64,
+    pub(crate) total_us: u64,
+    pub(crate) new_bytes: u64,
+    pub(crate) total_bytes: u64,
+    /// The length of the job's log in it.
+    pub(crate) log_len: u64,
+}
+
+/// A run that begins with a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restored {
+    pub(crate) run: u32,
+    /// These two are from its [`Stored`].
+    pub(crate) number: u64,
+    pub(crate) log_len: u64,
+}
+
+impl Checkpoints {
+    /// Whether the job neither has checkpoints nor is going to. Only such a job may be restarted
+    /// from its beginning.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.every_ms.is_none() && self.last.is_none()
+    }
+
+    pub(crate) fn interval(&self) -> Option<Duration> {
+        self.every_ms.map(Duration::from_millis)
+    }
+
+    /// The number of the last checkpoint, or 0.
+    pub(crate) fn number(&self) -> u64 {
+        self.last.as_ref().map_or(0, |last| last.number)
+    }
+
+    pub(crate) fn holders(&self) -> &[u32] {
+        self.last.as_ref().map_or(&[], |last| &last.holders)
+    }
+
+    /// Adopts the last checkpoint that another node knows of, if it is a later one.
+    pub(crate) fn learn(&mut self, other: Option<Stored>) {
+        if other.as_ref().is_some_and(|other| other.number > self.number()) {
+            self.last = other;
+        }
+    }
+}
+
+impl Stored {
+    pub(crate) fn row(&self, config: &Config) -> StoredCheckpoint {
+        StoredCheckpoint {
+            number: self.number,
+            taken: self.taken.clone(),
+            age_ms: u64::try_from(age(&self.taken).as_millis()).unwrap_or(u64::MAX),
+            pause_us: self.pause_us,
+            total_us: self.total_us,
+            new_bytes: self.new_bytes,
+            total_bytes: self.total_bytes,
+            nodes: self.holders.iter().map(|slot| config.name(*slot)).collect(),
+        }
+    }
+}
+
+impl JobRecord {
+    /// Whether its current run begins with the restore of a stored checkpoint.
+    pub(crate) fn is_restored_run(&self) -> bool {
+        self.checkpoints.restored.is_some_and(|it| it.run == self.restarts)
+    }
+}
+
+/// Why the loss of one node could cost a job with periodic checkpoints more than its user expects.
+/// All users can read this, so it must not contain the error of a failed checkpoint.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unprotected {
+    #[error("a takeover needs a cluster of at least three nodes")]
+    SmallCluster,
+    #[error("its command has exited, and its other processes are not saved")]
+    Finishing,
+    #[error("it has no checkpoint yet; `clusterctl checkpoint {0}` takes one or says why not")]
+    NoCheckpoint(u32),
+    #[error("no node that has its last checkpoint is up")]
+    NoCopy,
+    #[error("it waits for a node that can restore it; see `clusterctl events`")]
+    Waiting,
+    #[error(
+        "its last checkpoint has no replica; another node must be up and have free disk space"
+    )]
+    NoReplica,
+    #[error("its checkpoint is overdue; `clusterctl checkpoint {0}` takes one or says why not")]
+    Overdue(u32),
+}
+
+/// Why a job with `--checkpoint-every` is unprotected, if it is.
+pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Option<Unprotected> {
+    let interval = job.checkpoints.interval()?;
+    match job.state {
+        JobState::Ended | JobState::Lost => return None,
+        JobState::Finishing => return Some(Unprotected::Finishing),
+        _ if config.nodes.len() < NODES_MIN => return Some(Unprotected::SmallCluster),
+        JobState::Starting | JobState::Running | JobState::Fenced => {}
+    }
+    let Some(last) = &job.checkpoints.last else { return Some(Unprotected::NoCheckpoint(job.job)) };
+    let is_up = |slot: u32| slot == config.own || state.up.contains(&slot);
+    // A checkpoint can take longer than a short interval.
+    let period = interval.saturating_add(Duration::from_micros(last.total_us));
+    let is_overdue = age(&last.taken) > period.saturating_mul(OVERDUE_INTERVALS);
+    match last.holders.iter().filter(|slot| is_up(**slot)).count() {
+        0 => Some(Unprotected::NoCopy),
+        _ if job.state == JobState::Fenced || !is_up(job.home) => Some(Unprotected::Waiting),
+        1..COPIES => Some(Unprotected::NoReplica),
+        _ => is_overdue.then_some(Unprotected::Overdue(job.job)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+    use crate::host::time::now_rfc3339;
+
+    #[test]
+    fn a_job_is_protected_by_two_recent_copies_among_three_nodes() {
+        let verdict = |nodes, last| {
+            let cluster = crate::daemon::tests::daemon_of(nodes).cluster.clone();
+            let mut state = cluster.state();
+            state.up.insert(1);
+            let checkpoints = Checkpoints { every_ms: Some(300_000), last, restored: None };
+            unprotected(&state, &cluster.node.config, &JobRecord { checkpoints, ..record(7, 0) })
+        };
+        let on = |holders: &[u32], taken: &str| {
+            Some(Stored { holders: holders.into(), taken: taken.into(), ..Stored::default() })
+        };
+        let now = now_rfc3339();
+        assert_eq!(verdict(3, on(&[0, 1], &now)), None);
+        assert_eq!(verdict(2, on(&[0, 1], &now)), Some(Unprotected::SmallCluster));
+        assert_eq!(verdict(3, on(&[0, 2], &now)), Some(Unprotected::NoReplica));
+        assert_eq!(verdict(3, on(&[2], &now)), Some(Unprotected::NoCopy));
+        assert_eq!(verdict(3, None), Some(Unprotected::NoCheckpoint(7)));
+        assert_eq!(verdict(3, on(&[0, 1], "2020-01-01T00:00:00Z")), Some(Unprotected::Overdue(7)));
+    }
+}

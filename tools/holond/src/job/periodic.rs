@@ -1,0 +1,54 @@
+//! What `--checkpoint-every` means for the start of a job.
+
+use super::start::cant;
+use super::Jobs;
+use crate::cluster::load;
+use holon_api::request::{Restart, RunSpec};
+use holon_api::ApiError;
+
+/// The daemon looks for due checkpoints once a second.
+const INTERVAL_MS_MIN: u64 = 1000;
+/// The first cluster version that restores a job in a takeover.
+const VERSION_MIN: u32 = 9;
+
+/// Checks a request for periodic checkpoints, and sets the options that it implies.
+pub(super) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
+    let Some(interval_ms) = spec.checkpoint_every_ms else { return Ok(()) };
+    if interval_ms < INTERVAL_MS_MIN {
+        return Err(cant("the interval of --checkpoint-every must be at least 1s"));
+    }
+    if !spec.detach {
+        return Err(cant("a job with periodic checkpoints must be detached").fix("add --detach"));
+    }
+    if jobs.node.device.is_none() {
+        return Err(cant(format!("checkpoints need the module: {}", jobs.node.module_problem)));
+    }
+    load::refresh_loads(&jobs.cluster);
+    if let Some(name) = older_node(jobs).map(|slot| jobs.node.config.name(slot)) {
+        let why = format!("{name} runs an older release, which cannot restore checkpoints");
+        return Err(cant(why).fix(format!("upgrade {name}, or leave out --checkpoint-every")));
+    }
+    (spec.portable, spec.restart) = (true, Restart::Exec);
+    Ok(())
+}
+
+fn older_node(jobs: &Jobs) -> Option<u32> {
+    let is_older = |version: &str| version.parse().is_ok_and(|it: u32| it < VERSION_MIN);
+    let state = jobs.cluster.state();
+    state.loads.iter().find(|(_, info)| is_older(&info.version)).map(|(slot, _)| *slot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_of_the_previous_release_is_found() {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        for (version, found) in [("8", Some(2)), ("9", None), ("10", None), ("", None)] {
+            let info = load::NodeInfo { version: version.into(), ..Default::default() };
+            jobs.cluster.state().loads.insert(2, info);
+            assert_eq!(older_node(&jobs), found);
+        }
+    }
+}
