@@ -176,6 +176,9 @@ pub struct JobRow {
     /// Whether its home can move.
     #[serde(skip_serializing_if = "is_default")]
     pub portable: bool,
+    /// The directories that move with it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub carried: Vec<CarriedRow>,
     /// Its own IP addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<ipnet::IpNet>,
@@ -204,6 +207,22 @@ pub struct JobRow {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// A directory that a job carries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CarriedRow {
+    /// Its path.
+    pub path: String,
+    /// The node that has the original.
+    pub node: Option<String>,
+    /// Whether the job carries only some of its entries.
+    pub partial: bool,
+    /// The node that has a private copy, which is newer than the original.
+    pub copy_on: Option<String>,
+    /// Why the job's results were not written to the original.
+    pub problem: Option<String>,
 }
 
 /// One event.

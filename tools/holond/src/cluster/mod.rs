@@ -5,6 +5,7 @@
 //! them as requests that [`crate::job`] handles.
 
 pub(crate) mod calls;
+pub(crate) mod carried;
 pub(crate) mod checkpoints;
 pub(crate) mod cordons;
 pub(crate) mod guests;

@@ -111,6 +111,9 @@ pub(crate) struct JobRecord {
     /// Whether it runs in a root file system that another home can recreate.
     #[serde(default)]
     pub(crate) is_portable: bool,
+    /// The directories that move with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) carried: Vec<super::carried::Carried>,
     /// Its own IP addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<ipnet::IpNet>,
@@ -288,6 +291,7 @@ impl JobRecord {
             name: self.name.clone(),
             resources: self.resources,
             portable: self.is_portable,
+            carried: self.carried.iter().map(|it| it.row(config)).collect(),
             addresses: self.addresses.clone(),
             terminal: self.has_terminal,
             checkpoint_every_ms: self.checkpoints.every_ms,
@@ -343,6 +347,7 @@ pub(crate) mod tests {
             limits: Vec::new(),
             has_terminal: false,
             is_portable: false,
+            carried: Vec::new(),
             addresses: Vec::new(),
             hostname: None,
             moves: 0,

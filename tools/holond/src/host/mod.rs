@@ -10,6 +10,7 @@ pub(crate) mod mounts;
 pub(crate) mod nfs_cleanup;
 pub(crate) mod proc_status;
 pub(crate) mod ps;
+pub(crate) mod rights;
 pub(crate) mod sys;
 pub(crate) mod systemd;
 pub(crate) mod tasks;

@@ -6,6 +6,7 @@
 //! other nodes, and keeps PID allocation within this node's range. It is single-threaded, so it can
 //! fork safely, and it survives a restart of the daemon.
 
+pub(crate) mod carried;
 mod cursor;
 mod displaced;
 mod ipc_limits;

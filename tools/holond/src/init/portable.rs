@@ -3,6 +3,7 @@
 //! It contains only what another home can provide too. The root itself is a read-only tmpfs, so a
 //! job that tries to store data on its home's disk gets an error instead of losing that data later.
 
+use super::carried::CarriedMount;
 use super::proto::Portable;
 use super::view::{self, NONE};
 use crate::host::mounts::NfsMount;
@@ -31,7 +32,7 @@ const LINKS: [(&str, &str); 2] =
     [("/var/run", "/run"), ("/dev/log", "/run/systemd/journal/dev-log")];
 
 /// Only root can enter this directory of the job, through which the daemon reaches its files.
-const PRIVATE: &str = "/.holon";
+pub(super) const PRIVATE: &str = "/.holon";
 /// A copy of the job's mount table as the init has set it up.
 pub(crate) const MOUNT_TABLE: &str = "/.holon/scratch/mountinfo";
 
@@ -76,9 +77,9 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     for (path, target) in LINKS {
         symlink(target, below(root, path))?;
     }
-    store(root, &SCRATCH, 0o1777)?;
-    if portable.arrival.is_some() {
-        store(root, &CONFIGURATION, 0o755)?;
+    store(root, &SCRATCH, 0o1777, &portable.carried)?;
+    if portable.arrival.is_some() && !portable.has_node_etc {
+        store(root, &CONFIGURATION, 0o755, &[])?;
         sys::make_read_only(&below(root, "/etc"), false).context("cannot make /etc read-only")?;
     } else {
         from_host(root, "/etc")?;
@@ -92,7 +93,15 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
         mount(NONE, &target, NONE, flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV, NONE)
             .with_context(|| format!("cannot make {COPIES_DIR} read-only"))?;
     }
-    mount_nfs(root, &portable.nfs, portable.arrival.is_some())?;
+    let is_on_nfs =
+        |it: &&CarriedMount| portable.nfs.iter().any(|nfs| it.path().starts_with(nfs.path()));
+    let (inner, outer): (Vec<_>, Vec<_>) = portable.carried.iter().partition(is_on_nfs);
+    outer.iter().try_for_each(|it| it.mount(root))?;
+    // A copy is still empty, and has no mount points.
+    let mut nfs = portable.nfs.clone();
+    nfs.retain(|nfs| !outer.iter().any(|it| nfs.path().starts_with(it.path())));
+    mount_nfs(root, &nfs, portable.arrival.is_some())?;
+    inner.iter().try_for_each(|it| it.mount(root))?;
     bind_log(root, &portable.log)?;
     view::enter(root)?;
     // After a move, `sudo` and `su` would trust a copy of `/etc` that may be out of date.
@@ -152,7 +161,7 @@ fn from_host(root: &Path, path: &str) -> Result<()> {
 }
 
 /// Creates a store. Every home does the same steps, so its inodes have the same numbers on each.
-pub(crate) fn store(root: &Path, store: &Store, mode: u32) -> Result<()> {
+pub(crate) fn store(root: &Path, store: &Store, mode: u32, carried: &[CarriedMount]) -> Result<()> {
     let top = below(root, store.path);
     fs::create_dir(&top)?;
     tmpfs(&top, "mode=700")?;
@@ -162,6 +171,9 @@ pub(crate) fn store(root: &Path, store: &Store, mode: u32) -> Result<()> {
         fs::set_permissions(&directory, Permissions::from_mode(mode))?;
         fs::create_dir_all(&place)?;
         bind(&directory, &place)?;
+        for inside in carried.iter().filter(|it| below(root, it.path()).starts_with(&place)) {
+            inside.point(root)?;
+        }
     }
     if store.path == SCRATCH.path {
         File::create(below(root, MOUNT_TABLE))?;

@@ -77,6 +77,11 @@ pub(crate) struct Portable {
     /// This node's mounts of the job's NFS directories.
     pub(crate) nfs: Vec<NfsMount>,
     pub(crate) log: PathBuf,
+    #[serde(default)]
+    pub(crate) carried: Vec<super::carried::CarriedMount>,
+    /// Whether an arriving job sees this node's `/etc`, like a new one, instead of a copy.
+    #[serde(default)]
+    pub(crate) has_node_etc: bool,
     /// Set if the job is running already, and moves here.
     pub(crate) arrival: Option<Arrival>,
     /// For such a job, this node's directory for the copies of its old programs and libraries.

@@ -5,6 +5,7 @@ pub(crate) mod address;
 mod address_recovery;
 mod admission;
 pub(crate) mod adopt;
+pub(crate) mod carried;
 pub(crate) mod end;
 pub(crate) mod exec;
 pub(crate) mod failure;

@@ -52,7 +52,15 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         let view = match (record.home == jobs.node.own(), &jobs.node.device) {
             (true, _) if record.is_portable => {
                 let (nfs, log) = (mounts::nfs_of("self")?, log_path(job));
-                View::Portable(Portable { nfs, log, arrival: None, copies: None })
+                let carried = super::carried::mounts_for_start(jobs, record)?;
+                View::Portable(Portable {
+                    nfs,
+                    log,
+                    carried,
+                    has_node_etc: true,
+                    arrival: None,
+                    copies: None,
+                })
             }
             (true, Some(_)) => View::Served,
             (true, None) => View::Own,

@@ -64,8 +64,12 @@ pub(crate) fn start(
         );
         return Err(cant(why).fix("check the file systems or sockets behind them, or use --detach"));
     }
-    let record = numbered(jobs, &spec, &account)?;
+    let carried = super::carried::choose(jobs, &mut spec, &account)?;
+    let mut record = numbered(jobs, &spec, &account)?;
     let job = record.job;
+    if !carried.is_empty() {
+        record = jobs.cluster.state().jobs.change(job, |it| it.carried = carried).unwrap_or(record);
+    }
     if let Some(id) = trace {
         // The trace itself reports a node that does not respond.
         let request = BindTrace { id, job, uid: account.uid };
@@ -106,6 +110,7 @@ fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
         jobs.cluster.state().jobs.change_own(jobs.node.own(), record.job, |r| r.name = None);
         return Err(cant(why).fix("end that job, or choose another name or address"));
     }
+    super::carried::check_unique(jobs, record)?;
     address::check_unused(jobs, record.job, &record.addresses)
 }
 
@@ -148,6 +153,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         limits: spec.limits.clone(),
         has_terminal: spec.detach && spec.terminal.is_some(),
         is_portable: spec.portable,
+        carried: Vec::new(),
         addresses: spec.addresses.clone(),
         hostname: None,
         moves: 0,
@@ -381,8 +387,8 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
                 _ => (Code::RunFailed, format!("it cannot see {}", spec.cwd.to_lossy())),
             };
             ApiError::new(code, what, why).fix(
-                "a portable job sees only NFS mounts, /usr, /opt, /etc and its own empty /tmp; \
-                 choose its directory with --cwd",
+                "a portable job sees only its working directory, NFS mounts, /usr, /opt, /etc and \
+                 its own empty /tmp; add directories with --carry, or choose another with --cwd",
             )
         }
         SpawnStep::Exec if errno == Errno::ENOENT => {

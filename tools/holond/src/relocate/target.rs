@@ -110,7 +110,14 @@ fn view(it: &Relocator, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> 
             .mode(0o711)
             .create(&copies)
             .with_context(|| copies.display().to_string())?;
-        View::Portable(Portable { nfs, log, arrival: Some(arrival), copies: Some(copies) })
+        View::Portable(Portable {
+            nfs,
+            log,
+            carried: Vec::new(),
+            has_node_etc: false,
+            arrival: Some(arrival),
+            copies: Some(copies),
+        })
     } else if record.disk_node == Some(it.node.own()) {
         View::Returned(arrival)
     } else {

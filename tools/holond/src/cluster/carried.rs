@@ -1,0 +1,59 @@
+//! What a job's record says about the directories that the job carries.
+
+use super::record::JobRecord;
+use crate::config::Config;
+use holon_api::arg::Arg;
+use holon_api::rows::CarriedRow;
+use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+/// A directory that is copied to each new home of a job, and into its checkpoints.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Carried {
+    /// The path of the original, without symbolic links. The job sees a copy at the same path.
+    pub(crate) path: Arg,
+    /// The slot of the node that has the original. A job from a checkpoint file may have none.
+    pub(crate) node: Option<u32>,
+    /// Whether the job shares the original with others, and has taken only some of its entries.
+    pub(crate) is_partial: bool,
+    /// The slot of the node whose private copy is up to date, or `None` if the original is.
+    pub(crate) copy_on: Option<u32>,
+    /// Why that copy has not been written back.
+    pub(crate) problem: Option<String>,
+}
+
+impl Carried {
+    /// An original on the node in slot `node`.
+    pub(crate) fn new(path: &Path, node: u32, is_partial: bool) -> Self {
+        let path = path.as_os_str().into();
+        Self { path, node: Some(node), is_partial, copy_on: None, problem: None }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(self.path.as_bytes()))
+    }
+
+    pub(crate) fn row(&self, config: &Config) -> CarriedRow {
+        CarriedRow {
+            path: self.path.to_lossy(),
+            node: self.node.map(|slot| config.name(slot)),
+            partial: self.is_partial,
+            copy_on: self.copy_on.map(|slot| config.name(slot)),
+            problem: self.problem.clone(),
+        }
+    }
+}
+
+impl JobRecord {
+    /// Whether the node in this slot has the only current copy of one of the job's directories.
+    pub(crate) fn has_copy_on(&self, slot: u32) -> bool {
+        self.carried.iter().any(|it| it.copy_on == Some(slot))
+    }
+
+    /// Whether the original of one of the job's directories is out of date.
+    pub(crate) fn has_copies(&self) -> bool {
+        self.carried.iter().any(|it| it.copy_on.is_some())
+    }
+}

@@ -1,0 +1,225 @@
+//! Chooses the directories that a new job carries, and finds them when its namespaces are created.
+//! [`crate::relocate`] copies them.
+
+use super::start::cant;
+use super::Jobs;
+use crate::cluster::carried::Carried;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::store;
+use crate::host::users::Account;
+use crate::host::{mounts, rights};
+use crate::init::carried::{is_reserved, CarriedMount, Source};
+use crate::init::portable::SCRATCH;
+use crate::node::Node;
+use anyhow::{bail, Context, Result};
+use holon_api::request::RunSpec;
+use holon_api::ApiError;
+use nix::fcntl::{AtFlags, AT_FDCWD};
+use nix::unistd::{faccessat, AccessFlags};
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// Below the state directory, the private copies and what is known about the originals.
+pub(crate) const DIR: &str = "carried";
+/// The most directories of one job.
+pub(crate) const DIRECTORIES_MAX: usize = 64;
+/// The most entries of one tree. All of them are examined while the job is frozen.
+pub(crate) const ENTRIES_MAX: usize = 100_000;
+/// A larger working directory is carried only on request.
+const IMPLICIT_LEN_MAX: u64 = 1 << 30;
+
+/// What this node stores about one carried directory.
+pub(crate) struct Place {
+    /// The directory for all places of the job.
+    pub(crate) parent: PathBuf,
+    index: usize,
+}
+
+impl Place {
+    pub(crate) fn of(node: &Node, record: &JobRecord, index: usize) -> Self {
+        // Job numbers are reused.
+        let started: String = record.started.chars().filter(char::is_ascii_digit).collect();
+        Self { parent: node.state_dir.join(DIR).join(format!("{}-{started}", record.job)), index }
+    }
+
+    pub(crate) fn create_parent(&self) -> Result<()> {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.parent);
+        created.with_context(|| format!("cannot create {}", self.parent.display()))
+    }
+
+    /// The private copy.
+    pub(crate) fn copy(&self) -> PathBuf {
+        self.parent.join(self.index.to_string())
+    }
+
+    /// The description of the original as the job has left it.
+    pub(crate) fn baseline(&self) -> PathBuf {
+        self.copy().with_extension("baseline")
+    }
+
+    /// Records that the job works in the original during this boot.
+    pub(crate) fn note_use(&self) -> Result<()> {
+        self.create_parent()?;
+        let _ = fs::remove_file(self.baseline());
+        let boot = procfs::sys::kernel::random::boot_id()?;
+        Ok(store::put(&self.parent, &format!("{}.boot", self.index), boot.as_bytes())?)
+    }
+
+    /// Whether the node has booted since the job last worked in the original.
+    pub(crate) fn has_booted_since_use(&self) -> bool {
+        let then = fs::read_to_string(self.copy().with_extension("boot")).ok();
+        then.zip(procfs::sys::kernel::random::boot_id().ok()).is_some_and(|(then, now)| then != now)
+    }
+}
+
+/// The mount of the original, or of this node's private copy.
+pub(crate) fn mount(node: &Node, record: &JobRecord, index: usize, is_copy: bool) -> CarriedMount {
+    let source = match is_copy {
+        true => Source::Copy(Place::of(node, record, index).copy()),
+        false => Source::Original(record.account.clone()),
+    };
+    CarriedMount { path: record.carried[index].path.clone(), source }
+}
+
+/// The mounts for a command that starts from its beginning on this node.
+pub(super) fn mounts_for_start(jobs: &Jobs, record: &JobRecord) -> Result<Vec<CarriedMount>> {
+    let own = Some(jobs.node.own());
+    let mut all = Vec::new();
+    for (index, carried) in record.carried.iter().enumerate() {
+        match carried.copy_on.or(carried.node) {
+            holder if holder == own => {}
+            // The copy of the lost run is given up.
+            _ if carried.node == own => {
+                jobs.cluster.change_job(record.job, |it| it.carried[index].copy_on = None);
+            }
+            holder => bail!(
+                "its directory {} is on {}; only --checkpoint-every keeps a second copy",
+                carried.path().display(),
+                holder.map_or("no node".into(), |slot| jobs.node.config.name(slot))
+            ),
+        }
+        if carried.copy_on != own {
+            Place::of(&jobs.node, record, index).note_use()?;
+        }
+        all.push(mount(&jobs.node, record, index, carried.copy_on == own));
+    }
+    Ok(all)
+}
+
+/// Another job that carries all or a part of this node's directory `path`.
+pub(crate) fn rival(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
+    let overlaps = |it: &Carried| {
+        let is_nested = it.path().starts_with(path) || path.starts_with(it.path());
+        is_nested && !it.is_partial && it.node == Some(jobs.node.own())
+    };
+    let state = jobs.cluster.state();
+    let is_active = |it: &&JobRecord| !matches!(it.state, JobState::Ended | JobState::Lost);
+    let mut others = state.jobs.all().filter(|it| it.job != job).filter(is_active);
+    others.find(|it| it.carried.iter().any(overlaps)).map(|it| it.job)
+}
+
+/// Fails if another job carries one of the directories of this new one. A rollback of either job
+/// would undo the work of the other.
+pub(super) fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
+    for path in record.carried.iter().map(Carried::path) {
+        if let Some(other) = rival(jobs, record.job, path) {
+            return Err(cant(format!("job {other} already carries files of {}", path.display()))
+                .fix("give each job a directory of its own"));
+        }
+    }
+    Ok(())
+}
+
+/// The directories that a new job carries. If its working directory is among them, this resolves
+/// the symbolic links in `spec.cwd`, which the job will not see.
+pub(super) fn choose(
+    jobs: &Jobs,
+    spec: &mut RunSpec,
+    account: &Account,
+) -> Result<Vec<Carried>, ApiError> {
+    if !spec.portable {
+        return Ok(Vec::new());
+    }
+    if spec.carry.len() >= DIRECTORIES_MAX {
+        return Err(cant(format!("a job can carry at most {DIRECTORIES_MAX} directories")));
+    }
+    let resolve = |path: &Path| rights::as_user(account, || Ok(fs::canonicalize(path)?));
+    let refuse = |path: &Path, error| cant(format!("cannot carry {}: {error:#}", path.display()));
+    let cwd = PathBuf::from(OsString::from(spec.cwd.clone()));
+    let mut all = Vec::new();
+    for path in spec.carry.iter().map(|it| cwd.join(OsString::from(it.clone()))) {
+        let checked = resolve(&path).and_then(|path| measure(account, &path).map(|_| path));
+        all.push(checked.map_err(|error| refuse(&path, error))?);
+    }
+    // The start of the command reports a working directory that does not exist.
+    if let Ok(cwd) = resolve(&cwd) {
+        if !all.iter().any(|it| cwd.starts_with(it)) && needs_carrying(spec, &cwd) {
+            let is_home = resolve(Path::new(&account.home)).is_ok_and(|it| it.starts_with(&cwd));
+            let fix = "start the job in a directory of its own, or choose one with --cwd";
+            let len = || measure(account, &cwd).map_err(|error| refuse(&cwd, error).fix(fix));
+            if is_home || len()? > IMPLICIT_LEN_MAX {
+                let what = if is_home { "a whole home directory" } else { "more than 1 GiB" };
+                return Err(cant(format!("it would carry {}, which is {what}", cwd.display()))
+                    .fix(format!("{fix}; to carry it anyway, add `--carry {}`", cwd.display())));
+            }
+            all.push(cwd.clone());
+        }
+        if all.iter().any(|it| cwd.starts_with(it)) {
+            spec.cwd = cwd.as_os_str().into();
+        }
+    }
+    all.sort();
+    all.dedup_by(|inner, outer| inner.starts_with(outer));
+    Ok(all.iter().map(|path| Carried::new(path, jobs.node.own(), false)).collect())
+}
+
+/// Whether a portable job has a directory of its own at this path.
+pub(crate) fn is_temporary(path: &Path) -> bool {
+    SCRATCH.directories.iter().any(|(_, place)| path == Path::new(place))
+}
+
+fn needs_carrying(spec: &RunSpec, cwd: &Path) -> bool {
+    // Every home has the NFS directories, but a checkpoint does not.
+    let is_shared = |top: PathBuf| match cwd.starts_with(&top) {
+        true => spec.checkpoint_every_ms.is_none(),
+        false => top.starts_with(cwd),
+    };
+    let nfs = mounts::nfs_of("self").unwrap_or_default();
+    !is_reserved(cwd) && !is_temporary(cwd) && !nfs.iter().map(|it| it.path()).any(is_shared)
+}
+
+/// Checks that a directory can be carried, and returns the space that its files take.
+fn measure(account: &Account, top: &Path) -> Result<u64> {
+    if is_reserved(top) || is_temporary(top) {
+        bail!("it is a system directory, which a portable job gets from its home");
+    }
+    for mount in mounts::table_of("self")? {
+        let point = PathBuf::from(mounts::unescape(&mount.mount_point.to_string_lossy()));
+        if point != top && point.starts_with(top) {
+            bail!("another file system is mounted at {}", point.display());
+        }
+    }
+    rights::as_user(account, || {
+        let (mut pending, mut count, mut len) = (vec![top.to_owned()], 0, 0);
+        while let Some(directory) = pending.pop() {
+            let entries = fs::read_dir(&directory);
+            for entry in entries.with_context(|| format!("cannot read {}", directory.display()))? {
+                let path = entry?.path();
+                let Ok(data) = path.symlink_metadata() else { continue };
+                (count, len) = (count + 1, len + data.blocks() * 512);
+                anyhow::ensure!(count < ENTRIES_MAX, "it has more than {ENTRIES_MAX} files");
+                if data.is_dir() {
+                    pending.push(path);
+                } else if data.is_file() {
+                    let access = faccessat(AT_FDCWD, &path, AccessFlags::R_OK, AtFlags::AT_EACCESS);
+                    if access == Err(nix::errno::Errno::EACCES) {
+                        bail!("{} may not read {}", account.name, path.display());
+                    }
+                }
+            }
+        }
+        Ok(len)
+    })
+}
