@@ -246,6 +246,7 @@ void kpi_interface_filter_free(struct kpi_interface_filter *filter);
 
 #include "kpi_mm.h"
 #include "kpi_rswap.h"
+#include "kpi_snapshot.h"
 
 /* --- task --- */
 

@@ -37,6 +37,7 @@
 #include "mm/restore_layout.c"
 #include "mm/shared_memory.c"
 #include "mm/shrinker.c"
+#include "mm/snapshot.c"
 #include "mm/swap_in.c"
 #include "mm/uncached.c"
 #include "mm/vdso.c"

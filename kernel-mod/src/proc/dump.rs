@@ -6,4 +6,5 @@ pub(crate) mod frozen;
 pub(crate) mod gate;
 pub(crate) mod image;
 pub(crate) mod manifest;
+pub(crate) mod memory;
 pub(crate) mod outgoing;

@@ -3,6 +3,7 @@
 mod images;
 mod list;
 mod sample;
+pub(super) mod save;
 
 use ckpt::limits::TIME_NS_MAX;
 use holon_uapi::{
@@ -72,6 +73,12 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::EXPLAIN, "explain", ADMIN, explain),
     Ioctl::new(relocate::RELOCATE, "relocate", ADMIN, relocation::step),
     Ioctl::new(relocate::WAITING_CALL, "waiting_call", ADMIN, displaced::waiting_call),
+    Ioctl::new(holon_uapi::save::BEGIN, "save_begin", ADMIN, save::begin),
+    Ioctl::new(holon_uapi::save::FREEZE, "save_freeze", ADMIN, save::freeze),
+    Ioctl::new(holon_uapi::save::IMAGES, "save_images", ADMIN, save::images),
+    Ioctl::new(holon_uapi::save::READ, "save_read", ADMIN, save::read),
+    Ioctl::new(holon_uapi::save::THAW, "save_thaw", ADMIN, save::thaw),
+    Ioctl::new(holon_uapi::save::END, "save_end", ADMIN, save::end),
     Ioctl::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
     Ioctl::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
     Ioctl::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),

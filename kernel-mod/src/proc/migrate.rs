@@ -5,5 +5,6 @@ pub(crate) mod exclusion;
 pub(crate) mod finish;
 pub(crate) mod homeward;
 pub(crate) mod relocation;
+pub(crate) mod save;
 pub(crate) mod source;
 pub(crate) mod start;

@@ -45,6 +45,7 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
     peer_down,
     writable,
     daemon_died,
+    file_closed: ioctl::save::file_closed,
     ioctls: ioctl::IOCTLS,
     ..Subsystem::NONE
 };
@@ -122,6 +123,7 @@ fn unload(token: &Unloading) {
         for clear in [
             surrogate::clear,
             outgoing::clear,
+            ioctl::save::clear,
             exclusion::clear,
             incoming::clear,
             watches::clear,

@@ -22,6 +22,10 @@ impl UserSlice {
         Self { addr, len }
     }
 
+    pub(crate) fn address(&self) -> u64 {
+        self.addr
+    }
+
     /// The length in bytes.
     pub fn len(&self) -> usize {
         self.len

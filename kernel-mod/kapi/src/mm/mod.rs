@@ -12,6 +12,7 @@ pub mod page;
 pub mod page_fault;
 mod shared_memory;
 pub mod shrinker;
+pub mod snapshot;
 pub mod stable_page;
 pub mod uncached;
 pub mod vdso;

@@ -229,7 +229,7 @@ fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Resul
     };
     // These may wait for the home or a file server, so the lock, which the driver needs, is not
     // held.
-    let changed = changes(members, &manifests).and_then(|changes| {
+    let changed = changes(outgoing, members, &manifests).and_then(|changes| {
         let prepared = collected(manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
         let address::Dumped { open, orphans } = address::dump(members, &outgoing.init)?;
         Ok((changes, dump::Frozen::new(members, &mut exported, open).tables(&prepared)?, orphans))
@@ -257,9 +257,13 @@ fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Resul
 
 /// The changes of each process since its manifest. `ESTALE` if a freeze image cannot carry them.
 #[inline(never)]
-fn changes(members: &ProcessTree, manifests: &[Box<Manifest>]) -> Result<Vec<Compatible>> {
+fn changes(
+    outgoing: &Outgoing,
+    members: &ProcessTree,
+    manifests: &[Box<Manifest>],
+) -> Result<Vec<Compatible>> {
     collected(members.all.iter().zip(manifests).map(|(member, before)| {
-        let now = current_manifest(members, member, before)?;
+        let now = current_manifest(outgoing, members, member, before)?;
         diff(before, &now, DiffLimits { changes_max: CHANGES_MAX }).map_err(|difference| {
             log::debug!("{}: changed since its manifest: {difference}", member.process);
             if difference == Incompatible::NoMemory {
@@ -273,6 +277,7 @@ fn changes(members: &ProcessTree, manifests: &[Box<Manifest>]) -> Result<Vec<Com
 
 #[inline(never)]
 fn current_manifest(
+    outgoing: &Outgoing,
     members: &ProcessTree,
     member: &Member,
     before: &Manifest,
@@ -291,6 +296,9 @@ fn current_manifest(
         terminal,
         ..before.subject
     };
+    if outgoing.is_checkpoint {
+        return manifest::live(members, member, subject, Default::default(), Files::default());
+    }
     // The pages that the manifest lists need not be examined again.
     let mut known = RunSet::new();
     let ranges = before.memory().map(|memory| memory.pagemap.ranges()).unwrap_or_default();

@@ -45,7 +45,7 @@ use crate::{
         surrogate::record::{self, Role, RECORDS},
         types::{
             outcome::{dump_failure, Obstacles},
-            tree::ProcessTree,
+            tree::{Member, ProcessTree},
         },
     },
 };
@@ -219,16 +219,11 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Resu
     let home = job::lock()?.jobs.get(outgoing.process.job)?.home;
     let mut out = Dump::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
-        let (process, request, snapshot) = (member.process, outgoing.request, &member.snapshot);
-        let on_release = move |_: address_space::Release| record::memory_released(process, request);
-        let swappable = Process::of(&member.task);
-        let space = address_space::create_source(
-            snapshot.mm.clone_ref(),
-            swappable,
-            plan.target,
-            on_release,
-        )?;
-        out.spaces.push(space);
+        let (process, snapshot) = (member.process, &member.snapshot);
+        let (space, pagemap) = match outgoing.is_checkpoint {
+            true => (SpaceId(0), Pagemap::new()),
+            false => offer_memory(outgoing, plan.target, member, &mut out)?,
+        };
         out.mm_ids.push(snapshot.mm.id());
         let of_root = subject(outgoing, plan, SubjectKind::Live, space, &snapshot.outline.facts)?;
         let parent_pid = if index == 0 { of_root.parent_pid } else { member.parent };
@@ -240,7 +235,6 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Resu
         let subject =
             Subject { process, parent_pid, is_group_leaderless, kernel_build, terminal, ..of_root };
         let opener = Opener::new(&member.task, process.job)?;
-        let pagemap = to_image_pagemap(&pagemap::collect(&snapshot.mm)?)?;
         let files = dump::table(&snapshot.outline.fds, &mut |fd, _| {
             if let Some(kind) = replaced::describe(members, &fd.file)? {
                 return Ok(kind);
@@ -258,6 +252,22 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Resu
         out.manifests.push(manifest);
     }
     Ok(out)
+}
+
+/// Registers the address space of a process for post-copy, and lists its pages.
+#[inline(never)]
+fn offer_memory(
+    outgoing: &Outgoing,
+    target: Slot,
+    member: &Member,
+    out: &mut Dump,
+) -> Result<(SpaceId, Pagemap)> {
+    let (process, request, mm) = (member.process, outgoing.request, &member.snapshot.mm);
+    let on_release = move |_: address_space::Release| record::memory_released(process, request);
+    let swappable = Process::of(&member.task);
+    let space = address_space::create_source(mm.clone_ref(), swappable, target, on_release)?;
+    out.spaces.push(space);
+    Ok((space, to_image_pagemap(&pagemap::collect(mm)?)?))
 }
 
 #[inline(never)]

@@ -97,6 +97,8 @@ pub(crate) struct Outgoing {
     /// The root is a child of the job's init, and moves to the node that is or becomes the job's
     /// home. No parent waits for it here, so it leaves no surrogate.
     pub(crate) is_adopted: bool,
+    /// There is no target, and the daemon reads the memory instead of post-copy.
+    pub(crate) is_checkpoint: bool,
     cause: Cause,
     has_read_ahead: AtomicBool,
     pub(crate) dump: Mutex<Option<Dump>>,
@@ -117,10 +119,11 @@ pub(crate) struct Outgoing {
     _hold: ModuleRef,
 }
 
-/// Whether an exec is placed or a running process tree migrates.
+/// Whether an exec is placed, a running process tree migrates, or a job is saved.
 pub(crate) enum OutgoingKind {
     Exec(Arc<SavedExec>),
     Tree { is_adopted: bool, cause: Cause },
+    Checkpoint { by: u32 },
 }
 
 /// The outcome of [`Outgoing::wait_to_proceed`].
@@ -140,11 +143,13 @@ impl Outgoing {
         request: u64,
         kind: OutgoingKind,
     ) -> Result<Arc<Self>> {
+        let is_checkpoint = matches!(kind, OutgoingKind::Checkpoint { .. });
         let (saved_exec, is_adopted, cause) = match kind {
             OutgoingKind::Exec(saved_exec) => {
                 (Some(saved_exec), false, Cause::Requested { by: ROOT, target: None })
             }
             OutgoingKind::Tree { is_adopted, cause } => (None, is_adopted, cause),
+            OutgoingKind::Checkpoint { by } => (None, true, Cause::Relocation { by }),
         };
         let kind = if saved_exec.is_some() { ImageKind::Exec } else { ImageKind::Live };
         shared(Self {
@@ -155,6 +160,7 @@ impl Outgoing {
             request,
             saved_exec,
             is_adopted,
+            is_checkpoint,
             cause,
             has_read_ahead: AtomicBool::new(false),
             dump: Mutex::new(lock_class!(c"holon-out"), None)?,

@@ -64,13 +64,9 @@ fn in_progress(tables: &Tables, job: JobId) -> Option<Arc<Outgoing>> {
     all.find(|(process, it)| process.job == job && it.is_relocation()).map(|(_, it)| it.clone())
 }
 
-/// Freezes the tree, and waits until the daemon has copied its files. The freeze lasts until the
-/// migration ends.
+/// Freezes the tree, and writes its open NFS files back.
 #[inline(never)]
-pub(super) fn freeze_and_wait(
-    outgoing: &Outgoing,
-    target: Slot,
-) -> core::result::Result<(), Failure> {
+pub(super) fn freeze_and_write_back(outgoing: &Outgoing) -> core::result::Result<(), Failure> {
     let freezer = outgoing.active_freezer().ok_or(Failure::Aborted)?;
     // Only a running job can accept the connections that are waiting.
     gate::drain(&freezer, outgoing.process.job, &outgoing.task);
@@ -87,6 +83,17 @@ pub(super) fn freeze_and_wait(
     for file in written.into_iter().take_while(|_| !outgoing.is_over()) {
         client::write_back(&file).map_err(dump_failure)?;
     }
+    Ok(())
+}
+
+/// Freezes the tree, and waits until the daemon has copied its files. The freeze lasts until the
+/// migration ends.
+#[inline(never)]
+pub(super) fn freeze_and_wait(
+    outgoing: &Outgoing,
+    target: Slot,
+) -> core::result::Result<(), Failure> {
+    freeze_and_write_back(outgoing)?;
     // The daemon would take a late report for that of its next attempt.
     if outgoing.is_over() {
         return Err(Failure::Aborted);
