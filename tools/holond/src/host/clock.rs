@@ -16,8 +16,8 @@ const QUICK_NS: i64 = 1_000_000;
 /// Readings of `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME`, or offsets between two nodes' readings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Clocks {
-    monotonic_ns: i64,
-    boottime_ns: i64,
+    pub(crate) monotonic_ns: i64,
+    pub(crate) boottime_ns: i64,
 }
 
 impl Clocks {

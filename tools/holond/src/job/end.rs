@@ -121,7 +121,7 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
 }
 
 /// Whether another node has processes of a job, or does not reply. A dead node has none.
-pub(super) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
+pub(crate) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
     let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
     let replies = jobs.cluster.call_each(&peers, &HasProcesses { job }, QUERY_TIME);
     replies.into_iter().any(|(_, reply)| !matches!(reply, Ok(false) | Err(CallError::Down)))

@@ -63,6 +63,11 @@ pub(crate) fn record(jobs: &Jobs, process: ProcessId) {
     }
 }
 
+/// Whether any process of a run has accessed a lost page on this node.
+pub(crate) fn has_victim(jobs: &Jobs, run: Instance) -> bool {
+    jobs.memory_victims.by_run().contains_key(&run)
+}
+
 /// Answers [`HasLostMemory`]. A node that has never run the job does not wait for an event.
 pub(super) fn is_victim(jobs: &Jobs, process: ProcessId) -> bool {
     let time = jobs.node.time(EVENT_TIME);

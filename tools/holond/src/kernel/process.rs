@@ -19,7 +19,7 @@ use zerocopy::FromZeros;
 
 const PROCESSES_MAX: usize = 65_536;
 /// Room for the path of each blocker.
-const PATHS_LEN_MAX: usize = 4096 * uapi::BLOCKERS;
+pub(super) const PATHS_LEN_MAX: usize = 4096 * uapi::BLOCKERS;
 
 /// A change in a child's state, as the job's init reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,12 +43,12 @@ pub(super) fn millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
-fn pid_of(process: ProcessId) -> i32 {
+pub(super) fn pid_of(process: ProcessId) -> i32 {
     i32::try_from(process.pid).unwrap_or(0)
 }
 
 /// A reply record that points to a buffer for the blockers' paths.
-fn room_for(paths: &mut [u8]) -> uapi::Why {
+pub(super) fn room_for(paths: &mut [u8]) -> uapi::Why {
     let paths_bytes_max = u32::try_from(paths.len()).unwrap_or(0);
     uapi::Why { paths: address(paths.as_mut_ptr()), paths_bytes_max, ..uapi::Why::default() }
 }

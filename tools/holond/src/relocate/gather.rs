@@ -23,16 +23,34 @@ pub(super) fn run(
     record: &JobRecord,
     requester: u32,
 ) -> Result<(), Blocked> {
+    until_vacant(it, job, requester, || occupied(it, record))
+}
+
+/// Like [`run`], for a job whose home stays, so that the other nodes can keep its namespaces.
+pub(super) fn processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), Blocked> {
+    until_vacant(it, job, requester, || {
+        let is_scattered = end::may_run_elsewhere(&it.jobs, job.record.job);
+        Ok(is_scattered.then(|| "another node, or that node's holond does not reply".into()))
+    })
+}
+
+/// `occupied` names a node that still has processes of the job.
+fn until_vacant(
+    it: &Relocator,
+    job: &Candidate,
+    requester: u32,
+    occupied: impl Fn() -> Result<Option<String>, Blocked>,
+) -> Result<(), Blocked> {
     let end = Instant::now() + it.node.time(GATHER_TIME);
     loop {
         let obstacle = match is_fetching(job) {
             true => "its processes are still fetching their memory from other nodes".into(),
-            false => match occupied(it, record)? {
+            false => match occupied()? {
                 None => return Ok(()),
                 Some(node) => format!("it still has processes on {node}"),
             },
         };
-        let obstacle = bring_home(it, record.job, requester).unwrap_or(obstacle);
+        let obstacle = bring_home(it, job.record.job, requester).unwrap_or(obstacle);
         if Instant::now() > end {
             return Err(Blocked::new(Cause::Job, obstacle));
         }

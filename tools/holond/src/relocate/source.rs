@@ -62,7 +62,7 @@ impl Outgoing {
         Some(Turn { outgoing: self, job })
     }
 
-    fn wait_for_turn(&self, job: u32) -> Turn<'_> {
+    pub(super) fn wait_for_turn(&self, job: u32) -> Turn<'_> {
         loop {
             if let Some(turn) = self.take_turn(job) {
                 return turn;

@@ -58,13 +58,13 @@ pub(super) fn is_replaced(path: &Path, file: &File) -> bool {
 
 /// Whether the new home can get a copy of a listed file. It has to have any other itself, unless
 /// that is part of the job's copy of `/etc`.
-fn can_be_copied(file: &UsedFile) -> bool {
+pub(super) fn can_be_copied(file: &UsedFile) -> bool {
     let is_software = SYSTEM.iter().chain(&[COPIES_DIR]).any(|top| file.path().starts_with(top));
     (is_software || is_deleted(file.path())) && file.may_be_copied()
 }
 
 /// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
-fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
+pub(super) fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
     let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
     let is_system = |path: &Path| {
         let mut tops = SYSTEM.iter().chain(&OTHER_DIRS);

@@ -28,7 +28,15 @@ const FOLLOW_TIME: Duration = Duration::from_secs(5);
 /// Sends the state of a frozen job's terminal, if it has one. Its input stays paused until the move
 /// is settled. This must precede the last copy of the log.
 pub(super) fn send(it: &Relocator, job: u32, to: u32) -> Result<(), Blocked> {
-    let Some(master) = it.jobs.sessions.terminal_of(job) else { return Ok(()) };
+    let Some(state) = capture(it, job)? else { return Ok(()) };
+    let has_client = it.jobs.sessions.of_job(job).is_some_and(|session| session.has_client());
+    it.ask_target(to, &SetTerminal { job, state, has_client }, &[])
+}
+
+/// Pauses the input of a frozen job's terminal, empties its output into the log, and returns its
+/// state.
+pub(super) fn capture(it: &Relocator, job: u32) -> Result<Option<State>, Blocked> {
+    let Some(master) = it.jobs.sessions.terminal_of(job) else { return Ok(None) };
     let take = || {
         let (sessions, time) = (&it.jobs.sessions, it.node.time(PATIENCE));
         ensure!(sessions.pause_input(job, time), "its input is full, or its client does not reply");
@@ -37,9 +45,7 @@ pub(super) fn send(it: &Relocator, job: u32, to: u32) -> Result<(), Blocked> {
         Ok(state)
     };
     let state = take().context("its terminal cannot move");
-    let state = state.map_err(|error| Blocked::new(Cause::Job, error).fix("try again"))?;
-    let has_client = it.jobs.sessions.of_job(job).is_some_and(|session| session.has_client());
-    it.ask_target(to, &SetTerminal { job, state, has_client }, &[])
+    state.map(Some).map_err(|error| Blocked::new(Cause::Job, error).fix("try again"))
 }
 
 /// Creates the terminal on the new home. Nothing reads it until the job has arrived.

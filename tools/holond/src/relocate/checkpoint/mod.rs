@@ -2,6 +2,7 @@
 //! file; `docs/internals/checkpoint-format.md` describes that file.
 
 pub(crate) mod file;
+pub(crate) mod save;
 pub(crate) mod sections;
 
 /// Receives a line that describes the current step.

@@ -1,0 +1,105 @@
+//! The module's part in taking a checkpoint.
+
+use super::blockers::Refusal;
+use super::process::{pid_of, room_for, PATHS_LEN_MAX};
+use super::Device;
+use crate::host::sys::{address, ioctl_record};
+use anyhow::{anyhow, Context, Result};
+use holon_api::ProcessId;
+use holon_uapi::save as uapi;
+use nix::errno::Errno;
+use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
+
+/// A checkpoint in progress. The job resumes when this is dropped, or when the daemon dies.
+pub(crate) struct Saving(Device);
+
+/// A job that the module has frozen.
+pub(crate) struct Frozen {
+    pub(crate) manifests: Vec<u8>,
+    pub(crate) freeze_image: Vec<u8>,
+    /// The approximate size of its private memory.
+    pub(crate) memory_len: u64,
+    pub(crate) since: Instant,
+}
+
+/// Consecutive pages of one process.
+pub(crate) struct Pages<'a> {
+    /// The index of its manifest.
+    pub(crate) member: usize,
+    pub(crate) address: u64,
+    pub(crate) bytes: &'a [u8],
+}
+
+impl Saving {
+    /// Keeps the job's processes from leaving this node.
+    pub(crate) fn begin(mut job: u32) -> Result<Self> {
+        let device = Device::open()?;
+        match ioctl_record(device.as_fd(), uapi::BEGIN, &mut job) {
+            Err(Errno::ENOENT) => Err(anyhow!("it has ended")),
+            Err(Errno::EBUSY) => Err(anyhow!("its home is moving")),
+            other => other.map(|_| Self(device)).context("the module cannot begin a checkpoint"),
+        }
+    }
+
+    /// Freezes the job with the rights of the user `requester`.
+    pub(crate) fn freeze(
+        &self,
+        root: ProcessId,
+        requester: u32,
+        writes_to_nfs: bool,
+    ) -> Result<Result<Frozen, Refusal>> {
+        let mut paths = vec![0; PATHS_LEN_MAX];
+        let flags = if writes_to_nfs { uapi::FREEZE_WRITE_BACK } else { 0 };
+        let (pid, why) = (pid_of(root), room_for(&mut paths));
+        let mut call = uapi::Freeze { pid, requester, flags, why, ..Default::default() };
+        ioctl_record(self.0.as_fd(), uapi::FREEZE, &mut call).context("cannot freeze it")?;
+        if let Some(why) = Refusal::from_reply(&call.why, &paths) {
+            return Ok(Err(why));
+        }
+        let now = Instant::now();
+        let since = now.checked_sub(Duration::from_nanos(call.frozen_ns)).unwrap_or(now);
+        let mut manifests = vec![0; usize::try_from(call.manifests_len + call.freeze_image_len)?];
+        ioctl_record(self.0.as_fd(), uapi::IMAGES, &mut buffer_of(&mut manifests))
+            .context("cannot read its images")?;
+        let freeze_image = manifests.split_off(call.manifests_len.try_into()?);
+        Ok(Ok(Frozen { manifests, freeze_image, memory_len: call.memory_len, since }))
+    }
+
+    /// Reads the next pages into `buffer`.
+    pub(crate) fn read<'a>(&self, buffer: &'a mut [u8]) -> Result<Option<Pages<'a>>> {
+        let mut call = uapi::Read { buffer: buffer_of(buffer), ..Default::default() };
+        let len = ioctl_record(self.0.as_fd(), uapi::READ, &mut call).map_err(memory_error)?;
+        let (member, bytes) = (call.member.try_into()?, &buffer[..usize::try_from(len)?]);
+        Ok((len != 0).then_some(Pages { member, address: call.address, bytes }))
+    }
+
+    /// Takes a snapshot of the unread memory, and lets the job resume. Returns `false` if the job
+    /// has to stay frozen until its memory has been read.
+    pub(crate) fn thaw(&self) -> Result<bool> {
+        match ioctl_record(self.0.as_fd(), uapi::THAW, &mut ()) {
+            Ok(_) => Ok(true),
+            Err(Errno::EOPNOTSUPP | Errno::ENOMEM) => Ok(false),
+            Err(errno) => Err(memory_error(errno)),
+        }
+    }
+}
+
+impl Drop for Saving {
+    fn drop(&mut self) {
+        // Closing the file is not enough while a child that is about to exec still shares it.
+        let _ = ioctl_record(self.0.as_fd(), uapi::END, &mut ());
+    }
+}
+
+fn buffer_of(bytes: &mut [u8]) -> uapi::Buffer {
+    uapi::Buffer { address: address(bytes.as_mut_ptr()), len: bytes.len() as u64 }
+}
+
+fn memory_error(errno: Errno) -> anyhow::Error {
+    match errno {
+        Errno::ESRCH => anyhow!("one of its processes was killed meanwhile"),
+        Errno::EIO => anyhow!("part of its memory was lost with a node or a swap device"),
+        other => anyhow!("cannot read its memory: {}", other.desc()),
+    }
+}

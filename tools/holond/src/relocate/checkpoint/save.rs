@@ -1,0 +1,273 @@
+//! Takes a checkpoint of a job on its home. See `docs/internals/checkpoint-save.md`.
+//!
+//! Nothing here changes the job's record or its files, so a failure needs no cleanup beyond ending
+//! the freeze, which the module also does by itself if the daemon dies.
+
+mod memory;
+mod room;
+mod software;
+
+use super::file::{Commit, Content, Writer};
+use super::sections::{self, Clocks, Nfs, Processes};
+use super::{Audience, Progress};
+use crate::cluster::record::{log_path, JobState};
+use crate::host::time::now_rfc3339;
+use crate::host::{clock, tasks};
+use crate::job::{end, inits, lost_memory};
+use crate::kernel::save::{Frozen, Saving};
+use crate::relocate::check::{self, Candidate, PATIENCE, PAUSE};
+use crate::relocate::requests::{Blocked, Cause};
+use crate::relocate::{gather, terminal, Relocator};
+use anyhow::{anyhow, ensure, Result};
+use holon_api::ProcessId;
+use nix::time::{clock_gettime, ClockId};
+use std::time::{Duration, Instant};
+
+/// How often a checkpoint is attempted if the job changes under it.
+const ATTEMPTS_MAX: u32 = 3;
+/// The value of a process's dumpable flag with which its user may read its memory.
+const SUID_DUMP_USER: u8 = 1;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Options {
+    pub(crate) audience: Audience,
+    /// The UID on whose behalf it is taken.
+    pub(crate) requester: u32,
+    /// Whether the job stays frozen, and is ended once the checkpoint is complete.
+    pub(crate) stop: bool,
+}
+
+/// What earlier checkpoints have put into the same file.
+#[derive(Default)]
+pub(crate) struct Memo {
+    software: software::Memo,
+}
+
+/// A complete checkpoint.
+pub(crate) struct Saved {
+    pub(crate) commit: Commit,
+    pub(crate) pause_us: u64,
+    /// The size of its data, including what it shares with earlier checkpoints.
+    pub(crate) total_bytes: u64,
+    /// The length of the job's log in it.
+    pub(crate) log_len: u64,
+}
+
+/// Appends a checkpoint of a job of this home to a file.
+pub(crate) fn take(
+    it: &Relocator,
+    job: u32,
+    writer: &mut Writer,
+    memo: &mut Memo,
+    options: Options,
+    progress: Progress<'_>,
+) -> Result<Saved, Blocked> {
+    let _turn = it.outgoing.wait_for_turn(job);
+    let mut attempts = 0;
+    loop {
+        progress("checking its processes".into());
+        let job = check::for_checkpoint(it, job, options.requester)?;
+        attempts += 1;
+        match (Attempt { it, job, writer, memo, options, progress }).run() {
+            Err(blocked) if blocked.cause == Cause::Change && attempts < ATTEMPTS_MAX => {}
+            result => return result,
+        }
+    }
+}
+
+struct Attempt<'a> {
+    it: &'a Relocator,
+    job: Candidate,
+    writer: &'a mut Writer,
+    memo: &'a mut Memo,
+    options: Options,
+    progress: Progress<'a>,
+}
+
+/// What is noted in the freeze, and written after it.
+struct Noted {
+    job: sections::Job,
+    clocks: Clocks,
+    software: software::Used,
+    log_len: u64,
+}
+
+impl Attempt<'_> {
+    fn run(mut self) -> Result<Saved, Blocked> {
+        let (it, number) = (self.it, self.job.record.job);
+        let saving = Saving::begin(number).map_err(failed)?;
+        (self.progress)("bringing its processes home".into());
+        gather::processes(it, &self.job, self.options.requester)?;
+        self.writer.begin();
+        self.save_ahead()?;
+        (self.progress)("pausing it".into());
+        let (root, frozen) = self.freeze(&saving)?;
+        let dump_time = frozen.since.elapsed();
+        let noted = self.save_frozen(root, &frozen);
+        it.jobs.sessions.resume_input(number);
+        log::debug!("job {number}: images after {dump_time:?}, files {:?}", frozen.since.elapsed());
+        let saved = self.finish(&saving, &frozen, noted?).map_err(failed)?;
+        if self.options.stop {
+            stop(it, number, saving);
+        }
+        Ok(saved)
+    }
+
+    /// Does what keeps work out of the freeze.
+    fn save_ahead(&mut self) -> Result<(), Blocked> {
+        (self.progress)("saving its files".into());
+        self.memo.software.warm_up(self.it, &self.job);
+        self.job.write_back();
+        Ok(())
+    }
+
+    fn freeze(&self, saving: &Saving) -> Result<(ProcessId, Frozen), Blocked> {
+        let Self { it, job, options, .. } = self;
+        // Even if root asks, an exported file is for the job's user.
+        let requester = match options.audience {
+            Audience::User => job.record.account.uid,
+            Audience::Cluster => options.requester,
+        };
+        let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
+        let end = Instant::now() + it.node.time(PATIENCE);
+        loop {
+            let root = check::root_process(it, job)?.ok_or_else(changed)?;
+            match saving.freeze(root, requester, writes_to_nfs).map_err(failed)? {
+                Ok(frozen) => return Ok((root, frozen)),
+                Err(why) if check::may_pass(&why) && Instant::now() < end => {
+                    std::thread::sleep(it.node.time(PAUSE));
+                }
+                Err(why) => return Err(check::refused(&why, root)),
+            }
+        }
+    }
+
+    /// Saves what could change once the job resumes, except for its private memory.
+    fn save_frozen(&mut self, root: ProcessId, frozen: &Frozen) -> Result<Noted, Blocked> {
+        let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
+        self.check_frozen(root, frozen)?;
+        let Self { job, writer, .. } = self;
+        if let Some(state) = terminal::capture(it, root.job)? {
+            writer.section(sections::TERMINAL, &state).map_err(failed)?;
+        }
+        job.write_back();
+        let log_len = std::fs::metadata(log_path(root.job)).map_or(0, |it| it.len());
+        Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, log_len })
+    }
+
+    fn check_frozen(&self, root: ProcessId, frozen: &Frozen) -> Result<(), Blocked> {
+        let Candidate { record, init, .. } = &self.job;
+        let is_same = self.it.cluster.job(record.job).is_some_and(|now| {
+            (now.restarts, now.state, now.main_pid)
+                == (record.restarts, record.state, record.main_pid)
+        });
+        let has_command = record.state != JobState::Running
+            || root.pid == record.main_pid && inits::noted_exit(init.instance, root.pid).is_none();
+        if !is_same || !has_command {
+            return Err(changed());
+        }
+        if self.options.audience == Audience::User && record.account.uid != 0 {
+            check_dumpable(&frozen.manifests).map_err(|error| {
+                failed(error).fix("leave out --to, so that the cluster keeps the checkpoint")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Saves the memory, lets the job resume as early as possible, and completes the checkpoint.
+    fn finish(&mut self, saving: &Saving, frozen: &Frozen, noted: Noted) -> Result<Saved> {
+        let Self { it, job, writer, memo, options, progress } = self;
+        if options.audience == Audience::User {
+            writer.stop_indexing();
+        }
+        let room = (!options.stop).then(|| room::Room::of(job.init.instance));
+        let (memory, pause) = memory::save(saving, frozen, room, writer, *progress)?;
+        (*progress)("saving its programs and libraries".into());
+        let user = (options.audience == Audience::User).then_some(&job.record.account);
+        let software = memo.software.store(noted.software, user, writer)?;
+        let (manifests, freeze_image) =
+            (writer.store(&frozen.manifests)?, writer.store(&frozen.freeze_image)?);
+        let contents = software.iter().flat_map(|it| &it.content).chain(&memory);
+        let total_bytes: u64 =
+            contents.chain([&manifests, &freeze_image]).map(Content::stored_len).sum();
+        let processes = Processes { manifests, freeze_image, memory, clocks: noted.clocks };
+        writer.section(sections::PROCESSES, &processes)?;
+        writer.section(sections::SYSTEM_FILES, &software)?;
+        writer.section(sections::JOB, &noted.job)?;
+        // The checkpoint would preserve the damage, and replace one that predates it.
+        ensure!(
+            !lost_memory::has_victim(&it.jobs, job.init.instance),
+            "one of its processes has lost memory with another node"
+        );
+        (*progress)("syncing the checkpoint".into());
+        let commit = writer.commit()?;
+        let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;
+        Ok(Saved { commit, pause_us, total_bytes, log_len: noted.log_len })
+    }
+}
+
+/// Applies the rule by which Linux denies a user the memory and the core dump of a process.
+fn check_dumpable(manifests: &[u8]) -> Result<()> {
+    for manifest in ckpt::tree::decode(manifests).map_err(|error| anyhow!("{error}"))? {
+        let process = manifest.subject.process;
+        ensure!(
+            manifest.creds.dumpable == SUID_DUMP_USER,
+            "{} ({}) is not dumpable, so its user may not read its memory",
+            ProcessId { job: process.job.0, pid: process.pid.0 },
+            manifest.task.comm.escape_ascii()
+        );
+    }
+    Ok(())
+}
+
+fn clocks_of(job: &Candidate) -> Result<Clocks> {
+    let clock::Clocks { monotonic_ns, boottime_ns } = clock::Clocks::of_process(job.init.pid)?;
+    let realtime = Duration::from(clock_gettime(ClockId::CLOCK_REALTIME)?);
+    Ok(Clocks { monotonic_ns, boottime_ns, realtime_ns: realtime.as_nanos().try_into()? })
+}
+
+fn describe(it: &Relocator, job: &Candidate) -> sections::Job {
+    let record = job.record.clone();
+    let nfs = job.nfs.iter().map(|mount| Nfs {
+        path: mount.path().as_os_str().into(),
+        source: mount.source.clone(),
+        is_read_only: mount.is_read_only(),
+    });
+    sections::Job {
+        number: record.job,
+        name: record.name,
+        command: record.command,
+        uid: record.account.uid,
+        gid: record.account.gid,
+        user: record.account.name,
+        main_pid: record.main_pid,
+        status: record.status.filter(|_| record.state != JobState::Running),
+        hostname: record.hostname.unwrap_or_else(|| it.node.name().into()),
+        addresses: record.addresses,
+        nfs: nfs.collect(),
+        node: it.node.name().into(),
+        taken: now_rfc3339(),
+    }
+}
+
+/// Kills the job while it is still frozen, so that its files stay as the checkpoint has them.
+fn stop(it: &Relocator, job: u32, saving: Saving) {
+    const KILLED: i32 = 128 + libc::SIGKILL;
+    let why = Some("stopped after a checkpoint".to_owned());
+    it.cluster.change_job(job, |record| record.status = record.status.or(Some(KILLED)));
+    end::over(&it.jobs, job, JobState::Ended, why.clone());
+    drop(saving);
+    if let Some(session) = it.jobs.sessions.of_job(job) {
+        // Its client may be slow to read the remaining output.
+        let jobs = it.jobs.clone();
+        tasks::spawn(move || session.finish(&jobs, KILLED, why));
+    }
+}
+
+fn failed(error: anyhow::Error) -> Blocked {
+    Blocked::new(Cause::Job, error)
+}
+
+fn changed() -> Blocked {
+    Blocked::new(Cause::Change, "its processes keep changing").fix("try again")
+}
