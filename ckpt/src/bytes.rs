@@ -25,6 +25,10 @@ impl Bytes {
         Self::copy_of(&self.0)
     }
 
+    pub(crate) fn as_mut_slice(&mut self) -> &mut [u8] {
+        &mut self.0
+    }
+
     /// The bytes.
     pub fn as_slice(&self) -> &[u8] {
         &self.0

@@ -20,6 +20,7 @@ extern crate alloc;
 
 pub mod bytes;
 pub mod calls;
+pub mod confine;
 pub mod diff;
 pub mod error;
 pub mod freeze;
@@ -28,6 +29,7 @@ pub mod image;
 pub mod limits;
 pub mod manifest;
 pub mod object;
+pub mod stored;
 pub mod tree;
 pub mod vdso;
 

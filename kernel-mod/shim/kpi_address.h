@@ -47,7 +47,8 @@ struct kpi_inet {
 	u32 state, socket_state; /* TCP_*, SS_* */
 	u8 shutdown;
 	/* Cluster version 8 sends zeros for these three, and ignores them. */
-	u8 ecn_flags, has_window_clamp, unused;
+	u8 ecn_flags, has_window_clamp;
+	u8 is_confined; /* from an untrusted image, so it is created without capabilities */
 	u32 error, reuse, locks;
 	u32 send_buffer, receive_buffer;
 	u32 limit; /* the backlog of a listener, or the window clamp of a connection */

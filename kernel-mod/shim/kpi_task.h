@@ -450,6 +450,8 @@ void kpi_vma_lock_fully(u64 start, u64 end);
 s64 kpi_mapped_file_end(u64 addr);
 int kpi_unmap(u64 start, u64 len);
 int kpi_restorer_map(u64 data_len, struct kpi_stub *out); /* own: a page of code, and room */
+int kpi_fill_from(struct kpi_file *file, u64 position, u64 addr, u64 len); /* own */
+int kpi_read_exact(struct kpi_file *file, u64 position, u8 *out, size_t len);
 int kpi_poke(u64 addr, const u8 *data, size_t len); /* own: also into read-only pages */
 struct kpi_file *kpi_file_open(const u8 *path_z, u32 flags, int *err); /* own */
 /* own: follows no symbolic link; -ESTALE unless the file has the type that mode has */

@@ -9,6 +9,8 @@ pub enum Issuer {
     Mover(Slot),
     /// A node's module, for an image that never leaves the node: no mover knows of it.
     Module,
+    /// A node's module, for the restore of a checkpoint.
+    Checkpoint,
 }
 
 const COUNT_BITS: u32 = u64::BITS - u8::BITS;
@@ -18,6 +20,7 @@ impl Issuer {
         match self {
             Self::Mover(slot) => slot.get(),
             Self::Module => 0xff,
+            Self::Checkpoint => 0xfe,
         }
     }
 

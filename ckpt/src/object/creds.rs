@@ -75,6 +75,21 @@ impl Ids {
 }
 
 impl Creds {
+    /// The credentials with which a program of this user starts.
+    pub fn of_user(uid: u32, gid: u32, groups: Vec<u32>, bounding: u64) -> Self {
+        let ids = |id| Ids { real: id, effective: id, saved: id, fs: id };
+        let permitted = if uid == 0 { bounding } else { 0 };
+        Self {
+            user: ids(uid),
+            group: ids(gid),
+            groups,
+            caps: Caps { permitted, effective: permitted, bounding, ..Caps::default() },
+            securebits: 0,
+            dumpable: 1,
+            no_new_privs: false,
+        }
+    }
+
     /// Whether a task with the credentials `had` could have obtained these without executing a
     /// privileged file.
     pub fn are_within(&self, had: &Self) -> bool {

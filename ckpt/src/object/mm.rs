@@ -43,7 +43,7 @@ pub struct Mm {
 }
 
 impl Mm {
-    fn addresses(&self) -> [u64; 14] {
+    pub(crate) fn addresses(&self) -> [u64; 14] {
         [
             self.start_code,
             self.end_code,

@@ -6,6 +6,19 @@ use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::{COMM_LEN_MAX, RLIMITS};
 
+/// The index of the limit on file size.
+pub const RLIMIT_FSIZE: usize = 1;
+/// The index of the limit on private writable memory.
+pub const RLIMIT_DATA: usize = 2;
+/// The index of the limit on the user's threads.
+pub const RLIMIT_NPROC: usize = 6;
+/// The index of the limit on descriptors.
+pub const RLIMIT_NOFILE: usize = 7;
+/// The index of the limit on address space.
+pub const RLIMIT_AS: usize = 9;
+/// The index of the limit on priority.
+pub const RLIMIT_NICE: usize = 13;
+
 /// A resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rlimit {

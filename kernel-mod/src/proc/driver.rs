@@ -2,6 +2,7 @@
 //! state machines (`sched_migrate::Mover`), and has the resulting effects carried out.
 
 mod assembly;
+mod checkpoint;
 pub(crate) mod counters;
 mod effects;
 mod notify;
@@ -12,7 +13,7 @@ use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{clock, task::exits, thread, wait::Mode};
 use netproto::{AttemptId, GlobalPid, Instant, Kind, Message, Slot};
-use sched_migrate::Failure;
+use sched_migrate::{attempt::Issuer, Failure};
 
 use self::assembly::Assemblies;
 use super::{
@@ -159,6 +160,9 @@ fn handle(proc: &'static Runtime, assemblies: &mut Assemblies, input: Input) {
         }
         Input::Fetched(process) => {
             with_mover(proc, |mover, now| mover.fetched(now, process));
+        }
+        Input::Target(attempt, outcome) if Issuer::Checkpoint.has_issued(attempt) => {
+            checkpoint::advance(proc, attempt, outcome);
         }
         Input::Target(attempt, outcome) => {
             with_mover(proc, |mover, now| match outcome {
@@ -308,6 +312,10 @@ fn helper_exited(proc: &Runtime, incoming: &Incoming, process: GlobalPid) {
     } else if was_helper {
         let attempt = incoming.attempt;
         let failure = Failure::Helper { step: sched_migrate::Step::Park, errno: 0 };
+        if incoming.checkpoint.is_some() {
+            // A report that the helper has queued before its exit says more, and has to come first.
+            return incoming.report(Err(failure));
+        }
         with_mover(proc, |mover, now| mover.restore_failed(now, attempt, failure));
     }
 }

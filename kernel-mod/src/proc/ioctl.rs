@@ -2,6 +2,7 @@
 
 mod images;
 mod list;
+mod restore;
 mod sample;
 pub(super) mod save;
 
@@ -85,6 +86,8 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(load_uapi::CAPACITY_SET, "capacity_set", ADMIN, capacity::set),
     Ioctl::new(load_uapi::TARGETS_SET, "targets_set", ADMIN, learn::targets_set),
     Ioctl::new(load_uapi::HOLD_SET, "hold_set", ADMIN, learn::hold_set),
+    Ioctl::new(holon_uapi::restore::RESTORE, "restore", ADMIN, restore::restore),
+    Ioctl::new(holon_uapi::restore::RESTORE_PROGRESS, "restore_progress", ADMIN, restore::progress),
     Ioctl::new(uapi::IMAGE_ATTACH, "image_attach", None, images::attach),
     Ioctl::new(uapi::IMAGE_READ, "image_read", None, images::read),
     Ioctl::new(uapi::IMAGE_FILES, "image_files", None, images::files),

@@ -1,5 +1,7 @@
 //! Turns restore helpers into the processes that an image describes.
 
+pub(crate) mod checkpoint;
+mod confined;
 pub(crate) mod files;
 pub(crate) mod incoming;
 pub(crate) mod load;

@@ -15,6 +15,7 @@ pub mod memory;
 pub mod number;
 pub mod proc;
 pub mod relocate;
+pub mod restore;
 pub mod save;
 
 #[cfg(test)]
@@ -34,6 +35,7 @@ mod tests {
             include_str!("proc.rs"),
             include_str!("relocate.rs"),
             include_str!("save.rs"),
+            include_str!("restore.rs"),
         ];
         let lines = files.into_iter().flat_map(str::lines).map(str::trim);
         let lines = lines.filter(|line| !line.starts_with("//"));

@@ -1,5 +1,7 @@
 //! TCP and UDP sockets that move with their job's address.
 
+use core::ops::Range;
+
 use super::Description;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
@@ -23,6 +25,70 @@ pub struct Inet {
     pub unread: Bytes,
     /// What the program has written and the peer has not acknowledged.
     pub unsent: Bytes,
+}
+
+// The fields of `struct kpi_inet` that the restore of a checkpoint changes.
+const PORTS: Range<usize> = 32..36;
+const PEER_PORT: Range<usize> = 34..36;
+const PROTOCOL: Range<usize> = 38..40;
+const USER: Range<usize> = 40..44;
+const GROUP: Range<usize> = 44..48;
+const STATE: Range<usize> = 48..52;
+const SOCKET_STATE: Range<usize> = 52..56;
+const SHUTDOWN: Range<usize> = 56..57;
+const IS_CONFINED: Range<usize> = 59..60;
+const ERROR: Range<usize> = 60..64;
+const LOCKS: Range<usize> = 68..72;
+const SEND_BUFFER: Range<usize> = 72..76;
+const RECEIVE_BUFFER: Range<usize> = 76..80;
+const LIMIT: Range<usize> = 80..84;
+const IN_FLIGHT: Range<usize> = 92..96;
+
+impl Inet {
+    fn get(&self, field: Range<usize>) -> u32 {
+        let bytes = self.state.get(field).unwrap_or_default();
+        bytes.iter().rfold(0, |value, byte| value << 8 | u32::from(*byte))
+    }
+
+    fn set(&mut self, field: Range<usize>, value: u32) {
+        let bytes = self.state.as_mut_slice().get_mut(field).unwrap_or_default();
+        bytes.iter_mut().zip(value.to_le_bytes()).for_each(|(byte, new)| *byte = new);
+    }
+
+    /// Turns a TCP connection into one that its peer has reset. Other sockets keep their ports.
+    pub(crate) fn reset(&mut self) {
+        const IPPROTO_TCP: u32 = 6;
+        const TCP_CLOSE: u32 = 7;
+        const TCP_LISTEN: u32 = 10;
+        const SS_UNCONNECTED: u32 = 1;
+        const ECONNRESET: u32 = 104;
+        const BOTH_DIRECTIONS: u32 = 3;
+        let is_connection = match self.get(STATE) {
+            _ if self.get(PROTOCOL) != IPPROTO_TCP => false,
+            TCP_LISTEN => false,
+            TCP_CLOSE => self.get(PEER_PORT) != 0 || self.get(SHUTDOWN) != 0,
+            _ => true,
+        };
+        if !is_connection {
+            return self.set(SOCKET_STATE, SS_UNCONNECTED);
+        }
+        (self.unread, self.unsent) = Default::default();
+        [PORTS, LOCKS, IN_FLIGHT].into_iter().for_each(|field| self.set(field, 0));
+        self.set(STATE, TCP_CLOSE);
+        self.set(SHUTDOWN, BOTH_DIRECTIONS);
+        self.set(ERROR, ECONNRESET);
+    }
+
+    /// Has the module create it for this user and group, and without capabilities.
+    pub(crate) fn confine(&mut self, owner: (u32, u32), buffer_max: u32, backlog_max: u32) {
+        self.reset();
+        self.set(IS_CONFINED, 1);
+        self.set(USER, owner.0);
+        self.set(GROUP, owner.1);
+        self.set(SEND_BUFFER, self.get(SEND_BUFFER).min(buffer_max));
+        self.set(RECEIVE_BUFFER, self.get(RECEIVE_BUFFER).min(buffer_max));
+        self.set(LIMIT, self.get(LIMIT).min(backlog_max));
+    }
 }
 
 impl Description for Inet {

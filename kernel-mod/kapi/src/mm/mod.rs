@@ -7,6 +7,7 @@
 mod address_space;
 pub mod compress;
 pub mod evict;
+mod fill;
 pub mod futex_agent;
 pub mod page;
 pub mod page_fault;

@@ -4,7 +4,9 @@
 #include <linux/fs.h>
 #include <linux/mm.h>
 #include <linux/mman.h>
+#include <linux/pagemap.h>
 #include <linux/sched/mm.h>
+#include <linux/uio.h>
 
 #include "kpi.h"
 
@@ -59,6 +61,39 @@ int kpi_poke(u64 addr, const u8 *data, size_t len)
 	int n = access_process_vm(current, addr, (void *)data, len, FOLL_WRITE | FOLL_FORCE);
 
 	return n == (int)len ? 0 : -EFAULT;
+}
+
+static int read_whole(struct kpi_file *file, loff_t pos, struct iov_iter *to)
+{
+	while (iov_iter_count(to)) {
+		const ssize_t done = vfs_iter_read((struct file *)file, to, &pos, 0);
+
+		if (done <= 0)
+			return done ?: -EIO;
+		cond_resched();
+	}
+	return 0;
+}
+
+int kpi_fill_from(struct kpi_file *file, u64 position, u64 addr, u64 len)
+{
+	struct iov_iter to;
+	int rc = import_ubuf(ITER_DEST, u64_to_user_ptr(addr), len, &to);
+
+	if (rc)
+		return rc;
+	/* This saves an exception for each page. The read reports any failure. */
+	fault_in_safe_writeable(u64_to_user_ptr(addr), len);
+	return read_whole(file, position, &to);
+}
+
+int kpi_read_exact(struct kpi_file *file, u64 position, u8 *out, size_t len)
+{
+	struct kvec vec = { out, len };
+	struct iov_iter to;
+
+	iov_iter_kvec(&to, ITER_DEST, &vec, 1, len);
+	return read_whole(file, position, &to);
 }
 
 int kpi_map(u64 start, u64 len, u64 prot, u64 flags, struct kpi_file *file, u64 page_off)

@@ -190,7 +190,8 @@ void kpi_mm_info(struct mm_struct *mm, struct kpi_mm_info *out)
 void kpi_mm_info_set(const struct kpi_mm_info *in)
 {
 	struct mm_struct *mm = current->mm;
-	u32 n = min_t(u32, min_t(u32, AT_VECTOR_SIZE, KPI_AUXV_MAX), in->auxv_count);
+	/* Readers of the vector rely on AT_NULL, so the last entry stays zero. */
+	u32 n = min_t(u32, min_t(u32, AT_VECTOR_SIZE - 2, KPI_AUXV_MAX), in->auxv_count);
 
 	mmap_write_lock(mm);
 	spin_lock(&mm->arg_lock);

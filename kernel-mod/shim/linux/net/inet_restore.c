@@ -296,7 +296,7 @@ static struct cred *inet_owner_creds(const struct kpi_inet *it)
 {
 	struct cred *cred = prepare_creds();
 
-	if (cred) {
+	if (cred && !it->is_confined) {
 		cred->fsuid = KUIDT_INIT(it->user);
 		cred->fsgid = KGIDT_INIT(it->group);
 		cap_raise(cred->cap_effective, CAP_NET_ADMIN);

@@ -275,6 +275,7 @@ fn insert(
         manifests,
         manifest_bytes,
         record,
+        checkpoint: None,
     })?;
     Ok(tables[&INCOMING].insert(attempt, incoming)?)
 }

@@ -168,6 +168,7 @@ fn restart_locally(proc: &'static Runtime, record: &Arc<Record>, epoch: Epoch) -
         manifests: ckpt::tree::decode(&manifest_bytes).map_err(|_| Errno::ENOMEM)?,
         manifest_bytes,
         record: Some(record.clone()),
+        checkpoint: None,
     })?;
     // There is no commit to wait for, so it may run as soon as it is ready.
     incoming.keep_files(exported);

@@ -11,7 +11,10 @@ use ckpt::{
 };
 use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::CurrentTask, Errno, Result};
 
-use super::incoming::{Incoming, Member};
+use super::{
+    confined,
+    incoming::{Incoming, Member},
+};
 use crate::{
     job,
     proc::object::{
@@ -24,6 +27,9 @@ use crate::{
 /// Opens the files of a manifest in its restore helper. A placed program gets them under their
 /// numbers. For a running process they are kept until the freeze image says which it still has.
 pub(crate) fn open_ahead(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
+    if incoming.is_confined() {
+        confined::drop_privileges(current, &member.manifest)?;
+    }
     directory::enter_if_removed(current, incoming.process.job, &member.manifest.fs)?;
     let files = &member.manifest.files;
     let kinds = files.descriptions.iter();
@@ -108,6 +114,9 @@ impl Rebuilt<'_> {
             FileKind::Shared(of) => self.earlier(*of)?,
             FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
             FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
+            FileKind::Fifo(it) if self.incoming.is_confined() => {
+                confined::check_fifo(it).and_then(|()| fifo::open(it))?
+            }
             FileKind::Fifo(it) => fifo::open(it)?,
             FileKind::Inet(it) => {
                 job::address_of(self.incoming.process.job).ok_or(Errno::EINVAL)?.restore(it)?

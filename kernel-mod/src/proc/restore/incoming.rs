@@ -4,7 +4,7 @@
 
 mod member;
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use ckpt::{object::fs::HomeFile, Manifest};
 use kapi::{
@@ -25,6 +25,7 @@ use netproto::{AttemptId, Epoch, GlobalPid, Slot};
 use sched_migrate::{effect::Arrival, table::Table, Failure};
 
 pub(crate) use self::member::Member;
+use super::checkpoint::Checkpoint;
 use crate::{
     job::{self, list::Relocation, Tables},
     proc::{
@@ -89,6 +90,8 @@ pub(crate) struct Incoming {
     pub(crate) manifest_bytes: Vec<u8>,
     /// If the tree returns to its origin, the surrogate whose task becomes the root again.
     pub(crate) record: Option<Arc<Record>>,
+    /// Set if the images come from a file, and not from a peer.
+    pub(crate) checkpoint: Option<Box<Checkpoint>>,
     /// The shared memory segments, once the root has created them.
     pub(crate) segments: Mutex<Vec<FileRef>>,
     pub(crate) adopted: handle::Adopted,
@@ -106,6 +109,7 @@ pub(crate) struct IncomingParams {
     pub(crate) manifests: Vec<Manifest>,
     pub(crate) manifest_bytes: Vec<u8>,
     pub(crate) record: Option<Arc<Record>>,
+    pub(crate) checkpoint: Option<Box<Checkpoint>>,
 }
 
 impl Incoming {
@@ -126,6 +130,7 @@ impl Incoming {
             members,
             manifest_bytes: parts.manifest_bytes,
             record: parts.record,
+            checkpoint: parts.checkpoint,
             adopted: Mutex::new(lock_class!(c"holon-adopted"), Default::default())?,
             segments: Mutex::new(lock_class!(c"holon-segments"), Vec::new())?,
             files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
@@ -157,8 +162,16 @@ impl Incoming {
         self.root().manifest.exec().is_some()
     }
 
-    /// The number of pages in the pagemaps of all processes.
+    /// Whether the images are untrusted.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.checkpoint.as_ref().is_some_and(|it| it.is_confined)
+    }
+
+    /// The number of private pages of all processes.
     pub(crate) fn pages(&self) -> u64 {
+        if let Some(checkpoint) = &self.checkpoint {
+            return checkpoint.pages;
+        }
         self.members.iter().flat_map(|it| it.memory()).map(|it| it.pagemap.pages()).sum()
     }
 
@@ -205,9 +218,10 @@ impl Incoming {
         Ok(())
     }
 
-    /// Lets the helper of a returning process choose thread IDs and PIDs, until its next exec.
+    /// Lets a helper without root's credentials choose thread IDs and PIDs, until its next exec.
     pub(crate) fn lend_capability(&self, current: &CurrentTask) -> Result {
-        if self.arrival == Arrival::Home && !self.is_exec() && current.may_choose_pids(true)? {
+        let is_unprivileged = self.arrival == Arrival::Home || self.is_confined();
+        if is_unprivileged && !self.is_exec() && current.may_choose_pids(true)? {
             self.state.lock().has_lent |= current.id() == self.process.pid.0;
         }
         Ok(())

@@ -24,6 +24,7 @@ use kapi::{
 use sched_migrate::Step;
 
 use super::{
+    confined,
     incoming::{Incoming, Member, Phase},
     pages,
     restorer::Control,
@@ -65,6 +66,9 @@ pub(crate) fn image(
         None => open_same(&memory.exe.path, memory.exe.inode)?,
     };
     let files = open_mapped(incoming, memory)?;
+    if incoming.is_confined() {
+        confined::check_mapped(current, &exe, &files)?;
+    }
     let info = mm_info(memory)?;
     let format = bprm.current_format();
     // The process must not be dumpable until it has its own credentials.
@@ -72,6 +76,7 @@ pub(crate) fn image(
     bprm.begin(member.manifest.task.personality)?;
     bprm.restore_format(&format);
     let made = build_address_space(current, member, memory, (&exe, &files, &info))
+        .and_then(|()| pages::insert(current, incoming, member))
         .map(|()| file_pages::read_ahead(memory, &files, || incoming.phase() != Phase::Restore))
         .and_then(|()| enter_restorer(current, bprm, incoming, member));
     match (made, incoming.surrogate_of(member)) {
@@ -134,7 +139,7 @@ fn build_address_space(
     let name = &member.manifest.task.comm;
     comm[..name.len()].copy_from_slice(name);
     current.set_comm(&comm);
-    pages::insert(current, member)
+    Ok(())
 }
 
 /// Turns the helper back into the surrogate after an error past the exec's point of no return. The
@@ -261,7 +266,9 @@ pub(crate) fn apply(
         info.brk = part.change.brk;
         current.set_mm_info(&info);
     }
-    pages::insert_changed(current, member, part)?;
+    if incoming.checkpoint.is_none() {
+        pages::insert_changed(current, member, part)?;
+    }
     for page in &part.contents.segments {
         let segment = incoming.segments.lock().get(page.of as usize).cloned();
         segment.ok_or(Errno::EINVAL)?.write_segment(page.offset, &page.bytes)?;

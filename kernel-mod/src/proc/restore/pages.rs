@@ -13,7 +13,7 @@ use ckpt::{
 };
 use kapi::{mm::Mm, task::current::CurrentTask, Errno, Result};
 
-use super::incoming::Member;
+use super::incoming::{Incoming, Member};
 use crate::postcopy::address_space::Target;
 
 struct Inserter<'a> {
@@ -25,8 +25,13 @@ struct Inserter<'a> {
     beyond_end: Vec<PageRange>,
 }
 
-/// Inserts the pages that the manifest lists.
-pub(crate) fn insert(current: &CurrentTask, member: &Member) -> Result {
+/// Inserts the pages that the manifest lists, or reads those of a checkpoint.
+#[inline(never)]
+pub(crate) fn insert(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
+    if let Some(checkpoint) = &incoming.checkpoint {
+        let index = incoming.members.iter().position(|it| it.process() == member.process());
+        return checkpoint.fill(current, index.ok_or(Errno::EINVAL)?, &member.memory()?.vmas.0);
+    }
     let beyond_end = insert_all(current, member, &member.memory()?.pagemap, &[])?;
     *member.beyond_end.lock() = beyond_end;
     Ok(())
