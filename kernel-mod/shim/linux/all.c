@@ -43,6 +43,7 @@
 #include "mm/vdso.c"
 #include "mm/vma.c"
 
+#include "fs/aliases.c"
 #include "fs/client_attr.c"
 #include "fs/client_content.c"
 #include "fs/client_dir.c"
@@ -61,6 +62,7 @@
 #include "fs/sysview_file.c"
 #include "fs/sysview_inode.c"
 #include "fs/sysview_move.c"
+#include "fs/traps.c"
 
 #include "fd/anon_files.c"
 #include "fd/contents.c"

@@ -30,6 +30,8 @@ pub(crate) enum ProcessEvent {
     NeedsHome,
     /// A system call failed, because the process could not return to the given home.
     HomeRefused,
+    /// A system call failed, because it needs a file that the job has left behind.
+    FileUnavailable,
     /// It is the first process of its job on this node whose listed program is to run elsewhere.
     FirstListed,
     /// Its job needs the capacity of other nodes for its learned programs.
@@ -70,6 +72,7 @@ pub(crate) fn process_with(
         ProcessEvent::FileSlow => uapi::PEV_FILE_SLOW,
         ProcessEvent::NeedsHome => uapi::PEV_NEEDS_HOME,
         ProcessEvent::HomeRefused => uapi::PEV_HOME_REFUSED,
+        ProcessEvent::FileUnavailable => uapi::PEV_FILE_UNAVAILABLE,
         ProcessEvent::FirstListed => uapi::PEV_FIRST_LISTED,
         ProcessEvent::NeedsCapacity => uapi::PEV_WANTS_ROOM,
         ProcessEvent::Frozen => uapi::PEV_FROZEN,

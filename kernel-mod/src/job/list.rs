@@ -13,7 +13,7 @@ use sched_migrate::{
     policy::{learned::History, targets::Targets},
 };
 
-use super::address::JobAddress;
+use super::{address::JobAddress, continuity::Continuity};
 
 /// A job that the daemon has registered on this node.
 pub(crate) struct Job {
@@ -36,6 +36,7 @@ pub(crate) struct Job {
     pub(crate) is_portable: bool,
     /// Another node has its disk, so its files here are placeholders.
     pub(crate) is_displaced: bool,
+    pub(crate) continuity: Continuity,
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
     pub(crate) relocation: Relocation,
@@ -62,6 +63,11 @@ impl Job {
     /// Whether its home is moving, so that its processes have to stay together.
     pub(crate) fn is_relocating(&self) -> bool {
         self.relocation != Relocation::Idle
+    }
+
+    /// Whether its processes can leave this node only by a relocation.
+    pub(crate) fn stays_together(&self) -> bool {
+        self.is_displaced || self.continuity.stubs.is_some()
     }
 
     /// Whether it is balanced, and this node is not its home.

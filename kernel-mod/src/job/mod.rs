@@ -1,6 +1,7 @@
 //! The jobs that have processes on this node, and the lock for all tables of jobs and processes.
 
 pub(crate) mod address;
+pub(crate) mod continuity;
 pub(crate) mod events;
 pub(crate) mod list;
 mod tables;

@@ -2,6 +2,7 @@
 //! home. The submodules forward calls. One that needs the home itself is [`held`] back, the process
 //! tree migrates home, and the call is made again there.
 
+pub(crate) mod aliases;
 mod caller;
 mod daemons;
 pub(crate) mod displaced;
@@ -13,6 +14,7 @@ pub(crate) mod kernel_files;
 pub(crate) mod kill;
 pub(crate) mod relatives;
 mod search;
+pub(crate) mod stubs;
 mod sysinfo;
 pub(crate) mod ticks;
 pub(crate) mod uncached;
@@ -53,6 +55,10 @@ impl Hook for Guard {
             _ => uncached::enter(current, &call)
                 .unwrap_or_else(|| apply(guard::check(&call, &Guest(current)), current, &call)),
         }
+    }
+
+    fn trapped(&self, current: &Current, number: u32, path: &[u8]) -> bool {
+        stubs::trapped(current, number, path)
     }
 
     fn open_at_home(&self) -> Errno {

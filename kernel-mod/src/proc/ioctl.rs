@@ -8,7 +8,7 @@ pub(super) mod save;
 
 use ckpt::limits::TIME_NS_MAX;
 use holon_uapi::{
-    admission as admission_uapi, load as load_uapi,
+    admission as admission_uapi, continuity, load as load_uapi,
     proc::{self as uapi, ShowCpuTime},
     relocate,
 };
@@ -25,7 +25,7 @@ use sched_migrate::policy::learned::Thresholds;
 
 use super::{
     dump::outgoing::OUTGOING,
-    guard::{displaced, kill},
+    guard::{aliases, displaced, kill, stubs},
     migrate::{
         admission, relocation,
         start::{check_movable, start_if_movable, Blocked},
@@ -80,6 +80,10 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(holon_uapi::save::READ, "save_read", ADMIN, save::read),
     Ioctl::new(holon_uapi::save::THAW, "save_thaw", ADMIN, save::thaw),
     Ioctl::new(holon_uapi::save::END, "save_end", ADMIN, save::end),
+    Ioctl::new(continuity::TRAP_ADD, "trap_add", ADMIN, stubs::add),
+    Ioctl::new(continuity::TRAP_MODE, "trap_mode", ADMIN, stubs::set_mode),
+    Ioctl::new(continuity::ALIASES_SET, "aliases_set", ADMIN, aliases::set),
+    Ioctl::new(continuity::ALIASES_GET, "aliases_get", ADMIN, aliases::get),
     Ioctl::new(uapi::PROC_LIST, "proc_list", ADMIN, list::proc_list),
     Ioctl::new(uapi::PROC_FIND, "proc_find", ADMIN, list::proc_find),
     Ioctl::new(load_uapi::LOAD_LIST, "load_list", ADMIN, sample::load_list),
@@ -135,6 +139,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         balance,
         is_portable: add.flags & uapi::JOB_PORTABLE != 0,
         is_displaced: add.flags & uapi::JOB_DISPLACED != 0,
+        continuity: Default::default(),
         place_from_ns: 0,
         relocation: if is_arriving { Relocation::Arriving } else { Relocation::Idle },
         first_listed_ns: None,

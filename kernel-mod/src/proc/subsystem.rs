@@ -136,6 +136,7 @@ fn unload(token: &Unloading) {
         }
         tables.jobs = Default::default();
     }
+    kapi::fs::traps::flush(token);
     displaced::unload(token);
     pending::unload(token);
     exclusion::unload(token);

@@ -8,6 +8,7 @@
 
 pub mod admission;
 pub mod base;
+pub mod continuity;
 pub mod event;
 pub mod file;
 pub mod load;
@@ -26,6 +27,7 @@ mod tests {
     fn code() -> impl Iterator<Item = u8> {
         let files = [
             include_str!("base.rs"),
+            include_str!("continuity.rs"),
             include_str!("event.rs"),
             include_str!("file.rs"),
             include_str!("admission.rs"),

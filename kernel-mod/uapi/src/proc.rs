@@ -527,6 +527,8 @@ pub const PEV_FIRST_LISTED: u32 = 11;
 pub const PEV_WANTS_ROOM: u32 = 12;
 /// Its tree is frozen for a relocation to `slot`, and waits for [`crate::relocate::STEP_PROCEED`].
 pub const PEV_FROZEN: u32 = 13;
+/// Its system call failed at a stub, whose path follows the payload.
+pub const PEV_FILE_UNAVAILABLE: u32 = 20;
 
 const _: () = {
     assert!(size_of::<JobAdd>() == 32);

@@ -67,6 +67,9 @@ pub trait Hook: Sync {
     fn open_at_home(&self) -> Errno;
     /// It exceeds what a proxy socket can do. Returns whether it is to be made again at home.
     fn returns_for_socket(&self) -> bool;
+    /// The call with this number has failed at a [trap](crate::fs::traps). Returns whether it is
+    /// to be rewound, as for [`Action::Restart`]. Otherwise its error is `EREMOTE`.
+    fn trapped(&self, current: &Current, number: u32, path: &[u8]) -> bool;
 }
 
 static HOOK: Global<&'static dyn Hook> = Global::new();
@@ -306,6 +309,16 @@ unsafe extern "C" fn kapi_syscall_deferred(data: *mut c_void, runs: bool) -> i64
     let body = unsafe { Box::from_raw(data.cast::<Deferred>()) };
     let result = if runs && !poisoned() { body(&Current(PhantomData)) } else { Err(Errno::EIO) };
     result.map_or_else(|errno| i64::from(errno.code()), |it| it as i64)
+}
+
+/// # Safety
+/// `path` has `len` bytes, and the calling task is returning from that system call.
+#[no_mangle]
+unsafe extern "C" fn kapi_syscall_trapped(number: u32, path: *const u8, len: usize) -> bool {
+    // SAFETY: by the function's contract.
+    let path = unsafe { core::slice::from_raw_parts(path, len) };
+    let hook = HOOK.get().filter(|_| !poisoned());
+    hook.is_some_and(|hook| hook.trapped(&Current(PhantomData), number, path))
 }
 
 #[no_mangle]

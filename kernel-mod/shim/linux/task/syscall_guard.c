@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
  * Intercepts system calls by a probe on the sys_enter tracepoint: those of jobs that are away from
- * home, and those that concern proxy sockets or lent System V segments. A probe there puts every
- * task of the node on the slow entry path, so it is registered only while the node needs it.
+ * home or have aliases, and those that concern proxy sockets or lent System V segments. A probe
+ * there puts every task of the node on the slow entry path, so it is registered only while needed.
  */
 #include <linux/compat.h>
 #include <linux/fdtable.h>
@@ -85,6 +85,7 @@ bool kpi_syscall_current(struct kpi_syscall *out)
 
 static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 {
+	void __user *stat_buffer = holon_alias_buffer(regs, number);
 	const u32 hook = holon_job_hook();
 	u32 action = KPI_SYSCALL_RUN;
 	struct kpi_syscall call;
@@ -92,6 +93,11 @@ static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 	if (hook != KPI_HOOK_NONE && !guard_is_helper()) {
 		guard_read_call(regs, &call);
 		action = kapi_syscall_enter(&call, hook, result);
+	}
+	if (action == KPI_SYSCALL_RUN && stat_buffer && !guard_is_helper()) {
+		*result = holon_alias_result(stat_buffer, number);
+		if (*result)
+			return KPI_SYSCALL_RETURN;
 	}
 	if (action != KPI_SYSCALL_RUN ||
 	    !(holon_socket_syscall(regs, number, result) ||

@@ -41,8 +41,7 @@ use crate::{
 /// The threads on this node that wait for the return of their job.
 pub(crate) struct Waiters {
     /// Indexed by the process and the address of the entry.
-    all: Mutex<Table<(GlobalPid, usize), Arc<Waiter>>>,
-    /// Nothing wakes this queue.
+    all: Mutex<Table<(GlobalPid, usize), Arc<WaitingCall>>>,
     queue: WaitQueue,
 }
 
@@ -53,16 +52,29 @@ impl Waiters {
     }
 }
 
-struct Waiter(WaitingCall);
+/// Sleeps until a signal or a freeze, or until `is_over` holds after a [`wake`].
+pub(super) fn wait(call: &Arc<WaitingCall>, is_over: impl FnMut() -> bool) {
+    let Some(Waiters { all, queue }) = WAITERS.get() else { return };
+    let key = (GlobalPid::new(call.job, call.pid), Arc::as_ptr(call).addr());
+    // Without memory for the entry, `clusterctl ps` only fails to show the wait.
+    let _ = all.lock().insert(key, call.clone());
+    let _ = queue.wait(Mode::Interruptible, None, is_over);
+    all.lock().remove(key);
+}
+
+/// Has all waiting threads check their condition.
+pub(super) fn wake() {
+    if let Some(waiters) = WAITERS.get() {
+        waiters.queue.wake_all();
+    }
+}
+
+struct Waiter(Arc<WaitingCall>);
 
 impl Parked for Waiter {
     fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
-        if let Some(Waiters { all, queue }) = WAITERS.get().filter(|_| !current.exiting()) {
-            let key = (GlobalPid::new(self.0.job, self.0.pid), Arc::as_ptr(&self).addr());
-            // Without memory for the entry, `clusterctl ps` only fails to show the wait.
-            let _ = all.lock().insert(key, self.clone());
-            let _ = queue.wait(Mode::Interruptible, None, || false);
-            all.lock().remove(key);
+        if !current.exiting() {
+            wait(&self.0, || false);
         }
         AfterPark::Resume
     }
@@ -150,7 +162,7 @@ fn request_wait(current: &Current, process: GlobalPid, number: u32, wanted: Want
         Wanted::Path(address) => _ = current.string(address, &mut call.path),
         Wanted::Exit | Wanted::Other => {}
     }
-    park::request(&Task::current_thread()?, shared(Waiter(call))?)
+    park::request(&Task::current_thread()?, shared(Waiter(shared(call)?))?)
 }
 
 /// [`holon_uapi::relocate::WAITING_CALL`].
@@ -162,7 +174,7 @@ pub(crate) fn waiting_call(_file: &OpenFile, arg: u64) -> Result<u64> {
         let first = all.after((process, 0)).next().filter(|((of, _), _)| *of == process);
         first.ok_or(Errno::ENOENT)?.1.clone()
     };
-    uaccess::write(arg, &waiter.0).map(|()| 0)
+    uaccess::write(arg, &*waiter).map(|()| 0)
 }
 
 struct Caller<'a>(&'a Current);

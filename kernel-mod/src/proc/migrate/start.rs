@@ -168,7 +168,7 @@ fn start(
         let may_leave = tables
             .jobs
             .get(process.job)
-            .is_ok_and(|job| job.relocation == needed && (is_relocation || !job.is_displaced));
+            .is_ok_and(|job| job.relocation == needed && (is_relocation || !job.stays_together()));
         if is_moving(&tables, process) || !may_leave {
             return Err(Failure::BeingMoved);
         }

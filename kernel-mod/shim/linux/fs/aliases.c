@@ -1,0 +1,195 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/*
+ * Replaces device and inode numbers in the results of a job's stat calls. Only the program's buffer
+ * changes, so the kernel, holonfs and the daemon go on using the real numbers.
+ */
+#include <linux/bsearch.h>
+#include <linux/compat.h>
+#include <linux/hashtable.h>
+#include <linux/kdev_t.h>
+#include <linux/pid_namespace.h>
+#include <linux/slab.h>
+#include <linux/stat.h>
+#include <linux/uaccess.h>
+
+#include "kpi.h"
+#include "../task/syscall_guard.h"
+#include "../task/task_work.h"
+
+/* This is also the start of struct stat. */
+struct alias_id {
+	u64 device, inode;
+};
+
+static_assert(offsetof(struct stat, st_dev) == 0 && offsetof(struct stat, st_ino) == 8);
+
+/* See Alias in uapi/src/continuity.rs. */
+struct alias_entry {
+	struct alias_id from, to;
+};
+
+struct kpi_aliases {
+	struct hlist_node node;
+	struct rcu_head rcu;
+	const struct pid_namespace *ns; /* only compared; the job has a reference */
+	size_t count;
+	struct alias_entry entries[];
+};
+
+struct alias_call {
+	struct callback_head work;
+	void __user *buffer;
+	bool is_statx;
+};
+
+/* Keyed by PID namespace. Readers use RCU. */
+static DEFINE_HASHTABLE(aliases_table, 6);
+static DEFINE_SPINLOCK(aliases_lock);
+
+static const struct kpi_aliases *aliases_of_caller(void)
+{
+	const struct pid_namespace *ns = task_active_pid_ns(current);
+	struct kpi_aliases *aliases;
+
+	hash_for_each_possible_rcu(aliases_table, aliases, node, (unsigned long)ns)
+		if (aliases->ns == ns)
+			return aliases;
+	return NULL;
+}
+
+static int alias_compare(const void *key, const void *entry)
+{
+	const struct alias_id *a = key, *b = entry;
+
+	if (a->device != b->device)
+		return a->device < b->device ? -1 : 1;
+	return a->inode < b->inode ? -1 : a->inode > b->inode;
+}
+
+static struct alias_id alias_find(const struct kpi_aliases *aliases, struct alias_id id)
+{
+	const struct alias_entry *found =
+		bsearch(&id, aliases->entries, aliases->count, sizeof(*found), alias_compare);
+
+	return found ? found->to : id;
+}
+
+static struct alias_id alias_of(struct alias_id id)
+{
+	const struct kpi_aliases *aliases;
+
+	guard(rcu)();
+	aliases = aliases_of_caller();
+	if (!aliases)
+		return id;
+	id.device = alias_find(aliases, (struct alias_id){ .device = id.device }).device;
+	return id.inode ? alias_find(aliases, id) : id;
+}
+
+static bool alias_edit_stat(void __user *buffer)
+{
+	struct alias_id id;
+
+	if (copy_from_user(&id, buffer, sizeof(id)))
+		return false;
+	id = alias_of(id);
+	return !copy_to_user(buffer, &id, sizeof(id));
+}
+
+static bool alias_edit_statx(struct statx __user *buffer)
+{
+	struct alias_id id;
+	u32 major, minor;
+	dev_t device;
+
+	if (get_user(id.inode, &buffer->stx_ino) || get_user(major, &buffer->stx_dev_major) ||
+	    get_user(minor, &buffer->stx_dev_minor))
+		return false;
+	id.device = new_encode_dev(MKDEV(major, minor));
+	id = alias_of(id);
+	device = new_decode_dev(id.device);
+	return !put_user(id.inode, &buffer->stx_ino) &&
+	       !put_user(MAJOR(device), &buffer->stx_dev_major) &&
+	       !put_user(MINOR(device), &buffer->stx_dev_minor);
+}
+
+/* This precedes signal delivery and a freeze, like the work in task/syscall_defer.c. */
+static void alias_after_call(struct callback_head *work)
+{
+	struct alias_call *call = container_of(work, struct alias_call, work);
+	struct pt_regs *regs = task_pt_regs(current);
+
+	if (!(current->flags & PF_EXITING) && !regs->ax &&
+	    !(call->is_statx ? alias_edit_statx(call->buffer) : alias_edit_stat(call->buffer)))
+		regs->ax = -EFAULT;
+	kfree(call);
+	module_put(THIS_MODULE);
+}
+
+void __user *holon_alias_buffer(struct pt_regs *regs, long number)
+{
+	unsigned long buffer;
+
+	switch (number) {
+	case __NR_stat:
+	case __NR_fstat:
+	case __NR_lstat:
+		buffer = regs->si;
+		break;
+	case __NR_newfstatat:
+		buffer = regs->dx;
+		break;
+	case __NR_statx:
+		buffer = regs->r8;
+		break;
+	default:
+		return NULL;
+	}
+	guard(rcu)();
+	return aliases_of_caller() && !in_compat_syscall() ? (void __user *)buffer : NULL;
+}
+
+int holon_alias_result(void __user *buffer, long number)
+{
+	struct alias_call *call = kmalloc(sizeof(*call), GFP_KERNEL);
+	int rc;
+
+	if (!call)
+		return -ENOMEM;
+	init_task_work(&call->work, alias_after_call);
+	call->buffer = buffer;
+	call->is_statx = number == __NR_statx;
+	/* The job's init has a reference already. */
+	__module_get(THIS_MODULE);
+	rc = holon_task_work_add(current, &call->work, TWA_RESUME);
+	if (rc) {
+		kfree(call);
+		module_put(THIS_MODULE);
+	}
+	return rc;
+}
+
+struct kpi_aliases *kpi_aliases_new(struct task_struct *init, const u8 *table, size_t len)
+{
+	struct kpi_aliases *aliases = kvzalloc(size_add(sizeof(*aliases), len), GFP_KERNEL);
+
+	if (!aliases || holon_syscall_hook_get()) {
+		kvfree(aliases);
+		return NULL;
+	}
+	scoped_guard(rcu)
+		aliases->ns = task_active_pid_ns(init);
+	aliases->count = len / sizeof(struct alias_entry);
+	memcpy(aliases->entries, table, len);
+	guard(spinlock)(&aliases_lock);
+	hash_add_rcu(aliases_table, &aliases->node, (unsigned long)aliases->ns);
+	return aliases;
+}
+
+void kpi_aliases_free(struct kpi_aliases *aliases)
+{
+	scoped_guard(spinlock, &aliases_lock)
+		hash_del_rcu(&aliases->node);
+	holon_syscall_hook_put();
+	kvfree_rcu(aliases, rcu);
+}
