@@ -92,6 +92,23 @@ impl ProcessIds {
         has_group && [self.pid, parent.session].contains(&self.session)
     }
 
+    /// Whether the restore of a whole job can recreate its group and session, which may have lost
+    /// their leaders. `all` begins with the root, and includes the `zombies`. Those are forked
+    /// last, so only living processes other than the root can join their groups.
+    pub fn can_be_rebuilt_with_job(&self, all: &[Self], zombies: &[Pid]) -> bool {
+        let find = |pid| all.iter().find(|other| other.pid == pid);
+        let has_zombie_leader = zombies.contains(&self.group);
+        if zombies.contains(&self.pid) {
+            let inherits = find(self.parent).is_some_and(|it| it.group == self.group);
+            return self.group == self.pid || inherits && !has_zombie_leader;
+        }
+        let has_session = self.session == self.pid
+            || find(self.parent).is_none_or(|parent| parent.session == self.session);
+        let has_group = find(self.group).is_none_or(|leader| leader.group == self.group)
+            && !(has_zombie_leader && all.first() == Some(self));
+        has_session && has_group && !zombies.contains(&self.session)
+    }
+
     /// Whether a descendant is in a group without a leader that one parent can create for its
     /// children, like a pipeline whose first command has exited.
     pub fn is_in_leaderless_group(&self, all: &[Self]) -> bool {

@@ -42,6 +42,7 @@ struct kpi_group_members {
 
 bool kpi_terminal_get(struct task_struct *task, struct kpi_terminal *out);
 bool kpi_terminal_is_file(struct task_struct *task, struct kpi_file *file);
+bool kpi_terminal_is_hung_up(struct kpi_file *file);
 int kpi_terminal_set_foreground(struct task_struct *task, u32 group);
 u32 kpi_task_session(struct task_struct *task);
 struct kpi_group_members kpi_group_members_of(struct task_struct *root, u32 group);

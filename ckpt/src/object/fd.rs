@@ -11,6 +11,7 @@ pub mod eventfd;
 mod fdinfo;
 pub mod fifo;
 pub mod handle;
+pub mod hung_up;
 pub mod inet;
 pub mod io_uring;
 pub mod kernel_file;
@@ -156,6 +157,8 @@ file_kinds! {
     18 ReapedPidFd(pidfd::Reaped),
     /// By opening a file of `/proc` or `/sys` again. Since cluster version 9.
     24 KernelFile(kernel_file::KernelFile),
+    /// By creating a terminal and hanging it up. Since cluster version 9.
+    30 HungUpTerminal(hung_up::HungUp),
 }
 
 /// A description that comes earlier in a tree's image.

@@ -398,8 +398,9 @@ reasons! {
             job's shared memory over the limit of 16 MiB."
             "Move the job when it has unmapped it.";
         HomeDirectory: Move "is a directory that is being read." "Try again.";
-        HomeSplit: Move "is not the ancestor of all other processes of its job."
-            "Move the job when the other process trees have exited.";
+        HomeSplit: Move "is not the ancestor of all other processes of its job, and one of these \
+            has entered the job from outside, or a node runs an older release."
+            "Move the job when the other process trees have exited, or finish the upgrade.";
         HomeSignals: Move "is a terminal for which F_SETOWN or F_SETSIG has set up signals."
             "Move the job when it has reset both to 0, or has ended.";
         HomeForeground: Move "has a terminal whose foreground process group has no members."

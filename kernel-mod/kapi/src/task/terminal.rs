@@ -77,3 +77,11 @@ pub fn await_closes() {
     // SAFETY: no condition.
     unsafe { raw::kpi_terminal_await_closes() }
 }
+
+impl FileRef {
+    /// Whether it is an open file of a terminal that has been hung up since.
+    pub fn is_hung_up(&self) -> bool {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_terminal_is_hung_up(self.as_raw()) }
+    }
+}

@@ -146,6 +146,21 @@ static const struct inode *job_program_of(const struct task_struct *task)
 	return exe ? file_inode(exe) : NULL;
 }
 
+bool holon_job_is_init_or_fork(struct task_struct *process)
+{
+	const struct kpi_job *job;
+	bool is_fork;
+
+	guard(rcu)();
+	job = job_find(task_active_pid_ns(process));
+	if (!job)
+		return false;
+	task_lock(process);
+	is_fork = (process->flags & PF_FORKNOEXEC) && job_program_of(process) == job->init_program;
+	task_unlock(process);
+	return is_fork || task_tgid_nr_ns(process, job->ns) == 1;
+}
+
 /* Forks of the init, such as discarded restore helpers, do not count. */
 bool kpi_job_has_others(struct task_struct *root)
 {

@@ -8,6 +8,8 @@
 #include "kpi.h"
 
 bool holon_in_job(struct task_struct *task); /* does not sleep */
+/* The init of a job, or a fork of it such as a proxy or a restore helper. Does not sleep. */
+bool holon_job_is_init_or_fork(struct task_struct *process);
 u32 holon_job_number(const struct pid_namespace *ns); /* 0 if it is not a job's namespace */
 u32 holon_job_balanced(struct task_struct *task); /* the number of a balanced job, or 0 */
 /* Unhooks the jobs of other homes that have only their init here. Returns whether any remain. */

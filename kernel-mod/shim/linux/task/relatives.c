@@ -138,7 +138,10 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 	};
 }
 
-/* The process list is in order of creation, so parents come before their children. */
+/*
+ * The process list is in order of creation, so parents come before their children. The tree of a
+ * job's init consists of all programs of the job.
+ */
 u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max)
 {
@@ -150,6 +153,8 @@ u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct k
 	ns = ns_of_pid(READ_ONCE(root->signal->pids[PIDTYPE_TGID]));
 	for_each_process(process) {
 		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_in_tree(process, root))
+			continue;
+		if (task_tgid_nr_ns(root, ns) == 1 && holon_job_is_init_or_fork(process))
 			continue;
 		for_each_thread(process, thread) {
 			if (n < count_max) {

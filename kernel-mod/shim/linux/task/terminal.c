@@ -56,6 +56,11 @@ bool kpi_terminal_is_file(struct task_struct *task, struct kpi_file *opened)
 	return is_same;
 }
 
+bool kpi_terminal_is_hung_up(struct kpi_file *file)
+{
+	return tty_hung_up_p((struct file *)file);
+}
+
 /* The caller holds the RCU read lock. */
 static struct pid *terminal_find_group(struct task_struct *viewer, u32 group)
 {

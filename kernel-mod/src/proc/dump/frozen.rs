@@ -113,7 +113,7 @@ fn freeze_and_snapshot(
     outgoing: &Outgoing,
     freezer: &Arc<Freezer>,
 ) -> core::result::Result<ProcessTree, Failure> {
-    freezer.freeze_all(&outgoing.task, freeze_timeout_ns()).map_err(|errno| match errno {
+    freezer.freeze_all(outgoing.scope(), freeze_timeout_ns()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => dump_failure(other),
     })?;
@@ -140,7 +140,7 @@ pub(crate) fn compare(
     freezer: &Arc<Freezer>,
     has_failed: bool,
 ) -> core::result::Result<StepResult, Failure> {
-    gate::drain(freezer, outgoing.process.job, &outgoing.task);
+    gate::drain(freezer, outgoing.process.job, outgoing.scope());
     let members = freeze_and_snapshot(outgoing, freezer)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
@@ -212,7 +212,7 @@ pub(crate) fn note_private_files(outgoing: &Outgoing, members: &ProcessTree) -> 
 fn discount_own_references(outgoing: &Outgoing, members: &mut ProcessTree) {
     let (private, ProcessTree { all, sharing, .. }) = (outgoing.private_files.lock(), members);
     for file in all.iter().flat_map(files).filter(|it| private.get(it.identity()).is_some()) {
-        if !sharing.is_private(file) && !file.is_open_outside(&outgoing.task) {
+        if !sharing.is_private(file) && !file.is_open_outside(outgoing.scope()) {
             sharing.set_private(file);
         }
     }

@@ -52,9 +52,9 @@ pub(crate) fn close(freezer: &Freezer, tree: &ProcessTree) -> Result<(), Obstacl
 /// or would leave one of the address's sockets behind.
 pub(crate) fn check_backlog(tree: &ProcessTree) -> Result<(), Obstacles> {
     let address = tree.address.as_ref().filter(|_| tree.takes_address);
-    let Some((address, root)) = address.zip(tree.all.first()) else { return Ok(()) };
+    let Some((address, root)) = address.zip(tree.scope()) else { return Ok(()) };
     let backlog = address.gate.backlog();
-    if backlog.unaccepted | backlog.datagrams == 0 && !address.gate.has_strays(&root.task) {
+    if backlog.unaccepted | backlog.datagrams == 0 && !address.gate.has_strays(root) {
         return Ok(());
     }
     let mut obstacles = Obstacles::default();

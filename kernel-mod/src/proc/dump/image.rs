@@ -191,7 +191,7 @@ fn inspect(outgoing: &Outgoing) -> core::result::Result<ProcessTree, Failure> {
         Ok(members)
     };
     if let Some(freezer) = outgoing.active_freezer() {
-        gate::drain(&freezer, outgoing.process.job, &outgoing.task);
+        gate::drain(&freezer, outgoing.process.job, outgoing.scope());
         return frozen::inspect(outgoing, &freezer).and_then(reduced);
     }
     let is_sure = |it: &ProcessTree| {

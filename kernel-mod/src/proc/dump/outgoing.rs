@@ -179,6 +179,15 @@ impl Outgoing {
         matches!(self.cause, Cause::Relocation { .. })
     }
 
+    /// The process whose tree moves: the root, or the init if the whole job does.
+    pub(crate) fn scope(&self) -> &Task {
+        if self.is_relocation() {
+            &self.init
+        } else {
+            &self.task
+        }
+    }
+
     /// Whether the target may take time to read the tree's files, which is true at most once. That
     /// time must not add to a freeze, or give a busy tree another chance to change. The balancer
     /// and a call that needs the home want the move to end soon.
@@ -327,7 +336,7 @@ pub(crate) fn is_moving(tables: &Tables, process: GlobalPid) -> bool {
 pub(crate) fn move_of(tables: &Tables, process: GlobalPid) -> Option<&Arc<Outgoing>> {
     let task = tables.jobs.find(process).ok()?;
     let found = tables[&OUTGOING].iter().find(|(root, it)| {
-        let is_related = || task.is_in_tree_of(&it.task) || it.task.is_in_tree_of(&task);
+        let is_related = || task.is_in_tree_of(it.scope()) || it.task.is_in_tree_of(&task);
         *root == process || root.job == process.job && it.saved_exec.is_none() && is_related()
     });
     found.map(|(_, outgoing)| outgoing)

@@ -58,6 +58,7 @@ pub(crate) fn snapshot(
     let (home, is_at_home) = job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away()))?;
     let target = target_of(cause, home).filter(|slot| !is_at_home || *slot != home);
     let mut members = ProcessTree {
+        init: is_relocation.then(|| init.clone()),
         requester,
         former_group,
         is_automatic,
@@ -70,28 +71,14 @@ pub(crate) fn snapshot(
         has_surrogate: former_group.is_some(),
         ..ProcessTree::default()
     };
-    let relatives = match task.relatives(THREADS_MAX) {
-        Err(Errno::E2BIG) => {
+    let scope = if is_relocation { init } else { task };
+    match add_all(&mut members, root, scope, init, is_away) {
+        Err(Errno::E2BIG) if members.all.is_empty() => {
             return Ok(ProcessTree { structural_blocker: Some((Fact::TooManyTasks, 0)), ..members })
         }
         other => other?,
-    };
-    let processes = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
-    let standings = collected(processes().map(|threads| Ok(process_ids(root, &threads[0]))))?;
-    if standings.len() > MEMBERS_MAX {
-        return Ok(ProcessTree { structural_blocker: Some((Fact::TooManyTasks, 0)), ..members });
     }
-    let shared = Task::shared_by(&collected(processes().map(|it| Ok(it[0].task.clone())))?)?;
-    for (threads, shared) in processes().zip(shared) {
-        match add(&mut members, root, (threads, shared), &standings, init, is_away) {
-            Err(errno) if members.all.is_empty() || errno == Errno::ENOMEM => return Err(errno),
-            added => members.is_partial |= added.is_err(),
-        }
-    }
-    if members.all.is_empty() && members.structural_blocker.is_none() {
-        return Err(Errno::ESRCH);
-    }
-    note_address(&mut members, root, task, cause);
+    note_address(&mut members, root, scope, cause);
     members.sharing = Sharing::of(&members.all)?;
     // Only a frozen process's epoll entries can be checked.
     members.sharing.is_uncertain |= members.all.iter().any(fd::has_epoll);
@@ -100,6 +87,54 @@ pub(crate) fn snapshot(
         members.sharing.unpin_writers();
     }
     Ok(members)
+}
+
+/// Adds the processes in the tree of `scope`. `E2BIG` if they are too many.
+#[inline(never)]
+fn add_all(
+    tree: &mut ProcessTree,
+    root: GlobalPid,
+    scope: &Task,
+    init: &Task,
+    is_away: IsAway,
+) -> Result {
+    let relatives = scope.relatives(THREADS_MAX)?;
+    let listed = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
+    // The other trees of a job may be older than the root.
+    let first = listed().find(|it| it[0].is.pid == root.pid.0).ok_or(Errno::ESRCH)?;
+    let others = listed().filter(|it| it[0].is.pid != root.pid.0);
+    let processes = collected([first].into_iter().chain(others).map(Ok))?;
+    if processes.len() > MEMBERS_MAX {
+        return Err(Errno::E2BIG);
+    }
+    let standings = collected(processes.iter().map(|it| Ok(process_ids(root, &it[0]))))?;
+    let shared = Task::shared_by(&collected(processes.iter().map(|it| Ok(it[0].task.clone())))?)?;
+    for (threads, shared) in processes.iter().zip(shared) {
+        match add(tree, root, (threads, shared), &standings, init, is_away) {
+            Err(errno) if tree.all.is_empty() || errno == Errno::ENOMEM => return Err(errno),
+            added => tree.is_partial |= added.is_err(),
+        }
+    }
+    if tree.all.is_empty() && tree.structural_blocker.is_none() {
+        return Err(Errno::ESRCH);
+    }
+    if tree.is_relocation {
+        check_sessions(tree, &processes)?;
+    }
+    Ok(())
+}
+
+/// Checks that the restore of a whole job can give each process its session and group.
+#[inline(never)]
+fn check_sessions(tree: &mut ProcessTree, processes: &[&[Relative]]) -> Result {
+    let leaders = || processes.iter().map(|it| &it[0]).filter(|it| it.is.life != relatives::ENDING);
+    let zombies = leaders().filter(|it| it.is.life == relatives::ZOMBIE);
+    let zombies = collected(zombies.map(|it| Ok(Pid(it.is.pid))))?;
+    let all = collected(leaders().map(|it| Ok(actual_ids(it))))?;
+    let odd = leaders().find(|it| !actual_ids(it).can_be_rebuilt_with_job(&all, &zombies));
+    let blocker = odd.map(|it| (Fact::ChildGroup, it.task.pid_here()));
+    tree.structural_blocker = tree.structural_blocker.or(blocker);
+    Ok(())
 }
 
 /// An inspection assumes the home, since that is where a drain sends a guest.
@@ -141,7 +176,9 @@ fn add(
         return Ok(());
     }
     let place = process_ids(root, first);
-    let is_group_leaderless = is_group_leaderless(tree, &place, all);
+    // See `check_sessions`.
+    let is_whole_job = tree.is_relocation && !tree.has_older_target;
+    let is_group_leaderless = !is_whole_job && is_group_leaderless(tree, &place, all);
     if process != root {
         let forker = place.parent;
         let has_stayed = tree.former_group.is_some_and(|it| place.has_stayed_in(it, all));
@@ -153,7 +190,7 @@ fn add(
             let has_group = place.is_born_in_group(all)
                 || has_stayed && forker != root.pid
                 || is_group_leaderless && parent.task.group() == is.group;
-            if let Some(fact) = child_blocker(threads, has_group) {
+            if let Some(fact) = child_blocker(threads, has_group || is_whole_job) {
                 tree.structural_blocker = Some((fact, task.pid_here()));
             }
             parent.zombies.try_reserve(1)?;
@@ -168,7 +205,7 @@ fn add(
             return Err(Errno::ESRCH);
         }
         let has_group = has_stayed || is_group_leaderless || place.can_be_rebuilt(all);
-        if let Some(fact) = child_blocker(threads, has_group) {
+        if let Some(fact) = child_blocker(threads, has_group || is_whole_job) {
             tree.structural_blocker = Some((fact, task.pid_here()));
         }
     }
@@ -177,7 +214,7 @@ fn add(
     tree.is_partial |= snapshot.outline.facts.executing != 0 || snapshot.mm_info.end_code == 0;
     // On its return it would inherit the flag from the root's surrogate.
     let inherited = tree.all.first().map_or(0, |root| root.snapshot.outline.facts.no_new_privs);
-    if snapshot.outline.facts.no_new_privs < inherited {
+    if snapshot.outline.facts.no_new_privs < inherited && !is_whole_job {
         tree.structural_blocker = Some((Fact::ChildNoNewPrivs, task.pid_here()));
     }
     tree.all.try_reserve(1)?;
@@ -237,8 +274,13 @@ fn child_blocker(threads: &[Relative], has_group: bool) -> Option<Fact> {
 }
 
 /// An orphan gets its process group and session as if it were a child of the root.
-fn process_ids(root: GlobalPid, Relative { is, .. }: &Relative) -> ProcessIds {
+fn process_ids(root: GlobalPid, relative: &Relative) -> ProcessIds {
+    let ids = actual_ids(relative);
+    let parent = if ids.parent == INIT && ids.pid != root.pid { root.pid } else { ids.parent };
+    ProcessIds { parent, ..ids }
+}
+
+fn actual_ids(Relative { is, .. }: &Relative) -> ProcessIds {
     let [pid, parent, group, session] = [is.pid, is.parent, is.group, is.session].map(Pid);
-    let parent = if parent == INIT && pid != root.pid { root.pid } else { parent };
     ProcessIds { pid, parent, group, session }
 }

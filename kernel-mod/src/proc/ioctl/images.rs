@@ -15,7 +15,7 @@ use sched_migrate::Failure;
 
 use crate::{
     base::ioctl::{must_be_zero, read_arg, OpenFile},
-    job,
+    job::{self, list::Relocation},
     proc::{
         exec::retry,
         object::{creds, usage},
@@ -37,6 +37,15 @@ fn find_for_caller(image: u64) -> Result<(Arc<Incoming>, Arc<Member>)> {
     let incoming = incoming_of(image)?;
     let member = incoming.current_member().cloned().ok_or(Errno::EPERM)?;
     Ok((incoming, member))
+}
+
+/// Whether the caller is one of the helpers that restore a whole job. They create its sessions
+/// before they attach, and do not descend from each other. No program runs in such a job yet.
+fn is_restoring_job(incoming: &Incoming) -> Result<bool> {
+    let is_arriving = job::lock()?.jobs.current().is_some_and(|(job, caller)| {
+        caller.job == incoming.process.job && job.relocation == Relocation::Arriving
+    });
+    Ok(is_arriving && incoming.is_allowed_during(Relocation::Arriving) && capable(CAP_SYS_ADMIN))
 }
 
 fn exit_as_zombie(incoming: &Incoming, pid: Pid) -> Result<u64> {
@@ -66,7 +75,7 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
         true => incoming.record.as_ref().is_none_or(|record| record.is_helper()),
         false => incoming.members.iter().flat_map(|it| it.task()).any(|it| task.is_within(&it)),
     };
-    if !may {
+    if !may && !is_restoring_job(&incoming)? {
         return Err(Errno::EPERM);
     }
     if !incoming.is_allowed_during(relocation) {
@@ -91,7 +100,10 @@ pub(crate) fn attach(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 pub(crate) fn read(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::ImageRead = read_arg(arg)?;
-    let (incoming, _) = find_for_caller(call.image)?;
+    let incoming = incoming_of(call.image)?;
+    if incoming.current_member().is_none() && !is_restoring_job(&incoming)? {
+        return Err(Errno::EPERM);
+    }
     let offset = usize::try_from(call.offset).map_err(|_| Errno::EINVAL)?;
     let rest = incoming.manifest_bytes.get(offset..).ok_or(Errno::EINVAL)?;
     let len = usize::try_from(call.bytes).unwrap_or(usize::MAX).min(rest.len());

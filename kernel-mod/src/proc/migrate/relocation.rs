@@ -1,4 +1,4 @@
-//! Moves a job's home, by migrating its only process tree to a node that has registered the job as
+//! Moves a job's home, by migrating all of its processes to a node that has registered the job as
 //! its own. The tree leaves no surrogate, and must use no file of this node afterwards.
 //!
 //! The daemon gives the new home a copy of the job's files. That copy has to be taken while the
@@ -69,7 +69,7 @@ fn in_progress(tables: &Tables, job: JobId) -> Option<Arc<Outgoing>> {
 pub(super) fn freeze_and_write_back(outgoing: &Outgoing) -> core::result::Result<(), Failure> {
     let freezer = outgoing.active_freezer().ok_or(Failure::Aborted)?;
     // Only a running job can accept the connections that are waiting.
-    gate::drain(&freezer, outgoing.process.job, &outgoing.task);
+    gate::drain(&freezer, outgoing.process.job, outgoing.scope());
     let members = frozen::inspect(outgoing, &freezer)?;
     // The daemon can try again only as long as it has not finished the copy.
     gate::check_backlog(&members).map_err(|obstacles| outgoing.record_obstacles(&obstacles))?;

@@ -172,7 +172,7 @@ fn start(
         if is_moving(&tables, process) || !may_leave {
             return Err(Failure::BeingMoved);
         }
-        let spaces = unfetched(&tables, &task).map_err(dump_failure)?;
+        let spaces = unfetched(&tables, outgoing.scope()).map_err(dump_failure)?;
         watch(&mut tables, process, &task).map_err(dump_failure)?;
         tables[&OUTGOING].insert(process, outgoing.clone()).map_err(|_| Failure::NoMemory)?;
         spaces

@@ -99,6 +99,7 @@ pub(crate) fn is_recreated(tree: &ProcessTree, file: &FileRef) -> bool {
         || tree.sharing.is_private_pipe(file)
         || fifo::is_carried(tree, file)
         || terminal::is_carried(tree, file)
+        || terminal::is_hung_up(tree, file)
         || info.kind == file_ref::KIND_SOCKET && socket::is_private_pair(tree, file)
 }
 

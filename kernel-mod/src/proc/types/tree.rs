@@ -31,6 +31,8 @@ pub(crate) struct Member {
 pub(crate) struct ProcessTree {
     /// The root comes first, and parents come before their children.
     pub(crate) all: Vec<Member>,
+    /// The job's init, if the tree consists of all processes of the job.
+    pub(crate) init: Option<Task>,
     pub(crate) sharing: Sharing,
     /// A descendant was forking, executing or exiting, so it is missing or incomplete.
     pub(crate) is_partial: bool,
@@ -84,10 +86,20 @@ impl ProcessTree {
         Self { is_frozen: true, ..self }
     }
 
+    /// The process whose tree this is: the root, or the init if the whole job moves.
+    pub(crate) fn scope(&self) -> Option<&Task> {
+        self.init.as_ref().or(self.all.first().map(|root| &root.task))
+    }
+
+    /// Whether the target recreates the objects that other moves leave on the job's home.
+    pub(crate) fn takes_objects(&self) -> bool {
+        self.is_relocation && !self.has_older_target
+    }
+
     /// Whether anything outside the tree uses an open file. While the tree runs, its own system
     /// calls hold references too, so only the descriptors of the job's other processes count.
     pub(crate) fn is_used_outside(&self, file: &FileRef) -> bool {
-        let is_found = || self.all.first().is_some_and(|root| file.is_open_outside(&root.task));
+        let is_found = || self.scope().is_some_and(|root| file.is_open_outside(root));
         !self.sharing.is_private(file) && (self.is_frozen || is_found())
     }
 

@@ -35,8 +35,6 @@ pub(crate) enum Stop {
 pub(crate) struct Image {
     /// The module's number of it.
     pub(crate) id: u64,
-    /// Length of its manifest.
-    pub(crate) manifest_bytes: u64,
 }
 
 pub(super) fn millis(time: Duration) -> u32 {
@@ -288,28 +286,26 @@ impl Device {
     pub(crate) fn image_attach(&self, image: u64) -> Result<Image> {
         let mut record = uapi::ImageAttach { image, manifest_bytes: 0 };
         ioctl_record(self.as_fd(), uapi::IMAGE_ATTACH, &mut record)?;
-        Ok(Image { id: image, manifest_bytes: record.manifest_bytes })
+        Ok(Image { id: image })
     }
 
     /// Reads an image's manifest.
-    pub(crate) fn image_read(&self, image: &Image) -> Result<Vec<u8>> {
-        let mut bytes = vec![0u8; usize::try_from(image.manifest_bytes).unwrap_or(0)];
-        let mut filled = 0;
-        while filled < bytes.len() {
-            let rest = &mut bytes[filled..];
+    pub(crate) fn image_read(&self, image: u64) -> Result<Vec<u8>> {
+        let (mut bytes, mut chunk) = (Vec::new(), vec![0u8; 64 << 10]);
+        loop {
             let mut record = uapi::ImageRead {
-                image: image.id,
-                offset: filled.try_into().unwrap_or(u64::MAX),
-                data: address(rest.as_mut_ptr()),
-                bytes: rest.len().try_into().unwrap_or(0),
+                image,
+                offset: bytes.len().try_into().unwrap_or(u64::MAX),
+                data: address(chunk.as_mut_ptr()),
+                bytes: chunk.len().try_into().unwrap_or(0),
             };
             ioctl_record(self.as_fd(), uapi::IMAGE_READ, &mut record)?;
-            match usize::try_from(record.bytes).unwrap_or(0) {
-                0 => return Err(nix::errno::Errno::ENODATA),
-                got => filled += got.min(rest.len()),
+            let len = usize::try_from(record.bytes).unwrap_or(0).min(chunk.len());
+            bytes.extend_from_slice(&chunk[..len]);
+            if len < chunk.len() {
+                return Ok(bytes);
             }
         }
-        Ok(bytes)
     }
 
     /// Has the module open the files of the caller's manifest.

@@ -135,16 +135,7 @@ fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
 fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), Blocked> {
     let end = Instant::now() + it.node.time(PATIENCE);
     loop {
-        let head = match root_process(it, job) {
-            Ok(Some(head)) => head,
-            Ok(None) => return Ok(()),
-            // A process that is exiting or forking can look like a second tree.
-            Err(_) if Instant::now() < end => {
-                std::thread::sleep(it.node.time(PAUSE));
-                continue;
-            }
-            Err(stays) => return Err(stays),
-        };
+        let Some(head) = root_process(it, job)? else { return Ok(()) };
         let why = job.device.explain_relocation(head, requester);
         match why.map_err(|errno| Blocked::new(Cause::Job, errno.desc()))? {
             None => return Ok(()),
@@ -178,7 +169,8 @@ pub(super) fn refused(why: &Refusal, head: ProcessId) -> Blocked {
     Blocked { cause, error }
 }
 
-/// The root of the job's only process tree, or `None` if some of its processes are on other nodes.
+/// The process that stands for the job in its migration: the command, or else another child of the
+/// init. `None` if some of the job's processes are on other nodes.
 pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<ProcessId>, Blocked> {
     let number = job.record.job;
     let known = job.device.processes().map_err(|errno| Blocked::new(Cause::Job, errno.desc()))?;
@@ -187,24 +179,7 @@ pub(super) fn root_process(it: &Relocator, job: &Candidate) -> Result<Option<Pro
     }
     let mut rows = inventory::rows_of(&it.jobs, job.init.instance);
     rows.retain(|row| row.parent == 0 && row.state != ProcessState::Zombie);
-    rows.sort_by_key(|row| row.id);
-    match rows.as_slice() {
-        [] => Ok(None),
-        [head] => Ok(Some(head.id)),
-        [first, second, ..] => {
-            let (first, second) = (first.id, second.id);
-            let why = format!(
-                "{first} and {second} are in separate process trees, and only one can move"
-            );
-            Err(Blocked::new(Cause::Job, why).fix(match job.record.disk_node {
-                Some(_) => format!(
-                    "neither can exit while the job is displaced; kill one on {}",
-                    it.node.name()
-                ),
-                None => "move the job when one of them has exited".into(),
-            }))
-        }
-    }
+    Ok(rows.iter().map(|row| row.id).min_by_key(|id| (id.pid != job.record.main_pid, *id)))
 }
 
 fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {

@@ -197,7 +197,7 @@ pub(super) fn make_zombie(device: &Device, image: u64, zombie: &Zombie) -> nix::
     }
 }
 
-fn fork(pid: u32) -> nix::Result<ForkResult> {
+pub(super) fn fork(pid: u32) -> nix::Result<ForkResult> {
     let end = Instant::now() + FREED_TIME;
     loop {
         match sys::fork_with_pid(pid.cast_signed()) {

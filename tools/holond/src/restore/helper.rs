@@ -1,7 +1,7 @@
 //! The main sequence of a restore helper, from reading the manifest to the final exec.
 
 use super::program::Program;
-use super::{context, descendants, directory, rights};
+use super::{context, descendants, directory, forest, rights};
 use crate::host::sys;
 use crate::kernel::process::Image;
 use crate::kernel::Device;
@@ -70,13 +70,7 @@ fn become_process(
     place: Place,
     has_copies: bool,
 ) -> Result<Infallible, Failure> {
-    let bad_manifest = failed_at(Step::Manifest);
-    let image = device.image_attach(image).map_err(&bad_manifest)?;
-    let bytes = device.image_read(&image).map_err(&bad_manifest)?;
-    let members = ckpt::tree::decode(&bytes).map_err(|_| bad_manifest(Errno::EBADMSG))?;
-    drop(bytes);
-    let own =
-        descendants::fork_all(device, image.id, &members, place).map_err(failed_at(Step::Fork))?;
+    let (image, members, own) = fork_and_attach(device, image, place)?;
     let manifest = &members[own];
     raise(device, own_fd_min(manifest)).map_err(failed_at(Step::Files))?;
     context::begin(manifest, place).map_err(failed_at(Step::Creds))?;
@@ -98,6 +92,33 @@ fn become_process(
                 Err(errno) => return Err(failed_at(Step::Exec)(errno)),
             }
             exec_program(exec, &program)
+        }
+    }
+}
+
+/// Returns in the helper of each process, with all manifests and the index of its own.
+fn fork_and_attach(
+    device: &Device,
+    id: u64,
+    place: Place,
+) -> Result<(Image, Vec<Manifest>, usize), Failure> {
+    let bad_manifest = failed_at(Step::Manifest);
+    let decode = |bytes: nix::Result<Vec<u8>>| {
+        let members = bytes.and_then(|it| ckpt::tree::decode(&it).map_err(|_| Errno::EBADMSG));
+        members.map_err(&bad_manifest)
+    };
+    match device.image_read(id) {
+        // Only the image of a whole job can be read before attaching.
+        Err(Errno::EPERM) => {
+            let image = device.image_attach(id).map_err(&bad_manifest)?;
+            let members = decode(device.image_read(id))?;
+            let own = descendants::fork_all(device, id, &members, place);
+            Ok((image, members, own.map_err(failed_at(Step::Fork))?))
+        }
+        bytes => {
+            let members = decode(bytes)?;
+            let own = forest::fork_all(&members).map_err(failed_at(Step::Fork))?;
+            Ok((device.image_attach(id).map_err(&bad_manifest)?, members, own))
         }
     }
 }

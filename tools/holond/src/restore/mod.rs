@@ -12,6 +12,7 @@
 mod context;
 mod descendants;
 mod directory;
+mod forest;
 mod helper;
 mod program;
 pub(crate) mod proxy;

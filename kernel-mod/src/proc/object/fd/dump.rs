@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use ckpt::{
-    object::fd::{inet::Inet, Earlier, Fd as ImageFd, FileKind, Files},
+    object::fd::{hung_up::HungUp, inet::Inet, Earlier, Fd as ImageFd, FileKind, Files},
     Manifest,
 };
 use kapi::{
@@ -114,7 +114,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
         let mut fds = core::mem::take(&mut member.snapshot.outline.fds);
         fds.retain(|Fd { file, .. }| {
             let info = file.info();
-            // The only other device that a relocation admits is the job's terminal.
+            // The only other devices that a relocation admits are terminals.
             let is_terminal = || info.kind == file_ref::KIND_CHAR && !path::applies_to(file, &info);
             let is_created = sharing.is_private_pipe(file)
                 || *is_relocation && (file.fifo().is_some() || is_terminal())
@@ -219,6 +219,9 @@ impl<'a> Frozen<'a> {
         }
         if terminal::is_carried(self.tree, file) {
             return terminal::describe(file).map(Some);
+        }
+        if terminal::is_hung_up(self.tree, file) {
+            return Ok(Some(FileKind::HungUpTerminal(HungUp { flags: file.info().flags })));
         }
         let Some(kind) = kind_of(file, &file.info()) else {
             return match self.pairs.describe(self.tree, file, at)? {

@@ -23,6 +23,15 @@ pub(crate) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
         && file.path().is_ok_and(|path| is_usual(&path))
 }
 
+/// Whether the file belongs to a terminal that has been hung up, and the target creates another.
+/// A process in a Landlock sandbox could not open that.
+pub(super) fn is_hung_up(tree: &ProcessTree, file: &FileRef) -> bool {
+    let is_denied = |it: &Member| {
+        it.snapshot.outline.facts.sandboxed != 0 && tree.sharing.is_first_holder(it, file)
+    };
+    tree.takes_objects() && file.is_hung_up() && !tree.all.iter().any(is_denied)
+}
+
 /// Whether it is `/dev/tty`, and the process could not open that again for lack of a controlling
 /// terminal.
 pub(crate) fn is_out_of_reach(tree: &ProcessTree, member: &Member, file: &FileRef) -> bool {

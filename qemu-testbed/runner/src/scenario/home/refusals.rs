@@ -60,8 +60,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         (portable("mkfifo /tmp/f; exec 5<>/tmp/f 6</tmp/f 5<&-"), "R51 home-bound"),
         (portable("mkfifo /tmp/f; exec 5<>/tmp/f; chmod 0 /tmp/f"), "Descriptor 5"),
         (portable(&format!("exec 5<>{PIPE}")), "the named pipe"),
-        (portable("setsid -f sleep 2000"), "separate process trees"),
-        (portable(MAIN_THREAD_EXITS), "ancestor"),
+        (portable(MAIN_THREAD_EXITS), "main thread"),
     ];
     for (words, reason) in cases {
         let job = cluster.run(1, &words)?;
