@@ -105,7 +105,7 @@ impl Attempt<'_> {
         let dump_time = frozen.since.elapsed();
         let noted = self.save_frozen(root, &frozen);
         it.jobs.sessions.resume_input(number);
-        log::debug!("job {number}: images after {dump_time:?}, files {:?}", frozen.since.elapsed());
+        log::info!("job {number}: images after {dump_time:?}, files {:?}", frozen.since.elapsed());
         let saved = self.finish(&saving, &frozen, noted?).map_err(failed)?;
         if self.options.stop {
             stop(it, number, saving);
