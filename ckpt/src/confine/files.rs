@@ -44,6 +44,7 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         | FileKind::PidFd(_)
         | FileKind::ReapedPidFd(_)
         | FileKind::Epoll(_)
+        | FileKind::HungUpTerminal(_)
         | FileKind::IoUring(_) => {}
     }
     Ok(())
