@@ -110,6 +110,8 @@ impl Rights {
             files,
             change,
             contents: Contents { segments: _, orphans },
+            // These are taken by system calls, on its own descriptors and semaphores.
+            locks: _,
         } = frozen;
         memory::check_addresses([change.brk])?;
         orphans.iter_mut().for_each(Vec::clear);

@@ -10,6 +10,7 @@ use crate::object::audit;
 use crate::object::change::Change;
 use crate::object::contents::Contents;
 use crate::object::fd::Files;
+use crate::object::locks::Locks;
 use crate::object::pagemap::Pagemap;
 use crate::object::regions::Regions;
 use crate::object::signal::Signals;
@@ -99,6 +100,8 @@ pub struct FreezeImage {
     pub regions: Regions,
     /// Changed pages of shared memory, and the job's address.
     pub contents: Contents,
+    /// The locks that the process takes again.
+    pub locks: Locks,
 }
 
 impl FreezeImage {
@@ -114,6 +117,9 @@ impl FreezeImage {
         part.put(&self.change)?;
         part.put(&self.regions)?;
         part.put(&self.contents)?;
+        if !self.locks.is_empty() {
+            part.put(&self.locks)?;
+        }
         audit::put(&mut part, self.threads.0.iter().map(|it| &it.attributes))?;
         part.finish()
     }
@@ -133,6 +139,7 @@ impl FreezeImage {
             change: part.require()?,
             regions: part.require()?,
             contents: part.require()?,
+            locks: part.take()?.unwrap_or_default(),
         };
         audit::take(&mut part, this.threads.0.iter_mut().map(|it| &mut it.attributes))?;
         part.finish()?;

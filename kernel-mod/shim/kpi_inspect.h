@@ -177,6 +177,23 @@ u64 kpi_lock_owner(struct task_struct *task);
 void kpi_locks_detach(struct kpi_file *file, struct task_struct *task, u64 owner);
 void kpi_locks_attach(struct kpi_file *file, u64 owner);
 void kpi_locks_release(struct kpi_file *file, u64 owner);
+struct kpi_held_lock {
+	u64 file, owner; /* addresses, for comparison only */
+	u64 first, last;
+	bool is_flock, is_exclusive;
+};
+struct kpi_adjustment {
+	u32 set;
+	u16 index;
+	short amount;
+};
+/* These fill in at most `room` entries, and return how many there are. */
+s64 kpi_inode_locks(struct kpi_file *file, struct kpi_held_lock *out, size_t room);
+s64 kpi_sem_adjustments(struct task_struct *task, struct kpi_adjustment *out, size_t room);
+
+/* --- fd/provided.c; the functions are described in kapi/src/fd/provided.rs --- */
+struct kpi_file *kpi_file_mapped_at(u64 address);
+int kpi_file_open_inode(struct kpi_file *file, u32 flags, bool checks, struct kpi_file **out);
 
 /* --- paths (fd/paths.c) --- */
 

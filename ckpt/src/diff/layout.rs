@@ -150,6 +150,7 @@ fn same_content(old: &Vma, new: &Vma) -> bool {
             let old_base = a.page_offset.wrapping_sub(old.start / PAGE_LEN);
             let new_base = b.page_offset.wrapping_sub(new.start / PAGE_LEN);
             (old_base, &a.path, a.dev, a.open) == (new_base, &b.path, b.dev, b.open)
+                && a.reopen == b.reopen
                 && a.inode.is_same(b.inode)
         }
         (VmaKind::Segment { .. } | VmaKind::Held { .. } | VmaKind::IoUring { .. }, _) => old == new,

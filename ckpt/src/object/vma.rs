@@ -68,6 +68,18 @@ pub struct MappedFile {
     pub inode: Inode,
     /// The open file to use instead, if the path no longer leads to it.
     pub open: Option<HomeFile>,
+    /// How to open it, if not just for reading. Needs cluster version 9.
+    pub reopen: Option<Reopen>,
+}
+
+/// The open file behind a mapping of a file that has been copied to the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reopen {
+    /// Equal for all mappings of a tree that share it. If descriptors do too, the upper half is the
+    /// PID of the first process that has one, and the lower half is its first descriptor.
+    pub id: u64,
+    /// `O_*`.
+    pub flags: u32,
 }
 
 impl MappedFile {
@@ -97,7 +109,7 @@ pub enum VmaKind {
     Stack,
     /// A private mapping of a file: pages of it that were written are anonymous memory.
     FilePrivate(MappedFile),
-    /// A shared mapping of a file that can't be written through it.
+    /// A shared mapping of a file. It can be writable only with [`MappedFile::reopen`].
     FileShared(MappedFile),
     /// The vDSO or its data pages, which the target's kernel provides.
     Special,
@@ -242,7 +254,7 @@ pub(super) fn check_vmas(vmas: &[Vma]) -> Result<(), Field> {
             }
             VmaKind::Anon | VmaKind::Stack | VmaKind::Special => {}
         }
-        let shared = matches!(vma.kind, VmaKind::FileShared(_));
+        let shared = matches!(vma.kind, VmaKind::FileShared(MappedFile { reopen: None, .. }));
         if shared && vma.flags.contains(VmaFlags::WRITE) {
             return Err(Field::Flags);
         }
@@ -259,6 +271,8 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
         out.u32(vma.flags.bits())?;
         let (number, file) = match &vma.kind {
             VmaKind::Anon => (1, None),
+            VmaKind::FilePrivate(file) if file.reopen.is_some() => (9, Some(file)),
+            VmaKind::FileShared(file) if file.reopen.is_some() => (10, Some(file)),
             VmaKind::FilePrivate(file) => (2, Some(file)),
             VmaKind::Stack => (3, None),
             VmaKind::Special => (4, None),
@@ -289,6 +303,10 @@ pub(crate) fn encode_vmas(vmas: &[Vma], out: &mut Writer) -> Result<(), EncodeEr
             out.u64(file.dev)?;
             file.inode.encode(out)?;
             HomeFile::encode(file.open, out)?;
+            if let Some(Reopen { id, flags }) = file.reopen {
+                out.u64(id)?;
+                out.u32(flags)?;
+            }
         }
     }
     Ok(())
@@ -319,6 +337,8 @@ pub(crate) fn decode_vmas(reader: &mut Reader<'_>) -> Result<Vec<Vma>, DecodeErr
                     page_offset: reader.u64()?,
                 },
                 8 => VmaKind::IoUring { fd: reader.u32()?, page_offset: reader.u64()? },
+                9 => VmaKind::FilePrivate(reopened_file(reader)?),
+                10 => VmaKind::FileShared(reopened_file(reader)?),
                 _ => return Err(DecodeError::Unknown(Field::VmaKind)),
             },
         })
@@ -332,5 +352,11 @@ fn mapped_file(reader: &mut Reader<'_>) -> Result<MappedFile, DecodeError> {
         dev: reader.u64()?,
         inode: Inode::decode(reader)?,
         open: HomeFile::decode(reader)?,
+        reopen: None,
     })
+}
+
+fn reopened_file(reader: &mut Reader<'_>) -> Result<MappedFile, DecodeError> {
+    let file = mapped_file(reader)?;
+    Ok(MappedFile { reopen: Some(Reopen { id: reader.u64()?, flags: reader.u32()? }), ..file })
 }

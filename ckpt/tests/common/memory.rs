@@ -51,6 +51,7 @@ pub fn mapped_file(rng: &mut Rng) -> MappedFile {
         dev: rng.below(4),
         inode: inode(rng),
         open: home_file(rng),
+        reopen: None,
     }
 }
 

@@ -13,7 +13,7 @@ use sched_migrate::{
     policy::{learned::History, targets::Targets},
 };
 
-use super::{address::JobAddress, continuity::Continuity};
+use super::{address::JobAddress, continuity::Continuity, provided::Provided};
 
 /// A job that the daemon has registered on this node.
 pub(crate) struct Job {
@@ -40,6 +40,7 @@ pub(crate) struct Job {
     /// Placement is suspended until this time.
     pub(crate) place_from_ns: u64,
     pub(crate) relocation: Relocation,
+    pub(crate) provided: Provided,
     /// When this node first chose another one for one of its listed programs.
     pub(crate) first_listed_ns: Option<u64>,
     /// By how much its home's tick counter is ahead of its monotonic clock, once that was needed.

@@ -4,6 +4,7 @@ pub(crate) mod address;
 pub(crate) mod continuity;
 pub(crate) mod events;
 pub(crate) mod list;
+pub(crate) mod provided;
 mod tables;
 
 pub(crate) use self::tables::{

@@ -72,6 +72,7 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::HELPER_SET, "helper_set", ADMIN, helper_set),
     Ioctl::new(uapi::MIGRATE, "migrate", ADMIN, migrate),
     Ioctl::new(uapi::EXPLAIN, "explain", ADMIN, explain),
+    Ioctl::new(relocate::PROVIDE_FILE, "provide_file", ADMIN, job::provided::add),
     Ioctl::new(relocate::RELOCATE, "relocate", ADMIN, relocation::step),
     Ioctl::new(relocate::WAITING_CALL, "waiting_call", ADMIN, displaced::waiting_call),
     Ioctl::new(holon_uapi::save::BEGIN, "save_begin", ADMIN, save::begin),
@@ -142,6 +143,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         continuity: Default::default(),
         place_from_ns: 0,
         relocation: if is_arriving { Relocation::Arriving } else { Relocation::Idle },
+        provided: Default::default(),
         first_listed_ns: None,
         tick_offset_ns: None,
         home_sysinfo: (0, None),
@@ -228,7 +230,8 @@ fn cause_of(number: u32, user: u32, target: Option<netproto::Slot>) -> Result<Ca
     match number {
         uapi::CAUSE_ASKED => Ok(Cause::Requested { by: user, target }),
         uapi::CAUSE_BALANCING => Ok(Cause::Balancing { owner: user, target }),
-        uapi::CAUSE_RELOCATION => Ok(Cause::Relocation { by: user }),
+        uapi::CAUSE_RELOCATION => Ok(Cause::Relocation { by: user, copies_state: true }),
+        uapi::CAUSE_PLAIN_RELOCATION => Ok(Cause::Relocation { by: user, copies_state: false }),
         _ => Err(Errno::EINVAL),
     }
 }

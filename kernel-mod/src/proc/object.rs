@@ -1,6 +1,7 @@
 //! The dump and the restore of each kind of kernel object, side by side.
 
 pub(crate) mod address;
+pub(crate) mod copied_locks;
 pub(crate) mod creds;
 pub(crate) mod directory;
 pub(crate) mod fd;

@@ -1,6 +1,7 @@
 //! The data that the other folders pass to each other. Nothing here uses a table or the driver.
 
 pub(crate) mod cause;
+pub(crate) mod copies;
 pub(crate) mod file;
 pub(crate) mod ids;
 pub(crate) mod outcome;

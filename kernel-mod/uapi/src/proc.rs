@@ -252,6 +252,8 @@ pub const CAUSE_ASKED: u32 = 0;
 pub const CAUSE_BALANCING: u32 = 1;
 /// The target becomes the job's home; see [`crate::relocate`].
 pub const CAUSE_RELOCATION: u32 = 2;
+/// The same, but the target cannot take locks, files without a name or System V objects.
+pub const CAUSE_PLAIN_RELOCATION: u32 = 3;
 
 /// `EXPLAIN`.
 #[repr(C)]

@@ -1,4 +1,4 @@
-//! Moving a job's home: ioctls 0x5b and 0x5d of the device.
+//! Moving a job's home: ioctls 0x5b, 0x5d and 0x6c of the device.
 //!
 //! A relocation is a migration of the job's only process tree, requested with
 //! [`crate::proc::CAUSE_RELOCATION`]. The target has registered the job with itself as the home and
@@ -62,3 +62,30 @@ pub struct WaitingCall {
     /// The start of the path that it uses, padded with zeros.
     pub path: [u8; 256],
 }
+
+/// Gives an arriving job the copy of a file to which no path leads. The module keeps it until the
+/// job's processes run. Requires CAP_SYS_ADMIN.
+pub const PROVIDE_FILE: u32 = iow::<ProvideFile>(0x6c);
+
+/// `PROVIDE_FILE`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct ProvideFile {
+    /// Job number.
+    pub job: u32,
+    /// `PROVIDE_*`.
+    pub kind: u32,
+    /// A descriptor or an address of the caller.
+    pub source: u64,
+    /// The inode number of the original. That of a System V segment is its ID.
+    pub number: u64,
+    /// The birth time of the original in nanoseconds, or 0.
+    pub born_ns: u64,
+}
+
+/// A descriptor of a file that was created for the job, which may open it in any mode.
+pub const PROVIDE_CREATED: u32 = 1;
+/// A descriptor of a file that has another name, and whose permissions apply.
+pub const PROVIDE_LINKED: u32 = 2;
+/// The address of shared anonymous memory, or of an attached System V segment.
+pub const PROVIDE_MAPPED: u32 = 3;

@@ -244,7 +244,7 @@ reasons! {
             "Move the process after the lock has been released.";
         LockedShared: Move "holds a lock, and a process outside the tree also has it open."
             "Move a common ancestor of the processes that share it.";
-        MappedFileLock: Move "is a private or read-only mapping that keeps a locked file open."
+        MappedFileLock: Move "is a mapping that keeps a locked file open."
             "Move the process after the lock has been released.";
         LockBalanced: Move "holds a file lock."
             "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
@@ -392,11 +392,18 @@ reasons! {
             "Move the job when the descriptor is closed.";
         HomeDeleted: Move "was deleted or replaced, so it exists only on the present home."
             "Move the job when it no longer uses the file, or restart the program.";
-        HomeLock: Move "is locked, or is also mapped for writing."
+        HomeLock: Move "is locked, or is also mapped for writing, and the new home cannot take \
+            that over."
             "Move the job when it has released the file.";
-        HomeMapping: Move "is a shared mapping of a file that is open for writing, or takes the \
-            job's shared memory over the limit of 16 MiB."
+        HomeMapping: Move "is shared memory, or a shared mapping of a file that is open for \
+            writing, of which the new home gets no copy."
             "Move the job when it has unmapped it.";
+        HomeContested: Move "is also locked, mapped or written by a process outside the job, which \
+            a copy would cut off."
+            "Move the job when the other process has closed the file.";
+        HomeUndo: Move "has adjustments of System V semaphores (SEM_UNDO) that do not belong to \
+            exactly its own threads, or cannot be read on this kernel."
+            "Move the job when the semaphores have been removed.";
         HomeDirectory: Move "is a directory that is being read." "Try again.";
         HomeSplit: Move "is not the ancestor of all other processes of its job, and one of these \
             has entered the job from outside, or a node runs an older release."

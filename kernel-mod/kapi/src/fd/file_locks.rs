@@ -1,10 +1,34 @@
 //! File locks, and the change of a POSIX lock's owner when its process moves.
 
+use rust_alloc::vec::Vec;
+
 use crate::{
+    alloc::default_vec,
+    errno::{Errno, Result},
     fd::file_ref::FileRef,
     raw,
     task::{current::CurrentTask, Task},
 };
+
+/// What the exit of a process adds to a System V semaphore.
+pub use crate::raw::kpi_adjustment as Adjustment;
+/// A POSIX, OFD or `flock` lock. The owner of the latter two is their open file.
+pub use crate::raw::kpi_held_lock as HeldLock;
+
+/// Reads a list that may grow meanwhile. `fill` returns its whole length, or an error.
+fn listed<T: Default>(count_max: usize, fill: impl Fn(&mut [T]) -> i64) -> Result<Vec<T>> {
+    let mut all = Vec::new();
+    loop {
+        match Errno::check_len(fill(&mut all))? {
+            count if count > count_max => return Err(Errno::E2BIG),
+            count if count > all.len() => all = default_vec(count * 2)?,
+            count => {
+                all.truncate(count);
+                return Ok(all);
+            }
+        }
+    }
+}
 
 /// The kinds of locks that are held through one open file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,6 +63,15 @@ impl Task {
         Locks(unsafe { raw::kpi_task_locks(file.as_raw(), self.as_raw()) })
     }
 
+    /// The `SEM_UNDO` adjustments of a frozen process. `EOPNOTSUPP` if it shares them with another
+    /// process, or if this kernel's cannot be read.
+    pub fn semaphore_adjustments(&self, count_max: usize) -> Result<Vec<Adjustment>> {
+        // SAFETY: a live task, and room for that many entries.
+        listed(count_max, |out: &mut [Adjustment]| unsafe {
+            raw::kpi_sem_adjustments(self.as_raw(), out.as_mut_ptr(), out.len())
+        })
+    }
+
     /// The number by which this kernel knows it as an owner of POSIX locks. 0 once it has exited.
     pub fn lock_owner(&self) -> u64 {
         // SAFETY: a live task.
@@ -49,6 +82,14 @@ impl Task {
 /// In these methods, `owner` is an odd number, which no descriptor table has as its address. Before
 /// the file is closed, the locks of such an owner have to be attached or released.
 impl FileRef {
+    /// All locks on the file's inode, whoever holds them.
+    pub fn inode_locks(&self, count_max: usize) -> Result<Vec<HeldLock>> {
+        // SAFETY: a live file, and room for that many entries.
+        listed(count_max, |out: &mut [HeldLock]| unsafe {
+            raw::kpi_inode_locks(self.as_raw(), out.as_mut_ptr(), out.len())
+        })
+    }
+
     /// The locks of the open file, and those that `owner` holds through it.
     pub fn locks_of(&self, owner: u64) -> Locks {
         // SAFETY: a live file. The owner is only compared.

@@ -7,4 +7,5 @@ pub mod file_locks;
 pub mod file_ref;
 pub mod io;
 pub mod io_uring;
+mod provided;
 pub mod proxy;

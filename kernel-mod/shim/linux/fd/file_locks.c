@@ -40,6 +40,38 @@ u32 kpi_owner_locks(struct kpi_file *f, u64 owner)
 	return found;
 }
 
+static size_t locks_list(struct list_head *locks, struct kpi_held_lock *out, size_t found,
+			 size_t room)
+{
+	struct file_lock *lock;
+
+	list_for_each_entry(lock, locks, c.flc_list) {
+		if (found < room)
+			out[found] = (struct kpi_held_lock){
+				.file = (unsigned long)lock->c.flc_file,
+				.owner = (unsigned long)lock->c.flc_owner,
+				.first = lock->fl_start,
+				.last = lock->fl_end,
+				.is_flock = lock->c.flc_flags & FL_FLOCK,
+				.is_exclusive = lock_is_write(lock),
+			};
+		found++;
+	}
+	return found;
+}
+
+s64 kpi_inode_locks(struct kpi_file *f, struct kpi_held_lock *out, size_t room)
+{
+	struct file_lock_context *locks = locks_inode_context(file_inode((struct file *)f));
+	size_t found;
+
+	if (!locks)
+		return 0;
+	guard(spinlock)(&locks->flc_lock);
+	found = locks_list(&locks->flc_flock, out, 0, room);
+	return locks_list(&locks->flc_posix, out, found, room);
+}
+
 u64 kpi_lock_owner(struct task_struct *task)
 {
 	return (unsigned long)READ_ONCE(task->files);

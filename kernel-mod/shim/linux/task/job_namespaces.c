@@ -14,9 +14,6 @@
 #include "job_namespaces.h"
 #include "syscall_guard.h"
 
-/* The indexes of ipc_namespace.ids, from the private header ipc/util.h. */
-enum { JOB_IPC_SEM, JOB_IPC_MSG, JOB_IPC_SHM };
-
 struct job_settings {
 	struct {
 		char node[__NEW_UTS_LEN + 1], domain[__NEW_UTS_LEN + 1];

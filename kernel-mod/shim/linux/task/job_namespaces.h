@@ -7,6 +7,9 @@
 
 #include "kpi.h"
 
+/* The indexes of ipc_namespace.ids, from the private header ipc/util.h. */
+enum { JOB_IPC_SEM, JOB_IPC_MSG, JOB_IPC_SHM };
+
 bool holon_in_job(struct task_struct *task); /* does not sleep */
 /* The init of a job, or a fork of it such as a proxy or a restore helper. Does not sleep. */
 bool holon_job_is_init_or_fork(struct task_struct *process);

@@ -45,7 +45,7 @@ use crate::{
     proc::{
         inspect::blockers,
         object::{
-            address,
+            address, copied_locks,
             fd::{dump, handle, sigio, terminal},
             group_stop, stores, timers, usage,
         },
@@ -196,7 +196,9 @@ fn files(Member { snapshot, .. }: &Member) -> impl Iterator<Item = &FileRef> {
 /// Records the private files that the target may come to share with the source.
 pub(crate) fn note_private_files(outgoing: &Outgoing, members: &ProcessTree) -> Result {
     let (mut private, ProcessTree { all, sharing, .. }) = (outgoing.private_files.lock(), members);
-    let is_shareable = |file: &&FileRef| sharing.is_pinned(file) || handle::has_no_path(file);
+    let is_shareable = |file: &&FileRef| {
+        !members.copies_state && (sharing.is_pinned(file) || handle::has_no_path(file))
+    };
     let shareable = all.iter().flat_map(files).filter(is_shareable);
     for file in
         shareable.filter(|it| sharing.is_private(it) && handle::is_of_home(it, members.is_at_home))
@@ -249,7 +251,7 @@ fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Resul
         let changed = (change_set, files, contents);
         // The state of the threads has been taken, so it is too late to prepare again.
         let failed = |errno| if errno == Errno::ESTALE { Errno::EIO } else { errno };
-        append_process(freezer, member, manifest, changed, &mut out.freeze_image)
+        append_process(freezer, (members, member), manifest, changed, &mut out.freeze_image)
             .map_err(failed)?;
     }
     Ok(())
@@ -314,7 +316,7 @@ fn current_manifest(
 #[inline(never)]
 fn append_process(
     freezer: &Freezer,
-    member: &Member,
+    (tree, member): (&ProcessTree, &Member),
     manifest: &Manifest,
     (change_set, files, contents): (Compatible, Files, Contents),
     image: &mut Vec<u8>,
@@ -345,6 +347,7 @@ fn append_process(
         change: change_set.change,
         regions: regions(&member.snapshot)?,
         contents,
+        locks: copied_locks::dump(tree, member)?,
     };
     append(image, part.encode())
 }

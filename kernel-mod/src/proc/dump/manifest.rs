@@ -31,7 +31,7 @@ use zerocopy::IntoBytes;
 use crate::{
     proc::{
         object::{
-            fd::{handle, io_uring, path::inode, replaced},
+            fd::{copied, handle, io_uring, path::inode, replaced},
             seccomp, stores,
             thread::dump_attributes,
             usage, vdso,
@@ -244,6 +244,9 @@ fn shared(file: &FileRef, mapping: &Mapping, tree: &ProcessTree) -> Result<VmaKi
     if let Some(segment) = segment(mapping, &tree.sharing) {
         return Ok(segment);
     }
+    if copied::applies_to(tree, file) {
+        return mapped(tree, file, mapping).map(VmaKind::FileShared);
+    }
     let writers = stores::writers(tree, file);
     let (file, _) = handle::export_mapped(tree, file)?;
     Ok(VmaKind::Held { file, writers, page_offset: mapping.page_off })
@@ -268,7 +271,8 @@ pub(crate) fn keep_mapped(
     };
     let exe = Some(exe).filter(|it| handle::has_no_path(it));
     for file in mappings.iter().filter(by_id).flat_map(|it| &it.file).chain(exe) {
-        if kept.get(file.identity()).is_none() && !replaced::is_copied(tree, file) {
+        let is_copied = replaced::is_copied(tree, file) || copied::applies_to(tree, file);
+        if kept.get(file.identity()).is_none() && !is_copied {
             kept.insert(file.identity(), handle::export_mapped(tree, file)?.1)?;
         }
     }
@@ -281,6 +285,7 @@ fn mapped(tree: &ProcessTree, file: &FileRef, mapping: &Mapping) -> Result<Mappe
         page_offset: mapping.page_off,
         dev: file.info().dev,
         inode: inode(file)?,
+        reopen: copied::describe_mapped(tree, mapping),
         open: match mapping.keeps_lock {
             true => Some(handle::export(file)?.0),
             false => if_unlinked(tree, file)?,

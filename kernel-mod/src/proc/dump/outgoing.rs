@@ -149,7 +149,9 @@ impl Outgoing {
                 (Some(saved_exec), false, Cause::Requested { by: ROOT, target: None })
             }
             OutgoingKind::Tree { is_adopted, cause } => (None, is_adopted, cause),
-            OutgoingKind::Checkpoint { by } => (None, true, Cause::Relocation { by }),
+            OutgoingKind::Checkpoint { by } => {
+                (None, true, Cause::Relocation { by, copies_state: true })
+            }
         };
         let kind = if saved_exec.is_some() { ImageKind::Exec } else { ImageKind::Live };
         shared(Self {

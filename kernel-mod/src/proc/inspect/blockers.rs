@@ -5,7 +5,7 @@ use super::{
     job_control, relocation,
 };
 use crate::proc::{
-    object::{fd, locks, seccomp},
+    object::{copied_locks, fd, locks, seccomp},
     types::{
         outcome::Obstacles,
         tree::{Member, ProcessTree},
@@ -34,7 +34,11 @@ pub(crate) fn check(
 ) {
     facts::check_move(&member.snapshot, Context { tree, member, is_stuck }, obstacles);
     fd::check(tree, member, obstacles);
-    locks::check(tree, member, obstacles);
+    if tree.copies_state {
+        copied_locks::check(tree, member, obstacles);
+    } else {
+        locks::check(tree, member, obstacles);
+    }
     seccomp::check(tree, member, obstacles);
     job_control::check(tree, member, obstacles);
     if tree.is_relocation {

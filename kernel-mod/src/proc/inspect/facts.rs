@@ -90,7 +90,8 @@ pub(crate) fn check_move(
     let (tree, seen) = (context.tree, &snapshot.outline.facts);
     let serves_segments = tree.is_at_home && !tree.is_relocation;
     let keeps_all = serves_segments && !tree.lacks_forwarding;
-    check_job(seen, SystemV { serves_segments, keeps_all }, &mut findings);
+    let is_copied = tree.copies_state;
+    check_job(seen, SystemV { serves_segments, keeps_all, is_copied }, &mut findings);
     // The exit of the old task would apply the adjustments, and so release a lock that is held.
     let keeps_task = context.member.parent.0 == 0
         && tree.leaves_surrogate_at_home()
@@ -214,14 +215,16 @@ fn check_cpu(seen: &Facts, findings: &mut Findings<'_>) {
 struct SystemV {
     serves_segments: bool,
     keeps_all: bool,
+    /// The target gets copies of them instead.
+    is_copied: bool,
 }
 
 /// Any process of the job may use this state later, so it blocks all of them.
 fn check_job(seen: &Facts, node: SystemV, findings: &mut Findings<'_>) {
     let facts = [
-        (Fact::SysvSemaphores, seen.sysv_semaphores != 0 && !node.keeps_all),
-        (Fact::SysvQueues, seen.sysv_queues != 0 && !node.keeps_all),
-        (Fact::SysvMemory, seen.sysv_memory != 0 && !node.serves_segments),
+        (Fact::SysvSemaphores, seen.sysv_semaphores != 0 && !node.keeps_all && !node.is_copied),
+        (Fact::SysvQueues, seen.sysv_queues != 0 && !node.keeps_all && !node.is_copied),
+        (Fact::SysvMemory, seen.sysv_memory != 0 && !node.serves_segments && !node.is_copied),
         (Fact::PosixQueues, seen.posix_queues != 0),
         (Fact::Hostname, seen.hostname_changed != 0),
         (Fact::NamespaceSysctl, seen.sysctl_changed != 0),

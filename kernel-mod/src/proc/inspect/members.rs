@@ -26,6 +26,7 @@ use crate::{
         surrogate::record::RECORDS,
         types::{
             cause::Cause,
+            copies::OpenFiles,
             file::writable_holonfs_file,
             sharing::Sharing,
             tree::{Member, ProcessTree},
@@ -48,7 +49,7 @@ pub(crate) fn snapshot(
     let requester = match cause {
         Cause::Requested { by, .. }
         | Cause::Balancing { owner: by, .. }
-        | Cause::Relocation { by } => Some(by),
+        | Cause::Relocation { by, .. } => Some(by),
         Cause::Homeward => None,
     };
     let is_automatic = matches!(cause, Cause::Balancing { .. });
@@ -80,6 +81,10 @@ pub(crate) fn snapshot(
     }
     note_address(&mut members, root, scope, cause);
     members.sharing = Sharing::of(&members.all)?;
+    if matches!(cause, Cause::Relocation { copies_state: true, .. }) {
+        (members.copies_state, members.open_files) = (true, OpenFiles::of(&members.all)?);
+        members.sharing.unpin_all();
+    }
     // Only a frozen process's epoll entries can be checked.
     members.sharing.is_uncertain |= members.all.iter().any(fd::has_epoll);
     members.takes_stores = cause == Cause::Homeward && !stores_beside_others(&members)?;

@@ -14,7 +14,7 @@ use crate::proc::{
     object::{
         directory,
         fd::{
-            handle,
+            copied, handle,
             opener::{Opener, Unreachable},
             path, terminal,
         },
@@ -37,6 +37,9 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
     }
     let opener = Opener::new(task, process.job)?;
     let mut check = |object, file: &FileRef, may, fresh| {
+        if copied::is_unnamed(tree, file) {
+            return;
+        }
         let is_mapped = matches!(object, Object::Executable | Object::Mapping(_));
         match opener.check(file, may, fresh) {
             // The target maps the home's open file instead.
@@ -54,6 +57,10 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
     for (index, mapping) in (0..).zip(&snapshot.mappings) {
         let Some(file) = &mapping.file else { continue };
         let info = file.info();
+        if copied::describe_mapped(tree, mapping).is_some() {
+            check(Object::Mapping(index), file, path::may(&info), Revalidate::IfStale);
+            continue;
+        }
         // These are either carried or refused for what they are, whatever their path.
         let has_own_rule = is_writable_shared(mapping)
             || info.nameless != 0

@@ -4,7 +4,7 @@ use kapi::fd::file_ref::{self, FileRef};
 use sched_migrate::eligible::{Fact, Object};
 
 use crate::proc::{
-    object::fd::{self, handle, io_uring, path, replaced, terminal},
+    object::fd::{self, copied, handle, io_uring, path, replaced, terminal},
     types::{
         outcome::Obstacles,
         sharing,
@@ -33,7 +33,9 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
     for (index, mapping) in (0..).zip(&snapshot.mappings) {
         let is_carried = sharing::segment(mapping, &tree.sharing).is_some()
             || io_uring::mapping(snapshot, mapping).is_some()
-            || mapping.file.as_ref().is_some_and(|file| replaced::is_copied(tree, file));
+            || mapping.file.as_ref().is_some_and(|file| {
+                replaced::is_copied(tree, file) || copied::applies_to(tree, file)
+            });
         let fact = match &mapping.file {
             Some(file) if !is_carried && is_deleted(file) => Fact::HomeDeleted,
             Some(_) if !is_carried && handle::is_mapped_by_id(mapping) => Fact::HomeMapping,

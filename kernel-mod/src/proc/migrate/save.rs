@@ -103,7 +103,8 @@ impl Freeze {
         root: GlobalPid,
         by: u32,
     ) -> core::result::Result<Self, Blocked> {
-        let (task, init, _) = check_movable(proc, root, Cause::Relocation { by })?;
+        let (task, init, _) =
+            check_movable(proc, root, Cause::Relocation { by, copies_state: true })?;
         let kind = OutgoingKind::Checkpoint { by };
         let outgoing =
             Outgoing::new(root, task, init, proc.next_request(), kind).map_err(dump_failure)?;

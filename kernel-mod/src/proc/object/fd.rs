@@ -5,6 +5,7 @@
 //! state ([`pipe`], [`fifo`], [`socket`], [`terminal`] and the kinds in [`OBJECTS`]). Any other
 //! file stays on its node, and is used through a proxy ([`remote`]).
 
+pub(crate) mod copied;
 pub(crate) mod dump;
 pub(crate) mod epoll;
 mod eventfd;

@@ -3,7 +3,7 @@
 //!
 //! POSIX locks belong to a process. The freeze *detaches* them from the source's tasks, so that
 //! these can exit without releasing them. The process *attaches* them again just before it resumes,
-//! on whichever node that is.
+//! on whichever node that is. For a move of the home itself, see `copied_locks`.
 
 use alloc::vec::Vec;
 

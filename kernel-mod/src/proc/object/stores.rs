@@ -69,6 +69,9 @@ fn shared_files(tree: &ProcessTree) -> impl Iterator<Item = &FileRef> {
 /// are uncached stay so, and no others can become so while this node may have dirty pages.
 #[inline(never)]
 pub(crate) fn choose_uncached(tree: &mut ProcessTree) -> Result {
+    if tree.copies_state {
+        return Ok(());
+    }
     let (mut seen, mut uncached) = (Table::new(), Table::new());
     for file in shared_files(tree) {
         if seen.get(file.identity()).is_some() {
@@ -140,7 +143,7 @@ pub(crate) fn reads_foreign_stores(tree: &ProcessTree, mapping: &Mapping, file: 
 
 /// The children of a running server come and go while they are inspected, and would be taken for
 /// outsiders. Such a tree is checked when it is frozen.
-fn can_count_users(tree: &ProcessTree) -> bool {
+pub(crate) fn can_count_users(tree: &ProcessTree) -> bool {
     tree.is_frozen || tree.all.len() == 1 && !tree.is_partial
 }
 

@@ -7,6 +7,7 @@ use ckpt::{
     object::{
         fd::{Earlier, FileKind, Files},
         fs::HomeFile,
+        vma::Reopen,
     },
 };
 use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::CurrentTask, Errno, Result};
@@ -19,9 +20,10 @@ use crate::{
     job,
     proc::object::{
         creds, directory,
-        fd::{fifo, io_uring, kernel_file, path, pipe, remote, socket, timerfd, O_PATH},
+        fd::{copied, fifo, io_uring, kernel_file, path, pipe, remote, socket, timerfd, O_PATH},
         locks,
     },
+    proc::types::copies::descriptor_id,
 };
 
 /// Opens the files of a manifest in its restore helper. A placed program gets them under their
@@ -38,8 +40,11 @@ pub(crate) fn open_ahead(current: &CurrentTask, incoming: &Incoming, member: &Me
         kinds.zip(&opened).try_for_each(|(kind, file)| adjust(file, kind))?;
         return install(current, files, &opened);
     }
-    let early = |kind| (!remote::changes_flags(kind)).then(|| open(incoming, kind)).transpose();
-    let opened = collected(kinds.map(early))?;
+    let opened = collected(files.each().map(|(first, kind)| {
+        (!remote::changes_flags(kind))
+            .then(|| open_as(incoming, member, first.fd, kind))
+            .transpose()
+    }))?;
     *member.prepared.lock() = opened;
     Ok(())
 }
@@ -140,7 +145,7 @@ impl Rebuilt<'_> {
             _ => {
                 let index = self.member.manifest.files.prepared(fd, kind);
                 let prepared = index.and_then(|index| self.prepared.get_mut(index)?.take());
-                prepared.map_or_else(|| open(self.incoming, kind), Ok)?
+                prepared.map_or_else(|| open_as(self.incoming, self.member, fd, kind), Ok)?
             }
         };
         adjust(&file, kind)?;
@@ -173,6 +178,17 @@ impl Rebuilt<'_> {
         let other = before.get(usize::from(index)).ok_or(Errno::EINVAL)?;
         self.incoming.wait(&other.wake, || other.progress.lock().has_files)?;
         Ok(Some(other))
+    }
+}
+
+/// Like [`open`]. On a new home, mappings may refer to the open file by its first descriptor `fd`.
+fn open_as(incoming: &Incoming, member: &Member, fd: u32, kind: &FileKind) -> Result<FileRef> {
+    match kind {
+        FileKind::Path(it) if job::is_portable_arriving() => {
+            let how = Reopen { id: descriptor_id(member.process().pid, fd), flags: it.flags };
+            copied::open(&incoming.adopted, (&it.path, it.inode, it.mode), how)
+        }
+        _ => open(incoming, kind),
     }
 }
 

@@ -33,7 +33,7 @@ use crate::{
     job,
     proc::{
         object::{
-            fd::{path, replaced},
+            fd::{copied, path, replaced},
             file_pages, layout, stores, vdso,
         },
         surrogate::{self, record::Record},
@@ -164,6 +164,9 @@ fn back_to_surrogate(
 /// Opens a file with the helper's credentials, which are those of the process, and checks that it
 /// is the file that the source had.
 fn open_same(name: &[u8], inode: Inode) -> Result<FileRef> {
+    if let Some(file) = copied::open_provided(name, inode, O_RDONLY, None)? {
+        return Ok(file);
+    }
     let file = replaced::open(name, inode, |path| FileRef::open(path, O_RDONLY | O_NONBLOCK))?;
     if !path::is_same(&file, inode)? {
         log::warn!("cannot map {}: the path now names another file", name.escape_ascii());
@@ -181,6 +184,10 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
             files.push(without_path(incoming, vma)?);
             continue;
         };
+        if let Some(how) = mapped.reopen {
+            files.push(Some(copied::open_mapped(&incoming.adopted, mapped, how)?));
+            continue;
+        }
         if let Some(open) = mapped.open {
             files.push(Some(incoming.open_home_file(open)?));
             continue;

@@ -67,6 +67,7 @@ impl FreezeInput<'_> {
                 self.group.iter().try_for_each(|group| program.join(*group))?;
                 program.regions(&part.regions)?;
                 part.files.connect(program)?;
+                part.locks.take(program)?;
                 program.timers(&part.timers, &self.now)?;
             }
             program.load_thread(thread, xstate_len)?;

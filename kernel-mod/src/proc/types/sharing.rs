@@ -148,6 +148,11 @@ impl Sharing {
         self.stored = Table::new();
     }
 
+    /// For a tree whose files and shared memory the daemon copies.
+    pub(crate) fn unpin_all(&mut self) {
+        (self.stored, self.locked, self.segments) = Default::default();
+    }
+
     /// Whether the open file has a `flock` or OFD lock.
     pub(crate) fn has_own_lock(&self, file: &FileRef) -> bool {
         self.locked.get(file.identity()) == Some(&true)

@@ -14,7 +14,7 @@ use sched_migrate::{
 use super::{Context, Findings};
 use crate::proc::{
     object::{
-        fd::{handle, io_uring, path::TMPFS_MAGIC},
+        fd::{copied, handle, io_uring, path::TMPFS_MAGIC},
         stores,
     },
     types::{file::is_writable_shared, process::ProcessSnapshot, sharing},
@@ -42,7 +42,9 @@ pub(super) fn check(snapshot: &ProcessSnapshot, context: Context<'_>, findings: 
             (Fact::DeviceMapping, has(DEVICE) && !is_ring),
         ];
         findings.note(Object::Mapping(index), &facts);
-        let is_carried = is_ring || sharing::segment(mapping, &tree.sharing).is_some();
+        let is_carried = is_ring
+            || sharing::segment(mapping, &tree.sharing).is_some()
+            || mapping.file.as_ref().is_some_and(|file| copied::applies_to(tree, file));
         // The file behind these two kinds adds nothing to what was just reported.
         let file =
             mapping.file.as_ref().filter(|_| !is_carried && !has(DEVICE | vm_flags::HUGETLB));

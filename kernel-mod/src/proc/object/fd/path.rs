@@ -107,7 +107,7 @@ pub(crate) fn may(info: &FileInfo) -> u32 {
     }
 }
 
-fn flags_of(info: &FileInfo) -> u32 {
+pub(super) fn flags_of(info: &FileInfo) -> u32 {
     let dropped = if info.flags & O_TMPFILE == O_TMPFILE { O_TMPFILE } else { 0 };
     info.flags & !dropped & FLAGS_KEPT
 }
@@ -133,10 +133,13 @@ pub(crate) fn named(file: &FileRef, info: &FileInfo, path: Vec<u8>) -> Result<Fi
 
 /// Opens the file with the caller's credentials. `ESTALE` if its path names another file by now.
 pub(crate) fn open(wanted: &Path) -> Result<FileRef> {
-    let open =
-        |path: &[u8]| FileRef::open_no_symlinks(path, wanted.flags & FLAGS_KEPT, wanted.mode);
-    let file = replaced::open(&wanted.path, wanted.inode, open)?;
-    is_same(&file, wanted.inode)?.then_some(file).ok_or(Errno::ESTALE)
+    open_named(&wanted.path, wanted.inode, wanted.flags, wanted.mode)
+}
+
+pub(super) fn open_named(name: &[u8], inode: Inode, flags: u32, mode: u32) -> Result<FileRef> {
+    let open = |path: &[u8]| FileRef::open_no_symlinks(path, flags & FLAGS_KEPT, mode);
+    let file = replaced::open(name, inode, open)?;
+    is_same(&file, inode)?.then_some(file).ok_or(Errno::ESTALE)
 }
 
 pub(crate) fn open_device(wanted: &Device) -> Result<FileRef> {

@@ -14,13 +14,16 @@ use kapi::{
     Errno, Result,
 };
 
-use super::path;
+use super::{copied, path};
 use crate::{job, proc::types::tree::ProcessTree};
 
 /// Whether the file has been deleted, and a copy can stand for it in this move. The daemon applies
 /// the same rule in `is_replaced`.
 #[inline(never)]
 pub(crate) fn is_copied(tree: &ProcessTree, file: &FileRef) -> bool {
+    if copied::is_unnamed(tree, file) {
+        return true;
+    }
     let info = file.info();
     let is_on_disk = info.nameless == 0
         && info.by_program == 0

@@ -1,0 +1,168 @@
+//! File locks and semaphore adjustments, which a process takes again when its job's files and
+//! System V objects have been copied. In any other move they stay on the job's home.
+
+use alloc::vec::Vec;
+
+use super::creds::flag;
+use crate::calls::{Program, Word::Is};
+use crate::error::{DecodeError, EncodeError, Field};
+use crate::image::{Kind, Reader, Record, Writer};
+
+/// The most file locks of a process, and the most adjustments.
+pub const LOCKS_MAX: usize = 1 << 14;
+/// The last byte of a lock that has no end.
+pub const OFFSET_MAX: u64 = u64::MAX >> 1;
+
+/// The interface through which a lock was taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LockKind {
+    /// `F_SETLK`. The lock belongs to the process.
+    Posix,
+    /// `F_OFD_SETLK`. The lock belongs to the open file.
+    OpenFile,
+    /// `flock`. The lock belongs to the open file, and covers all of it.
+    Whole,
+}
+
+/// A lock on a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileLock {
+    /// A descriptor of the open file through which it is held.
+    pub fd: u32,
+    /// How it was taken.
+    pub kind: LockKind,
+    /// Whether it is a write lock.
+    pub is_exclusive: bool,
+    /// Its first byte.
+    pub first: u64,
+    /// Its last byte.
+    pub last: u64,
+}
+
+/// What the exit of the process adds to a System V semaphore (`SEM_UNDO`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Adjustment {
+    /// The ID of the set.
+    pub set: u32,
+    /// The semaphore's index in it.
+    pub index: u16,
+    /// Neither 0 nor `i16::MIN`.
+    pub amount: i16,
+}
+
+/// What a process holds. An image without any has no such record, which needs cluster version 9.
+#[derive(Debug, PartialEq, Eq, Default)]
+pub struct Locks {
+    /// Its POSIX locks, and the locks of the open files that no earlier process has.
+    pub files: Vec<FileLock>,
+    /// Its semaphore adjustments.
+    pub adjustments: Vec<Adjustment>,
+}
+
+impl Locks {
+    /// Whether the process holds nothing.
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.adjustments.is_empty()
+    }
+
+    /// Adds the calls that take them. None of these waits for a rival. No descriptor of a locked
+    /// file may be closed afterwards, because that releases the POSIX locks on it.
+    pub fn take(&self, calls: &mut Program) -> Result<(), EncodeError> {
+        self.files.iter().try_for_each(|it| it.take(calls))?;
+        self.adjustments.iter().try_for_each(|it| it.make(calls))
+    }
+}
+
+impl FileLock {
+    fn take(&self, calls: &mut Program) -> Result<(), EncodeError> {
+        const FCNTL: u64 = 72;
+        const FLOCK: u64 = 73;
+        const F_SETLK: u64 = 6;
+        const F_OFD_SETLK: u64 = 37;
+        const F_RDLCK: u64 = 0;
+        const F_WRLCK: u64 = 1;
+        const LOCK_SH: u64 = 1;
+        const LOCK_EX: u64 = 2;
+        const LOCK_NB: u64 = 4;
+        let fd = Is(self.fd.into());
+        let (mode, whole) = if self.is_exclusive { (F_WRLCK, LOCK_EX) } else { (F_RDLCK, LOCK_SH) };
+        let command = match self.kind {
+            LockKind::Posix => F_SETLK,
+            LockKind::OpenFile => F_OFD_SETLK,
+            LockKind::Whole => return calls.call(FLOCK, &[fd, Is(whole | LOCK_NB)]),
+        };
+        let len = if self.last < OFFSET_MAX { self.last.saturating_sub(self.first) + 1 } else { 0 };
+        let range = calls.words(&[Is(mode), Is(self.first), Is(len), Is(0)])?;
+        calls.call(FCNTL, &[fd, Is(command), range])
+    }
+}
+
+impl Adjustment {
+    /// No call sets an adjustment. This raises and lowers the semaphore in one atomic call, and has
+    /// only one of the two operations undone.
+    fn make(self, calls: &mut Program) -> Result<(), EncodeError> {
+        const SEMOP: u64 = 65;
+        const IPC_NOWAIT: u16 = 0o4000;
+        const SEM_UNDO: u16 = 0x1000;
+        let flags = |is_undone| IPC_NOWAIT | if is_undone { SEM_UNDO } else { 0 };
+        let size = self.amount.unsigned_abs();
+        let raise = [self.index, size, flags(self.amount < 0)];
+        let lower = [self.index, size.wrapping_neg(), flags(self.amount > 0)];
+        let operations = [raise, lower].map(|it| it.map(u16::to_le_bytes));
+        let bytes = operations.as_flattened().as_flattened();
+        let at = calls.block(bytes, bytes.len())?;
+        calls.call(SEMOP, &[Is(self.set.into()), at, Is(2)])
+    }
+}
+
+impl Record for Locks {
+    const KIND: Kind = Kind::Locks;
+    const VERSION: u16 = 1;
+
+    fn check(&self) -> Result<(), Field> {
+        let is_valid = self.files.iter().all(|it| it.first <= it.last && it.last <= OFFSET_MAX)
+            && self.adjustments.iter().all(|it| !matches!(it.amount, 0 | i16::MIN));
+        is_valid.then_some(()).ok_or(Field::Content)
+    }
+
+    fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
+        out.list(&self.files, LOCKS_MAX, Field::Content, |lock, out| {
+            out.u32(lock.fd)?;
+            out.u8(match lock.kind {
+                LockKind::Posix => 1,
+                LockKind::OpenFile => 2,
+                LockKind::Whole => 3,
+            })?;
+            out.u8(lock.is_exclusive.into())?;
+            out.u64(lock.first)?;
+            out.u64(lock.last)
+        })?;
+        out.list(&self.adjustments, LOCKS_MAX, Field::Content, |it, out| {
+            out.u32(it.set)?;
+            out.u16(it.index)?;
+            out.raw(&it.amount.to_le_bytes())
+        })
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let files = reader.list(LOCKS_MAX, 22, Field::Content, |reader| {
+            Ok(FileLock {
+                fd: reader.u32()?,
+                kind: match reader.u8()? {
+                    1 => LockKind::Posix,
+                    2 => LockKind::OpenFile,
+                    3 => LockKind::Whole,
+                    _ => return Err(DecodeError::Unknown(Field::Content)),
+                },
+                is_exclusive: flag(reader)?,
+                first: reader.u64()?,
+                last: reader.u64()?,
+            })
+        })?;
+        let adjustments = reader.list(LOCKS_MAX, 8, Field::Content, |reader| {
+            let (set, index) = (reader.u32()?, reader.u16()?);
+            Ok(Adjustment { set, index, amount: i16::from_le_bytes(reader.array()?) })
+        })?;
+        Ok(Self { files, adjustments })
+    }
+}
