@@ -57,6 +57,7 @@ kinds! {
     Balanced "balanced" "The load balancer moved a process; the reason gives its figures."
     NeedsHome "needs-home" "A process returns home for a system call on `object`."
     HomeRefused "home-refused" "A system call failed with EREMOTE: its process cannot return home."
+    FileUnavailable "file-unavailable" "A call failed with EREMOTE: `object` was left behind."
     Placed "placed" "Exec placement started a program on another node."
     PlacedAgain "placed-again" "A placed program was restarted because its node failed."
     NodeLost "node-lost" "A process ended because the node that was running it failed."

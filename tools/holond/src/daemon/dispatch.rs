@@ -112,6 +112,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<Stri
             daemon.balance.forced_home(process, event.slot);
             (holon_api::EventKind::NeedsHome, None, other)
         }
+        uapi::PEV_FILE_UNAVAILABLE => (holon_api::EventKind::FileUnavailable, None, None),
         uapi::PEV_HOME_REFUSED => (holon_api::EventKind::HomeRefused, None, other),
         _ => (holon_api::EventKind::Process, other, None),
     };

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const SYSTEM: [&str; 8] =
     ["/usr", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
 /// The directories through which programs reach the journal, the resolver and user databases.
-const SERVICES: [&str; 6] = [
+pub(crate) const SERVICES: [&str; 6] = [
     "/run/systemd",
     "/run/dbus",
     "/run/nscd",
@@ -32,7 +32,9 @@ const LINKS: [(&str, &str); 2] =
     [("/var/run", "/run"), ("/dev/log", "/run/systemd/journal/dev-log")];
 
 /// Only root can enter this directory of the job, through which the daemon reaches its files.
-pub(super) const PRIVATE: &str = "/.holon";
+pub(crate) const PRIVATE: &str = "/.holon";
+/// The tmpfs of the job's root without the mounts on it, in which the daemon creates stubs.
+pub(crate) const WRITABLE_ROOT: &str = "/.holon/root";
 /// A copy of the job's mount table as the init has set it up.
 pub(crate) const MOUNT_TABLE: &str = "/.holon/scratch/mountinfo";
 
@@ -66,10 +68,11 @@ pub(crate) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
 pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     tmpfs(root, "mode=755,size=1m")?;
-    for name in ["/proc", "/sys", "/dev", "/run", "/var", PRIVATE] {
+    for name in ["/proc", "/sys", "/dev", "/run", "/var", PRIVATE, WRITABLE_ROOT] {
         fs::create_dir(below(root, name))?;
     }
     fs::set_permissions(below(root, PRIVATE), Permissions::from_mode(0o700))?;
+    bind(root, &below(root, WRITABLE_ROOT))?;
     view::own_places(root)?;
     for path in SYSTEM.iter().chain(&SERVICES) {
         from_host(root, path)?;

@@ -5,6 +5,7 @@ pub(crate) mod address;
 mod address_recovery;
 mod admission;
 pub(crate) mod adopt;
+mod aliases;
 pub(crate) mod carried;
 pub(crate) mod end;
 pub(crate) mod exec;
@@ -88,6 +89,7 @@ impl Jobs {
             active_ticks: AtomicU32::default(),
         });
         requests::register(&jobs);
+        aliases::register(&jobs);
         mirror::register(&jobs);
         rivals::register(&jobs);
         jobs

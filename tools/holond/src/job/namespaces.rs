@@ -2,7 +2,7 @@
 
 use super::init_handle::InitHandle;
 use super::requests::{ReadClocks, ReadJobClocks};
-use super::{address, end, inits, pids, Jobs};
+use super::{address, aliases, end, inits, pids, Jobs};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::GetJob;
 use crate::cluster::store;
@@ -130,7 +130,11 @@ fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHa
         true => address::connect(init.pid, &record.addresses),
         false => Ok(()),
     };
-    if let Err(error) = register(jobs, &init, record).and_then(connect) {
+    let copy_aliases = |()| match config.view {
+        View::Tree => aliases::copy_from_home(jobs, record),
+        _ => Ok(()),
+    };
+    if let Err(error) = register(jobs, &init, record).and_then(copy_aliases).and_then(connect) {
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);
     }

@@ -1,6 +1,7 @@
 //! The interface to the kernel module: loading it, and the ioctls and events of `/dev/holon`.
 
 pub(crate) mod blockers;
+pub(crate) mod continuity;
 pub(crate) mod device;
 pub(crate) mod event;
 mod load;

@@ -7,6 +7,7 @@
 
 mod check;
 pub(crate) mod checkpoint;
+mod continuity;
 mod copy;
 mod digest;
 pub(crate) mod displace;
@@ -59,6 +60,7 @@ impl Relocator {
             displaced: Default::default(),
         });
         requests::register(&relocator);
+        continuity::register(&relocator);
         displace::register(&relocator);
         system_files::register(&relocator);
         relocator

@@ -17,7 +17,7 @@ use crate::job::{end, inits, lost_memory};
 use crate::kernel::save::{Frozen, Saving};
 use crate::relocate::check::{self, Candidate, PATIENCE, PAUSE};
 use crate::relocate::requests::{Blocked, Cause};
-use crate::relocate::{gather, terminal, Relocator};
+use crate::relocate::{continuity, gather, terminal, Relocator};
 use anyhow::{anyhow, ensure, Result};
 use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
@@ -151,6 +151,7 @@ impl Attempt<'_> {
             writer.section(sections::TERMINAL, &state).map_err(failed)?;
         }
         job.write_back();
+        continuity::save(job, writer).map_err(failed)?;
         let log_len = std::fs::metadata(log_path(root.job)).map_or(0, |it| it.len());
         Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, log_len })
     }

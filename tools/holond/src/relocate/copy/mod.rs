@@ -11,6 +11,7 @@
 
 pub(super) mod receive;
 pub(super) mod send;
+pub(super) mod stub;
 #[cfg(test)]
 mod tests;
 mod walk;

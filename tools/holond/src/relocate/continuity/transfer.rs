@@ -1,0 +1,122 @@
+//! Takes a job's stubs and file identities to its new home, or into a checkpoint and back.
+
+use super::identities::{self, OpenFile};
+use super::listing::{self, Directory};
+use super::stubs;
+use crate::host::rights;
+use crate::job::carried::Place;
+use crate::relocate::check::Candidate;
+use crate::relocate::checkpoint::file::{Reader, Writer};
+use crate::relocate::requests::{refusal, Blocked, Cause};
+use crate::relocate::Relocator;
+use crate::rpc::request;
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const IDENTITIES_SECTION: &str = "identities";
+const STUBS_SECTION: &str = "stubs";
+
+/// What a job needs beside the copies of its files.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::relocate) struct Continuity {
+    files: Vec<OpenFile>,
+    /// Empty for a job that was started as a portable one, and so has never seen other files.
+    surroundings: Vec<Directory>,
+}
+
+/// Sent during the freeze, when the copy is complete.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct SetContinuity {
+    job: u32,
+    value: Continuity,
+    /// Whether the job has a disk node to wait for.
+    waits: bool,
+}
+request!(SetContinuity => ());
+
+/// Registers the request handler of this module.
+pub(in crate::relocate) fn register(relocator: &Arc<Relocator>) {
+    relocator.cluster.handlers.add(relocator, |it, SetContinuity { job, value, waits }, _| {
+        value.apply(it, job, waits).map_err(refusal)
+    });
+}
+
+/// Completes the files of a frozen job on its new home.
+pub(in crate::relocate) fn send(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
+    let record = &job.record;
+    let mut value = Continuity::of(job).map_err(|error| Blocked::new(Cause::Job, error))?;
+    // Temporary files keep their numbers in a move, whose target may run the previous release.
+    let has_no_aliases = || job.device.aliases(record.job).is_ok_and(|all| all.is_empty());
+    if record.carried.is_empty() && value.surroundings.is_empty() && has_no_aliases() {
+        return Ok(());
+    }
+    if record.disk_node == Some(to) {
+        value.surroundings.clear();
+    }
+    let waits = !record.is_portable || record.disk_node.is_some();
+    it.ask_target(to, &SetContinuity { job: record.job, value, waits }, &[])
+}
+
+/// Adds the sections for a frozen job to a checkpoint.
+pub(in crate::relocate) fn save(job: &Candidate, writer: &mut Writer) -> Result<()> {
+    let Continuity { files, surroundings } = Continuity::of(job)?;
+    writer.section(IDENTITIES_SECTION, &files)?;
+    writer.section(STUBS_SECTION, &surroundings)
+}
+
+impl Continuity {
+    fn of(job: &Candidate) -> Result<Self> {
+        let carried: Vec<PathBuf> = job.record.carried.iter().map(|it| it.path().into()).collect();
+        let surroundings = match job.record.is_portable {
+            true => stubs::stored(&job.root()),
+            false => listing::around(job, &carried),
+        };
+        Ok(Self {
+            files: identities::of_open_files(job, &carried)
+                .context("cannot read the inode numbers of its files")?,
+            surroundings: surroundings.context("cannot list the files that it leaves behind")?,
+        })
+    }
+
+    /// Reads and validates the sections of a checkpoint.
+    pub(in crate::relocate) fn read(reader: &Reader) -> Result<Self> {
+        let files: Vec<_> = reader.section(IDENTITIES_SECTION)?;
+        identities::check(&files).context("its list of open files is damaged")?;
+        let surroundings: Vec<_> = reader.section(STUBS_SECTION)?;
+        listing::check(&surroundings).context("its list of stubs is damaged")?;
+        Ok(Self { files, surroundings })
+    }
+
+    /// Applies it to a restored job that has all its files, and no process yet.
+    pub(in crate::relocate) fn install(&self, it: &Relocator, job: u32) -> Result<()> {
+        self.apply(it, job, it.cluster.job(job).is_some_and(|it| it.disk_node.is_some()))
+    }
+
+    fn apply(&self, it: &Relocator, job: u32, waits: bool) -> Result<()> {
+        let device = it.node.device.as_ref().context("the module is not loaded")?;
+        let known = it.cluster.job(job).zip(it.jobs.inits.get(job));
+        let (record, init) = known.context("the job has ended")?;
+        let root = File::open(format!("/proc/{}/root", init.pid))?;
+        let aliases =
+            rights::as_user(&record.account, || Ok(identities::aliases(&root, &self.files)))?;
+        device.set_aliases(job, &aliases).context("cannot set the job's inode numbers")?;
+        if self.surroundings.is_empty() {
+            return Ok(());
+        }
+        let trap = |entry: &File, kind, path: &Path| {
+            let added = device.add_trap(job, entry, kind, path);
+            added.with_context(|| format!("cannot make a stub of {}", path.display()))
+        };
+        stubs::create(&root, &self.surroundings, &trap).context("cannot create the job's stubs")?;
+        for (index, carried) in record.carried.iter().enumerate() {
+            let copy = Place::of(&it.node, &record, index).copy();
+            if carried.is_partial && copy.try_exists()? {
+                stubs::trap_in_copy(&copy, carried.path(), &trap)?;
+            }
+        }
+        device.set_stubs_wait(job, waits).context("cannot activate the job's stubs")
+    }
+}
