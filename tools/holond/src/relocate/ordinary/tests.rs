@@ -1,0 +1,150 @@
+//! Plans for made-up jobs in a temporary directory.
+
+use super::plan::{Plan, Planner};
+use super::selection::Selection;
+use super::usage::{words, Usage};
+use std::fs::{self, File, FileTimes};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The job starts in the future, so that only the files that [`Disk::read`] marks are recent.
+const STARTED: u64 = 1 << 32;
+
+struct Disk(tempfile::TempDir);
+
+impl Disk {
+    fn with(files: &[&str]) -> Self {
+        let disk = Self(tempfile::tempdir_in("/tmp").expect("a directory"));
+        for path in files.iter().map(|name| disk.path(name)) {
+            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+            fs::write(path, "x").expect("written");
+        }
+        disk
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn read(&self, name: &str) {
+        let times = FileTimes::new().set_accessed(UNIX_EPOCH + Duration::from_secs(STARTED));
+        File::open(self.path(name)).and_then(|file| file.set_times(times)).expect("set");
+    }
+
+    fn usage(&self, working: &str, open: &[&str], named: &[&str]) -> Usage {
+        Usage {
+            working: vec![self.path(working)],
+            open: open.iter().map(|name| (self.path(name), true)).collect(),
+            named: named.iter().map(|name| self.path(name)).collect(),
+            started: (STARTED.cast_signed(), 0),
+            ..Usage::default()
+        }
+    }
+
+    fn plan(&self, usage: &Usage, earlier: Option<Plan>) -> anyhow::Result<Plan> {
+        let (uid, home) = (nix::unistd::getuid().as_raw(), self.path("home"));
+        let (is_repeated, plan) = (earlier.is_some(), earlier.unwrap_or_default());
+        Planner { usage, uid, home, nfs: vec![self.path("nfs")], is_repeated, plan }.run()
+    }
+
+    fn taken<'a>(&self, plan: &Plan, names: &[&'a str]) -> Vec<&'a str> {
+        names.iter().copied().filter(|name| plan.takes(&self.path(name))).collect()
+    }
+}
+
+#[test]
+fn a_working_directory_is_taken_whole_and_another_only_in_part() {
+    let files = ["home/sim/a/b", "data/in", "data/other", "home/notes", "nfs/out"];
+    let disk = Disk::with(&files);
+    let plan = disk.plan(&disk.usage("home/sim", &["data/in", "nfs/out"], &[]), None).expect("ok");
+    assert_eq!(plan.directories, ["home/sim", "data"].map(|it| disk.path(it)));
+    assert_eq!(disk.taken(&plan, &files), files[..2]);
+    assert!(plan.takes(&disk.path("home/sim/created-later")));
+    assert_eq!(plan.partial(), [disk.path("data")]);
+}
+
+#[test]
+fn only_the_used_files_of_a_home_directory_are_taken() {
+    let used = ["home/out", "home/run.py", "home/inputs/1", "home/results/new"];
+    let files = [&used[..], &["home/results/old", "home/.ssh/key", "home/photos/1"]].concat();
+    let disk = Disk::with(&files);
+    ["home/results/new", "home/.ssh/key"].into_iter().for_each(|name| disk.read(name));
+    let named = ["home/run.py", "home/inputs", "home/-v", "home/.", "home/.."];
+    let plan = disk.plan(&disk.usage("home", &["home/out"], &named), None).expect("ok");
+    assert_eq!(plan.directories, [disk.path("home")]);
+    assert_eq!(disk.taken(&plan, &files), used);
+    assert_eq!(plan.partial(), ["home", "home/results"].map(|it| disk.path(it)));
+}
+
+#[test]
+fn a_directory_with_too_many_entries_is_taken_in_part() {
+    let disk = Disk::with(&["big/out", "big/old"]);
+    for index in 0..20_000 {
+        fs::hard_link(disk.path("big/old"), disk.path(&format!("big/{index}"))).expect("linked");
+    }
+    let plan = disk.plan(&disk.usage("big", &["big/out"], &[]), None).expect("ok");
+    assert_eq!(disk.taken(&plan, &["big/out", "big/old"]), ["big/out"]);
+}
+
+#[test]
+fn a_virtual_environment_is_taken_whole() {
+    let files = ["sim/a", "env/pyvenv.cfg", "env/lib/fast.so", "env/lib/late.py"];
+    let disk = Disk::with(&files);
+    let plan = disk.plan(&disk.usage("sim", &["env/lib/fast.so"], &[]), None).expect("ok");
+    assert_eq!(disk.taken(&plan, &files), files);
+}
+
+#[test]
+fn many_directories_are_merged() {
+    let files: Vec<String> = (0..40).map(|index| format!("conda/{index}/a.so")).collect();
+    let files: Vec<&str> = files.iter().map(String::as_str).chain(["sim/a"]).collect();
+    let disk = Disk::with(&files);
+    let plan = disk.plan(&disk.usage("sim", &files, &[]), None).expect("ok");
+    assert_eq!(plan.directories, ["sim", "conda"].map(|it| disk.path(it)));
+}
+
+#[test]
+fn only_an_open_file_adds_a_directory_to_an_earlier_plan() {
+    let disk = Disk::with(&["sim/a", "data/in"]);
+    let first = disk.plan(&disk.usage("sim", &[], &[]), None).ok();
+    let count = |usage| disk.plan(&usage, first.clone()).expect("ok").directories.len();
+    assert_eq!(count(disk.usage("sim", &[], &["data/in"])), 1);
+    assert_eq!(count(disk.usage("sim", &["data/in"], &[])), 2);
+}
+
+#[test]
+fn a_file_with_another_writer_stays_and_so_does_a_job_that_uses_it() {
+    let disk = Disk::with(&["sim/ours", "sim/theirs"]);
+    let usage = disk.usage("sim", &["sim/ours"], &[]);
+    let mut plan = disk.plan(&usage, None).expect("ok");
+    plan.leave([disk.path("sim/theirs")].into(), &usage).expect("not used");
+    assert_eq!(disk.taken(&plan, &["sim/ours", "sim/theirs"]), ["sim/ours"]);
+    assert_eq!(plan.partial(), [disk.path("sim")]);
+    assert!(plan.leave([disk.path("sim/ours")].into(), &usage).is_err());
+}
+
+#[test]
+fn a_job_that_writes_to_a_system_directory_is_refused() {
+    let disk = Disk::with(&["sim/a"]);
+    assert!(disk.plan(&disk.usage("sim", &["/dev/null"], &[]), None).is_ok());
+    assert!(disk.plan(&disk.usage("sim", &["/opt/app/log"], &[]), None).is_err());
+    assert!(disk.plan(&disk.usage("/var", &[], &[]), None).is_err());
+}
+
+#[test]
+fn a_mount_inside_a_tree_is_left_out() {
+    let disk = Disk::with(&["sim/a", "sim/mnt/b"]);
+    let mut selection = Selection::new([disk.path("sim/mnt")].into());
+    let top: &Path = &disk.path("sim");
+    assert!(selection.add_tree(top, &top.metadata().expect("there")));
+    let taken = ["sim/a", "sim/mnt", "sim/mnt/b"].map(|it| selection.contains(&disk.path(it)));
+    assert_eq!(taken, [true, false, false]);
+}
+
+#[test]
+fn paths_are_found_inside_arguments() {
+    let found: Vec<&[u8]> = words(b"sh\0-c\0./sim --in=a,b >>out\0my file\0").collect();
+    for word in ["./sim", "a", "b", "out", "my file"] {
+        assert!(found.contains(&word.as_bytes()), "{word}");
+    }
+}
