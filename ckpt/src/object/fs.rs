@@ -37,6 +37,9 @@ impl Inode {
 
 /// The directory of a job that has the copies of its old programs and libraries.
 pub const COPIES_DIR: &str = "/.replaced";
+/// A job that returns to its disk node sees that node's root directory. Its [`COPIES_DIR`] is
+/// therefore below this one, in a subdirectory that is named after the job's number.
+pub const RETURNED_COPIES_DIR: &str = "/var/cache/holon";
 /// What the kernel appends to the path of a deleted file.
 pub const DELETED_SUFFIX: &[u8] = b" (deleted)";
 
@@ -58,6 +61,17 @@ pub fn copy_path(path: &[u8], inode: Inode) -> Result<Vec<u8>, TryReserveError> 
     copy.extend(COPIES_DIR.bytes().chain(*b"/").chain(hex(inode.number)).chain(hex(inode.born_ns)));
     copy.extend_from_slice(path);
     Ok(copy)
+}
+
+/// Where a job that returns to its disk node finds the result of [`copy_path`].
+pub fn returned_copy_path(job: u32, copy: &[u8]) -> Result<Vec<u8>, TryReserveError> {
+    let places = (0..job.checked_ilog10().unwrap_or(0) + 1).rev();
+    let digits = places.map(|place| b'0' + (job / 10_u32.pow(place) % 10) as u8);
+    let mut path = Vec::new();
+    path.try_reserve_exact(RETURNED_COPIES_DIR.len() + 1 + digits.len() + copy.len())?;
+    path.extend(RETURNED_COPIES_DIR.bytes().chain(*b"/").chain(digits));
+    path.extend_from_slice(copy);
+    Ok(path)
 }
 
 /// Whether a new home may get a copy of a file with this owner and mode. These are the permissions

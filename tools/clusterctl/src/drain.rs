@@ -65,6 +65,10 @@ fn job_line(JobOutcome { job, user, fate }: &JobOutcome, is_prediction: bool) ->
     let tense = |past, future| if is_prediction { future } else { past };
     let wait = match fate {
         JobFate::Moved { displaced_from: Some(disk), .. } => format!("; it needs {disk} back"),
+        JobFate::Moved { may_wait_for: Some(disk), carries, .. } => {
+            let files = if carries.is_empty() { "its files".into() } else { carries.join(", ") };
+            format!("; it carries {files}, and waits for {disk} if it needs any other file")
+        }
         _ => String::new(),
     };
     let fate = match fate {

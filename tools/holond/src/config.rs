@@ -200,6 +200,12 @@ pub(crate) fn shutdown_drain(path: &Path) -> Duration {
     parse::shutdown_drain_of(&text.unwrap_or_default())
 }
 
+/// Whether a drain takes ordinary jobs along with their files, unless it is told otherwise.
+pub(crate) fn drain_carries() -> bool {
+    let text = fs::read(PATH).ok().and_then(|bytes| text::decode(&bytes).ok());
+    parse::drain_carries_of(&text.unwrap_or_default())
+}
+
 #[cfg(test)]
 #[path = "config_tests.rs"]
 mod tests;

@@ -230,3 +230,10 @@ fn the_time_for_a_shutdowns_drain_is_read_without_the_rest() {
     wrong(&text, "node1", "shutdown_drain_s is 1501");
     Config::parse(&text.replace("1501", "1500"), "node1").expect("good");
 }
+
+#[test]
+fn only_a_new_installation_carries_files_by_default() {
+    assert!(parse::drain_carries_of(include_str!("../pkg/nodes.toml.example")));
+    assert!(!parse::drain_carries_of(GOOD));
+    wrong(&GOOD.replace("timescale = 4", "drain_carries = 1"), "node1", "true or false");
+}

@@ -98,6 +98,12 @@ pub enum JobFate {
         /// If it is displaced there, the node that has its files.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         displaced_from: Option<String>,
+        /// If it is an ordinary job that has taken files along, the node that has all others.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        may_wait_for: Option<String>,
+        /// What it has taken from the drained node's disk besides temporary files, for display.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        carries: Vec<String>,
     },
     /// Its home is still the drained node.
     Stays {

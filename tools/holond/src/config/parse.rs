@@ -41,7 +41,8 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let place = place(&mut source, &mut holon);
     let job_addresses = job_addresses(&mut source, &mut holon);
     let network = network(&mut source, &mut holon);
-    // Only validate it here. The value is read again at shutdown.
+    // Only validate these here. They are read again at each drain or shutdown.
+    let _ = drain_carries(&mut source, &mut holon);
     let _ = shutdown_drain(&mut source, &mut holon);
     holon.finish(&mut source);
     let table = file.table(&mut source, "memory");
@@ -171,6 +172,18 @@ fn shutdown_drain(source: &mut Source<'_>, holon: &mut Table<'_>) -> Duration {
         return default;
     }
     Duration::from_secs(value)
+}
+
+/// Reads only this key, like [`shutdown_drain_of`].
+pub(super) fn drain_carries_of(text: &str) -> bool {
+    let text = text::straighten(text);
+    let (mut source, mut file) = Source::read(&text);
+    let mut holon = file.table(&mut source, "holon");
+    drain_carries(&mut source, &mut holon)
+}
+
+fn drain_carries(source: &mut Source<'_>, holon: &mut Table<'_>) -> bool {
+    holon.value(source, "drain_carries", "true or false").is_some_and(|it| it.value)
 }
 
 fn network(source: &mut Source<'_>, holon: &mut Table<'_>) -> Network {

@@ -65,6 +65,8 @@ pub(super) fn is_plain(spec: &RunSpec) -> bool {
 fn shared_job(jobs: &Jobs, uid: u32) -> Option<JobRecord> {
     let state = jobs.cluster.state();
     let logins = state.jobs.all().filter(|it| it.is_login && it.home == jobs.node.own());
+    // A job that a drain has brought here does not see this node's files.
+    let logins = logins.filter(|it| it.uses_home_disk() && it.moving_to.is_none());
     let live = logins.filter(|it| matches!(it.state, JobState::Running | JobState::Finishing));
     live.filter(|it| it.account.uid == uid).max_by_key(|it| &it.started).cloned()
 }
@@ -107,6 +109,8 @@ mod tests {
         for other in [record(1, 0), login(2, 1, JobState::Running), login(3, 0, JobState::Ended)] {
             jobs.cluster.state().jobs.merge(other);
         }
+        let visitor = JobRecord { disk_node: Some(1), ..login(5, 0, JobState::Finishing) };
+        jobs.cluster.state().jobs.merge(visitor);
         assert_eq!(shared_job(&jobs, 0), None);
         jobs.cluster.state().jobs.merge(login(4, 0, JobState::Finishing));
         assert_eq!([0, 1000].map(|uid| shared_job(&jobs, uid).map(|it| it.job)), [Some(4), None]);

@@ -179,13 +179,14 @@ pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRec
     let disk_node = if is_arriving { record.disk_node_at(init.home) } else { record.disk_node };
     let may_spread =
         record.addresses.is_empty() && record.checkpoints.every_ms.is_none() && disk_node.is_none();
+    let has_copies = if is_arriving { record.copies_files() } else { record.is_portable };
     let flags = [
         (JOB_PLACE, may_spread && !jobs.node.config.place.is_empty()),
         (JOB_BALANCE, may_spread && record.balance),
         (JOB_ARRIVING, is_arriving),
         (JOB_ADDRESS, !record.addresses.is_empty()),
-        (JOB_PORTABLE, record.is_portable),
-        (JOB_DISPLACED, disk_node.is_some()),
+        (JOB_PORTABLE, has_copies),
+        (JOB_DISPLACED, disk_node.is_some() && !has_copies),
     ];
     let flags = flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag);
     match device.job_add(job, init.home, init.pid, flags, record.account.uid) {

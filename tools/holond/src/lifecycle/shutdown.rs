@@ -126,10 +126,10 @@ pub(crate) fn serve(
     // Cordon first, so that nodes which shut down together do not move processes to each other.
     evacuate::close(&jobs.cluster, systemd::will_reboot);
     let end = Instant::now() + time;
-    let moves = !time.is_zero();
+    let (moves, carry) = (!time.is_zero(), config::drain_carries());
     // A slow move of a home must not take the time of the guests, nor that for ending the jobs.
-    let homes_moved = moves.then(|| in_background(jobs, move |jobs| move_homes(jobs, end)));
-    give_back(jobs, |record| !moves || record.uses_home_disk());
+    let homes_moved = moves.then(|| in_background(jobs, move |jobs| move_homes(jobs, carry, end)));
+    give_back(jobs, |record| !moves || record.uses_home_disk() && !carry);
     let given_back = homes_moved.map(|homes_moved| {
         // This must not wait for the guests. If they take too long, `run` terminates the jobs of
         // this home, which would then count as finished.
@@ -159,8 +159,8 @@ pub(crate) fn serve(
     Ok(())
 }
 
-fn move_homes(jobs: &Jobs, end: Instant) {
-    if let Err(error) = evacuate::move_homes(jobs, end) {
+fn move_homes(jobs: &Jobs, carry: bool, end: Instant) {
+    if let Err(error) = evacuate::move_homes(jobs, carry, end) {
         log::warn!("cannot move this node's jobs: {error}");
     }
 }

@@ -1,5 +1,6 @@
 //! Decides whether a job's home can move to a node, without disturbing the job.
 
+use super::ordinary::plan::{self, Plan};
 use super::requests::{Blocked, Cause, OfferHome};
 use super::{displace, software, system_files, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
@@ -32,6 +33,8 @@ pub(super) struct Candidate {
     pub(super) init: Arc<InitHandle>,
     pub(super) device: Arc<Device>,
     pub(super) nfs: Vec<NfsMount>,
+    /// What it takes along, if it is an ordinary job that leaves with its files.
+    pub(super) plan: Option<Plan>,
 }
 
 impl Candidate {
@@ -53,6 +56,14 @@ impl Candidate {
         Ok(pids.into_iter().filter(|pid| *pid != self.init.pid).flat_map(of_process).collect())
     }
 
+    /// Forgets the NFS mounts in which it has no file open, and returns whether there were any.
+    fn drop_unused_nfs(&mut self) -> Result<bool, Blocked> {
+        let used: Vec<_> = self.links()?.iter().flat_map(fs::read_link).collect();
+        let count = self.nfs.len();
+        self.nfs.retain(|it| used.iter().any(|path| path.starts_with(it.path())));
+        Ok(self.nfs.len() != count)
+    }
+
     /// Sends this node's modified pages of the job's NFS mounts to their servers. A store through a
     /// mapping leaves such pages behind without an open file. The module reports the errors of the
     /// files that are open; those of other files would not reach the job at home either.
@@ -67,23 +78,47 @@ impl Candidate {
     }
 }
 
-/// Makes all checks.
-pub(super) fn all(it: &Relocator, job: u32, to: u32, requester: u32) -> Result<Candidate, Blocked> {
-    let candidate = of_job(it, job)?;
+/// Makes all checks. An ordinary job is displaced unless it `takes_files`.
+pub(super) fn all(
+    it: &Relocator,
+    job: u32,
+    to: u32,
+    requester: u32,
+    takes_files: bool,
+) -> Result<Candidate, Blocked> {
+    let mut candidate = of_job(it, job, takes_files)?;
     of_processes(it, &candidate, requester)?;
-    of_target(it, &candidate, to)?;
+    match of_target(it, &candidate, to) {
+        // If the target lacks such a mount, a stub can take its place.
+        Err(_) if candidate.record.takes_files && candidate.drop_unused_nfs()? => {
+            of_target(it, &candidate, to)?;
+        }
+        result => result?,
+    }
     Ok(candidate)
 }
 
-fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Blocked> {
+/// Makes the checks that do not concern a target.
+pub(super) fn for_checkpoint(
+    it: &Relocator,
+    job: u32,
+    requester: u32,
+) -> Result<Candidate, Blocked> {
+    let candidate = of_job(it, job, true)?;
+    of_processes(it, &candidate, requester)?;
+    Ok(candidate)
+}
+
+fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
     let refuse = |why: &str| Blocked::new(Cause::Job, why);
     let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
     let record = it.cluster.job(job).filter(|r| r.home == it.node.own() && runs(r.state));
-    let Some((record, init)) = record.zip(it.jobs.inits.get(job)) else {
+    let Some((mut record, init)) = record.zip(it.jobs.inits.get(job)) else {
         return Err(refuse(&format!("it is not running on {}", it.node.name())));
     };
+    record.takes_files = takes_files && record.uses_home_disk();
     if !record.is_portable && !record.has_log {
-        return Err(refuse("it was not started with --detach, so it depends on its client"));
+        has_no_client(it, &record, &init).map_err(refuse)?;
     }
     if !record.is_portable && record.has_terminal {
         return Err(refuse("it has a terminal, which moves only with a portable job"));
@@ -97,15 +132,35 @@ fn of_job(it: &Relocator, job: u32) -> Result<Candidate, Blocked> {
     }
     let device = it.node.device.clone().ok_or_else(|| refuse(&it.node.module_problem))?;
     let nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
-    let mut candidate = Candidate { record, init, device, nfs };
+    let mut candidate = Candidate { record, init, device, nfs, plan: None };
     if candidate.record.uses_home_disk() {
-        // It sees all mounts of its home, but can open no further file while it is displaced.
-        let used: Vec<_> = candidate.links()?.iter().flat_map(fs::read_link).collect();
-        let is_used = |it: &NfsMount| used.iter().any(|path| path.starts_with(it.path()));
-        candidate.nfs.retain(|it| is_used(it) && !it.is_served_here());
+        candidate.nfs.retain(|it| !it.is_served_here());
     }
     has_no_own_mount(&candidate).map_err(|error| Blocked::new(Cause::Job, error))?;
+    if candidate.record.takes_files {
+        candidate.plan = Some(plan::make(it, &candidate, None)?);
+    } else if candidate.record.uses_home_disk() {
+        // It sees all mounts of its home, but can open no further file while it is displaced.
+        candidate.drop_unused_nfs()?;
+    }
     Ok(candidate)
+}
+
+/// Checks that a job without a log consists only of what its command or its logins have left
+/// behind. The module would refuse their streams too, but with a less helpful reason.
+fn has_no_client(it: &Relocator, job: &JobRecord, init: &InitHandle) -> Result<(), &'static str> {
+    let is_logged_in = || {
+        let rows = inventory::rows_of(&it.jobs, init.instance);
+        rows.iter().any(|row| row.parent == 0 && row.command.contains(" --supervise-login"))
+    };
+    match job.state {
+        state if job.is_login && (state == JobState::Running || is_logged_in()) => {
+            Err("its user is still logged in")
+        }
+        JobState::Running => Err("it was not started with --detach, so it depends on its client"),
+        _ if !job.takes_files => Err("it was not started with --detach, so it needs --carry"),
+        _ => Ok(()),
+    }
 }
 
 fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
@@ -199,13 +254,31 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
     };
     problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
-    if !record.is_portable {
+    if !record.copies_files() {
         it.ask_target(to, &OfferHome { record, nfs, files: Vec::new() }, &[])?;
         return displace::check(it, job, to);
     }
+    let is_ordinary = record.takes_files || record.is_carried_away();
+    if is_ordinary && !can_carry(it, to) {
+        let why = format!("{name} runs an older release, which cannot take the job's files");
+        return Err(Blocked::new(Cause::Target, why).fix(format!("upgrade Holon on {name}")));
+    }
     let files = system_files::required(it, job)?;
     it.ask_target(to, &OfferHome { record, nfs, files }, &[])?;
-    software::check(it, to)
+    if is_ordinary {
+        displace::check(it, job, to)?;
+    }
+    // A returning job gets the software that it would have had if it had stayed.
+    match job.record.is_portable_at(to) {
+        true => software::check(it, to),
+        false => Ok(()),
+    }
+}
+
+fn can_carry(it: &Relocator, slot: u32) -> bool {
+    const FIRST_VERSION: u32 = 9;
+    let info = it.cluster.state().targets().find(|(target, _)| *target == slot);
+    info.and_then(|(_, info)| info.version.parse().ok()).is_some_and(|it: u32| it >= FIRST_VERSION)
 }
 
 /// Opens the file behind a link in `/proc` with `O_PATH`, if it has a wanted path. The link is

@@ -12,6 +12,7 @@ mod copy;
 mod digest;
 pub(crate) mod displace;
 mod gather;
+mod ordinary;
 pub(crate) mod requests;
 pub(crate) mod settle;
 mod software;

@@ -63,8 +63,19 @@ request!(MoveHome => Result<JobMoved, Blocked>);
 /// Like [`MoveHome`], but replies before the files that the job leaves behind are saved. A node
 /// sends this and [`ConfirmHome`] only to itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LeaveHome(pub(crate) MoveHome);
+pub(crate) struct LeaveHome {
+    pub(crate) job: u32,
+    pub(crate) to: u32,
+    pub(crate) requester: u32,
+    /// Whether an ordinary job takes its files along, instead of being displaced.
+    pub(crate) takes_files: bool,
+}
 request!(LeaveHome => Result<JobMoved, Blocked>);
+
+/// Makes the checks of [`LeaveHome`]. The reply describes what an ordinary job would take along.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CheckLeave(pub(crate) LeaveHome);
+request!(CheckLeave => Result<Vec<String>, Blocked>);
 
 /// Waits for the end of a move for which [`LeaveHome`] has succeeded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -158,12 +169,16 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, MoveHome { job, to, requester }, _| {
         Ok(source::relocate(it, job, to, requester).map_err(|stays| stays.of(job)))
     });
-    handlers.add(relocator, |it, LeaveHome(MoveHome { job, to, requester }), _| {
-        Ok(source::leave(it, job, to, requester))
+    handlers.add(relocator, |it, LeaveHome { job, to, requester, takes_files }, _| {
+        Ok(source::leave(it, job, to, requester, takes_files))
+    });
+    handlers.add(relocator, |it, CheckLeave(LeaveHome { job, to, requester, takes_files }), _| {
+        let checked = check::all(it, job, to, requester, takes_files);
+        Ok(checked.map(|job| job.plan.map(|plan| plan.summary()).unwrap_or_default()))
     });
     handlers.add(relocator, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
     handlers.add(relocator, |it, CheckHome { job, to, requester }, _| {
-        Ok(check::all(it, job, to, requester).map(drop).map_err(|stays| stays.of(job)))
+        Ok(check::all(it, job, to, requester, false).map(drop).map_err(|stays| stays.of(job)))
     });
     handlers.add(relocator, |it, GetHomeProgress { job }, _| Ok(it.outgoing.progress(job)));
     handlers

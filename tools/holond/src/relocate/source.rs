@@ -116,7 +116,7 @@ pub(super) fn relocate(
     to: u32,
     requester: u32,
 ) -> Result<JobMoved, Blocked> {
-    let moved = leave(it, job, to, requester)?;
+    let moved = leave(it, job, to, requester, false)?;
     let began = Instant::now();
     confirm(it, job)?;
     Ok(JobMoved { total_us: moved.total_us.saturating_add(micros_since(began)), ..moved })
@@ -130,6 +130,7 @@ pub(super) fn leave(
     job: u32,
     to: u32,
     requester: u32,
+    takes_files: bool,
 ) -> Result<JobMoved, Blocked> {
     let began = Instant::now();
     let turn = it.outgoing.take_turn(job);
@@ -138,7 +139,7 @@ pub(super) fn leave(
     let mut attempts = 0;
     loop {
         turn.report(format!("checking {}", it.node.config.name(to)));
-        let candidate = check::all(it, job, to, requester)?;
+        let candidate = check::all(it, job, to, requester, takes_files)?;
         // A cancelled drain may have left this from an earlier move.
         it.outgoing.departed.lock().remove(&job);
         let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };

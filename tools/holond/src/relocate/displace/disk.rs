@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(super) const MOUNTS_DIR: &str = "mounts";
 /// Has the old versions of mapped files that were replaced while their job was displaced. Unlike
 /// the daemon's own directory, the job's processes can reach it.
-pub(super) const REPLACED_DIR: &str = "/var/cache/holon";
+pub(super) const REPLACED_DIR: &str = ckpt::object::fs::RETURNED_COPIES_DIR;
 
 /// Makes everything durable that a job which has `left` will need after a power failure.
 pub(in crate::relocate) fn persist(it: &Relocator, record: &JobRecord, left: Uptime) -> Result<()> {
@@ -78,6 +78,12 @@ fn check_mounts(list: &Path) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Restores the temporary files of a job's user after a boot. What the job has changed in its
+/// copies of them is written back afterwards.
+pub(in crate::relocate) fn require_disk(it: &Relocator, record: &JobRecord) -> Result<()> {
+    Store::of(it, &record.account).restore().map(drop)
 }
 
 /// This node's files, ready for the return of one job.

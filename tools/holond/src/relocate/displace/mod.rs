@@ -13,7 +13,7 @@ mod survey;
 mod temporary;
 mod transfer;
 
-pub(super) use disk::persist;
+pub(super) use disk::{persist, require_disk};
 pub(super) use periodic::State;
 pub(crate) use periodic::{save_temporary_files, tick, unsaved_temporary_files};
 pub(super) use survey::UsedFile;

@@ -57,9 +57,10 @@ struct WriteContent {
 }
 request!(WriteContent => ());
 
-/// Checks the files of a job that is not portable, without disturbing it.
+/// Checks the files that an ordinary job leaves on its disk node, without disturbing it.
 pub(in crate::relocate) fn check(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
-    let (record, (files, _)) = (job.record.clone(), survey::files(it, job)?);
+    let record = job.record.clone();
+    let files = if record.copies_files() { Vec::new() } else { survey::files(it, job)?.0 };
     let is_saved_for_root = |other: &JobRecord| {
         let may_leave = other.uses_home_disk() && other.has_log && !other.has_terminal;
         let disk = other.disk_node.or(may_leave.then_some(other.home));
@@ -230,8 +231,8 @@ fn is_overwritten(it: &Relocator, path: &Path, file: &UsedFile) -> Result<bool> 
 fn write(it: &Relocator, request: &WriteContent, bytes: &[u8]) -> Result<()> {
     let WriteContent { job, file, offset } = request;
     let place = match arriving(it, *job)? {
-        (_, true) => disk::place_of_replaced(*job, file)?,
-        (_, false) => placeholders::place(it, *job, file.path())?,
+        (record, true) if record.is_displaced() => disk::place_of_replaced(*job, file)?,
+        _ => placeholders::place(it, *job, file.path())?,
     };
     placeholders::check_space(&place, bytes.len() as u64)?;
     Ok(OpenOptions::new().write(true).open(place)?.write_all_at(bytes, *offset)?)

@@ -2,6 +2,7 @@
 //! During a shutdown, processes that do not move are killed, so it retries until the deadline.
 
 use super::attempts::Attempts;
+use super::homes::Ways;
 use super::observer::{Journal, Nobody, Observer};
 use super::plan::{self, Item};
 use super::run::Drain;
@@ -54,18 +55,21 @@ fn drain<'a>(cluster: &'a Arc<Cluster>, observer: &'a dyn Observer, end: Instant
     drain
 }
 
-/// Moves the homes of this node's portable jobs, and before a reboot also of those that would
-/// otherwise be lost. A move that has begun can take longer than `end`.
-pub(crate) fn move_homes(jobs: &Jobs, end: Instant) -> Result<(), ApiError> {
+/// Moves the homes of this node's portable jobs, and of the others if they may `carry` their files.
+/// Before a reboot, those that would otherwise be lost may also wait for this node.
+/// A move that has begun can take longer than `end`.
+pub(crate) fn move_homes(jobs: &Jobs, carry: bool, end: Instant) -> Result<(), ApiError> {
     let will_reboot = LazyCell::new(systemd::will_reboot);
-    let may_move = |it: &JobRecord| !it.uses_home_disk() || !it.runs_again() && *will_reboot;
+    let may_wait = |it: &JobRecord| it.uses_home_disk() && !it.runs_again() && *will_reboot;
+    let may_move = |it: &JobRecord| !it.uses_home_disk() || carry || may_wait(it);
+    let ways = |it: &JobRecord| Ways { carry, wait: may_wait(it) };
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     if !ours.iter().any(may_move) {
         return Ok(());
     }
     homes::wait_for_others(&jobs.cluster, end, &Journal)?;
     let drain = drain(&jobs.cluster, &Journal, end);
-    let mut homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), may_move);
+    let mut homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), ways);
     homes.retain(|home| may_move(&home.record));
     for home in &homes {
         if let Err(reason) = &home.target {

@@ -4,13 +4,15 @@ use super::observer::Observer;
 use super::plan::{self, Candidate};
 use crate::cluster::record::JobRecord;
 use crate::cluster::{load, Cluster};
+use crate::config;
 use crate::host::mounts;
 use crate::job::Jobs;
 use crate::relocate::requests::{
-    Blocked, Cause, CheckHome, ConfirmHome, LeaveHome, MoveHome, MOVE_TIME,
+    Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, MOVE_TIME,
 };
 use crate::relocate::CONCURRENT_MAX;
 use crate::rpc::CallError;
+use holon_api::request::DrainSpec;
 use holon_api::rows::{JobFate, JobOutcome, ProcessRow};
 use holon_api::ApiError;
 use parking_lot::Mutex;
@@ -23,12 +25,43 @@ pub(super) const LOOK_TIME: Duration = Duration::from_secs(1);
 /// Only root can drain a node or shut it down.
 const ROOT: u32 = 0;
 
+/// The ways in which a job that uses this node's disk may leave.
+#[derive(Clone, Copy)]
+pub(super) struct Ways {
+    /// With the files that it uses.
+    pub(super) carry: bool,
+    /// Without them, so that it waits at its next access.
+    pub(super) wait: bool,
+}
+
+impl Ways {
+    pub(super) fn of(spec: &DrainSpec) -> Self {
+        Self { carry: spec.carry.unwrap_or_else(config::drain_carries), wait: spec.allow_wait }
+    }
+
+    /// The moves to try, in order. Waiting is the last resort.
+    fn moves(self, record: &JobRecord, targets: &[u32]) -> Vec<LeaveHome> {
+        let is_ordinary = record.uses_home_disk();
+        let may_wait = self.wait && (record.has_log || !self.carry);
+        let ways = [(true, is_ordinary && self.carry), (false, !is_ordinary || may_wait)];
+        let job = record.job;
+        let to_each = |(takes_files, _)| {
+            targets.iter().map(move |&to| LeaveHome { job, to, requester: ROOT, takes_files })
+        };
+        ways.into_iter().filter(|(_, is_allowed)| *is_allowed).flat_map(to_each).collect()
+    }
+}
+
 /// A job whose home is this node, with the node that is to take it or the reason why none does.
 pub(super) struct Home {
     pub(super) record: JobRecord,
     pub(super) target: Result<u32, String>,
-    /// The nodes to try, in this order, if the target fails to take the job.
-    others: Vec<u32>,
+    /// The move to the target, and then those to try if it fails.
+    moves: Vec<LeaveHome>,
+    /// What an ordinary job takes along.
+    carries: Vec<String>,
+    /// Why an ordinary job has to leave without its files.
+    not_carried: Option<String>,
 }
 
 impl Home {
@@ -37,23 +70,30 @@ impl Home {
         outcome(
             &self.record,
             match &self.target {
-                Ok(slot) => self.moved(cluster, *slot, 0),
+                Ok(_) => self.moved(cluster, &self.moves[0], 0),
                 Err(reason) => JobFate::Stays { reason: reason.clone() },
             },
         )
     }
 
-    fn moved(&self, cluster: &Cluster, to: u32, freeze_us: u64) -> JobFate {
+    fn moved(&self, cluster: &Cluster, how: &LeaveHome, freeze_us: u64) -> JobFate {
         let name = |slot| cluster.node.config.name(slot);
-        let displaced_from = self.record.disk_node_at(to).map(name);
-        JobFate::Moved { to: name(to), freeze_us, displaced_from }
+        let disk_node = self.record.disk_node_at(how.to).map(name);
+        let (displaced_from, may_wait_for, carries) =
+            match how.takes_files || self.record.is_portable {
+                true => (None, disk_node, self.carries.clone()),
+                false => (disk_node, None, Vec::new()),
+            };
+        JobFate::Moved { to: name(how.to), freeze_us, displaced_from, may_wait_for, carries }
     }
 
     /// Its line in the plan.
     pub(super) fn line(&self, cluster: &Cluster) -> String {
-        let fate = match &self.target {
-            Ok(slot) => format!("-> {}", cluster.node.config.name(*slot)),
-            Err(reason) => format!("stays: {reason}"),
+        let name = |slot: &u32| cluster.node.config.name(*slot);
+        let fate = match (&self.target, &self.not_carried) {
+            (Ok(slot), None) => format!("-> {}", name(slot)),
+            (Ok(slot), Some(why)) => format!("-> {}, without its files: {why}", name(slot)),
+            (Err(reason), _) => format!("stays: {reason}"),
         };
         let JobRecord { job, account, command, .. } = &self.record;
         format!("     job {job} ({}) {}  {fate}", account.name, plan::short(command))
@@ -64,30 +104,34 @@ pub(super) fn outcome(record: &JobRecord, fate: JobFate) -> JobOutcome {
     JobOutcome { job: record.job, user: record.account.name.clone(), fate }
 }
 
-/// Chooses a new home for each job. `rows` are this node's processes. A job that uses this node's
-/// disk gets one only if it `may_wait` for that disk.
+/// Chooses a new home for each job. `rows` are this node's processes.
 pub(super) fn plan(
     jobs: &Jobs,
     rows: &[ProcessRow],
     candidates: &[Candidate],
-    may_wait: impl Fn(&JobRecord) -> bool,
+    ways: impl Fn(&JobRecord) -> Ways,
 ) -> Vec<Home> {
     let mut room: Vec<_> = candidates.iter().map(|it| (it.slot, it.info.clone(), 0)).collect();
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     let choose = |record: JobRecord| {
         let own = rows.iter().filter(|row| row.job == record.job);
         let bytes = own.map(|row| row.local_bytes + row.remote_bytes).sum();
-        let mut ranked = rank(room.clone(), bytes).into_iter();
-        let target = match record.uses_home_disk() && !may_wait(&record) {
-            true => {
-                Err("it uses this node's disk; with --allow-wait it moves and waits for it".into())
+        let ways = ways(&record);
+        let moves = ways.moves(&record, &rank(room.clone(), bytes));
+        let target = Err(String::from(match room.is_empty() {
+            _ if record.uses_home_disk() && !ways.carry && !ways.wait => {
+                "it uses this node's disk; with --allow-wait it moves and waits for it, and with \
+                 --carry it takes its files along"
             }
-            false => choose(jobs, &record, &mut ranked, room.is_empty()),
-        };
-        if let Some((_, info, coming)) = room.iter_mut().find(|it| Ok(it.0) == target) {
+            true => "no other node is up and uncordoned",
+            false => "no other node takes guests and has enough free memory",
+        }));
+        let mut home = Home { record, target, moves, carries: Vec::new(), not_carried: None };
+        choose(jobs, &mut home);
+        if let Some((_, info, coming)) = room.iter_mut().find(|it| Ok(it.0) == home.target) {
             (info.mem_free, *coming) = (info.mem_free.saturating_sub(bytes), *coming + 1);
         }
-        Home { record, target, others: ranked.collect() }
+        home
     };
     ours.into_iter().map(choose).collect()
 }
@@ -102,31 +146,35 @@ fn rank(mut room: Vec<(u32, load::NodeInfo, u32)>, bytes: u64) -> Vec<u32> {
     std::iter::from_fn(next).take(TARGETS_MAX).collect()
 }
 
-/// The first of the `ranked` nodes that passes the checks.
-fn choose(
-    jobs: &Jobs,
-    record: &JobRecord,
-    ranked: &mut impl Iterator<Item = u32>,
-    is_alone: bool,
-) -> Result<u32, String> {
-    let init = jobs.inits.get(record.job).filter(|_| !record.uses_home_disk());
+/// Drops the moves of a job until one passes the checks, and sets its target accordingly.
+fn choose(jobs: &Jobs, home: &mut Home) {
+    let init = jobs.inits.get(home.record.job).filter(|_| !home.record.uses_home_disk());
     let nfs = init.and_then(|init| mounts::nfs_of(init.pid).ok());
     if let Some(mount) = nfs.iter().flatten().find(|mount| mount.is_served_here()) {
-        return Err(format!("this node is the NFS server of its {}", mount.path().display()));
+        home.target = Err(format!("this node is the NFS server of its {}", mount.path().display()));
+        return;
     }
-    let mut why = String::from(match is_alone {
-        true => "no other node is up and uncordoned",
-        false => "no other node takes guests and has enough free memory",
-    });
-    for to in ranked {
-        let request = CheckHome { job: record.job, to, requester: ROOT };
-        match flatten(jobs.cluster.call(jobs.node.own(), &request, MOVE_TIME)) {
-            Ok(()) => return Ok(to),
-            Err(stays) if stays.cause == Cause::Target => why = stays.error.why,
-            Err(stays) => return Err(stays.error.why),
+    while let Some(first) = home.moves.first().cloned() {
+        let LeaveHome { to, takes_files, .. } = first;
+        let checked = flatten(jobs.cluster.call(jobs.node.own(), &CheckLeave(first), MOVE_TIME));
+        home.target = checked.as_ref().map(|_| to).map_err(|stays| stays.error.why.clone());
+        if takes_files {
+            home.not_carried = home.target.clone().err();
+        }
+        match checked {
+            Ok(carries) => {
+                home.carries = carries;
+                return;
+            }
+            Err(stays) => give_up_first(&mut home.moves, stays.cause),
         }
     }
-    Err(why)
+}
+
+/// Removes the first move, and those that would fail for the same cause.
+fn give_up_first(moves: &mut Vec<LeaveHome>, cause: Cause) {
+    let failed = moves.remove(0);
+    moves.retain(|it| cause == Cause::Target || it.takes_files != failed.takes_files);
 }
 
 fn flatten<T>(reply: Result<Result<T, Blocked>, CallError>) -> Result<T, Blocked> {
@@ -182,25 +230,24 @@ fn move_one(
     end: Instant,
     report: &dyn Fn(String) -> Result<(), ApiError>,
 ) -> Result<JobOutcome, ApiError> {
-    let Ok(first) = home.target else { return Ok(home.outcome(cluster)) };
+    if home.target.is_err() {
+        return Ok(home.outcome(cluster));
+    }
     let mut reason = String::from("the timeout expired before its turn");
-    let targets = std::iter::once(first).chain(home.others.iter().copied());
-    for to in targets.take_while(|_| Instant::now() <= end) {
-        report(format!("-> {}", cluster.node.config.name(to)))?;
-        let request = LeaveHome(MoveHome { job: home.record.job, to, requester: ROOT });
+    let mut moves = home.moves.clone();
+    while let Some(request) = moves.first().cloned().filter(|_| Instant::now() <= end) {
+        report(format!("-> {}", cluster.node.config.name(request.to)))?;
         match flatten(cluster.call(cluster.node.own(), &request, MOVE_TIME)) {
             Ok(moved) => {
                 let (ms, mib) = (moved.freeze_us / 1000, moved.copied_bytes.div_ceil(1 << 20));
                 report(format!("moved to {}: downtime {ms} ms, {mib} MiB of files", moved.to))?;
-                let fate = home.moved(cluster, to, moved.freeze_us);
+                let fate = home.moved(cluster, &request, moved.freeze_us);
                 return Ok(outcome(&home.record, fate));
             }
             Err(Blocked { cause, error }) => {
                 report(format!("did not move: {}", error.why))?;
                 reason = error.why;
-                if cause != Cause::Target {
-                    break;
-                }
+                give_up_first(&mut moves, cause);
             }
         }
     }
@@ -228,4 +275,26 @@ pub(super) fn wait_for_others(
         observer.pause(Duration::ZERO)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    #[test]
+    fn a_job_waits_only_if_it_cannot_take_its_files() {
+        let job = JobRecord { has_log: true, ..record(7, 0) };
+        let after = |wait, cause| {
+            let mut moves = Ways { carry: true, wait }.moves(&job, &[1, 2]);
+            give_up_first(&mut moves, cause);
+            moves.iter().map(|it| (it.to, it.takes_files)).collect::<Vec<_>>()
+        };
+        assert_eq!(after(true, Cause::Target), [(2, true), (1, false), (2, false)]);
+        assert_eq!(after(true, Cause::Job), [(1, false), (2, false)]);
+        assert_eq!(after(false, Cause::Job), []);
+        let neither = Ways { carry: false, wait: false };
+        assert!(neither.moves(&job, &[1]).is_empty());
+        assert_eq!(neither.moves(&JobRecord { is_portable: true, ..job }, &[1]).len(), 1);
+    }
 }

@@ -1,7 +1,7 @@
 //! The steps of an administrator's drain, and the prediction of its result.
 
 use super::attempts;
-use super::homes::{self, Home};
+use super::homes::{self, Home, Ways};
 use super::observer::{Nobody, Observer};
 use super::operation::Order;
 use super::plan::{self, Fate, Item};
@@ -63,7 +63,7 @@ pub(super) fn perform(
         observer.pause(RETRY_TIME.min(order.time_left()))?;
         drain.attempts.forgive();
         homes =
-            homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| order.spec.allow_wait);
+            homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| Ways::of(spec));
     }
     if spec.force {
         homes::wait_for_others(
@@ -161,7 +161,7 @@ fn make_plan(
     let has_homes = !jobs.cluster.state().jobs.alive_at(jobs.node.own()).is_empty();
     let homes = match has_homes {
         true => {
-            homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| order.spec.allow_wait)
+            homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| Ways::of(&order.spec))
         }
         false => Vec::new(),
     };
