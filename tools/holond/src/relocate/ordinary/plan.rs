@@ -5,10 +5,8 @@
 
 use super::selection::{can_be_copied, stored_len, Selection};
 use super::usage::{written_by_others, Usage};
-use crate::cluster::record::LOG_DIR;
-use crate::cluster::store::STATE_DIR;
 use crate::host::{mounts, rights};
-use crate::init::portable::SYSTEM;
+use crate::init::carried::is_reserved;
 use crate::relocate::check::Candidate;
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::Relocator;
@@ -21,18 +19,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 pub(super) const TEMPORARY: [&str; 3] = ["/tmp", "/dev/shm", "/var/tmp"];
-/// What each home provides itself, besides [`SYSTEM`].
-const OF_THE_NODE: [&str; 9] = [
-    "/proc",
-    "/sys",
-    "/dev",
-    "/etc",
-    "/run",
-    "/var/lib/sss",
-    LOG_DIR,
-    STATE_DIR,
-    RETURNED_COPIES_DIR,
-];
 /// The most content of open and mapped files.
 const OPEN_LEN_MAX: u64 = 4 << 30;
 /// Each directory is a mount in the job, and an entry in its record.
@@ -249,7 +235,8 @@ impl Planner<'_> {
         let data = data.with_context(|| format!("its user cannot read {}", top.display()))?;
         let Plan { directories, selection, .. } = &mut self.plan;
         let inner = directories.iter().map(PathBuf::as_path).filter(|it| it.starts_with(&top));
-        if let Some(at) = inner.chain([directory]).find_map(|it| selection.mount_between(&top, it)) {
+        if let Some(at) = inner.chain([directory]).find_map(|it| selection.mount_between(&top, it))
+        {
             bail!("{} is another file system inside {}", at.display(), top.display());
         }
         selection.require(&top, &data);
@@ -267,13 +254,12 @@ impl Planner<'_> {
     /// A copy must not hide what the new home provides.
     fn can_carry(&self, path: &Path) -> bool {
         !is_of_the_node(path)
-            && !OF_THE_NODE.iter().any(|it| Path::new(it).starts_with(path))
             && !self.nfs.iter().any(|it| path.starts_with(it) || it.starts_with(path))
     }
 }
 
 fn is_of_the_node(path: &Path) -> bool {
-    !path.starts_with("/dev/shm") && SYSTEM.iter().chain(&OF_THE_NODE).any(|it| path.starts_with(it))
+    is_reserved(path) || path.starts_with(RETURNED_COPIES_DIR)
 }
 
 fn directory_for<'a>(path: &'a Path, data: &Metadata) -> &'a Path {

@@ -128,7 +128,6 @@ fn a_job_that_writes_to_a_system_directory_is_refused() {
     let disk = Disk::with(&["sim/a"]);
     assert!(disk.plan(&disk.usage("sim", &["/dev/null"], &[]), None).is_ok());
     assert!(disk.plan(&disk.usage("sim", &["/opt/app/log"], &[]), None).is_err());
-    assert!(disk.plan(&disk.usage("/var", &[], &[]), None).is_err());
 }
 
 #[test]

@@ -7,9 +7,7 @@ use crate::cluster::{load, Cluster};
 use crate::config;
 use crate::host::mounts;
 use crate::job::Jobs;
-use crate::relocate::requests::{
-    Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, MOVE_TIME,
-};
+use crate::relocate::requests::{Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, MOVE_TIME};
 use crate::relocate::CONCURRENT_MAX;
 use crate::rpc::CallError;
 use holon_api::request::DrainSpec;

@@ -62,8 +62,7 @@ pub(super) fn perform(
         }
         observer.pause(RETRY_TIME.min(order.time_left()))?;
         drain.attempts.forgive();
-        homes =
-            homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| Ways::of(spec));
+        homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| Ways::of(spec));
     }
     if spec.force {
         homes::wait_for_others(
