@@ -66,7 +66,7 @@ pub fn copy_path(path: &[u8], inode: Inode) -> Result<Vec<u8>, TryReserveError> 
 /// Where a job that returns to its disk node finds the result of [`copy_path`].
 pub fn returned_copy_path(job: u32, copy: &[u8]) -> Result<Vec<u8>, TryReserveError> {
     let places = (0..job.checked_ilog10().unwrap_or(0) + 1).rev();
-    let digits = places.map(|place| b'0' + (job / 10_u32.pow(place) % 10) as u8);
+    let digits = places.map(|place| b'0' + (job / 10_u32.pow(place) % 10).to_le_bytes()[0]);
     let mut path = Vec::new();
     path.try_reserve_exact(RETURNED_COPIES_DIR.len() + 1 + digits.len() + copy.len())?;
     path.extend(RETURNED_COPIES_DIR.bytes().chain(*b"/").chain(digits));

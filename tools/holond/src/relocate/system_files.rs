@@ -12,7 +12,7 @@ use super::Relocator;
 use crate::init::portable::{CONFIGURATION, SYSTEM};
 use crate::rpc::request;
 use anyhow::{Context, Result};
-use ckpt::object::fs::{may_be_copied, COPIES_DIR, DELETED_SUFFIX};
+use ckpt::object::fs::{may_be_copied, COPIES_DIR, DELETED_SUFFIX, RETURNED_COPIES_DIR};
 use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Where a portable job has files that come from its home, besides [`SYSTEM`].
-const OTHER_DIRS: [&str; 4] = [COPIES_DIR, "/etc", "/run", "/var/lib"];
+const OTHER_DIRS: [&str; 5] = [COPIES_DIR, RETURNED_COPIES_DIR, "/etc", "/run", "/var/lib"];
 
 /// Asks the next home of a job where the job will find each of these files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,7 +59,8 @@ pub(super) fn is_replaced(path: &Path, file: &File) -> bool {
 /// Whether the new home can get a copy of a listed file. It has to have any other itself, unless
 /// that is part of the job's copy of `/etc`.
 pub(super) fn can_be_copied(file: &UsedFile) -> bool {
-    let is_software = SYSTEM.iter().chain(&[COPIES_DIR]).any(|top| file.path().starts_with(top));
+    let mut tops = SYSTEM.iter().chain(&[COPIES_DIR, RETURNED_COPIES_DIR]);
+    let is_software = tops.any(|top| file.path().starts_with(top));
     (is_software || is_deleted(file.path())) && file.may_be_copied()
 }
 
@@ -129,7 +130,10 @@ impl<'a> Provider<'a> {
             let files = new.iter().map(|(file, _)| file.clone()).collect();
             let replies = self.it.ask_target(self.to, &ProvideSoftware { job, files }, &[])?;
             for ((file, pinned), provided) in new.into_iter().zip(replies) {
-                let opened = if provided == Provided::Own { file.clone() } else { file.copy() };
+                let opened = match provided {
+                    Provided::Own => file.clone(),
+                    _ => file.copy_at(&self.job.record, self.to),
+                };
                 if provided == Provided::EmptyCopy {
                     displace::send_content(self.it, (job, self.to), &opened, pinned)?;
                 }
@@ -149,14 +153,13 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
         let provide = |file: &UsedFile| {
             provide(it, job, file).with_context(|| format!("cannot copy {}", file.path().display()))
         };
-        displace::arriving(it, job)
-            .and_then(|_| files.iter().map(provide).collect())
-            .map_err(refusal)
+        files.iter().map(provide).collect::<Result<_>>().map_err(refusal)
     });
 }
 
 fn provide(it: &Relocator, job: u32, file: &UsedFile) -> Result<Provided> {
-    let (copy, digest) = (file.copy(), file.digest().context("it has no content")?);
+    let copy = file.copy_at(&displace::arriving(it, job)?.0, it.node.own());
+    let digest = file.digest().context("it has no content")?;
     let place = displace::placeholders::place(it, job, copy.path())?;
     // The module prefers a copy, so one from an earlier request has to be brought up to date.
     if !place.exists() && it.digests.compare(Path::new("/"), &[digest]).is_ok() {

@@ -7,7 +7,7 @@
 
 use ckpt::object::{
     fd::FileKind,
-    fs::{copy_path, may_be_copied, Inode},
+    fs::{copy_path, may_be_copied, returned_copy_path, Inode, COPIES_DIR},
 };
 use kapi::{
     fd::file_ref::{FileRef, KIND_REGULAR},
@@ -49,7 +49,13 @@ pub(crate) fn open(
     if !job::is_arriving() {
         return open(name);
     }
-    match open(&copy_path(name, inode)?) {
+    let mut copy = copy_path(name, inode)?;
+    // A job that returns to its disk node sees that node's own root directory.
+    if job::is_portable_arriving() && matches!(open(COPIES_DIR.as_bytes()), Err(Errno::ENOENT)) {
+        let (job, _) = job::current_job().ok_or(Errno::ESRCH)?;
+        copy = returned_copy_path(job.0, &copy)?;
+    }
+    match open(&copy) {
         Err(Errno::ENOENT | Errno::ENAMETOOLONG) => open(name),
         copy => copy,
     }

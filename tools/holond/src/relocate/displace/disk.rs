@@ -127,13 +127,17 @@ impl Disk {
     }
 }
 
+pub(super) fn replaced_dir(job: u32) -> PathBuf {
+    Path::new(REPLACED_DIR).join(job.to_string())
+}
+
 /// Where the job's copy of a replaced file goes. The directories cannot be listed, so only a user
 /// who knows the content can find it.
 pub(super) fn place_of_replaced(job: u32, file: &UsedFile) -> Result<PathBuf> {
     let named = file.content.zip(file.path().file_name());
     let ((_, [high, low]), name) = named.context("the job has no copy of it")?;
     let Identity([number, _]) = file.identity;
-    let dir = PathBuf::from(format!("{REPLACED_DIR}/{job}/{number}-{high:016x}{low:016x}"));
+    let dir = replaced_dir(job).join(format!("{number}-{high:016x}{low:016x}"));
     DirBuilder::new().recursive(true).mode(0o711).create(&dir)?;
     Ok(dir.join(name))
 }

@@ -4,17 +4,19 @@
 //! They are on disk, so that the copies of mapped files can be evicted like the originals. All
 //! directories belong to root, so a user cannot redirect a path that the daemon writes to.
 
+use super::disk::replaced_dir;
 use super::survey::{is_software, UsedFile, ACL_ATTRIBUTE};
-use crate::cluster::record::log_path;
+use crate::cluster::record::{log_path, JobRecord};
 use crate::init::portable::below;
 use crate::relocate::check::open_regular;
 use crate::relocate::digest::Cache;
 use crate::relocate::Relocator;
 use anyhow::{ensure, Context, Result};
+use ckpt::object::fs::COPIES_DIR;
 use nix::sys::stat::{mknod, Mode, SFlag};
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{chown, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{chown, DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 /// The directory, in the daemon's own, that has these files for each job.
@@ -37,9 +39,16 @@ pub(crate) fn create_root(it: &Relocator, job: u32) -> Result<PathBuf> {
     Ok(root)
 }
 
-/// Where the daemon finds the file that a displaced job has under `path`.
+/// Where the daemon finds the file that a job has under `path`.
 pub(in crate::relocate) fn place(it: &Relocator, job: u32, path: &Path) -> Result<PathBuf> {
     ensure!(path.components().all(|part| part != Component::ParentDir), "invalid path");
+    let is_returning = |record: JobRecord| record.disk_node == Some(it.node.own());
+    if it.cluster.job(job).is_some_and(is_returning) {
+        ensure!(path.starts_with(replaced_dir(job)), "invalid path");
+        let copies = below(&replaced_dir(job), COPIES_DIR);
+        DirBuilder::new().recursive(true).mode(0o711).create(copies)?;
+        return Ok(path.into());
+    }
     Ok(if path == log_path(job) { path.into() } else { below(&root(it, job), path) })
 }
 

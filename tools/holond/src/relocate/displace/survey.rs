@@ -1,9 +1,10 @@
 //! Lists the files of its disk node that a job has open or mapped.
 
-use super::disk::REPLACED_DIR;
+use super::disk::{replaced_dir, REPLACED_DIR};
 use super::identity::Identity;
 use super::temporary;
-use crate::init::portable::SYSTEM;
+use crate::cluster::record::JobRecord;
+use crate::init::portable::{below, SYSTEM};
 use crate::relocate::check::{link_to, open_regular, pin, Candidate};
 use crate::relocate::digest::{path_of, FileDigest};
 use crate::relocate::requests::{Blocked, Cause};
@@ -83,6 +84,15 @@ impl UsedFile {
     /// The same file at the path where the module looks for a copy of it.
     pub(in crate::relocate) fn copy(&self) -> Self {
         Self { path: self.identity.copy_path(self.path()).as_os_str().into(), ..self.clone() }
+    }
+
+    /// Like [`Self::copy`], for a job whose home moves to the node in slot `to`.
+    pub(in crate::relocate) fn copy_at(&self, job: &JobRecord, to: u32) -> Self {
+        let mut copy = self.copy();
+        if job.disk_node == Some(to) {
+            copy.path = below(&replaced_dir(job.job), copy.path()).as_os_str().into();
+        }
+        copy
     }
 
     /// Whether the job can return to its copy if the file is gone. Writes to that would be lost.
