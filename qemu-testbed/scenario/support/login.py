@@ -57,17 +57,21 @@ def eventually(what, look):
     return found
 
 
+def allow_logins():
+    sh(
+        f"ssh-keygen -q -t ed25519 -N '' -f {KEY} && install -d -o user {WORK} ~user/.ssh"
+        f" && install -o user -m 600 {KEY}.pub ~user/.ssh/authorized_keys"
+        f" && usermod -p '*' -s {SHELL} user"
+    )
+
+
 @contextlib.contextmanager
 def account():
     """Lets the user log in with a new key."""
     assert SHELL in Path("/etc/shells").read_text().split(), f"{SHELL} is not in /etc/shells"
     password = shlex.quote(sh("getent shadow user").split(":")[1])
     try:
-        sh(
-            f"ssh-keygen -q -t ed25519 -N '' -f {KEY} && install -d -o user {WORK} ~user/.ssh"
-            f" && install -o user -m 600 {KEY}.pub ~user/.ssh/authorized_keys"
-            f" && usermod -p '*' -s {SHELL} user"
-        )
+        allow_logins()
         yield
     finally:
         sh(f"usermod -p {password} -s /bin/bash user; rm -rf {KEY} {KEY}.pub {WORK} ~user/.ssh")

@@ -240,6 +240,7 @@ fn nodes_toml(config: &Config) -> Result<String> {
     let mut toml =
         format!("[holon]\ntimescale = {timescale}\n{SETTINGS}\nencryption = \"{word}\"\n");
     if config.balance == Balance::All {
+        toml += "drain_carries = true\n";
         toml += &packaged_balance();
     }
     for n in 1..=config.nodes {

@@ -4,6 +4,7 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counting;
+use crate::support::scripts::{installed, play, script};
 
 /// node2 is drained of two guests and powered off. Both keep running, as does a bystander.
 pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
@@ -133,4 +134,35 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
         cluster.ended(1, job, SOON)?;
     }
     cluster.sh(1, "rm -r /tmp/of-root").map(drop)
+}
+
+/// Ordinary jobs leave with their files, keep writing, and return.
+pub(crate) fn carry(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "drain/carry.py round_trip")
+}
+
+/// A job whose original files have changed stays away, and overwrites nothing.
+pub(crate) fn conflict(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "drain/carry.py conflict")
+}
+
+/// A program under `nohup` outlives its node, and ends with the output and files of a plain run.
+pub(crate) fn nohup(cluster: &mut Cluster) -> Result<()> {
+    const DIGESTS: &str = "find . -type f ! -name ledger.py | sort | xargs sha256sum";
+    let ledger = installed(cluster, "checkpoint/ledger.py 40")?;
+    let plain = format!("cd $(mktemp -d) && {ledger} >nohup.out && {DIGESTS}");
+    let expected = cluster.sh(1, &as_user(&plain))?;
+    let job = cluster.sh(1, &script(cluster, "drain/carry.py leave_ledger")?)?;
+    cluster.kill(1)?;
+    cluster.sees_up(2, 2)?;
+    // The program does the second half of its work only after this signal.
+    let fetch = format!(
+        "clusterctl job kill {job} -s USR1 >&2 && clusterctl job wait {job} >&2 && \
+         clusterctl job fetch {job} /home/user/fetched >&2 && cd /home/user/fetched && {DIGESTS}; \
+         rm -r /home/user/fetched"
+    );
+    let found = cluster.sh(2, &as_user(&fetch))?;
+    ensure!(found == expected, "expected:\n{expected}\nfetched:\n{found}");
+    cluster.start(1)?;
+    cluster.sh(2, "clusterctl uncordon node1").map(drop)
 }

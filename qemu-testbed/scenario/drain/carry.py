@@ -1,0 +1,171 @@
+"""Drains node1 of ordinary jobs, which take their files along.
+
+Runs as root on node1. The arguments name the cases.
+"""
+
+import contextlib
+import json
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+from login import LIMIT, SSH, account, allow_logins, eventually, login_jobs, same, sh
+
+HOME = Path("/home/user")
+WORK = HOME / "carry-work"
+APPEND = f"perl {HOME}/carry-append.pl"
+
+
+def as_user(line, directory=HOME):
+    quoted = shlex.quote(f"cd {directory} && {line}")
+    return sh(f"setpriv --reuid user --regid user --init-groups --reset-env sh -c {quoted}")
+
+
+def show(job):
+    return json.loads(sh(f"clusterctl job show {job} -o json"))
+
+
+def rows(job):
+    return [row for row in json.loads(sh("clusterctl ps -o json"))["items"] if row["job"] == job]
+
+
+def log(job):
+    return sh(f"clusterctl job logs {job}").splitlines()
+
+
+def works(job):
+    before = len(log(job))
+    eventually(f"job {job} to write", lambda: len(log(job)) > before + 1)
+
+
+def start(name, directory):
+    job = int(as_user(f"clusterctl run -d -- {APPEND} {name}", directory))
+    eventually(f"job {job} to start", lambda: log(job))
+    return job
+
+
+def nohup(command):
+    """Starts a command in an interactive login, logs out, and returns the job."""
+    typed = f"cd {WORK}\nnohup {command} &\nuntil [ -s nohup.out ]; do sleep 1; done; exit\n"
+    ssh = [SSH[0], "-tt", *SSH[1:]]
+    subprocess.run(ssh, input=typed.encode(), capture_output=True, timeout=LIMIT, check=True)
+    (job,) = (row["job"] for row in login_jobs())
+    eventually("the logout", lambda: len(rows(job)) == 1)
+    return job
+
+
+def drain(jobs, options=""):
+    said = sh(f"clusterctl drain node1 {options} 2>&1; true")
+    print(said, file=sys.stderr)
+    assert "safe to power off: yes" in said
+    for job in jobs:
+        lines = [line for line in said.splitlines() if line.startswith(f"  job {job} ")]
+        assert any("waits for node1 if" in line for line in lines), f"job {job} is not named"
+
+
+def needs_the_disk(job):
+    sh(f"clusterctl job kill {job} -s USR2")
+    eventually(f"job {job} to wait", lambda: any(row.get("waits_for") for row in rows(job)))
+
+
+def finish(job):
+    sh(f"clusterctl job kill {job} -s USR1 && clusterctl job wait {job}")
+
+
+def check_files(output, *paths):
+    same(output, [str(number + 1) for number in range(len(output))])
+    for path in paths:
+        same(Path(path).read_text().splitlines(), output)
+
+
+@contextlib.contextmanager
+def files():
+    as_user(f"mkdir {WORK} && echo unused >carry-unused")
+    as_user(f"cp {Path(__file__).parent}/append.pl carry-append.pl")
+    try:
+        yield
+    finally:
+        sh(f"clusterctl uncordon node1; rm -rf {HOME}/carry-* /tmp/carry-*")
+
+
+@contextlib.contextmanager
+def upgraded(path):
+    sh(f"ln {path} {path}.old && cp {path} {path}.new && echo >>{path}.new && mv {path}.new {path}")
+    try:
+        yield
+    finally:
+        sh(f"mv {path}.old {path}")
+
+
+def round_trip():
+    """Two jobs in the home directory and a nohup program leave, keep writing, and return."""
+    with account(), files():
+        left = nohup(f"{APPEND} carry-left")
+        first, second = start("carry-first", HOME), start("carry-second", HOME)
+        jobs = [left, first, second]
+        assert "--carry" in sh("clusterctl drain node1 --no-carry --dry-run")
+        drain(jobs, "--dry-run")
+        drain(jobs)
+        original = (HOME / "carry-first.out").read_text()
+        works(first)
+        works(second)
+        same((HOME / "carry-first.out").read_text(), original)
+        needs_the_disk(second)
+        as_user("echo new >carry-meanwhile")
+        with upgraded("/usr/bin/perl"):
+            sh("clusterctl uncordon node1")
+            eventually("the returns", lambda: all(show(job)["home"] == "node1" for job in jobs))
+        works(second)
+        assert not any(show(job).get("portable") for job in jobs)
+        for pid in sh("pgrep -f '^perl .*carry-append'").split():
+            assert "NoNewPrivs:\t0" in Path(f"/proc/{pid}/status").read_text()
+        finish(left)
+        output = (WORK / "nohup.out").read_text().splitlines()
+        check_files(output, WORK / "carry-left.out", "/tmp/carry-left.out")
+        finish(second)
+        check_files(log(second), HOME / "carry-second.out", "/tmp/carry-second.out")
+
+        # A job can leave again, and its results arrive even if it ends while it is away.
+        drain([first], "--allow-wait")
+        works(first)
+        finish(first)
+        sh("clusterctl uncordon node1")
+        output, paths = log(first), [HOME / "carry-first.out", Path("/tmp/carry-first.out")]
+        eventually("its results", lambda: all(it.read_text().split() == output for it in paths))
+        check_files(output)
+        same(as_user("cat carry-meanwhile carry-unused"), "new\nunused")
+
+
+def conflict():
+    """A job cannot return, because its output has changed. Its waiting call fails."""
+    with files():
+        job = start("carry-stuck", WORK)
+        drain([job])
+        works(job)
+        needs_the_disk(job)
+        as_user("echo edited >carry-stuck.out", WORK)
+        sh("clusterctl uncordon node1")
+        eventually("the call to fail", lambda: show(job)["state"] == "ended")
+        *output, last = log(job)
+        same(last, "carry-unused: Object is remote")
+        events = sh(f"clusterctl events --job {job}")
+        assert "return-refused" in events and "file-unavailable" in events, events
+        same((WORK / "carry-stuck.out").read_text(), "edited\n")
+        as_user(f"clusterctl job fetch {job} carry-fetched")
+        check_files(output, HOME / "carry-fetched/carry-stuck.out")
+
+
+def leave_ledger():
+    """Leaves `ledger.py` behind under nohup, drains the node, and prints the job's number."""
+    as_user(f"mkdir {WORK} && cp /var/tmp/checkpoint/ledger.py {WORK}")
+    # The node's disk is discarded afterwards, so nothing is undone.
+    allow_logins()
+    job = nohup("python3 ledger.py 40 0.2 20")
+    drain([job])
+    print(job)
+
+
+if __name__ == "__main__":
+    for case in sys.argv[1:]:
+        globals()[case]()
