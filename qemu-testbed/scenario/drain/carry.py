@@ -149,7 +149,7 @@ def conflict():
         eventually("the call to fail", lambda: show(job)["state"] == "ended")
         *output, last = log(job)
         same(last, "carry-unused: Object is remote")
-        events = sh(f"clusterctl events --job {job}")
+        events = sh(f"clusterctl events | grep -w {job}")
         assert "return-refused" in events and "file-unavailable" in events, events
         same((WORK / "carry-stuck.out").read_text(), "edited\n")
         as_user(f"clusterctl job fetch {job} carry-fetched")

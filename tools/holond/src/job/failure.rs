@@ -94,7 +94,9 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
     // An abandoned move to this node may have left an init with the number of the new run.
     end::forget(jobs, job, record.restarts).map_err(|error| refuse(format!("{error:#}")))?;
     // Like any restarted job, it uses the disk of its new home.
-    record.disk_node = None;
+    if record.disk_node.take().is_some() {
+        (record.is_portable, record.carried) = (false, Vec::new());
+    }
     record.taken_over = Some(now_rfc3339());
     if !jobs.cluster.state().jobs.merge(record.clone()) {
         return Err(refuse("this node has a newer record".into()));

@@ -302,14 +302,3 @@ pub(super) fn open_regular(pinned: &fs::File) -> io::Result<fs::File> {
     }
     fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(link_to(pinned))
 }
-
-/// Makes the checks that do not concern a target.
-pub(super) fn for_checkpoint(
-    it: &Relocator,
-    job: u32,
-    requester: u32,
-) -> Result<Candidate, Blocked> {
-    let candidate = of_job(it, job)?;
-    of_processes(it, &candidate, requester)?;
-    Ok(candidate)
-}

@@ -69,7 +69,10 @@ pub(in crate::relocate) fn save(job: &Candidate, writer: &mut Writer) -> Result<
 
 impl Continuity {
     fn of(job: &Candidate) -> Result<Self> {
-        let carried: Vec<PathBuf> = job.record.carried.iter().map(|it| it.path().into()).collect();
+        let carried: Vec<PathBuf> = match &job.plan {
+            Some(plan) => plan.directories.clone(),
+            None => job.record.carried.iter().map(|it| it.path().into()).collect(),
+        };
         let surroundings = match job.record.is_portable {
             true => stubs::stored(&job.root()),
             false => listing::around(job, &carried),

@@ -1,4 +1,4 @@
-//! Returns displaced jobs to their disk nodes, and removes the files that none needs any more.
+//! Returns ordinary jobs to their disk nodes, and removes the files that none needs any more.
 
 use super::temporary::Store;
 use super::{disk, placeholders, temporary};
@@ -19,6 +19,10 @@ use std::time::{Duration, Instant};
 const PAUSE_MAX: Duration = Duration::from_secs(32);
 /// A node that has just booted refuses the first attempts, which is not worth an event.
 const REPORTED_FAILURE: u32 = 4;
+/// After this many failures, which take half a minute, a job's stubs stop waiting for the return.
+const PATIENT_FAILURES: u32 = 6;
+/// The longest pause for a job that keeps working, and that each attempt may freeze.
+const CARRIED_PAUSE_MAX: Duration = Duration::from_secs(256);
 const ROOT: u32 = 0;
 
 /// What a node remembers about displaced jobs between two ticks.
@@ -42,6 +46,7 @@ struct Return {
 /// Called once a second while the node has jobs or their records change. It may block.
 pub(crate) fn tick(it: &Arc<Relocator>) {
     start_returns(it);
+    limit_waits(it);
     let generation = it.cluster.state().jobs.generation();
     let last = it.displaced.swept.lock().replace(generation);
     if last.is_none() {
@@ -72,8 +77,21 @@ fn start_returns(it: &Arc<Relocator>) {
     }
 }
 
+/// Makes the calls that use a stub fail if no return is in sight, and otherwise wait.
+fn limit_waits(it: &Relocator) {
+    let Some(device) = &it.node.device else { return };
+    let ours = it.cluster.state().jobs.alive_at(it.node.own());
+    for record in ours.iter().filter(|it| it.is_carried_away()) {
+        let is_member = record.disk_node.is_some_and(|slot| it.node.config.node(slot).is_some());
+        let failures = it.displaced.returns.lock().get(&record.job).map_or(0, |it| it.failures);
+        // This fails only if the job has just left or ended.
+        let _ = device.set_stubs_wait(record.job, is_member && failures < PATIENT_FAILURES);
+    }
+}
+
 fn try_return(it: &Relocator, job: u32, to: u32) {
     let result = source::relocate(it, job, to, ROOT);
+    let is_carried = it.cluster.job(job).is_some_and(|record| record.is_carried_away());
     let mut returns = it.displaced.returns.lock();
     let (Some(last), Err(stays)) = (returns.remove(&job), result) else { return };
     let (name, reason, failures) = (it.node.config.name(to), stays.error.why, last.failures + 1);
@@ -90,7 +108,8 @@ fn try_return(it: &Relocator, job: u32, to: u32) {
             ..EventRow::default()
         });
     }
-    let pause = Duration::from_secs(2_u64.saturating_pow(last.failures)).min(PAUSE_MAX);
+    let longest = if is_carried { CARRIED_PAUSE_MAX } else { PAUSE_MAX };
+    let pause = Duration::from_secs(2_u64.saturating_pow(last.failures)).min(longest);
     let not_before = Some(Instant::now() + pause);
     returns.insert(job, Return { is_running: false, not_before, failures, reason });
 }

@@ -3,6 +3,7 @@
 use crate::cluster::record::log_path;
 use crate::host::cgroup;
 use crate::relocate::check::Candidate;
+use crate::relocate::continuity;
 use crate::relocate::system_files::is_deleted;
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,7 @@ impl Usage {
         let started: jiff::Timestamp = job.record.started.parse().context("its start time")?;
         let mut usage = Self {
             temporary: super::plan::TEMPORARY.map(PathBuf::from).into(),
+            searched: continuity::searched(job),
             started: (started.as_second(), started.subsec_nanosecond().into()),
             ..Self::default()
         };
