@@ -19,8 +19,10 @@ struct kpi_traps *kpi_traps_new(struct pid_namespace *ns);
 int kpi_traps_add(struct kpi_traps *set, int fd, enum kpi_trap_kind kind, const u8 *path);
 void kpi_traps_free(struct kpi_traps *set);
 void kpi_traps_flush(void);
+s64 kpi_caller_map(u64 len);
+void kpi_syscall_set_arguments(u64 first, u64 second);
 /* Returns whether the call is to be rewound. Otherwise it fails with EREMOTE. */
-bool kapi_syscall_trapped(u32 number, const u8 *path, size_t len);
+bool kapi_syscall_trapped(const struct kpi_syscall *call, const u8 *path, size_t len);
 
 /* --- fs/aliases.c --- */
 

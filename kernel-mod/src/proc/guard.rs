@@ -5,6 +5,7 @@
 pub(crate) mod aliases;
 mod caller;
 mod daemons;
+mod detour;
 pub(crate) mod displaced;
 pub(crate) mod files;
 mod futex;
@@ -57,8 +58,8 @@ impl Hook for Guard {
         }
     }
 
-    fn trapped(&self, current: &Current, number: u32, path: &[u8]) -> bool {
-        stubs::trapped(current, number, path)
+    fn trapped(&self, current: &Current, call: &syscall_guard::Syscall, path: &[u8]) -> bool {
+        stubs::trapped(current, call, path)
     }
 
     fn open_at_home(&self) -> Errno {

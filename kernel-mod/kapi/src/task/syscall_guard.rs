@@ -67,9 +67,9 @@ pub trait Hook: Sync {
     fn open_at_home(&self) -> Errno;
     /// It exceeds what a proxy socket can do. Returns whether it is to be made again at home.
     fn returns_for_socket(&self) -> bool;
-    /// The call with this number has failed at a [trap](crate::fs::traps). Returns whether it is
+    /// A call has failed at a [trap](crate::fs::traps). Returns whether it is
     /// to be rewound, as for [`Action::Restart`]. Otherwise its error is `EREMOTE`.
-    fn trapped(&self, current: &Current, number: u32, path: &[u8]) -> bool;
+    fn trapped(&self, current: &Current, call: &Syscall, path: &[u8]) -> bool;
 }
 
 static HOOK: Global<&'static dyn Hook> = Global::new();
@@ -181,6 +181,18 @@ impl Current {
         // SAFETY: a task in a system call has saved registers; the shim checks the index.
         let queued = Errno::check(unsafe { raw::kpi_syscall_replace_argument(index, value) });
         queued.map_or_else(|errno| Action::Return(Err(errno)), |_| Action::Run)
+    }
+
+    /// Replaces the first two arguments of a call that is about to be rewound.
+    pub fn set_arguments(&self, first: u64, second: u64) {
+        // SAFETY: a task in a system call has saved registers.
+        unsafe { raw::kpi_syscall_set_arguments(first, second) }
+    }
+
+    /// Adds private, writable memory to its address space, and returns the address.
+    pub fn map(&self, len: u64) -> Result<u64> {
+        // SAFETY: a task in a system call has an address space.
+        u64::try_from(unsafe { raw::kpi_caller_map(len) }).map_err(|_| Errno::ENOMEM)
     }
 
     /// Its IDs.
@@ -312,13 +324,17 @@ unsafe extern "C" fn kapi_syscall_deferred(data: *mut c_void, runs: bool) -> i64
 }
 
 /// # Safety
-/// `path` has `len` bytes, and the calling task is returning from that system call.
+/// `call` is valid, `path` has `len` bytes, and the calling task is returning from that system call.
 #[no_mangle]
-unsafe extern "C" fn kapi_syscall_trapped(number: u32, path: *const u8, len: usize) -> bool {
+unsafe extern "C" fn kapi_syscall_trapped(
+    call: *const Syscall,
+    path: *const u8,
+    len: usize,
+) -> bool {
     // SAFETY: by the function's contract.
-    let path = unsafe { core::slice::from_raw_parts(path, len) };
+    let (call, path) = unsafe { (&*call, core::slice::from_raw_parts(path, len)) };
     let hook = HOOK.get().filter(|_| !poisoned());
-    hook.is_some_and(|hook| hook.trapped(&Current(PhantomData), number, path))
+    hook.is_some_and(|hook| hook.trapped(&Current(PhantomData), call, path))
 }
 
 #[no_mangle]

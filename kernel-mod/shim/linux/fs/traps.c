@@ -12,6 +12,7 @@
 #include <linux/dcache.h>
 #include <linux/file.h>
 #include <linux/llist.h>
+#include <linux/mman.h>
 #include <linux/namei.h>
 #include <linux/pid_namespace.h>
 #include <linux/slab.h>
@@ -44,7 +45,7 @@ struct dentry_trap {
 struct trapped_call {
 	struct callback_head work;
 	enum kpi_trap_kind kind;
-	u32 number;
+	struct kpi_syscall made;
 	char shown[KPI_TRAP_PATH_LEN];
 };
 
@@ -80,7 +81,7 @@ static void trap_after_call(struct callback_head *work)
 
 	if (!(current->flags & PF_EXITING) && trap_explains(call->kind, regs->ax)) {
 		regs->ax = -EREMOTE;
-		if (kapi_syscall_trapped(call->number, call->shown, strlen(call->shown))) {
+		if (kapi_syscall_trapped(&call->made, call->shown, strlen(call->shown))) {
 			regs->ax = regs->orig_ax;
 			regs->ip -= SYSCALL_INSN_LEN;
 			regs->orig_ax = -1;
@@ -88,6 +89,17 @@ static void trap_after_call(struct callback_head *work)
 	}
 	kfree(call);
 	module_put(THIS_MODULE);
+}
+
+s64 kpi_caller_map(u64 len)
+{
+	return vm_mmap(NULL, 0, len, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, 0);
+}
+
+void kpi_syscall_set_arguments(u64 first, u64 second)
+{
+	current_pt_regs()->di = first;
+	current_pt_regs()->si = second;
 }
 
 static int trap_watch_call(const struct dentry_trap *trap, const struct qstr *entry)
@@ -104,7 +116,7 @@ static int trap_watch_call(const struct dentry_trap *trap, const struct qstr *en
 		return -ENOMEM;
 	init_task_work(&call->work, trap_after_call);
 	call->kind = trap->kind;
-	call->number = made.number;
+	call->made = made;
 	if (entry)
 		scnprintf(call->shown, sizeof(call->shown), "%s/%.*s",
 			  trap->shown[1] ? trap->shown : "", (int)entry->len, entry->name);

@@ -7,13 +7,13 @@ use holon_uapi::{continuity as uapi, relocate::WaitingCall};
 use kapi::{
     alloc::shared,
     fs::traps::{Kind, Traps},
-    task::syscall_guard::{self, Action, Current},
+    task::syscall_guard::{self, Action, Current, Syscall},
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId};
 use zerocopy::FromZeros;
 
-use super::{calling_program, displaced};
+use super::{calling_program, detour, displaced};
 use crate::{
     base::ioctl::{read_arg, OpenFile},
     job::{
@@ -27,18 +27,21 @@ use crate::{
 const REPORTED_FAILURES: u64 = 16;
 
 /// Returns whether a call that has failed at a trap waits, and is then made again.
-pub(super) fn trapped(current: &Current, number: u32, path: &[u8]) -> bool {
+pub(super) fn trapped(current: &Current, call: &Syscall, path: &[u8]) -> bool {
     let Some((process, home)) = calling_program() else { return false };
     let Ok(stubs) = of_job(process.job) else { return false };
-    // The child of a `vfork` cannot move before its exec, so it would prevent the return.
-    if stubs.waits.load(Relaxed) && !syscall_guard::is_vfork_child() {
+    let waits = stubs.waits.load(Relaxed);
+    if waits && !syscall_guard::is_vfork_child() {
         // Without memory for the wait, the call is made again at once.
-        if let Ok(call) = describe(process, number, path) {
+        if let Ok(call) = describe(process, call.number, path) {
             let _: Action = current.defer(move |_| {
                 displaced::wait(&call, || !stubs.waits.load(Relaxed));
                 Err(Errno::ERESTARTNOINTR)
             });
         }
+        return true;
+    }
+    if waits && detour::through_env(current, call).is_ok() {
         return true;
     }
     let earlier = stubs.failures.fetch_add(1, Relaxed);
