@@ -69,6 +69,13 @@ pub enum Request {
         /// The job.
         job: u32,
     },
+    /// Copy the directories that a job carries to the client's node.
+    JobFetch {
+        /// The job.
+        job: u32,
+        /// The absolute path of an empty or new directory, or `None` to discard the results.
+        to: Option<Arg>,
+    },
     /// Move a job's home.
     JobMove {
         /// The job.

@@ -9,6 +9,7 @@ use holon_api::id::JobRef;
 use holon_api::request::{Reply, Request};
 use holon_api::rows::{JobMoved, JobRow, List};
 use holon_api::{ApiError, Code};
+use std::path::{self, Path};
 use std::time::{Duration, Instant};
 
 /// How long `job wait` tries to reach a daemon that is restarting, and the pause in between.
@@ -36,6 +37,9 @@ pub(crate) fn run(args: &Args, command: &JobCommand) -> Result<u8, ApiError> {
             };
         }
         JobCommand::Exec(exec) => return crate::run::exec(args, exec),
+        JobCommand::Fetch { job, dir, discard } => {
+            fetch(args, number(args, job)?, dir.as_deref(), *discard)?;
+        }
         JobCommand::Move { job, to, dry_run } => {
             let request =
                 Request::JobMove { job: number(args, job)?, to: to.clone(), dry_run: *dry_run };
@@ -51,6 +55,16 @@ pub(crate) fn run(args: &Args, command: &JobCommand) -> Result<u8, ApiError> {
         }
     }
     Ok(0)
+}
+
+fn fetch(args: &Args, job: u32, dir: Option<&Path>, discard: bool) -> Result<(), ApiError> {
+    let absolute = || path::absolute(dir.unwrap_or(Path::new(&format!("job-{job}"))));
+    let to = (!discard).then(absolute).transpose().map_err(|error| {
+        ApiError::new(Code::Usage, "cannot find the working directory", error)
+            .fix("change to another directory, or give an absolute path")
+    })?;
+    let request = Request::JobFetch { job, to: to.map(|it| it.as_os_str().into()) };
+    done(args, client::ask_with_progress(args, &request)?)
 }
 
 fn list(args: &Args, all: bool, brief: bool) -> Result<List<JobRow>, ApiError> {

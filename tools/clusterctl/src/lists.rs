@@ -111,6 +111,30 @@ fn checkpoints(row: &JobRow) -> String {
     lines.into_iter().flatten().collect()
 }
 
+/// The lines of `job show` about one carried directory.
+fn carried(job: &JobRow, row: &holon_api::rows::CarriedRow) -> String {
+    let part = if row.partial { "files in " } else { "" };
+    let of = row.node.as_ref().map(|node| format!(" of {node}")).unwrap_or_default();
+    let place = match (&row.copy_on, &row.problem) {
+        (None, Some(note)) => format!("; {note}"),
+        (None, None) if job.state == "ended" => "; the results are there".into(),
+        (None, None) => String::new(),
+        (Some(node), _) if !["ended", "lost"].contains(&&*job.state) => {
+            format!("; it works in a copy on {node}")
+        }
+        (Some(node), problem) => {
+            let why = match (problem, &row.node) {
+                (Some(problem), _) => format!("not written back: {problem}"),
+                (None, Some(_)) => "they will be written back when both nodes are up".into(),
+                (None, None) => "no node has the original".into(),
+            };
+            let fetch = format!("`clusterctl job fetch {}` gets them", job.job);
+            format!("\n    the results are on {node}; {fetch}\n    {why}")
+        }
+    };
+    format!("  carries {part}{}{of}{place}\n", row.path)
+}
+
 /// One job with its processes.
 pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> String {
     let name = row.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
@@ -131,6 +155,7 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
         out += &format!("  displaced from {disk}; it returns when that is up and uncordoned\n");
     }
     out += &checkpoints(row);
+    out.extend(row.carried.iter().map(|it| carried(row, it)));
     let memory = row.resources.memory_bytes.map(|bytes| format!("{} of memory", size(bytes)));
     let cpus = row.resources.cpu_percent.map(|it| format!("{} CPUs", f64::from(it) / 100.0));
     let limits: Vec<String> = memory.into_iter().chain(cpus).collect();

@@ -68,6 +68,20 @@ pub enum JobCommand {
     /// In another user's job, the command does not get root's environment; use `env` to set
     /// variables.
     Exec(ExecArgs),
+    /// Get the results of a job that could not be written to their original directory
+    ///
+    /// This copies the directory that the job carries to DIR on this node. If the job carries
+    /// several, each appears below DIR with its full path. If the job has ended, the cluster then
+    /// gives up its own copy, and does not write it back. A running job is not affected.
+    Fetch {
+        /// The job's number or name
+        job: JobRef,
+        /// A new or empty directory [default: job-NUMBER]
+        dir: Option<PathBuf>,
+        /// Delete the results instead
+        #[arg(long, conflicts_with = "dir")]
+        discard: bool,
+    },
     /// Move the home of a portable or displaced job, with its processes, temporary files and log
     Move {
         /// The job's number or name

@@ -18,7 +18,7 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 /// The last reply about a job that has ended and will not be restarted.
 fn end_of(record: &JobRecord) -> Option<Reply> {
     let (status, note) = match record.state {
-        JobState::Ended => (record.status.unwrap_or(EXIT_NODE_LOST), None),
+        JobState::Ended => (record.status.unwrap_or(EXIT_NODE_LOST), kept_results(record)),
         JobState::Lost if record.checkpoints.last.is_some() => {
             let note = format!(
                 "it was lost; `clusterctl restore {}` tries its last checkpoint",
@@ -32,6 +32,21 @@ fn end_of(record: &JobRecord) -> Option<Reply> {
         }
     };
     Some(Reply::Exited { status, note, again: false })
+}
+
+/// Tells the user if a job's results are not in their original directories.
+fn kept_results(record: &JobRecord) -> Option<String> {
+    let kept = record.carried.iter().find(|it| it.copy_on.is_some())?;
+    let why = match (&kept.problem, kept.node) {
+        (Some(problem), _) => problem,
+        (None, Some(_)) => "that will be done when its node is up",
+        (None, None) => "no node has the original",
+    };
+    Some(format!(
+        "its results were not written to {} ({why}); `clusterctl job fetch {}` gets them",
+        kept.path().display(),
+        record.job
+    ))
 }
 
 /// The present record of the same job. Its number may have been reused.

@@ -57,6 +57,9 @@ pub(crate) fn filtered(
         let others = list.items.iter_mut().filter(|row| row.waits_for.is_some() && !own(row.job));
         others.flat_map(|row| &mut row.waits_for).for_each(|wait| wait.path = None);
     }
+    if let (Reply::Jobs(list), false) = (&mut reply, caller.is_root()) {
+        list.items.iter_mut().filter(|row| !own(row.job)).for_each(|row| row.carried.clear());
+    }
     if let (Reply::Events(list), false) = (&mut reply, caller.is_root()) {
         let named = list.items.iter_mut().filter(|event| event.object.is_some());
         named.filter(|event| !event.job.is_some_and(own)).for_each(|event| event.object = None);

@@ -3,6 +3,7 @@
 mod balance;
 mod drain;
 pub(crate) mod events;
+mod fetch;
 mod follow;
 pub(crate) mod hidepid;
 mod jobs;

@@ -129,6 +129,7 @@ fn answer(
             logs(api, connection, caller, job, (tail, follow))?
         }
         Request::JobWait { job } => wait(api, connection, caller, job)?,
+        Request::JobFetch { job, to } => super::fetch::serve(api, connection, caller, job, to)?,
         Request::JobMove { job, to, dry_run } => {
             jobs::move_home(api, connection, caller, job, (&to, dry_run))?
         }
@@ -175,6 +176,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::DrainCancel { .. }
             | Request::Cordon { .. }
             | Request::Undrain { .. }
+            | Request::JobFetch { .. }
             | Request::JobLogs { .. }
             | Request::JobMove { .. }
             | Request::Shutdown { .. }

@@ -5,7 +5,7 @@ use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
 use crate::job::{end, logout, logs, mirror, oom};
-use crate::relocate::{displace, settle};
+use crate::relocate::{carry, displace, settle};
 use crate::sched::{balance::Balance, placement};
 use crate::swap::monitor;
 use std::sync::mpsc::{channel, Receiver, TryRecvError};
@@ -92,6 +92,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut balancer, mut mirrorer) = (Exclusive::default(), Exclusive::default());
     let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
     let (mut sessions, mut poller) = (Exclusive::default(), Exclusive::default());
+    let mut carrier = Exclusive::default();
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -111,6 +112,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
                 finisher.run(&daemon.jobs, end::finish_jobs);
                 settler.run(&daemon.relocator, settle::tick);
                 returner.run(&daemon.relocator, displace::tick);
+                carrier.run(&daemon.relocator, carry::tick);
             }
             end::end_leftovers(&daemon.jobs);
         }

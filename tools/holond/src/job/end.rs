@@ -115,7 +115,10 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         // A node that does not reply is asked again at the next tick.
         !may_run_elsewhere(jobs, job)
     };
-    if init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty)) {
+    if init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty))
+// `job wait` must not return before the results are in place.
+&& jobs.deliver_results.get().is_none_or(|deliver| deliver(job))
+    {
         over(jobs, job, JobState::Ended, None);
     }
 }

@@ -59,6 +59,9 @@ pub(crate) struct Jobs {
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
     pub(crate) memory_victims: lost_memory::Victims,
+    /// Writes back the carried directories of a job whose processes have exited. It returns false
+    /// if another thread is busy with them.
+    pub(crate) deliver_results: std::sync::OnceLock<Box<dyn Fn(u32) -> bool + Send + Sync>>,
     login_turns: login::Turns,
     mirror: mirror::Mirror,
     address_holds: address_recovery::Holds,
@@ -80,6 +83,7 @@ impl Jobs {
             restartables: Restartables::default(),
             commands: Commands::default(),
             memory_victims: lost_memory::Victims::default(),
+            deliver_results: Default::default(),
             login_turns: login::Turns::default(),
             mirror: mirror::Mirror::default(),
             address_holds: address_recovery::Holds::default(),

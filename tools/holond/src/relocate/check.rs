@@ -259,7 +259,7 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
         return displace::check(it, job, to);
     }
     let is_ordinary = record.takes_files || record.is_carried_away();
-    if is_ordinary && !can_carry(it, to) {
+    if (is_ordinary || !record.carried.is_empty()) && !can_carry(it, to) {
         let why = format!("{name} runs an older release, which cannot take the job's files");
         return Err(Blocked::new(Cause::Target, why).fix(format!("upgrade Holon on {name}")));
     }

@@ -5,6 +5,7 @@
 //! home's module alone knows whether that migration has committed, and [`settle`] acts on its
 //! answer, even after a restart of either daemon.
 
+pub(crate) mod carry;
 mod check;
 pub(crate) mod checkpoint;
 mod continuity;
@@ -41,6 +42,7 @@ pub(crate) struct Relocator {
     incoming: target::Incoming,
     /// The arriving jobs whose client is going to attach here.
     expected_clients: Mutex<HashSet<u32>>,
+    carried: carry::State,
     digests: digest::Cache,
     software: software::Checked,
     displaced: displace::State,
@@ -56,12 +58,14 @@ impl Relocator {
             outgoing: Default::default(),
             incoming: Default::default(),
             expected_clients: Default::default(),
+            carried: Default::default(),
             digests: Default::default(),
             software: Default::default(),
             displaced: Default::default(),
         });
         requests::register(&relocator);
         continuity::register(&relocator);
+        carry::register(&relocator);
         displace::register(&relocator);
         system_files::register(&relocator);
         relocator

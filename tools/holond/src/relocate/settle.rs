@@ -4,6 +4,7 @@
 //! daemon does not answer, the record keeps saying that the home is moving, and [`tick`] asks
 //! again. That also completes a move whose coordinator has died.
 
+use super::carry::moving;
 use super::displace::Uptime;
 use super::requests::BecomeHome;
 use super::{displace, target, Relocator};
@@ -75,12 +76,21 @@ pub(super) fn now(it: &Relocator, job: u32, freeze_us: u64) -> Settled {
     }
 }
 
+/// Takes the announcement of a move out of a record.
+pub(super) fn cancel(record: &mut JobRecord) {
+    (record.moving_to, record.takes_files) = (None, false);
+    if !record.is_portable {
+        record.carried.clear();
+    }
+}
+
 fn stay(it: &Relocator, record: &JobRecord) {
     let (job, init) = (record.job, it.jobs.inits.get(record.job));
     it.jobs.sessions.resume_input(job);
+    moving::resume_originals(it, record);
     let mut exit = None;
     it.cluster.change_job(job, |record| {
-        record.moving_to = None;
+        cancel(record);
         let init = init.filter(|_| record.state == JobState::Running);
         exit = init.and_then(|init| inits::noted_exit(init.instance, record.main_pid));
     });
@@ -105,6 +115,7 @@ fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Set
             return Settled::Undecided;
         }
     }
+    moving::sync_originals(it, record);
     match it.cluster.call(to, &BecomeHome(record.clone()), ACTION_TIME) {
         Ok(Some(next)) => {
             merge::take(&it.cluster, vec![next]);

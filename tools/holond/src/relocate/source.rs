@@ -1,11 +1,12 @@
 //! Coordinates the move of a job's home, on the old home.
 
+use super::carry::moving;
 use super::check::{self, Candidate, PATIENCE, PAUSE};
 use super::copy::send::Sender;
 use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
-use super::{displace, gather, terminal, Relocator};
+use super::{continuity, displace, gather, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
 use crate::job::inits;
@@ -133,8 +134,11 @@ pub(super) fn leave(
     takes_files: bool,
 ) -> Result<JobMoved, Blocked> {
     let began = Instant::now();
-    let turn = it.outgoing.take_turn(job);
-    let turn = turn.ok_or_else(|| Blocked::new(Cause::Job, "its home is already moving"))?;
+    if it.cluster.job(job).is_some_and(|record| record.moving_to.is_some()) {
+        return Err(Blocked::new(Cause::Job, "its home is already moving"));
+    }
+    // A checkpoint may have the turn.
+    let turn = it.outgoing.wait_for_turn(job);
     turn.wait_for_admission();
     let mut attempts = 0;
     loop {
@@ -218,27 +222,30 @@ impl Attempt<'_> {
         gather::run(it, job, &record, requester)?;
         turn.report(format!("creating its namespaces on {name}"));
         it.ask_target(to, &PrepareHome { record: record.clone(), nfs: job.nfs.clone() }, &[])?;
+        let report =
+            |len: u64| turn.report(format!("copying its files to {name}: {} MiB", len >> 20));
         let send = |ops, blob: &[u8], copied: u64| {
-            turn.report(format!("copying its files to {name}: {} MiB", copied >> 20));
+            report(copied);
             it.ask_target(to, &CopyFiles { job: number, ops }, blob)
         };
         let mut software = Provider::new(it, job, to);
-        let mut sender;
-        if record.is_portable {
-            sender = Sender::new(&job.root(), number, &send)?;
+        let mut sender = Sender::for_move(&job.root(), &record, to, &send)?;
+        if record.copies_files() {
             sender.send_ahead(software.provide()?)?;
         } else {
-            sender = Sender::of_log(&job.root(), number, &send);
             sender.send_log()?;
             displace::provide_files(it, job, to)?;
         }
+        let mut carried = moving::Departure::begin(it, job, (&record, to), &report)?;
         // This keeps most of the writing out of the downtime.
         job.write_back();
         let end = Instant::now() + it.node.time(PATIENCE);
         loop {
             let head = self.root_process()?;
-            match self.migrate(head, &record, &mut sender, &mut software)? {
-                Ok(moved) => return Ok((moved.freeze_us, sender.copied_bytes())),
+            match self.migrate(head, &record, &mut sender, &mut carried, &mut software)? {
+                Ok(moved) => {
+                    return Ok((moved.freeze_us, sender.copied_bytes() + carried.copied_bytes()))
+                }
                 Err(why)
                     if check::may_pass(&why) && !sender.is_finished() && Instant::now() < end =>
                 {
@@ -258,7 +265,7 @@ impl Attempt<'_> {
         let record = self.record_move();
         if record.is_err() {
             // The job may have been fenced meanwhile, and is restarted only without this mark.
-            it.cluster.change_job(before.job, |record| record.moving_to = None);
+            it.cluster.change_job(before.job, settle::cancel);
         }
         it.jobs.unaccepted().remove(&before.job);
         let record = record?;
@@ -273,7 +280,12 @@ impl Attempt<'_> {
     fn record_move(&self) -> Result<JobRecord, Blocked> {
         let (cluster, before) = (&self.it.cluster, &self.job.record);
         let is_same = |it: &JobRecord| (it.restarts, it.state) == (before.restarts, before.state);
-        let mark = |record: &mut JobRecord| record.moving_to = is_same(record).then_some(self.to);
+        let mark = |record: &mut JobRecord| {
+            if is_same(record) {
+                (record.moving_to, record.takes_files) = (Some(self.to), before.takes_files);
+                record.carried = moving::directories(self.job);
+            }
+        };
         let record = cluster.change_job(before.job, mark).filter(is_same).ok_or_else(changed)?;
         store::commit(cluster).map_err(|error| {
             Blocked::new(Cause::Job, format!("cannot write the job table: {error}"))
@@ -302,6 +314,7 @@ impl Attempt<'_> {
         head: ProcessId,
         record: &JobRecord,
         sender: &mut Sender<'_>,
+        carried: &mut moving::Departure<'_>,
         software: &mut Provider<'_>,
     ) -> Result<Result<Moved, Refusal>, Blocked> {
         let Self { it, job, to, requester, .. } = *self;
@@ -323,7 +336,9 @@ impl Attempt<'_> {
                         return copied
                             .and(result.map_err(|error| Blocked { cause: Cause::Job, error }));
                     }
-                    News::Frozen => copied = self.finish_copy(head, record, sender, software),
+                    News::Frozen => {
+                        copied = self.finish_copy(head, record, sender, carried, software)
+                    }
                 }
                 // If either fails, the migration has already ended, and reports why.
                 let _ = match copied {
@@ -341,6 +356,7 @@ impl Attempt<'_> {
         head: ProcessId,
         record: &JobRecord,
         sender: &mut Sender<'_>,
+        carried: &mut moving::Departure<'_>,
         software: &mut Provider<'_>,
     ) -> Result<(), Blocked> {
         // The new home expects the command that the record names, and nothing may be left behind.
@@ -352,8 +368,10 @@ impl Attempt<'_> {
         }
         terminal::send(self.it, record.job, self.to)?;
         self.job.write_back();
-        if record.is_portable {
-            return sender.finish(software.provide()?);
+        if record.copies_files() {
+            carried.finish()?;
+            sender.finish(software.provide()?)?;
+            return continuity::send(self.it, self.job, self.to);
         }
         sender.send_log()?;
         displace::provide_files(self.it, self.job, self.to)?.then_some(()).ok_or_else(changed)

@@ -67,9 +67,11 @@ pub(super) fn can_be_copied(file: &UsedFile) -> bool {
 /// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
 pub(super) fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
     let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
+    let carried = super::carry::moving::directories(job);
+    let is_carried = |path: &Path| carried.iter().any(|it| path.starts_with(it.path()));
     let is_system = |path: &Path| {
         let mut tops = SYSTEM.iter().chain(&OTHER_DIRS);
-        (is_deleted(path) || tops.any(|top| path.starts_with(top)))
+        (is_deleted(path) || tops.any(|top| path.starts_with(top)) && !is_carried(path))
             && !nfs.iter().any(|top| path.starts_with(top))
     };
     // Several versions of a deleted file can have the same path.

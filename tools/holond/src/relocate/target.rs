@@ -1,6 +1,7 @@
 //! The part of a job's new home in a move.
 
-use super::copy::receive::Receiver;
+use super::carry::moving;
+use super::copy::receive::{Allocate, Receiver};
 use super::copy::Op;
 use super::displace::placeholders::create_root;
 use super::requests::OfferHome;
@@ -11,8 +12,10 @@ use crate::cluster::{merge, store};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::systemd;
 use crate::host::time::now_rfc3339;
+use crate::init::carried::CarriedMount;
 use crate::init::portable::below;
 use crate::init::proto::{Arrival, Displaced, InitReply, InitRequest, Portable, View};
+use crate::job::init_handle::InitHandle;
 use crate::job::namespaces::{self, awaits_arrival};
 use crate::job::{address, adopt, end, failure, stdio};
 use crate::rpc::ACTION_TIME;
@@ -54,7 +57,7 @@ pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
 }
 
 /// This node's mounts of the same NFS directories, with its own addresses and options.
-fn own_mounts(wanted: &[NfsMount]) -> Result<Vec<NfsMount>> {
+pub(super) fn own_mounts(wanted: &[NfsMount]) -> Result<Vec<NfsMount>> {
     // Looking at a directory lets an automounter mount it.
     wanted.iter().for_each(|it| drop(std::fs::metadata(it.path().join("."))));
     let ours = mounts::nfs_of("self")?;
@@ -83,8 +86,18 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     stdio::log(job, &record.account, false)?;
     let init = namespaces::create_for_arrival(&it.jobs, &record, view(it, &record, nfs)?)?;
     terminal::create(it, &record, &init)?;
-    let (root, time) = (format!("/proc/{}/root", init.pid), it.node.time(ACTION_TIME));
-    let allocate = move |file: &File, offset, len| {
+    let root = format!("/proc/{}/root", init.pid);
+    let create =
+        if record.is_portable_at(it.node.own()) { Receiver::new } else { Receiver::of_log };
+    let receiver = create(Path::new(&root), &log_path(job), allocator(it, init))?;
+    it.incoming.receivers.lock().insert(job, Arc::new(Mutex::new(receiver)));
+    Ok(())
+}
+
+/// Has a job's init allocate the pages of its files in memory.
+pub(super) fn allocator(it: &Relocator, init: Arc<InitHandle>) -> Allocate {
+    let time = it.node.time(ACTION_TIME);
+    Box::new(move |file: &File, offset, len| {
         let reply = init.call(&InitRequest::Allocate { offset, len }, &[file.as_raw_fd()], time)?;
         match reply {
             InitReply::Failed { errno, .. } => {
@@ -92,38 +105,41 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
             }
             _ => Ok(()),
         }
-    };
-    let create = if record.is_portable { Receiver::new } else { Receiver::of_log };
-    let receiver = create(Path::new(&root), &log_path(job), Box::new(allocate))?;
-    it.incoming.receivers.lock().insert(job, Arc::new(Mutex::new(receiver)));
-    Ok(())
+    })
+}
+
+fn arrival(record: &JobRecord) -> Arrival {
+    Arrival {
+        command: (record.state == JobState::Running).then_some(record.main_pid.cast_signed()),
+    }
 }
 
 /// The files that an arriving job will see here.
 fn view(it: &Relocator, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> {
-    let command = (record.state == JobState::Running).then_some(record.main_pid.cast_signed());
-    let (arrival, log) = (Arrival { command }, log_path(record.job));
-    Ok(if record.is_portable {
-        let copies = below(&create_root(it, record.job)?, COPIES_DIR);
-        // Only a process that knows the identity of an original can find its copy.
-        DirBuilder::new()
-            .mode(0o711)
-            .create(&copies)
-            .with_context(|| copies.display().to_string())?;
-        View::Portable(Portable {
-            nfs,
-            log,
-            carried: Vec::new(),
-            has_node_etc: false,
-            arrival: Some(arrival),
-            copies: Some(copies),
-        })
+    let (arrival, log) = (arrival(record), log_path(record.job));
+    let carried = moving::prepare(it, record)?;
+    Ok(if record.is_portable_at(it.node.own()) {
+        View::Portable(portable_view(it, record, nfs, carried)?)
     } else if record.disk_node == Some(it.node.own()) {
         View::Returned(arrival)
     } else {
         let placeholders = create_root(it, record.job)?;
         View::Displaced(Displaced { placeholders, nfs, log, arrival })
     })
+}
+
+/// The root of a portable job whose processes are going to be restored here.
+pub(super) fn portable_view(
+    it: &Relocator,
+    record: &JobRecord,
+    nfs: Vec<NfsMount>,
+    carried: Vec<CarriedMount>,
+) -> Result<Portable> {
+    let copies = below(&create_root(it, record.job)?, COPIES_DIR);
+    // Only a process that knows the identity of an original can find its copy.
+    DirBuilder::new().mode(0o711).create(&copies).with_context(|| copies.display().to_string())?;
+    let (log, arrival) = (log_path(record.job), Some(arrival(record)));
+    Ok(Portable { nfs, log, carried, has_node_etc: false, arrival, copies: Some(copies) })
 }
 
 /// This node's record of the same run, if it says that the job is moving here.
@@ -134,12 +150,19 @@ fn expected(it: &Relocator, record: &JobRecord) -> Option<JobRecord> {
     })
 }
 
+fn receiver(it: &Relocator, job: u32) -> Result<Arc<Mutex<Receiver>>> {
+    let receiver = it.incoming.receivers.lock().get(&job).cloned();
+    receiver.context("its holond was restarted during the move")
+}
+
 /// Applies a batch of the copy.
 pub(super) fn receive(it: &Relocator, job: u32, ops: &[Op], blob: &[u8]) -> Result<()> {
-    let receiver = it.incoming.receivers.lock().get(&job).cloned();
-    let receiver = receiver.context("its holond was restarted during the move")?;
-    let applied = receiver.lock().apply(ops, blob, &it.digests);
-    applied
+    receiver(it, job)?.lock().apply(ops, blob, &it.digests)
+}
+
+/// See [`Receiver::adopt`].
+pub(super) fn adopt(it: &Relocator, job: u32, id: u64, file: File) -> Result<()> {
+    receiver(it, job).map(|receiver| receiver.lock().adopt(id, file))
 }
 
 /// Makes this node the home of a job whose processes have arrived.
@@ -155,17 +178,22 @@ pub(super) fn become_home(
         // A client may attach as soon as the record has changed.
         terminal::serve(it, before);
         let hostname = before.hostname.clone().unwrap_or_else(|| it.node.config.name(before.home));
-        it.cluster.state().jobs.merge(JobRecord {
+        let next = JobRecord {
             home: own,
             restarts: before.restarts + 1,
             moves: before.moves + 1,
             moved_in_run: before.restarts + 1,
             moving_to: None,
+            takes_files: false,
+            is_portable: before.is_portable_at(own),
+            carried: moving::after_arrival(it, before),
             disk_node: before.disk_node_at(own),
             hostname: Some(hostname),
             taken_over: Some(now_rfc3339()),
             ..before.clone()
-        });
+        };
+        moving::resume_originals(it, &next);
+        it.cluster.state().jobs.merge(next);
     }
     let is_next = |it: &JobRecord| it.started == before.started && it.restarts > before.restarts;
     let Some(record) = it.cluster.job(job).filter(is_next) else { return Ok(None) };

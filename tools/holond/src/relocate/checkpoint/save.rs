@@ -10,14 +10,14 @@ mod software;
 use super::file::{Commit, Content, Writer};
 use super::sections::{self, Clocks, Nfs, Processes};
 use super::{Audience, Progress};
-use crate::cluster::record::{log_path, JobState};
+use crate::cluster::record::JobState;
 use crate::host::time::now_rfc3339;
 use crate::host::{clock, tasks};
 use crate::job::{end, inits, lost_memory};
 use crate::kernel::save::{Frozen, Saving};
 use crate::relocate::check::{self, Candidate, PATIENCE, PAUSE};
 use crate::relocate::requests::{Blocked, Cause};
-use crate::relocate::{continuity, gather, terminal, Relocator};
+use crate::relocate::{carry, continuity, gather, terminal, Relocator};
 use anyhow::{anyhow, ensure, Result};
 use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
@@ -41,6 +41,7 @@ pub(crate) struct Options {
 #[derive(Default)]
 pub(crate) struct Memo {
     software: software::Memo,
+    files: carry::save::Memo,
 }
 
 /// A complete checkpoint.
@@ -89,7 +90,7 @@ struct Noted {
     job: sections::Job,
     clocks: Clocks,
     software: software::Used,
-    log_len: u64,
+    files: carry::save::Saved,
 }
 
 impl Attempt<'_> {
@@ -117,6 +118,8 @@ impl Attempt<'_> {
     fn save_ahead(&mut self) -> Result<(), Blocked> {
         (self.progress)("saving its files".into());
         self.memo.software.warm_up(self.it, &self.job);
+        let Self { it, job, writer, memo, options, progress } = self;
+        carry::save::ahead(it, job, writer, &mut memo.files, options.audience, *progress)?;
         self.job.write_back();
         Ok(())
     }
@@ -152,8 +155,9 @@ impl Attempt<'_> {
         }
         job.write_back();
         continuity::save(job, writer).map_err(failed)?;
-        let log_len = std::fs::metadata(log_path(root.job)).map_or(0, |it| it.len());
-        Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, log_len })
+        let (memo, audience) = (&mut self.memo.files, self.options.audience);
+        let files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
+        Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, files })
     }
 
     fn check_frozen(&self, root: ProcessId, frozen: &Frozen) -> Result<(), Blocked> {
@@ -203,7 +207,8 @@ impl Attempt<'_> {
         (*progress)("syncing the checkpoint".into());
         let commit = writer.commit()?;
         let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;
-        Ok(Saved { commit, pause_us, total_bytes, log_len: noted.log_len })
+        let total_bytes = total_bytes + noted.files.total_bytes;
+        Ok(Saved { commit, pause_us, total_bytes, log_len: noted.files.log_len })
     }
 }
 

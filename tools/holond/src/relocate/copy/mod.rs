@@ -1,6 +1,10 @@
-//! Copies a job's temporary files, its `/etc` and its log to its new home.
+//! Copies a job's files, for moves of its home and for checkpoints.
 //!
-//! The copy has two passes. The first, while the job runs, creates each inode in a staging
+//! A directory on a disk is described by a [`listing`], which a [`scan`] or a checkpoint
+//! ([`stored`]) provides, and a [`mirror`] makes another directory equal to that.
+//!
+//! The temporary files, `/etc` and the log are written by a [`receive::Receiver`]. In a move,
+//! their copy has two passes. The first, while the job runs, creates each inode in a staging
 //! directory and sends its content. The second, while the job is frozen, hashes all content again
 //! and sends what differs, because a store through a mapping changes no timestamp of a tmpfs file.
 //! Only then do the inodes get their names.
@@ -9,12 +13,17 @@
 //! tmpfs numbers its inodes consecutively, so the receiver creates them in the same order, and uses
 //! up the numbers in between.
 
+mod edit;
+pub(super) mod listing;
+pub(super) mod mirror;
 pub(super) mod receive;
+pub(super) mod scan;
 pub(super) mod send;
+pub(super) mod stored;
 pub(super) mod stub;
 #[cfg(test)]
 mod tests;
-mod walk;
+pub(super) mod walk;
 
 use super::digest::FileDigest;
 use holon_api::arg::Arg;
@@ -22,6 +31,11 @@ use serde::{Deserialize, Serialize};
 
 /// The unit in which content is compared and sent.
 const CHUNK_LEN: u64 = 128 << 10;
+/// The unit in which zeros become holes.
+const PAGE_LEN: usize = 4096;
+/// A batch is sent when it has this much data, or this many steps.
+pub(super) const BLOB_LEN_MAX: usize = 1 << 20;
+const OPS_MAX: usize = 1024;
 
 /// Something that the receiver can write to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -31,6 +45,8 @@ pub(super) enum Object {
     /// The file of `/etc` with this index.
     Configuration(u64),
     Log,
+    /// The file without a name that the receiver has adopted under this ID.
+    Nameless(u64),
 }
 
 /// The type of an inode, with what is needed to create it.
@@ -43,16 +59,30 @@ pub(super) enum Kind {
     Special(u32, u64),
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Attributes {
-    mode: u32,
-    uid: u32,
-    gid: u32,
+/// Checkpoints store this too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Attributes {
+    pub(super) mode: u32,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
     /// In seconds and nanoseconds.
-    accessed: (i64, i64),
-    modified: (i64, i64),
+    pub(super) accessed: (i64, i64),
+    pub(super) modified: (i64, i64),
     /// The name and value of each extended attribute.
-    extended: Vec<(Arg, Vec<u8>)>,
+    pub(super) extended: Vec<(Arg, Vec<u8>)>,
+}
+
+impl Attributes {
+    /// Whether the owner of a file can set the extended attribute with this name.
+    pub(super) fn is_users(name: &[u8]) -> bool {
+        name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_")
+    }
+
+    /// Whether only the access times differ.
+    fn is_like(&self, other: &Self) -> bool {
+        let plain = |it: &Self| (it.mode, it.uid, it.gid, it.modified);
+        plain(self) == plain(other) && self.extended == other.extended
+    }
 }
 
 /// One step of a copy. Paths are relative to the object's store.

@@ -1,7 +1,8 @@
 //! Writes a job's files on its new home. None of the job's processes runs there yet, so nothing
 //! else changes these directories.
 
-use super::{Attributes, Kind, Object, Op};
+use super::listing::is_zero;
+use super::{Attributes, Kind, Object, Op, PAGE_LEN};
 use crate::init::portable::{below, CONFIGURATION, SCRATCH, STAGING};
 use crate::relocate::digest::{path_of, Cache};
 use anyhow::{ensure, Context, Result};
@@ -9,12 +10,11 @@ use holon_api::arg::Arg;
 use nix::fcntl::{fallocate, FallocateFlags, AT_FDCWD};
 use nix::sys::stat::{mknod, utimensat, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
+use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{lchown, symlink, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
-
-const PAGE_LEN: usize = 4096;
 
 /// Allocates a range of a temporary file, given its offset and length. tmpfs charges a page to the
 /// cgroup of the process that allocates it, so the daemon must not do that itself.
@@ -27,7 +27,8 @@ pub(crate) struct Receiver {
     root: PathBuf,
     log: PathBuf,
     /// The inode number that the next temporary file gets.
-    next_number: u64,
+    pub(super) next_number: u64,
+    nameless: HashMap<u64, File>,
     allocate: Allocate,
 }
 
@@ -43,7 +44,19 @@ impl Receiver {
     pub(crate) fn of_log(root: &Path, log: &Path, allocate: Allocate) -> Result<Self> {
         let directory = File::open(root).context("the job's root directory")?;
         let root = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
-        Ok(Self { _directory: directory, root, log: log.into(), next_number: 0, allocate })
+        Ok(Self {
+            _directory: directory,
+            root,
+            log: log.into(),
+            next_number: 0,
+            nameless: HashMap::new(),
+            allocate,
+        })
+    }
+
+    /// Makes an empty file in memory the copy of the sender's nameless file with this ID.
+    pub(crate) fn adopt(&mut self, id: u64, file: File) {
+        self.nameless.insert(id, file);
     }
 
     pub(in crate::relocate) fn apply(
@@ -76,7 +89,7 @@ impl Receiver {
         Ok(())
     }
 
-    fn store(&self, object: Object) -> PathBuf {
+    pub(super) fn store(&self, object: Object) -> PathBuf {
         let is_scratch = matches!(object, Object::Scratch(_));
         below(&self.root, if is_scratch { SCRATCH.path } else { CONFIGURATION.path })
     }
@@ -84,7 +97,7 @@ impl Receiver {
     fn staged(&self, object: Object) -> PathBuf {
         match object {
             Object::Log => self.log.clone(),
-            Object::Scratch(number) | Object::Configuration(number) => {
+            Object::Scratch(number) | Object::Configuration(number) | Object::Nameless(number) => {
                 self.store(object).join(STAGING).join(number.to_string())
             }
         }
@@ -97,6 +110,9 @@ impl Receiver {
     }
 
     fn open(&self, object: Object) -> Result<File> {
+        if let Object::Nameless(id) = object {
+            return Ok(self.nameless.get(&id).context("unknown file")?.try_clone()?);
+        }
         Ok(OpenOptions::new()
             .write(true)
             .custom_flags(libc::O_NOFOLLOW)
@@ -107,10 +123,9 @@ impl Receiver {
     /// take many times the memory of the original.
     fn write(&self, object: Object, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
         let file = self.open(object)?;
-        if !matches!(object, Object::Scratch(_)) {
+        if !matches!(object, Object::Scratch(_) | Object::Nameless(_)) {
             return Ok(file.write_all_at(bytes, offset)?);
         }
-        let is_zero = |page: &[u8]| *page == [0; PAGE_LEN][..page.len()];
         while let Some(is_hole) = bytes.chunks(PAGE_LEN).next().map(is_zero) {
             let alike = bytes.chunks(PAGE_LEN).take_while(|page| is_zero(page) == is_hole);
             let (run, rest) = bytes.split_at(alike.map(<[u8]>::len).sum());
@@ -165,8 +180,9 @@ impl Receiver {
     }
 
     fn clear_staging(&self) -> Result<()> {
-        for store in [SCRATCH, CONFIGURATION] {
-            for entry in fs::read_dir(below(&self.root, store.path).join(STAGING))? {
+        let stores = [SCRATCH, CONFIGURATION].map(|store| below(&self.root, store.path));
+        for store in stores.iter().filter(|it| it.exists()) {
+            for entry in fs::read_dir(store.join(STAGING))? {
                 let entry = entry?;
                 match entry.file_type()?.is_dir() {
                     true => fs::remove_dir(entry.path())?,

@@ -1,23 +1,19 @@
 //! Reads a job's files on its old home.
 
+use super::listing::next_data;
 use super::walk::{is_change, Entry, Tree};
-use super::{Kind, Object, Op, CHUNK_LEN};
-use crate::cluster::record::log_path;
-use crate::init::portable::{below, Store, CONFIGURATION, SCRATCH, STAGING};
+use super::{Kind, Object, Op, BLOB_LEN_MAX, CHUNK_LEN, OPS_MAX};
+use crate::cluster::record::{log_path, JobRecord};
+use crate::init::portable::{below, CONFIGURATION, SCRATCH, STAGING};
 use crate::relocate::digest::FileDigest;
 use crate::relocate::requests::{Blocked, Cause};
 use anyhow::{Context, Result};
-use nix::errno::Errno;
-use nix::unistd::{lseek, Whence};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
 
-/// A batch is sent when it has this much data, or this many steps.
-const BLOB_LEN_MAX: usize = 1 << 20;
-const OPS_MAX: usize = 1024;
 /// The most inode numbers that one batch uses up.
 const SKIP_MAX: u64 = 20_000;
 
@@ -36,7 +32,11 @@ struct Sent {
 pub(crate) struct Sender<'a> {
     send: Send<'a>,
     root: PathBuf,
-    log: PathBuf,
+    log: Option<PathBuf>,
+    has_configuration: bool,
+    /// The lowest inode number of the job's own temporary files, if they are copied. Every init
+    /// creates those below it.
+    first_number: Option<u64>,
     sent: HashMap<Object, Sent>,
     /// The inode number that the receiver's next temporary file gets.
     next_number: u64,
@@ -55,15 +55,39 @@ impl<'a> Sender<'a> {
     pub(crate) fn new(root: &Path, job: u32, send: Send<'a>) -> Result<Self, Blocked> {
         let staging = below(root, SCRATCH.path).join(STAGING);
         let last = std::fs::metadata(staging).map_err(|error| Blocked::new(Cause::Job, error))?;
-        Ok(Self { next_number: last.ino() + 1, ..Self::of_log(root, job, send) })
+        let next_number = last.ino() + 1;
+        Ok(Self {
+            next_number,
+            first_number: Some(next_number),
+            has_configuration: true,
+            ..Self::of_log(root, job, send)
+        })
     }
 
-    /// For a job that is not portable. Only [`Self::send_log`] applies to it.
-    pub(crate) fn of_log(root: &Path, job: u32, send: Send<'a>) -> Self {
+    /// Copies what the job needs on the node in slot `to`. The temporary files of an ordinary job
+    /// are in its carried directories.
+    pub(crate) fn for_move(
+        root: &Path,
+        record: &JobRecord,
+        to: u32,
+        send: Send<'a>,
+    ) -> Result<Self, Blocked> {
+        let has_configuration = record.is_portable_at(to);
+        let mut this = match record.is_portable && has_configuration {
+            true => Self::new(root, record.job, send)?,
+            false => Self { has_configuration, ..Self::of_log(root, record.job, send) },
+        };
+        this.log.take_if(|_| !record.has_log);
+        Ok(this)
+    }
+
+    fn of_log(root: &Path, job: u32, send: Send<'a>) -> Self {
         Self {
             send,
             root: root.into(),
-            log: below(root, log_path(job)),
+            log: Some(below(root, log_path(job))),
+            has_configuration: false,
+            first_number: None,
             sent: HashMap::new(),
             next_number: 0,
             ops: Vec::new(),
@@ -80,6 +104,13 @@ impl<'a> Sender<'a> {
         self.pass(Vec::new(), |_| Ok(()))
     }
 
+    /// Brings the files up to date that the receiver has adopted under these IDs.
+    pub(crate) fn send_nameless(&mut self, files: &[(u64, File)]) -> Result<(), Blocked> {
+        let sent = files.iter().try_for_each(|(id, it)| self.content(Object::Nameless(*id), it));
+        let flushed = sent.and_then(|()| if self.ops.is_empty() { Ok(()) } else { self.flush() });
+        flushed.map_err(|error| self.blocked(error))
+    }
+
     pub(crate) fn copied_bytes(&self) -> u64 {
         self.copied_bytes
     }
@@ -92,8 +123,13 @@ impl<'a> Sender<'a> {
     /// The first pass. `files` are compared too, so that the receiver has their digests later.
     pub(crate) fn send_ahead(&mut self, files: Vec<FileDigest>) -> Result<(), Blocked> {
         self.pass(files, |this| {
-            this.configuration()?;
+            if this.has_configuration {
+                this.configuration()?;
+            }
             this.copied_bytes = 0;
+            if this.first_number.is_none() {
+                return Ok(());
+            }
             // The walk may miss a file that is created during it. Its number is then above this
             // one, and so is still available in the second pass.
             let limit = this.unused_number()?;
@@ -106,6 +142,9 @@ impl<'a> Sender<'a> {
     pub(crate) fn finish(&mut self, files: Vec<FileDigest>) -> Result<(), Blocked> {
         self.is_finished = true;
         self.pass(files, |this| {
+            if this.first_number.is_none() {
+                return Ok(());
+            }
             let all = this.scratch(None)?;
             all.iter().try_for_each(|(tree, entries)| {
                 this.name(tree, entries, |_, entry| Object::Scratch(entry.stat.st_ino))
@@ -120,22 +159,19 @@ impl<'a> Sender<'a> {
         trees: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<(), Blocked> {
         let result = trees(self).and_then(|()| {
-            let log = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&self.log);
-            self.content(Object::Log, &log.context("its log")?)?;
+            if let Some(path) = &self.log {
+                let log = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path);
+                self.content(Object::Log, &log.context("its log")?)?;
+            }
             self.ops.push(Op::Compare(files));
             self.flush()
         });
-        result.map_err(|error| {
-            let local = || Blocked::new(Cause::Job, error.context("cannot copy its files"));
-            self.refusal.take().unwrap_or_else(local)
-        })
+        result.map_err(|error| self.blocked(error))
     }
 
-    fn trees(&self, store: &Store) -> Result<Vec<Tree>> {
-        let open = |&(name, place): &(&'static str, &'static str)| {
-            Ok(Tree { name, place, top: File::open(below(&self.root, place)).context(place)? })
-        };
-        store.directories.iter().map(open).collect()
+    fn blocked(&mut self, error: anyhow::Error) -> Blocked {
+        let local = || Blocked::new(Cause::Job, error.context("cannot copy its files"));
+        self.refusal.take().unwrap_or_else(local)
     }
 
     fn unused_number(&self) -> Result<u64> {
@@ -146,7 +182,7 @@ impl<'a> Sender<'a> {
 
     /// Copies `/etc` in one pass. The job cannot write to it.
     fn configuration(&mut self) -> Result<()> {
-        for tree in self.trees(&CONFIGURATION)? {
+        for tree in Tree::of_store(&self.root, &CONFIGURATION)? {
             let entries = tree.entries(true)?;
             for (index, entry) in (0..).zip(&entries).skip(1) {
                 self.push(Op::Create(Object::Configuration(index), entry.kind.clone()))?;
@@ -163,11 +199,16 @@ impl<'a> Sender<'a> {
     /// only the inodes below that number are sent.
     fn scratch(&mut self, limit: Option<u64>) -> Result<Vec<(Tree, Vec<Entry>)>> {
         let listed = |tree: Tree| tree.entries(limit.is_none()).map(|entries| (tree, entries));
-        let all = self.trees(&SCRATCH)?.into_iter().map(listed).collect::<Result<Vec<_>>>()?;
+        let all = Tree::of_store(&self.root, &SCRATCH)?
+            .into_iter()
+            .map(listed)
+            .collect::<Result<Vec<_>>>()?;
         let below_tops =
             all.iter().flat_map(|(tree, all)| all[1..].iter().map(move |it| (tree, it)));
         let by_number: BTreeMap<u64, _> = below_tops.map(|it| (it.1.stat.st_ino, it)).collect();
-        for (&number, (tree, entry)) in by_number.range(..limit.unwrap_or(u64::MAX)) {
+        for (&number, (tree, entry)) in
+            by_number.range(self.first_number.unwrap_or(0)..limit.unwrap_or(u64::MAX))
+        {
             let object = Object::Scratch(number);
             if !self.sent.contains_key(&object) {
                 if number < self.next_number {
@@ -211,7 +252,10 @@ impl<'a> Sender<'a> {
     ) -> Result<()> {
         let path = |entry: &Entry| Path::new(tree.name).join(&entry.path).as_os_str().into();
         for (index, entry) in (0..).zip(entries).skip(1) {
-            self.push(Op::Name(object(index, entry), path(entry)))?;
+            match object(index, entry) {
+                Object::Scratch(number) if Some(number) < self.first_number => {}
+                object => self.push(Op::Name(object, path(entry)))?,
+            }
         }
         let mut described = HashSet::new();
         for (index, entry) in entries.iter().enumerate().rev() {
@@ -238,10 +282,7 @@ impl<'a> Sender<'a> {
         }
         let mut offset = 0;
         while offset < len {
-            let data = match lseek(file, offset.cast_signed(), Whence::SeekData) {
-                Err(Errno::ENXIO) => None,
-                found => Some(found?.cast_unsigned() / CHUNK_LEN * CHUNK_LEN),
-            };
+            let data = next_data(file, offset)?;
             // A chunk that has become a hole has to be overwritten.
             let written = sent.chunks.range(offset..).next().map(|(offset, _)| *offset);
             let next = data.into_iter().chain(written).min();

@@ -2,6 +2,9 @@
 //! links, so no path is resolved without the kernel's check that it stays inside the tree.
 
 use super::{Attributes, Kind};
+use crate::host::users::Account;
+use crate::init::portable::{below, Store};
+use crate::job::carried::ENTRIES_MAX;
 use anyhow::{ensure, Context, Result};
 use nix::dir::Dir;
 use nix::errno::Errno;
@@ -13,15 +16,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use xattr::FileExt;
 
-/// The most entries of one tree. The names of all of them are sent while the job is frozen.
-const ENTRIES_MAX: usize = 100_000;
-
-/// A tree, and its name in its store.
-pub(super) struct Tree {
-    pub(super) name: &'static str,
+pub(crate) struct Tree {
+    /// Its name in its store, if it is in one.
+    pub(crate) name: &'static str,
     /// Its path in the job, for messages.
-    pub(super) place: &'static str,
-    pub(super) top: File,
+    pub(crate) place: PathBuf,
+    pub(crate) top: File,
+    /// The user with whose rights a scan or a mirror accesses it, or `None` for the daemon's.
+    pub(crate) user: Option<Account>,
 }
 
 pub(super) struct Entry {
@@ -41,20 +43,62 @@ pub(super) fn is_change(error: &anyhow::Error) -> bool {
 }
 
 impl Tree {
+    pub(crate) fn new(top: File, place: &Path, user: Option<&Account>) -> Self {
+        Self { name: "", place: place.into(), top, user: user.cloned() }
+    }
+
+    /// The directories of a store of the job with this root, without the carried directories that
+    /// are mounted on them. A job that sees its home's `/etc` has no store for it.
+    pub(crate) fn of_store(root: &Path, store: &Store) -> Result<Vec<Self>> {
+        let open = |&(name, place): &(&'static str, &'static str)| {
+            let stored = below(root, store.path).join(name);
+            let top = File::open(if stored.exists() { stored } else { below(root, place) });
+            Ok(Self { name, ..Self::new(top.context(place)?, Path::new(place), None) })
+        };
+        store.directories.iter().map(open).collect()
+    }
+
+    /// Opens a relative path that has no symbolic link.
+    pub(crate) fn open_path(&self, path: &Path, flags: OFlag) -> nix::Result<File> {
+        let how = OpenHow::new()
+            .flags(flags | OFlag::O_CLOEXEC)
+            .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+        openat2(&self.top, &Path::new(".").join(path), how).map(File::from)
+    }
+
+    pub(super) fn open_to_read(&self, path: &Path) -> nix::Result<File> {
+        let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
+        match self.open_path(path, flags | OFlag::O_NOATIME) {
+            // Only its owner may read a file without a trace.
+            Err(Errno::EPERM) => self.open_path(path, flags),
+            opened => opened,
+        }
+    }
+
     /// All entries, each after its directory. Unless the job `is_frozen`, some may be missing.
     pub(super) fn entries(&self, is_frozen: bool) -> Result<Vec<Entry>> {
+        self.entries_except(is_frozen, &|_| false)
+    }
+
+    /// Like [`Self::entries`], without those in a directory that `is_closed`.
+    pub(super) fn entries_except(
+        &self,
+        is_frozen: bool,
+        is_closed: &dyn Fn(&Entry) -> bool,
+    ) -> Result<Vec<Entry>> {
+        let place = self.place.display();
         let top = Entry { path: PathBuf::new(), kind: Kind::Directory, stat: fstat(&self.top)? };
         let (mut all, mut next) = (vec![top], 0);
         while let Some(entry) = all.get(next) {
             next += 1;
-            if entry.kind != Kind::Directory {
+            if entry.kind != Kind::Directory || is_closed(entry) {
                 continue;
             }
             match self.children(entry, is_frozen) {
                 Err(error) if !is_frozen && is_change(&error) => {}
                 children => all.extend(children?),
             }
-            ensure!(all.len() <= ENTRIES_MAX, "{} has more than {ENTRIES_MAX} files", self.place);
+            ensure!(all.len() <= ENTRIES_MAX, "{place} has more than {ENTRIES_MAX} files");
         }
         Ok(all)
     }
@@ -70,7 +114,9 @@ impl Tree {
             }
             match child(&directory, &parent.path, name) {
                 Err(error) if !is_frozen && is_change(&error) => {}
-                child => children.push(child?),
+                // Other programs go on using a shared directory such as `/tmp`.
+                Err(error) if error.downcast_ref() == Some(&Errno::ENOENT) => {}
+                child => children.push(child.with_context(|| self.shown(parent))?),
             }
         }
         Ok(children)
@@ -78,19 +124,15 @@ impl Tree {
 
     /// Opens a file or a directory, and fails with `ESTALE` if it has been replaced.
     pub(super) fn open(&self, entry: &Entry) -> Result<File> {
-        let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
-        let how = OpenHow::new()
-            .flags(flags | OFlag::O_NOATIME)
-            .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
         let open = || {
-            let file = File::from(openat2(&self.top, &Path::new(".").join(&entry.path), how)?);
+            let file = self.open_to_read(&entry.path)?;
             (fstat(&file)?.st_ino == entry.stat.st_ino).then_some(file).ok_or(Errno::ESTALE)
         };
         open().with_context(|| self.shown(entry))
     }
 
     pub(super) fn shown(&self, entry: &Entry) -> String {
-        Path::new(self.place).join(&entry.path).display().to_string()
+        self.place.join(&entry.path).display().to_string()
     }
 }
 

@@ -1,0 +1,115 @@
+//! Copies a job's directories to a place of its user's choice, or discards its results.
+
+use super::destination::Purpose;
+use super::feed::Feed;
+use super::original;
+use super::results::{copy_tree, has_ended, update};
+use crate::cluster::record::JobRecord;
+use crate::host::rights;
+use crate::host::users::Account;
+use crate::relocate::copy::listing::Item;
+use crate::relocate::copy::scan::Scan;
+use crate::relocate::copy::walk::Tree;
+use crate::relocate::requests::refusal;
+use crate::relocate::Relocator;
+use crate::rpc::request;
+use anyhow::{ensure, Context, Result};
+use holon_api::arg::Arg;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Has the receiver send one of a job's directories to the path `to` on the caller's node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FetchDirectory {
+    pub(crate) job: u32,
+    pub(crate) index: usize,
+    pub(crate) to: Arg,
+    /// The user who writes the files.
+    pub(crate) user: Account,
+}
+request!(FetchDirectory => ());
+
+/// Asks how many bytes a [`FetchDirectory`] has sent to this path; `None` if none is in progress.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetFetchProgress(pub(crate) Arg);
+request!(GetFetchProgress => Option<u64>);
+
+/// Gives up the private copy of a directory of this run of a job, which has ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReleaseResults {
+    pub(crate) record: JobRecord,
+    pub(crate) index: usize,
+    /// What has become of them, for `job show`.
+    pub(crate) note: String,
+}
+request!(ReleaseResults => ());
+
+/// The bytes so far, by the node and the path of the destination.
+#[derive(Default)]
+pub(super) struct Progress(Mutex<HashMap<(u32, Arg), u64>>);
+
+pub(super) fn register(relocator: &Arc<Relocator>) {
+    let handlers = &relocator.cluster.handlers;
+    handlers.add(relocator, |it, request: FetchDirectory, envelope| {
+        let (all, key) = (&it.carried.fetches.0, (envelope.from, request.to.clone()));
+        let progress = |len| *all.lock().entry(key.clone()).or_default() += len;
+        progress(0);
+        let sent = send(it, request, envelope.from, &progress);
+        all.lock().remove(&key);
+        sent.map_err(refusal)
+    });
+    handlers.add(relocator, |it, GetFetchProgress(to), envelope| {
+        Ok(it.carried.fetches.0.lock().get(&(envelope.from, to)).copied())
+    });
+    handlers.add(relocator, |it, ReleaseResults { record, index, note }, _| {
+        let _claim = it.carried.claim(record.job);
+        update(it, &record, index, |carried| {
+            // The copy may have been written back meanwhile.
+            if carried.copy_on.take().is_some() {
+                carried.problem = Some(note);
+            }
+        })
+        .map_err(refusal)
+    });
+}
+
+fn send(it: &Relocator, request: FetchDirectory, node: u32, progress: &dyn Fn(u64)) -> Result<()> {
+    let FetchDirectory { job, index, to, user } = request;
+    let _claim = it.carried.claim(job);
+    let record = it.cluster.job(job).context("the record of the job has expired")?;
+    let carried = record.carried.get(index).context("the job has returned to its files")?;
+    let is_here = carried.copy_on.or(carried.node) == Some(it.node.own());
+    ensure!(is_here, "the files have just moved to another node; try again");
+    let (tree, scan) = match carried.copy_on {
+        Some(_) => (copy_tree(it, &record, index)?, Scan::COPY),
+        None => (original::tree(&record, index)?, Scan::ORIGINAL),
+    };
+    let mut feed = Feed::open(it, (&record, index), tree, node, Purpose::Fetch(to, user))?;
+    feed.pass(Scan { is_frozen: has_ended(&record), ..scan }, Vec::new(), progress)
+}
+
+/// Opens the directory that a user has chosen, which must be empty or missing.
+pub(super) fn empty_directory(path: &Path, user: &Account) -> Result<Tree> {
+    rights::as_user(user, || {
+        fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
+        let top = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path)?;
+        let is_empty = fs::read_dir(path)?.next().is_none();
+        ensure!(is_empty, "{} is not empty; choose a new directory", path.display());
+        Ok(Tree::new(top, path, Some(user)))
+    })
+}
+
+/// Changes the top of a listing so that the user's directory keeps its owner, and does not become
+/// more open than it is.
+pub(super) fn keep_access(tree: &Tree, top: &mut Item) -> Result<()> {
+    let (own, wanted) = (tree.top.metadata()?, &mut top.attributes);
+    (wanted.uid, wanted.gid) = (own.uid(), own.gid());
+    wanted.mode = own.mode() & (wanted.mode | 0o7700);
+    wanted.extended.clear();
+    Ok(())
+}

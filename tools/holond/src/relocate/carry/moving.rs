@@ -1,0 +1,190 @@
+//! Takes a job's directories along when its home moves.
+
+pub(in crate::relocate) use super::survey::directories;
+
+use super::baseline::Baseline;
+use super::destination::Purpose;
+use super::feed::{Feed, Rejected};
+use super::original::{self, Original};
+use super::survey::{self, Pass};
+use super::{empty_tree, remove};
+use crate::cluster::carried::Carried;
+use crate::cluster::record::JobRecord;
+use crate::init::carried::CarriedMount;
+use crate::job::carried::{mount, rival, Place};
+use crate::relocate::check::Candidate;
+use crate::relocate::requests::{Blocked, Cause};
+use crate::relocate::Relocator;
+use anyhow::{ensure, Result};
+use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC};
+use std::cell::Cell;
+use std::fs;
+use std::path::PathBuf;
+
+/// A pass that has sent more is repeated before the freeze, at most [`PASSES_MAX`] times in all.
+const SETTLED_LEN_MAX: u64 = 8 << 20;
+const PASSES_MAX: u32 = 3;
+
+/// The directories of a job that is leaving this node.
+pub(in crate::relocate) struct Departure<'a> {
+    it: &'a Relocator,
+    job: &'a Candidate,
+    to: u32,
+    feeds: Vec<(Carried, Feed<'a>)>,
+    /// Gets the bytes so far.
+    progress: &'a dyn Fn(u64),
+    copied_bytes: Cell<u64>,
+}
+
+fn blocked(error: anyhow::Error) -> Blocked {
+    let cause = if error.is::<Rejected>() { Cause::Target } else { Cause::Job };
+    Blocked::new(cause, error.context("cannot copy its files"))
+}
+
+impl<'a> Departure<'a> {
+    /// Copies the directories while the job runs. `record` has announced the move.
+    pub(in crate::relocate) fn begin(
+        it: &'a Relocator,
+        job: &'a Candidate,
+        (record, to): (&JobRecord, u32),
+        progress: &'a dyn Fn(u64),
+    ) -> Result<Self, Blocked> {
+        let open = |(index, carried): (usize, &Carried)| {
+            let tree = survey::tree(it, job, index, carried)?;
+            Ok((carried.clone(), Feed::open(it, (record, index), tree, to, Purpose::Arrival)?))
+        };
+        let all = record.carried.iter().enumerate().filter(|_| record.copies_files());
+        let feeds = all.map(open).collect::<Result<_>>().map_err(blocked)?;
+        let mut this = Self { it, job, to, feeds, progress, copied_bytes: Cell::new(0) };
+        for _ in 0..PASSES_MAX {
+            let before = this.copied_bytes();
+            this.pass(false)?;
+            if this.copied_bytes() - before <= SETTLED_LEN_MAX {
+                break;
+            }
+        }
+        Ok(this)
+    }
+
+    pub(in crate::relocate) fn copied_bytes(&self) -> u64 {
+        self.copied_bytes.get()
+    }
+
+    /// Completes the copies while the job is frozen, and notes how it leaves the originals.
+    pub(in crate::relocate) fn finish(&mut self) -> Result<(), Blocked> {
+        self.pass(true)?;
+        for (index, (_, feed)) in
+            self.feeds.iter().enumerate().filter(|it| it.1 .0.copy_on.is_none())
+        {
+            let place = Place::of(&self.it.node, &self.job.record, index);
+            // `sync_originals` makes this durable, after the downtime.
+            let write = |()| {
+                Ok(fs::write(place.baseline(), serde_json::to_vec(&Baseline::of(&feed.sent))?)?)
+            };
+            place.create_parent().and_then(write).map_err(blocked)?;
+        }
+        Ok(())
+    }
+
+    fn pass(&mut self, is_frozen: bool) -> Result<(), Blocked> {
+        let pass = Pass::new(self.it, self.job, is_frozen)?;
+        let used: Vec<PathBuf> = match self.job.record.disk_node == Some(self.to) {
+            true => self.job.links()?.iter().flat_map(fs::read_link).collect(),
+            false => Vec::new(),
+        };
+        let progress = |len| {
+            self.copied_bytes.set(self.copied_bytes.get() + len);
+            (self.progress)(self.copied_bytes.get());
+        };
+        for (carried, feed) in &mut self.feeds {
+            let inside = used.iter().flat_map(|it| it.strip_prefix(carried.path()));
+            let in_use = inside.map(|it| it.as_os_str().into()).collect();
+            pass.with_scan(carried, |scan| feed.pass(scan, in_use, &progress)).map_err(blocked)?;
+        }
+        Ok(())
+    }
+}
+
+/// The indexes of the directories in whose originals the job works.
+fn originals(record: &JobRecord) -> impl Iterator<Item = usize> + '_ {
+    (0..record.carried.len()).filter(|index| record.carried[*index].copy_on.is_none())
+}
+
+/// Writes what a job has left here to the disk. After a power cut, the originals would otherwise
+/// differ from their baselines, and the results would have to be fetched.
+pub(in crate::relocate) fn sync_originals(it: &Relocator, record: &JobRecord) {
+    for index in originals(record) {
+        let sync = || {
+            nix::unistd::syncfs(original::tree(record, index)?.top)?;
+            anyhow::Ok(fs::File::open(Place::of(&it.node, record, index).baseline())?.sync_all()?)
+        };
+        if let Err(error) = sync() {
+            log::warn!("cannot sync the files that job {} has left: {error:#}", record.job);
+        }
+    }
+}
+
+/// Notes that a job goes on in this node's originals, after a return or a failed move.
+pub(in crate::relocate) fn resume_originals(it: &Relocator, record: &JobRecord) {
+    for index in originals(record) {
+        if let Err(error) = Place::of(&it.node, record, index).note_use() {
+            log::warn!("job {}: {error:#}", record.job);
+        }
+    }
+}
+
+/// Opens an original in which a portable job can go on, or tells why it needs a private copy.
+pub(super) fn usable_original(
+    it: &Relocator,
+    record: &JobRecord,
+    index: usize,
+) -> Result<Original> {
+    let carried = &record.carried[index];
+    ensure!(!carried.is_partial, "the job has only a part of it");
+    if let Some(other) = rival(&it.jobs, record.job, carried.path()) {
+        anyhow::bail!("job {other} is using it");
+    }
+    let mut original = Original::open(&it.node, record, index)?;
+    // The module would expect the very same inodes there.
+    let is_nfs = fstatfs(&original.mirror.tree.top)?.filesystem_type() == NFS_SUPER_MAGIC;
+    ensure!(!is_nfs, "it is on NFS");
+    original.check()?;
+    Ok(original)
+}
+
+/// Chooses between the original and a private copy for each directory of an arriving job, and
+/// creates the empty copies. Their existence records the choice, even if the daemon restarts.
+pub(in crate::relocate) fn prepare(
+    it: &Relocator,
+    record: &JobRecord,
+) -> Result<Vec<CarriedMount>> {
+    let (own, _claim) = (it.node.own(), it.carried.claim(record.job));
+    let mut mounts = Vec::new();
+    for (index, carried) in record.carried.iter().enumerate().filter(|_| record.copies_files()) {
+        let place = Place::of(&it.node, record, index);
+        it.carried.destinations.close(record.job, index);
+        remove(&place.copy())?;
+        let log = |why: &anyhow::Error| {
+            log::info!("job {} gets a copy of {}: {why:#}", record.job, carried.path().display());
+        };
+        let is_original = !record.is_portable_at(own)
+            || carried.node == Some(own)
+                && usable_original(it, record, index).inspect_err(log).is_ok();
+        if !is_original {
+            place.create_parent()?;
+            empty_tree(&place.copy(), carried.path(), None)?;
+        }
+        mounts.push(mount(&it.node, record, index, !is_original));
+    }
+    Ok(mounts)
+}
+
+/// The directories of a job that has arrived here, given its record from `before`.
+pub(in crate::relocate) fn after_arrival(it: &Relocator, before: &JobRecord) -> Vec<Carried> {
+    let own = it.node.own();
+    let here = |(index, carried): (usize, &Carried)| {
+        let copy_on = Place::of(&it.node, before, index).copy().exists().then_some(own);
+        Carried { copy_on, problem: None, ..carried.clone() }
+    };
+    before.carried.iter().enumerate().filter(|_| before.is_portable_at(own)).map(here).collect()
+}

@@ -1,0 +1,174 @@
+//! Saves all files of a job in a checkpoint. The types in this file are a stored format.
+
+use super::survey::{self, Pass};
+use crate::cluster::record::log_path;
+use crate::init::portable::{below, CONFIGURATION, SCRATCH};
+use crate::relocate::check::Candidate;
+use crate::relocate::checkpoint::file::{Content, Writer};
+use crate::relocate::checkpoint::{Audience, Progress};
+use crate::relocate::copy::listing::{Item, Listing};
+use crate::relocate::copy::scan::{Scan, Scanner};
+use crate::relocate::copy::stored::save_content;
+use crate::relocate::copy::walk::Tree;
+use crate::relocate::requests::{Blocked, Cause};
+use crate::relocate::Relocator;
+use anyhow::{Context, Result};
+use holon_api::arg::Arg;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// The section with [`StoredFiles`].
+pub(super) const FILES: &str = "files";
+/// The section with the [`Entries`] of `/etc`. An exported checkpoint has none.
+pub(super) const ETC: &str = "etc";
+
+/// A listing, in its order.
+pub(super) type Entries = Vec<(Arg, Item<Content>)>;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct StoredFiles {
+    pub(super) directories: Vec<StoredDirectory>,
+    /// `/tmp`, `/var/tmp` and `/dev/shm` of a portable job.
+    pub(super) temporary: Vec<Entries>,
+    pub(super) log: Content,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredDirectory {
+    pub(super) path: Arg,
+    /// The name of the node that has the original.
+    pub(super) node: Option<String>,
+    pub(super) is_partial: bool,
+    pub(super) entries: Entries,
+}
+
+pub(super) fn entries(listing: Listing<Content>) -> Entries {
+    listing.into_iter().map(|(path, item)| (path.as_os_str().into(), item)).collect()
+}
+
+/// The files that one [`Writer`] already has.
+#[derive(Default)]
+pub(crate) struct Memo {
+    scanners: HashMap<PathBuf, Scanner<Content>>,
+    etc_bytes: u64,
+}
+
+/// What a checkpoint has of a job's files.
+pub(crate) struct Saved {
+    pub(crate) log_len: u64,
+    /// The size of all content.
+    pub(crate) total_bytes: u64,
+}
+
+pub(super) fn stored_len<'a>(items: impl Iterator<Item = &'a Item<Content>>) -> u64 {
+    items.filter_map(Item::content).map(Content::stored_len).fold(0, u64::saturating_add)
+}
+
+/// Saves the content while the job runs, so that [`frozen`] has little to write.
+pub(in crate::relocate) fn ahead(
+    it: &Relocator,
+    job: &Candidate,
+    writer: &mut Writer,
+    memo: &mut Memo,
+    audience: Audience,
+    progress: Progress<'_>,
+) -> Result<(), Blocked> {
+    let mut saver = Saver { it, job, writer, memo, audience, progress, read_bytes: 0 };
+    if audience == Audience::Cluster {
+        saver.configuration().map_err(blocked)?;
+    }
+    saver.files(&Pass::new(it, job, false)?, false).map(drop).map_err(blocked)
+}
+
+/// Saves the files of the frozen job.
+pub(in crate::relocate) fn frozen(
+    it: &Relocator,
+    job: &Candidate,
+    writer: &mut Writer,
+    memo: &mut Memo,
+    audience: Audience,
+    progress: Progress<'_>,
+) -> Result<Saved, Blocked> {
+    let mut saver = Saver { it, job, writer, memo, audience, progress, read_bytes: 0 };
+    let files = saver.files(&Pass::new(it, job, true)?, true).map_err(blocked)?;
+    writer.section(FILES, &files).map_err(blocked)?;
+    let trees = files.directories.iter().map(|it| &it.entries).chain(&files.temporary);
+    let len = stored_len(trees.flatten().map(|(_, item)| item)) + files.log.stored_len();
+    Ok(Saved { log_len: files.log.len(), total_bytes: len + memo.etc_bytes })
+}
+
+fn blocked(error: anyhow::Error) -> Blocked {
+    Blocked::new(Cause::Job, error.context("cannot save its files"))
+}
+
+struct Saver<'a> {
+    it: &'a Relocator,
+    job: &'a Candidate,
+    writer: &'a mut Writer,
+    memo: &'a mut Memo,
+    audience: Audience,
+    progress: Progress<'a>,
+    read_bytes: u64,
+}
+
+impl Saver<'_> {
+    /// `key` identifies the tree in the memo.
+    fn tree(&mut self, key: &Path, mut tree: Tree, scan: Scan<'_>) -> Result<Listing<Content>> {
+        if self.audience == Audience::User {
+            tree.user = Some(self.job.record.account.clone());
+        }
+        let scanner = self.memo.scanners.entry(key.into()).or_default();
+        scanner.scan(&tree, Scan { omits_checkpoints: true, ..scan }, &mut |file| {
+            let (content, before) = (save_content(self.writer, file)?, self.read_bytes >> 20);
+            self.read_bytes += content.stored_len();
+            if self.read_bytes >> 20 != before {
+                (self.progress)(format!("saving its files: {} MiB", self.read_bytes >> 20));
+            }
+            Ok(content)
+        })
+    }
+
+    /// The job cannot write to `/etc`, so this needs no freeze.
+    fn configuration(&mut self) -> Result<()> {
+        for tree in Tree::of_store(&self.job.root(), &CONFIGURATION)? {
+            let scan = Scan { is_frozen: false, ..Scan::ORIGINAL };
+            let mut listing = self.tree(Path::new(tree.name), tree, scan)?;
+            // A read must not make the section differ from that of the previous checkpoint.
+            listing.values_mut().for_each(|it| it.attributes.accessed = it.attributes.modified);
+            self.memo.etc_bytes = stored_len(listing.values());
+            self.writer.section(ETC, &entries(listing))?;
+        }
+        Ok(())
+    }
+
+    fn files(&mut self, pass: &Pass<'_>, is_frozen: bool) -> Result<StoredFiles> {
+        let (it, job, mut files) = (self.it, self.job, StoredFiles::default());
+        for (index, carried) in survey::directories(job).into_iter().enumerate() {
+            let tree = survey::tree(it, job, index, &carried)?;
+            let listing = pass.with_scan(&carried, |scan| self.tree(carried.path(), tree, scan))?;
+            files.directories.push(StoredDirectory {
+                path: carried.path,
+                node: carried.node.map(|slot| it.node.config.name(slot)),
+                is_partial: carried.is_partial,
+                entries: entries(listing),
+            });
+        }
+        if job.record.is_portable {
+            for tree in Tree::of_store(&job.root(), &SCRATCH)? {
+                let scan = Scan { is_frozen, ..Scan::ORIGINAL };
+                files.temporary.push(entries(self.tree(Path::new(tree.name), tree, scan)?));
+            }
+        }
+        if job.record.has_log {
+            let path = below(&job.root(), log_path(job.record.job));
+            let flags = libc::O_NONBLOCK | libc::O_NOFOLLOW;
+            let log =
+                File::options().read(true).custom_flags(flags).open(path).context("its log")?;
+            files.log = save_content(self.writer, &log)?;
+        }
+        Ok(files)
+    }
+}

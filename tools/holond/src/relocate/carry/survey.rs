@@ -1,0 +1,90 @@
+//! Finds the carried directories of a job that runs here, and the files that it uses in them.
+
+use crate::cluster::carried::Carried;
+use crate::host::rights;
+use crate::job::carried::Place;
+use crate::relocate::check::Candidate;
+use crate::relocate::copy::scan::{Inode, Scan};
+use crate::relocate::copy::walk::Tree;
+use crate::relocate::ordinary::plan::{self, Plan};
+use crate::relocate::requests::Blocked;
+use crate::relocate::Relocator;
+use anyhow::{Context, Result};
+use nix::fcntl::OFlag;
+use std::cell::OnceCell;
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// The directories of a portable job, or those that an ordinary one is about to take along.
+pub(in crate::relocate) fn directories(job: &Candidate) -> Vec<Carried> {
+    let Some(plan) = &job.plan else { return job.record.carried.clone() };
+    plan.directories.iter().map(|path| Carried::new(path, job.record.home, true)).collect()
+}
+
+/// Opens one of these directories. An original is read with the rights of the job's user.
+pub(super) fn tree(
+    it: &Relocator,
+    job: &Candidate,
+    index: usize,
+    carried: &Carried,
+) -> Result<Tree> {
+    let (path, user) = (carried.path(), &job.record.account);
+    let open = || {
+        if carried.copy_on.is_some() {
+            let top = File::open(Place::of(&it.node, &job.record, index).copy())?;
+            return Ok(Tree::new(top, path, None));
+        }
+        // The job's mount still leads to an original that has been renamed.
+        let root = Tree::new(File::open(job.root())?, Path::new("/"), None);
+        let open = || Ok(root.open_path(path.strip_prefix("/")?, OFlag::O_DIRECTORY)?);
+        anyhow::Ok(Tree::new(rights::as_user(user, open)?, path, Some(user)))
+    };
+    open().with_context(|| format!("cannot open {}", path.display()))
+}
+
+/// One pass over the directories of a job.
+pub(super) struct Pass<'a> {
+    job: &'a Candidate,
+    is_frozen: bool,
+    /// For an ordinary job that is frozen, the exact plan.
+    plan: Option<Plan>,
+    frozen_writers: OnceCell<HashSet<Inode>>,
+}
+
+impl<'a> Pass<'a> {
+    pub(super) fn new(
+        it: &Relocator,
+        job: &'a Candidate,
+        is_frozen: bool,
+    ) -> Result<Self, Blocked> {
+        let earlier = job.plan.as_ref().filter(|_| is_frozen);
+        let plan = earlier.map(|earlier| plan::make(it, job, Some(earlier))).transpose()?;
+        Ok(Self { job, is_frozen, plan, frozen_writers: OnceCell::new() })
+    }
+
+    /// Calls `work` with the options for a scan of one directory.
+    pub(super) fn with_scan<T>(&self, carried: &Carried, work: impl FnOnce(Scan<'_>) -> T) -> T {
+        let plan = self.plan.as_ref().or(self.job.plan.as_ref());
+        work(Scan {
+            is_frozen: self.is_frozen,
+            takes: &|path| plan.is_none_or(|plan| plan.takes(&carried.path().join(path))),
+            writers: &|| self.writers(),
+            ..if carried.copy_on.is_some() { Scan::COPY } else { Scan::ORIGINAL }
+        })
+    }
+
+    fn writers(&self) -> Result<HashSet<Inode>> {
+        if let Some(known) = self.frozen_writers.get() {
+            return Ok(known.clone());
+        }
+        let mut links = self.job.links().map_err(|it| it.error)?;
+        // The mode of a link shows how its file was opened, except for these two.
+        links.retain(|link| !link.ends_with("exe") && !link.ends_with("cwd"));
+        links.retain(|link| link.symlink_metadata().is_ok_and(|it| it.mode() & libc::S_IWUSR != 0));
+        let all: HashSet<_> =
+            links.iter().flat_map(fs::metadata).map(|it| (it.dev(), it.ino())).collect();
+        Ok(if self.is_frozen { self.frozen_writers.get_or_init(|| all).clone() } else { all })
+    }
+}
