@@ -152,8 +152,12 @@ def conflict():
         events = sh(f"clusterctl events | grep -w {job}")
         assert "return-refused" in events and "file-unavailable" in events, events
         same((WORK / "carry-stuck.out").read_text(), "edited\n")
+        # The results have to leave the node on which the job has ended.
+        holder = show(job)["home"]
+        said = sh(f"clusterctl drain {holder} 2>&1; clusterctl uncordon {holder}")
+        assert f"results of job {job} ->" in said and "power off: yes" in said, said
         as_user(f"clusterctl job fetch {job} carry-fetched")
-        check_files(output, HOME / "carry-fetched/carry-stuck.out")
+        check_files(output, f"{HOME}/carry-fetched{WORK}/carry-stuck.out")
 
 
 def leave_ledger():

@@ -158,8 +158,8 @@ pub(crate) fn nohup(cluster: &mut Cluster) -> Result<()> {
     // The program does the second half of its work only after this signal.
     let fetch = format!(
         "clusterctl job kill {job} -s USR1 >&2 && clusterctl job wait {job} >&2 && \
-         clusterctl job fetch {job} /home/user/fetched >&2 && cd /home/user/fetched && {DIGESTS}; \
-         rm -r /home/user/fetched"
+         clusterctl job fetch {job} /home/user/fetched >&2 && \
+         cd /home/user/fetched/home/user/carry-work && {DIGESTS}; rm -r /home/user/fetched"
     );
     let found = cluster.sh(2, &as_user(&fetch))?;
     ensure!(found == expected, "expected:\n{expected}\nfetched:\n{found}");

@@ -21,13 +21,17 @@ pub(crate) fn fork_single_threaded() -> nix::Result<ForkResult> {
 
 /// Makes the mount at `path` read-only and, if `is_recursive`, those below it too.
 pub(crate) fn make_read_only(path: &std::path::Path, is_recursive: bool) -> nix::Result<()> {
+    restrict_mount(path, libc::MOUNT_ATTR_RDONLY, is_recursive)
+}
+
+/// Makes the mounts at and below `path` ignore set-ID bits and file capabilities.
+pub(crate) fn make_nosuid(path: &std::path::Path) -> nix::Result<()> {
+    restrict_mount(path, libc::MOUNT_ATTR_NOSUID, true)
+}
+
+fn restrict_mount(path: &std::path::Path, attr_set: u64, is_recursive: bool) -> nix::Result<()> {
     use nix::NixPath;
-    let change = libc::mount_attr {
-        attr_set: libc::MOUNT_ATTR_RDONLY,
-        attr_clr: 0,
-        propagation: 0,
-        userns_fd: 0,
-    };
+    let change = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd: 0 };
     let flags = if is_recursive { libc::AT_RECURSIVE } else { 0 };
     let result = path.with_nix_path(|path| {
         let (change, len) = (&raw const change, size_of_val(&change));

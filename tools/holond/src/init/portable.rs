@@ -107,9 +107,13 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     inner.iter().try_for_each(|it| it.mount(root))?;
     bind_log(root, &portable.log)?;
     view::enter(root)?;
-    // After a move, `sudo` and `su` would trust a copy of `/etc` that may be out of date.
-    nix::sys::prctl::set_no_new_privs()?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+    // After a move, `sudo` and `su` would trust a copy of `/etc` that may be out of date.
+    match portable.will_return {
+        // The flag of a process could not be cleared at the return.
+        true => sys::make_nosuid(Path::new("/")).context("cannot make the job's mounts nosuid")?,
+        false => nix::sys::prctl::set_no_new_privs()?,
+    }
     sys::make_read_only(Path::new("/"), false).context("cannot make the job's root read-only")?;
     Ok(fs::write(MOUNT_TABLE, fs::read("/proc/self/mountinfo")?)?)
 }

@@ -82,6 +82,9 @@ pub(crate) struct Portable {
     /// Whether an arriving job sees this node's `/etc`, like a new one, instead of a copy.
     #[serde(default)]
     pub(crate) has_node_etc: bool,
+    /// Whether it is an ordinary job, which is portable only until it returns to its disk node.
+    #[serde(default)]
+    pub(crate) will_return: bool,
     /// Set if the job is running already, and moves here.
     pub(crate) arrival: Option<Arrival>,
     /// For such a job, this node's directory for the copies of its old programs and libraries.

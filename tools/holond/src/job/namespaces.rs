@@ -58,6 +58,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
                     log,
                     carried,
                     has_node_etc: true,
+                    will_return: false,
                     arrival: None,
                     copies: None,
                 })

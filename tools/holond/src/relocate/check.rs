@@ -138,7 +138,7 @@ fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Bloc
     }
     has_no_own_mount(&candidate).map_err(|error| Blocked::new(Cause::Job, error))?;
     if candidate.record.takes_files {
-        candidate.plan = Some(plan::make(it, &candidate, None)?);
+        candidate.plan = Some(plan::make(&candidate, None)?);
     } else if candidate.record.uses_home_disk() {
         // It sees all mounts of its home, but can open no further file while it is displaced.
         candidate.drop_unused_nfs()?;

@@ -3,7 +3,7 @@
 use super::copy::Op;
 use super::digest::FileDigest;
 use super::software::{self, Listed};
-use super::{check, gather, source, target, terminal, Relocator};
+use super::{carry, check, gather, source, target, terminal, Relocator};
 use crate::cluster::record::JobRecord;
 use crate::host::mounts::NfsMount;
 use crate::rpc::request;
@@ -93,6 +93,14 @@ pub(crate) struct CheckHome {
 }
 request!(CheckHome => Result<(), Blocked>);
 
+/// Moves the results that the sender keeps for an ended job. A node sends this only to itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct HandOverResults {
+    pub(crate) job: u32,
+    pub(crate) to: u32,
+}
+request!(HandOverResults => ());
+
 /// Asks what a [`MoveHome`] is doing; `None` if none is in progress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetHomeProgress {
@@ -179,6 +187,9 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
     handlers.add(relocator, |it, CheckHome { job, to, requester }, _| {
         Ok(check::all(it, job, to, requester, false).map(drop).map_err(|stays| stays.of(job)))
+    });
+    handlers.add(relocator, |it, HandOverResults { job, to }, _| {
+        carry::hand_over_results(it, job, to).map_err(refusal)
     });
     handlers.add(relocator, |it, GetHomeProgress { job }, _| Ok(it.outgoing.progress(job)));
     handlers

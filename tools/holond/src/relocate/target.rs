@@ -139,7 +139,8 @@ pub(super) fn portable_view(
     // Only a process that knows the identity of an original can find its copy.
     DirBuilder::new().mode(0o711).create(&copies).with_context(|| copies.display().to_string())?;
     let (log, arrival) = (log_path(record.job), Some(arrival(record)));
-    Ok(Portable { nfs, log, carried, has_node_etc: false, arrival, copies: Some(copies) })
+    let (will_return, copies) = (record.disk_node_at(it.node.own()).is_some(), Some(copies));
+    Ok(Portable { nfs, log, carried, has_node_etc: false, will_return, arrival, copies })
 }
 
 /// This node's record of the same run, if it says that the job is moving here.

@@ -87,7 +87,7 @@ impl<'a> Departure<'a> {
     }
 
     fn pass(&mut self, is_frozen: bool) -> Result<(), Blocked> {
-        let pass = Pass::new(self.it, self.job, is_frozen)?;
+        let pass = Pass::new(self.job, is_frozen)?;
         let used: Vec<PathBuf> = match self.job.record.disk_node == Some(self.to) {
             true => self.job.links()?.iter().flat_map(fs::read_link).collect(),
             false => Vec::new(),

@@ -80,7 +80,7 @@ pub(in crate::relocate) fn ahead(
     if audience == Audience::Cluster {
         saver.configuration().map_err(blocked)?;
     }
-    saver.files(&Pass::new(it, job, false)?, false).map(drop).map_err(blocked)
+    saver.files(&Pass::new(job, false)?, false).map(drop).map_err(blocked)
 }
 
 /// Saves the files of the frozen job.
@@ -93,7 +93,7 @@ pub(in crate::relocate) fn frozen(
     progress: Progress<'_>,
 ) -> Result<Saved, Blocked> {
     let mut saver = Saver { it, job, writer, memo, audience, progress, read_bytes: 0 };
-    let files = saver.files(&Pass::new(it, job, true)?, true).map_err(blocked)?;
+    let files = saver.files(&Pass::new(job, true)?, true).map_err(blocked)?;
     writer.section(FILES, &files).map_err(blocked)?;
     let trees = files.directories.iter().map(|it| &it.entries).chain(&files.temporary);
     let len = stored_len(trees.flatten().map(|(_, item)| item)) + files.log.stored_len();

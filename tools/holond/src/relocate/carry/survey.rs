@@ -54,13 +54,9 @@ pub(super) struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    pub(super) fn new(
-        it: &Relocator,
-        job: &'a Candidate,
-        is_frozen: bool,
-    ) -> Result<Self, Blocked> {
+    pub(super) fn new(job: &'a Candidate, is_frozen: bool) -> Result<Self, Blocked> {
         let earlier = job.plan.as_ref().filter(|_| is_frozen);
-        let plan = earlier.map(|earlier| plan::make(it, job, Some(earlier))).transpose()?;
+        let plan = earlier.map(|earlier| plan::make(job, Some(earlier))).transpose()?;
         Ok(Self { job, is_frozen, plan, frozen_writers: OnceCell::new() })
     }
 

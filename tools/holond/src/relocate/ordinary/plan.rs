@@ -9,7 +9,6 @@ use crate::host::{mounts, rights};
 use crate::init::carried::is_reserved;
 use crate::relocate::check::Candidate;
 use crate::relocate::requests::{Blocked, Cause};
-use crate::relocate::Relocator;
 use anyhow::{bail, ensure, Context, Result};
 use ckpt::object::fs::RETURNED_COPIES_DIR;
 use std::collections::BTreeSet;
@@ -40,16 +39,9 @@ impl Plan {
         self.selection.contains(path)
     }
 
-    /// The carried directories and their subdirectories of which only some entries are taken.
-    pub(in crate::relocate) fn partial(&self) -> Vec<PathBuf> {
-        let all = self.selection.partial().into_iter();
-        all.filter(|it| self.directory_of(it).is_some()).map(PathBuf::from).collect()
-    }
-
     /// Describes it for the report of a drain. Every job carries its temporary files.
     pub(in crate::relocate) fn summary(&self) -> Vec<String> {
-        let partial = self.selection.partial();
-        let describe = |path: &PathBuf| match partial.contains(path.as_path()) {
+        let describe = |path: &PathBuf| match self.selection.is_partial(path) {
             true => format!("part of {}", path.display()),
             false => path.display().to_string(),
         };
@@ -83,11 +75,7 @@ pub(in crate::relocate) fn is_volatile(directory: &Path) -> bool {
 
 /// Makes the plan for a job, which is exact if that is frozen. With an `earlier` plan, the result
 /// has the same directories, and takes at least the same entries.
-pub(in crate::relocate) fn make(
-    _: &Relocator,
-    job: &Candidate,
-    earlier: Option<&Plan>,
-) -> Result<Plan, Blocked> {
+pub(in crate::relocate) fn make(job: &Candidate, earlier: Option<&Plan>) -> Result<Plan, Blocked> {
     let plan = survey(job, earlier).map_err(|error| Blocked::new(Cause::Job, error))?;
     if earlier.is_some_and(|it| it.directories != plan.directories) {
         let why = "it keeps opening files in further directories";
@@ -191,7 +179,7 @@ impl Planner<'_> {
         };
         ensure!(can_be_copied(path, &data), "it is a device, or the job's user cannot read it");
         self.add_directory(directory_for(path, &data))?;
-        self.plan.selection.require(path, &data);
+        self.plan.selection.require(path);
         Ok(stored_len(&data))
     }
 
@@ -221,8 +209,8 @@ impl Planner<'_> {
         let selection = &mut self.plan.selection;
         if !data.is_dir() {
             selection.add(&path, &data);
-        } else if is_shared || !selection.add_tree(&path, &data) {
-            selection.require(&path, &data);
+        } else if is_shared || !selection.add_tree(&path) {
+            selection.require(&path);
             selection.add_recent(&path, self.usage.started, self.uid);
         }
     }
@@ -231,15 +219,14 @@ impl Planner<'_> {
     fn add_directory(&mut self, directory: &Path) -> Result<()> {
         let top = self.plan.directory_of(directory).map_or(directory, |it| it).to_owned();
         ensure!(self.can_carry(&top), "{} cannot be carried", top.display());
-        let data = readable(&top);
-        let data = data.with_context(|| format!("its user cannot read {}", top.display()))?;
+        ensure!(readable(&top).is_some(), "its user cannot read {}", top.display());
         let Plan { directories, selection, .. } = &mut self.plan;
         let inner = directories.iter().map(PathBuf::as_path).filter(|it| it.starts_with(&top));
         if let Some(at) = inner.chain([directory]).find_map(|it| selection.mount_between(&top, it))
         {
             bail!("{} is another file system inside {}", at.display(), top.display());
         }
-        selection.require(&top, &data);
+        selection.require(&top);
         let index = directories.iter().position(|it| it.starts_with(&top));
         directories.retain(|it| !it.starts_with(&top));
         directories.insert(index.unwrap_or(directories.len()), top);

@@ -30,8 +30,6 @@ pub(super) struct Selection {
     mount_points: BTreeSet<PathBuf>,
     /// The trees that have not fitted, so that none is measured twice.
     too_large: BTreeSet<PathBuf>,
-    /// The taken directories that may have entries which are not taken.
-    parents: BTreeSet<PathBuf>,
     len: u64,
     entries: usize,
 }
@@ -50,11 +48,10 @@ impl Selection {
         rules.find(|rule| **rule != Rule::Entry) == Some(&Rule::Tree)
     }
 
-    /// The directories of which only some entries are taken.
-    pub(super) fn partial(&self) -> BTreeSet<&Path> {
-        let left = self.rules.iter().filter(|(_, rule)| **rule == Rule::Left);
-        let parents = self.parents.iter().map(PathBuf::as_path).filter(|it| !self.has_tree(it));
-        parents.chain(left.filter_map(|it| it.0.parent())).filter(|it| self.contains(it)).collect()
+    /// Whether something below a directory may be missing.
+    pub(super) fn is_partial(&self, top: &Path) -> bool {
+        let mut left = self.rules.iter().filter(|(_, rule)| **rule == Rule::Left);
+        !self.has_tree(top) || left.any(|(path, _)| path.starts_with(top))
     }
 
     /// A mount point on the way from `top` down to `path`.
@@ -67,11 +64,10 @@ impl Selection {
     }
 
     /// Takes an entry and the directories that lead to it, whatever its size.
-    pub(super) fn require(&mut self, path: &Path, data: &Metadata) {
+    pub(super) fn require(&mut self, path: &Path) {
         for path in path.ancestors() {
             self.rules.entry(path.into()).or_insert(Rule::Entry);
         }
-        self.parents.extend(path.ancestors().skip(usize::from(!data.is_dir())).map(PathBuf::from));
     }
 
     /// Takes an entry if there is room for it.
@@ -80,12 +76,12 @@ impl Selection {
         let fits = len <= LEN_MAX && self.entries < ENTRIES_MAX;
         if fits && !self.contains(path) && can_be_copied(path, data) {
             (self.len, self.entries) = (len, self.entries + 1);
-            self.require(path, data);
+            self.require(path);
         }
     }
 
     /// Takes a directory with all that is below it, and returns false if there is no room for that.
-    pub(super) fn add_tree(&mut self, top: &Path, data: &Metadata) -> bool {
+    pub(super) fn add_tree(&mut self, top: &Path) -> bool {
         if self.has_tree(top) || self.too_large.contains(top) {
             return self.has_tree(top);
         }
@@ -107,7 +103,7 @@ impl Selection {
             }
         }
         (self.len, self.entries) = (len, entries);
-        self.require(top, data);
+        self.require(top);
         self.rules.insert(top.into(), Rule::Tree);
         left.iter().for_each(|path| self.leave(path));
         true

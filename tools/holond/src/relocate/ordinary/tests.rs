@@ -4,7 +4,7 @@ use super::plan::{Plan, Planner};
 use super::selection::Selection;
 use super::usage::{words, Usage};
 use std::fs::{self, File, FileTimes};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The job starts in the future, so that only the files that [`Disk::read`] marks are recent.
@@ -60,7 +60,7 @@ fn a_working_directory_is_taken_whole_and_another_only_in_part() {
     assert_eq!(plan.directories, ["home/sim", "data"].map(|it| disk.path(it)));
     assert_eq!(disk.taken(&plan, &files), files[..2]);
     assert!(plan.takes(&disk.path("home/sim/created-later")));
-    assert_eq!(plan.partial(), [disk.path("data")]);
+    assert_eq!(plan.summary()[0], disk.path("home/sim").display().to_string());
 }
 
 #[test]
@@ -73,7 +73,6 @@ fn only_the_used_files_of_a_home_directory_are_taken() {
     let plan = disk.plan(&disk.usage("home", &["home/out"], &named), None).expect("ok");
     assert_eq!(plan.directories, [disk.path("home")]);
     assert_eq!(disk.taken(&plan, &files), used);
-    assert_eq!(plan.partial(), ["home", "home/results"].map(|it| disk.path(it)));
 }
 
 #[test]
@@ -119,7 +118,7 @@ fn a_file_with_another_writer_stays_and_so_does_a_job_that_uses_it() {
     let mut plan = disk.plan(&usage, None).expect("ok");
     plan.leave([disk.path("sim/theirs")].into(), &usage).expect("not used");
     assert_eq!(disk.taken(&plan, &["sim/ours", "sim/theirs"]), ["sim/ours"]);
-    assert_eq!(plan.partial(), [disk.path("sim")]);
+    assert_eq!(plan.summary(), [format!("part of {}", disk.path("sim").display())]);
     assert!(plan.leave([disk.path("sim/ours")].into(), &usage).is_err());
 }
 
@@ -134,8 +133,7 @@ fn a_job_that_writes_to_a_system_directory_is_refused() {
 fn a_mount_inside_a_tree_is_left_out() {
     let disk = Disk::with(&["sim/a", "sim/mnt/b"]);
     let mut selection = Selection::new([disk.path("sim/mnt")].into());
-    let top: &Path = &disk.path("sim");
-    assert!(selection.add_tree(top, &top.metadata().expect("there")));
+    assert!(selection.add_tree(&disk.path("sim")));
     let taken = ["sim/a", "sim/mnt", "sim/mnt/b"].map(|it| selection.contains(&disk.path(it)));
     assert_eq!(taken, [true, false, false]);
 }

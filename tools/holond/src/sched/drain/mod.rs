@@ -10,6 +10,7 @@ pub(crate) mod operation;
 pub(crate) mod plan;
 mod procedure;
 mod quorum;
+mod results;
 mod run;
 
 use crate::cluster::cordons::{self, CordonUpdate};

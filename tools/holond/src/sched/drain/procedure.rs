@@ -6,7 +6,7 @@ use super::observer::{Nobody, Observer};
 use super::operation::Order;
 use super::plan::{self, Fate, Item};
 use super::run::Drain;
-use super::{force, note, quorum};
+use super::{force, note, quorum, results};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job::Jobs;
@@ -77,6 +77,7 @@ pub(super) fn perform(
         let rows = drain.all_rows()?;
         drain.stays.retain(|one| rows.iter().any(|row| row.id == one.process));
     }
+    results::hand_over(&drain)?;
     // A job that could not move may have finished since.
     let is_here = |job| cluster.job(job).is_some_and(|it| !it.state.is_over());
     fates.retain(|job, outcome| !matches!(outcome.fate, JobFate::Stays { .. }) || is_here(*job));
@@ -90,7 +91,7 @@ pub(super) fn perform(
     Ok(conclude(jobs, result))
 }
 
-/// Adds what the saves of temporary files have left out to the verdict, and logs it as an event.
+/// Adds the files that would be lost to the verdict, and logs it as an event.
 fn conclude(jobs: &Jobs, mut result: DrainResult) -> Reply {
     // All users can read events, and a reason may contain paths.
     let named = result.stays.iter().map(|one| Blocked { reason: EXPLAIN.into(), ..one.clone() });
@@ -100,8 +101,11 @@ fn conclude(jobs: &Jobs, mut result: DrainResult) -> Reply {
     if !unsaved.is_empty() {
         told.push("temporary files of displaced jobs would be lost".into());
         result.because.extend(unsaved);
-        result.safe = false;
     }
+    let kept = results::obstacles(&jobs.cluster);
+    told.extend(kept.clone());
+    result.because.extend(kept);
+    result.safe = result.because.is_empty();
     let reason = (!result.safe).then(|| told.join("; "));
     note(&jobs.cluster, EventKind::DrainDone, jobs.node.name(), reason);
     Reply::Drained(Box::new(result))
