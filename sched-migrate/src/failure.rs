@@ -74,7 +74,7 @@ impl Step {
     }
 
     /// The step in words, to follow "while".
-    const fn activity(self) -> &'static str {
+    pub const fn activity(self) -> &'static str {
         match self {
             Self::Other => "restoring the process",
             Self::Fork => "creating the process",

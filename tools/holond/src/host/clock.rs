@@ -40,6 +40,12 @@ impl Clocks {
         })
     }
 
+    /// The offsets with which a job's clocks have these readings now.
+    pub(crate) fn lead_to(monotonic_ns: i64, boottime_ns: i64) -> Self {
+        let now = Self::now();
+        Self { monotonic_ns, boottime_ns }.ahead_of(now, now)
+    }
+
     fn from_offsets(text: &str) -> Option<Self> {
         let offset = |clock: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(clock))?;

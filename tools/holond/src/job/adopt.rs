@@ -88,7 +88,7 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
     match adopted {
         Ok(init) => {
             // This fails with `EEXIST` if the job is still registered with the module.
-            if let Err(error) = namespaces::register(jobs, &init, record) {
+            if let Err(error) = namespaces::register(jobs, &init, record, false) {
                 log::info!("job {instance}: {error:#}");
             }
             if record.moves > 0 && record.home == jobs.node.own() && record.moving_to.is_none() {

@@ -24,7 +24,7 @@ pub(crate) mod mirror;
 pub(crate) mod namespaces;
 pub(crate) mod oom;
 pub(crate) mod other_user;
-mod periodic;
+pub(crate) mod periodic;
 pub(crate) mod pids;
 mod quota;
 pub(crate) mod requests;

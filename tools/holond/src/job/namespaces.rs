@@ -67,7 +67,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
             (true, None) => View::Own,
             (false, _) => View::Tree,
         };
-        create(jobs, record, view)
+        create(jobs, record, view, None)
     })?;
     // The news of a takeover can arrive before the old home's run has been cleaned up.
     anyhow::ensure!(
@@ -83,9 +83,29 @@ pub(crate) fn create_for_arrival(
     record: &JobRecord,
     view: View,
 ) -> Result<Arc<InitHandle>> {
+    create_first(jobs, record, view, None)
+}
+
+/// Creates the init into which this home restores the current run from a checkpoint. `lead` has the
+/// offsets of the job's clocks.
+pub(crate) fn create_for_restore(
+    jobs: &Arc<Jobs>,
+    record: &JobRecord,
+    view: View,
+    lead: Clocks,
+) -> Result<Arc<InitHandle>> {
+    create_first(jobs, record, view, Some(lead))
+}
+
+fn create_first(
+    jobs: &Arc<Jobs>,
+    record: &JobRecord,
+    view: View,
+    restored: Option<Clocks>,
+) -> Result<Arc<InitHandle>> {
     jobs.inits.with(record.job, |slot| {
         anyhow::ensure!(slot.get().is_none(), "the job still has namespaces here");
-        let init = create(jobs, record, view)?;
+        let init = create(jobs, record, view, restored)?;
         slot.set(Some(init.clone()));
         Ok(init)
     })
@@ -96,7 +116,12 @@ pub(crate) fn awaits_arrival(instance: Instance, record: &JobRecord) -> bool {
     instance.restarts > record.restarts
 }
 
-fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHandle>> {
+fn create(
+    jobs: &Arc<Jobs>,
+    record: &JobRecord,
+    view: View,
+    restored: Option<Clocks>,
+) -> Result<Arc<InitHandle>> {
     let (job, own, account) = (record.job, jobs.node.own(), &record.account);
     let home = jobs.node.config.node(record.home).context("the job's home is not in nodes.toml")?;
     let is_home = record.home == own;
@@ -106,10 +131,11 @@ fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHa
             anyhow::bail!(IdMismatch(why));
         }
     }
-    let is_arrival = view.arrival().is_some();
+    let is_arrival = view.arrival().is_some() && restored.is_none();
     let instance = Instance { job, restarts: record.restarts + u32::from(is_arrival) };
+    // A job that was restored has its own host name and its own clocks, like one that has moved.
     let read_clocks = || match record.moves {
-        0 => jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME),
+        0 if record.hostname.is_none() => jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME),
         _ => jobs.cluster.call(record.home, &ReadJobClocks { job }, QUERY_TIME),
     };
     let config = InitConfig {
@@ -119,7 +145,7 @@ fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHa
         hostname: record.hostname.clone().unwrap_or_else(|| home.name.clone()),
         socket: inits::socket_path(instance),
         view,
-        lead: (!is_home).then(|| clock::lead_of(read_clocks)).transpose()?,
+        lead: (!is_home).then(|| clock::lead_of(read_clocks)).transpose()?.or(restored),
         strays: pids::ask(jobs, record),
         resources: record.resources,
         has_network: !record.addresses.is_empty(),
@@ -135,7 +161,8 @@ fn create(jobs: &Arc<Jobs>, record: &JobRecord, view: View) -> Result<Arc<InitHa
         View::Tree => aliases::copy_from_home(jobs, record),
         _ => Ok(()),
     };
-    if let Err(error) = register(jobs, &init, record).and_then(copy_aliases).and_then(connect) {
+    let registered = register(jobs, &init, record, restored.is_some());
+    if let Err(error) = registered.and_then(copy_aliases).and_then(connect) {
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);
     }
@@ -170,7 +197,12 @@ pub(crate) fn stranger(what: &str, why: String) -> ApiError {
 }
 
 /// Registers a job's namespaces with the module.
-pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRecord) -> Result<()> {
+pub(crate) fn register(
+    jobs: &Arc<Jobs>,
+    init: &Arc<InitHandle>,
+    record: &JobRecord,
+    awaits_restore: bool,
+) -> Result<()> {
     let Some(device) = &jobs.node.device else {
         return Ok(());
     };
@@ -184,7 +216,7 @@ pub(crate) fn register(jobs: &Arc<Jobs>, init: &Arc<InitHandle>, record: &JobRec
     let flags = [
         (JOB_PLACE, may_spread && !jobs.node.config.place.is_empty()),
         (JOB_BALANCE, may_spread && record.balance),
-        (JOB_ARRIVING, is_arriving),
+        (JOB_ARRIVING, is_arriving || awaits_restore),
         (JOB_ADDRESS, !record.addresses.is_empty()),
         (JOB_PORTABLE, has_copies),
         (JOB_DISPLACED, disk_node.is_some() && !has_copies),

@@ -32,7 +32,8 @@ pub(super) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn older_node(jobs: &Jobs) -> Option<u32> {
+/// A node that runs a release without checkpoints.
+pub(crate) fn older_node(jobs: &Jobs) -> Option<u32> {
     let is_older = |version: &str| version.parse().is_ok_and(|it: u32| it < VERSION_MIN);
     let state = jobs.cluster.state();
     state.loads.iter().find(|(_, info)| is_older(&info.version)).map(|(slot, _)| *slot)

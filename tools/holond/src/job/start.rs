@@ -6,6 +6,7 @@ use super::requests::BindTrace;
 use super::session::{self, Client, Purpose};
 use super::stdio::{self, Stdio};
 use super::{address, end, login, logout, periodic, quota, rivals, Jobs};
+use crate::cluster::carried::Carried;
 use crate::cluster::checkpoints::Checkpoints;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
@@ -49,14 +50,7 @@ pub(crate) fn start(
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
     let trace = spec.take_trace();
-    periodic::admit(jobs, &mut spec)?;
-    check(&spec)?;
-    check_not_cordoned(jobs)?;
-    address::check(jobs, &spec, account.uid)?;
-    let new = record(jobs, 0, &spec, &account);
-    if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), &account, &new) {
-        return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
-    }
+    let mut spec = admit(jobs, spec, &account)?;
     if spec.restart == Restart::Exec && !fds.is_empty() && !jobs.restartables.admits(account.uid) {
         let why = format!(
             "the standard streams of too many ended jobs of {} block on close",
@@ -65,15 +59,45 @@ pub(crate) fn start(
         return Err(cant(why).fix("check the file systems or sockets behind them, or use --detach"));
     }
     let carried = super::carried::choose(jobs, &mut spec, &account)?;
-    let mut record = numbered(jobs, &spec, &account)?;
+    with_new_record(jobs, spec, &account, carried, |record, spec| {
+        if let Some(id) = trace {
+            // The trace itself reports a node that does not respond.
+            let request = BindTrace { id, job: record.job, uid: account.uid };
+            jobs.cluster.call_each(&jobs.cluster.all_up(), &request, QUERY_TIME);
+        }
+        start_record(jobs, record, spec, client, fds)
+    })
+}
+
+/// Checks that a user may start such a job here, and adds the options that others imply.
+pub(crate) fn admit(
+    jobs: &Jobs,
+    mut spec: RunSpec,
+    account: &Account,
+) -> Result<RunSpec, ApiError> {
+    periodic::admit(jobs, &mut spec)?;
+    check(&spec)?;
+    check_not_cordoned(jobs)?;
+    address::check(jobs, &spec, account.uid)?;
+    let new = record(jobs, 0, &spec, account);
+    if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), account, &new) {
+        return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
+    }
+    Ok(spec)
+}
+
+/// Creates the record of a job that was admitted, and ends the job if `begin` fails.
+pub(crate) fn with_new_record<T>(
+    jobs: &Arc<Jobs>,
+    spec: RunSpec,
+    account: &Account,
+    carried: Vec<Carried>,
+    begin: impl FnOnce(&JobRecord, RunSpec) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let mut record = numbered(jobs, &spec, account)?;
     let job = record.job;
     if !carried.is_empty() {
         record = jobs.cluster.state().jobs.change(job, |it| it.carried = carried).unwrap_or(record);
-    }
-    if let Some(id) = trace {
-        // The trace itself reports a node that does not respond.
-        let request = BindTrace { id, job, uid: account.uid };
-        jobs.cluster.call_each(&jobs.cluster.all_up(), &request, QUERY_TIME);
     }
     // Check only now that the record exists, so that a later loss of the quorum fences the job.
     let result = match spec.restart == Restart::Exec && jobs.cluster.others_may_decide(None) {
@@ -81,8 +105,7 @@ pub(crate) fn start(
             Err(cant("no quorum: other nodes could restart the job while it is still running here")
                 .fix("see `clusterctl status`, or run it without --restart exec"))
         }
-        false => check_unique(jobs, &record)
-            .and_then(|()| start_record(jobs, &record, spec, client, fds)),
+        false => check_unique(jobs, &record).and_then(|()| begin(&record, spec)),
     };
     if let Err(error) = &result {
         jobs.cluster.change_job(job, |r| {

@@ -10,6 +10,7 @@ pub(crate) mod module;
 pub(crate) mod process;
 pub(crate) mod relocation;
 pub(crate) mod restart_block;
+pub(crate) mod restore;
 pub(crate) mod save;
 
 pub(crate) use device::Device;

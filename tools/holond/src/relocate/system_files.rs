@@ -41,6 +41,11 @@ enum Provided {
     EmptyCopy,
 }
 
+/// Whether a portable job gets the file at this path from its home's installation.
+pub(super) fn is_system_path(path: &Path) -> bool {
+    SYSTEM.iter().chain(&OTHER_DIRS).any(|top| path.starts_with(top))
+}
+
 /// Whether the path of an open file, as `/proc` shows it, is that of a deleted file.
 pub(super) fn is_deleted(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(DELETED_SUFFIX)
@@ -61,7 +66,9 @@ pub(super) fn is_replaced(path: &Path, file: &File) -> bool {
 pub(super) fn can_be_copied(file: &UsedFile) -> bool {
     let mut tops = SYSTEM.iter().chain(&[COPIES_DIR, RETURNED_COPIES_DIR]);
     let is_software = tops.any(|top| file.path().starts_with(top));
-    (is_software || is_deleted(file.path())) && file.may_be_copied()
+    // A copy from an exported checkpoint belongs to the job's user, who cannot change it.
+    file.path().starts_with(COPIES_DIR)
+        || (is_software || is_deleted(file.path())) && file.may_be_copied()
 }
 
 /// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
@@ -70,8 +77,7 @@ pub(super) fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, Fil
     let carried = super::carry::moving::directories(job);
     let is_carried = |path: &Path| carried.iter().any(|it| path.starts_with(it.path()));
     let is_system = |path: &Path| {
-        let mut tops = SYSTEM.iter().chain(&OTHER_DIRS);
-        (is_deleted(path) || tops.any(|top| path.starts_with(top)) && !is_carried(path))
+        (is_deleted(path) || is_system_path(path) && !is_carried(path))
             && !nfs.iter().any(|top| path.starts_with(top))
     };
     // Several versions of a deleted file can have the same path.

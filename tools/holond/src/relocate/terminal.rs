@@ -12,7 +12,7 @@ use super::check::PATIENCE;
 use super::requests::{Blocked, Cause, SetTerminal};
 use super::Relocator;
 use crate::attach::reattach;
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
 use crate::job::init_handle::InitHandle;
 use crate::job::{fd_store, stdio};
@@ -58,6 +58,18 @@ pub(super) fn create(it: &Relocator, record: &JobRecord, init: &InitHandle) -> R
         it.jobs.sessions.leave(record.job, master);
     }
     Ok(())
+}
+
+/// Creates the terminal of a job that is restored from a checkpoint, if that has one.
+pub(super) fn restore(
+    it: &Relocator,
+    record: &JobRecord,
+    init: &InitHandle,
+    state: Option<&State>,
+) -> Result<()> {
+    create(it, &JobRecord { state: JobState::Running, ..record.clone() }, init)?;
+    let Some(state) = state.cloned() else { return Ok(()) };
+    receive(it, &SetTerminal { job: record.job, state, has_client: false })
 }
 
 /// Handles [`SetTerminal`].

@@ -2,6 +2,7 @@
 //! file; `docs/internals/checkpoint-format.md` describes that file.
 
 pub(crate) mod file;
+pub(crate) mod restore;
 pub(crate) mod save;
 pub(crate) mod sections;
 

@@ -104,7 +104,7 @@ pub(in crate::relocate) fn fill(place: &Path, file: &UsedFile, digests: &Cache) 
 
 /// Checks that `len` bytes fit at a path, without the blocks that are reserved for root, and with
 /// some room left for the job table.
-pub(super) fn check_space(path: &Path, len: u64) -> Result<()> {
+pub(in crate::relocate) fn check_space(path: &Path, len: u64) -> Result<()> {
     const RESERVE: u64 = 64 << 20;
     let disk = path.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
     let free = disk.map_or(0, |it| it.blocks_available() * it.fragment_size());

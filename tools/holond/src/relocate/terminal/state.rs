@@ -4,6 +4,7 @@
 //! back. No process may use the terminal meanwhile.
 
 use crate::host::tty::{self, Settings, Size};
+use crate::host::users::Account;
 use anyhow::{bail, ensure, Result};
 use nix::errno::Errno;
 use nix::sys::stat::{fchmod, fstat, Mode};
@@ -58,6 +59,19 @@ impl State {
         }
         state.put_input(slave).and(taken)?;
         Ok(state)
+    }
+
+    /// Checks an untrusted state, and gives the terminal to a user.
+    pub(crate) fn confine(&mut self, account: &Account) -> Result<()> {
+        /// The group `tty`, which the job's devpts instance gives to every terminal.
+        const TTY_GID: u32 = 5;
+        let len = self.lines.iter().map(|line| line.len().max(1)).sum::<usize>() + self.rest.len();
+        ensure!(len <= INPUT_LEN_MAX, "its terminal has too much unread input");
+        (self.uid, self.mode) = (account.uid, self.mode & 0o666);
+        if self.gid != TTY_GID {
+            self.gid = account.gid;
+        }
+        Ok(())
     }
 
     /// The terminal must be new.

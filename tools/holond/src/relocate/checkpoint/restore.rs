@@ -1,0 +1,200 @@
+//! Restores a checkpoint on this node, which becomes the job's home. The job arrives as in a move
+//! of its home, except that everything comes from the file. See `docs/internals/restore.md`.
+
+mod processes;
+mod rights;
+mod saved;
+mod software;
+
+use self::saved::Saved;
+use super::file::Reader;
+use super::{Audience, Progress};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::store;
+use crate::host::users::Account;
+use crate::init::proto::{Arrival, Portable, View};
+use crate::job::init_handle::InitHandle;
+use crate::job::{adopt, end, logout, namespaces, periodic, start, stdio};
+use crate::kernel::Device;
+use crate::relocate::{target, terminal, Relocator};
+use anyhow::{ensure, Context, Result};
+use holon_api::request::{Restart, RunSpec};
+use holon_api::{ApiError, Code, ProcessId};
+use std::sync::Arc;
+
+const CANNOT_RESTORE: &str = "cannot restore the checkpoint";
+const ENDED: &str = "the job was ended during the restore";
+
+/// Starts a new job from an untrusted file. `caller` has the options of `run -d` for it.
+pub(crate) fn as_new_job(
+    it: &Relocator,
+    reader: &Reader,
+    account: Account,
+    caller: RunSpec,
+    only_check: bool,
+    progress: Progress<'_>,
+) -> Result<Option<ProcessId>, ApiError> {
+    progress("checking its processes and files".into());
+    let mut saved = Saved::read(it, reader, &account, Audience::User).map_err(refused)?;
+    saved.confine(&account, &caller.limits).map_err(refused)?;
+    saved.check_node(it, &account)?;
+    saved.check_memory(caller.resources)?;
+    let spec = RunSpec {
+        detach: true,
+        portable: true,
+        login: false,
+        restart: Restart::default(),
+        balance: caller.balance.or(Some(false)),
+        addresses: saved.job.addresses.clone(),
+        carry: Vec::new(),
+        name: caller.name.clone().or_else(|| unused_name(it, &saved)),
+        ..caller
+    };
+    let renamed = |error| ApiError { what: CANNOT_RESTORE.into(), code: Code::Refused, ..error };
+    let spec = start::admit(&it.jobs, spec, &account).map_err(renamed)?;
+    if only_check {
+        return Ok(None);
+    }
+    let started = start::with_new_record(&it.jobs, spec, &account, Vec::new(), |record, _| {
+        // The previous release asks for a job's own clocks only if its home has moved.
+        let moves = u32::from(periodic::older_node(&it.jobs).is_some());
+        let record = it.cluster.change_job(record.job, |record| {
+            record.command.clone_from(&saved.job.command);
+            (record.restarts, record.moves, record.moved_in_run) = (moves, moves, moves);
+        });
+        run(it, saved, &record.context(ENDED).map_err(refused)?, progress)
+    });
+    started.map(Some).map_err(|error| ApiError { what: CANNOT_RESTORE.into(), ..error })
+}
+
+/// Starts the run that `record` describes from one of the cluster's own checkpoints. After an
+/// error, the job has no namespaces here and is still `Starting`.
+pub(crate) fn as_run(
+    it: &Relocator,
+    reader: &Reader,
+    record: &JobRecord,
+    progress: Progress<'_>,
+) -> Result<(), ApiError> {
+    let saved = read_stored(it, reader, record)?;
+    saved.check_memory(record.resources)?;
+    run(it, saved, record, progress).map(drop)
+}
+
+/// Makes those checks of [`as_run`] that are possible while the previous run exists.
+pub(crate) fn check_run(
+    it: &Relocator,
+    reader: &Reader,
+    record: &JobRecord,
+) -> Result<(), ApiError> {
+    read_stored(it, reader, record).map(drop)
+}
+
+fn read_stored<'a>(
+    it: &Relocator,
+    reader: &'a Reader,
+    record: &JobRecord,
+) -> Result<Saved<'a>, ApiError> {
+    let saved = Saved::read(it, reader, &record.account, Audience::Cluster).map_err(refused)?;
+    if let Some(why) = record.account.stranger(&saved.job.node, it.node.name()) {
+        return Err(namespaces::stranger(CANNOT_RESTORE, why));
+    }
+    saved.check_node(it, &record.account).map(|()| saved)
+}
+
+fn refused(why: anyhow::Error) -> ApiError {
+    ApiError::new(Code::Refused, CANNOT_RESTORE, format!("{why:#}"))
+}
+
+fn device(it: &Relocator) -> Result<&Device> {
+    it.node.device.as_ref().with_context(|| it.node.module_problem.clone())
+}
+
+/// The saved name, unless the original job or another one still has it.
+fn unused_name(it: &Relocator, saved: &Saved<'_>) -> Option<String> {
+    let has_it = |other: &JobRecord| !other.state.is_over() && other.name == saved.job.name;
+    let is_used = it.cluster.state().jobs.all().any(has_it);
+    saved.job.name.clone().filter(|_| !is_used)
+}
+
+fn run(
+    it: &Relocator,
+    mut saved: Saved<'_>,
+    record: &JobRecord,
+    progress: Progress<'_>,
+) -> Result<ProcessId, ApiError> {
+    let (job, pid) = (record.job, saved.job.main_pid);
+    let mut steps = || {
+        saved.processes.set_job(job)?;
+        let record = describe(it, &saved, record)?;
+        let init = create_namespaces(it, &saved, &record, progress)?;
+        fill(it, &saved, &record, &init, progress)?;
+        ensure!(it.cluster.job(job).is_some_and(|now| is_starting(&now, &record)), ENDED);
+        saved.processes.start(device(it)?, saved.reader, &record.account, progress)?;
+        terminal::serve(it, &record);
+        adopt::confirm_arrival(&it.jobs, &init);
+        ensure!(start::note_started(&it.jobs, job, pid), ENDED);
+        Ok(())
+    };
+    if let Err(error) = steps() {
+        it.jobs.sessions.release_terminal(&it.jobs, job, None);
+        end::forget_logged(&it.jobs, job, record.restarts);
+        let fix = format!("the kernel log of {} may have details", it.node.name());
+        return Err(ApiError { code: Code::Failure, ..refused(error).fix(fix) });
+    }
+    if let Some(status) = saved.job.status {
+        end::main_ended(&it.jobs, job, pid, libc::W_EXITCODE(status, 0));
+    }
+    Ok(ProcessId { job, pid })
+}
+
+/// Whether the run has been neither killed nor fenced.
+fn is_starting(now: &JobRecord, run: &JobRecord) -> bool {
+    now.state == JobState::Starting && (now.home, now.restarts) == (run.home, run.restarts)
+}
+
+/// Makes the record describe the job as it is going to be.
+fn describe(it: &Relocator, saved: &Saved<'_>, run: &JobRecord) -> Result<JobRecord> {
+    let record = it.cluster.change_job(run.job, |record| {
+        record.balance &= record.is_portable;
+        (record.is_portable, record.has_log) = (true, true);
+        record.disk_node = record.disk_node.filter(|disk| *disk != record.home);
+        record.has_terminal = saved.terminal.is_some();
+        record.hostname = Some(saved.job.hostname.clone());
+    });
+    // The next daemon has to know the run in order to clean up after it.
+    store::commit(&it.cluster).context("cannot write the job table")?;
+    record.filter(|now| is_starting(now, run)).context(ENDED)
+}
+
+fn create_namespaces(
+    it: &Relocator,
+    saved: &Saved<'_>,
+    record: &JobRecord,
+    progress: Progress<'_>,
+) -> Result<Arc<InitHandle>> {
+    logout::protect(&it.jobs, record);
+    let carried = saved.files.place(it, saved.reader, record.job, progress)?;
+    progress("creating its namespaces".into());
+    stdio::log(record.job, &record.account, false)?;
+    let command = saved.job.status.is_none().then_some(saved.job.main_pid.cast_signed());
+    let view = Portable {
+        arrival: Some(Arrival { command }),
+        has_node_etc: saved.audience == Audience::User,
+        ..target::portable_view(it, record, saved.nfs_mounts(&record.account)?, carried)?
+    };
+    view.copies.iter().try_for_each(|copies| saved.software.install(saved.reader, copies))?;
+    let lead = saved.processes.clock_lead();
+    namespaces::create_for_restore(&it.jobs, record, View::Portable(view), lead)
+}
+
+/// Recreates everything that the processes are going to open.
+fn fill(
+    it: &Relocator,
+    saved: &Saved<'_>,
+    record: &JobRecord,
+    init: &Arc<InitHandle>,
+    progress: Progress<'_>,
+) -> Result<()> {
+    saved.files.fill(it, saved.reader, init, progress)?;
+    terminal::restore(it, record, init, saved.terminal.as_ref())
+}

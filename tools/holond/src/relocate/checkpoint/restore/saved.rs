@@ -1,0 +1,131 @@
+//! Reads all sections of a checkpoint, and checks them before anything is changed.
+
+use super::processes::Processes;
+use super::software::Software;
+use super::{device, refused, rights};
+use crate::host::mounts::{self, NfsMount};
+use crate::host::rights::as_user;
+use crate::host::users::Account;
+use crate::job::address;
+use crate::relocate::carry::restore::Files;
+use crate::relocate::checkpoint::file::Reader;
+use crate::relocate::checkpoint::{sections, Audience};
+use crate::relocate::digest::path_of;
+use crate::relocate::{terminal, Relocator};
+use anyhow::{anyhow, ensure, Context, Result};
+use holon_api::arg::shortened;
+use holon_api::request::{Limit, Resources};
+use holon_api::ApiError;
+use procfs::{Current, Meminfo};
+
+const HOSTNAME_LEN_MAX: usize = 64;
+const MOUNTS_MAX: usize = 1024;
+/// A restore leaves this fraction of the node's memory free, as a move does.
+const RESERVE_DIVISOR: u64 = 32;
+
+/// A checkpoint whose sections are valid. The file is read again only for the content of files and
+/// memory, so its owner gains nothing by changing it.
+pub(super) struct Saved<'a> {
+    pub(super) reader: &'a Reader,
+    pub(super) audience: Audience,
+    pub(super) job: sections::Job,
+    pub(super) processes: Processes,
+    pub(super) software: Software,
+    pub(super) files: Files,
+    pub(super) terminal: Option<terminal::State>,
+}
+
+impl<'a> Saved<'a> {
+    pub(super) fn read(
+        it: &Relocator,
+        reader: &'a Reader,
+        account: &Account,
+        audience: Audience,
+    ) -> Result<Self> {
+        let job = read_job(reader)?;
+        Ok(Self {
+            reader,
+            audience,
+            processes: Processes::read(reader, &job)?,
+            files: Files::read(reader, account, audience)?,
+            software: Software::read(reader, &it.digests, account, audience)?,
+            terminal: reader.optional_section(sections::TERMINAL)?,
+            job,
+        })
+    }
+
+    /// Takes away whatever a new program of `account` with these limits would not have.
+    pub(super) fn confine(&mut self, account: &Account, limits: &[Limit]) -> Result<()> {
+        if rights::is_unrestricted(account) {
+            return Ok(());
+        }
+        self.terminal.iter_mut().try_for_each(|state| state.confine(account))?;
+        self.processes.confine(account, limits)
+    }
+
+    /// Checks that this node has what the job needs.
+    pub(super) fn check_node(&self, it: &Relocator, account: &Account) -> Result<(), ApiError> {
+        let check = || {
+            self.processes.check(device(it)?, self.reader, account)?;
+            self.nfs_mounts(account)?;
+            address::check_reachable(&self.job.addresses)?;
+            self.software.check_space(&it.node.state_dir)
+        };
+        let fix = format!("restore it on another node; it was saved on {}", self.job.node);
+        check().map_err(|error| refused(error).fix(fix))
+    }
+
+    pub(super) fn check_memory(&self, resources: Resources) -> Result<(), ApiError> {
+        let memory = Meminfo::current().context("cannot read /proc/meminfo").map_err(refused)?;
+        let available = memory.mem_available.unwrap_or(memory.mem_free);
+        let free = available.saturating_sub(memory.mem_total / RESERVE_DIVISOR);
+        let (room, what, fix) = match resources.memory_bytes.filter(|limit| *limit < free) {
+            Some(limit) => (limit, "the job may use", "give it a higher memory limit"),
+            None => (free, "this node can spare", "restore it on a node with more free memory"),
+        };
+        match self.processes.memory_bytes() {
+            needed if needed <= room => Ok(()),
+            needed => {
+                let (needed, room) = (needed.div_ceil(1 << 20), room >> 20);
+                let why = anyhow!("it needs {needed} MiB of memory, and {what} only {room} MiB");
+                Err(refused(why).fix(fix))
+            }
+        }
+    }
+
+    /// This node's mounts of the job's NFS directories.
+    pub(super) fn nfs_mounts(&self, account: &Account) -> Result<Vec<NfsMount>> {
+        let wanted = &self.job.nfs;
+        // Looking at a directory lets an automounter mount it.
+        as_user(account, || {
+            wanted.iter().for_each(|it| drop(std::fs::metadata(path_of(&it.path).join("."))));
+            Ok(())
+        })?;
+        let is_same = |ours: &NfsMount, saved: &sections::Nfs| {
+            ours.path() == path_of(&saved.path) && ours.source == saved.source
+        };
+        let mut ours = mounts::nfs_of("self")?;
+        for saved in wanted {
+            let (source, path) = (&saved.source, path_of(&saved.path));
+            let found = ours.iter().find(|it| is_same(it, saved));
+            let found = found.with_context(|| format!("{source:?} is not mounted at {path:?}"))?;
+            ensure!(saved.is_read_only || !found.is_read_only(), "{path:?} is read-only here");
+        }
+        ours.retain(|it| wanted.iter().any(|saved| is_same(it, saved)));
+        Ok(ours)
+    }
+}
+
+/// Its texts go into the job table of every node, and to the terminals of other users.
+fn read_job(reader: &Reader) -> Result<sections::Job> {
+    let mut job: sections::Job = reader.section(sections::JOB)?;
+    let is_host = |it: &str| it.len() <= HOSTNAME_LEN_MAX && !it.contains(char::is_control);
+    let is_valid = is_host(&job.hostname)
+        && is_host(&job.node)
+        && job.nfs.len() <= MOUNTS_MAX
+        && job.main_pid.cast_signed() > 1
+        && job.status.is_none_or(|it| u8::try_from(it).is_ok());
+    ensure!(is_valid, "its description of the job is invalid");
+    job.command = shortened(job.command).replace(char::is_control, "?");
+    Ok(job)
+}
