@@ -6,6 +6,7 @@ mod fd;
 mod images;
 mod memory;
 mod process;
+pub mod seal;
 mod threads;
 mod values;
 

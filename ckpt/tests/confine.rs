@@ -1,0 +1,173 @@
+//! Whatever an untrusted image says, it is either refused or left with the user's rights.
+
+mod common;
+
+use ckpt::confine::{Refusal, Rights};
+use ckpt::id::{FileId, JobId};
+use ckpt::manifest::Memory;
+use ckpt::object::audit::AuditIds;
+use ckpt::object::change::Span;
+use ckpt::object::creds::Creds;
+use ckpt::object::fd::inet::{Inet, STATE_LEN};
+use ckpt::object::fd::{handle::Handle, Fd, FileKind, Files};
+use ckpt::object::fs::HomeFile;
+use ckpt::object::restart::Restart;
+use ckpt::object::task::{RLIMIT_NICE, RLIMIT_NOFILE, RLIMIT_NPROC};
+use ckpt::object::vma::{Vma, VmaKind};
+use ckpt::stored::Images;
+use ckpt::{Body, Bytes};
+use common::seal::seal;
+use holon_simkit::Rng;
+
+const USER: u32 = 1000;
+const BUFFER_MAX: u32 = 1 << 16;
+
+fn rights() -> Rights {
+    let mut limits = [1 << 50; 16];
+    limits[RLIMIT_NICE] = 0;
+    Rights {
+        creds: Creds { no_new_privs: true, ..Creds::of_user(USER, USER, vec![USER], 0xff) },
+        limits,
+        audit: AuditIds { login_uid: USER, session: u32::MAX },
+        socket_buffer_max: BUFFER_MAX,
+        backlog_max: 128,
+    }
+}
+
+fn memory(images: &mut Images) -> &mut Memory {
+    let Body::Live(memory) = &mut images.manifests[0].body else { panic!("not a process") };
+    memory
+}
+
+/// A random process with root's IDs, and without anything that is refused.
+fn acceptable(rng: &mut Rng) -> Images {
+    let (mut manifest, mut frozen) = (common::live(rng), common::freeze_image(rng));
+    manifest.subject.parent_pid = ckpt::tree::INIT;
+    manifest.creds = Creds::of_user(0, 0, vec![0], 0);
+    (manifest.files, frozen.files, frozen.change) = Default::default();
+    frozen.freeze.process = manifest.subject.process;
+    frozen.threads.0.truncate(1);
+    let thread = &mut frozen.threads.0[0];
+    (thread.id, thread.restart) = (manifest.subject.process.pid, Restart::None);
+    thread.addresses.rseq_address = 0;
+    let mut images = Images { manifests: vec![manifest], frozen: vec![frozen] };
+    let memory = memory(&mut images);
+    (memory.exe.open, memory.pagemap, memory.mm.mmap_base) = Default::default();
+    memory.process_state.threads.clear();
+    memory.vmas.0.retain(Vma::is_anon);
+    images
+}
+
+fn only(kind: FileKind) -> Files {
+    Files { descriptions: vec![kind], fds: vec![Fd { fd: 9, group: 0, cloexec: false }] }
+}
+
+fn assert_within(images: &Images, rights: &Rights) {
+    for manifest in &images.manifests {
+        let (creds, task) = (&manifest.creds, &manifest.task);
+        assert_eq!((creds.user, creds.group), (rights.creds.user, rights.creds.group));
+        assert!(creds.groups == [USER] && creds.no_new_privs && creds.dumpable <= 1);
+        let caps = creds.caps;
+        assert_eq!(caps.permitted | caps.effective | caps.ambient | caps.inheritable, 0);
+        assert!(caps.bounding <= 0xff && task.nice >= 0 && task.oom_score_adj >= 0);
+        assert!(task.rlimits.iter().zip(rights.limits).all(|(it, max)| it.hard <= max));
+        let memory = manifest.memory().expect("a process");
+        assert!(memory.exe.open.is_none() && memory.mm.mmap_base < 1 << 47);
+        for vma in &memory.vmas.0 {
+            match &vma.kind {
+                VmaKind::FilePrivate(file) | VmaKind::FileShared(file) => {
+                    assert_eq!(file.open, None)
+                }
+                other => assert!(!matches!(other, VmaKind::Held { .. })),
+            }
+        }
+    }
+    for thread in images.frozen.iter().flat_map(|it| &it.threads.0) {
+        assert!(thread.nice >= 0 && thread.attributes.io_priority >> 13 != 1);
+        assert_eq!(thread.attributes.audit, Some(rights.audit));
+    }
+    for kind in images.frozen.iter().flat_map(|it| &it.files.descriptions) {
+        match kind {
+            FileKind::Pipe(pipe) => assert_eq!((pipe.user, pipe.group), (USER, USER)),
+            FileKind::SocketPair(it) => {
+                assert!(it.ends.iter().all(|it| it.send_buffer <= BUFFER_MAX))
+            }
+            other => assert!(!matches!(other, FileKind::Remote(_) | FileKind::Handle(_))),
+        }
+    }
+}
+
+#[test]
+fn mutated_images_are_refused_or_confined() {
+    let (rights, mut accepted) = (rights(), 0);
+    for seed in 0..4000 {
+        let rng = &mut Rng::new(seed);
+        let mut images = acceptable(rng);
+        match rng.below(3) {
+            0 => images.frozen[0].files = common::files(rng),
+            1 => memory(&mut images).vmas = common::vmas(rng),
+            _ => {}
+        }
+        let mut parts = images.encode().expect("encodes");
+        for part in &mut parts {
+            let at = rng.index(part.len());
+            part[at] ^= 1 << rng.below(8);
+            seal(part);
+        }
+        let Ok(mut images) = Images::decode(&parts[0], &parts[1]) else { continue };
+        if rights.confine(&mut images).is_ok() {
+            images.set_job(JobId(7));
+            let [manifests, frozen] = images.encode().expect("encodes");
+            assert_within(&Images::decode(&manifests, &frozen).expect("decodes"), &rights);
+            accepted += 1;
+        }
+    }
+    assert!(accepted > 500, "only {accepted} images were accepted");
+}
+
+#[test]
+fn what_cannot_be_taken_away_is_refused() {
+    let refusal = |change: fn(&mut Images, &mut Rights)| {
+        let (mut images, mut rights) = (acceptable(&mut Rng::new(1)), rights());
+        change(&mut images, &mut rights);
+        rights.confine(&mut images).err()
+    };
+    const HANDLE: FileKind = FileKind::Handle(Handle { file: FileId(1), flags: 0, position: 0 });
+    assert_eq!(refusal(|_, _| {}), None);
+    let capable = refusal(|it, _| it.manifests[0].creds.caps.permitted = 2);
+    assert_eq!(capable, Some(Refusal::Capabilities));
+    assert_eq!(refusal(|it, _| it.manifests[0].files = only(HANDLE)), Some(Refusal::ForeignFile));
+    let exe = refusal(|it, _| memory(it).exe.open = Some(HomeFile { id: FileId(1), flags: 0 }));
+    assert_eq!(exe, Some(Refusal::ForeignFile));
+    let base = refusal(|it, _| memory(it).mm.mmap_base = 1 << 55);
+    assert_eq!(base, Some(Refusal::Invalid("addresses")));
+    assert_eq!(refusal(|_, it| it.limits[RLIMIT_NPROC] = 0), Some(Refusal::Limit("processes")));
+    let high = refusal(|it, rights| {
+        (it.frozen[0].files, rights.limits[RLIMIT_NOFILE]) = (only(HANDLE), 9)
+    });
+    assert_eq!(high, Some(Refusal::Limit("open files")));
+}
+
+#[test]
+fn a_checkpoint_cannot_change_its_layout() {
+    let mut images = acceptable(&mut Rng::new(1));
+    images.frozen[0].change.unmap.push(Span { start: 0, end: common::PAGE });
+    let [manifests, frozen] = images.encode().expect("encodes");
+    assert!(Images::decode(&manifests, &frozen).is_err());
+}
+
+#[test]
+fn a_listener_keeps_its_port_and_a_connection_is_reset() {
+    // The offsets are those of `struct kpi_inet`.
+    let (port, protocol, tcp_state, is_confined, error) = (32, 38, 48, 59, 60);
+    for (before, after) in [(10, [80, 10, 1, 0]), (1, [0, 7, 1, 104])] {
+        let (mut images, mut state) = (acceptable(&mut Rng::new(1)), vec![0; STATE_LEN]);
+        (state[port], state[protocol], state[tcp_state]) = (80, 6, before);
+        let [options, unread, unsent] = <[Bytes; 3]>::default();
+        let socket = Inet { flags: 2, state: state.into(), options, unread, unsent };
+        images.frozen[0].files = only(FileKind::Inet(socket));
+        rights().confine(&mut images).expect("accepted");
+        let FileKind::Inet(socket) = &images.frozen[0].files.descriptions[0] else { panic!() };
+        assert_eq!([port, tcp_state, is_confined, error].map(|at| socket.state[at]), after);
+    }
+}
