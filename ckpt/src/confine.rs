@@ -73,7 +73,6 @@ impl Rights {
         let fits = u64::try_from(tasks).is_ok_and(|it| it <= self.limits[RLIMIT_NPROC]);
         require(fits, Refusal::Limit("processes"))?;
         for (manifest, frozen) in images.manifests.iter_mut().zip(&mut images.frozen) {
-            files::check_prepared(&manifest.files, &frozen.files)?;
             self.manifest(manifest)?;
             self.freeze_image(frozen)?;
         }

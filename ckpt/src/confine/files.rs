@@ -11,17 +11,6 @@ pub(super) fn confine(rights: &Rights, files: &mut Files) -> Result {
     files.descriptions.iter_mut().try_for_each(|kind| description(rights, kind))
 }
 
-/// Only an open checks that the caller may use `O_NOATIME`, so a file that was opened ahead must
-/// not get other flags later.
-pub(super) fn check_prepared(ahead: &Files, all: &Files) -> Result {
-    let flags = |kind: &FileKind| kind.settings().map(|(flags, _)| flags);
-    let is_unchanged = all.each().all(|(first, kind)| {
-        let earlier = ahead.prepared(first.fd, kind).and_then(|it| ahead.descriptions.get(it));
-        earlier.is_none_or(|earlier| flags(earlier) == flags(kind))
-    });
-    require(is_unchanged, Refusal::Invalid("file flags"))
-}
-
 fn description(rights: &Rights, kind: &mut FileKind) -> Result {
     let owner = (rights.creds.user.fs, rights.creds.group.fs);
     match kind {

@@ -4,7 +4,11 @@
 //! then apply to every open, mapping and system call of the restore. The functions here cover the
 //! steps that bypass those checks, and `ckpt::confine` covers the values that are set directly.
 
-use ckpt::{limits::FD_NUMBER_MAX, object::fd::fifo::Fifo, Manifest};
+use ckpt::{
+    limits::FD_NUMBER_MAX,
+    object::fd::{fifo::Fifo, FileKind},
+    Manifest,
+};
 use kapi::{
     fd::file_ref::{FileRef, Revalidate, KIND_REGULAR, MAY_EXEC, MAY_READ, MAY_WRITE},
     task::current::{CurrentTask, Limits},
@@ -44,7 +48,20 @@ pub(super) fn check_mapped(
     if exe.info().mode & SET_ID != 0 || !all.iter().flatten().chain([exe]).all(is_regular) {
         return Err(Errno::EACCES);
     }
-    exe.check_reachable(&current.thread()?, MAY_EXEC, Revalidate::Always)
+    match exe.info().nlink {
+        // The daemon has created it from the user's own data.
+        0 => Ok(()),
+        _ => exe.check_reachable(&current.thread()?, MAY_EXEC, Revalidate::Always),
+    }
+}
+
+/// Only an open checks that the caller may use `O_NOATIME`, so a file must not get that flag later.
+#[inline(never)]
+pub(super) fn check_flags(file: &FileRef, kind: &FileKind) -> Result {
+    const O_NOATIME: u32 = 0o1_000_000;
+    let (FileKind::Path(wanted), info) = (kind, file.info()) else { return Ok(()) };
+    let gains_it = wanted.flags & !info.flags & O_NOATIME != 0;
+    (!gains_it || info.nlink == 0).then_some(()).ok_or(Errno::EPERM)
 }
 
 /// Checks that the caller may open both ends of a named pipe, which restoring either one does.

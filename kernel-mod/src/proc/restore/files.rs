@@ -148,6 +148,9 @@ impl Rebuilt<'_> {
                 prepared.map_or_else(|| open_as(self.incoming, self.member, fd, kind), Ok)?
             }
         };
+        if self.incoming.is_confined() {
+            confined::check_flags(&file, kind)?;
+        }
         adjust(&file, kind)?;
         self.opened.push(file);
         Ok(())

@@ -27,7 +27,7 @@ const QUEUE_TIME: Duration = Duration::from_secs(60);
 static CHANGING: Mutex<()> = Mutex::new(());
 
 /// Protects the files of a job that is about to start. A failure does not prevent the start.
-pub(super) fn protect(jobs: &Jobs, record: &JobRecord) {
+pub(crate) fn protect(jobs: &Jobs, record: &JobRecord) {
     if !uses_files_of(record, jobs.node.own()) {
         return;
     }

@@ -106,7 +106,7 @@ fn refused(why: anyhow::Error) -> ApiError {
 }
 
 fn device(it: &Relocator) -> Result<&Device> {
-    it.node.device.as_ref().with_context(|| it.node.module_problem.clone())
+    it.node.device.as_deref().with_context(|| it.node.module_problem.clone())
 }
 
 /// The saved name, unless the original job or another one still has it.
@@ -196,5 +196,6 @@ fn fill(
     progress: Progress<'_>,
 ) -> Result<()> {
     saved.files.fill(it, saved.reader, init, progress)?;
+    saved.continuity.install(it, record.job)?;
     terminal::restore(it, record, init, saved.terminal.as_ref())
 }

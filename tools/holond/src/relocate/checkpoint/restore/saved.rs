@@ -10,6 +10,7 @@ use crate::job::address;
 use crate::relocate::carry::restore::Files;
 use crate::relocate::checkpoint::file::Reader;
 use crate::relocate::checkpoint::{sections, Audience};
+use crate::relocate::continuity::Continuity;
 use crate::relocate::digest::path_of;
 use crate::relocate::{terminal, Relocator};
 use anyhow::{anyhow, ensure, Context, Result};
@@ -32,6 +33,7 @@ pub(super) struct Saved<'a> {
     pub(super) processes: Processes,
     pub(super) software: Software,
     pub(super) files: Files,
+    pub(super) continuity: Continuity,
     pub(super) terminal: Option<terminal::State>,
 }
 
@@ -49,6 +51,7 @@ impl<'a> Saved<'a> {
             processes: Processes::read(reader, &job)?,
             files: Files::read(reader, account, audience)?,
             software: Software::read(reader, &it.digests, account, audience)?,
+            continuity: Continuity::read(reader)?,
             terminal: reader.optional_section(sections::TERMINAL)?,
             job,
         })
