@@ -15,7 +15,8 @@ use std::time::Duration;
 type NodeReply<R> = (u32, Result<<R as Request>::Reply, CallError>);
 
 #[cfg(test)]
-pub(crate) type FakePeers = Box<dyn Fn(u32, &[u8]) -> Result<Vec<u8>, CallError> + Send + Sync>;
+pub(crate) type FakePeers =
+    Box<dyn Fn(u32, &[u8], &[u8]) -> Result<Vec<u8>, CallError> + Send + Sync>;
 
 impl Cluster {
     /// Sends a request to one node and waits for the reply.
@@ -43,7 +44,7 @@ impl Cluster {
         } else {
             #[cfg(test)]
             if let Some(answer) = self.fake_peers.get() {
-                return rpc::decode_reply::<R>(&answer(slot, &request)?);
+                return rpc::decode_reply::<R>(&answer(slot, &request, blob)?);
             }
             let device =
                 self.node.device.as_ref().filter(|_| self.is_up(slot)).ok_or(CallError::Down)?;

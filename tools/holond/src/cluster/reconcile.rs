@@ -94,7 +94,7 @@ fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
                 given_up.state = JobState::Fenced;
                 cluster.publish(given_up);
             } else {
-                give_up(cluster, record.clone());
+                give_up(cluster, record.clone(), "its home failed");
             }
             true
         }

@@ -107,6 +107,25 @@ pub(crate) struct TakeOver {
 }
 request!(TakeOver => ());
 
+/// Like [`TakeOver`], for a job that continues from its last checkpoint. The receiver may first have
+/// to fetch that. [`crate::relocate`] handles it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ResumeJob {
+    pub(crate) job: u32,
+    /// Identifies the run that was lost.
+    pub(crate) restarts: u32,
+}
+request!(ResumeJob => Resumption);
+
+/// The reply to [`ResumeJob`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Resumption {
+    /// The job runs again, or has been given up.
+    Settled,
+    /// The receiver cannot restore it, but another node may.
+    Unable,
+}
+
 /// Kills and cleans up what remains of an ended job on the receiver. It acts on processes, so
 /// [`crate::job`] handles it.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -130,6 +130,11 @@ impl JobTable {
         self.early_exits.keys().find(|(of, _)| *of == job).map(|(_, pid)| *pid)
     }
 
+    /// Forgets the early exits of a job. A restored command has the PID of its predecessor.
+    pub(crate) fn forget_exits(&mut self, job: u32) {
+        self.early_exits.retain(|(of, _), _| *of != job);
+    }
+
     /// Records that a job's command is about to be restarted, and has no PID yet. Returns `None` if
     /// the exit of the `previous` command has already been handled, or if the home is moving.
     pub(crate) fn command_starts(
@@ -142,7 +147,7 @@ impl JobTable {
         if !record.awaits_exit(previous) || record.moving_to.is_some() {
             return None;
         }
-        self.early_exits.retain(|(of, _), _| *of != job);
+        self.forget_exits(job);
         self.change_own(own, job, |r| {
             r.state = JobState::Starting;
             r.main_pid = 0;
@@ -158,7 +163,7 @@ impl JobTable {
         pid: u32,
     ) -> Option<(JobRecord, Option<i32>)> {
         let early = self.early_exits.remove(&(job, pid));
-        self.early_exits.retain(|(of, _), _| *of != job);
+        self.forget_exits(job);
         if self.records.get(&job)?.state.is_over() {
             return None;
         }

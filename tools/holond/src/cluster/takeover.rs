@@ -12,10 +12,11 @@
 //! two concurrent candidates at most one succeeds, and a later one meets a node that has the
 //! record. Only then does the new home start the command.
 
+use super::checkpoints::Stored;
 use super::membership::Sets;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
-use super::requests::{AcceptRun, GetVote, TakeOver};
+use super::requests::{AcceptRun, GetVote, ResumeJob, Resumption, TakeOver};
 use super::{load, reconcile, store, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
@@ -33,6 +34,8 @@ const RETRY_TIME: Duration = Duration::from_secs(3);
 
 /// The timeout for accepting a record, which includes writing it to disk.
 const ACCEPT_TIME: Duration = Duration::from_secs(5);
+/// The timeout of [`ResumeJob`], which may have to copy gigabytes.
+pub(crate) const RESUME_TIME: Duration = Duration::from_secs(3600);
 
 /// One node's vote on whether a run of a job is dead.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -46,6 +49,9 @@ pub(crate) struct Vote {
     /// The voter's record, if it shows that the job's home is moving.
     #[serde(default)]
     pub(crate) moving: Option<Box<JobRecord>>,
+    /// The last checkpoint of the job that the voter knows of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) checkpoint: Option<Stored>,
 }
 
 impl Vote {
@@ -72,7 +78,9 @@ fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Dur
     if known.restarts > restarts || known.home != home || (known.state.is_over() && !is_fenced) {
         return Vote { later: Some(Box::new(known)), ..Vote::default() };
     }
-    Vote { down_ms, is_fenced, later: None, moving: known.moving_to.map(|_| Box::new(known)) }
+    let checkpoint = known.checkpoints.last.clone();
+    let moving = known.moving_to.map(|_| Box::new(known));
+    Vote { down_ms, is_fenced, later: None, moving, checkpoint }
 }
 
 /// Starts the takeovers that are due, if this node is the coordinator. Called every second.
@@ -124,15 +132,19 @@ pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
 }
 
 fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
-    if record.runs_again() {
+    if !record.runs_again() {
+        if let Some(record) = confirm_gone(cluster, record) {
+            give_up(cluster, record, "its home failed");
+        }
+    } else if record.checkpoints.is_unused() {
         propose(cluster, record);
-    } else if is_gone(cluster, record) {
-        give_up(cluster, record.clone());
+    } else {
+        propose_restore(cluster, record);
     }
 }
 
 /// Publishes that a job is permanently lost.
-pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord) {
+pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord, reason: &str) {
     let (job, home) = (record.job, record.home);
     record.state = JobState::Lost;
     record.revision += 1;
@@ -145,7 +157,7 @@ pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord) {
         kind: holon_api::EventKind::JobLost.into(),
         job: Some(job),
         from: Some(cluster.node.config.name(home)),
-        reason: Some("its home failed".into()),
+        reason: Some(reason.into()),
         ..EventRow::default()
     });
 }
@@ -174,6 +186,36 @@ fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     }
 }
 
+/// Asks one node after the other to continue a job from its last checkpoint.
+fn propose_restore(cluster: &Cluster, record: &JobRecord) {
+    let JobRecord { job, restarts, .. } = *record;
+    for slot in restorers(cluster, record) {
+        match cluster.call(slot, &ResumeJob { job, restarts }, RESUME_TIME) {
+            Ok(Resumption::Settled) => return,
+            Ok(Resumption::Unable) => {}
+            Err(error) => log::info!("the takeover of job {job} failed: {error}"),
+        }
+        if cluster.job(job).is_none_or(|now| now.restarts != restarts) {
+            return;
+        }
+    }
+}
+
+/// The possible new homes of a job with checkpoints, best first. A node that has a copy needs no
+/// transfer, and one on which the restore has just failed is the last resort.
+fn restorers(cluster: &Cluster, record: &JobRecord) -> Vec<u32> {
+    let bytes = record.checkpoints.last.as_ref().map_or(0, |last| last.total_bytes);
+    let has_failed = record.is_restored_run() && record.main_pid == 0;
+    let mut nodes: Vec<_> = cluster.state().targets().collect();
+    nodes.retain(|(slot, info)| !info.refuses_guests || *slot == record.home);
+    nodes.sort_by_key(|(slot, info)| {
+        let has_copy = record.checkpoints.holders().contains(slot);
+        let is_old_home = *slot == record.home;
+        (has_failed && is_old_home, info.mem_free < bytes, !has_copy, !is_old_home, info.jobs)
+    });
+    nodes.into_iter().map(|(slot, _)| slot).collect()
+}
+
 /// The new home for a job of `old_home`, on which the job is no guest. `None` if it has to wait for
 /// a node that takes guests.
 fn candidate(cluster: &Cluster, old_home: u32) -> Option<u32> {
@@ -191,13 +233,14 @@ fn candidate(cluster: &Cluster, old_home: u32) -> Option<u32> {
     load::best(&candidates, 0).or(is_open.then_some(own))
 }
 
-/// Whether a majority confirms that the run in this record is dead.
-pub(crate) fn is_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
+/// Asks a majority to confirm that the run in this record is dead. Returns the record with the
+/// latest checkpoint that a voter knows of, which cannot precede the last committed one.
+pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option<JobRecord> {
     let JobRecord { job, restarts, home, .. } = *record;
     let begin = Instant::now();
     let fence = cluster.node.time(FENCE_TIME);
     let request = GetVote { job, restarts, home };
-    let mut yes = Vec::new();
+    let (mut yes, mut gone) = (Vec::new(), record.clone());
     for (slot, reply) in cluster.call_each(&cluster.all_up(), &request, QUERY_TIME) {
         let Ok(mut vote) = reply else { continue };
         if vote.is_yes(fence, begin.elapsed()) {
@@ -207,14 +250,15 @@ pub(crate) fn is_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
         let moving = vote.moving.take().filter(|it| it.is_newer_than(record));
         if let Some(later) = vote.later.take().or(moving) {
             super::merge::take(cluster, vec![*later]);
-            return false;
+            return None;
         }
+        gone.checkpoints.learn(vote.checkpoint);
     }
-    cluster.is_majority(&yes)
+    cluster.is_majority(&yes).then_some(gone)
 }
 
-/// Whether a majority has stored the record of a new run, or of the start of a move. This node has
-/// the record already.
+/// Whether a majority has stored the record of a new run, of the start of a move, or of a
+/// checkpoint. This node has the record already.
 pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     if store::commit(cluster).is_err() {
         return false;
@@ -236,9 +280,11 @@ pub(crate) fn accept(
     sets: &Sets,
 ) -> Result<(), ApiError> {
     let JobRecord { job, home, restarts, moving_to, .. } = record;
+    let checkpoint = record.checkpoints.number();
     super::merge::take(cluster, vec![record]);
     let is_it = |known: JobRecord| {
         (known.home, known.restarts, known.moving_to) == (home, restarts, moving_to)
+            && known.checkpoints.number() >= checkpoint
     };
     let refuse = |why: &str| {
         Err(ApiError::new(Code::Refused, format!("cannot accept the record of job {job}"), why))
@@ -318,6 +364,18 @@ mod tests {
         let stored = std::fs::read(directory.path().join(store::RECORDS)).expect("written");
         let stored: Vec<JobRecord> = serde_json::from_slice(&stored).expect("valid");
         assert_eq!((stored[0].job, stored[0].home, stored[0].restarts), (7, 1, 1));
+    }
+
+    #[test]
+    fn a_holder_restores_a_job_unless_it_has_just_failed_to() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().loads = (0..3).map(|slot| (slot, load::NodeInfo::default())).collect();
+        let mut job = record(7, 2);
+        job.checkpoints.last = Some(Stored { holders: vec![1, 2], ..Stored::default() });
+        assert_eq!(restorers(&cluster, &job), [2, 1, 0]);
+        let restored = crate::cluster::checkpoints::Restored { run: 0, number: 0, log_len: 0 };
+        (job.checkpoints.restored, job.main_pid) = (Some(restored), 0);
+        assert_eq!(restorers(&cluster, &job), [1, 0, 2]);
     }
 
     #[test]

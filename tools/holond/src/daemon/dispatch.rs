@@ -7,7 +7,7 @@ use crate::cluster::peers;
 use crate::cluster::record::JobRecord;
 use crate::cluster::verdict::DeathNotice;
 use crate::host::tasks;
-use crate::job::{adopt, end, failure, namespaces};
+use crate::job::{adopt, end, failure, namespaces, restart};
 use crate::kernel::event::{Down, Event};
 use crate::kernel::Device;
 use crate::migrate::tree;
@@ -97,6 +97,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<Stri
         }
         uapi::PEV_NODE_LOST => {
             daemon.jobs.lost().insert((event.job, process.pid));
+            restart::on_partial_loss(&daemon.jobs, event.job);
             (holon_api::EventKind::NodeLost, other, None)
         }
         uapi::PEV_ORIGIN_LOST => (holon_api::EventKind::OriginLost, other, None),

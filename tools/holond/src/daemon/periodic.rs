@@ -5,6 +5,7 @@ use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
 use crate::job::{end, logout, logs, mirror, oom};
+use crate::relocate::checkpoint::stored;
 use crate::relocate::{carry, displace, settle};
 use crate::sched::{balance::Balance, placement};
 use crate::swap::monitor;
@@ -93,6 +94,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
     let (mut sessions, mut poller) = (Exclusive::default(), Exclusive::default());
     let mut carrier = Exclusive::default();
+    let mut sweeper = Exclusive::default();
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -107,7 +109,9 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             balancer.run(&daemon.balance, Balance::tick);
             mirrorer.run(&daemon.jobs, mirror::tick);
             reporter.run(&daemon.jobs, oom::report_all);
+            stored::tick(&daemon.relocator);
             if due.transitions {
+                sweeper.run(&daemon.relocator, stored::sweep);
                 // Ending a job's processes can take long.
                 finisher.run(&daemon.jobs, end::finish_jobs);
                 settler.run(&daemon.relocator, settle::tick);

@@ -31,7 +31,7 @@ impl Fixture {
         let this = Self { daemon, sent: Arc::default(), stopped: Arc::default() };
         let (cluster, sent, stopped) =
             (&this.daemon.cluster, this.sent.clone(), this.stopped.clone());
-        let peers = move |slot: u32, request: &[u8]| {
+        let peers = move |slot: u32, request: &[u8], _: &[u8]| {
             sent.lock().push(slot);
             let is_stopped = stopped.lock().contains(&slot);
             (!is_stopped).then(|| answer(request)).ok_or(CallError::TimedOut)
@@ -101,7 +101,7 @@ fn a_node_notices_that_all_daemons_before_it_have_stopped_and_that_they_are_back
 fn a_peer_that_has_missed_an_update_gets_an_exchange_out_of_turn() {
     let cluster = crate::daemon::tests::daemon_of(64).cluster.clone();
     let (sender, requests) = channel();
-    let peers = move |slot: u32, _: &[u8]| {
+    let peers = move |slot: u32, _: &[u8], _: &[u8]| {
         let _ = sender.send(slot);
         Err(CallError::TimedOut)
     };

@@ -162,7 +162,9 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     });
     // The command may already have exited, which the init reports before its reply.
     let early = jobs.cluster.state().jobs.early_exit(job);
-    match runs.first().map(|pid| pid.unsigned_abs()).or(early) {
+    // The processes of an interrupted restore may be incomplete, or those of the previous run.
+    let is_restore = jobs.cluster.job(job).is_some_and(|record| record.is_restored_run());
+    match runs.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_restore) {
         Some(pid) => drop(start::note_started(jobs, job, pid)),
         None => {
             let state = jobs.cluster.job(job).map_or(JobState::Lost, |record| record.when_lost());

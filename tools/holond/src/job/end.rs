@@ -35,7 +35,10 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
             let pid = pid.unsigned_abs();
             exec::exited(jobs, ProcessId { job, pid }, status);
             let mut state = jobs.cluster.state();
-            if !state.jobs.command_ended(jobs.node.own(), job, pid, status) {
+            // A restored command has the same PID as that of the run which it replaces.
+            let restored = state.jobs.get(job).and_then(|record| record.checkpoints.restored);
+            let is_replaced = restored.is_some_and(|it| init.instance.restarts < it.run);
+            if is_replaced || !state.jobs.command_ended(jobs.node.own(), job, pid, status) {
                 return;
             }
             inits::note_exit(init.instance, pid, status);

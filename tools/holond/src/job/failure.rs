@@ -9,6 +9,7 @@ use super::session::SessionOutput;
 use super::{end, start, Jobs};
 use crate::cluster::listener::Superseded;
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::ResumeJob;
 use crate::cluster::takeover;
 use crate::host::time::now_rfc3339;
 use crate::host::{cgroup, systemd, tasks};
@@ -68,44 +69,64 @@ pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
     true
 }
 
+fn cannot_restart(job: u32, why: &str) -> ApiError {
+    ApiError::new(Code::Refused, format!("cannot restart job {job}"), why)
+}
+
+/// Checks that this node may start run number `run` of a job, and returns the record of the run
+/// before it, which a majority has confirmed to be dead.
+pub(crate) fn confirm_loss(jobs: &Jobs, job: u32, run: u32) -> Result<JobRecord, ApiError> {
+    let refuse = |why: &str| cannot_restart(job, why);
+    if systemd::shutdown_has_begun() {
+        return Err(refuse("this node is shutting down"));
+    }
+    let before = jobs.cluster.job(job).filter(|known| known.restarts + 1 == run);
+    let before = before.ok_or_else(|| refuse("this node has a record of a different run"))?;
+    if let Some(why) =
+        before.account.stranger(&jobs.node.config.name(before.home), jobs.node.name())
+    {
+        return Err(refuse(&why));
+    }
+    if before.moving_to.is_some() {
+        return Err(refuse("its home was moving, so it may still be running"));
+    }
+    takeover::confirm_gone(&jobs.cluster, &before)
+        .ok_or_else(|| refuse("a majority has not confirmed that its home is down"))
+}
+
+/// Has a majority accept the record of a job's next run, whose home is this node.
+pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
+    let job = record.job;
+    let refuse = |why: &str| cannot_restart(job, why);
+    // An abandoned move to this node may have left an init with the number of the new run.
+    end::forget(jobs, job, record.restarts).map_err(|error| refuse(&format!("{error:#}")))?;
+    if !jobs.cluster.state().jobs.merge(record.clone()) {
+        return Err(refuse("this node has a newer record"));
+    }
+    if !takeover::is_accepted(&jobs.cluster, record) {
+        let reason = "a majority did not accept its new home";
+        end::over(jobs, job, record.when_lost(), Some(reason.into()));
+        return Err(refuse(reason));
+    }
+    Ok(())
+}
+
 /// Makes this node the new home of a job, and restarts it.
 pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), ApiError> {
     let job = record.job;
-    let refuse =
-        |why: String| ApiError::new(Code::Refused, format!("cannot restart job {job}"), why);
-    if systemd::shutdown_has_begun() {
-        return Err(refuse("this node is shutting down".into()));
+    let before = confirm_loss(jobs, job, record.restarts)?;
+    if !before.checkpoints.is_unused() {
+        // The coordinator has missed the job's first checkpoint, or runs an older release.
+        let request = ResumeJob { job, restarts: before.restarts };
+        let reply = jobs.cluster.call(jobs.node.own(), &request, takeover::RESUME_TIME);
+        return reply.map(drop).map_err(|error| cannot_restart(job, &error.to_string()));
     }
-    let before = match jobs.cluster.job(job).filter(|known| known.restarts + 1 == record.restarts) {
-        Some(before) => before,
-        None => return Err(refuse("this node has a record of a different run".into())),
-    };
-    if let Some(why) =
-        record.account.stranger(&jobs.node.config.name(before.home), jobs.node.name())
-    {
-        return Err(refuse(why));
-    }
-    if before.moving_to.is_some() {
-        return Err(refuse("its home was moving, so it may still be running".into()));
-    }
-    if !takeover::is_gone(&jobs.cluster, &before) {
-        return Err(refuse("a majority has not confirmed that its home is down".into()));
-    }
-    // An abandoned move to this node may have left an init with the number of the new run.
-    end::forget(jobs, job, record.restarts).map_err(|error| refuse(format!("{error:#}")))?;
     // Like any restarted job, it uses the disk of its new home.
     if record.disk_node.take().is_some() {
         (record.is_portable, record.carried) = (false, Vec::new());
     }
     record.taken_over = Some(now_rfc3339());
-    if !jobs.cluster.state().jobs.merge(record.clone()) {
-        return Err(refuse("this node has a newer record".into()));
-    }
-    if !takeover::is_accepted(&jobs.cluster, &record) {
-        let reason = "a majority did not accept its new home";
-        end::over(jobs, job, JobState::Fenced, Some(reason.into()));
-        return Err(refuse(reason.into()));
-    }
+    claim(jobs, &record)?;
     let Some(mut spec) = record.spec.as_deref().cloned() else {
         end::over(jobs, job, JobState::Lost, Some("its record contains no command".into()));
         return Ok(());

@@ -220,7 +220,7 @@ mod tests {
         peers: impl Fn(u32, &str, &str) -> Result<Value, CallError> + Send + Sync + 'static,
     ) -> Arc<Jobs> {
         let jobs = crate::daemon::tests::daemon_of(nodes).jobs.clone();
-        let answer = move |slot: u32, request: &[u8]| {
+        let answer = move |slot: u32, request: &[u8], _: &[u8]| {
             let text = std::str::from_utf8(request).expect("text");
             let (name, body) = text.split_once('\n').expect("a name");
             peers(slot, name, body).map(|reply| json!({ "Ok": reply }).to_string().into_bytes())

@@ -1,8 +1,9 @@
-//! What `--checkpoint-every` means for the start of a job.
+//! Admits jobs whose checkpoints the cluster stores.
 
-use super::start::cant;
-use super::Jobs;
+use super::start::{cant, check_not_cordoned};
+use super::{rivals, Jobs};
 use crate::cluster::load;
+use crate::cluster::record::JobRecord;
 use holon_api::request::{Restart, RunSpec};
 use holon_api::ApiError;
 
@@ -30,6 +31,12 @@ pub(super) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
     }
     (spec.portable, spec.restart) = (true, Restart::Exec);
     Ok(())
+}
+
+/// Checks that a lost job may run again here. Another one may have taken its place meanwhile.
+pub(crate) fn admit_again(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
+    check_not_cordoned(jobs)?;
+    rivals::problem(jobs, record).map_or(Ok(()), |why| Err(cant(why).fix("end that job first")))
 }
 
 /// A node that runs a release without checkpoints.

@@ -6,6 +6,7 @@ use super::{address_recovery, end, failure, start, Jobs};
 use crate::cluster::peers::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
+use crate::host::tasks;
 use crate::rpc::QUERY_TIME;
 use holon_api::request::Restart;
 use std::sync::atomic::Ordering;
@@ -78,6 +79,11 @@ pub(super) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
     if !prepare(jobs, &record) {
         return if is_same_run(jobs, &record) { Outcome::Failed } else { Outcome::Handled };
     }
+    if !record.checkpoints.is_unused() {
+        // Its files have to be rolled back too, which a takeover does.
+        failure::fence(jobs, job, "a part of it was lost with another node");
+        return Outcome::Handled;
+    }
     match start::respawn(jobs, &record) {
         Ok(()) => Outcome::Handled,
         Err(error) => {
@@ -85,6 +91,21 @@ pub(super) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
             Outcome::Failed
         }
     }
+}
+
+/// Handles the loss of any process or page of a job. One with periodic checkpoints goes back to the
+/// last of them, because the next one would preserve the damage.
+pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
+    let record = jobs.cluster.job(job).filter(|it| it.checkpoints.every_ms.is_some());
+    let Some(JobRecord { main_pid, .. }) = record else { return };
+    let jobs = jobs.clone();
+    tasks::spawn(move || match attempt(&jobs, job, main_pid) {
+        Outcome::Failed if is_wanted(&jobs, job) => {
+            failure::fence(&jobs, job, "there is no quorum")
+        }
+        Outcome::Failed => end::killed(&jobs, job),
+        Outcome::Declined | Outcome::Handled => {}
+    });
 }
 
 /// Waits until the old run is over everywhere, and returns whether the command may start.

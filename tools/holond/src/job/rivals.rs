@@ -97,7 +97,7 @@ mod tests {
         let job = theirs.job;
         jobs.cluster.state().jobs.merge(ours.clone());
         peer.state().jobs.merge(theirs);
-        let peers = move |slot, request: &[u8]| {
+        let peers = move |slot, request: &[u8], _: &[u8]| {
             if slot == 2 {
                 return Err(CallError::TimedOut);
             }

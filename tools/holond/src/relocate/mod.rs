@@ -45,6 +45,7 @@ pub(crate) struct Relocator {
     carried: carry::State,
     digests: digest::Cache,
     software: software::Checked,
+    stored: checkpoint::stored::State,
     displaced: displace::State,
 }
 
@@ -61,11 +62,13 @@ impl Relocator {
             carried: Default::default(),
             digests: Default::default(),
             software: Default::default(),
+            stored: Default::default(),
             displaced: Default::default(),
         });
         requests::register(&relocator);
         continuity::register(&relocator);
         carry::register(&relocator);
+        checkpoint::stored::requests::register(&relocator);
         displace::register(&relocator);
         system_files::register(&relocator);
         relocator

@@ -191,7 +191,9 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, HandOverResults { job, to }, _| {
         carry::hand_over_results(it, job, to).map_err(refusal)
     });
-    handlers.add(relocator, |it, GetHomeProgress { job }, _| Ok(it.outgoing.progress(job)));
+    handlers.add(relocator, |it, GetHomeProgress { job }, _| {
+        Ok(it.stored.progress(job).or_else(|| it.outgoing.progress(job)))
+    });
     handlers
         .add(relocator, |it, offer: OfferHome, _| target::consider(it, &offer).map_err(refusal));
     handlers.add(relocator, |_, ComparePackages(names), _| {

@@ -5,6 +5,7 @@ pub(crate) mod file;
 pub(crate) mod restore;
 pub(crate) mod save;
 pub(crate) mod sections;
+pub(crate) mod stored;
 
 /// Receives a line that describes the current step.
 pub(crate) type Progress<'a> = &'a (dyn Fn(String) + Sync);

@@ -1,0 +1,189 @@
+//! Makes a checkpoint the job's last one, and keeps two copies of it.
+//!
+//! A record names a checkpoint only when its copies are durable. Earlier files become garbage only
+//! when a majority has that record. Whichever record a takeover finds, its checkpoint exists.
+
+use super::copies;
+use super::disk::{self, Output};
+use super::state::{Chain, Work};
+use crate::cluster::checkpoints::{FileId, Stored, COPIES};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::UpdateJobs;
+use crate::cluster::{takeover, Cluster};
+use crate::host::time::now_rfc3339;
+use crate::relocate::checkpoint::file::Writer;
+use crate::relocate::checkpoint::save::Saved;
+use crate::relocate::checkpoint::Progress;
+use crate::relocate::requests::{Blocked, Cause};
+use anyhow::{ensure, Context, Result};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A file is replaced when it exceeds twice the size of its last checkpoint by this much.
+const SLACK_LEN: u64 = 8 << 20;
+
+fn failed(error: anyhow::Error) -> Blocked {
+    Blocked::new(Cause::Job, error)
+}
+
+/// Stores the checkpoint that `save` appends to a file. `job` is the present record.
+pub(super) fn store(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    work: &mut Work,
+    progress: Progress<'_>,
+    save: impl FnOnce(&mut Chain) -> Result<Saved, Blocked>,
+) -> Result<Stored, Blocked> {
+    if !cluster.has_quorum() {
+        return Err(Blocked::new(Cause::Job, "there is no quorum").fix("see `clusterctl status`"));
+    }
+    // Otherwise files would accumulate while the majority refuses.
+    if let Some(last) = job.checkpoints.last.as_ref().filter(|last| !last.is_committed) {
+        publish(cluster, job, last.clone()).map_err(failed)?;
+    }
+    let usable = work.chain.take().filter(|chain| can_extend(cluster, job, chain));
+    let mut chain = usable.map_or_else(|| begin(cluster, job), Ok).map_err(failed)?;
+    let previous = job.checkpoints.last.as_ref().filter(|last| last.file == chain.file);
+    let (taken, began) = (now_rfc3339(), Instant::now());
+    let result = save(&mut chain).and_then(|saved| {
+        let mut stored = Stored {
+            number: job.checkpoints.number() + 1,
+            file: chain.file,
+            len: saved.commit.len,
+            digest: saved.commit.digest,
+            taken,
+            pause_us: saved.pause_us,
+            total_us: u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX),
+            new_bytes: saved.commit.len - previous.map_or(0, |it| it.len),
+            total_bytes: saved.total_bytes,
+            log_len: saved.log_len,
+            ..Stored::default()
+        };
+        stored.holders = replicate(cluster, job, &stored, progress).map_err(failed)?;
+        progress("recording the checkpoint".into());
+        publish(cluster, job, stored).map_err(failed)
+    });
+    // Even after an error, the record may name the new checkpoint.
+    let last = cluster.job(job.job).and_then(|now| now.checkpoints.last);
+    match last.filter(|last| last.file >= chain.file) {
+        None => disk::cut(&cluster.node, job.job, chain.file, 0),
+        Some(last) if last.file == chain.file && chain.writer.is_broken() => {
+            disk::cut(&cluster.node, job.job, chain.file, last.len);
+        }
+        Some(_) => work.chain = Some(chain),
+    }
+    result
+}
+
+fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
+    job.checkpoints.last.as_ref().is_some_and(|last| {
+        last.file == chain.file
+            && chain.writer.len() <= last.total_bytes.saturating_mul(2).saturating_add(SLACK_LEN)
+            && disk::has(&cluster.node, job.job, last)
+    })
+}
+
+fn begin(cluster: &Cluster, job: &JobRecord) -> Result<Chain> {
+    let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
+    let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
+    let output = Output::open(&cluster.node, job.job, file, 0)?;
+    let writer = Writer::create(Box::new(output));
+    let writer = writer.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?;
+    Ok(Chain { file, writer, memo: Default::default() })
+}
+
+/// Copies a new checkpoint to another node, and returns its holders.
+fn replicate(
+    cluster: &Cluster,
+    job: &JobRecord,
+    new: &Stored,
+    progress: Progress<'_>,
+) -> Result<Vec<u32>> {
+    let (own, present) = (cluster.node.own(), job.checkpoints.holders());
+    let previous = job.checkpoints.last.as_ref().filter(|last| last.file == new.file);
+    let (holders, errors) = copies::place(cluster, present, |slot| {
+        let start = match previous.filter(|_| present.contains(&slot)) {
+            _ if slot == own => return Ok(()),
+            Some(last) if copies::has(cluster, slot, job.job, last, false)? => last.len,
+            _ => 0,
+        };
+        copies::send(cluster, job.job, new, (slot, start), progress)
+    });
+    // An older checkpoint that survives this node is worth more than a newer one that does not.
+    let has_replica = present.iter().any(|slot| *slot != own && cluster.is_up(*slot));
+    ensure!(
+        holders.len() >= COPIES || !has_replica,
+        "no node takes a replica: {}",
+        errors.join("; ")
+    );
+    errors.iter().for_each(|it| log::info!("job {}: cannot store a replica: {it}", job.job));
+    Ok(holders)
+}
+
+/// Puts a checkpoint into the record of the run `job`, and has a majority store that.
+fn publish(cluster: &Arc<Cluster>, job: &JobRecord, mut stored: Stored) -> Result<Stored> {
+    let change = |stored: &Stored| {
+        let mut state = cluster.state();
+        // A move sends a copy of the record to the new home, which would miss this change.
+        let is_same = |now: &JobRecord| {
+            (&now.started, now.restarts, now.state, now.moving_to)
+                == (&job.started, job.restarts, JobState::Running, None)
+        };
+        state.jobs.get(job.job).filter(|now| is_same(now))?;
+        let set = |now: &mut JobRecord| now.checkpoints.last = Some(stored.clone());
+        state.jobs.change_own(cluster.node.own(), job.job, set)
+    };
+    stored.is_committed = false;
+    let record = change(&stored).context("it has ended or moved in the meantime")?;
+    ensure!(
+        takeover::is_accepted(cluster, &record),
+        "no majority of the nodes has recorded the checkpoint"
+    );
+    stored.is_committed = true;
+    cluster.broadcast(UpdateJobs { records: Vec::from_iter(change(&stored)) });
+    Ok(stored)
+}
+
+/// Replaces the copies of a job's last checkpoint that are missing, on a node that is down or
+/// cordoned, or, with `verify`, damaged.
+pub(super) fn repair(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    work: &mut Work,
+    verify: bool,
+) -> Result<()> {
+    let Some(last) = &job.checkpoints.last else { return Ok(()) };
+    let (mut sound, mut silent) = (Vec::new(), Vec::new());
+    for &slot in &last.holders {
+        match copies::has(cluster, slot, job.job, last, verify) {
+            Ok(true) => sound.push(slot),
+            Ok(false) => {
+                let name = cluster.node.config.name(slot);
+                log::warn!("the checkpoint of job {} is missing or damaged on {name}", job.job);
+            }
+            Err(_) => silent.push(slot),
+        }
+    }
+    if !sound.contains(&cluster.node.own()) {
+        work.chain = None;
+    }
+    let (mut holders, errors) = copies::place(cluster, &sound, |slot| {
+        ensure!(!silent.contains(&slot), "{} does not respond", cluster.node.config.name(slot));
+        let mut has_copy = sound.contains(&slot);
+        for from in &sound {
+            has_copy = has_copy || copies::relay(cluster, job.job, last, *from, slot)?;
+        }
+        ensure!(has_copy, "no intact copy is left");
+        Ok(())
+    });
+    let is_complete = holders.len() >= COPIES;
+    if !is_complete {
+        // They may come back with their copies.
+        holders.extend(silent);
+    }
+    if holders != last.holders || !last.is_committed {
+        publish(cluster, job, Stored { holders, ..last.clone() })?;
+    }
+    ensure!(is_complete || errors.is_empty(), "{}", errors.join("; "));
+    Ok(())
+}

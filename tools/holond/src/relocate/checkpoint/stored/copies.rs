@@ -1,0 +1,174 @@
+//! Copies checkpoints between nodes. A file only grows, so a node that has the previous checkpoint
+//! needs only the bytes after it.
+
+use super::disk::{self, Output};
+use crate::cluster::checkpoints::{FileId, Stored, COPIES};
+use crate::cluster::Cluster;
+use crate::relocate::checkpoint::file::Sink;
+use crate::relocate::checkpoint::Progress;
+use crate::relocate::requests::{refusal, MOVE_TIME};
+use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
+use anyhow::{anyhow, Result};
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+/// Votes share the queue of these messages. A transfer has only one of them in flight, so it delays
+/// a vote by no more than the time to send this much.
+const CHUNK_LEN: usize = 512 << 10;
+
+/// Asks whether the receiver has a checkpoint.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct HasCheckpoint {
+    job: u32,
+    stored: Stored,
+    /// Whether it has to read all blocks.
+    verify: bool,
+}
+request!(HasCheckpoint => bool);
+
+/// Asks the receiver to send a checkpoint to a node. The reply is false if it has no intact copy.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct SendCheckpoint {
+    job: u32,
+    stored: Stored,
+    to: u32,
+}
+request!(SendCheckpoint => bool);
+
+/// Writes the blob at `offset`, as a part of the transfer of the bytes from `start` to `end`. The
+/// last part makes all of them durable.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct WriteReplica {
+    job: u32,
+    file: FileId,
+    start: u64,
+    end: u64,
+    offset: u64,
+}
+request!(WriteReplica => ());
+
+pub(super) fn register(cluster: &Arc<Cluster>) {
+    let handlers = &cluster.handlers;
+    handlers.add(&cluster.node, |node, HasCheckpoint { job, stored, verify }, _| {
+        let is_intact = || disk::verify(node, job, &stored, &drop).is_some();
+        Ok(disk::has(node, job, &stored) && (!verify || is_intact()))
+    });
+    handlers.add(cluster, |cluster, SendCheckpoint { job, stored, to }, _| {
+        if disk::verify(&cluster.node, job, &stored, &drop).is_none() {
+            return Ok(false);
+        }
+        send(cluster, job, &stored, (to, 0), &drop).map(|()| true).map_err(refusal)
+    });
+    handlers.add(
+        &cluster.node,
+        |node, WriteReplica { job, file, start, end, offset }, envelope| {
+            let write = || -> Result<()> {
+                let (mut output, rest) =
+                    (Output::open(node, job, file, offset)?, end.saturating_sub(offset));
+                output.require_room(rest)?;
+                output.write_at(offset, &envelope.blob)?;
+                if envelope.blob.len() as u64 >= rest {
+                    output.sync()?;
+                }
+                Ok(())
+            };
+            write().inspect_err(|_| disk::cut(node, job, file, start)).map_err(refusal)
+        },
+    );
+}
+
+fn failed(cluster: &Cluster, slot: u32, error: CallError) -> anyhow::Error {
+    let name = cluster.node.config.name(slot);
+    match error {
+        CallError::Refused(error) => anyhow!("{name}: {}", error.why),
+        other => anyhow!("{name}: {other}"),
+    }
+}
+
+/// Whether a node has a checkpoint. With `verify`, it reads all blocks.
+pub(super) fn has(
+    cluster: &Cluster,
+    slot: u32,
+    job: u32,
+    stored: &Stored,
+    verify: bool,
+) -> Result<bool> {
+    let ask = |verify, time| {
+        let reply =
+            cluster.call(slot, &HasCheckpoint { job, stored: stored.clone(), verify }, time);
+        reply.map_err(|error| failed(cluster, slot, error))
+    };
+    // A daemon that is stopped must not cost the long timeout.
+    Ok(ask(false, 3 * QUERY_TIME)? && (!verify || ask(true, MOVE_TIME)?))
+}
+
+/// Has the node `from` send a checkpoint to `to`. Returns false if it has no intact copy.
+pub(super) fn relay(
+    cluster: &Cluster,
+    job: u32,
+    stored: &Stored,
+    from: u32,
+    to: u32,
+) -> Result<bool> {
+    let request = SendCheckpoint { job, stored: stored.clone(), to };
+    Ok(has(cluster, from, job, stored, false)?
+        && cluster.call(from, &request, MOVE_TIME).map_err(|error| failed(cluster, from, error))?)
+}
+
+/// Sends this node's copy of a checkpoint to a node that has its first `start` bytes.
+pub(super) fn send(
+    cluster: &Cluster,
+    job: u32,
+    stored: &Stored,
+    (to, start): (u32, u64),
+    progress: Progress<'_>,
+) -> Result<()> {
+    let (file, end, name) = (stored.file, stored.len, cluster.node.config.name(to));
+    let source = File::open(disk::path(&cluster.node, job, file))?;
+    let mut chunk = vec![0; CHUNK_LEN];
+    for offset in (start..end).step_by(CHUNK_LEN) {
+        let (done, all) = ((offset - start) >> 20, (end - start) >> 20);
+        progress(format!("copying the checkpoint to {name}: {done} of {all} MiB"));
+        chunk.truncate((end - offset) as usize);
+        source.read_exact_at(&mut chunk, offset)?;
+        let request = WriteReplica { job, file, start, end, offset };
+        let written = cluster.call_with_blob(to, &request, &chunk, ACTION_TIME);
+        written.map_err(|error| failed(cluster, to, error))?;
+    }
+    Ok(())
+}
+
+/// Calls `provide` for one node after the other, until enough of them have a copy. Returns those
+/// nodes, and the errors of the others.
+///
+/// This node comes first, and then the `present` holders. One that is cordoned is about to be
+/// switched off, and is kept only for lack of a replacement.
+pub(super) fn place(
+    cluster: &Cluster,
+    present: &[u32],
+    provide: impl Fn(u32) -> Result<()>,
+) -> (Vec<u32>, Vec<String>) {
+    let (own, mut nodes) = (cluster.node.own(), cluster.all_up());
+    {
+        let state = cluster.state();
+        let is_open = |slot| !state.cordons.has(slot) && !state.refuses_guests(slot);
+        nodes.retain(|slot| *slot == own || present.contains(slot) || is_open(*slot));
+        nodes.sort_by_cached_key(|slot| {
+            let held = state.jobs.all().filter(|it| it.checkpoints.holders().contains(slot));
+            let is_silent = !state.loads.contains_key(slot);
+            (
+                *slot != own,
+                state.cordons.has(*slot),
+                !present.contains(slot),
+                is_silent,
+                held.count(),
+            )
+        });
+    }
+    let mut errors = Vec::new();
+    let succeeds = |slot: &u32| provide(*slot).map_err(|it| errors.push(format!("{it:#}"))).is_ok();
+    let holders = nodes.into_iter().filter(succeeds).take(COPIES).collect();
+    (holders, errors)
+}

@@ -1,0 +1,137 @@
+//! The checkpoint files on this node, which only root can read.
+
+use crate::cluster::checkpoints::{FileId, Stored, COPIES};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::time::age;
+use crate::node::Node;
+use crate::relocate::checkpoint::file::{Commit, Reader, Sink};
+use crate::relocate::checkpoint::Progress;
+use anyhow::{ensure, Context, Result};
+use std::cmp::Ordering;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const DIRECTORY: &str = "checkpoints";
+/// Jobs and the job table share the disk, so checkpoints leave this fraction of it free, up to
+/// [`RESERVE_MAX`] bytes.
+const RESERVE_DIVISOR: u64 = 20;
+const RESERVE_MAX: u64 = 1 << 30;
+/// A file that no record names is taken to be in transit for this long after its last write.
+const TRANSIT_TIME: Duration = Duration::from_secs(600);
+/// How long the user of a lost job has to restore it.
+const LOST_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
+
+pub(super) fn path(node: &Node, job: u32, FileId { run, first, nonce }: FileId) -> PathBuf {
+    node.state_dir.join(DIRECTORY).join(format!("{job}.{run}.{first}.{nonce}"))
+}
+
+/// The files on this node, each with its job and the time since it was last written.
+pub(super) fn list(node: &Node) -> Vec<(u32, FileId, Duration)> {
+    let parse = |entry: fs::DirEntry| {
+        let name = entry.file_name().into_string().ok()?;
+        let [job, run, first, nonce] = name.split('.').collect::<Vec<_>>()[..] else { return None };
+        let (run, first, nonce) = (run.parse().ok()?, first.parse().ok()?, nonce.parse().ok()?);
+        let idle = entry.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+        Some((job.parse().ok()?, FileId { run, first, nonce }, idle))
+    };
+    let entries = fs::read_dir(node.state_dir.join(DIRECTORY));
+    entries.into_iter().flatten().flatten().filter_map(parse).collect()
+}
+
+/// Whether the node in slot `own` can remove a file that has not been written for `idle`.
+pub(super) fn is_garbage(job: Option<&JobRecord>, own: u32, file: FileId, idle: Duration) -> bool {
+    let is_abandoned = idle > TRANSIT_TIME;
+    let Some(job) = job else { return is_abandoned };
+    let has_expired = job.ended.as_ref().is_some_and(|time| age(time) > LOST_TIME);
+    if job.state == JobState::Ended || job.state == JobState::Lost && has_expired {
+        return true;
+    }
+    let Some(last) = &job.checkpoints.last else { return is_abandoned };
+    let is_replaced = last.holders.len() >= COPIES && !last.holders.contains(&own);
+    match file.cmp(&last.file) {
+        Ordering::Less => last.is_committed,
+        Ordering::Equal => last.is_committed && is_replaced && is_abandoned,
+        Ordering::Greater => is_abandoned,
+    }
+}
+
+/// A file that is being written.
+pub(super) struct Output(File);
+
+impl Output {
+    /// Opens a file that has at least `len` bytes. With 0, it is created if necessary.
+    pub(super) fn open(node: &Node, job: u32, file: FileId, len: u64) -> Result<Self> {
+        let (directory, path) = (node.state_dir.join(DIRECTORY), path(node, job, file));
+        let open = || -> Result<Self> {
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+            let file = OpenOptions::new().write(true).create(len == 0).mode(0o600).open(&path)?;
+            ensure!(file.metadata()?.len() >= len, "it has been truncated");
+            if len == 0 {
+                File::open(&directory)?.sync_all()?;
+                File::open(&node.state_dir)?.sync_all()?;
+            }
+            Ok(Self(file))
+        };
+        open().with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Fails unless the disk can spare `len` further bytes.
+    pub(super) fn require_room(&self, len: u64) -> Result<()> {
+        let disk = nix::sys::statvfs::fstatvfs(&self.0)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        let reserve = (bytes(disk.blocks()) / RESERVE_DIVISOR).min(RESERVE_MAX);
+        ensure!(
+            bytes(disk.blocks_available()) >= len.saturating_add(reserve),
+            "the disk of /var/lib/holon/{DIRECTORY} is too full; checkpoints leave {} MiB free",
+            reserve >> 20
+        );
+        Ok(())
+    }
+}
+
+impl Sink for Output {
+    fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
+        self.require_room(bytes.len() as u64)?;
+        Sink::write_at(&mut self.0, position, bytes)
+    }
+
+    fn sync(&mut self) -> Result<()> {
+        self.0.sync()
+    }
+}
+
+/// Frees all but the first `len` bytes of a file. With 0, it removes the file.
+pub(super) fn cut(node: &Node, job: u32, file: FileId, len: u64) {
+    let path = path(node, job, file);
+    let shorten = |file: File| file.set_len(len.min(file.metadata()?.len()));
+    let result = match len {
+        0 => fs::remove_file(&path),
+        _ => OpenOptions::new().write(true).open(&path).and_then(shorten),
+    };
+    if let Some(error) = result.err().filter(|it| it.kind() != std::io::ErrorKind::NotFound) {
+        log::warn!("cannot free the space of {}: {error}", path.display());
+    }
+}
+
+/// Whether this node has a file that is long enough to contain a checkpoint.
+pub(super) fn has(node: &Node, job: u32, stored: &Stored) -> bool {
+    fs::metadata(path(node, job, stored.file)).is_ok_and(|it| it.len() >= stored.len)
+}
+
+/// Opens this node's copy of a checkpoint, if it has an intact one.
+pub(super) fn verify(
+    node: &Node,
+    job: u32,
+    stored: &Stored,
+    progress: Progress<'_>,
+) -> Option<Reader> {
+    let (number, path) = (stored.number, path(node, job, stored.file));
+    let commit = Commit { len: stored.len, digest: stored.digest.clone() };
+    let report = |done: u64, all: u64| {
+        progress(format!("verifying checkpoint {number}: {} of {} MiB", done >> 20, all >> 20));
+    };
+    let reader = Reader::open(File::open(&path).ok()?, Some(&commit), &report);
+    reader.inspect_err(|error| log::warn!("cannot use {}: {error:#}", path.display())).ok()
+}

@@ -1,0 +1,163 @@
+//! Decides when a job's home takes a checkpoint or checks the copies, and removes garbage.
+
+use super::state::{Timer, Work, SCRUB_TIME};
+use super::{commit, disk};
+use crate::cluster::checkpoints::Stored;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::takeover;
+use crate::host::tasks;
+use crate::relocate::checkpoint::{save, Audience, Progress};
+use crate::relocate::requests::{Blocked, Cause};
+use crate::relocate::Relocator;
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The most jobs that are attended to at a time.
+const BUSY_MAX: usize = 4;
+/// How often the holders are asked whether they still have their files.
+const CHECK_TIME: Duration = Duration::from_secs(15);
+/// The pause between two verifications of all blocks, as a multiple of the time that one takes.
+const SCRUB_FACTOR: u32 = 200;
+/// The pause after a failed checkpoint. It doubles with each failure, up to the job's interval.
+const RETRY_TIME: Duration = Duration::from_secs(1);
+
+fn runs_here(it: &Relocator, record: &JobRecord) -> bool {
+    record.home == it.node.own() && record.state == JobState::Running && record.moving_to.is_none()
+}
+
+/// The record of a job whose command runs at this home.
+pub(super) fn running(it: &Relocator, job: u32) -> Result<JobRecord, Blocked> {
+    let why = match it.cluster.job(job) {
+        Some(record) if runs_here(it, &record) => return Ok(record),
+        Some(record) if record.state == JobState::Finishing => "its command has exited".into(),
+        Some(record) if record.moving_to.is_some() => "its home is moving".into(),
+        _ => format!("it is not running on {}", it.node.name()),
+    };
+    Err(Blocked::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))
+}
+
+fn open_nodes(it: &Relocator) -> Vec<u32> {
+    let state = it.cluster.state();
+    state.up.iter().copied().filter(|slot| !state.cordons.has(*slot)).collect()
+}
+
+/// Starts the work that is due, beginning with what has waited longest. It does not block.
+pub(crate) fn tick(it: &Arc<Relocator>) {
+    let is_kept = |job: &&JobRecord| runs_here(it, job) && !job.checkpoints.is_unused();
+    let jobs: Vec<_> = it.cluster.state().jobs.all().filter(is_kept).cloned().collect();
+    // A daemon that has just started would take its peers for lost.
+    if jobs.is_empty() || !it.cluster.is_synced() {
+        return;
+    }
+    let open = open_nodes(it);
+    let overdue = |job: &JobRecord, work: &mut Work| {
+        work.follow(job);
+        if work.open_nodes != open {
+            (work.open_nodes, work.next_check) = (open.clone(), Timer::default());
+        }
+        job.checkpoints.every_ms.and(work.next_checkpoint.overdue()).max(work.next_check.overdue())
+    };
+    let mut due: Vec<_> = jobs
+        .iter()
+        .filter_map(|job| Some((it.stored.if_idle(job.job, |work| overdue(job, work))??, job.job)))
+        .collect();
+    due.sort_unstable();
+    for (_, job) in due.into_iter().rev().take(BUSY_MAX.saturating_sub(it.stored.busy().len())) {
+        let (it, entry) = (it.clone(), it.stored.entry(job));
+        tasks::spawn(move || {
+            entry.work(|work, progress| {
+                check_if_due(&it, job, work);
+                store_if_due(&it, job, work, progress);
+            });
+        });
+    }
+}
+
+fn check_if_due(it: &Relocator, job: u32, work: &mut Work) {
+    let Some(record) = running(it, job).ok().filter(|_| work.next_check.is_due()) else { return };
+    let (verify, began) = (work.next_scrub.is_due(), Instant::now());
+    if let Err(error) = commit::repair(&it.cluster, &record, work, verify) {
+        log::info!("cannot replace a copy of the checkpoint of job {job}: {error:#}");
+    }
+    work.next_check = Timer::after(CHECK_TIME);
+    if verify {
+        work.next_scrub = Timer::after(SCRUB_TIME.max(began.elapsed() * SCRUB_FACTOR));
+    }
+    let has_copy =
+        |now: JobRecord| now.checkpoints.holders().iter().any(|slot| it.cluster.is_up(*slot));
+    if work.failures == 0 && !it.cluster.job(job).is_some_and(has_copy) {
+        work.next_checkpoint = Timer::default();
+    }
+}
+
+fn store_if_due(it: &Relocator, job: u32, work: &mut Work, progress: Progress<'_>) {
+    let Ok(record) = running(it, job) else { return };
+    work.follow(&record);
+    let interval = record.checkpoints.interval().filter(|_| work.next_checkpoint.is_due());
+    let Some(interval) = interval else { return };
+    let Err(Blocked { error, .. }) = store_now(it, job, 0, work, progress) else { return };
+    let pause = RETRY_TIME.saturating_mul(2u32.saturating_pow(work.failures));
+    work.next_checkpoint = Timer::after(pause.min(interval));
+    work.failures = work.failures.saturating_add(1);
+    // A job that can never be saved must not fill the event log.
+    if work.failures.is_power_of_two() && running(it, job).is_ok() {
+        it.node.note(EventRow {
+            kind: EventKind::CheckpointFailed.into(),
+            job: Some(job),
+            age_ms: record.checkpoints.last.map(|last| last.row(&it.node.config).age_ms),
+            reason: Some(format!("attempt {}", work.failures)),
+            object: Some(error.why),
+            ..EventRow::default()
+        });
+    }
+}
+
+/// Stores a checkpoint of a job of this home on behalf of the UID `requester`.
+pub(super) fn store_now(
+    it: &Relocator,
+    job: u32,
+    requester: u32,
+    work: &mut Work,
+    progress: Progress<'_>,
+) -> Result<Stored, Blocked> {
+    let (record, began) = (running(it, job)?, Instant::now());
+    work.follow(&record);
+    let stored = commit::store(&it.cluster, &record, work, progress, |chain| {
+        let options = save::Options { audience: Audience::Cluster, requester, stop: false };
+        save::take(it, job, &mut chain.writer, &mut chain.memo, options, progress)
+    })?;
+    // The job gets time to run even if a checkpoint takes longer than the interval.
+    let interval = record.checkpoints.interval().unwrap_or_default();
+    work.next_checkpoint = Timer::after(interval.saturating_sub(began.elapsed()).max(interval / 2));
+    work.failures = 0;
+    let replica = stored.holders.iter().find(|slot| **slot != it.node.own());
+    it.node.note(EventRow {
+        kind: EventKind::CheckpointStored.into(),
+        job: Some(job),
+        from: Some(it.node.name().into()),
+        to: replica.map(|slot| it.node.config.name(*slot)),
+        reason: Some(format!("checkpoint {}", stored.number)),
+        freeze_us: Some(stored.pause_us),
+        total_us: Some(stored.total_us),
+        new_bytes: Some(stored.new_bytes),
+        ..EventRow::default()
+    });
+    Ok(stored)
+}
+
+/// Removes the files that no job needs, and forgets the jobs that have left.
+pub(crate) fn sweep(it: &Arc<Relocator>) {
+    let mut jobs = takeover::due(&it.cluster);
+    jobs.extend(it.cluster.state().jobs.alive_at(it.node.own()));
+    it.stored.retain(&jobs.iter().map(|record| record.job).collect::<Vec<_>>());
+    // A node that has just started, or is cut off, may have missed that it holds a copy.
+    let (is_informed, busy) = (it.cluster.is_synced(), it.stored.busy());
+    for (job, file, idle) in disk::list(&it.node) {
+        let idle = if is_informed && !busy.contains(&job) { idle } else { Duration::ZERO };
+        if disk::is_garbage(it.cluster.job(job).as_ref(), it.node.own(), file, idle) {
+            disk::cut(&it.node, job, file, 0);
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! The checkpoints that the cluster stores. `docs/internals/stored-checkpoints.md` explains the
+//! protocol.
+//!
+//! A job's home appends each checkpoint to a file on its [`disk`], has another node keep one of the
+//! [`copies`], and then names it in the job's record ([`commit`]). The [`keeper`] does that
+//! periodically, and [`resume`] starts a new run from the last one.
+
+mod commit;
+mod copies;
+mod disk;
+mod keeper;
+pub(crate) mod requests;
+mod resume;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use keeper::{sweep, tick};
+pub(crate) use state::State;

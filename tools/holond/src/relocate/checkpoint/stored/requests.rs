@@ -1,0 +1,53 @@
+//! The requests that store and restore a job's checkpoint.
+
+use super::{copies, keeper, resume};
+use crate::cluster::requests::ResumeJob;
+use crate::relocate::Relocator;
+use crate::rpc::request;
+use holon_api::rows::StoredCheckpoint;
+use holon_api::ApiError;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Asks a job's home to store a checkpoint now.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StoreCheckpoint {
+    pub(crate) job: u32,
+    /// The UID on whose behalf it is taken.
+    pub(crate) requester: u32,
+}
+request!(StoreCheckpoint => StoredCheckpoint);
+
+/// Asks a job's home to roll it back to its last checkpoint. Any node can do so for a lost job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RollBack {
+    pub(crate) job: u32,
+}
+request!(RollBack => StoredCheckpoint);
+
+/// Registers the request handlers of this module.
+pub(crate) fn register(relocator: &Arc<Relocator>) {
+    let handlers = &relocator.cluster.handlers;
+    copies::register(&relocator.cluster);
+    handlers.add(relocator, |it, StoreCheckpoint { job, requester }, _| {
+        let entry = it.stored.entry(job);
+        let stored =
+            entry.work(|work, progress| keeper::store_now(it, job, requester, work, progress));
+        let what = format!("cannot checkpoint job {job}");
+        Ok(stored.map_err(|blocked| ApiError { what, ..blocked.error })?.row(&it.node.config))
+    });
+    handlers.add(relocator, |it, RollBack { job }, _| {
+        let stored = it.stored.entry(job).work(|_, progress| resume::roll_back(it, job, progress));
+        Ok(stored.map_err(|error| cannot_restore(job, error))?.row(&it.node.config))
+    });
+    handlers.add(relocator, |it, ResumeJob { job, restarts }, _| {
+        let entry = it.stored.entry(job);
+        let result =
+            entry.work(|work, progress| resume::take_over(it, (job, restarts), work, progress));
+        result.map_err(|error| cannot_restore(job, error))
+    });
+}
+
+fn cannot_restore(job: u32, error: ApiError) -> ApiError {
+    ApiError { what: format!("cannot restore job {job}"), ..error }
+}
