@@ -2,6 +2,7 @@
 //! person would type them and checks their effects. The exit status is 0 if every check passed.
 
 mod batch;
+mod power_cut;
 mod story;
 mod uses;
 
@@ -33,6 +34,7 @@ const USES: &[Use] = &[
     ("A parallel build runs on all nodes and survives a node failure", uses::build),
     ("A node is drained and powered off under a server", uses::drain),
     ("A node fails without warning", uses::death),
+    ("A computation survives a power cut with its files", power_cut::survives),
 ];
 
 /// Runs all use cases and prints a summary.

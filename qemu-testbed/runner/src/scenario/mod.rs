@@ -32,6 +32,7 @@ pub(crate) mod order;
 mod pipe_node_killed;
 mod place;
 mod places;
+mod power_cut;
 mod pressure;
 mod reboot;
 mod refused;

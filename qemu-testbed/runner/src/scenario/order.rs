@@ -130,6 +130,7 @@ const ORDER: &[&[Scenario]] = &[
         long("hand-off-target-killed", hand_off::target_killed),
         long("source-killed", source_killed::run),
         long("memory-lost-restart", memory::lost::restart),
+        long("checkpoint-power-cut", super::power_cut::run).packaged(),
         long("node-killed", node_killed::run),
         long("pipe-node-killed", pipe_node_killed::run),
         quick("build-node-killed", build::node_killed),

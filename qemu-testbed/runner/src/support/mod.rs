@@ -14,6 +14,7 @@ pub(crate) mod expected;
 pub(crate) mod files;
 pub(crate) mod homes;
 pub(crate) mod kills;
+pub(crate) mod ledger;
 pub(crate) mod login;
 pub(crate) mod module;
 pub(crate) mod network;

@@ -107,8 +107,8 @@ pub(crate) struct TakeOver {
 }
 request!(TakeOver => ());
 
-/// Like [`TakeOver`], for a job that continues from its last checkpoint. The receiver may first have
-/// to fetch that. [`crate::relocate`] handles it.
+/// Like [`TakeOver`], for a job that continues from its last checkpoint. The receiver may first
+/// have to fetch that. [`crate::relocate`] handles it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ResumeJob {
     pub(crate) job: u32,

@@ -1,0 +1,71 @@
+//! Jobs continue from the checkpoints that the cluster stores.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::ledger::{has_saved_work, is_protected, reaches, Ledger};
+
+/// A job loses its home to a power cut. While that node is off, another job is rolled back.
+pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
+    let ledger = Ledger::new(cluster, 1, "power-cut", 160)?;
+    let job = start(cluster, 1, &ledger, "5s")?;
+    let follower = cluster.begin(3, &format!("clusterctl job logs -f {job}"))?;
+    let waiter = cluster.begin(3, &format!("clusterctl job wait {job}"))?;
+    let last = has_saved_work(cluster, 2, job)?["checkpoint"].take();
+    let [new, total] = ["new_bytes", "total_bytes"].map(|field| last[field].as_u64());
+    ensure!(new.map(|it| 2 * it) < total, "the checkpoint is not incremental: {last}");
+
+    cluster.kill(1)?;
+    let row = is_protected(cluster, 2, job, |row| row["home"] != "node1")?;
+    ensure!(row["restarts"] == 1, "it was not restored exactly once: {row}");
+    let other = rollback(cluster)?;
+    let output = Ledger::finish(cluster, 2, job)?;
+    ensure!(output == ledger.output, "the job has printed:\n{output}");
+    ensure!(waiter.finish()?.status.success(), "`job wait` has failed");
+    let followed = follower.finish()?;
+    check_followed(&String::from_utf8_lossy(&followed.stdout), &ledger.output)?;
+    let note = String::from_utf8_lossy(&followed.stderr);
+    ensure!(note.contains("went back to checkpoint"), "`job logs -f` has said: {note}");
+
+    cluster.boot(1)?;
+    ledger.has_results(cluster, 1, &ledger.directory)?;
+    let list = format!("find /var/lib/holon/checkpoints -name '{job}.*' -o -name '{other}.*'");
+    (1..=3).try_for_each(|node| {
+        eventually(&format!("node{node} to remove the checkpoints"), SOON, || {
+            Ok(cluster.sh(node, &list)?.is_empty().then_some(()))
+        })
+    })
+}
+
+fn start(cluster: &Cluster, node: usize, ledger: &Ledger, interval: &str) -> Result<u32> {
+    let (directory, command) = (&ledger.directory, ledger.command());
+    cluster.run(node, &format!("--checkpoint-every {interval} --cwd {directory} -- {command}"))
+}
+
+/// A follower sees every line, and sees again only those after the checkpoint.
+fn check_followed(followed: &str, expected: &str) -> Result<()> {
+    let common = followed.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
+    let again = followed.lines().skip(common).collect::<Vec<_>>().join("\n");
+    let is_complete = followed.lines().count() >= expected.lines().count();
+    ensure!(
+        is_complete && expected.ends_with(&again) && again != expected,
+        "`job logs -f` has printed:\n{followed}"
+    );
+    Ok(())
+}
+
+/// The home's own copy is damaged, so the rollback has to use the replica. Returns the job.
+fn rollback(cluster: &Cluster) -> Result<u32> {
+    let ledger = Ledger::new(cluster, 2, "rollback", 60)?;
+    let job = start(cluster, 2, &ledger, "1h")?;
+    is_protected(cluster, 2, job, |_| true)?;
+    println!("{}", cluster.sh(3, &as_user(&format!("clusterctl checkpoint {job}")))?);
+    reaches(cluster, 2, job, 59)?;
+    let file = format!("$(ls /var/lib/holon/checkpoints/{job}.*)");
+    cluster.sh(2, &format!("echo damage | dd of={file} bs=5000 seek=1 conv=notrunc"))?;
+    println!("{}", cluster.sh(3, &as_user(&format!("clusterctl restore {job}")))?);
+    is_protected(cluster, 2, job, |row| row["restarts"] == 1)?;
+    let output = Ledger::finish(cluster, 2, job)?;
+    ensure!(output == ledger.output, "the job that was rolled back has printed:\n{output}");
+    ledger.has_results(cluster, 2, &ledger.directory).map(|()| job)
+}

@@ -1,0 +1,96 @@
+//! Runs `ledger.py`, which appends to, overwrites, renames and deletes files, and compares its
+//! results with those of an undisturbed run.
+
+use anyhow::{ensure, Result};
+use serde_json::Value;
+
+use super::cluster::{as_user, eventually, Cluster, SOON};
+use crate::place;
+
+const DIGEST: &str = "find . -type f | sort | xargs md5sum";
+
+/// A directory of the ordinary user that contains the program.
+pub(crate) struct Ledger {
+    pub(crate) directory: String,
+    steps: u32,
+    /// What the undisturbed run has printed.
+    pub(crate) output: String,
+    files: String,
+}
+
+impl Ledger {
+    /// Creates the directory on one node, and runs the program in a copy of it without Holon.
+    pub(crate) fn new(cluster: &Cluster, node: usize, name: &str, steps: u32) -> Result<Self> {
+        let script = place::repo().join("qemu-testbed/scenario/checkpoint/ledger.py");
+        cluster.push(node, &script, "/var/tmp/ledger.py")?;
+        let directory = format!("/home/user/{name}");
+        let line = format!(
+            "rm -rf {name} {name}.plain && mkdir {name} && cp /var/tmp/ledger.py {name} && \
+             cp -r {name} {name}.plain && cd {name}.plain && python3 -S ledger.py {steps}"
+        );
+        let output = cluster.sh(node, &as_user(&line))?;
+        let files = cluster.sh(node, &format!("cd {directory}.plain && {DIGEST}"))?;
+        Ok(Self { directory, steps, output, files })
+    }
+
+    /// The command line. The program waits for [`Self::finish`] before its last step.
+    pub(crate) fn command(&self) -> String {
+        format!("python3 -S ledger.py {0} 0.25 {0}", self.steps)
+    }
+
+    /// Lets the job end, and returns its output.
+    pub(crate) fn finish(cluster: &Cluster, node: usize, job: u32) -> Result<String> {
+        // Until its first step, the signal would kill the program.
+        reaches(cluster, node, job, 1)?;
+        let end = format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job}");
+        cluster.sh(node, &as_user(&end))?;
+        cluster.sh(node, &format!("clusterctl job logs {job}"))
+    }
+
+    /// Waits until a directory has the files of the undisturbed run, and no others.
+    pub(crate) fn has_results(&self, cluster: &Cluster, node: usize, path: &str) -> Result<()> {
+        let mut found = String::new();
+        let waited = eventually("the results", SOON, || {
+            found = cluster.sh(node, &format!("cd {path} && {DIGEST}; true"))?;
+            Ok((found == self.files).then_some(()))
+        });
+        ensure!(waited.is_ok(), "{path} on node{node} has\n{found}\ninstead of\n{}", self.files);
+        Ok(())
+    }
+}
+
+/// Waits until the program has done a step.
+pub(crate) fn reaches(cluster: &Cluster, node: usize, job: u32, step: usize) -> Result<()> {
+    eventually(&format!("job {job} to reach step {step}"), 2 * SOON, || {
+        let log = cluster.sh(node, &format!("clusterctl job logs {job}"))?;
+        Ok((log.lines().count() >= step).then_some(()))
+    })
+}
+
+/// Waits until a job runs, is protected, and has a row in `job show` that passes a test.
+pub(crate) fn is_protected(
+    cluster: &Cluster,
+    node: usize,
+    job: u32,
+    test: impl Fn(&Value) -> bool,
+) -> Result<Value> {
+    let mut row = Value::Null;
+    let waited = eventually(&format!("job {job} to be protected"), 2 * SOON, || {
+        row = cluster.json(node, &format!("job show {job}"))?;
+        ensure!(row["state"] != "lost" && row["state"] != "ended", "job {job} is over");
+        Ok((row["state"] == "running" && row["unprotected"].is_null() && test(&row)).then_some(()))
+    });
+    if let Err(error) = waited {
+        let events = cluster.sh(node, "clusterctl events | tail -n 20")?;
+        return Err(error.context(format!("{row}\n{events}")));
+    }
+    Ok(row)
+}
+
+/// Waits for a checkpoint that was begun after the program's first steps.
+pub(crate) fn has_saved_work(cluster: &Cluster, node: usize, job: u32) -> Result<Value> {
+    let number = |row: &Value| row["checkpoint"]["number"].as_u64().unwrap_or(0);
+    reaches(cluster, node, job, 2)?;
+    let before = number(&cluster.json(node, &format!("job show {job}"))?);
+    is_protected(cluster, node, job, |row| number(row) > before + 1)
+}
