@@ -9,7 +9,7 @@ use super::state::{Chain, Work};
 use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
-use crate::cluster::{takeover, Cluster};
+use crate::cluster::{store, takeover, Cluster};
 use crate::host::time::now_rfc3339;
 use crate::relocate::checkpoint::file::Writer;
 use crate::relocate::checkpoint::save::Saved;
@@ -140,7 +140,10 @@ fn publish(cluster: &Arc<Cluster>, job: &JobRecord, mut stored: Stored) -> Resul
         "no majority of the nodes has recorded the checkpoint"
     );
     stored.is_committed = true;
-    cluster.broadcast(UpdateJobs { records: Vec::from_iter(change(&stored)) });
+    let records = Vec::from_iter(change(&stored));
+    // After a reboot, this node must not report the loss of the job with a revision already in use.
+    store::write(cluster);
+    cluster.broadcast(UpdateJobs { records });
     Ok(stored)
 }
 

@@ -9,11 +9,11 @@ mod commit;
 mod copies;
 mod disk;
 mod keeper;
+#[cfg(test)]
+mod protocol_tests;
 pub(crate) mod requests;
 mod resume;
 mod state;
-#[cfg(test)]
-mod tests;
 
 pub(crate) use keeper::{sweep, tick};
 pub(crate) use state::State;
