@@ -24,6 +24,9 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-refused", |cluster| with_nfs(cluster, SERVER, refusals::all)),
     long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
     long("home-libraries", |cluster| with_nfs(cluster, SERVER, libraries::all)),
+    long("home-state", |cluster| {
+        crate::support::scripts::play(cluster, "home/state.py move checkpoint rollback contested")
+    }),
     long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
     long("home-address", |cluster| play(cluster, "address")),
     long("home-upgrade", upgrade::each_node),

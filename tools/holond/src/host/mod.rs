@@ -5,6 +5,7 @@ pub(crate) mod cgroup;
 pub(crate) mod clock;
 pub(crate) mod event_log;
 pub(crate) mod event_totals;
+pub(crate) mod ipc;
 pub(crate) mod logind;
 pub(crate) mod mounts;
 pub(crate) mod nfs_cleanup;

@@ -193,8 +193,9 @@ impl Device {
         &self,
         process: ProcessId,
         requester: u32,
+        copies_state: bool,
     ) -> Result<Option<Refusal>> {
-        self.explain_move(process, requester, uapi::CAUSE_RELOCATION)
+        self.explain_move(process, requester, super::relocation::cause(copies_state))
     }
 
     fn explain_move(

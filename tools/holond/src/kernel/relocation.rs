@@ -3,11 +3,12 @@
 use super::Device;
 use crate::host::sys::ioctl_record;
 use holon_api::ProcessId;
+use holon_uapi::proc::{CAUSE_PLAIN_RELOCATION, CAUSE_RELOCATION};
 use holon_uapi::relocate as uapi;
 use nix::errno::Errno;
 use nix::Result;
 use sched_migrate::guard::call_name;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use zerocopy::FromZeros;
 
 /// Where a job's processes are at the end of a relocation.
@@ -19,7 +20,41 @@ pub(crate) enum Relocation {
     Undecided,
 }
 
+/// The copy of a file that has no name. See the `PROVIDE_*` constants.
+#[derive(Clone, Copy)]
+pub(crate) enum Provided<'a> {
+    Created(BorrowedFd<'a>),
+    Linked(BorrowedFd<'a>),
+    Mapped(u64),
+}
+
+/// The cause of a relocation that does or does not take locks, shared memory and the like along.
+pub(crate) fn cause(copies_state: bool) -> u32 {
+    if copies_state {
+        CAUSE_RELOCATION
+    } else {
+        CAUSE_PLAIN_RELOCATION
+    }
+}
+
 impl Device {
+    /// Gives an arriving job a file in place of the one with this inode number and birth time.
+    pub(crate) fn provide_file(
+        &self,
+        job: u32,
+        (number, born_ns): (u64, u64),
+        file: Provided<'_>,
+    ) -> Result<()> {
+        let wide = |fd: BorrowedFd<'_>| fd.as_raw_fd().unsigned_abs().into();
+        let (kind, source) = match file {
+            Provided::Created(fd) => (uapi::PROVIDE_CREATED, wide(fd)),
+            Provided::Linked(fd) => (uapi::PROVIDE_LINKED, wide(fd)),
+            Provided::Mapped(address) => (uapi::PROVIDE_MAPPED, address),
+        };
+        let mut call = uapi::ProvideFile { job, kind, source, number, born_ns };
+        ioctl_record(self.as_fd(), uapi::PROVIDE_FILE, &mut call).map(drop)
+    }
+
     /// Keeps the job's processes from leaving this node, except by a relocation.
     pub(crate) fn begin_relocation(&self, job: u32) -> Result<()> {
         self.relocation_step(job, uapi::STEP_BEGIN).map(drop)

@@ -7,11 +7,11 @@ use super::{descendants, Migrator};
 use crate::host::{ps, tasks};
 use crate::job::requests::{Prepare, SetCommand};
 use crate::kernel::blockers::Refusal;
-use crate::kernel::Device;
+use crate::kernel::{relocation, Device};
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING, CAUSE_RELOCATION};
+use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING};
 use holon_uapi::proc::{ROLE_BODY, ROLE_SURROGATE};
 use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
@@ -198,6 +198,7 @@ pub(crate) fn relocate(
     process: ProcessId,
     to: u32,
     requester: u32,
+    copies_state: bool,
 ) -> Result<Result<Moved, Refusal>, ApiError> {
     let failed = |why: &str| ApiError::new(Code::Failure, "", why);
     let device =
@@ -205,7 +206,7 @@ pub(crate) fn relocate(
     send_command(migrator, device, process, to);
     let time = migrator.node.time(MOVE_TIME);
     match device
-        .migrate(process, to, time, requester, CAUSE_RELOCATION)
+        .migrate(process, to, time, requester, relocation::cause(copies_state))
         .map_err(|it| failed(it.desc()))?
     {
         Ok(attempt) => outcome(migrator, attempt, ""),

@@ -2,7 +2,7 @@
 
 use super::ordinary::plan::{self, Plan};
 use super::requests::{Blocked, Cause, OfferHome};
-use super::{displace, software, system_files, Relocator};
+use super::{displace, software, state, system_files, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::{cgroup, text};
@@ -35,6 +35,8 @@ pub(super) struct Candidate {
     pub(super) nfs: Vec<NfsMount>,
     /// What it takes along, if it is an ordinary job that leaves with its files.
     pub(super) plan: Option<Plan>,
+    /// Whether it takes its locks, shared memory and the like along; see [`state`].
+    pub(super) copies_state: bool,
 }
 
 impl Candidate {
@@ -87,7 +89,11 @@ pub(super) fn all(
     takes_files: bool,
 ) -> Result<Candidate, Blocked> {
     let mut candidate = of_job(it, job, takes_files)?;
+    candidate.copies_state &= !is_older(it, to);
     of_processes(it, &candidate, requester)?;
+    if candidate.copies_state {
+        state::transfer::check(&candidate)?;
+    }
     match of_target(it, &candidate, to) {
         // If the target lacks such a mount, a stub can take its place.
         Err(_) if candidate.record.takes_files && candidate.drop_unused_nfs()? => {
@@ -132,7 +138,8 @@ fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Bloc
     }
     let device = it.node.device.clone().ok_or_else(|| refuse(&it.node.module_problem))?;
     let nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
-    let mut candidate = Candidate { record, init, device, nfs, plan: None };
+    let copies_state = record.copies_files();
+    let mut candidate = Candidate { record, init, device, nfs, plan: None, copies_state };
     if candidate.record.uses_home_disk() {
         candidate.nfs.retain(|it| !it.is_served_here());
     }
@@ -191,7 +198,7 @@ fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), B
     let end = Instant::now() + it.node.time(PATIENCE);
     loop {
         let Some(head) = root_process(it, job)? else { return Ok(()) };
-        let why = job.device.explain_relocation(head, requester);
+        let why = job.device.explain_relocation(head, requester, job.copies_state);
         match why.map_err(|errno| Blocked::new(Cause::Job, errno.desc()))? {
             None => return Ok(()),
             Some(why) if why.is_scattered() => return Ok(()),
@@ -273,6 +280,12 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
         true => software::check(it, to),
         false => Ok(()),
     }
+}
+
+/// A node that is no target at all is refused later, with the better reason.
+fn is_older(it: &Relocator, slot: u32) -> bool {
+    let is_target = it.cluster.state().targets().any(|(target, _)| target == slot);
+    is_target && !can_carry(it, slot)
 }
 
 fn can_carry(it: &Relocator, slot: u32) -> bool {

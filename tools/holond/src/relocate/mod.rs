@@ -18,6 +18,7 @@ pub(crate) mod requests;
 pub(crate) mod settle;
 mod software;
 mod source;
+mod state;
 mod system_files;
 mod target;
 mod terminal;
@@ -70,6 +71,7 @@ impl Relocator {
         carry::register(&relocator);
         checkpoint::stored::requests::register(&relocator);
         displace::register(&relocator);
+        state::transfer::register(&relocator);
         system_files::register(&relocator);
         relocator
     }

@@ -6,7 +6,7 @@ use super::copy::send::Sender;
 use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
-use super::{continuity, displace, gather, terminal, Relocator};
+use super::{continuity, displace, gather, state, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
 use crate::job::inits;
@@ -237,6 +237,7 @@ impl Attempt<'_> {
             displace::provide_files(it, job, to)?;
         }
         let mut carried = moving::Departure::begin(it, job, (&record, to), &report)?;
+        state::transfer::send(it, job, to, &mut sender)?;
         // This keeps most of the writing out of the downtime.
         job.write_back();
         let end = Instant::now() + it.node.time(PATIENCE);
@@ -322,7 +323,7 @@ impl Attempt<'_> {
         self.turn.change(|entry| entry.news = Some(news.clone()));
         std::thread::scope(|scope| {
             let migrate = move || {
-                let outcome = tree::relocate(&it.migrator, head, to, requester);
+                let outcome = tree::relocate(&it.migrator, head, to, requester, job.copies_state);
                 drop(news.send(News::Finished(outcome)));
             };
             let spawned = std::thread::Builder::new().spawn_scoped(scope, migrate);
@@ -371,7 +372,8 @@ impl Attempt<'_> {
         if record.copies_files() {
             carried.finish()?;
             sender.finish(software.provide()?)?;
-            return continuity::send(self.it, self.job, self.to);
+            state::transfer::send(self.it, self.job, self.to, sender)?;
+            return continuity::send(self.it, self.job, self.to, sender.has_sent_nameless());
         }
         sender.send_log()?;
         displace::provide_files(self.it, self.job, self.to)?.then_some(()).ok_or_else(changed)

@@ -1,10 +1,12 @@
 //! The part of a job's new home in a move.
 
 use super::carry::moving;
+use super::continuity::Renumbered;
 use super::copy::receive::{Allocate, Receiver};
 use super::copy::Op;
 use super::displace::placeholders::create_root;
 use super::requests::OfferHome;
+use super::state::transfer::Arriving;
 use super::{terminal, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
@@ -31,10 +33,17 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
+/// What an arriving job has been sent so far.
+pub(super) struct Copies {
+    pub(super) receiver: Receiver,
+    pub(super) state: Option<Arriving>,
+    pub(super) renumbered: Vec<Renumbered>,
+}
+
 /// The jobs whose home this node is about to become.
 #[derive(Default)]
 pub(super) struct Incoming {
-    receivers: Mutex<HashMap<u32, Arc<Mutex<Receiver>>>>,
+    receivers: Mutex<HashMap<u32, Arc<Mutex<Copies>>>>,
     /// Held while an arrival is abandoned or completed, and while the next one is announced.
     deciding: Mutex<()>,
     /// The generation of the job table for which stale logs were last removed.
@@ -90,7 +99,10 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     let create =
         if record.is_portable_at(it.node.own()) { Receiver::new } else { Receiver::of_log };
     let receiver = create(Path::new(&root), &log_path(job), allocator(it, init))?;
-    it.incoming.receivers.lock().insert(job, Arc::new(Mutex::new(receiver)));
+    it.incoming.receivers.lock().insert(
+        job,
+        Arc::new(Mutex::new(Copies { receiver, state: None, renumbered: Vec::new() })),
+    );
     Ok(())
 }
 
@@ -151,19 +163,14 @@ fn expected(it: &Relocator, record: &JobRecord) -> Option<JobRecord> {
     })
 }
 
-fn receiver(it: &Relocator, job: u32) -> Result<Arc<Mutex<Receiver>>> {
+pub(super) fn copies(it: &Relocator, job: u32) -> Result<Arc<Mutex<Copies>>> {
     let receiver = it.incoming.receivers.lock().get(&job).cloned();
     receiver.context("its holond was restarted during the move")
 }
 
 /// Applies a batch of the copy.
 pub(super) fn receive(it: &Relocator, job: u32, ops: &[Op], blob: &[u8]) -> Result<()> {
-    receiver(it, job)?.lock().apply(ops, blob, &it.digests)
-}
-
-/// See [`Receiver::adopt`].
-pub(super) fn adopt(it: &Relocator, job: u32, id: u64, file: File) -> Result<()> {
-    receiver(it, job).map(|receiver| receiver.lock().adopt(id, file))
+    copies(it, job)?.lock().receiver.apply(ops, blob, &it.digests)
 }
 
 /// Makes this node the home of a job whose processes have arrived.

@@ -12,7 +12,7 @@ use kapi::{
     },
     mm::vm_flags,
     task::Mapping,
-    Result,
+    Errno, Result,
 };
 
 use super::{handle::Adopted, path};
@@ -76,7 +76,7 @@ pub(crate) fn open(
 ) -> Result<FileRef> {
     let known = opened.lock().get(id).cloned();
     if let Some(file) = known {
-        return Ok(file);
+        return reused(file, flags);
     }
     let file = match open_provided(name, inode, flags, Some(id))? {
         Some(file) => file,
@@ -85,10 +85,19 @@ pub(crate) fn open(
     // Another process may have been faster.
     let mut opened = opened.lock();
     if let Some(first) = opened.get(id) {
-        return Ok(first.clone());
+        return reused(first.clone(), flags);
     }
     opened.insert(id, file.clone())?;
     Ok(file)
+}
+
+/// Only an open checks that the caller may have these flags, and the image may be untrusted.
+fn reused(file: FileRef, flags: u32) -> Result<FileRef> {
+    const O_APPEND: u32 = 0o2000;
+    const O_NOATIME: u32 = 0o1_000_000;
+    let info = file.info();
+    let is_alike = info.nameless != 0 || (info.flags ^ flags) & (O_APPEND | O_NOATIME) == 0;
+    is_alike.then_some(file).ok_or(Errno::EINVAL)
 }
 
 /// Like [`open`], for a mapping.

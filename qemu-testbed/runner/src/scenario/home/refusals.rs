@@ -52,8 +52,6 @@ fn by_job(cluster: &Cluster) -> Result<()> {
     let cases = [
         ("-- sleep 1000".to_owned(), "not started with --portable"),
         (portable("exec 5<>/dev/udp/127.0.0.1/9"), "is a socket"),
-        (portable("exec 5>/tmp/x; rm /tmp/x"), "was deleted"),
-        (portable("echo >/tmp/x; exec 5</tmp/x; rm /tmp/x"), "was deleted"),
         (portable("exec 5>nfs; rm nfs"), "was deleted"),
         (portable("exec 5>lock; flock 5"), "is locked"),
         (portable("mkfifo f; exec 5<>f"), "R51 home-bound"),

@@ -196,6 +196,7 @@ fn fill(
     progress: Progress<'_>,
 ) -> Result<()> {
     saved.files.fill(it, saved.reader, init, progress)?;
-    saved.continuity.install(it, record.job)?;
+    let unnamed = saved.state.restore(it, saved.reader, init, &record.account)?;
+    saved.continuity.install(it, record.job, &unnamed)?;
     terminal::restore(it, record, init, saved.terminal.as_ref())
 }

@@ -17,7 +17,7 @@ use crate::job::{end, inits, lost_memory};
 use crate::kernel::save::{Frozen, Saving};
 use crate::relocate::check::{self, Candidate, PATIENCE, PAUSE};
 use crate::relocate::requests::{Blocked, Cause};
-use crate::relocate::{carry, continuity, gather, terminal, Relocator};
+use crate::relocate::{carry, continuity, gather, state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Result};
 use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
@@ -156,7 +156,8 @@ impl Attempt<'_> {
         job.write_back();
         continuity::save(job, writer).map_err(failed)?;
         let (memo, audience) = (&mut self.memo.files, self.options.audience);
-        let files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
+        let mut files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
+        files.total_bytes += state::stored::save(job, writer, audience)?;
         Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, files })
     }
 

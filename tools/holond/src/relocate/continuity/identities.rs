@@ -20,6 +20,9 @@ use std::path::{Path, PathBuf};
 /// A file takes at most two aliases for its device, and two for itself.
 const FILES_MAX: usize = ALIASES_MAX / 4;
 
+/// The real identity of a copy, and the one that the job has seen for the original.
+pub(in crate::relocate) type Renumbered = (FileId, FileId);
+
 /// A file that a job uses, as the job sees it. Checkpoints store this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct OpenFile {
@@ -56,12 +59,12 @@ pub(super) fn check(files: &[OpenFile]) -> Result<()> {
 }
 
 /// The aliases for a job with this root directory. A missing file fails its restore later.
-pub(super) fn aliases(root: &File, files: &[OpenFile]) -> Aliases {
+pub(super) fn aliases(root: &File, files: &[OpenFile], unnamed: &[Renumbered]) -> Aliases {
     let pair = |file: &OpenFile| {
         let data = open_below(root, path_of(&file.path)).ok()?.metadata().ok()?;
         (file.inode != 0).then(|| ([data.dev(), data.ino()], [file.device, file.inode]))
     };
-    covering(&files.iter().filter_map(pair).collect::<Vec<_>>())
+    covering(&files.iter().filter_map(pair).chain(unnamed.iter().copied()).collect::<Vec<_>>())
 }
 
 /// Aliases that show the first identity of each pair as the second.
@@ -74,7 +77,7 @@ pub(super) fn covering(pairs: &[(FileId, FileId)]) -> Aliases {
 }
 
 /// What the module makes of a real identity.
-pub(super) fn shown(aliases: &Aliases, [device, inode]: FileId) -> FileId {
+pub(in crate::relocate) fn shown(aliases: &Aliases, [device, inode]: FileId) -> FileId {
     let replace = |id| aliases.get(&id).copied().unwrap_or(id);
     replace([replace([device, 0])[0], inode])
 }

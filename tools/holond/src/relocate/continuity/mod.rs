@@ -10,6 +10,7 @@ mod stubs;
 mod tests;
 mod transfer;
 
+pub(super) use identities::{shown, Renumbered};
 pub(super) use search::searched;
 pub(super) use transfer::{register, save, send, Continuity};
 

@@ -1,6 +1,6 @@
 //! Takes a job's stubs and file identities to its new home, or into a checkpoint and back.
 
-use super::identities::{self, OpenFile};
+use super::identities::{self, OpenFile, Renumbered};
 use super::listing::{self, Directory};
 use super::stubs;
 use crate::host::rights;
@@ -8,7 +8,7 @@ use crate::job::carried::Place;
 use crate::relocate::check::Candidate;
 use crate::relocate::checkpoint::file::{Reader, Writer};
 use crate::relocate::requests::{refusal, Blocked, Cause};
-use crate::relocate::Relocator;
+use crate::relocate::{target, Relocator};
 use crate::rpc::request;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -40,16 +40,23 @@ request!(SetContinuity => ());
 /// Registers the request handler of this module.
 pub(in crate::relocate) fn register(relocator: &Arc<Relocator>) {
     relocator.cluster.handlers.add(relocator, |it, SetContinuity { job, value, waits }, _| {
-        value.apply(it, job, waits).map_err(refusal)
+        let unnamed = target::copies(it, job).map_err(refusal)?.lock().renumbered.clone();
+        value.apply(it, job, waits, &unnamed).map_err(refusal)
     });
 }
 
 /// Completes the files of a frozen job on its new home.
-pub(in crate::relocate) fn send(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
+pub(in crate::relocate) fn send(
+    it: &Relocator,
+    job: &Candidate,
+    to: u32,
+    has_unnamed: bool,
+) -> Result<(), Blocked> {
     let record = &job.record;
     let mut value = Continuity::of(job).map_err(|error| Blocked::new(Cause::Job, error))?;
     // Temporary files keep their numbers in a move, whose target may run the previous release.
-    let has_no_aliases = || job.device.aliases(record.job).is_ok_and(|all| all.is_empty());
+    let has_no_aliases =
+        || !has_unnamed && job.device.aliases(record.job).is_ok_and(|all| all.is_empty());
     if record.carried.is_empty() && value.surroundings.is_empty() && has_no_aliases() {
         return Ok(());
     }
@@ -94,17 +101,23 @@ impl Continuity {
     }
 
     /// Applies it to a restored job that has all its files, and no process yet.
-    pub(in crate::relocate) fn install(&self, it: &Relocator, job: u32) -> Result<()> {
-        self.apply(it, job, it.cluster.job(job).is_some_and(|it| it.disk_node.is_some()))
+    pub(in crate::relocate) fn install(
+        &self,
+        it: &Relocator,
+        job: u32,
+        unnamed: &[Renumbered],
+    ) -> Result<()> {
+        self.apply(it, job, it.cluster.job(job).is_some_and(|it| it.disk_node.is_some()), unnamed)
     }
 
-    fn apply(&self, it: &Relocator, job: u32, waits: bool) -> Result<()> {
+    fn apply(&self, it: &Relocator, job: u32, waits: bool, unnamed: &[Renumbered]) -> Result<()> {
         let device = it.node.device.as_ref().context("the module is not loaded")?;
         let known = it.cluster.job(job).zip(it.jobs.inits.get(job));
         let (record, init) = known.context("the job has ended")?;
         let root = File::open(format!("/proc/{}/root", init.pid))?;
-        let aliases =
-            rights::as_user(&record.account, || Ok(identities::aliases(&root, &self.files)))?;
+        let aliases = rights::as_user(&record.account, || {
+            Ok(identities::aliases(&root, &self.files, unnamed))
+        })?;
         device.set_aliases(job, &aliases).context("cannot set the job's inode numbers")?;
         if self.surroundings.is_empty() {
             return Ok(());

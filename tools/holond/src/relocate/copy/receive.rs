@@ -54,9 +54,18 @@ impl Receiver {
         })
     }
 
-    /// Makes an empty file in memory the copy of the sender's nameless file with this ID.
-    pub(crate) fn adopt(&mut self, id: u64, file: File) {
+    /// Makes an empty file the copy of the sender's nameless file with this ID.
+    pub(crate) fn adopt(&mut self, id: u64, file: File) -> Result<()> {
+        let data = file.metadata()?;
+        if fs::metadata(below(&self.root, SCRATCH.path)).is_ok_and(|it| it.dev() == data.dev()) {
+            self.next_number = data.ino() + 1;
+        }
         self.nameless.insert(id, file);
+        Ok(())
+    }
+
+    pub(crate) fn close_nameless(&mut self) {
+        self.nameless.clear();
     }
 
     pub(in crate::relocate) fn apply(

@@ -16,6 +16,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// The most inode numbers that one batch uses up.
 const SKIP_MAX: u64 = 20_000;
+/// The most deleted temporary files that are copied while the job runs.
+const SPARE_MAX: usize = 32;
 
 /// Sends a batch with its data. The number is that of all bytes so far.
 type Send<'a> = &'a dyn Fn(Vec<Op>, &[u8], u64) -> Result<(), Blocked>;
@@ -40,6 +42,8 @@ pub(crate) struct Sender<'a> {
     sent: HashMap<Object, Sent>,
     /// The inode number that the receiver's next temporary file gets.
     next_number: u64,
+    /// How many numbers from that one on are known to belong to no file of the job.
+    spare_numbers: usize,
     ops: Vec<Op>,
     blob: Vec<u8>,
     /// The size of the extended attributes in `ops`.
@@ -90,6 +94,7 @@ impl<'a> Sender<'a> {
             first_number: None,
             sent: HashMap::new(),
             next_number: 0,
+            spare_numbers: 0,
             ops: Vec::new(),
             blob: Vec::new(),
             extended_len: 0,
@@ -109,6 +114,20 @@ impl<'a> Sender<'a> {
         let sent = files.iter().try_for_each(|(id, it)| self.content(Object::Nameless(*id), it));
         let flushed = sent.and_then(|()| if self.ops.is_empty() { Ok(()) } else { self.flush() });
         flushed.map_err(|error| self.blocked(error))
+    }
+
+    pub(crate) fn has_sent_nameless(&self) -> bool {
+        self.sent.keys().any(|it| matches!(it, Object::Nameless(_)))
+    }
+
+    /// How many nameless files the receiver can adopt among the temporary files after this pass,
+    /// without taking the inode number of another one.
+    pub(crate) fn spare_numbers(&self) -> usize {
+        if self.is_finished {
+            usize::MAX
+        } else {
+            self.spare_numbers
+        }
     }
 
     pub(crate) fn copied_bytes(&self) -> u64 {
@@ -133,6 +152,8 @@ impl<'a> Sender<'a> {
             // The walk may miss a file that is created during it. Its number is then above this
             // one, and so is still available in the second pass.
             let limit = this.unused_number()?;
+            let is_next = |number: &u64| this.unused_number().is_ok_and(|it| it == *number);
+            this.spare_numbers = 1 + (limit + 1..).take(SPARE_MAX - 1).take_while(is_next).count();
             this.scratch(Some(limit)).map(drop)?;
             this.skip_to(limit)
         })

@@ -12,7 +12,7 @@ use crate::relocate::checkpoint::file::Reader;
 use crate::relocate::checkpoint::{sections, Audience};
 use crate::relocate::continuity::Continuity;
 use crate::relocate::digest::path_of;
-use crate::relocate::{terminal, Relocator};
+use crate::relocate::{state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Context, Result};
 use holon_api::arg::shortened;
 use holon_api::request::{Limit, Resources};
@@ -33,6 +33,7 @@ pub(super) struct Saved<'a> {
     pub(super) processes: Processes,
     pub(super) software: Software,
     pub(super) files: Files,
+    pub(super) state: state::stored::Saved,
     pub(super) continuity: Continuity,
     pub(super) terminal: Option<terminal::State>,
 }
@@ -51,6 +52,7 @@ impl<'a> Saved<'a> {
             processes: Processes::read(reader, &job)?,
             files: Files::read(reader, account, audience)?,
             software: Software::read(reader, &it.digests, account, audience)?,
+            state: state::stored::Saved::read(reader)?,
             continuity: Continuity::read(reader)?,
             terminal: reader.optional_section(sections::TERMINAL)?,
             job,
@@ -63,6 +65,7 @@ impl<'a> Saved<'a> {
             return Ok(());
         }
         self.terminal.iter_mut().try_for_each(|state| state.confine(account))?;
+        self.state.confine(account)?;
         self.processes.confine(account, limits)
     }
 

@@ -1,0 +1,122 @@
+"""state.py CASE...: locks, shared memory, deleted files and System V objects follow a job."""
+import difflib
+import fcntl
+import json
+import mmap
+import shutil
+import sys
+import tempfile
+from contextlib import ExitStack
+from functools import cache
+from pathlib import Path
+
+from stage import AS_USER, eventually, sh
+
+HOLDER = "python3 -S holder.py 3"
+cleanup = ExitStack()
+
+
+def directory() -> str:
+    path = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="state-", dir="/home/user"))
+    shutil.copy(Path(__file__).with_name("holder.py"), path)
+    sh(f"chown -R user: {path}")
+    return path
+
+
+def ctl(words: str) -> str:
+    return sh(f"{AS_USER} clusterctl {words}")
+
+
+def start(words: str) -> str:
+    job = ctl(words).strip()
+    cleanup.callback(ctl, f"job kill -s KILL {job} >/dev/null 2>&1; :")
+    return job
+
+
+def run(path: str, command: str, options: str = "--portable") -> str:
+    return start(f"run -d {options} --no-balance --cwd {path} -- {command}")
+
+
+def await_line(job: str, line: str) -> str:
+    def is_there() -> bool:
+        state = json.loads(ctl(f"job show {job} -o json"))["state"]
+        log = ctl(f"job logs {job}")
+        assert line in log or state == "running" and "Traceback" not in log, f"{state}: {log}"
+        return line in log
+
+    eventually(line, is_there)
+    return ctl(f"job logs {job}")
+
+
+@cache
+def undisturbed() -> str:
+    return await_line(run(directory(), f"{HOLDER} --at-once"), "round 2")
+
+
+def play(job: str, number: int) -> None:
+    ctl(f"job kill -s USR1 {job}")
+    log = await_line(job, f"round {number}").splitlines()
+    expected = undisturbed().splitlines()[:len(log)]
+    assert log == expected, "\n".join(difflib.unified_diff(expected, log, n=0))
+
+
+def move() -> None:
+    job = run(directory(), HOLDER)
+    await_line(job, "round 0")
+    for number, node in ((1, "node2"), (2, "node1")):
+        print(ctl(f"job move {job} --to {node}"), end="")
+        play(job, number)
+
+
+def checkpoint() -> None:
+    """A checkpoint takes nothing from the job, and a restore gives it all back."""
+    job, file = run(directory(), HOLDER), f"{directory()}/job.ckpt"
+    await_line(job, "round 0")
+    ctl(f"checkpoint {job} --to {file}.first")
+    play(job, 1)
+    print(ctl(f"checkpoint {job} --to {file} --stop"), end="")
+    play(start(f"restore {file}"), 2)
+
+
+def rollback() -> None:
+    job = run(directory(), HOLDER)
+    await_line(job, "round 0")
+    ctl(f"checkpoint {job}")
+    play(job, 1)
+    ctl(f"restore {job}")
+    assert "round 1" not in ctl(f"job logs {job}")
+    play(job, 1)
+    play(job, 2)
+
+
+def contested() -> None:
+    """This process stands for one outside the job that uses the same file."""
+    path = directory()
+    job = run(path, "sh -c 'exec 5<>common; echo >&5; flock -s 5; echo ready; exec sleep 999'")
+    await_line(job, "ready")
+
+    def assert_refused() -> None:
+        said = " ".join(ctl(f"job move {job} --to node2 2>&1; :").split())
+        assert "outside the job" in said and f"{path}/common" in said, said
+
+    with open(f"{path}/common") as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        assert_refused()
+    with open(f"{path}/common", "r+") as file, mmap.mmap(file.fileno(), 1):
+        assert_refused()
+    ctl(f"job move {job} --to node2")
+    # The job must not believe that it has a lock which somebody has taken in its absence.
+    with open(f"{path}/common") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        said = ctl(f"job move {job} --to node1 2>&1; :")
+        print(said, end="")
+        assert json.loads(ctl(f"job show {job} -o json"))["home"] == "node2", said
+    ctl(f"job move {job} --to node1")
+    assert sh(f"flock -n {path}/common true; echo $?") == "1\n"
+
+
+CASES = {it.__name__: it for it in (move, checkpoint, rollback, contested)}
+for word in sys.argv[1:]:
+    print(word, file=sys.stderr, flush=True)
+    with cleanup:
+        CASES[word]()
