@@ -4,8 +4,8 @@ use crate::arg::Arg;
 use crate::error::ApiError;
 use crate::id::ProcessId;
 use crate::rows::{
-    BalanceRow, DrainResult, EventRow, Explanation, Impact, JobMoved, JobRow, List, MemoryRow,
-    Moved, NodeRow, ProcessRow, Status,
+    BalanceRow, DrainResult, EventRow, Explanation, Impact, JobMoved, JobRow, JobSaved, List,
+    MemoryRow, Moved, NodeRow, ProcessRow, Status, StoredCheckpoint,
 };
 use crate::trace::{Batch, TraceSpec};
 use serde::{Deserialize, Serialize};
@@ -85,6 +85,8 @@ pub enum Request {
         /// Only check whether it can move.
         dry_run: bool,
     },
+    /// Save or restore a job.
+    Checkpoint(CheckpointRequest),
     /// Move a process.
     Migrate {
         /// The process.
@@ -164,6 +166,37 @@ pub enum Request {
     Trace(TraceSpec),
     /// The daemon's and the module's versions.
     Version,
+}
+
+/// What to do with a checkpoint.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "kebab-case")]
+pub enum CheckpointRequest {
+    /// Have the cluster store a checkpoint.
+    Store {
+        /// The job.
+        job: u32,
+    },
+    /// Continue a job from its last stored checkpoint.
+    RollBack {
+        /// The job.
+        job: u32,
+    },
+    /// Write a checkpoint to the empty file that comes with the frame. The client cancels this by
+    /// shutting down the writing side of its socket.
+    Export {
+        /// The job.
+        job: u32,
+        /// End the job afterwards.
+        stop: bool,
+    },
+    /// Start a job from the file that comes with the frame.
+    Import {
+        /// Its user, name and limits.
+        spec: Box<RunSpec>,
+        /// Start nothing.
+        only_check: bool,
+    },
 }
 
 /// The options of a drain.
@@ -413,6 +446,10 @@ pub enum Reply {
     Moved(Moved),
     /// To [`Request::JobMove`].
     JobMoved(JobMoved),
+    /// To [`CheckpointRequest::Export`].
+    JobSaved(JobSaved),
+    /// To [`CheckpointRequest::Store`] and [`CheckpointRequest::RollBack`].
+    Checkpoint(StoredCheckpoint),
     /// To [`Request::Explain`].
     Explained(Explanation),
     /// What a drain is going to do: one line each.

@@ -420,6 +420,22 @@ pub struct Moved {
     pub total_us: u64,
 }
 
+/// A checkpoint that has been written to a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobSaved {
+    /// The job.
+    pub job: u32,
+    /// How long it was frozen.
+    pub pause_us: u64,
+    /// The time until the file was on disk.
+    pub total_us: u64,
+    /// The size of the file.
+    pub total_bytes: u64,
+    /// Whether the job was ended.
+    pub stopped: bool,
+}
+
 /// A finished move of a job's home.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -1,5 +1,6 @@
 //! The command line of `clusterctl`.
 
+mod checkpoint;
 mod job;
 mod values;
 
@@ -13,6 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use values::{cpu_percent, duration_ms, interval, memory_bytes, period_ms, sample_ms};
 
+pub use checkpoint::{CheckpointArgs, RestoreArgs, RestoreOptions};
 pub use job::{ExecArgs, JobCommand, JobFilter, TraceArgs};
 
 /// The environment variable with which a shell asks `clusterctl` to complete a command line.
@@ -119,6 +121,18 @@ pub enum Command {
         #[arg(long, value_name = "NODE")]
         to: String,
     },
+    /// Save a job's processes and files, in the cluster or to a file
+    ///
+    /// The job pauses briefly and then continues. Without --to, the cluster keeps the checkpoint
+    /// for `clusterctl restore JOB`, in place of the previous one.
+    Checkpoint(CheckpointArgs),
+    /// Start a job from a checkpoint file, or roll a job back to its last checkpoint
+    ///
+    /// A file becomes a new detached job on this node, whose number is printed. It is a program
+    /// that runs with your rights, so restore only files that you trust.
+    ///
+    /// A job keeps its number, and its files and its log are rolled back with it.
+    Restore(RestoreArgs),
     /// Show the load of each node, and why each busy process moves or stays
     Balance {
         /// Pause or resume instead.
@@ -460,6 +474,9 @@ mod tests {
             "job attach sim",
             "job exec sim ls -l",
             "job move sim --to node2 --dry-run",
+            "run -d --carry a --carry b --checkpoint-every 5m -- sim",
+            "checkpoint sim --to sim.ckpt --stop",
+            "restore sim.ckpt --check",
             "explain 3.17",
             "run --no-balance -- true",
             "balance -o json",
@@ -486,6 +503,8 @@ mod tests {
     fn contradicting_options_are_refused() {
         for line in [
             "run --portable x",
+            "run -d --checkpoint-every 0 x",
+            "checkpoint 3 --stop",
             "run --addr 192.0.2.7 x",
             "drain n --cancel --watch",
             "drain n --cancel --force",

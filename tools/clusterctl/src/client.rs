@@ -68,8 +68,13 @@ pub(crate) fn ask(args: &Args, request: &Request) -> Result<Reply, ApiError> {
 pub(crate) fn ask_with_progress(args: &Args, request: &Request) -> Result<Reply, ApiError> {
     let connection = connect(args)?;
     send(&connection, request, &[])?;
+    receive_after_progress(&connection)
+}
+
+/// The next reply that is neither a plan nor progress, both of which are printed.
+pub(crate) fn receive_after_progress(connection: &Connection) -> Result<Reply, ApiError> {
     loop {
-        match receive(&connection)?.0 {
+        match receive(connection)?.0 {
             Reply::Plan { lines } => output::note(&lines.join("\n")),
             Reply::Progress { line } => output::note(&line),
             reply => return Ok(reply),

@@ -41,6 +41,8 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
         }
         Command::Job(command) => return job::run(args, command),
         Command::Migrate { process, to } => crate::migrate::run(args, *process, to)?,
+        Command::Checkpoint(it) => crate::checkpoint::save(args, it)?,
+        Command::Restore(it) => crate::checkpoint::restore(args, it)?,
         Command::Explain { process } => {
             match client::ask(args, &Request::Explain { process: *process })? {
                 Reply::Explained(it) if args.output == Format::Json => output::json(&it)?,

@@ -92,6 +92,11 @@ pub(crate) fn number(args: &Args, job: &JobRef) -> Result<u32, ApiError> {
     }
 }
 
+/// The UID of a job, if that exists.
+pub(crate) fn owner(args: &Args, job: u32) -> Result<Option<u32>, ApiError> {
+    Ok(list(args, true, true)?.items.iter().find(|row| row.job == job).map(|row| row.uid))
+}
+
 /// Finds the caller's latest job with this name or, if it has none, that of the only user who has.
 fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiError> {
     let what = format!("cannot find job {name}");

@@ -6,6 +6,7 @@
 
 mod attach;
 mod balance;
+mod checkpoint;
 mod client;
 mod commands;
 mod complete;

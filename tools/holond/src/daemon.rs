@@ -65,7 +65,7 @@ impl Daemon {
         let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
         let balance = Balance::new(&jobs, &migrator);
         let (relocator, drains) = (Relocator::new(&jobs, &migrator), Drains::new(&jobs));
-        let api = Api::new(&jobs, &swap, &tunnel);
+        let api = Api::new(&jobs, &relocator, &swap, &tunnel);
         let daemon = Arc::new(Self {
             node,
             cluster,

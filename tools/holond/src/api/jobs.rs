@@ -1,20 +1,15 @@
 //! The requests of `clusterctl job` that act on one job.
 
-use super::Api;
+use super::{progress, Api};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::job::requests::{MarkKilled, SignalJob};
 use crate::relocate::requests::{Blocked, CheckHome, GetHomeProgress, MoveHome, MOVE_TIME};
-use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
 use holon_api::{ApiError, Code};
-use std::sync::mpsc::RecvTimeoutError;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The interval of the progress lines of a slow move.
-const PROGRESS_TIME: Duration = Duration::from_secs(2);
 
 /// The record of a job that the caller may control, whether it has ended or not.
 pub(super) fn owned(
@@ -74,39 +69,8 @@ pub(super) fn move_home(
         checked.map_err(unreached)?.map_err(refused)?;
         return Ok(Reply::Done { note: format!("job {job} can move to {to}") });
     }
-    let replies =
-        api.cluster.start_calls(&[home], &MoveHome { job, to: target, requester }, MOVE_TIME);
-    let mut shown = None;
-    loop {
-        match replies.recv_timeout(PROGRESS_TIME) {
-            Ok((_, reply)) => {
-                return reply.map_err(unreached)?.map(Reply::JobMoved).map_err(refused)
-            }
-            Err(RecvTimeoutError::Disconnected) => {
-                return Err(unreached(CallError::Busy("cannot create a thread".into())));
-            }
-            Err(RecvTimeoutError::Timeout) => {}
-        }
-        match api.cluster.call(home, &GetHomeProgress { job }, QUERY_TIME) {
-            Ok(Some(line)) if shown.as_ref() != Some(&line) => {
-                // The move continues if the client has gone.
-                let _ = connection.send(&Reply::Progress { line: line.clone() });
-                shown = Some(line);
-            }
-            Ok(Some(_)) | Err(_) => {}
-            // The reply is on its way, unless the home's daemon has restarted and lost the request.
-            Ok(None) => {
-                let late = replies.recv_timeout(api.node.time(QUERY_TIME));
-                let (_, reply) = late.map_err(|_| interrupted(&what, job))?;
-                return reply.map_err(unreached)?.map(Reply::JobMoved).map_err(refused);
-            }
-        }
-    }
-}
-
-fn interrupted(what: &str, job: u32) -> ApiError {
-    ApiError::new(Code::Failure, what, "holond on its home was restarted during the move")
-        .fix(format!("the job keeps running; `clusterctl job show {job}` tells where"))
+    let calls = (&MoveHome { job, to: target, requester }, &GetHomeProgress { job });
+    progress::call(api, connection, home, calls, &what)?.map(Reply::JobMoved).map_err(refused)
 }
 
 /// Adds the failed operation and the node's name to an error from another node's daemon.

@@ -1,6 +1,7 @@
 //! The socket that `clusterctl` connects to.
 
 mod balance;
+mod checkpoint;
 mod drain;
 pub(crate) mod events;
 mod fetch;
@@ -9,12 +10,15 @@ pub(crate) mod hidepid;
 mod jobs;
 pub(crate) mod listener;
 mod migrate;
+mod progress;
 pub(crate) mod server;
 pub(crate) mod status;
 
 use crate::cluster::Cluster;
+use crate::host::turns::Turns;
 use crate::job::Jobs;
 use crate::node::Node;
+use crate::relocate::Relocator;
 use crate::swap::Swap;
 use crate::wireguard::Tunnel;
 use std::sync::Arc;
@@ -24,17 +28,26 @@ pub(crate) struct Api {
     node: Arc<Node>,
     cluster: Arc<Cluster>,
     jobs: Arc<Jobs>,
+    relocator: Arc<Relocator>,
+    restore_turns: Turns,
     swap: Arc<Swap>,
     tunnel: Arc<Tunnel>,
 }
 
 impl Api {
-    pub(crate) fn new(jobs: &Arc<Jobs>, swap: &Arc<Swap>, tunnel: &Arc<Tunnel>) -> Arc<Self> {
+    pub(crate) fn new(
+        jobs: &Arc<Jobs>,
+        relocator: &Arc<Relocator>,
+        swap: &Arc<Swap>,
+        tunnel: &Arc<Tunnel>,
+    ) -> Arc<Self> {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
         let api = Arc::new(Self {
             node,
             cluster,
             jobs: jobs.clone(),
+            relocator: relocator.clone(),
+            restore_turns: Turns::default(),
             swap: swap.clone(),
             tunnel: tunnel.clone(),
         });

@@ -2,7 +2,7 @@
 
 use super::jobs::{self, own_job, owned};
 use super::migrate::migrate;
-use super::{balance, drain, events, follow, hidepid, status, Api};
+use super::{balance, checkpoint, drain, events, follow, hidepid, status, Api};
 use crate::attach::{reattach, run, stand_in};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
 use crate::job::list;
@@ -133,6 +133,7 @@ fn answer(
         Request::JobMove { job, to, dry_run } => {
             jobs::move_home(api, connection, caller, job, (&to, dry_run))?
         }
+        Request::Checkpoint(it) => checkpoint::serve(api, connection, caller, it, fds)?,
         Request::Trace(spec) => return serve_trace(api, connection, caller, spec),
         Request::Version => version(api),
     };
@@ -179,6 +180,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::JobFetch { .. }
             | Request::JobLogs { .. }
             | Request::JobMove { .. }
+            | Request::Checkpoint(_)
             | Request::Shutdown { .. }
             | Request::JobKill { .. }
             | Request::Trace(_)

@@ -18,4 +18,5 @@ pub(crate) mod tasks;
 pub(crate) mod text;
 pub(crate) mod time;
 pub(crate) mod tty;
+pub(crate) mod turns;
 pub(crate) mod users;

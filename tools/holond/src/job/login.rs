@@ -10,22 +10,9 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
 use holon_api::request::RunSpec;
 use holon_api::{ApiError, ProcessId};
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::HashMap;
+use parking_lot::MutexGuard;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
-
-/// By UID, the lock under which a login looks for its job or creates it.
-#[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<u32, Arc<Mutex<()>>>>);
-
-impl Turns {
-    fn of(&self, uid: u32) -> Arc<Mutex<()>> {
-        let mut turns = self.0.lock();
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        turns.entry(uid).or_default().clone()
-    }
-}
 
 /// Starts a login in its user's job, which is created if there is none or if it is just ending.
 pub(crate) fn start(

@@ -62,7 +62,8 @@ pub(crate) struct Jobs {
     /// Writes back the carried directories of a job whose processes have exited. It returns false
     /// if another thread is busy with them.
     pub(crate) deliver_results: std::sync::OnceLock<Box<dyn Fn(u32) -> bool + Send + Sync>>,
-    login_turns: login::Turns,
+    /// Held while a login looks for its job or creates it.
+    login_turns: crate::host::turns::Turns,
     mirror: mirror::Mirror,
     address_holds: address_recovery::Holds,
     lost: Mutex<BTreeSet<(u32, u32)>>,
@@ -84,7 +85,7 @@ impl Jobs {
             commands: Commands::default(),
             memory_victims: lost_memory::Victims::default(),
             deliver_results: Default::default(),
-            login_turns: login::Turns::default(),
+            login_turns: Default::default(),
             mirror: mirror::Mirror::default(),
             address_holds: address_recovery::Holds::default(),
             lost: Mutex::default(),

@@ -45,6 +45,7 @@ pub(crate) struct Relocator {
     expected_clients: Mutex<HashSet<u32>>,
     carried: carry::State,
     digests: digest::Cache,
+    exports: checkpoint::export::Exports,
     software: software::Checked,
     stored: checkpoint::stored::State,
     displaced: displace::State,
@@ -62,6 +63,7 @@ impl Relocator {
             expected_clients: Default::default(),
             carried: Default::default(),
             digests: Default::default(),
+            exports: Default::default(),
             software: Default::default(),
             stored: Default::default(),
             displaced: Default::default(),
@@ -70,6 +72,7 @@ impl Relocator {
         continuity::register(&relocator);
         carry::register(&relocator);
         checkpoint::stored::requests::register(&relocator);
+        checkpoint::export::register(&relocator);
         displace::register(&relocator);
         state::transfer::register(&relocator);
         system_files::register(&relocator);

@@ -1,6 +1,7 @@
 //! Saves a job to a file, and restores it from one. A checkpoint is a relocation whose target is a
 //! file; `docs/internals/checkpoint-format.md` describes that file.
 
+pub(crate) mod export;
 pub(crate) mod file;
 pub(crate) mod restore;
 pub(crate) mod save;

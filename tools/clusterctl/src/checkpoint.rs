@@ -1,0 +1,159 @@
+//! `checkpoint` and `restore`.
+
+use crate::args::{Args, CheckpointArgs, RestoreArgs, RestoreOptions, RunArgs};
+use crate::commands::{done, odd};
+use crate::{client, job, lists, output, run, table, text};
+use holon_api::frame::Connection;
+use holon_api::id::JobRef;
+use holon_api::request::{CheckpointRequest, Reply, Request};
+use holon_api::rows::JobSaved;
+use holon_api::{ApiError, Code};
+use nix::sys::signal::{SigSet, Signal};
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{fchown, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// Executes `checkpoint`.
+pub(crate) fn save(args: &Args, it: &CheckpointArgs) -> Result<(), ApiError> {
+    let job = job::number(args, &it.job)?;
+    match &it.to {
+        Some(path) => export(args, job, path, it.stop),
+        None => stored(args, CheckpointRequest::Store { job }, &format!("job {job} saved as")),
+    }
+}
+
+/// Executes `restore`.
+pub(crate) fn restore(args: &Args, it: &RestoreArgs) -> Result<(), ApiError> {
+    let name = it.source.display();
+    let usage = |why| ApiError::new(Code::Usage, format!("cannot restore {name}"), why);
+    let job = it.source.to_str().and_then(|text| text.parse::<JobRef>().ok());
+    // A job often has the name of its program or of its directory.
+    let is_file = fs::metadata(&it.source).is_ok_and(|it| it.is_file() && it.mode() & 0o111 == 0);
+    match job.map(|job| job::number(args, &job)) {
+        Some(Ok(job)) if is_file => Err(usage("it could mean a file or a job").fix(format!(
+            "write ./{name} for the file, or run `clusterctl restore {job}` in another directory"
+        ))),
+        Some(Ok(_)) if it.options.is_some() => Err(usage("the options apply only to a file")),
+        Some(Ok(job)) => {
+            stored(args, CheckpointRequest::RollBack { job }, &format!("job {job} continues from"))
+        }
+        Some(Err(error)) if error.code != Code::NotFound => Err(error),
+        Some(Err(_)) if !it.source.exists() => {
+            Err(usage("no file and no job has this name").with_code(Code::NotFound))
+        }
+        _ => import(args, &it.source, it.options.clone().unwrap_or_default()),
+    }
+}
+
+fn stored(args: &Args, request: CheckpointRequest, lead: &str) -> Result<(), ApiError> {
+    match client::ask_with_progress(args, &Request::Checkpoint(request))? {
+        Reply::Checkpoint(it) => output::outcome(args, &it, |it| {
+            format!("{lead} checkpoint {}\n", lists::checkpoint(it))
+        }),
+        other => Err(odd(&other)),
+    }
+}
+
+fn export(args: &Args, job: u32, path: &Path, stop: bool) -> Result<(), ApiError> {
+    let cannot_write =
+        |error| ApiError::new(Code::Failure, format!("cannot write {}", path.display()), error);
+    let owner = job::owner(args, job)?.filter(|_| nix::unistd::geteuid().is_root());
+    let connection = client::connect(args)?;
+    cancel_on_signal(&connection).map_err(cannot_write)?;
+    let draft = Draft::create(path).map_err(cannot_write)?;
+    // Root restores a file as its owner, and a user's job must not come back as root's.
+    let owned = fchown(&draft.file, owner, None).map_err(cannot_write);
+    let request = Request::Checkpoint(CheckpointRequest::Export { job, stop });
+    let sent = owned.and_then(|()| client::send(&connection, &request, &[draft.file.as_raw_fd()]));
+    let (is_sent, name) = (sent.is_ok(), draft.path.display());
+    let saved = match sent.and_then(|()| client::receive_after_progress(&connection)) {
+        Ok(Reply::JobSaved(saved)) => saved,
+        Ok(other) => return Err(odd(&other)),
+        // Only the reply may be lost, in which case this is all that remains of the job.
+        Err(error) if stop && is_sent && error.code != Code::Refused && !draft.is_empty() => {
+            return Err(error.fix(format!("if the job has ended, try `clusterctl restore {name}`")));
+        }
+        Err(error) => {
+            let _ = fs::remove_file(&draft.path);
+            return Err(error);
+        }
+    };
+    draft.publish().map_err(|it| cannot_write(it).fix(format!("the checkpoint is in {name}")))?;
+    output::outcome(args, &saved, |it| summary(it, path))
+}
+
+/// Lets the daemon decide the outcome of an interrupted export, because the job may just have been
+/// stopped. A second signal ends this process.
+fn cancel_on_signal(connection: &Connection) -> io::Result<()> {
+    let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]);
+    let socket = connection.socket().try_clone()?;
+    signals.thread_block()?;
+    let wait = move || {
+        let _ = (signals.wait(), socket.shutdown(std::net::Shutdown::Write), signals.wait());
+        std::process::exit(Code::Cancelled.status().into())
+    };
+    std::thread::Builder::new().spawn(wait).map(drop)
+}
+
+/// A new file that replaces another one when it is complete.
+struct Draft {
+    file: File,
+    path: PathBuf,
+    target: PathBuf,
+}
+
+impl Draft {
+    fn create(target: &Path) -> io::Result<Self> {
+        if fs::symlink_metadata(target).is_ok_and(|it| !it.is_file()) {
+            return Err(io::Error::other("it exists and is not a regular file"));
+        }
+        let target = std::path::absolute(target)?;
+        let mut template = target.clone().into_os_string();
+        template.push(".part-XXXXXX");
+        let (file, path) = nix::unistd::mkstemp(template.as_os_str())?;
+        Ok(Self { file: file.into(), path, target })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.len() == 0)
+    }
+
+    fn publish(&self) -> io::Result<()> {
+        fs::rename(&self.path, &self.target)?;
+        // If the directory cannot be synced, a power cut leaves the file under one of its names.
+        let _ = self.target.parent().map(|it| File::open(it)?.sync_all());
+        Ok(())
+    }
+}
+
+fn summary(it: &JobSaved, path: &Path) -> String {
+    let (size, total) = (table::size(it.total_bytes), text::ms(it.total_us));
+    let fate = match it.stopped {
+        true => "the job is stopped".into(),
+        false => format!("paused {}", text::ms(it.pause_us)),
+    };
+    format!("job {} saved to {}: {size} in {total}, {fate}\n", it.job, path.display())
+}
+
+fn import(args: &Args, path: &Path, options: RestoreOptions) -> Result<(), ApiError> {
+    let what = format!("cannot restore {}", path.display());
+    let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path);
+    let file = file.map_err(|error| {
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        ApiError::new(if is_missing { Code::NotFound } else { Code::Failure }, &what, error)
+    })?;
+    let RestoreOptions { check, name, memory, cpus, uid } = options;
+    let run = RunArgs { name, memory, cpus, uid, detach: true, ..RunArgs::default() };
+    let spec = Box::new(run::spec(&run)?);
+    let request = Request::Checkpoint(CheckpointRequest::Import { spec, only_check: check });
+    let connection = client::connect(args)?;
+    client::send(&connection, &request, &[file.as_raw_fd()])?;
+    match client::receive_after_progress(&connection).map_err(|it| ApiError { what, ..it })? {
+        Reply::Started { job, .. } => {
+            output::outcome(args, &serde_json::json!({ "job": job }), |_| format!("{job}\n"))
+        }
+        reply => done(args, reply),
+    }
+}

@@ -1,0 +1,121 @@
+//! Serves `clusterctl checkpoint` and `clusterctl restore`. The client opens the file, so the
+//! daemon resolves no path on its behalf.
+
+use super::jobs::{own_job, owned};
+use super::progress::{self, PROGRESS_TIME};
+use super::Api;
+use crate::attach::run;
+use crate::host::caller::Caller;
+use crate::host::users::account;
+use crate::relocate::checkpoint::export::{Destination, ExportJob, GetExportProgress};
+use crate::relocate::checkpoint::file::Reader;
+use crate::relocate::checkpoint::restore;
+use crate::relocate::checkpoint::stored::requests::{RollBack, StoreCheckpoint};
+use crate::relocate::requests::GetHomeProgress;
+use holon_api::frame::Connection;
+use holon_api::request::{CheckpointRequest, Reply, RunSpec};
+use holon_api::{ApiError, Code};
+use parking_lot::Mutex;
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::time::Instant;
+
+const CANNOT_RESTORE: &str = "cannot restore the checkpoint";
+
+pub(super) fn serve(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    request: CheckpointRequest,
+    fds: Vec<OwnedFd>,
+) -> Result<Reply, ApiError> {
+    let file = fds.into_iter().next().map(File::from);
+    let file = file.ok_or_else(|| ApiError::new(Code::Usage, "request refused", "it has no file"));
+    match request {
+        CheckpointRequest::Store { job } => {
+            let what = format!("cannot save job {job}");
+            let home = own_job(api, caller, job, &what)?.home;
+            let calls = (&StoreCheckpoint { job, requester: caller.uid }, &GetHomeProgress { job });
+            progress::call(api, connection, home, calls, &what).map(Reply::Checkpoint)
+        }
+        CheckpointRequest::RollBack { job } => {
+            let what = format!("cannot restore job {job}");
+            run::credentials_of(&api.jobs, connection, caller, &what)?;
+            let record = owned(api, caller, job, &what)?;
+            let is_homeless = record.state.is_over() && !api.cluster.is_up(record.home);
+            let slot = if is_homeless { api.node.own() } else { record.home };
+            let calls = (&RollBack { job }, &GetHomeProgress { job });
+            progress::call(api, connection, slot, calls, &what).map(Reply::Checkpoint)
+        }
+        CheckpointRequest::Export { job, stop } => {
+            export(api, connection, caller, (job, stop), file?)
+        }
+        CheckpointRequest::Import { spec, only_check } => {
+            import(api, connection, caller, (*spec, only_check), file?)
+        }
+    }
+}
+
+fn export(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    (job, stop): (u32, bool),
+    file: File,
+) -> Result<Reply, ApiError> {
+    let what = format!("cannot save job {job}");
+    let record = own_job(api, caller, job, &what)?;
+    // The file reveals as much as `job exec` would, so a confined caller does not get it.
+    let credentials = run::credentials_of(&api.jobs, connection, caller, &what)?;
+    let client = account(&caller.uid.to_string())?.in_groups(credentials.gid, credentials.groups);
+    let destination = Destination::new(&api.relocator, file, client)
+        .map_err(|error| ApiError::new(Code::Failure, &what, format!("{error:#}")))?;
+    let request = ExportJob { job, destination: destination.id, requester: caller.uid, stop };
+    let calls = (&request, &GetExportProgress(destination.id));
+    std::thread::scope(|scope| {
+        // A client that is interrupted stops sending, and then waits for the outcome.
+        let cancel = move || drop((connection.receive_within::<()>(0), destination));
+        std::thread::Builder::new()
+            .spawn_scoped(scope, cancel)
+            .map_err(|error| ApiError::new(Code::Failure, &what, error))?;
+        let saved = progress::call(api, connection, record.home, calls, &what);
+        let _ = connection.socket().shutdown(std::net::Shutdown::Read);
+        saved.map(Reply::JobSaved)
+    })
+}
+
+fn import(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    (mut spec, only_check): (RunSpec, bool),
+    file: File,
+) -> Result<Reply, ApiError> {
+    let refused = |why: anyhow::Error| {
+        ApiError::new(Code::Refused, CANNOT_RESTORE, format!("{why:#}"))
+            .fix("nothing was changed; use an intact file that `clusterctl checkpoint` has written")
+    };
+    // The file is a program that its owner controls, so it must not run as root unasked.
+    if caller.is_root() && spec.uid.is_none() {
+        spec.uid = Some(file.metadata().map_err(|it| refused(it.into()))?.uid().to_string());
+    }
+    let account = run::account_of(&api.jobs, connection, caller, &mut spec)?;
+    // Each restore may take much of the daemon's memory.
+    let turn = api.restore_turns.of(caller.uid);
+    let _turn = turn.lock();
+    let shown = Mutex::new(Instant::now());
+    let progress = |line| {
+        if shown.lock().elapsed() >= PROGRESS_TIME {
+            let _ = connection.send(&Reply::Progress { line });
+            *shown.lock() = Instant::now();
+        }
+    };
+    let verified =
+        |done, len| progress(format!("verifying the file: {} of {} MiB", done >> 20, len >> 20));
+    let reader = Reader::open(file, None, &verified).map_err(refused)?;
+    Ok(match restore::as_new_job(&api.relocator, &reader, account, spec, only_check, &progress)? {
+        Some(process) => Reply::Started { job: process.job, process, streamed: false },
+        None => Reply::Done { note: format!("it can be restored on {}", api.node.name()) },
+    })
+}
