@@ -4,7 +4,9 @@ use anyhow::{bail, Result};
 
 use super::balance::defaults;
 use super::report::Report;
-use super::{balance, build, connections, drain, files, idle, migrate, paging, transport};
+use super::{
+    balance, build, checkpoint, connections, drain, files, idle, migrate, paging, transport,
+};
 use crate::support::cluster::Cluster;
 
 /// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
@@ -18,6 +20,11 @@ const OF_TWO: &[Bench] = &[
     ("migrate-shared", migrate::shared),
     ("drain-downtime", drain::downtime),
     ("drain-node", drain::node),
+    ("checkpoint-criu", checkpoint::beside_criu),
+    ("checkpoint-memory", checkpoint::memory),
+    ("checkpoint-sort", |it, report| checkpoint::periodic(it, report, &checkpoint::SORT)),
+    ("checkpoint-xz", |it, report| checkpoint::periodic(it, report, &checkpoint::XZ)),
+    ("checkpoint-build", |it, report| checkpoint::periodic(it, report, &checkpoint::BUILD)),
     ("balance-batch-long", balance::batch::long),
     ("balance-batch-short", balance::batch::short),
     ("balance-arrivals", balance::arrivals::run),

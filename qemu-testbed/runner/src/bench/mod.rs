@@ -4,6 +4,7 @@
 mod balance;
 mod build;
 mod catalog;
+mod checkpoint;
 mod connections;
 mod drain;
 mod files;

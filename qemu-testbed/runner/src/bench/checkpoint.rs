@@ -1,0 +1,98 @@
+//! What checkpoints cost, compared with CRIU and with running unprotected.
+
+use std::collections::HashMap;
+
+use anyhow::{ensure, Context, Result};
+
+use super::guests::{self, SCRIPTS};
+use super::report::{Bar, Report};
+use crate::support::cluster::Cluster;
+
+const ROUNDS: usize = 3;
+
+/// A command that takes over a minute, and what creates its input in the working directory.
+pub(super) struct Load {
+    name: &'static str,
+    prepare: &'static str,
+    command: &'static str,
+}
+
+pub(super) const SORT: Load = Load {
+    name: "sort",
+    prepare: "seq 4000000 >input",
+    command: "LC_ALL=C sort -S 256M -k1.4n input -o output",
+};
+pub(super) const XZ: Load =
+    Load { name: "xz", prepare: "seq 2500000 >input", command: "xz -8 -T1 <input >output" };
+pub(super) const BUILD: Load = Load {
+    name: "a build",
+    prepare: "cp -r /usr/src/zlib-*/. . && ./configure --static",
+    command: "make -s libz.a && mv libz.a output && rm *.o",
+};
+
+pub(super) fn beside_criu(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let bars = [("pause", 0.1), ("save", 1.0), ("restore", 1.0), ("increment", 1.0)];
+    compare(cluster, report, ["holon 256", "criu 256"], "Holon to CRIU", &bars)
+}
+
+pub(super) fn memory(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let (what, bars) = ("peak memory at 256 MB to 26 MB", [("save", 2.0), ("restore", 2.0)]);
+    compare(cluster, report, ["memory 256", "memory 26"], what, &bars)
+}
+
+/// Alternates between two argument lists of `checkpoint.py`.
+fn compare(
+    cluster: &mut Cluster,
+    report: &mut Report,
+    sides: [&str; 2],
+    what: &str,
+    bars: &[(&str, f64)],
+) -> Result<()> {
+    let _pinned = guests::prepare(cluster)?;
+    let mut rounds: [Vec<HashMap<String, f64>>; 2] = Default::default();
+    for _ in 0..ROUNDS {
+        for (side, rounds) in sides.iter().zip(&mut rounds) {
+            let text = cluster.sh(1, &format!("python3 -S {SCRIPTS}/checkpoint.py {side}"))?;
+            println!("{side:>10}: {}", text.trim());
+            rounds.push(serde_json::from_str(&text)?);
+        }
+    }
+    bars.iter().try_for_each(|&(name, bar)| {
+        let [ours, peer]: [Vec<f64>; 2] = rounds
+            .each_ref()
+            .map(|side| side.iter().filter_map(|round| round.get(name)).copied().collect());
+        report.ratio(&format!("{name}: {what}"), &ours, &peer, Bar::AtMost(bar))
+    })
+}
+
+pub(super) fn periodic(cluster: &mut Cluster, report: &mut Report, load: &Load) -> Result<()> {
+    let _pinned = guests::prepare(cluster)?;
+    guests::run(cluster, &format!("rm -rf load && mkdir load && cd load && {}", load.prepare))?;
+    let (mut saved, mut plain) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        let (seconds, expected, _) = run_job(cluster, load, "--portable --no-balance")?;
+        plain.push(seconds);
+        let (slower, output, count) = run_job(cluster, load, "--checkpoint-every 30s")?;
+        saved.push(slower);
+        println!("{seconds:.1} s without checkpoints, {slower:.1} s with {count}");
+        ensure!(output == expected, "the checkpoints have changed the output");
+        ensure!(count >= 2, "the job has ended before its second checkpoint");
+    }
+    let what = format!("{}: saved every 30 s to never", load.name);
+    report.ratio(&what, &saved, &plain, Bar::AtMost(1.15))
+}
+
+/// Returns the job's wall time, the checksum of its output, and the number of its checkpoints.
+fn run_job(cluster: &Cluster, load: &Load, options: &str) -> Result<(f64, String, u64)> {
+    // The other node takes no part in a build, with or without checkpoints.
+    let script = format!("taskset 1 sh -c '{}'", load.command);
+    let line = format!(
+        "cd load && date +%s.%N && job=$(clusterctl run -d --name load {options} -- {script}) && \
+         clusterctl job wait $job && date +%s.%N && cksum <output && rm output"
+    );
+    let text = guests::run(cluster, &line)?;
+    let lines = <[&str; 3]>::try_from(text.lines().collect::<Vec<_>>()).ok();
+    let [began, ended, sum] = lines.with_context(|| format!("the job printed {text:?}"))?;
+    let count = cluster.json(1, "job show load")?["checkpoint"]["number"].as_u64().unwrap_or(0);
+    Ok((ended.parse::<f64>()? - began.parse::<f64>()?, sum.into(), count))
+}
