@@ -12,6 +12,7 @@ mod busy_node;
 mod compare;
 mod drain;
 mod everyday;
+mod exported;
 mod failed_return;
 mod far_memory;
 mod files;

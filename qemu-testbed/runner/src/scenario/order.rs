@@ -4,7 +4,7 @@
 //! processes running.
 
 use super::{
-    address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday,
+    address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
     failed_return, far_memory, files, hand_off, home, impostor, install, job, kill_mid_move,
     limits, load_killed, memory, moves, node_killed, pipe_node_killed, place, places, pressure,
     reboot, refused, remote_files, rights, same, sockets, source_killed, suite, swap, terminal,
@@ -115,6 +115,11 @@ const ORDER: &[&[Scenario]] = &[
     terminal::ALL,
     job::ALL,
     home::ALL,
+    &[
+        long("checkpoint-file", exported::file).packaged(),
+        long("checkpoint-file-kinds", exported::kinds),
+        long("checkpoint-reboot", exported::reboot),
+    ],
     moves::kernels::ALL,
     balance::ALL,
     balance::intercepted::ALL,
