@@ -1,0 +1,129 @@
+//! Keeps the kernel state of a job in a checkpoint.
+
+use super::format::{Origin, State};
+use super::rebuild::{Place, Rebuild};
+use super::survey::{self, Survey};
+use super::system_v;
+use crate::host::rights::as_user;
+use crate::host::users::Account;
+use crate::job::init_handle::InitHandle;
+use crate::relocate::check::{open_regular, Candidate};
+use crate::relocate::checkpoint::file::{Content, Reader, Writer};
+use crate::relocate::checkpoint::Audience;
+use crate::relocate::continuity::Renumbered;
+use crate::relocate::copy::receive::Allocate;
+use crate::relocate::copy::stored::{fill, save_content};
+use crate::relocate::requests::{Blocked, Cause};
+use crate::relocate::{target, Relocator};
+use anyhow::{ensure, Context, Result};
+use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+const SECTION: &str = "kernel-state";
+
+/// The section, which is absent if it would be empty.
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::relocate) struct Saved {
+    state: State,
+    /// One for each of its files.
+    contents: Vec<Content>,
+}
+
+/// The job must be frozen. Returns the size of the content.
+pub(in crate::relocate) fn save(
+    job: &Candidate,
+    writer: &mut Writer,
+    audience: Audience,
+) -> Result<u64, Blocked> {
+    let (mut survey, account) = (survey::of(job, true)?, &job.record.account);
+    if audience == Audience::User && account.uid != 0 {
+        check_readable(&mut survey, account).map_err(|error| {
+            Blocked::new(Cause::Job, error)
+                .fix("leave out --to, so that the cluster keeps the checkpoint")
+        })?;
+    }
+    write(survey, writer).map_err(|error| Blocked::new(Cause::Job, error))
+}
+
+fn write(Survey { state, files }: Survey, writer: &mut Writer) -> Result<u64> {
+    let contents = state.files.iter().zip(&files).map(|(it, file)| match it.has_content() {
+        true => save_content(writer, file).with_context(|| format!("cannot save {it}")),
+        false => Ok(Content::default()),
+    });
+    let contents = contents.collect::<Result<Vec<_>>>()?;
+    let len = contents.iter().map(Content::stored_len).sum();
+    if !state.is_empty() {
+        writer.section(SECTION, &Saved { state, contents })?;
+    }
+    Ok(len)
+}
+
+/// An owner could always change the permissions.
+pub(super) fn check_readable(survey: &mut Survey, account: &Account) -> Result<()> {
+    for header in survey.state.headers() {
+        let is_own = [header.owner.0, header.creator.0].contains(&account.uid);
+        ensure!(is_own, "the System V object {} belongs to another user", header.id);
+    }
+    let all = survey.state.files.iter().zip(&survey.files);
+    for (it, file) in all.filter(|(it, _)| it.has_content() && it.owner.0 != account.uid) {
+        as_user(account, || Ok(open_regular(file)?))
+            .with_context(|| format!("{} cannot read {it}", account.name))?;
+    }
+    Ok(())
+}
+
+impl Saved {
+    /// Reads and checks the section, and changes nothing.
+    pub(in crate::relocate) fn read(reader: &Reader) -> Result<Self> {
+        let this: Self = reader.optional_section(SECTION)?.unwrap_or_default();
+        this.state.check_limits()?;
+        ensure!(this.contents.len() == this.state.files.len(), "the content of a file is missing");
+        let mut in_memory = 0_u64;
+        for (file, content) in this.state.files.iter().zip(&this.contents) {
+            reader.check(content)?;
+            ensure!(!file.has_content() || content.len() == file.len, "{file} has a wrong length");
+            if !matches!(file.identity.origin, Origin::Deleted { .. }) {
+                in_memory = in_memory.saturating_add(content.stored_len());
+            }
+        }
+        let node = nix::sys::sysinfo::sysinfo()?;
+        ensure!(
+            in_memory <= node.ram_total() + node.swap_total(),
+            "its {} MiB of shared memory exceed the memory of this node",
+            in_memory >> 20
+        );
+        Ok(this)
+    }
+
+    /// Reduces it to what the user could have created.
+    pub(in crate::relocate) fn confine(&mut self, account: &Account) -> Result<()> {
+        self.state.confine(account, system_v::setting("msgmnb")?)
+    }
+
+    /// Recreates the state, after the job's other files and before its processes.
+    pub(in crate::relocate) fn restore(
+        &self,
+        it: &Relocator,
+        reader: &Reader,
+        init: &Arc<InitHandle>,
+        account: &Account,
+    ) -> Result<Vec<Renumbered>> {
+        if self.state.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut rebuild = Rebuild::new(Place::new(init.pid, account)?);
+        let by_init = target::allocator(it, init.clone());
+        let on_write: Allocate = Box::new(|_, _, _| Ok(()));
+        for (file, content) in self.state.files.iter().zip(&self.contents) {
+            let Some(copy) = rebuild.create(file)? else { continue };
+            let filled = match fstatfs(&copy)?.filesystem_type() == TMPFS_MAGIC {
+                true => fill(reader, content, &copy, &by_init),
+                // Root could exceed the user's disk quota.
+                false => as_user(account, || fill(reader, content, &copy, &on_write)),
+            };
+            filled.with_context(|| format!("cannot restore {file}"))?;
+        }
+        rebuild.install(it, init.instance.job, &self.state)
+    }
+}
