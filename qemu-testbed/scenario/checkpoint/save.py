@@ -99,7 +99,7 @@ def tight() -> None:
 
 
 def moved() -> None:
-    job = run()
+    job = run("")
     sh(f"{CTL} migrate {job.number} --to node2")
     job.save()
     sh(f"{CTL} migrate {job.number} --to node2")

@@ -40,6 +40,7 @@ mod refused;
 mod remote_files;
 mod rights;
 mod same;
+mod saving;
 mod sockets;
 mod source_killed;
 mod suite;

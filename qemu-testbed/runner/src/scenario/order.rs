@@ -118,6 +118,7 @@ const ORDER: &[&[Scenario]] = &[
     &[
         long("checkpoint-file", exported::file).packaged(),
         long("checkpoint-file-kinds", exported::kinds),
+        long("checkpoint-save", super::saving::run).packaged(),
         long("checkpoint-reboot", exported::reboot),
     ],
     moves::kernels::ALL,
