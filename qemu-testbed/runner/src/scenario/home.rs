@@ -1,5 +1,6 @@
 //! The home of a job moves, and the job does not notice.
 
+mod carried;
 mod displaced;
 mod failures;
 mod files;
@@ -33,6 +34,8 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
+    long("carry-directory", carried::directory).packaged(),
+    long("carry-power-cut", carried::power_cut).packaged(),
 ];
 
 /// Runs cases of `portable.py`.

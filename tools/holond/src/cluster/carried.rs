@@ -52,8 +52,30 @@ impl JobRecord {
         self.carried.iter().any(|it| it.copy_on == Some(slot))
     }
 
+    /// The one of these nodes on which the job's command can start again: that with the current
+    /// copies, or else that with the originals.
+    pub(crate) fn node_with_directories(&self, slots: impl Iterator<Item = u32>) -> Option<u32> {
+        let has_all =
+            |slot: &u32| self.carried.iter().all(|it| [it.copy_on, it.node].contains(&Some(*slot)));
+        slots.filter(has_all).max_by_key(|slot| self.has_copy_on(*slot))
+    }
+
     /// Whether the original of one of the job's directories is out of date.
     pub(crate) fn has_copies(&self) -> bool {
         self.carried.iter().any(|it| it.copy_on.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    #[test]
+    fn a_restart_needs_the_copy_or_the_original() {
+        let away = Carried { copy_on: Some(1), ..Carried::new(Path::new("/work"), 2, false) };
+        let job = JobRecord { carried: vec![away], ..record(3, 1) };
+        let among = |slots: &[u32]| job.node_with_directories(slots.iter().copied());
+        assert_eq!([among(&[0, 1, 2]), among(&[0, 2]), among(&[0])], [Some(1), Some(2), None]);
     }
 }

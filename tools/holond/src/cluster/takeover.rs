@@ -165,8 +165,12 @@ pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord, reason: &st
 /// Chooses a new home for a job and asks it to take over.
 fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     let job = record.job;
-    let Some(home) = candidate(cluster, record.home) else {
-        log::info!("job {job} cannot be restarted yet: no node takes guests");
+    let home = match record.carried.is_empty() || record.is_carried_away() {
+        true => candidate(cluster, record.home),
+        false => record.node_with_directories(cluster.state().targets().map(|(slot, _)| slot)),
+    };
+    let Some(home) = home else {
+        log::info!("job {job} cannot be restarted yet: no node takes guests or has its files");
         return;
     };
     let mut record = record.clone();

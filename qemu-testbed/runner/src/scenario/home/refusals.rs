@@ -28,7 +28,7 @@ fn refused(cluster: &Cluster, job: u32, words: &str) -> Result<()> {
 fn sees_no_local_disk(cluster: &Cluster) -> Result<()> {
     let output = cluster.capture(1, &as_user("clusterctl run -d --portable -- true"))?;
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(125) && said.contains("cannot see /home/user"), "{said}");
+    ensure!(output.status.code() == Some(125) && said.contains("--carry /home/user"), "{said}");
     let probe = "ls /home/user; for d in / /usr /etc /var/log; do touch $d/x; done; ls -A /tmp";
     let job = cluster.run_as_root(1, &format!("--portable --cwd / -- sh -c '{probe}'"))?;
     let log = cluster.sh(1, &format!("clusterctl job logs -f {job}"))?;

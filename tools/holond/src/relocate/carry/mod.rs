@@ -12,6 +12,8 @@ pub(super) mod restore;
 mod results;
 pub(super) mod save;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use results::{hand_over_results, kept_results, tick};
 

@@ -1,0 +1,29 @@
+//! Portable jobs that carry local directories.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::Cluster;
+use crate::support::scripts::play;
+
+/// Results end up in the original directory, or can be fetched if that has changed or is gone.
+pub(super) fn directory(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/carry.py refusals write_back round_trip conflict gone")
+}
+
+/// Jobs end while the node of their originals is off, and their results arrive after its boot.
+pub(super) fn power_cut(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/carry.py leave")?;
+    cluster.kill(1)?;
+    cluster.sh(
+        2,
+        "until clusterctl job show crashed | grep 'running, restarts 1'; do sleep 1; done",
+    )?;
+    for job in ["left", "crashed"] {
+        let finish = format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job} 2>&1");
+        let said = cluster.sh(2, &finish)?;
+        ensure!(said.contains("when its node is up"), "{said}");
+    }
+    cluster.start(1)?;
+    cluster.sees_up(1, 3)?;
+    play(cluster, "checkpoint/carry.py after_the_boot")
+}

@@ -1,0 +1,274 @@
+//! One daemon is both the node of the original and that of the copy. The job's user is `nobody`.
+
+use super::baseline::Baseline;
+use super::destination::Purpose;
+use super::feed::Feed;
+use super::fetch::FetchDirectory;
+use super::original::{self, Original};
+use super::restore::Files;
+use super::results::{copy_tree, tick};
+use super::save::{entries, StoredDirectory, StoredFiles, ETC, FILES};
+use crate::cluster::carried::Carried;
+use crate::cluster::record::{tests::record, JobRecord, JobState};
+use crate::cluster::store;
+use crate::host::users::account;
+use crate::job::carried::Place;
+use crate::relocate::checkpoint::file::{Reader, Writer};
+use crate::relocate::checkpoint::Audience;
+use crate::relocate::copy::listing::{Chunks, Form};
+use crate::relocate::copy::scan::{Scan, Scanner};
+use crate::relocate::copy::stored::save_content;
+use crate::relocate::Relocator;
+use crate::rpc::ACTION_TIME;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+const JOB: u32 = 3;
+
+/// Runs a script as `nobody`, who need not be able to reach the directory.
+fn sh(directory: &Path, script: &str) -> String {
+    let user = ["--reuid=nobody", "--regid=nogroup", "--clear-groups", "sh", "-c", script];
+    let output = Command::new("setpriv").args(user).current_dir(directory).output().expect("sh");
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn state(directory: &Path) -> String {
+    sh(directory, "find . -printf '%p %n %y %m %U %T@ %l\\n' -type f -exec cksum {} + | sort")
+}
+
+/// A script of file operations on a few names. Many of them fail, which does no harm.
+fn random_operations(seed: u64) -> String {
+    let mut count = 0_u64;
+    let mut below = |limit: usize| {
+        count += 1;
+        xxhash_rust::xxh3::xxh3_64_with_seed(&count.to_le_bytes(), seed) as usize % limit
+    };
+    let names = ["a", "b", "c", "d", "e", "a/a", "a/b", "b/a", "b/b", "a/a/a"];
+    let mut operation = || {
+        let (one, other, number) = (names[below(10)], names[below(10)], below(400_000));
+        match below(13) {
+            0 | 1 => format!("seq {} >>{one}", number / 8),
+            2 => format!("echo x | dd of={one} bs=1 seek={number} conv=notrunc"),
+            3 => format!("truncate -s {number} {one}"),
+            4 => format!("fallocate -p -o {} -l 256K {one}", number / 2),
+            5 | 6 => format!("mv -fT {one} {other}"),
+            7 => format!("ln -fT {one} {other}"),
+            8 => format!("ln -sfT /nowhere/{number} {one}"),
+            9 => format!("rm -rf {one}"),
+            10 => format!("chmod {} {one}", ["u-w", "u+w", "go="][number % 3]),
+            _ => format!("mkdir -p {one}"),
+        }
+    };
+    (0..30).map(|_| operation() + "\n").collect::<String>() + "true"
+}
+
+struct Bench {
+    top: tempfile::TempDir,
+    it: Arc<Relocator>,
+    original: PathBuf,
+    copy: PathBuf,
+}
+
+impl Bench {
+    fn new(is_partial: bool, script: &str) -> Self {
+        // Not `/tmp`, in which a missing file is no conflict.
+        let top = tempfile::tempdir_in("/var/tmp").expect("a directory");
+        fs::set_permissions(&top, Permissions::from_mode(0o777)).expect("opened");
+        sh(top.path(), &format!("mkdir work && cd work && {script}"));
+        let it = crate::daemon::tests::daemon_storing_in(top.path(), 1, 0).relocator.clone();
+        let original = top.path().join("work");
+        let (account, carried) =
+            (account("nobody").expect("everywhere"), vec![Carried::new(&original, 0, is_partial)]);
+        let job = JobRecord { account, carried, is_portable: true, ..record(JOB, 0) };
+        let copy = Place::of(&it.node, &job, 0).copy();
+        it.cluster.state().jobs.merge(job);
+        Self { top, it, original, copy }
+    }
+
+    fn record(&self) -> JobRecord {
+        self.it.cluster.job(JOB).expect("known")
+    }
+
+    /// Makes the copy in two passes. Names that begin with `other` become stubs.
+    fn leave(&self, between: &str) {
+        let record = self.record();
+        let tree = original::tree(&record, 0).expect("readable");
+        let mut feed = Feed::open(&self.it, (&record, 0), tree, 0, Purpose::Keep).expect("open");
+        let takes = |path: &Path| !path.to_string_lossy().starts_with("other");
+        let scan = Scan { takes: &takes, ..Scan::ORIGINAL };
+        feed.pass(Scan { is_frozen: false, ..scan }, Vec::new(), &|_| ()).expect("first pass");
+        sh(&self.original, between);
+        feed.pass(scan, Vec::new(), &|_| ()).expect("second pass");
+        Baseline::of(&feed.sent).store(&Place::of(&self.it.node, &record, 0)).expect("stored");
+        self.it.cluster.change_job(JOB, |it| it.carried[0].copy_on = Some(0));
+    }
+
+    /// Ends the job, and returns why its results were not written back.
+    fn end(&self) -> Option<String> {
+        assert!(self.it.jobs.deliver_results.get().expect("registered")(JOB));
+        self.it.cluster.change_job(JOB, |it| it.state = JobState::Ended);
+        store::write(&self.it.cluster);
+        tick(&self.it);
+        let problem = self.record().carried.remove(0).problem;
+        assert_eq!(self.copy.exists(), problem.is_some(), "{problem:?}");
+        problem
+    }
+
+    fn checkpoint(&self, edit: impl FnOnce(&mut StoredDirectory)) -> Reader {
+        let file = tempfile::tempfile().expect("a file");
+        let mut writer = Writer::create(Box::new(file.try_clone().expect("dup"))).expect("created");
+        let tree = original::tree(&self.record(), 0).expect("readable");
+        let listing =
+            Scanner::default().scan(&tree, Scan::ORIGINAL, &mut |it| save_content(&mut writer, it));
+        let mut directory = StoredDirectory {
+            path: self.original.as_os_str().into(),
+            node: Some("node1".into()),
+            is_partial: false,
+            entries: entries(listing.expect("scanned")),
+        };
+        writer.section(ETC, &directory.entries).expect("written");
+        edit(&mut directory);
+        let files = StoredFiles { directories: vec![directory], ..StoredFiles::default() };
+        writer.section(FILES, &files).and_then(|()| writer.commit()).expect("written");
+        Reader::open(file, None, &|_, _| ()).expect("valid")
+    }
+
+    /// Returns whether the job has got a private copy.
+    fn restore(&self, reader: &Reader, audience: Audience) -> anyhow::Result<bool> {
+        let files = Files::read(reader, &self.record().account, audience)?;
+        if audience == Audience::User {
+            self.it.cluster.change_job(JOB, |it| it.carried.clear());
+        }
+        files.place(&self.it, reader, JOB, &drop)?;
+        Ok(self.record().has_copies())
+    }
+}
+
+#[test]
+fn random_changes_reach_the_copy_and_then_the_original() {
+    for seed in 0..24 {
+        let bench = Bench::new(seed % 2 == 1, &random_operations(seed));
+        bench.leave(&random_operations(seed + 100));
+        assert_eq!(state(&bench.copy), state(&bench.original), "seed {seed}");
+        sh(&bench.copy, &random_operations(seed + 200));
+        let expected = state(&bench.copy);
+        assert_eq!(bench.end(), None, "seed {seed}");
+        assert_eq!(state(&bench.original), expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_rollback_undoes_random_changes() {
+    for seed in 0..12 {
+        let bench = Bench::new(false, &random_operations(seed));
+        let (reader, expected) = (bench.checkpoint(|_| ()), state(&bench.original));
+        sh(&bench.original, &format!("echo mine >notes; {}", random_operations(seed + 100)));
+        assert!(!bench.restore(&reader, Audience::Cluster).expect("restored"), "seed {seed}");
+        assert_eq!(state(&bench.original), expected, "seed {seed}");
+        assert_eq!(sh(bench.top.path(), "cat replaced/*/notes"), "mine\n");
+    }
+}
+
+#[test]
+fn a_changed_original_is_left_alone_and_the_results_can_be_fetched() {
+    for change in ["echo 2 >input", "rm input", ": >new", "mv ../work ../moved"] {
+        let bench = Bench::new(false, "echo 1 >input");
+        bench.leave(":");
+        sh(&bench.copy, "echo done >result");
+        sh(&bench.original, change);
+        assert!(bench.end().is_some() && !bench.original.join("result").exists(), "{change}");
+        let (path, user) = (bench.top.path().join("fetched"), bench.record().account);
+        let request = FetchDirectory { job: JOB, index: 0, to: path.as_os_str().into(), user };
+        bench.it.cluster.call(0, &request, ACTION_TIME).expect("fetched");
+        assert_eq!(state(&path), state(&bench.copy));
+        assert!(bench.it.cluster.call(0, &request, ACTION_TIME).is_err(), "it is not empty");
+    }
+}
+
+#[test]
+fn in_a_partial_directory_only_the_same_entry_conflicts() {
+    let run = |change| {
+        let bench = Bench::new(true, "echo 1 | tee input output other; mkdir gone others");
+        bench.leave(":");
+        sh(&bench.copy, "echo 2 >>output; echo 2 >new; rmdir gone");
+        sh(&bench.original, change);
+        (bench.end().is_none(), sh(&bench.original, "echo $(grep -r . | sort)"))
+    };
+    let merged = "input:3 more:3 new:2 other:3 others/x:3 output:1 output:2\n";
+    assert_eq!(run("echo 3 | tee input other others/x more"), (true, merged.into()));
+    for change in ["echo 3 >output", "rm output", "echo 3 >new", "echo 3 >gone/x"] {
+        let (is_written, files) = run(change);
+        assert!(!is_written && !files.contains('2'), "{change}: {files}");
+    }
+}
+
+#[test]
+fn a_link_from_outside_sees_an_append_but_not_a_replacement() {
+    let bench = Bench::new(false, "echo 1 | tee grown swapped; ln grown swapped ..");
+    bench.leave(":");
+    sh(&bench.copy, "echo 2 >>grown; echo 3 >new; mv new swapped");
+    assert_eq!(bench.end(), None);
+    assert_eq!(sh(bench.top.path(), "cat grown swapped work/swapped"), "1\n2\n1\n3\n");
+}
+
+#[test]
+fn an_interrupted_write_back_is_no_conflict() {
+    let bench = Bench::new(false, &random_operations(1));
+    bench.leave(":");
+    sh(&bench.copy, &random_operations(2));
+    let (record, expected) = (bench.record(), state(&bench.copy));
+    let copy = copy_tree(&bench.it, &record, 0).expect("there");
+    let listing = Scanner::default().scan(&copy, Scan::COPY, &mut Chunks::of).expect("scanned");
+    let mut original = Original::open(&bench.it.node, &record, 0).expect("there");
+    original.begin(listing, true, None).expect("begun");
+    assert_ne!(state(&bench.original), expected);
+    assert_eq!((bench.end(), state(&bench.original)), (None, expected));
+}
+
+#[test]
+fn a_file_that_the_user_cannot_read_is_not_copied() {
+    let bench = Bench::new(false, ":");
+    let _secret = tempfile::NamedTempFile::new_in(&bench.original).expect("root's");
+    let tree = original::tree(&bench.record(), 0).expect("readable");
+    let error = Scanner::default().scan(&tree, Scan::ORIGINAL, &mut Chunks::of).expect_err("no");
+    assert_eq!(error.downcast_ref(), Some(&nix::errno::Errno::EACCES));
+}
+
+#[test]
+fn an_exported_checkpoint_never_changes_the_original() {
+    let bench = Bench::new(false, "echo 1 >file");
+    let reader = bench.checkpoint(|it| {
+        let attributes = &mut it.entries[1].1.attributes;
+        (attributes.uid, attributes.gid, attributes.mode) = (0, 0, attributes.mode | 0o6000);
+    });
+    assert!(!bench.restore(&reader, Audience::User).expect("restored"));
+    sh(&bench.original, "echo 2 >file");
+    assert!(bench.restore(&reader, Audience::User).expect("restored"));
+    assert_eq!([&bench.copy, &bench.original].map(|it| sh(it, "cat file")), ["1\n", "2\n"]);
+    let file = fs::metadata(bench.copy.join("file")).expect("restored");
+    assert_eq!((file.uid(), file.mode() & 0o6000), (bench.record().account.uid, 0));
+}
+
+#[test]
+fn an_invalid_listing_is_refused() {
+    let bench = Bench::new(false, "ln -s .. a; echo 1 >b");
+    let is_refused = |edit: &dyn Fn(&mut StoredDirectory)| {
+        Files::read(&bench.checkpoint(edit), &bench.record().account, Audience::User).is_err()
+    };
+    assert!(!is_refused(&|_| ()));
+    for path in ["a/b", "../b", "/b", "./b", "b/", "", "a", "c/b", "b\0"] {
+        assert!(is_refused(&|it| it.entries[2].0 = path.into()), "{path}");
+        assert!(is_refused(&|it| it.entries[2].1.same_as = Some(path.into())), "{path}");
+    }
+    for path in ["/", "/etc", "/var", "/usr/x", "/home/../etc", "//etc", "home", "/tmp"] {
+        assert!(is_refused(&|it| it.path = path.into()), "{path}");
+    }
+    assert!(is_refused(&|it| it.entries[2].1.form = Form::Special(libc::S_IFCHR, 0x103)));
+    let capability = || ("security.capability".into(), Vec::new());
+    assert!(is_refused(&|it| it.entries[2].1.attributes.extended.push(capability())));
+    assert!(is_refused(&|it| it.entries.clear()));
+}
