@@ -127,7 +127,12 @@ impl Original {
         let is_uncertain = |path: &&PathBuf| {
             self.baseline.is_assumed || self.baseline.entries.get(*path) == Some(&None)
         };
-        replaced::keep(&self.node, self.job, &self.mirror, changing.iter().filter(is_uncertain))?;
+        let loses_data = |path: &&PathBuf| {
+            let [old, new] = [present, &wanted].map(|it| it.get(*path).and_then(Item::content));
+            !old.zip(new).is_some_and(|(old, new)| old.is_part_of(new))
+        };
+        let lost = changing.iter().filter(is_uncertain).filter(loses_data);
+        replaced::keep(&self.node, self.job, &self.mirror, lost)?;
         if !changing.is_empty() {
             // The mirror changes the mode of a read-only directory for a while.
             let parents = changing.iter().filter_map(|it| it.parent()).map(PathBuf::from);

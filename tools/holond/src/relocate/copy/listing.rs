@@ -156,6 +156,11 @@ impl Chunks {
         };
     }
 
+    /// Whether `other` has all of this data, as it does for a file that is partly copied.
+    pub(crate) fn is_part_of(&self, other: &Self) -> bool {
+        self.hashes.iter().all(|(offset, hash)| other.hashes.get(offset) == Some(hash))
+    }
+
     /// The length of the chunk at this offset.
     pub(super) fn len_at(&self, offset: u64) -> usize {
         CHUNK_LEN.min(self.len.saturating_sub(offset)) as usize

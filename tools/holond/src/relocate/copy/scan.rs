@@ -97,8 +97,7 @@ impl<C: Clone> Scanner<C> {
         let mut entries = rights::with(tree.user.as_ref(), walk)?;
         entries.sort_unstable_by(|one, other| one.path.cmp(&other.path));
         let (writers, device) = ((scan.writers)()?, entries[0].stat.st_dev);
-        let has_exact_times = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC]
-            .contains(&fstatfs(&tree.top)?.filesystem_type());
+        let has_exact_times = has_exact_times(tree)?;
         let mut previous = std::mem::take(&mut self.known);
         let (mut listing, mut first_names) = (Listing::<C>::new(), HashMap::<Inode, &Path>::new());
         for entry in &entries {
@@ -126,6 +125,12 @@ impl<C: Clone> Scanner<C> {
         }
         Ok(listing)
     }
+}
+
+/// Whether the first store through a new mapping changes the ctime, which it does not on tmpfs.
+fn has_exact_times(tree: &Tree) -> Result<bool> {
+    let kind = fstatfs(&tree.top)?.filesystem_type();
+    Ok([EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC].contains(&kind))
 }
 
 /// Reads an entry. It is left out if it is a checkpoint, or if the running job has removed it.
@@ -157,4 +162,35 @@ fn item<C>(
     attributes.extended.sort_by(|one, other| other.0.as_bytes().cmp(one.0.as_bytes()));
     let number = if scan.is_copy { origin } else { entry.stat.st_ino };
     Ok(Some(Item { form, attributes, number, same_as: None }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::{FileExt, MetadataExt};
+
+    #[test]
+    fn a_file_is_read_again_only_if_it_may_have_changed() {
+        let top = tempfile::tempdir_in("/var/tmp").expect("a directory");
+        let file = File::create(top.path().join("file")).expect("created");
+        let inode = file.metadata().map(|it| (it.dev(), it.ino())).expect("there");
+        let tree = Tree::new(File::open(&top).expect("there"), top.path(), None);
+        let mut scanner = Scanner::default();
+        let mut is_read = |writer: Option<Inode>| {
+            let scan = Scan { writers: &|| Ok(writer.into_iter().collect()), ..Scan::ORIGINAL };
+            let mut is_read = false;
+            scanner
+                .scan(&tree, scan, &mut |_| Ok(std::mem::replace(&mut is_read, true)))
+                .expect("scanned");
+            is_read
+        };
+        // The coarse clock has to pass the file's ctime first.
+        let is_skipped = (0..100_000).any(|_| !is_read(None));
+        assert_eq!(is_skipped, has_exact_times(&tree).expect("known"));
+        assert!(is_read(Some(inode)) && is_read(None));
+        file.write_all_at(b"1", 0).expect("written");
+        assert!(is_read(None));
+        file.write_all_at(b"2", 0).expect("written");
+        assert!(is_read(None));
+    }
 }
