@@ -30,6 +30,7 @@ const MPROTECT: u64 = 10;
 const MADVISE: u64 = 28;
 const SETITIMER: u64 = 38;
 const SETPGID: u64 = 109;
+const SETRESUID: u64 = 117;
 const MLOCKALL: u64 = 151;
 const PRCTL: u64 = 157;
 const ARCH_PRCTL: u64 = 158;
@@ -56,6 +57,20 @@ const ADVICE: [(VmaFlags, u64); 7] = [
 ];
 
 impl Program {
+    /// Notes that the restorer runs as root, while the process has this effective UID.
+    pub fn run_as_root_for(&mut self, user: u32) {
+        self.own_user = Some(user);
+    }
+
+    /// Adds calls that run with the effective UID of the process.
+    pub(crate) fn with_own_user(&mut self, add: impl FnOnce(&mut Self) -> Result) -> Result {
+        let Some(user) = self.own_user else { return add(self) };
+        let unchanged = Is(u32::MAX.into());
+        self.call(SETRESUID, &[unchanged, Is(user.into()), unchanged])?;
+        add(self)?;
+        self.call(SETRESUID, &[unchanged, Is(0), unchanged])
+    }
+
     /// Maps this kernel's vDSO, beginning with its data pages.
     pub fn map_vdso(&mut self, start: u64) -> Result {
         const ARCH_MAP_VDSO_64: u64 = 0x2003;

@@ -30,6 +30,8 @@ pub struct Program {
     /// The offset of each pointer in the data, and the offset that it points to.
     pointers: Vec<(usize, u64)>,
     entries: Vec<Word>,
+    /// The effective UID of the process, if the restorer runs as root.
+    pub(super) own_user: Option<u32>,
 }
 
 /// Where a list begins.

@@ -19,6 +19,10 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         FileKind::SocketPair(pair) => {
             pair.ends.iter_mut().try_for_each(|end| socket_end(rights, end))?;
         }
+        // The module binds and connects it with the user's credentials.
+        FileKind::UnixSocket(socket) => {
+            socket.ends.iter_mut().try_for_each(|it| socket_end(rights, &mut it.end))?;
+        }
         FileKind::Inet(socket) => {
             socket.confine(owner, rights.socket_buffer_max, rights.backlog_max);
         }
@@ -34,6 +38,7 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         | FileKind::ReapedPidFd(_)
         | FileKind::Epoll(_)
         | FileKind::HungUpTerminal(_)
+        | FileKind::Inotify(_)
         | FileKind::IoUring(_) => {}
     }
     Ok(())

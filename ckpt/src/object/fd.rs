@@ -13,6 +13,7 @@ pub mod fifo;
 pub mod handle;
 pub mod hung_up;
 pub mod inet;
+pub mod inotify;
 pub mod io_uring;
 pub mod kernel_file;
 pub mod path;
@@ -22,6 +23,7 @@ pub mod remote;
 pub mod signalfd;
 pub mod socket;
 pub mod timerfd;
+pub mod unix;
 
 use alloc::{collections::TryReserveError, vec::Vec};
 
@@ -159,6 +161,10 @@ file_kinds! {
     24 KernelFile(kernel_file::KernelFile),
     /// By creating a terminal and hanging it up. Since cluster version 9.
     30 HungUpTerminal(hung_up::HungUp),
+    /// By creating a Unix socket of a whole job. Since cluster version 9.
+    31 UnixSocket(unix::Socket),
+    /// By creating an inotify instance. Since cluster version 9.
+    32 Inotify(inotify::Inotify),
 }
 
 /// A description that comes earlier in a tree's image.

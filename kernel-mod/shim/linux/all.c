@@ -66,9 +66,12 @@
 
 #include "fd/anon_files.c"
 #include "fd/contents.c"
+#include "fd/directory.c"
 #include "fd/file_info.c"
 #include "fd/file_locks.c"
 #include "fd/file_ref.c"
+#include "fd/inotify.c"
+#include "fd/inotify_filter.c"
 #include "fd/io_uring.c"
 #include "fd/paths.c"
 #include "fd/provided.c"
@@ -100,6 +103,8 @@
 #include "net/udp.c"
 #include "net/udp_io.c"
 #include "net/udp_rx_hook.c"
+#include "net/unix_dump.c"
+#include "net/unix_restore.c"
 
 #include "task/affinity.c"
 #include "task/attributes.c"

@@ -388,6 +388,17 @@ reasons! {
         HomeSocket: Move "is a socket, which belongs to the network of the present home."
             "Move the job when the socket is closed. TCP and UDP sockets move if the job is \
             started with --addr.";
+        HomeSocketPeer: Move "is a socket that is connected to a process outside the job, or was \
+            set up by another user."
+            "Move the job when the socket is closed.";
+        HomeSocketBusy: Move "is a socket with a connection that has not been accepted, or with \
+            unread data that exceeds 1 MiB or includes descriptors or its sender's identity."
+            "Try again.";
+        HomeSocketPath: Move "is a socket whose path is on NFS, or is not the process's to replace."
+            "Have the program create the socket in its working directory or in /tmp.";
+        HomeWatch: Move "has over 65536 watches, or watches a file that is deleted, unreadable, \
+            not among the job's files, or in /proc, /sys or /dev."
+            "Move the job when it has removed the watch.";
         HomeFile: Move "is not a file that the new home could open, or is used outside the job."
             "Move the job when the descriptor is closed.";
         HomeDeleted: Move "was deleted or replaced, so it exists only on the present home."

@@ -6,6 +6,9 @@ use crate::error::{DecodeError, EncodeError};
 use crate::image::{Reader, Writer};
 use crate::object::fs::{encode_path, path, Inode};
 
+/// In the image of a whole job, the position of a copied directory that has been read to its end.
+pub const DIRECTORY_END: u64 = u64::MAX >> 1;
+
 /// A regular file or a directory.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Path {

@@ -9,7 +9,7 @@ use crate::image::{Reader, Writer};
 use crate::limits::SHARED_LEN_MAX;
 
 /// `SOCK_STREAM`, `SOCK_DGRAM` and `SOCK_SEQPACKET`.
-const TYPES: [u32; 3] = [1, 2, 5];
+pub(super) const TYPES: [u32; 3] = [1, 2, 5];
 /// Stands for a timeout that is not set.
 const NO_TIMEOUT: u64 = u64::MAX;
 
@@ -66,7 +66,7 @@ impl End {
         self.messages().map(|it| size_of::<u32>() + it.len()).sum::<usize>() == self.unread.len()
     }
 
-    fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
+    pub(super) fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         let buffers = [self.buffer_locks, self.send_buffer, self.receive_buffer];
         let mut words = [self.fd, self.flags, self.shutdown].into_iter().chain(buffers);
         words.try_for_each(|word| out.u32(word))?;
@@ -77,7 +77,7 @@ impl End {
         out.string(&self.unread, SHARED_LEN_MAX, Field::Content)
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let timeout = |ms| Some(ms).filter(|ms| *ms != NO_TIMEOUT);
         let end = Self {
             fd: reader.u32()?,

@@ -172,7 +172,7 @@ impl FileRef {
     }
 }
 
-fn terminated(path: &[u8]) -> Result<Vec<u8>> {
+pub(crate) fn terminated(path: &[u8]) -> Result<Vec<u8>> {
     let mut path_z = zeroed_vec(path.len() + 1)?;
     path_z[..path.len()].copy_from_slice(path);
     Ok(path_z)

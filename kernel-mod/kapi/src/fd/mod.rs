@@ -3,8 +3,10 @@
 pub mod anon_files;
 pub mod contents;
 pub mod control;
+pub mod directory;
 pub mod file_locks;
 pub mod file_ref;
+pub mod inotify;
 pub mod io;
 pub mod io_uring;
 mod provided;

@@ -5,3 +5,4 @@ pub mod interface_filter;
 pub mod socket;
 pub mod socket_pair;
 pub mod udp;
+pub mod unix;

@@ -38,6 +38,7 @@ static void __exit holon_exit(void)
 {
 	unregister_reboot_notifier(&reboot_block);
 	kapi_module_event(KAPI_UNLOAD);
+	kpi_inotify_fini();
 }
 
 bool kpi_module_get(void)

@@ -13,7 +13,7 @@
 #include <linux/stat.h>
 #include <linux/xattr.h>
 
-#include "kpi.h"
+#include "remote.h"
 #include "../fs/internal.h"
 
 static struct file *file_at(struct kpi_file *f)
@@ -55,7 +55,7 @@ int kpi_file_inode(struct kpi_file *file, struct kpi_inode *out)
 }
 
 /* Looks up a path under the task's root. d_path() returns no symlinks, so none is followed. */
-static int look_up(struct task_struct *task, const char *name, u32 flags, struct path *out)
+int holon_task_look_up(struct task_struct *task, const char *name, u32 flags, struct path *out)
 {
 	struct path root = {};
 	int rc;
@@ -75,7 +75,7 @@ static int leads_to(struct file *file, struct task_struct *task, const char *nam
 		    bool revalidate)
 {
 	struct path found;
-	int rc = look_up(task, name, revalidate ? LOOKUP_REVAL : 0, &found);
+	int rc = holon_task_look_up(task, name, revalidate ? LOOKUP_REVAL : 0, &found);
 
 	if (rc)
 		return rc;

@@ -51,6 +51,12 @@ static inline struct holon_proxy_inode *holon_proxy_inode_of(const struct file *
 	return file_inode(file->private_data ?: file)->i_private;
 }
 
+/* paths.c */
+int holon_task_look_up(struct task_struct *task, const char *name, u32 flags, struct path *out);
+
+/* inotify.c */
+struct fsnotify_group *holon_inotify_group(struct kpi_file *f);
+
 /* Only for files of kind KPI_FILE_TTY. */
 static inline struct tty_struct *holon_tty_of(const struct file *file)
 {

@@ -27,7 +27,18 @@ bool holon_socket_family_allowed(int family, int type, int protocol);
 bool holon_socket_option_allowed(int level, int name);
 size_t holon_socket_ioctl_len(unsigned int cmd); /* of its argument; 0 unless a listed value */
 
+/* socket_pair.c */
+struct sock *holon_unix_sock(struct kpi_file *f); /* NULL unless it is a Unix socket */
+struct file *holon_unix_new(u32 type);
+bool holon_unix_has_rare_state(struct sock *sk); /* which no image can hold */
+/* Leaves out the owner and the creator. Returns false if it has too much unread data. */
+bool holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out);
+
+/* unix_dump.c */
+bool holon_unix_may_replace(const struct path *path);
+
 /* socket_path.c */
+void holon_socket_swap_pwd(struct path *path); /* no other task may be using the directory */
 typedef int holon_socket_attempt(struct socket *sock, const struct kpi_socket_call *call);
 size_t holon_socket_path_len(const struct kpi_bytes *name); /* 0 unless it is a Unix path */
 /* Makes a proxy's call whose name is a path. */

@@ -11,11 +11,25 @@
 /* A pair with more unread data in one direction stays on its node. */
 #define PAIR_UNREAD_MAX (1 << 20)
 
-static struct sock *pair_sock(struct kpi_file *f)
+struct sock *holon_unix_sock(struct kpi_file *f)
 {
 	struct socket *sock = holon_real_socket((struct file *)f);
 
 	return sock && sock->sk->sk_family == AF_UNIX ? sock->sk : NULL;
+}
+
+bool holon_unix_has_rare_state(struct sock *sk)
+{
+	const int error = READ_ONCE(sk->sk_err);
+
+#if IS_ENABLED(CONFIG_AF_UNIX_OOB)
+	if (READ_ONCE(unix_sk(sk)->oob_skb))
+		return true;
+#endif
+	return READ_ONCE(unix_sk(sk)->recvmsg_inq) || (error && error != ECONNRESET) ||
+	       READ_ONCE(sk->sk_peek_off) >= 0 || READ_ONCE(sk->sk_rcvlowat) != 1 ||
+	       rcu_access_pointer(sk->sk_filter) || sock_flag(sk, SOCK_RCVTSTAMP) ||
+	       sock_flag(sk, SOCK_URGINLINE);
 }
 
 /* Whether it lacks all state that struct kpi_pair_settings leaves out. */
@@ -23,16 +37,10 @@ static bool pair_is_plain(struct sock *sk)
 {
 	struct unix_sock *u = unix_sk(sk);
 
-#if IS_ENABLED(CONFIG_AF_UNIX_OOB)
-	if (READ_ONCE(u->oob_skb))
-		return false;
-#endif
-	return !smp_load_acquire(&u->addr) && !atomic_read(&u->scm_stat.nr_fds) &&
-	       !READ_ONCE(u->recvmsg_inq) && !READ_ONCE(sk->sk_err) && !sk->sk_scm_credentials &&
-	       !sk->sk_scm_security && !sk->sk_scm_pidfd && sk->sk_scm_rights &&
-	       READ_ONCE(sk->sk_peek_off) < 0 && READ_ONCE(sk->sk_rcvlowat) == 1 &&
-	       !rcu_access_pointer(sk->sk_filter) && !sock_flag(sk, SOCK_RCVTSTAMP) &&
-	       !sock_flag(sk, SOCK_URGINLINE);
+	return !holon_unix_has_rare_state(sk) && !smp_load_acquire(&u->addr) &&
+	       !atomic_read(&u->scm_stat.nr_fds) && !READ_ONCE(sk->sk_err) &&
+	       !sk->sk_scm_credentials && !sk->sk_scm_security && !sk->sk_scm_pidfd &&
+	       sk->sk_scm_rights;
 }
 
 /* The file of the other end, or NULL. It has no reference, and must only be compared. */
@@ -87,16 +95,12 @@ static bool pair_get_owner(struct file *file, struct pid_namespace *ns,
 	return out->owner && owner->pid_type == PIDTYPE_TGID;
 }
 
-int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_pair_end *out)
+bool holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out)
 {
-	struct sock *sk = pair_sock(f);
+	struct sock *sk = holon_unix_sock(f);
 	struct file *file = (struct file *)f;
-	struct pid_namespace *ns;
-	size_t unread_len;
+	const size_t unread_len = pair_unread_len(sk);
 
-	if (!sk || !pair_is_plain(sk))
-		return -EOPNOTSUPP;
-	unread_len = pair_unread_len(sk);
 	*out = (struct kpi_pair_end){
 		.settings = {
 			.type = sk->sk_type,
@@ -111,10 +115,20 @@ int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_p
 		.peer = (unsigned long)pair_peer_file(sk),
 		.unread_len = unread_len,
 	};
+	return unread_len <= PAIR_UNREAD_MAX;
+}
+
+int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_pair_end *out)
+{
+	struct sock *sk = holon_unix_sock(f);
+	struct file *file = (struct file *)f;
+	struct pid_namespace *ns;
+
+	if (!sk || !pair_is_plain(sk) || !holon_unix_describe(f, out))
+		return -EOPNOTSUPP;
 	guard(rcu)();
 	ns = task_active_pid_ns(viewer);
-	if (!ns || !out->peer || unread_len > PAIR_UNREAD_MAX ||
-	    !pair_get_owner(file, ns, &out->settings))
+	if (!ns || !out->peer || !pair_get_owner(file, ns, &out->settings))
 		return -EOPNOTSUPP;
 	guard(spinlock)(&sk->sk_peer_lock);
 	/* A new pair would not have the results of fchmod(2) and fchown(2). */
@@ -147,7 +161,7 @@ static s64 pair_unread_messages(struct sock *sk, u8 *out, size_t room)
 
 s64 kpi_pair_unread(struct kpi_file *f, u8 *out, size_t room)
 {
-	struct sock *sk = pair_sock(f);
+	struct sock *sk = holon_unix_sock(f);
 	struct msghdr msg = {};
 	struct kvec vec;
 
@@ -165,7 +179,7 @@ s64 kpi_pair_unread(struct kpi_file *f, u8 *out, size_t room)
 	return room;
 }
 
-static struct file *pair_new_end(u32 type)
+struct file *holon_unix_new(u32 type)
 {
 	struct socket *sock;
 	int rc = sock_create(AF_UNIX, type, 0, &sock);
@@ -175,8 +189,8 @@ static struct file *pair_new_end(u32 type)
 
 int kpi_pair_create(u32 type, struct kpi_file **ends)
 {
-	struct file *first __free(fput) = pair_new_end(type);
-	struct file *second __free(fput) = pair_new_end(type);
+	struct file *first __free(fput) = holon_unix_new(type);
+	struct file *second __free(fput) = holon_unix_new(type);
 	int rc = PTR_ERR_OR_ZERO(first) ?: PTR_ERR_OR_ZERO(second);
 	struct socket *a, *b;
 
@@ -196,7 +210,7 @@ int kpi_pair_send(struct kpi_file *f, const u8 *data, size_t len)
 {
 	struct msghdr msg = { .msg_flags = MSG_DONTWAIT | MSG_NOSIGNAL };
 	struct kvec vec = { (u8 *)data, len };
-	struct sock *sk = pair_sock(f);
+	struct sock *sk = holon_unix_sock(f);
 	int rc;
 
 	if (!sk)
@@ -215,7 +229,7 @@ static long pair_timeout(s64 ms)
 int kpi_pair_apply(struct kpi_file *f, const struct kpi_pair_settings *settings, u32 fd)
 {
 	struct file *file = (struct file *)f;
-	struct sock *sk = pair_sock(f);
+	struct sock *sk = holon_unix_sock(f);
 	int rc = 0;
 
 	if (!sk || !valid_signal(settings->signal))
@@ -242,6 +256,6 @@ void kpi_pair_silence(struct kpi_file *f)
 {
 	struct file *file = (struct file *)f;
 
-	if (pair_sock(f))
+	if (holon_unix_sock(f))
 		file->f_op->fasync(-1, file, false);
 }

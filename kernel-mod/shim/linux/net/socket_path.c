@@ -122,7 +122,7 @@ s64 holon_socket_path_call(void *ctx, struct kpi_socket_call *call)
 
 /* --- in the job's init, which has one thread and shares its fs_struct with nobody --- */
 
-static void socket_swap_pwd(struct path *path)
+void holon_socket_swap_pwd(struct path *path)
 {
 	write_seqlock(&current->fs->seq);
 	swap(current->fs->pwd, *path);
@@ -145,9 +145,9 @@ static int socket_path_resolve(const struct kpi_socket_call *call, struct path *
 		get_fs_root(current->fs, &pwd);
 	if (rc)
 		return rc;
-	socket_swap_pwd(&pwd);
+	holon_socket_swap_pwd(&pwd);
 	rc = socket_path_find_existing(call, LOOKUP_NO_MAGICLINKS, out);
-	socket_swap_pwd(&pwd);
+	holon_socket_swap_pwd(&pwd);
 	return rc;
 }
 
@@ -170,11 +170,11 @@ static int socket_path_bind(struct socket *sock, const struct kpi_socket_call *c
 	memset(address.sun_path, '/', len);
 	if (len > 1)
 		address.sun_path[0] = '.';
-	socket_swap_pwd(directory);
+	holon_socket_swap_pwd(directory);
 	swap(current->fs->umask, umask);
 	rc = attempt(sock, &safe);
 	current->fs->umask = umask;
-	socket_swap_pwd(directory);
+	holon_socket_swap_pwd(directory);
 	bound = smp_load_acquire(&unix_sk(sock->sk)->addr);
 	if (!rc && bound && bound->len > SOCKET_PATH_OFFSET + len)
 		memcpy(bound->name->sun_path, socket_path_text(call), len);

@@ -76,8 +76,11 @@ fn descriptor(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
         _ if is_deleted(file) && !is_copied => Some(Fact::HomeDeleted),
         _ if tree.sharing.is_pinned(file) => Some(Fact::HomeLock),
         _ if !path::applies_to(file, &info) && !is_copied => Some(Fact::HomeFile),
-        // A position in a directory has no meaning in a copy of it.
-        file_ref::KIND_DIR if info.pos != 0 && !path::is_on_nfs(&info) => Some(Fact::HomeDirectory),
+        _ if path::is_being_listed(&info) => {
+            let has_ended =
+                tree.takes_objects() && info.by_program == 0 && file.is_at_directory_end();
+            (!has_ended).then_some(Fact::HomeDirectory)
+        }
         file_ref::KIND_REGULAR if is_shared && !path::is_required(&info) => Some(Fact::HomeFile),
         _ => None,
     }

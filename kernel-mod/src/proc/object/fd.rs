@@ -11,6 +11,7 @@ pub(crate) mod epoll;
 mod eventfd;
 pub(crate) mod fifo;
 pub(crate) mod handle;
+pub(crate) mod inotify;
 pub(crate) mod io_uring;
 pub(crate) mod kernel_file;
 pub(crate) mod opener;
@@ -24,6 +25,7 @@ mod signalfd;
 pub(crate) mod socket;
 pub(crate) mod terminal;
 pub(crate) mod timerfd;
+pub(crate) mod unix;
 
 use ckpt::object::fd::FileKind;
 use kapi::{
@@ -82,6 +84,16 @@ fn kind_of(file: &FileRef, info: &FileInfo) -> Option<&'static ObjectKind> {
     OBJECTS.into_iter().find(|kind| info.flags & O_PATH == 0 && (kind.matches)(file, info))
 }
 
+/// Like [`kind_of`], with the objects that stay on the job's home unless that moves.
+fn kind_in(tree: &ProcessTree, file: &FileRef, info: &FileInfo) -> Option<&'static ObjectKind> {
+    let of_home = || match info.kind {
+        file_ref::KIND_SOCKET => Some(&unix::KIND).filter(|_| !socket::is_private_pair(tree, file)),
+        _ => Some(&inotify::KIND),
+    };
+    let of_home = tree.takes_objects().then(of_home).flatten();
+    of_home.filter(|kind| (kind.matches)(file, info)).or_else(|| kind_of(file, info))
+}
+
 /// Whether it is an anonymous inode of this name.
 fn is_named(file: &FileRef, info: &FileInfo, name: &[u8]) -> bool {
     info.kind == file_ref::KIND_ANON && file.name().starts_with(name)
@@ -96,7 +108,7 @@ pub(crate) fn blocker_if_shared(file: &FileRef, info: &FileInfo) -> Option<Fact>
 /// Whether the target creates the file anew, provided that the tree can move at all.
 pub(crate) fn is_recreated(tree: &ProcessTree, file: &FileRef) -> bool {
     let info = file.info();
-    kind_of(file, &info).is_some()
+    kind_in(tree, file, &info).is_some()
         || tree.sharing.is_private_pipe(file)
         || fifo::is_carried(tree, file)
         || terminal::is_carried(tree, file)
@@ -132,7 +144,7 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
             let fact = if tree.is_at_home { Fact::InotifyBalanced } else { Fact::InotifyAway };
             obstacles.add(fact.about(Object::Descriptor(fd.fd)));
         }
-        let Some(kind) = kind_of(&fd.file, &info) else { continue };
+        let Some(kind) = kind_in(tree, &fd.file, &info) else { continue };
         let fact = match kind.automatic.filter(|_| tree.lacks_forwarding) {
             Some(fact) => fact,
             None if tree.is_used_outside(&fd.file) => kind.shared,

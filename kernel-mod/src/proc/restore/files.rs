@@ -5,7 +5,7 @@ use alloc::vec::{self, Vec};
 use ckpt::{
     calls::FIRST_FREE_FD,
     object::{
-        fd::{Earlier, FileKind, Files},
+        fd::{unix::Socket, Earlier, FileKind, Files},
         fs::HomeFile,
         vma::Reopen,
     },
@@ -20,7 +20,10 @@ use crate::{
     job,
     proc::object::{
         creds, directory,
-        fd::{copied, fifo, io_uring, kernel_file, path, pipe, remote, socket, timerfd, O_PATH},
+        fd::{
+            copied, fifo, inotify, io_uring, kernel_file, path, pipe, remote, socket, timerfd,
+            unix, O_PATH,
+        },
         locks,
     },
     proc::types::copies::descriptor_id,
@@ -60,6 +63,7 @@ pub(crate) fn finish(
     control: u32,
 ) -> Result<u32> {
     let mut table = Rebuilt {
+        current,
         incoming,
         member,
         prepared: core::mem::take(&mut *member.prepared.lock()),
@@ -83,7 +87,36 @@ pub(crate) fn finish(
     *member.locks.lock() = locks::claim(current, member.process(), &table.opened)?;
     member.progress.lock().has_files = true;
     member.wake.wake_all();
+    connect_to_others(current, incoming, member, files)?;
     install_watched(current, incoming, files).map(|()| number)
+}
+
+/// Waits until all processes have their files, if this one sends to their sockets, or is about to
+/// add inotify watches.
+#[inline(never)]
+fn connect_to_others(
+    current: &CurrentTask,
+    incoming: &Incoming,
+    member: &Member,
+    files: &Files,
+) -> Result {
+    if unix::restore::senders(files).count() + files.inotify_instances().count() == 0 {
+        return Ok(());
+    }
+    for other in &incoming.members {
+        incoming.wait(&other.wake, || other.progress.lock().has_files)?;
+    }
+    let creds = creds::prepare(current, &member.manifest.creds)?;
+    current.with_creds(creds, || unix::restore::connect_senders(current, files))
+}
+
+/// See [`inotify::verify`].
+#[inline(never)]
+pub(super) fn verify_watches(current: &CurrentTask, member: &Member, files: &Files) -> Result {
+    if files.inotify_instances().next().is_none() {
+        return Ok(());
+    }
+    current.with_creds(creds::prepare(current, &member.manifest.creds)?, || inotify::verify(files))
 }
 
 /// Installs the spare descriptors under which the epoll entries of closed ones are added. It may
@@ -101,6 +134,7 @@ fn install_watched(current: &CurrentTask, incoming: &Incoming, files: &Files) ->
 
 /// The open files of a table that is being rebuilt.
 struct Rebuilt<'a> {
+    current: &'a CurrentTask,
     incoming: &'a Incoming,
     member: &'a Member,
     /// By their index in the manifest. Those that the process has closed since remain here.
@@ -133,6 +167,8 @@ impl Rebuilt<'_> {
                 self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
                 first
             }
+            FileKind::Inotify(it) => inotify::fill(self.created()?, self.incoming.process.job, it)?,
+            FileKind::UnixSocket(it) => self.unix_socket(it)?,
             FileKind::SocketPairEnd(end) => {
                 let creator = self.finished(end.of.member)?.unwrap_or(self.member);
                 let second = creator.second_ends.lock().remove(end.of.group);
@@ -154,6 +190,17 @@ impl Rebuilt<'_> {
         adjust(&file, kind)?;
         self.opened.push(file);
         Ok(())
+    }
+
+    #[inline(never)]
+    fn unix_socket(&self, saved: &Socket) -> Result<FileRef> {
+        let members = &self.incoming.members;
+        let task_of = |pid| members.iter().find(|it| it.process().pid == pid)?.task().ok();
+        let (first, second) = unix::restore::create(self.current, saved, &task_of)?;
+        if let Some(second) = second {
+            self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
+        }
+        Ok(first)
     }
 
     fn created(&mut self) -> Result<FileRef> {
@@ -213,7 +260,7 @@ fn adjust(file: &FileRef, kind: &FileKind) -> Result {
         return Ok(());
     };
     file.set_flags(flags);
-    position.filter(|it| *it != file.info().pos).map_or(Ok(()), |it| file.seek(it))
+    position.filter(|it| *it != file.info().pos).map_or(Ok(()), |it| path::seek(file, it))
 }
 
 fn install(current: &CurrentTask, files: &Files, opened: &[FileRef]) -> Result {

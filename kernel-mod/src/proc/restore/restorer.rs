@@ -175,7 +175,8 @@ impl ParkedThread {
         let all = incoming.members.iter().map(|it| &it.manifest);
         let group = tree::group_to_join(&member.manifest.subject, all);
         let now = timers::catch_up(task, &part.freeze.clocks)?;
-        member.lists.lock().end(current, &FreezeInput { part, late, group, now })?;
+        let own_user = (!incoming.is_confined()).then_some(member.manifest.creds.user.effective);
+        member.lists.lock().end(current, &FreezeInput { part, late, group, now, own_user })?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {
             return self.created(current);
         }
@@ -307,6 +308,7 @@ impl ParkedThread {
         lists.unmap(current)?;
         current.close(lists.fd)?;
         fd::epoll::finish(current, &part.files)?;
+        files::verify_watches(current, &self.member, &part.files)?;
         part.regions.fully_locked.iter().for_each(|span| current.lock_fully(span.start, span.end));
         timers::finish(current, &part.timers)?;
         current.set_actions(part.signals.actions.iter().map(

@@ -49,6 +49,8 @@ pub(crate) struct FreezeInput<'a> {
     pub(crate) late: &'a [Pid],
     pub(crate) group: Option<Pid>,
     pub(crate) now: Clocks,
+    /// The effective UID of the process, unless the restorer has that already.
+    pub(crate) own_user: Option<u32>,
 }
 
 impl FreezeInput<'_> {
@@ -68,6 +70,7 @@ impl FreezeInput<'_> {
                 program.regions(&part.regions)?;
                 part.files.connect(program)?;
                 part.locks.take(program)?;
+                part.files.add_watches(program)?;
                 program.timers(&part.timers, &self.now)?;
             }
             program.load_thread(thread, xstate_len)?;
@@ -108,6 +111,7 @@ impl Lists {
     /// Maps the lists that run during the freeze.
     pub(crate) fn end(&mut self, current: &CurrentTask, ending: &FreezeInput<'_>) -> Result {
         let mut program = Program::default();
+        ending.own_user.into_iter().for_each(|user| program.run_as_root_for(user));
         let starts = ending.write(&mut program, current.xstate_len() as usize);
         self.map(current, program, &starts.map_err(|_| Errno::ENOMEM)?)
     }

@@ -3,7 +3,13 @@
 use alloc::vec::Vec;
 
 use ckpt::{
-    object::fd::{hung_up::HungUp, inet::Inet, Earlier, Fd as ImageFd, FileKind, Files},
+    object::fd::{
+        hung_up::HungUp,
+        inet::Inet,
+        path::DIRECTORY_END,
+        unix::{Link, Socket},
+        Earlier, Fd as ImageFd, FileKind, Files,
+    },
     Manifest,
 };
 use kapi::{
@@ -14,8 +20,8 @@ use kapi::{
 use sched_migrate::{eligible::Object, table::Table};
 
 use super::{
-    fifo, handle, has_epoll, kernel_file, kind_of, opener::Opener, path, pipe, remote, replaced,
-    socket, terminal, Holder, Refusal, O_PATH,
+    fifo, handle, has_epoll, kernel_file, kind_in, kind_of, opener::Opener, path, pipe, remote,
+    replaced, socket, terminal, unix, Holder, Refusal, O_PATH,
 };
 use crate::{
     proc::{
@@ -117,7 +123,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
             // The only other devices that a relocation admits are terminals.
             let is_terminal = || info.kind == file_ref::KIND_CHAR && !path::applies_to(file, &info);
             let is_created = sharing.is_private_pipe(file)
-                || *is_relocation && (file.fifo().is_some() || is_terminal())
+                || *is_relocation && (file.fifo().is_some() || is_terminal() || file.is_inotify())
                 || kernel_file::applies_to(file, &info)
                 || kind_of(file, &info).is_some();
             let is_by_path = path::applies_to(file, &info) || *is_relocation && info.unlinked != 0;
@@ -199,10 +205,23 @@ impl<'a> Frozen<'a> {
                 Earlier { member: index, group },
             )? {
                 Some(kind) => Ok(kind),
-                None => self.outside(fd, prepared, &opener),
+                None => self.outside(fd, prepared, &opener).map(|it| self.in_copy(&fd.file, it)),
             })?);
         }
         Ok(tables)
+    }
+
+    /// A relocation admits a directory that is being listed only if that has reached its end.
+    fn in_copy(&self, file: &FileRef, mut kind: FileKind) -> FileKind {
+        match &mut kind {
+            FileKind::Path(it)
+                if self.tree.is_relocation && path::is_being_listed(&file.info()) =>
+            {
+                it.position = DIRECTORY_END
+            }
+            _ => {}
+        }
+        kind
     }
 
     /// Describes a file that the target creates, or gets from an earlier process.
@@ -223,13 +242,20 @@ impl<'a> Frozen<'a> {
         if terminal::is_hung_up(self.tree, file) {
             return Ok(Some(FileKind::HungUpTerminal(HungUp { flags: file.info().flags })));
         }
-        let Some(kind) = kind_of(file, &file.info()) else {
+        if let Some(end) = self.pairs.second_end(file) {
+            return Ok(Some(end));
+        }
+        let Some(kind) = kind_in(self.tree, file, &file.info()) else {
             return match self.pairs.describe(self.tree, file, at)? {
                 None => self.pipes.describe(&self.tree.sharing, file, at),
                 pair => Ok(pair),
             };
         };
-        (kind.describe)(Holder { member, tree: self.tree }, file).map(Some).map_err(|it| match it {
+        let described = (kind.describe)(Holder { member, tree: self.tree }, file);
+        if let Ok(FileKind::UnixSocket(Socket { link: Link::Connection, .. })) = described {
+            self.pairs.expect(unix::peer(self.tree, file).ok_or(Errno::ESTALE)?, at)?;
+        }
+        described.map(Some).map_err(|it| match it {
             // The next inspection reports it as a blocker.
             Refusal::Blocked(_) => Errno::ESTALE,
             Refusal::Failed(errno) => errno,

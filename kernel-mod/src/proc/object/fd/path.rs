@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use ckpt::{
     object::{
         fd::{
-            path::{Device, Path},
+            path::{Device, Path, DIRECTORY_END},
             FileKind,
         },
         fs::Inode,
@@ -140,6 +140,22 @@ pub(super) fn open_named(name: &[u8], inode: Inode, flags: u32, mode: u32) -> Re
     let open = |path: &[u8]| FileRef::open_no_symlinks(path, flags & FLAGS_KEPT, mode);
     let file = replaced::open(name, inode, open)?;
     is_same(&file, inode)?.then_some(file).ok_or(Errno::ESTALE)
+}
+
+/// Whether it is a directory whose position would have no meaning in a copy of it.
+pub(crate) fn is_being_listed(info: &FileInfo) -> bool {
+    info.kind == file_ref::KIND_DIR && info.pos != 0 && !is_on_nfs(info)
+}
+
+/// Gives a reopened file its position.
+pub(crate) fn seek(file: &FileRef, position: u64) -> Result {
+    let is_copy = |info: FileInfo| {
+        info.kind == file_ref::KIND_DIR && !is_on_nfs(&info) && job::is_portable_arriving()
+    };
+    match position {
+        DIRECTORY_END if is_copy(file.info()) => file.seek_directory_end(),
+        _ => file.seek(position),
+    }
 }
 
 pub(crate) fn open_device(wanted: &Device) -> Result<FileRef> {

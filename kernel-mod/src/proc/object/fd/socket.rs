@@ -67,7 +67,16 @@ pub(super) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
 pub(super) struct Described(Table<usize, Earlier>);
 
 impl Described {
-    /// Describes the file at the place `at` of the image, if it is an end of such a pair.
+    /// Notes the second end of the pair that is described `at` this place.
+    pub(super) fn expect(&mut self, second: &FileRef, at: Earlier) -> Result {
+        Ok(self.0.insert(second.identity(), at)?)
+    }
+
+    pub(super) fn second_end(&self, file: &FileRef) -> Option<FileKind> {
+        self.0.get(file.identity()).map(|of| FileKind::SocketPairEnd(PairEnd { of: *of }))
+    }
+
+    /// Describes the file at the place `at` of the image, if it is the first end of such a pair.
     #[inline(never)]
     pub(super) fn describe(
         &mut self,
@@ -75,14 +84,11 @@ impl Described {
         file: &FileRef,
         at: Earlier,
     ) -> Result<Option<FileKind>> {
-        if let Some(of) = self.0.get(file.identity()) {
-            return Ok(Some(FileKind::SocketPairEnd(PairEnd { of: *of })));
-        }
         let is_socket = file.info().kind == file_ref::KIND_SOCKET;
         let Some([own, other]) = is_socket.then(|| ends(tree, file)).flatten() else {
             return Ok(None);
         };
-        self.0.insert(other.0.identity(), at)?;
+        self.expect(other.0, at)?;
         let mut ends = alloc::vec::Vec::new();
         ends.try_reserve_exact(2)?;
         for (file, end) in [own, other] {
@@ -92,7 +98,7 @@ impl Described {
     }
 }
 
-fn dump(tree: &ProcessTree, file: &FileRef, end: &socket_pair::End) -> Result<End> {
+pub(super) fn dump(tree: &ProcessTree, file: &FileRef, end: &socket_pair::End) -> Result<End> {
     let settings = &end.settings;
     let mut fds = tree.all.iter().flat_map(|it| &it.snapshot.outline.fds);
     Ok(End {
@@ -118,21 +124,25 @@ pub(crate) fn create(pair: &Pair) -> Result<[FileRef; 2]> {
     for (end, peer) in pair.ends.iter().zip(files.iter().rev()) {
         end.messages().try_for_each(|message| peer.pair_send(message))?;
     }
-    let timeout = |ms: Option<u64>| ms.map_or(-1, |ms| ms as i64);
     for (end, file) in pair.ends.iter().zip(&files) {
-        let settings = Settings {
-            type_: pair.socket_type,
-            flags: end.flags,
-            shutdown: end.shutdown,
-            buffer_locks: end.buffer_locks,
-            send_buffer: end.send_buffer,
-            receive_buffer: end.receive_buffer,
-            send_timeout_ms: timeout(end.send_timeout_ms),
-            receive_timeout_ms: timeout(end.receive_timeout_ms),
-            owner: end.owner,
-            signal: end.signal,
-        };
-        file.pair_apply(&settings, end.fd)?;
+        apply(file, pair.socket_type, end)?;
     }
     Ok(files)
+}
+
+pub(super) fn apply(file: &FileRef, socket_type: u32, end: &End) -> Result {
+    let timeout = |ms: Option<u64>| ms.map_or(-1, |ms| ms as i64);
+    let settings = Settings {
+        type_: socket_type,
+        flags: end.flags,
+        shutdown: end.shutdown,
+        buffer_locks: end.buffer_locks,
+        send_buffer: end.send_buffer,
+        receive_buffer: end.receive_buffer,
+        send_timeout_ms: timeout(end.send_timeout_ms),
+        receive_timeout_ms: timeout(end.receive_timeout_ms),
+        owner: end.owner,
+        signal: end.signal,
+    };
+    file.pair_apply(&settings, end.fd)
 }
