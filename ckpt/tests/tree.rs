@@ -195,3 +195,33 @@ fn a_group_without_a_leader_needs_one_parent_that_creates_it() {
         assert_eq!(standing.is_in_leaderless_group(&all), expected, "{standing:?}");
     }
 }
+
+#[test]
+fn a_whole_job_may_have_lost_its_leaders() {
+    let zombies = [30, 32, 33, 40].map(Pid);
+    let cases = [
+        // Orphans of a login, in groups with and without leaders.
+        ([10, 1, 9, 5], true),
+        ([11, 1, 11, 5], true),
+        ([12, 10, 11, 5], true),
+        // A child from before its parent's `setsid`, and a group whose leader has left it.
+        ([20, 1, 20, 20], true),
+        ([21, 20, 9, 5], false),
+        ([22, 10, 12, 5], false),
+        // A zombie can lead a group or inherit one, but cannot join one or lead a session.
+        ([30, 10, 30, 5], true),
+        ([31, 10, 30, 5], true),
+        ([32, 10, 9, 5], true),
+        ([33, 10, 11, 5], false),
+        ([41, 1, 40, 40], false),
+    ];
+    let all = cases.map(|(ids, _)| ids.map(Pid)).map(|[pid, parent, group, session]| ProcessIds {
+        pid,
+        parent,
+        group,
+        session,
+    });
+    for (ids, (_, expected)) in all.iter().zip(cases) {
+        assert_eq!(ids.can_be_rebuilt_with_job(&all, &zombies), expected, "{ids:?}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Moving a job's home: ioctls 0x5b, 0x5d and 0x6c of the device.
 //!
-//! A relocation is a migration of the job's only process tree, requested with
+//! A relocation is a migration of all processes of the job, requested with
 //! [`crate::proc::CAUSE_RELOCATION`]. The target has registered the job with itself as the home and
 //! with [`crate::proc::JOB_ARRIVING`]. The module freezes the tree before it prepares the target,
 //! and reports [`crate::proc::PEV_FROZEN`], so that the daemon can copy the job's files.

@@ -54,6 +54,7 @@ pub(crate) fn snapshot(
     };
     let is_automatic = matches!(cause, Cause::Balancing { .. });
     let is_relocation = matches!(cause, Cause::Relocation { .. });
+    let copies_state = matches!(cause, Cause::Relocation { copies_state: true, .. });
     let record = job::lock()?[&RECORDS].get(root).cloned();
     let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
     let (home, is_at_home) = job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away()))?;
@@ -68,7 +69,7 @@ pub(crate) fn snapshot(
         returns_home: target == Some(home) && !is_older(home),
         is_relocation,
         is_at_home,
-        has_older_target: target.map_or_else(is_cluster_mixed, is_older),
+        has_older_target: !copies_state && target.map_or_else(is_cluster_mixed, is_older),
         has_surrogate: former_group.is_some(),
         ..ProcessTree::default()
     };
@@ -81,7 +82,7 @@ pub(crate) fn snapshot(
     }
     note_address(&mut members, root, scope, cause);
     members.sharing = Sharing::of(&members.all)?;
-    if matches!(cause, Cause::Relocation { copies_state: true, .. }) {
+    if copies_state {
         (members.copies_state, members.open_files) = (true, OpenFiles::of(&members.all)?);
         members.sharing.unpin_all();
     }

@@ -77,8 +77,7 @@ fn descriptor(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
         _ if tree.sharing.is_pinned(file) => Some(Fact::HomeLock),
         _ if !path::applies_to(file, &info) && !is_copied => Some(Fact::HomeFile),
         _ if path::is_being_listed(&info) => {
-            let has_ended =
-                tree.takes_objects() && info.by_program == 0 && file.is_at_directory_end();
+            let has_ended = tree.copies_state && info.by_program == 0 && file.is_at_directory_end();
             (!has_ended).then_some(Fact::HomeDirectory)
         }
         file_ref::KIND_REGULAR if is_shared && !path::is_required(&info) => Some(Fact::HomeFile),

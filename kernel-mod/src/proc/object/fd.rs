@@ -90,7 +90,7 @@ fn kind_in(tree: &ProcessTree, file: &FileRef, info: &FileInfo) -> Option<&'stat
         file_ref::KIND_SOCKET => Some(&unix::KIND).filter(|_| !socket::is_private_pair(tree, file)),
         _ => Some(&inotify::KIND),
     };
-    let of_home = tree.takes_objects().then(of_home).flatten();
+    let of_home = tree.copies_state.then(of_home).flatten();
     of_home.filter(|kind| (kind.matches)(file, info)).or_else(|| kind_of(file, info))
 }
 

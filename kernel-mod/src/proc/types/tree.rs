@@ -95,11 +95,6 @@ impl ProcessTree {
         self.init.as_ref().or(self.all.first().map(|root| &root.task))
     }
 
-    /// Whether the target recreates the objects that other moves leave on the job's home.
-    pub(crate) fn takes_objects(&self) -> bool {
-        self.is_relocation && !self.has_older_target
-    }
-
     /// Whether anything outside the tree uses an open file. While the tree runs, its own system
     /// calls hold references too, so only the descriptors of the job's other processes count.
     pub(crate) fn is_used_outside(&self, file: &FileRef) -> bool {

@@ -30,6 +30,7 @@ pub(crate) const ALL: &[Scenario] = &[
     }),
     long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
     long("home-address", |cluster| play(cluster, "address")),
+    long("home-objects", objects),
     long("home-upgrade", upgrade::each_node),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
@@ -44,6 +45,12 @@ fn play(cluster: &mut Cluster, cases: &str) -> Result<()> {
         let line = script_on(cluster, SERVER, &format!("home/portable.py {cases}"))?;
         cluster.sh(SERVER, &line).map(|said| println!("{said}"))
     })
+}
+
+fn objects(cluster: &mut Cluster) -> Result<()> {
+    let line =
+        script_on(cluster, 1, "home/objects.py move,carry,checkpoint,ordinary,drain,refusals")?;
+    cluster.sh(1, &line).map(|said| println!("{said}"))
 }
 
 /// node1 is drained and powered off under a worker and a parallel build that were started there.

@@ -130,6 +130,34 @@ pub(crate) fn set_window_size(fd: BorrowedFd<'_>, rows: u16, columns: u16) -> ni
         .map(drop)
 }
 
+/// Duplicates a descriptor of another process.
+pub(crate) fn pidfd_getfd(process: BorrowedFd<'_>, fd: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: takes numbers.
+    let fd = unsafe { libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), fd, 0) };
+    take_fd(RawFd::try_from(Errno::result(fd)?).map_err(io::Error::other)?)
+}
+
+/// Opens the inode to which a Unix socket is bound, with `O_PATH`.
+pub(crate) fn unix_socket_inode(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    const SIOCUNIXFILE: libc::Ioctl = 0x89e0;
+    // SAFETY: the request has no argument.
+    take_fd(Errno::result(unsafe { libc::ioctl(socket.as_raw_fd(), SIOCUNIXFILE, 0_usize) })?)
+}
+
+/// Opens a file handle of the file system that contains `mount`, with `O_PATH`.
+pub(crate) fn open_by_handle(
+    mount: BorrowedFd<'_>,
+    kind: u32,
+    handle: &[u8],
+) -> io::Result<OwnedFd> {
+    let len = u32::try_from(handle.len()).map_err(io::Error::other)?;
+    let record = [&len.to_ne_bytes()[..], &kind.to_ne_bytes(), handle].concat();
+    let (mount, flags) = (mount.as_raw_fd(), libc::O_PATH | libc::O_CLOEXEC);
+    // SAFETY: `record` is a `struct file_handle`, which the kernel only reads.
+    let fd = unsafe { libc::syscall(libc::SYS_open_by_handle_at, mount, record.as_ptr(), flags) };
+    take_fd(RawFd::try_from(Errno::result(fd)?).map_err(io::Error::other)?)
+}
+
 /// A descriptor that gets readable when the process ends.
 pub(crate) fn pidfd_open(pid: i32) -> nix::Result<OwnedFd> {
     // SAFETY: takes numbers; the kernel makes the descriptor close-on-exec.

@@ -94,6 +94,7 @@ pub(super) fn all(
     if candidate.copies_state {
         state::transfer::check(&candidate)?;
     }
+    add_plan(&mut candidate)?;
     match of_target(it, &candidate, to) {
         // If the target lacks such a mount, a stub can take its place.
         Err(_) if candidate.record.takes_files && candidate.drop_unused_nfs()? => {
@@ -110,9 +111,17 @@ pub(super) fn for_checkpoint(
     job: u32,
     requester: u32,
 ) -> Result<Candidate, Blocked> {
-    let candidate = of_job(it, job, true)?;
+    let mut candidate = of_job(it, job, true)?;
     of_processes(it, &candidate, requester)?;
+    add_plan(&mut candidate)?;
     Ok(candidate)
+}
+
+/// This lists directories, which the job's inotify instances would report if the module had not
+/// inspected them yet.
+fn add_plan(job: &mut Candidate) -> Result<(), Blocked> {
+    job.plan = job.record.takes_files.then(|| plan::make(job, None)).transpose()?;
+    Ok(())
 }
 
 fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
@@ -144,9 +153,7 @@ fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Bloc
         candidate.nfs.retain(|it| !it.is_served_here());
     }
     has_no_own_mount(&candidate).map_err(|error| Blocked::new(Cause::Job, error))?;
-    if candidate.record.takes_files {
-        candidate.plan = Some(plan::make(&candidate, None)?);
-    } else if candidate.record.uses_home_disk() {
+    if !candidate.record.takes_files && candidate.record.uses_home_disk() {
         // It sees all mounts of its home, but can open no further file while it is displaced.
         candidate.drop_unused_nfs()?;
     }

@@ -1,7 +1,7 @@
 //! Moves the home of a job. `docs/internals/homes.md` explains the protocol.
 //!
 //! The old home coordinates ([`source`]). It has the new one create the job's namespaces
-//! ([`target`]), sends the job's files ([`copy`]), and migrates its only process tree. The old
+//! ([`target`]), sends the job's files ([`copy`]), and migrates all of its processes. The old
 //! home's module alone knows whether that migration has committed, and [`settle`] acts on its
 //! answer, even after a restart of either daemon.
 

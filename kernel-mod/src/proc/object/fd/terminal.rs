@@ -29,7 +29,7 @@ pub(super) fn is_hung_up(tree: &ProcessTree, file: &FileRef) -> bool {
     let is_denied = |it: &Member| {
         it.snapshot.outline.facts.sandboxed != 0 && tree.sharing.is_first_holder(it, file)
     };
-    tree.takes_objects() && file.is_hung_up() && !tree.all.iter().any(is_denied)
+    tree.copies_state && file.is_hung_up() && !tree.all.iter().any(is_denied)
 }
 
 /// Whether it is `/dev/tty`, and the process could not open that again for lack of a controlling

@@ -24,7 +24,7 @@ const CODE_VARIABLES: [&str; 4] = ["PYTHONPATH=", "PERL5LIB=", "LD_LIBRARY_PATH=
 pub(super) struct Usage {
     /// The working directories, that of the oldest process first.
     pub(super) working: Vec<PathBuf>,
-    /// The open and mapped files, and whether each is open for writing.
+    /// The open, mapped, bound and watched files, and whether each is open for writing.
     pub(super) open: BTreeMap<PathBuf, bool>,
     /// The words of the command lines, as absolute paths. Most of them do not exist.
     pub(super) named: BTreeSet<PathBuf>,
@@ -48,12 +48,13 @@ impl Usage {
         let mut pids = cgroup::processes(job.init.instance)?;
         pids.retain(|pid| *pid != job.init.pid);
         pids.sort_unstable();
-        pids.into_iter().for_each(|pid| usage.add_process(&directory_of(pid)));
+        pids.into_iter().for_each(|pid| usage.add_process(pid));
         usage.open.remove(&log_path(job.record.job));
         Ok(usage)
     }
 
-    fn add_process(&mut self, process: &Path) {
+    fn add_process(&mut self, pid: i32) {
+        let process = directory_of(pid);
         // A thread can have its own working directory, and the main thread may have exited.
         for path in entries(&process.join("task")).filter_map(|it| target(&it.join("cwd"))) {
             if !self.working.contains(&path) {
@@ -63,6 +64,10 @@ impl Usage {
         for link in entries(&process.join("fd")).chain(entries(&process.join("map_files"))) {
             if let Some(path) = target(&link) {
                 *self.open.entry(path).or_default() |= is_writable(&link);
+                continue;
+            }
+            for (path, is_written) in super::objects::paths(pid, &link) {
+                *self.open.entry(path).or_default() |= is_written;
             }
         }
         let Some(working) = target(&process.join("cwd")) else { return };

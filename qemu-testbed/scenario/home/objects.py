@@ -1,0 +1,122 @@
+"""objects.py WAY[,WAY...] [CASE...]: a job keeps its process trees, Unix sockets and inotify
+instances when its home moves, and when it is restored from a checkpoint.
+
+This runs on node1, and compares the output of objects_job.py with that of an undisturbed run.
+"""
+import difflib
+import json
+import shlex
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from stage import AS_USER, eventually
+
+PROGRAM = Path(__file__).with_name("objects_job.py").read_text()
+CASES = " ".join(sys.argv[2:]) or (
+    "trees dead_ends listeners connections datagrams inotify directory")
+CLEANUP = ExitStack()
+
+
+def user(line: str) -> str:
+    done = subprocess.run(f"{AS_USER} {line}", shell=True, capture_output=True, text=True, cwd="/")
+    assert done.returncode == 0, f"{line[:80]}: {done.stdout}{done.stderr}"
+    return done.stdout.strip()
+
+
+def directory() -> str:
+    path = user("mktemp -d /home/user/objects.XXXXXX")
+    CLEANUP.callback(user, f"rm -rf {path}")
+    return path
+
+
+def launch(words: str) -> str:
+    job = user(f"clusterctl {words}").split(".")[0]
+    CLEANUP.callback(user, f"clusterctl job kill -s KILL {job}; :")
+    return job
+
+
+def log_until(job: str, word: str) -> list[str]:
+    def has_ended() -> bool:
+        lines[:] = user(f"clusterctl job logs {job}").splitlines()
+        assert "Error" not in "".join(lines[-1:]), lines
+        return word in lines
+
+    lines = []
+    eventually(f"job {job} says {word}", has_ended)
+    return lines
+
+
+def start(options: str, kind: str, program: str = PROGRAM) -> str:
+    job = launch(f"run -d {options} -- python3 -Suc {shlex.quote(program)} {kind} {CASES}")
+    log_until(job, "ready")
+    return job
+
+
+def finish(job: str) -> list[str]:
+    user(f"clusterctl job kill -s USR1 {job}")
+    return log_until(job, "done")
+
+
+def round_trip(job: str) -> str:
+    for node in "node2", "node1":
+        print(user(f"clusterctl job move {job} --to {node}"), flush=True)
+    return job
+
+
+def saved_and_restored(job: str) -> str:
+    """The first checkpoint must leave the running job's objects as they were."""
+    store = directory()
+    user(f"clusterctl checkpoint {job} --to {store}/first")
+    user(f"clusterctl checkpoint {job} --to {store}/second --stop")
+    return launch(f"restore {store}/second")
+
+
+def drained(job: str) -> str:
+    try:
+        subprocess.run(["clusterctl", "drain", "node1", "--carry"], check=True)
+    finally:
+        subprocess.run(["clusterctl", "uncordon", "node1"], check=True)
+    show = f"clusterctl job show {job} -o json"
+    eventually("the return", lambda: json.loads(user(show)).get("moves") == 2)
+    return job
+
+
+def refusals() -> None:
+    cases = {
+        "s.connect('/run/systemd/journal/stdout')": "outside the job",
+        "s.bind('s'); s.listen(); c = socket(AF_UNIX); c.connect('s')": "not been accepted",
+        "libc.inotify_add_watch(libc.inotify_init(), b'/proc', 4)": "watches",
+        "[os.mknod(f'{n:200}') for n in range(400)]; d = os.scandir(); next(d)": "being read",
+    }
+    for setup, words in cases.items():
+        program = ("import ctypes, os, time; from socket import *; libc = ctypes.CDLL(None);"
+                   f"s = socket(AF_UNIX); {setup}; print('ready'); time.sleep(900)")
+        job = start(IN_TMP, "", program)
+        said = user(f"clusterctl job move {job} --to node2 2>&1; :")
+        assert words in " ".join(said.split()), f"{setup}: {said}"
+
+
+IN_TMP = "--portable --cwd /tmp"
+WAYS = {
+    "move": lambda: round_trip(start(IN_TMP, "login")),
+    "carry": lambda: round_trip(start(f"--portable --cwd {directory()}", "command")),
+    "checkpoint": lambda: saved_and_restored(start(IN_TMP, "command")),
+    "ordinary": lambda: saved_and_restored(start(f"--cwd {directory()}", "login")),
+    "drain": lambda: drained(start(f"--cwd {directory()}", "login")),
+}
+with CLEANUP:
+    expected, failed = finish(start(IN_TMP, "command")), []
+    for way in sys.argv[1].split(","):
+        try:
+            if way == "refusals":
+                refusals()
+            else:
+                difference = list(difflib.unified_diff(expected, finish(WAYS[way]()), n=0))
+                assert not difference, "\n".join(difference)
+            print(f"{way}: ok", flush=True)
+        except AssertionError as error:
+            print(f"{way}: {error}", flush=True)
+            failed.append(way)
+sys.exit(f"failed: {failed}" if failed else 0)
