@@ -60,7 +60,8 @@ def fresh(name):
 
 
 def start(directory, options="--portable"):
-    job = sh(f"clusterctl run -d {options} -- {LEDGER} 2>/dev/null", directory)
+    # A move is refused while the balancer is moving the process.
+    job = sh(f"clusterctl run -d --no-balance {options} -- {LEDGER} 2>/dev/null", directory)
     eventually("the first half", lambda: "step 6" in sh(f"clusterctl job logs {job}"))
     return job
 
@@ -92,6 +93,8 @@ def write_back():
         move(job, "node2")
         move(job, "node3")
         has(sh(f"clusterctl job show {job}"), f"carries {work} of node1")
+        # The second half reaches the copy through holonfs.
+        sh(f"clusterctl migrate {job} --to node2")
         same(finish(job), "")
     same(sh(DIGESTS, work), FILES)
     same(on("node2", f"cat {work}/*; rm -r {work}"), "other")
@@ -141,6 +144,18 @@ def gone():
     assert not work.exists()
     sh(f"clusterctl job fetch {job} --discard")
     has(sh(f"clusterctl job fetch {job} {work} || true"), "discarded")
+
+
+def exported():
+    """The results of a job that is restored on another node go to the original too."""
+    work = fresh("exported")
+    with killing(start(work)) as job:
+        on("node2", f"cd; clusterctl checkpoint {job} --to carried.ckpt --stop")
+    restore = "cd; clusterctl restore carried.ckpt 2>/dev/null; rm carried.ckpt"
+    with killing(on("node2", restore)) as job:
+        same(copies(job), ["node2"])
+        same(finish(job), "")
+    same(sh(DIGESTS, work), FILES)
 
 
 def refusals():

@@ -15,6 +15,7 @@ use crate::migrate::tree;
 use holon_api::rows::{JobMoved, Moved};
 use holon_api::ProcessId;
 use parking_lot::{Condvar, Mutex};
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::mpsc;
 use std::time::Instant;
@@ -222,10 +223,15 @@ impl Attempt<'_> {
         gather::run(it, job, &record, requester)?;
         turn.report(format!("creating its namespaces on {name}"));
         it.ask_target(to, &PrepareHome { record: record.clone(), nfs: job.nfs.clone() }, &[])?;
-        let report =
-            |len: u64| turn.report(format!("copying its files to {name}: {} MiB", len >> 20));
+        let (other_len, carried_len) = (Cell::new(0), Cell::new(0));
+        let show = |part: &Cell<u64>, len: u64| {
+            part.set(len.max(part.get()));
+            let total = other_len.get() + carried_len.get();
+            turn.report(format!("copying its files to {name}: {} MiB", total >> 20));
+        };
+        let report = |len| show(&carried_len, len);
         let send = |ops, blob: &[u8], copied: u64| {
-            report(copied);
+            show(&other_len, copied);
             it.ask_target(to, &CopyFiles { job: number, ops }, blob)
         };
         let mut software = Provider::new(it, job, to);

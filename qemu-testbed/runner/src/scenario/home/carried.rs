@@ -7,7 +7,7 @@ use crate::support::scripts::play;
 
 /// Results end up in the original directory, or can be fetched if that has changed or is gone.
 pub(super) fn directory(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "checkpoint/carry.py refusals write_back round_trip conflict gone")
+    play(cluster, "checkpoint/carry.py refusals write_back round_trip conflict gone exported")
 }
 
 /// Jobs end while the node of their originals is off, and their results arrive after its boot.
