@@ -97,6 +97,10 @@ impl Attempt<'_> {
     fn run(mut self) -> Result<Saved, Blocked> {
         let (it, number) = (self.it, self.job.record.job);
         let saving = Saving::begin(number).map_err(failed)?;
+        // The daemon's copies would make the log look shared. A restart opens it again.
+        if self.job.record.has_log && !self.job.record.has_terminal {
+            it.jobs.restartables.drop_job(number);
+        }
         (self.progress)("bringing its processes home".into());
         gather::processes(it, &self.job, self.options.requester)?;
         self.writer.begin();
