@@ -94,6 +94,15 @@ impl NfsMount {
         self.flags.iter().any(|flag| flag == "ro")
     }
 
+    /// The same mount, but read-only if `condition` holds.
+    pub(crate) fn read_only_if(mut self, condition: bool) -> Self {
+        if condition {
+            self.flags.retain(|flag| flag != "rw" && flag != "ro");
+            self.flags.push("ro".into());
+        }
+        self
+    }
+
     /// Whether this machine is the server.
     pub(crate) fn is_served_here(&self) -> bool {
         let address = self.options.iter().find_map(|it| it.strip_prefix("addr=")?.parse().ok());

@@ -128,6 +128,10 @@ pub(super) fn mount_nfs(root: &Path, all: &[NfsMount], is_arrival: bool) -> Resu
             false => mount(Some(&path), &target, NONE, MsFlags::MS_BIND, NONE),
         };
         mounted.with_context(|| format!("cannot mount {} at {}", nfs.source, path.display()))?;
+        if nfs.is_read_only() {
+            sys::make_read_only(&target, false)
+                .with_context(|| format!("cannot make {} read-only", path.display()))?;
+        }
     }
     Ok(())
 }

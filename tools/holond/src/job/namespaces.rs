@@ -51,7 +51,11 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         }
         let view = match (record.home == jobs.node.own(), &jobs.node.device) {
             (true, _) if record.is_portable => {
-                let (nfs, log) = (mounts::nfs_of("self")?, log_path(job));
+                // A restore could not undo a write outside the carried directories.
+                let is_periodic = record.checkpoints.every_ms.is_some();
+                let nfs =
+                    mounts::nfs_of("self")?.into_iter().map(|it| it.read_only_if(is_periodic));
+                let (nfs, log) = (nfs.collect(), log_path(job));
                 let carried = super::carried::mounts_for_start(jobs, record)?;
                 View::Portable(Portable {
                     nfs,

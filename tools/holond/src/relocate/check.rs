@@ -146,7 +146,9 @@ fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Bloc
         return Err(refuse("its home is already moving"));
     }
     let device = it.node.device.clone().ok_or_else(|| refuse(&it.node.module_problem))?;
-    let nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
+    let mut nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
+    // The bind mount of a carried directory that is on NFS is replaced by a copy.
+    nfs.retain(|nfs| !record.carried.iter().any(|it| it.path() == nfs.path()));
     let copies_state = record.copies_files();
     let mut candidate = Candidate { record, init, device, nfs, plan: None, copies_state };
     if candidate.record.uses_home_disk() {

@@ -74,9 +74,10 @@ pub(super) fn own_mounts(wanted: &[NfsMount]) -> Result<Vec<NfsMount>> {
         let (source, path) = (&wanted.source, wanted.path());
         let found = ours.iter().find(|it| it.path() == path && it.source == *source);
         let found = found.with_context(|| format!("mount {source} at {} there", path.display()))?;
+        let found = found.clone().read_only_if(wanted.is_read_only());
         let is_alike = found.is_read_only() == wanted.is_read_only();
         ensure!(is_alike, "{} is read-only on only one of the nodes", path.display());
-        Ok(found.clone())
+        Ok(found)
     };
     wanted.iter().map(find).collect()
 }

@@ -110,15 +110,18 @@ impl<'a> Saved<'a> {
         let is_same = |ours: &NfsMount, saved: &sections::Nfs| {
             ours.path() == path_of(&saved.path) && ours.source == saved.source
         };
-        let mut ours = mounts::nfs_of("self")?;
+        let ours = mounts::nfs_of("self")?;
         for saved in wanted {
             let (source, path) = (&saved.source, path_of(&saved.path));
             let found = ours.iter().find(|it| is_same(it, saved));
             let found = found.with_context(|| format!("{source:?} is not mounted at {path:?}"))?;
             ensure!(saved.is_read_only || !found.is_read_only(), "{path:?} is read-only here");
         }
-        ours.retain(|it| wanted.iter().any(|saved| is_same(it, saved)));
-        Ok(ours)
+        let as_saved = |it: NfsMount| {
+            let saved = wanted.iter().find(|saved| is_same(&it, saved))?;
+            Some(it.read_only_if(saved.is_read_only))
+        };
+        Ok(ours.into_iter().filter_map(as_saved).collect())
     }
 }
 
