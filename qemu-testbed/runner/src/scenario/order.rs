@@ -7,8 +7,8 @@ use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
     failed_return, far_memory, files, hand_off, home, impostor, install, job, kill_mid_move,
     limits, load_killed, memory, moves, node_killed, pipe_node_killed, place, places, pressure,
-    reboot, refused, remote_files, rights, same, sockets, source_killed, suite, swap, terminal,
-    threads, tree, trust, vfork_refused, wireguard,
+    reboot, refused, remote_files, rights, same, sockets, source_killed, stored, suite, swap,
+    terminal, threads, tree, trust, vfork_refused, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 
@@ -136,7 +136,8 @@ const ORDER: &[&[Scenario]] = &[
         long("hand-off-target-killed", hand_off::target_killed),
         long("source-killed", source_killed::run),
         long("memory-lost-restart", memory::lost::restart),
-        long("checkpoint-power-cut", super::power_cut::run).packaged(),
+        long("checkpoint-power-cut", stored::power_cut).packaged(),
+        long("checkpoint-upkeep", stored::upkeep).packaged(),
         long("node-killed", node_killed::run),
         long("pipe-node-killed", pipe_node_killed::run),
         quick("build-node-killed", build::node_killed),

@@ -4,9 +4,10 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::ledger::{has_saved_work, is_protected, reaches, Ledger};
+use crate::support::nfs::{with_nfs, SHARED};
 
 /// A job loses its home to a power cut. While that node is off, another job is rolled back.
-pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     let ledger = Ledger::new(cluster, 1, "power-cut", 160)?;
     let job = start(cluster, 1, &ledger, "5s")?;
     let follower = cluster.begin(3, &format!("clusterctl job logs -f {job}"))?;
@@ -35,6 +36,48 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
             Ok(cluster.sh(node, &list)?.is_empty().then_some(()))
         })
     })
+}
+
+/// A job in a directory on NFS stays protected through a full disk, a restart of its daemon, a
+/// cordon of its replica and a move of its home.
+pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
+    with_nfs(cluster, 3, |cluster| {
+        let mut ledger = Ledger::new(cluster, 1, "upkeep", 100)?;
+        let user = |line: String| cluster.sh(1, &as_user(&line));
+        user(format!("mv {} {SHARED}", ledger.directory))?;
+        ledger.directory = format!("{SHARED}/upkeep");
+        let job = start(cluster, 1, &ledger, "1h")?;
+        let first = is_protected(cluster, 1, job, |_| true)?["checkpoint"].take();
+        let cannot_write = || {
+            let said = user(format!("! clusterctl job exec {job} -- touch {SHARED}/x 2>&1"))?;
+            ensure!(said.contains("Read-only"), "a write that is not saved: {said}");
+            Ok(())
+        };
+        cannot_write()?;
+        full_disk(cluster, job)?;
+        cluster.sh(1, "systemctl restart holond")?;
+        let replica = first["nodes"][1].as_str().unwrap_or_default();
+        cluster.sh(2, &format!("clusterctl cordon {replica}"))?;
+        let row = is_protected(cluster, 2, job, |row| row["checkpoint"]["nodes"][1] != replica)?;
+        ensure!(row["checkpoint"]["taken"] == first["taken"], "it has another checkpoint: {row}");
+        cluster.sh(1, &format!("clusterctl uncordon {replica}"))?;
+        user(format!("clusterctl job move {job} --to {replica} && clusterctl restore {job}"))?;
+        println!("{}", user(format!("clusterctl checkpoint {job}"))?);
+        cannot_write()?;
+        let output = Ledger::finish(cluster, 1, job)?;
+        ensure!(output == ledger.output, "the job has printed:\n{output}");
+        ledger.has_results(cluster, 3, "/srv/shared/upkeep")
+    })
+}
+
+fn full_disk(cluster: &Cluster, job: u32) -> Result<()> {
+    let line = format!(
+        "cd /var/lib; fallocate -l $(($(df -m --output=avail . | tail -n 1) - 32))M filler && \
+         clusterctl checkpoint {job} 2>&1; rm filler"
+    );
+    let said = cluster.sh(1, &line)?;
+    ensure!(said.contains("too full"), "a checkpoint on a full disk: {said}");
+    Ok(())
 }
 
 fn start(cluster: &Cluster, node: usize, ledger: &Ledger, interval: &str) -> Result<u32> {
