@@ -209,7 +209,10 @@ const fn hint(errno: u16) -> &'static str {
         errno::ENOMEM => ", not enough memory",
         errno::EACCES => ", the process may not reopen a file that it uses",
         errno::EPERM => ", the target did not permit one of the process's settings",
-        errno::EAGAIN => ", the user's limit on processes is reached there",
+        errno::EAGAIN => {
+            ", the user's limit on processes is reached there, or another process has locked one \
+            of its files"
+        }
         errno::ENFILE | errno::EMFILE => ", too many files are open there",
         errno::EEXIST => ", one of the tree's PIDs is in use there",
         errno::ETIME => ", the job's clock there is more than a second behind",

@@ -118,7 +118,8 @@ def deleted():
         view[step] = 97 + step
         for it in files:
             it.write(b"%d" % step)
-        unborn = [(os.open(it, os.O_TMPFILE | os.O_WRONLY), f"{it}/{step}") for it in (".", "/tmp")]
+        unborn = [(os.open(it, os.O_TMPFILE | os.O_WRONLY), f"{it}/linked{step}")
+                  for it in (".", "/tmp")]
         status = os.fstat(reader)
         yield ([os.pread(it.fileno(), 99, 0) for it in files], os.read(reader, 1),
                oct(status.st_mode), status.st_nlink, status.st_size, status.st_uid)
@@ -157,6 +158,7 @@ def worker():
     """A child waits for a POSIX semaphore, and then stores to anonymous memory."""
     context = multiprocessing.get_context("fork")
     go, done, memory = context.Semaphore(0), context.Semaphore(0), mmap.mmap(-1, 40 << 20)
+    memory.write(b"large" * (1 << 20))
     if os.fork() == 0:
         for step in ROUNDS:
             go.acquire()
@@ -165,7 +167,7 @@ def worker():
         os._exit(0)
     while True:
         go.release()
-        yield done.acquire(timeout=20), memory[39 << 20:][:8]
+        yield done.acquire(timeout=20), memory[39 << 20:][:8], memory.find(b"\0", 0)
 
 
 def named_semaphore():

@@ -37,6 +37,10 @@ def run(path: str, command: str, options: str = "--portable") -> str:
     return start(f"run -d {options} --no-balance --cwd {path} -- {command}")
 
 
+def home(job: str) -> str:
+    return json.loads(ctl(f"job show {job} -o json"))["home"]
+
+
 def await_line(job: str, line: str) -> str:
     def is_there() -> bool:
         state = json.loads(ctl(f"job show {job} -o json"))["state"]
@@ -89,6 +93,22 @@ def rollback() -> None:
     play(job, 2)
 
 
+def drain() -> None:
+    """An ordinary job leaves with its state, and returns with it to the node's own files."""
+    undisturbed()
+    cleanup.callback(sh, "cd /tmp; rm -f ofd wal.db* linked? /dev/shm/mapped /dev/shm/sem.named")
+    job = run(directory(), HOLDER, options="")
+    await_line(job, "round 0")
+    try:
+        print(sh("clusterctl drain node1 --carry"), end="")
+        assert home(job) != "node1"
+        play(job, 1)
+    finally:
+        sh("clusterctl uncordon node1")
+    eventually("the return", lambda: home(job) == "node1")
+    play(job, 2)
+
+
 def contested() -> None:
     """This process stands for one outside the job that uses the same file."""
     path = directory()
@@ -109,13 +129,13 @@ def contested() -> None:
     with open(f"{path}/common") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         said = ctl(f"job move {job} --to node1 2>&1; :")
-        print(said, end="")
-        assert json.loads(ctl(f"job show {job} -o json"))["home"] == "node2", said
+        assert "has locked" in " ".join(said.split()), said
+        assert home(job) == "node2", said
     ctl(f"job move {job} --to node1")
     assert sh(f"flock -n {path}/common true; echo $?") == "1\n"
 
 
-CASES = {it.__name__: it for it in (move, checkpoint, rollback, contested)}
+CASES = {it.__name__: it for it in (move, checkpoint, rollback, drain, contested)}
 for word in sys.argv[1:]:
     print(word, file=sys.stderr, flush=True)
     with cleanup:

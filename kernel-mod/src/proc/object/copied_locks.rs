@@ -61,7 +61,7 @@ fn contention(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     let (info, usage) = (file.info(), tree.open_files.usage(file));
     let takes_part = usage.writable_files != 0 || locks.iter().any(|it| is_own(it.file));
     // The daemons compare the system files that the job merely reads.
-    if !takes_part && file.describe().uid == 0 && info.nameless == 0 {
+    if !takes_part && file.describe().uid == 0 && info.nlink != 0 {
         return None;
     }
     let is_contested = locks.iter().any(|it| !is_own(it.file) && (takes_part || it.is_exclusive))

@@ -14,7 +14,7 @@ use crate::support::cluster::Cluster;
 use crate::support::homes::{move_and_return, Build, Worker, SERVER};
 use crate::support::nfs::with_nfs;
 use crate::support::scenario::{long, quick, Scenario};
-use crate::support::scripts::script_on;
+use crate::support::scripts::{self, script_on};
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("home-move", move_and_return),
@@ -26,7 +26,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-files", |cluster| with_nfs(cluster, SERVER, files::all)),
     long("home-libraries", |cluster| with_nfs(cluster, SERVER, libraries::all)),
     long("home-state", |cluster| {
-        crate::support::scripts::play(cluster, "home/state.py move checkpoint rollback contested")
+        scripts::play(cluster, "home/state.py move checkpoint rollback drain contested")
     }),
     long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
     long("home-address", |cluster| play(cluster, "address")),

@@ -124,6 +124,7 @@ impl Attempt<'_> {
         self.memo.software.warm_up(self.it, &self.job);
         let Self { it, job, writer, memo, options, progress } = self;
         carry::save::ahead(it, job, writer, &mut memo.files, options.audience, *progress)?;
+        state::stored::save_ahead(job, writer)?;
         self.job.write_back();
         Ok(())
     }

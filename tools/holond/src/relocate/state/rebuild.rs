@@ -7,7 +7,7 @@ use crate::host::rights::as_user;
 use crate::host::users::Account;
 use crate::init::portable::{below, SCRATCH};
 use crate::kernel::relocation::Provided;
-use crate::relocate::check::link_to;
+use crate::relocate::check::{link_to, open_regular};
 use crate::relocate::continuity::Renumbered;
 use crate::relocate::digest::path_of;
 use crate::relocate::Relocator;
@@ -165,6 +165,8 @@ impl Rebuild {
             let file = self.place.open(path_of(path))?;
             let data = file.metadata()?;
             ensure!(data.is_file() && data.len() == of.len, "it was not copied with the job");
+            // The module takes no `O_PATH` descriptor.
+            let file = as_user(&self.place.account, || Ok(open_regular(&file)?))?;
             return provide(Provided::Linked(file.as_fd()));
         }
         let Replica { file, anchors } = self.replicas.remove(&of.identity).context("no copy")?;

@@ -18,6 +18,7 @@ use crate::relocate::{target, Relocator};
 use anyhow::{ensure, Context, Result};
 use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 const SECTION: &str = "kernel-state";
@@ -28,6 +29,20 @@ pub(in crate::relocate) struct Saved {
     state: State,
     /// One for each of its files.
     contents: Vec<Content>,
+}
+
+/// Adds the blocks of large files while the job runs, so that the freeze has to write only those
+/// that have changed. A file of another user may turn out to be unfit for an export.
+pub(in crate::relocate) fn save_ahead(job: &Candidate, writer: &mut Writer) -> Result<(), Blocked> {
+    const SECTORS_MIN: u64 = (4 << 20) / 512;
+    let Survey { state, files } = survey::of(job, false)?;
+    for (it, file) in state.files.iter().zip(&files) {
+        let is_large = file.metadata().is_ok_and(|data| data.blocks() >= SECTORS_MIN);
+        if is_large && it.has_content() && it.owner.0 == job.record.account.uid {
+            save_content(writer, file).map_err(|error| Blocked::new(Cause::Job, error))?;
+        }
+    }
+    Ok(())
 }
 
 /// The job must be frozen. Returns the size of the content.

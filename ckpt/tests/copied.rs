@@ -1,0 +1,52 @@
+//! The parts of an image that only a job with copied files has.
+
+mod common;
+
+use ckpt::image::{Record, Writer};
+use ckpt::object::fs::Inode;
+use ckpt::object::locks::{Adjustment, FileLock, LockKind, Locks, OFFSET_MAX};
+use ckpt::object::vma::{MappedFile, Reopen, Vma, VmaFlags, VmaKind};
+use ckpt::{Body, Bytes, FreezeImage, Manifest};
+use holon_simkit::Rng;
+
+fn locks(first: u64, last: u64, amount: i16) -> Locks {
+    Locks {
+        files: vec![FileLock { fd: 3, kind: LockKind::OpenFile, is_exclusive: true, first, last }],
+        adjustments: vec![Adjustment { set: 7, index: 8, amount }],
+    }
+}
+
+#[test]
+fn the_encoding_of_locks_is_fixed() {
+    let mut out = Writer::new();
+    locks(5, 6, -2).encode(&mut out).expect("encodes");
+    let file = [1, 0, 0, 0, 3, 0, 0, 0, 2, 1, 5, 0, 0, 0, 0, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0];
+    let adjustment = [1, 0, 0, 0, 7, 0, 0, 0, 8, 0, 0xfe, 0xff];
+    assert_eq!(out.into_bytes(), [&file[..], &adjustment].concat());
+}
+
+#[test]
+fn only_valid_locks_pass() {
+    let with = |locks| FreezeImage { locks, ..common::freeze_image(&mut Rng::new(1)) };
+    let good = with(locks(5, OFFSET_MAX, -2));
+    assert_eq!(FreezeImage::decode(&good.encode().expect("encodes")), Ok(good));
+    for bad in [locks(6, 5, 1), locks(0, u64::MAX, 1), locks(0, 0, 0), locks(0, 0, i16::MIN)] {
+        assert!(with(bad).encode().is_err());
+    }
+}
+
+#[test]
+fn a_writable_mapping_names_its_open_file() {
+    let with = |reopen| {
+        let mut it = common::live(&mut Rng::new(1));
+        let Body::Live(memory) = &mut it.body else { unreachable!("it runs") };
+        let (path, inode) = (Bytes::from(b"/tmp/a".to_vec()), Inode { number: 1, born_ns: 2 });
+        let file = MappedFile { path, page_offset: 1, dev: 0, inode, open: None, reopen };
+        let kind = VmaKind::FileShared(file);
+        memory.vmas.0.push(Vma { start: 1 << 50, end: 1 << 51, flags: VmaFlags::WRITE, kind });
+        it
+    };
+    let good = with(Some(Reopen { id: 9 << 32 | 4, flags: 2 }));
+    assert_eq!(Manifest::decode(&good.encode().expect("encodes")), Ok(good));
+    assert!(with(None).encode().is_err());
+}
