@@ -2,7 +2,7 @@
 
 use super::ordinary::plan::{self, Plan};
 use super::requests::{Blocked, Cause, OfferHome};
-use super::{displace, software, state, system_files, Relocator};
+use super::{displace, links, software, state, system_files, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::{cgroup, text};
@@ -35,6 +35,8 @@ pub(super) struct Candidate {
     pub(super) nfs: Vec<NfsMount>,
     /// What it takes along, if it is an ordinary job that leaves with its files.
     pub(super) plan: Option<Plan>,
+    /// The result of [`Self::links`], once a checkpoint has frozen it.
+    pub(super) frozen_links: Option<Vec<PathBuf>>,
     /// Whether it takes its locks, shared memory and the like along; see [`state`].
     pub(super) copies_state: bool,
 }
@@ -47,15 +49,12 @@ impl Candidate {
 
     /// The links in `/proc` to the files and directories that the job's processes use.
     pub(super) fn links(&self) -> Result<Vec<PathBuf>, Blocked> {
+        if let Some(links) = &self.frozen_links {
+            return Ok(links.clone());
+        }
         let pids = cgroup::processes(self.init.instance)
             .map_err(|error| Blocked::new(Cause::Job, error))?;
-        let of_process = |pid| {
-            let path = move |name| PathBuf::from(format!("/proc/{pid}/{name}"));
-            let entries =
-                ["map_files", "fd"].into_iter().map(path).flat_map(fs::read_dir).flatten();
-            entries.flatten().map(|entry| entry.path()).chain(["exe", "cwd"].map(path))
-        };
-        Ok(pids.into_iter().filter(|pid| *pid != self.init.pid).flat_map(of_process).collect())
+        Ok(links::of_processes(pids.into_iter().filter(|pid| *pid != self.init.pid)))
     }
 
     /// Forgets the NFS mounts in which it has no file open, and returns whether there were any.
@@ -150,7 +149,8 @@ fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Bloc
     // The bind mount of a carried directory that is on NFS is replaced by a copy.
     nfs.retain(|nfs| !record.carried.iter().any(|it| it.path() == nfs.path()));
     let copies_state = record.copies_files();
-    let mut candidate = Candidate { record, init, device, nfs, plan: None, copies_state };
+    let mut candidate =
+        Candidate { record, init, device, nfs, plan: None, frozen_links: None, copies_state };
     if candidate.record.uses_home_disk() {
         candidate.nfs.retain(|it| !it.is_served_here());
     }

@@ -13,6 +13,7 @@ mod copy;
 mod digest;
 pub(crate) mod displace;
 mod gather;
+mod links;
 mod ordinary;
 pub(crate) mod requests;
 pub(crate) mod settle;

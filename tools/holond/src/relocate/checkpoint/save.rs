@@ -21,6 +21,7 @@ use crate::relocate::{carry, continuity, gather, state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Result};
 use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
+use room::Room;
 use std::time::{Duration, Instant};
 
 /// How often a checkpoint is attempted if the job changes under it.
@@ -105,13 +106,14 @@ impl Attempt<'_> {
         gather::processes(it, &self.job, self.options.requester)?;
         self.writer.begin();
         self.save_ahead()?;
+        let room = (!self.options.stop).then(|| Room::of(self.job.init.instance));
         (self.progress)("pausing it".into());
         let (root, frozen) = self.freeze(&saving)?;
         let dump_time = frozen.since.elapsed();
         let noted = self.save_frozen(root, &frozen);
         it.jobs.sessions.resume_input(number);
         log::info!("job {number}: images after {dump_time:?}, files {:?}", frozen.since.elapsed());
-        let saved = self.finish(&saving, &frozen, noted?).map_err(failed)?;
+        let saved = self.finish(&saving, &frozen, noted?, room).map_err(failed)?;
         if self.options.stop {
             stop(it, number, saving);
         }
@@ -154,6 +156,7 @@ impl Attempt<'_> {
     fn save_frozen(&mut self, root: ProcessId, frozen: &Frozen) -> Result<Noted, Blocked> {
         let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
         self.check_frozen(root, frozen)?;
+        self.job.frozen_links = Some(self.job.links()?);
         let Self { job, writer, .. } = self;
         if let Some(state) = terminal::capture(it, root.job)? {
             writer.section(sections::TERMINAL, &state).map_err(failed)?;
@@ -186,12 +189,17 @@ impl Attempt<'_> {
     }
 
     /// Saves the memory, lets the job resume as early as possible, and completes the checkpoint.
-    fn finish(&mut self, saving: &Saving, frozen: &Frozen, noted: Noted) -> Result<Saved> {
+    fn finish(
+        &mut self,
+        saving: &Saving,
+        frozen: &Frozen,
+        noted: Noted,
+        room: Option<Room>,
+    ) -> Result<Saved> {
         let Self { it, job, writer, memo, options, progress } = self;
         if options.audience == Audience::User {
             writer.stop_indexing();
         }
-        let room = (!options.stop).then(|| room::Room::of(job.init.instance));
         let (memory, pause) = memory::save(saving, frozen, room, writer, *progress)?;
         (*progress)("saving its programs and libraries".into());
         let user = (options.audience == Audience::User).then_some(&job.record.account);

@@ -21,7 +21,7 @@ pub(super) fn save(
     progress: Progress<'_>,
 ) -> Result<(Vec<Content>, Option<Duration>)> {
     let members = ckpt::tree::parts(&frozen.manifests).map_err(|error| anyhow!("{error}"))?.len();
-    let (mut all, mut buffer) = (vec![Content::default(); members], vec![0; BUFFER_LEN]);
+    let (mut all, mut buffer) = (vec![Content::default(); members], Vec::new());
     let (mut pause, mut can_snapshot) = (None, true);
     let (mut done, mut next_step) = (0, 0);
     loop {
@@ -44,6 +44,8 @@ pub(super) fn save(
             let (done, total) = (done >> 20, frozen.memory_len.max(done).div_ceil(1 << 20));
             progress(format!("saving its memory{state}: {done} of {total} MiB"));
         }
+        // Allocating this before the thaw would add to the pause.
+        buffer.resize(BUFFER_LEN, 0);
         let Some(Pages { member, address, bytes }) = saving.read(&mut buffer)? else { break };
         writer.add(all.get_mut(member).context("pages of an unknown process")?, address, bytes)?;
         done += bytes.len() as u64;
