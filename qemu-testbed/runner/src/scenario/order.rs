@@ -11,6 +11,7 @@ use super::{
     terminal, threads, tree, trust, vfork_refused, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
+use crate::support::scripts::play;
 
 /// Scenarios for a cluster that uses WireGuard.
 pub(crate) const ENCRYPTED: &[Scenario] =
@@ -61,6 +62,8 @@ const ORDER: &[&[Scenario]] = &[
         long("drain-operation", drain::operation),
         long("drain-quorum", drain::quorum),
         long("drain-orphan", drain::orphan),
+        long("carry-stubs", |cluster| play(cluster, "continuity/stubs.py")).packaged(),
+        long("carry-sqlite", |cluster| play(cluster, "continuity/databases.py")).packaged(),
         long("drain-carry", drain::carry).packaged(),
         long("drain-conflict", drain::conflict).packaged(),
         long("drain-nohup", drain::nohup).packaged(),
