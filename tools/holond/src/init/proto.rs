@@ -47,6 +47,8 @@ pub(crate) enum View {
     Displaced(Displaced),
     /// Like `Served`, for a displaced job that returns.
     Returned(Arrival),
+    /// The same for a job that has worked on copies, whose inode numbers its images have.
+    CarriedBack(Arrival),
 }
 
 impl View {
@@ -54,7 +56,9 @@ impl View {
     pub(crate) fn arrival(&self) -> Option<Arrival> {
         match self {
             Self::Portable(portable) => portable.arrival,
-            Self::Displaced(Displaced { arrival, .. }) | Self::Returned(arrival) => Some(*arrival),
+            Self::Displaced(Displaced { arrival, .. })
+            | Self::Returned(arrival)
+            | Self::CarriedBack(arrival) => Some(*arrival),
             Self::Own | Self::Served | Self::Tree => None,
         }
     }

@@ -30,8 +30,10 @@ pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> 
         .context("cannot make the job's mounts slaves of the host's")?;
     let (root, job) = (Path::new(STAGE), config.instance.job);
     match (&config.view, device) {
-        (View::Own, _) | (View::Served | View::Returned(_), None) => proc_at(Path::new("/proc")),
-        (View::Served | View::Returned(_), Some(device)) => {
+        (View::Own, _) | (View::Served | View::Returned(_) | View::CarriedBack(_), None) => {
+            proc_at(Path::new("/proc"))
+        }
+        (View::Served | View::Returned(_) | View::CarriedBack(_), Some(device)) => {
             proc_at(Path::new("/proc"))?;
             device.tree_serve(job).context("cannot start the holonfs server for the job")
         }

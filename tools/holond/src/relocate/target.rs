@@ -133,6 +133,8 @@ fn view(it: &Relocator, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> 
     let carried = moving::prepare(it, record)?;
     Ok(if record.is_portable_at(it.node.own()) {
         View::Portable(portable_view(it, record, nfs, carried)?)
+    } else if record.is_carried_away() {
+        View::CarriedBack(arrival)
     } else if record.disk_node == Some(it.node.own()) {
         View::Returned(arrival)
     } else {
