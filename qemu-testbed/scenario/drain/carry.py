@@ -127,6 +127,7 @@ def round_trip():
         check_files(log(second), HOME / "carry-second.out", "/tmp/carry-second.out")
 
         # A job can leave again, and its results arrive even if it ends while it is away.
+        sh(f"clusterctl migrate {first} --to node2")
         drain([first], "--allow-wait")
         works(first)
         finish(first)

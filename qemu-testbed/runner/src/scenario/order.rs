@@ -68,6 +68,7 @@ const ORDER: &[&[Scenario]] = &[
         long("drain-conflict", drain::conflict).packaged(),
         long("drain-nohup", drain::nohup).packaged(),
         long("reboot", reboot::reboot),
+        long("reboot-carried", reboot::carried).packaged(),
         long("reboot-out-of-time", reboot::out_of_time),
         quick("swap-round-trip", swap::round_trip),
         long("swap-job-limit", swap::job_limit),

@@ -7,8 +7,10 @@ use anyhow::{ensure, Result};
 
 use crate::instance::control::Boot;
 use crate::instance::ready;
+use crate::place;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
+use crate::support::homes::{field, Worker};
 
 /// The time limit for a shutdown under emulation.
 const DOWN: Duration = Duration::from_secs(300);
@@ -37,18 +39,7 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     let again = cluster.run(2, &again)?;
     cluster.find(2, again, "counter")?;
 
-    let before = console(cluster)?.len();
-    let said = |cluster: &mut Cluster| -> Result<String> {
-        Ok(String::from_utf8_lossy(&console(cluster)?[before..]).into_owned())
-    };
-    // The connection may close before the status arrives.
-    cluster.capture(2, "systemctl reboot")?;
-    eventually("node2 to go down", DOWN, || Ok(said(cluster)?.contains(RESTARTS).then_some(())))?;
-    let said = said(cluster)?;
-    // After a reset QEMU keeps the code that it has translated, and each store to such a page is
-    // slow. Unpacking the kernel over them can take a quarter of an hour, so use a new QEMU.
-    cluster.kill(2)?;
-    cluster.instance().start(2, Boot::Cold)?;
+    let said = go_down(cluster)?;
     ensure!(
         said.contains("1 of 1 processes moved"),
         "the console does not tell of the move: {said}"
@@ -80,6 +71,47 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     counting::finished(cluster, 1, fixed, FIXED)?;
     let home = if moved.node == "node1" { 1 } else { 3 };
     counting::finished(cluster, home, again, AGAIN)
+}
+
+/// Reboots node2, and returns what its console has shown. The boot is still under way afterwards.
+fn go_down(cluster: &mut Cluster) -> Result<String> {
+    let before = console(cluster)?.len();
+    let said = |cluster: &mut Cluster| -> Result<String> {
+        Ok(String::from_utf8_lossy(&console(cluster)?[before..]).into_owned())
+    };
+    // The connection may close before the status arrives.
+    cluster.capture(2, "systemctl reboot")?;
+    eventually("node2 to go down", DOWN, || Ok(said(cluster)?.contains(RESTARTS).then_some(())))?;
+    let said = said(cluster)?;
+    // After a reset QEMU keeps the code that it has translated, and each store to such a page is
+    // slow. Unpacking the kernel over them can take a quarter of an hour, so use a new QEMU.
+    cluster.kill(2)?;
+    cluster.instance().start(2, Boot::Cold)?;
+    Ok(said)
+}
+
+/// With the packaged configuration, a job keeps writing while its node reboots, and returns with
+/// its files. One of them is in `/tmp`, which the boot empties.
+pub(crate) fn carried(cluster: &mut Cluster) -> Result<()> {
+    const FILES: &str = "/home/user/carried.out /tmp/carried.out";
+    let program = place::repo().join("qemu-testbed/scenario/drain/append.pl");
+    cluster.push(2, &program, "/home/user/append.pl")?;
+    let worker = Worker(cluster.run(2, "--cwd /home/user -- perl append.pl carried")?);
+    let job = worker.0;
+    worker.works(cluster)?;
+    go_down(cluster)?;
+    worker.works(cluster)?;
+    ready::one(cluster.instance(), 2, Boot::Cold)?;
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))?;
+    eventually("the job to return", SOON, || {
+        Ok((field(cluster, job, "home")? == "node2").then_some(()))
+    })?;
+    worker.works(cluster)?;
+    let compare = format!(
+        "clusterctl job kill {job} -s USR1 && clusterctl job wait {job} && \
+         diff --from-file /var/log/holon/job-{job}.out {FILES} && rm {FILES} /home/user/append.pl"
+    );
+    cluster.sh(2, &compare).map(drop)
 }
 
 /// systemd kills the shutdown command of node2 at its timeout. The guest that is left there counts

@@ -7,6 +7,7 @@ use super::selection::{can_be_copied, stored_len, Selection};
 use super::usage::{written_by_others, Usage};
 use crate::host::{mounts, rights};
 use crate::init::carried::is_reserved;
+use crate::job::carried::ENTRIES_MAX;
 use crate::relocate::check::Candidate;
 use crate::relocate::requests::{Blocked, Cause};
 use anyhow::{bail, ensure, Context, Result};
@@ -178,7 +179,10 @@ impl Planner<'_> {
             data => data?,
         };
         ensure!(can_be_copied(path, &data), "it is a device, or the job's user cannot read it");
-        self.add_directory(directory_for(path, &data))?;
+        let directory = directory_for(path, &data);
+        let width = self.plan.selection.width(directory);
+        ensure!(width < ENTRIES_MAX, "{} has {ENTRIES_MAX} entries or more", directory.display());
+        self.add_directory(directory)?;
         self.plan.selection.require(path);
         Ok(stored_len(&data))
     }
@@ -194,7 +198,8 @@ impl Planner<'_> {
         // An argument such as `..` must not pull in the directories of all users.
         let may_add = !self.is_repeated
             && known.len() < DIRECTORIES_MAX
-            && (is_temporary || directory == self.home || !self.home.starts_with(directory));
+            && (is_temporary || directory == self.home || !self.home.starts_with(directory))
+            && (is_temporary || self.plan.selection.has_room_in(directory));
         if !(self.is_inside(&path) || may_add && self.add_directory(directory).is_ok()) {
             return;
         }
@@ -210,7 +215,7 @@ impl Planner<'_> {
         if !data.is_dir() {
             selection.add(&path, &data);
         } else if is_shared || !selection.add_tree(&path) {
-            selection.require(&path);
+            selection.add(&path, &data);
             selection.add_recent(&path, self.usage.started, self.uid);
         }
     }

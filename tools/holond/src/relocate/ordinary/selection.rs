@@ -2,6 +2,7 @@
 //!
 //! The caller has the rights of the job's user. What that user cannot read is left out.
 
+use crate::job::carried::ENTRIES_MAX as COPIED_MAX;
 use nix::fcntl::{AtFlags, AT_FDCWD};
 use nix::unistd::{faccessat, AccessFlags};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,6 +31,8 @@ pub(super) struct Selection {
     mount_points: BTreeSet<PathBuf>,
     /// The trees that have not fitted, so that none is measured twice.
     too_large: BTreeSet<PathBuf>,
+    /// The results of [`Self::width`].
+    widths: BTreeMap<PathBuf, usize>,
     len: u64,
     entries: usize,
 }
@@ -72,12 +75,29 @@ impl Selection {
 
     /// Takes an entry if there is room for it.
     pub(super) fn add(&mut self, path: &Path, data: &Metadata) {
-        let len = self.len.saturating_add(stored_len(data));
-        let fits = len <= LEN_MAX && self.entries < ENTRIES_MAX;
-        if fits && !self.contains(path) && can_be_copied(path, data) {
-            (self.len, self.entries) = (len, self.entries + 1);
+        if self.contains(path) || !can_be_copied(path, data) {
+            return;
+        }
+        // Each other entry of a further directory becomes a stub.
+        let directories = path.ancestors().skip(usize::from(!data.is_dir()));
+        let further: Vec<_> = directories.take_while(|it| !self.contains(it)).collect();
+        let stubs: usize = further.into_iter().map(|it| self.width(it)).sum();
+        let (len, entries) = (self.len.saturating_add(stored_len(data)), self.entries + stubs);
+        if len <= LEN_MAX && entries <= ENTRIES_MAX {
+            (self.len, self.entries) = (len, entries);
             self.require(path);
         }
+    }
+
+    /// Whether there is room for a stub of each entry of a directory.
+    pub(super) fn has_room_in(&mut self, directory: &Path) -> bool {
+        self.entries + self.width(directory) <= ENTRIES_MAX
+    }
+
+    /// The number of a directory's entries, up to the most that can be copied.
+    pub(super) fn width(&mut self, directory: &Path) -> usize {
+        let count = || fs::read_dir(directory).map_or(0, |all| all.take(COPIED_MAX).count());
+        *self.widths.entry(directory.into()).or_insert_with(count)
     }
 
     /// Takes a directory with all that is below it, and returns false if there is no room for that.

@@ -77,12 +77,15 @@ fn only_the_used_files_of_a_home_directory_are_taken() {
 
 #[test]
 fn a_directory_with_too_many_entries_is_taken_in_part() {
-    let disk = Disk::with(&["big/out", "big/old"]);
+    let disk = Disk::with(&["big/out", "big/old", "sim/a"]);
     for index in 0..20_000 {
         fs::hard_link(disk.path("big/old"), disk.path(&format!("big/{index}"))).expect("linked");
     }
     let plan = disk.plan(&disk.usage("big", &["big/out"], &[]), None).expect("ok");
     assert_eq!(disk.taken(&plan, &["big/out", "big/old"]), ["big/out"]);
+    // A mere argument is not worth so many stubs.
+    let plan = disk.plan(&disk.usage("sim", &[], &["big/old"]), None).expect("ok");
+    assert_eq!(plan.directories, [disk.path("sim")]);
 }
 
 #[test]

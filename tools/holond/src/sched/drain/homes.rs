@@ -156,8 +156,12 @@ fn choose(jobs: &Jobs, home: &mut Home) {
         let LeaveHome { to, takes_files, .. } = first;
         let checked = flatten(jobs.cluster.call(jobs.node.own(), &CheckLeave(first), MOVE_TIME));
         home.target = checked.as_ref().map(|_| to).map_err(|stays| stays.error.why.clone());
-        if takes_files {
-            home.not_carried = home.target.clone().err();
+        match (&mut home.target, &home.not_carried) {
+            (target, _) if takes_files => home.not_carried = target.clone().err(),
+            (Err(why), Some(first)) if why != first => {
+                *why = format!("{first}; it cannot wait either: {why}");
+            }
+            _ => {}
         }
         match checked {
             Ok(carries) => {
