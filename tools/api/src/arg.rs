@@ -1,11 +1,12 @@
 //! Arguments and environment strings: bytes that are mostly, but not always, UTF-8.
 
-use serde::{Deserialize, Serialize};
+use serde::de::{value::MapAccessDeserializer, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 /// One argument, as readable in JSON as it can be.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(untagged)]
 pub enum Arg {
     /// The usual case.
@@ -15,6 +16,35 @@ pub enum Arg {
         /// The bytes themselves.
         bytes: Vec<u8>,
     },
+}
+
+/// The derived code would buffer its input, at 32 bytes for each element of an array.
+impl<'de> Deserialize<'de> for Arg {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ArgVisitor)
+    }
+}
+
+struct ArgVisitor;
+
+impl<'de> Visitor<'de> for ArgVisitor {
+    type Value = Arg;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("a string, or an object with its bytes")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Arg, E> {
+        Ok(Arg::Text(text.into()))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Arg, A::Error> {
+        #[derive(Deserialize)]
+        struct Raw {
+            bytes: Vec<u8>,
+        }
+        Raw::deserialize(MapAccessDeserializer::new(map)).map(|Raw { bytes }| Arg::Bytes { bytes })
+    }
 }
 
 impl Arg {

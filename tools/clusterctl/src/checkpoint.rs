@@ -7,12 +7,12 @@ use holon_api::frame::Connection;
 use holon_api::id::JobRef;
 use holon_api::request::{CheckpointRequest, Reply, Request};
 use holon_api::rows::JobSaved;
-use holon_api::{ApiError, Code};
+use holon_api::{ApiError, Code, CHECKPOINT_MAGIC};
 use nix::sys::signal::{SigSet, Signal};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{fchown, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{fchown, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Executes `checkpoint`.
@@ -30,7 +30,7 @@ pub(crate) fn restore(args: &Args, it: &RestoreArgs) -> Result<(), ApiError> {
     let usage = |why| ApiError::new(Code::Usage, format!("cannot restore {name}"), why);
     let job = it.source.to_str().and_then(|text| text.parse::<JobRef>().ok());
     // A job often has the name of its program or of its directory.
-    let is_file = fs::metadata(&it.source).is_ok_and(|it| it.is_file() && it.mode() & 0o111 == 0);
+    let is_file = is_checkpoint(&it.source);
     match job.map(|job| job::number(args, &job)) {
         Some(Ok(job)) if is_file => Err(usage("it could mean a file or a job").fix(format!(
             "write ./{name} for the file, or run `clusterctl restore {job}` in another directory"
@@ -45,6 +45,16 @@ pub(crate) fn restore(args: &Args, it: &RestoreArgs) -> Result<(), ApiError> {
         }
         _ => import(args, &it.source, it.options.clone().unwrap_or_default()),
     }
+}
+
+/// A named pipe must not block this.
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path)
+}
+
+fn is_checkpoint(path: &Path) -> bool {
+    let mut magic = [0; CHECKPOINT_MAGIC.len()];
+    open(path).and_then(|it| it.read_exact_at(&mut magic, 0)).is_ok() && magic == CHECKPOINT_MAGIC
 }
 
 fn stored(args: &Args, request: CheckpointRequest, lead: &str) -> Result<(), ApiError> {
@@ -113,7 +123,10 @@ impl Draft {
         let mut template = target.clone().into_os_string();
         template.push(".part-XXXXXX");
         let (file, path) = nix::unistd::mkstemp(template.as_os_str())?;
-        Ok(Self { file: file.into(), path, target })
+        let draft = Self { file: file.into(), path, target };
+        // The file must have a name on disk before the job is stopped.
+        draft.sync_directory();
+        Ok(draft)
     }
 
     fn is_empty(&self) -> bool {
@@ -121,10 +134,12 @@ impl Draft {
     }
 
     fn publish(&self) -> io::Result<()> {
-        fs::rename(&self.path, &self.target)?;
-        // If the directory cannot be synced, a power cut leaves the file under one of its names.
+        fs::rename(&self.path, &self.target).map(|()| self.sync_directory())
+    }
+
+    /// This fails for a directory that the user cannot read, and on some file systems.
+    fn sync_directory(&self) {
         let _ = self.target.parent().map(|it| File::open(it)?.sync_all());
-        Ok(())
     }
 }
 
@@ -139,8 +154,7 @@ fn summary(it: &JobSaved, path: &Path) -> String {
 
 fn import(args: &Args, path: &Path, options: RestoreOptions) -> Result<(), ApiError> {
     let what = format!("cannot restore {}", path.display());
-    let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path);
-    let file = file.map_err(|error| {
+    let file = open(path).map_err(|error| {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         ApiError::new(if is_missing { Code::NotFound } else { Code::Failure }, &what, error)
     })?;

@@ -9,8 +9,8 @@ use crate::host::caller::Caller;
 use crate::host::users::account;
 use crate::relocate::checkpoint::export::{Destination, ExportJob, GetExportProgress};
 use crate::relocate::checkpoint::file::Reader;
-use crate::relocate::checkpoint::restore;
 use crate::relocate::checkpoint::stored::requests::{RollBack, StoreCheckpoint};
+use crate::relocate::checkpoint::{restore, sections};
 use crate::relocate::requests::GetHomeProgress;
 use holon_api::frame::Connection;
 use holon_api::request::{CheckpointRequest, Reply, RunSpec};
@@ -97,8 +97,10 @@ fn import(
             .fix("nothing was changed; use an intact file that `clusterctl checkpoint` has written")
     };
     // The file is a program that its owner controls, so it must not run as root unasked.
-    if caller.is_root() && spec.uid.is_none() {
-        spec.uid = Some(file.metadata().map_err(|it| refused(it.into()))?.uid().to_string());
+    let metadata = file.metadata().map_err(|it| refused(it.into()))?;
+    let is_for_owner = caller.is_root() && spec.uid.is_none();
+    if is_for_owner {
+        spec.uid = Some(metadata.uid().to_string());
     }
     let account = run::account_of(&api.jobs, connection, caller, &mut spec)?;
     // Each restore may take much of the daemon's memory.
@@ -114,8 +116,36 @@ fn import(
     let verified =
         |done, len| progress(format!("verifying the file: {} of {} MiB", done >> 20, len >> 20));
     let reader = Reader::open(file, None, &verified).map_err(refused)?;
+    if is_for_owner {
+        let saved: sections::Job = reader.section(sections::JOB).map_err(refused)?;
+        check_owner(metadata.uid(), metadata.mode(), saved.uid)?;
+    }
     Ok(match restore::as_new_job(&api.relocator, &reader, account, spec, only_check, &progress)? {
         Some(process) => Reply::Started { job: process.job, process, streamed: false },
         None => Reply::Done { note: format!("it can be restored on {}", api.node.name()) },
     })
+}
+
+/// Root becomes the owner of a user's file merely by copying it to another node.
+fn check_owner(owner: u32, mode: u32, saved_uid: u32) -> Result<(), ApiError> {
+    let why = if owner != saved_uid {
+        format!("it belongs to UID {owner}, but holds a job of UID {saved_uid}")
+    } else if mode & 0o022 != 0 {
+        "other users than its owner can change it".into()
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::Refused, CANNOT_RESTORE, why).fix("name its user with --uid USER"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_owner;
+
+    #[test]
+    fn a_users_job_does_not_come_back_as_root_unasked() {
+        assert!(check_owner(1000, 0o644, 1000).is_ok());
+        assert!(check_owner(0, 0o600, 1000).is_err());
+        assert!(check_owner(0, 0o660, 0).is_err());
+    }
 }

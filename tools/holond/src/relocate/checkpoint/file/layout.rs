@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_secret};
 use zerocopy::little_endian::{U128, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
-pub(super) const HEADER_MAGIC: [u8; 16] = *b"\x89HolonCheckpoint";
+pub(super) const HEADER_MAGIC: [u8; 16] = holon_api::CHECKPOINT_MAGIC;
 pub(super) const TRAILER_MAGIC: [u8; 16] = *b"\x89HolonCkptCommit";
 /// Increase this if an older release would restore a file wrongly instead of refusing it.
 pub(super) const VERSION: u32 = 1;
