@@ -23,7 +23,6 @@ pub(super) fn power_cut(cluster: &mut Cluster) -> Result<()> {
         let said = cluster.sh(2, &finish)?;
         ensure!(said.contains("when its node is up"), "{said}");
     }
-    cluster.start(1)?;
-    cluster.sees_up(1, 3)?;
+    cluster.boot(1)?;
     play(cluster, "checkpoint/carry.py after_the_boot")
 }

@@ -103,10 +103,14 @@ impl Baseline {
         sharing: &Sharing<'_>,
     ) -> Result<Listing, PathBuf> {
         let mut merged = original.clone();
+        let is_changed = |path: &Path| self.differs(copy, path) != Some(false);
+        // Any other missing file may be one that another program has removed on purpose.
+        let used = copy.keys().filter(|it| is_changed(it)).chain(sharing.in_use);
+        let used: BTreeSet<&Path> = used.flat_map(|it| it.ancestors()).collect();
         for path in self.paths_with(copy) {
             let (theirs, ours) = (original.get(path), copy.get(path));
             let is_cleared = sharing.is_volatile && theirs.is_none();
-            let is_ours = is_cleared || self.differs(copy, path) != Some(false);
+            let is_ours = is_changed(path) || is_cleared && used.contains(path);
             let is_equal = theirs.map(Item::fingerprint) == ours.map(Item::fingerprint);
             let is_theirs = !is_cleared && !is_equal && self.differs(original, path) == Some(true);
             let is_directory = [theirs, ours].iter().all(|it| it.is_some_and(Item::is_directory));

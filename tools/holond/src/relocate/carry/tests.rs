@@ -1,6 +1,6 @@
 //! One daemon is both the node of the original and that of the copy. The job's user is `nobody`.
 
-use super::baseline::Baseline;
+use super::baseline::{Baseline, Sharing};
 use super::destination::Purpose;
 use super::feed::Feed;
 use super::fetch::FetchDirectory;
@@ -204,6 +204,21 @@ fn in_a_partial_directory_only_the_same_entry_conflicts() {
         let (is_written, files) = run(change);
         assert!(!is_written && !files.contains('2'), "{change}: {files}");
     }
+}
+
+#[test]
+fn a_missing_temporary_file_comes_back_only_if_the_job_uses_it() {
+    let bench = Bench::new(true, ":");
+    let tree = original::tree(&bench.record(), 0).expect("readable");
+    let after = |script| {
+        sh(&bench.original, script);
+        Scanner::default().scan(&tree, Scan::ORIGINAL, &mut Chunks::of).expect("scanned")
+    };
+    let baseline = Baseline::of(&after("mkdir d; touch d/changed open lock"));
+    let (copy, emptied) = (after("echo 1 >d/changed"), after("rm -r d open lock"));
+    let sharing = Sharing { is_volatile: true, in_use: &["open".into()] };
+    let merged = baseline.merge(&emptied, &copy, &sharing).expect("no conflict");
+    assert!(merged.keys().eq(["", "d", "d/changed", "open"].map(Path::new)));
 }
 
 #[test]
