@@ -27,5 +27,6 @@ const struct cred *kpi_creds_override(const struct cred *creds);
 /* own: grants or revokes only CAP_CHECKPOINT_RESTORE. Returns 1 if that was a change. */
 int kpi_may_choose_pids(bool may);
 u32 kpi_dumpable_set(u32 dumpable); /* own: returns the previous value */
+bool kpi_current_is_root(void); /* by its effective UID */
 
 #endif

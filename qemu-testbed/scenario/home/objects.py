@@ -11,11 +11,11 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from stage import AS_USER, eventually
+from stage import AS_USER, PATIENCE_S, eventually
 
 PROGRAM = Path(__file__).with_name("objects_job.py").read_text()
 CASES = " ".join(sys.argv[2:]) or (
-    "trees dead_ends listeners connections datagrams inotify directory")
+    "trees dead_ends datagrams connections listeners inotify directory")
 CLEANUP = ExitStack()
 
 
@@ -38,13 +38,14 @@ def launch(words: str) -> str:
 
 
 def log_until(job: str, word: str) -> list[str]:
-    def has_ended() -> bool:
-        lines[:] = user(f"clusterctl job logs {job}").splitlines()
-        assert "Error" not in "".join(lines[-1:]), lines
-        return word in lines
-
-    lines = []
-    eventually(f"job {job} says {word}", has_ended)
+    follow, lines = ["timeout", str(PATIENCE_S), "clusterctl", "job", "logs", "-f", job], []
+    with subprocess.Popen(follow, stdout=subprocess.PIPE, text=True) as log:
+        for line in log.stdout:
+            lines.append(line.strip())
+            if lines[-1] == word or "Error" in line:
+                break
+        log.terminate()
+    assert word in lines, "\n".join([f"job {job} has not said {word}:", *lines])
     return lines
 
 

@@ -63,6 +63,12 @@ impl CurrentTask {
         result
     }
 
+    /// Whether its effective UID is root's.
+    pub fn is_root(&self) -> bool {
+        // SAFETY: own context.
+        unsafe { raw::kpi_current_is_root() }
+    }
+
     /// Sets the flag of `PR_SET_DUMPABLE`, and returns its previous value.
     pub fn set_dumpable(&self, dumpable: u32) -> u32 {
         // SAFETY: own context.

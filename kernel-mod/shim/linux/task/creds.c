@@ -125,3 +125,8 @@ int kpi_may_choose_pids(bool may)
 	current->pdeath_signal = parent_death;
 	return 1;
 }
+
+bool kpi_current_is_root(void)
+{
+	return uid_eq(current_euid(), GLOBAL_ROOT_UID);
+}

@@ -175,7 +175,8 @@ impl ParkedThread {
         let all = incoming.members.iter().map(|it| &it.manifest);
         let group = tree::group_to_join(&member.manifest.subject, all);
         let now = timers::catch_up(task, &part.freeze.clocks)?;
-        let own_user = (!incoming.is_confined()).then_some(member.manifest.creds.user.effective);
+        // Under `no_new_privs`, the exec of the image has already reset the effective UID.
+        let own_user = current.is_root().then_some(member.manifest.creds.user.effective);
         member.lists.lock().end(current, &FreezeInput { part, late, group, now, own_user })?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {
             return self.created(current);

@@ -49,7 +49,7 @@ pub(crate) struct FreezeInput<'a> {
     pub(crate) late: &'a [Pid],
     pub(crate) group: Option<Pid>,
     pub(crate) now: Clocks,
-    /// The effective UID of the process, unless the restorer has that already.
+    /// The effective UID of the process, if the restorer has root's.
     pub(crate) own_user: Option<u32>,
 }
 
