@@ -176,7 +176,7 @@ def after_the_boot():
         eventually(f"the results of {name}", lambda name=name: copies(name) == [None])
         same(sh(DIGESTS, f"{TOP}/{name}"), FILES)
         same(sh(f"clusterctl job logs {name}"), OUTPUT)
-    same(sh(f"cat /var/lib/holon/replaced/{show('crashed')['job']}-*/notes"), "later")
+    same(sh(f"cat /var/lib/holon-replaced/{show('crashed')['job']}-*/notes"), "later")
     sh(f"rm -r {TOP}")
 
 

@@ -13,8 +13,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// Below the state directory. Its entries are named `JOB-MILLISECONDS`.
-const DIR: &str = "replaced";
+/// Beside the state directory, which users cannot enter. Its entries are named `JOB-MILLISECONDS`.
+const DIR: &str = "holon-replaced";
 const KEPT_DAYS: u64 = 7;
 
 fn now() -> Duration {
@@ -37,7 +37,7 @@ pub(super) fn keep<'a>(
     // The parents of the original may have kept other users out.
     (top.attributes.mode, top.attributes.extended) = (0o700, Vec::new());
     top.attributes.uid = original.tree.user.as_ref().map_or(0, |it| it.uid);
-    let parent = node.state_dir.join(DIR);
+    let parent = node.state_dir.with_file_name(DIR);
     let path = parent.join(format!("{job}-{}", now().as_millis()));
     DirBuilder::new().recursive(true).mode(0o755).create(&parent)?;
     let mut mirror = Mirror::new(empty_tree(&path, &path, original.tree.user.as_ref())?, true);
@@ -57,7 +57,7 @@ pub(super) fn keep<'a>(
 }
 
 pub(super) fn remove_expired(node: &Node) {
-    for entry in fs::read_dir(node.state_dir.join(DIR)).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(node.state_dir.with_file_name(DIR)).into_iter().flatten().flatten() {
         let made = entry.file_name().to_str().and_then(|it| it.split_once('-')?.1.parse().ok());
         let age = made.map(|ms| now().saturating_sub(Duration::from_millis(ms)));
         if age.is_some_and(|age| age.as_secs() > KEPT_DAYS * 86_400) {

@@ -20,8 +20,8 @@ use crate::relocate::copy::scan::{Scan, Scanner};
 use crate::relocate::copy::stored::save_content;
 use crate::relocate::Relocator;
 use crate::rpc::ACTION_TIME;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -79,7 +79,9 @@ impl Bench {
         let top = tempfile::tempdir_in("/var/tmp").expect("a directory");
         fs::set_permissions(&top, Permissions::from_mode(0o777)).expect("opened");
         sh(top.path(), &format!("mkdir work && cd work && {script}"));
-        let it = crate::daemon::tests::daemon_storing_in(top.path(), 1, 0).relocator.clone();
+        let private = top.path().join("holon");
+        DirBuilder::new().mode(0o700).create(&private).expect("created");
+        let it = crate::daemon::tests::daemon_storing_in(&private, 1, 0).relocator.clone();
         let original = top.path().join("work");
         let (account, carried) =
             (account("nobody").expect("everywhere"), vec![Carried::new(&original, 0, is_partial)]);
@@ -169,7 +171,7 @@ fn a_rollback_undoes_random_changes() {
         sh(&bench.original, &format!("echo mine >notes; {}", random_operations(seed + 100)));
         assert!(!bench.restore(&reader, Audience::Cluster).expect("restored"), "seed {seed}");
         assert_eq!(state(&bench.original), expected, "seed {seed}");
-        assert_eq!(sh(bench.top.path(), "cat replaced/*/notes"), "mine\n");
+        assert_eq!(sh(bench.top.path(), "cat holon-replaced/*/notes"), "mine\n");
     }
 }
 
