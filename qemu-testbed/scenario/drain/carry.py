@@ -147,7 +147,7 @@ def conflict():
         needs_the_disk(job)
         as_user("echo edited >carry-stuck.out", WORK)
         sh("clusterctl uncordon node1")
-        eventually("the call to fail", lambda: show(job)["state"] == "ended")
+        subprocess.run(["clusterctl", "job", "wait", str(job)], timeout=130 + LIMIT, check=False)
         *output, last = log(job)
         same(last, "carry-unused: Object is remote")
         events = sh(f"clusterctl events | grep -w {job}")

@@ -59,14 +59,15 @@ fn describe(mount: &MountInfo) -> Option<String> {
 }
 
 /// Without one of its file systems, the job would get `ENOENT` for files that exist.
-fn check_mounts(list: &Path) -> Result<()> {
+fn check_mounts(list: &Path, is_needed: impl Fn(&Path) -> bool) -> Result<()> {
     let wanted = text::read(list).with_context(|| {
         format!("this is not the disk that the job has left: {}", list.display())
     })?;
     let point =
         |line: &str| PathBuf::from(mounts::unescape(line.split(' ').next().unwrap_or(line)));
     let present = file_systems()?;
-    for line in wanted.lines().filter(|line| !present.iter().any(|it| it == line)) {
+    let wanted = wanted.lines().filter(|line| is_needed(&point(line)));
+    for line in wanted.filter(|line| !present.iter().any(|it| it == line)) {
         // Looking at a directory lets an automounter mount it.
         let _ = fs::metadata(point(line).join("."));
         ensure!(
@@ -80,9 +81,15 @@ fn check_mounts(list: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Restores the temporary files of a job's user after a boot. What the job has changed in its
-/// copies of them is written back afterwards.
+fn mount_list(it: &Relocator, record: &JobRecord) -> PathBuf {
+    it.node.state_dir.join(MOUNTS_DIR).join(record.job.to_string())
+}
+
+/// Makes sure that the originals of a job's carried directories are in place after a boot. Its
+/// results must not end up underneath a later mount.
 pub(in crate::relocate) fn require_disk(it: &Relocator, record: &JobRecord) -> Result<()> {
+    let is_carried = |point: &Path| record.carried.iter().any(|it| it.path().starts_with(point));
+    check_mounts(&mount_list(it, record), is_carried)?;
     Store::of(it, &record.account).restore().map(drop)
 }
 
@@ -94,7 +101,7 @@ pub(super) struct Disk {
 
 impl Disk {
     pub(super) fn open(it: &Relocator, record: &JobRecord) -> Result<Self> {
-        check_mounts(&it.node.state_dir.join(MOUNTS_DIR).join(record.job.to_string()))?;
+        check_mounts(&mount_list(it, record), |_| true)?;
         let originals = Store::of(it, &record.account).restore()?;
         Ok(Self { log: log_path(record.job), originals })
     }
@@ -185,10 +192,11 @@ mod tests {
     fn a_missing_file_system_or_list_prevents_the_return() {
         let dir = tempfile::tempdir().expect("a directory");
         let list = dir.path().join("7");
-        assert!(check_mounts(&list).is_err());
+        assert!(check_mounts(&list, |_| true).is_err());
         fs::write(&list, file_systems().expect("listed").join("\n")).expect("written");
-        check_mounts(&list).expect("all are there");
+        check_mounts(&list, |_| true).expect("all are there");
         fs::write(&list, "/ 1:1\n").expect("written");
-        assert!(check_mounts(&list).is_err());
+        assert!(check_mounts(&list, |_| true).is_err());
+        check_mounts(&list, |_| false).expect("not needed");
     }
 }

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 const PAUSE_MAX: Duration = Duration::from_secs(32);
 /// A node that has just booted refuses the first attempts, which is not worth an event.
 const REPORTED_FAILURE: u32 = 4;
-/// After this many failures, which take half a minute, a job's stubs stop waiting for the return.
-const PATIENT_FAILURES: u32 = 6;
+/// After this many failures, which take two minutes, a job's stubs stop waiting for the return.
+const PATIENT_FAILURES: u32 = 8;
 /// The longest pause for a job that keeps working, and that each attempt may freeze.
 const CARRIED_PAUSE_MAX: Duration = Duration::from_secs(256);
 const ROOT: u32 = 0;
@@ -171,12 +171,12 @@ fn sweep(it: &Relocator) {
     });
 }
 
-/// Whether a job may come back to the disk of the node in slot `own`.
+/// Whether a job or its results may come back to the disk of the node in slot `own`.
 fn may_return(job: &JobRecord, own: u32) -> bool {
     // A job that counts as lost is still running if its temporary home was only cut off. After a
     // power failure here, the stored record of a job that has left may still say that it moves.
     let is_leaving = job.home == own && job.moving_to.is_some() && job.uses_home_disk();
-    (job.disk_node == Some(own) || is_leaving) && job.state != JobState::Ended
+    (job.disk_node == Some(own) || is_leaving) && (job.state != JobState::Ended || job.has_copies())
 }
 
 /// An archive that has the only copy of some files is set aside for the administrator.

@@ -27,7 +27,7 @@ const DIRECTORIES_MAX: usize = 16;
 /// The files that an ordinary job takes along.
 #[derive(Clone, Debug, Default)]
 pub(in crate::relocate) struct Plan {
-    /// None is inside another. That with the main working directory is first.
+    /// None is inside another.
     pub(in crate::relocate) directories: Vec<PathBuf>,
     selection: Selection,
     /// The files that stay because other processes are writing them.

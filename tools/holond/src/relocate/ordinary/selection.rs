@@ -138,6 +138,10 @@ impl Selection {
             for (path, data) in children(&directory, &self.mount_points).take(unseen) {
                 unseen -= 1;
                 let Some(data) = data.filter(|it| it.uid() == uid) else { continue };
+                // A socket or a pipe that the job does not have open is another program's.
+                if data.file_type().is_socket() || data.file_type().is_fifo() {
+                    continue;
+                }
                 // These have the keys and caches of the user's other programs.
                 let is_hidden = path.file_name().is_some_and(|it| it.as_encoded_bytes()[0] == b'.');
                 if data.is_dir() && (is_hidden && !self.contains(&path) || self.has_tree(&path)) {

@@ -89,6 +89,15 @@ fn a_directory_with_too_many_entries_is_taken_in_part() {
 }
 
 #[test]
+fn the_socket_of_another_program_is_not_taken() {
+    let disk = Disk::with(&["home/out"]);
+    let _agent = std::os::unix::net::UnixListener::bind(disk.path("home/agent")).expect("bound");
+    let usage = Usage { started: (0, 0), ..disk.usage("home", &[], &[]) };
+    let plan = disk.plan(&usage, None).expect("ok");
+    assert_eq!(disk.taken(&plan, &["home/out", "home/agent"]), ["home/out"]);
+}
+
+#[test]
 fn a_virtual_environment_is_taken_whole() {
     let files = ["sim/a", "env/pyvenv.cfg", "env/lib/fast.so", "env/lib/late.py"];
     let disk = Disk::with(&files);

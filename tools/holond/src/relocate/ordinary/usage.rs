@@ -22,7 +22,7 @@ const CODE_VARIABLES: [&str; 4] = ["PYTHONPATH=", "PERL5LIB=", "LD_LIBRARY_PATH=
 /// What the processes of a job on this node show. It is exact only if they are frozen.
 #[derive(Default)]
 pub(super) struct Usage {
-    /// The working directories, that of the oldest process first.
+    /// The working directories, in the order of the PIDs.
     pub(super) working: Vec<PathBuf>,
     /// The open, mapped, bound and watched files, and whether each is open for writing.
     pub(super) open: BTreeMap<PathBuf, bool>,
@@ -106,7 +106,20 @@ pub(super) fn written_by_others(
         (ours.is_file() && (theirs.dev(), theirs.ino()) == (ours.dev(), ours.ino())).then_some(path)
     };
     let others = all.into_iter().filter(|pid| !own.contains(pid));
-    Ok(others.flat_map(|pid| entries(&directory_of(pid).join("fd"))).filter_map(written).collect())
+    let links = |process: PathBuf| entries(&process.join("fd")).chain(shared_mappings(&process));
+    Ok(others.map(directory_of).flat_map(links).filter_map(written).collect())
+}
+
+/// The links to the files of a process's shared mappings, which need no descriptor.
+fn shared_mappings(process: &Path) -> Vec<PathBuf> {
+    let link = |line: &str| {
+        let (range, rest) = line.split_once(' ')?;
+        let (start, end) = range.split_once('-').filter(|_| rest.get(3..4) == Some("s"))?;
+        let [start, end] = [start, end].map(|it| it.trim_start_matches('0'));
+        Some(process.join(format!("map_files/{start}-{end}")))
+    };
+    let maps = fs::read(process.join("maps")).unwrap_or_default();
+    String::from_utf8_lossy(&maps).lines().filter_map(link).collect()
 }
 
 fn directory_of(pid: i32) -> PathBuf {
