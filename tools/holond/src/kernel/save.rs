@@ -83,12 +83,17 @@ impl Saving {
             Err(errno) => Err(memory_error(errno)),
         }
     }
+
+    /// Frees the snapshot, or ends the freeze. All further calls fail.
+    pub(crate) fn discard(&self) {
+        let _ = ioctl_record(self.0.as_fd(), uapi::END, &mut ());
+    }
 }
 
 impl Drop for Saving {
     fn drop(&mut self) {
         // Closing the file is not enough while a child that is about to exec still shares it.
-        let _ = ioctl_record(self.0.as_fd(), uapi::END, &mut ());
+        self.discard();
     }
 }
 

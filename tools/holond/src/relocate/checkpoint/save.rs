@@ -109,10 +109,8 @@ impl Attempt<'_> {
         let room = (!self.options.stop).then(|| Room::of(self.job.init.instance));
         (self.progress)("pausing it".into());
         let (root, frozen) = self.freeze(&saving)?;
-        let dump_time = frozen.since.elapsed();
         let noted = self.save_frozen(root, &frozen);
         it.jobs.sessions.resume_input(number);
-        log::info!("job {number}: images after {dump_time:?}, files {:?}", frozen.since.elapsed());
         let saved = self.finish(&saving, &frozen, noted?, room).map_err(failed)?;
         if self.options.stop {
             stop(it, number, saving);

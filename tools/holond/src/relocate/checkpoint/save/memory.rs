@@ -5,53 +5,102 @@ use crate::kernel::save::{Frozen, Pages, Saving};
 use crate::relocate::checkpoint::file::{Content, Writer};
 use crate::relocate::checkpoint::Progress;
 use anyhow::{anyhow, ensure, Context, Result};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 const BUFFER_LEN: usize = 1 << 20;
-/// After how many bytes the progress is reported, and the free memory is looked at again.
+/// After how many bytes the progress is reported, and a frozen job may resume.
 const STEP_LEN: u64 = 16 << 20;
+/// How often the free memory is checked while a snapshot exists. The kernel's events come only
+/// when a limit has been hit.
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the memory of each process, and for how long the job was paused. It resumes as soon as a
 /// copy of the unread rest fits into `room`. Without that, it stays frozen.
 pub(super) fn save(
     saving: &Saving,
     frozen: &Frozen,
-    mut room: Option<Room>,
+    room: Option<Room>,
     writer: &mut Writer,
     progress: Progress<'_>,
 ) -> Result<(Vec<Content>, Option<Duration>)> {
     let members = ckpt::tree::parts(&frozen.manifests).map_err(|error| anyhow!("{error}"))?.len();
-    let (mut all, mut buffer) = (vec![Content::default(); members], Vec::new());
-    let (mut pause, mut can_snapshot) = (None, true);
-    let (mut done, mut next_step) = (0, 0);
-    loop {
-        if done >= next_step {
-            next_step = done + STEP_LEN;
-            let rest = frozen.memory_len.saturating_sub(done);
-            match &mut room {
-                Some(room) if pause.is_some() => ensure!(
-                    room.keep(rest),
-                    "it has grown while it was being saved, and needs the memory of the snapshot"
-                ),
-                Some(room) if can_snapshot && room.fits(rest) => {
-                    room.reserve(rest);
-                    can_snapshot = saving.thaw()?;
-                    pause = can_snapshot.then(|| frozen.since.elapsed());
-                }
-                _ => {}
-            }
-            let state = if pause.is_some() { "" } else { " while it is paused" };
-            let (done, total) = (done >> 20, frozen.memory_len.max(done).div_ceil(1 << 20));
-            progress(format!("saving its memory{state}: {done} of {total} MiB"));
+    let (all, total) = (vec![Content::default(); members], frozen.memory_len);
+    let rest = &AtomicU64::new(total);
+    let mut copier = Copier { saving, writer, progress, total, rest, all, buffer: Vec::new() };
+    let Some(mut room) = room else {
+        return copier.finish(true).map(|()| (copier.all, None));
+    };
+    while !room.claim(rest.load(Relaxed)) && copier.step(true)? {}
+    if !saving.thaw()? {
+        drop(room);
+        copier.finish(true)?;
+        return Ok((copier.all, saving.thaw()?.then(|| frozen.since.elapsed())));
+    }
+    let pause = frozen.since.elapsed();
+    std::thread::scope(|scope| {
+        let (copying, ended) = mpsc::channel();
+        let watcher = std::thread::Builder::new()
+            .spawn_scoped(scope, move || watch(saving, room, rest, &ended))?;
+        let copied = copier.finish(false);
+        drop(copying);
+        ensure!(
+            matches!(watcher.join(), Ok(true)),
+            "memory has become short while it was being saved, so its snapshot was given up"
+        );
+        copied
+    })?;
+    Ok((copier.all, Some(pause)))
+}
+
+/// Discards the snapshot and returns `false` if memory becomes short. This has a thread of its own,
+/// because a write of the checkpoint can block for long.
+fn watch(saving: &Saving, mut room: Room, rest: &AtomicU64, ended: &Receiver<()>) -> bool {
+    while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        if !room.keep(rest.load(Relaxed)) {
+            saving.discard();
+            return false;
         }
-        // Allocating this before the thaw would add to the pause.
-        buffer.resize(BUFFER_LEN, 0);
-        let Some(Pages { member, address, bytes }) = saving.read(&mut buffer)? else { break };
-        writer.add(all.get_mut(member).context("pages of an unknown process")?, address, bytes)?;
-        done += bytes.len() as u64;
     }
-    if room.is_some() && pause.is_none() {
-        pause = saving.thaw()?.then(|| frozen.since.elapsed());
+    true
+}
+
+struct Copier<'a> {
+    saving: &'a Saving,
+    writer: &'a mut Writer,
+    progress: Progress<'a>,
+    /// The approximate size of all memory, and of the unread part.
+    total: u64,
+    rest: &'a AtomicU64,
+    all: Vec<Content>,
+    /// Allocated at its first use, which is normally after the pause.
+    buffer: Vec<u8>,
+}
+
+impl Copier<'_> {
+    /// Copies [`STEP_LEN`] bytes. Returns `false` at the end.
+    fn step(&mut self, is_frozen: bool) -> Result<bool> {
+        let (before, mut len) = (self.rest.load(Relaxed), 0);
+        let state = if is_frozen { " while it is paused" } else { "" };
+        let (done, total) = ((self.total - before) >> 20, self.total.div_ceil(1 << 20));
+        (self.progress)(format!("saving its memory{state}: {done} of {total} MiB"));
+        self.buffer.resize(BUFFER_LEN, 0);
+        while len < STEP_LEN {
+            let Some(Pages { member, address, bytes }) = self.saving.read(&mut self.buffer)? else {
+                self.rest.store(0, Relaxed);
+                return Ok(false);
+            };
+            let content = self.all.get_mut(member).context("pages of an unknown process")?;
+            self.writer.add(content, address, bytes)?;
+            len += bytes.len() as u64;
+            self.rest.store(before.saturating_sub(len), Relaxed);
+        }
+        Ok(true)
     }
-    Ok((all, pause))
+
+    fn finish(&mut self, is_frozen: bool) -> Result<()> {
+        while self.step(is_frozen)? {}
+        Ok(())
+    }
 }

@@ -28,13 +28,17 @@ impl Room {
         Self { limits, reserved: 0 }
     }
 
-    /// Whether the job could copy `len` bytes, and have a quarter of its room left to grow in.
-    pub(super) fn fits(&self, len: u64) -> bool {
-        let others = RESERVED.load(Ordering::Relaxed).saturating_sub(self.reserved);
-        len <= self.free().saturating_sub(others) / 4 * 3
+    /// Sets `len` bytes aside, if the job then has a quarter of its room left to grow in.
+    pub(super) fn claim(&mut self, len: u64) -> bool {
+        // This comes first, so that two checkpoints cannot both take the same room.
+        self.reserve(len);
+        let others = RESERVED.load(Ordering::Relaxed).saturating_sub(len);
+        let fits = len <= self.free(others) / 4 * 3;
+        self.reserve(if fits { len } else { 0 });
+        fits
     }
 
-    pub(super) fn reserve(&mut self, len: u64) {
+    fn reserve(&mut self, len: u64) {
         RESERVED.fetch_add(len, Ordering::Relaxed);
         RESERVED.fetch_sub(std::mem::replace(&mut self.reserved, len), Ordering::Relaxed);
     }
@@ -43,14 +47,18 @@ impl Room {
     /// copying alone cannot cause.
     pub(super) fn keep(&mut self, len: u64) -> bool {
         self.reserve(len);
-        self.free() >= len / 8
+        self.free(0) >= len / 8
     }
 
-    fn free(&self) -> u64 {
+    /// `others` is what the snapshots of other jobs may yet take from the node and a shared cgroup.
+    fn free(&self, others: u64) -> u64 {
         let of_node = Meminfo::current().ok().and_then(|it| it.mem_available).unwrap_or(0);
         // The cgroup of a job that has exited is gone, and its snapshot is still valid.
-        let free = |(dir, limit): &(PathBuf, u64)| Some(limit.saturating_sub(unreclaimable(dir)?));
-        self.limits.iter().filter_map(free).fold(of_node, u64::min)
+        let free = |(dir, limit): &(PathBuf, u64)| {
+            let is_shared = dir.extension().is_some_and(|it| it == "slice");
+            Some(limit.saturating_sub(unreclaimable(dir)? + if is_shared { others } else { 0 }))
+        };
+        self.limits.iter().filter_map(free).fold(of_node.saturating_sub(others), u64::min)
     }
 }
 
@@ -82,16 +90,17 @@ mod tests {
 
     #[test]
     fn the_page_cache_is_room_and_another_snapshot_is_not() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::Builder::new().suffix(".slice").tempdir().expect("a directory");
         let write = |name, text| fs::write(dir.path().join(name), text).expect("written");
         write("memory.max", "1000\n");
         write("memory.high", "max\n");
         write("memory.current", "900\n");
         write("memory.stat", "anon 500\nshmem 100\nactive_file 100\ninactive_file 200\n");
         let limits = vec![(dir.path().to_owned(), limit(dir.path()).expect("limited"))];
-        let [mut first, second] = [(); 2].map(|()| Room { limits: limits.clone(), reserved: 0 });
-        assert!(first.fits(300) && !first.fits(301));
-        assert!(first.keep(300) && !second.fits(100));
+        let [mut first, mut second] =
+            [(); 2].map(|()| Room { limits: limits.clone(), reserved: 0 });
+        assert!(!first.claim(301) && first.claim(300));
+        assert!(first.keep(300) && !second.claim(100));
         write("memory.stat", "anon 990\n");
         write("memory.current", "990\n");
         assert!(!first.keep(200));
