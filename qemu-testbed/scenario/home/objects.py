@@ -88,6 +88,8 @@ def refusals() -> None:
     cases = {
         "s.connect('/run/systemd/journal/stdout')": "outside the job",
         "s.bind('s'); s.listen(); c = socket(AF_UNIX); c.connect('s')": "not been accepted",
+        "a, b, c = (socket(AF_UNIX, SOCK_DGRAM) for _ in 'abc'); b.bind('b'); c.bind('c');"
+        "a.connect('b'); b.connect('c')": "is a socket",
         "libc.inotify_add_watch(libc.inotify_init(), b'/proc', 4)": "watches",
         "[os.mknod(f'{n:200}') for n in range(400)]; d = os.scandir(); next(d)": "being read",
     }

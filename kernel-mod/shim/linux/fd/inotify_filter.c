@@ -13,17 +13,22 @@
 static DEFINE_XARRAY(inotify_filtered);
 static const struct fsnotify_ops *inotify_plain_ops;
 static struct fsnotify_ops inotify_filter_ops;
-static const struct inode *inotify_ignored_program; /* only compared */
+static u64 inotify_ignored_program;
 static atomic_t inotify_filter_calls;
 
-/* The task is the caller, or is locked. */
-static const struct inode *inotify_program_of(struct task_struct *task)
+/*
+ * Identifies the program of the caller or of a locked task, or is 0. The inode's address would be
+ * reused after an upgrade, and a reference would keep the file system from becoming read-only.
+ */
+static u64 inotify_program_of(struct task_struct *task)
 {
+	const struct inode *inode;
 	struct file *exe;
 
 	guard(rcu)();
 	exe = task->mm ? rcu_dereference(task->mm->exe_file) : NULL;
-	return exe ? file_inode(exe) : NULL;
+	inode = exe ? READ_ONCE(exe->f_inode) : NULL;
+	return inode ? ((u64)(inode->i_generation ^ inode->i_sb->s_dev) << 32) ^ inode->i_ino : 0;
 }
 
 static int inotify_filter_event(struct fsnotify_mark *mark, u32 mask, struct inode *inode,
@@ -49,7 +54,7 @@ static void inotify_filter_free(struct fsnotify_group *group)
 int kpi_inotify_ignore_reads(struct kpi_file *f, struct task_struct *daemon)
 {
 	struct fsnotify_group *group = holon_inotify_group(f);
-	const struct inode *program;
+	u64 program;
 	int rc;
 
 	if (!group)

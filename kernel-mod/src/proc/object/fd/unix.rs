@@ -95,11 +95,20 @@ fn link(holder: Holder<'_>, file: &FileRef, info: &Info) -> Result<Link> {
             require(is_mutual && file.unix_name()?.is_empty(), Fact::HomeSocket)?;
             Link::Connection
         }
+        // A socket that has connected to a third one would refuse to be connected to again.
+        Some(other) if has_other_peer(holder, other, file)? => {
+            return Err(Refusal::Blocked(Fact::HomeSocket))
+        }
         Some(other) => match other.unix_inode()? {
             Some(inode) => Link::SendsTo(path_of(holder, &inode)?),
             None => Link::SendsTo(Bytes::from(name)),
         },
     })
+}
+
+#[inline(never)]
+fn has_other_peer(holder: Holder<'_>, file: &FileRef, than: &FileRef) -> Result<bool> {
+    info_of(holder, file).map(|it| it.has_peer && it.end.peer != than.identity() as u64)
 }
 
 /// Empty if the socket has no inode, or a deleted one.
