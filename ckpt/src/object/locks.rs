@@ -98,14 +98,20 @@ impl FileLock {
 }
 
 impl Adjustment {
+    /// A large amount at once could take the semaphore above its maximum of 32767.
+    fn make(self, calls: &mut Program) -> Result<(), EncodeError> {
+        const STEP: u16 = 2048;
+        let size = self.amount.unsigned_abs();
+        (0..size).step_by(STEP.into()).try_for_each(|done| self.add(STEP.min(size - done), calls))
+    }
+
     /// No call sets an adjustment. This raises and lowers the semaphore in one atomic call, and has
     /// only one of the two operations undone.
-    fn make(self, calls: &mut Program) -> Result<(), EncodeError> {
+    fn add(self, size: u16, calls: &mut Program) -> Result<(), EncodeError> {
         const SEMOP: u64 = 65;
         const IPC_NOWAIT: u16 = 0o4000;
         const SEM_UNDO: u16 = 0x1000;
         let flags = |is_undone| IPC_NOWAIT | if is_undone { SEM_UNDO } else { 0 };
-        let size = self.amount.unsigned_abs();
         let raise = [self.index, size, flags(self.amount < 0)];
         let lower = [self.index, size.wrapping_neg(), flags(self.amount > 0)];
         let operations = [raise, lower].map(|it| it.map(u16::to_le_bytes));

@@ -4,6 +4,7 @@ use crate::host::users::Account;
 use anyhow::{ensure, Result};
 use holon_api::arg::Arg;
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 use std::fmt;
 
 pub(super) const FILES_MAX: usize = 4096;
@@ -128,7 +129,11 @@ impl State {
         at_most(self.semaphores.iter().map(|it| it.values.len()).sum(), ITEMS_MAX, "semaphores")?;
         at_most(messages().count(), ITEMS_MAX, "queued messages")?;
         at_most(messages().map(|it| it.1.len()).sum(), TEXT_LEN_MAX, "bytes of queued messages")?;
+        let mut seen = HashSet::new();
         for file in &self.files {
+            let has_times =
+                [file.accessed, file.modified].iter().all(|it| (0..1_000_000_000).contains(&it.1));
+            ensure!(has_times && seen.insert(&file.identity), "the entry of {file} is invalid");
             ensure!(file.len <= LEN_MAX, "{file} is larger than {} TiB", LEN_MAX >> 40);
         }
         Ok(())

@@ -4,6 +4,7 @@ use super::format::{Origin, State};
 use super::rebuild::{Place, Rebuild};
 use super::survey::{self, Survey};
 use super::system_v;
+use crate::cluster::store::STATE_DIR;
 use crate::host::rights::as_user;
 use crate::host::users::Account;
 use crate::job::init_handle::InitHandle;
@@ -94,10 +95,11 @@ impl Saved {
         let this: Self = reader.optional_section(SECTION)?.unwrap_or_default();
         this.state.check_limits()?;
         ensure!(this.contents.len() == this.state.files.len(), "the content of a file is missing");
-        let mut in_memory = 0_u64;
+        let (mut in_memory, mut total) = (0_u64, 0_u64);
         for (file, content) in this.state.files.iter().zip(&this.contents) {
             reader.check(content)?;
             ensure!(!file.has_content() || content.len() == file.len, "{file} has a wrong length");
+            total = total.saturating_add(content.stored_len());
             if !matches!(file.identity.origin, Origin::Deleted { .. }) {
                 in_memory = in_memory.saturating_add(content.stored_len());
             }
@@ -107,6 +109,13 @@ impl Saved {
             in_memory <= node.ram_total() + node.swap_total(),
             "its {} MiB of shared memory exceed the memory of this node",
             in_memory >> 20
+        );
+        let disk = nix::sys::statvfs::statvfs(STATE_DIR)?;
+        ensure!(
+            total - in_memory
+                <= node.ram_total().max(disk.blocks_available() * disk.fragment_size()),
+            "this node has no room for its {} MiB of deleted files",
+            (total - in_memory) >> 20
         );
         Ok(this)
     }

@@ -55,8 +55,10 @@ fn an_exported_state_belongs_to_its_caller() {
 }
 
 #[test]
-fn oversized_state_is_refused() {
-    let changes: [fn(&mut State); 4] = [
+fn invalid_or_oversized_state_is_refused() {
+    let changes: [fn(&mut State); 6] = [
+        |it| it.files[0].modified.1 = -1,
+        |it| it.files.extend(state().files),
         |it| it.files[0].len = u64::MAX,
         |it| it.semaphores[0].values = vec![0; ITEMS_MAX + 1],
         |it| it.queues[0].messages = vec![(1, Vec::new()); ITEMS_MAX + 1],
