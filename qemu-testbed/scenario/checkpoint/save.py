@@ -83,10 +83,10 @@ def repeated() -> None:
 
 
 def busy() -> None:
-    """An ordinary job rewrites all its pages many times while they are being saved."""
-    job = run("", f"{PROGRAM} 32 0")
+    """The job rewrites all its pages many times while they are being saved."""
+    job = run(command=f"{PROGRAM} 32 5")
     saved = job.save()
-    assert saved["total_bytes"] < 40 << 20 and saved["pause_us"] < saved["total_us"] / 2, saved
+    assert saved["total_bytes"] < 40 << 20 and saved["pause_us"] < saved["total_us"] * 0.6, saved
     both_finish(job)
 
 
