@@ -19,7 +19,7 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 fn end_of(record: &JobRecord) -> Option<Reply> {
     let (status, note) = match record.state {
         JobState::Ended => (record.status.unwrap_or(EXIT_NODE_LOST), kept_results(record)),
-        JobState::Lost if record.checkpoints.last.is_some() => {
+        JobState::Lost if record.can_be_revived() => {
             let note = format!(
                 "it was lost; `clusterctl restore {}` tries its last checkpoint",
                 record.job

@@ -15,6 +15,8 @@ pub(crate) const COPIES: usize = 2;
 const NODES_MIN: usize = 3;
 /// After how many intervals without a checkpoint a job counts as unprotected.
 const OVERDUE_INTERVALS: u32 = 3;
+/// How long the user of a lost job has to restore it.
+const LOST_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The part of a job's record that concerns stored checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +117,13 @@ impl Stored {
 }
 
 impl JobRecord {
+    /// Whether it is lost, and its checkpoint is still kept for `clusterctl restore`.
+    pub(crate) fn can_be_revived(&self) -> bool {
+        self.state == JobState::Lost
+            && self.checkpoints.last.is_some()
+            && self.ended.as_ref().is_none_or(|time| age(time) <= LOST_TIME)
+    }
+
     /// Whether its current run begins with the restore of a stored checkpoint.
     pub(crate) fn is_restored_run(&self) -> bool {
         self.checkpoints.restored.is_some_and(|it| it.run == self.restarts)
@@ -170,6 +179,25 @@ mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
     use crate::host::time::now_rfc3339;
+
+    #[test]
+    fn the_record_of_a_lost_job_lasts_as_long_as_its_checkpoint() {
+        let mut table = crate::cluster::table::JobTable::default();
+        let over = |job, state, time: &str| JobRecord {
+            state,
+            ended: Some(time.into()),
+            ..record(job, 0)
+        };
+        for (job, time) in [(1, &*now_rfc3339()), (2, "2020-01-01T00:00:00Z")] {
+            let mut lost = over(job, JobState::Lost, time);
+            lost.checkpoints.last = Some(Stored::default());
+            table.merge(lost);
+        }
+        for job in 3..300 {
+            table.merge(over(job, JobState::Ended, &now_rfc3339()));
+        }
+        assert!(table.get(1).is_some() && table.get(2).is_none());
+    }
 
     #[test]
     fn a_job_is_protected_by_two_recent_copies_among_three_nodes() {

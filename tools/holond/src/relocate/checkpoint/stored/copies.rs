@@ -52,11 +52,11 @@ request!(WriteReplica => ());
 pub(super) fn register(cluster: &Arc<Cluster>) {
     let handlers = &cluster.handlers;
     handlers.add(&cluster.node, |node, HasCheckpoint { job, stored, verify }, _| {
-        let is_intact = || disk::verify(node, job, &stored, &drop).is_some();
-        Ok(disk::has(node, job, &stored) && (!verify || is_intact()))
+        let open = || disk::verify(node, job, &stored, &drop).map_err(refusal);
+        Ok(disk::has(node, job, &stored) && (!verify || open()?.is_some()))
     });
     handlers.add(cluster, |cluster, SendCheckpoint { job, stored, to }, _| {
-        if disk::verify(&cluster.node, job, &stored, &drop).is_none() {
+        if disk::verify(&cluster.node, job, &stored, &drop).map_err(refusal)?.is_none() {
             return Ok(false);
         }
         send(cluster, job, &stored, (to, 0), &drop).map(|()| true).map_err(refusal)

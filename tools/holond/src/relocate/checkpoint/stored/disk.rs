@@ -2,7 +2,6 @@
 
 use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::host::time::age;
 use crate::node::Node;
 use crate::relocate::checkpoint::file::{Commit, Reader, Sink};
 use crate::relocate::checkpoint::Progress;
@@ -20,8 +19,6 @@ const RESERVE_DIVISOR: u64 = 20;
 const RESERVE_MAX: u64 = 1 << 30;
 /// A file that no record names is taken to be in transit for this long after its last write.
 const TRANSIT_TIME: Duration = Duration::from_secs(600);
-/// How long the user of a lost job has to restore it.
-const LOST_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn path(node: &Node, job: u32, FileId { run, first, nonce }: FileId) -> PathBuf {
     node.state_dir.join(DIRECTORY).join(format!("{job}.{run}.{first}.{nonce}"))
@@ -44,8 +41,7 @@ pub(super) fn list(node: &Node) -> Vec<(u32, FileId, Duration)> {
 pub(super) fn is_garbage(job: Option<&JobRecord>, own: u32, file: FileId, idle: Duration) -> bool {
     let is_abandoned = idle > TRANSIT_TIME;
     let Some(job) = job else { return is_abandoned };
-    let has_expired = job.ended.as_ref().is_some_and(|time| age(time) > LOST_TIME);
-    if job.state == JobState::Ended || job.state == JobState::Lost && has_expired {
+    if matches!(job.state, JobState::Ended | JobState::Lost) && !job.can_be_revived() {
         return true;
     }
     let Some(last) = &job.checkpoints.last else { return is_abandoned };
@@ -120,18 +116,25 @@ pub(super) fn has(node: &Node, job: u32, stored: &Stored) -> bool {
     fs::metadata(path(node, job, stored.file)).is_ok_and(|it| it.len() >= stored.len)
 }
 
-/// Opens this node's copy of a checkpoint, if it has an intact one.
+/// Opens this node's copy of a checkpoint, if it has an intact one. After an error, it may have.
 pub(super) fn verify(
     node: &Node,
     job: u32,
     stored: &Stored,
     progress: Progress<'_>,
-) -> Option<Reader> {
+) -> Result<Option<Reader>> {
     let (number, path) = (stored.number, path(node, job, stored.file));
     let commit = Commit { len: stored.len, digest: stored.digest.clone() };
     let report = |done: u64, all: u64| {
         progress(format!("verifying checkpoint {number}: {} of {} MiB", done >> 20, all >> 20));
     };
-    let reader = Reader::open(File::open(&path).ok()?, Some(&commit), &report);
-    reader.inspect_err(|error| log::warn!("cannot use {}: {error:#}", path.display())).ok()
+    let open = || Reader::open(File::open(&path)?, Some(&commit), &report);
+    open().map(Some).or_else(|error| {
+        match error.downcast_ref().and_then(std::io::Error::raw_os_error) {
+            Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => return Err(error),
+            Some(libc::ENOENT) => {}
+            _ => log::warn!("cannot use {}: {error:#}", path.display()),
+        }
+        Ok(None)
+    })
 }

@@ -209,7 +209,10 @@ fn a_damaged_drained_or_lost_copy_is_replaced() {
     nodes.damage(1, &stored);
     nodes.power_off(2);
     assert_eq!(nodes.repair(), [0, 1]);
-    assert!(nodes.all.iter().all(|it| disk::verify(&it.node, JOB, &stored, &drop).is_some()));
+    assert!(nodes
+        .all
+        .iter()
+        .all(|it| disk::verify(&it.node, JOB, &stored, &drop).expect("read").is_some()));
 }
 
 #[test]

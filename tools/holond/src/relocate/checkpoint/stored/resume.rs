@@ -43,7 +43,8 @@ pub(super) fn obtain(
     progress: Progress<'_>,
 ) -> Result<Reader, Missing> {
     let (node, mut missing) = (&cluster.node, Missing::ForGood);
-    if let Some(reader) = disk::verify(node, job, stored, progress) {
+    let open = || disk::verify(node, job, stored, progress).map_err(Missing::ForNow);
+    if let Some(reader) = open()? {
         return Ok(reader);
     }
     // Other nodes may have a copy too, from a repair that this record has missed.
@@ -55,7 +56,7 @@ pub(super) fn obtain(
         match copies::relay(cluster, job, stored, from, node.own()) {
             Ok(true) => {
                 let damaged = || Missing::ForNow(anyhow::anyhow!("it has arrived damaged"));
-                return disk::verify(node, job, stored, progress).ok_or_else(damaged);
+                return open()?.ok_or_else(damaged);
             }
             Ok(false) => {}
             Err(error) => missing = Missing::ForNow(error),
@@ -77,6 +78,7 @@ pub(super) fn next_run(before: &JobRecord, mut last: Stored, own: u32) -> JobRec
         status: None,
         ended: None,
         moving_to: None,
+        takes_files: false,
         taken_over: Some(now_rfc3339()),
         oom_kills: Vec::new(),
         ..before.clone()
