@@ -92,7 +92,7 @@ impl Directory {
 }
 
 fn entries(path: &Path) -> Option<Vec<(Arg, Entry)>> {
-    let mut all = Vec::new();
+    let mut all: Vec<(Arg, Entry)> = Vec::new();
     for found in fs::read_dir(path).ok()?.take(NAMES_MAX + 1) {
         let found = found.ok()?;
         let kind = found.file_type().ok()?;
@@ -105,7 +105,22 @@ fn entries(path: &Path) -> Option<Vec<(Arg, Entry)>> {
         };
         all.push((found.file_name().as_os_str().into(), entry));
     }
+    all.sort_by(|a, b| a.0.as_bytes().cmp(b.0.as_bytes()));
     (all.len() <= NAMES_MAX).then_some(all)
+}
+
+/// Turns links into stubs where root's programs look for their files. A user who edits a checkpoint
+/// could otherwise lead them to files of the job.
+pub(super) fn confine(all: &mut [Directory]) {
+    const OF_ROOT: [&str; 5] = ["/root", "/run", "/var/cache", "/var/db", "/var/lib"];
+    for Directory { path, entries, .. } in all {
+        for (name, entry) in entries.iter_mut().flatten() {
+            let path = path_of(path).join(path_of(name));
+            if matches!(entry, Entry::Link(_)) && OF_ROOT.iter().any(|top| path.starts_with(top)) {
+                *entry = Entry::Other;
+            }
+        }
+    }
 }
 
 /// Validates a listing, which may come from a user.

@@ -61,6 +61,13 @@ fn a_listing_stays_out_of_other_directories() {
 }
 
 #[test]
+fn a_checkpoint_cannot_redirect_the_directories_of_root() {
+    let mut all = [listed("/", &["root", "data"].map(|name| (name, Entry::Link("tmp".into()))))];
+    listing::confine(&mut all);
+    assert!(matches!(all[0].entries.as_deref(), Some([(_, Entry::Other), (_, Entry::Link(_))])));
+}
+
+#[test]
 fn only_missing_entries_become_stubs() -> Result<()> {
     let root = tempfile::tempdir()?;
     let top = below(root.path(), WRITABLE_ROOT);

@@ -95,8 +95,9 @@ impl Continuity {
     pub(in crate::relocate) fn read(reader: &Reader) -> Result<Self> {
         let files: Vec<_> = reader.section(IDENTITIES_SECTION)?;
         identities::check(&files).context("its list of open files is damaged")?;
-        let surroundings: Vec<_> = reader.section(STUBS_SECTION)?;
+        let mut surroundings: Vec<_> = reader.section(STUBS_SECTION)?;
         listing::check(&surroundings).context("its list of stubs is damaged")?;
+        listing::confine(&mut surroundings);
         Ok(Self { files, surroundings })
     }
 
