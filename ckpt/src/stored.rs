@@ -46,7 +46,10 @@ impl Images {
             && manifests.first().is_some_and(|root| root.subject.parent_pid == tree::INIT)
             && manifests.iter().zip(&frozen).all(|(one, other)| are_of_one_freeze(one, other))
             && frozen.iter().map(|it| it.threads.0.len()).sum::<usize>() <= THREADS_MAX;
-        fits.then_some(Self { manifests, frozen }).ok_or(DecodeError::Bound(Field::Tree))
+        if !fits {
+            return Err(DecodeError::Bound(Field::Tree));
+        }
+        Ok(Self { manifests, frozen })
     }
 
     /// Returns the manifests and the freeze images.

@@ -52,7 +52,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (11, 0xd388_c676_5721_a0a7),
+            (11, 0x9dbb_f150_b861_8a4f),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -112,7 +112,7 @@ def kilobytes(path: str, *names: str) -> int:
 
 
 def peak_kilobytes(line: str) -> tuple[int, str]:
-    """Runs a command. Returns holond's peak plus the growth of the kernel's heap, and the output."""
+    """Runs a command. Returns holond's peak plus the growth of the kernel heap, and the output."""
     daemon = f"/proc/{run('systemctl show --value -p MainPID holond')}"
     Path(f"{daemon}/clear_refs").write_text("5")
     heap = ("/proc/meminfo", "SUnreclaim", "VmallocUsed")

@@ -26,7 +26,7 @@ unsafe impl Send for Aliases {}
 unsafe impl Sync for Aliases {}
 
 impl Aliases {
-    /// For the namespace of `init`. `table` is a sorted array of the `Alias` of the module's interface.
+    /// For the namespace of `init`. `table` is a sorted array of the uapi's `Alias`.
     pub fn new(init: &Task, table: Vec<u8>) -> Result<Self> {
         // SAFETY: a live task, and a buffer of that length, which the shim copies.
         let raw = unsafe { raw::kpi_aliases_new(init.as_raw(), table.as_ptr(), table.len()) };

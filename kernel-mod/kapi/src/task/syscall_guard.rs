@@ -324,7 +324,7 @@ unsafe extern "C" fn kapi_syscall_deferred(data: *mut c_void, runs: bool) -> i64
 }
 
 /// # Safety
-/// `call` is valid, `path` has `len` bytes, and the calling task is returning from that system call.
+/// `call` is valid, `path` has `len` bytes, and the caller is returning from that system call.
 #[no_mangle]
 unsafe extern "C" fn kapi_syscall_trapped(
     call: *const Syscall,

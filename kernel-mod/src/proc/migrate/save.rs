@@ -96,7 +96,7 @@ pub(crate) struct Dumped {
 }
 
 impl Freeze {
-    /// Checks the running job for the user `by`, and registers the freeze that [`Self::dump`] begins.
+    /// Checks the running job for the user `by`, and registers the freeze for [`Self::dump`].
     #[inline(never)]
     pub(crate) fn new(
         proc: &'static Runtime,

@@ -24,6 +24,7 @@ const KINDS: &[&[&str]] = &[
     &["limits-"],
     &["job-"],
     &["home-"],
+    &["carry-", "checkpoint-"],
     &["balance-"],
     &["drain", "reboot"],
     &["build", "place-", "node-killed", "pipe-node-killed", "busy-node-is-heard"],

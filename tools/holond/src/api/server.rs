@@ -116,11 +116,7 @@ fn answer(
             root_only(caller, "cannot prepare this node for shutdown")?;
             return shutdown::serve(&api.jobs, connection, Duration::from_millis(timeout_ms));
         }
-        Request::JobKill { job, signal } => {
-            let what = format!("cannot signal job {job}");
-            own_job(api, caller, job, &what)?;
-            jobs::kill(api, job, signal, &what)?
-        }
+        Request::JobKill { job, signal } => kill(api, caller, job, signal)?,
         Request::JobExec { job, spec } => {
             let record = own_job(api, caller, job, &format!("cannot run a command in job {job}"))?;
             return run::serve_exec(&api.jobs, connection, (caller, &record), *spec, fds);
@@ -138,6 +134,12 @@ fn answer(
         Request::Version => version(api),
     };
     send(connection, &hidepid::filtered(&api.cluster, caller, connection.socket(), reply))
+}
+
+fn kill(api: &Arc<Api>, caller: Caller, job: u32, signal: i32) -> Result<Reply, ApiError> {
+    let what = format!("cannot signal job {job}");
+    own_job(api, caller, job, &what)?;
+    jobs::kill(api, job, signal, &what)
 }
 
 fn pin(api: &Api, caller: Caller, process: ProcessId, pinned: bool) -> Result<Reply, ApiError> {

@@ -1,6 +1,7 @@
 //! The life cycle of jobs on this node: their inits, processes, streams and logs. The records that
 //! every node replicates are in [`crate::cluster`].
 
+mod activity;
 pub(crate) mod address;
 mod address_recovery;
 mod admission;
@@ -42,12 +43,9 @@ use inits::Inits;
 use parking_lot::{Mutex, MutexGuard};
 use session::Sessions;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::AtomicU32;
 use std::sync::Arc;
 use streams::Restartables;
-
-/// How long loads are polled on every tick after a job has started or a program was placed.
-const ACTIVE_TICKS: u32 = 10;
 
 /// What this node has of jobs, apart from their replicated records.
 pub(crate) struct Jobs {
@@ -115,16 +113,5 @@ impl Jobs {
     /// while a log is trimmed or read.
     fn trimmed(&self) -> MutexGuard<'_, HashMap<u32, u64>> {
         self.trimmed.lock()
-    }
-
-    /// Records that programs may be placed from this node soon.
-    pub(crate) fn note_activity(&self) {
-        self.active_ticks.store(ACTIVE_TICKS, Ordering::Relaxed);
-    }
-
-    /// Counts one tick, and returns whether it follows recent activity.
-    pub(crate) fn take_active_tick(&self) -> bool {
-        let count_down = |ticks: u32| ticks.checked_sub(1);
-        self.active_ticks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok()
     }
 }

@@ -1,0 +1,20 @@
+//! Remembers that jobs were active recently, so that the loads of other nodes are kept fresh.
+
+use super::Jobs;
+use std::sync::atomic::Ordering;
+
+/// How long loads are polled on every tick after a job has started or a program was placed.
+const ACTIVE_TICKS: u32 = 10;
+
+impl Jobs {
+    /// Records that programs may be placed from this node soon.
+    pub(crate) fn note_activity(&self) {
+        self.active_ticks.store(ACTIVE_TICKS, Ordering::Relaxed);
+    }
+
+    /// Counts one tick, and returns whether it follows recent activity.
+    pub(crate) fn take_active_tick(&self) -> bool {
+        let count_down = |ticks: u32| ticks.checked_sub(1);
+        self.active_ticks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok()
+    }
+}
