@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from stage import AS_USER, eventually, sh
+from stage import AS_USER, PATIENCE_S, eventually, sh
 
 HERE = Path(__file__).parent
 TOP = Path("/home/user/exported")
@@ -42,7 +42,10 @@ class Job:
         return sh(f"clusterctl job logs {self.number}")
 
     def says(self, text: str) -> "Job":
-        eventually(f"{text!r} from job {self.number}", lambda: text in self.log(), 60)
+        follow = ["timeout", str(PATIENCE_S), "clusterctl", "job", "logs", "-f", self.number]
+        with subprocess.Popen(follow, stdout=subprocess.PIPE, text=True) as reader:
+            assert any(text in line for line in reader.stdout), f"no {text!r} in: {self.log()}"
+            reader.terminate()
         return self
 
     def save(self, name: str) -> Path:
@@ -95,15 +98,15 @@ def resume() -> None:
 
 
 def other_node() -> None:
-    """The directory and the program exist only on node2."""
+    """The directory and the program exist only on node2, which gets the results."""
     directory, program = TOP / "far", "/opt/exported-sleep"
     on_node2 = "clusterctl run --on node2 --cwd / --"
     user(f"{on_node2} sh -c 'rm -rf {directory}; mkdir -p {directory}'")
-    ledger = start("fetched", f"--on node2 --cwd {directory}", f"{LEDGER} 7")
+    ledger = start("elsewhere", f"--on node2 --cwd {directory}", f"{LEDGER} 7")
     ledger = restore(ledger.says("step 6").save("far.ckpt"))
     log = ledger.finish()
-    if not directory.exists():
-        user(f"clusterctl job fetch {ledger.number} {directory}")
+    assert not directory.exists()
+    user(f"{on_node2} tar -C {TOP} -c far | tar -C {TOP} -x")
     compare_ledger(log, directory)
     user(f"rm -r {directory}; {on_node2} rm -r {directory}")
 

@@ -40,6 +40,7 @@ pub(super) fn drop_privileges(current: &CurrentTask, manifest: &Manifest) -> Res
 #[inline(never)]
 pub(super) fn check_mapped(
     current: &CurrentTask,
+    user: u32,
     exe: &FileRef,
     all: &[Option<FileRef>],
 ) -> Result {
@@ -50,7 +51,7 @@ pub(super) fn check_mapped(
     }
     match exe.info().nlink {
         // The daemon has created it from the user's own data.
-        0 => Ok(()),
+        0 if exe.describe().uid == user => Ok(()),
         _ => exe.check_reachable(&current.thread()?, MAY_EXEC, Revalidate::Always),
     }
 }

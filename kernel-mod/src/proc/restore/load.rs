@@ -67,7 +67,7 @@ pub(crate) fn image(
     };
     let files = open_mapped(incoming, memory)?;
     if incoming.is_confined() {
-        confined::check_mapped(current, &exe, &files)?;
+        confined::check_mapped(current, member.manifest.creds.user.fs, &exe, &files)?;
     }
     let info = mm_info(memory)?;
     let format = bprm.current_format();

@@ -22,6 +22,8 @@ use anyhow::{anyhow, ensure, Result};
 use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
 use room::Room;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// How often a checkpoint is attempted if the job changes under it.
@@ -179,9 +181,12 @@ impl Attempt<'_> {
             return Err(changed());
         }
         if self.options.audience == Audience::User && record.account.uid != 0 {
-            check_dumpable(&frozen.manifests).map_err(|error| {
-                failed(error).fix("leave out --to, so that the cluster keeps the checkpoint")
-            })?;
+            let links = self.job.links()?;
+            check_dumpable(&frozen.manifests).and_then(|()| check_programs(&links)).map_err(
+                |error| {
+                    failed(error).fix("leave out --to, so that the cluster keeps the checkpoint")
+                },
+            )?;
         }
         Ok(())
     }
@@ -284,6 +289,16 @@ fn stop(it: &Relocator, job: u32, saving: Saving) {
 
 fn failed(error: anyhow::Error) -> Blocked {
     Blocked::new(Cause::Job, error)
+}
+
+/// The restore of an exported file would refuse these, when the job may have been stopped.
+fn check_programs(links: &[PathBuf]) -> Result<()> {
+    for link in links.iter().filter(|it| it.ends_with("exe")) {
+        let Ok(mode) = link.metadata().map(|it| it.mode()) else { continue };
+        let is_plain = mode & (libc::S_ISUID | libc::S_ISGID) == 0 && mode & 0o111 != 0;
+        ensure!(is_plain, "its program {:?} is set-ID or not executable", link.read_link()?);
+    }
+    Ok(())
 }
 
 fn changed() -> Blocked {
