@@ -278,6 +278,7 @@ static void inet_restore_rest(struct socket *sock, const struct kpi_inet *it)
 	release_sock(sk);
 }
 
+/* The next call returns the pending error, so an internal one such as EIOCBQUEUED is a BUG(). */
 static bool inet_is_valid(const struct kpi_inet_parts *parts)
 {
 	const struct kpi_inet *it = &parts->state;
@@ -286,7 +287,7 @@ static bool inet_is_valid(const struct kpi_inet_parts *parts)
 	       (it->protocol == IPPROTO_TCP || it->protocol == IPPROTO_UDP) &&
 	       it->state < TCP_MAX_STATES && ((1 << it->state) & INET_STATES_KNOWN) &&
 	       it->socket_state >= SS_UNCONNECTED && it->socket_state <= SS_DISCONNECTING &&
-	       it->error <= MAX_ERRNO && it->in_flight <= parts->unsent.len &&
+	       it->error < ERESTARTSYS && it->in_flight <= parts->unsent.len &&
 	       it->mss_clamp <= U16_MAX && it->send_scale <= TCP_MAX_WSCALE &&
 	       it->receive_scale <= TCP_MAX_WSCALE;
 }
