@@ -112,8 +112,11 @@ static int trap_watch_call(const struct dentry_trap *trap, const struct qstr *en
 	if (!kpi_syscall_current(&made) || made.number == __NR_io_uring_enter)
 		return entry && trap->kind == KPI_TRAP_UNLISTED ? -EREMOTE : 0;
 	call = kmalloc(sizeof(*call), GFP_ATOMIC | __GFP_NOWARN);
-	if (!call)
-		return -ENOMEM;
+	if (!call) {
+		/* The attempt has woken kswapd. The flag makes the kernel act on this code. */
+		set_thread_flag(TIF_NOTIFY_SIGNAL);
+		return -ERESTARTNOINTR;
+	}
 	init_task_work(&call->work, trap_after_call);
 	call->kind = trap->kind;
 	call->made = made;
