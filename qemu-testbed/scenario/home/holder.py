@@ -210,7 +210,7 @@ def semaphores():
     while True:
         if (child := os.fork()) == 0:
             os.closerange(3, 1000)
-            os._exit(change(0, -3, SEM_UNDO) | change(1, 2, SEM_UNDO) | change(2, 1)
+            os._exit(change(0, -3, SEM_UNDO) | change(1, 20000, SEM_UNDO) | change(2, 1)
                      | change(3, -1))
         change(2, -1)
         yield [libc.semctl(number, it, GETVAL) for it in range(4)], table("sem", *range(8))
