@@ -171,3 +171,16 @@ fn a_listener_keeps_its_port_and_a_connection_is_reset() {
         assert_eq!([port, tcp_state, is_confined, error].map(|at| socket.state[at]), after);
     }
 }
+
+#[test]
+fn a_socket_cannot_have_an_error_that_is_internal_to_the_kernel() {
+    let invalid = Err(Refusal::Invalid("socket errors"));
+    for (error, expected) in [(511, Ok(())), (512, invalid), (u32::MAX, invalid)] {
+        let (mut images, mut state) = (acceptable(&mut Rng::new(1)), vec![0; STATE_LEN]);
+        state[60..64].copy_from_slice(&u32::to_le_bytes(error));
+        let [options, unread, unsent] = <[Bytes; 3]>::default();
+        let socket = Inet { flags: 2, state: state.into(), options, unread, unsent };
+        images.frozen[0].files = only(FileKind::Inet(socket));
+        assert_eq!(rights().confine(&mut images), expected, "error {error}");
+    }
+}

@@ -25,6 +25,7 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         }
         FileKind::Inet(socket) => {
             socket.confine(owner, rights.socket_buffer_max, rights.backlog_max);
+            require(socket.has_valid_error(), Refusal::Invalid("socket errors"))?;
         }
         // These are opened with the user's credentials.
         FileKind::Path(_) | FileKind::Device(_) | FileKind::Fifo(_) | FileKind::KernelFile(_) => {}

@@ -79,6 +79,12 @@ impl Inet {
         self.set(ERROR, ECONNRESET);
     }
 
+    /// Whether its pending error is one that programs may see. Higher ones restart system calls.
+    pub(crate) fn has_valid_error(&self) -> bool {
+        const ERESTARTSYS: u32 = 512;
+        self.get(ERROR) < ERESTARTSYS
+    }
+
     /// Has the module create it for this user and group, and without capabilities.
     pub(crate) fn confine(&mut self, owner: (u32, u32), buffer_max: u32, backlog_max: u32) {
         self.reset();
