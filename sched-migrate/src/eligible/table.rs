@@ -413,7 +413,7 @@ reasons! {
             a copy would cut off."
             "Move the job when the other process has closed the file.";
         HomeUndo: Move "has adjustments of System V semaphores (SEM_UNDO) that do not belong to \
-            exactly its own threads, or cannot be read on this kernel."
+            exactly its own threads, are in too large sets, or cannot be read on this kernel."
             "Move the job when the semaphores have been removed.";
         HomeDirectory: Move "is a directory that is being read." "Try again.";
         HomeSplit: Move "is not the ancestor of all other processes of its job, and one of these \

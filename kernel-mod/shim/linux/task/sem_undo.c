@@ -37,8 +37,8 @@ struct sem_set_view {
 	int count;
 };
 
-/* Bounds the walk of a list that has been freed. */
-#define UNDO_STEPS_MAX 32768
+/* The most links and semaphores to visit under the task's lock. A freed list may have no end. */
+#define UNDO_STEPS_MAX (1 << 18)
 
 /* The index takes the low 15 bits of an ID, or 24 with the boot option ipcmni_extend. */
 static struct sem_set_view *undo_find_set(struct ipc_namespace *ns, int id)
@@ -51,8 +51,8 @@ static struct sem_set_view *undo_find_set(struct ipc_namespace *ns, int id)
 	return set && set->perm.id == id ? set : NULL;
 }
 
-/* The number of semaphores in an entry's set, or 0 if the views do not fit. */
-static int undo_set_size(struct ipc_namespace *ns, const struct undo_view *entry)
+/* The number of semaphores in an entry's set, or 0 if the views do not fit or no step is left. */
+static int undo_set_size(struct ipc_namespace *ns, const struct undo_view *entry, int *steps_left)
 {
 	struct sem_set_view *set = undo_find_set(ns, entry->id);
 	struct list_head *at = entry->of_set.next;
@@ -60,27 +60,28 @@ static int undo_set_size(struct ipc_namespace *ns, const struct undo_view *entry
 
 	if (!set || get_kernel_nofault(count, &set->count) || count < 0 || count > ns->used_sems)
 		return 0;
-	for (int steps = 0; at != &set->undos; steps++)
-		if (steps == UNDO_STEPS_MAX || get_kernel_nofault(at, &at->next))
+	while (at != &set->undos)
+		if (--*steps_left < 0 || get_kernel_nofault(at, &at->next))
 			return 0;
-	return count;
+	*steps_left -= count;
+	return *steps_left < 0 ? 0 : count;
 }
 
 static s64 undo_read(struct ipc_namespace *ns, struct undo_list_view *list,
 		     struct kpi_adjustment *out, size_t room)
 {
+	int count, steps_left = UNDO_STEPS_MAX;
 	struct undo_view entry, *original;
 	struct list_head *at;
 	size_t found = 0;
 	short amount;
-	int count;
 
 	if (get_kernel_nofault(at, &list->entries.next))
 		return -EOPNOTSUPP;
-	for (int steps = 0; at != &list->entries; steps++, at = entry.of_process.next) {
+	for (; at != &list->entries; at = entry.of_process.next) {
 		original = container_of(at, struct undo_view, of_process);
-		if (steps == UNDO_STEPS_MAX || get_kernel_nofault(entry, original) ||
-		    entry.list != list || !(count = undo_set_size(ns, &entry)))
+		if (get_kernel_nofault(entry, original) || entry.list != list ||
+		    !(count = undo_set_size(ns, &entry, &steps_left)))
 			return -EOPNOTSUPP;
 		for (int index = 0; index < count; index++) {
 			if (get_kernel_nofault(amount, &original->amounts[index]))
