@@ -3,6 +3,7 @@
  * Hides the daemon's copying of a job's files from the job's inotify instances. User space cannot
  * open a file without events, so the instances get operations that drop them.
  */
+#include <linux/cred.h>
 #include <linux/delay.h>
 #include <linux/fsnotify_backend.h>
 #include <linux/xarray.h>
@@ -36,7 +37,9 @@ static int inotify_filter_event(struct fsnotify_mark *mark, u32 mask, struct ino
 {
 	int rc;
 
+	/* Anybody can run the program. The daemon takes only the file system IDs of a user. */
 	if ((mask & (FS_OPEN | FS_ACCESS | FS_CLOSE_NOWRITE)) && !(mask & FS_MODIFY) &&
+	    uid_eq(current_euid(), GLOBAL_ROOT_UID) &&
 	    inotify_program_of(current) == READ_ONCE(inotify_ignored_program))
 		return 0;
 	atomic_inc(&inotify_filter_calls);
