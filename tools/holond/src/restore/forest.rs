@@ -9,6 +9,7 @@ mod plan;
 use self::plan::Node;
 use super::descendants::fork;
 use super::terminal;
+use crate::host::sys;
 use ckpt::id::Pid;
 use ckpt::tree::{ProcessIds, INIT};
 use ckpt::Manifest;
@@ -35,6 +36,9 @@ pub(super) fn fork_all(members: &[Manifest]) -> nix::Result<usize> {
     }
     all_joined.wait()?;
     let Some(index) = member else { std::process::exit(0) };
+    // The module may make this process the peer of a Unix socket. `SO_PEERPIDFD` works after its
+    // exit only if pidfs knows its PID, and a module cannot register one.
+    drop(sys::pidfd_open(own.pid.0.cast_signed())?);
     // This marks the descendants as having a subreaper, in case the module restores that flag. It
     // comes last, because the orphans would have been adopted.
     if ids.iter().any(|it| it.parent == own.pid) {
