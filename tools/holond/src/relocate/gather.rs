@@ -46,6 +46,8 @@ fn until_vacant(
         let obstacle = match is_fetching(job) {
             true => "its processes are still fetching their memory from other nodes".into(),
             false => match occupied()? {
+                // A process may just have returned by itself. A checkpoint would lack its pages.
+                None if is_fetching(job) => continue,
                 None => return Ok(()),
                 Some(node) => format!("it still has processes on {node}"),
             },
