@@ -12,6 +12,7 @@ import signal
 import socket
 import struct
 import sys
+import time
 from socket import AF_UNIX, SO_PASSCRED, SO_PEERCRED, SOCK_DGRAM, SOCK_SEQPACKET, SOL_SOCKET
 
 LIBC = ctypes.CDLL(None)
@@ -66,7 +67,7 @@ def trees():
               start(detach, lambda: os.setpgid(0, leader))]
     os.kill(others[3], signal.SIGSTOP)
     while not standing(others[3])[0]:
-        os.sched_yield()
+        time.sleep(0.05)
     before = {pid: standing(pid) for pid in [os.getpid(), *others]}
     yield
     yield [standing(pid) == ids or (ids, standing(pid)) for pid, ids in before.items()]

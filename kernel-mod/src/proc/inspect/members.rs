@@ -164,6 +164,7 @@ fn note_address(tree: &mut ProcessTree, root: GlobalPid, task: &Task, cause: Cau
     }
 }
 
+/// The groups and sessions of a whole job are left to [`check_sessions`].
 #[inline(never)]
 fn add(
     tree: &mut ProcessTree,
@@ -182,7 +183,6 @@ fn add(
         return Ok(());
     }
     let place = process_ids(root, first);
-    // See `check_sessions`.
     let is_whole_job = tree.is_relocation && !tree.has_older_target;
     let is_group_leaderless = !is_whole_job && is_group_leaderless(tree, &place, all);
     if process != root {

@@ -25,7 +25,8 @@ mod signalfd;
 pub(crate) mod socket;
 pub(crate) mod terminal;
 pub(crate) mod timerfd;
-pub(crate) mod unix;
+mod unix;
+pub(crate) mod unix_restore;
 
 use ckpt::object::fd::FileKind;
 use kapi::{

@@ -22,7 +22,7 @@ use crate::{
         creds, directory,
         fd::{
             copied, fifo, inotify, io_uring, kernel_file, path, pipe, remote, socket, timerfd,
-            unix, O_PATH,
+            unix_restore, O_PATH,
         },
         locks,
     },
@@ -100,14 +100,14 @@ fn connect_to_others(
     member: &Member,
     files: &Files,
 ) -> Result {
-    if unix::restore::senders(files).count() + files.inotify_instances().count() == 0 {
+    if unix_restore::senders(files).count() + files.inotify_instances().count() == 0 {
         return Ok(());
     }
     for other in &incoming.members {
         incoming.wait(&other.wake, || other.progress.lock().has_files)?;
     }
     let creds = creds::prepare(current, &member.manifest.creds)?;
-    current.with_creds(creds, || unix::restore::connect_senders(current, files))
+    current.with_creds(creds, || unix_restore::connect_senders(current, files))
 }
 
 /// See [`inotify::verify`].
@@ -196,7 +196,7 @@ impl Rebuilt<'_> {
     fn unix_socket(&self, saved: &Socket) -> Result<FileRef> {
         let members = &self.incoming.members;
         let task_of = |pid| members.iter().find(|it| it.process().pid == pid)?.task().ok();
-        let (first, second) = unix::restore::create(self.current, saved, &task_of)?;
+        let (first, second) = unix_restore::create(self.current, saved, &task_of)?;
         if let Some(second) = second {
             self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
         }

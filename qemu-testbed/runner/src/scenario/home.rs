@@ -30,7 +30,8 @@ pub(crate) const ALL: &[Scenario] = &[
     }),
     long("home-terminal", |cluster| play(cluster, "job_control streams output refused pager")),
     long("home-address", |cluster| play(cluster, "address")),
-    long("home-objects", objects),
+    long("home-objects", |cluster| objects(cluster, "move,carry,checkpoint")),
+    long("home-objects-ordinary", |cluster| objects(cluster, "ordinary,drain,refusals")),
     long("home-upgrade", upgrade::each_node),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
@@ -47,9 +48,8 @@ fn play(cluster: &mut Cluster, cases: &str) -> Result<()> {
     })
 }
 
-fn objects(cluster: &mut Cluster) -> Result<()> {
-    let line =
-        script_on(cluster, 1, "home/objects.py move,carry,checkpoint,ordinary,drain,refusals")?;
+fn objects(cluster: &mut Cluster, ways: &str) -> Result<()> {
+    let line = script_on(cluster, 1, &format!("home/objects.py {ways}"))?;
     cluster.sh(1, &line).map(|said| println!("{said}"))
 }
 

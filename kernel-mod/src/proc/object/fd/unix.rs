@@ -1,8 +1,6 @@
 //! Unix sockets of a job whose home moves, other than the plain pairs of [`super::socket`]. A
 //! socket is created anew if its peer is in the job, has been closed, or is the journal.
 
-pub(crate) mod restore;
-
 use alloc::vec::Vec;
 
 use ckpt::{

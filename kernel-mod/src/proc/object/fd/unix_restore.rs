@@ -12,7 +12,7 @@ use kapi::{
 };
 use netproto::Pid;
 
-use crate::proc::object::fd::{socket, O_PATH};
+use super::{socket, O_PATH};
 
 const S_IFDIR: u32 = 0o40_000;
 const S_IFSOCK: u32 = 0o140_000;
