@@ -7,6 +7,7 @@ use super::results::{copy_tree, has_ended, update};
 use crate::cluster::record::JobRecord;
 use crate::host::rights;
 use crate::host::users::Account;
+use crate::relocate::check::link_to;
 use crate::relocate::copy::listing::Item;
 use crate::relocate::copy::scan::Scan;
 use crate::relocate::copy::walk::Tree;
@@ -15,11 +16,15 @@ use crate::relocate::Relocator;
 use crate::rpc::request;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
+use nix::errno::Errno;
+use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};
+use nix::sys::stat::{mkdirat, Mode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -96,12 +101,30 @@ fn send(it: &Relocator, request: FetchDirectory, node: u32, progress: &dyn Fn(u6
 /// Opens the directory that a user has chosen, which must be empty or missing.
 pub(super) fn empty_directory(path: &Path, user: &Account) -> Result<Tree> {
     rights::as_user(user, || {
-        fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
-        let top = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path)?;
-        let is_empty = fs::read_dir(path)?.next().is_none();
+        let top = create_all(path).with_context(|| format!("cannot create {}", path.display()))?;
+        let is_empty = fs::read_dir(link_to(&top))?.next().is_none();
         ensure!(is_empty, "{} is not empty; choose a new directory", path.display());
         Ok(Tree::new(top, path, Some(user)))
     })
+}
+
+/// Creates and opens a directory. A thread may follow the links in `/proc/self` whatever its rights
+/// are, and the daemon's lead to the files of other jobs, so such links are refused.
+fn create_all(path: &Path) -> Result<File> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let mut directory = File::open("/")?;
+    for name in path {
+        if matches!(openat2(&directory, name, how), Err(Errno::ENOENT)) {
+            match mkdirat(&directory, name, Mode::from_bits_truncate(0o777)) {
+                Err(Errno::EEXIST) => {}
+                created => created.map_err(io::Error::from)?,
+            }
+        }
+        directory = openat2(&directory, name, how).map_err(io::Error::from)?.into();
+    }
+    Ok(File::open(link_to(&directory))?)
 }
 
 /// Changes the top of a listing so that the user's directory keeps its owner, and does not become

@@ -3,7 +3,7 @@
 use super::baseline::{Baseline, Sharing};
 use super::destination::Purpose;
 use super::feed::Feed;
-use super::fetch::FetchDirectory;
+use super::fetch::{empty_directory, FetchDirectory};
 use super::original::{self, Original};
 use super::restore::Files;
 use super::results::{copy_tree, tick};
@@ -13,6 +13,7 @@ use crate::cluster::record::{tests::record, JobRecord, JobState};
 use crate::cluster::store;
 use crate::host::users::account;
 use crate::job::carried::Place;
+use crate::relocate::check::link_to;
 use crate::relocate::checkpoint::file::{Reader, Writer};
 use crate::relocate::checkpoint::Audience;
 use crate::relocate::copy::listing::{Chunks, Form};
@@ -288,4 +289,14 @@ fn an_invalid_listing_is_refused() {
     let capability = || ("security.capability".into(), Vec::new());
     assert!(is_refused(&|it| it.entries[2].1.attributes.extended.push(capability())));
     assert!(is_refused(&|it| it.entries.clear()));
+}
+
+#[test]
+fn a_fetch_follows_symbolic_links_but_not_the_descriptors_of_the_daemon() {
+    let bench = Bench::new(false, "ln -s . link");
+    let (user, held) = (bench.record().account, fs::File::open(&bench.original).expect("there"));
+    assert!(empty_directory(&link_to(&held).join("a"), &user).is_err());
+    assert!(!bench.original.join("a").exists());
+    assert!(empty_directory(&bench.original.join("link/a/b"), &user).is_ok());
+    assert!(bench.original.join("a/b").is_dir());
 }

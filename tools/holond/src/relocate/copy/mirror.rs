@@ -284,7 +284,10 @@ impl Mirror {
         self.each(rest.iter().rev(), Self::remove)?;
         let touched = std::mem::take(&mut self.touched);
         for path in touched.iter().filter(|it| self.is_private && wanted[*it].content().is_some()) {
-            let (file, number) = (self.tree.open_to_read(path)?, wanted[path].number);
+            // The user can reach the files that a rollback has saved, and exchange them.
+            let file =
+                rights::with(self.tree.user.as_ref(), || Ok(self.tree.open_to_read(path)?))?;
+            let number = wanted[path].number;
             // Without the attribute, a write-back replaces the original instead of changing it.
             let _ = xattr::FileExt::set_xattr(&file, ORIGIN, &number.to_le_bytes());
         }
