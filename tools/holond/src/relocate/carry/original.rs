@@ -105,6 +105,10 @@ impl Original {
         is_exact: bool,
         in_use: Option<&[PathBuf]>,
     ) -> Result<()> {
+        // A checkpoint may have a stub for an entry that a later drain has taken. The job has not
+        // removed that.
+        let is_stub = |path: &Path| copy.get(path).is_some_and(Item::is_stub);
+        self.baseline.entries.retain(|path, _| !path.ancestors().any(is_stub));
         copy.retain(|_, item| !item.is_stub());
         self.scan(&copy)?;
         let present = &self.mirror.present;
@@ -134,9 +138,15 @@ impl Original {
         let lost = changing.iter().filter(is_uncertain).filter(loses_data);
         replaced::keep(&self.node, self.job, &self.mirror, lost)?;
         if !changing.is_empty() {
-            // The mirror changes the mode of a read-only directory for a while.
-            let parents = changing.iter().filter_map(|it| it.parent()).map(PathBuf::from);
-            self.baseline.entries.extend(parents.chain(changing.clone()).map(|it| (it, None)));
+            // The mirror changes the mode of a read-only directory for a while. Any other keeps its
+            // fingerprint, or the next pass would undo a `chmod` of the original.
+            let stays = |path: &Path| {
+                self.baseline.entries.contains_key(path)
+                    && present.get(path).is_some_and(|it| it.attributes.mode & 0o700 == 0o700)
+            };
+            let parents = changing.iter().filter_map(|it| it.parent()).filter(|it| !stays(it));
+            let parents: Vec<_> = parents.map(PathBuf::from).collect();
+            self.baseline.entries.extend(parents.into_iter().chain(changing).map(|it| (it, None)));
             self.baseline.store(&self.place)?;
         }
         self.mirror.begin(wanted, is_exact)

@@ -300,3 +300,41 @@ fn a_fetch_follows_symbolic_links_but_not_the_descriptors_of_the_daemon() {
     assert!(empty_directory(&bench.original.join("link/a/b"), &user).is_ok());
     assert!(bench.original.join("a/b").is_dir());
 }
+
+#[test]
+fn a_stub_does_not_remove_an_entry_of_the_baseline() {
+    let bench = Bench::new(true, "mkdir others; echo 1 | tee other others/x");
+    bench.leave(":");
+    let tree = original::tree(&bench.record(), 0).expect("readable");
+    let all = Scanner::default().scan(&tree, Scan::ORIGINAL, &mut Chunks::of).expect("scanned");
+    Baseline::of(&all).store(&Place::of(&bench.it.node, &bench.record(), 0)).expect("stored");
+    assert_eq!(bench.end(), None);
+    assert_eq!(sh(&bench.original, "cat other others/x"), "1\n1\n");
+}
+
+#[test]
+fn a_second_pass_keeps_the_new_mode_of_an_original() {
+    let bench = Bench::new(true, "chmod 755 .");
+    bench.leave(":");
+    sh(&bench.copy, "echo 1 >new");
+    sh(&bench.original, "chmod 700 .");
+    let record = bench.record();
+    let tree = copy_tree(&bench.it, &record, 0).expect("there");
+    let mut feed = Feed::open(&bench.it, (&record, 0), tree, 0, Purpose::WriteBack).expect("open");
+    for _ in 0..2 {
+        feed.pass(Scan::COPY, Vec::new(), &|_| ()).expect("written");
+    }
+    assert_eq!(sh(&bench.original, "stat -c %a .; cat new"), "700\n1\n");
+}
+
+#[test]
+fn a_new_extended_attribute_of_an_original_is_kept() {
+    for is_partial in [false, true] {
+        let bench = Bench::new(is_partial, ": >input");
+        bench.leave(":");
+        let input = bench.original.join("input");
+        xattr::set(&input, "user.note", b"1").expect("set");
+        assert_eq!(bench.end(), None);
+        assert_eq!(xattr::get(&input, "user.note").expect("read"), Some(b"1".to_vec()));
+    }
+}

@@ -95,6 +95,10 @@ impl Item {
             Form::Special(kind, device) => add(5, *device, &kind.to_le_bytes()),
             Form::Stub { .. } => add(6, 0, &[]),
         }
+        for (name, value) in &self.attributes.extended {
+            add(7, name.as_bytes().len() as u64, name.as_bytes());
+            add(8, value.len() as u64, value);
+        }
         hash.digest128()
     }
 }
