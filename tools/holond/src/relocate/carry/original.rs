@@ -37,7 +37,7 @@ pub(super) fn tree(record: &JobRecord, index: usize) -> Result<Tree> {
     let path = record.carried[index].path();
     let top = rights::open_directory(&record.account, path)
         .with_context(|| format!("cannot open {}", path.display()))?;
-    Ok(Tree::new(top, path, Some(&record.account)))
+    Ok(Tree::new(top, path, Some(&record.account)).for_results())
 }
 
 impl Original {

@@ -17,7 +17,7 @@ use crate::job::carried::{is_temporary, mount, Place, DIRECTORIES_MAX, ENTRIES_M
 use crate::job::init_handle::InitHandle;
 use crate::relocate::checkpoint::file::{Content, Reader};
 use crate::relocate::checkpoint::{Audience, Progress};
-use crate::relocate::copy::listing::{is_plain, misplaced, Form, Item, Listing};
+use crate::relocate::copy::listing::{check_repeated, is_plain, misplaced, Form, Item, Listing};
 use crate::relocate::copy::mirror::Mirror;
 use crate::relocate::copy::receive::Receiver;
 use crate::relocate::copy::stored::StoredTree;
@@ -62,6 +62,8 @@ fn listing(reader: &Reader, entries: Entries, user: Option<&Account>) -> Result<
     if let Some(path) = misplaced(&all) {
         bail!("the file {path:?} has an invalid path");
     }
+    let firsts = all.values().filter_map(|it| all.get(path_of(it.same_as.as_ref()?)));
+    check_repeated(stored_len(firsts))?;
     Ok(all)
 }
 

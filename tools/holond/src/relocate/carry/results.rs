@@ -71,7 +71,7 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
 pub(super) fn copy_tree(it: &Relocator, record: &JobRecord, index: usize) -> Result<Tree> {
     let path = Place::of(&it.node, record, index).copy();
     let top = File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
-    Ok(Tree::new(top, record.carried[index].path(), None))
+    Ok(Tree::new(top, record.carried[index].path(), None).for_results())
 }
 
 /// Changes a directory in the record of this run, which has no processes any more, and waits until

@@ -338,3 +338,15 @@ fn a_new_extended_attribute_of_an_original_is_kept() {
         assert_eq!(xattr::get(&input, "user.note").expect("read"), Some(b"1".to_vec()));
     }
 }
+
+#[test]
+fn hard_links_cannot_multiply_a_listing_without_limit() {
+    let bench = Bench::new(false, "fallocate -l 64M a");
+    for name in 0..4100 {
+        let link = bench.original.join(name.to_string());
+        fs::hard_link(bench.original.join("a"), link).expect("linked");
+    }
+    let tree = original::tree(&bench.record(), 0).expect("readable");
+    let error = Scanner::default().scan(&tree, Scan::ORIGINAL, &mut |_| Ok(())).expect_err("no");
+    assert!(format!("{error:#}").contains("hard links"), "{error:#}");
+}

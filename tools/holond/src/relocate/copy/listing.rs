@@ -18,6 +18,16 @@ use xxhash_rust::xxh3::{xxh3_128, Xxh3};
 /// comes before its entries. `C` describes the content of a file.
 pub(crate) type Listing<C = Chunks> = BTreeMap<PathBuf, Item<C>>;
 
+/// Each further hard link repeats the hashes of its file, which takes the daemon's memory but none
+/// of the user's disk space. This limits the content that one listing repeats.
+const REPEATED_LEN_MAX: u64 = 256 << 30;
+
+pub(crate) fn check_repeated(len: u64) -> Result<()> {
+    let max = REPEATED_LEN_MAX >> 30;
+    anyhow::ensure!(len <= REPEATED_LEN_MAX, "hard links repeat more than {max} GiB of content");
+    Ok(())
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Form<C> {

@@ -5,7 +5,7 @@
 //! writable. The content is therefore remembered only if the job did not have the file open for
 //! writing at some time between the `stat` and the read.
 
-use super::listing::{Form, Item, Listing};
+use super::listing::{check_repeated, Form, Item, Listing};
 use super::walk::{is_change, Entry, Tree};
 use super::{stub, Attributes, Kind};
 use crate::host::rights;
@@ -100,12 +100,16 @@ impl<C: Clone> Scanner<C> {
         let has_exact_times = has_exact_times(tree)?;
         let mut previous = std::mem::take(&mut self.known);
         let (mut listing, mut first_names) = (Listing::<C>::new(), HashMap::<Inode, &Path>::new());
+        let mut repeated_len = 0_u64;
         for entry in &entries {
             let version = Version::of(&entry.stat);
             let item = if is_stub(entry) {
                 let form = Form::Stub { is_directory: entry.kind == Kind::Directory };
                 Item { form, attributes: Attributes::default(), number: 0, same_as: None }
             } else if let Some(&first) = first_names.get(&version.inode) {
+                let len = entry.stat.st_blocks.cast_unsigned().saturating_mul(512);
+                repeated_len = repeated_len.saturating_add(len);
+                check_repeated(repeated_len).with_context(|| tree.shown(entry))?;
                 Item { same_as: Some(first.as_os_str().into()), ..listing[first].clone() }
             } else {
                 let is_quiet = !writers.contains(&version.inode);

@@ -16,6 +16,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use xattr::FileExt;
 
+/// The most entries in the results of a job, which can outgrow [`ENTRIES_MAX`] in its copy.
+const RESULTS_MAX: usize = 5 * ENTRIES_MAX;
+
 pub(crate) struct Tree {
     /// Its name in its store, if it is in one.
     pub(crate) name: &'static str,
@@ -24,6 +27,7 @@ pub(crate) struct Tree {
     pub(crate) top: File,
     /// The user with whose rights a scan or a mirror accesses it, or `None` for the daemon's.
     pub(crate) user: Option<Account>,
+    entries_max: usize,
 }
 
 pub(super) struct Entry {
@@ -44,7 +48,12 @@ pub(super) fn is_change(error: &anyhow::Error) -> bool {
 
 impl Tree {
     pub(crate) fn new(top: File, place: &Path, user: Option<&Account>) -> Self {
-        Self { name: "", place: place.into(), top, user: user.cloned() }
+        Self { name: "", place: place.into(), top, user: user.cloned(), entries_max: ENTRIES_MAX }
+    }
+
+    /// Allows more entries than a job can move with.
+    pub(crate) fn for_results(self) -> Self {
+        Self { entries_max: RESULTS_MAX, ..self }
     }
 
     /// The directories of a store of the job with this root, without the carried directories that
@@ -86,7 +95,7 @@ impl Tree {
         is_frozen: bool,
         is_closed: &dyn Fn(&Entry) -> bool,
     ) -> Result<Vec<Entry>> {
-        let place = self.place.display();
+        let (place, max) = (self.place.display(), self.entries_max);
         let top = Entry { path: PathBuf::new(), kind: Kind::Directory, stat: fstat(&self.top)? };
         let (mut all, mut next) = (vec![top], 0);
         while let Some(entry) = all.get(next) {
@@ -98,7 +107,7 @@ impl Tree {
                 Err(error) if !is_frozen && is_change(&error) => {}
                 children => all.extend(children?),
             }
-            ensure!(all.len() <= ENTRIES_MAX, "{place} has more than {ENTRIES_MAX} files");
+            ensure!(all.len() <= max, "{place} has more than {max} files");
         }
         Ok(all)
     }
@@ -107,6 +116,10 @@ impl Tree {
         let directory = self.open(parent)?;
         let mut children = Vec::new();
         for found in Dir::from_fd(directory.try_clone()?.into())?.iter() {
+            // The caller refuses the tree then.
+            if children.len() >= self.entries_max {
+                break;
+            }
             let found = found?;
             let name = OsStr::from_bytes(found.file_name().to_bytes());
             if name == "." || name == ".." {
@@ -165,5 +178,22 @@ impl Entry {
             modified: (stat.st_mtime, stat.st_mtime_nsec),
             extended,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_may_have_more_entries_than_a_move() {
+        let top = tempfile::tempdir().expect("a directory");
+        for name in ["a", "b", "c"] {
+            File::create(top.path().join(name)).expect("created");
+        }
+        let mut tree = Tree::new(File::open(&top).expect("there"), top.path(), None);
+        tree.entries_max = 2;
+        assert!(tree.entries(true).is_err());
+        assert_eq!(tree.for_results().entries(true).expect("listed").len(), 4);
     }
 }
