@@ -26,6 +26,8 @@ use std::{fs, io};
 /// How long a blocker that usually passes, such as a lock, is waited for, and the pause in between.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
+/// The same for the migration of one of the job's processes, which the balancer may have begun.
+const MIGRATION_PATIENCE: Duration = Duration::from_secs(60);
 
 /// A job of this home that is allowed to move.
 pub(super) struct Candidate {
@@ -204,14 +206,14 @@ fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
 /// Asks the module about the processes that are here. Those on other nodes can be inspected only
 /// once they have returned.
 fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), Blocked> {
-    let end = Instant::now() + it.node.time(PATIENCE);
+    let began = Instant::now();
     loop {
         let Some(head) = root_process(it, job)? else { return Ok(()) };
         let why = job.device.explain_relocation(head, requester, job.copies_state);
         match why.map_err(|errno| Blocked::new(Cause::Job, errno.desc()))? {
             None => return Ok(()),
             Some(why) if why.is_scattered() => return Ok(()),
-            Some(why) if may_pass(&why) && Instant::now() < end => {
+            Some(why) if began.elapsed() < it.node.time(patience(&why)) => {
                 std::thread::sleep(it.node.time(PAUSE));
             }
             Some(why) => return Err(refused(&why, head)),
@@ -219,10 +221,16 @@ fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), B
     }
 }
 
-/// Whether the module's refusal is likely to pass by itself.
-pub(super) fn may_pass(why: &Refusal) -> bool {
+/// How long to wait for the module's refusal to pass by itself.
+pub(super) fn patience(why: &Refusal) -> Duration {
+    if why.failure == Failure::BeingMoved || why.reasons.contains(Reason::BeingMoved) {
+        return MIGRATION_PATIENCE;
+    }
     let brief = [Reason::HomeBound, Reason::Address];
-    tree::may_pass(why) || brief.into_iter().any(|reason| why.reasons.contains(reason))
+    match tree::may_pass(why) || brief.into_iter().any(|reason| why.reasons.contains(reason)) {
+        true => PATIENCE,
+        false => Duration::ZERO,
+    }
 }
 
 /// Converts a refusal of the module.
@@ -323,4 +331,22 @@ pub(super) fn open_regular(pinned: &fs::File) -> io::Result<fs::File> {
         return Err(io::Error::other("not a regular file"));
     }
     fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(link_to(pinned))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sched_migrate::eligible::Reasons;
+
+    #[test]
+    fn a_migration_in_progress_is_waited_for() {
+        let of = |failure: Failure, reason: Option<Reason>| {
+            let bits = Reasons::from_iter(reason).bits();
+            patience(&Refusal::from_numbers(failure.number().into(), bits).expect("a failure"))
+        };
+        assert_eq!(of(Failure::BeingMoved, None), MIGRATION_PATIENCE);
+        assert_eq!(of(Failure::Ineligible, Some(Reason::BeingMoved)), MIGRATION_PATIENCE);
+        assert_eq!(of(Failure::Ineligible, Some(Reason::FileLock)), PATIENCE);
+        assert_eq!(of(Failure::Ineligible, Some(Reason::Socket)), Duration::ZERO);
+    }
 }

@@ -1,7 +1,7 @@
 //! Coordinates the move of a job's home, on the old home.
 
 use super::carry::moving;
-use super::check::{self, Candidate, PATIENCE, PAUSE};
+use super::check::{self, Candidate, PAUSE};
 use super::copy::send::Sender;
 use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
 use super::settle::{self, Departure, Settled};
@@ -246,7 +246,7 @@ impl Attempt<'_> {
         state::transfer::send(it, job, to, &mut sender)?;
         // This keeps most of the writing out of the downtime.
         job.write_back();
-        let end = Instant::now() + it.node.time(PATIENCE);
+        let began = Instant::now();
         loop {
             let head = self.root_process()?;
             match self.migrate(head, &record, &mut sender, &mut carried, &mut software)? {
@@ -254,7 +254,8 @@ impl Attempt<'_> {
                     return Ok((moved.freeze_us, sender.copied_bytes() + carried.copied_bytes()))
                 }
                 Err(why)
-                    if check::may_pass(&why) && !sender.is_finished() && Instant::now() < end =>
+                    if !sender.is_finished()
+                        && began.elapsed() < it.node.time(check::patience(&why)) =>
                 {
                     std::thread::sleep(it.node.time(PAUSE));
                 }

@@ -15,7 +15,7 @@ use crate::host::time::now_rfc3339;
 use crate::host::{clock, tasks};
 use crate::job::{end, inits, lost_memory};
 use crate::kernel::save::{Frozen, Saving};
-use crate::relocate::check::{self, Candidate, PATIENCE, PAUSE};
+use crate::relocate::check::{self, Candidate, PAUSE};
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::{carry, continuity, gather, state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Result};
@@ -139,12 +139,12 @@ impl Attempt<'_> {
             Audience::Cluster => options.requester,
         };
         let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
-        let end = Instant::now() + it.node.time(PATIENCE);
+        let began = Instant::now();
         loop {
             let root = check::root_process(it, job)?.ok_or_else(changed)?;
             match saving.freeze(root, requester, writes_to_nfs).map_err(failed)? {
                 Ok(frozen) => return Ok((root, frozen)),
-                Err(why) if check::may_pass(&why) && Instant::now() < end => {
+                Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
                     std::thread::sleep(it.node.time(PAUSE));
                 }
                 Err(why) => return Err(check::refused(&why, root)),
