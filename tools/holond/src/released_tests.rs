@@ -78,7 +78,10 @@ fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
 
 #[test]
 fn every_sample_has_a_test() {
-    assert_eq!(file_names(&samples()), ["README.md", "format-1", "format-2", "format-3"]);
+    assert_eq!(
+        file_names(&samples()),
+        ["README.md", "checkpoint-1", "format-1", "format-2", "format-3"]
+    );
 }
 
 #[test]

@@ -5,6 +5,8 @@ mod processes;
 mod rights;
 mod saved;
 mod software;
+#[cfg(test)]
+mod tests;
 
 use self::saved::Saved;
 use super::file::Reader;
@@ -35,7 +37,7 @@ pub(crate) fn as_new_job(
     progress: Progress<'_>,
 ) -> Result<Option<ProcessId>, ApiError> {
     progress("checking its processes and files".into());
-    let mut saved = Saved::read(it, reader, &account, Audience::User).map_err(refused)?;
+    let mut saved = Saved::read(&it.digests, reader, &account, Audience::User).map_err(refused)?;
     saved.confine(&account, &caller.limits).map_err(refused)?;
     saved.check_node(it, &account)?;
     saved.check_memory(caller.resources)?;
@@ -94,7 +96,8 @@ fn read_stored<'a>(
     reader: &'a Reader,
     record: &JobRecord,
 ) -> Result<Saved<'a>, ApiError> {
-    let saved = Saved::read(it, reader, &record.account, Audience::Cluster).map_err(refused)?;
+    let saved =
+        Saved::read(&it.digests, reader, &record.account, Audience::Cluster).map_err(refused)?;
     if let Some(why) = record.account.stranger(&saved.job.node, it.node.name()) {
         return Err(namespaces::stranger(CANNOT_RESTORE, why));
     }

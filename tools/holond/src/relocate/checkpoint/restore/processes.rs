@@ -126,12 +126,7 @@ impl Processes {
 }
 
 /// Splits the memory of a process at the bounds of its mappings.
-pub(super) fn add_extents(
-    all: &mut Vec<Extent>,
-    member: u32,
-    vmas: &[Vma],
-    content: &Content,
-) -> Result<()> {
+fn add_extents(all: &mut Vec<Extent>, member: u32, vmas: &[Vma], content: &Content) -> Result<()> {
     for extent in content.extents() {
         let (mut address, end) = (extent.offset, extent.offset + extent.len);
         while address < end {
@@ -177,5 +172,28 @@ fn explain(failure: Failure) -> anyhow::Error {
             anyhow!("{} failed: {}", step.activity(), Errno::from_raw(errno.into()).desc())
         }
         other => other.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ckpt::object::vma::{VmaFlags, VmaKind};
+
+    #[test]
+    fn memory_is_split_at_mappings_and_must_lie_within_them() {
+        let vma = |start: u64, end: u64| Vma {
+            start: start * PAGE_LEN,
+            end: end * PAGE_LEN,
+            flags: VmaFlags::READ,
+            kind: VmaKind::Anon,
+        };
+        // The pages 1 to 3 are stored from block 7 on, and page 4 consists of zeros.
+        let content = serde_json::from_str(r#"{"len": 20480, "runs": [[1, 3, 7], [0, 1, 0]]}"#);
+        let (content, mut all) = (content.expect("valid"), Vec::new());
+        add_extents(&mut all, 0, &[vma(0, 2), vma(2, 9)], &content).expect("within");
+        let in_pages = |it: &Extent| (it.address / PAGE_LEN, it.position / PAGE_LEN, it.pages);
+        assert_eq!(all.iter().map(in_pages).collect::<Vec<_>>(), [(1, 7, 1), (2, 8, 2)]);
+        assert!(add_extents(&mut all, 0, &[vma(0, 2), vma(3, 9)], &content).is_err());
     }
 }

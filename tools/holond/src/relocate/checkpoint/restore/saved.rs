@@ -11,7 +11,7 @@ use crate::relocate::carry::restore::Files;
 use crate::relocate::checkpoint::file::Reader;
 use crate::relocate::checkpoint::{sections, Audience};
 use crate::relocate::continuity::Continuity;
-use crate::relocate::digest::path_of;
+use crate::relocate::digest::{path_of, Cache};
 use crate::relocate::{state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Context, Result};
 use holon_api::arg::shortened;
@@ -40,7 +40,7 @@ pub(super) struct Saved<'a> {
 
 impl<'a> Saved<'a> {
     pub(super) fn read(
-        it: &Relocator,
+        digests: &Cache,
         reader: &'a Reader,
         account: &Account,
         audience: Audience,
@@ -51,7 +51,7 @@ impl<'a> Saved<'a> {
             audience,
             processes: Processes::read(reader, &job)?,
             files: Files::read(reader, account, audience)?,
-            software: Software::read(reader, &it.digests, account, audience)?,
+            software: Software::read(reader, digests, account, audience)?,
             state: state::stored::Saved::read(reader)?,
             continuity: Continuity::read(reader)?,
             terminal: reader.optional_section(sections::TERMINAL)?,

@@ -1,0 +1,48 @@
+//! Reads the checkpoint of the first release that had any.
+
+use super::processes::Processes;
+use super::saved::Saved;
+use crate::cluster::record::log_path;
+use crate::host::users::account;
+use crate::relocate::checkpoint::file::Reader;
+use crate::relocate::checkpoint::Audience;
+use ckpt::object::fd::FileKind;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+
+fn sample() -> Reader {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/checkpoint-1/job.ckpt");
+    Reader::open(File::open(path).expect("the sample"), None, &|_, _| {}).expect("intact")
+}
+
+fn read(reader: &Reader) -> Saved<'_> {
+    let nobody = account("nobody").expect("everywhere");
+    let saved = Saved::read(&Default::default(), reader, &nobody, Audience::User);
+    let mut saved = saved.expect("all sections are valid");
+    saved.confine(&nobody, &[]).expect("within any user's rights");
+    assert_eq!(saved.processes.images.manifests[0].creds.user.effective, nobody.uid);
+    saved
+}
+
+#[test]
+fn the_released_checkpoint_can_become_a_new_job() {
+    let reader = sample();
+    let mut saved = read(&reader);
+    assert_eq!((saved.job.name.as_deref(), &*saved.job.command), (Some("sample"), "/opt/sample"));
+    assert_ne!(saved.processes.memory_bytes(), 0);
+    saved.processes.set_job(4711).expect("renumbered");
+    let (frozen, log) = (&saved.processes.images.frozen[0], log_path(4711));
+    let has = |wanted: &dyn Fn(&FileKind) -> bool| frozen.files.descriptions.iter().any(wanted);
+    assert!(has(&|it| matches!(it, FileKind::Path(it) if *it.path == *log.as_os_str().as_bytes())));
+    assert!(has(&|it| matches!(it, FileKind::Pipe(it) if *it.unread == *b"after\n")));
+    assert_eq!(frozen.locks.files.len(), 1);
+    saved.processes.images.encode().expect("encodes");
+}
+
+#[test]
+fn sections_of_different_jobs_are_refused() {
+    let reader = sample();
+    let mut job = read(&reader).job;
+    job.main_pid += 1;
+    assert!(Processes::read(&reader, &job).is_err());
+}
