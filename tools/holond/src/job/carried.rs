@@ -34,14 +34,25 @@ const IMPLICIT_LEN_MAX: u64 = 1 << 30;
 pub(crate) struct Place {
     /// The directory for all places of the job.
     pub(crate) parent: PathBuf,
-    index: usize,
+    /// A hash of the directory's path. A restore can change its index in the record.
+    name: String,
 }
 
 impl Place {
     pub(crate) fn of(node: &Node, record: &JobRecord, index: usize) -> Self {
+        Self::at(node, record, record.carried[index].path())
+    }
+
+    /// The place for a directory that the record need not list yet.
+    pub(crate) fn at(node: &Node, record: &JobRecord, path: &Path) -> Self {
+        let hash = xxhash_rust::xxh3::xxh3_128(path.as_os_str().as_encoded_bytes());
+        Self { parent: Self::parent_of(node, record), name: format!("{hash:032x}") }
+    }
+
+    pub(crate) fn parent_of(node: &Node, record: &JobRecord) -> PathBuf {
         // Job numbers are reused.
         let started: String = record.started.chars().filter(char::is_ascii_digit).collect();
-        Self { parent: node.state_dir.join(DIR).join(format!("{}-{started}", record.job)), index }
+        node.state_dir.join(DIR).join(format!("{}-{started}", record.job))
     }
 
     pub(crate) fn create_parent(&self) -> Result<()> {
@@ -51,7 +62,7 @@ impl Place {
 
     /// The private copy.
     pub(crate) fn copy(&self) -> PathBuf {
-        self.parent.join(self.index.to_string())
+        self.parent.join(&self.name)
     }
 
     /// The description of the original as the job has left it.
@@ -64,7 +75,7 @@ impl Place {
         self.create_parent()?;
         let _ = fs::remove_file(self.baseline());
         let boot = procfs::sys::kernel::random::boot_id()?;
-        Ok(store::put(&self.parent, &format!("{}.boot", self.index), boot.as_bytes())?)
+        Ok(store::put(&self.parent, &format!("{}.boot", self.name), boot.as_bytes())?)
     }
 
     /// Whether the node has booted since the job last worked in the original.

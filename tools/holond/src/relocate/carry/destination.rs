@@ -82,7 +82,7 @@ request!(CloseDirectory => ());
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SetBaseline {
     pub(super) record: JobRecord,
-    pub(super) index: usize,
+    pub(super) path: Arg,
 }
 request!(SetBaseline => ());
 
@@ -146,8 +146,8 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
         it.carried.destinations.entries.lock().remove(&id);
         Ok(())
     });
-    handlers.add(relocator, |it, SetBaseline { record, index }, envelope| {
-        set_baseline(it, &record, index, &envelope.blob).map_err(failure)
+    handlers.add(relocator, |it, SetBaseline { record, path }, envelope| {
+        set_baseline(it, &record, path_of(&path), &envelope.blob).map_err(failure)
     });
 }
 
@@ -156,9 +156,9 @@ fn failure(error: anyhow::Error) -> ApiError {
     ApiError::new(code, "", format!("{error:#}"))
 }
 
-fn set_baseline(it: &Relocator, record: &JobRecord, index: usize, json: &[u8]) -> Result<()> {
+fn set_baseline(it: &Relocator, record: &JobRecord, path: &Path, json: &[u8]) -> Result<()> {
     merge::take(&it.cluster, vec![record.clone()]);
-    let place = Place::of(&it.node, record, index);
+    let place = Place::at(&it.node, record, path);
     match place.baseline().exists() {
         true => Ok(()),
         false => serde_json::from_slice::<Baseline>(json)?.store(&place),

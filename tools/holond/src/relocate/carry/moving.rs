@@ -50,7 +50,7 @@ impl<'a> Departure<'a> {
         progress: &'a dyn Fn(u64),
     ) -> Result<Self, Blocked> {
         let open = |(index, carried): (usize, &Carried)| {
-            let tree = survey::tree(it, job, index, carried)?;
+            let tree = survey::tree(it, job, carried)?;
             Ok((carried.clone(), Feed::open(it, (record, index), tree, to, Purpose::Arrival)?))
         };
         let all = record.carried.iter().enumerate().filter(|_| record.copies_files());
@@ -73,10 +73,8 @@ impl<'a> Departure<'a> {
     /// Completes the copies while the job is frozen, and notes how it leaves the originals.
     pub(in crate::relocate) fn finish(&mut self) -> Result<(), Blocked> {
         self.pass(true)?;
-        for (index, (_, feed)) in
-            self.feeds.iter().enumerate().filter(|it| it.1 .0.copy_on.is_none())
-        {
-            let place = Place::of(&self.it.node, &self.job.record, index);
+        for (carried, feed) in self.feeds.iter().filter(|it| it.0.copy_on.is_none()) {
+            let place = Place::at(&self.it.node, &self.job.record, carried.path());
             // `sync_originals` makes this durable, after the downtime.
             let write = |()| {
                 Ok(fs::write(place.baseline(), serde_json::to_vec(&Baseline::of(&feed.sent))?)?)

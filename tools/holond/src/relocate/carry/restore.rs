@@ -177,13 +177,13 @@ impl Files {
         };
         let before =
             std::mem::replace(&mut record.carried, self.directories.iter().map(carried).collect());
+        (0..DIRECTORIES_MAX).for_each(|index| it.carried.destinations.close(job, index));
         let mut mounts = Vec::new();
         for (index, directory) in self.directories.iter().enumerate() {
             let shown = directory.path.display();
             progress(format!("restoring {shown}"));
-            it.carried.destinations.close(job, index);
             let stored = StoredTree::new(reader, &directory.listing);
-            let is_known = before.get(index).is_some_and(|it| it.path() == directory.path);
+            let is_known = before.iter().any(|it| it.path() == directory.path);
             let placing = Placing {
                 it,
                 index,
@@ -273,8 +273,8 @@ impl Placing<'_> {
             return Ok(());
         }
         let known = it.cluster.job(record.job).context("the job has ended")?;
-        let (request, json) =
-            (SetBaseline { record: known, index }, serde_json::to_vec(&baseline)?);
+        let path = record.carried[index].path.clone();
+        let (request, json) = (SetBaseline { record: known, path }, serde_json::to_vec(&baseline)?);
         let is_told =
             |node: &u32| it.cluster.call_with_blob(*node, &request, &json, ACTION_TIME).is_ok();
         record.carried[index].node = named.filter(is_told);

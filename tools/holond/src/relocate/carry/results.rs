@@ -11,7 +11,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{store, Cluster};
 use crate::host::tasks;
-use crate::job::carried::{Place, DIR, DIRECTORIES_MAX};
+use crate::job::carried::{Place, DIR};
 use crate::relocate::copy::scan::Scan;
 use crate::relocate::copy::walk::Tree;
 use crate::relocate::requests::refusal;
@@ -205,10 +205,11 @@ fn tidy(it: &Relocator, job: u32, directory: &Path) {
     if it.carried.destinations.has(job) {
         return;
     }
-    let is_same = |record: &JobRecord| Place::of(&it.node, record, 0).parent == directory;
+    let is_same = |record: &JobRecord| Place::parent_of(&it.node, record) == directory;
     let Some(record) = it.cluster.job(job).filter(is_same) else {
         // The job table may have been lost, and a copy may be the only one.
-        if !(0..DIRECTORIES_MAX).any(|index| directory.join(index.to_string()).exists()) {
+        let is_no_copy = |entry: fs::DirEntry| entry.path().extension().is_some();
+        if fs::read_dir(directory).is_ok_and(|mut all| all.all(|it| it.is_ok_and(is_no_copy))) {
             remove_logged(directory);
         }
         return;

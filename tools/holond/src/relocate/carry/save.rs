@@ -146,8 +146,8 @@ impl Saver<'_> {
 
     fn files(&mut self, pass: &Pass<'_>, is_frozen: bool) -> Result<StoredFiles> {
         let (it, job, mut files) = (self.it, self.job, StoredFiles::default());
-        for (index, carried) in survey::directories(job).into_iter().enumerate() {
-            let tree = survey::tree(it, job, index, &carried)?;
+        for carried in survey::directories(job) {
+            let tree = survey::tree(it, job, &carried)?;
             let listing = pass.with_scan(&carried, |scan| self.tree(carried.path(), tree, scan))?;
             files.directories.push(StoredDirectory {
                 path: carried.path,

@@ -24,16 +24,11 @@ pub(in crate::relocate) fn directories(job: &Candidate) -> Vec<Carried> {
 }
 
 /// Opens one of these directories. An original is read with the rights of the job's user.
-pub(super) fn tree(
-    it: &Relocator,
-    job: &Candidate,
-    index: usize,
-    carried: &Carried,
-) -> Result<Tree> {
+pub(super) fn tree(it: &Relocator, job: &Candidate, carried: &Carried) -> Result<Tree> {
     let (path, user) = (carried.path(), &job.record.account);
     let open = || {
         if carried.copy_on.is_some() {
-            let top = File::open(Place::of(&it.node, &job.record, index).copy())?;
+            let top = File::open(Place::at(&it.node, &job.record, path).copy())?;
             return Ok(Tree::new(top, path, None));
         }
         // The job's mount still leads to an original that has been renamed.

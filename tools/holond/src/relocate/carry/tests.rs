@@ -350,3 +350,14 @@ fn hard_links_cannot_multiply_a_listing_without_limit() {
     let error = Scanner::default().scan(&tree, Scan::ORIGINAL, &mut |_| Ok(())).expect_err("no");
     assert!(format!("{error:#}").contains("hard links"), "{error:#}");
 }
+
+#[test]
+fn a_directory_keeps_its_copy_and_its_baseline_under_another_index() {
+    let bench = Bench::new(true, "echo 1 >file; mkdir ../first");
+    bench.leave(":");
+    sh(&bench.copy, "echo 2 >file");
+    let first = Carried::new(&bench.top.path().join("first"), 0, true);
+    bench.it.cluster.change_job(JOB, |it| it.carried.insert(0, first));
+    assert_eq!(bench.end(), None);
+    assert_eq!(sh(&bench.original, "cat file; ls ../first"), "2\n");
+}
