@@ -9,6 +9,7 @@ use holon_api::arg::Arg;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
 /// An original as the job has left it, or as the last write-back has.
@@ -20,24 +21,46 @@ pub(super) struct Baseline {
     /// Set if the job's copy does not descend from this state, as after a crash. The difference may
     /// then include the work of other programs.
     pub(super) is_assumed: bool,
+    /// The access of each entry, as long as the job has not changed it.
+    pub(super) access: BTreeMap<PathBuf, Access>,
+}
+
+/// The group, and the set-ID and sticky bits. A user cannot always give these to a copy, so they
+/// are not in the fingerprint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Access(u32, u32);
+
+impl Access {
+    fn of(item: &Item) -> Self {
+        Self(item.attributes.gid, item.attributes.mode & 0o7000)
+    }
+
+    fn apply(self, item: &mut Item) {
+        item.attributes.gid = self.0;
+        item.attributes.mode = (item.attributes.mode & 0o777) | self.1;
+    }
 }
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
-    entries: Vec<(Arg, Option<u128>)>,
+    entries: Vec<(Arg, Option<u128>, Option<Access>)>,
     is_assumed: bool,
 }
 
 impl From<Stored> for Baseline {
     fn from(Stored { entries, is_assumed }: Stored) -> Self {
-        let entries = entries.iter().map(|(path, it)| (path_of(path).into(), *it)).collect();
-        Self { entries, is_assumed }
+        let access = entries.iter().filter_map(|it| Some((path_of(&it.0).into(), it.2?))).collect();
+        let entries = entries.iter().map(|(path, it, _)| (path_of(path).into(), *it)).collect();
+        Self { entries, is_assumed, access }
     }
 }
 
 impl From<Baseline> for Stored {
-    fn from(Baseline { entries, is_assumed }: Baseline) -> Self {
-        let entries = entries.iter().map(|(path, it)| (path.as_os_str().into(), *it)).collect();
+    fn from(Baseline { entries, is_assumed, access }: Baseline) -> Self {
+        let entries = entries
+            .iter()
+            .map(|(path, it)| (path.as_os_str().into(), *it, access.get(path).copied()))
+            .collect();
         Self { entries, is_assumed }
     }
 }
@@ -53,8 +76,9 @@ pub(super) struct Sharing<'a> {
 impl Baseline {
     pub(super) fn of(listing: &Listing) -> Self {
         let taken = listing.iter().filter(|(_, item)| !item.is_stub());
+        let access = taken.clone().map(|(path, item)| (path.clone(), Access::of(item))).collect();
         let entries = taken.map(|(path, item)| (path.clone(), Some(item.fingerprint())));
-        Self { entries: entries.collect(), is_assumed: false }
+        Self { entries: entries.collect(), is_assumed: false, access }
     }
 
     pub(super) fn load(place: &Place) -> Result<Option<Self>> {
@@ -71,6 +95,33 @@ impl Baseline {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         store::put(&place.parent, &name, &serde_json::to_vec(self)?)
             .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Gives the entries of `copy` the [`Access`] of the original, unless the job has changed it.
+    /// Returns whether the baseline has to be stored.
+    pub(super) fn merge_access(&mut self, original: &Listing, copy: &mut Listing) -> bool {
+        let count = self.access.len();
+        self.access.retain(|path, then| copy.get(path).map(Access::of) == Some(*then));
+        // By first name, because hard links share their attributes.
+        let mut changed = BTreeMap::new();
+        for (path, then) in &self.access {
+            let Some((theirs, ours)) = original.get(path).zip(copy.get(path)) else { continue };
+            // An interrupted write-back leaves entries without their attributes.
+            let is_same = self.entries.get(path).is_some_and(Option::is_some)
+                && theirs.attributes.uid == ours.attributes.uid
+                && discriminant(&theirs.form) == discriminant(&ours.form);
+            if is_same && Access::of(theirs) != *then {
+                let first = ours.same_as.as_ref().map_or(path.as_path(), path_of);
+                changed.insert(first.to_owned(), Access::of(theirs));
+            }
+        }
+        for (path, item) in copy {
+            let first = item.same_as.as_ref().map_or(path.as_path(), path_of);
+            if let Some(access) = changed.get(first) {
+                access.apply(item);
+            }
+        }
+        self.access.len() != count
     }
 
     /// Whether an entry differs from the baseline, if that is known.

@@ -112,6 +112,9 @@ impl Original {
         copy.retain(|_, item| !item.is_stub());
         self.scan(&copy)?;
         let present = &self.mirror.present;
+        if self.baseline.merge_access(present, &mut copy) {
+            self.baseline.store(&self.place)?;
+        }
         let wanted = if self.is_partial {
             let is_volatile = is_volatile(&self.mirror.tree.place);
             let sharing = Sharing { is_volatile, in_use: in_use.unwrap_or_default() };

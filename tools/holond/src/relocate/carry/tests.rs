@@ -361,3 +361,17 @@ fn a_directory_keeps_its_copy_and_its_baseline_under_another_index() {
     assert_eq!(bench.end(), None);
     assert_eq!(sh(&bench.original, "cat file; ls ../first"), "2\n");
 }
+
+#[test]
+fn a_new_group_and_new_special_bits_of_an_original_are_kept() {
+    for is_partial in [false, true] {
+        let bench = Bench::new(is_partial, "mkdir -m 755 ours theirs; : >file; : >tool");
+        bench.leave("chmod 4755 tool");
+        sh(&bench.copy, "chmod +t ours; : >theirs/new; echo 1 >>file");
+        sh(&bench.original, "chmod 3755 theirs; chmod u-s tool");
+        std::os::unix::fs::chown(bench.original.join("file"), None, Some(1)).expect("changed");
+        assert_eq!(bench.end(), None);
+        let found = sh(&bench.original, "stat -c %a ours theirs tool; stat -c %g:%s file");
+        assert_eq!(found, "1755\n3755\n755\n1:2\n");
+    }
+}
