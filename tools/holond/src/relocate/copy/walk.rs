@@ -5,7 +5,7 @@ use super::{Attributes, Kind};
 use crate::host::users::Account;
 use crate::init::portable::{below, Store};
 use crate::job::carried::ENTRIES_MAX;
-use anyhow::{ensure, Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{openat2, readlinkat, AtFlags, OFlag, OpenHow, ResolveFlag};
@@ -67,11 +67,12 @@ impl Tree {
         store.directories.iter().map(open).collect()
     }
 
-    /// Opens a relative path that has no symbolic link.
+    /// Opens a relative path that has no symbolic link. In a user's tree it must not cross a mount
+    /// either, whose files are not the job's.
     pub(crate) fn open_path(&self, path: &Path, flags: OFlag) -> nix::Result<File> {
-        let how = OpenHow::new()
-            .flags(flags | OFlag::O_CLOEXEC)
-            .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+        let mut resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
+        resolve.set(ResolveFlag::RESOLVE_NO_XDEV, self.user.is_some());
+        let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(resolve);
         openat2(&self.top, &Path::new(".").join(path), how).map(File::from)
     }
 
@@ -141,7 +142,10 @@ impl Tree {
             let file = self.open_to_read(&entry.path)?;
             (fstat(&file)?.st_ino == entry.stat.st_ino).then_some(file).ok_or(Errno::ESTALE)
         };
-        open().with_context(|| self.shown(entry))
+        match open() {
+            Err(Errno::EXDEV) => bail!("{} is a mount point; unmount it", self.shown(entry)),
+            opened => opened.with_context(|| self.shown(entry)),
+        }
     }
 
     pub(super) fn shown(&self, entry: &Entry) -> String {
@@ -184,6 +188,15 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_users_tree_ends_at_a_mount() {
+        let user = crate::host::users::account("nobody").expect("everywhere");
+        let tree = Tree::new(File::open("/").expect("there"), Path::new("/"), Some(&user));
+        let is_closed = |it: &Entry| !Path::new("proc").starts_with(&it.path);
+        let error = tree.entries_except(false, &is_closed).map(drop).expect_err("refused");
+        assert_eq!(error.to_string(), "/proc is a mount point; unmount it");
+    }
 
     #[test]
     fn results_may_have_more_entries_than_a_move() {
