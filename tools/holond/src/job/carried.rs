@@ -14,10 +14,11 @@ use crate::node::Node;
 use anyhow::{bail, Context, Result};
 use holon_api::request::RunSpec;
 use holon_api::ApiError;
-use nix::fcntl::{AtFlags, AT_FDCWD};
+use nix::fcntl::{openat2, AtFlags, OFlag, OpenHow, ResolveFlag, AT_FDCWD};
 use nix::unistd::{faccessat, AccessFlags};
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -156,7 +157,7 @@ pub(super) fn choose(
     if spec.carry.len() >= DIRECTORIES_MAX {
         return Err(cant(format!("a job can carry at most {DIRECTORIES_MAX} directories")));
     }
-    let resolve = |path: &Path| rights::as_user(account, || Ok(fs::canonicalize(path)?));
+    let resolve = |path: &Path| canonical(account, path);
     let refuse = |path: &Path, error| cant(format!("cannot carry {}: {error:#}", path.display()));
     let cwd = PathBuf::from(OsString::from(spec.cwd.clone()));
     let mut all = Vec::new();
@@ -184,6 +185,17 @@ pub(super) fn choose(
     all.sort();
     all.dedup_by(|inner, outer| inner.starts_with(outer));
     Ok(all.iter().map(|path| Carried::new(path, jobs.node.own(), false)).collect())
+}
+
+/// Resolves a user's path. The links in `/proc/self` are refused, because a thread may read them
+/// whatever its rights are, and they name the files of other jobs.
+pub(crate) fn canonical(account: &Account, path: &Path) -> Result<PathBuf> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let open = || Ok(openat2(AT_FDCWD, path, how).map_err(std::io::Error::from)?);
+    let pinned = rights::as_user(account, open)?;
+    Ok(fs::read_link(format!("/proc/self/fd/{}", pinned.as_raw_fd()))?)
 }
 
 /// Whether a portable job has a directory of its own at this path.

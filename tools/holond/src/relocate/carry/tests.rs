@@ -12,7 +12,7 @@ use crate::cluster::carried::Carried;
 use crate::cluster::record::{tests::record, JobRecord, JobState};
 use crate::cluster::store;
 use crate::host::users::account;
-use crate::job::carried::Place;
+use crate::job::carried::{canonical, Place};
 use crate::relocate::check::link_to;
 use crate::relocate::checkpoint::file::{Reader, Writer};
 use crate::relocate::checkpoint::Audience;
@@ -374,4 +374,12 @@ fn a_new_group_and_new_special_bits_of_an_original_are_kept() {
         let found = sh(&bench.original, "stat -c %a ours theirs tool; stat -c %g:%s file");
         assert_eq!(found, "1755\n3755\n755\n1:2\n");
     }
+}
+
+#[test]
+fn a_carried_path_does_not_resolve_to_a_file_of_the_daemon() {
+    let bench = Bench::new(false, "ln -s . link");
+    let (user, held) = (bench.record().account, fs::File::open(&bench.original).expect("there"));
+    assert!(canonical(&user, &link_to(&held)).is_err());
+    assert_eq!(canonical(&user, &bench.original.join("link")).expect("found"), bench.original);
 }
