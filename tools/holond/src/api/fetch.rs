@@ -6,7 +6,9 @@ use crate::cluster::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::init::portable::below;
-use crate::relocate::carry::fetch::{FetchDirectory, GetFetchProgress, ReleaseResults};
+use crate::relocate::carry::fetch::{
+    original_around, FetchDirectory, GetFetchProgress, ReleaseResults,
+};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::arg::Arg;
 use holon_api::frame::Connection;
@@ -89,6 +91,13 @@ fn fetch(
     // The daemon writes for the caller, so the same confinements count as for a new job.
     let user = run::account_of(&api.jobs, connection, caller, &mut RunSpec::default())
         .map_err(|error| error.with_code(Code::Permission))?;
+    // The new files would be a conflict at the write-back.
+    let original = original_around(record, api.node.own(), &top, &user);
+    if let Some(original) = original.filter(|_| !has_ended(record)) {
+        let why = format!("{} is in {}, which the job carries", top.display(), original.display());
+        let fix = format!("name a directory outside it: `clusterctl job fetch {} DIR`", record.job);
+        return Err(ApiError::new(Code::Refused, "", why).fix(fix));
+    }
     let mut fetched = Vec::new();
     for (index, carried) in record.carried.iter().enumerate() {
         let Some(node) = holder(carried) else { continue };

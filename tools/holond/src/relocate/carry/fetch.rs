@@ -4,9 +4,11 @@ use super::destination::Purpose;
 use super::feed::Feed;
 use super::original;
 use super::results::{copy_tree, has_ended, update};
+use crate::cluster::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::host::rights;
 use crate::host::users::Account;
+use crate::job::carried::canonical;
 use crate::relocate::check::link_to;
 use crate::relocate::copy::listing::Item;
 use crate::relocate::copy::scan::Scan;
@@ -96,6 +98,18 @@ fn send(it: &Relocator, request: FetchDirectory, node: u32, progress: &dyn Fn(u6
     };
     let mut feed = Feed::open(it, (&record, index), tree, node, Purpose::Fetch(to, user))?;
     feed.pass(Scan { is_frozen: has_ended(&record), ..scan }, Vec::new(), progress)
+}
+
+/// The whole original on the node in slot `node` that a fetch to `path` would change.
+pub(crate) fn original_around<'a>(
+    record: &'a JobRecord,
+    node: u32,
+    path: &Path,
+    user: &Account,
+) -> Option<&'a Path> {
+    let existing = path.ancestors().find_map(|it| canonical(user, it).ok())?;
+    let whole = record.carried.iter().filter(|it| it.node == Some(node) && !it.is_partial);
+    whole.map(Carried::path).find(|it| existing.starts_with(it))
 }
 
 /// Opens the directory that a user has chosen, which must be empty or missing.

@@ -3,7 +3,7 @@
 use super::baseline::{Baseline, Sharing};
 use super::destination::Purpose;
 use super::feed::Feed;
-use super::fetch::{empty_directory, FetchDirectory};
+use super::fetch::{empty_directory, original_around, FetchDirectory};
 use super::original::{self, Original};
 use super::restore::Files;
 use super::results::{copy_tree, tick};
@@ -382,4 +382,15 @@ fn a_carried_path_does_not_resolve_to_a_file_of_the_daemon() {
     let (user, held) = (bench.record().account, fs::File::open(&bench.original).expect("there"));
     assert!(canonical(&user, &link_to(&held)).is_err());
     assert_eq!(canonical(&user, &bench.original.join("link")).expect("found"), bench.original);
+}
+
+#[test]
+fn a_fetch_into_the_original_is_recognized() {
+    let bench = Bench::new(false, "ln -s work ../link");
+    let record = bench.record();
+    let is_inside = |node, path: &str| {
+        original_around(&record, node, &bench.top.path().join(path), &record.account).is_some()
+    };
+    assert!(is_inside(0, "work/job-1") && is_inside(0, "link/a/b"));
+    assert!(!is_inside(0, "work/../job-1") && !is_inside(1, "work/job-1"));
 }
