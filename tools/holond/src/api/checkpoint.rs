@@ -5,6 +5,7 @@ use super::jobs::{own_job, owned};
 use super::progress::{self, PROGRESS_TIME};
 use super::Api;
 use crate::attach::run;
+use crate::cluster::carried::Carried;
 use crate::host::caller::Caller;
 use crate::host::users::account;
 use crate::relocate::checkpoint::export::{Destination, ExportJob, GetExportProgress};
@@ -121,9 +122,22 @@ fn import(
         check_owner(metadata.uid(), metadata.mode(), saved.uid)?;
     }
     Ok(match restore::as_new_job(&api.relocator, &reader, account, spec, only_check, &progress)? {
-        Some(process) => Reply::Started { job: process.job, process, streamed: false },
+        Some(process) => {
+            let carried = api.cluster.job(process.job).map(|it| it.carried).unwrap_or_default();
+            for line in carried.iter().filter_map(|it| copy_notice(process.job, it)) {
+                let _ = connection.send(&Reply::Progress { line });
+            }
+            Reply::Started { job: process.job, process, streamed: false }
+        }
         None => Reply::Done { note: format!("it can be restored on {}", api.node.name()) },
     })
+}
+
+/// Tells the user that a restored job's output does not appear in the original.
+fn copy_notice(job: u32, carried: &Carried) -> Option<String> {
+    let path = carried.path().display();
+    let advice = format!("`clusterctl job fetch {job} DIR` gets its files");
+    carried.copy_on.map(|_| format!("using a private copy of {path}; {advice}"))
 }
 
 /// Root becomes the owner of a user's file merely by copying it to another node.
@@ -140,7 +154,15 @@ fn check_owner(owner: u32, mode: u32, saved_uid: u32) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use super::check_owner;
+    use super::{check_owner, copy_notice, Carried};
+
+    #[test]
+    fn only_a_private_copy_gets_a_notice() {
+        let original = Carried::new(std::path::Path::new("/work"), 0, false);
+        assert_eq!(copy_notice(7, &original), None);
+        let notice = copy_notice(7, &Carried { copy_on: Some(0), ..original }).expect("a copy");
+        assert!(notice.contains("/work") && notice.contains("job fetch 7"), "{notice}");
+    }
 
     #[test]
     fn a_users_job_does_not_come_back_as_root_unasked() {

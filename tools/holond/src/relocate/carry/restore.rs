@@ -246,7 +246,10 @@ impl Placing<'_> {
             let Err(why) = self.roll_back(record) else { return Ok(false) };
             let line = format!("using a private copy of {}: {why:#}", carried.path().display());
             log::info!("job {}: {line}", record.job);
-            (self.progress)(line);
+            // The client of an import is told when the job has started.
+            if self.audience == Audience::Cluster {
+                (self.progress)(line);
+            }
         }
         let place = Place::of(&it.node, record, index);
         // The record may name the present copy, which must stay complete until it is replaced.
