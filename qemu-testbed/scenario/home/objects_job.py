@@ -113,7 +113,7 @@ def listeners():
     epoll, unused = select.epoll(), socket.socket(AF_UNIX)
     epoll.register(renamed, select.EPOLLIN)
     yield
-    for name, server in zip(names, servers):
+    for name, server in zip(names, servers, strict=True):
         connected(name).send(b"hello")
         yield server.getsockname() == name, server.getsockopt(SOL_SOCKET, SO_PASSCRED)
         yield server.accept()[0].recv(9), outcome(bound, name)
