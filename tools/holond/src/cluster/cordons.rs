@@ -122,7 +122,18 @@ pub(crate) fn receive(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
 
 /// Applies a cordon update. One about this node is stored and passed to the module.
 pub(crate) fn apply(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
+    apply_with(cluster, slot, update, &keep);
+}
+
+fn apply_with(
+    cluster: &Arc<Cluster>,
+    slot: u32,
+    update: CordonUpdate,
+    keep: &dyn Fn(&CordonUpdate) -> io::Result<()>,
+) {
     let is_own = slot == cluster.node.own();
+    // The same update can arrive from several nodes at once, and two writers would collide.
+    let turn = is_own.then(|| cluster.admitting.lock());
     if is_own && cluster.state().cordons.is_news(slot, &update) {
         if let Err(error) = keep(&update) {
             log::error!(
@@ -134,6 +145,7 @@ pub(crate) fn apply(cluster: &Arc<Cluster>, slot: u32, update: CordonUpdate) {
     if !cluster.state().cordons.hear(slot, update) {
         return;
     }
+    drop(turn);
     if is_own {
         cluster.node.note(EventRow {
             kind: if reason.is_some() {
@@ -194,6 +206,19 @@ mod tests {
 
     fn update(revision: u64, reason: Option<String>) -> CordonUpdate {
         CordonUpdate { revision, reason, is_passing: false }
+    }
+
+    #[test]
+    fn an_update_from_two_nodes_is_stored_once() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let stored = parking_lot::Mutex::new(Vec::new());
+        let keep = |_: &CordonUpdate| {
+            stored.lock().push(cluster.admitting.is_locked());
+            Ok(())
+        };
+        let receive = || apply_with(&cluster, cluster.node.own(), update(1, fan()), &keep);
+        std::thread::scope(|scope| drop([scope.spawn(receive), scope.spawn(receive)]));
+        assert_eq!(*stored.lock(), [true]);
     }
 
     #[test]

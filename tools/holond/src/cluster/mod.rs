@@ -42,7 +42,7 @@ pub(crate) struct Cluster {
     written: Mutex<Written>,
     /// Held while the membership is written to disk. Taken before `state`.
     recording: Mutex<()>,
-    /// Held while the module is told what it may admit. Taken before `state`.
+    /// Held while this node's cordon is stored or passed to the module. Taken before `state`.
     admitting: Mutex<()>,
     state: Mutex<State>,
     listener: OnceLock<Arc<dyn Listener>>,
