@@ -2,7 +2,8 @@
 //
 // resident MB: fills memory with pages that all differ, and wakes every 5 ms. It prints a line when
 // it is ready and after each signal, with the longest pause since the previous line in seconds.
-// SIGUSR1 does nothing else; SIGUSR2 first changes every twentieth page.
+// SIGUSR1 does nothing else; SIGUSR2 first changes 5 % of the pages. These are adjacent, because
+// soft-dirty bits cannot tell the parts of a huge page apart.
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -45,7 +46,7 @@ int main(int argc, char **argv)
 			if (time - last > longest)
 				longest = time - last;
 		}
-		for (size_t i = 0; received == SIGUSR2 && i < words; i += 20 * PAGE_WORDS)
+		for (size_t i = 0; received == SIGUSR2 && i < words / 20; i += PAGE_WORDS)
 			memory[i]++;
 	}
 }

@@ -121,7 +121,7 @@ const ORDER: &[&[Scenario]] = &[
     home::ALL,
     &[
         long("checkpoint-file", exported::file).packaged(),
-        long("checkpoint-file-kinds", exported::kinds),
+        quick("checkpoint-file-kinds", exported::kinds),
         long("checkpoint-save", super::saving::run).packaged(),
         long("checkpoint-reboot", exported::reboot),
     ],
