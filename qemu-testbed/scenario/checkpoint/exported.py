@@ -13,7 +13,7 @@ from stage import AS_USER, PATIENCE_S, eventually, sh
 HERE = Path(__file__).parent
 TOP = Path("/home/user/exported")
 ADDRESS = "10.77.0.91"
-JOBS = []
+JOBS: list = []
 
 
 def python(source: str) -> str:
@@ -44,6 +44,7 @@ class Job:
     def says(self, text: str) -> "Job":
         follow = ["timeout", str(PATIENCE_S), "clusterctl", "job", "logs", "-f", self.number]
         with subprocess.Popen(follow, stdout=subprocess.PIPE, text=True) as reader:
+            assert reader.stdout
             assert any(text in line for line in reader.stdout), f"no {text!r} in: {self.log()}"
             reader.terminate()
         return self

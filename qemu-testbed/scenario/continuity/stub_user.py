@@ -35,14 +35,14 @@ TRAPPED = {
 }
 CREATING = {"create": lambda: write(LEFT + "created"), "mkdir": lambda: os.mkdir(LEFT + "made")}
 (TRAPPED if LEFT.startswith("..") else FREE).update(CREATING)
-results = {}
+results: dict[str, str] = {}
 
 
 def attempt(name: str, action) -> None:
     try:
         results[name] = repr(action())
     except OSError as error:
-        results[name] = errno.errorcode[error.errno]
+        results[name] = errno.errorcode[error.errno or 0]
 
 
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGWINCH])

@@ -28,7 +28,7 @@ def outcome(call, *args):
     try:
         call(*args)
     except OSError as error:
-        return errno.errorcode[error.errno]
+        return errno.errorcode[error.errno or 0]
     return "ok"
 
 
@@ -133,6 +133,7 @@ def deleted_program():
     child = subprocess.Popen([shutil.copy("/usr/bin/cat", ".")], bufsize=0,
                              stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     os.unlink("cat")
+    assert child.stdin and child.stdout
     while True:
         child.stdin.write(b"echo\n")
         yield child.stdout.readline()

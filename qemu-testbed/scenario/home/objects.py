@@ -40,6 +40,7 @@ def launch(words: str) -> str:
 def log_until(job: str, word: str) -> list[str]:
     follow, lines = ["timeout", str(PATIENCE_S), "clusterctl", "job", "logs", "-f", job], []
     with subprocess.Popen(follow, stdout=subprocess.PIPE, text=True) as log:
+        assert log.stdout
         for line in log.stdout:
             lines.append(line.strip())
             if lines[-1] == word or "Error" in line:

@@ -23,7 +23,7 @@ def outcome(call, *args):
     try:
         return call(*args)
     except OSError as error:
-        return errno.errorcode[error.errno]
+        return errno.errorcode[error.errno or 0]
 
 
 def events(fd):
@@ -119,7 +119,7 @@ def listeners():
         yield server.accept()[0].recv(9), outcome(bound, name)
     yield len(epoll.poll(0)), connected("new", SOCK_SEQPACKET).getpeername(), len(epoll.poll(0))
     yield deleted.getsockname(), outcome(connected, "deleted"), os.stat("relative").st_mode
-    yield unused.connect("relative")
+    yield unused.connect_ex("relative")
     servers[0].close()
     yield outcome(connected, "relative")
 

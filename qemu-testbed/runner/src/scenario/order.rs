@@ -7,8 +7,8 @@ use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
     failed_return, far_memory, files, hand_off, home, impostor, install, job, kill_mid_move,
     limits, load_killed, memory, moves, node_killed, pipe_node_killed, place, places, pressure,
-    reboot, refused, remote_files, rights, same, sockets, source_killed, stored, suite, swap,
-    terminal, threads, tree, trust, vfork_refused, wireguard,
+    reboot, refused, remote_files, rights, same, saving, sockets, source_killed, stored, suite,
+    swap, terminal, threads, tree, trust, vfork_refused, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -122,7 +122,7 @@ const ORDER: &[&[Scenario]] = &[
     &[
         long("checkpoint-file", exported::file).packaged(),
         quick("checkpoint-file-kinds", exported::kinds),
-        long("checkpoint-save", super::saving::run).packaged(),
+        long("checkpoint-save", saving::run).packaged(),
         long("checkpoint-reboot", exported::reboot),
     ],
     moves::kernels::ALL,

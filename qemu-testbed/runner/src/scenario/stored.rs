@@ -49,7 +49,7 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         let job = start(cluster, 1, &ledger, "1h")?;
         let first = is_protected(cluster, 1, job, |_| true)?["checkpoint"].take();
         let cannot_write = || {
-            let said = user(format!("! clusterctl job exec {job} -- touch {SHARED}/x 2>&1"))?;
+            let said = user(format!("! clusterctl job exec --cwd / {job} touch {SHARED}/x 2>&1"))?;
             ensure!(said.contains("Read-only"), "a write that is not saved: {said}");
             Ok(())
         };

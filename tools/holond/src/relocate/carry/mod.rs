@@ -13,7 +13,7 @@ mod results;
 pub(super) mod save;
 mod survey;
 #[cfg(test)]
-mod tests;
+mod write_back_tests;
 
 pub(crate) use results::{hand_over_results, kept_results, tick};
 

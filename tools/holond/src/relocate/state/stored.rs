@@ -110,10 +110,10 @@ impl Saved {
             "its {} MiB of shared memory exceed the memory of this node",
             in_memory >> 20
         );
-        let disk = nix::sys::statvfs::statvfs(STATE_DIR)?;
+        let disk = nix::sys::statvfs::statvfs(STATE_DIR);
+        let on_disk = disk.map_or(0, |it| it.blocks_available() * it.fragment_size());
         ensure!(
-            total - in_memory
-                <= node.ram_total().max(disk.blocks_available() * disk.fragment_size()),
+            total - in_memory <= node.ram_total().max(on_disk),
             "this node has no room for its {} MiB of deleted files",
             (total - in_memory) >> 20
         );

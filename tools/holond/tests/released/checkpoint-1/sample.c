@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
  * The program in job.ckpt. When it gets SIGUSR1, it prints "after" and exits with status 42.
  * gcc -Os -static -nostdlib -fno-stack-protector -s -o sample sample.c
