@@ -24,6 +24,6 @@ pub(super) fn reboot(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/exported.py resume save")?;
     replace(cluster, 1, LIBC, -1)?;
     cluster.kill(1)?;
-    cluster.start(1)?;
+    cluster.boot(1)?;
     play(cluster, "checkpoint/exported.py resume")
 }
