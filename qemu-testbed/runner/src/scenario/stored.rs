@@ -9,6 +9,8 @@ use crate::support::nfs::{with_nfs, SHARED};
 /// A job loses its home to a power cut. While that node is off, another job is rolled back.
 pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     let ledger = Ledger::new(cluster, 1, "power-cut", 160)?;
+    // A node that has just been set up may not have its nodes.toml on disk yet.
+    cluster.sh(1, "sync")?;
     let job = start(cluster, 1, &ledger, "5s")?;
     let follower = cluster.begin(3, &format!("clusterctl job logs -f {job}"))?;
     let waiter = cluster.begin(3, &format!("clusterctl job wait {job}"))?;
