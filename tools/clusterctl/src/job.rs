@@ -122,7 +122,7 @@ fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiError> {
     }
 }
 
-fn row(args: &Args, job: u32, verb: &str) -> Result<JobRow, ApiError> {
+pub(crate) fn row(args: &Args, job: u32, verb: &str) -> Result<JobRow, ApiError> {
     list(args, true, false)?.items.into_iter().find(|row| row.job == job).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("cannot {verb} job {job}"), "no such job")
             .fix("see `clusterctl job list --all`")

@@ -20,6 +20,7 @@ mod memory;
 mod migrate;
 mod output;
 mod plain;
+mod protect;
 mod run;
 mod signals;
 mod sys;

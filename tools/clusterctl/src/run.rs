@@ -11,7 +11,7 @@
 use crate::args::{Args, ExecArgs, RunArgs};
 use crate::link::Link;
 use crate::terminal::Raw;
-use crate::{client, output, signals, sys, trace};
+use crate::{client, output, protect, signals, sys, trace};
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
 use holon_api::request::{
@@ -101,7 +101,13 @@ fn attend(
         // Only a job's first command can be attached to again.
         if within.is_some() || !client.goes_on(args, &end) {
             return match end {
-                End::Detached(job) => output::print(&format!("{job}\n")).map(|()| 0),
+                End::Detached(job) => {
+                    output::print(&format!("{job}\n"))?;
+                    if run.checkpoint_every.is_some() {
+                        protect::wait(args, job);
+                    }
+                    Ok(0)
+                }
                 End::Exited { status, .. } => Ok(exit_status(status)),
                 End::Cut { error, .. } => Err(failed(error)),
             };

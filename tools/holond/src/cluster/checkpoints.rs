@@ -27,6 +27,8 @@ pub(crate) struct Checkpoints {
     pub(crate) last: Option<Stored>,
     /// The latest attempt to continue the job from a checkpoint.
     pub(crate) restored: Option<Restored>,
+    /// A run that a takeover has given up after a majority had confirmed that it is over.
+    pub(crate) fenced_run: Option<u32>,
 }
 
 /// Names one of a job's checkpoint files. A file sorts after those that it supersedes.
@@ -205,7 +207,7 @@ mod tests {
             let cluster = crate::daemon::tests::daemon_of(nodes).cluster.clone();
             let mut state = cluster.state();
             state.up.insert(1);
-            let checkpoints = Checkpoints { every_ms: Some(300_000), last, restored: None };
+            let checkpoints = Checkpoints { every_ms: Some(300_000), last, ..Default::default() };
             unprotected(&state, &cluster.node.config, &JobRecord { checkpoints, ..record(7, 0) })
         };
         let on = |holders: &[u32], taken: &str| {

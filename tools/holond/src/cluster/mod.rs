@@ -8,6 +8,7 @@ pub(crate) mod calls;
 pub(crate) mod carried;
 pub(crate) mod checkpoints;
 pub(crate) mod cordons;
+pub(crate) mod evidence;
 pub(crate) mod guests;
 pub(crate) mod listener;
 pub(crate) mod load;

@@ -132,6 +132,9 @@ pub(crate) struct JobRecord {
     /// Whether that move takes the files of an ordinary job along, instead of displacing it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) takes_files: bool,
+    /// Whether both nodes of that move fence the job, which those of release 0.1.0 do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) both_fence: bool,
     /// For an ordinary job that a drain has moved, the slot of the node to which it will return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk_node: Option<u32>,
@@ -174,11 +177,19 @@ impl JobRecord {
     }
 
     /// Whether the job is restarted if it is lost. It is not once its command has exited, nor while
-    /// its home moves, because the loss of the old home then does not prove that it has stopped.
+    /// its home moves from or to a node that would not fence it.
     pub(crate) fn runs_again(&self) -> bool {
         self.restart == Restart::Exec
             && self.state != JobState::Finishing
-            && self.moving_to.is_none()
+            && (self.moving_to.is_none() || self.both_fence)
+    }
+
+    /// Takes the announcement of a move out of the record.
+    pub(crate) fn cancel_move(&mut self) {
+        (self.moving_to, self.takes_files, self.both_fence) = (None, false, false);
+        if !self.is_portable {
+            self.carried.clear();
+        }
     }
 
     /// Whether its home keeps a terminal for it, which is closed when the command exits.
@@ -354,6 +365,7 @@ pub(crate) mod tests {
             moved_in_run: 0,
             moving_to: None,
             takes_files: false,
+            both_fence: false,
             disk_node: None,
             login_uid: None,
             is_login: false,

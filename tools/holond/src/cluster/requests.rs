@@ -136,6 +136,16 @@ pub(crate) struct ForgetJob {
 }
 request!(ForgetJob => ());
 
+/// Asks the target of an interrupted move to kill what has arrived. If it has become the home, it
+/// returns its record instead. [`crate::relocate`] handles it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AbandonArrival {
+    pub(crate) job: u32,
+    /// The run that the move would begin.
+    pub(crate) restarts: u32,
+}
+request!(AbandonArrival => Option<JobRecord>);
+
 request!(Hello => Hello);
 
 /// Registers the request handlers of this module.

@@ -17,7 +17,7 @@ use super::membership::Sets;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
 use super::requests::{AcceptRun, GetVote, ResumeJob, Resumption, TakeOver};
-use super::{load, reconcile, store, Cluster};
+use super::{evidence, load, reconcile, store, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
@@ -136,6 +136,8 @@ fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
         if let Some(record) = confirm_gone(cluster, record) {
             give_up(cluster, record, "its home failed");
         }
+    } else if let Some(to) = record.moving_to {
+        evidence::close_move(cluster, record, to);
     } else if record.checkpoints.is_unused() {
         propose(cluster, record);
     } else {

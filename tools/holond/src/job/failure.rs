@@ -33,8 +33,8 @@ fn end_all(jobs: &Arc<Jobs>, runs: &[(u32, u32)]) {
     });
 }
 
-/// Kills this home's restartable jobs if the unreachable nodes could form a quorum and restart
-/// them.
+/// Kills this home's restartable jobs, and those that are moving here, if the unreachable nodes
+/// could form a quorum and restart them.
 pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
     if !jobs.cluster.others_may_decide(None) {
         return;
@@ -45,6 +45,12 @@ pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
         log::warn!("no quorum: stopping job {}, because other nodes may restart it", record.job);
         let jobs = jobs.clone();
         tasks::spawn(move || fence(&jobs, record.job, "this node lost the quorum"));
+    }
+    let is_arriving = |it: &&JobRecord| it.both_fence && it.moving_to == Some(jobs.node.own());
+    let arriving: Vec<_> = jobs.cluster.state().jobs.all().filter(is_arriving).cloned().collect();
+    for record in arriving {
+        let jobs = jobs.clone();
+        tasks::spawn(move || end::forget_logged(&jobs, record.job, record.restarts + 1));
     }
 }
 

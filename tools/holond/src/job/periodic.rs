@@ -46,6 +46,12 @@ pub(crate) fn older_node(jobs: &Jobs) -> Option<u32> {
     state.loads.iter().find(|(_, info)| is_older(&info.version)).map(|(slot, _)| *slot)
 }
 
+/// Whether a node is known to fence a job whose home is moving there.
+pub(crate) fn fences_arrivals(jobs: &Jobs, slot: u32) -> bool {
+    let version = jobs.cluster.state().loads.get(&slot).and_then(|it| it.version.parse().ok());
+    version.is_some_and(|it: u32| it >= VERSION_MIN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,6 +63,7 @@ mod tests {
             let info = load::NodeInfo { version: version.into(), ..Default::default() };
             jobs.cluster.state().loads.insert(2, info);
             assert_eq!(older_node(&jobs), found);
+            assert_eq!(fences_arrivals(&jobs, 2), ["9", "10"].contains(&version));
         }
     }
 }

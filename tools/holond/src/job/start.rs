@@ -184,6 +184,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         ended: None,
         moving_to: None,
         takes_files: false,
+        both_fence: false,
         disk_node: None,
         is_login: spec.login && login::is_plain(spec),
         // Workers start at home, where they would exceed limits that were chosen for fewer.

@@ -26,6 +26,8 @@ pub(super) enum Settled {
     Stayed,
     /// The processes have left, and have not survived on the new home.
     Lost,
+    /// Like `Lost`, for a job that is going to be restarted.
+    Fenced,
     Undecided,
 }
 
@@ -76,21 +78,13 @@ pub(super) fn now(it: &Relocator, job: u32, freeze_us: u64) -> Settled {
     }
 }
 
-/// Takes the announcement of a move out of a record.
-pub(super) fn cancel(record: &mut JobRecord) {
-    (record.moving_to, record.takes_files) = (None, false);
-    if !record.is_portable {
-        record.carried.clear();
-    }
-}
-
 fn stay(it: &Relocator, record: &JobRecord) {
     let (job, init) = (record.job, it.jobs.inits.get(record.job));
     it.jobs.sessions.resume_input(job);
     moving::resume_originals(it, record);
     let mut exit = None;
     it.cluster.change_job(job, |record| {
-        cancel(record);
+        record.cancel_move();
         let init = init.filter(|_| record.state == JobState::Running);
         exit = init.and_then(|init| inits::noted_exit(init.instance, record.main_pid));
     });
@@ -137,10 +131,15 @@ fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Set
         Ok(None) | Err(CallError::Down) => {
             it.cluster.change_job(job, |record| record.status = Some(EXIT_NODE_LOST));
             let why = Some(format!("its new home {name} failed"));
-            end::over(&it.jobs, job, JobState::Lost, why.clone());
-            let last = SessionOutput::Exited { status: EXIT_NODE_LOST, note: why, again: false };
+            end::over(&it.jobs, job, record.when_lost(), why.clone());
+            let again = record.runs_again();
+            let last = SessionOutput::Exited { status: EXIT_NODE_LOST, note: why, again };
             it.jobs.sessions.release_terminal(&it.jobs, job, Some(last));
-            Settled::Lost
+            if again {
+                Settled::Fenced
+            } else {
+                Settled::Lost
+            }
         }
         Err(error) => {
             log::warn!("job {job} has moved to {name}, which has not confirmed it: {error}");

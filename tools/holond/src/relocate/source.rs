@@ -9,7 +9,7 @@ use super::system_files::Provider;
 use super::{continuity, displace, gather, state, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
-use crate::job::inits;
+use crate::job::{inits, periodic};
 use crate::kernel::blockers::Refusal;
 use crate::migrate::tree;
 use holon_api::rows::{JobMoved, Moved};
@@ -184,6 +184,7 @@ pub(super) fn confirm(it: &Relocator, job: u32) -> Result<(), Blocked> {
     let settled = match it.cluster.job(job) {
         Some(record) if record.moves > departure.moves => Settled::Moved,
         Some(record) if record.state == JobState::Lost => Settled::Lost,
+        Some(record) if record.state == JobState::Fenced => Settled::Fenced,
         _ => settle::now(it, job, 0),
     };
     it.outgoing.departed.lock().remove(&job);
@@ -195,6 +196,7 @@ fn require_moved(settled: &Settled, job: u32) -> Result<(), Blocked> {
         Settled::Moved => return Ok(()),
         Settled::Stayed => "it has ended",
         Settled::Lost => "the new home failed during the move, and the job is lost",
+        Settled::Fenced => "a node failed during the move, and the job will be restarted",
         Settled::Undecided => "the move is not confirmed yet; the journal of holond says why",
     };
     Err(Blocked::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))
@@ -273,7 +275,7 @@ impl Attempt<'_> {
         let record = self.record_move();
         if record.is_err() {
             // The job may have been fenced meanwhile, and is restarted only without this mark.
-            it.cluster.change_job(before.job, settle::cancel);
+            it.cluster.change_job(before.job, JobRecord::cancel_move);
         }
         it.jobs.unaccepted().remove(&before.job);
         let record = record?;
@@ -288,9 +290,11 @@ impl Attempt<'_> {
     fn record_move(&self) -> Result<JobRecord, Blocked> {
         let (cluster, before) = (&self.it.cluster, &self.job.record);
         let is_same = |it: &JobRecord| (it.restarts, it.state) == (before.restarts, before.state);
+        let both_fence = before.runs_again() && periodic::fences_arrivals(&self.it.jobs, self.to);
         let mark = |record: &mut JobRecord| {
             if is_same(record) {
                 (record.moving_to, record.takes_files) = (Some(self.to), before.takes_files);
+                record.both_fence = both_fence;
                 record.carried = moving::directories(self.job);
             }
         };

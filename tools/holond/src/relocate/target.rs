@@ -95,6 +95,8 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     store::commit(&it.cluster).context("cannot write the job table")?;
     stdio::log(job, &record.account, false)?;
     let init = namespaces::create_for_arrival(&it.jobs, &record, view(it, &record, nfs)?)?;
+    // Fencing finds the init only if the quorum is lost from here on.
+    ensure!(!record.both_fence || !it.cluster.others_may_decide(None), "it has no quorum");
     terminal::create(it, &record, &init)?;
     let root = format!("/proc/{}/root", init.pid);
     let create =
@@ -196,6 +198,7 @@ pub(super) fn become_home(
             moved_in_run: before.restarts + 1,
             moving_to: None,
             takes_files: false,
+            both_fence: false,
             is_portable: before.is_portable_at(own),
             carried: moving::after_arrival(it, before),
             disk_node: before.disk_node_at(own),
@@ -217,6 +220,16 @@ pub(super) fn become_home(
     // The job is restartable again, and this node may have no quorum.
     failure::fence_own(&it.jobs);
     Ok(Some(record))
+}
+
+/// Kills the arriving run `run` of a job, or returns the record that shows that it has begun.
+pub(super) fn abandon(it: &Relocator, job: u32, run: u32) -> Result<Option<JobRecord>, ApiError> {
+    let _deciding = it.incoming.deciding.lock();
+    if let Some(later) = it.cluster.job(job).filter(|known| known.restarts >= run) {
+        return Ok(Some(later));
+    }
+    let failed = |error| ApiError::new(Code::Failure, format!("cannot stop job {job}"), error);
+    end::forget(&it.jobs, job, run).map(|()| None).map_err(failed)
 }
 
 /// Removes the namespaces and logs of moves that the old home has given up.

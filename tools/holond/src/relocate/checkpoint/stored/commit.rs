@@ -5,6 +5,7 @@
 
 use super::copies;
 use super::disk::{self, Output};
+use super::share::Bounded;
 use super::state::{Chain, Work};
 use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
@@ -83,11 +84,12 @@ fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
     })
 }
 
-fn begin(cluster: &Cluster, job: &JobRecord) -> Result<Chain> {
+fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Chain> {
     let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
     let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
     let output = Output::open(&cluster.node, job.job, file, 0)?;
-    let writer = Writer::create(Box::new(output));
+    let writer =
+        Writer::create(Box::new(Bounded { cluster: cluster.clone(), job: job.job, output }));
     let writer = writer.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?;
     Ok(Chain { file, writer, memo: Default::default() })
 }

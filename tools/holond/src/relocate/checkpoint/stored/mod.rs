@@ -13,6 +13,7 @@ mod keeper;
 mod protocol_tests;
 pub(crate) mod requests;
 mod resume;
+mod share;
 mod state;
 
 pub(crate) use keeper::{sweep, tick};

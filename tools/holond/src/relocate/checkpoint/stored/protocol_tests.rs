@@ -2,12 +2,12 @@
 
 use super::resume::{self, Missing, RESTORES_MAX};
 use super::state::Work;
-use super::{commit, disk, requests::RollBack, sweep};
+use super::{commit, disk, requests::RollBack, share, sweep};
 use crate::cluster::checkpoints::{FileId, Stored};
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
-use crate::cluster::Cluster;
+use crate::cluster::{evidence, Cluster};
 use crate::job::failure;
 use crate::relocate::checkpoint::file::Content;
 use crate::relocate::checkpoint::save::Saved;
@@ -122,6 +122,25 @@ impl Nodes {
         let reader = resume::obtain(self.cluster(slot), JOB, &last, &drop)?;
         let content: Content = reader.section("memory").expect("stored");
         Ok(reader.load(&content, usize::MAX).expect("readable"))
+    }
+
+    fn change_everywhere(&self, change: impl Fn(&mut JobRecord)) {
+        let record = self.cluster(0).state().jobs.change(JOB, change).expect("known");
+        for it in &self.all {
+            it.cluster.state().jobs.merge(record.clone());
+        }
+    }
+
+    /// The job has a checkpoint, and its home is moving to slot 1.
+    fn moving() -> Self {
+        let mut nodes = Self::new();
+        nodes.store(b"state").expect("stored");
+        nodes.change_everywhere(|it| (it.moving_to, it.both_fence) = (Some(1), true));
+        nodes
+    }
+
+    fn close_move(&self) -> bool {
+        evidence::close_move(self.cluster(2), &self.job(2), 1).is_some()
     }
 
     fn resume(&self, slot: u32) -> Result<Resumption, CallError> {
@@ -252,6 +271,66 @@ fn restores_from_one_checkpoint_are_limited() {
     nodes.cluster(1).state().jobs.change(JOB, |it| it.checkpoints.last = Some(last));
     nodes.power_off(0);
     assert_eq!((nodes.resume(1), nodes.job(1).state), (Ok(Resumption::Settled), JobState::Lost));
+    evidence::require_stopped(nodes.cluster(1), &nodes.job(1)).expect("it was fenced");
+}
+
+#[test]
+fn a_lost_job_is_restored_only_when_its_home_has_stopped_it() {
+    let mut nodes = Nodes::new();
+    nodes.store(b"state").expect("stored");
+    let lost = JobRecord { state: JobState::Lost, revision: 99, ..nodes.job(0) };
+    nodes.cluster(1).state().jobs.merge(lost.clone());
+    let refusal = || {
+        let reply = nodes.cluster(1).call(1, &RollBack { job: JOB }, ACTION_TIME);
+        reply.expect_err("refused").to_string()
+    };
+    assert!(refusal().contains("has continued on"));
+    nodes.cluster(0).state().jobs.merge(lost.clone());
+    evidence::require_stopped(nodes.cluster(1), &lost).expect("its home confirms it");
+    nodes.power_off(0);
+    assert!(refusal().contains("may still be running it"));
+}
+
+#[test]
+fn a_job_survives_the_loss_of_either_node_of_a_move() {
+    for failed in [0, 1] {
+        let nodes = Nodes::moving();
+        assert!(!nodes.close_move(), "the old home runs it");
+        if failed == 1 {
+            nodes.change_everywhere(|it| it.state = it.when_lost());
+            nodes.lost.lock().push((1, ""));
+            assert!(!nodes.close_move(), "the target is only silent");
+        }
+        nodes.power_off(failed);
+        assert!(nodes.close_move());
+        nodes.cluster(1 - failed as usize).state().jobs.merge(nodes.job(2));
+        let before = failure::confirm_loss(&nodes.all[2].jobs, JOB, 2).expect("confirmed");
+        assert!(before.runs_again() && before.checkpoints.number() == 1);
+    }
+}
+
+#[test]
+fn a_job_that_has_arrived_is_not_restarted() {
+    let nodes = Nodes::moving();
+    let arrived = JobRecord { home: 1, restarts: 1, moving_to: None, ..nodes.job(1) };
+    nodes.change_everywhere(|it| it.state = JobState::Fenced);
+    nodes.cluster(1).state().jobs.merge(arrived.clone());
+    nodes.lost.lock().push((1, "GetVote"));
+    assert!(!nodes.close_move());
+    assert_eq!(nodes.job(2), arrived);
+}
+
+#[test]
+fn one_user_leaves_room_for_the_others() {
+    let mut nodes = Nodes::new();
+    let free = nodes.store(&memory(1, MIB)).expect("stored").len / 4;
+    let fits = |job, uid| {
+        let mut other = record(job, 0);
+        other.account.uid = uid;
+        nodes.cluster(0).state().jobs.merge(other);
+        share::require_within(nodes.cluster(0), job, 4096, free).is_ok()
+    };
+    assert_eq!([fits(1, 0), fits(2, 1000)], [false, true]);
 }
 
 #[test]

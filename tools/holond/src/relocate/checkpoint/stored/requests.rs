@@ -1,8 +1,8 @@
 //! The requests that store and restore a job's checkpoint.
 
 use super::{copies, keeper, resume};
-use crate::cluster::requests::ResumeJob;
-use crate::relocate::Relocator;
+use crate::cluster::requests::{AbandonArrival, ResumeJob};
+use crate::relocate::{target, Relocator};
 use crate::rpc::request;
 use holon_api::rows::StoredCheckpoint;
 use holon_api::ApiError;
@@ -39,6 +39,9 @@ pub(crate) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, RollBack { job }, _| {
         let stored = it.stored.entry(job).work(|_, progress| resume::roll_back(it, job, progress));
         Ok(stored.map_err(|error| cannot_restore(job, error))?.row(&it.node.config))
+    });
+    handlers.add(relocator, |it, AbandonArrival { job, restarts }, _| {
+        target::abandon(it, job, restarts)
     });
     handlers.add(relocator, |it, ResumeJob { job, restarts }, _| {
         let entry = it.stored.entry(job);

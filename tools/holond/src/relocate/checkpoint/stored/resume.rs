@@ -5,7 +5,7 @@ use super::{copies, disk, keeper};
 use crate::cluster::checkpoints::{Restored, Stored};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, Resumption};
-use crate::cluster::{takeover, Cluster};
+use crate::cluster::{evidence, takeover, Cluster};
 use crate::host::time::now_rfc3339;
 use crate::job::session::SessionOutput;
 use crate::job::{end, failure, periodic};
@@ -79,6 +79,7 @@ pub(super) fn next_run(before: &JobRecord, mut last: Stored, own: u32) -> JobRec
         ended: None,
         moving_to: None,
         takes_files: false,
+        both_fence: false,
         taken_over: Some(now_rfc3339()),
         oom_kills: Vec::new(),
         ..before.clone()
@@ -105,7 +106,9 @@ pub(super) fn take_over(
     };
     let before = confirm()?;
     let give_up = |why: &str| {
-        takeover::give_up(&it.cluster, before.clone(), why);
+        let mut record = before.clone();
+        record.checkpoints.fenced_run = Some(lost);
+        takeover::give_up(&it.cluster, record, why);
         Ok(Resumption::Settled)
     };
     let Some(mut last) = before.checkpoints.last.clone() else {
@@ -167,6 +170,7 @@ pub(super) fn roll_back(
     })?;
     let is_lost = before.state == JobState::Lost;
     if is_lost {
+        evidence::require_stopped(&it.cluster, &before)?;
         periodic::admit_again(&it.jobs, &before).map_err(|error| error.with_code(Code::Refused))?;
     }
     let reader = obtain(&it.cluster, job, &last, progress).map_err(refuse)?;
