@@ -1,5 +1,5 @@
-//! Daemons and nodes fail at each step of a move. The job never runs twice, and survives unless a
-//! node with some of its state has failed.
+//! Daemons and nodes fail at each step of a move. The job never runs twice, and is restarted if
+//! a node with some of its state has failed.
 
 use anyhow::{ensure, Result};
 
@@ -116,12 +116,10 @@ pub(crate) fn nodes(cluster: &mut Cluster) -> Result<()> {
         }
         mover.finish()?;
         settled(cluster, job)?;
-        let (state, restarts) = (field(cluster, job, "state")?, field(cluster, job, "restarts")?);
-        println!("{step:?}, node{victim} killed: the job is {state}");
-        ensure!(
-            restarts == 0 || field(cluster, job, "moves")? == 1,
-            "it was restarted during its move"
-        );
+        eventually(&format!("{step:?}: the job to run without node{victim}"), 3 * SOON, || {
+            let has_left = field(cluster, job, "home")? != format!("node{victim}");
+            Ok((has_left && field(cluster, job, "state")? == "running").then_some(()))
+        })?;
         cluster.sh(SERVER, &format!("clusterctl job kill {job} -s KILL; true"))?;
         cluster.ended(SERVER, job, SOON)?;
         let left = format!("find /run/holon/jobs -name '{job}.*'");
