@@ -167,7 +167,7 @@ def refusals():
 def leave():
     """Starts two jobs for a power cut of node1. Only the first has left it by then."""
     move(start(fresh("left"), "--portable --name left"), "node2")
-    job = start(fresh("crashed"), "--checkpoint-every 1h --name crashed 2>/dev/null")
+    job = start(fresh("crashed"), "--checkpoint-every 1h --name crashed")
     sh(f"clusterctl checkpoint {job}; echo later >{TOP}/crashed/notes; sync")
 
 
