@@ -3,12 +3,14 @@
 mod common;
 
 use ckpt::confine::{Refusal, Rights};
-use ckpt::id::{FileId, JobId};
+use ckpt::id::{FileId, JobId, Pid};
 use ckpt::manifest::Memory;
 use ckpt::object::audit::AuditIds;
 use ckpt::object::change::Span;
 use ckpt::object::creds::Creds;
 use ckpt::object::fd::inet::{Inet, STATE_LEN};
+use ckpt::object::fd::socket::End;
+use ckpt::object::fd::unix::{Endpoint, Link, Socket, SOCK_DGRAM};
 use ckpt::object::fd::{handle::Handle, Fd, FileKind, Files};
 use ckpt::object::fs::HomeFile;
 use ckpt::object::restart::Restart;
@@ -182,5 +184,27 @@ fn a_socket_cannot_have_an_error_that_is_internal_to_the_kernel() {
         let socket = Inet { flags: 2, state: state.into(), options, unread, unsent };
         images.frozen[0].files = only(FileKind::Inet(socket));
         assert_eq!(rights().confine(&mut images), expected, "error {error}");
+    }
+}
+
+#[test]
+fn a_socket_cannot_send_under_the_name_of_another() {
+    let (bytes, long) = (|it: &str| Bytes::from(it.as_bytes().to_vec()), "/a".repeat(60));
+    for (name, path, expected) in [
+        ("/tmp/own\0", "/tmp/own", "/tmp/own\0"),
+        ("own\0", "/tmp/own", "own\0"),
+        ("\0abstract", "", "\0abstract"),
+        ("/run/other\0", "/tmp/own", "/tmp/own\0"),
+        ("//run/other\0", "", "run/other\0"),
+        ("/run/other\0", long.as_str(), "run/other\0"),
+    ] {
+        let mut images = acceptable(&mut Rng::new(1));
+        let ends =
+            vec![Endpoint { end: End::default(), name: bytes(name), options: 0, peer_pid: Pid(0) }];
+        let socket = Socket { socket_type: SOCK_DGRAM, link: Link::None, path: bytes(path), ends };
+        images.frozen[0].files = only(FileKind::UnixSocket(socket));
+        rights().confine(&mut images).expect("accepted");
+        let FileKind::UnixSocket(it) = &images.frozen[0].files.descriptions[0] else { panic!() };
+        assert_eq!(it.ends[0].name, bytes(expected));
     }
 }

@@ -1,7 +1,10 @@
 //! The descriptors of an untrusted image.
 
+use alloc::vec::Vec;
+
 use super::{require, Refusal, Result, Rights};
 use crate::object::fd::socket::End;
+use crate::object::fd::unix::{Link, Socket, NAME_LEN_MAX, SOCK_DGRAM};
 use crate::object::fd::{FileKind, Files};
 use crate::object::task::RLIMIT_NOFILE;
 
@@ -22,6 +25,7 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         // The module binds and connects it with the user's credentials.
         FileKind::UnixSocket(socket) => {
             socket.ends.iter_mut().try_for_each(|it| socket_end(rights, &mut it.end))?;
+            sender_name(socket)?;
         }
         FileKind::Inet(socket) => {
             socket.confine(owner, rights.socket_buffer_max, rights.backlog_max);
@@ -41,6 +45,25 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         | FileKind::HungUpTerminal(_)
         | FileKind::Inotify(_)
         | FileKind::IoUring(_) => {}
+    }
+    Ok(())
+}
+
+/// The module checks the user's right to a socket's inode, but copies its name, to which a receiver
+/// sends its replies. An absolute name therefore becomes the path of that inode, or else relative.
+/// Anyone can bind any relative name, and the kernel checks an abstract one.
+fn sender_name(socket: &mut Socket) -> Result {
+    let can_connect = socket.socket_type == SOCK_DGRAM || socket.link == Link::None;
+    for end in socket.ends.iter_mut().filter(|it| can_connect && it.name.starts_with(b"/")) {
+        let mut name = Vec::<u8>::new();
+        name.try_reserve_exact(NAME_LEN_MAX).map_err(|_| Refusal::NoMemory)?;
+        if (1..NAME_LEN_MAX).contains(&socket.path.len()) {
+            name.extend_from_slice(&socket.path);
+            name.push(0);
+        } else {
+            name.extend(end.name.iter().skip_while(|byte| **byte == b'/'));
+        }
+        end.name = name.into();
     }
     Ok(())
 }

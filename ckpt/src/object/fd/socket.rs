@@ -23,7 +23,7 @@ pub struct Pair {
 }
 
 /// The state of one end.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct End {
     /// The descriptor that its I/O signals name.
     pub fd: u32,

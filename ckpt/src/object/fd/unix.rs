@@ -13,7 +13,7 @@ use crate::limits::PATH_LEN_MAX;
 /// The type of datagram sockets.
 pub const SOCK_DGRAM: u32 = 2;
 /// `sun_path`, and the zero that the kernel appends to a path.
-const NAME_LEN_MAX: usize = 109;
+pub(crate) const NAME_LEN_MAX: usize = 109;
 
 /// A socket, or a connection. As a description, that stands for its first end.
 #[derive(Debug, PartialEq, Eq)]
