@@ -15,7 +15,7 @@ use std::cell::OnceCell;
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The directories of a portable job, or those that an ordinary one is about to take along.
 pub(in crate::relocate) fn directories(job: &Candidate) -> Vec<Carried> {
@@ -46,13 +46,14 @@ pub(super) struct Pass<'a> {
     /// For an ordinary job that is frozen, the exact plan.
     plan: Option<Plan>,
     frozen_writers: OnceCell<HashSet<Inode>>,
+    mapped: OnceCell<Option<HashSet<Inode>>>,
 }
 
 impl<'a> Pass<'a> {
     pub(super) fn new(job: &'a Candidate, is_frozen: bool) -> Result<Self, Blocked> {
         let earlier = job.plan.as_ref().filter(|_| is_frozen);
         let plan = earlier.map(|earlier| plan::make(job, Some(earlier))).transpose()?;
-        Ok(Self { job, is_frozen, plan, frozen_writers: OnceCell::new() })
+        Ok(Self { job, is_frozen, plan, frozen_writers: OnceCell::new(), mapped: OnceCell::new() })
     }
 
     /// Calls `work` with the options for a scan of one directory.
@@ -62,8 +63,17 @@ impl<'a> Pass<'a> {
             is_frozen: self.is_frozen,
             takes: &|path| plan.is_none_or(|plan| plan.takes(&carried.path().join(path))),
             writers: &|| self.writers(),
+            is_paused: &|inode| self.is_paused(inode),
             ..if carried.copy_on.is_some() { Scan::COPY } else { Scan::ORIGINAL }
         })
+    }
+
+    fn is_paused(&self, inode: Inode) -> bool {
+        // Only a checkpoint has these links, and only its scanners outlast the freeze.
+        let Some(links) = self.job.frozen_links.as_ref().filter(|_| self.is_frozen) else {
+            return false;
+        };
+        self.mapped.get_or_init(|| mapped(links)).as_ref().is_some_and(|it| !it.contains(&inode))
     }
 
     fn writers(&self) -> Result<HashSet<Inode>> {
@@ -78,4 +88,19 @@ impl<'a> Pass<'a> {
             links.iter().flat_map(fs::metadata).map(|it| (it.dev(), it.ino())).collect();
         Ok(if self.is_frozen { self.frozen_writers.get_or_init(|| all).clone() } else { all })
     }
+}
+
+/// The files that a frozen job has mapped, or `None` if it may have asynchronous writes in flight.
+fn mapped(links: &[PathBuf]) -> Option<HashSet<Inode>> {
+    let mut all = HashSet::new();
+    for link in links {
+        let Ok(target) = fs::read_link(link) else { continue };
+        if matches!(target.to_str(), Some("anon_inode:[io_uring]" | "/[aio] (deleted)")) {
+            return None;
+        }
+        if link.parent()?.ends_with("map_files") {
+            all.insert(fs::metadata(link).map(|it| (it.dev(), it.ino())).ok()?);
+        }
+    }
+    Some(all)
 }

@@ -3,7 +3,8 @@
 //! A file counts as unchanged while its inode number, size and ctime stay the same. The kernel sets
 //! the ctime before a write copies its data, and not again for stores to a page that is already
 //! writable. The content is therefore remembered only if the job did not have the file open for
-//! writing at some time between the `stat` and the read.
+//! writing at some time between the `stat` and the read. A frozen job has no write in progress, so
+//! what is read in a freeze is also remembered if the job can change it only with a system call.
 
 use super::listing::{check_repeated, Form, Item, Listing};
 use super::walk::{is_change, Entry, Tree};
@@ -37,6 +38,8 @@ pub(crate) struct Scan<'a> {
     pub(crate) takes: &'a dyn Fn(&Path) -> bool,
     /// Finds the files that the job has open or mapped for writing.
     pub(crate) writers: &'a dyn Fn() -> Result<HashSet<Inode>>,
+    /// Whether the job is frozen, and its next write to this one of them is sure to set the ctime.
+    pub(crate) is_paused: &'a dyn Fn(Inode) -> bool,
 }
 
 impl Scan<'_> {
@@ -47,6 +50,7 @@ impl Scan<'_> {
         omits_checkpoints: true,
         takes: &|_| true,
         writers: &|| Ok(HashSet::new()),
+        is_paused: &|_| false,
     };
     /// The same for a private copy. A checkpoint file in there is one of the job's results.
     pub(crate) const COPY: Self =
@@ -76,7 +80,8 @@ impl Version {
 /// What the previous scan of a tree has read.
 #[derive(Default)]
 pub(crate) struct Scanner<C> {
-    known: HashMap<Version, Item<C>>,
+    /// The flag tells that the file was read while its writer was paused.
+    known: HashMap<Version, (Item<C>, bool)>,
 }
 
 impl<C: Clone> Scanner<C> {
@@ -113,12 +118,19 @@ impl<C: Clone> Scanner<C> {
                 Item { same_as: Some(first.as_os_str().into()), ..listing[first].clone() }
             } else {
                 let is_quiet = !writers.contains(&version.inode);
-                let known = previous.remove(&version).filter(|_| is_quiet);
-                let found = known.map_or_else(|| item(tree, entry, scan, read), |it| Ok(Some(it)));
+                let known = previous.remove(&version).filter(|it| is_quiet || it.1);
+                let was_paused = known
+                    .as_ref()
+                    .map_or_else(|| !is_quiet && (scan.is_paused)(version.inode), |it| it.1);
+                let found =
+                    known.map_or_else(|| item(tree, entry, scan, read), |it| Ok(Some(it.0)));
                 let Some(item) = found? else { continue };
                 let is_exact = has_exact_times && version.inode.0 == device;
-                if is_exact && is_quiet && version.is_settled((now.tv_sec(), now.tv_nsec())) {
-                    self.known.insert(version, item.clone());
+                if is_exact
+                    && (is_quiet || was_paused)
+                    && version.is_settled((now.tv_sec(), now.tv_nsec()))
+                {
+                    self.known.insert(version, (item.clone(), was_paused));
                 }
                 if entry.kind != Kind::Directory && entry.stat.st_nlink > 1 {
                     first_names.insert(version.inode, &entry.path);
@@ -180,8 +192,13 @@ mod tests {
         let inode = file.metadata().map(|it| (it.dev(), it.ino())).expect("there");
         let tree = Tree::new(File::open(&top).expect("there"), top.path(), None);
         let mut scanner = Scanner::default();
+        let is_paused = std::cell::Cell::new(false);
         let mut is_read = |writer: Option<Inode>| {
-            let scan = Scan { writers: &|| Ok(writer.into_iter().collect()), ..Scan::ORIGINAL };
+            let scan = Scan {
+                writers: &|| Ok(writer.into_iter().collect()),
+                is_paused: &|_| is_paused.get(),
+                ..Scan::ORIGINAL
+            };
             let mut is_read = false;
             scanner
                 .scan(&tree, scan, &mut |_| Ok(std::mem::replace(&mut is_read, true)))
@@ -196,5 +213,11 @@ mod tests {
         assert!(is_read(None));
         file.write_all_at(b"2", 0).expect("written");
         assert!(is_read(None));
+        is_paused.set(true);
+        assert_eq!((0..100_000).any(|_| !is_read(Some(inode))), is_skipped);
+        is_paused.set(false);
+        assert_ne!(is_read(Some(inode)), is_skipped);
+        file.write_all_at(b"3", 0).expect("written");
+        assert!(is_read(Some(inode)) && is_read(Some(inode)));
     }
 }
