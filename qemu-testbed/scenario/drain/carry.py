@@ -138,6 +138,26 @@ def round_trip():
         same(as_user("cat carry-meanwhile carry-unused"), "new\nunused")
 
 
+def locks():
+    """A job's lock stays taken while it is away, and does not keep it from returning."""
+
+    def is_locked():
+        return as_user("flock -n lock true || echo taken", WORK) == "taken"
+
+    with files():
+        job = int(as_user(f"clusterctl run -d -- flock -F lock {APPEND} carry-locked", WORK))
+        works(job)
+        drain([job])
+        eventually("the lock of the original", is_locked)
+        sh("clusterctl uncordon node1")
+        eventually("the return", lambda: show(job)["home"] == "node1")
+        assert is_locked()
+        drain([job])
+        eventually("the lock of the original", is_locked)
+        finish(job)
+        eventually("the release", lambda: not is_locked())
+
+
 def conflict():
     """A job cannot return, because its output has changed. Its waiting call fails."""
     with files():

@@ -2,7 +2,7 @@
 
 use super::baseline::Baseline;
 use super::original::{Conflict, Original};
-use super::{empty_tree, fetch, remove};
+use super::{empty_tree, fetch, locks, remove};
 use crate::cluster::merge;
 use crate::cluster::record::JobRecord;
 use crate::host::users::Account;
@@ -143,7 +143,10 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
         copy(it, id, step, &envelope.blob).map_err(failure)
     });
     handlers.add(relocator, |it, CloseDirectory(id), _| {
-        it.carried.destinations.entries.lock().remove(&id);
+        let closed = it.carried.destinations.entries.lock().remove(&id);
+        if let Some(entry) = closed {
+            locks::update(it, entry.job);
+        }
         Ok(())
     });
     handlers.add(relocator, |it, SetBaseline { record, path }, envelope| {
@@ -233,12 +236,17 @@ fn own_target(
 fn copy(it: &Relocator, id: Id, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
     let shared = it.carried.destinations.entries.lock().get_mut(&id).map(|entry| {
         entry.used = Instant::now();
-        entry.destination.clone()
+        (entry.job, entry.destination.clone())
     });
-    let shared = shared.context("its holond was restarted during the copy")?;
+    let (job, shared) = shared.context("its holond was restarted during the copy")?;
     let mut slot = shared.lock();
     let mut destination = slot.take().context("the copy was given up")?;
     let needs = destination.apply(step, blob)?;
+    let is_return = destination.purpose == Purpose::Arrival
+        && matches!(destination.target, Target::Original(_));
+    if is_return && destination.is_exact && needs.is_empty() {
+        locks::release(it, job);
+    }
     *slot = Some(destination);
     Ok(needs)
 }

@@ -5,6 +5,8 @@ mod baseline;
 mod destination;
 mod feed;
 pub(crate) mod fetch;
+mod locks;
+mod lost;
 pub(super) mod moving;
 mod original;
 mod replaced;
@@ -34,6 +36,8 @@ pub(super) struct State {
     destinations: destination::Table,
     retries: results::Retries,
     fetches: fetch::Progress,
+    locks: locks::Held,
+    failed_rescues: lost::Failures,
     claimed: Mutex<HashSet<u32>>,
     released: Condvar,
 }

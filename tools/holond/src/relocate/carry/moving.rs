@@ -7,7 +7,7 @@ use super::destination::Purpose;
 use super::feed::{Feed, Rejected};
 use super::original::{self, Original};
 use super::survey::{self, Pass};
-use super::{empty_tree, remove};
+use super::{empty_tree, locks, lost, remove};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::init::carried::CarriedMount;
@@ -81,7 +81,11 @@ impl<'a> Departure<'a> {
             };
             place.create_parent().and_then(write).map_err(blocked)?;
         }
-        Ok(())
+        if self.feeds.iter().all(|it| it.0.copy_on.is_some()) {
+            return Ok(());
+        }
+        let directories: Vec<_> = self.feeds.iter().map(|it| it.0.path()).collect();
+        locks::note(self.it, &self.job.record, &directories, &self.job.links()?).map_err(blocked)
     }
 
     fn pass(&mut self, is_frozen: bool) -> Result<(), Blocked> {
@@ -108,9 +112,17 @@ fn originals(record: &JobRecord) -> impl Iterator<Item = usize> + '_ {
     (0..record.carried.len()).filter(|index| record.carried[*index].copy_on.is_none())
 }
 
+/// Takes the locks that a job has had in the originals that it has just left.
+pub(in crate::relocate) fn hold_locks(it: &Relocator, record: &JobRecord) {
+    if originals(record).next().is_some() {
+        locks::take_over(it, record);
+    }
+}
+
 /// Writes what a job has left here to the disk. After a power cut, the originals would otherwise
 /// differ from their baselines, and the results would have to be fetched.
 pub(in crate::relocate) fn sync_originals(it: &Relocator, record: &JobRecord) {
+    hold_locks(it, record);
     for index in originals(record) {
         let sync = || {
             nix::unistd::syncfs(original::tree(record, index)?.top)?;
@@ -125,6 +137,7 @@ pub(in crate::relocate) fn sync_originals(it: &Relocator, record: &JobRecord) {
 /// Notes that a job goes on in this node's originals, after a return or a failed move.
 pub(in crate::relocate) fn resume_originals(it: &Relocator, record: &JobRecord) {
     for index in originals(record) {
+        locks::release(it, record.job);
         if let Err(error) = Place::of(&it.node, record, index).note_use() {
             log::warn!("job {}: {error:#}", record.job);
         }
@@ -157,6 +170,7 @@ pub(in crate::relocate) fn prepare(
     record: &JobRecord,
 ) -> Result<Vec<CarriedMount>> {
     let (own, _claim) = (it.node.own(), it.carried.claim(record.job));
+    lost::rescue(it, &Place::parent_of(&it.node, record), Some(record))?;
     let mut mounts = Vec::new();
     for (index, carried) in record.carried.iter().enumerate().filter(|_| record.copies_files()) {
         let place = Place::of(&it.node, record, index);
@@ -173,6 +187,9 @@ pub(in crate::relocate) fn prepare(
             empty_tree(&place.copy(), carried.path(), None)?;
         }
         mounts.push(mount(&it.node, record, index, !is_original));
+    }
+    if !mounts.is_empty() && record.disk_node_at(own).is_some() && record.spec.is_some() {
+        lost::note_run(it, record)?;
     }
     Ok(mounts)
 }

@@ -2,9 +2,11 @@
 //! program has written them since the checkpoint.
 
 use super::empty_tree;
+use crate::host::users::Account;
 use crate::node::Node;
 use crate::relocate::copy::listing::{Form, Item, Listing};
 use crate::relocate::copy::mirror::Mirror;
+use crate::relocate::copy::walk::Tree;
 use anyhow::{Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
@@ -28,29 +30,42 @@ pub(super) fn keep<'a>(
     original: &Mirror,
     paths: impl Iterator<Item = &'a PathBuf>,
 ) -> Result<()> {
+    let (tree, user) = (&original.tree, original.tree.user.as_ref());
+    give(node, job, (tree, &original.present), paths, user, "the previous files")
+        .context("cannot save the files that would be replaced")
+}
+
+/// Does the same for any tree, given its listing. The event calls the entries `what`.
+pub(super) fn give<'a>(
+    node: &Node,
+    job: u32,
+    (tree, present): (&Tree, &Listing),
+    paths: impl Iterator<Item = &'a PathBuf>,
+    user: Option<&Account>,
+    what: &str,
+) -> Result<()> {
     let has_data = |it: &Item| matches!(it.form, Form::File(_) | Form::Link(_));
-    let files = paths.filter(|path| original.present.get(*path).is_some_and(has_data));
-    let entry =
-        |path: &Path| (path.into(), Item { same_as: None, ..original.present[path].clone() });
+    let files = paths.filter(|path| present.get(*path).is_some_and(has_data));
+    let entry = |path: &Path| (path.into(), Item { same_as: None, ..present[path].clone() });
     let mut listing: Listing = files.flat_map(|path| path.ancestors()).map(entry).collect();
     let Some(top) = listing.get_mut(Path::new("")) else { return Ok(()) };
     // The parents of the original may have kept other users out.
     (top.attributes.mode, top.attributes.extended) = (0o700, Vec::new());
-    top.attributes.uid = original.tree.user.as_ref().map_or(0, |it| it.uid);
+    top.attributes.uid = user.map_or(0, |it| it.uid);
     let parent = node.state_dir.with_file_name(DIR);
-    let path = parent.join(format!("{job}-{}", now().as_millis()));
+    let mut names = (now().as_millis()..).map(|ms| parent.join(format!("{job}-{ms}")));
+    let path = names.find(|it| !it.exists()).context("no name is free")?;
     DirBuilder::new().recursive(true).mode(0o755).create(&parent)?;
-    let mut mirror = Mirror::new(empty_tree(&path, &path, original.tree.user.as_ref())?, true);
+    let mut mirror = Mirror::new(empty_tree(&path, &path, user)?, true);
     mirror
         .begin(listing, true)
-        .and_then(|()| mirror.fill(&original.tree, &|_| ()))
+        .and_then(|()| mirror.fill(tree, &|_| ()))
         .and_then(|()| mirror.finish())
-        .inspect_err(|_| drop(fs::remove_dir_all(&path)))
-        .context("cannot save the files that would be replaced")?;
+        .inspect_err(|_| drop(fs::remove_dir_all(&path)))?;
     node.note(EventRow {
         kind: EventKind::FilesReplaced.into(),
         job: Some(job),
-        reason: Some(format!("the previous files are in {} for {KEPT_DAYS} days", path.display())),
+        reason: Some(format!("{what} are in {} for {KEPT_DAYS} days", path.display())),
         ..EventRow::default()
     });
     Ok(())

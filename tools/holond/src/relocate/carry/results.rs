@@ -5,7 +5,7 @@
 use super::destination::Purpose;
 use super::feed::{Feed, Rejected};
 use super::original::Original;
-use super::{remove_logged, replaced};
+use super::{locks, lost, remove_logged, replaced};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
@@ -194,9 +194,11 @@ pub(crate) fn tick(it: &Arc<Relocator>) {
     for entry in fs::read_dir(it.node.state_dir.join(DIR)).into_iter().flatten().flatten() {
         let job = entry.file_name().to_str().and_then(|it| it.split_once('-')?.0.parse().ok());
         if let Some(claim) = job.and_then(|job| it.carried.try_claim(job)) {
+            locks::update(it, claim.1);
             tidy(it, claim.1, &entry.path());
         }
     }
+    locks::update_held(it);
     replaced::remove_expired(&it.node);
 }
 
@@ -206,7 +208,11 @@ fn tidy(it: &Relocator, job: u32, directory: &Path) {
         return;
     }
     let is_same = |record: &JobRecord| Place::parent_of(&it.node, record) == directory;
-    let Some(record) = it.cluster.job(job).filter(is_same) else {
+    let record = it.cluster.job(job).filter(is_same);
+    if lost::rescue(it, directory, record.as_ref()).is_err() {
+        return;
+    }
+    let Some(record) = record else {
         // The job table may have been lost, and a copy may be the only one.
         let is_no_copy = |entry: fs::DirEntry| entry.path().extension().is_some();
         if fs::read_dir(directory).is_ok_and(|mut all| all.all(|it| it.is_ok_and(is_no_copy))) {

@@ -8,6 +8,7 @@ use super::original::{self, Original};
 use super::restore::Files;
 use super::results::{copy_tree, tick};
 use super::save::{entries, StoredDirectory, StoredFiles, ETC, FILES};
+use super::{locks, lost};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::{tests::record, JobRecord, JobState};
 use crate::cluster::store;
@@ -393,4 +394,36 @@ fn a_fetch_into_the_original_is_recognized() {
     };
     assert!(is_inside(0, "work/job-1") && is_inside(0, "link/a/b"));
     assert!(!is_inside(0, "work/../job-1") && !is_inside(1, "work/job-1"));
+}
+
+#[test]
+fn a_restart_keeps_what_the_lost_run_has_written() {
+    let bench = Bench::new(true, "echo old >out; : >other");
+    bench.leave(":");
+    lost::note_run(&bench.it, &bench.record()).expect("noted");
+    sh(&bench.copy, "echo new >>out");
+    tick(&bench.it);
+    let next =
+        JobRecord { restarts: bench.record().restarts + 1, carried: Vec::new(), ..bench.record() };
+    assert!(bench.it.cluster.state().jobs.merge(next));
+    store::write(&bench.it.cluster);
+    tick(&bench.it);
+    assert_eq!(sh(bench.top.path(), "cat holon-replaced/*/out work/out"), "old\nnew\nold\n");
+    assert!(!bench.copy.exists());
+}
+
+#[test]
+fn the_original_stays_locked_until_the_write_back() {
+    let bench = Bench::new(true, ": >lock");
+    bench.leave(":");
+    let file = fs::File::open(bench.original.join("lock")).expect("there");
+    let links = [link_to(&file)];
+    let lock = nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusive).expect("free");
+    locks::note(&bench.it, &bench.record(), &[bench.original.as_path()], &links).expect("noted");
+    drop(lock);
+    tick(&bench.it);
+    let attempt = || sh(&bench.original, "flock -n lock true || echo taken");
+    assert_eq!(attempt(), "taken\n");
+    assert_eq!(bench.end(), None);
+    assert_eq!(attempt(), "");
 }

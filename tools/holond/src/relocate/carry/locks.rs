@@ -1,0 +1,172 @@
+//! Holds the locks that a job had in its originals when it left them, so that a second instance
+//! does not start to work there.
+
+use super::original;
+use super::results::has_ended;
+use crate::cluster::carried::Carried;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::rights;
+use crate::job::carried::Place;
+use crate::relocate::digest::path_of;
+use crate::relocate::Relocator;
+use anyhow::Result;
+use holon_api::arg::Arg;
+use holon_api::request::Restart;
+use nix::fcntl::{fcntl, FcntlArg, Flock, FlockArg, OFlag};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::hash_map::{Entry, HashMap};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The most locks for one job. Each takes a descriptor of the daemon.
+const LOCKS_MAX: usize = 64;
+
+#[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Lock {
+    path: Arg,
+    is_exclusive: bool,
+    /// The start and the length for `fcntl`, or `None` for `flock`.
+    range: Option<(i64, i64)>,
+}
+
+/// Dropping a value releases its lock.
+type Guards = HashMap<Lock, Box<dyn Send>>;
+
+/// The locks that the daemon has, by job.
+#[derive(Default)]
+pub(super) struct Held(Mutex<HashMap<u32, Guards>>);
+
+impl Lock {
+    /// Parses a line of `fdinfo`, such as `lock: 1: POSIX ADVISORY READ 7 08:01:12 0 EOF`.
+    fn parse(path: &Path, line: &str) -> Option<Self> {
+        let words: Vec<_> = line.split_whitespace().collect();
+        let ["lock:", _, kind, _, mode, _, _, start, last] = words[..] else { return None };
+        let start: i64 = start.parse().ok()?;
+        let range = match kind {
+            "FLOCK" => None,
+            "POSIX" | "OFDLCK" => Some((start, last.parse().map_or(0, |it: i64| it - start + 1))),
+            _ => return None,
+        };
+        Some(Self { path: path.as_os_str().into(), is_exclusive: mode == "WRITE", range })
+    }
+
+    /// Takes it in the original with this index, as the job's user.
+    fn take(&self, record: &JobRecord, index: usize) -> Result<Box<dyn Send>> {
+        let path = path_of(&self.path).strip_prefix(record.carried[index].path())?;
+        let tree = original::tree(record, index)?;
+        let mut flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
+        flags.set(OFlag::O_WRONLY, self.is_exclusive && self.range.is_some());
+        let file = rights::as_user(&record.account, || Ok(tree.open_path(path, flags)?))?;
+        let (whole, kind) = match self.is_exclusive {
+            true => (FlockArg::LockExclusiveNonblock, libc::F_WRLCK),
+            false => (FlockArg::LockSharedNonblock, libc::F_RDLCK),
+        };
+        let Some((l_start, l_len)) = self.range else {
+            return Ok(Box::new(Flock::lock(file, whole).map_err(|(_, errno)| errno)?));
+        };
+        // A POSIX lock would end when the daemon closes the file after a scan.
+        let lock = libc::flock { l_type: kind.try_into()?, l_whence: 0, l_start, l_len, l_pid: 0 };
+        fcntl(&file, FcntlArg::F_OFD_SETLK(&lock))?;
+        Ok(Box::new(file))
+    }
+}
+
+fn list_path(it: &Relocator, record: &JobRecord) -> PathBuf {
+    Place::parent_of(&it.node, record).join("locks.json")
+}
+
+/// Stores the locks that a frozen job has in these directories. `links` are its links in `/proc`.
+pub(super) fn note(
+    it: &Relocator,
+    record: &JobRecord,
+    directories: &[&Path],
+    links: &[PathBuf],
+) -> Result<()> {
+    let describe = |link: &PathBuf| {
+        let infos = link.parent().filter(|it| it.ends_with("fd"))?.with_file_name("fdinfo");
+        let is_inside = |path: &PathBuf| directories.iter().any(|top| path.starts_with(top));
+        let path = fs::read_link(link).ok().filter(is_inside)?;
+        Some((path, fs::read_to_string(infos.join(link.file_name()?)).ok()?))
+    };
+    let mut all = Vec::new();
+    for (path, info) in links.iter().filter_map(describe) {
+        for lock in info.lines().filter_map(|line| Lock::parse(&path, line)) {
+            if all.len() < LOCKS_MAX && !all.contains(&lock) {
+                all.push(lock);
+            }
+        }
+    }
+    Ok(fs::write(list_path(it, record), serde_json::to_vec(&all)?)?)
+}
+
+fn take_missing(it: &Relocator, record: &JobRecord, held: &mut Guards, is_leaving: bool) {
+    // A restart on this node would find its own lock taken.
+    if record.restart == Restart::Exec {
+        return;
+    }
+    let json = fs::read(list_path(it, record)).unwrap_or_default();
+    for lock in serde_json::from_slice::<Vec<Lock>>(&json).unwrap_or_default() {
+        let contains = |it: &Carried| {
+            (is_leaving || it.copy_on.is_some()) && path_of(&lock.path).starts_with(it.path())
+        };
+        let Some(index) = record.carried.iter().position(contains) else { continue };
+        let Entry::Vacant(entry) = held.entry(lock) else { continue };
+        // Another program may have it, so the next tick tries again.
+        if let Ok(guard) = entry.key().take(record, index) {
+            entry.insert(guard);
+        }
+    }
+}
+
+/// Takes the locks of a job whose processes have just left.
+pub(super) fn take_over(it: &Relocator, record: &JobRecord) {
+    take_missing(it, record, it.carried.locks.0.lock().entry(record.job).or_default(), true);
+}
+
+/// Makes way for a job that is about to take its locks itself.
+pub(super) fn release(it: &Relocator, job: u32) {
+    it.carried.locks.0.lock().remove(&job);
+}
+
+/// Takes or releases a job's locks according to its record.
+pub(super) fn update(it: &Relocator, job: u32) {
+    let (own, mut all) = (it.node.own(), it.carried.locks.0.lock());
+    let is_awaited =
+        |it: &Carried| it.node == Some(own) && it.copy_on.is_some() && it.problem.is_none();
+    let is_moving = |it: &JobRecord| {
+        !has_ended(it) && it.moving_to.is_some_and(|to| to == own || it.home == own)
+    };
+    let is_away = |it: &JobRecord| {
+        !matches!(it.state, JobState::Starting | JobState::Lost)
+            && it.carried.iter().any(is_awaited)
+    };
+    match it.cluster.job(job) {
+        // The move decides when the locks change hands.
+        Some(record) if is_moving(&record) => {}
+        Some(record) if is_away(&record) => {
+            take_missing(it, &record, all.entry(job).or_default(), false);
+        }
+        _ => drop(all.remove(&job)),
+    }
+}
+
+/// Releases the locks of jobs for which this node has stopped storing anything.
+pub(super) fn update_held(it: &Relocator) {
+    let jobs: Vec<u32> = it.carried.locks.0.lock().keys().copied().collect();
+    jobs.into_iter().for_each(|job| update(it, job));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_parsed_and_leases_are_left_out() {
+        let parse = |line| Lock::parse(Path::new("/a"), line).map(|it| (it.is_exclusive, it.range));
+        assert_eq!(parse("lock:\t1: POSIX ADVISORY READ 7 8:1:2 4 5"), Some((false, Some((4, 2)))));
+        let rest = parse("lock:\t1: OFDLCK ADVISORY WRITE -1 8:1:2 4 EOF");
+        assert_eq!(rest, Some((true, Some((4, 0)))));
+        assert_eq!(parse("lock:\t1: LEASE ACTIVE READ 7 8:1:2 0 EOF"), None);
+    }
+}
