@@ -272,13 +272,13 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
-    use crate::rpc::fragment::{self, Kind, Message};
+    use crate::rpc::fragment::{self, Kind};
     use crate::rpc::Request;
 
     /// The message that a daemon would send, cut for the transport; none if it is too long.
     fn sent(request: &impl Request) -> Option<Vec<Vec<u8>>> {
         let json = crate::rpc::encode_request(request).expect("JSON");
-        fragment::cut(&Message { id: 1, kind: Kind::Request, json, blob: Vec::new() })
+        fragment::cut(1, Kind::Request, &json, &[]).map(Iterator::collect)
     }
 
     #[test]

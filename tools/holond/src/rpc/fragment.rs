@@ -17,6 +17,8 @@ const PARTS_MAX: usize = 256;
 /// The limits on the number and total size of one peer's incomplete messages.
 const UNFINISHED_MAX: usize = 64;
 const UNFINISHED_LEN_MAX: usize = 64 << 20;
+/// The most memory that is reserved for fragments that have not arrived yet.
+const RESERVED_LEN_MAX: usize = 2 << 20;
 
 /// Whether a message is a request or a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,43 +42,44 @@ pub(crate) struct Message {
     pub(crate) blob: Vec<u8>,
 }
 
-/// Splits a message into fragments; `None` if it is too long.
-pub(crate) fn cut(message: &Message) -> Option<Vec<Vec<u8>>> {
-    let whole: Vec<u8> = [&message.json[..], &message.blob[..]].concat();
-    let chunks: Vec<&[u8]> = if whole.is_empty() {
-        vec![&[]]
-    } else {
-        whole.chunks(PART_LEN_MAX - HEADER_LEN).collect()
-    };
-    if chunks.len() > PARTS_MAX {
-        return None;
-    }
-    let parts = u16::try_from(chunks.len()).ok()?;
-    let json_len = u32::try_from(message.json.len()).ok()?;
-    let kind = match message.kind {
+/// Splits a message into fragments; `None` if it is too long. Each is built only when it is needed,
+/// so that a large message takes no fresh memory.
+pub(crate) fn cut<'a>(
+    id: u64,
+    kind: Kind,
+    mut json: &'a [u8],
+    mut blob: &'a [u8],
+) -> Option<impl Iterator<Item = Vec<u8>> + 'a> {
+    let parts = (json.len() + blob.len()).div_ceil(PART_LEN_MAX - HEADER_LEN).max(1);
+    let parts = u16::try_from(parts).ok().filter(|_| parts <= PARTS_MAX)?;
+    let json_len = u32::try_from(json.len()).ok()?;
+    let kind = match kind {
         Kind::Request => 0,
         Kind::Reply => 1,
     };
-    let mut out = Vec::with_capacity(chunks.len());
-    for (part, chunk) in (0u16..).zip(chunks) {
-        let mut bytes = Vec::with_capacity(HEADER_LEN + chunk.len());
-        bytes.extend_from_slice(&message.id.to_le_bytes());
+    Some((0..parts).map(move |part| {
+        let mut bytes = Vec::with_capacity(PART_LEN_MAX.min(HEADER_LEN + json.len() + blob.len()));
+        bytes.extend_from_slice(&id.to_le_bytes());
         bytes.extend_from_slice(&[kind, 0]);
         bytes.extend_from_slice(&part.to_le_bytes());
         bytes.extend_from_slice(&parts.to_le_bytes());
         bytes.extend_from_slice(&[0, 0]);
         bytes.extend_from_slice(&json_len.to_le_bytes());
-        bytes.extend_from_slice(chunk);
-        out.push(bytes);
-    }
-    Some(out)
+        for source in [&mut json, &mut blob] {
+            let (chunk, rest) = source.split_at(source.len().min(PART_LEN_MAX - bytes.len()));
+            bytes.extend_from_slice(chunk);
+            *source = rest;
+        }
+        bytes
+    }))
 }
 
 struct Unfinished {
     parts: u16,
     next: u16,
     json_len: u32,
-    bytes: Vec<u8>,
+    json: Vec<u8>,
+    blob: Vec<u8>,
 }
 
 /// Reassembles the messages of one peer.
@@ -102,10 +105,12 @@ impl Reassembler {
             if self.unfinished.len() >= UNFINISHED_MAX {
                 self.unfinished.pop_first();
             }
-            let fresh = Unfinished { parts, next: 0, json_len, bytes: Vec::new() };
+            let expected = (usize::from(parts) * chunk.len()).saturating_sub(json_len as usize);
+            let blob = Vec::with_capacity(expected.min(RESERVED_LEN_MAX));
+            let fresh = Unfinished { parts, next: 0, json_len, json: Vec::new(), blob };
             self.unfinished.insert(key, fresh);
         }
-        let len: usize = self.unfinished.values().map(|message| message.bytes.len()).sum();
+        let len: usize = self.unfinished.values().map(|it| it.json.len() + it.blob.len()).sum();
         if len > UNFINISHED_LEN_MAX {
             self.unfinished.pop_first();
         }
@@ -114,22 +119,26 @@ impl Reassembler {
             self.unfinished.remove(&key);
             return None;
         }
-        message.bytes.extend_from_slice(chunk);
+        let (json, blob) = chunk.split_at(chunk.len().min(json_len as usize - message.json.len()));
+        message.json.extend_from_slice(json);
+        message.blob.extend_from_slice(blob);
         message.next += 1;
         if message.next < parts {
             return None;
         }
-        let mut json = self.unfinished.remove(&key)?.bytes;
-        let json_len = usize::try_from(json_len).ok().filter(|len| *len <= json.len())?;
-        let blob = json.split_off(json_len);
+        let Unfinished { json, blob, .. } = self.unfinished.remove(&key)?;
         let kind = if kind == 0 { Kind::Request } else { Kind::Reply };
-        Some(Message { id, kind, json, blob })
+        (json.len() == json_len as usize).then_some(Message { id, kind, json, blob })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn cut(it: &Message) -> Option<Vec<Vec<u8>>> {
+        super::cut(it.id, it.kind, &it.json, &it.blob).map(Iterator::collect)
+    }
 
     fn message(json: usize, blob: usize) -> Message {
         Message { id: 7, kind: Kind::Reply, json: vec![b'j'; json], blob: vec![b'b'; blob] }

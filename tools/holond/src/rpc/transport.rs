@@ -69,9 +69,7 @@ impl Transport {
         time: Duration,
     ) -> Answer {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-
-        let message = Message { id, kind: Kind::Request, json, blob: blob.to_vec() };
-        let parts = fragment::cut(&message).ok_or(CallError::TooLong)?;
+        let parts = fragment::cut(id, Kind::Request, &json, blob).ok_or(CallError::TooLong)?;
         let (answer, answered) = sync_channel(1);
         self.waiting().insert(id, Waiting { slot, answer });
         for part in parts {
@@ -87,11 +85,11 @@ impl Transport {
 
     /// Sends an encoded reply.
     pub(crate) fn reply(&self, link: &dyn Link, slot: u32, id: u64, reply: Vec<u8>) {
-        let cut = |json| fragment::cut(&Message { id, kind: Kind::Reply, json, blob: Vec::new() });
-        let parts = cut(reply).or_else(|| {
-            cut(encode_error("cannot send the reply", "the reply exceeds the size limit"))
-        });
-        for part in parts.into_iter().flatten() {
+        let Some(parts) = fragment::cut(id, Kind::Reply, &reply, &[]) else {
+            let error = encode_error("cannot send the reply", "the reply exceeds the size limit");
+            return self.reply(link, slot, id, error);
+        };
+        for part in parts {
             if link.send(slot, &part).is_err() {
                 return;
             }
