@@ -3,14 +3,20 @@
 
 use super::content::Content;
 use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer, SECTIONS_LEN_MAX};
-use super::{is_checkpoint, Commit, BLOCK, BLOCK_LEN, BUFFER_LEN};
+use super::{is_checkpoint, Commit, BLOCK, BLOCK_LEN};
 use anyhow::{ensure, Context, Result};
 use serde::de::DeserializeOwned;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::thread;
 use zerocopy::FromBytes;
 
 const INDEX_LEN_MAX: u64 = 1 << 20;
+/// Small enough for the data to stay in the CPU's cache between the read and its use.
+const READ_LEN: usize = 256 << 10;
+/// How much one thread verifies at a time.
+pub(super) const SHARE_LEN: usize = 16 << 20;
+const THREADS_MAX: usize = 4;
 
 /// What is wrong with a file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -115,8 +121,8 @@ impl Reader {
         len: u64,
         visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
     ) -> Result<()> {
-        let mut buffer = vec![0; BUFFER_LEN.min(len as usize)];
-        for done in (0..len).step_by(BUFFER_LEN) {
+        let mut buffer = vec![0; READ_LEN.min(len as usize)];
+        for done in (0..len).step_by(READ_LEN) {
             buffer.truncate((len - done) as usize);
             self.file.read_exact_at(&mut buffer, position + done).context("cannot read it")?;
             visit(done, &buffer)?;
@@ -140,17 +146,40 @@ impl Reader {
         Ok(serde_json::from_slice(&json)?)
     }
 
+    /// Nothing is restored before this is known, so several CPUs compute it.
     fn digest(&self, header: &Header, progress: &dyn Fn(u64, u64)) -> Result<u128> {
-        let mut digest = 0;
-        self.read_range(0, self.len - BLOCK, &mut |done, bytes| {
-            progress(done, self.len);
+        let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        let (mut starts, mut digest) = ((0..self.len - BLOCK).step_by(SHARE_LEN), 0);
+        while let Some(first) = starts.next() {
+            progress(first, self.len);
+            digest = thread::scope(|scope| {
+                let spawn = |start| {
+                    thread::Builder::new().spawn_scoped(scope, move || self.hashes(header, start))
+                };
+                let others = starts.by_ref().take(threads - 1).map(|it| (it, spawn(it)));
+                let (others, mut all) = (others.collect::<Vec<_>>(), self.hashes(header, first)?);
+                for (start, thread) in others {
+                    // A lack of threads must not make the file look damaged.
+                    let hashes = thread.ok().and_then(|it| it.join().ok());
+                    all.extend(hashes.unwrap_or_else(|| self.hashes(header, start))?);
+                }
+                anyhow::Ok(all.into_iter().fold(digest, chain))
+            })?;
+        }
+        Ok(digest)
+    }
+
+    /// Hashes the blocks in [`SHARE_LEN`] bytes, without the trailer.
+    fn hashes(&self, header: &Header, start: u64) -> Result<Vec<u128>> {
+        let (len, mut all) = ((self.len - BLOCK - start).min(SHARE_LEN as u64), Vec::new());
+        self.read_range(start, len, &mut |_, bytes| {
             for block in bytes.chunks(BLOCK_LEN) {
                 // No such block is ever written, and a sparse file could have terabytes of them.
                 ensure!(!is_zero(block), Defect::Damaged);
-                digest = chain(digest, header.hash(block));
+                all.push(header.hash(block));
             }
             Ok(())
         })?;
-        Ok(digest)
+        Ok(all)
     }
 }

@@ -1,5 +1,5 @@
 use super::layout::{chain, Header, Trailer};
-use super::read::Defect;
+use super::read::{Defect, SHARE_LEN};
 use super::*;
 use anyhow::{ensure, Result};
 use holon_simkit::mutate::{mutate, rounds, EDGES};
@@ -52,6 +52,21 @@ fn an_increment_holds_only_the_changed_blocks() -> Result<()> {
     assert_eq!(second.len - first.len, 4 * BLOCK, "data, section, index and trailer");
     assert!(load(&file, Some(&first))? == old && load(&file, None)? == new);
     assert!(load(&file, Some(&Commit { len: first.len, ..second })).is_err());
+    Ok(())
+}
+
+#[test]
+fn every_share_of_a_large_file_is_verified() -> Result<()> {
+    let (file, mut data) = (tempfile::tempfile()?, vec![1; SHARE_LEN + BUFFER_LEN]);
+    // Long runs of new blocks alternate with a repeated one.
+    for (index, block) in (0u32..).zip(data.chunks_mut(BLOCK_LEN)).filter(|it| it.0 % 300 != 0) {
+        block[..4].copy_from_slice(&index.to_le_bytes());
+    }
+    save(&mut Writer::create(Box::new(file.try_clone()?))?, &data)?;
+    let reader = Reader::open(file.try_clone()?, None, &|_, _| ())?;
+    assert!(reader.load(&reader.section("data")?, data.len())? == data);
+    file.write_all_at(&[2], SHARE_LEN as u64 + 100)?;
+    assert_eq!(defect(&file), Some(Defect::Damaged));
     Ok(())
 }
 

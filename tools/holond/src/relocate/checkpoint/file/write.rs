@@ -13,6 +13,9 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use zerocopy::{FromZeros, IntoBytes};
 
+/// From this length on, a write of its own costs less than a copy into the buffer.
+const DIRECT_LEN_MIN: usize = BUFFER_LEN / 4;
+
 /// Where a checkpoint file is written to.
 pub(crate) trait Sink: Send {
     /// Each call continues where the last one has ended.
@@ -98,8 +101,12 @@ impl Writer {
     /// Adds data to `content`, after all that it has. Only its last block may be incomplete.
     pub(crate) fn add(&mut self, content: &mut Content, offset: u64, bytes: &[u8]) -> Result<()> {
         ensure!(offset.is_multiple_of(BLOCK), "data was added in the middle of a block");
-        for (index, block) in (offset / BLOCK..).zip(bytes.chunks(BLOCK_LEN)) {
-            let number = if is_zero(block) { ZEROS } else { self.find_or_append(&padded(block))? };
+        let (whole, tail) = bytes.split_at(bytes.len() - bytes.len() % BLOCK_LEN);
+        let mut numbers = self.find_or_append(whole)?;
+        if !tail.is_empty() {
+            numbers.extend(self.find_or_append(&padded(tail))?);
+        }
+        for (index, number) in (offset / BLOCK..).zip(numbers) {
             content.push(index, number)?;
         }
         content.set_len(offset + bytes.len() as u64);
@@ -140,35 +147,64 @@ impl Writer {
         Ok(Commit::new(self.written, digest.get()))
     }
 
-    fn find_or_append(&mut self, block: &[u8]) -> Result<u64> {
-        let (hash, number) = (self.header.hash(block), self.len() / BLOCK);
+    /// Returns the number of each block, and appends consecutive new ones together.
+    fn find_or_append(&mut self, blocks: &[u8]) -> Result<Vec<u64>> {
+        let (mut numbers, mut new) = (Vec::with_capacity(blocks.len() / BLOCK_LEN), 0..0);
+        for block in blocks.chunks(BLOCK_LEN) {
+            let (next, end) = ((self.len() + new.len() as u64) / BLOCK, new.end + BLOCK_LEN);
+            let number = if is_zero(block) { ZEROS } else { self.find_or_register(block, next) };
+            numbers.push(number);
+            if number != next {
+                self.append(&blocks[new.clone()])?;
+                new.start = end;
+            }
+            new.end = end;
+        }
+        self.append(&blocks[new]).map(|()| numbers)
+    }
+
+    /// Returns `number` for a new block, which the caller then has to append.
+    fn find_or_register(&mut self, block: &[u8], number: u64) -> u64 {
+        let hash = self.header.hash(block);
         if let Some(known) = self.blocks.get(&hash.to_ne_bytes()) {
-            return Ok(*known);
+            return *known;
         }
         if self.is_indexing {
             self.blocks.insert(hash.to_ne_bytes(), number);
         }
-        self.append(block, hash).map(|()| number)
+        self.digest = chain(self.digest, hash);
+        number
     }
 
     fn append_span(&mut self, bytes: &[u8]) -> Result<Span> {
         let span = Span { block: self.len() / BLOCK, len: bytes.len() as u64 };
         for block in bytes.chunks(BLOCK_LEN).map(padded) {
-            self.append(&block, self.header.hash(&block))?;
+            self.digest = chain(self.digest, self.header.hash(&block));
+            self.append(&block)?;
         }
         Ok(span)
     }
 
-    fn append(&mut self, block: &[u8], hash: u128) -> Result<()> {
-        if self.pending.len() == BUFFER_LEN {
-            self.flush()?;
+    fn append(&mut self, blocks: &[u8]) -> Result<()> {
+        for part in blocks.chunks(BUFFER_LEN) {
+            let is_direct = part.len() >= DIRECT_LEN_MIN;
+            if is_direct || self.pending.len() + part.len() > BUFFER_LEN {
+                self.flush()?;
+            }
+            if is_direct {
+                self.with_sink(|this| this.sink.write_at(this.written, part))?;
+                self.written += part.len() as u64;
+            } else {
+                self.pending.extend_from_slice(part);
+            }
         }
-        self.digest = chain(self.digest, hash);
-        self.pending.extend_from_slice(block);
         Ok(())
     }
 
     fn flush(&mut self) -> Result<()> {
+        if self.pending.is_empty() {
+            return Ok(());
+        }
         self.with_sink(|this| this.sink.write_at(this.written, &this.pending))?;
         self.written = self.len();
         self.pending.clear();
