@@ -28,6 +28,7 @@ const LOCKDEP: &[&str] = &[
     "sockets-move",
     "address-move",
     "terminal-jobs",
+    "checkpoint-save",
     "balance-guard",
 ];
 
