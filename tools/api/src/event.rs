@@ -47,7 +47,7 @@ kinds! {
     ReturnRefused "return-refused" "A displaced job cannot return yet to the node with its files."
     ResultsWritten "results-written" "A job's results were written to their original directories."
     ResultsKept "results-kept" "A job's results could not be written back; `job fetch` gets them."
-    FilesReplaced "files-replaced" "A rollback has replaced files; the reason says where they are."
+    FilesReplaced "files-replaced" "A rollback or restart has set files aside; see the reason."
     JobEnded "job-ended" "A job ended."
     JobLost "job-lost" "A job ended because its home failed or rebooted."
     JobFenced "job-fenced" "A restartable job was stopped so that it can safely run elsewhere."

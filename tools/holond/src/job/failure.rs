@@ -13,7 +13,8 @@ use crate::cluster::requests::ResumeJob;
 use crate::cluster::takeover;
 use crate::host::time::now_rfc3339;
 use crate::host::{cgroup, systemd, tasks};
-use holon_api::{ApiError, Code};
+use holon_api::rows::EventRow;
+use holon_api::{ApiError, Code, EventKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -133,6 +134,15 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
     }
     record.taken_over = Some(now_rfc3339());
     claim(jobs, &record)?;
+    if before.is_carried_away() {
+        jobs.node.note(EventRow {
+            kind: EventKind::FilesReplaced.into(),
+            job: Some(job),
+            from: Some(jobs.node.config.name(before.home)),
+            reason: Some("what it wrote since the drain is lost unless that node returns".into()),
+            ..EventRow::default()
+        });
+    }
     let Some(mut spec) = record.spec.as_deref().cloned() else {
         end::over(jobs, job, JobState::Lost, Some("its record contains no command".into()));
         return Ok(());

@@ -99,6 +99,7 @@ fn stay(it: &Relocator, record: &JobRecord) {
 
 fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Settled {
     let (job, name) = (record.job, it.node.config.name(to));
+    moving::hold_locks(it, record);
     let known = it.outgoing.departed.lock().get(&job).copied();
     let Departure { at, freeze_us, .. } =
         known.unwrap_or_else(|| Departure::now(record, freeze_us));

@@ -61,22 +61,23 @@ pub(super) fn register(cluster: &Arc<Cluster>) {
         }
         send(cluster, job, &stored, (to, 0), &drop).map(|()| true).map_err(refusal)
     });
-    handlers.add(
-        &cluster.node,
-        |node, WriteReplica { job, file, start, end, offset }, envelope| {
-            let write = || -> Result<()> {
-                let (mut output, rest) =
-                    (Output::open(node, job, file, offset)?, end.saturating_sub(offset));
-                output.require_room(rest)?;
-                output.write_at(offset, &envelope.blob)?;
-                if envelope.blob.len() as u64 >= rest {
-                    output.sync()?;
-                }
-                Ok(())
-            };
-            write().inspect_err(|_| disk::cut(node, job, file, start)).map_err(refusal)
-        },
-    );
+    handlers.add(cluster, |cluster, WriteReplica { job, file, start, end, offset }, envelope| {
+        let node = &cluster.node;
+        let write = || -> Result<()> {
+            let (mut output, rest) =
+                (Output::open(node, job, file, offset)?, end.saturating_sub(offset));
+            output.require_room(rest)?;
+            if offset == start {
+                super::share::require(cluster, job, rest)?;
+            }
+            output.write_at(offset, &envelope.blob)?;
+            if envelope.blob.len() as u64 >= rest {
+                output.sync()?;
+            }
+            Ok(())
+        };
+        write().inspect_err(|_| disk::cut(node, job, file, start)).map_err(refusal)
+    });
 }
 
 fn failed(cluster: &Cluster, slot: u32, error: CallError) -> anyhow::Error {
