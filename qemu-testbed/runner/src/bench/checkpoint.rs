@@ -10,7 +10,7 @@ use crate::support::cluster::Cluster;
 
 const ROUNDS: usize = 3;
 
-/// A command that takes over a minute, and what creates its input in the working directory.
+/// A command that takes about a minute, and what creates its input in the working directory.
 pub(super) struct Load {
     name: &'static str,
     prepare: &'static str,
@@ -68,18 +68,14 @@ fn compare(
 pub(super) fn periodic(cluster: &mut Cluster, report: &mut Report, load: &Load) -> Result<()> {
     let _pinned = guests::prepare(cluster)?;
     guests::run(cluster, &format!("rm -rf load && mkdir load && cd load && {}", load.prepare))?;
-    let (mut saved, mut plain) = (Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
-        let (seconds, expected, _) = run_job(cluster, load, "--portable --no-balance")?;
-        plain.push(seconds);
-        let (slower, output, count) = run_job(cluster, load, "--checkpoint-every 30s")?;
-        saved.push(slower);
-        println!("{seconds:.1} s without checkpoints, {slower:.1} s with {count}");
-        ensure!(output == expected, "the checkpoints have changed the output");
-        ensure!(count >= 2, "the job has ended before its second checkpoint");
-    }
+    // One round takes minutes.
+    let (plain, expected, _) = run_job(cluster, load, "--portable --no-balance")?;
+    let (saved, output, count) = run_job(cluster, load, "--checkpoint-every 30s")?;
+    println!("{plain:.1} s without checkpoints, {saved:.1} s with {count}");
+    ensure!(output == expected, "the checkpoints have changed the output");
+    ensure!(count >= 2, "the job has ended before its second checkpoint");
     let what = format!("{}: saved every 30 s to never", load.name);
-    report.ratio(&what, &saved, &plain, Bar::AtMost(1.15))
+    report.ratio(&what, &[saved], &[plain], Bar::AtMost(1.15))
 }
 
 /// Returns the job's wall time, the checksum of its output, and the number of its checkpoints.

@@ -3,12 +3,14 @@
 
 use super::disk::{self, Output};
 use crate::cluster::checkpoints::{FileId, Stored, COPIES};
+use crate::cluster::record::JobState;
 use crate::cluster::Cluster;
 use crate::relocate::checkpoint::file::Sink;
 use crate::relocate::checkpoint::Progress;
 use crate::relocate::requests::{refusal, MOVE_TIME};
 use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
-use anyhow::{anyhow, Result};
+use anyhow::{anyhow, ensure, Result};
+use lz4_flex::block as lz4;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -38,7 +40,8 @@ struct SendCheckpoint {
 request!(SendCheckpoint => bool);
 
 /// Writes the blob at `offset`, as a part of the transfer of the bytes from `start` to `end`. The
-/// last part makes all of them durable.
+/// last part makes all of them durable. The blob is an LZ4 block, because compressing a byte takes
+/// less CPU time than sending it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct WriteReplica {
     job: u32,
@@ -70,8 +73,10 @@ pub(super) fn register(cluster: &Arc<Cluster>) {
             if offset == start {
                 super::share::require(cluster, job, rest)?;
             }
-            output.write_at(offset, &envelope.blob)?;
-            if envelope.blob.len() as u64 >= rest {
+            let mut chunk = vec![0; CHUNK_LEN];
+            let len = lz4::decompress_into(&envelope.blob, &mut chunk)?;
+            output.write_at(offset, &chunk[..len])?;
+            if len as u64 >= rest {
                 output.sync()?;
             }
             Ok(())
@@ -129,13 +134,16 @@ pub(super) fn send(
     let (file, end, name) = (stored.file, stored.len, cluster.node.config.name(to));
     let source = File::open(disk::path(&cluster.node, job, file))?;
     let mut chunk = vec![0; CHUNK_LEN];
+    let mut packed = vec![0; lz4::get_maximum_output_size(CHUNK_LEN)];
     for offset in (start..end).step_by(CHUNK_LEN) {
+        ensure!(cluster.job(job).is_none_or(|it| it.state != JobState::Ended), "the job has ended");
         let (done, all) = ((offset - start) >> 20, (end - start) >> 20);
         progress(format!("copying the checkpoint to {name}: {done} of {all} MiB"));
         chunk.truncate((end - offset) as usize);
         source.read_exact_at(&mut chunk, offset)?;
         let request = WriteReplica { job, file, start, end, offset };
-        let written = cluster.call_with_blob(to, &request, &chunk, ACTION_TIME);
+        let len = lz4::compress_into(&chunk, &mut packed)?;
+        let written = cluster.call_with_blob(to, &request, &packed[..len], ACTION_TIME);
         written.map_err(|error| failed(cluster, to, error))?;
     }
     Ok(())
