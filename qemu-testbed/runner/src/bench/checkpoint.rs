@@ -10,7 +10,7 @@ use crate::support::cluster::Cluster;
 
 const ROUNDS: usize = 3;
 
-/// A command that takes about a minute, and what creates its input in the working directory.
+/// A command that takes one to three minutes, and what creates its input in the working directory.
 pub(super) struct Load {
     name: &'static str,
     prepare: &'static str,

@@ -12,11 +12,11 @@ use crate::relocate::Relocator;
 use anyhow::Result;
 use holon_api::arg::Arg;
 use holon_api::request::Restart;
-use nix::fcntl::{fcntl, FcntlArg, Flock, FlockArg, OFlag};
+use nix::fcntl::{fcntl, FcntlArg, OFlag};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::hash_map::{Entry, HashMap};
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 /// The most locks for one job. Each takes a descriptor of the daemon.
@@ -31,7 +31,7 @@ struct Lock {
 }
 
 /// Dropping a value releases its lock.
-type Guards = HashMap<Lock, Box<dyn Send>>;
+type Guards = HashMap<Lock, File>;
 
 /// The locks that the daemon has, by job.
 #[derive(Default)]
@@ -52,23 +52,21 @@ impl Lock {
     }
 
     /// Takes it in the original with this index, as the job's user.
-    fn take(&self, record: &JobRecord, index: usize) -> Result<Box<dyn Send>> {
+    fn take(&self, record: &JobRecord, index: usize) -> Result<File> {
         let path = path_of(&self.path).strip_prefix(record.carried[index].path())?;
         let tree = original::tree(record, index)?;
         let mut flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         flags.set(OFlag::O_WRONLY, self.is_exclusive && self.range.is_some());
         let file = rights::as_user(&record.account, || Ok(tree.open_path(path, flags)?))?;
-        let (whole, kind) = match self.is_exclusive {
-            true => (FlockArg::LockExclusiveNonblock, libc::F_WRLCK),
-            false => (FlockArg::LockSharedNonblock, libc::F_RDLCK),
-        };
+        let kind = if self.is_exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
         let Some((l_start, l_len)) = self.range else {
-            return Ok(Box::new(Flock::lock(file, whole).map_err(|(_, errno)| errno)?));
+            let locked = if self.is_exclusive { file.try_lock() } else { file.try_lock_shared() };
+            return Ok(locked.map(|()| file)?);
         };
         // A POSIX lock would end when the daemon closes the file after a scan.
         let lock = libc::flock { l_type: kind.try_into()?, l_whence: 0, l_start, l_len, l_pid: 0 };
         fcntl(&file, FcntlArg::F_OFD_SETLK(&lock))?;
-        Ok(Box::new(file))
+        Ok(file)
     }
 }
 
