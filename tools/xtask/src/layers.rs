@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::Offence;
 
 /// A crate of ours and which of ours it may use.
-const EDGES: [(&str, &[&str]); 18] = [
+const EDGES: [(&str, &[&str]); 20] = [
     ("netproto", &[]),
     ("vm-remote", &["netproto"]),
     ("ckpt", &["netproto"]),
@@ -31,9 +31,26 @@ const EDGES: [(&str, &[&str]); 18] = [
     ("holon-api", &[]),
     ("holon-cli", &["holon-api"]),
     ("clusterctl", &["holon-api", "holon-cli", "holon-uapi"]),
-    ("holond", &["holon-api", "holon-cli", "holon-uapi", "netproto", "ckpt", "sched-migrate"]),
+    ("holon-agreement", &[]),
+    ("holon-raft", &[]),
+    (
+        "holond",
+        &[
+            "holon-agreement",
+            "holon-api",
+            "holon-cli",
+            "holon-raft",
+            "holon-uapi",
+            "netproto",
+            "ckpt",
+            "sched-migrate",
+        ],
+    ),
     ("holon-simkit", &[]),
-    ("holon-sim", &["holon-simkit", "netproto", "vm-remote", "ckpt", "sched-migrate"]),
+    (
+        "holon-sim",
+        &["holon-agreement", "holon-simkit", "netproto", "vm-remote", "ckpt", "sched-migrate"],
+    ),
     ("holon-packages", &["holon-cli"]),
     ("holon-switch", &["holon-simkit"]),
     (

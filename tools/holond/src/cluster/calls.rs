@@ -48,7 +48,7 @@ impl Cluster {
             }
             let device =
                 self.node.device.as_ref().filter(|_| self.is_up(slot)).ok_or(CallError::Down)?;
-            self.rpc.call(&**device, slot, request, blob, timeout)?
+            self.rpc.call(&**device, slot, request, blob, timeout, R::IS_URGENT)?
         };
         rpc::decode_reply::<R>(&reply)
     }

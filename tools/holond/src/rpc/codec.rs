@@ -11,15 +11,24 @@ use serde::Serialize;
 pub(crate) trait Request: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Selects the handler on the receiver; unique among all requests.
     const NAME: &'static str;
+    /// Whether the request and its reply overtake pages, files and other requests.
+    const IS_URGENT: bool;
     /// What the handler returns if it succeeds.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// Declares a type as a request: `request!(Locate => u32);`.
+/// Declares a type as a request: `request!(Locate => u32);` or `request!(Ask => u32, urgent);`.
 macro_rules! request {
     ($request:ident => $reply:ty) => {
+        $crate::rpc::request!($request => $reply, false);
+    };
+    ($request:ident => $reply:ty, urgent) => {
+        $crate::rpc::request!($request => $reply, true);
+    };
+    ($request:ident => $reply:ty, $is_urgent:literal) => {
         impl $crate::rpc::Request for $request {
             const NAME: &'static str = stringify!($request);
+            const IS_URGENT: bool = $is_urgent;
             type Reply = $reply;
         }
     };

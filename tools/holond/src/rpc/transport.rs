@@ -6,16 +6,20 @@
 use super::codec::{encode_error, CallError};
 use super::fragment::{self, Kind, Message, Reassembler};
 use crate::kernel::Device;
+use holon_uapi::base::SEND_CONTROL;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{sync_channel, SyncSender};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+/// Set in the ID of an urgent call, so that its reply is urgent too.
+const URGENT: u64 = 1 << 63;
+
 /// Sends fragments to peers. Tests replace the module with their own.
 pub(crate) trait Link {
     /// Passes a fragment to the transport.
-    fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()>;
+    fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()>;
 }
 
 /// The encoded reply.
@@ -67,13 +71,14 @@ impl Transport {
         json: Vec<u8>,
         blob: &[u8],
         time: Duration,
+        is_urgent: bool,
     ) -> Answer {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed) | if is_urgent { URGENT } else { 0 };
         let parts = fragment::cut(id, Kind::Request, &json, blob).ok_or(CallError::TooLong)?;
         let (answer, answered) = sync_channel(1);
         self.waiting().insert(id, Waiting { slot, answer });
         for part in parts {
-            if let Err(error) = link.send(slot, &part) {
+            if let Err(error) = link.send(slot, &part, is_urgent) {
                 self.waiting().remove(&id);
                 return Err(send_error(&error));
             }
@@ -90,7 +95,7 @@ impl Transport {
             return self.reply(link, slot, id, error);
         };
         for part in parts {
-            if link.send(slot, &part).is_err() {
+            if link.send(slot, &part, id & URGENT != 0).is_err() {
                 return;
             }
         }
@@ -156,8 +161,8 @@ fn send_error(error: &std::io::Error) -> CallError {
 }
 
 impl Link for Device {
-    fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
-        Device::send(self, slot, part)
+    fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()> {
+        Device::send(self, slot, part, if is_urgent { SEND_CONTROL } else { 0 })
     }
 }
 
@@ -166,16 +171,16 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    struct Wire(Mutex<Vec<(u32, Vec<u8>)>>);
+    struct Wire(Mutex<Vec<(u32, Vec<u8>, bool)>>);
 
     impl Link for Wire {
-        fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
+        fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()> {
             match slot {
                 8 => return Err(std::io::Error::from_raw_os_error(libc::ETIMEDOUT)),
                 9 => return Err(std::io::Error::from_raw_os_error(libc::ENOTCONN)),
                 _ => {}
             }
-            self.0.lock().push((slot, part.to_vec()));
+            self.0.lock().push((slot, part.to_vec(), is_urgent));
             Ok(())
         }
     }
@@ -189,11 +194,11 @@ mod tests {
         let server = Transport::default();
         let call = std::thread::spawn({
             let (asker, wire) = (asker.clone(), wire.clone());
-            move || asker.call(&*wire, 1, b"request".to_vec(), b"blob", LONG)
+            move || asker.call(&*wire, 1, b"request".to_vec(), b"blob", LONG, true)
         });
         let part = loop {
-            if let Some((slot, part)) = wire.0.lock().pop() {
-                assert_eq!(slot, 1);
+            if let Some((slot, part, is_urgent)) = wire.0.lock().pop() {
+                assert_eq!((slot, is_urgent), (1, true));
                 break part;
             }
             std::thread::yield_now();
@@ -202,7 +207,8 @@ mod tests {
         assert_eq!(incoming.request, b"request");
         assert_eq!(incoming.blob, b"blob");
         server.reply(&*wire, 0, incoming.id, b"reply".to_vec());
-        let (_, part) = wire.0.lock().pop().expect("an answer");
+        let (_, part, is_urgent) = wire.0.lock().pop().expect("an answer");
+        assert!(is_urgent);
         assert!(asker.take(2, &part).is_none(), "an answer of somebody else is no answer");
         assert!(asker.take(1, &part).is_none());
         let answer = call.join().expect("no panic");
@@ -214,17 +220,17 @@ mod tests {
         let wire = Arc::new(Wire(Mutex::default()));
         let rpc = Arc::new(Transport::default());
         let short = Duration::from_millis(5);
-        let timed = rpc.call(&*wire, 1, b"request".to_vec(), &[], short).map(drop);
+        let timed = rpc.call(&*wire, 1, b"request".to_vec(), &[], short, false).map(drop);
         assert_eq!(timed, Err(CallError::TimedOut));
         assert_eq!(
-            rpc.call(&*wire, 9, b"request".to_vec(), &[], LONG).map(drop),
+            rpc.call(&*wire, 9, b"request".to_vec(), &[], LONG, false).map(drop),
             Err(CallError::Down)
         );
-        let busy = rpc.call(&*wire, 8, b"request".to_vec(), &[], LONG).map(drop);
+        let busy = rpc.call(&*wire, 8, b"request".to_vec(), &[], LONG, false).map(drop);
         assert!(matches!(busy, Err(CallError::Busy(_))), "a full queue is no death: {busy:?}");
         let call = std::thread::spawn({
             let (rpc, wire) = (rpc.clone(), wire.clone());
-            move || rpc.call(&*wire, 1, b"request".to_vec(), &[], LONG).map(drop)
+            move || rpc.call(&*wire, 1, b"request".to_vec(), &[], LONG, false).map(drop)
         });
         while rpc.waiting().is_empty() {
             std::thread::yield_now();
@@ -237,7 +243,8 @@ mod tests {
     fn a_call_to_a_restarted_daemon_can_be_expired() {
         let (wire, rpc) = (Wire(Mutex::default()), Transport::default());
         std::thread::scope(|scope| {
-            let call = scope.spawn(|| rpc.call(&wire, 1, b"request".to_vec(), &[], Duration::MAX));
+            let call =
+                scope.spawn(|| rpc.call(&wire, 1, b"request".to_vec(), &[], Duration::MAX, false));
             while rpc.pending(1).is_empty() {
                 std::thread::yield_now();
             }
