@@ -1,4 +1,4 @@
-//! Taking a checkpoint: ioctls 0x70 to 0x75 of the device. All require CAP_SYS_ADMIN.
+//! Taking a checkpoint: ioctls 0x70 to 0x76 of the device. All require CAP_SYS_ADMIN.
 //!
 //! A checkpoint belongs to the open file on which it was begun. Closing that file has the effect of
 //! [`END`], so the job resumes if the caller dies.
@@ -81,3 +81,7 @@ pub const THAW: u32 = io(0x74);
 
 /// Discards the checkpoint, and lets the job resume if it is frozen.
 pub const END: u32 = io(0x75);
+
+/// Kills the frozen processes, which are going to be restored elsewhere. The job's address stays
+/// silent on this node, so their peers do not see the connections end.
+pub const LEAVE: u32 = io(0x76);

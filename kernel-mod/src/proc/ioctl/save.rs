@@ -127,6 +127,14 @@ pub(super) fn thaw(file: &OpenFile, _arg: u64) -> Result<u64> {
     })
 }
 
+/// [`uapi::LEAVE`].
+pub(super) fn leave(file: &OpenFile, _arg: u64) -> Result<u64> {
+    with(file, |save| {
+        save.freeze.take().ok_or(Errno::EINVAL)?.kill();
+        Ok(0)
+    })
+}
+
 /// [`uapi::END`].
 pub(super) fn end(file: &OpenFile, _arg: u64) -> Result<u64> {
     remove(file.id()).map(|_| 0).ok_or(Errno::EBADF)

@@ -137,6 +137,11 @@ impl Freeze {
         dumped.unwrap_or(Err(dump_failure(Errno::ETIMEDOUT)))
     }
 
+    /// Kills the job's processes, and leaves its gate closed.
+    pub(crate) fn kill(self) {
+        self.outgoing.command(Command::Kill);
+    }
+
     /// Ends the freeze after [`Self::dump`] has failed, and describes the failure.
     pub(crate) fn refusal(self, failure: Failure) -> Blocked {
         let outgoing = self.outgoing.clone();

@@ -84,6 +84,11 @@ impl Saving {
         }
     }
 
+    /// Kills the frozen processes without ending their connections.
+    pub(crate) fn leave(self) -> Result<()> {
+        ioctl_record(self.0.as_fd(), uapi::LEAVE, &mut ()).map(drop).context("cannot stop it")
+    }
+
     /// Frees the snapshot, or ends the freeze. All further calls fail.
     pub(crate) fn discard(&self) {
         let _ = ioctl_record(self.0.as_fd(), uapi::END, &mut ());

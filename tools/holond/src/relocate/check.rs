@@ -8,7 +8,7 @@ use crate::host::mounts::{self, NfsMount};
 use crate::host::{cgroup, text};
 use crate::init::portable::{below, MOUNT_TABLE};
 use crate::job::init_handle::InitHandle;
-use crate::job::inventory;
+use crate::job::{inventory, service};
 use crate::kernel::blockers::Refusal;
 use crate::kernel::Device;
 use crate::migrate::tree;
@@ -89,6 +89,7 @@ pub(super) fn all(
     requester: u32,
     takes_files: bool,
 ) -> Result<Candidate, Blocked> {
+    let _checks = service::pause_checks(&it.jobs, job);
     let mut candidate = of_job(it, job, takes_files)?;
     candidate.copies_state &= !is_older(it, to);
     of_processes(it, &candidate, requester)?;

@@ -13,6 +13,7 @@ mod copy;
 mod digest;
 pub(crate) mod displace;
 mod gather;
+mod handover;
 mod links;
 mod ordinary;
 pub(crate) mod requests;
@@ -75,6 +76,7 @@ impl Relocator {
         checkpoint::stored::requests::register(&relocator);
         checkpoint::export::register(&relocator);
         displace::register(&relocator);
+        handover::target::register(&relocator);
         state::transfer::register(&relocator);
         system_files::register(&relocator);
         relocator

@@ -7,7 +7,7 @@
 use super::carry::moving;
 use super::displace::Uptime;
 use super::requests::BecomeHome;
-use super::{displace, target, Relocator};
+use super::{displace, handover, target, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::{merge, store};
 use crate::host::tasks;
@@ -72,6 +72,12 @@ pub(super) fn now(it: &Relocator, job: u32, freeze_us: u64) -> Settled {
             stay(it, &record);
             Settled::Stayed
         }
+        // A handover removes the job from this node before the new home resumes it.
+        Some(Err(Errno::ENOENT)) if handover::applies_to(&record) => match record.state {
+            JobState::Running => hand_over(it, &record, to, freeze_us),
+            JobState::Fenced => Settled::Fenced,
+            _ => Settled::Stayed,
+        },
         // The job's init has died, which ends the job on both nodes.
         Some(Err(Errno::ENOENT)) => Settled::Stayed,
         Some(Ok(Relocation::Undecided) | Err(_)) | None => Settled::Undecided,

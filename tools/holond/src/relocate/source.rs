@@ -3,13 +3,14 @@
 use super::carry::moving;
 use super::check::{self, Candidate, PAUSE};
 use super::copy::send::Sender;
+use super::handover::{self, source::Handover};
 use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
 use super::{continuity, displace, gather, state, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
-use crate::job::{inits, periodic};
+use crate::job::{inits, periodic, service};
 use crate::kernel::blockers::Refusal;
 use crate::migrate::tree;
 use holon_api::rows::{JobMoved, Moved};
@@ -141,6 +142,7 @@ pub(super) fn leave(
     // A checkpoint may have the turn.
     let turn = it.outgoing.wait_for_turn(job);
     turn.wait_for_admission();
+    let _checks = service::pause_checks(&it.jobs, job);
     let mut attempts = 0;
     loop {
         turn.report(format!("checking {}", it.node.config.name(to)));
@@ -161,6 +163,10 @@ pub(super) fn leave(
                     continue
                 }
                 (Settled::Stayed, Err(stays)) => return Err(stays),
+                (Settled::Fenced, Err(failure)) => {
+                    let why = format!("{}; the job will be restarted", failure.error.why);
+                    return Err(Blocked::new(Cause::Job, why));
+                }
                 (settled, _) => require_moved(&settled, job)?,
             }
         }
@@ -248,6 +254,18 @@ impl Attempt<'_> {
         state::transfer::send(it, job, to, &mut sender)?;
         // This keeps most of the writing out of the downtime.
         job.write_back();
+        if handover::applies_to(&record) {
+            let progress = |text: String| turn.report(text);
+            let mut handover = Handover::new(it, job, (to, requester), &progress)?;
+            handover.send_ahead(&mut sender)?;
+            let downtime = handover.finish(|head| {
+                self.finish_copy(head, &record, &mut sender, &mut carried, &mut software)
+            })?;
+            return Ok((
+                downtime.as_micros().try_into().unwrap_or(u64::MAX),
+                sender.copied_bytes(),
+            ));
+        }
         let began = Instant::now();
         loop {
             let head = self.root_process()?;
@@ -282,6 +300,10 @@ impl Attempt<'_> {
         // The daemon's copies would make the log look shared. A restart opens it again.
         if !before.has_terminal {
             self.it.jobs.restartables.drop_job(before.job);
+        }
+        // The module saves no job that it is relocating, and a service's processes never leave.
+        if handover::applies_to(before) {
+            return Ok(record);
         }
         let begun = self.job.device.begin_relocation(before.job);
         begun.map(|()| record).map_err(|errno| Blocked::new(Cause::Job, errno.desc()))
@@ -384,6 +406,10 @@ impl Attempt<'_> {
             carried.finish()?;
             sender.finish(software.provide()?)?;
             state::transfer::send(self.it, self.job, self.to, sender)?;
+            // The numbers of its files can be compared only once the volumes are mounted.
+            if handover::applies_to(record) {
+                return Ok(());
+            }
             return continuity::send(self.it, self.job, self.to, sender.has_sent_nameless());
         }
         sender.send_log()?;

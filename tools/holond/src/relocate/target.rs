@@ -7,7 +7,7 @@ use super::copy::Op;
 use super::displace::placeholders::create_root;
 use super::requests::OfferHome;
 use super::state::transfer::Arriving;
-use super::{terminal, Relocator};
+use super::{handover, terminal, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{merge, store};
@@ -19,7 +19,7 @@ use crate::init::portable::below;
 use crate::init::proto::{Arrival, Displaced, InitReply, InitRequest, Portable, View};
 use crate::job::init_handle::InitHandle;
 use crate::job::namespaces::{self, awaits_arrival};
-use crate::job::{address, adopt, end, failure, stdio};
+use crate::job::{address, adopt, end, failure, service, stdio};
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
 use ckpt::object::fs::COPIES_DIR;
@@ -38,6 +38,7 @@ pub(super) struct Copies {
     pub(super) receiver: Receiver,
     pub(super) state: Option<Arriving>,
     pub(super) renumbered: Vec<Renumbered>,
+    pub(super) processes: handover::target::Stage,
 }
 
 /// The jobs whose home this node is about to become.
@@ -61,6 +62,7 @@ pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
         bail!(why);
     }
     own_mounts(nfs)?;
+    handover::target::check_volumes(it, record)?;
     address::check_reachable(&record.addresses)?;
     it.digests.compare(Path::new("/"), files)
 }
@@ -104,7 +106,12 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     let receiver = create(Path::new(&root), &log_path(job), allocator(it, init))?;
     it.incoming.receivers.lock().insert(
         job,
-        Arc::new(Mutex::new(Copies { receiver, state: None, renumbered: Vec::new() })),
+        Arc::new(Mutex::new(Copies {
+            receiver,
+            state: None,
+            renumbered: Vec::new(),
+            processes: Default::default(),
+        })),
     );
     Ok(())
 }
@@ -157,7 +164,8 @@ pub(super) fn portable_view(
     DirBuilder::new().mode(0o711).create(&copies).with_context(|| copies.display().to_string())?;
     let (log, arrival) = (log_path(record.job), Some(arrival(record)));
     let (will_return, copies) = (record.disk_node_at(it.node.own()).is_some(), Some(copies));
-    Ok(Portable { nfs, log, carried, has_node_etc: false, will_return, arrival, copies })
+    let scratch = service::scratch(record);
+    Ok(Portable { scratch, nfs, log, carried, has_node_etc: false, will_return, arrival, copies })
 }
 
 /// This node's record of the same run, if it says that the job is moving here.
@@ -185,7 +193,11 @@ pub(super) fn become_home(
 ) -> Result<Option<JobRecord>, ApiError> {
     let (job, own) = (before.job, it.node.own());
     let _deciding = it.incoming.deciding.lock();
-    it.incoming.receivers.lock().remove(&job);
+    let copies = it.incoming.receivers.lock().remove(&job);
+    let runs = copies.is_some_and(|it| it.try_lock().is_some_and(|it| it.processes.is_running()));
+    if handover::applies_to(before) && !runs && expected(it, before).is_some() {
+        end::forget_logged(&it.jobs, job, before.restarts + 1);
+    }
     let init = it.jobs.inits.get(job).filter(|init| awaits_arrival(init.instance, before));
     if expected(it, before).is_some() && init.is_some() {
         // A client may attach as soon as the record has changed.

@@ -1,7 +1,7 @@
 //! Restores a checkpoint on this node, which becomes the job's home. The job arrives as in a move
 //! of its home, except that everything comes from the file. See `docs/internals/restore.md`.
 
-mod processes;
+pub(in crate::relocate) mod processes;
 mod rights;
 mod saved;
 mod software;
@@ -40,7 +40,7 @@ pub(crate) fn as_new_job(
     let mut saved = Saved::read(&it.digests, reader, &account, Audience::User).map_err(refused)?;
     saved.confine(&account, &caller.limits).map_err(refused)?;
     saved.check_node(it, &account)?;
-    saved.check_memory(caller.resources)?;
+    saved.processes.check_memory(caller.resources)?;
     let spec = RunSpec {
         detach: true,
         portable: true,
@@ -78,7 +78,7 @@ pub(crate) fn as_run(
     progress: Progress<'_>,
 ) -> Result<(), ApiError> {
     let saved = read_stored(it, reader, record)?;
-    saved.check_memory(record.resources)?;
+    saved.processes.check_memory(record.resources)?;
     run(it, saved, record, progress).map(drop)
 }
 
@@ -108,7 +108,7 @@ fn refused(why: anyhow::Error) -> ApiError {
     ApiError::new(Code::Refused, CANNOT_RESTORE, format!("{why:#}"))
 }
 
-fn device(it: &Relocator) -> Result<&Device> {
+pub(in crate::relocate) fn device(it: &Relocator) -> Result<&Device> {
     it.node.device.as_deref().with_context(|| it.node.module_problem.clone())
 }
 

@@ -139,17 +139,7 @@ impl Attempt<'_> {
             Audience::Cluster => options.requester,
         };
         let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
-        let began = Instant::now();
-        loop {
-            let root = check::root_process(it, job)?.ok_or_else(changed)?;
-            match saving.freeze(root, requester, writes_to_nfs).map_err(failed)? {
-                Ok(frozen) => return Ok((root, frozen)),
-                Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
-                    std::thread::sleep(it.node.time(PAUSE));
-                }
-                Err(why) => return Err(check::refused(&why, root)),
-            }
-        }
+        freeze(it, job, saving, requester, writes_to_nfs)
     }
 
     /// Saves what could change once the job resumes, except for its private memory.
@@ -227,6 +217,43 @@ impl Attempt<'_> {
         let total_bytes = total_bytes + noted.files.total_bytes;
         Ok(Saved { commit, pause_us, total_bytes, log_len: noted.files.log_len })
     }
+}
+
+/// Freezes a job, and waits for blockers that usually pass. With `writes_back`, it first accepts
+/// the connections that are waiting, and its NFS files are written back.
+pub(in crate::relocate) fn freeze(
+    it: &Relocator,
+    job: &Candidate,
+    saving: &Saving,
+    requester: u32,
+    writes_back: bool,
+) -> Result<(ProcessId, Frozen), Blocked> {
+    let began = Instant::now();
+    loop {
+        let root = check::root_process(it, job)?.ok_or_else(changed)?;
+        match saving.freeze(root, requester, writes_back).map_err(failed)? {
+            Ok(frozen) => return Ok((root, frozen)),
+            Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
+                std::thread::sleep(it.node.time(PAUSE));
+            }
+            Err(why) => return Err(check::refused(&why, root)),
+        }
+    }
+}
+
+/// Saves only the processes of a frozen job. If it `resumes`, it does so as early as possible.
+pub(in crate::relocate) fn processes(
+    job: &Candidate,
+    (saving, frozen): (&Saving, &Frozen),
+    resumes: bool,
+    writer: &mut Writer,
+    progress: Progress<'_>,
+) -> Result<()> {
+    let (clocks, room) = (clocks_of(job)?, resumes.then(|| Room::of(job.init.instance)));
+    let (memory, _) = memory::save(saving, frozen, room, writer, progress)?;
+    let (manifests, freeze_image) =
+        (writer.store(&frozen.manifests)?, writer.store(&frozen.freeze_image)?);
+    writer.section(sections::PROCESSES, &Processes { manifests, freeze_image, memory, clocks })
 }
 
 /// Applies the rule by which Linux denies a user the memory and the core dump of a process.

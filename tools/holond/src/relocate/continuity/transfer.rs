@@ -76,10 +76,12 @@ pub(in crate::relocate) fn save(job: &Candidate, writer: &mut Writer) -> Result<
 
 impl Continuity {
     fn of(job: &Candidate) -> Result<Self> {
-        let carried: Vec<PathBuf> = match &job.plan {
+        let mut carried: Vec<PathBuf> = match &job.plan {
             Some(plan) => plan.directories.clone(),
             None => job.record.carried.iter().map(|it| it.path().into()).collect(),
         };
+        // A shared disk can have another device number on each node.
+        carried.extend(job.record.volumes().iter().map(|name| crate::volume::mount_point(name)));
         let surroundings = match job.record.is_portable {
             true => stubs::stored(&job.root()),
             false => listing::around(job, &carried),

@@ -122,11 +122,11 @@ impl<'a> Sender<'a> {
 
     /// How many nameless files the receiver can adopt among the temporary files after this pass,
     /// without taking the inode number of another one.
-    pub(crate) fn spare_numbers(&self) -> usize {
+    pub(crate) fn take_spare_numbers(&mut self) -> usize {
         if self.is_finished {
             usize::MAX
         } else {
-            self.spare_numbers
+            std::mem::take(&mut self.spare_numbers)
         }
     }
 

@@ -62,7 +62,7 @@ pub(in crate::relocate) fn send(
     let mut all: Vec<_> = state.files.iter().cloned().zip(files).collect();
     all.sort_by_key(|(file, _)| Reverse(file.len));
     let (files, opened): (_, Vec<_>) = all.into_iter().unzip();
-    let spare_numbers = sender.spare_numbers();
+    let spare_numbers = sender.take_spare_numbers();
     let ids = it.ask_target(to, &CreateUnnamed { job, files, spare_numbers }, &[])?;
     let created = ids.into_iter().zip(opened).filter_map(|(id, file)| Some((id?, file)));
     sender.send_nameless(&created.collect::<Vec<_>>())?;

@@ -1,6 +1,6 @@
 //! The images and the memory of a checkpoint's processes.
 
-use super::rights;
+use super::{refused, rights};
 use crate::cluster::record::log_path;
 use crate::host::clock::Clocks;
 use crate::host::users::Account;
@@ -13,18 +13,22 @@ use ckpt::limits::{IMAGE_LEN_MAX, PAGE_LEN, TIME_NS_MAX};
 use ckpt::object::vma::Vma;
 use ckpt::stored::Images;
 use ckpt::DecodeError;
-use holon_api::request::Limit;
+use holon_api::request::{Limit, Resources};
+use holon_api::ApiError;
 use holon_uapi::restore::{Extent, CONFINED, ONLY_CHECK, ZEROS};
 use nix::errno::Errno;
+use procfs::{Current, Meminfo};
 use sched_migrate::{Failure, Step};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, UNIX_EPOCH};
 
 const PROGRESS_TIME: Duration = Duration::from_millis(250);
+/// A restore leaves this fraction of the node's memory free, as a move does.
+const RESERVE_DIVISOR: u64 = 32;
 
 /// The validated section [`sections::PROCESSES`].
-pub(super) struct Processes {
+pub(in crate::relocate) struct Processes {
     pub(super) images: Images,
     /// The job that the images name.
     job: u32,
@@ -35,15 +39,27 @@ pub(super) struct Processes {
 
 impl Processes {
     pub(super) fn read(reader: &Reader, job: &sections::Job) -> Result<Self> {
+        let command = job.status.is_none().then_some(job.main_pid);
+        let mut this = Self::with_connections(reader, job.number, command)?;
+        this.images.reset_connections();
+        Ok(this)
+    }
+
+    /// Reads processes that have not run since they were saved. `command` is the PID of the job's
+    /// command, unless that has exited.
+    pub(in crate::relocate) fn with_connections(
+        reader: &Reader,
+        job: u32,
+        command: Option<u32>,
+    ) -> Result<Self> {
         let sections::Processes { manifests, freeze_image, memory, clocks } =
             reader.section(sections::PROCESSES)?;
         let load = |content| reader.load(content, IMAGE_LEN_MAX);
-        let mut images =
+        let images =
             Images::decode(&load(&manifests)?, &load(&freeze_image)?).map_err(invalid_image)?;
-        images.reset_connections();
         let root = images.manifests[0].subject.process;
-        let has_command = job.status.is_some() || root.pid.0 == job.main_pid;
-        let is_whole = has_command && root.job.0 == job.number;
+        let has_command = command.is_none_or(|pid| pid == root.pid.0);
+        let is_whole = has_command && root.job.0 == job;
         ensure!(is_whole && memory.len() == images.manifests.len(), "its sections do not match");
         let is_time = |ns: i64| u64::try_from(ns).is_ok_and(|ns| ns <= TIME_NS_MAX);
         let are_times = is_time(clocks.monotonic_ns) && is_time(clocks.boottime_ns);
@@ -54,7 +70,7 @@ impl Processes {
             let vmas = &manifest.memory().context("a process has no memory")?.vmas.0;
             add_extents(&mut extents, member, vmas, content)?;
         }
-        Ok(Self { images, job: job.number, extents, clocks, is_confined: false })
+        Ok(Self { images, job, extents, clocks, is_confined: false })
     }
 
     /// Leaves the processes only the rights of a new program of `account`.
@@ -66,6 +82,24 @@ impl Processes {
     /// The private memory that they take once they are restored.
     pub(super) fn memory_bytes(&self) -> u64 {
         self.extents.iter().fold(0, |sum, it| sum.saturating_add(u64::from(it.pages) * PAGE_LEN))
+    }
+
+    pub(in crate::relocate) fn check_memory(&self, resources: Resources) -> Result<(), ApiError> {
+        let memory = Meminfo::current().context("cannot read /proc/meminfo").map_err(refused)?;
+        let available = memory.mem_available.unwrap_or(memory.mem_free);
+        let free = available.saturating_sub(memory.mem_total / RESERVE_DIVISOR);
+        let (room, what, fix) = match resources.memory_bytes.filter(|limit| *limit < free) {
+            Some(limit) => (limit, "the job may use", "give it a higher memory limit"),
+            None => (free, "this node can spare", "restore it on a node with more free memory"),
+        };
+        match self.memory_bytes() {
+            needed if needed <= room => Ok(()),
+            needed => {
+                let (needed, room) = (needed.div_ceil(1 << 20), room >> 20);
+                let why = anyhow!("it needs {needed} MiB of memory, and {what} only {room} MiB");
+                Err(refused(why).fix(fix))
+            }
+        }
     }
 
     /// The offsets of the job's clocks. As after a suspend, the monotonic clock continues, and the
@@ -84,12 +118,17 @@ impl Processes {
     }
 
     /// Checks that this node's kernel and CPU can run them.
-    pub(super) fn check(&self, device: &Device, reader: &Reader, account: &Account) -> Result<()> {
+    pub(in crate::relocate) fn check(
+        &self,
+        device: &Device,
+        reader: &Reader,
+        account: &Account,
+    ) -> Result<()> {
         self.call(device, reader, account, ONLY_CHECK)
     }
 
     /// Restores them in the job's namespaces, and lets them run.
-    pub(super) fn start(
+    pub(in crate::relocate) fn start(
         &self,
         device: &Device,
         reader: &Reader,

@@ -13,16 +13,13 @@ use crate::relocate::checkpoint::{sections, Audience};
 use crate::relocate::continuity::Continuity;
 use crate::relocate::digest::{path_of, Cache};
 use crate::relocate::{state, terminal, Relocator};
-use anyhow::{anyhow, ensure, Context, Result};
+use anyhow::{ensure, Context, Result};
 use holon_api::arg::shortened;
-use holon_api::request::{Limit, Resources};
+use holon_api::request::Limit;
 use holon_api::ApiError;
-use procfs::{Current, Meminfo};
 
 const HOSTNAME_LEN_MAX: usize = 64;
 const MOUNTS_MAX: usize = 1024;
-/// A restore leaves this fraction of the node's memory free, as a move does.
-const RESERVE_DIVISOR: u64 = 32;
 
 /// A checkpoint whose sections are valid. The file is read again only for the content of files and
 /// memory, so its owner gains nothing by changing it.
@@ -79,24 +76,6 @@ impl<'a> Saved<'a> {
         };
         let fix = format!("restore it on another node; it was saved on {}", self.job.node);
         check().map_err(|error| refused(error).fix(fix))
-    }
-
-    pub(super) fn check_memory(&self, resources: Resources) -> Result<(), ApiError> {
-        let memory = Meminfo::current().context("cannot read /proc/meminfo").map_err(refused)?;
-        let available = memory.mem_available.unwrap_or(memory.mem_free);
-        let free = available.saturating_sub(memory.mem_total / RESERVE_DIVISOR);
-        let (room, what, fix) = match resources.memory_bytes.filter(|limit| *limit < free) {
-            Some(limit) => (limit, "the job may use", "give it a higher memory limit"),
-            None => (free, "this node can spare", "restore it on a node with more free memory"),
-        };
-        match self.processes.memory_bytes() {
-            needed if needed <= room => Ok(()),
-            needed => {
-                let (needed, room) = (needed.div_ceil(1 << 20), room >> 20);
-                let why = anyhow!("it needs {needed} MiB of memory, and {what} only {room} MiB");
-                Err(refused(why).fix(fix))
-            }
-        }
     }
 
     /// This node's mounts of the job's NFS directories.

@@ -75,16 +75,21 @@ impl Output {
 
     /// Fails unless the disk can spare `len` further bytes.
     pub(super) fn require_room(&self, len: u64) -> Result<()> {
-        let disk = nix::sys::statvfs::fstatvfs(&self.0)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        let reserve = (bytes(disk.blocks()) / RESERVE_DIVISOR).min(RESERVE_MAX);
-        ensure!(
-            bytes(disk.blocks_available()) >= len.saturating_add(reserve),
-            "the disk of /var/lib/holon/{DIRECTORY} is too full; checkpoints leave {} MiB free",
-            reserve >> 20
-        );
-        Ok(())
+        require_room(&self.0, len)
     }
+}
+
+/// Fails unless the disk of `file` can spare `len` further bytes.
+pub(in crate::relocate) fn require_room(file: &File, len: u64) -> Result<()> {
+    let disk = nix::sys::statvfs::fstatvfs(file)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    let reserve = (bytes(disk.blocks()) / RESERVE_DIVISOR).min(RESERVE_MAX);
+    ensure!(
+        bytes(disk.blocks_available()) >= len.saturating_add(reserve),
+        "the disk of /var/lib/holon/{DIRECTORY} is too full; checkpoints leave {} MiB free",
+        reserve >> 20
+    );
+    Ok(())
 }
 
 impl Sink for Output {

@@ -7,7 +7,7 @@
 
 mod commit;
 mod copies;
-mod disk;
+pub(in crate::relocate) mod disk;
 mod keeper;
 #[cfg(test)]
 mod protocol_tests;

@@ -1,0 +1,37 @@
+//! Takes the place of the migration when the home of a service with volumes moves. Its processes
+//! are saved and killed, so that the volumes can change nodes, and are then restored with their
+//! connections. See `docs/internals/handover.md`.
+
+pub(super) mod source;
+pub(super) mod target;
+
+use crate::cluster::record::JobRecord;
+use std::time::Instant;
+
+pub(super) fn applies_to(record: &JobRecord) -> bool {
+    !record.volumes().is_empty()
+}
+
+/// Logs how long each step of the downtime has taken when it is dropped, which is after that time.
+struct Steps {
+    job: u32,
+    last: Instant,
+    done: Vec<String>,
+}
+
+impl Steps {
+    fn since(job: u32, last: Instant) -> Self {
+        Self { job, last, done: Vec::new() }
+    }
+
+    fn note(&mut self, name: &str) {
+        let began = std::mem::replace(&mut self.last, Instant::now());
+        self.done.push(format!("{name} {} ms", (self.last - began).as_millis()));
+    }
+}
+
+impl Drop for Steps {
+    fn drop(&mut self) {
+        log::info!("handover of job {}: [{}]", self.job, self.done.join(", "));
+    }
+}

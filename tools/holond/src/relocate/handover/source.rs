@@ -1,0 +1,142 @@
+//! The old home's part of a handover.
+
+use super::target::{CheckProcesses, ResumeProcesses, WriteProcesses, CHUNK_LEN};
+use super::Steps;
+use crate::cluster::Cluster;
+use crate::job::end;
+use crate::kernel::save::Saving;
+use crate::relocate::check::Candidate;
+use crate::relocate::checkpoint::file::{Sink, Writer};
+use crate::relocate::checkpoint::{save, Progress};
+use crate::relocate::copy::send::Sender;
+use crate::relocate::requests::{Blocked, Cause};
+use crate::relocate::{continuity, state, Relocator};
+use crate::rpc::ACTION_TIME;
+use crate::volume;
+use anyhow::{anyhow, Context, Result};
+use holon_api::ProcessId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Shared memory is copied again before the freeze while a pass sends more than this.
+const SETTLED_LEN_MAX: u64 = 1 << 20;
+const PASSES_MAX: u32 = 3;
+
+/// The file on the new home.
+struct Remote {
+    cluster: Arc<Cluster>,
+    job: u32,
+    to: u32,
+}
+
+impl Sink for Remote {
+    fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
+        let Self { cluster, job, to } = self;
+        for (offset, chunk) in (position..).step_by(CHUNK_LEN).zip(bytes.chunks(CHUNK_LEN)) {
+            let mut packed = vec![0; lz4_flex::block::get_maximum_output_size(chunk.len())];
+            let len = lz4_flex::block::compress_into(chunk, &mut packed)?;
+            let request = WriteProcesses { job: *job, offset };
+            let written = cluster.call_with_blob(*to, &request, &packed[..len], ACTION_TIME);
+            written.map_err(|error| anyhow!("{}: {error}", cluster.node.config.name(*to)))?;
+        }
+        Ok(())
+    }
+
+    /// The file is of no use after a crash.
+    fn sync(&mut self) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// One attempt, for which the new home has created the job's init.
+pub(in crate::relocate) struct Handover<'a> {
+    it: &'a Relocator,
+    job: &'a Candidate,
+    to: u32,
+    requester: u32,
+    writer: Writer,
+    progress: Progress<'a>,
+}
+
+impl<'a> Handover<'a> {
+    pub(in crate::relocate) fn new(
+        it: &'a Relocator,
+        job: &'a Candidate,
+        (to, requester): (u32, u32),
+        progress: Progress<'a>,
+    ) -> Result<Self, Blocked> {
+        let remote = Remote { cluster: it.cluster.clone(), job: job.record.job, to };
+        let writer =
+            Writer::create(Box::new(remote)).map_err(|error| Blocked::new(Cause::Target, error))?;
+        Ok(Self { it, job, to, requester, writer, progress })
+    }
+
+    /// Does what keeps work out of the downtime.
+    pub(in crate::relocate) fn send_ahead(
+        &mut self,
+        sender: &mut Sender<'_>,
+    ) -> Result<(), Blocked> {
+        let Self { it, job, to, requester, progress, .. } = *self;
+        let saving = Saving::begin(job.record.job).map_err(|error| self.blocked(error))?;
+        let (_, frozen) = save::freeze(it, job, &saving, requester, true)?;
+        let saved = save::processes(job, (&saving, &frozen), true, &mut self.writer, progress);
+        drop(saving);
+        saved.and_then(|()| self.writer.commit()).map_err(|error| self.blocked(error))?;
+        progress("syncing its volumes".into());
+        self.sync()?;
+        for _ in 0..PASSES_MAX {
+            let before = sender.copied_bytes();
+            state::transfer::send(it, job, to, sender)?;
+            if sender.copied_bytes() - before <= SETTLED_LEN_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the processes and the volumes, and returns the downtime. `finish_copy` sends the other
+    /// files of the frozen job. Whatever the result, the move has to be settled afterwards.
+    pub(in crate::relocate) fn finish(
+        mut self,
+        finish_copy: impl FnOnce(ProcessId) -> Result<(), Blocked>,
+    ) -> Result<Duration, Blocked> {
+        let Self { it, job, to, requester, progress, .. } = self;
+        let number = job.record.job;
+        let saving = Saving::begin(number).map_err(|error| self.blocked(error))?;
+        let (root, frozen) = save::freeze(it, job, &saving, requester, true)?;
+        let mut steps = Steps::since(number, frozen.since);
+        steps.note("freeze");
+        finish_copy(root)?;
+        steps.note("files and shared memory");
+        let commit = continuity::save(job, &mut self.writer)
+            .and_then(|()| {
+                save::processes(job, (&saving, &frozen), false, &mut self.writer, progress)
+            })
+            .and_then(|()| self.writer.commit());
+        let commit = commit.map_err(|error| self.blocked(error))?;
+        steps.note("private memory");
+        self.sync()?;
+        steps.note("sync");
+        it.ask_target(to, &CheckProcesses { job: number, commit }, &[])?;
+        steps.note("check");
+        progress(format!("moving its volumes to {}", it.node.config.name(to)));
+        saving.leave().map_err(|error| self.blocked(error))?;
+        end::forget(&it.jobs, number, job.record.restarts).map_err(|error| self.blocked(error))?;
+        steps.note("kill");
+        volume::release(&it.cluster, job.record.volumes()).map_err(|error| self.blocked(error))?;
+        steps.note("release");
+        it.ask_target(to, &ResumeProcesses { job: number }, &[])?;
+        steps.note("resume");
+        Ok(frozen.since.elapsed())
+    }
+
+    /// Unlike the unmount, this reports a write that has failed.
+    fn sync(&self) -> Result<(), Blocked> {
+        let synced = volume::sync(self.job.record.volumes(), self.job.init.pid);
+        synced.context("cannot sync its volumes").map_err(|error| self.blocked(error))
+    }
+
+    fn blocked(&self, error: anyhow::Error) -> Blocked {
+        Blocked::new(if self.writer.is_broken() { Cause::Target } else { Cause::Job }, error)
+    }
+}
