@@ -54,6 +54,9 @@ pub(crate) enum Command {
     Migrated(Slot, Epoch, Option<Arc<Record>>),
     /// They are killed.
     Kill,
+    /// They are killed, and will be restored with the same files. Their robust mutexes in these
+    /// files therefore stay locked.
+    Saved,
 }
 
 /// The state of one thread in a freeze.
@@ -238,6 +241,7 @@ impl Freezer {
             (Some((address, Gate::Closed)), Command::Migrated(..) | Command::Kill) => {
                 address.leave()
             }
+            (Some((address, _)), Command::Saved) => address.leave(),
             (Some((address, _)), _) => address.set_gate(Gate::Open),
             (None, _) => {}
         }
@@ -321,6 +325,10 @@ impl Parked for ParkRequest {
                 return self.leave(current, slot, epoch, record)
             }
             Some(Command::Kill) => current.exit(9),
+            Some(Command::Saved) => {
+                current.clear_thread_state();
+                current.exit(9);
+            }
             command => {
                 if command.is_some() && !current.exiting() {
                     self.freezer.attach_locks(current, self.pid);

@@ -139,7 +139,7 @@ impl Freeze {
 
     /// Kills the job's processes, and leaves its gate closed.
     pub(crate) fn kill(self) {
-        self.outgoing.command(Command::Kill);
+        self.outgoing.command(Command::Saved);
     }
 
     /// Ends the freeze after [`Self::dump`] has failed, and describes the failure.
