@@ -1,7 +1,7 @@
 //! Where work should run. [`names`] and [`compilers`] choose which programs are placed at exec, and
 //! [`exec_placement`] on which node. [`learned`] and [`targets`] do the same for unlisted programs
 //! of balanced jobs. Both go by [`capacity`]. `balancer`, behind the feature of that name, moves
-//! running processes.
+//! running processes, and `services`, behind the same feature, chooses the homes of services.
 
 #[cfg(feature = "balancer")]
 pub mod balancer;
@@ -10,4 +10,6 @@ pub mod compilers;
 pub mod exec_placement;
 pub mod learned;
 pub mod names;
+#[cfg(feature = "balancer")]
+pub mod services;
 pub mod targets;

@@ -3,6 +3,11 @@
 
 use super::table::{Source, Table};
 use std::num::NonZeroU32;
+use std::time::Duration;
+
+const SERVICE_WINDOW_S: u32 = 300;
+/// In a shorter window, the samples would be less than a second apart.
+const SERVICE_WINDOW_MIN_S: u32 = 20;
 
 /// Printed by `holond check` for a file that does not set `jobs`.
 pub(super) const NOTICE: &str =
@@ -22,6 +27,7 @@ enum Scope {
 pub(crate) struct BalanceConfig {
     jobs: Option<Scope>,
     cpu_count_factor: u32,
+    service_window_s: u32,
 }
 
 impl BalanceConfig {
@@ -30,8 +36,19 @@ impl BalanceConfig {
         let jobs = table.word(source, "jobs", &words);
         let wanted = "a whole number of at least 1; with 1, tools count the CPUs of one node";
         let factor = table.value::<NonZeroU32>(source, "cpu_count_factor", wanted);
+        let wanted = format!("a number of seconds, at least {SERVICE_WINDOW_MIN_S}");
+        let window = table.value::<u32>(source, "service_window_s", &wanted);
+        if let Some(it) = window.as_ref().filter(|it| it.value < SERVICE_WINDOW_MIN_S) {
+            source.faults.push(it.line, format!("service_window_s must be {wanted}"));
+        }
+        let service_window_s = window.map_or(SERVICE_WINDOW_S, |it| it.value);
         table.finish(source);
-        Self { jobs, cpu_count_factor: factor.map_or(1, |it| it.value.get()) }
+        Self { jobs, cpu_count_factor: factor.map_or(1, |it| it.value.get()), service_window_s }
+    }
+
+    /// How long a service is measured, and a node has to be overloaded, before that has an effect.
+    pub(crate) fn service_window(self) -> Duration {
+        Duration::from_secs(self.service_window_s.into())
     }
 
     /// How many CPUs the tools of a job count, given those of its home and of the other nodes.
@@ -76,6 +93,13 @@ mod tests {
         assert_eq!(["2", "\" 2 \"", "+2 # twice"].map(with), [Some([12, 16]); 3]);
         assert_eq!(["1", "4294967295"].map(with), [Some([8, 8]), Some([12, 508])]);
         assert_eq!(["0", "-1", "1.5", "\"1,5\"", "false", "\"off\""].map(with), [None; 6]);
+    }
+
+    #[test]
+    fn the_service_window_has_a_minimum() {
+        let of = |table: &str| parse(table).map(|it| it.balance.service_window().as_secs());
+        let with = |value| of(&format!("[balance]\nservice_window_s = {value}"));
+        assert_eq!([of(""), with(20), with(19), with(-1)], [Some(300), Some(20), None, None]);
     }
 
     /// For a job that says nothing, `--balance` and `--no-balance`.

@@ -3,7 +3,7 @@
 use super::observer::Observer;
 use super::plan::{self, Candidate};
 use crate::cluster::record::JobRecord;
-use crate::cluster::{load, Cluster};
+use crate::cluster::{load, siting, Cluster};
 use crate::config;
 use crate::host::mounts;
 use crate::job::Jobs;
@@ -111,18 +111,26 @@ pub(super) fn plan(
 ) -> Vec<Home> {
     let mut room: Vec<_> = candidates.iter().map(|it| (it.slot, it.info.clone(), 0)).collect();
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    let mut services = siting::for_drain(&jobs.cluster);
     let choose = |record: JobRecord| {
         let own = rows.iter().filter(|row| row.job == record.job);
         let bytes = own.map(|row| row.local_bytes + row.remote_bytes).sum();
         let ways = ways(&record);
-        let moves = ways.moves(&record, &rank(room.clone(), bytes));
-        let target = Err(String::from(match room.is_empty() {
+        let fits = |slot: &u32| room.iter().any(|it| it.0 == *slot && it.1.mem_free > bytes);
+        let sites = services.remove(&record.job);
+        let targets = match &sites {
+            Some(all) => all.iter().flatten().copied().filter(fits).take(TARGETS_MAX).collect(),
+            None => rank(room.clone(), bytes),
+        };
+        let moves = ways.moves(&record, &targets);
+        let target = Err(String::from(match &sites {
+            Some(Err(why)) => why.as_str(),
             _ if record.uses_home_disk() && !ways.carry && !ways.wait => {
                 "it uses this node's disk; with --allow-wait it moves and waits for it, and with \
                  --carry it takes its files along"
             }
-            true => "no other node is up and uncordoned",
-            false => "no other node takes guests and has enough free memory",
+            _ if room.is_empty() => "no other node is up and uncordoned",
+            _ => "no other node takes guests and has enough free memory",
         }));
         let mut home = Home { record, target, moves, carries: Vec::new(), not_carried: None };
         choose(jobs, &mut home);

@@ -1,0 +1,328 @@
+//! Chooses homes for services, by applying `sched_migrate::policy::services` to the job records and
+//! to what the nodes report. Every function here may call other nodes.
+
+use super::record::{JobRecord, JobState};
+use super::Cluster;
+use crate::host::users::Account;
+use crate::rpc::{request, QUERY_TIME};
+use holon_api::request::RunSpec;
+use holon_api::service::Weight;
+use sched_migrate::policy::services::{self as policy, Amount, Choice, Node};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Asks whether the receiver could run these services, and how busy it is.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OfferServices(pub(crate) Vec<Offer>);
+request!(OfferServices => Site);
+
+/// A service that needs a home.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) spec: RunSpec,
+    pub(crate) account: Account,
+    pub(crate) volumes: Vec<String>,
+    /// The slot of its last home; `None` for a new service.
+    pub(crate) home: Option<u32>,
+}
+
+/// A node's reply to [`OfferServices`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Site {
+    pub(crate) size: Weight,
+    pub(crate) load: Weight,
+    /// For each offer, why the node cannot take it.
+    pub(crate) problems: Vec<Option<String>>,
+}
+
+/// Nodes for a service, best first, or why there is none.
+pub(crate) type Homes = Result<Vec<u32>, String>;
+
+pub(crate) fn amount(weight: Weight) -> Amount {
+    Amount { cpu: weight.cpu_percent.into(), memory: weight.memory_bytes }
+}
+
+/// What a job needs, if it is a service.
+fn need(record: &JobRecord) -> Option<Amount> {
+    record.service.as_ref().map(|it| amount(it.measured.unwrap_or(it.settings.weight)))
+}
+
+/// A service, and what the nodes have said about it.
+struct Applicant {
+    job: u32,
+    offer: Offer,
+    service: policy::Service,
+    problems: BTreeMap<u32, String>,
+}
+
+impl Applicant {
+    fn of(record: &JobRecord) -> Option<Self> {
+        let (state, home) = (record.service.as_ref()?, record.home);
+        let (spec, account) = (record.spec.as_deref()?.clone(), record.account.clone());
+        let offer = Offer { spec, account, volumes: record.volumes().to_vec(), home: Some(home) };
+        let service = policy::Service {
+            need: need(record)?,
+            suitable: Vec::new(),
+            failed_on: state.failed_on.clone(),
+            home,
+            stays: state.stays && record.state == JobState::Fenced,
+        };
+        Some(Self { job: record.job, offer, service, problems: BTreeMap::new() })
+    }
+
+    fn leave_home(&mut self) {
+        let home = self.service.home;
+        self.service.suitable.retain(|slot| *slot != home);
+        self.problems.remove(&home);
+    }
+
+    fn homes(&self, cluster: &Cluster, choices: &[Choice]) -> Homes {
+        if !choices.is_empty() {
+            return Ok(choices.iter().map(|it| it.slot).collect());
+        }
+        let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for (slot, why) in &self.problems {
+            nodes.entry(why).or_default().push(cluster.node.config.name(*slot));
+        }
+        let all: Vec<_> =
+            nodes.iter().map(|(why, at)| format!("{}: {why}", at.join(", "))).collect();
+        Err(if all.is_empty() { "there is no other node".into() } else { all.join("; ") })
+    }
+}
+
+fn applicants(cluster: &Cluster, is_wanted: impl Fn(&JobRecord) -> bool) -> Vec<Applicant> {
+    let state = cluster.state();
+    state.jobs.all().filter(|it| is_wanted(it)).filter_map(Applicant::of).collect()
+}
+
+/// Why a node is not even asked.
+fn why_closed(cluster: &Cluster, slot: u32) -> Option<&'static str> {
+    let (state, is_peer) = (cluster.state(), slot != cluster.node.own());
+    if is_peer && !state.up.contains(&slot) {
+        Some("down")
+    } else if state.cordons.has(slot) {
+        Some("cordoned")
+    } else {
+        (is_peer && !state.loads.contains_key(&slot)).then_some("holond does not respond")
+    }
+}
+
+/// Finds the suitable nodes of each applicant, and returns the nodes that have replied.
+fn survey(cluster: &Arc<Cluster>, applicants: &mut [Applicant]) -> Vec<Node> {
+    if applicants.is_empty() {
+        return Vec::new();
+    }
+    let (mut open, mut closed, mut nodes) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for slot in cluster.node.config.nodes.iter().map(|it| it.slot) {
+        match why_closed(cluster, slot) {
+            Some(why) => drop(closed.insert(slot, why.to_owned())),
+            None => open.push(slot),
+        }
+    }
+    let request = OfferServices(applicants.iter().map(|it| it.offer.clone()).collect());
+    for (slot, reply) in cluster.call_each(&open, &request, QUERY_TIME) {
+        let Ok(site) = reply.map_err(|error| closed.insert(slot, error.to_string())) else {
+            continue;
+        };
+        let (size, load) = (amount(site.size), amount(site.load));
+        nodes.push(Node { slot, size, load, ..Node::default() });
+        for (applicant, problem) in applicants.iter_mut().zip(site.problems) {
+            match problem {
+                Some(why) => drop(applicant.problems.insert(slot, why)),
+                None => applicant.service.suitable.push(slot),
+            }
+        }
+    }
+    applicants.iter_mut().for_each(|it| it.problems.extend(closed.clone()));
+    nodes
+}
+
+/// Adds the needs of all running services but the applicants to their nodes.
+fn with_services(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) -> Vec<Node> {
+    let (mut nodes, state) = (nodes.to_vec(), cluster.state());
+    let jobs: BTreeSet<u32> = applicants.iter().map(|it| it.job).collect();
+    for record in state.jobs.all().filter(|it| !it.state.is_over() && !jobs.contains(&it.job)) {
+        let node = nodes.iter_mut().find(|it| it.slot == record.moving_to.unwrap_or(record.home));
+        if let Some((node, need)) = node.zip(need(record)) {
+            node.reserve(need);
+        }
+    }
+    nodes
+}
+
+fn plan(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) -> Vec<Vec<Choice>> {
+    let services: Vec<_> = applicants.iter().map(|it| it.service.clone()).collect();
+    policy::plan(with_services(cluster, nodes, applicants), &services)
+}
+
+fn is_homeless(record: &JobRecord, up: &[u32]) -> bool {
+    record.state == JobState::Fenced || (!record.state.is_over() && !up.contains(&record.home))
+}
+
+/// The first home of a service.
+pub(crate) fn for_new(
+    cluster: &Arc<Cluster>,
+    spec: &RunSpec,
+    account: &Account,
+) -> Result<u32, String> {
+    let home = cluster.node.own();
+    let Some(settings) = &spec.service else { return Ok(home) };
+    let volumes = settings.volumes.clone();
+    let offer = Offer { spec: spec.clone(), account: account.clone(), volumes, home: None };
+    let service = policy::Service { need: amount(settings.weight), home, ..Default::default() };
+    let mut new = [Applicant { job: 0, offer, service, problems: BTreeMap::new() }];
+    let nodes = survey(cluster, &mut new);
+    Ok(new[0].homes(cluster, &plan(cluster, &nodes, &new)[0])?[0])
+}
+
+/// The homes for the next run of a service. It is planned with all others that need one, so that
+/// concurrent takeovers do not choose the same room.
+pub(crate) fn for_takeover(cluster: &Arc<Cluster>, record: &JobRecord) -> Homes {
+    let is_stopping = record.service.as_ref().is_some_and(|it| it.is_stopping);
+    let Some(applicant) = Applicant::of(record).filter(|_| !is_stopping) else {
+        // The takeover only ends the job, which any node can do.
+        return Ok(vec![cluster.node.own()]);
+    };
+    let up = cluster.all_up();
+    let mut all = applicants(cluster, |it| it.job != record.job && is_homeless(it, &up));
+    let index = all.partition_point(|it| it.job < record.job);
+    all.insert(index, applicant);
+    let nodes = survey(cluster, &mut all);
+    all[index].homes(cluster, &plan(cluster, &nodes, &all)[index])
+}
+
+/// Other homes for each service of this node, by job.
+pub(crate) fn for_drain(cluster: &Arc<Cluster>) -> BTreeMap<u32, Homes> {
+    let mut ours = applicants(cluster, |it| it.home == cluster.node.own() && !it.state.is_over());
+    let nodes = survey(cluster, &mut ours);
+    ours.iter_mut().for_each(Applicant::leave_home);
+    let plans = ours.iter().zip(plan(cluster, &nodes, &ours));
+    plans.map(|(it, choices)| (it.job, it.homes(cluster, &choices))).collect()
+}
+
+/// The job and the target that best relieve this node. `uses` has the present use of each service
+/// that may move.
+pub(crate) fn for_handover(
+    cluster: &Arc<Cluster>,
+    uses: &BTreeMap<u32, Amount>,
+) -> Option<(u32, u32)> {
+    let mut ours = applicants(cluster, |it| uses.contains_key(&it.job));
+    let nodes = with_services(cluster, &survey(cluster, &mut ours), &[]);
+    // A cordoned node is not among them, and leaves its services to the administrator.
+    let own = nodes.iter().find(|it| it.slot == cluster.node.own())?;
+    let services: Vec<_> = ours.iter().map(|it| (it.service.clone(), uses[&it.job])).collect();
+    policy::handover(own, &nodes, &services).map(|(index, to)| (ours[index].job, to))
+}
+
+/// A line for each service that has no place, or would have none after the loss of its home.
+pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
+    let up = cluster.all_up();
+    let mut all = applicants(cluster, |it| !it.state.is_over() || is_homeless(it, &up));
+    let nodes = survey(cluster, &mut all);
+    let (mut lines, mut by_home) = (Vec::new(), BTreeMap::<u32, Vec<Applicant>>::new());
+    for mut it in all {
+        if !cluster.job(it.job).is_some_and(|record| is_homeless(&record, &up)) {
+            it.leave_home();
+            by_home.entry(it.service.home).or_default().push(it);
+        } else if let (true, Err(why)) = (it.service.suitable.is_empty(), it.homes(cluster, &[])) {
+            lines.push(format!("{} has no place to run: {why}", label(&it)));
+        }
+    }
+    for (home, services) in by_home {
+        let others: Vec<u32> = up.iter().copied().filter(|slot| *slot != home).collect();
+        let name = cluster.node.config.name(home);
+        for (it, choices) in services.iter().zip(plan(cluster, &nodes, &services)) {
+            let Amount { cpu, memory } = it.service.need;
+            let why = match it.homes(cluster, &choices) {
+                Err(why) => why,
+                Ok(_) if !cluster.is_majority(&others) => {
+                    "the other nodes would have no quorum; start or add a node or a witness".into()
+                }
+                Ok(_) if choices.iter().any(|it| it.has_room) => continue,
+                Ok(_) => format!(
+                    "it needs {}.{:02} CPUs and {} MiB, and would overload any other node",
+                    cpu / 100,
+                    cpu % 100,
+                    memory >> 20
+                ),
+            };
+            lines.push(format!("{} has no place if {name} fails: {why}", label(it)));
+        }
+    }
+    lines
+}
+
+fn label(applicant: &Applicant) -> String {
+    match &applicant.offer.spec.name {
+        Some(name) => format!("service {name} (job {})", applicant.job),
+        None => format!("job {}", applicant.job),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+    use crate::cluster::service::Service;
+
+    fn cpu(cpu_percent: u32) -> Weight {
+        Weight { cpu_percent, memory_bytes: 0 }
+    }
+
+    /// node1 has no module. Its two peers have one CPU each, and take any service.
+    fn cluster() -> Arc<Cluster> {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let peers = |_: u32, _: &[u8], _: &[u8]| {
+            let site = Site { size: cpu(100), load: cpu(0), problems: vec![None; 3] };
+            Ok(serde_json::to_vec(&Ok::<_, ()>(site)).expect("JSON"))
+        };
+        assert!(cluster.fake_peers.set(Box::new(peers)).is_ok());
+        for slot in [1, 2] {
+            cluster.state().peer_up(slot);
+            cluster.state().note_load(slot, Default::default());
+        }
+        cluster
+    }
+
+    fn add(cluster: &Cluster, mut record: JobRecord, measured: Option<u32>) -> JobRecord {
+        let mut service = Service { measured: measured.map(cpu), ..Service::default() };
+        service.settings.weight = cpu(60);
+        (record.service, record.spec) = (Some(Box::new(service)), Some(Box::default()));
+        assert!(cluster.state().jobs.merge(record.clone()));
+        record
+    }
+
+    #[test]
+    fn concurrent_takeovers_choose_different_nodes() {
+        let cluster = cluster();
+        let fenced = |job| JobRecord { state: JobState::Fenced, ..record(job, 0) };
+        let lost = [4, 5].map(|job| add(&cluster, fenced(job), None));
+        assert_eq!(lost.map(|it| for_takeover(&cluster, &it)), [Ok(vec![1, 2]), Ok(vec![2, 1])]);
+        assert!(warnings(&cluster).is_empty());
+        cluster.state().up.clear();
+        let line = "job 4 has no place to run: node2, node3: down; node1: no module";
+        assert_eq!(warnings(&cluster)[0], line);
+    }
+
+    #[test]
+    fn the_warning_follows_the_measured_use() {
+        let cluster = cluster();
+        add(&cluster, record(4, 1), None);
+        assert!(warnings(&cluster).is_empty());
+        add(&cluster, record(5, 2), None);
+        let lines = warnings(&cluster);
+        assert!(lines[1].starts_with("job 5 has no place if node3 fails: it needs 0.60 CPUs"));
+        add(&cluster, JobRecord { revision: 1, ..record(5, 2) }, Some(10));
+        assert!(warnings(&cluster).is_empty());
+    }
+
+    #[test]
+    fn a_place_is_of_no_use_without_a_quorum() {
+        let cluster = cluster();
+        add(&cluster, record(4, 0), None);
+        cluster.state().peer_down(2, false);
+        assert_eq!(for_drain(&cluster)[&4], Ok(vec![1]));
+        assert!(warnings(&cluster)[0].contains("would have no quorum"));
+    }
+}

@@ -1,0 +1,169 @@
+//! This node's part in placing services: it measures its own, says whether it could run others, and
+//! hands one over when it is overloaded. [`crate::cluster::siting`] chooses the nodes.
+
+mod meter;
+
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::UpdateJobs;
+use crate::cluster::service::check_program;
+use crate::cluster::siting::{self, Offer, OfferServices, Site};
+use crate::host::cgroup::Instance;
+use crate::host::{rights, systemd};
+use crate::job::{address, Jobs};
+use crate::relocate::requests::{MoveHome, MOVE_TIME};
+use crate::volume;
+use anyhow::{bail, ensure, Error, Result};
+use holon_api::rows::EventRow;
+use holon_api::service::Weight;
+use holon_api::EventKind;
+use meter::{Meter, Reading};
+use parking_lot::Mutex;
+use sched_migrate::policy::services::{Amount, KEPT, WINDOW};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Like a drain, a handover is made on behalf of root.
+const ROOT: u32 = 0;
+
+/// The measurements that requests need.
+pub(crate) struct Services {
+    jobs: Arc<Jobs>,
+    node: Mutex<Meter>,
+}
+
+/// A running service of this home.
+struct Watched {
+    meter: Meter,
+    /// The number of samples until it may be handed over.
+    rest: usize,
+}
+
+fn weight(amount: Amount) -> Weight {
+    Weight { cpu_percent: amount.cpu.try_into().unwrap_or(u32::MAX), memory_bytes: amount.memory }
+}
+
+fn is_settled(record: &JobRecord) -> bool {
+    record.state == JobState::Running && record.moving_to.is_none()
+}
+
+impl Services {
+    pub(crate) fn new(jobs: &Arc<Jobs>) -> Arc<Self> {
+        let services = Arc::new(Self { jobs: jobs.clone(), node: Mutex::default() });
+        jobs.cluster.handlers.add(&services, |it, OfferServices(offers), envelope| {
+            Ok(it.site(&offers, envelope.from))
+        });
+        services
+    }
+
+    pub(crate) fn start(self: &Arc<Self>) -> std::io::Result<()> {
+        let services = self.clone();
+        std::thread::Builder::new().name("siting".into()).spawn(move || services.run()).map(drop)
+    }
+
+    fn site(&self, offers: &[Offer], from: u32) -> Site {
+        let (size, memory) = meter::size_and_used_memory();
+        let load = Amount { memory, ..self.node.lock().series.present() };
+        let problems = offers.iter().map(|it| Some(format!("{:#}", self.check(it, from).err()?)));
+        Site { size: weight(size), load: weight(load), problems: problems.collect() }
+    }
+
+    fn check(&self, offer: &Offer, from: u32) -> Result<()> {
+        let (node, cluster) = (&self.jobs.node, &self.jobs.cluster);
+        ensure!(node.device.is_some(), "{}", node.module_problem);
+        ensure!(!systemd::shutdown_has_begun(), "shutting down");
+        // The sender may not have heard of the cordon yet.
+        ensure!(!cluster.state().cordons.has(node.own()), "cordoned");
+        let is_guest = offer.home != Some(node.own());
+        ensure!(!is_guest || cluster.state().refusal.is_none(), "takes no guests");
+        let home = node.config.name(offer.home.unwrap_or(from));
+        let problem = volume::problem_here(cluster, &offer.volumes);
+        if let Some(why) = problem.or_else(|| offer.account.stranger(&home, node.name())) {
+            bail!(why);
+        }
+        address::check_reachable(&offer.spec.addresses)?;
+        rights::as_user(&offer.account, || check_program(&offer.spec).map_err(Error::msg))
+    }
+
+    fn run(&self) {
+        let interval = self.jobs.node.config.balance.service_window() / WINDOW as u32;
+        let mut watched = BTreeMap::new();
+        loop {
+            let (size, _) = meter::size_and_used_memory();
+            self.node.lock().add(Reading::of_node(), size);
+            watched = self.measure(watched, size);
+            let is_overloaded = self.node.lock().series.overloads(size);
+            if is_overloaded {
+                self.relieve(&mut watched, size);
+            }
+            std::thread::sleep(interval);
+        }
+    }
+
+    /// Samples each running service, and forgets the others.
+    fn measure(
+        &self,
+        mut known: BTreeMap<Instance, Watched>,
+        size: Amount,
+    ) -> BTreeMap<Instance, Watched> {
+        let ours = self.jobs.cluster.state().jobs.alive_at(self.jobs.node.own());
+        let sample = |record: &JobRecord| {
+            let service = record.service.as_ref()?;
+            let instance = Instance { job: record.job, restarts: record.restarts };
+            let rest = 1 + if record.has_just_moved() { KEPT } else { WINDOW };
+            let mut it =
+                known.remove(&instance).unwrap_or(Watched { meter: Meter::default(), rest });
+            it.meter.add(Reading::of_job(instance), size);
+            it.rest = it.rest.saturating_sub(1);
+            let old = service.measured.map(siting::amount);
+            let need = it.meter.series.need().filter(|_| is_settled(record));
+            if let Some(need) = need.filter(|need| old.is_none_or(|old| need.differs_from(old))) {
+                self.publish(record, need);
+            }
+            Some((instance, it))
+        };
+        ours.iter().filter_map(sample).collect()
+    }
+
+    /// Stores a measurement, unless the record has changed. Even a new revision would disturb a
+    /// move or a takeover that has begun meanwhile.
+    fn publish(&self, record: &JobRecord, need: Amount) {
+        let cluster = &self.jobs.cluster;
+        let mut state = cluster.state();
+        if state.jobs.get(record.job) != Some(record) {
+            return;
+        }
+        let changed = state.jobs.change(record.job, |it| {
+            it.service.iter_mut().for_each(|service| service.measured = Some(weight(need)));
+        });
+        drop(state);
+        cluster.broadcast(UpdateJobs { records: changed.into_iter().collect() });
+    }
+
+    fn may_move(&self, job: u32) -> bool {
+        let spec = self.jobs.cluster.job(job).filter(is_settled).and_then(|it| it.spec);
+        spec.is_some_and(|it| self.jobs.node.config.balance.applies(it.balance.or(Some(true))))
+    }
+
+    /// Hands a service over, if that helps.
+    fn relieve(&self, watched: &mut BTreeMap<Instance, Watched>, size: Amount) {
+        let (node, cluster) = (&self.jobs.node, &self.jobs.cluster);
+        let ready = watched.iter().filter(|(run, it)| it.rest == 0 && self.may_move(run.job));
+        let uses = ready.map(|(run, it)| (run.job, it.meter.series.present())).collect();
+        let Some((job, to)) = siting::for_handover(cluster, &uses) else { return };
+        for (run, it) in watched {
+            it.rest = it.rest.max(if run.job == job { KEPT } else { WINDOW });
+        }
+        let share = self.node.lock().series.present().share_of(size);
+        let note = |reason| {
+            let (from, to) = (Some(node.name().into()), Some(node.config.name(to)));
+            let (kind, job, reason) = (EventKind::Overloaded.into(), Some(job), Some(reason));
+            node.note(EventRow { kind, job, from, to, reason, ..EventRow::default() });
+        };
+        note(format!("{share} % of its CPUs or memory is in use"));
+        match cluster.call(node.own(), &MoveHome { job, to, requester: ROOT }, MOVE_TIME) {
+            Ok(Ok(_)) => {}
+            Ok(Err(blocked)) => note(format!("the handover failed: {}", blocked.error.why)),
+            Err(error) => note(format!("the handover failed: {error}")),
+        }
+    }
+}
