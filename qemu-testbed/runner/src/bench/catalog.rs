@@ -5,7 +5,8 @@ use anyhow::{bail, Result};
 use super::balance::defaults;
 use super::report::Report;
 use super::{
-    balance, build, checkpoint, connections, drain, files, idle, migrate, paging, transport,
+    balance, build, checkpoint, connections, drain, failover, files, idle, migrate, paging,
+    transport,
 };
 use crate::support::cluster::Cluster;
 
@@ -61,6 +62,10 @@ const OF_THREE: &[Bench] = &[
     ("files-lent", files::lent),
 ];
 
+/// Each of these gets three new guests, because it leaves its database behind.
+const FAILOVER: &[Bench] =
+    &[("failover-outage", failover::outage), ("failover-load", failover::load)];
+
 /// Each of these gets two new guests, so that its first build finds nothing cached.
 const BUILDS: &[Bench] = &[
     ("files-build-c", |cluster, report| build::c(cluster, report, build::PEERS)),
@@ -77,7 +82,7 @@ const TUNING: &[Bench] = &[
 
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {
-    [PACKAGED, OF_TWO, OF_THREE, BUILDS, TUNING]
+    [PACKAGED, OF_TWO, OF_THREE, BUILDS, TUNING, FAILOVER]
         .concat()
         .into_iter()
         .map(|(name, _)| name)
@@ -101,6 +106,7 @@ pub(super) fn select(words: &[String]) -> Result<Vec<(usize, Vec<Bench>)>> {
     };
     let builds = BUILDS.chunks(1).chain(TUNING.chunks(1)).map(|one| (2, one));
     let groups = [(2, PACKAGED), (2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
+    let groups = groups.chain(FAILOVER.chunks(1).map(|one| (3, one)));
     let groups =
         groups.map(|(nodes, all)| (nodes, all.iter().copied().filter(is_wanted).collect()));
     Ok(groups.filter(|(_, all): &(_, Vec<_>)| !all.is_empty()).collect())

@@ -7,6 +7,7 @@ mod catalog;
 mod checkpoint;
 mod connections;
 mod drain;
+mod failover;
 mod files;
 mod guests;
 mod idle;
