@@ -28,6 +28,8 @@ macro_rules! kinds {
 kinds! {
     NodeUp "node-up" "A node has connected."
     NodeDown "node-down" "A node has left the cluster or stopped responding."
+    NodeJoined "node-joined" "A machine has presented a token, and was added to the cluster."
+    NodeRemoved "node-removed" "A node was removed from the cluster."
     NodeGivenUp "node-given-up" "A majority declared a node dead; pages stored only there are lost."
     NoHandshake "no-handshake" "A node is down, and WireGuard has no handshake with it."
     NodeCordoned "node-cordoned" "The node is cordoned and accepts no new work."
@@ -51,6 +53,9 @@ kinds! {
     JobEnded "job-ended" "A job ended."
     JobLost "job-lost" "A job ended because its home failed or rebooted."
     JobFenced "job-fenced" "A restartable job was stopped so that it can safely run elsewhere."
+    Overloaded "overloaded" "The node is overloaded, and hands a service over to another."
+    VolumeDegraded "volume-degraded" "One copy of a mirrored volume is out of date."
+    VolumeSynced "volume-synced" "Both copies of a mirrored volume are current again."
     OutOfMemory "out-of-memory" "The kernel's OOM killer killed a process of the job."
     OutputDropped "output-dropped" "A job's log reached its size limit; old output was discarded."
     MigrateStart "migrate-start" "A move was requested."

@@ -16,11 +16,14 @@ pub mod error;
 pub mod event;
 pub mod frame;
 pub mod id;
+pub mod members;
 pub mod request;
 pub mod rows;
+pub mod service;
 mod state;
 mod sys;
 pub mod trace;
+pub mod volume;
 
 pub use error::{ApiError, Code};
 pub use event::EventKind;

@@ -31,15 +31,26 @@ pub enum Command {
         /// The file to check [default: /etc/holon/nodes.toml]
         file: Option<PathBuf>,
     },
-    /// Adopt the members in nodes.toml after half or more of the old ones are permanently lost
+    /// Continue with the remaining nodes after half or more are permanently lost
     ///
     /// Use this only if the lost nodes will never return: if they are still running, a job can run
     /// twice. Removing fewer than half of the nodes never requires it.
     ///
-    /// First install a nodes.toml without the lost nodes on every remaining node, and restart
-    /// holond there. Then, on one of them, stop holond, run this command, and start holond again.
+    /// On one remaining node, stop holond, run this command, and start holond again. If the nodes
+    /// are listed by hand, first install a nodes.toml without the lost nodes on every remaining
+    /// node, and restart holond there.
     #[command(visible_alias = "put-in-force")]
-    ForceMembership,
+    ForceMembership {
+        /// The lost nodes, in a cluster that was made by `clusterctl init`
+        #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+        without: Vec<String>,
+    },
+    /// Stop Holon and forget the cluster, so that this machine can start or join another
+    ///
+    /// It fails while jobs are running here. The configuration, the key, the records and the logs
+    /// are moved to directories named former-* in /var/lib/holon and /var/log/holon. The other
+    /// nodes count this one as down until `clusterctl node remove` is run there.
+    Reset,
 }
 
 /// The definition, for manual pages and completions.
@@ -55,7 +66,7 @@ mod tests {
     fn the_released_name_of_force_membership_still_works() {
         for name in ["force-membership", "put-in-force"] {
             let args = Args::<Command>::try_parse_from(["holond", name]).expect("accepted");
-            assert!(matches!(args.command, Some(Command::ForceMembership)), "{name}");
+            assert!(matches!(args.command, Some(Command::ForceMembership { .. })), "{name}");
             let help = command().try_get_matches_from(["holond", "help", name]).expect_err("help");
             assert_eq!(help.kind(), clap::error::ErrorKind::DisplayHelp, "{name}");
         }

@@ -29,6 +29,11 @@ fn unreachable(error: &io::Error) -> ApiError {
                 "ask root to add you to the group holon (`adduser NAME holon`), and log in again",
             );
         }
+        io::ErrorKind::NotFound if is_unconfigured() => {
+            let why = "it is not running, because this machine belongs to no cluster";
+            return ApiError::new(Code::NotReady, "cannot connect to holond", why)
+                .fix("as root, run `clusterctl init` or `clusterctl join TOKEN`");
+        }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
             "it is not running on this node".to_owned()
         }
@@ -36,6 +41,12 @@ fn unreachable(error: &io::Error) -> ApiError {
     };
     ApiError::new(Code::NotReady, "cannot connect to holond", why)
         .fix("start it with `systemctl start holond`; its log is `journalctl -u holond`")
+}
+
+/// Whether holond is installed, but has no configuration.
+fn is_unconfigured() -> bool {
+    let dir = Path::new("/etc/holon");
+    dir.exists() && matches!(dir.join("nodes.toml").try_exists(), Ok(false))
 }
 
 /// Sends the request, with descriptors.

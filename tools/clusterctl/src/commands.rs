@@ -64,6 +64,9 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
         Command::Uncordon { node } | Command::Undrain { node } => {
             done(args, client::ask(args, &Request::Undrain { node: node.clone() })?)?;
         }
+        Command::Members(it) => crate::members::run(args, it)?,
+        Command::Node(NodeCommand::Remove { node }) => crate::members::remove(args, node)?,
+        Command::Volume(it) => crate::volume::run(args, it)?,
         Command::Version => version(args)?,
     }
     Ok(0)

@@ -5,7 +5,9 @@ mod change;
 mod check;
 mod fault;
 mod hosting;
+pub(crate) mod joined;
 mod lint;
+mod list;
 mod memory;
 mod metrics;
 mod parse;
@@ -22,6 +24,7 @@ pub(crate) use fault::Faults;
 use holon_api::{ApiError, Code};
 pub(crate) use hosting::Guests;
 use hosting::Hosting;
+use list::NodeList;
 use memory::MemoryConfig;
 pub(crate) use shared::{differences, Members, Shared};
 use std::fs;
@@ -34,7 +37,7 @@ pub(crate) use wait::await_file;
 /// The path of the file.
 pub(crate) const PATH: &str = "/etc/holon/nodes.toml";
 /// The default UDP port of the tunnel.
-const PORT: u16 = 7788;
+pub(crate) const PORT: u16 = 7788;
 /// The module's UDP port; urgent messages use the next one. Both are privileged, so that no user
 /// can impersonate a node, and below 600, where SunRPC starts to allocate.
 const MODULE_PORT: u16 = 288;
@@ -78,8 +81,10 @@ pub(crate) struct Config {
     pub(crate) memory: MemoryConfig,
     /// Where this node serves Prometheus metrics, if it does.
     pub(crate) metrics: Option<SocketAddr>,
-    /// All nodes, by slot.
-    pub(crate) nodes: Vec<NodeConfig>,
+    /// Whether the other nodes come from the log instead of the file.
+    pub(crate) joined: bool,
+    /// All nodes, by slot. With `joined`, they change while the daemon runs.
+    pub(crate) nodes: NodeList,
     /// This node's slot.
     pub(crate) own: u32,
 }
@@ -121,6 +126,8 @@ pub(crate) struct NodeConfig {
     pub(crate) key: Option<PublicKey>,
     /// What it offers to the jobs of other nodes.
     pub(crate) hosting: Hosting,
+    /// Whether `clusterctl node remove` is taking it out of the log.
+    pub(crate) leaving: bool,
 }
 
 impl Config {
@@ -136,7 +143,17 @@ impl Config {
                 return Err(Faults::one(0, "the file is world-writable: run `chmod o-w` on it"));
             }
             let host = nix::unistd::gethostname().unwrap_or_default();
-            parse::parse(&text::decode(&bytes)?, &host.to_string_lossy())
+            let config = parse::parse(&text::decode(&bytes)?, &host.to_string_lossy())?;
+            if config.joined {
+                let nodes = joined::read_list(Path::new(joined::LIST_DIR));
+                nodes.and_then(|nodes| config.adopt(&nodes)).map_err(|error| {
+                    let fix =
+                        "if that cannot be corrected, remove this node from the cluster, run \
+                               `holond reset`, and join again";
+                    Faults::one(0, format!("{error:#}; {fix}"))
+                })?;
+            }
+            Ok(config)
         };
         let config = read().map_err(|faults| faults.of_file(path.display()))?;
         Ok(Self { mistakes: config.mistakes.of_file(path.display()), ..config })
@@ -178,7 +195,7 @@ impl Config {
 
     /// This node.
     pub(crate) fn own_node(&self) -> &NodeConfig {
-        // It was found there, and nothing changes `nodes` later.
+        // Every list of nodes includes this one.
         self.node(self.own).unwrap_or(&self.nodes[0])
     }
 

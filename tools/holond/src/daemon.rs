@@ -7,9 +7,10 @@ pub(crate) mod periodic;
 use crate::api::{listener, Api};
 use crate::attach::{self, reattach};
 use crate::cluster::store::{self, STATE_DIR};
-use crate::cluster::{cordons, membership, Cluster};
+use crate::cluster::{agreement, cordons, membership, Cluster};
 use crate::config::{self, Config};
 use crate::job::{adopt, failure, mirror, Jobs};
+use crate::join::Members;
 use crate::kernel::event::Event;
 use crate::kernel::{module, restart_block, Device};
 use crate::lifecycle::teardown;
@@ -21,8 +22,10 @@ use crate::sched::balance::Balance;
 use crate::sched::drain::operation::Drains;
 use crate::sched::owner::Owner;
 use crate::sched::placement::Placement;
+use crate::sched::services::Services;
 use crate::swap::{self, Swap};
 use crate::trace;
+use crate::volume;
 use crate::wireguard::{self, Problem, Tunnel};
 use anyhow::{Context, Result};
 use nix::sys::mman::{mlockall, MlockAllFlags};
@@ -50,6 +53,8 @@ pub(crate) struct Daemon {
     pub(crate) drains: Arc<Drains>,
     pub(crate) balance: Arc<Balance>,
     pub(crate) api: Arc<Api>,
+    services: Arc<Services>,
+    members: Arc<Members>,
     tunnel: Arc<Tunnel>,
 }
 
@@ -61,11 +66,13 @@ impl Daemon {
         let jobs = Jobs::new(&cluster);
         attach::requests::register(&jobs);
         trace::register(&jobs);
+        volume::register(&cluster);
         let swap = Swap::new(&jobs);
         let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
         let balance = Balance::new(&jobs, &migrator);
         let (relocator, drains) = (Relocator::new(&jobs, &migrator), Drains::new(&jobs));
-        let api = Api::new(&jobs, &relocator, &swap, &tunnel);
+        let (services, members) = (Services::new(&jobs), Members::new(&jobs));
+        let api = Api::new(&jobs, &relocator, &swap, &tunnel, &members);
         let daemon = Arc::new(Self {
             node,
             cluster,
@@ -77,6 +84,8 @@ impl Daemon {
             drains,
             balance,
             api,
+            services,
+            members,
             tunnel,
         });
         daemon.cluster.set_listener(daemon.clone());
@@ -105,6 +114,13 @@ pub fn run() -> Result<()> {
         }
     };
     let daemon = Daemon::new(Node::new(config, device, Path::new(STATE_DIR)), tunnel);
+    if let Some(device) = &daemon.node.device {
+        // This must precede the first peer event, which rewrites the list, and the first lease.
+        if let Err(error) = membership::departed::take_up(&daemon.cluster, device) {
+            log::warn!("cannot load the list of nodes that have left: {error:#}");
+        }
+    }
+    agreement::open(&daemon.cluster)?;
     membership::begin(&daemon.cluster)?;
     store::load(&daemon.cluster);
     // This must precede the cordon, or the module would admit guests in the meantime.
@@ -118,10 +134,6 @@ pub fn run() -> Result<()> {
     reattach::adopt(&daemon.jobs);
     adopt::run(&daemon.jobs);
     if let Some(device) = daemon.node.device.clone() {
-        // This must precede the first peer event, which rewrites the list.
-        if let Err(error) = membership::departed::take_up(&daemon.cluster, &device) {
-            log::warn!("cannot load the list of nodes that have left: {error:#}");
-        }
         for slot in device.peers_up()? {
             if daemon.node.config.node(slot).is_none() {
                 log::error!(
@@ -135,12 +147,21 @@ pub fn run() -> Result<()> {
         failure::fence_own(&daemon.jobs);
         mirror::search_after_restart(&daemon.jobs, &daemon.jobs.inits.jobs());
         daemon.balance.start()?;
+        daemon.services.start()?;
         owner.watch(&daemon.balance)?;
         let reader = daemon.clone();
         std::thread::Builder::new()
             .name("events".into())
             .spawn(move || dispatch::read_events(&reader, &device))?;
     }
+    serve(&daemon)
+}
+
+/// Starts the threads that need no module, and serves clients.
+fn serve(daemon: &Arc<Daemon>) -> Result<()> {
+    agreement::start(&daemon.cluster)?;
+    daemon.members.start()?;
+    volume::start(&daemon.cluster)?;
     let worker = daemon.clone();
     std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;
     daemon.drains.resume();

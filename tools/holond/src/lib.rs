@@ -11,6 +11,7 @@
 //! |---|---|---|
 //! | `daemon` | `Daemon` | startup, wiring, the module's events, periodic work |
 //! | `api` | `Api` | the socket of `clusterctl` |
+//! | `join` | `Members` | tokens, and changes of the list of nodes |
 //! | `metrics` | | the HTTP endpoint for Prometheus |
 //! | `lifecycle` | | shutdown of the machine, removal of Holon |
 //! | `sched` | `Placement`, `Balance`, `Drains` | exec placement, load balancing, drains |
@@ -20,6 +21,7 @@
 //! | `swap` | `Swap` | remote memory |
 //! | `trace` | | sampling of a job's threads for `clusterctl job trace` |
 //! | `job` | `Jobs` | the processes, namespaces and streams of jobs |
+//! | `volume` | | shared disks and mirrors of services |
 //! | `cluster` | `Cluster` | the state that nodes agree on, and calls to other nodes |
 //! | `rpc` | | typed requests and their transport |
 //! | `node` | `Node` | this node's configuration, module and event log |
@@ -38,6 +40,7 @@ pub mod daemon;
 mod host;
 pub mod init;
 mod job;
+pub mod join;
 mod kernel;
 pub mod lifecycle;
 mod metrics;
@@ -53,6 +56,7 @@ mod sched;
 mod structure_tests;
 mod swap;
 mod trace;
+pub mod volume;
 pub mod wireguard;
 
 pub use cluster::membership::force_membership;

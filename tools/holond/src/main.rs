@@ -25,6 +25,15 @@ enum Command {
     /// Stop Holon on this node, unless jobs are running. Run when the package is removed.
     #[command(hide = true)]
     Leave,
+    /// Configure this machine as a node. Run by `clusterctl init` and `clusterctl join`.
+    #[command(hide = true)]
+    Enrol,
+    /// Wait until a mirror may continue without its peer. Run by DRBD.
+    #[command(hide = true)]
+    FencePeer {
+        /// The volume's name.
+        volume: String,
+    },
     /// Create a job's namespaces and become its PID 1. Run by the daemon.
     #[command(hide = true)]
     JobInit {
@@ -92,7 +101,12 @@ fn main() -> ExitCode {
                 false => return ExitCode::FAILURE,
             }
         }
-        Some(Command::User(UserCommand::ForceMembership)) => holond::force_membership(),
+        Some(Command::User(UserCommand::ForceMembership { without })) => {
+            holond::join::enrol::force_membership(without)
+        }
+        Some(Command::User(UserCommand::Reset)) => holond::join::enrol::reset(),
+        Some(Command::Enrol) => holond::join::enrol::run(),
+        Some(Command::FencePeer { volume }) => return holond::volume::fence_peer(volume),
         Some(Command::TakeDown) => holond::wireguard::take_down(),
         Some(Command::Ended) => holond::lifecycle::teardown::ended(),
         Some(Command::Shutdown) => holond::lifecycle::shutdown::run(),

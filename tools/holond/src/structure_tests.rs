@@ -20,9 +20,10 @@ pub(crate) fn sources() -> Vec<(PathBuf, String)> {
 }
 
 /// The top-level modules. Each may use only those after it.
-const LAYERS: [&str; 20] = [
+const LAYERS: [&str; 22] = [
     "daemon",
     "api",
+    "join",
     "metrics",
     "lifecycle",
     "sched",
@@ -32,6 +33,7 @@ const LAYERS: [&str; 20] = [
     "swap",
     "trace",
     "job",
+    "volume",
     "cluster",
     "rpc",
     "node",

@@ -9,6 +9,7 @@ mod follow;
 pub(crate) mod hidepid;
 mod jobs;
 pub(crate) mod listener;
+mod members;
 mod migrate;
 mod progress;
 pub(crate) mod server;
@@ -17,6 +18,7 @@ pub(crate) mod status;
 use crate::cluster::Cluster;
 use crate::host::turns::Turns;
 use crate::job::Jobs;
+use crate::join::Members;
 use crate::node::Node;
 use crate::relocate::Relocator;
 use crate::swap::Swap;
@@ -32,6 +34,7 @@ pub(crate) struct Api {
     restore_turns: Turns,
     swap: Arc<Swap>,
     tunnel: Arc<Tunnel>,
+    members: Arc<Members>,
 }
 
 impl Api {
@@ -40,6 +43,7 @@ impl Api {
         relocator: &Arc<Relocator>,
         swap: &Arc<Swap>,
         tunnel: &Arc<Tunnel>,
+        members: &Arc<Members>,
     ) -> Arc<Self> {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
         let api = Arc::new(Self {
@@ -50,6 +54,7 @@ impl Api {
             restore_turns: Turns::default(),
             swap: swap.clone(),
             tunnel: tunnel.clone(),
+            members: members.clone(),
         });
         events::register(&api.cluster);
         api

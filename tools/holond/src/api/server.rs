@@ -2,7 +2,7 @@
 
 use super::jobs::{self, own_job, owned};
 use super::migrate::migrate;
-use super::{balance, checkpoint, drain, events, follow, hidepid, status, Api};
+use super::{balance, checkpoint, drain, events, follow, hidepid, members, status, Api};
 use crate::attach::{reattach, run, stand_in};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
 use crate::job::list;
@@ -13,7 +13,7 @@ use crate::migrate::locate;
 use crate::migrate::requests::Explain;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use crate::sched::balance::requests::GetDecision;
-use crate::{swap, trace};
+use crate::{swap, trace, volume};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
 use holon_api::rows::List;
@@ -131,6 +131,8 @@ fn answer(
         }
         Request::Checkpoint(it) => checkpoint::serve(api, connection, caller, it, fds)?,
         Request::Trace(spec) => return serve_trace(api, connection, caller, spec),
+        Request::Members(it) => members::serve(api, connection, caller, it)?,
+        Request::Volume(it) => volume::serve(&api.cluster, connection, caller, it)?,
         Request::Version => version(api),
     };
     send(connection, &hidepid::filtered(&api.cluster, caller, connection.socket(), reply))
@@ -186,6 +188,8 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::Shutdown { .. }
             | Request::JobKill { .. }
             | Request::Trace(_)
+            | Request::Members(_)
+            | Request::Volume(_)
     )
 }
 

@@ -26,6 +26,7 @@ impl Change {
             balance,
             memory,
             metrics,
+            joined,
             asks_for_nfs: _,
             mistakes: _,
             nodes: _,
@@ -56,6 +57,9 @@ impl Change {
         }
         if *metrics != new.metrics {
             change.restart.push("[metrics]".into());
+        }
+        if *joined != new.joined {
+            change.restart.push("joined".into());
         }
         change.compare_nodes(old, new);
         change

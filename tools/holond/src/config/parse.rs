@@ -3,6 +3,7 @@
 use super::balance::BalanceConfig;
 use super::fault::Faults;
 use super::hosting::Hosting;
+use super::list::NodeList;
 use super::memory::MemoryConfig;
 use super::table::{Lined, Source, Table};
 use super::{lint, metrics, text, Config, Encryption, NodeConfig};
@@ -15,6 +16,8 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 const NAME_LEN_MAX: usize = 63;
+const JOINED_RULE: &str = "with joined = true, the file must use WireGuard and have only this \
+                           machine's [[node]]: add nodes with `clusterctl join`";
 
 /// A node with its position in the file.
 struct Entry {
@@ -41,6 +44,7 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let place = place(&mut source, &mut holon);
     let job_addresses = job_addresses(&mut source, &mut holon);
     let network = network(&mut source, &mut holon);
+    let joined = holon.value::<bool>(&mut source, "joined", "true or false").filter(|it| it.value);
     // Only validate these here. They are read again at each drain or shutdown.
     let _ = drain_carries(&mut source, &mut holon);
     let _ = shutdown_drain(&mut source, &mut holon);
@@ -56,6 +60,9 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let tables = file.tables(&mut source, "node");
     file.finish(&mut source);
     let count = tables.len();
+    if let Some(key) = joined.as_ref().filter(|_| count > 1 || encryption == Encryption::Plain) {
+        source.faults.push(key.line, JOINED_RULE);
+    }
     // If the value of `encryption` is invalid, it is unknown which keys a node needs.
     let chosen = chosen.or(is_default.then_some(encryption));
     let nodes = nodes(&mut source, tables, port, (chosen, network));
@@ -80,7 +87,8 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             memory,
             metrics,
             own,
-            nodes,
+            joined: joined.is_some(),
+            nodes: NodeList::new(nodes),
         }),
         _ => Err(faults),
     }
@@ -219,7 +227,7 @@ fn node(source: &mut Source<'_>, mut table: Table<'_>, port: u16) -> Option<Entr
     let name = name.filter(|name| is_name(source, name));
     let (host, addr) = address(source, &called, addr?, port)?;
     let (slot, name) = (slot?.value, name?.value);
-    let value = NodeConfig { slot, name, addr, outer: addr, host, key, hosting };
+    let value = NodeConfig { slot, name, addr, outer: addr, host, key, hosting, leaving: false };
     Some(Entry { line, value, has_key })
 }
 
@@ -235,10 +243,14 @@ fn is_slot(source: &mut Source<'_>, slot: &Lined<u32>, called: &str) -> bool {
     fits
 }
 
-fn is_name(source: &mut Source<'_>, name: &Lined<String>) -> bool {
+pub(super) fn is_valid_name(text: &str) -> bool {
     let good = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.' || c == '_';
+    (1..=NAME_LEN_MAX).contains(&text.len()) && text.chars().all(good)
+}
+
+fn is_name(source: &mut Source<'_>, name: &Lined<String>) -> bool {
     let text = &name.value;
-    let fits = (1..=NAME_LEN_MAX).contains(&text.len()) && text.chars().all(good);
+    let fits = is_valid_name(text);
     if !fits {
         let what = format!(
             "\"{text}\" is not a valid node name: use the output of `hostname` on that node"

@@ -24,6 +24,10 @@ impl Config {
         if self.encryption == Encryption::Wireguard {
             put("network", self.network.to_string());
         }
+        if self.joined {
+            put("joined", true.to_string());
+            return shared;
+        }
         for node in &self.nodes {
             let (name, port) = (node.name.to_ascii_lowercase(), node.outer.port());
             let key = node.key.as_ref().filter(|_| self.encryption == Encryption::Wireguard);

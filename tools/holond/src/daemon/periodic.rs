@@ -4,7 +4,7 @@ use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
-use crate::job::{end, logout, logs, mirror, oom};
+use crate::job::{end, fence, logout, logs, mirror, oom, service};
 use crate::relocate::checkpoint::stored;
 use crate::relocate::{carry, displace, settle};
 use crate::sched::{balance::Balance, placement};
@@ -98,6 +98,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
+        fence::review(&daemon.jobs);
         let due = pace.due(&daemon.jobs, count);
         if !store::is_current(&daemon.cluster) {
             // Writing can block on the disk.
@@ -105,6 +106,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         }
         if due.jobs {
             logs::cut(&daemon.jobs);
+            service::tick(&daemon.jobs);
             placement::prepare_peers(&daemon.placement);
             balancer.run(&daemon.balance, Balance::tick);
             mirrorer.run(&daemon.jobs, mirror::tick);

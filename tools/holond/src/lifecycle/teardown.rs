@@ -8,7 +8,7 @@ use crate::host::cgroup::{self, Instance};
 use crate::host::{nfs_cleanup, systemd};
 use crate::job::logout;
 use crate::kernel::module;
-use crate::wireguard;
+use crate::{volume, wireguard};
 use anyhow::{ensure, Context, Result};
 use std::collections::HashMap;
 use std::fs;
@@ -80,6 +80,7 @@ pub fn ended() -> Result<()> {
         log::warn!("still running without holond: {names}");
     }
     if systemd::is_shutting_down() {
+        volume::shut_down();
         // Unload while the network is still up, so that the peers are notified.
         return unload().and_then(|()| wireguard::take_down());
     }
@@ -115,6 +116,7 @@ pub fn leave() -> Result<()> {
         let _ = cgroup::remove(instance);
     }
     logout::release_all();
+    volume::shut_down();
     unload()?;
     wireguard::take_down()
 }
@@ -134,7 +136,8 @@ fn unload() -> Result<()> {
     })
 }
 
-fn call(program: &str, args: &[&str]) -> Result<()> {
+/// Runs a program, which prints its own errors.
+pub(crate) fn call(program: &str, args: &[&str]) -> Result<()> {
     let status = Command::new(program).args(args).stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("cannot run {program}"))?;
     ensure!(status.success(), "`{program} {}` failed", args.join(" "));

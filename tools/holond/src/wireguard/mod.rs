@@ -27,9 +27,9 @@ pub(crate) use key::PublicKey;
 pub(crate) use monitor::Tunnel;
 pub(crate) use network::Network;
 pub(crate) use problem::Problem;
-pub(crate) use query::Handshake;
+pub(crate) use query::{own_address, Handshake};
 pub use setup::{key_line, take_down};
-pub(crate) use setup::{set_up, still_talks, turn, Binding};
+pub(crate) use setup::{own_key, set_up, still_talks, turn, Binding};
 
 /// The tunnel's interface.
 pub(crate) const INTERFACE: &str = "holon0";

@@ -9,7 +9,7 @@ use super::INTERFACE;
 use crate::config::Config;
 use netproto::limits::{MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN};
 use serde::Deserialize;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The most bytes that WireGuard adds to a packet: the IPv6, UDP and WireGuard headers.
 const OVERHEAD: u32 = 80;
@@ -54,6 +54,15 @@ impl Link {
         self.linkinfo.info_kind == "wireguard"
     }
 
+    /// Its addresses at which other machines may reach it.
+    pub(super) fn usable(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        let all = self.addr_info.iter().filter_map(|a| a.local.parse::<IpAddr>().ok());
+        all.filter(|ip| match ip {
+            IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+            IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
+        })
+    }
+
     /// Its IPv4 addresses.
     fn addresses(&self) -> impl Iterator<Item = (Ipv4Addr, u8)> + '_ {
         self.addr_info.iter().filter_map(|a| Some((a.local.parse().ok()?, a.prefixlen)))
@@ -73,10 +82,27 @@ pub(super) struct Route {
     metrics: Vec<Metrics>,
 }
 
+impl Route {
+    pub(super) fn through(link: &Link) -> Self {
+        Self { dev: link.ifname.clone(), metrics: Vec::new() }
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Metrics {
     mtu: Option<u32>,
+}
+
+/// Chooses this machine's address: one that its hostname resolves to, or else one of the interface
+/// with the default route, or else its only one.
+pub(super) fn own_address(links: &[Link], named: &[IpAddr], default: &[Route]) -> Option<IpAddr> {
+    let all: Vec<IpAddr> = links.iter().flat_map(Link::usable).collect();
+    let of = |route: &Route| links.iter().find(|link| link.ifname == route.dev)?.usable().next();
+    // nss-myhostname resolves the hostname to all addresses, which says nothing.
+    let named: Vec<IpAddr> = all.iter().copied().filter(|ip| named.contains(ip)).collect();
+    let only = |ips: &[IpAddr]| ips.first().copied().filter(|_| ips.len() == 1);
+    only(&named).or_else(|| default.iter().find_map(of)).or_else(|| only(&all))
 }
 
 /// The tunnel's MTU, derived from the routes to the peers.

@@ -125,3 +125,19 @@ fn commands_that_can_fail_for_a_known_cause_are_marked() {
         [Purpose::Create, Purpose::Listen(7788), Purpose::Listen(7788)]
     );
 }
+
+#[test]
+fn the_own_address_is_never_debians_loopback_alias() {
+    let links = ["127.0.1.1", "192.0.2.1", "198.51.100.1"].map(|ip| Link {
+        ifname: ip.into(),
+        addr_info: vec![Address { local: ip.into(), prefixlen: 24 }],
+        ..Link::default()
+    });
+    let [alias, first, second] =
+        [0, 1, 2].map(|i| links[i].ifname.parse::<IpAddr>().expect("an IP"));
+    let default = [Route::through(&links[2])];
+    assert_eq!(own_address(&links, &[first], &default), Some(first));
+    assert_eq!(own_address(&links, &[alias], &default), Some(second));
+    assert_eq!(own_address(&links[..2], &[alias], &[]), Some(first));
+    assert_eq!(own_address(&links, &[], &[]), None);
+}

@@ -6,6 +6,7 @@ use super::{diagnose, plan, INTERFACE};
 use crate::config::{Config, NodeConfig};
 use holon_api::rows::TunnelPeerRow;
 use std::collections::HashMap;
+use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// WireGuard expires a session after this time. With traffic, it renews the handshake well before.
@@ -103,6 +104,14 @@ pub(super) fn rows(config: &Config, handshakes: &[(u32, Handshake)]) -> Vec<Tunn
 /// All interfaces.
 pub(super) fn links() -> Result<Vec<plan::Link>, Problem> {
     json(&Call::new("ip", &["-json", "-details", "address", "show"]))
+}
+
+/// The address at which other machines most likely reach this one.
+pub(crate) fn own_address(hostname: &str) -> Option<IpAddr> {
+    let named = (hostname, 0).to_socket_addrs().into_iter().flatten();
+    let named: Vec<IpAddr> = named.map(|addr| addr.ip()).collect();
+    let default = json::<plan::Route>(&Call::new("ip", &["-json", "route", "show", "default"]));
+    plan::own_address(&links().ok()?, &named, &default.unwrap_or_default())
 }
 
 /// The routes to the peers. A peer that is unreachable has none.

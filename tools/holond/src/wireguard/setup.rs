@@ -101,7 +101,13 @@ fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
         return Err(Problem::OtherKey { given: given.clone(), own: public });
     }
     let links = query::links()?;
-    let mtu = plan::mtu(&links, &query::routes(config));
+    let mut routes = query::routes(config);
+    if config.nodes.len() == 1 {
+        // The module keeps its datagram size when further nodes join.
+        let holder = links.iter().find(|link| link.usable().any(|ip| ip == own.outer.ip()));
+        routes.extend(holder.map(plan::Route::through));
+    }
+    let mtu = plan::mtu(&links, &routes);
     // A module that is already bound knows the interface by its index.
     let index = bound.map(|bound| bound.ifindex).filter(|index| *index != 0);
     for call in plan::commands(config, &links, mtu, index, &key)? {
@@ -115,8 +121,12 @@ fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
 
 /// This node's `key` line for `nodes.toml`. Generates the key if there is none.
 pub fn key_line() -> anyhow::Result<String> {
-    let public = key::ensure(Path::new(key::PATH))?.public()?;
-    Ok(format!("key = \"{public}\""))
+    Ok(format!("key = \"{}\"", own_key()?))
+}
+
+/// This node's public key. Generates the key if there is none.
+pub(crate) fn own_key() -> Result<key::PublicKey, Problem> {
+    key::ensure(Path::new(key::PATH))?.public()
 }
 
 /// Removes the tunnel after the module has been unloaded. Fails while the module is still bound.

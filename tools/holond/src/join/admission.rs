@@ -1,0 +1,208 @@
+//! Issues tokens, and admits the machines that present them.
+
+use super::token::{random, Secret, Token};
+use super::wire::{self, Application, Verdict, Welcome, NEW_TOKEN};
+use super::{failed, refused, Members};
+use crate::cluster::agreement;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::config::{self, joined};
+use crate::host::tasks;
+use crate::sched::drain::announce_cordon;
+use crate::volume;
+use holon_agreement::nodes::{Listing, Nodes};
+use holon_api::id::SLOTS_MAX;
+use holon_api::members::TOKEN_TTL_MAX_MS;
+use holon_api::rows::EventRow;
+use holon_api::{ApiError, Code, EventKind};
+use netproto::release::{are_compatible, VERSION};
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The interval at which the listener looks for connections and for the expiry of its tokens.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
+const CONNECTIONS_MAX: usize = 64;
+
+/// The tokens that were issued since the listener was opened. It is open unless this is empty.
+pub(super) type Issued = HashMap<Secret, Invitation>;
+
+/// The state of a token.
+pub(super) struct Invitation {
+    expiry: Instant,
+    /// The key of the first machine that has presented it.
+    holder: Option<String>,
+    /// That machine has been added, and can only ask for the reply again.
+    is_spent: bool,
+}
+
+impl Invitation {
+    pub(super) fn until(expiry: Instant) -> Self {
+        Self { expiry, holder: None, is_spent: false }
+    }
+
+    /// Binds the token to a machine. Returns whether the machine may still be added.
+    pub(super) fn present(&mut self, key: &str, now: Instant) -> Result<bool, ApiError> {
+        if now >= self.expiry {
+            return Err(expired());
+        }
+        if *self.holder.get_or_insert_with(|| key.into()) != key {
+            return Err(used());
+        }
+        Ok(!self.is_spent)
+    }
+}
+
+fn expired() -> ApiError {
+    ApiError::new(Code::Permission, "", "the token has expired").fix(NEW_TOKEN)
+}
+
+fn used() -> ApiError {
+    ApiError::new(Code::Permission, "", "the token has already been used").fix(NEW_TOKEN)
+}
+
+impl Members {
+    pub(crate) fn create_token(self: &Arc<Self>, ttl_ms: u64) -> Result<String, ApiError> {
+        self.require_joined()?;
+        // Without a quorum, the token would only fail later on the other machine.
+        agreement::sync(&self.cluster)?;
+        let (issuer, secret) = (self.node.config.own_node().outer, random().map_err(failed)?);
+        let mut issued = self.issued.lock();
+        if issued.is_empty() {
+            let listener = bind(issuer).map_err(|error| {
+                failed(format!("cannot listen on TCP {issuer}: {error}"))
+                    .fix("free that port, or create the token on another node")
+            })?;
+            let members = self.clone();
+            let thread = std::thread::Builder::new().name("admission".into());
+            thread.spawn(move || members.listen(listener)).map_err(failed)?;
+        }
+        let ttl = Duration::from_millis(ttl_ms.min(TOKEN_TTL_MAX_MS));
+        issued.insert(secret, Invitation::until(Instant::now() + ttl));
+        log::info!("issued a token that is valid for {} s", ttl.as_secs());
+        Ok(Token { issuer, secret }.encode())
+    }
+
+    fn listen(self: &Arc<Self>, listener: TcpListener) {
+        let connections = Arc::new(());
+        loop {
+            match listener.accept() {
+                Ok(_) if Arc::strong_count(&connections) > CONNECTIONS_MAX => {}
+                Ok((stream, from)) => {
+                    let (members, counted) = (self.clone(), connections.clone());
+                    tasks::spawn(move || {
+                        members.serve(&stream, from);
+                        drop(counted);
+                    });
+                }
+                Err(_) => std::thread::sleep(ACCEPT_PAUSE),
+            }
+            let mut issued = self.issued.lock();
+            if issued.values().all(|it| it.expiry <= Instant::now()) {
+                // The port must be free before the next token can be issued.
+                drop(listener);
+                issued.clear();
+                return;
+            }
+        }
+    }
+
+    fn serve(&self, stream: &TcpStream, from: SocketAddr) {
+        let secrets: Vec<Secret> = self.issued.lock().keys().copied().collect();
+        let served = wire::answer(stream, &secrets, |secret, application| {
+            let verdict = self.admit(secret, &application);
+            verdict.inspect_err(|error| log::warn!("{from} cannot join: {}", error.why))
+        });
+        if let Err(error) = served {
+            log::info!("{from} cannot join: {error}");
+        }
+    }
+
+    fn admit(&self, secret: &Secret, application: &Application) -> Verdict {
+        let Application { name, addr, key, .. } = application;
+        let may_add =
+            self.issued.lock().get_mut(secret).ok_or_else(expired)?.present(key, Instant::now())?;
+        let read = || -> anyhow::Result<_> { joined::settings_of(&std::fs::read(config::PATH)?) };
+        let settings = read().map_err(|error| {
+            failed(format!("{} cannot read its nodes.toml: {error:#}", self.node.name()))
+        })?;
+        let mut added = None;
+        let nodes = self.change(|nodes| {
+            added = add(nodes, application, may_add, |slot| self.is_referred_to(slot))?;
+            Ok(())
+        })?;
+        self.issued.lock().entry(*secret).and_modify(|it| it.is_spent = true);
+        if let Some(slot) = added {
+            self.lift_cordon(slot);
+            self.node.note(EventRow {
+                kind: EventKind::NodeJoined.into(),
+                to: Some(name.clone()),
+                reason: Some(format!("slot {slot}, at {addr}")),
+                ..EventRow::default()
+            });
+        }
+        Ok(Welcome { settings, nodes })
+    }
+
+    /// Whether a new machine in this slot would be mistaken for its predecessor.
+    fn is_referred_to(&self, slot: u32) -> bool {
+        let refers = |job: &JobRecord| {
+            let has_job = [Some(job.home), job.moving_to, job.disk_node].contains(&Some(slot))
+                || job.checkpoints.holders().contains(&slot);
+            has_job && job.state != JobState::Ended
+                || job.carried.iter().any(|it| [it.node, it.copy_on].contains(&Some(slot)))
+        };
+        let has_jobs = self.cluster.state().jobs.all().any(refers);
+        has_jobs || !volume::on_node(&self.cluster, slot).is_empty()
+    }
+
+    /// The slot's previous machine was drained before its removal.
+    fn lift_cordon(&self, slot: u32) {
+        if self.cluster.state().cordons.has(slot) {
+            let update = self.cluster.state().cordons.next(slot, None);
+            announce_cordon(&self.cluster, slot, &update);
+        }
+    }
+}
+
+/// Adds a machine to a list, and returns its slot. Returns `None` if an interrupted attempt has
+/// already added it.
+pub(super) fn add(
+    nodes: &mut Nodes,
+    application: &Application,
+    may_add: bool,
+    is_reserved: impl Fn(u32) -> bool,
+) -> Result<Option<u32>, ApiError> {
+    let Application { name, addr, key, version, .. } = application.clone();
+    if !are_compatible(version, VERSION) {
+        let why = format!("this machine has cluster version {version}, and the cluster {VERSION}");
+        return Err(refused(why).fix("install the release of Holon that the nodes have"));
+    }
+    let is_it = |it: &Listing| it.key == key && it.name == name && it.addr == addr && !it.leaving;
+    if nodes.list.iter().any(is_it) {
+        return Ok(None);
+    }
+    if !may_add {
+        return Err(used());
+    }
+    let mut slots = (0..SLOTS_MAX).map(|step| nodes.next_slot.wrapping_add(step) % SLOTS_MAX);
+    let slot = slots
+        .find(|slot| nodes.get(*slot).is_none() && !is_reserved(*slot))
+        .ok_or_else(|| refused(format!("all {SLOTS_MAX} slots of the cluster are in use")))?;
+    nodes.next_slot = slot + 1;
+    nodes.list.push(Listing { slot, name, addr, key, speed_percent: 100, leaving: false });
+    Ok(Some(slot))
+}
+
+fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
+    let listener = match TcpListener::bind(addr) {
+        // Behind NAT, the node's address belongs to none of its interfaces.
+        Err(error) if error.kind() == ErrorKind::AddrNotAvailable && addr.is_ipv4() => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port()))?
+        }
+        other => other?,
+    };
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}

@@ -1,0 +1,233 @@
+//! The commands that run without a daemon: they make a machine a node, or a plain machine again.
+
+use super::list::{self, FIRST_VERSION};
+use super::token::{random, Token};
+use super::wire::{self, Application, Welcome, MESSAGE_TIME, NEW_TOKEN};
+use super::{failed, refused};
+use crate::cluster::record::LOG_DIR;
+use crate::cluster::store::STATE_DIR;
+use crate::config::{self, joined, Config};
+use crate::kernel::{module, Device};
+use crate::lifecycle::teardown;
+use crate::wireguard;
+use anyhow::{ensure, Context, Result};
+use holon_agreement::nodes::{Listing, Nodes};
+use holon_api::members::Enrolment;
+use holon_api::{ApiError, Code};
+use nix::fcntl::{Flock, FlockArg};
+use std::fs::{self, DirBuilder, DirEntry, File};
+use std::io::{self, ErrorKind, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+const RUN_DIR: &str = "/run/holon";
+/// The prefix of the directories in which `holond reset` keeps a node's files.
+const FORMER: &str = "former-";
+/// A forced list skips this many versions, so that it supersedes any that this node has missed.
+const FORCED_LEAD: u64 = 1 << 32;
+
+/// `holond enrol`, which does the work of `clusterctl init` and `clusterctl join`.
+pub fn run() -> Result<()> {
+    let (what, result) = match serde_json::from_reader(io::stdin())? {
+        Enrolment::Init { addr, timescale, network } => {
+            ("cannot create a cluster", init(addr, timescale, network))
+        }
+        Enrolment::Join { addr, token, witness } => {
+            ("cannot join the cluster", join(addr, &token, witness))
+        }
+    };
+    let result = result.map_err(|error| ApiError { what: what.into(), ..error });
+    Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&result)?)?)
+}
+
+fn init(addr: Option<SocketAddr>, timescale: u32, network: Option<String>) -> Result<(), ApiError> {
+    let machine = Machine::prepare()?;
+    let found = || Some(SocketAddr::new(wireguard::own_address(&machine.name)?, 0));
+    let addr = addr.or_else(found).ok_or_else(|| {
+        refused("cannot tell at which address other machines reach this one").fix("pass --addr")
+    })?;
+    let (name, key) = (machine.name.clone(), machine.key.clone());
+    let addr = with_port(addr, config::PORT);
+    let own = Listing { slot: 0, name, addr, key, speed_percent: 100, leaving: false };
+    let nodes = Nodes { version: FIRST_VERSION, next_slot: 1, list: vec![own] };
+    let settings = joined::first_settings(timescale, network).map_err(failed)?;
+    machine.install(&Welcome { settings, nodes }, false).map_err(failed)
+}
+
+fn join(addr: Option<SocketAddr>, token: &str, witness: bool) -> Result<(), ApiError> {
+    let Token { issuer, secret } = Token::decode(token).ok_or_else(|| {
+        ApiError::new(Code::Usage, "", "the token is incomplete or mistyped")
+            .fix("copy all of it from the output of `clusterctl init` or `clusterctl token create`")
+    })?;
+    let machine = Machine::prepare()?;
+    log::info!("contacting {issuer}");
+    let unreached = |error| unreachable(issuer, &error);
+    let stream = TcpStream::connect_timeout(&issuer, MESSAGE_TIME).map_err(unreached)?;
+    let local = SocketAddr::new(stream.local_addr().map_err(unreached)?.ip(), 0);
+    let application = Application {
+        name: machine.name.clone(),
+        addr: with_port(addr.unwrap_or(local), issuer.port()),
+        key: machine.key.clone(),
+        version: netproto::release::VERSION,
+        nonce: random().map_err(failed)?,
+    };
+    let welcome = wire::apply(&stream, &secret, &application).map_err(unreached)??;
+    machine.install(&welcome, witness).map_err(|error| {
+        let name = &machine.name;
+        failed(error).fix(format!("try again, or run `clusterctl node remove {name}` on a node"))
+    })
+}
+
+fn unreachable(issuer: SocketAddr, error: &io::Error) -> ApiError {
+    let firewall = format!("check that firewalls allow TCP port {}", issuer.port());
+    if error.kind() != ErrorKind::ConnectionRefused {
+        return failed(format!("{issuer}: {error}")).fix(firewall + ", and try again");
+    }
+    let why = format!("the token has expired or was revoked: {issuer} refuses the connection");
+    ApiError::new(Code::Permission, "", why).fix(format!("{NEW_TOKEN}; if it is new, {firewall}"))
+}
+
+fn with_port(addr: SocketAddr, default: u16) -> SocketAddr {
+    SocketAddr::new(addr.ip(), if addr.port() == 0 { default } else { addr.port() })
+}
+
+/// A machine that is able to become a node.
+struct Machine {
+    name: String,
+    key: String,
+    _turn: Flock<File>,
+}
+
+impl Machine {
+    /// Checks all that it can before a token is used.
+    fn prepare() -> Result<Self, ApiError> {
+        if !nix::unistd::geteuid().is_root() {
+            return Err(ApiError::new(Code::Permission, "", "only root may do this"));
+        }
+        let turn = take_turn().map_err(failed)?;
+        if Path::new(config::PATH).exists() {
+            return Err(refused(format!(
+                "this machine is already a node: it has {}",
+                config::PATH
+            ))
+            .fix("see `clusterctl status`; `holond reset` makes it forget its cluster"));
+        }
+        // An interrupted attempt leaves only the key and the list.
+        let is_state = |entry: &DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            !name.starts_with("wireguard.") && !name.starts_with("nodes.")
+        };
+        if current_files(STATE_DIR).iter().any(is_state) || wireguard::still_talks() {
+            return Err(refused("this machine still has the state of an earlier cluster")
+                .fix("run `holond reset` first"));
+        }
+        module::ensure().map_err(|why| ApiError::new(Code::NotReady, "", why))?;
+        Device::open().map_err(|error| failed(error).with_code(Code::NotReady))?;
+        let host = nix::unistd::gethostname().map_err(failed)?;
+        let name = host.to_string_lossy().split('.').next().unwrap_or_default().to_owned();
+        Ok(Self { name, key: wireguard::own_key().map_err(failed)?.to_string(), _turn: turn })
+    }
+
+    fn install(&self, Welcome { settings, nodes }: &Welcome, witness: bool) -> Result<()> {
+        let own = nodes.list.iter().find(|it| it.key == self.key).context("it was not listed")?;
+        let (text, config) = joined::compose(settings, own, witness)?;
+        config.adopt(nodes)?;
+        list::write(Path::new(STATE_DIR), nodes)?;
+        // This comes last, because the daemon starts at boot if the file exists.
+        write_config(&text).with_context(|| format!("cannot write {}", config::PATH))?;
+        log::info!("starting as {} at {}", own.name, own.addr);
+        teardown::call("systemctl", &["enable", "--quiet", "--no-reload", "holond.service"])?;
+        teardown::call("systemctl", &["restart", "holond.service"])
+    }
+}
+
+/// Serializes these commands. A join may directly follow a removal, whose reset is still running.
+fn take_turn() -> Result<Flock<File>> {
+    // Users must be able to reach the daemon's socket, whatever root's umask is.
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    fs::create_dir_all(RUN_DIR).context(RUN_DIR)?;
+    let path = format!("{RUN_DIR}/enrol.lock");
+    let file = File::options().append(true).create(true).mode(0o600).open(&path).context(path)?;
+    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno).context("flock")
+}
+
+fn write_config(text: &str) -> io::Result<()> {
+    let path = Path::new(config::PATH);
+    let (dir, fresh) = (path.with_file_name(""), path.with_extension("new"));
+    fs::create_dir_all(&dir)?;
+    fs::write(&fresh, text)?;
+    File::open(&fresh)?.sync_all()?;
+    fs::rename(fresh, path)?;
+    File::open(dir)?.sync_all()
+}
+
+/// `holond reset`. It deletes nothing on disk, because the files may include the results of jobs.
+pub fn reset() -> Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "only root may reset a node");
+    let _turn = take_turn()?;
+    teardown::leave()?;
+    let name = format!("{FORMER}{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis());
+    // This comes first, so that the daemon never starts with a part of its state.
+    if Path::new(config::PATH).exists() {
+        DirBuilder::new().recursive(true).mode(0o700).create(STATE_DIR)?;
+        fs::copy(config::PATH, Path::new(STATE_DIR).join("nodes.toml")).context(config::PATH)?;
+        fs::remove_file(config::PATH).context(config::PATH)?;
+    }
+    for path in current_files(RUN_DIR).iter().map(DirEntry::path) {
+        if !path.is_dir() && path.extension().is_none_or(|it| it != "lock") {
+            fs::remove_file(path).context(RUN_DIR)?;
+        }
+    }
+    // The next cluster uses the same job numbers, and so the same names for logs.
+    set_aside(LOG_DIR, &name)?;
+    let kept = set_aside(STATE_DIR, &name)?;
+    let kept = kept.map(|it| format!("; its former state is in {}", it.display()));
+    log::info!("this machine belongs to no cluster{}", kept.unwrap_or_default());
+    Ok(())
+}
+
+fn current_files(dir: &str) -> Vec<DirEntry> {
+    let is_current = |entry: &DirEntry| {
+        let name = entry.file_name();
+        name != "lost+found" && !name.to_string_lossy().starts_with(FORMER)
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().filter(is_current).collect()
+}
+
+/// Moves the files of a directory, which may be a mount point, into a new subdirectory.
+fn set_aside(dir: &str, name: &str) -> Result<Option<PathBuf>> {
+    let (files, target) = (current_files(dir), Path::new(dir).join(name));
+    if files.is_empty() {
+        return Ok(None);
+    }
+    fs::create_dir(&target).with_context(|| format!("cannot create {}", target.display()))?;
+    for entry in files {
+        fs::rename(entry.path(), target.join(entry.file_name()))
+            .with_context(|| format!("cannot move {}", entry.path().display()))?;
+    }
+    Ok(Some(target))
+}
+
+/// `holond force-membership`. `lost` names the nodes to drop from a list that is not hand-written.
+pub fn force_membership(lost: &[String]) -> Result<()> {
+    let (config, dir) = (Config::load(Path::new(config::PATH))?, Path::new(STATE_DIR));
+    if !config.joined {
+        ensure!(lost.is_empty(), "instead of --without, remove the nodes from {}", config::PATH);
+        return crate::force_membership();
+    }
+    ensure!(!lost.is_empty(), "name the nodes that are permanently lost with --without");
+    let mut nodes = joined::read_list(dir)?;
+    for name in lost {
+        let slot = config.slot_of(name, "cannot force the membership")?;
+        ensure!(slot != config.own, "{name} is this node: name the nodes that are lost");
+        nodes.list.retain(|it| it.slot != slot);
+    }
+    let is_running = teardown::call("systemctl", &["is-active", "--quiet", "holond"]).is_ok();
+    ensure!(!is_running, "holond is running: stop it first with `systemctl stop holond`");
+    nodes.list.iter_mut().for_each(|it| it.leaving = false);
+    nodes.version = nodes.version.saturating_add(FORCED_LEAD);
+    list::write(dir, &nodes)?;
+    crate::force_membership()
+}

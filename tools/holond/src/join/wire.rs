@@ -1,0 +1,156 @@
+//! The exchange between a machine that joins and the node that has issued its token.
+//!
+//! Each message has a length of 16 bits. The issuer sends a challenge, the machine an
+//! [`Application`], and the issuer a [`Verdict`]. The last two are JSON followed by a MAC. An empty
+//! message in place of the verdict means that no token matches.
+
+use super::token::{random, Secret};
+use hmac::{Hmac, Mac};
+use holon_agreement::nodes::Nodes;
+use holon_api::{ApiError, Code};
+use serde::{Deserialize, Serialize};
+use sha2::Sha256;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+/// How long a message may take that needs no decision.
+pub(super) const MESSAGE_TIME: Duration = Duration::from_secs(15);
+/// The verdict may have to wait for an election.
+const VERDICT_TIME: Duration = Duration::from_secs(180);
+const MAC_LEN: usize = 32;
+pub(super) const NEW_TOKEN: &str = "get a new one with `clusterctl token create` on any node";
+
+/// What a machine says about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Application {
+    pub(super) name: String,
+    pub(super) addr: SocketAddr,
+    pub(super) key: String,
+    /// Its cluster version.
+    pub(super) version: u32,
+    /// Prevents the replay of an earlier verdict.
+    pub(super) nonce: Secret,
+}
+
+/// What a new node needs in order to start.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Welcome {
+    /// The issuer's nodes.toml without its `[[node]]`.
+    pub(super) settings: String,
+    pub(super) nodes: Nodes,
+}
+
+pub(super) type Verdict = Result<Welcome, ApiError>;
+
+#[derive(Clone, Copy)]
+enum Sender {
+    Machine = 1,
+    Issuer = 2,
+}
+
+/// The side of the machine that joins.
+pub(super) fn apply(
+    stream: &TcpStream,
+    secret: &Secret,
+    application: &Application,
+) -> io::Result<Verdict> {
+    let challenge = receive(stream, MESSAGE_TIME)?;
+    let request = seal(mac(secret, Sender::Machine, &challenge), application)?;
+    send(stream, &request)?;
+    let reply = receive(stream, VERDICT_TIME)?;
+    if reply.is_empty() {
+        let why = "the token is not valid: it has expired, or was made by another holond";
+        return Ok(Err(ApiError::new(Code::Permission, "", why).fix(NEW_TOKEN)));
+    }
+    let json = open(mac(secret, Sender::Issuer, &request), &reply)
+        .ok_or_else(|| io::Error::other("the reply is not from the node that made the token"))?;
+    Ok(serde_json::from_slice(json)?)
+}
+
+/// The side of the issuer. It calls `decide` only for a machine that has one of the `secrets`.
+pub(super) fn answer(
+    stream: &TcpStream,
+    secrets: &[Secret],
+    decide: impl FnOnce(&Secret, Application) -> Verdict,
+) -> io::Result<()> {
+    let challenge = random()?;
+    send(stream, &challenge)?;
+    let request = receive(stream, MESSAGE_TIME)?;
+    for secret in secrets {
+        if let Some(json) = open(mac(secret, Sender::Machine, &challenge), &request) {
+            let verdict = decide(secret, serde_json::from_slice(json)?);
+            return send(stream, &seal(mac(secret, Sender::Issuer, &request), &verdict)?);
+        }
+    }
+    send(stream, &[])?;
+    Err(io::Error::other("it has no valid token"))
+}
+
+/// Starts the MAC of the message that answers `previous`.
+fn mac(secret: &Secret, sender: Sender, previous: &[u8]) -> Hmac<Sha256> {
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes keys of any length");
+    mac.update(&[sender as u8]);
+    mac.update(&(previous.len() as u64).to_be_bytes());
+    mac.update(previous);
+    mac
+}
+
+fn seal(mut mac: Hmac<Sha256>, value: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut message = serde_json::to_vec(value)?;
+    mac.update(&message);
+    message.extend(mac.finalize().into_bytes());
+    Ok(message)
+}
+
+fn open(mut mac: Hmac<Sha256>, message: &[u8]) -> Option<&[u8]> {
+    let (json, tag) = message.split_last_chunk::<MAC_LEN>()?;
+    mac.update(json);
+    mac.verify_slice(tag).is_ok().then_some(json)
+}
+
+fn send(mut stream: &TcpStream, message: &[u8]) -> io::Result<()> {
+    let len = u16::try_from(message.len()).map_err(io::Error::other)?;
+    stream.set_write_timeout(Some(MESSAGE_TIME))?;
+    stream.write_all(&[&len.to_be_bytes()[..], message].concat())
+}
+
+fn receive(stream: &TcpStream, limit: Duration) -> io::Result<Vec<u8>> {
+    let mut reader = Deadline(stream, Instant::now() + limit);
+    let mut len = [0; 2];
+    reader.read_exact(&mut len)?;
+    let mut message = vec![0; u16::from_be_bytes(len).into()];
+    reader.read_exact(&mut message)?;
+    Ok(message)
+}
+
+/// Limits the time of a whole message, however slowly its bytes arrive.
+struct Deadline<'a>(&'a TcpStream, Instant);
+
+impl Read for Deadline<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.1.checked_duration_since(Instant::now()).ok_or(ErrorKind::TimedOut)?;
+        self.0.set_read_timeout(Some(left))?;
+        match self.0.read(buffer) {
+            Ok(0) => Err(io::Error::other("the connection was closed")),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(ErrorKind::TimedOut.into()),
+            other => other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_cannot_be_changed_replayed_or_reflected() {
+        let right = || mac(&[1; 16], Sender::Machine, b"challenge");
+        let mut message = seal(right(), &7).expect("JSON");
+        assert_eq!(open(right(), &message), Some(&b"7"[..]));
+        assert_eq!(open(mac(&[1; 16], Sender::Machine, b"another"), &message), None);
+        assert_eq!(open(mac(&[1; 16], Sender::Issuer, b"challenge"), &message), None);
+        message[0] = b'8';
+        assert_eq!([open(right(), &message), open(right(), b"short")], [None, None]);
+    }
+}
