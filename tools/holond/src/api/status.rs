@@ -140,7 +140,12 @@ fn alarms(
             row.name, row.version
         ));
     }
+    if let Some(problem) = crate::cluster::agreement::status(&api.cluster).problem {
+        alarms.push(format!("the replicated log on {} has a problem: {problem}", api.node.name()));
+    }
     alarms.extend(unprotected_jobs(api));
+    alarms.extend(crate::cluster::siting::warnings(&api.cluster));
+    alarms.extend(crate::volume::warnings(&api.cluster));
     alarms
 }
 
@@ -173,13 +178,7 @@ fn no_quorum(api: &Api) -> String {
             "no quorum: install this nodes.toml on {others} too and restart holond there"
         );
     }
-    let file = api.node.config.members();
-    let missing = api.cluster.state().membership.missing(&up);
-    let missing = missing.iter().map(|one| match file.contains(one) {
-        true => api.node.config.name(one.0),
-        false => format!("the former node in slot {}", one.0),
-    });
-    match missing.collect::<Vec<_>>().join(", ") {
+    match missing_voters(api, &up).join(", ") {
         none if none.is_empty() => {
             "no quorum: the nodes have not exchanged their membership yet".into()
         }
@@ -187,6 +186,21 @@ fn no_quorum(api: &Api) -> String {
             "no quorum without {missing}; if permanently lost, see `holond help force-membership`"
         ),
     }
+}
+
+fn missing_voters(api: &Api, up: &[u32]) -> Vec<String> {
+    let (config, membership) = (&api.node.config, &api.cluster.state().membership);
+    let name = |slot: u32, is_listed: bool| match is_listed {
+        true => config.name(slot),
+        false => format!("the former node in slot {slot}"),
+    };
+    let Some(log) = &membership.log else {
+        let file = config.members();
+        return membership.missing(up).iter().map(|one| name(one.0, file.contains(one))).collect();
+    };
+    let mut slots: holon_raft::Slots = log.sets.iter().flatten().copied().collect();
+    slots.retain(|slot| !up.contains(slot) || !membership.has_vote(*slot));
+    slots.iter().map(|it| name(*it, config.node(*it).is_some() && !up.contains(it))).collect()
 }
 
 /// The nodes that differ from this one in a setting that must be equal on all nodes.

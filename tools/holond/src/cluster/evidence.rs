@@ -1,26 +1,108 @@
-//! Establishes that a run is over where the vote on its home does not prove that: after an
-//! interrupted move of the home, and for a lost job, which may never have been fenced.
+//! Establishes that a run is over: after the loss of its home, after an interrupted move or claim,
+//! and for a lost job, which may never have been fenced.
 
+use super::agreement::{self, grants};
+use super::lease::{self, Reach};
 use super::record::{JobRecord, JobState};
 use super::requests::{AbandonArrival, ForgetJob, GetJob, UpdateJobs};
-use super::takeover::confirm_gone;
+use super::takeover::{self, Unclaimed};
 use super::{merge, Cluster};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use holon_agreement::{Position, JOB_NUMBER_MAX};
 use holon_api::{ApiError, Code};
 use std::sync::Arc;
 
 /// Exceeds the number of changes that the target of a move can have made to the record unnoticed.
 const REVISION_LEAD: u32 = 1 << 16;
 
+/// [`takeover::confirm_gone`] in a cluster that uses the log.
+pub(super) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option<JobRecord> {
+    let JobRecord { job, home, .. } = *record;
+    agreement::sync(cluster).inspect_err(|error| log::info!("job {job}: {error}")).ok()?;
+    let grant = grants::of(cluster, record);
+    let granted = grant.as_ref().and_then(|grant| grants::adopt(cluster, grant));
+    let known = cluster.job(job).filter(|it| it.started == record.started)?;
+    let run = |it: &JobRecord| (it.restarts, it.home, it.moving_to);
+    let (is_stopped, mut gone) = match known.state {
+        // The target of a move may have begun a run that only it knows of.
+        _ if known.restarts < record.restarts => (false, record.clone()),
+        JobState::Ended | JobState::Lost => return None,
+        _ if run(&known) != run(record) => return None,
+        state => (state == JobState::Fenced, known),
+    };
+    if !is_stopped {
+        // The lease of a home that has not reached the log may come from former voters.
+        let is_unrecorded = job > JOB_NUMBER_MAX && grant.is_none() && gone.runs_again();
+        if is_unrecorded && cluster.node.config.node(home).is_some() {
+            log::info!("job {job} was started without a quorum, and waits for its home");
+            return None;
+        }
+        lease::confirm_fenced(cluster, home, Reach::of(&gone)).then_some(())?;
+    }
+    if let Some((grant, granted)) = grant.zip(granted) {
+        if gone.is_service() && !grant.leads_to(&grants::position(&gone)) {
+            // The record is that of a failed claim, which may have lost to an update or a stop.
+            (gone.service, gone.spec) = (granted.service, granted.spec);
+            (gone.account, gone.command) = (granted.account, granted.command);
+        }
+        gone.checkpoints.learn(granted.checkpoints.last);
+    }
+    Some(gone)
+}
+
+/// What the claim of the run `next` names as being over. Usually that is the record in the job
+/// table. If that one stems from a failed claim, its end says nothing about the nodes in the grant.
+pub(super) fn predecessor(cluster: &Arc<Cluster>, next: &JobRecord) -> Result<Position, Unclaimed> {
+    let is_before = |it: &JobRecord| {
+        it.restarts + u32::from(it.moving_to.is_some()) < next.restarts
+            // A service may have been updated or stopped since the caller has read it.
+            && (!it.is_service() || it.revision < next.revision)
+    };
+    let before = cluster.job(next.job).filter(is_before).ok_or(Unclaimed::Outdated)?;
+    let basis = grants::basis(cluster, &before);
+    let Some(grant) = grants::of(cluster, &before).filter(|it| !it.leads_to(&basis)) else {
+        return Ok(basis);
+    };
+    if basis.precedes(&grant.at) {
+        return Err(Unclaimed::Outdated);
+    }
+    let are_stopped =
+        grant.holders().zip(grant.at.run..).all(|(slot, run)| match can_answer(cluster, slot) {
+            true => has_stopped(cluster, slot, &before, run).unwrap_or(false),
+            false => lease::confirm_fenced(cluster, slot, Reach::of(&before)),
+        });
+    are_stopped.then_some(grant.at).ok_or(Unclaimed::Contested)
+}
+
+/// Has a node end its run number `run` of a job, if `record` supersedes it.
+fn has_stopped(
+    cluster: &Arc<Cluster>,
+    slot: u32,
+    record: &JobRecord,
+    run: u32,
+) -> Result<bool, CallError> {
+    let job = record.job;
+    cluster.call(slot, &UpdateJobs { records: vec![record.clone()] }, QUERY_TIME)?;
+    let known = cluster.call(slot, &GetJob { job }, QUERY_TIME)?.record;
+    let prevails =
+        |it: &JobRecord| it.is_newer_than(record) || it.home == slot && !it.state.is_over();
+    if let Some(known) = known.filter(prevails) {
+        merge::take(cluster, vec![known]);
+        return Ok(false);
+    }
+    let restarts = run.max(record.restarts);
+    cluster.call(slot, &ForgetJob { job, restarts }, ACTION_TIME).map(|()| true)
+}
+
 /// Turns a job whose move to the slot `to` was interrupted into an ordinary fenced one, if neither
 /// node can be running it.
 pub(crate) fn close_move(cluster: &Arc<Cluster>, record: &JobRecord, to: u32) -> Option<()> {
     // The old home comes first, because it could otherwise still send the processes.
-    let mut closed = confirm_gone(cluster, record)?;
+    let mut closed = takeover::confirm_gone(cluster, record)?;
     let (job, restarts) = (record.job, record.restarts + 1);
     if !can_answer(cluster, to) {
         let arrived = JobRecord { home: to, restarts, ..closed.clone() };
-        closed.checkpoints = confirm_gone(cluster, &arrived)?.checkpoints;
+        closed.checkpoints = takeover::confirm_gone(cluster, &arrived)?.checkpoints;
     } else if let Some(later) =
         cluster.call(to, &AbandonArrival { job, restarts }, ACTION_TIME).ok()?
     {

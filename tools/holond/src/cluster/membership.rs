@@ -1,11 +1,11 @@
-//! Cluster membership: which votes form a quorum while nodes.toml changes on one node after
-//! another.
+//! Cluster membership: which nodes form a quorum. The replicated log decides that ([`voters`]). A
+//! cluster that has no log yet uses the following protocol of release 0.1.0.
 //!
 //! A majority of the old file and a majority of the new one need not overlap. Each node therefore
 //! stores the last committed membership and any proposed ones, with sequence numbers. A quorum is a
 //! majority of each of them and of the file. A new membership is proposed when all connected nodes
 //! have it in their file and form a quorum, and it is committed when a quorum has stored it.
-//! `docs/internals/cluster.md` explains why two disjoint quorums cannot exist.
+//! Of two rival proposals some node has stored both, so the second needs a majority of the first.
 //!
 //! This module holds the rules. [`persist`] stores memberships, [`departed`] tracks nodes that have
 //! left, and [`quorum`] answers queries from the rest of the daemon.
@@ -13,13 +13,16 @@
 pub(crate) mod departed;
 mod persist;
 mod quorum;
+mod voters;
 
+use super::agreement::LogReport;
 use crate::config::Members;
 pub use persist::force_membership;
 pub(crate) use persist::{begin, heard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
+pub(crate) use voters::Voters;
 
 /// The committed membership followed by the proposed ones, each with its sequence number.
 pub(crate) type Sets = BTreeSet<(u64, Members)>;
@@ -70,6 +73,10 @@ pub(crate) struct Membership {
     said: BTreeMap<u32, Member>,
     /// When the memberships last changed, or a removed node last disconnected.
     pub(crate) since: Instant,
+    /// Present once this node is sealed. It then replaces the sets in `ours` and `said`.
+    pub(crate) log: Option<Voters>,
+    /// What each connected peer has reported about its log.
+    pub(crate) reports: BTreeMap<u32, LogReport>,
 }
 
 impl Default for Membership {
@@ -81,7 +88,14 @@ impl Default for Membership {
 impl Membership {
     /// The state before any peer has reported.
     pub(crate) fn new(own: u32, ours: Member) -> Self {
-        Self { own, ours, said: BTreeMap::new(), since: Instant::now() }
+        Self {
+            own,
+            ours,
+            said: BTreeMap::new(),
+            since: Instant::now(),
+            log: None,
+            reports: BTreeMap::new(),
+        }
     }
 
     /// Merges a peer's report. Reports can arrive out of order.
@@ -94,6 +108,7 @@ impl Membership {
     /// Drops a peer's report, after it has disconnected or its daemon has restarted.
     pub(crate) fn forget(&mut self, slot: u32) {
         self.said.remove(&slot);
+        self.reports.remove(&slot);
     }
 
     fn member(&self, slot: u32) -> Option<&Member> {
@@ -125,6 +140,9 @@ impl Membership {
 
     /// Whether a node's vote counts. A node that has not reported yet is assumed to have one.
     pub(crate) fn has_vote(&self, slot: u32) -> bool {
+        if let Some(log) = &self.log {
+            return log.sets.iter().any(|set| set.contains(&slot)) && !self.is_stranger(log, slot);
+        }
         self.member(slot).is_none_or(|member| !member.is_new())
     }
 
@@ -132,17 +150,22 @@ impl Membership {
     pub(crate) fn is_majority(&self, slots: &[u32]) -> bool {
         let mut voters = slots.to_vec();
         voters.retain(|slot| self.has_vote(*slot));
+        if let Some(log) = &self.log {
+            let votes = |set: &BTreeSet<u32>| set.iter().filter(|it| voters.contains(it)).count();
+            return !log.sets.is_empty() && log.sets.iter().all(|set| votes(set) * 2 > set.len());
+        }
         !self.ours.is_new() && self.are_most(&self.ours.sets, &voters)
     }
 
     /// Whether the nodes that are neither `up` nor have `left` could form a quorum. This also uses
     /// reported memberships that are not stored yet, so that a full disk cannot prevent fencing.
     pub(crate) fn others_may_decide(&self, up: &[u32], left: &[u32]) -> bool {
-        let mut sets = self.known();
-        if sets.is_empty() {
-            sets.insert((0, self.ours.file.clone()));
+        if self.log.is_some() {
+            let seen = up.iter().chain(left).fold(0, |seen, slot| seen | (1u64 << slot));
+            let mut sets = self.voter_sets().into_iter();
+            return sets.any(|set| (set.size - (set.slots & seen).count_ones()) * 2 > set.size);
         }
-        sets.iter().any(|(_, set)| {
+        self.known_or_file().iter().any(|(_, set)| {
             let seen = self.count(set, up) + self.count(set, left);
             set.len().saturating_sub(seen) * 2 > set.len()
         })
@@ -151,14 +174,17 @@ impl Membership {
     /// Whether a slot's jobs may belong to another machine than the one in nodes.toml, in which
     /// case that one's reports do not count for them.
     pub(crate) fn changes_hands(&self, slot: u32) -> bool {
+        if let Some(log) = &self.log {
+            return log.sets.is_empty() || self.is_stranger(log, slot);
+        }
         let mut known = self.ours.sets.iter().flat_map(|(_, set)| set);
         self.ours.is_new() || known.any(|one| one.0 == slot && !self.is(slot, one))
     }
 
     /// Whether this node may vote for a requester that knows these memberships: it has a vote, and
-    /// knows of no other membership.
+    /// knows of no other membership. A sealed node never may.
     pub(crate) fn votes_by(&self, asked: &Sets) -> bool {
-        !self.ours.is_new() && merged([asked, &self.ours.sets]) == *asked
+        self.log.is_none() && !self.ours.is_new() && merged([asked, &self.ours.sets]) == *asked
     }
 
     /// Whether all peers that have reported list the same nodes in nodes.toml.
@@ -166,10 +192,25 @@ impl Membership {
         self.said.values().all(|member| member.file == self.ours.file)
     }
 
+    /// Whether all nodes of the file have reported that file, and know of no other membership.
+    pub(crate) fn is_unanimous(&self) -> bool {
+        self.have_one_file()
+            && self.said.len() + 1 == self.ours.file.len()
+            && self.known().iter().all(|(_, set)| *set == self.ours.file)
+    }
+
     /// The nodes in any membership or in the file that are not among `up`.
     pub(crate) fn missing(&self, up: &[u32]) -> Members {
         let known = self.ours.sets.iter().flat_map(|(_, set)| set).chain(&self.ours.file);
         known.filter(|one| !up.iter().any(|slot| self.is(*slot, one))).cloned().collect()
+    }
+
+    fn known_or_file(&self) -> Sets {
+        let mut sets = self.known();
+        if sets.is_empty() {
+            sets.insert((0, self.ours.file.clone()));
+        }
+        sets
     }
 
     fn known(&self) -> Sets {

@@ -4,12 +4,14 @@
 //! This module starts and kills no processes. It reports its decisions to a [`Listener`], or sends
 //! them as requests that [`crate::job`] handles.
 
+pub(crate) mod agreement;
 pub(crate) mod calls;
 pub(crate) mod carried;
 pub(crate) mod checkpoints;
 pub(crate) mod cordons;
 pub(crate) mod evidence;
 pub(crate) mod guests;
+pub(crate) mod lease;
 pub(crate) mod listener;
 pub(crate) mod load;
 pub(crate) mod membership;
@@ -19,11 +21,14 @@ pub(crate) mod peers;
 pub(crate) mod reconcile;
 pub(crate) mod record;
 pub(crate) mod requests;
+pub(crate) mod service;
+pub(crate) mod siting;
 pub(crate) mod state;
 pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod takeover;
 pub(crate) mod verdict;
+mod votes;
 
 use crate::node::Node;
 use crate::rpc::{Handlers, Transport};
@@ -39,6 +44,7 @@ pub(crate) struct Cluster {
     /// The request handlers. Each module registers its own at startup.
     pub(crate) handlers: Arc<Handlers>,
     rpc: Transport,
+    agreement: agreement::Agreement,
     /// The version of the job table that is on disk. Taken before `state`.
     written: Mutex<Written>,
     /// Held while the membership is written to disk. Taken before `state`.
@@ -59,6 +65,7 @@ impl Cluster {
             node: node.clone(),
             handlers: Arc::default(),
             rpc: Transport::default(),
+            agreement: Default::default(),
             written: Mutex::default(),
             recording: Mutex::default(),
             admitting: Mutex::default(),
@@ -68,6 +75,8 @@ impl Cluster {
             fake_peers: OnceLock::new(),
         });
         requests::register(&cluster);
+        agreement::register(&cluster);
+        lease::register(&cluster);
         cluster
     }
 

@@ -1,8 +1,9 @@
 //! Allocates cluster-wide unique job numbers.
 
 use super::requests::{Grant, GrantJobNumber};
-use super::Cluster;
+use super::{agreement, Cluster};
 use crate::rpc::QUERY_TIME;
+use holon_agreement::{Entry, Outcome};
 use holon_api::{ApiError, Code};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,6 +25,11 @@ pub(crate) fn next(cluster: &Arc<Cluster>, end: Instant) -> Result<u32, ApiError
                 continue;
             }
             return Ok(cluster.state().jobs.next_lonely_number(cluster.node.own()));
+        }
+        if cluster.uses_log() {
+            let job = from_log(cluster, end);
+            let own = cluster.node.own();
+            return Ok(job.unwrap_or_else(|| cluster.state().jobs.next_lonely_number(own)));
         }
         let (wanted, sets) = {
             let state = cluster.state();
@@ -63,13 +69,34 @@ pub(crate) fn next(cluster: &Arc<Cluster>, end: Instant) -> Result<u32, ApiError
     }
 }
 
+/// Draws numbers from the log's counter until one is free.
+fn from_log(cluster: &Cluster, end: Instant) -> Option<u32> {
+    while Instant::now() < end && cluster.has_quorum() {
+        // A node that has just started does not know yet which numbers are in use.
+        if cluster.is_synced() {
+            let wanted = cluster.state().jobs.next_number();
+            match agreement::propose(cluster, Entry::JobNumber(wanted)) {
+                Ok(Outcome::JobNumber(job)) if cluster.job(job).is_none() => return Some(job),
+                Ok(_) => continue,
+                Err(error) => log::info!("cannot get a job number: {}", error.why),
+            }
+            // A full disk must not delay every login.
+            if agreement::status(cluster).problem.is_some() {
+                break;
+            }
+        }
+        std::thread::sleep(PAUSE);
+    }
+    None
+}
+
 /// Whether a quorum is likely to form soon: all reports list the same nodes, and either all nodes
 /// are up or the membership has just been loaded or changed.
 fn are_settling(cluster: &Cluster) -> bool {
     let state = cluster.state();
     let is_young = state.membership.since.elapsed() < cluster.node.time(SETTLE_TIME);
     let all_up = state.up.len() + 1 == cluster.node.config.nodes.len();
-    (is_young || all_up) && state.membership.have_one_file()
+    (is_young || all_up) && (cluster.node.config.joined || state.membership.have_one_file())
 }
 
 #[cfg(test)]

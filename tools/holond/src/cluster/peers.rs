@@ -1,5 +1,6 @@
 //! Tracks which peers are connected, and exchanges state with them.
 
+use super::agreement::{self, LogReport};
 use super::cordons::{self, CordonUpdate};
 use super::load::{self, NodeInfo};
 use super::membership::{self, Member};
@@ -40,6 +41,7 @@ pub(crate) fn on_peer_down(cluster: &Arc<Cluster>, slot: u32, reason: Down) -> b
     }
     membership::departed::keep(cluster);
     cluster.rpc.peer_down(slot);
+    agreement::peer_changed(cluster, slot);
     cluster.node.note(EventRow {
         kind: holon_api::EventKind::NodeDown.into(),
         from: Some(cluster.node.config.name(slot)),
@@ -55,6 +57,7 @@ pub(crate) fn on_peer_up(cluster: &Arc<Cluster>, slot: u32) {
         return;
     }
     membership::departed::keep(cluster);
+    agreement::peer_changed(cluster, slot);
     cluster.node.note(EventRow {
         kind: holon_api::EventKind::NodeUp.into(),
         to: Some(cluster.node.config.name(slot)),
@@ -193,6 +196,9 @@ pub(crate) struct Hello {
     pub(crate) config: MembershipReport,
     /// The sender's load, so that nobody needs to poll a node that connects.
     pub(crate) load: NodeInfo,
+    /// Absent if the sender runs release 0.1.0.
+    #[serde(default)]
+    pub(crate) log: Option<LogReport>,
 }
 
 /// The parts of a node's configuration and membership that its peers compare with their own.
@@ -221,6 +227,7 @@ pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
         given_up,
         config,
         load,
+        log: Some(agreement::report(cluster, &state)),
     }
 }
 
@@ -264,7 +271,11 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if is_news {
         membership::departed::keep(cluster);
     }
+    let has_changed = agreement::heard(cluster, from, hello.log);
     membership::heard(cluster, from, hello.config.clone());
+    if has_changed {
+        agreement::peer_changed(cluster, from);
+    }
     merge::take(cluster, hello.records.clone());
 }
 
@@ -320,6 +331,7 @@ mod tests {
             given_up: None,
             config: MembershipReport::default(),
             load: NodeInfo::default(),
+            log: None,
         };
         assert_eq!(sent(&hello).map(|parts| parts.len()), Some(1));
     }

@@ -5,7 +5,7 @@ use super::load::{self, NodeInfo};
 use super::membership::Sets;
 use super::peers::{self, Hello};
 use super::record::JobRecord;
-use super::takeover::{self, Vote};
+use super::votes::{self, Vote};
 use super::{merge, Cluster};
 use crate::rpc::request;
 use holon_api::{ApiError, Code};
@@ -167,7 +167,8 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
         Ok(())
     });
     handlers.add(cluster, |cluster, DownFor { slot, sets }, _| {
-        let time = cluster.down_for(slot).filter(|_| cluster.state().membership.votes_by(&sets));
+        let has_vote = cluster.uses_log() || cluster.state().membership.votes_by(&sets);
+        let time = cluster.down_for(slot).filter(|_| has_vote);
         Ok(time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
     });
     handlers.add(cluster, |cluster, GrantJobNumber { job, sets }, _| {
@@ -191,10 +192,10 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
         Ok(())
     });
     handlers.add(cluster, |cluster, GetVote { job, restarts, home }, _| {
-        Ok(takeover::vote(cluster, job, restarts, home))
+        Ok(votes::vote(cluster, job, restarts, home))
     });
     handlers.add(cluster, |cluster, AcceptRun { record, sets }, _| {
-        takeover::accept(cluster, record, &sets)
+        votes::accept(cluster, record, &sets)
     });
     handlers.add(cluster, |cluster, SetCordon { slot, update }, _| {
         cordons::receive(cluster, slot, update);

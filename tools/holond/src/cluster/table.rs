@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 const ENDED_MAX: usize = 256;
 /// Numbers from here on are allocated without a quorum, a million for each slot. The ordinary
 /// numbers below wrap around.
-const LONELY_FIRST: u32 = 1_000_000;
+const LONELY_FIRST: u32 = holon_agreement::JOB_NUMBER_MAX + 1;
 const LONELY_PER_SLOT: u32 = 1_000_000;
 /// How many ordinary numbers there are, from 1 on.
 const ORDINARY_COUNT: u32 = LONELY_FIRST - 1;
@@ -219,9 +219,7 @@ impl JobTable {
 
     /// Whether an ordinary number follows the last one, by at most half of the wrapping range.
     pub(crate) fn is_ahead(&self, job: u32) -> bool {
-        let way = |job: u32| (job + ORDINARY_COUNT - self.last_number) % ORDINARY_COUNT;
-        (1..LONELY_FIRST).contains(&job)
-            && (self.last_number == 0 || (1..=ORDINARY_COUNT / 2).contains(&way(job)))
+        holon_agreement::is_ahead(job, self.last_number)
     }
 
     /// The jobs of a home that have not ended.

@@ -3,27 +3,23 @@
 //! Every second the lowest-numbered node with a responsive daemon checks all records and acts on
 //! those that are due. A lost message or a failed coordinator therefore only causes a delay.
 //!
-//! A home counts as failed when a majority of the nodes has seen it down for the fencing time. By
-//! then it has noticed that it lacks a quorum and has killed its restartable jobs. A single cut
-//! link does not qualify, because other nodes still see the home. A home's own report that it has
-//! stopped a job ([`JobState::Fenced`]) replaces these votes.
+//! A home counts as failed when a majority has heard nothing from it for longer than its lease. A
+//! single cut link does not qualify, because other nodes still see the home. A home's own report
+//! that it has stopped a job ([`JobState::Fenced`]) replaces this [`evidence`].
 //!
-//! The new home collects the votes itself, and then needs a majority to accept its new record. Of
-//! two concurrent candidates at most one succeeds, and a later one meets a node that has the
-//! record. Only then does the new home start the command.
+//! The new home collects the evidence itself, and starts the command only when the log has granted
+//! it the run. A cluster that has no log yet holds [`votes`] instead.
 
-use super::checkpoints::Stored;
-use super::membership::Sets;
+use super::agreement::{self, grants};
+use super::lease::{self, Reach};
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
-use super::requests::{AcceptRun, GetVote, ResumeJob, Resumption, TakeOver};
-use super::{evidence, load, reconcile, store, Cluster};
+use super::requests::{ResumeJob, Resumption, TakeOver, UpdateJobs};
+use super::{evidence, load, reconcile, siting, votes, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
+use crossbeam_channel::{after, never, select};
 use holon_api::rows::EventRow;
-use holon_api::{ApiError, Code};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,64 +27,44 @@ use std::time::{Duration, Instant};
 const DECIDING_MAX: usize = 8;
 /// The pause between two attempts to decide on one job.
 const RETRY_TIME: Duration = Duration::from_secs(3);
+const SERVICE_RETRY_TIME: Duration = Duration::from_secs(1);
+/// The interval of reviews while a lease is running out.
+const WATCH_TIME: Duration = Duration::from_millis(100);
 
-/// The timeout for accepting a record, which includes writing it to disk.
-const ACCEPT_TIME: Duration = Duration::from_secs(5);
 /// The timeout of [`ResumeJob`], which may have to copy gigabytes.
 pub(crate) const RESUME_TIME: Duration = Duration::from_secs(3600);
 
-/// One node's vote on whether a run of a job is dead.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Vote {
-    /// For how long the voter has seen the job's home down; `None` if it is connected.
-    pub(crate) down_ms: Option<u64>,
-    /// The home itself has reported that it stopped this run.
-    pub(crate) is_fenced: bool,
-    /// The voter's record, if it shows a later run or the job's end.
-    pub(crate) later: Option<Box<JobRecord>>,
-    /// The voter's record, if it shows that the job's home is moving.
-    #[serde(default)]
-    pub(crate) moving: Option<Box<JobRecord>>,
-    /// The last checkpoint of the job that the voter knows of.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) checkpoint: Option<Stored>,
-}
-
-impl Vote {
-    /// Whether the vote confirms the failure. The fencing time must have passed before the request
-    /// was sent, which was `elapsed` ago.
-    fn is_yes(&self, fence: Duration, elapsed: Duration) -> bool {
-        let enough = |ms| Duration::from_millis(ms) >= fence.saturating_add(elapsed);
-        self.later.is_none() && (self.is_fenced || self.down_ms.is_some_and(enough))
-    }
-}
-
-/// This node's vote on a run.
-pub(crate) fn vote(cluster: &Cluster, job: u32, restarts: u32, home: u32) -> Vote {
-    let down = cluster.home_down_for(home);
-    own_vote(cluster.job(job), restarts, home, down)
-}
-
-fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Duration>) -> Vote {
-    let down_ms = down.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-    let Some(known) = known.filter(|known| known.restarts >= restarts) else {
-        return Vote { down_ms, ..Vote::default() };
-    };
-    let is_fenced = known.state == JobState::Fenced;
-    if known.restarts > restarts || known.home != home || (known.state.is_over() && !is_fenced) {
-        return Vote { later: Some(Box::new(known)), ..Vote::default() };
-    }
-    let checkpoint = known.checkpoints.last.clone();
-    let moving = known.moving_to.map(|_| Box::new(known));
-    Vote { down_ms, is_fenced, later: None, moving, checkpoint }
-}
-
 /// Starts the takeovers that are due, if this node is the coordinator. Called every second.
 pub(crate) fn tick(cluster: &Arc<Cluster>) {
-    if decider(cluster) != Some(cluster.node.own()) || !cluster.has_quorum() || !cluster.is_synced()
-    {
-        return;
+    if is_decider(cluster) {
+        review(cluster);
+        reconcile::homes(cluster);
     }
+}
+
+/// The loop of a thread that starts takeovers as soon as they are due, ahead of [`tick`].
+pub(super) fn watch(cluster: &Arc<Cluster>) {
+    let (peers, jobs) = (agreement::watch(cluster), cluster.state().jobs.watch());
+    let fence = cluster.node.time(FENCE_TIME) + WATCH_TIME;
+    loop {
+        let is_near = cluster.state().down_since.values().any(|since| since.elapsed() < fence);
+        let timer = if is_near { after(WATCH_TIME) } else { never() };
+        select! {
+            recv(peers) -> _ => {}
+            recv(jobs) -> _ => {}
+            recv(timer) -> _ => {}
+        }
+        if agreement::is_open(cluster) && is_decider(cluster) {
+            review(cluster);
+        }
+    }
+}
+
+fn is_decider(cluster: &Cluster) -> bool {
+    decider(cluster) == Some(cluster.node.own()) && cluster.has_quorum() && cluster.is_synced()
+}
+
+fn review(cluster: &Arc<Cluster>) {
     for record in due(cluster) {
         let job = record.job;
         {
@@ -100,11 +76,24 @@ pub(crate) fn tick(cluster: &Arc<Cluster>) {
         let cluster = cluster.clone();
         tasks::spawn(move || {
             decide(&cluster, &record);
-            std::thread::sleep(cluster.node.time(RETRY_TIME));
+            pause(&cluster, &record);
             cluster.state().deciding.remove(&job);
         });
     }
-    reconcile::homes(cluster);
+}
+
+/// Delays the next decision on a job. The next run of a service has its own back-off.
+fn pause(cluster: &Cluster, record: &JobRecord) {
+    if !record.is_service() {
+        return std::thread::sleep(cluster.node.time(RETRY_TIME));
+    }
+    let changes = cluster.state().jobs.watch();
+    let end = Instant::now() + cluster.node.time(SERVICE_RETRY_TIME);
+    while is_current(cluster, record) && changes.recv_deadline(end).is_ok() {}
+}
+
+fn is_current(cluster: &Cluster, record: &JobRecord) -> bool {
+    cluster.job(record.job).is_some_and(|now| now.restarts == record.restarts)
 }
 
 /// The coordinator: the lowest voting node whose daemon responds. Being connected is not enough,
@@ -115,20 +104,22 @@ fn decider(cluster: &Cluster) -> Option<u32> {
     voters.into_iter().find(|slot| state.loads.contains_key(slot))
 }
 
-/// The jobs that are fenced or whose home has been down for the fencing time.
+/// The jobs that are fenced, or whose home this node has missed for long enough.
 pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
-    let fence = cluster.node.time(FENCE_TIME);
-    // Take the homes from the records, because one may have been removed from nodes.toml.
-    let mut gone: BTreeSet<u32> = {
+    let mut records: Vec<JobRecord> = {
         let state = cluster.state();
-        state.jobs.all().filter(|r| !r.state.is_over()).map(|r| r.home).collect()
+        let is_down = |home: u32| home != state.own && !state.up.contains(&home);
+        let is_stranded =
+            |r: &&JobRecord| r.state == JobState::Fenced || (!r.state.is_over() && is_down(r.home));
+        state.jobs.all().filter(is_stranded).cloned().collect()
     };
-    gone.retain(|home| cluster.home_down_for(*home).is_some_and(|down| down >= fence));
-    let state = cluster.state();
-    let is_due = |r: &&JobRecord| {
-        r.state == JobState::Fenced || (!r.state.is_over() && gone.contains(&r.home))
-    };
-    state.jobs.all().filter(is_due).cloned().collect()
+    let fence = cluster.node.time(FENCE_TIME);
+    records.retain(|record| match record.state {
+        JobState::Fenced => true,
+        _ if cluster.uses_log() => lease::seems_fenced(cluster, record.home, Reach::of(record)),
+        _ => cluster.home_down_for(record.home).is_some_and(|down| down >= fence),
+    });
+    records
 }
 
 fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
@@ -167,14 +158,37 @@ pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord, reason: &st
 /// Chooses a new home for a job and asks it to take over.
 fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     let job = record.job;
-    let home = match record.carried.is_empty() || record.is_carried_away() {
-        true => candidate(cluster, record.home),
-        false => record.node_with_directories(cluster.state().targets().map(|(slot, _)| slot)),
+    let homes = if record.is_service() {
+        siting::for_takeover(cluster, record)
+    } else {
+        load::refresh_loads(cluster);
+        let home = match record.carried.is_empty() || record.is_carried_away() {
+            true => candidate(cluster, record.home),
+            false => record.node_with_directories(cluster.state().targets().map(|(slot, _)| slot)),
+        };
+        home.map(|home| vec![home]).ok_or_else(|| "no node takes guests or has its files".into())
     };
-    let Some(home) = home else {
-        log::info!("job {job} cannot be restarted yet: no node takes guests or has its files");
-        return;
-    };
+    let homes = homes.inspect_err(|why| log::info!("job {job} cannot be restarted yet: {why}"));
+    for home in homes.into_iter().flatten().take_while(|_| is_current(cluster, record)) {
+        log::info!("asking {} to take over job {job}", cluster.node.config.name(home));
+        inform(cluster, home, record);
+        match cluster.call(home, &TakeOver { record: next_run(record, home) }, ACTION_TIME) {
+            Ok(()) => return,
+            Err(error) => log::info!("the takeover of job {job} failed: {error}"),
+        }
+    }
+}
+
+/// Passes on a home's report that it has stopped a job, which may not have reached `slot` yet.
+fn inform(cluster: &Cluster, slot: u32, record: &JobRecord) {
+    if record.state == JobState::Fenced && slot != cluster.node.own() {
+        // The request that follows reports a failure.
+        let _ = cluster.call(slot, &UpdateJobs { records: vec![record.clone()] }, QUERY_TIME);
+    }
+}
+
+/// The record of the run that starts a job's command again on `home`.
+pub(crate) fn next_run(record: &JobRecord, home: u32) -> JobRecord {
     let mut record = record.clone();
     record.home = home;
     record.restarts += 1;
@@ -186,22 +200,21 @@ fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     (record.has_log, record.output_dropped) = (true, false);
     (record.has_terminal, record.hostname) = (false, None);
     record.oom_kills.clear();
-    let request = TakeOver { record };
-    if let Err(error) = cluster.call(home, &request, ACTION_TIME) {
-        log::info!("the takeover of job {job} failed: {error}");
-    }
+    record
 }
 
 /// Asks one node after the other to continue a job from its last checkpoint.
-fn propose_restore(cluster: &Cluster, record: &JobRecord) {
+fn propose_restore(cluster: &Arc<Cluster>, record: &JobRecord) {
     let JobRecord { job, restarts, .. } = *record;
+    load::refresh_loads(cluster);
     for slot in restorers(cluster, record) {
+        inform(cluster, slot, record);
         match cluster.call(slot, &ResumeJob { job, restarts }, RESUME_TIME) {
             Ok(Resumption::Settled) => return,
             Ok(Resumption::Unable) => {}
             Err(error) => log::info!("the takeover of job {job} failed: {error}"),
         }
-        if cluster.job(job).is_none_or(|now| now.restarts != restarts) {
+        if !is_current(cluster, record) {
             return;
         }
     }
@@ -239,92 +252,54 @@ fn candidate(cluster: &Cluster, old_home: u32) -> Option<u32> {
     load::best(&candidates, 0).or(is_open.then_some(own))
 }
 
-/// Asks a majority to confirm that the run in this record is dead. Returns the record with the
-/// latest checkpoint that a voter knows of, which cannot precede the last committed one.
+/// Confirms that the run in this record is dead. Returns its latest record, whose checkpoint cannot
+/// precede the last committed one.
 pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option<JobRecord> {
-    let JobRecord { job, restarts, home, .. } = *record;
-    let begin = Instant::now();
-    let fence = cluster.node.time(FENCE_TIME);
-    let request = GetVote { job, restarts, home };
-    let (mut yes, mut gone) = (Vec::new(), record.clone());
-    for (slot, reply) in cluster.call_each(&cluster.all_up(), &request, QUERY_TIME) {
-        let Ok(mut vote) = reply else { continue };
-        if vote.is_yes(fence, begin.elapsed()) {
-            yes.push(slot);
-        }
-        // A majority has stored the start of a move, so this cannot miss one.
-        let moving = vote.moving.take().filter(|it| it.is_newer_than(record));
-        if let Some(later) = vote.later.take().or(moving) {
-            super::merge::take(cluster, vec![*later]);
-            return None;
-        }
-        gone.checkpoints.learn(vote.checkpoint);
+    match cluster.uses_log() {
+        true => evidence::confirm_gone(cluster, record),
+        false => votes::confirm_gone(cluster, record),
     }
-    cluster.is_majority(&yes).then_some(gone)
 }
 
-/// Whether a majority has stored the record of a new run, of the start of a move, or of a
-/// checkpoint. This node has the record already.
+/// Has a majority store a change to the current run that no takeover may miss, such as the start of
+/// a move or a checkpoint. This node has the record already.
 pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
-    if store::commit(cluster).is_err() {
-        return false;
+    match cluster.uses_log() {
+        true => grants::claim(cluster, grants::basis(cluster, record), record),
+        false => votes::is_accepted(cluster, record),
     }
-    let peers: Vec<u32> =
-        cluster.all_up().into_iter().filter(|slot| *slot != cluster.node.own()).collect();
-    let sets = cluster.state().membership.ours.sets.clone();
-    let request = AcceptRun { record: record.clone(), sets: sets.clone() };
-    let replies = cluster.call_each(&peers, &request, ACCEPT_TIME);
-    let accepted = replies.iter().filter(|(_, reply)| reply.is_ok());
-    let accepted: Vec<u32> = accepted.map(|(slot, _)| *slot).chain([cluster.node.own()]).collect();
-    cluster.have_decided(&sets, &accepted)
 }
 
-/// Accepts the record of a new run, unless there is a rival one or the memberships differ.
-pub(crate) fn accept(
-    cluster: &Arc<Cluster>,
-    record: JobRecord,
-    sets: &Sets,
-) -> Result<(), ApiError> {
-    let JobRecord { job, home, restarts, moving_to, .. } = record;
-    let checkpoint = record.checkpoints.number();
-    super::merge::take(cluster, vec![record]);
-    let is_it = |known: JobRecord| {
-        (known.home, known.restarts, known.moving_to) == (home, restarts, moving_to)
-            && known.checkpoints.number() >= checkpoint
-    };
-    let refuse = |why: &str| {
-        Err(ApiError::new(Code::Refused, format!("cannot accept the record of job {job}"), why))
-    };
-    if !cluster.job(job).is_some_and(is_it) {
-        return refuse("this node has a record of a different run");
+/// Why this node may not start a run.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unclaimed {
+    #[error("this node has a newer record")]
+    Outdated,
+    #[error("another node may still be running it")]
+    Contested,
+    /// Only in this case is the run in the job table, and has to be ended.
+    #[error("a majority did not accept its new home")]
+    Unaccepted,
+}
+
+/// Obtains the right to start the run in `record` here. The caller has confirmed that the previous
+/// run is over.
+pub(crate) fn claim(cluster: &Arc<Cluster>, record: &JobRecord) -> Result<(), Unclaimed> {
+    let after = cluster.uses_log().then(|| evidence::predecessor(cluster, record)).transpose()?;
+    if !cluster.state().jobs.merge(record.clone()) {
+        return Err(Unclaimed::Outdated);
     }
-    // Check after the merge, so that whoever learns a later membership from us gets this run too.
-    if !cluster.state().membership.votes_by(sets) {
-        return refuse("the membership is changing; the takeover will be retried");
-    }
-    // A voter that forgot this in a power failure could accept a rival run.
-    store::commit(cluster).or_else(|error| refuse(&format!("cannot write the job table: {error}")))
+    let is_granted = match after {
+        Some(after) => grants::claim(cluster, after, record),
+        None => votes::is_accepted(cluster, record),
+    };
+    is_granted.then_some(()).ok_or(Unclaimed::Unaccepted)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
-
-    const FENCE: Duration = Duration::from_secs(6);
-
-    fn down(seconds: u64) -> Option<Duration> {
-        Some(Duration::from_secs(seconds))
-    }
-
-    #[test]
-    fn one_cut_link_is_no_majority() {
-        // Nodes 1 and 2 don't see each other, node 3 sees both; the job is at home on node 1.
-        let of_node2 = own_vote(Some(record(7, 0)), 0, 0, down(60));
-        let of_node3 = own_vote(Some(record(7, 0)), 0, 0, None);
-        let yes = |vote: &Vote| vote.is_yes(FENCE, Duration::ZERO);
-        assert_eq!([yes(&of_node2), yes(&of_node3)], [true, false]);
-    }
 
     #[test]
     fn a_node_whose_daemon_is_stopped_keeps_no_other_from_deciding() {
@@ -357,22 +332,6 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_is_on_disk_before_it_is_answered() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let vote = |state_dir: &std::path::Path| {
-            let cluster = crate::daemon::tests::daemon_storing_in(state_dir, 3, 0).cluster.clone();
-            let sets = cluster.state().membership.ours.sets.clone();
-            accept(&cluster, JobRecord { restarts: 1, ..record(7, 1) }, &sets)
-        };
-        let error = vote(&directory.path().join("missing")).expect_err("it cannot be stored");
-        assert!(error.why.starts_with("cannot write the job table"), "{error}");
-        vote(directory.path()).expect("accepted");
-        let stored = std::fs::read(directory.path().join(store::RECORDS)).expect("written");
-        let stored: Vec<JobRecord> = serde_json::from_slice(&stored).expect("valid");
-        assert_eq!((stored[0].job, stored[0].home, stored[0].restarts), (7, 1, 1));
-    }
-
-    #[test]
     fn a_holder_restores_a_job_unless_it_has_just_failed_to() {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         cluster.state().loads = (0..3).map(|slot| (slot, load::NodeInfo::default())).collect();
@@ -391,29 +350,5 @@ mod tests {
         let cordon = cluster.state().cordons.next(0, Some("fan".into()));
         cluster.state().cordons.hear(0, cordon);
         assert_eq!(candidate(&cluster, 0), None);
-    }
-
-    #[test]
-    fn the_fence_must_be_over_before_the_question() {
-        let vote = own_vote(Some(record(7, 0)), 0, 0, down(7));
-        assert!(vote.is_yes(FENCE, Duration::from_secs(1)));
-        assert!(!vote.is_yes(FENCE, Duration::from_secs(2)));
-    }
-
-    #[test]
-    fn later_runs_and_ends_are_told() {
-        let mut known = record(7, 2);
-        known.restarts = 1;
-        let vote = own_vote(Some(known.clone()), 0, 0, down(60));
-        assert!(vote.later.is_some() && !vote.is_yes(FENCE, Duration::ZERO));
-        let vote = own_vote(Some(known.clone()), 1, 0, down(60));
-        assert!(vote.later.is_some(), "the same run with another home");
-        assert!(own_vote(Some(known.clone()), 1, 2, down(60)).is_yes(FENCE, Duration::ZERO));
-        known.state = JobState::Ended;
-        assert!(own_vote(Some(known.clone()), 1, 2, down(60)).later.is_some());
-        known.state = JobState::Fenced;
-        let vote = own_vote(Some(known), 1, 2, None);
-        assert!(vote.is_yes(FENCE, Duration::ZERO), "the home's own word");
-        assert!(own_vote(None, 0, 0, down(60)).is_yes(FENCE, Duration::ZERO), "it knows the home");
     }
 }

@@ -52,7 +52,11 @@ fn decide(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let votes = cluster.call_each(&cluster.voters(), &request, QUERY_TIME);
     let votes = votes.iter().filter(|(_, reply)| has_missed(reply, time));
     let votes: Vec<u32> = votes.map(|(slot, _)| *slot).collect();
-    cluster.have_decided(&sets, &votes) && cluster.listener().declare_dead(slot)
+    let is_decided = match cluster.uses_log() {
+        true => cluster.is_majority(&votes),
+        false => cluster.have_decided(&sets, &votes),
+    };
+    is_decided && cluster.listener().declare_dead(slot)
 }
 
 /// Whether the voter has seen the node down for at least `time`.

@@ -6,11 +6,11 @@
 //! restart them.
 
 use super::session::SessionOutput;
-use super::{end, start, Jobs};
+use super::{end, service, start, Jobs};
 use crate::cluster::listener::Superseded;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ResumeJob;
-use crate::cluster::takeover;
+use crate::cluster::takeover::{self, Unclaimed};
 use crate::host::time::now_rfc3339;
 use crate::host::{cgroup, systemd, tasks};
 use holon_api::rows::EventRow;
@@ -37,6 +37,7 @@ fn end_all(jobs: &Arc<Jobs>, runs: &[(u32, u32)]) {
 /// Kills this home's restartable jobs, and those that are moving here, if the unreachable nodes
 /// could form a quorum and restart them.
 pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
+    super::fence::review(jobs);
     if !jobs.cluster.others_may_decide(None) {
         return;
     }
@@ -57,8 +58,10 @@ pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
 
 /// Ends a restartable job of this home, so that another node may restart it.
 pub(crate) fn fence(jobs: &Arc<Jobs>, job: u32, reason: &str) {
+    // The next run may begin here as soon as the record has changed.
+    let session = jobs.sessions.of_job(job);
     end::over(jobs, job, JobState::Fenced, Some(reason.into()));
-    if let Some(session) = jobs.sessions.of_job(job) {
+    if let Some(session) = session {
         session.lose(jobs, reason.into());
     }
 }
@@ -107,27 +110,29 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError
     let refuse = |why: &str| cannot_restart(job, why);
     // An abandoned move to this node may have left an init with the number of the new run.
     end::forget(jobs, job, record.restarts).map_err(|error| refuse(&format!("{error:#}")))?;
-    if !jobs.cluster.state().jobs.merge(record.clone()) {
-        return Err(refuse("this node has a newer record"));
-    }
-    if !takeover::is_accepted(&jobs.cluster, record) {
-        let reason = "a majority did not accept its new home";
-        end::over(jobs, job, record.when_lost(), Some(reason.into()));
-        return Err(refuse(reason));
-    }
-    Ok(())
+    takeover::claim(&jobs.cluster, record).map_err(|why| {
+        if why == Unclaimed::Unaccepted {
+            end::over(jobs, job, record.when_lost(), Some(why.to_string()));
+        }
+        refuse(&why.to_string())
+    })
 }
 
 /// Makes this node the new home of a job, and restarts it.
-pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), ApiError> {
-    let job = record.job;
-    let before = confirm_loss(jobs, job, record.restarts)?;
+pub(crate) fn taken_over(jobs: &Arc<Jobs>, proposed: JobRecord) -> Result<(), ApiError> {
+    let job = proposed.job;
+    let before = confirm_loss(jobs, job, proposed.restarts)?;
+    if !before.runs_again() {
+        return Err(cannot_restart(job, "its command has exited"));
+    }
     if !before.checkpoints.is_unused() {
         // The coordinator has missed the job's first checkpoint, or runs an older release.
         let request = ResumeJob { job, restarts: before.restarts };
         let reply = jobs.cluster.call(jobs.node.own(), &request, takeover::RESUME_TIME);
         return reply.map(drop).map_err(|error| cannot_restart(job, &error.to_string()));
     }
+    // The coordinator may have missed an update.
+    let mut record = takeover::next_run(&before, jobs.node.own());
     // Like any restarted job, it uses the disk of its new home.
     if record.disk_node.take().is_some() {
         (record.is_portable, record.carried) = (false, Vec::new());
@@ -150,10 +155,15 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, mut record: JobRecord) -> Result<(), 
     // The terminal and the client went down with the old home.
     spec.terminal = None;
     let result = start::start_record(jobs, &record, spec, None, Vec::new());
-    if let Err(error) = &result {
-        // A node that is shutting down cannot start the job, but another one can.
-        let state = if systemd::shutdown_is_near() { JobState::Fenced } else { JobState::Lost };
-        end::over(jobs, job, state, Some(error.to_string()));
+    match &result {
+        Ok(_) => {}
+        Err(error) if record.is_service() => service::start_failed(jobs, &record, error),
+        Err(error) => {
+            // If the cause is this node's shutdown or lease, another one can start the job.
+            let is_local = systemd::shutdown_is_near() || super::fence::is_revoked(jobs, job);
+            let state = if is_local { JobState::Fenced } else { JobState::Lost };
+            end::over(jobs, job, state, Some(error.to_string()));
+        }
     }
     result.map(drop)
 }

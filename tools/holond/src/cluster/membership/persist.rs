@@ -1,11 +1,11 @@
 //! Persists membership changes. Each is written to disk before it is announced, because peers rely
 //! on it at once.
 
-use super::{Member, Membership};
+use super::Member;
 use crate::cluster::peers::{self, MembershipReport};
-use crate::cluster::{store, Cluster};
+use crate::cluster::{agreement, store, Cluster};
 use crate::config::{Config, PATH};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,7 +28,7 @@ pub(crate) fn begin(cluster: &Cluster) -> Result<()> {
     if kept.is_none_or(|kept| kept.ids != ours.ids) {
         store::write_members(&cluster.node.state_dir, &ours)?;
     }
-    cluster.state().membership = Membership::new(own, ours);
+    cluster.state().membership.ours = ours;
     look(cluster);
     Ok(())
 }
@@ -56,6 +56,9 @@ fn look(cluster: &Cluster) -> bool {
     // This is a separate lock, because users of the state must not wait for the disk.
     let _turn = cluster.recording.lock();
     let now = cluster.state().membership.clone();
+    if now.log.is_some() {
+        return false;
+    }
     let mut next = now.clone();
     next.ours.sets = now.next();
     if next.ours.sets == now.ours.sets {
@@ -86,6 +89,7 @@ pub fn force_membership() -> Result<()> {
     let last = ours.sets.last().map_or(0, |(number, _)| *number);
     ours.sets = [(last + AHEAD, file)].into();
     store::write_members(dir, &ours)?;
+    holon_raft::request_force(&dir.join(agreement::DIRECTORY)).context("cannot change the log")?;
     log::info!("the membership is now that of nodes.toml; run `systemctl start holond`");
     Ok(())
 }

@@ -1,10 +1,22 @@
 //! Quorum queries, based on the membership and on which nodes are connected.
 
 use super::Sets;
-use crate::cluster::Cluster;
+use crate::cluster::{agreement, Cluster};
+use netproto::lease::VoterSet;
 use std::time::Duration;
 
 impl Cluster {
+    /// Whether this node has switched to the replicated log.
+    pub(crate) fn uses_log(&self) -> bool {
+        self.state().membership.log.is_some()
+    }
+
+    /// The sets of voters from each of which this node needs its lease.
+    pub(crate) fn voter_sets(&self) -> Vec<VoterSet> {
+        agreement::update_voters(self);
+        self.state().membership.voter_sets()
+    }
+
     /// All nodes that are up and have a vote.
     pub(crate) fn voters(&self) -> Vec<u32> {
         let mut up = self.all_up();
@@ -13,16 +25,18 @@ impl Cluster {
         up
     }
 
-    /// Whether these nodes are a majority of nodes.toml and of each stored membership.
+    /// Whether these nodes are a quorum.
     pub(crate) fn is_majority(&self, slots: &[u32]) -> bool {
         self.state().membership.is_majority(slots)
     }
 
     /// Whether these voters are a quorum and the memberships are still those that the vote was held
-    /// under.
+    /// under. That is never so once this node uses the log.
     pub(crate) fn have_decided(&self, sets: &Sets, slots: &[u32]) -> bool {
         let state = self.state();
-        state.membership.ours.sets == *sets && state.membership.is_majority(slots)
+        state.membership.log.is_none()
+            && state.membership.ours.sets == *sets
+            && state.membership.is_majority(slots)
     }
 
     /// Whether the nodes that are up are a quorum.

@@ -1,0 +1,181 @@
+//! Three daemons in one process, with real logs on disk.
+
+use super::*;
+use crate::cluster::checkpoints::Stored;
+use crate::cluster::record::tests::record;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::takeover::{self, Unclaimed};
+use crate::cluster::{membership, number, peers, votes};
+use crate::rpc::{CallError, Envelope};
+use holon_api::request::Restart;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+
+const JOB: u32 = 7;
+
+#[derive(Default)]
+struct Nodes {
+    running: Arc<Mutex<BTreeMap<u32, Arc<Cluster>>>>,
+    directories: Vec<tempfile::TempDir>,
+}
+
+fn eventually(what: &str, is_done: impl Fn() -> bool) {
+    let end = Instant::now() + Duration::from_secs(60);
+    while !is_done() {
+        assert!(Instant::now() < end, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+impl Nodes {
+    fn new() -> Self {
+        let mut nodes = Self::default();
+        (0..3).for_each(|slot| nodes.start(slot, false));
+        nodes.await_voters();
+        nodes
+    }
+
+    fn get(&self, slot: u32) -> Arc<Cluster> {
+        self.running.lock()[&slot].clone()
+    }
+
+    /// Starts a node on an empty disk, or on one that an earlier release has used.
+    fn start(&mut self, from: u32, is_upgraded: bool) {
+        let directory = tempfile::tempdir().expect("created");
+        if is_upgraded {
+            std::fs::write(directory.path().join("job-max"), "0").expect("written");
+        }
+        let new =
+            crate::daemon::tests::daemon_storing_in(directory.path(), 3, from).cluster.clone();
+        self.directories.push(directory);
+        let running = self.running.clone();
+        let sender = new.clone();
+        let deliver = move |to: u32, request: &[u8], blob: &[u8]| {
+            let peer = running.lock().get(&to).cloned();
+            let peer = peer.filter(|it| it.is_up(from) && sender.is_up(to));
+            let envelope = Envelope { from, blob: blob.into() };
+            Ok(peer.ok_or(CallError::Down)?.handlers.handle(request, envelope))
+        };
+        assert!(new.fake_peers.set(Box::new(deliver)).is_ok());
+        open(&new).expect("opened");
+        membership::begin(&new).expect("loaded");
+        upkeep::spawn(&new, "follow", upkeep::follow).expect("started");
+        upkeep::spawn(&new, "upkeep", upkeep::maintain).expect("started");
+        let others = self.running.lock().clone();
+        self.running.lock().insert(from, new.clone());
+        for (slot, other) in others {
+            peers::on_peer_up(&other, from);
+            peers::on_peer_up(&new, slot);
+        }
+    }
+
+    fn power_off(&self, slot: u32) {
+        self.running.lock().remove(&slot).expect("running").state().up.clear();
+        for other in self.running.lock().values() {
+            other.state().peer_down(slot, false);
+            peer_changed(other, slot);
+        }
+    }
+
+    fn await_voters(&self) {
+        let all = [0, 1, 2].map(|slot| self.get(slot));
+        eventually("three voters", || {
+            all.iter().all(|it| {
+                is_open(it)
+                    && it.voters().len() == 3
+                    && it.is_synced()
+                    && status(it).voters.len() == 1
+            })
+        });
+    }
+
+    fn number(&self, slot: u32) -> u32 {
+        number::next(&self.get(slot), Instant::now() + number::TIME).expect("a number")
+    }
+
+    /// Gives all nodes the record of a restartable job in slot 0.
+    fn add_job(&self, state: JobState) -> JobRecord {
+        let job = JobRecord { restart: Restart::Exec, state, ..record(JOB, 0) };
+        for cluster in self.running.lock().values() {
+            cluster.state().jobs.merge(job.clone());
+        }
+        job
+    }
+}
+
+#[test]
+fn job_numbers_survive_the_loss_of_the_leader_and_of_its_disk() {
+    let mut nodes = Nodes::new();
+    assert_eq!([0, 1, 2].map(|slot| nodes.number(slot)), [1, 2, 3]);
+    let leader = status(&nodes.get(2)).leader.expect("elected");
+    let [second, third] = [1, 2].map(|step| (leader + step) % 3);
+    nodes.power_off(leader);
+    assert_eq!(nodes.number(second), 4);
+    nodes.start(leader, false);
+    nodes.await_voters();
+    nodes.power_off(second);
+    assert_eq!(nodes.number(leader), 5);
+    nodes.power_off(third);
+    assert!(nodes.number(leader) > holon_agreement::JOB_NUMBER_MAX, "it needs no quorum");
+}
+
+#[test]
+fn an_upgraded_cluster_switches_on_request_and_keeps_its_decisions() {
+    let mut nodes = Nodes::default();
+    (0..2).for_each(|slot| nodes.start(slot, true));
+    assert_eq!(found(&nodes.get(1)).expect_err("refused").why, "node3 is down");
+    nodes.start(2, false);
+    let job = nodes.add_job(JobState::Fenced);
+    assert_eq!(nodes.number(0), JOB + 1);
+    eventually("the exchanges", || nodes.get(1).state().membership.is_unanimous());
+    assert_eq!(require(&nodes.get(0)).expect_err("no log").code, Code::Refused);
+
+    found(&nodes.get(1)).expect("switched");
+    nodes.await_voters();
+    found(&nodes.get(2)).expect("it can be repeated");
+    assert!(grants::of(&nodes.get(2), &job).is_some());
+    assert!(nodes.number(2) > JOB + 1);
+    let sets = nodes.get(0).state().membership.ours.sets.clone();
+    votes::accept(&nodes.get(0), job, &sets).expect_err("the old protocol has ended");
+}
+
+#[test]
+fn one_of_two_rivals_gets_a_run() {
+    let nodes = Nodes::new();
+    let job = nodes.add_job(JobState::Fenced);
+    let claim = |slot| takeover::claim(&nodes.get(slot), &takeover::next_run(&job, slot)).is_ok();
+    let results = std::thread::scope(|scope| {
+        let rival = scope.spawn(|| claim(1));
+        BTreeSet::from([claim(2), rival.join().expect("no panic")])
+    });
+    assert_eq!(results, [false, true].into());
+}
+
+#[test]
+fn the_end_of_a_failed_claim_does_not_prove_the_end_of_the_granted_run() {
+    let nodes = Nodes::new();
+    let (job, loser) = (nodes.add_job(JobState::Fenced), nodes.get(2));
+    takeover::claim(&nodes.get(1), &takeover::next_run(&job, 1)).expect("granted");
+    // The winner's daemon stops, while its module stays connected.
+    nodes.running.lock().remove(&1).expect("running").state().up.clear();
+    let failed = JobRecord { state: JobState::Fenced, revision: 9, ..takeover::next_run(&job, 2) };
+    loser.state().jobs.merge(failed.clone());
+    let before = takeover::confirm_gone(&loser, &failed).expect("its own report");
+    assert_eq!(takeover::claim(&loser, &takeover::next_run(&before, 2)), Err(Unclaimed::Contested));
+}
+
+#[test]
+fn a_takeover_finds_the_last_checkpoint_in_the_log() {
+    let nodes = Nodes::new();
+    let (job, home, next) = (nodes.add_job(JobState::Running), nodes.get(0), nodes.get(2));
+    eventually("the grant of the first run", || grants::of(&next, &job).is_some());
+    let last = Some(Stored { number: 4, ..Stored::default() });
+    let saved = home.state().jobs.change(JOB, |it| it.checkpoints.last = last).expect("known");
+    assert!(takeover::is_accepted(&home, &saved));
+    nodes.power_off(0);
+    let stale = JobRecord { state: JobState::Fenced, revision: 9, ..job };
+    next.state().jobs.merge(stale.clone());
+    let before = takeover::confirm_gone(&next, &stale).expect("fenced");
+    assert_eq!((before.checkpoints.number(), &*before.command), (4, "true"));
+    takeover::claim(&next, &takeover::next_run(&before, 2)).expect("granted");
+}
