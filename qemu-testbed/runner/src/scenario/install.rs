@@ -11,8 +11,8 @@ use crate::build;
 use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::node::console;
-use crate::process::quote;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::joining::{self, is_healthy};
 use crate::ui::Step;
 
 /// The directories that hold Holon's packages, and those of a newer kernel.
@@ -45,21 +45,16 @@ macro_rules! guide_commands {
 
 guide_commands! {
     "install": INSTALL = "apt install ./*.deb";
-    "install": PRINT_KEY = "holond key";
     "install": DKMS_STATUS = "dkms status holon";
-    "install": COPY_EXAMPLE = "cp /usr/share/doc/holond/examples/nodes.toml /etc/holon/";
-    "install": COPY_TO_NODE2 = "scp /etc/holon/nodes.toml node2:/etc/holon/";
-    "install": COPY_TO_NODE3 = "scp /etc/holon/nodes.toml node3:/etc/holon/";
-    "install": CHECK = "holond check";
-    "install": START = "systemctl start holond";
+    "install": INIT = "clusterctl init";
+    "install": JOIN = "clusterctl join TOKEN";
     "install": ADD_USER = "adduser anna holon";
     "install": STATUS = "clusterctl status";
     "install": RUN = "clusterctl run -d -- sleep 1000";
     "install": MIGRATE = "clusterctl migrate 1 --to node2";
     "install": LIST = "clusterctl ps";
-    "admin": ENABLE = "systemctl enable --now holond";
-    "admin": RESTART = "systemctl restart holond";
-    "admin": DRAIN = "clusterctl drain node3";
+    "admin": CREATE_TOKEN = "clusterctl token create";
+    "admin": DISMISS = "clusterctl node remove node3";
     "admin": REMOVE_NODE = "apt remove holond && apt remove holon-dkms";
     "admin": REMOVE_CLIENT = "apt remove clusterctl";
     "admin": PURGE = "apt purge holond clusterctl";
@@ -69,19 +64,17 @@ guide_commands! {
 /// removal nothing of Holon is left.
 pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
     let packages = build::for_users()?;
-    // This comes first, so that a failure does not cost the time of the builds.
-    allow_scp(cluster)?;
     let step = Step::start("install the packages; DKMS builds the module on each machine");
-    let keys = on_all(cluster, |node| install(cluster, node, &packages))?;
+    on_all(cluster, |node| install(cluster, node, &packages))?;
     step.done();
-    form(cluster, &keys[..3])?;
+    form(cluster)?;
     try_it(cluster)?;
 
     // The guide's `sleep 1000` could end before the module has been built for the new kernel.
     let job = cluster.run(1, "-- sleep 100000")?;
     let id = cluster.find(1, job, "sleep")?;
     cluster.migrate(&id, 2)?;
-    add_node4(cluster, &keys[3])?;
+    add_node4(cluster)?;
     cluster.migrate(&id, 4)?;
 
     let step = Step::start("upgrade the kernel of node4, and reboot it");
@@ -100,7 +93,8 @@ pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
     cluster.alive(1, &id)?;
     cluster.sh(3, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)?;
-    cluster.sh(3, DRAIN)?;
+    cluster.sh(1, DISMISS)?;
+    cluster.sh(1, STATUS)?;
     on_all(cluster, |node| remove(cluster, node)).map(drop)
 }
 
@@ -112,21 +106,7 @@ fn on_all<T: Send>(cluster: &Cluster, work: impl Fn(usize) -> Result<T> + Sync) 
     })
 }
 
-/// Lets root on node1 log in to the other nodes with a new key.
-fn allow_scp(cluster: &Cluster) -> Result<()> {
-    let key = cluster.sh(
-        1,
-        "cd /root/.ssh && echo 'StrictHostKeyChecking accept-new' >config && chmod 600 config && \
-         ssh-keygen -q -t ed25519 -N '' -f id_ed25519 && cat id_ed25519.pub",
-    )?;
-    for node in 2..=cluster.len() {
-        cluster.sh(node, &format!("echo {} >>/root/.ssh/authorized_keys", quote(&key)))?;
-    }
-    cluster.sh(1, "ssh node2 true").map(drop)
-}
-
-/// Installs the packages, and returns the line with the node's key.
-fn install(cluster: &Cluster, node: usize, packages: &[PathBuf]) -> Result<String> {
+fn install(cluster: &Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
     cluster.sh(node, &format!("! command -v rustc && {PREPARE} && mkdir {DIR}"))?;
     packages.iter().try_for_each(|package| cluster.push(node, package, DIR))?;
     let line = format!("cd {DIR} && {INSTALL} 2>&1 && rm -r {DIR}");
@@ -134,29 +114,19 @@ fn install(cluster: &Cluster, node: usize, packages: &[PathBuf]) -> Result<Strin
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "`{line}` ended with {}: {said}", output.status);
     // Without a nodes.toml, systemd skips the unit.
-    cluster.sh(node, &format!("{START} && ! systemctl is-active holond"))?;
-    cluster.sh(node, PRINT_KEY)
+    cluster.sh(node, "systemctl start holond && ! systemctl is-active holond")?;
+    add_user(cluster, node)
 }
 
-/// Forms a cluster of the first three nodes from the packaged example.
-fn form(cluster: &Cluster, keys: &[String]) -> Result<()> {
-    let example = cluster.sh(1, &format!("{COPY_EXAMPLE} && cat {TOML}"))?;
-    cluster.sh(1, &format!("echo {} >{TOML}", quote(&filled_in(&example, keys))))?;
-    cluster.sh(1, COPY_TO_NODE2)?;
-    cluster.sh(1, COPY_TO_NODE3)?;
-    for node in 1..=3 {
-        cluster.sh(node, &format!("{CHECK} && {START} && systemctl is-enabled holond"))?;
-        add_user(cluster, node)?;
+/// Forms a cluster of the first three nodes, with longer timeouts for emulated guests.
+fn form(cluster: &Cluster) -> Result<()> {
+    let output = cluster.sh(1, &format!("{INIT} --timescale 4"))?;
+    // The other nodes get this setting when they join.
+    cluster.sh(1, &format!("sed -i '/^timescale/a shutdown_drain_s = 600' {TOML}"))?;
+    for (node, command) in (2..).zip(joining::commands(&output)?) {
+        cluster.sh(node, &format!("{command} && systemctl is-enabled holond"))?;
     }
     (1..=3).try_for_each(|node| is_healthy(cluster, node, 3))
-}
-
-/// The edits that an administrator makes to the example, and longer timeouts for emulated guests.
-fn filled_in(example: &str, keys: &[String]) -> String {
-    let toml = example
-        .replace("addr = \"192.0.2.", "addr = \"10.77.0.")
-        .replace("\ntimescale = 1\n", "\ntimescale = 4\nshutdown_drain_s = 600\n");
-    keys.iter().fold(toml, |toml, key| toml.replacen("key = \"?\"", key, 1))
 }
 
 fn add_user(cluster: &Cluster, node: usize) -> Result<()> {
@@ -176,28 +146,9 @@ fn try_it(cluster: &Cluster) -> Result<()> {
     cluster.ended(1, job, SOON)
 }
 
-/// Adds a node in the order of the administration guide: the new one starts first.
-fn add_node4(cluster: &Cluster, key: &str) -> Result<()> {
-    let table = format!("\n[[node]]\nslot = 3\nname = \"node4\"\naddr = \"10.77.0.4\"\n{key}");
-    cluster.sh(1, &format!("echo {} >>{TOML}", quote(&table)))?;
-    for node in 2..=4 {
-        cluster.sh(1, &format!("scp {TOML} node{node}:/etc/holon/"))?;
-    }
-    on_all(cluster, |node| cluster.sh(node, CHECK))?;
-    add_user(cluster, 4)?;
-    cluster.sh(4, ENABLE)?;
-    for node in 1..=3 {
-        cluster.sh(node, RESTART)?;
-    }
+fn add_node4(cluster: &Cluster) -> Result<()> {
+    cluster.sh(4, &JOIN.replace("TOKEN", &cluster.sh(2, CREATE_TOKEN)?))?;
     (1..=4).try_for_each(|node| is_healthy(cluster, node, 4))
-}
-
-fn is_healthy(cluster: &Cluster, node: usize, members: usize) -> Result<()> {
-    eventually(&format!("node{node}'s status to report no problem"), 5 * SOON, || {
-        Ok(cluster.capture(node, STATUS)?.status.success().then_some(()))
-    })
-    .or_else(|_| cluster.sh(node, STATUS).map(drop))?;
-    cluster.sees_up(node, members)
 }
 
 /// Installs and boots a newer kernel. DKMS must build the module for it, and the node must rejoin,
@@ -246,31 +197,10 @@ fn remove(cluster: &Cluster, node: usize) -> Result<()> {
     cluster.sh(node, "! ip link show holon0 2>/dev/null")?;
     cluster.sh(node, "! test -e /sys/module/holon && ! systemctl cat holond 2>/dev/null")?;
     // The configuration and the node's state are kept until the purge.
-    cluster.sh(node, &format!("test -s {TOML} && test -d /var/lib/holon"))?;
+    let toml = if node == 3 { "/var/lib/holon/former-*/nodes.toml" } else { TOML };
+    cluster.sh(node, &format!("test -s {toml} && test -d /var/lib/holon"))?;
     cluster.sh(node, PURGE)?;
     let left = cluster.sh(node, FIND)?;
     ensure!(left.is_empty(), "these files are left: {left}");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::place;
-
-    #[test]
-    fn every_placeholder_of_the_packaged_example_is_filled_in() {
-        let path = place::repo().join("tools/holond/pkg/nodes.toml.example");
-        let example = std::fs::read_to_string(path).expect("the example is readable");
-        let keys = ["a", "b", "c"].map(|key| format!("key = \"{key}\""));
-        let toml = filled_in(&example, &keys);
-        let tables: Vec<_> = toml.split("\n[[node]]\n").collect();
-        assert_eq!(tables.len(), 4, "{toml}");
-        assert!(tables[0].contains("\ntimescale = 4\n"), "{toml}");
-        for (node, (table, key)) in (1..).zip(tables[1..].iter().zip(&keys)) {
-            assert!(table.contains(&format!("name = \"node{node}\"")), "{table}");
-            assert!(table.contains(&format!("addr = \"10.77.0.{node}\"")), "{table}");
-            assert!(table.contains(key.as_str()), "{table}");
-        }
-    }
 }

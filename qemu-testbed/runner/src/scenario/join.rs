@@ -1,0 +1,122 @@
+//! Forms and changes a cluster with `clusterctl init`, `join` and `node remove`.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::joining::{self, is_healthy, INIT};
+use crate::support::network;
+use crate::switch::Faults;
+
+const CREATE: &str = "clusterctl token create";
+const DAEMON_PID: &str = "systemctl show --value -p MainPID holond";
+const SERVER: &str = "--restart exec --no-balance -- sleep 100000";
+/// Exit statuses.
+const USAGE: i32 = 2;
+const REFUSED: i32 = 5;
+const DENIED: i32 = 9;
+
+/// Bad tokens get nowhere, the cluster grows under a running job, and two nodes with a witness fail
+/// over. The failed node is then removed.
+pub(crate) fn grow(cluster: &mut Cluster) -> Result<()> {
+    fails(cluster, 1, CREATE, REFUSED, "listed by hand")?;
+    fails(cluster, 1, INIT, REFUSED, "already a node")?;
+    joining::unconfigure(cluster)?;
+    let output = cluster.sh(1, INIT)?;
+    let [first, _] = joining::commands(&output)?;
+    let short_lived = cluster.sh(1, &format!("{CREATE} --ttl 1s"))?;
+    let (daemon, job) = (cluster.sh(1, DAEMON_PID)?, cluster.run(1, SERVER)?);
+    fails(cluster, 1, &as_user(CREATE), DENIED, "root")?;
+    cluster.sh(2, first)?;
+
+    fails(cluster, 3, &first[..first.len() - 2], USAGE, "mistyped")?;
+    fails(cluster, 3, first, DENIED, "already been used")?;
+    fails(cluster, 3, &format!("clusterctl join {short_lived}"), DENIED, "expired")?;
+    cluster.sh(3, "! test -e /etc/holon/nodes.toml")?;
+    has_peers(cluster, 1, 1)?;
+
+    let token = cluster.sh(2, CREATE)?;
+    cluster.sh(3, &format!("echo {token} | clusterctl join --witness -"))?;
+    (1..=3).try_for_each(|node| is_healthy(cluster, node, 3))?;
+    ensure!(cluster.sh(1, DAEMON_PID)? == daemon, "the daemon of node1 was restarted");
+    runs(cluster, job, 1, 0)?;
+
+    isolate(cluster, 1, true)?;
+    runs(cluster, job, 2, 1)?;
+    cluster.sh(3, "clusterctl node remove node1")?;
+    isolate(cluster, 1, false)?;
+    for node in [2, 3] {
+        has_peers(cluster, node, 1)?;
+        is_healthy(cluster, node, 2)?;
+    }
+    runs(cluster, job, 2, 1)?;
+    end(cluster, job)?;
+    joining::restore(cluster)
+}
+
+/// The founder is removed while it is up and joins again, another node is lost for good, and the
+/// cluster shrinks to one node.
+pub(crate) fn shrink(cluster: &mut Cluster) -> Result<()> {
+    joining::unconfigure(cluster)?;
+    joining::form(cluster, false)?;
+    let (job, bound) = (cluster.run(2, SERVER)?, cluster.run(1, "-- sleep 100000")?);
+    fails(cluster, 1, "clusterctl node remove node1", REFUSED, "itself")?;
+    fails(cluster, 2, "clusterctl node remove node1", REFUSED, "stays cordoned")?;
+    end(cluster, bound)?;
+    cluster.sh(2, "clusterctl node remove node1")?;
+    is_healthy(cluster, 3, 2)?;
+    runs(cluster, job, 2, 0)?;
+
+    cluster.sh(3, "holond reset")?;
+    cluster.sh(
+        2,
+        "systemctl stop holond && holond force-membership --without node3 && systemctl start holond",
+    )?;
+    is_healthy(cluster, 2, 1)?;
+
+    cluster.sh(1, &format!("clusterctl join {}", cluster.sh(2, CREATE)?))?;
+    let id = cluster.find(2, job, "sleep")?;
+    cluster.migrate(&id, 1)?;
+    cluster.sh(2, "clusterctl node remove node1")?;
+    is_healthy(cluster, 2, 1)?;
+    cluster.sees_on(2, &id, 2)?;
+    end(cluster, job)?;
+    joining::restore(cluster)
+}
+
+fn fails(cluster: &Cluster, node: usize, line: &str, status: i32, words: &str) -> Result<()> {
+    let output = cluster.capture(node, line)?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.code() == Some(status) && said.contains(words),
+        "node{node}: `{line}` should fail with {status} and {words:?}, but had {}: {said}",
+        output.status
+    );
+    Ok(())
+}
+
+fn has_peers(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
+    eventually(&format!("{count} WireGuard peers on node{node}"), SOON, || {
+        Ok((cluster.sh(node, "wg show holon0 peers")?.lines().count() == count).then_some(()))
+    })
+}
+
+fn runs(cluster: &Cluster, job: u32, home: usize, restarts: u32) -> Result<()> {
+    let row = eventually(&format!("job {job} to run on node{home}"), 2 * SOON, || {
+        let row = cluster.json(2, &format!("job show {job}"))?;
+        Ok((row["state"] == "running" && row["home"] == format!("node{home}")).then_some(row))
+    })?;
+    ensure!(row["restarts"] == restarts, "expected {restarts} restarts: {row}");
+    Ok(())
+}
+
+fn end(cluster: &Cluster, job: u32) -> Result<()> {
+    cluster.sh(2, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(2, job, SOON)
+}
+
+fn isolate(cluster: &mut Cluster, node: usize, down: bool) -> Result<()> {
+    let mut others = (1..=3).filter(|other| *other != node);
+    others.try_for_each(|it| {
+        network::between(cluster, node, it, Faults { down, ..Faults::default() })
+    })
+}
