@@ -164,6 +164,10 @@ pub enum Request {
     /// Record what a job's threads do. The client ends the trace early by shutting down the writing
     /// side of its socket.
     Trace(TraceSpec),
+    /// Change the set of nodes.
+    Members(crate::members::MembersRequest),
+    /// List or change the volumes.
+    Volume(crate::volume::VolumeRequest),
     /// The daemon's and the module's versions.
     Version,
 }
@@ -289,6 +293,9 @@ pub struct RunSpec {
     /// It is a login, which joins the job of its user's other logins on this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub login: bool,
+    /// Its further settings, if it is a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<crate::service::ServiceSpec>,
 }
 
 /// The entry of [`RunSpec::env`] that names a trace. The job's home removes it, so it is neither
@@ -406,6 +413,8 @@ pub enum Reply {
     Balance(List<BalanceRow>),
     /// To [`Request::Blast`].
     Blast(Box<Impact>),
+    /// To [`Request::Volume`].
+    Volume(crate::volume::VolumeReply),
     /// To [`Request::Events`]; with `follow`, many.
     Events(List<EventRow>),
     /// To [`Request::Run`]: the job has its number.

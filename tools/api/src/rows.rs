@@ -138,7 +138,7 @@ pub struct JobRow {
     pub user: String,
     /// The owner's number.
     pub uid: u32,
-    /// `never` or `exec`.
+    /// `never`, `exec`, `always` or `on-failure`.
     pub restart: String,
     /// Whether its processes move by themselves.
     #[serde(skip_serializing_if = "is_default")]
@@ -203,6 +203,9 @@ pub struct JobRow {
     /// While it is displaced, the node that has its files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub displaced_from: Option<String>,
+    /// Set if it is a service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<crate::service::ServiceRow>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -2,7 +2,10 @@
 
 mod checkpoint;
 mod job;
-mod values;
+pub mod members;
+mod service;
+pub mod values;
+pub mod volume;
 
 use clap::{ArgAction, ArgGroup, Args as ClapArgs, CommandFactory, Parser, Subcommand, ValueEnum};
 use holon_api::id::{job_name, JobRef};
@@ -16,6 +19,7 @@ use values::{cpu_percent, duration_ms, interval, memory_bytes, period_ms, sample
 
 pub use checkpoint::{CheckpointArgs, RestoreArgs, RestoreOptions};
 pub use job::{ExecArgs, JobCommand, JobFilter, TraceArgs};
+pub use service::ServiceArgs;
 
 /// The environment variable with which a shell asks `clusterctl` to complete a command line.
 pub const COMPLETE_VARIABLE: &str = "HOLON_COMPLETE";
@@ -78,7 +82,11 @@ pub enum Command {
     ///
     /// Without --detach, clusterctl forwards input, output and signals, and exits with the
     /// command's exit status.
-    Run(RunArgs),
+    ///
+    /// With --file, --restart always or --restart on-failure, the job is a service. It is detached
+    /// and portable, and runs until `clusterctl job kill`. Running it again under the same name
+    /// updates it.
+    Run(Box<RunArgs>),
     /// Start your shell as a balanced job, so that all commands in it can use the cluster
     ///
     /// The shell is $SHELL. It stays on this node, and its busy commands move to other nodes when
@@ -192,7 +200,7 @@ pub enum Command {
         #[arg(short, long)]
         watch: bool,
     },
-    /// Inspect the nodes
+    /// List and remove nodes
     #[command(subcommand)]
     Node(NodeCommand),
     /// Inspect remote memory
@@ -206,12 +214,18 @@ pub enum Command {
     /// List, inspect and control jobs
     #[command(subcommand)]
     Job(JobCommand),
+    /// Manage the volumes of services
+    #[command(subcommand)]
+    Volume(volume::VolumeCommand),
+    /// The commands that form a cluster.
+    #[command(flatten)]
+    Members(members::MembersCommand),
     /// Show the versions of clusterctl, holond and the kernel module
     Version,
 }
 
 /// The arguments of `run`.
-#[derive(ClapArgs, Debug, Default)]
+#[derive(ClapArgs, Clone, Debug, Default)]
 pub struct RunArgs {
     /// Name the job, so that the `job` commands accept NAME in place of its number
     #[arg(long, value_parser = job_name)]
@@ -247,9 +261,9 @@ pub struct RunArgs {
     /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,
-    /// What to do if a node failure ends the job
-    #[arg(long, value_enum, default_value_t = RestartArg::Never)]
-    pub restart: RestartArg,
+    /// When to start the job again [default: never, or always with --file]
+    #[arg(long, value_enum)]
+    pub restart: Option<RestartArg>,
     /// Let the job's processes move to other nodes by themselves when their node is overloaded
     ///
     /// The default is set by the key "jobs" under [balance] in nodes.toml.
@@ -288,8 +302,11 @@ pub struct RunArgs {
     #[arg(long, value_name = "TIME", default_value = TRACE_INTERVAL, value_parser = sample_ms)]
     #[arg(requires = "trace")]
     pub trace_interval: u64,
+    /// The options of a service.
+    #[command(flatten)]
+    pub service: ServiceArgs,
     /// The command and its arguments
-    #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
+    #[arg(required_unless_present = "file", trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<OsString>,
 }
 
@@ -324,15 +341,19 @@ pub enum RestartArg {
     /// Do not restart the job
     #[default]
     Never,
-    /// Run the command again from the start, on a surviving node
+    /// After a node failure, run the command again from the start on a surviving node
     Exec,
+    /// Make it a service, which is also restarted if its command or its health check fails
+    OnFailure,
+    /// The same, and even if its command exits with status 0
+    Always,
 }
 
 impl From<RestartArg> for Restart {
     fn from(arg: RestartArg) -> Self {
         match arg {
             RestartArg::Never => Self::Never,
-            RestartArg::Exec => Self::Exec,
+            RestartArg::Exec | RestartArg::OnFailure | RestartArg::Always => Self::Exec,
         }
     }
 }
@@ -396,6 +417,11 @@ pub enum BalanceCommand {
 pub enum NodeCommand {
     /// List the nodes
     List,
+    /// Drain a node and remove it from the cluster (root only)
+    Remove {
+        /// The node
+        node: String,
+    },
 }
 
 /// The subcommands of `mem`.

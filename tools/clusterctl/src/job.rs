@@ -97,15 +97,24 @@ pub(crate) fn owner(args: &Args, job: u32) -> Result<Option<u32>, ApiError> {
     Ok(list(args, true, true)?.items.iter().find(|row| row.job == job).map(|row| row.uid))
 }
 
+pub(crate) fn is_service(args: &Args, job: u32) -> bool {
+    let is_it = |row: &JobRow| row.job == job && row.service.is_some();
+    list(args, false, true).is_ok_and(|list| list.items.iter().any(is_it))
+}
+
 /// Finds the caller's latest job with this name or, if it has none, that of the only user who has.
 fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiError> {
     let what = format!("cannot find job {name}");
     let mut found: Vec<&JobRow> =
         all.iter().filter(|row| row.name.as_deref() == Some(name)).collect();
+    let is_live = |row: &JobRow| !["ended", "lost"].contains(&&*row.state);
+    // Root starts services as other users, and its earlier attempts must not hide them.
+    if caller == 0 && found.iter().any(|row| row.service.is_some() && is_live(row)) {
+        found.retain(|row| is_live(row));
+    }
     if found.iter().any(|row| row.uid == caller) {
         found.retain(|row| row.uid == caller);
     }
-    let is_live = |row: &JobRow| !["ended", "lost"].contains(&&*row.state);
     match found.iter().max_by_key(|row| (is_live(row), &row.started)) {
         None => Err(ApiError::new(Code::NotFound, what, "no job has this name")
             .fix("see `clusterctl job list --all`")),

@@ -3,6 +3,7 @@
 use crate::table::{left, loose, render, right, size, Column, Room};
 use crate::text;
 use holon_api::rows::{JobRow, NodeRow, ProcessRow, StoredCheckpoint, WaitsFor};
+use holon_api::service::Weight;
 use holon_api::NodeState;
 
 const WAITS_FOR: &str = "WAITS FOR";
@@ -38,6 +39,7 @@ const JOBS: &[Column<JobRow>] = &[
     left("HOME", |row| row.home.clone()),
     left("USER", |row| row.user.clone()),
     left("STATE", |row| row.state.clone()),
+    left("HEALTH", |row| health(row).unwrap_or("-").into()),
     right("STATUS", |row| row.status.map_or_else(|| "-".into(), |status| status.to_string())),
     left("RESTART", restart),
     right("PROCESSES", |row| row.processes.to_string()),
@@ -88,10 +90,40 @@ pub(crate) fn nodes(rows: &[NodeRow], room: Room) -> String {
     render(NODES, rows, room)
 }
 
-/// The table of `job list`. It has a column of names only if a job has one.
+/// The table of `job list`. It has the columns of names and health only if a job needs them.
 pub(crate) fn jobs(rows: &[JobRow], room: Room) -> String {
     let has_names = rows.iter().any(|row| row.name.is_some());
-    render(JOBS.iter().filter(|column| has_names || column.head != "NAME"), rows, room)
+    let has_health = rows.iter().any(|row| health(row).is_some());
+    let columns = JOBS.iter().filter(|column| has_names || column.head != "NAME");
+    render(columns.filter(|column| has_health || column.head != "HEALTH"), rows, room)
+}
+
+/// The health of a service, while it is known.
+fn health(row: &JobRow) -> Option<&'static str> {
+    let is_known = !["ended", "lost", "home-down"].contains(&&*row.state);
+    row.service.as_ref().filter(|_| is_known).map(|it| it.health.name())
+}
+
+/// The lines of `job show` about a service.
+fn service(row: &JobRow) -> String {
+    let Some(service) = &row.service else { return String::new() };
+    let amount = |it: Weight| {
+        format!(
+            "{} CPUs and {} of memory",
+            f64::from(it.cpu_percent) / 100.0,
+            size(it.memory_bytes)
+        )
+    };
+    let lines = [
+        health(row).map(|it| format!("service: {it}, recent failures {}", service.failures)),
+        service.last_failure.as_ref().map(|it| format!("last failed {it}")),
+        (service.weight != Weight::default()).then(|| format!("weight {}", amount(service.weight))),
+        service.measured.map(|it| format!("measured use {}", amount(it))),
+    ];
+    let volumes = service.volumes.iter().map(|name| format!("volume {name} at /vol/{name}"));
+    let scratch = service.scratch.iter().map(|it| format!("scratch directory {}", it.display()));
+    let lines = lines.into_iter().flatten().chain(volumes).chain(scratch);
+    lines.fold(String::new(), |all, line| all + "  " + &line + "\n")
 }
 
 /// A stored checkpoint in one line, which begins with its number.
@@ -144,6 +176,7 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
     out += &format!("  user {user}, restart {restart}, {balance}, started {started}\n");
     let status = row.status.map(|status| format!(", status {status}")).unwrap_or_default();
     out += &format!("  {}{status}, restarts {}\n", row.state, row.restarts);
+    out += &service(row);
     for address in &row.addresses {
         out += &format!("  address {address}\n");
     }

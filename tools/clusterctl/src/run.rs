@@ -11,7 +11,7 @@
 use crate::args::{Args, ExecArgs, RunArgs};
 use crate::link::Link;
 use crate::terminal::Raw;
-use crate::{client, output, protect, signals, sys, trace};
+use crate::{client, output, protect, service, signals, sys, trace};
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
 use holon_api::request::{
@@ -39,6 +39,9 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs the command; its exit status.
 pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
+    if service::is_meant(run) {
+        return service::run(args, run).map(|()| 0);
+    }
     // This comes first, so that the thread which writes a trace inherits the mask.
     let wanted = signals::block();
     let mut spec = spec(run)?;
@@ -54,7 +57,9 @@ pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
 /// Runs a command in a job; its exit status.
 pub(crate) fn exec(args: &Args, exec: &ExecArgs) -> Result<u8, ApiError> {
     let job = crate::job::number(args, &exec.job).map_err(|it| it.with_code(Code::RunFailed))?;
-    let (cwd, command) = (exec.cwd.clone(), exec.command.clone());
+    // A service does not see the caller's directory.
+    let cwd = exec.cwd.clone().or_else(|| crate::job::is_service(args, job).then(|| "/".into()));
+    let command = exec.command.clone();
     let run = RunArgs { cwd, command, tty: exec.tty, ..RunArgs::default() };
     attend(args, &run, spec(&run)?, signals::block(), Some(job))
 }
@@ -159,7 +164,7 @@ impl Client {
             link,
             size,
             detach: run.detach,
-            restart: run.restart.into(),
+            restart: run.restart.unwrap_or_default().into(),
             job: None,
             raw: None,
             has_input: false,
@@ -294,7 +299,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         umask: mask.bits(),
         limits: sys::limits(),
         on: run.on.clone(),
-        restart: run.restart.into(),
+        restart: run.restart.unwrap_or_default().into(),
         uid: run.uid.clone(),
         detach: run.detach,
         terminal,
@@ -307,6 +312,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         addresses: run.addresses.clone(),
         node_cpus: run.node_cpus,
         login: false,
+        service: None,
     })
 }
 

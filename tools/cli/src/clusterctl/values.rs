@@ -1,5 +1,6 @@
 //! Parses the values of options.
 
+use holon_api::service::{Weight, FAILURES, TIME_MS};
 use holon_api::trace::INTERVAL_MS;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ pub(super) fn signal_number(text: &str) -> Result<i32, String> {
 }
 
 /// A size such as `512M` or `1.5G`. The units are powers of 1024.
-pub(super) fn memory_bytes(text: &str) -> Result<u64, String> {
+pub fn memory_bytes(text: &str) -> Result<u64, String> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match text[number.len()..].to_ascii_uppercase().as_str() {
         "" | "B" => Some(0),
@@ -65,9 +66,35 @@ pub(super) fn memory_bytes(text: &str) -> Result<u64, String> {
     size.map(|size| size as u64).ok_or_else(|| "expected at least 16M, with K, M, G or T".into())
 }
 
-pub(super) fn cpu_percent(text: &str) -> Result<u32, String> {
+/// A number of CPUs, in per cent of one.
+pub fn cpu_percent(text: &str) -> Result<u32, String> {
     let cpus = text.parse::<f64>().ok().filter(|cpus| (0.01..=8192.0).contains(cpus));
     cpus.map(|cpus| (cpus * 100.0).round() as u32).ok_or_else(|| "expected 0.01 to 8192".into())
+}
+
+/// One of the times of a service.
+pub fn service_time_ms(text: &str) -> Result<u64, String> {
+    let time = Some(duration_ms(text)?).filter(|time| TIME_MS.contains(time));
+    time.ok_or_else(|| "expected 1s to 24h".into())
+}
+
+/// A number of failed health checks.
+pub fn failure_count(text: &str) -> Result<u32, String> {
+    text.parse().ok().filter(|it| FAILURES.contains(it)).ok_or_else(|| "expected 1 to 1000".into())
+}
+
+/// An entry of the environment.
+pub fn variable(text: &str) -> Result<String, String> {
+    let is_valid = text.find('=').is_some_and(|at| at > 0) && !text.contains('\0');
+    is_valid.then(|| text.into()).ok_or_else(|| "expected NAME=VALUE".into())
+}
+
+pub(super) fn weight(text: &str) -> Result<Weight, String> {
+    text.split(',').try_fold(Weight::default(), |all, part| match part.split_once('=') {
+        Some(("cpu", value)) => Ok(Weight { cpu_percent: cpu_percent(value)?, ..all }),
+        Some(("memory", value)) => Ok(Weight { memory_bytes: memory_bytes(value)?, ..all }),
+        _ => Err("expected cpu=N, memory=SIZE or both, as in cpu=2,memory=4G".into()),
+    })
 }
 
 #[cfg(test)]

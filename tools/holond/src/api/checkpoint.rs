@@ -6,6 +6,7 @@ use super::progress::{self, PROGRESS_TIME};
 use super::Api;
 use crate::attach::run;
 use crate::cluster::carried::Carried;
+use crate::cluster::record::JobRecord;
 use crate::host::caller::Caller;
 use crate::host::users::account;
 use crate::relocate::checkpoint::export::{Destination, ExportJob, GetExportProgress};
@@ -36,7 +37,7 @@ pub(super) fn serve(
     match request {
         CheckpointRequest::Store { job } => {
             let what = format!("cannot save job {job}");
-            let home = own_job(api, caller, job, &what)?.home;
+            let home = savable(api, caller, job, &what)?.home;
             let calls = (&StoreCheckpoint { job, requester: caller.uid }, &GetHomeProgress { job });
             progress::call(api, connection, home, calls, &what).map(Reply::Checkpoint)
         }
@@ -53,9 +54,16 @@ pub(super) fn serve(
             export(api, connection, caller, (job, stop), file?)
         }
         CheckpointRequest::Import { spec, only_check } => {
-            import(api, connection, caller, (*spec, only_check), file?)
+            import(api, connection, caller, (RunSpec { service: None, ..*spec }, only_check), file?)
         }
     }
+}
+
+fn savable(api: &Api, caller: Caller, job: u32, what: &str) -> Result<JobRecord, ApiError> {
+    Some(own_job(api, caller, job, what)?).filter(|it| !it.is_service()).ok_or_else(|| {
+        ApiError::new(Code::Refused, what, "it is a service, which restarts from its own files")
+            .fix("back up its data with the program's tools")
+    })
 }
 
 fn export(
@@ -66,7 +74,7 @@ fn export(
     file: File,
 ) -> Result<Reply, ApiError> {
     let what = format!("cannot save job {job}");
-    let record = own_job(api, caller, job, &what)?;
+    let record = savable(api, caller, job, &what)?;
     // The file reveals as much as `job exec` would, so a confined caller does not get it.
     let credentials = run::credentials_of(&api.jobs, connection, caller, &what)?;
     let client = account(&caller.uid.to_string())?.in_groups(credentials.gid, credentials.groups);

@@ -4,6 +4,8 @@ use super::{progress, Api};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::job::requests::{MarkKilled, SignalJob};
+use crate::job::restart::STOP_SIGNALS;
+use crate::job::service::change::{self, StopService};
 use crate::relocate::requests::{Blocked, CheckHome, GetHomeProgress, MoveHome, MOVE_TIME};
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
@@ -80,6 +82,29 @@ fn named(api: &Api, slot: u32, what: &str, error: ApiError) -> ApiError {
 }
 
 pub(super) fn kill(api: &Arc<Api>, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
+    if !STOP_SIGNALS.contains(&signal) || !api.cluster.job(job).is_some_and(|it| it.is_service()) {
+        return signal_all(api, job, signal, what);
+    }
+    let is_stored = change::ask(&api.jobs, job, &StopService { job }, what)?;
+    if let Some(home) = api.cluster.job(job).filter(|it| !it.state.is_over()).map(|it| it.home) {
+        let sent = api.cluster.call(home, &SignalJob { job, signal }, ACTION_TIME);
+        // Its init may have gone during the call.
+        if api.cluster.job(job).is_some_and(|it| it.state == JobState::Running) {
+            sent.map_err(|error| error.for_user(what, &api.node.config.name(home)))?;
+        }
+    }
+    if !is_stored {
+        return Err(ApiError::new(
+            Code::Partial,
+            format!("job {job} may be restarted"),
+            "there is no quorum",
+        )
+        .fix("repeat the command when `clusterctl status` shows one"));
+    }
+    Ok(Reply::Done { note: format!("job {job} is stopping, and will not be restarted") })
+}
+
+fn signal_all(api: &Api, job: u32, signal: i32, what: &str) -> Result<Reply, ApiError> {
     // Ask every node, because a process that was forked away from home has no surrogate there.
     let mut told = 0;
     let mut problem = None;

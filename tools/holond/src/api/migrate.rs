@@ -22,6 +22,10 @@ pub(super) fn migrate(
     to: &str,
 ) -> Result<Reply, ApiError> {
     let (cluster, what) = (&api.cluster, format!("cannot move {process}"));
+    if cluster.job(process.job).is_some_and(|it| it.is_service()) {
+        return Err(ApiError::new(Code::Refused, what, "a service moves only as a whole")
+            .fix(format!("use `clusterctl job move {} --to {to}`", process.job)));
+    }
     let target = match cluster.job(process.job).filter(|_| to == "home") {
         Some(record) => record.home,
         None => api.node.config.slot_of(to, &what)?,

@@ -2,7 +2,7 @@
 //! streams.
 
 use super::requests::{ExecInJob, StartJob};
-use super::{input, stand_in};
+use super::{input, service, stand_in};
 use crate::cluster::record::JobRecord;
 use crate::host::caller::{permission, stray, Caller, Credentials, OF_A_JOB};
 use crate::host::users::{account, Account};
@@ -61,6 +61,9 @@ pub(crate) fn account_of(
         spec.limits = caller.limits().map_err(cant)?;
         account = account.in_groups(credentials.gid, credentials.groups);
     }
+    if let Some(service) = &mut spec.service {
+        service.started_by = caller.uid;
+    }
     account.denied = credentials.denied;
     account.login_uid = caller.login_uid(connection.socket()).map_err(cant)?;
     // The limits and the login UID must not be those of a surrogate either.
@@ -77,6 +80,9 @@ pub(crate) fn serve(
     (caller, account): (Caller, Account),
     mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
+    if spec.service.is_some() {
+        return service::serve(jobs, connection, spec, (caller.uid, account));
+    }
     if caller.uid != account.uid {
         other_user::withhold_terminal(&mut fds);
     }
@@ -91,7 +97,7 @@ pub(crate) fn serve(
     }
 }
 
-fn home_named(jobs: &Jobs, name: &str) -> Result<u32, ApiError> {
+pub(super) fn home_named(jobs: &Jobs, name: &str) -> Result<u32, ApiError> {
     let error = |code: Code, why: String| {
         ApiError::new(code, "cannot start the job", why).fix("see `clusterctl node list`")
     };
@@ -171,7 +177,7 @@ fn elsewhere(
     Ok(())
 }
 
-fn not_started(jobs: &Jobs, home: u32, what: &str, error: CallError) -> ApiError {
+pub(super) fn not_started(jobs: &Jobs, home: u32, what: &str, error: CallError) -> ApiError {
     let error = error.for_user(what, &jobs.node.config.name(home));
     match error.code {
         Code::RunNotFound | Code::RunNotExecutable => error,

@@ -148,6 +148,9 @@ pub(crate) struct JobRecord {
     /// Whether its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) node_cpus: bool,
+    /// Set if it is a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) service: Option<Box<super::service::Service>>,
     /// The fields that a newer release has added. This node stores and replicates them, because a
     /// copy without them would have the same revision, and would never be replaced.
     #[serde(flatten)]
@@ -268,6 +271,7 @@ impl JobRecord {
     pub(crate) fn drop_unneeded(&mut self) {
         if matches!(self.state, JobState::Ended | JobState::Lost) {
             self.spec = None;
+            self.change_service(|it| it.settings.health = None);
             self.limits = Vec::new();
         }
         if let (JobState::Ended, Some(last)) = (self.state, &mut self.checkpoints.last) {
@@ -282,12 +286,14 @@ impl JobRecord {
             JobState::Finishing if self.is_login => (JobState::Running, 0, None),
             state => (state, self.main_pid, self.status),
         };
+        let policy = self.service.as_ref().map(|it| it.settings.policy.name());
         JobRow {
             job: self.job,
             home: config.name(self.home),
             user: self.account.name.clone(),
             uid: self.account.uid,
-            restart: self.restart.name().into(),
+            restart: policy.unwrap_or(self.restart.name()).into(),
+            service: self.service.as_ref().map(|it| it.row(state)),
             balance: self.balance,
             state: state.name().into(),
             processes,
@@ -370,6 +376,7 @@ pub(crate) mod tests {
             login_uid: None,
             is_login: false,
             node_cpus: false,
+            service: None,
             unknown: Default::default(),
         }
     }

@@ -5,11 +5,13 @@
 
 use super::carried::CarriedMount;
 use super::proto::Portable;
+use super::scratch::Scratch;
 use super::view::{self, NONE};
 use crate::host::mounts::NfsMount;
 use crate::host::sys;
 use anyhow::{Context, Result};
 use ckpt::object::fs::COPIES_DIR;
+use holon_api::service::overlap;
 use nix::mount::{mount, MsFlags};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{symlink, PermissionsExt};
@@ -80,7 +82,11 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     for (path, target) in LINKS {
         symlink(target, below(root, path))?;
     }
-    store(root, &SCRATCH, 0o1777, &portable.carried)?;
+    for path in &portable.scratch.paths {
+        let is_free = !portable.nfs.iter().any(|nfs| overlap(path, &nfs.path()));
+        anyhow::ensure!(is_free, "the scratch directory {} overlaps an NFS mount", path.display());
+    }
+    store_with(root, &SCRATCH, 0o1777, &portable.carried, &portable.scratch)?;
     if portable.arrival.is_some() && !portable.has_node_etc {
         store(root, &CONFIGURATION, 0o755, &[])?;
         sys::make_read_only(&below(root, "/etc"), false).context("cannot make /etc read-only")?;
@@ -173,6 +179,16 @@ fn from_host(root: &Path, path: &str) -> Result<()> {
 
 /// Creates a store. Every home does the same steps, so its inodes have the same numbers on each.
 pub(crate) fn store(root: &Path, store: &Store, mode: u32, carried: &[CarriedMount]) -> Result<()> {
+    store_with(root, store, mode, carried, &Scratch::default())
+}
+
+fn store_with(
+    root: &Path,
+    store: &Store,
+    mode: u32,
+    carried: &[CarriedMount],
+    scratch: &Scratch,
+) -> Result<()> {
     let top = below(root, store.path);
     fs::create_dir(&top)?;
     tmpfs(&top, "mode=700")?;
@@ -186,6 +202,7 @@ pub(crate) fn store(root: &Path, store: &Store, mode: u32, carried: &[CarriedMou
             inside.point(root)?;
         }
     }
+    scratch.create(root)?;
     if store.path == SCRATCH.path {
         File::create(below(root, MOUNT_TABLE))?;
     }

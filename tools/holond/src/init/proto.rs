@@ -83,6 +83,8 @@ pub(crate) struct Portable {
     pub(crate) log: PathBuf,
     #[serde(default)]
     pub(crate) carried: Vec<super::carried::CarriedMount>,
+    #[serde(default)]
+    pub(crate) scratch: super::scratch::Scratch,
     /// Whether an arriving job sees this node's `/etc`, like a new one, instead of a copy.
     #[serde(default)]
     pub(crate) has_node_etc: bool,

@@ -5,6 +5,7 @@
 //! the frames of clients on the same node, and would move the address in the switches' tables.
 
 use super::Jobs;
+use crate::cluster::record::{JobRecord, JobState};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::request::RunSpec;
 use holon_api::{ApiError, Code};
@@ -31,6 +32,7 @@ pub(super) fn check(jobs: &Jobs, spec: &RunSpec, uid: u32) -> Result<(), ApiErro
         )));
     }
     let config = &jobs.node.config;
+    let uid = spec.service.as_ref().map_or(uid, |it| it.started_by);
     let own: Vec<_> = interfaces().map_err(|error| refused(format!("{error:#}")))?;
     for address in &spec.addresses {
         let ip = address.addr();
@@ -56,7 +58,8 @@ fn is_allowed(ranges: &[IpNet], ip: IpAddr, uid: u32) -> bool {
 /// two jobs that start on one node at once see each other.
 pub(super) fn check_unused(jobs: &Jobs, job: u32, addresses: &[IpNet]) -> Result<(), ApiError> {
     let state = jobs.cluster.state();
-    for other in state.jobs.all().filter(|it| it.job != job && !it.state.is_over()) {
+    let is_live = |it: &JobRecord| !it.state.is_over() || it.state == JobState::Fenced;
+    for other in state.jobs.all().filter(|it| it.job != job && is_live(it)) {
         let is_taken = |ip: &IpAddr| other.addresses.iter().any(|it| it.addr() == *ip);
         if let Some(ip) = addresses.iter().map(IpNet::addr).find(is_taken) {
             let why = format!("job {} has the address {ip}", other.job);

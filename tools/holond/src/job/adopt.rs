@@ -163,8 +163,9 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     // The command may already have exited, which the init reports before its reply.
     let early = jobs.cluster.state().jobs.early_exit(job);
     // The processes of an interrupted restore may be incomplete, or those of the previous run.
-    let is_restore = jobs.cluster.job(job).is_some_and(|record| record.is_restored_run());
-    match runs.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_restore) {
+    // Those of a service may have been told to exit.
+    let is_void = jobs.cluster.job(job).is_some_and(|it| it.is_restored_run() || it.is_service());
+    match runs.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_void) {
         Some(pid) => drop(start::note_started(jobs, job, pid)),
         None => {
             let state = jobs.cluster.job(job).map_or(JobState::Lost, |record| record.when_lost());
@@ -183,11 +184,12 @@ fn hear(jobs: &Arc<Jobs>) {
     }
 }
 
-/// Announces the loss of this home's jobs that have no init any more, unless another node has taken
-/// them over.
+/// Announces the loss of this home's jobs that have no init any more, unless they have been
+/// restarted.
 fn give_up(jobs: &Arc<Jobs>, gone: &[u32]) {
     for job in gone {
-        let Some(record) = jobs.cluster.job(*job).filter(|r| r.home == jobs.node.own()) else {
+        let is_gone = |it: &JobRecord| it.home == jobs.node.own() && it.state.is_over();
+        let Some(record) = jobs.cluster.job(*job).filter(is_gone) else {
             continue;
         };
         let restarts = record.restarts;

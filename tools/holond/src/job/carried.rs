@@ -151,7 +151,7 @@ pub(super) fn choose(
     spec: &mut RunSpec,
     account: &Account,
 ) -> Result<Vec<Carried>, ApiError> {
-    if !spec.portable {
+    if !spec.portable || spec.service.is_some() {
         return Ok(Vec::new());
     }
     if spec.carry.len() >= DIRECTORIES_MAX {

@@ -4,7 +4,7 @@
 use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
 use super::restart::{self, Outcome};
-use super::{address_recovery, exec, failure, inits, lost_memory, oom, Jobs};
+use super::{address_recovery, exec, failure, fence, inits, lost_memory, oom, service, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
 use crate::cluster::store;
@@ -34,6 +34,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
         InitEvent::Exited(pid, status) => {
             let pid = pid.unsigned_abs();
             exec::exited(jobs, ProcessId { job, pid }, status);
+            jobs.checks.exited(job, pid, status);
             let mut state = jobs.cluster.state();
             // A restored command has the same PID as that of the run which it replaces.
             let restored = state.jobs.get(job).and_then(|record| record.checkpoints.restored);
@@ -67,6 +68,9 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
 /// or by the end of a failed move of the home, and only one of the calls then has an effect.
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let code = status_code(status);
+    if let Some(record) = jobs.cluster.job(job).filter(JobRecord::is_service) {
+        return service::on_exit(jobs, &record, pid, code);
+    }
     let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
     let is_victim = lost || lost_memory::needs_restart(jobs, ProcessId { job, pid }, status);
     let restart = if is_victim { restart::attempt(jobs, job, pid) } else { Outcome::Declined };
@@ -280,6 +284,16 @@ fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
         let Some(record) = jobs.cluster.job(job) else { return };
         if record.home != jobs.node.own() || record.state.is_over() {
             return;
+        }
+        if record.is_service() && record.restarts != upto {
+            // Its next run has begun here during the cleanup.
+            return;
+        }
+        if record.runs_again() && fence::is_revoked(&jobs, job) {
+            return failure::fence(&jobs, job, fence::REASON);
+        }
+        if record.is_service() {
+            return failure::fence(&jobs, job, "its init was killed");
         }
         let killed = SIGNAL_BASE + libc::SIGKILL;
         jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(killed)));

@@ -12,6 +12,7 @@ pub(crate) mod end;
 pub(crate) mod exec;
 pub(crate) mod failure;
 pub(crate) mod fd_store;
+pub(crate) mod fence;
 pub(crate) mod init_handle;
 pub(crate) mod inits;
 pub(crate) mod inventory;
@@ -31,6 +32,7 @@ mod quota;
 pub(crate) mod requests;
 pub(crate) mod restart;
 mod rivals;
+pub(crate) mod service;
 pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod stdio;
@@ -63,6 +65,8 @@ pub(crate) struct Jobs {
     /// Held while a login looks for its job or creates it.
     login_turns: crate::host::turns::Turns,
     mirror: mirror::Mirror,
+    checks: service::Checks,
+    fences: fence::Fences,
     address_holds: address_recovery::Holds,
     lost: Mutex<BTreeSet<(u32, u32)>>,
     trimmed: Mutex<HashMap<u32, u64>>,
@@ -85,6 +89,8 @@ impl Jobs {
             deliver_results: Default::default(),
             login_turns: Default::default(),
             mirror: mirror::Mirror::default(),
+            checks: Default::default(),
+            fences: Default::default(),
             address_holds: address_recovery::Holds::default(),
             lost: Mutex::default(),
             trimmed: Mutex::default(),
@@ -95,6 +101,7 @@ impl Jobs {
         aliases::register(&jobs);
         mirror::register(&jobs);
         rivals::register(&jobs);
+        service::change::register(&jobs);
         jobs
     }
 

@@ -2,7 +2,7 @@
 
 use super::init_handle::InitHandle;
 use super::requests::{ReadClocks, ReadJobClocks};
-use super::{address, aliases, end, inits, pids, Jobs};
+use super::{address, aliases, end, fence, inits, pids, service, Jobs};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::GetJob;
 use crate::cluster::store;
@@ -45,6 +45,8 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
             anyhow::bail!("the home of job {job} is moving");
         }
         anyhow::ensure!(record.disk_node.is_none(), "job {job} is displaced");
+        let is_away = record.is_service() && record.home != jobs.node.own();
+        anyhow::ensure!(!is_away, "job {job} is a service, whose processes stay on its home");
         if record.restarts > 0 {
             // With an older record, a restarted daemon would take this init for an arrival.
             store::write(&jobs.cluster);
@@ -61,6 +63,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
                     nfs,
                     log,
                     carried,
+                    scratch: service::scratch(record),
                     has_node_etc: true,
                     will_return: false,
                     arrival: None,
@@ -214,8 +217,10 @@ pub(crate) fn register(
     let job = init.instance.job;
     let is_arriving = awaits_arrival(init.instance, record);
     let disk_node = if is_arriving { record.disk_node_at(init.home) } else { record.disk_node };
-    let may_spread =
-        record.addresses.is_empty() && record.checkpoints.every_ms.is_none() && disk_node.is_none();
+    let may_spread = record.addresses.is_empty()
+        && record.checkpoints.every_ms.is_none()
+        && disk_node.is_none()
+        && !record.is_service();
     let has_copies = if is_arriving { record.copies_files() } else { record.is_portable };
     let flags = [
         (JOB_PLACE, may_spread && !jobs.node.config.place.is_empty()),
@@ -227,7 +232,7 @@ pub(crate) fn register(
     ];
     let flags = flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag);
     match device.job_add(job, init.home, init.pid, flags, record.account.uid) {
-        Ok(()) => Ok(()),
+        Ok(()) => fence::arm(jobs, init, record),
         Err(Errno::ENOTTY) => {
             log::error!("the module does not support migration, so job {job} cannot move");
             Ok(())

@@ -5,11 +5,12 @@ use super::namespaces::ensure_init;
 use super::requests::BindTrace;
 use super::session::{self, Client, Purpose};
 use super::stdio::{self, Stdio};
-use super::{address, end, login, logout, periodic, quota, rivals, Jobs};
+use super::{address, end, login, logout, periodic, quota, rivals, service, Jobs};
 use crate::cluster::carried::Carried;
 use crate::cluster::checkpoints::Checkpoints;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
+use crate::cluster::service::Service;
 use crate::cluster::{load, number, store};
 use crate::host::tasks;
 use crate::host::time::now_rfc3339;
@@ -75,6 +76,7 @@ pub(crate) fn admit(
     mut spec: RunSpec,
     account: &Account,
 ) -> Result<RunSpec, ApiError> {
+    service::admit(jobs, &mut spec, account)?;
     periodic::admit(jobs, &mut spec)?;
     check(&spec)?;
     check_not_cordoned(jobs)?;
@@ -83,6 +85,7 @@ pub(crate) fn admit(
     if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), account, &new) {
         return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
     }
+    crate::volume::admit(&jobs.cluster, &new)?;
     Ok(spec)
 }
 
@@ -146,7 +149,8 @@ fn check(spec: &RunSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
+/// The first record of a job with this home.
+pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
     let every_ms = spec.checkpoint_every_ms;
     JobRecord {
         job,
@@ -156,6 +160,7 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         restart: spec.restart,
         balance: jobs.node.config.balance.applies(spec.balance)
             && spec.addresses.is_empty()
+            && spec.service.is_none()
             && every_ms.is_none(),
         command: command_line(&spec.argv),
         state: JobState::Starting,
@@ -189,6 +194,10 @@ fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord
         is_login: spec.login && login::is_plain(spec),
         // Workers start at home, where they would exceed limits that were chosen for fewer.
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
+        service: spec
+            .service
+            .clone()
+            .map(|settings| Box::new(Service { settings, ..Service::default() })),
         unknown: Default::default(),
     }
 }
@@ -216,10 +225,13 @@ pub(crate) fn start_record(
     let job = record.job;
     let account = record.command_account();
     let is_attended = client.is_some();
+    service::begin_run(jobs, record)?;
     logout::protect(jobs, record);
     let (Stdio { command, ours }, purpose) =
         streams(jobs, record, &spec, is_attended, fds).map_err(|e| cant(format!("{e:#}")))?;
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
+    crate::volume::attach(&jobs.cluster, record, init.instance, init.pid)
+        .map_err(|e| cant(format!("{e:#}")))?;
     set_env(jobs, &mut spec, record);
     let session = purpose
         .map(|purpose| session::begin(jobs, job, client.unwrap_or(Client::Nobody), ours, purpose))
@@ -335,6 +347,9 @@ fn streams(
 pub(super) fn set_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     set_account_env(spec, &record.account);
     set_cluster_env(jobs, spec, record);
+    if record.is_service() {
+        Environment(&mut spec.env).set("HOLON_EPOCH", record.restarts.to_string());
+    }
 }
 
 /// Sets `HOME`, `USER`, `LOGNAME` and `SHELL` for a job that was started with `--uid`.
@@ -349,7 +364,12 @@ fn set_account_env(spec: &mut RunSpec, account: &Account) {
         ("SHELL=", &account.shell),
     ];
     for (name, value) in values {
-        spec.env.retain(|e| !e.as_bytes().starts_with(name.as_bytes()));
+        let is_it = |entry: &Arg| entry.as_bytes().starts_with(name.as_bytes());
+        // A service inherits nothing, so its user has chosen this value.
+        if spec.service.is_some() && spec.env.iter().any(is_it) {
+            continue;
+        }
+        spec.env.retain(|entry| !is_it(entry));
         spec.env.push(Arg::Text(format!("{name}{value}")));
     }
 }
@@ -410,6 +430,10 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
                 SpawnStep::Exec => (Code::RunNotFound, "command not found".into()),
                 _ => (Code::RunFailed, format!("it cannot see {}", spec.cwd.to_lossy())),
             };
+            if spec.service.is_some() {
+                let fix = "a service sees only its volumes, NFS mounts, /usr, /opt and /etc";
+                return ApiError::new(code, what, why).fix(fix);
+            }
             ApiError::new(code, what, why).fix(
                 "a portable job sees only its working directory, NFS mounts, /usr, /opt, /etc and \
                  its own empty /tmp; add directories with --carry, or choose another with --cwd",

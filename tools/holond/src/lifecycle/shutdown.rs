@@ -11,7 +11,7 @@ use crate::cluster::store;
 use crate::config;
 use crate::host::cgroup::{self, Instance};
 use crate::host::{systemd, tasks, text};
-use crate::job::{end, failure, Jobs};
+use crate::job::{end, service, Jobs};
 use crate::kernel::Device;
 use crate::relocate::displace;
 use crate::sched::drain::evacuate;
@@ -182,13 +182,13 @@ fn give_back(jobs: &Arc<Jobs>, is_chosen: impl Fn(&JobRecord) -> bool) {
     for record in ours.into_iter().filter(|it| it.runs_again() && is_chosen(it)) {
         let (jobs, ended) = (jobs.clone(), ended.clone());
         tasks::spawn(move || {
-            failure::fence(&jobs, record.job, "its home is shutting down");
+            service::hand_back(&jobs, record.job, "its home is shutting down", END_TIME);
             drop(ended);
         });
     }
     drop(ended);
     // Nothing is sent on the channel. The wait ends when the last sender is dropped.
-    let _ = all.recv_timeout(END_TIME);
+    let _ = all.recv_timeout(2 * END_TIME);
 }
 
 /// Whether a job's home is another node. Without a slot of its own this node has no guests.

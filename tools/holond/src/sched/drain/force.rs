@@ -4,7 +4,7 @@ use super::homes::{outcome, LOOK_TIME};
 use super::observer::Observer;
 use crate::cluster::record::JobRecord;
 use crate::job::requests::SignalJob;
-use crate::job::{end, failure, Jobs};
+use crate::job::{end, service, Jobs};
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{JobFate, JobOutcome};
 use holon_api::ApiError;
@@ -64,7 +64,8 @@ fn stop(jobs: &Arc<Jobs>, record: &JobRecord, signal: i32, name: &str) -> String
     match fate(jobs, record) {
         // A command that exited on a signal would count as finished, and would not be restarted.
         JobFate::Restarted => {
-            failure::fence(jobs, job, "its home was drained with --force");
+            let limit = jobs.node.time(EXIT_TIME);
+            service::hand_back(jobs, job, "its home was drained with --force", limit);
             "stopped; it will be restarted on another node".into()
         }
         JobFate::Ended => {

@@ -1,0 +1,148 @@
+//! The settings and the state of a service. Job records store the settings.
+
+use crate::arg::Arg;
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+use std::path::{Component, Path, PathBuf};
+
+/// The range of each time in the settings.
+pub const TIME_MS: RangeInclusive<u64> = 1000..=24 * 3_600_000;
+/// The range of [`HealthCheck::failures`].
+pub const FAILURES: RangeInclusive<u32> = 1..=1000;
+
+/// The directories that the root of a portable job provides itself.
+const PROVIDED: &str = "/.holon /.replaced /bin /dev /etc /lib /lib32 /lib64 /libx32 /opt /proc \
+    /run/NetworkManager /run/dbus /run/nscd /run/resolvconf /run/systemd /sbin /sys /tmp /usr \
+    /var/lib/sss /var/log/holon /var/run /var/tmp /vol";
+
+/// What a service has in addition to the settings of any job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceSpec {
+    /// After which exits it is restarted.
+    pub policy: Policy,
+    /// How to tell whether it works.
+    pub health: Option<HealthCheck>,
+    /// What it is expected to use.
+    pub weight: Weight,
+    /// The names of its volumes.
+    pub volumes: Vec<String>,
+    /// Its further temporary directories.
+    pub scratch: Vec<PathBuf>,
+    /// How long it may take to exit after `SIGTERM`.
+    pub stop_timeout_ms: u64,
+    /// The UID of the caller. The daemon sets it.
+    pub started_by: u32,
+}
+
+/// After which exits a service is restarted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Policy {
+    /// After any.
+    #[default]
+    Always,
+    /// Unless the status is 0.
+    OnFailure,
+}
+
+impl Policy {
+    /// As on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Always => "always",
+            Self::OnFailure => "on-failure",
+        }
+    }
+}
+
+/// A command that runs in a service, and exits with status 0 if that works.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthCheck {
+    /// The command.
+    pub argv: Vec<Arg>,
+    /// The pause between two checks.
+    pub every_ms: u64,
+    /// How long a check may take.
+    pub timeout_ms: u64,
+    /// How many checks in a row must fail for a restart.
+    pub failures: u32,
+    /// For how long after the start failures are not counted, unless a check has passed.
+    pub grace_ms: u64,
+}
+
+/// The resources that a service uses. 0 means unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Weight {
+    /// In per cent of one CPU.
+    pub cpu_percent: u32,
+    /// Memory.
+    pub memory_bytes: u64,
+}
+
+/// Whether a service works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Health {
+    /// No check of this run has passed yet.
+    #[default]
+    Starting,
+    /// The last check has passed.
+    Healthy,
+    /// The last check or the last run has failed.
+    Failing,
+    /// It runs, and has no check.
+    Unchecked,
+    /// It will not be restarted.
+    Stopping,
+}
+
+impl Health {
+    /// As in the JSON output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Healthy => "healthy",
+            Self::Failing => "failing",
+            Self::Unchecked => "unchecked",
+            Self::Stopping => "stopping",
+        }
+    }
+}
+
+/// The part of a job's row that describes a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceRow {
+    /// Whether it works.
+    pub health: Health,
+    /// How many runs in a row have failed.
+    pub failures: u32,
+    /// Where and why a run has last failed.
+    pub last_failure: Option<String>,
+    /// What it is expected to use.
+    pub weight: Weight,
+    /// What it has been seen to use.
+    pub measured: Option<Weight>,
+    /// The names of its volumes.
+    pub volumes: Vec<String>,
+    /// Its further temporary directories.
+    pub scratch: Vec<PathBuf>,
+}
+
+/// Whether the paths are equal, or one is below the other.
+pub fn overlap(one: &Path, other: &Path) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}
+
+/// Checks the path of a scratch directory, which follows the `earlier` ones.
+pub fn check_scratch(path: &Path, earlier: &[PathBuf]) -> Result<(), String> {
+    if !path.is_absolute() || path.components().any(|it| it == Component::ParentDir) {
+        return Err(format!("{} is not an absolute path without \"..\"", path.display()));
+    }
+    let mut taken = PROVIDED.split(' ').map(PathBuf::from).chain(earlier.iter().cloned());
+    taken.find(|it| overlap(path, it)).map_or(Ok(()), |it| {
+        Err(format!("{} overlaps {}, which the service already has", path.display(), it.display()))
+    })
+}

@@ -1,0 +1,167 @@
+//! The part of a job's record that makes it a service.
+
+use super::record::{JobRecord, JobState};
+use super::Cluster;
+use crate::init::portable::SYSTEM;
+use holon_api::cpu_count::{is_program, Environment};
+use holon_api::request::RunSpec;
+use holon_api::service::{Health, ServiceRow, ServiceSpec, Weight};
+use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// After this many failures in a row, another node gets its turn.
+const TRIES_PER_NODE: u32 = 3;
+const BACK_OFF_MAX_S: u64 = 30;
+
+/// A service's settings and what has become of its recent runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Service {
+    pub(crate) settings: ServiceSpec,
+    /// What it has been seen to use.
+    pub(crate) measured: Option<Weight>,
+    /// The slots of the nodes to try last, in this order.
+    pub(crate) failed_on: Vec<u32>,
+    /// Whether its next run should have the same home.
+    pub(crate) stays: bool,
+    /// The result of the checks of its current run.
+    pub(crate) health: Health,
+    /// How many runs in a row have failed.
+    pub(crate) failures: u32,
+    pub(crate) last_failure: Option<String>,
+    /// The last run that its home has begun to end.
+    pub(crate) ending_run: Option<u32>,
+    /// Whether it ends with its current run.
+    pub(crate) is_stopping: bool,
+}
+
+impl Service {
+    /// Counts a failed run. A node on which it could not even start gets no second try.
+    pub(crate) fn note_failure(&mut self, home: u32, has_started: bool, why: String) {
+        self.failures = self.failures.saturating_add(1);
+        self.stays = has_started && !self.failures.is_multiple_of(TRIES_PER_NODE);
+        self.failed_on.retain(|slot| *slot != home);
+        self.failed_on.extend((!self.stays).then_some(home));
+        self.last_failure = Some(why);
+    }
+
+    pub(crate) fn forget_failures(&mut self) {
+        (self.failures, self.failed_on) = (0, Vec::new());
+    }
+
+    /// The pause before its next run.
+    pub(crate) fn back_off(&self) -> Duration {
+        let doublings = self.failures.checked_sub(2).filter(|_| !self.is_stopping);
+        Duration::from_secs(doublings.map_or(0, |it| 2u64.saturating_pow(it).min(BACK_OFF_MAX_S)))
+    }
+
+    /// Its health, given the state of its job.
+    pub(crate) fn health_in(&self, state: JobState) -> Health {
+        match state {
+            _ if self.is_stopping => Health::Stopping,
+            JobState::Running if self.settings.health.is_none() => Health::Unchecked,
+            JobState::Running => self.health,
+            _ if self.failures > 0 => Health::Failing,
+            _ => Health::Starting,
+        }
+    }
+
+    pub(super) fn row(&self, state: JobState) -> ServiceRow {
+        ServiceRow {
+            health: self.health_in(state),
+            failures: self.failures,
+            last_failure: self.last_failure.clone(),
+            weight: self.settings.weight,
+            measured: self.measured,
+            volumes: self.settings.volumes.clone(),
+            scratch: self.settings.scratch.clone(),
+        }
+    }
+}
+
+impl JobRecord {
+    pub(crate) fn is_service(&self) -> bool {
+        self.service.is_some()
+    }
+
+    /// The service, unless it has ended.
+    pub(crate) fn live_service(&self) -> Option<&Service> {
+        self.service.as_deref().filter(|_| !matches!(self.state, JobState::Ended | JobState::Lost))
+    }
+
+    /// Changes the service, if it is one.
+    pub(crate) fn change_service(&mut self, change: impl FnOnce(&mut Service)) {
+        if let Some(service) = &mut self.service {
+            change(service);
+        }
+    }
+
+    /// The names of its volumes.
+    pub(crate) fn volumes(&self) -> &[String] {
+        self.service.as_ref().map(|it| it.settings.volumes.as_slice()).unwrap_or_default()
+    }
+}
+
+/// Checks that this node has the programs of a service and of its health check. One that may be on
+/// a volume or on NFS is assumed to exist.
+pub(crate) fn check_program(spec: &RunSpec) -> Result<(), String> {
+    let health = spec.service.iter().flat_map(|it| &it.health).map(|it| &it.argv);
+    let search = Environment(&mut spec.env.clone()).path();
+    let may_exist = |path: PathBuf| {
+        !SYSTEM.iter().chain(&["/etc"]).any(|top| path.starts_with(top)) || is_program(&path)
+    };
+    for program in [&spec.argv].into_iter().chain(health).filter_map(|argv| argv.first()) {
+        let name = OsString::from(program.clone());
+        let is_found = match program.as_bytes().contains(&b'/') {
+            true => may_exist(name.into()),
+            false => search.iter().any(|directory| may_exist(directory.join(&name))),
+        };
+        if !is_found {
+            return Err(format!("{} is not installed", program.to_lossy()));
+        }
+    }
+    Ok(())
+}
+
+/// The lines of `clusterctl status` about services that keep failing.
+pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
+    let describe = |record: &JobRecord| {
+        let service = record.live_service()?;
+        let (job, count) = (record.job, service.failures);
+        (count > 1 && service.health_in(record.state) != Health::Healthy).then(|| {
+            format!("job {job} has failed {count} times in a row; see `clusterctl job show {job}`")
+        })
+    };
+    cluster.state().jobs.all().filter_map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failing_service_backs_off_and_visits_each_node_in_turn() {
+        let mut service = Service::default();
+        let steps = [0, 0, 0, 1, 1, 1, 0, 0, 0].map(|home| {
+            service.note_failure(home, true, String::new());
+            (service.back_off().as_secs(), service.stays)
+        });
+        assert_eq!(steps.map(|it| it.0), [0, 1, 2, 4, 8, 16, 30, 30, 30]);
+        assert_eq!(steps.map(|it| it.1).to_vec(), [true, true, false].repeat(3));
+        assert_eq!(service.failed_on, [1, 0]);
+        service.note_failure(1, false, String::new());
+        assert_eq!((service.stays, service.failed_on), (false, vec![0, 1]));
+    }
+
+    #[test]
+    fn only_a_program_of_the_node_can_be_missing() {
+        let is_found = |program: &str| {
+            let (argv, env) = (vec![program.into()], vec!["PATH=/usr/bin:/bin".into()]);
+            check_program(&RunSpec { argv, env, ..RunSpec::default() }).is_ok()
+        };
+        let programs = ["sh", "/vol/db/server", "no-such-server", "/usr/bin/no-such-server"];
+        assert_eq!(programs.map(is_found), [true, true, false, false]);
+    }
+}

@@ -1,0 +1,233 @@
+//! Runs the health checks of this home's services.
+
+use super::runs;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::service::Service;
+use crate::host::tasks;
+use crate::init::proto::InitRequest;
+use crate::job::{end, start, stdio, Jobs};
+use crate::rpc::QUERY_TIME;
+use anyhow::{ensure, Context, Result};
+use holon_api::request::RunSpec;
+use holon_api::service::{Health, HealthCheck};
+use nix::fcntl::{fcntl, FcntlArg, OFlag};
+use parking_lot::{Condvar, Mutex};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A run that has worked for this long ends a series of failures.
+const STABLE_TIME: Duration = Duration::from_secs(60);
+/// The pause between checks until the first has passed.
+const STARTING_PAUSE: Duration = Duration::from_millis(500);
+/// How often the output of a check is read, how much at a time, and how much of its end is kept.
+const READ_TIME: Duration = Duration::from_millis(100);
+const READ_LEN_MAX: u64 = 1 << 20;
+const OUTPUT_LEN_MAX: usize = 1024;
+
+/// The health checks on this node.
+#[derive(Default)]
+pub(crate) struct Checks {
+    table: Mutex<Table>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Table {
+    /// By job and run.
+    watches: HashMap<(u32, u32), Watch>,
+    /// For each job with a check in progress, the wait statuses that its init has reported, by PID.
+    /// An exit can arrive before the PID of the check is known.
+    running: HashMap<u32, HashMap<u32, i32>>,
+    /// The job of each [`Pause`].
+    paused: Vec<u32>,
+}
+
+/// The history of one run's checks.
+pub(super) struct Watch {
+    since: Instant,
+    checked: Instant,
+    misses: u32,
+}
+
+impl Watch {
+    pub(super) fn new() -> Self {
+        Self { since: Instant::now(), checked: Instant::now(), misses: 0 }
+    }
+
+    /// Counts a check, and returns the health after it and the number of failures in a row.
+    pub(super) fn count(&mut self, before: Health, passed: bool, grace: Duration) -> (Health, u32) {
+        self.checked = Instant::now();
+        let after = match before {
+            _ if passed => Health::Healthy,
+            Health::Starting if self.since.elapsed() < grace => Health::Starting,
+            _ => Health::Failing,
+        };
+        self.misses = if after == Health::Failing { self.misses + 1 } else { 0 };
+        (after, self.misses)
+    }
+}
+
+impl Checks {
+    /// Takes the exit of any command that a job's init has started.
+    pub(crate) fn exited(&self, job: u32, pid: u32, status: i32) {
+        if let Some(exits) = self.table.lock().running.get_mut(&job) {
+            exits.insert(pid, status);
+            self.changed.notify_all();
+        }
+    }
+
+    /// The wait status of a check, if it exits within `time`.
+    fn wait(&self, job: u32, pid: u32, time: Duration) -> Option<i32> {
+        let status = |table: &Table| table.running.get(&job)?.get(&pid).copied();
+        let mut table = self.table.lock();
+        self.changed.wait_while_for(&mut table, |it| status(it).is_none(), time);
+        status(&table)
+    }
+
+    fn release(&self, job: u32) {
+        self.table.lock().running.remove(&job);
+        self.changed.notify_all();
+    }
+}
+
+/// Keeps a job from being checked.
+pub(crate) struct Pause(Arc<Jobs>, u32);
+
+/// Ends a check that is in progress, without counting it, and prevents further ones.
+pub(crate) fn pause_checks(jobs: &Arc<Jobs>, job: u32) -> Pause {
+    let mut table = jobs.checks.table.lock();
+    table.paused.push(job);
+    jobs.checks.changed.wait_while(&mut table, |it| it.running.contains_key(&job));
+    Pause(jobs.clone(), job)
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        let paused = &mut self.0.checks.table.lock().paused;
+        if let Some(index) = paused.iter().position(|job| *job == self.1) {
+            paused.swap_remove(index);
+        }
+    }
+}
+
+fn is_watched(record: &JobRecord) -> bool {
+    record.state == JobState::Running
+        && record.moving_to.is_none()
+        && record.service.as_ref().is_some_and(|it| !it.is_stopping)
+}
+
+fn scaled(jobs: &Jobs, ms: u64) -> Duration {
+    jobs.node.time(Duration::from_millis(ms))
+}
+
+/// Starts the checks that are due. Called every second.
+pub(crate) fn tick(jobs: &Arc<Jobs>) {
+    let is_ours = |it: &&JobRecord| it.home == jobs.node.own() && is_watched(it);
+    let ours: Vec<_> = jobs.cluster.state().jobs.all().filter(is_ours).cloned().collect();
+    let key = |record: &JobRecord| (record.job, record.restarts);
+    jobs.checks.table.lock().watches.retain(|run, _| ours.iter().any(|it| key(it) == *run));
+    for record in &ours {
+        let (job, Some(service)) = (record.job, &record.service) else { continue };
+        let health = service.health_in(record.state);
+        let pause = |check: &HealthCheck| match health {
+            Health::Starting => jobs.node.time(STARTING_PAUSE),
+            _ => scaled(jobs, check.every_ms),
+        };
+        let mut table = jobs.checks.table.lock();
+        let is_free = !table.paused.contains(&job) && !table.running.contains_key(&job);
+        let watch = table.watches.entry(key(record)).or_insert_with(Watch::new);
+        let is_stable = matches!(health, Health::Healthy | Health::Unchecked)
+            && watch.since.elapsed() >= jobs.node.time(STABLE_TIME);
+        let due = service.settings.health.clone();
+        let due = due.filter(|it| is_free && watch.checked.elapsed() >= pause(it));
+        if due.is_some() {
+            table.running.insert(job, HashMap::new());
+        }
+        drop(table);
+        if is_stable && is_free && service.failures > 0 {
+            jobs.cluster.change_job(job, |it| it.change_service(Service::forget_failures));
+        }
+        let Some(check) = due else { continue };
+        let (worker, record) = (jobs.clone(), record.clone());
+        let work = move || {
+            examine(&worker, &record, &check);
+            worker.checks.release(job);
+        };
+        if !tasks::spawn(work) {
+            jobs.checks.release(job);
+        }
+    }
+}
+
+/// The service's health so far, unless a check that began with `record` has become irrelevant.
+fn current_health(jobs: &Jobs, record: &JobRecord, check: &HealthCheck) -> Option<Health> {
+    let is_paused = jobs.checks.table.lock().paused.contains(&record.job);
+    let state = jobs.cluster.state();
+    let now = state.jobs.get(record.job).filter(|it| it.restarts == record.restarts)?;
+    let service = now.service.as_ref().filter(|it| it.settings.health.as_ref() == Some(check))?;
+    (is_watched(now) && !is_paused).then_some(service.health)
+}
+
+/// Runs one check and acts on its result.
+fn examine(jobs: &Arc<Jobs>, record: &JobRecord, check: &HealthCheck) {
+    let (job, mut output) = (record.job, Vec::new());
+    let result = execute(jobs, record, check, &mut output);
+    let Some(before) = current_health(jobs, record, check) else { return };
+    let count = |it: &mut Watch| it.count(before, result.is_ok(), scaled(jobs, check.grace_ms));
+    let counted = jobs.checks.table.lock().watches.get_mut(&(job, record.restarts)).map(count);
+    let Some((after, misses)) = counted else { return };
+    if after != before {
+        log::info!("job {job} is {}", after.name());
+        jobs.cluster.change_job(job, |it| it.change_service(|it| it.health = after));
+    }
+    let Some(error) = result.err().filter(|_| misses > 0) else { return };
+    let why = format!("its health check failed: {error:#}");
+    // Only the job's user may see the output. A full disk must not prevent the restart.
+    if let Ok(mut log) = stdio::log(job, &record.account, true) {
+        let text = format!("holon: job {job}: {why}\n{}", String::from_utf8_lossy(&output));
+        let _ = writeln!(log, "{}", text.trim_end());
+    }
+    if misses >= check.failures {
+        runs::fail(jobs, record, why);
+    }
+}
+
+fn execute(
+    jobs: &Jobs,
+    record: &JobRecord,
+    check: &HealthCheck,
+    output: &mut Vec<u8>,
+) -> Result<()> {
+    let job = record.job;
+    let init = jobs.inits.get(job).filter(|it| it.instance.restarts == record.restarts);
+    let (init, spec) = init.zip(record.spec.as_deref()).context("the job has no init")?;
+    let mut spec = RunSpec { argv: check.argv.clone(), ..spec.clone() };
+    start::set_env(jobs, &mut spec, record);
+    let (null, (reader, writer)) = (File::open("/dev/null")?, std::io::pipe()?);
+    fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+    // The check may open /dev/stderr.
+    std::os::unix::fs::fchown(&writer, Some(record.account.uid), None)?;
+    let streams = [null.as_raw_fd(), writer.as_raw_fd(), writer.as_raw_fd()];
+    let pid = start::spawn(jobs, &init, &spec, &record.command_account(), &streams)?;
+    let (limit, mut status) = (Instant::now() + scaled(jobs, check.timeout_ms), None);
+    while status.is_none()
+        && Instant::now() < limit
+        && current_health(jobs, record, check).is_some()
+    {
+        status = jobs.checks.wait(job, pid, jobs.node.time(READ_TIME));
+        // This ends with `EAGAIN` when the pipe is empty.
+        let _ = (&reader).take(READ_LEN_MAX).read_to_end(output);
+        output.drain(..output.len().saturating_sub(OUTPUT_LEN_MAX));
+    }
+    let kill = InitRequest::Signal { pid: -pid.cast_signed(), signal: libc::SIGKILL };
+    if init.call(&kill, &[], jobs.node.time(QUERY_TIME)).is_ok() {
+        jobs.checks.wait(job, pid, jobs.node.time(QUERY_TIME));
+    }
+    let code = end::status_code(status.context("it timed out")?);
+    ensure!(code == 0, "exit status {code}");
+    Ok(())
+}

@@ -1,0 +1,15 @@
+//! Keeps services running. `docs/internals/services.md` has the design.
+
+mod admission;
+pub(crate) mod change;
+mod health;
+mod runs;
+#[cfg(test)]
+mod tests;
+
+pub(super) use admission::admit;
+pub(crate) use admission::scratch;
+pub(super) use health::Checks;
+pub(crate) use health::{pause_checks, tick};
+pub(super) use runs::{begin_run, on_exit};
+pub(crate) use runs::{hand_back, start_failed};

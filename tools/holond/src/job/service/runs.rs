@@ -1,0 +1,145 @@
+//! Begins and ends the runs of a service on its home. A takeover starts the next one.
+
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::takeover;
+use crate::host::{systemd, tasks};
+use crate::job::start::cant;
+use crate::job::{end, failure, oom, Jobs};
+use holon_api::service::{Health, Policy};
+use holon_api::ApiError;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long the processes of a failed run may take to exit, while its clients wait.
+const FAILED_EXIT_TIME: Duration = Duration::from_secs(2);
+const POLL_TIME: Duration = Duration::from_millis(100);
+
+/// Prepares the start of a job's command, if it is a service.
+pub(crate) fn begin_run(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
+    let Some(service) = &record.service else { return Ok(()) };
+    if service.is_stopping {
+        return Err(cant("it has been stopped"));
+    }
+    if record.restarts == 0 && !takeover::is_accepted(&jobs.cluster, record) {
+        return Err(cant("no majority of the nodes has stored it").fix("see `clusterctl status`"));
+    }
+    jobs.cluster.state().jobs.change_own(jobs.node.own(), record.job, |it| {
+        it.change_service(|it| (it.health, it.stays) = (Health::Starting, false));
+    });
+    Ok(())
+}
+
+/// Whether a thread of the home is ending the run in this record.
+pub(super) fn is_ending(record: &JobRecord) -> bool {
+    let run = record.service.as_ref().and_then(|it| it.ending_run);
+    record.state == JobState::Starting && run == Some(record.restarts)
+}
+
+/// The caller has to [`finish`] the run.
+pub(super) fn mark_ending(record: &mut JobRecord) {
+    let run = record.restarts;
+    (record.state, record.main_pid) = (JobState::Starting, 0);
+    record.change_service(|it| it.ending_run = Some(run));
+}
+
+/// Takes the right to end a run, unless it has changed since it was `seen`, and applies `change`.
+fn claim_end(jobs: &Jobs, seen: &JobRecord, change: impl FnOnce(&mut JobRecord)) -> bool {
+    let mut is_claimed = false;
+    jobs.cluster.change_job(seen.job, |it| {
+        let is_same = (it.restarts, it.state) == (seen.restarts, seen.state);
+        is_claimed = is_same && it.moving_to.is_none() && !is_ending(it);
+        if is_claimed {
+            mark_ending(it);
+            change(it);
+        }
+    });
+    is_claimed
+}
+
+/// How long a service that works may take to exit.
+pub(super) fn stop_time(jobs: &Jobs, record: &JobRecord) -> Duration {
+    let ms = record.service.as_ref().map_or(0, |it| it.settings.stop_timeout_ms);
+    jobs.node.time(Duration::from_millis(ms))
+}
+
+/// Ends the processes of a run within `limit`, waits for the back-off, and then ends the job or
+/// fences it for its restart.
+pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Duration) {
+    let (job, began) = (run.job, Instant::now());
+    log::info!("job {job}: ending run {}: {reason}", run.restarts);
+    // The run can be fenced and taken over during the waits, even by this node.
+    let current =
+        || jobs.cluster.job(job).filter(|it| it.restarts == run.restarts && is_ending(it))?.service;
+    // If this fails, the processes are killed with their cgroup at the end.
+    let send = |signal| drop(current().map(|_| end::signal(jobs, job, signal)));
+    send(libc::SIGTERM);
+    send(libc::SIGCONT);
+    let has_processes = || jobs.inits.get(job).is_some_and(|init| !init.is_empty());
+    while current().is_some() && has_processes() && began.elapsed() < limit {
+        std::thread::sleep(POLL_TIME);
+    }
+    send(libc::SIGKILL);
+    let is_drained = || jobs.cluster.state().cordons.is_drained(jobs.node.own());
+    while current().is_some_and(|it| began.elapsed() < it.back_off()) && !is_drained() {
+        std::thread::sleep(POLL_TIME);
+    }
+    match current() {
+        Some(service) if service.is_stopping => {
+            let terminated = end::status_code(libc::SIGTERM);
+            jobs.cluster.change_job(job, |it| it.status = it.status.or(Some(terminated)));
+            end::over(jobs, job, JobState::Ended, None);
+        }
+        Some(_) => failure::fence(jobs, job, reason),
+        None => {}
+    }
+}
+
+/// Counts a failure of the run that was `seen`, and ends it in the background.
+pub(super) fn fail(jobs: &Arc<Jobs>, seen: &JobRecord, why: String) {
+    let (has_started, note) =
+        (seen.state == JobState::Running, format!("on {}: {why}", jobs.node.name()));
+    let count = |it: &mut JobRecord| {
+        it.change_service(|it| it.note_failure(seen.home, has_started, note));
+    };
+    if claim_end(jobs, seen, count) {
+        let (jobs, run) = (jobs.clone(), seen.clone());
+        tasks::spawn(move || finish(&jobs, &run, &why, jobs.node.time(FAILED_EXIT_TIME)));
+    }
+}
+
+/// Passes a service on that could not start after a takeover.
+pub(crate) fn start_failed(jobs: &Arc<Jobs>, record: &JobRecord, error: &ApiError) {
+    fail(jobs, record, error.to_string());
+}
+
+/// Handles the exit of a service's command with the status `code`.
+pub(crate) fn on_exit(jobs: &Arc<Jobs>, record: &JobRecord, pid: u32, code: i32) {
+    let Some(service) = record.service.as_ref().filter(|_| record.awaits_exit(pid)) else { return };
+    // Servers also exit with status 0 at the `SIGTERM` of a shutdown.
+    let is_done =
+        code == 0 && service.settings.policy == Policy::OnFailure && !systemd::shutdown_is_near();
+    let why = format!("its command exited with status {code}");
+    if !is_done && !service.is_stopping {
+        let was_killed = code == end::status_code(libc::SIGKILL);
+        let cause = was_killed.then(|| oom::collect(jobs, record.job)).flatten();
+        return fail(jobs, record, cause.unwrap_or(why));
+    }
+    let note = |it: &mut JobRecord| {
+        it.status = Some(code);
+        it.change_service(|it| it.is_stopping = true);
+    };
+    if claim_end(jobs, record, note) {
+        finish(jobs, record, &why, stop_time(jobs, record));
+    }
+}
+
+/// Stops a restartable job so that another node restarts it. A service gets up to `limit` to exit.
+pub(crate) fn hand_back(jobs: &Arc<Jobs>, job: u32, reason: &str, limit: Duration) {
+    let running =
+        jobs.cluster.job(job).filter(|it| it.is_service() && it.state == JobState::Running);
+    let skip_back_off = |it: &mut JobRecord| it.change_service(|it| it.failures = 0);
+    match running.filter(|it| claim_end(jobs, it, skip_back_off)) {
+        Some(run) => finish(jobs, &run, reason, limit.min(stop_time(jobs, &run))),
+        None => failure::fence(jobs, job, reason),
+    }
+}

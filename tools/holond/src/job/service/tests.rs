@@ -1,0 +1,114 @@
+//! Tests of what becomes of a service's record.
+
+use super::{change, health, runs};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::job::{address, end, start, Jobs};
+use holon_api::request::{Restart, RunSpec};
+use holon_api::service::{Health, Policy, ServiceSpec};
+use std::sync::Arc;
+use std::time::Duration;
+
+const JOB: u32 = 3;
+const PID: u32 = 17;
+
+fn service(jobs: &Jobs, policy: Policy, address: &str) -> JobRecord {
+    let spec = RunSpec {
+        restart: Restart::Exec,
+        addresses: vec![address.parse().expect("an address")],
+        service: Some(ServiceSpec { policy, ..ServiceSpec::default() }),
+        ..RunSpec::default()
+    };
+    let account = crate::host::users::account("root").expect("everywhere");
+    JobRecord {
+        state: JobState::Running,
+        main_pid: PID,
+        ..start::record(jobs, JOB, &spec, &account)
+    }
+}
+
+fn running(policy: Policy) -> (Arc<Jobs>, JobRecord) {
+    let jobs = crate::daemon::tests::daemon().jobs.clone();
+    let record = service(&jobs, policy, "192.0.2.7/24");
+    jobs.cluster.state().jobs.merge(record.clone());
+    (jobs, record)
+}
+
+/// The state in which the run ends, and the number of failures.
+fn outcome(jobs: &Jobs) -> (JobState, u32) {
+    let news = jobs.cluster.state().jobs.watch();
+    loop {
+        if let Some(record) = jobs.cluster.job(JOB).filter(|it| it.state.is_over()) {
+            return (record.state, record.service.expect("a service").failures);
+        }
+        news.recv_timeout(Duration::from_secs(60)).expect("the run ends");
+    }
+}
+
+#[test]
+fn the_policy_decides_on_an_exit_that_is_reported_twice() {
+    for (policy, code, wanted) in [
+        (Policy::Always, 0, (JobState::Fenced, 1)),
+        (Policy::OnFailure, 1, (JobState::Fenced, 1)),
+        (Policy::OnFailure, 0, (JobState::Ended, 0)),
+    ] {
+        let (jobs, record) = running(policy);
+        end::main_ended(&jobs, JOB, PID, code << 8);
+        runs::on_exit(&jobs, &record, PID, code);
+        assert_eq!(outcome(&jobs), wanted);
+    }
+}
+
+#[test]
+fn a_stopped_service_is_neither_restarted_nor_taken_over() {
+    let (jobs, _) = running(Policy::Always);
+    assert_eq!(change::stop(&jobs, JOB), Some(false), "there is no quorum");
+    let next = JobRecord { restarts: 1, ..jobs.cluster.job(JOB).expect("known") };
+    assert!(next.runs_again(), "it has to be fenced until it has exited");
+    assert!(runs::begin_run(&jobs, &next).is_err());
+    end::main_ended(&jobs, JOB, PID, libc::SIGTERM);
+    assert_eq!(outcome(&jobs), (JobState::Ended, 0));
+}
+
+#[test]
+fn a_moving_service_is_left_alone() {
+    let (jobs, before) = running(Policy::Always);
+    jobs.cluster.change_job(JOB, |it| it.moving_to = Some(1));
+    runs::fail(&jobs, &before, "its health check failed".into());
+    assert_eq!(change::stop(&jobs, JOB), None);
+    assert_eq!(jobs.cluster.job(JOB).expect("known").service, before.service);
+}
+
+#[test]
+fn a_service_keeps_its_address_between_two_runs() {
+    let (jobs, record) = running(Policy::Always);
+    runs::hand_back(&jobs, JOB, "drain", Duration::ZERO);
+    assert_eq!(outcome(&jobs), (JobState::Fenced, 0));
+    assert!(address::check_unused(&jobs, JOB + 1, &record.addresses).is_err());
+}
+
+#[test]
+fn an_update_restarts_only_if_it_has_to() {
+    let (jobs, mut record) = running(Policy::Always);
+    let mut update = |address| {
+        let new = service(&jobs, Policy::OnFailure, address);
+        let updated = change::compare(&record, &new).expect("services");
+        change::apply(&mut record, new, &updated);
+        (updated.keys.join(" "), updated.needs_restart)
+    };
+    assert_eq!(update("192.0.2.7/24"), ("restart".into(), false));
+    assert_eq!(update("192.0.2.8/24"), ("addr".into(), true));
+    assert_eq!(update("192.0.2.8/24"), (String::new(), false));
+}
+
+#[test]
+fn only_consecutive_failures_after_the_grace_count() {
+    let (mut watch, mut state) = (health::Watch::new(), Health::Starting);
+    let misses = [false, false, true, false, false, true, false].map(|passed| {
+        let (after, misses) = watch.count(state, passed, Duration::MAX);
+        state = after;
+        misses
+    });
+    assert_eq!(misses, [0, 0, 0, 1, 2, 0, 1]);
+    let late = health::Watch::new().count(Health::Starting, false, Duration::ZERO);
+    assert_eq!(late, (Health::Failing, 1));
+}
