@@ -67,10 +67,8 @@ pub(crate) fn shrink(cluster: &mut Cluster) -> Result<()> {
     runs(cluster, job, 2, 0)?;
 
     cluster.sh(3, "holond reset")?;
-    cluster.sh(
-        2,
-        "systemctl stop holond && holond force-membership --without node3 && systemctl start holond",
-    )?;
+    let force = "holond force-membership --without node3";
+    cluster.sh(2, &format!("systemctl stop holond && {force} && systemctl start holond"))?;
     is_healthy(cluster, 2, 1)?;
 
     cluster.sh(1, &format!("clusterctl join {}", cluster.sh(2, CREATE)?))?;
