@@ -4,6 +4,7 @@
 mod module;
 mod packages;
 mod programs;
+pub(crate) mod released;
 pub(crate) mod tools;
 
 use std::fs::File;

@@ -90,7 +90,7 @@ pub(crate) fn build(root: &Root, variant: Variant) -> Result<PathBuf> {
     if !kept.exists() {
         prune()?;
         let out = place::repo().join("target/module");
-        make(root, variant, &out)?;
+        make(&place::repo(), root, variant, &out)?;
         ensure!(key == key_of(root, variant)?, "the module's sources changed while it was built");
         let part = kept.with_extension("part");
         let made = out.join(&root.kernel).join(variant.dir());
@@ -102,6 +102,13 @@ pub(crate) fn build(root: &Root, variant: Variant) -> Result<PathBuf> {
     // Those that were used least recently go first.
     File::open(&kept)?.set_modified(SystemTime::now())?;
     Ok(kept.join(MODULE))
+}
+
+/// Builds the module of another checkout, without the cache.
+pub(super) fn build_from(repo: &Path, root: &Root) -> Result<PathBuf> {
+    let out = repo.join("target/module");
+    make(repo, root, Variant::Shipped, &out)?;
+    Ok(out.join(&root.kernel).join(Variant::Shipped.dir()).join(MODULE))
 }
 
 /// The folder with the Rust part, as `holon-dkms` has it. The host needs no source of Rust for it.
@@ -141,16 +148,16 @@ fn prune() -> Result<()> {
     Ok(())
 }
 
-fn make(root: &Root, variant: Variant, out: &Path) -> Result<()> {
+fn make(repo: &Path, root: &Root, variant: Variant, out: &Path) -> Result<()> {
     host::require_root("building the module in the guest root")?;
     let step = Step::start(variant.step());
-    let vendor = vendor(root)?;
+    let vendor = vendor(repo, root)?;
     let dir = out.join(&root.kernel).join(variant.dir());
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let log = dir.join("build.log");
     let mut command = Command::new("unshare");
     command.args(["--mount", "--net", "--propagation", "private", "sh", "-euc", INSIDE, "sh"]);
-    command.arg(&root.path).arg(place::repo()).arg(out).arg(&vendor).arg(&root.kernel);
+    command.arg(&root.path).arg(repo).arg(out).arg(&vendor).arg(&root.kernel);
     command.arg(variant.dir()).arg(variant.features()).arg(profile());
     command.env_clear().env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
     let file = File::create(&log)?;
@@ -185,8 +192,8 @@ exec chroot "$1" /usr/bin/env HOME=/root CARGO_HOME=/out/cargo-home LC_ALL=C \
 
 /// All crates of the module, and of the toolchain's own library, at the versions that the root
 /// has: `core` and `alloc` are built for the kernel.
-fn vendor(root: &Root) -> Result<PathBuf> {
-    let manifest = place::repo().join("kernel-mod/Cargo.toml");
+fn vendor(repo: &Path, root: &Root) -> Result<PathBuf> {
+    let manifest = repo.join("kernel-mod/Cargo.toml");
     let library = library(&root.path)?;
     let mut key = Key::default();
     key.add_tree(&manifest.with_file_name("Cargo.lock"))?;

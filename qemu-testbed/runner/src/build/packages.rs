@@ -17,10 +17,20 @@ pub(super) fn of_tools(tools: &[(String, PathBuf)]) -> Source {
 
 /// The module for the guests' kernel, and the programs that scenarios run.
 pub(super) fn of_guest(module: &Path, kernel: &str, programs: &[(String, PathBuf)]) -> Source {
+    of_guest_in(&place::repo(), module, kernel, programs)
+}
+
+/// Like [`of_guest`], with the version of another checkout.
+pub(super) fn of_guest_in(
+    repo: &Path,
+    module: &Path,
+    kernel: &str,
+    programs: &[(String, PathBuf)],
+) -> Source {
     let mut source = Source::new(place::recipe().join("debian"), Flavour::Testbed);
     // The version is that of the other packages, which depend on it.
     for name in ["changelog", "copyright"] {
-        let from = contents::debian(&place::repo()).join(name);
+        let from = contents::debian(repo).join(name);
         source.add(from, format!("debian/{name}"));
     }
     source.replace("KERNEL", kernel);

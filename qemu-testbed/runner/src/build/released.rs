@@ -1,0 +1,55 @@
+//! Builds the packages of the previous release from its commit, for tests of an upgrade.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use holon_packages::{contents, programs};
+
+use super::{module, packages};
+use crate::image::disk;
+use crate::ui::Step;
+use crate::{place, process};
+
+/// Release 0.1.0.
+const COMMIT: &str = "bdf39062";
+
+/// The tools, and the module for the guests' kernel. The cache keeps them.
+pub(crate) fn packages() -> Result<Vec<PathBuf>> {
+    let root = disk::ensure()?.root;
+    let name = format!("released-{COMMIT}-{}", root.kernel);
+    let _lock = place::lock(&name)?;
+    let kept = place::cache()?.join(&name);
+    if !kept.exists() {
+        let work = place::repo().join("target/released");
+        let repo = check_out(&work)?;
+        let step = Step::start(format!("build the tools of {COMMIT}"));
+        let tools = programs::build(&repo, programs::TOOLS, &["--locked", "--target-dir=target"])?;
+        step.done();
+        let module = module::build_from(&repo, &root)?;
+        let guest = packages::of_guest_in(&repo, &module, &root.kernel, &[]);
+        let mut all = packages::pack(&guest, &work.join("guest"))?;
+        // The guests keep the test programs of this checkout.
+        all.retain(|path| path.to_string_lossy().contains("/holon-modules-"));
+        all.extend(packages::pack(&contents::for_guests(&repo, &tools), &work.join("tools"))?);
+        let part = place::cache()?.join(format!("{name}.part"));
+        fs::create_dir_all(&part)?;
+        for package in all {
+            fs::copy(&package, part.join(package.file_name().unwrap_or_default()))?;
+        }
+        fs::rename(part, &kept)?;
+        fs::remove_dir_all(work)?;
+    }
+    packages::in_folder(&kept)
+}
+
+fn check_out(work: &Path) -> Result<PathBuf> {
+    let (repo, archive) = (work.join("source"), work.join("source.tar"));
+    fs::create_dir_all(&repo)?;
+    let mut git = Command::new("git");
+    git.current_dir(place::repo()).args(["archive", "-o"]).arg(&archive).arg(COMMIT);
+    process::output(&mut git).context("a shallow clone needs `git fetch --unshallow` first")?;
+    process::output(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&repo))?;
+    Ok(repo)
+}

@@ -1,0 +1,119 @@
+//! Upgrades a cluster from the packages of the previous release, one node at a time, as the guide
+//! describes it.
+
+use std::path::PathBuf;
+
+use anyhow::{ensure, Context, Result};
+
+use crate::build;
+use crate::image::template;
+use crate::instance::ready;
+use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::ui::Step;
+
+const UNLOAD: &str = "systemctl stop holond && \
+    for try in $(seq 60); do rmmod holon && break; sleep 0.5; done && ! test -e /sys/module/holon";
+const FINISH: &str = "clusterctl upgrade finish";
+const COUNTER: &str = "--portable --restart exec --cwd / -- \
+    perl -e '$| = 1; for (1..1e6) { print qq($_\\n); select undef, undef, undef, 0.2 }'";
+
+/// A job of the old release runs through the whole upgrade, and the log restarts it afterwards.
+pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
+    install_old(cluster, &build::released::packages()?)?;
+    let job = cluster.run(1, COUNTER)?;
+    let (new, mut last) = (build::last()?, job);
+    for node in 1..=cluster.len() {
+        let step = Step::start(format!("upgrade node{node}"));
+        upgrade(cluster, node, &new)?;
+        last = numbers_follow(cluster, last)?;
+        has_kept_counting(cluster, job)?;
+        if node == 1 {
+            let output = cluster.capture(1, FINISH)?;
+            let said = String::from_utf8_lossy(&output.stderr);
+            let is_refused =
+                output.status.code() == Some(5) && said.contains("node2 runs an older");
+            ensure!(is_refused, "`{FINISH}` in a mixed cluster: {}: {said}", output.status);
+        }
+        step.done();
+    }
+    cluster.sh(1, "! test -e /var/lib/holon/log-stage").context("it has switched unasked")?;
+    // The node that creates the log leads it, so the power cut also forces an election.
+    let home = home_of(cluster, job)?;
+    cluster.sh(home, FINISH)?;
+    numbers_follow(cluster, last)?;
+    has_kept_counting(cluster, job)?;
+
+    cluster.kill(home)?;
+    let other = home % cluster.len() + 1;
+    eventually("the job to run again elsewhere", 2 * SOON, || {
+        let row = cluster.json(other, &format!("job show {job}"))?;
+        Ok((row["state"] == "running" && row["restarts"] == 1).then_some(()))
+    })?;
+    cluster.sh(other, &format!("clusterctl job kill {job}"))?;
+    cluster.start(home)?;
+    is_healthy(cluster)
+}
+
+fn install_old(cluster: &mut Cluster, packages: &[PathBuf]) -> Result<()> {
+    let step = Step::start("install the previous release");
+    for node in 1..=cluster.len() {
+        cluster.sh(node, UNLOAD)?;
+        cluster.sh(node, "find /var/lib/holon -mindepth 1 ! -name wireguard.key -delete")?;
+    }
+    for node in 1..=cluster.len() {
+        template::install(&cluster.instance().ssh(node)?, packages)?;
+    }
+    ready::start_daemons(cluster.instance())?;
+    let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
+    ensure!(version == "8", "the old module has version {version}");
+    step.done();
+    is_healthy(cluster)
+}
+
+fn upgrade(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
+    cluster.sh(node, "clusterctl drain $(hostname)")?;
+    cluster.sh(node, UNLOAD)?;
+    template::install(&cluster.instance().ssh(node)?, packages)?;
+    ready::start_daemons(cluster.instance())?;
+    cluster.sh(node, "sync; clusterctl uncordon $(hostname)")?;
+    is_healthy(cluster)
+}
+
+fn is_healthy(cluster: &Cluster) -> Result<()> {
+    (1..=cluster.len()).try_for_each(|node| {
+        eventually(&format!("node{node}'s status to report no problem"), SOON, || {
+            Ok(cluster.capture(node, "clusterctl status")?.status.success().then_some(()))
+        })
+        .or_else(|_| cluster.sh(node, "clusterctl status").map(drop))
+    })
+}
+
+/// Checks that each node gets a job number from a quorum, and returns the last one.
+fn numbers_follow(cluster: &Cluster, mut last: u32) -> Result<u32> {
+    for node in 1..=cluster.len() {
+        let job = cluster.run_as_root(node, "-- true")?;
+        ensure!((last + 1..1_000_000).contains(&job), "node{node} got number {job} after {last}");
+        cluster.sh(node, &format!("clusterctl job wait {job}"))?;
+        last = job;
+    }
+    Ok(last)
+}
+
+fn home_of(cluster: &Cluster, job: u32) -> Result<usize> {
+    let row = cluster.json(1, &format!("job show {job}"))?;
+    let home = row["home"].as_str().and_then(|name| name.strip_prefix("node")?.parse().ok());
+    home.with_context(|| format!("job {job} has no home: {row}"))
+}
+
+fn has_kept_counting(cluster: &Cluster, job: u32) -> Result<()> {
+    let row = cluster.json(1, &format!("job show {job}"))?;
+    ensure!(row["state"] == "running" && row["restarts"] == 0, "the job was interrupted: {row}");
+    let count = || {
+        let log = cluster.sh(1, &format!("clusterctl job logs {job}"))?;
+        let gap = log.lines().zip(1u32..).find(|(line, number)| *line != number.to_string());
+        ensure!(gap.is_none(), "the job's log has a wrong line: {gap:?}");
+        Ok(log.lines().count())
+    };
+    let before = count()?;
+    eventually("the job's log to grow", SOON, || Ok((count()? > before).then_some(())))
+}
