@@ -49,5 +49,6 @@ mod terminal;
 mod threads;
 mod tree;
 mod trust;
+mod upgrade;
 mod vfork_refused;
 mod wireguard;
