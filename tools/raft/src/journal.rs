@@ -1,0 +1,200 @@
+//! The file that holds all that a node must remember, and its copy in memory.
+//!
+//! Each write is one line, which takes effect entirely or not at all: a checksum in hexadecimal, a
+//! space, and a list of records in JSON.
+
+use crate::format::{Entry, Position, Snapshot, Vote};
+use crate::{LogName, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use xxhash_rust::xxh3::xxh3_64;
+
+pub(crate) const FILE: &str = "journal";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Record {
+    Id(NodeId),
+    Log(LogName),
+    Vote(Vote),
+    Entry(Entry),
+    /// Removes the entries from this index on.
+    Truncate(u64),
+    /// Removes the entries up to this one, which are in the snapshot.
+    Purge(Position),
+    Committed(Option<Position>),
+    Snapshot(Snapshot),
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Content {
+    pub(crate) id: NodeId,
+    pub(crate) log: Option<LogName>,
+    pub(crate) vote: Option<Vote>,
+    pub(crate) entries: BTreeMap<u64, Entry>,
+    pub(crate) purged: Option<Position>,
+    pub(crate) committed: Option<Position>,
+    pub(crate) snapshot: Option<Snapshot>,
+}
+
+impl Content {
+    pub(crate) fn last(&self) -> Option<Position> {
+        self.entries.values().next_back().map(|entry| entry.at).or(self.purged)
+    }
+
+    fn apply(&mut self, records: Vec<Record>) {
+        for record in records {
+            match record {
+                Record::Id(id) => self.id = id,
+                Record::Log(log) => self.log = Some(log),
+                Record::Vote(vote) => self.vote = Some(vote),
+                Record::Entry(entry) => drop(self.entries.insert(entry.at.index, entry)),
+                Record::Truncate(index) => drop(self.entries.split_off(&index)),
+                Record::Purge(at) => {
+                    self.entries.retain(|index, _| *index > at.index);
+                    self.purged = Some(at);
+                }
+                Record::Committed(at) => self.committed = at,
+                Record::Snapshot(snapshot) => self.snapshot = Some(snapshot),
+            }
+        }
+    }
+
+    fn records(&self) -> Vec<Record> {
+        let mut records = vec![Record::Id(self.id), Record::Committed(self.committed)];
+        records.extend(self.log.map(Record::Log));
+        records.extend(self.vote.map(Record::Vote));
+        records.extend(self.purged.map(Record::Purge));
+        records.extend(self.snapshot.clone().map(Record::Snapshot));
+        records.extend(self.entries.values().cloned().map(Record::Entry));
+        records
+    }
+}
+
+pub(crate) struct Journal {
+    dir: PathBuf,
+    /// `None` if the file may differ from `content`, so that it has to be replaced.
+    file: Option<File>,
+    pub(crate) content: Content,
+}
+
+impl Journal {
+    pub(crate) fn open(dir: &Path, slot: u32) -> io::Result<Self> {
+        let mut journal = Self { dir: dir.into(), file: None, content: Content::default() };
+        match journal.read() {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                journal.content.id = NodeId::random(slot);
+                // A full disk must not keep the daemon from starting. The first write reports it.
+                let _ = journal.repair();
+            }
+            Err(error) => {
+                return Err(io::Error::other(format!(
+                    "cannot read {}: {error}; if the other nodes are intact, delete it, and this \
+                     node copies theirs",
+                    dir.join(FILE).display()
+                )));
+            }
+        }
+        Ok(journal)
+    }
+
+    fn read(&mut self) -> io::Result<()> {
+        let path = self.dir.join(FILE);
+        let bytes = fs::read(&path)?;
+        let lines: Vec<_> = bytes.split_inclusive(|byte| *byte == b'\n').map(verified).collect();
+        let intact = lines.iter().take_while(|line| line.is_some()).count();
+        // The first line is never incomplete, because it is synced before the file gets its name.
+        if intact == 0 || lines[intact..].iter().any(Option::is_some) {
+            return Err(io::Error::other(format!("line {} is damaged", intact + 1)));
+        }
+        for json in lines.iter().flatten() {
+            self.content.apply(serde_json::from_slice(json)?);
+        }
+        // The previous daemon may have exited between a write and its sync.
+        File::open(&path)?.sync_data()?;
+        File::open(&self.dir)?.sync_all()?;
+        if intact == lines.len() {
+            self.file = File::options().append(true).open(path).ok();
+        }
+        Ok(())
+    }
+
+    /// Makes the records durable. The content changes only if that succeeds.
+    pub(crate) fn write(&mut self, records: Vec<Record>) -> io::Result<()> {
+        let shrinks = matches!(records[..], [Record::Purge(_)]);
+        let Some(mut file) = self.file.take().filter(|_| !shrinks) else {
+            let mut content = self.content.clone();
+            content.apply(records);
+            return self.replace(content);
+        };
+        file.write_all(&line(&records)?).map_err(|error| self.failed(&error))?;
+        // A node that forgets a commit learns of it again.
+        if !matches!(records[..], [Record::Committed(_)]) {
+            file.sync_data().map_err(|error| self.failed(&error))?;
+        }
+        self.file = Some(file);
+        self.content.apply(records);
+        Ok(())
+    }
+
+    /// Writes the file anew if a write has failed.
+    pub(crate) fn repair(&mut self) -> io::Result<()> {
+        match self.file {
+            Some(_) => Ok(()),
+            None => self.replace(self.content.clone()),
+        }
+    }
+
+    /// Makes this node blank. The old file is kept, in case the cause was a wrong configuration.
+    pub(crate) fn discard(&mut self, slot: u32) -> io::Result<()> {
+        if self.content.log.is_some() {
+            let _ = fs::copy(self.dir.join(FILE), self.dir.join("journal.discarded"));
+        }
+        self.replace(Content { id: NodeId::random(slot), ..Content::default() })
+    }
+
+    fn replace(&mut self, content: Content) -> io::Result<()> {
+        self.file = None;
+        self.file = Some(self.create(&content).map_err(|error| self.failed(&error))?);
+        self.content = content;
+        Ok(())
+    }
+
+    fn create(&self, content: &Content) -> io::Result<File> {
+        if !self.dir.exists() {
+            // Entries contain the environments of jobs.
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+            File::open(self.dir.join(".."))?.sync_all()?;
+        }
+        let temporary = self.dir.join("journal.new");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&line(&content.records())?)?;
+        file.sync_data()?;
+        fs::rename(temporary, self.dir.join(FILE))?;
+        File::open(&self.dir)?.sync_all()?;
+        Ok(file)
+    }
+
+    fn failed(&self, error: &io::Error) -> io::Error {
+        io::Error::other(format!("cannot write {}: {error}", self.dir.join(FILE).display()))
+    }
+}
+
+fn checksum(json: &[u8]) -> String {
+    format!("{:016x} ", xxh3_64(json))
+}
+
+fn line(records: &[Record]) -> io::Result<Vec<u8>> {
+    let json = serde_json::to_vec(records)?;
+    Ok([checksum(&json).as_bytes(), &json, b"\n"].concat())
+}
+
+/// The JSON of a complete line with the right checksum.
+fn verified(line: &[u8]) -> Option<&[u8]> {
+    let (sum, json) = line.strip_suffix(b"\n")?.split_at_checked(17)?;
+    (sum == checksum(json).as_bytes()).then_some(json)
+}

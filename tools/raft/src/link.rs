@@ -1,0 +1,201 @@
+//! Sends requests to other nodes, including those of openraft.
+
+use crate::format::{RaftSnapshot, RaftVote, Snapshot, Types};
+use crate::wire::{Message, Reply, Request, CALL_TIME};
+use crate::{Identity, LogName, Network, NodeId, Slots};
+use futures_util::future::{select, Either};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// A large message gets more time, according to this rate.
+const BYTES_PER_SECOND: u64 = 512 << 10;
+
+/// What the leader has found in a slot.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Found {
+    /// A node that can be a member.
+    Node(NodeId),
+    /// No such node, at that time.
+    Nothing(Instant),
+}
+
+pub(crate) struct Link {
+    pub(crate) id: NodeId,
+    /// Empty while this node is blank.
+    pub(crate) log: OnceLock<LogName>,
+    /// The nodes that are asked to pass messages on.
+    pub(crate) voters: Mutex<Slots>,
+    pub(crate) found: Mutex<BTreeMap<u32, Found>>,
+    /// For each slot, signals that a message may have been lost.
+    changes: Vec<Notify>,
+    network: Arc<dyn Network>,
+}
+
+impl Link {
+    pub(crate) fn new(id: NodeId, log: Option<LogName>, network: Arc<dyn Network>) -> Self {
+        let log = log.map(OnceLock::from).unwrap_or_default();
+        let changes = (0..NodeId::SLOTS).map(|_| Notify::new()).collect();
+        Self { id, log, voters: Mutex::default(), found: Mutex::default(), changes, network }
+    }
+
+    pub(crate) fn is_up(&self, slot: u32) -> bool {
+        slot == self.id.slot() || self.network.is_up(slot)
+    }
+
+    pub(crate) fn peer_changed(&self, slot: u32) {
+        self.found.lock().remove(&slot);
+        if let Some(change) = self.changes.get(slot as usize) {
+            change.notify_waiters();
+        }
+    }
+
+    pub(crate) fn identify(&self, slot: u32) -> Option<Identity> {
+        match self.send(slot, &Message::Identify, CALL_TIME) {
+            Reply::Identity(identity) if identity.id.slot() == slot => Some(identity),
+            _ => None,
+        }
+    }
+
+    /// Calls another member, through a third one if it is not connected.
+    pub(crate) fn call(&self, to: NodeId, request: Request, timeout: Duration) -> Reply {
+        let next = Some(to.slot()).filter(|slot| self.is_up(*slot)).or_else(|| {
+            let mut voters = self.voters.lock().clone();
+            voters.retain(|slot| *slot != self.id.slot() && self.is_up(*slot));
+            fastrand::choice(voters)
+        });
+        let (Some(next), Some(&log)) = (next, self.log.get()) else { return Reply::Refused };
+        let message = Message::Request { log, from: self.id, to, request: request.into() };
+        let reply = self.send(next, &message, timeout);
+        if matches!(reply, Reply::Stranger) {
+            self.found.lock().retain(|_, found| *found != Found::Node(to));
+        }
+        reply
+    }
+
+    pub(crate) fn send(&self, slot: u32, message: &Message, timeout: Duration) -> Reply {
+        if slot == self.id.slot() || !self.is_up(slot) {
+            return Reply::Refused;
+        }
+        let Ok(bytes) = serde_json::to_vec(message) else { return Reply::Refused };
+        let timeout = timeout + Duration::from_secs(bytes.len() as u64 / BYTES_PER_SECOND);
+        let reply = self.network.call(slot, &bytes, timeout);
+        reply.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or(Reply::Unknown)
+    }
+}
+
+/// openraft's connection to one member.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    pub(crate) link: Arc<Link>,
+    pub(crate) to: NodeId,
+    pub(crate) second: Duration,
+}
+
+impl Peer {
+    /// A daemon that has just started need not wait for the timeout of a request that it has
+    /// missed, because Raft's requests can be repeated.
+    async fn call(&self, request: Request) -> Reply {
+        loop {
+            let change = pin!(self.link.changes[self.to.slot() as usize].notified());
+            let (link, to, request) = (self.link.clone(), self.to, request.clone());
+            let call = tokio::task::spawn_blocking(move || link.call(to, request, CALL_TIME));
+            if let Either::Left((reply, _)) = select(call, change).await {
+                return reply.unwrap_or(Reply::Unknown);
+            }
+        }
+    }
+
+    async fn ask(&self, rpc: VoteRequest<Types>, is_pre_vote: bool) -> Answer<VoteResponse<Types>> {
+        let (vote, last) = (rpc.vote.into(), rpc.last_log_id.map(Into::into));
+        match self.call(Request::Vote { vote, last, is_pre_vote }).await {
+            Reply::Vote { vote, last, is_granted } => {
+                Ok(VoteResponse::new(RaftVote::from(vote), last.map(Into::into), is_granted))
+            }
+            _ => Err(no_answer()),
+        }
+    }
+}
+
+type Answer<T> = Result<T, RPCError<Types>>;
+
+fn no_answer() -> RPCError<Types> {
+    RPCError::Unreachable(Unreachable::from_string("no answer"))
+}
+
+impl RaftNetworkFactory<Types> for Peer {
+    type Network = Self;
+
+    async fn new_client(&mut self, to: NodeId, _node: &()) -> Self {
+        Self { to, ..self.clone() }
+    }
+}
+
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = String;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Answer<AppendResult<Types>> {
+        let (after, last) = (rpc.prev_log_id.map(Into::into), rpc.last_log_id());
+        let (vote, commit) = (rpc.vote.into(), rpc.leader_commit.map(Into::into));
+        let entries = rpc.entries.into_iter().map(Into::into).collect();
+        match self.call(Request::Append { vote, after, entries, commit }).await {
+            Reply::Appended(at) if at.map(Into::into) == last => Ok(Ok(last)),
+            Reply::Conflict(at) if Some(at) == after => {
+                Ok(Err(AppendError::Conflict { log_id: at.into(), hint: None }))
+            }
+            Reply::Follows(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
+            _ => Err(no_answer()),
+        }
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Answer<VoteResponse<Types>> {
+        self.ask(rpc, false).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Answer<VoteResponse<Types>> {
+        self.ask(rpc, true).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: RaftVote,
+        snapshot: RaftSnapshot,
+        _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        // A relay would receive the whole snapshot again and again while the node is off.
+        if !self.link.is_up(self.to.slot())
+            && !matches!(self.call(Request::Check).await, Reply::Done)
+        {
+            return Err(no_answer().into());
+        }
+        let snapshot = Snapshot::new(&snapshot.meta, snapshot.snapshot);
+        match self.call(Request::Snapshot { vote: vote.into(), snapshot }).await {
+            Reply::Follows(vote) => Ok(SnapshotResponse::new(vote.into())),
+            _ => Err(no_answer().into()),
+        }
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        let longest = self.second * 5;
+        let next = move |pause: &Duration| Some(longest.min(*pause * 2));
+        Some(Backoff::new(std::iter::successors(Some(self.second / 10), next)))
+    }
+}
