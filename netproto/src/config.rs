@@ -28,9 +28,10 @@ pub struct Config {
     /// The maximum UDP payload in bytes: the path MTU minus [`crate::limits::IP_UDP_LEN`].
     /// [`crate::Transport::set_mtu`] overrides it for one peer.
     pub mtu_payload: u16,
-    /// The interval between pings, or between hellos while there is no session.
+    /// The interval between unanswered pings, or between hellos while there is no session.
     pub heartbeat: Duration,
-    /// The silence after which a peer is marked down. It must be at least four heartbeats.
+    /// The silence after which a peer is marked down, and the term of the lease. It must be at
+    /// least four heartbeats.
     pub silence: Duration,
     /// Retransmission timeout before the first round trip was measured.
     pub rto_initial: Duration,

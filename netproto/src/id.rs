@@ -31,6 +31,11 @@ impl Slot {
         usize::from(self.0)
     }
 
+    /// The slot's bit in a set of slots.
+    pub(crate) const fn bit(self) -> u64 {
+        1 << self.0
+    }
+
     /// All slots in order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..SLOT_COUNT).map(Self)

@@ -3,6 +3,7 @@
 //! - [`id`], [`time`] and [`limits`] define the types and constants that all nodes share.
 //! - [`wire`] and [`msg`] define the wire formats.
 //! - [`Transport`] maintains a reliable session, with heartbeats, to each peer.
+//! - [`lease`] derives from the heartbeats until when this node may run restartable jobs.
 //! - [`page`] and [`fault_reply`] encode the page fault requests and replies that bypass these
 //!   sessions.
 //!
@@ -24,6 +25,7 @@ pub mod event;
 pub mod fault_reply;
 pub mod id;
 pub mod lane;
+pub mod lease;
 pub mod limits;
 mod link;
 pub mod msg;

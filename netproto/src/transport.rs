@@ -23,6 +23,7 @@ use crate::config::Config;
 use crate::error::{ConfigError, DatagramError, PeerError, SendError};
 use crate::id::Slot;
 use crate::lane::Lane;
+use crate::lease::{Lease, VoterSet};
 use crate::limits::{
     EVENTS_MAX, EVENTS_SPARE, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, PAGE_HEADER_LEN, REPLY_PAGES_MAX,
     SLOT_COUNT,
@@ -48,8 +49,12 @@ pub struct Transport<C = &'static [u8]> {
     links: Vec<Option<Link<C>>>,
     /// A bit for each slot that has a link.
     present: u64,
+    /// No link that was removed has used this session number or a higher one.
+    unused_session: u64,
     events: VecDeque<Event>,
     pool: Pool,
+    lease: Lease,
+    is_lease_in_use: bool,
     /// The round-robin positions for transmitting and for delivering messages.
     transmit_cursor: u8,
     message_cursor: u8,
@@ -76,8 +81,11 @@ impl<C: SharedBuffer> Transport<C> {
             counters: Counters::default(),
             links,
             present: 0,
+            unused_session: 0,
             events,
             pool: Pool::new(config.buffers, config.allocate).ok_or(ConfigError::NoMemory)?,
+            lease: Lease::new(config.slot, config.silence).ok_or(ConfigError::NoMemory)?,
+            is_lease_in_use: false,
             transmit_cursor: 0,
             message_cursor: 0,
             now: Instant::ZERO,
@@ -97,29 +105,55 @@ impl<C: SharedBuffer> Transport<C> {
             return Err(PeerError::Exists);
         }
         Link::init_in(place, now, slot, &self.config).ok_or(PeerError::NoMemory)?;
-        self.present |= bit(slot);
+        if let Some(link) = place {
+            link.skip_sessions(self.unused_session);
+            // The events of a removed peer in this slot may still be queued.
+            let is_up = |event: &&Event| event.slot() == slot && matches!(event, Event::Up { .. });
+            self.events.iter().filter(is_up).for_each(|_| link.on_up_queued());
+        }
+        self.present |= slot.bit();
         Ok(())
     }
 
-    /// Removes a peer and discards its messages, without an event. To notify the peer, first call
-    /// [`Transport::disconnect`] and drain `poll_transmit`.
+    /// Removes a peer. Its session ends as if it had fallen silent. It gets no goodbye, from which
+    /// it could conclude that this node is off.
     ///
     /// # Errors
     /// There is no such peer.
-    pub fn remove_peer(&mut self, slot: Slot) -> Result<(), PeerError> {
-        let place = self.links.get_mut(slot.index()).ok_or(PeerError::Unknown)?;
-        place.take().ok_or(PeerError::Unknown)?;
-        self.present &= !bit(slot);
-        self.events.retain(|event| event.slot() != slot);
+    #[inline(never)]
+    pub fn remove_peer(&mut self, now: Instant, slot: Slot) -> Result<(), PeerError> {
+        self.reset_session(now, slot)?;
+        let unused = self.link(slot).map_or(0, Link::unused_session);
+        self.unused_session = self.unused_session.max(unused);
+        *self.links.get_mut(slot.index()).ok_or(PeerError::Unknown)? = None;
+        self.present &= !slot.bit();
         Ok(())
     }
 
-    /// Closes a link permanently, without an event. Drain `poll_transmit` to send the goodbye.
-    ///
-    /// # Errors
-    /// There is no such peer.
-    pub fn disconnect(&mut self, now: Instant, slot: Slot) -> Result<(), PeerError> {
-        self.with_link(slot, |link, cx| link.close(now, cx)).ok_or(PeerError::Unknown)
+    /// This node's lease, as of the last input.
+    #[must_use]
+    pub const fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// See [`Lease::set_voters`].
+    pub fn set_voters(&mut self, now: Instant, sets: &[VoterSet], departed: u64) {
+        self.lease.set_voters(now, sets, departed);
+    }
+
+    /// While jobs depend on the lease, it is renewed more often and so outlasts longer outages.
+    pub fn set_lease_in_use(&mut self, is_in_use: bool) {
+        if !core::mem::replace(&mut self.is_lease_in_use, is_in_use) && is_in_use {
+            self.ping_voters();
+        }
+    }
+
+    fn ping_voters(&mut self) {
+        for slot in self.peers_from(0) {
+            if self.lease.depends_on(slot) {
+                self.with_link(slot, |link, _| link.ping());
+            }
+        }
     }
 
     /// Ends the session with a peer that cannot keep up. The link reconnects automatically.
@@ -143,7 +177,12 @@ impl<C: SharedBuffer> Transport<C> {
     /// The reason for rejecting it. The error has been counted, and the caller may ignore it.
     pub fn handle_datagram(&mut self, now: Instant, datagram: &[u8]) -> Result<(), DatagramError> {
         self.detect_stall(now);
+        let sessions = self.counters.peer_up;
         let outcome = self.dispatch(now, datagram);
+        if self.counters.peer_up != sessions {
+            // The new session upholds the lease only after the other voters' next answers.
+            self.ping_voters();
+        }
         match outcome {
             Ok(()) => {
                 let len = u64::try_from(datagram.len()).unwrap_or(u64::MAX);
@@ -173,23 +212,27 @@ impl<C: SharedBuffer> Transport<C> {
     /// Runs the timers. Call it at or after [`Transport::poll_timeout`]; an early call is harmless.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.detect_stall(now);
+        self.lease.on_time(now);
         for slot in self.peers_from(0) {
             self.with_link(slot, |link, cx| link.on_time(now, cx));
         }
     }
 
     /// Detects stalls of this node, such as a paused VM or a starved driver, so that they are not
-    /// mistaken for its peers' silence. Without a stall, this runs at least once per heartbeat.
+    /// mistaken for its peers' silence. A stall is the time by which a timer is overdue.
     fn detect_stall(&mut self, now: Instant) {
-        let gap = now.since(self.now);
-        if self.now > Instant::ZERO && gap > self.config.heartbeat.times(2) {
+        let before = self.now;
+        self.now = before.max(now);
+        if before == Instant::ZERO || now.since(before) <= self.config.heartbeat {
+            return;
+        }
+        let stall = now.since(self.poll_timeout().unwrap_or(now).max(before));
+        if stall > self.config.heartbeat {
             self.counters.stalls = self.counters.stalls.saturating_add(1);
-            let stall = gap.minus(self.config.heartbeat);
             for link in self.links.iter_mut().flatten() {
                 link.extend_deadline(now, stall);
             }
         }
-        self.now = self.now.max(now);
     }
 
     /// Queues the concatenation of `pieces` as a message for `poll_transmit`. It is delivered in
@@ -425,13 +468,11 @@ impl<C: SharedBuffer> Transport<C> {
             counters: &mut self.counters,
             events: &mut self.events,
             pool: &mut self.pool,
+            lease: &mut self.lease,
+            is_lease_in_use: self.is_lease_in_use,
         };
         let result = act(link, &mut cx);
         self.counters.buffer_misses = self.pool.misses();
         Some(result)
     }
-}
-
-fn bit(slot: Slot) -> u64 {
-    1_u64.checked_shl(u32::from(slot.get())).unwrap_or(0)
 }

@@ -63,7 +63,7 @@ fn a_dead_peer_is_reported_in_time_and_with_its_reason() {
     let [(at_ns, 0, 1, Some(DownReason::Silence))] = sim.oracle.downs[..] else {
         panic!("{:?}", sim.oracle.downs);
     };
-    assert!(at_ns - died_ns <= SILENCE + MS && at_ns - died_ns >= SILENCE - 2 * HEARTBEAT);
+    assert!(at_ns - died_ns <= SILENCE + MS && at_ns - died_ns >= SILENCE - SECOND - HEARTBEAT);
     assert_eq!(sim.send(0, 1, Class::Control, 1), Err(SendError::Down));
 }
 
@@ -73,9 +73,9 @@ fn the_time_scale_stretches_detection() {
     sim.connect();
     sim.run_for(10 * SECOND);
     sim.crash(1);
-    sim.run_for(35 * SECOND);
+    sim.run_for(29 * SECOND);
     assert_eq!(sim.oracle.downs.len(), 0);
-    sim.run_for(6 * SECOND);
+    sim.run_for(12 * SECOND);
     assert_eq!(sim.oracle.downs.len(), 1);
 }
 
@@ -327,8 +327,54 @@ fn an_idle_pair_is_nearly_silent() {
     let mut sim = pair(15);
     let before = sim.net.sent;
     sim.run_for(60 * SECOND);
-    // Each node sends a ping and a pong per heartbeat, plus the end of the handshake.
-    assert!(sim.net.sent - before <= 4 * 300 + 8, "{}", sim.net.sent - before);
+    // Each node sends a ping and a pong every two seconds, plus the end of the handshake.
+    assert!(sim.net.sent - before <= 4 * 30 + 8, "{}", sim.net.sent - before);
     let rtt = sim.transport(0).peer(sim::slot(1)).and_then(|info| info.rtt).expect("measured");
     assert!((200..=260).contains(&rtt.as_us()), "{rtt:?}");
+}
+
+#[test]
+fn idle_nodes_take_turns() {
+    let mut sim = pair(20);
+    sim.run_for(12 * SECOND);
+    for _ in 0..100 {
+        sim.run_for(100 * MS);
+        let heard = sim.transport(0).peer(sim::slot(1)).and_then(|info| info.last_heard);
+        assert!(sim.now().since(heard.expect("connected")).as_ms() <= 1010);
+    }
+    assert_eq!(sim.transport(0).counters().stalls, 0, "sleeping until a timer is no stall");
+}
+
+#[test]
+fn a_removed_peer_is_reported_and_its_slot_is_free() {
+    let mut sim = pair(21);
+    let (now, peer) = (sim.now(), sim::slot(1));
+    assert_eq!(sim.transport(0).remove_peer(now, peer), Ok(()));
+    assert_eq!(sim.transport(0).remove_peer(now, peer), Err(netproto::PeerError::Unknown));
+    sim.drain(0);
+    sim.run_for(2 * SILENCE);
+    let reasons: Vec<_> = sim.oracle.downs.iter().map(|down| (down.1, down.3)).collect();
+    assert_eq!(reasons, [(0, Some(DownReason::Silence)), (1, Some(DownReason::Silence))]);
+    let now = sim.now();
+    assert_eq!(sim.transport(0).add_peer(now, peer), Ok(()));
+    sim.drain(0);
+    sim.run_until(SECOND, "up again", Sim::all_up);
+}
+
+/// The peer ignores session numbers below those that it has seen from this incarnation.
+#[test]
+fn a_peer_that_is_added_again_gets_a_later_session() {
+    let mut sim = pair(22);
+    let peer = sim::slot(1);
+    for is_removed in [false, false, true] {
+        let now = sim.now();
+        assert_eq!(sim.transport(0).reset_session(now, peer), Ok(()));
+        if is_removed {
+            assert_eq!(sim.transport(0).remove_peer(now, peer), Ok(()));
+            assert_eq!(sim.transport(0).add_peer(now, peer), Ok(()));
+        }
+        sim.drain(0);
+        sim.run_for(SECOND);
+        assert!(sim.all_up());
+    }
 }

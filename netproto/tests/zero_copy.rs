@@ -153,15 +153,14 @@ type End = (&'static str, fn(&mut Sim));
 
 #[test]
 fn ending_a_session_releases_all_buffers() {
-    let ends: [End; 7] = [
+    let ends: [End; 6] = [
         ("silence", |sim| sim.run_for(10 * SECOND)),
         ("given up", |sim| {
             sim.transport(0).reset_session(Instant::from_ns(1), slot(1)).expect("known")
         }),
-        ("said goodbye", |sim| {
-            sim.transport(0).disconnect(Instant::from_ns(1), slot(1)).expect("known");
+        ("forgotten", |sim| {
+            sim.transport(0).remove_peer(Instant::from_ns(1), slot(1)).expect("known")
         }),
-        ("forgotten", |sim| sim.transport(0).remove_peer(slot(1)).expect("known")),
         ("shut down", |sim| sim.transport(0).shutdown(Instant::from_ns(1))),
         ("unloaded", |sim| sim.crash(0)),
         ("a new life of the peer", |sim| {

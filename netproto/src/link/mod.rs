@@ -35,6 +35,7 @@ mod flight;
 mod frame;
 mod gather;
 mod handshake;
+mod heartbeat;
 mod inbox;
 mod outbox;
 mod pacer;

@@ -11,7 +11,7 @@ use crate::error::DatagramError;
 use crate::event::{Class, DownReason, Event};
 use crate::limits::CLASS_COUNT;
 use crate::pool::Pool;
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 use crate::wire::header::{is_to, Incarnations};
 use crate::wire::{DatagramKind, Header, Reader};
 
@@ -85,8 +85,8 @@ impl<C: SharedBuffer> Link<C> {
             Frame::Fragment(fragment) => return self.on_fragment(now, fragment, cx),
             Frame::Ack(ack) => self.on_ack(now, ack, cx)?,
             Frame::Credit(credit) => credit.class.of_mut(&mut self.send).on_credit(credit),
-            Frame::Ping { stamp } => self.queue_pong(*stamp),
-            Frame::Pong { stamp } => self.on_pong(now, *stamp),
+            Frame::Ping { stamp } => self.on_ping(now, *stamp, cx),
+            Frame::Pong { stamp } => self.on_pong(now, *stamp, cx),
         }
         Ok(FragmentResult::New)
     }
@@ -183,26 +183,6 @@ impl<C: SharedBuffer> Link<C> {
         counters.tx_packets_lost = counters.tx_packets_lost.saturating_add(outcome.lost_packets);
         counters.tx_timeouts = counters.tx_timeouts.saturating_add(outcome.is_timeout.into());
         counters.tx_probes = counters.tx_probes.saturating_add(outcome.is_probe.into());
-    }
-
-    /// Schedules a pong. If too many are pending, the oldest is dropped.
-    fn queue_pong(&mut self, stamp: u64) {
-        if let Some(session) = &mut self.session {
-            session.pongs.rotate_right(1);
-            if let Some(newest) = session.pongs.first_mut() {
-                *newest = Some(stamp);
-            }
-        }
-    }
-
-    fn on_pong(&mut self, now: Instant, stamp: u64) {
-        if let Some(session) = &mut self.session {
-            if session.ping_stamp == Some(stamp) {
-                session.ping_stamp = None;
-                let round_trip = now.since(Instant::from_ns(stamp));
-                session.rtt.on_sample(now, round_trip, Duration::ZERO);
-            }
-        }
     }
 }
 

@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::error::SendError;
 use crate::event::{Class, DownReason, Event, Message, PeerInfo, PeerState};
 use crate::id::{Incarnation, Slot};
+use crate::lease::Lease;
 use crate::limits::{CLASS_COUNT, FLIGHT_MAX, MTU_PAYLOAD_MIN, PENDING_PONGS_MAX};
 use crate::msg::hello::Hello;
 use crate::pool::Pool;
@@ -29,6 +30,8 @@ pub(crate) struct Context<'a> {
     /// The event queue. It has room for the events of one datagram or of a session's end.
     pub(crate) events: &'a mut VecDeque<Event>,
     pub(crate) pool: &'a mut Pool,
+    pub(crate) lease: &'a mut Lease,
+    pub(crate) is_lease_in_use: bool,
 }
 
 /// A peer's incarnation and the number that it gave to a session with us.
@@ -144,6 +147,16 @@ impl<C: SharedBuffer> Link<C> {
         self.slot
     }
 
+    /// A number above those of all its sessions and hellos.
+    pub(crate) const fn unused_session(&self) -> u64 {
+        self.next_session.saturating_add(1)
+    }
+
+    /// Continues the numbering of a removed link, because the peer ignores earlier numbers.
+    pub(crate) fn skip_sessions(&mut self, unused: u64) {
+        self.next_session = self.next_session.max(unused.saturating_add(self.next_session >> 23));
+    }
+
     /// Starts a session with a peer that has echoed `next_session`, and ends any previous session.
     pub(super) fn establish(&mut self, now: Instant, peer: Candidate, cx: &mut Context<'_>) {
         let incarnation = peer.identity.incarnation;
@@ -179,11 +192,17 @@ impl<C: SharedBuffer> Link<C> {
         self.candidate = None;
         self.pending_hello = None;
         self.last_peer = Some(LastPeer { peer, last_heard: now });
+        cx.lease.on_session_start(now, self.slot);
         cx.counters.peer_up = cx.counters.peer_up.saturating_add(1);
-        self.unpolled_ups = self.unpolled_ups.saturating_add(1);
+        self.on_up_queued();
         let slot = self.slot;
         log::debug!("peer {slot}: session with {incarnation} begins");
         cx.events.push_back(Event::Up { slot, incarnation });
+    }
+
+    /// Records that the queue has one more `Up` event for this slot.
+    pub(crate) fn on_up_queued(&mut self) {
+        self.unpolled_ups = self.unpolled_ups.saturating_add(1);
     }
 
     /// Records that the caller has polled an event.
@@ -220,6 +239,7 @@ impl<C: SharedBuffer> Link<C> {
         if let Some(known) = &mut self.last_peer {
             known.last_heard = session.last_heard;
         }
+        cx.lease.on_session_end(self.slot);
         self.flight.reset();
         for queue in &mut self.send {
             queue.reset(cx.pool);

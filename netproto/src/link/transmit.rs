@@ -189,7 +189,7 @@ impl<C: SharedBuffer> Link<C> {
             let session = self.session.as_mut()?;
             let mut w = Writer::new(buffer);
             w.bytes(&[0; LINK_HEADER_LEN]).ok()?;
-            write_heartbeats(now, session, &mut w);
+            write_heartbeats(now, session, cx.config, &mut w);
             if session.received.is_due(now) {
                 write_ack(now, session, &mut w);
             }
@@ -285,7 +285,7 @@ fn write_ack(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
 }
 
 /// Writes the pending pongs and ping.
-fn write_heartbeats(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
+fn write_heartbeats(now: Instant, session: &mut Session, config: &Config, w: &mut Writer<'_>) {
     for pong in &mut session.pongs {
         if let Some(stamp) = pong.take() {
             // An assertion in `limits` guarantees that these frames fit.
@@ -294,6 +294,7 @@ fn write_heartbeats(now: Instant, session: &mut Session, w: &mut Writer<'_>) {
         }
     }
     if core::mem::take(&mut session.is_ping_pending) {
+        session.ping_at = session.ping_at.min(now.after(config.heartbeat));
         session.ping_stamp = Some(now.as_ns());
         let written = encode_ping(now.as_ns(), w);
         debug_assert!(written.is_ok());

@@ -44,6 +44,8 @@ macro_rules! kinds {
 kinds! {
     /// An opaque message between daemons.
     0x0101 DAEMON: Bulk,
+    /// The sender has killed the restartable jobs whose home it is. There is no payload.
+    0x0110 LEASE_LAPSED: Control,
 
     /// A chunk of the manifest: [`migrate::Prepare`].
     0x0201 MIGRATE_PREPARE: Bulk,
