@@ -254,6 +254,7 @@ void kpi_interface_filter_free(struct kpi_interface_filter *filter);
 #include "kpi_inspect.h"
 #include "kpi_creds.h"
 #include "kpi_balance.h"
+#include "kpi_fence.h"
 
 /* --- file --- */
 

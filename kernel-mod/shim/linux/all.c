@@ -112,6 +112,7 @@
 #include "task/control_file.c"
 #include "task/creds.c"
 #include "task/exits.c"
+#include "task/fence.c"
 #include "task/group_stop.c"
 #include "task/inspect.c"
 #include "task/job_namespaces.c"

@@ -11,6 +11,7 @@ use crate::{
         events::{self, emit},
         stats, subsystem,
     },
+    job::fence,
     net::{self, Down},
 };
 
@@ -34,6 +35,8 @@ pub(super) fn closed(opener: u64) {
 pub(super) fn message(message: Message) {
     if message.kind == Kind::DAEMON {
         emit(event::MESSAGE, u32::from(message.from.get()), &message.payload);
+    } else if message.kind == Kind::LEASE_LAPSED {
+        fence::kill_guests(message.from);
     } else {
         stats::RX_UNKNOWN_KIND.add(1);
     }

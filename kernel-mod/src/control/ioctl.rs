@@ -13,7 +13,7 @@ use kapi::{
     uaccess::{self, UserSlice},
     Errno, Result,
 };
-use netproto::{Kind, PeerInfo, PeerState, Slot};
+use netproto::{lease::VoterSet, limits::SLOT_COUNT, Class, Kind, PeerInfo, PeerState, Slot};
 use zerocopy::IntoBytes;
 
 use crate::{
@@ -22,6 +22,7 @@ use crate::{
         node, stats,
     },
     control::{daemon, held},
+    job::fence,
     net::{self, errno_of},
 };
 
@@ -36,6 +37,9 @@ pub(crate) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::QUIESCE, "quiesce", ADMIN, quiesce),
     Ioctl::new(uapi::STATS, "stats", ADMIN, list_stats),
     Ioctl::new(uapi::ATTACH_DAEMON, "attach_daemon", ADMIN, attach),
+    Ioctl::new(uapi::PEER_REMOVE, "peer_remove", ADMIN, peer_remove),
+    Ioctl::new(uapi::LEASE, "lease", ADMIN, lease),
+    Ioctl::new(uapi::JOB_FENCE, "job_fence", ADMIN, fence::set),
 ];
 
 fn slot_of(number: u32) -> Result<Slot> {
@@ -74,6 +78,24 @@ fn peer_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     must_be_zero(&[peer.flags, u32::from(peer.reserved)])?;
     let slot = slot_of(peer.slot)?;
     net::add_peer(slot, Ipv4Addr::from(peer.ipv4), peer.port, peer.name).map(|()| 0)
+}
+
+fn peer_remove(_file: &OpenFile, arg: u64) -> Result<u64> {
+    net::remove_peer(slot_of(read_arg(arg)?)?).map(|()| 0)
+}
+
+fn lease(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut lease: uapi::Lease = read_arg(arg)?;
+    must_be_zero(&lease.sets.map(|set| set.reserved))?;
+    let sets: [VoterSet; netproto::lease::SETS_MAX] =
+        lease.sets.map(|set| VoterSet { slots: set.slots, size: set.size });
+    let sets = sets.get(..lease.count as usize).ok_or(Errno::EINVAL)?;
+    if sets.is_empty() || sets.iter().any(|set| set.size == 0 || set.size > u32::from(SLOT_COUNT)) {
+        return Err(Errno::EINVAL);
+    }
+    let status = net::lease::set_voters(sets, lease.departed)?;
+    (lease.is_held, lease.lapses) = (u32::from(status.is_held), status.lapses);
+    uaccess::write(arg, &lease).map(|()| 0)
 }
 
 /// Copies as many entries as fit to user space, and reports their total number.
@@ -129,11 +151,12 @@ fn peer_list(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 fn send(_file: &OpenFile, arg: u64) -> Result<u64> {
     let message: uapi::Send = read_arg(arg)?;
-    must_be_zero(&[message.flags, message.reserved])?;
+    must_be_zero(&[message.flags & !uapi::SEND_CONTROL, message.reserved])?;
     let slot = slot_of(message.slot)?;
     let len = usize::try_from(message.len).map_err(|_| Errno::EINVAL)?;
     let bytes = UserSlice::new(message.ptr, len).read_all(uapi::MESSAGE_LEN_MAX)?;
-    net::send(slot, Kind::DAEMON.class(), Kind::DAEMON, &[&bytes]).map(|()| 0).map_err(errno_of)
+    let class = if message.flags == 0 { Kind::DAEMON.class() } else { Class::Control };
+    net::send(slot, class, Kind::DAEMON, &[&bytes]).map(|()| 0).map_err(errno_of)
 }
 
 fn quiesce(_file: &OpenFile, arg: u64) -> Result<u64> {

@@ -13,7 +13,7 @@ use sched_migrate::{
     policy::{learned::History, targets::Targets},
 };
 
-use super::{address::JobAddress, continuity::Continuity, provided::Provided};
+use super::{address::JobAddress, continuity::Continuity, fence::Fencing, provided::Provided};
 
 /// A job that the daemon has registered on this node.
 pub(crate) struct Job {
@@ -29,6 +29,7 @@ pub(crate) struct Job {
     pub(crate) init: Task,
     /// Its own IP address, if it has one.
     pub(crate) address: Option<Arc<JobAddress>>,
+    pub(crate) fencing: Fencing,
     /// Execs of its processes may be placed.
     pub(crate) place: bool,
     /// Its processes may be moved without a request, and must not notice.
@@ -124,10 +125,13 @@ impl Jobs {
         self.0.iter_mut().find(|job| job.id == id).ok_or(Errno::ENOENT)
     }
 
+    pub(super) fn of_home(&self, home: Slot) -> impl Iterator<Item = &Job> {
+        self.0.iter().filter(move |job| job.home == home)
+    }
+
     /// Gives up the addresses of the jobs whose home has become unreachable.
     pub(crate) fn fence_addresses(&self, home: Slot) {
-        let jobs = self.0.iter().filter(|job| job.home == home);
-        jobs.flat_map(|job| &job.address).for_each(|address| address.fence());
+        self.of_home(home).flat_map(|job| &job.address).for_each(|address| address.fence());
     }
 
     pub(crate) fn any_learns(&self) -> bool {

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod continuity;
 pub(crate) mod events;
+pub(crate) mod fence;
 pub(crate) mod list;
 pub(crate) mod provided;
 mod tables;

@@ -1,4 +1,4 @@
-//! Adds peers, reports their state and resets their sessions.
+//! Adds and removes peers, reports their state and resets their sessions.
 
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
@@ -47,6 +47,19 @@ pub(crate) fn add_peer(slot: Slot, ip: Ipv4Addr, port: u16, name: [u8; NAME_LEN]
         Some(PeerRoute { address, up: None, mtu_payload: MTU_PAYLOAD_MIN });
     net.update_mtu(&mut inner, slot, ip);
     net.transmit(inner);
+    Ok(())
+}
+
+/// Ends the session with a peer, and frees its slot.
+pub(crate) fn remove_peer(slot: Slot) -> Result {
+    let net = NET.get().ok_or(Errno::ENOTCONN)?;
+    let mut inner = net.inner.lock();
+    inner.transport.remove_peer(now(), slot).map_err(|_| Errno::ENOENT)?;
+    net.routes.lock()[slot.index()] = None;
+    inner.route_mtus[slot.index()] = 0;
+    inner.version_warned &= !(1 << slot.index());
+    drop(inner);
+    net.driver.notify();
     Ok(())
 }
 

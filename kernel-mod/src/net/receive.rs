@@ -11,7 +11,7 @@ use netproto::{limits::DATAGRAM_LEN_MAX, DatagramError, Instant, Slot};
 
 use super::{
     endpoint::urgent_address,
-    mtu, refill,
+    lease, mtu, refill,
     transport::{now, Inner, Net, PeerRoute},
 };
 use crate::base::{log_level, stats};
@@ -113,6 +113,7 @@ fn poll_transport(net: &Net) {
     stats::DRIVER_TURNS.add(1);
     let mut inner = net.inner.lock();
     inner.transport.handle_timeout(now());
+    lease::poll(&mut inner);
     net.drain(&mut inner);
     refill::check(net, &inner);
     stats::publish(inner.transport.counters());

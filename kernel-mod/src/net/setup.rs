@@ -19,6 +19,7 @@ use super::{
     burst::Burst,
     driver,
     endpoint::{is_privileged, urgent_address, Endpoint, PRIVILEGED_END},
+    lease,
     peers::by_slot,
     receive::{self, BOUNCE_LEN},
     refill,
@@ -40,6 +41,7 @@ fn make_inner(config: Config) -> Result<Box<RtMutex<Inner>>> {
         route_mtus: paths,
         names,
         version_warned: 0,
+        lease: lease::Published::default(),
         is_shut_down: false,
     };
     boxed(RtMutex::new(lock_class!(c"holon-transport"), inner)?)
@@ -120,6 +122,7 @@ pub(crate) fn stop() {
     let _ = net.urgent.enable_rx_hook(false);
     let threads = core::mem::take(&mut *net.threads.lock());
     drop(threads);
+    lease::give_up(net);
 }
 
 /// Closes the sockets and frees the transport.

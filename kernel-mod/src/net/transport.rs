@@ -20,6 +20,7 @@ use netproto::{page::Addresses, Config, Incarnation, Instant, Slot};
 use super::{
     burst::Burst,
     endpoint::{urgent_address, Endpoint},
+    lease::Published,
     session,
     wakeup::Wakeup,
 };
@@ -51,6 +52,7 @@ pub(super) struct Inner {
     pub(super) names: Vec<[u8; NAME_LEN]>,
     /// A bit for each peer whose protocol version mismatch has been logged.
     pub(super) version_warned: u64,
+    pub(super) lease: Published,
     pub(super) is_shut_down: bool,
 }
 

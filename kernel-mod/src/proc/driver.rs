@@ -146,6 +146,7 @@ fn handle(proc: &'static Runtime, assemblies: &mut Assemblies, input: Input) {
             assemblies.forget(slot);
             proc.tables.lock().jobs.fence_addresses(slot);
             with_mover(proc, |mover, now| mover.handle_peer_down(now, slot));
+            crate::job::fence::kill_guests(slot);
         }
         Input::Source(attempt, outcome) => {
             with_mover(proc, |mover, now| match outcome {

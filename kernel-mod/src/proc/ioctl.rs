@@ -55,6 +55,7 @@ use crate::{
     job::{
         self,
         address::JobAddress,
+        fence::Fencing,
         list::{Job, Relocation},
         Tables,
     },
@@ -81,6 +82,7 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(holon_uapi::save::READ, "save_read", ADMIN, save::read),
     Ioctl::new(holon_uapi::save::THAW, "save_thaw", ADMIN, save::thaw),
     Ioctl::new(holon_uapi::save::END, "save_end", ADMIN, save::end),
+    Ioctl::new(holon_uapi::save::LEAVE, "save_leave", ADMIN, save::leave),
     Ioctl::new(continuity::TRAP_ADD, "trap_add", ADMIN, stubs::add),
     Ioctl::new(continuity::TRAP_MODE, "trap_mode", ADMIN, stubs::set_mode),
     Ioctl::new(continuity::ALIASES_SET, "aliases_set", ADMIN, aliases::set),
@@ -131,6 +133,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         id: JobId(add.job),
         home,
         address: address.transpose()?,
+        fencing: Fencing::Off,
         _namespaces: JobNamespaces::register(&init, &ns, add.job, balance)?,
         user: add.user,
         groups,

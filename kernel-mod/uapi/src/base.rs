@@ -29,6 +29,12 @@ pub const QUIESCE: u32 = ior::<Quiesce>(0x05);
 pub const STATS: u32 = iowr::<List>(0x06);
 /// Makes this open file the only receiver of events. Closing it counts as the daemon's exit.
 pub const ATTACH_DAEMON: u32 = io(0x07);
+/// Takes the slot of a peer, ends its session and forgets it. Fails with `ENOENT` if there is none.
+pub const PEER_REMOVE: u32 = iow::<u32>(0x08);
+/// Takes and fills a [`Lease`]. Fails with `ENOTCONN` before [`CONFIG`].
+pub const LEASE: u32 = iowr::<Lease>(0x09);
+/// Takes a [`JobFence`]. Fails with `ENOTCONN` before [`CONFIG`].
+pub const JOB_FENCE: u32 = iow::<JobFence>(0x0a);
 
 /// A measurement of the transport; only in modules built with the self-tests.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -165,11 +171,61 @@ pub struct Send {
     pub len: u32,
     /// The payload's address.
     pub ptr: u64,
-    /// Zero.
+    /// Zero or [`SEND_CONTROL`].
     pub flags: u32,
     /// Zero.
     pub reserved: u32,
 }
+
+/// The message overtakes bulk data, including the messages without this flag.
+pub const SEND_CONTROL: u32 = 1;
+
+/// The maximum number of sets in a [`Lease`].
+pub const VOTER_SETS_MAX: usize = 8;
+
+/// Nodes of which a majority may restart this node's jobs.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+pub struct VoterSet {
+    /// A bit for the slot of each voter.
+    pub slots: u64,
+    /// The number of voters, including those without a slot; 1 to 64.
+    pub size: u32,
+    /// Zero.
+    pub reserved: u32,
+}
+
+/// Replaces the voters that uphold this node's lease, and reports its state.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+pub struct Lease {
+    /// The lease has to hold in each of them.
+    pub sets: [VoterSet; VOTER_SETS_MAX],
+    /// A bit for each node that is known to be off until it connects.
+    pub departed: u64,
+    /// Entries of `sets` that are used; at least 1.
+    pub count: u32,
+    /// On return, 1 if the lease is held.
+    pub is_held: u32,
+    /// On return, how often it has ended since the module was loaded.
+    pub lapses: u64,
+}
+
+/// Determines whether the module kills a job before other nodes can restart it.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+pub struct JobFence {
+    /// A job that is registered.
+    pub job: u32,
+    /// Zero or [`FENCE_ON`].
+    pub flags: u32,
+    /// On the job's home, [`FENCE_ON`] fails with `ENOLCK` unless the lease is held and this is the
+    /// current [`Lease::lapses`].
+    pub lapses: u64,
+}
+
+/// The job is killed when its home loses the lease, or the session with this node.
+pub const FENCE_ON: u32 = 1;
 
 /// The objects of one subsystem that keep the module in use.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -212,6 +268,8 @@ const _: () = {
     assert!(size_of::<List>() == 16);
     assert!(size_of::<Peer>() == 152);
     assert!(size_of::<Send>() == 24);
+    assert!(size_of::<Lease>() == 152);
+    assert!(size_of::<JobFence>() == 16);
     assert!(size_of::<Quiesce>() == 272);
     assert!(size_of::<Counter>() == 40);
 };

@@ -5,6 +5,7 @@ pub mod control_file;
 pub mod creds;
 pub mod current;
 pub mod exits;
+pub mod fence;
 pub mod group_stop;
 mod handle;
 pub mod load;

@@ -7,6 +7,7 @@
 #include <linux/utsname.h>
 
 #include "kpi.h"
+#include "../task/fence.h"
 #include "../task/task_work.h"
 
 static int on_reboot(struct notifier_block *nb, unsigned long action, void *data)
@@ -25,6 +26,7 @@ static int __init holon_init(void)
 	if (rc)
 		return rc;
 	kpi_vdso_find();
+	holon_fence_init();
 	rc = kapi_module_event(KAPI_LOAD);
 	if (rc)
 		return rc;
@@ -38,6 +40,7 @@ static void __exit holon_exit(void)
 {
 	unregister_reboot_notifier(&reboot_block);
 	kapi_module_event(KAPI_UNLOAD);
+	holon_fence_exit();
 	kpi_inotify_fini();
 }
 

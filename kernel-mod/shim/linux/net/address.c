@@ -35,6 +35,7 @@ struct kpi_address {
 	struct net *net;
 	enum kpi_gate gate;
 	u64 expiry; /* in jiffies: from then on the gate counts as closed; 0 for never */
+	bool is_fenced;
 	struct nf_hook_ops hooks[ARRAY_SIZE(address_hook_points)];
 	struct delayed_work announce;
 	u32 announced;
@@ -54,6 +55,16 @@ bool holon_net_has_address(const struct net *net)
 		if (address->net == net)
 			return true;
 	return false;
+}
+
+void holon_address_fence(const struct net *net)
+{
+	struct kpi_address *address;
+
+	guard(rcu)();
+	list_for_each_entry_rcu(address, &address_list, link)
+		if (address->net == net)
+			WRITE_ONCE(address->is_fenced, true);
 }
 
 struct net *holon_address_net(const struct kpi_address *address)
@@ -123,6 +134,8 @@ enum kpi_gate kpi_address_gate(const struct kpi_address *address)
 {
 	const u64 expiry = READ_ONCE(address->expiry);
 
+	if (READ_ONCE(address->is_fenced))
+		return KPI_GATE_CLOSED;
 	return expiry && get_jiffies_64() >= expiry ? KPI_GATE_CLOSED : READ_ONCE(address->gate);
 }
 
@@ -319,7 +332,7 @@ void kpi_address_free(struct kpi_address *address)
 	queue_work(system_long_wq, &address->release);
 }
 
-static struct net *address_net_of(struct task_struct *init)
+struct net *holon_task_get_net(struct task_struct *init)
 {
 	struct net *net = NULL;
 
@@ -360,7 +373,7 @@ int kpi_address_new(struct task_struct *init, enum kpi_gate gate, struct kpi_add
 	address->gate = gate;
 	INIT_DELAYED_WORK(&address->announce, address_announce);
 	INIT_WORK(&address->release, address_release);
-	address->net = address_net_of(init);
+	address->net = holon_task_get_net(init);
 	rc = address->net ? address_hook_all(address) : -ESRCH;
 	if (rc) {
 		if (address->net)

@@ -25,6 +25,9 @@ struct holon_inet_option {
 /* address.c */
 struct net *holon_address_net(const struct kpi_address *address);
 bool holon_net_has_address(const struct net *net); /* does not sleep */
+/* Closes the namespace's gate permanently, if it has one. Usable from any context. */
+void holon_address_fence(const struct net *net);
+struct net *holon_task_get_net(struct task_struct *init); /* NULL if it has exited */
 /*
  * Takes a reference to each TCP connection of the namespace for which `wanted` holds, as far as
  * there is room, and returns how many there are. `wanted` also gets request and timewait sockets.
