@@ -147,7 +147,15 @@ impl Device {
             .context("cannot attach to the module (is another holond running?)")
     }
 
-    fn peers(&self) -> Result<Vec<uapi::Peer>> {
+    /// Disconnects a node and frees its slot, if it is a peer.
+    pub(crate) fn peer_remove(&self, mut slot: u32) -> Result<()> {
+        match ioctl_record(self.as_fd(), uapi::PEER_REMOVE, &mut slot) {
+            Ok(_) | Err(Errno::ENOENT | Errno::ENOTCONN) => Ok(()),
+            Err(errno) => bail!("the module cannot remove the node in slot {slot}: {errno}"),
+        }
+    }
+
+    pub(super) fn peers(&self) -> Result<Vec<uapi::Peer>> {
         let mut peers = [uapi::Peer::new_zeroed(); SLOTS_MAX as usize];
         let mut list = uapi::List { ptr: address(peers.as_mut_ptr()), count: SLOTS_MAX, flags: 0 };
         ioctl_record(self.as_fd(), uapi::PEER_LIST, &mut list)
@@ -188,11 +196,11 @@ impl Device {
 
 impl Device {
     /// Sends one message to the daemon of a peer, and waits a while if its queue is full.
-    pub(crate) fn send(&self, slot: u32, part: &[u8]) -> std::io::Result<()> {
+    pub(crate) fn send(&self, slot: u32, part: &[u8], flags: u32) -> std::io::Result<()> {
         let len = u32::try_from(part.len()).map_err(std::io::Error::other)?;
         for _ in 0..BUSY_TRIES_MAX {
             let mut record =
-                uapi::Send { slot, len, ptr: address(part.as_ptr()), flags: 0, reserved: 0 };
+                uapi::Send { slot, len, ptr: address(part.as_ptr()), flags, reserved: 0 };
             match ioctl_record(self.as_fd(), uapi::SEND, &mut record) {
                 Ok(_) => return Ok(()),
                 // The queue is full or memory is short. No event announces room, so poll.

@@ -4,6 +4,7 @@ pub(crate) mod blockers;
 pub(crate) mod continuity;
 pub(crate) mod device;
 pub(crate) mod event;
+pub(crate) mod lease;
 mod load;
 pub(crate) mod memory;
 pub(crate) mod module;
