@@ -22,6 +22,7 @@ pub mod rows;
 pub mod service;
 mod state;
 mod sys;
+pub mod text;
 pub mod trace;
 pub mod volume;
 

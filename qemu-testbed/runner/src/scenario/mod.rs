@@ -40,6 +40,7 @@ mod remote_files;
 mod rights;
 mod same;
 mod saving;
+mod service;
 mod sockets;
 mod source_killed;
 mod stored;

@@ -7,8 +7,8 @@ use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
     failed_return, far_memory, files, hand_off, home, impostor, install, job, kill_mid_move,
     limits, load_killed, memory, moves, node_killed, pipe_node_killed, place, places, pressure,
-    reboot, refused, remote_files, rights, same, saving, sockets, source_killed, stored, suite,
-    swap, terminal, threads, tree, trust, vfork_refused, wireguard,
+    reboot, refused, remote_files, rights, same, saving, service, sockets, source_killed, stored,
+    suite, swap, terminal, threads, tree, trust, vfork_refused, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -119,6 +119,7 @@ const ORDER: &[&[Scenario]] = &[
     terminal::ALL,
     job::ALL,
     home::ALL,
+    service::ALL,
     &[
         long("checkpoint-file", exported::file).packaged(),
         quick("checkpoint-file-kinds", exported::kinds),

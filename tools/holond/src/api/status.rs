@@ -144,6 +144,7 @@ fn alarms(
         alarms.push(format!("the replicated log on {} has a problem: {problem}", api.node.name()));
     }
     alarms.extend(unprotected_jobs(api));
+    alarms.extend(crate::cluster::service::warnings(&api.cluster));
     alarms.extend(crate::cluster::siting::warnings(&api.cluster));
     alarms.extend(crate::volume::warnings(&api.cluster));
     alarms

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The signals that end a job on request. `SIGHUP` and `SIGQUIT` often ask for a reload or a dump.
-pub(super) const STOP_SIGNALS: [i32; 6] =
+pub(crate) const STOP_SIGNALS: [i32; 6] =
     [libc::SIGINT, libc::SIGTERM, libc::SIGKILL, libc::SIGABRT, libc::SIGBUS, libc::SIGSEGV];
 const POLL_TIME: Duration = Duration::from_millis(200);
 
