@@ -57,7 +57,7 @@ pub(crate) fn one(instance: &mut Instance, node: usize, boot: Boot) -> Result<()
 }
 
 /// Like [`one`], but does not wait for the node to see its peers.
-pub(super) fn booted(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
+pub(crate) fn booted(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
     with_retries(instance, node, boot, |instance, _| {
         identify(instance, node, boot)?;
         if boot == Boot::Warm {

@@ -120,7 +120,8 @@ fn examples(cluster: &mut Cluster) -> Result<()> {
     for node in 1..=3 {
         cluster.instance().start(node, Boot::Cold)?;
     }
-    (1..=3).try_for_each(|node| ready::one(cluster.instance(), node, Boot::Cold))?;
+    (1..=3).try_for_each(|node| ready::booted(cluster.instance(), node, Boot::Cold))?;
+    (1..=3).try_for_each(|node| cluster.sees_up(node, 3))?;
     SERVICES.iter().try_for_each(|(name, _)| healthy(cluster, name, 1).map(drop))?;
     cluster.sh(3, &format!("{PAGE} && {REDIS} get word | grep kept"))?;
     for (name, _) in SERVICES {
