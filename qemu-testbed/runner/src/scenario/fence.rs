@@ -39,7 +39,7 @@ struct Service {
 
 impl Service {
     fn start(cluster: &Cluster, node: usize) -> Result<Self> {
-        let options = "--name fenced --restart always --addr 10.77.0.157/24";
+        let options = "--name fenced --restart always --addr 10.77.0.117/24";
         let job = cluster.run_as_root(node, &format!("--on node{node} {options} -- {SERVICE}"))?;
         let pid = eventually("the service to start", SOON, || pid_of(cluster, node, SERVICE))?;
         Ok(Self { job, node, pid })
@@ -105,7 +105,7 @@ fn stopped_daemon(cluster: &mut Cluster) -> Result<()> {
     let old = Service::start(cluster, 1)?;
     let guest = cluster.run(2, &format!("--on node2 --no-balance --restart exec -- {OTHER}"))?;
     cluster.migrate(&cluster.find(2, guest, OTHER)?, 1)?;
-    let init = cluster.sh(1, &format!("cat /run/holon/jobs/{guest}[.-]*pid"))?;
+    let init = cluster.sh(1, &format!("cat /run/holon/jobs/{guest}.0.pid"))?;
     cluster.sh(1, &format!("test -e /proc/{init}/root"))?;
     let namespace = format!("NetworkNamespacePath=/proc/{}/ns/net", old.pid);
     cluster.sh(1, &format!("systemd-run -u fence-probe -p Type=exec -p {namespace} sleep 1d"))?;
