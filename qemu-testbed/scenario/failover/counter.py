@@ -4,6 +4,7 @@ import mmap
 import os
 import socket
 
+scratch = open("/run/counter/open", "w")
 os.chdir("/vol/counter")
 log, mapped, deleted = (os.open(it, os.O_RDWR | os.O_CREAT) for it in ("log", "mapped", "deleted"))
 os.unlink("deleted")

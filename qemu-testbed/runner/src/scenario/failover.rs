@@ -35,7 +35,8 @@ pub(super) fn handover(cluster: &mut Cluster) -> Result<()> {
     (1..=2).try_for_each(|node| unpack_on(cluster, node, "drbd-utils"))?;
     cluster.sh(1, "clusterctl volume create counter --mirror node1,node2 --size 64M")?;
     let program = quote(include_str!("../../../scenario/failover/counter.py"));
-    let options = "--restart always --on node1 --uid user --volume counter --addr 10.77.0.121/24";
+    let options = "--restart always --on node1 --uid user --volume counter \
+        --scratch /run/counter --addr 10.77.0.121/24";
     cluster.sh(1, &format!("clusterctl run --name counter {options} -- python3 -Sc {program}"))?;
     move_counter(cluster).with_context(|| describe(cluster, "counter"))?;
     remove(cluster, "counter")

@@ -75,7 +75,11 @@ pub(super) fn can_be_copied(file: &UsedFile) -> bool {
 pub(super) fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
     let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
     let carried = super::carry::moving::directories(job);
-    let is_carried = |path: &Path| carried.iter().any(|it| path.starts_with(it.path()));
+    let scratch = crate::job::service::scratch(&job.record).paths;
+    let is_carried = |path: &Path| {
+        carried.iter().any(|it| path.starts_with(it.path()))
+            || scratch.iter().any(|it| path.starts_with(it))
+    };
     let is_system = |path: &Path| {
         (is_deleted(path) || is_system_path(path) && !is_carried(path))
             && !nfs.iter().any(|top| path.starts_with(top))

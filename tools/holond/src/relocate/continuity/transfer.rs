@@ -82,6 +82,7 @@ impl Continuity {
         };
         // A shared disk can have another device number on each node.
         carried.extend(job.record.volumes().iter().map(|name| crate::volume::mount_point(name)));
+        carried.extend(crate::job::service::scratch(&job.record).paths);
         let surroundings = match job.record.is_portable {
             true => stubs::stored(&job.root()),
             false => listing::around(job, &carried),
