@@ -343,14 +343,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node's `status` shows this many members as up.
+    /// Waits until a node's `status` shows this many members as up. If that is all of them, one
+    /// with a fresh disk must also have its vote, or the loss of another disk ends the quorum.
     pub(crate) fn sees_up(&self, node: usize, count: usize) -> Result<()> {
         eventually(&format!("{count} nodes up, seen by node{node}"), SOON, || {
             // The command fails if a node is down, and prints nothing while the daemon starts.
             let output = self.capture(node, "clusterctl status -o json")?;
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let nodes = status["nodes"].as_array().into_iter().flatten();
-            Ok((nodes.filter(|row| row["state"] == "up").count() == count).then_some(()))
+            let up = nodes.filter(|row| row["state"] == "up").count();
+            let lacks_vote = status["alarms"].to_string().contains("cannot vote yet");
+            Ok((up == count && !(lacks_vote && up == self.len())).then_some(()))
         })
     }
 

@@ -143,11 +143,20 @@ fn alarms(
     if let Some(problem) = crate::cluster::agreement::status(&api.cluster).problem {
         alarms.push(format!("the replicated log on {} has a problem: {problem}", api.node.name()));
     }
+    alarms.extend(replaced_nodes(api));
     alarms.extend(unprotected_jobs(api));
     alarms.extend(crate::cluster::service::warnings(&api.cluster));
     alarms.extend(crate::cluster::siting::warnings(&api.cluster));
     alarms.extend(crate::volume::warnings(&api.cluster));
     alarms
+}
+
+/// Until these vote, the cluster survives fewer failures than its size suggests.
+fn replaced_nodes(api: &Api) -> Vec<String> {
+    let (mut up, membership) = (api.cluster.all_up(), &api.cluster.state().membership);
+    up.retain(|slot| membership.log.as_ref().is_some_and(|log| membership.is_stranger(log, *slot)));
+    let names = up.into_iter().map(|slot| api.node.config.name(slot));
+    names.map(|name| format!("{name} has a new disk, and cannot vote yet")).collect()
 }
 
 fn unprotected_jobs(api: &Api) -> Vec<String> {

@@ -120,10 +120,19 @@ fn wanted(cluster: &Cluster) -> Option<Slots> {
         if nodes.version >= config.nodes.version().max(1) {
             return Some(nodes.members());
         }
-    } else if !cluster.is_synced() || !cluster.state().membership.have_one_file() {
+    } else if !is_file_shared(cluster) {
         return None;
     }
     Some(config.nodes.iter().filter(|node| !node.leaving).map(|node| node.slot).collect())
+}
+
+/// Whether most voting slots have reported their nodes.toml, and none lists other nodes. A machine
+/// that has no vote yet counts too, or its admission could never be completed.
+fn is_file_shared(cluster: &Cluster) -> bool {
+    let (sets, state) = (status(cluster).voters, cluster.state());
+    let is_heard = |slot: &&u32| **slot == cluster.node.own() || state.synced.contains(slot);
+    state.membership.have_one_file()
+        && sets.iter().all(|set| set.iter().filter(is_heard).count() * 2 > set.len())
 }
 
 /// On the leader, moves the log's members towards the list of nodes.

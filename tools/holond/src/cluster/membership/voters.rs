@@ -21,12 +21,12 @@ pub(crate) struct Voters {
 }
 
 impl Membership {
-    /// Whether the node in a slot has another disk than the log's member in that slot.
-    pub(super) fn is_stranger(&self, log: &Voters, slot: u32) -> bool {
+    /// Whether the log still has a member in this slot with another disk than the present node's.
+    pub(crate) fn is_stranger(&self, log: &Voters, slot: u32) -> bool {
+        let mut members = log.members.iter().copied().filter(|member| member.slot() == slot);
         let reported = self.reports.get(&slot).map(|report| report.id);
-        let id = if slot == self.own { Some(log.own) } else { reported };
-        id.is_some_and(|id| !log.members.contains(&id))
-            && log.members.iter().any(|member| member.slot() == slot)
+        let id = if slot == self.own { Some(log.own) } else { reported.or_else(|| members.next()) };
+        members.any(|member| Some(member) != id)
     }
 
     /// Every set whose majority may decide, now or soon. A member whose slot another machine has
@@ -44,5 +44,36 @@ impl Membership {
         let sets = log.sets.iter().chain(unknown).chain([&log.next]).filter(|set| !set.is_empty());
         sets.map(|set| set_of(set.len(), &|it| set.contains(&it) && !self.is_stranger(log, it)))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn membership(ids: &[u64], next: &[u32]) -> Membership {
+        let log = Voters {
+            members: ids.iter().copied().map(NodeId).collect(),
+            sets: vec![[0, 1, 2].into()],
+            next: next.iter().copied().collect(),
+            ..Voters::default()
+        };
+        Membership { log: Some(log), ..Membership::default() }
+    }
+
+    #[test]
+    fn a_learner_does_not_have_the_vote_of_its_predecessor() {
+        let successor = 257;
+        assert_eq!(NodeId(successor).slot(), 1);
+        let both = membership(&[0, 1, 2, successor], &[]);
+        assert!(!both.is_majority(&[0, 1]) && both.changes_hands(1));
+        assert!(both.others_may_decide(&[0, 1], &[]));
+        assert!(membership(&[0, 2, successor], &[]).is_majority(&[0, 1]));
+    }
+
+    #[test]
+    fn announced_voters_can_fence_but_do_not_vote() {
+        let growing = membership(&[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4]);
+        assert!(growing.others_may_decide(&[0, 1], &[]) && !growing.is_majority(&[0, 3, 4]));
     }
 }
