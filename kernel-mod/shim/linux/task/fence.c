@@ -28,16 +28,13 @@ static struct kpi_fence_status fence_status;
 static u64 fence_expiry_ns;
 
 /*
- * The init dies first, so that it cannot report the command's death as the end of the job. It would
- * kill the others only when it gets to run. A concurrent fork either fails, or appends its child to
- * the list of processes.
+ * A killed init does this too, but only when it gets to run. A concurrent fork either fails, or
+ * appends its child to the list of processes.
  */
 static void fence_kill(const struct kpi_fence *fence)
 {
 	struct task_struct *process;
 
-	kpi_kill(fence->init);
-	holon_address_fence(fence->net);
 	rcu_read_lock();
 	for_each_process(process)
 		if (task_tgid_nr_ns(process, fence->ns))
@@ -54,6 +51,11 @@ static void fence_check(void)
 	if (fence_status.is_held || !was_held)
 		return;
 	fence_status.lapses++;
+	/* An init dies first, so that it cannot report the command's death as the job's end. */
+	list_for_each_entry(fence, &fence_jobs, link) {
+		kpi_kill(fence->init);
+		holon_address_fence(fence->net);
+	}
 	list_for_each_entry_safe(fence, next, &fence_jobs, link) {
 		fence_kill(fence);
 		list_del_init(&fence->link);

@@ -143,9 +143,16 @@ fn silence(cluster: &Cluster, slot: u32) -> Option<Silence> {
     let silent = match cluster.node.device.as_ref().map(|device| device.heard(slot)) {
         Some(Ok(Heard::Connected) | Err(_)) => return None,
         Some(Ok(Heard::Ago(time))) => time,
+        Some(Ok(Heard::Never)) | None if may_count_as_off(cluster, slot) => return None,
         Some(Ok(Heard::Never)) | None => down,
     };
     Some(Silence { silent_ms: millis(silent), down_ms: millis(down.min(silent)) })
+}
+
+/// Whether the lease of a node that has not seen this one return may still rest on its departure.
+fn may_count_as_off(cluster: &Cluster, slot: u32) -> bool {
+    cluster.node.config.node(slot).is_some()
+        && cluster.state().cordons.is_drained(cluster.node.own())
 }
 
 /// Whether this node's own evidence suffices, so that [`confirm_fenced`] is worth a try.
@@ -228,6 +235,16 @@ mod tests {
         first.state().jobs.merge(JobRecord { restart: Restart::Exec, ..record(7, 1) });
         assert_eq!(homes_know(&first, &[0, 1, 2].into()), Ok(()));
         assert_eq!(homes_know(&first, &[0, 1, 3].into()), Err(1));
+    }
+
+    #[test]
+    fn a_drained_node_does_not_vote_on_a_home_that_has_missed_its_return() {
+        let [first, second] = survivors();
+        lose_home(&first);
+        lose_home(&second);
+        let cordon = second.state().cordons.next(1, Some("fan".into()));
+        second.state().cordons.hear(1, cordon);
+        assert!(!confirm_fenced(&first, HOME, Reach::Home));
     }
 
     #[test]

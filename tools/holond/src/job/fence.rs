@@ -66,7 +66,13 @@ fn catch_up(jobs: &Arc<Jobs>) -> MutexGuard<'_, State> {
 fn end(jobs: &Arc<Jobs>, job: u32) {
     log::warn!("job {job} is fenced, because this node's lease has lapsed");
     let jobs = jobs.clone();
-    tasks::spawn(move || failure::fence(&jobs, job, REASON));
+    tasks::spawn(move || {
+        // Another thread may have been faster, and the next run may have begun here.
+        let is_same_run = catch_up(&jobs).is_revoked(job);
+        if is_same_run {
+            failure::fence(&jobs, job, REASON);
+        }
+    });
 }
 
 /// Has the module fence a job that it has just registered, if that is restartable.
