@@ -123,7 +123,10 @@ impl<'a> Handover<'a> {
         saving.leave().map_err(|error| self.blocked(error))?;
         end::forget(&it.jobs, number, job.record.restarts).map_err(|error| self.blocked(error))?;
         steps.note("kill");
-        volume::release(&it.cluster, job.record.volumes()).map_err(|error| self.blocked(error))?;
+        // The new home asks for this again, and does not take a volume that is still mounted.
+        if let Err(error) = volume::release(&it.cluster, job.record.volumes()) {
+            log::warn!("job {number}: {error:#}");
+        }
         steps.note("release");
         it.ask_target(to, &ResumeProcesses { job: number }, &[])?;
         steps.note("resume");
