@@ -5,10 +5,11 @@
 
 use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
-    failed_return, far_memory, files, hand_off, home, impostor, install, job, kill_mid_move,
-    limits, load_killed, memory, moves, node_killed, pipe_node_killed, place, places, pressure,
-    reboot, refused, remote_files, rights, same, saving, service, sockets, source_killed, stored,
-    suite, swap, terminal, threads, tree, trust, vfork_refused, wireguard,
+    failed_return, failover, far_memory, fence, files, hand_off, home, impostor, install, job,
+    join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed, place,
+    places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
+    sockets, source_killed, stored, suite, swap, terminal, threads, tree, trust, upgrade,
+    vfork_refused, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -118,8 +119,16 @@ const ORDER: &[&[Scenario]] = &[
     address::ALL,
     terminal::ALL,
     job::ALL,
+    fence::ALL,
     home::ALL,
     service::ALL,
+    &[
+        long("service-placement", siting::run).packaged(),
+        long("service-handover", failover::handover).packaged(),
+        long("service-postgresql", failover::postgresql).packaged(),
+        long("join-grow", join::grow),
+        long("join-shrink", join::shrink),
+    ],
     &[
         long("checkpoint-file", exported::file).packaged(),
         quick("checkpoint-file-kinds", exported::kinds),
@@ -143,7 +152,7 @@ const ORDER: &[&[Scenario]] = &[
         long("memory-lost-restart", memory::lost::restart),
         long("checkpoint-power-cut", stored::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
-        long("upgrade-release", super::upgrade::from_release),
+        long("upgrade-release", upgrade::from_release),
         long("node-killed", node_killed::run),
         long("pipe-node-killed", pipe_node_killed::run),
         quick("build-node-killed", build::node_killed),
