@@ -1,0 +1,145 @@
+//! Reads and changes the volumes in the replicated log.
+
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::{agreement, Cluster};
+use crate::host::turns::Turns;
+use anyhow::{bail, Result};
+use holon_agreement::volumes::{self, Action, Change, Storage, Volume};
+use holon_agreement::{Entry, Outcome};
+use holon_api::rows::EventRow;
+use holon_api::{ApiError, Code, EventKind};
+use parking_lot::Mutex;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+
+/// The directory of what this node knows about volumes until it reboots.
+pub(super) const RUN_DIR: &str = "/run/holon/volumes";
+
+/// A volume as this node's copy of the log had it, which may lag.
+#[derive(Clone)]
+pub(super) struct Named {
+    pub(super) name: String,
+    pub(super) volume: Volume,
+}
+
+pub(super) fn all(cluster: &Cluster) -> Vec<Named> {
+    agreement::read(cluster, |agreed| {
+        let valid = agreed.volumes.all().filter(|(name, _)| holon_api::volume::name(name).is_ok());
+        valid.map(|(name, it)| Named { name: name.clone(), volume: it.clone() }).collect()
+    })
+}
+
+pub(super) fn find(cluster: &Cluster, name: &str) -> Result<Named, ApiError> {
+    all(cluster).into_iter().find(|it| it.name == name).ok_or_else(|| {
+        ApiError::new(Code::NotFound, format!("cannot use volume {name}"), "it does not exist")
+            .fix("see `clusterctl volume list`, or create it with `clusterctl volume create`")
+    })
+}
+
+/// Like [`find`], with every change that was committed before the call.
+pub(super) fn latest(cluster: &Cluster, name: &str) -> Result<Named, ApiError> {
+    agreement::require(cluster)?;
+    agreement::sync(cluster)?;
+    find(cluster, name)
+}
+
+/// The outcome is unknown after any error other than a [`volumes::Refusal`].
+pub(super) fn propose(cluster: &Cluster, change: Change) -> Result<()> {
+    match agreement::propose(cluster, Entry::Volume(change))? {
+        Outcome::Done => Ok(()),
+        Outcome::Volume(refusal) => Err(refusal.into()),
+        other => bail!("unexpected outcome in the replicated log: {other:?}"),
+    }
+}
+
+impl Named {
+    pub(super) fn propose(&self, cluster: &Cluster, action: Action) -> Result<()> {
+        propose(cluster, Change { name: self.name.clone(), id: self.volume.id, action })
+    }
+
+    /// Marks the copy on `node` as stale.
+    pub(super) fn exclude(&self, cluster: &Cluster, node: u32) -> Result<()> {
+        self.propose(cluster, Action::Exclude { by: cluster.node.own(), node })?;
+        if self.volume.stale.is_none() {
+            self.note(cluster, EventKind::VolumeDegraded, node);
+        }
+        Ok(())
+    }
+
+    /// Logs an event about the copy on `node`.
+    pub(super) fn note(&self, cluster: &Cluster, kind: EventKind, node: u32) {
+        let reason = format!("the copy of {} on {}", self.name, cluster.node.config.name(node));
+        let event = EventRow { kind: kind.into(), reason: Some(reason), ..EventRow::default() };
+        cluster.node.note(event);
+    }
+
+    /// The lock that serializes this node's work on the volume's devices.
+    pub(super) fn turn(&self) -> Arc<Mutex<()>> {
+        static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
+        TURNS.of(self.volume.id)
+    }
+
+    /// The device that has the file system.
+    pub(super) fn device(&self) -> String {
+        match &self.volume.storage {
+            Storage::Disk { path } => path.clone(),
+            Storage::Mirror(mirror) => format!("/dev/drbd{}", mirror.number),
+        }
+    }
+
+    pub(super) fn key(&self) -> u64 {
+        volumes::key(self.volume.id, self.volume.epoch)
+    }
+
+    /// A name that no earlier or later volume has.
+    pub(super) fn label(&self) -> String {
+        format!("holon-{}-{:08x}", self.name, self.volume.id)
+    }
+
+    pub(super) fn file(&self, extension: &str) -> PathBuf {
+        Path::new(RUN_DIR).join(self.label()).with_extension(extension)
+    }
+
+    pub(super) fn write_file(&self, extension: &str, text: &str) -> Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(RUN_DIR)?;
+        fs::write(self.file("new"), text)?;
+        Ok(fs::rename(self.file("new"), self.file(extension))?)
+    }
+
+    /// The services that have the volume, including those that wait for a restart.
+    pub(super) fn users(&self, cluster: &Cluster) -> Vec<u32> {
+        let state = cluster.state();
+        let alive =
+            state.jobs.all().filter(|it| !it.state.is_over() || it.state == JobState::Fenced);
+        alive.filter(|it| it.volumes().contains(&self.name)).map(|it| it.job).collect()
+    }
+
+    pub(super) fn permits(&self, record: &JobRecord) -> bool {
+        let starter = record.service.as_ref().map(|it| it.settings.started_by);
+        starter == Some(0) || starter == Some(self.volume.uid)
+    }
+}
+
+/// Checks that a new or changed service may have its volumes.
+pub(crate) fn admit(cluster: &Cluster, record: &JobRecord) -> Result<(), ApiError> {
+    for name in record.volumes() {
+        let (named, what) = (latest(cluster, name)?, format!("cannot use volume {name}"));
+        if !named.permits(record) {
+            return Err(ApiError::new(Code::Permission, what, "it belongs to another user")
+                .fix("ask root to start the service, or to create a volume with --uid"));
+        }
+        if let Some(job) = named.users(cluster).into_iter().find(|job| *job != record.job) {
+            return Err(ApiError::new(Code::Refused, what, format!("job {job} uses it"))
+                .fix("end that job, or choose another volume"));
+        }
+    }
+    Ok(())
+}
+
+/// The mirrors that have a copy on a node.
+pub(crate) fn on_node(cluster: &Cluster, slot: u32) -> Vec<String> {
+    let there = all(cluster).into_iter().filter(|it| it.volume.storage.sides(slot).is_some());
+    there.map(|it| it.name).collect()
+}

@@ -1,0 +1,263 @@
+//! Serves `clusterctl volume`.
+
+use super::catalog::{self, Named};
+use super::requests::{
+    FindDisk, FormatMirror, FreeDevices, GetMirrors, InitializeReplica, InspectReplica,
+    ReleaseVolume, TestReservation,
+};
+use super::reservation::Disk;
+use super::{create, device, handler, list};
+use crate::cluster::{agreement, Cluster};
+use crate::host::caller::{permission, Caller};
+use crate::host::users;
+use crate::rpc::{CallError, Request, ACTION_TIME};
+use anyhow::{anyhow, bail, ensure, Context, Result};
+use holon_agreement::volumes::{Action, Change, FileSystem, Mirror, Refusal, Replica, Storage};
+use holon_api::frame::Connection;
+use holon_api::request::Reply;
+use holon_api::rows::List;
+use holon_api::volume::{Location, VolumeReply, VolumeRequest, VolumeSpec, FORMATS};
+use holon_api::{ApiError, Code};
+use std::io::Read;
+use std::ops::Range;
+use std::time::Duration;
+
+/// The ports and minors of mirrors. The ports are privileged, so no user can pose as a peer.
+const NUMBERS: Range<u16> = 290..354;
+const FORMAT_TIME: Duration = Duration::from_secs(600);
+
+pub(crate) fn serve(
+    cluster: &Cluster,
+    connection: &Connection,
+    caller: Caller,
+    request: VolumeRequest,
+) -> Result<Reply, ApiError> {
+    let (command, done) = (Command { cluster, connection }, |note| Reply::Done { note });
+    let (verb, name, result) = match &request {
+        VolumeRequest::List => {
+            let list = List::new("VolumeList", list::rows(cluster));
+            return Ok(Reply::Volume(VolumeReply::List(list)));
+        }
+        _ if !caller.is_root() => return Err(permission("cannot change volumes")),
+        VolumeRequest::Create(spec) => ("create", &spec.name, command.create(spec).map(done)),
+        VolumeRequest::Remove { name } => ("remove", name, command.remove(name).map(done)),
+        VolumeRequest::Replace { name, old, new, overwrite } => {
+            ("replace a copy of", name, command.replace(name, old, new, *overwrite).map(done))
+        }
+        VolumeRequest::FencePeer { name } => {
+            let answer = handler::may_continue(cluster, name);
+            ("resume", name, answer.map(|it| Reply::Volume(VolumeReply::MayContinue(it))))
+        }
+    };
+    let what = format!("cannot {verb} volume {name}");
+    result.map_err(|error| match error.downcast::<ApiError>() {
+        Ok(error) => ApiError { what, ..error },
+        Err(error) => ApiError::new(Code::Refused, what, format!("{error:#}")),
+    })
+}
+
+fn random<const N: usize>() -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+struct Command<'a> {
+    cluster: &'a Cluster,
+    connection: &'a Connection,
+}
+
+impl Command<'_> {
+    fn progress(&self, line: String) {
+        // The command is completed even if its client has gone.
+        let _ = self.connection.send(&Reply::Progress { line });
+    }
+
+    fn name(&self, slot: u32) -> String {
+        self.cluster.node.config.name(slot)
+    }
+
+    fn call<R: Request>(&self, slot: u32, request: &R, time: Duration) -> Result<R::Reply> {
+        self.cluster.call(slot, request, time).map_err(|error| match error {
+            CallError::Refused(error) => anyhow!("{}: {}", self.name(slot), error.why),
+            _ => anyhow!("{}: {error}", self.name(slot)),
+        })
+    }
+
+    fn create(&self, spec: &VolumeSpec) -> Result<String> {
+        let (cluster, own) = (self.cluster, self.cluster.node.own());
+        let name = holon_api::volume::name(&spec.name).map_err(|why| anyhow!(why))?;
+        let is_known = |it: &str| FORMATS.contains(&it);
+        ensure!(spec.format.as_deref().map_or(spec.disk.is_some(), is_known), "invalid format");
+        let uid = spec.user.as_deref().map(users::account).transpose()?.map_or(0, |it| it.uid);
+        agreement::require(cluster)?;
+        agreement::sync(cluster)?;
+        ensure!(catalog::find(cluster, &name).is_err(), Refusal::Exists);
+        let mut others = Vec::new();
+        let (node, storage) = if let Some(path) = &spec.disk {
+            let path = create::inspect_disk(cluster, path, spec)?;
+            for slot in cluster.all_up().into_iter().filter(|slot| *slot != own) {
+                match self.call(slot, &FindDisk { path: path.clone() }, ACTION_TIME)? {
+                    true => others.push(slot),
+                    false => self.progress(format!("{} does not have {path}", self.name(slot))),
+                }
+            }
+            (own, Storage::Disk { path })
+        } else {
+            let mirror = self.plan_mirror(spec)?;
+            (mirror.replicas[0].node, Storage::Mirror(mirror))
+        };
+        let (id, action) = (u32::from_ne_bytes(random()?), Action::Create { storage, uid, node });
+        catalog::propose(cluster, Change { name: name.clone(), id, action })?;
+        let named = catalog::find(cluster, &name)?;
+        let made = match &named.volume.storage {
+            Storage::Disk { path } => self.set_up_disk(&named, path, spec, &others),
+            Storage::Mirror(mirror) => self.set_up_mirror(&named, mirror, spec),
+        };
+        // If this fails too, the volume is listed as `creating` until it is removed.
+        let file_system = made.inspect_err(|_| drop(self.forget(&named)))?;
+        named.propose(cluster, Action::Formatted(file_system))?;
+        Ok(format!("created volume {name}; a service with `--volume {name}` has it at /vol/{name}"))
+    }
+
+    /// Checks the place of a new copy, and returns its size if it is a device.
+    fn inspect(
+        &self,
+        name: &str,
+        at: &Location,
+        overwrite: bool,
+    ) -> Result<(Replica, Option<u64>)> {
+        let node = self.cluster.node.config.slot_of(&at.node, "")?;
+        let request = InspectReplica { name: name.into(), path: at.path.clone(), overwrite };
+        let (path, bytes) = self.call(node, &request, ACTION_TIME)?.unzip();
+        Ok((Replica { node, path }, bytes))
+    }
+
+    fn plan_mirror(&self, spec: &VolumeSpec) -> Result<Mirror> {
+        let [a, b] = &spec.mirror[..] else {
+            bail!("--mirror needs two copies, as in node1,node2")
+        };
+        ensure!(!a.node.eq_ignore_ascii_case(&b.node), "the copies must be on different nodes");
+        let has_file = a.path.is_none() || b.path.is_none();
+        ensure!(has_file || spec.bytes.is_none(), "--size applies only to copies without a device");
+        let (a, a_bytes) = self.inspect(&spec.name, a, spec.overwrite)?;
+        let (b, b_bytes) = self.inspect(&spec.name, b, spec.overwrite)?;
+        let bytes = [a_bytes, b_bytes, spec.bytes].into_iter().flatten().min();
+        let bytes = bytes.context("give its size with --size, or name devices as NODE:DEVICE")?;
+        let volumes = catalog::all(self.cluster);
+        let is_free = |number: &u16| {
+            let mut all = volumes.iter().map(|it| &it.volume.storage);
+            !all.any(|it| matches!(it, Storage::Mirror(it) if it.number == *number))
+        };
+        let number = { NUMBERS }.find(is_free).context("a cluster can have at most 64 mirrors")?;
+        Ok(Mirror { number, secret: hex::encode(random::<24>()?), bytes, replicas: [a, b] })
+    }
+
+    fn initialize(&self, named: &Named, node: u32) -> Result<()> {
+        self.progress(format!("preparing the copy on {}", self.name(node)));
+        let request = InitializeReplica { name: named.name.clone(), id: named.volume.id };
+        self.call(node, &request, FORMAT_TIME)
+    }
+
+    fn set_up_mirror(
+        &self,
+        named: &Named,
+        mirror: &Mirror,
+        spec: &VolumeSpec,
+    ) -> Result<FileSystem> {
+        mirror.replicas.iter().try_for_each(|it| self.initialize(named, it.node))?;
+        let kind = spec.format.clone().unwrap_or_default();
+        self.progress(format!("creating the {kind} file system"));
+        let request = FormatMirror { name: named.name.clone(), id: named.volume.id, kind };
+        self.call(named.volume.node, &request, FORMAT_TIME)
+    }
+
+    fn set_up_disk(
+        &self,
+        named: &Named,
+        path: &str,
+        spec: &VolumeSpec,
+        others: &[u32],
+    ) -> Result<FileSystem> {
+        let disk = Disk::open(path)?;
+        if spec.overwrite {
+            disk.clear(named.key())?;
+        }
+        disk.take(named.key())?;
+        for slot in others {
+            self.progress(format!("checking that the reservation stops {}", self.name(*slot)));
+            let request = TestReservation { name: named.name.clone(), id: named.volume.id };
+            self.call(*slot, &request, ACTION_TIME)?;
+        }
+        if let Some(kind) = &spec.format {
+            self.progress(format!("creating the {kind} file system"));
+            device::wipe(path)?;
+            device::format(path, kind)?;
+        }
+        device::file_system(path)
+    }
+
+    /// Waits until the owner has unmounted the volume, unless that node is down.
+    fn release(&self, named: &Named) -> Result<()> {
+        match self.cluster.all_up().contains(&named.volume.node) {
+            true => self.call(
+                named.volume.node,
+                &ReleaseVolume { name: named.name.clone() },
+                ACTION_TIME,
+            ),
+            false => Ok(()),
+        }
+    }
+
+    fn forget(&self, named: &Named) -> Result<()> {
+        let volume = &named.volume;
+        named.propose(self.cluster, Action::Remove { epoch: volume.epoch })?;
+        let peer = volume.storage.sides(volume.node).map(|(_, peer)| peer.node);
+        for slot in [volume.node].into_iter().chain(peer) {
+            let request = FreeDevices { volume: volume.clone() };
+            if let Err(error) = self.call(slot, &request, ACTION_TIME) {
+                self.progress(format!("cannot free the device on {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> Result<String> {
+        let named = catalog::latest(self.cluster, name)?;
+        if let Some(job) = named.users(self.cluster).first() {
+            bail!("job {job} uses it; end that with `clusterctl job kill {job}`");
+        }
+        self.release(&named)?;
+        self.forget(&named)?;
+        let devices = list::devices(self.cluster, &named).join(" and ");
+        Ok(format!("removed volume {name}; its data remains in {devices}"))
+    }
+
+    fn replace(&self, name: &str, old: &str, new: &Location, overwrite: bool) -> Result<String> {
+        let (config, named) = (&self.cluster.node.config, catalog::latest(self.cluster, name)?);
+        let volume = &named.volume;
+        let Storage::Mirror(mirror) = &volume.storage else { bail!("it is not a mirror") };
+        // A node that has left the cluster has no name any more.
+        let departed =
+            mirror.replicas.iter().map(|it| it.node).find(|it| config.node(*it).is_none());
+        let slot = config.slot_of(old, "").or_else(|error| departed.ok_or(error))?;
+        let kept = volume.survivor_of(slot)?.node;
+        ensure!(config.slot_of(&new.node, "")? != kept, "the copies must be on different nodes");
+        let status = self.call(kept, &GetMirrors, ACTION_TIME)?.remove(name);
+        ensure!(status.is_some_and(|it| it.has_data()), Refusal::LastCopy);
+        if volume.node == slot {
+            if let Some(job) = named.users(self.cluster).first() {
+                bail!("job {job} uses it on {old}; move that with `clusterctl job move`");
+            }
+            self.release(&named)?;
+        }
+        let (new, bytes) = self.inspect(name, new, overwrite)?;
+        let needed = mirror.bytes;
+        ensure!(bytes.is_none_or(|it| it >= needed), "the device has less than {needed} bytes");
+        let (node, secret) = (new.node, hex::encode(random::<24>()?));
+        let action = Action::Replace { revision: volume.revision, old: slot, new, secret };
+        named.propose(self.cluster, action)?;
+        self.initialize(&named, node)?;
+        Ok(format!("the copy on {} is catching up; see `clusterctl volume list`", self.name(node)))
+    }
+}

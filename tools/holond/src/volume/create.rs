@@ -1,0 +1,137 @@
+//! What each node does to its own devices when a volume is created or removed.
+
+use super::catalog::{self, Named};
+use super::drbd::{self, Resource};
+use super::requests::InspectReplica;
+use super::reservation::Disk;
+use super::{device, keeper, owner};
+use crate::cluster::Cluster;
+use crate::rpc::ACTION_TIME;
+use anyhow::{bail, ensure, Context, Result};
+use holon_agreement::volumes::{id_of, key, FileSystem, Refusal, Storage, Volume};
+use holon_api::volume::VolumeSpec;
+
+const OVERWRITE: &str = "add --overwrite to destroy it";
+
+pub(super) fn check_unused(path: &str) -> Result<()> {
+    ensure!(!device::is_busy(path), "{path} is mounted or otherwise in use");
+    Ok(())
+}
+
+/// Returns the lasting path and the size of an unused device.
+fn inspect(path: &str, may_have_data: bool) -> Result<(String, u64)> {
+    let (stable, file) = (device::stable_path(path)?, device::open(path)?);
+    check_unused(path)?;
+    if !may_have_data && !device::is_blank(&file).with_context(|| format!("cannot read {path}"))? {
+        let kind = device::run("blkid", &["-p", "-ovalue", "-sTYPE", "-sPTTYPE", path]);
+        let kind = kind.unwrap_or_else(|_| "unknown format".into());
+        bail!("{path} holds data ({kind}); {OVERWRITE}");
+    }
+    Ok((stable, device::size(&file)?))
+}
+
+/// Checks the shared disk of a new volume, and returns its lasting path.
+pub(super) fn inspect_disk(cluster: &Cluster, path: &str, spec: &VolumeSpec) -> Result<String> {
+    let (stable, _) = inspect(path, spec.overwrite || spec.format.is_none())?;
+    let keys = Disk::open(path)?.keys().with_context(|| {
+        format!("{path} has no persistent reservations; use a whole SCSI or NVMe disk, or --mirror")
+    })?;
+    for other in catalog::all(cluster) {
+        ensure!(keys.iter().all(|it| id_of(*it) != other.volume.id), Refusal::Overlaps(other.name));
+    }
+    ensure!(
+        keys.is_empty() || spec.overwrite,
+        "{path} has reservation keys, so another machine may be using it; if none is, clear them \
+         with sg_persist"
+    );
+    if spec.format.is_none() {
+        device::file_system(path)?;
+    }
+    Ok(stable)
+}
+
+pub(super) fn inspect_replica(request: &InspectReplica) -> Result<Option<(String, u64)>> {
+    let found = request.path.as_ref().map(|path| inspect(path, request.overwrite)).transpose()?;
+    if found.is_none() && !request.overwrite {
+        let image = drbd::backing(&request.name, None);
+        ensure!(!std::fs::exists(&image)?, "{image} holds data of an earlier volume; {OVERWRITE}");
+    }
+    drbd::load()?;
+    device::run("drbdadm", &["--version"])?;
+    Ok(found)
+}
+
+/// Calls `act` during the volume's turn, unless this node has current data of it. A request that
+/// was delayed must not destroy anything.
+fn while_empty<T>(
+    cluster: &Cluster,
+    name: &str,
+    id: u32,
+    act: impl FnOnce(&Named) -> Result<T>,
+) -> Result<T> {
+    let turn = catalog::latest(cluster, name)?.turn();
+    let _turn = turn.lock();
+    let named = catalog::latest(cluster, name)?;
+    let volume = &named.volume;
+    let is_empty = volume.file_system.is_none() || volume.stale == Some(cluster.node.own());
+    ensure!(volume.id == id && is_empty, Refusal::Changed);
+    act(&named)
+}
+
+pub(super) fn initialize_replica(cluster: &Cluster, name: &str, id: u32) -> Result<()> {
+    while_empty(cluster, name, id, |named| {
+        keeper::stop_removed(cluster)?;
+        let resource = Resource::of(&cluster.node.config, named).context(Refusal::NoCopy)?;
+        resource.initialize()?;
+        resource.start()
+    })
+}
+
+pub(super) fn format_mirror(
+    cluster: &Cluster,
+    name: &str,
+    id: u32,
+    kind: &str,
+) -> Result<FileSystem> {
+    while_empty(cluster, name, id, |named| {
+        ensure!(named.volume.file_system.is_none(), Refusal::Changed);
+        let resource = Resource::of(&cluster.node.config, named).context(Refusal::NoCopy)?;
+        ensure!(
+            device::wait(cluster.node.time(ACTION_TIME), || resource.is(|it| it.is_connected)),
+            "DRBD cannot connect to the other node; allow TCP ports 290 to 353 between them"
+        );
+        resource.setup(&["new-current-uuid", "--clear-bitmap"])?;
+        resource.setup(&["primary"])?;
+        let path = named.device();
+        let made = device::format(&path, kind).and_then(|()| device::file_system(&path));
+        owner::demote(cluster, named)?;
+        made
+    })
+}
+
+pub(super) fn test_reservation(cluster: &Cluster, name: &str, id: u32) -> Result<()> {
+    while_empty(cluster, name, id, |named| {
+        let path = named.device();
+        ensure!(
+            Disk::open(&path)?.keys().is_ok_and(|keys| keys.contains(&named.key())),
+            "{path} is another disk on this node; use its name in /dev/disk/by-id"
+        );
+        ensure!(
+            !device::is_writable(&path)?,
+            "it can write to {path} despite the reservation; give each node its own initiator name"
+        );
+        Ok(())
+    })
+}
+
+pub(super) fn free(cluster: &Cluster, volume: &Volume) -> Result<()> {
+    let Storage::Disk { path } = &volume.storage else {
+        crate::cluster::agreement::sync(cluster)?;
+        return keeper::stop_removed(cluster);
+    };
+    let disk = Disk::open(path)?;
+    match disk.keys()?.iter().any(|it| id_of(*it) == volume.id) {
+        true => disk.clear(key(volume.id, volume.epoch)),
+        false => Ok(()),
+    }
+}

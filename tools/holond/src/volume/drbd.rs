@@ -1,0 +1,291 @@
+//! Configures this node's side of a mirror with drbd-utils, and reads its state.
+
+use super::catalog::{Named, RUN_DIR};
+use super::device::{self, run};
+use crate::config::Config;
+use anyhow::{ensure, Context, Result};
+use holon_agreement::volumes::{Mirror, Replica, Storage};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+const PROC: &str = "/proc/drbd";
+/// The files of mirrors. They are outside the state directory, which a purge or a reset removes.
+const IMAGES: &str = "/var/lib/holon-volumes";
+
+/// The device or file of a copy.
+pub(super) fn backing(name: &str, path: Option<&str>) -> String {
+    path.map_or_else(|| format!("{IMAGES}/{name}.img"), Into::into)
+}
+
+/// What DRBD knows about the data of one copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Data {
+    UpToDate,
+    /// It was up to date when it was stopped, and has not met the other copy since.
+    Consistent,
+    Behind,
+    Failed,
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Status {
+    pub(super) is_connected: bool,
+    /// It does not even try to connect.
+    pub(super) is_standalone: bool,
+    pub(super) is_primary: bool,
+    pub(super) peer_is_primary: bool,
+    pub(super) is_suspended: bool,
+    pub(super) own: Data,
+    pub(super) peer: Data,
+    pub(super) unsynced_kib: u64,
+}
+
+impl Status {
+    /// Finds a minor in the text of `/proc/drbd`.
+    pub(super) fn parse(text: &str, minor: u16) -> Option<Self> {
+        let start = format!("{minor}:");
+        let mut words = text.split_whitespace().skip_while(|word| *word != start).skip(1);
+        let connection = words.next()?.strip_prefix("cs:")?;
+        let (role, peer_role) = words.next()?.strip_prefix("ro:")?.split_once('/')?;
+        let (own, peer) = words.next()?.strip_prefix("ds:")?.split_once('/')?;
+        let data = |word: &str| match word {
+            "UpToDate" => Data::UpToDate,
+            "Consistent" => Data::Consistent,
+            "Inconsistent" | "Outdated" => Data::Behind,
+            "Diskless" | "Failed" => Data::Failed,
+            _ => Data::Unknown,
+        };
+        Some(Self {
+            is_connected: peer_role != "Unknown",
+            is_standalone: connection == "StandAlone",
+            is_primary: role == "Primary",
+            peer_is_primary: peer_role == "Primary",
+            // The letter of the protocol comes first, unless the resource stands alone.
+            is_suspended: words.find(|word| word.len() > 1)?.starts_with('s'),
+            own: data(own),
+            peer: data(peer),
+            unsynced_kib: words.find_map(|word| word.strip_prefix("oos:"))?.parse().ok()?,
+        })
+    }
+
+    pub(super) fn is_in_sync(self) -> bool {
+        self.is_connected && self.own == Data::UpToDate && self.peer == Data::UpToDate
+    }
+
+    pub(super) fn has_data(self) -> bool {
+        matches!(self.own, Data::UpToDate | Data::Consistent)
+    }
+}
+
+/// Loads the driver.
+pub(super) fn load() -> Result<()> {
+    if !Path::new(PROC).exists() {
+        run("modprobe", &["drbd"])?;
+    }
+    let is_known = fs::read_to_string(PROC)?.starts_with("version: 8.4");
+    ensure!(is_known, "mirrors need the kernel's own DRBD 8.4, but another version is loaded");
+    Ok(())
+}
+
+/// This node's side of a mirror.
+pub(super) struct Resource<'a> {
+    config: &'a Config,
+    named: &'a Named,
+    mirror: &'a Mirror,
+    own: &'a Replica,
+    /// The slot of the other side.
+    pub(super) peer: u32,
+}
+
+impl<'a> Resource<'a> {
+    pub(super) fn of(config: &'a Config, named: &'a Named) -> Option<Self> {
+        let Storage::Mirror(mirror) = &named.volume.storage else { return None };
+        let (own, peer) = named.volume.storage.sides(config.own)?;
+        Some(Self { config, named, mirror, own, peer: peer.node })
+    }
+
+    /// Its state, if it has been started.
+    pub(super) fn status(&self) -> Option<Status> {
+        // Without the file, the minor may still belong to a volume that was removed.
+        let text = fs::read_to_string(PROC).ok().filter(|_| self.named.file("res").exists())?;
+        Status::parse(&text, self.mirror.number)
+    }
+
+    pub(super) fn is(&self, test: impl FnOnce(Status) -> bool) -> bool {
+        self.status().is_some_and(test)
+    }
+
+    /// Runs a command of `drbdsetup` on the device.
+    pub(super) fn setup(&self, words: &[&str]) -> Result<()> {
+        log::info!("volume {}: drbdsetup {}", self.named.name, words.join(" "));
+        let minor = self.mirror.number.to_string();
+        run("drbdsetup", &[words, &[minor.as_str()]].concat()).map(drop)
+    }
+
+    fn admin(&self, words: &[&str]) -> Result<()> {
+        log::info!("volume {}: drbdadm {}", self.named.name, words.join(" "));
+        let (file, label) = (self.named.file("res").display().to_string(), self.named.label());
+        run("drbdadm", &[&["-c", file.as_str()], words, &[label.as_str()]].concat()).map(drop)
+    }
+
+    /// Drops the connection without waiting for the peer.
+    pub(super) fn disconnect(&self) -> Result<()> {
+        match self.is(|it| !it.is_standalone) {
+            true => self.admin(&["disconnect", "--force"]),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn stop(&self) -> Result<()> {
+        stop(&self.named.file("res"))
+    }
+
+    /// Calls `act` with the copy's block device.
+    fn with_disk(&self, act: impl FnOnce(&str) -> Result<()>) -> Result<()> {
+        if let Some(path) = &self.own.path {
+            return act(path);
+        }
+        let image = backing(&self.named.name, None);
+        let args = ["-f", "--show", "--nooverlap", "--direct-io=on", "--sector-size=512", &image];
+        let disk = run("losetup", &args)?;
+        let result = act(&disk);
+        // The kernel defers this until DRBD has closed the device.
+        result.and(run("losetup", &["--detach", &disk]).map(drop))
+    }
+
+    /// Destroys the copy's data, and writes new metadata.
+    pub(super) fn initialize(&self) -> Result<()> {
+        self.stop()?;
+        match &self.own.path {
+            Some(path) => device::wipe(path)?,
+            None => {
+                let image = backing(&self.named.name, None);
+                allocate(&image, self.mirror.bytes)
+                    .inspect_err(|_| drop(fs::remove_file(&image)))
+                    .with_context(|| format!("cannot allocate {image}"))?;
+            }
+        }
+        let minor = self.mirror.number.to_string();
+        self.with_disk(|disk| {
+            run("drbdmeta", &["--force", &minor, "v08", disk, "internal", "create-md"]).map(drop)
+        })
+    }
+
+    /// Attaches the disk and starts to connect, as far as that has not happened yet.
+    pub(super) fn start(&self) -> Result<()> {
+        load()?;
+        let is_new = self.status().is_none();
+        let started = self.with_disk(|disk| {
+            self.named.write_file("res", &self.text(disk)?)?;
+            self.admin(&[if is_new { "adjust" } else { "connect" }])
+        });
+        if started.is_err() && is_new {
+            // A resource without its disk would look as if that had failed.
+            let _ = self.stop();
+        }
+        started
+    }
+
+    /// Whether the resource was started with the present peer and addresses.
+    pub(super) fn is_configured(&self) -> bool {
+        let text = fs::read_to_string(self.named.file("res")).unwrap_or_default();
+        let has_address = |slot| text.contains(&self.address(slot));
+        text.contains(&self.mirror.secret) && has_address(self.own.node) && has_address(self.peer)
+    }
+
+    fn address(&self, slot: u32) -> String {
+        let port = self.mirror.number;
+        let is_v4 = self.config.own_node().addr.is_ipv4();
+        match (self.config.node(slot).map(|node| node.addr.ip()), is_v4) {
+            (Some(ip), true) => format!("ipv4 {ip}:{port}"),
+            (Some(ip), false) => format!("ipv6 [{ip}]:{port}"),
+            // The peer has left the cluster, but the remaining copy must still start.
+            (None, true) => format!("ipv4 127.0.0.1:{port}"),
+            (None, false) => format!("ipv6 [::1]:{port}"),
+        }
+    }
+
+    fn text(&self, disk: &str) -> Result<String> {
+        let (name, label) = (&self.named.name, self.named.label());
+        let Mirror { number, secret, .. } = self.mirror;
+        let host = nix::unistd::gethostname()?.to_string_lossy().into_owned();
+        let (own, peer) = (self.address(self.own.node), self.address(self.peer));
+        // Intervals are in seconds and timeouts in tenths. DRBD accepts at most ten times these.
+        let [idle, ping, request] = [2, 30, 60].map(|it| it * self.config.timescale.min(10));
+        Ok(format!(
+            r#"global {{ usage-count no; disable-ip-verification; }}
+resource {label} {{
+  device minor {number};
+  meta-disk internal;
+  disk {{ fencing resource-and-stonith; c-fill-target 1M; c-min-rate 4M; }}
+  handlers {{ fence-peer "exec /usr/sbin/holond fence-peer {name}"; }}
+  net {{
+    protocol C; cram-hmac-alg sha256; shared-secret "{secret}";
+    connect-int 2; socket-check-timeout 5; ping-int {idle}; ping-timeout {ping}; timeout {request};
+  }}
+  on "{host}" {{ disk "{disk}"; address {own}; }}
+  on holon-peer {{ disk /dev/null; address {peer}; }}
+}}
+"#
+        ))
+    }
+}
+
+fn allocate(image: &str, bytes: u64) -> Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(IMAGES)?;
+    // A loop device may still have the old file open.
+    let _ = fs::remove_file(image);
+    let file = File::create_new(image)?;
+    let space = rustix::fs::fstatvfs(&file)?;
+    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    ensure!(bytes < free, "only {} MiB are free", free >> 20);
+    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+    file.sync_all()?;
+    Ok(Path::new(IMAGES).ancestors().take(2).try_for_each(|it| File::open(it)?.sync_all())?)
+}
+
+/// The files of the resources that this node has started.
+pub(super) fn started() -> Vec<PathBuf> {
+    let files = fs::read_dir(RUN_DIR).into_iter().flatten().flatten().map(|it| it.path());
+    files.filter(|it| it.extension().is_some_and(|it| it == "res")).collect()
+}
+
+/// Stops the resource with this file. That fails while it is mounted.
+pub(super) fn stop(file: &Path) -> Result<()> {
+    if file.exists() {
+        let label = file.file_stem().unwrap_or_default().to_string_lossy();
+        log::info!("stopping the mirror {label}");
+        run("drbdsetup", &["down", &label])?;
+        // Another thread may have been faster.
+        let _ = fs::remove_file(file);
+    }
+    Ok(())
+}
+
+/// Stops all mirrors while the network is up, so that their peers need not wait for a timeout.
+pub(crate) fn shut_down() {
+    for error in started().iter().filter_map(|file| stop(file).err()) {
+        log::warn!("{error:#}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_minor_has_its_own_status() {
+        let text = "version: 8.4.11 (api:1/proto:86-101)\n\n290: cs:Unconfigured\n\
+            291: cs:StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s-----\n ns:0 oos:8\n\
+            292: cs:Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r-----\n ns:0 oos:0\n";
+        let status = |minor| Status::parse(text, minor);
+        assert!(status(290).is_none() && status(29).is_none());
+        let (cut, whole) = (status(291).expect("listed"), status(292).expect("listed"));
+        assert!(cut.is_suspended && cut.is_standalone && cut.is_primary && !cut.is_in_sync());
+        assert!(whole.is_in_sync() && whole.peer_is_primary && !whole.is_suspended);
+        assert_eq!(cut.unsynced_kib, 8);
+    }
+}

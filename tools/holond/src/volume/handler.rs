@@ -1,0 +1,53 @@
+//! DRBD's fence-peer handler, during which a primary without its peer completes no write.
+
+use super::catalog;
+use super::drbd::Resource;
+use crate::cluster::Cluster;
+use anyhow::{Context, Result};
+use holon_agreement::volumes::Refusal;
+use holon_api::frame::Connection;
+use holon_api::request::{Reply, Request};
+use holon_api::volume::{VolumeReply, VolumeRequest};
+use holon_api::Code;
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// The exit status that lets DRBD continue alone. With a plain failure it stays suspended.
+const PEER_IS_OUTDATED: u8 = 4;
+const RETRY_TIME: Duration = Duration::from_millis(500);
+
+/// Asks the daemon until the log has decided, because DRBD runs the handler only once.
+pub fn fence_peer(name: &str) -> ExitCode {
+    let ask = || {
+        let connection = Connection::new(UnixStream::connect(holon_api::SOCKET_PATH).ok()?);
+        connection.send(&Request::Volume(VolumeRequest::FencePeer { name: name.into() })).ok()?;
+        Some(connection.receive::<Reply>().ok()??.value)
+    };
+    loop {
+        match ask() {
+            Some(Reply::Volume(VolumeReply::MayContinue(true))) => return PEER_IS_OUTDATED.into(),
+            Some(Reply::Volume(_)) => return ExitCode::FAILURE,
+            Some(Reply::Error(it)) if matches!(it.code, Code::NotFound | Code::Permission) => {
+                return ExitCode::FAILURE
+            }
+            _ => std::thread::sleep(RETRY_TIME),
+        }
+    }
+}
+
+/// The daemon's side. It must not wait for the volume's turn, which a promotion holds.
+pub(super) fn may_continue(cluster: &Cluster, name: &str) -> Result<bool> {
+    let named = catalog::latest(cluster, name)?;
+    let resource = Resource::of(&cluster.node.config, &named);
+    let is_alone = |it: &Resource<'_>| it.is(|it| !it.is_connected && it.has_data());
+    let Some(resource) = resource.filter(is_alone) else { return Ok(false) };
+    // Even if the copy is stale already, this defeats an `Include` that is on its way.
+    match named.exclude(cluster, resource.peer) {
+        Err(error) if error.is::<Refusal>() => {
+            log::warn!("volume {name} stays suspended: {error}");
+            Ok(false)
+        }
+        result => result.map(|()| true).context("the log has not decided"),
+    }
+}

@@ -1,0 +1,144 @@
+//! The thread that keeps this node's devices in line with the log, and the log with DRBD's state.
+
+use super::catalog::{self, Named};
+use super::drbd::{self, Data, Resource, Status};
+use super::{device, owner};
+use crate::cluster::{agreement, Cluster};
+use anyhow::Result;
+use holon_agreement::volumes::Action;
+use holon_api::EventKind;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// The pause between attempts to start or connect a mirror.
+const RETRY_TIME: Duration = Duration::from_secs(10);
+
+/// What the thread remembers about a volume.
+#[derive(Default)]
+struct History {
+    started: Option<Instant>,
+    error: String,
+}
+
+pub(crate) fn start(cluster: &Arc<Cluster>) -> Result<()> {
+    let cluster = cluster.clone();
+    std::thread::Builder::new().name("volumes".into()).spawn(move || run(&cluster))?;
+    Ok(())
+}
+
+fn run(cluster: &Cluster) {
+    let changes = agreement::watch(cluster);
+    let mut histories: HashMap<u32, History> = HashMap::new();
+    loop {
+        let is_tidy = stop_removed(cluster).is_ok();
+        let volumes = catalog::all(cluster);
+        histories.retain(|id, _| volumes.iter().any(|it| it.volume.id == *id));
+        for named in volumes.iter().filter(|it| it.volume.file_system.is_some()) {
+            let history = histories.entry(named.volume.id).or_default();
+            let error = tend(cluster, named, history).err().map(|error| format!("{error:#}"));
+            if let Some(error) = error.filter(|error| *error != history.error) {
+                log::warn!("volume {}: {error}", named.name);
+                history.error = error;
+            }
+        }
+        if !(volumes.is_empty() && is_tidy && changes.recv().is_ok()) {
+            std::thread::sleep(PERIOD);
+        }
+    }
+}
+
+/// Stops the mirrors that have no copy on this node according to the log.
+pub(super) fn stop_removed(cluster: &Cluster) -> Result<()> {
+    let mut files = drbd::started();
+    let mut has_unknown = || {
+        let mut wanted = catalog::all(cluster);
+        wanted.retain(|it| it.volume.storage.sides(cluster.node.own()).is_some());
+        files.retain(|file| wanted.iter().all(|it| it.file("res") != *file));
+        !files.is_empty()
+    };
+    if has_unknown() {
+        agreement::sync(cluster)?;
+        has_unknown();
+    }
+    files.iter().try_for_each(|file| drbd::stop(file))
+}
+
+fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
+    let (own, volume) = (cluster.node.own(), &named.volume);
+    let user = owner::user(named);
+    // The thread that has the turn may itself be stuck in a suspended mirror.
+    if let Some((run, _)) = user.filter(|(_, epoch)| volume.node != own && volume.epoch > *epoch) {
+        owner::evict(cluster, named, run)?;
+    }
+    let turn = named.turn();
+    let Some(_turn) = turn.try_lock() else { return Ok(()) };
+    if user.is_some() && !device::is_busy(&named.device()) {
+        owner::demote(cluster, named)?;
+    }
+    let Some(resource) = Resource::of(&cluster.node.config, named) else { return Ok(()) };
+    // `named` was read before this, as `Action::Include` requires.
+    let status = resource.status().filter(|_| resource.is_configured());
+    if let Some(status) = status.filter(|_| volume.node == own) {
+        match (volume.stale, behind(status, own, resource.peer)) {
+            (None, Some(node)) => named.exclude(cluster, node)?,
+            (Some(node), _) if status.is_in_sync() => {
+                named.propose(cluster, Action::Include { by: own, revision: volume.revision })?;
+                named.note(cluster, EventKind::VolumeSynced, node);
+            }
+            _ => {}
+        }
+    }
+    let needs_start = status.is_none_or(|it| match it.own {
+        // Its metadata may still call a failed disk up to date, so the log must know better first.
+        Data::Failed => volume.stale == Some(own) && !it.is_primary,
+        _ => it.is_standalone && cluster.is_up(resource.peer),
+    });
+    if needs_start && history.started.is_none_or(|at| at.elapsed() > RETRY_TIME) {
+        let result = restart(cluster, named);
+        history.started = Some(Instant::now());
+        return result;
+    }
+    Ok(())
+}
+
+fn restart(cluster: &Cluster, known: &Named) -> Result<()> {
+    let named = catalog::latest(cluster, &known.name)?;
+    let resource = Resource::of(&cluster.node.config, &named);
+    let Some(resource) = resource.filter(|_| named.volume == known.volume) else { return Ok(()) };
+    resource.disconnect()?;
+    if named.volume.stale == Some(cluster.node.own()) && resource.is(|it| !it.is_primary) {
+        // Its disk may have failed or been replaced.
+        resource.stop()?;
+    }
+    resource.start()
+}
+
+/// The node whose copy lacks writes although DRBD runs no handler, as after a disk failure.
+fn behind(status: Status, own: u32, peer: u32) -> Option<u32> {
+    match (status.own, status.peer) {
+        (Data::UpToDate, Data::Behind | Data::Failed) => Some(peer),
+        (Data::Failed, Data::UpToDate) => Some(own),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_given_up_only_for_one_that_is_up_to_date() {
+        for (disks, expected) in [
+            ("UpToDate/Diskless", Some(2)),
+            ("UpToDate/Outdated", Some(2)),
+            ("Diskless/UpToDate", Some(1)),
+            ("UpToDate/DUnknown", None),
+            ("Diskless/Inconsistent", None),
+        ] {
+            let text = format!("0: cs:Connected ro:Primary/Secondary ds:{disks} C r----- oos:0");
+            assert_eq!(behind(Status::parse(&text, 0).expect("valid"), 1, 2), expected, "{disks}");
+        }
+    }
+}

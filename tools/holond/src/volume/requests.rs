@@ -1,0 +1,105 @@
+//! The requests about volumes between daemons.
+
+use super::drbd::{Resource, Status};
+use super::{catalog, create, device, owner};
+use crate::cluster::Cluster;
+use crate::rpc::request;
+use holon_agreement::volumes::{FileSystem, Volume};
+use holon_api::{ApiError, Code};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Waits for the unmount of a volume, and demotes a mirror.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReleaseVolume {
+    pub(super) name: String,
+}
+request!(ReleaseVolume => ());
+
+/// Checks that a new copy may be put on a device or in a file. Returns a device's lasting path and
+/// its size.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct InspectReplica {
+    pub(super) name: String,
+    pub(super) path: Option<String>,
+    pub(super) overwrite: bool,
+}
+request!(InspectReplica => Option<(String, u64)>);
+
+/// Empties and starts the receiver's copy of a mirror, which must be new or stale.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct InitializeReplica {
+    pub(super) name: String,
+    pub(super) id: u32,
+}
+request!(InitializeReplica => ());
+
+/// Creates the file system of a new mirror.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct FormatMirror {
+    pub(super) name: String,
+    pub(super) id: u32,
+    pub(super) kind: String,
+}
+request!(FormatMirror => FileSystem);
+
+/// Asks whether the receiver has a shared disk. It fails if the disk is in use there.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct FindDisk {
+    pub(super) path: String,
+}
+request!(FindDisk => bool);
+
+/// Checks that the receiver sees the reservation of a new volume, and cannot write to it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct TestReservation {
+    pub(super) name: String,
+    pub(super) id: u32,
+}
+request!(TestReservation => ());
+
+/// Frees the devices of a volume that has been removed.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct FreeDevices {
+    pub(super) volume: Volume,
+}
+request!(FreeDevices => ());
+
+/// Asks for the state of the receiver's running mirrors, by name.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetMirrors;
+request!(GetMirrors => BTreeMap<String, Status>);
+
+fn reply<T>(cluster: &Cluster, result: anyhow::Result<T>) -> Result<T, ApiError> {
+    result.map_err(|error| ApiError::new(Code::Refused, cluster.node.name(), format!("{error:#}")))
+}
+
+pub(crate) fn register(cluster: &Arc<Cluster>) {
+    let handlers = &cluster.handlers;
+    handlers.add(cluster, |it, ReleaseVolume { name }, _| reply(it, owner::release(it, &[name])));
+    handlers.add(cluster, |it, request: InspectReplica, _| {
+        reply(it, create::inspect_replica(&request))
+    });
+    handlers.add(cluster, |it, InitializeReplica { name, id }, _| {
+        reply(it, create::initialize_replica(it, &name, id))
+    });
+    handlers.add(cluster, |it, FormatMirror { name, id, kind }, _| {
+        reply(it, create::format_mirror(it, &name, id, &kind))
+    });
+    handlers.add(cluster, |it, FindDisk { path }, _| match device::open(&path) {
+        Ok(_) => reply(it, create::check_unused(&path).map(|()| true)),
+        Err(_) => Ok(false),
+    });
+    handlers.add(cluster, |it, TestReservation { name, id }, _| {
+        reply(it, create::test_reservation(it, &name, id))
+    });
+    handlers.add(cluster, |it, FreeDevices { volume }, _| reply(it, create::free(it, &volume)));
+    handlers.add(cluster, |it, GetMirrors, _| {
+        let running = catalog::all(it).into_iter().filter_map(|named| {
+            let status = Resource::of(&it.node.config, &named)?.status()?;
+            Some((named.name, status))
+        });
+        Ok(running.collect())
+    });
+}
