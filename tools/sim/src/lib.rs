@@ -14,6 +14,7 @@
 pub mod balance;
 mod cluster;
 mod ends;
+pub mod failover;
 mod judge;
 mod node;
 mod options;

@@ -1,0 +1,121 @@
+//! Models of a disk with persistent reservations, and of DRBD with `resource-and-stonith`.
+
+use std::collections::BTreeMap;
+
+use super::SECOND;
+
+const RESYNC_TIME: u64 = 5 * SECOND;
+
+/// A disk whose reservation is of the type "write exclusive, registrants only".
+#[derive(Default)]
+pub(super) struct Disk {
+    /// The registered key of each node.
+    pub(super) keys: BTreeMap<usize, u64>,
+    holder: Option<usize>,
+}
+
+impl Disk {
+    pub(super) fn preempt(&mut self, node: usize, key: u64) {
+        if self.keys.contains_key(&node) {
+            self.keys.retain(|other, it| *other == node || *it != key);
+            self.holder = self.holder.map(|it| if self.keys.contains_key(&it) { it } else { node });
+        }
+    }
+
+    pub(super) fn reserve(&mut self, node: usize) -> bool {
+        self.keys.contains_key(&node) && *self.holder.get_or_insert(node) == node
+    }
+
+    pub(super) fn accepts(&self, node: usize) -> bool {
+        self.holder.is_none() || self.keys.contains_key(&node)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Secondary,
+    /// Its writes wait while it has no peer.
+    Primary,
+    /// A primary whose handler has allowed it to continue without its peer.
+    Alone,
+}
+
+/// A mirror on the nodes 0 and 1.
+#[derive(Default)]
+pub(super) struct Drbd {
+    roles: [Role; 2],
+    /// The last write that each copy has, together with all earlier ones.
+    pub(super) copies: [u64; 2],
+    connected_at_ns: Option<u64>,
+    /// DRBD ignores a handler's answer if it has reconnected since the question.
+    pub(super) connections: u64,
+}
+
+impl Drbd {
+    pub(super) fn tick(&mut self, now_ns: u64, has_link: bool) {
+        let is_primary = |node: usize| self.roles[node] != Role::Secondary;
+        let objects = |node| is_primary(node) && (is_primary(1 - node) || self.is_behind(node));
+        match self.connected_at_ns {
+            _ if !has_link || objects(0) || objects(1) => self.connected_at_ns = None,
+            None => {
+                (self.connected_at_ns, self.connections) = (Some(now_ns), self.connections + 1);
+                self.roles =
+                    self.roles.map(|it| if it == Role::Alone { Role::Primary } else { it });
+            }
+            Some(since) if now_ns > since + RESYNC_TIME => {
+                self.copies = [self.copies[0].max(self.copies[1]); 2];
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn is_behind(&self, node: usize) -> bool {
+        self.copies[node] < self.copies[1 - node]
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.connected_at_ns.is_some()
+    }
+
+    pub(super) fn is_in_sync(&self) -> bool {
+        self.is_connected() && self.copies[0] == self.copies[1]
+    }
+
+    /// Makes a node primary, without its peer if that is in the way. DRBD's own refusal to promote
+    /// an inconsistent copy is left out, so that only the log protects the data.
+    pub(super) fn promote(&mut self, node: usize) {
+        if self.roles[1 - node] != Role::Secondary || self.is_behind(node) {
+            self.connected_at_ns = None;
+        }
+        self.roles[node] = Role::Primary;
+    }
+
+    pub(super) fn demote(&mut self, node: usize) {
+        if let Some(role) = self.roles.get_mut(node) {
+            *role = Role::Secondary;
+        }
+    }
+
+    pub(super) fn is_suspended(&self, node: usize) -> bool {
+        self.roles[node] == Role::Primary && !self.is_connected()
+    }
+
+    /// The answer of a handler that was called after this many connections.
+    pub(super) fn resume(&mut self, node: usize, connections: u64) {
+        if self.is_suspended(node) && connections == self.connections {
+            self.roles[node] = Role::Alone;
+        }
+    }
+
+    pub(super) fn accepts(&self, node: usize) -> bool {
+        self.roles[node] != Role::Secondary && !self.is_suspended(node)
+    }
+
+    pub(super) fn write(&mut self, node: usize, number: u64) {
+        if self.is_in_sync() {
+            self.copies[1 - node] = number;
+        }
+        self.copies[node] = number;
+    }
+}
