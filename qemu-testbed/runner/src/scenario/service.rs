@@ -17,10 +17,11 @@ pub(crate) const ALL: &[Scenario] = &[
 ];
 
 const FILE: &str = r#"name = "demo"
-command = "echo $WORD >/run/demo/word; exec sleep 100000"
+command = "trap '' TERM; echo $WORD >/run/demo/word; exec sleep 100000"
 scratch = ["/run/demo"]
 env.WORD = "one"
 health = { command = ["cat", "/run/demo/word"], every = "1s", failures = 1 }
+stop_timeout = "1s"
 "#;
 
 /// Waits until a service is healthy after at least so many restarts, and returns its row.

@@ -95,11 +95,18 @@ fn amend(jobs: &Jobs, seen: &JobRecord, change: impl FnOnce(&mut JobRecord)) -> 
 
 pub(super) fn stop(jobs: &Arc<Jobs>, job: u32) -> Option<bool> {
     let seen = jobs.cluster.job(job).filter(|it| it.live_service().is_some())?;
-    let is_homeless = seen.state == JobState::Fenced || !jobs.cluster.is_up(seen.home);
+    // A home that only this node cannot reach would keep running it, as would the target of a move.
+    let is_gone =
+        || !jobs.cluster.is_up(seen.home) && takeover::confirm_gone(&jobs.cluster, &seen).is_some();
+    let is_homeless = seen.moving_to.is_none() && (seen.state == JobState::Fenced || is_gone());
     if !is_homeless && !is_changeable(jobs, &seen) {
         return None;
     }
     let record = amend(jobs, &seen, |it| it.change_service(|it| it.is_stopping = true))?;
+    if !is_homeless && seen.service.as_ref().is_some_and(|it| !it.is_stopping) {
+        let jobs = jobs.clone();
+        tasks::spawn(move || runs::enforce_stop(&jobs, &seen));
+    }
     if !jobs.cluster.has_quorum() {
         return Some(false);
     }

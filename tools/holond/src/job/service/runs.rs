@@ -94,6 +94,19 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
     }
 }
 
+/// Kills a stopped service whose command does not exit in time.
+pub(super) fn enforce_stop(jobs: &Jobs, run: &JobRecord) {
+    let (news, limit) = (jobs.cluster.state().jobs.watch(), Instant::now() + stop_time(jobs, run));
+    while jobs.cluster.job(run.job).is_some_and(|it| it.awaits_exit(run.main_pid)) {
+        if news.recv_deadline(limit).is_err() {
+            if let Err(error) = end::signal(jobs, run.job, libc::SIGKILL) {
+                log::warn!("cannot kill job {}: {error:#}", run.job);
+            }
+            return;
+        }
+    }
+}
+
 /// Counts a failure of the run that was `seen`, and ends it in the background.
 pub(super) fn fail(jobs: &Arc<Jobs>, seen: &JobRecord, why: String) {
     let (has_started, note) =

@@ -70,6 +70,15 @@ fn a_stopped_service_is_neither_restarted_nor_taken_over() {
 }
 
 #[test]
+fn a_node_that_cannot_reach_the_home_does_not_end_its_service() {
+    let (jobs, record) = running(Policy::Always);
+    let elsewhere = JobRecord { home: 1, restarts: 1, ..record };
+    jobs.cluster.state().jobs.merge(elsewhere.clone());
+    assert_eq!(change::stop(&jobs, JOB), None);
+    assert_eq!(jobs.cluster.job(JOB), Some(elsewhere));
+}
+
+#[test]
 fn a_moving_service_is_left_alone() {
     let (jobs, before) = running(Policy::Always);
     jobs.cluster.change_job(JOB, |it| it.moving_to = Some(1));
