@@ -1,0 +1,134 @@
+//! A service keeps every synced write when its volume passes to another node.
+
+use anyhow::{ensure, Result};
+
+use crate::place;
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::{network, packages};
+use crate::switch::Faults;
+
+/// Appends its epoch and a number to a file, and prints each line after it has been synced.
+const WRITER: &str = "cd /vol/data; while n=$((n + 1)); echo $HOLON_EPOCH $n >>ledger && \
+    sync ledger .; do echo synced $HOLON_EPOCH $n; sleep 0.5; done";
+const ISCSI: &str = "/var/tmp/iscsi.sh";
+const IMAGE: &str = "/var/lib/holon-volumes/data.img";
+
+/// The owner of an iSCSI disk is paused amid its writes, and resumes after the takeover.
+pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
+    let script = place::repo().join("qemu-testbed/scenario/volume/iscsi.sh");
+    (1..=3).try_for_each(|node| cluster.push(node, &script, ISCSI))?;
+    cluster.sh(3, &format!("sh {ISCSI} export"))?;
+    let mut disk = String::new();
+    for node in [1, 2] {
+        packages::unpack_on(cluster, node, "open-iscsi")?;
+        disk = cluster.sh(node, &format!("sh {ISCSI} login"))?;
+    }
+    let create = format!("clusterctl volume create data --disk {disk}");
+    refused(cluster, 1, &format!("echo precious >{disk}; {create}"), "holds data")?;
+    ensure!(cluster.sh(2, &format!("head -c 8 {disk}"))? == "precious", "the disk was changed");
+    cluster.sh(1, &format!("{create} --overwrite"))?;
+    let job = start(cluster)?;
+    let rival = "clusterctl run --name rival --restart always --volume data -- sleep 9";
+    refused(cluster, 2, rival, "uses it")?;
+    refused(cluster, 2, &as_user(rival), "another user")?;
+    refused(cluster, 2, &as_user("clusterctl volume remove data"), "root")?;
+    refused(cluster, 2, "clusterctl volume remove data", "uses it")?;
+
+    cluster.instance().pause(1)?;
+    let taken_over = writes(cluster, 2, job);
+    cluster.instance().resume(1)?;
+    taken_over?;
+    refused(
+        cluster,
+        1,
+        &format!("dd if=/dev/zero of={disk} count=1 oflag=direct"),
+        "error writing",
+    )?;
+    cluster.sees_up(1, 3)?;
+    finish(cluster, job)?;
+    cluster.sh(2, &format!("{create} --keep && clusterctl volume remove data"))?;
+    verify(cluster, job, 2, &disk)?;
+    for node in [1, 2] {
+        cluster.sh(node, &format!("sh {ISCSI} logout"))?;
+    }
+    cluster.sh(3, &format!("sh {ISCSI} unexport && rm /var/tmp/shared-disk.img")).map(drop)
+}
+
+/// The primary of a mirror is cut off and returns. Then its copy is replaced by one on node3.
+pub(crate) fn mirror(cluster: &mut Cluster) -> Result<()> {
+    (1..=3).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
+    let create = "clusterctl volume create data --mirror node1,node2 --size 32M";
+    cluster.sh(3, create)?;
+    let job = start(cluster)?;
+
+    isolate_node1(cluster, true)?;
+    let taken_over = writes(cluster, 2, job).and_then(|()| {
+        refused(cluster, 3, "clusterctl status", "volume data is degraded")?;
+        refused(cluster, 3, "clusterctl volume replace data node2 node3", "no other current copy")
+    });
+    isolate_node1(cluster, false)?;
+    taken_over?;
+    is_whole(cluster)?;
+    cluster.sh(1, "clusterctl volume replace data node1 node3")?;
+    is_whole(cluster)?;
+    finish(cluster, job)?;
+    refused(cluster, 3, create, "holds data")?;
+    [2, 3].into_iter().try_for_each(|node| verify(cluster, job, node, IMAGE))?;
+    let clean = format!("! grep cs: /proc/drbd && ! losetup -j {IMAGE} | grep . && rm {IMAGE}");
+    (1..=3).try_for_each(|node| cluster.sh(node, &clean).map(drop))
+}
+
+fn isolate_node1(cluster: &mut Cluster, down: bool) -> Result<()> {
+    let faults = Faults { down, ..Faults::default() };
+    [2, 3].into_iter().try_for_each(|node| network::between(cluster, 1, node, faults))
+}
+
+fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> Result<()> {
+    let output = cluster.capture(node, &format!("exec 2>&1; {line}"))?;
+    let said = String::from_utf8_lossy(&output.stdout);
+    ensure!(!output.status.success() && said.contains(why), "`{line}` has said: {said}");
+    Ok(())
+}
+
+fn start(cluster: &Cluster) -> Result<u32> {
+    let options = "--name writer --restart always --on node1 --uid user --volume data";
+    let job = cluster.run_as_root(1, &format!("{options} -- sh -c '{WRITER}'"))?;
+    writes(cluster, 1, job).map(|()| job)
+}
+
+/// The lines that the job has reported as synced while it ran on a node.
+fn synced(cluster: &Cluster, node: usize, job: u32) -> Result<String> {
+    cluster.sh(node, &format!("sed -n 's/^synced //p' /var/log/holon/job-{job}.log || true"))
+}
+
+fn writes(cluster: &Cluster, node: usize, job: u32) -> Result<()> {
+    eventually(&format!("the service to write on node{node}"), 2 * SOON, || {
+        Ok((synced(cluster, node, job)?.lines().count() > 2).then_some(()))
+    })
+}
+
+fn is_whole(cluster: &Cluster) -> Result<()> {
+    eventually("both copies to be current", 2 * SOON, || {
+        Ok((cluster.json(2, "volume list")?["items"][0]["state"] == "ok").then_some(()))
+    })
+}
+
+fn finish(cluster: &Cluster, job: u32) -> Result<()> {
+    let stop = format!("clusterctl job kill {job} && clusterctl job wait {job}");
+    cluster.sh(2, &format!("{stop}; clusterctl volume remove data")).map(drop)
+}
+
+/// Checks the file system on a device, and that it has every synced line in the order of epochs.
+fn verify(cluster: &Cluster, job: u32, node: usize, device: &str) -> Result<()> {
+    let read = format!("e2fsck -fn {device} >&2 && debugfs -R 'cat ledger' {device}");
+    let ledger = cluster.sh(node, &read)?;
+    for home in [1, 2] {
+        let lines = synced(cluster, home, job)?;
+        ensure!(!lines.is_empty(), "the log on node{home} is empty");
+        let lost = lines.lines().find(|line| !ledger.lines().any(|it| it == *line));
+        ensure!(lost.is_none(), "node{node} lacks {lost:?}, which node{home} synced:\n{ledger}");
+    }
+    let epochs = ledger.lines().map(|line| line.split(' ').next()?.parse::<u32>().ok());
+    ensure!(epochs.is_sorted(), "two runs have written at the same time:\n{ledger}");
+    Ok(())
+}
