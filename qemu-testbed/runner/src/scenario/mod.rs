@@ -56,4 +56,5 @@ mod tree;
 mod trust;
 mod upgrade;
 mod vfork_refused;
+mod volume;
 mod wireguard;

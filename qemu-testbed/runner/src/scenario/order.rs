@@ -9,7 +9,7 @@ use super::{
     join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed, place,
     places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
     sockets, source_killed, stored, suite, swap, terminal, threads, tree, trust, upgrade,
-    vfork_refused, wireguard,
+    vfork_refused, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -124,6 +124,8 @@ const ORDER: &[&[Scenario]] = &[
     service::ALL,
     &[
         long("service-placement", siting::run).packaged(),
+        long("volume-disk", volume::disk),
+        long("volume-mirror", volume::mirror),
         long("service-handover", failover::handover).packaged(),
         long("service-postgresql", failover::postgresql).packaged(),
         long("join-grow", join::grow),

@@ -86,6 +86,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("tools/holond/src/sched/services", &["service-placement"]),
     ("tools/holond/src/swap/", &["swap-"]),
     ("tools/holond/src/trace/", &["build-trace"]),
+    ("tools/holond/src/volume/", &["volume-", "service-handover"]),
     ("tools/holond/src/wireguard/", &["wireguard", "impostor-sealed"]),
     ("tools/sim/", &[]),
     ("tools/xtask/", &[]),
