@@ -98,7 +98,7 @@ fn start(cluster: &Cluster) -> Result<u32> {
 
 /// The lines that the job has reported as synced while it ran on a node.
 fn synced(cluster: &Cluster, node: usize, job: u32) -> Result<String> {
-    cluster.sh(node, &format!("sed -n 's/^synced //p' /var/log/holon/job-{job}.log || true"))
+    cluster.sh(node, &format!("sed -n 's/^synced //p' /var/log/holon/job-{job}.out || true"))
 }
 
 fn writes(cluster: &Cluster, node: usize, job: u32) -> Result<()> {

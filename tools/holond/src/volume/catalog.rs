@@ -3,7 +3,7 @@
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{agreement, Cluster};
 use crate::host::turns::Turns;
-use anyhow::{bail, Result};
+use anyhow::{bail, ensure, Result};
 use holon_agreement::volumes::{self, Action, Change, Storage, Volume};
 use holon_agreement::{Entry, Outcome};
 use holon_api::rows::EventRow;
@@ -87,6 +87,13 @@ impl Named {
             Storage::Disk { path } => path.clone(),
             Storage::Mirror(mirror) => format!("/dev/drbd{}", mirror.number),
         }
+    }
+
+    /// Checks that a device has the volume's file system, and returns the type of that.
+    pub(super) fn identify(&self, path: &str) -> Result<String> {
+        let found = super::device::file_system(path)?;
+        ensure!(self.volume.file_system.as_ref() == Some(&found), "{path} has another file system");
+        Ok(found.kind)
     }
 
     pub(super) fn key(&self) -> u64 {

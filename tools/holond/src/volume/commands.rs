@@ -62,6 +62,15 @@ fn random<const N: usize>() -> Result<[u8; N]> {
     Ok(bytes)
 }
 
+/// Fails if two copies are on one node, or on one disk that both nodes can reach.
+fn check_apart(a: &Replica, b: &Replica) -> Result<()> {
+    ensure!(a.node != b.node, "the copies must be on different nodes");
+    let is_global = |path: &String| ["wwn-", "eui.", "mpath-"].iter().any(|it| path.contains(it));
+    let is_shared = a.path == b.path && a.path.as_ref().is_some_and(is_global);
+    ensure!(!is_shared, "both copies would be on one shared disk; use --disk for that");
+    Ok(())
+}
+
 struct Command<'a> {
     cluster: &'a Cluster,
     connection: &'a Connection,
@@ -137,11 +146,11 @@ impl Command<'_> {
         let [a, b] = &spec.mirror[..] else {
             bail!("--mirror needs two copies, as in node1,node2")
         };
-        ensure!(!a.node.eq_ignore_ascii_case(&b.node), "the copies must be on different nodes");
         let has_file = a.path.is_none() || b.path.is_none();
         ensure!(has_file || spec.bytes.is_none(), "--size applies only to copies without a device");
         let (a, a_bytes) = self.inspect(&spec.name, a, spec.overwrite)?;
         let (b, b_bytes) = self.inspect(&spec.name, b, spec.overwrite)?;
+        check_apart(&a, &b)?;
         let bytes = [a_bytes, b_bytes, spec.bytes].into_iter().flatten().min();
         let bytes = bytes.context("give its size with --size, or name devices as NODE:DEVICE")?;
         let volumes = catalog::all(self.cluster);
@@ -214,7 +223,7 @@ impl Command<'_> {
         named.propose(self.cluster, Action::Remove { epoch: volume.epoch })?;
         let peer = volume.storage.sides(volume.node).map(|(_, peer)| peer.node);
         for slot in [volume.node].into_iter().chain(peer) {
-            let request = FreeDevices { volume: volume.clone() };
+            let request = FreeDevices { name: named.name.clone(), volume: volume.clone() };
             if let Err(error) = self.call(slot, &request, ACTION_TIME) {
                 self.progress(format!("cannot free the device on {error}"));
             }
@@ -229,6 +238,9 @@ impl Command<'_> {
         }
         self.release(&named)?;
         self.forget(&named)?;
+        if named.volume.file_system.is_none() {
+            return Ok(format!("removed the unfinished volume {name}"));
+        }
         let devices = list::devices(self.cluster, &named).join(" and ");
         Ok(format!("removed volume {name}; its data remains in {devices}"))
     }
@@ -241,9 +253,9 @@ impl Command<'_> {
         let departed =
             mirror.replicas.iter().map(|it| it.node).find(|it| config.node(*it).is_none());
         let slot = config.slot_of(old, "").or_else(|error| departed.ok_or(error))?;
-        let kept = volume.survivor_of(slot)?.node;
-        ensure!(config.slot_of(&new.node, "")? != kept, "the copies must be on different nodes");
-        let status = self.call(kept, &GetMirrors, ACTION_TIME)?.remove(name);
+        let kept = volume.survivor_of(slot)?;
+        ensure!(config.slot_of(&new.node, "")? != kept.node, "{} has the other copy", new.node);
+        let status = self.call(kept.node, &GetMirrors, ACTION_TIME)?.remove(name);
         ensure!(status.is_some_and(|it| it.has_data()), Refusal::LastCopy);
         if volume.node == slot {
             if let Some(job) = named.users(self.cluster).first() {
@@ -252,6 +264,7 @@ impl Command<'_> {
             self.release(&named)?;
         }
         let (new, bytes) = self.inspect(name, new, overwrite)?;
+        check_apart(&kept, &new)?;
         let needed = mirror.bytes;
         ensure!(bytes.is_none_or(|it| it >= needed), "the device has less than {needed} bytes");
         let (node, secret) = (new.node, hex::encode(random::<24>()?));

@@ -124,10 +124,17 @@ pub(super) fn test_reservation(cluster: &Cluster, name: &str, id: u32) -> Result
     })
 }
 
-pub(super) fn free(cluster: &Cluster, volume: &Volume) -> Result<()> {
+pub(super) fn free(cluster: &Cluster, name: &str, volume: &Volume) -> Result<()> {
     let Storage::Disk { path } = &volume.storage else {
         crate::cluster::agreement::sync(cluster)?;
-        return keeper::stop_removed(cluster);
+        keeper::stop_removed(cluster)?;
+        let is_file =
+            volume.storage.sides(cluster.node.own()).is_some_and(|it| it.0.path.is_none());
+        if is_file && volume.file_system.is_none() && catalog::find(cluster, name).is_err() {
+            // The creation may have failed before it made the file.
+            let _ = std::fs::remove_file(drbd::backing(name, None));
+        }
+        return Ok(());
     };
     let disk = Disk::open(path)?;
     match disk.keys()?.iter().any(|it| id_of(*it) == volume.id) {

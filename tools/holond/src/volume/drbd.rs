@@ -177,8 +177,12 @@ impl<'a> Resource<'a> {
     /// Attaches the disk and starts to connect, as far as that has not happened yet.
     pub(super) fn start(&self) -> Result<()> {
         load()?;
-        let is_new = self.status().is_none();
+        let (is_new, volume) = (self.status().is_none(), &self.named.volume);
         let started = self.with_disk(|disk| {
+            // The names of disks can change at a reboot.
+            if is_new && volume.file_system.is_some() && volume.is_current_on(self.own.node) {
+                self.named.identify(disk)?;
+            }
             self.named.write_file("res", &self.text(disk)?)?;
             self.admin(&[if is_new { "adjust" } else { "connect" }])
         });

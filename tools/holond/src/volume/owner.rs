@@ -92,19 +92,14 @@ fn attach_one(
     named.volume.epoch += 1;
     named.write_file("user", &format!("{instance} {}", named.volume.epoch))?;
     let (path, taken) = (named.device(), start.elapsed());
-    let expected = named.volume.file_system.as_ref().context(Refusal::Unformatted)?;
-    let identify = || {
-        ensure!(device::file_system(&path)? == *expected, "{path} has another file system");
-        Ok(())
-    };
     match Resource::of(&cluster.node.config, &named) {
         Some(resource) => promote(cluster, &named, &resource)?,
-        None => identify().and_then(|()| Disk::open(&path)?.take(named.key()))?,
+        None => named.identify(&path).and_then(|_| Disk::open(&path)?.take(named.key()))?,
     }
     // This also drops the blocks that were cached while another node could write.
-    identify()?;
+    let kind = named.identify(&path)?;
     let writable = start.elapsed();
-    let mount = mount::detached(&path, &expected.kind)?;
+    let mount = mount::detached(&path, &kind)?;
     mount::adopt_if_empty(&mount, &record.account)?;
     target.insert(name, &mount)?;
     log::info!(

@@ -62,6 +62,7 @@ request!(TestReservation => ());
 /// Frees the devices of a volume that has been removed.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct FreeDevices {
+    pub(super) name: String,
     pub(super) volume: Volume,
 }
 request!(FreeDevices => ());
@@ -94,7 +95,9 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     handlers.add(cluster, |it, TestReservation { name, id }, _| {
         reply(it, create::test_reservation(it, &name, id))
     });
-    handlers.add(cluster, |it, FreeDevices { volume }, _| reply(it, create::free(it, &volume)));
+    handlers.add(cluster, |it, FreeDevices { name, volume }, _| {
+        reply(it, create::free(it, &name, &volume))
+    });
     handlers.add(cluster, |it, GetMirrors, _| {
         let running = catalog::all(it).into_iter().filter_map(|named| {
             let status = Resource::of(&it.node.config, &named)?.status()?;
