@@ -24,7 +24,9 @@ pub(crate) fn run(args: &Args, command: &MembersCommand) -> Result<(), ApiError>
             let text = format!(
                 "{note}\nRun one of these as root on each of the next two machines:\n\n    \
                  clusterctl join {first}\n    clusterctl join {second}\n\n\
-                 A token works once and expires. `clusterctl token create` makes another.\n"
+                 A token works once and expires. `clusterctl token create` makes another.\n\
+                 It gives root's rights on all nodes. Where other users could see it with ps,\n\
+                 run `clusterctl join -` and paste it.\n"
             );
             print_tokens(args, &[first, second], text)
         }

@@ -17,13 +17,14 @@ use holon_api::{ApiError, Code, EventKind};
 use netproto::release::{are_compatible, VERSION};
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// The interval at which the listener looks for connections and for the expiry of its tokens.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 const CONNECTIONS_MAX: usize = 64;
+const CONNECTIONS_PER_HOST_MAX: usize = 4;
 
 /// The tokens that were issued since the listener was opened. It is open unless this is empty.
 pub(super) type Issued = HashMap<Secret, Invitation>;
@@ -85,16 +86,19 @@ impl Members {
     }
 
     fn listen(self: &Arc<Self>, listener: TcpListener) {
-        let connections = Arc::new(());
+        let mut open: Vec<(IpAddr, Weak<TcpStream>)> = Vec::new();
         loop {
+            open.retain(|(_, stream)| stream.strong_count() > 0);
+            let is_full = |ip: IpAddr| {
+                open.len() >= CONNECTIONS_MAX
+                    || open.iter().filter(|it| it.0 == ip).count() >= CONNECTIONS_PER_HOST_MAX
+            };
             match listener.accept() {
-                Ok(_) if Arc::strong_count(&connections) > CONNECTIONS_MAX => {}
+                Ok((_, from)) if is_full(from.ip()) => {}
                 Ok((stream, from)) => {
-                    let (members, counted) = (self.clone(), connections.clone());
-                    tasks::spawn(move || {
-                        members.serve(&stream, from);
-                        drop(counted);
-                    });
+                    let (members, stream) = (self.clone(), Arc::new(stream));
+                    open.push((from.ip(), Arc::downgrade(&stream)));
+                    tasks::spawn(move || members.serve(&stream, from));
                 }
                 Err(_) => std::thread::sleep(ACCEPT_PAUSE),
             }

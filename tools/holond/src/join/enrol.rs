@@ -174,6 +174,7 @@ pub fn reset() -> Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(STATE_DIR)?;
         fs::copy(config::PATH, Path::new(STATE_DIR).join("nodes.toml")).context(config::PATH)?;
         fs::remove_file(config::PATH).context(config::PATH)?;
+        File::open(Path::new(config::PATH).with_file_name(""))?.sync_all()?;
     }
     for path in current_files(RUN_DIR).iter().map(DirEntry::path) {
         if !path.is_dir() && path.extension().is_none_or(|it| it != "lock") {
