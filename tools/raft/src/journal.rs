@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) const FILE: &str = "journal";
+/// A separate file, because a line that was never synced could leave a hole in the journal.
+pub(crate) const COMMITTED: &str = "committed";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Record {
@@ -114,6 +116,7 @@ impl Journal {
         for json in lines.iter().flatten() {
             self.content.apply(serde_json::from_slice(json)?);
         }
+        self.content.committed = self.content.committed.max(self.read_committed());
         // The previous daemon may have exited between a write and its sync.
         File::open(&path)?.sync_data()?;
         File::open(&self.dir)?.sync_all()?;
@@ -132,13 +135,29 @@ impl Journal {
             return self.replace(content);
         };
         file.write_all(&line(&records)?).map_err(|error| self.failed(&error))?;
-        // A node that forgets a commit learns of it again.
-        if !matches!(records[..], [Record::Committed(_)]) {
-            file.sync_data().map_err(|error| self.failed(&error))?;
-        }
+        file.sync_data().map_err(|error| self.failed(&error))?;
         self.file = Some(file);
         self.content.apply(records);
         Ok(())
+    }
+
+    /// Notes the last committed entry, without a sync: a node that forgets it learns it again.
+    pub(crate) fn set_committed(&mut self, at: Option<Position>) -> io::Result<()> {
+        let (path, line) = (self.dir.join(COMMITTED), line(&[Record::Committed(at)])?);
+        // Truncating it would make ext4 write it out at once.
+        let file = File::options().write(true).create(true).truncate(false).open(path);
+        let _ = file.and_then(|mut file| file.write_all(&line));
+        self.content.committed = at;
+        Ok(())
+    }
+
+    fn read_committed(&self) -> Option<Position> {
+        let bytes = fs::read(self.dir.join(COMMITTED)).ok()?;
+        let json = verified(bytes.split_inclusive(|byte| *byte == b'\n').next()?)?;
+        let [Record::Committed(at)]: [Record; 1] = serde_json::from_slice(json).ok()? else {
+            return None;
+        };
+        at.filter(|at| self.content.entries.get(&at.index).is_some_and(|entry| entry.at == *at))
     }
 
     /// Writes the file anew if a write has failed.

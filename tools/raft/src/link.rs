@@ -1,6 +1,6 @@
 //! Sends requests to other nodes, including those of openraft.
 
-use crate::format::{RaftSnapshot, RaftVote, Snapshot, Types};
+use crate::format::{Ids, RaftSnapshot, RaftVote, Snapshot, Types};
 use crate::wire::{Message, Reply, Request, CALL_TIME};
 use crate::{Identity, LogName, Network, NodeId, Slots};
 use futures_util::future::{select, Either};
@@ -36,6 +36,8 @@ pub(crate) struct Link {
     /// The nodes that are asked to pass messages on.
     pub(crate) voters: Mutex<Slots>,
     pub(crate) found: Mutex<BTreeMap<u32, Found>>,
+    /// The nodes with another log that have been reported.
+    pub(crate) foreign: Mutex<Ids>,
     /// For each slot, signals that a message may have been lost.
     changes: Vec<Notify>,
     network: Arc<dyn Network>,
@@ -45,7 +47,8 @@ impl Link {
     pub(crate) fn new(id: NodeId, log: Option<LogName>, network: Arc<dyn Network>) -> Self {
         let log = log.map(OnceLock::from).unwrap_or_default();
         let changes = (0..NodeId::SLOTS).map(|_| Notify::new()).collect();
-        Self { id, log, voters: Mutex::default(), found: Mutex::default(), changes, network }
+        let (voters, found, foreign) = Default::default();
+        Self { id, log, voters, found, foreign, changes, network }
     }
 
     pub(crate) fn is_up(&self, slot: u32) -> bool {

@@ -79,7 +79,14 @@ fn examine(link: &Link, slot: u32) -> Option<NodeId> {
         link.send(slot, &Message::Request { log, from: link.id, to: peer.id, request }, CALL_TIME);
         peer = link.identify(slot)?;
     }
-    peer.log.is_none_or(|theirs| theirs == own).then_some(peer.id)
+    let is_foreign = peer.log.is_some_and(|theirs| theirs != own);
+    if is_foreign && link.foreign.lock().insert(peer.id) {
+        log::warn!(
+            "log: cannot add slot {slot}, which has the log of another cluster; if that one is \
+             gone, delete /var/lib/holon/log on that node and restart its holond"
+        );
+    }
+    (!is_foreign).then_some(peer.id)
 }
 
 /// The members that have the latest membership.

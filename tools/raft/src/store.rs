@@ -141,7 +141,7 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.write(Record::Committed(committed.map(Into::into)))
+        self.lock()?.journal.set_committed(committed.map(Into::into))
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {

@@ -2,7 +2,7 @@
 
 use super::cluster::{directory, List};
 use crate::format::Types;
-use crate::journal::{Journal, Record, FILE};
+use crate::journal::{Journal, Record, COMMITTED, FILE};
 use crate::store::{State, Store};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::StorageError;
@@ -51,6 +51,19 @@ fn damage_before_the_end_is_an_error() {
     fs::write(&path, fs::read_to_string(&path).unwrap().replace("true", "false")).unwrap();
     let error = Journal::open(dir.path(), 0).err().unwrap().to_string();
     assert!(error.contains("line 3 is damaged"), "{error}");
+}
+
+#[test]
+fn a_torn_commit_is_only_forgotten() {
+    let dir = directory();
+    let open = || Journal::open(dir.path(), 0).unwrap();
+    let mut journal = open();
+    journal.write(records(STORED[2])).unwrap();
+    journal.set_committed(journal.content.last()).unwrap();
+    assert_eq!(open().content, journal.content);
+    fs::write(dir.path().join(COMMITTED), [0; 40]).unwrap();
+    journal.content.committed = None;
+    assert_eq!(open().content, journal.content);
 }
 
 struct Builder;
