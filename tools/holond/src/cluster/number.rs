@@ -27,7 +27,11 @@ pub(crate) fn next(cluster: &Arc<Cluster>, end: Instant) -> Result<u32, ApiError
             return Ok(cluster.state().jobs.next_lonely_number(cluster.node.own()));
         }
         if cluster.uses_log() {
-            let job = from_log(cluster, end);
+            // While most daemons are stopped, only the first job waits for an election.
+            let has_leader = agreement::status(cluster).leader.is_some();
+            let is_futile = !has_leader && cluster.state().numbering_failed;
+            let job = if is_futile { None } else { from_log(cluster, end) };
+            cluster.state().numbering_failed = job.is_none();
             let own = cluster.node.own();
             return Ok(job.unwrap_or_else(|| cluster.state().jobs.next_lonely_number(own)));
         }

@@ -28,6 +28,8 @@ pub(crate) struct State {
     pub(crate) jobs: JobTable,
     /// A job of this home that started after this time and has no record has ended.
     pub(crate) jobs_whole_since: Option<String>,
+    /// Whether the last wait for a job number from the log was in vain.
+    pub(super) numbering_failed: bool,
     /// The cordon state of each node.
     pub(crate) cordons: Cordons,
     /// Why this node takes no guests, if it does not.
