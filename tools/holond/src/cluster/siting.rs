@@ -218,7 +218,7 @@ pub(crate) fn for_handover(
 /// A line for each service that has no place, or would have none after the loss of its home.
 pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
     let up = cluster.all_up();
-    let mut all = applicants(cluster, |it| !it.state.is_over() || is_homeless(it, &up));
+    let mut all = applicants(cluster, |it| it.live_service().is_some_and(|it| !it.is_stopping));
     let nodes = survey(cluster, &mut all);
     let (mut lines, mut by_home) = (Vec::new(), BTreeMap::<u32, Vec<Applicant>>::new());
     for mut it in all {

@@ -63,6 +63,12 @@ struct State {
     watching: Option<Instant>,
 }
 
+/// Whether `balance pause` or a pin forbids moving a whole job automatically.
+pub(super) fn is_held(job: u32) -> bool {
+    let holds = Holds::load();
+    holds.is_paused() || holds.pins().any(|process| process.job == job)
+}
+
 impl Balance {
     pub(crate) fn new(jobs: &Arc<Jobs>, migrator: &Arc<Migrator>) -> Arc<Self> {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());

@@ -43,7 +43,9 @@ fn weight(amount: Amount) -> Weight {
 }
 
 fn is_settled(record: &JobRecord) -> bool {
-    record.state == JobState::Running && record.moving_to.is_none()
+    record.state == JobState::Running
+        && record.moving_to.is_none()
+        && record.service.as_ref().is_some_and(|it| !it.is_stopping)
 }
 
 impl Services {
@@ -142,6 +144,7 @@ impl Services {
     fn may_move(&self, job: u32) -> bool {
         let spec = self.jobs.cluster.job(job).filter(is_settled).and_then(|it| it.spec);
         spec.is_some_and(|it| self.jobs.node.config.balance.applies(it.balance.or(Some(true))))
+            && !super::balance::is_held(job)
     }
 
     /// Hands a service over, if that helps.

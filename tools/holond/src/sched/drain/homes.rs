@@ -2,7 +2,7 @@
 
 use super::observer::Observer;
 use super::plan::{self, Candidate};
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{load, siting, Cluster};
 use crate::config;
 use crate::host::mounts;
@@ -275,11 +275,18 @@ pub(super) fn wait_for_others(
     let mut reported = None;
     while Instant::now() < end {
         let ours = cluster.state().jobs.alive_at(cluster.node.own());
-        let Some(job) = ours.iter().find(|it| it.moving_to.is_some()).map(|it| it.job) else {
-            break;
-        };
+        let is_drained = cluster.state().cordons.is_drained(cluster.node.own());
+        let busy = ours.iter().find_map(|it| match it.state {
+            _ if it.moving_to.is_some() => Some((it.job, "whose home is already moving")),
+            // It either runs soon, or is handed back, because a drain ends its back-off.
+            JobState::Starting if it.is_service() && is_drained => {
+                Some((it.job, "which is starting or stopping"))
+            }
+            _ => None,
+        });
+        let Some((job, why)) = busy else { break };
         if reported.replace(job) != Some(job) {
-            observer.progress(format!("waiting for job {job}, whose home is already moving"))?;
+            observer.progress(format!("waiting for job {job}, {why}"))?;
         }
         let _ = news.recv_timeout(LOOK_TIME);
         observer.pause(Duration::ZERO)?;
