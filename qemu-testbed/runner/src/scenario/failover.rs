@@ -66,5 +66,7 @@ fn describe(cluster: &Cluster, name: &str) -> String {
 
 fn remove(cluster: &Cluster, name: &str) -> Result<()> {
     let stop = format!("clusterctl job kill {name}; clusterctl job wait {name}");
-    cluster.sh(3, &format!("{stop}; clusterctl volume remove {name}")).map(drop)
+    cluster.sh(3, &format!("{stop}; clusterctl volume remove {name}"))?;
+    let delete = format!("rm -f /var/lib/holon-volumes/{name}.img");
+    (1..=2).try_for_each(|node| cluster.sh(node, &delete).map(drop))
 }

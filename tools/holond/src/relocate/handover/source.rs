@@ -123,7 +123,7 @@ impl<'a> Handover<'a> {
         saving.leave().map_err(|error| self.blocked(error))?;
         end::forget(&it.jobs, number, job.record.restarts).map_err(|error| self.blocked(error))?;
         steps.note("kill");
-        // The new home asks for this again, and does not take a volume that is still mounted.
+        // The new home asks for this again, and can take the synced volumes by force.
         if let Err(error) = volume::release(&it.cluster, job.record.volumes()) {
             log::warn!("job {number}: {error:#}");
         }
