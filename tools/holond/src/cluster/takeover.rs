@@ -299,6 +299,7 @@ pub(crate) fn claim(cluster: &Arc<Cluster>, record: &JobRecord) -> Result<(), Un
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::checkpoints::Stored;
     use crate::cluster::record::tests::record;
 
     #[test]
