@@ -52,7 +52,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (11, 0x9dbb_f150_b861_8a4f),
+            (11, 0xb156_7d1d_286f_2b1e),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }
