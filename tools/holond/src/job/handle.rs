@@ -1,0 +1,89 @@
+//! The state that the modules of this folder share.
+
+use super::inits::Inits;
+use super::session::Sessions;
+use super::streams::Restartables;
+use super::{
+    address_recovery, aliases, exec, fence, lost_memory, mirror, requests, rivals, service,
+};
+use crate::cluster::Cluster;
+use crate::host::ps::Commands;
+use crate::node::Node;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::AtomicU32;
+use std::sync::Arc;
+
+/// What this node has of jobs, apart from their replicated records.
+pub(crate) struct Jobs {
+    pub(crate) node: Arc<Node>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) inits: Inits,
+    pub(crate) sessions: Sessions,
+    pub(crate) execs: exec::Execs,
+    pub(crate) restartables: Restartables,
+    pub(crate) commands: Commands,
+    pub(crate) memory_victims: lost_memory::Victims,
+    /// Writes back the carried directories of a job whose processes have exited. It returns false
+    /// if another thread is busy with them.
+    pub(crate) deliver_results: std::sync::OnceLock<Box<dyn Fn(u32) -> bool + Send + Sync>>,
+    /// Held while a login looks for its job or creates it.
+    pub(super) login_turns: crate::host::turns::Turns,
+    pub(super) mirror: mirror::Mirror,
+    pub(super) checks: service::Checks,
+    pub(super) fences: fence::Fences,
+    pub(super) address_holds: address_recovery::Holds,
+    pub(super) lost: Mutex<BTreeSet<(u32, u32)>>,
+    pub(super) trimmed: Mutex<HashMap<u32, u64>>,
+    pub(super) unaccepted: Mutex<BTreeSet<u32>>,
+    /// For how many more ticks the loads of all nodes are polled.
+    pub(super) active_ticks: AtomicU32,
+}
+
+impl Jobs {
+    pub(crate) fn new(cluster: &Arc<Cluster>) -> Arc<Self> {
+        let jobs = Arc::new(Self {
+            node: cluster.node.clone(),
+            cluster: cluster.clone(),
+            inits: Inits::default(),
+            sessions: Sessions::new(cluster.node.life),
+            execs: exec::Execs::default(),
+            restartables: Restartables::default(),
+            commands: Commands::default(),
+            memory_victims: lost_memory::Victims::default(),
+            deliver_results: Default::default(),
+            login_turns: Default::default(),
+            mirror: mirror::Mirror::default(),
+            checks: Default::default(),
+            fences: Default::default(),
+            address_holds: address_recovery::Holds::default(),
+            lost: Mutex::default(),
+            trimmed: Mutex::default(),
+            unaccepted: Mutex::default(),
+            active_ticks: AtomicU32::default(),
+        });
+        requests::register(&jobs);
+        aliases::register(&jobs);
+        mirror::register(&jobs);
+        rivals::register(&jobs);
+        service::change::register(&jobs);
+        jobs
+    }
+
+    /// The job and PID of each process whose body was lost with its node.
+    pub(crate) fn lost(&self) -> MutexGuard<'_, BTreeSet<(u32, u32)>> {
+        self.lost.lock()
+    }
+
+    /// The restartable jobs whose home is to move, while no majority has stored that. Other nodes
+    /// may still restart them, so they have to be fenced like the rest.
+    pub(crate) fn unaccepted(&self) -> MutexGuard<'_, BTreeSet<u32>> {
+        self.unaccepted.lock()
+    }
+
+    /// By job, how many bytes this daemon has cut from the start of its log. The lock is held
+    /// while a log is trimmed or read.
+    pub(super) fn trimmed(&self) -> MutexGuard<'_, HashMap<u32, u64>> {
+        self.trimmed.lock()
+    }
+}
