@@ -44,7 +44,8 @@ pub(super) fn serve(
         }
         None => (start(jobs, spec, account)?, (0, 0)),
     };
-    let process = ProcessId { job, pid: jobs.cluster.job(job).map_or(0, |it| it.main_pid) };
+    // It has no command between two runs, so the reply names its init.
+    let process = ProcessId { job, pid: 1 };
     let _ = connection.send(&Reply::Started { job, process, streamed: false });
     let note = wait(jobs, connection, job, since)?;
     let _ = connection.send(&Reply::Done { note });
