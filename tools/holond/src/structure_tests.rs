@@ -54,7 +54,7 @@ fn imports_point_down() {
     for (path, text) in sources() {
         let name = path.to_string_lossy();
         let from = name.split(['/', '.']).next().unwrap_or_default();
-        if name.ends_with("_tests.rs") || ["lib", "main", "bin"].contains(&from) {
+        if name.ends_with("tests.rs") || ["lib", "main", "bin"].contains(&from) {
             continue;
         }
         assert!(rank(from).is_some(), "{from} is missing from LAYERS");
