@@ -87,6 +87,7 @@ fn spec(flags: RunArgs, file: ServiceFile) -> Result<RunSpec, ApiError> {
     };
     let run = RunArgs {
         name: flags.name.or(keys.name),
+        restart: flags.restart.or(keys.restart),
         memory: flags.memory.or(keys.memory),
         cpus: flags.cpus.or(keys.cpus),
         addresses: or(flags.addresses, keys.addresses),

@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(line("`clusterctl migrate"), Some("`clusterctl migrate --to NODE JOB[.PID]`"));
         assert_eq!(line("`clusterctl job kill"), Some("`clusterctl job kill [-s SIGNAL] JOB`"));
         let run = line("`clusterctl run").expect("there");
-        assert!(run.contains(" [--restart never|exec] ") && run.ends_with(" CMD...`"), "{run}");
+        assert!(run.contains(" [--restart never|exec|") && run.ends_with(" [CMD...]`"), "{run}");
         assert!(line("`clusterctl balance`").is_some(), "its subcommands are optional");
         assert_eq!(line("`clusterctl job`"), None, "does nothing by itself");
     }
