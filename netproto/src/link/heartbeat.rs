@@ -2,11 +2,15 @@
 //!
 //! A ping is repeated at each heartbeat until it is answered. The next one follows after half of
 //! the session timeout, or after an eighth if jobs depend on the answer. The two nodes take turns,
-//! so that an idle link is silent for only a quarter of the timeout.
+//! so that an idle link is silent for only a quarter of the timeout. A busy link pings at each
+//! heartbeat, which costs it little and adds samples to the round-trip estimate.
 
 use super::payload::SharedBuffer;
 use super::state::{Context, Link};
 use crate::time::{Duration, Instant};
+
+/// A link is busy if so many packets with data pass between two pongs.
+pub(super) const BUSY_PACKETS: u8 = 16;
 
 impl<C: SharedBuffer> Link<C> {
     /// Sends a ping with the next datagram.
@@ -37,7 +41,9 @@ impl<C: SharedBuffer> Link<C> {
             session.ping_stamp = None;
             session.rtt.on_sample(now, now.since(sent), Duration::ZERO);
         }
-        session.ping_at = session.ping_at.max(sent.after(interval));
+        if core::mem::take(&mut session.recent_packets) < BUSY_PACKETS {
+            session.ping_at = session.ping_at.max(sent.after(interval));
+        }
         cx.lease.on_pong(now, self.slot, sent);
     }
 

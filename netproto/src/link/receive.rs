@@ -71,6 +71,7 @@ impl<C: SharedBuffer> Link<C> {
         // Do not acknowledge a packet with a refused fragment, so that the peer retransmits it.
         if let Some(session) = self.session.as_mut().filter(|_| header.packet > 0 && !is_refused) {
             session.received.on_packet(now, cx.config.ack_delay, header.packet);
+            session.recent_packets = session.recent_packets.saturating_add(1);
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use alloc::collections::VecDeque;
 
 use super::copa::Copa;
 use super::flight::SentPackets;
+use super::heartbeat::BUSY_PACKETS;
 use super::inbox::Inbox;
 use super::outbox::{Outbox, Outgoing};
 use super::pacer::Pacer;
@@ -69,6 +70,8 @@ pub(super) struct Session {
     /// The timestamp of the last ping. Only the matching pong yields an RTT sample.
     pub(super) ping_stamp: Option<u64>,
     pub(super) pongs: [Option<u64>; PENDING_PONGS_MAX],
+    /// The packets with data that were sent or received since the last pong.
+    pub(super) recent_packets: u8,
     pub(super) rtt: Rtt,
     pub(super) received: ReceivedPackets,
     pub(super) copa: Copa,
@@ -181,6 +184,8 @@ impl<C: SharedBuffer> Link<C> {
             is_ping_pending: true,
             ping_stamp: None,
             pongs: [None; PENDING_PONGS_MAX],
+            // The first pong comes too early to show that the link is idle.
+            recent_packets: BUSY_PACKETS,
             rtt: Rtt::new(cx.config),
             received: ReceivedPackets::new(),
             copa: self.congestion(cx.config),

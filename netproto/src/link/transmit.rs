@@ -237,6 +237,7 @@ impl<C: SharedBuffer> Link<C> {
         if let Some(session) = &mut self.session {
             let spacing = session.copa.spacing(u64::from(bytes));
             session.pacer.on_sent(now, spacing, is_waited_for);
+            session.recent_packets = session.recent_packets.saturating_add(1);
         }
     }
 
