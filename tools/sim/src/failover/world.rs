@@ -219,7 +219,7 @@ impl World {
         }
         self.mounts.insert(node, epoch);
         self.last_mount = epoch;
-        true
+        self.write(node)
     }
 
     /// Ends a node's run and its mount.
