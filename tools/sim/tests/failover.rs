@@ -22,7 +22,7 @@ const SOMETIMES: [&str; 11] = [
 #[test]
 fn a_batch_of_seeds_keeps_the_promises() {
     let options = |seed| format!("{:#?}", Options::draw(seed));
-    common::batch(100, &[107], &SOMETIMES, run, |outcome| outcome.seen, options);
+    common::batch(100, &[107, 146, 170], &SOMETIMES, run, |outcome| outcome.seen, options);
 }
 
 #[test]
