@@ -38,12 +38,9 @@ pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
     let taken_over = writes(cluster, 2, job);
     cluster.instance().resume(1)?;
     taken_over?;
-    refused(
-        cluster,
-        1,
-        &format!("dd if=/dev/zero of={disk} count=1 oflag=direct"),
-        "error writing",
-    )?;
+    // A direct write to a block that the stale mount has pinned goes through the page cache.
+    let write = format!("dd if=/dev/zero of={disk} seek=131071 count=1 oflag=direct");
+    refused(cluster, 1, &write, "error writing")?;
     cluster.sees_up(1, 3)?;
     finish(cluster, job)?;
     cluster.sh(2, &format!("{create} --keep && clusterctl volume remove data"))?;
