@@ -40,7 +40,7 @@ pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
     taken_over?;
     // A direct write to a block that the stale mount has pinned goes through the page cache.
     let write = format!("dd if=/dev/zero of={disk} seek=131071 count=1 oflag=direct");
-    refused(cluster, 1, &write, "error writing")?;
+    refused(cluster, 1, &write, "Invalid exchange")?;
     cluster.sees_up(1, 3)?;
     finish(cluster, job)?;
     cluster.sh(2, &format!("{create} --keep && clusterctl volume remove data"))?;
