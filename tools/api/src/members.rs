@@ -22,6 +22,11 @@ pub enum MembersRequest {
         /// Its name.
         node: String,
     },
+    /// Fails unless these nodes agree that they need a forced membership.
+    CheckForce {
+        /// Their slots.
+        kept: Vec<u32>,
+    },
     /// Switches an upgraded cluster to the replicated log.
     FinishUpgrade,
 }

@@ -36,9 +36,11 @@ pub enum Command {
     /// Use this only if the lost nodes will never return: if they are still running, a job can run
     /// twice. Removing fewer than half of the nodes never requires it.
     ///
-    /// On one remaining node, stop holond, run this command, and start holond again. If the nodes
-    /// are listed by hand, first install a nodes.toml without the lost nodes on every remaining
-    /// node, and restart holond there.
+    /// Run it with --without on one remaining node, while holond runs on all of them.
+    ///
+    /// If the nodes are listed by hand, install a nodes.toml without the lost nodes on every
+    /// remaining node, and restart holond there. Then, on one of them, stop holond, run this
+    /// command, and start holond again.
     #[command(visible_alias = "put-in-force")]
     ForceMembership {
         /// The lost nodes, in a cluster that was made by `clusterctl init`

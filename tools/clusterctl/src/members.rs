@@ -25,8 +25,7 @@ pub(crate) fn run(args: &Args, command: &MembersCommand) -> Result<(), ApiError>
                 "{note}\nRun one of these as root on each of the next two machines:\n\n    \
                  clusterctl join {first}\n    clusterctl join {second}\n\n\
                  A token works once and expires. `clusterctl token create` makes another.\n\
-                 It gives root's rights on all nodes. Where other users could see it with ps,\n\
-                 run `clusterctl join -` and paste it.\n"
+                 Keep it secret until it is used: a node has root's rights on all others.\n"
             );
             print_tokens(args, &[first, second], text)
         }

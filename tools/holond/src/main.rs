@@ -102,7 +102,7 @@ fn main() -> ExitCode {
             }
         }
         Some(Command::User(UserCommand::ForceMembership { without })) => {
-            holond::join::enrol::force_membership(without)
+            holond::join::force::force_membership(without)
         }
         Some(Command::User(UserCommand::Reset)) => holond::join::enrol::reset(),
         Some(Command::Enrol) => holond::join::enrol::run(),

@@ -11,6 +11,7 @@ const CREATE: &str = "clusterctl token create";
 const DAEMON_PID: &str = "systemctl show --value -p MainPID holond";
 const SERVER: &str = "--restart exec --no-balance -- sleep 100000";
 /// Exit statuses.
+const FAILURE: i32 = 1;
 const USAGE: i32 = 2;
 const REFUSED: i32 = 5;
 const DENIED: i32 = 9;
@@ -29,7 +30,7 @@ pub(crate) fn grow(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(2, first)?;
 
     fails(cluster, 3, &first[..first.len() - 2], USAGE, "mistyped")?;
-    fails(cluster, 3, first, DENIED, "already been used")?;
+    fails(cluster, 3, first, DENIED, "clusterctl node remove node2")?;
     fails(cluster, 3, &format!("clusterctl join {short_lived}"), DENIED, "expired")?;
     cluster.sh(3, "! test -e /etc/holon/nodes.toml")?;
     has_peers(cluster, 1, 1)?;
@@ -66,9 +67,11 @@ pub(crate) fn shrink(cluster: &mut Cluster) -> Result<()> {
     is_healthy(cluster, 3, 2)?;
     runs(cluster, job, 2, 0)?;
 
-    cluster.sh(3, "holond reset")?;
     let force = "holond force-membership --without node3";
-    cluster.sh(2, &format!("systemctl stop holond && {force} && systemctl start holond"))?;
+    fails(cluster, 2, force, FAILURE, "is connected to node3")?;
+    cluster.sh(3, "holond reset")?;
+    cluster.sees_up(2, 1)?;
+    cluster.sh(2, force)?;
     is_healthy(cluster, 2, 1)?;
 
     cluster.sh(1, &format!("clusterctl join {}", cluster.sh(2, CREATE)?))?;
@@ -78,6 +81,28 @@ pub(crate) fn shrink(cluster: &mut Cluster) -> Result<()> {
     is_healthy(cluster, 2, 1)?;
     cluster.sees_on(2, &id, 2)?;
     end(cluster, job)?;
+    joining::restore(cluster)
+}
+
+/// A node loses power just after it has joined, and misses a change of the list of nodes. It comes
+/// back by itself, with its vote.
+pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
+    joining::unconfigure(cluster)?;
+    joining::form(cluster, false)?;
+    cluster.kill(3)?;
+    cluster.sees_up(1, 2)?;
+    fails(cluster, 1, "holond force-membership --without node3", FAILURE, "has a quorum")?;
+    cluster.sh(1, "echo 'speed = 2.0' >>/etc/holon/nodes.toml && systemctl restart holond")?;
+    let has_change = |cluster: &Cluster, node| {
+        let line = "grep -q 'speed_percent.:200' /var/lib/holon/nodes.json";
+        eventually(&format!("the new list on node{node}"), SOON, || Ok(cluster.sh(node, line).ok()))
+    };
+    has_change(cluster, 2)?;
+    cluster.boot(3)?;
+    has_change(cluster, 3)?;
+    is_healthy(cluster, 3, 3)?;
+    cluster.sh(1, "holond reset")?;
+    cluster.sh(3, CREATE)?;
     joining::restore(cluster)
 }
 

@@ -130,6 +130,7 @@ const ORDER: &[&[Scenario]] = &[
         long("service-postgresql", failover::postgresql).packaged(),
         long("join-grow", join::grow),
         long("join-shrink", join::shrink),
+        long("join-reboot", join::reboot),
     ],
     &[
         long("checkpoint-file", exported::file).packaged(),

@@ -21,6 +21,7 @@ pub(super) fn serve(
         MembersRequest::CreateToken { .. } => "cannot create a token".into(),
         MembersRequest::AwaitMembership => format!("{} is not ready", api.node.name()),
         MembersRequest::Remove { node } => format!("cannot remove {node}"),
+        MembersRequest::CheckForce { .. } => "cannot force the membership".into(),
         MembersRequest::FinishUpgrade => "cannot finish the upgrade".into(),
     };
     root_only(caller, &what)?;
@@ -28,6 +29,7 @@ pub(super) fn serve(
         MembersRequest::CreateToken { ttl_ms } => api.members.create_token(ttl_ms),
         MembersRequest::AwaitMembership => await_membership(api, connection),
         MembersRequest::Remove { node } => remove(api, connection, caller, &node),
+        MembersRequest::CheckForce { kept } => api.members.check_force(&kept).map(|()| "".into()),
         MembersRequest::FinishUpgrade => {
             agreement::found(&api.cluster).map(|()| "the cluster uses the replicated log".into())
         }

@@ -32,8 +32,8 @@ pub(super) type Issued = HashMap<Secret, Invitation>;
 /// The state of a token.
 pub(super) struct Invitation {
     expiry: Instant,
-    /// The key of the first machine that has presented it.
-    holder: Option<String>,
+    /// The key and the address of the first machine that has presented it.
+    holder: Option<(String, IpAddr)>,
     /// That machine has been added, and can only ask for the reply again.
     is_spent: bool,
 }
@@ -44,13 +44,25 @@ impl Invitation {
     }
 
     /// Binds the token to a machine. Returns whether the machine may still be added.
-    pub(super) fn present(&mut self, key: &str, now: Instant) -> Result<bool, ApiError> {
+    pub(super) fn present(
+        &mut self,
+        key: &str,
+        from: SocketAddr,
+        nodes: &Nodes,
+        now: Instant,
+    ) -> Result<bool, ApiError> {
+        if from.port() >= wire::SOURCE_PORTS.end {
+            let why = format!("the request came from {from}, a port that does not prove root");
+            return Err(ApiError::new(Code::Permission, "", why)
+                .fix("join as root, and not through a proxy or NAT that changes source ports"));
+        }
+        if let Some((key, ip)) = self.holder.as_ref().filter(|holder| holder.0 != key) {
+            return Err(used_by(*ip, nodes.list.iter().find(|it| it.key == *key)));
+        }
         if now >= self.expiry {
             return Err(expired());
         }
-        if *self.holder.get_or_insert_with(|| key.into()) != key {
-            return Err(used());
-        }
+        self.holder.get_or_insert_with(|| (key.into(), from.ip()));
         Ok(!self.is_spent)
     }
 }
@@ -63,6 +75,20 @@ fn used() -> ApiError {
     ApiError::new(Code::Permission, "", "the token has already been used").fix(NEW_TOKEN)
 }
 
+/// Tells the owner of a stolen token who has it.
+fn used_by(ip: IpAddr, node: Option<&Listing>) -> ApiError {
+    let (who, remedy) = match node {
+        Some(Listing { name, .. }) => (
+            name.as_str(),
+            format!("it has root on all nodes: cut it off and run `clusterctl node remove {name}`"),
+        ),
+        None => ("a machine that is not a node", "restart holond where the token was made".into()),
+    };
+    let why = format!("the token has already been used from {ip}, by {who}");
+    ApiError::new(Code::Permission, "", why)
+        .fix(format!("{NEW_TOKEN}. If that was not you, {remedy}"))
+}
+
 impl Members {
     pub(crate) fn create_token(self: &Arc<Self>, ttl_ms: u64) -> Result<String, ApiError> {
         self.require_joined()?;
@@ -71,8 +97,9 @@ impl Members {
         let (issuer, secret) = (self.node.config.own_node().outer, random().map_err(failed)?);
         let mut issued = self.issued.lock();
         if issued.is_empty() {
-            let listener = bind(issuer).map_err(|error| {
-                failed(format!("cannot listen on TCP {issuer}: {error}"))
+            let addr = SocketAddr::new(issuer.ip(), wire::PORT);
+            let listener = bind(addr).map_err(|error| {
+                failed(format!("cannot listen on TCP {addr}: {error}"))
                     .fix("free that port, or create the token on another node")
             })?;
             let members = self.clone();
@@ -115,7 +142,7 @@ impl Members {
     fn serve(&self, stream: &TcpStream, from: SocketAddr) {
         let secrets: Vec<Secret> = self.issued.lock().keys().copied().collect();
         let served = wire::answer(stream, &secrets, |secret, application| {
-            let verdict = self.admit(secret, &application);
+            let verdict = self.admit(secret, &application, from);
             verdict.inspect_err(|error| log::warn!("{from} cannot join: {}", error.why))
         });
         if let Err(error) = served {
@@ -123,10 +150,19 @@ impl Members {
         }
     }
 
-    fn admit(&self, secret: &Secret, application: &Application) -> Verdict {
+    fn admit(&self, secret: &Secret, application: &Application, from: SocketAddr) -> Verdict {
         let Application { name, addr, key, .. } = application;
-        let may_add =
-            self.issued.lock().get_mut(secret).ok_or_else(expired)?.present(key, Instant::now())?;
+        let (nodes, now) = (self.in_log(), Instant::now());
+        let may_add = self
+            .issued
+            .lock()
+            .get_mut(secret)
+            .ok_or_else(expired)?
+            .present(key, from, &nodes, now)?;
+        if application.only_claims {
+            log::info!("{from} has claimed a token");
+            return Ok(Welcome::default());
+        }
         let read = || -> anyhow::Result<_> { joined::settings_of(&std::fs::read(config::PATH)?) };
         let settings = read().map_err(|error| {
             failed(format!("{} cannot read its nodes.toml: {error:#}", self.node.name()))

@@ -2,11 +2,11 @@
 
 use super::list::{self, FIRST_VERSION};
 use super::token::{random, Token};
-use super::wire::{self, Application, Welcome, MESSAGE_TIME, NEW_TOKEN};
+use super::wire::{self, Application, Welcome, NEW_TOKEN};
 use super::{failed, refused};
 use crate::cluster::record::LOG_DIR;
 use crate::cluster::store::STATE_DIR;
-use crate::config::{self, joined, Config};
+use crate::config::{self, joined};
 use crate::kernel::{module, Device};
 use crate::lifecycle::teardown;
 use crate::wireguard;
@@ -17,7 +17,7 @@ use holon_api::{ApiError, Code};
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::{self, ErrorKind, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -25,8 +25,6 @@ use std::time::UNIX_EPOCH;
 const RUN_DIR: &str = "/run/holon";
 /// The prefix of the directories in which `holond reset` keeps a node's files.
 const FORMER: &str = "former-";
-/// A forced list skips this many versions, so that it supersedes any that this node has missed.
-const FORCED_LEAD: u64 = 1 << 32;
 
 /// `holond enrol`, which does the work of `clusterctl init` and `clusterctl join`.
 pub fn run() -> Result<()> {
@@ -44,6 +42,7 @@ pub fn run() -> Result<()> {
 
 fn init(addr: Option<SocketAddr>, timescale: u32, network: Option<String>) -> Result<(), ApiError> {
     let machine = Machine::prepare()?;
+    load_module()?;
     let found = || Some(SocketAddr::new(wireguard::own_address(&machine.name)?, 0));
     let addr = addr.or_else(found).ok_or_else(|| {
         refused("cannot tell at which address other machines reach this one").fix("pass --addr")
@@ -62,18 +61,26 @@ fn join(addr: Option<SocketAddr>, token: &str, witness: bool) -> Result<(), ApiE
             .fix("copy all of it from the output of `clusterctl init` or `clusterctl token create`")
     })?;
     let machine = Machine::prepare()?;
-    log::info!("contacting {issuer}");
-    let unreached = |error| unreachable(issuer, &error);
-    let stream = TcpStream::connect_timeout(&issuer, MESSAGE_TIME).map_err(unreached)?;
-    let local = SocketAddr::new(stream.local_addr().map_err(unreached)?.ip(), 0);
-    let application = Application {
-        name: machine.name.clone(),
-        addr: with_port(addr.unwrap_or(local), issuer.port()),
-        key: machine.key.clone(),
-        version: netproto::release::VERSION,
-        nonce: random().map_err(failed)?,
+    let listener = SocketAddr::new(issuer.ip(), wire::PORT);
+    log::info!("contacting {listener}");
+    let apply = |only_claims| -> io::Result<wire::Verdict> {
+        let stream = wire::connect(listener)?;
+        let local = SocketAddr::new(stream.local_addr()?.ip(), 0);
+        let application = Application {
+            name: machine.name.clone(),
+            addr: with_port(addr.unwrap_or(local), issuer.port()),
+            key: machine.key.clone(),
+            version: netproto::release::VERSION,
+            nonce: random()?,
+            only_claims,
+        };
+        wire::apply(&stream, &secret, &application)
     };
-    let welcome = wire::apply(&stream, &secret, &application).map_err(unreached)??;
+    let unreached = |error| unreachable(listener, &error);
+    // Other users may have seen the token, so it is spent before anything that is slow or may fail.
+    apply(true).map_err(unreached)??;
+    load_module()?;
+    let welcome = apply(false).map_err(unreached)??;
     machine.install(&welcome, witness).map_err(|error| {
         let name = &machine.name;
         failed(error).fix(format!("try again, or run `clusterctl node remove {name}` on a node"))
@@ -89,6 +96,11 @@ fn unreachable(issuer: SocketAddr, error: &io::Error) -> ApiError {
     ApiError::new(Code::Permission, "", why).fix(format!("{NEW_TOKEN}; if it is new, {firewall}"))
 }
 
+fn load_module() -> Result<(), ApiError> {
+    module::ensure().map_err(|why| ApiError::new(Code::NotReady, "", why))?;
+    Device::open().map(drop).map_err(|error| failed(error).with_code(Code::NotReady))
+}
+
 fn with_port(addr: SocketAddr, default: u16) -> SocketAddr {
     SocketAddr::new(addr.ip(), if addr.port() == 0 { default } else { addr.port() })
 }
@@ -101,10 +113,10 @@ struct Machine {
 }
 
 impl Machine {
-    /// Checks all that it can before a token is used.
     fn prepare() -> Result<Self, ApiError> {
         if !nix::unistd::geteuid().is_root() {
-            return Err(ApiError::new(Code::Permission, "", "only root may do this"));
+            return Err(ApiError::new(Code::Permission, "", "only root may do this")
+                .fix("run it with sudo"));
         }
         let turn = take_turn().map_err(failed)?;
         if Path::new(config::PATH).exists() {
@@ -123,8 +135,6 @@ impl Machine {
             return Err(refused("this machine still has the state of an earlier cluster")
                 .fix("run `holond reset` first"));
         }
-        module::ensure().map_err(|why| ApiError::new(Code::NotReady, "", why))?;
-        Device::open().map_err(|error| failed(error).with_code(Code::NotReady))?;
         let host = nix::unistd::gethostname().map_err(failed)?;
         let name = host.to_string_lossy().split('.').next().unwrap_or_default().to_owned();
         Ok(Self { name, key: wireguard::own_key().map_err(failed)?.to_string(), _turn: turn })
@@ -135,10 +145,10 @@ impl Machine {
         let (text, config) = joined::compose(settings, own, witness)?;
         config.adopt(nodes)?;
         list::write(Path::new(STATE_DIR), nodes)?;
+        teardown::call("systemctl", &["enable", "--quiet", "--no-reload", "holond.service"])?;
         // This comes last, because the daemon starts at boot if the file exists.
         write_config(&text).with_context(|| format!("cannot write {}", config::PATH))?;
         log::info!("starting as {} at {}", own.name, own.addr);
-        teardown::call("systemctl", &["enable", "--quiet", "--no-reload", "holond.service"])?;
         teardown::call("systemctl", &["restart", "holond.service"])
     }
 }
@@ -209,26 +219,4 @@ fn set_aside(dir: &str, name: &str) -> Result<Option<PathBuf>> {
             .with_context(|| format!("cannot move {}", entry.path().display()))?;
     }
     Ok(Some(target))
-}
-
-/// `holond force-membership`. `lost` names the nodes to drop from a list that is not hand-written.
-pub fn force_membership(lost: &[String]) -> Result<()> {
-    let (config, dir) = (Config::load(Path::new(config::PATH))?, Path::new(STATE_DIR));
-    if !config.joined {
-        ensure!(lost.is_empty(), "instead of --without, remove the nodes from {}", config::PATH);
-        return crate::force_membership();
-    }
-    ensure!(!lost.is_empty(), "name the nodes that are permanently lost with --without");
-    let mut nodes = joined::read_list(dir)?;
-    for name in lost {
-        let slot = config.slot_of(name, "cannot force the membership")?;
-        ensure!(slot != config.own, "{name} is this node: name the nodes that are lost");
-        nodes.list.retain(|it| it.slot != slot);
-    }
-    let is_running = teardown::call("systemctl", &["is-active", "--quiet", "holond"]).is_ok();
-    ensure!(!is_running, "holond is running: stop it first with `systemctl stop holond`");
-    nodes.list.iter_mut().for_each(|it| it.leaving = false);
-    nodes.version = nodes.version.saturating_add(FORCED_LEAD);
-    list::write(dir, &nodes)?;
-    crate::force_membership()
 }

@@ -79,7 +79,7 @@ impl Members {
         }
     }
 
-    fn in_log(&self) -> Nodes {
+    pub(super) fn in_log(&self) -> Nodes {
         agreement::read(&self.cluster, |agreed| agreed.nodes.clone())
     }
 

@@ -2,6 +2,7 @@
 
 mod admission;
 pub mod enrol;
+pub mod force;
 mod list;
 mod removal;
 #[cfg(test)]
@@ -38,6 +39,7 @@ impl Members {
         let handlers = &jobs.cluster.handlers;
         handlers.add(&members, |members, list::OfferNodes(nodes), _| members.adopt(&nodes));
         handlers.add(&members, |members, removal::Dismiss, _| members.dismiss());
+        handlers.add(&members, |it, force::ConfirmSurvivors(kept), _| Ok(it.objection(&kept)));
         members
     }
 

@@ -19,6 +19,7 @@ fn machine(number: u8) -> Application {
         key: format!("{number:042}A="),
         version: netproto::release::VERSION,
         nonce: [0; 16],
+        only_claims: false,
     }
 }
 
@@ -69,8 +70,14 @@ fn only_the_right_secret_reaches_the_decision() {
 fn a_token_serves_one_machine_until_it_expires() {
     let (now, expiry) = (Instant::now(), Instant::now() + Duration::from_secs(9));
     let mut token = Invitation::until(expiry);
-    assert_eq!([token.present("a", now), token.present("a", now)], [Ok(true), Ok(true)]);
-    assert!(token.present("b", now).is_err() && token.present("a", expiry).is_err());
+    let mut present = |number, port: u16, time| {
+        token.present(&machine(number).key, ([192, 0, 2, number], port).into(), &nodes(2), time)
+    };
+    assert!(present(3, 1024, now).is_err(), "an ordinary user can neither use it nor spend it");
+    assert_eq!([present(2, 1023, now), present(2, 600, now)], [Ok(true), Ok(true)]);
+    assert!(present(2, 1023, expiry).is_err());
+    let used = format!("{:?}", present(3, 1023, now).expect_err("another machine"));
+    assert!(used.contains("192.0.2.2, by node2") && used.contains("node remove node2"), "{used}");
     assert_eq!(add(&mut nodes(2), &machine(2), false, |_| false), Ok(None), "a lost reply");
     assert!(add(&mut nodes(1), &machine(2), false, |_| false).is_err(), "removed since");
 }

@@ -8,14 +8,21 @@ use super::token::{random, Secret};
 use hmac::{Hmac, Mac};
 use holon_agreement::nodes::Nodes;
 use holon_api::{ApiError, Code};
+use rustix::io::Errno;
+use rustix::net::{self, sockopt, AddressFamily, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
+/// The issuer's port. Both ends use ports that only root can bind, so that a user who has seen a
+/// token can pose as neither.
+pub(super) const PORT: u16 = 288;
+pub(super) const SOURCE_PORTS: Range<u16> = 512..1024;
 /// How long a message may take that needs no decision.
-pub(super) const MESSAGE_TIME: Duration = Duration::from_secs(15);
+const MESSAGE_TIME: Duration = Duration::from_secs(15);
 /// The verdict may have to wait for an election.
 const VERDICT_TIME: Duration = Duration::from_secs(180);
 const MAC_LEN: usize = 32;
@@ -31,6 +38,8 @@ pub(super) struct Application {
     pub(super) version: u32,
     /// Prevents the replay of an earlier verdict.
     pub(super) nonce: Secret,
+    /// It only reserves the token for its key, and gets an empty [`Welcome`].
+    pub(super) only_claims: bool,
 }
 
 /// What a new node needs in order to start.
@@ -47,6 +56,24 @@ pub(super) type Verdict = Result<Welcome, ApiError>;
 enum Sender {
     Machine = 1,
     Issuer = 2,
+}
+
+/// Connects from one of the [`SOURCE_PORTS`].
+pub(super) fn connect(to: SocketAddr) -> io::Result<TcpStream> {
+    let (family, any) = match to {
+        SocketAddr::V4(_) => (AddressFamily::INET, IpAddr::from([0u8; 4])),
+        SocketAddr::V6(_) => (AddressFamily::INET6, IpAddr::from([0u8; 16])),
+    };
+    let socket = net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    let mut binds = SOURCE_PORTS.rev().map(|port| net::bind(&socket, &SocketAddr::new(any, port)));
+    binds.find(|result| *result != Err(Errno::ADDRINUSE)).ok_or(Errno::ADDRINUSE)??;
+    // This also limits connect(2).
+    sockopt::set_socket_timeout(&socket, sockopt::Timeout::Send, Some(MESSAGE_TIME))?;
+    match net::connect(&socket, &to) {
+        Ok(()) => Ok(socket.into()),
+        Err(Errno::INPROGRESS) => Err(ErrorKind::TimedOut.into()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 /// The side of the machine that joins.
