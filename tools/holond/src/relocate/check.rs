@@ -19,7 +19,7 @@ use sched_migrate::Failure;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -37,8 +37,8 @@ pub(super) struct Candidate {
     pub(super) nfs: Vec<NfsMount>,
     /// What it takes along, if it is an ordinary job that leaves with its files.
     pub(super) plan: Option<Plan>,
-    /// The result of [`Self::links`], once a checkpoint has frozen it.
-    pub(super) frozen_links: Option<Vec<PathBuf>>,
+    /// The result of [`Self::links`], once it is frozen for a checkpoint or a handover.
+    pub(super) frozen_links: OnceLock<Vec<PathBuf>>,
     /// Whether it takes its locks, shared memory and the like along; see [`state`].
     pub(super) copies_state: bool,
 }
@@ -51,12 +51,17 @@ impl Candidate {
 
     /// The links in `/proc` to the files and directories that the job's processes use.
     pub(super) fn links(&self) -> Result<Vec<PathBuf>, Blocked> {
-        if let Some(links) = &self.frozen_links {
+        if let Some(links) = self.frozen_links.get() {
             return Ok(links.clone());
         }
         let pids = cgroup::processes(self.init.instance)
             .map_err(|error| Blocked::new(Cause::Job, error))?;
         Ok(links::of_processes(pids.into_iter().filter(|pid| *pid != self.init.pid)))
+    }
+
+    /// Lists the links for the last time. The job stays frozen for as long as they are used.
+    pub(super) fn freeze_links(&self) -> Result<(), Blocked> {
+        self.links().map(|links| drop(self.frozen_links.set(links)))
     }
 
     /// Forgets the NFS mounts in which it has no file open, and returns whether there were any.
@@ -151,9 +156,9 @@ fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Bloc
     let mut nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
     // The bind mount of a carried directory that is on NFS is replaced by a copy.
     nfs.retain(|nfs| !record.carried.iter().any(|it| it.path() == nfs.path()));
-    let copies_state = record.copies_files();
+    let (copies_state, frozen_links) = (record.copies_files(), OnceLock::new());
     let mut candidate =
-        Candidate { record, init, device, nfs, plan: None, frozen_links: None, copies_state };
+        Candidate { record, init, device, nfs, plan: None, frozen_links, copies_state };
     if candidate.record.uses_home_disk() {
         candidate.nfs.retain(|it| !it.is_served_here());
     }

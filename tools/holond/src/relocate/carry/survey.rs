@@ -70,7 +70,7 @@ impl<'a> Pass<'a> {
 
     fn is_paused(&self, inode: Inode) -> bool {
         // Only a checkpoint has these links, and only its scanners outlast the freeze.
-        let Some(links) = self.job.frozen_links.as_ref().filter(|_| self.is_frozen) else {
+        let Some(links) = self.job.frozen_links.get().filter(|_| self.is_frozen) else {
             return false;
         };
         self.mapped.get_or_init(|| mapped(links)).as_ref().is_some_and(|it| !it.contains(&inode))

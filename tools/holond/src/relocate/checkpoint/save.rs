@@ -138,15 +138,14 @@ impl Attempt<'_> {
             Audience::User => job.record.account.uid,
             Audience::Cluster => options.requester,
         };
-        let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
-        freeze(it, job, saving, requester, writes_to_nfs)
+        freeze(it, job, saving, requester)
     }
 
     /// Saves what could change once the job resumes, except for its private memory.
     fn save_frozen(&mut self, root: ProcessId, frozen: &Frozen) -> Result<Noted, Blocked> {
         let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
         self.check_frozen(root, frozen)?;
-        self.job.frozen_links = Some(self.job.links()?);
+        self.job.freeze_links()?;
         let Self { job, writer, .. } = self;
         if let Some(state) = terminal::capture(it, root.job)? {
             writer.section(sections::TERMINAL, &state).map_err(failed)?;
@@ -219,19 +218,18 @@ impl Attempt<'_> {
     }
 }
 
-/// Freezes a job, and waits for blockers that usually pass. With `writes_back`, it first accepts
-/// the connections that are waiting, and its NFS files are written back.
+/// Freezes a job, and waits for blockers that usually pass.
 pub(in crate::relocate) fn freeze(
     it: &Relocator,
     job: &Candidate,
     saving: &Saving,
     requester: u32,
-    writes_back: bool,
 ) -> Result<(ProcessId, Frozen), Blocked> {
+    let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
     let began = Instant::now();
     loop {
         let root = check::root_process(it, job)?.ok_or_else(changed)?;
-        match saving.freeze(root, requester, writes_back).map_err(failed)? {
+        match saving.freeze(root, requester, writes_to_nfs).map_err(failed)? {
             Ok(frozen) => return Ok((root, frozen)),
             Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
                 std::thread::sleep(it.node.time(PAUSE));

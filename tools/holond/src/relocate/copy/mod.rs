@@ -29,9 +29,9 @@ use super::digest::FileDigest;
 use holon_api::arg::Arg;
 use serde::{Deserialize, Serialize};
 
-/// The unit in which content is compared and sent.
+/// The unit in which content is read, and in which that of a directory is compared and sent.
 const CHUNK_LEN: u64 = 128 << 10;
-/// The unit in which zeros become holes.
+/// The unit in which zeros become holes, and in which files in memory are compared and sent.
 const PAGE_LEN: usize = 4096;
 /// A batch is sent when it has this much data, or this many steps.
 pub(super) const BLOB_LEN_MAX: usize = 1 << 20;

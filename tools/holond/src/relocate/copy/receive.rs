@@ -123,6 +123,7 @@ impl Receiver {
             return Ok(self.nameless.get(&id).context("unknown file")?.try_clone()?);
         }
         Ok(OpenOptions::new()
+            .read(true)
             .write(true)
             .custom_flags(libc::O_NOFOLLOW)
             .open(self.staged(object))?)
@@ -144,7 +145,10 @@ impl Receiver {
                     FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
                 fallocate(&file, punch, offset.cast_signed(), len.cast_signed())?;
             } else {
-                (self.allocate)(&file, offset, len)?;
+                // Asking the job's init takes much longer than this check.
+                if !is_allocated(&file, offset, run.len()) {
+                    (self.allocate)(&file, offset, len)?;
+                }
                 file.write_all_at(run, offset)?;
             }
             (offset, bytes) = (offset + len, rest);
@@ -201,6 +205,14 @@ impl Receiver {
         }
         Ok(())
     }
+}
+
+/// Whether each page of a range has data. `SEEK_HOLE` would search beyond its end.
+fn is_allocated(file: &File, offset: u64, len: usize) -> bool {
+    let mut page = [0; PAGE_LEN];
+    (offset..offset + len as u64)
+        .step_by(PAGE_LEN)
+        .all(|offset| file.read_at(&mut page, offset).is_ok_and(|got| !is_zero(&page[..got])))
 }
 
 fn describe(path: &Path, attributes: &Attributes) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use super::listing::next_data;
 use super::walk::{is_change, Entry, Tree};
-use super::{Kind, Object, Op, BLOB_LEN_MAX, CHUNK_LEN, OPS_MAX};
+use super::{Kind, Object, Op, BLOB_LEN_MAX, CHUNK_LEN, OPS_MAX, PAGE_LEN};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::init::portable::{below, CONFIGURATION, SCRATCH, STAGING};
 use crate::relocate::digest::FileDigest;
@@ -10,6 +10,7 @@ use crate::relocate::requests::{Blocked, Cause};
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{File, OpenOptions};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
@@ -26,8 +27,8 @@ type Send<'a> = &'a dyn Fn(Vec<Op>, &[u8], u64) -> Result<(), Blocked>;
 #[derive(Default)]
 struct Sent {
     len: u64,
-    /// The hash of each chunk that was written, by its offset.
-    chunks: BTreeMap<u64, u128>,
+    /// For each chunk that was written, by its offset, the hashes of its pages.
+    chunks: BTreeMap<u64, Vec<u128>>,
 }
 
 /// The copy of one job's files.
@@ -292,7 +293,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends the chunks of a file that the receiver does not have yet. Holes are not read.
+    /// Sends the pages of a file that the receiver does not have yet. Holes are not read.
     fn content(&mut self, object: Object, file: &File) -> Result<()> {
         let (len, mut sent) =
             (file.metadata()?.len(), self.sent.remove(&object).unwrap_or_default());
@@ -301,22 +302,22 @@ impl<'a> Sender<'a> {
             sent.chunks.retain(|offset, _| *offset < len);
             sent.len = len;
         }
-        let mut offset = 0;
+        let (mut offset, mut bytes) = (0, Vec::new());
         while offset < len {
             let data = next_data(file, offset)?;
             // A chunk that has become a hole has to be overwritten.
             let written = sent.chunks.range(offset..).next().map(|(offset, _)| *offset);
             let next = data.into_iter().chain(written).min();
             let Some(start) = next.filter(|start| *start < len) else { break };
-            let mut bytes = vec![0; CHUNK_LEN.min(len - start) as usize];
+            bytes.resize(CHUNK_LEN.min(len - start) as usize, 0);
             let got = file.read_at(&mut bytes, start)?;
             // The running job may have truncated the file.
             bytes[got..].fill(0);
-            let hash = xxh3_128(&bytes);
-            if sent.chunks.insert(start, hash) != Some(hash) {
-                self.copied_bytes += bytes.len() as u64;
-                self.blob.extend_from_slice(&bytes);
-                self.push(Op::Write { object, offset: start, len: bytes.len() })?;
+            for range in changes(sent.chunks.entry(start).or_default(), &bytes) {
+                let (offset, len) = (start + range.start as u64, range.len());
+                self.copied_bytes += len as u64;
+                self.blob.extend_from_slice(&bytes[range]);
+                self.push(Op::Write { object, offset, len })?;
             }
             offset = start + CHUNK_LEN;
         }
@@ -345,4 +346,18 @@ impl<'a> Sender<'a> {
     fn refuse(&mut self, stays: Blocked) -> anyhow::Error {
         self.refusal.insert(stays).error.clone().into()
     }
+}
+
+/// Updates the hashes of a chunk's pages, and returns the ranges in which they have changed.
+fn changes(hashes: &mut Vec<u128>, chunk: &[u8]) -> Vec<Range<usize>> {
+    let before = std::mem::replace(hashes, chunk.chunks(PAGE_LEN).map(xxh3_128).collect());
+    let mut ranges = Vec::<Range<usize>>::new();
+    for page in (0..hashes.len()).filter(|page| before.get(*page) != hashes.get(*page)) {
+        let (start, end) = (page * PAGE_LEN, chunk.len().min((page + 1) * PAGE_LEN));
+        match ranges.last_mut() {
+            Some(last) if last.end == start => last.end = end,
+            _ => ranges.push(start..end),
+        }
+    }
+    ranges
 }

@@ -73,12 +73,19 @@ fn every_kind_of_file_keeps_its_number_and_attributes() {
 fn the_second_pass_sends_only_what_has_changed() {
     let before = "cd tmp; for f in same changed shrunk punched gone; do
                   head -c 1M /dev/urandom >$f; done; mkdir d; touch -d @5 changed";
-    let between = "cd tmp; printf X | dd of=changed bs=1 seek=300000 conv=notrunc
+    let between = "cd tmp; printf XXXXXXXX | dd of=changed bs=1 seek=300000 conv=notrunc
                    touch -d @5 changed
                    truncate -s 128K shrunk; fallocate -p -o 128K -l 128K punched; rm gone; rmdir d
                    mkdir d; mv same d/renamed; echo new >new
                    echo more >>../var/log/holon/job-3.out";
-    assert_eq!(copy(before, between).map_err(|it| it.error), Ok(2 * super::CHUNK_LEN + 4 + 5));
+    assert_eq!(copy(before, between).map_err(|it| it.error), Ok(4096 + super::CHUNK_LEN + 4 + 5));
+}
+
+#[test]
+fn a_file_may_change_its_length_within_a_page() {
+    let before = "cd tmp; yes | head -c 10000 | tee grown >shrunk";
+    let between = "cd tmp; echo >>grown; truncate -s 5000 shrunk";
+    assert_eq!(copy(before, between).map_err(|it| it.error), Ok(10001 % 4096 + 5000 % 4096));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::{continuity, state, Relocator};
 use crate::rpc::ACTION_TIME;
 use crate::volume;
-use anyhow::{anyhow, Context, Result};
+use anyhow::{anyhow, Result};
 use holon_api::ProcessId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,12 +78,12 @@ impl<'a> Handover<'a> {
     ) -> Result<(), Blocked> {
         let Self { it, job, to, requester, progress, .. } = *self;
         let saving = Saving::begin(job.record.job).map_err(|error| self.blocked(error))?;
-        let (_, frozen) = save::freeze(it, job, &saving, requester, true)?;
+        let (_, frozen) = save::freeze(it, job, &saving, requester)?;
         let saved = save::processes(job, (&saving, &frozen), true, &mut self.writer, progress);
         drop(saving);
         saved.and_then(|()| self.writer.commit()).map_err(|error| self.blocked(error))?;
         progress("syncing its volumes".into());
-        self.sync()?;
+        sync(job)?;
         for _ in 0..PASSES_MAX {
             let before = sender.copied_bytes();
             state::transfer::send(it, job, to, sender)?;
@@ -103,19 +103,20 @@ impl<'a> Handover<'a> {
         let Self { it, job, to, requester, progress, .. } = self;
         let number = job.record.job;
         let saving = Saving::begin(number).map_err(|error| self.blocked(error))?;
-        let (root, frozen) = save::freeze(it, job, &saving, requester, true)?;
+        let (root, frozen) = save::freeze(it, job, &saving, requester)?;
         let mut steps = Steps::since(number, frozen.since);
         steps.note("freeze");
-        finish_copy(root)?;
-        steps.note("files and shared memory");
-        let commit = continuity::save(job, &mut self.writer)
-            .and_then(|()| {
-                save::processes(job, (&saving, &frozen), false, &mut self.writer, progress)
-            })
-            .and_then(|()| self.writer.commit());
-        let commit = commit.map_err(|error| self.blocked(error))?;
-        steps.note("private memory");
-        self.sync()?;
+        let commit = while_syncing(job, || {
+            job.freeze_links()?;
+            continuity::save(job, &mut self.writer).map_err(|error| self.blocked(error))?;
+            steps.note("open files");
+            finish_copy(root)?;
+            steps.note("files and shared memory");
+            let saved = save::processes(job, (&saving, &frozen), false, &mut self.writer, progress);
+            let commit = saved.and_then(|()| self.writer.commit());
+            steps.note("private memory");
+            commit.map_err(|error| self.blocked(error))
+        })?;
         steps.note("sync");
         it.ask_target(to, &CheckProcesses { job: number, commit }, &[])?;
         steps.note("check");
@@ -133,13 +134,24 @@ impl<'a> Handover<'a> {
         Ok(frozen.since.elapsed())
     }
 
-    /// Unlike the unmount, this reports a write that has failed.
-    fn sync(&self) -> Result<(), Blocked> {
-        let synced = volume::sync(self.job.record.volumes(), self.job.init.pid);
-        synced.context("cannot sync its volumes").map_err(|error| self.blocked(error))
-    }
-
     fn blocked(&self, error: anyhow::Error) -> Blocked {
         Blocked::new(if self.writer.is_broken() { Cause::Target } else { Cause::Job }, error)
     }
+}
+
+/// Unlike the unmount, this reports a write that has failed.
+fn sync(job: &Candidate) -> Result<(), Blocked> {
+    volume::sync(job.record.volumes(), job.init.pid).map_err(|why| Blocked::new(Cause::Job, why))
+}
+
+fn while_syncing<T>(
+    job: &Candidate,
+    work: impl FnOnce() -> Result<T, Blocked>,
+) -> Result<T, Blocked> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || sync(job));
+        let done = work()?;
+        let synced = thread.ok().and_then(|it| it.join().ok());
+        synced.unwrap_or_else(|| sync(job)).map(|()| done)
+    })
 }

@@ -70,16 +70,17 @@ impl Stage {
             *self = Self::Receiving(options.open(directory)?);
         }
         let Self::Receiving(file) = self else { bail!(STARTED_OVER) };
+        ensure!(file.metadata()?.len() == offset, "a part is missing, or was sent twice");
         let mut chunk = vec![0; CHUNK_LEN];
         let len = lz4_flex::block::decompress_into(packed, &mut chunk)?;
         require_room(file, len as u64)?;
         Ok(file.write_all_at(&chunk[..len], offset)?)
     }
 
-    /// Verifies the file, which cannot be written afterwards.
+    /// Opens the file, which cannot be written afterwards.
     fn open(&mut self, commit: &Commit) -> Result<Reader> {
         let Self::Receiving(file) = std::mem::take(self) else { bail!(STARTED_OVER) };
-        Reader::open(file, Some(commit), &|_, _| ()).context("cannot read the copy of its memory")
+        Reader::open_received(file, commit).context("cannot read the copy of its memory")
     }
 }
 
@@ -164,6 +165,8 @@ mod tests {
         let ((earlier, _), (commit, packed), mut stage) = (save()?, save()?, Stage::default());
         assert!(stage.write(directory.path(), 4096, &packed).is_err());
         stage.write(directory.path(), 0, &packed)?;
+        assert!(stage.write(directory.path(), 0, &packed).is_err());
+        assert!(stage.write(directory.path(), commit.len + 4096, &packed).is_err());
         assert!(stage.open(&earlier).is_err());
         stage.write(directory.path(), 0, &packed)?;
         assert!(stage.open(&commit).is_ok() && stage.open(&commit).is_err());

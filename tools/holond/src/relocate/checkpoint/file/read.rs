@@ -33,7 +33,7 @@ pub(super) enum Defect {
     Oversized,
 }
 
-/// One checkpoint of a file whose blocks have all been verified.
+/// One checkpoint of a file.
 pub(crate) struct Reader {
     file: File,
     len: u64,
@@ -48,6 +48,19 @@ impl Reader {
         at: Option<&Commit>,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Self> {
+        let (this, header, digest) = Self::with_index(file, at)?;
+        ensure!(digest == this.digest(&header, progress)?, Defect::Damaged);
+        Ok(this)
+    }
+
+    /// Opens a checkpoint that this process has just received in full, into a file that no other
+    /// has. Its data is not verified, so the time does not depend on its size.
+    pub(crate) fn open_received(file: File, at: &Commit) -> Result<Self> {
+        Self::with_index(file, Some(at)).map(|(this, ..)| this)
+    }
+
+    /// Also returns the digest that the blocks should have.
+    fn with_index(file: File, at: Option<&Commit>) -> Result<(Self, Header, u128)> {
         let metadata = file.metadata()?;
         ensure!(metadata.is_file() && is_checkpoint(&file), Defect::Foreign);
         let len = at.map_or(metadata.len(), |commit| commit.len);
@@ -66,8 +79,7 @@ impl Reader {
         let block = last.checked_sub(index_len.div_ceil(BLOCK)).ok_or(Defect::Damaged)?;
         this.index = this.parse(Span { block, len: index_len }).context(Defect::Damaged)?;
         ensure!(layout::sections_len(&this.index) <= SECTIONS_LEN_MAX, Defect::Oversized);
-        ensure!(trailer.digest == this.digest(&header, progress)?, Defect::Damaged);
-        Ok(this)
+        Ok((this, header, trailer.digest.get()))
     }
 
     pub(crate) fn file(&self) -> &File {
