@@ -7,6 +7,7 @@
 //! This node's clock may have stood still for any time, during which the voters ended their
 //! sessions and restarted its jobs. A new session therefore cancels that peer's earlier answers,
 //! and is *unproven* until the others have upheld the lease for a ping sent after its start.
+//! If the pings of such a session show that this node has lost a whole term, it lapses at once.
 
 use alloc::vec::Vec;
 
@@ -48,11 +49,26 @@ impl VoterSet {
     }
 }
 
+/// A peer's clock when it sent a ping, and this node's when that arrived.
+#[derive(Debug, Clone, Copy)]
+struct Clocks {
+    peer: Instant,
+    own: Instant,
+}
+
 /// The current or most recent session with a peer.
 #[derive(Debug, Clone, Copy)]
 struct Support {
     began: Instant,
     until: Instant,
+    latest: Option<Clocks>,
+    /// `latest` as of the last answer that counted. Later pings may have been queued in a pause.
+    reference: Option<Clocks>,
+}
+
+impl Support {
+    const NONE: Self =
+        Self { began: Instant::ZERO, until: Instant::ZERO, latest: None, reference: None };
 }
 
 /// A node's lease. Each `u64` except `lapses` has a bit for each slot.
@@ -79,7 +95,7 @@ impl Lease {
         let (mut sets, mut support) = (Vec::new(), Vec::new());
         sets.try_reserve_exact(SETS_MAX).ok()?;
         support.try_reserve_exact(SLOT_COUNT.into()).ok()?;
-        support.resize(SLOT_COUNT.into(), Support { began: Instant::ZERO, until: Instant::ZERO });
+        support.resize(SLOT_COUNT.into(), Support::NONE);
         Some(Self {
             own: own.bit(),
             time,
@@ -120,7 +136,7 @@ impl Lease {
             until = now.after(self.time);
         }
         if let Some(support) = self.support.get_mut(slot.index()) {
-            *support = Support { began: now, until };
+            (support.began, support.until) = (now, until);
         }
         self.update(now);
     }
@@ -130,11 +146,37 @@ impl Lease {
         self.connected &= !slot.bit();
     }
 
+    /// Forgets a peer's clock, because its next session may be with another machine.
+    pub fn on_new_incarnation(&mut self, slot: Slot) {
+        if let Some(support) = self.support.get_mut(slot.index()) {
+            (support.latest, support.reference) = (None, None);
+        }
+    }
+
+    /// Records a ping of the current session, which a peer has `sent` by its own clock.
+    pub fn on_ping(&mut self, now: Instant, slot: Slot, sent: Instant) {
+        let is_in_doubt = self.unproven & slot.bit() != 0 && self.depends_on(slot);
+        let Some(support) = self.support.get_mut(slot.index()) else { return };
+        if support.latest.is_none_or(|it| it.peer < sent) {
+            support.latest = Some(Clocks { peer: sent, own: now });
+        }
+        let Some(then) = support.reference.filter(|_| is_in_doubt) else { return };
+        let elapsed = now.since(then.own);
+        // Over a long absence, the difference could be drift.
+        if elapsed < self.time.times(2) && sent.since(then.peer) >= elapsed.plus(self.time) {
+            self.support.fill(Support::NONE);
+            self.update(now);
+        }
+    }
+
     /// Records the answer to a ping that was `sent` in the current session.
     pub fn on_pong(&mut self, now: Instant, slot: Slot, sent: Instant) {
         self.on_time(now);
         if let Some(support) = self.support.get_mut(slot.index()) {
             support.until = support.until.max(sent.after(self.time));
+            if self.unproven & slot.bit() == 0 {
+                support.reference = support.latest;
+            }
         }
         self.update(now);
     }

@@ -61,6 +61,42 @@ fn a_node_whose_clock_stood_still_cannot_renew_it() {
     assert_eq!((lease.expiry(), lease.lapses()), (at(6100), 1));
 }
 
+/// A lease that has seen the clocks of its two voters at 50 s, when its own was at 1.1 s.
+fn lease_with_clocks() -> Lease {
+    let mut lease = lease_of(&[THREE]);
+    (1..3).for_each(|peer| lease.on_ping(at(1100), slot(peer), at(50_000)));
+    (1..3).for_each(|peer| answer(&mut lease, peer, 1100));
+    lease
+}
+
+fn lapses_after_return(lease: &mut Lease, peer: usize, own_ms: u64, peer_ms: u64) -> u64 {
+    reconnect(lease, peer, own_ms);
+    lease.on_ping(at(own_ms + 1), slot(peer), at(peer_ms));
+    lease.lapses()
+}
+
+#[test]
+fn the_first_voter_reveals_that_the_clock_stood_still() {
+    let mut lease = lease_with_clocks();
+    // This one was queued during the pause.
+    lease.on_ping(at(1200), slot(1), at(53_900));
+    assert_eq!(lapses_after_return(&mut lease, 1, 1300, 55_000), 1);
+    answer(&mut lease, 1, 1400);
+    assert_eq!(lapses_after_return(&mut lease, 2, 1500, 55_200), 1, "it is the same pause");
+    assert_eq!(lease.expiry(), at(5400));
+}
+
+#[test]
+fn a_short_pause_another_machine_and_drift_do_not_end_it() {
+    let mut lease = lease_with_clocks();
+    assert_eq!(lapses_after_return(&mut lease, 1, 1300, 53_000), 0);
+    lease.on_new_incarnation(slot(1));
+    assert_eq!(lapses_after_return(&mut lease, 1, 1400, 900_000), 0);
+    answer(&mut lease, 2, 1500);
+    (2..=1000).for_each(|second| answer(&mut lease, 1, second * 1000));
+    assert_eq!(lapses_after_return(&mut lease, 2, 1_000_100, 1_060_000), 0);
+}
+
 #[test]
 fn a_departed_node_is_excused_until_it_returns() {
     let mut lease = lease_of(&[THREE]);

@@ -21,7 +21,8 @@ impl<C: SharedBuffer> Link<C> {
     }
 
     /// Schedules a pong. If too many are pending, the oldest is dropped.
-    pub(super) fn on_ping(&mut self, now: Instant, stamp: u64, cx: &Context<'_>) {
+    pub(super) fn on_ping(&mut self, now: Instant, stamp: u64, cx: &mut Context<'_>) {
+        cx.lease.on_ping(now, self.slot, Instant::from_ns(stamp));
         let follows = self.follows(cx);
         let Some(session) = &mut self.session else { return };
         session.pongs.rotate_right(1);

@@ -196,6 +196,9 @@ impl<C: SharedBuffer> Link<C> {
         self.next_session = self.next_session.saturating_add(step);
         self.candidate = None;
         self.pending_hello = None;
+        if self.last_peer.is_none_or(|last| last.peer.identity.incarnation != incarnation) {
+            cx.lease.on_new_incarnation(self.slot);
+        }
         self.last_peer = Some(LastPeer { peer, last_heard: now });
         cx.lease.on_session_start(now, self.slot);
         cx.counters.peer_up = cx.counters.peer_up.saturating_add(1);
