@@ -3,6 +3,7 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::support::counters;
 use crate::support::network::between;
 use crate::support::scenario::{long, Scenario};
 use crate::switch::Faults;
@@ -11,10 +12,52 @@ pub(crate) const ALL: &[Scenario] = &[
     long("job-fence-cut-link", cut_link).packaged(),
     long("job-fence-stopped-daemon", stopped_daemon).packaged(),
     long("job-fence-paused", paused).packaged(),
+    long("job-fence-ioctls", ioctls).packaged(),
 ];
 
 const SERVICE: &str = "sleep 570001";
 const OTHER: &str = "sleep 570002";
+
+/// Makes invalid calls on the home of a job, and then names voters that cannot uphold the lease.
+const LAPSE: &str = r#"
+import errno, fcntl, os, struct, sys
+job, device = int(sys.argv[1]), os.open("/dev/holon", os.O_RDWR)
+def call(expected, direction, number, data):
+    data, result = bytearray(data), "ok"
+    try:
+        fcntl.ioctl(device, direction << 30 | len(data) << 16 | 0x4800 | number, data)
+    except OSError as error:
+        result = errno.errorcode[error.errno]
+    assert result == expected, result
+    return data
+def remove(expected, slot):
+    call(expected, 1, 8, struct.pack("I", slot))
+def lease(expected, slots=2**64 - 1, size=3, reserved=0, count=1):
+    data = struct.pack("QII", slots, size, reserved) * 8 + struct.pack("QI12x", 0, count)
+    return struct.unpack("<140xIQ", call(expected, 3, 9, data))
+def fence(expected, job, flags, lapses):
+    call(expected, 1, 10, struct.pack("IIQ", job, flags, lapses))
+is_held, lapses = lease("ok")
+assert is_held
+remove("ENOENT", 63)
+remove("EINVAL", 64)
+remove("EINVAL", 257)
+lease("EINVAL", count=0)
+lease("EINVAL", count=9)
+lease("EINVAL", size=0)
+lease("EINVAL", size=65)
+lease("EINVAL", reserved=1)
+fence("ENOENT", job + 1000, 1, lapses)
+fence("EINVAL", job, 2, lapses)
+fence("ENOLCK", job, 1, lapses + 1)
+os.seteuid(65534)
+remove("EPERM", 63)
+lease("EPERM")
+fence("EPERM", job, 0, 0)
+os.seteuid(0)
+assert lease("ok") == (1, lapses)
+assert lease("ok", slots=0) == (0, lapses + 1)
+"#;
 
 fn down() -> Faults {
     Faults { down: true, ..Faults::default() }
@@ -98,15 +141,63 @@ fn cut_link(cluster: &mut Cluster) -> Result<()> {
     kill(cluster, ordinary)
 }
 
+/// Moves a restartable job's process from node2 to node1. Returns the job and its init's PID there.
+fn start_guest(cluster: &Cluster) -> Result<(u32, String)> {
+    let job = cluster.run(2, &format!("--on node2 --no-balance --restart exec -- {OTHER}"))?;
+    cluster.migrate(&cluster.find(2, job, OTHER)?, 1)?;
+    let init = cluster.sh(1, &format!("cat /run/holon/jobs/{job}.0.pid"))?;
+    cluster.sh(1, &format!("test -e /proc/{init}/root"))?;
+    Ok((job, init))
+}
+
+fn await_guest_end(cluster: &Cluster, init: &str) -> Result<()> {
+    let is_gone = format!("! test -e /proc/{init}/root");
+    eventually("node1 to end its part of node2's job", SOON, || {
+        Ok(cluster.capture(1, &is_gone)?.status.success().then_some(()))
+    })
+}
+
+fn without_daemons<T>(cluster: &Cluster, act: impl FnOnce() -> Result<T>) -> Result<T> {
+    (1..=3).try_for_each(|node| signal_daemon(cluster, node, "STOP"))?;
+    let result = act();
+    (1..=3).try_for_each(|node| signal_daemon(cluster, node, "CONT"))?;
+    result
+}
+
+/// Invalid calls leave the fence intact, and a lapse reaches a node that is still connected.
+fn ioctls(cluster: &mut Cluster) -> Result<()> {
+    let (job, init) = start_guest(cluster)?;
+    let ended_sessions = || counters::read(cluster, 1, "stats/peer_down");
+    let before = ended_sessions()?;
+    without_daemons(cluster, || {
+        cluster.sh(2, &format!("python3 -c '{LAPSE}' {job}"))?;
+        await_guest_end(cluster, &init)
+    })?;
+    ensure!(ended_sessions()? == before, "a session of node1 has ended");
+    eventually("the job to restart", SOON, || {
+        let row = cluster.json(2, &format!("job show {job}"))?;
+        Ok((row["restarts"] == 1 && row["state"] == "running").then_some(()))
+    })?;
+    kill(cluster, job)
+}
+
+/// At a time scale of 4, a node sends a ping and a pong to each of its two peers every 8 s. The
+/// limit allows for two more rounds. A ping at every heartbeat would make it 120 datagrams.
+fn check_idle_traffic(cluster: &Cluster) -> Result<()> {
+    const SENT: &str = "$(cat /proc/sys/holon/stats/tx_datagrams)";
+    let count = format!("before={SENT}; sleep 24; echo $(({SENT} - before))");
+    let sent: u32 = without_daemons(cluster, || cluster.sh(1, &count))?.parse()?;
+    println!("the idle module of node1 has sent {sent} datagrams in 24 s");
+    ensure!(sent <= 20, "it should have sent about 12, not {sent}");
+    Ok(())
+}
+
 /// The module alone ends the service, its address, and its part of another home's job.
 fn stopped_daemon(cluster: &mut Cluster) -> Result<()> {
     const SEND: &str = "nsenter -n -t $(systemctl show -P MainPID fence-probe) \
                         bash -c 'echo >/dev/udp/10.77.0.2/9'";
     let old = Service::start(cluster, 1)?;
-    let guest = cluster.run(2, &format!("--on node2 --no-balance --restart exec -- {OTHER}"))?;
-    cluster.migrate(&cluster.find(2, guest, OTHER)?, 1)?;
-    let init = cluster.sh(1, &format!("cat /run/holon/jobs/{guest}.0.pid"))?;
-    cluster.sh(1, &format!("test -e /proc/{init}/root"))?;
+    let (guest, init) = start_guest(cluster)?;
     let namespace = format!("NetworkNamespacePath=/proc/{}/ns/net", old.pid);
     cluster.sh(1, &format!("systemd-run -u fence-probe -p Type=exec -p {namespace} sleep 1d"))?;
     cluster.sh(1, SEND)?;
@@ -115,13 +206,7 @@ fn stopped_daemon(cluster: &mut Cluster) -> Result<()> {
     [2, 3].into_iter().try_for_each(|peer| between(cluster, 1, peer, down()))?;
     let new = old.successor(cluster)?;
     ensure!(!old.is_running(cluster)?, "the service runs on node1 and node{}", new.node);
-    eventually("node1 to end its part of node2's job", SOON, || {
-        Ok(cluster
-            .capture(1, &format!("! test -e /proc/{init}/root"))?
-            .status
-            .success()
-            .then_some(()))
-    })?;
+    await_guest_end(cluster, &init)?;
     cluster.instance().link_clear()?;
     ensure!(!cluster.capture(1, SEND)?.status.success(), "node1 still uses the address");
     cluster.sh(1, "systemctl stop fence-probe")?;
@@ -130,18 +215,29 @@ fn stopped_daemon(cluster: &mut Cluster) -> Result<()> {
     kill(cluster, guest)
 }
 
-/// The node's clock stands still, so its lease seems valid when it resumes and reconnects.
+/// The node's clock stands still, so its lease seems valid when it resumes and reaches one voter.
 fn paused(cluster: &mut Cluster) -> Result<()> {
+    let uptime = |cluster: &Cluster| -> Result<f64> {
+        Ok(cluster.sh(3, "cut -d' ' -f1 /proc/uptime")?.parse()?)
+    };
+    check_idle_traffic(cluster)?;
     let old = Service::start(cluster, 3)?;
     // Otherwise the daemon would end the old run when it learns of the new one.
     signal_daemon(cluster, 3, "STOP")?;
+    let paused_at = uptime(cluster)?;
     cluster.instance().pause(3)?;
+    between(cluster, 1, 3, down())?;
     let new = old.successor(cluster);
     cluster.instance().resume(3)?;
     let new = new?;
     eventually("node3's module to kill the old run", SOON, || {
         Ok((!old.is_running(cluster)?).then_some(()))
     })?;
+    let survived = uptime(cluster)? - paused_at;
+    println!("the old run has survived for at most {survived:.1} s");
+    // At a time scale of 4, the lease had at least 14 s left.
+    ensure!(survived < 12.0, "the old run has lasted until the lease expired");
+    cluster.instance().link_clear()?;
     cluster.sh(3, &format!("date -s @{}", cluster.sh(1, "date +%s.%N")?))?;
     signal_daemon(cluster, 3, "CONT")?;
     new.outlast(cluster, &old)

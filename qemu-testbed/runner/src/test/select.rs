@@ -30,6 +30,7 @@ const LOCKDEP: &[&str] = &[
     "terminal-jobs",
     "checkpoint-save",
     "balance-guard",
+    "job-fence-stopped-daemon",
 ];
 
 /// All names, in the order in which the tests run.
