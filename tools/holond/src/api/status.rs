@@ -3,6 +3,7 @@
 use super::Api;
 use crate::cluster::checkpoints::unprotected;
 use crate::cluster::cordons::CordonUpdate;
+use crate::cluster::lease::unaware;
 use crate::cluster::requests::GetLoad;
 use crate::config::differences;
 use crate::job::list;
@@ -131,6 +132,7 @@ fn alarms(
             NodeState::Up => {}
         }
     }
+    alarms.extend(nodes.iter().filter_map(|row| unaware::alarm(&api.cluster, row.slot)));
     let own = api.node.module_version();
     let differs = |row: &&NodeRow| row.state == NodeState::Up && !is_compatible(&row.version, &own);
     for row in nodes.iter().filter(differs) {

@@ -191,6 +191,7 @@ pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     if let Some(update) = kept() {
         receive(cluster, cluster.node.own(), update);
     }
+    super::lease::unaware::load(cluster);
     // After a cancelled shutdown, the module may still have the state that the shutdown has set.
     update_module(cluster);
 }
@@ -313,19 +314,13 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_has_just_begun_is_told_who_has_left() {
+    fn a_departure_is_not_taken_on_a_peers_word() {
         use crate::cluster::peers::MembershipReport;
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         cluster.state().peer_up(1);
         let mut hello = peers::own_hello(&cluster, 0);
         (hello.left, hello.config) = (vec![2], MembershipReport::default());
         peers::merge_hello(&cluster, 1, &hello);
-        assert_eq!(peers::own_hello(&cluster, 1).left, [2], "and tells it on");
-        assert!(!cluster.others_may_decide(Some(1)), "of three one has left and one goes");
-        cluster.state().peer_up(2);
-        cluster.state().lives.insert(2, 7);
-        cluster.state().peer_down(2, false);
-        peers::merge_hello(&cluster, 1, &hello);
-        assert!(cluster.state().left.is_empty(), "it has seen it come back, and die");
+        assert!(cluster.others_may_decide(Some(1)), "the peer may have missed its return");
     }
 }

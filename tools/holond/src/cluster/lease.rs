@@ -1,6 +1,8 @@
 //! Tells the module which voters uphold this node's lease, and collects the evidence that another
 //! node's lease has lapsed. See `docs/internals/fencing.md`.
 
+pub(crate) mod unaware;
+
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
 use super::Cluster;
@@ -83,7 +85,9 @@ fn mask(slots: &BTreeSet<u32>) -> u64 {
 
 pub(super) fn register(cluster: &Arc<Cluster>) {
     let handlers = &cluster.handlers;
-    handlers.add(cluster, |cluster, GetSilence { slot }, _| Ok(silence(cluster, slot)));
+    handlers.add(cluster, |cluster, GetSilence { slot }, _| {
+        Ok(silence(cluster, slot).filter(|_| !unaware::has(cluster, slot)))
+    });
     handlers.add(cluster, |cluster, HasVoters { slots }, _| Ok(has_voters(cluster, &slots)));
 }
 
@@ -143,16 +147,9 @@ fn silence(cluster: &Cluster, slot: u32) -> Option<Silence> {
     let silent = match cluster.node.device.as_ref().map(|device| device.heard(slot)) {
         Some(Ok(Heard::Connected) | Err(_)) => return None,
         Some(Ok(Heard::Ago(time))) => time,
-        Some(Ok(Heard::Never)) | None if may_count_as_off(cluster, slot) => return None,
         Some(Ok(Heard::Never)) | None => down,
     };
     Some(Silence { silent_ms: millis(silent), down_ms: millis(down.min(silent)) })
-}
-
-/// Whether the lease of a node that has not seen this one return may still rest on its departure.
-fn may_count_as_off(cluster: &Cluster, slot: u32) -> bool {
-    cluster.node.config.node(slot).is_some()
-        && cluster.state().cordons.is_drained(cluster.node.own())
 }
 
 /// Whether this node's own evidence suffices, so that [`confirm_fenced`] is worth a try.
@@ -244,6 +241,10 @@ mod tests {
         lose_home(&second);
         let cordon = second.state().cordons.next(1, Some("fan".into()));
         second.state().cordons.hear(1, cordon);
+        unaware::load(&second);
+        let uncordon = second.state().cordons.next(1, None);
+        second.state().cordons.hear(1, uncordon);
+        assert!(seems_fenced(&second, HOME, Reach::Home), "it can still ask other voters");
         assert!(!confirm_fenced(&first, HOME, Reach::Home));
     }
 

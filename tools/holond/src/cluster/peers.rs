@@ -2,6 +2,7 @@
 
 use super::agreement::{self, LogReport};
 use super::cordons::{self, CordonUpdate};
+use super::lease::unaware;
 use super::load::{self, NodeInfo};
 use super::membership::{self, Member};
 use super::record::JobRecord;
@@ -247,6 +248,7 @@ fn expire_calls(cluster: &Arc<Cluster>, slot: u32) {
 pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     cluster.state().jobs.note_number(hello.job_max);
     cluster.state().note_load(from, hello.load.clone());
+    unaware::heard(cluster, from, hello);
     for (slot, update) in &hello.cordons {
         cordons::receive(cluster, *slot, update.clone());
     }
@@ -265,11 +267,6 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     }
     if let Some(lives) = &hello.given_up {
         cluster.listener().declared_dead_by(from, lives);
-    }
-    // This must precede the check whether the unreachable nodes could form a quorum.
-    let is_news = cluster.state().merge_left(&hello.left);
-    if is_news {
-        membership::departed::keep(cluster);
     }
     let has_changed = agreement::heard(cluster, from, hello.log);
     membership::heard(cluster, from, hello.config.clone());

@@ -49,6 +49,8 @@ pub(crate) struct State {
     pub(crate) given_up: BTreeSet<u32>,
     /// The disconnected peers that were drained and announced their departure.
     pub(crate) left: BTreeSet<u32>,
+    /// The peers that may still have this node in their `left`.
+    pub(super) unaware: BTreeSet<u32>,
     /// The homes that are to be asked whether their jobs still exist.
     pub(crate) doubtful: BTreeSet<u32>,
     /// The jobs for which a takeover or a reconciliation is in progress.
@@ -101,16 +103,6 @@ impl State {
         self.shared.remove(&slot);
         self.synced.remove(&slot);
         true
-    }
-
-    /// Adopts a peer's list of departed nodes, except for nodes that this daemon has been in
-    /// contact with itself. Returns whether anything changed.
-    pub(crate) fn merge_left(&mut self, slots: &[u32]) -> bool {
-        let (down, lives) = (&self.down_since, &self.lives);
-        let is_unheard = |slot: &&u32| down.contains_key(slot) && !lives.contains_key(slot);
-        let before = self.left.len();
-        self.left.extend(slots.iter().filter(is_unheard));
-        self.left.len() != before
     }
 
     /// Records a node's load, unless the node is down or a later report has overtaken this one.

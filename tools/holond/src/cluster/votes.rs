@@ -5,6 +5,7 @@
 //! the record.
 
 use super::checkpoints::Stored;
+use super::lease::unaware;
 use super::membership::Sets;
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
@@ -47,7 +48,7 @@ impl Vote {
 
 /// This node's vote on a run.
 pub(crate) fn vote(cluster: &Cluster, job: u32, restarts: u32, home: u32) -> Vote {
-    let down = cluster.home_down_for(home);
+    let down = cluster.home_down_for(home).filter(|_| !unaware::has(cluster, home));
     own_vote(cluster.job(job), restarts, home, down)
 }
 
