@@ -32,8 +32,13 @@ fn stop(cluster: &Cluster, jobs: &[u32]) -> Result<()> {
     jobs.iter().try_for_each(|job| cluster.ended(3, *job, SOON))
 }
 
+/// With a warning, the exit status is 11.
+fn status(cluster: &Cluster) -> Result<serde_json::Value> {
+    Ok(serde_json::from_str(&cluster.sh(2, "clusterctl status -o json || [ $? = 11 ]")?)?)
+}
+
 fn warnings(cluster: &Cluster) -> Result<Vec<String>> {
-    let all: Vec<String> = serde_json::from_value(cluster.json(2, "status")?["alarms"].take())?;
+    let all: Vec<String> = serde_json::from_value(status(cluster)?["alarms"].take())?;
     Ok(all.into_iter().filter(|it| it.contains("has no place")).collect())
 }
 
@@ -57,7 +62,7 @@ fn by_suitability(cluster: &Cluster) -> Result<()> {
 
 /// Starts a service for each node, of which no two fit on one.
 fn by_weight(cluster: &Cluster) -> Result<Vec<u32>> {
-    let memory = cluster.json(1, "status")?["nodes"][0]["mem_total"].as_u64();
+    let memory = status(cluster)?["nodes"][0]["mem_total"].as_u64();
     let mib = (memory.context("node1 reports no memory")? >> 20) * 6 / 10;
     let (mut jobs, mut homes) = (Vec::new(), Vec::new());
     for count in 1..=cluster.len() {
