@@ -1,5 +1,6 @@
 //! Errors for users: what failed, why, and what to do about it.
 
+use crate::service::Setting;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -58,18 +59,28 @@ pub struct ApiError {
     /// The remedy; empty if there is none.
     #[serde(default)]
     pub fix: String,
+    /// The setting of a service that has caused it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setting: Option<Setting>,
 }
 
 impl ApiError {
     /// An error with no advice.
     pub fn new(code: Code, what: impl Into<String>, why: impl fmt::Display) -> Self {
-        Self { code, what: what.into(), why: why.to_string(), fix: String::new() }
+        Self { code, what: what.into(), why: why.to_string(), fix: String::new(), setting: None }
     }
 
     /// The same with advice.
     #[must_use]
     pub fn fix(mut self, fix: impl Into<String>) -> Self {
         self.fix = fix.into();
+        self
+    }
+
+    /// The same, caused by a setting of a service.
+    #[must_use]
+    pub fn about(mut self, setting: impl Into<Option<Setting>>) -> Self {
+        self.setting = setting.into();
         self
     }
 

@@ -35,6 +35,33 @@ pub struct ServiceSpec {
     pub started_by: u32,
 }
 
+/// A setting that only the daemon can check, in the order of its checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Setting {
+    /// The name.
+    Name,
+    /// The first home.
+    On,
+    /// The volumes.
+    Volume,
+    /// The user.
+    Uid,
+    /// The addresses.
+    Addr,
+    /// The scratch directories.
+    Scratch,
+    /// The working directory.
+    Cwd,
+    /// The command.
+    Command,
+    /// The command of the health check.
+    HealthCommand,
+    /// One of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
 /// After which exits a service is restarted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -10,7 +10,7 @@ use crate::{client, output};
 use file::ServiceFile;
 use holon_api::arg::Arg;
 use holon_api::request::{Reply, Request, RunSpec};
-use holon_api::service::{HealthCheck, Policy, ServiceSpec};
+use holon_api::service::{HealthCheck, Policy, ServiceSpec, Setting};
 use holon_api::{ApiError, Code};
 use std::collections::BTreeMap;
 
@@ -24,11 +24,12 @@ pub(crate) fn is_meant(run: &RunArgs) -> bool {
 
 /// Starts or updates the service, and prints its job number.
 pub(crate) fn run(args: &Args, flags: &RunArgs) -> Result<(), ApiError> {
-    let file = flags.service.file.as_deref().map(file::read).transpose()?;
-    let request = Request::Run(Box::new(spec(flags.clone(), file.unwrap_or_default())?));
+    let file = flags.service.file.as_deref().map(file::read).transpose()?.unwrap_or_default();
+    let lines = file.lines.clone();
+    let request = Request::Run(Box::new(spec(flags.clone(), file)?));
     let connection = client::connect(args)?;
     client::send(&connection, &request, &[])?;
-    match client::receive_after_progress(&connection)? {
+    match client::receive_after_progress(&connection).map_err(|it| locate(it, flags, &lines))? {
         Reply::Started { job, .. } => output::print(&format!("{job}\n"))?,
         other => return Err(odd(&other)),
     }
@@ -39,6 +40,25 @@ pub(crate) fn run(args: &Args, flags: &RunArgs) -> Result<(), ApiError> {
         }
     }
     Ok(())
+}
+
+/// Adds the line of the file to a refusal by the daemon, unless a flag has replaced that key.
+fn locate(error: ApiError, flags: &RunArgs, lines: &BTreeMap<Setting, usize>) -> ApiError {
+    let is_from_file = |setting: &Setting| match setting {
+        Setting::Name => flags.name.is_none(),
+        Setting::On => flags.on.is_none(),
+        Setting::Volume => flags.service.volumes.is_empty(),
+        Setting::Uid => flags.uid.is_none(),
+        Setting::Addr => flags.addresses.is_empty(),
+        Setting::Scratch => flags.service.scratch.is_empty(),
+        Setting::Cwd => flags.cwd.is_none(),
+        Setting::Command => flags.command.is_empty(),
+        Setting::HealthCommand => flags.service.health_cmd.is_none(),
+        Setting::Unknown => false,
+    };
+    let line = error.setting.filter(is_from_file).and_then(|it| lines.get(&it));
+    let Some((path, line)) = flags.service.file.as_ref().zip(line) else { return error };
+    ApiError { what: format!("{}, line {line}: {}", path.display(), error.what), ..error }
 }
 
 fn usage(why: &str, fix: &str) -> ApiError {
@@ -60,7 +80,7 @@ fn or<T>(flag: Vec<T>, key: Vec<T>) -> Vec<T> {
 /// The request. It takes nothing from the caller's shell but the resource limits, so that the same
 /// file means the same service whoever runs it.
 fn spec(flags: RunArgs, file: ServiceFile) -> Result<RunSpec, ApiError> {
-    let ServiceFile { run: keys, check } = file;
+    let ServiceFile { run: keys, check, .. } = file;
     let policy = match flags.restart.or(keys.restart) {
         Some(RestartArg::Always) => Policy::Always,
         Some(RestartArg::OnFailure) => Policy::OnFailure,

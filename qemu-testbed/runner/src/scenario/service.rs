@@ -53,8 +53,16 @@ fn file(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(1, &as_user(&line))
     };
     let job = run(FILE)?;
-    let error = run(&FILE.replace("1s", "soon")).err().context("a bad file was accepted")?;
-    ensure!(error.to_string().contains("demo.toml, line 5"), "{error}");
+    for (text, line) in [
+        (FILE.replace("1s", "soon"), 5),
+        (FILE.replace("cat", "no-such-program"), 5),
+        (format!("{FILE}cwd = '/vol/none'"), 7),
+        (format!("{FILE}volume = 'none'"), 7),
+        (format!("{FILE}on = 'nowhere'").replace("demo", "other"), 7),
+    ] {
+        let error = run(&text).err().with_context(|| format!("it has accepted {text}"))?;
+        ensure!(error.to_string().contains(&format!("demo.toml, line {line}")), "{error}");
+    }
     ensure!(run(FILE)? == job, "the same file has started another job");
     let first = healthy(cluster, "demo", 0)?;
     ensure!(first["restarts"] == 0, "the same file has restarted it: {first}");

@@ -3,9 +3,10 @@
 use crate::args::values::{cpu_percent, failure_count, memory_bytes, service_time_ms, variable};
 use crate::args::{RestartArg, RunArgs};
 use holon_api::arg::Arg;
-use holon_api::service::{check_scratch, Weight};
+use holon_api::service::{check_scratch, Setting, Weight};
 use holon_api::text::{decode, line_at};
 use holon_api::{ApiError, Code};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,8 @@ pub(super) struct ServiceFile {
     pub(super) run: RunArgs,
     /// The command of the health check.
     pub(super) check: Option<Vec<Arg>>,
+    /// The line of each setting that the daemon may refuse.
+    pub(super) lines: BTreeMap<Setting, usize>,
 }
 
 /// What is wrong, at which byte of the file.
@@ -116,12 +119,34 @@ pub(super) fn parse(
     })?;
     let mut file = ServiceFile::default();
     items(table.get_ref()).into_iter().try_for_each(|it| file.set(it, is_user)).map_err(located)?;
+    let offsets = items(table.get_ref()).into_iter().filter_map(setting_at);
+    file.lines = offsets.map(|(setting, at)| (setting, line_at(text.as_bytes(), at))).collect();
     file.run.restart.get_or_insert(RestartArg::Always);
     match (&file.run.name, file.run.command.is_empty()) {
         (None, _) => Err((1, "the key name is missing".into())),
         (_, true) => Err((1, "the key command is missing".into())),
         _ => Ok(file),
     }
+}
+
+/// The daemon's name for an entry of the file, and its offset.
+fn setting_at(item: Item<'_>) -> Option<(Setting, usize)> {
+    let setting = match item.key {
+        "name" => Setting::Name,
+        "on" => Setting::On,
+        "volume" => Setting::Volume,
+        "uid" => Setting::Uid,
+        "addr" => Setting::Addr,
+        "scratch" => Setting::Scratch,
+        "cwd" => Setting::Cwd,
+        "command" => Setting::Command,
+        "health" => {
+            let command = item.table().ok()?.into_iter().find(|it| it.key == "command")?;
+            return Some((Setting::HealthCommand, command.value.span().start));
+        }
+        _ => return None,
+    };
+    Some((setting, item.value.span().start))
 }
 
 impl ServiceFile {

@@ -81,3 +81,16 @@ fn the_packaged_files_are_valid() {
         assert_eq!(request("-f it", Some(&bytes)).expect("valid").name.as_deref(), Some(name));
     }
 }
+
+#[test]
+fn a_refusal_by_the_daemon_gets_the_line_of_its_key() {
+    let lines = file::parse(FILE.as_bytes(), |_| true).expect("valid").lines;
+    let service = ServiceArgs { file: Some("db.toml".into()), ..ServiceArgs::default() };
+    let flags = RunArgs { service, name: Some("other".into()), ..RunArgs::default() };
+    let what = |setting: Setting| {
+        locate(ApiError::new(Code::RunFailed, "no", "").about(setting), &flags, &lines).what
+    };
+    assert_eq!(what(Setting::Volume), "db.toml, line 5: no");
+    assert_eq!(what(Setting::HealthCommand), "db.toml, line 10: no");
+    assert_eq!([Setting::Name, Setting::Cwd].map(what), ["no", "no"]);
+}

@@ -12,6 +12,7 @@ use crate::job::{exec, login, namespaces, other_user, Jobs};
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
+use holon_api::service::Setting;
 use holon_api::{ApiError, Code};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -56,7 +57,8 @@ pub(crate) fn account_of(
     let mut account = account(&wanted)?;
     if !caller.is_root() {
         if account.uid != caller.uid {
-            return Err(permission("cannot run a job as another user").with_code(Code::RunFailed));
+            let error = permission("cannot run a job as another user").with_code(Code::RunFailed);
+            return Err(error.about(spec.service.as_ref().map(|_| Setting::Uid)));
         }
         spec.limits = caller.limits().map_err(cant)?;
         account = account.in_groups(credentials.gid, credentials.groups);

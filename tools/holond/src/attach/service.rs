@@ -7,11 +7,12 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{agreement, siting};
 use crate::host::users::Account;
 use crate::job::service::change::{self, UpdateService};
+use crate::job::service::{check_claims, prepare};
 use crate::job::Jobs;
 use crate::rpc::ACTION_TIME;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
-use holon_api::service::Health;
+use holon_api::service::{Health, Setting};
 use holon_api::{ApiError, Code, ProcessId};
 use std::time::{Duration, Instant};
 
@@ -78,14 +79,13 @@ fn existing(
     }
 }
 
-fn start(jobs: &Jobs, spec: RunSpec, account: Account) -> Result<u32, ApiError> {
-    // This has better messages than the refusals of the nodes.
-    crate::volume::admit(&jobs.cluster, &crate::job::start::record(jobs, 0, &spec, &account))?;
-    let home = match &spec.on {
-        Some(name) => home_named(jobs, name)?,
-        None => siting::for_new(&jobs.cluster, &spec, &account)
-            .map_err(|why| ApiError::new(Code::RunFailed, "no node can run the service", why))?,
-    };
+fn start(jobs: &Jobs, mut spec: RunSpec, account: Account) -> Result<u32, ApiError> {
+    prepare(jobs, &mut spec, &account)?;
+    let new = crate::job::start::record(jobs, 0, &spec, &account);
+    check_claims(jobs, &new)?;
+    let only = spec.on.as_ref().map(|name| home_named(jobs, name)).transpose();
+    let home =
+        siting::for_settings(&jobs.cluster, &new, only.map_err(|it| it.about(Setting::On))?)?;
     let started = jobs.cluster.call(home, &StartJob { spec, account, session: 0 }, START_TIME);
     Ok(started.map_err(|error| not_started(jobs, home, CANNOT_START, error))?.process.job)
 }

@@ -1,14 +1,12 @@
 //! The part of a job's record that makes it a service.
 
+mod paths;
+
 use super::record::{JobRecord, JobState};
 use super::Cluster;
-use crate::init::portable::SYSTEM;
-use holon_api::cpu_count::{is_program, Environment};
-use holon_api::request::RunSpec;
-use holon_api::service::{Health, ServiceRow, ServiceSpec, Weight};
+use holon_api::service::{Health, ServiceRow, ServiceSpec, Setting, Weight};
+pub(crate) use paths::check_paths;
 use serde::{Deserialize, Serialize};
-use std::ffi::OsString;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// After this many failures in a row, another node gets its turn.
@@ -104,25 +102,18 @@ impl JobRecord {
     }
 }
 
-/// Checks that this node has the programs of a service and of its health check. One that may be on
-/// a volume or on NFS is assumed to exist.
-pub(crate) fn check_program(spec: &RunSpec) -> Result<(), String> {
-    let health = spec.service.iter().flat_map(|it| &it.health).map(|it| &it.argv);
-    let search = Environment(&mut spec.env.clone()).path();
-    let may_exist = |path: PathBuf| {
-        !SYSTEM.iter().chain(&["/etc"]).any(|top| path.starts_with(top)) || is_program(&path)
-    };
-    for program in [&spec.argv].into_iter().chain(health).filter_map(|argv| argv.first()) {
-        let name = OsString::from(program.clone());
-        let is_found = match program.as_bytes().contains(&b'/') {
-            true => may_exist(name.into()),
-            false => search.iter().any(|directory| may_exist(directory.join(&name))),
-        };
-        if !is_found {
-            return Err(format!("{} is not installed", program.to_lossy()));
-        }
+/// Why a node cannot run a service.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Problem {
+    /// `None` if the settings make no difference.
+    pub(crate) setting: Option<Setting>,
+    pub(crate) why: String,
+}
+
+impl Problem {
+    pub(crate) fn new(setting: impl Into<Option<Setting>>, why: impl std::fmt::Display) -> Self {
+        Self { setting: setting.into(), why: format!("{why:#}") }
     }
-    Ok(())
 }
 
 /// The lines of `clusterctl status` about services that keep failing.
@@ -153,15 +144,5 @@ mod tests {
         assert_eq!(service.failed_on, [1, 0]);
         service.note_failure(1, false, String::new());
         assert_eq!((service.stays, service.failed_on), (false, vec![0, 1]));
-    }
-
-    #[test]
-    fn only_a_program_of_the_node_can_be_missing() {
-        let is_found = |program: &str| {
-            let (argv, env) = (vec![program.into()], vec!["PATH=/usr/bin:/bin".into()]);
-            check_program(&RunSpec { argv, env, ..RunSpec::default() }).is_ok()
-        };
-        let programs = ["sh", "/vol/db/server", "no-such-server", "/usr/bin/no-such-server"];
-        assert_eq!(programs.map(is_found), [true, true, false, false]);
     }
 }

@@ -2,11 +2,13 @@
 //! to what the nodes report. Every function here may call other nodes.
 
 use super::record::{JobRecord, JobState};
+use super::service::Problem;
 use super::Cluster;
 use crate::host::users::Account;
 use crate::rpc::{request, QUERY_TIME};
 use holon_api::request::RunSpec;
 use holon_api::service::Weight;
+use holon_api::{ApiError, Code};
 use sched_migrate::policy::services::{self as policy, Amount, Choice, Node};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +35,7 @@ pub(crate) struct Site {
     pub(crate) size: Weight,
     pub(crate) load: Weight,
     /// For each offer, why the node cannot take it.
-    pub(crate) problems: Vec<Option<String>>,
+    pub(crate) problems: Vec<Option<Problem>>,
 }
 
 /// Nodes for a service, best first, or why there is none.
@@ -53,7 +55,7 @@ struct Applicant {
     job: u32,
     offer: Offer,
     service: policy::Service,
-    problems: BTreeMap<u32, String>,
+    problems: BTreeMap<u32, Problem>,
 }
 
 impl Applicant {
@@ -82,7 +84,7 @@ impl Applicant {
             return Ok(choices.iter().map(|it| it.slot).collect());
         }
         let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for (slot, why) in &self.problems {
+        for (slot, Problem { why, .. }) in &self.problems {
             nodes.entry(why).or_default().push(cluster.node.config.name(*slot));
         }
         let all: Vec<_> =
@@ -116,13 +118,13 @@ fn survey(cluster: &Arc<Cluster>, applicants: &mut [Applicant]) -> Vec<Node> {
     let (mut open, mut closed, mut nodes) = (Vec::new(), BTreeMap::new(), Vec::new());
     for slot in cluster.node.config.nodes.iter().map(|it| it.slot) {
         match why_closed(cluster, slot) {
-            Some(why) => drop(closed.insert(slot, why.to_owned())),
+            Some(why) => drop(closed.insert(slot, Problem::new(None, why))),
             None => open.push(slot),
         }
     }
     let request = OfferServices(applicants.iter().map(|it| it.offer.clone()).collect());
     for (slot, reply) in cluster.call_each(&open, &request, QUERY_TIME) {
-        let Ok(site) = reply.map_err(|error| closed.insert(slot, error.to_string())) else {
+        let Ok(site) = reply.map_err(|error| closed.insert(slot, Problem::new(None, error))) else {
             continue;
         };
         let (size, load) = (amount(site.size), amount(site.load));
@@ -160,20 +162,25 @@ fn is_homeless(record: &JobRecord, up: &[u32]) -> bool {
     record.state == JobState::Fenced || (!record.state.is_over() && !up.contains(&record.home))
 }
 
-/// The first home of a service.
-pub(crate) fn for_new(
+/// The best home for a service with new settings. `record` has them, and the job number 0 if the
+/// service is new too. If `only` is given, no other node is considered.
+pub(crate) fn for_settings(
     cluster: &Arc<Cluster>,
-    spec: &RunSpec,
-    account: &Account,
-) -> Result<u32, String> {
-    let home = cluster.node.own();
-    let Some(settings) = &spec.service else { return Ok(home) };
-    let volumes = settings.volumes.clone();
-    let offer = Offer { spec: spec.clone(), account: account.clone(), volumes, home: None };
-    let service = policy::Service { need: amount(settings.weight), home, ..Default::default() };
-    let mut new = [Applicant { job: 0, offer, service, problems: BTreeMap::new() }];
-    let nodes = survey(cluster, &mut new);
-    Ok(new[0].homes(cluster, &plan(cluster, &nodes, &new)[0])?[0])
+    record: &JobRecord,
+    only: Option<u32>,
+) -> Result<u32, ApiError> {
+    let Some(mut applicant) = Applicant::of(record) else { return Ok(record.home) };
+    // A service is no guest on a node that its user has chosen.
+    applicant.offer.home = only.or((record.job != 0).then_some(record.home));
+    let nodes = survey(cluster, std::slice::from_mut(&mut applicant));
+    let is_wanted = |slot: &u32| only.is_none_or(|it| it == *slot);
+    applicant.service.suitable.retain(is_wanted);
+    applicant.problems.retain(|slot, _| is_wanted(slot));
+    let choices = &plan(cluster, &nodes, std::slice::from_ref(&applicant))[0];
+    // The node that has passed the most checks is the one that was meant to run it.
+    let setting = applicant.problems.values().filter_map(|it| it.setting).max();
+    let refusal = |why| ApiError::new(Code::RunFailed, "cannot place the service", why);
+    applicant.homes(cluster, choices).map(|it| it[0]).map_err(|why| refusal(why).about(setting))
 }
 
 /// The homes for the next run of a service. It is planned with all others that need one, so that
@@ -272,9 +279,13 @@ mod tests {
 
     /// node1 has no module. Its two peers have one CPU each, and take any service.
     fn cluster() -> Arc<Cluster> {
+        cluster_with(|_| None)
+    }
+
+    fn cluster_with(problem: fn(u32) -> Option<Problem>) -> Arc<Cluster> {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
-        let peers = |_: u32, _: &[u8], _: &[u8]| {
-            let site = Site { size: cpu(100), load: cpu(0), problems: vec![None; 3] };
+        let peers = move |slot: u32, _: &[u8], _: &[u8]| {
+            let site = Site { size: cpu(100), load: cpu(0), problems: vec![problem(slot); 3] };
             Ok(serde_json::to_vec(&Ok::<_, ()>(site)).expect("JSON"))
         };
         assert!(cluster.fake_peers.set(Box::new(peers)).is_ok());
@@ -315,6 +326,20 @@ mod tests {
         assert!(lines[1].starts_with("job 5 has no place if node3 fails: it needs 0.60 CPUs"));
         add(&cluster, JobRecord { revision: 1, ..record(5, 2) }, Some(10));
         assert!(warnings(&cluster).is_empty());
+    }
+
+    #[test]
+    fn a_refusal_names_the_setting_that_the_best_node_objects_to() {
+        use holon_api::service::Setting;
+        let cluster = cluster_with(|slot| {
+            Some(Problem::new(
+                if slot == 1 { Setting::Command } else { Setting::Volume },
+                "missing",
+            ))
+        });
+        let service = add(&cluster, record(4, 1), None);
+        let blamed = |only| for_settings(&cluster, &service, only).expect_err("refused").setting;
+        assert_eq!([None, Some(2)].map(blamed), [Setting::Command, Setting::Volume].map(Some));
     }
 
     #[test]

@@ -5,16 +5,16 @@ mod meter;
 
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
-use crate::cluster::service::check_program;
+use crate::cluster::service::{check_paths, Problem};
 use crate::cluster::siting::{self, Offer, OfferServices, Site};
 use crate::host::cgroup::Instance;
-use crate::host::{rights, systemd};
+use crate::host::systemd;
 use crate::job::{address, Jobs};
 use crate::relocate::requests::{MoveHome, MOVE_TIME};
 use crate::volume;
-use anyhow::{bail, ensure, Error, Result};
+use anyhow::{ensure, Result};
 use holon_api::rows::EventRow;
-use holon_api::service::Weight;
+use holon_api::service::{Setting, Weight};
 use holon_api::EventKind;
 use meter::{Meter, Reading};
 use parking_lot::Mutex;
@@ -65,11 +65,11 @@ impl Services {
     fn site(&self, offers: &[Offer], from: u32) -> Site {
         let (size, memory) = meter::size_and_used_memory();
         let load = Amount { memory, ..self.node.lock().series.present() };
-        let problems = offers.iter().map(|it| Some(format!("{:#}", self.check(it, from).err()?)));
+        let problems = offers.iter().map(|it| self.check(it, from).err());
         Site { size: weight(size), load: weight(load), problems: problems.collect() }
     }
 
-    fn check(&self, offer: &Offer, from: u32) -> Result<()> {
+    fn check_open(&self, offer: &Offer) -> Result<()> {
         let (node, cluster) = (&self.jobs.node, &self.jobs.cluster);
         ensure!(node.device.is_some(), "{}", node.module_problem);
         ensure!(!systemd::shutdown_has_begun(), "shutting down");
@@ -77,13 +77,22 @@ impl Services {
         ensure!(!cluster.state().cordons.has(node.own()), "cordoned");
         let is_guest = offer.home != Some(node.own());
         ensure!(!is_guest || cluster.state().refusal.is_none(), "takes no guests");
-        let home = node.config.name(offer.home.unwrap_or(from));
-        let problem = volume::problem_here(cluster, &offer.volumes);
-        if let Some(why) = problem.or_else(|| offer.account.stranger(&home, node.name())) {
-            bail!(why);
+        Ok(())
+    }
+
+    fn check(&self, offer: &Offer, from: u32) -> Result<(), Problem> {
+        let node = &self.jobs.node;
+        self.check_open(offer).map_err(|error| Problem::new(None, error))?;
+        if let Some(why) = volume::problem_here(&self.jobs.cluster, &offer.volumes) {
+            return Err(Problem::new(Setting::Volume, why));
         }
-        address::check_reachable(&offer.spec.addresses)?;
-        rights::as_user(&offer.account, || check_program(&offer.spec).map_err(Error::msg))
+        let home = node.config.name(offer.home.unwrap_or(from));
+        if let Some(why) = offer.account.stranger(&home, node.name()) {
+            return Err(Problem::new(Setting::Uid, why));
+        }
+        address::check_reachable(&offer.spec.addresses)
+            .map_err(|error| Problem::new(Setting::Addr, error))?;
+        check_paths(&offer.spec, &offer.account)
     }
 
     fn run(&self) {

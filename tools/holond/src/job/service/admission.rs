@@ -2,14 +2,12 @@
 
 use crate::cluster::agreement;
 use crate::cluster::record::JobRecord;
-use crate::cluster::service::check_program;
-use crate::host::rights;
 use crate::host::users::Account;
 use crate::init::scratch::Scratch;
 use crate::job::start::cant;
-use crate::job::Jobs;
+use crate::job::{address, Jobs};
 use holon_api::request::{Restart, RunSpec};
-use holon_api::service::{check_scratch, ServiceSpec, FAILURES, TIME_MS};
+use holon_api::service::{check_scratch, ServiceSpec, Setting, FAILURES, TIME_MS};
 use holon_api::ApiError;
 
 /// The size limit for the settings as JSON, because the replicated log holds them.
@@ -17,8 +15,17 @@ const SPEC_LEN_MAX: usize = 16 << 10;
 /// The most volumes, and the most scratch directories.
 const MOUNTS_MAX: usize = 16;
 
-/// Checks a request for a service, and sets the options that it implies.
+/// Like [`prepare`], on the service's home.
 pub(crate) fn admit(jobs: &Jobs, spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
+    if spec.service.is_none() {
+        return Ok(());
+    }
+    prepare(jobs, spec, account)?;
+    address::check(jobs, spec, account.uid).map_err(|it| it.about(Setting::Addr))
+}
+
+/// Checks a request for a service, and sets the options that it implies.
+pub(crate) fn prepare(jobs: &Jobs, spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
     let Some(settings) = &spec.service else { return Ok(()) };
     if !spec.carry.is_empty() || spec.checkpoint_every_ms.is_some() {
         return Err(cant("a service cannot carry directories or have checkpoints")
@@ -31,33 +38,50 @@ pub(crate) fn admit(jobs: &Jobs, spec: &mut RunSpec, account: &Account) -> Resul
         return Err(cant(format!("its settings exceed {} KiB", SPEC_LEN_MAX >> 10))
             .fix("put long scripts into files"));
     }
-    check_settings(settings).map_err(cant)?;
+    check_settings(settings)?;
     agreement::require(&jobs.cluster)?;
-    rights::as_user(account, || check_program(spec).map_err(anyhow::Error::msg))
-        .map_err(|error| cant(format!("{}: {error:#}", jobs.node.name())))?;
     (spec.portable, spec.detach, spec.restart) = (true, true, Restart::Exec);
     // This has `HOME` and `USER` set, which a service does not inherit.
     spec.uid = Some(account.uid.to_string());
     Ok(())
 }
 
-fn check_settings(settings: &ServiceSpec) -> Result<(), String> {
+/// Checks that the name, the addresses and the volumes in a new record are free for it to use.
+pub(crate) fn check_claims(jobs: &Jobs, new: &JobRecord) -> Result<(), ApiError> {
+    let is_namesake = |it: &&JobRecord| {
+        let is_live = !it.state.is_over() || it.live_service().is_some();
+        is_live && it.job != new.job && (it.account.uid, &it.name) == (new.account.uid, &new.name)
+    };
+    let namesake = jobs.cluster.state().jobs.all().find(is_namesake).map(|it| it.job);
+    if let Some((job, name)) = namesake.zip(new.name.as_ref()) {
+        let error = cant(format!("job {job} is already named {name}"));
+        return Err(error.fix("end that job, or choose another name").about(Setting::Name));
+    }
+    address::check_unused(jobs, new.job, &new.addresses).map_err(|it| it.about(Setting::Addr))?;
+    crate::volume::admit(&jobs.cluster, new).map_err(|it| it.about(Setting::Volume))
+}
+
+fn check_settings(settings: &ServiceSpec) -> Result<(), ApiError> {
     let ServiceSpec { health, volumes, scratch, .. } = settings;
     let times = health.iter().flat_map(|it| [it.every_ms, it.timeout_ms, it.grace_ms]);
     if !times.chain([settings.stop_timeout_ms]).all(|ms| TIME_MS.contains(&ms))
         || health.iter().any(|it| !FAILURES.contains(&it.failures))
     {
-        return Err("one of its times or counts is out of range".into());
+        return Err(cant("one of its times or counts is out of range"));
     }
-    if volumes.len().max(scratch.len()) > MOUNTS_MAX {
-        return Err(format!("it has more than {MOUNTS_MAX} volumes or scratch directories"));
-    }
-    for (index, name) in volumes.iter().enumerate() {
-        if volumes[..index].contains(&holon_api::volume::name(name)?) {
-            return Err(format!("the volume {name} is given twice"));
+    for (count, setting) in [(volumes.len(), Setting::Volume), (scratch.len(), Setting::Scratch)] {
+        if count > MOUNTS_MAX {
+            let why = format!("it has more than {MOUNTS_MAX} volumes or scratch directories");
+            return Err(cant(why).about(setting));
         }
     }
-    scratch.iter().enumerate().try_for_each(|(index, path)| check_scratch(path, &scratch[..index]))
+    for (index, name) in volumes.iter().enumerate() {
+        if volumes[..index].contains(&holon_api::volume::name(name).map_err(cant)?) {
+            return Err(cant(format!("the volume {name} is given twice")).about(Setting::Volume));
+        }
+    }
+    let mut paths = scratch.iter().enumerate();
+    paths.try_for_each(|(index, path)| check_scratch(path, &scratch[..index])).map_err(cant)
 }
 
 /// The directories that a job's init creates if it is a service.

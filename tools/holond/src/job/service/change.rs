@@ -3,13 +3,14 @@
 use super::runs;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
-use crate::cluster::takeover;
+use crate::cluster::service::check_paths;
+use crate::cluster::{siting, takeover};
 use crate::host::tasks;
 use crate::host::users::Account;
-use crate::job::{address, end, quota, rivals, start, Jobs};
+use crate::job::{end, quota, rivals, start, Jobs};
 use crate::rpc::{request, Request, ACTION_TIME};
 use holon_api::request::RunSpec;
-use holon_api::service::Health;
+use holon_api::service::{Health, Setting};
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -33,6 +34,12 @@ pub(crate) struct Updated {
     pub(crate) needs_restart: bool,
     /// The run and the revision of the first record with the new settings.
     pub(crate) since: (u32, u32),
+}
+
+impl Updated {
+    fn has(&self, key: &str) -> bool {
+        self.keys.iter().any(|it| it == key)
+    }
 }
 
 /// Keeps a service from being restarted. The reply says whether a majority has stored that, and is
@@ -131,20 +138,24 @@ fn update(
         return Err(start::cant("there is no quorum").fix("see `clusterctl status`"));
     }
     super::admit(jobs, &mut spec, &account)?;
-    address::check(jobs, &spec, account.uid)?;
-    address::check_unused(jobs, job, &spec.addresses)?;
-    let new = start::record(jobs, job, &spec, &account);
+    let mut new = start::record(jobs, job, &spec, &account);
+    (new.started, new.home) = (seen.started.clone(), seen.home);
+    super::check_claims(jobs, &new)?;
     let over_quota =
         quota::problem(jobs.cluster.state().jobs.all().filter(|it| it.job != job), &account, &new);
-    let stranger = account.stranger(&jobs.node.config.name(from), jobs.node.name());
-    if let Some(why) = over_quota.or(stranger).or_else(|| rivals::problem(jobs, &new)) {
+    if let Some(why) = over_quota.or_else(|| rivals::problem(jobs, &new)) {
         return Err(start::cant(why));
     }
-    crate::volume::admit(
-        &jobs.cluster,
-        &JobRecord { started: seen.started.clone(), ..new.clone() },
-    )?;
+    if let Some(why) = account.stranger(&jobs.node.config.name(from), jobs.node.name()) {
+        return Err(start::cant(why).about(Setting::Uid));
+    }
     let mut updated = compare(&seen, &new).unwrap_or_default();
+    if updated.needs_restart {
+        // A service that works must not be stopped for settings that no node can run.
+        siting::for_settings(&jobs.cluster, &new, None)?;
+    } else if seen.state == JobState::Running && updated.has("health") {
+        check_paths(&spec, &account).map_err(|it| start::cant(it.why).about(it.setting))?;
+    }
     let ends_run = updated.needs_restart && seen.state == JobState::Running;
     let change = |it: &mut JobRecord| {
         apply(it, new, &updated);
@@ -192,13 +203,12 @@ pub(super) fn compare(old: &JobRecord, new: &JobRecord) -> Option<Updated> {
 /// Gives a record the settings of `new`.
 pub(super) fn apply(record: &mut JobRecord, new: JobRecord, updated: &Updated) {
     let Some(fresh) = new.service.filter(|_| !updated.keys.is_empty()) else { return };
-    let has = |key: &str| updated.keys.iter().any(|it| it == key);
     record.change_service(|service| {
         service.settings = fresh.settings;
         service.forget_failures();
         service.stays |= updated.needs_restart;
-        service.measured.take_if(|_| has("command") || has("weight"));
-        if has("health") {
+        service.measured.take_if(|_| updated.has("command") || updated.has("weight"));
+        if updated.has("health") {
             service.health = Health::Starting;
         }
     });

@@ -8,7 +8,7 @@ mod runs;
 mod tests;
 
 pub(super) use admission::admit;
-pub(crate) use admission::scratch;
+pub(crate) use admission::{check_claims, prepare, scratch};
 pub(super) use health::Checks;
 pub(crate) use health::{pause_checks, tick};
 pub(super) use runs::{begin_run, on_exit};
