@@ -33,8 +33,13 @@ pub(super) fn serve(
     agreement::require(&jobs.cluster)?;
     let (job, since) = match existing(jobs, &spec, caller, &account)? {
         Some(job) => {
-            let request = UpdateService { job, spec, account };
-            let updated = change::ask(jobs, job, &request, &format!("cannot update job {job}"))?;
+            let home = jobs.cluster.job(job).map(|it| jobs.node.config.name(it.home));
+            if let Some(on) = spec.on.as_ref().filter(|_| spec.on != home) {
+                let line =
+                    format!("an update moves nothing; use `clusterctl job move {job} --to {on}`");
+                let _ = connection.send(&Reply::Progress { line });
+            }
+            let updated = change::ask_update(jobs, &UpdateService { job, spec, account })?;
             let effect = if updated.needs_restart { "restarting it" } else { "no restart needed" };
             let line = match updated.keys.is_empty() {
                 true => format!("job {job} is up to date"),

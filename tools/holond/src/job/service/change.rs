@@ -4,7 +4,7 @@ use super::runs;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::check_paths;
-use crate::cluster::{siting, takeover};
+use crate::cluster::{agreement, siting, takeover};
 use crate::host::tasks;
 use crate::host::users::Account;
 use crate::job::{end, quota, rivals, start, Jobs};
@@ -13,6 +13,7 @@ use holon_api::request::RunSpec;
 use holon_api::service::{Health, Setting};
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,9 +35,19 @@ pub(crate) struct Updated {
     pub(crate) needs_restart: bool,
     /// The run and the revision of the first record with the new settings.
     pub(crate) since: (u32, u32),
+    /// Whether a majority has stored that record.
+    pub(crate) is_stored: bool,
 }
 
 impl Updated {
+    /// Adds the reply to a further attempt, which does not see what the earlier ones have changed.
+    pub(super) fn add(&mut self, mut next: Self) {
+        next.keys.retain(|key| !self.has(key));
+        self.keys.append(&mut next.keys);
+        self.needs_restart |= next.needs_restart;
+        (self.since, self.is_stored) = (next.since, next.is_stored);
+    }
+
     fn has(&self, key: &str) -> bool {
         self.keys.iter().any(|it| it == key)
     }
@@ -81,6 +92,28 @@ pub(crate) fn ask<T>(
     }
     Err(ApiError::new(Code::TimedOut, what, "it is starting or moving, or its home is down")
         .fix(format!("try again; see `clusterctl job show {job}`")))
+}
+
+/// Repeats an update until a majority has stored it, because a takeover may come first.
+pub(crate) fn ask_update(jobs: &Jobs, request: &UpdateService) -> Result<Updated, ApiError> {
+    let (job, mut all) = (request.job, Updated::default());
+    let limit = Instant::now() + jobs.node.time(ACTION_TIME);
+    let why = loop {
+        match ask(jobs, job, request, &format!("cannot update job {job}")) {
+            Ok(reply) => all.add(reply),
+            Err(error) if all.keys.is_empty() => return Err(error),
+            Err(error) => break error.why,
+        }
+        if all.is_stored {
+            return Ok(all);
+        }
+        if Instant::now() >= limit {
+            break "no majority of the nodes has stored them".into();
+        }
+        std::thread::sleep(jobs.node.time(RETRY_TIME));
+    };
+    Err(ApiError::new(Code::Partial, format!("job {job} may lose its new settings"), why)
+        .fix("see `clusterctl status`, and repeat the command"))
 }
 
 /// Whether this node can change a record. A start or a move would go on with its own copy.
@@ -134,7 +167,8 @@ fn update(
     let Some(seen) = jobs.cluster.job(job).filter(|it| is_changeable(jobs, it)) else {
         return Ok(None);
     };
-    if !jobs.cluster.has_quorum() {
+    // Connected nodes are not enough to restart it: their daemons have to answer too.
+    if !jobs.cluster.has_quorum() || agreement::sync(&jobs.cluster).is_err() {
         return Err(start::cant("there is no quorum").fix("see `clusterctl status`"));
     }
     super::admit(jobs, &mut spec, &account)?;
@@ -165,22 +199,23 @@ fn update(
     };
     let Some(record) = amend(jobs, &seen, change) else { return Ok(None) };
     updated.since = (record.restarts, record.revision);
-    let is_stored = takeover::is_accepted(&jobs.cluster, &record);
+    updated.is_stored = takeover::is_accepted(&jobs.cluster, &record);
     if ends_run {
         let (jobs, limit) = (jobs.clone(), runs::stop_time(jobs, &record));
         tasks::spawn(move || runs::finish(&jobs, &record, "it was updated", limit));
     }
-    // Otherwise a takeover may have come first, and the next attempt sees which settings it has.
-    Ok(is_stored.then_some(updated))
+    Ok(Some(updated))
 }
 
 /// What differs between the settings of two services.
 pub(super) fn compare(old: &JobRecord, new: &JobRecord) -> Option<Updated> {
     let (old_run, new_run) = (old.spec.as_deref()?, new.spec.as_deref()?);
     let (before, after) = (old_run.service.as_ref()?, new_run.service.as_ref()?);
+    let groups = |it: &Account| it.groups.iter().copied().chain([it.gid]).collect::<BTreeSet<_>>();
     let at_start = [
         ("command", old_run.argv != new_run.argv),
         ("uid", old.account.uid != new.account.uid),
+        ("groups", groups(&old.account) != groups(&new.account)),
         ("cwd", old_run.cwd != new_run.cwd),
         ("env", old_run.env != new_run.env),
         ("addr", old.addresses != new.addresses),
@@ -197,7 +232,7 @@ pub(super) fn compare(old: &JobRecord, new: &JobRecord) -> Option<Updated> {
         ("stop_timeout", before.stop_timeout_ms != after.stop_timeout_ms),
     ];
     let keys = at_start.iter().chain(&at_once).filter(|it| it.1).map(|it| it.0.into()).collect();
-    Some(Updated { keys, needs_restart: at_start.iter().any(|it| it.1), since: (0, 0) })
+    Some(Updated { keys, needs_restart: at_start.iter().any(|it| it.1), ..Updated::default() })
 }
 
 /// Gives a record the settings of `new`.

@@ -121,3 +121,14 @@ fn only_consecutive_failures_after_the_grace_count() {
     let late = health::Watch::new().count(Health::Starting, false, Duration::ZERO);
     assert_eq!(late, (Health::Failing, 1));
 }
+
+#[test]
+fn a_repeated_update_reports_what_its_first_attempt_has_changed() {
+    let (_, old) = running(Policy::Always);
+    let mut new = old.clone();
+    new.account.groups.push(4711);
+    let mut all = change::compare(&old, &new).expect("services");
+    all.add(change::Updated { is_stored: true, ..change::compare(&new, &new).expect("services") });
+    assert_eq!(all.keys, ["groups"]);
+    assert!(all.needs_restart && all.is_stored);
+}
