@@ -13,6 +13,7 @@ use crate::support::scenario::{long, quick, Scenario};
 pub(crate) const ALL: &[Scenario] = &[
     quick("service-file", file).packaged(),
     long("service-crash-loop", crash_loop).packaged(),
+    long("service-daemons", daemons).packaged(),
     long("service-examples", examples).packaged(),
 ];
 
@@ -99,6 +100,25 @@ fn crash_loop(cluster: &mut Cluster) -> Result<()> {
     let output = run("", "true")?;
     ensure!(output.status.success(), "the update has failed: {output:?}");
     cluster.sh(1, "clusterctl job wait loop --timeout 2m").map(drop)
+}
+
+/// A service is restarted without the other daemons, and a stop survives a restart of its own.
+fn daemons(cluster: &mut Cluster) -> Result<()> {
+    let script = "trap '' TERM; echo started; until rm /tmp/crash 2>&-; do sleep 1; done";
+    let options = "--name lone --restart always --on node1 --stop-timeout 5s";
+    let job = cluster.run(1, &format!("{options} -- sh -c {}", quote(script)))?;
+    (2..=3).try_for_each(|node| cluster.sh(node, "systemctl stop holond").map(drop))?;
+    // The end of the run may kill this command.
+    let crash = cluster.capture(1, &format!("clusterctl job exec {job} touch /tmp/crash"))?;
+    let restarted = eventually("a restart without a quorum", SOON * 3, || {
+        let log = cluster.sh(1, &format!("cat /var/log/holon/job-{job}.out"))?;
+        Ok((log.matches("started").count() == 2).then_some(()))
+    });
+    (2..=3).try_for_each(|node| cluster.sh(node, "systemctl start holond").map(drop))?;
+    restarted.with_context(|| format!("{crash:?}"))?;
+    cluster.sees_up(1, 3)?;
+    cluster.sh(1, "clusterctl job kill lone && systemctl restart holond")?;
+    cluster.sh(3, &format!("clusterctl job wait {job} --timeout 2m; [ $? = 137 ]")).map(drop)
 }
 
 /// The packaged files work and move, and keep their data when all nodes lose power.

@@ -2,7 +2,7 @@
 //! without one as lost.
 
 use super::init_handle::InitHandle;
-use super::{end, inits, namespaces, start, Jobs};
+use super::{end, inits, namespaces, service, start, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::host::cgroup::Instance;
@@ -98,6 +98,7 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
             let jobs = jobs.clone();
             match record.state {
                 _ if record.home != jobs.node.own() || record.moving_to.is_some() => {}
+                _ if service::resume_end(&jobs, record) => {}
                 JobState::Starting => drop(tasks::spawn(move || resume(&jobs, &init))),
                 JobState::Running => {
                     let pid = record.main_pid;

@@ -37,8 +37,8 @@ pub(crate) struct Checks {
 
 #[derive(Default)]
 struct Table {
-    /// By job and run.
-    watches: HashMap<(u32, u32), Watch>,
+    /// By [`key`].
+    watches: HashMap<(u32, u32, u32), Watch>,
     /// For each job with a check in progress, the wait statuses that its init has reported, by PID.
     /// An exit can arrive before the PID of the check is known.
     running: HashMap<u32, HashMap<u32, i32>>,
@@ -114,6 +114,11 @@ impl Drop for Pause {
     }
 }
 
+/// Identifies one execution of a service's command.
+fn key(record: &JobRecord) -> (u32, u32, u32) {
+    (record.job, record.restarts, record.main_pid)
+}
+
 fn is_watched(record: &JobRecord) -> bool {
     record.state == JobState::Running
         && record.moving_to.is_none()
@@ -128,7 +133,6 @@ fn scaled(jobs: &Jobs, ms: u64) -> Duration {
 pub(crate) fn tick(jobs: &Arc<Jobs>) {
     let is_ours = |it: &&JobRecord| it.home == jobs.node.own() && is_watched(it);
     let ours: Vec<_> = jobs.cluster.state().jobs.all().filter(is_ours).cloned().collect();
-    let key = |record: &JobRecord| (record.job, record.restarts);
     jobs.checks.table.lock().watches.retain(|run, _| ours.iter().any(|it| key(it) == *run));
     for record in &ours {
         let (job, Some(service)) = (record.job, &record.service) else { continue };
@@ -167,7 +171,7 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
 fn current_health(jobs: &Jobs, record: &JobRecord, check: &HealthCheck) -> Option<Health> {
     let is_paused = jobs.checks.table.lock().paused.contains(&record.job);
     let state = jobs.cluster.state();
-    let now = state.jobs.get(record.job).filter(|it| it.restarts == record.restarts)?;
+    let now = state.jobs.get(record.job).filter(|it| key(it) == key(record))?;
     let service = now.service.as_ref().filter(|it| it.settings.health.as_ref() == Some(check))?;
     (is_watched(now) && !is_paused).then_some(service.health)
 }
@@ -178,7 +182,7 @@ fn examine(jobs: &Arc<Jobs>, record: &JobRecord, check: &HealthCheck) {
     let result = execute(jobs, record, check, &mut output);
     let Some(before) = current_health(jobs, record, check) else { return };
     let count = |it: &mut Watch| it.count(before, result.is_ok(), scaled(jobs, check.grace_ms));
-    let counted = jobs.checks.table.lock().watches.get_mut(&(job, record.restarts)).map(count);
+    let counted = jobs.checks.table.lock().watches.get_mut(&key(record)).map(count);
     let Some((after, misses)) = counted else { return };
     if after != before {
         log::info!("job {job} is {}", after.name());

@@ -1,12 +1,15 @@
 //! Begins and ends the runs of a service on its home. A takeover starts the next one.
 
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::takeover;
+use crate::cluster::{agreement, takeover};
 use crate::host::{systemd, tasks};
-use crate::job::start::cant;
-use crate::job::{end, failure, oom, Jobs};
+use crate::job::start::{self, cant};
+use crate::job::{end, failure, oom, stdio, Jobs};
+use crate::rpc::QUERY_TIME;
+use anyhow::{ensure, Context};
 use holon_api::service::{Health, Policy};
 use holon_api::ApiError;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,7 +49,8 @@ pub(super) fn mark_ending(record: &mut JobRecord) {
 fn claim_end(jobs: &Jobs, seen: &JobRecord, change: impl FnOnce(&mut JobRecord)) -> bool {
     let mut is_claimed = false;
     jobs.cluster.change_job(seen.job, |it| {
-        let is_same = (it.restarts, it.state) == (seen.restarts, seen.state);
+        let is_same =
+            (it.restarts, it.state, it.main_pid) == (seen.restarts, seen.state, seen.main_pid);
         is_claimed = is_same && it.moving_to.is_none() && !is_ending(it);
         if is_claimed {
             mark_ending(it);
@@ -83,6 +87,15 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
     while current().is_some_and(|it| began.elapsed() < it.back_off()) && !is_drained() {
         std::thread::sleep(POLL_TIME);
     }
+    let may_repeat = run.state == JobState::Running
+        && current().is_some_and(|it| !it.is_stopping && it.failures > 0)
+        && !is_drained();
+    if may_repeat && is_on_its_own(jobs, job) {
+        match repeat_command(jobs, run) {
+            Ok(()) => return,
+            Err(error) => log::info!("job {job}: cannot repeat its command: {error:#}"),
+        }
+    }
     match current() {
         Some(service) if service.is_stopping => {
             let terminated = end::status_code(libc::SIGTERM);
@@ -92,6 +105,63 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
         Some(_) => failure::fence(jobs, job, reason),
         None => {}
     }
+}
+
+/// Whether a job still has its init here, and thus the lease, but could not be granted another run.
+fn is_on_its_own(jobs: &Jobs, job: u32) -> bool {
+    let cluster = &jobs.cluster;
+    jobs.inits.get(job).is_some() && (!cluster.has_quorum() || agreement::sync(cluster).is_err())
+}
+
+/// Starts the command again within its run. That needs no agreement, because the grant, the volumes
+/// and the fence belong to the init.
+fn repeat_command(jobs: &Arc<Jobs>, run: &JobRecord) -> anyhow::Result<()> {
+    let job = run.job;
+    let init = jobs.inits.get(job).filter(|it| it.instance.restarts == run.restarts);
+    let (init, mut spec) = init.zip(run.spec.clone()).context("its init has ended")?;
+    let limit = Instant::now() + jobs.node.time(QUERY_TIME);
+    while !init.is_empty() {
+        ensure!(Instant::now() < limit, "its processes have not exited");
+        std::thread::sleep(POLL_TIME);
+    }
+    let streams = stdio::detached(job, &run.account, true)?.command;
+    let mut resumed = None;
+    jobs.cluster.change_job(job, |it| resumed = cancel_end(it, run).then(|| it.clone()));
+    let record = resumed.context("it has been updated or stopped")?;
+    log::info!("job {job}: there is no quorum; repeating its command in run {}", run.restarts);
+    start::set_env(jobs, &mut spec, &record);
+    let streams = streams.each_ref().map(AsRawFd::as_raw_fd);
+    match start::spawn(jobs, &init, &spec, &record.command_account(), &streams) {
+        Ok(pid) => drop(start::note_started(jobs, job, pid)),
+        Err(error) => start_failed(jobs, &record, &error),
+    }
+    Ok(())
+}
+
+/// Turns the end of a run into a start, unless the service has been updated or stopped meanwhile.
+pub(super) fn cancel_end(record: &mut JobRecord, run: &JobRecord) -> bool {
+    let is_wanted = is_ending(record)
+        && (record.restarts, &record.spec, &record.account)
+            == (run.restarts, &run.spec, &run.account)
+        && record.service.as_ref().is_some_and(|it| !it.is_stopping);
+    if is_wanted {
+        record.change_service(|it| (it.ending_run, it.health) = (None, Health::Starting));
+    }
+    is_wanted
+}
+
+/// Goes on with a stop or with the end of a run that the previous daemon has begun. Returns whether
+/// that takes care of the run.
+pub(crate) fn resume_end(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
+    let (jobs, run) = (jobs.clone(), record.clone());
+    if is_ending(record) {
+        let reason = "holond restarted while the run was ending";
+        return tasks::spawn(move || finish(&jobs, &run, reason, stop_time(&jobs, &run)));
+    }
+    if record.service.as_ref().is_some_and(|it| it.is_stopping) {
+        tasks::spawn(move || enforce_stop(&jobs, &run));
+    }
+    false
 }
 
 /// Kills a stopped service whose command does not exit in time.

@@ -132,3 +132,18 @@ fn a_repeated_update_reports_what_its_first_attempt_has_changed() {
     assert_eq!(all.keys, ["groups"]);
     assert!(all.needs_restart && all.is_stored);
 }
+
+#[test]
+fn a_command_is_not_repeated_after_an_update_or_a_stop() {
+    let (jobs, run) = running(Policy::Always);
+    let is_repeated = |change: &dyn Fn(&mut JobRecord)| {
+        let mut record = run.clone();
+        runs::mark_ending(&mut record);
+        change(&mut record);
+        runs::cancel_end(&mut record, &run)
+    };
+    assert!(is_repeated(&|_| {}));
+    assert!(!is_repeated(&|it| it.state = JobState::Fenced));
+    assert!(!is_repeated(&|it| it.change_service(|it| it.is_stopping = true)));
+    assert!(!is_repeated(&|it| it.spec = service(&jobs, Policy::Always, "192.0.2.8/24").spec));
+}
