@@ -92,6 +92,8 @@ pub struct Service {
     pub home: u32,
     /// Whether it prefers that home to a node with more room.
     pub stays: bool,
+    /// Whether its need is only the word of an unprivileged user. It then chooses after the others.
+    pub is_claim: bool,
 }
 
 /// A node that can run a service.
@@ -122,7 +124,8 @@ pub fn plan(mut nodes: Vec<Node>, services: &[Service]) -> Vec<Vec<Choice>> {
     let size = |need: Amount| need.combine(need, |it, _| it.saturating_mul(1000)).share_of(total);
     let mut plans = alloc::vec![Vec::new(); services.len()];
     let mut order: Vec<_> = services.iter().zip(&mut plans).collect();
-    order.sort_by_key(|(it, _)| (!it.stays, it.suitable.len(), Reverse(size(it.need))));
+    order
+        .sort_by_key(|(it, _)| (it.is_claim, !it.stays, it.suitable.len(), Reverse(size(it.need))));
     for (service, choices) in order {
         *choices = rank(&nodes, service);
         let first = choices.first().map(|it| it.slot);

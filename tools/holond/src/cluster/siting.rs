@@ -2,7 +2,7 @@
 //! to what the nodes report. Every function here may call other nodes.
 
 use super::record::{JobRecord, JobState};
-use super::service::Problem;
+use super::service::{Problem, Service};
 use super::Cluster;
 use crate::host::users::Account;
 use crate::rpc::{request, QUERY_TIME};
@@ -13,6 +13,10 @@ use sched_migrate::policy::services::{self as policy, Amount, Choice, Node};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// The most services in one request, so that no number of them makes it too long or too slow.
+const OFFERS_MAX: usize = 64;
+const ROOT: u32 = 0;
 
 /// Asks whether the receiver could run these services, and how busy it is.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,9 +54,17 @@ fn need(record: &JobRecord) -> Option<Amount> {
     record.service.as_ref().map(|it| amount(it.measured.unwrap_or(it.settings.weight)))
 }
 
+/// Whether a service's need counts when one of the user `viewer` is placed. A weight costs nothing
+/// to declare, so only that of root may affect other users.
+fn counts_for(service: &Service, viewer: u32) -> bool {
+    service.measured.is_some() || [ROOT, viewer].contains(&service.settings.started_by)
+}
+
 /// A service, and what the nodes have said about it.
 struct Applicant {
     job: u32,
+    /// The user who has started it.
+    owner: u32,
     offer: Offer,
     service: policy::Service,
     problems: BTreeMap<u32, Problem>,
@@ -69,8 +81,10 @@ impl Applicant {
             failed_on: state.failed_on.clone(),
             home,
             stays: state.stays && record.state == JobState::Fenced,
+            is_claim: !counts_for(state, ROOT),
         };
-        Some(Self { job: record.job, offer, service, problems: BTreeMap::new() })
+        let owner = state.settings.started_by;
+        Some(Self { job: record.job, owner, offer, service, problems: BTreeMap::new() })
     }
 
     fn leave_home(&mut self) {
@@ -122,17 +136,22 @@ fn survey(cluster: &Arc<Cluster>, applicants: &mut [Applicant]) -> Vec<Node> {
             None => open.push(slot),
         }
     }
-    let request = OfferServices(applicants.iter().map(|it| it.offer.clone()).collect());
-    for (slot, reply) in cluster.call_each(&open, &request, QUERY_TIME) {
-        let Ok(site) = reply.map_err(|error| closed.insert(slot, Problem::new(None, error))) else {
-            continue;
-        };
-        let (size, load) = (amount(site.size), amount(site.load));
-        nodes.push(Node { slot, size, load, ..Node::default() });
-        for (applicant, problem) in applicants.iter_mut().zip(site.problems) {
-            match problem {
-                Some(why) => drop(applicant.problems.insert(slot, why)),
-                None => applicant.service.suitable.push(slot),
+    for applicants in applicants.chunks_mut(OFFERS_MAX) {
+        open.retain(|slot| !closed.contains_key(slot));
+        nodes.clear();
+        let request = OfferServices(applicants.iter().map(|it| it.offer.clone()).collect());
+        for (slot, reply) in cluster.call_each(&open, &request, QUERY_TIME) {
+            let Ok(site) = reply.map_err(|error| closed.insert(slot, Problem::new(None, error)))
+            else {
+                continue;
+            };
+            let (size, load) = (amount(site.size), amount(site.load));
+            nodes.push(Node { slot, size, load, ..Node::default() });
+            for (applicant, problem) in applicants.iter_mut().zip(site.problems) {
+                match problem {
+                    Some(why) => drop(applicant.problems.insert(slot, why)),
+                    None => applicant.service.suitable.push(slot),
+                }
             }
         }
     }
@@ -140,13 +159,19 @@ fn survey(cluster: &Arc<Cluster>, applicants: &mut [Applicant]) -> Vec<Node> {
     nodes
 }
 
-/// Adds the needs of all running services but the applicants to their nodes.
-fn with_services(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) -> Vec<Node> {
+/// Adds the running services that count for `viewer`, except the applicants, to their nodes.
+fn with_services(
+    cluster: &Cluster,
+    nodes: &[Node],
+    applicants: &[Applicant],
+    viewer: u32,
+) -> Vec<Node> {
     let (mut nodes, state) = (nodes.to_vec(), cluster.state());
     let jobs: BTreeSet<u32> = applicants.iter().map(|it| it.job).collect();
     for record in state.jobs.all().filter(|it| !it.state.is_over() && !jobs.contains(&it.job)) {
         let node = nodes.iter_mut().find(|it| it.slot == record.moving_to.unwrap_or(record.home));
-        if let Some((node, need)) = node.zip(need(record)) {
+        let counts = record.service.as_ref().is_some_and(|it| counts_for(it, viewer));
+        if let Some((node, need)) = node.zip(need(record)).filter(|_| counts) {
             node.reserve(need);
         }
     }
@@ -154,8 +179,20 @@ fn with_services(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) ->
 }
 
 fn plan(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) -> Vec<Vec<Choice>> {
-    let services: Vec<_> = applicants.iter().map(|it| it.service.clone()).collect();
-    policy::plan(with_services(cluster, nodes, applicants), &services)
+    let mut plans = vec![Vec::new(); applicants.len()];
+    for viewer in applicants.iter().map(|it| it.owner).collect::<BTreeSet<_>>() {
+        let all = applicants.iter().zip(&mut plans);
+        let seen: Vec<_> =
+            all.filter(|(it, _)| it.owner == viewer || !it.service.is_claim).collect();
+        let services: Vec<_> = seen.iter().map(|(it, _)| it.service.clone()).collect();
+        let ranked = policy::plan(with_services(cluster, nodes, applicants, viewer), &services);
+        for ((applicant, plan), choices) in seen.into_iter().zip(ranked) {
+            if applicant.owner == viewer {
+                *plan = choices;
+            }
+        }
+    }
+    plans
 }
 
 fn is_homeless(record: &JobRecord, up: &[u32]) -> bool {
@@ -193,6 +230,8 @@ pub(crate) fn for_takeover(cluster: &Arc<Cluster>, record: &JobRecord) -> Homes 
     };
     let up = cluster.all_up();
     let mut all = applicants(cluster, |it| it.job != record.job && is_homeless(it, &up));
+    all.retain(|it| it.owner == applicant.owner || !it.service.is_claim);
+    all.truncate(OFFERS_MAX - 1);
     let index = all.partition_point(|it| it.job < record.job);
     all.insert(index, applicant);
     let nodes = survey(cluster, &mut all);
@@ -215,7 +254,7 @@ pub(crate) fn for_handover(
     uses: &BTreeMap<u32, Amount>,
 ) -> Option<(u32, u32)> {
     let mut ours = applicants(cluster, |it| uses.contains_key(&it.job));
-    let nodes = with_services(cluster, &survey(cluster, &mut ours), &[]);
+    let nodes = with_services(cluster, &survey(cluster, &mut ours), &[], ROOT);
     // A cordoned node is not among them, and leaves its services to the administrator.
     let own = nodes.iter().find(|it| it.slot == cluster.node.own())?;
     let services: Vec<_> = ours.iter().map(|it| (it.service.clone(), uses[&it.job])).collect();
@@ -271,7 +310,6 @@ fn label(applicant: &Applicant) -> String {
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
-    use crate::cluster::service::Service;
 
     fn cpu(cpu_percent: u32) -> Weight {
         Weight { cpu_percent, memory_bytes: 0 }
@@ -340,6 +378,22 @@ mod tests {
         let service = add(&cluster, record(4, 1), None);
         let blamed = |only| for_settings(&cluster, &service, only).expect_err("refused").setting;
         assert_eq!([None, Some(2)].map(blamed), [Setting::Command, Setting::Volume].map(Some));
+    }
+
+    #[test]
+    fn a_weight_affects_other_users_only_once_it_is_measured() {
+        let cluster = cluster();
+        let change = |job, how: fn(&mut Service)| {
+            cluster.state().jobs.change(job, |it| it.change_service(how)).expect("known")
+        };
+        add(&cluster, record(4, 1), None);
+        change(4, |it| it.settings.started_by = 1000);
+        let lost = add(&cluster, JobRecord { state: JobState::Fenced, ..record(5, 0) }, None);
+        assert_eq!(for_takeover(&cluster, &lost), Ok(vec![1, 2]));
+        let own = change(5, |it| it.settings.started_by = 1000);
+        assert_eq!(for_takeover(&cluster, &own), Ok(vec![2, 1]));
+        change(4, |it| it.measured = Some(cpu(60)));
+        assert_eq!(for_takeover(&cluster, &lost), Ok(vec![2, 1]));
     }
 
     #[test]
