@@ -1,12 +1,14 @@
-//! Configures this node's side of a mirror with drbd-utils, and reads its state.
+//! Configures this node's side of a mirror, and reads its state.
 
 use super::catalog::{Named, RUN_DIR};
 use super::device::{self, run};
+use super::netlink::{self, Link};
 use crate::config::Config;
 use anyhow::{ensure, Context, Result};
-use holon_agreement::volumes::{Mirror, Replica, Storage};
+use holon_agreement::volumes::{FileSystem, Mirror, Replica, Storage};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -125,18 +127,27 @@ impl<'a> Resource<'a> {
         run("drbdsetup", &[words, &[minor.as_str()]].concat()).map(drop)
     }
 
-    fn admin(&self, words: &[&str]) -> Result<()> {
-        log::info!("volume {}: drbdadm {}", self.named.name, words.join(" "));
-        let (file, label) = (self.named.file("res").display().to_string(), self.named.label());
-        run("drbdadm", &[&["-c", file.as_str()], words, &[label.as_str()]].concat()).map(drop)
+    fn admin(&self, command: &str) -> Result<()> {
+        log::info!("volume {}: drbdadm {command}", self.named.name);
+        let file = self.named.file("res").display().to_string();
+        run("drbdadm", &["-c", &file, command, &self.named.label()]).map(drop)
     }
 
     /// Drops the connection without waiting for the peer.
     pub(super) fn disconnect(&self) -> Result<()> {
-        match self.is(|it| !it.is_standalone) {
-            true => self.admin(&["disconnect", "--force"]),
-            false => Ok(()),
+        let has_link = || self.is(|it| !it.is_standalone);
+        let Some(link) = self.last_link().filter(|_| has_link()) else { return Ok(()) };
+        log::info!("volume {}: disconnecting", self.named.name);
+        link.disconnect().or_else(|error| if has_link() { Err(error) } else { Ok(()) })
+    }
+
+    pub(super) fn demote(&self) -> Result<()> {
+        if self.is(|it| it.is_suspended) {
+            // This may wait for the handler.
+            return self.setup(&["secondary"]);
         }
+        log::info!("volume {}: demoting", self.named.name);
+        netlink::demote(self.mirror.number)
     }
 
     pub(super) fn stop(&self) -> Result<()> {
@@ -174,67 +185,74 @@ impl<'a> Resource<'a> {
         })
     }
 
-    /// Attaches the disk and starts to connect, as far as that has not happened yet.
+    /// Attaches the disk unless that has happened, and starts to connect. It must be disconnected.
     pub(super) fn start(&self) -> Result<()> {
         load()?;
-        let (is_new, volume) = (self.status().is_none(), &self.named.volume);
-        let started = self.with_disk(|disk| {
-            // The names of disks can change at a reboot.
-            if is_new && volume.file_system.is_some() && volume.is_current_on(self.own.node) {
-                self.named.identify(disk)?;
-            }
-            self.named.write_file("res", &self.text(disk)?)?;
-            self.admin(&[if is_new { "adjust" } else { "connect" }])
-        });
-        if started.is_err() && is_new {
+        if self.status().is_none() {
             // A resource without its disk would look as if that had failed.
-            let _ = self.stop();
+            self.with_disk(|disk| self.attach(disk)).inspect_err(|_| drop(self.stop()))?;
         }
-        started
+        let link = self.link();
+        log::info!("volume {}: connecting to {}", self.named.name, link.peer);
+        self.named.write_file("link", &serde_json::to_string(&link)?)?;
+        link.connect(&self.named.label(), self.config.timescale)
+    }
+
+    fn attach(&self, disk: &str) -> Result<()> {
+        self.check_content(disk, device::file_system(disk))?;
+        self.named.write_file("res", &self.text(disk))?;
+        ["new-resource", "new-minor", "attach"].into_iter().try_for_each(|it| self.admin(it))
+    }
+
+    /// The names of disks can change at a reboot. Only a copy that is being filled may be empty.
+    fn check_content(&self, disk: &str, found: Result<FileSystem>) -> Result<()> {
+        let volume = &self.named.volume;
+        let Some(expected) = &volume.file_system else { return Ok(()) };
+        if found.is_ok() || volume.is_current_on(self.own.node) {
+            ensure!(found? == *expected, "{disk} has another file system");
+        }
+        Ok(())
     }
 
     /// Whether the resource was started with the present peer and addresses.
     pub(super) fn is_configured(&self) -> bool {
-        let text = fs::read_to_string(self.named.file("res")).unwrap_or_default();
-        let has_address = |slot| text.contains(&self.address(slot));
-        text.contains(&self.mirror.secret) && has_address(self.own.node) && has_address(self.peer)
+        self.last_link() == Some(self.link())
     }
 
-    fn address(&self, slot: u32) -> String {
-        let port = self.mirror.number;
-        let is_v4 = self.config.own_node().addr.is_ipv4();
-        match (self.config.node(slot).map(|node| node.addr.ip()), is_v4) {
-            (Some(ip), true) => format!("ipv4 {ip}:{port}"),
-            (Some(ip), false) => format!("ipv6 [{ip}]:{port}"),
+    fn last_link(&self) -> Option<Link> {
+        serde_json::from_slice(&fs::read(self.named.file("link")).ok()?).ok()
+    }
+
+    fn link(&self) -> Link {
+        let own = self.config.own_node().addr.ip();
+        let peer = match (self.config.node(self.peer), own) {
+            (Some(node), _) => node.addr.ip(),
             // The peer has left the cluster, but the remaining copy must still start.
-            (None, true) => format!("ipv4 127.0.0.1:{port}"),
-            (None, false) => format!("ipv6 [::1]:{port}"),
-        }
+            (None, IpAddr::V4(_)) => Ipv4Addr::LOCALHOST.into(),
+            (None, IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
+        };
+        let [own, peer] = [own, peer].map(|ip| SocketAddr::new(ip, self.mirror.number));
+        Link { own, peer, secret: self.mirror.secret.clone() }
     }
 
-    fn text(&self, disk: &str) -> Result<String> {
-        let (name, label) = (&self.named.name, self.named.label());
-        let Mirror { number, secret, .. } = self.mirror;
-        let host = nix::unistd::gethostname()?.to_string_lossy().into_owned();
-        let (own, peer) = (self.address(self.own.node), self.address(self.peer));
-        // Intervals are in seconds and timeouts in tenths. DRBD accepts at most ten times these.
-        let [idle, ping, request] = [2, 30, 60].map(|it| it * self.config.timescale.min(10));
-        Ok(format!(
+    /// The file for `drbdadm`, which would put a secret into the arguments of `drbdsetup`. It does
+    /// not name this host, because the handler must still be found after a change of that name.
+    fn text(&self, disk: &str) -> String {
+        let (name, label, number) = (&self.named.name, self.named.label(), self.mirror.number);
+        let Link { own, peer, .. } = self.link();
+        let family = if own.is_ipv4() { "ipv4" } else { "ipv6" };
+        format!(
             r#"global {{ usage-count no; disable-ip-verification; }}
 resource {label} {{
   device minor {number};
   meta-disk internal;
   disk {{ fencing resource-and-stonith; c-fill-target 1M; c-min-rate 4M; }}
   handlers {{ fence-peer "exec /usr/sbin/holond fence-peer {name}"; }}
-  net {{
-    protocol C; cram-hmac-alg sha256; shared-secret "{secret}";
-    connect-int 2; socket-check-timeout 5; ping-int {idle}; ping-timeout {ping}; timeout {request};
-  }}
-  on "{host}" {{ disk "{disk}"; address {own}; }}
-  on holon-peer {{ disk /dev/null; address {peer}; }}
+  on "_this_host" {{ disk "{disk}"; address {family} {own}; }}
+  on holon-peer {{ disk /dev/null; address {family} {peer}; }}
 }}
 "#
-        ))
+        )
     }
 }
 
@@ -264,6 +282,7 @@ pub(super) fn stop(file: &Path) -> Result<()> {
         log::info!("stopping the mirror {label}");
         run("drbdsetup", &["down", &label])?;
         // Another thread may have been faster.
+        let _ = fs::remove_file(file.with_extension("link"));
         let _ = fs::remove_file(file);
     }
     Ok(())
@@ -279,6 +298,47 @@ pub(crate) fn shut_down() {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holon_agreement::volumes::Volume;
+
+    fn ext4(uuid: &str) -> FileSystem {
+        FileSystem { kind: "ext4".into(), uuid: uuid.into() }
+    }
+
+    /// Calls `act` with node 0's side of a mirror that `node` owns.
+    fn with_mirror<T>(node: u32, stale: Option<u32>, act: impl FnOnce(&Resource<'_>) -> T) -> T {
+        let replicas = [0, 1].map(|node| Replica { node, path: None });
+        let mirror = Mirror { number: 290, secret: "hush".into(), bytes: 1, replicas };
+        let (storage, file_system) = (Storage::Mirror(mirror), Some(ext4("own")));
+        let volume = Volume {
+            id: 1,
+            storage,
+            uid: 0,
+            file_system,
+            node,
+            job: None,
+            epoch: 1,
+            stale,
+            revision: 0,
+        };
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let named = Named { name: "data".into(), volume };
+        act(&Resource::of(&cluster.node.config, &named).expect("a copy"))
+    }
+
+    #[test]
+    fn drbdadm_does_not_get_the_secret() {
+        assert!(!with_mirror(0, None, |it| it.text("/dev/vdb")).contains("hush"));
+    }
+
+    #[test]
+    fn another_disk_is_not_attached_as_a_copy() {
+        for (stale, expected) in [(None, [true, false, false]), (Some(0), [true, false, true])] {
+            let found = [Some("own"), Some("other"), None].map(|it| it.map(ext4).context("empty"));
+            let accepted =
+                with_mirror(1, stale, |it| found.map(|found| it.check_content("", found).is_ok()));
+            assert_eq!(accepted, expected, "{stale:?}");
+        }
+    }
 
     #[test]
     fn each_minor_has_its_own_status() {

@@ -9,6 +9,7 @@ mod handler;
 mod keeper;
 mod list;
 mod mount;
+mod netlink;
 mod owner;
 mod requests;
 mod reservation;

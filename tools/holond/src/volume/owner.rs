@@ -195,8 +195,7 @@ fn await_unmount(cluster: &Cluster, named: &Named) -> Result<()> {
 pub(super) fn demote(cluster: &Cluster, named: &Named) -> Result<()> {
     let resource = Resource::of(&cluster.node.config, named);
     if let Some(resource) = resource.filter(|it| it.is(|it| it.is_primary)) {
-        // A program such as blkid may have the device open for a moment.
-        resource.setup(&["secondary"]).or_else(|_| resource.setup(&["secondary"]))?;
+        resource.demote()?;
         // Only a restart clears the remains of a suspension or an eviction.
         if resource.is(|it| it.is_suspended || (it.is_standalone && it.own == Data::Failed)) {
             resource.stop()?;

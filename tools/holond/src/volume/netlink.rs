@@ -1,0 +1,201 @@
+//! The requests of `linux/drbd_genl.h` that carry a secret, or that a service's clients wait for.
+//!
+//! A request cannot be interrupted. One that may wait for the fence-peer handler, and thus for the
+//! daemon, belongs in `drbdsetup`: it would keep a killed daemon from exiting.
+
+use super::device;
+use anyhow::{bail, Context, Result};
+use rustix::net::{netlink, socket_with, AddressFamily, SocketFlags, SocketType};
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// The length of `nlmsghdr`, and of that with `genlmsghdr`.
+const HEADER_LEN: usize = 16;
+const HEADERS_LEN: usize = 20;
+const VERSION: u8 = 1;
+const NO_MINOR: u32 = u32::MAX;
+
+const CONNECT: u8 = 10;
+const DISCONNECT: u8 = 11;
+const SECONDARY: u8 = 15;
+
+const CONTEXT: u16 = 2;
+const RESOURCE_NAME: u16 = 2;
+const OWN_ADDRESS: u16 = 3;
+const PEER_ADDRESS: u16 = 4;
+
+const NET_CONF: u16 = 5;
+const SHARED_SECRET: u16 = 1;
+const HMAC_ALGORITHM: u16 = 2;
+const PROTOCOL: u16 = 6;
+const CONNECT_INTERVAL: u16 = 7;
+const TIMEOUT: u16 = 8;
+const PING_INTERVAL: u16 = 9;
+const PING_TIMEOUT: u16 = 10;
+const SOCKET_CHECK_TIMEOUT: u16 = 34;
+const PROTOCOL_C: u32 = 3;
+
+const DISCONNECT_PARAMETERS: u16 = 12;
+const FORCE: u16 = 1;
+
+const DEVICE_IN_USE: i32 = -12;
+const SUCCESS: i32 = 1;
+const NO_ERROR: i32 = 101;
+const ADDRESS_IN_USE: i32 = 102;
+/// How long udev may keep a device open, or DRBD the address of a dropped connection.
+const BUSY_TIME: Duration = Duration::from_secs(5);
+
+/// The connection between the copies of a mirror.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Link {
+    pub(super) own: SocketAddr,
+    pub(super) peer: SocketAddr,
+    pub(super) secret: String,
+}
+
+impl Link {
+    fn ends(&self) -> Vec<u8> {
+        [address(OWN_ADDRESS, self.own), address(PEER_ADDRESS, self.peer)].concat()
+    }
+
+    /// Starts to connect.
+    pub(super) fn connect(&self, resource: &str, timescale: u32) -> Result<()> {
+        let number = |kind, value: u32| attribute(kind, &value.to_ne_bytes());
+        // Intervals are in seconds and timeouts in tenths. DRBD accepts at most ten times these.
+        let scale = timescale.min(10);
+        let options = [
+            string(SHARED_SECRET, &self.secret),
+            string(HMAC_ALGORITHM, "sha256"),
+            number(PROTOCOL, PROTOCOL_C),
+            number(CONNECT_INTERVAL, 2),
+            number(SOCKET_CHECK_TIMEOUT, 5),
+            number(PING_INTERVAL, 2 * scale),
+            number(PING_TIMEOUT, 30 * scale),
+            number(TIMEOUT, 60 * scale),
+        ];
+        let context = nest(CONTEXT, &[string(RESOURCE_NAME, resource), self.ends()]);
+        call(CONNECT, NO_MINOR, &[context, nest(NET_CONF, &options)]).context("cannot connect")
+    }
+
+    /// Drops the connection without waiting for the peer.
+    pub(super) fn disconnect(&self) -> Result<()> {
+        let force = nest(DISCONNECT_PARAMETERS, &[attribute(FORCE, &[1])]);
+        call(DISCONNECT, NO_MINOR, &[nest(CONTEXT, &[self.ends()]), force])
+            .context("cannot disconnect")
+    }
+}
+
+pub(super) fn demote(minor: u16) -> Result<()> {
+    call(SECONDARY, minor.into(), &[]).with_context(|| format!("cannot demote /dev/drbd{minor}"))
+}
+
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let len = 4 + value.len();
+    let mut bytes = [&(len as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
+    bytes.resize(len.next_multiple_of(4), 0);
+    bytes
+}
+
+fn string(kind: u16, text: &str) -> Vec<u8> {
+    attribute(kind, format!("{text}\0").as_bytes())
+}
+
+fn nest(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+    attribute(kind | libc::NLA_F_NESTED as u16, &attributes.concat())
+}
+
+/// An attribute with a `sockaddr_in` or `sockaddr_in6`.
+fn address(kind: u16, address: SocketAddr) -> Vec<u8> {
+    let (family, rest) = match address {
+        SocketAddr::V4(it) => (libc::AF_INET, [&it.ip().octets()[..], &[0; 8]].concat()),
+        SocketAddr::V6(it) => (libc::AF_INET6, [&[0; 4], &it.ip().octets()[..], &[0; 4]].concat()),
+    };
+    let start = [(family as u16).to_ne_bytes(), address.port().to_be_bytes()].concat();
+    attribute(kind, &[start, rest].concat())
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N]> {
+    bytes.get(at..).and_then(|it| it.first_chunk().copied()).context("the reply is too short")
+}
+
+/// Sends a request to the kernel, and returns the reply with its headers.
+fn exchange(mut socket: &File, family: u16, command: u8, body: &[u8]) -> Result<Vec<u8>> {
+    let len = ((HEADERS_LEN + body.len()) as u32).to_ne_bytes();
+    let (family, flags) = (family.to_ne_bytes(), (libc::NLM_F_REQUEST as u16).to_ne_bytes());
+    let parts: [&[u8]; 6] = [&len, &family, &flags, &[0; 8], &[command, VERSION, 0, 0], body];
+    socket.write_all(&parts.concat())?;
+    let mut reply = vec![0; 8192];
+    let len = socket.read(&mut reply)?;
+    reply.truncate(len);
+    if u16::from_ne_bytes(field(&reply, 4)?) == libc::NLMSG_ERROR as u16 {
+        bail!(io::Error::from_raw_os_error(-i32::from_ne_bytes(field(&reply, HEADER_LEN)?)));
+    }
+    Ok(reply)
+}
+
+fn family(socket: &File) -> Result<u16> {
+    let name = string(libc::CTRL_ATTR_FAMILY_NAME as u16, "drbd");
+    let reply = exchange(socket, libc::GENL_ID_CTRL as u16, libc::CTRL_CMD_GETFAMILY as u8, &name)?;
+    let (word, mut at) = (|at| field(&reply, at).map(u16::from_ne_bytes), HEADERS_LEN);
+    while word(at + 2)? != libc::CTRL_ATTR_FAMILY_ID as u16 {
+        at += usize::from(word(at)?).max(4).next_multiple_of(4);
+    }
+    word(at + 4)
+}
+
+fn call(command: u8, minor: u32, attributes: &[Vec<u8>]) -> Result<()> {
+    // The kernel has queued its reply when the write returns.
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket =
+        socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(netlink::GENERIC));
+    call_on(&socket?.into(), command, minor, attributes)
+}
+
+fn call_on(socket: &File, command: u8, minor: u32, attributes: &[Vec<u8>]) -> Result<()> {
+    let family = family(socket)?;
+    let body = [&minor.to_ne_bytes()[..], &[0; 4], &attributes.concat()].concat();
+    let mut code = Ok(0);
+    device::wait(BUSY_TIME, || {
+        let reply = exchange(socket, family, command, &body);
+        code = reply.and_then(|it| field(&it, HEADERS_LEN + 4)).map(i32::from_ne_bytes);
+        !matches!(code, Ok(DEVICE_IN_USE | ADDRESS_IN_USE))
+    });
+    match code? {
+        SUCCESS..=NO_ERROR => Ok(()),
+        DEVICE_IN_USE => bail!("a program has the device open"),
+        ADDRESS_IN_USE => bail!("another DRBD resource has the port"),
+        code => bail!("DRBD has answered with code {code} (see `dmesg`)"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::OwnedFd;
+    use std::os::unix::net::UnixDatagram;
+
+    #[test]
+    fn addresses_have_the_kernels_layout() {
+        let encode = |text: &str| hex::encode(address(3, text.parse().expect("valid")));
+        assert_eq!(encode("192.0.2.1:290"), "1400030002000122c00002010000000000000000");
+        let ip = "20010db8000000000000000000000001";
+        assert_eq!(encode("[2001:db8::1]:290"), format!("200003000a00012200000000{ip}00000000"));
+    }
+
+    #[test]
+    fn only_a_busy_device_is_asked_again() {
+        for (first, is_done) in [(DEVICE_IN_USE, true), (-2, false), (127, false)] {
+            let (socket, kernel) = UnixDatagram::pair().expect("a pair");
+            let code = |code: i32| [[0; 4], code.to_ne_bytes()].concat();
+            let family = [string(2, "drbd"), attribute(1, &[33, 0])].concat();
+            for body in [family, code(first), code(SUCCESS)] {
+                kernel.send(&[vec![0; HEADERS_LEN], body].concat()).expect("sent");
+            }
+            let socket = File::from(OwnedFd::from(socket));
+            assert_eq!(call_on(&socket, SECONDARY, 290, &[]).is_ok(), is_done, "{first}");
+        }
+    }
+}
