@@ -1,6 +1,7 @@
 //! Serves `clusterctl volume`.
 
 use super::catalog::{self, Named};
+use super::drbd::Data;
 use super::requests::{
     FindDisk, FormatMirror, FreeDevices, GetMirrors, InitializeReplica, InspectReplica,
     ReleaseVolume, TestReservation,
@@ -257,6 +258,13 @@ impl Command<'_> {
         ensure!(config.slot_of(&new.node, "")? != kept.node, "{} has the other copy", new.node);
         let status = self.call(kept.node, &GetMirrors, ACTION_TIME)?.remove(name);
         ensure!(status.is_some_and(|it| it.has_data()), Refusal::LastCopy);
+        if status.is_some_and(|it| it.own == Data::Consistent) {
+            self.progress(format!(
+                "the copy on {} has not met the other one since it started; if its disk had \
+                 failed before, it lacks the writes since then",
+                self.name(kept.node)
+            ));
+        }
         if volume.node == slot {
             if let Some(job) = named.users(self.cluster).first() {
                 bail!("job {job} uses it on {old}; move that with `clusterctl job move`");

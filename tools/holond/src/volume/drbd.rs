@@ -120,6 +120,17 @@ impl<'a> Resource<'a> {
         self.status().is_some_and(test)
     }
 
+    /// Whether a copy that is not stale in the log is known to have every completed write.
+    ///
+    /// DRBD continues on the other copy after a disk error, before the log or the failed disk can
+    /// record that. A restarted copy must therefore meet the other one first, unless the owner has
+    /// given up its own. DRBD starts a copy that was running alone as up to date.
+    pub(super) fn is_complete(&self, own: Data) -> bool {
+        let volume = &self.named.volume;
+        let is_heir = volume.node == self.peer && volume.stale == Some(self.peer);
+        own == Data::UpToDate || (own == Data::Consistent && is_heir)
+    }
+
     /// Runs a command of `drbdsetup` on the device.
     pub(super) fn setup(&self, words: &[&str]) -> Result<()> {
         log::info!("volume {}: drbdsetup {}", self.named.name, words.join(" "));
@@ -351,5 +362,16 @@ mod tests {
         assert!(cut.is_suspended && cut.is_standalone && cut.is_primary && !cut.is_in_sync());
         assert!(whole.is_in_sync() && whole.peer_is_primary && !whole.is_suspended);
         assert_eq!(cut.unsynced_kib, 8);
+    }
+
+    #[test]
+    fn a_restarted_copy_is_not_promoted_alone() {
+        for (owner, stale, restarted) in
+            [(0, None, false), (1, None, false), (0, Some(1), false), (1, Some(1), true)]
+        {
+            let states = [Data::UpToDate, Data::Consistent, Data::Behind, Data::Failed];
+            let complete = with_mirror(owner, stale, |it| states.map(|own| it.is_complete(own)));
+            assert_eq!(complete, [true, restarted, false, false], "{owner} {stale:?}");
+        }
     }
 }

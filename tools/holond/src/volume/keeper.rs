@@ -83,7 +83,7 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
     if let Some(status) = status.filter(|_| volume.node == own) {
         match (volume.stale, behind(status, own, resource.peer)) {
             (None, Some(node)) => named.exclude(cluster, node)?,
-            (Some(node), _) if status.is_in_sync() => {
+            (Some(node), _) if has_caught_up(status, node == own) => {
                 named.propose(cluster, Action::Include { by: own, revision: volume.revision })?;
                 named.note(cluster, EventKind::VolumeSynced, node);
             }
@@ -96,23 +96,30 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
         _ => it.is_standalone && cluster.is_up(resource.peer),
     });
     if needs_start && history.started.is_none_or(|at| at.elapsed() > RETRY_TIME) {
-        let result = restart(cluster, named);
+        // Waiting for the log, as after a boot, does not count as an attempt.
+        if catalog::latest(cluster, &named.name)?.volume != *volume {
+            return Ok(());
+        }
+        let result = restart(&resource, volume.stale == Some(own));
         history.started = Some(Instant::now());
         return result;
     }
     Ok(())
 }
 
-fn restart(cluster: &Cluster, known: &Named) -> Result<()> {
-    let named = catalog::latest(cluster, &known.name)?;
-    let resource = Resource::of(&cluster.node.config, &named);
-    let Some(resource) = resource.filter(|_| named.volume == known.volume) else { return Ok(()) };
+fn restart(resource: &Resource<'_>, is_stale: bool) -> Result<()> {
     resource.disconnect()?;
-    if named.volume.stale == Some(cluster.node.own()) && resource.is(|it| !it.is_primary) {
+    if is_stale && resource.is(|it| !it.is_primary) {
         // Its disk may have failed or been replaced.
         resource.stop()?;
     }
     resource.start()
+}
+
+/// Whether the stale copy is current again. The owner's disk may have failed since then, and can be
+/// excluded only after the other copy has been included.
+fn has_caught_up(status: Status, is_own: bool) -> bool {
+    status.is_in_sync() || (!is_own && (status.own, status.peer) == (Data::Failed, Data::UpToDate))
 }
 
 /// The node whose copy lacks writes although DRBD runs no handler, as after a disk failure.
@@ -140,5 +147,16 @@ mod tests {
             let text = format!("0: cs:Connected ro:Primary/Secondary ds:{disks} C r----- oos:0");
             assert_eq!(behind(Status::parse(&text, 0).expect("valid"), 1, 2), expected, "{disks}");
         }
+    }
+
+    #[test]
+    fn a_copy_that_has_caught_up_is_included_although_the_owners_disk_has_failed() {
+        let status = |disks| {
+            let text = format!("0: cs:Connected ro:Primary/Secondary ds:{disks} C r----- oos:0");
+            Status::parse(&text, 0).expect("valid")
+        };
+        assert!(has_caught_up(status("Diskless/UpToDate"), false));
+        assert!(!has_caught_up(status("Diskless/UpToDate"), true));
+        assert!(!has_caught_up(status("Diskless/Inconsistent"), false));
     }
 }

@@ -64,6 +64,7 @@ fn problem(
         None => (owner, "is unavailable"),
         Some(it) if it.own == Data::Failed => (owner, "has a failed disk"),
         Some(it) if it.peer == Data::Failed => (peer, "has a failed disk"),
+        Some(it) if it.own == Data::Consistent => (peer, "is not connected, and may be newer"),
         Some(it) if !it.is_connected => (peer, "is not connected; if it is up, see its `dmesg`"),
         Some(it) if !it.is_in_sync() => {
             let node = if it.has_data() { peer } else { owner };

@@ -35,7 +35,15 @@ fn check(cluster: &Cluster, named: &Named) -> Result<()> {
     ensure!(named.volume.file_system.is_some(), Refusal::Unformatted);
     ensure!(named.volume.is_current_on(cluster.node.own()), Refusal::NoCopy);
     match Resource::of(&cluster.node.config, named) {
-        Some(it) => ensure!(it.is(Status::has_data), "the node's copy is stopped or behind"),
+        Some(resource) => {
+            ensure!(resource.is(Status::has_data), "the node's copy is stopped or behind");
+            ensure!(
+                resource.is(|it| resource.is_complete(it.own)),
+                "the copy on {} may be newer; start that node, or give its copy up with \
+                 `clusterctl volume replace`",
+                cluster.node.config.name(resource.peer)
+            );
+        }
         None => ensure!(fs::exists(named.device())?, "{} is missing", named.device()),
     }
     Ok(())
@@ -119,10 +127,12 @@ fn await_previous_owner(cluster: &Cluster, named: &Named) -> Result<()> {
         if resource.status().is_none() {
             resource.start()?;
         }
-        // After a power loss, DRBD should compare the copies before one of them is given up.
+        // After a power loss, DRBD has to compare the copies first.
+        let is_stale = !named.volume.is_current_on(cluster.node.own());
         wait(cluster.node.time(CONNECT_TIME), || {
-            let is_alone = named.volume.stale.is_some() || !cluster.is_up(resource.peer);
-            is_alone || resource.is(|it| it.own == Data::UpToDate)
+            is_stale
+                || !cluster.is_up(resource.peer)
+                || resource.is(|it| resource.is_complete(it.own))
         });
     }
     if previous != cluster.node.own() && cluster.is_up(previous) && is_demoted() != Some(true) {
