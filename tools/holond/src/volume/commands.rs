@@ -4,7 +4,7 @@ use super::catalog::{self, Named};
 use super::drbd::Data;
 use super::requests::{
     FindDisk, FormatMirror, FreeDevices, GetMirrors, InitializeReplica, InspectReplica,
-    ReleaseVolume, TestReservation,
+    ReleaseVolume, ScanDevice, TestReservation,
 };
 use super::reservation::Disk;
 use super::{create, device, handler, list};
@@ -26,6 +26,7 @@ use std::time::Duration;
 /// The ports and minors of mirrors. The ports are privileged, so no user can pose as a peer.
 const NUMBERS: Range<u16> = 290..354;
 const FORMAT_TIME: Duration = Duration::from_secs(600);
+const RENAMED: &str = "the name of a device has changed meanwhile; try again";
 
 pub(crate) fn serve(
     cluster: &Cluster,
@@ -66,10 +67,32 @@ fn random<const N: usize>() -> Result<[u8; N]> {
 /// Fails if two copies are on one node, or on one disk that both nodes can reach.
 fn check_apart(a: &Replica, b: &Replica) -> Result<()> {
     ensure!(a.node != b.node, "the copies must be on different nodes");
-    let is_global = |path: &String| ["wwn-", "eui.", "mpath-"].iter().any(|it| path.contains(it));
+    let is_global =
+        |path: &String| ["wwn-", "eui.", "uuid.", "mpath-"].iter().any(|it| path.contains(it));
     let is_shared = a.path == b.path && a.path.as_ref().is_some_and(is_global);
     ensure!(!is_shared, "both copies would be on one shared disk; use --disk for that");
     Ok(())
+}
+
+/// Where a new volume goes.
+struct Plan {
+    /// Its first owner.
+    node: u32,
+    storage: Storage,
+    /// The other nodes that have a shared disk.
+    others: Vec<u32>,
+}
+
+impl Plan {
+    /// The block devices, each with a node that has it.
+    fn devices(&self) -> Vec<(u32, String)> {
+        match &self.storage {
+            Storage::Disk { path } => vec![(self.node, path.clone())],
+            Storage::Mirror(mirror) => {
+                mirror.replicas.iter().filter_map(|it| Some((it.node, it.path.clone()?))).collect()
+            }
+        }
+    }
 }
 
 struct Command<'a> {
@@ -95,7 +118,7 @@ impl Command<'_> {
     }
 
     fn create(&self, spec: &VolumeSpec) -> Result<String> {
-        let (cluster, own) = (self.cluster, self.cluster.node.own());
+        let cluster = self.cluster;
         let name = holon_api::volume::name(&spec.name).map_err(|why| anyhow!(why))?;
         let is_known = |it: &str| FORMATS.contains(&it);
         ensure!(spec.format.as_deref().map_or(spec.disk.is_some(), is_known), "invalid format");
@@ -103,20 +126,15 @@ impl Command<'_> {
         agreement::require(cluster)?;
         agreement::sync(cluster)?;
         ensure!(catalog::find(cluster, &name).is_err(), Refusal::Exists);
-        let mut others = Vec::new();
-        let (node, storage) = if let Some(path) = &spec.disk {
-            let path = create::inspect_disk(cluster, path, spec)?;
-            for slot in cluster.all_up().into_iter().filter(|slot| *slot != own) {
-                match self.call(slot, &FindDisk { path: path.clone() }, ACTION_TIME)? {
-                    true => others.push(slot),
-                    false => self.progress(format!("{} does not have {path}", self.name(slot))),
-                }
-            }
-            (own, Storage::Disk { path })
-        } else {
-            let mirror = self.plan_mirror(spec)?;
-            (mirror.replicas[0].node, Storage::Mirror(mirror))
-        };
+        let mut plan = self.plan(spec)?;
+        let devices = plan.devices();
+        if !spec.overwrite && spec.format.is_some() && !devices.is_empty() {
+            devices.iter().try_for_each(|(node, path)| self.scan(*node, path))?;
+            // That can take hours, in which someone may have begun to use a device.
+            plan = self.plan(spec)?;
+            ensure!(plan.devices() == devices, RENAMED);
+        }
+        let Plan { node, storage, others } = plan;
         let (id, action) = (u32::from_ne_bytes(random()?), Action::Create { storage, uid, node });
         catalog::propose(cluster, Change { name: name.clone(), id, action })?;
         let named = catalog::find(cluster, &name)?;
@@ -128,6 +146,38 @@ impl Command<'_> {
         let file_system = made.inspect_err(|_| drop(self.forget(&named)))?;
         named.propose(cluster, Action::Formatted(file_system))?;
         Ok(format!("created volume {name}; a service with `--volume {name}` has it at /vol/{name}"))
+    }
+
+    fn plan(&self, spec: &VolumeSpec) -> Result<Plan> {
+        let (node, mut others) = (self.cluster.node.own(), Vec::new());
+        let Some(path) = &spec.disk else {
+            let mirror = self.plan_mirror(spec)?;
+            let node = mirror.replicas[0].node;
+            return Ok(Plan { node, storage: Storage::Mirror(mirror), others });
+        };
+        let path = create::inspect_disk(self.cluster, path, spec)?;
+        for slot in self.cluster.all_up().into_iter().filter(|slot| *slot != node) {
+            if self.call(slot, &FindDisk { path: path.clone() }, ACTION_TIME)? {
+                others.push(slot);
+            }
+        }
+        Ok(Plan { node, storage: Storage::Disk { path }, others })
+    }
+
+    /// Fails unless every byte of a device is zero, or if the client has gone.
+    fn scan(&self, node: u32, path: &str) -> Result<()> {
+        let (name, mut offset) = (self.name(node), 0);
+        self.progress(format!("checking that {name}:{path} is empty; --overwrite skips this"));
+        loop {
+            let request = ScanDevice { path: path.into(), offset };
+            let (end, size) = self.call(node, &request, ACTION_TIME)?;
+            let line = format!("read {} of {} MiB", end >> 20, size >> 20);
+            self.connection.send(&Reply::Progress { line })?;
+            if end >= size {
+                return Ok(());
+            }
+            offset = end;
+        }
     }
 
     /// Checks the place of a new copy, and returns its size if it is a device.
@@ -189,6 +239,11 @@ impl Command<'_> {
         spec: &VolumeSpec,
         others: &[u32],
     ) -> Result<FileSystem> {
+        for slot in self.cluster.all_up() {
+            if slot != named.volume.node && !others.contains(&slot) {
+                self.progress(format!("{} does not have {path}", self.name(slot)));
+            }
+        }
         let disk = Disk::open(path)?;
         if spec.overwrite {
             disk.clear(named.key())?;
@@ -246,7 +301,7 @@ impl Command<'_> {
         Ok(format!("removed volume {name}; its data remains in {devices}"))
     }
 
-    fn replace(&self, name: &str, old: &str, new: &Location, overwrite: bool) -> Result<String> {
+    fn replace(&self, name: &str, old: &str, to: &Location, overwrite: bool) -> Result<String> {
         let (config, named) = (&self.cluster.node.config, catalog::latest(self.cluster, name)?);
         let volume = &named.volume;
         let Storage::Mirror(mirror) = &volume.storage else { bail!("it is not a mirror") };
@@ -255,7 +310,7 @@ impl Command<'_> {
             mirror.replicas.iter().map(|it| it.node).find(|it| config.node(*it).is_none());
         let slot = config.slot_of(old, "").or_else(|error| departed.ok_or(error))?;
         let kept = volume.survivor_of(slot)?;
-        ensure!(config.slot_of(&new.node, "")? != kept.node, "{} has the other copy", new.node);
+        ensure!(config.slot_of(&to.node, "")? != kept.node, "{} has the other copy", to.node);
         let status = self.call(kept.node, &GetMirrors, ACTION_TIME)?.remove(name);
         ensure!(status.is_some_and(|it| it.has_data()), Refusal::LastCopy);
         if status.is_some_and(|it| it.own == Data::Consistent) {
@@ -271,14 +326,34 @@ impl Command<'_> {
             }
             self.release(&named)?;
         }
-        let (new, bytes) = self.inspect(name, new, overwrite)?;
+        let (new, bytes) = self.inspect(name, to, overwrite)?;
         check_apart(&kept, &new)?;
         let needed = mirror.bytes;
         ensure!(bytes.is_none_or(|it| it >= needed), "the device has less than {needed} bytes");
+        if let Some(path) = new.path.as_ref().filter(|_| !overwrite) {
+            self.scan(new.node, path)?;
+            ensure!(self.inspect(name, to, overwrite)?.0 == new, RENAMED);
+        }
         let (node, secret) = (new.node, hex::encode(random::<24>()?));
         let action = Action::Replace { revision: volume.revision, old: slot, new, secret };
         named.propose(self.cluster, action)?;
         self.initialize(&named, node)?;
         Ok(format!("the copy on {} is catching up; see `clusterctl volume list`", self.name(node)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copies_cannot_share_a_node_or_a_disk() {
+        let on = |node, name| Replica { node, path: Some(format!("/dev/disk/by-id/{name}")) };
+        for name in ["wwn-0x1", "nvme-eui.1", "nvme-uuid.1", "dm-uuid-mpath-1"] {
+            assert!(check_apart(&on(0, name), &on(1, name)).is_err(), "{name}");
+            assert!(check_apart(&on(0, name), &on(1, "wwn-0x2")).is_ok(), "{name}");
+        }
+        assert!(check_apart(&on(0, "virtio-a"), &on(1, "virtio-a")).is_ok());
+        assert!(check_apart(&on(0, "virtio-a"), &on(0, "virtio-b")).is_err());
     }
 }

@@ -10,8 +10,11 @@ use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
 use holon_agreement::volumes::{id_of, key, FileSystem, Refusal, Storage, Volume};
 use holon_api::volume::VolumeSpec;
+use std::time::Duration;
 
 const OVERWRITE: &str = "add --overwrite to destroy it";
+/// The length of one step of a search for data.
+const SCAN_TIME: Duration = Duration::from_secs(5);
 
 pub(super) fn check_unused(path: &str) -> Result<()> {
     ensure!(!device::is_busy(path), "{path} is mounted or otherwise in use");
@@ -22,12 +25,21 @@ pub(super) fn check_unused(path: &str) -> Result<()> {
 fn inspect(path: &str, may_have_data: bool) -> Result<(String, u64)> {
     let (stable, file) = (device::stable_path(path)?, device::open(path)?);
     check_unused(path)?;
-    if !may_have_data && !device::is_blank(&file).with_context(|| format!("cannot read {path}"))? {
+    if !may_have_data
+        && !device::has_blank_ends(&file).with_context(|| format!("cannot read {path}"))?
+    {
         let kind = device::run("blkid", &["-p", "-ovalue", "-sTYPE", "-sPTTYPE", path]);
         let kind = kind.unwrap_or_else(|_| "unknown format".into());
         bail!("{path} holds data ({kind}); {OVERWRITE}");
     }
     Ok((stable, device::size(&file)?))
+}
+
+pub(super) fn scan(path: &str, offset: u64) -> Result<(u64, u64)> {
+    let file = device::open(path)?;
+    let end =
+        device::scan(&file, offset, SCAN_TIME).with_context(|| format!("cannot read {path}"))?;
+    Ok((end.with_context(|| format!("{path} holds data; {OVERWRITE}"))?, device::size(&file)?))
 }
 
 /// Checks the shared disk of a new volume, and returns its lasting path.

@@ -13,9 +13,8 @@ use std::time::{Duration, Instant};
 
 const BLKFLSBUF: u32 = 0x1261;
 const BLOCK: usize = 4096;
-/// How much of each end of a device is searched for data, and how many blocks in between.
-const END_LEN: u64 = 4 << 20;
-const SAMPLES: u64 = 256;
+/// How much of a device is searched for data at once.
+const CHUNK_LEN: u64 = 4 << 20;
 /// The preferred names in `/dev/disk/by-id`, which are the same on all nodes.
 const STABLE_NAMES: [&str; 4] = ["dm-uuid-", "wwn-", "nvme-eui.", "nvme-uuid."];
 
@@ -80,20 +79,28 @@ pub(super) fn stable_path(path: &str) -> Result<String> {
     Ok(best.map_or(path.into(), |name| format!("/dev/disk/by-id/{name}")))
 }
 
-/// Whether both ends of a device and samples of the rest are zero. A search for signatures would
-/// miss encrypted data and raw databases.
-pub(super) fn is_blank(file: &File) -> io::Result<bool> {
-    let (size, block) = (size(file)?, BLOCK as u64);
-    let samples = (1..SAMPLES).map(|index| (size / block * index / SAMPLES * block, block));
-    let ends = [(0, END_LEN), (size.saturating_sub(END_LEN), END_LEN)];
-    for (offset, len) in ends.into_iter().chain(samples) {
-        let mut bytes = vec![0; len.min(size - offset) as usize];
-        file.read_exact_at(&mut bytes, offset)?;
-        if bytes != vec![0; bytes.len()] {
-            return Ok(false);
+/// Reads a device from `offset` for about `time`. Returns how far it is zero, or `None` if it holds
+/// data. A search for signatures would miss encrypted data and raw databases.
+pub(super) fn scan(file: &File, mut offset: u64, time: Duration) -> io::Result<Option<u64>> {
+    let (size, start) = (size(file)?, Instant::now());
+    let (mut bytes, zeros) = (vec![0; CHUNK_LEN as usize], vec![0; CHUNK_LEN as usize]);
+    loop {
+        let len = size.saturating_sub(offset).min(CHUNK_LEN);
+        file.read_exact_at(&mut bytes[..len as usize], offset)?;
+        if bytes != zeros {
+            return Ok(None);
+        }
+        offset += len;
+        if offset >= size || start.elapsed() >= time {
+            return Ok(Some(offset));
         }
     }
-    Ok(true)
+}
+
+/// A quick test that finds most data.
+pub(super) fn has_blank_ends(file: &File) -> io::Result<bool> {
+    let is_blank = |offset| scan(file, offset, Duration::ZERO).map(|it| it.is_some());
+    Ok(is_blank(0)? && is_blank(size(file)?.saturating_sub(CHUNK_LEN))?)
 }
 
 /// Zeroes both ends of a device, where partition tables and superblocks are.
@@ -142,12 +149,15 @@ mod tests {
 
     #[test]
     fn data_without_a_signature_is_found() {
-        for offset in [0, 70_000, 8 << 20, (16 << 20) - 1] {
+        const SIZE: u64 = 4 * CHUNK_LEN + 512;
+        for (offset, is_inside) in [(0, false), (2 * CHUNK_LEN + 5000, true), (SIZE - 1, false)] {
             let file = tempfile::tempfile().expect("a file");
-            file.set_len(16 << 20).expect("resized");
-            assert!(is_blank(&file).expect("read"));
+            file.set_len(SIZE).expect("resized");
+            assert_eq!(scan(&file, CHUNK_LEN, Duration::ZERO).expect("read"), Some(2 * CHUNK_LEN));
+            assert_eq!(scan(&file, 0, Duration::MAX).expect("read"), Some(SIZE));
             file.write_all_at(b"x", offset).expect("written");
-            assert!(!is_blank(&file).expect("read"), "{offset}");
+            assert_eq!(scan(&file, 0, Duration::MAX).expect("read"), None, "{offset}");
+            assert_eq!(has_blank_ends(&file).expect("read"), is_inside, "{offset}");
         }
     }
 }

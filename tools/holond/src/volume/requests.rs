@@ -27,6 +27,15 @@ pub(super) struct InspectReplica {
 }
 request!(InspectReplica => Option<(String, u64)>);
 
+/// Searches a device for a few seconds, and fails if it holds data. Returns the offset that it has
+/// reached, and the size.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ScanDevice {
+    pub(super) path: String,
+    pub(super) offset: u64,
+}
+request!(ScanDevice => (u64, u64));
+
 /// Empties and starts the receiver's copy of a mirror, which must be new or stale.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct InitializeReplica {
@@ -82,6 +91,8 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     handlers.add(cluster, |it, request: InspectReplica, _| {
         reply(it, create::inspect_replica(&request))
     });
+    handlers
+        .add(cluster, |it, ScanDevice { path, offset }, _| reply(it, create::scan(&path, offset)));
     handlers.add(cluster, |it, InitializeReplica { name, id }, _| {
         reply(it, create::initialize_replica(it, &name, id))
     });
