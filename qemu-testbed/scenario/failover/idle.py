@@ -1,35 +1,46 @@
-"""idle.py SECONDS UNIT...: prints the CPU time in ms and the memory in MiB of systemd units.
+"""idle.py SECONDS: prints what the whole machine uses in that time, as JSON.
 
-If Holon's module is loaded, its threads and its code count too.
+Figures of single processes would miss a module's heap, timers and work items, and short programs.
 """
 import contextlib
+import json
+import re
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 
-SETTLING_S = 20
-GROUPS = [next(Path("/sys/fs/cgroup").rglob(f"{it}.service")) for it in sys.argv[2:]]
+
+def busy_ms() -> float:
+    """Has an arbitrary origin. The kernel measures idle time exactly, and only samples the rest."""
+    rows = re.findall(r"^cpu\d+ \d+ \d+ \d+ (\d+) (\d+)", Path("/proc/stat").read_text(), re.M)
+    return sum(time.monotonic() * 1000 - (int(idle) + int(wait)) * 10 for idle, wait in rows)
 
 
-def field(path: Path, name: str) -> int:
-    words = path.read_text().split()
-    return int(words[words.index(name) + 1])
+def memory_mib() -> float:
+    """The memory that is neither free nor a cache that the kernel can drop."""
+    kib = dict(re.findall(r"(\S+): +(\d+)", Path("/proc/meminfo").read_text()))
+    names = ("MemFree", "Active(file)", "Inactive(file)", "KReclaimable")
+    spare = sum(int(kib[it]) for it in names)
+    # MemFree leaves out the free pages that each CPU keeps.
+    spare += 4 * sum(map(int, re.findall(r" count: +(\d+)", Path("/proc/zoneinfo").read_text())))
+    return (int(kib["MemTotal"]) - spare) / 1024
 
 
-def cpu_ms() -> float:
-    total = sum(field(it / "cpu.stat", "usage_usec") for it in GROUPS) / 1e3
-    for task in Path("/proc").glob("[0-9]*"):
+def programs_ms() -> Counter[str]:
+    """The CPU time of each program, with that of its finished children."""
+    times: Counter[str] = Counter()
+    for path in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            if (task / "comm").read_text().startswith("holon-"):
-                total += int((task / "schedstat").read_text().split()[0]) / 1e6
-    return total
+            name, rest = path.read_text().split("(", 1)[1].rsplit(")", 1)
+            times[name.split("/")[0]] += 10 * sum(map(int, rest.split()[11:15]))
+    return times
 
 
-time.sleep(SETTLING_S)
-before = cpu_ms()
-time.sleep(int(sys.argv[1]))
-used = cpu_ms() - before
-pids = [pid for top in GROUPS for it in top.rglob("cgroup.procs") for pid in it.read_text().split()]
-kib = sum(field(Path(f"/proc/{it}/smaps_rollup"), "Pss:") for it in pids)
-kib += sum(int(it.read_text()) >> 10 for it in Path("/sys/module").glob("holon/coresize"))
-print([used, kib / 1024])
+programs, memory, before = programs_ms(), memory_mib(), busy_ms()
+time.sleep(float(sys.argv[1]))
+cpu = busy_ms() - before
+# A health check may be running at either moment.
+memory = min(memory, memory_mib())
+print(json.dumps({"cpu_ms": round(cpu), "memory_mib": round(memory, 1),
+                  "busiest_ms": dict((programs_ms() - programs).most_common(6))}))

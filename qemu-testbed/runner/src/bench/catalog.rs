@@ -80,9 +80,15 @@ const TUNING: &[Bench] = &[
     ("tune-build-cxx", |cluster, report| build::cxx(cluster, report, &[])),
 ];
 
+/// The same for the two sides of `failover-outage`.
+const SIDES: &[Bench] = &[
+    ("tune-failover-holon", failover::holon_alone),
+    ("tune-failover-pacemaker", failover::pacemaker_alone),
+];
+
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {
-    [PACKAGED, OF_TWO, OF_THREE, BUILDS, TUNING, FAILOVER]
+    [PACKAGED, OF_TWO, OF_THREE, BUILDS, TUNING, FAILOVER, SIDES]
         .concat()
         .into_iter()
         .map(|(name, _)| name)
@@ -101,12 +107,12 @@ pub(super) fn select(words: &[String]) -> Result<Vec<(usize, Vec<Bench>)>> {
         bail!("there is no benchmark {word}; these are: {}", names.join(" "));
     }
     let is_wanted = |(name, _): &Bench| match words {
-        [] => TUNING.iter().all(|(other, _)| other != name),
+        [] => TUNING.iter().chain(SIDES).all(|(other, _)| other != name),
         _ => words.iter().any(|word| selects(word, name)),
     };
     let builds = BUILDS.chunks(1).chain(TUNING.chunks(1)).map(|one| (2, one));
     let groups = [(2, PACKAGED), (2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
-    let groups = groups.chain(FAILOVER.chunks(1).map(|one| (3, one)));
+    let groups = groups.chain(FAILOVER.chunks(1).chain(SIDES.chunks(1)).map(|one| (3, one)));
     let groups =
         groups.map(|(nodes, all)| (nodes, all.iter().copied().filter(is_wanted).collect()));
     Ok(groups.filter(|(_, all): &(_, Vec<_>)| !all.is_empty()).collect())
@@ -137,7 +143,7 @@ mod tests {
 
     #[test]
     fn tuning_runs_only_when_it_is_named() {
-        assert_eq!(selected(&[]).concat().len(), names().len() - TUNING.len());
-        assert_eq!(selected(&["tune"]), [["tune-build-c"], ["tune-build-cxx"]]);
+        assert_eq!(selected(&[]).concat().len(), names().len() - TUNING.len() - SIDES.len());
+        assert_eq!(selected(&["tune-build"]), [["tune-build-c"], ["tune-build-cxx"]]);
     }
 }
