@@ -164,6 +164,16 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     });
     handlers.add(jobs, |jobs, SignalJob { job, signal }, _| {
         let failed = |error| ApiError::new(Code::Failure, "cannot signal the job", error);
+        // The processes may have been saved already, and would be restored without the signal.
+        let holders = jobs
+            .cluster
+            .job(job)
+            .filter(|it| !it.volumes().is_empty())
+            .and_then(|it| Some([it.home, it.moving_to?]));
+        if holders.is_some_and(|it| it.contains(&jobs.node.own())) {
+            let error = ApiError::new(Code::Refused, "cannot signal the job", "its home is moving");
+            return Err(error.fix("try again when it has moved"));
+        }
         restart::note_signal(jobs, job, signal);
         end::signal(jobs, job, signal).map_err(failed)
     });

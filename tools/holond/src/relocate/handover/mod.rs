@@ -35,3 +35,23 @@ impl Drop for Steps {
         log::info!("handover of job {}: [{}]", self.job, self.done.join(", "));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::job::{requests::SignalJob, start};
+    use holon_api::{request::RunSpec, service::ServiceSpec};
+
+    #[test]
+    fn a_signal_that_could_be_lost_is_refused() {
+        let daemon = crate::daemon::tests::daemon();
+        let (jobs, request) = (&daemon.jobs, SignalJob { job: 3, signal: libc::SIGHUP });
+        let service = Some(ServiceSpec { volumes: vec!["data".into()], ..ServiceSpec::default() });
+        let account = crate::host::users::account("root").expect("everywhere");
+        let record = start::record(jobs, 3, &RunSpec { service, ..RunSpec::default() }, &account);
+        jobs.cluster.state().jobs.merge(record);
+        let signal = || jobs.cluster.call(jobs.node.own(), &request, crate::rpc::ACTION_TIME);
+        assert!(signal().is_ok());
+        jobs.cluster.change_job(3, |it| it.moving_to = Some(1));
+        assert!(signal().is_err());
+    }
+}
