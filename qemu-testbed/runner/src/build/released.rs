@@ -14,6 +14,13 @@ use crate::{place, process};
 
 /// Release 0.1.0.
 const COMMIT: &str = "bdf39062";
+/// Its profile has debug information and LTO, which take much of the compile time.
+const CARGO_ARGS: &[&str] = &[
+    "--locked",
+    "--target-dir=target",
+    "--config=profile.dev.debug=false",
+    "--config=profile.dev.lto='off'",
+];
 
 /// The tools, and the module for the guests' kernel. The cache keeps them.
 pub(crate) fn packages() -> Result<Vec<PathBuf>> {
@@ -25,7 +32,7 @@ pub(crate) fn packages() -> Result<Vec<PathBuf>> {
         let work = place::repo().join("target/released");
         let repo = check_out(&work)?;
         let step = Step::start(format!("build the tools of {COMMIT}"));
-        let tools = programs::build(&repo, programs::TOOLS, &["--locked", "--target-dir=target"])?;
+        let tools = programs::build(&repo, programs::TOOLS, CARGO_ARGS)?;
         step.done();
         let module = module::build_from(&repo, &root)?;
         let guest = packages::of_guest_in(&repo, &module, &root.kernel, &[]);
