@@ -5,7 +5,7 @@ use crate::format::{slots, Ids};
 use crate::node::Node;
 use crate::wire::{Reply, Request, CALL_TIME};
 use crate::{force, members, monitor, serve};
-use crate::{Error, Identity, LogName, Machine, Network, NodeId, Options, Slots, Status, Wanted};
+use crate::{Error, Identity, LogName, Machine, Network, NodeId, Options, Slots, Status};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -111,15 +111,10 @@ impl Log {
     /// the new set.
     pub fn reconcile(
         &self,
-        wanted: &Wanted,
+        wanted: &Slots,
         prepare: &dyn Fn(&[Slots]) -> bool,
     ) -> Result<(), Error> {
         members::reconcile(&self.0, wanted, prepare)
-    }
-
-    /// Makes this node blank, with a new ID.
-    pub fn reset(&self) -> Result<(), Error> {
-        Ok(self.0.discard(&self.0.engine())?)
     }
 
     /// The unscaled time until a deadline.

@@ -22,6 +22,4 @@ mod wire;
 
 pub use client::Log;
 pub use force::request_force;
-pub use types::{
-    Error, Identity, LogName, Machine, Network, NodeId, Options, Slots, Status, Wanted,
-};
+pub use types::{Error, Identity, LogName, Machine, Network, NodeId, Options, Slots, Status};

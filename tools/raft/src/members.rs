@@ -6,7 +6,7 @@ use crate::format::{slots, Ids, Leader, Members};
 use crate::link::{Found, Link};
 use crate::node::Node;
 use crate::wire::{Message, Request, CALL_TIME};
-use crate::{Error, NodeId, Slots, Wanted};
+use crate::{Error, NodeId, Slots};
 use openraft::rt::WatchReceiver;
 use openraft::{EntryPayload, Precondition};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ const CHANGE_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) fn reconcile(
     node: &Node,
-    wanted: &Wanted,
+    wanted: &Slots,
     prepare: &dyn Fn(&[Slots]) -> bool,
 ) -> Result<(), Error> {
     let engine = node.engine();
@@ -26,7 +26,7 @@ pub(crate) fn reconcile(
     if engine.trusted_leader(&view) != Some(link.id) || view.members != view.committed {
         return Ok(());
     }
-    let present = wanted.members.iter().filter_map(|slot| find(node, link, *slot)).collect();
+    let present = wanted.iter().filter_map(|slot| find(node, link, *slot)).collect();
     let next = plan(&view.members, wanted, &present, &caught_up(&engine, &view));
     let sets: Vec<_> = next.voters.iter().map(slots).collect();
     if next == view.members || (sets.first() != sets.last() && !prepare(&sets)) {
@@ -96,11 +96,11 @@ fn caught_up(engine: &Engine, view: &View) -> Ids {
 }
 
 /// The next step towards the wanted membership. `present` are the wanted nodes that respond.
-fn plan(now: &Members, wanted: &Wanted, present: &Ids, caught_up: &Ids) -> Members {
+fn plan(now: &Members, wanted: &Slots, present: &Ids, caught_up: &Ids) -> Members {
     let [voters] = &now.voters[..] else {
         return Members { voters: Vec::from_iter(now.voters.last().cloned()), ..now.clone() };
     };
-    let is_wanted = |id: &NodeId| wanted.members.contains(&id.slot());
+    let is_wanted = |id: &NodeId| wanted.contains(&id.slot());
     let successor = |id: &NodeId| present.iter().find(|new| new.slot() == id.slot() && *new != id);
     let mut all = &now.all | present;
     all.retain(|id| voters.contains(id) || (is_wanted(id) && successor(id).is_none()));
@@ -113,7 +113,7 @@ fn plan(now: &Members, wanted: &Wanted, present: &Ids, caught_up: &Ids) -> Membe
         false => present.contains(id) && caught_up.contains(id),
     };
     let mut ranked = Vec::from_iter(all.iter().copied());
-    ranked.retain(|id| is_wanted(id) && !wanted.without_vote.contains(&id.slot()) && can_vote(id));
+    ranked.retain(|id| is_wanted(id) && can_vote(id));
     ranked.sort_by_key(|id| (!present.contains(id), !voters.contains(id), id.slot()));
     let new: Ids = ranked.into_iter().take(VOTERS_MAX).collect();
     if new == *voters || (&new & present).len() * 2 <= new.len() {

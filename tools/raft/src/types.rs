@@ -122,15 +122,6 @@ pub struct Status {
     pub problem: Option<String>,
 }
 
-/// The membership that the leader works towards.
-#[derive(Clone, Debug, Default)]
-pub struct Wanted {
-    /// All nodes.
-    pub members: Slots,
-    /// Those that are to be learners.
-    pub without_vote: Slots,
-}
-
 /// Why an operation has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

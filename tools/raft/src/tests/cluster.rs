@@ -1,6 +1,6 @@
 //! Nodes that call each other directly, with faults.
 
-use crate::{Log, Machine, Network, Options, Slots, Wanted};
+use crate::{Log, Machine, Network, Options, Slots};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -172,7 +172,7 @@ impl Cluster {
     /// Reconciles until the running members agree. Returns the changes that needed consent.
     #[track_caller]
     pub(super) fn settle(&self, members: &[u32], voters: &[u32]) -> Vec<Vec<Slots>> {
-        let wanted = Wanted { members: members.iter().copied().collect(), ..Wanted::default() };
+        let wanted = Slots::from_iter(members.iter().copied());
         let changes = Mutex::new(Vec::new());
         let prepare = |sets: &[Slots]| {
             changes.lock().push(sets.to_vec());
@@ -182,9 +182,9 @@ impl Cluster {
             for slot in self.running() {
                 let _ = self.log(slot).reconcile(&wanted, &prepare);
             }
-            (&self.running() & &wanted.members).into_iter().all(|slot| {
+            (&self.running() & &wanted).into_iter().all(|slot| {
                 let status = self.log(slot).status();
-                (status.ids.len(), &status.members) == (members.len(), &wanted.members)
+                (status.ids.len(), &status.members) == (members.len(), &wanted)
                     && status.ids.contains(&status.id)
                     && status.voters == [voters.iter().copied().collect()]
             })

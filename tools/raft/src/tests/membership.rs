@@ -1,7 +1,7 @@
 //! Nodes that come, go, and lose their disks.
 
 use super::cluster::{eventually, Cluster};
-use crate::{request_force, Error, Slots, Wanted};
+use crate::{request_force, Error, Slots};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn a_cluster_grows_to_five_voters_and_shrinks_without_its_leader() {
 #[test]
 fn the_voters_change_only_with_consent_and_with_a_majority_present() {
     let (cluster, was_asked) = (Cluster::new(3), Cell::new(false));
-    let wanted = Wanted { members: [0, 1, 2].into(), without_vote: [2].into() };
+    let wanted = Slots::from([0, 1]);
     let refuse = |sets: &[Slots]| {
         assert_eq!(sets, [[0, 1, 2].into(), [0, 1].into()]);
         was_asked.set(true);
@@ -34,7 +34,7 @@ fn the_voters_change_only_with_consent_and_with_a_majority_present() {
     cluster.stop(1);
     let leader = cluster.log(cluster.leader());
     leader.reconcile(&wanted, &|_| true).unwrap();
-    assert_eq!(leader.status().voters, [wanted.members]);
+    assert_eq!(leader.status().voters, [Slots::from([0, 1, 2])]);
 }
 
 #[test]
@@ -80,15 +80,15 @@ fn a_forced_membership_keeps_the_latest_surviving_log() {
 }
 
 #[test]
-fn a_node_of_another_cluster_joins_only_after_a_reset() {
+fn a_node_of_another_cluster_joins_only_without_its_log() {
     let cluster = Cluster::new(1);
     cluster.start(1);
     cluster.log(1).initialize(&[cluster.log(1).status().id]).unwrap();
     cluster.propose(1, "other");
-    let wanted = Wanted { members: [0, 1].into(), ..Wanted::default() };
+    let wanted = Slots::from([0, 1]);
     cluster.log(0).reconcile(&wanted, &|_| true).unwrap();
     assert_eq!(cluster.log(0).status().members, [0].into());
-    cluster.log(1).reset().unwrap();
+    cluster.replace_disk(1);
     cluster.settle(&[0, 1], &[0, 1]);
     assert_eq!(cluster.read(1), ["first"]);
 }

@@ -6,7 +6,7 @@ use crate::cluster::{lease, peers, store, takeover, Cluster};
 use crossbeam_channel::select;
 use holon_agreement::{Entry, Grant, Position};
 use holon_api::ApiError;
-use holon_raft::{Slots, Wanted};
+use holon_raft::Slots;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -145,8 +145,7 @@ fn reconcile(cluster: &Arc<Cluster>, is_leader: bool) -> Result<(), ApiError> {
         prepared.set(result);
         is_ready
     };
-    let wanted = Wanted { members, ..Wanted::default() };
-    raft(cluster)?.reconcile(&wanted, &prepare).map_err(unavailable)?;
+    raft(cluster)?.reconcile(&members, &prepare).map_err(unavailable)?;
     if let Some(result) = prepared.take() {
         return result;
     }
