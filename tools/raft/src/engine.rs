@@ -91,7 +91,7 @@ fn config(second: Duration) -> io::Result<Config> {
         install_snapshot_timeout: second * 60,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
         max_in_snapshot_log_to_keep: SNAPSHOT_ENTRIES / 10,
-        // A follower whose disk has dropped writes must not stop the leader.
+        // A learner whose disk has dropped writes must not stop the leader.
         allow_log_reversion: Some(true),
         ..Config::default()
     };
@@ -101,8 +101,8 @@ fn config(second: Duration) -> io::Result<Config> {
 impl Engine {
     /// Returns when the entries that are known to be committed have been applied.
     pub(crate) fn start(context: &Arc<Context>, store: Store) -> io::Result<Arc<Self>> {
-        let (id, log) = store.lock().map(|it| (it.journal.content.id, it.journal.content.log))?;
-        let link = Arc::new(Link::new(id, log, context.network.clone()));
+        let link = Arc::new(Link::new(&store.lock()?.journal, context.clone()));
+        let id = link.id;
         let peer = Peer { link: link.clone(), to: id, second: context.second };
         let raft =
             Raft::new(id, config(context.second)?.into(), peer, store.clone(), store.clone());
@@ -121,7 +121,7 @@ impl Engine {
         loop {
             let new = self.view();
             if (new.term, new.leader, &new.members) != (old.term, old.leader, &old.members) {
-                *self.link.voters.lock() = new.members.voters.iter().flat_map(slots).collect();
+                self.link.set_voters(new.members.voters.iter().flatten().copied().collect());
                 self.context.signals.raise(|flags| flags.check = true);
             }
             if let Some(leader) = new.leader.filter(|_| new.leader != old.leader) {

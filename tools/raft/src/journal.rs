@@ -4,13 +4,16 @@
 //! space, and a list of records in JSON.
 
 use crate::format::{Entry, Position, Snapshot, Vote};
+use crate::rollback::Writes;
 use crate::{LogName, NodeId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) const FILE: &str = "journal";
@@ -29,6 +32,7 @@ pub(crate) enum Record {
     Purge(Position),
     Committed(Option<Position>),
     Snapshot(Snapshot),
+    Writes(Writes),
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -40,6 +44,7 @@ pub(crate) struct Content {
     pub(crate) purged: Option<Position>,
     pub(crate) committed: Option<Position>,
     pub(crate) snapshot: Option<Snapshot>,
+    writes: Writes,
 }
 
 impl Content {
@@ -61,12 +66,14 @@ impl Content {
                 }
                 Record::Committed(at) => self.committed = at,
                 Record::Snapshot(snapshot) => self.snapshot = Some(snapshot),
+                Record::Writes(writes) => self.writes = writes,
             }
         }
     }
 
     fn records(&self) -> Vec<Record> {
         let mut records = vec![Record::Id(self.id), Record::Committed(self.committed)];
+        records.push(Record::Writes(self.writes.clone()));
         records.extend(self.log.map(Record::Log));
         records.extend(self.vote.map(Record::Vote));
         records.extend(self.purged.map(Record::Purge));
@@ -81,13 +88,16 @@ pub(crate) struct Journal {
     /// `None` if the file may differ from `content`, so that it has to be replaced.
     file: Option<File>,
     pub(crate) content: Content,
+    /// Has its own lock, so that messages do not wait for the disk. Each write stores it.
+    pub(crate) writes: Arc<Mutex<Writes>>,
 }
 
 impl Journal {
     pub(crate) fn open(dir: &Path, slot: u32) -> io::Result<Self> {
-        let mut journal = Self { dir: dir.into(), file: None, content: Content::default() };
+        let (content, writes) = Default::default();
+        let mut journal = Self { dir: dir.into(), file: None, content, writes };
         match journal.read() {
-            Ok(()) => {}
+            Ok(()) => *journal.writes.lock() = journal.content.writes.clone(),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 journal.content.id = NodeId::random(slot);
                 // A full disk must not keep the daemon from starting. The first write reports it.
@@ -127,8 +137,17 @@ impl Journal {
     }
 
     /// Makes the records durable. The content changes only if that succeeds.
-    pub(crate) fn write(&mut self, records: Vec<Record>) -> io::Result<()> {
-        let shrinks = matches!(records[..], [Record::Purge(_)]);
+    pub(crate) fn write(&mut self, mut records: Vec<Record>) -> io::Result<()> {
+        let writes = self.writes.lock().clone();
+        let own = writes.own.saturating_add(1);
+        records.push(Record::Writes(Writes { own, ..writes }));
+        self.store(records)?;
+        self.writes.lock().own = own;
+        Ok(())
+    }
+
+    fn store(&mut self, records: Vec<Record>) -> io::Result<()> {
+        let shrinks = matches!(records[..], [Record::Purge(_), ..]);
         let Some(mut file) = self.file.take().filter(|_| !shrinks) else {
             let mut content = self.content.clone();
             content.apply(records);
@@ -173,7 +192,8 @@ impl Journal {
         if self.content.log.is_some() {
             let _ = fs::copy(self.dir.join(FILE), self.dir.join("journal.discarded"));
         }
-        self.replace(Content { id: NodeId::random(slot), ..Content::default() })
+        let writes = self.content.writes.clone();
+        self.replace(Content { id: NodeId::random(slot), writes, ..Content::default() })
     }
 
     fn replace(&mut self, content: Content) -> io::Result<()> {

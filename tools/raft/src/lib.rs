@@ -12,6 +12,7 @@ mod link;
 mod members;
 mod monitor;
 mod node;
+mod rollback;
 mod serve;
 mod signals;
 mod store;

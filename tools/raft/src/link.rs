@@ -1,8 +1,11 @@
 //! Sends requests to other nodes, including those of openraft.
 
-use crate::format::{Ids, RaftSnapshot, RaftVote, Snapshot, Types};
+use crate::engine::Context;
+use crate::format::{slots, Ids, RaftSnapshot, RaftVote, Snapshot, Types};
+use crate::journal::Journal;
+use crate::rollback::{Counts, Writes};
 use crate::wire::{Message, Reply, Request, CALL_TIME};
-use crate::{Identity, LogName, Network, NodeId, Slots};
+use crate::{Identity, LogName, NodeId};
 use futures_util::future::{select, Either};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
@@ -13,6 +16,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -33,26 +37,57 @@ pub(crate) struct Link {
     pub(crate) id: NodeId,
     /// Empty while this node is blank.
     pub(crate) log: OnceLock<LogName>,
-    /// The nodes that are asked to pass messages on.
-    pub(crate) voters: Mutex<Slots>,
+    /// The nodes that are asked to pass messages on, and whose writes are counted.
+    voters: Mutex<Ids>,
+    writes: Arc<Mutex<Writes>>,
+    is_rolled_back: AtomicBool,
     pub(crate) found: Mutex<BTreeMap<u32, Found>>,
     /// The nodes with another log that have been reported.
     pub(crate) foreign: Mutex<Ids>,
     /// For each slot, signals that a message may have been lost.
     changes: Vec<Notify>,
-    network: Arc<dyn Network>,
+    context: Arc<Context>,
 }
 
 impl Link {
-    pub(crate) fn new(id: NodeId, log: Option<LogName>, network: Arc<dyn Network>) -> Self {
-        let log = log.map(OnceLock::from).unwrap_or_default();
+    pub(crate) fn new(journal: &Journal, context: Arc<Context>) -> Self {
+        let (id, writes) = (journal.content.id, journal.writes.clone());
+        let log = journal.content.log.map(OnceLock::from).unwrap_or_default();
         let changes = (0..NodeId::SLOTS).map(|_| Notify::new()).collect();
-        let (voters, found, foreign) = Default::default();
-        Self { id, log, voters, found, foreign, changes, network }
+        let (voters, is_rolled_back, found, foreign) = Default::default();
+        Self { id, log, voters, writes, is_rolled_back, found, foreign, changes, context }
+    }
+
+    pub(crate) fn set_voters(&self, voters: Ids) {
+        self.writes.lock().others.retain(|id, _| voters.contains(id));
+        *self.voters.lock() = voters;
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.writes.lock().counts(self.id)
+    }
+
+    /// Takes the counts of a message, and returns whether this node may act on it.
+    pub(crate) fn accept(&self, counts: &Counts) -> bool {
+        let voters = self.voters.lock().clone();
+        let is_intact = self.writes.lock().merge(self.id, &voters, counts);
+        if !is_intact && !self.is_rolled_back.swap(true, Ordering::Relaxed) {
+            log::warn!(
+                "log: this node's disk has lost writes, or was restored from a backup; it gets its \
+                 vote back when it has copied the log from a quorum"
+            );
+            self.context.signals.raise(|flags| flags.check = true);
+        }
+        !self.is_rolled_back()
+    }
+
+    /// Whether this member has to stay silent until the monitor has replaced it.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.is_rolled_back.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_up(&self, slot: u32) -> bool {
-        slot == self.id.slot() || self.network.is_up(slot)
+        slot == self.id.slot() || self.context.network.is_up(slot)
     }
 
     pub(crate) fn peer_changed(&self, slot: u32) {
@@ -72,26 +107,31 @@ impl Link {
     /// Calls another member, through a third one if it is not connected.
     pub(crate) fn call(&self, to: NodeId, request: Request, timeout: Duration) -> Reply {
         let next = Some(to.slot()).filter(|slot| self.is_up(*slot)).or_else(|| {
-            let mut voters = self.voters.lock().clone();
+            let mut voters = slots(&self.voters.lock());
             voters.retain(|slot| *slot != self.id.slot() && self.is_up(*slot));
             fastrand::choice(voters)
         });
         let (Some(next), Some(&log)) = (next, self.log.get()) else { return Reply::Refused };
-        let message = Message::Request { log, from: self.id, to, request: request.into() };
-        let reply = self.send(next, &message, timeout);
-        if matches!(reply, Reply::Stranger) {
-            self.found.lock().retain(|_, found| *found != Found::Node(to));
+        let (counts, request) = (self.counts(), request.into());
+        let message = Message::Request { log, from: self.id, to, counts, request };
+        match self.send(next, &message, timeout) {
+            Reply::Counted(counts, reply) if self.accept(&counts) => *reply,
+            Reply::Counted(..) => Reply::Unknown,
+            Reply::Stranger => {
+                self.found.lock().retain(|_, found| *found != Found::Node(to));
+                Reply::Stranger
+            }
+            reply => reply,
         }
-        reply
     }
 
     pub(crate) fn send(&self, slot: u32, message: &Message, timeout: Duration) -> Reply {
-        if slot == self.id.slot() || !self.is_up(slot) {
+        if slot == self.id.slot() || !self.is_up(slot) || self.is_rolled_back() {
             return Reply::Refused;
         }
         let Ok(bytes) = serde_json::to_vec(message) else { return Reply::Refused };
         let timeout = timeout + Duration::from_secs(bytes.len() as u64 / BYTES_PER_SECOND);
-        let reply = self.network.call(slot, &bytes, timeout);
+        let reply = self.context.network.call(slot, &bytes, timeout);
         reply.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or(Reply::Unknown)
     }
 }

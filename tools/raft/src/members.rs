@@ -75,8 +75,9 @@ fn find(node: &Node, link: &Link, slot: u32) -> Option<NodeId> {
 fn examine(link: &Link, slot: u32) -> Option<NodeId> {
     let (own, mut peer) = (*link.log.get()?, link.identify(slot)?);
     if let Some(log) = peer.log.filter(|theirs| supersedes(own, *theirs)) {
-        let request = Request::Discard.into();
-        link.send(slot, &Message::Request { log, from: link.id, to: peer.id, request }, CALL_TIME);
+        let (counts, request) = (link.counts(), Request::Discard.into());
+        let message = Message::Request { log, from: link.id, to: peer.id, counts, request };
+        link.send(slot, &message, CALL_TIME);
         peer = link.identify(slot)?;
     }
     let is_foreign = peer.log.is_some_and(|theirs| theirs != own);

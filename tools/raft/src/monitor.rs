@@ -52,6 +52,12 @@ impl Monitor<'_> {
         // An engine that is being replaced has stopped, but has not failed.
         drop(self.node.restarting.lock());
         let engine = self.node.engine();
+        if engine.link.is_rolled_back() {
+            if let Err(error) = self.node.discard(&engine) {
+                self.report(error.to_string());
+            }
+            return self.after(RETRY_PERIOD);
+        }
         if let Some(problem) = engine.problem.get() {
             self.report(problem.clone());
             std::thread::sleep(self.node.context.scaled(RETRY_PERIOD));

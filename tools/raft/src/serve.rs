@@ -17,17 +17,18 @@ pub(crate) fn receive(node: &Node, message: Message) -> Reply {
         Message::Request { to, .. } if to.slot() != link.id.slot() => {
             link.send(to.slot(), &message, SERVE_TIME)
         }
-        Message::Request { log, from, to, request } => {
+        Message::Request { log, from, to, counts, request } => {
             if to == link.id && link.log.get().is_none() {
                 match engine.store.adopt(log) {
                     Ok(own) => _ = link.log.set(own),
                     Err(error) => log::warn!("log: {error}"),
                 }
             }
-            if to != link.id || link.log.get() != Some(&log) {
+            if to != link.id || link.log.get() != Some(&log) || !link.accept(&counts) {
                 return Reply::Stranger;
             }
-            serve(node, &engine, from, *request, SERVE_TIME)
+            let reply = serve(node, &engine, from, *request, SERVE_TIME);
+            Reply::Counted(link.counts(), reply.into())
         }
     }
 }

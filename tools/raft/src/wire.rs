@@ -1,6 +1,7 @@
 //! The messages between nodes, which are encoded as JSON.
 
 use crate::format::{Entry, Position, Snapshot, Vote};
+use crate::rollback::Counts;
 use crate::{Identity, LogName, NodeId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -18,6 +19,7 @@ pub(crate) enum Message {
         log: LogName,
         from: NodeId,
         to: NodeId,
+        counts: Counts,
         request: Box<Request>,
     },
 }
@@ -57,6 +59,8 @@ pub(crate) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Identity(Identity),
+    /// Wraps each reply of the member that a request was meant for.
+    Counted(Counts, Box<Reply>),
     Vote {
         vote: Vote,
         last: Option<Position>,

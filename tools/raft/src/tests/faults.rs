@@ -78,9 +78,10 @@ fn invalid_input_is_refused() {
     let gap = Entry { at: Position { term: 9, leader: id, index: 7 }, payload: Payload::Blank };
     let vote = Vote { term: 9, node: id, is_elected: true };
     let request = Request::Append { vote, after: None, entries: vec![gap], commit: None }.into();
-    let message = serde_json::to_vec(&Message::Request { log, from: id, to: id, request }).unwrap();
+    let message = Message::Request { log, from: id, to: id, counts: [].into(), request };
+    let message = serde_json::to_vec(&message).unwrap();
     for bytes in [&b""[..], b"{]", &message] {
-        assert_eq!(node.handle(bytes), r#""Refused""#);
+        assert!(node.handle(bytes).contains(r#""Refused""#));
     }
     assert!(matches!(node.propose(&"x".repeat(ENTRY_LEN_MAX + 1), LONG), Err(Error::Failed(_))));
     assert!(node.initialize(&[id]).is_err());
@@ -90,6 +91,7 @@ fn invalid_input_is_refused() {
 #[test]
 fn random_faults_neither_lose_nor_repeat_an_entry() {
     let (cluster, is_over) = (Cluster::new(3), AtomicBool::new(false));
+    let ids = cluster.log(0).status().ids;
     let client = |slot| {
         let mut results = Vec::new();
         while !is_over.load(Relaxed) {
@@ -119,6 +121,7 @@ fn random_faults_neither_lose_nor_repeat_an_entry() {
     cluster.loss.store(0, Relaxed);
     (0..3).for_each(|slot| cluster.set_cut(slot, (slot + 1) % 3, false));
     eventually(|| cluster.read(0) == cluster.read(1) && cluster.read(1) == cluster.read(2));
+    assert!((0..3).all(|slot| ids.contains(&cluster.log(slot).status().id)), "a false rollback");
     let all = cluster.read(0);
     for (result, entry) in results {
         let places = Vec::from_iter((1..=all.len()).filter(|place| all[place - 1] == entry));

@@ -53,6 +53,27 @@ fn a_node_with_a_new_disk_votes_only_after_it_has_caught_up() {
 }
 
 #[test]
+fn a_disk_from_a_backup_cannot_outvote_an_entry_that_it_has_forgotten() {
+    let cluster = Cluster::new(3);
+    let (path, old) = (cluster.dir(1).join(crate::journal::FILE), cluster.log(1).status().id);
+    let backup = std::fs::read(&path).unwrap();
+    for entry in 0..10 {
+        cluster.propose(1, &entry.to_string());
+        cluster.read(2);
+    }
+    cluster.stop(2);
+    cluster.propose(0, "last");
+    (0..2).for_each(|slot| cluster.stop(slot));
+    std::fs::write(path, backup).unwrap();
+    (1..3).for_each(|slot| cluster.start(slot));
+    eventually(|| cluster.log(1).status().id != old);
+    assert_eq!(cluster.log(2).sync(Duration::from_secs(5)), Err(Error::NoQuorum));
+    cluster.start(0);
+    cluster.settle(&[0, 1, 2], &[0, 1, 2]);
+    assert_eq!(cluster.read(1).last().unwrap(), "last");
+}
+
+#[test]
 fn a_pair_survives_the_loss_of_either_disk() {
     let cluster = Cluster::new(2);
     for slot in [1, 0] {

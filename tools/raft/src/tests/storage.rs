@@ -13,7 +13,7 @@ use tempfile::TempDir;
 /// Every kind of record, as existing disks have it. `AT` stands for a position.
 const STORED: [&str; 6] = [
     r#"[{"Purge":AT}]"#,
-    r#"[{"Id":256},{"Log":{"origin":5,"generation":0}}]"#,
+    r#"[{"Id":256},{"Log":{"origin":5,"generation":0}},{"Writes":{"own":2,"others":{"1":7}}}]"#,
     r#"[{"Vote":{"term":1,"node":256,"is_elected":true}},{"Entry":{"at":AT,"payload":"Blank"}}]"#,
     r#"[{"Truncate":3},{"Entry":{"at":AT,"payload":{"Members":{"voters":[[1]],"all":[1]}}}}]"#,
     r#"[{"Entry":{"at":AT,"payload":{"Data":"a\nb"}}},{"Committed":AT}]"#,
