@@ -4,6 +4,7 @@ use crate::format::{slots, LogId, Members, Types};
 use crate::link::{Link, Peer};
 use crate::signals::Signals;
 use crate::store::Store;
+use crate::transfer::Piece;
 use crate::wire::CALL_TIME;
 use crate::{Identity, Machine, Network, NodeId, Status};
 use openraft::rt::WatchReceiver;
@@ -70,6 +71,8 @@ pub(crate) struct Engine {
     pub(crate) raft: Raft,
     pub(crate) store: Store,
     pub(crate) link: Arc<Link>,
+    /// The start of a snapshot that is being received.
+    pub(crate) incoming: Mutex<Option<Piece>>,
     /// Why it has stopped.
     pub(crate) problem: OnceLock<String>,
     /// The term and the leader that have failed their last check.
@@ -109,9 +112,16 @@ impl Engine {
         let raft = context.runtime.block_on(raft).map_err(io::Error::other)?;
         // The metrics are valid once it has served a request.
         context.runtime.block_on(raft.is_initialized()).map_err(io::Error::other)?;
-        let (problem, suspect) = Default::default();
-        let engine =
-            Arc::new(Self { raft, store, link, problem, suspect, context: context.clone() });
+        let (incoming, problem, suspect) = Default::default();
+        let engine = Arc::new(Self {
+            raft,
+            store,
+            link,
+            incoming,
+            problem,
+            suspect,
+            context: context.clone(),
+        });
         context.runtime.spawn(engine.clone().watch());
         Ok(engine)
     }

@@ -128,7 +128,7 @@ pub(crate) struct Snapshot {
     pub(crate) at: Option<Position>,
     members_at: Option<Position>,
     members: Members,
-    data: String,
+    pub(crate) data: String,
 }
 
 impl Snapshot {

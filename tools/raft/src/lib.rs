@@ -18,6 +18,7 @@ mod signals;
 mod store;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod types;
 mod wire;
 

@@ -5,7 +5,7 @@ use crate::format::{slots, Ids, RaftSnapshot, RaftVote, Snapshot, Types};
 use crate::journal::Journal;
 use crate::rollback::{Counts, Writes};
 use crate::wire::{Message, Reply, Request, CALL_TIME};
-use crate::{Identity, LogName, NodeId};
+use crate::{transfer, Identity, LogName, NodeId};
 use futures_util::future::{select, Either};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
@@ -223,17 +223,21 @@ impl RaftNetworkV2<Types> for Peer {
         _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        // A relay would receive the whole snapshot again and again while the node is off.
+        // A relay would receive the first piece again and again while the node is off.
         if !self.link.is_up(self.to.slot())
             && !matches!(self.call(Request::Check).await, Reply::Done)
         {
             return Err(no_answer().into());
         }
         let snapshot = Snapshot::new(&snapshot.meta, snapshot.snapshot);
-        match self.call(Request::Snapshot { vote: vote.into(), snapshot }).await {
-            Reply::Follows(vote) => Ok(SnapshotResponse::new(vote.into())),
-            _ => Err(no_answer().into()),
+        for piece in transfer::cut(vote.into(), snapshot) {
+            match self.call(Request::Snapshot(piece)).await {
+                Reply::Done => {}
+                Reply::Follows(vote) => return Ok(SnapshotResponse::new(vote.into())),
+                _ => break,
+            }
         }
+        Err(no_answer().into())
     }
 
     fn backoff(&self) -> Option<Backoff> {

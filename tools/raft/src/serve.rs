@@ -3,6 +3,7 @@
 use crate::engine::{Engine, Raft};
 use crate::format::{Entry, Position, Vote};
 use crate::node::Node;
+use crate::transfer::Piece;
 use crate::wire::{Message, Reply, Request, SERVE_TIME};
 use crate::{force, NodeId};
 use openraft::errors::{ClientWriteError, RaftError};
@@ -61,9 +62,19 @@ fn serve(node: &Node, engine: &Engine, from: NodeId, request: Request, time: Dur
         }
         Request::Force => done(force::take_over(node, engine, engine.link.id)),
         Request::Discard => done(node.discard(engine)),
+        Request::Snapshot(piece) => take_piece(engine, piece, time),
         request => engine.run(time, |raft| pass_to_raft(raft, request)).flatten(),
     };
     reply.unwrap_or(Reply::Unknown)
+}
+
+fn take_piece(engine: &Engine, piece: Piece, time: Duration) -> Option<Reply> {
+    let all = piece.after(engine.incoming.lock().take())?;
+    if !all.is_last {
+        *engine.incoming.lock() = Some(all);
+        return Some(Reply::Done);
+    }
+    engine.run(time, |raft| pass_to_raft(raft, Request::Snapshot(all))).flatten()
 }
 
 fn confirm(engine: &Engine, from: NodeId, applied: Option<u64>) -> Reply {
@@ -101,7 +112,7 @@ async fn pass_to_raft(raft: Raft, request: Request) -> Option<Reply> {
                 Err(AppendError::HigherVote(vote)) => Reply::Follows(vote.into()),
             }
         }
-        Request::Snapshot { vote, snapshot } if is_valid(vote, snapshot.at, &[]) => {
+        Request::Snapshot(Piece { vote, snapshot, .. }) if is_valid(vote, snapshot.at, &[]) => {
             let reply = raft.install_full_snapshot(vote.into(), snapshot.into_raft()).await;
             Reply::Follows(reply.ok()?.vote.into())
         }

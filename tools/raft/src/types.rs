@@ -14,7 +14,7 @@ pub trait Machine: Send + Sync {
     /// Applies a committed entry, and returns the answer for its proposer. An error means that the
     /// entry is unreadable, and stops this node's log there.
     fn apply(&self, index: u64, entry: &str) -> Result<String, String>;
-    /// Encodes the whole state, which has to fit into one message.
+    /// Encodes the whole state.
     fn snapshot(&self) -> String;
     /// Replaces the state with a snapshot, or with the empty state.
     fn restore(&self, snapshot: Option<&str>) -> Result<(), String>;

@@ -1,7 +1,8 @@
 //! The messages between nodes, which are encoded as JSON.
 
-use crate::format::{Entry, Position, Snapshot, Vote};
+use crate::format::{Entry, Position, Vote};
 use crate::rollback::Counts;
+use crate::transfer::Piece;
 use crate::{Identity, LogName, NodeId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -37,10 +38,7 @@ pub(crate) enum Request {
         entries: Vec<Entry>,
         commit: Option<Position>,
     },
-    Snapshot {
-        vote: Vote,
-        snapshot: Snapshot,
-    },
+    Snapshot(Piece),
     /// Asks the leader to prove that it has a quorum.
     Confirm,
     /// Like `Confirm`, but the leader just answers if it knows of nothing wrong.
