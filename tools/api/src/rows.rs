@@ -365,6 +365,9 @@ pub struct Status {
     pub nodes: Vec<NodeRow>,
     /// What is wrong now.
     pub alarms: Vec<String>,
+    /// Advice that does not make the cluster unhealthy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 impl Status {

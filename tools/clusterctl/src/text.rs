@@ -69,6 +69,9 @@ pub(crate) fn status(status: &Status, room: Room) -> String {
     for alarm in &status.alarms {
         out += &format!("! {alarm}\n");
     }
+    for note in &status.notes {
+        out += &format!("note: {note}\n");
+    }
     out
 }
 

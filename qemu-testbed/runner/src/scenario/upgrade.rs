@@ -37,6 +37,8 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
         step.done();
     }
     cluster.sh(1, "! test -e /var/lib/holon/log-stage").context("it has switched unasked")?;
+    let status = cluster.sh(1, "clusterctl status")?;
+    ensure!(status.contains(FINISH), "the status has no reminder: {status}");
     // The node that creates the log leads it, so the power cut also forces an election.
     let home = home_of(cluster, job)?;
     cluster.sh(home, FINISH)?;

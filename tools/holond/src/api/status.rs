@@ -73,10 +73,17 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
         processes: count(processes.items.len()),
         module: module_row(api),
         alarms: alarms(api, &nodes, &encryption, &handshakes),
+        notes: notes(api),
         encryption,
         other_configs: other_configs(api),
         nodes,
     }
+}
+
+fn notes(api: &Api) -> Vec<String> {
+    let finish = "all nodes are upgraded: run `clusterctl upgrade finish` to enable services and \
+                  volumes; after that, no node can go back to 0.1.0";
+    Vec::from_iter(crate::cluster::agreement::awaits_finish(&api.cluster).then(|| finish.into()))
 }
 
 fn module_row(api: &Api) -> ModuleRow {

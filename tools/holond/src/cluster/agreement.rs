@@ -12,11 +12,12 @@ mod upkeep;
 
 use super::Cluster;
 use crossbeam_channel::Receiver;
-pub(crate) use founding::{found, LogReport};
+pub(crate) use founding::{awaits_finish, found, LogReport};
 pub(super) use founding::{heard, report};
 use holon_agreement::{Agreed, Entry, Outcome};
 use holon_api::{ApiError, Code};
 use holon_raft::{Log, Status};
+use parking_lot::Mutex;
 pub(crate) use replica::{open, DIRECTORY};
 pub(super) use replica::{register, update_voters};
 use std::sync::atomic::AtomicBool;
@@ -35,12 +36,18 @@ pub(super) struct Agreement {
     replica: Arc<replica::Replica>,
     /// Whether no earlier release has run on this node.
     is_new: AtomicBool,
+    /// Held while the log is created.
+    creating: Mutex<()>,
 }
 
-/// Fails if the cluster still uses the protocol of release 0.1.0.
+/// Fails if the cluster still uses the protocol of release 0.1.0. A new node that is alone creates
+/// its log only here, because it cannot be added to another cluster afterwards.
 pub(crate) fn require(cluster: &Cluster) -> Result<(), ApiError> {
     if cluster.uses_log() {
         return Ok(());
+    }
+    if founding::is_new(cluster) && cluster.node.config.nodes.len() == 1 {
+        return found(cluster);
     }
     Err(ApiError::new(Code::Refused, UNAVAILABLE, "this cluster has no replicated log yet")
         .fix("start all nodes with this release, and run `clusterctl upgrade finish`"))

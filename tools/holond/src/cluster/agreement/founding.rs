@@ -14,7 +14,6 @@ use holon_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
-use std::sync::Arc;
 
 /// The file that contains [`NEW`] or [`SEALED`]. An upgraded node has none until it is sealed.
 const STAGE: &str = "log-stage";
@@ -50,6 +49,18 @@ pub(super) fn load_stage(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
+pub(super) fn is_new(cluster: &Cluster) -> bool {
+    cluster.agreement.is_new.load(Ordering::Relaxed)
+}
+
+/// Whether all nodes have this release, but will not create the log by themselves.
+pub(crate) fn awaits_finish(cluster: &Cluster) -> bool {
+    let membership = &cluster.state().membership;
+    membership.log.is_none()
+        && membership.reports.len() + 1 == cluster.node.config.nodes.len()
+        && !(is_new(cluster) && membership.reports.values().all(|report| report.is_new))
+}
+
 fn seal(cluster: &Cluster) {
     cluster.state().membership.log.get_or_insert_default();
     update_voters(cluster);
@@ -71,7 +82,7 @@ pub(super) fn store_seal(cluster: &Cluster) {
 pub(crate) fn report(cluster: &Cluster, state: &State) -> LogReport {
     LogReport {
         id: status(cluster).id,
-        is_new: cluster.agreement.is_new.load(Ordering::Relaxed),
+        is_new: is_new(cluster),
         is_sealed: state.membership.log.is_some(),
         is_open: is_open(cluster),
     }
@@ -82,7 +93,7 @@ pub(crate) fn report(cluster: &Cluster, state: &State) -> LogReport {
 pub(crate) fn heard(cluster: &Cluster, from: u32, report: Option<LogReport>) -> bool {
     let Some(mut report) = report else { return false };
     // A node that has lost its disk must not return to the old protocol.
-    if report.is_open && cluster.agreement.is_new.load(Ordering::Relaxed) {
+    if report.is_open && is_new(cluster) {
         seal(cluster);
     }
     let mut state = cluster.state();
@@ -97,7 +108,7 @@ fn refuse(why: impl std::fmt::Display) -> ApiError {
 }
 
 /// Creates the log unless it exists, and waits until it is open.
-pub(crate) fn found(cluster: &Arc<Cluster>) -> Result<(), ApiError> {
+pub(crate) fn found(cluster: &Cluster) -> Result<(), ApiError> {
     if status(cluster).voters.is_empty() {
         create(cluster)?;
     }
@@ -114,7 +125,7 @@ pub(crate) fn found(cluster: &Arc<Cluster>) -> Result<(), ApiError> {
 pub(super) fn create_if_new(cluster: &Cluster) -> Result<(), ApiError> {
     let is_due = {
         let (membership, own) = (&cluster.state().membership, cluster.node.own());
-        cluster.agreement.is_new.load(Ordering::Relaxed)
+        is_new(cluster)
             && membership.is_unanimous()
             && !membership.reports.is_empty()
             && membership.reports.len() + 1 == cluster.node.config.nodes.len()
@@ -127,6 +138,7 @@ pub(super) fn create_if_new(cluster: &Cluster) -> Result<(), ApiError> {
 }
 
 fn create(cluster: &Cluster) -> Result<(), ApiError> {
+    let _turn = cluster.agreement.creating.lock();
     let (log, mut founders) = (raft(cluster)?, Vec::new());
     for node in cluster.node.config.nodes.iter() {
         let name = &node.name;

@@ -124,7 +124,9 @@ fn an_upgraded_cluster_switches_on_request_and_keeps_its_decisions() {
     let mut nodes = Nodes::default();
     (0..2).for_each(|slot| nodes.start(slot, true));
     assert_eq!(found(&nodes.get(1)).expect_err("refused").why, "node3 is down");
+    assert!(!awaits_finish(&nodes.get(1)));
     nodes.start(2, false);
+    eventually("the reminder", || (0..3).all(|slot| awaits_finish(&nodes.get(slot))));
     let job = nodes.add_job(JobState::Fenced);
     assert_eq!(nodes.number(0), JOB + 1);
     eventually("the exchanges", || nodes.get(1).state().membership.is_unanimous());
@@ -133,10 +135,23 @@ fn an_upgraded_cluster_switches_on_request_and_keeps_its_decisions() {
     found(&nodes.get(1)).expect("switched");
     nodes.await_voters();
     found(&nodes.get(2)).expect("it can be repeated");
+    assert!(!awaits_finish(&nodes.get(2)));
     assert!(grants::of(&nodes.get(2), &job).is_some());
     assert!(nodes.number(2) > JOB + 1);
     let sets = nodes.get(0).state().membership.ours.sets.clone();
     votes::accept(&nodes.get(0), job, &sets).expect_err("the old protocol has ended");
+}
+
+#[test]
+fn a_single_new_node_creates_its_log_when_it_needs_one() {
+    let directory = tempfile::tempdir().expect("created");
+    let cluster = crate::daemon::tests::daemon_storing_in(directory.path(), 1, 0).cluster.clone();
+    open(&cluster).expect("opened");
+    membership::begin(&cluster).expect("loaded");
+    upkeep::spawn(&cluster, "upkeep", upkeep::maintain).expect("started");
+    assert!(!cluster.uses_log() && !awaits_finish(&cluster));
+    require(&cluster).expect("created");
+    assert_eq!(propose(&cluster, Entry::JobNumber(1)).expect("committed"), Outcome::JobNumber(1));
 }
 
 #[test]
