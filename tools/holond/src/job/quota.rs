@@ -2,6 +2,7 @@
 
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
+use holon_api::request::Restart;
 
 /// The most concurrent jobs of all users, which is the module's limit.
 const JOBS_MAX: usize = 4096;
@@ -11,6 +12,42 @@ const FOR_ROOT: usize = 256;
 const PER_USER_MAX: usize = 1000;
 /// The size limit for the arguments and environments of all restartable jobs of one user.
 const SPECS_LEN_MAX: usize = 16 << 20;
+/// The size limits in the replicated log: for one job, for one user, and for all users but root.
+const GRANT_LEN_MAX: usize = 128 << 10;
+const USER_GRANTS_LEN_MAX: usize = 4 << 20;
+const GRANTS_LEN_MAX: usize = 32 << 20;
+
+/// About how much a job can add to the replicated log.
+fn grant_len(record: &JobRecord) -> usize {
+    const FIXED_LEN: usize = 1 << 10;
+    if record.restart != Restart::Exec && !record.is_portable && record.checkpoints.is_unused() {
+        return 0;
+    }
+    let command = record.is_service().then_some((&record.spec, &record.command));
+    let parts = (&record.account, &record.limits, &record.carried, &record.service, command);
+    FIXED_LEN + serde_json::to_vec(&parts).map_or(0, |json| json.len())
+}
+
+/// Ended jobs count too, because the log keeps a grant as long as the job has a record.
+fn log_problem(all: &[&JobRecord], account: &Account, new: &JobRecord) -> Option<String> {
+    let len = grant_len(new);
+    if len > GRANT_LEN_MAX {
+        return Some(format!("its paths, groups and limits exceed {} KiB", GRANT_LEN_MAX >> 10));
+    }
+    if len == 0 || account.uid == 0 {
+        return None;
+    }
+    let (mut own, mut total) = (len, len);
+    for record in all.iter().filter(|it| it.account.uid != 0) {
+        let len = grant_len(record);
+        own += if record.account.uid == account.uid { len } else { 0 };
+        total += len;
+    }
+    let sums = [(&*account.name, own, USER_GRANTS_LEN_MAX), ("all users", total, GRANTS_LEN_MAX)];
+    let (who, _, max) = sums.into_iter().find(|(_, sum, max)| sum > max)?;
+    let mib = max >> 20;
+    Some(format!("the records of the restartable and portable jobs of {who} exceed {mib} MiB"))
+}
 
 /// Why a user may not start the job `new` in addition to `all`, if a limit forbids it.
 pub(super) fn problem<'a>(
@@ -18,10 +55,14 @@ pub(super) fn problem<'a>(
     account: &Account,
     new: &JobRecord,
 ) -> Option<String> {
+    let all = Vec::from_iter(all);
+    if let Some(problem) = log_problem(&all, account, new) {
+        return Some(problem);
+    }
     let (mut jobs, mut own, mut specs) = (0, 0, new.spec_len());
     // A fenced job counts, because it is about to be restarted.
     let counts = |r: &&JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
-    for record in all.filter(counts) {
+    for record in all.into_iter().filter(counts) {
         jobs += 1;
         if record.account.uid == account.uid {
             if let Some(name) = new.name.as_ref().filter(|_| record.name == new.name) {
@@ -52,12 +93,28 @@ pub(super) fn problem<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::carried::Carried;
     use crate::cluster::record::tests::record;
 
     fn of(uid: u32, job: u32) -> JobRecord {
         let mut record = record(job, 0);
         record.account.uid = uid;
         record
+    }
+
+    #[test]
+    fn no_user_fills_the_replicated_log() {
+        let job = |uid, len| JobRecord {
+            restart: Restart::Exec,
+            state: JobState::Lost,
+            carried: vec![Carried::new("x".repeat(len).as_ref(), 0, false)],
+            ..of(uid, 1)
+        };
+        let all = vec![job(1000, 100 << 10); 41];
+        let why = |new: JobRecord| problem(all.iter(), &new.account, &new);
+        assert!(why(job(1000, 1)).is_some_and(|why| why.ends_with("exceed 4 MiB")));
+        assert!(why(job(0, GRANT_LEN_MAX)).is_some_and(|why| why.ends_with("exceed 128 KiB")));
+        assert_eq!([job(1001, 1), job(0, 1), of(1000, 1)].map(why), [None, None, None]);
     }
 
     #[test]

@@ -82,11 +82,16 @@ pub(crate) fn admit(
     check_not_cordoned(jobs)?;
     address::check(jobs, &spec, account.uid)?;
     let new = record(jobs, 0, &spec, account);
-    if let Some(problem) = quota::problem(jobs.cluster.state().jobs.all(), account, &new) {
-        return Err(cant(problem).fix("end some jobs first; see `clusterctl job list`"));
-    }
+    check_quota(jobs, &new)?;
     crate::volume::admit(&jobs.cluster, &new)?;
     Ok(spec)
+}
+
+fn check_quota(jobs: &Jobs, new: &JobRecord) -> Result<(), ApiError> {
+    match quota::problem(jobs.cluster.state().jobs.all(), &new.account, new) {
+        Some(problem) => Err(cant(problem).fix("end some jobs first; see `clusterctl job list`")),
+        None => Ok(()),
+    }
 }
 
 /// Creates the record of a job that was admitted, and ends the job if `begin` fails.
@@ -97,6 +102,10 @@ pub(crate) fn with_new_record<T>(
     carried: Vec<Carried>,
     begin: impl FnOnce(&JobRecord, RunSpec) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
+    if !carried.is_empty() {
+        let new = JobRecord { carried: carried.clone(), ..record(jobs, 0, &spec, account) };
+        check_quota(jobs, &new)?;
+    }
     let mut record = numbered(jobs, &spec, account)?;
     let job = record.job;
     if !carried.is_empty() {
