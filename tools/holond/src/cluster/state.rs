@@ -55,6 +55,8 @@ pub(crate) struct State {
     pub(crate) doubtful: BTreeSet<u32>,
     /// The jobs for which a takeover or a reconciliation is in progress.
     pub(crate) deciding: BTreeSet<u32>,
+    /// How often and when this node has last tried each takeover that is due.
+    pub(crate) attempts: BTreeMap<u32, (u32, Instant)>,
     /// Inits that survived a daemon restart and wait for their job's record. An entry is removed
     /// atomically with the merge of that record.
     pub(crate) unclaimed: BTreeSet<Instance>,

@@ -15,16 +15,20 @@ use super::lease::{self, Reach};
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
 use super::requests::{ResumeJob, Resumption, TakeOver, UpdateJobs};
+use super::state::State;
 use super::{evidence, load, reconcile, siting, votes, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use crossbeam_channel::{after, never, select};
 use holon_api::rows::EventRow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The most takeovers that are in progress at once.
 const DECIDING_MAX: usize = 8;
+/// After this many attempts, a takeover has no priority over older ones.
+const URGENT_ATTEMPTS: u32 = 3;
 /// The pause between two attempts to decide on one job.
 const RETRY_TIME: Duration = Duration::from_secs(3);
 const SERVICE_RETRY_TIME: Duration = Duration::from_secs(1);
@@ -64,15 +68,26 @@ fn is_decider(cluster: &Cluster) -> bool {
     decider(cluster) == Some(cluster.node.own()) && cluster.has_quorum() && cluster.is_synced()
 }
 
+/// Picks the takeovers to start. Those that keep failing take turns behind the others.
+fn choose(state: &mut State, mut due: Vec<JobRecord>) -> Vec<JobRecord> {
+    let jobs = BTreeSet::from_iter(due.iter().map(|it| it.job));
+    state.attempts.retain(|job, _| jobs.contains(job));
+    due.retain(|it| !state.deciding.contains(&it.job));
+    due.sort_by_key(|it| (state.attempts.get(&it.job).copied(), !it.is_service()));
+    due.truncate(DECIDING_MAX.saturating_sub(state.deciding.len()));
+    for JobRecord { job, .. } in &due {
+        let count = state.attempts.get(job).map_or(0, |(count, _)| *count);
+        state.attempts.insert(*job, (URGENT_ATTEMPTS.min(count + 1), Instant::now()));
+        state.deciding.insert(*job);
+    }
+    due
+}
+
 fn review(cluster: &Arc<Cluster>) {
-    for record in due(cluster) {
+    let due = due(cluster);
+    let chosen = choose(&mut cluster.state(), due);
+    for record in chosen {
         let job = record.job;
-        {
-            let mut state = cluster.state();
-            if state.deciding.len() >= DECIDING_MAX || !state.deciding.insert(job) {
-                continue;
-            }
-        }
         let cluster = cluster.clone();
         tasks::spawn(move || {
             decide(&cluster, &record);
@@ -301,6 +316,21 @@ mod tests {
     use super::*;
     use crate::cluster::checkpoints::Stored;
     use crate::cluster::record::tests::record;
+
+    #[test]
+    fn jobs_that_no_node_takes_do_not_starve_others() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let round = |count| {
+            let state = &mut cluster.state();
+            state.deciding.clear();
+            let chosen = choose(state, (1..=count).map(|job| record(job, 1)).collect());
+            Vec::from_iter(chosen.iter().map(|it| it.job))
+        };
+        for _ in 0..5 {
+            assert_eq!([round(16), round(16)].concat(), Vec::from_iter(1..=16));
+        }
+        assert_eq!([round(17)[0], round(17)[0]], [17, 17]);
+    }
 
     #[test]
     fn a_node_whose_daemon_is_stopped_keeps_no_other_from_deciding() {
