@@ -85,7 +85,7 @@ pub(crate) fn shrink(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// A node loses power just after it has joined, and misses a change of the list of nodes. It comes
-/// back by itself, with its vote.
+/// back with its vote.
 pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     joining::unconfigure(cluster)?;
     joining::form(cluster, false)?;
