@@ -32,6 +32,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     move_and_return(cluster)?;
     only_encrypted_frames(cluster)?;
     outsiders_are_ignored(cluster)?;
+    mirror_ports_need_the_tunnel(cluster)?;
     restarts_keep_sessions(cluster)?;
     mismatched_keys(cluster)
 }
@@ -123,6 +124,18 @@ fn datagram(udp: &[u8]) -> Option<Kind> {
         [4, 0, 0, 0] if is_ours => Some(Kind::Data),
         _ => None,
     }
+}
+
+/// Nothing listens on these ports, so an attempt is refused if it arrives, and otherwise times out.
+fn mirror_ports_need_the_tunnel(cluster: &Cluster) -> Result<()> {
+    for (node, to, port, expected) in
+        [(1, INNER, 290, "124"), (1, INNER, 354, "1"), (1, OUTER, 290, "1"), (2, INNER, 290, "1")]
+    {
+        let line = format!("timeout 5 bash -c ': </dev/tcp/{to}/{port}'; echo $?");
+        let status = cluster.sh(node, &line)?;
+        ensure!(status == expected, "`{line}` on node{node} prints {status}");
+    }
+    Ok(())
 }
 
 /// Datagrams that node1's kernel had no socket for.

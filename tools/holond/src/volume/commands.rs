@@ -23,7 +23,8 @@ use std::io::Read;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The ports and minors of mirrors. The ports are privileged, so no user can pose as a peer.
+/// The ports and minors of mirrors. The ports are privileged, so no user can listen on them.
+/// The module's `interface_filter.c` has the same range.
 const NUMBERS: Range<u16> = 290..354;
 const FORMAT_TIME: Duration = Duration::from_secs(600);
 const RENAMED: &str = "the name of a device has changed meanwhile; try again";
