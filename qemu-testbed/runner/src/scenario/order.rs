@@ -126,6 +126,7 @@ const ORDER: &[&[Scenario]] = &[
         long("service-placement", siting::run).packaged(),
         long("volume-disk", volume::disk),
         long("volume-mirror", volume::mirror),
+        long("volume-io-error", volume::disk_error),
         long("service-handover", failover::handover).packaged(),
         long("service-postgresql", failover::postgresql).packaged(),
         long("join-grow", join::grow),

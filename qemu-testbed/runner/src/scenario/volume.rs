@@ -27,6 +27,8 @@ pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
     refused(cluster, 1, &format!("echo precious >{disk}; {create}"), "holds data")?;
     ensure!(cluster.sh(2, &format!("head -c 8 {disk}"))? == "precious", "the disk was changed");
     cluster.sh(1, &format!("{create} --overwrite"))?;
+    let twin = format!("clusterctl volume create twin --disk $(realpath {disk}) --overwrite");
+    refused(cluster, 2, &twin, "volume data uses the same device")?;
     let job = start(cluster)?;
     let rival = "clusterctl run --name rival --restart always --volume data -- sleep 9";
     refused(cluster, 2, rival, "uses it")?;
@@ -75,6 +77,62 @@ pub(crate) fn mirror(cluster: &mut Cluster) -> Result<()> {
     (1..=3).try_for_each(|node| cluster.sh(node, &clean).map(drop))
 }
 
+/// The secondary's disk fails while the owner cannot log that. The owner then loses power, and the
+/// disk works again.
+pub(crate) fn disk_error(cluster: &mut Cluster) -> Result<()> {
+    const FILE: &str = "/var/tmp/failing.img";
+    (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
+    let device = cluster.sh(2, &format!("truncate -s 32M {FILE} && losetup -f --show {FILE}"))?;
+    create_after_refusals(cluster, &device)?;
+    let job = start(cluster)?;
+
+    cluster.sh(1, "sync && systemctl kill --kill-whom=main -s STOP holond")?;
+    cluster.sh(2, &format!("chattr +i {FILE}"))?;
+    succeeds(cluster, 1, "grep UpToDate/Diskless /proc/drbd")?;
+    let before = synced(cluster, 1, job)?.lines().count();
+    let lines = eventually("writes to one copy", SOON, || {
+        Ok(Some(synced(cluster, 1, job)?).filter(|it| it.lines().count() > before + 2))
+    })?;
+    cluster.kill(1)?;
+    succeeds(cluster, 2, "grep Diskless/DUnknown /proc/drbd")?;
+    // The daemon starts the copy again, as it would after a reboot.
+    let label = "$(basename /run/holon/volumes/*.res .res)";
+    cluster.sh(2, &format!("chattr -i {FILE} && drbdsetup down {label}"))?;
+    succeeds(cluster, 2, "clusterctl status 2>&1 | grep 'the copy on node1 may be newer'")?;
+    ensure!(synced(cluster, 2, job)?.is_empty(), "the service has run on the stale copy");
+
+    cluster.boot(1)?;
+    let epoch = |lines: &str| lines.lines().last()?.split(' ').next()?.parse::<u32>().ok();
+    eventually("the service to write again", 2 * SOON, || {
+        let latest = epoch(&synced(cluster, 1, job)?).max(epoch(&synced(cluster, 2, job)?));
+        Ok((latest > epoch(&lines)).then_some(()))
+    })?;
+    is_whole(cluster)?;
+    finish(cluster, job)?;
+    cluster.sh(2, &format!("losetup -d {device}"))?;
+    [(1, IMAGE), (2, FILE)].into_iter().try_for_each(|(node, file)| {
+        has_lines(cluster, node, file, &lines)?;
+        cluster.sh(node, &format!("rm {file}")).map(drop)
+    })
+}
+
+/// One byte amid a device is data, and a creation that fails leaves nothing behind.
+fn create_after_refusals(cluster: &Cluster, device: &str) -> Result<()> {
+    let create = format!("clusterctl volume create data --mirror node1,node2:{device}");
+    let poke = format!("dd of={device} bs=1 seek=17000000 count=1 conv=fsync");
+    refused(cluster, 2, &format!("echo | {poke}; {create}"), "holds data")?;
+    // The device is too small for XFS.
+    refused(cluster, 2, &format!("{poke} </dev/zero; {create} --format xfs"), "mkfs.xfs")?;
+    cluster.sh(1, &format!("! ls {IMAGE} && ! grep cs: /proc/drbd"))?;
+    cluster.sh(2, &format!("{create} --overwrite")).map(drop)
+}
+
+fn succeeds(cluster: &Cluster, node: usize, line: &str) -> Result<()> {
+    eventually(&format!("`{line}` to succeed on node{node}"), 2 * SOON, || {
+        Ok(cluster.capture(node, line)?.status.success().then_some(()))
+    })
+}
+
 fn isolate_node1(cluster: &mut Cluster, down: bool) -> Result<()> {
     let faults = Faults { down, ..Faults::default() };
     [2, 3].into_iter().try_for_each(|node| network::between(cluster, 1, node, faults))
@@ -115,16 +173,19 @@ fn finish(cluster: &Cluster, job: u32) -> Result<()> {
     cluster.sh(2, &format!("{stop}; clusterctl volume remove data")).map(drop)
 }
 
-/// Checks the file system on a device, and that it has every synced line in the order of epochs.
+/// Checks that a device has what the job has synced on node1 and on node2.
 fn verify(cluster: &Cluster, job: u32, node: usize, device: &str) -> Result<()> {
+    let logs = [synced(cluster, 1, job)?, synced(cluster, 2, job)?];
+    ensure!(logs.iter().all(|it| !it.is_empty()), "a log is empty: {logs:?}");
+    has_lines(cluster, node, device, &logs.join("\n"))
+}
+
+/// Checks the file system on a device, and that it has the lines in the order of epochs.
+fn has_lines(cluster: &Cluster, node: usize, device: &str, lines: &str) -> Result<()> {
     let read = format!("e2fsck -fn {device} >&2 && debugfs -R 'cat ledger' {device}");
     let ledger = cluster.sh(node, &read)?;
-    for home in [1, 2] {
-        let lines = synced(cluster, home, job)?;
-        ensure!(!lines.is_empty(), "the log on node{home} is empty");
-        let lost = lines.lines().find(|line| !ledger.lines().any(|it| it == *line));
-        ensure!(lost.is_none(), "node{node} lacks {lost:?}, which node{home} synced:\n{ledger}");
-    }
+    let lost = lines.lines().find(|line| !ledger.lines().any(|it| it == *line));
+    ensure!(lost.is_none(), "node{node} lacks {lost:?}, which was synced:\n{ledger}");
     let epochs = ledger.lines().map(|line| line.split(' ').next()?.parse::<u32>().ok());
     ensure!(epochs.is_sorted(), "two runs have written at the same time:\n{ledger}");
     Ok(())
