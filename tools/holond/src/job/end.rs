@@ -36,9 +36,12 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
             exec::exited(jobs, ProcessId { job, pid }, status);
             jobs.checks.exited(job, pid, status);
             let mut state = jobs.cluster.state();
-            // A restored command has the same PID as that of the run which it replaces.
-            let restored = state.jobs.get(job).and_then(|record| record.checkpoints.restored);
-            let is_replaced = restored.is_some_and(|it| init.instance.restarts < it.run);
+            // A restored command has the same PID as the one that it replaces, as has a service's.
+            let first_run = state.jobs.get(job).and_then(|record| match record.is_service() {
+                true => Some(record.restarts),
+                false => record.checkpoints.restored.map(|it| it.run),
+            });
+            let is_replaced = first_run.is_some_and(|run| init.instance.restarts < run);
             if is_replaced || !state.jobs.command_ended(jobs.node.own(), job, pid, status) {
                 return;
             }

@@ -17,8 +17,10 @@ use std::time::{Duration, Instant};
 const FAILED_EXIT_TIME: Duration = Duration::from_secs(2);
 const POLL_TIME: Duration = Duration::from_millis(100);
 
-/// Prepares the start of a job's command, if it is a service.
+/// Prepares the start of a job's command in new namespaces.
 pub(crate) fn begin_run(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
+    // It usually gets the same PID as that of the last run on this node.
+    jobs.cluster.state().jobs.forget_exits(record.job);
     let Some(service) = &record.service else { return Ok(()) };
     if service.is_stopping {
         return Err(cant("it has been stopped"));

@@ -147,3 +147,15 @@ fn a_command_is_not_repeated_after_an_update_or_a_stop() {
     assert!(!is_repeated(&|it| it.change_service(|it| it.is_stopping = true)));
     assert!(!is_repeated(&|it| it.spec = service(&jobs, Policy::Always, "192.0.2.8/24").spec));
 }
+
+#[test]
+fn the_exit_of_a_terminated_run_does_not_end_the_next_one() {
+    let (jobs, _) = running(Policy::Always);
+    let ending = jobs.cluster.change_job(JOB, runs::mark_ending).expect("ours");
+    jobs.cluster.state().jobs.command_ended(ending.home, JOB, PID, libc::SIGTERM);
+    let next = crate::cluster::takeover::next_run(&ending, ending.home);
+    jobs.cluster.state().jobs.merge(next.clone());
+    runs::begin_run(&jobs, &next).expect("not stopped");
+    let started = jobs.cluster.state().jobs.command_started(next.home, JOB, PID);
+    assert_eq!(started.expect("ours").1, None);
+}
