@@ -9,6 +9,7 @@ use crate::build;
 use crate::image::template;
 use crate::instance::ready;
 use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::support::counting;
 use crate::ui::Step;
 
 const UNLOAD: &str = "systemctl stop holond && \
@@ -28,6 +29,7 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
         last = numbers_follow(cluster, last)?;
         has_kept_counting(cluster, job)?;
         if node == 1 {
+            moves_both_ways(cluster, job)?;
             let output = cluster.capture(1, FINISH)?;
             let said = String::from_utf8_lossy(&output.stderr);
             let is_refused =
@@ -79,6 +81,19 @@ fn upgrade(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<(
     ready::start_daemons(cluster.instance())?;
     cluster.sh(node, "sync; clusterctl uncordon $(hostname)")?;
     is_healthy(cluster)
+}
+
+/// Moves a home and a process in each direction, while only node1 has the new release.
+fn moves_both_ways(cluster: &Cluster, job: u32) -> Result<()> {
+    for (from, to) in [(2, 1), (1, 2)] {
+        cluster.sh(from, &format!("clusterctl job move {job} --to node{to}"))?;
+        has_kept_counting(cluster, job)?;
+        let file = "/home/user/mixed.out";
+        let counter = cluster.run(from, &format!("-- {}", counting::command(file)))?;
+        cluster.migrate(&cluster.find(from, counter, "counter")?, to)?;
+        counting::finished(cluster, from, counter, file)?;
+    }
+    Ok(())
 }
 
 fn is_healthy(cluster: &Cluster) -> Result<()> {
