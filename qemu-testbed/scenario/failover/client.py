@@ -24,6 +24,9 @@ WHERE = f"host={HOST} user=postgres password=testbed sslmode=disable gssencmode=
 if MODE == "Watchful":
     WHERE += " keepalives_idle=1 keepalives_interval=1 tcp_user_timeout=8000"
 PGBENCH = "/usr/lib/postgresql/17/bin/pgbench"
+# An emulated guest takes minutes to create and vacuum the usual 100,000.
+ACCOUNTS = 5000
+SCRIPT = "/var/tmp/pgbench.sql"
 PATIENCE_S = 400
 TUPLES_OK = 2
 
@@ -66,13 +69,20 @@ def history() -> int:
 signal.alarm(PATIENCE_S)
 connection = connect()
 if not query("select count(to_regclass('ledger'))"):
-    subprocess.run([PGBENCH, "-i", "-q", "-I", "dtGp", WHERE], check=True)
-    query("create table ledger(n bigint); checkpoint; select 0")
+    subprocess.run([PGBENCH, "-i", "-q", "-I", "dtp", WHERE], check=True)
+    query(f"""insert into pgbench_branches values (1, 0);
+        insert into pgbench_tellers select generate_series(1, 10), 1, 0;
+        insert into pgbench_accounts select generate_series(1, {ACCOUNTS}), 1, 0, '';
+        create table ledger(n bigint); checkpoint; select 0""")
+builtin = subprocess.check_output([PGBENCH, "--show-script=tpcb-like"], text=True,
+                                  stderr=subprocess.STDOUT)
+with open(SCRIPT, "w") as script:
+    script.write(builtin.replace("100000", str(ACCOUNTS)))
 before = history()
 # With -L it does not catch up on the transactions that it has missed.
 load = "-c 4" if MODE == "FullLoad" else "-c 2 -R 2 -L 5000"
-pgbench = subprocess.Popen([PGBENCH, "-n", "-T", "1500", *load.split(), WHERE], text=True,
-                           stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+pgbench = subprocess.Popen([PGBENCH, "-n", "-T", "1500", "-f", SCRIPT, *load.split(), WHERE],
+                           text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
 atexit.register(pgbench.kill)
 while history() < before + 5:
     assert pgbench.poll() is None, pgbench.communicate()[0]

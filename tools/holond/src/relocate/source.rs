@@ -3,7 +3,7 @@
 use super::carry::moving;
 use super::check::{self, Candidate, PAUSE};
 use super::copy::send::Sender;
-use super::handover::{self, source::Handover};
+use super::handover::{self, source::Handover, target::CopyPacked};
 use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
@@ -240,7 +240,10 @@ impl Attempt<'_> {
         let report = |len| show(&carried_len, len);
         let send = |ops, blob: &[u8], copied: u64| {
             show(&other_len, copied);
-            it.ask_target(to, &CopyFiles { job: number, ops }, blob)
+            match handover::applies_to(&record) {
+                true => it.ask_target(to, &CopyPacked { job: number, ops }, &handover::pack(blob)),
+                false => it.ask_target(to, &CopyFiles { job: number, ops }, blob),
+            }
         };
         let mut software = Provider::new(it, job, to);
         let mut sender = Sender::for_move(&job.root(), &record, to, &send)?;

@@ -1,7 +1,7 @@
 //! The old home's part of a handover.
 
 use super::target::{CheckProcesses, ResumeProcesses, WriteProcesses, CHUNK_LEN};
-use super::Steps;
+use super::{pack, Steps};
 use crate::cluster::Cluster;
 use crate::job::end;
 use crate::kernel::save::Saving;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Shared memory is copied again before the freeze while a pass sends more than this.
-const SETTLED_LEN_MAX: u64 = 1 << 20;
+const SETTLED_LEN_MAX: u64 = 256 << 10;
 const PASSES_MAX: u32 = 3;
 
 /// The file on the new home.
@@ -33,10 +33,8 @@ impl Sink for Remote {
     fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
         let Self { cluster, job, to } = self;
         for (offset, chunk) in (position..).step_by(CHUNK_LEN).zip(bytes.chunks(CHUNK_LEN)) {
-            let mut packed = vec![0; lz4_flex::block::get_maximum_output_size(chunk.len())];
-            let len = lz4_flex::block::compress_into(chunk, &mut packed)?;
             let request = WriteProcesses { job: *job, offset };
-            let written = cluster.call_with_blob(*to, &request, &packed[..len], ACTION_TIME);
+            let written = cluster.call_with_blob(*to, &request, &pack(chunk), ACTION_TIME);
             written.map_err(|error| anyhow!("{}: {error}", cluster.node.config.name(*to)))?;
         }
         Ok(())
@@ -79,15 +77,21 @@ impl<'a> Handover<'a> {
         let Self { it, job, to, requester, progress, .. } = *self;
         let saving = Saving::begin(job.record.job).map_err(|error| self.blocked(error))?;
         let (_, frozen) = save::freeze(it, job, &saving, requester)?;
+        let mut steps = Steps::since(job.record.job, frozen.since);
+        steps.note("first freeze");
         let saved = save::processes(job, (&saving, &frozen), true, &mut self.writer, progress);
         drop(saving);
         saved.and_then(|()| self.writer.commit()).map_err(|error| self.blocked(error))?;
+        steps.note("private memory");
         progress("syncing its volumes".into());
         sync(job)?;
+        steps.note("sync");
         for _ in 0..PASSES_MAX {
             let before = sender.copied_bytes();
             state::transfer::send(it, job, to, sender)?;
-            if sender.copied_bytes() - before <= SETTLED_LEN_MAX {
+            let len = sender.copied_bytes() - before;
+            steps.note(&format!("{} KiB of shared memory", len >> 10));
+            if len <= SETTLED_LEN_MAX {
                 break;
             }
         }

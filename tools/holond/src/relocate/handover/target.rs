@@ -1,6 +1,6 @@
 //! The new home's part of a handover.
 
-use super::Steps;
+use super::{unpack, Steps};
 use crate::cluster::record::JobRecord;
 use crate::host::systemd;
 use crate::job::init_handle::InitHandle;
@@ -9,8 +9,9 @@ use crate::relocate::checkpoint::file::{Commit, Reader};
 use crate::relocate::checkpoint::restore::{device, processes::Processes};
 use crate::relocate::checkpoint::stored::disk::require_room;
 use crate::relocate::continuity::Continuity;
+use crate::relocate::copy::{Op, BLOB_LEN_MAX};
 use crate::relocate::requests::refusal;
-use crate::relocate::target::copies;
+use crate::relocate::target::{copies, receive};
 use crate::relocate::{displace, Relocator};
 use crate::rpc::request;
 use crate::volume;
@@ -24,6 +25,14 @@ use std::sync::Arc;
 /// The most data of a [`WriteProcesses`].
 pub(super) const CHUNK_LEN: usize = 512 << 10;
 const STARTED_OVER: &str = "the move has started over";
+
+/// A `CopyFiles` whose blob is an LZ4 block. The buffers of a database compress well.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::relocate) struct CopyPacked {
+    pub(in crate::relocate) job: u32,
+    pub(in crate::relocate) ops: Vec<Op>,
+}
+request!(CopyPacked => ());
 
 /// Writes a part of the checkpoint file that has a job's processes. The blob is an LZ4 block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -71,10 +80,9 @@ impl Stage {
         }
         let Self::Receiving(file) = self else { bail!(STARTED_OVER) };
         ensure!(file.metadata()?.len() == offset, "a part is missing, or was sent twice");
-        let mut chunk = vec![0; CHUNK_LEN];
-        let len = lz4_flex::block::decompress_into(packed, &mut chunk)?;
-        require_room(file, len as u64)?;
-        Ok(file.write_all_at(&chunk[..len], offset)?)
+        let chunk = unpack(packed, CHUNK_LEN)?;
+        require_room(file, chunk.len() as u64)?;
+        Ok(file.write_all_at(&chunk, offset)?)
     }
 
     /// Opens the file, which cannot be written afterwards.
@@ -87,6 +95,11 @@ impl Stage {
 /// Registers the request handlers of this module.
 pub(in crate::relocate) fn register(relocator: &Arc<Relocator>) {
     let handlers = &relocator.cluster.handlers;
+    handlers.add(relocator, |it, CopyPacked { job, ops }, envelope| {
+        // The last write of a batch can take it beyond its limit.
+        let blob = unpack(&envelope.blob, 2 * BLOB_LEN_MAX).map_err(refusal)?;
+        receive(it, job, &ops, &blob).map_err(refusal)
+    });
     handlers.add(relocator, |it, WriteProcesses { job, offset }, envelope| {
         let copies = copies(it, job).map_err(refusal)?;
         let written = copies.lock().processes.write(&it.node.state_dir, offset, &envelope.blob);
@@ -158,9 +171,7 @@ mod tests {
         let save = || {
             let path = directory.path().join("saved");
             let commit = Writer::create(Box::new(File::create(&path)?))?.commit()?;
-            let mut packed = vec![0; CHUNK_LEN];
-            let len = lz4_flex::block::compress_into(&std::fs::read(path)?, &mut packed)?;
-            anyhow::Ok((commit, packed[..len].to_vec()))
+            anyhow::Ok((commit, super::super::pack(&std::fs::read(path)?)))
         };
         let ((earlier, _), (commit, packed), mut stage) = (save()?, save()?, Stage::default());
         assert!(stage.write(directory.path(), 4096, &packed).is_err());
