@@ -156,7 +156,7 @@ const ORDER: &[&[Scenario]] = &[
         long("memory-lost-restart", memory::lost::restart),
         long("checkpoint-power-cut", stored::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
-        long("upgrade-release", upgrade::from_release),
+        long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),
         long("pipe-node-killed", pipe_node_killed::run),
         quick("build-node-killed", build::node_killed),

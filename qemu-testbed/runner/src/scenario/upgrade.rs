@@ -18,6 +18,10 @@ const FINISH: &str = "clusterctl upgrade finish";
 const COUNTER: &str = "--portable --restart exec --cwd / -- \
     perl -e '$| = 1; for (1..1e6) { print qq($_\\n); select undef, undef, undef, 0.2 }'";
 
+pub(crate) fn build_release() -> Result<()> {
+    build::released::packages().map(drop)
+}
+
 /// A job of the old release runs through the whole upgrade, and the log restarts it afterwards.
 pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     install_old(cluster, &build::released::packages()?)?;

@@ -16,6 +16,8 @@ pub(crate) struct Scenario {
     pub quick: bool,
     /// The configuration that the cluster gets before the test starts.
     pub balance: Balance,
+    /// Builds what only this scenario needs, before its time limit starts.
+    pub prepare: fn() -> Result<()>,
 }
 
 impl Scenario {
@@ -24,16 +26,20 @@ impl Scenario {
     pub(crate) const fn packaged(self) -> Self {
         Self { balance: Balance::All, ..self }
     }
+
+    pub(crate) const fn prepared_by(self, prepare: fn() -> Result<()>) -> Self {
+        Self { prepare, ..self }
+    }
 }
 
 pub(crate) type Test = fn(&mut Cluster) -> Result<()>;
 
 /// A scenario of the quick set. It should take less than a minute on two cores without KVM.
 pub(crate) const fn quick(name: &'static str, run: Test) -> Scenario {
-    Scenario { name, run, quick: true, balance: Balance::Asked }
+    Scenario { name, run, quick: true, balance: Balance::Asked, prepare: || Ok(()) }
 }
 
 /// A scenario that runs only by name or with `--all`.
 pub(crate) const fn long(name: &'static str, run: Test) -> Scenario {
-    Scenario { name, run, quick: false, balance: Balance::Asked }
+    Scenario { name, run, quick: false, balance: Balance::Asked, prepare: || Ok(()) }
 }

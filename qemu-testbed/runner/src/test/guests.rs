@@ -207,6 +207,7 @@ fn leave_running(mut cluster: Cluster, passed: bool) -> Result<()> {
 
 /// Runs a scenario, and powers the guests off if it hangs.
 fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payload) -> Result<()> {
+    (scenario.prepare)()?;
     // A scenario gets the same link faults whatever ran before it.
     let seed = cluster.seed();
     cluster.instance().reseed(seed)?;
