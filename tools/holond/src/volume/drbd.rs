@@ -152,6 +152,16 @@ impl<'a> Resource<'a> {
         link.disconnect().or_else(|error| if has_link() { Err(error) } else { Ok(()) })
     }
 
+    /// Completes the suspended writes without the peer, which must be stale in the log. The caller
+    /// has had the volume's turn since it logged that, so nothing can include or connect the peer.
+    pub(super) fn resume_alone(&self) -> Result<()> {
+        // A handshake at the same time could take the copies to be equal.
+        self.disconnect()?;
+        ensure!(self.is(|it| it.is_standalone), "it is still connecting");
+        log::info!("volume {}: resuming on one copy", self.named.name);
+        netlink::resume(self.mirror.number)
+    }
+
     pub(super) fn demote(&self) -> Result<()> {
         if self.is(|it| it.is_suspended) {
             // This may wait for the handler.

@@ -16,6 +16,7 @@ use std::time::Duration;
 /// The exit status that lets DRBD continue alone. With a plain failure it stays suspended.
 const PEER_IS_OUTDATED: u8 = 4;
 const RETRY_TIME: Duration = Duration::from_millis(500);
+const TURN_TIME: Duration = Duration::from_secs(1);
 
 /// Asks the daemon until the log has decided, because DRBD runs the handler only once.
 pub fn fence_peer(name: &str) -> ExitCode {
@@ -36,18 +37,29 @@ pub fn fence_peer(name: &str) -> ExitCode {
     }
 }
 
-/// The daemon's side. It must not wait for the volume's turn, which a promotion holds.
+/// The daemon's side. It must not depend on the volume's turn, whose holder may be waiting for it.
 pub(super) fn may_continue(cluster: &Cluster, name: &str) -> Result<bool> {
     let named = catalog::latest(cluster, name)?;
     let resource = Resource::of(&cluster.node.config, &named);
     let is_alone = |it: &Resource<'_>| it.is(|it| !it.is_connected && it.has_data());
     let Some(resource) = resource.filter(is_alone) else { return Ok(false) };
+    let (turn, time) = (named.turn(), cluster.node.time(TURN_TIME));
+    let is_waiting = || resource.is(|it| it.is_primary && it.is_suspended);
+    let turn = if is_waiting() { turn.try_lock_for(time) } else { None };
     // Even if the copy is stale already, this defeats an `Include` that is on its way.
     match named.exclude(cluster, resource.peer) {
         Err(error) if error.is::<Refusal>() => {
             log::warn!("volume {name} stays suspended: {error}");
-            Ok(false)
+            return Ok(false);
         }
-        result => result.map(|()| true).context("the log has not decided"),
+        result => result.context("the log has not decided")?,
     }
+    // The exit status would resume it too, but `w_after_conn_state_ch` then sleeps under
+    // `rcu_read_lock`, which causes a kernel warning.
+    if turn.is_some() && is_waiting() {
+        if let Err(error) = resource.resume_alone() {
+            log::warn!("volume {name}: {error:#}");
+        }
+    }
+    Ok(true)
 }

@@ -21,6 +21,7 @@ const NO_MINOR: u32 = u32::MAX;
 const CONNECT: u8 = 10;
 const DISCONNECT: u8 = 11;
 const SECONDARY: u8 = 15;
+const RESUME_IO: u8 = 24;
 
 const CONTEXT: u16 = 2;
 const RESOURCE_NAME: u16 = 2;
@@ -90,6 +91,10 @@ impl Link {
 
 pub(super) fn demote(minor: u16) -> Result<()> {
     call(SECONDARY, minor.into(), &[]).with_context(|| format!("cannot demote /dev/drbd{minor}"))
+}
+
+pub(super) fn resume(minor: u16) -> Result<()> {
+    call(RESUME_IO, minor.into(), &[]).with_context(|| format!("cannot resume /dev/drbd{minor}"))
 }
 
 fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
