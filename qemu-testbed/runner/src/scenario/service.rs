@@ -140,6 +140,8 @@ fn examples(cluster: &mut Cluster) -> Result<()> {
             .sh(1, &format!("clusterctl volume create {name} --mirror node1,node2 --size 64M"))?;
         cluster.sh(1, &format!("timeout 300 clusterctl run -f {file} {options}"))?;
         move_away(cluster, name)?;
+        let row = healthy(cluster, name, 0)?;
+        ensure!(row["restarts"] == 0, "the move has restarted it: {row}");
     }
     // The testbed's own files have to survive the power cut too.
     (1..=3).try_for_each(|node| cluster.sh(node, "sync").map(drop))?;
