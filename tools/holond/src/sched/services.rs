@@ -98,11 +98,19 @@ impl Services {
     fn run(&self) {
         let interval = self.jobs.node.config.balance.service_window() / WINDOW as u32;
         let mut watched = BTreeMap::new();
+        let mut was_overloaded = false;
         loop {
             let (size, _) = meter::size_and_used_memory();
             self.node.lock().add(Reading::of_node(), size);
             watched = self.measure(watched, size);
             let is_overloaded = self.node.lock().series.overloads(size);
+            let has_changed =
+                std::mem::replace(&mut was_overloaded, is_overloaded) != is_overloaded;
+            if has_changed && !watched.is_empty() {
+                let share = self.node.lock().series.present().share_of(size);
+                let change = if is_overloaded { "begun" } else { "ended" };
+                log::info!("an overload of this node has {change}: {share} % is in use");
+            }
             if is_overloaded {
                 self.relieve(&mut watched, size);
             }

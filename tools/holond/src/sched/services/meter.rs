@@ -2,10 +2,10 @@
 
 use crate::cluster::load;
 use crate::host::cgroup::{self, Instance};
-use procfs::{CurrentSI, KernelStats};
+use procfs::{Current, CurrentSI, KernelStats, Uptime};
 use sched_migrate::policy::services::{Amount, Series};
 use std::fs;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The counters at one time.
 #[derive(Clone, Copy)]
@@ -17,11 +17,14 @@ pub(super) struct Reading {
 
 impl Reading {
     pub(super) fn of_node() -> Option<Self> {
-        let cpu = KernelStats::current().ok()?.total;
-        // Time that the hypervisor withholds is not available to a service either.
-        let other: u64 = [cpu.irq, cpu.softirq, cpu.steal].into_iter().flatten().sum();
-        let ticks = cpu.user + cpu.nice + cpu.system + other;
-        let cpu_us = ticks.saturating_mul(1_000_000 / procfs::ticks_per_second());
+        let cpus = KernelStats::current().ok()?.cpu_time;
+        let uptime = Uptime::current().ok()?.uptime_duration();
+        // The kernel measures idle time with a clock. Busy time is counted in timer interrupts,
+        // which a virtual machine misses while its host is overloaded.
+        let idle =
+            cpus.iter().map(|it| it.idle_duration() + it.iowait_duration().unwrap_or_default());
+        let busy: Duration = idle.map(|idle| uptime.saturating_sub(idle)).sum();
+        let cpu_us = u64::try_from(busy.as_micros()).ok()?;
         Some(Self { at: Instant::now(), cpu_us, memory: size_and_used_memory().1 })
     }
 
@@ -70,7 +73,6 @@ impl Meter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn the_page_cache_is_not_counted() {
