@@ -162,15 +162,15 @@ prepare() {
 
 # This step and the next run on node3.
 configure() {
-    await 150 are_online
+    await 300 are_online
     configuration | cibadmin --modify --allow-create --xml-pipe
 }
 
 # Waits until the cluster is at rest, and prints the database's node.
 home() {
     # Pacemaker's own wait runs the scheduler all the time, which would slow the guests down.
-    await 240 is_listening
-    crm_resource --wait --timeout 120s >&2
+    await 600 is_listening
+    crm_resource --wait --timeout 240s >&2
     crm_resource --locate --quiet --resource pgsql
 }
 

@@ -175,7 +175,7 @@ fn measure_pacemaker(cluster: &mut Cluster, figures: &mut Figures) -> Result<()>
 }
 
 fn script(step: &str, scale: f64) -> String {
-    format!("timeout -v 400 bash {SCRIPTS}/pacemaker.sh {step} {scale}")
+    format!("timeout -v 900 bash {SCRIPTS}/pacemaker.sh {step} {scale}")
 }
 
 fn prepare(cluster: &Cluster) -> Result<()> {
