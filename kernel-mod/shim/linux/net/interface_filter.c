@@ -71,6 +71,11 @@ static bool interface_has_address(int ifindex, __be32 address)
 	return false;
 }
 
+static bool is_mirror_port(__be16 port)
+{
+	return ntohs(port) >= MIRROR_PORT_FIRST && ntohs(port) <= MIRROR_PORT_LAST;
+}
+
 /*
  * DRBD accepts a connection from any interface and address, and authenticates only its start.
  * Whoever reaches both copies could relay that, and then read and write the volume.
@@ -86,7 +91,7 @@ static unsigned int mirror_port_hook(void *priv, struct sk_buff *skb,
 	if (ip->protocol != IPPROTO_TCP || state->in->ifindex == filter->ifindex)
 		return NF_ACCEPT;
 	tcp = skb_header_pointer(skb, ip_hdrlen(skb), sizeof(copy), &copy);
-	if (!tcp || ntohs(tcp->dest) < MIRROR_PORT_FIRST || ntohs(tcp->dest) > MIRROR_PORT_LAST)
+	if (!tcp || !(is_mirror_port(tcp->dest) || is_mirror_port(tcp->source)))
 		return NF_ACCEPT;
 	return interface_has_address(filter->ifindex, ip->daddr) ? NF_DROP : NF_ACCEPT;
 }
@@ -114,11 +119,14 @@ int kpi_interface_filter_new(int ifindex, struct kpi_interface_filter **out)
 		.priority = NF_IP_PRI_FILTER,
 	};
 	rc = nf_register_net_hooks(&init_net, filter->ops, ARRAY_SIZE(filter->ops));
-	if (rc)
+	if (rc) {
+		/* Other CPUs may have entered the first hook before it was removed. */
+		synchronize_net();
 		kfree(filter);
-	else
-		*out = filter;
-	return rc;
+		return rc;
+	}
+	*out = filter;
+	return 0;
 }
 
 void kpi_interface_filter_free(struct kpi_interface_filter *filter)

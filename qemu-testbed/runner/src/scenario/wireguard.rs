@@ -135,6 +135,9 @@ fn mirror_ports_need_the_tunnel(cluster: &Cluster) -> Result<()> {
         let status = cluster.sh(node, &line)?;
         ensure!(status == expected, "`{line}` on node{node} prints {status}");
     }
+    let connect = format!("socket.create_connection((\"{INNER}\", 354), 5, (\"\", 290))");
+    let error = cluster.sh(1, &format!("python3 -Sc 'import socket; {connect}' 2>&1 | tail -1"))?;
+    ensure!(error.starts_with("TimeoutError"), "a segment from a mirror's port gets: {error}");
     Ok(())
 }
 
