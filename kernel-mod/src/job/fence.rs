@@ -43,5 +43,6 @@ pub(crate) fn kill_guests(home: Slot) {
     for job in tables.jobs.of_home(home).filter(|job| matches!(job.fencing, Fencing::Guest)) {
         job.address.iter().for_each(|address| address.fence());
         job.init.kill();
+        kapi::task::fence::kill_all(&job.ns);
     }
 }

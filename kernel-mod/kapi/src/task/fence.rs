@@ -18,6 +18,12 @@ pub fn set_expiry(expiry_ns: u64) -> Status {
     status
 }
 
+/// Kills every process in a namespace, without waiting for its init to run.
+pub fn kill_all(ns: &PidNs) {
+    // SAFETY: a live namespace.
+    unsafe { raw::kpi_fence_kill_all(ns.0.as_ptr()) }
+}
+
 /// While this exists, a lapse kills all processes of a job and closes its gate permanently.
 ///
 /// # Invariants

@@ -31,13 +31,13 @@ static u64 fence_expiry_ns;
  * A killed init does this too, but only when it gets to run. A concurrent fork either fails, or
  * appends its child to the list of processes.
  */
-static void fence_kill(const struct kpi_fence *fence)
+void kpi_fence_kill_all(struct pid_namespace *ns)
 {
 	struct task_struct *process;
 
 	rcu_read_lock();
 	for_each_process(process)
-		if (task_tgid_nr_ns(process, fence->ns))
+		if (task_tgid_nr_ns(process, ns))
 			kpi_kill(process);
 	rcu_read_unlock();
 }
@@ -57,7 +57,7 @@ static void fence_check(void)
 		holon_address_fence(fence->net);
 	}
 	list_for_each_entry_safe(fence, next, &fence_jobs, link) {
-		fence_kill(fence);
+		kpi_fence_kill_all(fence->ns);
 		list_del_init(&fence->link);
 		fence_status.killed++;
 	}
