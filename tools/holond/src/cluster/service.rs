@@ -31,6 +31,8 @@ pub(crate) struct Service {
     pub(crate) last_failure: Option<String>,
     /// The last run that its home has begun to end.
     pub(crate) ending_run: Option<u32>,
+    /// A run whose command has failed in namespaces that are complete and match the settings.
+    pub(crate) repeatable_run: Option<u32>,
     /// Whether it ends with its current run.
     pub(crate) is_stopping: bool,
 }
@@ -43,6 +45,11 @@ impl Service {
         self.failed_on.retain(|slot| *slot != home);
         self.failed_on.extend((!self.stays).then_some(home));
         self.last_failure = Some(why);
+    }
+
+    /// Whether its command may be started again within this run.
+    pub(crate) fn may_repeat(&self, run: u32) -> bool {
+        self.repeatable_run == Some(run) && self.failures > 0 && !self.is_stopping
     }
 
     pub(crate) fn forget_failures(&mut self) {

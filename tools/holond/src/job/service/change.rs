@@ -241,6 +241,7 @@ pub(super) fn apply(record: &mut JobRecord, new: JobRecord, updated: &Updated) {
     record.change_service(|service| {
         service.settings = fresh.settings;
         service.forget_failures();
+        service.repeatable_run.take_if(|_| updated.needs_restart);
         service.stays |= updated.needs_restart;
         service.measured.take_if(|_| updated.has("command") || updated.has("weight"));
         if updated.has("health") {

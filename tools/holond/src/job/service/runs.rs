@@ -89,9 +89,7 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
     while current().is_some_and(|it| began.elapsed() < it.back_off()) && !is_drained() {
         std::thread::sleep(POLL_TIME);
     }
-    let may_repeat = run.state == JobState::Running
-        && current().is_some_and(|it| !it.is_stopping && it.failures > 0)
-        && !is_drained();
+    let may_repeat = current().is_some_and(|it| it.may_repeat(run.restarts)) && !is_drained();
     if may_repeat && is_on_its_own(jobs, job) {
         match repeat_command(jobs, run) {
             Ok(()) => return,
@@ -185,6 +183,9 @@ pub(super) fn fail(jobs: &Arc<Jobs>, seen: &JobRecord, why: String) {
         (seen.state == JobState::Running, format!("on {}: {why}", jobs.node.name()));
     let count = |it: &mut JobRecord| {
         it.change_service(|it| it.note_failure(seen.home, has_started, note));
+        if has_started {
+            it.change_service(|it| it.repeatable_run = Some(seen.restarts));
+        }
     };
     if claim_end(jobs, seen, count) {
         let (jobs, run) = (jobs.clone(), seen.clone());

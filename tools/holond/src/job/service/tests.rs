@@ -159,3 +159,15 @@ fn the_exit_of_a_terminated_run_does_not_end_the_next_one() {
     let started = jobs.cluster.state().jobs.command_started(next.home, JOB, PID);
     assert_eq!(started.expect("ours").1, None);
 }
+
+#[test]
+fn the_record_alone_says_whether_a_command_may_be_repeated() {
+    for (state, has_started) in [(JobState::Running, true), (JobState::Starting, false)] {
+        let (jobs, _) = running(Policy::Always);
+        let seen = jobs.cluster.change_job(JOB, |it| it.state = state).expect("ours");
+        runs::fail(&jobs, &seen, "it has crashed".into());
+        let mut stored = jobs.cluster.job(JOB).and_then(|it| it.service).expect("a service");
+        stored.note_failure(seen.home, false, "cannot fork".into());
+        assert_eq!([0, 1].map(|run| stored.may_repeat(run)), [has_started, false]);
+    }
+}
