@@ -143,6 +143,22 @@ request!(CountRemaining => Remaining);
 pub(crate) struct RemoveIdleInits;
 request!(RemoveIdleInits => ());
 
+fn signal_job(jobs: &Arc<Jobs>, SignalJob { job, signal }: SignalJob) -> Result<bool, ApiError> {
+    let failed = |error| ApiError::new(Code::Failure, "cannot signal the job", error);
+    // The processes may have been saved already, and would be restored without the signal.
+    let holders = jobs
+        .cluster
+        .job(job)
+        .filter(|it| !it.volumes().is_empty())
+        .and_then(|it| Some([it.home, it.moving_to?]));
+    if holders.is_some_and(|it| it.contains(&jobs.node.own())) {
+        let error = ApiError::new(Code::Refused, "cannot signal the job", "its home is moving");
+        return Err(error.fix("try again when it has moved"));
+    }
+    restart::note_signal(jobs, job, signal);
+    end::signal(jobs, job, signal).map_err(failed)
+}
+
 /// Registers the request handlers of this module.
 pub(crate) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
@@ -162,21 +178,7 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
         jobs.commands.note(process, command);
         Ok(())
     });
-    handlers.add(jobs, |jobs, SignalJob { job, signal }, _| {
-        let failed = |error| ApiError::new(Code::Failure, "cannot signal the job", error);
-        // The processes may have been saved already, and would be restored without the signal.
-        let holders = jobs
-            .cluster
-            .job(job)
-            .filter(|it| !it.volumes().is_empty())
-            .and_then(|it| Some([it.home, it.moving_to?]));
-        if holders.is_some_and(|it| it.contains(&jobs.node.own())) {
-            let error = ApiError::new(Code::Refused, "cannot signal the job", "its home is moving");
-            return Err(error.fix("try again when it has moved"));
-        }
-        restart::note_signal(jobs, job, signal);
-        end::signal(jobs, job, signal).map_err(failed)
-    });
+    handlers.add(jobs, |jobs, request: SignalJob, _| signal_job(jobs, request));
     handlers.add(jobs, |jobs, HasProcesses { job }, _| {
         // The job may end with this reply, and its cgroup's counters with it.
         oom::report(jobs, job);
