@@ -1,14 +1,16 @@
 //! Mounts a volume into the namespace of a running job init.
 
+use super::catalog::RUN_DIR;
 use super::device;
 use crate::host::users::Account;
 use crate::init::portable::{below, MOUNT_TABLE};
-use anyhow::{anyhow, Context, Result};
+use anyhow::{anyhow, ensure, Context, Result};
 use nix::sched::{setns, unshare, CloneFlags};
 use rustix::io::Errno;
 use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags};
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,7 +27,24 @@ pub(crate) fn sync(names: &[String], init_pid: i32) -> Result<()> {
     let root = PathBuf::from(format!("/proc/{init_pid}/root"));
     names.iter().try_for_each(|name| {
         let directory = File::open(below(&root, mount_point(name)))?;
-        rustix::fs::syncfs(directory).with_context(|| format!("cannot sync volume {name}"))
+        DirBuilder::new().recursive(true).mode(0o700).create(RUN_DIR)?;
+        remember_failure(&failure_marker(name), || Ok(rustix::fs::syncfs(directory)?))
+            .with_context(|| format!("cannot sync volume {name}"))
+    })
+}
+
+/// Exists if a sync has failed since the volume was mounted.
+fn failure_marker(name: &str) -> PathBuf {
+    Path::new(RUN_DIR).join(format!("{name}.failed"))
+}
+
+/// `syncfs` reports a lost write only once. If the next attempt moved the service, its own `fsync`
+/// would succeed on the new mount, so the failure has to last as long as this mount.
+fn remember_failure(marker: &Path, sync: impl FnOnce() -> Result<()>) -> Result<()> {
+    ensure!(!marker.try_exists()?, "a write has failed; see `dmesg`, and restart the service");
+    sync().or_else(|error| {
+        File::create(marker)?;
+        Err(error)
     })
 }
 
@@ -81,7 +100,24 @@ impl Target {
             thread.join().map_err(|_| anyhow!("the thread has panicked"))?
         });
         entered.context("cannot attach it to the job")?;
+        if failure_marker(name).exists() {
+            fs::remove_file(failure_marker(name))?;
+        }
         // A move of the job would take the volume for a mount that the job has made.
         Ok(fs::write(below(&init.join("root"), MOUNT_TABLE), fs::read(init.join("mountinfo"))?)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_write_fails_every_later_sync() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let marker = directory.path().join("data.failed");
+        let results = [Ok(()), Ok(()), Err(Errno::IO), Ok(())];
+        let passed = results.map(|result| remember_failure(&marker, || Ok(result?)).is_ok());
+        assert_eq!(passed, [true, true, false, false]);
     }
 }
