@@ -181,7 +181,10 @@ fn job_del(_file: &OpenFile, arg: u64) -> Result<u64> {
     let del: uapi::JobDel = read_arg(arg)?;
     must_be_zero(&[del.reserved])?;
     let mut tables = job::lock()?;
-    check_unmoved(&tables, JobId(del.job))?;
+    // A job that was killed during a freeze must go too, or it would still answer for its address.
+    if !tables.jobs.get(JobId(del.job)).is_ok_and(|job| job.init.dead()) {
+        check_unmoved(&tables, JobId(del.job))?;
+    }
     tables.jobs.remove(JobId(del.job))?;
     update_exec_hook(&tables);
     Ok(0)

@@ -1,5 +1,6 @@
 """exported.py CASE...: an ordinary user saves jobs to files, and restores them on this node."""
 
+import errno
 import json
 import os
 import shlex
@@ -181,6 +182,12 @@ def orphan() -> None:
     restore(job.save("orphan.ckpt")).finish(4)
 
 
+def is_address_silent() -> bool:
+    with socket.socket() as probe:
+        probe.settimeout(2)
+        return probe.connect_ex((ADDRESS, 7000)) not in (0, errno.ECONNREFUSED)
+
+
 def address() -> None:
     source = """
 import socket
@@ -196,7 +203,9 @@ except ConnectionResetError:
     options = f"--on node2 --portable --cwd /tmp --addr {ADDRESS}/24"
     job = start("address", options, python(source)).says("ready")
     with socket.create_connection((ADDRESS, 7000), 60):
-        restore(job.says("accepted").save("address.ckpt"))
+        saved = job.says("accepted").save("address.ckpt")
+        eventually("the stopped job to give up its address", is_address_silent)
+        restore(saved)
     client = f"bash -c 'cat </dev/tcp/{ADDRESS}/7000'"
     assert user(f"clusterctl run --on node3 --cwd / -- {client}") == "reset"
 
