@@ -204,7 +204,7 @@ except ConnectionResetError:
     job = start("address", options, python(source)).says("ready")
     with socket.create_connection((ADDRESS, 7000), 60):
         saved = job.says("accepted").save("address.ckpt")
-        eventually("the stopped job to give up its address", is_address_silent)
+        eventually("the stopped job to give up its address", is_address_silent, 10)
         restore(saved)
     client = f"bash -c 'cat </dev/tcp/{ADDRESS}/7000'"
     assert user(f"clusterctl run --on node3 --cwd / -- {client}") == "reset"
