@@ -11,7 +11,7 @@ use crate::number::iowr;
 
 /// Registers a job on this node (after its job init runs).
 pub const JOB_ADD: u32 = iowr::<JobAdd>(0x40);
-/// Forgets a job; refused with EBUSY while a process record of it exists here.
+/// Forgets a job; refused with EBUSY while its init lives and a process has moved or is moving.
 pub const JOB_DEL: u32 = iowr::<JobDel>(0x41);
 /// Makes a job's home answer for the job's addresses again. The caller must have made sure that no
 /// other node does. Refused with EBUSY like `JOB_DEL`.
