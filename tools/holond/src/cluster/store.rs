@@ -5,6 +5,7 @@ use super::record::JobRecord;
 use super::Cluster;
 use crate::host::time::now_rfc3339;
 use anyhow::Context;
+use holon_agreement::is_ahead;
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -23,6 +24,8 @@ const WHOLE_SINCE: &str = "jobs-whole-since";
 pub(crate) struct Written {
     last_number: Option<u32>,
     generation: Option<u64>,
+    /// The content of [`NUMBER_MAX`], which lags behind while the records show the last number.
+    number_file: Option<u32>,
 }
 
 /// Whether the table on disk is up to date. Never waits for a write in progress.
@@ -49,18 +52,9 @@ pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
         (records, generation, state.jobs.last_number())
     };
     let dir = &cluster.node.state_dir;
-    let mut kept = Ok(());
-    if written.last_number != Some(last_number) {
-        kept = put(dir, NUMBER_MAX, last_number.to_string().as_bytes());
-        if kept.is_ok() {
-            written.last_number = Some(last_number);
-        }
-    }
-    if let Some(records) = records.filter(|_| kept.is_ok()) {
-        kept = put(dir, RECORDS, &serde_json::to_vec(&records).unwrap_or_default());
-        if kept.is_ok() {
-            written.generation = generation;
-        }
+    let kept = put_table(dir, &mut written, records.as_deref(), last_number);
+    if kept.is_ok() {
+        (written.generation, written.last_number) = (generation, Some(last_number));
     }
     if let Err(error) = &kept {
         log::warn!("cannot write the job table in {}: {error}", dir.display());
@@ -68,6 +62,25 @@ pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
         let _ = fs::remove_file(dir.join(WHOLE_SINCE)).and_then(|()| sync(dir));
     }
     kept
+}
+
+/// Writes the records if they have changed, and the last number unless [`load`] can derive it.
+fn put_table(
+    dir: &Path,
+    written: &mut Written,
+    records: Option<&[JobRecord]>,
+    last_number: u32,
+) -> std::io::Result<()> {
+    let later = |last, it: &JobRecord| if is_ahead(it.job, last) { it.job } else { last };
+    let derived = match records {
+        Some(records) => written.number_file.map(|stored| records.iter().fold(stored, later)),
+        None => written.last_number,
+    };
+    if derived != Some(last_number) {
+        put(dir, NUMBER_MAX, last_number.to_string().as_bytes())?;
+        written.number_file = Some(last_number);
+    }
+    records.map_or(Ok(()), |records| put(dir, RECORDS, &serde_json::to_vec(records)?))
 }
 
 /// Replaces a file atomically, so that it has its old or its new content after a power failure.
@@ -208,6 +221,20 @@ mod tests {
         assert!(is_whole);
         let specs: Vec<_> = read.iter().map(|r| (r.job, r.spec.is_some())).collect();
         assert_eq!(specs, [(7, true)]);
+    }
+
+    #[test]
+    fn the_last_number_is_written_only_if_no_record_has_it() {
+        let (dir, mut written) = (tempfile::tempdir().expect("made"), Written::default());
+        let mut stored = |job: Option<u32>, last| {
+            let records = job.map(|job| vec![record(job, 0)]);
+            put_table(dir.path(), &mut written, records.as_deref(), last).expect("written");
+            fs::read_to_string(dir.path().join(NUMBER_MAX)).expect("read")
+        };
+        assert_eq!(stored(Some(1), 1), "1");
+        assert_eq!(stored(Some(2), 2), "1");
+        assert_eq!(stored(Some(1), 2), "2", "its record was forgotten");
+        assert_eq!(stored(None, 3), "3", "it was granted to another node");
     }
 
     #[test]

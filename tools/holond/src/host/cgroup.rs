@@ -4,6 +4,7 @@
 //! user's jobs and logins share the slice's limits. systemd creates the scope, and removes it when
 //! it is empty.
 
+use super::systemd::{self, Properties};
 use holon_api::request::Resources;
 use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -15,18 +16,14 @@ use std::fs;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
+use zvariant::Value;
 
 /// The location of job cgroups in earlier releases, whose jobs survive an upgrade.
 const OLD: &str = "/sys/fs/cgroup/holon";
 const USERS: &str = "/sys/fs/cgroup/user.slice";
 /// How long systemd waits between `SIGTERM` and `SIGKILL` when it stops a scope.
-const STOP_TIME: &str = "TimeoutStopSec=5s";
-/// Units stop in reverse order: at shutdown a job is stopped after its processes have had the
-/// chance to move, and before the network goes down.
-const ORDER: [&str; 2] =
-    ["--property=Before=holond-shutdown.service", "--property=After=network.target"];
+const STOP_TIME_US: u64 = 5_000_000;
 
 /// One run of a job on this node.
 ///
@@ -77,23 +74,40 @@ fn slices() -> impl Iterator<Item = PathBuf> {
 
 /// The same controllers as for logins. With cpusets, the kernel would patch its page allocator on
 /// all CPUs when the first job starts and when the last one ends.
-const CONTROLLERS: &str = "--property=Delegate=pids memory cpu";
+const CONTROLLERS: [&str; 3] = ["pids", "memory", "cpu"];
 
-/// The command that creates an instance's cgroup and runs `program` in it. The caller adds the
-/// program's arguments.
-pub(crate) fn launcher(instance: Instance, uid: u32, limits: Resources, program: &Path) -> Command {
-    let mut command = Command::new("systemd-run");
-    command.args(["--scope", "--quiet", "--collect", "--no-ask-password"]);
-    command.args([CONTROLLERS, &format!("--property={STOP_TIME}")]).args(ORDER);
-    command.args(limits.memory_bytes.map(|bytes| format!("--property=MemoryMax={bytes}")));
-    command.args(limits.cpu_percent.map(|percent| format!("--property=CPUQuota={percent}%")));
-    command.arg(format!("--slice={}", user_slice(uid))).arg(format!("--unit={}", scope(instance)));
-    command.arg(format!("--description=Holon job {}", instance.job)).arg("--").arg(program);
-    command
+/// Creates an instance's cgroup, and moves the process `pid` into it.
+pub(crate) fn create(
+    instance: Instance,
+    uid: u32,
+    limits: Resources,
+    pid: u32,
+    end: Instant,
+) -> anyhow::Result<()> {
+    systemd::start_transient(&scope(instance), properties(instance, uid, limits, pid), end)
 }
 
-/// Ensures that the calling process is in the instance's cgroup.
-pub(crate) fn enter(instance: Instance) -> io::Result<()> {
+fn properties(instance: Instance, uid: u32, limits: Resources, pid: u32) -> Properties {
+    let mut all = vec![
+        ("Description", Value::from(format!("Holon job {}", instance.job))),
+        ("Slice", Value::from(user_slice(uid))),
+        ("PIDs", Value::from(vec![pid])),
+        ("CollectMode", Value::from("inactive-or-failed")),
+        ("DelegateControllers", Value::from(CONTROLLERS.to_vec())),
+        ("TimeoutStopUSec", Value::U64(STOP_TIME_US)),
+        // Units stop in reverse order: at shutdown a job is stopped after its processes have had
+        // the chance to move, and before the network goes down.
+        ("Before", Value::from(vec!["holond-shutdown.service"])),
+        ("After", Value::from(vec!["network.target"])),
+    ];
+    all.extend(limits.memory_bytes.map(|bytes| ("MemoryMax", Value::U64(bytes))));
+    let quota_us = limits.cpu_percent.map(|percent| u64::from(percent) * 10_000);
+    all.extend(quota_us.map(|us| ("CPUQuotaPerSecUSec", Value::U64(us))));
+    all
+}
+
+/// Fails unless the calling process is in the instance's cgroup.
+pub(crate) fn check_inside(instance: Instance) -> io::Result<()> {
     let own = fs::read_to_string("/proc/self/cgroup")?;
     match own.contains(&format!("/{}", scope(instance))) {
         true => Ok(()),
@@ -271,12 +285,9 @@ mod tests {
     fn a_job_is_in_its_users_slice() {
         let instance = Instance { job: 12, restarts: 3 };
         let limits = Resources { memory_bytes: None, cpu_percent: Some(150) };
-        let command = launcher(instance, 1000, limits, Path::new("/usr/sbin/holond"));
-        let args: Vec<_> = command.get_args().filter_map(|arg| arg.to_str()).collect();
-        assert!(
-            args.contains(&"--slice=user-1000.slice") && args.contains(&"--property=CPUQuota=150%")
-        );
-        assert!(args.contains(&"--unit=holon-job-12.3.scope"));
-        assert_eq!(args[args.len() - 2..], ["--", "/usr/sbin/holond"]);
+        let all = properties(instance, 1000, limits, 77);
+        assert!(all.contains(&("Slice", Value::from("user-1000.slice"))));
+        assert!(all.contains(&("CPUQuotaPerSecUSec", Value::U64(1_500_000))));
+        assert!(all.iter().all(|(name, _)| *name != "MemoryMax"));
     }
 }

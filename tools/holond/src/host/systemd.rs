@@ -1,11 +1,14 @@
-//! Asks systemd whether the machine is shutting down, and which jobs it has queued.
+//! Starts units in systemd, and asks it whether the machine is shutting down.
 
-use anyhow::{ensure, Context, Result};
-use std::process::{Command, Stdio};
+mod bus;
+
+use anyhow::Result;
+use bus::Bus;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use zvariant::{OwnedObjectPath, Value};
 
-/// How long `systemctl` waits for a reply by default.
+/// How long a query waits for its reply, which is also the default of `systemctl`.
 const REPLY_TIME: Duration = Duration::from_secs(25);
 /// The same for a query that decides how this node shuts down. An overloaded machine can exceed the
 /// default, and its jobs would be terminated if the missing reply were taken for "no shutdown".
@@ -16,6 +19,26 @@ pub(crate) const QUERY_TIME_MAX: Duration = LONG_REPLY_TIME.saturating_mul(ATTEM
 
 /// Set when the daemon starts to clear this node for a shutdown.
 static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+
+/// The properties of a unit, by their names in D-Bus.
+pub(crate) type Properties = Vec<(&'static str, Value<'static>)>;
+
+/// Creates a unit, and waits until it has started.
+pub(crate) fn start_transient(unit: &str, properties: Properties, end: Instant) -> Result<()> {
+    let other_units: Vec<(&str, Properties)> = Vec::new();
+    Bus::connect(end)?.run_job("StartTransientUnit", &(unit, "fail", properties, other_units))
+}
+
+/// Starts a unit, and waits until it has started.
+pub(crate) fn start(unit: &str, time: Duration) -> Result<()> {
+    Bus::connect(Instant::now() + time)?.run_job("StartUnit", &(unit, "replace"))
+}
+
+/// Calls `StartUnit` or `StopUnit`, without waiting for the unit.
+pub(crate) fn queue(method: &str, unit: &str, time: Duration) -> Result<()> {
+    let mut bus = Bus::connect(Instant::now() + time)?;
+    bus.call::<OwnedObjectPath>(method, &(unit, "replace")).map(drop)
+}
 
 /// Whether the daemon is clearing this node, so that a new job would be killed at once.
 pub(crate) fn shutdown_has_begun() -> bool {
@@ -40,17 +63,17 @@ pub(crate) fn will_reboot() -> bool {
 
 /// Whether systemd has a job queued for a unit, to start it or to stop it.
 pub(crate) fn has_job(unit: &str) -> bool {
-    has_job_by(unit, 1, || job_property(unit, REPLY_TIME))
+    has_job_by(unit, 1, || is_queued(unit, REPLY_TIME))
 }
 
 fn has_job_patiently(unit: &str) -> bool {
-    has_job_by(unit, ATTEMPTS, || job_property(unit, LONG_REPLY_TIME))
+    has_job_by(unit, ATTEMPTS, || is_queued(unit, LONG_REPLY_TIME))
 }
 
-fn has_job_by(unit: &str, attempts: u32, mut query: impl FnMut() -> Result<String>) -> bool {
+fn has_job_by(unit: &str, attempts: u32, mut query: impl FnMut() -> Result<bool>) -> bool {
     for _ in 0..attempts {
         match query() {
-            Ok(value) => return is_job(&value),
+            Ok(has_job) => return has_job,
             Err(error) => log::warn!("cannot ask systemd about {unit}: {error:#}"),
         }
     }
@@ -58,19 +81,10 @@ fn has_job_by(unit: &str, attempts: u32, mut query: impl FnMut() -> Result<Strin
     false
 }
 
-fn job_property(unit: &str, time: Duration) -> Result<String> {
-    let mut command = Command::new("systemctl");
-    command.args(["show", "--property=Job", "--value", unit]).stdin(Stdio::null());
-    command.env("SYSTEMD_BUS_TIMEOUT", time.as_secs().to_string());
-    let output = command.output().context("cannot run systemctl")?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "systemctl failed ({}): {}", output.status, error.trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// Whether the value of a unit's `Job` property names a job.
-fn is_job(said: &str) -> bool {
-    said.trim().parse::<u32>().is_ok_and(|number| number != 0)
+fn is_queued(unit: &str, time: Duration) -> Result<bool> {
+    type Job = (u32, String, String, String, OwnedObjectPath, OwnedObjectPath);
+    let jobs: Vec<Job> = Bus::connect(Instant::now() + time)?.call("ListJobs", &())?;
+    Ok(jobs.iter().any(|(_, name, ..)| name == unit))
 }
 
 /// Records that the daemon has started to clear this node for a shutdown.
@@ -83,14 +97,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shutdown_is_known_by_its_job() {
-        assert!(is_job("1234\n"));
-        assert!(!is_job("\n") && !is_job("") && !is_job("0\n"));
-    }
-
-    #[test]
     fn a_failed_query_is_repeated() {
-        let mut replies = [Err(anyhow::anyhow!("timed out")), Ok("1234\n".into())].into_iter();
+        let mut replies = [Err(anyhow::anyhow!("timed out")), Ok(true)].into_iter();
         assert!(has_job_by("shutdown.target", ATTEMPTS, || replies
             .next()
             .expect("only two queries")));

@@ -20,13 +20,14 @@ pub(crate) const READY: &str = "ready";
 /// Runs the job's init until the job ends.
 ///
 /// Stdout is a pipe to the daemon. It carries the host PID of the init, and then either `ready` or
-/// an error message.
+/// an error message. Stdin ends when the daemon has had this process moved into the job's cgroup.
 pub fn run(config: &str) -> Result<()> {
     let config: InitConfig =
         serde_json::from_str(config).context("invalid job-init configuration")?;
+    std::io::stdin().read_to_end(&mut Vec::new()).context("cannot wait for the job's cgroup")?;
+    cgroup::check_inside(config.instance).context("cannot enter the job's cgroup")?;
     let first_pid =
         cursor::begin(config.slot, config.instance.job, &cursor::taken(), &config.strays);
-    cgroup::enter(config.instance).context("cannot enter the job's cgroup")?;
     if let Err(error) = cgroup::check_limits(config.instance, config.resources) {
         // There is no init yet, so the line for its PID stays empty.
         let _ = writeln!(std::io::stdout(), "\n{error}");

@@ -13,8 +13,8 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::Read;
 use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -163,15 +163,19 @@ pub(crate) fn make(
 /// Launches the init and returns the lines that it printed.
 ///
 /// systemd stops a user's slice when its last unit ends, and refuses to create a scope in it while
-/// that stop is queued. So if the launcher exits without output, this waits for the slice to settle
+/// that stop is queued. So if the scope cannot be created, this waits for the slice to settle
 /// and tries again. No command of the job has run at that point.
 fn launch_when_possible(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
     let slice = cgroup::user_slice(uid);
-    for _ in 1..LAUNCHES_MAX {
-        let lines = launch(config, uid, end)?;
-        if !lines.is_empty() || Instant::now() >= end || systemd::shutdown_is_near() {
-            return Ok(lines);
+    for attempt in 1..LAUNCHES_MAX {
+        match launch(config, uid, end) {
+            Err(error) if Instant::now() < end && !systemd::shutdown_is_near() => {
+                log::info!("job {}: {error:#}; trying again", config.instance);
+            }
+            result => return result,
         }
+        // systemd may also be restarting, or still have the scope of the job's previous visit.
+        std::thread::sleep(SLICE_POLL * attempt);
         while systemd::has_job(&slice) {
             if Instant::now() >= end {
                 bail!(
@@ -181,7 +185,6 @@ fn launch_when_possible(config: &InitConfig, uid: u32, end: Instant) -> Result<V
             }
             std::thread::sleep(SLICE_POLL);
         }
-        log::info!("job {}: its scope in {slice} was not created; trying again", config.instance);
     }
     launch(config, uid, end)
 }
@@ -190,22 +193,27 @@ fn launch(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
     let _ = fs::remove_file(&config.socket);
     // The running executable, which an upgrade may have replaced on disk.
     let program = format!("/proc/{}/exe", std::process::id());
-    let mut child = cgroup::launcher(config.instance, uid, config.resources, Path::new(&program))
+    let mut child = Command::new(program)
         .arg("job-init")
         .arg(serde_json::to_string(config)?)
-        .stdin(Stdio::null())
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .context("cannot run systemd-run to start the job's init")?;
+        .context("cannot start the job's init")?;
     let stdout = child.stdout.take().context("the job's init has no output pipe")?;
-    let lines = lines_within(stdout, 2, end.saturating_duration_since(Instant::now()));
-    if lines.len() < 2 {
+    let created = cgroup::create(config.instance, uid, config.resources, child.id(), end);
+    let lines = created.map(|()| {
+        // The child waits for this, so that everything that it creates belongs to the cgroup.
+        drop(child.stdin.take());
+        lines_within(stdout, 2, end.saturating_duration_since(Instant::now()))
+    });
+    if lines.as_ref().map_or(0, Vec::len) < 2 {
         // It has failed or is blocked, for example on a home that is down.
         let _ = cgroup::kill(config.instance);
         let _ = child.kill();
     }
     let _ = child.wait();
-    Ok(lines)
+    lines.with_context(|| format!("cannot create the job's scope in {}", cgroup::user_slice(uid)))
 }
 
 /// Reads `count` lines from a pipe, or as many as arrive in time.

@@ -10,12 +10,12 @@
 
 use super::Jobs;
 use crate::cluster::record::{JobRecord, JobState};
-use anyhow::{ensure, Context, Result};
+use crate::host::systemd;
+use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const MARKERS: &str = "/run/holon/users";
@@ -36,7 +36,7 @@ pub(crate) fn protect(jobs: &Jobs, record: &JobRecord) {
     let is_opening = hold(uid);
     drop(changing);
     // The user may log out as soon as the job has started.
-    if let Some(Err(error)) = is_opening.then(|| systemctl(&["start"], uid, OPEN_TIME)) {
+    if let Some(Err(error)) = is_opening.then(|| systemd::start(&unit(uid), OPEN_TIME)) {
         log::warn!("job {} starts before its session is open: {error:#}", record.job);
     }
 }
@@ -81,7 +81,7 @@ fn hold(uid: u32) -> bool {
     let mark = || {
         fs::create_dir_all(MARKERS).and_then(|()| fs::write(marker(uid), "")).context(MARKERS)?;
         // Without the marker, the next reconciliation tries again.
-        queue("start", uid).inspect_err(|_| drop(fs::remove_file(marker(uid))))
+        queue("StartUnit", uid).inspect_err(|_| drop(fs::remove_file(marker(uid))))
     };
     let warn = |error: &anyhow::Error| {
         log::warn!("a logout of UID {uid} may delete its jobs' files in /dev/shm: {error:#}");
@@ -91,27 +91,22 @@ fn hold(uid: u32) -> bool {
 
 fn release(uid: u32) {
     let unmarked = fs::remove_file(marker(uid)).context(MARKERS);
-    if let Err(error) = unmarked.and_then(|()| queue("stop", uid)) {
+    if let Err(error) = unmarked.and_then(|()| queue("StopUnit", uid)) {
         log::warn!("cannot end the session for the jobs of UID {uid}: {error:#}");
     }
 }
 
 /// Has systemd start or stop the session if logind knows the user, and returns whether it does.
 /// The unit checks the marker after the runtime directory exists, so no login is missed.
-fn queue(verb: &str, uid: u32) -> Result<bool> {
+fn queue(method: &str, uid: u32) -> Result<bool> {
     if !Path::new(&format!("/run/user/{uid}")).exists() {
         return Ok(false);
     }
-    systemctl(&[verb, "--no-block"], uid, QUEUE_TIME).map(|()| true)
+    systemd::queue(method, &unit(uid), QUEUE_TIME).map(|()| true)
 }
 
-fn systemctl(args: &[&str], uid: u32, time: Duration) -> Result<()> {
-    let unit = format!("holon-session@{uid}.service");
-    let mut command = Command::new("timeout");
-    command.arg(time.as_secs().to_string()).arg("systemctl").args(args).arg(&unit);
-    let status = command.stdin(Stdio::null()).status().context("cannot run systemctl")?;
-    ensure!(status.success(), "systemctl failed or timed out; see `journalctl -u {unit}`");
-    Ok(())
+fn unit(uid: u32) -> String {
+    format!("holon-session@{uid}.service")
 }
 
 #[cfg(test)]
