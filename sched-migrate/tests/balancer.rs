@@ -104,6 +104,44 @@ fn a_reservation_counts_until_it_is_released_or_expires() {
     assert_eq!(target.balancer.next_sample(), None);
 }
 
+/// Lets 250 ms pass in which each process waits for 60 MiB of swapped pages half of the time.
+fn thrash(node: &mut Node) {
+    for process in &mut node.processes {
+        process.swapped = 60 << 20;
+        process.swap_wait = process.swap_wait.plus(Duration::from_ms(125));
+    }
+    node.run(125);
+}
+
+#[test]
+fn the_second_thrashing_unit_stays_until_the_memory_of_the_first_has_left() {
+    let (mut source, mut target) = (Node::new(0, 2), Node::new(1, 0));
+    // The pages of either would fit, but not those of both.
+    source.sample.available = 100 << 20;
+    target.run(0);
+    (0..2).for_each(|_| thrash(&mut source));
+    for _ in 0..2 {
+        let (id, request) = source.request();
+        let reply = target.balancer.request(target.now, 0, &request);
+        source.balancer.reply(source.now, id, Some(reply));
+    }
+    let Some(Action::Move(order)) = source.balancer.next_action() else { panic!("no move") };
+    assert_eq!(order.cause, Cause::Memory);
+    let done = Outcome::Done { duration: Duration::from_ms(100), bytes: order.figures.bytes };
+    source.balancer.moved(source.now, order.unit, done);
+    source.processes.retain(|it| it.id != order.unit);
+    source.sample.available = 0;
+    let mut asks_within = |samples| {
+        for _ in 0..samples {
+            source.balancer.check_transfer(source.now, || true);
+            thrash(&mut source);
+        }
+        source.balancer.next_action().is_some()
+    };
+    assert!(!asks_within(60));
+    assert!(asks_within(20), "a transfer that never ends must not stop balancing");
+}
+
 #[test]
 fn a_node_with_another_kernel_accepts_only_its_own_jobs() {
     for home in [0, 1] {

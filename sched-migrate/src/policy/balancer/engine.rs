@@ -7,7 +7,7 @@ use netproto::time::{Duration, Instant};
 
 use super::arrivals::Arrivals;
 use super::cost::Cost;
-use super::fixed::sum;
+use super::fixed::{scale, sum};
 use super::load::Load;
 use super::peers::{Peers, REPLY_TIMEOUT};
 use super::plan::{Departure, Stage, THRASHING};
@@ -27,6 +27,8 @@ const INTERVAL_MIN: Duration = Duration::from_ms(50);
 const LINGER: Duration = Duration::from_ms(2000);
 /// The time for a unit's memory to be freed after it has left.
 const MEMORY_SETTLING: Duration = Duration::from_ms(5000);
+/// How many times longer than at [`Config::bandwidth`] a unit's memory may take to follow it.
+const TRANSFER_PATIENCE: u64 = 20;
 
 /// The settings of a [`Balancer`].
 #[derive(Debug, Clone, Copy)]
@@ -85,6 +87,10 @@ pub struct Balancer {
     pub(super) next_probe: Instant,
     pub(super) probe_pause: Duration,
     pub(super) memory_settled: Instant,
+    /// The swapped bytes of all processes that wait for pages.
+    pub(super) missed: u64,
+    /// Until when memory that is left here may be that of a large unit.
+    transfer_limit: Instant,
     processes: BTreeMap<ProcessId, Process>,
     arrivals: Arrivals,
     sampled: Option<Instant>,
@@ -108,6 +114,8 @@ impl Balancer {
             next_probe: Instant::ZERO,
             probe_pause: Duration::ZERO,
             memory_settled: Instant::ZERO,
+            missed: 0,
+            transfer_limit: Instant::ZERO,
             processes: BTreeMap::new(),
             arrivals: Arrivals::default(),
             sampled: None,
@@ -127,6 +135,16 @@ impl Balancer {
     pub fn set_paused(&mut self, now: Instant, paused: bool) {
         self.is_paused = paused;
         self.plan(now);
+    }
+
+    /// Called before a sample. While a large unit's memory is expected to leave, this asks whether
+    /// any moved process still has memory here.
+    pub fn check_transfer(&mut self, now: Instant, has_memory_left: impl FnOnce() -> bool) {
+        if now < self.transfer_limit && has_memory_left() {
+            self.memory_settled = self.memory_settled.max(now.after(MEMORY_SETTLING));
+        } else {
+            self.transfer_limit = Instant::ZERO;
+        }
     }
 
     /// Takes a sample with all processes of balanced jobs that run here, and decides. A sample
@@ -150,6 +168,8 @@ impl Balancer {
             self.processes.insert(sample.id, process);
         }
         self.load.set_processes(self.processes.values(), elapsed);
+        let waits = |it: &&Process| it.rates.is_some_and(|rates| rates.swap_wait >= THRASHING);
+        self.missed = sum(self.processes.values().filter(waits).map(|it| it.sample.swapped));
         self.departures.retain(|it| match it.stage {
             Stage::Reserving(_, sent) => now.since(sent) < REPLY_TIMEOUT,
             Stage::Moving => true,
@@ -266,6 +286,8 @@ impl Balancer {
                     // Its memory follows after the move, and is freed only then.
                     let transfer = duration.max(self.cost.of(departure.order.figures.bytes));
                     self.memory_settled = now.after(MEMORY_SETTLING.plus(transfer));
+                    let limit_ms = scale(bytes, 1000 * TRANSFER_PATIENCE, self.config.bandwidth);
+                    self.transfer_limit = now.after(Duration::from_ms(limit_ms));
                 }
                 self.departures.push(Departure { stage: Stage::Gone, ..departure });
                 return;

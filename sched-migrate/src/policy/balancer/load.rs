@@ -24,7 +24,7 @@ pub(super) struct Load {
     /// The demand that the last sample showed.
     current: u64,
     /// The demand of the balanced processes.
-    measured: u64,
+    pub(super) measured: u64,
     /// The demand that would explain how long those processes wait for a CPU.
     experienced: u64,
     /// The busy CPUs in the last interval, unless that was too long.

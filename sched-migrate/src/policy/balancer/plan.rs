@@ -147,14 +147,17 @@ impl Balancer {
     fn claim(&self, now: Instant, unit: &Unit) -> Claim {
         let here = self.capacity();
         let leaving = sum(self.departures.iter().map(|it| whole_threads(it.demand)));
-        let others = self.load.low().saturating_sub(leaving).saturating_sub(unit.demand);
+        // The threads that send a large unit's memory after it are no lasting load.
+        let is_settled = now >= self.memory_settled;
+        let demand = self.load.low().min(if is_settled { u64::MAX } else { self.load.measured });
+        let others = demand.saturating_sub(leaving).saturating_sub(unit.demand);
         let stretch = stretch(sum([others, unit.demand]), here.cpus);
         let relief = burden(others, unit.demand, here.cpus);
         let queueing = sum([relief, scale(unit.weight, stretch - ONE, ONE)]);
 
         // Waiting for pages is no reason to move if they can come back, or soon can.
         let makes_room = self.departures.iter().any(|it| it.frees_memory(here.available));
-        let is_short = unit.swapped > here.available && !makes_room && now >= self.memory_settled;
+        let is_short = unit.swapped.max(self.missed) > here.available && !makes_room && is_settled;
         let thrashes = is_short && unit.swap_wait >= THRASHING;
         let swap_wait = if thrashes { unit.per_cpu_second(unit.swap_wait) } else { 0 };
 

@@ -210,6 +210,7 @@ impl Balance {
         state.holds.prune(|id| processes.iter().any(|it| it.id == unit(id)), patience);
         state.watching = (!processes.is_empty()).then(Instant::now);
         state.balancer.set_peers(&self.cluster.all_up());
+        state.balancer.check_transfer(now, sample::has_memory_left);
         state.balancer.sample(now, &node, &processes);
         true
     }

@@ -88,6 +88,12 @@ impl Sampler {
     }
 }
 
+/// Whether a process that has moved away still has memory here.
+pub(super) fn has_memory_left() -> bool {
+    let text = std::fs::read_to_string("/proc/sys/holon/postcopy/spaces").unwrap_or_default();
+    text.split_whitespace().skip_while(|word| *word != "sources").nth(1).is_some_and(|it| it != "0")
+}
+
 fn swapped(cluster: &Cluster, device: &Device) -> nix::Result<HashMap<u32, Swapped>> {
     let entry = |(pid, pages)| (pid, Swapped { pages, holder: None });
     let mut all: HashMap<_, _> = device.memory_of(None)?.into_iter().map(entry).collect();
