@@ -41,6 +41,9 @@ fn fragments(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
 #[inline(never)]
 fn send_manifest(outgoing: &Outgoing, plan: &Plan, bytes: &[u8]) -> Result<(), Failure> {
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
+    let kind = migrate::Prepare::KIND;
+    // A frozen tree must not wait behind the memory of those that have left before it.
+    let class = if outgoing.active_freezer().is_some() { Class::Control } else { kind.class() };
     for (offset, fragment) in fragments(bytes) {
         let header = migrate::Prepare {
             attempt: plan.attempt,
@@ -51,7 +54,7 @@ fn send_manifest(outgoing: &Outgoing, plan: &Plan, bytes: &[u8]) -> Result<(), F
             total_len,
             offset: offset as u32,
         };
-        send_fragment(plan.target, migrate::Prepare::KIND, &[&header.encode(), fragment])?;
+        send_fragment(plan.target, class, kind, &[&header.encode(), fragment])?;
     }
     Ok(())
 }
@@ -66,13 +69,13 @@ pub(crate) fn send_freeze_image(
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
     for (offset, fragment) in fragments(&bytes) {
         let header = migrate::FreezeChunk { attempt, total_len, offset: offset as u32 };
-        send_fragment(target, migrate::FreezeChunk::KIND, &[&header.encode(), fragment])?;
+        let kind = migrate::FreezeChunk::KIND;
+        send_fragment(target, kind.class(), kind, &[&header.encode(), fragment])?;
     }
     Ok(())
 }
 
-fn send_fragment(target: Slot, kind: Kind, parts: &[&[u8]]) -> Result<(), Failure> {
-    let class: Class = kind.class();
+fn send_fragment(target: Slot, class: Class, kind: Kind, parts: &[&[u8]]) -> Result<(), Failure> {
     fs::send_recalls();
     net::send_waiting(target, class, kind, parts, FRAGMENT_WAIT).map_err(|error| {
         log::debug!("cannot send an image to node {target}: {error:?}");

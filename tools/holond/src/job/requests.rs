@@ -22,14 +22,14 @@ request!(Prepare => ());
 /// Reads the receiver's clocks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadClocks;
-request!(ReadClocks => Clocks);
+request!(ReadClocks => Clocks, urgent);
 
 /// Reads the clocks of a job on the receiver, which are those of its first home.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadJobClocks {
     pub(crate) job: u32,
 }
-request!(ReadJobClocks => Clocks);
+request!(ReadJobClocks => Clocks, urgent);
 
 /// Reads a part of the log of a job whose home is the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]

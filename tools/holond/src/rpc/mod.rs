@@ -13,7 +13,7 @@ mod transport;
 pub(crate) use codec::{decode_reply, encode_request, request, CallError, Request};
 pub(crate) use handlers::{Envelope, Handlers};
 use std::time::Duration;
-pub(crate) use transport::{Incoming, Transport};
+pub(crate) use transport::{urgently, Incoming, Transport};
 
 /// The timeout of a request that only reads state, at timescale 1.
 pub(crate) const QUERY_TIME: Duration = Duration::from_secs(2);

@@ -8,13 +8,29 @@ use super::fragment::{self, Kind, Message, Reassembler};
 use crate::kernel::Device;
 use holon_uapi::base::SEND_CONTROL;
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{sync_channel, SyncSender};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Set in the ID of an urgent call, so that its reply is urgent too.
 const URGENT: u64 = 1 << 63;
+/// The most fragments of an urgent call that are queued at a time. The replicated log and the
+/// module's requests use the same queue, and must neither wait long in it nor find it full.
+const URGENT_PARTS_MAX: usize = 3;
+
+thread_local! {
+    static IS_URGENT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes all calls of this thread urgent during `work`, for which a frozen job is waiting.
+pub(crate) fn urgently<T>(work: impl FnOnce() -> T) -> T {
+    let before = IS_URGENT.replace(true);
+    let result = work();
+    IS_URGENT.set(before);
+    result
+}
 
 /// Sends fragments to peers. Tests replace the module with their own.
 pub(crate) trait Link {
@@ -73,19 +89,23 @@ impl Transport {
         time: Duration,
         is_urgent: bool,
     ) -> Answer {
+        let (began, is_urgent) = (Instant::now(), is_urgent || IS_URGENT.get());
         let id = self.next_id.fetch_add(1, Ordering::Relaxed) | if is_urgent { URGENT } else { 0 };
         let parts = fragment::cut(id, Kind::Request, &json, blob).ok_or(CallError::TooLong)?;
         let (answer, answered) = sync_channel(1);
         self.waiting().insert(id, Waiting { slot, answer });
-        for part in parts {
-            if let Err(error) = link.send(slot, &part, is_urgent) {
-                self.waiting().remove(&id);
-                return Err(send_error(&error));
+        let sent = parts.enumerate().try_for_each(|(index, part)| {
+            if is_urgent && index > 0 && index.is_multiple_of(URGENT_PARTS_MAX) {
+                // Every release refuses an empty request, once it has read what was sent before.
+                let left = time.saturating_sub(began.elapsed());
+                self.call(link, slot, Vec::new(), &[], left, true)?;
             }
-        }
-        let result = answered.recv_timeout(time);
+            link.send(slot, &part, is_urgent).map_err(|error| send_error(&error))
+        });
+        let wait = |()| answered.recv_timeout(time).unwrap_or(Err(CallError::TimedOut));
+        let result = sent.and_then(wait);
         self.waiting().remove(&id);
-        result.unwrap_or(Err(CallError::TimedOut))
+        result
     }
 
     /// Sends an encoded reply.
@@ -213,6 +233,18 @@ mod tests {
         assert!(asker.take(1, &part).is_none());
         let answer = call.join().expect("no panic");
         assert_eq!(answer, Ok(b"reply".to_vec()));
+    }
+
+    #[test]
+    fn the_files_of_a_frozen_job_overtake_but_do_not_fill_the_queue() {
+        let (wire, rpc) = (Wire(Mutex::default()), Transport::default());
+        let queued = || {
+            let answer = rpc.call(&wire, 1, Vec::new(), &vec![0; 1 << 20], Duration::ZERO, false);
+            assert_eq!(answer, Err(CallError::TimedOut));
+            wire.0.lock().drain(..).map(|(_, _, is_urgent)| is_urgent).collect::<Vec<_>>()
+        };
+        assert_eq!(urgently(queued), [true; URGENT_PARTS_MAX + 1]);
+        assert_eq!(queued(), [false; 18]);
     }
 
     #[test]
