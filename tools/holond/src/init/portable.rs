@@ -88,7 +88,10 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     }
     store_with(root, &SCRATCH, 0o1777, &portable.carried, &portable.scratch)?;
     if portable.arrival.is_some() && !portable.has_node_etc {
-        store(root, &CONFIGURATION, 0o755, &[])?;
+        match &portable.shared_etc {
+            Some(mount) => attach_store(root, &CONFIGURATION, mount)?,
+            None => store(root, &CONFIGURATION, 0o755, &[])?,
+        }
         sys::make_read_only(&below(root, "/etc"), false).context("cannot make /etc read-only")?;
     } else {
         from_host(root, "/etc")?;
@@ -175,6 +178,18 @@ fn from_host(root: &Path, path: &str) -> Result<()> {
             .with_context(|| format!("cannot make {path} read-only"))?;
     }
     Ok(())
+}
+
+/// Gives the job an existing store. `detached` is a link to a mount that is in no namespace.
+fn attach_store(root: &Path, store: &Store, detached: &Path) -> Result<()> {
+    let top = below(root, store.path);
+    fs::create_dir(&top)?;
+    mount(Some(detached), &top, NONE, MsFlags::MS_MOVE, NONE)
+        .with_context(|| format!("cannot mount {}", store.path))?;
+    store.directories.iter().try_for_each(|(name, place)| {
+        fs::create_dir_all(below(root, place))?;
+        bind(&top.join(name), &below(root, place))
+    })
 }
 
 /// Creates a store. Every home does the same steps, so its inodes have the same numbers on each.

@@ -88,6 +88,9 @@ pub(crate) struct Portable {
     /// Whether an arriving job sees this node's `/etc`, like a new one, instead of a copy.
     #[serde(default)]
     pub(crate) has_node_etc: bool,
+    /// A link in `/proc` to a detached mount of another job's copy, which this job is to use too.
+    #[serde(default)]
+    pub(crate) shared_etc: Option<PathBuf>,
     /// Whether it is an ordinary job, which is portable only until it returns to its disk node.
     #[serde(default)]
     pub(crate) will_return: bool,

@@ -13,7 +13,7 @@ use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -61,6 +61,10 @@ pub(crate) enum InitEvent {
 }
 
 impl InitHandle {
+    pub(crate) fn pidfd(&self) -> BorrowedFd<'_> {
+        self.process.as_fd()
+    }
+
     /// Connects to the init that runs as `pid` and listens at `socket`.
     pub(crate) fn connect(
         instance: Instance,

@@ -65,6 +65,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
                     carried,
                     scratch: service::scratch(record),
                     has_node_etc: true,
+                    shared_etc: None,
                     will_return: false,
                     arrival: None,
                     copies: None,

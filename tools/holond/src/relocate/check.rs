@@ -37,7 +37,7 @@ pub(super) struct Candidate {
     pub(super) nfs: Vec<NfsMount>,
     /// What it takes along, if it is an ordinary job that leaves with its files.
     pub(super) plan: Option<Plan>,
-    /// The result of [`Self::links`], once it is frozen for a checkpoint or a handover.
+    /// The result of [`Self::links`], once it is frozen for the last time.
     pub(super) frozen_links: OnceLock<Vec<PathBuf>>,
     /// Whether it takes its locks, shared memory and the like along; see [`state`].
     pub(super) copies_state: bool,

@@ -12,10 +12,12 @@ mod continuity;
 mod copy;
 mod digest;
 pub(crate) mod displace;
+mod etc;
 mod gather;
 mod handover;
 mod links;
 mod ordinary;
+mod pacing;
 pub(crate) mod requests;
 pub(crate) mod settle;
 mod software;
@@ -47,6 +49,8 @@ pub(crate) struct Relocator {
     expected_clients: Mutex<HashSet<u32>>,
     carried: carry::State,
     digests: digest::Cache,
+    etc: etc::Shared,
+    pacing: pacing::Pacing,
     exports: checkpoint::export::Exports,
     software: software::Checked,
     stored: checkpoint::stored::State,
@@ -65,6 +69,8 @@ impl Relocator {
             expected_clients: Default::default(),
             carried: Default::default(),
             digests: Default::default(),
+            etc: Default::default(),
+            pacing: Default::default(),
             exports: Default::default(),
             software: Default::default(),
             stored: Default::default(),

@@ -3,7 +3,7 @@
 use super::copy::Op;
 use super::digest::FileDigest;
 use super::software::{self, Listed};
-use super::{carry, check, gather, source, target, terminal, Relocator};
+use super::{carry, check, etc, gather, source, target, terminal, Relocator};
 use crate::cluster::record::JobRecord;
 use crate::host::mounts::NfsMount;
 use crate::rpc::request;
@@ -116,7 +116,7 @@ pub(super) struct OfferHome {
     /// The system files that the job has open or mapped.
     pub(super) files: Vec<FileDigest>,
 }
-request!(OfferHome => ());
+request!(OfferHome => (), urgent);
 
 /// Checks that the receiver has these packages installed, in any version.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -137,15 +137,19 @@ request!(CompareContents => ());
 /// is false if they are still in use.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Vacate(pub(super) JobRecord);
-request!(Vacate => bool);
+request!(Vacate => bool, urgent);
 
-/// Creates the namespaces in which the receiver will run a job as its home.
+/// Creates the namespaces in which the receiver will run a job as its home. It is not urgent,
+/// because it must not overtake the files of an earlier attempt.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct PrepareHome {
     pub(super) record: JobRecord,
     pub(super) nfs: Vec<NfsMount>,
+    #[serde(default)]
+    pub(super) etc: Option<etc::Version>,
 }
-request!(PrepareHome => ());
+// The reply repeats `etc` if that needs no copy. Version 8 sends and expects `null`.
+request!(PrepareHome => Option<etc::Version>);
 
 /// A batch of the copy of a job's files. The data of its writes is in the blob.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -169,7 +173,7 @@ request!(SetTerminal => ());
 /// the record of the job's next run, or `None` if the job has not survived there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct BecomeHome(pub(super) JobRecord);
-request!(BecomeHome => Option<JobRecord>);
+request!(BecomeHome => Option<JobRecord>, urgent);
 
 /// Registers the request handlers of this module.
 pub(super) fn register(relocator: &Arc<Relocator>) {
@@ -204,8 +208,8 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
         it.digests.compare(std::path::Path::new("/"), &files).map_err(refusal)
     });
     handlers.add(relocator, |it, Vacate(record), _| Ok(gather::vacate(it, record)));
-    handlers.add(relocator, |it, PrepareHome { record, nfs }, _| {
-        target::prepare(it, record, &nfs).map_err(refusal)
+    handlers.add(relocator, |it, PrepareHome { record, nfs, etc }, _| {
+        target::prepare(it, record, &nfs, etc).map_err(refusal)
     });
     handlers.add(relocator, |it, CopyFiles { job, ops }, envelope| {
         target::receive(it, job, &ops, &envelope.blob).map_err(refusal)

@@ -4,27 +4,32 @@ use super::carry::moving;
 use super::check::{self, Candidate, PAUSE};
 use super::copy::send::Sender;
 use super::handover::{self, source::Handover, target::CopyPacked};
+use super::pacing::{Quiet, STEP_TIME};
 use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
-use super::{continuity, displace, gather, state, terminal, Relocator};
+use super::{continuity, displace, etc, gather, state, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{store, takeover};
 use crate::job::{inits, periodic, service};
 use crate::kernel::blockers::Refusal;
 use crate::migrate::tree;
+use crate::rpc;
 use holon_api::rows::{JobMoved, Moved};
 use holon_api::ProcessId;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, RwLockReadGuard};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::mpsc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The most moves at a time. Each occupies one of the module's eight workers while it is frozen.
 pub(crate) const CONCURRENT_MAX: usize = 4;
 /// How often a move is attempted if the job changes under it.
 const ATTEMPTS_MAX: u32 = 3;
+/// A job with more files than this is frozen as soon as they are copied. It might otherwise change
+/// so much of them that the wait for a quiet moment makes its downtime longer.
+const PATIENT_LEN_MAX: u64 = 4 << 20;
 
 /// What the coordinator of a move waits for during the migration.
 enum News {
@@ -146,11 +151,13 @@ pub(super) fn leave(
     let mut attempts = 0;
     loop {
         turn.report(format!("checking {}", it.node.config.name(to)));
+        let work = it.pacing.work(it.node.time(STEP_TIME));
         let candidate = check::all(it, job, to, requester, takes_files)?;
         // A cancelled drain may have left this from an earlier move.
         it.outgoing.departed.lock().remove(&job);
         let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };
-        let result = attempt.run();
+        let result = attempt.run(work);
+        let _work = it.pacing.work(Duration::ZERO);
         attempts += 1;
         let (freeze_us, copied_bytes) = *result.as_ref().unwrap_or(&(0, 0));
         if result.is_ok() && candidate.record.uses_home_disk() {
@@ -223,14 +230,13 @@ struct Attempt<'a> {
 impl Attempt<'_> {
     /// Returns the downtime in microseconds and the bytes that were copied. Whatever the result,
     /// the move has to be settled afterwards.
-    fn run(&self) -> Result<(u64, u64), Blocked> {
+    fn run(&self, work: Option<RwLockReadGuard<'_, ()>>) -> Result<(u64, u64), Blocked> {
         let Self { it, turn, job, to, requester } = *self;
         let (number, name) = (job.record.job, it.node.config.name(to));
         let record = self.announce()?;
         turn.report("bringing its processes home");
         gather::run(it, job, &record, requester)?;
         turn.report(format!("creating its namespaces on {name}"));
-        it.ask_target(to, &PrepareHome { record: record.clone(), nfs: job.nfs.clone() }, &[])?;
         let (other_len, carried_len) = (Cell::new(0), Cell::new(0));
         let show = |part: &Cell<u64>, len: u64| {
             part.set(len.max(part.get()));
@@ -247,6 +253,9 @@ impl Attempt<'_> {
         };
         let mut software = Provider::new(it, job, to);
         let mut sender = Sender::for_move(&job.root(), &record, to, &send)?;
+        let etc = if record.is_portable_at(to) { etc::Version::of(job)? } else { None };
+        let is_etc_sent = etc.map(|version| it.etc.is_sent(to, version)).unwrap_or_default();
+        self.prepare(&record, etc, &is_etc_sent, &mut sender)?;
         if record.copies_files() {
             sender.send_ahead(software.provide()?)?;
         } else {
@@ -261,14 +270,13 @@ impl Attempt<'_> {
             let progress = |text: String| turn.report(text);
             let mut handover = Handover::new(it, job, (to, requester), &progress)?;
             handover.send_ahead(&mut sender)?;
-            let downtime = handover.finish(|head| {
-                self.finish_copy(head, &record, &mut sender, &mut carried, &mut software)
-            })?;
-            return Ok((
-                downtime.as_micros().try_into().unwrap_or(u64::MAX),
-                sender.copied_bytes(),
-            ));
+            let finish_copy =
+                |head| self.finish_copy(head, &record, &mut sender, &mut carried, &mut software);
+            let downtime_us = rpc::urgently(|| handover.finish(finish_copy))?.as_micros();
+            return Ok((downtime_us.try_into().unwrap_or(u64::MAX), sender.copied_bytes()));
         }
+        drop(work);
+        let mut quiet = self.wait_for_quiet(sender.copied_bytes() + carried.copied_bytes());
         let began = Instant::now();
         loop {
             let head = self.root_process()?;
@@ -280,11 +288,39 @@ impl Attempt<'_> {
                     if !sender.is_finished()
                         && began.elapsed() < it.node.time(check::patience(&why)) =>
                 {
+                    drop(quiet.take());
                     std::thread::sleep(it.node.time(PAUSE));
                 }
                 Err(why) => return Err(check::refused(&why, head)),
             }
         }
+    }
+
+    /// Has the target create the job's namespaces, and sends `/etc` unless it has a copy.
+    fn prepare(
+        &self,
+        record: &JobRecord,
+        etc: Option<etc::Version>,
+        is_etc_sent: &Mutex<bool>,
+        sender: &mut Sender<'_>,
+    ) -> Result<(), Blocked> {
+        let Self { it, job, to, .. } = *self;
+        // The other moves wait for the first one's copy.
+        let first = is_etc_sent.try_lock_for(it.node.time(rpc::ACTION_TIME)).filter(|it| !**it);
+        let request = PrepareHome { record: record.clone(), nfs: job.nfs.clone(), etc };
+        if it.ask_target(to, &request, &[])?.is_none() && record.is_portable_at(to) {
+            sender.send_configuration()?;
+        }
+        if let Some(mut is_sent) = first {
+            *is_sent = true;
+        }
+        Ok(())
+    }
+
+    fn wait_for_quiet(&self, copied_len: u64) -> Option<Quiet<'_>> {
+        let step = if copied_len > PATIENT_LEN_MAX { Duration::ZERO } else { STEP_TIME };
+        let is_serving = || self.job.device.counts().is_ok_and(|it| it.spaces > 0);
+        self.it.pacing.quiet(self.it.node.time(step), is_serving)
     }
 
     /// Records that the home is moving, and keeps the job's processes from leaving this node.
@@ -374,7 +410,8 @@ impl Attempt<'_> {
                             .and(result.map_err(|error| Blocked { cause: Cause::Job, error }));
                     }
                     News::Frozen => {
-                        copied = self.finish_copy(head, record, sender, carried, software)
+                        let finish = || self.finish_copy(head, record, sender, carried, software);
+                        copied = rpc::urgently(finish);
                     }
                 }
                 // If either fails, the migration has already ended, and reports why.
@@ -406,6 +443,7 @@ impl Attempt<'_> {
         terminal::send(self.it, record.job, self.to)?;
         self.job.write_back();
         if record.copies_files() {
+            self.job.freeze_links()?;
             carried.finish()?;
             sender.finish(software.provide()?)?;
             state::transfer::send(self.it, self.job, self.to, sender)?;

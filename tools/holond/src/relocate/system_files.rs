@@ -30,7 +30,7 @@ struct ProvideSoftware {
     job: u32,
     files: Vec<UsedFile>,
 }
-request!(ProvideSoftware => Vec<Provided>);
+request!(ProvideSoftware => Vec<Provided>, urgent);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Provided {

@@ -7,7 +7,7 @@ use super::copy::Op;
 use super::displace::placeholders::create_root;
 use super::requests::OfferHome;
 use super::state::transfer::Arriving;
-use super::{handover, terminal, Relocator};
+use super::{etc, handover, terminal, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{merge, store};
@@ -31,7 +31,7 @@ use std::fs::{DirBuilder, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// What an arriving job has been sent so far.
 pub(super) struct Copies {
@@ -39,6 +39,8 @@ pub(super) struct Copies {
     pub(super) state: Option<Arriving>,
     pub(super) renumbered: Vec<Renumbered>,
     pub(super) processes: handover::target::Stage,
+    /// Set while it receives a copy of `/etc` that other jobs can share.
+    etc: Option<(etc::Version, Weak<InitHandle>)>,
 }
 
 /// The jobs whose home this node is about to become.
@@ -84,8 +86,14 @@ pub(super) fn own_mounts(wanted: &[NfsMount]) -> Result<Vec<NfsMount>> {
     wanted.iter().map(find).collect()
 }
 
-/// Creates the job's namespaces and an empty log, in place of those of an earlier attempt.
-pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Result<()> {
+/// Creates the job's namespaces and an empty log, in place of those of an earlier attempt. Returns
+/// `etc` if the job has got an existing copy of that.
+pub(super) fn prepare(
+    it: &Relocator,
+    record: JobRecord,
+    nfs: &[NfsMount],
+    etc: Option<etc::Version>,
+) -> Result<Option<etc::Version>> {
     let (job, nfs) = (record.job, own_mounts(nfs)?);
     {
         let _deciding = it.incoming.deciding.lock();
@@ -96,7 +104,18 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
     // A restarted daemon would kill an init for which it has no record.
     store::commit(&it.cluster).context("cannot write the job table")?;
     stdio::log(job, &record.account, false)?;
-    let init = namespaces::create_for_arrival(&it.jobs, &record, view(it, &record, nfs)?)?;
+    let (mut view, mut mount) = (view(it, &record, nfs)?, None);
+    if let View::Portable(portable) = &mut view {
+        mount = etc.and_then(|version| it.etc.mount(version));
+        let link = |fd| format!("/proc/{}/fd/{fd}", std::process::id()).into();
+        portable.shared_etc = mount.as_ref().map(AsRawFd::as_raw_fd).map(link);
+    }
+    let init = namespaces::create_for_arrival(&it.jobs, &record, view)?;
+    let shared = mount.and(etc);
+    if let Some(version) = shared {
+        it.etc.add_user(version, Arc::downgrade(&init));
+    }
+    let etc = etc.filter(|_| shared.is_none()).map(|version| (version, Arc::downgrade(&init)));
     // Fencing finds the init only if the quorum is lost from here on.
     ensure!(!record.both_fence || !it.cluster.others_may_decide(None), "it has no quorum");
     terminal::create(it, &record, &init)?;
@@ -111,9 +130,10 @@ pub(super) fn prepare(it: &Relocator, record: JobRecord, nfs: &[NfsMount]) -> Re
             state: None,
             renumbered: Vec::new(),
             processes: Default::default(),
+            etc,
         })),
     );
-    Ok(())
+    Ok(shared)
 }
 
 /// Has a job's init allocate the pages of its files in memory.
@@ -165,7 +185,17 @@ pub(super) fn portable_view(
     let (log, arrival) = (log_path(record.job), Some(arrival(record)));
     let (will_return, copies) = (record.disk_node_at(it.node.own()).is_some(), Some(copies));
     let scratch = service::scratch(record);
-    Ok(Portable { scratch, nfs, log, carried, has_node_etc: false, will_return, arrival, copies })
+    Ok(Portable {
+        scratch,
+        nfs,
+        log,
+        carried,
+        has_node_etc: false,
+        shared_etc: None,
+        will_return,
+        arrival,
+        copies,
+    })
 }
 
 /// This node's record of the same run, if it says that the job is moving here.
@@ -183,7 +213,13 @@ pub(super) fn copies(it: &Relocator, job: u32) -> Result<Arc<Mutex<Copies>>> {
 
 /// Applies a batch of the copy.
 pub(super) fn receive(it: &Relocator, job: u32, ops: &[Op], blob: &[u8]) -> Result<()> {
-    copies(it, job)?.lock().receiver.apply(ops, blob, &it.digests)
+    let copies = copies(it, job)?;
+    let mut copies = copies.lock();
+    copies.receiver.apply(ops, blob, &it.digests)?;
+    if let Some((version, init)) = copies.etc.take_if(|_| matches!(ops.last(), Some(Op::Finish))) {
+        it.etc.add_user(version, init);
+    }
+    Ok(())
 }
 
 /// Makes this node the home of a job whose processes have arrived.

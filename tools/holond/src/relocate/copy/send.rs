@@ -36,7 +36,6 @@ pub(crate) struct Sender<'a> {
     send: Send<'a>,
     root: PathBuf,
     log: Option<PathBuf>,
-    has_configuration: bool,
     /// The lowest inode number of the job's own temporary files, if they are copied. Every init
     /// creates those below it.
     first_number: Option<u64>,
@@ -61,12 +60,7 @@ impl<'a> Sender<'a> {
         let staging = below(root, SCRATCH.path).join(STAGING);
         let last = std::fs::metadata(staging).map_err(|error| Blocked::new(Cause::Job, error))?;
         let next_number = last.ino() + 1;
-        Ok(Self {
-            next_number,
-            first_number: Some(next_number),
-            has_configuration: true,
-            ..Self::of_log(root, job, send)
-        })
+        Ok(Self { next_number, first_number: Some(next_number), ..Self::of_log(root, job, send) })
     }
 
     /// Copies what the job needs on the node in slot `to`. The temporary files of an ordinary job
@@ -77,10 +71,9 @@ impl<'a> Sender<'a> {
         to: u32,
         send: Send<'a>,
     ) -> Result<Self, Blocked> {
-        let has_configuration = record.is_portable_at(to);
-        let mut this = match record.is_portable && has_configuration {
+        let mut this = match record.is_portable && record.is_portable_at(to) {
             true => Self::new(root, record.job, send)?,
-            false => Self { has_configuration, ..Self::of_log(root, record.job, send) },
+            false => Self::of_log(root, record.job, send),
         };
         this.log.take_if(|_| !record.has_log);
         Ok(this)
@@ -91,7 +84,6 @@ impl<'a> Sender<'a> {
             send,
             root: root.into(),
             log: Some(below(root, log_path(job))),
-            has_configuration: false,
             first_number: None,
             sent: HashMap::new(),
             next_number: 0,
@@ -140,13 +132,16 @@ impl<'a> Sender<'a> {
         self.is_finished
     }
 
+    /// Copies `/etc`, before anything else. The job cannot write to it, so one pass is enough.
+    pub(crate) fn send_configuration(&mut self) -> Result<(), Blocked> {
+        let sent = self.configuration().and_then(|()| self.flush());
+        self.copied_bytes = 0;
+        sent.map_err(|error| self.blocked(error))
+    }
+
     /// The first pass. `files` are compared too, so that the receiver has their digests later.
     pub(crate) fn send_ahead(&mut self, files: Vec<FileDigest>) -> Result<(), Blocked> {
         self.pass(files, |this| {
-            if this.has_configuration {
-                this.configuration()?;
-            }
-            this.copied_bytes = 0;
             if this.first_number.is_none() {
                 return Ok(());
             }
@@ -202,7 +197,6 @@ impl<'a> Sender<'a> {
         Ok(file.metadata()?.ino())
     }
 
-    /// Copies `/etc` in one pass. The job cannot write to it.
     fn configuration(&mut self) -> Result<()> {
         for tree in Tree::of_store(&self.root, &CONFIGURATION)? {
             let entries = tree.entries(true)?;

@@ -44,6 +44,7 @@ fn copy(before: &'static str, between: &'static str) -> Result<u64, Blocked> {
         };
         sh(&source, before);
         let mut sender = Sender::new(&source, 3, &send)?;
+        sender.send_configuration()?;
         sender.send_ahead(Vec::new())?;
         let ahead = sender.copied_bytes();
         sh(&source, between);

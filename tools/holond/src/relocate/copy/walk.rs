@@ -14,7 +14,10 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 use xattr::FileExt;
+use xxhash_rust::xxh3::xxh3_128;
+use zerocopy::IntoBytes;
 
 /// The most entries in the results of a job, which can outgrow [`ENTRIES_MAX`] in its copy.
 const RESULTS_MAX: usize = 5 * ENTRIES_MAX;
@@ -83,6 +86,23 @@ impl Tree {
             Err(Errno::EPERM) => self.open_path(path, flags),
             opened => opened,
         }
+    }
+
+    /// A hash that changes with any name, content or attribute in the tree, except access times.
+    /// `None` just after a change, which may not be over, and whose ctime the next one may share.
+    pub(crate) fn version(&self) -> Result<Option<u128>> {
+        let (now, mut all) = (UNIX_EPOCH.elapsed()?.as_secs().cast_signed(), Vec::new());
+        let entries = self.entries(true)?;
+        // Later times come from a clock that was set back.
+        let recent = now - 1..=UNIX_EPOCH.elapsed()?.as_secs().cast_signed();
+        for Entry { stat, .. } in &entries {
+            if recent.contains(&stat.st_ctime) {
+                return Ok(None);
+            }
+            all.extend([stat.st_dev, stat.st_ino].map(u64::cast_signed));
+            all.extend([stat.st_size, stat.st_ctime, stat.st_ctime_nsec]);
+        }
+        Ok(Some(xxh3_128(all.as_slice().as_bytes())))
     }
 
     /// All entries, each after its directory. Unless the job `is_frozen`, some may be missing.
@@ -188,6 +208,23 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_change_of_permissions_makes_another_version() {
+        let top = tempfile::tempdir().expect("a directory");
+        let file = File::create(top.path().join("secret")).expect("created");
+        let tree = Tree::new(File::open(&top).expect("there"), top.path(), None);
+        let settled = || loop {
+            match tree.version().expect("listed") {
+                Some(version) => break version,
+                None => std::thread::sleep(std::time::Duration::from_millis(100)),
+            }
+        };
+        let before = settled();
+        assert_eq!(settled(), before);
+        nix::sys::stat::fchmod(&file, nix::sys::stat::Mode::S_IRUSR).expect("changed");
+        assert_ne!(settled(), before);
+    }
 
     #[test]
     fn a_users_tree_ends_at_a_mount() {
