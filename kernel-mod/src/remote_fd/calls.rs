@@ -59,6 +59,18 @@ enum OnReply {
     Poll(Weak<Client>, u32),
     /// The reply brings a reference to this file, which must not be leaked.
     Open(FileId),
+    /// The same for each of these.
+    OpenMany(Vec<FileId>),
+}
+
+impl OnReply {
+    fn release(&self, session: Session) {
+        match self {
+            Self::Open(file) => close(session, *file),
+            Self::OpenMany(all) => all.iter().for_each(|file| close(session, *file)),
+            _ => {}
+        }
+    }
 }
 
 struct Context {
@@ -88,8 +100,8 @@ impl Drop for Pending<'_> {
     fn drop(&mut self) {
         let Some(rpc) = self.rpc.take() else { return };
         let reply = self.calls.rpcs.abandon(&rpc);
-        if let (Some(Ok(_)), OnReply::Open(file)) = (reply, &rpc.context.on_reply) {
-            close(self.session, *file);
+        if let Some(Ok(_)) = reply {
+            rpc.context.on_reply.release(self.session);
         }
     }
 }
@@ -161,6 +173,20 @@ impl Calls {
         self.start(request, OnReply::Open(file))
     }
 
+    /// Sends a request about many files, whose reply brings a reference to each of `opened`.
+    pub(super) fn batch(
+        &self,
+        session: Session,
+        op: Op,
+        data: &[u8],
+        opened: Vec<FileId>,
+    ) -> Result<Pending<'_>> {
+        let (file, flags) = (FileId(0), Flags::default());
+        let request = RequestArgs { session, file, op, flags, arg0: 0, arg1: 0 };
+        let rpc = Some(self.send(request, data, OnReply::OpenMany(opened))?);
+        Ok(Pending { calls: self, session, rpc })
+    }
+
     /// Sends an [`Op::REOPEN`], whose reply brings a reference too.
     pub(super) fn reopen(&self, request: RequestArgs) -> Result<Pending<'_>> {
         self.start(request, OnReply::Open(FileId(request.arg1)))
@@ -203,8 +229,10 @@ impl Calls {
                 let polled = PollReply { mask, events: *events, is_abandoned };
                 client.upgrade().inspect(|client| client.handle_poll_reply(polled));
             }
-            (OnReply::Open(file), Ok(_)) if is_abandoned || response.is_err() => {
-                close(*session, *file)
+            (OnReply::Open(_) | OnReply::OpenMany(_), Ok(_))
+                if is_abandoned || response.is_err() =>
+            {
+                on_reply.release(*session)
             }
             (OnReply::Plain, _) if is_abandoned => {
                 if let Ok(files) = files() {

@@ -347,10 +347,25 @@ impl Client {
         files()?.calls.poll(self.request(Op::POLL, events.into(), 0), self, events)
     }
 
-    /// Sends the poll that adding the file to a restored epoll instance will need.
+    /// Sends the poll that a restored epoll instance will need, to a holder without `POLL_MANY`.
     pub(super) fn prefetch_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
         self.state.lock().is_for_restore = true;
         self.send_poll(events)
+    }
+
+    /// Precedes a `POLL_MANY` for a new client, because an event can overtake the reply.
+    pub(super) fn begin_first_poll(&self, events: u32, is_for_restore: bool) {
+        let mut state = self.state.lock();
+        (state.armed, state.is_for_restore) = (events, is_for_restore);
+    }
+
+    /// Takes the result of that poll, unless an event has brought a newer one.
+    pub(super) fn end_first_poll(&self, mask: Option<u32>) {
+        let mut state = self.state.lock();
+        match mask {
+            Some(mask) if state.armed != 0 => state.mask = mask,
+            _ => state.armed = 0,
+        }
     }
 
     pub(super) fn poll(self: &Arc<Self>, table: &PollTable<'_>, events: u32) -> u32 {
@@ -362,8 +377,8 @@ impl Client {
         let mut state = self.state.lock();
         // The holder reports when a file becomes ready, but not when it ceases to be.
         let may_be_stale = core::mem::take(&mut state.is_for_restore);
-        let known =
-            state.armed & events == events && (may_be_stale || state.mask & (events | DEAD) == 0);
+        let is_ready = state.mask & (events | DEAD) != 0;
+        let known = if is_ready { may_be_stale } else { state.armed & events == events };
         // The signal of a file with `O_ASYNC` can overtake the event.
         let known = known && !must_ask && self.info.flags & O_ASYNC == 0;
         let lost = state.lost;
@@ -390,7 +405,7 @@ impl Client {
 }
 
 #[inline(never)]
-fn is_old(holder: Session) -> bool {
+pub(super) fn is_old(holder: Session) -> bool {
     net::peer(holder.slot).is_none_or(|(_, info, _)| info.module_version < CONTROL_VERSION)
 }
 

@@ -1,6 +1,6 @@
 //! Passes open files between nodes: one node exports a file, and another imports it by its ID.
 
-use alloc::vec::Vec;
+use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::Ordering;
 
 use kapi::{
@@ -13,16 +13,25 @@ use kapi::{
     wait::Mode,
     Errno, Result,
 };
-use netproto::{FileId, JobId, Slot};
+use netproto::{
+    msg::{
+        file::Op,
+        file_batch::{take_opened, Entry, NOT_POLLED, OPEN_MAX, POLL_MAX},
+    },
+    FileId, JobId, Slot,
+};
 
 use super::{
-    calls::session_with,
-    client::NONBLOCK_CHANGED,
+    calls::{self, session_with},
+    client::{is_old, Client, NONBLOCK_CHANGED},
     proxy_file::proxy_and_client,
     served_file::Traffic,
     state::{files, FILES},
 };
-use crate::net;
+use crate::net::{self, session::Session};
+
+/// All events that `poll` and `select` can wait for, except those of output.
+const INPUT_EVENTS: u32 = 0x20db;
 
 /// The reference that keeps the file available until the importer has its own.
 enum Reference {
@@ -120,34 +129,120 @@ pub(crate) struct FileImport {
 
 /// Returns an exported file: the file itself on its holder, and otherwise a proxy.
 pub(crate) fn import_file(holder: Slot, file: FileId, flags: u32) -> Result<FileRef> {
-    import_files(&[FileImport { holder, file, flags, events: 0 }])?.pop().ok_or(Errno::EIO)
+    let import = FileImport { holder, file, flags, events: 0 };
+    if Some(holder) == net::own_slot() {
+        return local(&import);
+    }
+    let session = session_with(holder)?;
+    let (_, status) = files()?.calls.open(session, file)?.wait(Mode::Killable)?;
+    Imported::new(session, &import, &status).map(|it| it.proxy)
 }
 
-/// Like [`import_file`] for each file. All requests are in flight together, because a frozen server
-/// with a thousand connections cannot wait for two round trips for each.
+/// Like [`import_file`] for each file of a frozen process, in two round trips for each holder.
 #[inline(never)]
 pub(crate) fn import_files(all: &[FileImport]) -> Result<Vec<FileRef>> {
-    let (files, own) = (files()?, net::own_slot());
-    let request = |it: &FileImport| {
-        (Some(it.holder) != own).then(|| files.calls.open(session_with(it.holder)?, it.file))
-    };
-    let opens = collected(all.iter().map(|it| request(it).transpose()))?;
-    let mut polls = Vec::new();
-    polls.try_reserve_exact(all.iter().filter(|it| it.events != 0).count())?;
-    let taken = collected(all.iter().zip(opens).map(|(import, open)| {
-        let Some(open) = open else { return local(import) };
-        let session = open.session;
-        let (_, status) = open.wait(Mode::Killable)?;
-        let (proxy, client) = proxy_and_client(session, import.file, &status, import.flags)?;
+    let own = net::own_slot();
+    let mut taken =
+        collected(all.iter().map(|it| (Some(it.holder) == own).then(|| local(it)).transpose()))?;
+    while let Some((first, _)) = all.iter().zip(&taken).find(|(_, file)| file.is_none()) {
+        let (holder, session) = (first.holder, session_with(first.holder)?);
+        let wanted = collected(all.iter().filter(|it| it.holder == holder).copied().map(Ok))?;
+        let imported = match is_old(session) {
+            true => import_singly(session, &wanted)?,
+            false => {
+                open_many(session, &wanted).and_then(|it| poll_many(session, &it).map(|()| it))?
+            }
+        };
+        let places = all.iter().zip(&mut taken).filter(|(it, _)| it.holder == holder);
+        places.zip(imported).for_each(|((_, place), it)| *place = Some(it.proxy));
+    }
+    collected(taken.into_iter().map(|it| it.ok_or(Errno::EIO)))
+}
+
+/// A new proxy, which no program can use yet.
+struct Imported {
+    proxy: FileRef,
+    client: Arc<Client>,
+    epoll_events: u32,
+}
+
+impl Imported {
+    /// Takes over this node's reference, even if it fails.
+    fn new(session: Session, import: &FileImport, status: &[u8]) -> Result<Self> {
+        let (proxy, client) = proxy_and_client(session, import.file, status, import.flags)?;
         client.is_shared.store(true, Ordering::Relaxed);
-        if import.events != 0 {
-            polls.push(client.prefetch_poll(import.events)?);
+        Ok(Self { proxy, client, epoll_events: import.events })
+    }
+
+    /// The events to poll for in advance. A server that uses `poll` or `select` would otherwise
+    /// begin with one round trip for each of its connections.
+    fn events(&self) -> u32 {
+        match self.epoll_events {
+            0 if self.client.info.kind == Kind::Socket => INPUT_EVENTS,
+            events => events,
         }
-        Ok(proxy)
+    }
+}
+
+fn entry(file: FileId, events: u32) -> Entry {
+    Entry { file: file.0.into(), events: events.into() }
+}
+
+#[inline(never)]
+fn open_many(session: Session, all: &[FileImport]) -> Result<Vec<Imported>> {
+    let mut imported = Vec::new();
+    imported.try_reserve_exact(all.len())?;
+    let requests = collected(all.chunks(OPEN_MAX).map(|batch| {
+        let entries = collected(batch.iter().map(|it| Ok(entry(it.file, 0))))?;
+        let ids = collected(batch.iter().map(|it| Ok(it.file)))?;
+        files()?.calls.batch(session, Op::OPEN_MANY, Entry::encode_all(&entries), ids)
     }))?;
+    for (batch, request) in all.chunks(OPEN_MAX).zip(requests) {
+        let (_, reply) = request.wait(Mode::Killable)?;
+        let (mut reply, mut rest) = (reply.as_slice(), batch.iter());
+        let made = rest.try_for_each(|import| {
+            let status = take_opened(&mut reply).unwrap_or_default();
+            Imported::new(session, import, status).map(|it| imported.push(it))
+        });
+        // After a failure, no proxy owns the remaining references.
+        rest.for_each(|it| calls::close(session, it.file));
+        made?;
+    }
+    Ok(imported)
+}
+
+/// This cannot be a part of the open, because an event is lost if its client does not exist yet.
+#[inline(never)]
+fn poll_many(session: Session, all: &[Imported]) -> Result {
+    let polled = collected(all.iter().filter(|it| it.events() != 0).map(Ok))?;
+    for batch in polled.chunks(POLL_MAX) {
+        let entries = collected(batch.iter().map(|it| Ok(entry(it.client.file, it.events()))))?;
+        batch.iter().for_each(|it| it.client.begin_first_poll(it.events(), it.epoll_events != 0));
+        let data = Entry::encode_all(&entries);
+        let request = files()?.calls.batch(session, Op::POLL_MANY, data, Vec::new())?;
+        let (_, reply) = request.wait(Mode::Killable)?;
+        let ready = Entry::decode_all(&reply, POLL_MAX).ok().filter(|it| it.len() == batch.len());
+        for (it, ready) in batch.iter().zip(ready.ok_or(Errno::EPROTO)?) {
+            it.client.end_first_poll(Some(ready.events.get()).filter(|mask| *mask != NOT_POLLED));
+        }
+    }
+    Ok(())
+}
+
+/// For a holder of cluster version 8. The requests are at least in flight together.
+#[inline(never)]
+fn import_singly(session: Session, all: &[FileImport]) -> Result<Vec<Imported>> {
+    let opens = collected(all.iter().map(|it| files()?.calls.open(session, it.file)))?;
+    let imported = collected(
+        all.iter()
+            .zip(opens)
+            .map(|(import, open)| Imported::new(session, import, &open.wait(Mode::Killable)?.1)),
+    )?;
+    let watched = imported.iter().filter(|it| it.epoll_events != 0);
+    let polls = collected(watched.map(|it| it.client.prefetch_poll(it.epoll_events)))?;
     // If one has failed, `epoll_ctl` repeats it.
     polls.into_iter().for_each(|poll| drop(poll.wait(Mode::Killable)));
-    Ok(taken)
+    Ok(imported)
 }
 
 fn local(import: &FileImport) -> Result<FileRef> {

@@ -10,6 +10,7 @@
 //! It stays in the [`table`] while any node has a reference. `docs/internals/remote-files.md`
 //! explains how requests are parked instead of blocking a thread, and how references are passed on.
 
+mod batch;
 mod calls;
 mod client;
 mod counters;

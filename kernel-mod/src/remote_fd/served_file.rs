@@ -18,7 +18,7 @@ use kapi::{
     alloc::shared,
     clock,
     fd::{
-        file_ref::{FileRef, KIND_DIR, KIND_SOCKET},
+        file_ref::{FileRef, KIND_DIR, KIND_REGULAR, KIND_SOCKET},
         io::Watch,
         proxy,
     },
@@ -273,7 +273,7 @@ impl ServedFile {
                 return true;
             }
             let step = match request.header.op {
-                Op::POLL => Step::Done(self.poll(worker, request)),
+                Op::POLL => Step::Done(self.poll(worker, request.from, request.header.arg0)),
                 _ => request.step(&self.file, JobId(self.watching_job.load(Ordering::Relaxed))),
             };
             match step {
@@ -293,17 +293,28 @@ impl ServedFile {
         worker.requests = requests;
     }
 
-    fn poll(&self, worker: &mut WorkerState, request: &QueuedRequest) -> Response {
-        let events = u32::try_from(request.header.arg0).unwrap_or(u32::MAX) | ALWAYS;
+    /// Executes a poll outside the worker. `None` if that could block, as it can on FUSE.
+    pub(super) fn try_poll(&self, from: Slot, events: u32) -> Option<u32> {
+        if self.kind == KIND_REGULAR || !self.supports(Op::POLL) {
+            return None;
+        }
+        let mut worker = self.worker.try_lock()?;
+        // The loss of an earlier session must not remove this poller.
+        self.drain_inbox(&mut worker);
+        u32::try_from(self.poll(&mut worker, from, events.into()).result).ok()
+    }
+
+    fn poll(&self, worker: &mut WorkerState, from: Slot, events: u64) -> Response {
+        let events = u32::try_from(events).unwrap_or(u32::MAX) | ALWAYS;
         // Arm before polling, so that no change in between is missed.
         worker.changed |= self.watch.arm();
         let mask = self.file.poll();
         if worker.pollers.try_reserve(1).is_err() {
             return Response::from_result(Err(Errno::ENOMEM));
         }
-        match worker.pollers.iter_mut().find(|(slot, _)| *slot == request.from) {
+        match worker.pollers.iter_mut().find(|(slot, _)| *slot == from) {
             Some((_, wanted)) => *wanted |= events,
-            None => worker.pollers.push((request.from, events)),
+            None => worker.pollers.push((from, events)),
         }
         Response::from_result(Ok(mask.into()))
     }

@@ -11,7 +11,7 @@ use netproto::{
 use sched_migrate::guard::files::O_NONBLOCK;
 
 use super::{
-    counters, hooks,
+    batch, counters, hooks,
     request::{QueuedRequest, Response},
     state::{files, Files},
 };
@@ -38,6 +38,9 @@ fn accept(files: &'static Files, from: Slot, mut header: Request, data: &[u8]) -
     }
     if header.op == Op::OPEN_REF {
         return open(files, from, header);
+    }
+    if matches!(header.op, Op::OPEN_MANY | Op::POLL_MANY) {
+        return batch::serve(files, from, header, data);
     }
     if header.op == Op::AWAIT_CLOSE {
         return reply_from_worker(from, header, move || {

@@ -144,11 +144,18 @@ impl ServedFiles {
         Ok(FileId(id))
     }
 
-    /// Takes one more reference for `slot`.
-    pub(super) fn acquire(&self, id: FileId, slot: Slot) -> Result<Arc<ServedFile>> {
-        let mut inner = self.inner.lock();
+    /// Takes one more reference for `user`, unless its session has ended.
+    pub(super) fn acquire(
+        &self,
+        id: FileId,
+        user: impl Into<Recipient>,
+    ) -> Result<Arc<ServedFile>> {
+        let (mut inner, user) = (self.inner.lock(), user.into());
+        if user.has_ended() {
+            return Err(Errno::EIO);
+        }
         let entry = inner.by_id.get_mut(id.0).ok_or(Errno::ESTALE)?;
-        entry.acquire(slot).map(|()| Arc::clone(&entry.served))
+        entry.acquire(user.slot()).map(|()| Arc::clone(&entry.served))
     }
 
     /// Drops references of `user`. Those of an ended session are left to [`Self::release_next`].

@@ -6,6 +6,7 @@
 
 mod check;
 pub mod file;
+pub mod file_batch;
 pub mod fs;
 pub mod hello;
 mod image;
