@@ -55,6 +55,7 @@ void kpi_syscall_guard_fini(void);
 /* Intercepts the system calls of the caller's job while it has processes here. Sleeps. */
 int kpi_syscall_hook_job(u32 hook);
 bool kpi_syscall_is_probing(void);
+bool kpi_syscall_probes_caller(void);
 bool kpi_syscall_guarded(void); /* whether the caller is a program of a guarded job */
 bool kpi_syscall_current(struct kpi_syscall *out); /* false if the caller is in none */
 void kpi_caller_ids_get(struct kpi_caller_ids *out);

@@ -128,6 +128,7 @@
 #include "task/surrogate.c"
 #include "task/surrogate_identity.c"
 #include "task/syscall_defer.c"
+#include "task/syscall_exempt.c"
 #include "task/syscall_guard.c"
 #include "task/syscall_restart.c"
 #include "task/syscall_timeout.c"

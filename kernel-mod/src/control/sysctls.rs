@@ -25,6 +25,10 @@ static SLOT: TextFn = |out| {
 static SYSCALL_PROBE: TextFn = |out| {
     let _ = write!(out, "{}", u8::from(kapi::task::syscall_guard::is_probing()));
 };
+/// 1 while it intercepts those of the process that reads this file, and otherwise 0.
+static SYSCALL_PROBE_SELF: TextFn = |out| {
+    let _ = write!(out, "{}", u8::from(kapi::task::syscall_guard::probes_caller()));
+};
 static WIRE: TextFn = |out| {
     let _ = match net::endpoint() {
         Some(wire) => write!(out, "{wire}"),
@@ -41,6 +45,7 @@ pub(crate) fn table() -> Result<Table> {
             Entry { name: c"incarnation", value: Value::Secret(&INCARNATION) },
             Entry { name: c"slot", value: Value::Text(&SLOT) },
             Entry { name: c"syscall_probe", value: Value::Text(&SYSCALL_PROBE) },
+            Entry { name: c"syscall_probe_self", value: Value::Text(&SYSCALL_PROBE_SELF) },
             Entry { name: c"wire", value: Value::Text(&WIRE) },
             tunable(c"log_level", &log_level::LOG_LEVEL, 0, 5),
             #[cfg(feature = "selftest")]

@@ -105,10 +105,16 @@ pub fn hook_current_job(why: Hooked) -> Result {
     Errno::check(unsafe { raw::kpi_syscall_hook_job(why as u32) }).map(drop)
 }
 
-/// Whether the probe that calls the hook is registered, which slows all system calls of the node.
+/// Whether the probe that calls the hook is registered.
 pub fn is_probing() -> bool {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_syscall_is_probing() }
+}
+
+/// Whether the caller's own system calls pass through that probe.
+pub fn probes_caller() -> bool {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_syscall_probes_caller() }
 }
 
 /// Whether the caller is a program of a balanced job, and away from home.

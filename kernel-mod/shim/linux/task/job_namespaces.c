@@ -49,6 +49,11 @@ static struct kpi_job *job_find(const struct pid_namespace *ns)
 	return NULL;
 }
 
+bool holon_is_job_namespace(const struct pid_namespace *ns)
+{
+	return job_find(ns);
+}
+
 bool holon_in_job(struct task_struct *task)
 {
 	guard(rcu)();
@@ -214,8 +219,9 @@ struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace 
 		job_settings_read(init->nsproxy, ns, &job->initial);
 	job->init_program = job_program_of(init);
 	task_unlock(init);
-	guard(spinlock)(&job_table_lock);
-	hash_add_rcu(job_table, &job->node, (unsigned long)ns);
+	scoped_guard(spinlock, &job_table_lock)
+		hash_add_rcu(job_table, &job->node, (unsigned long)ns);
+	holon_exempt_revoke(ns);
 	return job;
 }
 

@@ -11,6 +11,7 @@
 enum { JOB_IPC_SEM, JOB_IPC_MSG, JOB_IPC_SHM };
 
 bool holon_in_job(struct task_struct *task); /* does not sleep */
+bool holon_is_job_namespace(const struct pid_namespace *ns); /* under RCU */
 /* The init of a job, or a fork of it such as a proxy or a restore helper. Does not sleep. */
 bool holon_job_is_init_or_fork(struct task_struct *process);
 u32 holon_job_number(const struct pid_namespace *ns); /* 0 if it is not a job's namespace */

@@ -2,7 +2,8 @@
 /*
  * Intercepts system calls by a probe on the sys_enter tracepoint: those of jobs that are away from
  * home or have aliases, and those that concern proxy sockets or lent System V segments. A probe
- * there puts every task of the node on the slow entry path, so it is registered only while needed.
+ * there puts tasks on the slow entry path, so it is registered only while needed, and
+ * syscall_exempt.c takes those outside jobs off that path again.
  */
 #include <linux/compat.h>
 #include <linux/fdtable.h>
@@ -90,7 +91,9 @@ static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 	u32 action = KPI_SYSCALL_RUN;
 	struct kpi_syscall call;
 
-	if (hook != KPI_HOOK_NONE && !guard_is_helper()) {
+	if (hook == KPI_HOOK_NONE) {
+		holon_exempt_try();
+	} else if (!guard_is_helper()) {
 		guard_read_call(regs, &call);
 		action = kapi_syscall_enter(&call, hook, result);
 	}
@@ -134,6 +137,7 @@ static void guard_on_enter(void *data, struct pt_regs *regs, long number)
 
 int holon_syscall_hook_get(void)
 {
+	holon_exempt_note_user();
 	if (atomic_inc_not_zero(&guard_users))
 		return 0;
 	guard(mutex)(&guard_mutex);
@@ -143,6 +147,7 @@ int holon_syscall_hook_get(void)
 		if (rc)
 			return rc;
 		guard_probing = true;
+		holon_exempt_set_guard(true);
 	}
 	atomic_inc(&guard_users);
 	return 0;
@@ -178,6 +183,7 @@ static void guard_stop_if_unused(struct work_struct *work)
 {
 	guard(mutex)(&guard_mutex);
 	if (guard_probing && !atomic_read(&guard_users)) {
+		holon_exempt_set_guard(false);
 		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
 		guard_probing = false;
 	}
@@ -209,6 +215,7 @@ void kpi_syscall_guard_fini(void)
 	holon_timeout_fini();
 	disable_delayed_work_sync(&guard_sweep);
 	disable_delayed_work_sync(&guard_stop);
+	holon_exempt_fini();
 	if (guard_probing)
 		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
 	guard_probing = false;

@@ -7,12 +7,23 @@
 
 #include "kpi.h"
 
+struct pid_namespace;
+
 /* The probe is registered while anything has a reference. Only the first of these may sleep. */
 int holon_syscall_hook_get(void);
 void holon_syscall_hook_put(void);
 
+/* In syscall_exempt.c. Only the last of these sleeps. */
+void holon_exempt_set_guard(bool has_guard); /* called while the probe is registered */
+void holon_exempt_try(void); /* spares the caller the probe, unless it may need it */
+void holon_exempt_revoke(struct pid_namespace *ns); /* which has just become a job's */
+void holon_exempt_suspend(void); /* any task may need the probe */
+void holon_exempt_note_user(void); /* the caller may need it, even outside a job */
+void holon_exempt_fini(void);
+
 /* In mm/shared_memory.c. Returns whether it has completed or failed the system call. */
 bool holon_shm_syscall(struct pt_regs *regs, long number, s64 *result);
+bool holon_shm_is_lending(void);
 
 /* In fs/aliases.c. The buffer of a stat call whose caller has aliases, or NULL. */
 void __user *holon_alias_buffer(struct pt_regs *regs, long number);
