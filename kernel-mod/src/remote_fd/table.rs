@@ -175,6 +175,11 @@ impl ServedFiles {
         Some(Arc::clone(&entry.served))
     }
 
+    /// Whether the file has only one reference, which belongs to `slot`.
+    pub(super) fn is_only_user(&self, id: FileId, slot: Slot) -> bool {
+        self.inner.lock().by_id.get(id.0).is_some_and(|entry| entry.refs == [(slot, 1)])
+    }
+
     pub(super) fn get(&self, id: u64) -> Option<Arc<ServedFile>> {
         self.inner.lock().by_id.get(id).map(|entry| Arc::clone(&entry.served))
     }
