@@ -217,6 +217,8 @@ pub(crate) struct Record {
 pub(crate) struct Bench {
     /// Run the benchmarks with these names, or whose names start so [default: all but tune-*]
     pub names: Vec<String>,
+    #[command(flatten)]
+    pub options: crate::bench::Options,
     /// Use the tools of the development profile, which `test` has built, instead of a release build
     #[arg(long)]
     pub dev: bool,

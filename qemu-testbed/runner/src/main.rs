@@ -93,7 +93,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Bench(args) if args.list => ui::print(&bench::names().join("\n"))?,
         Command::Bench(args) => {
             tools::choose(if args.dev { Profile::Tested } else { Profile::Shipped });
-            return bench::run(&dir, &args.names, consent(args.yes));
+            return bench::run(&dir, &args.names, args.options, consent(args.yes));
         }
         Command::Supervise => supervisor::run(&dir)?,
     }

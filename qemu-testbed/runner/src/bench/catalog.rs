@@ -1,13 +1,14 @@
 //! Lists the benchmarks, and selects among them by name.
 
-use anyhow::{bail, Result};
+use anyhow::{bail, ensure, Result};
 
 use super::balance::defaults;
 use super::report::Report;
 use super::{
-    balance, build, checkpoint, connections, drain, failover, files, idle, migrate, paging,
-    transport,
+    arrival, balance, build, checkpoint, connections, drain, failover, files, idle, migrate,
+    paging, transport,
 };
+use crate::instance::control::Encryption;
 use crate::support::cluster::Cluster;
 
 /// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
@@ -19,6 +20,7 @@ const OF_TWO: &[Bench] = &[
     ("idle-guest", idle::with_guest),
     ("migrate", migrate::run),
     ("migrate-shared", migrate::shared),
+    ("migrate-rate", arrival::run),
     ("drain-downtime", drain::downtime),
     ("drain-node", drain::node),
     ("checkpoint-criu", checkpoint::beside_criu),
@@ -56,8 +58,8 @@ const PACKAGED: &[Bench] = &[
 ];
 
 const OF_THREE: &[Bench] = &[
-    ("migrate-connections-few", |cluster, report| connections::run(cluster, report, &[1, 100])),
-    ("migrate-connections-many", |cluster, report| connections::run(cluster, report, &[1000])),
+    ("server-pause", connections::pause),
+    ("server-proxied", connections::proxied),
     ("files-calls", files::calls),
     ("files-lent", files::lent),
 ];
@@ -74,30 +76,48 @@ const BUILDS: &[Bench] = &[
     ("files-build-small", build::small),
 ];
 
-/// Builds without their peers. They measure nothing new, so they run only when they are named.
-const TUNING: &[Bench] = &[
-    ("tune-build-c", |cluster, report| build::c(cluster, report, &[])),
-    ("tune-build-cxx", |cluster, report| build::cxx(cluster, report, &[])),
-];
-
-/// The same for the two sides of `failover-outage`.
+/// The two sides of `failover-outage`. They measure nothing new, so they run only when named.
 const SIDES: &[Bench] = &[
     ("tune-failover-holon", failover::holon_alone),
     ("tune-failover-pacemaker", failover::pacemaker_alone),
 ];
 
+/// These also run with WireGuard, because what they compare Holon with uses the same link.
+const ENCRYPTED: &[&str] = &[
+    "migrate-rate",
+    "drain-node",
+    "balance-memory",
+    "server-pause",
+    "server-proxied",
+    "files-build-c",
+    "files-build-cxx",
+    "files-build-cargo",
+];
+
+/// Benchmarks that share a cluster.
+pub(super) struct Group {
+    pub nodes: usize,
+    pub encryption: Encryption,
+    pub benches: Vec<Bench>,
+}
+
+/// Whether its guests are pinned. The failover benchmarks replace theirs while they run.
+pub(super) fn is_pinned(name: &str) -> bool {
+    FAILOVER.iter().chain(SIDES).all(|(other, _)| *other != name)
+}
+
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {
-    [PACKAGED, OF_TWO, OF_THREE, BUILDS, TUNING, FAILOVER, SIDES]
+    [PACKAGED, OF_TWO, OF_THREE, BUILDS, FAILOVER, SIDES]
         .concat()
         .into_iter()
         .map(|(name, _)| name)
         .collect()
 }
 
-/// The selected benchmarks, in groups that share a cluster of so many nodes. A word selects the
+/// The selected benchmarks, on one kind of link or on all that they support. A word selects the
 /// benchmark of that name or, if there is none, all whose names start with it.
-pub(super) fn select(words: &[String]) -> Result<Vec<(usize, Vec<Bench>)>> {
+pub(super) fn select(words: &[String], link: Option<Encryption>) -> Result<Vec<Group>> {
     let names = names();
     let selects = |word: &str, name: &str| match names.contains(&word) {
         true => name == word,
@@ -107,15 +127,24 @@ pub(super) fn select(words: &[String]) -> Result<Vec<(usize, Vec<Bench>)>> {
         bail!("there is no benchmark {word}; these are: {}", names.join(" "));
     }
     let is_wanted = |(name, _): &Bench| match words {
-        [] => TUNING.iter().chain(SIDES).all(|(other, _)| other != name),
+        [] => SIDES.iter().all(|(other, _)| other != name),
         _ => words.iter().any(|word| selects(word, name)),
     };
-    let builds = BUILDS.chunks(1).chain(TUNING.chunks(1)).map(|one| (2, one));
+    let builds = BUILDS.chunks(1).map(|one| (2, one));
     let groups = [(2, PACKAGED), (2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
     let groups = groups.chain(FAILOVER.chunks(1).chain(SIDES.chunks(1)).map(|one| (3, one)));
-    let groups =
-        groups.map(|(nodes, all)| (nodes, all.iter().copied().filter(is_wanted).collect()));
-    Ok(groups.filter(|(_, all): &(_, Vec<_>)| !all.is_empty()).collect())
+    let mut selected = Vec::new();
+    for (nodes, all) in groups {
+        for encryption in [Encryption::Plain, Encryption::Wireguard] {
+            let mut benches: Vec<_> = all.iter().copied().filter(is_wanted).collect();
+            benches.retain(|(name, _)| encryption == Encryption::Plain || ENCRYPTED.contains(name));
+            if !benches.is_empty() && link.is_none_or(|only| only == encryption) {
+                selected.push(Group { nodes, encryption, benches });
+            }
+        }
+    }
+    ensure!(!selected.is_empty(), "only these support WireGuard: {}", ENCRYPTED.join(" "));
+    Ok(selected)
 }
 
 #[cfg(test)]
@@ -124,14 +153,14 @@ mod tests {
 
     fn selected(words: &[&str]) -> Vec<Vec<&'static str>> {
         let words: Vec<_> = words.iter().map(|word| word.to_string()).collect();
-        let groups = select(&words).expect("known names").into_iter();
-        groups.map(|(_, all)| all.into_iter().map(|(name, _)| name).collect()).collect()
+        let groups = select(&words, Some(Encryption::Plain)).expect("known names").into_iter();
+        groups.map(|it| it.benches.into_iter().map(|(name, _)| name).collect()).collect()
     }
 
     #[test]
     fn a_whole_name_selects_only_that_benchmark() {
         assert_eq!(selected(&["files-build-c"]), [["files-build-c"]]);
-        assert!(select(&["files-built".into()]).is_err());
+        assert!(select(&["files-built".into()], None).is_err());
     }
 
     #[test]
@@ -143,7 +172,16 @@ mod tests {
 
     #[test]
     fn tuning_runs_only_when_it_is_named() {
-        assert_eq!(selected(&[]).concat().len(), names().len() - TUNING.len() - SIDES.len());
-        assert_eq!(selected(&["tune-build"]), [["tune-build-c"], ["tune-build-cxx"]]);
+        assert_eq!(selected(&[]).concat().len(), names().len() - SIDES.len());
+        assert_eq!(selected(&["tune"]), [["tune-failover-holon"], ["tune-failover-pacemaker"]]);
+    }
+
+    #[test]
+    fn wireguard_follows_plain_where_it_is_supported() {
+        let groups = select(&["drain".into()], None).expect("a known name");
+        let sizes: Vec<_> = groups.iter().map(|it| (it.encryption, it.benches.len())).collect();
+        assert_eq!(sizes, [(Encryption::Plain, 2), (Encryption::Wireguard, 1)]);
+        assert!(select(&["transport".into()], Some(Encryption::Wireguard)).is_err());
+        assert!(ENCRYPTED.iter().all(|name| names().contains(name)));
     }
 }

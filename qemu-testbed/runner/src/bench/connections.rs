@@ -1,70 +1,155 @@
-//! What a move costs the clients of a server, compared with CRIU's dump and restore.
+//! What a move costs the clients of a redis-server.
+//!
+//! On a host with two cores, the client shares one with the target, and the home has the other.
 
-use anyhow::{anyhow, Result};
+use std::thread;
+use std::time::Duration;
 
+use anyhow::{Context, Result};
+
+use super::criu::{self, Mode, SPAWN};
 use super::guests::{self, SCRIPTS};
-use super::report::{median, Bar, Report};
+use super::report::{Bar, Report};
+use super::series::Series;
+use super::{options, profile};
 use crate::support::cluster::Cluster;
 
-const ROUNDS: usize = 3;
+const HOME: usize = 1;
+const TARGET: usize = 2;
+const CLIENT: usize = 3;
+/// Clients are not part of a cluster, so they never use its tunnel.
+const HOME_ADDRESS: &str = "10.77.0.1";
+const JOB_ADDRESS: &str = "10.77.0.90";
+const CRIU_ADDRESS: &str = "10.77.0.50";
+const PORT: u16 = 7821;
+const SERVER: &str = "redis-server --save '' --logfile /dev/null --protected-mode no --port";
+const MORE_FILES: &str = "ulimit -n 4096";
+/// How long the client keeps measuring after a move, while the server may still lack pages.
+const AFTERMATH: Duration = Duration::from_secs(1);
+const ACTIVE_CLIENTS: u32 = 50;
+const LOAD_SECONDS: f64 = 4.0;
 
-/// The columns that `connections.py` prints, with a value for each round.
-#[derive(Default)]
-struct Rounds {
-    downtime_ms: Vec<f64>,
-    pause_ms: Vec<f64>,
-    rate_before: Vec<f64>,
-    rate_after: Vec<f64>,
-}
-
-pub(super) fn run(cluster: &mut Cluster, report: &mut Report, counts: &[u32]) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
-    for &count in counts {
-        let mut sides = ["criu", "proxy", "address"].map(|name| (name, Rounds::default()));
-        for _ in 0..ROUNDS {
-            sides
-                .iter_mut()
-                .try_for_each(|(name, rounds)| measure(cluster, name, count, rounds))?;
+/// The longest wait of a client that uses one of its connections constantly.
+pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    const COLUMNS: [&str; 2] = ["ms pause", "ms downtime"];
+    let mut mode = None;
+    for count in [100, 1, 1000] {
+        println!("\n{count} connections");
+        let mut theirs = Series::peer("CRIU", COLUMNS);
+        let mut ours = [("own address", JOB_ADDRESS), ("proxies", HOME_ADDRESS)]
+            .map(|(name, at)| (format!("{name}, {count}"), at, Series::new(name, COLUMNS)));
+        for _ in 0..options::rounds() {
+            for (label, address, series) in &mut ours {
+                series.take(|| pause_with_holon(cluster, label, address, count));
+            }
+            theirs.take(|| {
+                // The pause is too coarse for choosing, because it ends with a retransmission.
+                let downtime = |mode| Ok(pause_with_criu(cluster, mode, count)?[1]);
+                pause_with_criu(cluster, *mode.get_or_insert_with(|| Mode::best(downtime)), count)
+            });
         }
-        for (name, rounds) in &sides {
-            let [downtime, pause] = [&rounds.downtime_ms, &rounds.pause_ms].map(|it| median(it));
-            println!("{name:>8} {count:5}: downtime {downtime:.0} ms, longest pause {pause:.0} ms");
-        }
-        let [(_, criu), proxy, address] = sides;
-        for ((name, ours), rate_bar) in [(proxy, Bar::Shown), (address, Bar::AtLeast(0.95))] {
-            let what = |figure| format!("{name}, {count} connections: {figure}");
-            report.ratio(
-                &what("downtime to CRIU's"),
-                &ours.downtime_ms,
-                &criu.downtime_ms,
-                Bar::AtMost(0.1),
-            )?;
-            report.ratio(
-                &what("longest pause to CRIU's"),
-                &ours.pause_ms,
-                &criu.pause_ms,
-                Bar::AtMost(0.1),
-            )?;
-            report.ratio(
-                &what("throughput to before"),
-                &ours.rate_after,
-                &ours.rate_before,
-                rate_bar,
-            )?;
+        for (label, _, series) in &ours {
+            let what = |figure| format!("{label} connections: {figure} to CRIU's");
+            series.compare(report, &what("pause"), &theirs, 0, Bar::AtMost(0.2));
+            series.compare(report, &what("downtime"), &theirs, 1, Bar::Shown);
         }
     }
     Ok(())
 }
 
-fn measure(cluster: &Cluster, side: &str, count: u32, rounds: &mut Rounds) -> Result<()> {
-    let line = format!("ulimit -n 4096; python3 -S {SCRIPTS}/connections.py {side} {count}");
-    let text = cluster.sh(1, &line)?;
-    let values = text.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
-    let [downtime, pause, before, after] =
-        values.try_into().map_err(|_| anyhow!("connections.py printed {text:?}"))?;
-    rounds.downtime_ms.push(downtime);
-    rounds.pause_ms.push(pause);
-    rounds.rate_before.push(before);
-    rounds.rate_after.push(after);
-    Ok(())
+fn pause_with_holon(cluster: &Cluster, label: &str, address: &str, count: u32) -> Result<[f64; 2]> {
+    with_job(cluster, address, |job| {
+        let client = Client::start(cluster, address, count)?;
+        let downtime = profile::during(cluster, label, || client.stop_after(migrate(cluster, job)));
+        client.finish(downtime)
+    })
+}
+
+fn pause_with_criu(cluster: &Cluster, mode: Mode, count: u32) -> Result<[f64; 2]> {
+    criu::claim(cluster, HOME, CRIU_ADDRESS)?;
+    let pid = cluster.sh(HOME, &format!("{MORE_FILES}; {SPAWN} {SERVER} {PORT}"))?.parse()?;
+    let result = Client::start(cluster, CRIU_ADDRESS, count).and_then(|client| {
+        let moved = criu::migrate_server(cluster, [HOME, TARGET], mode, CRIU_ADDRESS, pid);
+        client.finish(client.stop_after(moved.map(|it| it.downtimes_ms[0])))
+    });
+    let clean = format!("kill -KILL {pid}; ip address flush to {CRIU_ADDRESS}/32");
+    guests::on_all(cluster, |_| clean.clone()).and(result)
+}
+
+/// A running `pause.py`.
+struct Client<'a> {
+    cluster: &'a Cluster,
+    pid: String,
+}
+
+impl<'a> Client<'a> {
+    fn start(cluster: &'a Cluster, address: &str, count: u32) -> Result<Self> {
+        let script = format!("python3 -S {SCRIPTS}/pause.py {address} {PORT} {count} /run/pause");
+        let pid = cluster.sh(CLIENT, &format!("{MORE_FILES}; rm -f /run/pause; {script}"))?;
+        Ok(Self { cluster, pid })
+    }
+
+    /// Ends the measurement, and passes on the result of the move.
+    fn stop_after(&self, downtime: Result<f64>) -> Result<f64> {
+        thread::sleep(AFTERMATH);
+        self.cluster.sh(CLIENT, &format!("kill {}", self.pid)).and(downtime)
+    }
+
+    /// Returns the pause and the downtime. Fails if a connection has broken.
+    fn finish(&self, downtime: Result<f64>) -> Result<[f64; 2]> {
+        let pause = guests::number(self.cluster, CLIENT, "timeout 90 cat /run/pause");
+        downtime.and_then(|downtime| Ok([pause?, downtime]))
+    }
+}
+
+/// The requests per second of a server behind proxy sockets, and of the same one before its move.
+pub(super) fn proxied(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let mut home = Series::peer("at home", ["requests/s"]);
+    let mut away = Series::new("proxied", ["requests/s"]);
+    let result = (0..options::rounds()).try_for_each(|_| {
+        with_job(cluster, HOME_ADDRESS, |job| {
+            let ping = format!("redis-cli -h {HOME_ADDRESS} -p {PORT} ping");
+            cluster.sh(CLIENT, &format!("timeout 60 sh -c 'until {ping}; do sleep 0.1; done'"))?;
+            home.take(|| Ok([load(cluster, warm_up(cluster)?)?]));
+            away.take(|| {
+                migrate(cluster, job)?;
+                let requests = warm_up(cluster)?;
+                profile::during(cluster, "proxied", || Ok([load(cluster, requests)?]))
+            });
+            Ok(())
+        })
+    });
+    let what = format!("{ACTIVE_CLIENTS} active clients: proxied to at home");
+    away.compare(report, &what, &home, 0, Bar::AtLeast(0.5));
+    result
+}
+
+/// Returns a number of requests that takes about [`LOAD_SECONDS`].
+fn warm_up(cluster: &Cluster) -> Result<u32> {
+    load(cluster, 500)?;
+    Ok((load(cluster, 2000)? * LOAD_SECONDS) as u32)
+}
+
+/// Returns the requests per second.
+fn load(cluster: &Cluster, requests: u32) -> Result<f64> {
+    let options = format!("-h {HOME_ADDRESS} -p {PORT} -c {ACTIVE_CLIENTS} -n {requests}");
+    let text = cluster.sh(CLIENT, &format!("timeout 60 redis-benchmark {options} -t set --csv"))?;
+    let rate = text.lines().last().and_then(|row| row.split('"').nth(3)?.parse().ok());
+    rate.with_context(|| format!("redis-benchmark printed {text:?}"))
+}
+
+/// Runs `work` with the job of a new server that has this address.
+fn with_job<T>(cluster: &Cluster, address: &str, work: impl FnOnce(u32) -> Result<T>) -> Result<T> {
+    let own = if address == JOB_ADDRESS { format!("--addr {address}/24") } else { String::new() };
+    let line = format!("{MORE_FILES}; clusterctl run -d --no-balance {own} -- {SERVER} {PORT}");
+    let job = cluster.sh(HOME, &line)?.parse()?;
+    let result = work(job);
+    guests::end_job(cluster, job).and(result)
+}
+
+/// Returns the downtime in milliseconds.
+fn migrate(cluster: &Cluster, job: u32) -> Result<f64> {
+    let result = cluster.json(HOME, &format!("migrate {job} --to node{TARGET}"))?;
+    let freeze_us = result["items"][0]["freeze_us"].as_f64();
+    Ok(freeze_us.with_context(|| format!("no downtime in {result}"))? / 1e3)
 }

@@ -7,6 +7,7 @@ use anyhow::{ensure, Context, Result};
 
 use super::turns::Measured;
 use crate::image::extras;
+use crate::instance::control::Encryption;
 use crate::instance::cores::Pinned;
 use crate::place;
 use crate::support::cluster::{as_user, Cluster};
@@ -20,13 +21,54 @@ const RUN_MAX: Duration = Duration::from_secs(400);
 /// A trial run of this many seconds is not dominated by the start of its programs.
 const TRIAL_MIN: f64 = 2.0;
 
-/// Copies the scripts to the guests, and pins each guest to a core until the result is dropped.
-pub(super) fn prepare(cluster: &mut Cluster) -> Result<Pinned> {
+/// Copies the scripts to new guests, and touches their memory.
+pub(super) fn set_up(cluster: &Cluster) -> Result<()> {
     for node in 1..=cluster.len() {
-        cluster.sh(node, &format!("rm -rf {SCRIPTS}"))?;
         cluster.push(node, &place::repo().join("qemu-testbed/scenario/bench"), SCRIPTS)?;
-        cluster.sh(node, &format!("chmod -R a+rX {SCRIPTS}"))?;
     }
+    let net = net(cluster);
+    on_all(cluster, |node| {
+        format!("sh {SCRIPTS}/set-up.sh {node} {net} && chmod -R a+rX {SCRIPTS}")
+    })
+    .map(drop)
+}
+
+/// A node's address on the link that Holon uses, which its peers must use too.
+pub(super) fn address(cluster: &Cluster, node: usize) -> String {
+    format!("{}.{node}", net(cluster))
+}
+
+fn net(cluster: &Cluster) -> &'static str {
+    match cluster.encryption() {
+        Encryption::Plain => "10.77.0",
+        Encryption::Wireguard => "10.213.77",
+    }
+}
+
+/// Runs a shell line as root on all nodes at the same time, and returns their output.
+pub(super) fn on_all(cluster: &Cluster, line: impl Fn(usize) -> String) -> Result<Vec<String>> {
+    thread::scope(|scope| {
+        let lines = (1..=cluster.len()).map(|node| (node, line(node)));
+        let threads: Vec<_> =
+            lines.map(|(node, line)| scope.spawn(move || cluster.sh(node, &line))).collect();
+        threads.into_iter().map(|it| it.join().ok().context("a thread panicked")?).collect()
+    })
+}
+
+/// Runs a shell line as root, and returns the number that it prints.
+pub(super) fn number(cluster: &Cluster, node: usize, line: &str) -> Result<f64> {
+    let text = cluster.sh(node, line)?;
+    text.parse().with_context(|| format!("`{line}` printed {text:?}"))
+}
+
+/// Kills a job if it still runs, and waits for its end.
+pub(super) fn end_job(cluster: &Cluster, job: u32) -> Result<()> {
+    let wait = format!("timeout 60 clusterctl job wait {job}; test $? != 124");
+    cluster.sh(1, &format!("clusterctl job kill {job} -s KILL; {wait}")).map(drop)
+}
+
+/// Pins each guest to a core until the result is dropped.
+pub(super) fn prepare(cluster: &mut Cluster) -> Result<Pinned> {
     let pinned = Pinned::one_core_per_node(cluster.instance())?;
     println!("Pinned {pinned}.");
     Ok(pinned)

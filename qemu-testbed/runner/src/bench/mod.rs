@@ -1,11 +1,13 @@
 //! `cargo testbed bench`: measures in the guests, beside a peer in the same guests, and prints
 //! ratios. Absolute numbers under emulation mean little; ratios of like with like mean something.
 
+mod arrival;
 mod balance;
 mod build;
 mod catalog;
 mod checkpoint;
 mod connections;
+mod criu;
 mod drain;
 mod failover;
 mod files;
@@ -13,8 +15,11 @@ mod guests;
 mod idle;
 mod migrate;
 mod nfs;
+mod options;
 mod paging;
+mod profile;
 mod report;
+mod series;
 mod transport;
 mod turns;
 
@@ -26,9 +31,12 @@ use anyhow::Result;
 
 use crate::host::Consent;
 use crate::image;
-use crate::instance::up::Size;
+use crate::instance::control::{Balance, Encryption};
+use crate::instance::up::{self, Payload, Size, Spec};
 use crate::support::cluster::Cluster;
 pub(crate) use catalog::names;
+use catalog::{Bench, Group};
+pub(crate) use options::Options;
 use report::Report;
 
 /// CRIU keeps the image in memory beside the process.
@@ -36,29 +44,42 @@ const SIZE: Size = Size { nodes: 2, mem_mb: 1536, cpus: 1, wide: None };
 const SEED: u64 = 1;
 
 /// Runs the benchmarks that the words select, or all but those for tuning.
-pub(crate) fn run(dir: &Path, wanted: &[String], consent: Consent) -> Result<ExitCode> {
-    let groups = catalog::select(wanted)?;
+pub(crate) fn run(
+    dir: &Path,
+    wanted: &[String],
+    options: Options,
+    consent: Consent,
+) -> Result<ExitCode> {
+    let groups = catalog::select(wanted, options.encryption)?;
+    options::choose(options);
     image::prepare(consent)?;
     let mut report = Report::default();
-    for (nodes, all) in groups {
+    for Group { nodes, encryption, benches } in groups {
+        report.set_link(encryption);
         let mut kept = None;
-        for (name, run) in all {
-            let up = || Cluster::up(dir, Size { nodes, ..SIZE }, SEED);
-            let mut cluster = kept.take().map_or_else(up, Ok)?;
-            println!("\n== {name}");
+        for bench @ (name, _) in benches {
+            println!("\n== {name}, {}", encryption.word());
             let began = Instant::now();
-            let result = run(&mut cluster, &mut report);
-            println!("({name} took {:.0} s)", began.elapsed().as_secs_f64());
-            match result {
-                Ok(()) => kept = Some(cluster),
-                // What it has left running would distort the benchmarks that follow.
-                Err(error) => {
-                    report.missing(name, &error);
-                    cluster.down()?;
-                }
+            let cluster = kept.take().map_or_else(|| start(dir, nodes, encryption), Ok);
+            // A failed benchmark's cluster is replaced, because its remains would distort the next.
+            match cluster.and_then(|cluster| measure(cluster, bench, &mut report)) {
+                Ok(cluster) => kept = Some(cluster),
+                Err(error) => report.missing(name, &error),
             }
+            println!("({name} took {:.0} s)", began.elapsed().as_secs_f64());
         }
-        kept.map(Cluster::down).transpose()?;
     }
-    Ok(report.finish())
+    let code = report.finish();
+    up::down(dir).map(|()| code)
+}
+
+fn start(dir: &Path, nodes: usize, encryption: Encryption) -> Result<Cluster> {
+    let (size, payload, balance) = (Size { nodes, ..SIZE }, Payload::Holon, Balance::Asked);
+    let cluster = Cluster::up_with(dir, Spec { size, seed: SEED, payload, encryption, balance })?;
+    guests::set_up(&cluster).map(|()| cluster)
+}
+
+fn measure(mut cluster: Cluster, (name, run): Bench, report: &mut Report) -> Result<Cluster> {
+    let _pinned = catalog::is_pinned(name).then(|| guests::prepare(&mut cluster)).transpose()?;
+    run(&mut cluster, report).map(|()| cluster)
 }

@@ -4,6 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::{ensure, Result};
 
+use crate::instance::control::Encryption;
+
 /// What a ratio should be.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Bar {
@@ -27,9 +29,23 @@ struct Row {
 pub(crate) struct Report {
     rows: Vec<Row>,
     missing: Vec<String>,
+    /// Follows the title of each new row.
+    suffix: &'static str,
 }
 
 impl Report {
+    /// Says on which kind of link the following results are measured.
+    pub(crate) fn set_link(&mut self, encryption: Encryption) {
+        self.suffix = if encryption == Encryption::Wireguard { ", WireGuard" } else { "" };
+    }
+
+    /// Prints the row at once too, in case the run is interrupted.
+    fn add(&mut self, what: &str, rounds: Vec<f64>, bar: Bar) {
+        let row = Row { what: format!("{what}{}", self.suffix), rounds, bar };
+        println!("=> {}", row.line());
+        self.rows.push(row);
+    }
+
     /// A ratio of what was measured side by side, in rounds. It is an error if a side has no
     /// figure, or other rounds than the other one.
     pub(crate) fn ratio(&mut self, what: &str, ours: &[f64], peer: &[f64], bar: Bar) -> Result<()> {
@@ -38,7 +54,7 @@ impl Report {
         ensure!(sound(peer), "{what}: the peer has no figure: {peer:?}");
         ensure!(ours.len() == peer.len(), "{what}: sides of different rounds");
         let rounds = ours.iter().zip(peer).map(|(ours, peer)| ours / peer).collect();
-        self.rows.push(Row { what: what.to_owned(), rounds, bar });
+        self.add(what, rounds, bar);
         Ok(())
     }
 
@@ -49,23 +65,23 @@ impl Report {
 
     /// A single value, which may be zero.
     pub(crate) fn value(&mut self, what: &str, value: f64, bar: Bar) {
-        self.rows.push(Row { what: what.to_owned(), rounds: vec![value], bar });
+        self.add(what, vec![value], bar);
     }
 
     /// Something could not be measured, and why.
     pub(crate) fn missing(&mut self, what: &str, error: &anyhow::Error) {
         println!("NOT MEASURED: {what}: {}", format!("{error:#}").trim_end());
-        self.missing.push(what.to_owned());
+        self.missing.push(format!("{what}{}", self.suffix));
     }
 
     /// Prints all ratios. A missed bar is a result; what was not measured is a failure.
     pub(crate) fn finish(self) -> ExitCode {
-        println!("\n{:58} {:>7} {:>17} {:>10}", "ratio", "median", "min .. max", "target");
+        println!("\n{:64} {:>7} {:>17} {:>10}", "ratio", "median", "min .. max", "target");
         for row in &self.rows {
             println!("{}", row.line());
         }
         for what in &self.missing {
-            println!("{what:58} NOT MEASURED");
+            println!("{what:64} NOT MEASURED");
         }
         match self.missing.is_empty() {
             true => ExitCode::SUCCESS,
@@ -84,7 +100,7 @@ impl Row {
         };
         let word = if kept { "" } else { "  MISSED" };
         let range = format!("{min:.3} .. {max:.3}");
-        format!("{:58} {median:7.3} {range:>17} {bar:>10}{word}", self.what)
+        format!("{:64} {median:7.3} {range:>17} {bar:>10}{word}", self.what)
     }
 }
 
@@ -104,7 +120,8 @@ pub(crate) fn spread(rounds: &[f64]) -> Spread {
     let mut sorted = rounds.to_vec();
     sorted.sort_by(f64::total_cmp);
     let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
-    Spread { median: at(sorted.len() / 2), min: at(0), max: at(sorted.len().saturating_sub(1)) }
+    let last = sorted.len().saturating_sub(1);
+    Spread { median: f64::midpoint(at(last / 2), at(sorted.len() / 2)), min: at(0), max: at(last) }
 }
 
 /// The middle one.
@@ -124,6 +141,11 @@ mod tests {
         let line = report.rows[0].line();
         assert!(line.contains("1.000") && line.contains("0.750 .. 2.000"), "{line}");
         assert!(line.contains("<= 0.9") && line.ends_with("MISSED"), "{line}");
+    }
+
+    #[test]
+    fn the_median_of_two_rounds_favors_neither() {
+        assert!((median(&[3.0, 1.0]) - 2.0).abs() < 1e-9);
     }
 
     #[test]

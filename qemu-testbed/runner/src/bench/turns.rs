@@ -3,9 +3,9 @@
 use anyhow::{anyhow, ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
+use super::{options, profile};
 use crate::support::cluster::Cluster;
 
-const ROUNDS: usize = 3;
 /// Only the fastest scheduler counts for a target. One that is slower than that by this factor in
 /// the first round is not run again.
 const FAR_BEHIND: f64 = 1.5;
@@ -124,7 +124,7 @@ impl Turns {
         sides: &[Side],
         measure: impl FnMut(Side, usize) -> Result<Measured>,
     ) -> Self {
-        Self::take_rounds(cluster, load, sides, ROUNDS, measure)
+        Self::take_rounds(cluster, load, sides, options::rounds(), measure)
     }
 
     /// Like [`Self::take`], with another number of rounds.
@@ -137,10 +137,14 @@ impl Turns {
     ) -> Self {
         println!("\n{load}");
         let mut turns = Self::new(load, sides);
+        turns.sides.retain(|(side, _)| side.is_ours() || !options::holon_only());
         for round in 0..rounds {
             turns.round(round, |side| {
                 let since = side.is_ours().then(|| last_event(cluster));
-                let measured = measure(side, round)?;
+                let measured = match side.is_ours() {
+                    true => profile::during(cluster, load, || measure(side, round))?,
+                    false => measure(side, round)?,
+                };
                 let moves = since.map(|since| moves(cluster, &since)).unwrap_or_default();
                 let Measured { figure, detail, .. } = &measured;
                 println!("  round {}  {:14}{figure:8.2}{moves}{detail}", round + 1, side.name());
@@ -194,7 +198,7 @@ impl Turns {
 
     /// The best of the schedulers that have run all rounds.
     fn best_scheduler(&self) -> Option<Side> {
-        let complete = self.schedulers().filter(|(_, figures)| figures.len() == ROUNDS);
+        let complete = self.schedulers().filter(|(_, figures)| figures.len() == options::rounds());
         complete.min_by(|a, b| median(a.1).total_cmp(&median(b.1))).map(|(side, _)| side)
     }
 
@@ -208,6 +212,9 @@ impl Turns {
         let what = format!("{}: to {}", self.load, other.name());
         let ours = self.sides.iter().map(|it| it.0).find(|side| side.is_ours());
         let ours = ours.context("Holon was not run").and_then(|side| self.figures(side));
+        if options::holon_only() && ours.is_ok() {
+            return;
+        }
         let added = ours.and_then(|ours| match self.figures(other)? {
             [only] => report.ratio(&format!("{what}, one round"), &ours[..1], &[*only], bar),
             theirs => report.ratio(&what, ours, theirs, bar),
@@ -249,6 +256,8 @@ mod tests {
     use anyhow::bail;
 
     use super::*;
+
+    const ROUNDS: usize = 3;
 
     fn play(measure: impl Fn(Side) -> Result<Measured>) -> Turns {
         let mut turns = Turns::new("load", &[Side::Balanced, Side::Parallel, Side::Slurm]);

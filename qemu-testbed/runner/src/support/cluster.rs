@@ -137,6 +137,11 @@ impl Cluster {
         self.instance.config.seed
     }
 
+    /// What protects the traffic between the nodes.
+    pub(crate) fn encryption(&self) -> Encryption {
+        self.instance.config.encryption
+    }
+
     /// Stops all nodes.
     pub(crate) fn down(self) -> Result<()> {
         up::down(&self.instance.config.dir)

@@ -1,0 +1,45 @@
+//! The options of this run, which apply to all benchmarks.
+
+use std::sync::OnceLock;
+
+use clap::{value_parser, Args};
+
+use crate::instance::control::Encryption;
+
+const ROUNDS: u8 = 3;
+
+static CHOSEN: OnceLock<Options> = OnceLock::new();
+
+/// How to measure.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Options {
+    /// Use only this kind of link [default: both, if a benchmark supports WireGuard]
+    #[arg(long, value_enum)]
+    pub encryption: Option<Encryption>,
+    /// How often each side of a comparison is measured
+    #[arg(long, value_name = "N", default_value_t = ROUNDS)]
+    #[arg(value_parser = value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// Skip what Holon is compared with, if a benchmark supports that
+    #[arg(long)]
+    holon_only: bool,
+    /// Print a profile of each node for Holon's first round, if a benchmark supports that
+    #[arg(long)]
+    profile: bool,
+}
+
+pub(super) fn choose(options: Options) {
+    CHOSEN.get_or_init(|| options);
+}
+
+pub(super) fn rounds() -> usize {
+    CHOSEN.get().map_or(ROUNDS, |it| it.rounds).into()
+}
+
+pub(super) fn holon_only() -> bool {
+    CHOSEN.get().is_some_and(|it| it.holon_only)
+}
+
+pub(super) fn profile() -> bool {
+    CHOSEN.get().is_some_and(|it| it.profile)
+}

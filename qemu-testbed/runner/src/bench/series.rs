@@ -1,0 +1,93 @@
+//! Collects the rounds of one side of a comparison, with several figures in each.
+
+use anyhow::{anyhow, Result};
+
+use super::options;
+use super::report::{median, Bar, Report};
+
+/// The figures of one side.
+pub(super) struct Series<const N: usize> {
+    name: String,
+    columns: [&'static str; N],
+    is_skipped: bool,
+    rounds: Vec<[f64; N]>,
+    has_failed: bool,
+}
+
+impl<const N: usize> Series<N> {
+    /// A side that uses Holon.
+    pub(super) fn new(name: &str, columns: [&'static str; N]) -> Self {
+        Self {
+            name: name.into(),
+            columns,
+            is_skipped: false,
+            rounds: Vec::new(),
+            has_failed: false,
+        }
+    }
+
+    /// A side that `--holon-only` skips.
+    pub(super) fn peer(name: &str, columns: [&'static str; N]) -> Self {
+        Self { is_skipped: options::holon_only(), ..Self::new(name, columns) }
+    }
+
+    /// Measures and prints a round, unless an earlier one has failed.
+    pub(super) fn take(&mut self, measure: impl FnOnce() -> Result<[f64; N]>) {
+        if self.is_skipped || self.has_failed {
+            return;
+        }
+        let title = format!("  round {}  {:16}", self.rounds.len() + 1, self.name);
+        match measure() {
+            Ok(figures) => {
+                let named = self.columns.iter().zip(figures);
+                let parts: Vec<_> = named.map(|(name, it)| format!("{it:9.1} {name}")).collect();
+                println!("{title}{}", parts.join(","));
+                self.rounds.push(figures);
+            }
+            Err(error) => {
+                println!("{title}failed: {error:#}");
+                self.has_failed = true;
+            }
+        }
+    }
+
+    /// Reports the ratio of one column over the rounds that both sides have, and any failure.
+    pub(super) fn compare(
+        &self,
+        report: &mut Report,
+        what: &str,
+        peer: &Self,
+        column: usize,
+        bar: Bar,
+    ) {
+        if let Some(side) = [self, peer].into_iter().find(|side| side.has_failed) {
+            let round = side.rounds.len() + 1;
+            report.missing(what, &anyhow!("{} failed in round {round}", side.name));
+        }
+        let count = self.rounds.len().min(peer.rounds.len());
+        if count == 0 {
+            return;
+        }
+        let [ours, theirs]: [Vec<f64>; 2] =
+            [self, peer].map(|side| side.rounds[..count].iter().map(|it| it[column]).collect());
+        let (a, b, unit) = (median(&ours), median(&theirs), self.columns[column]);
+        println!("  median   {unit}: {} {a:.1}, {} {b:.1}", self.name, peer.name);
+        if let Err(error) = report.ratio(what, &ours, &theirs, bar) {
+            report.missing(what, &error);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_ends_a_series_but_keeps_its_rounds() {
+        let mut series = Series::new("side", ["s"]);
+        series.take(|| Ok([1.0]));
+        series.take(|| Err(anyhow!("no connection")));
+        series.take(|| Ok([2.0]));
+        assert_eq!(series.rounds, [[1.0]]);
+    }
+}

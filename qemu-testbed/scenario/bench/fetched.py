@@ -1,0 +1,33 @@
+"""fetched.py PAGES COMMAND...: runs a command that moves a process to this node.
+
+Prints the seconds from the arrival of its first page until PAGES have arrived.
+"""
+
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+PATIENCE_S = 120
+COUNTERS = [os.open(it, os.O_RDONLY) for it in Path("/proc/sys/holon").rglob("pages_fetched_*")]
+
+
+def fetched() -> int:
+    return sum(int(os.pread(fd, 32, 0)) for fd in COUNTERS)
+
+
+def main(pages: str, *command: str) -> None:
+    before, began = fetched(), time.monotonic()
+    deadline = began + PATIENCE_S
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as move:
+        while (count := fetched() - before) < int(pages):
+            if move.poll() or time.monotonic() > deadline:
+                sys.exit(f"only {count} of {pages} pages have arrived")
+            if count == 0:
+                began = time.monotonic()
+            time.sleep(0.03)
+        print(time.monotonic() - began)
+
+
+main(*sys.argv[1:])
