@@ -102,6 +102,7 @@ impl Rights {
         let FreezeImage {
             freeze: _,
             pagemap: _,
+            hot_pages: _,
             signals: _,
             timers: _,
             regions: _,

@@ -10,6 +10,7 @@ use crate::object::audit;
 use crate::object::change::Change;
 use crate::object::contents::Contents;
 use crate::object::fd::Files;
+use crate::object::hot_pages::HotPages;
 use crate::object::locks::Locks;
 use crate::object::pagemap::Pagemap;
 use crate::object::regions::Regions;
@@ -102,6 +103,8 @@ pub struct FreezeImage {
     pub contents: Contents,
     /// The locks that the process takes again.
     pub locks: Locks,
+    /// The pages to fetch before the process resumes.
+    pub hot_pages: HotPages,
 }
 
 impl FreezeImage {
@@ -121,6 +124,9 @@ impl FreezeImage {
             part.put(&self.locks)?;
         }
         audit::put(&mut part, self.threads.0.iter().map(|it| &it.attributes))?;
+        if !self.hot_pages.0.is_empty() {
+            part.put(&self.hot_pages)?;
+        }
         part.finish()
     }
 
@@ -140,8 +146,10 @@ impl FreezeImage {
             regions: part.require()?,
             contents: part.require()?,
             locks: part.take()?.unwrap_or_default(),
+            hot_pages: HotPages::default(),
         };
         audit::take(&mut part, this.threads.0.iter_mut().map(|it| &mut it.attributes))?;
+        this.hot_pages = part.take()?.unwrap_or_default();
         part.finish()?;
         Ok(this)
     }

@@ -333,6 +333,16 @@ long kpi_mm_populated(struct mm_struct *mm, u64 start, u64 end,
 int kpi_mm_anon_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_page_bitmap *out);
 /* Likewise for page cache pages that are mapped by PTEs. */
 int kpi_mm_file_pages(struct mm_struct *mm, u64 start, u64 pages, struct kpi_page_bitmap *out);
+/*
+ * Likewise for anonymous pages whose accessed bit is set, which `clear` resets without a TLB flush.
+ * PMD-mapped pages are only counted.
+ */
+int kpi_mm_accessed(struct mm_struct *mm, u64 start, u64 pages, bool clear,
+		    struct kpi_page_bitmap *out);
+/* Maps the anonymous huge page at `addr`, if there is one, with PTEs. */
+void kpi_mm_split_pmd(struct mm_struct *mm, u64 addr);
+/* Takes the read faults of a range of the caller's memory, up to the first that fails. */
+void kpi_mm_prefault(u64 start, u64 len);
 /* Stores the tag of each device page in the range, and 0 for all other pages. */
 int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag);
 /* Returns nonzero if the address space has pages in the kernel's own swap. */

@@ -33,6 +33,7 @@ pub mod cold;
 pub mod fetch;
 pub mod fs;
 pub mod histogram;
+pub mod hot;
 pub mod huge;
 pub mod latency;
 pub mod limits;

@@ -224,6 +224,16 @@ impl Stream {
         }
     }
 
+    /// The frames that have represented `page`. There are several if it was mapped anew.
+    pub fn frames_of(&self, page: u64) -> impl Iterator<Item = u64> + '_ {
+        let (sorted, rest) = self.chunks.split_at(self.ascending);
+        let near = sorted.partition_point(|chunk| chunk.page.saturating_add(chunk.pages) <= page);
+        sorted.get(near).into_iter().chain(rest).filter_map(move |chunk| {
+            let offset = page.checked_sub(chunk.page).filter(|at| *at < chunk.pages)?;
+            Some(chunk.frame.saturating_add(offset))
+        })
+    }
+
     /// Like [`Self::seek_after`], but pages skipped within a chunk count for [`Self::is_stuck`].
     pub fn skip_past(&mut self, page: u64) {
         let (at, offset) = (self.at, self.offset);
@@ -316,6 +326,15 @@ mod tests {
             stream.seek_after(page);
             assert_eq!(stream.next(1).map(|chunk| chunk.frame), Some(frame));
         }
+    }
+
+    #[test]
+    fn finds_all_frames_of_a_page() {
+        let mut stream = stream();
+        stream.push(400, 52).expect("memory");
+        assert!(stream.frames_of(52).eq([102, 400]));
+        assert!(stream.frames_of(94).eq([304]));
+        assert_eq!(stream.frames_of(60).next(), None);
     }
 
     #[test]

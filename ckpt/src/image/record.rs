@@ -82,6 +82,8 @@ pub enum Kind {
     FilePages,
     /// Login UIDs and audit sessions.
     Audit,
+    /// The private pages that are in use.
+    HotPages,
 }
 
 impl Kind {
@@ -114,6 +116,7 @@ impl Kind {
             Self::Locks => 0x0130,
             Self::FilePages => OPTIONAL | 0x0024,
             Self::Audit => OPTIONAL | 0x0025,
+            Self::HotPages => OPTIONAL | 0x0026,
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod exec;
 pub mod fd;
 pub mod file_pages;
 pub mod fs;
+pub mod hot_pages;
 pub mod locks;
 pub mod mm;
 pub mod pagemap;

@@ -3,7 +3,7 @@
 //! ```text
 //!                        source           target
 //!  before the freeze     create_source    create_target, Target::insert
-//!  process frozen        open_source      Target::insert
+//!  process frozen        open_source      Target::insert, Target::fetch_hot
 //!  process resumed       settle_source    Target::start
 //!  move cancelled        drop_source      drop the Target
 //! ```
@@ -16,6 +16,7 @@ use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{
     alloc::boxed,
+    clock,
     mm::{evict::Process, Mm},
     wait::{Mode, Waited},
     Errno, Result,
@@ -24,8 +25,9 @@ use netproto::{Slot, SpaceId};
 pub(crate) use vm_remote::source::Release;
 
 use super::{
-    get,
+    get, hot,
     insert::{insert, RangeKind},
+    stats,
     target::TargetSpace,
 };
 
@@ -124,8 +126,21 @@ impl Target {
         insert(get()?, &self.space, mm, start, pages, RangeKind::PrivateFile)
     }
 
+    /// Fetches the ascending `pages` of a frozen process, as far as a short time allows. Its tree
+    /// has `processes` processes.
+    pub(crate) fn fetch_hot(&self, pages: &[u64], processes: usize) {
+        let Some(postcopy) = get().ok().filter(|_| !pages.is_empty()) else { return };
+        let began_ns = clock::now_ns();
+        match hot::fetch(&postcopy.fetches, &self.space, pages, processes) {
+            Ok(()) => self.space.grant_head_start(),
+            Err(errno) => log::debug!("cannot fetch all of {} hot pages: {errno}", pages.len()),
+        }
+        stats::HOT_WAIT_US.add((clock::now_ns() - began_ns) / 1000);
+    }
+
     /// Starts the stream when the process resumes. Fails with `EIO` if the memory is already lost.
     pub(crate) fn start(&self) -> Result {
+        self.space.record_resume();
         if !self.space.state(|state| state.run()) {
             return Err(Errno::EIO);
         }

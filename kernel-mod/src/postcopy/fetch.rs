@@ -58,8 +58,8 @@ const INSTALL_SPINS_MAX: u8 = 8;
 /// The destination pages of a request, indexed by their offset in its range.
 pub(super) struct PageSet {
     pub(super) pages: [Option<Page>; FETCH_PAGES_MAX as usize],
-    /// The fragments of `pages[0]` that have arrived. Only replies to faults are fragmented here.
-    reassembly: Reassembly,
+    /// The fragments of each page that have arrived. Replies to the stream are not fragmented here.
+    reassembly: [Reassembly; FETCH_PAGES_MAX as usize],
     /// Set if this is the request of a fault, which uses only `pages[0]`.
     faulted: Option<FaultState>,
 }
@@ -89,7 +89,7 @@ pub(super) enum Lookup {
 impl PageSet {
     pub(super) const fn empty() -> Self {
         let pages = [const { None }; FETCH_PAGES_MAX as usize];
-        Self { pages, reassembly: Reassembly::new(), faulted: None }
+        Self { pages, reassembly: [Reassembly::new(); FETCH_PAGES_MAX as usize], faulted: None }
     }
 }
 
@@ -374,7 +374,7 @@ impl Fetches {
         self.shards.iter().for_each(|shard| shard.queue.wake_all());
     }
 
-    /// Handles a fragment of a faulting page, or a status without data. Runs in softirq context.
+    /// Handles a fragment of an urgent page, or a status without data. Runs in softirq context.
     pub(super) fn handle_fragment(
         &self,
         from: Slot,
@@ -439,17 +439,21 @@ fn copy_fragment(
     (data, fragment): (&PageData, Fragment),
     content: &FragmentData<'_>,
 ) -> bool {
-    let Some((set, 0)) = table.open_page(from, data) else {
+    let Some((set, offset)) = table.open_page(from, data) else {
         stats::ANSWERS_STRAY.add(1);
         return false;
     };
-    let Some(page) = set.pages.first_mut().and_then(Option::as_mut) else { return false };
+    let at = usize::from(offset);
+    let (Some(Some(page)), Some(reassembly)) = (set.pages.get_mut(at), set.reassembly.get_mut(at))
+    else {
+        return false;
+    };
     let is_copied =
         page.bytes_mut().get_mut(fragment.range(PAGE_LEN)).is_some_and(|dest| content.copy(dest));
-    if !is_copied || !set.reassembly.add(fragment) {
+    if !is_copied || !reassembly.add(fragment) {
         return false;
     }
-    set.reassembly = Reassembly::new();
+    *reassembly = Reassembly::new();
     let is_valid = page_checksum(page.bytes_mut()) == data.page_sum;
     if !is_valid {
         stats::ANSWERS_DAMAGED.add(1);

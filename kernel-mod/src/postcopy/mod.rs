@@ -29,6 +29,7 @@ pub(crate) mod address_space;
 mod batch;
 mod fault;
 mod fetch;
+mod hot;
 mod huge;
 mod insert;
 pub(crate) mod pagemap;

@@ -21,6 +21,10 @@ counters! {
     pub(super) static HUGE_HOME: c"huge_home";
     /// Pages that faults fetched and installed.
     pub(super) static PAGES_FETCHED_FAULT: c"pages_fetched_fault";
+    /// Hot pages that were fetched and installed before their process resumed.
+    pub(super) static PAGES_FETCHED_HOT: c"pages_fetched_hot";
+    /// The microseconds for which frozen processes have waited for their hot pages.
+    pub(super) static HOT_WAIT_US: c"hot_wait_us";
     /// Pages that the stream fetched and installed.
     pub(super) static PAGES_FETCHED_STREAM: c"pages_fetched_stream";
     /// Fetched pages that the source reported as zero-filled.

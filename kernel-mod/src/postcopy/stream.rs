@@ -62,7 +62,7 @@ const SLICE: u64 = 16_384;
 
 /// The longest time for which waiting faults delay the stream's next requests.
 const YIELD_MAX: Duration = Duration::from_millis(2);
-/// The pause after the stream got stuck, or a SPACE_DONE could not be sent.
+/// The pause after the stream got stuck or had to wait, or a SPACE_DONE could not be sent.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request in a worker's window.
@@ -145,7 +145,7 @@ impl Worker {
             }
         }
         if targets.wants_stream(space) && sysctls::is_stream_enabled() {
-            stuck = !self.stream(space);
+            stuck = space.has_head_start() || !self.stream(space);
         }
         space.busy.store(false, Ordering::Release);
         if stuck {

@@ -36,9 +36,18 @@ use vm_remote::{
 use zerocopy::IntoBytes;
 
 use super::{fetch::Fetches, stats, sysctls, wire};
-use crate::{base::events, net::now};
+use crate::{
+    base::events,
+    net::{now, timescale},
+};
 
 const NO_HINT: u64 = u64::MAX;
+
+/// How long the stream leaves the CPU and the link to a process that has resumed with its hot
+/// pages, so that it can answer the requests that have waited. It is multiplied by the time scale.
+const HEAD_START: Duration = Duration::from_ms(50);
+/// This many faults end the head start, because the hot pages were evidently not enough.
+const HEAD_START_FAULTS: i64 = 32;
 
 /// All pages that were inserted into an address space, including those fetched since.
 #[derive(Default)]
@@ -72,6 +81,9 @@ pub(super) struct TargetSpace {
     hint: AtomicU64,
     waiting_faults: AtomicUsize,
     fault_ns: AtomicU64,
+    resumed_ns: AtomicU64,
+    /// The number of further faults that end the head start.
+    head_start_faults: AtomicI64,
     rtt: SpinLock<RttEstimator>,
     _hold: ModuleRef,
 }
@@ -102,6 +114,8 @@ impl TargetSpace {
             hint: AtomicU64::new(NO_HINT),
             waiting_faults: AtomicUsize::new(0),
             fault_ns: AtomicU64::new(0),
+            resumed_ns: AtomicU64::new(0),
+            head_start_faults: AtomicI64::new(0),
             rtt: SpinLock::new(lock_class!(c"holon-trip"), RttEstimator::new())?,
             _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
@@ -121,6 +135,22 @@ impl TargetSpace {
     pub(super) fn record_fault(&self, page: u64) {
         self.hint.store(page, Ordering::Relaxed);
         self.fault_ns.store(now().as_ns(), Ordering::Relaxed);
+        self.head_start_faults.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn grant_head_start(&self) {
+        self.head_start_faults.store(HEAD_START_FAULTS, Ordering::Relaxed);
+    }
+
+    pub(super) fn record_resume(&self) {
+        self.resumed_ns.store(now().as_ns(), Ordering::Relaxed);
+    }
+
+    /// Whether the stream has to wait: see [`HEAD_START`].
+    pub(super) fn has_head_start(&self) -> bool {
+        let resumed = Instant::from_ns(self.resumed_ns.load(Ordering::Relaxed));
+        self.head_start_faults.load(Ordering::Relaxed) > 0
+            && now().since(resumed) < HEAD_START.times(u64::from(timescale()))
     }
 
     pub(super) fn begin_fault_wait(&self) {

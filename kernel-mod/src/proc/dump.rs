@@ -4,6 +4,7 @@
 pub(crate) mod freeze;
 pub(crate) mod frozen;
 pub(crate) mod gate;
+pub(crate) mod hot;
 pub(crate) mod image;
 pub(crate) mod manifest;
 pub(crate) mod memory;

@@ -4,6 +4,7 @@
 //! from the module's pool, which faults on every access. Its *frame* is its page frame number. Its
 //! *tag* is a nonzero value that tells the [`page::Pager`] where the data is.
 
+pub mod accessed;
 mod address_space;
 pub mod compress;
 pub mod evict;

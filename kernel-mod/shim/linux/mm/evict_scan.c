@@ -110,7 +110,7 @@ struct page *holon_evictable_page(pte_t pte)
  * Tests and clears the accessed bit of a PTE or PMD, without a TLB flush. As in idle page tracking,
  * the folio's young flag preserves the access for folio_referenced().
  */
-static bool scan_clear_accessed(unsigned long *entry, struct folio *folio)
+bool holon_clear_accessed(unsigned long *entry, struct folio *folio)
 {
 	if (!test_and_clear_bit(_PAGE_BIT_ACCESSED, entry))
 		return false;
@@ -128,7 +128,7 @@ static void scan_huge_pmd(pmd_t *pmd, struct mm_struct *mm, unsigned long first,
 		folio = page_folio(pmd_page(*pmd));
 		if (scan_folio_evictable(folio)) {
 			bitmap_set((unsigned long *)out->evictable, first, pages);
-			if (scan_clear_accessed((unsigned long *)pmd, folio))
+			if (holon_clear_accessed((unsigned long *)pmd, folio))
 				bitmap_set((unsigned long *)out->accessed, first, pages);
 		}
 	}
@@ -156,7 +156,7 @@ static void scan_pmd_range(struct mm_struct *mm, unsigned long addr, unsigned lo
 		if (!page || holon_is_arg_page(mm, addr))
 			continue;
 		__set_bit(bit, (unsigned long *)out->evictable);
-		if (scan_clear_accessed(&pte->pte, page_folio(page)))
+		if (holon_clear_accessed(&pte->pte, page_folio(page)))
 			__set_bit(bit, (unsigned long *)out->accessed);
 	}
 	holon_pte_unlock(ptl);

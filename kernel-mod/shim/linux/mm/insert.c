@@ -3,6 +3,7 @@
 #include <linux/mm.h>
 #include <linux/mman.h>
 #include <linux/mmap_lock.h>
+#include <linux/pagemap.h>
 #include <linux/sched/mm.h>
 
 #include "internal.h"
@@ -179,4 +180,9 @@ long kpi_mm_unshare(struct mm_struct *mm, u64 start, u64 pages)
 	unshare_mark(mm, start, NULL);
 	mmap_read_unlock(mm);
 	return rc < 0 ? rc : (long)done;
+}
+
+void kpi_mm_prefault(u64 start, u64 len)
+{
+	fault_in_readable(u64_to_user_ptr(start), len);
 }

@@ -54,6 +54,8 @@ pte_t *holon_pte_lock(struct mm_struct *mm, pmd_t *pmd, unsigned long addr, spin
 void holon_pte_unlock(spinlock_t *ptl);
 /* Returns the PTE's page, without a reference, if it is evictable. Needs the page table lock. */
 struct page *holon_evictable_page(pte_t pte);
+/* Tests and clears the accessed bit of a PTE or PMD. Needs the page table lock. */
+bool holon_clear_accessed(unsigned long *entry, struct folio *folio);
 
 /* The pool's migrate_to_ram callback. holond looks for this name in kernel stacks. */
 vm_fault_t holon_mm_fault(struct vm_fault *vmf);

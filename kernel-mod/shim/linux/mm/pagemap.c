@@ -294,3 +294,67 @@ int kpi_mm_swapped(struct mm_struct *mm)
 {
 	return get_mm_counter_sum(mm, MM_SWAPENTS) != 0;
 }
+
+struct pagemap_accessed {
+	struct kpi_page_bitmap *bitmap;
+	bool clear;
+};
+
+static bool pagemap_was_accessed(unsigned long *entry, struct page *page, bool clear)
+{
+	return PageAnon(page) && (!clear || holon_clear_accessed(entry, page_folio(page)));
+}
+
+static void pagemap_accessed_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
+{
+	const struct pagemap_accessed *query = out;
+	pmd_t *pmd = holon_find_pmd(mm, addr);
+	struct kpi_vma_range vma;
+	spinlock_t *ptl;
+	pte_t *pte;
+
+	/* The process is running, and may have mapped something else here. */
+	pagemap_describe_vma(vma_lookup(mm, addr), &vma);
+	if (!pmd || vma.special)
+		return;
+	pte = holon_pte_lock(mm, pmd, addr, &ptl);
+	if (!pte) {
+		ptl = pmd_lock(mm, pmd);
+		if (pmd_present(*pmd) && pmd_trans_huge(*pmd) && pmd_young(*pmd) &&
+		    pagemap_was_accessed((unsigned long *)pmd, pmd_page(*pmd), query->clear))
+			query->bitmap->huge += (end - addr) >> PAGE_SHIFT;
+		spin_unlock(ptl);
+		return;
+	}
+	for (; addr < end; addr += PAGE_SIZE, pte++, pos++) {
+		const pte_t entry = ptep_get(pte);
+
+		if (pte_present(entry) && pte_young(entry) && !pte_special(entry) &&
+		    pagemap_was_accessed(&pte->pte, pte_page(entry), query->clear))
+			__set_bit(pos, (unsigned long *)query->bitmap->bits);
+	}
+	holon_pte_unlock(ptl);
+}
+
+int kpi_mm_accessed(struct mm_struct *mm, u64 start, u64 pages, bool clear,
+		    struct kpi_page_bitmap *out)
+{
+	struct pagemap_accessed query = { out, clear };
+
+	memset(out, 0, sizeof(*out));
+	if (pages > KPI_MM_BATCH_MAX)
+		return -EINVAL;
+	return pagemap_walk(mm, start, pages, &query, pagemap_accessed_range);
+}
+
+void kpi_mm_split_pmd(struct mm_struct *mm, u64 addr)
+{
+	const unsigned int flags = FOLL_SPLIT_PMD | FOLL_ANON | FOLL_NOFAULT;
+	struct page *page;
+
+	if (mmap_read_lock_killable(mm))
+		return;
+	if (get_user_pages_remote(mm, addr, 1, flags, &page, NULL) == 1)
+		put_page(page);
+	mmap_read_unlock(mm);
+}

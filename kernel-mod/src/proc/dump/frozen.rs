@@ -13,6 +13,7 @@ use ckpt::{
         change::Span,
         contents::Contents,
         fd::Files,
+        hot_pages::HotPages,
         regions::Regions,
         signal::{Action, Pending, Signals},
         subject::Subject,
@@ -224,6 +225,7 @@ fn discount_own_references(outgoing: &Outgoing, members: &mut ProcessTree) {
 /// `ECANCELED` if the attempt is over.
 #[inline(never)]
 fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Result {
+    let mut hot_pages = outgoing.watch.lock().hot_pages(members)?.into_iter();
     let (attempt, mut manifests, mut exported) = {
         let mut out = outgoing.dump.lock();
         let out = out.as_mut().ok_or(Errno::ECANCELED)?;
@@ -248,7 +250,7 @@ fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Resul
     for ((member, manifest), (mut change_set, files)) in parts {
         let contents =
             Contents { segments: mem::take(&mut change_set.segments), orphans: orphans.take() };
-        let changed = (change_set, files, contents);
+        let changed = (change_set, files, contents, hot_pages.next().unwrap_or_default());
         // The state of the threads has been taken, so it is too late to prepare again.
         let failed = |errno| if errno == Errno::ESTALE { Errno::EIO } else { errno };
         append_process(freezer, (members, member), manifest, changed, &mut out.freeze_image)
@@ -318,7 +320,7 @@ fn append_process(
     freezer: &Freezer,
     (tree, member): (&ProcessTree, &Member),
     manifest: &Manifest,
-    (change_set, files, contents): (Compatible, Files, Contents),
+    (change_set, files, contents, hot_pages): (Compatible, Files, Contents, HotPages),
     image: &mut Vec<u8>,
 ) -> Result {
     let Subject { attempt, process, epoch, .. } = manifest.subject;
@@ -348,6 +350,7 @@ fn append_process(
         regions: regions(&member.snapshot)?,
         contents,
         locks: copied_locks::dump(tree, member)?,
+        hot_pages,
     };
     append(image, part.encode())
 }

@@ -22,7 +22,7 @@ const TABLE_LEN: u64 = HUGE_PAGES * Mm::PAGE;
 
 /// A position in the walk over one address space.
 #[derive(Clone, Copy, Default)]
-struct Cursor {
+pub(super) struct Cursor {
     at: u64,
     /// Up to here, the same mapping has page tables.
     populated_end: u64,
@@ -30,7 +30,7 @@ struct Cursor {
 
 impl Cursor {
     /// The address and the number of pages of the next range that may have private pages.
-    fn next(&mut self, mm: &Mm) -> Result<Option<(u64, usize)>> {
+    pub(super) fn next(&mut self, mm: &Mm) -> Result<Option<(u64, usize)>> {
         while self.at >= self.populated_end {
             let Some(vma) = mm.find_vma(self.at)? else { return Ok(None) };
             let mut runs = [Run { start: vma.end, pages: 0 }];

@@ -11,7 +11,10 @@ use kapi::{
 use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
 use sched_migrate::{table::Table, Failure};
 
-use super::freeze::{Command, Freezer};
+use super::{
+    freeze::{Command, Freezer},
+    hot::Watch,
+};
 use crate::{
     job::{self, Tables},
     postcopy::address_space,
@@ -101,6 +104,7 @@ pub(crate) struct Outgoing {
     pub(crate) is_checkpoint: bool,
     cause: Cause,
     has_read_ahead: AtomicBool,
+    pub(crate) watch: Mutex<Watch>,
     pub(crate) dump: Mutex<Option<Dump>>,
     /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
     deadline_ns: AtomicU64,
@@ -165,6 +169,7 @@ impl Outgoing {
             is_checkpoint,
             cause,
             has_read_ahead: AtomicBool::new(false),
+            watch: Mutex::new(lock_class!(c"holon-hot"), Watch::default())?,
             dump: Mutex::new(lock_class!(c"holon-out"), None)?,
             deadline_ns: AtomicU64::new(u64::MAX),
             obstacles: SpinLock::new(lock_class!(c"holon-trouble"), Obstacles::default())?,
@@ -301,10 +306,9 @@ impl Outgoing {
         }
     }
 
-    /// Waits until the migration is over, or until a freeze or a signal interrupts the wait. Called
-    /// by a thread of the migrating tree.
+    /// Waits until the migration is over, or until a freeze or a signal interrupts the wait.
     pub(crate) fn wait_finished(&self, timeout: core::time::Duration) {
-        // However the wait ends, the caller restarts its system call.
+        // However the wait ends, a thread of the tree restarts its system call.
         let _ = self.wake.wait(Mode::Interruptible, Some(timeout), || self.control.lock().over);
     }
 }

@@ -20,7 +20,10 @@ use crate::{
     job::{list::Relocation, Tables},
     net, postcopy,
     proc::{
-        dump::outgoing::{inspect_tree, is_moving, Outgoing, OutgoingKind, OUTGOING},
+        dump::{
+            hot,
+            outgoing::{inspect_tree, is_moving, Outgoing, OutgoingKind, OUTGOING},
+        },
         inspect::{blockers, facts, paths},
         object::stores::WritableFiles,
         runtime::{residents::SPACES, watches::watch, with_mover, Input, Runtime},
@@ -78,14 +81,21 @@ fn find(tables: &Tables, process: GlobalPid) -> Result<(Task, Task)> {
     Ok((tables.jobs.find(process)?, tables.jobs.get(process.job)?.init.clone()))
 }
 
-/// Returns the process, its job's init and the files to write back first, if it runs on this node
-/// and its tree can move.
+/// The slow work that precedes the first attempt, while the tree runs.
+pub(crate) struct Preliminaries {
+    /// The first writeback can exceed the preparation's time limit.
+    stored: Option<WritableFiles>,
+    /// The processes whose hot pages are to be found.
+    watched: Vec<Task>,
+}
+
+/// Returns the process and its job's init, if it runs on this node and its tree can move.
 #[inline(never)]
 pub(crate) fn check_movable(
     proc: &Runtime,
     process: GlobalPid,
     cause: Cause,
-) -> core::result::Result<(Task, Task, WritableFiles), Blocked> {
+) -> core::result::Result<(Task, Task, Preliminaries), Blocked> {
     let (task, init) = {
         let tables = proc.tables.lock();
         if is_surrogate(&tables, process) {
@@ -120,7 +130,10 @@ pub(crate) fn check_movable(
         }
     }
     let stored = WritableFiles::of(&members).map_err(dump_failure)?;
-    blockers::shape(&members).map_or(Ok((task, init, stored)), |obstacles| Err(obstacles.into()))
+    let stored =
+        Some(stored).filter(|it| matches!(cause, Cause::Requested { .. }) && !it.is_empty());
+    let first = Preliminaries { stored, watched: hot::candidates(&members, cause) };
+    blockers::shape(&members).map_or(Ok((task, init, first)), |obstacles| Err(obstacles.into()))
 }
 
 pub(crate) fn start_if_movable(
@@ -145,7 +158,7 @@ pub(crate) fn start_if_movable(
 fn start(
     proc: &'static Runtime,
     process: GlobalPid,
-    (task, init, stored): (Task, Task, WritableFiles),
+    (task, init, Preliminaries { stored, watched }): (Task, Task, Preliminaries),
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
@@ -177,11 +190,7 @@ fn start(
         tables[&OUTGOING].insert(process, outgoing.clone()).map_err(|_| Failure::NoMemory)?;
         spaces
     };
-    // The first writeback can exceed the preparation's time limit, so it runs beforehand. Its
-    // errors are ignored here, because the preparation repeats it and reports them.
-    let stored =
-        Some(stored).filter(|it| matches!(cause, Cause::Requested { .. }) && !it.is_empty());
-    let fetching = !spaces.is_empty() || stored.is_some();
+    let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
     let request = RequestId(id);
     let request = Request {
         request,
@@ -200,8 +209,14 @@ fn start(
         let bound = Timing::standard().scaled(net::timescale()).fetch;
         let bound = Duration::from_nanos(bound.as_ns());
         let waits = proc.fetches.push(move || {
+            // The preparation repeats the writeback, and reports its errors.
             let _ = stored.map(WritableFiles::write_back);
-            if spaces.iter().all(|it| it.wait_complete(bound).is_ok()) && !outgoing.is_over() {
+            let is_fetched = spaces.iter().all(|it| it.wait_complete(bound).is_ok());
+            if is_fetched && !watched.is_empty() {
+                let watch = hot::Watch::begin(&watched, |time| outgoing.wait_finished(time));
+                *outgoing.watch.lock() = watch;
+            }
+            if is_fetched && !outgoing.is_over() {
                 proc.push(Input::Fetched(process));
             }
         });

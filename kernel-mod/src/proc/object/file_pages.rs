@@ -1,5 +1,5 @@
 //! Reads the pages that a process uses of its program and libraries into the target's page cache
-//! before the freeze.
+//! before the freeze, and maps them.
 //!
 //! The resumed process would otherwise wait for each file that it touches, and for the readahead
 //! around each fault. A server's clients would notice that far more than the downtime.
@@ -11,6 +11,7 @@ use ckpt::{
     object::{
         file_pages::{FilePages, RANGES_MAX},
         pagemap::PageRange,
+        vma::{Vma, VmaKind},
     },
 };
 use kapi::{
@@ -18,7 +19,7 @@ use kapi::{
     fd::file_ref::FileRef,
     fs::client,
     mm::{vm_flags, Mm},
-    task::Mapping,
+    task::{current::CurrentTask, Mapping},
     thread::fatal_signal_pending,
     Result,
 };
@@ -88,6 +89,7 @@ fn add(list: &mut FilePages, page: u64) -> Result {
 /// could resume with older data than it had already seen on the source.
 #[inline(never)]
 pub(crate) fn read_ahead(
+    current: &CurrentTask,
     memory: &Memory,
     files: &[Option<FileRef>],
     is_cancelled: impl Fn() -> bool,
@@ -108,9 +110,22 @@ pub(crate) fn read_ahead(
             }
             room -= count;
             file.read_ahead(first.saturating_mul(Mm::PAGE), count * Mm::PAGE);
+            map(current, memory, index, PageRange { start: first, count });
             if open.lease() != lease {
                 open.invalidate();
             }
         }
+    }
+}
+
+/// Enters pages of a file into the page tables of the mapping `index`, if that is private.
+fn map(current: &CurrentTask, memory: &Memory, index: usize, range: PageRange) {
+    let Some(Vma { start, kind: VmaKind::FilePrivate(file), .. }) = memory.vmas.0.get(index) else {
+        return;
+    };
+    let first = start / Mm::PAGE + (range.start - file.page_offset);
+    // A page of a running process can be in both lists, and a remote one must not be touched yet.
+    if memory.pagemap.within(first, first + range.count).next().is_none() {
+        current.prefault(first * Mm::PAGE, range.count * Mm::PAGE);
     }
 }

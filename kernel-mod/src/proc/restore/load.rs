@@ -77,7 +77,9 @@ pub(crate) fn image(
     bprm.restore_format(&format);
     let made = build_address_space(current, member, memory, (&exe, &files, &info))
         .and_then(|()| pages::insert(current, incoming, member))
-        .map(|()| file_pages::read_ahead(memory, &files, || incoming.phase() != Phase::Restore))
+        .map(|()| {
+            file_pages::read_ahead(current, memory, &files, || incoming.phase() != Phase::Restore)
+        })
         .and_then(|()| enter_restorer(current, bprm, incoming, member));
     match (made, incoming.surrogate_of(member)) {
         (Err(errno), Some(record)) => back_to_surrogate(current, bprm, incoming, record, errno),
@@ -275,6 +277,7 @@ pub(crate) fn apply(
     }
     if incoming.checkpoint.is_none() {
         pages::insert_changed(current, member, part)?;
+        pages::fetch_hot(incoming, member, part);
     }
     for page in &part.contents.segments {
         let segment = incoming.segments.lock().get(page.of as usize).cloned();

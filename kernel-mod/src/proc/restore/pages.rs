@@ -47,6 +47,15 @@ pub(crate) fn insert_changed(current: &CurrentTask, member: &Member, part: &Free
     insert_all(current, member, &part.pagemap, &left_out).map(drop)
 }
 
+/// Fetches the pages that the process will probably need at once.
+pub(crate) fn fetch_hot(incoming: &Incoming, member: &Member, part: &FreezeImage) {
+    let has_any = |it: &Member| it.freeze_image().is_ok_and(|it| !it.hot_pages.0.is_empty());
+    if let Some(space) = member.space.lock().as_ref().filter(|_| has_any(member)) {
+        space
+            .fetch_hot(&part.hot_pages.0, incoming.members.iter().filter(|it| has_any(it)).count());
+    }
+}
+
 /// Returns the pages that lie beyond the end of their file.
 fn insert_all(
     current: &CurrentTask,
