@@ -6,6 +6,7 @@ mod failures;
 mod files;
 mod libraries;
 mod refusals;
+mod speed;
 mod upgrade;
 
 use anyhow::{ensure, Result};
@@ -38,6 +39,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
     long("carry-directory", carried::directory).packaged(),
     long("carry-power-cut", carried::power_cut).packaged(),
+    long("speed-drain", speed::run).packaged(),
 ];
 
 /// Runs cases of `portable.py`.

@@ -1,0 +1,88 @@
+//! What the jobs of a drain share, and what a frozen job does not wait for.
+
+use anyhow::{ensure, Context, Result};
+
+use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use crate::switch::Faults;
+
+const JOBS: usize = 20;
+const PORTABLE: &str = "--portable --cwd /tmp --";
+const SECRET: &str = "/etc/speed-drain";
+/// The PIDs of the sleeping jobs on a node.
+const SLEEPERS: &str = "pgrep -xf 'sleep 5801'";
+const RATE_MBIT: u64 = 2;
+/// A stream of pages keeps at least this much in the bulk queue. A freeze has two requests in a
+/// row, so it would wait for twice as much.
+const QUEUE_LEN: u64 = 512 << 10;
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    cluster.sh(1, &format!("umask 077; echo old >{SECRET}; clusterctl cordon node3"))?;
+    let mut jobs = vec![cluster.run_as_root(1, &format!("{PORTABLE} sleep 5801"))?];
+    jobs.extend(sleepers(cluster, JOBS - 1)?);
+    println!("{}", cluster.sh(2, "clusterctl drain node1")?);
+    cluster.sh(2, "clusterctl uncordon node1 && clusterctl uncordon node3")?;
+    has_copies(cluster, &["20 old"])?;
+    let inside = format!("nsenter -m -t $({SLEEPERS} -n -u user)");
+    let readable = format!("find /etc/passwd {SECRET} /.holon -maxdepth 0 -readable");
+    let user = "setpriv --reuid user --regid user --clear-groups";
+    let found = cluster.sh(2, &format!("{inside} {user} {readable}"))?;
+    ensure!(found == "/etc/passwd", "the user can read: {found}");
+    cluster.sh(2, &format!("{inside} test ! -w {SECRET}"))?;
+
+    cluster.sh(1, &format!("touch -r {SECRET} /tmp/time; echo new >{SECRET}"))?;
+    cluster.sh(1, &format!("touch -r /tmp/time {SECRET}; rm /tmp/time"))?;
+    // One of these jobs has received the copy.
+    end(cluster, jobs.drain(..JOBS - 1))?;
+    let later = sleepers(cluster, 3)?;
+    downtime_us(cluster, later[0])?;
+    jobs.push(overtakes_pages(cluster, later[1], later[2])?);
+    has_copies(cluster, &["1 old", "3 new"])?;
+    cluster.sh(1, &format!("rm {SECRET}"))?;
+    end(cluster, jobs.into_iter().chain(later))
+}
+
+fn sleepers(cluster: &Cluster, count: usize) -> Result<Vec<u32>> {
+    let start = format!("seq {count} | xargs -I@ clusterctl run -d {PORTABLE} sleep 5801");
+    cluster.sh(1, &as_user(&start))?.lines().map(|line| Ok(line.parse()?)).collect()
+}
+
+fn end(cluster: &Cluster, jobs: impl Iterator<Item = u32>) -> Result<()> {
+    let jobs = jobs.map(|job| job.to_string()).collect::<Vec<_>>().join(" ");
+    let each = "clusterctl job kill $job || exit; clusterctl job wait $job";
+    cluster.sh(2, &format!("for job in {jobs}; do {each}; done; true")).map(drop)
+}
+
+/// Checks for each copy of `/etc` on node2 how many jobs use it, and what it contains.
+fn has_copies(cluster: &Cluster, wanted: &[&str]) -> Result<()> {
+    let each =
+        format!("file=/proc/$pid/root{SECRET}; read text <$file; stat -c \"$text %d\" $file");
+    let count = "sort | uniq -c | awk '{ print $1, $2 }' | sort";
+    let found = cluster.sh(2, &format!("for pid in $({SLEEPERS}); do {each}; done | {count}"))?;
+    ensure!(found.lines().eq(wanted.iter().copied()), "copies of /etc: {found:?}, not {wanted:?}");
+    Ok(())
+}
+
+fn downtime_us(cluster: &Cluster, job: u32) -> Result<u64> {
+    let moved = cluster.json(1, &format!("job move {job} --to node2"))?;
+    moved["freeze_us"].as_u64().with_context(|| format!("no downtime in {moved}"))
+}
+
+/// Moves one job over a slow link that is idle, and one while the memory of a third fills it.
+/// Returns the third.
+fn overtakes_pages(cluster: &mut Cluster, first: u32, second: u32) -> Result<u32> {
+    let large = cluster.run(1, &format!("{PORTABLE} {PROGRAMS}/touch 48"))?;
+    eventually("the memory to be touched", SOON, || {
+        Ok(cluster.sh(1, &format!("clusterctl job logs {large}"))?.contains("ready").then_some(()))
+    })?;
+    let id = cluster.find(1, large, "touch")?;
+    cluster.instance().link(1, 2, Faults { rate_mbit: RATE_MBIT, ..Faults::default() })?;
+    let idle_us = downtime_us(cluster, first)?;
+    downtime_us(cluster, large)?;
+    let busy_us = downtime_us(cluster, second)?;
+    ensure!(cluster.alive(2, &id)?.remote_bytes > 0, "the link was idle again");
+    cluster.instance().link(1, 2, Faults::default())?;
+    let waited_len = busy_us.saturating_sub(idle_us) * RATE_MBIT / 8;
+    println!("downtime: {idle_us} us on the idle link, {busy_us} us on the full one");
+    ensure!(waited_len < QUEUE_LEN, "the frozen job has waited for {waited_len} bytes");
+    cluster.fetched(2, &id).map(|()| large)
+}
