@@ -1,18 +1,19 @@
 //! What it costs to move the home of a job, and to drain a node on which jobs were started.
 
-use std::time::Instant;
-
 use anyhow::{ensure, Context, Result};
 use serde_json::Value;
 
-use super::migrate::criu_once;
+use super::criu::{self, Mode};
 use super::report::{median, Bar, Report};
-use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::series::Series;
+use super::{guests, options, profile};
+use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 
 const ROUNDS: usize = 3;
 /// The drained node has this many jobs, of this size each.
 const JOBS: usize = 20;
 const JOB_MB: u32 = 25;
+const COLUMNS: [&str; 3] = ["s in all", "ms longest pause", "ms median pause"];
 
 /// Starts a portable job on node1, and waits until it has touched its memory.
 fn start(cluster: &Cluster, mb: u32) -> Result<u32> {
@@ -63,23 +64,88 @@ pub(super) fn downtime(cluster: &mut Cluster, report: &mut Report) -> Result<()>
     report.ratio("downtime of a home: 256 MB to 16 MB", &by_size[1], &by_size[0], Bar::AtMost(1.2))
 }
 
-/// A drain of node1, beside CRIU's dump, copy and restore of one such job after another.
+/// A drain of node1, beside CRIU's moves of the same programs to node2. CRIU runs twice, in the
+/// mode with the shortest pause and in that with the least work, so there is only one round.
 pub(super) fn node(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let jobs = (0..JOBS).map(|_| start(cluster, JOB_MB)).collect::<Result<Vec<_>>>()?;
-    let began = Instant::now();
-    let result = cluster.json(2, "drain node1")?;
-    let total_ms = began.elapsed().as_secs_f64() * 1e3;
-    let downtimes = result["jobs"].as_array().into_iter().flatten().map(downtime_ms);
-    let downtimes = downtimes.collect::<Result<Vec<_>>>()?;
-    ensure!(downtimes.len() == JOBS, "the drain has moved other jobs: {result}");
-    cluster.sh(2, "clusterctl uncordon node1")?;
-    jobs.iter().try_for_each(|job| finish(cluster, *job))?;
+    let cluster = &*cluster;
+    let mut ours = Series::new("Holon", COLUMNS);
+    let figures = drain(cluster)?;
+    ours.take(|| Ok(figures));
+    if options::holon_only() {
+        return Ok(());
+    }
+    let gentlest = Mode::best(|mode| Ok(with_criu(cluster, mode, 1, 1)?[1]));
+    for (mode, at_once) in [(gentlest, 1), (Mode::Plain, 4)] {
+        let name = format!("CRIU ({mode:?}, {at_once} at a time)");
+        let mut theirs = Series::peer(&name, COLUMNS);
+        theirs.take(|| with_criu(cluster, mode, JOBS, at_once));
+        for (column, what, bar) in [(0, "time to drain", 0.4), (1, "longest pause", 0.1)] {
+            let what = format!("{what}: Holon to {name}");
+            ours.compare(report, &what, &theirs, column, Bar::AtMost(bar));
+        }
+    }
+    Ok(())
+}
 
-    let shape = JOB_MB.to_string();
-    let criu = (0..JOBS).map(|_| criu_once(cluster, &shape)).collect::<Result<Vec<_>>>()?;
-    let longest = |all: &[f64]| all.iter().copied().fold(0.0, f64::max);
-    let (ours, theirs) = ([total_ms, longest(&downtimes)], [criu.iter().sum(), longest(&criu)]);
-    println!("{JOBS} jobs, total and longest downtime: Holon {ours:.0?} ms, CRIU {theirs:.0?} ms");
-    report.ratio("time to drain: Holon to CRIU", &ours[..1], &theirs[..1], Bar::AtMost(0.3))?;
-    report.ratio("longest downtime: Holon to CRIU", &ours[1..], &theirs[1..], Bar::AtMost(0.05))
+fn drain(cluster: &Cluster) -> Result<[f64; 3]> {
+    let start = as_user(&starts(JOBS, "clusterctl run -d --portable --cwd /tmp --"));
+    cluster.sh(1, &start)?;
+    let figures = observe(cluster, JOBS, || {
+        let result = profile::during(cluster, "drain", || cluster.json(2, "drain node1"))?;
+        let downtimes = result["jobs"].as_array().into_iter().flatten().map(downtime_ms);
+        println!("  downtimes in ms: {:.0?}", downtimes.collect::<Result<Vec<_>>>()?);
+        result["seconds"].as_f64().with_context(|| format!("no duration in {result}"))
+    });
+    cluster.sh(2, "clusterctl uncordon node1").and(figures)
+}
+
+fn with_criu(cluster: &Cluster, mode: Mode, count: usize, at_once: usize) -> Result<[f64; 3]> {
+    let pids = cluster.sh(1, &starts(count, criu::SPAWN))?;
+    let pids = pids.lines().map(str::parse).collect::<Result<Vec<u32>, _>>()?;
+    observe(cluster, count, || {
+        Ok(criu::migrate(cluster, 1, 2, mode, &pids, at_once)?.total_ms / 1e3)
+    })
+}
+
+fn starts(count: usize, prefix: &str) -> String {
+    format!("for each in $(seq {count}); do {prefix} {PROGRAMS}/stalls {JOB_MB} || exit; done")
+}
+
+/// Has the programs on node1 measure their pauses during `empty`, which returns its duration in
+/// seconds, and ends them.
+fn observe(
+    cluster: &Cluster,
+    count: usize,
+    empty: impl FnOnce() -> Result<f64>,
+) -> Result<[f64; 3]> {
+    let signal = |node, name| cluster.sh(node, &format!("pkill -{name} '^stalls[-=]'; true"));
+    let names = |node, prefix: &str| {
+        eventually(&format!("{count} programs named {prefix}"), SOON, || {
+            let all = cluster.sh(node, "ps -e -o comm=")?;
+            let rests = all.lines().filter_map(|name| name.strip_prefix(prefix).map(String::from));
+            Ok(Some(rests.collect::<Vec<_>>()).filter(|it| it.len() == count))
+        })
+    };
+    let measure = || -> Result<[f64; 3]> {
+        names(1, "stalls-ready")?;
+        set_clock(cluster)?;
+        signal(1, "USR2")?;
+        let seconds = empty()?;
+        signal(2, "USR1")?;
+        let pauses: Result<Vec<f64>, _> =
+            names(2, "stalls=")?.iter().map(|it| it.parse()).collect();
+        let pauses = pauses.context("the memory of a program has changed")?;
+        Ok([seconds, pauses.iter().copied().fold(0.0, f64::max), median(&pauses)])
+    };
+    let figures = measure();
+    signal(1, "KILL").and(signal(2, "KILL")).and(figures)
+}
+
+/// A pause begins on the clock of node1, and ends on that of node2.
+fn set_clock(cluster: &Cluster) -> Result<()> {
+    let address = guests::address(cluster, 1);
+    let line = |role| format!("python3 -S {}/clock.py {role} {address}", guests::SCRIPTS);
+    let server = cluster.begin(1, &line("serve"))?;
+    cluster.sh(2, &line("follow"))?;
+    server.finish().map(drop)
 }
