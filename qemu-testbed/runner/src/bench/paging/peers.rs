@@ -3,6 +3,7 @@
 
 use anyhow::{ensure, Result};
 
+use crate::bench::guests;
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 /// Node 2 tells here how busy it is.
@@ -48,8 +49,9 @@ impl Side {
                 scope as u8
             ),
             Self::Nbd => format!(
-                "nbd-client {HOLDER} -N swap /dev/nbd0 -swap -persist && udevadm settle && \
-                 mkswap -q /dev/nbd0 && swapon /dev/nbd0"
+                "nbd-client {} -N swap /dev/nbd0 -swap -persist && udevadm settle && \
+                 mkswap -q /dev/nbd0 && swapon /dev/nbd0",
+                guests::address(cluster, 2)
             ),
             Self::Zram => "echo 512M >/sys/block/zram0/disksize && udevadm settle && \
                            mkswap -q /dev/zram0 && swapon /dev/zram0"
