@@ -1,13 +1,16 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 //
-// idle SECONDS: what a machine does all day, each for so long, and how many nanoseconds one takes:
-// fork and exit, exec, a fault on new memory, a byte through a pipe and back, a switch of tasks.
+// idle SLICES: times some common operations. For each, prints its name, its nanoseconds, and its
+// time relative to a computation in user mode. The two alternate in slices of milliseconds, so the
+// varying speed of an emulated CPU cancels out of the last figure. Both are medians.
 #define _GNU_SOURCE
-#include <sched.h>
+#include <fcntl.h>
+#include <netinet/in.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -74,19 +77,88 @@ static void pipes(void)
 		fail("pipe");
 }
 
-static void switches(void)
+static void null_calls(void)
 {
-	sched_yield();
+	getppid();
 }
 
-static void measure(const char *name, void (*once)(void), double seconds)
+static void opens(void)
 {
-	double from = now(), to = from;
-	long done = 0;
-	for (; to - from < seconds * 1e9; done += 8, to = now())
-		for (int turn = 0; turn < 8; turn++)
-			once();
-	printf("%s %.1f\n", name, (to - from) / done);
+	char byte;
+	int fd = open(self, O_RDONLY);
+	if (read(fd, &byte, 1) != 1 || close(fd))
+		fail(self);
+}
+
+static int udp;
+
+static void connect_to_self(void)
+{
+	struct sockaddr_in name = { .sin_family = AF_INET, .sin_addr = { htonl(INADDR_LOOPBACK) } };
+	socklen_t len = sizeof(name);
+	udp = socket(AF_INET, SOCK_DGRAM, 0);
+	if (bind(udp, (void *)&name, len) || getsockname(udp, (void *)&name, &len) ||
+	    connect(udp, (void *)&name, len))
+		fail("socket");
+}
+
+static void datagrams(void)
+{
+	char byte = 0;
+	if (send(udp, &byte, 1, 0) != 1 || recv(udp, &byte, 1, 0) != 1)
+		fail("datagram");
+}
+
+// Like the kernel's code, this consists mostly of calls and branches.
+static void computes(void)
+{
+	static volatile long number = 12345;
+	char text[64];
+	snprintf(text, sizeof(text), "%ld %8lx", number, number);
+	number = strtol(text, NULL, 10);
+}
+
+static double time_of(void (*once)(void), long count)
+{
+	double from = now();
+	for (long done = 0; done < count; done++)
+		once();
+	return (now() - from) / count;
+}
+
+// How many operations take about a millisecond.
+static long slice_of(void (*once)(void))
+{
+	long count = 1;
+	// The second try keeps one interruption from ending the search.
+	while (time_of(once, count) * count < 1e6 || time_of(once, count) * count < 1e6)
+		count += count / 4 + 1;
+	return count;
+}
+
+static int ascending(const void *a, const void *b)
+{
+	double difference = *(const double *)a - *(const double *)b;
+	return (difference > 0) - (difference < 0);
+}
+
+static double median(double *all, int len)
+{
+	qsort(all, len, sizeof(*all), ascending);
+	return all[len / 2];
+}
+
+static void measure(const char *name, void (*once)(void), int slices)
+{
+	long count = slice_of(once), reference = slice_of(computes);
+	double ns[slices], relative[slices];
+	for (int slice = 0; slice < slices; slice++) {
+		ns[slice] = time_of(once, count);
+		// The operation may have emptied the caches.
+		time_of(computes, 8);
+		relative[slice] = ns[slice] / time_of(computes, reference);
+	}
+	printf("%s %.1f %f\n", name, median(ns, slices), median(relative, slices));
 	fflush(stdout);
 }
 
@@ -94,11 +166,15 @@ int main(int argc, char **argv)
 {
 	if (argc < 2)
 		return 0; // the exec that is measured
-	double seconds = atof(argv[1]);
+	int slices = atoi(argv[1]);
 	self = argv[0];
-	measure("fork", forks, seconds);
-	measure("exec", execs, seconds);
-	measure("fault", faults, seconds);
+	connect_to_self();
+	measure("getppid", null_calls, slices);
+	measure("open", opens, slices);
+	measure("udp", datagrams, slices);
+	measure("fork", forks, slices);
+	measure("exec", execs, slices);
+	measure("fault", faults, slices);
 	if (pipe(there) || pipe(back))
 		fail("pipe");
 	pid_t other = fork();
@@ -108,8 +184,7 @@ int main(int argc, char **argv)
 			;
 		_exit(0);
 	}
-	measure("pipe", pipes, seconds);
-	measure("switch", switches, seconds);
+	measure("pipe", pipes, slices);
 	kill(other, SIGKILL);
 	return 0;
 }

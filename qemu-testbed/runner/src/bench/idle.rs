@@ -1,17 +1,21 @@
-//! What a machine without a job pays for having the module loaded and the daemon running: the same
-//! loops with and without them, in turns. Also what programs outside jobs pay for a guest.
+//! What programs outside jobs pay for Holon: the same loops with and without the module, in turns.
+//!
+//! The host's speed changes between two turns by more than that cost. The ratios therefore compare
+//! times that the program has divided by that of a computation, which it runs in between.
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{ensure, Result};
 
 use super::report::{median, Bar, Report};
+use super::{options, profile};
 use crate::support::cluster::{Cluster, PROGRAMS, SOON};
 
-/// Of each turn's loops.
-const SECONDS: u32 = 3;
-/// An emulated turn differs from the next by several per cent.
-const TURNS: usize = 7;
-/// What the program measures, in its order.
-const LOOPS: [&str; 5] = ["fork", "exec", "fault", "pipe", "switch"];
+/// The runs of the program in a turn. Its speed depends on its address space layout.
+const RUNS: usize = 15;
+const SLICES: usize = 15;
+const LOOPS: [&str; 7] = ["getppid", "open", "udp", "fork", "exec", "fault", "pipe"];
+
+/// For each loop, its nanoseconds and its relative time.
+type Turn = Vec<[f64; 2]>;
 
 /// Services that begin or end would be measured too: waits until four fifths of a second are idle.
 const QUIET: &str = "idle() { awk '/^cpu / { print $5 }' /proc/stat; }; \
@@ -19,56 +23,73 @@ const QUIET: &str = "idle() { awk '/^cpu / { print $5 }' /proc/stat; }; \
                      test $(($(idle) - before)) -ge 80 && exit 0; done; \
                      echo 'the node does not come to rest' >&2; exit 1";
 
-/// Measures and prints the table.
+/// A node without jobs.
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let (mut with, mut without) = (Vec::new(), Vec::new());
-    for _ in 0..TURNS {
-        with.push(turn(cluster)?);
-        cluster.sh(1, "systemctl stop holond && rmmod holon")?;
-        let bare = turn(cluster);
-        cluster.sh(1, "systemctl start holond")?;
-        without.push(bare?);
-        cluster.sees_up(1, cluster.len())?;
-    }
-    compare(report, [&with, &without], "module loaded and no job, to no module", Bar::AtMost(1.01))
+    compare(cluster, report, "no job", Bar::AtMost(1.01), turn)
 }
 
-/// The cost of the system call probe, which a sleeping process of another node's job turns on.
+/// A node with a sleeping process of another node's job, which turns the system call probe on.
 pub(super) fn with_guest(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let (mut with, mut without) = (Vec::new(), Vec::new());
-    for _ in 0..TURNS {
-        cluster.sh(1, "until grep -q 0 /proc/sys/holon/syscall_probe; do sleep 1; done")?;
-        without.push(turn(cluster)?);
-        let job = cluster.run(2, "--no-balance -- sleep 100000")?;
-        cluster.migrate(&cluster.find(2, job, "sleep")?, 1)?;
-        with.push(turn(cluster)?);
+    const EXEMPT: &str = "until grep -q 0 /proc/sys/holon/syscall_probe_self; do sleep 1; done";
+    compare(cluster, report, "with a guest", Bar::AtMost(1.05), |cluster| {
+        let job = cluster.run(2, "--balance -- sleep 100000")?;
+        let id = cluster.find(2, job, "sleep")?;
+        cluster.migrate(&id, 1)?;
+        cluster.sh(1, &format!("timeout {} sh -c '{EXEMPT}'", SOON.as_secs()))?;
+        let figures = profile::during(cluster, "with a guest", || turn(cluster))?;
+        cluster.sees_on(2, &id, 1)?;
         cluster.sh(2, &format!("clusterctl job kill {job}"))?;
-        cluster.ended(2, job, SOON)?;
-    }
-    compare(report, [&with, &without], "with a sleeping guest, to without", Bar::Shown)
+        cluster.ended(2, job, SOON).map(|()| figures)
+    })
 }
 
-fn compare(report: &mut Report, turns: [&[Vec<f64>]; 2], what: &str, bar: Bar) -> Result<()> {
-    println!("{:>8} {:>12} {:>12}", "loop", "with, ns", "without, ns");
+fn compare(
+    cluster: &Cluster,
+    report: &mut Report,
+    what: &str,
+    bar: Bar,
+    with_module: impl Fn(&Cluster) -> Result<Turn>,
+) -> Result<()> {
+    let (mut with, mut without) = (Vec::new(), vec![without_module(cluster)?]);
+    for _ in 0..options::rounds() {
+        with.push(with_module(cluster)?);
+        without.push(without_module(cluster)?);
+    }
     for (place, name) in LOOPS.into_iter().enumerate() {
-        let of = |turns: &[Vec<f64>]| turns.iter().map(|turn| turn[place]).collect::<Vec<_>>();
-        let [with, without] = turns.map(of);
-        println!("{name:>8} {:12.0} {:12.0}", median(&with), median(&without));
-        report.ratio(&format!("{name}: {what}"), &with, &without, bar)?;
+        let column = |column: usize| {
+            [&with, &without].map(|it| it.iter().map(|it| it[place][column]).collect::<Vec<_>>())
+        };
+        let ([with_ns, without_ns], [with, without]) = (column(0), column(1));
+        println!("{name}, ns: {what} {with_ns:.0?}, no module {without_ns:.0?}");
+        let around: Vec<_> = without.windows(2).map(|it| (it[0] + it[1]) / 2.0).collect();
+        report.ratio(&format!("{name}: {what}, to no module"), &with, &around, bar)?;
+        let noise = format!("{name}: noise (no module, to its last turn)");
+        report.ratio(&noise, &without[1..], &without[..with.len()], Bar::Shown)?;
     }
     Ok(())
 }
 
-/// Nanoseconds of each loop.
-fn turn(cluster: &Cluster) -> Result<Vec<f64>> {
+fn without_module(cluster: &Cluster) -> Result<Turn> {
+    // The node may still be removing the last job.
+    const UNUSED: &str = "while pgrep -x holon-init; do sleep 1; done; \
+                          systemctl stop holond; until rmmod holon; do sleep 1; done";
+    let unloaded = cluster.sh(1, &format!("timeout {} sh -c '{UNUSED}'", SOON.as_secs()));
+    let figures = unloaded.and_then(|_| turn(cluster));
+    cluster.sh(1, "systemctl start holond")?;
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))?;
+    figures
+}
+
+fn turn(cluster: &Cluster) -> Result<Turn> {
     cluster.sh(1, QUIET)?;
-    let said = cluster.sh(1, &format!("{PROGRAMS}/idle {SECONDS}"))?;
-    let mut lines = said.lines().map(|line| line.split_once(' '));
-    let mut figures = Vec::new();
-    for name in LOOPS {
-        let (said, figure) = lines.next().flatten().context("a loop is missing")?;
-        ensure!(said == name, "{said} came instead of {name}");
-        figures.push(figure.parse()?);
-    }
-    Ok(figures)
+    let line = format!("for run in $(seq {RUNS}); do {PROGRAMS}/idle {SLICES} || exit; done");
+    let output = cluster.sh(1, &line)?;
+    let figure = |name: &str, column: usize| {
+        let lines = output.lines().filter_map(|line| line.strip_prefix(name));
+        let runs: Vec<f64> =
+            lines.filter_map(|it| it.split_whitespace().nth(column)?.parse().ok()).collect();
+        ensure!(runs.len() == RUNS, "the loop {name} lacks figures in:\n{output}");
+        Ok(median(&runs))
+    };
+    LOOPS.into_iter().map(|name| Ok([figure(name, 0)?, figure(name, 1)?])).collect()
 }
