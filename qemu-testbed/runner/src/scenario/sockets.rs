@@ -1,13 +1,18 @@
 //! Sockets keep working when their process moves, and a job has its home's network on every node.
 
+use anyhow::Result;
+
+use crate::support::cluster::Cluster;
+use crate::support::counters;
 use crate::support::scenario::{long, quick, Scenario};
-use crate::support::scripts::play;
+use crate::support::scripts::{play, play_with};
 use crate::support::servers::{drain, node_killed, servers, source_killed, target_killed};
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)).packaged(),
     long("sockets-cases", |cluster| play(cluster, "sockets/cases.py")).packaged(),
     long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
+    long("speed-handover", handover).packaged(),
     long("sockets-servers", |cluster| {
         servers(cluster, "support/servers.py tour redis nginx asyncio caddy node")
     })
@@ -29,3 +34,14 @@ const QUICK: &str =
     "sockets/cases.py connection_and_listener_survive_moves unix_paths_and_descriptors \
                      multipath_listener_accepts_plain_tcp mode_and_owner_reach_the_socket \
                      paths_through_own_descriptors";
+
+/// Gives the script each node's number of requests whenever it asks.
+fn handover(cluster: &mut Cluster) -> Result<()> {
+    const FLAG: &str = "/var/tmp/count-calls";
+    play_with(cluster, "sockets/handover.py", FLAG, |cluster| {
+        let of = |node| counters::read(cluster, node, "files/calls").map(|it| it.to_string());
+        let calls = (1..=cluster.len()).map(of).collect::<Result<Vec<_>>>()?.join(" ");
+        println!("requests of each node so far: {calls}");
+        cluster.sh(1, &format!("echo {calls} >{FLAG}.out && rm {FLAG}")).map(drop)
+    })
+}
