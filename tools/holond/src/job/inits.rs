@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 const DIR: &str = "/run/holon/jobs";
 /// How often the creation of a job's scope is attempted, and how often a stopping slice is polled.
-const LAUNCHES_MAX: u32 = 5;
+const LAUNCHES_MAX: u32 = 6;
 const SLICE_POLL: Duration = Duration::from_millis(200);
 
 /// Where a job's init listens.
@@ -167,13 +167,15 @@ pub(crate) fn make(
 /// and tries again. No command of the job has run at that point.
 fn launch_when_possible(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
     let slice = cgroup::user_slice(uid);
-    for attempt in 1..LAUNCHES_MAX {
-        match launch(config, uid, end) {
-            Err(error) if Instant::now() < end && !systemd::shutdown_is_near() => {
-                log::info!("job {}: {error:#}; trying again", config.instance);
-            }
+    let may_retry = || Instant::now() < end && !systemd::shutdown_is_near();
+    for attempt in 0..LAUNCHES_MAX - 1 {
+        let why = match launch(config, uid, end) {
+            Err(error) if may_retry() => format!("{error:#}"),
+            // The new scope may have been stopped together with the slice.
+            Ok(lines) if lines.is_empty() && may_retry() => "its init has exited".into(),
             result => return result,
-        }
+        };
+        log::info!("job {}: {why}; trying again", config.instance);
         // systemd may also be restarting, or still have the scope of the job's previous visit.
         std::thread::sleep(SLICE_POLL * attempt);
         while systemd::has_job(&slice) {
