@@ -37,38 +37,48 @@ impl Chunk {
     }
 }
 
-/// The pages of one request. Their frames are consecutive, but their page numbers may have gaps
-/// within a range of [`FETCH_PAGES_MAX`]. Many small mappings therefore need few more requests than
-/// one large mapping.
+/// The pages of one request. Their frames and their page numbers ascend, and both may have gaps
+/// within a range of [`FETCH_PAGES_MAX`]. Requests therefore stay large in spite of small mappings,
+/// and of the pages that faults have already fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scatter {
     /// The first frame, the first page and the number of pages.
     pub chunk: Chunk,
     /// Bit `n` is set if the page `chunk.page + n` is among them.
     wanted: u32,
+    /// The same for the frame `chunk.frame + n`.
+    frames: u32,
 }
 
 impl Scatter {
     /// The pages of a chunk, of which there must be `1..=`[`FETCH_PAGES_MAX`].
     #[must_use]
     pub fn of(chunk: Chunk) -> Self {
-        Self { chunk, wanted: low_bits(chunk.pages) }
+        Self { chunk, wanted: low_bits(chunk.pages), frames: low_bits(chunk.pages) }
     }
 
     /// Appends as many leading pages of `next` as fit, up to a total of `max`, and returns their
     /// number.
     pub fn extend(&mut self, next: &Chunk, max: u64) -> u64 {
-        let follows = self.chunk.frame.checked_add(self.chunk.pages) == Some(next.frame);
-        let offset = next.page.checked_sub(self.chunk.page);
-        let Some(offset) = offset.filter(|offset| follows && *offset >= self.span().into()) else {
-            return 0;
+        let beyond = |mask: u32, offset: Option<u64>| {
+            u32::try_from(offset?).ok().filter(|by| mask.checked_shr(*by) == Some(0))
         };
-        let room = u64::from(FETCH_PAGES_MAX).saturating_sub(offset);
+        let page = beyond(self.wanted, next.page.checked_sub(self.chunk.page));
+        let frame = beyond(self.frames, next.frame.checked_sub(self.chunk.frame));
+        let Some((page, frame)) = page.zip(frame) else { return 0 };
+        let room = u64::from(FETCH_PAGES_MAX).saturating_sub(page.max(frame).into());
         let taken = next.pages.min(room).min(max.saturating_sub(self.chunk.pages));
-        let shifted = u32::try_from(offset).ok().and_then(|by| low_bits(taken).checked_shl(by));
-        self.wanted |= shifted.unwrap_or(0);
+        self.wanted |= low_bits(taken) << page;
+        self.frames |= low_bits(taken) << frame;
         self.chunk.pages = self.chunk.pages.saturating_add(taken);
         taken
+    }
+
+    /// Whether one of the pages has this frame.
+    #[must_use]
+    pub fn has_frame(&self, frame: u64) -> bool {
+        let offset = frame.checked_sub(self.chunk.frame).and_then(|it| u32::try_from(it).ok());
+        offset.and_then(|by| self.frames.checked_shr(by)).is_some_and(|rest| rest & 1 != 0)
     }
 
     /// The number of pages from the first to the last, including the gaps.
@@ -85,8 +95,9 @@ impl Scatter {
 
     /// Each page's offset from the first page number, and the page as a chunk of its own.
     pub fn pages(&self) -> impl Iterator<Item = (u16, Chunk)> + '_ {
-        let offsets = (0..FETCH_PAGES_MAX).filter(|offset| self.wanted >> offset & 1 != 0);
-        offsets.zip(self.chunk.frame..).map(|(offset, frame)| {
+        let offsets = |mask: u32| (0..FETCH_PAGES_MAX).filter(move |at| mask >> at & 1 != 0);
+        offsets(self.wanted).zip(offsets(self.frames)).map(|(offset, frame)| {
+            let frame = self.chunk.frame.saturating_add(frame.into());
             (offset, Chunk { frame, page: self.chunk.page.saturating_add(offset.into()), pages: 1 })
         })
     }
@@ -341,7 +352,7 @@ mod tests {
     fn a_request_spans_gaps_between_pages() {
         let chunk = |frame, page, pages| Chunk { frame, page, pages };
         let mut scatter = Scatter::of(chunk(100, 50, 2));
-        assert_eq!(scatter.extend(&chunk(103, 54, 1), 32), 0, "the frames must be consecutive");
+        assert_eq!(scatter.extend(&chunk(101, 54, 1), 32), 0, "the frames must ascend");
         assert_eq!(scatter.extend(&chunk(102, 51, 1), 32), 0, "the pages must ascend");
         assert_eq!(scatter.extend(&chunk(102, 54, 9), 3), 1);
         assert_eq!((scatter.span(), scatter.skipped()), (5, 0b0_1100));
@@ -351,6 +362,16 @@ mod tests {
         assert_eq!(pages, [(0, 100, 50), (1, 101, 51), (4, 102, 54), (31, 103, 81)]);
         let full = Scatter::of(chunk(0, 0, 32));
         assert_eq!((full.span(), full.skipped(), full.pages().count()), (32, 0, 32));
+    }
+
+    #[test]
+    fn a_request_continues_after_a_page_that_a_fault_has_fetched() {
+        let mut scatter = Scatter::of(Chunk { frame: 100, page: 50, pages: 1 });
+        assert_eq!(scatter.extend(&Chunk { frame: 102, page: 52, pages: 32 }, 32), 30);
+        assert_eq!(scatter.skipped(), 0b10);
+        assert!(scatter.pages().all(|(_, it)| it.frame.abs_diff(it.page) == 50));
+        let has = [99, 100, 101, 131, 132].map(|frame| scatter.has_frame(frame));
+        assert_eq!(has, [false, true, false, true, false]);
     }
 
     #[test]

@@ -262,8 +262,11 @@ impl Worker {
     /// Extends a request with pages of the following chunks, as far as its range allows.
     fn add_following(&mut self, space: &TargetSpace, pages: &mut Scatter, max: u64) {
         let mut inserted = space.pages.lock();
-        while pages.chunk.pages < max && self.remainder.is_none() && !inserted.stream.is_stuck() {
-            let Some(chunk) = inserted.stream.next(max) else { return };
+        while pages.chunk.pages < max && !inserted.stream.is_stuck() {
+            let next = self.remainder.take().or_else(|| inserted.stream.next(max));
+            let Some(next) = next else { return };
+            let first = (0..next.pages).find(|offset| self.needs_fetch(space, &next, *offset));
+            let Some(chunk) = first.and_then(|at| subchunk(&next, at, next.pages)) else { return };
             // Huge pages get requests of their own.
             let is_single = |offset: &u64| {
                 let frame = chunk.frame + offset;
@@ -274,6 +277,9 @@ impl Worker {
             let remote = (0..chunk.pages).take_while(is_single).count() as u64;
             let taken = subchunk(&chunk, 0, remote).map_or(0, |next| pages.extend(&next, max));
             self.remainder = subchunk(&chunk, taken, chunk.pages);
+            if taken == 0 {
+                return;
+            }
         }
     }
 
@@ -320,10 +326,7 @@ impl Worker {
     /// Whether a page is still remote, and this worker is not already fetching it.
     fn needs_fetch(&self, space: &TargetSpace, chunk: &Chunk, offset: u64) -> bool {
         let (frame, page) = (chunk.frame + offset, chunk.page + offset);
-        let is_requested = |flight: &InFlight| {
-            let Chunk { frame: first, pages, .. } = flight.pages.chunk;
-            frame.checked_sub(first).is_some_and(|at| at < pages)
-        };
+        let is_requested = |flight: &InFlight| flight.pages.has_frame(frame);
         let tag = Tag::new(space.handle, page).map_or(0, Tag::word);
         frame_tag(frame) == tag
             && !self.huge_fetches.contains(frame)
