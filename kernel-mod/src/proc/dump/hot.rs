@@ -25,11 +25,8 @@ const TREE_PAGES_MAX: usize = 2 * PAGES_MAX;
 /// and clients may be waiting for the tree.
 pub(crate) fn candidates(tree: &ProcessTree, cause: Cause) -> Vec<Task> {
     let mut fds = tree.all.iter().flat_map(|it| &it.snapshot.outline.fds);
-    let is_wanted = match cause {
-        Cause::Requested { .. } => fds.any(|fd| fd.file.info().kind == file_ref::KIND_SOCKET),
-        Cause::Relocation { .. } => true,
-        Cause::Balancing { .. } | Cause::Homeward => false,
-    };
+    let is_wanted = matches!(cause, Cause::Requested { .. } | Cause::Relocation { .. })
+        && fds.any(|fd| fd.file.info().kind == file_ref::KIND_SOCKET);
     collected(tree.all.iter().filter(|_| is_wanted).map(|it| Ok(it.task.clone())))
         .unwrap_or_default()
 }
