@@ -465,6 +465,13 @@ def remove_client_network() -> None:
     sh(f"ip -n {NETNS} link del clients 2>&1; ip netns del {NETNS} 2>&1; :")
 
 
+def add_client_network() -> None:
+    remove_client_network()
+    sh(f"ip netns add {NETNS} && "
+       f"ip link add link eth1 name clients netns {NETNS} type macvlan mode bridge && "
+       f"ip -n {NETNS} addr add 10.77.0.60/24 dev clients && ip -n {NETNS} link set clients up")
+
+
 def main(mode: str, *names: str) -> None:
     sh(f"rm -rf {DIR} && install -d -o user -g user {DIR}")
     (DIR / "page").write_bytes(PAGE)
@@ -477,10 +484,7 @@ def main(mode: str, *names: str) -> None:
     (DIR / "random").write_bytes(os.urandom(300_000))
     modes = {"tour": tour, "drain": drain, "killed": killed, "clients": clients}
     if HAVE_ADDRESSES:
-        remove_client_network()
-        sh(f"ip netns add {NETNS} && "
-           f"ip link add link eth1 name clients netns {NETNS} type macvlan mode bridge && "
-           f"ip -n {NETNS} addr add 10.77.0.60/24 dev clients && ip -n {NETNS} link set clients up")
+        add_client_network()
         # By default a connect() gives up after two minutes, before a slow home sends its reset.
         sh(as_client("sysctl -q net.ipv4.tcp_syn_retries=12"))
     modes[mode](list(names or (DEBUG_SERVERS if IS_DEBUG else SERVERS)))

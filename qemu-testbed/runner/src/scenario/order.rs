@@ -35,6 +35,7 @@ const ORDER: &[&[Scenario]] = &[
         long("move-counter", moves::counter),
         long("move-pattern", moves::pattern),
         long("move-huge", moves::huge),
+        long("speed-hot-pages", moves::hot::run).packaged(),
         long("move-find", moves::find),
         long("move-vector", moves::vector),
         long("move-calls", moves::waits::calls),
