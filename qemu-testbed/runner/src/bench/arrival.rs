@@ -36,7 +36,7 @@ pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
 /// Moves a new process from node1 to node2, and returns how long its memory took.
 fn seconds(cluster: &Cluster, kind: &str, label: &str) -> Result<f64> {
     cluster.sh(1, &format!("rm -f {OUTPUT}; mkfifo {OUTPUT}"))?;
-    let command = format!("-- sh -c 'exec {PROGRAMS}/sweep {kind} {MIB} 1<>{OUTPUT}'");
+    let command = format!("-- sh -c 'exec {PROGRAMS}/sweep {kind} {MIB} 1<>{OUTPUT} <&1 2>&1'");
     let job = cluster.run_as_root(1, &command)?;
     // Builtins of the shell take no CPU time from the transfer.
     let read = format!("read -r -t 120 line <>{OUTPUT}");
