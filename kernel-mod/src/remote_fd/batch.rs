@@ -24,9 +24,13 @@ pub(super) fn serve(files: &'static Files, from: Slot, header: Request, data: &[
     let entries = Entry::decode_all(data, if opens { OPEN_MAX } else { POLL_MAX });
     let mut entries = collected(entries.map_err(|_| Errno::EINVAL)?.iter().copied().map(Ok))?;
     let session = Session::with(from).ok_or(Errno::EIO)?;
+    // A served file pins the module, so that the table outlives the work.
+    let first =
+        entries.first().and_then(|it| files.table.get(it.file.get())).ok_or(Errno::ESTALE)?;
     files.deferred.push(move || {
         let reply =
             if opens { open(files, session, &entries) } else { poll(files, from, &mut entries) };
+        drop(first);
         let mut response = Response::from_result(reply.as_ref().map(|_| 0).map_err(|it| *it));
         response.data = reply.unwrap_or_default();
         if session.is_current() {
