@@ -221,7 +221,12 @@ impl Files {
 
     /// The first descriptor of a description.
     pub fn number_of(&self, group: u32) -> Option<u32> {
-        self.fds.iter().find(|fd| fd.group == group).map(|fd| fd.fd)
+        // Each earlier description has a descriptor before it.
+        self.fds
+            .iter()
+            .skip(usize::try_from(group).ok()?)
+            .find(|fd| fd.group == group)
+            .map(|fd| fd.fd)
     }
 
     /// The lowest number that is not a descriptor.

@@ -14,7 +14,7 @@ use crate::{
 pub use crate::raw::kpi_epoll_entry as EpollEntry;
 
 /// The sizes of the buffer for an `fdinfo`. The last holds an epoll instance with 10,000 entries.
-const FDINFO_LENS: [usize; 4] = [256, 4 << 10, 64 << 10, 1 << 20];
+const FDINFO_LENS: [usize; 4] = [256, 4 << 10, 128 << 10, 1 << 20];
 
 impl FileRef {
     /// The lines of `/proc/PID/fdinfo` that are specific to this kind of anonymous file.

@@ -134,7 +134,8 @@ void kpi_tfile_info(struct kpi_file *file, struct kpi_tfile_info *out)
 		out->tty_has_owner = has_signal_owner(f, true);
 	else
 		out->has_owner = has_signal_owner(f, false);
-	out->by_program = !strcmp(inode->i_sb->s_type->name, "fuse");
+	out->by_program = inode->i_sb->s_magic == FUSE_SUPER_MAGIC &&
+			  !strcmp(inode->i_sb->s_type->name, "fuse");
 	out->pos = f->f_pos;
 	out->dev = inode->i_sb->s_dev;
 	out->ino = inode->i_ino;

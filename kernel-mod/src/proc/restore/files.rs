@@ -264,7 +264,8 @@ fn adjust(file: &FileRef, kind: &FileKind) -> Result {
 }
 
 fn install(current: &CurrentTask, files: &Files, opened: &[FileRef]) -> Result {
-    files.fds.iter().try_for_each(|fd| {
+    // The highest comes first, so that the table grows at most once.
+    files.fds.iter().rev().try_for_each(|fd| {
         current.install_at(opened.get(fd.group as usize).ok_or(Errno::EBADF)?, fd.fd, fd.cloexec)
     })
 }

@@ -42,7 +42,8 @@ impl ProcessSnapshot {
     pub(crate) fn file_of(&self, object: Object) -> Option<&FileRef> {
         match object {
             Object::Descriptor(fd) => {
-                self.outline.fds.iter().find(|it| it.fd == fd).map(|it| &it.file)
+                let fds = &self.outline.fds;
+                fds.get(fds.binary_search_by_key(&fd, |it| it.fd).ok()?).map(|it| &it.file)
             }
             Object::Mapping(index) => self.mappings.get(index as usize)?.file.as_ref(),
             Object::Directory => Some(&self.outline.cwd),

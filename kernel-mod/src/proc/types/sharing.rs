@@ -180,6 +180,11 @@ impl Sharing {
         self.others.get(file.identity()) == Some(&0)
     }
 
+    /// Whether the tree has a descriptor for the file with this identity.
+    pub(crate) fn has_descriptor(&self, identity: usize) -> bool {
+        self.first_holders.get(identity).is_some()
+    }
+
     pub(crate) fn is_first_holder(&self, member: &Member, file: &FileRef) -> bool {
         self.first_holders.get(file.identity()) == Some(&member.process.pid)
     }

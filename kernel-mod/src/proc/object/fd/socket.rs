@@ -24,7 +24,7 @@ fn ends<'a>(
     file: &'a FileRef,
 ) -> Option<[(&'a FileRef, socket_pair::End); 2]> {
     let viewer = &tree.all.first()?.task;
-    let own = file.pair_end(viewer)?;
+    let own = file.pair_end(viewer).filter(|it| tree.sharing.has_descriptor(it.peer as usize))?;
     let open = || {
         tree.all.iter().flat_map(|it| it.snapshot.outline.fds.iter().map(move |fd| (it, &fd.file)))
     };
