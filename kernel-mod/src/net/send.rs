@@ -56,6 +56,27 @@ pub(crate) fn send_in(
     Ok(())
 }
 
+/// Like [`send_in`], but leaves the transmission to the next send or [`flush`].
+pub(crate) fn queue_in(
+    to: impl Into<Recipient>,
+    order: (Class, Lane),
+    kind: Kind,
+    parts: &[&[u8]],
+) -> Result<(), SendError> {
+    let (mut inner, to) = (NET.get().ok_or(SendError::UnknownPeer)?.inner.lock(), to.into());
+    if to.has_ended() {
+        return Err(SendError::Down);
+    }
+    inner.transport.send_in(now(), to.slot(), order, kind, parts).map(drop)
+}
+
+/// Transmits as much as is allowed now.
+pub(crate) fn flush() {
+    if let Some(net) = NET.get() {
+        net.transmit(net.inner.lock());
+    }
+}
+
 /// Like [`send`], but returns `Down` unless this incarnation of the peer is up.
 pub(crate) fn send_to(
     slot: Slot,

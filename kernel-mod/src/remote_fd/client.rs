@@ -27,7 +27,7 @@ use sched_migrate::{
 
 use super::{
     calls::{self, Pending, ReplyData, RequestArgs, WaitPolicy},
-    counters,
+    close_burst, counters,
     hooks::TerminalId,
     state::{files, FILES},
 };
@@ -414,8 +414,11 @@ impl Drop for Client {
         if let Some(files) = FILES.get() {
             files.clients.0.lock().remove(self.key());
         }
-        if !self.is_lost() {
-            calls::close(self.session, self.file);
+        let may_have_moved = self.info.kind == Kind::Socket && *self.is_shared.get_mut();
+        match self.is_lost() {
+            true => {}
+            false if may_have_moved => close_burst::close(self.session, self.file),
+            false => calls::close(self.session, self.file),
         }
     }
 }

@@ -13,6 +13,7 @@
 mod batch;
 mod calls;
 mod client;
+mod close_burst;
 mod counters;
 mod dispatch;
 mod handover;
