@@ -109,9 +109,15 @@ bool kpi_digest(const u8 *data, size_t len, u8 *out);
 
 /* --- client --- */
 
-/* A page of the content cache, counted as reclaimable. The allocation does not wait for memory. */
-u8 *kpi_cache_page_new(void);
-void kpi_cache_page_free(u8 *page);
+/* The pages of the content cache that no mount is using. Setting the limit evicts the excess. */
+u64 kpi_cache_pages(void);
+void kpi_cache_set_limit(u64 pages);
+
+/* The version of a regular file that a lease covers. */
+struct kpi_content {
+	u64 lease, version, size;
+	u32 home;
+};
 
 struct super_block;
 struct dir_context;
@@ -174,7 +180,9 @@ u64 kapi_inode_recalls(void *node); /* cached pages are stale once this count ch
 bool kapi_inode_in_term(void *node);
 u64 kapi_inode_stall_ns(void *node); /* writeback without progress for so long is stalled */
 void kapi_inode_attr(void *node, struct kpi_attr *out);
+void kapi_inode_count_cached(void *node, u64 moved_pages, u64 copied_pages);
 /* May sleep: */
+bool kapi_inode_content(void *node, struct kpi_content *out);
 int kapi_inode_renew(void *node);
 int kapi_inode_await_closes(void *node); /* of its whole mount */
 u64 kapi_inode_next_dirty(void *node, u64 after); /* the next handle that may be dirty */

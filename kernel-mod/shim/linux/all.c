@@ -45,6 +45,7 @@
 
 #include "fs/aliases.c"
 #include "fs/client_attr.c"
+#include "fs/client_cache.c"
 #include "fs/client_content.c"
 #include "fs/client_dir.c"
 #include "fs/client_file.c"

@@ -11,10 +11,14 @@ counters! {
     pub(super) static WRITES: c"writes";
     /// Bytes that these reads returned.
     pub(super) static READ_BYTES: c"read_bytes";
+    /// Bytes of pages that had been requested before a sequential reader needed them.
+    pub(super) static AHEAD_BYTES: c"ahead_bytes";
     /// Instructions and futex calls on uncached mappings that this node forwarded.
     pub(super) static MEMORY_ACCESSES: c"memory_accesses";
     pub(super) static FUTEX_CALLS: c"futex_calls";
-    /// Bytes of pages that came from the content cache.
+    /// Bytes of pages that jobs took over from the content cache, without a copy.
+    pub(super) static REUSED_BYTES: c"reused_bytes";
+    /// Bytes of pages that were copied from the content cache or from another job.
     pub(super) static CACHED_BYTES: c"cached_bytes";
     /// Bytes of pages that came from this node's own files, after the home confirmed their digest.
     pub(super) static LOCAL_BYTES: c"local_bytes";

@@ -17,11 +17,7 @@ mod wire;
 
 pub(crate) use client::{has_uncached_files, Contested, MigrationHooks};
 use holon_uapi::file as uapi;
-use kapi::{
-    sysctl::{self, OnWriteFn},
-    thread::CAP_SYS_ADMIN,
-    Global, Result,
-};
+use kapi::{sysctl, thread::CAP_SYS_ADMIN, Global, Result};
 use netproto::{
     msg::fs::{Recall, RecallAck},
     JobId, Kind, Message,
@@ -65,10 +61,8 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
 static SYSCTLS: Global<sysctl::Table> = Global::new();
 
 fn load() -> Result {
-    static TRIM_CACHE: OnWriteFn = client::trim_cache;
     FsHooks { before_send: send_recalls, authorize: server::authorize }.register()?;
     SYSCTLS.set(sysctls::table(
-        &TRIM_CACHE,
         #[cfg(feature = "selftest")]
         &client::selftest::FORGED,
     )?)?;

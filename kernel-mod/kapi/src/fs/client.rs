@@ -11,6 +11,8 @@ use spin::Once;
 
 /// The attributes that `statx` returns, and the `KPI_ATTR_*` flags.
 pub use crate::raw::kpi_attr as Attr;
+/// The version of a regular file that a lease covers.
+pub use crate::raw::kpi_content as Content;
 /// Consecutive dirty pages that travel in one message.
 pub use crate::raw::kpi_page_run as PageRun;
 use crate::{
@@ -106,7 +108,7 @@ pub fn with_caller<T>(act: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
     act(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
 }
 
-/// The implementation of an inode. Its drop and the first seven methods may run in any context.
+/// The implementation of an inode. Its drop and the first eight methods may run in any context.
 pub trait InodeOps: Send + Sync {
     /// Its handle, which is unique within the mount and never 0.
     fn handle(&self) -> u64;
@@ -122,6 +124,10 @@ pub trait InodeOps: Send + Sync {
     fn attr(&self) -> Attr;
     /// After how long without progress a killed process stops waiting for writeback.
     fn stall_ns(&self) -> u64;
+    /// Counts the pages that it has got from the content cache.
+    fn count_cached(&self, moved: u64, copied: u64);
+    /// What its lease covers, if the home has named a version. Renews the term if necessary.
+    fn leased_content(&self) -> Option<Content>;
     /// Starts a new term with a round trip, which also delivers all earlier recalls.
     fn renew(&self) -> Result;
     /// Waits for the closes that its mount has sent one-way. Fails only if the caller is killed.

@@ -1,34 +1,14 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Support for the two sources of pages other than the home: the content cache and local copies. */
+/* Support for reading pages from this node's own copy of a file. */
 #include <crypto/sha2.h>
 #include <linux/fs_struct.h>
 #include <linux/mm.h>
 #include <linux/pid_namespace.h>
 #include <linux/sched/task.h>
-#include <linux/vmstat.h>
 
 #include "internal.h"
 
 static_assert(KPI_DIGEST_LEN == SHA256_DIGEST_SIZE);
-
-u8 *kpi_cache_page_new(void)
-{
-	struct page *page = alloc_page(GFP_NOWAIT | __GFP_NOMEMALLOC);
-
-	if (!page)
-		return NULL;
-	/* MemAvailable includes this counter, so the cache does not make the node look full. */
-	mod_node_page_state(page_pgdat(page), NR_KERNEL_MISC_RECLAIMABLE, 1);
-	return page_address(page);
-}
-
-void kpi_cache_page_free(u8 *address)
-{
-	struct page *page = virt_to_page(address);
-
-	mod_node_page_state(page_pgdat(page), NR_KERNEL_MISC_RECLAIMABLE, -1);
-	__free_page(page);
-}
 
 bool kpi_digest(const u8 *data, size_t len, u8 *out)
 {

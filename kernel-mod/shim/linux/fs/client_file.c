@@ -183,6 +183,7 @@ static ssize_t holonfs_read_iter(struct kiocb *iocb, struct iov_iter *to)
 	if (lease < 0)
 		return lease;
 	if (lease && !holonfs_drop_old_pages(inode)) {
+		holonfs_cache_take(inode);
 		rc = filemap_read(iocb, to, 0);
 		/* After a recall, the size and the pages may be of different versions. */
 		if (kapi_inode_lease(holonfs_priv(inode)) == lease)

@@ -19,6 +19,42 @@
 #define HOLONFS_GRACE_DOUBLINGS_MAX 4u
 
 /*
+ * Reads consecutive pages, and returns the number of bytes. Those at either end come from the
+ * content cache if possible.
+ *
+ * `is_checked` is set if the lease is still held afterwards. The home sends a recall before any
+ * reply that was read after a change began, so the data then has the version of that lease.
+ */
+static s64 holonfs_read_pages(struct file *file, struct bio_vec *pages, unsigned int count,
+			      bool *is_checked)
+{
+	struct inode *inode = file_inode(file);
+	u64 lease = holonfs_cache_lease(inode);
+	unsigned int first = 0, end = count;
+	struct iov_iter to;
+	s64 got = 0;
+
+	while (lease && first < end && holonfs_cache_copy(inode, pages[first].bv_page))
+		first++;
+	while (lease && first < end && holonfs_cache_copy(inode, pages[end - 1].bv_page))
+		end--;
+	kapi_inode_count_cached(holonfs_priv(inode), 0, count - (end - first));
+	iov_iter_bvec(&to, ITER_DEST, pages + first, end - first, (end - first) * PAGE_SIZE);
+	if (first < end)
+		got = kapi_open_read(file->private_data, page_offset(pages[first].bv_page),
+				     (struct kpi_iter *)&to, KPI_TRANSFER_PAGES);
+	if (got < 0)
+		return got;
+	*is_checked = lease && lease == kapi_inode_lease(holonfs_priv(inode));
+	if (!iov_iter_count(&to))
+		return count * PAGE_SIZE;
+	iov_iter_zero(iov_iter_count(&to), &to);
+	got += first * PAGE_SIZE;
+	*is_checked &= page_offset(pages->bv_page) + got == i_size_read(inode);
+	return got;
+}
+
+/*
  * Fills and unlocks consecutive pages. A page beyond the end of the file does not become uptodate.
  *
  * An invalidation skips pages that are being read, since the read may hang. If one has run
@@ -29,29 +65,31 @@ static int holonfs_fill(struct file *file, struct bio_vec *pages, unsigned int c
 {
 	struct folio *first = page_folio(pages->bv_page);
 	struct holonfs_inode *hi = HOLONFS_I(first->mapping->host);
-	struct iov_iter to;
+	bool is_old, is_checked = false;
 	u64 invalidations;
 	s64 got = -EIO;
-	bool is_old;
 
 	atomic_inc(&hi->reads);
 	spin_lock(&hi->inode.i_lock);
 	do {
 		invalidations = hi->invalidations;
 		spin_unlock(&hi->inode.i_lock);
-		iov_iter_bvec(&to, ITER_DEST, pages, count, count * PAGE_SIZE);
 		if (file)
-			got = kapi_open_read(file->private_data, folio_pos(first),
-					     (struct kpi_iter *)&to, KPI_TRANSFER_PAGES);
-		iov_iter_zero(iov_iter_count(&to), &to);
+			got = holonfs_read_pages(file, pages, count, &is_checked);
 		spin_lock(&hi->inode.i_lock);
 		is_old = got >= 0 && invalidations != hi->invalidations;
 		hi->rereads = is_old ? min(hi->rereads + 1, HOLONFS_GRACE_DOUBLINGS_MAX) : 0;
 	} while (is_old && count == 1);
 	if (is_old)
 		got = -EAGAIN;
-	for (unsigned int i = 0; i < count; i++)
-		folio_end_read(page_folio(pages[i].bv_page), got > (s64)(i * PAGE_SIZE));
+	for (unsigned int i = 0; i < count; i++) {
+		struct folio *folio = page_folio(pages[i].bv_page);
+		bool is_filled = got > (s64)(i * PAGE_SIZE);
+
+		if (is_filled && is_checked)
+			folio_set_checked(folio);
+		folio_end_read(folio, is_filled);
+	}
 	if (atomic_dec_and_test(&hi->reads))
 		wake_up_var(&hi->reads);
 	spin_unlock(&hi->inode.i_lock);
@@ -123,6 +161,7 @@ static bool holonfs_drop_clean_pages(struct address_space *mapping)
 
 	if (mapping_mapped(mapping))
 		unmap_mapping_range(mapping, 0, 0, false);
+	holonfs_cache_put(mapping->host);
 	folio_batch_init(&found);
 	while (filemap_get_folios(mapping, &index, ULONG_MAX, &found)) {
 		while ((folio = folio_batch_next(&found))) {
@@ -289,6 +328,8 @@ static vm_fault_t holonfs_page_mkwrite(struct vm_fault *vmf)
 		result = filemap_page_mkwrite(vmf);
 	else if (rc == -ERESTARTNOINTR)
 		result = VM_FAULT_NOPAGE;
+	if (result & VM_FAULT_LOCKED)
+		folio_clear_checked(page_folio(vmf->page));
 	inode_unlock_shared(inode);
 	return result;
 }
@@ -365,5 +406,8 @@ int holonfs_mmap(struct file *file, struct vm_area_struct *vma)
 		rc = holonfs_may_store(file,
 				       holonfs_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
 	vma->vm_ops = is_shared ? &holonfs_shared_ops : &holonfs_private_ops;
-	return rc ?: holonfs_drop_old_pages(inode);
+	rc = rc ?: holonfs_drop_old_pages(inode);
+	if (!rc)
+		holonfs_cache_take(inode);
+	return rc;
 }

@@ -68,8 +68,16 @@ static struct inode *holonfs_alloc_inode(struct super_block *sb)
 	if (!hi)
 		return NULL;
 	memset_after(hi, 0, inode);
+	mutex_init(&hi->content_mutex);
 	holonfs_writeback_init_inode(hi);
 	return &hi->inode;
+}
+
+static void holonfs_evict_inode(struct inode *inode)
+{
+	holonfs_cache_leave(inode);
+	truncate_inode_pages_final(&inode->i_data);
+	clear_inode(inode);
 }
 
 /* The Rust state must survive eviction, because RCU path walks use it without a reference. */
@@ -291,6 +299,7 @@ static int holonfs_sync_fs(struct super_block *sb, int wait)
 
 static const struct super_operations holonfs_super_ops = {
 	.alloc_inode = holonfs_alloc_inode,
+	.evict_inode = holonfs_evict_inode,
 	.free_inode = holonfs_free_inode,
 	.drop_inode = inode_just_drop,
 	.sync_fs = holonfs_sync_fs,
@@ -386,6 +395,7 @@ static void holonfs_destroy_shared(void)
 {
 	if (holonfs_unpins)
 		destroy_workqueue(holonfs_unpins);
+	holonfs_cache_exit();
 	rcu_barrier();
 	kmem_cache_destroy(holonfs_inodes);
 }
@@ -397,7 +407,8 @@ int kpi_fs_register(void)
 	holonfs_unpins = alloc_workqueue("holon_unmount", WQ_UNBOUND, 0);
 	holonfs_inodes = kmem_cache_create("holon_inode", sizeof(struct holonfs_inode), 0,
 					   SLAB_RECLAIM_ACCOUNT | SLAB_ACCOUNT, holonfs_init_once);
-	rc = holonfs_unpins && holonfs_inodes ? register_filesystem(&holonfs_type) : -ENOMEM;
+	rc = holonfs_unpins && holonfs_inodes ? holonfs_cache_init() : -ENOMEM;
+	rc = rc ?: register_filesystem(&holonfs_type);
 	if (rc) {
 		holonfs_destroy_shared();
 		return rc;

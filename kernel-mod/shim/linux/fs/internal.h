@@ -40,6 +40,9 @@ struct holonfs_inode {
 	atomic_t reads; /* requests for pages that are in flight */
 	u64 invalidations; /* under i_lock */
 	unsigned int rereads; /* in a row, because of invalidations; under i_lock */
+	struct holonfs_content *content; /* its version in the content cache; set once */
+	struct list_head content_link;
+	struct mutex content_mutex; /* held while pages move from or to the cache */
 	/* Writeback, under i_lock. A pass writes all pages that were dirty when it began. */
 	struct work_struct writeback;
 	u64 passes_wanted, passes_done;
@@ -92,6 +95,13 @@ s64 holonfs_change(struct inode *inode, struct file *file, const struct kpi_op *
 int holonfs_refresh(struct inode *inode);
 int holonfs_finish_open(struct file *file, struct dentry *dentry, void *open);
 int holonfs_drop_old_pages(struct inode *inode);
+int holonfs_cache_init(void);
+void holonfs_cache_exit(void);
+u64 holonfs_cache_lease(struct inode *inode);
+void holonfs_cache_take(struct inode *inode);
+bool holonfs_cache_copy(struct inode *inode, struct page *page);
+void holonfs_cache_put(struct inode *inode);
+void holonfs_cache_leave(struct inode *inode);
 bool holonfs_pin_inode(struct inode *inode);
 void holonfs_unpin_inode(struct inode *inode);
 bool holonfs_is_renaming(void);

@@ -1,9 +1,11 @@
 //! RPCs to the home: sending a request, waiting for its reply, and cancelling it on a signal.
 
 use alloc::{sync::Arc, vec::Vec};
+use core::time::Duration;
 
 use kapi::{
     fs::client::{with_caller, Call},
+    wait::Mode,
     Errno, Result,
 };
 use netproto::{
@@ -184,8 +186,7 @@ pub(crate) fn reply(home: Slot, payload: Vec<u8>) -> core::result::Result<(), De
 }
 
 /// A request in flight.
-pub(super) struct Pending<'a> {
-    mount: &'a Mount,
+pub(super) struct Pending {
     rpc: Arc<Rpc<Response>>,
     sent_at: Instant,
     mark: usize,
@@ -196,12 +197,12 @@ pub(super) struct Pending<'a> {
 impl Mount {
     /// Sends a request, and waits for its reply, the loss of the home, or a signal.
     pub(super) fn request(&self, request: &RequestArgs<'_>) -> Result<Response> {
-        self.begin(request)?.finish()
+        self.begin(request)?.finish(self)
     }
 
     /// Sends a request without waiting for its reply.
     #[inline(never)]
-    pub(super) fn begin(&self, request: &RequestArgs<'_>) -> Result<Pending<'_>> {
+    pub(super) fn begin(&self, request: &RequestArgs<'_>) -> Result<Pending> {
         if request.name.len() > NAME_LEN_MAX {
             return Err(Errno::ENAMETOOLONG);
         }
@@ -212,14 +213,8 @@ impl Mount {
         let mut head = request.header(self.id, rpc.id);
         let wire = Request { header: &head, groups: &[], name: &[], data: &[] };
         let (waits, can_be_cancelled) = (wire.may_block(), wire.can_be_cancelled());
-        let mut pending = Pending {
-            mount: self,
-            rpc,
-            sent_at: net::now(),
-            mark: 0,
-            is_blocking: waits,
-            can_be_cancelled,
-        };
+        let mut pending =
+            Pending { rpc, sent_at: net::now(), mark: 0, is_blocking: waits, can_be_cancelled };
         // If the mount is lost, dropping `pending` removes the RPC from the table.
         pending.mark = self.mark()?;
         counters::CALLS.add(1);
@@ -244,23 +239,30 @@ impl Mount {
     }
 }
 
-impl Pending<'_> {
-    fn cancel(&self) {
+impl Pending {
+    fn cancel(&self, mount: &Mount) {
         if self.can_be_cancelled {
-            RequestArgs::new(Op::CANCEL, 0, self.rpc.id)
-                .send_one_way(self.mount.home, self.mount.id);
+            RequestArgs::new(Op::CANCEL, 0, self.rpc.id).send_one_way(mount.home, mount.id);
+        }
+    }
+
+    /// Waits for a reply that is not needed, until a deadline.
+    pub(super) fn discard_reply(&self, deadline: Instant) {
+        let left = Duration::from_nanos(deadline.as_ns().saturating_sub(net::now().as_ns()));
+        if !left.is_zero() {
+            drop(self.rpc.wait(Mode::Killable, Some(left)));
         }
     }
 
     /// Waits for the reply. Any signal cancels a request that waits for another program, such as
     /// for a lock. The reply then shows whether the cancellation came in time.
     #[inline(never)]
-    pub(super) fn finish(self) -> Result<Response> {
+    pub(super) fn finish(self, mount: &Mount) -> Result<Response> {
         let (outcome, is_cancelled) = match self.is_blocking {
-            true => self.rpc.wait_or_cancel(|| self.cancel()),
+            true => self.rpc.wait_or_cancel(|| self.cancel(mount)),
             false => (self.rpc.wait_with_grace(), false),
         };
-        let mut response = outcome.ok_or(Errno::EINTR).inspect_err(|_| self.cancel())??;
+        let mut response = outcome.ok_or(Errno::EINTR).inspect_err(|_| self.cancel(mount))??;
         let result = response.header()?.result.get();
         if result < 0 {
             let errno = Errno::from_code(result);
@@ -271,12 +273,12 @@ impl Pending<'_> {
             });
         }
         response.mark = self.mark;
-        self.mount.extend_term(self.sent_at);
+        mount.extend_term(self.sent_at);
         Ok(response)
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for Pending {
     fn drop(&mut self) {
         if let Ok(client) = client() {
             client.rpcs.remove(&self.rpc);

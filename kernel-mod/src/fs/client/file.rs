@@ -6,9 +6,10 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use kapi::{
     fd::{file_locks::Locks, proxy::Buffers},
     fs::client::{flush_writes, numbers::KPI_MAP_RESTARTS, Call, Entries, FileOps},
+    lock_class,
     mm::uncached::UncachedOps,
     task::Task,
-    Errno, Result,
+    Errno, Mutex, Result,
 };
 use netproto::msg::fs::{close, lock, map, open, transfer, Attr, Op};
 
@@ -19,6 +20,7 @@ use super::{
     mount::Mount,
     read::Read,
     uncached::Uncached,
+    window::Readahead,
     write::Write,
 };
 use crate::{fs::wire, job::events::ProcessEvent};
@@ -79,6 +81,8 @@ pub(super) struct File {
     stores_at: AtomicU64,
     exported: AtomicU64,
     round_trips: AtomicU64,
+    /// Absent if there was no memory. A reader that finds it locked does without.
+    readahead: Option<Mutex<Readahead>>,
     pub(super) uncached: Uncached,
 }
 
@@ -96,6 +100,7 @@ impl File {
             stores_at,
             exported,
             round_trips,
+            readahead: Mutex::new(lock_class!(c"holon-tree-ahead"), Readahead::default()).ok(),
             uncached: Default::default(),
         }
     }
@@ -249,11 +254,16 @@ impl FileOps for File {
     }
 
     fn read(&self, start: u64, to: &mut Buffers<'_>, flags: u32) -> Result<u64> {
+        let open = self.open.load(Ordering::Acquire);
+        let read = Read { entry: &self.entry, open, offset: start, flags };
         if flags != transfer::PAGES {
             self.count_round_trip();
+            return read.all(to);
         }
-        let open = self.open.load(Ordering::Acquire);
-        Read { entry: &self.entry, open, offset: start, flags }.all(to)
+        match self.readahead.as_ref().and_then(Mutex::try_lock) {
+            Some(mut readahead) => readahead.read(read, to),
+            None => read.all(to),
+        }
     }
 
     fn write(&self, offset: &mut u64, from: &mut Buffers<'_>, flags: u32) -> Result<u64> {
@@ -351,6 +361,10 @@ impl Drop for File {
         let close =
             RequestArgs { open: *self.open.get_mut(), flags, ..RequestArgs::new(Op::CLOSE, 0, 0) };
         let waits = (self.is_observable || was_locked) && !self.closes_one_way;
+        if let Some(mut ahead) = self.readahead.as_ref().filter(|_| waits).and_then(Mutex::try_lock)
+        {
+            ahead.discard();
+        }
         if close.open != 0 && can_close_ordered && !was_locked {
             return mount.closes.send(mount, close);
         }

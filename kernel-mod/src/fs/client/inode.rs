@@ -9,8 +9,10 @@ use core::{
 use kapi::{
     alloc::boxed,
     fd::{file_ref::FileRef, proxy::Buffers},
-    fs::client::{Attr, Call, FileOps, InodeOps, Mounted, PageRun},
-    lock_class, Errno, Result, SpinLock,
+    fs::client::{Attr, Call, Content, FileOps, InodeOps, Mounted, PageRun},
+    lock_class,
+    mm::page::PAGE_LEN,
+    Errno, Result, SpinLock,
 };
 use netproto::{
     msg::fs::{self, open, Op},
@@ -18,7 +20,6 @@ use netproto::{
 };
 
 use super::{
-    cache::Content,
     calls::{RequestArgs, Response},
     file::File,
     mount::Mount,
@@ -61,6 +62,7 @@ pub(super) struct Entry {
     /// That lease is used for only one term, so that the next request can obtain a full one.
     permission_lease_until_ns: AtomicU64,
     recalls: AtomicU64,
+    writebacks: AtomicU64,
     pub(super) cached: SpinLock<Cached>,
 }
 
@@ -93,6 +95,7 @@ impl Entry {
             permission_lease,
             permission_lease_until_ns,
             recalls,
+            writebacks: 0.into(),
             cached,
         })
     }
@@ -106,20 +109,25 @@ impl Entry {
         self.recalls.load(Ordering::Acquire)
     }
 
+    /// Changes whenever data that was read earlier, but is not in the page cache, may be stale.
+    pub(super) fn stamp(&self) -> [u64; 3] {
+        [self.recalls(), self.lease(), self.writebacks.load(Ordering::Acquire)]
+    }
+
     pub(super) fn has(&self, flag: u32) -> bool {
         self.cached.lock().attr.flags & flag != 0
     }
 
     /// The number of the file's lease and the content that it covers, if the home has named one.
-    pub(super) fn content(&self) -> Result<Option<(u64, Content)>> {
+    pub(super) fn content(&self) -> Result<Option<Content>> {
         if self.lease() != 0 && !self.mount.is_in_term() {
             self.renew_term()?;
         }
         // A lease begins only under this lock, so the attributes are those that came with it.
         let cached = self.cached.lock();
         let (lease, Attr { version, size, .. }) = (self.lease(), cached.attr);
-        let content = Content { home: self.mount.home, version, size };
-        Ok((lease != 0 && version != 0).then_some((lease, content)))
+        let content = Content { home: self.mount.home.get().into(), lease, version, size };
+        Ok((lease != 0 && version != 0).then_some(content))
     }
 
     fn renew_term(&self) -> Result {
@@ -263,6 +271,15 @@ impl InodeOps for Inode {
         wire::term().times(STALL_TERMS).as_ns()
     }
 
+    fn count_cached(&self, moved: u64, copied: u64) {
+        counters::REUSED_BYTES.add(moved * PAGE_LEN as u64);
+        counters::CACHED_BYTES.add(copied * PAGE_LEN as u64);
+    }
+
+    fn leased_content(&self) -> Option<Content> {
+        self.content().ok().flatten()
+    }
+
     fn renew(&self) -> Result {
         self.renew_term()
     }
@@ -358,5 +375,6 @@ impl InodeOps for Inode {
 
     fn write_pages(&self, runs: &mut [PageRun], from: &mut Buffers<'_>) {
         write::pages(self, runs, from);
+        self.writebacks.fetch_add(1, Ordering::AcqRel);
     }
 }

@@ -67,11 +67,15 @@ struct LocalRead {
     is_over: AtomicBool,
 }
 
+/// Whether a local copy of the file is worth trying.
+pub(super) fn may_exist(entry: &Entry) -> bool {
+    sysctls::uses_local_copies() && !entry.lacks_local_copy.load(Ordering::Relaxed)
+}
+
 /// Reads a range of the local file that has the entry's path and this size. Returns no chunks if
 /// there is no such file.
 pub(super) fn read(entry: &Entry, size: u64, range: Range<u64>) -> Vec<Chunk> {
-    let is_usable = sysctls::uses_local_copies() && OVERDUE.load(Ordering::Relaxed) == 0;
-    if !is_usable || entry.lacks_local_copy.load(Ordering::Relaxed) {
+    if !may_exist(entry) || OVERDUE.load(Ordering::Relaxed) != 0 {
         return Vec::new();
     }
     let chunks = read_in_work_item(entry, size, range);

@@ -1,9 +1,8 @@
 //! The holonfs client. A `mount` has inodes (`inode`, `names`, `prefetch`) and open files (`file`,
 //! `read`, `write`, `mapping`). `calls` sends their requests to the home, and `recall_thread`
-//! handles the home's recalls. Pages can also come from the node's content `cache`, and from its
+//! handles the home's recalls. Pages can also come from a readahead `window`, and from the node's
 //! `local` files.
 
-mod cache;
 mod calls;
 mod file;
 mod inode;
@@ -18,11 +17,11 @@ mod recall_thread;
 #[cfg(feature = "selftest")]
 pub(super) mod selftest;
 mod uncached;
+mod window;
 mod write;
 
 use alloc::sync::Arc;
 
-pub(super) use cache::trim as trim_cache;
 pub(super) use calls::reply;
 use kapi::{fs::client::Registration, lock_class, module::Unloading, Errno, Global, Mutex, Result};
 pub(crate) use mapping::{Contested, MigrationHooks};
@@ -61,7 +60,6 @@ impl Client {
 }
 
 pub(super) fn load() -> Result {
-    cache::load()?;
     recall_thread::start(CLIENT.set(Client {
         mounts: Mutex::new(lock_class!(c"holon-tree-views"), Table::new())?,
         rpcs: RpcTable::new(lock_class!(c"holon-tree-calls"), lock_class!(c"holon-tree-call"))?,
@@ -77,7 +75,6 @@ pub(super) fn unload(token: &Unloading) {
         client.mounts.lock().iter().for_each(|(_, mount)| mount.clear());
     }
     CLIENT.clear(token);
-    cache::unload(token);
 }
 
 /// The number of mounts that have a superblock.

@@ -2,7 +2,7 @@
 //! that still need work.
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use kapi::{
     alloc::{boxed, shared, shared_charged},
@@ -54,6 +54,8 @@ pub(super) struct Mount {
     pub(super) grace: super::mapping::Grace,
     pub(super) mounted: Mounted,
     pub(super) busy: BusyFlags,
+    /// The number of its readahead windows.
+    pub(super) windows: AtomicU32,
     waker: Arc<Waker>,
     /// The end of the current term, until which the mount may trust its leases.
     until_ns: AtomicU64,
@@ -165,6 +167,7 @@ impl Mount {
             grace: Default::default(),
             mounted: Mounted::new()?,
             busy: BusyFlags::default(),
+            windows: 0.into(),
             waker,
             until_ns: 0.into(),
             last_recall: 0.into(),

@@ -1,5 +1,4 @@
-//! Reads. The pages of a leased file come from the content cache if possible, then from the node's
-//! own copy of the file, and only then over the network.
+//! Reads. The pages of a leased file come from the node's own copy of the file if possible.
 
 use core::sync::atomic::Ordering;
 
@@ -10,7 +9,6 @@ use netproto::{
 };
 
 use super::{
-    cache::Content,
     calls::{Pending, RequestArgs},
     inode::Entry,
     local::{self, Chunk},
@@ -35,8 +33,8 @@ impl Read<'_> {
         while !to.is_empty() {
             let leased = if is_pages { self.entry.content()? } else { None };
             let more = match leased {
-                Some((lease, content)) => self.leased_pages(lease, content, to),
-                None => self.fetch(to.len(), &[], to, |_, _| {}),
+                Some(content) => self.leased_pages(content.size, to),
+                None => self.fetch(to.len(), &[], to),
             };
             match more {
                 Ok(true) => {}
@@ -48,50 +46,25 @@ impl Read<'_> {
         Ok(self.offset - start)
     }
 
-    /// Reads the cached pages at the offset, and one batch of the missing ones after them. Returns
-    /// whether the file may continue.
-    ///
-    /// Fetched data enters the cache only if the lease is still held when it has arrived. The home
-    /// sends a recall before any reply that was read after the change began, so such data has the
-    /// version that came with the lease.
+    /// Reads one batch of pages. Returns whether the file may continue.
     #[inline(never)]
-    fn leased_pages(&mut self, lease: u64, content: Content, to: &mut Buffers<'_>) -> Result<bool> {
-        let (entry, end) = (self.entry, content.size.min(self.offset + to.len() as u64));
-        if self.offset < end {
-            self.offset = content.read(self.offset..end, to);
-        }
+    fn leased_pages(&mut self, size: u64, to: &mut Buffers<'_>) -> Result<bool> {
+        let end = size.min(self.offset + to.len() as u64);
         if self.offset >= end {
             return Ok(false);
         }
-        let batch_end = end.min(self.offset + (IN_FLIGHT_MAX * CHUNK_LEN_MAX) as u64);
-        let missing = match content.cached_from(self.offset..batch_end) {
-            // Another reader has just cached the first page.
-            from if from == self.offset => self.offset..batch_end,
-            from => self.offset..from,
-        };
-        let len = (missing.end - missing.start) as usize;
-        let own = local::read(entry, content.size, missing);
-        let more = self.fetch(len, &own, to, |offset, data| {
-            if entry.lease() == lease {
-                content.store(offset, data);
-            }
-        })?;
+        let len = ((end - self.offset) as usize).min(IN_FLIGHT_MAX * CHUNK_LEN_MAX);
+        let own = local::read(self.entry, size, self.offset..self.offset + len as u64);
+        let more = self.fetch(len, &own, to)?;
         // If the file has grown meanwhile, its recall drops these pages.
         Ok(more && self.offset < end)
     }
 
-    /// Requests up to `len` bytes in up to [`IN_FLIGHT_MAX`] chunks at once, and passes each to
-    /// `keep` with its offset. `own` has the local copy of each chunk, or is empty. Returns whether
-    /// the file may continue.
-    fn fetch(
-        &mut self,
-        len: usize,
-        own: &[Chunk],
-        to: &mut Buffers<'_>,
-        keep: impl Fn(u64, &[u8]),
-    ) -> Result<bool> {
+    /// Requests up to `len` bytes in up to [`IN_FLIGHT_MAX`] chunks at once. `own` has the local
+    /// copy of each chunk, or is empty. Returns whether the file may continue.
+    fn fetch(&mut self, len: usize, own: &[Chunk], to: &mut Buffers<'_>) -> Result<bool> {
         let Self { entry, open, offset, flags } = *self;
-        let mut sent: [Option<(Pending<'_>, usize)>; IN_FLIGHT_MAX] = Default::default();
+        let mut sent: [Option<(Pending, usize)>; IN_FLIGHT_MAX] = Default::default();
         // Buffers are often far larger than the file, so request nothing beyond its known size.
         let size = entry.cached.lock().attr.size;
         let starts = (0..len).step_by(CHUNK_LEN_MAX);
@@ -113,12 +86,11 @@ impl Read<'_> {
             counters::READS.add(1);
         }
         for (number, (pending, room)) in sent.iter_mut().filter_map(Option::take).enumerate() {
-            let mut response = pending.finish()?;
+            let mut response = pending.finish(&entry.mount)?;
             entry.mount.update_attr(entry, &mut response)?;
             let is_equal = response.header()?.value != 0;
             let data = choose(entry, own.get(number), is_equal, response.data());
             let data = data.filter(|data| data.len() <= room).ok_or(Errno::EIO)?;
-            keep(self.offset, data);
             let put = to.put(data);
             self.offset += put as u64;
             if put < room {

@@ -140,10 +140,10 @@ pub(super) fn pages(entry: &Entry, runs: &mut [PageRun], from: &mut Buffers<'_>)
             ..request
         })
     };
-    let mut sent: [Option<Result<Pending<'_>>>; PAGE_RUNS_MAX] = Default::default();
+    let mut sent: [Option<Result<Pending>>; PAGE_RUNS_MAX] = Default::default();
     runs.iter().zip(&mut sent).for_each(|(run, sent)| *sent = Some(begin(run)));
     for (run, sent) in runs.iter_mut().zip(sent.iter_mut().filter_map(Option::take)) {
-        let written = sent.and_then(|it| Ok(it.finish()?.header()?.result.get()));
+        let written = sent.and_then(|it| Ok(it.finish(&entry.mount)?.header()?.result.get()));
         run.error = match written {
             Ok(len) if len == i64::from(run.len) => 0,
             Ok(_) => Errno::ENOSPC.code(),

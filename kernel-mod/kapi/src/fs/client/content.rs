@@ -1,14 +1,11 @@
 //! Lets holonfs recognize content that a node already has: versions on the home, digests, and the
-//! pages of the content cache.
-
-use core::{ptr::NonNull, slice};
+//! content cache.
 
 use spin::Once;
 
 use crate::{
     errno::{Errno, Result},
     fs::server::Path,
-    mm::page::PAGE_LEN,
     raw,
 };
 
@@ -22,43 +19,16 @@ pub fn digest(data: &[u8]) -> Option<Digest> {
     unsafe { raw::kpi_digest(data.as_ptr(), data.len(), out.as_mut_ptr()) }.then_some(out)
 }
 
-/// An immutable page that the kernel counts as reclaimable.
-///
-/// # Invariants
-/// It owns `PAGE_LEN` initialized bytes from `kpi_cache_page_new`.
-pub struct CachePage(NonNull<u8>);
-
-// SAFETY: plain memory that is never written after `new`.
-unsafe impl Send for CachePage {}
-// SAFETY: as above.
-unsafe impl Sync for CachePage {}
-
-impl CachePage {
-    /// Copies up to a page of data and pads it with zeros, if a page is free without reclaim.
-    pub fn new(data: &[u8]) -> Option<Self> {
-        let padding = PAGE_LEN.checked_sub(data.len())?;
-        // SAFETY: no condition on the caller.
-        let page = NonNull::new(unsafe { raw::kpi_cache_page_new() })?;
-        // SAFETY: the two ranges cover the new page, which has at least `PAGE_LEN` bytes.
-        unsafe {
-            page.as_ptr().copy_from_nonoverlapping(data.as_ptr(), data.len());
-            page.as_ptr().add(data.len()).write_bytes(0, padding);
-        }
-        Some(Self(page))
-    }
-
-    /// Its content.
-    pub fn bytes(&self) -> &[u8] {
-        // SAFETY: by the invariant.
-        unsafe { slice::from_raw_parts(self.0.as_ptr(), PAGE_LEN) }
-    }
+/// The pages of the content cache that no mount is using.
+pub fn cache_pages() -> u64 {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_cache_pages() }
 }
 
-impl Drop for CachePage {
-    fn drop(&mut self) {
-        // SAFETY: by the invariant, and it is freed only here.
-        unsafe { raw::kpi_cache_page_free(self.0.as_ptr()) }
-    }
+/// Limits [`cache_pages`], and evicts the excess.
+pub fn set_cache_limit(pages: u64) {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_cache_set_limit(pages) }
 }
 
 /// The content versions of this machine's files.

@@ -5,7 +5,7 @@ use core::{ffi::c_void, marker::PhantomData, mem::MaybeUninit, ptr::NonNull, sli
 
 use rust_alloc::boxed::Box;
 
-use super::{Attr, Call, Entries, FileOps, InodeOps, PageRun, SuperBlock, MOUNT};
+use super::{Attr, Call, Content, Entries, FileOps, InodeOps, PageRun, SuperBlock, MOUNT};
 use crate::{
     alloc::boxed,
     errno::{to_code, Errno, Result},
@@ -113,6 +113,16 @@ extern "C" fn kapi_inode_in_term(node: &BoxedInode) -> bool {
 #[no_mangle]
 extern "C" fn kapi_inode_attr(node: &BoxedInode, out: &mut MaybeUninit<Attr>) {
     out.write(node.attr());
+}
+
+#[no_mangle]
+extern "C" fn kapi_inode_count_cached(node: &BoxedInode, moved: u64, copied: u64) {
+    node.count_cached(moved, copied);
+}
+
+#[no_mangle]
+extern "C" fn kapi_inode_content(node: &BoxedInode, out: &mut MaybeUninit<Content>) -> bool {
+    node.leased_content().map(|content| out.write(content)).is_some()
 }
 
 #[no_mangle]

@@ -28,6 +28,10 @@ fn in_new_job(cluster: &Cluster, line: &str) -> Result<String> {
     cluster.migrate(&cluster.find(HOME, job, "sh")?, NODE)?;
     cluster.sh(HOME, &format!(": >{DIR}/go"))?;
     cluster.ended(HOME, job, SOON)?;
+    // The job's pages enter the cache when its mount is shut down.
+    eventually("the job's mount to go", SOON, || {
+        Ok((cluster.sh(NODE, "ls /sys/class/bdi | grep -c holonfs || true")? == "0").then_some(()))
+    })?;
     cluster.sh(HOME, &format!("cat {DIR}/out"))
 }
 
@@ -91,7 +95,9 @@ fn cache(cluster: &mut Cluster) -> Result<()> {
             counted(cluster, ["read_bytes", "local_bytes", "local_differs"], read)?;
         ensure!((2 * MB..2 * MB + MB / 2).contains(&sent), "the first job received {sent} bytes");
         ensure!(local > MB && differs == 1, "{local} local bytes, {differs} files differ");
-        let [sent, cached] = counted(cluster, ["read_bytes", "cached_bytes"], read)?;
+        let [sent, copied, reused] =
+            counted(cluster, ["read_bytes", "cached_bytes", "reused_bytes"], read)?;
+        let cached = copied + reused;
         ensure!(sent == 0 && cached >= 4 * MB, "the second job: {sent} sent, {cached} cached");
         // The file keeps its content, and the cache its pages.
         cluster.sh(HOME, &format!("chown root {DIR}/remote && chmod 600 {DIR}/remote"))?;
@@ -99,7 +105,7 @@ fn cache(cluster: &mut Cluster) -> Result<()> {
         ensure!(denied.contains("Permission denied"), "another user's file: {denied}");
         let pages = pages_with_limit(cluster, 2)?;
         ensure!((1..=512).contains(&pages), "{pages} pages with a limit of 2 MB");
-        cluster.sh(NODE, "echo 2 >/proc/sys/vm/drop_caches")?;
+        cluster.sh(NODE, "echo 1 >/proc/sys/vm/drop_caches")?;
         let left = counters::read(cluster, NODE, "tree/cache_pages")?;
         ensure!(left < pages, "the kernel has reclaimed none of {pages} pages");
         Ok(())
