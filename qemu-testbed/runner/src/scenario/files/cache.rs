@@ -1,6 +1,8 @@
 //! Scenarios for the pages that a node does not fetch from the home: those in its content cache,
 //! and those of its own files.
 
+use std::time::Duration;
+
 use anyhow::{ensure, Result};
 
 use crate::process::quote;
@@ -12,22 +14,24 @@ pub(crate) const ALL: &[Scenario] = &[
     quick("files-cache", cache),
     long("files-cache-headers", headers),
     long("files-cache-compiler", compiler),
+    long("speed-file-pages", speed),
 ];
 
 /// The node that the jobs are started on. It is not node1, because one scenario reboots it.
 const HOME: usize = 3;
 const NODE: usize = 2;
 const DIR: &str = "/var/tmp/contents";
+const JOB_MAX: Duration = Duration::from_secs(300);
 const MB: u64 = 1 << 20;
 
 /// Runs a shell command in a new job of the user's on [`NODE`], and returns its output.
 fn in_new_job(cluster: &Cluster, line: &str) -> Result<String> {
     let script = format!("cd {DIR}; until [ -e go ]; do :; done; ({line}) >out 2>&1");
     cluster.sh(HOME, &format!("rm -f {DIR}/go {DIR}/out"))?;
-    let job = cluster.run(HOME, &format!("-- sh -c {}", quote(&script)))?;
+    let job = cluster.run(HOME, &format!("--no-place -- sh -c {}", quote(&script)))?;
     cluster.migrate(&cluster.find(HOME, job, "sh")?, NODE)?;
     cluster.sh(HOME, &format!(": >{DIR}/go"))?;
-    cluster.ended(HOME, job, SOON)?;
+    cluster.ended(HOME, job, JOB_MAX)?;
     // The job's pages enter the cache when its mount is shut down.
     eventually("the job's mount to go", SOON, || {
         Ok((cluster.sh(NODE, "ls /sys/class/bdi | grep -c holonfs || true")? == "0").then_some(()))
@@ -110,6 +114,54 @@ fn cache(cluster: &mut Cluster) -> Result<()> {
         ensure!(left < pages, "the kernel has reclaimed none of {pages} pages");
         Ok(())
     })
+}
+
+fn speed(cluster: &mut Cluster) -> Result<()> {
+    in_new_directory(cluster, |cluster| {
+        reads_ahead(cluster)?;
+        second_build(cluster)
+    })
+}
+
+/// A sequential reader finds its pages requested already, and never gets stale ones that way.
+fn reads_ahead(cluster: &Cluster) -> Result<()> {
+    const READER: &str = include_str!("../../../../scenario/files/ahead.py");
+    at_home(cluster, "head -c 8M /dev/urandom >random && head -c 8M /dev/zero >large")?;
+    let names = ["ahead_bytes", "read_bytes"];
+    let [ahead, sent] = counted(cluster, names, || same_as_at_home(cluster, "cksum random"))?;
+    ensure!(ahead >= 6 * MB && sent < 9 * MB, "of 8 MiB, {ahead} bytes were early, {sent} sent");
+    let write = "until [ -e halfway ]; do sleep 0.5; done; \
+                 head -c 8M /dev/zero | tr '\\0' '\\377' 1<>large; rmdir halfway";
+    let writer = cluster.begin(HOME, &format!("cd {DIR} && timeout 200 sh -c {}", quote(write)))?;
+    let said = in_new_job(cluster, &format!("python3 -IS -c {}", quote(READER)))?;
+    ensure!(said == "ok", "{said}");
+    writer.finish().map(drop)
+}
+
+/// The second job takes over the compiler's pages, and the kernel can still reclaim them.
+fn second_build(cluster: &Cluster) -> Result<()> {
+    const SOURCES: &str = "mkdir src && echo 'pub fn f(x: u8) -> u8 { x / 3 }' >src/lib.rs && \
+                           printf '[package]\\nname=\"a\"\\nedition=\"2021\"\\n' >Cargo.toml";
+    const BUILD: &str = "cargo build -q --offline --release && cksum target/release/liba.rlib";
+    at_home(cluster, SOURCES)?;
+    cluster.sh(NODE, "echo 1 >/proc/sys/vm/drop_caches")?;
+    let first = in_new_job(cluster, BUILD)?;
+    ensure!(first.ends_with("liba.rlib"), "the first build: {first}");
+    at_home(cluster, "rm -r target")?;
+    let names = ["reused_bytes", "cached_bytes", "local_bytes", "read_bytes"];
+    let [reused, copied @ ..] = counted(cluster, names, || {
+        let second = in_new_job(cluster, BUILD)?;
+        ensure!(second == first, "the first build made {first}, and the second {second}");
+        Ok(second)
+    })?;
+    println!("The second build reused {reused} bytes, and copied {copied:?}.");
+    ensure!(reused > 50 * MB, "only {reused} bytes were reused");
+    ensure!(copied.iter().sum::<u64>() <= 20_000_000, "{:?} are {copied:?}", &names[1..]);
+    // This fails if it frees less, which it always does.
+    cluster.capture(NODE, "echo 1G swappiness=0 >/sys/fs/cgroup/memory.reclaim")?;
+    let left = counters::read(cluster, NODE, "tree/cache_pages")? * 4096;
+    ensure!(left < reused / 2, "reclaim has left {left} bytes in the cache");
+    Ok(())
 }
 
 fn write_sources(cluster: &Cluster, digit: u8) -> Result<String> {
