@@ -2,8 +2,9 @@
 # Sets up and runs the peers of the build benchmarks: distcc, distcc in pump mode, and icecream.
 # Its arguments are one of the steps below. A PEER is distcc, pump or icecream.
 set -eu
-NODE1=10.77.0.1
-NODE2=10.77.0.2
+read -r net </var/tmp/bench/net
+NODE1=$net.1
+NODE2=$net.2
 DISTCC_LOG=/var/log/bench-distccd.log
 ICECREAM_LOG=/var/log/bench-icecream.log
 
@@ -40,6 +41,7 @@ step=$1
 shift
 case $step in
 distccd) # On node2.
+    [ ! -e "$DISTCC_LOG" ] || exit 0
     install -m 644 -o nobody /dev/null "$DISTCC_LOG"
     distccd --daemon --user nobody --enable-tcp-insecure --allow "$NODE1" --listen "$NODE2" \
         --log-file "$DISTCC_LOG"

@@ -96,6 +96,7 @@ END
     cat ./*/src/*.rs | wc -c
 }
 
+rm -rf "$dir"
 mkdir "$dir"
 cd "$dir"
 case $kind in

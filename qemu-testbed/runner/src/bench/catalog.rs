@@ -68,12 +68,21 @@ const OF_THREE: &[Bench] = &[
 const FAILOVER: &[Bench] =
     &[("failover-outage", failover::outage), ("failover-load", failover::load)];
 
-/// Each of these gets two new guests, so that its first build finds nothing cached.
+/// These share two guests, on which they leave distcc running.
 const BUILDS: &[Bench] = &[
-    ("files-build-c", |cluster, report| build::c(cluster, report, build::PEERS)),
-    ("files-build-cxx", |cluster, report| build::cxx(cluster, report, build::PEERS)),
+    ("files-build-c", |cluster, report| build::c(cluster, report, build::FASTEST_FOR_C)),
+    ("files-build-cxx", |cluster, report| build::cxx(cluster, report, build::FASTEST_FOR_CXX)),
     ("files-build-cargo", build::cargo),
-    ("files-build-small", build::small),
+    ("files-small-builds", build::small),
+];
+
+/// This gets two new guests, so that it finds nothing cached.
+const FIRST_BUILD: &[Bench] = &[("files-first-build", build::first)];
+
+/// These find the fastest peer of a build. They run only when named.
+const BUILD_PEERS: &[Bench] = &[
+    ("tune-build-peers-c", |cluster, report| build::c(cluster, report, build::PEERS)),
+    ("tune-build-peers-cxx", |cluster, report| build::cxx(cluster, report, build::PEERS)),
 ];
 
 /// The two sides of `failover-outage`. They measure nothing new, so they run only when named.
@@ -108,7 +117,7 @@ pub(super) fn is_pinned(name: &str) -> bool {
 
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {
-    [PACKAGED, OF_TWO, OF_THREE, BUILDS, FAILOVER, SIDES]
+    [PACKAGED, OF_TWO, OF_THREE, BUILDS, FIRST_BUILD, BUILD_PEERS, FAILOVER, SIDES]
         .concat()
         .into_iter()
         .map(|(name, _)| name)
@@ -127,10 +136,10 @@ pub(super) fn select(words: &[String], link: Option<Encryption>) -> Result<Vec<G
         bail!("there is no benchmark {word}; these are: {}", names.join(" "));
     }
     let is_wanted = |(name, _): &Bench| match words {
-        [] => SIDES.iter().all(|(other, _)| other != name),
+        [] => SIDES.iter().chain(BUILD_PEERS).all(|(other, _)| other != name),
         _ => words.iter().any(|word| selects(word, name)),
     };
-    let builds = BUILDS.chunks(1).map(|one| (2, one));
+    let builds = [BUILDS, FIRST_BUILD].into_iter().chain(BUILD_PEERS.chunks(1)).map(|one| (2, one));
     let groups = [(2, PACKAGED), (2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
     let groups = groups.chain(FAILOVER.chunks(1).chain(SIDES.chunks(1)).map(|one| (3, one)));
     let mut selected = Vec::new();
@@ -164,16 +173,18 @@ mod tests {
     }
 
     #[test]
-    fn each_build_gets_its_own_cluster() {
-        let all =
-            [["files-build-c"], ["files-build-cxx"], ["files-build-cargo"], ["files-build-small"]];
+    fn the_builds_share_a_cluster() {
+        let all = [["files-build-c", "files-build-cxx", "files-build-cargo"]];
         assert_eq!(selected(&["files-build"]), all);
     }
 
     #[test]
     fn tuning_runs_only_when_it_is_named() {
-        assert_eq!(selected(&[]).concat().len(), names().len() - SIDES.len());
-        assert_eq!(selected(&["tune"]), [["tune-failover-holon"], ["tune-failover-pacemaker"]]);
+        assert_eq!(selected(&[]).concat().len(), names().len() - SIDES.len() - BUILD_PEERS.len());
+        assert_eq!(
+            selected(&["tune-failover"]),
+            [["tune-failover-holon"], ["tune-failover-pacemaker"]]
+        );
     }
 
     #[test]

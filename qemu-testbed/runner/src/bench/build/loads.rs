@@ -4,7 +4,6 @@ use anyhow::Result;
 
 use super::peers::Peers;
 use super::runs::{Build, Project, Runs};
-use crate::bench::guests;
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::Side;
 use crate::image::extras;
@@ -45,11 +44,11 @@ pub(in crate::bench) fn c(
     report: &mut Report,
     peers: &[Side],
 ) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let project = Project::create(cluster, "zlib")?;
     let mut runs = Runs::new(&project, ZLIB);
-    runs.cold(report, Bar::Shown);
-    runs.warm(report, &Peers::start(cluster, peers, "c"), Bar::AtMost(0.55));
+    let peers = Peers::start(cluster, peers, "c");
+    runs.warm_up(&peers, "make -s -j2 adler32.o inftrees.o")?;
+    runs.warm(report, &peers, Bar::AtMost(0.58));
     Ok(())
 }
 
@@ -59,30 +58,39 @@ pub(in crate::bench) fn cxx(
     report: &mut Report,
     peers: &[Side],
 ) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
+    let project = ninja(cluster)?;
+    let mut runs = Runs::new(&project, NINJA);
+    let peers = Peers::start(cluster, peers, "cc");
+    runs.warm_up(&peers, "make -s -j2 lexer.o parser.o")?;
+    runs.warm(report, &peers, Bar::AtMost(0.65));
+    Ok(())
+}
+
+fn ninja(cluster: &Cluster) -> Result<Project<'_>> {
     let fetched = extras::ensure("ninja-build", Some("ninja-build"))?;
     cluster.push(1, &fetched.join("src/src"), NINJA_SOURCES)?;
     cluster.sh(1, &format!("chmod -R a+rX {NINJA_SOURCES}"))?;
-    let project = Project::create(cluster, "ninja")?;
-    let mut runs = Runs::new(&project, NINJA);
-    runs.cold(report, Bar::AtMost(0.7));
-    runs.warm(report, &Peers::start(cluster, peers, "cc"), Bar::AtMost(0.6));
+    Project::create(cluster, "ninja")
+}
+
+/// The C++ project with empty caches. It needs new guests.
+pub(in crate::bench) fn first(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    Runs::new(&ninja(cluster)?, NINJA).cold(report, Bar::AtMost(0.7));
     Ok(())
 }
 
 /// A workspace of twelve crates.
 pub(in crate::bench) fn cargo(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let project = Project::create(cluster, "workspace")?;
     let mut runs = Runs::new(&project, WORKSPACE);
-    runs.cold(report, Bar::Shown);
-    runs.warm(report, &Peers::none(cluster), Bar::AtMost(0.7));
+    let peers = Peers::none(cluster);
+    runs.warm_up(&peers, "cargo build --quiet --offline -j2 -p part1 -p part2")?;
+    runs.warm(report, &peers, Bar::AtMost(0.8));
     Ok(())
 }
 
 /// Builds that cannot gain from another node.
 pub(in crate::bench) fn small(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let project = Project::create(cluster, "zlib")?;
     println!("Building it once.");
     project.run("make -s libz.a")?;

@@ -6,5 +6,5 @@ mod loads;
 mod peers;
 mod runs;
 
-pub(super) use loads::{c, cargo, cxx, small};
-pub(super) use peers::PEERS;
+pub(super) use loads::{c, cargo, cxx, first, small};
+pub(super) use peers::{FASTEST_FOR_C, FASTEST_FOR_CXX, PEERS};

@@ -4,11 +4,15 @@
 use anyhow::{anyhow, ensure, Context, Result};
 
 use crate::bench::guests::{self, SCRIPTS};
+use crate::bench::options;
 use crate::bench::turns::{Measured, Side};
 use crate::support::cluster::{eventually, Cluster, SOON};
 
 /// All peers.
 pub(in crate::bench) const PEERS: &[Side] = &[Side::Distcc, Side::Pump, Side::Icecream];
+/// The winners of `tune-build-peers`, which takes too long to run each time.
+pub(in crate::bench) const FASTEST_FOR_C: &[Side] = &[Side::Pump];
+pub(in crate::bench) const FASTEST_FOR_CXX: &[Side] = &[Side::Distcc];
 const PACKAGES: &str = "distcc distcc-pump icecc";
 /// A step that takes more seconds has hung.
 const STEP_MAX_S: u32 = 240;
@@ -27,7 +31,7 @@ impl<'a> Peers<'a> {
     /// Installs and starts these peers. Each compiles a trivial file with this suffix on node2, so
     /// that its compiler is there and cached.
     pub(super) fn start(cluster: &'a Cluster, sides: &[Side], suffix: &str) -> Self {
-        if sides.is_empty() {
+        if options::holon_only() {
             return Self::none(cluster);
         }
         println!("\nSetting up the peers.");
@@ -49,8 +53,12 @@ impl<'a> Peers<'a> {
         self.states.iter().map(|(side, _)| *side)
     }
 
-    /// Calls `build` with what must precede a `make` command to use this peer. It is an error if
-    /// node2 has compiled nothing meanwhile.
+    /// What must precede a `make` command to use this peer.
+    pub(super) fn prefix(side: Side) -> String {
+        format!("sh {SCRIPTS}/build-peers.sh run {}", word(side))
+    }
+
+    /// Calls `build` with the peer's prefix. It is an error if node2 has compiled nothing.
     pub(super) fn measure(
         &self,
         side: Side,
@@ -60,7 +68,7 @@ impl<'a> Peers<'a> {
             self.states.iter().find(|it| it.0 == side).context("it was not started")?;
         state.as_ref().map_err(|error| anyhow!("cannot set it up: {error:#}"))?;
         let before = self.compiled_on_node2(side)?;
-        let mut measured = build(&format!("sh {SCRIPTS}/build-peers.sh run {}", word(side)))?;
+        let mut measured = build(&Self::prefix(side))?;
         let files = self.compiled_on_node2(side)?.saturating_sub(before);
         ensure!(files > 0, "node2 has compiled nothing in a build of {:.2} s", measured.figure);
         measured.detail += &format!(", {files} files compiled on node2");

@@ -5,6 +5,7 @@ use anyhow::{ensure, Context, Result};
 use super::activity::Activity;
 use super::peers::Peers;
 use crate::bench::guests::{self, SCRIPTS};
+use crate::bench::options;
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Measured, Side, Turns};
 use crate::support::cluster::Cluster;
@@ -94,6 +95,19 @@ impl<'a> Runs<'a> {
         }
     }
 
+    /// Has Holon and each peer compile one file on each node, which fills the caches.
+    pub(super) fn warm_up(&self, peers: &Peers<'_>, command: &str) -> Result<()> {
+        println!("Warming up.");
+        let run = |prefix: &str| {
+            self.project.run(&format!("{} && {prefix} {command}", self.build.reset)).map(drop)
+        };
+        for side in peers.sides() {
+            // The measurement reports a peer that does not work.
+            let _ = run(&Peers::prefix(side));
+        }
+        run(Side::Job.job())
+    }
+
     /// Lets all sides take turns. `bar` applies to the ratio to one node.
     pub(super) fn warm(&mut self, report: &mut Report, peers: &Peers<'_>, bar: Bar) {
         let sides: Vec<_> = SIDES.into_iter().chain(peers.sides()).collect();
@@ -116,7 +130,7 @@ impl<'a> Runs<'a> {
         let mut measured = Measured::new(activity.seconds, []);
         measured.detail = format!("  {}", activity.busy());
         let sums = cluster.sh(1, &format!("cd {dir} && sha256sum {}", self.build.outputs))?;
-        if side == Side::Alone {
+        if side == Side::Alone || options::holon_only() {
             self.expected.get_or_insert_with(|| sums.clone());
         }
         let expected = self.expected.as_ref().context("there is no local build to compare with")?;
