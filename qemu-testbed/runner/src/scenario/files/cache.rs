@@ -28,7 +28,7 @@ const MB: u64 = 1 << 20;
 fn in_new_job(cluster: &Cluster, line: &str) -> Result<String> {
     let script = format!("cd {DIR}; until [ -e go ]; do :; done; ({line}) >out 2>&1");
     cluster.sh(HOME, &format!("rm -f {DIR}/go {DIR}/out"))?;
-    let job = cluster.run(HOME, &format!("--no-place -- sh -c {}", quote(&script)))?;
+    let job = cluster.run(HOME, &format!("-- sh -c {}", quote(&script)))?;
     cluster.migrate(&cluster.find(HOME, job, "sh")?, NODE)?;
     cluster.sh(HOME, &format!(": >{DIR}/go"))?;
     cluster.ended(HOME, job, JOB_MAX)?;
