@@ -21,6 +21,7 @@ const KINDS: &[&[&str]] = &[
     &["impostor", "wireguard", "join-"],
     &["bad-input", "load-killed"],
     &["attacker"],
+    &["speed-"],
     &["limits-"],
     &["job-"],
     &["service-", "volume-"],

@@ -47,6 +47,7 @@ mod service;
 mod siting;
 mod sockets;
 mod source_killed;
+mod speed;
 mod stored;
 mod suite;
 mod swap;

@@ -8,7 +8,7 @@ use super::{
     failed_return, failover, far_memory, fence, files, hand_off, home, impostor, install, job,
     join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed, place,
     places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
-    sockets, source_killed, stored, suite, swap, terminal, threads, tree, trust, upgrade,
+    sockets, source_killed, speed, stored, suite, swap, terminal, threads, tree, trust, upgrade,
     vfork_refused, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
@@ -36,6 +36,7 @@ const ORDER: &[&[Scenario]] = &[
         long("move-pattern", moves::pattern),
         long("move-huge", moves::huge),
         long("speed-hot-pages", moves::hot::run).packaged(),
+        quick("speed-start", speed::start::run),
         long("move-find", moves::find),
         long("move-vector", moves::vector),
         long("move-calls", moves::waits::calls),

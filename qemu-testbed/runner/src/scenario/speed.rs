@@ -1,0 +1,4 @@
+//! Counts that determine speed, but do not depend on the host's. The scenarios for those of moves,
+//! sockets, drains and files are beside the others of their subject, whose setup they share.
+
+pub(super) mod start;
