@@ -118,10 +118,12 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// The normal pace. Half a megabyte in flight covers a round trip of 4 ms at 1 Gbit/s.
-    pub const FULL: Self = Self { requests: 4, pages: FETCH_PAGES_MAX };
-    /// The pace while the process is faulting. A fault's reply queues behind at most 32 pages.
-    pub const GENTLE: Self = Self { requests: 2, pages: FETCH_PAGES_MAX / 2 };
+    /// The normal pace. A request is for exactly two full replies, because a short third one would
+    /// cost another pass through the network stack. The data in flight covers a round trip of 6 ms
+    /// at 1 Gbit/s.
+    pub const FULL: Self = Self { requests: 6, pages: 2 * Self::GENTLE.pages };
+    /// The pace while the process is faulting. A fault's reply queues behind at most 30 pages.
+    pub const GENTLE: Self = Self { requests: 2, pages: 15 };
 
     /// Chooses the gentle pace if the last fault was less than `quiet` ago. A process that follows
     /// the stream ([`Stream::is_followed`]) gets the full pace, since it waits for the stream
@@ -139,7 +141,7 @@ impl Pace {
 /// maximum in flight, which is two huge pages plus [`Pace::FULL`].
 const MEET_BELOW: u64 = 3 * HUGE_PAGES;
 /// A fault also meets the stream up to this far above the cursor: one [`Pace::FULL`] of pages.
-const MEET_ABOVE: u64 = 128;
+const MEET_ABOVE: u64 = 180;
 /// The number of consecutive ascending faults that must meet the stream to count as following it.
 const FOLLOW_FAULTS: u8 = 4;
 
@@ -404,6 +406,14 @@ mod tests {
         assert_eq!(Pace::after(Some(Duration::from_ms(19)), quiet, false), Pace::GENTLE);
         assert_eq!(Pace::after(Some(Duration::from_ms(19)), quiet, true), Pace::FULL);
         assert_eq!(Pace::after(Some(Duration::from_ms(20)), quiet, false), Pace::FULL);
+    }
+
+    #[test]
+    fn requests_fill_whole_replies() {
+        for pace in [Pace::FULL, Pace::GENTLE] {
+            assert_eq!(usize::from(pace.pages) % netproto::limits::REPLY_PAGES_MAX, 0);
+            assert!(pace.pages <= FETCH_PAGES_MAX);
+        }
     }
 
     #[test]

@@ -17,8 +17,9 @@ use netproto::{limits::DATAGRAM_LEN_MAX, transport::Transmit, wire::header::is_u
 use super::transport::{now, Net, Transport};
 use crate::base::stats;
 
-/// A burst must fit in one IP packet.
-const BURST_LEN_MAX: usize = 65_000;
+/// A burst must fit in one IP packet. With an MTU of 1420 or more, this holds a full reply of
+/// pages.
+const BURST_LEN_MAX: usize = 65_400;
 /// The segment limit of older kernels.
 const BURST_COUNT_MAX: usize = 64;
 /// The size of the header buffer. Short data is copied there too, so one datagram can need up to

@@ -16,8 +16,9 @@ use super::{
 };
 use crate::base::{log_level, stats};
 
-/// The number of datagrams after which the timers run, even if more are queued.
-const BATCH_LEN: usize = 32;
+/// The number of datagrams after which the timers run, even if more are queued. They share one
+/// acknowledgement, which costs both nodes as much as several datagrams of a burst.
+const BATCH_LEN: usize = 80;
 
 /// The size of the bounce buffer for noncontiguous datagrams. The extra byte keeps an oversized
 /// datagram from being truncated to a valid length.

@@ -401,6 +401,10 @@ impl Copa {
 
 /// `factor * part / whole`.
 fn scale(factor: u64, part: u64, whole: u64) -> u64 {
+    // This runs for every packet, and a 128-bit division is a slow library call.
+    if let Some(product) = factor.checked_mul(part) {
+        return product / whole.max(1);
+    }
     let scaled = u128::from(factor).saturating_mul(u128::from(part)) / u128::from(whole.max(1));
     u64::try_from(scaled).unwrap_or(u64::MAX)
 }

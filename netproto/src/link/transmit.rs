@@ -55,6 +55,7 @@ impl PacketFrames {
 
 impl<C: SharedBuffer> Link<C> {
     /// Whether there is something to send now, and how urgent it is.
+    #[inline]
     pub(crate) fn urgency(&self, now: Instant) -> Option<Urgency> {
         if self.pending_bye.is_some() || self.pending_hello.is_some() {
             return Some(Urgency::Fault);
@@ -77,6 +78,7 @@ impl<C: SharedBuffer> Link<C> {
     }
 
     /// The highest class with something to send, if the window has room for it.
+    #[inline]
     fn class_in_window(&self) -> Option<Class> {
         let session = self.session.as_ref()?;
         let class = Class::ALL.into_iter().find(|class| class.of(&self.send).can_send())?;
@@ -86,6 +88,7 @@ impl<C: SharedBuffer> Link<C> {
     }
 
     /// Like [`Self::class_in_window`], but also applies pacing, which faults and probes bypass.
+    #[inline]
     fn class_to_send(&self, now: Instant) -> Option<Class> {
         let session = self.session.as_ref()?;
         let class = self.class_in_window()?;
@@ -101,7 +104,7 @@ impl<C: SharedBuffer> Link<C> {
         self.class_in_window().map(|_| session.pacer.next_at())
     }
 
-    /// Writes the next datagram; `None` when there is nothing to send, or the buffer is too short.
+    /// Writes the datagram that [`Self::urgency`] has announced, unless the buffer is too short.
     pub(crate) fn write(
         &mut self,
         now: Instant,
@@ -117,11 +120,11 @@ impl<C: SharedBuffer> Link<C> {
         if let Some(owed) = self.pending_hello.take() {
             return self.write_hello(buffer, owed, cx.config).map(whole);
         }
-        self.urgency(now)?;
         self.write_frames(now, buffer, cx)
     }
 
     /// Resolves a datagram's reference to a segment of a queued message.
+    #[inline]
     pub(crate) fn segment(&self, content: &Segment) -> &[u8] {
         content.class.of(&self.send).segment(content)
     }

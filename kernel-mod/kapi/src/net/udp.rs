@@ -319,13 +319,15 @@ impl Scratch {
 
     fn gather<'a>(&mut self, parts: impl Iterator<Item = &'a [u8]>) -> Result<&[raw::kpi_iovec]> {
         self.iov.clear();
-        for part in parts {
-            if self.iov.len() == GATHERED_MAX {
-                return Err(Errno::EINVAL);
+        let mut fits = true;
+        // Unlike a `for` loop, this compiles the callers' nested iterators into plain loops.
+        parts.for_each(|part| {
+            fits = self.iov.len() < GATHERED_MAX;
+            if fits {
+                self.iov.push(iovec(part));
             }
-            self.iov.push(iovec(part));
-        }
-        Ok(&self.iov)
+        });
+        fits.then_some(self.iov.as_slice()).ok_or(Errno::EINVAL)
     }
 }
 
