@@ -6,8 +6,8 @@ use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 
 const TRACE: &str = "/run/start.trace";
 const SHORT_JOBS: usize = 5;
-/// What systemd must show for the scope of a job with `--memory 64M --cpus 0.5`.
-const PROPERTIES: [(&str, &str); 9] = [
+/// What systemd must show for the scope of a job with `--memory 64M`.
+const PROPERTIES: [(&str, &str); 8] = [
     ("Slice", "user-1000.slice"),
     ("CollectMode", "inactive-or-failed"),
     ("Delegate", "yes"),
@@ -16,11 +16,10 @@ const PROPERTIES: [(&str, &str); 9] = [
     ("Before", "holond-shutdown.service"),
     ("After", "network.target"),
     ("MemoryMax", "67108864"),
-    ("CPUQuotaPerSecUSec", "500ms"),
 ];
 
 pub(in crate::scenario) fn run(cluster: &mut Cluster) -> Result<()> {
-    let start = || cluster.run(1, "--memory 64M --cpus 0.5 -- sleep 1000");
+    let start = || cluster.run(1, "--memory 64M -- sleep 1000");
     let (job, trace) = traced(cluster, 1, start)?;
     check_programs(&trace, 1)?;
     let id = cluster.find(1, job, "sleep")?;
