@@ -165,12 +165,13 @@ fn a_listener_keeps_its_port_and_a_connection_is_reset() {
     for (before, after) in [(10, [80, 10, 1, 0]), (1, [0, 7, 1, 104])] {
         let (mut images, mut state) = (acceptable(&mut Rng::new(1)), vec![0; STATE_LEN]);
         (state[port], state[protocol], state[tcp_state]) = (80, 6, before);
-        let [options, unread, unsent] = <[Bytes; 3]>::default();
+        let [options, unread, unsent] = [vec![], vec![1], vec![]].map(Bytes::from);
         let socket = Inet { flags: 2, state: state.into(), options, unread, unsent };
         images.frozen[0].files = only(FileKind::Inet(socket));
         rights().confine(&mut images).expect("accepted");
         let FileKind::Inet(socket) = &images.frozen[0].files.descriptions[0] else { panic!() };
         assert_eq!([port, tcp_state, is_confined, error].map(|at| socket.state[at]), after);
+        assert!(socket.unread.is_empty(), "the queue of state {before} is kept");
     }
 }
 

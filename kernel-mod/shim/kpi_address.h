@@ -22,14 +22,28 @@ struct kpi_backlog {
 	u32 datagrams; /* UDP sockets with unread data */
 };
 
+enum kpi_packet_fate {
+	KPI_PACKET_HELD,
+	KPI_PACKET_FORWARDED,
+	KPI_PACKET_REPLAYED,
+	KPI_PACKET_DROPPED,
+	KPI_PACKET_FATES,
+};
+
 int kpi_address_new(struct task_struct *init, enum kpi_gate gate, struct kpi_address **out);
 void kpi_address_free(struct kpi_address *address);
 enum kpi_gate kpi_address_gate(const struct kpi_address *address);
 /* Keeps the gate closed after that time, whatever it is set to. 0 cancels this. */
 void kpi_address_expire(struct kpi_address *address, u64 after_ns);
 void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate);
+void kpi_address_hold_for(struct kpi_address *address, u64 ns);
+void kpi_address_synchronize(void);
+void kpi_address_unload(void);
+u64 kpi_address_packets(enum kpi_packet_fate fate); /* in net/address_relay.c */
 void kpi_address_announce(struct kpi_address *address);
 void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out);
+bool kpi_address_backlog_can_move(const struct kpi_address *address); /* in net/inet_listener.c */
+bool kpi_address_has_sent_cookies(const struct kpi_address *address);
 void kpi_address_purge(const struct kpi_address *address);
 bool kpi_address_has(const struct kpi_address *address, struct kpi_file *file);
 /* In net/address_strays.c. */

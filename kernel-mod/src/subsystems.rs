@@ -36,6 +36,7 @@ pub(crate) static SUBSYSTEMS: &[&Subsystem] = &[
     &crate::rswap::SUBSYSTEM,
     // Processes.
     &crate::proc::SUBSYSTEM,
+    &crate::job::address::SUBSYSTEM,
     // Files.
     &crate::remote_fd::SUBSYSTEM,
     &crate::fs::SUBSYSTEM,

@@ -8,6 +8,7 @@
 
 use alloc::sync::Arc;
 use core::{
+    fmt::Write,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -16,16 +17,52 @@ use ckpt::object::fd::inet::Inet;
 use kapi::{
     alloc::shared,
     fd::file_ref::FileRef,
-    net::address::{Address, Gate, Socket},
+    net::address::{self, Address, Fate, Gate, Socket},
+    sysctl::{Entry, Table, TextFn, Value},
     task::Task,
-    Result,
+    Global, Result,
 };
 
-use crate::net;
+use crate::{base::subsystem::Subsystem, net};
 
 /// How long a node that has lost a job's home may still close the job's connections, times the time
 /// scale. It must be less than the daemon's `KILL_TIME`, after which the home claims the address.
 const CLOSING_TIME: Duration = Duration::from_secs(1);
+
+/// How long packets wait for the next node after the address has left, times the time scale. In a
+/// handover, that node has yet to mount the volumes and restore the processes.
+const HOLDING_TIME: Duration = Duration::from_secs(15);
+
+static COUNTERS: Global<Table> = Global::new();
+
+/// Is unloaded before `proc`, which waits until no worker runs the module's code.
+pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
+    load,
+    unload: |token| {
+        COUNTERS.clear(token);
+        address::unload(token);
+    },
+    ..Subsystem::NONE
+};
+
+/// Registers `/proc/sys/holon/address`.
+fn load() -> Result {
+    fn show(out: &mut dyn Write, fate: Fate) {
+        let _ = write!(out, "{}", fate.count());
+    }
+    static HELD: TextFn = |out| show(out, Fate::Held);
+    static FORWARDED: TextFn = |out| show(out, Fate::Forwarded);
+    static REPLAYED: TextFn = |out| show(out, Fate::Replayed);
+    static DROPPED: TextFn = |out| show(out, Fate::Dropped);
+    let all = [
+        (c"held", &HELD),
+        (c"forwarded", &FORWARDED),
+        (c"replayed", &REPLAYED),
+        (c"dropped", &DROPPED),
+    ];
+    let all = all.map(|(name, text)| Entry { name, value: Value::Text(text) });
+    COUNTERS.set(Table::new(c"holon/address", &all)?).map(|_| ())
+}
 
 /// The address of a job on one node.
 pub(crate) struct JobAddress {
@@ -64,6 +101,7 @@ impl JobAddress {
     /// Gives the address up.
     pub(crate) fn leave(&self) {
         self.gate.set_gate(Gate::Closed);
+        self.gate.hold_for(HOLDING_TIME * net::timescale());
         self.is_here.store(false, Ordering::Release);
     }
 

@@ -434,8 +434,8 @@ reasons! {
         AddressSocketShared: Move
             "is a socket that is also in use outside the job, or in a message."
             "Move the job when the others have closed it.";
-        AddressBacklog: Move "has connections that it has not accepted, unread datagrams, or \
-            sockets that it has passed on and that are still in a message or outside the job."
+        AddressBacklog: Move "has sockets that it has passed on and that are still in a message or \
+            outside the job, or waiting connections or datagrams that the target cannot restore."
             "Try again. A process outside the job has to close such a socket first.";
     }
 }

@@ -13,7 +13,7 @@ pub const STATE_LEN: usize = 164;
 const OPTIONS_LEN_MAX: usize = 2048;
 
 /// A socket. The module's `shim/kpi_address.h` defines its state and options, and validates them.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Default)]
 pub struct Inet {
     /// `O_*`.
     pub flags: u32,
@@ -21,7 +21,8 @@ pub struct Inet {
     pub state: Bytes,
     /// The options that differ from those of a new socket.
     pub options: Bytes,
-    /// What it has received and the program has not read.
+    /// What it has received and the program has not read. For a UDP socket or a listener, it is a
+    /// list of datagrams or connections, which cluster version 8 ignores.
     pub unread: Bytes,
     /// What the program has written and the peer has not acknowledged.
     pub unsent: Bytes,
@@ -55,7 +56,8 @@ impl Inet {
         bytes.iter_mut().zip(value.to_le_bytes()).for_each(|(byte, new)| *byte = new);
     }
 
-    /// Turns a TCP connection into one that its peer has reset. Other sockets keep their ports.
+    /// Turns a TCP connection into one that its peer has reset. Other sockets keep their ports,
+    /// and lose their queues.
     pub(crate) fn reset(&mut self) {
         const IPPROTO_TCP: u32 = 6;
         const TCP_CLOSE: u32 = 7;
@@ -69,10 +71,10 @@ impl Inet {
             TCP_CLOSE => self.get(PEER_PORT) != 0 || self.get(SHUTDOWN) != 0,
             _ => true,
         };
+        (self.unread, self.unsent) = Default::default();
         if !is_connection {
             return self.set(SOCKET_STATE, SS_UNCONNECTED);
         }
-        (self.unread, self.unsent) = Default::default();
         [PORTS, LOCKS, IN_FLIGHT].into_iter().for_each(|field| self.set(field, 0));
         self.set(STATE, TCP_CLOSE);
         self.set(SHUTDOWN, BOTH_DIRECTIONS);

@@ -9,16 +9,18 @@ use crate::{
     alloc::{copied_vec, zeroed_vec},
     errno::{Errno, Result},
     fd::file_ref::FileRef,
+    module::Unloading,
     raw,
     task::Task,
 };
 
 /// The length of [`Socket::state`].
 pub const STATE_LEN: usize = size_of::<raw::kpi_inet>();
-/// How often the queues of a socket are measured. Only a late packet can lengthen one.
+/// How often the queues of a socket are measured. They grow only if the job is thawed.
 const DUMP_TRIES: usize = 4;
 
-/// Which packets pass between the namespace and the network.
+/// Which packets pass between the namespace and the network. A gate that was open holds those that
+/// cannot come in, until it is open again or another node announces the address.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Gate {
@@ -30,13 +32,48 @@ pub enum Gate {
     Open = raw::KPI_GATE_OPEN,
 }
 
+/// What has happened to a unicast IP packet that could not pass a gate.
+#[derive(Clone, Copy)]
+#[repr(u32)]
+pub enum Fate {
+    /// It had to wait, and then has one of the other fates.
+    Held = raw::KPI_PACKET_HELD,
+    /// It was sent to the node that has the address.
+    Forwarded = raw::KPI_PACKET_FORWARDED,
+    /// It has passed when the gate was open again.
+    Replayed = raw::KPI_PACKET_REPLAYED,
+    /// It is lost.
+    Dropped = raw::KPI_PACKET_DROPPED,
+}
+
+impl Fate {
+    /// The number of such packets at all gates.
+    pub fn count(self) -> u64 {
+        // SAFETY: a valid index.
+        unsafe { raw::kpi_address_packets(self as u32) }
+    }
+}
+
+/// Waits until the packets that have passed a gate have reached their sockets.
+pub fn synchronize() {
+    // SAFETY: no preconditions.
+    unsafe { raw::kpi_address_synchronize() }
+}
+
+/// Removes the gates that have been dropped and still hold or forward packets. It has to be
+/// followed by [`crate::task::park::quiesce`].
+pub fn unload(_token: &Unloading) {
+    // SAFETY: no preconditions.
+    unsafe { raw::kpi_address_unload() }
+}
+
 /// A TCP or UDP socket, with owned or borrowed buffers.
 pub struct Socket<B> {
     /// Its addresses, its state and its sequence numbers.
     pub state: B,
     /// The options that differ from those of a new socket.
     pub options: B,
-    /// The received data that the program has not read.
+    /// The received data that the program has not read, or the connections of a listener.
     pub unread: B,
     /// The written data that the peer has not acknowledged.
     pub unsent: B,
@@ -75,13 +112,32 @@ impl Address {
         }
     }
 
+    /// Limits how long a closed gate waits for another node to announce the address, also after
+    /// this has been dropped. Does not sleep.
+    pub fn hold_for(&self, limit: core::time::Duration) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_hold_for(self.0.as_ptr(), crate::task::current::nanos(limit)) }
+    }
+
     /// Tells the network, several times, that the address is on this node. Does not sleep.
     pub fn announce(&self) {
         // SAFETY: a live address.
         unsafe { raw::kpi_address_announce(self.0.as_ptr()) }
     }
 
-    /// Counts the incoming connections and datagrams that cannot be dumped.
+    /// Whether a [`Dumper`] gets all the state of the connections that have not been accepted.
+    pub fn backlog_can_move(&self) -> bool {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_backlog_can_move(self.0.as_ptr()) }
+    }
+
+    /// Whether a listener has ever answered with a SYN cookie, which only this node can verify.
+    pub fn has_sent_cookies(&self) -> bool {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_has_sent_cookies(self.0.as_ptr()) }
+    }
+
+    /// Counts the incoming connections and datagrams that the job has yet to take.
     pub fn backlog(&self) -> Backlog {
         let mut backlog = Backlog::default();
         // SAFETY: a live address and a writable structure.
@@ -140,45 +196,58 @@ fn bytes(at: *mut u8, len: usize) -> Result<raw::kpi_bytes> {
 
 /// Dumps the sockets of a frozen job. It works only in a kernel thread, which uses the address
 /// space of the job's init until this is dropped.
-pub struct Dumper<'a>(NonNull<raw::kpi_inet_dumper>, PhantomData<&'a Address>);
+pub struct Dumper<'a> {
+    raw: NonNull<raw::kpi_inet_dumper>,
+    /// Room for the options of one socket.
+    options: Vec<u8>,
+    address: PhantomData<&'a Address>,
+}
 
 impl<'a> Dumper<'a> {
     /// Finds the connections that have been closed, and have more to send.
     pub fn new(address: &'a Address, init: &'a Task) -> Result<Self> {
+        let options = zeroed_vec(raw::KPI_INET_OPTIONS_MAX as usize)?;
         let mut dumper = core::ptr::null_mut();
         // SAFETY: the address and the task outlive it.
         Errno::check(unsafe {
             raw::kpi_inet_dumper_new(address.0.as_ptr(), init.as_raw(), &raw mut dumper)
         })?;
-        NonNull::new(dumper).map(|it| Self(it, PhantomData)).ok_or(Errno::EIO)
+        NonNull::new(dumper)
+            .map(|raw| Self { raw, options, address: PhantomData })
+            .ok_or(Errno::EIO)
     }
 
     /// Dumps an open socket. `ESTALE` unless [`FileRef::is_movable_socket`] holds.
     pub fn socket(&mut self, file: &FileRef) -> Result<Socket<Vec<u8>>> {
+        let (dumper, file) = (self.raw.as_ptr(), file.as_raw());
         // SAFETY: a live dumper and a live file; `dump` passes valid buffers.
-        dump(|parts| unsafe { raw::kpi_inet_dump(self.0.as_ptr(), file.as_raw(), parts) })
+        dump(&mut self.options, |parts| unsafe { raw::kpi_inet_dump(dumper, file, parts) })
     }
 
     /// Dumps the connections that have been closed.
     pub fn orphans(&mut self) -> impl Iterator<Item = Result<Socket<Vec<u8>>>> + '_ {
-        let dumper = self.0.as_ptr();
+        let dumper = self.raw.as_ptr();
         // SAFETY: a live dumper.
         let count = unsafe { raw::kpi_inet_orphans(dumper) };
-        // SAFETY: a live dumper; `dump` passes valid buffers.
-        (0..count).map(move |at| dump(|out| unsafe { raw::kpi_inet_dump_orphan(dumper, at, out) }))
+        (0..count).map(move |at| {
+            // SAFETY: a live dumper; `dump` passes valid buffers.
+            dump(&mut [], |out| unsafe { raw::kpi_inet_dump_orphan(dumper, at, out) })
+        })
     }
 }
 
 impl Drop for Dumper<'_> {
     fn drop(&mut self) {
         // SAFETY: it is not used again, and cannot have left the thread that made it.
-        unsafe { raw::kpi_inet_dumper_free(self.0.as_ptr()) }
+        unsafe { raw::kpi_inet_dumper_free(self.raw.as_ptr()) }
     }
 }
 
 #[inline(never)]
-fn dump(mut fill: impl FnMut(&mut raw::kpi_inet_parts) -> i32) -> Result<Socket<Vec<u8>>> {
-    let mut options = zeroed_vec(raw::KPI_INET_OPTIONS_MAX as usize)?;
+fn dump(
+    options: &mut [u8],
+    mut fill: impl FnMut(&mut raw::kpi_inet_parts) -> i32,
+) -> Result<Socket<Vec<u8>>> {
     let mut parts = raw::kpi_inet_parts::default();
     for _ in 0..DUMP_TRIES {
         let mut unread = zeroed_vec(parts.unread.len as usize)?;
@@ -191,10 +260,10 @@ fn dump(mut fill: impl FnMut(&mut raw::kpi_inet_parts) -> i32) -> Result<Socket<
         };
         unread.truncate(parts.unread.len as usize);
         unsent.truncate(parts.unsent.len as usize);
-        options.truncate(parts.options.len as usize);
+        let options = options.get(..parts.options.len as usize).ok_or(Errno::EIO)?;
         // SAFETY: the structure has only integers, and no padding.
         let state = unsafe { mem::transmute::<raw::kpi_inet, [u8; STATE_LEN]>(parts.state) };
-        let (state, options) = (copied_vec(&state)?, copied_vec(&options)?);
+        let (state, options) = (copied_vec(&state)?, copied_vec(options)?);
         return Ok(Socket { state, options, unread, unsent });
     }
     Err(Errno::EBUSY)

@@ -2,9 +2,6 @@
 /*
  * The gate of a job that has its own address. Every node gives such a job a network namespace with
  * that address, and netfilter hooks keep all of them but one silent.
- *
- * Closing the gate needs no grace period. A packet that has just come in may still change a socket
- * after its dump, but the acknowledgement cannot leave, so the peer sends it again.
  */
 #include <linux/netfilter.h>
 #include <linux/netfilter_arp.h>
@@ -21,12 +18,13 @@ static const unsigned long address_announce_pauses[] = { HZ / 10, HZ, 2 * HZ };
 /* How long the connections of a job that has ended may go on sending. */
 #define ADDRESS_LINGER (2 * HZ)
 
+/* Pairs of an incoming and an outgoing hook. */
 static const struct {
 	u8 family, hook;
 } address_hook_points[] = {
-	{ NFPROTO_IPV4, NF_INET_LOCAL_IN }, { NFPROTO_IPV4, NF_INET_LOCAL_OUT },
-	{ NFPROTO_IPV6, NF_INET_LOCAL_IN }, { NFPROTO_IPV6, NF_INET_LOCAL_OUT },
-	{ NFPROTO_ARP, NF_ARP_IN },	    { NFPROTO_ARP, NF_ARP_OUT },
+	{ NFPROTO_IPV4, NF_INET_PRE_ROUTING }, { NFPROTO_IPV4, NF_INET_LOCAL_OUT },
+	{ NFPROTO_IPV6, NF_INET_PRE_ROUTING }, { NFPROTO_IPV6, NF_INET_LOCAL_OUT },
+	{ NFPROTO_ARP, NF_ARP_IN },	       { NFPROTO_ARP, NF_ARP_OUT },
 };
 
 struct kpi_address {
@@ -36,6 +34,7 @@ struct kpi_address {
 	enum kpi_gate gate;
 	u64 expiry; /* in jiffies: from then on the gate counts as closed; 0 for never */
 	bool is_fenced;
+	struct holon_relay relay;
 	struct nf_hook_ops hooks[ARRAY_SIZE(address_hook_points)];
 	struct delayed_work announce;
 	u32 announced;
@@ -45,6 +44,7 @@ struct kpi_address {
 /* Readers use RCU. */
 static LIST_HEAD(address_list);
 static DEFINE_SPINLOCK(address_list_lock);
+static DECLARE_WAIT_QUEUE_HEAD(address_released);
 
 bool holon_net_has_address(const struct net *net)
 {
@@ -88,6 +88,8 @@ static bool address_is_new_work(const struct sk_buff *skb, u8 family)
 	u8 protocol;
 	int at;
 
+	if (family == NFPROTO_ARP)
+		return false;
 	if (family == NFPROTO_IPV4) {
 		protocol = ip_hdr(skb)->protocol;
 		at = skb_network_offset(skb) + ip_hdrlen(skb);
@@ -112,19 +114,28 @@ static bool address_is_misused(const struct sock *sk)
 	       (sk->sk_type != SOCK_STREAM || sk->sk_state == TCP_SYN_SENT);
 }
 
-static unsigned int address_hook(void *data, struct sk_buff *skb, const struct nf_hook_state *state)
+static unsigned int address_incoming(void *data, struct sk_buff *skb,
+				     const struct nf_hook_state *state)
 {
-	const struct kpi_address *address = data;
+	struct kpi_address *address = data;
+	const bool was_relaying = smp_load_acquire(&address->relay.is_active);
 	const enum kpi_gate gate = kpi_address_gate(address);
-	const bool is_arp = state->pf == NFPROTO_ARP;
+	const bool must_wait = gate == KPI_GATE_DRAINING && address_is_new_work(skb, state->pf);
 
-	if (gate == KPI_GATE_OPEN)
+	if (gate != KPI_GATE_CLOSED)
+		return holon_relay_passes(&address->relay, skb, must_wait) ? NF_ACCEPT : NF_STOLEN;
+	/* The gate may just have closed, or be about to open. */
+	smp_rmb();
+	holon_relay_take(&address->relay, skb, was_relaying || READ_ONCE(address->relay.is_active));
+	return NF_STOLEN;
+}
+
+static unsigned int address_outgoing(void *data, struct sk_buff *skb,
+				     const struct nf_hook_state *state)
+{
+	if (kpi_address_gate(data) != KPI_GATE_CLOSED)
 		return NF_ACCEPT;
-	if (gate == KPI_GATE_DRAINING)
-		return !is_arp && state->hook == NF_INET_LOCAL_IN &&
-		       !(state->in->flags & IFF_LOOPBACK) && address_is_new_work(skb, state->pf) ?
-		       NF_DROP : NF_ACCEPT;
-	if (!is_arp && state->hook == NF_INET_LOCAL_OUT && address_is_misused(state->sk))
+	if (state->pf != NFPROTO_ARP && address_is_misused(state->sk))
 		return NF_DROP_ERR(-ECONNREFUSED);
 	consume_skb(skb);
 	return NF_STOLEN;
@@ -146,7 +157,22 @@ void kpi_address_expire(struct kpi_address *address, u64 after_ns)
 
 void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate)
 {
+	if (gate != KPI_GATE_OPEN && READ_ONCE(address->gate) == KPI_GATE_OPEN)
+		holon_relay_start(&address->relay);
 	smp_store_mb(address->gate, gate);
+	if (gate == KPI_GATE_OPEN)
+		holon_relay_stop(&address->relay);
+}
+
+void kpi_address_hold_for(struct kpi_address *address, u64 ns)
+{
+	holon_relay_stop_after(&address->relay, nsecs_to_jiffies(ns));
+}
+
+/* A packet goes from the gate to its socket within one RCU read-side section. */
+void kpi_address_synchronize(void)
+{
+	synchronize_rcu_expedited();
 }
 
 /* The namespace has one interface besides the loopback. Returns a reference to it, or NULL. */
@@ -161,6 +187,15 @@ static struct net_device *address_interface(struct net *net)
 			return dev;
 		}
 	return NULL;
+}
+
+int holon_address_interface(struct net *net)
+{
+	struct net_device *dev = address_interface(net);
+	const int index = dev ? dev->ifindex : 0;
+
+	dev_put(dev);
+	return index;
 }
 
 static void address_announce(struct work_struct *work)
@@ -219,15 +254,15 @@ bool holon_tcp_is_sending_orphan(const struct sock *sk)
 	return ((1 << READ_ONCE(sk->sk_state)) & states) && sock_flag(sk, SOCK_DEAD);
 }
 
-static bool address_is_handshake(const struct sock *sk)
+bool holon_tcp_is_handshake(const struct sock *sk)
 {
 	return READ_ONCE(sk->sk_state) == TCP_NEW_SYN_RECV;
 }
 
-static bool address_is_unaccepted(const struct sock *sk)
+bool holon_tcp_is_unaccepted(const struct sock *sk)
 {
 	/* With TCP_DEFER_ACCEPT, an established connection remains a request until it has data. */
-	if (address_is_handshake(sk))
+	if (holon_tcp_is_handshake(sk))
 		return inet_rsk(inet_reqsk(sk))->acked;
 	return sk_fullsock(sk) && !READ_ONCE(sk->sk_socket) && !sock_flag(sk, SOCK_DEAD);
 }
@@ -250,9 +285,20 @@ static u32 address_count_unread(struct net *net)
 /* A connection goes from the first count to the second, so they are taken in that order. */
 void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out)
 {
-	out->handshakes = holon_tcp_collect(address->net, address_is_handshake, NULL, 0);
-	out->unaccepted = holon_tcp_collect(address->net, address_is_unaccepted, NULL, 0);
+	out->handshakes = holon_tcp_collect(address->net, holon_tcp_is_handshake, NULL, 0);
+	out->unaccepted = holon_tcp_collect(address->net, holon_tcp_is_unaccepted, NULL, 0);
 	out->datagrams = address_count_unread(address->net);
+}
+
+bool kpi_address_has_sent_cookies(const struct kpi_address *address)
+{
+	const struct linux_mib __percpu *counts = address->net->mib.net_statistics;
+	int cpu;
+
+	for_each_possible_cpu(cpu)
+		if (READ_ONCE(per_cpu_ptr(counts, cpu)->mibs[LINUX_MIB_SYNCOOKIESSENT]))
+			return true;
+	return false;
 }
 
 static bool address_is_any(const struct sock *sk)
@@ -305,7 +351,7 @@ void kpi_address_purge(const struct kpi_address *address)
 
 /*
  * The namespace outlives its hooks, and must stay silent: another job may get the address.
- * kpi_park_quiesce() covers what runs after the module_put().
+ * kpi_address_unload() and kpi_park_quiesce() cover what runs after the module_put().
  */
 static void address_release(struct work_struct *work)
 {
@@ -318,13 +364,24 @@ static void address_release(struct work_struct *work)
 		schedule_timeout_idle(HZ / 50);
 	/* If the gate is open, the peers get a reset. */
 	address_abort_all(address);
+	/* The relay outlives a job that has moved its home, and must not make rmmod fail. */
+	module_put(THIS_MODULE);
+	holon_relay_wait(&address->relay);
 	address_with_interface(address->net, dev_close);
 	nf_unregister_net_hooks(address->net, address->hooks, ARRAY_SIZE(address->hooks));
+	synchronize_net();
+	holon_relay_destroy(&address->relay);
 	scoped_guard(spinlock, &address_list_lock)
 		list_del_rcu(&address->link);
 	put_net(address->net);
 	kfree_rcu(address, rcu);
-	module_put(THIS_MODULE);
+	wake_up_all(&address_released);
+}
+
+void kpi_address_unload(void)
+{
+	holon_relay_unload();
+	wait_event_idle(address_released, list_empty(&address_list));
 }
 
 void kpi_address_free(struct kpi_address *address)
@@ -354,7 +411,7 @@ static int address_hook_all(struct kpi_address *address)
 		return -EEXIST;
 	for (size_t i = 0; i < ARRAY_SIZE(address->hooks); i++)
 		address->hooks[i] = (struct nf_hook_ops){
-			.hook = address_hook,
+			.hook = i % 2 ? address_outgoing : address_incoming,
 			.priv = address,
 			.pf = address_hook_points[i].family,
 			.hooknum = address_hook_points[i].hook,
@@ -374,6 +431,7 @@ int kpi_address_new(struct task_struct *init, enum kpi_gate gate, struct kpi_add
 	INIT_DELAYED_WORK(&address->announce, address_announce);
 	INIT_WORK(&address->release, address_release);
 	address->net = holon_task_get_net(init);
+	holon_relay_init(&address->relay, address->net);
 	rc = address->net ? address_hook_all(address) : -ESRCH;
 	if (rc) {
 		if (address->net)

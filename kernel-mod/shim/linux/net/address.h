@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* Declarations shared by address.c and the inet_*.c files. */
+/* Declarations shared by the address*.c and inet_*.c files. */
 #ifndef HOLON_ADDRESS_SHIM_H
 #define HOLON_ADDRESS_SHIM_H
 
 #include <net/tcp.h>
 #include <net/udp.h>
 
+#include "packet_queue.h"
 #include "socket.h"
 
 /* The longest value of an option that moves. */
@@ -22,7 +23,40 @@ struct holon_inet_option {
 	u8 name, len;
 } __packed;
 
+/* The most bytes for the queues of a listener or UDP socket: the size of an image's record. */
+#define HOLON_INET_BACKLOG_MAX SZ_32M
+
+#define HOLON_BYTES_OF(value) ((struct kpi_bytes){ (u8 *)&(value), sizeof(value) })
+
+/* Removes `len` bytes from the start of `list`. */
+static inline int holon_bytes_split(struct kpi_bytes *list, u32 len, struct kpi_bytes *out)
+{
+	if (len > list->len)
+		return -EINVAL;
+	*out = (struct kpi_bytes){ list->at, len };
+	list->at += len;
+	list->len -= len;
+	return 0;
+}
+
+static inline int holon_bytes_read(struct kpi_bytes *list, void *out, u32 len)
+{
+	struct kpi_bytes first;
+
+	if (holon_bytes_split(list, len, &first))
+		return -EINVAL;
+	memcpy(out, first.at, len);
+	return 0;
+}
+
+/* The lowest bit selects the unit, and must not set the clock back. */
+static inline u32 holon_tcp_timestamp(bool is_in_us, u32 offset)
+{
+	return ((tcp_clock_ts(is_in_us) + offset + 2) & ~1) | is_in_us;
+}
+
 /* address.c */
+int holon_address_interface(struct net *net); /* its index, or 0 */
 struct net *holon_address_net(const struct kpi_address *address);
 bool holon_net_has_address(const struct net *net); /* does not sleep */
 /* Closes the namespace's gate permanently, if it has one. Usable from any context. */
@@ -35,8 +69,69 @@ struct net *holon_task_get_net(struct task_struct *init); /* NULL if it has exit
 u32 holon_tcp_collect(struct net *net, bool (*wanted)(const struct sock *), struct sock **out,
 		      u32 room);
 bool holon_tcp_is_sending_orphan(const struct sock *sk); /* closed, but has more to send */
+bool holon_tcp_is_handshake(const struct sock *sk);
+bool holon_tcp_is_unaccepted(const struct sock *sk);
+
+/* address_relay.c */
+struct holon_relay {
+	struct net *net;
+	struct holon_packets queue;
+	spinlock_t lock; /* for changes to the rest */
+	bool is_active;
+	u64 successor; /* the MAC address that has announced the job's address, or 0 */
+	struct delayed_work timeout;
+};
+
+void holon_relay_init(struct holon_relay *relay, struct net *net);
+void holon_relay_destroy(struct holon_relay *relay);
+/* These three do not sleep. A stop presents the queued packets to the gate again. */
+void holon_relay_start(struct holon_relay *relay);
+void holon_relay_stop(struct holon_relay *relay);
+void holon_relay_stop_after(struct holon_relay *relay, unsigned long delay); /* unless it is due */
+/* Waits until the relay has stopped, or until holon_relay_unload(). */
+void holon_relay_wait(struct holon_relay *relay);
+void holon_relay_unload(void);
+/* Consumes a packet that has reached a closed gate. */
+void holon_relay_take(struct holon_relay *relay, struct sk_buff *skb, bool keeps);
+/* Whether a packet can pass a gate that is not closed. If not, it is consumed. */
+bool holon_relay_passes(struct holon_relay *relay, struct sk_buff *skb, bool must_wait);
 
 /* inet_dump.c */
 bool holon_inet_option_moves(int level, int name);
+bool holon_tcp_is_plain(const struct sock *sk);
+void holon_inet_dump_addresses(const struct sock *sk, u16 family, struct kpi_inet *out);
+int holon_inet_dump_state(struct sock *sk, struct kpi_inet_parts *out);
+
+/* inet_restore.c */
+void holon_inet_repair_rest(struct sock *sk, const struct kpi_inet *it);
+
+/* inet_option_key.c */
+struct holon_option_key {
+	unsigned long socket[14], polling[2], four[6], six[8], tcp[19];
+};
+
+/* Returns false if this kind of socket has no key. */
+bool holon_inet_option_key(const struct sock *sk, struct holon_option_key *out);
+
+/* inet_listener.c, inet_datagrams.c. A dump that does not fit returns -ENOSPC and its length. */
+int holon_listener_dump(struct sock *sk, struct kpi_bytes *out);
+int holon_listener_restore(struct sock *sk, struct kpi_bytes list);
+int holon_datagrams_dump(struct sock *sk, struct kpi_bytes *out);
+int holon_datagrams_restore(struct sock *sk, struct kpi_bytes list);
+
+/* inet_packet.c */
+/* The IP header of a packet, with IPv4 addresses mapped. The layout is part of the image format. */
+struct holon_inet_path {
+	struct in6_addr local, peer;
+	__be32 flow_label;
+	u16 fragment_size;
+	u8 traffic_class, hop_limit;
+};
+
+/* `routed_to` is a local address of the same family. Returns an ERR_PTR() on failure. */
+struct sk_buff *holon_inet_packet(const struct sock *sk, const struct holon_inet_path *path,
+				  const struct in6_addr *routed_to, struct kpi_bytes header,
+				  struct kpi_bytes data);
+void holon_inet_receive(struct sk_buff *skb, int interface);
 
 #endif

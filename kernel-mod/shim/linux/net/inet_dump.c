@@ -14,6 +14,7 @@
 /*
  * Options that can be read and set again, in the order in which they must be set. Any other must be
  * part of struct kpi_inet or be refused by inet_is_plain(). A scenario tries every option number.
+ * The field behind each INET_OPTION() must be part of the key in inet_option_key.c.
  */
 static const struct {
 	u16 level;
@@ -91,6 +92,15 @@ struct inet_value {
 	u8 bytes[HOLON_INET_VALUE_MAX];
 };
 
+/* How many different sets of options a dumper remembers. */
+#define INET_KNOWN_OPTIONS 4
+
+struct inet_known_options {
+	struct holon_option_key key;
+	u32 len;
+	u8 list[KPI_INET_OPTIONS_MAX];
+};
+
 struct kpi_inet_dumper {
 	struct net *net;
 	struct task_struct *init;
@@ -100,6 +110,9 @@ struct kpi_inet_dumper {
 	/* The options of a new socket, which the image leaves out. By [is IPv6][is TCP]. */
 	bool has_defaults[2][2];
 	struct inet_value defaults[2][2][ARRAY_SIZE(inet_options)];
+	struct holon_option_key key; /* too large for the stack */
+	struct inet_known_options known[INET_KNOWN_OPTIONS];
+	u32 known_count;
 };
 
 bool holon_inet_option_moves(int level, int name)
@@ -110,7 +123,7 @@ bool holon_inet_option_moves(int level, int name)
 	return false;
 }
 
-static bool inet_tcp_is_plain(struct sock *sk)
+bool holon_tcp_is_plain(const struct sock *sk)
 {
 	const struct tcp_sock *tp = tcp_sk(sk);
 
@@ -162,7 +175,7 @@ static bool inet_is_plain(struct sock *sk)
 	    rcu_access_pointer(inet->mc_list) || inet->uc_index || sk->sk_reserved_mem)
 		return false;
 	if (sk_is_tcp(sk))
-		return inet_tcp_is_plain(sk);
+		return holon_tcp_is_plain(sk);
 	/* An accepted TCP socket has a multicast interface too, for which it has no use. */
 	return sk_is_udp(sk) && !udp_sk(sk)->pending && !udp_sk(sk)->encap_type &&
 	       !inet->mc_index && !inet->mc_addr && !(six && six->mcast_oif);
@@ -224,7 +237,7 @@ static const struct inet_value *inet_defaults(struct kpi_inet_dumper *dumper, co
 	return values;
 }
 
-static int inet_dump_options(struct kpi_inet_dumper *dumper, struct socket *sock,
+static int inet_read_options(struct kpi_inet_dumper *dumper, struct socket *sock,
 			     struct kpi_bytes *out)
 {
 	const struct inet_value *defaults = inet_defaults(dumper, sock->sk);
@@ -255,6 +268,44 @@ static int inet_dump_options(struct kpi_inet_dumper *dumper, struct socket *sock
 	return 0;
 }
 
+static int inet_dump_options(struct kpi_inet_dumper *dumper, struct socket *sock,
+			     struct kpi_bytes *out)
+{
+	struct inet_known_options *known;
+	int rc;
+
+	if (out->len != KPI_INET_OPTIONS_MAX || !holon_inet_option_key(sock->sk, &dumper->key))
+		return inet_read_options(dumper, sock, out);
+	for (u32 i = 0; i < min(dumper->known_count, INET_KNOWN_OPTIONS); i++) {
+		known = &dumper->known[i];
+		if (!memcmp(&known->key, &dumper->key, sizeof(known->key))) {
+			out->len = known->len;
+			memcpy(out->at, known->list, known->len);
+			return 0;
+		}
+	}
+	rc = inet_read_options(dumper, sock, out);
+	if (rc)
+		return rc;
+	known = &dumper->known[dumper->known_count++ % INET_KNOWN_OPTIONS];
+	known->key = dumper->key;
+	known->len = out->len;
+	memcpy(known->list, out->at, out->len);
+	return 0;
+}
+
+/* This works for a request socket too. */
+void holon_inet_dump_addresses(const struct sock *sk, u16 family, struct kpi_inet *out)
+{
+	if (family == AF_INET6) {
+		memcpy(out->local, &sk->sk_v6_rcv_saddr, sizeof(out->local));
+		memcpy(out->peer, &sk->sk_v6_daddr, sizeof(out->peer));
+	} else {
+		memcpy(out->local, &sk->sk_rcv_saddr, sizeof(sk->sk_rcv_saddr));
+		memcpy(out->peer, &sk->sk_daddr, sizeof(sk->sk_daddr));
+	}
+}
+
 static void inet_dump_names(const struct sock *sk, struct kpi_inet *out)
 {
 	const struct inet_sock *inet = inet_sk(sk);
@@ -263,13 +314,7 @@ static void inet_dump_names(const struct sock *sk, struct kpi_inet *out)
 	out->local_port =
 		(__force u16)(inet->inet_dport ? inet->inet_sport : htons(inet->inet_num));
 	out->peer_port = (__force u16)inet->inet_dport;
-	if (sk->sk_family == AF_INET6) {
-		memcpy(out->local, &sk->sk_v6_rcv_saddr, sizeof(out->local));
-		memcpy(out->peer, &sk->sk_v6_daddr, sizeof(out->peer));
-	} else {
-		memcpy(out->local, &inet->inet_rcv_saddr, sizeof(inet->inet_rcv_saddr));
-		memcpy(out->peer, &inet->inet_daddr, sizeof(inet->inet_daddr));
-	}
+	holon_inet_dump_addresses(sk, sk->sk_family, out);
 }
 
 /* Copies a segment's part of the stream from `first` on, and returns its length. */
@@ -319,9 +364,7 @@ static void inet_dump_negotiated(const struct sock *sk, struct kpi_inet *out)
 	out->ecn_flags = tp->ecn_flags & HOLON_INET_ECN_FLAGS;
 	out->has_sack = !!tp->rx_opt.sack_ok;
 	out->has_timestamps = tp->rx_opt.tstamp_ok;
-	/* The lowest bit selects the unit, and must not set the clock back. */
-	out->timestamp =
-		((tcp_clock_ts(tp->tcp_usec_ts) + tp->tsoffset + 2) & ~1) | tp->tcp_usec_ts;
+	out->timestamp = holon_tcp_timestamp(tp->tcp_usec_ts, tp->tsoffset);
 	out->srtt_us = tp->srtt_us;
 	out->rttvar_us = tp->rttvar_us;
 	out->rto_us = jiffies_to_usecs(tp->srtt_us ? __tcp_set_rto(tp) : TCP_TIMEOUT_INIT);
@@ -348,7 +391,9 @@ static int inet_dump_tcp(struct sock *sk, struct kpi_inet_parts *out)
 	it->limit = it->has_window_clamp ? tp->window_clamp : sk->sk_max_ack_backlog;
 	it->send_seq = tp->snd_una;
 	it->has_fin = sock_flag(sk, SOCK_DONE);
-	if (state & (TCPF_LISTEN | TCPF_SYN_SENT))
+	if (state & TCPF_LISTEN)
+		return 0;
+	if (state & TCPF_SYN_SENT)
 		return inet_dump_queues(sk, 0, 0, out);
 	unread = inet_unread_len(sk);
 	it->receive_seq = unread ? tp->copied_seq : tp->rcv_nxt - it->has_fin;
@@ -362,9 +407,9 @@ static int inet_dump_tcp(struct sock *sk, struct kpi_inet_parts *out)
 	return inet_dump_queues(sk, unread, unsent, out);
 }
 
-static int inet_dump_state(struct sock *sk, struct kpi_inet_parts *out)
+int holon_inet_dump_state(struct sock *sk, struct kpi_inet_parts *out)
 {
-	int rc = 0;
+	int rc;
 
 	lock_sock(sk);
 	out->state = (struct kpi_inet){
@@ -380,10 +425,7 @@ static int inet_dump_state(struct sock *sk, struct kpi_inet_parts *out)
 		.receive_buffer = sk->sk_rcvbuf,
 	};
 	inet_dump_names(sk, &out->state);
-	if (sk_is_tcp(sk))
-		rc = inet_dump_tcp(sk, out);
-	else
-		out->unread.len = out->unsent.len = 0;
+	rc = sk_is_tcp(sk) ? inet_dump_tcp(sk, out) : holon_datagrams_dump(sk, &out->unread);
 	release_sock(sk);
 	return rc;
 }
@@ -391,8 +433,10 @@ static int inet_dump_state(struct sock *sk, struct kpi_inet_parts *out)
 int kpi_inet_dump(struct kpi_inet_dumper *dumper, struct kpi_file *f, struct kpi_inet_parts *out)
 {
 	struct socket *sock = holon_real_socket((struct file *)f);
-	int rc = kpi_inet_can_move(f) ? inet_dump_state(sock->sk, out) : -ESTALE;
+	int rc = kpi_inet_can_move(f) ? holon_inet_dump_state(sock->sk, out) : -ESTALE;
 
+	if (!rc && out->state.state == TCP_LISTEN)
+		rc = holon_listener_dump(sock->sk, &out->unread);
 	if (!rc && !dumper->scratch.mm) {
 		rc = holon_scratch_begin(&dumper->scratch, dumper->init, PAGE_SIZE);
 		if (rc)
@@ -413,7 +457,9 @@ u32 kpi_inet_orphans(const struct kpi_inet_dumper *dumper)
 int kpi_inet_dump_orphan(struct kpi_inet_dumper *dumper, u32 index, struct kpi_inet_parts *out)
 {
 	out->options.len = 0;
-	return index < dumper->orphans_len ? inet_dump_state(dumper->orphans[index], out) : -EINVAL;
+	if (index >= dumper->orphans_len)
+		return -EINVAL;
+	return holon_inet_dump_state(dumper->orphans[index], out);
 }
 
 int kpi_inet_dumper_new(const struct kpi_address *address, struct task_struct *init,

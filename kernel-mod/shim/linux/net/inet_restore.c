@@ -132,7 +132,7 @@ static int inet_repair_options(struct socket *sock, const struct kpi_inet *it)
 }
 
 /* Sets state that TCP_REPAIR has no option for. Without an RTT, a loss would cost a second. */
-static void inet_repair_rest(struct sock *sk, const struct kpi_inet *it)
+void holon_inet_repair_rest(struct sock *sk, const struct kpi_inet *it)
 {
 	struct tcp_sock *tp = tcp_sk(sk);
 
@@ -211,7 +211,7 @@ static int inet_restore_connection(struct socket *sock, const struct kpi_inet_pa
 	rc = inet_queue(sock, parts->unread.at, parts->unread.len);
 	if (rc)
 		return rc;
-	inet_repair_rest(sk, it);
+	holon_inet_repair_rest(sk, it);
 	/* TCP_NOTSENT_LOWAT would keep the queue from being filled. */
 	const u32 low_water = xchg(&tcp_sk(sk)->notsent_lowat, UINT_MAX);
 
@@ -278,6 +278,14 @@ static void inet_restore_rest(struct socket *sock, const struct kpi_inet *it)
 	release_sock(sk);
 }
 
+/* This comes last, because the connections of a listener inherit its settings. */
+static int inet_restore_backlog(struct sock *sk, struct kpi_bytes list)
+{
+	if (sk_is_udp(sk))
+		return holon_datagrams_restore(sk, list);
+	return sk->sk_state == TCP_LISTEN ? holon_listener_restore(sk, list) : 0;
+}
+
 /* The next call returns the pending error, so an internal one such as EIOCBQUEUED is a BUG(). */
 static bool inet_is_valid(const struct kpi_inet_parts *parts)
 {
@@ -289,7 +297,7 @@ static bool inet_is_valid(const struct kpi_inet_parts *parts)
 	       it->socket_state >= SS_UNCONNECTED && it->socket_state <= SS_DISCONNECTING &&
 	       it->error < ERESTARTSYS && it->in_flight <= parts->unsent.len &&
 	       it->mss_clamp <= U16_MAX && it->send_scale <= TCP_MAX_WSCALE &&
-	       it->receive_scale <= TCP_MAX_WSCALE;
+	       it->receive_scale <= TCP_MAX_WSCALE && !(it->is_confined && parts->unread.len);
 }
 
 /* The socket may have been made by root, and TCP_REPAIR needs a capability in any case. */
@@ -330,6 +338,10 @@ int kpi_inet_restore(const struct kpi_address *address, const struct kpi_inet_pa
 	     inet_restore_options(sock, parts->options) ?:
 	     (is_tcp ? inet_restore_tcp(sock, parts) : inet_restore_udp(sock, it));
 	put_cred(revert_creds(own));
+	if (!rc) {
+		inet_restore_rest(sock, it);
+		rc = inet_restore_backlog(sock->sk, parts->unread);
+	}
 	if (rc) {
 		if (sock) {
 			/* SO_LINGER would wait for a peer that cannot answer. */
@@ -338,7 +350,6 @@ int kpi_inet_restore(const struct kpi_address *address, const struct kpi_inet_pa
 		}
 		return rc;
 	}
-	inet_restore_rest(sock, it);
 	file = sock_alloc_file(sock, 0, NULL);
 	*out = (struct kpi_file *)file;
 	return PTR_ERR_OR_ZERO(file);

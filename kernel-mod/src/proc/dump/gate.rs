@@ -13,7 +13,10 @@ use sched_migrate::eligible::{Fact, Object};
 use super::freeze::Freezer;
 use crate::{
     job, net,
-    proc::types::{outcome::Obstacles, tree::ProcessTree},
+    proc::{
+        runtime::rpc::is_cluster_mixed,
+        types::{outcome::Obstacles, tree::ProcessTree},
+    },
 };
 
 /// How long a job gets to accept the connections that are waiting, times the time scale.
@@ -22,8 +25,8 @@ const DRAIN_TIME: Duration = Duration::from_millis(100);
 /// The kernel has no event for an empty backlog.
 const DRAIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// Holds new connections back, and waits until the running job has accepted those that it has,
-/// and has received those that its processes are passing to each other.
+/// Holds new connections back, and waits until the running job has accepted those that cannot
+/// move, and has received those that its processes are passing to each other.
 pub(crate) fn drain(freezer: &Freezer, job: JobId, root: &Task) {
     let address = job::address_of(job).filter(|it| it.is_here() && !root.has_others_in_job());
     let Some(address) = address.filter(|it| freezer.narrow_gate(it, Gate::Draining)) else {
@@ -31,7 +34,13 @@ pub(crate) fn drain(freezer: &Freezer, job: JobId, root: &Task) {
     };
     let until_ns = clock::now_ns() + current::nanos(DRAIN_TIME * net::timescale());
     let is_empty = |it: address::Backlog| it.handshakes | it.unaccepted | it.datagrams == 0;
-    let is_drained = || is_empty(address.gate.backlog()) && !address.gate.has_strays(root);
+    // A handshake with a SYN cookie cannot be seen, but takes about as long as the others.
+    let needs_empty = is_cluster_mixed() || address.gate.has_sent_cookies();
+    let is_ready = || match needs_empty {
+        true => is_empty(address.gate.backlog()),
+        false => address.gate.backlog_can_move(),
+    };
+    let is_drained = || is_ready() && !address.gate.has_strays(root);
     while !is_drained() && clock::now_ns() < until_ns {
         freezer.pause(DRAIN_PAUSE);
     }
@@ -45,16 +54,22 @@ pub(crate) fn close(freezer: &Freezer, tree: &ProcessTree) -> Result<(), Obstacl
         return Ok(());
     };
     freezer.narrow_gate(address, Gate::Closed);
+    address::synchronize();
     check_backlog(tree)
 }
 
-/// Fails if a tree that takes the address along has yet to accept a connection or read a datagram,
-/// or would leave one of the address's sockets behind.
+/// Fails if a tree that takes the address along would leave one of its sockets, connections or
+/// datagrams behind.
 pub(crate) fn check_backlog(tree: &ProcessTree) -> Result<(), Obstacles> {
     let address = tree.address.as_ref().filter(|_| tree.takes_address);
     let Some((address, root)) = address.zip(tree.scope()) else { return Ok(()) };
-    let backlog = address.gate.backlog();
-    if backlog.unaccepted | backlog.datagrams == 0 && !address.gate.has_strays(root) {
+    let is_empty = |it: address::Backlog| it.unaccepted | it.datagrams == 0;
+    // The previous release ignores the queues of listeners and UDP sockets.
+    let can_move = match tree.has_older_target {
+        true => is_empty(address.gate.backlog()),
+        false => address.gate.backlog_can_move(),
+    };
+    if can_move && !address.gate.has_strays(root) {
         return Ok(());
     }
     let mut obstacles = Obstacles::default();

@@ -46,10 +46,14 @@ pub(crate) fn dump(tree: &ProcessTree, init: &Task) -> Result<Dumped> {
     };
     let mut dumper = Dumper::new(&address.gate, init)?;
     let files = tree.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
+    // The sockets are large, and inserting them in any other order would keep shifting them.
+    let mut sorted = Table::new();
     for file in files.filter(|file| address.has(file)) {
-        if dumped.open.get(file.identity()).is_none() {
-            dumped.open.insert(file.identity(), inet(dumper.socket(file)?, file.info().flags))?;
-        }
+        sorted.insert(file.identity(), file)?;
+    }
+    dumped.open.reserve(sorted.len())?;
+    for (identity, file) in sorted.iter() {
+        dumped.open.insert(identity, inet(dumper.socket(file)?, file.info().flags))?;
     }
     dumped.orphans = Some(collected(dumper.orphans().map(|it| Ok::<_, Errno>(inet(it?, 0))))?);
     Ok(dumped)

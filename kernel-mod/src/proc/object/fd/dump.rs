@@ -230,7 +230,7 @@ impl<'a> Frozen<'a> {
             return Ok(Some(FileKind::Shared(*first)));
         }
         self.places.insert(file.identity(), at)?;
-        if let Some(socket) = self.sockets.remove(file.identity()) {
+        if let Some(socket) = self.sockets.get_mut(file.identity()).map(core::mem::take) {
             return Ok(Some(FileKind::Inet(socket)));
         }
         if let Some(fifo) = self.fifos.describe(Holder { member, tree: self.tree }, file)? {

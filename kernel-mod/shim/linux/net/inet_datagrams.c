@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Dumps and restores the unread datagrams of a UDP socket. */
+#include <net/dsfield.h>
+
+#include "address.h"
+
+/* Precedes the data of each datagram. The layout is part of the image format. */
+struct inet_datagram {
+	struct holon_inet_path path;
+	s64 received_at;
+	__be32 reply_from; /* ipi_spec_dst */
+	__be16 peer_port, local_port;
+	__sum16 checksum;
+	u16 len, segment_len, is_from_loopback;
+};
+
+static_assert(sizeof(struct inet_datagram) == 64);
+
+static void datagram_describe(const struct sk_buff *skb, struct inet_datagram *out)
+{
+	struct holon_inet_path *path = &out->path;
+
+	*out = (struct inet_datagram){
+		.received_at = skb->tstamp,
+		.peer_port = udp_hdr(skb)->source,
+		.local_port = udp_hdr(skb)->dest,
+		.checksum = udp_hdr(skb)->check,
+		.len = skb->len,
+	};
+	if (skb_shinfo(skb)->gso_type & SKB_GSO_UDP_L4)
+		out->segment_len = skb_shinfo(skb)->gso_size;
+	if (skb->protocol == htons(ETH_P_IP)) {
+		ipv6_addr_set_v4mapped(ip_hdr(skb)->saddr, &path->peer);
+		ipv6_addr_set_v4mapped(ip_hdr(skb)->daddr, &path->local);
+		path->traffic_class = ip_hdr(skb)->tos;
+		path->hop_limit = ip_hdr(skb)->ttl;
+		path->fragment_size = IPCB(skb)->frag_max_size;
+		out->reply_from = PKTINFO_SKB_CB(skb)->ipi_spec_dst.s_addr;
+		out->is_from_loopback = PKTINFO_SKB_CB(skb)->ipi_ifindex == LOOPBACK_IFINDEX;
+	} else {
+		path->peer = ipv6_hdr(skb)->saddr;
+		path->local = ipv6_hdr(skb)->daddr;
+		path->traffic_class = ipv6_get_dsfield(ipv6_hdr(skb));
+		path->flow_label = ip6_flowlabel(ipv6_hdr(skb));
+		path->hop_limit = ipv6_hdr(skb)->hop_limit;
+		path->fragment_size = IP6CB(skb)->frag_max_size;
+		out->is_from_loopback = IP6CB(skb)->iif == LOOPBACK_IFINDEX;
+	}
+}
+
+/* Appends as much as fits, and adds the length of all to `len`. */
+static int datagrams_copy(struct sk_buff_head *queue, const struct kpi_bytes *to, u32 *len)
+{
+	struct inet_datagram head;
+	struct sk_buff *skb;
+
+	skb_queue_walk(queue, skb) {
+		const u32 at = *len;
+
+		/* The kernel may put this check off until the datagram is read. */
+		if (udp_lib_checksum_complete(skb))
+			continue;
+		*len += sizeof(head) + skb->len;
+		if (*len > HOLON_INET_BACKLOG_MAX || skb->len > U16_MAX)
+			return -E2BIG;
+		if (*len > to->len)
+			continue;
+		datagram_describe(skb, &head);
+		memcpy(to->at + at, &head, sizeof(head));
+		if (skb_copy_bits(skb, 0, to->at + at + sizeof(head), skb->len))
+			return -EIO;
+	}
+	return 0;
+}
+
+int holon_datagrams_dump(struct sock *sk, struct kpi_bytes *out)
+{
+	struct sk_buff_head *older = &udp_sk(sk)->reader_queue, *newer = &sk->sk_receive_queue;
+	u32 len = 0;
+	int rc;
+
+	guard(spinlock_bh)(&older->lock);
+	guard(spinlock)(&newer->lock);
+	rc = datagrams_copy(older, out, &len) ?: datagrams_copy(newer, out, &len) ?:
+	     (len > out->len ? -ENOSPC : 0);
+	out->len = len;
+	return rc;
+}
+
+/* Nothing else can reach the socket yet, so its queue needs no lock. */
+static int datagram_restore(struct sock *sk, const struct inet_datagram *it, struct kpi_bytes data)
+{
+	const bool is_four = ipv6_addr_v4mapped(&it->path.local);
+	const u32 queued = skb_queue_len(&sk->sk_receive_queue);
+	struct udphdr header = {
+		.source = it->peer_port,
+		.dest = it->local_port,
+		.len = htons(sizeof(header) + data.len),
+		.check = it->checksum,
+	};
+	/* The destination may be a broadcast address, which has no local route. */
+	struct in6_addr loopback = in6addr_loopback;
+	struct sk_buff *skb;
+
+	if (is_four)
+		ipv6_addr_set_v4mapped(htonl(INADDR_LOOPBACK), &loopback);
+	skb = holon_inet_packet(sk, &it->path, &loopback, HOLON_BYTES_OF(header), data);
+	if (IS_ERR(skb))
+		return PTR_ERR(skb);
+	skb->tstamp = it->received_at;
+	/* A lookup could choose another socket with the same port. */
+	sock_hold(sk);
+	skb->sk = sk;
+	skb->destructor = sock_efree;
+	holon_inet_receive(skb, it->is_from_loopback ? LOOPBACK_IFINDEX :
+						       holon_address_interface(sock_net(sk)));
+	if (skb_queue_len(&sk->sk_receive_queue) == queued)
+		return -ENOMEM;
+	skb = skb_peek_tail(&sk->sk_receive_queue);
+	if (is_four)
+		PKTINFO_SKB_CB(skb)->ipi_spec_dst.s_addr = it->reply_from;
+	if (it->segment_len) {
+		skb_shinfo(skb)->gso_type = SKB_GSO_UDP_L4;
+		skb_shinfo(skb)->gso_size = it->segment_len;
+	}
+	return 0;
+}
+
+int holon_datagrams_restore(struct sock *sk, struct kpi_bytes list)
+{
+	/* The datagrams may take more memory here than they did before. */
+	const int limit = xchg(&sk->sk_rcvbuf, 4 * HOLON_INET_BACKLOG_MAX);
+	struct inet_datagram head;
+	struct kpi_bytes data;
+	int rc = 0;
+
+	while (!rc && list.len) {
+		rc = holon_bytes_read(&list, &head, sizeof(head)) ?:
+		     holon_bytes_split(&list, head.len, &data) ?: datagram_restore(sk, &head, data);
+		cond_resched();
+	}
+	WRITE_ONCE(sk->sk_rcvbuf, limit);
+	/* A connected socket would apply the loopback route to real packets. */
+	dst_release(unrcu_pointer(xchg(&sk->sk_rx_dst, NULL)));
+	return rc;
+}
