@@ -70,6 +70,14 @@ impl Pool {
         self.classes.iter().find(is_short).map(|class| class.buffer_len)
     }
 
+    /// Whether a class lacks more than an eighth of its buffers.
+    pub(crate) fn is_low(&self) -> bool {
+        self.classes.iter().any(|class| {
+            let owned = class.buffers.len().saturating_add(class.in_use);
+            class.target.saturating_sub(owned) > class.target / 8
+        })
+    }
+
     /// An empty buffer with room for `len` bytes.
     pub(crate) fn take(&mut self, len: usize, purpose: Purpose) -> Option<Vec<u8>> {
         if len == 0 {
@@ -148,6 +156,16 @@ mod tests {
         assert_eq!(pool.shortage(), None);
         assert!(pool.take(65_537, Purpose::Page).is_none());
         assert_eq!(pool.take(0, Purpose::Page).map(|buffer| buffer.capacity()), Some(0));
+    }
+
+    #[test]
+    fn a_few_kept_buffers_do_not_make_the_pool_low() {
+        let mut pool = Pool::new([16, 0, 0], allocate).expect("memory");
+        for kept in 1..=3 {
+            let buffer = pool.take(1, Purpose::Other).expect("memory");
+            pool.detach(&buffer);
+            assert_eq!((pool.shortage(), pool.is_low()), (Some(512), kept == 3));
+        }
     }
 
     #[test]

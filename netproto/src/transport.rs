@@ -357,6 +357,12 @@ impl<C: SharedBuffer> Transport<C> {
         self.pool.shortage()
     }
 
+    /// Whether the [shortage](Self::shortage) is large enough to be worth waking a thread for.
+    #[must_use]
+    pub fn is_pool_low(&self) -> bool {
+        self.pool.is_low()
+    }
+
     /// Sets the maximum UDP payload for the path to one peer.
     ///
     /// # Errors

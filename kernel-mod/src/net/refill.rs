@@ -10,7 +10,7 @@ use super::transport::{Inner, Net};
 
 /// Wakes the thread if a pool is short of buffers. Never sleeps.
 pub(super) fn check(net: &Net, inner: &Inner) {
-    if inner.transport.shortage().is_some() {
+    if inner.transport.is_pool_low() {
         net.refill.notify();
     }
 }
