@@ -56,16 +56,18 @@ def changes(sock, key):
                 continue
             if read(sock, key) != default:
                 return True
-changed = []
-for kind, protocol, unused in ((socket.SOCK_STREAM, 6, UNUSED_BY_TCP), (SOCK_DGRAM, 17, set())):
+def change_each(create, protocol, unused):
     # From 64 on, the numbers of IPv4 belong to netfilter.
+    sock = create()
     for level, count in ((SOL_SOCKET, 128), (0, 64), (41, 128), (protocol, 128)):
         for key in {(level, name) for name in range(count)} - REFUSED - unused:
-            if changes(sock := socket.socket(AF_INET6, kind), key):
-                changed.append((sock, key, read(sock, key)))
-            else:
-                sock.close()
+            if read(sock, key) is None:
+                continue
+            if changes(sock, key):
+                yield sock, key, read(sock, key)
+            sock = create()
 """
+LOST_OPTIONS = "[(it.type.value, *key) for it, key, value in changed if read(it, key) != value]"
 
 CASES: dict[str, Callable[[], None]] = {}
 
@@ -236,10 +238,33 @@ def look():
 def every_option_moves() -> None:
     """Tries all option numbers, so that it also finds those which a new kernel adds."""
     server(EVERY_OPTION)
+    server("changed = [*change_each(lambda: socket.socket(AF_INET6), 6, UNUSED_BY_TCP)]")
+    server("changed += change_each(lambda: socket.socket(AF_INET6, SOCK_DGRAM), 17, set())")
     server("len(changed) > 100", True)
     server.move("node2")
-    server("[(it.type.value, *key) for it, key, value in changed if read(it, key) != value]", [])
+    server(LOST_OPTIONS, [])
     server("for it, _, _ in changed: it.close()")
+    server.move("node1")
+
+
+@case
+def connections_keep_their_own_options() -> None:
+    """The dump reads the options only once for connections that it takes to have the same."""
+    server(EVERY_OPTION)
+    server("""
+plain = []
+def connected():
+    sock = connect('::1', 7000)
+    plain.append(listener.accept()[0])
+    return sock
+# SO_INCOMING_CPU, TCP_MAXSEG, TCP_WINDOW_CLAMP and TCP_TIMESTAMP change by themselves.
+changed = [*change_each(connected, 6, UNUSED_BY_TCP | {(1, 49), (6, 2), (6, 10), (6, 24)})]
+changed += [(sock := connected(), key, read(sock, key)) for _, key, _ in changed]
+""")
+    server("len(changed) > 100", True)
+    server.move("node2")
+    server(LOST_OPTIONS, [])
+    server("for it in plain + [it for it, _, _ in changed]: it.close()")
     server.move("node1")
 
 
@@ -311,7 +336,10 @@ def the_address_of_an_ended_job_is_free() -> None:
 def refusals() -> None:
     pid = server.ask("os.getpid()")
     client("c = connect(SERVER, 7000)")
-    assert_refused(server, pid, "has not accepted")
+    server("saving = listen(7008); saving.setsockopt(IPPROTO_TCP, 27, 1)")  # TCP_SAVE_SYN
+    client("saved = connect(SERVER, 7008)")
+    assert_refused(server, pid, "the target cannot restore")
+    server("saving.close()")
     server("s = listener.accept()[0]; child = os.fork() or signal.pause()")
     assert_refused(server, server.ask("child"), "separated from the job's address")
     server("os.kill(child, 9); _ = os.waitpid(child, 0); s.setsockopt(SOL_SOCKET, 60, 1)")
@@ -326,12 +354,81 @@ def refusals() -> None:
 
 
 @case
-def a_deferred_connection_is_not_lost() -> None:
-    server("late = listen(7006); late.setsockopt(IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 600)")
-    client("c = connect(SERVER, 7006)")
-    assert_refused(server, server.ask("os.getpid()"), "has not accepted")
-    client("c.sendall(b'now'); c.close()")
-    server("read_all(late.accept()[0]), late.close()", (b"now", None))
+def no_packet_is_lost() -> None:
+    """Nothing repeats a datagram, so each one has to be forwarded, or replayed after a refusal."""
+    server("""
+u = socket.socket(AF_INET6, SOCK_DGRAM); u.bind(('', 7009))
+u.setsockopt(SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)
+numbers = in_thread(lambda: sorted(map(int, iter(lambda: u.recv(9), b''))))
+""")
+    client("""
+u, is_over = socket.socket(AF_INET6, SOCK_DGRAM), False
+def send():
+    count = 0
+    while not is_over:
+        u.sendto(b'%d' % count, ((SERVER6, '::ffff:' + SERVER)[count % 2], 7009))
+        count += 1
+        time.sleep(0.02)
+    u.sendto(b'', (SERVER6, 7009))
+    return count
+count = in_thread(send)
+""")
+    server.move("node2")
+    server.move("node1")
+    server("a, b = socket.socketpair(); t = listen(7009)")
+    server("socket.send_fds(a, [b'.'], [t.fileno()]); t.close()")
+    assert_refused(server, server.ask("os.getpid()"), "still in a message")
+    client("is_over = True")
+    count, numbers = client.ask("count()"), server.ask("numbers()")
+    missing = set(range(count)) - set(numbers)
+    assert numbers == list(range(count)), f"got {len(numbers)} of {count}, without {missing}"
+    server("for it in (a, b, u): it.close()")
+
+
+@case
+def a_busy_server_moves() -> None:
+    """It has connections in each state before `accept`, and unread datagrams."""
+    server("""
+late = listen(7006); late.setsockopt(IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 600)
+shared = [socket.create_server(('', 7010), reuse_port=True) for _ in range(2)]
+u = socket.socket(AF_INET6, SOCK_DGRAM); u.bind(('', 7010))
+# IP_PKTINFO, IP_RECVTTL, IPV6_RECVPKTINFO, IPV6_RECVHOPLIMIT and SO_TIMESTAMP
+for key in ((0, 8), (0, 12), (41, 49), (41, 51), (SOL_SOCKET, 29)): u.setsockopt(*key, 1)
+u.setsockopt(SOL_SOCKET, 42, 0)  # SO_PEEK_OFF
+def datagrams(flags):
+    return [(crc32(data), *rest) for data, *rest in (u.recvmsg(9999, 999, flags) for _ in range(4))]
+def queued():
+    listeners = listener, late, *shared
+    return [it.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 32)[24:] for it in listeners]
+""")
+    client("""
+idle, full, closed, reset = (connect(host, 7000) for host in (SERVER, SERVER6) * 2)
+closed.sendall(b'last'); closed.shutdown(SHUT_WR)
+reset.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack('ii', 1, 0)); reset.close()
+deferred = [connect(host, 7006) for host in (SERVER, SERVER6)]
+spread = [connect(SERVER, 7010) for _ in range(12)]
+u = socket.socket(AF_INET6, SOCK_DGRAM)
+for host in (SERVER6, '::ffff:' + SERVER):
+    for size in (1, 9000): u.sendto(DATA[:size], (host, 7010))
+""")
+    sent = client.ask("fill(full)")
+    server("inside = connect('127.0.0.1', 7000); inside.sendall(b'inside'); inside.close()")
+    before = server.ask("queued(), datagrams(socket.MSG_PEEK)")
+    server.move("node3")
+    server.move("node2")
+    server("queued(), datagrams(0)", before)
+    server("idle, full, closed, reset, inside = (listener.accept()[0] for _ in range(5))")
+    server("read_all(closed), read_all(inside)", (b"last", b"inside"))
+    server("reset.recv(1)", "ECONNRESET")
+    client("full.close()")
+    server(f"read_all(full) == DATA[:{sent}]", True)
+    client("for it in deferred: it.sendall(b'now')")
+    server("deferred = [late.accept()[0] for _ in range(2)]")
+    server("[it.recv(9) for it in deferred]", [b"now"] * 2)
+    server("for it in (idle, closed, *deferred): it.sendall(DATA[:9000]); it.close()")
+    client("[read_all(it) == DATA[:9000] for it in (idle, closed, *deferred)]", [True] * 4)
+    server("for it in (full, reset, inside, late, u, *shared): it.close()")
+    server.move("node1")
 
 
 @case

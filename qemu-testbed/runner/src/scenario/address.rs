@@ -3,7 +3,7 @@
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, Cluster, SOON};
-use crate::support::network::between;
+use crate::support::network::{between, without_loss};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
 use crate::support::servers::{drain, node_killed, servers, source_killed, target_killed, WAITING};
@@ -14,6 +14,7 @@ pub(crate) const ALL: &[Scenario] = &[
         play(cluster, "address/cases.py streams_continue_on_every_node")
     })
     .packaged(),
+    long("speed-address", busy).packaged(),
     long("address-cases", |cluster| play(cluster, "address/cases.py")).packaged(),
     long("address-servers", |cluster| {
         servers(cluster, "support/servers.py --addr tour redis nginx postgres")
@@ -35,6 +36,12 @@ pub(crate) const ALL: &[Scenario] = &[
     long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")).packaged(),
     long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")).packaged(),
 ];
+
+fn busy(cluster: &mut Cluster) -> Result<()> {
+    const CASES: &str =
+        "address/cases.py no_packet_is_lost a_busy_server_moves connections_keep_their_own_options";
+    without_loss(cluster, || play(cluster, CASES))
+}
 
 /// The clients get their reset even if a third node is late to confirm that it has no process of
 /// the job.

@@ -5,6 +5,7 @@ use anyhow::{ensure, Context, Result};
 use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::joining;
+use crate::support::network::without_loss;
 use crate::support::packages::unpack_on;
 use crate::support::postgres::{self, Client};
 
@@ -46,8 +47,12 @@ fn move_counter(cluster: &Cluster) -> Result<()> {
     const CLIENT: &str = "until exec 3<>/dev/tcp/10.77.0.121/7000; do sleep 1; done; \
         ask() { printf x >&3 && read -r -t 60 reply <&3 && echo $reply; }; \
         to() { clusterctl job move counter --to $1 >&2; }";
+    // It ends with its shell.
+    const TRAFFIC: &str = "while kill -0 $$; do echo >/dev/udp/10.77.0.121/9; \
+        read -t 0.02 -u 4; done 4<> <(:) &>/dev/null 3>&- &";
     let client = |steps: &str| cluster.sh(3, &format!("timeout 240 bash -c '{CLIENT}; {steps}'"));
-    let replies = client("ask && ! to node3 && ask && to node2 && ask && to node1 && ask")?;
+    let moves = "ask && ! to node3 && ask && to node2 && ask && to node1 && ask";
+    let replies = without_loss(cluster, || client(&format!("{TRAFFIC} {moves}")))?;
     ensure!(replies == "1 0\n2 0\n3 0\n4 0", "the counts and runs are {replies:?}");
 
     // node2 cannot promote its copy, which shows only when node1 has given the volume up.

@@ -1,6 +1,6 @@
 //! Link faults, and the transport's counters.
 
-use anyhow::Result;
+use anyhow::{ensure, Result};
 
 use super::cluster::Cluster;
 use super::counters;
@@ -13,6 +13,24 @@ pub(crate) const PORT: u16 = 288;
 pub(crate) fn sessions(cluster: &Cluster) -> Result<[u64; 2]> {
     let of = |name: &str| counters::read(cluster, 1, &format!("stats/{name}"));
     Ok([of("peer_up")?, of("peer_down")?])
+}
+
+/// Runs moves and freezes of a job with its own address, under traffic. The gates must forward and
+/// replay packets, and drop none.
+pub(crate) fn without_loss<T>(cluster: &Cluster, moves: impl FnOnce() -> Result<T>) -> Result<T> {
+    let total = |name: &str| -> Result<u64> {
+        (1..=3).map(|node| counters::read(cluster, node, &format!("address/{name}"))).sum()
+    };
+    let read = || anyhow::Ok([total("forwarded")?, total("replayed")?, total("dropped")?]);
+    let before = read()?;
+    let result = moves();
+    let after = read()?;
+    let [forwarded, replayed, dropped] = std::array::from_fn(|at| after[at] - before[at]);
+    eprintln!("packets: {forwarded} forwarded, {replayed} replayed, {dropped} dropped");
+    let result = result?;
+    ensure!(dropped == 0, "the gates have dropped {dropped} packets");
+    ensure!(forwarded > 0 && replayed > 0, "{forwarded} packets forwarded, {replayed} replayed");
+    Ok(result)
 }
 
 /// The sum of node1's counters of rejected datagrams.
