@@ -61,6 +61,7 @@ struct kpi_socket_call {
 	u32 result_flags; /* MSG_* of a received message */
 	struct kpi_bytes cwd; /* where a relative path starts, or where a resolved one leads */
 	struct kpi_socket_parts input, output;
+	struct kpi_iter *data_to; /* if set, a proxy uses it instead of output.data.at */
 };
 
 /* Whether a proxy can stand for the socket that socket(2) creates. `type` has no flags. */
@@ -83,6 +84,22 @@ s64 kpi_socket_step(struct kpi_file *f, const struct kpi_caller *caller,
 /* SO_SNDTIMEO or SO_RCVTIMEO, or -1 if there is none. */
 s64 kpi_socket_timeout_ms(struct kpi_file *f, bool of_send);
 void kpi_socket_step_fini(void);
+
+/* --- leased TCP connections (net/socket_stream.c); kapi::net::stream describes them --- */
+struct kpi_stream;
+bool kpi_stream_is_suitable(struct kpi_file *f);
+u64 kpi_stream_file_refs(struct kpi_file *f);
+struct kpi_stream *kpi_stream_new(struct kpi_file *f, u64 id, struct kpi_waitq *reader);
+void kpi_stream_free(struct kpi_stream *stream);
+void kpi_stream_mark(struct kpi_stream *stream);
+bool kpi_stream_any_marked(void);
+u64 kpi_stream_next_marked(void); /* 0 if there is none */
+bool kpi_stream_queues(struct kpi_stream *stream, u32 *unread, u32 *room);
+bool kpi_stream_peek(struct kpi_stream *stream, u32 offset, u8 *out, u32 len);
+void kpi_stream_consume(struct kpi_stream *stream, u32 len);
+void kpi_stream_send(struct kpi_stream *stream, const u8 *data, u32 len);
+void kpi_stream_abort(struct kpi_stream *stream);
+void kpi_stream_stop_preempting(void);
 
 /* --- proxies (net/socket_proxy*.c, net/socket_syscall.c), created by kpi_proxy_new() --- */
 s64 kapi_socket_call(void *ctx, struct kpi_socket_call *call);

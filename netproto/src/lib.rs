@@ -4,6 +4,7 @@
 //! - [`wire`] and [`msg`] define the wire formats.
 //! - [`Transport`] maintains a reliable session, with heartbeats, to each peer.
 //! - [`lease`] derives from the heartbeats until when this node may run restartable jobs.
+//! - [`stream`] lets a proxy socket use a TCP connection without round trips.
 //! - [`page`] and [`fault_reply`] encode the page fault requests and replies that bypass these
 //!   sessions.
 //!
@@ -34,6 +35,7 @@ mod pool;
 pub mod release;
 pub mod sort;
 pub mod stats;
+pub mod stream;
 pub mod time;
 pub mod transport;
 pub mod wire;

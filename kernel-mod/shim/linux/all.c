@@ -106,6 +106,7 @@
 #include "net/socket_serve.c"
 #include "net/socket_serve_msg.c"
 #include "net/socket_serve_options.c"
+#include "net/socket_stream.c"
 #include "net/socket_syscall.c"
 #include "net/udp.c"
 #include "net/udp_io.c"

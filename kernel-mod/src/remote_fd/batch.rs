@@ -14,7 +14,7 @@ use netproto::{
     FileId, Slot,
 };
 
-use super::{request::Response, server::send_reply, state::Files};
+use super::{request::Response, server::send_reply, state::Files, stream::holder::recall};
 use crate::net::session::Session;
 
 /// Queues an `OPEN_MANY` or a `POLL_MANY`. Runs on the driver thread.
@@ -46,6 +46,7 @@ fn open(files: &Files, session: Session, entries: &[Entry]) -> Result<Vec<u8>> {
     let opened = ids().try_for_each(|id| {
         let served = files.table.acquire(id, session)?;
         acquired += 1;
+        recall(id)?;
         let name = served.file().display_name().unwrap_or_default();
         let status = Response::status(served.file(), &name);
         if status.result < 0 {

@@ -13,11 +13,14 @@ use kapi::{
     },
     lock_class,
     wait::Mode,
-    Errno, Mutex, Result, SpinLock, WaitQueue,
+    Errno, Mutex, Result, SpinLock,
 };
 use netproto::{
     limits::CHUNK_LEN_MAX,
-    msg::file::{Event, Flags, Op, CONTROL_VERSION},
+    msg::{
+        file::{Event, Flags, Op, CONTROL_VERSION},
+        stream::Ready,
+    },
     FileId, JobId, Slot,
 };
 use sched_migrate::{
@@ -30,6 +33,7 @@ use super::{
     close_burst, counters,
     hooks::TerminalId,
     state::{files, FILES},
+    stream::proxy::Endpoint,
 };
 use crate::net::{self, session::Session};
 
@@ -37,6 +41,7 @@ use crate::net::{self, session::Session};
 pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
 
 const AF_UNIX: u32 = 1;
+const SOCK_DGRAM: u32 = 2;
 /// `EPOLLERR` and `EPOLLHUP`.
 const DEAD: u32 = 0x0018;
 /// The bits of a poll mask that are events, as opposed to the flags of an epoll entry.
@@ -89,12 +94,19 @@ impl Clients {
         });
     }
 
+    /// Handles the state of a socket, from an event or a reply. Runs on the driver thread.
+    pub(super) fn ready(&self, from: Slot, ready: Ready, is_event: bool) {
+        counters::EVENT_RECEIVED.add(is_event.into());
+        let is_it = |(slot, file, _)| slot == from.get() && file == ready.file;
+        self.for_range((from.get(), ready.file, 0), is_it, |it| it.handle_ready(ready, is_event));
+    }
+
     /// Makes the pollers of all files with `O_ASYNC` ask their holders again.
     pub(super) fn wake_signalling(&self) {
         self.for_each(|client| {
             if client.info.flags & O_ASYNC != 0 {
                 let armed = core::mem::take(&mut client.state.lock().armed);
-                wake_poll(&client.queue, armed & EVENTS);
+                wake_poll(&client.endpoint.queue, armed & EVENTS);
             }
         });
     }
@@ -130,11 +142,13 @@ pub(super) struct PollReply {
 struct State {
     /// The ready events, according to the last reply or event.
     mask: u32,
-    /// The events that the holder will report. It reports only once, which resets this to 0.
+    /// The events that the holder will report. An [`Event`] resets this to 0.
     armed: u32,
     /// The next poll is that of the `epoll_ctl` in a restore, and may use `mask` even if the file
     /// was ready. That only puts the entry on the ready list, and `epoll_wait` polls it again.
     is_for_restore: bool,
+    /// Nothing can have undone the events in `mask`, so the next poll may report them.
+    is_fresh: bool,
     lost: bool,
     /// The status flags that the holder has last reported, or those of the import.
     flags: u32,
@@ -150,27 +164,33 @@ pub(super) struct Client {
     pub(super) is_shared: AtomicBool,
     /// The job that uses it, or 0.
     job: AtomicU32,
-    queue: WaitQueue,
+    pub(super) endpoint: Arc<Endpoint>,
     state: SpinLock<State>,
 }
 
 impl Client {
     /// Takes over a reference that this node has.
     pub(super) fn new(session: Session, file: FileId, info: Info) -> Result<Arc<Self>> {
-        let state =
-            State { mask: 0, armed: 0, is_for_restore: false, lost: false, flags: info.flags };
-        let made = WaitQueue::new()
-            .and_then(|queue| Ok((queue, SpinLock::new(lock_class!(c"holon-file-seen"), state)?)));
+        let state = State {
+            mask: 0,
+            armed: 0,
+            is_for_restore: false,
+            is_fresh: false,
+            lost: false,
+            flags: info.flags,
+        };
+        let made = Endpoint::new(session, file)
+            .and_then(|it| Ok((it, SpinLock::new(lock_class!(c"holon-file-seen"), state)?)));
         match made {
             // If the allocation fails, the drop releases the reference.
-            Ok((queue, state)) => shared(Self {
+            Ok((endpoint, state)) => shared(Self {
                 session,
                 file,
                 info,
                 has_old_holder: is_old(session),
                 is_shared: false.into(),
                 job: 0.into(),
-                queue,
+                endpoint,
                 state,
             }),
             Err(errno) => {
@@ -187,11 +207,11 @@ impl Client {
     /// Handles the reply to a poll. Runs on the driver thread, in order with the file's events.
     pub(super) fn handle_poll_reply(&self, polled: PollReply) {
         let mut state = self.state.lock();
-        state.mask = polled.mask;
+        (state.mask, state.is_fresh) = (polled.mask, false);
         state.armed |= polled.events;
         drop(state);
         if polled.is_abandoned && polled.mask != 0 {
-            wake_poll(&self.queue, polled.mask);
+            wake_poll(&self.endpoint.queue, polled.mask);
         }
     }
 
@@ -201,12 +221,31 @@ impl Client {
         let armed = core::mem::take(&mut state.armed);
         drop(state);
         // The event has unregistered this node at the holder, so every poller must poll again.
-        wake_poll(&self.queue, mask | armed & EVENTS);
+        wake_poll(&self.endpoint.queue, mask | armed & EVENTS);
+    }
+
+    fn handle_ready(&self, ready: Ready, is_event: bool) {
+        // Other senders can fill the destination of a Unix datagram socket.
+        let is_fresh = ready.is_exclusive && self.info.rdev != AF_UNIX << 16 | SOCK_DGRAM;
+        self.endpoint.has_offer.store(ready.offers_lease, Ordering::Relaxed);
+        let mut state = self.state.lock();
+        (state.mask, state.is_fresh) = (ready.mask, is_fresh);
+        drop(state);
+        if is_event {
+            wake_poll(&self.endpoint.queue, ready.mask);
+        }
+    }
+
+    /// Prepares for another user of the open file.
+    pub(super) fn mark_shared(&self) {
+        self.is_shared.store(true, Ordering::Relaxed);
+        self.state.lock().is_fresh = false;
+        self.endpoint.end_lease();
     }
 
     fn mark_lost(&self) {
         self.state.lock().lost = true;
-        wake_poll(&self.queue, DEAD);
+        wake_poll(&self.endpoint.queue, DEAD);
     }
 
     pub(super) fn job(&self) -> JobId {
@@ -220,7 +259,7 @@ impl Client {
     /// Releases the reference before the drop. Returns whether it still had one.
     pub(super) fn close_early(&self) -> bool {
         let had_one = !core::mem::replace(&mut self.state.lock().lost, true);
-        if had_one {
+        if had_one && !self.endpoint.close() {
             calls::close(self.session, self.file);
         }
         had_one
@@ -363,22 +402,35 @@ impl Client {
     pub(super) fn end_first_poll(&self, mask: Option<u32>) {
         let mut state = self.state.lock();
         match mask {
-            Some(mask) if state.armed != 0 => state.mask = mask,
+            Some(mask) if state.armed != 0 => state.mask |= mask,
             _ => state.armed = 0,
         }
     }
 
     pub(super) fn poll(self: &Arc<Self>, table: &PollTable<'_>, events: u32) -> u32 {
-        table.register(&self.queue);
+        table.register(&self.endpoint.queue);
+        self.endpoint.poll().unwrap_or_else(|| {
+            let mask = self.poll_holder(events);
+            self.endpoint.poll().unwrap_or(mask)
+        })
+    }
+
+    /// The ready events without a lease. It makes a request unless they are known.
+    fn poll_holder(self: &Arc<Self>, events: u32) -> u32 {
         // A poll that does not wait would miss data whose event is still on its way. Programs
         // expect such a delay from a network, but not from a pipe or a Unix socket.
         let is_unix = self.info.kind == Kind::Socket && self.info.rdev >> 16 == AF_UNIX;
-        let must_ask = (self.is_pipe() || is_unix) && !has_pollers(&self.queue);
+        let must_ask = (self.is_pipe() || is_unix) && !has_pollers(&self.endpoint.queue);
         let mut state = self.state.lock();
+        if self.endpoint.is_poll_stale.swap(false, Ordering::SeqCst) {
+            state.armed = 0;
+        }
         // The holder reports when a file becomes ready, but not when it ceases to be.
         let may_be_stale = core::mem::take(&mut state.is_for_restore);
         let is_ready = state.mask & (events | DEAD) != 0;
-        let known = if is_ready { may_be_stale } else { state.armed & events == events };
+        let is_armed = state.armed & events == events;
+        let is_fresh = core::mem::take(&mut state.is_fresh) && !self.endpoint.has_requests();
+        let known = if is_ready { may_be_stale || is_armed && is_fresh } else { is_armed };
         // The signal of a file with `O_ASYNC` can overtake the event.
         let known = known && !must_ask && self.info.flags & O_ASYNC == 0;
         let lost = state.lost;
@@ -415,7 +467,7 @@ impl Drop for Client {
             files.clients.0.lock().remove(self.key());
         }
         let may_have_moved = self.info.kind == Kind::Socket && *self.is_shared.get_mut();
-        match self.is_lost() {
+        match self.is_lost() || self.endpoint.close() {
             true => {}
             false if may_have_moved => close_burst::close(self.session, self.file),
             false => calls::close(self.session, self.file),

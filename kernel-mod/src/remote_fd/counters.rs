@@ -44,6 +44,15 @@ counters! {
     pub(super) static CALLS_LOST: c"calls_lost";
     /// Replies that matched no pending request.
     pub(super) static REPLY_UNKNOWN: c"reply_unknown";
+    /// Leases on TCP connections that this node has granted.
+    pub(super) static STREAM_LEASES: c"stream_leases";
+    /// Transfers that this node's programs have made under a lease.
+    pub(super) static STREAM_RECEIVES: c"stream_receives";
+    pub(super) static STREAM_SENDS: c"stream_sends";
+    /// How often such a transfer had to wait for the holder.
+    pub(super) static STREAM_WAITS: c"stream_waits";
+    /// Messages that this node has sent about leased connections.
+    pub(super) static STREAM_MESSAGES: c"stream_messages";
 }
 
 static SERVED: TextFn = |out: &mut dyn Write| {

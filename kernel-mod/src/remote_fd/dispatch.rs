@@ -1,8 +1,11 @@
 //! Decodes the messages about remote files, and passes each to its handler.
 
-use netproto::{msg::file as wire, Kind, Message};
+use netproto::{
+    msg::{file as wire, stream::Ready},
+    Kind, Message,
+};
 
-use super::{counters, server, state::FILES};
+use super::{counters, server, state::FILES, stream};
 
 pub(super) fn message(message: Message) {
     let Some(files) = FILES.get() else { return };
@@ -20,6 +23,15 @@ pub(super) fn message(message: Message) {
         Kind::FILE_EVENT => {
             wire::Event::decode(&message.payload).map(|event| files.clients.event(from, event))
         }
+        Kind::FILE_READY => Ready::decode(&message.payload).and_then(|(ready, reply)| {
+            files.clients.ready(from, ready, reply.is_empty());
+            if !reply.is_empty() {
+                let (reply, data) = wire::Reply::decode(reply)?;
+                files.calls.handle_reply(from, reply, data);
+            }
+            Ok(())
+        }),
+        Kind::FILE_STREAMS => stream::message(from, &message.payload),
         _ => {
             counters::MALFORMED.add(1);
             return;

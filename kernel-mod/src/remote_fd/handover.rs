@@ -27,6 +27,7 @@ use super::{
     proxy_file::proxy_and_client,
     served_file::Traffic,
     state::{files, FILES},
+    stream::holder::recall,
 };
 use crate::net::{self, session::Session};
 
@@ -247,9 +248,11 @@ fn import_singly(session: Session, all: &[FileImport]) -> Result<Vec<Imported>> 
 
 fn local(import: &FileImport) -> Result<FileRef> {
     let served = files()?.table.get(import.file.0).ok_or(Errno::ESTALE)?;
+    let file = served.file().clone();
+    recall(import.file)?;
     // The flags come from a peer, which must not change `O_APPEND` of a regular file.
     if import.flags & NONBLOCK_CHANGED != 0 && served.file().info().kind != KIND_REGULAR {
         served.file().set_flags(import.flags);
     }
-    Ok(served.file().clone())
+    Ok(file)
 }

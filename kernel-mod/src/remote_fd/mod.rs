@@ -25,6 +25,7 @@ mod served_file;
 mod server;
 mod socket;
 mod state;
+mod stream;
 mod table;
 mod transfer;
 
@@ -73,10 +74,12 @@ fn load() -> Result {
             _workers: WatchWorkers::start(served_file::run)?,
         })
         .and_then(|_| kapi::net::socket::set_creator(socket::proxy::create))
+        .and_then(|()| stream::load())
 }
 
 fn unload(token: &Unloading) {
     kapi::net::socket::clear_creator(token);
+    stream::unload(token);
     FILES.clear(token);
 }
 
@@ -97,6 +100,7 @@ pub(crate) fn wake_signalling() {
 fn peer_down(slot: Slot, _down: Down) {
     if let Some(files) = FILES.get() {
         files.clients.node_lost(slot);
+        stream::node_lost(slot);
         files.calls.node_lost(slot);
         server::node_lost(files, slot);
     }

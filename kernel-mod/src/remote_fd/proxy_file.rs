@@ -185,6 +185,8 @@ impl Operations for ProxyFile {
 
     fn close_and_wait(&self) {
         let Self(client) = self;
+        // The request below must not overtake a release that is queued behind other records.
+        let _request = client.endpoint.begin_request();
         if !client.close_early() {
             return;
         }
@@ -243,7 +245,7 @@ impl Operations for ProxyFile {
     }
 
     fn mark_shared(&self) {
-        self.0.is_shared.store(true, Ordering::Relaxed);
+        self.0.mark_shared();
     }
 
     fn shares_flags(&self, proxy: &FileRef) -> bool {

@@ -27,7 +27,10 @@ use kapi::{
     Errno, Mutex, Result,
 };
 use netproto::{
-    msg::file::{Event, Op},
+    msg::{
+        file::{Event, Op},
+        stream::{Ready, WANTS_READY},
+    },
     FileId, JobId, RequestId, Slot,
 };
 
@@ -51,6 +54,8 @@ const BYTES_MAX: usize = 16 << 20;
 /// Bounds one run, so that a file that polls as ready but would block cannot occupy the worker.
 const ROUNDS_MAX: usize = 4;
 const RETRY_MS: u32 = 20;
+/// The references to the open file that a [`ServedFile`] and its watch hold.
+const OWN_REFS: u64 = 2;
 
 /// How often other nodes have asked to read and to write a file.
 #[derive(Clone, Copy, Default)]
@@ -79,6 +84,9 @@ struct WorkerState {
     requests: Vec<QueuedRequest>,
     pollers: Vec<(Slot, u32)>,
     changed: bool,
+    /// The node that got the last socket reply. Its poll stays registered for one more event, so
+    /// that a program that reads after each event never has to poll again.
+    active_node: Option<Slot>,
 }
 
 /// A served file with its requests.
@@ -154,6 +162,24 @@ impl ServedFile {
             }
             () => op != Op::SOCKET,
         }
+    }
+
+    /// Whether no request is queued, parked or being attempted.
+    pub(super) fn is_idle(&self) -> bool {
+        self.inbox.lock().len == 0
+    }
+
+    /// Whether one proxy of this node is all that can use the file. The table comes first, because
+    /// a process here gets the file before the reference that has handed it over is dropped.
+    pub(super) fn has_only_user(&self, slot: Slot) -> bool {
+        files().is_ok_and(|it| it.table.is_only_user(self.id, slot))
+            && self.file.ref_count() == OWN_REFS
+    }
+
+    fn ready(&self, to: Slot) -> Ready {
+        let is_exclusive = self.has_only_user(to);
+        let offers_lease = is_exclusive && self.file.is_plain_stream();
+        Ready { file: self.id, mask: self.file.poll(), is_exclusive, offers_lease }
     }
 
     /// Makes the worker look at the requests again.
@@ -257,6 +283,7 @@ impl ServedFile {
             true
         });
         worker.pollers.retain(|(slot, _)| !lost_nodes.iter().any(|(lost, _)| lost == slot));
+        worker.active_node.take_if(|slot| lost_nodes.iter().any(|(lost, _)| *lost == *slot));
         // This keeps the capacity that `reserve_for_nodes` has reserved.
         lost_nodes.clear();
     }
@@ -278,10 +305,7 @@ impl ServedFile {
             };
             match step {
                 Step::Done(response) => {
-                    server::send_reply(request.from, &request.header, &response);
-                    let mut inbox = self.inbox.lock();
-                    inbox.len -= 1;
-                    inbox.bytes -= request.len();
+                    self.finish(worker, request, &response);
                     false
                 }
                 Step::Wait => {
@@ -291,6 +315,22 @@ impl ServedFile {
             }
         });
         worker.requests = requests;
+    }
+
+    #[inline(never)]
+    fn finish(&self, worker: &mut WorkerState, request: &QueuedRequest, response: &Response) {
+        // The file has to be idle by the time that the requester asks for a lease.
+        let mut inbox = self.inbox.lock();
+        inbox.len -= 1;
+        inbox.bytes -= request.len();
+        drop(inbox);
+        let (to, header) = (request.from, &request.header);
+        if header.op == Op::SOCKET && header.arg1 == WANTS_READY {
+            worker.active_node = Some(to);
+            server::send_ready(to, self.ready(to), Some((header, response)));
+        } else {
+            server::send_reply(to, header, response);
+        }
     }
 
     /// Executes a poll outside the worker. `None` if that could block, as it can on FUSE.
@@ -347,6 +387,10 @@ impl ServedFile {
                 return true;
             }
             counters::EVENT_SENT.add(1);
+            if worker.active_node.take_if(|it| *it == *slot).is_some() {
+                server::send_ready(*slot, self.ready(*slot), None);
+                return true;
+            }
             server::send_event(*slot, Event { file: self.id, mask });
             false
         });

@@ -5,7 +5,10 @@ use core::time::Duration;
 
 use kapi::{fd::io::Watch, wait::Mode, Errno, Result};
 use netproto::{
-    msg::file::{Cancel, Event, Flags, Op, Ref, Reply, Request},
+    msg::{
+        file::{Cancel, Event, Flags, Op, Ref, Reply, Request},
+        stream::Ready,
+    },
     FileId, Kind, Lane, SendError, Slot,
 };
 use sched_migrate::guard::files::O_NONBLOCK;
@@ -14,6 +17,7 @@ use super::{
     batch, counters, hooks,
     request::{QueuedRequest, Response},
     state::{files, Files},
+    stream::holder::recall,
 };
 use crate::net::{
     self,
@@ -80,7 +84,10 @@ fn open(files: &'static Files, from: Slot, header: Request) -> Result {
     let served = files.table.acquire(header.file, from)?;
     let queued = files.deferred.push(move || {
         let name = served.file().display_name().unwrap_or_default();
-        let status = Response::status(served.file(), &name);
+        let status = match recall(header.file) {
+            Ok(()) => Response::status(served.file(), &name),
+            Err(errno) => Response::from_result(Err(errno)),
+        };
         // The requester releases the reference only after a successful reply.
         if status.result < 0 {
             files.table.release(header.file, session, 1);
@@ -146,6 +153,19 @@ pub(super) fn send_reply(to: Slot, request: &Request, response: &Response) {
     if send(to, request.file, Kind::FILE_REPLY, &[&header, &response.data]).is_err() {
         counters::REPLY_LOST.add(1);
     }
+}
+
+/// Sends the state of a socket, with a reply or as an event. Only for workers.
+pub(super) fn send_ready(to: Slot, ready: Ready, reply: Option<(&Request, &Response)>) {
+    let (file, state) = (ready.file, ready.encode());
+    let sent = match reply {
+        Some((request, response)) => {
+            let header = Reply { request: request.request, result: response.result }.encode();
+            send(to, file, Kind::FILE_READY, &[&state, &header, &response.data])
+        }
+        None => send(to, file, Kind::FILE_READY, &[&state]),
+    };
+    counters::REPLY_LOST.add(sent.is_err().into());
 }
 
 /// Reports that a polled file is ready. Only for workers.

@@ -3,7 +3,7 @@
 use core::fmt;
 
 #[cfg(doc)]
-use super::{file, fs, migrate, page, rswap, space, surrogate};
+use super::{file, fs, migrate, page, rswap, space, stream, surrogate};
 use crate::event::Class;
 
 /// The type of a reliable message. The transport also delivers kinds that it does not know, and
@@ -88,6 +88,10 @@ kinds! {
     0x0504 FILE_REF: Control,
     /// A polled file became ready: [`file::Event`].
     0x0505 FILE_EVENT: Control,
+    /// The state of a socket, as an event or ahead of a reply: [`stream::Ready`].
+    0x0510 FILE_READY: Control,
+    /// A sequence of [`stream::Record`].
+    0x0511 FILE_STREAMS: Control,
 
     /// An owner requests a page limit: [`rswap::Limit`].
     0x0601 SWAP_RESERVE: Control,

@@ -17,6 +17,7 @@ pub mod process;
 pub mod rswap;
 pub mod socket;
 pub mod space;
+pub mod stream;
 pub mod surrogate;
 
 pub use kind::Kind;

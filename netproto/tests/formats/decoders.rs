@@ -11,6 +11,7 @@ use netproto::msg::migrate::{
 use netproto::msg::page::{HeldPage, PageData, PageGet, PageStatus};
 use netproto::msg::rswap::{self, Batch, HandBack, HandBackReason, Limit, Offer, SwapGet};
 use netproto::msg::space::Done;
+use netproto::msg::stream::{Ready, Record};
 use netproto::msg::surrogate::{Continued, Exited, ExitedAck, Signal, Stopped};
 use netproto::page::Addresses;
 use netproto::{GlobalPid, Incarnation, Kind, RequestId, Slot};
@@ -37,11 +38,25 @@ pub(crate) fn read(kind: u16, bytes: &[u8]) -> Read {
     match kind >> 8 {
         2 => migrate(Kind(kind), bytes),
         3 => surrogate(Kind(kind), bytes),
+        5 if kind >= Kind::FILE_READY.0 => stream(Kind(kind), bytes),
         5 => file(Kind(kind), bytes),
         6 => swap(Kind(kind), bytes),
         8 => holonfs(Kind(kind), bytes),
         _ => other(kind, bytes),
     }
+}
+
+fn stream(kind: Kind, bytes: &[u8]) -> Read {
+    if kind == Kind::FILE_READY {
+        let (it, rest) = Ready::decode(bytes).ok()?;
+        let values =
+            vec![it.file.0, it.mask.into(), it.is_exclusive.into(), it.offers_lease.into()];
+        return Some((values, [&it.encode(), rest].concat()));
+    }
+    let (it, rest) = Record::decode(bytes).ok()?;
+    let mut values = vec![it.lease.file.0, it.lease.number, it.count as u64, it.data.len() as u64];
+    values.extend([it.verb as u64 + 1, it.has_more.into()]);
+    Some((values, [&it.encode(), it.data, rest].concat()))
 }
 
 fn holonfs(kind: Kind, bytes: &[u8]) -> Read {

@@ -64,6 +64,10 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
             let len = 4 * number(&header, 100, 2) + number(&header, 102, 2) + rng.below(9);
             noise(usize::try_from(len).expect("small"), rng)
         }
+        "FILE_STREAMS" => {
+            header[21] = 0;
+            noise(header[20].into(), rng)
+        }
         "FILE_REQUEST" | "FILE_REPLY" | "FS_REPLY" | "file status" => {
             let len = rng.index(90);
             noise(len, rng)

@@ -25,6 +25,11 @@ fn chunk(header: &[u8], rest: &[u8], total_at: usize) -> bool {
     offset + len <= total && (len > 0 || total == 0)
 }
 
+/// Only the first record is described. The others are decoded in the same way.
+fn stream_record(header: &[u8], rest: &[u8]) -> bool {
+    number(header, 20, 2) <= u64::try_from(rest.len()).expect("small")
+}
+
 fn prepare(header: &[u8], rest: &[u8]) -> bool {
     chunk(header, rest, 24)
 }
@@ -296,6 +301,27 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         16,
         &[field(0, 8, Any), field(8, 4, Any), field(12, 4, Zero)],
         nothing,
+    ),
+    message(
+        0x0510,
+        "FILE_READY",
+        14,
+        &[field(0, 8, Any), field(8, 4, Any), field(12, 1, From(0, 1)), field(13, 1, From(0, 1))],
+        anything,
+    ),
+    message(
+        0x0511,
+        "FILE_STREAMS",
+        24,
+        &[
+            field(0, 8, Any),
+            field(8, 8, Any),
+            field(16, 4, Any),
+            field(20, 2, Any),
+            field(22, 1, From(1, 6)),
+            field(23, 1, From(0, 1)),
+        ],
+        stream_record,
     ),
     message(
         0x0801,

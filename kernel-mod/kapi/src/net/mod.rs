@@ -4,5 +4,6 @@ pub mod address;
 pub mod interface_filter;
 pub mod socket;
 pub mod socket_pair;
+pub mod stream;
 pub mod udp;
 pub mod unix;

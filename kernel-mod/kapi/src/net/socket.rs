@@ -206,6 +206,28 @@ unsafe fn fill(to: &mut raw::kpi_bytes, from: &[u8]) -> bool {
     to.len as usize == from.len()
 }
 
+/// Like [`fill`], but copies to the program's buffers if `iter` is not null.
+///
+/// # Safety
+/// `iter` is the iterator of the running call. If it is null, `to` is writable for its length.
+unsafe fn fill_data(
+    to: &mut raw::kpi_bytes,
+    iter: *mut raw::kpi_iter,
+    from: &[u8],
+) -> Result<bool> {
+    if iter.is_null() {
+        // SAFETY: by the function's contract.
+        return Ok(unsafe { fill(to, from) });
+    }
+    to.len = to.len.min(from.len() as u32);
+    let len = to.len as usize;
+    // SAFETY: by the function's contract; `from` has at least that length.
+    if unsafe { raw::kpi_iter_put(iter, from.as_ptr(), len) } != len {
+        return Err(Errno::EFAULT);
+    }
+    Ok(len == from.len())
+}
+
 /// Has `perform` carry out a proxy's call, and stores the outcome in it.
 ///
 /// # Safety
@@ -239,7 +261,8 @@ unsafe fn serve(
     // SAFETY: by the function's contract.
     let fits = unsafe {
         fill(&mut output.name, &outcome.name);
-        fill(&mut output.data, &outcome.data) && fill(&mut output.control, &outcome.control)
+        fill_data(&mut output.data, call.data_to, &outcome.data)?
+            && fill(&mut output.control, &outcome.control)
     };
     if !fits || i32::try_from(outcome.value).is_err() {
         return Err(Errno::EPROTO);

@@ -206,7 +206,7 @@ static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wa
 	*output = (struct kpi_socket_parts){
 		.name = { msg->msg_name, msg->msg_name ? KPI_SOCKET_NAME_MAX : 0 },
 		.control = { message->control, message->control_room },
-		.data = { message->data, min(wanted, KPI_SOCKET_DATA_MAX) },
+		.data = { NULL, min(wanted, KPI_SOCKET_DATA_MAX) },
 		.files = message->files,
 		.files_len = message->control_room ? KPI_SOCKET_FILES_MAX : 0,
 	};
@@ -227,8 +227,6 @@ static int proxy_receive_part(struct socket *sock, struct msghdr *msg, size_t wa
 	msg->msg_namelen = output->name.len;
 	proxy_put_control(msg, output);
 	proxy_put_files(output);
-	if (copy_to_iter(output->data.at, output->data.len, &msg->msg_iter) != output->data.len)
-		return -EFAULT;
 	if (sock->type == SOCK_STREAM)
 		return min_t(size_t, rc, wanted);
 	/* The program's buffer would have held more of the datagram than one reply can. */
@@ -256,7 +254,7 @@ static s32 proxy_receive_checks(struct socket *sock, size_t len, int flags, u32 
  */
 int holon_proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, int flags)
 {
-	struct proxy_message *message __free(kvfree) = proxy_message_new(len);
+	struct proxy_message *message __free(kvfree) = proxy_message_new(0);
 	const bool is_single = sock->type != SOCK_STREAM || (flags & (MSG_OOB | MSG_ERRQUEUE));
 	const bool waits_once = proxy_of(sock)->family == AF_UNIX && (flags & MSG_PEEK);
 	bool is_last;
@@ -267,6 +265,7 @@ int holon_proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, int
 	message->call = (struct kpi_socket_call){
 		.action = KPI_SOCKET_RECEIVE,
 		.args = { flags, 0, KPI_SOCKET_REPEATS },
+		.data_to = (struct kpi_iter *)&msg->msg_iter,
 		.may_wait = !(flags & (MSG_DONTWAIT | MSG_ERRQUEUE)) &&
 			    !(sock->type == SOCK_STREAM && (flags & MSG_OOB)),
 	};

@@ -14,7 +14,9 @@ use netproto::{
         file::{Flags, Op},
         fs::{GROUPS_MAX, NO_USER},
         socket::{Action, Fields, Message, PassedFile},
+        stream::WANTS_READY,
     },
+    stream::SHORT_SEND_MAX,
     FileId, JobId,
 };
 
@@ -32,6 +34,8 @@ use crate::{
 
 const O_RDWR: u32 = 2;
 const MSG_CTRUNC: u32 = 8;
+/// `MSG_DONTWAIT`, `MSG_WAITALL`, `MSG_NOSIGNAL` and `MSG_CMSG_CLOEXEC`, which the proxy handles.
+const PLAIN_FLAGS: i32 = 0x40 | 0x100 | 0x4000 | 0x4000_0000;
 
 /// Creates a socket on the home of the caller's job.
 pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
@@ -43,8 +47,40 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
 
 /// Forwards a call on a proxy socket to its holder.
 pub(super) fn forward(proxy: &Client, call: Call<'_>) -> Result<Outcome> {
+    if matches!(Action(call.action as u16), Action::SEND | Action::CONNECT | Action::SHUTDOWN) {
+        // The peer may read a file next, and must find what the caller has written to it.
+        client::flush_writes()?;
+    }
+    let is_plain = is_plain_transfer(&call);
+    if let Some(outcome) = if is_plain { under_lease(proxy, &call)? } else { None } {
+        return Ok(outcome);
+    }
+    let guard = proxy.endpoint.begin_request()?;
     let send = |request, data: &[u8], mode| proxy.call(request, data, mode);
-    perform(proxy.session, proxy.file, proxy.job(), call, send)
+    let outcome = perform(proxy.session, proxy.file, proxy.job(), call, send);
+    drop(guard);
+    if is_plain && call.data.len() <= SHORT_SEND_MAX && outcome.is_ok() {
+        proxy.endpoint.accept_offer();
+    }
+    outcome
+}
+
+fn is_plain_transfer(call: &Call<'_>) -> bool {
+    matches!(Action(call.action as u16), Action::SEND | Action::RECEIVE)
+        && call.args[0] & !PLAIN_FLAGS == 0
+        && call.name.is_empty()
+        && call.control.is_empty()
+}
+
+/// Makes a plain transfer without a request, if the proxy's lease allows that.
+#[inline(never)]
+fn under_lease(proxy: &Client, call: &Call<'_>) -> Result<Option<Outcome>> {
+    let outcome = |len: usize, data| Outcome { value: len as u64, data, ..Outcome::default() };
+    if Action(call.action as u16) == Action::RECEIVE {
+        let received = proxy.endpoint.receive(call.data_room, call.may_wait)?;
+        return Ok(received.map(|data| outcome(data.len(), data)));
+    }
+    Ok(proxy.endpoint.send(call.data)?.map(|()| outcome(call.data.len(), Vec::new())))
 }
 
 /// Carries out a call on a socket of another node, with `send` making the request.
@@ -61,10 +97,6 @@ fn perform(
         return Err(Errno::EOPNOTSUPP);
     }
     let job = acting_job(session, proxy_job, call);
-    if matches!(action, Action::SEND | Action::CONNECT | Action::SHUTDOWN) {
-        // The peer may read a file next, and must find what the caller has written to it.
-        client::flush_writes()?;
-    }
     let exported = collected(call.files.iter().map(pass))?;
     let encoded = encode(call, job, &collected(exported.iter().map(|(passed, _)| Ok(*passed)))?)?;
     let (flags, mode) = match call.may_wait {
@@ -74,7 +106,7 @@ fn perform(
         }
         false => (Flags::NOWAIT, WaitPolicy::Killable),
     };
-    let request = RequestArgs { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: 0 };
+    let request = RequestArgs { session, file, op: Op::SOCKET, flags, arg0: 0, arg1: WANTS_READY };
     let (value, bytes) = send(request, &encoded, mode).map_err(|errno| match errno {
         // See `serve::interrupted`.
         Errno::ETIME => Errno::EINTR,

@@ -1,0 +1,46 @@
+//! Leased TCP connections, which a proxy reads and writes without a round trip.
+//!
+//! [`netproto::stream`] has the protocol, and `docs/internals/socket-leases.md` the design.
+
+pub(super) mod holder;
+mod links;
+pub(super) mod proxy;
+
+use kapi::{module::Unloading, thread::KThread, Global, Result};
+use netproto::{
+    msg::stream::{Record, Verb},
+    DecodeError, Slot,
+};
+
+use crate::net::session::Session;
+
+static THREADS: Global<[KThread; 2]> = Global::new();
+
+pub(super) fn load() -> Result {
+    THREADS.set([holder::start()?, proxy::start()?]).map(drop)
+}
+
+pub(super) fn unload(token: &Unloading) {
+    THREADS.clear(token);
+    holder::unload(token);
+    proxy::unload(token);
+}
+
+/// Applies the records of a message before any later request. Runs on the driver thread.
+pub(super) fn message(from: Slot, mut bytes: &[u8]) -> core::result::Result<(), DecodeError> {
+    let Some(from) = Session::with(from) else { return Ok(()) };
+    while !bytes.is_empty() {
+        let record;
+        (record, bytes) = Record::decode(bytes)?;
+        match record.verb {
+            Verb::Push | Verb::Recall => proxy::handle(from, record),
+            _ => holder::handle(from, record),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn node_lost(slot: Slot) {
+    holder::node_lost(slot);
+    proxy::node_lost(slot);
+}
