@@ -15,7 +15,7 @@ const SLICES: usize = 15;
 const LOOPS: [&str; 7] = ["getppid", "open", "udp", "fork", "exec", "fault", "pipe"];
 
 /// For each loop, its nanoseconds and its relative time.
-type Turn = Vec<[f64; 2]>;
+type Turn = Vec<(f64, f64)>;
 
 /// Services that begin or end would be measured too: waits until four fifths of a second are idle.
 const QUIET: &str = "idle() { awk '/^cpu / { print $5 }' /proc/stat; }; \
@@ -25,30 +25,32 @@ const QUIET: &str = "idle() { awk '/^cpu / { print $5 }' /proc/stat; }; \
 
 /// A node without jobs.
 pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    compare(cluster, report, "no job", Bar::AtMost(1.01), turn)
+    compare(cluster, report, [("no job", Bar::AtMost(1.01))], |it| Ok([turn(it, "")?]))
 }
 
 /// A node with a sleeping process of another node's job, which turns the system call probe on.
 pub(super) fn with_guest(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     const EXEMPT: &str = "until grep -q 0 /proc/sys/holon/syscall_probe_self; do sleep 1; done";
-    compare(cluster, report, "with a guest", Bar::AtMost(1.05), |cluster| {
+    // A local job is not exempt from the probe, and so shows what the exemption saves.
+    let sides = [("with a guest", Bar::AtMost(1.05)), ("in a job, with a guest", Bar::Shown)];
+    compare(cluster, report, sides, |cluster| {
         let job = cluster.run(2, "--balance -- sleep 100000")?;
         let id = cluster.find(2, job, "sleep")?;
         cluster.migrate(&id, 1)?;
         cluster.sh(1, &format!("timeout {} sh -c '{EXEMPT}'", SOON.as_secs()))?;
-        let figures = profile::during(cluster, "with a guest", || turn(cluster))?;
+        let outside = profile::during(cluster, "with a guest", || turn(cluster, ""))?;
+        let inside = turn(cluster, "clusterctl run --no-balance --cwd / --")?;
         cluster.sees_on(2, &id, 1)?;
         cluster.sh(2, &format!("clusterctl job kill {job}"))?;
-        cluster.ended(2, job, SOON).map(|()| figures)
+        cluster.ended(2, job, SOON).map(|()| [outside, inside])
     })
 }
 
-fn compare(
+fn compare<const N: usize>(
     cluster: &Cluster,
     report: &mut Report,
-    what: &str,
-    bar: Bar,
-    with_module: impl Fn(&Cluster) -> Result<Turn>,
+    sides: [(&str, Bar); N],
+    with_module: impl Fn(&Cluster) -> Result<[Turn; N]>,
 ) -> Result<()> {
     let (mut with, mut without) = (Vec::new(), vec![without_module(cluster)?]);
     for _ in 0..options::rounds() {
@@ -56,15 +58,16 @@ fn compare(
         without.push(without_module(cluster)?);
     }
     for (place, name) in LOOPS.into_iter().enumerate() {
-        let column = |column: usize| {
-            [&with, &without].map(|it| it.iter().map(|it| it[place][column]).collect::<Vec<_>>())
-        };
-        let ([with_ns, without_ns], [with, without]) = (column(0), column(1));
-        println!("{name}, ns: {what} {with_ns:.0?}, no module {without_ns:.0?}");
-        let around: Vec<_> = without.windows(2).map(|it| (it[0] + it[1]) / 2.0).collect();
-        report.ratio(&format!("{name}: {what}, to no module"), &with, &around, bar)?;
+        let (ns, bare): (Vec<_>, Vec<_>) = without.iter().map(|it| it[place]).unzip();
+        println!("{name}, ns: no module {ns:.0?}");
+        let around: Vec<_> = bare.windows(2).map(|it| (it[0] + it[1]) / 2.0).collect();
+        for (side, (what, bar)) in sides.into_iter().enumerate() {
+            let (ns, ours): (Vec<_>, Vec<_>) = with.iter().map(|it| it[side][place]).unzip();
+            println!("{name}, ns: {what} {ns:.0?}");
+            report.ratio(&format!("{name}: {what}, to no module"), &ours, &around, bar)?;
+        }
         let noise = format!("{name}: noise (no module, to its last turn)");
-        report.ratio(&noise, &without[1..], &without[..with.len()], Bar::Shown)?;
+        report.ratio(&noise, &bare[1..], &bare[..with.len()], Bar::Shown)?;
     }
     Ok(())
 }
@@ -74,16 +77,16 @@ fn without_module(cluster: &Cluster) -> Result<Turn> {
     const UNUSED: &str = "while pgrep -x holon-init; do sleep 1; done; \
                           systemctl stop holond; until rmmod holon; do sleep 1; done";
     let unloaded = cluster.sh(1, &format!("timeout {} sh -c '{UNUSED}'", SOON.as_secs()));
-    let figures = unloaded.and_then(|_| turn(cluster));
+    let figures = unloaded.and_then(|_| turn(cluster, ""));
     cluster.sh(1, "systemctl start holond")?;
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))?;
     figures
 }
 
-fn turn(cluster: &Cluster) -> Result<Turn> {
+fn turn(cluster: &Cluster, prefix: &str) -> Result<Turn> {
     cluster.sh(1, QUIET)?;
     let line = format!("for run in $(seq {RUNS}); do {PROGRAMS}/idle {SLICES} || exit; done");
-    let output = cluster.sh(1, &line)?;
+    let output = cluster.sh(1, &format!("{prefix} sh -c '{line}'"))?;
     let figure = |name: &str, column: usize| {
         let lines = output.lines().filter_map(|line| line.strip_prefix(name));
         let runs: Vec<f64> =
@@ -91,5 +94,5 @@ fn turn(cluster: &Cluster) -> Result<Turn> {
         ensure!(runs.len() == RUNS, "the loop {name} lacks figures in:\n{output}");
         Ok(median(&runs))
     };
-    LOOPS.into_iter().map(|name| Ok([figure(name, 0)?, figure(name, 1)?])).collect()
+    LOOPS.into_iter().map(|name| Ok((figure(name, 0)?, figure(name, 1)?))).collect()
 }
