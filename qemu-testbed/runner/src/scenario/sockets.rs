@@ -13,6 +13,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("sockets-cases", |cluster| play(cluster, "sockets/cases.py")).packaged(),
     long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
     long("speed-handover", handover).packaged(),
+    long("speed-proxy", round_trips).packaged(),
     long("sockets-servers", |cluster| {
         servers(cluster, "support/servers.py tour redis nginx asyncio caddy node")
     })
@@ -34,6 +35,17 @@ const QUICK: &str =
     "sockets/cases.py connection_and_listener_survive_moves unix_paths_and_descriptors \
                      multipath_listener_accepts_plain_tcp mode_and_owner_reach_the_socket \
                      paths_through_own_descriptors";
+
+/// Tells the script how often programs on node2 have waited for a holder, whenever it asks.
+fn round_trips(cluster: &mut Cluster) -> Result<()> {
+    const FLAG: &str = "/var/tmp/count-waits";
+    play_with(cluster, "speed/proxy.py", FLAG, |cluster| {
+        let waits = counters::read(cluster, 2, "files/calls")?
+            + counters::read(cluster, 2, "files/stream_waits")?;
+        println!("waits of node2 so far: {waits}");
+        cluster.sh(1, &format!("echo {waits} >{FLAG}.out && rm {FLAG}")).map(drop)
+    })
+}
 
 /// Gives the script each node's number of requests whenever it asks.
 fn handover(cluster: &mut Cluster) -> Result<()> {
