@@ -63,23 +63,30 @@ pub(super) fn fetch(
     let deadline = now().after(TIME_MAX.times(u64::from(timescale())));
     let window = (WINDOW / processes.max(1)).max(WINDOW_MIN);
     let (wanted, mut installer) = (remote_pages(space, pages)?, SwapInBatch::new()?);
-    let (mut rest, mut room) = (wanted.as_slice(), window);
+    // The window opens as pages arrive, or a slow link would queue it ahead of the commit.
+    let initial = window / 4;
+    let (mut rest, mut room, mut unopened) = (wanted.as_slice(), initial, window - initial);
     let mut flights = VecDeque::new();
     flights.try_reserve_exact(window)?;
     loop {
         while let Some(first) = rest.first() {
             let is_near = |it: &&Wanted| it.page - first.page < u64::from(FETCH_PAGES_MAX);
-            let (next, later) = rest.split_at(rest.iter().take(window).take_while(is_near).count());
+            let (next, later) =
+                rest.split_at(rest.iter().take(initial).take_while(is_near).count());
             let Some(left) = room.checked_sub(next.len()) else { break };
             let flight = begin(fetches.next_shard(), space, first.page, next)?;
             flight.shard.send(space.source, flight.request, GetFlags::FAULT);
             flights.push_back(flight);
             (rest, room) = (later, left);
         }
-        wait_for_oldest(space, &flights, deadline)?;
+        if let Err(errno) = wait_for_oldest(space, &flights, deadline) {
+            let mut finished = flights.iter().filter(|it| it.shard.is_finished(it.request));
+            return finished.try_for_each(|it| install(it, &mut installer)).and(Err(errno));
+        }
         let Some(flight) = flights.pop_front() else { return Ok(()) };
         install(&flight, &mut installer)?;
-        room += flight.pages.len();
+        let opened = flight.pages.len().min(unopened);
+        (room, unopened) = (room + flight.pages.len() + opened, unopened - opened);
     }
 }
 

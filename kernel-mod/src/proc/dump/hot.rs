@@ -7,17 +7,31 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use ckpt::object::hot_pages::{HotPages, PAGES_MAX};
-use kapi::{alloc::collected, fd::file_ref, mm::Mm, task::Task, thread::cond_resched, Result};
+use kapi::{
+    alloc::collected,
+    clock,
+    fd::file_ref,
+    mm::Mm,
+    task::{current, Task},
+    thread::cond_resched,
+    Result,
+};
 use vm_remote::hot::{self, Range};
 
 use super::memory::Cursor;
-use crate::proc::types::{cause::Cause, tree::ProcessTree};
+use crate::{
+    net,
+    proc::types::{cause::Cause, tree::ProcessTree},
+};
 
 /// Covers a timer of 10 Hz, which is common in servers and likely to be due after the freeze.
 const PERIOD: Duration = Duration::from_millis(120);
 /// The most huge pages of a process that are watched page by page. One that uses more is working
 /// through its memory, and is better served by keeping them whole.
 const SPLITS_MAX: usize = 8;
+/// The time for one pass over the memory of a tree, multiplied by the time scale. What it does not
+/// reach has no hot pages.
+const PASS_TIME_MAX: Duration = Duration::from_secs(1);
 /// The most hot pages of a tree.
 const TREE_PAGES_MAX: usize = 2 * PAGES_MAX;
 
@@ -41,12 +55,15 @@ impl Watch {
     #[inline(never)]
     pub(crate) fn begin(tasks: &[Task], sleep: impl Fn(Duration)) -> Self {
         let spaces = || tasks.iter().flat_map(Task::mm);
+        let pass_end_ns = || clock::now_ns() + current::nanos(PASS_TIME_MAX * net::timescale());
+        let end_ns = pass_end_ns();
         for mm in spaces() {
-            let _ = take_accessed(&mm);
+            let _ = take_accessed(&mm, end_ns);
             mm.try_flush_tlb();
         }
         sleep(PERIOD);
-        let watched = collected(spaces().map(|mm| Ok((mm.id(), end_first_period(&mm)?))));
+        let end_ns = pass_end_ns();
+        let watched = collected(spaces().map(|mm| Ok((mm.id(), end_first_period(&mm, end_ns)?))));
         sleep(PERIOD);
         Self(watched.unwrap_or_default())
     }
@@ -73,9 +90,9 @@ impl Watch {
 
 /// Reads and clears the accessed bits of all private pages. The ranges do not overlap.
 #[inline(never)]
-fn take_accessed(mm: &Mm) -> Result<Vec<Range>> {
+fn take_accessed(mm: &Mm, end_ns: u64) -> Result<Vec<Range>> {
     let (mut ranges, mut cursor) = (Vec::new(), Cursor::default());
-    while let Some((start, pages)) = cursor.next(mm)? {
+    while let Some((start, pages)) = cursor.next(mm)?.filter(|_| clock::now_ns() < end_ns) {
         let (first, pages) = (start / Mm::PAGE, pages as u64);
         let accessed = mm.accessed(start, pages, true)?;
         let earlier = (!accessed.has_huge).then_some(accessed.bits);
@@ -88,8 +105,8 @@ fn take_accessed(mm: &Mm) -> Result<Vec<Range>> {
 
 /// A huge page has only one accessed bit, so those in use are mapped with PTEs for the second
 /// period. They then move as base pages, as they would after a fault on the target.
-fn end_first_period(mm: &Mm) -> Result<Vec<Range>> {
-    let mut ranges = take_accessed(mm)?;
+fn end_first_period(mm: &Mm, end_ns: u64) -> Result<Vec<Range>> {
+    let mut ranges = take_accessed(mm, end_ns)?;
     if ranges.iter().filter(|it| it.earlier.is_none()).count() > SPLITS_MAX {
         ranges.retain(|it| it.earlier.is_some());
     }
