@@ -164,6 +164,12 @@ impl Device {
         Ok(peers[..count].to_vec())
     }
 
+    /// Whether all bulk data for a peer has been acknowledged.
+    pub(crate) fn has_no_bulk_for(&self, slot: u32) -> bool {
+        let is_idle = |it: &uapi::Peer| it.slot == slot && matches!(it.queued_bytes, [_, _, 0]);
+        self.peers().is_ok_and(|all| all.iter().any(is_idle))
+    }
+
     /// The slots of the connected peers.
     pub(crate) fn peers_up(&self) -> Result<Vec<u32>> {
         let peers = self.peers()?;

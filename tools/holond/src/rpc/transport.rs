@@ -24,7 +24,7 @@ thread_local! {
     static IS_URGENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes all calls of this thread urgent during `work`, for which a frozen job is waiting.
+/// Lets the calls of this thread overtake bulk data during `work`, for which a frozen job waits.
 pub(crate) fn urgently<T>(work: impl FnOnce() -> T) -> T {
     let before = IS_URGENT.replace(true);
     let result = work();
@@ -36,6 +36,8 @@ pub(crate) fn urgently<T>(work: impl FnOnce() -> T) -> T {
 pub(crate) trait Link {
     /// Passes a fragment to the transport.
     fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()>;
+    /// Whether a fragment that is not urgent would have nothing to wait for.
+    fn is_idle(&self, slot: u32) -> bool;
 }
 
 /// The encoded reply.
@@ -89,7 +91,10 @@ impl Transport {
         time: Duration,
         is_urgent: bool,
     ) -> Answer {
-        let (began, is_urgent) = (Instant::now(), is_urgent || IS_URGENT.get());
+        // A long call is faster in the bulk queue, if it has that to itself.
+        let is_long = json.len() + blob.len() > URGENT_PARTS_MAX * fragment::PART_LEN_MAX;
+        let is_urgent = is_urgent || IS_URGENT.get() && !(is_long && link.is_idle(slot));
+        let began = Instant::now();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed) | if is_urgent { URGENT } else { 0 };
         let parts = fragment::cut(id, Kind::Request, &json, blob).ok_or(CallError::TooLong)?;
         let (answer, answered) = sync_channel(1);
@@ -181,6 +186,10 @@ fn send_error(error: &std::io::Error) -> CallError {
 }
 
 impl Link for Device {
+    fn is_idle(&self, slot: u32) -> bool {
+        self.has_no_bulk_for(slot)
+    }
+
     fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()> {
         Device::send(self, slot, part, if is_urgent { SEND_CONTROL } else { 0 })
     }
@@ -194,6 +203,10 @@ mod tests {
     struct Wire(Mutex<Vec<(u32, Vec<u8>, bool)>>);
 
     impl Link for Wire {
+        fn is_idle(&self, slot: u32) -> bool {
+            slot == 2
+        }
+
         fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()> {
             match slot {
                 8 => return Err(std::io::Error::from_raw_os_error(libc::ETIMEDOUT)),
@@ -238,13 +251,15 @@ mod tests {
     #[test]
     fn the_files_of_a_frozen_job_overtake_but_do_not_fill_the_queue() {
         let (wire, rpc) = (Wire(Mutex::default()), Transport::default());
-        let queued = || {
-            let answer = rpc.call(&wire, 1, Vec::new(), &vec![0; 1 << 20], Duration::ZERO, false);
+        let queued = |slot| {
+            let answer =
+                rpc.call(&wire, slot, Vec::new(), &vec![0; 1 << 20], Duration::ZERO, false);
             assert_eq!(answer, Err(CallError::TimedOut));
             wire.0.lock().drain(..).map(|(_, _, is_urgent)| is_urgent).collect::<Vec<_>>()
         };
-        assert_eq!(urgently(queued), [true; URGENT_PARTS_MAX + 1]);
-        assert_eq!(queued(), [false; 18]);
+        assert_eq!(urgently(|| queued(1)), [true; URGENT_PARTS_MAX + 1]);
+        assert_eq!(queued(1), [false; 18]);
+        assert_eq!(urgently(|| queued(2)), [false; 18], "there is nothing to overtake");
     }
 
     #[test]
