@@ -127,15 +127,20 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Asks for a lease. No request for the socket may be in flight until [`Self::end`].
+    /// A lease that has not been asked for yet.
+    #[must_use]
+    pub fn new(lease: LeaseId) -> Self {
+        let received = Vec::new();
+        Self { lease, is_granted: false, received, start: 0, has_more: false, credit: 0 }
+    }
+
+    /// Asks for the lease. No request for the socket may be in flight until [`Self::end`].
     ///
     /// # Errors
     /// Allocation failed.
-    pub fn begin(lease: LeaseId, outbox: &mut Outbox) -> Result<Self, TryReserveError> {
+    pub fn begin(&self, outbox: &mut Outbox) -> Result<(), TryReserveError> {
         outbox.reserve()?;
-        outbox.push(Record::new(Verb::Begin, lease)).inspect_err(|_| outbox.unreserve())?;
-        let received = Vec::new();
-        Ok(Self { lease, is_granted: false, received, start: 0, has_more: false, credit: 0 })
+        outbox.push(Record::new(Verb::Begin, self.lease)).inspect_err(|_| outbox.unreserve())
     }
 
     /// Ends the lease. The unread bytes are still in the socket.

@@ -60,7 +60,7 @@ impl World {
         if self.proxy.is_none() {
             self.number += 1;
             let lease = LeaseId { number: self.number, ..LEASE };
-            self.proxy = Proxy::begin(lease, &mut self.outboxes[0]).ok();
+            self.proxy.insert(Proxy::new(lease)).begin(&mut self.outboxes[0]).expect("memory");
         }
     }
 

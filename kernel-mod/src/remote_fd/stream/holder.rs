@@ -1,13 +1,14 @@
 //! The leases that this node has granted. The driver thread applies what the programs have done,
 //! and the thread `holon-push` sends them what their connections have received.
 
+use alloc::boxed::Box;
 use core::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use kapi::{
-    alloc::zeroed_vec,
+    alloc::{boxed, zeroed_vec},
     clock, lock_class,
     module::Unloading,
     net::stream::Stream,
@@ -66,7 +67,7 @@ struct Lease {
 #[derive(Default)]
 struct Inner {
     /// By file ID.
-    leases: Table<u64, Lease>,
+    leases: Table<u64, Box<Lease>>,
     /// Only `holon-push` flushes these, after it has sent the recalls of holonfs.
     links: Links,
     /// The number of leases with unread data.
@@ -129,7 +130,9 @@ impl Granted {
             leases.reserve(1).ok()?;
             let state = Holder::begin(id, &mut link.outbox).ok()?;
             socket.0.mark();
-            leases.insert(id.file.0, Lease { user, socket, state }).ok()
+            let lease =
+                boxed(Lease { user, socket, state }).inspect_err(|_| link.outbox.unreserve());
+            leases.insert(id.file.0, lease.ok()?).ok()
         });
         if granted.is_some() {
             counters::STREAM_LEASES.add(1);
@@ -145,7 +148,8 @@ impl Granted {
         let file = record.lease.file.0;
         let Lease { socket, state, .. } = leases
             .get_mut(file)
-            .filter(|it| it.user == from && it.state.lease() == record.lease)?;
+            .filter(|it| it.user == from && it.state.lease() == record.lease)?
+            .as_mut();
         *unread -= usize::from(state.has_unread());
         if record.verb == Verb::End {
             leases.remove(file)?.state.end(&mut links.get(from)?.outbox);
@@ -172,7 +176,9 @@ impl Granted {
 
 impl Inner {
     fn update(&mut self, file: u64, buffer: &mut [u8]) {
-        let Some(Lease { user, socket, state }) = self.leases.get_mut(file) else { return };
+        let Some(Lease { user, socket, state }) = self.leases.get_mut(file).map(Box::as_mut) else {
+            return;
+        };
         let Some(link) = self.links.get(*user) else { return };
         self.unread -= usize::from(state.has_unread());
         state.update(socket, buffer, &mut link.outbox);

@@ -4,14 +4,14 @@
 //! stay behind are sent by the thread `holon-flush`. It does not preempt the server, so the replies
 //! of one turn of an event loop share a message.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::{
     sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
 
 use kapi::{
-    alloc::shared,
+    alloc::{boxed, shared},
     clock,
     fd::proxy::wake_poll,
     lock_class,
@@ -44,6 +44,8 @@ const NO_EVENT: u32 = 0x0800;
 const MEMORY_MAX: usize = 16 << 20;
 /// After this wait for a push (times the time scale), the caller makes a request instead.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often `owes_reply` is cleared (times the time scale), since some connections never reply.
+const FORGET_INTERVAL_NS: u64 = 250_000_000;
 /// A holder that accepts nothing for so long (times the time scale) loses its session.
 const FLUSH_TIMEOUT_NS: u64 = 30_000_000_000;
 
@@ -83,8 +85,8 @@ impl Lease {
 
 #[derive(Default)]
 struct Inner {
-    /// By number.
-    leases: Table<u64, Lease>,
+    /// By number. They are boxed, because each removal in a freeze shifts the others.
+    leases: Table<u64, Box<Lease>>,
     links: Links,
     last_number: u64,
     /// The totals over all leases.
@@ -112,7 +114,8 @@ impl Inner {
 
     /// Returns whether the lease existed.
     fn end(&mut self, number: u64) -> bool {
-        let Some(Lease { endpoint, state, owes_reply }) = self.leases.remove(number) else {
+        let Some(Lease { endpoint, state, owes_reply }) = self.leases.remove(number).map(|it| *it)
+        else {
             return false;
         };
         self.memory -= state.memory();
@@ -139,8 +142,16 @@ pub(super) fn start() -> Result<KThread> {
     let held = HELD.set(Held { inner, doorbell: Doorbell::new()? })?;
     KThread::spawn(c"holon-flush", move || {
         stop_preempting();
+        let mut forget_at_ns = 0;
         while !thread::should_stop() {
-            let is_flushed = held.inner.lock().links.flush();
+            let mut inner = held.inner.lock();
+            let is_flushed = inner.links.flush();
+            if inner.replies_owed != 0 && clock::now_ns() > forget_at_ns {
+                inner.leases.iter_mut().for_each(|(_, it)| it.owes_reply = false);
+                inner.replies_owed = 0;
+                forget_at_ns = clock::now_ns() + FORGET_INTERVAL_NS * u64::from(net::timescale());
+            }
+            drop(inner);
             held.doorbell.wait(is_flushed, || false);
         }
     })
@@ -247,8 +258,9 @@ impl Endpoint {
         if self.has_requests() {
             return;
         }
-        if let Ok(state) = Proxy::begin(id, &mut link.outbox) {
-            let lease = Lease { endpoint: self.clone(), state, owes_reply: false };
+        let lease = Lease { endpoint: self.clone(), state: Proxy::new(id), owes_reply: false };
+        if let Some(lease) = boxed(lease).ok().filter(|it| it.state.begin(&mut link.outbox).is_ok())
+        {
             // The room is reserved.
             let _ = leases.insert(id.number, lease);
             if !link.flush() {
