@@ -137,6 +137,9 @@ static unsigned int address_outgoing(void *data, struct sk_buff *skb,
 		return NF_ACCEPT;
 	if (state->pf != NFPROTO_ARP && address_is_misused(state->sk))
 		return NF_DROP_ERR(-ECONNREFUSED);
+	/* TCP then keeps the data as unsent, and sends it at the next ACK instead of a timeout. */
+	if (state->sk && sk_fullsock(state->sk) && sk_is_tcp(state->sk))
+		return NF_DROP;
 	consume_skb(skb);
 	return NF_STOLEN;
 }
@@ -244,6 +247,24 @@ u32 holon_tcp_collect(struct net *net, bool (*wanted)(const struct sock *), stru
 		cond_resched();
 	}
 	return count;
+}
+
+int holon_tcp_list(struct net *net, bool (*wanted)(const struct sock *), struct holon_socks *out)
+{
+	const u32 room = holon_tcp_collect(net, wanted, NULL, 0);
+
+	out->all = kvmalloc_array(room, sizeof(*out->all), GFP_KERNEL);
+	if (!out->all)
+		return -ENOMEM;
+	out->len = room ? min(room, holon_tcp_collect(net, wanted, out->all, room)) : 0;
+	return 0;
+}
+
+void holon_socks_put(struct holon_socks *list)
+{
+	for (u32 i = 0; i < list->len; i++)
+		sock_gen_put(list->all[i]);
+	kvfree(list->all);
 }
 
 /* Once the peer has acknowledged the FIN, nothing is lost if the connection is forgotten. */

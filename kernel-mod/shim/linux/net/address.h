@@ -55,6 +55,12 @@ static inline u32 holon_tcp_timestamp(bool is_in_us, u32 offset)
 	return ((tcp_clock_ts(is_in_us) + offset + 2) & ~1) | is_in_us;
 }
 
+/* References to sockets. `all` is NULL until they have been listed. */
+struct holon_socks {
+	struct sock **all;
+	u32 len;
+};
+
 /* address.c */
 int holon_address_interface(struct net *net); /* its index, or 0 */
 struct net *holon_address_net(const struct kpi_address *address);
@@ -68,6 +74,9 @@ struct net *holon_task_get_net(struct task_struct *init); /* NULL if it has exit
  */
 u32 holon_tcp_collect(struct net *net, bool (*wanted)(const struct sock *), struct sock **out,
 		      u32 room);
+/* Likewise, for a frozen job, in which no more can appear. */
+int holon_tcp_list(struct net *net, bool (*wanted)(const struct sock *), struct holon_socks *out);
+void holon_socks_put(struct holon_socks *list);
 bool holon_tcp_is_sending_orphan(const struct sock *sk); /* closed, but has more to send */
 bool holon_tcp_is_handshake(const struct sock *sk);
 bool holon_tcp_is_unaccepted(const struct sock *sk);
@@ -114,7 +123,7 @@ struct holon_option_key {
 bool holon_inet_option_key(const struct sock *sk, struct holon_option_key *out);
 
 /* inet_listener.c, inet_datagrams.c. A dump that does not fit returns -ENOSPC and its length. */
-int holon_listener_dump(struct sock *sk, struct kpi_bytes *out);
+int holon_listener_dump(struct sock *sk, struct holon_socks *requests, struct kpi_bytes *out);
 int holon_listener_restore(struct sock *sk, struct kpi_bytes list);
 int holon_datagrams_dump(struct sock *sk, struct kpi_bytes *out);
 int holon_datagrams_restore(struct sock *sk, struct kpi_bytes list);

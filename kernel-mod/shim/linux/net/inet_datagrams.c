@@ -48,6 +48,15 @@ static void datagram_describe(const struct sk_buff *skb, struct inet_datagram *o
 	}
 }
 
+/*
+ * The kernel may put this check off until the datagram is read. Its own function for it overwrites
+ * skb->csum, which would make that read fail after a thaw.
+ */
+static bool datagram_is_corrupt(const struct sk_buff *skb)
+{
+	return !skb_csum_unnecessary(skb) && csum_fold(skb_checksum(skb, 0, skb->len, skb->csum));
+}
+
 /* Appends as much as fits, and adds the length of all to `len`. */
 static int datagrams_copy(struct sk_buff_head *queue, const struct kpi_bytes *to, u32 *len)
 {
@@ -57,8 +66,7 @@ static int datagrams_copy(struct sk_buff_head *queue, const struct kpi_bytes *to
 	skb_queue_walk(queue, skb) {
 		const u32 at = *len;
 
-		/* The kernel may put this check off until the datagram is read. */
-		if (udp_lib_checksum_complete(skb))
+		if (datagram_is_corrupt(skb))
 			continue;
 		*len += sizeof(head) + skb->len;
 		if (*len > HOLON_INET_BACKLOG_MAX || skb->len > U16_MAX)

@@ -105,8 +105,7 @@ struct kpi_inet_dumper {
 	struct net *net;
 	struct task_struct *init;
 	struct holon_scratch scratch;
-	struct sock **orphans;
-	u32 orphans_len;
+	struct holon_socks orphans, requests;
 	/* The options of a new socket, which the image leaves out. By [is IPv6][is TCP]. */
 	bool has_defaults[2][2];
 	struct inet_value defaults[2][2][ARRAY_SIZE(inet_options)];
@@ -436,7 +435,7 @@ int kpi_inet_dump(struct kpi_inet_dumper *dumper, struct kpi_file *f, struct kpi
 	int rc = kpi_inet_can_move(f) ? holon_inet_dump_state(sock->sk, out) : -ESTALE;
 
 	if (!rc && out->state.state == TCP_LISTEN)
-		rc = holon_listener_dump(sock->sk, &out->unread);
+		rc = holon_listener_dump(sock->sk, &dumper->requests, &out->unread);
 	if (!rc && !dumper->scratch.mm) {
 		rc = holon_scratch_begin(&dumper->scratch, dumper->init, PAGE_SIZE);
 		if (rc)
@@ -451,15 +450,15 @@ int kpi_inet_dump(struct kpi_inet_dumper *dumper, struct kpi_file *f, struct kpi
 
 u32 kpi_inet_orphans(const struct kpi_inet_dumper *dumper)
 {
-	return dumper->orphans_len;
+	return dumper->orphans.len;
 }
 
 int kpi_inet_dump_orphan(struct kpi_inet_dumper *dumper, u32 index, struct kpi_inet_parts *out)
 {
 	out->options.len = 0;
-	if (index >= dumper->orphans_len)
+	if (index >= dumper->orphans.len)
 		return -EINVAL;
-	return holon_inet_dump_state(dumper->orphans[index], out);
+	return holon_inet_dump_state(dumper->orphans.all[index], out);
 }
 
 int kpi_inet_dumper_new(const struct kpi_address *address, struct task_struct *init,
@@ -467,22 +466,15 @@ int kpi_inet_dumper_new(const struct kpi_address *address, struct task_struct *i
 {
 	struct kpi_inet_dumper *dumper = kvzalloc(sizeof(*dumper), GFP_KERNEL);
 	struct net *net = holon_address_net(address);
-	u32 room;
 
 	if (!dumper)
 		return -ENOMEM;
 	dumper->net = net;
 	dumper->init = init;
-	/* No more can appear, because the job is frozen. */
-	room = holon_tcp_collect(net, holon_tcp_is_sending_orphan, NULL, 0);
-	dumper->orphans = kvmalloc_array(room, sizeof(*dumper->orphans), GFP_KERNEL);
-	if (!dumper->orphans) {
+	if (holon_tcp_list(net, holon_tcp_is_sending_orphan, &dumper->orphans)) {
 		kvfree(dumper);
 		return -ENOMEM;
 	}
-	if (room)
-		dumper->orphans_len = min(room, holon_tcp_collect(net, holon_tcp_is_sending_orphan,
-								  dumper->orphans, room));
 	*out = dumper;
 	return 0;
 }
@@ -491,8 +483,7 @@ void kpi_inet_dumper_free(struct kpi_inet_dumper *dumper)
 {
 	if (dumper->scratch.mm)
 		holon_scratch_end(&dumper->scratch);
-	for (u32 i = 0; i < dumper->orphans_len; i++)
-		sock_put(dumper->orphans[i]);
-	kvfree(dumper->orphans);
+	holon_socks_put(&dumper->orphans);
+	holon_socks_put(&dumper->requests);
 	kvfree(dumper);
 }

@@ -109,28 +109,25 @@ static u32 listener_collect(struct sock *sk, struct sock **out, u32 room)
 	return count;
 }
 
-int holon_listener_dump(struct sock *sk, struct kpi_bytes *out)
+/* Finding the requests walks the node's whole table, so the listeners of a job share that list. */
+int holon_listener_dump(struct sock *sk, struct holon_socks *requests, struct kpi_bytes *out)
 {
-	const u32 queued = READ_ONCE(sk->sk_ack_backlog);
-	struct sock **all __free(kvfree) = NULL;
-	u32 half_open = 0, len = 0, count;
-	struct net *net = sock_net(sk);
+	const u32 room = READ_ONCE(sk->sk_ack_backlog);
+	struct holon_socks queued = { kvmalloc_array(room, sizeof(sk), GFP_KERNEL) };
+	u32 len = 0;
 	int rc = 0;
 
-	if (inet_csk_reqsk_queue_len(sk))
-		half_open = holon_tcp_collect(net, holon_tcp_is_handshake, NULL, 0);
-	all = kvmalloc_array(queued + half_open, sizeof(*all), GFP_KERNEL);
-	if (!all)
+	if (!queued.all)
 		return -ENOMEM;
-	count = listener_collect(sk, all, queued);
-	if (half_open)
-		count += min(holon_tcp_collect(net, holon_tcp_is_handshake, all + count, half_open),
-			     half_open);
-	for (u32 i = 0; i < count; i++) {
-		if (!holon_tcp_is_handshake(all[i]) || inet_reqsk(all[i])->rsk_listener == sk)
-			rc = rc ?: pending_dump(all[i], out, &len);
-		sock_gen_put(all[i]);
-	}
+	queued.len = listener_collect(sk, queued.all, room);
+	for (u32 i = 0; !rc && i < queued.len; i++)
+		rc = pending_dump(queued.all[i], out, &len);
+	holon_socks_put(&queued);
+	if (!rc && !requests->all && inet_csk_reqsk_queue_len(sk))
+		rc = holon_tcp_list(sock_net(sk), holon_tcp_is_handshake, requests);
+	for (u32 i = 0; !rc && i < requests->len; i++)
+		if (inet_reqsk(requests->all[i])->rsk_listener == sk)
+			rc = pending_dump(requests->all[i], out, &len);
 	rc = rc ?: (len > out->len ? -ENOSPC : 0);
 	out->len = len;
 	return rc;
