@@ -1,5 +1,7 @@
 //! Decides how far the page reads of an open file are requested ahead of their use.
 
+#![expect(clippy::as_conversions, reason = "small constants are widened")]
+
 use core::ops::Range;
 
 use netproto::limits::CHUNK_LEN_MAX;
