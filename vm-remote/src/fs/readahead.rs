@@ -4,11 +4,10 @@
 
 use core::ops::Range;
 
-use netproto::limits::CHUNK_LEN_MAX;
-
-const CHUNK: u64 = CHUNK_LEN_MAX as u64;
+/// The length of a request.
+pub const CHUNK: u64 = 60 << 10;
 /// The most requests that are sent ahead for one open file.
-pub const CHUNKS_MAX: usize = 16;
+pub const CHUNKS_MAX: u8 = 16;
 /// Faults in a program's text often read two or three neighbouring ranges, and then no more.
 const RUN_MIN: u64 = 16 * CHUNK;
 /// A reader skips the pages that it has already.
@@ -31,7 +30,7 @@ impl Run {
         let Range { start, end } = self.0;
         let len = match end.saturating_sub(start) {
             ..RUN_MIN => 0,
-            run => (run / 2).min(CHUNKS_MAX as u64 * CHUNK),
+            run => (run / 2).min(u64::from(CHUNKS_MAX) * CHUNK),
         };
         end..end.saturating_add(len).min(size)
     }
@@ -44,8 +43,8 @@ mod tests {
     #[test]
     fn the_window_grows_with_the_run_and_ends_with_the_file() {
         let mut run = Run::default();
-        let windows: [u64; 10] = core::array::from_fn(|step| {
-            let start = step as u64 * 4 * CHUNK;
+        let windows = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9].map(|step: u64| {
+            let start = step * 4 * CHUNK;
             assert!(run.extend(start..start + 4 * CHUNK));
             let ahead = run.ahead(50 * CHUNK);
             (ahead.end - ahead.start) / CHUNK

@@ -12,7 +12,7 @@ use netproto::{
     limits::CHUNK_LEN_MAX,
     msg::fs::{transfer, Op},
 };
-use vm_remote::fs::readahead::{Run, CHUNKS_MAX};
+use vm_remote::fs::readahead::{Run, CHUNK, CHUNKS_MAX};
 
 use super::{
     calls::{Pending, RequestArgs, Response},
@@ -26,7 +26,7 @@ use crate::{
     net,
 };
 
-const CHUNK: u64 = CHUNK_LEN_MAX as u64;
+const _: () = assert!(CHUNK == CHUNK_LEN_MAX as u64);
 /// Bounds the memory of a mount's replies, which is not charged to its job.
 const WINDOWS_MAX: u32 = 8;
 
@@ -103,14 +103,14 @@ impl Readahead {
 impl Window {
     fn new(entry: &Entry, start: u64) -> Option<Self> {
         let (mount, mut sent) = (entry.mount.clone(), VecDeque::new());
-        sent.try_reserve(CHUNKS_MAX).ok()?;
+        sent.try_reserve(CHUNKS_MAX.into()).ok()?;
         let one_more = |count| (count < WINDOWS_MAX).then_some(count + 1);
         mount.windows.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
         Some(Self { mount, stamp: entry.stamp(), range: start..start, first: None, sent })
     }
 
     fn request_until(&mut self, entry: &Entry, open: u64, end: u64) -> Result {
-        while self.range.end + CHUNK <= end && self.sent.len() < CHUNKS_MAX {
+        while self.range.end + CHUNK <= end && self.sent.len() < usize::from(CHUNKS_MAX) {
             self.sent.push_back(self.mount.begin(&RequestArgs {
                 open,
                 flags: transfer::PAGES,
