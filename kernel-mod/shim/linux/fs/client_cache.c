@@ -159,8 +159,11 @@ static bool content_trylock(struct address_space *mapping, struct folio *folio)
 	return false;
 }
 
-/* Moves the checked pages and returns their number. One that cannot be inserted is freed. */
-static unsigned long content_move(struct address_space *from, struct address_space *to)
+/*
+ * Moves the checked pages and returns their number. One that cannot be inserted is freed. If
+ * `lease` is not 0, it stops when `to` loses that lease.
+ */
+static unsigned long content_move(struct address_space *from, struct address_space *to, u64 lease)
 {
 	unsigned long moved = 0, limit = READ_ONCE(content_pages_max);
 	struct folio_batch found;
@@ -168,9 +171,10 @@ static unsigned long content_move(struct address_space *from, struct address_spa
 	pgoff_t index = 0;
 
 	folio_batch_init(&found);
-	while (moved < limit && filemap_get_folios(from, &index, ULONG_MAX, &found)) {
+	while (moved < limit && (!lease || lease == kapi_inode_lease(holonfs_priv(to->host))) &&
+	       filemap_get_folios(from, &index, ULONG_MAX, &found)) {
 		while (moved < limit && (folio = folio_batch_next(&found))) {
-			if (!content_trylock(from, folio))
+			if (folio_maybe_dma_pinned(folio) || !content_trylock(from, folio))
 				continue;
 			/* Fault-around would skip it. */
 			folio_clear_readahead(folio);
@@ -255,7 +259,7 @@ void holonfs_cache_take(struct inode *inode)
 {
 	struct holonfs_inode *hi = HOLONFS_I(inode);
 	struct holonfs_content *content = READ_ONCE(hi->content);
-	u64 lease, moved = 0;
+	u64 lease, moved;
 
 	if (content && !content_held(content))
 		return;
@@ -263,9 +267,8 @@ void holonfs_cache_take(struct inode *inode)
 	content = READ_ONCE(hi->content);
 	if (!lease || !content_held(content) || mutex_lock_killable(&hi->content_mutex))
 		return;
-	/* If the lease ends after this test, the invalidation waits for the mutex. */
-	if (kapi_inode_lease(hi->node) == lease)
-		moved = content_move(content->inode->i_mapping, inode->i_mapping);
+	/* If the lease ends meanwhile, the invalidation waits for the mutex. */
+	moved = content_move(content->inode->i_mapping, inode->i_mapping, lease);
 	mutex_unlock(&hi->content_mutex);
 	kapi_inode_count_cached(hi->node, moved, 0);
 	guard(spinlock)(&content_lock);
@@ -281,7 +284,7 @@ void holonfs_cache_put(struct inode *inode)
 
 	scoped_guard(mutex, &hi->content_mutex) {
 		content = READ_ONCE(hi->content);
-		if (!content || !content_move(inode->i_mapping, content->inode->i_mapping))
+		if (!content || !content_move(inode->i_mapping, content->inode->i_mapping, 0))
 			return;
 	}
 	scoped_guard(spinlock, &content_lock)

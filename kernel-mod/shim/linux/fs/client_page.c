@@ -213,7 +213,8 @@ int holonfs_drop_old_pages(struct inode *inode)
 bool kpi_fs_is_being_read(struct super_block *sb, u64 handle)
 {
 	struct inode *inode = holonfs_ifind(sb, handle);
-	bool is_being_read = inode && atomic_read(&HOLONFS_I(inode)->reads);
+	bool is_being_read = inode && (atomic_read(&HOLONFS_I(inode)->reads) ||
+				       mutex_is_locked(&HOLONFS_I(inode)->content_mutex));
 
 	iput(inode);
 	return is_being_read;

@@ -27,8 +27,9 @@ use crate::{
 };
 
 const _: () = assert!(CHUNK == CHUNK_LEN_MAX as u64);
-/// Bounds the memory of a mount's replies, which is not charged to its job.
-const WINDOWS_MAX: u32 = 8;
+/// Bounds the memory of a mount's replies, which is not charged to its job. A file that is read in
+/// part keeps its window until it is closed.
+const WINDOWS_MAX: u32 = 32;
 
 /// The readahead state of an open file.
 #[derive(Default)]
