@@ -16,7 +16,7 @@ top() {
             if (first == 2) printf "101 %d samples, %.0f %% idle\n", all, 100 * idle / all
             for (it in sums)
                 printf "%f %7.1f %% %.150s\n", sums[it] / all, 100 * sums[it] / all, it
-        }' report | sort -rn | head -n "$3" | cut -d ' ' -f 2-
+        }' samples | sort -rn | head -n "$3" | cut -d ' ' -f 2-
 }
 
 counters() {
@@ -35,7 +35,7 @@ start)
 stop)
     echo 1<>stop
     counters >after
-    flock -w 60 lock perf report -i data -q --stdio -t '|' -F sample,comm,dso,sym >report
+    flock -w 60 lock perf report -i data -q --stdio -t '|' -F sample,comm,dso,sym >samples
     top 2 3 13
     echo '  by symbol:'
     top 3 4 30
