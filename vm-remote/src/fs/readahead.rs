@@ -1,7 +1,5 @@
 //! Decides how far the page reads of an open file are requested ahead of their use.
 
-#![expect(clippy::as_conversions, reason = "small constants are widened")]
-
 use core::ops::Range;
 
 /// The length of a request.
