@@ -383,6 +383,8 @@ impl Client {
     }
 
     fn send_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
+        // The holder would report data that has been read under a lease.
+        self.endpoint.flush()?;
         files()?.calls.poll(self.request(Op::POLL, events.into(), 0), self, events)
     }
 

@@ -281,15 +281,23 @@ impl Endpoint {
     pub(in crate::remote_fd) fn begin_request(&self) -> Result<RequestGuard<'_>> {
         self.requests.fetch_add(1, SeqCst);
         let guard = RequestGuard(self);
-        let Some(held) = self.held() else { return Ok(guard) };
+        if let Some(held) = self.held() {
+            held.inner.lock().end(self.number.load(SeqCst));
+        }
+        self.flush().map(|()| guard)
+    }
+
+    /// Waits until the records that are queued now have been sent.
+    #[inline(never)]
+    pub(in crate::remote_fd) fn flush(&self) -> Result {
+        let Some(held) = self.held() else { return Ok(()) };
         let (mut goal, mut deadline_ns) = (None, None);
         loop {
             let mut inner = held.inner.lock();
-            inner.end(self.number.load(SeqCst));
-            let Some(link) = inner.links.get(self.session) else { return Ok(guard) };
+            let Some(link) = inner.links.get(self.session) else { return Ok(()) };
             let goal = *goal.get_or_insert(link.sent + link.outbox.len());
             if link.flush() || link.sent >= goal {
-                return Ok(guard);
+                return Ok(());
             }
             drop(inner);
             held.doorbell.ring();
