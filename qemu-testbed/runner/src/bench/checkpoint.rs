@@ -5,10 +5,9 @@ use std::collections::HashMap;
 use anyhow::{ensure, Context, Result};
 
 use super::guests::{self, SCRIPTS};
+use super::options;
 use super::report::{Bar, Report};
 use crate::support::cluster::Cluster;
-
-const ROUNDS: usize = 3;
 
 /// A command that takes one to three minutes, and what creates its input in the working directory.
 pub(super) struct Load {
@@ -48,9 +47,8 @@ fn compare(
     what: &str,
     bars: &[(&str, f64)],
 ) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let mut rounds: [Vec<HashMap<String, f64>>; 2] = Default::default();
-    for _ in 0..ROUNDS {
+    for _ in 0..options::rounds() {
         for (side, rounds) in sides.iter().zip(&mut rounds) {
             let text = cluster.sh(1, &format!("python3 -S {SCRIPTS}/checkpoint.py {side}"))?;
             println!("{side:>10}: {}", text.trim());
@@ -66,7 +64,6 @@ fn compare(
 }
 
 pub(super) fn periodic(cluster: &mut Cluster, report: &mut Report, load: &Load) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     guests::run(cluster, &format!("rm -rf load && mkdir load && cd load && {}", load.prepare))?;
     // One round takes minutes.
     let (plain, expected, _) = run_job(cluster, load, "--portable --no-balance")?;

@@ -43,9 +43,8 @@ pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
                 series.take(|| pause_with_holon(cluster, label, address, count));
             }
             theirs.take(|| {
-                // The pause is too coarse for choosing, because it ends with a retransmission.
-                let downtime = |mode| Ok(pause_with_criu(cluster, mode, count)?[1]);
-                pause_with_criu(cluster, *mode.get_or_insert_with(|| Mode::best(downtime)), count)
+                let trial = |mode| Ok(pause_with_criu(cluster, mode, count)?[0]);
+                pause_with_criu(cluster, *mode.get_or_insert_with(|| Mode::best(trial)), count)
             });
         }
         for (label, _, series) in &ours {

@@ -68,7 +68,7 @@ pub(super) fn end_job(cluster: &Cluster, job: u32) -> Result<()> {
 }
 
 /// Pins each guest to a core until the result is dropped.
-pub(super) fn prepare(cluster: &mut Cluster) -> Result<Pinned> {
+pub(super) fn pin(cluster: &mut Cluster) -> Result<Pinned> {
     let pinned = Pinned::one_core_per_node(cluster.instance())?;
     println!("Pinned {pinned}.");
     Ok(pinned)

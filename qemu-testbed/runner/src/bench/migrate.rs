@@ -1,8 +1,10 @@
-//! How long a process stands still when it moves, by shape, beside CRIU's dump, copy and restore.
+//! How long a process stands still when it moves, by shape, beside CRIU with lazy pages.
 
 use anyhow::{ensure, Context, Result};
 
+use super::criu::{self, Mode, SPAWN};
 use super::report::{median, Bar, Report};
+use super::{guests, options};
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 
 /// MB, threads, processes, open files.
@@ -15,10 +17,8 @@ const SHAPES: [[u32; 4]; 7] = [
     [16, 1, 1, 512],
     [256, 1, 1, 1],
 ];
-/// CRIU's image of this does not fit beside the process.
+/// This size is compared only with Holon's own smaller ones.
 const LARGEST: &str = "1024";
-/// Moves per shape.
-const ROUNDS: usize = 3;
 
 /// Milliseconds of each round's move.
 struct Moves {
@@ -73,7 +73,7 @@ pub(super) fn shared(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
 
 fn holon(cluster: &mut Cluster, shape: &str) -> Result<Moves> {
     let (mut stopped, mut total) = (Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
+    for _ in 0..options::rounds() {
         let out = "/root/bench.out";
         let command = format!("-- sh -c 'exec {PROGRAMS}/touch --spin {shape} >{out}'");
         let job = cluster.run_as_root(1, &command)?;
@@ -92,51 +92,20 @@ fn holon(cluster: &mut Cluster, shape: &str) -> Result<Moves> {
 }
 
 fn criu(cluster: &Cluster, shape: &str) -> Result<Vec<f64>> {
-    (0..ROUNDS).map(|_| criu_once(cluster, &format!("--spin {shape}"))).collect()
+    (0..options::rounds()).map(|_| criu_once(cluster, &format!("--spin {shape}"))).collect()
 }
 
-/// Moves `touch` with CRIU. Returns the milliseconds from the start of the dump on node1 to the end
-/// of the restore on node2.
-pub(super) fn criu_once(cluster: &Cluster, arguments: &str) -> Result<f64> {
+/// Moves `touch` with CRIU, and returns the downtime in milliseconds. Like Holon's, it does not
+/// include the transfer of the memory.
+fn criu_once(cluster: &Cluster, arguments: &str) -> Result<f64> {
     let out = "/root/criu.out";
-    cluster.sh(2, &format!("touch {out}; mkdir -p /run/criu; rm -rf /run/criu/*"))?;
-    cluster.sh(
-        1,
-        &format!(
-            "mkdir -p /run/criu; rm -rf /run/criu/*; mountpoint -q /run/criu || \
-             mount -t tmpfs -o size=90% criu /run/criu; : >{out}; \
-             echo 900000 >/proc/sys/kernel/ns_last_pid; \
-             cd /root; setsid {PROGRAMS}/touch {arguments} </dev/null >{out} 2>&1 & \
-             echo $! >/root/criu.pid"
-        ),
-    )?;
-    cluster.sh(2, "mountpoint -q /run/criu || mount -t tmpfs -o size=90% criu /run/criu")?;
+    let start = format!(": >{out}; {SPAWN} sh -c 'exec {PROGRAMS}/touch {arguments} >{out}'");
+    let pid = cluster.sh(1, &start)?.parse()?;
     ready(cluster, out)?;
-    cluster.sh(1, &format!("cat {out} >/root/criu.copy"))?;
-    let copy = cluster.sh(1, &format!("cat {out}"))?;
-    cluster.sh(2, &format!("echo '{copy}' >{out}"))?;
-    let listening = cluster.begin(
-        2,
-        "socat -u TCP-LISTEN:7799,reuseaddr - | tar -x -C /run/criu && \
-             criu restore -D /run/criu -d --shell-job >/root/criu.log 2>&1; \
-             echo $? $(cut -d' ' -f1 /proc/uptime)",
-    )?;
-    eventually("the listener", SOON, || {
-        Ok(cluster.sh(2, "ss -ltn")?.contains(":7799").then_some(()))
-    })?;
-    let began = std::time::Instant::now();
-    cluster.sh(
-        1,
-        "criu dump -t $(cat /root/criu.pid) -D /run/criu --shell-job >/root/criu.log 2>&1 && \
-             tar -c -C /run/criu . | socat -u - TCP:node2:7799",
-    )?;
-    let restored = listening.finish()?;
-    let stopped = began.elapsed().as_secs_f64() * 1e3;
-    let said = String::from_utf8_lossy(&restored.stdout).into_owned();
-    ensure!(said.starts_with("0 "), "CRIU could not restore: {said}");
-    cluster.sh(2, "pkill -KILL -x touch; rm -rf /run/criu/*")?;
-    cluster.sh(1, "rm -rf /run/criu/*")?;
-    Ok(stopped)
+    cluster.sh(2, &format!("echo ready {pid} >{out}"))?;
+    let moved = criu::migrate(cluster, 1, 2, Mode::Lazy, &[pid], 1);
+    guests::on_all(cluster, |_| format!("kill -KILL -- -{pid}; true"))?;
+    Ok(moved?.downtimes_ms[0])
 }
 
 fn ready(cluster: &Cluster, out: &str) -> Result<()> {

@@ -80,6 +80,6 @@ fn start(dir: &Path, nodes: usize, encryption: Encryption) -> Result<Cluster> {
 }
 
 fn measure(mut cluster: Cluster, (name, run): Bench, report: &mut Report) -> Result<Cluster> {
-    let _pinned = catalog::is_pinned(name).then(|| guests::prepare(&mut cluster)).transpose()?;
+    let _pinned = catalog::is_pinned(name).then(|| guests::pin(&mut cluster)).transpose()?;
     run(&mut cluster, report).map(|()| cluster)
 }

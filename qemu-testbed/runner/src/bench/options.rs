@@ -16,7 +16,7 @@ pub(crate) struct Options {
     /// Use only this kind of link [default: both, if a benchmark supports WireGuard]
     #[arg(long, value_enum)]
     pub encryption: Option<Encryption>,
-    /// How often each side of a comparison is measured
+    /// How often each side of a comparison is measured, unless a benchmark has a fixed number
     #[arg(long, value_name = "N", default_value_t = ROUNDS)]
     #[arg(value_parser = value_parser!(u8).range(1..))]
     rounds: u8,

@@ -55,7 +55,6 @@ fn mean_slowdown(output: &str, rate: f64) -> Option<Measured> {
 
 /// Each round has a schedule of its own, which is the same for all sides.
 pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let rate = guests::sum_rate(cluster)?;
     let sides = [Side::Balanced, Side::Parallel, Side::Slurm];
     let peers = Peers::start(cluster, &sides);

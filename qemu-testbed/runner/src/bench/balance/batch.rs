@@ -29,7 +29,6 @@ impl Batch<'_> {
 
 /// Tasks that run long enough to be moved.
 pub(in crate::bench) fn long(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let iterations = (10.0 * guests::sum_rate(cluster)?) as usize;
     let batch = Batch { name: "4 tasks of 10 s", task: SUM, tasks: 4, iterations };
     let turns = batch.measure(cluster, &[Side::Balanced, Side::Parallel, Side::Slurm, Side::Alone]);
@@ -40,7 +39,6 @@ pub(in crate::bench) fn long(cluster: &mut Cluster, report: &mut Report) -> Resu
 
 /// Tasks that must be placed when they start. Each round is a new job, which has to learn that.
 pub(in crate::bench) fn short(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let iterations = guests::sum_rate(cluster)? as usize;
     let batch = Batch { name: "100 tasks of 1 s", task: SUM, tasks: 100, iterations };
     let turns = batch.measure(cluster, &[Side::Balanced, Side::Parallel, Side::Slurm]);
@@ -51,7 +49,6 @@ pub(in crate::bench) fn short(cluster: &mut Cluster, report: &mut Report) -> Res
 /// Short tasks that are shell scripts. A shell asks for its parent's PID when it starts, which is a
 /// hard case for placement.
 pub(in crate::bench) fn scripts(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let task = &format!("sh {SCRIPTS}/sum.sh");
     let iterations = guests::rate(cluster, 10_000, |count| format!("{task} {count}"))? as usize;
     let batch = Batch { name: "16 shell scripts of 1 s", task, tasks: 16, iterations };

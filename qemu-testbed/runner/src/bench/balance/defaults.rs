@@ -7,7 +7,6 @@ use crate::bench::guests::{self, SCRIPTS};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Side, Turns};
 use crate::instance::control::Balance;
-use crate::instance::cores::Pinned;
 use crate::process::quote;
 use crate::support::cluster::Cluster;
 use crate::support::{balancer, packages};
@@ -22,10 +21,9 @@ const CONFIGURE: &str = "/usr/src/zlib-*/configure && cksum Makefile zconf.h";
 const MAKE: &str = "make -s -j$jobs VPATH=$(echo /usr/src/zlib-*/) CFLAGS=-O1 \
                     inftrees.o inffast.o adler32.o zutil.o compress.o uncompr.o && cksum *.o";
 
-fn prepare(cluster: &mut Cluster, packages: &str) -> Result<Pinned> {
+fn prepare(cluster: &mut Cluster, packages: &str) -> Result<()> {
     balancer::configure(cluster, Balance::All)?;
-    (1..=cluster.len()).try_for_each(|node| packages::unpack_on(cluster, node, packages))?;
-    guests::prepare(cluster)
+    (1..=cluster.len()).try_for_each(|node| packages::unpack_on(cluster, node, packages))
 }
 
 /// Times a shell line in a plain job and on another side, each time in an empty directory.
@@ -61,7 +59,7 @@ pub(in crate::bench) fn pool(
     (tasks, seconds): (usize, f64),
     target: f64,
 ) -> Result<()> {
-    let _pinned = prepare(cluster, "")?;
+    prepare(cluster, "")?;
     let steps = steps(cluster, &python(), seconds)?;
     let name = format!("Pool().map, {tasks} tasks of {seconds} s");
     let line = |first: usize, count| format!("{} pool {count} {}", python(), steps + first);
@@ -77,7 +75,7 @@ pub(in crate::bench) fn pool(
 
 /// Both sides print their number of jobs, which must therefore be equal. The bar allows for noise.
 pub(in crate::bench) fn make(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = prepare(cluster, "")?;
+    prepare(cluster, "")?;
     compare(cluster, report, "make -j$(nproc)", (Side::Explicit, 1.1), |side| {
         let jobs = if side == Side::Explicit { "2" } else { "$(nproc)" };
         format!("jobs={jobs} && echo $jobs && {MAKE}")
@@ -94,7 +92,7 @@ fn xargs(cluster: &Cluster, report: &mut Report, language: &str, task: &str, ste
 
 /// Node.js has threads, epoll instances, eventfds and io_uring instances.
 pub(in crate::bench) fn node(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = prepare(cluster, "nodejs")?;
+    prepare(cluster, "nodejs")?;
     let task = format!("node {SCRIPTS}/task.js");
     xargs(cluster, report, "Node.js", &task, steps(cluster, &task, XARGS_SECONDS)?);
     Ok(())
@@ -102,7 +100,7 @@ pub(in crate::bench) fn node(cluster: &mut Cluster, report: &mut Report) -> Resu
 
 /// The JVM has threads, and keeps its counters in a file that it has locked and mapped.
 pub(in crate::bench) fn java(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = prepare(cluster, "default-jre-headless")?;
+    prepare(cluster, "default-jre-headless")?;
     let javac = format!("{JAVA} -XX:TieredStopAtLevel=1 -m jdk.compiler/com.sun.tools.javac.Main");
     guests::run(cluster, &format!("{javac} -proc:none -d classes {SCRIPTS}/Task.java"))?;
     let task = format!("{JAVA} -cp ~/classes Task");
@@ -112,7 +110,7 @@ pub(in crate::bench) fn java(cluster: &mut Cluster, report: &mut Report) -> Resu
 
 /// Python with an event loop, and a socket to syslog.
 pub(in crate::bench) fn asyncio(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = prepare(cluster, "")?;
+    prepare(cluster, "")?;
     let steps = steps(cluster, &python(), XARGS_SECONDS)?;
     xargs(cluster, report, "asyncio", &format!("{} logger", python()), steps);
     Ok(())
@@ -120,7 +118,7 @@ pub(in crate::bench) fn asyncio(cluster: &mut Cluster, report: &mut Report) -> R
 
 /// Short commands, one after another.
 pub(in crate::bench) fn configure(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = prepare(cluster, "")?;
+    prepare(cluster, "")?;
     // Otherwise the first side would read the compiler from the disk.
     guests::run(cluster, &format!("mkdir -p load && cd load && {CONFIGURE}"))?;
     compare(cluster, report, "configure", (Side::Unbalanced, 1.1), |_| CONFIGURE.into());
@@ -129,7 +127,7 @@ pub(in crate::bench) fn configure(cluster: &mut Cluster, report: &mut Report) ->
 
 /// Two processes that overload node1, and would both be slower on node2.
 pub(in crate::bench) fn redis(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = prepare(cluster, "")?;
+    prepare(cluster, "")?;
     let line = |requests: u32| format!("sh {SCRIPTS}/redis.sh {requests}");
     guests::run(cluster, &line(1))?;
     compare(cluster, report, "redis with its client", (Side::Unbalanced, 1.1), |_| line(25_000));

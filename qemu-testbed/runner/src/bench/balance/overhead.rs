@@ -18,7 +18,6 @@ type Load = fn(&Cluster) -> Result<String>;
 
 /// Compares each load in a balanced job with the same in a job that is not balanced.
 pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let loads: [(&str, Load); 2] =
         [("2 file-bound tasks", file_bound), ("2 socket-bound tasks", socket_bound)];
     for (name, load) in loads {

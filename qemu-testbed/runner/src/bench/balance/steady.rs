@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Result};
 
-use crate::bench::guests::{self, SUM};
+use crate::bench::guests::SUM;
 use crate::bench::report::{Bar, Report};
 use crate::support::cluster::Cluster;
 
@@ -22,7 +22,6 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Starts the load, counts, and ends it.
 pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let _pinned = guests::prepare(cluster)?;
     let batch = format!("seq {TASKS} | xargs -P {TASKS} -n 1 {SUM} {ENDLESS}");
     let job = cluster.run(1, &format!("--balance -- sh -c '{batch}'"))?;
     let counted = count(cluster, job);
