@@ -26,7 +26,7 @@ const WINDOW: usize = 64;
 /// The smallest share of the window that a process gets.
 const WINDOW_MIN: usize = 8;
 /// The most time that this adds to the freeze, multiplied by the time scale.
-const TIME_MAX: Duration = Duration::from_ms(200);
+const TIME_MAX: Duration = Duration::from_ms(400);
 
 const PAGES_MAX: usize = FETCH_PAGES_MAX as usize;
 

@@ -198,7 +198,10 @@ impl Worker {
             if !is_followed || fetches.waiting_faults() > space.waiting_faults() {
                 yield_to_faults(fetches);
             }
-            let pace = Pace::after(space.since_fault(), quiet, is_followed);
+            let pace = match space.wants_gentle_pace() {
+                true => Pace::GENTLE,
+                false => Pace::after(space.since_fault(), quiet, is_followed),
+            };
             self.fill_window(space, shard, pace, installed < SLICE);
             stuck = self.flights.iter().all(Option::is_none);
             if !stuck {

@@ -45,8 +45,11 @@ const NO_HINT: u64 = u64::MAX;
 
 /// How long the stream leaves the CPU and the link to a process that has resumed with its hot
 /// pages, so that it can answer the requests that have waited. It is multiplied by the time scale.
-const HEAD_START: Duration = Duration::from_ms(50);
-/// This many faults end the head start, because the hot pages were evidently not enough.
+const HEAD_START: Duration = Duration::from_ms(100);
+/// Up to this time, likewise scaled, the stream then keeps its gentle pace. At the full pace, each
+/// call that the process makes to its home would wait for a whole window of pages.
+const GENTLE_TIME: Duration = Duration::from_ms(2_000);
+/// This many faults end both, because the hot pages were evidently not enough.
 const HEAD_START_FAULTS: i64 = 32;
 
 /// All pages that were inserted into an address space, including those fetched since.
@@ -148,9 +151,18 @@ impl TargetSpace {
 
     /// Whether the stream has to wait: see [`HEAD_START`].
     pub(super) fn has_head_start(&self) -> bool {
+        self.runs_on_hot_pages(HEAD_START)
+    }
+
+    /// Whether the stream has to keep its gentle pace: see [`GENTLE_TIME`].
+    pub(super) fn wants_gentle_pace(&self) -> bool {
+        self.runs_on_hot_pages(GENTLE_TIME)
+    }
+
+    fn runs_on_hot_pages(&self, time_max: Duration) -> bool {
         let resumed = Instant::from_ns(self.resumed_ns.load(Ordering::Relaxed));
         self.head_start_faults.load(Ordering::Relaxed) > 0
-            && now().since(resumed) < HEAD_START.times(u64::from(timescale()))
+            && now().since(resumed) < time_max.times(u64::from(timescale()))
     }
 
     pub(super) fn begin_fault_wait(&self) {

@@ -55,7 +55,8 @@ class Server:
 
     def move(self, verb: str, is_busy: bool = True) -> int:
         """Returns the number of faults before the first reply."""
-        names = ("pages_fetched_fault", "pages_fetched_hot", "hot_wait_us", "requests_again")
+        names = ("pages_fetched_fault", "pages_fetched_hot", "hot_wait_us", "requests_again",
+                 "pages_fetched_stream", "../tree/calls", "../tree/reads")
         before, pause = {name: counter(name) for name in names}, self.increment()
         with subprocess.Popen(f"clusterctl {verb} {self.job} --to node1".split()) as mover:
             while mover.poll() is None and counter("hot_wait_us") == before["hot_wait_us"]:
