@@ -15,6 +15,7 @@ use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use zvariant::Value;
@@ -69,7 +70,8 @@ pub(crate) fn user_slice(uid: u32) -> String {
 
 /// The directories of all user slices.
 fn slices() -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(USERS).into_iter().flatten().flatten().map(|entry| entry.path())
+    let entries = fs::read_dir(USERS).into_iter().flatten().flatten();
+    entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path())
 }
 
 /// The same controllers as for logins. With cpusets, the kernel would patch its page allocator on
@@ -140,6 +142,10 @@ pub(crate) fn processes(instance: Instance) -> io::Result<Vec<i32>> {
             continue;
         }
         found.extend(members?.lines().filter_map(|line| line.parse::<i32>().ok()));
+        // Each child adds a link, so the dozens of files need not be listed.
+        if fs::metadata(&dir).is_ok_and(|it| it.nlink() == 2) {
+            continue;
+        }
         for entry in fs::read_dir(&dir).into_iter().flatten() {
             let entry = entry?;
             if entry.file_type()?.is_dir() {

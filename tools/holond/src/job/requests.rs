@@ -47,7 +47,7 @@ pub(crate) struct ListPids {
     pub(crate) instance: Instance,
     pub(crate) slot: u32,
 }
-request!(ListPids => Vec<u32>);
+request!(ListPids => Vec<u32>, urgent);
 
 /// Lists the job processes that run on the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -169,10 +169,8 @@ fn make_plan(
         }
         false => Vec::new(),
     };
-    let mut items = drain.plan()?;
-    items.retain(|it| {
-        !homes.iter().any(|home| home.record.job == it.row.job && home.target.is_ok())
-    });
+    let leaves = |job| homes.iter().any(|home| home.record.job == job && home.target.is_ok());
+    let items = drain.plan_without(leaves)?;
     Ok((homes, items))
 }
 

@@ -131,13 +131,25 @@ impl<'a> Drain<'a> {
     }
 
     pub(super) fn plan(&mut self) -> Result<Vec<Item>, ApiError> {
+        self.plan_without(|_| false)
+    }
+
+    /// Leaves out the processes of the jobs that are going to move with their homes.
+    pub(super) fn plan_without(
+        &mut self,
+        leaves: impl Fn(u32) -> bool,
+    ) -> Result<Vec<Item>, ApiError> {
         let (rows, cluster, slot) = (self.rows()?, self.cluster, self.slot);
         self.attempts.sees(&rows);
         self.attempts.forget_ended(|process| {
             let answer = cluster.call(slot, &Locate { process }, QUERY_TIME);
             matches!(answer, Err(CallError::Refused(error)) if error.code == Code::NotFound)
         });
-        Ok(plan::make(&rows, |row| self.obstacle(row), &self.candidates(), &self.attempts))
+        // They have been inspected already, but still take up room on the other nodes.
+        let obstacle = |row: &ProcessRow| if leaves(row.job) { None } else { self.obstacle(row) };
+        let mut items = plan::make(&rows, obstacle, &self.candidates(), &self.attempts);
+        items.retain(|it| !leaves(it.row.job));
+        Ok(items)
     }
 
     /// Moves all that can move, and plans again after refusals and for new or orphaned processes.
