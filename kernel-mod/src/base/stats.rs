@@ -115,6 +115,10 @@ counters! {
     pub(crate) static RX_PAGE_BAD: c"rx_page_bad";
     /// Page requests and replies sent.
     pub(crate) static TX_PAGE: c"tx_page";
+    /// Bytes of bulk data that were queued ahead of the requests and manifests of frozen jobs.
+    pub(crate) static FROZEN_BYTES_AHEAD: c"frozen_bytes_ahead";
+    /// Requests and manifests of frozen jobs that bypassed a bulk queue with data in it.
+    pub(crate) static FROZEN_OVERTAKES: c"frozen_overtakes";
     /// Sends that the socket rejected.
     pub(crate) static TX_FAILED: c"tx_failed";
     /// Bursts sent with UDP segmentation offload.

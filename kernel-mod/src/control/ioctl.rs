@@ -151,11 +151,15 @@ fn peer_list(_file: &OpenFile, arg: u64) -> Result<u64> {
 
 fn send(_file: &OpenFile, arg: u64) -> Result<u64> {
     let message: uapi::Send = read_arg(arg)?;
-    must_be_zero(&[message.flags & !uapi::SEND_CONTROL, message.reserved])?;
+    must_be_zero(&[message.flags & !(uapi::SEND_CONTROL | uapi::SEND_FROZEN), message.reserved])?;
     let slot = slot_of(message.slot)?;
     let len = usize::try_from(message.len).map_err(|_| Errno::EINVAL)?;
     let bytes = UserSlice::new(message.ptr, len).read_all(uapi::MESSAGE_LEN_MAX)?;
-    let class = if message.flags == 0 { Kind::DAEMON.class() } else { Class::Control };
+    let has = |flag: u32| message.flags & flag != 0;
+    let class = if has(uapi::SEND_CONTROL) { Class::Control } else { Kind::DAEMON.class() };
+    if has(uapi::SEND_FROZEN) {
+        net::frozen::count(slot, class);
+    }
     net::send(slot, class, Kind::DAEMON, &[&bytes]).map(|()| 0).map_err(errno_of)
 }
 

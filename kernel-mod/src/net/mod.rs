@@ -10,6 +10,7 @@
 mod burst;
 mod driver;
 mod endpoint;
+pub(crate) mod frozen;
 pub(crate) mod lease;
 mod mtu;
 mod pages;

@@ -171,7 +171,7 @@ pub struct Send {
     pub len: u32,
     /// The payload's address.
     pub ptr: u64,
-    /// Zero or [`SEND_CONTROL`].
+    /// Any of [`SEND_CONTROL`] and [`SEND_FROZEN`].
     pub flags: u32,
     /// Zero.
     pub reserved: u32,
@@ -179,6 +179,8 @@ pub struct Send {
 
 /// The message overtakes bulk data, including the messages without this flag.
 pub const SEND_CONTROL: u32 = 1;
+/// The message begins a request for which a frozen job waits. This affects only the counters.
+pub const SEND_FROZEN: u32 = 2;
 
 /// The maximum number of sets in a [`Lease`].
 pub const VOTER_SETS_MAX: usize = 8;

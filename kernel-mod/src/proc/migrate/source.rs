@@ -43,7 +43,11 @@ fn send_manifest(outgoing: &Outgoing, plan: &Plan, bytes: &[u8]) -> Result<(), F
     let total_len = u32::try_from(bytes.len()).map_err(|_| Failure::BadImage)?;
     let kind = migrate::Prepare::KIND;
     // A frozen tree must not wait behind the memory of those that have left before it.
-    let class = if outgoing.active_freezer().is_some() { Class::Control } else { kind.class() };
+    let is_frozen = outgoing.active_freezer().is_some();
+    let class = if is_frozen { Class::Control } else { kind.class() };
+    if is_frozen {
+        net::frozen::count(plan.target, class);
+    }
     for (offset, fragment) in fragments(bytes) {
         let header = migrate::Prepare {
             attempt: plan.attempt,

@@ -6,7 +6,7 @@
 use super::codec::{encode_error, CallError};
 use super::fragment::{self, Kind, Message, Reassembler};
 use crate::kernel::Device;
-use holon_uapi::base::SEND_CONTROL;
+use holon_uapi::base::{SEND_CONTROL, SEND_FROZEN};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -35,7 +35,7 @@ pub(crate) fn urgently<T>(work: impl FnOnce() -> T) -> T {
 /// Sends fragments to peers. Tests replace the module with their own.
 pub(crate) trait Link {
     /// Passes a fragment to the transport.
-    fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()>;
+    fn send(&self, slot: u32, part: &[u8], flags: u32) -> std::io::Result<()>;
     /// Whether a fragment that is not urgent would have nothing to wait for.
     fn is_idle(&self, slot: u32) -> bool;
 }
@@ -105,7 +105,9 @@ impl Transport {
                 let left = time.saturating_sub(began.elapsed());
                 self.call(link, slot, Vec::new(), &[], left, true)?;
             }
-            link.send(slot, &part, is_urgent).map_err(|error| send_error(&error))
+            let frozen = if index == 0 && IS_URGENT.get() { SEND_FROZEN } else { 0 };
+            link.send(slot, &part, class_flag(is_urgent) | frozen)
+                .map_err(|error| send_error(&error))
         });
         let wait = |()| answered.recv_timeout(time).unwrap_or(Err(CallError::TimedOut));
         let result = sent.and_then(wait);
@@ -120,7 +122,7 @@ impl Transport {
             return self.reply(link, slot, id, error);
         };
         for part in parts {
-            if link.send(slot, &part, id & URGENT != 0).is_err() {
+            if link.send(slot, &part, class_flag(id & URGENT != 0)).is_err() {
                 return;
             }
         }
@@ -176,6 +178,14 @@ impl Transport {
     }
 }
 
+fn class_flag(is_urgent: bool) -> u32 {
+    if is_urgent {
+        SEND_CONTROL
+    } else {
+        0
+    }
+}
+
 /// A full queue or a lack of memory must not count as `Down`, because callers assume that a node
 /// that is down has no processes.
 fn send_error(error: &std::io::Error) -> CallError {
@@ -190,8 +200,8 @@ impl Link for Device {
         self.has_no_bulk_for(slot)
     }
 
-    fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()> {
-        Device::send(self, slot, part, if is_urgent { SEND_CONTROL } else { 0 })
+    fn send(&self, slot: u32, part: &[u8], flags: u32) -> std::io::Result<()> {
+        Device::send(self, slot, part, flags)
     }
 }
 
@@ -207,13 +217,13 @@ mod tests {
             slot == 2
         }
 
-        fn send(&self, slot: u32, part: &[u8], is_urgent: bool) -> std::io::Result<()> {
+        fn send(&self, slot: u32, part: &[u8], flags: u32) -> std::io::Result<()> {
             match slot {
                 8 => return Err(std::io::Error::from_raw_os_error(libc::ETIMEDOUT)),
                 9 => return Err(std::io::Error::from_raw_os_error(libc::ENOTCONN)),
                 _ => {}
             }
-            self.0.lock().push((slot, part.to_vec(), is_urgent));
+            self.0.lock().push((slot, part.to_vec(), flags & SEND_CONTROL != 0));
             Ok(())
         }
     }

@@ -3,6 +3,7 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use crate::support::counters;
 use crate::switch::Faults;
 
 const JOBS: usize = 20;
@@ -11,12 +12,12 @@ const SECRET: &str = "/etc/speed-drain";
 /// The PIDs of the sleeping jobs on a node.
 const SLEEPERS: &str = "pgrep -xf 'sleep 5801'";
 const RATE_MBIT: u64 = 2;
-/// A stream of pages keeps at least this much in the bulk queue. A freeze has two requests in a
-/// row, so it would wait for twice as much.
-const QUEUE_LEN: u64 = 512 << 10;
+const AHEAD: &str = "stats/frozen_bytes_ahead";
+const OVERTAKES: &str = "stats/frozen_overtakes";
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("umask 077; echo old >{SECRET}; clusterctl cordon node3"))?;
+    let ahead = counters::read(cluster, 1, AHEAD)?;
     let mut jobs = vec![cluster.run_as_root(1, &format!("{PORTABLE} sleep 5801"))?];
     jobs.extend(sleepers(cluster, JOBS - 1)?);
     println!("{}", cluster.sh(2, "clusterctl drain node1")?);
@@ -36,6 +37,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let later = sleepers(cluster, 3)?;
     downtime_us(cluster, later[0])?;
     jobs.push(overtakes_pages(cluster, later[1], later[2])?);
+    let ahead = counters::read(cluster, 1, AHEAD)? - ahead;
+    ensure!(ahead == 0, "frozen jobs have waited behind {ahead} bytes of bulk data");
     has_copies(cluster, &["1 old", "3 new"])?;
     cluster.sh(1, &format!("rm {SECRET}"))?;
     end(cluster, jobs.into_iter().chain(later))
@@ -78,11 +81,12 @@ fn overtakes_pages(cluster: &mut Cluster, first: u32, second: u32) -> Result<u32
     cluster.instance().link(1, 2, Faults { rate_mbit: RATE_MBIT, ..Faults::default() })?;
     let idle_us = downtime_us(cluster, first)?;
     downtime_us(cluster, large)?;
+    let before = counters::read(cluster, 1, OVERTAKES)?;
     let busy_us = downtime_us(cluster, second)?;
     ensure!(cluster.alive(2, &id)?.remote_bytes > 0, "the link was idle again");
     cluster.instance().link(1, 2, Faults::default())?;
-    let waited_len = busy_us.saturating_sub(idle_us) * RATE_MBIT / 8;
+    let overtakes = counters::read(cluster, 1, OVERTAKES)? - before;
     println!("downtime: {idle_us} us on the idle link, {busy_us} us on the full one");
-    ensure!(waited_len < QUEUE_LEN, "the frozen job has waited for {waited_len} bytes");
+    ensure!(overtakes >= 2, "of the last copy and the manifest, {overtakes} overtook the pages");
     cluster.fetched(2, &id).map(|()| large)
 }
