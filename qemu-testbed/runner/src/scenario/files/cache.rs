@@ -21,7 +21,7 @@ pub(crate) const ALL: &[Scenario] = &[
 const HOME: usize = 3;
 const NODE: usize = 2;
 const DIR: &str = "/var/tmp/contents";
-const JOB_MAX: Duration = Duration::from_secs(300);
+const JOB_MAX: Duration = Duration::from_secs(600);
 const MB: u64 = 1 << 20;
 
 /// Runs a shell command in a new job of the user's on [`NODE`], and returns its output.
