@@ -7,14 +7,13 @@ import os
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 PATIENCE_S = 120
-COUNTERS = [os.open(it, os.O_RDONLY) for it in Path("/proc/sys/holon").rglob("pages_fetched_*")]
+COUNTER = os.open("/proc/sys/holon/postcopy/pages_inserted", os.O_RDONLY)
 
 
 def fetched() -> int:
-    return sum(int(os.pread(fd, 32, 0)) for fd in COUNTERS)
+    return int(os.pread(COUNTER, 32, 0))
 
 
 def main(pages: str, *command: str) -> None:

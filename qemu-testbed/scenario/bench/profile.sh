@@ -1,8 +1,9 @@
 #!/bin/sh
-# profile.sh start|stop: samples the whole node in between, and prints where its time went
-# and which of the module's counters have changed.
+# profile.sh start|mark|stop: samples the whole node, and prints where its time went and which of
+# the module's counters have changed. `mark` discards the samples so far.
 set -eu
-mkdir -p /run/profile
+read -r now _ </proc/uptime
+[ -d /run/profile ] || mkdir /run/profile
 cd /run/profile
 
 # Prints the largest sums of samples by the given columns of the report, as shares of all samples.
@@ -27,15 +28,20 @@ case $1 in
 start)
     rm -f ./*
     counters >before
+    echo "$now" >since
     mkfifo started stop
-    flock lock perf record -q -a -F 199 -B -N --no-bpf-event -o data -- \
+    flock lock perf record -q -a -F 199 -k boottime -B -N --no-bpf-event -o data -- \
         sh -c 'echo >started; read -r _ <stop' </dev/null >log 2>&1 &
     timeout 60 cat started || { cat log >&2; exit 1; }
+    ;;
+mark)
+    echo "$now" >since
     ;;
 stop)
     echo 1<>stop
     counters >after
-    flock -w 60 lock perf report -i data -q --stdio -t '|' -F sample,comm,dso,sym >samples
+    flock -w 60 lock perf report -i data -q --stdio -t '|' -F sample,comm,dso,sym \
+        --time "$(cat since),$now" >samples
     top 2 3 13
     echo '  by symbol:'
     top 3 4 30

@@ -26,7 +26,8 @@ pub(super) fn during<T>(
         return work();
     }
     let script = |step| guests::on_all(cluster, |_| format!("sh {SCRIPTS}/profile.sh {step}"));
-    let started = script("start");
+    // The wait for the slowest node to start must not count as idle time of the others.
+    let started = script("start").and_then(|_| script("mark"));
     let result = work();
     match started.and(script("stop")) {
         Ok(profiles) => {
