@@ -2,7 +2,6 @@
 
     criu.py receive TARGET MODE ADDRESS COUNT         on the target; continues in the background
     criu.py send TARGET MODE ADDRESS AT_ONCE PID...   on the source; prints the times as JSON
-    criu.py claim ADDRESS                             gives this node the address
 
 MODE is plain, pre-dump or lazy. ADDRESS is an IP address that moves along, or "-".
 """
@@ -70,10 +69,6 @@ def free_port(host: str) -> str:
     """Returns the options for a page server on this node."""
     with socket.create_server((host, 0)) as probe:
         return f"--address {host} --port {probe.getsockname()[1]}"
-
-
-def add_address(address: str) -> None:
-    subprocess.run(["ip", "address", "replace", f"{address}/32", "dev", DEVICE], check=True)
 
 
 def announce(address: str) -> None:
@@ -156,7 +151,7 @@ def receive(target: str, mode: str, address: str, count: str) -> None:
 
     # Clients keep sending to the source until the address is announced.
     if address != "-":
-        add_address(address)
+        subprocess.run(["ip", "address", "replace", f"{address}/32", "dev", DEVICE], check=True)
     listener = socket.create_server((target, PORT))
     if os.fork():
         return
@@ -167,10 +162,5 @@ def receive(target: str, mode: str, address: str, count: str) -> None:
             pool.submit(serve, listener.accept()[0])
 
 
-def claim(address: str) -> None:
-    add_address(address)
-    announce(address)
-
-
 socket.setdefaulttimeout(PATIENCE_S)
-{"send": send, "receive": receive, "claim": claim}[sys.argv[1]](*sys.argv[2:])
+{"send": send, "receive": receive}[sys.argv[1]](*sys.argv[2:])

@@ -30,7 +30,7 @@ start)
     counters >before
     echo "$now" >since
     mkfifo started stop
-    flock lock perf record -q -a -F 199 -k boottime -B -N --no-bpf-event -o data -- \
+    flock lock perf record -q -a -F 99 -k boottime -B -N --no-bpf-event -o data -- \
         sh -c 'echo >started; read -r _ <stop' </dev/null >log 2>&1 &
     timeout 60 cat started || { cat log >&2; exit 1; }
     ;;
@@ -44,7 +44,7 @@ stop)
         --time "$(cat since),$now" >samples
     top 2 3 13
     echo '  by symbol:'
-    top 3 4 30
+    top 3 4 20
     awk -F : '$1 in old && $2 != old[$1] { printf "%s%+d ", $1, $2 - old[$1] } { old[$1] = $2 }' \
         before after | fold -s -w 150
     ;;

@@ -2,6 +2,7 @@
 //!
 //! On a host with two cores, the client shares one with the target, and the home has the other.
 
+use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::guests::{self, SCRIPTS};
 use super::report::{Bar, Report};
 use super::series::Series;
 use super::{options, profile};
+use crate::instance::control::Encryption;
 use crate::support::cluster::Cluster;
 
 const HOME: usize = 1;
@@ -32,19 +34,21 @@ const LOAD_SECONDS: f64 = 4.0;
 /// The longest wait of a client that uses one of its connections constantly.
 pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     const COLUMNS: [&str; 2] = ["ms pause", "ms downtime"];
-    let mut mode = None;
+    // A round takes minutes. WireGuard therefore gets only one, with the same mode of CRIU.
+    static MODE: OnceLock<Mode> = OnceLock::new();
+    let rounds = if cluster.encryption() == Encryption::Plain { options::rounds() } else { 1 };
     for count in [100, 1, 1000] {
         println!("\n{count} connections");
         let mut theirs = Series::peer("CRIU", COLUMNS);
         let mut ours = [("own address", JOB_ADDRESS), ("proxies", HOME_ADDRESS)]
             .map(|(name, at)| (format!("{name}, {count}"), at, Series::new(name, COLUMNS)));
-        for _ in 0..options::rounds() {
-            for (label, address, series) in &mut ours {
-                series.take(|| pause_with_holon(cluster, label, address, count));
+        for _ in 0..rounds {
+            for (_, address, series) in &mut ours {
+                series.take(|| pause_with_holon(cluster, address, count));
             }
             theirs.take(|| {
                 let trial = |mode| Ok(pause_with_criu(cluster, mode, count)?[0]);
-                pause_with_criu(cluster, *mode.get_or_insert_with(|| Mode::best(trial)), count)
+                pause_with_criu(cluster, *MODE.get_or_init(|| Mode::best(trial)), count)
             });
         }
         for (label, _, series) in &ours {
@@ -56,23 +60,27 @@ pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn pause_with_holon(cluster: &Cluster, label: &str, address: &str, count: u32) -> Result<[f64; 2]> {
+fn pause_with_holon(cluster: &Cluster, address: &str, count: u32) -> Result<[f64; 2]> {
     with_job(cluster, address, |job| {
         let client = Client::start(cluster, address, count)?;
-        let downtime = profile::during(cluster, label, || client.stop_after(migrate(cluster, job)));
+        let downtime = profile::during(cluster, "a server's move", || {
+            client.stop_after(migrate(cluster, job))
+        });
         client.finish(downtime)
     })
 }
 
 fn pause_with_criu(cluster: &Cluster, mode: Mode, count: u32) -> Result<[f64; 2]> {
-    criu::claim(cluster, HOME, CRIU_ADDRESS)?;
-    let pid = cluster.sh(HOME, &format!("{MORE_FILES}; {SPAWN} {SERVER} {PORT}"))?.parse()?;
+    let prepare = format!("{MORE_FILES}; ip address add {CRIU_ADDRESS}/32 dev eth1");
+    let pid = cluster.sh(HOME, &format!("{prepare} && {SPAWN} {SERVER} {PORT}"))?.parse()?;
     let result = Client::start(cluster, CRIU_ADDRESS, count).and_then(|client| {
         let moved = criu::migrate_server(cluster, [HOME, TARGET], mode, CRIU_ADDRESS, pid);
         client.finish(client.stop_after(moved.map(|it| it.downtimes_ms[0])))
     });
     let clean = format!("kill -KILL {pid}; ip address flush to {CRIU_ADDRESS}/32");
-    guests::on_all(cluster, |_| clean.clone()).and(result)
+    let forget = format!("ip neighbour flush to {CRIU_ADDRESS}");
+    guests::on_all(cluster, |node| if node == CLIENT { forget.clone() } else { clean.clone() })
+        .and(result)
 }
 
 /// A running `pause.py`.

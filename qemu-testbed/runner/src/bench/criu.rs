@@ -31,10 +31,11 @@ impl Mode {
         }
     }
 
-    /// Tries each mode after a warm-up, and returns the one that takes the fewest milliseconds.
+    /// Tries each mode, and returns the one that takes the fewest milliseconds.
     pub(super) fn best(mut measure: impl FnMut(Self) -> Result<f64>) -> Self {
         let mut best = (f64::INFINITY, Self::Plain);
-        for mode in [Self::Plain, Self::Plain, Self::PreDump, Self::Lazy] {
+        // A pre-dump comes first, because it warms the caches before its own freeze.
+        for mode in [Self::PreDump, Self::Plain, Self::Lazy] {
             match measure(mode) {
                 Ok(ms) => {
                     println!("  trial    CRIU, {}: {ms:.0} ms", mode.word());
@@ -68,7 +69,7 @@ pub(super) fn migrate(
     transfer(cluster, [from, to], mode, "-", pids, at_once)
 }
 
-/// Moves a server with its connections, and with the address that its node got from [`claim`].
+/// Moves a server with its connections, and with an address that its node has on `eth1`.
 pub(super) fn migrate_server(
     cluster: &Cluster,
     nodes: [usize; 2],
@@ -77,11 +78,6 @@ pub(super) fn migrate_server(
     pid: u32,
 ) -> Result<Moved> {
     transfer(cluster, nodes, mode, address, &[pid], 1)
-}
-
-/// Gives a node an additional IP address.
-pub(super) fn claim(cluster: &Cluster, node: usize, address: &str) -> Result<()> {
-    script(cluster, node, &format!("claim {address}")).map(drop)
 }
 
 fn transfer(

@@ -10,11 +10,11 @@ use super::options;
 use crate::support::cluster::Cluster;
 
 thread_local! {
-    /// The titles of the profiles so far.
+    /// The labels of the profiles so far.
     static TAKEN: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// Runs `work`. With `--profile`, its first run with this label on this kind of link is profiled.
+/// Runs `work`. With `--profile`, its first run with this label is profiled.
 /// A failure of the profiler does not affect the result.
 pub(super) fn during<T>(
     cluster: &Cluster,
@@ -22,7 +22,7 @@ pub(super) fn during<T>(
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     let title = format!("{label}, {}", cluster.encryption().word());
-    if !options::profile() || !TAKEN.with_borrow_mut(|taken| taken.insert(title.clone())) {
+    if !options::profile() || !TAKEN.with_borrow_mut(|taken| taken.insert(label.to_owned())) {
         return work();
     }
     let script = |step| guests::on_all(cluster, |_| format!("sh {SCRIPTS}/profile.sh {step}"));
