@@ -124,6 +124,9 @@ impl Pace {
     pub const FULL: Self = Self { requests: 6, pages: 2 * Self::GENTLE.pages };
     /// The pace while the process is faulting. A fault's reply queues behind at most 30 pages.
     pub const GENTLE: Self = Self { requests: 2, pages: 15 };
+    /// The pace for a server that has the pages it needs. The two nodes work in turn, so the stream
+    /// cannot saturate the CPU of either.
+    pub const TRICKLE: Self = Self { requests: 1, ..Self::GENTLE };
 
     /// Chooses the gentle pace if the last fault was less than `quiet` ago. A process that follows
     /// the stream ([`Stream::is_followed`]) gets the full pace, since it waits for the stream

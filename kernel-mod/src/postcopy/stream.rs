@@ -198,8 +198,8 @@ impl Worker {
             if !is_followed || fetches.waiting_faults() > space.waiting_faults() {
                 yield_to_faults(fetches);
             }
-            let pace = match space.wants_gentle_pace() {
-                true => Pace::GENTLE,
+            let pace = match space.wants_trickle() {
+                true => Pace::TRICKLE,
                 false => Pace::after(space.since_fault(), quiet, is_followed),
             };
             self.fill_window(space, shard, pace, installed < SLICE);

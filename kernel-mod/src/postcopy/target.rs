@@ -46,9 +46,9 @@ const NO_HINT: u64 = u64::MAX;
 /// How long the stream leaves the CPU and the link to a process that has resumed with its hot
 /// pages, so that it can answer the requests that have waited. It is multiplied by the time scale.
 const HEAD_START: Duration = Duration::from_ms(100);
-/// Up to this time, likewise scaled, the stream then keeps its gentle pace. At the full pace, each
+/// Up to this time, likewise scaled, the stream then only trickles. At the full pace, each
 /// call that the process makes to its home would wait for a whole window of pages.
-const GENTLE_TIME: Duration = Duration::from_ms(2_000);
+const TRICKLE_TIME: Duration = Duration::from_ms(2_000);
 /// This many faults end both, because the hot pages were evidently not enough.
 const HEAD_START_FAULTS: i64 = 32;
 
@@ -154,9 +154,9 @@ impl TargetSpace {
         self.runs_on_hot_pages(HEAD_START)
     }
 
-    /// Whether the stream has to keep its gentle pace: see [`GENTLE_TIME`].
-    pub(super) fn wants_gentle_pace(&self) -> bool {
-        self.runs_on_hot_pages(GENTLE_TIME)
+    /// Whether the stream may only trickle: see [`TRICKLE_TIME`].
+    pub(super) fn wants_trickle(&self) -> bool {
+        self.runs_on_hot_pages(TRICKLE_TIME)
     }
 
     fn runs_on_hot_pages(&self, time_max: Duration) -> bool {
