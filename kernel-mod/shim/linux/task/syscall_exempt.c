@@ -22,6 +22,8 @@
 
 /* A suspension lasts at least this long, so that its cause has become visible by its end. */
 #define EXEMPT_PERIOD (5 * HZ)
+/* The move that has started the guard should be over before the kprobes take CPU time. */
+#define EXEMPT_DELAY (15 * HZ)
 
 /* Protects the next four, and every change of a task's flag. */
 static DEFINE_RAW_SPINLOCK(exempt_lock);
@@ -233,7 +235,7 @@ void holon_exempt_set_guard(bool has_guard)
 	scoped_guard(raw_spinlock, &exempt_lock)
 		WRITE_ONCE(exempt_has_guard, has_guard);
 	holon_exempt_suspend();
-	queue_delayed_work(system_long_wq, &exempt_work, EXEMPT_PERIOD);
+	queue_delayed_work(system_long_wq, &exempt_work, EXEMPT_DELAY);
 }
 
 void holon_exempt_fini(void)
