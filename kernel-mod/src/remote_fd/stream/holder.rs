@@ -31,10 +31,6 @@ use crate::{
 
 /// The most connections that are examined between two flushes.
 const BATCH_LEN: usize = 64;
-/// With unread data on so many connections, the servers are busy. They gain more from fewer
-/// messages than from early ones, so the thread pauses between batches (times the time scale).
-const BUSY_CONNECTIONS: usize = 4;
-const BUSY_PAUSE: Duration = Duration::from_micros(200);
 /// How long a new user waits for the end of a lease, times the time scale.
 const RECALL_TIMEOUT_NS: u64 = 10_000_000_000;
 
@@ -109,12 +105,10 @@ impl Granted {
                 (fs.before_send)();
             }
             let mut inner = self.inner.lock();
-            let (is_flushed, is_busy) = (inner.links.flush(), inner.unread >= BUSY_CONNECTIONS);
+            let pending = inner.unread;
+            let flushed = inner.links.flush_paced(pending);
             drop(inner);
-            if is_busy {
-                let _ = self.ended.wait(Mode::Idle, Some(BUSY_PAUSE * net::timescale()), || false);
-            }
-            self.doorbell.wait(is_flushed, Stream::is_any_marked);
+            self.doorbell.wait(flushed, Stream::is_any_marked);
         }
     }
 

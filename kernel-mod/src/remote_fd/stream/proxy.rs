@@ -145,14 +145,15 @@ pub(super) fn start() -> Result<KThread> {
         let mut forget_at_ns = 0;
         while !thread::should_stop() {
             let mut inner = held.inner.lock();
-            let is_flushed = inner.links.flush();
+            let pending = inner.replies_owed;
+            let flushed = inner.links.flush_paced(pending);
             if inner.replies_owed != 0 && clock::now_ns() > forget_at_ns {
                 inner.leases.iter_mut().for_each(|(_, it)| it.owes_reply = false);
                 inner.replies_owed = 0;
                 forget_at_ns = clock::now_ns() + FORGET_INTERVAL_NS * u64::from(net::timescale());
             }
             drop(inner);
-            held.doorbell.wait(is_flushed, || false);
+            held.doorbell.wait(flushed, || false);
         }
     })
 }
