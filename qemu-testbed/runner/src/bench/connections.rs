@@ -29,7 +29,6 @@ const MORE_FILES: &str = "ulimit -n 4096";
 /// How long the client keeps measuring after a move, while the server may still lack pages.
 const AFTERMATH: Duration = Duration::from_secs(1);
 const ACTIVE_CLIENTS: u32 = 50;
-const LOAD_SECONDS: f64 = 4.0;
 
 /// The longest wait of a client that uses one of its connections constantly.
 pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
@@ -117,11 +116,10 @@ pub(super) fn proxied(cluster: &mut Cluster, report: &mut Report) -> Result<()> 
         with_job(cluster, HOME_ADDRESS, |job| {
             let ping = format!("redis-cli -h {HOME_ADDRESS} -p {PORT} ping");
             cluster.sh(CLIENT, &format!("timeout 60 sh -c 'until {ping}; do sleep 0.1; done'"))?;
-            home.take(|| Ok([load(cluster, warm_up(cluster)?)?]));
+            home.take(|| throughput(cluster));
             away.take(|| {
                 migrate(cluster, job)?;
-                let requests = warm_up(cluster)?;
-                profile::during(cluster, "proxied", || Ok([load(cluster, requests)?]))
+                profile::during(cluster, "proxied", || throughput(cluster))
             });
             Ok(())
         })
@@ -131,18 +129,9 @@ pub(super) fn proxied(cluster: &mut Cluster, report: &mut Report) -> Result<()> 
     result
 }
 
-/// Returns a number of requests that takes about [`LOAD_SECONDS`].
-fn warm_up(cluster: &Cluster) -> Result<u32> {
-    load(cluster, 500)?;
-    Ok((load(cluster, 2000)? * LOAD_SECONDS) as u32)
-}
-
-/// Returns the requests per second.
-fn load(cluster: &Cluster, requests: u32) -> Result<f64> {
-    let options = format!("-h {HOME_ADDRESS} -p {PORT} -c {ACTIVE_CLIENTS} -n {requests}");
-    let text = cluster.sh(CLIENT, &format!("timeout 60 redis-benchmark {options} -t set --csv"))?;
-    let rate = text.lines().last().and_then(|row| row.split('"').nth(3)?.parse().ok());
-    rate.with_context(|| format!("redis-benchmark printed {text:?}"))
+fn throughput(cluster: &Cluster) -> Result<[f64; 1]> {
+    let script = format!("{SCRIPTS}/throughput.py {HOME_ADDRESS} {PORT} {ACTIVE_CLIENTS}");
+    Ok([guests::number(cluster, CLIENT, &format!("timeout 120 python3 -S {script}"))?])
 }
 
 /// Runs `work` with the job of a new server that has this address.
