@@ -38,6 +38,8 @@ pub(super) struct RequestArgs<'a> {
     pub(super) data: &'a [u8],
     /// It is sent without credentials, because permissions were checked when the file was opened.
     pub(super) is_anonymous: bool,
+    /// It shares a datagram with the next ones. The caller has to call [`net::flush`].
+    pub(super) is_corked: bool,
 }
 
 impl<'a> RequestArgs<'a> {
@@ -63,6 +65,7 @@ impl<'a> RequestArgs<'a> {
             name,
             data,
             is_anonymous,
+            is_corked: false,
         }
     }
 
@@ -86,13 +89,16 @@ impl<'a> RequestArgs<'a> {
     /// Sends a request that has no reply. If the session is down, the home has already released
     /// whatever the request refers to.
     pub(super) fn send_one_way(&self, home: Slot, mount: u64) {
-        let _ = send(home, mount, &[self.header(mount, 0).as_bytes(), self.data]);
+        let _ = send(home, mount, false, &[self.header(mount, 0).as_bytes(), self.data]);
     }
 }
 
 /// Sends a request on the mount's lane, so that the requests of a mount arrive in order.
-fn send(home: Slot, mount: u64, parts: &[&[u8]]) -> Result {
+fn send(home: Slot, mount: u64, is_corked: bool, parts: &[&[u8]]) -> Result {
     let order = (Kind::FS_REQUEST.class(), Lane::of(mount));
+    if is_corked && net::queue_in(home, order, Kind::FS_REQUEST, parts).is_ok() {
+        return Ok(());
+    }
     net::send_or_disconnect(home, order, Kind::FS_REQUEST, parts).map_err(|error| match error {
         SendError::NoMemory => Errno::ENOMEM,
         SendError::Busy => Errno::EINTR,
@@ -232,6 +238,7 @@ impl Mount {
             send(
                 self.home,
                 self.id,
+                request.is_corked,
                 &[head.as_bytes(), groups.as_bytes(), request.name, request.data],
             )
         })?;

@@ -88,6 +88,7 @@ impl Readahead {
         if let Some(window) = &mut self.window {
             // The pages are requested again when they are needed.
             let _ = window.request_until(entry, open, ahead.end);
+            net::flush();
         }
     }
 
@@ -115,6 +116,7 @@ impl Window {
             self.sent.push_back(self.mount.begin(&RequestArgs {
                 open,
                 flags: transfer::PAGES,
+                is_corked: true,
                 reply_capacity: CHUNK_LEN_MAX,
                 ..RequestArgs::new(Op::READ, entry.handle, self.range.end)
             })?);
