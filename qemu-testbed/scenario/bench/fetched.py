@@ -9,11 +9,12 @@ import sys
 import time
 
 PATIENCE_S = 120
-COUNTER = os.open("/proc/sys/holon/postcopy/pages_inserted", os.O_RDONLY)
+PREFIX = "/proc/sys/holon/postcopy/pages_fetched_"
+COUNTERS = [os.open(PREFIX + way, os.O_RDONLY) for way in ["fault", "hot", "stream"]]
 
 
 def fetched() -> int:
-    return int(os.pread(COUNTER, 32, 0))
+    return sum(int(os.pread(fd, 32, 0)) for fd in COUNTERS)
 
 
 def main(pages: str, *command: str) -> None:
@@ -25,7 +26,7 @@ def main(pages: str, *command: str) -> None:
                 sys.exit(f"only {count} of {pages} pages have arrived")
             if count == 0:
                 began = time.monotonic()
-            time.sleep(0.03)
+            time.sleep(0.05)
         print(time.monotonic() - began)
 
 

@@ -32,7 +32,7 @@ use anyhow::Result;
 use crate::host::Consent;
 use crate::image;
 use crate::instance::control::{Balance, Encryption};
-use crate::instance::up::{self, Payload, Size, Spec};
+use crate::instance::up::{Payload, Size, Spec};
 use crate::support::cluster::Cluster;
 pub(crate) use catalog::names;
 use catalog::{Bench, Group};
@@ -61,16 +61,15 @@ pub(crate) fn run(
             println!("\n== {name}, {}", encryption.word());
             let began = Instant::now();
             let cluster = kept.take().map_or_else(|| start(dir, nodes, encryption), Ok);
-            // A failed benchmark's cluster is replaced, because its remains would distort the next.
             match cluster.and_then(|cluster| measure(cluster, bench, &mut report)) {
                 Ok(cluster) => kept = Some(cluster),
                 Err(error) => report.missing(name, &error),
             }
             println!("({name} took {:.0} s)", began.elapsed().as_secs_f64());
         }
+        kept.map(Cluster::down).transpose()?;
     }
-    let code = report.finish();
-    up::down(dir).map(|()| code)
+    Ok(report.finish())
 }
 
 fn start(dir: &Path, nodes: usize, encryption: Encryption) -> Result<Cluster> {
@@ -79,7 +78,11 @@ fn start(dir: &Path, nodes: usize, encryption: Encryption) -> Result<Cluster> {
     guests::set_up(&cluster).map(|()| cluster)
 }
 
+/// A failed benchmark's cluster is stopped, because its remains would distort the next one.
 fn measure(mut cluster: Cluster, (name, run): Bench, report: &mut Report) -> Result<Cluster> {
     let _pinned = catalog::is_pinned(name).then(|| guests::pin(&mut cluster)).transpose()?;
-    run(&mut cluster, report).map(|()| cluster)
+    match run(&mut cluster, report) {
+        Ok(()) => Ok(cluster),
+        Err(error) => cluster.down().and(Err(error)),
+    }
 }
