@@ -43,6 +43,12 @@ impl HugeFetch {
         self.page
     }
 
+    /// The number of pages, from the first, that have been requested.
+    #[must_use]
+    pub const fn requested(&self) -> u64 {
+        self.requested
+    }
+
     /// Whether `frame` belongs to this huge page.
     #[must_use]
     pub fn contains(&self, frame: u64) -> bool {

@@ -32,7 +32,8 @@ const TRIES: u32 = 4;
 struct Transfer {
     progress: HugeFetch,
     huge: HugePage,
-    /// The base pages of `huge`. An entry is `None` while a request has it, or if it is gone.
+    /// The base pages of `huge`. An entry is `None` while a request has it, and once its page is
+    /// gone or installed.
     parts: Vec<Option<Page>>,
 }
 
@@ -56,7 +57,7 @@ pub(super) enum FetchMode {
 /// The outcome of a finished request.
 #[derive(Default)]
 pub(super) struct Outcome {
-    /// The number of pages installed, which is zero until the huge page is complete.
+    /// The number of pages installed, which is zero until the huge page is complete or split.
     pub(super) installed: u64,
     /// Whether the source reported a page as gone.
     pub(super) gone: bool,
@@ -178,6 +179,11 @@ impl HugeFetches {
             self.0[at].as_mut().is_some_and(|transfer| transfer.progress.receive(chunk.pages));
         if let Some(transfer) = self.0[at].take_if(|_| is_complete) {
             outcome.installed = install(transfer, installer, space, fetches);
+        } else if let Some(Transfer { progress, parts, .. }) = &mut self.0[at] {
+            // The process is using a frame that has been split, so it must not wait for the rest.
+            if frame_kind(progress.frame()) == FrameKind::Single {
+                outcome.installed = install_base_pages(parts, progress, installer, space);
+            }
         }
         outcome
     }
@@ -203,16 +209,13 @@ fn install(
     space: &TargetSpace,
     fetches: &Fetches,
 ) -> u64 {
-    let Transfer { progress, mut huge, parts } = transfer;
+    let Transfer { progress, mut huge, mut parts } = transfer;
     let Some(tag) = Tag::new(space.handle, progress.page()) else { return 0 };
-    let mut fetched = [false; HUGE_PAGES as usize];
-    for (fetched, part) in fetched.iter_mut().zip(parts) {
-        *fetched = part.is_some();
-    }
     for _ in 0..TRIES {
-        if fetched.contains(&false) || frame_kind(progress.frame()) != FrameKind::Huge {
+        if parts.iter().any(Option::is_none) || frame_kind(progress.frame()) != FrameKind::Huge {
             break;
         }
+        parts.clear();
         huge = match installer.swap_in_huge(progress.frame(), tag.word(), huge) {
             Ok(()) => {
                 stats::PAGES_FETCHED_STREAM.add(HUGE_PAGES);
@@ -221,6 +224,7 @@ fn install(
             }
             Err(huge) => huge,
         };
+        parts.extend(huge.subpages().map(Some));
         yield_to_faults(fetches);
     }
     if frame_kind(progress.frame()) != FrameKind::Single {
@@ -228,21 +232,23 @@ fn install(
         // If the split fails too, a later pass fetches the pages again.
         split(installer, space, mm.as_ref(), &progress);
     }
-    install_base_pages(huge, &progress, &fetched, installer, space)
+    install_base_pages(&mut parts, &progress, installer, space)
 }
 
+/// Takes the parts that have arrived, and installs copies of them.
 #[inline(never)]
 fn install_base_pages(
-    mut huge: HugePage,
+    parts: &mut [Option<Page>],
     progress: &HugeFetch,
-    fetched: &[bool],
     installer: &mut SwapInBatch,
     space: &TargetSpace,
 ) -> u64 {
     let chunk = Chunk { frame: progress.frame(), page: progress.page(), pages: HUGE_PAGES };
     let (mut batch, mut installed) = (Batch::default(), 0);
-    for ((part, fetched), offset) in huge.subpages().zip(fetched).zip(0..) {
-        let Some(mut page) = fetched.then(Page::new).and_then(Result::ok) else { continue };
+    // A part that has been requested is back in `parts` only if its data has arrived.
+    for (part, offset) in parts.iter_mut().zip(0..progress.requested()) {
+        let Some(part) = part.take() else { continue };
+        let Ok(mut page) = Page::new() else { continue };
         page.bytes_mut().copy_from_slice(part.bytes());
         if batch.is_full() {
             installed += core::mem::take(&mut batch).install(installer);

@@ -37,6 +37,7 @@ const ORDER: &[&[Scenario]] = &[
         long("move-huge", moves::huge),
         long("speed-hot-pages", moves::hot::run).packaged(),
         quick("speed-start", speed::start::run),
+        long("speed-stream", speed::stream::run),
         long("move-find", moves::find),
         long("move-vector", moves::vector),
         long("move-calls", moves::waits::calls),

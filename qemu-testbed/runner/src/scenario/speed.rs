@@ -2,3 +2,4 @@
 //! sockets, drains and files are beside the others of their subject, whose setup they share.
 
 pub(super) mod start;
+pub(super) mod stream;
