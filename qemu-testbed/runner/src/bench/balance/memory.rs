@@ -3,7 +3,7 @@
 //! node1 is made small, as in the paging benchmarks, because filling a whole guest would take too
 //! long. node2 keeps its size.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::bench::guests;
 use crate::bench::paging::peers::{Scope, Side as Swap};
@@ -12,7 +12,7 @@ use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Measured, Side, Turns};
 use crate::support::cluster::{Cluster, PROGRAMS};
 
-/// What node1 keeps by the kernel's estimate. Programs get somewhat more, which is measured.
+/// What node1 keeps for programs, by the kernel's estimate.
 const RAM_MB: i64 = 200;
 const SHARE: f64 = 0.6;
 /// How often a program accesses each of its pages on average, in random order. A move costs a fixed
@@ -42,7 +42,7 @@ pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Resul
 
 fn compare(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     shrink::tables(cluster)?;
-    let room = room(cluster, shrink::to(cluster, RAM_MB)?)?;
+    let room = shrink::to(cluster, RAM_MB)? as f64;
     let size = (room * SHARE).round();
     println!("node1 has {room:.0} MB for programs, and each of the two uses {size} MB.");
     // The program checks its data itself, and prints only figures that differ from run to run.
@@ -53,7 +53,7 @@ fn compare(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
         let line = format!("seq 2 | {} xargs -P 2 -I @ {program} >{OUTPUT}", side.job());
         let swap = if side == Side::Nbd { Swap::Nbd } else { Swap::Holon };
         with_swap(cluster, swap, || match swap {
-            Swap::Nbd => guests::timed(cluster, &line),
+            Swap::Nbd => with_swap_ins(cluster, &line),
             _ => explained(cluster, &line),
         })
     });
@@ -92,13 +92,14 @@ fn counters(cluster: &Cluster) -> Result<Vec<(&'static str, u64)>> {
     Ok(all)
 }
 
-/// The megabytes that stay resident of a program which is larger than the memory that is `left`.
-fn room(cluster: &Cluster, left: i64) -> Result<f64> {
-    let line = format!("{PROGRAMS}/workset scan {} 0", 2 * left);
-    let output = with_swap(cluster, Swap::Nbd, || guests::run(cluster, &line))?;
-    let resident_kb = output.split_whitespace().skip_while(|word| *word != "resident_kb").nth(1);
-    let resident_kb = resident_kb.and_then(|it| it.parse::<f64>().ok());
-    Ok(resident_kb.with_context(|| format!("`{line}` printed {output}"))? / 1024.0)
+/// Times programs outside a job. Their swap-ins show whether they really did not fit.
+fn with_swap_ins(cluster: &Cluster, line: &str) -> Result<Measured> {
+    let count =
+        || anyhow::Ok(cluster.sh(1, "sed -n 's/^pswpin //p' /proc/vmstat")?.parse::<u64>()?);
+    let before = count()?;
+    let mut measured = guests::timed(cluster, line)?;
+    measured.detail = format!("  ({} pages swapped in)", count()? - before);
+    Ok(measured)
 }
 
 /// Both kinds of swap may take the pages of all processes.
