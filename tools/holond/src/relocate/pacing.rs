@@ -1,17 +1,17 @@
 //! Keeps the work of other moves out of a job's freeze, where it would compete for the CPUs of both
 //! nodes. Jobs are prepared while the memory of the previous one is fetched, and frozen in between.
 //!
-//! Correctness does not depend on this, so each wait is short, and a move goes on when it expires.
+//! Correctness does not depend on this, so a move goes on when its wait expires.
 
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 /// How long a move waits for one step of another, at timescale 1.
-pub(super) const STEP_TIME: Duration = Duration::from_millis(750);
+pub(super) const STEP_TIME: Duration = Duration::from_secs(3);
 /// A freeze waits for this many steps in all.
 const STEPS_MAX: u32 = 4;
 /// How often the fetching of memory is checked during one step.
-const LOOKS: u32 = 150;
+const LOOKS: u32 = 300;
 
 #[derive(Default)]
 pub(super) struct Pacing {

@@ -151,7 +151,8 @@ pub(super) fn leave(
     let mut attempts = 0;
     loop {
         turn.report(format!("checking {}", it.node.config.name(to)));
-        let work = it.pacing.work(it.node.time(STEP_TIME));
+        // The freeze that is next may itself be waiting for one step.
+        let work = it.pacing.work(it.node.time(2 * STEP_TIME));
         let candidate = check::all(it, job, to, requester, takes_files)?;
         // A cancelled drain may have left this from an earlier move.
         it.outgoing.departed.lock().remove(&job);
@@ -237,10 +238,12 @@ impl Attempt<'_> {
         turn.report("bringing its processes home");
         gather::run(it, job, &record, requester)?;
         turn.report(format!("creating its namespaces on {name}"));
-        let (other_len, carried_len) = (Cell::new(0), Cell::new(0));
+        let (other_len, carried_len, work) = (Cell::new(0), Cell::new(0), Cell::new(work));
         let show = |part: &Cell<u64>, len: u64| {
             part.set(len.max(part.get()));
             let total = other_len.get() + carried_len.get();
+            // A long copy does not hold back the freezes of other jobs.
+            work.set(work.take().filter(|_| total <= PATIENT_LEN_MAX));
             turn.report(format!("copying its files to {name}: {} MiB", total >> 20));
         };
         let report = |len| show(&carried_len, len);
@@ -266,6 +269,7 @@ impl Attempt<'_> {
         state::transfer::send(it, job, to, &mut sender)?;
         // This keeps most of the writing out of the downtime.
         job.write_back();
+        work.set(None);
         if handover::applies_to(&record) {
             let progress = |text: String| turn.report(text);
             let mut handover = Handover::new(it, job, (to, requester), &progress)?;
@@ -275,7 +279,6 @@ impl Attempt<'_> {
             let downtime_us = rpc::urgently(|| handover.finish(finish_copy))?.as_micros();
             return Ok((downtime_us.try_into().unwrap_or(u64::MAX), sender.copied_bytes()));
         }
-        drop(work);
         let mut quiet = self.wait_for_quiet(sender.copied_bytes() + carried.copied_bytes());
         let began = Instant::now();
         loop {
