@@ -23,7 +23,7 @@ pub(crate) struct Options {
     /// Skip what Holon is compared with, if a benchmark supports that
     #[arg(long)]
     holon_only: bool,
-    /// Print a profile of each node for Holon's first round, if a benchmark supports that
+    /// Print a profile of each node for Holon's first round; implies --holon-only
     #[arg(long)]
     profile: bool,
 }
@@ -36,8 +36,9 @@ pub(super) fn rounds() -> usize {
     CHOSEN.get().map_or(ROUNDS, |it| it.rounds).into()
 }
 
+/// Sampling slows the guests, so a profiled run is compared with nothing.
 pub(super) fn holon_only() -> bool {
-    CHOSEN.get().is_some_and(|it| it.holon_only)
+    CHOSEN.get().is_some_and(|it| it.holon_only || it.profile)
 }
 
 pub(super) fn profile() -> bool {
