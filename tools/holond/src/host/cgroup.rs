@@ -10,7 +10,9 @@ use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek};
@@ -59,7 +61,19 @@ fn scope(instance: Instance) -> String {
 
 /// The directory of an instance's cgroup.
 fn path(instance: Instance) -> PathBuf {
-    let here = slices().map(|slice| slice.join(scope(instance))).find(|path| path.exists());
+    /// Where each was last found. Every tick looks up all of them.
+    static FOUND: Mutex<BTreeMap<Instance, PathBuf>> = Mutex::new(BTreeMap::new());
+    const FOUND_MAX: usize = 4096;
+    let known = FOUND.lock().get(&instance).cloned();
+    let here = known.filter(|path| path.exists()).or_else(|| {
+        let path = slices().map(|slice| slice.join(scope(instance))).find(|path| path.exists())?;
+        let mut found = FOUND.lock();
+        if found.len() >= FOUND_MAX {
+            found.clear();
+        }
+        found.insert(instance, path.clone());
+        Some(path)
+    });
     here.unwrap_or_else(|| PathBuf::from(OLD).join(format!("job-{instance}")))
 }
 

@@ -363,8 +363,11 @@ impl Init {
     }
 
     fn tell_count(&mut self) {
-        // `ESRCH` means that the init is the only process left in the namespace.
-        let empty = kill(Pid::from_raw(-1), None) == Err(Errno::ESRCH);
+        let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        let has_child = waitid(Id::All, peek).is_ok();
+        // `ESRCH` means that the init is the only process left in the namespace. This visits all
+        // processes of the machine.
+        let empty = !has_child && kill(Pid::from_raw(-1), None) == Err(Errno::ESRCH);
         if empty != self.empty {
             self.empty = empty;
             self.say(0, InitReply::Count { empty });
