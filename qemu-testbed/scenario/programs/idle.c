@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 //
-// idle SLICES: times some common operations. For each, prints its name, its nanoseconds, and its
-// time relative to a computation in user mode. The two alternate in slices of milliseconds, so the
-// varying speed of an emulated CPU cancels out of the last figure. Both are medians.
+// idle ADDRESS SLICES: times some common operations. For each, prints its name, its nanoseconds,
+// and its time relative to that on a control machine, where `idle ADDRESS` runs. The two alternate
+// in slices of milliseconds, so the varying speed of a core that they share cancels out.
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <signal.h>
@@ -109,30 +110,22 @@ static void datagrams(void)
 		fail("datagram");
 }
 
-// Like the kernel's code, this consists mostly of calls and branches.
-static void computes(void)
-{
-	static volatile long number = 12345;
-	char text[64];
-	snprintf(text, sizeof(text), "%ld %8lx", number, number);
-	number = strtol(text, NULL, 10);
-}
-
 static double time_of(void (*once)(void), long count)
 {
+	once(); // the other machine has emptied the caches
 	double from = now();
 	for (long done = 0; done < count; done++)
 		once();
 	return (now() - from) / count;
 }
 
-// How many operations take about a millisecond.
+// How many operations take about four milliseconds.
 static long slice_of(void (*once)(void))
 {
 	long count = 1;
 	// The second try keeps one interruption from ending the search.
-	while (time_of(once, count) * count < 1e6 || time_of(once, count) * count < 1e6)
-		count += count / 4 + 1;
+	while (time_of(once, count) * count < 4e6 || time_of(once, count) * count < 4e6)
+		count *= 2;
 	return count;
 }
 
@@ -148,43 +141,84 @@ static double median(double *all, int len)
 	return all[len / 2];
 }
 
-static void measure(const char *name, void (*once)(void), int slices)
+static const struct {
+	const char *name;
+	void (*once)(void);
+} loops[] = {
+	{ "getppid", null_calls }, { "open", opens }, { "udp", datagrams }, { "fork", forks },
+	{ "exec", execs }, { "fault", faults }, { "pipe", pipes },
+};
+
+enum { LOOPS = sizeof(loops) / sizeof(*loops), PORT = 7358, SECONDS_MAX = 120 };
+
+struct slice {
+	unsigned long loop, count;
+};
+
+static void serve(const struct sockaddr_in *name)
 {
-	long count = slice_of(once), reference = slice_of(computes);
-	double ns[slices], relative[slices];
-	for (int slice = 0; slice < slices; slice++) {
-		ns[slice] = time_of(once, count);
-		// The operation may have emptied the caches.
-		time_of(computes, 8);
-		relative[slice] = ns[slice] / time_of(computes, reference);
+	int listener = socket(AF_INET, SOCK_STREAM, 0);
+	setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &(int){ 1 }, sizeof(int));
+	if (bind(listener, (void *)name, sizeof(*name)) || listen(listener, 1))
+		fail("listen");
+	int peer = accept(listener, NULL, NULL);
+	close(listener);
+	struct slice it;
+	while (recv(peer, &it, sizeof(it), MSG_WAITALL) == sizeof(it) && it.loop < LOOPS) {
+		double ns = time_of(loops[it.loop].once, it.count);
+		send(peer, &ns, sizeof(ns), 0);
 	}
-	printf("%s %.1f %f\n", name, median(ns, slices), median(relative, slices));
-	fflush(stdout);
+}
+
+static void measure(int control, int loop, int slices)
+{
+	struct slice it = { loop, slice_of(loops[loop].once) };
+	double ns[slices], relative[slices], theirs;
+	for (int slice = 0; slice < slices; slice++) {
+		if (send(control, &it, sizeof(it), 0) != sizeof(it) ||
+		    recv(control, &theirs, sizeof(theirs), MSG_WAITALL) != sizeof(theirs))
+			fail("the control machine");
+		ns[slice] = time_of(loops[loop].once, it.count);
+		relative[slice] = ns[slice] / theirs;
+	}
+	printf("%s %.1f %f\n", loops[loop].name, median(ns, slices), median(relative, slices));
+}
+
+static void measure_all(const struct sockaddr_in *name, int slices)
+{
+	int control;
+	while (connect(control = socket(AF_INET, SOCK_STREAM, 0), (void *)name, sizeof(*name))) {
+		close(control);
+		usleep(50000);
+	}
+	for (int loop = 0; loop < LOOPS; loop++)
+		measure(control, loop, slices);
 }
 
 int main(int argc, char **argv)
 {
 	if (argc < 2)
 		return 0; // the exec that is measured
-	int slices = atoi(argv[1]);
+	struct sockaddr_in control = { .sin_family = AF_INET, .sin_port = htons(PORT) };
+	if (!inet_aton(argv[1], &control.sin_addr))
+		fail(argv[1]);
+	alarm(SECONDS_MAX);
 	self = argv[0];
 	connect_to_self();
-	measure("getppid", null_calls, slices);
-	measure("open", opens, slices);
-	measure("udp", datagrams, slices);
-	measure("fork", forks, slices);
-	measure("exec", execs, slices);
-	measure("fault", faults, slices);
 	if (pipe(there) || pipe(back))
 		fail("pipe");
 	pid_t other = fork();
 	if (!other) {
 		char byte;
+		close(there[1]);
 		while (read(there[0], &byte, 1) == 1 && write(back[1], &byte, 1) == 1)
 			;
 		_exit(0);
 	}
-	measure("pipe", pipes, slices);
+	if (argc == 2)
+		serve(&control);
+	else
+		measure_all(&control, atoi(argv[2]));
 	kill(other, SIGKILL);
 	return 0;
 }

@@ -16,8 +16,6 @@ use crate::support::cluster::Cluster;
 pub(super) type Bench = (&'static str, fn(&mut Cluster, &mut Report) -> Result<()>);
 
 const OF_TWO: &[Bench] = &[
-    ("idle", idle::run),
-    ("idle-guest", idle::with_guest),
     ("migrate", migrate::run),
     ("migrate-shared", migrate::shared),
     ("migrate-rate", arrival::run),
@@ -58,6 +56,8 @@ const PACKAGED: &[Bench] = &[
 ];
 
 const OF_THREE: &[Bench] = &[
+    ("idle", idle::run),
+    ("idle-guest", idle::with_guest),
     ("server-pause", connections::pause),
     ("server-proxied", connections::proxied),
     ("files-calls", files::calls),

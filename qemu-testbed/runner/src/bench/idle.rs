@@ -1,17 +1,21 @@
 //! What programs outside jobs pay for Holon: the same loops with and without the module, in turns.
 //!
 //! The host's speed changes between two turns by more than that cost. The ratios therefore compare
-//! times that the program has divided by that of a computation, which it runs in between.
+//! times that the program has divided by those of a control node, which never changes, and runs
+//! the same loops in between. On a host with two cores, the two nodes share one.
 
 use anyhow::{ensure, Result};
 
 use super::report::{median, Bar, Report};
-use super::{options, profile};
+use super::{guests, options, profile};
 use crate::support::cluster::{Cluster, PROGRAMS, SOON};
 
+const HOME: usize = 1;
+const NODE: usize = 2;
+const CONTROL: usize = 3;
 /// The runs of the program in a turn. Its speed depends on its address space layout.
-const RUNS: usize = 15;
-const SLICES: usize = 15;
+const RUNS: usize = 9;
+const SLICES: usize = 11;
 const LOOPS: [&str; 7] = ["getppid", "open", "udp", "fork", "exec", "fault", "pipe"];
 
 /// For each loop, its nanoseconds and its relative time.
@@ -34,15 +38,18 @@ pub(super) fn with_guest(cluster: &mut Cluster, report: &mut Report) -> Result<(
     // A local job is not exempt from the probe, and so shows what the exemption saves.
     let sides = [("with a guest", Bar::AtMost(1.05)), ("in a job, with a guest", Bar::Shown)];
     compare(cluster, report, sides, |cluster| {
-        let job = cluster.run(2, "--balance -- sleep 100000")?;
-        let id = cluster.find(2, job, "sleep")?;
-        cluster.migrate(&id, 1)?;
-        cluster.sh(1, &format!("timeout {} sh -c '{EXEMPT}'", SOON.as_secs()))?;
-        let outside = profile::during(cluster, "with a guest", || turn(cluster, ""))?;
+        let job = cluster.run(HOME, "--balance -- sleep 100000")?;
+        let id = cluster.find(HOME, job, "sleep")?;
+        cluster.migrate(&id, NODE)?;
+        cluster.sh(NODE, &format!("timeout {} sh -c '{EXEMPT}'", SOON.as_secs()))?;
+        if options::profile() {
+            profile::during(cluster, "with a guest", || turn(cluster, ""))?;
+        }
+        let outside = turn(cluster, "")?;
         let inside = turn(cluster, "clusterctl run --no-balance --cwd / --")?;
-        cluster.sees_on(2, &id, 1)?;
-        cluster.sh(2, &format!("clusterctl job kill {job}"))?;
-        cluster.ended(2, job, SOON).map(|()| [outside, inside])
+        cluster.sees_on(HOME, &id, NODE)?;
+        cluster.sh(HOME, &format!("clusterctl job kill {job}"))?;
+        cluster.ended(HOME, job, SOON).map(|()| [outside, inside])
     })
 }
 
@@ -76,17 +83,21 @@ fn without_module(cluster: &Cluster) -> Result<Turn> {
     // The node may still be removing the last job.
     const UNUSED: &str = "while pgrep -x holon-init; do sleep 1; done; \
                           systemctl stop holond; until rmmod holon; do sleep 1; done";
-    let unloaded = cluster.sh(1, &format!("timeout {} sh -c '{UNUSED}'", SOON.as_secs()));
+    let unloaded = cluster.sh(NODE, &format!("timeout {} sh -c '{UNUSED}'", SOON.as_secs()));
     let figures = unloaded.and_then(|_| turn(cluster, ""));
-    cluster.sh(1, "systemctl start holond")?;
+    cluster.sh(NODE, "systemctl start holond")?;
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))?;
     figures
 }
 
 fn turn(cluster: &Cluster, prefix: &str) -> Result<Turn> {
-    cluster.sh(1, QUIET)?;
-    let line = format!("for run in $(seq {RUNS}); do {PROGRAMS}/idle {SLICES} || exit; done");
-    let output = cluster.sh(1, &format!("{prefix} sh -c '{line}'"))?;
+    cluster.sh(NODE, QUIET)?;
+    let program = format!("{PROGRAMS}/idle {}", guests::address(cluster, CONTROL));
+    let runs = |words: &str| format!("for run in $(seq {RUNS}); do {words} || exit; done");
+    let control = cluster.begin(CONTROL, &runs(&program))?;
+    let line = runs(&format!("{program} {SLICES}"));
+    let output = cluster.sh(NODE, &format!("{prefix} sh -c '{line}'"))?;
+    control.finish()?;
     let figure = |name: &str, column: usize| {
         let lines = output.lines().filter_map(|line| line.strip_prefix(name));
         let runs: Vec<f64> =
