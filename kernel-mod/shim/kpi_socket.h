@@ -88,6 +88,8 @@ void kpi_socket_step_fini(void);
 /* --- leased TCP connections (net/socket_stream.c); kapi::net::stream describes them --- */
 struct kpi_stream;
 bool kpi_stream_is_suitable(struct kpi_file *f);
+u32 kpi_stream_hash(struct kpi_file *f);
+bool kpi_stream_peer_is_local(struct kpi_file *f);
 u64 kpi_stream_file_refs(struct kpi_file *f);
 struct kpi_stream *kpi_stream_new(struct kpi_file *f, u64 id, struct kpi_waitq *reader);
 void kpi_stream_free(struct kpi_stream *stream);

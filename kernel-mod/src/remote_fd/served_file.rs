@@ -73,6 +73,8 @@ struct Inbox {
     lost_nodes: Vec<(Slot, u64)>,
     last_sequence: u64,
     traffic: Traffic,
+    /// The hash of the connection whose peer was last looked up, and whether that is on this node.
+    peer: Option<(u32, bool)>,
     /// The totals over all requests, including the parked ones.
     len: usize,
     bytes: usize,
@@ -176,9 +178,24 @@ impl ServedFile {
             && self.file.ref_count() == OWN_REFS
     }
 
+    /// Whether the worker has found the connection's peer to be on another machine.
+    pub(super) fn has_outside_peer(&self) -> bool {
+        self.inbox.lock().peer == Some((self.file.connection_hash(), false))
+    }
+
+    /// A peer on this node could notice that a signal or a file has overtaken leased data. The
+    /// search covers all network namespaces, so the worker makes it once for each connection.
+    fn has_local_peer(&self) -> bool {
+        let hash = self.file.connection_hash();
+        let known = self.inbox.lock().peer.filter(|(of, _)| *of == hash);
+        let is_local = known.map_or_else(|| self.file.has_local_peer(), |(_, is_local)| is_local);
+        self.inbox.lock().peer = Some((hash, is_local));
+        is_local
+    }
+
     fn ready(&self, to: Slot) -> Ready {
         let is_exclusive = self.has_only_user(to);
-        let offers_lease = is_exclusive && self.file.is_plain_stream();
+        let offers_lease = is_exclusive && self.file.is_plain_stream() && !self.has_local_peer();
         Ready { file: self.id, mask: self.file.poll(), is_exclusive, offers_lease }
     }
 

@@ -1,15 +1,21 @@
 """Counts the round trips of a proxied server, and checks the bytes of leased connections."""
+import contextlib
 import os
 import socket
 import struct
+import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from far_client import FarSocket, agent
 from stage import PATIENCE_S, eventually, job, sh
 
 FLAG = Path("/var/tmp/count-waits")
-NETNS, HOME_ADDRESS = "holon-outside", "10.79.0.1"
+WAITING = Path("/var/tmp/servers-waiting")
+HOME_ADDRESS = "10.77.0.1"
+NETNS, VETH_ADDRESS = "holon-container", "10.79.0.1"
+Client = socket.socket | FarSocket
 CLIENTS, ROUNDS = 10, 30
 # Without a lease, an event that crosses a reply can cost a poll.
 MARGIN = 1.05
@@ -63,15 +69,19 @@ def local() -> socket.socket:
     return socket.create_connection((HOME_ADDRESS, port), PATIENCE_S)
 
 
-def outside() -> socket.socket:
+def outside() -> FarSocket:
+    return FarSocket((HOME_ADDRESS, port))
+
+
+def contained() -> socket.socket:
     with open("/proc/self/ns/net") as own, open(f"/run/netns/{NETNS}") as other:
         os.setns(other)
-        client = local()
+        client = socket.create_connection((VETH_ADDRESS, port), PATIENCE_S)
         os.setns(own)
     return client
 
 
-def leased(unread: bytes = b"") -> socket.socket:
+def leased(unread: bytes = b"") -> FarSocket:
     """Makes `c` a leased connection, of whose pushed data the server has read only a part."""
     client, before = outside(), counter("stream_leases")
     client.send(b"12" + unread)
@@ -80,12 +90,12 @@ def leased(unread: bytes = b"") -> socket.socket:
     return client
 
 
-def rest(client: socket.socket) -> bytes:
-    with client, client.makefile("rb") as stream:
-        return stream.read()
+def rest(client: Client) -> bytes:
+    with contextlib.closing(client):
+        return b"".join(iter(lambda: client.recv(1 << 16), b""))
 
 
-def round_trips(connect: Callable[[], socket.socket], flags: str, each: int) -> None:
+def round_trips(connect: Callable[[], Client], flags: str, each: int) -> None:
     def rounds(count: int) -> None:
         for index in range(count):
             for client in clients:
@@ -155,11 +165,10 @@ def second_user() -> None:
 def moves() -> None:
     """One connection is busy, one has a full send buffer, and one has data that was pushed."""
     def talk() -> None:
-        with busy.makefile("rb") as replies:
-            while not stop.wait(0.01):
-                data = os.urandom((10, 3000, 10, 90_000)[len(echoed) % 4])
-                busy.sendall(data)
-                echoed.append(replies.read(len(data)) == data)
+        while not stop.wait(0.01):
+            data = os.urandom((5, 1500, 5, 45_000)[len(echoed) % 4]).hex().encode()
+            busy.sendall(data)
+            echoed.append(busy.recv(len(data), socket.MSG_WAITALL) == data)
 
     busy, stop, echoed = leased(), threading.Event(), []
     server("threading.Thread(target=echo, args=(c,)).start()")
@@ -185,26 +194,49 @@ def moves() -> None:
 
 
 def remove_network() -> None:
-    sh(f"ip link del outside 2>&1; ip netns del {NETNS} 2>&1; :")
+    sh(f"ip link del contained 2>&1; ip netns del {NETNS} 2>&1; :")
 
 
-remove_network()
-sh(f"ip netns add {NETNS} && ip link add outside type veth peer name home netns {NETNS} && "
-   f"ip addr add {HOME_ADDRESS}/30 dev outside && ip link set outside up && "
-   f"ip -n {NETNS} addr add 10.79.0.2/30 dev home && ip -n {NETNS} link set home up")
-try:
+def containers() -> None:
+    """A peer in another network namespace of the home is as local as any other."""
+    remove_network()
+    sh(f"ip netns add {NETNS} && ip link add contained type veth peer name home netns {NETNS} && "
+       f"ip addr add {VETH_ADDRESS}/30 dev contained && ip link set contained up && "
+       f"ip -n {NETNS} addr add 10.79.0.2/30 dev home && ip -n {NETNS} link set home up")
+    try:
+        round_trips(contained, "select.EPOLLET", 2)
+    finally:
+        remove_network()
+
+
+def node_lost() -> None:
+    """Nothing is unread, so only the lease can make this a reset instead of an end of file."""
+    client = leased()
+    server("c.send(b'a')", 1)
+    assert client.recv(9) == b"a"
+    WAITING.touch()
+    eventually("node2 to be off", lambda: not WAITING.exists(), 5 * PATIENCE_S)
+    with contextlib.suppress(ConnectionResetError):
+        raise AssertionError(f"the client got {client.recv(9)!r} instead of a reset")
+    assert server.child.wait(PATIENCE_S) != 0
+    eventually("the release of the server's files", lambda: counter("served") == 0)
+
+
+with agent():
     server = job("")
     server(SERVER)
     port = server.ask("listener.getsockname()[1]")
     server.move("node2")
-    for trigger in ("0", "select.EPOLLET"):
+    if sys.argv[1:] == ["lost"]:
+        node_lost()
+    else:
         leases = counter("stream_leases")
-        round_trips(local, trigger, 2)
+        round_trips(local, "0", 2)
+        containers()
         assert counter("stream_leases") == leases, "a connection within the home has a lease"
-        round_trips(outside, trigger, 0)
-    other_calls_see_the_socket()
-    endings()
-    second_user()
-    moves()
-finally:
-    remove_network()
+        for trigger in ("0", "select.EPOLLET"):
+            round_trips(outside, trigger, 0)
+        other_calls_see_the_socket()
+        endings()
+        second_user()
+        moves()

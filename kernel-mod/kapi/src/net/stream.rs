@@ -5,10 +5,22 @@ use core::ptr::NonNull;
 use crate::{fd::file_ref::FileRef, raw, wait::WaitQueue};
 
 impl FileRef {
-    /// Whether it is a TCP connection with another machine, for which [`Stream::queues`] succeeds.
+    /// Whether it is a TCP connection without loopback, for which [`Stream::queues`] succeeds.
     pub fn is_plain_stream(&self) -> bool {
         // SAFETY: a live file.
         unsafe { raw::kpi_stream_is_suitable(self.as_raw()) }
+    }
+
+    /// A hash of a connection's addresses and ports.
+    pub fn connection_hash(&self) -> u32 {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_stream_hash(self.as_raw()) }
+    }
+
+    /// Whether any network namespace of this node has the address of a connection's peer.
+    pub fn has_local_peer(&self) -> bool {
+        // SAFETY: a live file.
+        unsafe { raw::kpi_stream_peer_is_local(self.as_raw()) }
     }
 
     /// The number of references to the open file.

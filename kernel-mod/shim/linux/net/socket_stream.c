@@ -2,6 +2,7 @@
 /* Access to a TCP connection that is leased to another node. No program here has it open. */
 #include <linux/file.h>
 #include <linux/sched/mm.h>
+#include <net/addrconf.h>
 #include <net/proto_memory.h>
 #include <net/tcp.h>
 #include <uapi/linux/sched/types.h>
@@ -39,7 +40,6 @@ static bool stream_is_plain(struct socket *sock)
 	return sk_stream_is_writeable(sk) && !sk_under_memory_pressure(sk);
 }
 
-/* A peer on this node could notice that a signal or a file has overtaken the data. */
 static bool stream_leaves_node(struct sock *sk)
 {
 	const struct dst_entry *route;
@@ -55,6 +55,36 @@ bool kpi_stream_is_suitable(struct kpi_file *f)
 
 	return sock && sk_is_tcp(sock->sk) && stream_leaves_node(sock->sk) &&
 	       data_race(stream_is_plain(sock));
+}
+
+u32 kpi_stream_hash(struct kpi_file *f)
+{
+	struct socket *sock = holon_real_socket((struct file *)f);
+
+	return sock ? READ_ONCE(sock->sk->sk_hash) : 0;
+}
+
+static bool stream_peer_is_in(const struct sock *sk, struct net *net)
+{
+	if (sk->sk_family == AF_INET6 && !ipv6_addr_v4mapped(&sk->sk_v6_daddr))
+		return ipv6_chk_addr(net, &sk->sk_v6_daddr, NULL, false);
+	return inet_addr_type(net, sk->sk_daddr) == RTN_LOCAL;
+}
+
+bool kpi_stream_peer_is_local(struct kpi_file *f)
+{
+	struct socket *sock = holon_real_socket((struct file *)f);
+	struct net *net;
+
+	if (!sock || !sk_is_tcp(sock->sk))
+		return true;
+	guard(rwsem_read)(&net_rwsem);
+	for_each_net(net) {
+		if (stream_peer_is_in(sock->sk, net))
+			return true;
+		cond_resched();
+	}
+	return false;
 }
 
 u64 kpi_stream_file_refs(struct kpi_file *f)

@@ -118,7 +118,9 @@ impl Granted {
         let Inner { leases, links, .. } = &mut *self.inner.lock();
         let Some(link) = links.get_or_add(user) else { return };
         // A new user takes its reference before it calls `recall`, which needs this lock.
-        let served = served.as_ref().filter(|it| it.is_idle() && it.has_only_user(user.slot));
+        let served = served
+            .as_ref()
+            .filter(|it| it.is_idle() && it.has_outside_peer() && it.has_only_user(user.slot));
         let granted = served.filter(|_| leases.get(id.file.0).is_none()).and_then(|served| {
             let socket = Socket(Stream::new(served.file(), id.file.0, &self.doorbell.queue)?);
             leases.reserve(1).ok()?;

@@ -5,15 +5,17 @@ use anyhow::Result;
 use crate::support::cluster::Cluster;
 use crate::support::counters;
 use crate::support::scenario::{long, quick, Scenario};
-use crate::support::scripts::{play, play_with};
-use crate::support::servers::{drain, node_killed, servers, source_killed, target_killed};
+use crate::support::scripts::{play, play_with, script_on};
+use crate::support::servers::{
+    drain, node_killed, power_off, servers, source_killed, target_killed, WAITING,
+};
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)).packaged(),
     long("sockets-cases", |cluster| play(cluster, "sockets/cases.py")).packaged(),
     long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
     long("speed-handover", handover).packaged(),
-    long("speed-proxy", round_trips).packaged(),
+    long("speed-proxy", |cluster| with_far_clients(cluster, round_trips)).packaged(),
     long("sockets-servers", |cluster| {
         servers(cluster, "support/servers.py tour redis nginx asyncio caddy node")
     })
@@ -27,6 +29,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")).packaged(),
     long("sockets-drain", |cluster| drain(cluster, "support/servers.py drain")).packaged(),
     long("sockets-node-killed", |cluster| node_killed(cluster, "killed ends")).packaged(),
+    long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)).packaged(),
     long("sockets-source-killed", |cluster| source_killed(cluster, "killed")).packaged(),
     long("sockets-target-killed", |cluster| target_killed(cluster, "killed")).packaged(),
 ];
@@ -35,6 +38,18 @@ const QUICK: &str =
     "sockets/cases.py connection_and_listener_survive_moves unix_paths_and_descriptors \
                      multipath_listener_accepts_plain_tcp mode_and_owner_reach_the_socket \
                      paths_through_own_descriptors";
+
+/// Runs a script whose clients are on node3. The script ends their agent.
+fn with_far_clients(cluster: &mut Cluster, run: fn(&mut Cluster) -> Result<()>) -> Result<()> {
+    let agent = cluster.begin(3, &script_on(cluster, 3, "speed/far_client.py")?)?;
+    run(cluster)?;
+    agent.finish().map(drop)
+}
+
+fn lease_lost(cluster: &mut Cluster) -> Result<()> {
+    play_with(cluster, "speed/proxy.py lost", WAITING, |cluster| power_off(cluster, 2))?;
+    cluster.start(2)
+}
 
 /// Tells the script how often programs on node2 have waited for a holder, whenever it asks.
 fn round_trips(cluster: &mut Cluster) -> Result<()> {

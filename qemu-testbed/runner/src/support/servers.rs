@@ -94,7 +94,7 @@ fn killed_in_move(cluster: &mut Cluster, victim: usize, step: Step, words: &str)
     cluster.start(victim)
 }
 
-fn power_off(cluster: &mut Cluster, node: usize) -> Result<()> {
+pub(crate) fn power_off(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.kill(node)?;
     cluster.instance().link_clear()?;
     cluster.sees_up(1, 2)?;
