@@ -40,6 +40,7 @@ pub(crate) static SUBSYSTEMS: &[&Subsystem] = &[
     // Files.
     &crate::remote_fd::SUBSYSTEM,
     &crate::fs::SUBSYSTEM,
+    &Subsystem { unload: crate::remote_fd::stop_threads, ..Subsystem::NONE },
     #[cfg(feature = "selftest")]
     &crate::net::selftest::SUBSYSTEM,
 ];

@@ -149,6 +149,8 @@ struct State {
     is_for_restore: bool,
     /// Nothing can have undone the events in `mask`, so the next poll may report them.
     is_fresh: bool,
+    /// It has been exported, and the holder has not reported the new user yet.
+    expects_user: bool,
     lost: bool,
     /// The status flags that the holder has last reported, or those of the import.
     flags: u32,
@@ -176,6 +178,7 @@ impl Client {
             armed: 0,
             is_for_restore: false,
             is_fresh: false,
+            expects_user: false,
             lost: false,
             flags: info.flags,
         };
@@ -229,7 +232,8 @@ impl Client {
         let is_fresh = ready.is_exclusive && self.info.rdev != AF_UNIX << 16 | SOCK_DGRAM;
         self.endpoint.has_offer.store(ready.offers_lease, Ordering::Relaxed);
         let mut state = self.state.lock();
-        (state.mask, state.is_fresh) = (ready.mask, is_fresh);
+        state.expects_user &= ready.is_exclusive;
+        (state.mask, state.is_fresh) = (ready.mask, is_fresh && !state.expects_user);
         drop(state);
         if is_event {
             wake_poll(&self.endpoint.queue, ready.mask);
@@ -239,7 +243,9 @@ impl Client {
     /// Prepares for another user of the open file.
     pub(super) fn mark_shared(&self) {
         self.is_shared.store(true, Ordering::Relaxed);
-        self.state.lock().is_fresh = false;
+        let mut state = self.state.lock();
+        (state.is_fresh, state.expects_user) = (false, true);
+        drop(state);
         self.endpoint.end_lease();
     }
 

@@ -42,6 +42,7 @@ pub(crate) use served_file::Traffic;
 pub(crate) use server::reply_from_worker;
 pub(crate) use socket::proxy::revoke_sockets;
 use state::{Files, FILES};
+pub(crate) use stream::stop_threads;
 pub(crate) use transfer::{End, Transfer};
 
 use crate::{base::subsystem::Subsystem, net::Down};

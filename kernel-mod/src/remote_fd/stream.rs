@@ -20,8 +20,13 @@ pub(super) fn load() -> Result {
     THREADS.set([holder::start()?, proxy::start()?]).map(drop)
 }
 
-pub(super) fn unload(token: &Unloading) {
+/// This has to precede the unloading of holonfs, which `holon-push` calls.
+pub(crate) fn stop_threads(token: &Unloading) {
     THREADS.clear(token);
+}
+
+pub(super) fn unload(token: &Unloading) {
+    stop_threads(token);
     holder::unload(token);
     proxy::unload(token);
 }

@@ -128,6 +128,13 @@ def other_calls_see_the_socket() -> None:
     server.gave((1, b"gh", b"!"))
 
 
+def useless_leases_stop() -> None:
+    client, before = leased(bytes(60)), counter("stream_leases")
+    server("for _ in range(60): c.recv(1, socket.MSG_PEEK), c.recv(1)")
+    assert counter("stream_leases") - before <= 12, "a lease is taken for each read"
+    client.close()
+
+
 def endings() -> None:
     client = leased()
     server("c.send(b'a'); c.send(b'b'); c.shutdown(socket.SHUT_WR); c.send(b'c')", "EPIPE")
@@ -237,6 +244,7 @@ with agent():
         for trigger in ("0", "select.EPOLLET"):
             round_trips(outside, trigger, 0)
         other_calls_see_the_socket()
+        useless_leases_stop()
         endings()
         second_user()
         moves()

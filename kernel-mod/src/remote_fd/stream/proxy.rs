@@ -19,7 +19,7 @@ use kapi::{
     net::stream::stop_preempting,
     thread::{self, KThread},
     wait::{Mode, Waited},
-    Errno, Global, Mutex, Result, WaitQueue,
+    Errno, Global, Result, RtMutex, WaitQueue,
 };
 use netproto::{
     msg::stream::{LeaseId, Record, Verb},
@@ -42,6 +42,10 @@ const EVENTS: u32 = 0x27ff;
 const NO_EVENT: u32 = 0x0800;
 /// The most memory for pushed data. A lease that needs more ends.
 const MEMORY_MAX: usize = 16 << 20;
+/// A lease with fewer transfers was not worth its pushes.
+const USEFUL_TRANSFERS: u32 = 16;
+/// After such leases in a row, a proxy ignores exponentially more offers, up to 512.
+const FAILURES_MAX: u32 = 12;
 /// After this wait for a push (times the time scale), the caller makes a request instead.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often `owes_reply` is cleared (times the time scale), since some connections never reply.
@@ -63,6 +67,10 @@ pub(in crate::remote_fd) struct Endpoint {
     changes: AtomicU32,
     /// The socket requests in flight. A closed endpoint has one for ever.
     requests: AtomicU32,
+    /// The transfers under its lease, the useless leases in a row, and the offers to ignore.
+    transfers: AtomicU32,
+    failures: AtomicU32,
+    skips: AtomicU32,
     /// The holder's last reply has offered a lease.
     pub(in crate::remote_fd) has_offer: AtomicBool,
     /// A lease has ended, so the result of an earlier poll request is out of date.
@@ -120,6 +128,7 @@ impl Inner {
         };
         self.memory -= state.memory();
         self.replies_owed -= usize::from(owes_reply);
+        endpoint.back_off();
         endpoint.is_poll_stale.fetch_or(state.is_readable().is_some(), SeqCst);
         if let Some(link) = self.links.get(endpoint.session) {
             state.end(&mut link.outbox);
@@ -131,14 +140,16 @@ impl Inner {
 }
 
 struct Held {
-    inner: Mutex<Inner>,
+    /// A preempted program must not keep this from the driver thread. Holders sleep only to
+    /// allocate, as that thread does itself.
+    inner: RtMutex<Inner>,
     doorbell: Doorbell,
 }
 
 static HELD: Global<Held> = Global::new();
 
 pub(super) fn start() -> Result<KThread> {
-    let inner = Mutex::new(lock_class!(c"holon-stream-proxy"), Inner::default())?;
+    let inner = RtMutex::new(lock_class!(c"holon-stream-proxy"), Inner::default())?;
     let held = HELD.set(Held { inner, doorbell: Doorbell::new()? })?;
     KThread::spawn(c"holon-flush", move || {
         stop_preempting();
@@ -215,9 +226,20 @@ impl Endpoint {
             mask: 0.into(),
             changes: 0.into(),
             requests: 0.into(),
+            transfers: 0.into(),
+            failures: 0.into(),
+            skips: 0.into(),
             has_offer: false.into(),
             is_poll_stale: false.into(),
         })
+    }
+
+    fn back_off(&self) {
+        let was_useful = self.transfers.swap(0, SeqCst) >= USEFUL_TRANSFERS;
+        let failures =
+            if was_useful { 0 } else { self.failures.load(SeqCst) + 1 }.min(FAILURES_MAX);
+        self.failures.store(failures, SeqCst);
+        self.skips.store((1 << failures) / 8, SeqCst);
     }
 
     fn wake(&self, events: u32) {
@@ -243,7 +265,12 @@ impl Endpoint {
     #[inline(never)]
     pub(in crate::remote_fd) fn accept_offer(self: &Arc<Self>) {
         let Some(held) = HELD.get().filter(|_| self.has_offer.swap(false, SeqCst)) else { return };
-        let Inner { leases, links, last_number, .. } = &mut *held.inner.lock();
+        let Inner { leases, links, last_number, memory, .. } = &mut *held.inner.lock();
+        let skips = self.skips.load(SeqCst);
+        if skips != 0 || *memory >= MEMORY_MAX {
+            self.skips.store(skips.saturating_sub(1), SeqCst);
+            return;
+        }
         let Some(link) = links.get_or_add(self.session) else { return };
         let last = self.number.load(SeqCst);
         if self.has_requests() || leases.get(last).is_some() || leases.reserve(1).is_err() {
@@ -376,7 +403,10 @@ impl Endpoint {
                 self.queue.wait(Mode::Interruptible, timeout, has_changed)
             };
             match attempt(held) {
-                Ok(result) => return Ok(Some(result)),
+                Ok(result) => {
+                    self.transfers.fetch_add(1, SeqCst);
+                    return Ok(Some(result));
+                }
                 Err(Miss::Request) => return Ok(None),
                 Err(Miss::Empty) if !may_wait => return Err(Errno::EAGAIN),
                 Err(Miss::Empty) => {
