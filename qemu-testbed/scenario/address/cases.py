@@ -1,5 +1,6 @@
 """cases.py [CASE...]: a job with its own address moves with sockets in every state. Its peer is
 another such job."""
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable
@@ -373,7 +374,16 @@ def send():
     return count
 count = in_thread(send)
 """)
+    # SO_MAX_PACING_RATE leaves data that the target tries to send behind its closed gate.
+    pair()
+    server("s.setsockopt(SOL_SOCKET, 47, 5000)")
+    client("received = in_thread(read_all, c)")
+    server("sending = in_thread(s.sendall, DATA)")
     server.move("node2")
+    out_of_order = "struct.unpack_from('I', c.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 228), 224)"
+    server("s.setsockopt(SOL_SOCKET, 47, 500000)")
+    server("sending(); s.close()")
+    client(f"received() == DATA, {out_of_order}", (True, (0,)))
     server.move("node1")
     server("a, b = socket.socketpair(); t = listen(7009)")
     server("socket.send_fds(a, [b'.'], [t.fileno()]); t.close()")
@@ -386,10 +396,41 @@ count = in_thread(send)
 
 
 @case
+def a_checkpoint_leaves_datagrams_readable() -> None:
+    """The kernel verifies the checksum of a fragmented datagram only when it is read."""
+    host, file = "10.77.0.103", "/home/user/datagram.ckpt"
+    source = shlex.quote("""
+import socket
+u = socket.socket(type=socket.SOCK_DGRAM); u.bind(('', 7000))
+s = socket.create_server(('', 7000)).accept()[0]
+s.recv(1)
+s.sendall(u.recv(9999, socket.MSG_DONTWAIT))
+""")
+    control = f"cd / && {AS_USER} clusterctl"
+    job = int(sh(f"{control} run -d --portable --addr {host}/24 -- python3 -Sc {source}"))
+    eventually("the listener", lambda: client.ask(f"c = connect({host!r}, 7000)") is None)
+    client(f"socket.socket(type=SOCK_DGRAM).sendto(DATA[:9000], ({host!r}, 7000))", 9000)
+    sh(f"{control} checkpoint {job} --to {file} && rm {file}")
+    client("c.sendall(b'.'), read_all(c) == DATA[:9000], c.close()", (None, True, None))
+    sh(f"{control} job wait {job}")
+
+
+@case
+def a_queue_with_syn_cookies_stays() -> None:
+    other = start("10.77.0.104", "fd77::104")
+    other("listener = listen(7000)")
+    sh(f"nsenter -n -t $(pgrep -f '^python3.*{other.mark}') sysctl -q net.ipv4.tcp_syncookies=2")
+    client("c = connect('10.77.0.104', 7000)")
+    assert_refused(other, other.ask("os.getpid()"), "the target cannot restore")
+    other.end()
+
+
+@case
 def a_busy_server_moves() -> None:
     """It has connections in each state before `accept`, and unread datagrams."""
     server("""
-late = listen(7006); late.setsockopt(IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 600)
+late = [listen(7006), listen(7011)]
+for it in late: it.setsockopt(IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 600)
 shared = [socket.create_server(('', 7010), reuse_port=True) for _ in range(2)]
 u = socket.socket(AF_INET6, SOCK_DGRAM); u.bind(('', 7010))
 # IP_PKTINFO, IP_RECVTTL, IPV6_RECVPKTINFO, IPV6_RECVHOPLIMIT and SO_TIMESTAMP
@@ -398,14 +439,14 @@ u.setsockopt(SOL_SOCKET, 42, 0)  # SO_PEEK_OFF
 def datagrams(flags):
     return [(crc32(data), *rest) for data, *rest in (u.recvmsg(9999, 999, flags) for _ in range(4))]
 def queued():
-    listeners = listener, late, *shared
+    listeners = listener, *late, *shared
     return [it.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 32)[24:] for it in listeners]
 """)
     client("""
 idle, full, closed, reset = (connect(host, 7000) for host in (SERVER, SERVER6) * 2)
 closed.sendall(b'last'); closed.shutdown(SHUT_WR)
 reset.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack('ii', 1, 0)); reset.close()
-deferred = [connect(host, 7006) for host in (SERVER, SERVER6)]
+deferred = [connect(SERVER, 7006), connect(SERVER6, 7011)]
 spread = [connect(SERVER, 7010) for _ in range(12)]
 u = socket.socket(AF_INET6, SOCK_DGRAM)
 for host in (SERVER6, '::ffff:' + SERVER):
@@ -423,11 +464,11 @@ for host in (SERVER6, '::ffff:' + SERVER):
     client("full.close()")
     server(f"read_all(full) == DATA[:{sent}]", True)
     client("for it in deferred: it.sendall(b'now')")
-    server("deferred = [late.accept()[0] for _ in range(2)]")
+    server("deferred = [it.accept()[0] for it in late]")
     server("[it.recv(9) for it in deferred]", [b"now"] * 2)
     server("for it in (idle, closed, *deferred): it.sendall(DATA[:9000]); it.close()")
     client("[read_all(it) == DATA[:9000] for it in (idle, closed, *deferred)]", [True] * 4)
-    server("for it in (full, reset, inside, late, u, *shared): it.close()")
+    server("for it in (full, reset, inside, *late, u, *shared): it.close()")
     server.move("node1")
 
 

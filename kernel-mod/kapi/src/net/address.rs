@@ -131,7 +131,7 @@ impl Address {
         unsafe { raw::kpi_address_backlog_can_move(self.0.as_ptr()) }
     }
 
-    /// Whether a listener has ever answered with a SYN cookie, which only this node can verify.
+    /// Whether a listener has sent a SYN cookie that is still valid. Only this node can verify it.
     pub fn has_sent_cookies(&self) -> bool {
         // SAFETY: a live address.
         unsafe { raw::kpi_address_has_sent_cookies(self.0.as_ptr()) }

@@ -92,13 +92,14 @@ static bool address_is_new_work(const struct sk_buff *skb, u8 family)
 		return false;
 	if (family == NFPROTO_IPV4) {
 		protocol = ip_hdr(skb)->protocol;
+		fragment = ip_hdr(skb)->frag_off & htons(IP_OFFSET);
 		at = skb_network_offset(skb) + ip_hdrlen(skb);
 	} else {
 		protocol = ipv6_hdr(skb)->nexthdr;
 		at = ipv6_skip_exthdr(skb, skb_network_offset(skb) + sizeof(struct ipv6hdr),
 				      &protocol, &fragment);
 	}
-	if (protocol != IPPROTO_TCP || at < 0)
+	if (protocol != IPPROTO_TCP || at < 0 || fragment)
 		return protocol == IPPROTO_UDP;
 	tcp = skb_header_pointer(skb, at, sizeof(buffer), &buffer);
 	return tcp && tcp->syn && !tcp->ack;
@@ -311,7 +312,7 @@ void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *
 	out->datagrams = address_count_unread(address->net);
 }
 
-bool kpi_address_has_sent_cookies(const struct kpi_address *address)
+static bool address_has_ever_sent_cookies(const struct kpi_address *address)
 {
 	const struct linux_mib __percpu *counts = address->net->mib.net_statistics;
 	int cpu;
@@ -319,6 +320,27 @@ bool kpi_address_has_sent_cookies(const struct kpi_address *address)
 	for_each_possible_cpu(cpu)
 		if (READ_ONCE(per_cpu_ptr(counts, cpu)->mibs[LINUX_MIB_SYNCOOKIESSENT]))
 			return true;
+	return false;
+}
+
+bool kpi_address_has_sent_cookies(const struct kpi_address *address)
+{
+	struct inet_hashinfo *table = address->net->ipv4.tcp_death_row.hashinfo;
+	const struct hlist_nulls_node *node;
+	struct sock *sk;
+
+	/* A listener without an overflow has the time 0, which is recent whenever jiffies wraps. */
+	if (!address_has_ever_sent_cookies(address))
+		return false;
+	for (u32 i = 0; i <= table->lhash2_mask; i++) {
+		if (hlist_nulls_empty(&table->lhash2[i].nulls_head))
+			continue;
+		guard(rcu)();
+		guard(spinlock)(&table->lhash2[i].lock);
+		sk_nulls_for_each(sk, node, &table->lhash2[i].nulls_head)
+			if (net_eq(sock_net(sk), address->net) && !tcp_synq_no_recent_overflow(sk))
+				return true;
+	}
 	return false;
 }
 

@@ -87,6 +87,7 @@ struct holon_relay {
 	struct holon_packets queue;
 	spinlock_t lock; /* for changes to the rest */
 	bool is_active;
+	unsigned long stopped_at; /* in jiffies */
 	u64 successor; /* the MAC address that has announced the job's address, or 0 */
 	struct delayed_work timeout;
 };

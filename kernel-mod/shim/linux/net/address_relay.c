@@ -17,6 +17,8 @@
 #define RELAY_BROADCAST_BYTES_MAX SZ_1M
 /* Longer than the new node repeats its announcement. */
 #define RELAY_FORWARD_TIME (5 * HZ)
+/* After this, new packets may overtake. A steady stream would otherwise never leave the queue. */
+#define RELAY_ORDER_TIME HZ
 /* Identifies a packet that comes from the queue. The gate removes the mark. */
 #define RELAY_MARK 0x686f6c6e
 
@@ -155,7 +157,8 @@ bool holon_relay_passes(struct holon_relay *relay, struct sk_buff *skb, bool mus
 {
 	const bool is_replayed = skb->mark == RELAY_MARK;
 	const bool would_overtake = !is_replayed && !holon_packets_is_empty(&relay->queue) &&
-				    !READ_ONCE(relay->is_active);
+				    !READ_ONCE(relay->is_active) &&
+				    jiffies - READ_ONCE(relay->stopped_at) < RELAY_ORDER_TIME;
 
 	if ((must_wait || would_overtake) && relay_is_from_network(skb)) {
 		relay_hold(relay, skb);
@@ -193,6 +196,7 @@ void holon_relay_stop(struct holon_relay *relay)
 {
 	guard(spinlock_irqsave)(&relay->lock);
 	cancel_delayed_work(&relay->timeout);
+	WRITE_ONCE(relay->stopped_at, jiffies);
 	WRITE_ONCE(relay->is_active, false);
 	WRITE_ONCE(relay->successor, 0);
 	holon_packets_unplug(&relay->queue);

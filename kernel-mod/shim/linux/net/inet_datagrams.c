@@ -66,7 +66,7 @@ static int datagrams_copy(struct sk_buff_head *queue, const struct kpi_bytes *to
 	skb_queue_walk(queue, skb) {
 		const u32 at = *len;
 
-		if (datagram_is_corrupt(skb))
+		if (to->len && datagram_is_corrupt(skb))
 			continue;
 		*len += sizeof(head) + skb->len;
 		if (*len > HOLON_INET_BACKLOG_MAX || skb->len > U16_MAX)
@@ -104,7 +104,8 @@ static int datagram_restore(struct sock *sk, const struct inet_datagram *it, str
 		.source = it->peer_port,
 		.dest = it->local_port,
 		.len = htons(sizeof(header) + data.len),
-		.check = it->checksum,
+		/* UDP_NO_CHECK6_RX may have been cleared since. */
+		.check = is_four || it->checksum ? it->checksum : CSUM_MANGLED_0,
 	};
 	/* The destination may be a broadcast address, which has no local route. */
 	struct in6_addr loopback = in6addr_loopback;
@@ -116,6 +117,9 @@ static int datagram_restore(struct sock *sk, const struct inet_datagram *it, str
 	if (IS_ERR(skb))
 		return PTR_ERR(skb);
 	skb->tstamp = it->received_at;
+	/* The loopback interface is not in the multicast groups of the real one. */
+	if (!is_four)
+		ipv6_hdr(skb)->daddr = loopback;
 	/* A lookup could choose another socket with the same port. */
 	sock_hold(sk);
 	skb->sk = sk;
@@ -127,6 +131,8 @@ static int datagram_restore(struct sock *sk, const struct inet_datagram *it, str
 	skb = skb_peek_tail(&sk->sk_receive_queue);
 	if (is_four)
 		PKTINFO_SKB_CB(skb)->ipi_spec_dst.s_addr = it->reply_from;
+	else
+		ipv6_hdr(skb)->daddr = it->path.local;
 	if (it->segment_len) {
 		skb_shinfo(skb)->gso_type = SKB_GSO_UDP_L4;
 		skb_shinfo(skb)->gso_size = it->segment_len;
@@ -136,12 +142,13 @@ static int datagram_restore(struct sock *sk, const struct inet_datagram *it, str
 
 int holon_datagrams_restore(struct sock *sk, struct kpi_bytes list)
 {
-	/* The datagrams may take more memory here than they did before. */
-	const int limit = xchg(&sk->sk_rcvbuf, 4 * HOLON_INET_BACKLOG_MAX);
+	const int limit = sk->sk_rcvbuf;
 	struct inet_datagram head;
 	struct kpi_bytes data;
 	int rc = 0;
 
+	/* The datagrams may take more memory here, and the program may have lowered the limit. */
+	WRITE_ONCE(sk->sk_rcvbuf, 3 * min(limit, HOLON_INET_BACKLOG_MAX) + SZ_8M);
 	while (!rc && list.len) {
 		rc = holon_bytes_read(&list, &head, sizeof(head)) ?:
 		     holon_bytes_split(&list, head.len, &data) ?: datagram_restore(sk, &head, data);

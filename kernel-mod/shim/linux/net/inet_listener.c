@@ -203,7 +203,8 @@ static void handshake_repair(struct request_sock *req, const struct inet_pending
 	req->rsk_window_clamp = clamp_t(u32, it->limit, SOCK_MIN_RCVBUF / 2, window_max);
 	req->ts_recent = saved->peer_timestamp;
 	req->num_retrans = saved->retransmissions;
-	req->num_timeout = saved->timeouts;
+	/* The kernel shifts a timeout by this count. */
+	req->num_timeout = min_t(u8, saved->timeouts, 31);
 	if (req->num_timeout)
 		atomic_dec(&inet_csk(req->rsk_listener)->icsk_accept_queue.young);
 	inet->snd_wscale = it->send_scale;
@@ -327,10 +328,12 @@ noinline int holon_listener_restore(struct sock *sk, struct kpi_bytes list)
 		.path.hop_limit = U8_MAX,
 		.interface = sk->sk_bound_dev_if ?: holon_address_interface(sock_net(sk)),
 	};
+	/* Both queues can be full, and the program may have lowered their limit since. */
+	u64 room = 2 * (max_t(u64, READ_ONCE(sock_net(sk)->core.sysctl_somaxconn), SOMAXCONN) + 1);
 	struct kpi_bytes unread;
 	int rc = 0;
 
-	while (!rc && list.len) {
+	while (!rc && list.len && room--) {
 		rc = holon_bytes_read(&list, &it.saved, sizeof(it.saved)) ?:
 		     holon_bytes_split(&list, it.saved.unread_len, &unread) ?:
 		     handshake_restore(&it, unread);
@@ -338,5 +341,5 @@ noinline int holon_listener_restore(struct sock *sk, struct kpi_bytes list)
 	}
 	WRITE_ONCE(queue->rskq_defer_accept, deferral);
 	WRITE_ONCE(sk->sk_max_ack_backlog, limit);
-	return rc;
+	return rc ?: (list.len ? -E2BIG : 0);
 }

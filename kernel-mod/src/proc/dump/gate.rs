@@ -67,6 +67,8 @@ pub(crate) fn check_backlog(tree: &ProcessTree) -> Result<(), Obstacles> {
     // The previous release ignores the queues of listeners and UDP sockets.
     let can_move = match tree.has_older_target {
         true => is_empty(address.gate.backlog()),
+        // A client with a cookie may count as connected, and be waiting for room in the queue.
+        false if address.gate.has_sent_cookies() && address.gate.backlog().unaccepted != 0 => false,
         false => address.gate.backlog_can_move(),
     };
     if can_move && !address.gate.has_strays(root) {

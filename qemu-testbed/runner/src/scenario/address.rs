@@ -38,8 +38,9 @@ pub(crate) const ALL: &[Scenario] = &[
 ];
 
 fn busy(cluster: &mut Cluster) -> Result<()> {
-    const CASES: &str =
-        "address/cases.py no_packet_is_lost a_busy_server_moves connections_keep_their_own_options";
+    const CASES: &str = "address/cases.py no_packet_is_lost a_busy_server_moves \
+        connections_keep_their_own_options a_checkpoint_leaves_datagrams_readable \
+        a_queue_with_syn_cookies_stays";
     without_loss(cluster, || play(cluster, CASES))
 }
 
