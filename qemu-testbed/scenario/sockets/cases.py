@@ -570,4 +570,4 @@ def drain_names_the_sockets_that_stay(s: Stage) -> None:
     s.third.move("node3")
 
 
-main(sys.argv[1:])
+main(sys.argv[1:], pins=True)

@@ -32,13 +32,19 @@ def run_balanced(stage: Stage, names: list[str]) -> None:
     assert stayed >= len(names) // 5, f"only {stayed} cases ran to their end away from home"
 
 
-def main(names: list[str]) -> None:
+def main(names: list[str], pins: bool = False) -> None:
+    """With `pins`, the balancer cannot move an actor during the run at home."""
     stage, names = Stage(), names or list(CASES)
     if BALANCED:
         run_balanced(stage, names)
     else:
+        pinned = (stage.far, stage.third) if pins else ()
+        for actor in pinned:
+            actor("home_pin = pin().detach()")
         for name in names:
             run(stage, name, "at home")
+        for actor in pinned:
+            actor("os.close(home_pin)")
         stage.spread()
         for name in names:
             run(stage, name, "moved")
