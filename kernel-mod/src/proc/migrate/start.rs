@@ -191,15 +191,8 @@ fn start(
         spaces
     };
     let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
-    let request = RequestId(id);
-    let request = Request {
-        request,
-        process,
-        work: Work::Running,
-        target,
-        fetching,
-        freezes_first: is_relocation,
-    };
+    let (request, work, freezes_first) = (RequestId(id), Work::Running, is_relocation);
+    let request = Request { request, process, work, target, fetching, freezes_first };
     // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));

@@ -21,8 +21,6 @@ const TESTERS: [&str; 2] = ["tools/sim/", "tools/simkit/"];
 const EXCEPTIONS: [(&str, &str, &str); 4] = [
     ("netproto/src/transport.rs", "send_parts", "tests refer to contents of any message"),
     ("sched-migrate/src/mover/state.rs", "bodies", "tests look at what is left"),
-    ("sched-migrate/src/mover/state.rs", "is_idle", "simulations look at what is left"),
-    ("vm-remote/src/rswap/holder/state.rs", "frames_of", "tests look at whose a frame is"),
 ];
 
 /// Words before the name of an item.

@@ -18,7 +18,7 @@ const PROPERTIES: [(&str, &str); 8] = [
     ("MemoryMax", "67108864"),
 ];
 
-pub(in crate::scenario) fn run(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let start = || cluster.run(1, "--memory 64M -- sleep 1000");
     let (job, trace) = traced(cluster, 1, start)?;
     check_programs(&trace, 1)?;
