@@ -14,7 +14,7 @@ use netproto::{
     FileId, Slot,
 };
 
-use super::{request::Response, server::send_reply, state::Files, stream::holder::recall};
+use super::{request::Response, server::send_reply, state::Files, stream_holder::recall};
 use crate::net::session::Session;
 
 /// Queues an `OPEN_MANY` or a `POLL_MANY`. Runs on the driver thread.

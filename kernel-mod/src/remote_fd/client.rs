@@ -33,7 +33,7 @@ use super::{
     close_burst, counters,
     hooks::TerminalId,
     state::{files, FILES},
-    stream::proxy::Endpoint,
+    stream_proxy::Endpoint,
 };
 use crate::net::{self, session::Session};
 

@@ -27,7 +27,7 @@ use super::{
     proxy_file::proxy_and_client,
     served_file::Traffic,
     state::{files, FILES},
-    stream::holder::recall,
+    stream_holder::recall,
 };
 use crate::net::{self, session::Session};
 

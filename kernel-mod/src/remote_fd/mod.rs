@@ -26,6 +26,9 @@ mod server;
 mod socket;
 mod state;
 mod stream;
+mod stream_holder;
+mod stream_links;
+mod stream_proxy;
 mod table;
 mod transfer;
 

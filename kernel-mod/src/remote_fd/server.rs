@@ -17,7 +17,7 @@ use super::{
     batch, counters, hooks,
     request::{QueuedRequest, Response},
     state::{files, Files},
-    stream::holder::recall,
+    stream_holder::recall,
 };
 use crate::net::{
     self,

@@ -2,22 +2,19 @@
 //!
 //! [`netproto::stream`] has the protocol, and `docs/internals/socket-leases.md` the design.
 
-pub(super) mod holder;
-mod links;
-pub(super) mod proxy;
-
 use kapi::{module::Unloading, thread::KThread, Global, Result};
 use netproto::{
     msg::stream::{Record, Verb},
     DecodeError, Slot,
 };
 
+use super::{stream_holder, stream_proxy};
 use crate::net::session::Session;
 
 static THREADS: Global<[KThread; 2]> = Global::new();
 
 pub(super) fn load() -> Result {
-    THREADS.set([holder::start()?, proxy::start()?]).map(drop)
+    THREADS.set([stream_holder::start()?, stream_proxy::start()?]).map(drop)
 }
 
 /// This has to precede the unloading of holonfs, which `holon-push` calls.
@@ -27,8 +24,8 @@ pub(crate) fn stop_threads(token: &Unloading) {
 
 pub(super) fn unload(token: &Unloading) {
     stop_threads(token);
-    holder::unload(token);
-    proxy::unload(token);
+    stream_holder::unload(token);
+    stream_proxy::unload(token);
 }
 
 /// Applies the records of a message before any later request. Runs on the driver thread.
@@ -38,14 +35,14 @@ pub(super) fn message(from: Slot, mut bytes: &[u8]) -> core::result::Result<(), 
         let record;
         (record, bytes) = Record::decode(bytes)?;
         match record.verb {
-            Verb::Push | Verb::Recall => proxy::handle(from, record),
-            _ => holder::handle(from, record),
+            Verb::Push | Verb::Recall => stream_proxy::handle(from, record),
+            _ => stream_holder::handle(from, record),
         }
     }
     Ok(())
 }
 
 pub(super) fn node_lost(slot: Slot) {
-    holder::node_lost(slot);
-    proxy::node_lost(slot);
+    stream_holder::node_lost(slot);
+    stream_proxy::node_lost(slot);
 }

@@ -28,7 +28,7 @@ use netproto::{
 };
 use sched_migrate::table::Table;
 
-use super::links::{Doorbell, Links, RETRY_INTERVAL};
+use super::stream_links::{Doorbell, Links, RETRY_INTERVAL};
 use crate::{
     net::{self, rpc::charged, session::Session},
     remote_fd::counters,
@@ -54,11 +54,11 @@ const FORGET_INTERVAL_NS: u64 = 250_000_000;
 const FLUSH_TIMEOUT_NS: u64 = 30_000_000_000;
 
 /// The part of a proxy file that its leases need. Unlike the file, it may be dropped under a lock.
-pub(in crate::remote_fd) struct Endpoint {
+pub(super) struct Endpoint {
     session: Session,
     file: FileId,
     /// The file's pollers, and the tasks that wait for a push.
-    pub(in crate::remote_fd) queue: WaitQueue,
+    pub(super) queue: WaitQueue,
     /// The number of its latest lease, or 0. Unless it is 0, a `Close` is reserved in the outbox.
     number: AtomicU64,
     /// The ready events while a lease is granted, and otherwise 0.
@@ -72,9 +72,9 @@ pub(in crate::remote_fd) struct Endpoint {
     failures: AtomicU32,
     skips: AtomicU32,
     /// The holder's last reply has offered a lease.
-    pub(in crate::remote_fd) has_offer: AtomicBool,
+    pub(super) has_offer: AtomicBool,
     /// A lease has ended, so the result of an earlier poll request is out of date.
-    pub(in crate::remote_fd) is_poll_stale: AtomicBool,
+    pub(super) is_poll_stale: AtomicBool,
 }
 
 struct Lease {
@@ -208,7 +208,7 @@ pub(super) fn node_lost(slot: Slot) {
 }
 
 /// Keeps a socket without a lease while a request for it is in flight.
-pub(in crate::remote_fd) struct RequestGuard<'a>(&'a Endpoint);
+pub(super) struct RequestGuard<'a>(&'a Endpoint);
 
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
@@ -217,7 +217,7 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl Endpoint {
-    pub(in crate::remote_fd) fn new(session: Session, file: FileId) -> Result<Arc<Self>> {
+    pub(super) fn new(session: Session, file: FileId) -> Result<Arc<Self>> {
         shared(Self {
             session,
             file,
@@ -253,17 +253,17 @@ impl Endpoint {
     }
 
     /// The ready events, if it has a lease.
-    pub(in crate::remote_fd) fn poll(&self) -> Option<u32> {
+    pub(super) fn poll(&self) -> Option<u32> {
         Some(self.mask.load(SeqCst)).filter(|mask| *mask != 0)
     }
 
-    pub(in crate::remote_fd) fn has_requests(&self) -> bool {
+    pub(super) fn has_requests(&self) -> bool {
         self.requests.load(SeqCst) != 0
     }
 
     /// Asks for a lease if the holder has offered one.
     #[inline(never)]
-    pub(in crate::remote_fd) fn accept_offer(self: &Arc<Self>) {
+    pub(super) fn accept_offer(self: &Arc<Self>) {
         let Some(held) = HELD.get().filter(|_| self.has_offer.swap(false, SeqCst)) else { return };
         let Inner { leases, links, last_number, memory, .. } = &mut *held.inner.lock();
         let skips = self.skips.load(SeqCst);
@@ -298,7 +298,7 @@ impl Endpoint {
     }
 
     /// Ends the lease ahead of a recall, because the socket is about to get another user.
-    pub(in crate::remote_fd) fn end_lease(&self) {
+    pub(super) fn end_lease(&self) {
         if let Some(held) = self.held().filter(|it| it.inner.lock().end(self.number.load(SeqCst))) {
             held.doorbell.ring();
         }
@@ -306,7 +306,7 @@ impl Endpoint {
 
     /// Ends the lease, and waits until a request cannot overtake its records.
     #[inline(never)]
-    pub(in crate::remote_fd) fn begin_request(&self) -> Result<RequestGuard<'_>> {
+    pub(super) fn begin_request(&self) -> Result<RequestGuard<'_>> {
         self.requests.fetch_add(1, SeqCst);
         let guard = RequestGuard(self);
         if let Some(held) = self.held() {
@@ -317,7 +317,7 @@ impl Endpoint {
 
     /// Waits until the records that are queued now have been sent.
     #[inline(never)]
-    pub(in crate::remote_fd) fn flush(&self) -> Result {
+    pub(super) fn flush(&self) -> Result {
         let Some(held) = self.held() else { return Ok(()) };
         let (mut goal, mut deadline_ns) = (None, None);
         loop {
@@ -341,7 +341,7 @@ impl Endpoint {
     /// Ends the lease for good, without waiting or allocating. Returns true if records are still
     /// queued, in which case it has queued the release of the reference behind them.
     #[inline(never)]
-    pub(in crate::remote_fd) fn close(&self) -> bool {
+    pub(super) fn close(&self) -> bool {
         self.requests.fetch_add(1, SeqCst);
         let Some(held) = self.held() else { return false };
         let mut inner = held.inner.lock();
@@ -358,11 +358,7 @@ impl Endpoint {
     }
 
     /// Receives under the lease. `None` if the caller has to make a request.
-    pub(in crate::remote_fd) fn receive(
-        &self,
-        room: usize,
-        may_wait: bool,
-    ) -> Result<Option<Vec<u8>>> {
+    pub(super) fn receive(&self, room: usize, may_wait: bool) -> Result<Option<Vec<u8>>> {
         self.transfer(may_wait, |held| {
             let receive = |lease: &mut Lease, to: &mut Outbox| lease.state.receive(room, to);
             let data = held.inner.lock().change(self.number.load(SeqCst), receive);
@@ -374,7 +370,7 @@ impl Endpoint {
     }
 
     /// Sends all of the data under the lease. `None` if the caller has to make a request.
-    pub(in crate::remote_fd) fn send(&self, data: &[u8]) -> Result<Option<()>> {
+    pub(super) fn send(&self, data: &[u8]) -> Result<Option<()>> {
         self.transfer(false, |held| {
             let send = |lease: &mut Lease, to: &mut Outbox| {
                 lease.state.send(data, to).map(|()| lease.owes_reply = false)

@@ -23,7 +23,7 @@ use netproto::{
 };
 use sched_migrate::table::Table;
 
-use super::links::{Doorbell, Links};
+use super::stream_links::{Doorbell, Links};
 use crate::{
     net::{self, session::Session},
     remote_fd::{counters, hooks, state::files},
@@ -205,7 +205,7 @@ pub(super) fn handle(from: Session, record: Record<'_>) {
 
 /// Waits until a file has no lease. A new user calls this after it has taken its reference.
 #[inline(never)]
-pub(in crate::remote_fd) fn recall(file: FileId) -> Result {
+pub(super) fn recall(file: FileId) -> Result {
     let granted = GRANTED.get().ok_or(Errno::ENODEV)?;
     let mut deadline_ns = None;
     loop {
