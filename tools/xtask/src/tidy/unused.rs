@@ -18,7 +18,7 @@ const KERNEL: [&str; 2] = ["kernel-mod/uapi", "kernel-mod/kapi"];
 const TESTERS: [&str; 2] = ["tools/sim/", "tools/simkit/"];
 
 /// Items that only tests name, and why they stay: file, name, reason.
-const EXCEPTIONS: [(&str, &str, &str); 4] = [
+const EXCEPTIONS: [(&str, &str, &str); 2] = [
     ("netproto/src/transport.rs", "send_parts", "tests refer to contents of any message"),
     ("sched-migrate/src/mover/state.rs", "bodies", "tests look at what is left"),
 ];
