@@ -45,7 +45,7 @@ class Criu:
 
     def wait(self) -> None:
         if self.process.wait():
-            raise RuntimeError(f"{self.process.args} failed: {self.log.read_text()[-2000:]}")
+            raise RuntimeError(f"{self.process.args!r} failed: {self.log.read_text()[-2000:]}")
 
 
 def channel(connection: socket.socket) -> BufferedRWPair:
@@ -163,4 +163,7 @@ def receive(target: str, mode: str, address: str, count: str) -> None:
 
 
 socket.setdefaulttimeout(PATIENCE_S)
-{"send": send, "receive": receive}[sys.argv[1]](*sys.argv[2:])
+if sys.argv[1] == "send":
+    send(*sys.argv[2:])
+else:
+    receive(*sys.argv[2:])

@@ -22,8 +22,8 @@ with open("large", "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_REA
     for start in (HALF + 120 * PAGE, 0):
         assert set(pages[start::PAGE]) == {255}, "a write at home was missed"
 
-with open("large", "r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
-    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+with open("large", "r+b") as first, mmap.mmap(first.fileno(), 0) as pages:
+    os.posix_fadvise(first.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     assert set(pages[:HALF:PAGE]) == {255}
     with open("large", "r+b") as other, mmap.mmap(other.fileno(), 0) as alias:
         alias[AHEAD] = 7

@@ -55,7 +55,7 @@ def handover() -> None:
             client.send(b"e")
         before = calls()
         server.move(node)
-        made = [now - then for now, then in zip(calls(), before)]
+        made = [now - then for now, then in zip(calls(), before, strict=True)]
         assert max(made) <= REQUESTS_MAX, f"requests of each node in the move to {node}: {made}"
         # What was readable before the move is readable at once, and later data wakes the server.
         server("echo()", len(early))

@@ -49,7 +49,7 @@ def obey(control: socket.socket) -> None:
     with control, control.makefile() as lines, socket.socket() as client:
         for name, args in map(ast.literal_eval, lines):
             try:
-                reply = (0, getattr(client, name)(*args))
+                reply: object = (0, getattr(client, name)(*args))
             except OSError as error:
                 reply = (error.errno, None)
             control.sendall(f"{reply}\n".encode())

@@ -25,9 +25,9 @@ def counter(name: str) -> int:
 def outside_socket() -> socket.socket:
     """A socket that can reach the address of a job on this node."""
     with open("/proc/self/ns/net") as own, open(f"/run/netns/{NETNS}") as clients:
-        os.setns(clients.fileno())
+        os.setns(clients.fileno())  # type: ignore[attr-defined]  # New in Python 3.12.
         made = socket.socket()
-        os.setns(own.fileno())
+        os.setns(own.fileno())  # type: ignore[attr-defined]  # New in Python 3.12.
     return made
 
 

@@ -75,9 +75,9 @@ def outside() -> FarSocket:
 
 def contained() -> socket.socket:
     with open("/proc/self/ns/net") as own, open(f"/run/netns/{NETNS}") as other:
-        os.setns(other)
+        os.setns(other)  # type: ignore[attr-defined]  # New in Python 3.12.
         client = socket.create_connection((VETH_ADDRESS, port), PATIENCE_S)
-        os.setns(own)
+        os.setns(own)  # type: ignore[attr-defined]  # New in Python 3.12.
     return client
 
 
@@ -177,7 +177,11 @@ def moves() -> None:
             busy.sendall(data)
             echoed.append(busy.recv(len(data), socket.MSG_WAITALL) == data)
 
-    busy, stop, echoed = leased(), threading.Event(), []
+    def has_echoed(count):
+        return lambda: len(echoed) >= count
+
+    echoed: list[bool] = []
+    busy, stop = leased(), threading.Event()
     server("threading.Thread(target=echo, args=(c,)).start()")
     full = leased()
     server("c.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 30_000); full = c")
@@ -187,8 +191,7 @@ def moves() -> None:
     talker.start()
     for node in ("node3", "node1", "node2"):
         server.move(node)
-        wanted = len(echoed) + 8
-        eventually(f"echoes from {node}", lambda wanted=wanted: len(echoed) >= wanted)
+        eventually(f"echoes from {node}", has_echoed(len(echoed) + 8))
         assert all(echoed), f"echo {echoed.index(False)} is wrong after the move to {node}"
         server("for _ in range(3): c.send(c.recv(1))")
     stop.set()
