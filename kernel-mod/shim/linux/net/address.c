@@ -323,6 +323,10 @@ static bool address_has_ever_sent_cookies(const struct kpi_address *address)
 	return false;
 }
 
+#ifndef CONFIG_SYN_COOKIES
+#define tcp_synq_no_recent_overflow(sk) true
+#endif
+
 bool kpi_address_has_sent_cookies(const struct kpi_address *address)
 {
 	struct inet_hashinfo *table = address->net->ipv4.tcp_death_row.hashinfo;
