@@ -6,7 +6,7 @@ use super::balance::defaults;
 use super::report::Report;
 use super::{
     arrival, balance, build, checkpoint, connections, drain, failover, files, idle, migrate,
-    paging, transport,
+    options, paging, transport,
 };
 use crate::instance::control::Encryption;
 use crate::support::cluster::Cluster;
@@ -103,6 +103,17 @@ const ENCRYPTED: &[&str] = &[
     "files-build-cargo",
 ];
 
+/// The default rounds, on the plain link and with WireGuard, of benchmarks that would otherwise
+/// take more than 15 minutes on a slow host.
+const FEWER_ROUNDS: &[(&str, u8, u8)] = &[
+    ("server-pause", 2, 1),
+    ("migrate-rate", 3, 1),
+    ("balance-memory", 2, 1),
+    ("files-build-c", 1, 1),
+    ("files-build-cxx", 2, 1),
+    ("files-build-cargo", 2, 1),
+];
+
 /// Benchmarks that share a cluster.
 pub(super) struct Group {
     pub nodes: usize,
@@ -113,6 +124,14 @@ pub(super) struct Group {
 /// Whether its guests are pinned. The failover benchmarks replace theirs while they run.
 pub(super) fn is_pinned(name: &str) -> bool {
     FAILOVER.iter().chain(SIDES).all(|(other, _)| *other != name)
+}
+
+pub(super) fn default_rounds(name: &str, link: Encryption) -> u8 {
+    match (FEWER_ROUNDS.iter().find(|it| it.0 == name), link) {
+        (Some(&(_, plain, _)), Encryption::Plain) => plain,
+        (Some(&(_, _, encrypted)), Encryption::Wireguard) => encrypted,
+        (None, _) => options::ROUNDS,
+    }
 }
 
 /// All names.
@@ -194,5 +213,6 @@ mod tests {
         assert_eq!(sizes, [(Encryption::Plain, 2), (Encryption::Wireguard, 1)]);
         assert!(select(&["transport".into()], Some(Encryption::Wireguard)).is_err());
         assert!(ENCRYPTED.iter().all(|name| names().contains(name)));
+        assert!(FEWER_ROUNDS.iter().all(|(name, ..)| ENCRYPTED.contains(name)));
     }
 }

@@ -13,7 +13,6 @@ use super::guests::{self, SCRIPTS};
 use super::report::{Bar, Report};
 use super::series::Series;
 use super::{options, profile};
-use crate::instance::control::Encryption;
 use crate::support::cluster::Cluster;
 
 const HOME: usize = 1;
@@ -33,15 +32,14 @@ const ACTIVE_CLIENTS: u32 = 50;
 /// The longest wait of a client that uses one of its connections constantly.
 pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     const COLUMNS: [&str; 2] = ["ms pause", "ms downtime"];
-    // A round takes minutes. WireGuard therefore gets only one, with the same mode of CRIU.
+    // Finding CRIU's best mode takes a minute, so both links use the same one.
     static MODE: OnceLock<Mode> = OnceLock::new();
-    let rounds = if cluster.encryption() == Encryption::Plain { options::rounds() } else { 1 };
     for count in [100, 1, 1000] {
         println!("\n{count} connections");
         let mut theirs = Series::peer("CRIU", COLUMNS);
         let mut ours = [("own address", JOB_ADDRESS), ("proxies", HOME_ADDRESS)]
             .map(|(name, at)| (format!("{name}, {count}"), at, Series::new(name, COLUMNS)));
-        for _ in 0..rounds {
+        for _ in 0..options::rounds() {
             for (_, address, series) in &mut ours {
                 series.take(|| pause_with_holon(cluster, address, count));
             }

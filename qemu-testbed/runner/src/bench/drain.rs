@@ -12,7 +12,7 @@ use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 const ROUNDS: usize = 3;
 /// The drained node has this many jobs, of this size each.
 const JOBS: usize = 20;
-const JOB_MB: u32 = 25;
+const JOB_MB: u32 = 10;
 const COLUMNS: [&str; 3] = ["s in all", "ms longest pause", "ms median pause"];
 
 /// Starts a portable job on node1, and waits until it has touched its memory.

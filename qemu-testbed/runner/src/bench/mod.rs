@@ -59,6 +59,7 @@ pub(crate) fn run(
         let mut kept = None;
         for bench @ (name, _) in benches {
             println!("\n== {name}, {}", encryption.word());
+            options::set_default_rounds(catalog::default_rounds(name, encryption));
             let began = Instant::now();
             let cluster = kept.take().map_or_else(|| start(dir, nodes, encryption), Ok);
             match cluster.and_then(|cluster| measure(cluster, bench, &mut report)) {

@@ -1,14 +1,16 @@
 //! The options of this run, which apply to all benchmarks.
 
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::OnceLock;
 
 use clap::{value_parser, Args};
 
 use crate::instance::control::Encryption;
 
-const ROUNDS: u8 = 3;
+pub(super) const ROUNDS: u8 = 3;
 
 static CHOSEN: OnceLock<Options> = OnceLock::new();
+static DEFAULT_ROUNDS: AtomicU8 = AtomicU8::new(ROUNDS);
 
 /// How to measure.
 #[derive(Clone, Copy, Debug, Args)]
@@ -17,9 +19,9 @@ pub(crate) struct Options {
     #[arg(long, value_enum)]
     pub encryption: Option<Encryption>,
     /// How often each side of a comparison is measured, unless a benchmark has a fixed number
-    #[arg(long, value_name = "N", default_value_t = ROUNDS)]
-    #[arg(value_parser = value_parser!(u8).range(1..))]
-    rounds: u8,
+    /// [default: 3, or fewer in a long benchmark]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..))]
+    rounds: Option<u8>,
     /// Skip what Holon is compared with, if a benchmark supports that
     #[arg(long)]
     holon_only: bool,
@@ -32,8 +34,14 @@ pub(super) fn choose(options: Options) {
     CHOSEN.get_or_init(|| options);
 }
 
+/// Sets the rounds of the next benchmark, unless `--rounds` was given.
+pub(super) fn set_default_rounds(rounds: u8) {
+    DEFAULT_ROUNDS.store(rounds, Ordering::Relaxed);
+}
+
 pub(super) fn rounds() -> usize {
-    CHOSEN.get().map_or(ROUNDS, |it| it.rounds).into()
+    let chosen = CHOSEN.get().and_then(|it| it.rounds);
+    chosen.unwrap_or_else(|| DEFAULT_ROUNDS.load(Ordering::Relaxed)).into()
 }
 
 /// Sampling slows the guests, so a profiled run is compared with nothing.
