@@ -346,7 +346,6 @@ struct kpi_sysview_caller {
 
 void kpi_sysview_caller_get(struct kpi_sysview_caller *out);
 bool kpi_sysview_has_task(u32 pid);
-s64 kpi_sysview_read_home(struct super_block *sb, const u8 *name_z, u8 *out, size_t len);
 struct kpi_file *kpi_sysview_real(struct kpi_file *file);
 bool kpi_sysview_is_gone(struct kpi_file *file);
 s64 kpi_sysview_unread(struct kpi_file *file, u64 *index, u8 *out, size_t len);
@@ -355,6 +354,6 @@ struct kpi_file *kpi_sysview_open_own(const u8 *path_z, u32 flags, u32 mode, int
 
 bool kapi_sysview_is_seen(void); /* does not sleep */
 int kapi_sysview_route(const u8 *path, size_t len, u32 access, struct kpi_sysview_route *out);
-s64 kapi_sysview_rewrite(struct super_block *sb, u32 pid, u8 *text, size_t len, size_t room);
+s64 kapi_sysview_rewrite(u32 pid, u8 *text, size_t len, size_t room);
 
 #endif

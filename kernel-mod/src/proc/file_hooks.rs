@@ -14,7 +14,7 @@ use sched_migrate::guard::relatives::Membership;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
-    guard::{groups, kill::Signal, relatives},
+    guard::{groups, kernel_files, kill::Signal, relatives},
     migrate::homeward::{self, ReturnReason},
     terminal::{origin, Proxy},
 };
@@ -62,6 +62,9 @@ fn serve(from: Slot, header: Request, data: &[u8]) -> Option<Result> {
         }
         Op::IDS => reply_from_worker(from, header, move || {
             Ok((0, copied_vec(groups::ids_here(process)?.as_bytes())?))
+        }),
+        Op::RELATIVES => reply_from_worker(from, header, move || {
+            Ok((0, copied_vec(kernel_files::serve_relatives(process)?.as_bytes())?))
         }),
         Op::LEAD => reply_from_worker(from, header, move || {
             let of = if arg1 == 1 { Membership::Session } else { Membership::Group };

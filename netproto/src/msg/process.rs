@@ -2,7 +2,7 @@
 //!
 //! They are requests for file 0, and name the process as [`Op::PARENT`] does.
 
-use zerocopy::little_endian::U32;
+use zerocopy::little_endian::{I32, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::file::{Op, Sender};
@@ -21,7 +21,12 @@ impl Op {
     pub const LEAD: Self = Self(66);
     /// Sets the parent-death signal of a surrogate to `arg1`.
     pub const DEATH_SIGNAL: Self = Self(67);
+    /// The data of the reply are the [`StatFields`] of a process or surrogate.
+    pub const RELATIVES: Self = Self(68);
 }
+
+/// Fields 4 to 8 of `/proc/PID/stat`: the parent, group, session, terminal and foreground group.
+pub type StatFields = [I32; 5];
 
 /// The process group and the session of a process, as its job knows them.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]

@@ -186,6 +186,19 @@ def share_protected_file() -> None:
         ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 0)
 
 
+def count_requests_for_stat() -> None:
+    """Redis reads its own stat file ten times a second, and serves nobody meanwhile."""
+
+    def calls() -> int:
+        return sum(int(text(f"/proc/sys/holon/{it}/calls")) for it in ("tree", "files"))
+
+    before = calls()
+    for _ in range(50):
+        text("/proc/self/stat")
+    count = calls() - before
+    expect(f"{count} requests for 50 reads of stat", count < 75, True)
+
+
 def main() -> None:
     with open("/proc/self/limits"):
         expect_to_stay("shared position", lambda: None)
@@ -201,6 +214,7 @@ def main() -> None:
     move_with_open_files(0)
     for name, found in observe().items():
         expect(name, found, at_home[name])
+    count_requests_for_stat()
     for stop in range(1, STOPS):
         move_with_open_files(stop)
     os.rmdir(SHM)

@@ -1,7 +1,7 @@
 //! The system view, which a job sees at `/proc` and `/sys` away from home, and open files of those
 //! directories on any node.
 
-use core::{ffi::CStr, slice};
+use core::slice;
 
 use rust_alloc::vec::Vec;
 
@@ -31,7 +31,7 @@ pub trait Policy: Sync {
     /// Finds the real file of an absolute path, for [`READ`] or another access.
     fn route(&self, path: &[u8], access: u32) -> Result<Route>;
     /// The text to show instead of this node's `stat` or `status` of a process, if it differs.
-    fn rewrite(&self, home: &Home, pid: u32, text: &[u8]) -> Result<Option<Vec<u8>>>;
+    fn rewrite(&self, pid: u32, text: &[u8]) -> Result<Option<Vec<u8>>>;
 }
 
 static POLICY: Global<&'static dyn Policy> = Global::new();
@@ -62,22 +62,6 @@ pub fn caller() -> Caller {
 pub fn has_task(id: u32) -> bool {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_sysview_has_task(id) }
-}
-
-/// The home's side of a view.
-pub struct Home(*mut raw::super_block);
-
-impl Home {
-    /// Reads the beginning of a file, whose path is relative to the view.
-    pub fn read(&self, path: &CStr, len_max: usize) -> Result<Vec<u8>> {
-        let mut text = zeroed_vec(len_max)?;
-        // SAFETY: a live view, a terminated string, and a buffer of that length.
-        let len = unsafe {
-            raw::kpi_sysview_read_home(self.0, path.as_ptr().cast(), text.as_mut_ptr(), len_max)
-        };
-        text.truncate(usize::try_from(len).map_err(|_| Errno::from_code(len))?);
-        Ok(text)
-    }
 }
 
 /// The file behind one of the view. Any other file stands for itself.
@@ -146,20 +130,14 @@ unsafe extern "C" fn kapi_sysview_route(
 }
 
 /// # Safety
-/// `view` is live, and `text` has `room` initialized bytes.
+/// `text` has `room` initialized bytes.
 #[no_mangle]
-unsafe extern "C" fn kapi_sysview_rewrite(
-    view: *mut raw::super_block,
-    pid: u32,
-    text: *mut u8,
-    len: usize,
-    room: usize,
-) -> i64 {
+unsafe extern "C" fn kapi_sysview_rewrite(pid: u32, text: *mut u8, len: usize, room: usize) -> i64 {
     // SAFETY: by the function's contract.
     let text = unsafe { slice::from_raw_parts_mut(text, room) };
     let mut rewrite = || -> Result<usize> {
         let old = text.get(..len).filter(|_| len < room).ok_or(Errno::EOVERFLOW)?;
-        let Some(new) = policy().ok_or(Errno::EIO)?.rewrite(&Home(view), pid, old)? else {
+        let Some(new) = policy().ok_or(Errno::EIO)?.rewrite(pid, old)? else {
             return Ok(len);
         };
         text.get_mut(..new.len()).ok_or(Errno::EOVERFLOW)?.copy_from_slice(&new);

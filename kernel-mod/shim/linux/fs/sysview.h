@@ -26,7 +26,6 @@ extern const struct file_operations sysview_file_fops, sysview_dir_fops;
 
 /* Finds the real file for a KPI_SYSVIEW_* access. Returns the `pid` of its route, or -errno. */
 int sysview_resolve(struct dentry *dentry, u32 access, struct path *out);
-int sysview_find_home(struct super_block *sb, bool is_of_init, const char *name, struct path *out);
 int sysview_copy_attr(struct inode *inode, const struct path *real);
 struct file *sysview_real_file(struct file *file); /* any other file stands for itself */
 

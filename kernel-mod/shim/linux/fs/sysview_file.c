@@ -75,19 +75,6 @@ static ssize_t sysview_each_buffer(struct file *real, struct iov_iter *iter, lof
 	return done ?: rc;
 }
 
-s64 kpi_sysview_read_home(struct super_block *sb, const u8 *name_z, u8 *out, size_t len)
-{
-	struct path path __free(path_put) = {};
-	struct file *file __free(fput) = NULL;
-	int rc = sysview_find_home(sb, false, name_z, &path);
-	loff_t pos = 0;
-
-	if (rc || !d_is_reg(path.dentry))
-		return rc ?: -EIO;
-	file = file_open_root(&path, "", O_RDONLY, 0);
-	return PTR_ERR_OR_ZERO(file) ?: kernel_read(file, out, len, &pos);
-}
-
 /* What the caller does not take goes into the real file's buffer, where its next read finds it. */
 static ssize_t sysview_read_rewritten(struct kiocb *iocb, struct iov_iter *to)
 {
@@ -98,8 +85,7 @@ static ssize_t sysview_read_rewritten(struct kiocb *iocb, struct iov_iter *to)
 	int rc;
 
 	if (len > 0)
-		len = kapi_sysview_rewrite(file_inode(iocb->ki_filp)->i_sb, open->pid, text, len,
-					   SYSVIEW_TEXT_LEN);
+		len = kapi_sysview_rewrite(open->pid, text, len, SYSVIEW_TEXT_LEN);
 	if (len < 0)
 		return len;
 	from = min_t(u64, iocb->ki_pos, len);

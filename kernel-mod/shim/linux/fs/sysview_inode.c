@@ -59,7 +59,8 @@ static struct dentry *sysview_walk(struct dentry *top, bool is_of_init, const ch
 	return at;
 }
 
-int sysview_find_home(struct super_block *sb, bool is_of_init, const char *name, struct path *out)
+static int sysview_find_home(struct super_block *sb, bool is_of_init, const char *name,
+			     struct path *out)
 {
 	const struct path *top = &SYSVIEW_SB(sb)->home;
 	bool used_cache = false;

@@ -1,26 +1,23 @@
 //! Applies the rules of [`sched_migrate::guard::paths`] to `/proc` and `/sys` away from home.
 
 use alloc::vec::Vec;
-use core::{ffi::CStr, fmt::Write};
 
 use kapi::{
-    alloc::Text,
-    fs::sysview::{self, Home, Policy, Route},
+    fs::sysview::{self, Policy, Route},
     task::{syscall_guard, Task},
     Errno, Result,
 };
+use netproto::{msg::process::StatFields, GlobalPid, Slot};
 use sched_migrate::guard::{
     paths::{self, relatives::Relatives, Access, Reader, Source},
     Syscall,
 };
 
-use super::{calling_program, hold_path, root_of};
-use crate::{job, net};
+use super::{calling_program, hold_path, relatives::serve_parent, root_of};
+use crate::{job, net, proc::runtime::rpc};
 
 /// The first cluster version in which a home serves its `/proc`.
 const SERVES_PROC: u32 = 9;
-/// Holds the fields of a `stat` file up to the foreground group.
-const STAT_PREFIX_LEN: usize = 256;
 
 /// The policy of the system view, and the task that it is applied to.
 pub(crate) struct KernelFiles;
@@ -74,30 +71,37 @@ impl Policy for KernelFiles {
         }
     }
 
-    fn rewrite(&self, home: &Home, pid: u32, text: &[u8]) -> Result<Option<Vec<u8>>> {
-        let Some((root, group)) = tree_of(pid) else { return Ok(None) };
-        let mut path = Text::default();
-        write!(path, "{root}/stat\0").map_err(|_| Errno::ENOMEM)?;
-        let path = CStr::from_bytes_with_nul(path.as_bytes()).map_err(|_| Errno::ENOMEM)?;
-        let surrogate = match home.read(path, STAT_PREFIX_LEN) {
+    fn rewrite(&self, pid: u32, text: &[u8]) -> Result<Option<Vec<u8>>> {
+        let Some((home, root, group)) = tree_of(pid) else { return Ok(None) };
+        let surrogate = match rpc::query_relatives(home, root) {
             // The root has just exited.
             Err(Errno::ENOENT | Errno::ESRCH) => return Ok(None),
-            result => result?,
+            result => result?.map(|field| field.get()),
         };
-        let relatives = Relatives::of(&surrogate, pid == root, group).ok_or(Errno::EIO)?;
-        Ok(Some(relatives.rewrite(text)?))
+        Ok(Some(Relatives::new(surrogate, pid == root.pid.0, group).rewrite(text)?))
     }
 }
 
-/// The root of a process's tree, if its surrogate is at home, and the group that stands for the
-/// surrogate's on this node.
-fn tree_of(pid: u32) -> Option<(u32, Option<u32>)> {
+/// The relatives of a surrogate on this node, as `do_task_stat()` reports them.
+pub(crate) fn serve_relatives(process: GlobalPid) -> Result<StatFields> {
+    /// The device and foreground group, which is shown as -1.
+    const NO_TERMINAL: (u32, u32) = (0, u32::MAX);
+    let task = job::lock()?.jobs.find(process)?;
+    let (device, foreground) = task.terminal().map_or(NO_TERMINAL, |it| (it.device, it.foreground));
+    let (group, session) = (task.group(), task.session());
+    // The parent comes last, because that lookup fails if the task has been reaped meanwhile.
+    Ok([serve_parent(process)?, group, session, device, foreground].map(|it| (it as i32).into()))
+}
+
+/// The home and the root of a process's tree, if its surrogate is at home, and the group that
+/// stands for the surrogate's on this node.
+fn tree_of(pid: u32) -> Option<(Slot, GlobalPid, Option<u32>)> {
     let (task, home) = {
         let tables = job::lock().ok()?;
         let (job, _) = tables.jobs.current()?;
         (Task::find_thread(&job.ns, pid).ok()?, job.home)
     };
     let record = root_of(task).ok()?.1?;
-    let (root, state) = (record.process.pid.0, record.state.lock());
-    (state.slot == home).then_some((root, state.group.filter(|group| *group != root)))
+    let (root, state) = (record.process, record.state.lock());
+    (state.slot == home).then_some((home, root, state.group.filter(|group| *group != root.pid.0)))
 }

@@ -5,7 +5,7 @@ use kapi::{task::Task, Errno, Result};
 use netproto::{
     msg::{
         file::{Op, Terminal},
-        process::{self, Ids, Scope, SignalRequest},
+        process::{self, Ids, Scope, SignalRequest, StatFields},
     },
     GlobalPid, Slot,
 };
@@ -59,6 +59,12 @@ pub(crate) fn query_ids(slot: Slot, process: GlobalPid) -> Result<Ids> {
     }
     let (_, data) = call_node(slot, Op::IDS, args(process, 0), &[], WaitPolicy::Timed)?;
     Ids::read_from_bytes(&data).map_err(|_| Errno::EPROTO)
+}
+
+/// What the `stat` file of a surrogate on the node `slot` shows of its relatives.
+pub(crate) fn query_relatives(slot: Slot, process: GlobalPid) -> Result<StatFields> {
+    let (_, data) = call_node(slot, Op::RELATIVES, args(process, 0), &[], WaitPolicy::Killable)?;
+    StatFields::read_from_bytes(&data).map_err(|_| Errno::EPROTO)
 }
 
 /// Changes a surrogate on the node `slot`. The request can be repeated.

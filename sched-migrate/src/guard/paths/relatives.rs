@@ -6,6 +6,7 @@
 //! created have the same IDs on every node.
 
 use alloc::{collections::TryReserveError, vec::Vec};
+use core::iter::successors;
 
 use super::number;
 
@@ -14,16 +15,21 @@ type Fields<'a> = [&'a [u8]; 7];
 
 /// The relatives of a surrogate, as they apply to one process of its tree.
 #[derive(Debug)]
-pub struct Relatives<'a> {
-    surrogate: Fields<'a>,
+pub struct Relatives {
+    parent: Decimal,
+    group: Decimal,
+    session: Decimal,
+    terminal: [Decimal; 2],
     is_root: bool,
     substitute_group: Option<u32>,
 }
 
-impl<'a> Relatives<'a> {
-    /// Parses the surrogate's `stat` file. `substitute_group` stands for its group on this node.
-    pub fn of(stat: &'a [u8], is_root: bool, substitute_group: Option<u32>) -> Option<Self> {
-        Some(Self { surrogate: split_stat(stat)?.1, is_root, substitute_group })
+impl Relatives {
+    /// Takes the surrogate's parent, group, session, terminal and foreground group.
+    /// `substitute_group` stands for its group on this node.
+    pub fn new(surrogate: [i32; 5], is_root: bool, substitute_group: Option<u32>) -> Self {
+        let [parent, group, session, terminal @ ..] = surrogate.map(Decimal::of);
+        Self { parent, group, session, terminal, is_root, substitute_group }
     }
 
     /// Rewrites a `stat` or `status` file.
@@ -53,33 +59,53 @@ impl<'a> Relatives<'a> {
         Ok(out)
     }
 
-    fn stat(&self, here: Fields<'a>) -> Fields<'a> {
-        let [state, parent, group, session, .., rest] = here;
+    fn stat<'a>(&'a self, here: Fields<'a>) -> Fields<'a> {
+        let [state, parent, group, session, terminal, foreground, rest] = here;
         let session = self.session(session);
-        let [.., terminal, foreground, _] =
-            if session == self.surrogate[3] { self.surrogate } else { here };
+        let [terminal, foreground] = match session == self.session.text() {
+            true => self.terminal.each_ref().map(Decimal::text),
+            false => [terminal, foreground],
+        };
         [state, self.parent(parent), self.group(group), session, terminal, foreground, rest]
     }
 
-    fn parent(&self, here: &'a [u8]) -> &'a [u8] {
+    fn parent<'a>(&'a self, here: &'a [u8]) -> &'a [u8] {
         match self.is_root {
-            true => self.surrogate[1],
+            true => self.parent.text(),
             false => here,
         }
     }
 
-    fn group(&self, here: &'a [u8]) -> &'a [u8] {
+    fn group<'a>(&'a self, here: &'a [u8]) -> &'a [u8] {
         match number(here) {
-            Some(group) if Some(group) == self.substitute_group => self.surrogate[2],
+            Some(group) if Some(group) == self.substitute_group => self.group.text(),
             _ => here,
         }
     }
 
-    fn session(&self, here: &'a [u8]) -> &'a [u8] {
+    fn session<'a>(&'a self, here: &'a [u8]) -> &'a [u8] {
         match here {
-            b"0" | b"1" => self.surrogate[3],
+            b"0" | b"1" => self.session.text(),
             _ => here,
         }
+    }
+}
+
+/// The digits of a number, padded with spaces on the left.
+#[derive(Debug)]
+struct Decimal([u8; 11]);
+
+impl Decimal {
+    fn of(number: i32) -> Self {
+        let rests = successors(Some(number.unsigned_abs()), |it| (*it > 9).then_some(it / 10));
+        let digits = rests.map(|it| b'0' + (it % 10) as u8).chain((number < 0).then_some(b'-'));
+        let mut text = [b' '; 11];
+        text.iter_mut().rev().zip(digits).for_each(|(place, digit)| *place = digit);
+        Self(text)
+    }
+
+    fn text(&self) -> &[u8] {
+        self.0.trim_ascii_start()
     }
 }
 

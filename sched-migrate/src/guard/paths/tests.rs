@@ -108,9 +108,10 @@ fn only_substituted_relatives_are_replaced() {
         ),
     ];
     for (is_root, here, expected) in cases {
-        let relatives = Relatives::of(b"7 (a) S 5 4 3 34816 4 0", is_root, Some(90));
-        let text = relatives.expect("a stat file").rewrite(here.as_bytes()).expect("memory");
+        let relatives = Relatives::new([5, 4, 3, 34816, 4], is_root, Some(90));
+        let text = relatives.rewrite(here.as_bytes()).expect("memory");
         assert_eq!(text, expected.as_bytes(), "{here}");
     }
-    assert!(Relatives::of(b"7 (a) S 5", true, None).is_none());
+    let text = Relatives::new([0, 4, 10, i32::MIN, -1], true, None).rewrite(b"7 (a) S 1 7 1 0 0 6");
+    assert_eq!(text.expect("memory"), b"7 (a) S 0 7 10 -2147483648 -1 6");
 }
