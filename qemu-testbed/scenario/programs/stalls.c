@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 //
-// stalls MEGABYTES: fills memory with a pattern, wakes up every 20 ms, and measures its longest
-// delay between SIGUSR2 and SIGUSR1. It reports through its name, so that it needs no file on any
+// stalls MEGABYTES: fills memory with a pattern, wakes up every 100 ms, and measures its longest
+// sleep between SIGUSR2 and SIGUSR1. It reports through its name, so that it needs no file on any
 // node: "stalls-ready", and then "stalls=MILLISECONDS", or "stalls=bad" if its memory has changed.
 #include <signal.h>
 #include <stdint.h>
@@ -11,7 +11,8 @@
 #include <time.h>
 #include <unistd.h>
 
-#define PERIOD_MS 20
+// Much more frequent wake-ups of 20 instances would fill an emulated CPU.
+#define PERIOD_MS 100
 #define PATTERN 0x5DEECE66DULL
 
 static volatile sig_atomic_t last_signal;
@@ -51,8 +52,8 @@ int main(int argc, char **argv)
 	for (int64_t before = now_ms(), after; last_signal != SIGUSR1; before = after) {
 		usleep(PERIOD_MS * 1000);
 		after = now_ms();
-		if (after - before - PERIOD_MS > longest)
-			longest = after - before - PERIOD_MS;
+		if (after - before > longest)
+			longest = after - before;
 	}
 	// The check would delay the instances that are still measuring.
 	sleep(1);

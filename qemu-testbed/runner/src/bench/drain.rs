@@ -1,5 +1,7 @@
 //! What it costs to move the home of a job, and to drain a node on which jobs were started.
 
+use std::sync::OnceLock;
+
 use anyhow::{ensure, Context, Result};
 use serde_json::Value;
 
@@ -13,6 +15,8 @@ const ROUNDS: usize = 3;
 /// The drained node has this many jobs, of this size each.
 const JOBS: usize = 20;
 const JOB_MB: u32 = 10;
+/// CRIU's mode with the shortest pause is slow, so it moves only this many of them.
+const GENTLE_MOVES: usize = 5;
 const COLUMNS: [&str; 3] = ["s in all", "ms longest pause", "ms median pause"];
 
 /// Starts a portable job on node1, and waits until it has touched its memory.
@@ -74,15 +78,18 @@ pub(super) fn node(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     if options::holon_only() {
         return Ok(());
     }
-    let gentlest = Mode::best(|mode| Ok(with_criu(cluster, mode, 1, 1)?[1]));
-    for (mode, at_once) in [(gentlest, 1), (Mode::Plain, 4)] {
-        let name = format!("CRIU ({mode:?}, {at_once} at a time)");
+    static GENTLEST: OnceLock<Mode> = OnceLock::new();
+    let trial = |mode| Ok(with_criu(cluster, mode, (1, 1), 1)?[1]);
+    let gentlest = *GENTLEST.get_or_init(|| Mode::best(trial));
+    for (mode, moved, at_once, column, what, bar) in [
+        (Mode::Plain, JOBS, 4, 0, "time to drain", 0.4),
+        (gentlest, GENTLE_MOVES, 1, 1, "longest pause", 0.1),
+    ] {
+        let name = format!("CRIU ({mode:?}, {moved} moves, {at_once} at a time)");
         let mut theirs = Series::peer(&name, COLUMNS);
-        theirs.take(|| with_criu(cluster, mode, JOBS, at_once));
-        for (column, what, bar) in [(0, "time to drain", 0.4), (1, "longest pause", 0.1)] {
-            let what = format!("{what}: Holon to {name}");
-            ours.compare(report, &what, &theirs, column, Bar::AtMost(bar));
-        }
+        theirs.take(|| with_criu(cluster, mode, (JOBS, moved), at_once));
+        let what = format!("{what}: Holon to {name}");
+        ours.compare(report, &what, &theirs, column, Bar::AtMost(bar));
     }
     Ok(())
 }
@@ -90,7 +97,7 @@ pub(super) fn node(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
 fn drain(cluster: &Cluster) -> Result<[f64; 3]> {
     let start = as_user(&starts(JOBS, "clusterctl run -d --portable --cwd /tmp --"));
     cluster.sh(1, &start)?;
-    let figures = observe(cluster, JOBS, || {
+    let figures = observe(cluster, (JOBS, JOBS), || {
         let result = profile::during(cluster, "drain", || cluster.json(2, "drain node1"))?;
         let downtimes = result["jobs"].as_array().into_iter().flatten().map(downtime_ms);
         println!("  downtimes in ms: {:.0?}", downtimes.collect::<Result<Vec<_>>>()?);
@@ -99,10 +106,16 @@ fn drain(cluster: &Cluster) -> Result<[f64; 3]> {
     cluster.sh(2, "clusterctl uncordon node1").and(figures)
 }
 
-fn with_criu(cluster: &Cluster, mode: Mode, count: usize, at_once: usize) -> Result<[f64; 3]> {
+/// Starts `count` programs, and moves `moved` of them.
+fn with_criu(
+    cluster: &Cluster,
+    mode: Mode,
+    (count, moved): (usize, usize),
+    at_once: usize,
+) -> Result<[f64; 3]> {
     let pids = cluster.sh(1, &starts(count, criu::SPAWN))?;
-    let pids = pids.lines().map(str::parse).collect::<Result<Vec<u32>, _>>()?;
-    observe(cluster, count, || {
+    let pids = pids.lines().take(moved).map(str::parse).collect::<Result<Vec<u32>, _>>()?;
+    observe(cluster, (count, moved), || {
         Ok(criu::migrate(cluster, 1, 2, mode, &pids, at_once)?.total_ms / 1e3)
     })
 }
@@ -115,11 +128,11 @@ fn starts(count: usize, prefix: &str) -> String {
 /// seconds, and ends them.
 fn observe(
     cluster: &Cluster,
-    count: usize,
+    (count, moved): (usize, usize),
     empty: impl FnOnce() -> Result<f64>,
 ) -> Result<[f64; 3]> {
     let signal = |node, name| cluster.sh(node, &format!("pkill -{name} '^stalls[-=]'; true"));
-    let names = |node, prefix: &str| {
+    let names = |node, prefix: &str, count: usize| {
         eventually(&format!("{count} programs named {prefix}"), SOON, || {
             let all = cluster.sh(node, "ps -e -o comm=")?;
             let rests = all.lines().filter_map(|name| name.strip_prefix(prefix).map(String::from));
@@ -127,13 +140,13 @@ fn observe(
         })
     };
     let measure = || -> Result<[f64; 3]> {
-        names(1, "stalls-ready")?;
+        names(1, "stalls-ready", count)?;
         set_clock(cluster)?;
         signal(1, "USR2")?;
         let seconds = empty()?;
         signal(2, "USR1")?;
         let pauses: Result<Vec<f64>, _> =
-            names(2, "stalls=")?.iter().map(|it| it.parse()).collect();
+            names(2, "stalls=", moved)?.iter().map(|it| it.parse()).collect();
         let pauses = pauses.context("the memory of a program has changed")?;
         Ok([seconds, pauses.iter().copied().fold(0.0, f64::max), median(&pauses)])
     };
