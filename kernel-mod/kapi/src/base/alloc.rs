@@ -6,7 +6,6 @@
 
 use core::{
     alloc::{AllocError, Allocator, GlobalAlloc, Layout},
-    fmt,
     mem::ManuallyDrop,
     ptr::{self, NonNull},
 };
@@ -112,25 +111,6 @@ pub fn copied_vec_charged(bytes: &[u8]) -> Result<Vec<u8>> {
     let mut copy = ManuallyDrop::new(copy);
     // SAFETY: a vector's own parts. The global allocator resizes and frees the same blocks.
     Ok(unsafe { Vec::from_raw_parts(copy.as_mut_ptr(), copy.len(), copy.capacity()) })
-}
-
-/// A growable text buffer. A write returns an error if allocation fails.
-#[derive(Default)]
-pub struct Text(Vec<u8>);
-
-impl Text {
-    /// The text written so far.
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl fmt::Write for Text {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0.try_reserve(text.len()).map_err(|_| fmt::Error)?;
-        self.0.extend_from_slice(text.as_bytes());
-        Ok(())
-    }
 }
 
 /// A vector of `len` zero bytes, or `ENOMEM`.
