@@ -106,12 +106,12 @@ const ENCRYPTED: &[&str] = &[
 /// The default rounds, on the plain link and with WireGuard, of benchmarks that would otherwise
 /// take more than 15 minutes on a slow host.
 const FEWER_ROUNDS: &[(&str, u8, u8)] = &[
-    ("server-pause", 2, 1),
+    ("server-pause", 1, 1),
     ("migrate-rate", 3, 1),
-    ("balance-memory", 2, 1),
+    ("balance-memory", 1, 1),
     ("files-build-c", 1, 1),
-    ("files-build-cxx", 2, 1),
-    ("files-build-cargo", 2, 1),
+    ("files-build-cxx", 1, 1),
+    ("files-build-cargo", 1, 1),
 ];
 
 /// Benchmarks that share a cluster.
