@@ -45,6 +45,8 @@ pub(in crate::bench) fn c(
     peers: &[Side],
 ) -> Result<()> {
     let project = Project::create(cluster, "zlib")?;
+    // With zlib's own -O3, the benchmark would take more than 15 minutes on a slow host.
+    project.run("sed -i s/-O3/-O1/ Makefile")?;
     let mut runs = Runs::new(&project, ZLIB);
     let peers = Peers::start(cluster, peers, "c");
     runs.warm_up(&peers, "make -s -j2 adler32.o inftrees.o")?;
