@@ -2,9 +2,9 @@
 # Sets up and runs the peers of the build benchmarks: distcc, distcc in pump mode, and icecream.
 # Its arguments are one of the steps below. A PEER is distcc, pump or icecream.
 set -eu
-read -r net </var/tmp/bench/net
-NODE1=$net.1
-NODE2=$net.2
+# These tools run as ordinary users, who cannot use Holon's tunnel, so they are never encrypted.
+NODE1=10.77.0.1
+NODE2=10.77.0.2
 DISTCC_LOG=/var/log/bench-distccd.log
 ICECREAM_LOG=/var/log/bench-icecream.log
 

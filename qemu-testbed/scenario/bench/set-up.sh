@@ -1,7 +1,6 @@
 #!/bin/sh
-# set-up.sh NODE NET: prepares a new guest. NET.NODE is its address on the link that Holon uses.
+# set-up.sh NODE: prepares a new guest.
 set -eu
-echo "$2" >"$(dirname "$0")/net"
 # CRIU needs the PIDs of one node to be free on the others.
 echo "${1}000000" >/proc/sys/kernel/ns_last_pid
 # The first write to each page of the guest is a fault on the host.

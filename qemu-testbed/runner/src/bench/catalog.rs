@@ -91,7 +91,7 @@ const SIDES: &[Bench] = &[
     ("tune-failover-pacemaker", failover::pacemaker_alone),
 ];
 
-/// These also run with WireGuard, because what they compare Holon with uses the same link.
+/// These also run with WireGuard. Except for distcc, their peers then use the tunnel too.
 const ENCRYPTED: &[&str] = &[
     "migrate-rate",
     "drain-node",

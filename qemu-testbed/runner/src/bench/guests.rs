@@ -26,14 +26,11 @@ pub(super) fn set_up(cluster: &Cluster) -> Result<()> {
     for node in 1..=cluster.len() {
         cluster.push(node, &place::repo().join("qemu-testbed/scenario/bench"), SCRIPTS)?;
     }
-    let net = net(cluster);
-    on_all(cluster, |node| {
-        format!("sh {SCRIPTS}/set-up.sh {node} {net} && chmod -R a+rX {SCRIPTS}")
-    })
-    .map(drop)
+    on_all(cluster, |node| format!("sh {SCRIPTS}/set-up.sh {node} && chmod -R a+rX {SCRIPTS}"))
+        .map(drop)
 }
 
-/// A node's address on the link that Holon uses, which its peers must use too.
+/// A node's address on the link that Holon uses, which only root can reach with WireGuard.
 pub(super) fn address(cluster: &Cluster, node: usize) -> String {
     format!("{}.{node}", net(cluster))
 }
