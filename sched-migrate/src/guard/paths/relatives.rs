@@ -98,7 +98,8 @@ struct Decimal([u8; 11]);
 impl Decimal {
     fn of(number: i32) -> Self {
         let rests = successors(Some(number.unsigned_abs()), |it| (*it > 9).then_some(it / 10));
-        let digits = rests.map(|it| b'0' + (it % 10) as u8).chain((number < 0).then_some(b'-'));
+        let digits = rests.filter_map(|it| u8::try_from(it % 10).ok()).map(|it| b'0' + it);
+        let digits = digits.chain((number < 0).then_some(b'-'));
         let mut text = [b' '; 11];
         text.iter_mut().rev().zip(digits).for_each(|(place, digit)| *place = digit);
         Self(text)
