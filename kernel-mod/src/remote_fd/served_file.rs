@@ -120,12 +120,9 @@ impl Drop for ServedFile {
         let queued = take(&mut self.inbox.lock().requests);
         let parked = take(&mut self.worker.lock().requests);
         for request in queued.iter().chain(&parked) {
-            server::defer_reply(
-                files,
-                request.from,
-                &request.header,
-                Response::from_result(Err(Errno::EINTR)),
-            );
+            // A leaked record does less harm than ending the session.
+            let reply = Response::from_result(Err(Errno::EINTR));
+            let _ = server::try_defer_reply(files, request.from, request.header, reply);
         }
     }
 }

@@ -97,12 +97,23 @@ fn open(files: &'static Files, from: Slot, header: Request) -> Result {
     queued.inspect_err(|_| files.table.release(header.file, from, 1))
 }
 
-/// Sends a reply from a context that must not block.
+/// Sends a reply from a context that must not block. If the reply cannot be queued, the session is
+/// ended, because the requester would otherwise wait forever.
 pub(super) fn defer_reply(files: &'static Files, to: Slot, header: &Request, result: Response) {
-    let header = *header;
-    if files.deferred.push(move || send_reply(to, &header, &result)).is_err() {
-        counters::REPLY_LOST.add(1);
+    if try_defer_reply(files, to, *header, result).is_err() {
+        net::end_session(to);
     }
+}
+
+/// Like [`defer_reply`], but drops the reply if it cannot be queued.
+pub(super) fn try_defer_reply(
+    files: &'static Files,
+    to: Slot,
+    header: Request,
+    reply: Response,
+) -> Result {
+    let queued = files.deferred.push(move || send_reply(to, &header, &reply));
+    queued.inspect_err(|_| counters::REPLY_LOST.add(1))
 }
 
 /// Runs `handler` on a worker, and replies to a request with the value and data that it returns.

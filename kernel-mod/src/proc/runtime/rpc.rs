@@ -63,14 +63,8 @@ pub(crate) fn query_ids(slot: Slot, process: GlobalPid) -> Result<Ids> {
 
 /// What the `stat` file of a surrogate on the node `slot` shows of its relatives.
 pub(crate) fn query_relatives(slot: Slot, process: GlobalPid) -> Result<StatFields> {
-    loop {
-        match call_node(slot, Op::RELATIVES, args(process, 0), &[], WaitPolicy::Timed) {
-            // A node that is out of memory can drop the reply. The loop ends at a fatal signal, or
-            // when the node goes down.
-            Err(Errno::ETIMEDOUT) => {}
-            reply => return StatFields::read_from_bytes(&reply?.1).map_err(|_| Errno::EPROTO),
-        }
-    }
+    let (_, data) = call_node(slot, Op::RELATIVES, args(process, 0), &[], WaitPolicy::Killable)?;
+    StatFields::read_from_bytes(&data).map_err(|_| Errno::EPROTO)
 }
 
 /// Changes a surrogate on the node `slot`. The request can be repeated.
