@@ -53,7 +53,8 @@ fn about_itself(cluster: &mut Cluster) -> Result<()> {
     let (job, id) = start(cluster, PLACED)?;
     let placed = look(cluster, PLACED, 0)?;
     let process = cluster.alive(1, &id)?;
-    ensure!(process.node != "node1", "{id} was not placed elsewhere");
+    let known = || cluster.sh(1, "clusterctl ps; clusterctl events | tail -n 12");
+    ensure!(process.node != "node1", "{id} was not placed elsewhere:\n{}", known()?);
     same(&without_own(&at_home), &without_own(&placed)).context("placed")?;
     cluster.migrate(&id, 1)?;
     same(&placed, &look_again(cluster, PLACED, 1)?).context("placed, then home")?;

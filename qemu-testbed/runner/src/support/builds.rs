@@ -14,8 +14,10 @@ pub(crate) const FRESH: &str = "rm -rf build && cp -a project build";
 
 /// Fills each CPU of the home with a program that counts as a compiler, so that the next one is
 /// placed. They sleep until the file `go` exists. The text has no single quotes.
+///
+/// `-E` keeps them at home. Otherwise a brief load could send one away, and leave its CPU free.
 pub(crate) const FILL_HOME: &str = "cp /bin/dash cc1plus; for cpu in $(seq $(nproc)); do \
-    ./cc1plus -c \":>full$cpu; until [ -e go ]; do sleep 1; done\" & \
+    ./cc1plus -c \":>full$cpu; until [ -e go ]; do sleep 1; done\" -E & \
     until [ -e full$cpu ]; do sleep 0.2; done; done";
 
 /// The digest of a build without Holon, which is cached in the guest. It uses the same directory as
