@@ -34,6 +34,17 @@ pub struct Capacity {
     until: Instant,
 }
 
+impl Capacity {
+    /// The other threads to assume on a peer. Polling resumes only when a program leaves, so an
+    /// expired report may rank a peer, but must not make it look worse than a full home.
+    pub fn others_at(&self, now: Instant) -> u32 {
+        match now < self.until {
+            true => self.others,
+            false => self.others.min(self.cpus),
+        }
+    }
+}
+
 /// The latest report of each node.
 #[derive(Debug, Default)]
 pub struct Capacities(Table<Slot, Capacity>);
@@ -87,5 +98,12 @@ mod tests {
         assert_eq!(others(&mut nodes, 2), Some(0), "they have just exited");
         assert_eq!(others(&mut nodes, 2), Some(2));
         assert!(nodes.get(slot, Instant::ZERO).is_none(), "the report has expired");
+    }
+
+    #[test]
+    fn a_past_overload_does_not_rule_a_peer_out() {
+        let until = Instant::ZERO.after(netproto::time::Duration::from_ms(1));
+        let node = Capacity { cpus: 2, others: 50, free_pages: 0, peak: 0, until };
+        assert_eq!([Instant::ZERO, until].map(|now| node.others_at(now)), [50, 2]);
     }
 }

@@ -96,12 +96,13 @@ pub(crate) fn choose(
     runnable: Option<u32>,
 ) -> Option<Slot> {
     let (placement, capacities) = (&tables[&PLACEMENT], &tables[&CAPACITIES]);
-    let learned = learn::running(tables, own, None);
+    let (learned, now) = (learn::running(tables, own, None), net::now());
     let all = Slot::all().zip(&placement.nodes).map(|(slot, node)| {
         let (running, runnable) = (placement.running.at(slot), runnable.filter(|_| slot == own));
         // Polling resumes only when programs leave, so the first ones go by an old report.
         let report = capacities.latest(slot);
-        let others = report.map_or(0, |it| it.others).saturating_add(learned.at(slot));
+        let others = report.map_or(0, |it| if slot == own { it.others } else { it.others_at(now) });
+        let others = others.saturating_add(learned.at(slot));
         let others =
             runnable.map_or(others, |it| exec_placement::others_at_home(others, it, running));
         Candidate { slot, cpus: node.cpus, speed: node.speed, running, others }
