@@ -172,6 +172,7 @@ fn packages_of_one_version_belong_together() {
     assert!(field("holon-dkms", "Depends").contains("dkms"));
     let alone = field("clusterctl", "Depends");
     assert!(!alone.contains("holon"), "{alone}");
+    assert_eq!(field("clusterctl", "Recommends"), "openssh-client");
 }
 
 #[test]

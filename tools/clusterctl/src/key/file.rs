@@ -1,0 +1,94 @@
+//! Replaces a file that sshd reads. A crash or a full disk must not lock its owner out.
+
+use holon_api::{ApiError, Code};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+use tempfile::NamedTempFile;
+
+/// Who may read a file, and its directory if that has to be created.
+#[derive(Clone, Copy)]
+pub(super) enum Readers {
+    Owner,
+    All,
+}
+
+/// A missing file counts as empty.
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        result => result.map_err(|error| failed("read", path, &error)),
+    }
+}
+
+/// Changes a file under a lock, so that a concurrent change cannot bring a removed key back.
+pub(super) fn edit<T>(
+    path: &Path,
+    readers: Readers,
+    change: impl FnOnce(&mut Vec<u8>) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let (dir_mode, file_mode) = match readers {
+        Readers::Owner => (0o700, 0o600),
+        Readers::All => (0o755, 0o644),
+    };
+    let path = path.canonicalize().unwrap_or_else(|_| path.into());
+    let parent = path.with_file_name("");
+    let dir = lock(&parent, dir_mode).map_err(|error| failed("open", &parent, &error))?;
+    let mut text = read(&path)?;
+    let result = change(&mut text)?;
+    let written = NamedTempFile::new_in(&parent).and_then(|mut new| {
+        new.write_all(&text)?;
+        new.as_file().set_permissions(Permissions::from_mode(file_mode))?;
+        new.as_file().sync_all()?;
+        new.persist(&path)?;
+        dir.sync_all()
+    });
+    written.map(|()| result).map_err(|error| failed("write", &path, &error))
+}
+
+fn lock(path: &Path, mode: u32) -> io::Result<File> {
+    match DirBuilder::new().mode(mode).create(path) {
+        // The umask may have removed some bits.
+        Ok(()) => fs::set_permissions(path, Permissions::from_mode(mode))?,
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        Err(error) => return Err(error),
+    }
+    let dir = File::open(path)?;
+    dir.lock()?;
+    Ok(dir)
+}
+
+fn failed(verb: &str, path: &Path, error: &io::Error) -> ApiError {
+    let is_denied = error.kind() == ErrorKind::PermissionDenied;
+    let code = if is_denied { Code::Permission } else { Code::Failure };
+    ApiError::new(code, format!("cannot {verb} {}", path.display()), error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn append(path: &Path) {
+        let change = |text: &mut Vec<u8>| {
+            text.push(b'x');
+            Ok(())
+        };
+        edit(path, Readers::Owner, change).expect("edited");
+    }
+
+    #[test]
+    fn edits_at_once_and_through_a_link_all_reach_the_file() {
+        let home = tempfile::tempdir().expect("a directory");
+        let (path, link) = (home.path().join(".ssh/keys"), home.path().join("link"));
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| append(&path));
+            }
+        });
+        std::os::unix::fs::symlink(&path, &link).expect("a link");
+        append(&link);
+        assert_eq!(read(&path), Ok(vec![b'x'; 9]));
+        assert_eq!(path.metadata().expect("a file").permissions().mode() & 0o777, 0o600);
+    }
+}

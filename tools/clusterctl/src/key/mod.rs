@@ -1,0 +1,9 @@
+//! `clusterctl key`: authorizes ssh keys that can run nothing but `clusterctl serve`.
+
+mod command;
+mod entries;
+mod file;
+mod public;
+mod sshd;
+
+pub(crate) use command::run;
