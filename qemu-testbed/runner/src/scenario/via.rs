@@ -1,0 +1,107 @@
+//! Borrows the cluster over ssh, with keys from `clusterctl key add`.
+
+use anyhow::{ensure, Result};
+
+use crate::place;
+use crate::support::cluster::{as_user, Cluster, SOON};
+use crate::support::outsider::{self, authorize, OUTSIDER};
+use crate::support::scenario::{long, quick, Scenario};
+
+pub(super) const ALL: &[Scenario] = &[
+    quick("via-streams", streams).packaged(),
+    long("via-keys", keys).packaged(),
+    long("via-jobs", jobs).packaged(),
+    long("via-build", build).packaged(),
+];
+
+const CLIENT: (usize, &str) = (OUTSIDER, "user");
+const PS: &str = "clusterctl --via lab ps";
+/// Exit statuses.
+const REFUSED: i32 = 5;
+const DENIED: i32 = 9;
+const SSH_FAILED: i32 = 255;
+
+fn streams(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "streams")
+}
+
+/// The account has Holon's login shell, through which sshd starts `clusterctl serve`.
+fn jobs(cluster: &mut Cluster) -> Result<()> {
+    cluster.sh(1, "usermod -s /usr/lib/holon/bash user")?;
+    play(cluster, "interrupt terminal detached restore")?;
+    cluster.sh(1, "usermod -s /bin/bash user").map(drop)
+}
+
+/// A machine that has only the client gets the bytes of a local build.
+fn build(cluster: &mut Cluster) -> Result<()> {
+    outsider::laptop(cluster)?;
+    play(cluster, "build refusals broken")?;
+    outsider::rejoin(cluster)
+}
+
+fn play(cluster: &Cluster, cases: &str) -> Result<()> {
+    const SCRIPT: &str = "/var/tmp/via.py";
+    authorize(cluster, CLIENT, 1, "lab", "")?;
+    cluster.push(OUTSIDER, &place::repo().join("qemu-testbed/scenario/via/cases.py"), SCRIPT)?;
+    let run = as_user(&format!("python3 -S {SCRIPT} {cases}"));
+    cluster.sh(OUTSIDER, &format!("chmod a+r {SCRIPT} && {run}"))?;
+    clean(cluster)
+}
+
+fn clean(cluster: &Cluster) -> Result<()> {
+    let line = "rm -rf ~user/.ssh ~user/.cache/holon ~user/empty";
+    [1, OUTSIDER].into_iter().try_for_each(|node| cluster.sh(node, line).map(drop))
+}
+
+/// A key gives its role and nothing else, until it is removed.
+fn keys(cluster: &mut Cluster) -> Result<()> {
+    authorize(cluster, CLIENT, 1, "lab", "")?;
+    let key = cluster.sh(OUTSIDER, "cat ~user/.ssh/key-lab.pub")?;
+    let add = format!("echo {key} | clusterctl key add -");
+    exits(cluster, 1, &add, REFUSED)?;
+    client(cluster, "ssh -n lab touch intruder", DENIED)?;
+    client(cluster, "ssh -n -W node1:22 lab", SSH_FAILED)?;
+    client(cluster, "! clusterctl --via lab token create", 0)?;
+    client(cluster, "! clusterctl --via lab run --uid root -- touch ~/intruder", 0)?;
+    let job = cluster.run_as_root(1, "-- sleep 100000")?;
+    client(cluster, &format!("clusterctl --via lab job kill {job}"), DENIED)?;
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)?;
+
+    for role in ["--lend", "--store 1G"] {
+        cluster.sh(1, &format!("{add} --user user {role}"))?;
+        client(cluster, PS, DENIED)?;
+        client(cluster, "! clusterctl --via lab run -- touch ~/intruder", 0)?;
+    }
+    cluster.sh(1, "! test -e ~user/intruder")?;
+    let list = cluster.json(1, "key list --user user")?;
+    ensure!(list["items"][0]["quota_bytes"] == 1_u64 << 30, "{list}");
+    cluster.sh(1, &as_user("clusterctl key remove lab"))?;
+    client(cluster, "ssh -n lab true", SSH_FAILED)?;
+
+    cluster.sh(1, &format!("{add} --user user --lock"))?;
+    stays_locked(cluster, &key)?;
+    let files = "/etc/ssh/holon-keys /etc/ssh/sshd_config.d/holon-user.conf";
+    cluster.sh(1, &format!("rm -r {files} && systemctl restart ssh"))?;
+    clean(cluster)
+}
+
+/// A job can neither lift the restrictions of its key, nor keep the key after its removal.
+fn stays_locked(cluster: &Cluster, key: &str) -> Result<()> {
+    let write = format!("sh -c 'echo {key} >~/.ssh/authorized_keys'");
+    client(cluster, &format!("clusterctl --via lab run -- {write}"), 0)?;
+    client(cluster, "ssh -n lab true", DENIED)?;
+    exits(cluster, 1, &as_user("clusterctl key remove lab"), DENIED)?;
+    cluster.sh(1, "clusterctl key remove lab --user user")?;
+    client(cluster, "ssh -n lab true", SSH_FAILED)
+}
+
+fn client(cluster: &Cluster, line: &str, status: i32) -> Result<()> {
+    exits(cluster, OUTSIDER, &as_user(&format!("mkdir -p empty && cd empty && {line}")), status)
+}
+
+fn exits(cluster: &Cluster, node: usize, line: &str, status: i32) -> Result<()> {
+    let output = cluster.capture(node, line)?;
+    ensure!(output.status.code() == Some(status), "`{line}` should exit with {status}: {output:?}");
+    Ok(())
+}

@@ -1,0 +1,182 @@
+"""cases.py CASE...: an ordinary user borrows the cluster behind the ssh destination `lab`."""
+
+import json
+import os
+import pty
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import termios
+import traceback
+from pathlib import Path
+
+TOP = Path.home() / "borrowed"
+VIA = "clusterctl --via user@lab"
+PATIENCE_S = 300
+RUN_FAILED, NOT_FOUND = 125, 127
+PROJECT = {
+    "Makefile": "CFLAGS = -g\nmain: main.o part.o\n",
+    "main.c": "int puts(const char *); char *part(void); int main(void) { puts(part()); }\n",
+    "part.c": 'char *part(void) { return "first " __FILE__; }\n',
+}
+
+
+def sh(line: str, status: int | None = 0, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+    """With `status=None`, the command must fail."""
+    done = subprocess.run(line, shell=True, capture_output=True, input=stdin, check=False)
+    is_expected = done.returncode != 0 if status is None else done.returncode == status
+    assert is_expected, f"{line}: {done.returncode}: {done.stdout[-500:]!r} {done.stderr!r}"
+    return done
+
+
+def job(script: str, options: str = "") -> str:
+    return f"{VIA} run {options} -- sh -c {shlex.quote(script)}"
+
+
+def start(script: str) -> subprocess.Popen[bytes]:
+    """Returns when the script has printed `ready`."""
+    words = shlex.split(job(script))
+    client = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, process_group=0)
+    assert client.stdout
+    assert client.stdout.readline() == b"ready\n"
+    return client
+
+
+def files() -> dict[str, tuple[int, bytes]]:
+    paths = (path for path in Path().rglob("*") if path.is_file())
+    return {str(path): (path.stat().st_mode, path.read_bytes()) for path in paths}
+
+
+def network_bytes() -> int:
+    counters = Path("/sys/class/net").glob("*/statistics/?x_bytes")
+    return sum(int(path.read_text()) for path in counters)
+
+
+def streams() -> None:
+    data = os.urandom(300_000)
+    Path("old").write_text("sent")
+    script = "cat; mv old new; echo $(id -un) $(uname -n) ${SECRET-unset} >&2; exit 42"
+    done = sh(f"SECRET=1 {job(script)}", 42, data)
+    assert done.stdout == data, len(done.stdout)
+    assert done.stderr == b"user node1 unset\n", done.stderr
+    assert list(files()) == ["new"] and Path("new").read_text() == "sent", files()
+
+
+def build() -> None:
+    for name, text in PROJECT.items():
+        Path(name).write_text(text)
+    size = Path("data").write_bytes(os.urandom(2 << 20))
+    output, local = sh("make -j").stdout, files()
+    sh("rm main *.o")
+    assert sh(f"{VIA} run -- make -j").stdout == output
+    assert files() == local, [name for name, _ in files().items() ^ local.items()]
+    sh("make -q")
+
+    Path("part.c").write_text(PROJECT["part.c"].replace("first", "later"))
+    before = network_bytes()
+    output = sh(f"{VIA} run -- make -j").stdout
+    traffic = network_bytes() - before
+    assert 0 < traffic < size // 4, traffic
+    assert b"part.c" in output and b"main.c" not in output, output
+    assert sh("./main").stdout == b"later part.c\n"
+    sh(f"{VIA} run -- ./missing", NOT_FOUND)
+
+
+def refusals() -> None:
+    script = "ln -s ../.. escape; touch good setid; chmod 4755 setid"
+    errors = sh(job(script), None).stderr
+    assert b"escape" in errors and b"setid" in errors, errors
+    assert list(Path().iterdir()) == [Path("good")], list(Path().iterdir())
+
+
+def interrupt() -> None:
+    """A terminal sends Ctrl-C to the whole process group, which includes ssh."""
+    client = start("trap 'echo saved >result; exit 3' INT; echo ready; read line")
+    os.killpg(client.pid, signal.SIGINT)
+    assert client.wait() == 3, client.returncode
+    assert Path("result").read_text() == "saved\n"
+
+
+def broken() -> None:
+    Path("file").write_text("local")
+    before = files()
+    client = start("echo remote >file; echo ready; read line")
+    sh(f"kill -KILL $(ps -o pid= --ppid {client.pid})")
+    assert client.wait() == RUN_FAILED, client.returncode
+    assert files() == before, files()
+    assert sh(job("cat file")).stdout == b"local"
+
+
+def terminal() -> None:
+    pid, master = pty.fork()
+    if pid == 0:
+        termios.tcsetwinsize(0, (31, 97))
+        os.execvp("clusterctl", shlex.split(job("stty size; read status; exit $status")))
+    with os.fdopen(master) as screen:
+        line = screen.readline()
+        assert "31 97" in line, line
+        os.write(master, b"7\n")
+        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 7
+
+
+def start_waiting(options: str) -> int:
+    """Starts a detached job that writes its result on SIGUSR1."""
+    script = """$| = 1; $SIG{USR1} = sub { open F, ">result"; print F "done"; print "end"; exit 6 };
+                print "ready\n"; sleep while 1"""
+    number = int(sh(f"{VIA} run -d {options} -- perl -e {shlex.quote(script)}").stdout)
+    with subprocess.Popen(f"{VIA} job logs -f {number}".split(), stdout=subprocess.PIPE) as reader:
+        try:
+            assert reader.stdout
+            assert reader.stdout.readline() == b"ready\n"
+        finally:
+            reader.terminate()
+    return number
+
+
+def finish(number: int) -> None:
+    sh(f"{VIA} job kill --signal USR1 {number}")
+    sh(f"{VIA} job wait {number}", 6)
+
+
+def detached() -> None:
+    number = start_waiting("")
+    rows = json.loads(sh(f"{VIA} ps -o json").stdout)["items"]
+    assert [row["user"] for row in rows if row["job"] == number] == ["user"], rows
+    assert b"perl" in sh(f"{VIA} top -n 1").stdout
+    finish(number)
+    sh(f"{VIA} job fetch {number}")
+    assert Path("result").read_text() == "done"
+
+
+def restore() -> None:
+    sh(f"{VIA} checkpoint {start_waiting('--portable')} --stop --to ../saved")
+    number = int(sh(f"{VIA} restore ../saved").stdout)
+    finish(number)
+    assert sh(f"{VIA} job logs {number}").stdout == b"ready\nend"
+    sh(f"{VIA} job fetch {number}")
+    assert Path("result").read_text() == "done"
+
+
+def time_out(*_: object) -> None:
+    raise TimeoutError
+
+
+def main() -> None:
+    signal.signal(signal.SIGALRM, time_out)
+    failed = []
+    for name in sys.argv[1:]:
+        (TOP / name).mkdir(parents=True)
+        os.chdir(TOP / name)
+        signal.alarm(PATIENCE_S)
+        try:
+            globals()[name]()
+        except (AssertionError, OSError):
+            traceback.print_exc()
+            failed.append(name)
+    shutil.rmtree(TOP)
+    assert not failed, failed
+
+
+main()
