@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod job;
+pub mod key;
 pub mod members;
 mod service;
 pub mod values;
@@ -217,6 +218,8 @@ pub enum Command {
     /// Manage the volumes of services
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
+    /// Manage the ssh keys with which other machines borrow, lend or store
+    Key(key::KeyArgs),
     /// The commands that form a cluster.
     #[command(flatten)]
     Members(members::MembersCommand),

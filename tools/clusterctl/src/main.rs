@@ -13,6 +13,7 @@ mod complete;
 mod drain;
 mod former;
 mod job;
+mod key;
 mod link;
 mod lists;
 mod login;

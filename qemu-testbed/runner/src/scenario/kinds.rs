@@ -27,6 +27,7 @@ const KINDS: &[&[&str]] = &[
     &["service-", "volume-"],
     &["home-"],
     &["carry-", "checkpoint-"],
+    &["via-", "lend-", "store-"],
     &["balance-"],
     &["drain", "reboot", "upgrade-"],
     &["build", "place-", "node-killed", "pipe-node-killed", "busy-node-is-heard"],

@@ -57,5 +57,6 @@ mod tree;
 mod trust;
 mod upgrade;
 mod vfork_refused;
+mod via;
 mod volume;
 mod wireguard;

@@ -9,7 +9,7 @@ use super::{
     join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed, place,
     places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
     sockets, source_killed, speed, stored, suite, swap, terminal, threads, tree, trust, upgrade,
-    vfork_refused, volume, wireguard,
+    vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -121,6 +121,7 @@ const ORDER: &[&[Scenario]] = &[
     sockets::ALL,
     address::ALL,
     terminal::ALL,
+    via::ALL,
     job::ALL,
     fence::ALL,
     home::ALL,

@@ -20,6 +20,7 @@ pub(crate) mod login;
 pub(crate) mod module;
 pub(crate) mod network;
 pub(crate) mod nfs;
+pub(crate) mod outsider;
 pub(crate) mod packages;
 pub(crate) mod pattern;
 pub(crate) mod postgres;

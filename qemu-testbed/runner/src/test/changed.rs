@@ -69,6 +69,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("sched-migrate/src/policy/", BALANCE),
     ("sched-migrate/src/policy/services", &["service-placement"]),
     ("tools/clusterctl/src/", &["job-", "drain"]),
+    ("tools/clusterctl/src/key", &["via-keys"]),
     ("tools/clusterctl/src/login", &["balance-login-"]),
     ("tools/holond/src/attach/", JOBS),
     ("tools/holond/src/cluster/lease", &["job-fence-"]),
