@@ -37,6 +37,11 @@ enum kpi_gate kpi_address_gate(const struct kpi_address *address);
 void kpi_address_expire(struct kpi_address *address, u64 after_ns);
 void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate);
 void kpi_address_hold_for(struct kpi_address *address, u64 ns);
+int kpi_address_plug(struct kpi_address *address);
+void kpi_address_set_staying(struct kpi_address *address, bool is_staying);
+u64 kpi_address_mark(struct kpi_address *address);
+bool kpi_address_release_held(struct kpi_address *address, u64 mark);
+void kpi_address_discard_held(struct kpi_address *address);
 void kpi_address_synchronize(void);
 void kpi_address_unload(void);
 u64 kpi_address_packets(enum kpi_packet_fate fate); /* in net/address_relay.c */

@@ -88,6 +88,7 @@
 #include "fd/serve_tty.c"
 
 #include "net/address.c"
+#include "net/address_plug.c"
 #include "net/address_relay.c"
 #include "net/address_strays.c"
 #include "net/inet_datagrams.c"

@@ -72,8 +72,11 @@ pub(crate) struct JobAddress {
 }
 
 impl JobAddress {
-    pub(crate) fn new(init: &Task, is_here: bool) -> Result<Arc<Self>> {
-        let gate = Address::new(init, if is_here { Gate::Open } else { Gate::Closed })?;
+    pub(crate) fn new(init: &Task, is_here: bool, is_tandem: bool) -> Result<Arc<Self>> {
+        let mut gate = Address::new(init, if is_here { Gate::Open } else { Gate::Closed })?;
+        if is_tandem {
+            gate.plug()?;
+        }
         shared(Self { gate, is_here: is_here.into() })
     }
 
@@ -101,6 +104,7 @@ impl JobAddress {
     /// Gives the address up.
     pub(crate) fn leave(&self) {
         self.gate.set_gate(Gate::Closed);
+        self.gate.discard_held();
         self.gate.hold_for(HOLDING_TIME * net::timescale());
         self.is_here.store(false, Ordering::Release);
     }

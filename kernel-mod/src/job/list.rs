@@ -35,6 +35,7 @@ pub(crate) struct Job {
     /// Its processes may be moved without a request, and must not notice.
     pub(crate) balance: bool,
     pub(crate) is_portable: bool,
+    pub(crate) is_tandem: bool,
     /// Another node has its disk, so its files here are placeholders.
     pub(crate) is_displaced: bool,
     pub(crate) continuity: Continuity,
@@ -69,7 +70,7 @@ impl Job {
 
     /// Whether its processes can leave this node only by a relocation.
     pub(crate) fn stays_together(&self) -> bool {
-        self.is_displaced || self.continuity.stubs.is_some()
+        self.is_displaced || self.is_tandem || self.continuity.stubs.is_some()
     }
 
     /// Whether it is balanced, and this node is not its home.

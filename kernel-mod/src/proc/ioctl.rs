@@ -83,6 +83,8 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(holon_uapi::save::THAW, "save_thaw", ADMIN, save::thaw),
     Ioctl::new(holon_uapi::save::END, "save_end", ADMIN, save::end),
     Ioctl::new(holon_uapi::save::LEAVE, "save_leave", ADMIN, save::leave),
+    Ioctl::new(holon_uapi::save::TRACK, "save_track", ADMIN, save::track),
+    Ioctl::new(holon_uapi::save::RELEASE, "save_release", ADMIN, save::release),
     Ioctl::new(continuity::TRAP_ADD, "trap_add", ADMIN, stubs::add),
     Ioctl::new(continuity::TRAP_MODE, "trap_mode", ADMIN, stubs::set_mode),
     Ioctl::new(continuity::ALIASES_SET, "aliases_set", ADMIN, aliases::set),
@@ -112,7 +114,7 @@ pub(super) static IOCTLS: &[Ioctl] = &[
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::JobAdd = read_arg(arg)?;
     // The processes of these jobs have to stay together.
-    let known = match add.flags & (uapi::JOB_ADDRESS | uapi::JOB_DISPLACED) {
+    let known = match add.flags & (uapi::JOB_ADDRESS | uapi::JOB_DISPLACED | uapi::JOB_TANDEM) {
         0 => uapi::JOB_PLACE | uapi::JOB_BALANCE,
         together => together,
     };
@@ -128,7 +130,9 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let is_arriving = add.flags & uapi::JOB_ARRIVING != 0;
     // A new home gets the address with the job's processes, like the target of any move.
     let has_address = Some(home) == net::own_slot() && !is_arriving;
-    let address = (add.flags & uapi::JOB_ADDRESS != 0).then(|| JobAddress::new(&init, has_address));
+    let is_tandem = add.flags & uapi::JOB_TANDEM != 0;
+    let address = (add.flags & uapi::JOB_ADDRESS != 0)
+        .then(|| JobAddress::new(&init, has_address, is_tandem));
     let job = Job {
         id: JobId(add.job),
         home,
@@ -142,6 +146,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         place: add.flags & uapi::JOB_PLACE != 0,
         balance,
         is_portable: add.flags & uapi::JOB_PORTABLE != 0,
+        is_tandem,
         is_displaced: add.flags & uapi::JOB_DISPLACED != 0,
         continuity: Default::default(),
         place_from_ns: 0,

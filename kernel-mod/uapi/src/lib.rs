@@ -52,7 +52,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (11, 0xc9e2_94ac_f48e_91c7),
+            (11, 0xaceb_4a5c_5c64_086e),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -107,6 +107,9 @@ pub const JOB_PORTABLE: u32 = 16;
 /// The job is displaced: this node is its home only until the node that has its disk is back. The
 /// mount of its root has only placeholders, and its processes leave only by a relocation.
 pub const JOB_DISPLACED: u32 = 32;
+/// Packets from the job's address, if it has one, wait for [`crate::save::RELEASE`]. Its processes
+/// leave only by a relocation.
+pub const JOB_TANDEM: u32 = 64;
 
 /// `JOB_DEL` and `ADDRESS_CLAIM`.
 #[repr(C)]

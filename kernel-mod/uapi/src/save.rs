@@ -1,4 +1,4 @@
-//! Taking a checkpoint: ioctls 0x70 to 0x76 of the device. All require CAP_SYS_ADMIN.
+//! Taking a checkpoint: ioctls 0x70 to 0x77 and 0x7a of the device. All require CAP_SYS_ADMIN.
 //!
 //! A checkpoint belongs to the open file on which it was begun. Closing that file has the effect of
 //! [`END`], so the job resumes if the caller dies.
@@ -38,6 +38,8 @@ pub struct Freeze {
     pub memory_len: u64,
     /// Out: for how long the job has been frozen.
     pub frozen_ns: u64,
+    /// Out: the mark for [`RELEASE`] that covers the packets sent before the freeze.
+    pub packets: u64,
     /// Out: the refusal, if any.
     pub why: Why,
 }
@@ -73,6 +75,8 @@ pub struct Read {
     pub member: u64,
     /// Out: the address of the run in that process.
     pub address: u64,
+    /// Out: 1 if the run was not copied, because it is unchanged; see [`TRACK`].
+    pub is_unchanged: u64,
 }
 
 /// Takes a copy-on-write snapshot of the pages that have not been read, and lets the job resume.
@@ -85,3 +89,25 @@ pub const END: u32 = io(0x75);
 /// Kills the frozen processes, which are going to be restored elsewhere. The job's address stays
 /// silent on this node, so their peers do not see the connections end.
 pub const LEAVE: u32 = io(0x76);
+
+/// Like [`BEGIN`], but the snapshot is kept after it has been read. The call can then be repeated
+/// on the same file, and [`READ`] reports which pages are as they were in the previous snapshot, at
+/// the same address and index of a process.
+pub const TRACK: u32 = iow::<u32>(0x77);
+
+/// Sends packets that are held because of [`crate::proc::JOB_TANDEM`]. Returns 1 if others still
+/// wait or, once all are released, if a connection has unacknowledged data. It works on any open
+/// file, and does nothing unless the job's address is on this node.
+pub const RELEASE: u32 = iow::<Release>(0x7a);
+
+/// `RELEASE`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+pub struct Release {
+    /// The job's number.
+    pub job: u32,
+    /// Must be zero.
+    pub reserved: u32,
+    /// A [`Freeze::packets`]; 0 for no packet; or `u64::MAX` for all, including future ones.
+    pub mark: u64,
+}

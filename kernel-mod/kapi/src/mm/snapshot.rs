@@ -1,6 +1,6 @@
 //! Holds the private pages of a frozen process, so that they can be read after it has resumed.
 
-use core::{mem::ManuallyDrop, ptr};
+use core::{mem::ManuallyDrop, ops::Range, ptr};
 
 use rust_alloc::vec::Vec;
 
@@ -25,6 +25,18 @@ pub struct HeldPages {
     /// The number of entries that have been read.
     consumed: usize,
     copied: usize,
+    /// A bit for each entry that [`Self::compare`] has found in an earlier snapshot.
+    unchanged: [u64; BATCH_MAX.div_ceil(64)],
+}
+
+/// Consecutive pages that have been read.
+pub struct Piece {
+    /// The address of the first.
+    pub address: u64,
+    /// Their length in bytes.
+    pub len: usize,
+    /// They were not copied, because an earlier snapshot has them.
+    pub is_unchanged: bool,
 }
 
 // SAFETY: any task may read a referenced page and drop the reference.
@@ -41,7 +53,8 @@ impl HeldPages {
         if count > BATCH_MAX {
             return Err(Errno::EINVAL);
         }
-        let mut held = Self { start, pages: Vec::new(), consumed: 0, copied: 0 };
+        let unchanged = Default::default();
+        let mut held = Self { start, pages: Vec::new(), consumed: 0, copied: 0, unchanged };
         held.pages.try_reserve_exact(count)?;
         held.pages.resize(count, ptr::null_mut());
         let mut missed = raw::kpi_page_bitmap::default();
@@ -68,23 +81,48 @@ impl HeldPages {
         self.copied
     }
 
-    /// Copies the next run of consecutive pages, as far as it fits. Returns its address and its
-    /// length in bytes, or `None` if no page is left.
-    pub fn read(&mut self, to: UserSlice) -> Result<Option<(u64, usize)>> {
+    /// The addresses that it covers.
+    pub fn range(&self) -> Range<u64> {
+        self.start..self.start + self.pages.len() as u64 * Mm::PAGE
+    }
+
+    /// Notes the pages that `earlier`, which comes from a [`Protector`], has at the same address.
+    /// Its references have kept them from being written or reused, so their content is the same.
+    pub fn compare(&mut self, earlier: &Self) {
+        let skipped = |from: u64, to: u64| (to.saturating_sub(from) / Mm::PAGE) as usize;
+        let own = self.pages.iter().enumerate().skip(skipped(self.start, earlier.start));
+        let others = earlier.pages.iter().skip(skipped(earlier.start, self.start));
+        for ((index, page), other) in own.zip(others) {
+            self.unchanged[index / 64] |= u64::from(page == other) << (index % 64);
+        }
+    }
+
+    fn is_unchanged(&self, index: usize) -> bool {
+        (self.unchanged[index / 64] >> (index % 64)) & 1 != 0
+    }
+
+    /// Copies the next run of changed pages, as far as it fits, or skips a run of unchanged ones.
+    /// Returns `None` if no page is left.
+    pub fn read(&mut self, to: UserSlice) -> Result<Option<Piece>> {
         self.consumed +=
             self.pages.iter().skip(self.consumed).take_while(|it| it.is_null()).count();
         if self.consumed == self.pages.len() {
             return Ok(None);
         }
-        let run = self.pages.iter().skip(self.consumed).take_while(|it| !it.is_null());
+        let is_unchanged = self.is_unchanged(self.consumed);
+        let rest = self.pages.iter().enumerate().skip(self.consumed);
+        let run =
+            rest.take_while(|(at, it)| !it.is_null() && self.is_unchanged(*at) == is_unchanged);
         let (address, mut len) = (self.start + self.consumed as u64 * Mm::PAGE, 0);
-        for page in run.take(to.len() / PAGE_LEN) {
-            // SAFETY: `self` owns a reference to the page; the kernel checks the user address.
-            Errno::check(unsafe { raw::kpi_snapshot_read(*page, to.skip(len).address()) })?;
+        for (_, page) in run.take(if is_unchanged { BATCH_MAX } else { to.len() / PAGE_LEN }) {
+            if !is_unchanged {
+                // SAFETY: `self` owns a reference to the page; the kernel checks the user address.
+                Errno::check(unsafe { raw::kpi_snapshot_read(*page, to.skip(len).address()) })?;
+            }
             len += PAGE_LEN;
         }
         self.consumed += len / PAGE_LEN;
-        Ok(Some((address, len)))
+        Ok(Some(Piece { address, len, is_unchanged }))
     }
 }
 

@@ -119,6 +119,38 @@ impl Address {
         unsafe { raw::kpi_address_hold_for(self.0.as_ptr(), crate::task::current::nanos(limit)) }
     }
 
+    /// Holds all outgoing packets from now on, until they are released.
+    pub fn plug(&mut self) -> Result {
+        // SAFETY: a live address, to which the caller has exclusive access.
+        Errno::check(unsafe { raw::kpi_address_plug(self.0.as_ptr()) }).map(drop)
+    }
+
+    /// Lets a plugged address resolve its neighbours behind a closed gate. No other node may answer
+    /// for the address meanwhile.
+    pub fn set_staying(&self, is_staying: bool) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_set_staying(self.0.as_ptr(), is_staying) }
+    }
+
+    /// A mark for the packets that were sent before the gate closed, or 0 if it is not closed.
+    pub fn mark(&self) -> u64 {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_mark(self.0.as_ptr()) }
+    }
+
+    /// Sends the packets before a mark, unless the address is fenced. Returns whether others wait.
+    /// After `u64::MAX`, unacknowledged TCP data counts too. May sleep.
+    pub fn release_held(&self, mark: u64) -> bool {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_release_held(self.0.as_ptr(), mark) }
+    }
+
+    /// Frees the outgoing packets that are held. Does not sleep.
+    pub fn discard_held(&self) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_discard_held(self.0.as_ptr()) }
+    }
+
     /// Tells the network, several times, that the address is on this node. Does not sleep.
     pub fn announce(&self) {
         // SAFETY: a live address.

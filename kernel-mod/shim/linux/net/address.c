@@ -34,7 +34,9 @@ struct kpi_address {
 	enum kpi_gate gate;
 	u64 expiry; /* in jiffies: from then on the gate counts as closed; 0 for never */
 	bool is_fenced;
+	bool is_staying; /* no other node will open its gate during this freeze */
 	struct holon_relay relay;
+	struct holon_plug plug;
 	struct nf_hook_ops hooks[ARRAY_SIZE(address_hook_points)];
 	struct delayed_work announce;
 	u32 announced;
@@ -131,10 +133,21 @@ static unsigned int address_incoming(void *data, struct sk_buff *skb,
 	return NF_STOLEN;
 }
 
+static bool address_is_fenced(const struct kpi_address *address)
+{
+	return READ_ONCE(address->is_fenced) || READ_ONCE(address->expiry);
+}
+
 static unsigned int address_outgoing(void *data, struct sk_buff *skb,
 				     const struct nf_hook_state *state)
 {
-	if (kpi_address_gate(data) != KPI_GATE_CLOSED)
+	const struct kpi_address *address = data;
+
+	if (kpi_address_gate(address) != KPI_GATE_CLOSED)
+		return NF_ACCEPT;
+	/* Packets that are released during the next freeze have to find their neighbour. */
+	if (READ_ONCE(address->is_staying) && !address_is_fenced(address) &&
+	    holon_is_link_control(skb, state))
 		return NF_ACCEPT;
 	if (state->pf != NFPROTO_ARP && address_is_misused(state->sk))
 		return NF_DROP_ERR(-ECONNREFUSED);
@@ -171,6 +184,48 @@ void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate)
 void kpi_address_hold_for(struct kpi_address *address, u64 ns)
 {
 	holon_relay_stop_after(&address->relay, nsecs_to_jiffies(ns));
+}
+
+int kpi_address_plug(struct kpi_address *address)
+{
+	return holon_plug_enable(&address->plug);
+}
+
+void kpi_address_set_staying(struct kpi_address *address, bool is_staying)
+{
+	WRITE_ONCE(address->is_staying, is_staying && address->plug.is_enabled);
+}
+
+u64 kpi_address_mark(struct kpi_address *address)
+{
+	const bool is_closed = kpi_address_gate(address) == KPI_GATE_CLOSED;
+
+	return is_closed ? holon_packets_mark(&address->plug.queue) : 0;
+}
+
+static bool address_is_unacknowledged(const struct sock *sk)
+{
+	return sk_fullsock(sk) &&
+	       READ_ONCE(tcp_sk(sk)->write_seq) != READ_ONCE(tcp_sk(sk)->snd_una);
+}
+
+bool kpi_address_release_held(struct kpi_address *address, u64 mark)
+{
+	struct holon_packets *queue = &address->plug.queue;
+	bool holds_more;
+
+	if (!address->plug.is_enabled || address_is_fenced(address))
+		return false;
+	holds_more = holon_packets_release(queue, mark);
+	if (holon_packets_is_plugged(queue))
+		return holds_more;
+	return !holon_packets_is_empty(queue) ||
+	       holon_tcp_collect(address->net, address_is_unacknowledged, NULL, 0);
+}
+
+void kpi_address_discard_held(struct kpi_address *address)
+{
+	holon_packets_discard(&address->plug.queue);
 }
 
 /* A packet goes from the gate to its socket within one RCU read-side section. */
@@ -407,16 +462,19 @@ static void address_release(struct work_struct *work)
 
 	disable_delayed_work_sync(&address->announce);
 	while (kpi_address_gate(address) != KPI_GATE_CLOSED && time_before(jiffies, end) &&
+	       !holon_packets_is_plugged(&address->plug.queue) &&
 	       holon_tcp_collect(address->net, holon_tcp_is_sending_orphan, NULL, 0))
 		schedule_timeout_idle(HZ / 50);
 	/* If the gate is open, the peers get a reset. */
 	address_abort_all(address);
+	holon_packets_flush(&address->plug.queue);
 	/* The relay outlives a job that has moved its home, and must not make rmmod fail. */
 	module_put(THIS_MODULE);
 	holon_relay_wait(&address->relay);
 	address_with_interface(address->net, dev_close);
 	nf_unregister_net_hooks(address->net, address->hooks, ARRAY_SIZE(address->hooks));
 	synchronize_net();
+	holon_plug_destroy(&address->plug);
 	holon_relay_destroy(&address->relay);
 	scoped_guard(spinlock, &address_list_lock)
 		list_del_rcu(&address->link);
@@ -479,6 +537,7 @@ int kpi_address_new(struct task_struct *init, enum kpi_gate gate, struct kpi_add
 	INIT_WORK(&address->release, address_release);
 	address->net = holon_task_get_net(init);
 	holon_relay_init(&address->relay, address->net);
+	holon_plug_init(&address->plug, address->net);
 	rc = address->net ? address_hook_all(address) : -ESRCH;
 	if (rc) {
 		if (address->net)

@@ -3,6 +3,7 @@
 #ifndef HOLON_ADDRESS_SHIM_H
 #define HOLON_ADDRESS_SHIM_H
 
+#include <linux/netfilter.h>
 #include <net/tcp.h>
 #include <net/udp.h>
 
@@ -80,6 +81,20 @@ void holon_socks_put(struct holon_socks *list);
 bool holon_tcp_is_sending_orphan(const struct sock *sk); /* closed, but has more to send */
 bool holon_tcp_is_handshake(const struct sock *sk);
 bool holon_tcp_is_unaccepted(const struct sock *sk);
+
+/* address_plug.c */
+struct holon_plug {
+	struct net *net;
+	struct holon_packets queue;
+	struct nf_hook_ops hooks[2];
+	bool is_enabled;
+};
+
+void holon_plug_init(struct holon_plug *plug, struct net *net);
+int holon_plug_enable(struct holon_plug *plug);
+void holon_plug_destroy(struct holon_plug *plug);
+/* Whether an outgoing packet is ARP, neighbour discovery, IGMP or MLD. */
+bool holon_is_link_control(const struct sk_buff *skb, const struct nf_hook_state *state);
 
 /* address_relay.c */
 struct holon_relay {

@@ -2,12 +2,25 @@
 /* See packet_queue.h. */
 #include "packet_queue.h"
 
+static bool packets_can_leave(const struct holon_packets *queue)
+{
+	const u32 len = skb_queue_len(&queue->list);
+
+	return len && queue->next - len < queue->released;
+}
+
+static struct sk_buff *packets_take(struct holon_packets *queue)
+{
+	guard(spinlock_irqsave)(&queue->list.lock);
+	return packets_can_leave(queue) ? __skb_dequeue(&queue->list) : NULL;
+}
+
 static void packets_deliver(struct work_struct *work)
 {
 	struct holon_packets *queue = container_of(work, struct holon_packets, work);
 	struct sk_buff *skb;
 
-	while (!READ_ONCE(queue->is_plugged) && (skb = skb_dequeue(&queue->list))) {
+	while ((skb = packets_take(queue))) {
 		const int size = skb->truesize;
 
 		local_bh_disable();
@@ -24,7 +37,9 @@ void holon_packets_init(struct holon_packets *queue,
 {
 	static struct lock_class_key class;
 
-	*queue = (struct holon_packets){ .deliver = deliver };
+	*queue = (struct holon_packets){ .deliver = deliver, .released = U64_MAX };
+	/* No queue takes a packet in each nanosecond. */
+	queue->next = ktime_get_ns();
 	skb_queue_head_init_class(&queue->list, &class);
 	INIT_WORK(&queue->work, packets_deliver);
 }
@@ -42,20 +57,54 @@ bool holon_packets_add(struct holon_packets *queue, struct sk_buff *skb, int lim
 		return false;
 	atomic_add(skb->truesize, &queue->bytes);
 	__skb_queue_tail(&queue->list, skb);
-	if (!READ_ONCE(queue->is_plugged))
+	if (queue->next++ < queue->released)
 		queue_work(system_highpri_wq, &queue->work);
 	return true;
 }
 
 void holon_packets_plug(struct holon_packets *queue)
 {
-	WRITE_ONCE(queue->is_plugged, true);
+	guard(spinlock_irqsave)(&queue->list.lock);
+	queue->released = 0;
 }
 
 void holon_packets_unplug(struct holon_packets *queue)
 {
+	holon_packets_release(queue, U64_MAX);
+}
+
+bool holon_packets_is_plugged(struct holon_packets *queue)
+{
 	guard(spinlock_irqsave)(&queue->list.lock);
-	WRITE_ONCE(queue->is_plugged, false);
-	if (!skb_queue_empty(&queue->list))
+	return queue->released != U64_MAX;
+}
+
+u64 holon_packets_mark(struct holon_packets *queue)
+{
+	guard(spinlock_irqsave)(&queue->list.lock);
+	return queue->next;
+}
+
+bool holon_packets_release(struct holon_packets *queue, u64 mark)
+{
+	guard(spinlock_irqsave)(&queue->list.lock);
+	queue->released = max(queue->released, mark);
+	if (packets_can_leave(queue))
 		queue_work(system_highpri_wq, &queue->work);
+	return !skb_queue_empty(&queue->list) && queue->next > queue->released;
+}
+
+void holon_packets_discard(struct holon_packets *queue)
+{
+	struct sk_buff *skb;
+
+	while ((skb = skb_dequeue(&queue->list))) {
+		atomic_sub(skb->truesize, &queue->bytes);
+		kfree_skb(skb);
+	}
+}
+
+void holon_packets_flush(struct holon_packets *queue)
+{
+	flush_work(&queue->work);
 }

@@ -5,7 +5,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 
 use kapi::{
     mm::{
-        snapshot::{HeldPages, Protector},
+        snapshot::{HeldPages, Piece, Protector},
         Mm, Run, VmaBacking,
     },
     task::Task,
@@ -46,12 +46,9 @@ impl Cursor {
     }
 }
 
-/// Consecutive pages that have been read.
-pub(crate) struct Piece {
-    pub(crate) member: usize,
-    pub(crate) address: u64,
-    pub(crate) len: usize,
-}
+/// Protected pages that have been read, with the index of their process, in ascending order.
+#[derive(Default)]
+pub(crate) struct Snapshot(Vec<(usize, HeldPages)>);
 
 /// The unread memory of a tree.
 pub(crate) struct Memory {
@@ -64,12 +61,14 @@ pub(crate) struct Memory {
     held: VecDeque<(usize, HeldPages)>,
     /// In the freeze, the cursor after the held range.
     after_held: Cursor,
+    /// What has been read since [`Self::track`].
+    kept: Option<Snapshot>,
 }
 
 impl Memory {
     pub(crate) fn new(processes: Vec<Task>) -> Self {
         let (cursor, after_held, held) = Default::default();
-        Self { processes, member: 0, cursor, held, after_held }
+        Self { processes, member: 0, cursor, held, after_held, kept: None }
     }
 
     /// The size of all private pages of the frozen processes.
@@ -77,15 +76,18 @@ impl Memory {
         self.processes.iter().flat_map(Task::mm).map(|mm| mm.private_pages() * Mm::PAGE).sum()
     }
 
-    /// Copies the next pages, and releases those that have been read.
-    pub(crate) fn read(&mut self, to: UserSlice) -> Result<Option<Piece>> {
+    /// Copies the next pages, and returns them with the index of their process.
+    pub(crate) fn read(&mut self, to: UserSlice) -> Result<Option<(usize, Piece)>> {
         while !self.held.is_empty() || self.hold_next()? {
             let Some((member, pages)) = self.held.front_mut() else { continue };
-            if let Some((address, len)) = pages.read(to)? {
-                self.cursor = Cursor { at: address + len as u64, ..self.after_held };
-                return Ok(Some(Piece { member: *member, address, len }));
+            if let Some(piece) = pages.read(to)? {
+                self.cursor = Cursor { at: piece.address + piece.len as u64, ..self.after_held };
+                return Ok(Some((*member, piece)));
             }
-            self.held.pop_front();
+            if let (Some(range), Some(Snapshot(kept))) = (self.held.pop_front(), &mut self.kept) {
+                kept.try_reserve(1)?;
+                kept.push(range);
+            }
             self.cursor = self.after_held;
         }
         self.check_alive().map(|()| None)
@@ -129,6 +131,23 @@ impl Memory {
         self.check_alive()?;
         (self.processes, self.held) = (Vec::new(), held);
         Ok(())
+    }
+
+    /// After [`Self::snapshot`], finds the unchanged pages, and keeps all for the next comparison.
+    pub(crate) fn track(&mut self, Snapshot(previous): &Snapshot) {
+        for (member, pages) in &mut self.held {
+            let (start, end) = ((*member, pages.range().start), (*member, pages.range().end));
+            let first = previous.partition_point(|(of, it)| (*of, it.range().end) <= start);
+            let rest = previous.iter().skip(first);
+            for (_, earlier) in rest.take_while(|(of, it)| (*of, it.range().start) < end) {
+                pages.compare(earlier);
+            }
+        }
+        self.kept = Some(Snapshot::default());
+    }
+
+    pub(crate) fn into_kept(self) -> Option<Snapshot> {
+        self.kept
     }
 
     /// The exit of a killed thread writes to its memory, for example to its robust mutexes.

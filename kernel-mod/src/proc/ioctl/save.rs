@@ -21,6 +21,7 @@ use crate::{
     base::ioctl::{must_be_zero, read_arg, OpenFile},
     job::{self, Tables},
     proc::{
+        dump::memory::Snapshot,
         migrate::{
             save::{Confinement, Dumped, Freeze},
             start::Blocked,
@@ -38,6 +39,8 @@ struct Save {
     dumped: Option<Dumped>,
     freeze: Option<Freeze>,
     confinement: Option<Confinement>,
+    /// With [`uapi::TRACK`], the previous snapshot, until the next one has been taken.
+    previous: Option<Snapshot>,
 }
 
 fn with<T>(file: &OpenFile, work: impl FnOnce(&mut Save) -> Result<T>) -> Result<T> {
@@ -48,8 +51,22 @@ fn with<T>(file: &OpenFile, work: impl FnOnce(&mut Save) -> Result<T>) -> Result
 
 /// [`uapi::BEGIN`].
 pub(super) fn begin(file: &OpenFile, arg: u64) -> Result<u64> {
-    let confinement = Some(Confinement::new(JobId(read_arg(arg)?))?);
-    let save = Save { dumped: None, freeze: None, confinement };
+    insert(file, JobId(read_arg(arg)?), None)
+}
+
+/// [`uapi::TRACK`].
+pub(super) fn track(file: &OpenFile, arg: u64) -> Result<u64> {
+    let job = JobId(read_arg(arg)?);
+    let dumped = match remove(file.id()) {
+        Some(save) => save.lock_killable()?.dumped.take(),
+        None => None,
+    };
+    insert(file, job, Some(dumped.and_then(|it| it.memory.into_kept()).unwrap_or_default()))
+}
+
+fn insert(file: &OpenFile, job: JobId, previous: Option<Snapshot>) -> Result<u64> {
+    let confinement = Some(Confinement::new(job)?);
+    let save = Save { dumped: None, freeze: None, confinement, previous };
     let save = shared(Mutex::new(lock_class!(c"holon-save"), save)?)?;
     let mut tables = job::lock()?;
     if tables[&SAVES].get(file.id()).is_some() {
@@ -87,6 +104,7 @@ fn try_freeze(
     call.freeze_image_len = dumped.freeze_image.len() as u64;
     call.memory_len = dumped.memory.estimated_len();
     call.frozen_ns = clock::now_ns().saturating_sub(dumped.began_ns);
+    call.packets = freeze.packets();
     save.freeze = Some(freeze);
     Ok(())
 }
@@ -112,8 +130,9 @@ pub(super) fn read(file: &OpenFile, arg: u64) -> Result<u64> {
     }
     let to = UserSlice::new(call.buffer.address, call.buffer.len as usize);
     let piece = with(file, |save| save.dumped.as_mut().ok_or(Errno::EINVAL)?.memory.read(to))?;
-    let Some(piece) = piece else { return Ok(0) };
-    (call.member, call.address) = (piece.member as u64, piece.address);
+    let Some((member, piece)) = piece else { return Ok(0) };
+    (call.member, call.address) = (member as u64, piece.address);
+    call.is_unchanged = piece.is_unchanged.into();
     uaccess::write(arg, &call).map(|()| piece.len as u64)
 }
 
@@ -121,8 +140,12 @@ pub(super) fn read(file: &OpenFile, arg: u64) -> Result<u64> {
 pub(super) fn thaw(file: &OpenFile, _arg: u64) -> Result<u64> {
     with(file, |save| {
         let frozen = save.dumped.as_mut().filter(|_| save.freeze.is_some());
-        frozen.ok_or(Errno::EINVAL)?.memory.snapshot()?;
+        let memory = &mut frozen.ok_or(Errno::EINVAL)?.memory;
+        memory.snapshot()?;
         (save.freeze, save.confinement) = (None, None);
+        if let Some(previous) = save.previous.take() {
+            memory.track(&previous);
+        }
         Ok(0)
     })
 }
@@ -133,6 +156,14 @@ pub(super) fn leave(file: &OpenFile, _arg: u64) -> Result<u64> {
         save.freeze.take().ok_or(Errno::EINVAL)?.kill();
         Ok(0)
     })
+}
+
+/// [`uapi::RELEASE`].
+pub(super) fn release(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let call: uapi::Release = read_arg(arg)?;
+    must_be_zero(&[call.reserved])?;
+    let address = job::address_of(JobId(call.job)).filter(|it| it.is_here());
+    Ok(address.is_some_and(|it| it.gate.release_held(call.mark)).into())
 }
 
 /// [`uapi::END`].

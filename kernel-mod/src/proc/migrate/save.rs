@@ -20,7 +20,7 @@ use super::{
     start::{check_movable, Blocked},
 };
 use crate::{
-    job::{self, list::Relocation},
+    job::{self, address::JobAddress, list::Relocation},
     net,
     proc::{
         dump::{
@@ -75,6 +75,7 @@ impl Drop for Confinement {
 pub(crate) struct Freeze {
     proc: &'static Runtime,
     outgoing: Arc<Outgoing>,
+    address: Option<Arc<JobAddress>>,
 }
 
 impl Drop for Freeze {
@@ -82,6 +83,7 @@ impl Drop for Freeze {
         // This comes first, so that a worker that is late cannot begin another freeze.
         self.outgoing.over();
         self.outgoing.command(Command::Thaw);
+        self.address.iter().for_each(|it| it.gate.set_staying(false));
         remove_outgoing(self.proc, self.outgoing.process);
     }
 }
@@ -116,7 +118,15 @@ impl Freeze {
             return Err(Failure::BeingMoved.into());
         }
         tables[&OUTGOING].insert(root, outgoing.clone()).map_err(|_| Failure::NoMemory)?;
-        Ok(Self { proc, outgoing })
+        drop(tables);
+        let address = job::address_of(root.job).filter(|it| it.is_here());
+        address.iter().for_each(|it| it.gate.set_staying(true));
+        Ok(Self { proc, outgoing, address })
+    }
+
+    /// After [`Self::dump`], the mark of the packets that the dumped sockets have sent.
+    pub(crate) fn packets(&self) -> u64 {
+        self.address.as_ref().map_or(0, |it| it.gate.mark())
     }
 
     /// Freezes the job and builds its images. That needs a kernel thread, and the caller has to

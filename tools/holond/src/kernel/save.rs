@@ -21,6 +21,34 @@ pub(crate) struct Frozen {
     /// The approximate size of its private memory.
     pub(crate) memory_len: u64,
     pub(crate) since: Instant,
+    pub(crate) packets: PacketMark,
+}
+
+/// Stands for the packets that a tandem job has sent before a freeze. The default stands for none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PacketMark(u64);
+
+impl PacketMark {
+    /// All packets, including future ones.
+    pub(crate) const END: Self = Self(u64::MAX);
+}
+
+impl Device {
+    /// Sends the held packets of a job, if its address is on this node.
+    pub(crate) fn release_packets(&self, job: u32, upto: PacketMark) -> nix::Result<()> {
+        self.release_before(job, upto).map(drop)
+    }
+
+    /// Whether any packet of a job waits for a checkpoint or, after [`PacketMark::END`], for its
+    /// acknowledgement.
+    pub(crate) fn has_held_packets(&self, job: u32) -> bool {
+        self.release_before(job, PacketMark::default()) == Ok(true)
+    }
+
+    fn release_before(&self, job: u32, PacketMark(mark): PacketMark) -> nix::Result<bool> {
+        let mut call = uapi::Release { job, reserved: 0, mark };
+        ioctl_record(self.as_fd(), uapi::RELEASE, &mut call).map(|others| others != 0)
+    }
 }
 
 /// Consecutive pages of one process.
@@ -29,16 +57,27 @@ pub(crate) struct Pages<'a> {
     pub(crate) member: usize,
     pub(crate) address: u64,
     pub(crate) bytes: &'a [u8],
+    /// If `bytes` is empty, the length of pages that the previous checkpoint has at this place.
+    pub(crate) unchanged: u64,
 }
 
 impl Saving {
     /// Keeps the job's processes from leaving this node.
-    pub(crate) fn begin(mut job: u32) -> Result<Self> {
-        let device = Device::open()?;
-        match ioctl_record(device.as_fd(), uapi::BEGIN, &mut job) {
+    pub(crate) fn begin(job: u32) -> Result<Self> {
+        Self(Device::open()?).start(uapi::BEGIN, job)
+    }
+
+    /// Like [`Self::begin`], but reads only the pages that have changed since `previous`. The
+    /// snapshot is kept for the next call, so each page that the job writes meanwhile exists twice.
+    pub(crate) fn track(job: u32, previous: Option<Self>) -> Result<Self> {
+        previous.map_or_else(|| Device::open().map(Self), Ok)?.start(uapi::TRACK, job)
+    }
+
+    fn start(self, ioctl: u32, mut job: u32) -> Result<Self> {
+        match ioctl_record(self.0.as_fd(), ioctl, &mut job) {
             Err(Errno::ENOENT) => Err(anyhow!("it has ended")),
             Err(Errno::EBUSY) => Err(anyhow!("its home is moving")),
-            other => other.map(|_| Self(device)).context("the module cannot begin a checkpoint"),
+            other => other.map(|_| self).context("the module cannot begin a checkpoint"),
         }
     }
 
@@ -63,15 +102,18 @@ impl Saving {
         ioctl_record(self.0.as_fd(), uapi::IMAGES, &mut buffer_of(&mut manifests))
             .context("cannot read its images")?;
         let freeze_image = manifests.split_off(call.manifests_len.try_into()?);
-        Ok(Ok(Frozen { manifests, freeze_image, memory_len: call.memory_len, since }))
+        let packets = PacketMark(call.packets);
+        Ok(Ok(Frozen { manifests, freeze_image, memory_len: call.memory_len, since, packets }))
     }
 
     /// Reads the next pages into `buffer`.
     pub(crate) fn read<'a>(&self, buffer: &'a mut [u8]) -> Result<Option<Pages<'a>>> {
         let mut call = uapi::Read { buffer: buffer_of(buffer), ..Default::default() };
         let len = ioctl_record(self.0.as_fd(), uapi::READ, &mut call).map_err(memory_error)?;
-        let (member, bytes) = (call.member.try_into()?, &buffer[..usize::try_from(len)?]);
-        Ok((len != 0).then_some(Pages { member, address: call.address, bytes }))
+        let len = usize::try_from(len)?;
+        let (copied, unchanged) = if call.is_unchanged == 0 { (len, 0) } else { (0, len as u64) };
+        let (member, bytes) = (call.member.try_into()?, &buffer[..copied]);
+        Ok((len != 0).then_some(Pages { member, address: call.address, bytes, unchanged }))
     }
 
     /// Takes a snapshot of the unread memory, and lets the job resume. Returns `false` if the job
