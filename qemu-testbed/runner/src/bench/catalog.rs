@@ -6,7 +6,7 @@ use super::balance::defaults;
 use super::report::Report;
 use super::{
     arrival, balance, build, checkpoint, connections, drain, failover, files, idle, migrate,
-    options, paging, transport,
+    options, paging, tandem, transport,
 };
 use crate::instance::control::Encryption;
 use crate::support::cluster::Cluster;
@@ -26,6 +26,7 @@ const OF_TWO: &[Bench] = &[
     ("checkpoint-sort", |it, report| checkpoint::periodic(it, report, &checkpoint::SORT)),
     ("checkpoint-xz", |it, report| checkpoint::periodic(it, report, &checkpoint::XZ)),
     ("checkpoint-build", |it, report| checkpoint::periodic(it, report, &checkpoint::BUILD)),
+    ("tandem-computation", tandem::computation),
     ("balance-batch-long", balance::batch::long),
     ("balance-batch-short", balance::batch::short),
     ("balance-arrivals", balance::arrivals::run),
@@ -65,8 +66,11 @@ const OF_THREE: &[Bench] = &[
 ];
 
 /// Each of these gets three new guests, because it leaves its database behind.
-const FAILOVER: &[Bench] =
-    &[("failover-outage", failover::outage), ("failover-load", failover::load)];
+const FAILOVER: &[Bench] = &[
+    ("failover-outage", failover::outage),
+    ("failover-load", failover::load),
+    ("tandem-redis", tandem::redis),
+];
 
 /// These share two guests, on which they leave distcc running.
 const BUILDS: &[Bench] = &[

@@ -20,6 +20,7 @@ mod paging;
 mod profile;
 mod report;
 mod series;
+mod tandem;
 mod transport;
 mod turns;
 

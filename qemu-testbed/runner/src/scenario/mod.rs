@@ -51,6 +51,7 @@ mod speed;
 mod stored;
 mod suite;
 mod swap;
+mod tandem_redis;
 mod terminal;
 mod threads;
 mod tree;

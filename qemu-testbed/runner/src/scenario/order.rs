@@ -8,8 +8,8 @@ use super::{
     failed_return, failover, far_memory, fence, files, hand_off, home, impostor, install, job,
     join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed, place,
     places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
-    sockets, source_killed, speed, stored, suite, swap, terminal, threads, tree, trust, upgrade,
-    vfork_refused, via, volume, wireguard,
+    sockets, source_killed, speed, stored, suite, swap, tandem_redis, terminal, threads, tree,
+    trust, upgrade, vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -159,6 +159,7 @@ const ORDER: &[&[Scenario]] = &[
         long("source-killed", source_killed::run),
         long("memory-lost-restart", memory::lost::restart),
         long("checkpoint-power-cut", stored::power_cut).packaged(),
+        long("checkpoint-tandem", tandem_redis::run).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),

@@ -24,6 +24,7 @@ pub(crate) mod outsider;
 pub(crate) mod packages;
 pub(crate) mod pattern;
 pub(crate) mod postgres;
+pub(crate) mod redis;
 pub(crate) mod resting;
 pub(crate) mod restored;
 pub(crate) mod scenario;
