@@ -97,7 +97,10 @@ pub(super) fn logs(
             let _ = news.recv_timeout(LOOK_TIME);
             continue;
         }
-        if let Some(new) = record.checkpoints.restored.filter(|it| Some(*it) != restored) {
+        if record.checkpoints.hold_output {
+            // A restore undoes nothing that a reader has seen.
+            restored = record.checkpoints.restored;
+        } else if let Some(new) = record.checkpoints.restored.filter(|it| Some(*it) != restored) {
             (restored, cursor) = (Some(new), rewound(cursor, new, record.output_dropped));
             let line = format!(
                 "job {} went back to checkpoint {}; its output continues from there",
@@ -147,7 +150,7 @@ fn awaits_restore(record: &JobRecord, follow: bool) -> bool {
 /// seen since the checkpoint, because the new run may print something else.
 fn rewound(cursor: Cursor, restored: Restored, was_trimmed: bool) -> Cursor {
     let offset = match cursor {
-        Cursor::Tail(_) => return cursor,
+        Cursor::Tail(_) | Cursor::Held { .. } => return cursor,
         // The two offsets are not comparable if the log was trimmed in between.
         Cursor::At { .. } if was_trimmed => restored.log_len,
         Cursor::At { offset, .. } => offset.min(restored.log_len),
@@ -166,6 +169,8 @@ fn is_passing(
     let has_changed = cluster.job(record.job).is_some_and(|now| now.home != record.home);
     let is_moving = record.moving_to.is_some() && !record.state.is_over();
     match error {
+        // A former home refuses, and may have heard of the takeover before this node.
+        _ if is_following && record.checkpoints.hold_output => true,
         CallError::Refused(_) => has_changed || is_moving || record.state == JobState::Starting,
         _ => is_following,
     }

@@ -67,6 +67,11 @@ pub(crate) fn start(
     if record.account.uid != account.uid {
         return Err(refuse(format!("the job belongs to {}", record.account.name)));
     }
+    if record.checkpoints.tandem && record.holds_output() {
+        let why = "it runs in tandem, and its clients would get no reply until the command exits";
+        return Err(refuse(why.into())
+            .fix(format!("connect to its address, or use `clusterctl job fetch {job}`")));
+    }
     if spec.uid.is_some() && !record.limits.is_empty() {
         // The job's user controls the command, and must not gain root's limits through it.
         spec.limits.clone_from(&record.limits);

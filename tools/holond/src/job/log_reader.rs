@@ -1,8 +1,10 @@
 //! Reads the log of a detached job on its home, for `clusterctl job logs`.
 
-use super::logs::{LOG_LEN_MAX, NOTICE};
+use super::held_log::{self, LOG_LEN_MAX};
+use super::logs::NOTICE;
 use super::Jobs;
-use crate::cluster::record::log_path;
+use crate::cluster::checkpoints::LogMark;
+use crate::cluster::record::{log_path, JobRecord};
 use holon_api::arg::Arg;
 use holon_api::{ApiError, Code};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -10,12 +12,13 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use nix::unistd::{lseek, Whence};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::time::Duration;
 
 const CHUNK_LEN: usize = 128 << 10;
 /// How long a request waits for new output. The reader then checks whether the job has ended.
@@ -29,6 +32,8 @@ pub(crate) enum Cursor {
     /// At an offset. Trimming shifts the rest of a log, so it comes with the number of bytes that
     /// the daemon with this `life` had removed by then.
     At { offset: u64, removed: u64, life: u64 },
+    /// At an offset of a held log, with the `generation` of its [`LogMark`].
+    Held { offset: u64, generation: u64 },
 }
 
 impl Cursor {
@@ -52,12 +57,9 @@ pub(super) fn read(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> Result<
             if error.kind() == io::ErrorKind::NotFound { Code::NotFound } else { Code::Failure };
         ApiError::new(code, &what, format!("{} on {}: {error}", path.display(), jobs.node.name()))
     };
-    let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&path);
-    let file = file.map_err(failed)?;
-    // Job numbers are reused, and the log of an earlier job may belong to another user.
-    let owner = file.metadata().map_err(failed)?.uid();
-    if jobs.cluster.job(job).is_none_or(|record| record.account.uid != owner) {
-        return Err(failed(io::ErrorKind::NotFound.into()));
+    let (record, file) = open(jobs, job).map_err(failed)?;
+    if record.checkpoints.hold_output {
+        return read_held(jobs, job, cursor, wait).map_err(failed);
     }
     let once = |cursor| {
         let trimmed = jobs.trimmed();
@@ -80,6 +82,62 @@ pub(super) fn read(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> Result<
     once(chunk.next)
 }
 
+fn open(jobs: &Jobs, job: u32) -> io::Result<(JobRecord, File)> {
+    let (record, file) = (jobs.cluster.job(job), held_log::open(job)?);
+    // Job numbers are reused, and the log of an earlier job may belong to another user.
+    let owner = file.metadata()?.uid();
+    Ok((record.filter(|it| it.account.uid == owner).ok_or(io::ErrorKind::NotFound)?, file))
+}
+
+/// Like [`read`], for a job with `--hold-output`.
+fn read_held(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> io::Result<Chunk> {
+    let once = |cursor| -> io::Result<Chunk> {
+        let (record, file) = open(jobs, job)?;
+        // The log of a former home has output that was never committed.
+        if record.home != jobs.node.own() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let released = record.checkpoints.released;
+        let mark = if record.holds_output() { released } else { held_log::end(&file, released)? };
+        let chunk = read_released(&file, cursor, mark)?;
+        // The bytes may have been trimmed during the read.
+        let start = jobs.cluster.job(job).map(|it| it.checkpoints.released.start);
+        match start.filter(|start| *start > released.start) {
+            Some(start) => read_released(&file, cursor, LogMark { start, ..mark }),
+            None => Ok(chunk),
+        }
+    };
+    let news = wait.then(|| jobs.cluster.state().jobs.watch());
+    let chunk = once(cursor)?;
+    let Some(news) = news.filter(|_| chunk.data.as_bytes().is_empty()) else { return Ok(chunk) };
+    let _ = news.recv_timeout(Duration::from_millis(WAIT_MS.into()));
+    once(chunk.next)
+}
+
+/// Reads from the part of a held log that `mark` describes.
+fn read_released(file: &File, cursor: Cursor, mark: LogMark) -> io::Result<Chunk> {
+    let nothing = Chunk { data: Arg::from(""), next: cursor, is_last: true };
+    let offset = match cursor {
+        Cursor::Tail(lines) => start_of_tail(file, mark.len, lines)?,
+        // A new home may not know yet how much the old one has released.
+        Cursor::Held { generation, .. } if generation > mark.generation => return Ok(nothing),
+        Cursor::Held { offset, generation } if generation == mark.generation => offset,
+        Cursor::Held { .. } | Cursor::At { .. } => 0,
+    };
+    let (bytes, offset) = if offset < mark.start {
+        (NOTICE.to_vec(), mark.start)
+    } else {
+        let len = mark.len.saturating_sub(offset).min(CHUNK_LEN as u64);
+        (read_at(file, offset, len as usize)?, offset + len)
+    };
+    // What the job has written in place of released output is not committed.
+    if !held_log::extends(file, mark)? {
+        return Ok(nothing);
+    }
+    let next = Cursor::Held { offset, generation: mark.generation };
+    Ok(Chunk { data: Arg::from(OsStr::from_bytes(&bytes)), next, is_last: offset >= mark.len })
+}
+
 fn watch(path: &Path) -> Option<Inotify> {
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC).ok()?;
     inotify.add_watch(path, AddWatchFlags::IN_MODIFY).ok().map(|_| inotify)
@@ -93,7 +151,7 @@ fn read_chunk(file: &File, cursor: Cursor, removed: u64, life: u64) -> io::Resul
         Cursor::At { offset, removed: before, life: of } if of == life => {
             offset.saturating_sub(removed.saturating_sub(before))
         }
-        Cursor::At { offset, .. } => offset,
+        Cursor::At { offset, .. } | Cursor::Held { offset, .. } => offset,
     };
     // A job can truncate its own log, for example with `>/dev/stdout`.
     let offset = if offset > len { 0 } else { offset };
@@ -160,6 +218,51 @@ mod tests {
     fn text(file: &File, cursor: Cursor, removed: u64) -> (String, Cursor) {
         let chunk = read_chunk(file, cursor, removed, 1).expect("readable");
         (chunk.data.to_lossy(), chunk.next)
+    }
+
+    fn released(file: &File, cursor: Cursor, mark: LogMark) -> (String, Cursor) {
+        let chunk = read_released(file, cursor, mark).expect("readable");
+        (chunk.data.to_lossy(), chunk.next)
+    }
+
+    fn mark(file: &File, previous: LogMark) -> LogMark {
+        held_log::advance(file, previous).expect("readable")
+    }
+
+    #[test]
+    fn held_output_is_read_once_across_a_restore() {
+        let (none, lost) = (LogMark::default(), log(b"a\nb\nlost\n"));
+        let first = mark(&log(b"a\nb\n"), none);
+        assert_eq!(released(&lost, Cursor::START, none).0, "");
+        assert_eq!(released(&lost, Cursor::Tail(1), first).0, "b\n");
+        let (seen, cursor) = released(&lost, Cursor::START, first);
+        assert_eq!(seen, "a\nb\n");
+        let restored = log(b"a\nb\nc\n");
+        assert_eq!(released(&restored, cursor, none), (String::new(), cursor));
+        assert_eq!(released(&restored, cursor, mark(&restored, first)).0, "c\n");
+    }
+
+    #[test]
+    fn a_rewritten_log_is_held_and_then_read_from_its_start() {
+        let first = mark(&log(b"old"), LogMark::default());
+        let (_, cursor) = released(&log(b"old"), Cursor::START, first);
+        for text in ["n", "new", "newer"] {
+            let file = log(text.as_bytes());
+            assert_eq!(released(&file, Cursor::START, first).0, "");
+            assert_eq!(released(&file, cursor, mark(&file, first)).0, text);
+        }
+    }
+
+    #[test]
+    fn held_output_is_trimmed_only_after_it_could_be_read() {
+        let (file, len) = (log(b""), 3 * LOG_LEN_MAX);
+        file.set_len(len).expect("extended");
+        let first = mark(&file, LogMark::default());
+        let (zeros, cursor) = released(&file, Cursor::START, first);
+        assert!(zeros == "\0".repeat(CHUNK_LEN), "a restore turns zeros into holes");
+        let (notice, cursor) = released(&file, cursor, mark(&file, first));
+        assert_eq!(notice.as_bytes(), NOTICE);
+        assert_eq!(cursor, Cursor::Held { offset: len - LOG_LEN_MAX / 2, generation: 0 });
     }
 
     #[test]

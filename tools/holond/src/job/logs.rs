@@ -3,8 +3,9 @@
 //! When a log exceeds its limit, its older part is discarded. This is never silent: the file then
 //! starts with a notice, the job record is marked, and an event is logged once.
 
+use super::held_log::{self, LOG_LEN_MAX};
 use super::Jobs;
-use crate::cluster::record::{log_path, LOG_DIR};
+use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_uapi::proc::ROLE_SURROGATE;
@@ -18,8 +19,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The size limit of one log.
-pub(super) const LOG_LEN_MAX: u64 = 16 << 20;
 /// The size limit for all logs of one user, which that user's running jobs share.
 const USER_LEN_MAX: u64 = 256 << 20;
 /// The smallest limit for a log, however many jobs its user has.
@@ -50,6 +49,14 @@ pub(crate) fn cut(jobs: &Arc<Jobs>) {
     let running = |of: u32| ours.iter().filter(|(_, uid, runs)| *runs && *uid == of).count();
     let mut shares: HashMap<u32, u64> = HashMap::new();
     for (job, uid, _) in &ours {
+        let is_held = |it: &&JobRecord| it.checkpoints.hold_output;
+        let held = jobs.cluster.state().jobs.get(*job).filter(is_held).cloned();
+        if let Some(record) = held {
+            if let Err(error) = cut_held(jobs, &record) {
+                log::warn!("cannot trim the log of job {job}: {error}");
+            }
+            continue;
+        }
         let share = *shares.entry(*uid).or_insert_with(|| {
             let count = u64::try_from(running(*uid)).unwrap_or(u64::MAX).max(1);
             (USER_LEN_MAX / count).clamp(LOG_LEN_LEAST, LOG_LEN_MAX)
@@ -66,6 +73,31 @@ pub(crate) fn cut(jobs: &Arc<Jobs>) {
             Err(error) => log::warn!("cannot trim {}: {error}", path.display()),
         }
     }
+}
+
+/// Frees the part of a held log that its readers no longer get.
+fn cut_held(jobs: &Arc<Jobs>, record: &JobRecord) -> io::Result<()> {
+    let (job, mark) = (record.job, record.checkpoints.released);
+    let is_long = |it: fs::Metadata| it.blocks() * BLOCKS_UNIT > LOG_LEN_MAX;
+    let runs = matches!(record.state, JobState::Running | JobState::Finishing);
+    if mark.start != 0 {
+        report_dropped(jobs, job, LOG_LEN_MAX);
+    }
+    if !runs || !log_path(job).metadata().is_ok_and(is_long) {
+        return Ok(());
+    }
+    let mut options = OpenOptions::new();
+    let log = options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open(log_path(job))?;
+    if mark.start != 0 && held_log::extends(&log, mark)? {
+        take_out(&log, mark.start, PUNCH)?;
+        log.write_all_at(NOTICE, 0)?;
+    }
+    // No checkpoint advances the mark for the processes that the command has left behind.
+    let next = held_log::advance(&log, mark)?;
+    if record.committed_exit().is_some() && next != mark {
+        jobs.cluster.change_job(job, |it| it.checkpoints.released = next);
+    }
+    Ok(())
 }
 
 fn report_dropped(jobs: &Arc<Jobs>, job: u32, limit: u64) {
@@ -179,7 +211,7 @@ pub(crate) fn remove_old(jobs: &Jobs) {
     let old = |entry: fs::DirEntry| {
         let path = Some(entry.path()).filter(|path| !alive.contains(path) && is_log(path))?;
         let meta = entry.metadata().ok()?;
-        let len = meta.len().max(BLOCK_LEN);
+        let len = meta.len().min(meta.blocks() * BLOCKS_UNIT).max(BLOCK_LEN);
         Some(Old { path, uid: meta.uid(), len, written: meta.modified().ok()? })
     };
     for log in too_much(entries.filter_map(old).collect(), USER_LEN_MAX) {

@@ -14,6 +14,7 @@ const VERSION_MIN: u32 = 9;
 
 /// Checks a request for periodic checkpoints, and sets the options that it implies.
 pub(super) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
+    admit_held(spec)?;
     let Some(interval_ms) = spec.checkpoint_every_ms else { return Ok(()) };
     if interval_ms < INTERVAL_MS_MIN {
         return Err(cant("the interval of --checkpoint-every must be at least 1s"));
@@ -30,6 +31,17 @@ pub(super) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
         return Err(cant(why).fix(format!("upgrade {name}, or leave out --checkpoint-every")));
     }
     (spec.portable, spec.restart) = (true, Restart::Exec);
+    Ok(())
+}
+
+fn admit_held(spec: &mut RunSpec) -> Result<(), ApiError> {
+    spec.hold_output |= spec.tandem;
+    if spec.hold_output && spec.checkpoint_every_ms.is_none() {
+        return Err(cant("only checkpoints release held output").fix("add --checkpoint-every"));
+    }
+    if spec.hold_output && spec.terminal.is_some() {
+        return Err(cant("the output of a terminal cannot be held").fix("leave out --tty"));
+    }
     Ok(())
 }
 

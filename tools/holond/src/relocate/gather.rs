@@ -29,7 +29,9 @@ pub(super) fn run(
 /// Like [`run`], for a job whose home stays, so that the other nodes can keep its namespaces.
 pub(super) fn processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), Blocked> {
     until_vacant(it, job, requester, || {
-        let is_scattered = end::may_run_elsewhere(&it.jobs, job.record.job);
+        // The module keeps a tandem job at home, so a slow peer need not delay its replies.
+        let is_scattered =
+            !job.record.checkpoints.tandem && end::may_run_elsewhere(&it.jobs, job.record.job);
         Ok(is_scattered.then(|| "another node, or that node's holond does not reply".into()))
     })
 }

@@ -3,6 +3,7 @@
 //! Nothing here changes the job's record or its files, so a failure needs no cleanup beyond ending
 //! the freeze, which the module also does by itself if the daemon dies.
 
+mod baseline;
 mod memory;
 mod room;
 mod software;
@@ -10,15 +11,17 @@ mod software;
 use super::file::{Commit, Content, Writer};
 use super::sections::{self, Clocks, Nfs, Processes};
 use super::{Audience, Progress};
+use crate::cluster::checkpoints::LogMark;
 use crate::cluster::record::JobState;
 use crate::host::time::now_rfc3339;
 use crate::host::{clock, tasks};
-use crate::job::{end, inits, lost_memory};
-use crate::kernel::save::{Frozen, Saving};
+use crate::job::{end, held_log, inits, lost_memory};
+use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::relocate::check::{self, Candidate, PAUSE};
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::{carry, continuity, gather, state, terminal, Relocator};
-use anyhow::{anyhow, ensure, Result};
+use anyhow::{anyhow, ensure, Context, Result};
+use baseline::Baseline;
 use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
 use room::Room;
@@ -28,6 +31,9 @@ use std::time::{Duration, Instant};
 
 /// How often a checkpoint is attempted if the job changes under it.
 const ATTEMPTS_MAX: u32 = 3;
+/// How often the checkpoints of a tandem job include the work that precedes the freeze. In between,
+/// that would only delay its replies.
+const AHEAD_TIME: Duration = Duration::from_secs(60);
 /// The value of a process's dumpable flag with which its user may read its memory.
 const SUID_DUMP_USER: u8 = 1;
 
@@ -45,6 +51,15 @@ pub(crate) struct Options {
 pub(crate) struct Memo {
     software: software::Memo,
     files: carry::save::Memo,
+    /// These two are set only for a tandem job.
+    baseline: Option<Baseline>,
+    saved_ahead: Option<Instant>,
+}
+
+impl Memo {
+    fn is_warm(&self) -> bool {
+        self.saved_ahead.is_some_and(|time| time.elapsed() < AHEAD_TIME)
+    }
 }
 
 /// A complete checkpoint.
@@ -55,6 +70,9 @@ pub(crate) struct Saved {
     pub(crate) total_bytes: u64,
     /// The length of the job's log in it.
     pub(crate) log_len: u64,
+    /// The held output that its commit releases.
+    pub(crate) log: LogMark,
+    pub(crate) packets: PacketMark,
 }
 
 /// Appends a checkpoint of a job of this home to a file.
@@ -67,10 +85,44 @@ pub(crate) fn take(
     progress: Progress<'_>,
 ) -> Result<Saved, Blocked> {
     let _turn = it.outgoing.wait_for_turn(job);
+    let (saved, frozen) = retry(it, job, writer, memo, options, progress)?;
+    if let Some(saving) = frozen {
+        stop(it, job, saving);
+    }
+    Ok(saved)
+}
+
+/// Exports a job, and calls `leave` while it is still frozen. It resumes unless that ends it.
+pub(crate) fn hand_over(
+    it: &Relocator,
+    job: u32,
+    writer: &mut Writer,
+    progress: Progress<'_>,
+    leave: &mut dyn FnMut(&Saved) -> Result<(), Blocked>,
+) -> Result<Saved, Blocked> {
+    let _turn = it.outgoing.wait_for_turn(job);
+    let options = Options { audience: Audience::User, requester: 0, stop: true };
+    let (saved, _frozen) = retry(it, job, writer, &mut Memo::default(), options, progress)?;
+    leave(&saved).map(|()| saved)
+}
+
+/// With [`Options::stop`], this also returns what keeps the job frozen.
+fn retry(
+    it: &Relocator,
+    job: u32,
+    writer: &mut Writer,
+    memo: &mut Memo,
+    options: Options,
+    progress: Progress<'_>,
+) -> Result<(Saved, Option<Saving>), Blocked> {
     let mut attempts = 0;
     loop {
         progress("checking its processes".into());
-        let job = check::for_checkpoint(it, job, options.requester)?;
+        let job = match memo.is_warm() {
+            // The freeze checks the processes too.
+            true => check::of_job(it, job, true)?,
+            false => check::for_checkpoint(it, job, options.requester)?,
+        };
         attempts += 1;
         match (Attempt { it, job, writer, memo, options, progress }).run() {
             Err(blocked) if blocked.cause == Cause::Change && attempts < ATTEMPTS_MAX => {}
@@ -94,12 +146,13 @@ struct Noted {
     clocks: Clocks,
     software: software::Used,
     files: carry::save::Saved,
+    log: LogMark,
 }
 
 impl Attempt<'_> {
-    fn run(mut self) -> Result<Saved, Blocked> {
+    fn run(mut self) -> Result<(Saved, Option<Saving>), Blocked> {
         let (it, number) = (self.it, self.job.record.job);
-        let saving = Saving::begin(number).map_err(failed)?;
+        let (saving, earlier) = self.begin().map_err(failed)?;
         // The daemon's copies would make the log look shared. A restart opens it again.
         if self.job.record.has_log && !self.job.record.has_terminal {
             it.jobs.restartables.drop_job(number);
@@ -113,21 +166,42 @@ impl Attempt<'_> {
         let (root, frozen) = self.freeze(&saving)?;
         let noted = self.save_frozen(root, &frozen);
         it.jobs.sessions.resume_input(number);
-        let saved = self.finish(&saving, &frozen, noted?, room).map_err(failed)?;
-        if self.options.stop {
-            stop(it, number, saving);
+        let finished = self.finish(&saving, &frozen, noted?, room, earlier.as_deref());
+        let (saved, memory) = finished.map_err(failed)?;
+        if !self.is_tandem() {
+            return Ok((saved, self.options.stop.then_some(saving)));
         }
-        Ok(saved)
+        let instance = self.job.init.instance;
+        self.memo.baseline = Some(Baseline::keep(saving, instance, memory, frozen.memory_len));
+        Ok((saved, None))
+    }
+
+    fn is_tandem(&self) -> bool {
+        let Options { audience, stop, .. } = self.options;
+        self.job.record.checkpoints.tandem && audience == Audience::Cluster && !stop
+    }
+
+    /// If the module tracks changes, this also returns the memory with which it compares.
+    fn begin(&mut self) -> Result<(Saving, Option<Vec<Content>>)> {
+        if !self.is_tandem() {
+            return Ok((Saving::begin(self.job.record.job)?, None));
+        }
+        let (previous, memory) = self.memo.baseline.take().and_then(Baseline::take).unzip();
+        Ok((Saving::track(self.job.record.job, previous)?, Some(memory.unwrap_or_default())))
     }
 
     /// Does what keeps work out of the freeze.
     fn save_ahead(&mut self) -> Result<(), Blocked> {
+        if self.memo.is_warm() && self.writer.repeat_section(carry::save::ETC) {
+            return Ok(());
+        }
         (self.progress)("saving its files".into());
         self.memo.software.warm_up(self.it, &self.job);
         let Self { it, job, writer, memo, options, progress } = self;
         carry::save::ahead(it, job, writer, &mut memo.files, options.audience, *progress)?;
         state::stored::save_ahead(job, writer)?;
         self.job.write_back();
+        self.memo.saved_ahead = self.is_tandem().then(Instant::now);
         Ok(())
     }
 
@@ -155,7 +229,8 @@ impl Attempt<'_> {
         let (memo, audience) = (&mut self.memo.files, self.options.audience);
         let mut files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
         files.total_bytes += state::stored::save(job, writer, audience)?;
-        Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, files })
+        let log = mark_log(job).map_err(failed)?;
+        Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, files, log })
     }
 
     fn check_frozen(&self, root: ProcessId, frozen: &Frozen) -> Result<(), Blocked> {
@@ -187,12 +262,13 @@ impl Attempt<'_> {
         frozen: &Frozen,
         noted: Noted,
         room: Option<Room>,
-    ) -> Result<Saved> {
+        earlier: Option<&[Content]>,
+    ) -> Result<(Saved, Vec<Content>)> {
         let Self { it, job, writer, memo, options, progress } = self;
-        if options.audience == Audience::User {
+        if options.audience == Audience::User && !job.record.account.is_tenant {
             writer.stop_indexing();
         }
-        let (memory, pause) = memory::save(saving, frozen, room, writer, *progress)?;
+        let (memory, pause) = memory::save(saving, frozen, room, earlier, writer, *progress)?;
         (*progress)("saving its programs and libraries".into());
         let user = (options.audience == Audience::User).then_some(&job.record.account);
         let software = memo.software.store(noted.software, user, writer)?;
@@ -214,8 +290,18 @@ impl Attempt<'_> {
         let commit = writer.commit()?;
         let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;
         let total_bytes = total_bytes + noted.files.total_bytes;
-        Ok(Saved { commit, pause_us, total_bytes, log_len: noted.files.log_len })
+        let (log_len, log, packets) = (noted.files.log_len, noted.log, frozen.packets);
+        Ok((Saved { commit, pause_us, total_bytes, log_len, log, packets }, processes.memory))
     }
+}
+
+fn mark_log(job: &Candidate) -> Result<LogMark> {
+    let checkpoints = &job.record.checkpoints;
+    if !checkpoints.hold_output {
+        return Ok(LogMark::default());
+    }
+    let log = held_log::open(job.record.job);
+    log.and_then(|log| held_log::advance(&log, checkpoints.released)).context("cannot read its log")
 }
 
 /// Freezes a job, and waits for blockers that usually pass.
@@ -248,7 +334,7 @@ pub(in crate::relocate) fn processes(
     progress: Progress<'_>,
 ) -> Result<()> {
     let (clocks, room) = (clocks_of(job)?, resumes.then(|| Room::of(job.init.instance)));
-    let (memory, _) = memory::save(saving, frozen, room, writer, progress)?;
+    let (memory, _) = memory::save(saving, frozen, room, None, writer, progress)?;
     let (manifests, freeze_image) =
         (writer.store(&frozen.manifests)?, writer.store(&frozen.freeze_image)?);
     writer.section(sections::PROCESSES, &Processes { manifests, freeze_image, memory, clocks })

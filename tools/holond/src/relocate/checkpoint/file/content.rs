@@ -76,15 +76,33 @@ impl Content {
         })
     }
 
-    /// Maps the block with this index to a block of the checkpoint.
-    pub(super) fn push(&mut self, index: u64, block: u64) -> Result<()> {
+    /// Adds whole blocks that are the same as in an earlier content of this file.
+    pub(crate) fn repeat(&mut self, earlier: &[Extent], mut offset: u64, len: u64) -> Result<()> {
+        let end = offset + len;
+        let mut rest = earlier[earlier.partition_point(|it| it.offset + it.len <= offset)..].iter();
+        while offset < end {
+            let extent = rest.next().filter(|it| it.offset <= offset);
+            let extent = extent.context("the previous checkpoint lacks an unchanged page")?;
+            let block = extent.position.map_or(ZEROS, |it| (it + offset - extent.offset) / BLOCK);
+            let next = end.min(extent.offset + extent.len);
+            self.push(offset / BLOCK, block, (next - offset) / BLOCK)?;
+            offset = next;
+        }
+        self.set_len(end);
+        Ok(())
+    }
+
+    /// Maps `blocks` blocks from this index on to consecutive blocks of the checkpoint.
+    pub(super) fn push(&mut self, index: u64, block: u64, blocks: u64) -> Result<()> {
         let gap = index.checked_sub(self.end).context("data was added out of order")?;
         let next = |first, count| if first == ZEROS { ZEROS } else { first + count };
         match self.runs.last_mut() {
-            Some(Run(_, count, first)) if gap == 0 && next(*first, *count) == block => *count += 1,
-            _ => self.runs.push(Run(gap, 1, block)),
+            Some(Run(_, count, first)) if gap == 0 && next(*first, *count) == block => {
+                *count += blocks;
+            }
+            _ => self.runs.push(Run(gap, blocks, block)),
         }
-        self.end = index + 1;
+        self.end = index + blocks;
         Ok(())
     }
 }

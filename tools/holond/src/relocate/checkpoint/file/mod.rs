@@ -9,7 +9,7 @@ mod read;
 mod tests;
 mod write;
 
-pub(crate) use content::Content;
+pub(crate) use content::{Content, Extent};
 pub(crate) use read::Reader;
 pub(crate) use write::{Sink, Writer};
 

@@ -56,6 +56,26 @@ fn an_increment_holds_only_the_changed_blocks() -> Result<()> {
 }
 
 #[test]
+fn repeating_a_range_equals_adding_it_again() -> Result<()> {
+    let mut writer = Writer::create(Box::new(tempfile::tempfile()?))?;
+    let mut data = random(&mut Rng::new(1), 8 * BLOCK_LEN);
+    data[3 * BLOCK_LEN..5 * BLOCK_LEN].fill(0);
+    let mut whole = writer.store(&data)?;
+    writer.add(&mut whole, 9 * BLOCK, &data)?;
+    let earlier = Vec::from_iter(whole.extents());
+    for (start, end) in (0..=8).flat_map(|end| (0..end).map(move |it| (it * BLOCK, end * BLOCK))) {
+        let (mut added, mut repeated) = (Content::default(), Content::default());
+        writer.add(&mut added, start, &data[start as usize..end as usize])?;
+        repeated.repeat(&earlier, start, end - start)?;
+        assert_eq!(added, repeated);
+    }
+    for last in [7, 16] {
+        assert!(Content::default().repeat(&earlier, last * BLOCK, 2 * BLOCK).is_err());
+    }
+    Ok(())
+}
+
+#[test]
 fn every_share_of_a_large_file_is_verified() -> Result<()> {
     let (file, mut data) = (tempfile::tempfile()?, vec![1; SHARE_LEN + BUFFER_LEN]);
     // Long runs of new blocks alternate with a repeated one.

@@ -52,6 +52,8 @@ pub(crate) struct Writer {
     /// The sections of all checkpoints, by hash.
     sections: HashMap<u128, Span>,
     index: Index,
+    /// The index of the last commit.
+    committed: Index,
     is_broken: bool,
 }
 
@@ -72,6 +74,7 @@ impl Writer {
             is_indexing: true,
             sections: HashMap::new(),
             index: Index::new(),
+            committed: Index::new(),
             is_broken: false,
         };
         this.append_span(&bytes)?;
@@ -107,7 +110,7 @@ impl Writer {
             numbers.extend(self.find_or_append(&padded(tail))?);
         }
         for (index, number) in (offset / BLOCK..).zip(numbers) {
-            content.push(index, number)?;
+            content.push(index, number, 1)?;
         }
         content.set_len(offset + bytes.len() as u64);
         Ok(())
@@ -128,6 +131,13 @@ impl Writer {
         Ok(())
     }
 
+    /// Adds a section as the previous checkpoint has it. Returns `false` if that has none.
+    pub(crate) fn repeat_section(&mut self, name: &str) -> bool {
+        let Some(span) = self.committed.get(name) else { return false };
+        self.index.insert(name.into(), *span);
+        true
+    }
+
     /// Completes the checkpoint, and makes it durable.
     pub(crate) fn commit(&mut self) -> Result<Commit> {
         ensure!(
@@ -135,7 +145,8 @@ impl Writer {
             "the list of its files and pages is larger than {} MiB",
             SECTIONS_LEN_MAX >> 20
         );
-        let index = serde_json::to_vec(&std::mem::take(&mut self.index))?;
+        self.committed = std::mem::take(&mut self.index);
+        let index = serde_json::to_vec(&self.committed)?;
         let index_len = self.append_span(&index)?.len.into();
         let (block, digest) = ((self.len() / BLOCK).into(), self.digest.into());
         let trailer = Trailer { magic: layout::TRAILER_MAGIC, block, index_len, digest };

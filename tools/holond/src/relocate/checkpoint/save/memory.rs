@@ -2,7 +2,7 @@
 
 use super::room::Room;
 use crate::kernel::save::{Frozen, Pages, Saving};
-use crate::relocate::checkpoint::file::{Content, Writer};
+use crate::relocate::checkpoint::file::{Content, Extent, Writer};
 use crate::relocate::checkpoint::Progress;
 use anyhow::{anyhow, ensure, Context, Result};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -18,17 +18,23 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the memory of each process, and for how long the job was paused. It resumes as soon as a
 /// copy of the unread rest fits into `room`. Without that, it stays frozen.
+///
+/// If `saving` tracks changes, `earlier` has the memory in the checkpoint that it compares with.
 pub(super) fn save(
     saving: &Saving,
     frozen: &Frozen,
     room: Option<Room>,
+    earlier: Option<&[Content]>,
     writer: &mut Writer,
     progress: Progress<'_>,
 ) -> Result<(Vec<Content>, Option<Duration>)> {
     let members = ckpt::tree::parts(&frozen.manifests).map_err(|error| anyhow!("{error}"))?.len();
     let (all, total) = (vec![Content::default(); members], frozen.memory_len);
     let rest = &AtomicU64::new(total);
-    let mut copier = Copier { saving, writer, progress, total, rest, all, buffer: Vec::new() };
+    let is_kept = earlier.is_some();
+    let earlier = earlier.into_iter().flatten().map(|it| it.extents().collect()).collect();
+    let mut copier =
+        Copier { saving, writer, progress, total, rest, all, earlier, buffer: Vec::new() };
     let Some(mut room) = room else {
         return copier.finish(true).map(|()| (copier.all, None));
     };
@@ -39,6 +45,9 @@ pub(super) fn save(
         return Ok((copier.all, saving.thaw()?.then(|| frozen.since.elapsed())));
     }
     let pause = frozen.since.elapsed();
+    // A snapshot that is kept does not shrink as it is read.
+    let whole = AtomicU64::new(rest.load(Relaxed));
+    let rest = if is_kept { &whole } else { rest };
     std::thread::scope(|scope| {
         let (copying, ended) = mpsc::channel();
         let watcher = std::thread::Builder::new()
@@ -56,7 +65,12 @@ pub(super) fn save(
 
 /// Discards the snapshot and returns `false` if memory becomes short. This has a thread of its own,
 /// because a write of the checkpoint can block for long.
-fn watch(saving: &Saving, mut room: Room, rest: &AtomicU64, ended: &Receiver<()>) -> bool {
+pub(super) fn watch(
+    saving: &Saving,
+    mut room: Room,
+    rest: &AtomicU64,
+    ended: &Receiver<()>,
+) -> bool {
     while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         if !room.keep(rest.load(Relaxed)) {
             saving.discard();
@@ -74,6 +88,7 @@ struct Copier<'a> {
     total: u64,
     rest: &'a AtomicU64,
     all: Vec<Content>,
+    earlier: Vec<Vec<Extent>>,
     /// Allocated at its first use, which is normally after the pause.
     buffer: Vec<u8>,
 }
@@ -87,13 +102,20 @@ impl Copier<'_> {
         (self.progress)(format!("saving its memory{state}: {done} of {total} MiB"));
         self.buffer.resize(BUFFER_LEN, 0);
         while len < STEP_LEN {
-            let Some(Pages { member, address, bytes }) = self.saving.read(&mut self.buffer)? else {
+            let Some(Pages { member, address, bytes, unchanged }) =
+                self.saving.read(&mut self.buffer)?
+            else {
                 self.rest.store(0, Relaxed);
                 return Ok(false);
             };
             let content = self.all.get_mut(member).context("pages of an unknown process")?;
-            self.writer.add(content, address, bytes)?;
-            len += bytes.len() as u64;
+            if unchanged == 0 {
+                self.writer.add(content, address, bytes)?;
+            } else {
+                let earlier = self.earlier.get(member).context("a new process has old pages")?;
+                content.repeat(earlier, address, unchanged)?;
+            }
+            len += bytes.len() as u64 + unchanged;
             self.rest.store(before.saturating_sub(len), Relaxed);
         }
         Ok(true)

@@ -11,17 +11,23 @@ use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{store, takeover, Cluster};
-use crate::host::time::now_rfc3339;
+use crate::host::time::{age, now_rfc3339};
+use crate::job::held;
 use crate::relocate::checkpoint::file::Writer;
 use crate::relocate::checkpoint::save::Saved;
 use crate::relocate::checkpoint::Progress;
 use crate::relocate::requests::{Blocked, Cause};
 use anyhow::{ensure, Context, Result};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A file is replaced when it exceeds twice the size of its last checkpoint by this much.
 const SLACK_LEN: u64 = 8 << 20;
+/// The same for a tandem job, whose replies wait while the new file is filled.
+const TANDEM_SLACK_LEN: u64 = 64 << 20;
+/// How long a restored tandem job has to run before its checkpoints count as progress. It takes one
+/// at once, and would otherwise escape the limit on restores.
+const PROBATION_TIME: Duration = Duration::from_secs(60);
 
 fn failed(error: anyhow::Error) -> Blocked {
     Blocked::new(Cause::Job, error)
@@ -58,11 +64,14 @@ pub(super) fn store(
             new_bytes: saved.commit.len - previous.map_or(0, |it| it.len),
             total_bytes: saved.total_bytes,
             log_len: saved.log_len,
+            log: saved.log,
+            restores: inherited_restores(job),
             ..Stored::default()
         };
         stored.holders = replicate(cluster, job, &stored, progress).map_err(failed)?;
         progress("recording the checkpoint".into());
-        publish(cluster, job, stored).map_err(failed)
+        let release = || held::release_packets(&cluster.node, job, saved.packets);
+        publish_then(cluster, job, stored, release).map_err(failed)
     });
     // Even after an error, the record may name the new checkpoint.
     let last = cluster.job(job.job).and_then(|now| now.checkpoints.last);
@@ -76,10 +85,27 @@ pub(super) fn store(
     result
 }
 
+/// Stores a checkpoint whose file is already complete and durable on this node.
+pub(super) fn adopt(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    mut stored: Stored,
+    progress: Progress<'_>,
+) -> Result<Stored> {
+    stored.holders = replicate(cluster, job, &stored, progress)?;
+    publish(cluster, job, stored)
+}
+
+fn inherited_restores(job: &JobRecord) -> u32 {
+    let is_on_probation = job.checkpoints.tandem && age(job.at_home_since()) < PROBATION_TIME;
+    job.checkpoints.last.as_ref().filter(|_| is_on_probation).map_or(0, |last| last.restores)
+}
+
 fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
+    let slack = if job.checkpoints.tandem { TANDEM_SLACK_LEN } else { SLACK_LEN };
     job.checkpoints.last.as_ref().is_some_and(|last| {
         last.file == chain.file
-            && chain.writer.len() <= last.total_bytes.saturating_mul(2).saturating_add(SLACK_LEN)
+            && chain.writer.len() <= last.total_bytes.saturating_mul(2).saturating_add(slack)
             && disk::has(&cluster.node, job.job, last)
     })
 }
@@ -123,7 +149,17 @@ fn replicate(
 }
 
 /// Puts a checkpoint into the record of the run `job`, and has a majority store that.
-fn publish(cluster: &Arc<Cluster>, job: &JobRecord, mut stored: Stored) -> Result<Stored> {
+fn publish(cluster: &Arc<Cluster>, job: &JobRecord, stored: Stored) -> Result<Stored> {
+    publish_then(cluster, job, stored, || ())
+}
+
+/// Like [`publish`], but calls `on_commit` as soon as no takeover can use an earlier checkpoint.
+fn publish_then(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    mut stored: Stored,
+    on_commit: impl FnOnce(),
+) -> Result<Stored> {
     let change = |stored: &Stored| {
         let mut state = cluster.state();
         // A move sends a copy of the record to the new home, which would miss this change.
@@ -132,7 +168,12 @@ fn publish(cluster: &Arc<Cluster>, job: &JobRecord, mut stored: Stored) -> Resul
                 == (&job.started, job.restarts, JobState::Running, None)
         };
         state.jobs.get(job.job).filter(|now| is_same(now))?;
-        let set = |now: &mut JobRecord| now.checkpoints.last = Some(stored.clone());
+        let set = |now: &mut JobRecord| {
+            now.checkpoints.last = Some(stored.clone());
+            if stored.is_committed {
+                now.checkpoints.released = stored.log;
+            }
+        };
         state.jobs.change_own(cluster.node.own(), job.job, set)
     };
     stored.is_committed = false;
@@ -141,6 +182,7 @@ fn publish(cluster: &Arc<Cluster>, job: &JobRecord, mut stored: Stored) -> Resul
         takeover::is_accepted(cluster, &record),
         "no majority of the nodes has recorded the checkpoint"
     );
+    on_commit();
     stored.is_committed = true;
     let records = Vec::from_iter(change(&stored));
     // After a reboot, this node must not report the loss of the job with a revision already in use.

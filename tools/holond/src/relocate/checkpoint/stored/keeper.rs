@@ -6,6 +6,7 @@ use crate::cluster::checkpoints::Stored;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::takeover;
 use crate::host::tasks;
+use crate::job::held;
 use crate::relocate::checkpoint::{save, Audience, Progress};
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::Relocator;
@@ -22,6 +23,11 @@ const CHECK_TIME: Duration = Duration::from_secs(15);
 const SCRUB_FACTOR: u32 = 200;
 /// The pause after a failed checkpoint. It doubles with each failure, up to the job's interval.
 const RETRY_TIME: Duration = Duration::from_secs(1);
+/// The least pause after a checkpoint of a tandem job that has no output, as a multiple of the time
+/// that it took.
+const REST_FACTOR: u32 = 3;
+/// How often such a job is checked for output.
+const POLL_TIME: Duration = Duration::from_millis(4);
 
 fn runs_here(it: &Relocator, record: &JobRecord) -> bool {
     record.home == it.node.own() && record.state == JobState::Running && record.moving_to.is_none()
@@ -51,20 +57,24 @@ pub(crate) fn tick(it: &Arc<Relocator>) {
     if jobs.is_empty() || !it.cluster.is_synced() {
         return;
     }
+    let (tandem, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|it| it.checkpoints.tandem);
+    let mut busy = it.stored.busy();
+    for record in tandem {
+        busy.retain(|job| *job != record.job);
+        start_tandem(it, record.job);
+    }
     let open = open_nodes(it);
     let overdue = |job: &JobRecord, work: &mut Work| {
         work.follow(job);
-        if work.open_nodes != open {
-            (work.open_nodes, work.next_check) = (open.clone(), Timer::default());
-        }
-        job.checkpoints.every_ms.and(work.next_checkpoint.overdue()).max(work.next_check.overdue())
+        work.follow_nodes(&open);
+        own_interval(job).and(work.next_checkpoint.overdue()).max(work.next_check.overdue())
     };
     let mut due: Vec<_> = jobs
         .iter()
         .filter_map(|job| Some((it.stored.if_idle(job.job, |work| overdue(job, work))??, job.job)))
         .collect();
     due.sort_unstable();
-    for (_, job) in due.into_iter().rev().take(BUSY_MAX.saturating_sub(it.stored.busy().len())) {
+    for (_, job) in due.into_iter().rev().take(BUSY_MAX.saturating_sub(busy.len())) {
         let (it, entry) = (it.clone(), it.stored.entry(job));
         tasks::spawn(move || {
             entry.work(|work, progress| {
@@ -72,6 +82,46 @@ pub(crate) fn tick(it: &Arc<Relocator>) {
                 store_if_due(&it, job, work, progress);
             });
         });
+    }
+}
+
+/// The interval of the checkpoints that the home takes. Those of a lent job come from its lender.
+fn own_interval(record: &JobRecord) -> Option<Duration> {
+    record.checkpoints.interval().filter(|_| record.lender().is_none())
+}
+
+/// Gives a tandem job a thread of its own for as long as it runs here.
+fn start_tandem(it: &Arc<Relocator>, job: u32) {
+    let relocator = it.clone();
+    let run = move || {
+        while let Ok(record) = running(&relocator, job) {
+            epoch(&relocator, &record);
+        }
+        // This frees the snapshot.
+        relocator.stored.entry(job).work(|work, _| work.chain = None);
+        relocator.stored.in_tandem.lock().remove(&job);
+    };
+    let is_new = it.stored.in_tandem.lock().insert(job);
+    if is_new && !tasks::spawn(run) {
+        it.stored.in_tandem.lock().remove(&job);
+    }
+}
+
+/// Stores a checkpoint of a tandem job, and returns when the next one is needed.
+fn epoch(it: &Relocator, record: &JobRecord) {
+    let job = record.job;
+    let (next, failures) = it.stored.entry(job).work(|work, progress| {
+        work.follow(record);
+        work.follow_nodes(&open_nodes(it));
+        work.next_checkpoint = Timer::default();
+        store_if_due(it, job, work, progress);
+        check_if_due(it, job, work);
+        (work.next_checkpoint, work.failures)
+    });
+    // Without output, nobody can observe how much a takeover would repeat.
+    let may_rest = |now: JobRecord| failures > 1 || !held::is_waiting(&it.node, &now);
+    while !next.is_due() && running(it, job).is_ok_and(may_rest) {
+        std::thread::sleep(it.node.time(POLL_TIME));
     }
 }
 
@@ -95,7 +145,7 @@ fn check_if_due(it: &Relocator, job: u32, work: &mut Work) {
 fn store_if_due(it: &Relocator, job: u32, work: &mut Work, progress: Progress<'_>) {
     let Ok(record) = running(it, job) else { return };
     work.follow(&record);
-    let interval = record.checkpoints.interval().filter(|_| work.next_checkpoint.is_due());
+    let interval = own_interval(&record).filter(|_| work.next_checkpoint.is_due());
     let Some(interval) = interval else { return };
     let Err(Blocked { error, .. }) = store_now(it, job, 0, work, progress) else { return };
     let pause = RETRY_TIME.saturating_mul(2u32.saturating_pow(work.failures));
@@ -130,8 +180,15 @@ pub(super) fn store_now(
     })?;
     // The job gets time to run even if a checkpoint takes longer than the interval.
     let interval = record.checkpoints.interval().unwrap_or_default();
-    work.next_checkpoint = Timer::after(interval.saturating_sub(began.elapsed()).max(interval / 2));
-    work.failures = 0;
+    let least =
+        if record.checkpoints.tandem { began.elapsed() * REST_FACTOR } else { interval / 2 };
+    work.next_checkpoint = Timer::after(interval.saturating_sub(began.elapsed()).max(least));
+    let has_recovered = std::mem::take(&mut work.failures) != 0;
+    // A tandem job must not fill the event log.
+    if record.checkpoints.tandem && !has_recovered && stored.holders == record.checkpoints.holders()
+    {
+        return Ok(stored);
+    }
     let replica = stored.holders.iter().find(|slot| **slot != it.node.own());
     it.node.note(EventRow {
         kind: EventKind::CheckpointStored.into(),

@@ -3,12 +3,13 @@
 use super::resume::{self, Missing, RESTORES_MAX};
 use super::state::Work;
 use super::{commit, disk, requests::RollBack, share, sweep};
-use crate::cluster::checkpoints::{FileId, Stored};
+use crate::cluster::checkpoints::{FileId, LogMark, Stored};
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
 use crate::cluster::{evidence, Cluster};
-use crate::job::failure;
+use crate::job::{failure, held};
+use crate::kernel::save::PacketMark;
 use crate::relocate::checkpoint::file::Content;
 use crate::relocate::checkpoint::save::Saved;
 use crate::relocate::requests::{Blocked, Cause};
@@ -82,7 +83,9 @@ impl Nodes {
             let content = chain.writer.store(bytes).expect("written");
             chain.writer.section("memory", &content).expect("written");
             let commit = chain.writer.commit().expect("written");
-            Ok(Saved { commit, pause_us: 1, total_bytes: bytes.len() as u64, log_len: 0 })
+            let (len, packets) = (bytes.len() as u64, PacketMark::default());
+            let log = LogMark { len, ..LogMark::default() };
+            Ok(Saved { commit, pause_us: 1, total_bytes: len, log_len: 0, log, packets })
         })
     }
 
@@ -159,6 +162,32 @@ fn a_node_that_missed_every_commit_restores_the_last_one() {
     assert_eq!((second.number, second.holders), (2, vec![0, 1]));
     assert!(second.new_bytes < 32 << 10 && nodes.job(2).checkpoints.last.is_none());
     assert!(nodes.recover(2).expect("fetched") == bytes);
+}
+
+#[test]
+fn output_is_released_only_by_a_commit() {
+    for step in ["WriteReplica", "AcceptRun"] {
+        let mut nodes = Nodes::new();
+        nodes.store(b"1").expect("stored");
+        nodes.lost.lock().extend([(1, step), (2, step)]);
+        assert!(nodes.store(b"12").is_err());
+        assert_eq!(nodes.job(0).checkpoints.released.len, 1, "{step}");
+        nodes.lost.lock().retain(|it| it.1 != step);
+        nodes.store(b"123").expect("stored");
+        assert_eq!(nodes.job(0).checkpoints.released.len, 3, "{step}");
+    }
+}
+
+#[test]
+fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
+    let nodes = Nodes::new();
+    nodes.change_everywhere(|it| it.checkpoints.hold_output = true);
+    nodes.cluster(0).state().jobs.change(JOB, |it| it.state = JobState::Finishing);
+    nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+    assert!(!held::release_rest(&nodes.all[0].jobs, JOB) && nodes.job(0).holds_output());
+    nodes.lost.lock().pop();
+    assert!(held::release_rest(&nodes.all[0].jobs, JOB) && !nodes.job(0).holds_output());
+    assert!(!nodes.job(2).runs_again());
 }
 
 #[test]

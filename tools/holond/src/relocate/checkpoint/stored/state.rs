@@ -7,7 +7,7 @@ use crate::host::time::age;
 use crate::relocate::checkpoint::file::Writer;
 use crate::relocate::checkpoint::{save, Progress};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,11 @@ pub(super) const SCRUB_TIME: Duration = Duration::from_secs(60);
 
 /// The entries by job. A thread holds a clone of one while it works on the job, or waits to.
 #[derive(Default)]
-pub(crate) struct State(Mutex<HashMap<u32, Arc<Entry>>>);
+pub(crate) struct State {
+    entries: Mutex<HashMap<u32, Arc<Entry>>>,
+    /// The tandem jobs that have their thread.
+    pub(super) in_tandem: Mutex<HashSet<u32>>,
+}
 
 #[derive(Default)]
 pub(super) struct Entry {
@@ -36,7 +40,7 @@ pub(super) struct Work {
     pub(super) next_check: Timer,
     pub(super) next_scrub: Timer,
     /// The nodes that were up and not cordoned at the last check of the copies.
-    pub(super) open_nodes: Vec<u32>,
+    open_nodes: Vec<u32>,
     /// Set while this node declines to take the job over, with the reason.
     pub(super) refusal: Option<(Timer, String)>,
 }
@@ -68,6 +72,13 @@ impl Timer {
 }
 
 impl Work {
+    /// Makes the check of the copies due if the nodes that can hold one have changed.
+    pub(super) fn follow_nodes(&mut self, open: &[u32]) {
+        if self.open_nodes != open {
+            (self.open_nodes, self.next_check) = (open.into(), Timer::default());
+        }
+    }
+
     /// Starts afresh if `record` is of another run than before.
     pub(super) fn follow(&mut self, record: &JobRecord) {
         let run = (record.started.clone(), record.restarts);
@@ -102,29 +113,34 @@ fn is_busy(entry: &Arc<Entry>) -> bool {
 
 impl State {
     pub(super) fn entry(&self, job: u32) -> Arc<Entry> {
-        self.0.lock().entry(job).or_default().clone()
+        self.entries.lock().entry(job).or_default().clone()
     }
 
     /// Runs `look`, which must not block, unless a thread works on the job.
     pub(super) fn if_idle<T>(&self, job: u32, look: impl FnOnce(&mut Work) -> T) -> Option<T> {
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         let entry = Arc::get_mut(entries.entry(job).or_default())?;
         Some(look(entry.work.get_mut()))
     }
 
     /// The jobs on which a thread works.
     pub(super) fn busy(&self) -> Vec<u32> {
-        self.0.lock().iter().filter(|(_, entry)| is_busy(entry)).map(|(job, _)| *job).collect()
+        self.entries
+            .lock()
+            .iter()
+            .filter(|(_, entry)| is_busy(entry))
+            .map(|(job, _)| *job)
+            .collect()
     }
 
     /// Forgets the idle jobs other than these.
     pub(super) fn retain(&self, jobs: &[u32]) {
-        self.0.lock().retain(|job, entry| is_busy(entry) || jobs.contains(job));
+        self.entries.lock().retain(|job, entry| is_busy(entry) || jobs.contains(job));
     }
 
     /// What is being done for a job, if anything.
     pub(crate) fn progress(&self, job: u32) -> Option<String> {
-        let entries = self.0.lock();
+        let entries = self.entries.lock();
         let line = entries.get(&job).filter(|entry| is_busy(entry))?.progress.lock().clone();
         Some(line.unwrap_or_else(|| "checking its checkpoints".into()))
     }

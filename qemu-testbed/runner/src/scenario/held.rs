@@ -1,0 +1,72 @@
+//! Readers of held output see each byte once.
+
+use anyhow::{ensure, Result};
+
+use crate::place;
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::ledger::{is_protected, reaches, Ledger};
+
+/// A job with `--hold-output` and one with `--tandem` are followed through a power cut of their
+/// home. Then the first is rolled back, and the second moves.
+pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
+    let script = place::repo().join("qemu-testbed/scenario/checkpoint/dice.py");
+    cluster.push(1, &script, "/var/tmp/dice.py")?;
+    cluster.sh(1, "sync")?;
+    let held = start(cluster, "held", "--hold-output --checkpoint-every 1h")?;
+    let tandem = start(cluster, "tandem", "--tandem")?;
+    let follow = |job: u32| cluster.begin(3, &format!("clusterctl job logs -f {job}"));
+    let followers = [(held, follow(held)?), (tandem, follow(tandem)?)];
+    let before = holds_lines(cluster, held)?;
+    cluster.sh(2, &as_user(&format!("clusterctl checkpoint {held}")))?;
+    ensure!(holds_lines(cluster, held)? > before, "the checkpoint has released nothing");
+    reaches(cluster, 2, tandem, 20)?;
+    let row = is_protected(cluster, 2, tandem, |it| it["checkpoint"]["number"].as_u64() > Some(8))?;
+    println!("{}", row["checkpoint"]);
+    let said = cluster.sh(1, &as_user(&format!("! clusterctl job exec {tandem} true 2>&1")))?;
+    ensure!(said.contains("in tandem"), "`job exec` has said: {said}");
+
+    cluster.kill(1)?;
+    is_protected(cluster, 2, held, |row| row["home"] != "node1")?;
+    let row = is_protected(cluster, 2, tandem, |row| row["home"] != "node1")?;
+    let other = if row["home"] == "node2" { "node3" } else { "node2" };
+    let line = format!("clusterctl restore {held} && clusterctl job move {tandem} --to {other}");
+    cluster.sh(2, &as_user(&line))?;
+    reaches(cluster, 2, tandem, released(cluster, tandem)? + 1)?;
+    for (job, follower) in followers {
+        let log = Ledger::finish(cluster, 2, job)?;
+        let followed = follower.finish()?;
+        let is_same = String::from_utf8_lossy(&followed.stdout).trim_end() == log;
+        ensure!(is_same && followed.status.success(), "job {job}: {followed:?}\nof the log\n{log}");
+        check_sums(&log)?;
+    }
+    cluster.boot(1)
+}
+
+fn start(cluster: &Cluster, name: &str, options: &str) -> Result<u32> {
+    cluster.sh(1, &as_user(&format!("mkdir -p {name} && cp /var/tmp/dice.py {name}")))?;
+    cluster.run(1, &format!("{options} --cwd /home/user/{name} -- python3 -S dice.py"))
+}
+
+fn released(cluster: &Cluster, job: u32) -> Result<usize> {
+    Ok(cluster.sh(2, &format!("clusterctl job logs {job}"))?.lines().count())
+}
+
+/// Waits until the job has printed more than readers get, and returns how many lines they get.
+fn holds_lines(cluster: &Cluster, job: u32) -> Result<usize> {
+    eventually(&format!("job {job} to have held output"), SOON, || {
+        let printed: usize =
+            cluster.sh(1, &format!("wc -l </var/log/holon/job-{job}.out"))?.parse()?;
+        Ok(Some(released(cluster, job)?).filter(|count| *count < printed))
+    })
+}
+
+fn check_sums(log: &str) -> Result<()> {
+    let (mut lines, mut sum) = (log.lines(), 0);
+    ensure!(lines.next_back() == Some("end"), "the job has printed:\n{log}");
+    for (step, line) in (1_u64..).zip(lines) {
+        let throw: u64 = line.split(' ').nth(1).and_then(|it| it.parse().ok()).unwrap_or(0);
+        sum += throw;
+        ensure!(line == format!("{step} {throw} {sum}"), "line {step} is wrong:\n{log}");
+    }
+    Ok(())
+}

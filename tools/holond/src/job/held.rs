@@ -1,0 +1,61 @@
+//! The output that a job with `--hold-output` or `--tandem` has produced since its last checkpoint.
+//! See `docs/internals/tandem.md`.
+
+use super::{held_log, Jobs};
+use crate::cluster::checkpoints::CommittedExit;
+use crate::cluster::record::{log_path, JobRecord, JobState};
+use crate::cluster::takeover;
+use crate::host::time::{age, now_rfc3339};
+use crate::kernel::save::PacketMark;
+use crate::node::Node;
+use std::time::Duration;
+
+/// How long a job keeps its address after its exit, while its last packets are unacknowledged.
+const LINGER_TIME: Duration = Duration::from_secs(10);
+
+fn has_packets(node: &Node, job: &JobRecord) -> bool {
+    job.checkpoints.tandem && node.device.as_ref().is_some_and(|it| it.has_held_packets(job.job))
+}
+
+/// Whether a job of this home has output that waits for a checkpoint.
+pub(crate) fn is_waiting(node: &Node, job: &JobRecord) -> bool {
+    has_packets(node, job)
+        || log_path(job.job).metadata().is_ok_and(|it| it.len() != job.checkpoints.released.len)
+}
+
+/// Sends packets whose cause no takeover can undo any more.
+pub(crate) fn release_packets(node: &Node, job: &JobRecord, upto: PacketMark) {
+    let device = node.device.as_ref().filter(|_| job.checkpoints.tandem);
+    if let Some(Err(errno)) = device.map(|it| it.release_packets(job.job, upto)) {
+        log::warn!("cannot release the packets of job {}: {}", job.job, errno.desc());
+    }
+}
+
+/// Releases the remaining output of a finishing job, and returns whether the job may end.
+///
+/// Until a majority knows of the exit, another node could restore the job and produce other output.
+pub(crate) fn release_rest(jobs: &Jobs, job: u32) -> bool {
+    let Some(record) = jobs.cluster.job(job).filter(|it| it.checkpoints.hold_output) else {
+        return true;
+    };
+    let Some(exit) = record.committed_exit().cloned().or_else(|| commit_exit(jobs, &record)) else {
+        return false;
+    };
+    release_packets(&jobs.node, &record, PacketMark::END);
+    !has_packets(&jobs.node, &record) || age(&exit.time) > jobs.node.time(LINGER_TIME)
+}
+
+fn commit_exit(jobs: &Jobs, record: &JobRecord) -> Option<CommittedExit> {
+    let is_final = record.home == jobs.node.own() && record.state == JobState::Finishing;
+    if !is_final || !jobs.cluster.has_quorum() {
+        return None;
+    }
+    // No checkpoint has the end of the log.
+    if let Err(error) = held_log::open(record.job).and_then(|log| log.sync_data()) {
+        log::warn!("cannot sync the log of job {}: {error}", record.job);
+    }
+    takeover::is_accepted(&jobs.cluster, record).then_some(())?;
+    let exit = CommittedExit { run: record.restarts, time: now_rfc3339() };
+    jobs.cluster.change_job(record.job, |it| it.checkpoints.exit = Some(exit.clone()))?;
+    Some(exit)
+}
