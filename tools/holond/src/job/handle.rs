@@ -23,6 +23,7 @@ pub(crate) struct Jobs {
     pub(crate) execs: exec::Execs,
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
+    pub(crate) absences: super::lent::Absences,
     pub(crate) memory_victims: lost_memory::Victims,
     /// Writes back the carried directories of a job whose processes have exited. It returns false
     /// if another thread is busy with them.
@@ -50,6 +51,7 @@ impl Jobs {
             execs: exec::Execs::default(),
             restartables: Restartables::default(),
             commands: Commands::default(),
+            absences: Default::default(),
             memory_victims: lost_memory::Victims::default(),
             deliver_results: Default::default(),
             login_turns: Default::default(),

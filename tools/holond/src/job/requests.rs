@@ -2,7 +2,7 @@
 
 use super::log_reader::{self, Chunk, Cursor};
 use super::session::{deliver, SessionOutput};
-use super::{end, failure, inventory, lost_memory, namespaces, oom, pids, restart, Jobs};
+use super::{end, failure, inventory, lent, lost_memory, namespaces, oom, pids, restart, Jobs};
 use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
@@ -155,6 +155,9 @@ fn signal_job(jobs: &Arc<Jobs>, SignalJob { job, signal }: SignalJob) -> Result<
         let error = ApiError::new(Code::Refused, "cannot signal the job", "its home is moving");
         return Err(error.fix("try again when it has moved"));
     }
+    if lent::signal(jobs, job, signal).map_err(failed)? {
+        return Ok(true);
+    }
     restart::note_signal(jobs, job, signal);
     end::signal(jobs, job, signal).map_err(failed)
 }
@@ -173,7 +176,11 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     });
     handlers.add(jobs, |jobs, ListPids { instance, slot }, _| Ok(pids::here(jobs, instance, slot)));
     handlers.add(jobs, |jobs, ListProcesses, _| inventory::rows(jobs));
-    handlers.add(jobs, |jobs, SurveyProcesses, _| inventory::survey(jobs));
+    handlers.add(jobs, |jobs, SurveyProcesses, _| {
+        let mut survey = inventory::survey(jobs)?;
+        survey.rows.extend(lent::rows(jobs));
+        Ok(survey)
+    });
     handlers.add(jobs, |jobs, SetCommand { process, command }, _| {
         jobs.commands.note(process, command);
         Ok(())

@@ -276,8 +276,12 @@ pub(super) fn wait_for_others(
     while Instant::now() < end {
         let ours = cluster.state().jobs.alive_at(cluster.node.own());
         let is_drained = cluster.state().cordons.is_drained(cluster.node.own());
+        let recalls = cluster.state().cordons.has(cluster.node.own());
         let busy = ours.iter().find_map(|it| match it.state {
             _ if it.moving_to.is_some() => Some((it.job, "whose home is already moving")),
+            _ if recalls && it.lender().is_some() => {
+                Some((it.job, "which its lender is returning"))
+            }
             // It either runs soon, or is handed back, because a drain ends its back-off.
             JobState::Starting if it.is_service() && is_drained => {
                 Some((it.job, "which is starting or stopping"))

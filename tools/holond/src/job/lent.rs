@@ -1,0 +1,206 @@
+//! What a home has of a job that runs at a lender: its signals, its process list and its log.
+
+use super::logs::NOTICE;
+use super::restart::STOP_SIGNALS;
+use super::{stdio, Jobs};
+use crate::cluster::record::JobRecord;
+use crate::host::users::Account;
+use anyhow::{ensure, Result};
+use holon_api::arg::shortened_to;
+use holon_api::request::RunSpec;
+use holon_api::rows::ProcessRow;
+use holon_api::{ApiError, Code, ProcessId};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::{Arc, Weak};
+
+const DEFAULT_INTERVAL_MS: u64 = 60_000;
+const UNDELIVERED_MAX: usize = 64;
+/// These keep the reports of lenders within one reply between daemons.
+const ROWS_MAX: usize = 256;
+const ALL_ROWS_MAX: usize = 2048;
+const TEXT_LEN_MAX: usize = 300;
+/// Bounds a reported size or time, so that sums of them cannot overflow.
+const AMOUNT_MAX: u64 = 1 << 46;
+
+/// Checks a request with `--may-leave`, and sets the options that it implies.
+pub(super) fn admit(spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
+    if !spec.may_leave {
+        return Ok(());
+    }
+    let (why, fix) = if account.uid == 0 {
+        ("a lender could make a job of root run any code", "choose another user with --uid")
+    } else if !spec.addresses.is_empty() || spec.tandem {
+        ("a job with --may-leave has no network", "leave out --addr and --tandem")
+    } else if spec.terminal.is_some() {
+        ("a job with --may-leave cannot have a terminal", "leave out --tty")
+    } else {
+        spec.checkpoint_every_ms.get_or_insert(DEFAULT_INTERVAL_MS);
+        return Ok(());
+    };
+    Err(ApiError::new(Code::RunFailed, "cannot start the job", why).fix(fix))
+}
+
+/// Makes a lender's text safe for records and terminals.
+pub(crate) fn printable(text: String) -> String {
+    shortened_to(text, TEXT_LEN_MAX).replace(char::is_control, "?")
+}
+
+/// Stands for the processes of a job from the beginning of its departure until the end of its loan.
+#[derive(Default)]
+pub(crate) struct Absence {
+    run: u32,
+    has_left: bool,
+    signals: Vec<i32>,
+    /// How many of them the lender has delivered: by now, by its last commit, and by the one
+    /// before. Only the effects of the third group are certain to be in the last checkpoint.
+    delivered: usize,
+    delivered_at_commit: usize,
+    saved: usize,
+    rows: Vec<ProcessRow>,
+}
+
+impl Absence {
+    /// Diverts further signals to the lender. Fails if the checkpoint may have missed one.
+    pub(crate) fn leave(&mut self) -> Result<()> {
+        ensure!(self.signals.is_empty(), "it has just received a signal");
+        self.has_left = true;
+        Ok(())
+    }
+
+    /// The signals that follow the first `delivered`.
+    pub(crate) fn signals_after(&mut self, delivered: usize) -> Vec<i32> {
+        self.delivered = delivered.min(self.signals.len());
+        self.signals[self.delivered..].to_vec()
+    }
+
+    pub(crate) fn note_commit(&mut self) {
+        self.saved = std::mem::replace(&mut self.delivered_at_commit, self.delivered);
+    }
+
+    /// The signal that has told the job to end, if a restore would undo that.
+    pub(crate) fn stop_signal(&self) -> Option<i32> {
+        let kill = self.signals.iter().find(|it| **it == libc::SIGKILL);
+        kill.or_else(|| self.signals[self.saved..].iter().find(|it| STOP_SIGNALS.contains(it)))
+            .copied()
+    }
+
+    /// Takes the lender's process list, in which it cannot choose the job, the user or a node.
+    pub(crate) fn report(&mut self, record: &JobRecord, home: &str, rows: Vec<ProcessRow>) {
+        let (job, lender) = (record.job, record.lender().unwrap_or_default());
+        let own = |row: ProcessRow| ProcessRow {
+            id: ProcessId { job, pid: row.pid },
+            job,
+            pid: row.pid,
+            parent: row.parent,
+            origin: home.into(),
+            user: record.account.name.clone(),
+            home: home.into(),
+            node: format!("lender:{lender}"),
+            state: row.state,
+            local_bytes: row.local_bytes.min(AMOUNT_MAX),
+            command: printable(row.command),
+            cpu_ms: row.cpu_ms.map(|ms| ms.min(AMOUNT_MAX)),
+            ..ProcessRow::default()
+        };
+        let rows = rows.into_iter().filter(|row| row.pid.cast_signed() > 1);
+        self.rows = rows.take(ROWS_MAX).map(own).collect();
+    }
+}
+
+/// By job. Each lasts as long as the loan that holds it.
+#[derive(Default)]
+pub(crate) struct Absences(Mutex<HashMap<u32, Weak<Mutex<Absence>>>>);
+
+impl Absences {
+    pub(crate) fn begin(&self, record: &JobRecord) -> Arc<Mutex<Absence>> {
+        let new = Arc::new(Mutex::new(Absence { run: record.restarts, ..Absence::default() }));
+        let mut all = self.0.lock();
+        all.retain(|_, it| it.strong_count() > 0);
+        all.insert(record.job, Arc::downgrade(&new));
+        new
+    }
+}
+
+fn current(jobs: &Jobs, job: u32) -> Option<Arc<Mutex<Absence>>> {
+    let absence = jobs.absences.0.lock().get(&job)?.upgrade()?;
+    let run = absence.lock().run;
+    jobs.cluster.job(job).filter(|it| it.restarts == run && !it.state.is_over()).map(|_| absence)
+}
+
+/// Queues a signal for a job's lender, and returns whether it has one.
+pub(super) fn signal(jobs: &Jobs, job: u32, signal: i32) -> Result<bool> {
+    let Some(absence) = current(jobs, job) else { return Ok(false) };
+    let mut absence = absence.lock();
+    let has_room = absence.signals.len() - absence.delivered < UNDELIVERED_MAX;
+    let is_first_kill = signal == libc::SIGKILL && absence.stop_signal() != Some(signal);
+    ensure!(has_room || is_first_kill, "its lender has not delivered the earlier signals");
+    absence.signals.extend((signal != 0).then_some(signal));
+    Ok(absence.has_left)
+}
+
+/// The processes that lenders have reported.
+pub(super) fn rows(jobs: &Jobs) -> Vec<ProcessRow> {
+    let numbers: Vec<u32> = jobs.absences.0.lock().keys().copied().collect();
+    let all = numbers.into_iter().filter_map(|job| current(jobs, job));
+    all.flat_map(|it| it.lock().rows.clone()).take(ALL_ROWS_MAX).collect()
+}
+
+/// Replaces a job's log with the one that `fill` writes, which usually continues it.
+pub(crate) fn replace_log(
+    jobs: &Jobs,
+    record: &JobRecord,
+    fill: impl FnOnce(&File) -> Result<()>,
+) -> Result<()> {
+    let appending = stdio::log(record.job, &record.account, true)?;
+    let path = format!("/proc/self/fd/{}", appending.as_raw_fd());
+    let log = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    let start = || {
+        let mut bytes = [0; 4096];
+        log.read_at(&mut bytes, 0).map(|len| bytes[..len].to_vec())
+    };
+    let mut trimmed = jobs.trimmed();
+    let (old, old_len) = (start()?, log.metadata()?.len());
+    log.set_len(0)?;
+    fill(&log)?;
+    let new = start()?;
+    if !new.starts_with(&old) {
+        // The lender has trimmed it by an unknown amount, so readers begin again at the notice.
+        *trimmed.entry(record.job).or_default() += old_len;
+    }
+    drop(trimmed);
+    if new.starts_with(NOTICE) && !record.output_dropped {
+        jobs.cluster.change_job(record.job, |it| it.output_dropped = true);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::users::account;
+
+    #[test]
+    fn a_job_of_root_may_not_leave() {
+        let mut spec = RunSpec { may_leave: true, ..RunSpec::default() };
+        assert!(admit(&mut spec, &account("root").expect("everywhere")).is_err());
+        admit(&mut spec, &account("nobody").expect("everywhere")).expect("admitted");
+        assert_eq!(spec.checkpoint_every_ms, Some(DEFAULT_INTERVAL_MS));
+    }
+
+    #[test]
+    fn a_stop_signal_counts_until_a_checkpoint_shows_that_the_job_has_survived_it() {
+        for (signal, in_the_end) in [(libc::SIGTERM, None), (libc::SIGKILL, Some(libc::SIGKILL))] {
+            let mut absence = Absence { signals: vec![signal], ..Absence::default() };
+            assert!(absence.leave().is_err());
+            assert!(absence.signals_after(usize::MAX).is_empty());
+            absence.note_commit();
+            assert_eq!(absence.stop_signal(), Some(signal));
+            absence.note_commit();
+            assert_eq!(absence.stop_signal(), in_the_end);
+        }
+    }
+}
