@@ -35,6 +35,8 @@ pub(super) fn admit(spec: &mut RunSpec, account: &Account) -> Result<(), ApiErro
         ("a lender could make a job of root run any code", "choose another user with --uid")
     } else if !spec.addresses.is_empty() || spec.tandem {
         ("a job with --may-leave has no network", "leave out --addr and --tandem")
+    } else if spec.hold_output {
+        ("the output of a job with --may-leave cannot be held", "leave out --hold-output")
     } else if spec.terminal.is_some() {
         ("a job with --may-leave cannot have a terminal", "leave out --tty")
     } else {
