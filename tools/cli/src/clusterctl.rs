@@ -5,6 +5,7 @@ mod job;
 pub mod key;
 pub mod members;
 mod service;
+pub mod store;
 pub mod values;
 pub mod volume;
 
@@ -142,6 +143,9 @@ pub enum Command {
     ///
     /// A job keeps its number, and its files and its log are rolled back with it.
     Restore(RestoreArgs),
+    /// Keep encrypted checkpoints on another cluster or at a lender
+    #[command(subcommand)]
+    Store(store::StoreCommand),
     /// Show the load of each node, and why each busy process moves or stays
     Balance {
         /// Pause or resume instead.

@@ -19,7 +19,9 @@ use std::path::{Path, PathBuf};
 pub(crate) fn save(args: &Args, it: &CheckpointArgs) -> Result<(), ApiError> {
     let job = job::number(args, &it.job)?;
     match &it.to {
-        Some(path) => export(args, job, path, it.stop),
+        Some(path) => {
+            output::outcome(args, &write_file(args, job, path, it.stop)?, |it| summary(it, path))
+        }
         None => stored(args, CheckpointRequest::Store { job }, &format!("job {job} saved as")),
     }
 }
@@ -48,11 +50,11 @@ pub(crate) fn restore(args: &Args, it: &RestoreArgs) -> Result<(), ApiError> {
 }
 
 /// A named pipe must not block this.
-fn open(path: &Path) -> io::Result<File> {
+pub(crate) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path)
 }
 
-fn is_checkpoint(path: &Path) -> bool {
+pub(crate) fn is_checkpoint(path: &Path) -> bool {
     let mut magic = [0; CHECKPOINT_MAGIC.len()];
     open(path).and_then(|it| it.read_exact_at(&mut magic, 0)).is_ok() && magic == CHECKPOINT_MAGIC
 }
@@ -66,7 +68,13 @@ fn stored(args: &Args, request: CheckpointRequest, lead: &str) -> Result<(), Api
     }
 }
 
-fn export(args: &Args, job: u32, path: &Path, stop: bool) -> Result<(), ApiError> {
+/// Saves a job to a file. SIGINT and SIGTERM stay blocked in the calling thread.
+pub(crate) fn write_file(
+    args: &Args,
+    job: u32,
+    path: &Path,
+    stop: bool,
+) -> Result<JobSaved, ApiError> {
     let cannot_write =
         |error| ApiError::new(Code::Failure, format!("cannot write {}", path.display()), error);
     let owner = job::owner(args, job)?.filter(|_| nix::unistd::geteuid().is_root());
@@ -91,7 +99,7 @@ fn export(args: &Args, job: u32, path: &Path, stop: bool) -> Result<(), ApiError
         }
     };
     draft.publish().map_err(|it| cannot_write(it).fix(format!("the checkpoint is in {name}")))?;
-    output::outcome(args, &saved, |it| summary(it, path))
+    Ok(saved)
 }
 
 /// Lets the daemon decide the outcome of an interrupted export, because the job may just have been
@@ -108,14 +116,14 @@ fn cancel_on_signal(connection: &Connection) -> io::Result<()> {
 }
 
 /// A new file that replaces another one when it is complete.
-struct Draft {
-    file: File,
-    path: PathBuf,
+pub(crate) struct Draft {
+    pub(crate) file: File,
+    pub(crate) path: PathBuf,
     target: PathBuf,
 }
 
 impl Draft {
-    fn create(target: &Path) -> io::Result<Self> {
+    pub(crate) fn create(target: &Path) -> io::Result<Self> {
         if fs::symlink_metadata(target).is_ok_and(|it| !it.is_file()) {
             return Err(io::Error::other("it exists and is not a regular file"));
         }
@@ -133,7 +141,7 @@ impl Draft {
         self.file.metadata().is_ok_and(|it| it.len() == 0)
     }
 
-    fn publish(&self) -> io::Result<()> {
+    pub(crate) fn publish(&self) -> io::Result<()> {
         fs::rename(&self.path, &self.target).map(|()| self.sync_directory())
     }
 
@@ -158,6 +166,16 @@ fn import(args: &Args, path: &Path, options: RestoreOptions) -> Result<(), ApiEr
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         ApiError::new(if is_missing { Code::NotFound } else { Code::Failure }, &what, error)
     })?;
+    restore_file(args, &file, what, options)
+}
+
+/// Starts a job from a checkpoint file. `what` begins the message of a refusal.
+pub(crate) fn restore_file(
+    args: &Args,
+    file: &File,
+    what: String,
+    options: RestoreOptions,
+) -> Result<(), ApiError> {
     let RestoreOptions { check, name, memory, cpus, uid } = options;
     let run = RunArgs { name, memory, cpus, uid, detach: true, ..RunArgs::default() };
     let spec = Box::new(run::spec(&run)?);

@@ -26,6 +26,7 @@ mod protect;
 mod run;
 mod service;
 mod signals;
+mod store;
 mod sys;
 mod table;
 mod terminal;

@@ -48,6 +48,7 @@ mod siting;
 mod sockets;
 mod source_killed;
 mod speed;
+mod store;
 mod stored;
 mod suite;
 mod swap;

@@ -8,8 +8,8 @@ use super::{
     failed_return, failover, far_memory, fence, files, hand_off, home, impostor, install, job,
     join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed, place,
     places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
-    sockets, source_killed, speed, stored, suite, swap, tandem_redis, terminal, threads, tree,
-    trust, upgrade, vfork_refused, via, volume, wireguard,
+    sockets, source_killed, speed, store, stored, suite, swap, tandem_redis, terminal, threads,
+    tree, trust, upgrade, vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -122,6 +122,7 @@ const ORDER: &[&[Scenario]] = &[
     address::ALL,
     terminal::ALL,
     via::ALL,
+    &[long("store-copies", store::run).packaged()],
     job::ALL,
     fence::ALL,
     home::ALL,
