@@ -284,6 +284,12 @@ pub struct RunSpec {
     /// The time between its checkpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_every_ms: Option<u64>,
+    /// Readers get its output only once a checkpoint has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hold_output: bool,
+    /// Its packets are held too, and waiting output causes a checkpoint.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tandem: bool,
     /// Its own IP addresses, which move with its processes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<ipnet::IpNet>,

@@ -188,6 +188,12 @@ pub struct JobRow {
     /// The interval of its periodic checkpoints, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint_every_ms: Option<u64>,
+    /// Whether `job logs` returns its output only once a checkpoint has it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hold_output: bool,
+    /// Whether it was started with `--tandem`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tandem: bool,
     /// The last checkpoint that the cluster has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<StoredCheckpoint>,

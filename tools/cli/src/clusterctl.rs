@@ -258,7 +258,20 @@ pub struct RunArgs {
     /// --portable, and needs three nodes.
     #[arg(long, value_name = "TIME", value_parser = period_ms, requires = "detach")]
     #[arg(conflicts_with_all = ["balance", "restart"])]
+    #[arg(default_value_if("tandem", "true", "1s"))]
+    #[arg(default_value_if("hold_output", "true", "10s"))]
     pub checkpoint_every: Option<u64>,
+    /// Let `job logs` show output only once a checkpoint has it, so that a crash repeats nothing
+    ///
+    /// The default of --checkpoint-every is then 10s.
+    #[arg(long, requires = "detach", conflicts_with_all = ["balance", "restart", "tty"])]
+    pub hold_output: bool,
+    /// Save the job continuously, so that its connections survive the loss of its node
+    ///
+    /// Its output and the packets from its --addr wait until another node has the state that
+    /// produced them. This needs three nodes.
+    #[arg(long, requires = "detach", conflicts_with_all = ["balance", "restart", "tty"])]
+    pub tandem: bool,
     /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
     ///
     /// The job gets a network namespace with this address on the node's network. It is not

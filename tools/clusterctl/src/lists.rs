@@ -137,6 +137,7 @@ pub(crate) fn checkpoint(it: &StoredCheckpoint) -> String {
 fn checkpoints(row: &JobRow) -> String {
     let lines = [
         row.checkpoint_every_ms.map(|ms| format!("  checkpoints every {}\n", text::period(ms))),
+        row.tandem.then(|| "  in tandem: each reply waits for a checkpoint\n".into()),
         row.checkpoint.as_ref().map(|last| format!("  checkpoint {}\n", checkpoint(last))),
         row.unprotected.as_ref().map(|why| format!("  unprotected: {why}\n")),
     ];
@@ -195,7 +196,9 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
     if !limits.is_empty() {
         out += &format!("  limited to {} on each node\n", limits.join(" and "));
     }
-    if let Some(path) = &row.output {
+    if row.hold_output {
+        out += &format!("  output held for checkpoints; see `clusterctl job logs {}`\n", row.job);
+    } else if let Some(path) = &row.output {
         out += &format!("  output in {path} on {}\n", row.home);
     }
     if row.output_dropped {

@@ -309,6 +309,8 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         portable: run.portable || !run.carry.is_empty() || run.checkpoint_every.is_some(),
         carry: run.carry.iter().map(|it| carried(it)).collect::<Result<_, _>>()?,
         checkpoint_every_ms: run.checkpoint_every,
+        hold_output: run.hold_output,
+        tandem: run.tandem,
         addresses: run.addresses.clone(),
         node_cpus: run.node_cpus,
         login: false,

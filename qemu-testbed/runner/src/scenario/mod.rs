@@ -19,6 +19,7 @@ mod far_memory;
 mod fence;
 mod files;
 mod hand_off;
+mod held;
 mod home;
 mod impostor;
 mod install;

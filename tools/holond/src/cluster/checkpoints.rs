@@ -15,6 +15,8 @@ pub(crate) const COPIES: usize = 2;
 const NODES_MIN: usize = 3;
 /// After how many intervals without a checkpoint a job counts as unprotected.
 const OVERDUE_INTERVALS: u32 = 3;
+/// The same for a tandem job, which rests for several times as long as a commit takes.
+const TANDEM_OVERDUE_INTERVALS: u32 = 30;
 /// How long the user of a lost job has to restore it.
 const LOST_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -24,11 +26,38 @@ const LOST_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(crate) struct Checkpoints {
     /// The interval of `--checkpoint-every`.
     pub(crate) every_ms: Option<u64>,
+    /// Whether readers get only the `released` part of its log.
+    pub(crate) hold_output: bool,
+    /// Whether its packets are held too, and waiting output causes a checkpoint.
+    pub(crate) tandem: bool,
+    /// The log in the last committed checkpoint.
+    pub(crate) released: LogMark,
+    pub(crate) exit: Option<CommittedExit>,
     pub(crate) last: Option<Stored>,
     /// The latest attempt to continue the job from a checkpoint.
     pub(crate) restored: Option<Restored>,
     /// A run that a takeover has given up after a majority had confirmed that it is over.
     pub(crate) fenced_run: Option<u32>,
+}
+
+/// The state of a held log at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogMark {
+    /// Increases when the job has truncated its log.
+    pub(crate) generation: u64,
+    /// The bytes before this offset are discarded.
+    pub(crate) start: u64,
+    pub(crate) len: u64,
+    /// The hash of the last bytes before `len`.
+    pub(crate) tail_hash: u64,
+}
+
+/// A majority has recorded that the command of a job with held output has exited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CommittedExit {
+    pub(crate) run: u32,
+    /// RFC 3339.
+    pub(crate) time: String,
 }
 
 /// Names one of a job's checkpoint files. A file sorts after those that it supersedes.
@@ -62,6 +91,9 @@ pub(crate) struct Stored {
     pub(crate) total_us: u64,
     pub(crate) new_bytes: u64,
     pub(crate) total_bytes: u64,
+    /// What its commit releases of a held log.
+    #[serde(default)]
+    pub(crate) log: LogMark,
     /// The length of the job's log in it.
     pub(crate) log_len: u64,
 }
@@ -126,6 +158,17 @@ impl JobRecord {
             && self.ended.as_ref().is_none_or(|time| age(time) <= LOST_TIME)
     }
 
+    pub(crate) fn committed_exit(&self) -> Option<&CommittedExit> {
+        self.checkpoints.exit.as_ref().filter(|it| it.run == self.restarts)
+    }
+
+    /// Whether its output has to wait for a checkpoint, because it may still be restored.
+    pub(crate) fn holds_output(&self) -> bool {
+        self.checkpoints.hold_output
+            && self.state != JobState::Ended
+            && self.committed_exit().is_none()
+    }
+
     /// Whether its current run begins with the restore of a stored checkpoint.
     pub(crate) fn is_restored_run(&self) -> bool {
         self.checkpoints.restored.is_some_and(|it| it.run == self.restarts)
@@ -167,7 +210,8 @@ pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Op
     let is_up = |slot: u32| slot == config.own || state.up.contains(&slot);
     // A checkpoint can take longer than a short interval.
     let period = interval.saturating_add(Duration::from_micros(last.total_us));
-    let is_overdue = age(&last.taken) > period.saturating_mul(OVERDUE_INTERVALS);
+    let count = if job.checkpoints.tandem { TANDEM_OVERDUE_INTERVALS } else { OVERDUE_INTERVALS };
+    let is_overdue = age(&last.taken) > period.saturating_mul(count);
     match last.holders.iter().filter(|slot| is_up(**slot)).count() {
         0 => Some(Unprotected::NoCopy),
         _ if job.state == JobState::Fenced || !is_up(job.home) => Some(Unprotected::Waiting),

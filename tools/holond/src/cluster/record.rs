@@ -313,6 +313,8 @@ impl JobRecord {
             terminal: self.has_terminal,
             checkpoint_every_ms: self.checkpoints.every_ms,
             checkpoint: self.checkpoints.last.as_ref().map(|last| last.row(config)),
+            hold_output: self.checkpoints.hold_output,
+            tandem: self.checkpoints.tandem,
             unprotected: None,
             moves: self.moves,
             displaced_from: self

@@ -14,6 +14,8 @@ pub(crate) mod failure;
 pub(crate) mod fd_store;
 pub(crate) mod fence;
 mod handle;
+pub(crate) mod held;
+pub(crate) mod held_log;
 pub(crate) mod init_handle;
 pub(crate) mod inits;
 pub(crate) mod inventory;

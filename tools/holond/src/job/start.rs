@@ -181,7 +181,12 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         status: None,
         // Without the command, not even an older release can start the job from its beginning.
         spec: (spec.restart == Restart::Exec && every_ms.is_none()).then(|| Box::new(spec.clone())),
-        checkpoints: Checkpoints { every_ms, ..Checkpoints::default() },
+        checkpoints: Checkpoints {
+            every_ms,
+            hold_output: spec.hold_output,
+            tandem: spec.tandem,
+            ..Checkpoints::default()
+        },
         has_log: spec.detach,
         output_dropped: false,
         oom_kills: Vec::new(),

@@ -77,7 +77,13 @@ pub(crate) fn as_run(
     record: &JobRecord,
     progress: Progress<'_>,
 ) -> Result<(), ApiError> {
-    let saved = read_stored(it, reader, record)?;
+    let mut saved = read_stored(it, reader, record)?;
+    if record.checkpoints.tandem && saved.audience == Audience::Cluster {
+        // Its peers have received nothing that it sent after this checkpoint.
+        let command = saved.job.status.is_none().then_some(saved.job.main_pid);
+        let read = processes::Processes::with_connections(reader, saved.job.number, command);
+        saved.processes = read.map_err(refused)?;
+    }
     saved.processes.check_memory(record.resources)?;
     run(it, saved, record, progress).map(drop)
 }
