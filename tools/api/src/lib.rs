@@ -16,6 +16,7 @@ pub mod error;
 pub mod event;
 pub mod frame;
 pub mod id;
+pub mod loan;
 pub mod members;
 pub mod request;
 pub mod rows;

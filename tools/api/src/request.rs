@@ -164,6 +164,8 @@ pub enum Request {
     /// Record what a job's threads do. The client ends the trace early by shutting down the writing
     /// side of its socket.
     Trace(TraceSpec),
+    /// Begin the session of a lender; see [`crate::loan`].
+    Loan,
     /// Change the set of nodes.
     Members(crate::members::MembersRequest),
     /// List or change the volumes.
@@ -293,6 +295,9 @@ pub struct RunSpec {
     /// Its own IP addresses, which move with its processes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<ipnet::IpNet>,
+    /// Whether a lender may run it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_leave: bool,
     /// Its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_cpus: bool,
@@ -419,6 +424,8 @@ pub enum Reply {
     Balance(List<BalanceRow>),
     /// To [`Request::Blast`].
     Blast(Box<Impact>),
+    /// To each request in the session of a lender.
+    Loan(crate::loan::LoanReply),
     /// To [`Request::Volume`].
     Volume(crate::volume::VolumeReply),
     /// To [`Request::Events`]; with `follow`, many.

@@ -200,6 +200,12 @@ pub struct JobRow {
     /// Why its periodic checkpoints do not protect it from the loss of a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unprotected: Option<String>,
+    /// Whether a lender may run it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub may_leave: bool,
+    /// While its state is `lent`, the name that its lender has given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lender: Option<String>,
     /// How often its home has moved.
     #[serde(skip_serializing_if = "is_default")]
     pub moves: u32,

@@ -272,6 +272,12 @@ pub struct RunArgs {
     /// produced them. This needs three nodes.
     #[arg(long, requires = "detach", conflicts_with_all = ["balance", "restart", "tty"])]
     pub tandem: bool,
+    /// Let the job run on a machine that lends itself to your account with `clusterctl lend`
+    ///
+    /// A lender can read and falsify the job and the files that it carries. The job has no network
+    /// and no NFS, even in the cluster. This implies --checkpoint-every, by default 1m.
+    #[arg(long, requires = "detach", conflicts_with_all = ["balance", "restart"])]
+    pub may_leave: bool,
     /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
     ///
     /// The job gets a network namespace with this address on the node's network. It is not

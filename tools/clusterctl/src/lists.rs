@@ -136,6 +136,10 @@ pub(crate) fn checkpoint(it: &StoredCheckpoint) -> String {
 
 fn checkpoints(row: &JobRow) -> String {
     let lines = [
+        match &row.lender {
+            Some(lender) => Some(format!("  runs at the lender {lender}\n")),
+            None => row.may_leave.then(|| "  may leave for a lender\n".into()),
+        },
         row.checkpoint_every_ms.map(|ms| format!("  checkpoints every {}\n", text::period(ms))),
         row.tandem.then(|| "  in tandem: each reply waits for a checkpoint\n".into()),
         row.checkpoint.as_ref().map(|last| format!("  checkpoint {}\n", checkpoint(last))),

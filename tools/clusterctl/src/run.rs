@@ -108,7 +108,7 @@ fn attend(
             return match end {
                 End::Detached(job) => {
                     output::print(&format!("{job}\n"))?;
-                    if run.checkpoint_every.is_some() {
+                    if run.may_leave || run.checkpoint_every.is_some() {
                         protect::wait(args, job);
                     }
                     Ok(0)
@@ -312,6 +312,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         hold_output: run.hold_output,
         tandem: run.tandem,
         addresses: run.addresses.clone(),
+        may_leave: run.may_leave,
         node_cpus: run.node_cpus,
         login: false,
         service: None,

@@ -9,6 +9,7 @@ mod follow;
 pub(crate) mod hidepid;
 mod jobs;
 pub(crate) mod listener;
+mod loan;
 mod members;
 mod migrate;
 mod progress;

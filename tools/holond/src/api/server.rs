@@ -2,7 +2,7 @@
 
 use super::jobs::{self, own_job, owned};
 use super::migrate::migrate;
-use super::{balance, checkpoint, drain, events, follow, hidepid, members, status, Api};
+use super::{balance, checkpoint, drain, events, follow, hidepid, loan, members, status, Api};
 use crate::attach::{reattach, run, stand_in};
 use crate::host::caller::{permission, stray, Caller, OF_A_USER};
 use crate::job::list;
@@ -131,6 +131,7 @@ fn answer(
         }
         Request::Checkpoint(it) => checkpoint::serve(api, connection, caller, it, fds)?,
         Request::Trace(spec) => return serve_trace(api, connection, caller, spec),
+        Request::Loan => return loan::serve(api, connection, caller),
         Request::Members(it) => members::serve(api, connection, caller, it)?,
         Request::Volume(it) => volume::serve(&api.cluster, connection, caller, it)?,
         Request::Version => version(api),
@@ -166,7 +167,7 @@ fn check_caller(
             .at_home(&api.jobs.inits.pids(), connection.socket(), OF_A_USER)
             .map_err(|why| stray("request refused", why))?;
     }
-    Ok(())
+    loan::require_present(api, request)
 }
 
 /// Whether a request changes jobs or nodes, other than by starting a command, or reveals files.
@@ -188,6 +189,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::Shutdown { .. }
             | Request::JobKill { .. }
             | Request::Trace(_)
+            | Request::Loan
             | Request::Members(_)
             | Request::Volume(_)
     )

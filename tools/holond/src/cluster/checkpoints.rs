@@ -34,6 +34,10 @@ pub(crate) struct Checkpoints {
     pub(crate) released: LogMark,
     pub(crate) exit: Option<CommittedExit>,
     pub(crate) last: Option<Stored>,
+    /// Whether a lender may run the job.
+    pub(crate) may_leave: bool,
+    /// Its latest loan, which may be over.
+    pub(crate) lent: Option<Lent>,
     /// The latest attempt to continue the job from a checkpoint.
     pub(crate) restored: Option<Restored>,
     /// A run that a takeover has given up after a majority had confirmed that it is over.
@@ -83,6 +87,9 @@ pub(crate) struct Stored {
     pub(crate) holders: Vec<u32>,
     /// Whether a majority has stored this, so that no takeover can use an earlier checkpoint.
     pub(crate) is_committed: bool,
+    /// Whether it has the form of an exported file, and may come from a lender.
+    #[serde(default)]
+    pub(crate) is_untrusted: bool,
     /// How often the job has been restored from it after a failure.
     pub(crate) restores: u32,
     /// When it was begun, RFC 3339.
@@ -96,6 +103,13 @@ pub(crate) struct Stored {
     pub(crate) log: LogMark,
     /// The length of the job's log in it.
     pub(crate) log_len: u64,
+}
+
+/// A run that has continued at a lender.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lent {
+    pub(crate) run: u32,
+    pub(crate) lender: String,
 }
 
 /// A run that begins with a restore.
@@ -151,6 +165,12 @@ impl Stored {
 }
 
 impl JobRecord {
+    /// The lender at which it runs. It then has no processes in the cluster.
+    pub(crate) fn lender(&self) -> Option<&str> {
+        let lent = self.checkpoints.lent.as_ref().filter(|it| it.run == self.restarts)?;
+        (self.state == JobState::Running).then_some(lent.lender.as_str())
+    }
+
     /// Whether it is lost, and its checkpoint is still kept for `clusterctl restore`.
     pub(crate) fn can_be_revived(&self) -> bool {
         self.state == JobState::Lost

@@ -111,6 +111,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             balancer.run(&daemon.balance, Balance::tick);
             mirrorer.run(&daemon.jobs, mirror::tick);
             reporter.run(&daemon.jobs, oom::report_all);
+            stored::loan::tick(&daemon.relocator);
             stored::tick(&daemon.relocator);
             if due.transitions {
                 sweeper.run(&daemon.relocator, stored::sweep);

@@ -19,6 +19,7 @@ pub(crate) mod held_log;
 pub(crate) mod init_handle;
 pub(crate) mod inits;
 pub(crate) mod inventory;
+pub(crate) mod lent;
 pub(crate) mod list;
 pub(crate) mod log_reader;
 pub(crate) mod login;

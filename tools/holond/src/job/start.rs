@@ -76,6 +76,7 @@ pub(crate) fn admit(
     mut spec: RunSpec,
     account: &Account,
 ) -> Result<RunSpec, ApiError> {
+    super::lent::admit(&mut spec, account)?;
     service::admit(jobs, &mut spec, account)?;
     periodic::admit(jobs, &mut spec)?;
     check(&spec)?;
@@ -185,6 +186,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
             every_ms,
             hold_output: spec.hold_output,
             tandem: spec.tandem,
+            may_leave: spec.may_leave,
             ..Checkpoints::default()
         },
         has_log: spec.detach,

@@ -54,6 +54,7 @@ pub(crate) struct Relocator {
     exports: checkpoint::export::Exports,
     software: software::Checked,
     stored: checkpoint::stored::State,
+    loans: checkpoint::stored::loan::Loans,
     displaced: displace::State,
 }
 
@@ -74,6 +75,7 @@ impl Relocator {
             exports: Default::default(),
             software: Default::default(),
             stored: Default::default(),
+            loans: Default::default(),
             displaced: Default::default(),
         });
         requests::register(&relocator);
@@ -81,6 +83,7 @@ impl Relocator {
         carry::register(&relocator);
         checkpoint::stored::requests::register(&relocator);
         checkpoint::export::register(&relocator);
+        checkpoint::stored::loan::register(&relocator);
         displace::register(&relocator);
         handover::target::register(&relocator);
         state::transfer::register(&relocator);

@@ -1,6 +1,7 @@
 //! Restores a checkpoint on this node, which becomes the job's home. The job arrives as in a move
 //! of its home, except that everything comes from the file. See `docs/internals/restore.md`.
 
+mod lent;
 pub(in crate::relocate) mod processes;
 mod rights;
 mod saved;
@@ -102,8 +103,11 @@ fn read_stored<'a>(
     reader: &'a Reader,
     record: &JobRecord,
 ) -> Result<Saved<'a>, ApiError> {
-    let saved =
-        Saved::read(&it.digests, reader, &record.account, Audience::Cluster).map_err(refused)?;
+    let saved = match record.checkpoints.last.as_ref().is_some_and(|last| last.is_untrusted) {
+        true => lent::read(it, reader, record),
+        false => Saved::read(&it.digests, reader, &record.account, Audience::Cluster),
+    };
+    let saved = saved.map_err(refused)?;
     if let Some(why) = record.account.stranger(&saved.job.node, it.node.name()) {
         return Err(namespaces::stranger(CANNOT_RESTORE, why));
     }

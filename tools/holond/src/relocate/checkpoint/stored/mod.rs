@@ -9,6 +9,7 @@ mod commit;
 mod copies;
 pub(in crate::relocate) mod disk;
 mod keeper;
+pub(crate) mod loan;
 #[cfg(test)]
 mod protocol_tests;
 pub(crate) mod requests;
