@@ -1,0 +1,167 @@
+//! Directory entries, and listings of them on the wire.
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::error::{Error, Result};
+use crate::link::Link;
+use crate::names::{self, MAX_PATH};
+use crate::report::Reason;
+
+pub(crate) const MAX_ENTRIES: usize = 1_000_000;
+
+/// The most bytes of paths and link targets in a listing.
+const MAX_NAME_BYTES: usize = 128 << 20;
+
+/// Identifies one version of an entry on one machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Stamp(pub(crate) u64);
+
+impl Stamp {
+    /// Matches no entry.
+    pub(crate) const NONE: Self = Self(0);
+
+    pub(crate) fn of(meta: &Metadata) -> Self {
+        let mode = u64::from(meta.mode());
+        if meta.is_dir() {
+            return Self(mode);
+        }
+        let times = [meta.mtime(), meta.mtime_nsec(), meta.ctime(), meta.ctime_nsec()];
+        let times = xxh3_64(times.map(i64::to_le_bytes).as_flattened());
+        let fields = [mode, meta.ino(), meta.len(), times];
+        Self(xxh3_64(fields.map(u64::to_le_bytes).as_flattened()).max(1))
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Occurs only in a list of changes.
+    #[default]
+    Removed,
+    Directory,
+    File,
+    Symlink(Vec<u8>),
+    Special,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) path: Vec<u8>,
+    pub(crate) kind: Kind,
+    pub(crate) mode: u32,
+    /// Zero unless this is a regular file.
+    pub(crate) size: u64,
+    /// In nanoseconds since the epoch; zero unless this is a regular file.
+    pub(crate) mtime: i64,
+    /// On the wire always the client's: in a change, that of the version that the job was given.
+    pub(crate) stamp: Stamp,
+}
+
+impl Entry {
+    /// The permissions of a copy, which its owner must be able to read and update.
+    pub(crate) fn permissions(&self) -> u32 {
+        let owner = if self.kind == Kind::Directory { 0o700 } else { 0o400 };
+        (self.mode & 0o777) | owner
+    }
+
+    /// Why a server does not accept this entry.
+    pub(crate) fn refusal_by_server(&self) -> Option<Reason> {
+        match &self.kind {
+            Kind::Symlink(target) if names::is_system_file(target) => None,
+            _ => self.refusal(),
+        }
+    }
+
+    /// Why a client does not accept this entry.
+    pub(crate) fn refusal_by_client(&self) -> Option<Reason> {
+        self.refusal().or_else(|| match &self.kind {
+            Kind::Symlink(target) => names::protected_prefix(target).map(|_| Reason::ProtectedLink),
+            _ => None,
+        })
+    }
+
+    fn refusal(&self) -> Option<Reason> {
+        match &self.kind {
+            Kind::File if self.mode & 0o6000 != 0 => Some(Reason::SetId),
+            Kind::Symlink(to) if !names::stays_inside(&self.path, to) => Some(Reason::OutsideLink),
+            Kind::Special => Some(Reason::Special),
+            _ => None,
+        }
+    }
+
+    fn put(&self, link: &mut Link<'_>) -> Result<()> {
+        link.put_bytes(&self.path)?;
+        link.put(self.stamp.0)?;
+        link.put(self.mode.into())?;
+        match &self.kind {
+            Kind::Removed => link.put(0),
+            Kind::Directory => link.put(1),
+            Kind::File => {
+                link.put(2)?;
+                link.put(self.size)?;
+                link.put(self.mtime as u64)
+            }
+            Kind::Symlink(target) => {
+                link.put(3)?;
+                link.put_bytes(target)
+            }
+            Kind::Special => link.put(4),
+        }
+    }
+
+    fn get(link: &mut Link<'_>) -> Result<Self> {
+        let path = link.get_bytes(MAX_PATH)?;
+        names::validate(&path)?;
+        let stamp = Stamp(link.get()?);
+        let mode = link.get_at_most(0o7777)? as u32;
+        let (kind, size, mtime) = match link.get()? {
+            0 => (Kind::Removed, 0, 0),
+            1 => (Kind::Directory, 0, 0),
+            2 => (Kind::File, link.get()?, link.get()? as i64),
+            3 => (Kind::Symlink(link.get_bytes(MAX_PATH)?), 0, 0),
+            4 => (Kind::Special, 0, 0),
+            _ => return Err(Error::Malformed("an unknown type of file")),
+        };
+        Ok(Self { path, kind, mode, size, mtime, stamp })
+    }
+}
+
+pub(crate) fn put_listing(link: &mut Link<'_>, listing: &[Entry]) -> Result<()> {
+    link.put(listing.len() as u64)?;
+    listing.iter().try_for_each(|entry| entry.put(link))
+}
+
+/// Reads a listing. Its paths are valid and ascending, so a directory precedes its content.
+pub(crate) fn get_listing(link: &mut Link<'_>) -> Result<Vec<Entry>> {
+    let count = link.get()?;
+    if count > MAX_ENTRIES as u64 {
+        return Err(Error::TooMany);
+    }
+    let mut listing: Vec<Entry> = Vec::new();
+    let mut name_bytes = 0;
+    for _ in 0..count {
+        let entry = Entry::get(link)?;
+        name_bytes += entry.path.len();
+        if let Kind::Symlink(target) = &entry.kind {
+            if target.is_empty() || target.contains(&0) {
+                return Err(Error::Malformed("an invalid symbolic link"));
+            }
+            name_bytes += target.len();
+        }
+        if name_bytes > MAX_NAME_BYTES {
+            return Err(Error::TooMany);
+        }
+        if listing.last().is_some_and(|last| last.path >= entry.path) {
+            return Err(Error::Malformed("a path twice or out of order"));
+        }
+        listing.push(entry);
+    }
+    Ok(listing)
+}
+
+/// Looks up a path in a sorted listing.
+pub(crate) fn find<'a>(listing: &'a [Entry], path: &[u8]) -> Option<&'a Entry> {
+    listing.binary_search_by(|entry| entry.path.as_slice().cmp(path)).ok().map(|at| &listing[at])
+}

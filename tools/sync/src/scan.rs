@@ -1,0 +1,88 @@
+//! Lists a local directory recursively, without following symbolic links.
+
+use std::fs::{self, DirEntry, Permissions};
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use crate::entry::{Entry, Kind, Stamp, MAX_ENTRIES};
+use crate::error::{Context, Error, Result};
+use crate::ignore::Ignore;
+use crate::names::{self, as_path};
+use crate::report::{Reason, Report};
+use crate::times;
+
+/// Lists what a client sends, and notes what it cannot.
+pub(crate) fn sources(root: &Path, report: &mut Report) -> Result<Vec<Entry>> {
+    let ignore = Ignore::load(root)?;
+    walk(root, &mut |entry| {
+        let is_directory = entry.kind == Kind::Directory;
+        if names::is_reserved(names::split(&entry.path).1)
+            || ignore.matches(&entry.path, is_directory)
+        {
+            return Ok(false);
+        }
+        let access = rustix::fs::Access::READ_OK | rustix::fs::Access::EXEC_OK;
+        let is_closed =
+            is_directory && rustix::fs::access(root.join(as_path(&entry.path)), access).is_err();
+        let refusal = entry.refusal_by_server().or(is_closed.then_some(Reason::Unreadable));
+        if let Some(reason) = refusal {
+            report.note(&entry.path, reason);
+        }
+        Ok(refusal.is_none())
+    })
+}
+
+/// Lists a workspace, and gives the owner access to directories that the job has closed.
+pub(crate) fn workspace(root: &Path) -> Result<Vec<Entry>> {
+    walk(root, &mut |entry| {
+        if entry.kind == Kind::Directory && entry.mode & 0o700 != 0o700 {
+            let path = root.join(as_path(&entry.path));
+            let mode = Permissions::from_mode(entry.permissions());
+            fs::set_permissions(&path, mode).context("change the mode of", &path)?;
+        }
+        Ok(true)
+    })
+}
+
+fn walk(root: &Path, accept: &mut dyn FnMut(&Entry) -> Result<bool>) -> Result<Vec<Entry>> {
+    let mut listing = Vec::new();
+    let mut prefixes: Vec<Vec<u8>> = vec![Vec::new()];
+    while let Some(prefix) = prefixes.pop() {
+        let dir = root.join(as_path(&prefix));
+        for child in fs::read_dir(&dir).context("list", &dir)? {
+            let entry = match child.and_then(|child| describe(&prefix, &child)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                entry => entry.context("list", &dir)?,
+            };
+            if !accept(&entry)? {
+                continue;
+            }
+            if listing.len() == MAX_ENTRIES {
+                return Err(Error::TooMany);
+            }
+            if entry.kind == Kind::Directory {
+                prefixes.push([entry.path.as_slice(), b"/"].concat());
+            }
+            listing.push(entry);
+        }
+    }
+    listing.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+    Ok(listing)
+}
+
+fn describe(prefix: &[u8], child: &DirEntry) -> io::Result<Entry> {
+    let meta = child.metadata()?;
+    let (kind, size, mtime) = if meta.is_file() {
+        (Kind::File, meta.len(), times::modified(&meta))
+    } else if meta.is_dir() {
+        (Kind::Directory, 0, 0)
+    } else if meta.is_symlink() {
+        (Kind::Symlink(fs::read_link(child.path())?.into_os_string().into_vec()), 0, 0)
+    } else {
+        (Kind::Special, 0, 0)
+    };
+    let path = [prefix, child.file_name().as_bytes()].concat();
+    Ok(Entry { path, kind, mode: meta.mode() & 0o7777, size, mtime, stamp: Stamp::of(&meta) })
+}

@@ -1,0 +1,7 @@
+//! Tests with a client and a server in temporary directories.
+
+mod clocks;
+mod faults;
+mod rig;
+mod runs;
+mod workspaces;

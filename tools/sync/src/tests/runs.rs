@@ -1,0 +1,184 @@
+//! A push, a job and a pull between peers that follow the protocol.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::rig::{chmod, mtime, notes, set_mtime, snapshot, write, Rig};
+use crate::content::BLOCK;
+use crate::names::as_path;
+use crate::report::Reason;
+use crate::{check, Error};
+
+#[test]
+fn only_changes_are_sent() {
+    let rig = Rig::new(&["a.c", "src/b.c"]);
+    fs::write(rig.local.join(as_path(b"\xff\n")), "").expect("write");
+    let (there, back) = rig.run(|dir| write(dir, "out/a.o", "object"));
+    assert_eq!((there.files, back.files), (3, 1));
+    assert_eq!(rig.read("out/a.o"), "object");
+
+    // The size and the mtime stay the same.
+    let time = mtime(&rig.local, "a.c");
+    write(&rig.local, "a.c", "new");
+    set_mtime(&rig.local, "a.c", time);
+    let (there, back) = rig.run(|dir| assert_eq!(snapshot(dir), snapshot(&rig.local)));
+    assert_eq!((there.files, there.bytes, back.files), (1, 3, 0));
+}
+
+#[test]
+fn only_changed_blocks_are_sent() {
+    let rig = Rig::new(&[]);
+    let mut data = [vec![7_u8; 3 * BLOCK], vec![0; BLOCK + 5]].concat();
+    write(&rig.local, "data", &data);
+    data[BLOCK] = 1;
+    assert_eq!(rig.run(|dir| write(dir, "data", &data)).1.bytes, BLOCK as u64);
+    assert!(fs::read(rig.local.join("data")).expect("read") == data);
+    write(&rig.local, "data", &data[..BLOCK + 9]);
+    assert_eq!(rig.run(|dir| assert!(snapshot(dir) == snapshot(&rig.local))).0.bytes, 0);
+}
+
+/// Makes a few changes, some of which fail because of the type of an entry.
+fn mutate(dir: &Path, seed: u64) {
+    const PATHS: [&str; 8] = ["a", "a/a", "a/b", "a/a/a", "a.c", "b", "b/a", "c"];
+    for step in 0..8 {
+        let random = xxh3_64(&(seed * 8 + step).to_le_bytes()).to_le_bytes().map(usize::from);
+        let (path, other) = (dir.join(PATHS[random[0] % 8]), dir.join(PATHS[random[1] % 8]));
+        let _ = match random[2] % 8 {
+            0 | 1 => fs::write(path, format!("{seed} {step}")),
+            2 | 3 => fs::create_dir_all(path),
+            4 => fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)),
+            5 => symlink("c", path),
+            _ => fs::rename(path, other),
+        };
+    }
+}
+
+#[test]
+fn random_changes_arrive_in_both_directions() {
+    let rig = Rig::new(&[]);
+    for round in 0..100 {
+        mutate(&rig.local, 2 * round);
+        let (_, workspace) = rig.push();
+        let remote = workspace.path();
+        assert_eq!(snapshot(&remote), snapshot(&rig.local), "push {round}");
+        mutate(&remote, 2 * round + 1);
+        let report = rig.pull(workspace);
+        assert!(report.notes.is_empty(), "{round}: {report:?}");
+        assert_eq!(snapshot(&remote), snapshot(&rig.local), "pull {round}");
+    }
+}
+
+#[test]
+fn local_edits_during_the_run_are_kept() {
+    let rig = Rig::new(&["both", "gone", "same", "dir/old"]);
+    let edited = ["both", "gone", "same", "new", "dir/mine"];
+    let (_, back) = rig.run(|dir| {
+        for name in edited {
+            write(&rig.local, name, "mine");
+        }
+        write(dir, "both", "job");
+        write(dir, "new", "job");
+        write(dir, "same", "mine");
+        fs::remove_file(dir.join("gone")).expect("remove");
+        fs::remove_dir_all(dir.join("dir")).expect("remove");
+    });
+    let conflict = |name| (name, Reason::Conflict);
+    let expected = [conflict("both"), ("dir", Reason::NotEmpty), conflict("gone"), conflict("new")];
+    assert_eq!(notes(&back), expected);
+    assert!(!back.is_complete());
+    assert_eq!(edited.map(|name| rig.read(name)), ["mine"; 5]);
+    assert_eq!(rig.read(".holon-conflicts/1/both"), "job");
+    rig.run(|dir| {
+        assert_eq!(fs::read(dir.join("both")).expect("read"), b"mine");
+        assert!(!dir.join(".holon-conflicts").exists());
+    });
+}
+
+#[test]
+fn hard_links_are_no_conflict() {
+    let rig = Rig::new(&["a"]);
+    fs::hard_link(rig.local.join("a"), rig.local.join("b")).expect("link");
+    let (_, back) = rig.run(|dir| {
+        write(dir, "a", "1");
+        write(dir, "b", "2");
+    });
+    assert!(back.is_complete(), "{back:?}");
+    assert_eq!([rig.read("a"), rig.read("b")], ["1", "2"]);
+}
+
+fn make_unsafe_entries(dir: &Path) {
+    write(dir, "lib/setid", "");
+    chmod(dir, "lib/setid", 0o4755);
+    UnixListener::bind(dir.join("socket")).expect("bind");
+    let links = [("abs", "/nowhere"), ("lib/top", ".."), ("up", "../x"), ("via", "lib/top/..")];
+    for (name, target) in links {
+        symlink(target, dir.join(name)).expect(name);
+    }
+}
+
+#[test]
+fn unsafe_entries_are_refused_in_both_directions() {
+    let link = |name| (name, Reason::OutsideLink);
+    let (setid, socket) = (("lib/setid", Reason::SetId), ("socket", Reason::Special));
+    let expected = [link("abs"), setid, socket, link("up"), link("via")];
+    let rig = Rig::new(&[]);
+    assert_eq!(notes(&rig.run(make_unsafe_entries).1), expected);
+    assert_eq!(snapshot(&rig.local).len(), 2);
+
+    let rig = Rig::new(&[]);
+    make_unsafe_entries(&rig.local);
+    symlink("/usr/bin/python3", rig.local.join("python")).expect("link");
+    assert_eq!(notes(&rig.run(|dir| assert_eq!(snapshot(dir).len(), 3)).0), expected);
+    assert_eq!(snapshot(&rig.local).len(), 8);
+}
+
+#[test]
+fn protected_names_are_not_written_back() {
+    let rig = Rig::new(&[".git/config"]);
+    let written = [".git/hooks/pre-commit", ".holonignore", "dep/.GIT/HEAD"];
+    let (_, back) = rig.run(|dir| {
+        fs::remove_file(dir.join(".git/config")).expect("remove");
+        for name in written {
+            write(dir, name, "job");
+        }
+    });
+    let expected = [".git", ".holonignore", "dep/.GIT"].map(|name| (name, Reason::Protected));
+    assert_eq!(notes(&back), expected);
+    assert_eq!(snapshot(&rig.local).len(), 3);
+    let (_, back) =
+        rig.run(|dir| assert_eq!(written.map(|name| dir.join(name).exists()), [false, true, true]));
+    assert!(back.notes.is_empty(), "{back:?}");
+    fs::remove_dir(rig.local.join("dep")).expect("remove");
+    rig.run(|dir| assert!(!dir.join("dep").exists()));
+}
+
+#[test]
+fn ignored_paths_travel_in_neither_direction() {
+    let files = ["a/x.key", "a/public.key", "cache/x", "a/cache", "top", "a/top"];
+    let rig = Rig::new(&files);
+    write(&rig.local, ".holonignore", "# secrets\n*.key\n!public.key\ncache/\n/top\n");
+    let before = snapshot(&rig.local);
+    rig.run(|dir| {
+        let sent = files.map(|name| dir.join(name).exists());
+        assert_eq!(sent, [false, true, false, true, false, true]);
+        write(dir, "cache/y", "job");
+        write(dir, "top", "job");
+    });
+    assert_eq!(snapshot(&rig.local), before);
+}
+
+#[test]
+fn a_closed_directory_is_not_taken_for_empty() {
+    let rig = Rig::new(&["dir/file"]);
+    assert_eq!(rig.run(|dir| chmod(dir, "dir", 0)).1.removed, 0);
+    assert_eq!(rig.read("dir/file"), "dir/file");
+}
+
+#[test]
+fn the_root_directory_is_refused() {
+    assert!(matches!(check(Path::new("/")), Err(Error::Home(_))));
+}

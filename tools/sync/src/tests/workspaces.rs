@@ -1,0 +1,92 @@
+//! Locks, holds and expiry.
+
+use std::fs;
+
+use super::rig::{chmod, connect, set_mtime, snapshot, write, Rig};
+use crate::times::{self, SECOND};
+use crate::{pull, Error};
+
+#[test]
+fn a_workspace_is_reserved_until_its_results_are_fetched() {
+    let rig = Rig::new(&["a"]);
+    let (_, first) = rig.push();
+    let path = first.path();
+    assert_ne!(rig.push().1.path(), path);
+    first.hold("7").expect("hold");
+    assert!(matches!(rig.server.find("7"), Err(Error::Busy)));
+    drop(first);
+    write(&path, "result", "42");
+    assert_ne!(rig.push().1.path(), path);
+
+    let find = || rig.server.find("7").expect("find");
+    let other = Rig::new(&["unrelated"]);
+    let (pulled, _) =
+        connect(|link| pull(&other.local, link), |link| find().expect("held").send(link));
+    assert!(matches!(pulled, Err(Error::OtherDirectory(_))));
+
+    rig.pull(find().expect("held"));
+    assert_eq!(rig.read("result"), "42");
+    assert!(find().is_none());
+    assert_eq!(rig.push().1.path(), path);
+}
+
+#[test]
+fn results_can_be_fetched_into_an_empty_directory() {
+    let (rig, empty) = (Rig::new(&["dir/a"]), Rig::new(&[]));
+    let (_, workspace) = rig.push();
+    write(&workspace.path(), "dir/a", "job");
+    assert!(empty.pull(workspace).is_complete());
+    assert_eq!(empty.read("dir/a"), "job");
+}
+
+#[test]
+fn a_lost_workspace_deletes_nothing() {
+    let rig = Rig::new(&["a"]);
+    let (_, workspace) = rig.push();
+    fs::remove_dir_all(workspace.path()).expect("remove");
+    let (pulled, sent) = connect(|link| pull(&rig.local, link), |link| workspace.send(link));
+    assert!(pulled.is_err() && sent.is_err());
+    assert_eq!(rig.push().0.files, 1);
+}
+
+#[test]
+fn a_damaged_index_costs_only_hashes() {
+    let rig = Rig::new(&["a", "dir/b"]);
+    rig.run(|dir| write(dir, "../../index", "damaged"));
+    let (there, _) = rig.run(|dir| assert_eq!(snapshot(dir), snapshot(&rig.local)));
+    assert_eq!((there.files, there.bytes), (2, 0));
+}
+
+#[test]
+fn expiry_spares_running_jobs_and_recent_results() {
+    let cases = [
+        (13, None, true),
+        (15, None, false),
+        (29, Some("ended"), true),
+        (31, Some("ended"), false),
+        (31, Some("running"), true),
+    ];
+    for (days, job, stays) in cases {
+        let rig = Rig::new(&["dir/a"]);
+        let (_, workspace) = rig.push();
+        let path = workspace.path();
+        if let Some(job) = job {
+            workspace.hold(job).expect("hold");
+        }
+        chmod(&path, "dir", if stays { 0o700 } else { 0o500 });
+        set_mtime(&path, "../../lock", times::now() - days * 86_400 * SECOND);
+        rig.server.expire(&|_| false);
+        assert!(path.exists(), "removed while locked");
+        drop(workspace);
+        rig.server.expire(&|job| job == "running");
+        assert_eq!(path.exists(), stays, "{days} days, {job:?}");
+    }
+}
+
+#[test]
+fn the_staging_directory_of_a_killed_client_is_removed() {
+    let rig = Rig::new(&[".holon-staging-x/0"]);
+    set_mtime(&rig.local, ".holon-staging-x", 0);
+    assert_eq!(rig.run(|dir| write(dir, "a", "")).0.files, 0);
+    assert_eq!(snapshot(&rig.local).len(), 1);
+}
