@@ -1,10 +1,19 @@
 //! The credentials that a job runs under, and the check that its user and groups have the same IDs
 //! on another node.
 
+use holon_api::tenancy::Sandbox;
 use holon_api::{ApiError, Code};
 use nix::unistd::{getgrouplist, Gid, Group, Uid, User};
 use serde::{Deserialize, Serialize};
 use std::ffi::CString;
+use std::path::{Path, PathBuf};
+
+/// Has the mount point of each tenant's disk. Only root can enter it.
+pub(crate) const TENANTS: &str = "/run/holon/tenants";
+
+pub(crate) fn tenant_directory(uid: u32) -> PathBuf {
+    Path::new(TENANTS).join(uid.to_string())
+}
 
 /// A user with its groups and restrictions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +39,12 @@ pub(crate) struct Account {
     /// The login UID of the process that started the command, for audit records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) login_uid: Option<u32>,
+    /// Set if the job has no access to the network or the files of the machine that runs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sandbox: Option<Box<Sandbox>>,
+    /// Whether it is the temporary user that runs another cluster's jobs for `clusterctl lend`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_tenant: bool,
 }
 
 /// Privileges that a process has dropped for itself and all of its descendants.
@@ -50,6 +65,11 @@ impl Denied {
 }
 
 impl Account {
+    /// For a tenant, the directory that has to hold all files of its jobs.
+    pub(crate) fn tenant_disk(&self) -> Option<PathBuf> {
+        self.is_tenant.then(|| tenant_directory(self.uid))
+    }
+
     /// The same user in other groups.
     pub(crate) fn in_groups(self, gid: u32, groups: Vec<u32>) -> Self {
         let named = |gid: &u32| Some((*gid, group_name(*gid)?));
@@ -149,6 +169,8 @@ pub(crate) fn account(wanted: &str) -> Result<Account, ApiError> {
         shell,
         denied: Denied::default(),
         login_uid: None,
+        sandbox: None,
+        is_tenant: false,
     };
     if let Some(user) = found {
         let groups = CString::new(user.name.as_str())

@@ -14,6 +14,7 @@ mod main_loop;
 pub(crate) mod portable;
 pub(crate) mod proto;
 mod proxies;
+pub(crate) mod sandbox;
 pub(crate) mod scratch;
 mod setup;
 mod spawn;

@@ -5,10 +5,12 @@
 
 use super::carried::CarriedMount;
 use super::proto::Portable;
+use super::sandbox;
 use super::scratch::Scratch;
 use super::view::{self, NONE};
 use crate::host::mounts::NfsMount;
 use crate::host::sys;
+use crate::host::users::Account;
 use anyhow::{Context, Result};
 use ckpt::object::fs::COPIES_DIR;
 use holon_api::service::overlap;
@@ -67,7 +69,7 @@ pub(crate) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
 }
 
 /// Builds the file system at `root`, and makes it the caller's root.
-pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
+pub(super) fn build(root: &Path, portable: &Portable, sandboxed: Option<&Account>) -> Result<()> {
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     tmpfs(root, "mode=755,size=1m")?;
     for name in ["/proc", "/sys", "/dev", "/run", "/var", PRIVATE, WRITABLE_ROOT] {
@@ -75,10 +77,7 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     }
     fs::set_permissions(below(root, PRIVATE), Permissions::from_mode(0o700))?;
     bind(root, &below(root, WRITABLE_ROOT))?;
-    view::own_places(root)?;
-    for path in SYSTEM.iter().chain(&SERVICES) {
-        from_host(root, path)?;
-    }
+    mount_system(root, sandboxed.is_some())?;
     for (path, target) in LINKS {
         symlink(target, below(root, path))?;
     }
@@ -93,6 +92,8 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
             None => store(root, &CONFIGURATION, 0o755, &[])?,
         }
         sys::make_read_only(&below(root, "/etc"), false).context("cannot make /etc read-only")?;
+    } else if let Some(account) = sandboxed {
+        sandbox::mount_etc(root, account)?;
     } else {
         from_host(root, "/etc")?;
     }
@@ -125,6 +126,16 @@ pub(super) fn build(root: &Path, portable: &Portable) -> Result<()> {
     }
     sys::make_read_only(Path::new("/"), false).context("cannot make the job's root read-only")?;
     Ok(fs::write(MOUNT_TABLE, fs::read("/proc/self/mountinfo")?)?)
+}
+
+fn mount_system(root: &Path, is_sandboxed: bool) -> Result<()> {
+    if is_sandboxed {
+        view::proc_at(&root.join("proc"))?;
+        view::devices(&root.join("dev"))?;
+        return sandbox::mount_system(root).context("cannot mount the job's system directories");
+    }
+    view::own_places(root)?;
+    SYSTEM.iter().chain(&SERVICES).try_for_each(|path| from_host(root, path))
 }
 
 pub(super) fn mount_nfs(root: &Path, all: &[NfsMount], is_arrival: bool) -> Result<()> {

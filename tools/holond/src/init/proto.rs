@@ -2,7 +2,7 @@
 
 use crate::host::cgroup::Instance;
 use crate::host::mounts::NfsMount;
-use crate::host::users::Denied;
+use crate::host::users::{Account, Denied};
 use holon_api::request::{Resources, RunSpec};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -30,6 +30,8 @@ pub(crate) struct InitConfig {
     pub(crate) resources: Resources,
     /// Whether the job has a network namespace of its own.
     pub(crate) has_network: bool,
+    /// The job's user, if the job runs in a sandbox.
+    pub(crate) sandboxed: Option<Account>,
 }
 
 /// The root file system of a job on one node.

@@ -3,7 +3,7 @@
 use super::cursor::{self, Cursor};
 use super::ipc_limits::IpcLimits;
 use super::proto::InitConfig;
-use super::{main_loop, view};
+use super::{main_loop, sandbox, view};
 use crate::host::{cgroup, sys};
 use anyhow::{Context, Result};
 use nix::sched::{unshare, CloneFlags};
@@ -80,7 +80,9 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     let cursor = Cursor::start(config.slot, first_pid).context("cannot set the job's PID range")?;
     view::build(config, device.as_ref())?;
     // An NFS mount uses the network of the process that has made it, so this comes after the view.
-    if config.has_network {
+    if config.sandboxed.is_some() {
+        sandbox::leave_network().context("cannot isolate the job from the network")?;
+    } else if config.has_network {
         unshare(CloneFlags::CLONE_NEWNET).context("cannot create the job's network namespace")?;
     }
     let server = main_loop::Init::new(config, listener, wanted, device, cursor)?;

@@ -38,7 +38,7 @@ pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> 
             device.tree_serve(job).context("cannot start the holonfs server for the job")
         }
         (View::Portable(portable), device) => {
-            super::portable::build(root, portable)?;
+            super::portable::build(root, portable, config.sandboxed.as_ref())?;
             let served = device.map_or(Ok(()), |device| device.tree_serve(job));
             served.context("cannot start the holonfs server for the job")
         }
@@ -91,7 +91,7 @@ pub(super) fn enter(root: &Path) -> Result<()> {
     chdir("/").context("chdir /")
 }
 
-fn devices(dev: &Path) -> Result<()> {
+pub(super) fn devices(dev: &Path) -> Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("tmpfs"), dev, Some("tmpfs"), flags, Some("mode=755,size=64k"))
         .context("cannot mount /dev")?;

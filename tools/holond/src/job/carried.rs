@@ -53,7 +53,8 @@ impl Place {
     pub(crate) fn parent_of(node: &Node, record: &JobRecord) -> PathBuf {
         // Job numbers are reused.
         let started: String = record.started.chars().filter(char::is_ascii_digit).collect();
-        node.state_dir.join(DIR).join(format!("{}-{started}", record.job))
+        let top = record.account.tenant_disk().unwrap_or_else(|| node.state_dir.join(DIR));
+        top.join(format!("{}-{started}", record.job))
     }
 
     pub(crate) fn create_parent(&self) -> Result<()> {

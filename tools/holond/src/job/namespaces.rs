@@ -10,6 +10,7 @@ use crate::host::cgroup::Instance;
 use crate::host::clock::{self, Clocks};
 use crate::host::mounts;
 use crate::init::proto::{InitConfig, InitReply, InitRequest, Portable, View};
+use crate::init::sandbox;
 use crate::restore::failed_at;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
@@ -57,6 +58,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
                 let is_periodic = record.checkpoints.every_ms.is_some();
                 let nfs =
                     mounts::nfs_of("self")?.into_iter().map(|it| it.read_only_if(is_periodic));
+                let nfs = nfs.filter(|_| record.account.sandbox.is_none());
                 let (nfs, log) = (nfs.collect(), log_path(job));
                 let carried = super::carried::mounts_for_start(jobs, record)?;
                 View::Portable(Portable {
@@ -133,6 +135,12 @@ fn create(
     let (job, own, account) = (record.job, jobs.node.own(), &record.account);
     let home = jobs.node.config.node(record.home).context("the job's home is not in nodes.toml")?;
     let is_home = record.home == own;
+    let is_isolated =
+        matches!(&view, View::Portable(it) if it.nfs.is_empty()) && record.addresses.is_empty();
+    anyhow::ensure!(
+        account.sandbox.is_none() || is_isolated,
+        "job {job} runs in a sandbox, so its processes stay on its home, without a network"
+    );
     if !is_home {
         let why = account.stranger(&home.name, jobs.node.name());
         if let Some(why) = why.or_else(|| account.unknown_to_server()) {
@@ -157,12 +165,14 @@ fn create(
         strays: pids::ask(jobs, record),
         resources: record.resources,
         has_network: !record.addresses.is_empty(),
+        sandboxed: account.sandbox.is_some().then(|| account.clone()),
     };
     let listener = jobs.clone();
     let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
     let init = inits::make(&config, account.uid, jobs.node.time(ACTION_TIME), news)?;
     let connect = |()| match config.has_network {
         true => address::connect(init.pid, &record.addresses),
+        false if config.sandboxed.is_some() => sandbox::start_loopback(init.pid),
         false => Ok(()),
     };
     let copy_aliases = |()| match config.view {
@@ -221,6 +231,7 @@ pub(crate) fn register(
     let may_spread = record.addresses.is_empty()
         && record.checkpoints.every_ms.is_none()
         && disk_node.is_none()
+        && record.account.sandbox.is_none()
         && !record.is_service();
     let has_copies = if is_arriving { record.copies_files() } else { record.is_portable };
     let flags = [

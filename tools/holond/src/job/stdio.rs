@@ -57,7 +57,13 @@ pub(crate) fn detached(job: u32, account: &Account, is_again: bool) -> Result<St
 /// Opens a job's log for appending. Unless `is_again`, it is a new and empty file.
 pub(crate) fn log(job: u32, account: &Account, is_again: bool) -> Result<File> {
     std::fs::create_dir_all(LOG_DIR).with_context(|| format!("cannot create {LOG_DIR}"))?;
-    let path = log_path(job);
+    let mut path = log_path(job);
+    if let Some(disk) = account.tenant_disk() {
+        // The job could otherwise fill the machine's disk through its log.
+        let link = std::mem::replace(&mut path, disk.join(format!("{job}.out")));
+        let _ = std::fs::remove_file(&link);
+        std::os::unix::fs::symlink(&path, link).context("cannot create the job's log")?;
+    }
     open_log(&path, account, is_again).with_context(|| format!("cannot open {}", path.display()))
 }
 

@@ -96,6 +96,10 @@ pub(super) fn all(
 ) -> Result<Candidate, Blocked> {
     let _checks = service::pause_checks(&it.jobs, job);
     let mut candidate = of_job(it, job, takes_files)?;
+    if candidate.record.account.is_tenant {
+        let why = "it belongs to another cluster, to which it returns when this node is cordoned";
+        return Err(Blocked::new(Cause::Job, why));
+    }
     candidate.copies_state &= !is_older(it, to);
     of_processes(it, &candidate, requester)?;
     if candidate.copies_state {
@@ -131,7 +135,7 @@ fn add_plan(job: &mut Candidate) -> Result<(), Blocked> {
     Ok(())
 }
 
-fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
+pub(super) fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
     let refuse = |why: &str| Blocked::new(Cause::Job, why);
     let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
     let record = it.cluster.job(job).filter(|r| r.home == it.node.own() && runs(r.state));

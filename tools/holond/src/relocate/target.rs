@@ -179,7 +179,13 @@ pub(super) fn portable_view(
     nfs: Vec<NfsMount>,
     carried: Vec<CarriedMount>,
 ) -> Result<Portable> {
-    let copies = below(&create_root(it, record.job)?, COPIES_DIR);
+    let root = if record.account.is_tenant {
+        let parent = crate::job::carried::Place::parent_of(&it.node, record);
+        std::fs::create_dir_all(&parent).map(|()| parent)?
+    } else {
+        create_root(it, record.job)?
+    };
+    let copies = below(&root, COPIES_DIR);
     // Only a process that knows the identity of an original can find its copy.
     DirBuilder::new().mode(0o711).create(&copies).with_context(|| copies.display().to_string())?;
     let (log, arrival) = (log_path(record.job), Some(arrival(record)));

@@ -19,7 +19,7 @@ const CHUNK_LEN: u64 = 4 << 20;
 const STABLE_NAMES: [&str; 4] = ["dm-uuid-", "wwn-", "nvme-eui.", "nvme-uuid."];
 
 /// Runs a program, and returns its output.
-pub(super) fn run(program: &str, args: &[&str]) -> Result<String> {
+pub(crate) fn run(program: &str, args: &[&str]) -> Result<String> {
     let package = match program {
         "drbdadm" | "drbdmeta" | "drbdsetup" => "drbd-utils",
         "mkfs.ext4" => "e2fsprogs",

@@ -3,7 +3,7 @@
 mod catalog;
 mod commands;
 mod create;
-mod device;
+pub(crate) mod device;
 mod drbd;
 mod handler;
 mod keeper;

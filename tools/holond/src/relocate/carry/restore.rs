@@ -215,6 +215,8 @@ impl Files {
     ) -> Result<()> {
         progress("restoring its temporary files and its log".into());
         let (root, log) = (format!("/proc/{}/root", init.pid), log_path(init.instance.job));
+        // That of a tenant's job is a link to its disk.
+        let log = std::fs::read_link(&log).unwrap_or(log);
         let mut receiver =
             Receiver::new(Path::new(&root), &log, target::allocator(it, init.clone()))?;
         receiver.replay(&SCRATCH, reader, &self.temporary)?;
@@ -238,7 +240,10 @@ impl Placing<'_> {
     /// carried the directory, so that the node with the original can find the baseline itself.
     fn run(&self, record: &mut JobRecord, is_known: bool) -> Result<bool> {
         let (it, index, own) = (self.it, self.index, Some(self.it.node.own()));
-        if !is_known {
+        if record.account.is_tenant {
+            // The path and the node's name are those of another cluster.
+            record.carried[index].node = None;
+        } else if !is_known {
             self.find_original(record)?;
         }
         let carried = &record.carried[index];

@@ -1,7 +1,8 @@
 //! Saves all files of a job in a checkpoint. The types in this file are a stored format.
 
+use super::results::copy_tree;
 use super::survey::{self, Pass};
-use crate::cluster::record::log_path;
+use crate::cluster::record::{log_path, JobRecord};
 use crate::init::portable::{below, CONFIGURATION, SCRATCH};
 use crate::relocate::check::Candidate;
 use crate::relocate::checkpoint::file::{Content, Writer};
@@ -23,7 +24,7 @@ use std::path::{Path, PathBuf};
 /// The section with [`StoredFiles`].
 pub(super) const FILES: &str = "files";
 /// The section with the [`Entries`] of `/etc`. An exported checkpoint has none.
-pub(super) const ETC: &str = "etc";
+pub(in crate::relocate) const ETC: &str = "etc";
 
 /// A listing, in its order.
 pub(super) type Entries = Vec<(Arg, Item<Content>)>;
@@ -98,6 +99,27 @@ pub(in crate::relocate) fn frozen(
     let trees = files.directories.iter().map(|it| &it.entries).chain(&files.temporary);
     let len = stored_len(trees.flatten().map(|(_, item)| item)) + files.log.stored_len();
     Ok(Saved { log_len: files.log.len(), total_bytes: len + memo.etc_bytes })
+}
+
+/// Saves the private copies and the log of a job that has ended.
+pub(in crate::relocate) fn ended(
+    it: &Relocator,
+    job: &JobRecord,
+    writer: &mut Writer,
+) -> Result<()> {
+    let log = save_content(writer, &File::open(log_path(job.job)).context("its log")?)?;
+    let mut files = StoredFiles { log, ..StoredFiles::default() };
+    for (index, carried) in job.carried.iter().enumerate() {
+        let (tree, mut scanner) = (copy_tree(it, job, index)?, Scanner::<Content>::default());
+        let listing = scanner.scan(&tree, Scan::COPY, &mut |file| save_content(writer, file))?;
+        files.directories.push(StoredDirectory {
+            path: carried.path.clone(),
+            node: None,
+            is_partial: carried.is_partial,
+            entries: entries(listing),
+        });
+    }
+    writer.section(FILES, &files)
 }
 
 fn blocked(error: anyhow::Error) -> Blocked {

@@ -43,6 +43,12 @@ impl<'a> Saved<'a> {
         audience: Audience,
     ) -> Result<Self> {
         let job = read_job(reader)?;
+        let terminal = reader.optional_section::<terminal::State>(sections::TERMINAL)?;
+        let is_isolated = job.nfs.is_empty() && job.addresses.is_empty() && terminal.is_none();
+        ensure!(
+            account.sandbox.is_none() || is_isolated,
+            "a job in a sandbox cannot have NFS mounts, an address or a terminal"
+        );
         Ok(Self {
             reader,
             audience,
@@ -51,7 +57,7 @@ impl<'a> Saved<'a> {
             software: Software::read(reader, digests, account, audience)?,
             state: state::stored::Saved::read(reader)?,
             continuity: Continuity::read(reader)?,
-            terminal: reader.optional_section(sections::TERMINAL)?,
+            terminal,
             job,
         })
     }

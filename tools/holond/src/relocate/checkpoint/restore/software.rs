@@ -4,6 +4,7 @@
 use crate::host::rights::as_user;
 use crate::host::users::Account;
 use crate::init::portable::below;
+use crate::init::sandbox;
 use crate::relocate::checkpoint::file::{Content, Reader};
 use crate::relocate::checkpoint::sections::{SystemFile, SYSTEM_FILES};
 use crate::relocate::checkpoint::Audience;
@@ -50,8 +51,10 @@ impl Software {
         // Such a checkpoint brings its own `/etc`.
         let is_in_etc = |it: &SystemFile| is_trusted && path_of(&it.path).starts_with("/etc");
         all.retain(|it| !is_in_etc(it) || it.content.is_some());
+        let is_hidden =
+            |it: &SystemFile| account.sandbox.is_some() && !sandbox::shows(path_of(&it.path));
         as_user(account, || {
-            all.retain(|it| is_in_etc(it) || !is_installed(it, digests));
+            all.retain(|it| is_in_etc(it) || is_hidden(it) || !is_installed(it, digests));
             Ok(())
         })?;
         let missing = all.into_iter().map(|it| Missing::new(reader, it)).collect::<Result<_>>()?;

@@ -1,0 +1,155 @@
+//! A machine outside the cluster runs its jobs with `clusterctl lend`.
+
+use anyhow::{ensure, Context, Result};
+
+use crate::place;
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::ledger::{reaches, Ledger};
+use crate::support::outsider::{self, OUTSIDER};
+
+const LOG: &str = "/run/lend.log";
+
+/// A job is handed back and lent again, and then survives the lender's power cut.
+pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
+    prepare(cluster)?;
+    let ledger = Ledger::new(cluster, 1, "lent", 240)?;
+    lend(cluster, "")?;
+    let (directory, command) = (&ledger.directory, ledger.command());
+    let job = cluster
+        .run(1, &format!("--may-leave --checkpoint-every 5s --cwd {directory} -- {command}"))?;
+    says(cluster, job, "running here")?;
+    cluster.sh(OUTSIDER, "systemctl stop lend")?;
+    says(cluster, job, "handed back")?;
+    is_clean(cluster)?;
+
+    lend(cluster, "--cpus 1 --memory 128M --disk 128M")?;
+    says(cluster, job, "running here")?;
+    let show = || cluster.json(1, &format!("job show {job}"));
+    let first = show()?["checkpoint"]["number"].as_u64().context("no checkpoint")?;
+    let last = eventually("two checkpoints from the lender", 2 * SOON, || {
+        let mut row = show()?;
+        ensure!(row["state"] == "lent", "{row}\n{}", report(cluster));
+        Ok(Some(row["checkpoint"].take()).filter(|it| it["number"].as_u64() > Some(first + 1)))
+    })?;
+    let [new, total] = ["new_bytes", "total_bytes"].map(|field| last[field].as_u64());
+    ensure!(new.map(|it| 2 * it) < total, "the checkpoint is not incremental: {last}");
+
+    cluster.kill(OUTSIDER)?;
+    is_back(cluster, job)?;
+    let output = Ledger::finish(cluster, 1, job)?;
+    ensure!(output == ledger.output, "the job has printed:\n{output}");
+    ledger.has_results(cluster, 1, directory)?;
+    outsider::rejoin(cluster)
+}
+
+/// Jobs are isolated, return unharmed if they exceed a limit, and deliver no late results.
+pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
+    prepare(cluster)?;
+    cluster.push(
+        1,
+        &place::repo().join("qemu-testbed/scenario/checkpoint/lent.py"),
+        "/var/tmp/lent.py",
+    )?;
+    cluster.sh(OUTSIDER, "touch /home/user/private")?;
+    // They must know their own UID before they leave.
+    let [look, disk, memory] =
+        [start(cluster, "look")?, start(cluster, "disk")?, start(cluster, "memory")?];
+    lend(cluster, "--cpus 1 --memory 64M --disk 128M")?;
+    says(cluster, look, "ended with status 0")?;
+    let line =
+        format!("clusterctl job wait {look} && clusterctl job logs {look} && cat lent-look/result");
+    let said = cluster.sh(1, &as_user(&line))?;
+    ensure!(said.ends_with("started\nisolated\nmade at the lender"), "the results: {said}");
+    for (job, why) in [(disk, "the lent disk space is full"), (memory, "out of the lent memory")] {
+        says(cluster, job, why)?;
+        ends_at_home(cluster, job)?;
+    }
+    late_result(cluster)?;
+    cluster.sh(OUTSIDER, "systemctl restart holond")?;
+    is_clean(cluster)?;
+    cluster.sh(1, "! test -e ~user/lent-disk/filler && rm -r ~user/lent-*")?;
+    outsider::rejoin(cluster)
+}
+
+fn late_result(cluster: &Cluster) -> Result<()> {
+    let signal =
+        |name| cluster.sh(OUTSIDER, &format!("systemctl kill --kill-whom=main -s {name} lend"));
+    cluster.sh(OUTSIDER, "clusterctl cordon $(hostname)")?;
+    let job = start(cluster, "late")?;
+    cluster.sh(OUTSIDER, "clusterctl uncordon $(hostname)")?;
+    let line = says(cluster, job, "running here")?;
+    let slice = "/sys/fs/cgroup/user.slice/user-$(ls /run/holon/tenants).slice";
+    let limits = cluster.sh(OUTSIDER, &format!("cd {slice} && cat cpu.max memory.max pids.max"))?;
+    ensure!(limits == "100000 100000\n67108864\n4096", "the limits of all jobs: {limits}");
+    signal("STOP")?;
+    let local = line.rsplit(' ').next().context("no number")?;
+    cluster.sh(OUTSIDER, &format!("clusterctl job kill -s USR1 {local}"))?;
+    is_back(cluster, job)?;
+    signal("CONT")?;
+    says(cluster, job, "discarded")?;
+    let log = cluster.sh(1, &format!("clusterctl job logs {job}"))?;
+    ensure!(log == "started", "the late output was accepted: {log}");
+    cluster.sh(1, &format!("clusterctl job kill -s KILL {job}"))?;
+    cluster.ended(1, job, SOON)
+}
+
+fn prepare(cluster: &Cluster) -> Result<()> {
+    outsider::own_cluster(cluster)?;
+    outsider::authorize(cluster, (OUTSIDER, "root"), 1, "lab", "--lend")
+}
+
+fn lend(cluster: &Cluster, limits: &str) -> Result<()> {
+    let unit = format!("--collect -u lend -p KillMode=mixed -p StandardError=truncate:{LOG}");
+    let line = format!(": >{LOG}; systemd-run {unit} clusterctl lend --to user@lab {limits}");
+    cluster.sh(OUTSIDER, &line).map(drop)
+}
+
+fn start(cluster: &Cluster, task: &str) -> Result<u32> {
+    let directory = format!("/home/user/lent-{task}");
+    cluster.sh(1, &as_user(&format!("mkdir -p {directory} && cp /var/tmp/lent.py {directory}")))?;
+    let job =
+        cluster.run(1, &format!("--may-leave --cwd {directory} -- python3 -S lent.py {task}"))?;
+    reaches(cluster, 1, job, 1).map(|()| job)
+}
+
+fn report(cluster: &Cluster) -> String {
+    let lender = format!("cat {LOG}; journalctl -u holond -n 20 -o cat; dmesg | tail");
+    let parts = [cluster.sh(OUTSIDER, &lender), cluster.sh(1, "clusterctl events | tail")];
+    parts.map(Result::unwrap_or_default).join("\n")
+}
+
+/// Waits for a line of `clusterctl lend` about a job.
+fn says(cluster: &Cluster, job: u32, words: &str) -> Result<String> {
+    let found = eventually(&format!("`{words}` for job {job}"), 2 * SOON, || {
+        let lines = cluster.sh(OUTSIDER, &format!("grep '^job {job}:' {LOG}; true"))?;
+        let line = lines.lines().find(|it| it.contains(words)).map(String::from);
+        ensure!(line.is_some() || !lines.contains("continues elsewhere"), "it was given up");
+        Ok(line)
+    });
+    found.with_context(|| report(cluster))
+}
+
+fn is_back(cluster: &Cluster, job: u32) -> Result<()> {
+    eventually(&format!("job {job} to run in its cluster"), 3 * SOON, || {
+        let row = cluster.json(1, &format!("job show {job}"))?;
+        ensure!(row["state"] != "lost" && row["state"] != "ended", "it is over: {row}");
+        Ok((row["state"] == "running").then_some(()))
+    })
+}
+
+fn ends_at_home(cluster: &Cluster, job: u32) -> Result<()> {
+    is_back(cluster, job)?;
+    let line = format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job}");
+    let output = cluster.capture(1, &line)?;
+    ensure!(output.status.code() == Some(7), "job {job}: {output:?}");
+    Ok(())
+}
+
+fn is_clean(cluster: &Cluster) -> Result<()> {
+    let line = "ls /run/holon/tenants; losetup -a | grep tenant; pgrep -a holon-init; \
+                find /var/log/holon -type l";
+    let waited = eventually("the lender to clean up", SOON, || {
+        Ok(cluster.sh(OUTSIDER, line)?.is_empty().then_some(()))
+    });
+    waited.with_context(|| cluster.sh(OUTSIDER, line).unwrap_or_default())
+}
