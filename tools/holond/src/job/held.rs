@@ -23,6 +23,11 @@ pub(crate) fn is_waiting(node: &Node, job: &JobRecord) -> bool {
         || log_path(job.job).metadata().is_ok_and(|it| it.len() != job.checkpoints.released.len)
 }
 
+/// Whether a job of this home holds so much output that its next checkpoint should not wait.
+pub(crate) fn is_backlogged(job: &JobRecord) -> bool {
+    job.holds_output() && held_log::held_len(job) > held_log::LOG_LEN_MAX
+}
+
 /// Sends packets whose cause no takeover can undo any more.
 pub(crate) fn release_packets(node: &Node, job: &JobRecord, upto: PacketMark) {
     let device = node.device.as_ref().filter(|_| job.checkpoints.tandem);

@@ -4,7 +4,7 @@
 //! and in every run. Only the job itself can invalidate offsets, by truncating its log.
 
 use crate::cluster::checkpoints::LogMark;
-use crate::cluster::record::log_path;
+use crate::cluster::record::{log_path, JobRecord};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -18,6 +18,12 @@ const TAIL_LEN: u64 = 4096;
 /// Opens a job's log for reading, without waiting for a lease that its owner may hold.
 pub(crate) fn open(job: u32) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_NONBLOCK).open(log_path(job))
+}
+
+/// How many bytes a job of this home has printed since its last commit.
+pub(super) fn held_len(job: &JobRecord) -> u64 {
+    let len = log_path(job.job).metadata().map_or(0, |it| it.len());
+    len.saturating_sub(job.checkpoints.released.len)
 }
 
 /// `None` if the file is shorter than `len`.

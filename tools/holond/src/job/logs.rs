@@ -4,8 +4,9 @@
 //! starts with a notice, the job record is marked, and an event is logged once.
 
 use super::held_log::{self, LOG_LEN_MAX};
-use super::Jobs;
+use super::{end, Jobs};
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
+use crate::host::tasks;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_uapi::proc::ROLE_SURROGATE;
@@ -21,6 +22,8 @@ use std::time::SystemTime;
 
 /// The size limit for all logs of one user, which that user's running jobs share.
 const USER_LEN_MAX: u64 = 256 << 20;
+/// Held output must not be discarded, so a job is stopped when it has this much.
+const HELD_LEN_MAX: u64 = 1 << 30;
 /// The smallest limit for a log, however many jobs its user has.
 const LOG_LEN_LEAST: u64 = 256 << 10;
 /// The least space that a file is assumed to occupy.
@@ -84,6 +87,12 @@ fn cut_held(jobs: &Arc<Jobs>, record: &JobRecord) -> io::Result<()> {
         report_dropped(jobs, job, LOG_LEN_MAX);
     }
     if !runs || !log_path(job).metadata().is_ok_and(is_long) {
+        return Ok(());
+    }
+    if record.holds_output() && held_log::held_len(record) > HELD_LEN_MAX {
+        let why = format!("{} GiB of its output was waiting for a checkpoint", HELD_LEN_MAX >> 30);
+        let jobs = jobs.clone();
+        tasks::spawn(move || end::over(&jobs, job, JobState::Lost, Some(why)));
         return Ok(());
     }
     let mut options = OpenOptions::new();

@@ -322,6 +322,14 @@ fn check_target(
         let why = "its job is displaced, and moves only as a whole with `clusterctl job move`";
         return refuse(why.into(), Failure::Ineligible);
     }
+    if migrator
+        .cluster
+        .job(process.job)
+        .is_some_and(|job| job.checkpoints.tandem && job.moving_to.is_none())
+    {
+        let why = "its job runs in tandem, and moves only as a whole with `clusterctl job move`";
+        return refuse(why.into(), Failure::Ineligible);
+    }
     if !migrator.cluster.is_up(to) {
         return refuse(format!("{name} is down"), Failure::TargetDown);
     }

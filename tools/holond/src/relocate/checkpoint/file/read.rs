@@ -82,6 +82,11 @@ impl Reader {
         Ok((this, header, trailer.digest.get()))
     }
 
+    pub(crate) fn commit(&self) -> Result<Commit> {
+        let (trailer, _) = self.record::<Trailer>(self.len / BLOCK - 1)?;
+        Ok(Commit::new(self.len, trailer.digest.get()))
+    }
+
     pub(crate) fn file(&self) -> &File {
         &self.file
     }

@@ -67,6 +67,9 @@ pub(crate) fn tick(it: &Arc<Relocator>) {
     let overdue = |job: &JobRecord, work: &mut Work| {
         work.follow(job);
         work.follow_nodes(&open);
+        if work.failures == 0 && held::is_backlogged(job) {
+            work.next_checkpoint = Timer::default();
+        }
         own_interval(job).and(work.next_checkpoint.overdue()).max(work.next_check.overdue())
     };
     let mut due: Vec<_> = jobs
@@ -127,7 +130,9 @@ fn epoch(it: &Relocator, record: &JobRecord) {
 
 fn check_if_due(it: &Relocator, job: u32, work: &mut Work) {
     let Some(record) = running(it, job).ok().filter(|_| work.next_check.is_due()) else { return };
-    let (verify, began) = (work.next_scrub.is_due(), Instant::now());
+    // Replies must not wait for the verification. A job that stays busy soon begins a new file.
+    let is_urgent = record.checkpoints.tandem && held::is_waiting(&it.node, &record);
+    let (verify, began) = (work.next_scrub.is_due() && !is_urgent, Instant::now());
     if let Err(error) = commit::repair(&it.cluster, &record, work, verify) {
         log::info!("cannot replace a copy of the checkpoint of job {job}: {error:#}");
     }
