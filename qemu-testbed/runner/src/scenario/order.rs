@@ -5,9 +5,9 @@
 
 use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
-    failed_return, failover, far_memory, fence, files, hand_off, home, impostor, install, job,
-    join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed, place,
-    places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
+    failed_return, failover, far_memory, fence, files, hand_off, held, home, impostor, install,
+    job, join, kill_mid_move, limits, load_killed, memory, moves, node_killed, pipe_node_killed,
+    place, places, pressure, reboot, refused, remote_files, rights, same, saving, service, siting,
     sockets, source_killed, speed, store, stored, suite, swap, tandem_redis, terminal, threads,
     tree, trust, upgrade, vfork_refused, via, volume, wireguard,
 };
@@ -161,7 +161,7 @@ const ORDER: &[&[Scenario]] = &[
         long("memory-lost-restart", memory::lost::restart),
         long("checkpoint-power-cut", stored::power_cut).packaged(),
         long("checkpoint-tandem", tandem_redis::run).packaged(),
-        long("hold-output", super::held::power_cut).packaged(),
+        long("hold-output", held::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),

@@ -79,7 +79,9 @@ pub(crate) fn as_run(
     progress: Progress<'_>,
 ) -> Result<(), ApiError> {
     let mut saved = read_stored(it, reader, record)?;
-    if record.checkpoints.tandem && saved.audience == Audience::Cluster {
+    let had_exited =
+        record.checkpoints.exit.as_ref().is_some_and(|it| it.run + 1 == record.restarts);
+    if record.checkpoints.tandem && !had_exited && saved.audience == Audience::Cluster {
         // Its peers have received nothing that it sent after this checkpoint.
         let command = saved.job.status.is_none().then_some(saved.job.main_pid);
         let read = processes::Processes::with_connections(reader, saved.job.number, command);
