@@ -2,6 +2,7 @@
 
 use crate::args::Args;
 use crate::output;
+use crate::tunnel::Session;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, Code};
@@ -9,7 +10,25 @@ use std::io;
 use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
+
+static SESSION: OnceLock<Session> = OnceLock::new();
+
+/// Sends all later requests of this process to the daemon behind `session`.
+pub(crate) fn redirect(session: Session) -> &'static Session {
+    SESSION.get_or_init(|| session)
+}
+
+/// The connection of `--via`.
+pub(crate) fn session() -> Option<&'static Session> {
+    SESSION.get()
+}
+
+/// The UID under which the daemon sees this process.
+pub(crate) fn uid() -> u32 {
+    session().map_or_else(|| nix::unistd::getuid().as_raw(), Session::uid)
+}
 
 /// Connects.
 pub(crate) fn connect(args: &Args) -> Result<Connection, ApiError> {
@@ -18,6 +37,9 @@ pub(crate) fn connect(args: &Args) -> Result<Connection, ApiError> {
 
 /// Connects to the daemon at this socket.
 pub(crate) fn connect_to(socket: &Path) -> Result<Connection, ApiError> {
+    if let Some(session) = session() {
+        return session.api();
+    }
     UnixStream::connect(socket).map(Connection::new).map_err(|error| unreachable(&error))
 }
 
@@ -33,6 +55,11 @@ fn unreachable(error: &io::Error) -> ApiError {
             let why = "it is not running, because this machine belongs to no cluster";
             return ApiError::new(Code::NotReady, "cannot connect to holond", why)
                 .fix("as root, run `clusterctl init` or `clusterctl join TOKEN`");
+        }
+        io::ErrorKind::NotFound if !Path::new("/etc/holon").exists() => {
+            let why = "it is not running, because this machine is not a node";
+            return ApiError::new(Code::NotReady, "cannot connect to holond", why)
+                .fix("to use a cluster from here, add `--via USER@NODE`");
         }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
             "it is not running on this node".to_owned()

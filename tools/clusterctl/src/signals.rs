@@ -3,7 +3,7 @@
 use nix::sys::signal::{sigprocmask, SigSet, SigmaskHow, Signal};
 
 /// Signals that are passed on to the command.
-const FORWARDED: [Signal; 6] = [
+pub(crate) const FORWARDED: [Signal; 6] = [
     Signal::SIGINT,
     Signal::SIGTERM,
     Signal::SIGHUP,

@@ -105,6 +105,21 @@ pub(crate) fn acquire_terminal() -> nix::Result<()> {
     Errno::result(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map(drop)
 }
 
+/// Makes the command ignore the signals that `run` forwards, and end with the thread that starts
+/// it. It stays in the foreground process group, where it can ask for a password.
+pub(crate) fn end_only_with_parent(command: &mut Command) {
+    let prepare = || {
+        for signal in crate::signals::FORWARDED {
+            // SAFETY: SIG_IGN runs no code of ours.
+            unsafe { nix::sys::signal::signal(signal, SigHandler::SigIgn) }?;
+        }
+        nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
+        Ok(SigSet::empty().thread_set_mask()?)
+    };
+    // SAFETY: the closure only makes system calls, so it neither allocates nor takes a lock.
+    unsafe { command.pre_exec(prepare) };
+}
+
 /// Makes the command lead a new session and start with no signal blocked. With `terminal`, its
 /// stdin becomes its controlling terminal.
 pub(crate) fn in_new_session(command: &mut Command, terminal: bool) {

@@ -38,7 +38,7 @@ struct Job {
 
 /// Runs the shell, in a job if possible.
 pub(super) fn run(shell: &Shell) -> ExitCode {
-    if !is_remote_login() {
+    if !is_remote_login() || is_server(shell) {
         return shell.exec();
     }
     let sshd =
@@ -67,6 +67,16 @@ fn is_remote_login() -> bool {
         && !getuid().is_root()
         && getsid(None) == Ok(getpid())
         && !is_in_job()
+}
+
+/// Whether the shell is to run `clusterctl serve`. That starts jobs of its own, which it could not
+/// do after the load balancer has moved it.
+fn is_server(shell: &Shell) -> bool {
+    let [_, flag, line] = &shell.argv[..] else { return false };
+    let mut words = line.to_str().unwrap_or_default().split(' ');
+    flag == "-c"
+        && words.next().is_some_and(|it| Path::new(it).ends_with("clusterctl"))
+        && words.next() == Some("serve")
 }
 
 fn failed(why: impl std::fmt::Display) -> ApiError {
@@ -157,6 +167,18 @@ mod tests {
         let (_held, never) = mpsc::channel::<()>();
         let result = within(Duration::ZERO, move || never.recv().map_err(failed));
         assert!(result.expect_err("too late").why.contains("did not respond"));
+    }
+
+    #[test]
+    fn the_server_of_via_is_recognized() {
+        let is_it = |line: &str| {
+            is_server(&Shell {
+                program: "sh".into(),
+                argv: ["sh", "-c", line].map(Into::into).into(),
+            })
+        };
+        assert!(is_it("clusterctl serve") && is_it("/usr/bin/clusterctl serve --borrow"));
+        assert!(!is_it("clusterctl ps") && !is_it("make serve"));
     }
 
     #[test]

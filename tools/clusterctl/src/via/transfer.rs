@@ -1,0 +1,67 @@
+//! Sends a directory to the server's workspace, and gets the changes back.
+
+use crate::tunnel::protocol::{Order, Origin};
+use crate::tunnel::{files, Service, Session};
+use crate::{client, output};
+use holon_api::frame::Connection;
+use holon_api::{ApiError, Code};
+use holon_sync::{Error, Link, Report};
+use std::path::Path;
+
+pub(super) fn push(session: &Session, directory: &Path, origin: Origin) -> Result<(), ApiError> {
+    let what = format!("cannot send {} to {}", directory.display(), session.destination());
+    let stream = begin(session, &Order::Push(origin))?;
+    let pushed = copy(session, &stream, "sent", |link| holon_sync::push(directory, link));
+    pushed.and_then(|_| finish(session, &stream)).map_err(|it| ApiError { what, ..it })
+}
+
+pub(super) fn pull(session: &Session, directory: &Path) -> Result<Report, ApiError> {
+    let what = format!("cannot fetch the results from {}", session.destination());
+    let stream = begin(session, &Order::Pull)?;
+    let report = copy(session, &stream, "received", |link| holon_sync::pull(directory, link))
+        .map_err(|it| ApiError { what, ..it })?;
+    // The files are here, whether or not the server still learns of it.
+    let _ = finish(session, &stream);
+    Ok(report)
+}
+
+/// Gives an order that transfers no files.
+pub(super) fn ask(session: &Session, order: &Order) -> Result<(), ApiError> {
+    client::receive_after_progress(&begin(session, order)?).map(drop)
+}
+
+fn begin(session: &Session, order: &Order) -> Result<Connection, ApiError> {
+    let stream = session.stream(Service::Workspace)?;
+    let what = format!("lost the connection to {}", session.destination());
+    stream.send(order).map(|()| stream).map_err(|it| ApiError::new(Code::Failure, what, it))
+}
+
+fn copy(
+    session: &Session,
+    stream: &Connection,
+    verb: &'static str,
+    transfer: impl FnOnce(Link<'_>) -> Result<Report, Error>,
+) -> Result<Report, ApiError> {
+    let (mut input, mut output) = (stream.socket(), stream.socket());
+    let mut progress = files::progress(verb);
+    let report = transfer(Link::new(&mut input, &mut output).with_progress(&mut progress));
+    let report = report.map_err(|error| match error {
+        Error::Connection(_) => problem(session),
+        error => ApiError::new(Code::Failure, "", error),
+    })?;
+    report.notes.iter().for_each(|note| output::note(&format!("clusterctl: {note}")));
+    Ok(report)
+}
+
+fn finish(session: &Session, stream: &Connection) -> Result<(), ApiError> {
+    client::receive(stream).map(drop).map_err(|_| problem(session))
+}
+
+/// Why the stream of a transfer has ended early.
+fn problem(session: &Session) -> ApiError {
+    let why = match ask(session, &Order::Problem) {
+        Err(error) if !session.is_lost() => format!("on the server: {}", error.why),
+        _ => "the connection was lost".into(),
+    };
+    ApiError::new(Code::Failure, "", why)
+}

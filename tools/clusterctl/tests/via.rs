@@ -1,0 +1,131 @@
+//! `--via` and `serve`, with stand-ins for ssh and for the daemon.
+
+use holon_api::arg::Arg;
+use holon_api::frame::{Connection, Frame};
+use holon_api::request::{Reply, Request, RunSpec};
+use holon_api::rows::{JobRow, List};
+use holon_api::ProcessId;
+use std::fs::{self, File, Permissions};
+use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixListener;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+const NOBODY: u32 = 65534;
+const SETUP: &str = r#"
+mkdir home project
+cat >bin/ssh <<END
+#!/bin/sh
+echo "a message from the login shell"
+echo \$\$ >>$PWD/connections
+exec env -i HOME=$PWD/home PATH=/usr/bin:/bin $PWD/bin/clusterctl --socket $PWD/socket serve
+END
+chmod +x bin/ssh
+"#;
+
+/// `serve` refuses root.
+fn unprivileged(program: &str) -> Command {
+    let mut command = Command::new(program);
+    if nix::unistd::geteuid().is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    command
+}
+
+/// Runs a shell script, in which `via` is the client, and returns its output.
+fn play(script: &str) -> String {
+    let top = tempfile::tempdir().expect("a directory");
+    let [bin, socket]: [PathBuf; 2] = ["bin", "socket"].map(|name| top.path().join(name));
+    fs::create_dir(&bin).expect("created");
+    // A file that this process has open for writing may be busy in another test's child.
+    let copied = Command::new("install").arg(env!("CARGO_BIN_EXE_clusterctl")).arg(&bin).status();
+    assert!(copied.expect("started").success());
+    let listener = UnixListener::bind(&socket).expect("bound");
+    for path in [top.path(), bin.as_path(), socket.as_path()] {
+        fs::set_permissions(path, Permissions::from_mode(0o777)).expect("changed");
+    }
+    std::thread::spawn(move || {
+        listener.incoming().flatten().for_each(|it| answer(&Connection::new(it)))
+    });
+    let script = format!("{SETUP} cd project; via() {{ clusterctl --via lab \"$@\"; }}\n{script}");
+    let mut shell = unprivileged("/bin/sh");
+    shell.args(["-ec", &script]).current_dir(top.path()).env("HOME", top.path());
+    let output = shell.env("PATH", format!("{}:/usr/bin:/bin", bin.display())).output();
+    let output = output.expect("started");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn answer(client: &Connection) {
+    let Ok(Some(Frame { value, mut fds, .. })) = client.receive::<Request>() else { return };
+    let reply = match (value, fds.pop().map(File::from)) {
+        (Request::Run(spec), None) => run(client, &spec),
+        (Request::JobList { .. }, _) => Reply::Jobs(List::new("JobList", Vec::<JobRow>::new())),
+        (Request::Checkpoint(_), Some(file)) => checkpoint(file),
+        other => panic!("unexpected: {other:?}"),
+    };
+    let _ = client.send(&reply);
+}
+
+/// Fills an empty file, or reports the content of another.
+fn checkpoint(mut file: File) -> Reply {
+    let mut note = String::new();
+    if file.read_to_string(&mut note).expect("read") > 0 {
+        return Reply::Done { note };
+    }
+    file.write_all(b"state").expect("written");
+    Reply::JobSaved(Default::default())
+}
+
+fn run(client: &Connection, spec: &RunSpec) -> Reply {
+    let process = ProcessId { job: 7, pid: 2 };
+    client.send(&Reply::Started { job: 7, process, streamed: true }).expect("sent");
+    let words = spec.env.iter().chain(&spec.argv).map(Arg::to_lossy);
+    let output =
+        unprivileged("env").arg("-i").args(words).current_dir(spec.cwd.to_lossy()).output();
+    let Output { status, stdout, stderr } = output.expect("started");
+    let _ = client.send_with(&Reply::Stdout, &stdout, &[]);
+    let _ = client.send_with(&Reply::Stderr, &stderr, &[]);
+    Reply::Exited { status: status.code().unwrap_or(-1), note: None, again: false }
+}
+
+#[test]
+fn a_run_takes_one_connection_and_no_secret() {
+    let script = r#"echo sent >old; export SECRET=1 CFLAGS=-g
+        via run --env A=b -- sh -c 'mv old new; echo $SECRET $CFLAGS $A; exit 3' || echo $?
+        ls; cat new; wc -l <../connections"#;
+    assert_eq!(play(script), "-g b\n3\nnew\nsent\n1\n");
+}
+
+#[test]
+fn a_compiler_records_the_clients_directory() {
+    let script = r#"echo 'char *name = __FILE__;' >a.c; cc -g -c $PWD/a.c; mv a.o local.o
+        via run -- sh -c 'cc -g -c $PWD/a.c'; cmp a.o local.o"#;
+    assert_eq!(play(script), "");
+}
+
+#[test]
+fn the_results_of_a_detached_job_are_fetched() {
+    let script = "via run -d -- touch result; ls; via job fetch 7 >&2; ls";
+    assert_eq!(play(script), "7\nresult\n");
+}
+
+#[test]
+fn a_lost_connection_is_reported_and_changes_no_file() {
+    let script = r#"via run -- sh -c 'touch new; kill -9 $(cat ~/../connections)' || echo $?; ls"#;
+    assert_eq!(play(script), "125\n");
+}
+
+#[test]
+fn a_checkpoint_travels_both_ways_and_leaves_no_copy() {
+    let script = "via checkpoint 7 --stop --to saved >&2; via restore --check ./saved
+        ls ../home/.cache/holon";
+    assert_eq!(play(script), "state\n");
+}
+
+#[test]
+fn a_command_for_nodes_is_refused() {
+    assert_eq!(play("via drain node1 || echo $?; test ! -e ../connections"), "2\n");
+}
