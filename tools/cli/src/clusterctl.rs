@@ -57,6 +57,11 @@ pub struct Args {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table, global = true)]
     pub output: Format,
+    /// Use the cluster at this ssh destination (for example anna@lab)
+    ///
+    /// `run` then sends the working directory there, and brings the changed files back.
+    #[arg(long, value_name = "DEST", global = true)]
+    pub via: Option<String>,
     /// Path of holond's socket
     #[arg(long, default_value = holon_api::SOCKET_PATH, global = true, hide = true)]
     pub socket: PathBuf,
@@ -224,6 +229,8 @@ pub enum Command {
     Volume(volume::VolumeCommand),
     /// Manage the ssh keys with which other machines borrow, lend or store
     Key(key::KeyArgs),
+    /// Serve a client outside the cluster on stdin and stdout; sshd runs this
+    Serve(key::Grant),
     /// The commands that form a cluster.
     #[command(flatten)]
     Members(members::MembersCommand),

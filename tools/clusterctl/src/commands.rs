@@ -11,7 +11,11 @@ use std::io::IsTerminal;
 
 /// Executes the command; its exit status.
 pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
+    if let Some(status) = crate::via::intercept(args)? {
+        return Ok(status);
+    }
     match &args.command {
+        Command::Serve(grant) => return crate::serve::run(args, grant),
         Command::Run(run_args) => return run::run(args, run_args),
         Command::Shell { on } => return run::shell(args, on.clone()),
         Command::Drain(drain_args) => return drain::run(args, drain_args),

@@ -86,14 +86,15 @@ fn matches(filter: &JobFilter, row: &JobRow) -> bool {
 pub(crate) fn number(args: &Args, job: &JobRef) -> Result<u32, ApiError> {
     match job {
         JobRef::Number(number) => Ok(*number),
-        JobRef::Name(name) => {
-            named(&list(args, true, true)?.items, name, nix::unistd::getuid().as_raw())
-        }
+        JobRef::Name(name) => named(&list(args, true, true)?.items, name, client::uid()),
     }
 }
 
-/// The UID of a job, if that exists.
+/// The UID of a job, if that exists. The UIDs of a remote cluster mean nothing here.
 pub(crate) fn owner(args: &Args, job: u32) -> Result<Option<u32>, ApiError> {
+    if args.via.is_some() {
+        return Ok(None);
+    }
     Ok(list(args, true, true)?.items.iter().find(|row| row.job == job).map(|row| row.uid))
 }
 

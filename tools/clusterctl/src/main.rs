@@ -24,6 +24,7 @@ mod output;
 mod plain;
 mod protect;
 mod run;
+mod serve;
 mod service;
 mod signals;
 mod store;
@@ -33,6 +34,8 @@ mod terminal;
 mod text;
 mod top;
 mod trace;
+mod tunnel;
+mod via;
 mod volume;
 mod wrapper;
 
