@@ -57,16 +57,21 @@ impl Workspaces {
 
     /// Opens the workspace that was last held for `job`, unless its changes have been fetched.
     pub fn find(&self, job: &str) -> Result<Option<Workspace>, Error> {
-        let is_held = |dir: &Path| holder(dir).as_deref() == Some(job);
-        let held = self.directories().into_iter().filter(|dir| is_held(dir));
-        let Some(dir) = held.max_by_key(|dir| modified(&dir.join(HOLD))) else {
+        let Some(dir) = self.held_for(job) else {
             return Ok(None);
         };
         let slot = Slot::lock(dir)?.ok_or(Error::Busy)?;
-        if !is_held(&slot.dir) {
+        if holder(&slot.dir).as_deref() != Some(job) {
             return Ok(None);
         }
         Ok(Some(Workspace { index: Index::load(&slot.dir.join(INDEX))?, slot }))
+    }
+
+    /// The directory in which `job` runs, even while another process has locked it.
+    pub fn path_of(&self, job: &str) -> Option<PathBuf> {
+        let dir = self.held_for(job)?;
+        let index = Index::load(&dir.join(INDEX)).ok()?;
+        Some(dir.join(FILES).join(as_path(&index.name)))
     }
 
     /// Removes workspaces that have long been unused. Failures are left to the next call.
@@ -90,6 +95,11 @@ impl Workspaces {
 
     fn directories(&self) -> Vec<PathBuf> {
         fs::read_dir(&self.root).into_iter().flatten().flatten().map(|dir| dir.path()).collect()
+    }
+
+    fn held_for(&self, job: &str) -> Option<PathBuf> {
+        let held = self.directories().into_iter().filter(|dir| holder(dir).as_deref() == Some(job));
+        held.max_by_key(|dir| modified(&dir.join(HOLD)))
     }
 
     fn free_slot(&self, key: u64) -> Result<Slot, Error> {
@@ -126,6 +136,11 @@ impl Workspace {
         fs::write(&path, job).context("write", &path)
     }
 
+    /// Ends the reservation. The next push overwrites changes that were not sent.
+    pub fn release(self) -> Result<(), Error> {
+        self.slot.release().context("release", &self.slot.dir)
+    }
+
     /// Sends the changes of the job, which must have ended, to a client that calls `pull`.
     pub fn send(mut self, mut link: Link<'_>) -> Result<(), Error> {
         let tree = Tree::open(&self.path())?;
@@ -152,9 +167,8 @@ impl Workspace {
         if !changes.is_empty() {
             self.index.save(&self.slot.dir.join(INDEX))?;
         }
-        self.slot.release().context("release", &self.slot.dir)?;
         // The client's next command must find the workspace unlocked.
-        drop(self.slot);
+        self.release()?;
         link.put(0)?;
         link.flush()
     }

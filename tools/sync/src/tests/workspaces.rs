@@ -14,6 +14,7 @@ fn a_workspace_is_reserved_until_its_results_are_fetched() {
     assert_ne!(rig.push().1.path(), path);
     first.hold("7").expect("hold");
     assert!(matches!(rig.server.find("7"), Err(Error::Busy)));
+    assert_eq!(rig.server.path_of("7").as_ref(), Some(&path));
     drop(first);
     write(&path, "result", "42");
     assert_ne!(rig.push().1.path(), path);
