@@ -23,6 +23,7 @@ pub mod rows;
 pub mod service;
 mod state;
 mod sys;
+pub mod tenancy;
 pub mod text;
 pub mod trace;
 pub mod volume;

@@ -168,6 +168,8 @@ pub enum Request {
     Loan,
     /// Change the set of nodes.
     Members(crate::members::MembersRequest),
+    /// Run the jobs of another cluster on this machine.
+    Tenancy(crate::tenancy::TenancyRequest),
     /// List or change the volumes.
     Volume(crate::volume::VolumeRequest),
     /// The daemon's and the module's versions.
@@ -426,6 +428,8 @@ pub enum Reply {
     Blast(Box<Impact>),
     /// To each request in the session of a lender.
     Loan(crate::loan::LoanReply),
+    /// To [`Request::Tenancy`], and to each further frame of its connection.
+    Tenancy(crate::tenancy::TenancyReply),
     /// To [`Request::Volume`].
     Volume(crate::volume::VolumeReply),
     /// To [`Request::Events`]; with `follow`, many.

@@ -3,6 +3,7 @@
 mod checkpoint;
 mod job;
 pub mod key;
+mod lend;
 pub mod members;
 mod service;
 pub mod store;
@@ -21,6 +22,7 @@ use values::{cpu_percent, duration_ms, interval, memory_bytes, period_ms, sample
 
 pub use checkpoint::{CheckpointArgs, RestoreArgs, RestoreOptions};
 pub use job::{ExecArgs, JobCommand, JobFilter, TraceArgs};
+pub use lend::LendArgs;
 pub use service::ServiceArgs;
 
 /// The environment variable with which a shell asks `clusterctl` to complete a command line.
@@ -148,6 +150,11 @@ pub enum Command {
     ///
     /// A job keeps its number, and its files and its log are rolled back with it.
     Restore(RestoreArgs),
+    /// Run the jobs of an account in another cluster on this machine, until interrupted
+    ///
+    /// Only jobs that were started with --may-leave come here. They run as a temporary user,
+    /// without this machine's files or network. Ctrl-C hands them back. Only root can run jobs.
+    Lend(LendArgs),
     /// Keep encrypted checkpoints on another cluster or at a lender
     #[command(subcommand)]
     Store(store::StoreCommand),

@@ -14,6 +14,7 @@ mod drain;
 mod former;
 mod job;
 mod key;
+mod lend;
 mod link;
 mod lists;
 mod login;

@@ -162,6 +162,7 @@ fn serve(daemon: &Arc<Daemon>) -> Result<()> {
     agreement::start(&daemon.cluster)?;
     daemon.members.start()?;
     volume::start(&daemon.cluster)?;
+    crate::relocate::checkpoint::tenancy::remove_abandoned(&daemon.relocator);
     let worker = daemon.clone();
     std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;
     daemon.drains.resume();

@@ -28,6 +28,7 @@ mod join;
 mod kill_mid_move;
 #[cfg(test)]
 mod kinds;
+mod lend;
 mod limits;
 mod load_killed;
 mod memory;

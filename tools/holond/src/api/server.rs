@@ -11,6 +11,7 @@ use crate::kernel::blockers::Refusal;
 use crate::lifecycle::shutdown;
 use crate::migrate::locate;
 use crate::migrate::requests::Explain;
+use crate::relocate::checkpoint::tenancy;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use crate::sched::balance::requests::GetDecision;
 use crate::{swap, trace, volume};
@@ -134,6 +135,7 @@ fn answer(
         Request::Loan => return loan::serve(api, connection, caller),
         Request::Members(it) => members::serve(api, connection, caller, it)?,
         Request::Volume(it) => volume::serve(&api.cluster, connection, caller, it)?,
+        Request::Tenancy(it) => return tenancy::serve(&api.relocator, connection, caller, it, fds),
         Request::Version => version(api),
     };
     send(connection, &hidepid::filtered(&api.cluster, caller, connection.socket(), reply))
@@ -188,6 +190,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::Checkpoint(_)
             | Request::Shutdown { .. }
             | Request::JobKill { .. }
+            | Request::Tenancy(_)
             | Request::Trace(_)
             | Request::Loan
             | Request::Members(_)

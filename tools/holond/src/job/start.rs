@@ -16,6 +16,7 @@ use crate::host::tasks;
 use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
 use crate::init::proto::{InitReply, InitRequest, SpawnSpec, SpawnStep};
+use crate::init::sandbox;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::Result;
 use holon_api::arg::{command_line, Arg};
@@ -162,10 +163,11 @@ fn check(spec: &RunSpec) -> Result<(), ApiError> {
 /// The first record of a job with this home.
 pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
     let every_ms = spec.checkpoint_every_ms;
+    let sandbox = spec.may_leave.then(|| sandbox::describe(account)).or(account.sandbox.clone());
     JobRecord {
         job,
         home: jobs.node.own(),
-        account: Account { login_uid: None, ..account.clone() },
+        account: Account { login_uid: None, sandbox, ..account.clone() },
         login_uid: account.login_uid,
         restart: spec.restart,
         balance: jobs.node.config.balance.applies(spec.balance)
@@ -446,6 +448,11 @@ fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
                 SpawnStep::Exec => (Code::RunNotFound, "command not found".into()),
                 _ => (Code::RunFailed, format!("it cannot see {}", spec.cwd.to_lossy())),
             };
+            if spec.may_leave {
+                let fix = "with --may-leave, a job sees only the directories that it carries, and \
+                           /usr without /usr/local; copy the program to its working directory";
+                return ApiError::new(code, what, why).fix(fix);
+            }
             if spec.service.is_some() {
                 let fix = "a service sees only its volumes, NFS mounts, /usr, /opt and /etc";
                 return ApiError::new(code, what, why).fix(fix);

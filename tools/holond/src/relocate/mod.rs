@@ -55,6 +55,7 @@ pub(crate) struct Relocator {
     software: software::Checked,
     stored: checkpoint::stored::State,
     loans: checkpoint::stored::loan::Loans,
+    tenants: checkpoint::tenancy::Tenants,
     displaced: displace::State,
 }
 
@@ -76,6 +77,7 @@ impl Relocator {
             software: Default::default(),
             stored: Default::default(),
             loans: Default::default(),
+            tenants: Default::default(),
             displaced: Default::default(),
         });
         requests::register(&relocator);

@@ -7,6 +7,7 @@ pub(crate) mod restore;
 pub(crate) mod save;
 pub(crate) mod sections;
 pub(crate) mod stored;
+pub(crate) mod tenancy;
 
 /// Receives a line that describes the current step.
 pub(crate) type Progress<'a> = &'a (dyn Fn(String) + Sync);
