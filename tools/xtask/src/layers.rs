@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::Offence;
 
 /// A crate of ours and which of ours it may use.
-const EDGES: [(&str, &[&str]); 20] = [
+const EDGES: [(&str, &[&str]); 21] = [
     ("netproto", &[]),
     ("vm-remote", &["netproto"]),
     ("ckpt", &["netproto"]),
@@ -30,7 +30,8 @@ const EDGES: [(&str, &[&str]); 20] = [
     ("holon-devtest", &["holon-simkit", "holon-uapi", "netproto"]),
     ("holon-api", &[]),
     ("holon-cli", &["holon-api"]),
-    ("clusterctl", &["holon-api", "holon-cli", "holon-uapi"]),
+    ("holon-sync", &[]),
+    ("clusterctl", &["holon-api", "holon-cli", "holon-sync", "holon-uapi"]),
     ("holon-agreement", &[]),
     ("holon-raft", &[]),
     (

@@ -23,6 +23,7 @@ mod series;
 mod tandem;
 mod transport;
 mod turns;
+mod via;
 
 use std::path::Path;
 use std::process::ExitCode;
