@@ -22,7 +22,7 @@ pub struct ServiceArgs {
     /// Give the service an empty temporary directory at DIR; may be repeated
     #[arg(long, value_name = "DIR")]
     pub scratch: Vec<PathBuf>,
-    /// Set a variable for the service, which does not inherit your environment; may be repeated
+    /// Set a variable for a service or a --via job, which lack your environment; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     pub env: Vec<String>,
     /// Restart the service if this shell command, which runs inside it, keeps failing
