@@ -84,6 +84,7 @@ pub(super) fn mount_system(root: &Path) -> Result<()> {
             fs::create_dir_all(&target)?;
             mount(Some(&source), &target, NONE, MsFlags::MS_BIND, NONE).context(name)?;
             sys::make_read_only(&target, false).context(name)?;
+            sys::make_nosuid(&target).context(name)?;
         }
     }
     for target in HIDDEN.map(|name| root.join(name)) {
