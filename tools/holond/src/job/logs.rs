@@ -64,7 +64,8 @@ pub(crate) fn cut(jobs: &Arc<Jobs>) {
             let count = u64::try_from(running(*uid)).unwrap_or(u64::MAX).max(1);
             (USER_LEN_MAX / count).clamp(LOG_LEN_LEAST, LOG_LEN_MAX)
         });
-        let path = log_path(*job);
+        // That of a tenant's job is a link to its disk.
+        let path = fs::read_link(log_path(*job)).unwrap_or_else(|_| log_path(*job));
         let mut trimmed = jobs.trimmed();
         match cut_one(&path, share, || away.contains(job)) {
             Ok(Some(shift)) => {
