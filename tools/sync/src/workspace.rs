@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use rustix::fs::{flock, FlockOperation};
 use rustix::io::Errno;
@@ -22,8 +23,8 @@ use crate::tree::Tree;
 
 /// Locked while a process uses the workspace. Its mtime is the last use.
 const LOCK: &str = "lock";
-/// Names the job whose changes have not been fetched.
-const HOLD: &str = "job";
+/// A directory with a file for each job whose changes have not been fetched.
+const HOLDS: &str = "jobs";
 const INDEX: &str = "index";
 const FILES: &str = "files";
 
@@ -44,11 +45,9 @@ impl Workspaces {
 
     /// Receives a push into the first free workspace of the client's directory.
     pub fn receive(&self, mut link: Link<'_>) -> Result<Workspace, Error> {
-        let mut index = Index::get_header(&mut link)?;
+        let index = Index::get_header(&mut link)?;
         let slot = self.free_slot(index.key)?;
-        // Without an index, all files are compared by their hashes.
-        index.pairs = Index::load(&slot.dir.join(INDEX)).unwrap_or_default().pairs;
-        let mut workspace = Workspace { slot, index };
+        let mut workspace = Workspace { slot, index, job: OnceLock::new() };
         let removed = workspace.update(&mut link)?;
         link.put(removed)?;
         link.flush()?;
@@ -61,10 +60,11 @@ impl Workspaces {
             return Ok(None);
         };
         let slot = Slot::lock(dir)?.ok_or(Error::Busy)?;
-        if holder(&slot.dir).as_deref() != Some(job) {
+        if !slot.dir.join(HOLDS).join(job).exists() {
             return Ok(None);
         }
-        Ok(Some(Workspace { index: Index::load(&slot.dir.join(INDEX))?, slot }))
+        let index = Index::load(&slot.dir.join(INDEX))?;
+        Ok(Some(Workspace { slot, index, job: OnceLock::from(job.to_owned()) }))
     }
 
     /// The directory in which `job` runs, even while another process has locked it.
@@ -72,6 +72,12 @@ impl Workspaces {
         let dir = self.held_for(job)?;
         let index = Index::load(&dir.join(INDEX)).ok()?;
         Some(dir.join(FILES).join(as_path(&index.name)))
+    }
+
+    /// Reserves the workspace that contains the canonical `path`, if any, for a further job.
+    pub fn hold_at(&self, path: &Path, job: &str) -> Result<(), Error> {
+        let mut all = self.directories().into_iter().flat_map(fs::canonicalize);
+        all.find(|dir| path.starts_with(dir)).map_or(Ok(()), |dir| add_hold(&dir, job))
     }
 
     /// Removes workspaces that have long been unused. Failures are left to the next call.
@@ -83,9 +89,9 @@ impl Workspaces {
             let Ok(Some(slot)) = Slot::lock(dir) else {
                 continue;
             };
-            let job = holder(&slot.dir);
-            let limit = if job.is_some() { KEEP_HELD } else { KEEP_UNUSED };
-            if job.is_some_and(|job| is_running(&job)) {
+            let jobs = holders(&slot.dir);
+            let limit = if jobs.is_empty() { KEEP_UNUSED } else { KEEP_HELD };
+            if jobs.iter().any(|job| is_running(job.as_str())) {
                 let _ = slot.touch();
             } else if age(&slot.dir) > limit {
                 let _ = slot.remove();
@@ -98,8 +104,8 @@ impl Workspaces {
     }
 
     fn held_for(&self, job: &str) -> Option<PathBuf> {
-        let held = self.directories().into_iter().filter(|dir| holder(dir).as_deref() == Some(job));
-        held.max_by_key(|dir| modified(&dir.join(HOLD)))
+        let since = |dir: &PathBuf| modified(&dir.join(HOLDS).join(job));
+        self.directories().into_iter().filter(|dir| since(dir).is_some()).max_by_key(since)
     }
 
     fn free_slot(&self, key: u64) -> Result<Slot, Error> {
@@ -108,8 +114,8 @@ impl Workspaces {
             let dir = self.root.join(format!("{key:016x}-{number}"));
             DirBuilder::new().recursive(true).mode(0o700).create(&dir).context("create", &dir)?;
             // The first test keeps this lock from disturbing a fetch.
-            if holder(&dir).is_none() {
-                if let Some(slot) = Slot::lock(dir)?.filter(|slot| holder(&slot.dir).is_none()) {
+            if holders(&dir).is_empty() {
+                if let Some(slot) = Slot::lock(dir)?.filter(|slot| holders(&slot.dir).is_empty()) {
                     return Ok(slot);
                 }
             }
@@ -122,6 +128,8 @@ impl Workspaces {
 pub struct Workspace {
     slot: Slot,
     index: Index,
+    /// The job whose reservation ends with the transfer.
+    job: OnceLock<String>,
 }
 
 impl Workspace {
@@ -132,13 +140,13 @@ impl Workspace {
 
     /// Reserves the workspace for `job` until a [`send`](Self::send) has succeeded.
     pub fn hold(&self, job: &str) -> Result<(), Error> {
-        let path = self.slot.dir.join(HOLD);
-        fs::write(&path, job).context("write", &path)
+        add_hold(&self.slot.dir, self.job.get_or_init(|| job.to_owned()))
     }
 
     /// Ends the reservation. The next push overwrites changes that were not sent.
     pub fn release(self) -> Result<(), Error> {
-        self.slot.release().context("release", &self.slot.dir)
+        let hold = self.job.get().map(|job| self.slot.dir.join(HOLDS).join(job));
+        hold.map_or(Ok(()), |hold| remove_tree(&hold).context("remove", &hold))
     }
 
     /// Sends the changes of the job, which must have ended, to a client that calls `pull`.
@@ -174,7 +182,11 @@ impl Workspace {
     }
 
     fn update(&mut self, link: &mut Link<'_>) -> Result<u64, Error> {
-        let path = self.path();
+        let (path, stored) = (self.path(), self.slot.dir.join(INDEX));
+        // Without an index, all files are compared by their hashes.
+        self.index.pairs = Index::load(&stored).unwrap_or_default().pairs;
+        // What an interrupted push has done must never be sent back as the changes of a job.
+        remove_tree(&stored).context("remove", &stored)?;
         let open = || -> Result<_, Error> {
             fs::create_dir_all(&path).context("create", &path)?;
             Ok((Tree::open(&path)?, scan::workspace(&path)?))
@@ -189,7 +201,7 @@ impl Workspace {
         times::date_sources(&mut listing, self.index.pushed, self.index.received);
         let mirror = Mirror { tree: &tree, listing: &listing, index: &mut self.index };
         let removed = mirror.run(link, present, &self.slot.dir)?;
-        self.index.save(&self.slot.dir.join(INDEX))?;
+        self.index.save(&stored)?;
         Ok(removed)
     }
 }
@@ -220,13 +232,9 @@ impl Slot {
         Ok(times::modified(&meta.context("write to", &self.dir)?))
     }
 
-    fn release(&self) -> io::Result<()> {
-        remove_tree(&self.dir.join(HOLD))
-    }
-
     fn remove(self) -> io::Result<()> {
-        // The hold goes first, or a fetch would take the missing files for the job's deletions.
-        self.release()?;
+        // The holds go first, or a fetch would take the missing files for a job's deletions.
+        remove_tree(&self.dir.join(HOLDS))?;
         for child in fs::read_dir(&self.dir)? {
             let child = child?;
             if child.file_name() != LOCK {
@@ -238,8 +246,15 @@ impl Slot {
     }
 }
 
-fn holder(dir: &Path) -> Option<String> {
-    fs::read_to_string(dir.join(HOLD)).ok()
+fn add_hold(dir: &Path, job: &str) -> Result<(), Error> {
+    let holds = dir.join(HOLDS);
+    fs::create_dir_all(&holds).context("create", &holds)?;
+    fs::write(holds.join(job), "").context("write to", &holds)
+}
+
+fn holders(dir: &Path) -> Vec<String> {
+    let holds = fs::read_dir(dir.join(HOLDS)).into_iter().flatten().flatten();
+    holds.filter_map(|hold| hold.file_name().into_string().ok()).collect()
 }
 
 fn modified(path: &Path) -> Option<i64> {

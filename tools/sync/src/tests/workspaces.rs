@@ -41,6 +41,19 @@ fn results_can_be_fetched_into_an_empty_directory() {
 }
 
 #[test]
+fn each_job_in_a_workspace_has_its_own_reservation() {
+    let rig = Rig::new(&[]);
+    let (_, workspace) = rig.push();
+    let path = workspace.path();
+    workspace.hold("7").expect("hold");
+    rig.server.hold_at(&path.canonicalize().expect("path"), "8").expect("hold");
+    rig.pull(workspace);
+    assert_ne!(rig.push().1.path(), path);
+    rig.server.find("8").expect("find").expect("held").release().expect("release");
+    assert_eq!(rig.push().1.path(), path);
+}
+
+#[test]
 fn a_lost_workspace_deletes_nothing() {
     let rig = Rig::new(&["a"]);
     let (_, workspace) = rig.push();
