@@ -6,7 +6,7 @@ use super::balance::defaults;
 use super::report::Report;
 use super::{
     arrival, balance, build, checkpoint, connections, drain, failover, files, idle, migrate,
-    options, paging, tandem, transport,
+    options, paging, tandem, transport, via,
 };
 use crate::instance::control::Encryption;
 use crate::support::cluster::Cluster;
@@ -38,6 +38,8 @@ const OF_TWO: &[Bench] = &[
     ("paging-programs", paging::programs),
     ("paging-holder", paging::holder),
     ("transport", transport::run),
+    // This is last, because it replaces the user's authorized keys.
+    ("via", via::one_change),
 ];
 
 /// These share two guests with the packaged configuration.
