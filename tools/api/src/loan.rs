@@ -4,7 +4,7 @@
 //! [`LoanRequest`], and gets one `Reply::Loan` or `Reply::Error`, in order. A loan does not belong
 //! to a connection. An error with `Code::NotFound` means that the loan is over.
 
-use crate::request::{Limit, Resources};
+use crate::request::Resources;
 use crate::rows::ProcessRow;
 use serde::{Deserialize, Serialize};
 
@@ -87,18 +87,12 @@ pub struct Grant {
     pub command: String,
     /// The length of its checkpoint, which is an exported file.
     pub len: u64,
-    /// The memory that it was using.
-    pub memory_bytes: u64,
     /// The limits of its cgroup.
     pub resources: Resources,
-    /// The resource limits with which its command started.
-    pub limits: Vec<Limit>,
     /// What it sees of its user and its cluster.
     pub sandbox: crate::tenancy::Sandbox,
     /// The time between its checkpoints.
     pub every_ms: u64,
-    /// The loan ends after this long without a request.
-    pub lease_ms: u64,
 }
 
 /// A reply to a lender.

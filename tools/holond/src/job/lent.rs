@@ -75,7 +75,7 @@ impl Absence {
 
     /// The signals that follow the first `delivered`.
     pub(crate) fn signals_after(&mut self, delivered: usize) -> Vec<i32> {
-        self.delivered = delivered.min(self.signals.len());
+        self.delivered = delivered.clamp(self.delivered, self.signals.len());
         self.signals[self.delivered..].to_vec()
     }
 
@@ -83,11 +83,20 @@ impl Absence {
         self.saved = std::mem::replace(&mut self.delivered_at_commit, self.delivered);
     }
 
+    /// A lender that returns a job has stopped delivering signals before its last checkpoint.
+    pub(crate) fn note_return(&mut self) {
+        self.saved = self.delivered_at_commit;
+    }
+
+    /// The signals whose effects a restore may undo.
+    pub(crate) fn unsaved(&self) -> &[i32] {
+        &self.signals[self.saved..]
+    }
+
     /// The signal that has told the job to end, if a restore would undo that.
     pub(crate) fn stop_signal(&self) -> Option<i32> {
         let kill = self.signals.iter().find(|it| **it == libc::SIGKILL);
-        kill.or_else(|| self.signals[self.saved..].iter().find(|it| STOP_SIGNALS.contains(it)))
-            .copied()
+        kill.or_else(|| self.unsaved().iter().find(|it| STOP_SIGNALS.contains(it))).copied()
     }
 
     /// Takes the lender's process list, in which it cannot choose the job, the user or a node.
@@ -191,6 +200,15 @@ mod tests {
         assert!(admit(&mut spec, &account("root").expect("everywhere")).is_err());
         admit(&mut spec, &account("nobody").expect("everywhere")).expect("admitted");
         assert_eq!(spec.checkpoint_every_ms, Some(DEFAULT_INTERVAL_MS));
+    }
+
+    #[test]
+    fn a_returned_job_has_survived_the_signals_before_its_last_commit() {
+        let signals = vec![libc::SIGTERM, libc::SIGUSR1];
+        let mut absence = Absence { signals, delivered: 1, ..Absence::default() };
+        absence.note_commit();
+        absence.note_return();
+        assert_eq!((absence.stop_signal(), absence.unsaved()), (None, &[libc::SIGUSR1][..]));
     }
 
     #[test]

@@ -54,11 +54,15 @@ pub(super) fn take_back(it: &Relocator, loan: &Loan, reason: &str, detail: Optio
     let job = loan.id.job;
     it.stored.entry(job).work(|_, progress| {
         let Ok(record) = loan.record(&it.cluster) else { return };
+        let explained = match loan.absence.lock().unsaved().last() {
+            Some(signal) => format!("{reason}; its checkpoint may precede signal {signal}"),
+            None => reason.into(),
+        };
         it.node.note(EventRow {
             kind: EventKind::JobReturned.into(),
             job: Some(job),
             from: record.lender().map(String::from),
-            reason: Some(reason.into()),
+            reason: Some(explained),
             object: detail,
             ..EventRow::default()
         });

@@ -1,7 +1,7 @@
 //! Stops a job at its home with a checkpoint that a lender may read.
 
 use super::incoming;
-use super::state::{Loan, LEASE_TIME};
+use super::state::Loan;
 use crate::cluster::checkpoints::{FileId, Lent, Stored};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store;
@@ -36,7 +36,7 @@ const NAME_LEN_MAX: usize = 64;
 /// Whether a job's record allows a loan. Its last checkpoint has to be the cluster's own, so that
 /// it makes progress even if each loan fails.
 pub(super) fn is_eligible(record: &JobRecord, offer: &Offer) -> bool {
-    let room = offer.memory_bytes.saturating_add(offer.disk_bytes);
+    let room = offer.disk_bytes;
     record.checkpoints.may_leave
         && record.state == JobState::Running
         && record
@@ -64,7 +64,7 @@ pub(super) fn lend(it: &Relocator, job: u32, offer: &Offer) -> Option<Grant> {
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
         let lender: String = offer.lender.chars().filter(is_plain).take(NAME_LEN_MAX).collect();
         let absence = it.jobs.absences.begin(&record);
-        let result = Departure { it, record, lender: &lender, absence, progress }.run(memory_bytes);
+        let result = Departure { it, record, lender: &lender, absence, progress }.run();
         let kind = if result.is_ok() {
             work.chain = None;
             it.loans.failures.lock().remove(&job);
@@ -120,7 +120,7 @@ struct Departure<'a> {
 }
 
 impl Departure<'_> {
-    fn run(&self, memory_bytes: u64) -> Result<Grant> {
+    fn run(&self) -> Result<Grant> {
         let (it, record, mut token) = (self.it, &self.record, [0; 8]);
         let sandbox = record.account.sandbox.clone().context("it has no sandbox")?;
         File::open("/dev/urandom")?.read_exact(&mut token)?;
@@ -145,12 +145,9 @@ impl Departure<'_> {
             id,
             command: record.command.clone(),
             len: saved.commit.len,
-            memory_bytes,
             resources: record.resources,
-            limits: record.limits.clone(),
             sandbox: *sandbox,
             every_ms: record.checkpoints.every_ms.unwrap_or_default(),
-            lease_ms: it.node.time(LEASE_TIME).as_millis().try_into()?,
         })
     }
 

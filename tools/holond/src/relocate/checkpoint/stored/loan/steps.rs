@@ -52,6 +52,7 @@ fn act(it: &Relocator, loan: &Loan, step: Step, blob: &[u8]) -> Answer {
             close::finish(it, loan, (record, reader), status.into(), progress)
         })?,
         Step::Return { why } => {
+            loan.absence.lock().note_return();
             close::take_back(it, loan, "its lender has returned it", Some(printable(why)));
         }
     }
