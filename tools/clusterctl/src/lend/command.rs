@@ -12,6 +12,7 @@ use holon_api::tenancy::{TenancyReply, TenancyRequest, Tenant};
 use holon_api::{ApiError, Code};
 use nix::sys::signal::{SigSet, Signal};
 use parking_lot::{Condvar, Mutex};
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +86,11 @@ pub(crate) fn run(args: &Args, it: &LendArgs) -> Result<(), ApiError> {
 
 /// The daemon removes the jobs and the tenant, however this process ends.
 fn stop_on_signal(shared: Arc<Shared>) -> std::io::Result<()> {
-    let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]);
+    let mut signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]);
+    // Waiting for it otherwise would defeat `nohup`.
+    if std::io::stderr().is_terminal() {
+        signals.add(Signal::SIGHUP);
+    }
     signals.thread_block()?;
     let wait = move || {
         let _ = signals.wait();
@@ -94,7 +99,7 @@ fn stop_on_signal(shared: Arc<Shared>) -> std::io::Result<()> {
         }
         note("handing back the jobs; interrupt again to discard their unsaved work");
         shared.change(|it| it.is_stopping = true);
-        let _ = signals.wait();
+        while signals.wait() == Ok(Signal::SIGHUP) {}
         std::process::exit(Code::Cancelled.status().into())
     };
     std::thread::Builder::new().spawn(wait).map(drop)

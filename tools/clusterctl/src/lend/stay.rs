@@ -67,13 +67,15 @@ impl<'a> Stay<'a> {
     /// The job no longer exists on this machine when this returns.
     pub(super) fn run(self, every_ms: u64) -> Result<Outcome, ApiError> {
         let interval = Duration::from_millis(every_ms.max(INTERVAL_MS_MIN));
-        let (mut last, mut failures) = (Instant::now(), 0);
+        let (mut last, mut failures, mut saved_signals) = (Instant::now(), 0, 0);
         loop {
             let reply = self.local.ask(&JobStep::Wait)?;
             let state = self.lease.state.lock().clone();
             state.revoked.map_or(Ok(()), Err)?;
             let stop = match reply {
-                TenancyReply::Ended { status } => return self.finish(status, state.delivered > 0),
+                TenancyReply::Ended { status } => {
+                    return self.finish(status, state.delivered > saved_signals)
+                }
                 TenancyReply::Closed => true,
                 _ => state.is_recalled,
             };
@@ -91,7 +93,7 @@ impl<'a> Stay<'a> {
                 saved if stop => return self.send(&saved, Step::Commit).map(|()| Outcome::Stopped),
                 saved => {
                     self.send(&saved, Step::Commit)?;
-                    failures = 0;
+                    (failures, saved_signals) = (0, state.delivered);
                 }
             }
             last = Instant::now();
@@ -99,7 +101,7 @@ impl<'a> Stay<'a> {
     }
 
     /// This machine may have caused a failure, for example because it lacks a program. The job then
-    /// repeats its last interval elsewhere, unless its user may have ended it with a signal.
+    /// repeats its last interval elsewhere, unless that would undo a signal from its user.
     fn finish(&self, status: u8, was_signalled: bool) -> Result<Outcome, ApiError> {
         if status != 0 && !was_signalled {
             return Err(failed(format!("it has failed at the lender with status {status}")));

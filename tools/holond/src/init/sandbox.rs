@@ -104,7 +104,7 @@ fn tmpfs(at: &Path, flags: MsFlags) -> Result<()> {
 pub(super) fn mount_etc(root: &Path, account: &Account) -> Result<()> {
     let etc = root.join("etc");
     fs::create_dir(&etc)?;
-    tmpfs(&etc, MsFlags::empty())?;
+    tmpfs(&etc, MsFlags::MS_NOSUID)?;
     fill_etc(Path::new("/etc"), &etc, account).context("cannot create the job's /etc")?;
     sys::make_read_only(&etc, false).context("cannot make /etc read-only")
 }

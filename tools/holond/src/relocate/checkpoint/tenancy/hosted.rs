@@ -14,13 +14,11 @@ use holon_api::tenancy::{Sandbox, TenancyReply, Tenant};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const WAIT_TIME: Duration = Duration::from_millis(250);
 /// A new file is begun when the present one exceeds twice its last checkpoint by this much.
 const SLACK_LEN: u64 = 8 << 20;
-/// With less free space than this, a write of the job may have failed.
-const FREE_LEN_MIN: u64 = 4 << 20;
 
 /// A checkpoint file. The spool has only the part that has not been sent yet.
 struct Chain {
@@ -42,7 +40,10 @@ pub(super) struct Hosted<'a> {
     pub(super) job: u32,
     spool: File,
     chain: Option<Chain>,
-    tenant: Arc<Open>,
+    open: Arc<Open>,
+    started: Instant,
+    /// The tenant's count at that time.
+    failed_forks: u64,
 }
 
 impl Drop for Hosted<'_> {
@@ -68,7 +69,7 @@ fn spec(tenant: &Tenant, own: Resources) -> RunSpec {
 impl<'a> Hosted<'a> {
     pub(super) fn start(
         it: &'a Relocator,
-        tenant: Arc<Open>,
+        open: Arc<Open>,
         (settings, resources): (Sandbox, Resources),
         [checkpoint, spool]: [File; 2],
     ) -> Result<Self> {
@@ -77,17 +78,19 @@ impl<'a> Hosted<'a> {
             denied: Denied { new_privileges: true, capabilities: 0 },
             sandbox: Some(Box::new(settings)),
             is_tenant: true,
-            ..account(&tenant.0.uid.to_string())?
+            ..account(&open.tenant.uid.to_string())?
         };
         let (reader, spec) =
-            (Reader::open(checkpoint, None, &|_, _| ())?, spec(&tenant.0, resources));
-        let name = spec.name.clone();
+            (Reader::open(checkpoint, None, &|_, _| ())?, spec(&open.tenant, resources));
+        let (name, started, failed_forks) =
+            (spec.name.clone(), Instant::now(), open.failed_forks());
         let process = restore::as_new_job(it, &reader, account, spec, false, &|_| ());
         let process = process.map_err(|error| {
             tenant::discard(it, |record| record.name == name);
             anyhow!(error.why)
         })?;
-        Ok(Self { it, job: process.context("it has not started")?.job, spool, chain: None, tenant })
+        let job = process.context("it has not started")?.job;
+        Ok(Self { it, job, spool, chain: None, open, started, failed_forks })
     }
 
     /// Fails if a limit has affected the job, whose state must then not replace a good checkpoint.
@@ -95,8 +98,11 @@ impl<'a> Hosted<'a> {
         let record = self.it.cluster.job(self.job).context("its record has expired")?;
         let kills = self.it.jobs.inits.get(self.job).map_or(0, |it| cgroup::oom_kills(it.instance));
         ensure!(kills == 0 && record.oom_kills.is_empty(), "it has run out of the lent memory");
-        let free = tenant::free_space(&self.tenant.0.directory)?;
-        ensure!(free >= FREE_LEN_MIN, "the lent disk space is full");
+        ensure!(
+            self.open.failed_forks() <= self.failed_forks,
+            "the lent jobs have too many threads"
+        );
+        ensure!(!self.open.was_full_since(self.started)?, "the lent disk space is full");
         Ok(record)
     }
 

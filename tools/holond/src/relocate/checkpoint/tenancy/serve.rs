@@ -45,7 +45,7 @@ fn dispatch(
     }
     match request {
         TenancyRequest::Open { resources, disk_bytes } => {
-            serve_tenant(it, connection, &tenant::create(it, resources, disk_bytes)?.0)
+            serve_tenant(it, connection, &tenant::create(it, resources, disk_bytes)?.tenant)
         }
         TenancyRequest::Host { uid, sandbox, resources } => {
             let fds = <[OwnedFd; 2]>::try_from(fds).ok().context("the request lacks its files")?;

@@ -21,10 +21,14 @@ use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 /// These UIDs are above the default ranges of SSSD and of containers, and below those of systemd.
 const UID_FIRST: u32 = 2_100_000_000;
 const UID_COUNT: u64 = 1 << 24;
+/// With less than this free, a write may have failed.
+const FREE_LEN_MIN: u64 = 4 << 20;
+const FREE_INODES_MIN: u64 = 16;
 const TASKS_MAX: u32 = 4096;
 const DEFAULT_DISK_MAX: u64 = 10 << 30;
 /// In the state directory, the image of a disk until it is mounted.
@@ -35,11 +39,40 @@ const IMAGE: &str = "tenant.img";
 pub(crate) struct Tenants(Mutex<HashMap<u32, Weak<Open>>>);
 
 /// Removes a tenant when it is dropped. Each of its jobs holds a reference.
-pub(super) struct Open(pub(super) Tenant);
+pub(super) struct Open {
+    pub(super) tenant: Tenant,
+    /// When its disk was last found full. That may have affected any of its jobs.
+    last_full: Mutex<Option<Instant>>,
+}
+
+impl Open {
+    pub(super) fn was_full_since(&self, time: Instant) -> Result<bool> {
+        let (found, mut last) = (statvfs(&self.tenant.directory)?, self.last_full.lock());
+        let free = found.blocks_available() * found.fragment_size();
+        if free < FREE_LEN_MIN || found.files_available() < FREE_INODES_MIN {
+            *last = Some(Instant::now());
+        }
+        Ok(*last >= Some(time))
+    }
+
+    /// How often its jobs have been refused a new thread.
+    pub(super) fn failed_forks(&self) -> u64 {
+        slice_count(self.tenant.uid, "pids.events", &["max"])
+    }
+}
+
+/// Adds up fields of a file in a tenant's cgroup, which exists only while it has jobs.
+fn slice_count(uid: u32, file: &str, names: &[&str]) -> u64 {
+    let path = format!("/sys/fs/cgroup/user.slice/{}/{file}", user_slice(uid));
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let fields =
+        text.lines().filter_map(|it| it.split_once(' ')).filter(|it| names.contains(&it.0));
+    fields.filter_map(|(_, value)| value.parse::<u64>().ok()).sum()
+}
 
 impl Drop for Open {
     fn drop(&mut self) {
-        remove(self.0.uid);
+        remove(self.tenant.uid);
     }
 }
 
@@ -56,19 +89,20 @@ pub(super) fn create(it: &Relocator, limits: Resources, disk: Option<u64>) -> Re
     ensure!(disk_bytes <= spare, "{place} can spare only {mib} MiB; choose a smaller --disk");
     let cpus = u32::try_from(std::thread::available_parallelism()?.get())?;
     let memory = nix::sys::sysinfo::sysinfo()?.ram_total();
-    let open = Arc::new(Open(Tenant {
+    let tenant = Tenant {
         uid,
         cpu_percent: limits.cpu_percent.unwrap_or(cpus * 50),
         memory_bytes: limits.memory_bytes.unwrap_or(memory / 2),
         disk_bytes,
         directory: tenant_directory(uid),
-    }));
+    };
+    let open = Arc::new(Open { tenant, last_full: Mutex::default() });
     let image = it.node.state_dir.join(IMAGE);
-    let mounted = mount_disk(&open.0, &image);
+    let mounted = mount_disk(&open.tenant, &image);
     // The loop device keeps the file, so an unmount or a crash frees its space.
     let _ = fs::remove_file(image);
     mounted.context("cannot create the disk for the jobs")?;
-    limit_slice(&open.0)?;
+    limit_slice(&open.tenant)?;
     all.retain(|_, other| other.strong_count() > 0);
     all.insert(uid, Arc::downgrade(&open));
     Ok(open)
@@ -111,17 +145,13 @@ fn limit_slice(tenant: &Tenant) -> Result<()> {
     device::run("systemctl", &line.split(' ').collect::<Vec<_>>()).map(drop)
 }
 
-pub(super) fn free_space(directory: &Path) -> Result<u64> {
+fn free_space(directory: &Path) -> Result<u64> {
     let found = statvfs(directory).with_context(|| directory.display().to_string())?;
     Ok(found.blocks_available() * found.fragment_size())
 }
 
 pub(super) fn room(tenant: &Tenant) -> Result<Room> {
-    // The slice exists only while it has jobs.
-    let path = format!("/sys/fs/cgroup/user.slice/{}/memory.stat", user_slice(tenant.uid));
-    let stat = fs::read_to_string(path).unwrap_or_default();
-    let used = stat.lines().filter_map(|it| it.strip_prefix("anon ").or(it.strip_prefix("shmem ")));
-    let used: u64 = used.filter_map(|it| it.parse::<u64>().ok()).sum();
+    let used = slice_count(tenant.uid, "memory.stat", &["anon", "shmem"]);
     let memory_bytes = tenant.memory_bytes.saturating_sub(used);
     Ok(Room { memory_bytes, disk_bytes: free_space(&tenant.directory)? })
 }
