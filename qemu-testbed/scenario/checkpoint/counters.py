@@ -78,7 +78,9 @@ def fail(failure: threading.ExceptHookArgs) -> None:
 
 threading.excepthook = fail
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-idle = Connection(FOUR)
+idle, urgent = Connection(FOUR), Connection(FOUR)
+# Urgent data cannot be saved, which must not hold up the other connections.
+urgent.socket.send(b"!", socket.MSG_OOB)
 clients = [threading.Thread(target=it) for it in (lasting, fresh, pages) if it.__name__ in NAMES]
 for client in clients:
     client.start()

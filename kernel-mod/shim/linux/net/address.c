@@ -59,6 +59,17 @@ bool holon_net_has_address(const struct net *net)
 	return false;
 }
 
+bool holon_net_has_plug(const struct net *net)
+{
+	const struct kpi_address *address;
+
+	guard(rcu)();
+	list_for_each_entry_rcu(address, &address_list, link)
+		if (address->net == net)
+			return address->plug.is_enabled;
+	return false;
+}
+
 void holon_address_fence(const struct net *net)
 {
 	struct kpi_address *address;

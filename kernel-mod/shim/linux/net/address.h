@@ -66,6 +66,7 @@ struct holon_socks {
 int holon_address_interface(struct net *net); /* its index, or 0 */
 struct net *holon_address_net(const struct kpi_address *address);
 bool holon_net_has_address(const struct net *net); /* does not sleep */
+bool holon_net_has_plug(const struct net *net); /* does not sleep */
 /* Closes the namespace's gate permanently, if it has one. Usable from any context. */
 void holon_address_fence(const struct net *net);
 struct net *holon_task_get_net(struct task_struct *init); /* NULL if it has exited */

@@ -29,7 +29,7 @@ static void plug_uncharge(struct sk_buff *skb)
 {
 	const struct sock *sk = skb->sk;
 
-	if (!sk || !sk_fullsock(sk) || sk->sk_kern_sock)
+	if (!sk || !sk_fullsock(sk) || sk->sk_kern_sock || skb_is_tcp_pure_ack(skb))
 		skb_orphan(skb);
 	else if (sk_is_tcp(sk))
 		skb_orphan_partial(skb);
@@ -78,8 +78,9 @@ int holon_plug_enable(struct holon_plug *plug)
 			.hooknum = NF_INET_LOCAL_OUT,
 			.priority = INT_MAX,
 		};
-	/* A cookie leaves no state to save, and only this node could verify it. */
+	/* No checkpoint can have the handshakes of these two. */
 	WRITE_ONCE(plug->net->ipv4.sysctl_tcp_syncookies, 0);
+	WRITE_ONCE(plug->net->ipv4.sysctl_tcp_fastopen, 0);
 	holon_packets_plug(&plug->queue);
 	rc = nf_register_net_hooks(plug->net, plug->hooks, ARRAY_SIZE(plug->hooks));
 	plug->is_enabled = !rc;

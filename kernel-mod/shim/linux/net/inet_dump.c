@@ -122,6 +122,20 @@ bool holon_inet_option_moves(int level, int name)
 	return false;
 }
 
+/* Urgent data, TCP Fast Open or a simultaneous open. These states pass if the peer cooperates. */
+static bool inet_is_unsettled(const struct sock *sk)
+{
+	const struct tcp_sock *tp = tcp_sk(sk);
+
+	return tp->urg_data || after(tp->snd_up, tp->snd_una) || sk->sk_state == TCP_SYN_RECV;
+}
+
+/* Behind a plug, a refused checkpoint would let one peer stop the replies to all others. */
+static bool inet_is_saved_as_reset(const struct sock *sk)
+{
+	return inet_is_unsettled(sk) && sk->sk_dport && holon_net_has_plug(sock_net(sk));
+}
+
 bool holon_tcp_is_plain(const struct sock *sk)
 {
 	const struct tcp_sock *tp = tcp_sk(sk);
@@ -136,10 +150,10 @@ bool holon_tcp_is_plain(const struct sock *sk)
 #endif
 	if (tp->saved_syn || tcp_ecn_mode_accecn(tp))
 		return false;
-	/* The last three concern urgent data and TCP Fast Open, and pass by themselves. */
-	return !inet_csk(sk)->icsk_ulp_ops && !tp->repair && !tp->urg_data &&
-	       !after(tp->snd_up, tp->snd_una) && !inet_test_bit(DEFER_CONNECT, sk) &&
-	       sk->sk_state != TCP_SYN_RECV &&
+	if (inet_is_unsettled(sk) && !inet_is_saved_as_reset(sk))
+		return false;
+	/* The last two concern TCP Fast Open, and pass by themselves. */
+	return !inet_csk(sk)->icsk_ulp_ops && !tp->repair && !inet_test_bit(DEFER_CONNECT, sk) &&
 	       (sk->sk_state != TCP_SYN_SENT || tp->write_seq == tp->snd_una + 1);
 }
 
@@ -394,6 +408,15 @@ static int inet_dump_tcp(struct sock *sk, struct kpi_inet_parts *out)
 		return 0;
 	if (state & TCPF_SYN_SENT)
 		return inet_dump_queues(sk, 0, 0, out);
+	if (inet_is_saved_as_reset(sk)) {
+		it->state = TCP_CLOSE;
+		it->shutdown = SHUTDOWN_MASK;
+		it->error = ECONNRESET;
+		it->has_fin = false;
+		it->receive_seq = tp->rcv_nxt;
+		inet_dump_negotiated(sk, it);
+		return inet_dump_queues(sk, 0, 0, out);
+	}
 	unread = inet_unread_len(sk);
 	it->receive_seq = unread ? tp->copied_seq : tp->rcv_nxt - it->has_fin;
 	if (!(state & TCPF_CLOSE))

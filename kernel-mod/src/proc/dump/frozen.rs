@@ -141,7 +141,10 @@ pub(crate) fn compare(
     freezer: &Arc<Freezer>,
     has_failed: bool,
 ) -> core::result::Result<StepResult, Failure> {
-    gate::drain(freezer, outgoing.process.job, outgoing.scope());
+    // A checkpoint has drained the gate and frozen the tree for its manifests.
+    if !outgoing.is_checkpoint {
+        gate::drain(freezer, outgoing.process.job, outgoing.scope());
+    }
     let members = freeze_and_snapshot(outgoing, freezer)?;
     // Check this first. The attempt's references to the files of an exited process would otherwise
     // count as those of a process outside the tree.
