@@ -21,7 +21,9 @@ pub struct Report {
 impl Report {
     /// Whether there was neither a refusal nor a conflict.
     pub fn is_complete(&self) -> bool {
-        self.notes.iter().all(|note| matches!(note.reason, Reason::Protected | Reason::NotEmpty))
+        self.notes.iter().all(|note| {
+            matches!(note.reason, Reason::Protected | Reason::Ignored | Reason::NotEmpty)
+        })
     }
 
     pub(crate) fn note(&mut self, path: &[u8], reason: Reason) {
@@ -52,6 +54,8 @@ pub(crate) enum Reason {
     Unreadable,
     #[error("protected: the job's changes to it were not brought back")]
     Protected,
+    #[error("not brought back, like all results that match .holonignore")]
+    Ignored,
     #[error("not removed: it has other files here")]
     NotEmpty,
     #[error("kept: it was also changed here while the job ran")]

@@ -13,7 +13,7 @@ use crate::link::Link;
 use crate::report::{Reason, Report};
 use crate::staging::Staging;
 use crate::tree::Tree;
-use crate::{apply, names, origin};
+use crate::{apply, names, origin, scan};
 
 /// Brings a job's changes into `dir`, which is the pushed directory or an empty one. Nothing in it
 /// changes until all data has arrived. The peer calls `Workspace::send`.
@@ -27,7 +27,7 @@ pub fn pull(dir: &Path, mut link: Link<'_>) -> Result<Report, Error> {
     }
     let changes = entry::get_listing(&mut link)?;
     let mut report = Report::default();
-    let mut accepted = select(&changes, &Ignore::load(&dir)?, &mut report);
+    let mut accepted = select(&dir, &changes, &mut report)?;
 
     let stamps = if accepted.is_empty() {
         // No staging directory is made, so this works where the user cannot write.
@@ -54,24 +54,37 @@ pub fn pull(dir: &Path, mut link: Link<'_>) -> Result<Report, Error> {
 }
 
 /// Returns the positions of the changes that may be applied.
-fn select(changes: &[Entry], ignore: &Ignore, report: &mut Report) -> BTreeSet<usize> {
+fn select(dir: &Path, changes: &[Entry], report: &mut Report) -> Result<BTreeSet<usize>, Error> {
+    let ignore = Ignore::load(dir)?;
+    let exits = match changes.iter().any(|change| matches!(change.kind, Kind::Symlink(_))) {
+        true => scan::outside_links(dir, &ignore)?,
+        false => BTreeSet::new(),
+    };
+    // Names are compared, because further links could change what a path resolves to.
+    let leaves = |target: &[u8]| {
+        names::components(target).any(|name| exits.contains(&name.to_ascii_lowercase()))
+    };
+    let mut has_ignored = false;
     let (mut accepted, mut protected) = (BTreeSet::new(), BTreeSet::new());
     for (position, change) in changes.iter().enumerate() {
         if ignore.covers(&change.path, change.kind == Kind::Directory) {
-            continue;
-        }
-        if let Some(prefix) = names::protected_prefix(&change.path) {
+            if !std::mem::replace(&mut has_ignored, true) {
+                report.note(&change.path, Reason::Ignored);
+            }
+        } else if let Some(prefix) = names::protected_prefix(&change.path) {
             // Even `git status` rewrites the index, which is not worth a message.
             if !change.path.ends_with(b".git/index") && protected.insert(prefix) {
                 report.note(prefix, Reason::Protected);
             }
         } else if let Some(reason) = change.refusal_by_client() {
             report.note(&change.path, reason);
+        } else if matches!(&change.kind, Kind::Symlink(target) if leaves(target)) {
+            report.note(&change.path, Reason::OutsideLink);
         } else {
             accepted.insert(position);
         }
     }
-    accepted
+    Ok(accepted)
 }
 
 fn want(tree: &Tree, staging: &Staging, position: usize, change: &Entry) -> Want {

@@ -1,5 +1,6 @@
 //! Lists a local directory recursively, without following symbolic links.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirEntry, Permissions};
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -23,9 +24,7 @@ pub(crate) fn sources(root: &Path, report: &mut Report) -> Result<Vec<Entry>> {
         {
             return Ok(false);
         }
-        let access = rustix::fs::Access::READ_OK | rustix::fs::Access::EXEC_OK;
-        let is_closed =
-            is_directory && rustix::fs::access(root.join(as_path(&entry.path)), access).is_err();
+        let is_closed = is_directory && !can_list(root, entry);
         let refusal = entry.refusal_by_server().or(is_closed.then_some(Reason::Unreadable));
         if let Some(reason) = refusal {
             report.note(&entry.path, reason);
@@ -34,10 +33,31 @@ pub(crate) fn sources(root: &Path, report: &mut Report) -> Result<Vec<Entry>> {
     })
 }
 
-/// Lists a workspace, and gives the owner access to directories that the job has closed.
+/// Returns the last components of the client's own links to the outside, in lower case.
+pub(crate) fn outside_links(root: &Path, ignore: &Ignore) -> Result<BTreeSet<Vec<u8>>> {
+    let mut found = BTreeSet::new();
+    walk(root, &mut |entry| {
+        if entry.refusal_by_server() == Some(Reason::OutsideLink) {
+            found.insert(names::split(&entry.path).1.to_ascii_lowercase());
+        }
+        Ok(entry.kind == Kind::Directory
+            && !ignore.matches(&entry.path, true)
+            && can_list(root, entry))
+    })?;
+    Ok(found)
+}
+
+fn can_list(root: &Path, entry: &Entry) -> bool {
+    let access = rustix::fs::Access::READ_OK | rustix::fs::Access::EXEC_OK;
+    rustix::fs::access(root.join(as_path(&entry.path)), access).is_ok()
+}
+
+/// Lists a workspace, and gives the owner access to entries that the job has closed.
 pub(crate) fn workspace(root: &Path) -> Result<Vec<Entry>> {
     walk(root, &mut |entry| {
-        if entry.kind == Kind::Directory && entry.mode & 0o700 != 0o700 {
+        if matches!(entry.kind, Kind::Directory | Kind::File)
+            && entry.mode & 0o777 != entry.permissions()
+        {
             let path = root.join(as_path(&entry.path));
             let mode = Permissions::from_mode(entry.permissions());
             fs::set_permissions(&path, mode).context("change the mode of", &path)?;

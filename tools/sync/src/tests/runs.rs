@@ -162,12 +162,13 @@ fn ignored_paths_travel_in_neither_direction() {
     let rig = Rig::new(&files);
     write(&rig.local, ".holonignore", "# secrets\n*.key\n!public.key\ncache/\n/top\n");
     let before = snapshot(&rig.local);
-    rig.run(|dir| {
+    let (_, back) = rig.run(|dir| {
         let sent = files.map(|name| dir.join(name).exists());
         assert_eq!(sent, [false, true, false, true, false, true]);
         write(dir, "cache/y", "job");
         write(dir, "top", "job");
     });
+    assert_eq!(notes(&back), [("cache", Reason::Ignored)]);
     assert_eq!(snapshot(&rig.local), before);
 }
 
@@ -176,6 +177,27 @@ fn a_closed_directory_is_not_taken_for_empty() {
     let rig = Rig::new(&["dir/file"]);
     assert_eq!(rig.run(|dir| chmod(dir, "dir", 0)).1.removed, 0);
     assert_eq!(rig.read("dir/file"), "dir/file");
+}
+
+#[test]
+fn an_unreadable_result_is_brought_back() {
+    let rig = Rig::new(&[]);
+    rig.run(|dir| {
+        write(dir, "result", "42");
+        chmod(dir, "result", 0);
+    });
+    assert_eq!(rig.read("result"), "42");
+}
+
+#[test]
+fn a_link_cannot_leave_through_one_of_the_users() {
+    let rig = Rig::new(&[]);
+    symlink("..", rig.local.join("data")).expect("link");
+    let (_, back) = rig.run(|dir| {
+        symlink(".", dir.join("top")).expect("link");
+        symlink("top/data/x", dir.join("log")).expect("link");
+    });
+    assert_eq!(notes(&back), [("log", Reason::OutsideLink)]);
 }
 
 #[test]
