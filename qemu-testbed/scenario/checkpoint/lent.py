@@ -21,6 +21,8 @@ def look() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         socket.create_connection(server.getsockname()).close()
     assert os.fstat(1).st_dev == os.stat(".").st_dev
+    with open("/proc/keys") as keys:
+        assert "invocation_id" not in keys.read(), "it has the daemon's keyring"
     with open("result", "w") as file:
         file.write("made at the lender")
     print("isolated")

@@ -314,6 +314,16 @@ fn prctl(option: i32, a: libc::c_ulong, b: libc::c_ulong) -> nix::Result<i32> {
     Errno::result(unsafe { libc::prctl(option, a, b, 0, 0) })
 }
 
+/// Gives the caller an empty session keyring, if the kernel has keyrings.
+pub(crate) fn new_session_keyring() -> nix::Result<()> {
+    let (operation, name) = (libc::KEYCTL_JOIN_SESSION_KEYRING, std::ptr::null::<libc::c_char>());
+    // SAFETY: Without a name, the call accesses no memory.
+    match Errno::result(unsafe { libc::syscall(libc::SYS_keyctl, operation, name) }) {
+        Err(Errno::ENOSYS) => Ok(()),
+        result => result.map(drop),
+    }
+}
+
 /// Whether a capability is in the bounding set.
 pub(crate) fn bounding_has(cap: u32) -> bool {
     prctl(libc::PR_CAPBSET_READ, cap.into(), 0) == Ok(1)

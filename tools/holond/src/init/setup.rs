@@ -82,6 +82,8 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     // An NFS mount uses the network of the process that has made it, so this comes after the view.
     if config.sandboxed.is_some() {
         sandbox::leave_network().context("cannot isolate the job from the network")?;
+        // All other jobs share that of the daemon.
+        sys::new_session_keyring().context("cannot create the job's keyring")?;
     } else if config.has_network {
         unshare(CloneFlags::CLONE_NEWNET).context("cannot create the job's network namespace")?;
     }
