@@ -6,8 +6,13 @@ use crate::cluster::checkpoints::CommittedExit;
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::takeover;
 use crate::host::time::{age, now_rfc3339};
+use crate::init::portable::below;
 use crate::kernel::save::PacketMark;
 use crate::node::Node;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long a job keeps its address after its exit, while its last packets are unacknowledged.
@@ -50,14 +55,39 @@ pub(crate) fn release_rest(jobs: &Jobs, job: u32) -> bool {
     !has_packets(&jobs.node, &record) || age(&exit.time) > jobs.node.time(LINGER_TIME)
 }
 
+/// Lets the clients of a tandem job see their connections end, if it was stopped without an exit.
+pub(super) fn release_stopped(jobs: &Jobs, record: &JobRecord) {
+    let is_stopped = record.state == JobState::Ended && record.committed_exit().is_none();
+    if record.checkpoints.tandem
+        && is_stopped
+        && jobs.cluster.has_quorum()
+        && takeover::is_accepted(&jobs.cluster, record)
+    {
+        release_packets(&jobs.node, record, PacketMark::END);
+    }
+}
+
+/// No checkpoint has what the job wrote last, and its last output may report that as done.
+fn sync_files(jobs: &Jobs, record: &JobRecord) -> io::Result<()> {
+    held_log::open(record.job)?.sync_data()?;
+    let Some(init) = jobs.inits.get(record.job) else { return Ok(()) };
+    let root = PathBuf::from(format!("/proc/{}/root", init.pid));
+    for carried in &record.carried {
+        let path = below(&root, carried.path());
+        nix::unistd::syncfs(
+            File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path)?,
+        )?;
+    }
+    Ok(())
+}
+
 fn commit_exit(jobs: &Jobs, record: &JobRecord) -> Option<CommittedExit> {
     let is_final = record.home == jobs.node.own() && record.state == JobState::Finishing;
     if !is_final || !jobs.cluster.has_quorum() {
         return None;
     }
-    // No checkpoint has the end of the log.
-    if let Err(error) = held_log::open(record.job).and_then(|log| log.sync_data()) {
-        log::warn!("cannot sync the log of job {}: {error}", record.job);
+    if let Err(error) = sync_files(jobs, record) {
+        log::warn!("cannot sync the files of job {}: {error}", record.job);
     }
     takeover::is_accepted(&jobs.cluster, record).then_some(())?;
     let exit = CommittedExit { run: record.restarts, time: now_rfc3339() };

@@ -139,8 +139,10 @@ fn replicate(
     });
     // An older checkpoint that survives this node is worth more than a newer one that does not.
     let has_replica = present.iter().any(|slot| *slot != own && cluster.is_up(*slot));
+    // A tandem job does without one only if there is no node to ask.
+    let needs_replica = has_replica || job.checkpoints.tandem && !errors.is_empty();
     ensure!(
-        holders.len() >= COPIES || !has_replica,
+        holders.len() >= COPIES || !needs_replica,
         "no node takes a replica: {}",
         errors.join("; ")
     );

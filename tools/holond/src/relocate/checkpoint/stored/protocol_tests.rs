@@ -179,6 +179,18 @@ fn output_is_released_only_by_a_commit() {
 }
 
 #[test]
+fn a_tandem_job_releases_nothing_until_its_lost_replica_is_replaced() {
+    let mut nodes = Nodes::new();
+    nodes.change_everywhere(|it| it.checkpoints.tandem = true);
+    nodes.store(b"1").expect("stored");
+    nodes.power_off(1);
+    nodes.lost.lock().push((2, "WriteReplica"));
+    assert!(nodes.store(b"12").is_err() && nodes.job(0).checkpoints.released.len == 1);
+    nodes.lost.lock().pop();
+    assert_eq!(nodes.store(b"12").expect("stored").holders, [0, 2]);
+}
+
+#[test]
 fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
     let nodes = Nodes::new();
     nodes.change_everywhere(|it| it.checkpoints.hold_output = true);
