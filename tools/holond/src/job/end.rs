@@ -152,6 +152,7 @@ pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<S
     let restarts = record.restarts;
     // Save the state before the init exits, or a restarted daemon would take the job for lost.
     store::write(&jobs.cluster);
+    held::release_stopped(jobs, &record);
     forget_logged(jobs, job, restarts);
     jobs.lost().retain(|(of, _)| *of != job);
     jobs.cluster.broadcast(ForgetJob { job, restarts });
