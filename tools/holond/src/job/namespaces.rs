@@ -16,7 +16,7 @@ use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
 use holon_api::{ApiError, Code};
 use holon_uapi::proc::{
-    JOB_ADDRESS, JOB_ARRIVING, JOB_BALANCE, JOB_DISPLACED, JOB_PLACE, JOB_PORTABLE,
+    JOB_ADDRESS, JOB_ARRIVING, JOB_BALANCE, JOB_DISPLACED, JOB_PLACE, JOB_PORTABLE, JOB_TANDEM,
 };
 use nix::errno::Errno;
 use sched_migrate::Step;
@@ -240,6 +240,7 @@ pub(crate) fn register(
         (JOB_ARRIVING, is_arriving || awaits_restore),
         (JOB_ADDRESS, !record.addresses.is_empty()),
         (JOB_PORTABLE, has_copies),
+        (JOB_TANDEM, record.checkpoints.tandem),
         (JOB_DISPLACED, disk_node.is_some() && !has_copies),
     ];
     let flags = flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag);
