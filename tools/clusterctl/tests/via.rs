@@ -121,8 +121,13 @@ fn a_lost_connection_is_reported_and_changes_no_file() {
 #[test]
 fn a_checkpoint_travels_both_ways_and_leaves_no_copy() {
     let script = "via checkpoint 7 --stop --to saved >&2; via restore --check ./saved
-        ls ../home/.cache/holon";
+        ls ../home/.local/state/holon";
     assert_eq!(play(script), "state\n");
+}
+
+#[test]
+fn an_absolute_path_into_the_directory_gets_a_warning() {
+    assert!(play("via run -- true -I$PWD/include 2>&1").contains("use a relative path"));
 }
 
 #[test]

@@ -16,11 +16,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// What one connection has in the account's cache directory.
+/// What one connection has in the account's state directory.
 pub(super) struct Area {
     /// The path of the daemon's socket.
     pub(super) socket: PathBuf,
-    cache: PathBuf,
+    state: PathBuf,
     selected: Mutex<Option<(Workspace, Origin)>>,
     /// Why the last transfer has failed.
     problem: Mutex<Option<ApiError>>,
@@ -38,23 +38,24 @@ impl Area {
     pub(super) fn new(socket: &Path) -> Result<Self, ApiError> {
         let variable =
             |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-        let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-        let cache = cache.ok_or_else(|| failed("HOME is not set"))?.join("holon");
+        let state =
+            variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+        let state = state.ok_or_else(|| failed("HOME is not set"))?.join("holon");
         Ok(Self {
             socket: socket.into(),
-            cache,
+            state,
             selected: Mutex::default(),
             problem: Mutex::default(),
         })
     }
 
     fn all(&self) -> Workspaces {
-        Workspaces::new(self.cache.join("workspaces"))
+        Workspaces::new(self.state.join("workspaces"))
     }
 
     pub(super) fn temporary_file(&self, prefix: &str) -> Result<NamedTempFile, ApiError> {
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.cache);
-        created.and_then(|()| NamedTempFile::with_prefix_in(prefix, &self.cache)).map_err(failed)
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.state);
+        created.and_then(|()| NamedTempFile::with_prefix_in(prefix, &self.state)).map_err(failed)
     }
 
     /// Gives the command of a request its directory and its environment.
@@ -72,7 +73,7 @@ impl Area {
         let top = fs::canonicalize(workspace.path()).map_err(failed)?;
         spec::adapt(spec, origin, &top);
         let map = (top.as_path(), spec::path(&origin.logical));
-        compilers::wrap(&mut Environment(&mut spec.env), &self.cache.join("compilers"), map)
+        compilers::wrap(&mut Environment(&mut spec.env), &self.state.join("compilers"), map)
             .map_err(failed)
     }
 

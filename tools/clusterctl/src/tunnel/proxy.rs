@@ -45,7 +45,8 @@ pub(super) fn relay(command: &Connection, server: &Connection) -> io::Result<()>
     mux::forward(command.socket(), server.socket())?;
     while let Some(frame) = server.receive::<Reply>()? {
         if let (Reply::JobSaved(saved), Some(file)) = (&frame.value, &export) {
-            let kept = format!("the checkpoint stays there as ~/.cache/holon/job-{}-*", saved.job);
+            let kept =
+                format!("the checkpoint stays there as ~/.local/state/holon/job-{}-*", saved.job);
             download(file, server).inspect_err(|_| {
                 if saved.stopped {
                     output::note(&format!("clusterctl: the cluster has stopped the job; {kept}"));
