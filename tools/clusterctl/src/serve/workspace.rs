@@ -160,7 +160,10 @@ impl Area {
         while let (progress @ Reply::Progress { .. }, _) = client::receive(&daemon)? {
             let _ = client.send(&progress);
         }
-        // The daemon has given up its copy.
+        // The daemon has given up its copy, so nothing will be written back to the first workspace.
+        if let Ok(Some(first)) = self.all().find(&job.to_string()) {
+            let _ = first.release();
+        }
         workspace.hold(&job.to_string()).map_err(failed)?;
         Ok(workspace)
     }
