@@ -49,7 +49,7 @@ fn play(cluster: &Cluster, cases: &str) -> Result<()> {
 }
 
 fn clean(cluster: &Cluster) -> Result<()> {
-    let line = "rm -rf ~user/.ssh ~user/.cache/holon ~user/empty";
+    let line = "rm -rf ~user/.ssh ~user/.local/state/holon ~user/empty";
     [1, OUTSIDER].into_iter().try_for_each(|node| cluster.sh(node, line).map(drop))
 }
 
