@@ -10,11 +10,8 @@ use anyhow::{ensure, Result};
 /// Confines it like an exported file, and also to what the job had when it was started.
 pub(super) fn read<'a>(it: &Relocator, reader: &'a Reader, job: &JobRecord) -> Result<Saved<'a>> {
     let account = job.command_account();
+    ensure!(account.sandbox.is_some(), "the record of the job has no sandbox");
     let mut saved = Saved::read(&it.digests, reader, &account, Audience::User)?;
-    ensure!(
-        saved.job.nfs.is_empty() && saved.job.addresses.is_empty() && saved.terminal.is_none(),
-        "it has an NFS mount, an address or a terminal"
-    );
     saved.job.node = it.node.config.name(job.home);
     saved.files.bind(it, job)?;
     saved.confine(&account, &job.limits)?;
