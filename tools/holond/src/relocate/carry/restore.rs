@@ -1,5 +1,7 @@
 //! Restores the files of a job from a checkpoint, which may be untrusted.
 
+pub(crate) mod lent;
+
 use super::baseline::Baseline;
 use super::destination::SetBaseline;
 use super::moving::{resume_originals, usable_original};
@@ -248,7 +250,7 @@ impl Placing<'_> {
         }
         let carried = &record.carried[index];
         if carried.node == own && !carried.is_partial {
-            let Err(why) = self.roll_back(record) else { return Ok(false) };
+            let Err(why) = self.roll_back(record, is_known) else { return Ok(false) };
             let line = format!("using a private copy of {}: {why:#}", carried.path().display());
             log::info!("job {}: {line}", record.job);
             // The client of an import is told when the job has started.
@@ -296,10 +298,10 @@ impl Placing<'_> {
         })
     }
 
-    fn roll_back(&self, record: &JobRecord) -> Result<()> {
+    fn roll_back(&self, record: &JobRecord, is_known: bool) -> Result<()> {
         let mut original = usable_original(self.it, record, self.index)?;
-        // For an exported checkpoint, that has shown the original to be equal already.
-        if self.audience == Audience::Cluster {
+        // For a new job from an exported checkpoint, that has shown the original to be equal.
+        if self.audience == Audience::Cluster || is_known {
             original.begin(self.listing.clone(), true, Some(&[]))?;
             self.fill(&mut original.mirror)?;
             original.finish()?;
