@@ -11,7 +11,7 @@ use crate::args::{Args, RestoreOptions};
 use crate::checkpoint::{self, Draft};
 use crate::{job, output, table};
 use holon_api::id::JobRef;
-use holon_api::ApiError;
+use holon_api::{ApiError, Code};
 use nix::sys::signal::{SigSet, Signal};
 use serde_json::json;
 use std::fs::{self, File};
@@ -51,6 +51,11 @@ pub(crate) fn run(args: &Args, command: &StoreCommand) -> Result<(), ApiError> {
 }
 
 fn save(args: &Args, job: &JobRef, to: &StoreAccess, name: Option<&str>, stop: bool) -> Result<()> {
+    if args.via.is_some() && nix::unistd::geteuid().is_root() {
+        let why = "the other cluster could choose the user as whom root would restore it";
+        let error = ApiError::new(Code::Refused, "cannot store the job as root", why);
+        return Err(error.fix("run this as an ordinary user").into());
+    }
     let number = job::number(args, job)?;
     let name = name.map_or_else(|| default_name(job, number), String::from);
     // As much as possible is checked while the job is still running.

@@ -15,21 +15,27 @@ use crate::{output, table};
 use holon_api::frame::Connection;
 use holon_api::ApiError;
 use nix::errno::Errno;
-use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use nix::poll::{poll, PollFd, PollFlags};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 /// How many operations a lender serves at once.
 const WORKERS: usize = 4;
 const WAITING_MAX: usize = 64;
+const HEARTBEAT_MS: u16 = 15_000;
+/// TCP would take a quarter of an hour to notice a lender that has lost power.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The callers that a lender has not answered yet.
 pub(super) type Waiting = Mutex<VecDeque<UnixStream>>;
@@ -38,8 +44,9 @@ pub(super) type Waiting = Mutex<VecDeque<UnixStream>>;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Opening {
-    /// The reply is the lender's name. An empty message follows for each caller.
-    Offer,
+    /// The reply is the lender's name: that of its key, or else `host`. An empty message follows
+    /// for each caller, and the lender sends empty messages as heartbeats.
+    Offer { host: String },
     /// The rest of the stream belongs to the next caller.
     Answer,
 }
@@ -80,16 +87,16 @@ impl Lenders {
         Ok(rows)
     }
 
-    /// Serves one stream of the lender `name`.
-    pub(super) fn serve(&self, lender: &Connection, name: &str, waiting: &Waiting) -> Result<()> {
+    /// Serves one stream of a lender. `key` is the name of its ssh key.
+    pub(super) fn serve(
+        &self,
+        lender: &Connection,
+        key: Option<&str>,
+        waiting: &Waiting,
+    ) -> Result<()> {
         match wire::receive::<Opening>(lender)? {
-            Opening::Offer => {
-                let path = self.path().join(paths::checked(name)?);
-                // The previous connection of a lender that has crashed may still be listening.
-                let _ = fs::remove_file(&path);
-                let listener = UnixListener::bind(&path)?;
-                wire::send(lender, name, &[])?;
-                let outcome = announce(&listener, lender, waiting);
+            Opening::Offer { host } => {
+                let outcome = self.announce(lender, key.unwrap_or(&host), waiting);
                 waiting.lock().clear();
                 outcome
             }
@@ -99,25 +106,45 @@ impl Lenders {
             }
         }
     }
+
+    /// Announces callers until the lender closes the stream or falls silent.
+    fn announce(&self, lender: &Connection, name: &str, waiting: &Waiting) -> Result<()> {
+        let path = self.path().join(paths::checked(name)?);
+        let inode = || fs::metadata(&path).map(|it| it.ino()).ok();
+        // The previous connection of a lender that has crashed may still be listening.
+        let bind = || {
+            let _ = fs::remove_file(&path);
+            UnixListener::bind(&path).map(|listener| (listener, inode()))
+        };
+        let ((mut listener, mut own), mut heard) = (bind()?, Instant::now());
+        wire::send(lender, name, &[])?;
+        while heard.elapsed() < SILENCE_MAX {
+            let [has_message, has_caller] = readable([lender.socket().as_fd(), listener.as_fd()])?;
+            if has_message {
+                wire::receive::<()>(lender)?;
+                heard = Instant::now();
+                // Another lender has taken the name, and has left since.
+                if inode() != own && self.connect(name).is_err() {
+                    (listener, own) = bind()?;
+                }
+            } else if has_caller {
+                let (caller, _) = listener.accept()?;
+                if waiting.lock().len() < WAITING_MAX {
+                    waiting.lock().push_back(caller);
+                    wire::send(lender, (), &[])?;
+                }
+            }
+        }
+        Err(Failure::Silent)
+    }
 }
 
-/// Announces callers until the lender closes the stream.
-fn announce(listener: &UnixListener, lender: &Connection, waiting: &Waiting) -> Result<()> {
-    loop {
-        let fds = [lender.socket().as_fd(), listener.as_fd()];
-        let mut fds = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        match poll(&mut fds, PollTimeout::NONE) {
-            Err(Errno::EINTR) => continue,
-            polled => polled.map_err(io::Error::from)?,
-        };
-        if fds[0].any() != Some(false) {
-            return Ok(());
-        }
-        let (caller, _) = listener.accept()?;
-        if waiting.lock().len() < WAITING_MAX {
-            waiting.lock().push_back(caller);
-            wire::send(lender, (), &[])?;
-        }
+/// Waits for at most the time between two heartbeats.
+fn readable(fds: [BorrowedFd<'_>; 2]) -> io::Result<[bool; 2]> {
+    let mut fds = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+    match poll(&mut fds, HEARTBEAT_MS) {
+        Ok(_) | Err(Errno::EINTR) => Ok(fds.map(|fd| fd.any() != Some(false))),
+        Err(errno) => Err(errno.into()),
     }
 }
 
@@ -143,7 +170,7 @@ pub(super) fn splice(user: &UnixStream, space: &UnixStream) -> Result<()> {
 pub(crate) fn serve_offer(connection: &Connection, grant: &Grant) -> Result<(), ApiError> {
     // One process serves one ssh connection, and thus one lender.
     static WAITING: Waiting = Mutex::new(VecDeque::new());
-    let name = grant.name.as_deref().unwrap_or(paths::UNNAMED);
+    let name = grant.name.as_deref();
     let outcome = Lenders::of_user().and_then(|it| it.serve(connection, name, &WAITING));
     wire::report(connection, outcome);
     Ok(())
@@ -157,8 +184,9 @@ pub(crate) fn offer(session: &Session, quota: u64) -> Result<(), ApiError> {
         let directory = paths::data("lent")?.join(destination.replace('/', "%"));
         let space = Space::open(directory.clone(), quota)?;
         let free = table::size(space.list()?.free_bytes);
-        let calls = open()?;
-        let place = Place::Lender(paths::checked(&wire::ask::<String>(&calls, Opening::Offer)?)?);
+        let host = nix::unistd::gethostname().map_err(io::Error::from)?;
+        let (calls, offer) = (open()?, Opening::Offer { host: host.to_string_lossy().into() });
+        let place = Place::Lender(paths::checked(&wire::ask::<String>(&calls, offer)?)?);
         output::note(&format!("offering {} as {place}; {free} free", directory.display()));
         answer(&calls, &space, &open);
         Ok(())
@@ -172,8 +200,8 @@ pub(super) fn answer(
     space: &Space,
     open: &(dyn Fn() -> Result<Connection> + Sync),
 ) {
-    let calls = Mutex::new(calls);
-    let is_called = || wire::frame::<()>(&calls.lock(), None).is_ok();
+    let reading = Mutex::new(calls);
+    let is_called = || wire::frame::<()>(&reading.lock(), None).is_ok();
     let work = || {
         while is_called() {
             let Ok(caller) = open() else { continue };
@@ -181,10 +209,17 @@ pub(super) fn answer(
             wire::report(&caller, request.and_then(|it| space.execute(&caller, it)));
         }
     };
+    let (working, idle) = mpsc::channel::<()>();
     thread::scope(|scope| {
-        for _ in 1..WORKERS {
-            let _ = thread::Builder::new().spawn_scoped(scope, work);
+        for working in std::iter::repeat_n(working, WORKERS) {
+            let _ = thread::Builder::new().spawn_scoped(scope, move || {
+                work();
+                drop(working);
+            });
         }
-        work();
+        let pause = Duration::from_millis(HEARTBEAT_MS.into());
+        while idle.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let _ = wire::send(calls, (), &[]);
+        }
     });
 }

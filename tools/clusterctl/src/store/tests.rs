@@ -163,12 +163,15 @@ fn a_lender_serves_callers_on_streams_that_it_opens() {
     let shared = node.clone();
     let open = move || -> Result<Connection> {
         let ((near, far), node) = (pair(), shared.clone());
-        thread::spawn(move || node.0.serve(&far, "desk", &node.1));
+        thread::spawn(move || node.0.serve(&far, Some("desk"), &node.1));
         Ok(near)
     };
     assert_eq!(node.0.connect("desk").err(), Some(Failure::Absent));
     let calls = open().expect("opened");
-    assert_eq!(wire::ask::<String>(&calls, Opening::Offer), Ok("desk".into()));
+    assert_eq!(
+        wire::ask::<String>(&calls, Opening::Offer { host: "pc".into() }),
+        Ok("desk".into())
+    );
     let offer = calls.socket().try_clone().expect("cloned");
     let lender = thread::spawn(move || lender::answer(&calls, &space, &open));
 
@@ -184,4 +187,24 @@ fn a_lender_serves_callers_on_streams_that_it_opens() {
     offer.shutdown(Shutdown::Write).expect("closed");
     lender.join().expect("no panic");
     assert!(!node.0.list().expect("listed")[0].connected);
+}
+
+#[test]
+fn a_lender_gets_its_name_back_when_a_namesake_has_left() {
+    let sockets = tempfile::tempdir().expect("a directory");
+    let lenders = Arc::new(Lenders::open(sockets.path()).expect("opened"));
+    let offer = || {
+        let ((near, far), lenders) = (pair(), lenders.clone());
+        let server = thread::spawn(move || lenders.serve(&far, None, &Waiting::default()));
+        let name = wire::ask::<String>(&near, Opening::Offer { host: "pc".into() });
+        assert_eq!(name, Ok("pc".into()));
+        (near, server)
+    };
+    let ((first, _), (second, server)) = (offer(), offer());
+    drop(second);
+    assert_eq!(server.join().expect("no panic"), Err(Failure::Lost));
+    // The socket's buffer holds far fewer heartbeats, so some of these are processed.
+    let is_back = |_| wire::send(&first, (), &[]).is_ok() && lenders.connect("pc").is_ok();
+    assert!((0..100_000).any(is_back));
+    assert_eq!(wire::receive::<()>(&first), Ok(()));
 }
