@@ -98,7 +98,10 @@ fn add(user: &User, path: &Path, asked: &Grant, locked: bool) -> Result<String, 
     }
     let key = PublicKey::read(path)?;
     let (fingerprint, program) = (key.fingerprint()?, program()?);
-    let grant = edit(user, locked, |text| entries::add(text, &program, &key, asked))?;
+    let grant = edit(user, locked, |text| {
+        let is_used = |name: &str| crate::store::is_name_used(&user.dir, name);
+        entries::add(text, &program, &key, asked, is_used)
+    })?;
     if (grant.borrow || grant.lend) && !may_run_jobs(user) {
         output::note(&format!(
             "clusterctl: {account} may not run jobs yet; run `adduser {account} holon` on each node"

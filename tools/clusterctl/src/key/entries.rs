@@ -51,11 +51,14 @@ pub(super) fn list(text: &[u8]) -> Vec<Grant> {
 }
 
 /// Adds a key or replaces its roles, and returns what it was granted.
+///
+/// The key's owner chooses its comment, which must not claim the files of a name that `is_used`.
 pub(super) fn add(
     text: &mut Vec<u8>,
     program: &str,
     key: &PublicKey,
     asked: &Grant,
+    is_used: impl Fn(&str) -> bool,
 ) -> Result<Grant, ApiError> {
     let refused = |why: String| ApiError::new(Code::Refused, "cannot add the key", why);
     let (same, others): (Vec<_>, Vec<_>) = lines(text).partition(|line| has_key(line, key));
@@ -65,8 +68,9 @@ pub(super) fn add(
     })?;
     let old = same.first();
     let name = asked.name.clone().or_else(|| old?.grant.name.clone());
-    let name = name.or_else(|| key_name(&key.comment).ok()).ok_or_else(|| {
-        refused("it has no comment that can be used as its name".into()).fix("add --name NAME")
+    let comment = key_name(&key.comment).ok().filter(|it| !is_used(it));
+    let name = name.or(comment).ok_or_else(|| {
+        refused("its comment is not a valid name, or was used before".into()).fix("add --name NAME")
     })?;
     if others.iter().any(|line| has_name(line, &name)) {
         let fix = format!("add --name NAME, or run `clusterctl key remove {name}` first");
@@ -115,7 +119,8 @@ mod tests {
 
     fn added(text: &[u8], key: &str, grant: &Grant) -> Result<Vec<u8>, Code> {
         let (mut text, key) = (text.to_vec(), PublicKey::parse(key).expect("a key"));
-        add(&mut text, "/bin/clusterctl", &key, grant).map_err(|it| it.code)?;
+        add(&mut text, "/bin/clusterctl", &key, grant, |name| name == "former")
+            .map_err(|it| it.code)?;
         Ok(text)
     }
 
@@ -136,6 +141,13 @@ mod tests {
         let text = added(old.as_bytes(), "ssh-ed25519 AAAA other", &grant).expect("added");
         assert_eq!(text, old.replace("--borrow", "--lend --store 1073741824").as_bytes());
         assert_eq!(list(&text), [Grant { name: Some("anna".into()), ..grant }]);
+    }
+
+    #[test]
+    fn only_an_explicit_name_inherits_stored_files() {
+        let key = "ssh-ed25519 AAAA former";
+        assert_eq!(added(b"", key, &Grant::default()), Err(Code::Refused));
+        assert!(added(b"", key, &Grant { name: Some("former".into()), ..Grant::default() }).is_ok());
     }
 
     #[test]

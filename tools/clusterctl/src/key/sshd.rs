@@ -22,7 +22,8 @@ fn settings_path(user: &str) -> PathBuf {
 }
 
 pub(super) fn is_locked(user: &str) -> bool {
-    settings_path(user).exists()
+    // On some machines only root can read sshd's settings.
+    settings_path(user).try_exists().unwrap_or_else(|_| keys_path(user).exists())
 }
 
 /// Leaves sshd's settings as they were if the new ones have no effect.
@@ -42,6 +43,8 @@ pub(super) fn lock(user: &str) -> Result<(), ApiError> {
     activate(user, &setting).map_err(|why| {
         if !was_locked {
             let _ = std::fs::remove_file(&path);
+            // Otherwise the next lock would authorize this key too.
+            let _ = std::fs::remove_file(keys_path(user));
         }
         failed(why).fix(format!(
             "check that sshd runs, that sshd_config includes {SETTINGS_DIR}/*.conf, and that no \
