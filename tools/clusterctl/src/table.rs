@@ -112,10 +112,13 @@ fn fit(heads: &[(&str, Align)], widths: Vec<usize>, room: Room) -> (Vec<usize>, 
     (narrow, gap)
 }
 
+/// One huge cell from an untrusted server must not make every row as long.
+const PADDING_MAX: usize = 512;
+
 /// A cell as wide as its column.
 fn set(cell: &str, align: Align, column: usize) -> String {
     let Some(free) = column.checked_sub(width(cell)) else { return cut(cell, column) };
-    let padding = " ".repeat(free);
+    let padding = " ".repeat(free.min(PADDING_MAX));
     match align {
         Align::Right => padding + cell,
         Align::Left | Align::Loose => cell.to_owned() + &padding,
@@ -181,6 +184,11 @@ mod tests {
             text,
             "ID    MEM  COMMAND\n日本    1  ls\nabcd    2  ls\ne\u{301}       3  ls\n"
         );
+    }
+
+    #[test]
+    fn padding_is_bounded() {
+        assert_eq!(set("", Align::Left, 1 << 20).len(), PADDING_MAX);
     }
 
     #[test]

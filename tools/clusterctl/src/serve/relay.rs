@@ -37,10 +37,13 @@ pub(super) fn serve(client: &Connection, grant: &Grant, area: &Area) -> Result<(
     // The daemon takes one request from each connection, so the rest needs no check.
     mux::forward(client.socket(), daemon.socket()).map_err(failed)?;
     while let Ok(Some(frame)) = daemon.receive::<Reply>() {
-        match (&request, &frame.value) {
-            (Request::Run(_), Reply::Started { job, .. }) => area.hold(*job)?,
-            (Request::Checkpoint(_), Reply::Started { job, .. }) => area.hold_restored(*job)?,
-            _ => {}
+        if let Reply::Started { job, .. } = frame.value {
+            let held = match request {
+                Request::Run(_) => area.hold(job),
+                Request::Checkpoint(_) => area.hold_restored(job),
+                _ => Ok(()),
+            };
+            held.map_err(|it| it.fix(format!("the job has started; see `job show {job}`")))?;
         }
         client.send_with(&frame.value, &frame.blob, &[]).map_err(failed)?;
     }

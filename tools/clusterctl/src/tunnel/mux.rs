@@ -31,7 +31,8 @@ const CLOSE: u8 = 5;
 pub(super) const CHUNK_LEN: usize = 64 << 10;
 /// The same as the window of ssh's own channel.
 pub(super) const WINDOW: usize = 2 << 20;
-const STREAMS_MAX: usize = 256;
+/// A request takes seven descriptors on the server, whose limit is usually 1024.
+const STREAMS_MAX: usize = 128;
 
 /// One end of the connection.
 pub(crate) struct Mux {

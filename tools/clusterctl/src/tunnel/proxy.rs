@@ -47,24 +47,24 @@ pub(super) fn relay(command: &Connection, server: &Connection) -> io::Result<()>
         if let (Reply::JobSaved(saved), Some(file)) = (&frame.value, &export) {
             let kept =
                 format!("the checkpoint stays there as ~/.local/state/holon/job-{}-*", saved.job);
-            download(file, server).inspect_err(|_| {
-                if saved.stopped {
-                    output::note(&format!("clusterctl: the cluster has stopped the job; {kept}"));
-                }
-            })?;
+            let is_confirmed = download(file, server);
+            if saved.stopped && !matches!(is_confirmed, Ok(true)) {
+                output::note(&format!("clusterctl: the cluster has stopped the job; {kept}"));
+            }
+            is_confirmed?;
         }
         command.send_with(&frame.value, &frame.blob, &[])?;
     }
     Ok(())
 }
 
-fn download(file: &File, server: &Connection) -> io::Result<()> {
+/// Returns whether the server could be told of the success, which it cannot after Ctrl-C.
+fn download(file: &File, server: &Connection) -> io::Result<bool> {
     let received = files::receive(file, server, files::progress("received"));
     // A part must not be taken for the checkpoint.
     received.and_then(|()| file.sync_all()).inspect_err(|_| drop(file.set_len(0)))?;
     // The server removes its copy on this confirmation, and then ends the stream.
-    let _ = server.send(&()).and_then(|()| server.receive::<()>());
-    Ok(())
+    Ok(server.send(&()).and_then(|()| server.receive::<()>()).is_ok())
 }
 
 fn upload(file: &File, server: &Connection) -> io::Result<()> {

@@ -9,11 +9,12 @@ use std::process::{Child, Command};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// The server is not trusted with the user's agent, display or ports, whatever the configuration
-/// gives to logins on that host.
-const OPTIONS: [&str; 6] = [
+/// The server is not trusted with the user's agent, Kerberos tickets, display or ports, whatever
+/// the configuration gives to logins on that host.
+const OPTIONS: [&str; 7] = [
     "-T",
     "-a",
+    "-k",
     "-x",
     "-oClearAllForwardings=yes",
     "-oRemoteCommand=none",
