@@ -56,7 +56,7 @@ pub(super) struct Lenders(File);
 
 impl Lenders {
     pub(super) fn of_user() -> Result<Self> {
-        Self::open(&paths::data("lenders")?)
+        Self::open(&paths::data(paths::LENDERS)?)
     }
 
     pub(super) fn open(path: &Path) -> Result<Self> {

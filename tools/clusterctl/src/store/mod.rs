@@ -17,4 +17,5 @@ mod wire;
 
 pub(crate) use command::run;
 pub(crate) use lender::{offer, serve_offer};
+pub(crate) use paths::is_name_used;
 pub(crate) use server::serve;

@@ -29,7 +29,7 @@ fn execute(connection: &Connection, grant: &Grant) -> Result<()> {
         request => {
             let name = paths::checked(grant.name.as_deref().unwrap_or(paths::UNNAMED))?;
             let quota = grant.store.unwrap_or(u64::MAX);
-            Space::open(paths::data("store")?.join(name), quota)?.execute(connection, request)
+            Space::open(paths::data(paths::SPACES)?.join(name), quota)?.execute(connection, request)
         }
     }
 }
