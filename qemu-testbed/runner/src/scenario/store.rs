@@ -1,7 +1,6 @@
 //! Encrypted checkpoints in the space of another cluster, and of a lender.
 
 use anyhow::{ensure, Context, Result};
-use holon_api::Code;
 use serde_json::Value;
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
@@ -9,6 +8,8 @@ use crate::support::ledger::{reaches, Ledger};
 use crate::support::outsider::{self, OUTSIDER};
 
 const DATA: &str = "/home/user/.local/share/holon";
+const NOT_FOUND: i32 = 3;
+const REFUSED: i32 = 5;
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     outsider::own_cluster(cluster)?;
@@ -32,9 +33,9 @@ fn store(cluster: &Cluster, words: &str) -> Result<Value> {
     serde_json::from_str(&text).with_context(|| format!("store {words} printed {text}"))
 }
 
-fn fails(cluster: &Cluster, words: &str, code: Code) -> Result<()> {
+fn fails(cluster: &Cluster, words: &str, status: i32) -> Result<()> {
     let output = cluster.capture(1, &as_user(&format!("clusterctl store {words}")))?;
-    ensure!(output.status.code() == Some(code.status().into()), "store {words}: {output:?}");
+    ensure!(output.status.code() == Some(status), "store {words}: {output:?}");
     Ok(())
 }
 
@@ -59,14 +60,14 @@ fn at_lender(cluster: &Cluster, job: u32) -> Result<()> {
     cluster.sh(OUTSIDER, &format!("kill {pid}"))?;
     is_connected(false)?;
     // The job must survive this.
-    fails(cluster, &format!("save {job} lender:lab --stop"), Code::NotFound)
+    fails(cluster, &format!("save {job} lender:lab --stop"), NOT_FOUND)
 }
 
 fn at_cluster(cluster: &Cluster, job: u32, ledger: &Ledger) -> Result<()> {
     // The space is full, so the checkpoint of the stopped job has to remain on its node.
     let fill = format!("mkdir -p {DATA}/store/vault; truncate -s 199M {DATA}/store/vault/old.age");
     cluster.sh(OUTSIDER, &as_user(&fill))?;
-    fails(cluster, &format!("save {job} vault --as sim --stop"), Code::Refused)?;
+    fails(cluster, &format!("save {job} vault --as sim --stop"), REFUSED)?;
     cluster.ended(1, job, SOON)?;
     store(cluster, "remove old vault")?;
     store(cluster, &format!("put {DATA}/spool/* vault"))?;
@@ -84,9 +85,9 @@ fn bad_copies(cluster: &Cluster) -> Result<()> {
          echo altered | dd of=sim.age bs=1 seek=200000 conv=notrunc"
     );
     cluster.sh(OUTSIDER, &as_user(&alter))?;
-    fails(cluster, "restore swapped vault", Code::Refused)?;
+    fails(cluster, "restore swapped vault", REFUSED)?;
     let before = cluster.sh(1, "cksum ~user/stored.ckpt*")?;
-    fails(cluster, "get sim vault stored.ckpt", Code::Refused)?;
+    fails(cluster, "get sim vault stored.ckpt", REFUSED)?;
     let after = cluster.sh(1, "cksum ~user/stored.ckpt*")?;
     ensure!(before == after, "a failed fetch has left {after}");
     Ok(())
