@@ -36,6 +36,8 @@ pub enum TenancyRequest {
         uid: u32,
         /// The job's settings.
         sandbox: Sandbox,
+        /// The packages that this machine must have.
+        packages: Vec<String>,
         /// The job's own limits.
         resources: Resources,
     },

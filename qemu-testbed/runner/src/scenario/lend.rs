@@ -9,20 +9,25 @@ use crate::support::outsider::{self, OUTSIDER};
 
 const LOG: &str = "/run/lend.log";
 
-/// A job is handed back and lent again, and then survives the lender's power cut.
+/// A job is declined, handed back and lent again, and then survives the lender's power cut.
 pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     prepare(cluster)?;
-    let ledger = Ledger::new(cluster, 1, "lent", 240)?;
+    let ledger = Ledger::new(cluster, 1, "lent", 400)?;
+    // The outsider gets a fresh disk at the end.
+    cluster.sh(OUTSIDER, "sed -i '/^Package: jq$/,/^$/d' /var/lib/dpkg/status")?;
     lend(cluster, "")?;
     let (directory, command) = (&ledger.directory, ledger.command());
     let job = cluster
         .run(1, &format!("--may-leave --checkpoint-every 5s --cwd {directory} -- {command}"))?;
+    says(cluster, job, "the lender lacks software")?;
+    cluster.sh(OUTSIDER, "systemctl stop lend")?;
+    lend(cluster, "--any-software")?;
     says(cluster, job, "running here")?;
     cluster.sh(OUTSIDER, "systemctl stop lend")?;
     says(cluster, job, "handed back")?;
     is_clean(cluster)?;
 
-    lend(cluster, "--cpus 1 --memory 128M --disk 128M")?;
+    lend(cluster, "--any-software --cpus 1 --memory 128M --disk 128M")?;
     says(cluster, job, "running here")?;
     let show = || cluster.json(1, &format!("job show {job}"));
     let first = show()?["checkpoint"]["number"].as_u64().context("no checkpoint")?;

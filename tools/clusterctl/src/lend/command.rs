@@ -59,6 +59,7 @@ struct Machine {
     socket: PathBuf,
     tenant: Tenant,
     local: Local,
+    any_software: bool,
 }
 
 /// Executes `lend`.
@@ -112,7 +113,7 @@ impl Machine {
         let request = TenancyRequest::Open { resources, disk_bytes: it.disk };
         client::send(&local.0, &Request::Tenancy(request), &[])?;
         let TenancyReply::Opened(tenant) = local.receive()? else { return Err(unexpected()) };
-        Ok(Self { socket: args.socket.clone(), tenant, local })
+        Ok(Self { socket: args.socket.clone(), tenant, local, any_software: it.any_software })
     }
 
     fn describe(&self) -> String {
@@ -231,6 +232,9 @@ impl Visit<'_> {
             skip: self.shared.state.lock().skipped.clone(),
         };
         match self.borrower()?.ask(&LoanRequest::Take(offer))? {
+            LoanReply::Granted(grant) if machine.any_software => {
+                Ok(Some(Grant { packages: Vec::new(), ..grant }))
+            }
             LoanReply::Granted(grant) => Ok(Some(grant)),
             _ => Ok(None),
         }

@@ -55,7 +55,8 @@ impl<'a> Stay<'a> {
         let (checkpoint, spool) = (scratch_file(tenant)?, scratch_file(tenant)?);
         borrower.download(grant, &checkpoint)?;
         let (uid, sandbox, resources) = (tenant.uid, grant.sandbox.clone(), grant.resources);
-        let request = Request::Tenancy(TenancyRequest::Host { uid, sandbox, resources });
+        let packages = grant.packages.clone();
+        let request = Request::Tenancy(TenancyRequest::Host { uid, sandbox, packages, resources });
         let local = Local(client::connect_to(socket)?);
         client::send(&local.0, &request, &[checkpoint.as_raw_fd(), spool.as_raw_fd()])?;
         let TenancyReply::Running { job } = local.receive()? else { return Err(unexpected()) };

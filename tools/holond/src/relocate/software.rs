@@ -63,8 +63,7 @@ pub(super) fn check(it: &Relocator, to: u32) -> Result<(), Blocked> {
         return Ok(());
     }
     let unreadable = |error| Blocked::new(Cause::Job, error);
-    let packages = installed(&text::read(PACKAGES).context(PACKAGES).map_err(unreadable)?);
-    it.ask_target(to, &ComparePackages(packages.into_iter().collect()), &[])?;
+    it.ask_target(to, &ComparePackages(packages().map_err(unreadable)?), &[])?;
     for batch in unmanaged().map_err(unreadable)?.chunks(BATCH_LEN) {
         let unsure = it.ask_target(to, &CompareListing(batch.to_vec()), &[])?;
         let digests = unsure.iter().map(|path| it.digests.of_path(Path::new("/"), path_of(path)));
@@ -73,6 +72,11 @@ pub(super) fn check(it: &Relocator, to: u32) -> Result<(), Blocked> {
     }
     *checked = Some(Instant::now());
     Ok(())
+}
+
+/// The packages that a job of this node may be using.
+pub(super) fn packages() -> Result<Vec<String>> {
+    Ok(installed(&text::read(PACKAGES).context(PACKAGES)?).into_iter().collect())
 }
 
 /// The installed packages in a status file of dpkg, as `name:architecture`.

@@ -6,7 +6,7 @@ use crate::host::caller::{permission, Caller};
 use crate::host::systemd;
 use crate::job::periodic;
 use crate::relocate::checkpoint::restore;
-use crate::relocate::Relocator;
+use crate::relocate::{software, Relocator};
 use anyhow::{Context, Result};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
@@ -47,7 +47,9 @@ fn dispatch(
         TenancyRequest::Open { resources, disk_bytes } => {
             serve_tenant(it, connection, &tenant::create(it, resources, disk_bytes)?.tenant)
         }
-        TenancyRequest::Host { uid, sandbox, resources } => {
+        TenancyRequest::Host { uid, sandbox, packages, resources } => {
+            software::has_packages(&packages)
+                .context("the lender lacks software, which only `lend --any-software` allows")?;
             let fds = <[OwnedFd; 2]>::try_from(fds).ok().context("the request lacks its files")?;
             let (tenant, files) = (tenant::find(it, uid)?, fds.map(File::from));
             serve_job(it, connection, Hosted::start(it, tenant, (sandbox, resources), files)?)
