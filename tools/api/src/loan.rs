@@ -91,6 +91,8 @@ pub struct Grant {
     pub resources: Resources,
     /// What it sees of its user and its cluster.
     pub sandbox: crate::tenancy::Sandbox,
+    /// The packages of its home.
+    pub packages: Vec<String>,
     /// The time between its checkpoints.
     pub every_ms: u64,
 }

@@ -17,7 +17,7 @@ use crate::relocate::checkpoint::stored::state::Timer;
 use crate::relocate::checkpoint::stored::{commit, disk, keeper};
 use crate::relocate::checkpoint::{restore, Progress};
 use crate::relocate::requests::{Blocked, Cause};
-use crate::relocate::Relocator;
+use crate::relocate::{software, Relocator};
 use anyhow::{anyhow, Context, Result};
 use holon_api::loan::{Grant, LoanId, Offer};
 use holon_api::rows::EventRow;
@@ -123,6 +123,7 @@ impl Departure<'_> {
     fn run(&self) -> Result<Grant> {
         let (it, record, mut token) = (self.it, &self.record, [0; 8]);
         let sandbox = record.account.sandbox.clone().context("it has no sandbox")?;
+        let packages = software::packages()?;
         File::open("/dev/urandom")?.read_exact(&mut token)?;
         let id = LoanId { job: record.job, token: u64::from_le_bytes(token) };
         let (file, sink) = incoming::create(&it.cluster, record)?;
@@ -147,6 +148,7 @@ impl Departure<'_> {
             len: saved.commit.len,
             resources: record.resources,
             sandbox: *sandbox,
+            packages,
             every_ms: record.checkpoints.every_ms.unwrap_or_default(),
         })
     }
