@@ -59,6 +59,9 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     // They must know their own UID before they leave.
     let [look, disk, memory] =
         [start(cluster, "look")?, start(cluster, "disk")?, start(cluster, "memory")?];
+    let env =
+        cluster.sh(1, &as_user(&format!("SECRET=1 clusterctl job exec --cwd / {look} env")))?;
+    ensure!(!env.contains("SECRET"), "a lender's code could read this environment:\n{env}");
     lend(cluster, "--cpus 1 --memory 64M --disk 128M")?;
     says(cluster, look, "ended with status 0")?;
     let line =

@@ -196,9 +196,10 @@ pub(crate) fn serve_exec(
     mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let JobRecord { job, home, .. } = *record;
-    spec.uid = (caller.uid != record.account.uid).then(|| record.account.uid.to_string());
+    let is_foreign = caller.uid != record.account.uid || record.account.sandbox.is_some();
+    spec.uid = is_foreign.then(|| record.account.uid.to_string());
     if spec.uid.is_some() {
-        // Root enters a job that another user controls.
+        // Another user or a lender controls the job.
         fds.clear();
         other_user::clean_env(&mut spec.env);
     }

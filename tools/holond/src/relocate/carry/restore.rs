@@ -149,6 +149,13 @@ impl Files {
             );
             Ok(())
         };
+        let len = stored_len(self.temporary.iter().flat_map(Listing::values));
+        check("its temporary files", len, nix::sys::sysinfo::sysinfo()?.ram_total() / 2)?;
+        if let Some(disk) = user.tenant_disk() {
+            let len = stored_len(self.directories.iter().flat_map(|it| it.listing.values()));
+            let len = len.saturating_add(self.log.stored_len());
+            return check("its files", len, free_len(&disk.to_string_lossy()));
+        }
         for Directory { path, listing, .. } in &self.directories {
             // An unchanged original needs no further space.
             let original = rights::open_directory(user, path).ok().and_then(|it| fstatvfs(it).ok());
@@ -157,8 +164,6 @@ impl Files {
             });
             check("its files", stored_len(listing.values()), free_len(STATE_DIR).max(used))?;
         }
-        let len = stored_len(self.temporary.iter().flat_map(Listing::values));
-        check("its temporary files", len, nix::sys::sysinfo::sysinfo()?.ram_total() / 2)?;
         check("its log", self.log.stored_len(), free_len(LOG_DIR))
     }
 

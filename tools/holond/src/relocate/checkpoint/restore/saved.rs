@@ -78,7 +78,7 @@ impl<'a> Saved<'a> {
             self.processes.check(device(it)?, self.reader, account)?;
             self.nfs_mounts(account)?;
             address::check_reachable(&self.job.addresses)?;
-            self.software.check_space(&it.node.state_dir)
+            self.software.check_space(account.tenant_disk().as_ref().unwrap_or(&it.node.state_dir))
         };
         let fix = format!("restore it on another node; it was saved on {}", self.job.node);
         check().map_err(|error| refused(error).fix(fix))
