@@ -14,6 +14,8 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "sync")?;
     let held = start(cluster, "held", "--hold-output --checkpoint-every 1h")?;
     let tandem = start(cluster, "tandem", "--tandem")?;
+    let ended = cluster.run(1, "--hold-output --cwd / -- echo last")?;
+    cluster.sh(2, &format!("clusterctl job wait {ended}"))?;
     let follow = |job: u32| cluster.begin(3, &format!("clusterctl job logs -f {job}"));
     let followers = [(held, follow(held)?), (tandem, follow(tandem)?)];
     let before = holds_lines(cluster, held)?;
@@ -28,6 +30,8 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(1)?;
     is_protected(cluster, 2, held, |row| row["home"] != "node1")?;
     let row = is_protected(cluster, 2, tandem, |row| row["home"] != "node1")?;
+    let last = cluster.sh(2, &format!("clusterctl job logs {ended}"))?;
+    ensure!(last == "last", "without its home, the log of an ended job is {last:?}");
     let other = if row["home"] == "node2" { "node3" } else { "node2" };
     let line = format!("clusterctl restore {held} && clusterctl job move {tandem} --to {other}");
     cluster.sh(2, &as_user(&line))?;

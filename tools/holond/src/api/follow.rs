@@ -4,7 +4,7 @@ use super::events::is_closed;
 use crate::cluster::checkpoints::Restored;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::Cluster;
-use crate::job::log_reader::Cursor;
+use crate::job::log_reader::{Chunk, Cursor};
 use crate::job::requests::ReadLog;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::frame::Connection;
@@ -114,7 +114,7 @@ pub(super) fn logs(
         (home, moves) = (record.home, record.moves);
         let end = end_of(&record);
         let wait = follow && end.is_none();
-        match cluster.call(home, &ReadLog { job: job.job, cursor, wait }, QUERY_TIME) {
+        match read(cluster, &record, &ReadLog { job: job.job, cursor, wait }) {
             // The cursor does not apply to a log that was rolled back during the request.
             _ if current(cluster, job, what)?.checkpoints.restored != restored => {}
             Ok(chunk) => {
@@ -138,6 +138,14 @@ pub(super) fn logs(
         }
     }
     Err(client_gone(what))
+}
+
+/// Asks the job's home or, if that fails, the node that has a copy of its final log.
+fn read(cluster: &Cluster, record: &JobRecord, request: &ReadLog) -> Result<Chunk, CallError> {
+    cluster.call(record.home, request, QUERY_TIME).or_else(|error| {
+        let copy = record.checkpoints.final_log.filter(|_| end_of(record).is_some());
+        copy.and_then(|it| cluster.call(it.holder?, request, QUERY_TIME).ok()).ok_or(error)
+    })
 }
 
 /// Whether a reader has to wait, because the log is incomplete until a restore has succeeded.

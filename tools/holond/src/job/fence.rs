@@ -6,7 +6,7 @@
 use super::init_handle::InitHandle;
 use super::{failure, Jobs};
 use crate::cluster::lease;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
 use crate::host::tasks;
 use crate::kernel::lease::Status;
 use anyhow::{bail, ensure, Context, Result};
@@ -47,7 +47,7 @@ impl State {
 }
 
 fn needs_fence(record: &JobRecord) -> bool {
-    record.restart == Restart::Exec && record.state != JobState::Finishing
+    record.restart == Restart::Exec && !record.has_exited_for_good()
 }
 
 /// Reads the lease, and ends this home's restartable jobs if it has lapsed since the last time.

@@ -1,7 +1,7 @@
 //! The output that a job with `--hold-output` or `--tandem` has produced since its last checkpoint.
 //! See `docs/internals/tandem.md`.
 
-use super::{held_log, Jobs};
+use super::{final_log, held_log, Jobs};
 use crate::cluster::checkpoints::CommittedExit;
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::takeover;
@@ -89,7 +89,16 @@ fn commit_exit(jobs: &Jobs, record: &JobRecord) -> Option<CommittedExit> {
     if let Err(error) = sync_files(jobs, record) {
         log::warn!("cannot sync the files of job {}: {error}", record.job);
     }
-    takeover::is_accepted(&jobs.cluster, record).then_some(())?;
+    let copy = record.checkpoints.final_log;
+    let copy = copy.unwrap_or_else(|| final_log::replicate(&jobs.cluster, record));
+    // It may have been fenced during the copy.
+    let is_same = |it: &JobRecord| (it.restarts, it.state) == (record.restarts, record.state);
+    let changed = jobs.cluster.change_job(record.job, |it| {
+        if is_same(it) {
+            it.checkpoints.final_log = Some(copy);
+        }
+    });
+    takeover::is_accepted(&jobs.cluster, &changed.filter(is_same)?).then_some(())?;
     let exit = CommittedExit { run: record.restarts, time: now_rfc3339() };
     jobs.cluster.change_job(record.job, |it| it.checkpoints.exit = Some(exit.clone()))?;
     Some(exit)

@@ -12,6 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The size limit of any job's log.
 pub(super) const LOG_LEN_MAX: u64 = 16 << 20;
+/// Held output must not be discarded, so a job is stopped when it has this much.
+pub(crate) const HELD_LEN_MAX: u64 = 1 << 30;
 /// How many bytes before a mark are compared to detect that the log has been rewritten.
 const TAIL_LEN: u64 = 4096;
 
@@ -36,7 +38,7 @@ fn tail_hash(log: &File, len: u64) -> io::Result<Option<u64>> {
 }
 
 /// Whether the log has only been appended to since `mark`.
-pub(super) fn extends(log: &File, mark: LogMark) -> io::Result<bool> {
+pub(crate) fn extends(log: &File, mark: LogMark) -> io::Result<bool> {
     Ok(mark.len == 0 || tail_hash(log, mark.len)? == Some(mark.tail_hash))
 }
 

@@ -2,7 +2,7 @@
 
 use super::held_log::{self, LOG_LEN_MAX};
 use super::logs::NOTICE;
-use super::Jobs;
+use super::{final_log, Jobs};
 use crate::cluster::checkpoints::LogMark;
 use crate::cluster::record::{log_path, JobRecord};
 use holon_api::arg::Arg;
@@ -57,6 +57,12 @@ pub(super) fn read(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> Result<
             if error.kind() == io::ErrorKind::NotFound { Code::NotFound } else { Code::Failure };
         ApiError::new(code, &what, format!("{} on {}: {error}", path.display(), jobs.node.name()))
     };
+    let copy = jobs.cluster.job(job).filter(|it| it.home != jobs.node.own());
+    let copy = copy.and_then(|it| it.checkpoints.final_log);
+    if let Some(copy) = copy.filter(|it| it.holder == Some(jobs.node.own())) {
+        let file = File::open(final_log::path(job));
+        return file.and_then(|file| read_released(&file, cursor, copy.mark)).map_err(failed);
+    }
     let (record, file) = open(jobs, job).map_err(failed)?;
     if record.checkpoints.hold_output {
         return read_held(jobs, job, cursor, wait).map_err(failed);

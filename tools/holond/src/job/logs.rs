@@ -3,7 +3,7 @@
 //! When a log exceeds its limit, its older part is discarded. This is never silent: the file then
 //! starts with a notice, the job record is marked, and an event is logged once.
 
-use super::held_log::{self, LOG_LEN_MAX};
+use super::held_log::{self, HELD_LEN_MAX, LOG_LEN_MAX};
 use super::{end, Jobs};
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use crate::host::tasks;
@@ -22,8 +22,6 @@ use std::time::SystemTime;
 
 /// The size limit for all logs of one user, which that user's running jobs share.
 const USER_LEN_MAX: u64 = 256 << 20;
-/// Held output must not be discarded, so a job is stopped when it has this much.
-const HELD_LEN_MAX: u64 = 1 << 30;
 /// The smallest limit for a log, however many jobs its user has.
 const LOG_LEN_LEAST: u64 = 256 << 10;
 /// The least space that a file is assumed to occupy.
@@ -233,8 +231,8 @@ pub(crate) fn remove_old(jobs: &Jobs) {
 
 fn is_log(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
-    let job = name.and_then(|name| name.strip_prefix("job-")?.strip_suffix(".out"));
-    job.is_some_and(|job| job.parse::<u32>().is_ok())
+    let job = name.and_then(|name| name.strip_prefix("job-")?.split_once('.'));
+    job.is_some_and(|(job, kind)| job.parse::<u32>().is_ok() && ["out", "copy"].contains(&kind))
 }
 
 /// The oldest logs that must be removed to bring each user's total down to `len_max`.

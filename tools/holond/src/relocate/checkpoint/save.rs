@@ -3,6 +3,7 @@
 //! Nothing here changes the job's record or its files, so a failure needs no cleanup beyond ending
 //! the freeze, which the module also does by itself if the daemon dies.
 
+mod appended;
 mod baseline;
 mod memory;
 mod room;
@@ -51,7 +52,8 @@ pub(crate) struct Options {
 pub(crate) struct Memo {
     software: software::Memo,
     files: carry::save::Memo,
-    /// These two are set only for a tandem job.
+    /// The rest is used only for a tandem job.
+    log: appended::Memo,
     baseline: Option<Baseline>,
     saved_ahead: Option<Instant>,
 }
@@ -220,6 +222,7 @@ impl Attempt<'_> {
         let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
         self.check_frozen(root, frozen)?;
         self.job.freeze_links()?;
+        let log = self.mark_log().context("cannot save its log").map_err(failed)?;
         let Self { job, writer, .. } = self;
         if let Some(state) = terminal::capture(it, root.job)? {
             writer.section(sections::TERMINAL, &state).map_err(failed)?;
@@ -229,8 +232,23 @@ impl Attempt<'_> {
         let (memo, audience) = (&mut self.memo.files, self.options.audience);
         let mut files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
         files.total_bytes += state::stored::save(job, writer, audience)?;
-        let log = mark_log(job).map_err(failed)?;
         Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, files, log })
+    }
+
+    /// Marks the end of a held log, and saves that of a tandem job.
+    fn mark_log(&mut self) -> Result<LogMark> {
+        let record = &self.job.record;
+        if !record.checkpoints.hold_output {
+            return Ok(LogMark::default());
+        }
+        let (log, released) = (held_log::open(record.job)?, record.checkpoints.released);
+        let mark = held_log::advance(&log, released)?;
+        if self.is_tandem() {
+            // After a restore, readers may at first get the range of the previous mark.
+            let kept = LogMark { start: mark.start.min(released.start), ..mark };
+            self.memo.files.log = Some(self.memo.log.save(&log, kept, self.writer)?);
+        }
+        Ok(mark)
     }
 
     fn check_frozen(&self, root: ProcessId, frozen: &Frozen) -> Result<(), Blocked> {
@@ -293,15 +311,6 @@ impl Attempt<'_> {
         let (log_len, log, packets) = (noted.files.log_len, noted.log, frozen.packets);
         Ok((Saved { commit, pause_us, total_bytes, log_len, log, packets }, processes.memory))
     }
-}
-
-fn mark_log(job: &Candidate) -> Result<LogMark> {
-    let checkpoints = &job.record.checkpoints;
-    if !checkpoints.hold_output {
-        return Ok(LogMark::default());
-    }
-    let log = held_log::open(job.record.job);
-    log.and_then(|log| held_log::advance(&log, checkpoints.released)).context("cannot read its log")
 }
 
 /// Freezes a job, and waits for blockers that usually pass.

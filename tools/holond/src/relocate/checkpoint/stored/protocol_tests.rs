@@ -195,6 +195,7 @@ fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
     let nodes = Nodes::new();
     nodes.change_everywhere(|it| it.checkpoints.hold_output = true);
     nodes.cluster(0).state().jobs.change(JOB, |it| it.state = JobState::Finishing);
+    assert!(nodes.job(0).runs_again(), "only its home has the end of its log");
     nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
     assert!(!held::release_rest(&nodes.all[0].jobs, JOB) && nodes.job(0).holds_output());
     nodes.lost.lock().pop();

@@ -29,6 +29,7 @@ request!(RollBack => StoredCheckpoint);
 pub(crate) fn register(relocator: &Arc<Relocator>) {
     let handlers = &relocator.cluster.handlers;
     copies::register(&relocator.cluster);
+    crate::job::final_log::register(&relocator.cluster);
     handlers.add(relocator, |it, StoreCheckpoint { job, requester }, _| {
         let entry = it.stored.entry(job);
         let stored =
