@@ -32,6 +32,7 @@ pub(crate) struct Checkpoints {
     pub(crate) tandem: bool,
     /// The log in the last committed checkpoint.
     pub(crate) released: LogMark,
+    pub(crate) final_log: Option<FinalLog>,
     pub(crate) exit: Option<CommittedExit>,
     pub(crate) last: Option<Stored>,
     /// Whether a lender may run the job.
@@ -54,6 +55,14 @@ pub(crate) struct LogMark {
     pub(crate) len: u64,
     /// The hash of the last bytes before `len`.
     pub(crate) tail_hash: u64,
+}
+
+/// The copy of a held log that was made at the exit of the job's command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FinalLog {
+    /// The slot of the node that has it, unless none could take it.
+    pub(crate) holder: Option<u32>,
+    pub(crate) mark: LogMark,
 }
 
 /// A majority has recorded that the command of a job with held output has exited.
@@ -178,6 +187,12 @@ impl JobRecord {
             && self.ended.as_ref().is_none_or(|time| age(time) <= LOST_TIME)
     }
 
+    /// Whether it is finishing, and no restore is needed to reproduce its held output.
+    pub(crate) fn has_exited_for_good(&self) -> bool {
+        self.state == JobState::Finishing
+            && (!self.checkpoints.hold_output || self.checkpoints.final_log.is_some())
+    }
+
     pub(crate) fn committed_exit(&self) -> Option<&CommittedExit> {
         self.checkpoints.exit.as_ref().filter(|it| it.run == self.restarts)
     }
@@ -186,6 +201,7 @@ impl JobRecord {
     pub(crate) fn holds_output(&self) -> bool {
         self.checkpoints.hold_output
             && self.state != JobState::Ended
+            && (self.state != JobState::Lost || self.checkpoints.final_log.is_none())
             && self.committed_exit().is_none()
     }
 

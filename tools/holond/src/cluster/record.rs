@@ -183,7 +183,7 @@ impl JobRecord {
     /// its home moves from or to a node that would not fence it.
     pub(crate) fn runs_again(&self) -> bool {
         self.restart == Restart::Exec
-            && self.state != JobState::Finishing
+            && !self.has_exited_for_good()
             && (self.moving_to.is_none() || self.both_fence)
     }
 

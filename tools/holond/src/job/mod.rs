@@ -13,6 +13,7 @@ pub(crate) mod exec;
 pub(crate) mod failure;
 pub(crate) mod fd_store;
 pub(crate) mod fence;
+pub(crate) mod final_log;
 mod handle;
 pub(crate) mod held;
 pub(crate) mod held_log;

@@ -90,6 +90,7 @@ pub(super) fn next_run(before: &JobRecord, mut last: Stored, own: u32) -> JobRec
     record.checkpoints.restored =
         Some(Restored { run, number: last.number, log_len: last.log_len });
     record.checkpoints.last = Some(last);
+    record.checkpoints.final_log = None;
     record
 }
 
