@@ -55,6 +55,8 @@ pub(super) fn entries(listing: Listing<Content>) -> Entries {
 pub(crate) struct Memo {
     scanners: HashMap<PathBuf, Scanner<Content>>,
     etc_bytes: u64,
+    /// The log for the next pass, if the caller has saved it already.
+    pub(crate) log: Option<Content>,
 }
 
 /// What a checkpoint has of a job's files.
@@ -184,7 +186,9 @@ impl Saver<'_> {
                 files.temporary.push(entries(self.tree(Path::new(tree.name), tree, scan)?));
             }
         }
-        if job.record.has_log {
+        if let Some(log) = self.memo.log.take() {
+            files.log = log;
+        } else if job.record.has_log {
             let path = below(&job.root(), log_path(job.record.job));
             let flags = libc::O_NONBLOCK | libc::O_NOFOLLOW;
             let log =
