@@ -2,6 +2,7 @@
 
 use super::baseline::Baseline;
 use super::original::{Conflict, Original};
+use super::untrusted::SET_ID;
 use super::{empty_tree, fetch, locks, remove};
 use crate::cluster::merge;
 use crate::cluster::record::JobRecord;
@@ -97,6 +98,8 @@ struct Destination {
     encoded: Vec<u8>,
     listing: Listing,
     is_exact: bool,
+    /// Set for a fetch of files that may be a lender's.
+    clears_set_id: bool,
 }
 
 struct Entry {
@@ -185,7 +188,9 @@ fn open(it: &Relocator, request: OpenDirectory, from: u32) -> Result<Id> {
         }
     };
     let (encoded, listing) = Default::default();
-    let destination = Destination { target, purpose, encoded, listing, is_exact: false };
+    let clears_set_id = is_fetch && record.checkpoints.lent.is_some();
+    let destination =
+        Destination { target, purpose, encoded, listing, is_exact: false, clears_set_id };
     let destination = Arc::new(Mutex::new(Some(destination)));
     let id = (it.node.life, table.last.fetch_add(1, Ordering::Relaxed));
     let index = (!is_fetch).then_some(index);
@@ -294,6 +299,9 @@ impl Destination {
             };
         }
         let mut listing = self.listing.clone();
+        if self.clears_set_id {
+            listing.values_mut().for_each(|item| item.attributes.mode &= !SET_ID);
+        }
         match &mut self.target {
             Target::Original(original) => {
                 let goes_on = self.purpose == Purpose::Arrival;

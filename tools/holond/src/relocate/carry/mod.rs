@@ -14,6 +14,7 @@ pub(super) mod restore;
 mod results;
 pub(super) mod save;
 mod survey;
+mod untrusted;
 #[cfg(test)]
 mod write_back_tests;
 

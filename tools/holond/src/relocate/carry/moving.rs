@@ -152,6 +152,8 @@ pub(super) fn usable_original(
 ) -> Result<Original> {
     let carried = &record.carried[index];
     ensure!(!carried.is_partial, "the job has only a part of it");
+    // Its processes may be a lender's, whose changes have to pass the checks of a write-back.
+    ensure!(record.checkpoints.lent.is_none(), "the job has been at a lender");
     if let Some(other) = rival(&it.jobs, record.job, carried.path()) {
         anyhow::bail!("job {other} is using it");
     }

@@ -2,10 +2,11 @@
 //! and for a rollback. An interrupted write can be repeated.
 
 use super::baseline::{Baseline, Sharing};
-use super::replaced;
+use super::{replaced, untrusted};
 use crate::cluster::record::JobRecord;
 use crate::host::rights;
 use crate::job::carried::Place;
+use crate::job::lent::printable;
 use crate::node::Node;
 use crate::relocate::copy::listing::{Chunks, Item, Listing};
 use crate::relocate::copy::mirror::Mirror;
@@ -17,16 +18,17 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The original has changed, so nothing is written to it.
+/// The entry because of which nothing is written to the original, and what is wrong with it.
 #[derive(Debug, thiserror::Error)]
-#[error("{} has changed since the job left it", .0.display())]
-pub(super) struct Conflict(PathBuf);
+#[error("{} {}", .0.display(), .1)]
+pub(super) struct Conflict(PathBuf, &'static str);
 
 pub(super) struct Original {
     node: Arc<Node>,
     job: u32,
     place: Place,
     is_partial: bool,
+    was_lent: bool,
     pub(super) mirror: Mirror,
     scanner: Scanner<Chunks>,
     baseline: Baseline,
@@ -48,6 +50,7 @@ impl Original {
             job: record.job,
             place: Place::of(node, record, index),
             is_partial: record.carried[index].is_partial,
+            was_lent: record.checkpoints.lent.is_some(),
             mirror: Mirror::new(tree(record, index)?, false),
             scanner: Scanner::default(),
             baseline: Baseline::default(),
@@ -88,13 +91,20 @@ impl Original {
     }
 
     fn conflict(&self, path: &Path) -> anyhow::Error {
-        Conflict(self.mirror.tree.place.join(path)).into()
+        Conflict(self.mirror.tree.place.join(path), "has changed since the job left it").into()
     }
 
     /// Fails with [`Conflict`] if a whole directory has changed.
     pub(super) fn check(&mut self) -> Result<()> {
         self.scan(&Listing::new())?;
         self.baseline.change_in(&self.mirror.present).map_or(Ok(()), |it| Err(self.conflict(&it)))
+    }
+
+    fn check_safety(&self, wanted: &Listing) -> Result<()> {
+        let (top, present) = (&self.mirror.tree.place, &self.mirror.present);
+        let found = self.was_lent.then(|| untrusted::unsafe_change(top, present, wanted));
+        let Some((path, why)) = found.flatten() else { return Ok(()) };
+        Err(Conflict(printable(top.join(path).display().to_string()).into(), why).into())
     }
 
     /// Begins a pass of the mirror, or fails with [`Conflict`]. If the job goes on in the original,
@@ -126,6 +136,7 @@ impl Original {
                 Some(path) => return Err(self.conflict(&path)),
             }
         };
+        self.check_safety(&wanted)?;
         let differs = |path: &&PathBuf| {
             present.get(*path).map(Item::fingerprint) != wanted.get(*path).map(Item::fingerprint)
         };

@@ -10,6 +10,7 @@ use super::results::{copy_tree, tick};
 use super::save::{entries, StoredDirectory, StoredFiles, ETC, FILES};
 use super::{locks, lost};
 use crate::cluster::carried::Carried;
+use crate::cluster::checkpoints::Lent;
 use crate::cluster::record::{tests::record, JobRecord, JobState};
 use crate::cluster::store;
 use crate::host::users::account;
@@ -162,6 +163,31 @@ fn random_changes_reach_the_copy_and_then_the_original() {
         let expected = state(&bench.copy);
         assert_eq!(bench.end(), None, "seed {seed}");
         assert_eq!(state(&bench.original), expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_job_that_was_lent_changes_its_original_only_through_checks() {
+    for (script, refusal) in [
+        ("echo 2 >a; ln -s a b; touch .git/index", None),
+        ("chmod u+s a", Some("set-ID")),
+        ("ln -s .. b", Some("lead out")),
+        ("touch .git/config", Some("protected")),
+    ] {
+        let bench = Bench::new(false, "echo 1 >a; ln -s /usr old; mkdir .git");
+        let lent = Some(Lent { run: 0, lender: "desk".into() });
+        bench.it.cluster.change_job(JOB, |it| it.checkpoints.lent = lent);
+        let (it, reader, job) = (&bench.it, bench.checkpoint(|_| ()), bench.record());
+        let files = Files::of_loan(it, &reader, &job).expect("valid");
+        files.store_baselines(it, &reader, &job).expect("stored");
+        files.place(it, &reader, JOB, &drop).expect("restored");
+        sh(&bench.copy, script);
+        let expected = state(if refusal.is_some() { &bench.original } else { &bench.copy });
+        match (bench.end(), refusal) {
+            (Some(why), Some(words)) => assert!(why.contains(words), "{why}"),
+            other => assert_eq!(other, (None, None)),
+        }
+        assert_eq!(state(&bench.original), expected, "{script}");
     }
 }
 

@@ -1,12 +1,14 @@
 //! The rules for the files that go to a lender, and for those that come back.
 
-use super::Files;
+use super::{free_len, Files};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::JobRecord;
+use crate::cluster::store::STATE_DIR;
 use crate::job::carried::Place;
 use crate::job::lent;
 use crate::relocate::carry::baseline::Baseline;
-use crate::relocate::carry::save::{StoredDirectory, StoredFiles, FILES};
+use crate::relocate::carry::save::{stored_len, StoredDirectory, StoredFiles, FILES};
+use crate::relocate::carry::untrusted::{stays_inside, SET_ID};
 use crate::relocate::checkpoint::file::{Content, Reader};
 use crate::relocate::checkpoint::Audience;
 use crate::relocate::copy::listing::{Form, Item};
@@ -16,9 +18,8 @@ use crate::relocate::Relocator;
 use anyhow::{ensure, Result};
 use std::collections::HashSet;
 use std::os::unix::fs::FileExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::PathBuf;
 
-const SET_ID: u32 = libc::S_ISUID | libc::S_ISGID;
 /// Far more than a lender keeps of a log.
 const LOG_LEN_MAX: u64 = 256 << 20;
 
@@ -53,7 +54,14 @@ impl Links {
     }
 
     /// Fails if a lender has sent a set-ID file, or a new link that leads out of its directory.
-    pub(crate) fn check_return(&self, reader: &Reader) -> Result<()> {
+    pub(crate) fn check_return(
+        &self,
+        it: &Relocator,
+        reader: &Reader,
+        job: &JobRecord,
+    ) -> Result<()> {
+        // This bounds the paths and their number.
+        Files::of_loan(it, reader, job)?;
         let files: StoredFiles = reader.section(FILES)?;
         for directory in &files.directories {
             for (path, item) in entries(directory) {
@@ -68,19 +76,21 @@ impl Links {
     }
 }
 
-/// A `..` after a name is not accepted, because that name could be another link.
-fn stays_inside(top: &Path, link: &Path, target: &Path) -> bool {
-    let up = target.components().take_while(|it| *it == Component::ParentDir).count();
-    let rest: PathBuf = target.components().skip(up).collect();
-    !rest.components().any(|it| it == Component::ParentDir)
-        && link.ancestors().nth(up + 1).is_some_and(|it| it.join(rest).starts_with(top))
-}
-
 impl Files {
     /// Reads the files in a checkpoint of a loan.
     pub(crate) fn of_loan(it: &Relocator, reader: &Reader, record: &JobRecord) -> Result<Self> {
         let mut files = Self::read(reader, &record.account, Audience::User)?;
-        files.bind(it, record).map(|()| files)
+        files.bind(it, record)?;
+        // Equal blocks are stored once, so a small checkpoint could fill the disk.
+        let items = files.directories.iter().flat_map(|directory| directory.listing.values());
+        let len = stored_len(items).saturating_add(files.log.stored_len());
+        let fits = len <= free_len(STATE_DIR) / 2;
+        ensure!(
+            fits,
+            "its {} MiB of files exceed half of the free space in {STATE_DIR}",
+            len >> 20
+        );
+        Ok(files)
     }
 
     /// Makes the job's record, and not the lender, decide where the files go.
@@ -126,21 +136,5 @@ impl Files {
             reader.read(&self.log, &mut |offset, bytes| Ok(log.write_all_at(bytes, offset)?))?;
             Ok(log.set_len(self.log.len())?)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_link_may_lead_only_into_its_directory() {
-        let stays = |it: &str| stays_inside("/work".as_ref(), "/work/a/link".as_ref(), it.as_ref());
-        for target in ["b", "./b", "..", "../b/c", "/work/b"] {
-            assert!(stays(target), "{target}");
-        }
-        for target in ["../..", "../../../..", "/etc", "/workshop", "/work/../etc", "up/../b"] {
-            assert!(!stays(target), "{target}");
-        }
     }
 }

@@ -88,7 +88,7 @@ fn with_received(
     let mut incoming = loan.incoming.lock();
     let incoming = incoming.as_mut().context(NO_FILE).map_err(refusal)?;
     let reader = incoming.open().map_err(refusal)?;
-    loan.links.check_return(&reader).map_err(refusal)?;
+    loan.links.check_return(it, &reader, &loan.record(&it.cluster)?).map_err(refusal)?;
     let stored = Stored { file: incoming.file, ..Stored::default() };
     it.stored.entry(loan.id.job).work(|_, progress| {
         take(&loan.record(&it.cluster)?, &reader, stored, progress).map_err(refusal)
