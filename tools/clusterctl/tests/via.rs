@@ -100,13 +100,6 @@ fn a_run_takes_one_connection_and_no_secret() {
 }
 
 #[test]
-fn a_compiler_records_the_clients_directory() {
-    let script = r#"echo 'char *name = __FILE__;' >a.c; cc -g -c $PWD/a.c; mv a.o local.o
-        via run -- sh -c 'cc -g -c $PWD/a.c'; cmp a.o local.o"#;
-    assert_eq!(play(script), "");
-}
-
-#[test]
 fn the_results_of_a_detached_job_are_fetched() {
     let script = "via run -d -- touch result; ls; via job fetch 7 >&2; ls";
     assert_eq!(play(script), "7\nresult\n");
@@ -126,8 +119,9 @@ fn a_checkpoint_travels_both_ways_and_leaves_no_copy() {
 }
 
 #[test]
-fn an_absolute_path_into_the_directory_gets_a_warning() {
-    assert!(play("via run -- true -I$PWD/include 2>&1").contains("use a relative path"));
+fn a_job_that_sees_another_path_says_so() {
+    assert_eq!(play("via run -- true 2>&1"), "");
+    assert!(play("via run -d --portable -- true 2>&1").contains("sees your directory as"));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! `serve`: the server's end of `--via`, `lend` and `store`. sshd runs it as the account, so it has
 //! no privileges, and `holond` treats it like any other client.
 
-mod compilers;
 mod connection;
 mod export;
 mod policy;

@@ -21,6 +21,13 @@ pub(super) fn serve(client: &Connection, grant: &Grant, area: &Area) -> Result<(
     let mut request = parse(&frame.value)?;
     policy::check_request(grant, &request)?;
     area.adapt(&mut request)?;
+    match &request {
+        Request::Run(spec) if spec.workspace.is_none() && spec.service.is_none() => {
+            let line = format!("this job sees your directory as {}", spec.cwd.to_lossy());
+            client.send(&Reply::Progress { line }).map_err(failed)?;
+        }
+        _ => {}
+    }
     let file = match request {
         Request::Checkpoint(CheckpointRequest::Export { job, stop }) => {
             return export::serve(client, area, job, stop)

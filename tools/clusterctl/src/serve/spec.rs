@@ -3,12 +3,13 @@
 use crate::tunnel::protocol::Origin;
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
-use holon_api::request::RunSpec;
+use holon_api::request::{Restart, RunSpec};
+use holon_api::workspace::WorkspaceMount;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-pub(super) fn path(arg: &Arg) -> &Path {
+fn path(arg: &Arg) -> &Path {
     Path::new(OsStr::from_bytes(arg.as_bytes()))
 }
 
@@ -28,6 +29,31 @@ pub(super) fn adapt(spec: &mut RunSpec, origin: &Origin, top: &Path) {
             env.set(&String::from_utf8_lossy(name), OsStr::from_bytes(value));
         }
     }
+}
+
+/// Asks for `top` to be mounted at the client's path, if that is possible for this job.
+pub(super) fn mount(spec: &RunSpec, origin: &Origin, top: &Path) -> Option<WorkspaceMount> {
+    let names = [path(&origin.directory), path(&origin.logical)];
+    let is_system = names.iter().any(|it| it.starts_with("/usr") || it.starts_with("/opt"));
+    if spec.portable || spec.may_leave || spec.restart != Restart::Never || is_system {
+        return None;
+    }
+    let [target, alias] = names.map(mount_point);
+    let is_separate = !alias.starts_with(&target) && !target.starts_with(&alias);
+    Some(WorkspaceMount {
+        source: top.as_os_str().into(),
+        target: target.as_os_str().into(),
+        alias: is_separate.then(|| alias.as_os_str().into()),
+        pwd: origin.logical.clone(),
+    })
+}
+
+/// Resolves this machine's links in a path, and creates it if the account may. It is never removed,
+/// because that would detach the mounts of other jobs.
+fn mount_point(theirs: &Path) -> PathBuf {
+    let _ = std::fs::create_dir_all(theirs);
+    let resolve = |top: &Path| Some(top.canonicalize().ok()?.join(theirs.strip_prefix(top).ok()?));
+    theirs.ancestors().find_map(resolve).unwrap_or_default().components().collect()
 }
 
 /// An absolute path outside the client's directory is one of this machine.

@@ -1,10 +1,9 @@
 //! The server's copy of the client's directory, and the orders that concern it.
 
-use super::{compilers, spec};
+use super::spec;
 use crate::client;
 use crate::commands::odd;
 use crate::tunnel::protocol::{spec_of, Order, Origin};
-use holon_api::cpu_count::Environment;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
 use holon_api::rows::JobRow;
@@ -61,7 +60,7 @@ impl Area {
     /// Gives the command of a request its directory and its environment.
     pub(super) fn adapt(&self, request: &mut Request) -> Result<(), ApiError> {
         let of_job = match request {
-            Request::JobExec { job, .. } => self.all().path_of(&job.to_string()),
+            Request::JobExec { job, .. } => self.all().path_of(&job.to_string()).and_then(|it| it.canonicalize().ok()),
             _ => None,
         };
         let Some(spec) = spec_of(request).filter(|it| it.service.is_none()) else { return Ok(()) };
@@ -72,9 +71,8 @@ impl Area {
         };
         let top = fs::canonicalize(workspace.path()).map_err(failed)?;
         spec::adapt(spec, origin, &top);
-        let map = (top.as_path(), spec::path(&origin.logical));
-        compilers::wrap(&mut Environment(&mut spec.env), &self.state.join("compilers"), map)
-            .map_err(failed)
+        spec.workspace = spec::mount(spec, origin, &top).map(Box::new);
+        Ok(())
     }
 
     /// Reserves the selected workspace until the results of this job have been fetched.

@@ -5,7 +5,7 @@ use crate::args::{Args, Command, ExecArgs, JobCommand, NodeCommand, RunArgs};
 use crate::commands::done;
 use crate::tunnel::protocol::{Order, Origin};
 use crate::tunnel::Session;
-use crate::{client, job, output, run, service, table};
+use crate::{client, job, run, service, table};
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, Code};
 use std::fs;
@@ -81,7 +81,6 @@ fn borrow(
     holon_sync::check(&directory).map_err(|it| cant(&it))?;
     let session = client::redirect(Session::open(destination).map_err(run_failed)?);
     let origin = origin(&directory, env);
-    warn_of_local_paths(flags, &origin);
     transfer::push(session, &directory, origin).map_err(run_failed)?;
     let later = format!(
         "find the job with `clusterctl --via {destination} job list --all`, and get its files with \
@@ -94,17 +93,6 @@ fn borrow(
     }
     let report = transfer::pull(session, &directory).map_err(|it| run_failed(it).fix(later))?;
     Ok(if status == 0 && !report.is_complete() { Code::RunFailed.status() } else { status })
-}
-
-/// The node may have another version of the project at the same path.
-fn warn_of_local_paths(flags: &RunArgs, origin: &Origin) {
-    let names = [origin.directory.to_lossy(), origin.logical.to_lossy()];
-    let is_used = |name: &str| flags.command.iter().any(|it| it.to_string_lossy().contains(name));
-    if let Some(name) = names.iter().find(|name| is_used(name)) {
-        output::note(&format!(
-            "clusterctl: in the cluster, {name} is not your directory; use a relative path"
-        ));
-    }
 }
 
 fn origin(directory: &Path, env: Vec<String>) -> Origin {
