@@ -27,6 +27,7 @@ pub mod tenancy;
 pub mod text;
 pub mod trace;
 pub mod volume;
+pub mod workspace;
 
 pub use error::{ApiError, Code};
 pub use event::EventKind;

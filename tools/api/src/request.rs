@@ -303,6 +303,9 @@ pub struct RunSpec {
     /// Its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_cpus: bool,
+    /// Where it sees its directory, if that is a copy from a client outside the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace: Option<Box<crate::workspace::WorkspaceMount>>,
     /// It is a login, which joins the job of its user's other logins on this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub login: bool,

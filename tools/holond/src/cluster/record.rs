@@ -148,6 +148,9 @@ pub(crate) struct JobRecord {
     /// Whether its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) node_cpus: bool,
+    /// The mount of a `--via` job, which only its first home has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) workspace: Option<Box<holon_api::workspace::WorkspaceMount>>,
     /// Set if it is a service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) service: Option<Box<super::service::Service>>,
@@ -380,6 +383,7 @@ pub(crate) mod tests {
             login_uid: None,
             is_login: false,
             node_cpus: false,
+            workspace: None,
             service: None,
             unknown: Default::default(),
         }

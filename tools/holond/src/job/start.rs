@@ -16,7 +16,7 @@ use crate::host::tasks;
 use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
 use crate::init::proto::{InitReply, InitRequest, SpawnSpec, SpawnStep};
-use crate::init::sandbox;
+use crate::init::{sandbox, workspace};
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::Result;
 use holon_api::arg::{command_line, Arg};
@@ -209,6 +209,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         takes_files: false,
         both_fence: false,
         disk_node: None,
+        workspace: workspace::of(spec),
         is_login: spec.login && login::is_plain(spec),
         // Workers start at home, where they would exceed limits that were chosen for fewer.
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
@@ -365,6 +366,9 @@ fn streams(
 pub(super) fn set_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     set_account_env(spec, &record.account);
     set_cluster_env(jobs, spec, record);
+    if let Some(mount) = &record.workspace {
+        workspace::enter(mount, spec);
+    }
     if record.is_service() {
         Environment(&mut spec.env).set("HOLON_EPOCH", record.restarts.to_string());
     }
