@@ -19,6 +19,7 @@ pub(crate) mod scratch;
 mod setup;
 mod spawn;
 mod view;
+pub(crate) mod workspace;
 
 pub use setup::run;
 pub(crate) use setup::READY;

@@ -32,6 +32,8 @@ pub(crate) struct InitConfig {
     pub(crate) has_network: bool,
     /// The job's user, if the job runs in a sandbox.
     pub(crate) sandboxed: Option<Account>,
+    /// The mount of a `--via` job, and the user with whose rights it is made.
+    pub(crate) workspace: Option<(Box<holon_api::workspace::WorkspaceMount>, Account)>,
 }
 
 /// The root file system of a job on one node.

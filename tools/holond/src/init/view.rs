@@ -29,6 +29,9 @@ pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> 
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)
         .context("cannot make the job's mounts slaves of the host's")?;
     let (root, job) = (Path::new(STAGE), config.instance.job);
+    if let (View::Own | View::Served, Some((it, account))) = (&config.view, &config.workspace) {
+        super::workspace::build(root, it, account)?;
+    }
     match (&config.view, device) {
         (View::Own, _) | (View::Served | View::Returned(_) | View::CarriedBack(_), None) => {
             proc_at(Path::new("/proc"))

@@ -165,6 +165,7 @@ fn create(
         strays: pids::ask(jobs, record),
         resources: record.resources,
         has_network: !record.addresses.is_empty(),
+        workspace: record.workspace.clone().map(|it| (it, account.clone())),
         sandboxed: account.sandbox.is_some().then(|| account.clone()),
     };
     let listener = jobs.clone();
