@@ -1,4 +1,4 @@
-"""cases.py CASE...: an ordinary user borrows the cluster behind the ssh destination `lab`."""
+"""cases.py DIR CASE...: a user in DIR borrows the cluster behind the ssh destination `lab`."""
 
 import json
 import os
@@ -12,7 +12,7 @@ import termios
 import traceback
 from pathlib import Path
 
-TOP = Path.home() / "borrowed"
+TOP = Path(sys.argv[1]) / "borrowed"
 VIA = "clusterctl --via user@lab"
 PATIENCE_S = 300
 RUN_FAILED, NOT_FOUND = 125, 127
@@ -35,9 +35,9 @@ def job(script: str, options: str = "") -> str:
     return f"{VIA} run {options} -- sh -c {shlex.quote(script)}"
 
 
-def start(script: str) -> subprocess.Popen[bytes]:
+def start(script: str, options: str = "") -> subprocess.Popen[bytes]:
     """Returns when the script has printed `ready`."""
-    words = shlex.split(job(script))
+    words = shlex.split(job(script, options))
     client = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, process_group=0)
     assert client.stdout
     assert client.stdout.readline() == b"ready\n"
@@ -82,6 +82,18 @@ def build() -> None:
     assert b"part.c" in output and b"main.c" not in output, output
     assert sh("./main").stdout == b"later part.c\n"
     sh(f"{VIA} run -- ./missing", NOT_FOUND)
+
+
+def moved() -> None:
+    """On another node too, the job has the client's path and cannot gain privileges."""
+    report = "/bin/pwd -P; grep NoNewPrivs /proc/self/status"
+    client = start(f"echo ready; read line; ({report}) >$PWD/out", "--name moved")
+    number = json.loads(sh(f"{VIA} job show moved -o json").stdout)["job"]
+    sh(f"{VIA} migrate {number} --to node2")
+    client.communicate(b"\n")
+    assert client.returncode == 0, client.returncode
+    text = Path("out").read_text()
+    assert text == f"{Path.cwd()}\nNoNewPrivs:\t1\n", text
 
 
 def refusals() -> None:
@@ -166,7 +178,7 @@ def time_out(*_: object) -> None:
 def main() -> None:
     signal.signal(signal.SIGALRM, time_out)
     failed = []
-    for name in sys.argv[1:]:
+    for name in sys.argv[2:]:
         (TOP / name).mkdir(parents=True)
         os.chdir(TOP / name)
         signal.alarm(PATIENCE_S)

@@ -22,34 +22,37 @@ const DENIED: i32 = 9;
 const SSH_FAILED: i32 = 255;
 
 fn streams(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "streams")
+    play(cluster, "~", "streams")
 }
 
 /// The account has Holon's login shell, through which sshd starts `clusterctl serve`.
 fn jobs(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "usermod -s /usr/lib/holon/bash user")?;
-    play(cluster, "interrupt terminal detached restore")?;
+    play(cluster, "~", "interrupt terminal detached restore")?;
     cluster.sh(1, "usermod -s /bin/bash user").map(drop)
 }
 
 /// A machine that has only the client gets the bytes of a local build.
 fn build(cluster: &mut Cluster) -> Result<()> {
     outsider::laptop(cluster)?;
-    play(cluster, "build refusals broken")?;
+    // The nodes lack this directory, and the user cannot create it there.
+    cluster.sh(OUTSIDER, "install -d -o user /laptop")?;
+    play(cluster, "/laptop", "build moved refusals broken")?;
+    cluster.sh(1, "! test -e /laptop")?;
     outsider::rejoin(cluster)
 }
 
-fn play(cluster: &Cluster, cases: &str) -> Result<()> {
+fn play(cluster: &Cluster, dir: &str, cases: &str) -> Result<()> {
     const SCRIPT: &str = "/var/tmp/via.py";
     authorize(cluster, CLIENT, 1, "lab", "")?;
     cluster.push(OUTSIDER, &place::repo().join("qemu-testbed/scenario/via/cases.py"), SCRIPT)?;
-    let run = as_user(&format!("python3 -S {SCRIPT} {cases}"));
+    let run = as_user(&format!("python3 -S {SCRIPT} {dir} {cases}"));
     cluster.sh(OUTSIDER, &format!("chmod a+r {SCRIPT} && {run}"))?;
     clean(cluster)
 }
 
 fn clean(cluster: &Cluster) -> Result<()> {
-    let line = "rm -rf ~user/.ssh ~user/.local/state/holon ~user/empty";
+    let line = "rm -rf ~user/.ssh ~user/.local/state/holon ~user/borrowed ~user/empty";
     [1, OUTSIDER].into_iter().try_for_each(|node| cluster.sh(node, line).map(drop))
 }
 
