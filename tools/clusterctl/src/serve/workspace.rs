@@ -60,7 +60,9 @@ impl Area {
     /// Gives the command of a request its directory and its environment.
     pub(super) fn adapt(&self, request: &mut Request) -> Result<(), ApiError> {
         let of_job = match request {
-            Request::JobExec { job, .. } => self.all().path_of(&job.to_string()).and_then(|it| it.canonicalize().ok()),
+            Request::JobExec { job, .. } => {
+                self.all().path_of(&job.to_string()).and_then(|it| it.canonicalize().ok())
+            }
             _ => None,
         };
         let Some(spec) = spec_of(request).filter(|it| it.service.is_none()) else { return Ok(()) };

@@ -114,11 +114,13 @@ fn copy_entries(from: &File, to: &Path, except: &OsStr) -> Result<()> {
             symlink(fs::read_link(entry.path())?, &point)?;
             continue;
         }
+        // An entry may have been removed, or be a broken mount.
+        let Ok(source) = pin(from, &name) else { continue };
         match kind.is_dir() {
             true => fs::create_dir(&point)?,
             false => fs::write(&point, "")?,
         }
-        bind(&pin(from, &name)?, &point)?;
+        bind(&source, &point)?;
     }
     Ok(())
 }
