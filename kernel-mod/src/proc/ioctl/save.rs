@@ -141,9 +141,11 @@ pub(super) fn thaw(file: &OpenFile, _arg: u64) -> Result<u64> {
     with(file, |save| {
         let frozen = save.dumped.as_mut().filter(|_| save.freeze.is_some());
         let memory = &mut frozen.ok_or(Errno::EINVAL)?.memory;
+        // A failure frees it, because memory is probably short.
+        let previous = save.previous.take();
         memory.snapshot()?;
         (save.freeze, save.confinement) = (None, None);
-        if let Some(previous) = save.previous.take() {
+        if let Some(previous) = previous {
             memory.track(&previous);
         }
         Ok(0)
