@@ -20,7 +20,43 @@
 //! - Only the target can read the pages or declare the transfer done.
 //! - The caller is told to free the memory exactly once, on the transition to `Released`.
 
-use netproto::Slot;
+use alloc::collections::TryReserveError;
+use alloc::vec::Vec;
+
+use netproto::{RequestId, Slot};
+
+/// The stream's requests that the source has accepted and not finished.
+///
+/// The target repeats a request that is late or has been overtaken, as are those for pages that
+/// are swapped out. Serving each repetition would send these pages several times.
+#[derive(Debug)]
+pub struct Unanswered(Vec<(Slot, RequestId)>);
+
+impl Unanswered {
+    /// Allocates room for `capacity` requests.
+    ///
+    /// # Errors
+    /// Allocation failed.
+    pub fn new(capacity: usize) -> Result<Self, TryReserveError> {
+        let mut requests = Vec::new();
+        requests.try_reserve_exact(capacity)?;
+        Ok(Self(requests))
+    }
+
+    /// Returns whether to serve a request. Does not allocate: without room, it is not remembered.
+    pub fn admit(&mut self, from: Slot, request: RequestId) -> bool {
+        let is_new = !self.0.contains(&(from, request));
+        if is_new && self.0.len() < self.0.capacity() {
+            self.0.push((from, request));
+        }
+        is_new
+    }
+
+    /// Admits the request again, because it was given up or its reply may get lost.
+    pub fn finish(&mut self, from: Slot, request: RequestId) {
+        self.0.retain(|it| *it != (from, request));
+    }
+}
 
 /// Why an address space was released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,6 +187,22 @@ impl Source {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deferred_request_is_served_once_however_often_it_is_overtaken() {
+        let [target, other] = [1, 2].map(|it| Slot::new(it).expect("a slot"));
+        let (mut unanswered, deferred) = (Unanswered::new(2).expect("memory"), RequestId(0));
+        assert!(unanswered.admit(target, deferred));
+        for later in (1..6).map(RequestId) {
+            assert!(unanswered.admit(target, later));
+            unanswered.finish(target, later);
+            assert!(!unanswered.admit(target, deferred));
+        }
+        assert!(unanswered.admit(other, deferred), "each node has its own IDs");
+        assert!(unanswered.admit(other, RequestId(9)), "a full set refuses nothing new");
+        unanswered.finish(target, deferred);
+        assert!(unanswered.admit(target, deferred), "the reply may have been lost");
+    }
 
     fn slot(number: u8) -> Slot {
         Slot::new(number).expect("a slot")

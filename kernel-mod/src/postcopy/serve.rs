@@ -23,7 +23,10 @@ use netproto::{
     msg::page::{GetFlags, PageGet, PageStatus},
     Duration, Instant, Slot,
 };
-use vm_remote::{limits::FETCH_PAGES_MAX, source::Verdict};
+use vm_remote::{
+    limits::FETCH_PAGES_MAX,
+    source::{Unanswered, Verdict},
+};
 
 use super::{fetch::to_core_duration, reply::ReplyBuffer, source::SourceSpace, stats, Postcopy};
 use crate::{net::now, pager::held_by};
@@ -57,6 +60,7 @@ struct PendingRequest {
 struct Queues {
     faults: VecDeque<Request>,
     stream: VecDeque<Request>,
+    unanswered: Unanswered,
 }
 
 /// The request queues. A fault wakes the general thread only if another fault is already queued.
@@ -71,20 +75,27 @@ impl Server {
         let (mut faults, mut others) = (VecDeque::new(), VecDeque::new());
         faults.try_reserve_exact(QUEUE_LEN)?;
         others.try_reserve_exact(QUEUE_LEN)?;
+        let unanswered = Unanswered::new(QUEUE_LEN + DEFERRED_MAX)?;
+        let queues = Queues { faults, stream: others, unanswered };
         Ok(Self {
-            queues: SpinLock::new(lock_class!(c"holon-serve"), Queues { faults, stream: others })?,
+            queues: SpinLock::new(lock_class!(c"holon-serve"), queues)?,
             fault_thread: WaitQueue::new()?,
             general_thread: WaitQueue::new()?,
         })
     }
 
-    /// Queues a request, or drops it if the queue is full. Neither sleeps nor allocates.
+    /// Queues a request, unless the queue is full or it repeats an unfinished one of the stream.
+    /// Neither sleeps nor allocates.
     pub(super) fn push(&self, from: Slot, get: PageGet) {
         let mut queues = self.queues.lock();
         let fault = get.flags.contains(GetFlags::FAULT);
-        let queue = if fault { &mut queues.faults } else { &mut queues.stream };
+        let Queues { faults, stream, unanswered } = &mut *queues;
+        let queue = if fault { faults } else { stream };
         if queue.len() >= QUEUE_LEN {
             stats::SERVE_DROPPED.add(1);
+            return;
+        }
+        if !fault && !unanswered.admit(from, get.request) {
             return;
         }
         queue.push_back(Request { from, get });
@@ -95,6 +106,12 @@ impl Server {
         }
         if !fault || faults > 1 {
             self.general_thread.wake_all();
+        }
+    }
+
+    fn finish(&self, request: &Request) {
+        if !request.get.flags.contains(GetFlags::FAULT) {
+            self.queues.lock().unanswered.finish(request.from, request.get.request);
         }
     }
 
@@ -169,10 +186,15 @@ fn serve_or_defer(
     reply: &mut ReplyBuffer,
     deferred: &mut Vec<PendingRequest>,
 ) {
-    pending.pages = serve(postcopy, &pending, reply);
+    let left = serve(postcopy, &pending, reply);
+    // Only a request that makes no progress backs off, and is given up in the end.
+    if left != pending.pages {
+        (pending.pages, pending.tries) = (left, 0);
+    }
     reply.flush(&pending.request);
     if pending.pages == 0 || pending.tries == DEFER_TRIES || deferred.len() == DEFERRED_MAX {
         stats::SERVED_BUSY.add(u64::from(pending.pages != 0));
+        postcopy.server.finish(&pending.request);
         return;
     }
     pending.due = now().after(DEFER_DELAY.times(1 << pending.tries));
