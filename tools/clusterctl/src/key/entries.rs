@@ -147,7 +147,8 @@ mod tests {
     fn only_an_explicit_name_inherits_stored_files() {
         let key = "ssh-ed25519 AAAA former";
         assert_eq!(added(b"", key, &Grant::default()), Err(Code::Refused));
-        assert!(added(b"", key, &Grant { name: Some("former".into()), ..Grant::default() }).is_ok());
+        let named = Grant { name: Some("former".into()), ..Grant::default() };
+        assert!(added(b"", key, &named).is_ok());
     }
 
     #[test]
