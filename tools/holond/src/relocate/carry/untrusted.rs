@@ -50,11 +50,11 @@ mod tests {
 
     #[test]
     fn a_link_may_lead_only_into_its_directory() {
-        let stays = |it: &str| stays_inside("/work".as_ref(), "/work/a/link".as_ref(), it.as_ref());
-        for target in ["b", "./b", "..", "../b/c", "/work/b"] {
+        let stays = |it: &str| stays_inside("/data".as_ref(), "/data/a/link".as_ref(), it.as_ref());
+        for target in ["b", "./b", "..", "../b/c", "/data/b"] {
             assert!(stays(target), "{target}");
         }
-        for target in ["../..", "../../../..", "/etc", "/workshop", "/work/../etc", "up/../b"] {
+        for target in ["../..", "../../../..", "/etc", "/database", "/data/../etc", "up/../b"] {
             assert!(!stays(target), "{target}");
         }
     }
