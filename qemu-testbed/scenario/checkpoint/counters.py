@@ -57,7 +57,7 @@ def lasting() -> None:
 def fresh() -> None:
     """Makes it likely that a checkpoint has a connection that is opening or closing."""
     for number in rounds("fresh"):
-        Connection(FOUR).expect("INCR fresh", f":{number}")
+        Connection(SIX if number % 2 else FOUR).expect("INCR fresh", f":{number}")
 
 
 def pages() -> None:

@@ -163,7 +163,8 @@ static unsigned int address_outgoing(void *data, struct sk_buff *skb,
 	if (state->pf != NFPROTO_ARP && address_is_misused(state->sk))
 		return NF_DROP_ERR(-ECONNREFUSED);
 	/* TCP then keeps the data as unsent, and sends it at the next ACK instead of a timeout. */
-	if (state->sk && sk_fullsock(state->sk) && sk_is_tcp(state->sk))
+	if (state->sk && sk_fullsock(state->sk) && sk_is_tcp(state->sk) &&
+	    !holon_sends_synack(state->sk))
 		return NF_DROP;
 	consume_skb(skb);
 	return NF_STOLEN;

@@ -56,6 +56,15 @@ static inline u32 holon_tcp_timestamp(bool is_in_us, u32 offset)
 	return ((tcp_clock_ts(is_in_us) + offset + 2) & ~1) | is_in_us;
 }
 
+/*
+ * Whether a packet from this socket is a SYN-ACK. It must be dropped without an error, because TCP
+ * gives the handshake up if a retransmission fails. IPv4 names the request, and IPv6 the listener.
+ */
+static inline bool holon_sends_synack(const struct sock *sk)
+{
+	return sk && sk_listener(sk);
+}
+
 /* References to sockets. `all` is NULL until they have been listed. */
 struct holon_socks {
 	struct sock **all;

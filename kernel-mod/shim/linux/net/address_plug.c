@@ -41,6 +41,7 @@ static void plug_uncharge(struct sk_buff *skb)
 static unsigned int plug_outgoing(void *data, struct sk_buff *skb,
 				  const struct nf_hook_state *state)
 {
+	const bool is_synack = holon_sends_synack(state->sk);
 	struct holon_plug *plug = data;
 
 	if ((state->out && (state->out->flags & IFF_LOOPBACK)) || holon_is_link_control(skb, state))
@@ -50,7 +51,10 @@ static unsigned int plug_outgoing(void *data, struct sk_buff *skb,
 	skb->dev = NULL;
 	if (skb_dst_force(skb) && holon_packets_add(&plug->queue, skb, PLUG_BYTES_MAX))
 		return NF_STOLEN;
-	return NF_DROP_ERR(-ENOBUFS);
+	if (!is_synack)
+		return NF_DROP_ERR(-ENOBUFS);
+	kfree_skb(skb);
+	return NF_STOLEN;
 }
 
 static void plug_deliver(struct holon_packets *queue, struct sk_buff *skb)

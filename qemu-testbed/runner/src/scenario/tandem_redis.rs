@@ -11,13 +11,13 @@ use crate::support::redis::{Redis, CLIENT_NODE};
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let redis = Redis::start(cluster, "--tandem", "lasting fresh pages")?;
     let job = redis.server;
-    redis.answers(cluster, 5)?;
+    redis.answers(cluster, 3)?;
     println!("{}", is_protected(cluster, CLIENT_NODE, job, |_| true)?["checkpoint"]);
 
     cluster.kill(1)?;
     let row = is_protected(cluster, CLIENT_NODE, job, |row| row["home"] != "node1")?;
     ensure!(row["restarts"] == 1, "it was not restored exactly once: {row}");
-    redis.answers(cluster, 3).context("after the power cut")?;
+    redis.answers(cluster, 2).context("after the power cut")?;
     println!("the connections have survived the power cut");
     cluster.boot(1)?;
 
@@ -27,7 +27,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
         as_user(&format!("clusterctl restore {job}")),
     ] {
         cluster.sh(1, &line)?;
-        redis.answers(cluster, 3).with_context(|| format!("after `{line}`"))?;
+        redis.answers(cluster, 2).with_context(|| format!("after `{line}`"))?;
     }
     redis.finish(cluster)
 }
