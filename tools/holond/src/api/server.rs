@@ -98,10 +98,7 @@ fn answer(
         }
         Request::Explain { process } => explain(api, caller, process)?,
         Request::Balance => balance::list(&api.cluster),
-        Request::BalancePause { paused } => {
-            root_only(caller, balance::CANNOT_PAUSE)?;
-            balance::pause(&api.cluster, paused)?
-        }
+        Request::BalancePause { paused } => pause_balancing(api, caller, paused)?,
         Request::Pin { process, pinned } => pin(api, caller, process, pinned)?,
         Request::Drain { node, spec, dry_run: true, .. } => {
             drain::dry_run(api, connection, caller, &node, spec)?
@@ -139,6 +136,11 @@ fn answer(
         Request::Version => version(api),
     };
     send(connection, &hidepid::filtered(&api.cluster, caller, connection.socket(), reply))
+}
+
+fn pause_balancing(api: &Api, caller: Caller, paused: bool) -> Result<Reply, ApiError> {
+    root_only(caller, balance::CANNOT_PAUSE)?;
+    balance::pause(&api.cluster, paused)
 }
 
 fn kill(api: &Arc<Api>, caller: Caller, job: u32, signal: i32) -> Result<Reply, ApiError> {
