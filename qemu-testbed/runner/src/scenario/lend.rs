@@ -107,7 +107,8 @@ fn prepare(cluster: &Cluster) -> Result<()> {
 }
 
 fn lend(cluster: &Cluster, limits: &str) -> Result<()> {
-    let unit = format!("--collect -u lend -p KillMode=mixed -p StandardError=truncate:{LOG}");
+    let stop = "-p KillMode=mixed -p TimeoutStopSec=3min";
+    let unit = format!("--collect -u lend {stop} -p StandardError=truncate:{LOG}");
     let line = format!(": >{LOG}; systemd-run {unit} clusterctl lend --to user@lab {limits}");
     cluster.sh(OUTSIDER, &line).map(drop)
 }
