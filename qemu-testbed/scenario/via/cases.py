@@ -1,5 +1,6 @@
 """cases.py DIR CASE...: a user in DIR borrows the cluster behind the ssh destination `lab`."""
 
+import atexit
 import json
 import os
 import pty
@@ -131,6 +132,12 @@ def terminal() -> None:
         assert "31 97" in line, line
         os.write(master, b"7\n")
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 7
+
+
+def share() -> None:
+    """The cases after this one use a single login, through ssh's connection sharing."""
+    sh("echo 'ControlPath ~/.ssh/shared' >>~/.ssh/config; ssh -fNM lab >/dev/null 2>&1")
+    atexit.register(sh, "cd; ssh -O exit lab")
 
 
 def start_waiting(options: str) -> int:

@@ -28,7 +28,7 @@ fn streams(cluster: &mut Cluster) -> Result<()> {
 /// The account has Holon's login shell, through which sshd starts `clusterctl serve`.
 fn jobs(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "usermod -s /usr/lib/holon/bash user")?;
-    play(cluster, "~", "interrupt terminal detached restore")?;
+    play(cluster, "~", "interrupt terminal share detached restore")?;
     cluster.sh(1, "usermod -s /bin/bash user").map(drop)
 }
 
@@ -52,8 +52,10 @@ fn play(cluster: &Cluster, dir: &str, cases: &str) -> Result<()> {
 }
 
 fn clean(cluster: &Cluster) -> Result<()> {
-    let line = "rm -rf ~user/.ssh ~user/.local/state/holon ~user/borrowed ~user/empty";
-    [1, OUTSIDER].into_iter().try_for_each(|node| cluster.sh(node, line).map(drop))
+    let line = "rm -rf ~user/.local/state/holon ~user/borrowed ~user/empty";
+    [1, OUTSIDER]
+        .into_iter()
+        .try_for_each(|node| cluster.sh(node, line).and_then(|_| outsider::revoke(cluster, node)))
 }
 
 /// A key gives its role and nothing else, until it is removed.

@@ -33,12 +33,14 @@ pub(crate) fn authorize(
     alias: &str,
     flags: &str,
 ) -> Result<()> {
-    let host_key = cluster.sh(to, "ssh-keygen -y -f /etc/ssh/ssh_host_ed25519_key")?;
+    // Otherwise each login starts and stops a user manager, which is slow under emulation.
+    let linger = "loginctl enable-linger user";
+    let host_key = cluster.sh(to, &format!("{linger} && cat /etc/ssh/ssh_host_ed25519_key.pub"))?;
     let known = quote(&format!("node{to} {host_key}"));
-    // The default key exchange is slow under emulation.
+    // So is the default key exchange.
     let config = quote(&format!(
         "Host {alias}\nHostName node{to}\nUser user\nIdentityFile ~/.ssh/key-{alias}\n\
-         IdentitiesOnly yes\nKexAlgorithms curve25519-sha256"
+         IdentitiesOnly yes\nKexAlgorithms curve25519-sha256\nGSSAPIAuthentication no"
     ));
     let create = format!(
         "umask 077 && mkdir -p .ssh && cd .ssh && rm -f key-{alias} && \
@@ -49,13 +51,17 @@ pub(crate) fn authorize(
     cluster.sh(to, &as_user(&format!("echo {key} | clusterctl key add {flags} -"))).map(drop)
 }
 
+/// Undoes [`authorize`] on one machine.
+pub(crate) fn revoke(cluster: &Cluster, node: usize) -> Result<()> {
+    let files = "~user/.ssh ~/.ssh/key-* ~/.ssh/config ~/.ssh/known_hosts";
+    cluster.sh(node, &format!("rm -rf {files} && loginctl disable-linger user")).map(drop)
+}
+
 /// Removes all keys, and makes the outsider a member again, with a fresh disk. It may be off.
 pub(crate) fn rejoin(cluster: &mut Cluster) -> Result<()> {
     if cluster.instance().status()?.nodes[OUTSIDER - 1] != NodeState::Off {
         cluster.kill(OUTSIDER)?;
     }
-    for node in 1..OUTSIDER {
-        cluster.sh(node, "rm -rf ~user/.ssh ~/.ssh/key-* ~/.ssh/config ~/.ssh/known_hosts")?;
-    }
+    (1..OUTSIDER).try_for_each(|node| revoke(cluster, node))?;
     cluster.start(OUTSIDER)
 }
