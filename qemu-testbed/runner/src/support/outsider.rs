@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::cluster::{as_account, as_user, Cluster};
+use super::cluster::{as_account, as_user, eventually, Cluster, SOON};
 use super::joining::INIT;
 use crate::instance::control::NodeState;
 use crate::process::quote;
@@ -54,7 +54,12 @@ pub(crate) fn authorize(
 /// Undoes [`authorize`] on one machine.
 pub(crate) fn revoke(cluster: &Cluster, node: usize) -> Result<()> {
     let files = "~user/.ssh ~/.ssh/key-* ~/.ssh/config ~/.ssh/known_hosts";
-    cluster.sh(node, &format!("rm -rf {files} && loginctl disable-linger user")).map(drop)
+    cluster.sh(node, &format!("rm -rf {files} && loginctl disable-linger user"))?;
+    // logind deletes the user's IPC objects at the logout, which must not hit a later scenario.
+    // These commands fail if the user has no session.
+    cluster.capture(node, "systemctl stop holon-session@1000; loginctl terminate-user user")?;
+    let is_over = "! test -e /run/user/1000 -o -e /run/systemd/users/1000";
+    eventually("the user's logout", 2 * SOON, || Ok(cluster.sh(node, is_over).ok().map(drop)))
 }
 
 /// Removes all keys, and makes the outsider a member again, with a fresh disk. It may be off.
