@@ -24,9 +24,8 @@ impl Redis {
         let script = place::repo().join("qemu-testbed/scenario/checkpoint/counters.py");
         cluster.push(CLIENT_NODE, &script, "/var/tmp")?;
         cluster.sh(CLIENT_NODE, "chmod a+r /var/tmp/counters.py")?;
-        // A node that has just been set up may not have its nodes.toml on disk yet.
-        let directory = cluster.sh(1, &as_user("mktemp -d ~/redis.XXXX && sync"))?;
-        let place = format!("--addr {FOUR}/24 --addr {SIX}/64 --cwd {directory}");
+        // It carries no directory, so node1 can come back with a fresh disk.
+        let place = format!("--addr {FOUR}/24 --addr {SIX}/64 --cwd /tmp");
         let server =
             cluster.run(1, &format!("{options} {place} -- redis-server --protected-mode no"))?;
         eventually("redis-server to listen", SOON, || {
