@@ -103,9 +103,9 @@ impl Absence {
     pub(crate) fn report(&mut self, record: &JobRecord, home: &str, rows: Vec<ProcessRow>) {
         let (job, lender) = (record.job, record.lender().unwrap_or_default());
         let own = |row: ProcessRow| ProcessRow {
-            id: ProcessId { job, pid: row.pid },
+            id: ProcessId { job, pid: row.id.pid },
             job,
-            pid: row.pid,
+            pid: row.id.pid,
             parent: row.parent,
             origin: home.into(),
             user: record.account.name.clone(),
@@ -117,7 +117,7 @@ impl Absence {
             cpu_ms: row.cpu_ms.map(|ms| ms.min(AMOUNT_MAX)),
             ..ProcessRow::default()
         };
-        let rows = rows.into_iter().filter(|row| row.pid.cast_signed() > 1);
+        let rows = rows.into_iter().filter(|row| row.id.pid > 1);
         self.rows = rows.take(ROWS_MAX).map(own).collect();
     }
 }

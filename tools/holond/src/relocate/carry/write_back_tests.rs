@@ -176,7 +176,9 @@ fn a_job_that_was_lent_changes_its_original_only_through_checks() {
     ] {
         let bench = Bench::new(false, "echo 1 >a; ln -s /usr old; mkdir .git");
         let lent = Some(Lent { run: 0, lender: "desk".into() });
-        bench.it.cluster.change_job(JOB, |it| it.checkpoints.lent = lent);
+        bench.it.cluster.change_job(JOB, |it| {
+            (it.checkpoints.every_ms, it.checkpoints.lent) = (Some(60_000), lent);
+        });
         let (it, reader, job) = (&bench.it, bench.checkpoint(|_| ()), bench.record());
         let files = Files::of_loan(it, &reader, &job).expect("valid");
         files.store_baselines(it, &reader, &job).expect("stored");

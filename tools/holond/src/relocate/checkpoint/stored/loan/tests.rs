@@ -169,7 +169,8 @@ fn a_renewal_exchanges_signals_and_processes() {
     let lender = Lender::new();
     lender.signal(libc::SIGUSR1);
     lender.signal(libc::SIGTERM);
-    let row = ProcessRow { job: 1, pid: 2, command: "a\x1b".into(), ..ProcessRow::default() };
+    let id = holon_api::ProcessId { job: 1, pid: 2 };
+    let row = ProcessRow { id, pid: 1 << 30, command: "a\x1b".into(), ..ProcessRow::default() };
     let reply = lender.ask(Step::Renew { processes: vec![row], delivered: 1 }, &[]);
     let Ok((LoanReply::Renewed { signals, recall: false }, _)) = reply else { panic!("{reply:?}") };
     assert_eq!(signals, [libc::SIGTERM]);
