@@ -163,7 +163,7 @@ const ORDER: &[&[Scenario]] = &[
         long("memory-lost-restart", memory::lost::restart),
         long("checkpoint-power-cut", stored::power_cut).packaged(),
         long("checkpoint-tandem", tandem_redis::run).packaged(),
-        long("hold-output", held::power_cut).packaged(),
+        long("checkpoint-hold-output", held::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),

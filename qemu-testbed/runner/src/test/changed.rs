@@ -31,7 +31,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("kernel-mod/shim/linux/mm/restore_layout", STATE),
     ("kernel-mod/shim/linux/mm/shared_memory", &["suite-", "files-shared-memory"]),
     ("kernel-mod/shim/linux/net/address_plug", &["checkpoint-tandem"]),
-    ("tools/holond/src/job/held", &["hold-output", "checkpoint-tandem"]),
+    ("tools/holond/src/job/held", &["checkpoint-hold-output", "checkpoint-tandem"]),
     ("kernel-mod/shim/linux/mm/snapshot", &["checkpoint-"]),
     ("kernel-mod/shim/linux/mm/vdso", STATE),
     ("kernel-mod/shim/linux/mm/vma", STATE),
