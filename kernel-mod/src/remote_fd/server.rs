@@ -97,8 +97,8 @@ fn open(files: &'static Files, from: Slot, header: Request) -> Result {
     queued.inspect_err(|_| files.table.release(header.file, from, 1))
 }
 
-/// Sends a reply from a context that must not block. If the reply cannot be queued, the session is
-/// ended, because the requester would otherwise wait forever.
+/// Sends a reply without waiting for the peer. If the reply cannot be queued, the session is ended,
+/// because the requester would otherwise wait forever. That takes a mutex, so this may sleep.
 pub(super) fn defer_reply(files: &'static Files, to: Slot, header: &Request, result: Response) {
     if try_defer_reply(files, to, *header, result).is_err() {
         net::end_session(to);
