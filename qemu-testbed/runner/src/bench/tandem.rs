@@ -7,10 +7,13 @@ use anyhow::{ensure, Context, Result};
 
 use super::guests::{self, SCRIPTS};
 use super::report::{median, spread, Bar, Report};
+use super::{options, profile};
 use crate::support::cluster::Cluster;
 use crate::support::redis::{Redis, CLIENT_NODE};
 
 const UNPROTECTED: &str = "--portable --no-balance";
+/// Expands to the number of the job that [`run_job`] has started last.
+const LAST_JOB: &str = "$(cat /var/tmp/rewrite.job)";
 /// How long the computation takes without checkpoints.
 const COMPUTATION_S: f64 = 30.0;
 /// For how long replies are timed. Polling meanwhile would slow the guests down.
@@ -28,25 +31,27 @@ pub(super) fn computation(cluster: &mut Cluster, report: &mut Report) -> Result<
     ] {
         let command = command(load, (rate * COMPUTATION_S) as u64);
         let (plain, expected) = run_job(cluster, UNPROTECTED, &command)?;
-        let (tandem, output) = run_job(cluster, "--tandem", &command)?;
-        let last = cluster.json(1, "job show rewrite")?["checkpoint"].take();
+        let (tandem, output) =
+            profile::during(cluster, what, || run_job(cluster, "--tandem", &command))?;
+        let last = cluster.json(1, &format!("job show {LAST_JOB}"))?["checkpoint"].take();
         println!("{plain:.1} s unprotected, {tandem:.1} s in tandem; last checkpoint: {last}");
         ensure!(output == expected, "the checkpoints have changed the output");
         ensure!(last["number"].as_u64() > Some(2), "the job has had too few checkpoints");
         let what = format!("{what}: tandem to unprotected");
         report.ratio(&what, &[tandem], &[plain], Bar::AtMost(1.5))?;
     }
-    Ok(())
+    print_journal(cluster, 1)
 }
 
 /// Returns the job's wall time, and the checksum of its output.
 fn run_job(cluster: &Cluster, options: &str, command: &str) -> Result<(f64, String)> {
     let line = format!(
         "cd $(mktemp -d ~/rewrite.XXXX) && \
-         clusterctl job wait $(clusterctl run -d --name rewrite {options} -- {command})"
+         job=$(clusterctl run -d {options} -- {command}) && \
+         echo $job >/var/tmp/rewrite.job && clusterctl job wait $job"
     );
     let seconds = guests::timed(cluster, &line)?.figure;
-    Ok((seconds, guests::run(cluster, "clusterctl job logs rewrite | cksum")?))
+    Ok((seconds, guests::run(cluster, &format!("clusterctl job logs {LAST_JOB} | cksum"))?))
 }
 
 /// The reply time on one connection, and its longest wait in a power cut of the server's node.
@@ -58,11 +63,35 @@ pub(super) fn redis(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
         cluster.json(CLIENT_NODE, &format!("job show {}", redis.server))?["checkpoint"].take();
     println!("{plain:.2} ms unprotected, {tandem:.0} ms in tandem; last checkpoint: {last}");
     report.ratio("Redis reply time: tandem to unprotected", &[tandem], &[plain], Bar::Shown)?;
+    if options::profile() {
+        profile::during(cluster, "Redis in tandem", || {
+            thread::sleep(SAMPLE_TIME);
+            Ok(())
+        })?;
+        let strace = "timeout 10 strace -qq -f -tt -y -s 24 -o /run/calls -p \
+                      $(systemctl show -P MainPID holond); tail -n 3000 /run/calls | cut -c -170";
+        println!("system calls of the home's daemon:\n{}", cluster.sh(1, strace)?);
+        print_journal(cluster, 1)?;
+    }
+    let before = redis.replies(cluster)?.concat().len();
+    cluster.sh(CLIENT_NODE, "logger -t holond the power cut follows")?;
     cluster.kill(1)?;
+    // Polling would slow the takeover down.
+    thread::sleep(2 * SAMPLE_TIME);
     redis.answers(cluster, 3)?;
-    let longest = spread(&redis.replies(cluster)?.concat()).max;
+    print_journal(cluster, 2).and_then(|()| print_journal(cluster, 3))?;
+    let all = redis.replies(cluster)?.concat();
+    let longest = spread(all.get(before..).context("the client's log was trimmed")?).max;
     report.value("Redis in tandem: seconds of outage in a power cut", longest / 1000.0, Bar::Shown);
     redis.finish(cluster)
+}
+
+/// With `--profile`, shows when the daemon has done what.
+fn print_journal(cluster: &Cluster, node: usize) -> Result<()> {
+    if options::profile() {
+        println!("{}", cluster.sh(node, "journalctl -t holond -o short-precise -n 60")?);
+    }
+    Ok(())
 }
 
 /// Starts a server, and returns its median reply time in milliseconds.
