@@ -163,7 +163,8 @@ def detached() -> None:
     number = start_waiting("")
     rows = json.loads(sh(f"{VIA} ps -o json").stdout)["items"]
     assert [row["user"] for row in rows if row["job"] == number] == ["user"], rows
-    assert b"perl" in sh(f"{VIA} top -n 1").stdout
+    report = sh(f"{VIA} top -n 1").stdout
+    assert b"perl" in report, report
     finish(number)
     sh(f"{VIA} job fetch {number}")
     assert Path("result").read_text() == "done"
@@ -173,7 +174,8 @@ def restore() -> None:
     sh(f"{VIA} checkpoint {start_waiting('--portable')} --stop --to ../saved")
     number = int(sh(f"{VIA} restore ../saved").stdout)
     finish(number)
-    assert sh(f"{VIA} job logs {number}").stdout == b"ready\nend"
+    log = sh(f"{VIA} job logs {number}").stdout
+    assert log == b"ready\nend", log
     sh(f"{VIA} job fetch {number}")
     assert Path("result").read_text() == "done"
 
@@ -191,7 +193,7 @@ def main() -> None:
         signal.alarm(PATIENCE_S)
         try:
             globals()[name]()
-        except (AssertionError, OSError):
+        except (AssertionError, KeyError, OSError, ValueError):
             traceback.print_exc()
             failed.append(name)
     shutil.rmtree(TOP)
