@@ -138,6 +138,7 @@ def share() -> None:
     """The cases after this one use a single login, through ssh's connection sharing."""
     sh("echo 'ControlPath ~/.ssh/shared' >>~/.ssh/config; ssh -fNM lab >/dev/null 2>&1")
     atexit.register(sh, "cd; ssh -O exit lab")
+    interrupt()
 
 
 def start_waiting(options: str) -> int:

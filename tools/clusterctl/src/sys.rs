@@ -114,7 +114,8 @@ pub(crate) fn end_only_with_parent(command: &mut Command) {
             unsafe { nix::sys::signal::signal(signal, SigHandler::SigIgn) }?;
         }
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
-        Ok(SigSet::empty().thread_set_mask()?)
+        // An ssh that uses a shared connection installs handlers even for ignored signals.
+        Ok(SigSet::from_iter(crate::signals::FORWARDED).thread_set_mask()?)
     };
     // SAFETY: the closure only makes system calls, so it neither allocates nor takes a lock.
     unsafe { command.pre_exec(prepare) };
