@@ -112,6 +112,14 @@ def interrupt() -> None:
     assert Path("result").read_text() == "saved\n"
 
 
+def unread() -> None:
+    client = start("echo saved >result; yes ready")
+    assert client.stdout
+    client.stdout.close()
+    assert client.wait() == 128 + signal.SIGPIPE, client.returncode
+    assert Path("result").read_text() == "saved\n"
+
+
 def broken() -> None:
     Path("file").write_text("local")
     before = files()

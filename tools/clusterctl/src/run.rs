@@ -94,6 +94,9 @@ fn attend(
             (Ok(end), _) => end,
             // It is not had again, and that run has ended so.
             (Err(Stopped::Failed(_)), Some(status)) => return Ok(exit_status(status)),
+            (Err(Stopped::NoReader), _) if args.via.is_some() && within.is_none() => {
+                return client.hang_up(args).map_err(failed);
+            }
             (Err(stopped), _) => {
                 let error = stopped.into_error();
                 let is_own = matches!(error.code, Code::RunNotFound | Code::RunNotExecutable);
@@ -217,6 +220,16 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Hangs up on a job whose output has no reader, and waits for its end. Dying of `SIGPIPE`
+    /// instead would leave the files of a `--via` job behind.
+    fn hang_up(&self, args: &Args) -> Result<u8, ApiError> {
+        let _ = self.link.connection().socket().shutdown(std::net::Shutdown::Both);
+        if let Some(job) = self.job {
+            client::ask(args, &Request::JobWait { job })?;
+        }
+        Ok(exit_status(SIGNAL_BASE + libc::SIGPIPE))
     }
 
     /// The job is there, and has our streams or gets them through the connection.

@@ -63,6 +63,7 @@ fn answer(client: &Connection) {
     let reply = match (value, fds.pop().map(File::from)) {
         (Request::Run(spec), None) => run(client, &spec),
         (Request::JobList { .. }, _) => Reply::Jobs(List::new("JobList", Vec::<JobRow>::new())),
+        (Request::JobWait { .. }, _) => Reply::Exited { status: 0, note: None, again: false },
         (Request::Checkpoint(_), Some(file)) => checkpoint(file),
         other => panic!("unexpected: {other:?}"),
     };
@@ -103,6 +104,11 @@ fn a_run_takes_one_connection_and_no_secret() {
 fn the_results_of_a_detached_job_are_fetched() {
     let script = "via run -d -- touch result; ls; via job fetch 7 >&2; ls";
     assert_eq!(play(script), "7\nresult\n");
+}
+
+#[test]
+fn the_results_come_back_if_the_output_has_no_reader() {
+    assert_eq!(play("via run -- sh -c 'touch result; seq 20000' | true; ls"), "result\n");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn streams(cluster: &mut Cluster) -> Result<()> {
 /// The account has Holon's login shell, through which sshd starts `clusterctl serve`.
 fn jobs(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "usermod -s /usr/lib/holon/bash user")?;
-    play(cluster, "~", "interrupt terminal share detached restore")?;
+    play(cluster, "~", "interrupt terminal share unread detached restore")?;
     cluster.sh(1, "usermod -s /bin/bash user").map(drop)
 }
 
