@@ -62,9 +62,16 @@ fn show(stage: &Path, source: &Path, target: &Path, account: &Account) -> Result
 
     // The mount point is missing, so a tmpfs with the other entries takes its ancestor's place.
     // Files that the job created there would be lost.
-    let is_writable = rights::as_user(account, || Ok(may(&parent, AccessFlags::W_OK)))?;
+    let allows = |access| rights::as_user(account, || Ok(may(&parent, access)));
+    let is_writable = allows(AccessFlags::W_OK)?;
     let (data, name) = (parent.metadata()?, replaced.to_string_lossy());
     ensure!(data.uid() == 0 && !is_writable, "on this node, {name} is not a directory of yours");
+    // The job's mount table would show the names of all entries.
+    ensure!(
+        allows(AccessFlags::R_OK)?,
+        "on this node, you can neither use {name} nor list its parent; move the project to a path \
+         that the account can create, such as one in /var/tmp"
+    );
     let options = format!("mode={:o},gid={},size=1m", data.mode() & 0o755, data.gid());
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), stage, Some("tmpfs"), flags, Some(options.as_str()))?;
@@ -162,7 +169,7 @@ mod tests {
             let it = WorkspaceMount { source, target, alias: None, pwd: Arg::default() };
             build(&top.join("stage"), &it, &nobody)
         };
-        for target in ["/etc/x", "home/../home", "shared/x"] {
+        for target in ["/etc/x", "home/../home", "shared/x", "unlisted/x"] {
             assert!(attempt("work", target).is_err(), "{target}");
         }
         assert!(attempt("home/closed", "home/x").is_err());
@@ -179,7 +186,8 @@ mod tests {
     fn the_workspace_appears_at_any_harmless_path() -> Result<()> {
         let top = tempfile::tempdir()?;
         let open = ["", "stage", "work", "home", "home/open"].map(|name| (name, 0o755));
-        for (name, mode) in open.into_iter().chain([("home/closed", 0o700), ("shared", 0o777)]) {
+        let others = [("home/closed", 0o700), ("shared", 0o777), ("unlisted", 0o711)];
+        for (name, mode) in open.into_iter().chain(others) {
             fs::create_dir_all(top.path().join(name))?;
             fs::set_permissions(top.path().join(name), Permissions::from_mode(mode))?;
         }
