@@ -131,6 +131,11 @@ fn a_job_that_sees_another_path_says_so() {
 }
 
 #[test]
+fn a_detached_job_that_cannot_move_says_so() {
+    assert!(play("via run -d -- true 2>&1").contains("without --portable"));
+}
+
+#[test]
 fn a_command_for_nodes_is_refused() {
     assert_eq!(play("via drain node1 || echo $?; test ! -e ../connections"), "2\n");
 }

@@ -19,17 +19,30 @@ const PS: &str = "clusterctl --via lab ps";
 /// Exit statuses.
 const REFUSED: i32 = 5;
 const DENIED: i32 = 9;
+const TERMINATED: i32 = 143;
 const SSH_FAILED: i32 = 255;
 
 fn streams(cluster: &mut Cluster) -> Result<()> {
+    authorize(cluster, CLIENT, 1, "lab", "")?;
     play(cluster, "~", "streams")
 }
 
 /// The account has Holon's login shell, through which sshd starts `clusterctl serve`.
 fn jobs(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "usermod -s /usr/lib/holon/bash user")?;
+    authorize(cluster, CLIENT, 1, "lab", "")?;
+    stays_in_a_drain(cluster)?;
     play(cluster, "~", "interrupt terminal share unread detached restore")?;
     cluster.sh(1, "usermod -s /bin/bash user").map(drop)
+}
+
+fn stays_in_a_drain(cluster: &Cluster) -> Result<()> {
+    client(cluster, "clusterctl --via lab run -d --name stays -- sleep 100000", 0)?;
+    for flag in ["--carry", "--no-carry"] {
+        let plan = cluster.sh(1, &format!("clusterctl drain node1 --dry-run {flag} 2>&1"))?;
+        ensure!(plan.contains("stays: it was started with --via"), "{flag}: {plan}");
+    }
+    exits(cluster, 1, "clusterctl job kill stays && clusterctl job wait stays", TERMINATED)
 }
 
 /// A machine that has only the client gets the bytes of a local build.
@@ -37,6 +50,7 @@ fn build(cluster: &mut Cluster) -> Result<()> {
     outsider::laptop(cluster)?;
     // The nodes lack this directory, and the user cannot create it there.
     cluster.sh(OUTSIDER, "install -d -o user /laptop")?;
+    authorize(cluster, CLIENT, 1, "lab", "")?;
     play(cluster, "/laptop", "build moved refusals broken")?;
     cluster.sh(1, "! test -e /laptop")?;
     outsider::rejoin(cluster)
@@ -44,7 +58,6 @@ fn build(cluster: &mut Cluster) -> Result<()> {
 
 fn play(cluster: &Cluster, dir: &str, cases: &str) -> Result<()> {
     const SCRIPT: &str = "/var/tmp/via.py";
-    authorize(cluster, CLIENT, 1, "lab", "")?;
     cluster.push(OUTSIDER, &place::repo().join("qemu-testbed/scenario/via/cases.py"), SCRIPT)?;
     let run = as_user(&format!("python3 -S {SCRIPT} {dir} {cases}"));
     cluster.sh(OUTSIDER, &format!("chmod a+r {SCRIPT} && {run}"))?;

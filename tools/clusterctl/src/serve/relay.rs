@@ -21,12 +21,8 @@ pub(super) fn serve(client: &Connection, grant: &Grant, area: &Area) -> Result<(
     let mut request = parse(&frame.value)?;
     policy::check_request(grant, &request)?;
     area.adapt(&mut request)?;
-    match &request {
-        Request::Run(spec) if spec.workspace.is_none() && spec.service.is_none() => {
-            let line = format!("this job sees your directory as {}", spec.cwd.to_lossy());
-            client.send(&Reply::Progress { line }).map_err(failed)?;
-        }
-        _ => {}
+    if let Some(line) = warning(&request) {
+        client.send(&Reply::Progress { line }).map_err(failed)?;
     }
     let file = match request {
         Request::Checkpoint(CheckpointRequest::Export { job, stop }) => {
@@ -55,6 +51,19 @@ pub(super) fn serve(client: &Connection, grant: &Grant, area: &Area) -> Result<(
         client.send_with(&frame.value, &frame.blob, &[]).map_err(failed)?;
     }
     Ok(())
+}
+
+/// How a job differs from one that is started on a node.
+fn warning(request: &Request) -> Option<String> {
+    const STAYS: &str =
+        "without --portable, this job cannot be saved, or leave its node in a drain";
+    match request {
+        Request::Run(spec) if spec.workspace.is_some() => spec.detach.then(|| STAYS.into()),
+        Request::Run(spec) if spec.service.is_none() => {
+            Some(format!("this job sees your directory as {}", spec.cwd.to_lossy()))
+        }
+        _ => None,
+    }
 }
 
 /// Refuses the options of a newer client, which would otherwise be ignored.

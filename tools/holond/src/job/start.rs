@@ -135,7 +135,7 @@ pub(super) fn check_not_cordoned(jobs: &Jobs) -> Result<(), ApiError> {
     let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
     if let Some(reason) = cordoned {
         return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
-            .fix("choose another node with --on, or run `clusterctl uncordon` for this one"));
+            .fix("choose another node with --on or --via, or `clusterctl uncordon` this one"));
     }
     Ok(())
 }

@@ -147,7 +147,7 @@ pub(super) fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Cand
         has_no_client(it, &record, &init).map_err(refuse)?;
     }
     if record.workspace.is_some() {
-        return Err(refuse("it was started with --via, but without --portable"));
+        return Err(refuse(super::requests::HAS_WORKSPACE));
     }
     if !record.is_portable && record.has_terminal {
         return Err(refuse("it has a terminal, which moves only with a portable job"));

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// The timeout of [`MoveHome`] and [`CheckHome`], which may have to read gigabytes.
 pub(crate) const MOVE_TIME: Duration = Duration::from_secs(3600);
+/// Why the home of a job with a mounted workspace does not move.
+pub(crate) const HAS_WORKSPACE: &str = "it was started with --via, but without --portable";
 
 /// What has kept a job's home from moving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,9 @@ use crate::cluster::{load, siting, Cluster};
 use crate::config;
 use crate::host::mounts;
 use crate::job::Jobs;
-use crate::relocate::requests::{Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, MOVE_TIME};
+use crate::relocate::requests::{
+    Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, HAS_WORKSPACE, MOVE_TIME,
+};
 use crate::relocate::CONCURRENT_MAX;
 use crate::rpc::CallError;
 use holon_api::request::DrainSpec;
@@ -125,6 +127,7 @@ pub(super) fn plan(
         let moves = ways.moves(&record, &targets);
         let target = Err(String::from(match &sites {
             Some(Err(why)) => why.as_str(),
+            _ if record.workspace.is_some() => HAS_WORKSPACE,
             _ if record.uses_home_disk() && !ways.carry && !ways.wait => {
                 "it uses this node's disk; with --allow-wait it moves and waits for it, and with \
                  --carry it takes its files along"
