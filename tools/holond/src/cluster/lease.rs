@@ -32,7 +32,8 @@ pub(crate) enum Reach {
 
 impl Reach {
     pub(crate) fn of(record: &JobRecord) -> Self {
-        if record.is_service() {
+        // The module lets the processes of a tandem job leave only together with its home.
+        if record.is_service() || record.checkpoints.tandem && record.moving_to.is_none() {
             Self::Home
         } else {
             Self::Anywhere
@@ -246,6 +247,16 @@ mod tests {
         second.state().cordons.hear(1, uncordon);
         assert!(seems_fenced(&second, HOME, Reach::Home), "it can still ask other voters");
         assert!(!confirm_fenced(&first, HOME, Reach::Home));
+    }
+
+    #[test]
+    fn a_tandem_job_ends_with_the_lease_of_its_home() {
+        let mut job = record(7, HOME);
+        assert_eq!(Reach::of(&job), Reach::Anywhere);
+        job.checkpoints.tandem = true;
+        assert_eq!(Reach::of(&job), Reach::Home);
+        job.moving_to = Some(1);
+        assert_eq!(Reach::of(&job), Reach::Anywhere);
     }
 
     #[test]
