@@ -5,7 +5,7 @@ use super::survey::{self, Pass};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::init::portable::{below, CONFIGURATION, SCRATCH};
 use crate::relocate::check::Candidate;
-use crate::relocate::checkpoint::file::{Content, Writer};
+use crate::relocate::checkpoint::file::{Content, Reader, Writer};
 use crate::relocate::checkpoint::{Audience, Progress};
 use crate::relocate::copy::listing::{Item, Listing};
 use crate::relocate::copy::scan::{Scan, Scanner};
@@ -68,6 +68,15 @@ pub(crate) struct Saved {
 
 pub(super) fn stored_len<'a>(items: impl Iterator<Item = &'a Item<Content>>) -> u64 {
     items.filter_map(Item::content).map(Content::stored_len).fold(0, u64::saturating_add)
+}
+
+/// The content of all files in a checkpoint.
+pub(in crate::relocate) fn contents(reader: &Reader) -> Result<Vec<Content>> {
+    let StoredFiles { directories, temporary, log } =
+        reader.optional_section::<StoredFiles>(FILES)?.unwrap_or_default();
+    let etc: Option<Entries> = reader.optional_section(ETC)?;
+    let trees = directories.into_iter().map(|it| it.entries).chain(temporary).chain(etc);
+    Ok(trees.flatten().filter_map(|(_, item)| item.content().cloned()).chain([log]).collect())
 }
 
 /// Saves the content while the job runs, so that [`frozen`] has little to write.

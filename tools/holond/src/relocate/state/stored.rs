@@ -75,6 +75,11 @@ fn write(Survey { state, files }: Survey, writer: &mut Writer) -> Result<u64> {
     Ok(len)
 }
 
+/// The content of the shared memory and the deleted files in a checkpoint.
+pub(in crate::relocate) fn contents(reader: &Reader) -> Result<Vec<Content>> {
+    Ok(reader.optional_section::<Saved>(SECTION)?.unwrap_or_default().contents)
+}
+
 /// An owner could always change the permissions.
 pub(super) fn check_readable(survey: &mut Survey, account: &Account) -> Result<()> {
     for header in survey.state.headers() {

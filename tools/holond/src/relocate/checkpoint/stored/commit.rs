@@ -13,7 +13,7 @@ use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{store, takeover, Cluster};
 use crate::host::time::{age, now_rfc3339};
 use crate::job::held;
-use crate::relocate::checkpoint::file::Writer;
+use crate::relocate::checkpoint::file::{Commit, Writer};
 use crate::relocate::checkpoint::save::Saved;
 use crate::relocate::checkpoint::Progress;
 use crate::relocate::requests::{Blocked, Cause};
@@ -50,7 +50,9 @@ pub(super) fn store(
     }
     let usable = work.chain.take().filter(|chain| can_extend(cluster, job, chain));
     let mut chain = usable.map_or_else(|| begin(cluster, job), Ok).map_err(failed)?;
-    let previous = job.checkpoints.last.as_ref().filter(|last| last.file == chain.file);
+    let seed = chain.seed.take();
+    let previous = seed.as_ref().or(job.checkpoints.last.as_ref());
+    let previous = previous.filter(|it| it.file == chain.file);
     let (taken, began) = (now_rfc3339(), Instant::now());
     let result = save(&mut chain).and_then(|saved| {
         let mut stored = Stored {
@@ -68,7 +70,7 @@ pub(super) fn store(
             restores: inherited_restores(job),
             ..Stored::default()
         };
-        stored.holders = replicate(cluster, job, &stored, progress).map_err(failed)?;
+        stored.holders = replicate(cluster, job, &stored, previous, progress).map_err(failed)?;
         progress("recording the checkpoint".into());
         let release = || held::release_packets(&cluster.node, job, saved.packets);
         publish_then(cluster, job, stored, release).map_err(failed)
@@ -92,8 +94,27 @@ pub(super) fn adopt(
     mut stored: Stored,
     progress: Progress<'_>,
 ) -> Result<Stored> {
-    stored.holders = replicate(cluster, job, &stored, progress)?;
+    let previous = job.checkpoints.last.as_ref().filter(|last| last.file == stored.file);
+    stored.holders = replicate(cluster, job, &stored, previous, progress)?;
     publish(cluster, job, stored)
+}
+
+/// Begins a file for the run `job`, and replicates the blocks that `fill` puts into it.
+pub(super) fn prepare(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    fill: impl FnOnce(&mut Writer) -> Result<()>,
+) -> Result<Chain> {
+    let mut chain = begin(cluster, job)?;
+    let file = chain.file;
+    let seed = fill(&mut chain.writer).and_then(|()| {
+        let Commit { len, digest } = chain.writer.commit()?;
+        let seed = Stored { file, len, digest, total_bytes: len, ..Stored::default() };
+        let holders = replicate(cluster, job, &seed, None, &drop)?;
+        Ok(Stored { holders, ..seed })
+    });
+    chain.seed = Some(seed.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?);
+    Ok(chain)
 }
 
 fn inherited_restores(job: &JobRecord) -> u32 {
@@ -103,7 +124,7 @@ fn inherited_restores(job: &JobRecord) -> u32 {
 
 fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
     let slack = if job.checkpoints.tandem { TANDEM_SLACK_LEN } else { SLACK_LEN };
-    job.checkpoints.last.as_ref().is_some_and(|last| {
+    chain.seed.as_ref().or(job.checkpoints.last.as_ref()).is_some_and(|last| {
         last.file == chain.file
             && chain.writer.len() <= last.total_bytes.saturating_mul(2).saturating_add(slack)
             && disk::has(&cluster.node, job.job, last)
@@ -117,20 +138,22 @@ fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Chain> {
     let writer =
         Writer::create(Box::new(Bounded { cluster: cluster.clone(), job: job.job, output }));
     let writer = writer.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?;
-    Ok(Chain { file, writer, memo: Default::default() })
+    Ok(Chain { file, writer, memo: Default::default(), seed: None })
 }
 
-/// Copies a new checkpoint to another node, and returns its holders.
+/// Copies a new checkpoint to another node, and returns its holders. `previous` is the part of its
+/// file that has been copied before.
 fn replicate(
     cluster: &Cluster,
     job: &JobRecord,
     new: &Stored,
+    previous: Option<&Stored>,
     progress: Progress<'_>,
 ) -> Result<Vec<u32>> {
     let (own, present) = (cluster.node.own(), job.checkpoints.holders());
-    let previous = job.checkpoints.last.as_ref().filter(|last| last.file == new.file);
-    let (holders, errors) = copies::place(cluster, present, |slot| {
-        let start = match previous.filter(|_| present.contains(&slot)) {
+    let preferred = previous.map_or(present, |it| it.holders.as_slice());
+    let (holders, errors) = copies::place(cluster, preferred, |slot| {
+        let start = match previous.filter(|it| it.holders.contains(&slot)) {
             _ if slot == own => return Ok(()),
             Some(last) if copies::has(cluster, slot, job.job, last, false)? => last.len,
             _ => 0,

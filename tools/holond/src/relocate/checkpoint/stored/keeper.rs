@@ -94,7 +94,7 @@ fn own_interval(record: &JobRecord) -> Option<Duration> {
 }
 
 /// Gives a tandem job a thread of its own for as long as it runs here.
-fn start_tandem(it: &Arc<Relocator>, job: u32) {
+pub(super) fn start_tandem(it: &Arc<Relocator>, job: u32) {
     let relocator = it.clone();
     let run = move || {
         while let Ok(record) = running(&relocator, job) {

@@ -14,6 +14,7 @@ pub(crate) mod loan;
 mod protocol_tests;
 pub(crate) mod requests;
 mod resume;
+mod seed;
 mod share;
 mod state;
 

@@ -2,7 +2,7 @@
 
 use super::resume::{self, Missing, RESTORES_MAX};
 use super::state::Work;
-use super::{commit, disk, requests::RollBack, share, sweep};
+use super::{commit, disk, requests::RollBack, seed, share, sweep};
 use crate::cluster::checkpoints::{FileId, LogMark, Stored};
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
@@ -10,8 +10,9 @@ use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
 use crate::cluster::{evidence, Cluster};
 use crate::job::{failure, held};
 use crate::kernel::save::PacketMark;
-use crate::relocate::checkpoint::file::Content;
+use crate::relocate::checkpoint::file::{Content, Reader, Writer};
 use crate::relocate::checkpoint::save::Saved;
+use crate::relocate::checkpoint::sections::{Clocks, Processes, PROCESSES};
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::Relocator;
 use crate::rpc::{CallError, Envelope, ACTION_TIME};
@@ -188,6 +189,37 @@ fn a_tandem_job_releases_nothing_until_its_lost_replica_is_replaced() {
     assert!(nodes.store(b"12").is_err() && nodes.job(0).checkpoints.released.len == 1);
     nodes.lost.lock().pop();
     assert_eq!(nodes.store(b"12").expect("stored").holders, [0, 2]);
+}
+
+#[test]
+fn the_first_checkpoint_after_a_takeover_is_an_increment() -> anyhow::Result<()> {
+    let (file, mut bytes) = (tempfile::tempfile()?, memory(1, MIB));
+    let mut writer = Writer::create(Box::new(file.try_clone()?))?;
+    writer.store(&memory(2, MIB))?;
+    let processes = Processes {
+        manifests: Content::default(),
+        freeze_image: Content::default(),
+        memory: vec![writer.store(&bytes)?],
+        clocks: Clocks { monotonic_ns: 0, boottime_ns: 0, realtime_ns: 0 },
+    };
+    writer.section(PROCESSES, &processes)?;
+    let reader = Reader::open_received(file, &writer.commit()?)?;
+    bytes[5000] ^= 1;
+    for is_seed_lost in [false, true] {
+        let mut nodes = Nodes::new();
+        nodes.change_everywhere(|it| it.checkpoints.tandem = true);
+        let ((), chain) = seed::during(nodes.cluster(0), &nodes.job(0), &reader, || ());
+        let chain = chain.expect("prepared");
+        assert!(nodes.job(0).checkpoints.last.is_none() && nodes.files_after_sweep(1) == 1);
+        if is_seed_lost {
+            disk::cut(&nodes.all[1].node, JOB, chain.file, 0);
+        }
+        nodes.work.chain = Some(chain);
+        let stored = nodes.store(&bytes).expect("stored");
+        assert!(stored.new_bytes < 32 << 10 && stored.len < 2 << 20, "{stored:?}");
+        assert!(nodes.recover(1).expect("intact") == bytes);
+    }
+    Ok(())
 }
 
 #[test]

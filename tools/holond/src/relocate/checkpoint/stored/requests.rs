@@ -48,6 +48,10 @@ pub(crate) fn register(relocator: &Arc<Relocator>) {
         let entry = it.stored.entry(job);
         let result =
             entry.work(|work, progress| resume::take_over(it, (job, restarts), work, progress));
+        // The replies of a tandem job wait for its first checkpoint.
+        if keeper::running(it, job).is_ok_and(|record| record.checkpoints.tandem) {
+            keeper::start_tandem(it, job);
+        }
         result.map_err(|error| cannot_restore(job, error))
     });
 }

@@ -1,7 +1,7 @@
 //! Starts a new run of a job from its last checkpoint, after a failure or at its user's request.
 
 use super::state::{Timer, Work};
-use super::{copies, disk, keeper};
+use super::{copies, disk, keeper, seed};
 use crate::cluster::checkpoints::{Restored, Stored};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, Resumption};
@@ -138,7 +138,17 @@ pub(super) fn take_over(
     last.restores += 1;
     let record = next_run(&before, last, it.node.own());
     failure::claim(&it.jobs, &record)?;
-    start(it, &reader, &record, progress).map(|()| Resumption::Settled)
+    let (started, chain) =
+        seed::during(&it.cluster, &record, &reader, || start(it, &reader, &record, progress));
+    match chain {
+        Some(chain) if started.is_ok() => {
+            work.follow(&record);
+            work.chain = Some(chain);
+        }
+        Some(chain) => disk::cut(&it.node, job, chain.file, 0),
+        None => {}
+    }
+    started.map(|()| Resumption::Settled)
 }
 
 fn decline(it: &Relocator, job: u32, work: &mut Work, why: String) -> Resumption {

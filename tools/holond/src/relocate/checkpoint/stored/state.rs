@@ -1,7 +1,7 @@
 //! What the daemon remembers about each job between its checkpoints. None of it has to survive a
 //! restart, after which the next checkpoint begins a new file.
 
-use crate::cluster::checkpoints::FileId;
+use crate::cluster::checkpoints::{FileId, Stored};
 use crate::cluster::record::JobRecord;
 use crate::host::time::age;
 use crate::relocate::checkpoint::file::Writer;
@@ -50,6 +50,8 @@ pub(super) struct Chain {
     pub(super) file: FileId,
     pub(super) writer: Writer,
     pub(super) memo: save::Memo,
+    /// What has been replicated ahead of the file's first checkpoint. No record names it.
+    pub(super) seed: Option<Stored>,
 }
 
 /// A deadline that cannot overflow, whatever interval a user chooses. By default it has passed.
