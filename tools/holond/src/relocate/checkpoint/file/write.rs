@@ -3,13 +3,14 @@
 use super::content::{Content, ZEROS};
 use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer, SECTIONS_LEN_MAX};
 use super::{Commit, BLOCK, BLOCK_LEN, BUFFER_LEN};
+use crate::host::sys::start_writeback;
 use anyhow::{ensure, Context, Result};
-use nix::fcntl::{posix_fadvise, PosixFadviseAdvice};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use zerocopy::{FromZeros, IntoBytes};
 
@@ -27,9 +28,8 @@ pub(crate) trait Sink: Send {
 impl Sink for File {
     fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
         self.write_all_at(bytes, position)?;
-        // For dirty pages this only starts the writeback, which then overlaps with the hashing.
-        let (start, len) = (position.cast_signed(), bytes.len() as i64);
-        let _ = posix_fadvise(&*self, start, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        // This overlaps with the hashing. The pages stay cached for the transfer to the replica.
+        start_writeback(self.as_fd(), position.cast_signed(), bytes.len() as i64);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{store, takeover, Cluster};
+use crate::host::tasks;
 use crate::host::time::{age, now_rfc3339};
 use crate::job::held;
 use crate::relocate::checkpoint::file::{Commit, Writer};
@@ -210,9 +211,18 @@ fn publish_then(
     on_commit();
     stored.is_committed = true;
     let records = Vec::from_iter(change(&stored));
-    // After a reboot, this node must not report the loss of the job with a revision already in use.
-    store::write(cluster);
-    cluster.broadcast(UpdateJobs { records });
+    let cluster = cluster.clone();
+    let announce = move || {
+        // After a reboot, this node must not report the job's loss with a revision already in use.
+        store::write(&cluster);
+        cluster.broadcast(UpdateJobs { records });
+    };
+    if job.checkpoints.tandem {
+        // Its next checkpoint need not wait for two further syncs.
+        tasks::spawn(announce);
+    } else {
+        announce();
+    }
     Ok(stored)
 }
 

@@ -73,7 +73,7 @@ pub(super) fn register(cluster: &Arc<Cluster>) {
             if offset == start {
                 super::share::require(cluster, job, rest)?;
             }
-            let mut chunk = vec![0; CHUNK_LEN];
+            let mut chunk = vec![0; CHUNK_LEN.min(rest as usize)];
             let len = lz4::decompress_into(&envelope.blob, &mut chunk)?;
             output.write_at(offset, &chunk[..len])?;
             if len as u64 >= rest {
@@ -133,8 +133,8 @@ pub(super) fn send(
 ) -> Result<()> {
     let (file, end, name) = (stored.file, stored.len, cluster.node.config.name(to));
     let source = File::open(disk::path(&cluster.node, job, file))?;
-    let mut chunk = vec![0; CHUNK_LEN];
-    let mut packed = vec![0; lz4::get_maximum_output_size(CHUNK_LEN)];
+    let mut chunk = vec![0; CHUNK_LEN.min(end.saturating_sub(start) as usize)];
+    let mut packed = vec![0; lz4::get_maximum_output_size(chunk.len())];
     for offset in (start..end).step_by(CHUNK_LEN) {
         ensure!(cluster.job(job).is_none_or(|it| it.state != JobState::Ended), "the job has ended");
         let (done, all) = ((offset - start) >> 20, (end - start) >> 20);
