@@ -2,10 +2,15 @@
 
 use holon_api::{ApiError, Code};
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use tempfile::NamedTempFile;
+
+/// Only its owner can open this file. Any user could lock the directory itself, and so keep root
+/// from removing a key.
+const LOCK: &str = ".holon.lock";
+const LEN_MAX: u64 = 16 << 20;
 
 /// Who may read a file, and its directory if that has to be created.
 #[derive(Clone, Copy)]
@@ -16,10 +21,23 @@ pub(super) enum Readers {
 
 /// A missing file counts as empty.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
-    match fs::read(path) {
+    match read_regular(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         result => result.map_err(|error| failed("read", path, &error)),
     }
+}
+
+/// The account can replace its file with a named pipe, or with a link to root's terminal.
+fn read_regular(path: &Path) -> io::Result<Vec<u8>> {
+    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut text = Vec::new();
+    if file.take(LEN_MAX + 1).read_to_end(&mut text)? as u64 > LEN_MAX {
+        return Err(ErrorKind::FileTooLarge.into());
+    }
+    Ok(text)
 }
 
 /// Changes a file under a lock, so that a concurrent change cannot bring a removed key back.
@@ -34,7 +52,7 @@ pub(super) fn edit<T>(
     };
     let path = path.canonicalize().unwrap_or_else(|_| path.into());
     let parent = path.with_file_name("");
-    let dir = lock(&parent, dir_mode).map_err(|error| failed("open", &parent, &error))?;
+    let _lock = lock(&parent, dir_mode).map_err(|error| failed("lock", &parent, &error))?;
     let mut text = read(&path)?;
     let result = change(&mut text)?;
     let written = NamedTempFile::new_in(&parent).and_then(|mut new| {
@@ -42,7 +60,7 @@ pub(super) fn edit<T>(
         new.as_file().set_permissions(Permissions::from_mode(file_mode))?;
         new.as_file().sync_all()?;
         new.persist(&path)?;
-        dir.sync_all()
+        File::open(&parent)?.sync_all()
     });
     written.map(|()| result).map_err(|error| failed("write", &path, &error))
 }
@@ -54,9 +72,11 @@ fn lock(path: &Path, mode: u32) -> io::Result<File> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error),
     }
-    let dir = File::open(path)?;
-    dir.lock()?;
-    Ok(dir)
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path.join(LOCK))?;
+    file.lock()?;
+    Ok(file)
 }
 
 fn failed(verb: &str, path: &Path, error: &io::Error) -> ApiError {
@@ -75,6 +95,24 @@ mod tests {
             Ok(())
         };
         edit(path, Readers::Owner, change).expect("edited");
+    }
+
+    #[test]
+    fn the_lock_is_out_of_reach_of_other_users() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let held = lock(&directory.path().join("keys"), 0o755)?;
+        assert_eq!(held.metadata()?.permissions().mode() & 0o077, 0);
+        Ok(())
+    }
+
+    #[test]
+    fn a_named_pipe_and_a_huge_file_are_refused() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let [pipe, huge] = ["pipe", "huge"].map(|name| directory.path().join(name));
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU)?;
+        File::create(&huge)?.set_len(LEN_MAX + 1)?;
+        assert!(read(&pipe).is_err() && read(&huge).is_err());
+        Ok(())
     }
 
     #[test]
