@@ -116,14 +116,14 @@ fn cancel_on_signal(connection: &Connection) -> io::Result<()> {
 }
 
 /// A new file that replaces another one when it is complete.
-pub(crate) struct Draft {
-    pub(crate) file: File,
-    pub(crate) path: PathBuf,
+struct Draft {
+    file: File,
+    path: PathBuf,
     target: PathBuf,
 }
 
 impl Draft {
-    pub(crate) fn create(target: &Path) -> io::Result<Self> {
+    fn create(target: &Path) -> io::Result<Self> {
         if fs::symlink_metadata(target).is_ok_and(|it| !it.is_file()) {
             return Err(io::Error::other("it exists and is not a regular file"));
         }
@@ -141,7 +141,7 @@ impl Draft {
         self.file.metadata().is_ok_and(|it| it.len() == 0)
     }
 
-    pub(crate) fn publish(&self) -> io::Result<()> {
+    fn publish(&self) -> io::Result<()> {
         fs::rename(&self.path, &self.target).map(|()| self.sync_directory())
     }
 

@@ -4,12 +4,12 @@ use super::failure::{Failure, Result};
 use super::key::Key;
 use super::remote::Remote;
 use super::seal::Seal;
+use super::unnamed::Unnamed;
 use super::wire::{self, Listing, Request};
 use super::{listing, paths, transfer};
 use crate::args::store::{Place, StoreAccess, StoreCommand};
 use crate::args::{Args, RestoreOptions};
-use crate::checkpoint::{self, Draft};
-use crate::{job, output, table};
+use crate::{checkpoint, job, output, table};
 use holon_api::id::JobRef;
 use holon_api::{ApiError, Code};
 use nix::sys::signal::{SigSet, Signal};
@@ -143,12 +143,9 @@ fn restore(args: &Args, name: &str, from: &StoreAccess, options: &RestoreOptions
 }
 
 fn get(args: &Args, name: &str, from: &StoreAccess, path: &Path) -> Result<()> {
-    let draft = Draft::create(path).map_err(Failure::at(path))?;
-    let fetched = fetch(name, from, &draft.file).and_then(|time| {
-        draft.file.sync_all().and_then(|()| draft.publish()).map_err(Failure::at(path))?;
-        Ok(time)
-    });
-    let time = fetched.inspect_err(|_| drop(fs::remove_file(&draft.path)))?;
+    let new = Unnamed::create(path).map_err(Failure::at(path))?;
+    let time = fetch(name, from, &new.file)?;
+    new.publish().map_err(Failure::at(path))?;
     let text = format!("wrote {name}, stored at {time}, to {}\n", path.display());
     Ok(output::outcome(args, &json!({ "name": name, "stored": time }), |_| text)?)
 }

@@ -13,6 +13,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod unnamed;
 mod wire;
 
 pub(crate) use command::run;

@@ -1,0 +1,88 @@
+//! A file that gets its name when it is complete, so that an interrupted download leaves nothing.
+
+use nix::fcntl::{AtFlags, AT_FDCWD};
+use nix::unistd::linkat;
+use std::fs::File;
+use std::io::{self, Seek};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{fchown, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use tempfile::{Builder, NamedTempFile, TempPath};
+
+pub(super) struct Unnamed {
+    pub(super) file: File,
+    directory: PathBuf,
+    target: PathBuf,
+}
+
+impl Unnamed {
+    pub(super) fn create(target: &Path) -> io::Result<Self> {
+        if target.symlink_metadata().is_ok_and(|it| !it.is_file()) {
+            return Err(io::Error::other("it exists and is not a regular file"));
+        }
+        let target = std::path::absolute(target)?;
+        let directory = target.with_file_name("");
+        let file = tempfile::tempfile_in(&directory)?;
+        Ok(Self { file, directory, target })
+    }
+
+    /// Replaces the target.
+    pub(super) fn publish(&self) -> io::Result<()> {
+        self.file.sync_all()?;
+        self.link().or_else(|_| self.copy())?.persist(&self.target)?;
+        // This fails for a directory that the user cannot read.
+        let _ = File::open(&self.directory).and_then(|it| it.sync_all());
+        Ok(())
+    }
+
+    fn link(&self) -> io::Result<TempPath> {
+        self.file.set_permissions(PermissionsExt::from_mode(0o600))?;
+        let source = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let link = |name: &Path| {
+            linkat(AT_FDCWD, Path::new(&source), AT_FDCWD, name, AtFlags::AT_SYMLINK_FOLLOW)
+                .map_err(io::Error::from)
+        };
+        Ok(Builder::new().make_in(&self.directory, link)?.into_temp_path())
+    }
+
+    /// For file systems without `O_TMPFILE`, such as NFS.
+    fn copy(&self) -> io::Result<TempPath> {
+        let (mut source, mut copy) = (&self.file, NamedTempFile::new_in(&self.directory)?);
+        source.rewind()?;
+        io::copy(&mut source, copy.as_file_mut())?;
+        if nix::unistd::geteuid().is_root() {
+            fchown(copy.as_file(), Some(source.metadata()?.uid()), None)?;
+        }
+        copy.as_file().sync_all()?;
+        Ok(copy.into_temp_path())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::io::Write;
+
+    #[test]
+    fn the_directory_changes_only_when_the_file_is_complete() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let target = directory.path().join("sim");
+        let contents = || -> io::Result<Vec<String>> {
+            fs::read_dir(directory.path())?.map(|it| fs::read_to_string(it?.path())).collect()
+        };
+        for can_link in [true, false] {
+            fs::write(&target, "old")?;
+            let mut new = Unnamed::create(&target)?;
+            if !can_link {
+                new.file = NamedTempFile::new()?.into_file();
+            }
+            new.file.write_all(b"new")?;
+            assert_eq!(contents()?, ["old"]);
+            new.publish()?;
+            assert_eq!(contents()?, ["new"]);
+            assert_eq!(target.metadata()?.mode() & 0o077, 0);
+        }
+        Ok(())
+    }
+}
