@@ -152,9 +152,14 @@ impl Checkpoints {
 
     /// Adopts the last checkpoint that another node knows of, if it is a later one.
     pub(crate) fn learn(&mut self, other: Option<Stored>) {
-        if other.as_ref().is_some_and(|other| other.number > self.number()) {
-            self.last = other;
+        let Some(other) = other.filter(|other| other.number > self.number()) else { return };
+        if other.is_committed {
+            self.released = other.log;
+        } else if other.log.generation == self.released.generation {
+            // The restored log may have a hole before this offset.
+            self.released.start = other.log.start;
         }
+        self.last = Some(other);
     }
 }
 
@@ -261,6 +266,18 @@ mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
     use crate::host::time::now_rfc3339;
+
+    #[test]
+    fn a_node_that_has_missed_checkpoints_learns_what_readers_may_get() {
+        let log = LogMark { generation: 0, start: 10, len: 30, tail_hash: 7 };
+        let learned = |is_committed| {
+            let mut known = Checkpoints::default();
+            known.learn(Some(Stored { number: 5, log, is_committed, ..Stored::default() }));
+            known.released
+        };
+        assert_eq!(learned(true), log);
+        assert_eq!(learned(false), LogMark { start: 10, ..LogMark::default() });
+    }
 
     #[test]
     fn the_record_of_a_lost_job_lasts_as_long_as_its_checkpoint() {

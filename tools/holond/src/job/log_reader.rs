@@ -4,7 +4,7 @@ use super::held_log::{self, LOG_LEN_MAX};
 use super::logs::NOTICE;
 use super::{final_log, Jobs};
 use crate::cluster::checkpoints::LogMark;
-use crate::cluster::record::{log_path, JobRecord};
+use crate::cluster::record::{log_path, JobRecord, JobState};
 use holon_api::arg::Arg;
 use holon_api::{ApiError, Code};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -23,6 +23,9 @@ use std::time::Duration;
 const CHUNK_LEN: usize = 128 << 10;
 /// How long a request waits for new output. The reader then checks whether the job has ended.
 const WAIT_MS: u16 = 500;
+/// What a reader of a held log gets in place of the output that the job has removed.
+const TRUNCATED: &str =
+    "[holon: the job has truncated its log, so output may be missing; use >&2, not >/dev/stderr]\n";
 
 /// Where a reader continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,12 +98,16 @@ fn open(jobs: &Jobs, job: u32) -> io::Result<(JobRecord, File)> {
     Ok((record.filter(|it| it.account.uid == owner).ok_or(io::ErrorKind::NotFound)?, file))
 }
 
+/// A former home has output that was never committed, and a restore has only a part of the log.
+fn has_valid_log(record: &JobRecord, node: u32) -> bool {
+    record.home == node && !(record.is_restored_run() && record.state == JobState::Starting)
+}
+
 /// Like [`read`], for a job with `--hold-output`.
 fn read_held(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> io::Result<Chunk> {
     let once = |cursor| -> io::Result<Chunk> {
         let (record, file) = open(jobs, job)?;
-        // The log of a former home has output that was never committed.
-        if record.home != jobs.node.own() {
+        if !has_valid_log(&record, jobs.node.own()) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let released = record.checkpoints.released;
@@ -128,7 +135,11 @@ fn read_released(file: &File, cursor: Cursor, mark: LogMark) -> io::Result<Chunk
         // A new home may not know yet how much the old one has released.
         Cursor::Held { generation, .. } if generation > mark.generation => return Ok(nothing),
         Cursor::Held { offset, generation } if generation == mark.generation => offset,
-        Cursor::Held { .. } | Cursor::At { .. } => 0,
+        Cursor::At { .. } if mark.generation == 0 => 0,
+        Cursor::Held { .. } | Cursor::At { .. } => {
+            let next = Cursor::Held { offset: 0, generation: mark.generation };
+            return Ok(Chunk { data: Arg::from(TRUNCATED), next, is_last: mark.len == 0 });
+        }
     };
     let (bytes, offset) = if offset < mark.start {
         (NOTICE.to_vec(), mark.start)
@@ -213,6 +224,7 @@ fn start_of_tail(file: &File, len: u64, mut lines: u64) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::checkpoints::Restored;
     use std::io::Write;
 
     fn log(bytes: &[u8]) -> File {
@@ -255,8 +267,22 @@ mod tests {
         for text in ["n", "new", "newer"] {
             let file = log(text.as_bytes());
             assert_eq!(released(&file, Cursor::START, first).0, "");
-            assert_eq!(released(&file, cursor, mark(&file, first)).0, text);
+            for cursor in [cursor, Cursor::START] {
+                let (notice, cursor) = released(&file, cursor, mark(&file, first));
+                assert_eq!(notice, TRUNCATED);
+                assert_eq!(released(&file, cursor, mark(&file, first)).0, text);
+            }
         }
+    }
+
+    #[test]
+    fn a_log_is_not_read_while_it_is_restored() {
+        let mut record = crate::cluster::record::tests::record(3, 0);
+        record.checkpoints.restored =
+            Some(Restored { run: record.restarts, number: 1, log_len: 9 });
+        assert!(has_valid_log(&record, 0) && !has_valid_log(&record, 1));
+        record.state = JobState::Starting;
+        assert!(!has_valid_log(&record, 0));
     }
 
     #[test]

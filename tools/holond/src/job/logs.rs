@@ -4,9 +4,11 @@
 //! starts with a notice, the job record is marked, and an event is logged once.
 
 use super::held_log::{self, HELD_LEN_MAX, LOG_LEN_MAX};
-use super::{end, Jobs};
+use super::{end, final_log, Jobs};
+use crate::cluster::checkpoints::LogMark;
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use crate::host::tasks;
+use crate::host::time::age;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_uapi::proc::ROLE_SURROGATE;
@@ -18,12 +20,14 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// The size limit for all logs of one user, which that user's running jobs share.
 const USER_LEN_MAX: u64 = 256 << 20;
 /// The smallest limit for a log, however many jobs its user has.
 const LOG_LEN_LEAST: u64 = 256 << 10;
+/// How long readers have for the output that the end of a job has released, whatever its size.
+const READING_TIME: Duration = Duration::from_secs(600);
 /// The least space that a file is assumed to occupy.
 const BLOCK_LEN: u64 = 4096;
 /// The unit of `st_blocks`.
@@ -85,7 +89,8 @@ fn cut_held(jobs: &Arc<Jobs>, record: &JobRecord) -> io::Result<()> {
     if mark.start != 0 {
         report_dropped(jobs, job, LOG_LEN_MAX);
     }
-    if !runs || !log_path(job).metadata().is_ok_and(is_long) {
+    let was_read = record.state == JobState::Ended && has_ended_for(record, READING_TIME);
+    if !(runs || was_read) || !log_path(job).metadata().is_ok_and(is_long) {
         return Ok(());
     }
     if record.holds_output() && held_log::held_len(record) > HELD_LEN_MAX {
@@ -96,16 +101,39 @@ fn cut_held(jobs: &Arc<Jobs>, record: &JobRecord) -> io::Result<()> {
     }
     let mut options = OpenOptions::new();
     let log = options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open(log_path(job))?;
-    if mark.start != 0 && held_log::extends(&log, mark)? {
-        take_out(&log, mark.start, PUNCH)?;
-        log.write_all_at(NOTICE, 0)?;
-    }
-    // No checkpoint advances the mark for the processes that the command has left behind.
-    let next = held_log::advance(&log, mark)?;
-    if record.committed_exit().is_some() && next != mark {
+    let next = trim_held(&log, mark)?;
+    // No checkpoint advances the mark after the command's exit.
+    if !record.holds_output() && next != mark {
         jobs.cluster.change_job(job, |it| it.checkpoints.released = next);
     }
     Ok(())
+}
+
+/// Frees the bytes before the start of `mark`, and returns the next mark.
+fn trim_held(log: &File, mark: LogMark) -> io::Result<LogMark> {
+    if mark.start != 0 && held_log::extends(log, mark)? {
+        take_out(log, mark.start, PUNCH)?;
+        log.write_all_at(NOTICE, 0)?;
+    }
+    held_log::advance(log, mark)
+}
+
+fn has_ended_for(record: &JobRecord, time: Duration) -> bool {
+    record.ended.as_ref().is_some_and(|ended| age(ended) > time)
+}
+
+/// The logs that must not be removed. A held one is kept until it has been read and trimmed.
+fn logs_in_use(jobs: &Jobs) -> BTreeSet<PathBuf> {
+    let state = jobs.cluster.state();
+    let is_unread = |it: &&JobRecord| {
+        it.checkpoints.final_log.is_some() && !has_ended_for(it, 2 * READING_TIME)
+    };
+    let mut paths: BTreeSet<_> =
+        state.jobs.alive_at(jobs.node.own()).iter().map(|it| log_path(it.job)).collect();
+    for record in state.jobs.all().filter(is_unread) {
+        paths.extend([log_path(record.job), final_log::path(record.job)]);
+    }
+    paths
 }
 
 fn report_dropped(jobs: &Arc<Jobs>, job: u32, limit: u64) {
@@ -207,14 +235,7 @@ struct Old {
 
 /// Removes the oldest logs of users who exceed their limit. Called periodically.
 pub(crate) fn remove_old(jobs: &Jobs) {
-    let alive: BTreeSet<PathBuf> = jobs
-        .cluster
-        .state()
-        .jobs
-        .alive_at(jobs.node.own())
-        .iter()
-        .map(|r| log_path(r.job))
-        .collect();
+    let alive = logs_in_use(jobs);
     let entries = fs::read_dir(LOG_DIR).into_iter().flatten().flatten();
     let old = |entry: fs::DirEntry| {
         let path = Some(entry.path()).filter(|path| !alive.contains(path) && is_log(path))?;
@@ -240,6 +261,10 @@ fn too_much(mut logs: Vec<Old>, len_max: u64) -> Vec<Old> {
     logs.sort_by_key(|log| std::cmp::Reverse(log.written));
     let mut sums: HashMap<u32, u64> = HashMap::new();
     logs.retain(|log| {
+        // Removing the older logs would not make room for this one.
+        if log.len > len_max {
+            return true;
+        }
         let sum = sums.entry(log.uid).or_default();
         *sum = sum.saturating_add(log.len);
         *sum > len_max
@@ -250,7 +275,6 @@ fn too_much(mut logs: Vec<Old>, len_max: u64) -> Vec<Old> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     fn written(name: &str, lines: u32) -> PathBuf {
         let path = std::env::temp_dir().join(format!("holon-cut-{}-{name}", std::process::id()));
@@ -302,6 +326,31 @@ mod tests {
     }
 
     #[test]
+    fn a_held_log_is_trimmed_without_changing_its_offsets() -> io::Result<()> {
+        let (log, len) = (tempfile::tempfile()?, LOG_LEN_MAX + 5);
+        log.write_all_at(&vec![b'x'; len as usize], 0)?;
+        let mark = (0..3).try_fold(LogMark::default(), |mark, _| trim_held(&log, mark))?;
+        assert_eq!((mark.generation, mark.start, mark.len), (0, len - LOG_LEN_MAX / 2, len));
+        let mut edge = [1; 2];
+        log.read_exact_at(&mut edge, mark.start - 1)?;
+        assert_eq!(edge, [0, b'x']);
+        Ok(())
+    }
+
+    #[test]
+    fn a_held_log_is_not_removed_before_it_can_be_read() {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        for (job, ago) in [(3, Duration::ZERO), (4, 3 * READING_TIME)] {
+            let mut record = crate::cluster::record::tests::record(job, 0);
+            record.state = JobState::Ended;
+            record.ended = Some((jiff::Timestamp::now() - ago).to_string());
+            record.checkpoints.final_log = Some(Default::default());
+            jobs.cluster.state().jobs.merge(record);
+        }
+        assert_eq!(logs_in_use(&jobs), BTreeSet::from([log_path(3), final_log::path(3)]));
+    }
+
+    #[test]
     fn each_user_loses_his_own_oldest() {
         let log = |uid: u32, age: u64, len| Old {
             path: PathBuf::from(format!("{uid}-{age}")),
@@ -313,6 +362,7 @@ mod tests {
         let gone = too_much(logs, 100);
         let names: Vec<_> = gone.iter().map(|log| log.path.display().to_string()).collect();
         assert_eq!(names, ["1-3", "1-4"]);
+        assert_eq!(too_much(vec![log(1, 1, 101), log(1, 2, 100)], 100).len(), 1);
         assert!(is_log(Path::new("/x/job-12.out")) && !is_log(Path::new("/x/job-x.out")));
     }
 }
