@@ -1,6 +1,6 @@
 //! Readers of held output see each byte once.
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 
 use crate::place;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
@@ -44,6 +44,48 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
         check_sums(&log)?;
     }
     cluster.boot(1)
+}
+
+/// A UDP server in tandem has its log trimmed, goes through a drain and a rollback, and exits.
+pub(crate) fn datagrams(cluster: &mut Cluster) -> Result<()> {
+    let script = place::repo().join("qemu-testbed/scenario/checkpoint/datagrams.py");
+    for node in [1, 3] {
+        cluster.push(node, &script, "/var/tmp/datagrams.py")?;
+    }
+    // A portable job has its own /var/tmp.
+    let python = "--cwd /tmp -- python3 -Sc \"$(cat /var/tmp/datagrams.py)\"";
+    let server = cluster.run(1, &format!("--tandem --addr 10.77.0.125/24 {python}"))?;
+    let client = cluster.run(3, &format!("--addr 10.77.0.126/24 {python} 10.77.0.125"))?;
+    disturb(cluster, server, client).with_context(|| {
+        let line = format!(
+            "for job in {server} {client}; do clusterctl job show $job; \
+             clusterctl job logs $job | tail | cut -c-200; done; clusterctl events | tail -n 20"
+        );
+        cluster.sh(3, &line).unwrap_or_else(|error| error.to_string())
+    })
+}
+
+fn disturb(cluster: &Cluster, server: u32, client: u32) -> Result<()> {
+    reaches(cluster, 3, client, 2)?;
+    eventually("the log to be trimmed", SOON, || {
+        let used = cluster.sh(1, &format!("du -m /var/log/holon/job-{server}.out | cut -f1"))?;
+        Ok((used.parse::<u32>()? < 12).then_some(()))
+    })?;
+    let drain = "clusterctl drain node1 2>&1 && clusterctl uncordon node1";
+    for line in [drain.to_owned(), format!("clusterctl restore {server}")] {
+        println!("{}", cluster.sh(1, &line)?);
+        is_protected(cluster, 3, server, |row| row["home"] != "node1")?;
+        reaches(cluster, 3, client, released(cluster, client)? + 2)?;
+    }
+    let wait = "timeout 120 clusterctl job wait";
+    let end = format!("clusterctl job kill {client} -s USR1 && {wait} {server} && {wait} {client}");
+    cluster.sh(3, &end)?;
+    let got = cluster.sh(3, &format!("clusterctl job logs {client}"))?;
+    let log = cluster.sh(3, &format!("clusterctl job logs {server} | tr -s 'x\\0' | uniq"))?;
+    let (notice, sent) = log.split_once("\nx\n").unwrap_or_default();
+    let is_same = notice.trim_end().ends_with("discarded]") && sent == got;
+    ensure!(is_same, "the server has logged {log:?}, and the client has got {got:?}");
+    check_sums(&got)
 }
 
 fn start(cluster: &Cluster, name: &str, options: &str) -> Result<u32> {
