@@ -162,6 +162,7 @@ const ORDER: &[&[Scenario]] = &[
         long("source-killed", source_killed::run),
         long("memory-lost-restart", memory::lost::restart),
         long("checkpoint-power-cut", stored::power_cut).packaged(),
+        long("checkpoint-datagrams", held::datagrams).packaged(),
         long("checkpoint-tandem", tandem_redis::run).packaged(),
         long("checkpoint-hold-output", held::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
