@@ -8,19 +8,24 @@ pub(super) const SET_ID: u32 = libc::S_ISUID | libc::S_ISGID;
 /// The user's tools run commands from these, outside the job's sandbox.
 const PROTECTED: [&str; 9] =
     [".git", "git~1", ".hg", ".svn", ".jj", ".ssh", ".envrc", ".vscode", ".idea"];
+const IS_PROTECTED: &str = "is protected from a job that has been lent";
 
 /// An entry in which `wanted` must not differ from the original at `top`, and the reason.
 pub(super) fn unsafe_change<'a>(
     top: &Path,
-    present: &Listing,
+    present: &'a Listing,
     wanted: &'a Listing,
 ) -> Option<(&'a PathBuf, &'static str)> {
+    // Without its `.git/HEAD`, git would take a directory's own files for a repository.
+    if let Some(path) = present.keys().find(|it| !wanted.contains_key(*it) && is_protected(it)) {
+        return Some((path, IS_PROTECTED));
+    }
     let state = |item: &Item| (item.fingerprint(), item.attributes.mode & SET_ID);
     wanted.iter().find_map(|(path, item)| {
         let why = match &item.form {
             _ if present.get(path).map(state) == Some(state(item)) => return None,
             _ if item.attributes.mode & SET_ID != 0 => "would be set-ID after a loan",
-            _ if is_protected(path) => "is protected from a job that has been lent",
+            _ if is_protected(path) => IS_PROTECTED,
             Form::Link(target) if !stays_inside(top, &top.join(path), path_of(target)) => {
                 "would lead out of its directory after a loan"
             }

@@ -173,6 +173,7 @@ fn a_job_that_was_lent_changes_its_original_only_through_checks() {
         ("chmod u+s a", Some("set-ID")),
         ("ln -s .. b", Some("lead out")),
         ("touch .git/config", Some("protected")),
+        ("rmdir .git", Some("protected")),
     ] {
         let bench = Bench::new(false, "echo 1 >a; ln -s /usr old; mkdir .git");
         let lent = Some(Lent { run: 0, lender: "desk".into() });

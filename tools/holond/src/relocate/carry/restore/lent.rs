@@ -22,6 +22,7 @@ use std::path::PathBuf;
 
 /// Far more than a lender keeps of a log.
 const LOG_LEN_MAX: u64 = 256 << 20;
+const OTHER_DIRECTORIES: &str = "it has other directories than the job carries";
 
 /// The path and the target of each symbolic link with which a job has left.
 #[derive(Default)]
@@ -60,9 +61,12 @@ impl Links {
         reader: &Reader,
         job: &JobRecord,
     ) -> Result<()> {
-        // This bounds the paths and their number.
-        Files::of_loan(it, reader, job)?;
         let files: StoredFiles = reader.section(FILES)?;
+        // The later checks open these paths outside the sandbox, and their errors go to the lender.
+        let paths = files.directories.iter().map(|directory| path_of(&directory.path));
+        ensure!(paths.eq(job.carried.iter().map(Carried::path)), OTHER_DIRECTORIES);
+        // This bounds the entries and their number.
+        Files::of_loan(it, reader, job)?;
         for directory in &files.directories {
             for (path, item) in entries(directory) {
                 ensure!(item.attributes.mode & SET_ID == 0, "{path:?} is set-ID");
@@ -98,7 +102,7 @@ impl Files {
         let paths = self.directories.iter().map(|directory| directory.path.as_path());
         let are_same = paths.eq(record.carried.iter().map(Carried::path))
             && self.directories.iter().all(|directory| !directory.is_partial);
-        ensure!(are_same, "it has other directories than the job carries");
+        ensure!(are_same, OTHER_DIRECTORIES);
         ensure!(self.log.len() <= LOG_LEN_MAX, "its log exceeds {} MiB", LOG_LEN_MAX >> 20);
         for (directory, carried) in self.directories.iter_mut().zip(&record.carried) {
             directory.node = carried.node.map(|slot| it.node.config.name(slot));
