@@ -2,8 +2,8 @@
 
 use super::start::{cant, check_not_cordoned};
 use super::{rivals, Jobs};
-use crate::cluster::load;
 use crate::cluster::record::JobRecord;
+use crate::cluster::{agreement, load};
 use holon_api::request::{Restart, RunSpec};
 use holon_api::ApiError;
 
@@ -31,7 +31,16 @@ pub(super) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
         return Err(cant(why).fix(format!("upgrade {name}, or leave out --checkpoint-every")));
     }
     (spec.portable, spec.restart) = (true, Restart::Exec);
-    Ok(())
+    require_log(jobs, spec)
+}
+
+/// Without the log, a member that is down may run release 0.1.0, which drops the sandbox from a
+/// record. The votes of that protocol also tell a new home neither of a loan nor of an exit.
+fn require_log(jobs: &Jobs, spec: &RunSpec) -> Result<(), ApiError> {
+    if !(spec.may_leave || spec.hold_output) || jobs.node.config.nodes.len() == 1 {
+        return Ok(());
+    }
+    agreement::require(&jobs.cluster).map_err(|it| ApiError { fix: it.fix, ..cant(it.why) })
 }
 
 fn admit_held(spec: &mut RunSpec) -> Result<(), ApiError> {
@@ -67,6 +76,16 @@ pub(crate) fn fences_arrivals(jobs: &Jobs, slot: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loans_and_held_output_wait_for_the_end_of_an_upgrade() {
+        let is_admitted = |count, may_leave, hold_output| {
+            let spec = RunSpec { may_leave, hold_output, ..RunSpec::default() };
+            require_log(&crate::daemon::tests::daemon_of(count).jobs, &spec).is_ok()
+        };
+        assert!(is_admitted(3, false, false) && is_admitted(1, true, false));
+        assert!(!is_admitted(3, true, false) && !is_admitted(3, false, true));
+    }
 
     #[test]
     fn a_node_of_the_previous_release_is_found() {
