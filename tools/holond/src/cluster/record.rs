@@ -190,6 +190,11 @@ impl JobRecord {
             && (self.moving_to.is_none() || self.both_fence)
     }
 
+    /// Whether its current run has gone to a lender, even if that loan is over.
+    pub(crate) fn is_lent_run(&self) -> bool {
+        self.checkpoints.lent.as_ref().is_some_and(|it| it.run == self.restarts)
+    }
+
     /// Takes the announcement of a move out of the record.
     pub(crate) fn cancel_move(&mut self) {
         (self.moving_to, self.takes_files, self.both_fence) = (None, false, false);
@@ -275,7 +280,10 @@ impl JobRecord {
         if matches!(self.state, JobState::Ended | JobState::Lost) {
             self.spec = None;
             self.change_service(|it| it.settings.health = None);
-            self.limits = Vec::new();
+            // They bound the limits in a lender's checkpoint, from which a lost job can continue.
+            if !(self.checkpoints.may_leave && self.can_be_revived()) {
+                self.limits = Vec::new();
+            }
         }
         if let (JobState::Ended, Some(last)) = (self.state, &mut self.checkpoints.last) {
             last.holders.clear();
@@ -405,6 +413,19 @@ pub(crate) mod tests {
         let away = JobRecord { is_portable: true, disk_node: Some(0), ..record(3, 1) };
         assert_eq!([at(&away, 2), at(&away, 0)], [(true, Some(0)), (false, None)]);
         assert_eq!(at(&JobRecord { disk_node: None, ..away }, 0), (true, None));
+    }
+
+    #[test]
+    fn a_lost_job_keeps_the_limits_that_confine_a_lenders_checkpoint() {
+        let limit = holon_api::request::Limit { resource: libc::RLIMIT_NPROC, soft: 9, hard: 9 };
+        let mut job = JobRecord { limits: vec![limit], ..record(3, 0) };
+        job.checkpoints.may_leave = true;
+        job.checkpoints.last.get_or_insert_default().holders.push(0);
+        for (state, count) in [(JobState::Lost, 1), (JobState::Ended, 0)] {
+            job.state = state;
+            job.drop_unneeded();
+            assert_eq!(job.limits.len(), count);
+        }
     }
 
     #[test]

@@ -239,8 +239,7 @@ fn propose_restore(cluster: &Arc<Cluster>, record: &JobRecord) {
 /// transfer, and one on which the restore has just failed is the last resort.
 fn restorers(cluster: &Cluster, record: &JobRecord) -> Vec<u32> {
     let bytes = record.checkpoints.last.as_ref().map_or(0, |last| last.total_bytes);
-    let was_lent = record.checkpoints.lent.as_ref().is_some_and(|it| it.run == record.restarts);
-    let has_failed = record.is_restored_run() && record.main_pid == 0 && !was_lent;
+    let has_failed = record.is_restored_run() && record.main_pid == 0 && !record.is_lent_run();
     let mut nodes: Vec<_> = cluster.state().targets().collect();
     nodes.retain(|(slot, info)| !info.refuses_guests || *slot == record.home);
     nodes.sort_by_key(|(slot, info)| {

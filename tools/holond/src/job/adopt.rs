@@ -2,7 +2,7 @@
 //! without one as lost.
 
 use super::init_handle::InitHandle;
-use super::{end, inits, namespaces, service, start, Jobs};
+use super::{end, inits, lent, namespaces, service, start, Jobs};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::host::cgroup::Instance;
@@ -32,16 +32,7 @@ pub(crate) fn run(jobs: &Arc<Jobs>) {
             None => drop(jobs.cluster.state().unclaimed.insert(instance)),
         }
     }
-    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
-    let gone: Vec<u32> =
-        ours.iter().map(|r| r.job).filter(|job| jobs.inits.get(*job).is_none()).collect();
-    for job in &gone {
-        // Do this now, because peers ask for the job's state here before they restart it.
-        jobs.cluster.state().jobs.change(*job, |r| {
-            r.state = r.when_lost();
-            r.status = Some(holon_api::EXIT_NODE_LOST);
-        });
-    }
+    let gone = mark_lost(jobs);
     let jobs = jobs.clone();
     tasks::spawn(move || {
         hear(&jobs);
@@ -52,6 +43,23 @@ pub(crate) fn run(jobs: &Arc<Jobs>) {
         }
         give_up(&jobs, &gone);
     });
+}
+
+/// Ends the runs of this home that have no init, and returns their jobs.
+pub(crate) fn mark_lost(jobs: &Jobs) -> Vec<u32> {
+    let mut ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    // These need no init in order to end.
+    ours.retain(|it| !lent::has_results(it));
+    let gone: Vec<u32> =
+        ours.iter().map(|r| r.job).filter(|job| jobs.inits.get(*job).is_none()).collect();
+    for job in &gone {
+        // Do this now, because peers ask for the job's state here before they restart it.
+        jobs.cluster.state().jobs.change(*job, |r| {
+            r.state = r.when_lost();
+            r.status = Some(holon_api::EXIT_NODE_LOST);
+        });
+    }
+    gone
 }
 
 fn is_of_former_home(instance: Instance, record: &JobRecord) -> bool {

@@ -4,7 +4,9 @@
 use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
 use super::restart::{self, Outcome};
-use super::{address_recovery, exec, failure, fence, held, inits, lost_memory, oom, service, Jobs};
+use super::{
+    address_recovery, exec, failure, fence, held, inits, lent, lost_memory, oom, service, Jobs,
+};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
 use crate::cluster::store;
@@ -113,7 +115,11 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         r.home == jobs.node.own() && r.state == JobState::Finishing && r.moving_to.is_none()
     };
     let is_finishing = jobs.cluster.job(job).as_ref().is_some_and(ours);
-    if !is_finishing || jobs.address_holds.contains(job) || !held::release_rest(jobs, job) {
+    if !is_finishing
+        || jobs.address_holds.contains(job)
+        || !held::release_rest(jobs, job)
+        || !lent::commit_results(jobs, job)
+    {
         return;
     }
     let init = jobs.inits.get(job);

@@ -3,7 +3,10 @@
 use super::logs::NOTICE;
 use super::restart::STOP_SIGNALS;
 use super::{stdio, Jobs};
-use crate::cluster::record::JobRecord;
+use crate::cluster::checkpoints::CommittedExit;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::{takeover, Cluster};
+use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
 use anyhow::{ensure, Result};
 use holon_api::arg::shortened_to;
@@ -44,6 +47,34 @@ pub(super) fn admit(spec: &mut RunSpec, account: &Account) -> Result<(), ApiErro
         return Ok(());
     };
     Err(ApiError::new(Code::RunFailed, "cannot start the job", why).fix(fix))
+}
+
+/// Whether a cordon of this node recalls its lent jobs. If no other node could restore them, that
+/// would only stop them, so they stay at their lenders until it shuts down.
+pub(crate) fn can_be_recalled(cluster: &Cluster) -> bool {
+    let (state, own) = (cluster.state(), cluster.node.own());
+    let is_shutting_down = state.cordons.has(own) && !state.cordons.is_drained(own);
+    let has_target = state.targets().any(|(slot, it)| slot != own && !it.refuses_guests);
+    is_shutting_down || has_target
+}
+
+/// Whether a job has ended at its lender, and its results have yet to be written back.
+pub(super) fn has_results(record: &JobRecord) -> bool {
+    record.is_lent_run() && record.state == JobState::Finishing
+}
+
+/// Returns whether a finishing job may end. A lender's results count only once a majority knows of
+/// them, because a takeover would otherwise run the job to a second end.
+pub(super) fn commit_results(jobs: &Jobs, job: u32) -> bool {
+    let Some(record) = jobs.cluster.job(job) else { return false };
+    if !has_results(&record) || record.committed_exit().is_some() {
+        // A later run may have replaced the one that the caller has seen.
+        return record.state == JobState::Finishing;
+    }
+    let exit = CommittedExit { run: record.restarts, time: now_rfc3339() };
+    jobs.cluster.has_quorum()
+        && takeover::is_accepted(&jobs.cluster, &record)
+        && jobs.cluster.change_job(job, |it| it.checkpoints.exit = Some(exit)).is_some()
 }
 
 /// Makes a lender's text safe for records and terminals.
@@ -186,7 +217,8 @@ pub(crate) fn replace_log(
     if new.starts_with(NOTICE) && !record.output_dropped {
         jobs.cluster.change_job(record.job, |it| it.output_dropped = true);
     }
-    Ok(())
+    // No checkpoint has the output that comes with the results.
+    Ok(log.sync_data()?)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use super::homes::Ways;
 use super::observer::{Journal, Nobody, Observer};
 use super::plan::{self, Item};
 use super::run::Drain;
-use super::{announce_cordon, homes, note};
+use super::{announce_cordon, homes, loans, note};
 use crate::cluster::cordons::{self, CordonUpdate};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
@@ -76,7 +76,8 @@ pub(crate) fn move_homes(jobs: &Jobs, carry: bool, end: Instant) -> Result<(), A
             drain.progress(format!("job {} cannot move: {reason}", home.record.job))?;
         }
     }
-    homes::move_all(&jobs.cluster, &homes, end, &Journal).map(drop)
+    homes::move_all(&jobs.cluster, &homes, end, &Journal)?;
+    loans::wait(&jobs.cluster, end, &Journal)
 }
 
 /// Moves away the processes that can continue without this node, and reports the progress.

@@ -5,6 +5,7 @@ mod attempts;
 pub(crate) mod evacuate;
 mod force;
 mod homes;
+mod loans;
 mod observer;
 pub(crate) mod operation;
 pub(crate) mod plan;

@@ -6,7 +6,7 @@ use super::observer::{Nobody, Observer};
 use super::operation::Order;
 use super::plan::{self, Fate, Item};
 use super::run::Drain;
-use super::{force, note, quorum, results};
+use super::{force, loans, note, quorum, results};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job::Jobs;
@@ -37,6 +37,7 @@ pub(super) fn perform(
     let mut fates = BTreeMap::new();
     let mut record =
         |outcomes: Vec<JobOutcome>| fates.extend(outcomes.into_iter().map(|it| (it.job, it)));
+    let mut lent = loans::leaving(cluster);
     homes::wait_for_others(cluster, drain.end, observer)?;
     drain.wait_for_moves()?;
     let (mut homes, items) = make_plan(jobs, order, &mut drain)?;
@@ -50,6 +51,9 @@ pub(super) fn perform(
         drain.move_off(items)?;
         drain.wait_for_fetches()?;
         drain.tidy();
+        lent.extend(loans::leaving(cluster));
+        loans::wait(cluster, drain.end, observer)?;
+        record(loans::outcomes(cluster, &lent));
         let because = plan::obstacles(&drain.left()?, &drain.stays);
         if because.is_empty() || !spec.persist || order.time_left().is_zero() {
             break;
@@ -65,11 +69,8 @@ pub(super) fn perform(
         homes = homes::plan(jobs, &drain.all_rows()?, &drain.candidates(), |_| Ways::of(spec));
     }
     if spec.force {
-        homes::wait_for_others(
-            cluster,
-            Instant::now() + jobs.node.time(FORCED_FETCH_TIME),
-            observer,
-        )?;
+        let end = Instant::now() + jobs.node.time(FORCED_FETCH_TIME);
+        homes::wait_for_others(cluster, end, observer)?;
         record(force::end_all(jobs, observer)?);
         drain.end = drain.end.max(Instant::now() + jobs.node.time(FORCED_FETCH_TIME));
         drain.wait_for_fetches()?;
@@ -121,6 +122,7 @@ pub(super) fn predict(jobs: &Arc<Jobs>, order: &Order) -> Result<Vec<Reply>, Api
     let moved: HashMap<_, _> = moved.map(|it| (it.row.id, attempts::Outcome::Moved)).collect();
     let mut stays = attempts::stays(&items, &moved, "");
     let mut fates: Vec<JobOutcome> = homes.iter().map(|home| home.outcome(cluster)).collect();
+    fates.extend(loans::leaving(cluster).iter().map(|it| homes::outcome(it, JobFate::Restarted)));
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let mut left = Remaining {
         jobs: count(homes.iter().filter(|home| home.target.is_err()).count()),

@@ -4,7 +4,7 @@
 use super::state::{Loan, LEASE_TIME};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
-use crate::job::{end, failure};
+use crate::job::{end, failure, lent};
 use crate::relocate::carry::restore::Files;
 use crate::relocate::checkpoint::file::Reader;
 use crate::relocate::checkpoint::stored::resume;
@@ -38,11 +38,13 @@ pub(crate) fn tick(it: &Arc<Relocator>) {
 fn expiry(it: &Relocator, loan: &Arc<Loan>) -> Option<&'static str> {
     let is_idle = Arc::strong_count(loan) == 1;
     let is_cordoned = it.cluster.state().cordons.has(it.node.own());
+    let is_recalled = is_cordoned && lent::can_be_recalled(&it.cluster);
     let is_killed = loan.absence.lock().stop_signal() == Some(libc::SIGKILL);
     let (mut terms, after) = (loan.terms.lock(), |time| Timer::after(it.node.time(time)));
+    terms.recall = terms.recall.filter(|_| is_recalled);
     if is_killed && terms.kill.get_or_insert_with(|| after(LEASE_TIME)).is_due() {
         Some("its lender has not killed it in time")
-    } else if is_cordoned && terms.recall.get_or_insert_with(|| after(RECALL_TIME)).is_due() {
+    } else if is_recalled && terms.recall.get_or_insert_with(|| after(RECALL_TIME)).is_due() {
         Some("its lender has not returned it in time")
     } else {
         (is_idle && terms.lease.is_due()).then_some("its lender has stopped responding")

@@ -8,6 +8,7 @@ use crate::cluster::checkpoints::{Lent, Stored};
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::job::requests::{SignalJob, SurveyProcesses};
+use crate::job::{adopt, end};
 use crate::relocate::checkpoint::file::{Content, Writer};
 use crate::relocate::checkpoint::stored::disk;
 use crate::relocate::copy::listing::{Form, Item};
@@ -39,7 +40,7 @@ impl Lender {
         let directories = [(); 3].map(|()| tempfile::tempdir().expect("created"));
         let [home, entry] = [0, 1].map(|slot: u32| {
             let directory = directories[slot as usize].path();
-            crate::daemon::tests::daemon_storing_in(directory, 2, slot).relocator.clone()
+            crate::daemon::tests::daemon_storing_in(directory, 3, slot).relocator.clone()
         });
         let mut job = JobRecord { restart: Restart::Exec, main_pid: 0, ..record(ID.job, 0) };
         job.account.uid = UID;
@@ -130,6 +131,42 @@ fn a_silent_lender_loses_the_job_and_its_results_are_refused() {
 }
 
 #[test]
+fn results_wait_for_a_majority_and_outlast_the_daemon() {
+    let lender = Lender::new();
+    let Lender { home, entry, .. } = &lender;
+    let finish = |it: &mut JobRecord| (it.state, it.status) = (JobState::Finishing, Some(0));
+    home.cluster.state().jobs.change(ID.job, finish);
+    end::finish_jobs(&home.jobs);
+    assert_eq!(lender.state(), JobState::Finishing, "the others may be restoring it");
+    assert!(adopt::mark_lost(&home.jobs).is_empty());
+    for (it, peer) in [(home, 1), (entry, 0)] {
+        it.cluster.state().peer_up(peer);
+        it.cluster.state().mark_synced(peer);
+    }
+    end::finish_jobs(&home.jobs);
+    let ended = home.cluster.job(ID.job).expect("known");
+    assert_eq!((ended.state, ended.status), (JobState::Ended, Some(0)));
+}
+
+#[test]
+fn a_cordon_recalls_a_job_only_if_another_node_can_take_it() {
+    let lender = Lender::new();
+    let _serving = lender.home.loans.open.lock()[&ID.job].clone();
+    let cluster = &lender.home.cluster;
+    let is_recalled = |reason: Option<&str>| {
+        let update = cluster.state().cordons.next(0, reason.map(String::from));
+        cluster.state().cordons.hear(0, update);
+        tick(&lender.home);
+        let reply = lender.ask(Step::Renew { processes: Vec::new(), delivered: 0 }, &[]);
+        matches!(reply.expect("renewed").0, LoanReply::Renewed { recall: true, .. })
+    };
+    assert!(!is_recalled(Some("fan")));
+    cluster.state().loads.insert(1, Default::default());
+    assert!(is_recalled(Some("fan")));
+    assert!(!is_recalled(None));
+}
+
+#[test]
 fn a_new_run_ends_the_loan() {
     let lender = Lender::new();
     lender.home.cluster.state().jobs.change(ID.job, |job| job.restarts += 1);
@@ -152,7 +189,7 @@ fn unsafe_results_are_refused() {
     let (lender, file) = (Lender::new(), || Form::File(Content::default()));
     let (work, other) = (&lender.work, format!("{}-other", lender.work));
     for (why, expected) in [
-        (lender.refusal(&other, "a", file(), 0o600), "other directories"),
+        (lender.refusal(&other, "../a", file(), 0o600), "other directories"),
         (lender.refusal(work, "../a", file(), 0o600), "invalid path"),
         (lender.refusal(work, "a", file(), 0o4755), "set-ID"),
         (lender.refusal(work, "a", Form::Link(Arg::Text("..".into())), 0o777), "leads out"),
