@@ -29,6 +29,7 @@ mod kill_mid_move;
 #[cfg(test)]
 mod kinds;
 mod lend;
+mod lend_home;
 mod limits;
 mod load_killed;
 mod memory;

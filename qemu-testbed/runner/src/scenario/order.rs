@@ -6,7 +6,7 @@
 use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
     failed_return, failover, far_memory, fence, files, hand_off, held, home, impostor, install,
-    job, join, kill_mid_move, lend, limits, load_killed, memory, moves, node_killed,
+    job, join, kill_mid_move, lend, lend_home, limits, load_killed, memory, moves, node_killed,
     pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights, same, saving,
     service, siting, sockets, source_killed, speed, store, stored, suite, swap, tandem_redis,
     terminal, threads, tree, trust, upgrade, vfork_refused, via, volume, wireguard,
@@ -124,6 +124,7 @@ const ORDER: &[&[Scenario]] = &[
     via::ALL,
     &[long("lend-power-cut", lend::power_cut).packaged()],
     &[long("lend-limits", lend::limits).packaged()],
+    &[long("lend-home", lend_home::run).packaged()],
     &[long("store-copies", store::run).packaged()],
     job::ALL,
     fence::ALL,
