@@ -6,7 +6,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{load, siting, Cluster};
 use crate::config;
 use crate::host::mounts;
-use crate::job::Jobs;
+use crate::job::{lent, Jobs};
 use crate::relocate::requests::{
     Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, HAS_WORKSPACE, MOVE_TIME,
 };
@@ -112,7 +112,9 @@ pub(super) fn plan(
     ways: impl Fn(&JobRecord) -> Ways,
 ) -> Vec<Home> {
     let mut room: Vec<_> = candidates.iter().map(|it| (it.slot, it.info.clone(), 0)).collect();
-    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    let mut ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    // A takeover gives a recalled job its new home.
+    ours.retain(|it| !(it.is_lent_run() && lent::can_be_recalled(&jobs.cluster)));
     let mut services = siting::for_drain(&jobs.cluster);
     let choose = |record: JobRecord| {
         let own = rows.iter().filter(|row| row.job == record.job);
@@ -279,12 +281,8 @@ pub(super) fn wait_for_others(
     while Instant::now() < end {
         let ours = cluster.state().jobs.alive_at(cluster.node.own());
         let is_drained = cluster.state().cordons.is_drained(cluster.node.own());
-        let recalls = cluster.state().cordons.has(cluster.node.own());
         let busy = ours.iter().find_map(|it| match it.state {
             _ if it.moving_to.is_some() => Some((it.job, "whose home is already moving")),
-            _ if recalls && it.lender().is_some() => {
-                Some((it.job, "which its lender is returning"))
-            }
             // It either runs soon, or is handed back, because a drain ends its back-off.
             JobState::Starting if it.is_service() && is_drained => {
                 Some((it.job, "which is starting or stopping"))
