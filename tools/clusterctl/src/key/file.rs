@@ -75,7 +75,10 @@ fn lock(path: &Path, mode: u32) -> io::Result<File> {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
     let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path.join(LOCK))?;
-    file.lock()?;
+    if file.try_lock().is_err() {
+        crate::output::note(&format!("waiting for the lock on {}", path.join(LOCK).display()));
+        file.lock()?;
+    }
     Ok(file)
 }
 
