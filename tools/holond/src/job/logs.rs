@@ -26,8 +26,10 @@ use std::time::{Duration, SystemTime};
 const USER_LEN_MAX: u64 = 256 << 20;
 /// The smallest limit for a log, however many jobs its user has.
 const LOG_LEN_LEAST: u64 = 256 << 10;
-/// How long readers have for the output that the end of a job has released, whatever its size.
+/// How long readers have for the output that the end of a job has released.
 const READING_TIME: Duration = Duration::from_secs(600);
+/// The size limit for all such logs of one user.
+const UNREAD_LEN_MAX: u64 = 2 * HELD_LEN_MAX;
 /// The least space that a file is assumed to occupy.
 const BLOCK_LEN: u64 = 4096;
 /// The unit of `st_blocks`.
@@ -122,18 +124,13 @@ fn has_ended_for(record: &JobRecord, time: Duration) -> bool {
     record.ended.as_ref().is_some_and(|ended| age(ended) > time)
 }
 
-/// The logs that must not be removed. A held one is kept until it has been read and trimmed.
-fn logs_in_use(jobs: &Jobs) -> BTreeSet<PathBuf> {
-    let state = jobs.cluster.state();
+/// The held logs of exited jobs that may not have been read and trimmed yet.
+fn unread_logs(jobs: &Jobs) -> BTreeSet<PathBuf> {
     let is_unread = |it: &&JobRecord| {
         it.checkpoints.final_log.is_some() && !has_ended_for(it, 2 * READING_TIME)
     };
-    let mut paths: BTreeSet<_> =
-        state.jobs.alive_at(jobs.node.own()).iter().map(|it| log_path(it.job)).collect();
-    for record in state.jobs.all().filter(is_unread) {
-        paths.extend([log_path(record.job), final_log::path(record.job)]);
-    }
-    paths
+    let paths = |it: &JobRecord| [log_path(it.job), final_log::path(it.job)];
+    jobs.cluster.state().jobs.all().filter(is_unread).flat_map(paths).collect()
 }
 
 fn report_dropped(jobs: &Arc<Jobs>, job: u32, limit: u64) {
@@ -235,7 +232,8 @@ struct Old {
 
 /// Removes the oldest logs of users who exceed their limit. Called periodically.
 pub(crate) fn remove_old(jobs: &Jobs) {
-    let alive = logs_in_use(jobs);
+    let alive = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    let alive: BTreeSet<PathBuf> = alive.iter().map(|r| log_path(r.job)).collect();
     let entries = fs::read_dir(LOG_DIR).into_iter().flatten().flatten();
     let old = |entry: fs::DirEntry| {
         let path = Some(entry.path()).filter(|path| !alive.contains(path) && is_log(path))?;
@@ -243,7 +241,9 @@ pub(crate) fn remove_old(jobs: &Jobs) {
         let len = meta.len().min(meta.blocks() * BLOCKS_UNIT).max(BLOCK_LEN);
         Some(Old { path, uid: meta.uid(), len, written: meta.modified().ok()? })
     };
-    for log in too_much(entries.filter_map(old).collect(), USER_LEN_MAX) {
+    let unread = unread_logs(jobs);
+    let (unread, read) = entries.filter_map(old).partition(|log| unread.contains(&log.path));
+    for log in too_much(read, USER_LEN_MAX).into_iter().chain(too_much(unread, UNREAD_LEN_MAX)) {
         if let Err(error) = fs::remove_file(&log.path) {
             log::warn!("cannot remove the old log {}: {error}", log.path.display());
         }
@@ -347,7 +347,7 @@ mod tests {
             record.checkpoints.final_log = Some(Default::default());
             jobs.cluster.state().jobs.merge(record);
         }
-        assert_eq!(logs_in_use(&jobs), BTreeSet::from([log_path(3), final_log::path(3)]));
+        assert_eq!(unread_logs(&jobs), BTreeSet::from([log_path(3), final_log::path(3)]));
     }
 
     #[test]
