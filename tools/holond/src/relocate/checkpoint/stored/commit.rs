@@ -79,6 +79,9 @@ pub(super) fn store(
     // Even after an error, the record may name the new checkpoint.
     let last = cluster.job(job.job).and_then(|now| now.checkpoints.last);
     match last.filter(|last| last.file >= chain.file) {
+        None if seed.is_some() && !chain.writer.is_broken() => {
+            work.chain = Some(Chain { seed, ..chain });
+        }
         None => disk::cut(&cluster.node, job.job, chain.file, 0),
         Some(last) if last.file == chain.file && chain.writer.is_broken() => {
             disk::cut(&cluster.node, job.job, chain.file, last.len);

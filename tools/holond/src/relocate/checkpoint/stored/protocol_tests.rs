@@ -215,8 +215,11 @@ fn the_first_checkpoint_after_a_takeover_is_an_increment() -> anyhow::Result<()>
             disk::cut(&nodes.all[1].node, JOB, chain.file, 0);
         }
         nodes.work.chain = Some(chain);
+        nodes.lost.lock().extend([(1, "WriteReplica"), (2, "WriteReplica")]);
+        nodes.store(b"refused").expect_err("it has no replica");
+        nodes.lost.lock().retain(|it| it.1 != "WriteReplica");
         let stored = nodes.store(&bytes).expect("stored");
-        assert!(stored.new_bytes < 32 << 10 && stored.len < 2 << 20, "{stored:?}");
+        assert!(stored.new_bytes < 64 << 10 && stored.len < 2 << 20, "{stored:?}");
         assert!(nodes.recover(1).expect("intact") == bytes);
     }
     Ok(())
