@@ -39,6 +39,8 @@ pub struct Offer {
     pub memory_bytes: u64,
     /// The most disk space that it may need.
     pub disk_bytes: u64,
+    /// Whether it takes a job without comparing its packages.
+    pub any_software: bool,
     /// The jobs that it does not want, because it has failed to run them.
     pub skip: Vec<u32>,
 }
@@ -91,7 +93,7 @@ pub struct Grant {
     pub resources: Resources,
     /// What it sees of its user and its cluster.
     pub sandbox: crate::tenancy::Sandbox,
-    /// The packages of its home.
+    /// The packages of its home, as `name=version`.
     pub packages: Vec<String>,
     /// The time between its checkpoints.
     pub every_ms: u64,

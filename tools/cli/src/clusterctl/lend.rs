@@ -18,7 +18,7 @@ pub struct LendArgs {
     /// Reserve this much for their files (default: a quarter of the free space, at most 10G)
     #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
     pub disk: Option<u64>,
-    /// Take a job even if this machine lacks packages of its home, which may change its results
+    /// Take a job even if packages of its home are missing or differ, which may change its results
     #[arg(long)]
     pub any_software: bool,
     /// Keep up to SIZE of the account's encrypted checkpoints; without another limit, run no jobs

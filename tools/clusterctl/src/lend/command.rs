@@ -229,6 +229,7 @@ impl Visit<'_> {
             memory_bytes: room.memory_bytes,
             // The disk holds the job's files, and a checkpoint with a copy of them.
             disk_bytes: room.disk_bytes / 2,
+            any_software: machine.any_software,
             skip: self.shared.state.lock().skipped.clone(),
         };
         match self.borrower()?.ask(&LoanRequest::Take(offer))? {

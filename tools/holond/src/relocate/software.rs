@@ -3,6 +3,7 @@
 //!
 //! Packages may differ in their versions, as they do during a rolling upgrade. To the job, that is
 //! like an upgrade while it runs. Software that no package manages must be the same.
+//! A lender needs the same versions too, because the job's cluster has not chosen its upgrades.
 
 use super::digest::path_of;
 use super::requests::{Blocked, Cause, CompareContents, CompareListing, ComparePackages};
@@ -12,7 +13,7 @@ use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -76,28 +77,58 @@ pub(super) fn check(it: &Relocator, to: u32) -> Result<(), Blocked> {
 
 /// The packages that a job of this node may be using.
 pub(super) fn packages() -> Result<Vec<String>> {
-    Ok(installed(&text::read(PACKAGES).context(PACKAGES)?).into_iter().collect())
+    Ok(installed(&status()?).into_keys().collect())
 }
 
-/// The installed packages in a status file of dpkg, as `name:architecture`.
-fn installed(status: &str) -> BTreeSet<String> {
+/// The packages that a job in a sandbox may be using, as `name=version`.
+pub(super) fn versions() -> Result<Vec<String>> {
+    Ok(versions_in(&status()?))
+}
+
+/// Such a job cannot reach a daemon, so a lender may run another release of Holon.
+fn versions_in(status: &str) -> Vec<String> {
+    let is_holon =
+        |name: &str| name == "clusterctl" || name == "holond" || name.starts_with("holon-");
+    let others = installed(status).into_iter().filter(|(name, _)| !is_holon(name));
+    others.map(|(name, version)| format!("{name}={version}")).collect()
+}
+
+fn status() -> Result<String> {
+    text::read(PACKAGES).context(PACKAGES)
+}
+
+/// The versions of the installed packages in a status file of dpkg, by `name:architecture`.
+fn installed(status: &str) -> BTreeMap<String, String> {
     let named = |stanza: &str| {
         let field = |name: &str| stanza.lines().find_map(|line| line.strip_prefix(name));
         let name =
             field("Package: ").filter(|name| !OF_A_KERNEL.iter().any(|it| name.starts_with(it)))?;
         field("Status: ").filter(|state| state.ends_with(" installed"))?;
-        Some(match field("Architecture: ")? {
+        let name = match field("Architecture: ")? {
             "all" | "amd64" => name.to_owned(),
             other => format!("{name}:{other}"),
-        })
+        };
+        Some((name, field("Version: ").unwrap_or_default().to_owned()))
     };
     status.split("\n\n").filter_map(named).collect()
 }
 
 /// Checks that this node has the packages of another.
 pub(super) fn has_packages(wanted: &[String]) -> Result<()> {
+    includes(packages()?, wanted)
+}
+
+/// Checks that this machine has the [`versions`] of another.
+pub(super) fn has_versions(wanted: &[String]) -> Result<()> {
+    match wanted {
+        [] => Ok(()),
+        _ => includes(versions()?, wanted),
+    }
+}
+
+fn includes(ours: Vec<String>, wanted: &[String]) -> Result<()> {
     const NAMED_MAX: usize = 10;
-    let ours = installed(&text::read(PACKAGES).context(PACKAGES)?);
+    let ours = BTreeSet::from_iter(ours);
     let missing: Vec<&str> =
         wanted.iter().filter(|it| !ours.contains(*it)).map(|it| &**it).collect();
     let names = missing[..missing.len().min(NAMED_MAX)].join(" ");
@@ -178,7 +209,22 @@ mod tests {
             stanza("broken", "half-installed", "all"),
             stanza("linux-image-7.2.6", "installed", "amd64"),
         ];
-        assert_eq!(Vec::from_iter(installed(&status.concat())), ["libc6", "libc6:i386"]);
+        assert_eq!(
+            Vec::from_iter(installed(&status.concat()).into_keys()),
+            ["libc6", "libc6:i386"]
+        );
+    }
+
+    #[test]
+    fn a_lender_needs_the_same_versions_except_of_holon() {
+        let of = |name: &str, version: &str| {
+            let fields = "Status: install ok installed\nArchitecture: all";
+            versions_in(&format!("Package: {name}\n{fields}\nVersion: {version}\n"))
+        };
+        includes(of("jq", "1.7"), &of("jq", "1.7")).expect("the same");
+        includes(of("holond", "2"), &of("holond", "1")).expect("ignored");
+        let error = includes(of("jq", "1.8"), &of("jq", "1.7")).expect_err("another version");
+        assert!(error.to_string().ends_with(": jq=1.7"), "{error}");
     }
 
     #[test]

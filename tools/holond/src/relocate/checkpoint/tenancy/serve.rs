@@ -48,13 +48,18 @@ fn dispatch(
             serve_tenant(it, connection, &tenant::create(it, resources, disk_bytes)?.tenant)
         }
         TenancyRequest::Host { uid, sandbox, packages, resources } => {
-            software::has_packages(&packages)
-                .context("the lender lacks software, which only `lend --any-software` allows")?;
+            check_software(&packages)?;
             let fds = <[OwnedFd; 2]>::try_from(fds).ok().context("the request lacks its files")?;
             let (tenant, files) = (tenant::find(it, uid)?, fds.map(File::from));
-            serve_job(it, connection, Hosted::start(it, tenant, (sandbox, resources), files)?)
+            let hosted = Hosted::start(it, tenant, (sandbox, resources), files)?;
+            serve_job(it, connection, hosted, &packages)
         }
     }
+}
+
+fn check_software(packages: &[String]) -> Result<()> {
+    software::has_versions(packages)
+        .context("the lender lacks software, which only `lend --any-software` allows")
 }
 
 fn is_closed(it: &Relocator) -> bool {
@@ -72,7 +77,12 @@ fn serve_tenant(it: &Relocator, connection: &Connection, open: &Tenant) -> Resul
     Ok(())
 }
 
-fn serve_job(it: &Relocator, connection: &Connection, mut hosted: Hosted<'_>) -> Result<()> {
+fn serve_job(
+    it: &Relocator,
+    connection: &Connection,
+    mut hosted: Hosted<'_>,
+    packages: &[String],
+) -> Result<()> {
     let running = TenancyReply::Running { job: hosted.job };
     connection.send(&Reply::Tenancy(running.clone()))?;
     while let Some(frame) = connection.receive::<JobStep>()? {
@@ -85,6 +95,10 @@ fn serve_job(it: &Relocator, connection: &Connection, mut hosted: Hosted<'_>) ->
             JobStep::Save { stop } => hosted.save(stop)?,
             JobStep::SaveResults => hosted.save_results()?,
         };
+        if matches!(reply, TenancyReply::Saved { .. }) {
+            // This machine may have been upgraded under the job.
+            check_software(packages)?;
+        }
         connection.send(&Reply::Tenancy(reply))?;
     }
     Ok(())
