@@ -82,7 +82,9 @@ impl<'a> Stay<'a> {
             };
             if stop {
                 // A signal that is delivered from now on might not be in the checkpoint.
-                self.lease.state.lock().job = None;
+                // The job must therefore leave, even if a cordon ends before it can be saved.
+                let mut state = self.lease.state.lock();
+                (state.job, state.is_recalled) = (None, true);
             } else if last.elapsed() < interval {
                 continue;
             }

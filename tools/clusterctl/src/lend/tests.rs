@@ -66,6 +66,12 @@ fn a_job_is_handed_back_after_a_refused_checkpoint() {
 }
 
 #[test]
+fn a_hand_back_outlasts_its_cordon() {
+    let script = [Closed, NotSaved { why: "busy".into() }, TenancyReply::Running { job: 1 }, SAVED];
+    assert_eq!(stay(State::default(), &script).0, Ok(Outcome::Stopped));
+}
+
+#[test]
 fn nothing_is_sent_for_a_loan_that_is_over() {
     let revoked = Some(ApiError::new(Code::NotFound, "", "late"));
     let (outcome, steps) =
