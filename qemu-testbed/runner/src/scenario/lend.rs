@@ -8,6 +8,14 @@ use crate::support::ledger::{reaches, Ledger};
 use crate::support::outsider::{self, OUTSIDER};
 
 const LOG: &str = "/run/lend.log";
+/// The tasks of `lent.py` that exceed a limit, and why the lender returns each.
+const EXCESSES: [(&str, &str); 5] = [
+    ("allocate", "the lent disk space is full"),
+    ("write", "the lent disk space is full"),
+    ("fault", "the lent disk space is full"),
+    ("map", "refused it memory"),
+    ("memory", "out of the lent memory"),
+];
 
 /// A job is declined, handed back and lent again, and then survives the lender's power cut.
 pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
@@ -57,8 +65,9 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     )?;
     cluster.sh(OUTSIDER, "touch /home/user/private")?;
     // They must know their own UID before they leave.
-    let [look, disk, memory] =
-        [start(cluster, "look")?, start(cluster, "disk")?, start(cluster, "memory")?];
+    let look = start(cluster, "look")?;
+    let greedy: Vec<u32> =
+        EXCESSES.iter().map(|(task, _)| start(cluster, task)).collect::<Result<_>>()?;
     let env =
         cluster.sh(1, &as_user(&format!("SECRET=1 clusterctl job exec --cwd / {look} env")))?;
     ensure!(!env.contains("SECRET"), "a lender's code could read this environment:\n{env}");
@@ -68,14 +77,14 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
         format!("clusterctl job wait {look} && clusterctl job logs {look} && cat lent-look/result");
     let said = cluster.sh(1, &as_user(&line))?;
     ensure!(said.ends_with("started\nisolated\nmade at the lender"), "the results: {said}");
-    for (job, why) in [(disk, "the lent disk space is full"), (memory, "out of the lent memory")] {
+    for (job, (_, why)) in greedy.into_iter().zip(EXCESSES) {
         says(cluster, job, why)?;
         ends_at_home(cluster, job)?;
     }
     late_result(cluster)?;
     cluster.sh(OUTSIDER, "systemctl restart holond")?;
     is_clean(cluster)?;
-    cluster.sh(1, "! test -e ~user/lent-disk/filler && rm -r ~user/lent-*")?;
+    cluster.sh(1, "! test -e ~user/lent-allocate/result && rm -r ~user/lent-*")?;
     outsider::rejoin(cluster)
 }
 
@@ -132,7 +141,8 @@ fn says(cluster: &Cluster, job: u32, words: &str) -> Result<String> {
     let found = eventually(&format!("`{words}` for job {job}"), 2 * SOON, || {
         let lines = cluster.sh(OUTSIDER, &format!("grep '^job {job}:' {LOG}; true"))?;
         let line = lines.lines().find(|it| it.contains(words)).map(String::from);
-        ensure!(line.is_some() || !lines.contains("continues elsewhere"), "it was given up");
+        let has_left = lines.contains("continues elsewhere") || lines.contains("results sent");
+        ensure!(line.is_some() || !has_left, "it has left the lender");
         Ok(line)
     });
     found.with_context(|| report(cluster))
@@ -156,7 +166,7 @@ fn ends_at_home(cluster: &Cluster, job: u32) -> Result<()> {
 
 fn is_clean(cluster: &Cluster) -> Result<()> {
     let line = "ls /run/holon/tenants; losetup -a | grep tenant; pgrep -a holon-init; \
-                find /var/log/holon -type l";
+                ls /sys/kernel/tracing/instances; find /var/log/holon -type l";
     let waited = eventually("the lender to clean up", SOON, || {
         Ok(cluster.sh(OUTSIDER, line)?.is_empty().then_some(()))
     });

@@ -12,6 +12,8 @@ pub(crate) mod nfs_cleanup;
 pub(crate) mod proc_status;
 pub(crate) mod ps;
 pub(crate) mod rights;
+pub(crate) mod seccomp;
+pub(crate) mod shortage;
 pub(crate) mod sys;
 pub(crate) mod systemd;
 pub(crate) mod tasks;

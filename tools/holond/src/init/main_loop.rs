@@ -74,6 +74,7 @@ pub(super) struct Init {
     arrival: Option<Arrival>,
     /// Whether it arrives to its own files, and not to copies or placeholders.
     is_return: bool,
+    is_sandboxed: bool,
     /// The wait status of the last child with the PID of the arriving command. Until the arrival is
     /// confirmed, that may have been a discarded helper.
     early_exit: Option<i32>,
@@ -105,6 +106,7 @@ impl Init {
             commands: BTreeSet::new(),
             arrival: config.view.arrival(),
             is_return: matches!(config.view, View::Returned(_)),
+            is_sandboxed: config.sandboxed.is_some(),
             early_exit: None,
             pending: Vec::new(),
             taken: Vec::new(),
@@ -206,7 +208,7 @@ impl Init {
     /// Executes a request, and returns the reply unless it is deferred.
     fn act(&mut self, frame: &Frame<Numbered<InitRequest>>) -> Option<InitReply> {
         match &frame.value.what {
-            InitRequest::Spawn(spec) => match spawn::begin(spec, &frame.fds) {
+            InitRequest::Spawn(spec) => match spawn::begin(spec, &frame.fds, self.is_sandboxed) {
                 Ok(pending) => {
                     self.pending.push((frame.value.number, pending));
                     None

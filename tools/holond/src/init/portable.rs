@@ -86,6 +86,9 @@ pub(super) fn build(root: &Path, portable: &Portable, sandboxed: Option<&Account
         anyhow::ensure!(is_free, "the scratch directory {} overlaps an NFS mount", path.display());
     }
     store_with(root, &SCRATCH, 0o1777, &portable.carried, &portable.scratch)?;
+    if sandboxed.is_some_and(|it| it.is_tenant) {
+        sandbox::lift_size_limit(&below(root, SCRATCH.path))?;
+    }
     if portable.arrival.is_some() && !portable.has_node_etc {
         match &portable.shared_etc {
             Some(mount) => attach_store(root, &CONFIGURATION, mount)?,

@@ -92,7 +92,19 @@ pub(super) fn mount_system(root: &Path) -> Result<()> {
             tmpfs(&target, MsFlags::MS_RDONLY)?;
         }
     }
+    // This lists the names of the account's keys.
+    let keys = root.join("proc/keys");
+    if keys.exists() {
+        mount(Some("/dev/null"), &keys, NONE, MsFlags::MS_BIND, NONE).context("/proc/keys")?;
+    }
     Ok(())
+}
+
+/// Leaves it to a tenant's memory limit to bound a tmpfs. A full tmpfs would shorten a write or
+/// fail a page fault without a trace.
+pub(super) fn lift_size_limit(at: &Path) -> Result<()> {
+    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount(NONE, at, NONE, flags, Some("size=100%")).context("cannot resize the job's /tmp")
 }
 
 fn tmpfs(at: &Path, flags: MsFlags) -> Result<()> {
@@ -155,8 +167,8 @@ fn copy_public(from: &Path, to: &Path) -> Result<()> {
 pub(super) fn leave_network() -> Result<()> {
     const MODE: &str = "/proc/sys/net/vsock/child_ns_mode";
     // This loads the protocol, as the job could.
-    let has_vsock = socket(AddressFamily::Vsock, SockType::Stream, SockFlag::empty(), None).is_ok();
-    if has_vsock {
+    let opened = socket(AddressFamily::Vsock, SockType::Stream, SockFlag::empty(), None);
+    if opened.err() != Some(nix::errno::Errno::EAFNOSUPPORT) {
         unshare(CloneFlags::CLONE_NEWNET)?;
         fs::write(MODE, "local").context(MODE)?;
     }

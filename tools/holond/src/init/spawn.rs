@@ -1,7 +1,7 @@
 //! Starts a job's command: sets up its streams, limits and credentials between fork and exec.
 
 use super::proto::{InitReply, SpawnSpec, SpawnStep};
-use crate::host::sys;
+use crate::host::{seccomp, sys};
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
 use nix::errno::Errno;
@@ -26,7 +26,11 @@ pub(super) struct Pending {
 
 /// Forks a child that executes the command. This does not wait for the exec, which can block on a
 /// slow file system.
-pub(super) fn begin(spec: &SpawnSpec, streams: &[OwnedFd]) -> Result<Pending, InitReply> {
+pub(super) fn begin(
+    spec: &SpawnSpec,
+    streams: &[OwnedFd],
+    is_sandboxed: bool,
+) -> Result<Pending, InitReply> {
     let Ok((report, told)) = std::io::pipe() else {
         return Err(failed(SpawnStep::Fork, Errno::last()));
     };
@@ -34,7 +38,7 @@ pub(super) fn begin(spec: &SpawnSpec, streams: &[OwnedFd]) -> Result<Pending, In
         Err(errno) => Err(failed(SpawnStep::Fork, errno)),
         Ok(ForkResult::Child) => {
             drop(report);
-            let (step, errno) = match become_command(spec, streams) {
+            let (step, errno) = match become_command(spec, streams, is_sandboxed) {
                 Ok(never) => match never {},
                 Err(failure) => failure,
             };
@@ -81,6 +85,7 @@ pub(super) fn failed(step: SpawnStep, errno: Errno) -> InitReply {
 fn become_command(
     spec: &SpawnSpec,
     streams: &[OwnedFd],
+    is_sandboxed: bool,
 ) -> Result<std::convert::Infallible, Failed> {
     let at = |step| move |errno| (step, errno);
     setsid().map_err(at(SpawnStep::Terminal))?;
@@ -108,6 +113,10 @@ fn become_command(
     umask(Mode::from_bits_truncate(spec.run.umask));
     for cap in (0..64).filter(|cap| spec.denied.capabilities & (1 << cap) != 0) {
         sys::bounding_drop(cap).map_err(at(SpawnStep::User))?;
+    }
+    // The init does not have the filter, because each restore would then add the saved one to it.
+    if is_sandboxed {
+        seccomp::install().map_err(at(SpawnStep::User))?;
     }
     let groups: Vec<Gid> = spec.groups.iter().map(|g| Gid::from_raw(*g)).collect();
     setgroups(&groups).map_err(at(SpawnStep::User))?;

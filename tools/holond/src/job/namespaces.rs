@@ -8,7 +8,7 @@ use crate::cluster::requests::GetJob;
 use crate::cluster::store;
 use crate::host::cgroup::Instance;
 use crate::host::clock::{self, Clocks};
-use crate::host::mounts;
+use crate::host::{mounts, shortage};
 use crate::init::proto::{InitConfig, InitReply, InitRequest, Portable, View};
 use crate::init::sandbox;
 use crate::restore::failed_at;
@@ -180,8 +180,9 @@ fn create(
         View::Tree => aliases::copy_from_home(jobs, record),
         _ => Ok(()),
     };
+    let watch = |()| if account.is_tenant { shortage::watch(job, init.pid) } else { Ok(()) };
     let registered = register(jobs, &init, record, restored.is_some());
-    if let Err(error) = registered.and_then(copy_aliases).and_then(connect) {
+    if let Err(error) = registered.and_then(copy_aliases).and_then(connect).and_then(watch) {
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);
     }

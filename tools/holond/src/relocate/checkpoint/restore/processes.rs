@@ -3,6 +3,7 @@
 use super::{refused, rights};
 use crate::cluster::record::log_path;
 use crate::host::clock::Clocks;
+use crate::host::seccomp;
 use crate::host::users::Account;
 use crate::kernel::restore::Restore;
 use crate::kernel::Device;
@@ -10,9 +11,10 @@ use crate::relocate::checkpoint::file::{Content, Reader};
 use crate::relocate::checkpoint::{sections, Progress};
 use anyhow::{anyhow, ensure, Context, Result};
 use ckpt::limits::{IMAGE_LEN_MAX, PAGE_LEN, TIME_NS_MAX};
+use ckpt::object::seccomp::Filter;
 use ckpt::object::vma::Vma;
 use ckpt::stored::Images;
-use ckpt::DecodeError;
+use ckpt::{Body, DecodeError, Manifest};
 use holon_api::request::{Limit, Resources};
 use holon_api::ApiError;
 use holon_uapi::restore::{Extent, CONFINED, ONLY_CHECK, ZEROS};
@@ -76,6 +78,9 @@ impl Processes {
     /// Leaves the processes only the rights of a new program of `account`.
     pub(super) fn confine(&mut self, account: &Account, limits: &[Limit]) -> Result<()> {
         self.is_confined = true;
+        if account.sandbox.is_some() {
+            self.images.manifests.iter_mut().for_each(impose_filter);
+        }
         Ok(rights::of(account, limits)?.confine(&mut self.images)?)
     }
 
@@ -161,6 +166,16 @@ impl Processes {
             flags: flags | if self.is_confined { CONFINED } else { 0 },
         });
         failure.context("the module has refused its images")?.map_or(Ok(()), |it| Err(explain(it)))
+    }
+}
+
+/// Gives a process the sandbox's filter if the author of its image has removed that.
+fn impose_filter(manifest: &mut Manifest) {
+    manifest.creds.no_new_privs = true;
+    let Body::Live(memory) = &mut manifest.body else { return };
+    let filter = Filter { program: seccomp::program().into(), logs: false };
+    if memory.process_state.filters.first() != Some(&filter) {
+        memory.process_state.filters.insert(0, filter);
     }
 }
 

@@ -40,6 +40,20 @@ fn the_released_checkpoint_can_become_a_new_job() {
 }
 
 #[test]
+fn an_image_in_a_sandbox_has_the_filter_exactly_once() {
+    let (reader, mut user) = (sample(), account("nobody").expect("everywhere"));
+    let mut saved = read(&reader);
+    user.sandbox = Some(Box::default());
+    for _ in 0..2 {
+        saved.confine(&user, &[]).expect("confined");
+        let memory = saved.processes.images.manifests[0].memory().expect("a live process");
+        let filters = memory.process_state.filters.iter().map(|it| it.program.to_vec());
+        assert_eq!(filters.collect::<Vec<_>>(), [crate::host::seccomp::program()]);
+    }
+    saved.processes.images.encode().expect("encodes");
+}
+
+#[test]
 fn sections_of_different_jobs_are_refused() {
     let reader = sample();
     let mut job = read(&reader).job;

@@ -2,8 +2,8 @@
 
 use super::tenant::{self, Open};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::host::cgroup;
 use crate::host::users::{account, Account, Denied};
+use crate::host::{cgroup, shortage, systemd};
 use crate::init::sandbox;
 use crate::relocate::checkpoint::file::{Reader, Writer};
 use crate::relocate::checkpoint::{restore, save, Audience};
@@ -14,7 +14,7 @@ use holon_api::tenancy::{Sandbox, TenancyReply, Tenant};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const WAIT_TIME: Duration = Duration::from_millis(250);
 /// A new file is begun when the present one exceeds twice its last checkpoint by this much.
@@ -40,10 +40,8 @@ pub(super) struct Hosted<'a> {
     pub(super) job: u32,
     spool: File,
     chain: Option<Chain>,
-    open: Arc<Open>,
-    started: Instant,
-    /// The tenant's count at that time.
-    failed_forks: u64,
+    /// Keeps the disk mounted until the job has been removed.
+    _tenant: Arc<Open>,
 }
 
 impl Drop for Hosted<'_> {
@@ -82,28 +80,29 @@ impl<'a> Hosted<'a> {
         };
         let (reader, spec) =
             (Reader::open(checkpoint, None, &|_, _| ())?, spec(&open.tenant, resources));
-        let (name, started, failed_forks) =
-            (spec.name.clone(), Instant::now(), open.failed_forks());
+        let name = spec.name.clone();
         let process = restore::as_new_job(it, &reader, account, spec, false, &|_| ());
         let process = process.map_err(|error| {
             tenant::discard(it, |record| record.name == name);
             anyhow!(error.why)
         })?;
         let job = process.context("it has not started")?.job;
-        Ok(Self { it, job, spool, chain: None, open, started, failed_forks })
+        Ok(Self { it, job, spool, chain: None, _tenant: open })
     }
 
     /// Fails if a limit has affected the job, whose state must then not replace a good checkpoint.
     fn unharmed(&self) -> Result<JobRecord> {
-        let record = self.it.cluster.job(self.job).context("its record has expired")?;
+        // A job that ends has its kills recorded before it loses its cgroup, so the order matters.
         let kills = self.it.jobs.inits.get(self.job).map_or(0, |it| cgroup::oom_kills(it.instance));
+        let record = self.it.cluster.job(self.job).context("its record has expired")?;
         ensure!(kills == 0 && record.oom_kills.is_empty(), "it has run out of the lent memory");
-        ensure!(
-            self.open.failed_forks() <= self.failed_forks,
-            "the lent jobs have too many threads"
-        );
-        ensure!(!self.open.was_full_since(self.started)?, "the lent disk space is full");
-        Ok(record)
+        shortage::check(self.job).map(|()| record)
+    }
+
+    /// Fails if any write-back has failed since the spool was opened. The space of the disk's image
+    /// cannot be reserved on every file system.
+    fn check_disk(&self) -> Result<()> {
+        rustix::fs::syncfs(&self.spool).context("the lender's disk has lost data")
     }
 
     /// Returns the exit status if the job ends soon.
@@ -113,6 +112,8 @@ impl<'a> Hosted<'a> {
         if !record.state.is_over() {
             return Ok(None);
         }
+        // The job may have caught the `SIGTERM` of a shutdown, and exited with status 0.
+        ensure!(!systemd::shutdown_is_near(), "the lender is shutting down");
         let status = record.status.filter(|_| record.state == JobState::Ended);
         Ok(Some(status.context("it was lost")?.try_into()?))
     }
@@ -131,6 +132,7 @@ impl<'a> Hosted<'a> {
         let saved =
             save::take(self.it, self.job, &mut chain.writer, &mut chain.memo, options, &|_| ());
         self.unharmed()?;
+        self.check_disk()?;
         let (reply, is_kept) = match saved {
             Ok(saved) => (chain.unsent(), saved.commit.len <= 2 * saved.total_bytes + SLACK_LEN),
             Err(blocked) if chain.writer.is_broken() => return Err(anyhow!(blocked.error.why)),
@@ -144,6 +146,7 @@ impl<'a> Hosted<'a> {
         let (record, mut chain) = (self.unharmed()?, self.take_chain()?);
         chain.writer.begin();
         carry::save::ended(self.it, &record, &mut chain.writer)?;
-        chain.writer.commit().map(|_| chain.unsent())
+        chain.writer.commit()?;
+        self.check_disk().map(|()| chain.unsent())
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::cluster::record::{log_path, JobRecord};
 use crate::host::cgroup::user_slice;
+use crate::host::shortage;
 use crate::host::users::{tenant_directory, TENANTS};
 use crate::job::carried::Place;
 use crate::job::end;
@@ -21,14 +22,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 /// These UIDs are above the default ranges of SSSD and of containers, and below those of systemd.
 const UID_FIRST: u32 = 2_100_000_000;
 const UID_COUNT: u64 = 1 << 24;
-/// With less than this free, a write may have failed.
-const FREE_LEN_MIN: u64 = 4 << 20;
-const FREE_INODES_MIN: u64 = 16;
 const TASKS_MAX: u32 = 4096;
 const DEFAULT_DISK_MAX: u64 = 10 << 30;
 /// In the state directory, the image of a disk until it is mounted.
@@ -41,24 +38,6 @@ pub(crate) struct Tenants(Mutex<HashMap<u32, Weak<Open>>>);
 /// Removes a tenant when it is dropped. Each of its jobs holds a reference.
 pub(super) struct Open {
     pub(super) tenant: Tenant,
-    /// When its disk was last found full. That may have affected any of its jobs.
-    last_full: Mutex<Option<Instant>>,
-}
-
-impl Open {
-    pub(super) fn was_full_since(&self, time: Instant) -> Result<bool> {
-        let (found, mut last) = (statvfs(&self.tenant.directory)?, self.last_full.lock());
-        let free = found.blocks_available() * found.fragment_size();
-        if free < FREE_LEN_MIN || found.files_available() < FREE_INODES_MIN {
-            *last = Some(Instant::now());
-        }
-        Ok(*last >= Some(time))
-    }
-
-    /// How often its jobs have been refused a new thread.
-    pub(super) fn failed_forks(&self) -> u64 {
-        slice_count(self.tenant.uid, "pids.events", &["max"])
-    }
 }
 
 /// Adds up fields of a file in a tenant's cgroup, which exists only while it has jobs.
@@ -83,6 +62,7 @@ pub(super) fn find(it: &Relocator, uid: u32) -> Result<Arc<Open>> {
 pub(super) fn create(it: &Relocator, limits: Resources, disk: Option<u64>) -> Result<Arc<Open>> {
     // The lock also protects the name of the image.
     let mut all = it.tenants.0.lock();
+    shortage::prepare()?;
     let (free, uid) = (free_space(&it.node.state_dir)?, unused_uid()?);
     let (disk_bytes, spare) = (disk.unwrap_or(DEFAULT_DISK_MAX.min(free / 4)), free - free / 10);
     let (place, mib) = (it.node.state_dir.display(), spare >> 20);
@@ -96,7 +76,7 @@ pub(super) fn create(it: &Relocator, limits: Resources, disk: Option<u64>) -> Re
         disk_bytes,
         directory: tenant_directory(uid),
     };
-    let open = Arc::new(Open { tenant, last_full: Mutex::default() });
+    let open = Arc::new(Open { tenant });
     let image = it.node.state_dir.join(IMAGE);
     let mounted = mount_disk(&open.tenant, &image);
     // The loop device keeps the file, so an unmount or a crash frees its space.
@@ -131,8 +111,11 @@ fn mount_disk(tenant: &Tenant, image: &Path) -> Result<()> {
         Err(nix::errno::Errno::EOPNOTSUPP) => {}
         reserved => reserved?,
     }
-    let (options, at) =
-        ("loop,nosuid,nodev,nobarrier,noinit_itable", tenant.directory.to_string_lossy());
+    // `shortage` would not see a delayed allocation fail.
+    let (options, at) = (
+        "loop,nosuid,nodev,nodelalloc,nobarrier,noinit_itable",
+        tenant.directory.to_string_lossy(),
+    );
     device::run("mount", &["-t", "ext4", "-o", options, &name, &at]).map(drop)
 }
 
@@ -174,6 +157,7 @@ pub(super) fn discard(it: &Relocator, selects: impl Fn(&JobRecord) -> bool) {
         if !record.state.is_over() {
             end::killed(&it.jobs, record.job);
         }
+        shortage::forget(record.job);
         // A record that names a copy would never expire.
         it.cluster.change_job(record.job, |now| (now.carried, now.has_log) = (Vec::new(), false));
         let log = log_path(record.job);

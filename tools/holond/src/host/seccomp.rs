@@ -1,0 +1,94 @@
+//! The seccomp filter of a job in a sandbox. The calls that it denies fail with `ENOSYS`, as on a
+//! kernel without them.
+//!
+//! - Keys belong to a UID in all namespaces, so a lender's code could read those of the account.
+//!   `request_key` also starts a helper outside the sandbox.
+//! - The workers of io_uring escape the [trace](super::shortage) of a job, and a ring cannot be
+//!   saved.
+
+use libc::{sock_filter, BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
+use nix::errno::Errno;
+use std::mem::offset_of;
+
+/// `add_key`, `request_key`, `keyctl` and `io_uring_setup`.
+const DENIED_X86_64: [u32; 4] = [248, 249, 250, 425];
+const DENIED_I386: [u32; 4] = [286, 287, 288, 425];
+const AUDIT_ARCH_I386: u32 = 0x4000_0003;
+/// The x32 ABI has the numbers of x86-64, with this bit.
+const X32_BIT: u32 = 1 << 30;
+
+fn statement(code: u32, k: u32) -> sock_filter {
+    sock_filter { code: code as u16, jt: 0, jf: 0, k }
+}
+
+fn load(offset: usize) -> sock_filter {
+    statement(BPF_LD | BPF_W | BPF_ABS, offset as u32)
+}
+
+fn if_equal(value: u32, then: &[sock_filter]) -> Vec<sock_filter> {
+    let mut all = vec![sock_filter { jf: then.len() as u8, ..statement(BPF_JMP | BPF_JEQ, value) }];
+    all.extend_from_slice(then);
+    all
+}
+
+fn allow_except(denied: [u32; 4]) -> Vec<sock_filter> {
+    let deny = statement(BPF_RET, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs());
+    let mut all =
+        vec![load(offset_of!(libc::seccomp_data, nr)), statement(BPF_ALU | BPF_AND, !X32_BIT)];
+    all.extend(denied.into_iter().flat_map(|number| if_equal(number, &[deny])));
+    all.push(statement(BPF_RET, libc::SECCOMP_RET_ALLOW));
+    all
+}
+
+fn instructions() -> Vec<sock_filter> {
+    let mut all = vec![load(offset_of!(libc::seccomp_data, arch))];
+    all.extend(if_equal(AUDIT_ARCH_I386, &allow_except(DENIED_I386)));
+    all.extend(allow_except(DENIED_X86_64));
+    all
+}
+
+/// The filter as a process image stores it.
+pub(crate) fn program() -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for it in instructions() {
+        bytes.extend(it.code.to_ne_bytes());
+        bytes.extend([it.jt, it.jf]);
+        bytes.extend(it.k.to_ne_bytes());
+    }
+    bytes
+}
+
+/// Applies the filter to the calling thread.
+pub(crate) fn install() -> nix::Result<()> {
+    nix::sys::prctl::set_no_new_privs()?;
+    let mut all = instructions();
+    let program = libc::sock_fprog { len: all.len() as u16, filter: all.as_mut_ptr() };
+    // A process with speculation controls could not be saved.
+    let (mode, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW);
+    // SAFETY: The kernel only reads the structure and the instructions, which outlive the call.
+    let result = unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) };
+    Errno::result(result).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_and_io_uring_are_missing() {
+        // SAFETY: With these arguments, none of the calls below accesses memory.
+        let call = |number| Errno::result(unsafe { libc::syscall(number, 0_u64, 0_u64, 0_u64) });
+        let filtered = move || {
+            install().expect("accepted");
+            let denied = [
+                libc::SYS_add_key,
+                libc::SYS_request_key,
+                libc::SYS_keyctl,
+                libc::SYS_io_uring_setup,
+            ];
+            assert_eq!(denied.map(call), [Err(Errno::ENOSYS); 4]);
+            assert!(call(libc::SYS_getpid).is_ok());
+        };
+        std::thread::spawn(filtered).join().expect("no panic");
+    }
+}
