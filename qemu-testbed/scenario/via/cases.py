@@ -144,7 +144,10 @@ def terminal() -> None:
 
 def share() -> None:
     """The cases after this one use a single login, through ssh's connection sharing."""
-    sh("echo 'ControlPath ~/.ssh/shared' >>~/.ssh/config; ssh -fNM lab >/dev/null 2>&1")
+    with (Path.home() / ".ssh/config").open("a") as config:
+        config.write("ControlPath ~/.ssh/shared\nControlMaster auto\nControlPersist yes\n")
+    sh(f"{VIA} version && test ! -e ~/.ssh/shared")
+    sh("ssh -fNM lab >/dev/null 2>&1")
     atexit.register(sh, "cd; ssh -O exit lab")
     interrupt()
 

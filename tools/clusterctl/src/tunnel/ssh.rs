@@ -11,12 +11,14 @@ use std::time::Duration;
 
 /// The server is not trusted with the user's agent, Kerberos tickets, display or ports, whatever
 /// the configuration gives to logins on that host.
-const OPTIONS: [&str; 7] = [
+const OPTIONS: [&str; 8] = [
     "-T",
     "-a",
     "-k",
     "-x",
     "-oClearAllForwardings=yes",
+    // Other logins must not depend on a process that ignores SIGTERM and ends with the command.
+    "-oControlMaster=no",
     "-oRemoteCommand=none",
     "-oServerAliveInterval=15",
 ];
