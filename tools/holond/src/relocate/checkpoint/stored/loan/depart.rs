@@ -78,6 +78,8 @@ pub(super) fn lend(it: &Relocator, job: u32, offer: &Offer) -> Option<Grant> {
             kind: kind.into(),
             job: Some(job),
             to: Some(lender),
+            reason: (offer.any_software && result.is_ok())
+                .then(|| "its packages may differ".into()),
             object: result.as_ref().err().map(|error| format!("{error:#}")),
             ..EventRow::default()
         });
@@ -123,7 +125,7 @@ impl Departure<'_> {
     fn run(&self) -> Result<Grant> {
         let (it, record, mut token) = (self.it, &self.record, [0; 8]);
         let sandbox = record.account.sandbox.clone().context("it has no sandbox")?;
-        let packages = software::packages()?;
+        let packages = software::versions()?;
         File::open("/dev/urandom")?.read_exact(&mut token)?;
         let id = LoanId { job: record.job, token: u64::from_le_bytes(token) };
         let (file, sink) = incoming::create(&it.cluster, record)?;
