@@ -2,6 +2,7 @@
 
 use super::hosted::Hosted;
 use super::tenant;
+use crate::cluster::agreement;
 use crate::host::caller::{permission, Caller};
 use crate::host::systemd;
 use crate::job::periodic;
@@ -28,6 +29,11 @@ pub(crate) fn serve(
     // A tenant's resources do not count towards the limits of any other user.
     if !caller.is_root() {
         return Err(permission(CANNOT_LEND));
+    }
+    // A member of an older release, even one that is down now, would drop the sandbox from records.
+    if it.node.config.nodes.len() > 1 {
+        let renamed = |error| ApiError { what: CANNOT_LEND.into(), ..error };
+        agreement::require(&it.cluster).map_err(renamed)?;
     }
     let served = dispatch(it, connection, request, fds);
     served.map_err(|error| ApiError::new(Code::Refused, CANNOT_LEND, format!("{error:#}")))
