@@ -78,7 +78,12 @@ pub(crate) fn watch(job: u32, init_pid: i32) -> Result<()> {
 
 /// Fails if the job has been refused anything since [`watch`].
 pub(crate) fn check(job: u32) -> Result<()> {
-    let trace = text::read(instance(job).join("trace")).context("cannot read its trace")?;
+    let read = |name: &str| text::read(instance(job).join(name)).context("cannot read its trace");
+    let trace = read("trace")?;
+    // `trace-cmd reset` stops all instances.
+    for switch in ["tracing_on", "events/raw_syscalls/sys_exit/enable"] {
+        ensure!(read(switch)?.starts_with('1'), "another program has stopped its trace");
+    }
     let Some(event) = trace.lines().find(|it| !it.starts_with('#')) else { return Ok(()) };
     log::info!("job {job} has reached a limit: {}", event.trim());
     bail!(explain(event))

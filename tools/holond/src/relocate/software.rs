@@ -76,7 +76,7 @@ pub(super) fn check(it: &Relocator, to: u32) -> Result<(), Blocked> {
 }
 
 /// The packages that a job of this node may be using.
-pub(super) fn packages() -> Result<Vec<String>> {
+fn packages() -> Result<Vec<String>> {
     Ok(installed(&status()?).into_keys().collect())
 }
 
