@@ -27,7 +27,14 @@ pub(crate) struct Index {
     pub(crate) pushed: i64,
     /// The same on the clock of the server's file system.
     pub(crate) received: i64,
+    /// The server's [`boot_id`] at that time.
+    pub(crate) boot: Vec<u8>,
     pub(crate) pairs: BTreeMap<Vec<u8>, Pair>,
+}
+
+pub(crate) fn boot_id() -> Result<Vec<u8>> {
+    let path = Path::new("/proc/sys/kernel/random/boot_id");
+    fs::read(path).context("read", path)
 }
 
 impl Index {
@@ -41,6 +48,15 @@ impl Index {
             return Err(Error::Malformed("an invalid name for the directory"));
         }
         Ok(Self { key, name, pushed: link.get()? as i64, ..Self::default() })
+    }
+
+    /// Takes over the stamps of the previous push. A crash can change the content of a file but
+    /// leave its stamp, so the server's count only within one boot.
+    pub(crate) fn inherit(&mut self, previous: Self) {
+        self.pairs = previous.pairs;
+        if previous.boot != self.boot {
+            self.pairs.values_mut().for_each(|pair| pair.server = Stamp::NONE);
+        }
     }
 
     pub(crate) fn pair(&self, path: &[u8]) -> Pair {
@@ -74,12 +90,13 @@ impl Index {
     fn get(link: &mut Link<'_>) -> Result<Self> {
         let header = Self::get_header(link)?;
         let received = link.get()? as i64;
+        let boot = link.get_bytes(MAX_PATH)?;
         let mut pairs = Vec::new();
         for _ in 0..link.get()? {
             let path = link.get_bytes(MAX_PATH)?;
             pairs.push((path, Pair { client: Stamp(link.get()?), server: Stamp(link.get()?) }));
         }
-        Ok(Self { received, pairs: pairs.into_iter().collect(), ..header })
+        Ok(Self { received, boot, pairs: pairs.into_iter().collect(), ..header })
     }
 
     fn put(&self, link: &mut Link<'_>) -> Result<()> {
@@ -88,6 +105,7 @@ impl Index {
         link.put_bytes(&self.name)?;
         link.put(self.pushed as u64)?;
         link.put(self.received as u64)?;
+        link.put_bytes(&self.boot)?;
         link.put(self.pairs.len() as u64)?;
         for (path, pair) in &self.pairs {
             link.put_bytes(path)?;

@@ -22,7 +22,10 @@ impl Report {
     /// Whether there was neither a refusal nor a conflict.
     pub fn is_complete(&self) -> bool {
         self.notes.iter().all(|note| {
-            matches!(note.reason, Reason::Protected | Reason::Ignored | Reason::NotEmpty)
+            matches!(
+                note.reason,
+                Reason::Protected | Reason::Ignored | Reason::NotEmpty | Reason::Rebooted
+            )
         })
     }
 
@@ -60,6 +63,10 @@ pub(crate) enum Reason {
     NotEmpty,
     #[error("kept: it was also changed here while the job ran")]
     Conflict,
+    #[error("the node has rebooted since the job began; if it crashed, results may be incomplete")]
+    Rebooted,
+    #[error("kept: either the job or a crash of the node has changed or removed it there")]
+    Unverified,
     #[error("not updated: {0}")]
     Failed(io::ErrorKind),
 }

@@ -25,8 +25,15 @@ pub fn pull(dir: &Path, mut link: Link<'_>) -> Result<Report, Error> {
     if !is_origin && fs::read_dir(&dir).context("list", &dir)?.next().is_some() {
         return Err(Error::OtherDirectory(dir));
     }
-    let changes = entry::get_listing(&mut link)?;
+    let has_rebooted = link.get()? != 0;
+    let mut changes = entry::get_listing(&mut link)?;
     let mut report = Report::default();
+    if has_rebooted {
+        // Damage from a crash looks like a change by the job. Without a stamp, a change can
+        // neither replace nor remove a local entry.
+        changes.iter_mut().for_each(|change| change.stamp = Stamp::NONE);
+        report.note(b".", Reason::Rebooted);
+    }
     let mut accepted = select(&dir, &changes, &mut report)?;
 
     let stamps = if accepted.is_empty() {
@@ -48,6 +55,9 @@ pub fn pull(dir: &Path, mut link: Link<'_>) -> Result<Report, Error> {
         })?;
         apply::changes(&tree, &staging, &changes, &accepted, &mut report)?
     };
+    for note in report.notes.iter_mut().filter(|it| has_rebooted && it.reason == Reason::Conflict) {
+        note.reason = Reason::Unverified;
+    }
     // The results are in place. Without the confirmation the server merely keeps its copy.
     let _ = confirm(&mut link, &stamps);
     Ok(report)

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use crate::content::Transfer;
 use crate::entry::{self, Kind, Stamp};
 use crate::error::{Context, Error};
-use crate::index::{Index, Pair};
+use crate::index::{boot_id, Index, Pair};
 use crate::link::Link;
 use crate::mirror::Mirror;
 use crate::names::as_path;
@@ -162,6 +162,7 @@ impl Workspace {
         }
         link.put_version()?;
         link.put(self.index.key)?;
+        link.put(u64::from(self.index.boot != boot_id()?))?;
         entry::put_listing(&mut link, &changes)?;
         Transfer::new(&mut link, &tree, &changes, &mut Report::default()).send()?;
 
@@ -183,8 +184,9 @@ impl Workspace {
 
     fn update(&mut self, link: &mut Link<'_>) -> Result<u64, Error> {
         let (path, stored) = (self.path(), self.slot.dir.join(INDEX));
+        self.index.boot = boot_id()?;
         // Without an index, all files are compared by their hashes.
-        self.index.pairs = Index::load(&stored).unwrap_or_default().pairs;
+        self.index.inherit(Index::load(&stored).unwrap_or_default());
         // What an interrupted push has done must never be sent back as the changes of a job.
         remove_tree(&stored).context("remove", &stored)?;
         let open = || -> Result<_, Error> {

@@ -39,6 +39,7 @@ fn from_server(rig: &Rig, changes: &[Entry]) -> Vec<u8> {
     encode(|link| {
         link.put_version()?;
         link.put(origin::key(&rig.local))?;
+        link.put(0)?;
         put_files(link, changes)
     })
 }

@@ -1,8 +1,12 @@
 //! Locks, holds and expiry.
 
 use std::fs;
+use std::path::Path;
 
-use super::rig::{chmod, connect, set_mtime, snapshot, write, Rig};
+use super::rig::{chmod, connect, notes, set_mtime, snapshot, write, Rig};
+use crate::entry::Stamp;
+use crate::index::Index;
+use crate::report::Reason;
 use crate::times::{self, SECOND};
 use crate::{pull, Error};
 
@@ -29,6 +33,45 @@ fn a_workspace_is_reserved_until_its_results_are_fetched() {
     assert_eq!(rig.read("result"), "42");
     assert!(find().is_none());
     assert_eq!(rig.push().1.path(), path);
+}
+
+/// Makes the index of a workspace one of an earlier boot.
+fn reboot(workspace: &Path, change: impl FnOnce(&mut Index)) {
+    let path = workspace.join("../../index");
+    let mut index = Index::load(&path).expect("load");
+    index.boot = b"earlier".to_vec();
+    change(&mut index);
+    index.save(&path).expect("save");
+}
+
+#[test]
+fn a_fetch_after_a_crash_damages_no_local_file() {
+    let rig = Rig::new(&["cut", "lost"]);
+    rig.push().1.hold("7").expect("hold");
+    let path = rig.server.path_of("7").expect("held");
+    write(&path, "cut", "");
+    write(&path, "result", "42");
+    fs::remove_file(path.join("lost")).expect("remove");
+    reboot(&path, |_| {});
+
+    let report = rig.pull(rig.server.find("7").expect("find").expect("held"));
+    assert_eq!(["cut", "lost", "result"].map(|name| rig.read(name)), ["cut", "lost", "42"]);
+    let kept = Reason::Unverified;
+    assert_eq!(notes(&report), [(".", Reason::Rebooted), ("cut", kept), ("lost", kept)]);
+    assert!(!report.is_complete());
+}
+
+#[test]
+fn a_push_after_a_crash_repairs_a_file_whose_stamp_is_unchanged() {
+    let rig = Rig::new(&["a", "intact"]);
+    let path = rig.push().1.path();
+    write(&path, "a", "\0");
+    let stamp = Stamp::of(&fs::metadata(path.join("a")).expect("stat"));
+    reboot(&path, |index| index.pairs.get_mut(b"a".as_slice()).expect("known").server = stamp);
+
+    let (pushed, pulled) = rig.run(|dir| assert_eq!(snapshot(dir), snapshot(&rig.local)));
+    assert_eq!(pushed.bytes, 1);
+    assert!(pulled.notes.is_empty(), "{pulled:?}");
 }
 
 #[test]
