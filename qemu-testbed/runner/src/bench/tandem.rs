@@ -12,6 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::redis::{Redis, CLIENT_NODE};
 
 const UNPROTECTED: &str = "--portable --no-balance";
+const PROGRAM: &str = "/usr/local/share/rewrite.py";
 /// Expands to the number of the job that [`run_job`] has started last.
 const LAST_JOB: &str = "$(cat /var/tmp/rewrite.job)";
 /// How long the computation takes without checkpoints.
@@ -21,8 +22,9 @@ const SAMPLE_TIME: Duration = Duration::from_secs(15);
 
 /// Checkpoints follow each other without a break only while output waits, so both cases are timed.
 pub(super) fn computation(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let command =
-        |load: &str, steps: u64| format!("python3 -S {SCRIPTS}/rewrite.py {load} {steps}");
+    // A portable job has its own `/var/tmp`, so it cannot see the scripts.
+    let command = |load: &str, steps: u64| format!("python3 -S {PROGRAM} {load} {steps}");
+    cluster.sh(1, &format!("install -D {SCRIPTS}/rewrite.py {PROGRAM}"))?;
     let rate = guests::rate(cluster, 512, |steps| command("64 silent", steps))?;
     for (load, what) in [
         ("64 silent", "rewrites 64 MB, silent"),
@@ -68,9 +70,6 @@ pub(super) fn redis(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
             thread::sleep(SAMPLE_TIME);
             Ok(())
         })?;
-        let strace = "timeout 10 strace -qq -f -tt -y -s 24 -o /run/calls -p \
-                      $(systemctl show -P MainPID holond); tail -n 3000 /run/calls | cut -c -170";
-        println!("system calls of the home's daemon:\n{}", cluster.sh(1, strace)?);
         print_journal(cluster, 1)?;
     }
     let before = redis.replies(cluster)?.concat().len();
