@@ -31,6 +31,13 @@ pub(crate) fn prepare() -> Result<()> {
         mount(Some("tracefs"), TRACEFS, Some("tracefs"), flags, None::<&str>)
             .context("cannot mount tracefs, which shows whether a job has reached a limit")?;
     }
+    for (event, _) in events() {
+        ensure!(
+            Path::new(TRACEFS).join("events").join(event).exists(),
+            "the trace event {event} is missing, so a job could reach a limit unnoticed; use a \
+             kernel with CONFIG_EVENT_TRACING and without lockdown=confidentiality"
+        );
+    }
     Ok(())
 }
 

@@ -62,7 +62,6 @@ pub(super) fn find(it: &Relocator, uid: u32) -> Result<Arc<Open>> {
 pub(super) fn create(it: &Relocator, limits: Resources, disk: Option<u64>) -> Result<Arc<Open>> {
     // The lock also protects the name of the image.
     let mut all = it.tenants.0.lock();
-    shortage::prepare()?;
     let (free, uid) = (free_space(&it.node.state_dir)?, unused_uid()?);
     let (disk_bytes, spare) = (disk.unwrap_or(DEFAULT_DISK_MAX.min(free / 4)), free - free / 10);
     let (place, mib) = (it.node.state_dir.display(), spare >> 20);
@@ -82,6 +81,8 @@ pub(super) fn create(it: &Relocator, limits: Resources, disk: Option<u64>) -> Re
     // The loop device keeps the file, so an unmount or a crash frees its space.
     let _ = fs::remove_file(image);
     mounted.context("cannot create the disk for the jobs")?;
+    // The mount has loaded ext4, and with it its trace events.
+    shortage::prepare()?;
     limit_slice(&open.tenant)?;
     all.retain(|_, other| other.strong_count() > 0);
     all.insert(uid, Arc::downgrade(&open));
