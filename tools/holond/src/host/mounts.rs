@@ -30,8 +30,13 @@ pub(crate) struct NfsMount {
 
 /// The mount table of a process, given as a PID or as `self`.
 pub(crate) fn table_of(process: impl std::fmt::Display) -> Result<Vec<MountInfo>> {
+    text_of(process).map(|table| parse(&table))
+}
+
+/// The mount table of a process. Parsing it takes several times as long as reading it.
+pub(crate) fn text_of(process: impl std::fmt::Display) -> Result<String> {
     let path = format!("/proc/{process}/mountinfo");
-    Ok(parse(&text::read(&path).context(path)?))
+    text::read(&path).context(path)
 }
 
 pub(crate) fn parse(table: &str) -> Vec<MountInfo> {
@@ -44,7 +49,8 @@ pub(crate) fn is_nfs(mount: &MountInfo) -> bool {
 
 /// The NFS mounts of a process that a portable job can have, each after those that contain it.
 pub(crate) fn nfs_of(process: impl std::fmt::Display) -> Result<Vec<NfsMount>> {
-    table_of(process).map(|table| nfs_in(&table))
+    let table = text_of(process)?;
+    Ok(if table.contains(" - nfs") { nfs_in(&parse(&table)) } else { Vec::new() })
 }
 
 fn nfs_in(table: &[MountInfo]) -> Vec<NfsMount> {

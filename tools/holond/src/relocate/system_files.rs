@@ -73,6 +73,13 @@ pub(super) fn can_be_copied(file: &UsedFile) -> bool {
 
 /// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
 pub(super) fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
+    let described =
+        |(path, file): (PathBuf, File)| describe(it, &path, &file).map(|used| (used, file));
+    find(job)?.into_iter().map(described).collect()
+}
+
+/// Like [`list`], but with only the path of each file.
+pub(super) fn find(job: &Candidate) -> Result<Vec<(PathBuf, File)>, Blocked> {
     let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
     let carried = super::carry::moving::directories(job);
     let scratch = crate::job::service::scratch(&job.record).paths;
@@ -101,12 +108,14 @@ pub(super) fn list(it: &Relocator, job: &Candidate) -> Result<Vec<(UsedFile, Fil
             found.insert((path, version), file);
         }
     }
-    let described = found.into_iter().map(|((path, _), file)| {
-        let used = open_regular(&file).and_then(|open| UsedFile::with_content(it, &open, &path));
-        let used = used.with_context(|| path.display().to_string());
-        Ok((used.map_err(|error| Blocked::new(Cause::Job, error))?, file))
-    });
-    described.collect()
+    Ok(found.into_iter().map(|((path, _), file)| (path, file)).collect())
+}
+
+/// Describes a file that [`find`] has returned.
+pub(super) fn describe(it: &Relocator, path: &Path, pinned: &File) -> Result<UsedFile, Blocked> {
+    let used = open_regular(pinned).and_then(|open| UsedFile::with_content(it, &open, path));
+    let used = used.with_context(|| path.display().to_string());
+    used.map_err(|error| Blocked::new(Cause::Job, error))
 }
 
 /// The digests of the files that a node must have to become the job's home.

@@ -168,13 +168,13 @@ impl Attempt<'_> {
         let (root, frozen) = self.freeze(&saving)?;
         let noted = self.save_frozen(root, &frozen);
         it.jobs.sessions.resume_input(number);
+        let kept_room = room.as_ref().filter(|_| self.is_tandem()).map(Room::unclaimed);
         let finished = self.finish(&saving, &frozen, noted?, room, earlier.as_deref());
         let (saved, memory) = finished.map_err(failed)?;
-        if !self.is_tandem() {
+        let Some(room) = kept_room else {
             return Ok((saved, self.options.stop.then_some(saving)));
-        }
-        let instance = self.job.init.instance;
-        self.memo.baseline = Some(Baseline::keep(saving, instance, memory, frozen.memory_len));
+        };
+        self.memo.baseline = Some(Baseline::keep(saving, room, memory, frozen.memory_len));
         Ok((saved, None))
     }
 
@@ -232,7 +232,8 @@ impl Attempt<'_> {
         let (memo, audience) = (&mut self.memo.files, self.options.audience);
         let mut files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
         files.total_bytes += state::stored::save(job, writer, audience)?;
-        Ok(Noted { job: describe(it, job), clocks, software: software::used(it, job)?, files, log })
+        let software = self.memo.software.used(it, job)?;
+        Ok(Noted { job: describe(it, job), clocks, software, files, log })
     }
 
     /// Marks the end of a held log, and saves that of a tandem job.

@@ -3,7 +3,6 @@
 
 use super::memory::watch;
 use super::room::Room;
-use crate::host::cgroup::Instance;
 use crate::host::tasks;
 use crate::kernel::save::Saving;
 use crate::relocate::checkpoint::file::Content;
@@ -19,10 +18,9 @@ pub(super) struct Baseline {
 
 impl Baseline {
     /// `memory` is where the file has the `len` bytes of the snapshot.
-    pub(super) fn keep(saving: Saving, job: Instance, memory: Vec<Content>, len: u64) -> Self {
+    pub(super) fn keep(saving: Saving, mut room: Room, memory: Vec<Content>, len: u64) -> Self {
         let ((watching, ended), (give_back, returned)) = (channel(), channel());
         tasks::spawn(move || {
-            let mut room = Room::of(job);
             if room.claim(len) && watch(&saving, room, &AtomicU64::new(len), &ended) {
                 drop(give_back.send(saving));
             }

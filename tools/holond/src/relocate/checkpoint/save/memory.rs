@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+/// The buffer grows once it has been filled. Clearing a large one would delay a small increment.
+const FIRST_BUFFER_LEN: usize = 64 << 10;
 const BUFFER_LEN: usize = 1 << 20;
 /// After how many bytes the progress is reported, and a frozen job may resume.
 const STEP_LEN: u64 = 16 << 20;
@@ -100,7 +102,7 @@ impl Copier<'_> {
         let state = if is_frozen { " while it is paused" } else { "" };
         let (done, total) = ((self.total - before) >> 20, self.total.div_ceil(1 << 20));
         (self.progress)(format!("saving its memory{state}: {done} of {total} MiB"));
-        self.buffer.resize(BUFFER_LEN, 0);
+        self.buffer.resize(self.buffer.len().max(FIRST_BUFFER_LEN), 0);
         while len < STEP_LEN {
             let Some(Pages { member, address, bytes, unchanged }) =
                 self.saving.read(&mut self.buffer)?
@@ -117,6 +119,9 @@ impl Copier<'_> {
             }
             len += bytes.len() as u64 + unchanged;
             self.rest.store(before.saturating_sub(len), Relaxed);
+            if bytes.len() == FIRST_BUFFER_LEN {
+                self.buffer.resize(BUFFER_LEN, 0);
+            }
         }
         Ok(true)
     }

@@ -4,8 +4,8 @@
 //! kernel cannot reclaim the snapshot, so without enough room the OOM killer would hit the job.
 
 use crate::host::cgroup::{self, Instance};
-use procfs::{Current, Meminfo};
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,6 +26,11 @@ impl Room {
         let all = own.iter().map(PathBuf::as_path).chain(above);
         let limits = all.filter_map(|dir| Some((dir.to_owned(), limit(dir)?))).collect();
         Self { limits, reserved: 0 }
+    }
+
+    /// The same room, for another snapshot.
+    pub(super) fn unclaimed(&self) -> Self {
+        Self { limits: self.limits.clone(), reserved: 0 }
     }
 
     /// Sets `len` bytes aside, if the job then has a quarter of its room left to grow in.
@@ -52,7 +57,7 @@ impl Room {
 
     /// `others` is what the snapshots of other jobs may yet take from the node and a shared cgroup.
     fn free(&self, others: u64) -> u64 {
-        let of_node = Meminfo::current().ok().and_then(|it| it.mem_available).unwrap_or(0);
+        let of_node = available().unwrap_or(0);
         // The cgroup of a job that has exited is gone, and its snapshot is still valid.
         let free = |(dir, limit): &(PathBuf, u64)| {
             let is_shared = dir.extension().is_some_and(|it| it == "slice");
@@ -66,6 +71,13 @@ impl Drop for Room {
     fn drop(&mut self) {
         self.reserve(0);
     }
+}
+
+/// The node's `MemAvailable`. It is read too often to parse the whole file.
+fn available() -> Option<u64> {
+    let mut lines = BufReader::new(File::open("/proc/meminfo").ok()?).lines().map_while(Result::ok);
+    let line = lines.find(|line| line.starts_with("MemAvailable:"))?;
+    Some(line.split_whitespace().nth(1)?.parse::<u64>().ok()? << 10)
 }
 
 fn number(dir: &Path, name: &str) -> Option<u64> {

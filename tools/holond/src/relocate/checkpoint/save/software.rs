@@ -7,35 +7,60 @@ use crate::relocate::check::{open_regular, Candidate};
 use crate::relocate::checkpoint::file::{Content, Writer};
 use crate::relocate::checkpoint::sections::SystemFile;
 use crate::relocate::displace::UsedFile;
-use crate::relocate::requests::Blocked;
+use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::{system_files, Relocator};
 use anyhow::{ensure, Context, Result};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use xxhash_rust::xxh3::Xxh3;
 
 const BUFFER_LEN: u64 = 256 << 10;
 
-/// The files of a frozen job. Their descriptors keep them from being deleted after it has resumed.
-pub(super) struct Used(Vec<(UsedFile, File)>);
+/// The path, device, inode number, size and ctime of a file.
+type Version = (PathBuf, [u64; 3], [i64; 2]);
 
-pub(super) fn used(it: &Relocator, job: &Candidate) -> Result<Used, Blocked> {
-    system_files::list(it, job).map(Used)
+/// The files of a frozen job.
+pub(super) struct Used(Vec<(Version, Entry)>);
+
+enum Entry {
+    Unchanged(SystemFile),
+    /// The descriptor keeps it from being deleted after the job has resumed.
+    New(UsedFile, File),
 }
 
-/// The content that the checkpoint file already has, by its hash.
+/// What the checkpoint file already has.
 #[derive(Default)]
-pub(super) struct Memo(HashMap<[u64; 2], Content>);
+pub(super) struct Memo {
+    by_hash: HashMap<[u64; 2], Content>,
+    /// The files of the previous checkpoint.
+    previous: HashMap<Version, SystemFile>,
+}
 
 impl Memo {
     /// Before a first checkpoint, hashes the files, so that the freeze finds the digests cached.
     pub(super) fn warm_up(&self, it: &Relocator, job: &Candidate) {
-        if self.0.is_empty() {
+        if self.by_hash.is_empty() {
             // The freeze reports the errors that last.
-            drop(used(it, job));
+            drop(system_files::list(it, job));
         }
+    }
+
+    pub(super) fn used(&mut self, it: &Relocator, job: &Candidate) -> Result<Used, Blocked> {
+        let (mut previous, mut all) = (std::mem::take(&mut self.previous), Vec::new());
+        for (path, pinned) in system_files::find(job)? {
+            let data = pinned.metadata().map_err(|error| Blocked::new(Cause::Job, error))?;
+            let version =
+                (path, [data.dev(), data.ino(), data.len()], [data.ctime(), data.ctime_nsec()]);
+            let entry = match previous.remove(&version) {
+                Some(stored) => Entry::Unchanged(stored),
+                None => Entry::New(system_files::describe(it, &version.0, &pinned)?, pinned),
+            };
+            all.push((version, entry));
+        }
+        Ok(Used(all))
     }
 
     /// `user` is the one who gets the checkpoint, if it is exported.
@@ -45,9 +70,15 @@ impl Memo {
         user: Option<&Account>,
         writer: &mut Writer,
     ) -> Result<Vec<SystemFile>> {
-        let store = |(file, pinned): (UsedFile, File)| {
-            let stored = self.store_one(&file, &pinned, user, writer);
-            stored.with_context(|| format!("cannot save {}", file.path().display()))
+        let store = |(version, entry): (Version, Entry)| -> Result<SystemFile> {
+            let stored = match entry {
+                Entry::Unchanged(stored) => stored,
+                Entry::New(file, pinned) => self
+                    .store_one(&file, &pinned, user, writer)
+                    .with_context(|| format!("cannot save {}", file.path().display()))?,
+            };
+            self.previous.insert(version, stored.clone());
+            Ok(stored)
         };
         files.into_iter().map(store).collect()
     }
@@ -66,8 +97,8 @@ impl Memo {
         let is_configuration = user.is_some() && file.path().starts_with("/etc");
         let is_copied =
             system_files::can_be_copied(file) || is_configuration && file.may_be_copied();
-        if is_copied && !self.0.contains_key(&hash) {
-            self.0.insert(hash, copy(&open, hash, writer)?);
+        if is_copied && !self.by_hash.contains_key(&hash) {
+            self.by_hash.insert(hash, copy(&open, hash, writer)?);
         }
         let inode = crate::restore::inode_of(&data);
         Ok(SystemFile {
@@ -78,7 +109,7 @@ impl Memo {
             uid: data.uid(),
             gid: data.gid(),
             hash,
-            content: self.0.get(&hash).filter(|_| is_copied).cloned(),
+            content: self.by_hash.get(&hash).filter(|_| is_copied).cloned(),
         })
     }
 }
