@@ -11,7 +11,6 @@ use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{store, takeover, Cluster};
-use crate::host::tasks;
 use crate::host::time::{age, now_rfc3339};
 use crate::job::held;
 use crate::relocate::checkpoint::file::{Commit, Writer};
@@ -157,12 +156,18 @@ fn replicate(
     let (own, present) = (cluster.node.own(), job.checkpoints.holders());
     let preferred = previous.map_or(present, |it| it.holders.as_slice());
     let (holders, errors) = copies::place(cluster, preferred, |slot| {
-        let start = match previous.filter(|it| it.holders.contains(&slot)) {
-            _ if slot == own => return Ok(()),
-            Some(last) if copies::has(cluster, slot, job.job, last, false)? => last.len,
-            _ => 0,
-        };
-        copies::send(cluster, job.job, new, (slot, start), progress)
+        let send = |start| copies::send(cluster, job.job, new, (slot, start), progress);
+        let has = |last: &Stored| copies::has(cluster, slot, job.job, last, false);
+        match previous.filter(|it| it.holders.contains(&slot)) {
+            _ if slot == own => Ok(()),
+            // This saves a round trip, because a holder refuses bytes that would leave a gap.
+            Some(last) if job.checkpoints.tandem => match send(last.len) {
+                Err(_) if !has(last)? => send(0),
+                sent => sent,
+            },
+            Some(last) if has(last)? => send(last.len),
+            _ => send(0),
+        }
     });
     // An older checkpoint that survives this node is worth more than a newer one that does not.
     let has_replica = present.iter().any(|slot| *slot != own && cluster.is_up(*slot));
@@ -213,20 +218,21 @@ fn publish_then(
     );
     on_commit();
     stored.is_committed = true;
-    let records = Vec::from_iter(change(&stored));
-    let cluster = cluster.clone();
-    let announce = move || {
-        // After a reboot, this node must not report the job's loss with a revision already in use.
-        store::write(&cluster);
-        cluster.broadcast(UpdateJobs { records });
-    };
-    if job.checkpoints.tandem {
-        // Its next checkpoint need not wait for two further syncs.
-        tasks::spawn(announce);
-    } else {
-        announce();
+    let record = change(&stored);
+    // The next commit of a tandem job usually follows at once, and implies this one.
+    if !job.checkpoints.tandem
+        || [stored.file.first, job.checkpoints.number()].contains(&stored.number)
+    {
+        announce(cluster, record);
     }
     Ok(stored)
+}
+
+/// Tells the other nodes that the checkpoint in this home's `record` is committed.
+pub(super) fn announce(cluster: &Arc<Cluster>, record: Option<JobRecord>) {
+    // After a reboot, this node must not report the loss of the job with a revision already in use.
+    store::write(cluster);
+    cluster.broadcast(UpdateJobs { records: Vec::from_iter(record) });
 }
 
 /// Replaces the copies of a job's last checkpoint that are missing, on a node that is down or

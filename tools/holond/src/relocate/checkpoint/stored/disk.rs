@@ -46,8 +46,10 @@ pub(super) fn is_garbage(job: Option<&JobRecord>, own: u32, file: FileId, idle: 
     }
     let Some(last) = &job.checkpoints.last else { return is_abandoned };
     let is_replaced = last.holders.len() >= COPIES && !last.holders.contains(&own);
+    // A busy tandem job does not announce its commits, but makes each before the next checkpoint.
+    let is_settled = last.is_committed || job.checkpoints.tandem && last.number > last.file.first;
     match file.cmp(&last.file) {
-        Ordering::Less => last.is_committed,
+        Ordering::Less => is_settled,
         Ordering::Equal => last.is_committed && is_replaced && is_abandoned,
         Ordering::Greater => is_abandoned,
     }

@@ -28,6 +28,8 @@ const RETRY_TIME: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 3;
 /// How often such a job is checked for output.
 const POLL_TIME: Duration = Duration::from_millis(4);
+/// After how much of such a pause the other nodes are told of the commit.
+const ANNOUNCE_TIME: Duration = Duration::from_millis(100);
 
 fn runs_here(it: &Relocator, record: &JobRecord) -> bool {
     record.home == it.node.own() && record.state == JobState::Running && record.moving_to.is_none()
@@ -123,7 +125,11 @@ fn epoch(it: &Relocator, record: &JobRecord) {
     });
     // Without output, nobody can observe how much a takeover would repeat.
     let may_rest = |now: JobRecord| failures > 1 || !held::is_waiting(&it.node, &now);
+    let mut announcement = Some(Timer::after(it.node.time(ANNOUNCE_TIME)));
     while !next.is_due() && running(it, job).is_ok_and(may_rest) {
+        if announcement.take_if(|timer| timer.is_due()).is_some() {
+            commit::announce(&it.cluster, running(it, job).ok());
+        }
         std::thread::sleep(it.node.time(POLL_TIME));
     }
 }

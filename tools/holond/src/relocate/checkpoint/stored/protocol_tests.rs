@@ -226,6 +226,20 @@ fn the_first_checkpoint_after_a_takeover_is_an_increment() -> anyhow::Result<()>
 }
 
 #[test]
+fn a_later_checkpoint_of_a_tandem_job_shows_that_its_file_is_committed() {
+    let mut nodes = Nodes::new();
+    nodes.change_everywhere(|it| it.checkpoints.tandem = true);
+    nodes.store(b"1").expect("stored");
+    nodes.work.chain = None;
+    // The majority then includes the replica.
+    nodes.lost.lock().push((2, "AcceptRun"));
+    for files in [2, 1] {
+        nodes.store(b"2").expect("stored");
+        assert_eq!(nodes.files_after_sweep(1), files);
+    }
+}
+
+#[test]
 fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
     let nodes = Nodes::new();
     nodes.change_everywhere(|it| it.checkpoints.hold_output = true);
