@@ -194,10 +194,19 @@ fn has_no_client(it: &Relocator, job: &JobRecord, init: &InitHandle) -> Result<(
     }
 }
 
+fn mount_ids(table: &str) -> impl Iterator<Item = &str> {
+    table.lines().filter_map(|line| line.split(' ').next())
+}
+
 fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
     let known = match job.record {
         JobRecord { is_portable: true, .. } => {
-            mounts::parse(&text::read(below(&job.root(), MOUNT_TABLE))?)
+            let known = text::read(below(&job.root(), MOUNT_TABLE))?;
+            // A tandem job is checked before each of its replies.
+            if mount_ids(&known).eq(mount_ids(&mounts::text_of(job.init.pid)?)) {
+                return Ok(());
+            }
+            mounts::parse(&known)
         }
         JobRecord { disk_node: None, .. } => mounts::table_of("self")?,
         // The `mount` of a displaced job waits.
