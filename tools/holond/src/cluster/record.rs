@@ -417,7 +417,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_lost_job_keeps_the_limits_that_confine_a_lenders_checkpoint() {
-        let limit = holon_api::request::Limit { resource: libc::RLIMIT_NPROC, soft: 9, hard: 9 };
+        let limit = Limit { resource: libc::RLIMIT_NPROC, soft: 9, hard: 9 };
         let mut job = JobRecord { limits: vec![limit], ..record(3, 0) };
         job.checkpoints.may_leave = true;
         job.checkpoints.last.get_or_insert_default().holders.push(0);
