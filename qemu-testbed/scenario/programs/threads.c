@@ -99,23 +99,25 @@ struct reader {
 
 static void open_state(struct reader *reader)
 {
-	int file = open("/proc/thread-self/stat", O_RDONLY);
+	int file = open("/proc/thread-self/syscall", O_RDONLY);
 
 	if (file < 0)
-		perror("/proc/thread-self/stat");
+		perror("/proc/thread-self/syscall");
 	atomic_store(&reader->state, file < 0 ? -1 : file);
 }
 
-/* Whether the kernel has it wait for a page. */
+/*
+ * Whether the reader sleeps outside a system call, and so in a page fault. Its stat file would be
+ * too slow: away from home, reading that takes a round trip, as long as the fault itself.
+ */
 static int is_asleep(struct reader *reader)
 {
 	int file = atomic_load(&reader->state);
-	char text[512] = "", *end;
+	char text[512] = "";
 
 	if (file <= 0 || pread(file, text, sizeof(text) - 1, 0) <= 0)
 		return 0;
-	end = strrchr(text, ')');
-	return end && end[1] == ' ' && end[2] == 'D';
+	return !strncmp(text, "-1 ", 3);
 }
 
 static void *reads(void *arg)
