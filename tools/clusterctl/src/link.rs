@@ -47,6 +47,11 @@ impl Link {
         self.change(|state| (state.has_job, state.takes_input) = (true, takes_input));
     }
 
+    /// Output can precede the report of the start, and a signal in response to it is for the job.
+    pub(crate) fn has_output(&self) {
+        self.state().has_job = true;
+    }
+
     /// The job is lost; another connection is tried.
     pub(crate) fn lost(&self) {
         self.change(|state| (state.has_job, state.takes_input) = (false, false));

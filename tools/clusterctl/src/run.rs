@@ -193,6 +193,9 @@ impl Client {
                 }
                 Err(error) => return Err(error.into()),
             };
+            if matches!(reply, Reply::Stdout | Reply::Stderr) {
+                self.link.has_output();
+            }
             match reply {
                 Reply::Started { job, .. } if self.detach => return Ok(End::Detached(job)),
                 Reply::Started { job, streamed, .. } => {
@@ -225,8 +228,16 @@ impl Client {
     /// Hangs up on a job whose output has no reader, and waits for its end. Dying of `SIGPIPE`
     /// instead would leave the files of a `--via` job behind.
     fn hang_up(&self, args: &Args) -> Result<u8, ApiError> {
-        let _ = self.link.connection().socket().shutdown(std::net::Shutdown::Both);
-        if let Some(job) = self.job {
+        let (connection, mut started) = (self.link.connection(), self.job);
+        while started.is_none() {
+            match client::receive(&connection)?.0 {
+                Reply::Started { job, .. } => started = Some(job),
+                Reply::Exited { .. } => break,
+                _ => {}
+            }
+        }
+        let _ = connection.socket().shutdown(std::net::Shutdown::Both);
+        if let Some(job) = started {
             client::ask(args, &Request::JobWait { job })?;
         }
         Ok(exit_status(SIGNAL_BASE + libc::SIGPIPE))

@@ -2,7 +2,7 @@
 
 use holon_api::arg::Arg;
 use holon_api::frame::{Connection, Frame};
-use holon_api::request::{Reply, Request, RunSpec};
+use holon_api::request::{Reply, Request, RunInput, RunSpec};
 use holon_api::rows::{JobRow, List};
 use holon_api::ProcessId;
 use std::fs::{self, File, Permissions};
@@ -61,6 +61,7 @@ fn play(script: &str) -> String {
 fn answer(client: &Connection) {
     let Ok(Some(Frame { value, mut fds, .. })) = client.receive::<Request>() else { return };
     let reply = match (value, fds.pop().map(File::from)) {
+        (Request::Run(spec), None) if spec.argv[0].as_bytes() == b"early" => early(client),
         (Request::Run(spec), None) => run(client, &spec),
         (Request::JobList { .. }, _) => Reply::Jobs(List::new("JobList", Vec::<JobRow>::new())),
         (Request::JobWait { .. }, _) => Reply::Exited { status: 0, note: None, again: false },
@@ -78,6 +79,14 @@ fn checkpoint(mut file: File) -> Reply {
     }
     file.write_all(b"state").expect("written");
     Reply::JobSaved(Default::default())
+}
+
+/// Sends output without having reported a start, and exits with the number of the next signal.
+fn early(client: &Connection) -> Reply {
+    client.send_with(&Reply::Stdout, b"ready\n", &[]).expect("sent");
+    let input = client.receive::<RunInput>().expect("valid").map(|frame| frame.value);
+    let Some(RunInput::Signal { signal }) = input else { panic!("no signal") };
+    Reply::Exited { status: signal, note: None, again: false }
 }
 
 fn run(client: &Connection, spec: &RunSpec) -> Reply {
@@ -109,6 +118,13 @@ fn the_results_of_a_detached_job_are_fetched() {
 #[test]
 fn the_results_come_back_if_the_output_has_no_reader() {
     assert_eq!(play("via run -- sh -c 'touch result; seq 20000' | true; ls"), "result\n");
+}
+
+#[test]
+fn a_signal_after_the_first_output_reaches_the_job() {
+    let script = "mkfifo ../out; clusterctl --via lab run -- early >../out &
+        read line <../out; kill $!; wait $! || echo $?";
+    assert_eq!(play(script), "15\n");
 }
 
 #[test]
