@@ -173,10 +173,14 @@ impl JobRecord {
 
     /// Whether this record supersedes `other`. Different start times mean different jobs with a
     /// reused number. A later run wins over an earlier one. At equal revisions `Ended` wins,
-    /// because a home that lost its last changes in a power failure reuses revisions.
+    /// because a home that lost its last changes in a power failure reuses revisions. For the same
+    /// reason, its report that it has stopped a run wins over its own record of that live run.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         let order = |r: &Self| (r.restarts, r.revision, r.state == JobState::Ended);
+        let has_stopped =
+            self.state == JobState::Fenced && !other.state.is_over() && self.home == other.home;
         match self.started.cmp(&other.started) {
+            Ordering::Equal if has_stopped => order(self) >= order(other),
             Ordering::Equal => order(self) > order(other),
             later => later == Ordering::Greater,
         }
@@ -425,6 +429,16 @@ pub(crate) mod tests {
             job.state = state;
             job.drop_unneeded();
             assert_eq!(job.limits.len(), count);
+        }
+    }
+
+    #[test]
+    fn a_home_can_report_a_stopped_run_with_a_revision_that_it_has_used_before() {
+        let of = |state, home| JobRecord { state, ..record(3, home) };
+        let (fenced, running) = (of(JobState::Fenced, 0), of(JobState::Running, 0));
+        assert!(fenced.is_newer_than(&running) && !running.is_newer_than(&fenced));
+        for other in [of(JobState::Running, 1), of(JobState::Lost, 0), fenced.clone()] {
+            assert!(!fenced.is_newer_than(&other));
         }
     }
 
