@@ -3,16 +3,15 @@
 //!
 //! - Keys belong to a UID in all namespaces, so a lender's code could read those of the account.
 //!   `request_key` also starts a helper outside the sandbox.
-//! - The workers of io_uring escape the [trace](super::shortage) of a job, and a ring cannot be
-//!   saved.
+//! - The workers of io_uring escape the [trace](super::shortage) of a job.
 
 use libc::{sock_filter, BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 use nix::errno::Errno;
 use std::mem::offset_of;
 
-/// `add_key`, `request_key`, `keyctl` and `io_uring_setup`.
-const DENIED_X86_64: [u32; 4] = [248, 249, 250, 425];
-const DENIED_I386: [u32; 4] = [286, 287, 288, 425];
+/// `add_key`, `request_key`, `keyctl` and all calls of io_uring, because an image can have a ring.
+const DENIED_X86_64: [u32; 6] = [248, 249, 250, 425, 426, 427];
+const DENIED_I386: [u32; 6] = [286, 287, 288, 425, 426, 427];
 const AUDIT_ARCH_I386: u32 = 0x4000_0003;
 /// The x32 ABI has the numbers of x86-64, with this bit.
 const X32_BIT: u32 = 1 << 30;
@@ -31,7 +30,7 @@ fn if_equal(value: u32, then: &[sock_filter]) -> Vec<sock_filter> {
     all
 }
 
-fn allow_except(denied: [u32; 4]) -> Vec<sock_filter> {
+fn allow_except(denied: [u32; 6]) -> Vec<sock_filter> {
     let deny = statement(BPF_RET, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs());
     let mut all =
         vec![load(offset_of!(libc::seccomp_data, nr)), statement(BPF_ALU | BPF_AND, !X32_BIT)];
@@ -85,8 +84,10 @@ mod tests {
                 libc::SYS_request_key,
                 libc::SYS_keyctl,
                 libc::SYS_io_uring_setup,
+                libc::SYS_io_uring_enter,
+                libc::SYS_io_uring_register,
             ];
-            assert_eq!(denied.map(call), [Err(Errno::ENOSYS); 4]);
+            assert_eq!(denied.map(call), [Err(Errno::ENOSYS); 6]);
             assert!(call(libc::SYS_getpid).is_ok());
         };
         std::thread::spawn(filtered).join().expect("no panic");

@@ -19,13 +19,18 @@ const FORKS: [u32; 7] = [56, 57, 58, 435, 120, 2, 190];
 /// address, or that the job has reached its own limit.
 const PROBES: [u32; 4] = [26, 27, 28, 149];
 
-/// Checks that this machine can record every refusal.
-pub(crate) fn prepare() -> Result<()> {
+fn check_overcommit() -> Result<()> {
     const STRICT: &str = "2";
     ensure!(
         text::read("/proc/sys/vm/overcommit_memory")?.trim() != STRICT,
         "strict overcommit could refuse a job memory unnoticed; set vm.overcommit_memory to 0"
     );
+    Ok(())
+}
+
+/// Checks that this machine can record every refusal.
+pub(crate) fn prepare() -> Result<()> {
+    check_overcommit()?;
     if !Path::new(INSTANCES).exists() {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         mount(Some("tracefs"), TRACEFS, Some("tracefs"), flags, None::<&str>)
@@ -85,10 +90,12 @@ pub(crate) fn watch(job: u32, init_pid: i32) -> Result<()> {
 
 /// Fails if the job has been refused anything since [`watch`].
 pub(crate) fn check(job: u32) -> Result<()> {
+    check_overcommit()?;
     let read = |name: &str| text::read(instance(job).join(name)).context("cannot read its trace");
     let trace = read("trace")?;
     // `trace-cmd reset` stops all instances.
-    for switch in ["tracing_on", "events/raw_syscalls/sys_exit/enable"] {
+    let switches = events().map(|(event, _)| format!("events/{event}/enable"));
+    for switch in switches.iter().map(String::as_str).chain(["tracing_on"]) {
         ensure!(read(switch)?.starts_with('1'), "another program has stopped its trace");
     }
     let Some(event) = trace.lines().find(|it| !it.starts_with('#')) else { return Ok(()) };

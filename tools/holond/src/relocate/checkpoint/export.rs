@@ -165,9 +165,25 @@ fn write(it: &Relocator, request: &WriteExport, bytes: &[u8]) -> Result<()> {
     submitted
 }
 
+/// A file is restored without a sandbox, so it must not have code from outside the cluster.
+fn check_origin(it: &Relocator, job: u32) -> Result<(), ApiError> {
+    let (why, fix) = match it.cluster.job(job) {
+        Some(record) if record.checkpoints.lent.is_some() => (
+            "it has been at a lender, whose code a restore of the file would run without a sandbox",
+            "keep its checkpoints in the cluster; `clusterctl job fetch` copies its files",
+        ),
+        Some(record) if record.account.is_tenant => {
+            ("it belongs to another cluster", "stop `clusterctl lend` to hand it back")
+        }
+        _ => return Ok(()),
+    };
+    Err(refusal(anyhow!(why)).fix(fix))
+}
+
 fn export(it: &Arc<Relocator>, request: &ExportJob, slot: u32) -> Result<JobSaved, ApiError> {
     let (ExportJob { job, destination, requester, stop }, began) =
         (request.clone(), Instant::now());
+    check_origin(it, job)?;
     let progress = |line| drop(it.exports.progress.lock().insert(destination, line));
     progress("waiting for the job".into());
     let client = Client { it: it.clone(), slot, destination };
@@ -195,4 +211,25 @@ pub(in crate::relocate) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, request: WriteExport, envelope| {
         write(it, &request, &envelope.blob).map_err(refusal)
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::checkpoints::Lent;
+    use crate::cluster::record::tests::record;
+
+    #[test]
+    fn foreign_code_is_not_exported() {
+        let it = crate::daemon::tests::daemon().relocator.clone();
+        let (mut returned, mut hosted) = (record(3, 0), record(4, 0));
+        returned.checkpoints.lent = Some(Lent { run: 0, lender: "desk".into() });
+        returned.restarts = 1;
+        hosted.account.is_tenant = true;
+        for (job, why) in [(returned, "at a lender"), (hosted, "another cluster")] {
+            let request = ExportJob { job: job.job, destination: 0, requester: 0, stop: false };
+            it.cluster.state().jobs.merge(job);
+            assert!(export(&it, &request, 0).is_err_and(|error| error.why.contains(why)));
+        }
+    }
 }
