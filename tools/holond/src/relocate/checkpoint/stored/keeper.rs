@@ -28,6 +28,8 @@ const RETRY_TIME: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 3;
 /// How often such a job is checked for output.
 const POLL_TIME: Duration = Duration::from_millis(4);
+/// The same if it has no address, so that no reply can be waiting. Each check preempts the job.
+const LOG_POLL_TIME: Duration = Duration::from_millis(50);
 /// After how much of such a pause the other nodes are told of the commit.
 const ANNOUNCE_TIME: Duration = Duration::from_millis(100);
 
@@ -125,12 +127,13 @@ fn epoch(it: &Relocator, record: &JobRecord) {
     });
     // Without output, nobody can observe how much a takeover would repeat.
     let may_rest = |now: JobRecord| failures > 1 || !held::is_waiting(&it.node, &now);
+    let poll = if record.addresses.is_empty() { LOG_POLL_TIME } else { POLL_TIME };
     let mut announcement = Some(Timer::after(it.node.time(ANNOUNCE_TIME)));
     while !next.is_due() && running(it, job).is_ok_and(may_rest) {
         if announcement.take_if(|timer| timer.is_due()).is_some() {
             commit::announce(&it.cluster, running(it, job).ok());
         }
-        std::thread::sleep(it.node.time(POLL_TIME));
+        std::thread::sleep(it.node.time(poll));
     }
 }
 
