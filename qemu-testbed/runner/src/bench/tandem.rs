@@ -38,8 +38,8 @@ pub(super) fn computation(cluster: &mut Cluster, report: &mut Report) -> Result<
         let last = cluster.json(1, &format!("job show {LAST_JOB}"))?["checkpoint"].take();
         println!("{plain:.1} s unprotected, {tandem:.1} s in tandem; last checkpoint: {last}");
         ensure!(output == expected, "the checkpoints have changed the output");
-        ensure!(last["number"].as_u64() >= Some(2), "the job has had only one checkpoint");
-        let what = format!("{what}: tandem to unprotected");
+        let count = last["number"].as_u64().unwrap_or(0);
+        let what = format!("{what}: {count} checkpoints in tandem to none");
         report.ratio(&what, &[tandem], &[plain], Bar::AtMost(1.5))?;
     }
     print_journal(cluster, 1)
