@@ -39,7 +39,9 @@ pub(super) fn computation(cluster: &mut Cluster, report: &mut Report) -> Result<
         println!("{plain:.1} s unprotected, {tandem:.1} s in tandem; last checkpoint: {last}");
         ensure!(output == expected, "the checkpoints have changed the output");
         let count = last["number"].as_u64().unwrap_or(0);
-        let what = format!("{what}: {count} checkpoints in tandem to none");
+        // Otherwise a job whose checkpoints fail would get a good ratio.
+        ensure!(count >= 2, "the job has had too few checkpoints");
+        let what = format!("{what} ({count} checkpoints): tandem to unprotected");
         report.ratio(&what, &[tandem], &[plain], Bar::AtMost(1.5))?;
     }
     print_journal(cluster, 1)
