@@ -2,7 +2,7 @@
 
 /// The *cluster version* of this release, which modules exchange in their handshake. It covers all
 /// formats that nodes exchange, and increases by one with each release that extends them.
-pub const VERSION: u32 = 9;
+pub const VERSION: u32 = 10;
 
 /// The first version that supports rolling upgrades.
 const FIRST_ROLLING: u32 = 8;
