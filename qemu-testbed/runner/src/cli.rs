@@ -116,6 +116,9 @@ pub(crate) struct Build {
     /// Build the tools in the development profile, as `up` and `test` do, instead of for release
     #[arg(long)]
     pub dev: bool,
+    /// Compile the module incrementally and without LTO, as `reload` and `test --reuse` do
+    #[arg(long)]
+    pub incremental: bool,
     /// Also build the module with its self-test ioctls, which some scenarios load
     #[arg(long)]
     pub selftest: bool,

@@ -120,6 +120,9 @@ fn prepare(args: &cli::Prepare) -> Result<()> {
 
 fn build(args: &cli::Build) -> Result<()> {
     tools::choose(if args.dev { Profile::Tested } else { Profile::Shipped });
+    if args.incremental {
+        build::prefer_incremental();
+    }
     for package in build::all(consent(args.yes))?.1 {
         ui::print(&package.to_string_lossy())?;
     }
