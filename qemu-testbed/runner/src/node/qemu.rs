@@ -166,6 +166,8 @@ fn arguments(guest: &Guest) -> Vec<String> {
     put("-device", "virtio-net-pci,netdev=mgmt,mac=52:54:00:88:00:01,romfile=".into());
     put("-netdev", cluster(&guest.cluster));
     put("-device", "virtio-net-pci,netdev=cluster,mac=52:54:00:77:00:00,romfile=".into());
+    // Empty until a scenario plugs a disk into it, which the root bus of a q35 does not allow.
+    put("-device", "pcie-root-port,id=spare,chassis=1".into());
     let serial = guest.serial.display();
     put("-chardev", format!("file,id=serial0,path={serial},append=on"));
     put("-serial", "chardev:serial0".into());
@@ -230,7 +232,7 @@ pub(crate) fn fingerprint() -> Result<&'static str> {
     // A saved clock is of no use on a host of another rate.
     let kvm =
         if has_kvm() { "kvm".into() } else { format!("tcg {}", tsc::khz().div_ceil(100_000)) };
-    Ok(VERSION.get_or_init(|| format!("{version} {kvm} {CPU} {KERNEL_ARGS} devices-4")))
+    Ok(VERSION.get_or_init(|| format!("{version} {kvm} {CPU} {KERNEL_ARGS} devices-5")))
 }
 
 /// Makes a disk that keeps only what differs from `base`.
