@@ -7,7 +7,7 @@ import socket
 import sys
 
 from guard_calls import machine
-from stage import AS_USER, Actor, job, process, sh
+from stage import AS_USER, Actor, eventually, job, process, sh
 
 STAYING = ["commands()", "set_id_with_socket()",
            "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
@@ -43,6 +43,18 @@ def returns(number: int, viewer: str = AS_USER) -> list[str]:
             if it.get("job") == number and it["type"] in ("needs-home", "home-refused")]
 
 
+def returns_after(number: int, count: int, call: str) -> list[str]:
+    """The process does not wait until the daemon has logged its return."""
+    new: list[str] = []
+
+    def is_logged() -> bool:
+        new[:] = returns(number)[count:]
+        return bool(new)
+
+    eventually(f"an event for {call}", is_logged)
+    return new
+
+
 def check_ticks(actor: Actor) -> None:
     """The job's clock is exact only to a round trip, and this node's counter to a late tick."""
     for _ in range(2):
@@ -67,6 +79,8 @@ def main() -> None:
     actor(f"sys.path.append({os.path.dirname(os.path.abspath(__file__))!r})")
     actor(f"from guard_calls import *; port = {server.getsockname()[1]}")
     actor("os.chdir('/var/tmp/guard')")
+    # progress_report() needs a tick of CPU time, and a fast machine starts Python in less.
+    actor("while not os.times().user: pass")
     returning = RETURNING | (RETURNING_SLOWLY if "--all" in sys.argv else {})
     at_home = {call: actor.ask(call) for call in [*STAYING, *returning]}
     expect("errors at home", [it for it in at_home.values() if str(it).startswith("E")], [])
@@ -81,7 +95,7 @@ def main() -> None:
         if process(actor.mark)["node"] == "node1":
             actor.move("node2")
         expect(call, actor.ask(call), at_home[call])
-        new = returns(number)[len(seen):]
+        new = returns_after(number, len(seen), call)
         expect(f"{call} has the events {new}", [event in it for it in new], [True])
         seen += new
     expect("another user's view", returns(number, AS_STRANGER)[:1], ["needs-home: ipc: mq_unlink"])

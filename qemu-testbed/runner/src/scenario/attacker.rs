@@ -58,6 +58,7 @@ fn attack(cluster: &Cluster, moving: [&Swapped; 2]) -> Result<()> {
     let ended = attack.finish()?;
     let said = String::from_utf8_lossy(&ended.stdout);
     ensure!(ended.status.success(), "{}: {said}", ended.status);
+    print!("{said}");
     // The forgeries must include session frames, and page requests or page fragments.
     let is_both =
         said.contains("kind 2 ") && (said.contains("kind 6 ") || said.contains("kind 7 "));

@@ -3,7 +3,7 @@
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::{Cluster, PROGRAMS};
-use crate::support::network::{bad_datagrams, PORT};
+use crate::support::network::{await_count, bad_datagrams, PORT};
 use crate::support::{counters, counting};
 
 /// The number of datagrams that each sender of a flood sends.
@@ -19,8 +19,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     for port in [PORT, PORT + 1] {
         let before = bad_datagrams(cluster)?;
         cluster.sh(2, &format!("{PROGRAMS}/garbage udp 10.77.0.1 {port} 3000"))?;
-        let after = bad_datagrams(cluster)?;
-        ensure!(after >= before + 1000, "{before} bad datagrams before, {after} after");
+        await_count("new bad datagrams", 1000, || Ok(bad_datagrams(cluster)? - before))?;
     }
     let looked_right = deeper()? - looked_right;
     ensure!(looked_right >= 100, "only {looked_right} datagrams had a version that is spoken");
@@ -43,8 +42,9 @@ fn flood(cluster: &Cluster) -> Result<()> {
         let ended = flood.finish()?;
         ensure!(ended.status.success(), "the flood ended with {}", ended.status);
     }
-    let refused = bad_datagrams(cluster)? - refused;
-    ensure!(refused > FLOOD / 20, "of {FLOOD} datagrams each only {refused} were refused");
+    await_count("refused datagrams of the flood", FLOOD / 20 + 1, || {
+        Ok(bad_datagrams(cluster)? - refused)
+    })?;
     let after = down()?;
     ensure!(after == before, "sessions ended: {before} before the flood, {after} after");
     Ok(())

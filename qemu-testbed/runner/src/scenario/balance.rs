@@ -64,7 +64,9 @@ fn spread(cluster: &mut Cluster) -> Result<()> {
     let job = Resting::start_with(cluster, "--balance", BATCH)?;
     let last = guests(cluster, &job)?.remove(0);
     cluster.sees_on(1, &cluster.find(1, job.job, "xargs")?, 1)?;
-    ensure!(cluster.event(1, "balanced", &last.id)?.is_some(), "no event reports {}", last.id);
+    eventually(&format!("an event about {}", last.id), SOON, || {
+        cluster.event(1, "balanced", &last.id)
+    })?;
     let others = ["1", "2", "3", "4"].into_iter().filter(|it| *it != number_of(&last));
     job.says(
         &format!("touch {}", others.map(|it| format!("go{it} ")).collect::<String>()),

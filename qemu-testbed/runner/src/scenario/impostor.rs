@@ -3,7 +3,8 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{Cluster, PROGRAMS};
-use crate::support::network::{refused_datagrams, sessions, PORT};
+use crate::support::module::{AWAIT_INITS, UNLOAD};
+use crate::support::network::{await_count, refused_datagrams, sessions, PORT};
 
 const DATAGRAMS: u64 = 500;
 const EACCES: i32 = 13;
@@ -43,13 +44,11 @@ pub(crate) fn unencrypted(cluster: &mut Cluster) -> Result<()> {
     ensure!((tries.port, tries.beside) == (EACCES, EACCES), "a user has the module's port");
     ensure!(tries.learn == EACCES, "a user reads the incarnation: {}", tries.learn);
     ensure!(tries.say == 0, "nothing was said: {}", tries.say);
-    let refused = refused_datagrams(cluster)? - refused;
-    ensure!(
-        refused >= DATAGRAMS / 2,
-        "of {DATAGRAMS} datagrams of a user's {refused} were refused"
-    );
+    await_count("refused datagrams of a user", DATAGRAMS / 2, || {
+        Ok(refused_datagrams(cluster)? - refused)
+    })?;
     ensure!(sessions(cluster)? == before, "a user's datagrams changed a session");
-    cluster.sh(2, "systemctl stop holond && rmmod holon")?;
+    cluster.sh(2, &format!("{AWAIT_INITS}; systemctl stop holond && {UNLOAD}"))?;
     let tries = impostor(cluster, way);
     cluster.sh(2, "systemctl start holond")?;
     let tries = tries?;
@@ -72,7 +71,7 @@ pub(crate) fn encrypted(cluster: &mut Cluster) -> Result<()> {
     );
     ensure!(refused_datagrams(cluster)? == refused, "node1 heard a user of node2");
     ensure!(sessions(cluster)? == before, "a user's datagrams changed a session");
-    cluster.sh(2, "systemctl stop holond && rmmod holon")?;
+    cluster.sh(2, &format!("{AWAIT_INITS}; systemctl stop holond && {UNLOAD}"))?;
     let tries = impostor(cluster, way);
     cluster.sh(2, "systemctl start holond")?;
     let tries = tries?;

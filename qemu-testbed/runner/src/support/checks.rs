@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{bail, Result};
 
 use super::cluster::Cluster;
+use super::module::{AWAIT_INITS, UNLOAD};
 use crate::node::console;
 
 /// Messages that a healthy kernel never prints.
@@ -46,11 +47,9 @@ pub(crate) fn clean(cluster: &mut Cluster) -> Result<()> {
     consoles(cluster)?;
     for node in 1..=cluster.len() {
         // Signalling a job that is already ending fails. `unload` shows whether anything is left.
-        cluster.capture(
-            node,
-            "clusterctl job list -o json | jq -r '.items[].job' | \
-             xargs -r -n 1 clusterctl job kill",
-        )?;
+        let kill = "clusterctl job list -o json | jq -r '.items[].job' | \
+                    xargs -r -n 1 clusterctl job kill";
+        cluster.capture(node, &format!("{kill}; {AWAIT_INITS}"))?;
     }
     for node in 1..=cluster.len() {
         unload(cluster, node)?;
@@ -62,9 +61,11 @@ pub(crate) fn clean(cluster: &mut Cluster) -> Result<()> {
 const UNLOAD_MAX: Duration = Duration::from_secs(240);
 
 fn unload(cluster: &mut Cluster, node: usize) -> Result<()> {
-    let line = "systemctl stop holond && cat /proc/sys/holon/held && rmmod holon && \
-                ! test -e /dev/holon && ! test -e /proc/sys/holon";
-    let output = cluster.capture_within(node, line, UNLOAD_MAX)?;
+    let line = format!(
+        "systemctl stop holond && cat /proc/sys/holon/held && {UNLOAD} && \
+         ! test -e /dev/holon && ! test -e /proc/sys/holon"
+    );
+    let output = cluster.capture_within(node, &line, UNLOAD_MAX)?;
     if output.status.success() {
         return Ok(());
     }

@@ -11,6 +11,16 @@ pub(crate) const SELFTEST: &str = "/root/holon-selftest.ko";
 /// The timeout of the memory test programs, which turns an endless page fault into a failure.
 pub(crate) const TEST_MAX_S: u32 = 3_000;
 
+/// Waits until the daemon has removed the inits of ended jobs, which it does after it has reported
+/// their end. It gives up silently, because [`UNLOAD`] shows whether anything is left.
+pub(crate) const AWAIT_INITS: &str = "for try in $(seq 100); do \
+    compgen -G '/run/holon/jobs/*.pid' >/dev/null || break; sleep 0.1; done";
+
+/// Unloads the module. Like `holond leave`, it allows two seconds for the holonfs workers and the
+/// namespaces of a job, which end shortly after its init.
+pub(crate) const UNLOAD: &str = "{ for try in $(seq 20); do \
+    [ $(</sys/module/holon/refcnt) = 0 ] && break; sleep 0.1; done; rmmod holon; }";
+
 /// Shows where a memory test program has spent its time.
 pub(crate) fn note_slow_cases(output: &str) {
     output.lines().filter_map(|line| line.strip_prefix("slow: ")).for_each(ui::note);

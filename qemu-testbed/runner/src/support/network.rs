@@ -1,8 +1,8 @@
 //! Link faults, and the transport's counters.
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 
-use super::cluster::Cluster;
+use super::cluster::{eventually, Cluster, SOON};
 use super::counters;
 use crate::switch::Faults;
 
@@ -40,6 +40,16 @@ pub(crate) fn refused_datagrams(cluster: &Cluster) -> Result<u64> {
 
 pub(crate) fn bad_datagrams(cluster: &Cluster) -> Result<u64> {
     sum(&cluster.sh(1, "cd /proc/sys/holon/stats && cat rx_bad rx_page_bad")?)
+}
+
+/// Waits until `count` has reached `least`. A sender can exit while its datagrams are on their way.
+pub(crate) fn await_count(what: &str, least: u64, count: impl Fn() -> Result<u64>) -> Result<()> {
+    let mut seen = 0;
+    let waited = eventually(&format!("{least} {what}"), SOON, || {
+        seen = count()?;
+        Ok((seen >= least).then_some(()))
+    });
+    waited.with_context(|| format!("there are {seen} {what}"))
 }
 
 fn sum(text: &str) -> Result<u64> {
