@@ -142,6 +142,7 @@ impl Config {
             if mode & OTHERS_WRITE != 0 {
                 return Err(Faults::one(0, "the file is world-writable: run `chmod o-w` on it"));
             }
+            text::require_content(&bytes)?;
             let host = nix::unistd::gethostname().unwrap_or_default();
             let config = parse::parse(&text::decode(&bytes)?, &host.to_string_lossy())?;
             if config.joined {

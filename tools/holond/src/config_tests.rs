@@ -135,6 +135,18 @@ fn a_file_that_anybody_may_write_is_refused() {
     let _ = fs::remove_file(&path);
 }
 
+#[test]
+fn an_empty_file_is_called_empty() {
+    for content in [&b""[..], b" \r\n", &[0; 300]] {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(&file, content).expect("written");
+        let faults = Config::load(file.path()).expect_err("refused");
+        let [line] = &faults.lines().collect::<Vec<_>>()[..] else { panic!("{faults}") };
+        assert!(line.contains("the file is empty") && line.contains("holond reset"), "{line}");
+        assert!(faults.may_pass(), "the daemon starts once the file has been restored");
+    }
+}
+
 /// What a file with these bytes means, or what is wrong with it.
 fn saved(bytes: &[u8]) -> String {
     let config = text::decode(bytes).and_then(|text| Config::parse(&text, "node1"));

@@ -5,6 +5,21 @@ use super::fault::Faults;
 use std::borrow::Cow;
 use toml::de::DeTable;
 
+const EMPTY: &str = "the file is empty, perhaps because of a power failure: restore it from a \
+                     backup or, if it listed all nodes, from another node; otherwise remove this \
+                     node from the cluster, run `holond reset`, and join again";
+
+/// Refuses a file without content. Some file systems keep the length of a file whose data was lost,
+/// and fill it with zeros. The error may pass, because the file may be being written.
+pub(super) fn require_content(bytes: &[u8]) -> Result<(), Faults> {
+    if bytes.iter().any(|byte| *byte != 0 && !byte.is_ascii_whitespace()) {
+        return Ok(());
+    }
+    let mut faults = Faults::default();
+    faults.push_passing(0, EMPTY);
+    Err(faults)
+}
+
 pub(super) fn decode(bytes: &[u8]) -> Result<String, Faults> {
     holon_api::text::decode(bytes).map_err(|(line, why)| Faults::one(line, why))
 }

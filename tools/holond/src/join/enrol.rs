@@ -5,7 +5,7 @@ use super::token::{random, Token};
 use super::wire::{self, Application, Welcome, NEW_TOKEN};
 use super::{failed, refused};
 use crate::cluster::record::LOG_DIR;
-use crate::cluster::store::STATE_DIR;
+use crate::cluster::store::{self, STATE_DIR};
 use crate::config::{self, joined};
 use crate::kernel::{module, Device};
 use crate::lifecycle::teardown;
@@ -146,6 +146,7 @@ impl Machine {
         config.adopt(nodes)?;
         list::write(Path::new(STATE_DIR), nodes)?;
         teardown::call("systemctl", &["enable", "--quiet", "--no-reload", "holond.service"])?;
+        sync_installation()?;
         // This comes last, because the daemon starts at boot if the file exists.
         write_config(&text).with_context(|| format!("cannot write {}", config::PATH))?;
         log::info!("starting as {} at {}", own.name, own.addr);
@@ -161,6 +162,19 @@ fn take_turn() -> Result<Flock<File>> {
     let path = format!("{RUN_DIR}/enrol.lock");
     let file = File::options().append(true).create(true).mode(0o600).open(&path).context(path)?;
     Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno).context("flock")
+}
+
+/// Writes to disk what the daemon needs to start after a power failure. systemd does not sync the
+/// link that enables it, nor DKMS the module, and the state directory may be new.
+fn sync_installation() -> Result<()> {
+    for dir in ["/etc/systemd/system", "/lib/modules", STATE_DIR] {
+        let synced = match File::open(dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            opened => opened.and_then(|it| Ok(nix::unistd::syncfs(it)?)),
+        };
+        synced.with_context(|| format!("cannot write {dir} to disk"))?;
+    }
+    Ok(())
 }
 
 fn write_config(text: &str) -> io::Result<()> {
@@ -182,7 +196,8 @@ pub fn reset() -> Result<()> {
     // This comes first, so that the daemon never starts with a part of its state.
     if Path::new(config::PATH).exists() {
         DirBuilder::new().recursive(true).mode(0o700).create(STATE_DIR)?;
-        fs::copy(config::PATH, Path::new(STATE_DIR).join("nodes.toml")).context(config::PATH)?;
+        let text = fs::read(config::PATH).context(config::PATH)?;
+        store::put(Path::new(STATE_DIR), "nodes.toml", &text).context(STATE_DIR)?;
         fs::remove_file(config::PATH).context(config::PATH)?;
         File::open(Path::new(config::PATH).with_file_name(""))?.sync_all()?;
     }
