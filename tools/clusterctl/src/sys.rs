@@ -38,6 +38,18 @@ pub(crate) fn default_action(signal: Signal) -> nix::Result<()> {
     unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl) }.map(drop)
 }
 
+/// Makes the children of a test start with the default action for a signal. If this process ignores
+/// the signal, as under `nohup`, it gets an empty handler instead, which an exec does not keep.
+#[cfg(test)]
+pub(crate) fn default_action_in_children(signal: Signal) -> nix::Result<()> {
+    extern "C" fn nothing(_: libc::c_int) {}
+    // SAFETY: the handler does nothing.
+    match unsafe { nix::sys::signal::signal(signal, SigHandler::Handler(nothing)) }? {
+        SigHandler::SigDfl => default_action(signal),
+        _ => Ok(()),
+    }
+}
+
 static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
 
 /// Runs before the Rust runtime, which ignores `SIGPIPE` without saving its action.

@@ -19,5 +19,7 @@ fn it_has_the_arguments_and_adds_no_output() {
 /// The Rust runtime ignores this signal, and a shell could not undo that.
 #[test]
 fn sigpipe_has_its_default_action() {
+    // The shell inherits this thread's mask.
+    nix::sys::signal::SigSet::empty().thread_set_mask().expect("set");
     assert_eq!(sh("kill -PIPE $$").status.signal(), Some(libc::SIGPIPE));
 }

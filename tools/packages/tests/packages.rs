@@ -117,6 +117,16 @@ fn each_package_has_its_files() {
 }
 
 #[test]
+fn no_mode_depends_on_the_umask() {
+    for path in made().packages.values() {
+        for line in dpkg_deb(&["-c"], path).lines() {
+            let usual = ["drwxr-xr-x", "-rwxr-xr-x", "-rw-r--r--", "lrwxrwxrwx"];
+            assert!(usual.iter().any(|mode| line.starts_with(mode)), "{line}");
+        }
+    }
+}
+
+#[test]
 fn no_file_is_in_two_packages() {
     let mut all: Vec<_> = made().packages.keys().flat_map(|package| files(package)).collect();
     all.retain(|path| !path.ends_with('/'));

@@ -121,6 +121,7 @@ mod tests {
 
     #[test]
     fn a_forwarded_signal_kills_the_shell() {
+        sys::default_action_in_children(Signal::SIGTERM).expect("set");
         let (front, _) = ready();
         let _output = order(&front, "/bin/sh", "exec sleep 600");
         let started = front.receive::<Report>().expect("valid").expect("a report");
@@ -134,6 +135,8 @@ mod tests {
 
     #[test]
     fn the_loss_of_the_front_is_a_hangup() {
+        // A real supervisor is started by a job's init, which resets all signals.
+        sys::default_action_in_children(Signal::SIGHUP).expect("set");
         let (front, supervisor) = ready();
         let _output = order(&front, "/bin/sh", "exec sleep 600");
         assert_eq!(report(&front), Report::Started);

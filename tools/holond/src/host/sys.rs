@@ -193,6 +193,18 @@ pub(crate) fn limits_of(pid: i32) -> nix::Result<Vec<(u32, u64, u64)>> {
     Ok(found)
 }
 
+/// Gives all tests the umask that the daemon gets from systemd. It belongs to the whole process, so
+/// it is set before the first test starts.
+#[cfg(test)]
+#[used]
+#[link_section = ".init_array"]
+static SET_UMASK: extern "C" fn() = {
+    extern "C" fn set() {
+        nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    }
+    set
+};
+
 /// Default action for every signal, none blocked: what a new program expects.
 pub(crate) fn reset_signals() -> nix::Result<()> {
     use nix::sys::signal::{sigprocmask, SigSet, SigmaskHow, Signal};
