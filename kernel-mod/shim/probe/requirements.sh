@@ -24,6 +24,10 @@ if grep -q '^CONFIG_CFI=y$' "$conf"; then
 	missing="$missing
   a configuration without CONFIG_CFI (functions of the Rust part have no type hashes)"
 fi
+if grep -q '^CONFIG_PREEMPT_RT=y$' "$conf"; then
+	missing="$missing
+  a configuration without CONFIG_PREEMPT_RT (spinlocks must not sleep, nor timers run in threads)"
+fi
 if [ ! -s "$KDIR/Module.symvers" ]; then
 	missing="$missing
   Module.symvers (the list of its exports, which 'make modules' writes in the kernel's tree)"

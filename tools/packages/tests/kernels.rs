@@ -93,7 +93,7 @@ fn probe() -> PathBuf {
 
 #[test]
 fn a_kernel_that_has_everything_is_taken() {
-    for release in ["7.2.0-amd64", "7.10.1+deb13-rt-amd64", "8.0.0"] {
+    for release in ["7.2.0-amd64", "7.10.1+deb13-cloud-amd64", "8.0.0"] {
         let output = Kernel::new(release, "", 16).read_by_dkms();
         assert_eq!(String::from_utf8_lossy(&output.stderr), "");
         assert_eq!(output.stdout, b"");
@@ -115,6 +115,16 @@ fn a_kernel_that_checks_types_of_functions_is_skipped() {
     let conf = fs::read_to_string(&path).expect("read") + "CONFIG_CFI=y\n";
     fs::write(path, conf).expect("written");
     kernel.assert_skipped("without CONFIG_CFI (");
+}
+
+/// Signals are forwarded with preemption disabled, and the fence must not depend on a thread.
+#[test]
+fn a_real_time_kernel_is_skipped() {
+    let kernel = Kernel::new("7.3.0+deb13-rt-amd64", "", 16);
+    let path = kernel.headers().join("include/config/auto.conf");
+    let conf = fs::read_to_string(&path).expect("read") + "CONFIG_PREEMPT_RT=y\n";
+    fs::write(path, conf).expect("written");
+    kernel.assert_skipped("without CONFIG_PREEMPT_RT (");
 }
 
 /// DKMS itself says it when headers are missing.
