@@ -15,7 +15,7 @@ struct kpi_fence_status {
 	bool has_jobs;
 };
 
-void kpi_fence_set_expiry(u64 expiry_ns, struct kpi_fence_status *out);
+void kpi_fence_set_expiry(u64 expiry_ns, u64 term_ns, struct kpi_fence_status *out);
 int kpi_fence_new(struct task_struct *init, struct pid_namespace *ns, u64 lapses,
 		  struct kpi_fence **out);
 void kpi_fence_free(struct kpi_fence *fence);

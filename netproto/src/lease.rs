@@ -194,6 +194,12 @@ impl Lease {
         self.expiry
     }
 
+    /// For how long after a ping its answer upholds the lease.
+    #[must_use]
+    pub const fn term(&self) -> Duration {
+        self.time
+    }
+
     /// How often the lease has ended. No job may survive a change of this number, even if the next
     /// lease has begun at once.
     #[must_use]

@@ -50,8 +50,10 @@ pub(super) fn poll(inner: &mut Inner) {
 
 /// Kills the jobs that others could restart, because the timer disappears with the module.
 pub(super) fn give_up(net: &Net) {
-    if net.inner.lock().transport.lease().expiry() != NEVER {
-        fence::set_expiry(0);
+    let inner = net.inner.lock();
+    let lease = inner.transport.lease();
+    if lease.expiry() != NEVER {
+        fence::set_expiry(0, lease.term().as_ns());
     }
 }
 
@@ -59,11 +61,12 @@ pub(super) fn give_up(net: &Net) {
 fn publish(inner: &mut Inner) -> Status {
     let lease = inner.transport.lease();
     let (expiry_ns, lapses) = (lease.expiry().as_ns(), lease.lapses());
+    let term_ns = lease.term().as_ns();
     if lapses != inner.lease.lapses {
         // The expiry may already be that of the next lease.
-        fence::set_expiry(0);
+        fence::set_expiry(0, term_ns);
     }
-    let status = fence::set_expiry(expiry_ns);
+    let status = fence::set_expiry(expiry_ns, term_ns);
     let killed = status.killed - inner.lease.killed;
     if killed != 0 {
         log::warn!("the lease has lapsed for lack of a quorum; restartable jobs killed: {killed}");

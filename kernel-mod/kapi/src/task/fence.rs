@@ -10,11 +10,12 @@ use crate::{
 };
 
 /// Sets the time of the monotonic clock at which the lease ends. It lapses at once if this time or
-/// the previous one has passed. Does not sleep.
-pub fn set_expiry(expiry_ns: u64) -> Status {
+/// the previous one has passed. The time is `term_ns` after the pings that it rests on, and any
+/// suspend since then is deducted. Does not sleep.
+pub fn set_expiry(expiry_ns: u64, term_ns: u64) -> Status {
     let mut status = Status::default();
     // SAFETY: a writable structure.
-    unsafe { raw::kpi_fence_set_expiry(expiry_ns, &raw mut status) };
+    unsafe { raw::kpi_fence_set_expiry(expiry_ns, term_ns, &raw mut status) };
     status
 }
 

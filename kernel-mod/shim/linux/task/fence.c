@@ -2,7 +2,11 @@
 /*
  * Kills jobs when the node's lease lapses. A timer interrupt does that, because any thread may be
  * starved, and a panic can leave the locks of the Rust code held.
+ *
+ * The expiry is a time of the monotonic clock, which stops in a suspend. The timer uses the boot
+ * clock, which does not. It therefore fires during a late resume, before any task is thawed.
  */
+#include <linux/hashtable.h>
 #include <linux/hrtimer.h>
 #include <linux/pid_namespace.h>
 #include <linux/sched/signal.h>
@@ -14,7 +18,7 @@
 #include "fence.h"
 
 struct kpi_fence {
-	struct list_head link; /* empty once the job has been killed */
+	struct hlist_node link; /* unhashed once the job has been killed */
 	struct task_struct *init;
 	struct pid_namespace *ns;
 	struct net *net;
@@ -23,9 +27,15 @@ struct kpi_fence {
 static struct hrtimer fence_timer;
 /* Protects the variables below. */
 static DEFINE_SPINLOCK(fence_lock);
-static LIST_HEAD(fence_jobs);
+static DEFINE_HASHTABLE(fence_jobs, 8); /* by PID namespace */
 static struct kpi_fence_status fence_status;
 static u64 fence_expiry_ns;
+/* For how long after a ping its answer upholds the lease. */
+static u64 fence_term_ns;
+/* The lead of the boot clock over the monotonic one, as of the last check. */
+static u64 fence_slept_ns;
+/* An expiry up to `stale` may rest on a ping from before a suspend, which has used up `lost`. */
+static u64 fence_stale_ns, fence_lost_ns;
 
 /*
  * A killed init does this too, but only when it gets to run. A concurrent fork either fails, or
@@ -42,25 +52,85 @@ void kpi_fence_kill_all(struct pid_namespace *ns)
 	rcu_read_unlock();
 }
 
-static void fence_check(void)
+/* Whether the process is in a fenced job's namespace or below it. The caller holds the RCU lock. */
+static bool fence_covers(struct task_struct *process)
 {
-	const bool was_held = fence_status.is_held;
-	struct kpi_fence *fence, *next;
+	const struct pid *pid = task_tgid(process);
+	struct kpi_fence *fence;
 
-	fence_status.is_held = ktime_get_ns() < fence_expiry_ns;
-	if (fence_status.is_held || !was_held)
+	for (unsigned int level = 0; pid && level <= pid->level; level++) {
+		const struct pid_namespace *ns = pid->numbers[level].ns;
+
+		hash_for_each_possible(fence_jobs, fence, link, (unsigned long)ns)
+			if (fence->ns == ns)
+				return true;
+	}
+	return false;
+}
+
+/* Like kpi_fence_kill_all() for each job, but in one walk, because interrupts are off. */
+static void fence_kill_jobs(void)
+{
+	struct task_struct *process;
+	struct hlist_node *next;
+	struct kpi_fence *fence;
+	int bucket;
+
+	if (hash_empty(fence_jobs))
 		return;
-	fence_status.lapses++;
 	/* An init dies first, so that it cannot report the command's death as the job's end. */
-	list_for_each_entry(fence, &fence_jobs, link) {
+	hash_for_each(fence_jobs, bucket, fence, link) {
 		kpi_kill(fence->init);
 		holon_address_fence(fence->net);
 	}
-	list_for_each_entry_safe(fence, next, &fence_jobs, link) {
-		kpi_fence_kill_all(fence->ns);
-		list_del_init(&fence->link);
+	rcu_read_lock();
+	for_each_process(process)
+		if (fence_covers(process))
+			kpi_kill(process);
+	rcu_read_unlock();
+	hash_for_each_safe(fence_jobs, bucket, next, fence, link) {
+		hash_del(&fence->link);
 		fence_status.killed++;
 	}
+}
+
+static u64 fence_boot_lead_ns(void)
+{
+	return ktime_mono_to_any(0, TK_OFFS_BOOT);
+}
+
+static void fence_note_suspend(u64 now_ns)
+{
+	const u64 slept_ns = fence_boot_lead_ns();
+
+	if (slept_ns == fence_slept_ns)
+		return;
+	if (now_ns >= fence_stale_ns)
+		fence_lost_ns = 0;
+	fence_lost_ns += slept_ns - fence_slept_ns;
+	fence_slept_ns = slept_ns;
+	fence_stale_ns = now_ns + fence_term_ns;
+}
+
+/* The expiry, less the time of any suspend since the pings that it rests on. */
+static u64 fence_end_ns(void)
+{
+	if (fence_expiry_ns > fence_stale_ns)
+		return fence_expiry_ns;
+	return fence_expiry_ns - min(fence_expiry_ns, fence_lost_ns);
+}
+
+static void fence_check(void)
+{
+	const bool was_held = fence_status.is_held;
+	const u64 now_ns = ktime_get_ns();
+
+	fence_note_suspend(now_ns);
+	fence_status.is_held = now_ns < fence_end_ns();
+	if (fence_status.is_held || !was_held)
+		return;
+	fence_status.lapses++;
+	fence_kill_jobs();
 }
 
 static enum hrtimer_restart fence_on_timer(struct hrtimer *timer)
@@ -70,17 +140,19 @@ static enum hrtimer_restart fence_on_timer(struct hrtimer *timer)
 	return HRTIMER_NORESTART;
 }
 
-void kpi_fence_set_expiry(u64 expiry_ns, struct kpi_fence_status *out)
+void kpi_fence_set_expiry(u64 expiry_ns, u64 term_ns, struct kpi_fence_status *out)
 {
 	guard(spinlock_irqsave)(&fence_lock);
+	fence_term_ns = term_ns;
 	/* A renewal that comes too late must not overtake the timer. */
 	fence_check();
 	fence_expiry_ns = expiry_ns;
 	fence_check();
 	if (fence_status.is_held && expiry_ns < KTIME_MAX)
-		hrtimer_start(&fence_timer, ns_to_ktime(expiry_ns), HRTIMER_MODE_ABS);
+		hrtimer_start(&fence_timer, ns_to_ktime(fence_end_ns() + fence_slept_ns),
+			      HRTIMER_MODE_ABS);
 	*out = fence_status;
-	out->has_jobs = !list_empty(&fence_jobs);
+	out->has_jobs = !hash_empty(fence_jobs);
 }
 
 static bool fence_add(struct kpi_fence *fence, u64 lapses)
@@ -89,7 +161,7 @@ static bool fence_add(struct kpi_fence *fence, u64 lapses)
 	fence_check();
 	if (!fence_status.is_held || fence_status.lapses != lapses)
 		return false;
-	list_add(&fence->link, &fence_jobs);
+	hash_add(fence_jobs, &fence->link, (unsigned long)fence->ns);
 	return true;
 }
 
@@ -105,7 +177,6 @@ int kpi_fence_new(struct task_struct *init, struct pid_namespace *ns, u64 lapses
 		kfree(fence);
 		return -ESRCH;
 	}
-	INIT_LIST_HEAD(&fence->link);
 	fence->init = get_task_struct(init);
 	fence->ns = get_pid_ns(ns);
 	if (!fence_add(fence, lapses)) {
@@ -119,7 +190,7 @@ int kpi_fence_new(struct task_struct *init, struct pid_namespace *ns, u64 lapses
 void kpi_fence_free(struct kpi_fence *fence)
 {
 	scoped_guard(spinlock_irqsave, &fence_lock)
-		list_del_init(&fence->link);
+		hash_del(&fence->link);
 	put_net(fence->net);
 	put_pid_ns(fence->ns);
 	put_task_struct(fence->init);
@@ -128,7 +199,8 @@ void kpi_fence_free(struct kpi_fence *fence)
 
 void holon_fence_init(void)
 {
-	hrtimer_setup(&fence_timer, fence_on_timer, CLOCK_MONOTONIC, HRTIMER_MODE_ABS);
+	fence_slept_ns = fence_boot_lead_ns();
+	hrtimer_setup(&fence_timer, fence_on_timer, CLOCK_BOOTTIME, HRTIMER_MODE_ABS);
 }
 
 void holon_fence_exit(void)

@@ -2,7 +2,8 @@
 
 use anyhow::{ensure, Context, Result};
 
-use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::process::quote;
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::counters;
 use crate::support::network::between;
 use crate::support::scenario::{long, Scenario};
@@ -12,6 +13,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("job-fence-cut-link", cut_link).packaged(),
     long("job-fence-stopped-daemon", stopped_daemon).packaged(),
     long("job-fence-paused", paused).packaged(),
+    long("job-fence-suspended", suspended).packaged(),
     long("job-fence-ioctls", ioctls).packaged(),
 ];
 
@@ -241,4 +243,48 @@ fn paused(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(3, &format!("date -s @{}", cluster.sh(1, "date +%s.%N")?))?;
     signal_daemon(cluster, 3, "CONT")?;
     new.outlast(cluster, &old)
+}
+
+/// Notes each jump of the boot clock that it lives to see.
+const WATCH: &str = "while read now _ </proc/uptime; do now=${now%.*}; \
+                     [ $((now - ${last:-$now})) -lt 15 ] || echo $now >>jumps; \
+                     last=$now; touch watching; sleep 0.1; done";
+
+/// A node wakes up after its lease has ended, and reaches no voter. None of its restartable jobs
+/// runs again, and its other jobs continue.
+fn suspended(cluster: &mut Cluster) -> Result<()> {
+    let top = cluster.sh(3, &as_user("mktemp -dp $PWD"))?;
+    let start = |name: &str, options: &str| {
+        let script = quote(&format!("mkdir -p {top}/{name}; cd {top}/{name}; {WATCH}"));
+        let job =
+            cluster.run(3, &format!("--on node3 --no-balance {options} -- sh -c {script}"))?;
+        eventually(name, SOON, || Ok(cluster.sh(3, &format!("ls {top}/{name}/watching")).ok()))?;
+        anyhow::Ok(job)
+    };
+    let restartable = "--restart exec";
+    let jobs = [start("first", restartable)?, start("second", restartable)?, start("other", "")?];
+    let running = format!("readlink /proc/[0-9]*/cwd | grep ^{top}/ | sort -u");
+    // Without the daemons, no later run can be mistaken for the first.
+    let survivors = without_daemons(cluster, || {
+        let mut instance = cluster.instance_again()?;
+        [1, 2].into_iter().try_for_each(|peer| instance.link(peer, 3, down()))?;
+        // At a time scale of 4, a lease lasts for 16 s.
+        cluster.sh(3, &format!("[ $({running} | wc -l) = 3 ] && rtcwake -m mem -s 20"))?;
+        eventually("the job without a lease to continue", SOON, || {
+            Ok(cluster.sh(3, &format!("ls {top}/other/jumps")).ok())
+        })?;
+        let survivors = cluster.sh(3, &format!("cd {top}; ls */jumps; {running}"))?;
+        instance.link_clear().map(|()| survivors)
+    })?;
+    ensure!(survivors == format!("other/jumps\n{top}/other"), "these have run: {survivors}");
+    cluster.sh(3, &format!("date -s @{}", cluster.sh(1, "date +%s.%N")?))?;
+    (1..=3).try_for_each(|node| cluster.sees_up(node, 3))?;
+    for job in &jobs[..2] {
+        eventually("the job to restart", SOON * 2, || {
+            let row = cluster.json(2, &format!("job show {job}"))?;
+            Ok((row["restarts"] != 0 && row["state"] == "running").then_some(()))
+        })?;
+    }
+    jobs.into_iter().try_for_each(|job| kill(cluster, job))?;
+    (1..=3).try_for_each(|node| cluster.sh(node, &format!("rm -rf {top}")).map(drop))
 }
