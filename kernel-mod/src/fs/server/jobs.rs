@@ -109,6 +109,11 @@ pub(crate) fn authorize(id: JobId, claimed: Caller<'_>) -> Option<Caller<'_>> {
 }
 
 impl Job {
+    /// The real UID of the first process that has left. Other nodes have no say in this.
+    pub(super) fn user(&self) -> Result<u32> {
+        self.ceilings.lock().first().map(|it| it.users[1]).ok_or(Errno::EACCES)
+    }
+
     /// The owner of a process's POSIX locks while it is not running at home. The result is odd, so
     /// that it never equals one of this kernel's own owners, which are pointers.
     pub(super) fn lock_owner(&self, pid: u32) -> u64 {

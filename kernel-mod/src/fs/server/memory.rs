@@ -14,10 +14,12 @@ use netproto::msg::fs::{
     Op, Request,
 };
 
-use super::{export::Export, handle::Open};
+use super::{export::Export, handle::Open, server};
 
 /// How many futexes an export remembers for [`wake_stranded`].
 const AWAITED_MAX: usize = 1024;
+/// How many agents an export keeps for later calls. They do not count as waits of its user.
+const IDLE_MAX: usize = 64;
 
 /// The futex state of an export.
 pub(super) struct Futexes(Mutex<State>);
@@ -75,7 +77,7 @@ impl Futexes {
                 Err(Errno::ESRCH) => {}
                 result => {
                     let idle = &mut self.0.lock().idle;
-                    if idle.try_reserve(1).is_ok() {
+                    if idle.len() < IDLE_MAX && idle.try_reserve(1).is_ok() {
                         idle.push(agent);
                     }
                     return result.map(|count| count as u64);
@@ -105,10 +107,12 @@ pub(super) fn serve(export: &Export, open: &Open, request: &Request<'_>) -> Resu
             if execute(file, load)? != u64::from(futex.value) && futex.waits() {
                 return Err(Errno::EAGAIN);
             }
-            if futex.waits() {
-                let (open, handle) = (request.header.open.get(), open.handle);
-                export.futexes.remember(Awaited { open, handle, offset })?;
+            if !futex.waits() {
+                return export.futexes.call(file, futex);
             }
+            let _waiter = server()?.waiters.admit(export.job.user()?)?;
+            let (open, handle) = (request.header.open.get(), open.handle);
+            export.futexes.remember(Awaited { open, handle, offset })?;
             export.futexes.call(file, futex)
         }
     }

@@ -14,6 +14,7 @@ mod pool;
 mod recalls;
 mod serve;
 mod staged;
+mod waiters;
 
 use alloc::{sync::Arc, vec::Vec};
 
@@ -38,6 +39,7 @@ struct Server {
     /// Closes the files of exports that have ended, which can block on a disk.
     closers: WorkQueue,
     versions: Versions,
+    waiters: waiters::Waiters,
     // This comes last, so that it is dropped after all triggers.
     recalls: recalls::Recalls,
 }
@@ -55,6 +57,7 @@ pub(super) fn load() -> Result {
         deferred: WorkQueue::new(c"holon_tree", 16)?,
         closers: WorkQueue::new(c"holon_tree_close", 256)?,
         versions: Versions::new()?,
+        waiters: waiters::Waiters::new()?,
         recalls: recalls::Recalls::new()?,
     })?;
     server.recalls.start()
