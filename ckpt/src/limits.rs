@@ -1,8 +1,8 @@
 //! Limits on the content of an image.
 
-/// Bytes of an image's manifests, and of its freeze images.
+/// Bytes of an image's manifests, and of its freeze images, not counting their pagemaps.
 pub const IMAGE_LEN_MAX: usize = 48 << 20;
-/// Bytes of one record's payload.
+/// Bytes of the payload of any record but a pagemap.
 pub const RECORD_LEN_MAX: usize = 32 << 20;
 /// Processes of a tree.
 pub const MEMBERS_MAX: usize = 1024;
@@ -36,10 +36,6 @@ pub const FDS_MAX: usize = 4096;
 pub const FD_NUMBER_MAX: u32 = 1 << 20;
 /// Mappings of one process: Linux' default `max_map_count` and a little.
 pub const VMAS_MAX: usize = 1 << 16;
-/// Ranges of a pagemap.
-pub const PAGEMAP_RANGES_MAX: usize = 1 << 18;
-/// Ranges of huge pages.
-pub const HUGE_MAX: usize = 1 << 16;
 /// Supplementary groups.
 pub const GROUPS_MAX: usize = 1 << 16;
 /// Resource limits, as the kernel's `RLIM_NLIMITS`.
@@ -61,8 +57,13 @@ pub const PAGE_LEN: u64 = 4096;
 /// Pages of a huge page.
 pub const HUGE_PAGES: u64 = 512;
 
+/// Bytes of the manifests, or of the freeze images, of any tree that fits into this many pages.
+pub const fn image_len_max(pages: usize) -> usize {
+    // In the worst case, each page is a range of its own.
+    IMAGE_LEN_MAX.saturating_add(pages.saturating_mul(16))
+}
+
 const _: () = assert!(RECORD_LEN_MAX < IMAGE_LEN_MAX);
 // The greatest lists fit in one record each.
-const _: () = assert!((PAGEMAP_RANGES_MAX + HUGE_MAX) * 16 + 8 <= RECORD_LEN_MAX);
 const _: () = assert!(ARGS_LEN_MAX + ARGS_MAX * 4 * 2 <= RECORD_LEN_MAX);
 const _: () = assert!(PENDING_MAX * (SIGINFO_LEN + 4) <= RECORD_LEN_MAX);

@@ -345,8 +345,6 @@ void kpi_mm_split_pmd(struct mm_struct *mm, u64 addr);
 void kpi_mm_prefault(u64 start, u64 len);
 /* Stores the tag of each device page in the range, and 0 for all other pages. */
 int kpi_mm_tags(struct mm_struct *mm, u64 start, u64 pages, u64 *tag);
-/* Returns nonzero if the address space has pages in the kernel's own swap. */
-int kpi_mm_swapped(struct mm_struct *mm);
 
 /* --- callbacks into Rust (kapi/src/mm/page.rs, kapi/src/mm/evict.rs) --- */
 /*

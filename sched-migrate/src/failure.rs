@@ -198,7 +198,13 @@ pub enum Failure {
     /// It received `SIGSTOP` while it was returning to its origin.
     #[error("it received SIGSTOP during the move; continue it and move it again")]
     Stopped,
+    /// The target has reached its limit on pages that are on other nodes.
+    #[error("the process tree would exceed the target's sysctl holon.postcopy.pool_max_mb")]
+    PoolFull,
 }
+
+/// The first cluster version that knows [`Failure::PoolFull`].
+pub const POOL_FULL_VERSION: u32 = 10;
 
 /// The usual cause of an error that an ordinary process can meet in a restore.
 const fn hint(errno: u16) -> &'static str {
@@ -280,6 +286,7 @@ impl Failure {
             Self::BeingLookedAt => 26,
             Self::ChangesTooFast => 27,
             Self::Stopped => 28,
+            Self::PoolFull => 29,
             Self::Capture { errno } => CAPTURE_BIT | errno.min(ERRNO_MASK),
             Self::Helper { step, errno } => {
                 HELPER_BIT | (step.number() << STEP_SHIFT) | errno.min(ERRNO_MASK)
@@ -325,6 +332,7 @@ impl Failure {
             26 => Self::BeingLookedAt,
             27 => Self::ChangesTooFast,
             28 => Self::Stopped,
+            29 => Self::PoolFull,
             _ => Self::Unknown,
         }
     }
@@ -362,6 +370,7 @@ impl Failure {
             Self::BeingLookedAt => "being-looked-at",
             Self::ChangesTooFast => "changes-too-fast",
             Self::Stopped => "stopped",
+            Self::PoolFull => "pool-full",
         }
     }
 }

@@ -20,6 +20,8 @@ pub struct Offer {
     pub epoch: Epoch,
     /// Whether the receiver is the home of its job. The receiver determines this itself.
     pub is_of_own_job: bool,
+    /// The number of pages that its manifests list, which extends the timeouts.
+    pub pages: u64,
 }
 
 /// All messages other than image fragments.

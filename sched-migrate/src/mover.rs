@@ -71,6 +71,8 @@ pub struct Request {
     /// The node freezes a running process at [`Effect::Prepare`] already. There is only one
     /// preparation then.
     pub freezes_first: bool,
+    /// About how many private pages its tree has, which extends the timeouts.
+    pub pages: u64,
 }
 
 /// Where a process's signals and reports go.
@@ -217,8 +219,8 @@ impl Mover {
         self.reserve_effects().map_err(no_memory)?;
         self.sources.reserve(1).map_err(no_memory)?;
         let (origin, epoch) = self.origin_and_epoch(process)?;
-        let Request { request, work, target, fetching, freezes_first, .. } = request;
-        let start = Start { request, process, work, target, origin, epoch, freezes_first };
+        let Request { request, work, target, fetching, freezes_first, pages, .. } = request;
+        let start = Start { request, process, work, target, origin, epoch, freezes_first, pages };
         let attempt = self.next_attempt();
         let source = Source::new(start, attempt, now);
         self.sources.insert(process, source).map_err(no_memory)?;

@@ -43,6 +43,7 @@ pub(crate) struct Start {
     pub(crate) origin: Slot,
     pub(crate) epoch: Epoch,
     pub(crate) freezes_first: bool,
+    pub(crate) pages: u64,
 }
 
 /// The kind of a migration.
@@ -143,6 +144,10 @@ impl Source {
 
     pub(crate) const fn epoch(&self) -> Epoch {
         self.start.epoch
+    }
+
+    pub(crate) const fn pages(&self) -> u64 {
+        self.start.pages
     }
 
     /// The attempt that is under way.

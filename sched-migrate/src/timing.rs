@@ -2,6 +2,10 @@
 
 use netproto::time::Duration;
 
+const PAGES_PER_MIB: u64 = 256;
+/// The steps for which a whole move has time: three preparations, a freeze and a commit.
+const STEPS: u64 = 5;
+
 /// The timeouts of a migration. One aborts an attempt before the commit, or makes the source query
 /// the origin. It never decides the outcome of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +28,11 @@ pub struct Timing {
     pub prepared: Duration,
     /// Target: applying FINAL.
     pub apply: Duration,
+    /// What each MiB of a tree adds to the steps that list its pages or map them on the target. It
+    /// has to cover scattered pages, each of which needs a page table.
+    pub step_per_mib: Duration,
+    /// What each MiB adds to [`Self::fetch`]. This is a little less than the rate of 1 Gbit/s.
+    pub fetch_per_mib: Duration,
 }
 
 impl Timing {
@@ -39,7 +48,30 @@ impl Timing {
             restore: Duration::from_ms(8_000),
             prepared: Duration::from_ms(15_000),
             apply: Duration::from_ms(2_000),
+            step_per_mib: Duration::from_ms(2),
+            fetch_per_mib: Duration::from_ms(10),
         }
+    }
+
+    /// The timeouts for a tree with this many private pages.
+    pub const fn for_pages(self, pages: u64) -> Self {
+        let step = self.step_per_mib.times(pages / PAGES_PER_MIB);
+        Self {
+            fetch: self.fetch.plus(self.fetch_per_mib.times(pages / PAGES_PER_MIB)),
+            prepare: self.prepare.plus(step),
+            prepare_stopped: self.prepare_stopped.plus(step),
+            freeze: self.freeze.plus(step),
+            commit: self.commit.plus(step),
+            restore: self.restore.plus(step),
+            prepared: self.prepared.plus(step),
+            apply: self.apply.plus(step),
+            ..self
+        }
+    }
+
+    /// What this many pages add to the time that a requester allows for a whole move.
+    pub const fn extra_for(self, pages: u64) -> Duration {
+        self.fetch_per_mib.plus(self.step_per_mib.times(STEPS)).times(pages / PAGES_PER_MIB)
     }
 
     /// Multiplies all timeouts by `factor`, for slow machines.
@@ -57,6 +89,8 @@ impl Timing {
             restore: scale(self.restore),
             prepared: scale(self.prepared),
             apply: scale(self.apply),
+            step_per_mib: scale(self.step_per_mib),
+            fetch_per_mib: scale(self.fetch_per_mib),
         }
     }
 }

@@ -42,6 +42,7 @@ fn offer(count: u64, pid: u32) -> Offer {
         origin: slot(2),
         epoch: Epoch(5),
         is_of_own_job: false,
+        pages: 0,
     }
 }
 
@@ -258,6 +259,7 @@ fn request(pid: u32, target: u8) -> Request {
         target: slot(target),
         fetching: false,
         freezes_first: false,
+        pages: 0,
     }
 }
 
@@ -476,4 +478,46 @@ fn a_stopped_helper_ends_the_attempt_at_once_unless_it_has_claimed_the_process()
         node.discarded(NOW, taken.attempt);
         assert_eq!(effects(&mut node), [], "it is refused only once");
     }
+}
+
+/// 500 GiB.
+const LARGE: u64 = 500 << 18;
+
+/// Lets `seconds` pass, in which the node must not give up.
+fn pass(node: &mut Mover, now: &mut Instant, seconds: u64) {
+    effects(node);
+    *now = now.after(Duration::from_ms(seconds * 1000));
+    node.handle_timeout(*now);
+    assert_eq!(effects(node), [], "after {seconds} s");
+}
+
+#[test]
+fn a_source_allows_time_for_the_size_of_a_tree() {
+    let (mut node, mut now) = (mover(), NOW);
+    let asked = Request { fetching: true, pages: LARGE, ..request(10, 1) };
+    let attempt = node.start(now, asked).expect("started");
+    pass(&mut node, &mut now, 4500);
+    node.fetched(now, asked.process);
+    pass(&mut node, &mut now, 600);
+    node.handle_message(now, slot(1), Message::Prepared(Prepared { attempt }));
+    pass(&mut node, &mut now, 60);
+    node.frozen(now, attempt);
+    pass(&mut node, &mut now, 60);
+    assert!(now.since(NOW) < Timing::standard().extra_for(LARGE), "the requester has given up");
+    node.handle_timeout(node.poll_timeout().expect("a bound"));
+    assert_eq!(ending(&mut node), Failure::Timeout);
+}
+
+#[test]
+fn a_target_allows_time_for_the_size_of_a_tree() {
+    let (mut node, mut now) = (mover(), NOW);
+    let large = Offer { pages: LARGE, ..offer(1, 10) };
+    assert_eq!(refusal(&mut node, large), None);
+    pass(&mut node, &mut now, 600);
+    node.restored(now, large.attempt);
+    pass(&mut node, &mut now, 60);
+    node.handle_freeze_image(now, slot(1), large.attempt);
+    pass(&mut node, &mut now, 60);
+    node.handle_timeout(node.poll_timeout().expect("a bound"));
+    assert!(matches!(effects(&mut node)[..], [Effect::Discard { .. }]));
 }

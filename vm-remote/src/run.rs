@@ -98,11 +98,17 @@ impl RunSet {
         touched.take_while(move |other| other.first < run.end()).filter_map(part)
     }
 
-    /// Adds the pages of `run`.
+    /// Adds the pages of `run`. This moves all later runs, so build a large set in ascending order,
+    /// with [`merged`] if necessary.
     ///
     /// # Errors
     /// Allocation failed. The set is unchanged.
     pub fn insert(&mut self, run: Run) -> Result<(), TryReserveError> {
+        if self.runs.last().is_none_or(|last| last.end() < run.first) {
+            self.runs.try_reserve(1)?;
+            self.runs.push(run);
+            return Ok(());
+        }
         let from = self.runs.partition_point(|other| other.end() < run.first);
         let to = self.runs.partition_point(|other| other.first <= run.end());
         let touched = self.runs.get(from..to).unwrap_or_default();
@@ -140,6 +146,17 @@ impl RunSet {
     }
 }
 
+/// The runs of two ascending sequences, in the order of their first pages. They may overlap.
+pub fn merged(
+    one: impl Iterator<Item = Run>,
+    other: impl Iterator<Item = Run>,
+) -> impl Iterator<Item = Run> {
+    let (mut one, mut other) = (one.peekable(), other.peekable());
+    core::iter::from_fn(move || {
+        one.next_if(|run| other.peek().is_none_or(|next| run <= next)).or_else(|| other.next())
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,6 +183,16 @@ mod tests {
         assert_eq!(set.pages(), 8);
         assert_eq!(set.missing_of(run(0, 20)).expect("memory"), [run(0, 2), run(4, 6), run(16, 4)]);
         assert_eq!(set.missing_of(run(11, 3)).expect("memory"), []);
+    }
+
+    /// Adding one sequence after the other would move terabytes.
+    #[test]
+    fn millions_of_interleaved_runs_are_merged() {
+        const COUNT: u64 = 2_000_000;
+        let every = |step: u64| (0..COUNT).map(move |index| run(index * step, 1));
+        let mut set = RunSet::new();
+        merged(every(4), every(2)).try_for_each(|run| set.insert(run)).expect("memory");
+        assert!(set.iter().eq(every(2).chain(every(4).filter(|it| it.first() >= 2 * COUNT))));
     }
 
     /// Compares pseudo-random operations with a `BTreeSet`.

@@ -6,6 +6,7 @@
 
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
+use core::iter::once;
 
 use netproto::Duration;
 
@@ -152,9 +153,9 @@ const FOLLOW_FAULTS: u8 = 4;
 #[derive(Debug, Default)]
 pub struct Stream {
     chunks: Vec<Chunk>,
-    /// How many of the first chunks are in ascending order of their pages: normally all that the
-    /// manifest lists.
-    ascending: usize,
+    /// The indices of the chunks that lie below their predecessors. There are few, because the
+    /// manifest and the freeze image each list their pages in ascending order.
+    descents: Vec<usize>,
     total: u64,
     at: usize,
     offset: u64,
@@ -171,6 +172,7 @@ impl Stream {
     /// # Errors
     /// Allocation failed.
     pub fn reserve(&mut self, pages: usize) -> Result<(), TryReserveError> {
+        self.descents.try_reserve(pages)?;
         self.chunks.try_reserve(pages)
     }
 
@@ -185,9 +187,10 @@ impl Stream {
             }
             _ => {
                 self.chunks.try_reserve(1)?;
-                let is_above = |last: &Chunk| last.page.saturating_add(last.pages) <= page;
-                if self.ascending == self.chunks.len() && self.chunks.last().is_none_or(is_above) {
-                    self.ascending = self.ascending.saturating_add(1);
+                let is_below = |last: &Chunk| page < last.page.saturating_add(last.pages);
+                if self.chunks.last().is_some_and(is_below) {
+                    self.descents.try_reserve(1)?;
+                    self.descents.push(self.chunks.len());
                 }
                 self.chunks.push(Chunk { frame, page, pages: 1 });
             }
@@ -224,30 +227,30 @@ impl Stream {
         self.following_faults >= FOLLOW_FAULTS
     }
 
+    /// Each chunk that has `page`, with its index and the page's offset in it. Every fault comes
+    /// here, and a sparse process has millions of chunks.
+    fn find(&self, page: u64) -> impl Iterator<Item = (usize, &Chunk, u64)> + '_ {
+        let descents = self.descents.iter().copied();
+        let (starts, ends) = (once(0).chain(descents.clone()), descents.chain([self.chunks.len()]));
+        starts.zip(ends).filter_map(move |(start, end)| {
+            let sorted = self.chunks.get(start..end)?;
+            let near = sorted.partition_point(|it| it.page.saturating_add(it.pages) <= page);
+            let chunk = sorted.get(near)?;
+            Some((start.saturating_add(near), chunk, page.checked_sub(chunk.page)?))
+        })
+    }
+
     /// Moves the cursor to just after `page`, if that belongs to the address space.
     pub fn seek_after(&mut self, page: u64) {
-        // Every fault comes here, so a linear search would be quadratic in the number of mappings.
-        let (sorted, rest) = self.chunks.split_at(self.ascending);
-        let has = |chunk: &Chunk| page.checked_sub(chunk.page).is_some_and(|at| at < chunk.pages);
-        let near = sorted.partition_point(|chunk| chunk.page.saturating_add(chunk.pages) <= page);
-        let found = match sorted.get(near).is_some_and(has) {
-            true => Some(near),
-            false => rest.iter().position(has).map(|at| at.saturating_add(sorted.len())),
-        };
-        if let Some((at, chunk)) = found.and_then(|at| Some((at, self.chunks.get(at)?))) {
-            self.offset = page.saturating_sub(chunk.page).saturating_add(1);
-            self.at = at;
+        let found = self.find(page).next();
+        if let Some((at, _, offset)) = found {
+            (self.at, self.offset) = (at, offset.saturating_add(1));
         }
     }
 
     /// The frames that have represented `page`. There are several if it was mapped anew.
     pub fn frames_of(&self, page: u64) -> impl Iterator<Item = u64> + '_ {
-        let (sorted, rest) = self.chunks.split_at(self.ascending);
-        let near = sorted.partition_point(|chunk| chunk.page.saturating_add(chunk.pages) <= page);
-        sorted.get(near).into_iter().chain(rest).filter_map(move |chunk| {
-            let offset = page.checked_sub(chunk.page).filter(|at| *at < chunk.pages)?;
-            Some(chunk.frame.saturating_add(offset))
-        })
+        self.find(page).map(|(_, chunk, offset)| chunk.frame.saturating_add(offset))
     }
 
     /// Like [`Self::seek_after`], but pages skipped within a chunk count for [`Self::is_stuck`].
@@ -342,6 +345,18 @@ mod tests {
             stream.seek_after(page);
             assert_eq!(stream.next(1).map(|chunk| chunk.frame), Some(frame));
         }
+    }
+
+    /// A linear search for each page would take 10^11 steps.
+    #[test]
+    fn finds_each_of_many_pages_that_the_freeze_has_added() {
+        const COUNT: u64 = 500_000;
+        let mut stream = Stream::default();
+        for first in [0, 2] {
+            (0..COUNT)
+                .for_each(|at| stream.push(first * COUNT + at, first + 4 * at).expect("room"));
+        }
+        assert!((0..COUNT).all(|at| stream.frames_of(2 + 4 * at).eq([2 * COUNT + at])));
     }
 
     #[test]

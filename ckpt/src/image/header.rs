@@ -14,7 +14,6 @@ use netproto::wire::checksum;
 
 use super::cursor::{Reader, Writer};
 use crate::error::{DecodeError, EncodeError, Field};
-use crate::limits::IMAGE_LEN_MAX;
 
 /// Bytes of the header.
 pub const HEADER_LEN: usize = 32;
@@ -50,9 +49,6 @@ pub(crate) fn begin(out: &mut Writer) -> Result<(), EncodeError> {
 
 /// Fills the header of a part whose records were all written.
 pub(crate) fn finish(out: &mut Writer, part: Part, records: u32) -> Result<(), EncodeError> {
-    if out.len() > IMAGE_LEN_MAX {
-        return Err(EncodeError::Bound(Field::Image));
-    }
     let length = u64::try_from(out.len()).map_err(|_| EncodeError::Bound(Field::Image))?;
     let mut header = Writer::new();
     header.raw(&part.magic())?;
@@ -85,7 +81,7 @@ pub(crate) fn open(image: &[u8], part: Part) -> Result<(u32, Reader<'_>), Decode
     if checksum(&[checked]) != sum {
         return Err(DecodeError::Checksum(0));
     }
-    if reserved != 0 || reserved_too != 0 || image.len() > IMAGE_LEN_MAX {
+    if reserved != 0 || reserved_too != 0 {
         return Err(DecodeError::Bound(Field::Image));
     }
     let length = usize::try_from(length).map_err(|_| DecodeError::Bound(Field::Image))?;

@@ -18,7 +18,7 @@ use netproto::wire::checksum;
 use super::cursor::{Reader, Writer};
 use super::header::{self, Part};
 use crate::error::{DecodeError, EncodeError, Field};
-use crate::limits::RECORD_LEN_MAX;
+use crate::limits::{IMAGE_LEN_MAX, RECORD_LEN_MAX};
 
 /// Bytes before a record's payload.
 pub const RECORD_HEADER_LEN: usize = 12;
@@ -140,19 +140,34 @@ pub trait Record: Sized {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 }
 
+/// Counts a record against the limits, of which `room` is left for its part. A pagemap is exempt,
+/// because its length depends on the memory of the process.
+fn take_room(room: &mut usize, kind: u16, len: usize) -> Result<(), Field> {
+    let len = if kind == Kind::Pagemap.number() { 0 } else { len };
+    if len > RECORD_LEN_MAX {
+        return Err(Field::Record);
+    }
+    *room = room.checked_sub(RECORD_HEADER_LEN + len).ok_or(Field::Image)?;
+    Ok(())
+}
+
+/// The room for the records of a part.
+const ROOM: usize = IMAGE_LEN_MAX - header::HEADER_LEN;
+
 /// Writes a part, record by record.
 #[derive(Debug)]
 pub(crate) struct PartWriter {
     out: Writer,
     part: Part,
     records: u32,
+    room: usize,
 }
 
 impl PartWriter {
     pub(crate) fn new(part: Part) -> Result<Self, EncodeError> {
         let mut out = Writer::new();
         header::begin(&mut out)?;
-        Ok(Self { out, part, records: 0 })
+        Ok(Self { out, part, records: 0, room: ROOM })
     }
 
     pub(crate) fn put<R: Record>(&mut self, record: &R) -> Result<(), EncodeError> {
@@ -164,9 +179,7 @@ impl PartWriter {
         record.check().map_err(EncodeError::Bound)?;
         record.encode(&mut self.out)?;
         let len = self.out.len() - start - RECORD_HEADER_LEN;
-        if len > RECORD_LEN_MAX {
-            return Err(EncodeError::Bound(Field::Record));
-        }
+        take_room(&mut self.room, R::KIND.number(), len).map_err(EncodeError::Bound)?;
         let len = u32::try_from(len).map_err(|_| EncodeError::Bound(Field::Record))?;
         self.out.patch(start + 4, &len.to_le_bytes())?;
         let (head, rest) =
@@ -197,6 +210,7 @@ struct Raw<'a> {
 pub(crate) struct PartReader<'a> {
     reader: Reader<'a>,
     records: u32,
+    room: usize,
     kind_last: u16,
     next: Option<Raw<'a>>,
 }
@@ -204,7 +218,7 @@ pub(crate) struct PartReader<'a> {
 impl<'a> PartReader<'a> {
     pub(crate) fn new(image: &'a [u8], part: Part) -> Result<Self, DecodeError> {
         let (records, reader) = header::open(image, part)?;
-        let mut this = Self { reader, records, kind_last: 0, next: None };
+        let mut this = Self { reader, records, room: ROOM, kind_last: 0, next: None };
         this.advance()?;
         Ok(this)
     }
@@ -223,9 +237,7 @@ impl<'a> PartReader<'a> {
         let (kind, version) = (fields.u16()?, fields.u16()?);
         let len = usize::try_from(fields.u32()?).map_err(|_| DecodeError::Bound(Field::Record))?;
         let sum = self.reader.u32()?;
-        if len > RECORD_LEN_MAX {
-            return Err(DecodeError::Bound(Field::Record));
-        }
+        take_room(&mut self.room, kind, len).map_err(DecodeError::Bound)?;
         let payload = self.reader.raw(len)?;
         if checksum(&[&head, payload]) != sum {
             return Err(DecodeError::Checksum(kind));

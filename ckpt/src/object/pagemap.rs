@@ -1,11 +1,19 @@
 //! The populated pages of a process, which post-copy fetches from the source.
 
+mod packed;
+
 use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
-use crate::limits::{ADDRESS_MAX, HUGE_MAX, HUGE_PAGES, PAGEMAP_RANGES_MAX, PAGE_LEN};
+use crate::limits::{ADDRESS_MAX, HUGE_PAGES, PAGE_LEN};
+
+/// The first cluster version that reads a pagemap of any length: see [`Pagemap::is_long`].
+pub const LONG_VERSION: u32 = 10;
+/// The most ranges of pages, and of huge pages, that are encoded without packing them.
+const PLAIN_MAX: usize = 1 << 18;
+const PLAIN_HUGE_MAX: usize = 1 << 16;
 
 /// Consecutive pages, by the number of the first (address / 4096) and their count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,17 +110,34 @@ impl Pagemap {
         self.ranges.iter().fold(0, |sum, range| sum.saturating_add(range.count))
     }
 
+    /// How many page tables of the lowest two levels it takes to map them. For scattered pages,
+    /// these can need more memory than the pages.
+    pub fn tables(&self) -> u64 {
+        let of_level = |span: u64| {
+            let (mut count, mut counted_end) = (0, 0);
+            for range in &self.ranges {
+                let end = range.end().div_ceil(span);
+                count += end.saturating_sub(counted_end.max(range.start / span));
+                counted_end = end;
+            }
+            count
+        };
+        of_level(HUGE_PAGES) + of_level(HUGE_PAGES * HUGE_PAGES)
+    }
+
+    /// Whether only a node of [`LONG_VERSION`] or later can read it.
+    pub fn is_long(&self) -> bool {
+        self.ranges.len() > PLAIN_MAX || self.huge.len() > PLAIN_HUGE_MAX
+    }
+
     /// Appends a range, and merges it with the last one if they touch or overlap. Returns `false`
     /// and adds nothing if it starts before the last one.
     pub fn push(&mut self, start: u64, count: u64) -> Result<bool, TryReserveError> {
         append(&mut self.ranges, start, count)
     }
 
-    /// The same for huge page numbers. Ranges beyond the limit are dropped.
+    /// The same for huge page numbers.
     pub fn push_huge(&mut self, start: u64, count: u64) -> Result<bool, TryReserveError> {
-        if self.huge.len() == HUGE_MAX {
-            return Ok(false);
-        }
         append(&mut self.huge, start, count)
     }
 
@@ -214,15 +239,15 @@ impl Record for Pagemap {
     }
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
-        encode(&self.ranges, PAGEMAP_RANGES_MAX, out)?;
-        encode(&self.huge, HUGE_MAX, out)
+        packed::encode(&self.ranges, PLAIN_MAX, out)?;
+        packed::encode(&self.huge, PLAIN_HUGE_MAX, out)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let ranges = decode(reader, PAGEMAP_RANGES_MAX)?;
+        let ranges = packed::decode(reader, PLAIN_MAX)?;
         let huge = match reader.remaining() {
             0 => Vec::new(), // version 1
-            _ => decode(reader, HUGE_MAX)?,
+            _ => packed::decode(reader, PLAIN_HUGE_MAX)?,
         };
         Ok(Self { ranges, huge })
     }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use holon_uapi::number::size_of_number;
-use kapi::{alloc::collected, uaccess, Errno, Result};
+use kapi::{alloc::zeroed_vec, uaccess, Errno, Result};
 use zerocopy::{FromBytes, IntoBytes};
 
 static OPENED: AtomicU64 = AtomicU64::new(0);
@@ -70,7 +70,21 @@ pub(crate) fn read_array<T: FromBytes>(
     count: u32,
     count_max: usize,
 ) -> Result<Vec<T>> {
-    let len = size_of::<T>();
-    let bytes = uaccess::UserSlice::new(address, count as usize * len).read_all(count_max * len)?;
-    collected(bytes.chunks_exact(len).map(|it| T::read_from_bytes(it).map_err(|_| Errno::EINVAL)))
+    /// The kernel refuses to copy more than 2 GiB at once, and a second copy would waste memory.
+    const STEP: usize = 1024;
+    let (count, len, mut all) = (count as usize, size_of::<T>(), Vec::new());
+    if count > count_max {
+        return Err(Errno::E2BIG);
+    }
+    all.try_reserve_exact(count)?;
+    let (from, mut buffer) =
+        (uaccess::UserSlice::new(address, count * len), zeroed_vec(count.min(STEP) * len)?);
+    while all.len() < count {
+        buffer.truncate((count - all.len()) * len);
+        from.skip(all.len() * len).read_into(&mut buffer)?;
+        for bytes in buffer.chunks_exact(len) {
+            all.push(T::read_from_bytes(bytes).map_err(|_| Errno::EINVAL)?);
+        }
+    }
+    Ok(all)
 }

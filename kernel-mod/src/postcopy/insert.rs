@@ -7,7 +7,7 @@ use core::sync::atomic::Ordering;
 
 use kapi::{
     mm::{evict::WeakMm, page::BATCH_MAX, shrinker::memcg_max_pages, InsertBatch, InsertMode, Mm},
-    thread::cond_resched,
+    thread::{cond_resched, fatal_signal_pending},
     Errno, Result,
 };
 use vm_remote::{
@@ -40,8 +40,8 @@ const TRIES: u32 = 8;
 /// Makes `pages` pages from the address `start` remote, and returns how many were not remote
 /// before. Each frame is tagged with its virtual page number.
 ///
-/// Fails with `EBUSY` if a local page cannot be replaced, and with `ENOMEM` if the pages exceed the
-/// limit of the cgroup or the pool. Frames that were inserted before an error stay mapped.
+/// Fails with `EBUSY` if a local page cannot be replaced, with `ENOMEM` if the pages exceed the
+/// limit of the cgroup, and with [`pool::FULL`]. Frames that were inserted before stay mapped.
 pub(super) fn insert(
     postcopy: &Postcopy,
     space: &TargetSpace,
@@ -62,9 +62,14 @@ pub(super) fn insert(
         log::warn!("address space {:#x} exceeds the memory limit of its cgroup", space.id.0);
         return Err(Errno::ENOMEM);
     }
+    pool::check_room(pages)?;
     let mut batch = InsertBatch::new(pages)?;
     let (mut at, mut added, mut tries) = (first, 0, 0);
     while at < last {
+        if fatal_signal_pending() {
+            return Err(Errno::EINTR);
+        }
+        cond_resched();
         let wanted = Run::new(at, (last - at).min(BATCH_MAX as u64)).ok_or(Errno::EINVAL)?;
         let remote = remote_pages(space, mm, &mut batch, wanted)?;
         let may_be_huge = kind == RangeKind::AnonHuge && remote.is_empty() && is_huge(wanted);
@@ -91,7 +96,6 @@ pub(super) fn insert(
             if tries == TRIES {
                 return Err(Errno::EBUSY);
             }
-            cond_resched();
         } else {
             at += attempt.scanned;
             tries = 0;
@@ -130,8 +134,7 @@ fn insert_huge(
 /// Returns the pages of `run` that were inserted earlier, and not fetched or unmapped since.
 fn remote_pages(space: &TargetSpace, mm: &Mm, batch: &mut InsertBatch, run: Run) -> Result<RunSet> {
     let mut remote = RunSet::new();
-    let untouched = space.pages.lock().set.missing_of(run)?;
-    if untouched.first() == Some(&run) {
+    if run.first() >= space.pages.lock().end {
         return Ok(remote);
     }
     // Consult the page table, because a huge frame keeps its tag until its last part is unmapped.
@@ -208,7 +211,7 @@ fn record_frames(
             pages.stream.push(*frame, page)?;
         }
         if let Some(run) = Run::new(first + from as u64, count as u64) {
-            pages.set.insert(run)?;
+            pages.end = pages.end.max(run.end());
             remote.insert(run)?;
         }
         added += count as u64;

@@ -1,16 +1,17 @@
 //! Builds the pagemap: the list of private pages that a process image has in place of their data.
 //!
-//! Listing too many pages is harmless, because the source replies with whatever the process would
-//! have read there. Omitting a populated page would lose its data.
+//! Omitting a populated page would lose its data. Listing a hole keeps the content right, but the
+//! target counts it in its admission and fills it with a page of zeros. Neighbouring runs are
+//! therefore never joined, however many there are.
 
 use kapi::{
     mm::{Mm, Run as RawRun, VmaBacking, VmaRange},
-    thread::fatal_signal_pending,
+    thread::{cond_resched, fatal_signal_pending},
     Errno, Result,
 };
 use vm_remote::{
     limits::HUGE_PAGES,
-    run::{Run, RunSet},
+    run::{merged, Run, RunSet},
 };
 
 /// The virtual page numbers of a process's private pages.
@@ -36,20 +37,12 @@ pub(crate) fn collect(mm: &Mm) -> Result<Pagemap> {
 /// mapping covers them. This keeps the scan during the freeze short.
 pub(crate) fn collect_incremental(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
     let mut pagemap = Pagemap::default();
-    // A page on a swap device cannot be told from a hole without reading it. If there are any, list
-    // all that the populated page tables cover, and let the source report the holes later.
-    let exact = !mm.has_swapped();
     let mut at = 0;
     while let Some(vma) = mm.find_vma(at)? {
+        let Pagemap { anon, written, huge } = &mut pagemap;
         match vma.kind {
-            VmaBacking::Anon => {
-                let sets = OutputSets { pages: &mut pagemap.anon, huge: &mut pagemap.huge };
-                add_mapping(mm, &vma, exact, known, sets)?;
-            }
-            VmaBacking::FileCow => {
-                let sets = OutputSets { pages: &mut pagemap.written, huge: &mut pagemap.huge };
-                add_mapping(mm, &vma, true, known, sets)?;
-            }
+            VmaBacking::Anon => add_mapping(mm, &vma, known, anon, huge)?,
+            VmaBacking::FileCow => add_mapping(mm, &vma, known, written, huge)?,
             VmaBacking::FileClean | VmaBacking::Special => (),
         }
         at = vma.end;
@@ -60,32 +53,25 @@ pub(crate) fn collect_incremental(mm: &Mm, known: &RunSet) -> Result<Pagemap> {
     Ok(pagemap)
 }
 
-/// The sets to which the pages of one mapping are added.
-struct OutputSets<'a> {
-    pages: &'a mut RunSet,
-    huge: &'a mut RunSet,
-}
-
 fn add_mapping(
     mm: &Mm,
     vma: &VmaRange,
-    exact: bool,
     known: &RunSet,
-    mut sets: OutputSets<'_>,
+    pages: &mut RunSet,
+    huge: &mut RunSet,
 ) -> Result {
-    let mut runs = [RawRun { start: 0, pages: 0 }; RUNS];
-    if let Some(all) = Run::new(vma.start / Mm::PAGE, (vma.end - vma.start) / Mm::PAGE) {
-        known.within(all).try_for_each(|part| sets.pages.insert(part))?;
-    }
+    let Some(all) = Run::new(vma.start / Mm::PAGE, (vma.end - vma.start) / Mm::PAGE) else {
+        return Ok(());
+    };
+    let (mut runs, mut found) = ([RawRun { start: 0, pages: 0 }; RUNS], RunSet::new());
     let mut at = vma.start;
     while at < vma.end {
         let (count, next) = mm.populated(at, vma.end, &mut runs)?;
-        for run in runs.iter().take(count) {
-            let Some(run) = Run::new(run.start / Mm::PAGE, run.pages) else {
-                continue;
-            };
-            for part in known.missing_of(run)? {
-                add_present(mm, part, exact, &mut sets)?;
+        let populated = runs.iter().take(count);
+        let populated = populated.filter_map(|run| Run::new(run.start / Mm::PAGE, run.pages));
+        for table in populated.flat_map(tables) {
+            if known.within(table).next() != Some(table) {
+                add_present(mm, table, &mut found, huge)?;
             }
         }
         if next <= at {
@@ -93,29 +79,34 @@ fn add_mapping(
         }
         at = next;
     }
+    merged(known.within(all), found.iter()).try_for_each(|run| pages.insert(run))?;
     Ok(())
 }
 
-/// Adds the present pages of `run`, or all its pages if `exact` is false.
-fn add_present(mm: &Mm, run: Run, exact: bool, sets: &mut OutputSets<'_>) -> Result {
-    let mut first = run.first();
-    while first < run.end() {
-        // Stop at each huge page boundary, so that a huge page is examined in one call.
-        let pages = (run.end() - first).min(HUGE_PAGES - first % HUGE_PAGES);
-        let present = mm.anon_pages(first * Mm::PAGE, pages)?;
-        let is_listed = |at: &u64| !exact || present.contains(*at);
-        let mut at = 0;
-        while let Some(from) = (at..pages).find(is_listed) {
-            let count = (from..pages).take_while(is_listed).count() as u64;
-            if let Some(part) = Run::new(first + from, count) {
-                sets.pages.insert(part)?;
-            }
-            at = from + count;
+/// Splits a run at the bounds of page tables, so that a huge page is examined in one call.
+fn tables(run: Run) -> impl Iterator<Item = Run> {
+    (run.first() / HUGE_PAGES..run.end().div_ceil(HUGE_PAGES)).filter_map(move |table| {
+        let first = run.first().max(table * HUGE_PAGES);
+        Run::new(first, run.end().min((table + 1) * HUGE_PAGES) - first)
+    })
+}
+
+/// Adds the private pages of one page table, including those that are swapped out.
+fn add_present(mm: &Mm, table: Run, pages: &mut RunSet, huge: &mut RunSet) -> Result {
+    let (first, len) = (table.first(), table.pages());
+    let present = mm.anon_pages(first * Mm::PAGE, len)?;
+    let is_present = |at: &u64| present.contains(*at);
+    let mut at = 0;
+    while let Some(from) = (at..len).find(is_present) {
+        let count = (from..len).take_while(is_present).count() as u64;
+        if let Some(part) = Run::new(first + from, count) {
+            pages.insert(part)?;
         }
-        if let (HUGE_PAGES, Some(huge)) = (present.huge_count(), Run::new(first / HUGE_PAGES, 1)) {
-            sets.huge.insert(huge)?;
-        }
-        first += pages;
+        at = from + count;
     }
+    if let (HUGE_PAGES, Some(whole)) = (present.huge_count(), Run::new(first / HUGE_PAGES, 1)) {
+        huge.insert(whole)?;
+    }
+    cond_resched();
     Ok(())
 }

@@ -50,7 +50,7 @@ pub(super) fn table() -> Result<Table> {
     let texts = [(c"fault_latency", &LATENCY), (c"pool", &POOL), (c"spaces", &SPACES)];
     entries.extend(texts.map(|(name, text)| Entry { name, value: Value::Text(text) }));
     let tunables = [
-        (c"pool_max_mb", &pool::MAX_MB, 0, 1 << 24),
+        (c"pool_max_mb", &pool::MAX_MB, 0, 1 << 32),
         (c"retry_first_ms", &RETRY_FIRST_MS, 1, 10_000),
         (c"retry_longest_ms", &RETRY_LONGEST_MS, 1, 60_000),
         (c"give_up_ms", &GIVE_UP_MS, 100, 3_600_000),

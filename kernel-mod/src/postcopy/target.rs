@@ -28,7 +28,6 @@ use netproto::{Duration, Instant, Slot, SpaceId};
 use vm_remote::{
     limits::TARGETS_MAX,
     retry::{Policy, RttEstimator},
-    run::RunSet,
     stream::Stream,
     tag::Handle,
     target::{Effect, Loss, Phase, Target},
@@ -57,8 +56,8 @@ const HEAD_START_FAULTS: i64 = 32;
 pub(super) struct InsertedPages {
     /// The pages in the order of insertion, with their frames and the stream's cursor.
     pub(super) stream: Stream,
-    /// The same pages, for lookup by page number.
-    pub(super) set: RunSet,
+    /// The page after the highest of them.
+    pub(super) end: u64,
     /// A weak reference to the address space, which is needed to split huge frames.
     pub(super) mm: Option<WeakMm>,
     /// The cached result of `Mm::prepare_huge`.

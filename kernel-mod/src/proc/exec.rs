@@ -379,6 +379,7 @@ fn offer(
         target: chosen.target,
         fetching: false,
         freezes_first: false,
+        pages: 0,
     };
     let started = match proc.mover.lock().as_mut() {
         Some(mover) => mover.start(net::now(), request).map_err(|_| Errno::EBUSY).map(drop),

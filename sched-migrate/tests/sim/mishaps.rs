@@ -135,8 +135,15 @@ impl World {
         let mover = &mut self.node(origin).mover;
         for process in (100..).take(ENDED_MAX).map(|pid| GlobalPid::new(1, pid)) {
             let (request, work) = (RequestId(0), Work::Running);
-            let asked =
-                Request { request, process, work, target, fetching: true, freezes_first: false };
+            let asked = Request {
+                request,
+                process,
+                work,
+                target,
+                fetching: true,
+                freezes_first: false,
+                pages: 0,
+            };
             mover.start(now, asked).expect("a start");
             mover.ended(now, process);
             while mover.poll_effect().is_some() {}

@@ -27,8 +27,15 @@ impl World {
         let request = RequestId(self.requests);
         let fetching = self.rng.one_in(10);
         let now = self.now();
-        let asked =
-            Request { request, process: PROCESS, work, target, fetching, freezes_first: false };
+        let asked = Request {
+            request,
+            process: PROCESS,
+            work,
+            target,
+            fetching,
+            freezes_first: false,
+            pages: 0,
+        };
         let started = self.node(at).mover.start(now, asked);
         let life = self.node(at).life;
         match started {

@@ -99,6 +99,7 @@ fn start_move(cluster: &mut Cluster, at: usize, process: usize, target: usize) {
         target: slot(target),
         fetching: false,
         freezes_first: false,
+        pages: 0,
     };
     let now = cluster.now();
     let life = cluster.nodes[at].number;

@@ -64,6 +64,7 @@ impl Cluster {
             origin: head.origin,
             epoch: head.epoch,
             is_of_own_job: false,
+            pages: 0,
         };
         let life = self.life(node);
         let key = (from, head.attempt);
@@ -160,7 +161,8 @@ impl Cluster {
     fn work(&mut self, node: usize, effect: Effect) {
         match effect {
             Effect::Prepare { attempt, process, kind, target, origin, epoch } => {
-                let offer = Offer { attempt, process, kind, origin, epoch, is_of_own_job: false };
+                let offer =
+                    Offer { attempt, process, kind, origin, epoch, is_of_own_job: false, pages: 0 };
                 let local = if self.rng.chance(self.options.failure_ppm) {
                     Local::CaptureFailed(attempt)
                 } else {

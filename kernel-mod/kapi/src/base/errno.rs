@@ -55,6 +55,7 @@ numbers! {
     ENAMETOOLONG = 36, "A name is too long.";
     ENOLCK = 37, "No more locks.";
     ENOSYS = 38, "Not implemented.";
+    EXFULL = 54, "A pool has reached its limit.";
     ETIME = 62, "A timer expired, or a clock is wrong.";
     EPROTO = 71, "A peer broke the protocol.";
     EOVERFLOW = 75, "A value is too large for its type.";

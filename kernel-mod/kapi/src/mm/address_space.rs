@@ -329,12 +329,6 @@ impl Mm {
         Ok(batch.src.get(..len).unwrap_or_default())
     }
 
-    /// Whether the address space has pages in the kernel's own swap.
-    pub fn has_swapped(&self) -> bool {
-        // SAFETY: `self` holds an `mm_users` reference.
-        unsafe { raw::kpi_mm_swapped(self.raw.as_ptr()) != 0 }
-    }
-
     /// The page size as a `u64`, for address arithmetic.
     pub const PAGE: u64 = PAGE_LEN as u64;
 }

@@ -3,13 +3,17 @@
 #include <linux/mm.h>
 #include <linux/sched/mm.h>
 #include <linux/slab.h>
+#include <linux/vmalloc.h>
 #include <linux/vmstat.h>
 
 #include "kpi.h"
 
 void *kpi_alloc(size_t size, bool zeroed)
 {
-	return kvmalloc(size, GFP_KERNEL | (zeroed ? __GFP_ZERO : 0));
+	const gfp_t flags = GFP_KERNEL | (zeroed ? __GFP_ZERO : 0);
+
+	/* kvmalloc() stops at 2 GiB, which a list of the pages of a large process can exceed. */
+	return size > INT_MAX ? __vmalloc(size, flags | __GFP_NOWARN) : kvmalloc(size, flags);
 }
 
 void *kpi_alloc_charged(size_t size)

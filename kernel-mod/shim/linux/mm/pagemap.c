@@ -273,6 +273,22 @@ static void pagemap_guard_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos
 	holon_pte_unlock(ptl);
 }
 
+/* Advances `pos` over the part of its VMA that has no page tables, which can be terabytes. */
+static int pagemap_skip_empty(struct mm_struct *mm, u64 *pos, u64 end)
+{
+	struct vm_area_struct *vma;
+	u64 step;
+
+	if (mmap_read_lock_killable(mm))
+		return -EINTR;
+	vma = vma_lookup(mm, *pos);
+	end = vma ? min_t(u64, end, vma->vm_end) : *pos;
+	while (*pos < end && !holon_pmd_populated(mm, *pos, &step))
+		*pos = min(end, (*pos & ~(step - 1)) + step);
+	mmap_read_unlock(mm);
+	return 0;
+}
+
 int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end)
 {
 	struct kpi_run run = {};
@@ -283,16 +299,13 @@ int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end)
 		to = pmd_addr_end(pos, *end);
 		rc = pagemap_walk(mm, pos, (to - pos) >> PAGE_SHIFT, &run, pagemap_guard_range);
 		pos = to;
+		if (!rc && !run.pages)
+			rc = pagemap_skip_empty(mm, &pos, *end);
 		cond_resched();
 	}
 	*start = run.start;
 	*end = run.start + run.pages * PAGE_SIZE;
 	return rc;
-}
-
-int kpi_mm_swapped(struct mm_struct *mm)
-{
-	return get_mm_counter_sum(mm, MM_SWAPENTS) != 0;
 }
 
 struct pagemap_accessed {

@@ -49,16 +49,22 @@ static struct holon_chunk *chunk_alloc(u64 bytes)
 /*
  * Checks that there is memory for the chunk's vmemmap, by allocating and freeing that much.
  * memremap_pages() triggers a WARN if it runs out of memory. It also logs a warning once if it
- * cannot get a PMD-sized block, so try to produce one.
+ * cannot get PMD-sized blocks, so try to produce them.
  */
 static bool chunk_probe_memory(const struct holon_chunk *chunk)
 {
 	u64 count = PFN_UP(chunk->pages * sizeof(struct page)) + CHUNK_EXTRA_PAGES;
-	struct page *huge, *page, *next;
+	struct page *page, *next;
 	LIST_HEAD(allocated);
+	LIST_HEAD(huge);
 
-	huge = alloc_pages(GFP_KERNEL | __GFP_NORETRY | __GFP_NOWARN, HOLON_HUGE_ORDER);
-	for (count -= huge ? min(count, HOLON_HUGE_NR) : 0; count; count--) {
+	for (; count >= HOLON_HUGE_NR; count -= HOLON_HUGE_NR) {
+		page = alloc_pages(GFP_KERNEL | __GFP_NORETRY | __GFP_NOWARN, HOLON_HUGE_ORDER);
+		if (!page)
+			break;
+		list_add(&page->lru, &huge);
+	}
+	for (; count; count--) {
 		page = alloc_page(CHUNK_GFP);
 		if (!page)
 			break;
@@ -67,8 +73,8 @@ static bool chunk_probe_memory(const struct holon_chunk *chunk)
 	}
 	list_for_each_entry_safe(page, next, &allocated, lru)
 		__free_page(page);
-	if (huge)
-		__free_pages(huge, HOLON_HUGE_ORDER);
+	list_for_each_entry_safe(page, next, &huge, lru)
+		__free_pages(page, HOLON_HUGE_ORDER);
 	return !count;
 }
 

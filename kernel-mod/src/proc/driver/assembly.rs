@@ -5,11 +5,17 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use ckpt::{
-    limits::{IMAGE_LEN_MAX, THREADS_MAX},
+    limits::{self, THREADS_MAX},
     object::subject::ImageKind as SubjectKind,
     tree, FreezeImage, Manifest,
 };
-use kapi::{alloc::shared, clock, task::current, Result};
+use kapi::{
+    alloc::{shared, Memory},
+    clock,
+    mm::Mm,
+    task::current,
+    Result,
+};
 use netproto::{
     msg::migrate::{self, ImageKind},
     AttemptId, Slot,
@@ -29,12 +35,17 @@ use crate::{
 
 /// The most incomplete images of one kind that can exist at once.
 const ASSEMBLIES_MAX: usize = 256;
-/// The most bytes that one peer's incomplete images of one kind may occupy. A peer sends only a few
-/// images at once.
-const PEER_BYTES_MAX: usize = 2 * IMAGE_LEN_MAX;
+/// One peer's incomplete images of one kind may occupy as much as this many of the longest. A peer
+/// sends only a few images at once.
+const PEER_IMAGES_MAX: usize = 2;
 /// How long an incomplete image is kept after its last fragment, times the time scale. This is
 /// longer than the source waits to send a fragment.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+
+/// A tree with a longer image would not fit into this node's memory.
+fn image_len_max() -> usize {
+    limits::image_len_max((Memory::now().total / Mm::PAGE) as usize)
+}
 
 struct Assembly {
     from: Slot,
@@ -45,7 +56,7 @@ struct Assembly {
 
 impl Assembly {
     fn new(from: Slot, total: u32) -> Option<Self> {
-        let total = usize::try_from(total).ok().filter(|total| *total <= IMAGE_LEN_MAX)?;
+        let total = usize::try_from(total).ok().filter(|total| *total <= image_len_max())?;
         Some(Self { from, total, bytes: Vec::new(), touched_ns: 0 })
     }
 
@@ -89,7 +100,7 @@ fn add_fragment(
     let of_peer = table.iter().filter(|(_, assembly)| assembly.from == from);
     let bytes: usize = of_peer.map(|(_, assembly)| assembly.bytes.len()).sum();
     let assembly = table.get_mut(attempt).filter(|assembly| assembly.from == from)?;
-    if bytes + fragment.len() > PEER_BYTES_MAX {
+    if bytes + fragment.len() > PEER_IMAGES_MAX * image_len_max() {
         table.remove(attempt);
         return None;
     }
@@ -141,10 +152,12 @@ impl Assemblies {
             origin: header.origin,
             epoch: header.epoch,
             is_of_own_job: admission::is_of_own_job(proc, header.process),
+            pages: 0,
         };
         if header.offset == 0 {
             let refusal = with_mover(proc, |mover, _| mover.precheck(from, &offer)).flatten();
-            if let Some(failure) = refusal {
+            let is_too_large = header.total_len as usize > image_len_max();
+            if let Some(failure) = refusal.or(is_too_large.then_some(Failure::Full)) {
                 with_mover(proc, |mover, now| mover.refuse(now, from, attempt, failure));
                 return;
             }
@@ -198,9 +211,9 @@ impl Assemblies {
     }
 }
 
-fn handle_offer(proc: &'static Runtime, from: Slot, offer: Offer, bytes: Vec<u8>) {
+fn handle_offer(proc: &'static Runtime, from: Slot, mut offer: Offer, bytes: Vec<u8>) {
     let attempt = offer.attempt;
-    if let Err(failure) = add_incoming(proc, from, &offer, bytes) {
+    if let Err(failure) = add_incoming(proc, from, &mut offer, bytes) {
         with_mover(proc, |mover, now| mover.refuse(now, from, attempt, failure));
         return;
     }
@@ -213,11 +226,12 @@ fn handle_offer(proc: &'static Runtime, from: Slot, offer: Offer, bytes: Vec<u8>
     }
 }
 
+/// Admits a tree, and completes its offer with its size.
 #[inline(never)]
 fn add_incoming(
     proc: &Runtime,
     from: Slot,
-    offer: &Offer,
+    offer: &mut Offer,
     bytes: Vec<u8>,
 ) -> core::result::Result<(), Failure> {
     let manifests = tree::decode(&bytes).map_err(|error| {
@@ -249,6 +263,7 @@ fn add_incoming(
         _ => Arrival::Guest,
     };
     admission::admit(proc, offer.process, &manifests)?;
+    offer.pages = manifests.iter().filter_map(Manifest::memory).map(|it| it.pagemap.pages()).sum();
     insert(proc, from, offer, into, manifests, bytes).map_err(|_| Failure::NoMemory)
 }
 

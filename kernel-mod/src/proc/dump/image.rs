@@ -5,8 +5,9 @@ use alloc::vec::Vec;
 use core::sync::atomic::Ordering;
 
 use ckpt::{
+    limits::IMAGE_LEN_MAX,
     object::{
-        pagemap::Pagemap,
+        pagemap::{Pagemap, LONG_VERSION},
         subject::{ImageKind as SubjectKind, Subject, TerminalRole, ANY_KERNEL},
     },
     Body, EncodeError,
@@ -98,15 +99,9 @@ fn subject(
 }
 
 pub(crate) fn to_image_pagemap(found: &pagemap::Pagemap) -> Result<Pagemap> {
-    let mut runs = Vec::new();
-    for run in found.anon.iter().chain(found.written.iter()) {
-        runs.try_reserve(1)?;
-        runs.push((run.first(), run.pages()));
-    }
-    netproto::sort::by_key(&mut runs, |item| *item);
     let mut pagemap = Pagemap::new();
-    for (first, pages) in runs {
-        pagemap.push(first, pages)?;
+    for run in vm_remote::run::merged(found.anon.iter(), found.written.iter()) {
+        pagemap.push(run.first(), run.pages())?;
     }
     for run in found.huge.iter() {
         pagemap.push_huge(run.first(), run.pages())?;
@@ -150,6 +145,7 @@ pub(crate) fn manifests(
         .iter()
         .try_for_each(|it| append(&mut bytes, it.encode()))
         .map_err(dump_failure)?;
+    check_size(plan.target, &out, bytes.len())?;
     // From here on, its references are released however the attempt ends.
     *outgoing.dump.lock() = Some(out);
     Ok(bytes)
@@ -167,6 +163,16 @@ fn check_target(
         return Ok(());
     }
     Err(outgoing.record_obstacles(&Obstacles::of(Fact::SharedOlderNode, 0)))
+}
+
+/// Refuses manifests with more runs of pages than the target's release can read.
+fn check_size(target: Slot, out: &Dump, len: usize) -> core::result::Result<(), Failure> {
+    let mut memories = out.manifests.iter().filter_map(|it| it.memory());
+    let is_long = len > IMAGE_LEN_MAX || memories.any(|it| it.pagemap.is_long());
+    match is_long && net::peer(target).is_some_and(|it| it.1.module_version < LONG_VERSION) {
+        true => Err(Failure::Version),
+        false => Ok(()),
+    }
 }
 
 /// Takes the freeze image that [`frozen::compare`] has built, and starts to serve the memory.

@@ -108,6 +108,8 @@ pub(crate) struct Outgoing {
     pub(crate) dump: Mutex<Option<Dump>>,
     /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
     deadline_ns: AtomicU64,
+    /// By how much that deadline was extended for the size of the tree.
+    pub(crate) extra_ns: AtomicU64,
     /// The blockers that were found after the migration had started.
     obstacles: SpinLock<Obstacles>,
     /// The time for which the tree was frozen for inspections. The state machines do not know of
@@ -172,6 +174,7 @@ impl Outgoing {
             watch: Mutex::new(lock_class!(c"holon-hot"), Watch::default())?,
             dump: Mutex::new(lock_class!(c"holon-out"), None)?,
             deadline_ns: AtomicU64::new(u64::MAX),
+            extra_ns: AtomicU64::new(0),
             obstacles: SpinLock::new(lock_class!(c"holon-trouble"), Obstacles::default())?,
             inspection_freeze_ns: AtomicU64::new(0),
             private_files: Mutex::new(lock_class!(c"holon-private-files"), Table::new())?,

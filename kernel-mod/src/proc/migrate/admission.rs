@@ -145,7 +145,8 @@ fn check_surrogate(surrogate: &Task, members: &[Manifest]) -> core::result::Resu
     Ok(())
 }
 
-/// Whether the tree fits, in addition to the memory that earlier arrivals have yet to fetch.
+/// Whether the tree and its page tables fit, in addition to the memory that earlier arrivals have
+/// yet to fetch.
 ///
 /// Pages that processes share copy-on-write arrive as separate copies, so each process is counted
 /// in full.
@@ -153,7 +154,8 @@ fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u6
     let memories = || members.iter().filter_map(Manifest::memory);
     let segments = memories().flat_map(|it| &it.process_state.segments);
     let shared: u64 = segments.map(|it| (it.len() as u64).div_ceil(PAGE_LEN)).sum();
-    let pages = memories().fold(shared, |sum, it| sum.saturating_add(it.pagemap.pages()));
+    let needed = memories().map(|it| it.pagemap.pages() + it.pagemap.tables());
+    let pages = needed.fold(shared, u64::saturating_add);
     let others = tables[&INCOMING].iter().filter(|(_, incoming)| incoming.process != process);
     let coming: u64 = others.map(|(_, incoming)| incoming.pages()).sum();
     let fetching: u64 = tables[&SPACES].iter().map(|(_, space)| space.stat().outstanding).sum();

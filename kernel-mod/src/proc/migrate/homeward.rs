@@ -6,7 +6,7 @@ pub(crate) mod pending;
 mod start;
 
 use alloc::{sync::Arc, vec::Vec};
-use core::time::Duration;
+use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{
     alloc::shared,
@@ -137,19 +137,28 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
     let returns = pending::get()?;
     let span_ns = wait_ns() * if reason.is_patient() { PATIENT_WAITS } else { 1 };
     let Some(until_ns) = returns.arrive(reason.key(), span_ns) else { return Ok(()) };
-    let Some(guard) = returns.lock_job(process.job, until_ns)? else { return Ok(()) };
-    // Most of the wait is kept for the migration itself.
-    let is_overdue = time_left(until_ns) < WAIT * net::timescale() * 3 / 4;
-    if under_way().is_none() && (reason.is_certain() || is_overdue) {
-        begin(&Start { proc, job: process.job, reason, until_ns, is_reported: false })?;
+    if under_way().is_none() {
+        let Some(_guard) = returns.lock_job(process.job, until_ns)? else { return Ok(()) };
+        // Most of the wait is kept for the migration itself.
+        let is_overdue = time_left(until_ns) < WAIT * net::timescale() * 3 / 4;
+        if under_way().is_none() && (reason.is_certain() || is_overdue) {
+            begin(&Start { proc, job: process.job, reason, until_ns, is_reported: false })?;
+        }
     }
-    drop(guard);
-    let pause = PAUSE * net::timescale();
+    let (pause, mut end_ns) = (PAUSE * net::timescale(), until_ns);
     match under_way() {
-        Some(outgoing) => outgoing.wait_finished(time_left(until_ns)),
+        Some(outgoing) => {
+            // A large tree gets more time to finish a migration, but not to begin another.
+            let extended_ns = until_ns.saturating_add(outgoing.extra_ns.load(Ordering::Relaxed));
+            returns.with_current(reason.key(), |entry| entry.extended_ns = extended_ns)?;
+            outgoing.wait_finished(time_left(extended_ns));
+            if !outgoing.is_over() {
+                end_ns = extended_ns;
+            }
+        }
         None => returns.pause(pause),
     }
-    (time_left(until_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
+    (time_left(end_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
 }
 
 /// Starts the migration of the caller, or of an ancestor with the same need.
@@ -194,9 +203,8 @@ impl<N: ReturnReason> Parked for Waiter<N> {
                     self.0.report(process, false);
                 }
                 // If this fails for lack of memory, the restarted call will fail for it too.
-                let _ = pending::get().and_then(|all| {
-                    all.with_current(self.0.key(), |entry| entry.is_refused = true)
-                });
+                let _ = pending::get()
+                    .and_then(|all| all.with_current(self.0.key(), PendingReturn::refuse));
             }
         }
         AfterPark::Resume

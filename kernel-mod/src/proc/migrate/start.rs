@@ -1,7 +1,7 @@
 //! Checks that a process tree can move, and starts its migration.
 
 use alloc::{sync::Arc, vec::Vec};
-use core::time::Duration;
+use core::{sync::atomic::Ordering, time::Duration};
 
 use kapi::{
     alloc::collected,
@@ -87,6 +87,8 @@ pub(crate) struct Preliminaries {
     stored: Option<WritableFiles>,
     /// The processes whose hot pages are to be found.
     watched: Vec<Task>,
+    /// The private pages of all processes.
+    pages: u64,
 }
 
 /// Returns the process and its job's init, if it runs on this node and its tree can move.
@@ -132,7 +134,8 @@ pub(crate) fn check_movable(
     let stored = WritableFiles::of(&members).map_err(dump_failure)?;
     let stored =
         Some(stored).filter(|it| matches!(cause, Cause::Requested { .. }) && !it.is_empty());
-    let first = Preliminaries { stored, watched: hot::candidates(&members, cause) };
+    let pages = members.all.iter().map(|it| it.snapshot.mm.private_pages()).sum();
+    let first = Preliminaries { stored, watched: hot::candidates(&members, cause), pages };
     blockers::shape(&members).map_or(Ok((task, init, first)), |obstacles| Err(obstacles.into()))
 }
 
@@ -158,7 +161,7 @@ pub(crate) fn start_if_movable(
 fn start(
     proc: &'static Runtime,
     process: GlobalPid,
-    (task, init, Preliminaries { stored, watched }): (Task, Task, Preliminaries),
+    (task, init, Preliminaries { stored, watched, pages }): (Task, Task, Preliminaries),
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
@@ -174,7 +177,10 @@ fn start(
     }
     let what = OutgoingKind::Tree { is_adopted, cause };
     let outgoing = Outgoing::new(process, task.clone(), init, id, what).map_err(dump_failure)?;
-    outgoing.set_deadline(until_ns);
+    let timing = Timing::standard().scaled(net::timescale());
+    let extra_ns = timing.extra_for(pages).as_ns();
+    outgoing.extra_ns.store(extra_ns, Ordering::Relaxed);
+    outgoing.set_deadline(until_ns.saturating_add(extra_ns));
     let spaces = {
         let mut tables = wait_for_inspections(proc, process)?;
         let needed = if is_relocation { Relocation::Outgoing } else { Relocation::Idle };
@@ -192,15 +198,14 @@ fn start(
     };
     let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
     let (request, work, freezes_first) = (RequestId(id), Work::Running, is_relocation);
-    let request = Request { request, process, work, target, fetching, freezes_first };
+    let request = Request { request, process, work, target, fetching, freezes_first, pages };
     // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));
     let attempt = started.inspect_err(|_| drop(remove_outgoing(proc, process)))?;
     if fetching {
         // If the fetch fails or times out, the state machine's equal timeout ends the move.
-        let bound = Timing::standard().scaled(net::timescale()).fetch;
-        let bound = Duration::from_nanos(bound.as_ns());
+        let bound = Duration::from_nanos(timing.for_pages(pages).fetch.as_ns());
         let waits = proc.fetches.push(move || {
             // The preparation repeats the writeback, and reports its errors.
             let _ = stored.map(WritableFiles::write_back);

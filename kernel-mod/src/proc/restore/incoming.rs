@@ -22,12 +22,14 @@ use kapi::{
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{AttemptId, Epoch, GlobalPid, Slot};
-use sched_migrate::{effect::Arrival, table::Table, Failure};
+use sched_migrate::{effect::Arrival, failure::POOL_FULL_VERSION, table::Table, Failure};
 
 pub(crate) use self::member::Member;
 use super::checkpoint::Checkpoint;
 use crate::{
     job::{self, list::Relocation, Tables},
+    net,
+    pager::pool,
     proc::{
         object::{
             fd::{dump::Exported, handle},
@@ -45,11 +47,15 @@ use crate::{
 /// The restores in progress.
 pub(crate) static INCOMING: Keyed<Table<AttemptId, Arc<Incoming>>> = Keyed::new(Table::new());
 
-/// Reports a restore that has run out of memory as [`Failure::Full`].
-fn map_out_of_memory(failure: Failure) -> Failure {
-    match failure {
-        Failure::Helper { errno, .. } if -i32::from(errno) == Errno::ENOMEM.code() => Failure::Full,
-        other => other,
+/// Names the failures of a restore that has run out of room, as far as its source knows them.
+fn map_out_of_memory(failure: Failure, source: Slot) -> Failure {
+    let Failure::Helper { errno, .. } = failure else { return failure };
+    let is = |other: Errno| -i32::from(errno) == other.code();
+    let is_known = || net::peer(source).is_some_and(|it| it.1.module_version >= POOL_FULL_VERSION);
+    match () {
+        () if is(pool::FULL) && is_known() => Failure::PoolFull,
+        () if is(pool::FULL) || is(Errno::ENOMEM) => Failure::Full,
+        () => failure,
     }
 }
 
@@ -234,7 +240,8 @@ impl Incoming {
 
     pub(crate) fn report(&self, outcome: core::result::Result<StepResult, Failure>) {
         if let Ok(proc) = runtime::get() {
-            proc.push(Input::Target(self.attempt, outcome.map_err(map_out_of_memory)));
+            let outcome = outcome.map_err(|failure| map_out_of_memory(failure, self.source));
+            proc.push(Input::Target(self.attempt, outcome));
         }
     }
 

@@ -1,6 +1,9 @@
 //! What an ordinary user does by everyday use or malice, and must not stop; and what becomes of
 //! what he runs when a daemon or a node goes.
 
+mod size;
+mod waiters;
+
 use std::time::Duration;
 
 use anyhow::{ensure, Context, Result};
@@ -14,6 +17,9 @@ pub(crate) const ALL: &[Scenario] = &[
     long("limits-long-commands", long_commands),
     long("limits-logs", logs),
     long("limits-out-of-memory", out_of_memory),
+    long("limits-futex-waits", waiters::run),
+    long("limits-pool", size::pool),
+    long("limits-sparse", size::sparse),
     long("limits-slice-stopping", slice_stopping),
     quick("limits-daemon-restarted", daemon_restarted),
     long("limits-ends-told", ends_told),

@@ -1,6 +1,7 @@
 //! Shows a client the progress of a long request to another daemon.
 
 use super::Api;
+use crate::cluster::load::time_for_memory;
 use crate::relocate::requests::MOVE_TIME;
 use crate::rpc::{CallError, Request, QUERY_TIME};
 use holon_api::frame::Connection;
@@ -23,7 +24,8 @@ pub(super) fn call<R: Request>(
 ) -> Result<R::Reply, ApiError> {
     let name = api.node.config.name(slot);
     let failed = |error: CallError| error.for_user(what, &name);
-    let replies = api.cluster.start_calls(&[slot], request, MOVE_TIME);
+    let replies =
+        api.cluster.start_calls(&[slot], request, MOVE_TIME + time_for_memory(&api.cluster));
     let mut shown = None;
     loop {
         match replies.recv_timeout(PROGRESS_TIME) {

@@ -8,6 +8,7 @@ use crate::rpc::QUERY_TIME;
 use procfs::{Current, LoadAverage, Meminfo};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The load and capacity that a daemon reports for its node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -58,6 +59,14 @@ fn load_and_running(average: &LoadAverage) -> (f64, u32) {
     let load = (f64::from(average.one) * 100.0).round() / 100.0;
     // The reader itself is running.
     (load, average.cur.saturating_sub(1))
+}
+
+/// What the largest process that fits into a node adds to the timeout of a move or a checkpoint, at
+/// timescale 1.
+pub(crate) fn time_for_memory(cluster: &Cluster) -> Duration {
+    let largest = cluster.state().loads.values().map(|info| info.mem_total).max().unwrap_or(0);
+    let extra = sched_migrate::Timing::standard().extra_for(largest / ckpt::limits::PAGE_LEN);
+    Duration::from_nanos(extra.as_ns())
 }
 
 /// The CPUs that a node offers to placed programs.

@@ -224,7 +224,8 @@ fn propose_restore(cluster: &Arc<Cluster>, record: &JobRecord) {
     load::refresh_loads(cluster);
     for slot in restorers(cluster, record) {
         inform(cluster, slot, record);
-        match cluster.call(slot, &ResumeJob { job, restarts }, RESUME_TIME) {
+        let time = RESUME_TIME + load::time_for_memory(cluster);
+        match cluster.call(slot, &ResumeJob { job, restarts }, time) {
             Ok(Resumption::Settled) => return,
             Ok(Resumption::Unable) => {}
             Err(error) => log::info!("the takeover of job {job} failed: {error}"),

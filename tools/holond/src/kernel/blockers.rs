@@ -172,6 +172,9 @@ const fn consequence(failure: Failure) -> (Code, &'static str) {
         Failure::Cordoned => (Code::Refused, "choose another node, or run `clusterctl uncordon`"),
         Failure::Rights => (Code::Refused, "leave the process where it is until it exits"),
         Failure::Traced => (Code::Refused, "detach the tracer, and try again"),
+        Failure::PoolFull => {
+            (Code::Refused, "raise that sysctl on the target, or choose another node")
+        }
         Failure::BadImage => (Code::Refused, LOG),
         Failure::Busy | Failure::Helper { .. } | Failure::Unknown => (Code::Refused, RETRY),
         Failure::TargetDown | Failure::Full | Failure::Processor | Failure::OriginUnreachable => {

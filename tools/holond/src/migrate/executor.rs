@@ -7,15 +7,18 @@
 use super::outcome::MoveError;
 use super::requests::Migrate;
 use super::{tree, Migrator};
-use crate::cluster::Cluster;
+use crate::cluster::requests::GetLoad;
+use crate::cluster::{load, Cluster};
+use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::Moved;
 use holon_api::{ApiError, Code, ProcessId};
 use sched_migrate::{Failure, Reasons};
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long the module may take for one attempt, and how long attempts are repeated, at
-/// timescale 1.
+/// timescale 1. The module extends the first for the size of the tree.
 pub(super) const MOVE_TIME: Duration = Duration::from_secs(30);
 /// How long the module may take to report the result of an attempt.
 pub(super) const RESULT_TIME: Duration = MOVE_TIME.saturating_mul(2);
@@ -59,9 +62,45 @@ pub(crate) enum Progress {
     Finished(Outcome),
 }
 
-/// Carries out one move, and waits for at most `timeout`, which is given at timescale 1.
-pub(crate) fn execute(cluster: &Cluster, planned: &Move, timeout: Duration) -> Outcome {
-    let reply = cluster.call(planned.from, &planned.request, timeout);
+/// Carries out one move. It waits for `timeout`, which is given at timescale 1, and longer if that
+/// may be due to the size of the tree.
+pub(crate) fn execute(cluster: &Arc<Cluster>, planned: &Move, timeout: Duration) -> Outcome {
+    execute_within(cluster, planned, timeout, timeout + load::time_for_memory(cluster))
+}
+
+/// Waits for at most `limit`. After each `period`, it checks that the daemon which has the request
+/// is still running.
+fn call(
+    cluster: &Arc<Cluster>,
+    Move { from, request }: &Move,
+    period: Duration,
+    limit: Duration,
+) -> Result<Result<Moved, MoveError>, CallError> {
+    let life = cluster.state().loads.get(from).map(|info| info.life);
+    let is_running = || {
+        let reply = cluster.call(*from, &GetLoad, 3 * QUERY_TIME);
+        reply.is_ok_and(|info| life.is_none_or(|life| life == info.life))
+    };
+    let (replies, mut left) = (cluster.start_calls(&[*from], request, limit), limit);
+    loop {
+        match replies.recv_timeout(cluster.node.time(period.min(left))) {
+            Ok((_, reply)) => return reply,
+            Err(RecvTimeoutError::Timeout) if left > period && is_running() => left -= period,
+            Err(RecvTimeoutError::Timeout) => return Err(CallError::TimedOut),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(CallError::Busy("cannot create a thread".into()));
+            }
+        }
+    }
+}
+
+fn execute_within(
+    cluster: &Arc<Cluster>,
+    planned: &Move,
+    period: Duration,
+    limit: Duration,
+) -> Outcome {
+    let reply = call(cluster, planned, period, limit);
     let result = reply.unwrap_or_else(|error| {
         let what = format!("cannot move {}", planned.request.process);
         Err(error.for_user(&what, &cluster.node.config.name(planned.from)).into())
@@ -97,7 +136,7 @@ pub(crate) fn attempt(
 /// Each move comes with a tag of the caller's choice, which is passed to `report`. An error from
 /// `report` ends the plan.
 pub(crate) fn execute_plan<T, E>(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     moves: impl IntoIterator<Item = (T, Move)>,
     deadline: Instant,
     mut report: impl FnMut(&T, Progress) -> Result<(), E>,
@@ -109,7 +148,8 @@ pub(crate) fn execute_plan<T, E>(
         report(&tag, Progress::Starting)?;
         let remaining =
             deadline.saturating_duration_since(Instant::now()) / cluster.node.config.timescale;
-        report(&tag, Progress::Finished(execute(cluster, &planned, TOTAL_TIME.min(remaining))))?;
+        let limit = remaining.min(TOTAL_TIME + load::time_for_memory(cluster));
+        report(&tag, Progress::Finished(execute_within(cluster, &planned, TOTAL_TIME, limit)))?;
     }
     Ok(true)
 }
@@ -151,6 +191,29 @@ mod tests {
             (&*down.error.what, &*down.error.why),
             ("cannot move 3.1", "node3: the node is down")
         );
+    }
+
+    #[test]
+    fn a_large_move_is_awaited_unless_its_daemon_has_restarted() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        // Each request for the load lets the move advance by one of its three steps.
+        let (step, steps) = crossbeam_channel::unbounded();
+        cluster.handlers.add(&Arc::new(step), |step, GetLoad, _| {
+            step.send(()).expect("the move waits");
+            Ok(load::NodeInfo { life: 7, ..Default::default() })
+        });
+        cluster.handlers.add(&Arc::new(steps), |steps, Migrate { process, .. }, _| {
+            steps.iter().take(3).for_each(drop);
+            let (from, to) = ("node1".into(), "node2".into());
+            Ok(Ok(Moved { process, from, to, freeze_us: 5, total_us: 9 }))
+        });
+        let outcome = |life| {
+            let info = load::NodeInfo { mem_total: 500 << 30, life, ..Default::default() };
+            cluster.state().loads.insert(0, info);
+            execute(&cluster, &planned(0, 1), Duration::from_millis(10))
+        };
+        assert!(matches!(outcome(7), Outcome::Moved(_)));
+        assert!(matches!(outcome(6), Outcome::Failed(it) if it.error.code == Code::TimedOut));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use super::executor::{MOVE_TIME, RESULT_TIME};
 use super::outcome::{Inspection, MoveError};
 use super::{descendants, Migrator};
+use crate::cluster::load;
 use crate::host::{ps, tasks};
 use crate::job::requests::{Prepare, SetCommand};
 use crate::kernel::blockers::Refusal;
@@ -251,8 +252,8 @@ fn outcome(
     attempt: u64,
     what: &str,
 ) -> Result<Result<Moved, Refusal>, ApiError> {
-    let result =
-        migrator.completions.wait_for(attempt).recv_timeout(migrator.node.time(RESULT_TIME));
+    let limit = migrator.node.time(RESULT_TIME + load::time_for_memory(&migrator.cluster));
+    let result = migrator.completions.wait_for(attempt).recv_timeout(limit);
     migrator.completions.forget(attempt);
     let Ok(event) = result else {
         return Err(ApiError::new(

@@ -10,10 +10,10 @@ use crate::job::{end, list};
 use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::requests::Migrate;
 use crate::rpc::ACTION_TIME;
-use holon_uapi::proc::NO_SLOT;
 use std::time::{Duration, Instant};
 
-/// How long processes that cannot return are given to exit.
+/// How long processes that cannot return are given to exit, and how long the fetching of memory may
+/// stall.
 const GATHER_TIME: Duration = Duration::from_secs(30);
 
 /// The module must already keep the job's processes from leaving this node.
@@ -43,7 +43,7 @@ fn until_vacant(
     requester: u32,
     occupied: impl Fn() -> Result<Option<String>, Blocked>,
 ) -> Result<(), Blocked> {
-    let end = Instant::now() + it.node.time(GATHER_TIME);
+    let (mut end, mut unfetched) = (Instant::now() + it.node.time(GATHER_TIME), 0);
     loop {
         let obstacle = match is_fetching(job) {
             true => "its processes are still fetching their memory from other nodes".into(),
@@ -55,6 +55,12 @@ fn until_vacant(
             },
         };
         let obstacle = bring_home(it, job.record.job, requester).unwrap_or(obstacle);
+        // The time for a return and for the fetch grows with the memory. No process can leave now,
+        // so this number stops changing at some point.
+        let before = std::mem::replace(&mut unfetched, unfetched_pages(job));
+        if unfetched != before {
+            end = Instant::now() + it.node.time(GATHER_TIME);
+        }
         if Instant::now() > end {
             return Err(Blocked::new(Cause::Job, obstacle));
         }
@@ -63,8 +69,12 @@ fn until_vacant(
 }
 
 fn is_fetching(job: &Candidate) -> bool {
+    unfetched_pages(job) != 0
+}
+
+fn unfetched_pages(job: &Candidate) -> u64 {
     let known = job.device.processes().unwrap_or_default();
-    known.iter().any(|it| it.job == job.record.job && it.remote_slot != NO_SLOT)
+    known.iter().filter(|it| it.job == job.record.job).map(|it| it.remote_pages).sum()
 }
 
 /// Has all peers vacate, and returns the name of one that cannot yet. Every peer must hear of the

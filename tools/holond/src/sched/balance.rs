@@ -8,7 +8,7 @@ mod sample;
 mod visits;
 mod wire;
 
-use crate::cluster::Cluster;
+use crate::cluster::{load, Cluster};
 use crate::config::NodeConfig;
 use crate::host::tasks;
 use crate::job::Jobs;
@@ -206,7 +206,7 @@ impl Balance {
                 return false;
             }
         };
-        let patience = self.node.time(executor::TOTAL_TIME);
+        let patience = self.node.time(executor::TOTAL_TIME + load::time_for_memory(&self.cluster));
         state.holds.prune(|id| processes.iter().any(|it| it.id == unit(id)), patience);
         state.watching = (!processes.is_empty()).then(Instant::now);
         state.balancer.set_peers(&self.cluster.all_up());

@@ -30,6 +30,8 @@ pub(super) struct PendingReturn {
     _mm: WeakMm,
     pub(super) since_ns: u64,
     until_ns: u64,
+    /// The end of the wait for a migration that is under way.
+    pub(super) extended_ns: u64,
     /// The earliest time for the next attempt of a patient process.
     pub(super) retry_ns: u64,
     pub(super) tries: u8,
@@ -39,6 +41,12 @@ pub(super) struct PendingReturn {
 }
 
 impl PendingReturn {
+    /// Ends the wait, and makes the restarted call fail.
+    pub(super) fn refuse(&mut self) {
+        self.until_ns = self.until_ns.max(clock::now_ns());
+        (self.extended_ns, self.is_refused) = (0, true);
+    }
+
     /// Lets the next calls try again, but not wait for a blocker that has outlasted one wait.
     pub(super) fn lose_patience(&mut self) {
         let now_ns = clock::now_ns();
@@ -89,7 +97,8 @@ impl PendingReturns {
         let (space, now_ns, mut all) = (current_mm()?, clock::now_ns(), self.all.lock());
         let key = (space.id(), reason);
         all.retain(|_, entry| {
-            now_ns < entry.until_ns + if entry.is_refused { wait_ns() } else { 0 }
+            let until_ns = entry.until_ns.max(entry.extended_ns);
+            now_ns < until_ns.saturating_add(if entry.is_refused { wait_ns() } else { 0 })
         });
         if all.get(key).is_none() {
             let until_ns = now_ns.saturating_add(wait_ns());
@@ -99,6 +108,7 @@ impl PendingReturns {
                     _mm: space,
                     since_ns: now_ns,
                     until_ns,
+                    extended_ns: 0,
                     retry_ns: 0,
                     tries: 0,
                     is_refused: false,

@@ -1,6 +1,8 @@
 //! The header, the trailer and the digest. Every later release has to read these.
 
 use super::BLOCK_LEN;
+use anyhow::{ensure, Result};
+use procfs::{Current, Meminfo};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_secret};
@@ -11,8 +13,8 @@ pub(super) const HEADER_MAGIC: [u8; 16] = holon_api::CHECKPOINT_MAGIC;
 pub(super) const TRAILER_MAGIC: [u8; 16] = *b"\x89HolonCkptCommit";
 /// Increase this if an older release would restore a file wrongly instead of refusing it.
 pub(super) const VERSION: u32 = 1;
-/// The daemon parses sections in its own memory, so their total size is limited.
-pub(super) const SECTIONS_LEN_MAX: u64 = 256 << 20;
+/// The total size of the sections that every node accepts, even one of cluster version 9.
+pub(super) const SECTIONS_LEN_PORTABLE: u64 = 256 << 20;
 
 /// The start of the first block.
 #[repr(C)]
@@ -55,6 +57,27 @@ pub(super) type Index = BTreeMap<String, Span>;
 
 pub(super) fn sections_len(index: &Index) -> u64 {
     index.values().fold(0, |sum, span| span.len.saturating_add(sum))
+}
+
+/// The daemon parses sections in its own memory, so their total size is limited. In the worst case
+/// they have a run for each page, so the limit grows by 32 bytes for each page of the node.
+pub(super) fn sections_len_max(memory_bytes: u64) -> u64 {
+    SECTIONS_LEN_PORTABLE + memory_bytes / 128
+}
+
+/// Fails if the sections are too large for this node.
+pub(super) fn check_sections(index: &Index) -> Result<()> {
+    let len = sections_len(index);
+    if len > SECTIONS_LEN_PORTABLE {
+        let max = sections_len_max(Meminfo::current()?.mem_total);
+        ensure!(
+            len <= max,
+            "the list of its files and pages takes {} MiB, and this node's memory allows {} MiB",
+            len.div_ceil(1 << 20),
+            max >> 20
+        );
+    }
+    Ok(())
 }
 
 /// Extends a digest, which starts as 0, with the hash of the next block.

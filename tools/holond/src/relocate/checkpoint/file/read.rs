@@ -2,7 +2,7 @@
 //! change the file at any time. A caller must therefore read each thing once, and check it then.
 
 use super::content::Content;
-use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer, SECTIONS_LEN_MAX};
+use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
 use super::{is_checkpoint, Commit, BLOCK, BLOCK_LEN};
 use anyhow::{ensure, Context, Result};
 use serde::de::DeserializeOwned;
@@ -78,13 +78,17 @@ impl Reader {
         ensure!(index_len <= INDEX_LEN_MAX, Defect::Oversized);
         let block = last.checked_sub(index_len.div_ceil(BLOCK)).ok_or(Defect::Damaged)?;
         this.index = this.parse(Span { block, len: index_len }).context(Defect::Damaged)?;
-        ensure!(layout::sections_len(&this.index) <= SECTIONS_LEN_MAX, Defect::Oversized);
         Ok((this, header, trailer.digest.get()))
     }
 
     pub(crate) fn commit(&self) -> Result<Commit> {
         let (trailer, _) = self.record::<Trailer>(self.len / BLOCK - 1)?;
         Ok(Commit::new(self.len, trailer.digest.get()))
+    }
+
+    /// Whether a node of cluster version 9 would take it for damaged because of its size.
+    pub(crate) fn has_long_sections(&self) -> bool {
+        layout::sections_len(&self.index) > layout::SECTIONS_LEN_PORTABLE
     }
 
     pub(crate) fn file(&self) -> &File {
@@ -96,6 +100,8 @@ impl Reader {
     }
 
     pub(crate) fn optional_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        // This is not checked earlier, so that a small node can hold a large job's replica.
+        layout::check_sections(&self.index)?;
         let parsed = self.index.get(name).map(|span| self.parse(*span)).transpose();
         parsed.with_context(|| format!("its section \"{name}\" is invalid"))
     }

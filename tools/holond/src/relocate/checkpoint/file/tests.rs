@@ -1,4 +1,4 @@
-use super::layout::{chain, Header, Trailer};
+use super::layout::{chain, sections_len_max, Header, Index, Span, Trailer};
 use super::read::{Defect, SHARE_LEN};
 use super::*;
 use anyhow::{ensure, Result};
@@ -137,6 +137,48 @@ fn reseal(bytes: &mut [u8]) {
     let (trailer, _) = Trailer::read_from_prefix(last).expect("a block");
     let digest = body.chunks(BLOCK_LEN).map(|it| header.hash(it)).fold(0, chain).into();
     Trailer { digest, ..trailer }.write_to_prefix(last).expect("a block");
+}
+
+/// Increments scatter the pages of a process over a file that is several times its size.
+#[test]
+fn a_node_accepts_the_list_of_all_pages_that_it_has_room_for() -> Result<()> {
+    const MEMORY: u64 = 500 << 30;
+    const SAMPLE: u64 = 1000;
+    let mut content = Content::default();
+    for index in 0..SAMPLE {
+        content.push(index * 1000, 4 * MEMORY / BLOCK - index, 1)?;
+        content.push(index * 1000 + 1, content::ZEROS, 1)?;
+    }
+    let len = serde_json::to_vec(&content)?.len() as u64 * (MEMORY / BLOCK / SAMPLE);
+    assert!((sections_len_max(0)..sections_len_max(MEMORY)).contains(&len), "{len} bytes");
+    Ok(())
+}
+
+/// The sample, with a further section that claims this length.
+fn with_section_of(len: u64) -> Result<Reader> {
+    let mut bytes = sample()?;
+    let (body, last) = bytes.split_last_chunk_mut::<BLOCK_LEN>().expect("a trailer");
+    let (_, block) = body.split_last_chunk_mut::<BLOCK_LEN>().expect("an index");
+    let (trailer, _) = Trailer::read_from_prefix(last).expect("a block");
+    let mut index: Index = serde_json::from_slice(&block[..trailer.index_len.get() as usize])?;
+    index.insert("pages".into(), Span { block: 1, len });
+    let json = serde_json::to_vec(&index)?;
+    block[..json.len()].copy_from_slice(&json);
+    let index_len = (json.len() as u64).into();
+    Trailer { index_len, ..trailer }.write_to_prefix(last).expect("a block");
+    reseal(&mut bytes);
+    Reader::open(file_of(&bytes)?, None, &|_, _| ())
+}
+
+#[test]
+fn long_sections_are_verified_anywhere_and_parsed_where_they_fit() -> Result<()> {
+    assert!(!with_section_of(1 << 20)?.has_long_sections());
+    let (long, too_long) = (with_section_of(257 << 20)?, with_section_of(1 << 50)?);
+    assert!(long.has_long_sections());
+    long.section::<Content>("data")?;
+    let error = too_long.section::<Content>("data").expect_err("no node has that much memory");
+    assert!(error.to_string().contains("this node's memory allows"), "{error}");
+    Ok(())
 }
 
 #[test]

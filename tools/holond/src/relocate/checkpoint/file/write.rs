@@ -1,7 +1,7 @@
 //! Appends checkpoints to a file.
 
 use super::content::{Content, ZEROS};
-use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer, SECTIONS_LEN_MAX};
+use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
 use super::{Commit, BLOCK, BLOCK_LEN, BUFFER_LEN};
 use crate::host::sys::start_writeback;
 use anyhow::{ensure, Context, Result};
@@ -140,11 +140,7 @@ impl Writer {
 
     /// Completes the checkpoint, and makes it durable.
     pub(crate) fn commit(&mut self) -> Result<Commit> {
-        ensure!(
-            layout::sections_len(&self.index) <= SECTIONS_LEN_MAX,
-            "the list of its files and pages is larger than {} MiB",
-            SECTIONS_LEN_MAX >> 20
-        );
+        layout::check_sections(&self.index)?;
         self.committed = std::mem::take(&mut self.index);
         let index = serde_json::to_vec(&self.committed)?;
         let index_len = self.append_span(&index)?.len.into();

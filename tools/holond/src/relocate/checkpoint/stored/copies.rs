@@ -3,9 +3,10 @@
 
 use super::disk::{self, Output};
 use crate::cluster::checkpoints::{FileId, Stored, COPIES};
+use crate::cluster::load::time_for_memory;
 use crate::cluster::record::JobState;
 use crate::cluster::Cluster;
-use crate::relocate::checkpoint::file::Sink;
+use crate::relocate::checkpoint::file::{Commit, Reader, Sink};
 use crate::relocate::checkpoint::Progress;
 use crate::relocate::requests::{refusal, MOVE_TIME};
 use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
@@ -107,7 +108,7 @@ pub(super) fn has(
         reply.map_err(|error| failed(cluster, slot, error))
     };
     // A daemon that is stopped must not cost the long timeout.
-    Ok(ask(false, 3 * QUERY_TIME)? && (!verify || ask(true, MOVE_TIME)?))
+    Ok(ask(false, 3 * QUERY_TIME)? && (!verify || ask(true, MOVE_TIME + time_for_memory(cluster))?))
 }
 
 /// Has the node `from` send a checkpoint to `to`. Returns false if it has no intact copy.
@@ -119,8 +120,24 @@ pub(super) fn relay(
     to: u32,
 ) -> Result<bool> {
     let request = SendCheckpoint { job, stored: stored.clone(), to };
+    let time = MOVE_TIME + time_for_memory(cluster);
     Ok(has(cluster, from, job, stored, false)?
-        && cluster.call(from, &request, MOVE_TIME).map_err(|error| failed(cluster, from, error))?)
+        && cluster.call(from, &request, time).map_err(|error| failed(cluster, from, error))?)
+}
+
+/// Refuses a holder whose release cannot read the list of the checkpoint's pages.
+fn check_readable(cluster: &Cluster, to: u32, source: &File, stored: &Stored) -> Result<()> {
+    const LONG_SECTIONS_VERSION: u32 = 10;
+    let version = cluster.state().loads.get(&to).and_then(|it| it.version.parse::<u32>().ok());
+    let commit = Commit { len: stored.len, digest: stored.digest.clone() };
+    let open = || Reader::open_received(source.try_clone()?, &commit);
+    ensure!(
+        version.is_none_or(|it| it >= LONG_SECTIONS_VERSION)
+            || !open().is_ok_and(|reader| reader.has_long_sections()),
+        "{}: its release of Holon cannot read a checkpoint with so many runs of pages",
+        cluster.node.config.name(to)
+    );
+    Ok(())
 }
 
 /// Sends this node's copy of a checkpoint to a node that has its first `start` bytes.
@@ -133,6 +150,7 @@ pub(super) fn send(
 ) -> Result<()> {
     let (file, end, name) = (stored.file, stored.len, cluster.node.config.name(to));
     let source = File::open(disk::path(&cluster.node, job, file))?;
+    check_readable(cluster, to, &source, stored)?;
     let mut chunk = vec![0; CHUNK_LEN.min(end.saturating_sub(start) as usize)];
     let mut packed = vec![0; lz4::get_maximum_output_size(chunk.len())];
     for offset in (start..end).step_by(CHUNK_LEN) {
