@@ -173,24 +173,24 @@ fn make(image: &Image, preload: bool) -> Result<()> {
     if preload {
         let copy = half_made.join("root");
         extras::preload(root, &copy)?;
-        write_disk(&copy, &disk)?;
+        write_disk(&copy, "root", &disk)?;
         fs::remove_dir_all(copy)?;
     } else {
-        write_disk(root, &disk)?;
+        write_disk(root, "root", &disk)?;
     }
     fs::rename(&half_made, &image.dir)?;
     step.done();
     Ok(())
 }
 
-fn write_disk(root: &Path, disk: &Path) -> Result<()> {
+pub(super) fn write_disk(root: &Path, label: &str, disk: &Path) -> Result<()> {
     let mke2fs = ["/usr/sbin/mke2fs", "/sbin/mke2fs"]
         .into_iter()
         .find(|p| fs::exists(p).is_ok_and(|found| found));
     let Some(mke2fs) = mke2fs else { bail!("mke2fs (e2fsprogs) is missing") };
     process::output(
         Command::new(mke2fs)
-            .args(["-q", "-F", "-t", "ext4", "-m", "0", "-L", "root", "-E", "lazy_itable_init=1"])
+            .args(["-q", "-F", "-t", "ext4", "-m", "0", "-L", label, "-E", "lazy_itable_init=1"])
             .args(["-O", "^metadata_csum_seed,^orphan_file", "-d"])
             .arg(root)
             .arg(disk)

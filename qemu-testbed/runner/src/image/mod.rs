@@ -8,6 +8,7 @@ mod initramfs;
 mod kernels;
 mod mirror;
 pub(crate) mod root;
+pub(crate) mod software;
 pub(crate) mod template;
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -130,7 +130,7 @@ fn sources(suites: &[String]) -> Vec<String> {
     binary.chain(source).collect()
 }
 
-fn words(path: &Path) -> Result<Vec<String>> {
+pub(super) fn words(path: &Path) -> Result<Vec<String>> {
     let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or(""));
     Ok(lines.flat_map(str::split_whitespace).map(str::to_owned).collect())
@@ -146,7 +146,7 @@ pub(super) fn kernel(root: &Path) -> Result<String> {
     kernels.pop().context("the guest root has no kernel")
 }
 
-fn remove(path: &Path) -> Result<()> {
+pub(super) fn remove(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("remove {}", path.display()))

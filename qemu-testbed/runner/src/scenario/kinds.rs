@@ -34,8 +34,8 @@ const KINDS: &[&[&str]] = &[
     COMPARISONS,
 ];
 
-/// These run other projects' test suites several times over, which takes too long for CI.
-const COMPARISONS: &[&str] = &["compare-"];
+/// These run other projects' test suites or large programs, which takes too long for CI.
+const COMPARISONS: &[&str] = &["compare-", "runtime-"];
 
 /// All scenarios except those on plain machines, where DKMS compiles the module under emulation.
 /// That alone takes longer than all of CI may.

@@ -44,6 +44,7 @@ mod reboot;
 mod refused;
 mod remote_files;
 mod rights;
+mod runtime;
 mod same;
 mod saving;
 mod service;

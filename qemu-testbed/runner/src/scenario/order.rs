@@ -7,9 +7,9 @@ use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
     failed_return, failover, far_memory, fence, files, hand_off, held, home, impostor, install,
     job, join, kill_mid_move, lend, lend_home, limits, load_killed, memory, moves, node_killed,
-    pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights, same, saving,
-    service, siting, sockets, source_killed, speed, store, stored, suite, swap, tandem_redis,
-    terminal, threads, tree, trust, upgrade, vfork_refused, via, volume, wireguard,
+    pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights, runtime,
+    same, saving, service, siting, sockets, source_killed, speed, store, stored, suite, swap,
+    tandem_redis, terminal, threads, tree, trust, upgrade, vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -147,6 +147,7 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-save", saving::run).packaged(),
         long("checkpoint-reboot", exported::reboot),
     ],
+    runtime::ALL,
     moves::kernels::ALL,
     balance::ALL,
     balance::intercepted::ALL,

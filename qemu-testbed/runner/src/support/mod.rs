@@ -31,6 +31,7 @@ pub(crate) mod scenario;
 pub(crate) mod scripts;
 pub(crate) mod servers;
 pub(crate) mod soak;
+pub(crate) mod software;
 pub(crate) mod swap;
 pub(crate) mod tasks;
 pub(crate) mod upgrades;

@@ -57,6 +57,8 @@ const AREAS: &[(&str, &[&str])] = &[
     ("kernel-mod/tests/memory/", &["far-memory", "swap-memory"]),
     ("netproto/src/lease", &["job-fence-"]),
     ("netproto/src/link/", TRANSPORT),
+    ("qemu-testbed/guest/software/", &["runtime-"]),
+    ("qemu-testbed/scenario/runtime/", &["runtime-"]),
     ("qemu-testbed/scenario/files/twins", &["files-twins", "files-long-twins", "balance-files"]),
     ("qemu-testbed/scenario/home/", &["home-"]),
     ("qemu-testbed/scenario/job/", &["job-"]),

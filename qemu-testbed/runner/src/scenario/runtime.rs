@@ -1,0 +1,255 @@
+//! Real scientific and server runtimes compute while they are moved, drained, saved and restored.
+//!
+//! Each is an ordinary job, in which `runtime/pace.py` feeds it rounds of work. At the end, the
+//! host runs as many rounds of the same program, and the two outputs must be equal.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{bail, ensure, Context, Result};
+
+use crate::image::software::{Software, MOUNT_POINT};
+use crate::support::cluster::{as_user, eventually, Cluster, Running, SOON};
+use crate::support::scenario::{long, Scenario};
+use crate::support::software::{self, with_software, PYTHON};
+use crate::{place, process};
+
+pub(crate) const ALL: &[Scenario] = &[
+    listed(long("runtime-science", |cluster| run(cluster, &[NUMPY, SCIPY, SCIKIT_LEARN]))),
+    listed(long("runtime-data", |cluster| run(cluster, &[PANDAS, R, FFMPEG]))),
+    listed(long("runtime-workers", |cluster| run(cluster, &[JOBLIB, JUPYTER]))),
+    listed(long("runtime-managed", |cluster| run(cluster, &[JAVA, NODE, GO]))),
+];
+
+const fn listed(scenario: Scenario) -> Scenario {
+    scenario.packaged().prepared_by(software::prepare)
+}
+
+const WORK: &str = "/home/user/runtime";
+/// The time limit for some rounds, the first of which includes the program's start.
+const ROUNDS_MAX_S: u32 = 240;
+
+#[derive(Clone, Copy)]
+struct Program {
+    name: &'static str,
+    /// A shell command. `$python` has the packages from PyPI.
+    command: &'static str,
+    /// A command that the host runs first.
+    build: &'static str,
+    /// The packages of its own virtual environment in the user's home, if it has one.
+    installs: Option<&'static str>,
+    /// How many further lines of input it needs before it answers one.
+    lead: usize,
+}
+
+const fn program(name: &'static str, command: &'static str) -> Program {
+    Program { name, command, build: ":", installs: None, lead: 0 }
+}
+
+const NUMPY: Program =
+    Program { installs: Some("numpy*"), ..program("numpy", "$python matrices.py") };
+const SCIPY: Program = program("scipy", "$python equations.py");
+const SCIKIT_LEARN: Program = program("scikit-learn", "$python learning.py");
+const PANDAS: Program = program("pandas", "$python tables.py");
+const JOBLIB: Program = program("joblib", "$python pool.py");
+const JUPYTER: Program = program("jupyter", "$python notebook.py");
+const R: Program = program("r", "Rscript bootstrap.R");
+const JAVA: Program = Program {
+    build: "java -m jdk.compiler/com.sun.tools.javac.Main Digests.java",
+    ..program("java", "java Digests")
+};
+const NODE: Program = program("node", "node hashes.js http");
+const GO: Program =
+    Program { build: "GOCACHE=/var/cache/go go build sorts.go", ..program("go", "./sorts") };
+const FFMPEG: Program = Program { lead: 4, ..program("ffmpeg", "sh encode.sh") };
+
+fn run(cluster: &mut Cluster, programs: &[Program]) -> Result<()> {
+    let (software, on_host) = (Software::ensure()?, cluster.instance().config.dir.join("runtime"));
+    if on_host.exists() {
+        fs::remove_dir_all(&on_host)?;
+    }
+    let source = place::repo().join("qemu-testbed/scenario/runtime");
+    process::output(Command::new("cp").arg("-r").arg(source).arg(&on_host))?;
+    programs.iter().try_for_each(|it| software.run(&on_host, it.build).map(drop))?;
+    cluster.sh(1, &format!("rm -rf {WORK} && install -d -o user -g user {WORK}"))?;
+    cluster.push(1, &on_host, &format!("{WORK}/files"))?;
+    cluster.sh(1, &format!("chmod -R a+rX {WORK}/files"))?;
+    with_software(cluster, |cluster| {
+        let mut jobs = Vec::new();
+        let result =
+            programs.iter().try_for_each(|it| Job::start(cluster, *it).map(|it| jobs.push(it)));
+        let result = result.and_then(|()| disturb(cluster, &mut jobs, &software, &on_host));
+        let cleaned = clean_up(cluster, &jobs);
+        let failures: Vec<_> = jobs.into_iter().flat_map(|job| job.failures).collect();
+        ensure!(failures.is_empty(), "{}", failures.join("\n"));
+        result.and(cleaned)
+    })
+}
+
+/// A program that fails a step takes part in the later ones, and does not hold up the others.
+fn disturb(cluster: &Cluster, jobs: &mut [Job], software: &Software, dir: &Path) -> Result<()> {
+    all_compute(cluster, jobs, "start", "")?;
+    for job in &mut *jobs {
+        job.step("move", |job| job.migrate(cluster));
+    }
+    let drain = cluster.capture(3, "clusterctl drain node1 --timeout 8m 2>&1")?;
+    println!("{}", String::from_utf8_lossy(&drain.stdout));
+    for job in &mut *jobs {
+        job.step("drain", |job| {
+            ensure!(!job.is_at_node1(cluster)?, "it has not left node1");
+            Ok(())
+        });
+    }
+    all_compute(cluster, jobs, "computing after the drain", NEW_LINES)?;
+    cluster.sh(3, "clusterctl uncordon node1")?;
+    for job in &mut *jobs {
+        job.step("return", |job| {
+            eventually("its return", 3 * SOON, || Ok(job.is_at_node1(cluster)?.then_some(())))
+        });
+    }
+    all_compute(cluster, jobs, "computing after the return", NEW_LINES)?;
+    for job in &mut *jobs {
+        job.step("save and restore", |job| job.save_and_restore(cluster));
+        job.step("output", |job| job.finish(cluster, software, dir));
+    }
+    ensure!(drain.status.success(), "the drain has ended with {}", drain.status);
+    Ok(())
+}
+
+/// The option of `job logs` that skips what a job has printed so far.
+const NEW_LINES: &str = "-n 0";
+
+fn all_compute(cluster: &Cluster, jobs: &mut [Job], step: &str, lines: &str) -> Result<()> {
+    let watches: Result<Vec<_>> = jobs.iter().map(|job| job.watch(cluster, lines)).collect();
+    for (job, watch) in jobs.iter_mut().zip(watches?) {
+        job.step(step, |job| job.has_computed(cluster, watch));
+    }
+    Ok(())
+}
+
+fn clean_up(cluster: &Cluster, jobs: &[Job]) -> Result<()> {
+    for Job { number, .. } in jobs.iter().filter(|job| !job.failures.is_empty()) {
+        let end = format!(
+            "clusterctl events | grep -w {number} | tail -n 15; \
+             clusterctl job kill -s KILL {number} && clusterctl job wait --timeout 1m {number}; \
+             clusterctl job fetch --discard {number}"
+        );
+        println!("{}", String::from_utf8_lossy(&cluster.capture(1, &end)?.stdout));
+    }
+    cluster.sh(1, &format!("clusterctl uncordon node1; rm -rf {WORK}")).map(drop)
+}
+
+struct Job {
+    program: Program,
+    number: u32,
+    failures: Vec<String>,
+}
+
+impl Job {
+    fn start(cluster: &Cluster, program: Program) -> Result<Self> {
+        let Program { name, command, lead, .. } = program;
+        let python = match program.installs {
+            Some(packages) => own_environment(cluster, name, packages)?,
+            None => PYTHON.into(),
+        };
+        let line = format!(
+            "cd {WORK} && cp -r files {name} && cd {name} && python={python} && \
+             clusterctl run -d -- python3 -S pace.py {lead} {command}"
+        );
+        let number = cluster.sh(1, &as_user(&line))?.parse()?;
+        Ok(Self { program, number, failures: Vec::new() })
+    }
+
+    fn step(&mut self, step: &str, act: impl FnOnce(&mut Self) -> Result<()>) {
+        let (began, result) = (Instant::now(), act(self));
+        let (name, seconds) = (self.program.name, began.elapsed().as_secs());
+        println!("{name}, {step}: {} ({seconds} s)", if result.is_ok() { "ok" } else { "FAILED" });
+        self.failures.extend(result.err().map(|error| format!("{name}, {step}: {error:#}")));
+    }
+
+    /// Runs `clusterctl` on node1 as the job's user.
+    fn control(&self, cluster: &Cluster, words: &str) -> Result<String> {
+        cluster.sh(1, &as_user(&format!("clusterctl {words} {}", self.number)))
+    }
+
+    /// Waits in a guest for more answers than the program can have prepared already.
+    fn watch(&self, cluster: &Cluster, lines: &str) -> Result<Running> {
+        let (job, count) = (self.number, self.program.lead + 2);
+        let follow = format!("timeout {ROUNDS_MAX_S} clusterctl job logs -f {lines} {job}");
+        cluster
+            .begin(3, &format!("[ $(grep -cvm {count} '^#' < <({follow} 2>/dev/null)) = {count} ]"))
+    }
+
+    fn has_computed(&self, cluster: &Cluster, watch: Running) -> Result<()> {
+        if !watch.finish()?.status.success() {
+            let state = format!("clusterctl job logs -n 12 {}; clusterctl ps", self.number);
+            bail!("it has stopped computing:\n{}", cluster.sh(3, &state)?);
+        }
+        Ok(())
+    }
+
+    fn computes(&self, cluster: &Cluster) -> Result<()> {
+        self.has_computed(cluster, self.watch(cluster, NEW_LINES)?)
+    }
+
+    fn is_at_node1(&self, cluster: &Cluster) -> Result<bool> {
+        Ok(cluster.json(3, &format!("job show {}", self.number))?["home"] == "node1")
+    }
+
+    /// Moves it while it works without pauses, and checks that it can stay on the other node.
+    fn migrate(&self, cluster: &Cluster) -> Result<()> {
+        self.control(cluster, "job kill -s WINCH")?;
+        // The balancer may be moving it too.
+        let moved = eventually("the balancer's move to end", SOON, || {
+            match self.control(cluster, "migrate --to node2") {
+                Err(error) if error.to_string().contains("being-moved") => Ok(None),
+                result => result.map(Some),
+            }
+        });
+        let result = moved.and_then(|_| self.computes(cluster));
+        self.control(cluster, "job kill -s WINCH")?;
+        result?;
+        let mut forced = cluster.events(1)?;
+        forced.retain(|it| it.job == Some(self.number) && it.kind == "needs-home");
+        ensure!(forced.is_empty(), "it had to return home: {forced:?}");
+        Ok(())
+    }
+
+    fn save_and_restore(&mut self, cluster: &Cluster) -> Result<()> {
+        let file = format!("{WORK}/{}.ckpt", self.program.name);
+        self.control(cluster, &format!("checkpoint --stop --to {file}"))?;
+        let restore = format!("clusterctl restore {file} && rm {file}");
+        self.number = cluster.sh(1, &as_user(&restore))?.parse()?;
+        self.computes(cluster)
+    }
+
+    /// Ends its input, and compares its whole log with the output of a run on the host.
+    fn finish(&self, cluster: &Cluster, software: &Software, directory: &Path) -> Result<()> {
+        let end = self.control(cluster, "job kill -s URG");
+        let end = end.and_then(|_| self.control(cluster, "job wait --timeout 3m"));
+        let log = self.control(cluster, "job logs")?;
+        let ending = log.rsplit_once("status 0 after ");
+        let (output, rounds) = ending.with_context(|| format!("it has not ended well:\n{log}"))?;
+        let command = self.program.command;
+        let line = format!("python={PYTHON}; seq -f %15.0f {rounds} | {command} 2>&1");
+        let expected = software.run(directory, &line)?;
+        if let Some((line, wanted)) = output.lines().zip(expected.lines()).find(|(a, b)| a != b) {
+            bail!("it has printed {line:?} instead of {wanted:?}");
+        }
+        let (count, wanted) = (output.lines().count(), expected.lines().count());
+        ensure!(count == wanted, "it has printed {count} lines instead of {wanted}");
+        end.map(drop)
+    }
+}
+
+/// Creates a virtual environment that a drain has to take along, and returns its interpreter.
+fn own_environment(cluster: &Cluster, name: &str, packages: &str) -> Result<String> {
+    let venv = format!("{WORK}/{name}-venv");
+    let copy = format!(
+        "mkdir {venv} && cd {MOUNT_POINT}/venv && \
+         cp -a --parents bin pyvenv.cfg lib/*/site-packages/{packages} {venv}"
+    );
+    cluster.sh(1, &as_user(&copy)).map(|_| format!("{venv}/bin/python3"))
+}
