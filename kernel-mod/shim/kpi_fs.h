@@ -347,6 +347,7 @@ struct kpi_sysview_caller {
 void kpi_sysview_caller_get(struct kpi_sysview_caller *out);
 bool kpi_sysview_has_task(u32 pid);
 struct kpi_file *kpi_sysview_real(struct kpi_file *file);
+s64 kpi_sysview_own_cgroup(u8 *out, size_t len);
 bool kpi_sysview_is_gone(struct kpi_file *file);
 s64 kpi_sysview_unread(struct kpi_file *file, u64 *index, u8 *out, size_t len);
 int kpi_sysview_resume(struct kpi_file *file, u64 pos, u64 index, const u8 *unread, size_t len);

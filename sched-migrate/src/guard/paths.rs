@@ -122,8 +122,17 @@ fn machine(path: &[u8], access: Access, reader: &dyn Reader) -> Source<'static> 
 
 /// A job's limits apply to each node, and runtimes size their heaps and thread pools by them.
 fn is_job_cgroup(path: &[u8]) -> bool {
-    let directory = path.rsplit(|byte| *byte == b'/').nth(1).unwrap_or_default();
-    is_within(path, b"/sys/fs/cgroup") && directory.starts_with(b"holon-job-")
+    job_cgroup_file(path).is_some()
+}
+
+/// Where the cgroup hierarchy is mounted.
+pub const CGROUPS: &[u8] = b"/sys/fs/cgroup";
+
+/// The name of a file in a job's cgroup. That cgroup has another name on each home of the job.
+pub fn job_cgroup_file(path: &[u8]) -> Option<&[u8]> {
+    let mut names = path.rsplit(|byte| *byte == b'/');
+    let (file, directory) = (names.next()?, names.next()?);
+    (is_within(path, CGROUPS) && directory.starts_with(b"holon-job-")).then_some(file)
 }
 
 /// An entry of a process on this node.
@@ -187,6 +196,29 @@ pub fn can_reopen(path: &[u8], writes: bool) -> bool {
         Some((_, entry)) => !is_immovable(entry) && (!writes || is_carried(entry)),
         None => {
             !writes && is_kernel_path(path) && !ONLY_AT_HOME.iter().any(|it| is_within(path, it))
+        }
+    }
+}
+
+/// Whether a job's next home has this path too, whatever its hardware and its other jobs are.
+pub fn is_on_every_home(path: &[u8]) -> bool {
+    let is_directly_in = |top: &[u8]| {
+        let name = path.strip_prefix(top).and_then(|rest| rest.strip_prefix(b"/"));
+        name.is_some_and(|name| !name.contains(&b'/'))
+    };
+    match process_entry(path) {
+        // A restore opens files before it has installed the descriptors.
+        Some((_, entry)) => !entry.starts_with(b"fdinfo/"),
+        None => {
+            let common: [&[u8]; 6] = [
+                b"/proc",
+                b"/proc/pressure",
+                b"/proc/sys/fs",
+                b"/proc/sys/kernel",
+                b"/proc/sys/vm",
+                b"/sys/devices/system/cpu",
+            ];
+            path == b"/proc" || common.into_iter().any(is_directly_in) || is_job_cgroup(path)
         }
     }
 }

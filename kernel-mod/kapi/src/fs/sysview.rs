@@ -64,6 +64,16 @@ pub fn has_task(id: u32) -> bool {
     unsafe { raw::kpi_sysview_has_task(id) }
 }
 
+/// The path of the caller's cgroup, from the root of the hierarchy.
+pub fn own_cgroup() -> Result<Vec<u8>> {
+    const LEN_MAX: usize = 4096;
+    let mut path = zeroed_vec(LEN_MAX)?;
+    // SAFETY: a buffer of that length.
+    let len = unsafe { raw::kpi_sysview_own_cgroup(path.as_mut_ptr(), LEN_MAX) };
+    path.truncate(usize::try_from(len).map_err(|_| Errno::from_code(len))?);
+    Ok(path)
+}
+
 /// The file behind one of the view. Any other file stands for itself.
 pub fn real_file(file: &FileRef) -> Option<FileRef> {
     // SAFETY: a live file; the result is a reference.

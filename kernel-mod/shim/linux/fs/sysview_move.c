@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Saves and restores open files of /proc and /sys, whether or not they are in the system view. */
+#include <linux/cgroup.h>
 #include <linux/cred.h>
 #include <linux/seq_file.h>
 #include <linux/uio.h>
@@ -95,6 +96,12 @@ bool kpi_sysview_is_gone(struct kpi_file *file)
 	while (!IS_ROOT(at) && !d_unhashed(at))
 		at = READ_ONCE(at->d_parent);
 	return !IS_ROOT(at);
+}
+
+s64 kpi_sysview_own_cgroup(u8 *out, size_t len)
+{
+	guard(rcu)();
+	return cgroup_path(task_dfl_cgroup(current), (char *)out, len);
 }
 
 struct kpi_file *kpi_sysview_real(struct kpi_file *file)

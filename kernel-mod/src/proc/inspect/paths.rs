@@ -14,7 +14,7 @@ use crate::proc::{
     object::{
         directory,
         fd::{
-            copied, handle,
+            copied, handle, kernel_file,
             opener::{Opener, Unreachable},
             path, terminal,
         },
@@ -76,6 +76,7 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         let info = fd.file.info();
         let is_named = path::has_path(&info)
             || fd.file.fifo().is_some()
+            || kernel_file::is_carried(tree, &fd.file)
             || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
         let has_handle = tree.returns_home && directory::is_removed(&fd.file);

@@ -112,6 +112,7 @@ pub(crate) fn is_recreated(tree: &ProcessTree, file: &FileRef) -> bool {
     kind_in(tree, file, &info).is_some()
         || tree.sharing.is_private_pipe(file)
         || fifo::is_carried(tree, file)
+        || kernel_file::is_carried(tree, file)
         || terminal::is_carried(tree, file)
         || terminal::is_hung_up(tree, file)
         || info.kind == file_ref::KIND_SOCKET && socket::is_private_pair(tree, file)

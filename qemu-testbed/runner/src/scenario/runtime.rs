@@ -138,7 +138,7 @@ fn clean_up(cluster: &Cluster, jobs: &[Job]) -> Result<()> {
         );
         println!("{}", String::from_utf8_lossy(&cluster.capture(1, &end)?.stdout));
     }
-    cluster.sh(1, &format!("clusterctl uncordon node1; rm -rf {WORK}")).map(drop)
+    cluster.sh(1, &format!("clusterctl uncordon node1; rm -rf {WORK} ~user/.ipython")).map(drop)
 }
 
 struct Job {

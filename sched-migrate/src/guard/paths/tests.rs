@@ -115,3 +115,24 @@ fn only_substituted_relatives_are_replaced() {
     let text = Relatives::new([0, 4, 10, i32::MIN, -1], true, None).rewrite(b"7 (a) S 1 7 1 0 0 6");
     assert_eq!(text.expect("memory"), b"7 (a) S 0 7 10 -2147483648 -1 6");
 }
+
+#[test]
+fn a_new_home_has_the_files_of_processes_and_of_the_jobs_cgroup() {
+    let limit = b"/sys/fs/cgroup/user.slice/user-1000.slice/holon-job-7.0.scope/cpu.max";
+    assert_eq!(job_cgroup_file(limit), Some(&b"cpu.max"[..]));
+    assert!(is_on_every_home(limit));
+    for path in ["/proc", "/proc/meminfo", "/proc/7/task/8/stat", "/sys/devices/system/cpu/online"]
+    {
+        assert!(is_on_every_home(path.as_bytes()), "{path}");
+    }
+    for path in [
+        "/proc/7/fdinfo/3",
+        "/proc/irq/9/smp_affinity",
+        "/sys/class/hwmon/hwmon0/temp1_input",
+        "/sys/devices/system/cpu/cpu63/online",
+        "/sys/fs/cgroup/system.slice/cron.service/cpu.max",
+        "/home/holon-job-7.0.scope/cpu.max",
+    ] {
+        assert!(!is_on_every_home(path.as_bytes()), "{path}");
+    }
+}

@@ -124,6 +124,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
             let is_terminal = || info.kind == file_ref::KIND_CHAR && !path::applies_to(file, &info);
             let is_created = sharing.is_private_pipe(file)
                 || *is_relocation && (file.fifo().is_some() || is_terminal() || file.is_inotify())
+                || *is_relocation && path::is_node_local(&info)
                 || kernel_file::applies_to(file, &info)
                 || kind_of(file, &info).is_some();
             let is_by_path = path::applies_to(file, &info) || *is_relocation && info.unlinked != 0;
@@ -235,6 +236,9 @@ impl<'a> Frozen<'a> {
         }
         if let Some(fifo) = self.fifos.describe(Holder { member, tree: self.tree }, file)? {
             return Ok(Some(fifo));
+        }
+        if kernel_file::is_carried(self.tree, file) {
+            return kernel_file::describe(file, &file.info()).map(Some);
         }
         if terminal::is_carried(self.tree, file) {
             return terminal::describe(file).map(Some);

@@ -1,6 +1,8 @@
 //! Open files of `/proc` and `/sys`. The target opens them again during the freeze, when the
 //! processes and threads that they may describe exist there.
 
+use alloc::vec::Vec;
+
 use ckpt::{
     object::fd::{
         kernel_file::{KernelFile, UNREAD_LEN_MAX},
@@ -17,15 +19,25 @@ use netproto::Slot;
 use sched_migrate::guard::paths;
 
 use super::{handle, path, Holder, O_PATH};
-use crate::{job, net, proc::types::tree::Member};
+use crate::{
+    job, net,
+    proc::types::tree::{Member, ProcessTree},
+};
 
 /// The last cluster version whose images cannot describe such a file.
 const VERSION_WITHOUT: u32 = 8;
+/// The last one that would look for a file of the job's cgroup under its old path.
+const VERSION_WITHOUT_CGROUP: u32 = 9;
 
-/// Whether every node can restore such a file. An inspection does not always know the target.
-fn is_supported() -> bool {
+/// An inspection does not always know the target.
+fn has_peer_with(version: u32) -> bool {
     let mut peers = Slot::all().filter(|slot| net::is_up(*slot)).filter_map(net::peer);
-    !peers.any(|(_, it, _)| it.module_version == VERSION_WITHOUT)
+    peers.any(|(_, it, _)| it.module_version == version)
+}
+
+/// Whether every node can restore such a file.
+fn is_supported() -> bool {
+    !has_peer_with(VERSION_WITHOUT)
 }
 
 /// Whether it belongs to the system view.
@@ -40,33 +52,50 @@ pub(crate) fn can_serve(file: &FileRef) -> bool {
 
 /// Whether [`describe`] handles the file.
 pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
-    let writes = info.flags & path::O_ACCMODE != 0;
     let is_wanted = || match is_in_view(info) {
         // An old target refuses the image, but must not prevent a return to a new home.
         true => !can_serve(file) || is_supported(),
         false => !can_serve(file) && is_supported(),
     };
-    path::is_node_local(info)
+    path::is_node_local(info) && is_wanted() && path_to_reopen(file, info).is_some()
+}
+
+fn path_to_reopen(file: &FileRef, info: &FileInfo) -> Option<Vec<u8>> {
+    let exists = path::is_node_local(info)
         && info.unlinked == 0
         && matches!(info.kind, file_ref::KIND_REGULAR | file_ref::KIND_DIR)
-        && !sysview::is_gone(file)
-        && is_wanted()
-        && file.path().is_ok_and(|path| paths::can_reopen(&path, writes))
+        && !sysview::is_gone(file);
+    let writes = info.flags & path::O_ACCMODE != 0;
+    exists.then(|| file.path().ok())?.filter(|path| paths::can_reopen(path, writes))
+}
+
+/// Whether the job's next home opens its own file in place of this one. A displaced job has no
+/// `/proc`.
+#[inline(never)]
+pub(crate) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
+    let is_known = |path: Vec<u8>| {
+        paths::is_on_every_home(&path)
+            && (paths::job_cgroup_file(&path).is_none() || !has_peer_with(VERSION_WITHOUT_CGROUP))
+    };
+    tree.copies_state && path_to_reopen(file, &file.info()).is_some_and(is_known)
 }
 
 /// Whether a process that stays behind would no longer share the file's position. A file of the
 /// view is exempt, because it must not prevent a return home.
 #[inline(never)]
 pub(super) fn needs_all_users(file: &FileRef, info: &FileInfo) -> bool {
-    let has_position = info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH == 0;
-    has_position && !is_in_view(info) && applies_to(file, info)
+    has_position(info) && !is_in_view(info) && applies_to(file, info)
+}
+
+fn has_position(info: &FileInfo) -> bool {
+    info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH == 0
 }
 
 /// Whether the file's other users keep a tree at home.
 #[inline(never)]
 pub(super) fn must_stay(holder: Holder<'_>, file: &FileRef, info: &FileInfo) -> bool {
     holder.tree.is_at_home
-        && needs_all_users(file, info)
+        && (needs_all_users(file, info) || has_position(info) && is_carried(holder.tree, file))
         && (holder.tree.is_used_outside(file) || would_lend_rights(holder, file))
 }
 
@@ -113,7 +142,9 @@ pub(crate) fn open(wanted: &KernelFile) -> Result<FileRef> {
         true => sysview::open_own,
         false => FileRef::open_no_symlinks,
     };
-    let file = open(&wanted.path, wanted.flags & path::FLAGS_KEPT, wanted.mode)?;
+    let in_cgroup = paths::job_cgroup_file(&wanted.path).map(in_own_cgroup).transpose()?;
+    let name = in_cgroup.as_deref().unwrap_or(&wanted.path);
+    let file = open(name, wanted.flags & path::FLAGS_KEPT, wanted.mode)?;
     if !path::is_node_local(&file.info()) {
         return Err(Errno::ESTALE);
     }
@@ -121,4 +152,14 @@ pub(crate) fn open(wanted: &KernelFile) -> Result<FileRef> {
         sysview::resume(&file, wanted.position, *index, text)?;
     }
     Ok(file)
+}
+
+/// The path of a file in the caller's cgroup, which is that of its job.
+fn in_own_cgroup(name: &[u8]) -> Result<Vec<u8>> {
+    let (cgroup, mut path) = (sysview::own_cgroup()?, Vec::new());
+    for part in [paths::CGROUPS, &cgroup, b"/", name] {
+        path.try_reserve(part.len())?;
+        path.extend_from_slice(part);
+    }
+    Ok(path)
 }
