@@ -101,6 +101,7 @@ int kpi_inet_dump(struct kpi_inet_dumper *dumper, struct kpi_file *file,
 /* Likewise for one of the connections that have been closed, but have more to send. */
 u32 kpi_inet_orphans(const struct kpi_inet_dumper *dumper);
 int kpi_inet_dump_orphan(struct kpi_inet_dumper *dumper, u32 index, struct kpi_inet_parts *out);
+bool kpi_inet_is_valid(const struct kpi_inet_parts *parts);
 int kpi_inet_restore(const struct kpi_address *address, const struct kpi_inet_parts *parts,
 		     struct kpi_file **out);
 

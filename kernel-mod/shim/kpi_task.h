@@ -271,7 +271,7 @@ int kpi_regs_get(u64 *regs); /* own */
 void kpi_regs_set(const u64 *regs); /* own: except segment registers and bases */
 u32 kpi_xstate_len(void);
 int kpi_xstate_get(u8 *out, u32 len); /* own */
-bool kpi_xstate_fits(const u8 *data, u32 len); /* own: it could be loaded in user mode */
+u64 kpi_xstate_features(void);
 
 #define KPI_RESTART_NONE 0
 #define KPI_RESTART_NANOSLEEP 1

@@ -1,5 +1,6 @@
 //! Turns restore helpers into the processes that an image describes.
 
+pub(crate) mod check;
 pub(crate) mod checkpoint;
 mod confined;
 pub(crate) mod files;

@@ -197,14 +197,7 @@ impl Address {
 
     /// Recreates a socket. The gate must be closed.
     pub fn restore(&self, socket: Socket<&[u8]>) -> Result<FileRef> {
-        let state: [u8; STATE_LEN] = socket.state.try_into().map_err(|_| Errno::EINVAL)?;
-        let parts = raw::kpi_inet_parts {
-            // SAFETY: the structure has only integers.
-            state: unsafe { mem::transmute::<[u8; STATE_LEN], raw::kpi_inet>(state) },
-            options: bytes(socket.options.as_ptr().cast_mut(), socket.options.len())?,
-            unread: bytes(socket.unread.as_ptr().cast_mut(), socket.unread.len())?,
-            unsent: bytes(socket.unsent.as_ptr().cast_mut(), socket.unsent.len())?,
-        };
+        let parts = socket.parts()?;
         let mut file = core::ptr::null_mut();
         // SAFETY: a live address, buffers that the shim only reads, and a writable pointer.
         Errno::check(unsafe {
@@ -219,6 +212,25 @@ impl Drop for Address {
     fn drop(&mut self) {
         // SAFETY: it is not used again.
         unsafe { raw::kpi_address_free(self.0.as_ptr()) }
+    }
+}
+
+impl Socket<&[u8]> {
+    /// Whether [`Address::restore`] accepts its state.
+    pub fn is_valid(&self) -> bool {
+        // SAFETY: the buffers outlive the call, and the shim only reads them.
+        self.parts().is_ok_and(|parts| unsafe { raw::kpi_inet_is_valid(&raw const parts) })
+    }
+
+    fn parts(&self) -> Result<raw::kpi_inet_parts> {
+        let state: [u8; STATE_LEN] = self.state.try_into().map_err(|_| Errno::EINVAL)?;
+        Ok(raw::kpi_inet_parts {
+            // SAFETY: the structure has only integers.
+            state: unsafe { mem::transmute::<[u8; STATE_LEN], raw::kpi_inet>(state) },
+            options: bytes(self.options.as_ptr().cast_mut(), self.options.len())?,
+            unread: bytes(self.unread.as_ptr().cast_mut(), self.unread.len())?,
+            unsent: bytes(self.unsent.as_ptr().cast_mut(), self.unsent.len())?,
+        })
     }
 }
 

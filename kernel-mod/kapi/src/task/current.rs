@@ -388,13 +388,16 @@ impl CurrentTask {
         unsafe { raw::kpi_xstate_len() }
     }
 
-    /// Whether this node's CPUs support the XSAVE state and the affinity mask.
-    pub fn supports_cpu_state(&self, xstate: &[u8], affinity: &[u8]) -> bool {
-        // SAFETY: own context; the lengths are those of the slices.
-        unsafe {
-            raw::kpi_xstate_fits(xstate.as_ptr(), xstate.len() as u32)
-                && raw::kpi_affinity_fits(affinity.as_ptr(), affinity.len() as u32)
-        }
+    /// The components of that area that a restored thread can load.
+    pub fn xstate_features(&self) -> u64 {
+        // SAFETY: no condition on the caller.
+        unsafe { raw::kpi_xstate_features() }
+    }
+
+    /// Whether this node has all CPUs of an affinity mask.
+    pub fn has_cpus(&self, affinity: &[u8]) -> bool {
+        // SAFETY: the length is that of the slice.
+        unsafe { raw::kpi_affinity_fits(affinity.as_ptr(), affinity.len() as u32) }
     }
 
     /// Sets the target of `/proc/PID/exe`.

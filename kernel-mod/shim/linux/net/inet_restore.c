@@ -287,7 +287,7 @@ static int inet_restore_backlog(struct sock *sk, struct kpi_bytes list)
 }
 
 /* The next call returns the pending error, so an internal one such as EIOCBQUEUED is a BUG(). */
-static bool inet_is_valid(const struct kpi_inet_parts *parts)
+bool kpi_inet_is_valid(const struct kpi_inet_parts *parts)
 {
 	const struct kpi_inet *it = &parts->state;
 
@@ -327,7 +327,7 @@ int kpi_inet_restore(const struct kpi_address *address, const struct kpi_inet_pa
 	int rc;
 
 	/* Through an open gate, a half-restored connection would disturb the real one. */
-	if (!inet_is_valid(parts) || kpi_address_gate(address) != KPI_GATE_CLOSED)
+	if (!kpi_inet_is_valid(parts) || kpi_address_gate(address) != KPI_GATE_CLOSED)
 		return -EINVAL;
 	cred = inet_owner_creds(it);
 	if (!cred)

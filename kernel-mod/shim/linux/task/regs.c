@@ -15,9 +15,6 @@
 
 #include "kpi.h"
 
-/* Bits of MXCSR that every processor with a 64-bit mode has. */
-#define MXCSR_KNOWN 0xffffu
-
 static const struct user_regset *regset(struct task_struct *task, u32 note)
 {
 	const struct user_regset_view *view = task_user_regset_view(task);
@@ -96,18 +93,9 @@ int kpi_xstate_get(u8 *out, u32 len)
 	return rc < 0 ? rc : 0;
 }
 
-/*
- * Whether XRSTOR would accept the state in user mode. It must have the standard format, no reserved
- * bits, and no component that is unavailable here or needs a permission.
- */
-bool kpi_xstate_fits(const u8 *data, u32 len)
+/* Of the components that need a permission, the restorer can ask only for the AMX tiles. */
+u64 kpi_xstate_features(void)
 {
-	const struct xregs_state *state = (const struct xregs_state *)data;
-	u64 usable = xgetbv(XCR_XFEATURE_ENABLED_MASK) & ~XFEATURE_MASK_USER_DYNAMIC;
-
-	if (len < sizeof(state->i387) + sizeof(state->header) || len > kpi_xstate_len())
-		return false;
-	return !(state->header.xfeatures & ~usable) && !state->header.xcomp_bv &&
-	       !memchr_inv(state->header.reserved, 0, sizeof(state->header.reserved)) &&
-	       !(state->i387.mxcsr & ~MXCSR_KNOWN);
+	return xgetbv(XCR_XFEATURE_ENABLED_MASK) &
+	       (~XFEATURE_MASK_USER_DYNAMIC | XFEATURE_MASK_XTILE_DATA);
 }

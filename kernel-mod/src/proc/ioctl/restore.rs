@@ -10,10 +10,10 @@ use ckpt::{
 };
 use holon_uapi::restore as uapi;
 use kapi::{
-    alloc::{boxed, shared, Memory},
+    alloc::{boxed, collected, shared, Memory},
     fd::file_ref::{FileRef, KIND_REGULAR},
     mm::Mm,
-    task::current,
+    task::current::{self, CurrentTask},
     uaccess::{self, UserSlice},
     Errno, Result,
 };
@@ -27,8 +27,9 @@ use crate::{
     proc::{
         object::vdso,
         restore::{
+            check,
             checkpoint::{Checkpoint, Outcome},
-            incoming::{Incoming, IncomingParams, Member, INCOMING},
+            incoming::{Incoming, IncomingParams, INCOMING},
         },
         runtime,
         types::outcome::{restore_failure, StepResult},
@@ -67,8 +68,13 @@ fn run(call: &uapi::Restore) -> Result<Outcome> {
     let manifest_bytes = read_image(call.manifests, call.manifests_bytes)?;
     let manifests = tree::decode(&manifest_bytes).map_err(|_| Errno::EINVAL)?;
     let admitted = admit(call, &manifests)?;
-    if admitted.is_err() || call.flags & uapi::ONLY_CHECK != 0 {
+    if admitted.is_err() {
         return Ok(admitted);
+    }
+    let frozen = read_freeze_images(call, &manifests)?;
+    let checked = current::with_task(|current| Ok(check_all(current, &manifests, &frozen)))?;
+    if checked.is_err() || call.flags & uapi::ONLY_CHECK != 0 {
+        return Ok(checked);
     }
     let incoming = Incoming::new(IncomingParams {
         attempt: Issuer::Checkpoint.attempt(runtime::get()?.next_request()),
@@ -79,7 +85,9 @@ fn run(call: &uapi::Restore) -> Result<Outcome> {
         record: None,
         checkpoint: Some(open(call)?),
     })?;
-    add_freeze_images(&incoming, &read_image(call.freeze_images, call.freeze_images_bytes)?)?;
+    for (member, part) in incoming.members.iter().zip(frozen) {
+        *member.freeze_image.lock() = Some(part);
+    }
     insert(call, &incoming)?;
     incoming.report(Ok(StepResult::Frozen));
     wait(&incoming).inspect_err(|_| incoming.report(Err(Failure::Aborted)))
@@ -116,26 +124,35 @@ fn open(call: &uapi::Restore) -> Result<Box<Checkpoint>> {
     boxed(Checkpoint::new(file, extents, call.flags & uapi::CONFINED != 0)?)
 }
 
+/// Returns one for each manifest.
 #[inline(never)]
-fn add_freeze_images(incoming: &Incoming, bytes: &[u8]) -> Result {
-    let (parts, mut threads) = (tree::parts(bytes).map_err(|_| Errno::EINVAL)?, 0);
-    for (member, bytes) in incoming.members.iter().zip(&parts) {
-        threads += add_freeze_image(member, bytes)?;
-    }
-    let fits = parts.len() == incoming.members.len() && threads <= THREADS_MAX;
-    fits.then_some(()).ok_or(Errno::EINVAL)
+fn read_freeze_images(
+    call: &uapi::Restore,
+    manifests: &[Manifest],
+) -> Result<Vec<Arc<FreezeImage>>> {
+    let bytes = read_image(call.freeze_images, call.freeze_images_bytes)?;
+    let parts = tree::parts(&bytes).map_err(|_| Errno::EINVAL)?;
+    let frozen = collected(manifests.iter().zip(&parts).map(|(it, part)| decode(it, part)))?;
+    let threads: usize = frozen.iter().map(|it| it.threads.0.len()).sum();
+    let fits = parts.len() == manifests.len() && threads <= THREADS_MAX;
+    fits.then_some(frozen).ok_or(Errno::EINVAL)
 }
 
-/// Returns the number of threads.
 #[inline(never)]
-fn add_freeze_image(member: &Member, bytes: &[u8]) -> Result<usize> {
+fn decode(manifest: &Manifest, bytes: &[u8]) -> Result<Arc<FreezeImage>> {
     let part = shared(FreezeImage::decode(bytes).map_err(|_| Errno::EINVAL)?)?;
-    if !ckpt::stored::are_of_one_freeze(&member.manifest, &part) {
-        return Err(Errno::EINVAL);
-    }
-    let threads = part.threads.0.len();
-    *member.freeze_image.lock() = Some(part);
-    Ok(threads)
+    ckpt::stored::are_of_one_freeze(manifest, &part).then_some(part).ok_or(Errno::EINVAL)
+}
+
+fn check_all(
+    current: &CurrentTask,
+    manifests: &[Manifest],
+    frozen: &[Arc<FreezeImage>],
+) -> Outcome {
+    let root = manifests.first().ok_or(Failure::BadImage)?;
+    manifests.iter().zip(frozen).try_for_each(|(manifest, part)| {
+        check::threads(current, root, manifest, part).and_then(|()| check::sockets(part))
+    })
 }
 
 fn insert(call: &uapi::Restore, incoming: &Arc<Incoming>) -> Result {

@@ -27,13 +27,13 @@ use netproto::Pid;
 use sched_migrate::{Failure, Step};
 
 use super::{
-    files,
+    check, files,
     incoming::{count_down, Incoming, Member, Phase},
     load,
     syscalls::{self, FreezeInput},
 };
 use crate::proc::{
-    object::{creds, fd, group_stop, stores, thread, timers, usage, vdso},
+    object::{creds, fd, group_stop, stores, thread, timers, usage},
     surrogate::{delegation, signals},
     types::outcome::restore_failure,
 };
@@ -155,17 +155,9 @@ impl ParkedThread {
         incoming.ready();
         incoming.wait_for(member, Phase::Apply)?;
         let part = &*member.freeze_image()?;
-        if !part
-            .threads
-            .0
-            .iter()
-            .all(|thread| current.supports_cpu_state(&thread.xstate.0, &thread.affinity))
-        {
-            incoming.report(Err(Failure::Processor));
-            return Err(Errno::EOPNOTSUPP);
-        }
-        if !vdso::can_resume(&incoming.root().manifest, member.memory()?, part) {
-            incoming.report(Err(Failure::Kernel));
+        let checked = check::threads(current, &incoming.root().manifest, &member.manifest, part);
+        if let Err(failure) = checked {
+            incoming.report(Err(failure));
             return Err(Errno::EOPNOTSUPP);
         }
         // A mapping that is newer than the manifest may overlap the restorer.

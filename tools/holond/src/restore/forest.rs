@@ -23,8 +23,7 @@ use std::os::fd::OwnedFd;
 /// Runs in the first helper, which has the root's PID. Returns in each helper, with the index of
 /// its process. None has attached to the image yet.
 pub(super) fn fork_all(members: &[Manifest]) -> nix::Result<usize> {
-    let states = || members.iter().flat_map(Manifest::memory).map(|it| &it.process_state);
-    let zombies: BTreeSet<Pid> = states().flat_map(|it| &it.zombies).map(|it| it.pid).collect();
+    let zombies = zombies_of(members);
     let ids: Vec<ProcessIds> = members.iter().map(ids_of).collect();
     let nodes = plan::nodes(&ids, &zombies).ok_or(Errno::EBADMSG)?;
     let (all_forked, all_joined) = (Barrier::new()?, Barrier::new()?);
@@ -46,6 +45,16 @@ pub(super) fn fork_all(members: &[Manifest]) -> nix::Result<usize> {
     }
     terminal::drop_if_given_up(&members[0].subject, &members[index].subject)?;
     Ok(index)
+}
+
+/// Whether [`fork_all`] can give these processes their sessions and groups.
+pub(crate) fn can_fork_all(members: &[Manifest]) -> bool {
+    plan::nodes(&members.iter().map(ids_of).collect::<Vec<_>>(), &zombies_of(members)).is_some()
+}
+
+fn zombies_of(members: &[Manifest]) -> BTreeSet<Pid> {
+    let states = members.iter().flat_map(Manifest::memory).map(|it| &it.process_state);
+    states.flat_map(|it| &it.zombies).map(|it| it.pid).collect()
 }
 
 fn ids_of(Manifest { subject, .. }: &Manifest) -> ProcessIds {

@@ -20,5 +20,6 @@ mod rights;
 mod terminal;
 
 pub(crate) use directory::inode_of;
+pub(crate) use forest::can_fork_all;
 pub use helper::run_at_home;
 pub(crate) use helper::{failed_at, run};

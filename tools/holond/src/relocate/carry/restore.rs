@@ -132,10 +132,11 @@ impl Files {
         let whole = directories.iter().filter(|it| !it.is_partial).map(|it| &it.listing);
         let has_stub = whole.chain(&temporary).flat_map(Listing::values).any(Item::is_stub);
         ensure!(!has_stub, "a directory is incomplete");
-        let etc =
-            user.is_none().then(|| listing(reader, reader.section(ETC)?, None)).transpose()?;
+        let etc = if user.is_none() { reader.unchecked_section(ETC)? } else { None };
+        let etc = etc.map(|it| listing(reader, it, None)).transpose()?;
         let files = Self { directories, temporary, etc, log, audience };
-        user.map(|user| files.check_sizes(user)).transpose()?;
+        // A job that is being saved still occupies the space that its restore would need.
+        user.filter(|_| !reader.is_draft()).map(|user| files.check_sizes(user)).transpose()?;
         Ok(files)
     }
 

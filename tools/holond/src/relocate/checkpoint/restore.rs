@@ -1,7 +1,9 @@
 //! Restores a checkpoint on this node, which becomes the job's home. The job arrives as in a move
 //! of its home, except that everything comes from the file. See `docs/internals/restore.md`.
 
+pub(in crate::relocate) mod draft;
 mod lent;
+mod limits;
 pub(in crate::relocate) mod processes;
 mod rights;
 mod saved;

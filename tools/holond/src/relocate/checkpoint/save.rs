@@ -10,6 +10,7 @@ mod room;
 mod software;
 
 use super::file::{Commit, Content, Writer};
+use super::restore::draft;
 use super::sections::{self, Clocks, Nfs, Processes};
 use super::{Audience, Progress};
 use crate::cluster::checkpoints::LogMark;
@@ -27,7 +28,7 @@ use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
 use room::Room;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How often a checkpoint is attempted if the job changes under it.
@@ -37,6 +38,10 @@ const ATTEMPTS_MAX: u32 = 3;
 const AHEAD_TIME: Duration = Duration::from_secs(60);
 /// The value of a process's dumpable flag with which its user may read its memory.
 const SUID_DUMP_USER: u8 = 1;
+
+#[derive(Debug, thiserror::Error)]
+#[error("a restore would refuse the checkpoint")]
+struct Unrestorable;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Options {
@@ -170,7 +175,10 @@ impl Attempt<'_> {
         it.jobs.sessions.resume_input(number);
         let kept_room = room.as_ref().filter(|_| self.is_tandem()).map(Room::unclaimed);
         let finished = self.finish(&saving, &frozen, noted?, room, earlier.as_deref());
-        let (saved, memory) = finished.map_err(failed)?;
+        let (saved, memory) = finished.map_err(|error| match error.is::<Unrestorable>() {
+            true => failed(error).fix("the job keeps running; remove the cause, and try again"),
+            false => failed(error),
+        })?;
         let Some(room) = kept_room else {
             return Ok((saved, self.options.stop.then_some(saving)));
         };
@@ -265,7 +273,7 @@ impl Attempt<'_> {
         }
         if self.options.audience == Audience::User && record.account.uid != 0 {
             let links = self.job.links()?;
-            check_dumpable(&frozen.manifests).and_then(|()| check_programs(&links)).map_err(
+            check_dumpable(&frozen.manifests).and_then(|()| check_modes(&links)).map_err(
                 |error| {
                     failed(error).fix("leave out --to, so that the cluster keeps the checkpoint")
                 },
@@ -292,7 +300,7 @@ impl Attempt<'_> {
         let user = (options.audience == Audience::User).then_some(&job.record.account);
         let software = memo.software.store(noted.software, user, writer)?;
         let (manifests, freeze_image) =
-            (writer.store(&frozen.manifests)?, writer.store(&frozen.freeze_image)?);
+            (writer.store_image(&frozen.manifests)?, writer.store_image(&frozen.freeze_image)?);
         let contents = software.iter().flat_map(|it| &it.content).chain(&memory);
         let total_bytes: u64 =
             contents.chain([&manifests, &freeze_image]).map(Content::stored_len).sum();
@@ -305,6 +313,8 @@ impl Attempt<'_> {
             !lost_memory::has_victim(&it.jobs, job.init.instance),
             "one of its processes has lost memory with another node"
         );
+        (*progress)("checking that it can be restored".into());
+        draft::check(it, writer, &job.record, options.audience).context(Unrestorable)?;
         (*progress)("syncing the checkpoint".into());
         let commit = writer.commit()?;
         let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;
@@ -346,7 +356,7 @@ pub(in crate::relocate) fn processes(
     let (clocks, room) = (clocks_of(job)?, resumes.then(|| Room::of(job.init.instance)));
     let (memory, _) = memory::save(saving, frozen, room, None, writer, progress)?;
     let (manifests, freeze_image) =
-        (writer.store(&frozen.manifests)?, writer.store(&frozen.freeze_image)?);
+        (writer.store_image(&frozen.manifests)?, writer.store_image(&frozen.freeze_image)?);
     writer.section(sections::PROCESSES, &Processes { manifests, freeze_image, memory, clocks })
 }
 
@@ -412,12 +422,20 @@ fn failed(error: anyhow::Error) -> Blocked {
     Blocked::new(Cause::Job, error)
 }
 
-/// The restore of an exported file would refuse these, when the job may have been stopped.
-fn check_programs(links: &[PathBuf]) -> Result<()> {
-    for link in links.iter().filter(|it| it.ends_with("exe")) {
+/// The restore of an exported file would refuse these only when it opens them, which no check of
+/// the checkpoint does. The copies belong to the job's user.
+fn check_modes(links: &[PathBuf]) -> Result<()> {
+    let is_mapping = |link: &Path| link.parent().is_some_and(|it| it.ends_with("map_files"));
+    for link in links.iter().filter(|it| !is_mapping(it)) {
         let Ok(mode) = link.metadata().map(|it| it.mode()) else { continue };
-        let is_plain = mode & (libc::S_ISUID | libc::S_ISGID) == 0 && mode & 0o111 != 0;
-        ensure!(is_plain, "its program {:?} is set-ID or not executable", link.read_link()?);
+        if link.ends_with("exe") {
+            let is_plain = mode & (libc::S_ISUID | libc::S_ISGID) == 0 && mode & 0o111 != 0;
+            ensure!(is_plain, "its program {:?} is set-ID or not executable", link.read_link()?);
+        } else if mode & libc::S_IFMT == libc::S_IFIFO && mode & 0o600 != 0o600 {
+            // An anonymous pipe has no path.
+            let path = link.read_link()?;
+            ensure!(!path.is_absolute(), "its named pipe {path:?} is not readable and writable");
+        }
     }
     Ok(())
 }

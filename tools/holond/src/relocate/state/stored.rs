@@ -109,6 +109,10 @@ impl Saved {
                 in_memory = in_memory.saturating_add(content.stored_len());
             }
         }
+        // A job that is being saved still occupies the space that its restore would need.
+        if reader.is_draft() {
+            return Ok(this);
+        }
         let node = nix::sys::sysinfo::sysinfo()?;
         ensure!(
             in_memory <= node.ram_total() + node.swap_total(),

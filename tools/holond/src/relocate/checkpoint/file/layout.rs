@@ -46,7 +46,7 @@ pub(super) struct Trailer {
 }
 
 /// Consecutive blocks that hold `len` bytes of JSON.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Span {
     pub(super) block: u64,
     pub(super) len: u64,

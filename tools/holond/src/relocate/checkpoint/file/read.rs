@@ -38,6 +38,8 @@ pub(crate) struct Reader {
     file: File,
     len: u64,
     index: Index,
+    /// Set for a draft: the sections that the previous checkpoint of its file has too.
+    repeated: Option<Vec<String>>,
 }
 
 impl Reader {
@@ -65,7 +67,7 @@ impl Reader {
         ensure!(metadata.is_file() && is_checkpoint(&file), Defect::Foreign);
         let len = at.map_or(metadata.len(), |commit| commit.len);
         ensure!((BLOCK..=metadata.len()).contains(&len), Defect::Incomplete);
-        let mut this = Self { file, len, index: Index::new() };
+        let mut this = Self { file, len, index: Index::new(), repeated: None };
         let (header, _) = this.record::<Header>(0)?;
         ensure!(header.version.get() <= layout::VERSION, Defect::Newer(header.version.get()));
         let last = len / BLOCK - 1;
@@ -79,6 +81,23 @@ impl Reader {
         let block = last.checked_sub(index_len.div_ceil(BLOCK)).ok_or(Defect::Damaged)?;
         this.index = this.parse(Span { block, len: index_len }).context(Defect::Damaged)?;
         Ok((this, header, trailer.digest.get()))
+    }
+
+    /// See [`super::Writer::draft`].
+    pub(super) fn of_draft(file: File, len: u64, index: Index, repeated: Vec<String>) -> Self {
+        Self { file, len, index, repeated: Some(repeated) }
+    }
+
+    /// Whether the checkpoint is still being written, so that its job exists.
+    pub(crate) fn is_draft(&self) -> bool {
+        self.repeated.is_some()
+    }
+
+    /// Like [`Self::section`], but `None` if this is a draft and the section has been checked with
+    /// the previous checkpoint.
+    pub(crate) fn unchecked_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        let is_checked = self.repeated.iter().flatten().any(|it| it == name);
+        (!is_checked).then(|| self.section(name)).transpose()
     }
 
     pub(crate) fn commit(&self) -> Result<Commit> {

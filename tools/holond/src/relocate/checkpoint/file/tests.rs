@@ -217,3 +217,27 @@ fn fuzzed_extents_are_refused_or_read_within_bounds() -> Result<()> {
     assert!(accepted > 0);
     Ok(())
 }
+
+#[test]
+fn a_draft_has_the_sections_and_images_of_its_checkpoint() -> Result<()> {
+    let mut writer = Writer::create(Box::new(tempfile::tempfile()?))?;
+    let block = random(&mut Rng::new(1), BLOCK_LEN);
+    for round in 0..3_u8 {
+        // It has blocks that are new, repeated, from an earlier round, zeros and incomplete.
+        let image = [&block[..], &[0; BLOCK_LEN], &block, &[round; 5000]].concat();
+        writer.begin();
+        let content = writer.store_image(&image)?;
+        writer.section("image", &content)?;
+        writer.section("constant", &7)?;
+        let draft = writer.draft()?;
+        let content = draft.unchecked_section("image")?.expect("it differs in each round");
+        assert_eq!(draft.load(&content, 1 << 20)?, image);
+        assert_eq!(draft.section::<u32>("constant")?, 7);
+        assert_eq!(draft.unchecked_section("constant")?, (round < 2).then_some(7));
+        // The first attempt fails, so nothing of it counts as checked.
+        if round != 0 {
+            writer.commit()?;
+        }
+    }
+    Ok(())
+}

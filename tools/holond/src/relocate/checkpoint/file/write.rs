@@ -2,9 +2,10 @@
 
 use super::content::{Content, ZEROS};
 use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
-use super::{Commit, BLOCK, BLOCK_LEN, BUFFER_LEN};
+use super::{Commit, Reader, BLOCK, BLOCK_LEN, BUFFER_LEN};
 use crate::host::sys::start_writeback;
 use anyhow::{ensure, Context, Result};
+use nix::sys::memfd::{memfd_create, MFdFlags};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -54,6 +55,8 @@ pub(crate) struct Writer {
     index: Index,
     /// The index of the last commit.
     committed: Index,
+    /// The sections and images of the present checkpoint, with their positions in the file.
+    drafted: Vec<(u64, Vec<u8>)>,
     is_broken: bool,
 }
 
@@ -75,6 +78,7 @@ impl Writer {
             sections: HashMap::new(),
             index: Index::new(),
             committed: Index::new(),
+            drafted: Vec::new(),
             is_broken: false,
         };
         this.append_span(&bytes)?;
@@ -99,6 +103,7 @@ impl Writer {
     /// Starts a checkpoint. Every [`Content`] of this writer stays valid.
     pub(crate) fn begin(&mut self) {
         self.index.clear();
+        self.drafted.clear();
     }
 
     /// Adds data to `content`, after all that it has. Only its last block may be incomplete.
@@ -121,6 +126,17 @@ impl Writer {
         self.add(&mut content, 0, bytes).map(|()| content)
     }
 
+    /// Like [`Self::store`], for data that a [draft](Self::draft) has too.
+    pub(crate) fn store_image(&mut self, bytes: &[u8]) -> Result<Content> {
+        let content = self.store(bytes)?;
+        for extent in content.extents() {
+            let end = bytes.len().min((extent.offset + extent.len) as usize);
+            let part = &bytes[extent.offset as usize..end];
+            self.drafted.extend(extent.position.map(|position| (position, part.to_vec())));
+        }
+        Ok(content)
+    }
+
     /// Adds a section. It takes no space if an earlier checkpoint has the same one.
     pub(crate) fn section(&mut self, name: &str, value: &impl Serialize) -> Result<()> {
         let json = serde_json::to_vec(value)?;
@@ -128,6 +144,7 @@ impl Writer {
         let span = self.sections.get(&hash).copied().map_or_else(|| self.append_span(&json), Ok)?;
         self.sections.insert(hash, span);
         self.index.insert(name.into(), span);
+        self.drafted.push((span.block * BLOCK, json));
         Ok(())
     }
 
@@ -136,6 +153,21 @@ impl Writer {
         let Some(span) = self.committed.get(name) else { return false };
         self.index.insert(name.into(), *span);
         true
+    }
+
+    /// The present checkpoint as a restore would see it after the commit, but without the content
+    /// of files and memory. The sink may be on another node, so this is a sparse copy in memory.
+    pub(crate) fn draft(&self) -> Result<Reader> {
+        let file = File::from(memfd_create(c"holond-draft", MFdFlags::MFD_CLOEXEC)?);
+        let len = self.len() + BLOCK;
+        file.set_len(len)?;
+        for (position, bytes) in &self.drafted {
+            file.write_all_at(bytes, *position)?;
+        }
+        let repeated =
+            self.index.iter().filter(|(name, it)| self.committed.get(*name) == Some(*it));
+        let repeated = repeated.map(|(name, _)| name.clone()).collect();
+        Ok(Reader::of_draft(file, len, self.index.clone(), repeated))
     }
 
     /// Completes the checkpoint, and makes it durable.
@@ -149,7 +181,7 @@ impl Writer {
         self.append_span(trailer.as_bytes())?;
         self.flush()?;
         // A writer is idle for most of its life.
-        self.pending = Vec::new();
+        (self.pending, self.drafted) = (Vec::new(), Vec::new());
         self.with_sink(|this| this.sink.sync())?;
         Ok(Commit::new(self.written, digest.get()))
     }

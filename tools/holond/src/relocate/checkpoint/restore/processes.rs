@@ -1,6 +1,6 @@
 //! The images and the memory of a checkpoint's processes.
 
-use super::{refused, rights};
+use super::{limits, refused, rights};
 use crate::cluster::record::log_path;
 use crate::host::clock::Clocks;
 use crate::host::seccomp;
@@ -27,7 +27,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 const PROGRESS_TIME: Duration = Duration::from_millis(250);
 /// A restore leaves this fraction of the node's memory free, as a move does.
-const RESERVE_DIVISOR: u64 = 32;
+pub(super) const RESERVE_DIVISOR: u64 = 32;
 
 /// The validated section [`sections::PROCESSES`].
 pub(in crate::relocate) struct Processes {
@@ -129,6 +129,11 @@ impl Processes {
         reader: &Reader,
         account: &Account,
     ) -> Result<()> {
+        let has_order = crate::restore::can_fork_all(&self.images.manifests);
+        ensure!(has_order, "the sessions of its processes cannot be recreated");
+        for (manifest, frozen) in self.images.manifests.iter().zip(&self.images.frozen) {
+            limits::check(manifest, frozen, self.is_confined)?;
+        }
         self.call(device, reader, account, ONLY_CHECK)
     }
 
@@ -217,6 +222,7 @@ fn explain(failure: Failure) -> anyhow::Error {
              thread is bound to CPUs that are missing here"
         ),
         Failure::Kernel => anyhow!("this kernel cannot replace the vDSO that its processes use"),
+        Failure::BadImage => anyhow!("a process has a socket in a state that cannot be recreated"),
         Failure::Full => anyhow!("its processes exceed the memory that they may use or lock here"),
         Failure::Rights => anyhow!("a process has rights that the user does not have"),
         Failure::Helper { step: Step::Park, .. } => {

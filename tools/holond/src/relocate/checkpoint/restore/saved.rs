@@ -42,6 +42,16 @@ impl<'a> Saved<'a> {
         account: &Account,
         audience: Audience,
     ) -> Result<Self> {
+        Self::read_with(digests, reader, account, audience, &|job| Processes::read(reader, job))
+    }
+
+    pub(super) fn read_with(
+        digests: &Cache,
+        reader: &'a Reader,
+        account: &Account,
+        audience: Audience,
+        read_processes: &dyn Fn(&sections::Job) -> Result<Processes>,
+    ) -> Result<Self> {
         let job = read_job(reader)?;
         let terminal = reader.optional_section::<terminal::State>(sections::TERMINAL)?;
         let is_isolated = job.nfs.is_empty() && job.addresses.is_empty() && terminal.is_none();
@@ -52,7 +62,7 @@ impl<'a> Saved<'a> {
         Ok(Self {
             reader,
             audience,
-            processes: Processes::read(reader, &job)?,
+            processes: read_processes(&job)?,
             files: Files::read(reader, account, audience)?,
             software: Software::read(reader, digests, account, audience)?,
             state: state::stored::Saved::read(reader)?,

@@ -45,7 +45,7 @@ impl Software {
         account: &Account,
         audience: Audience,
     ) -> Result<Self> {
-        let mut all: Vec<SystemFile> = reader.section(SYSTEM_FILES)?;
+        let mut all: Vec<SystemFile> = reader.unchecked_section(SYSTEM_FILES)?.unwrap_or_default();
         ensure!(all.len() <= FILES_MAX, "it lists more than {FILES_MAX} system files");
         let is_trusted = audience == Audience::Cluster;
         // Such a checkpoint brings its own `/etc`.

@@ -6,6 +6,7 @@ use crate::cluster::record::log_path;
 use crate::host::users::account;
 use crate::relocate::checkpoint::file::Reader;
 use crate::relocate::checkpoint::Audience;
+use ckpt::object::change::Span;
 use ckpt::object::fd::FileKind;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
@@ -59,4 +60,17 @@ fn sections_of_different_jobs_are_refused() {
     let mut job = read(&reader).job;
     job.main_pid += 1;
     assert!(Processes::read(&reader, &job).is_err());
+}
+
+#[test]
+fn a_process_that_has_lowered_a_limit_below_its_use_is_refused() {
+    let reader = sample();
+    let mut images = read(&reader).processes.images;
+    let (manifest, frozen) = (&mut images.manifests[0], &mut images.frozen[0]);
+    manifest.task.rlimits[libc::RLIMIT_NPROC as usize].hard = 0;
+    frozen.regions.locked = vec![Span { start: 4096, end: 3 * 4096 }];
+    for (hard, is_confined, fits) in [(8192, true, true), (4096, true, false), (0, false, true)] {
+        manifest.task.rlimits[libc::RLIMIT_MEMLOCK as usize].hard = hard;
+        assert_eq!(super::limits::check(manifest, frozen, is_confined).is_ok(), fits, "{hard}");
+    }
 }

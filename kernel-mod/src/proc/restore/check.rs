@@ -1,0 +1,50 @@
+//! The checks of a freeze image that need no restore helper. The daemon can therefore ask for them
+//! while the saved processes still exist.
+
+use ckpt::{
+    object::{
+        fd::{inet::Inet, FileKind},
+        thread::Thread,
+    },
+    FreezeImage, Manifest,
+};
+use kapi::{net::address::Socket, task::current::CurrentTask};
+use sched_migrate::Failure;
+
+use super::checkpoint::Outcome;
+use crate::proc::object::vdso;
+
+/// Checks that the threads of a process can resume on this node's CPUs and under its kernel.
+#[inline(never)]
+pub(crate) fn threads(
+    current: &CurrentTask,
+    root: &Manifest,
+    manifest: &Manifest,
+    part: &FreezeImage,
+) -> Outcome {
+    let (features, len) = (current.xstate_features(), current.xstate_len() as usize);
+    // The restorer requests the permission that the manifest has, before it creates any thread.
+    let [may_use_amx, _] = manifest.attributes.may_use_amx;
+    let fits = |it: &Thread| {
+        it.xstate.can_be_loaded(features, len, may_use_amx) && current.has_cpus(&it.affinity)
+    };
+    if !part.threads.0.iter().all(fits) {
+        return Err(Failure::Processor);
+    }
+    let memory = manifest.memory().ok_or(Failure::BadImage)?;
+    vdso::can_resume(root, memory, part).then_some(()).ok_or(Failure::Kernel)
+}
+
+/// Fails with [`Failure::BadImage`] if a TCP or UDP socket of the process would be rejected.
+#[inline(never)]
+pub(crate) fn sockets(part: &FreezeImage) -> Outcome {
+    let open = part.files.descriptions.iter().filter_map(|kind| match kind {
+        FileKind::Inet(socket) => Some(socket),
+        _ => None,
+    });
+    let is_valid = |Inet { state, options, unread, unsent, .. }: &Inet| {
+        Socket::<&[u8]> { state, options, unread, unsent }.is_valid()
+    };
+    let mut all = open.chain(part.contents.orphans.iter().flatten());
+    all.all(is_valid).then_some(()).ok_or(Failure::BadImage)
+}
