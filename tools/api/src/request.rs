@@ -68,6 +68,9 @@ pub enum Request {
     JobWait {
         /// The job.
         job: u32,
+        /// Report failing checkpoints with [`Reply::Progress`], which older clients do not expect.
+        #[serde(default)]
+        warn: bool,
     },
     /// Copy the directories that a job carries to the client's node.
     JobFetch {

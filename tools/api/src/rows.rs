@@ -11,7 +11,7 @@ mod stored;
 pub use balance::{BalanceRow, DecisionRow};
 pub use drain::{Blocked, DrainResult, JobFate, JobOutcome, Remaining};
 pub use memory::{Hurt, Impact, Latencies, MemoryPeer, MemoryRow};
-pub use stored::StoredCheckpoint;
+pub use stored::{CheckpointFailure, StoredCheckpoint};
 
 use crate::id::ProcessId;
 use crate::request::Resources;
@@ -197,6 +197,9 @@ pub struct JobRow {
     /// The last checkpoint that the cluster has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<StoredCheckpoint>,
+    /// Set while its periodic checkpoints fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint_failure: Option<CheckpointFailure>,
     /// Why its periodic checkpoints do not protect it from the loss of a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unprotected: Option<String>,

@@ -5,6 +5,7 @@ use crate::commands::{done, odd, processes};
 use crate::run::exit_status;
 use crate::terminal::room;
 use crate::{attach, client, lists, output, text};
+use holon_api::frame::Connection;
 use holon_api::id::JobRef;
 use holon_api::request::{Reply, Request};
 use holon_api::rows::{JobMoved, JobRow, List};
@@ -191,11 +192,10 @@ fn wait(args: &Args, jobs: &[JobRef], timeout_ms: Option<u64>) -> Result<u8, Api
 fn wait_for(args: &Args, job: u32, end: Option<Instant>) -> Result<u8, ApiError> {
     let mut lost_at: Option<Instant> = None;
     loop {
-        let limit = end.map(|end| end.saturating_duration_since(Instant::now()).max(RESTART_PAUSE));
         let reply = match client::connect(args) {
             Ok(connection) => {
-                let sent = client::send(&connection, &Request::JobWait { job }, &[]);
-                let reply = sent.and_then(|()| client::receive_within(&connection, limit));
+                let sent = client::send(&connection, &Request::JobWait { job, warn: true }, &[]);
+                let reply = sent.and_then(|()| receive_end(&connection, end));
                 lost_at = Some(Instant::now());
                 reply
             }
@@ -213,6 +213,17 @@ fn wait_for(args: &Args, job: u32, end: Option<Instant>) -> Result<u8, ApiError>
                 std::thread::sleep(RESTART_PAUSE)
             }
             Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Prints warnings about the job until another reply comes.
+fn receive_end(connection: &Connection, end: Option<Instant>) -> Result<Reply, ApiError> {
+    loop {
+        let limit = end.map(|end| end.saturating_duration_since(Instant::now()).max(RESTART_PAUSE));
+        match client::receive_within(connection, limit)? {
+            Reply::Progress { line } => output::note(&format!("clusterctl: {line}")),
+            reply => return Ok(reply),
         }
     }
 }

@@ -143,6 +143,10 @@ fn checkpoints(row: &JobRow) -> String {
         row.checkpoint_every_ms.map(|ms| format!("  checkpoints every {}\n", text::period(ms))),
         row.tandem.then(|| "  in tandem: each reply waits for a checkpoint\n".into()),
         row.checkpoint.as_ref().map(|last| format!("  checkpoint {}\n", checkpoint(last))),
+        row.checkpoint_failure.as_ref().map(|it| {
+            let why = it.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+            format!("  checkpoints have been failing for {}{why}\n", text::period(it.age_ms))
+        }),
         row.unprotected.as_ref().map(|why| format!("  unprotected: {why}\n")),
     ];
     lines.into_iter().flatten().collect()

@@ -238,7 +238,7 @@ impl Client {
         }
         let _ = connection.socket().shutdown(std::net::Shutdown::Both);
         if let Some(job) = started {
-            client::ask(args, &Request::JobWait { job })?;
+            client::ask(args, &Request::JobWait { job, warn: false })?;
         }
         Ok(exit_status(SIGNAL_BASE + libc::SIGPIPE))
     }

@@ -23,3 +23,16 @@ pub struct StoredCheckpoint {
     /// The nodes that have a copy.
     pub nodes: Vec<String>,
 }
+
+/// Why a job with periodic checkpoints has got none since its last one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CheckpointFailure {
+    /// When the first of the attempts failed, RFC 3339.
+    pub since: String,
+    /// How long ago that was, in milliseconds.
+    pub age_ms: u64,
+    /// The cause of the latest failure. It can name files, so only the job's user and root get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}

@@ -59,16 +59,35 @@ fn client_gone(what: &str) -> ApiError {
     ApiError::new(Code::Cancelled, what, "the client has disconnected")
 }
 
-/// Waits until a job has ended.
+/// What to tell a client about the checkpoints of a job. `told` is the last cause that it has got.
+fn checkpoint_news(record: &JobRecord, told: &mut Option<String>) -> Option<String> {
+    let news = match record.checkpoint_failure() {
+        Some(now) if told.as_ref() == Some(&now.why) => return None,
+        Some(now) => format!("its checkpoints are failing: {}", told.insert(now.why.clone())),
+        None if told.is_some() && record.failing.is_none() => {
+            *told = None;
+            "its checkpoints succeed again".into()
+        }
+        None => return None,
+    };
+    Some(format!("job {}: {news}", record.job))
+}
+
+/// Waits until a job has ended. With `warn`, the client learns when its checkpoints fail.
 pub(super) fn wait(
     cluster: &Cluster,
     connection: &Connection,
     job: &JobRecord,
+    warn: bool,
     what: &str,
 ) -> Result<Reply, ApiError> {
-    let news = cluster.state().jobs.watch();
+    let (news, mut told) = (cluster.state().jobs.watch(), None);
     while !is_closed(connection) {
-        if let Some(end) = end_of(&current(cluster, job, what)?) {
+        let record = current(cluster, job, what)?;
+        if let Some(line) = checkpoint_news(&record, &mut told).filter(|_| warn) {
+            connection.send(&Reply::Progress { line }).map_err(|_| client_gone(what))?;
+        }
+        if let Some(end) = end_of(&record) {
             return Ok(end);
         }
         let _ = news.recv_timeout(LOOK_TIME);

@@ -57,8 +57,14 @@ pub(crate) fn filtered(
         let others = list.items.iter_mut().filter(|row| row.waits_for.is_some() && !own(row.job));
         others.flat_map(|row| &mut row.waits_for).for_each(|wait| wait.path = None);
     }
-    if let (Reply::Jobs(list), false) = (&mut reply, caller.is_root()) {
-        list.items.iter_mut().filter(|row| !own(row.job)).for_each(|row| row.carried.clear());
+    let jobs = match &mut reply {
+        Reply::Jobs(list) => list.items.as_mut_slice(),
+        Reply::Blast(blast) => blast.homes.as_mut_slice(),
+        _ => &mut [],
+    };
+    for row in jobs.iter_mut().filter(|row| !caller.is_root() && !own(row.job)) {
+        row.carried.clear();
+        row.checkpoint_failure.iter_mut().for_each(|it| it.reason = None);
     }
     if let (Reply::Events(list), false) = (&mut reply, caller.is_root()) {
         let named = list.items.iter_mut().filter(|event| event.object.is_some());

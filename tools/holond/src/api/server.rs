@@ -122,7 +122,7 @@ fn answer(
         Request::JobLogs { job, tail, follow } => {
             logs(api, connection, caller, job, (tail, follow))?
         }
-        Request::JobWait { job } => wait(api, connection, caller, job)?,
+        Request::JobWait { job, warn } => wait(api, connection, caller, job, warn)?,
         Request::JobFetch { job, to } => super::fetch::serve(api, connection, caller, job, to)?,
         Request::JobMove { job, to, dry_run } => {
             jobs::move_home(api, connection, caller, job, (&to, dry_run))?
@@ -226,9 +226,15 @@ fn logs(
     follow::logs(&api.cluster, connection, &record, (cursor, follows), &what)
 }
 
-fn wait(api: &Api, connection: &Connection, caller: Caller, job: u32) -> Result<Reply, ApiError> {
+fn wait(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    job: u32,
+    warn: bool,
+) -> Result<Reply, ApiError> {
     let what = format!("cannot wait for job {job}");
-    follow::wait(&api.cluster, connection, &owned(api, caller, job, &what)?, &what)
+    follow::wait(&api.cluster, connection, &owned(api, caller, job, &what)?, warn, &what)
 }
 
 pub(super) fn root_only(caller: Caller, what: &str) -> Result<(), ApiError> {

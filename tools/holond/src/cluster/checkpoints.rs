@@ -4,21 +4,24 @@
 use super::record::{JobRecord, JobState};
 use super::state::State;
 use crate::config::Config;
-use crate::host::time::age;
-use holon_api::rows::StoredCheckpoint;
+use crate::host::time::{age, now_rfc3339};
+use holon_api::arg::shortened_to;
+use holon_api::rows::{CheckpointFailure, StoredCheckpoint};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// On how many nodes a checkpoint is kept.
 pub(crate) const COPIES: usize = 2;
 /// The smallest cluster that has a quorum after the loss of a node.
-const NODES_MIN: usize = 3;
+pub(crate) const NODES_MIN: usize = 3;
 /// After how many intervals without a checkpoint a job counts as unprotected.
 const OVERDUE_INTERVALS: u32 = 3;
 /// The same for a tandem job, which rests for several times as long as a commit takes.
 const TANDEM_OVERDUE_INTERVALS: u32 = 30;
 /// How long the user of a lost job has to restore it.
 const LOST_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How much of the cause of a failure the record keeps.
+const WHY_LEN_MAX: usize = 1024;
 
 /// The part of a job's record that concerns stored checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +117,19 @@ pub(crate) struct Stored {
     pub(crate) log_len: u64,
 }
 
+/// Attempts that have failed to store the successor of one checkpoint. Another run or a later
+/// checkpoint ends the series, even on a home whose older release does not remove this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Failing {
+    run: u32,
+    /// The number of that checkpoint, or 0.
+    after: u64,
+    /// RFC 3339.
+    since: String,
+    /// The latest cause, which only the job's user and root may see.
+    pub(crate) why: String,
+}
+
 /// A run that has continued at a lender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lent {
@@ -144,6 +160,13 @@ impl Checkpoints {
     /// The number of the last checkpoint, or 0.
     pub(crate) fn number(&self) -> u64 {
         self.last.as_ref().map_or(0, |last| last.number)
+    }
+
+    /// The number of the last checkpoint that a majority has recorded. The next one is begun only
+    /// after that.
+    fn committed_number(&self) -> u64 {
+        let is_pending = self.last.as_ref().is_some_and(|last| !last.is_committed);
+        self.number().saturating_sub(is_pending.into())
     }
 
     pub(crate) fn holders(&self) -> &[u32] {
@@ -178,7 +201,36 @@ impl Stored {
     }
 }
 
+impl Failing {
+    pub(crate) fn row(&self) -> CheckpointFailure {
+        CheckpointFailure {
+            since: self.since.clone(),
+            age_ms: u64::try_from(age(&self.since).as_millis()).unwrap_or(u64::MAX),
+            reason: Some(self.why.clone()),
+        }
+    }
+}
+
 impl JobRecord {
+    /// Set while its checkpoints fail, and if it was lost in that state.
+    pub(crate) fn checkpoint_failure(&self) -> Option<&Failing> {
+        let committed = self.checkpoints.committed_number();
+        let failing = self.failing.as_deref().filter(|_| self.state != JobState::Ended);
+        failing.filter(|it| it.run == self.restarts && committed <= it.after)
+    }
+
+    /// What [`Self::failing`] becomes after another failure, unless it stays the same.
+    pub(crate) fn with_failure(&self, why: &str) -> Option<Box<Failing>> {
+        let why = shortened_to(why.split_whitespace().collect::<Vec<_>>().join(" "), WHY_LEN_MAX);
+        let (run, after) = (self.restarts, self.checkpoints.committed_number());
+        let since = match self.checkpoint_failure() {
+            Some(known) if known.why == why => return None,
+            Some(known) => known.since.clone(),
+            None => now_rfc3339(),
+        };
+        Some(Box::new(Failing { run, after, since, why }))
+    }
+
     /// The lender at which it runs. It then has no processes in the cluster.
     pub(crate) fn lender(&self) -> Option<&str> {
         let lent = self.checkpoints.lent.as_ref().filter(|it| it.run == self.restarts)?;
@@ -265,7 +317,27 @@ pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Op
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
-    use crate::host::time::now_rfc3339;
+
+    #[test]
+    fn a_failure_is_shown_until_a_checkpoint_is_committed() {
+        let stored =
+            |number, is_committed| Some(Stored { number, is_committed, ..Stored::default() });
+        let shown = |job: &JobRecord| job.checkpoint_failure().map(|it| it.why.clone());
+        let mut job = JobRecord { state: JobState::Running, ..record(7, 0) };
+        job.checkpoints.last = stored(2, true);
+        job.failing = job.with_failure("a full\n  disk");
+        assert_eq!(shown(&job).as_deref(), Some("a full disk"));
+        assert_eq!(job.with_failure("a full disk"), None);
+        let since = |it: Option<Box<Failing>>| it.map(|it| it.since);
+        assert_eq!(since(job.with_failure("a device")), since(job.failing.clone()));
+        assert!(shown(&JobRecord { state: JobState::Lost, ..job.clone() }).is_some());
+        assert_eq!(shown(&JobRecord { state: JobState::Ended, ..job.clone() }), None);
+        assert_eq!(shown(&JobRecord { restarts: job.restarts + 1, ..job.clone() }), None);
+        for (last, is_shown) in [((3, false), true), ((3, true), false), ((4, false), false)] {
+            job.checkpoints.last = stored(last.0, last.1);
+            assert_eq!(shown(&job).is_some(), is_shown, "{last:?}");
+        }
+    }
 
     #[test]
     fn a_node_that_has_missed_checkpoints_learns_what_readers_may_get() {

@@ -1,6 +1,6 @@
 //! The record of a job, which every node replicates.
 
-use super::checkpoints::Checkpoints;
+use super::checkpoints::{Checkpoints, Failing};
 use crate::config::Config;
 use crate::host::users::Account;
 use holon_api::request::{Limit, Resources, Restart, RunSpec};
@@ -87,6 +87,10 @@ pub(crate) struct JobRecord {
     /// The checkpoints that the cluster stores.
     #[serde(default, skip_serializing_if = "Checkpoints::is_unused")]
     pub(crate) checkpoints: Checkpoints,
+    /// The latest series of failed checkpoints, which may be over. It is kept outside
+    /// `checkpoints`, whose new fields an older node would drop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failing: Option<Box<Failing>>,
     /// Whether its output goes to a log file on the home node.
     #[serde(default)]
     pub(crate) has_log: bool,
@@ -330,6 +334,7 @@ impl JobRecord {
             terminal: self.has_terminal,
             checkpoint_every_ms: self.checkpoints.every_ms,
             checkpoint: self.checkpoints.last.as_ref().map(|last| last.row(config)),
+            checkpoint_failure: self.checkpoint_failure().map(Failing::row),
             hold_output: self.checkpoints.hold_output,
             tandem: self.checkpoints.tandem,
             unprotected: None,
@@ -397,6 +402,7 @@ pub(crate) mod tests {
             node_cpus: false,
             workspace: None,
             service: None,
+            failing: None,
             unknown: Default::default(),
         }
     }

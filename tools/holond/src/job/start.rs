@@ -217,6 +217,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
             .service
             .clone()
             .map(|settings| Box::new(Service { settings, ..Service::default() })),
+        failing: None,
         unknown: Default::default(),
     }
 }

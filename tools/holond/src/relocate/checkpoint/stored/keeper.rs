@@ -2,7 +2,7 @@
 
 use super::state::{Timer, Work, SCRUB_TIME};
 use super::{commit, disk};
-use crate::cluster::checkpoints::Stored;
+use crate::cluster::checkpoints::{Stored, NODES_MIN};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::takeover;
 use crate::host::tasks;
@@ -178,6 +178,18 @@ fn store_if_due(it: &Relocator, job: u32, work: &mut Work, progress: Progress<'_
     }
 }
 
+/// Lets all nodes report why a job with periodic checkpoints has got none.
+fn record_failure(it: &Relocator, job: u32, why: &str) {
+    // A home that is cut off must not outdate the record in which a majority gives the job up.
+    if !it.cluster.has_quorum() && it.node.config.nodes.len() >= NODES_MIN {
+        return;
+    }
+    let periodic = running(it, job).ok().filter(|record| own_interval(record).is_some());
+    if let Some(failing) = periodic.and_then(|record| record.with_failure(why)) {
+        it.cluster.change_job(job, |record| record.failing = Some(failing));
+    }
+}
+
 /// Stores a checkpoint of a job of this home on behalf of the UID `requester`.
 pub(super) fn store_now(
     it: &Relocator,
@@ -191,13 +203,17 @@ pub(super) fn store_now(
     let stored = commit::store(&it.cluster, &record, work, progress, |chain| {
         let options = save::Options { audience: Audience::Cluster, requester, stop: false };
         save::take(it, job, &mut chain.writer, &mut chain.memo, options, progress)
-    })?;
+    });
+    let stored = stored.inspect_err(|blocked| record_failure(it, job, &blocked.error.why))?;
     // The job gets time to run even if a checkpoint takes longer than the interval.
     let interval = record.checkpoints.interval().unwrap_or_default();
     let least =
         if record.checkpoints.tandem { began.elapsed() * REST_FACTOR } else { interval / 2 };
     work.next_checkpoint = Timer::after(interval.saturating_sub(began.elapsed()).max(least));
     let has_recovered = std::mem::take(&mut work.failures) != 0;
+    if record.failing.is_some() {
+        it.cluster.change_job(job, |record| record.failing = None);
+    }
     // A tandem job must not fill the event log.
     if record.checkpoints.tandem && !has_recovered && stored.holders == record.checkpoints.holders()
     {
