@@ -1,6 +1,7 @@
 //! The description of a job's kernel state. Checkpoints store it, so fields can only be added.
 
 use crate::host::users::Account;
+use crate::relocate::copy::Attributes;
 use anyhow::{ensure, Result};
 use holon_api::arg::Arg;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ const LEN_MAX: u64 = 1 << 44;
 pub(super) const OBJECTS_MAX: usize = 4096;
 pub(super) const ITEMS_MAX: usize = 1 << 16;
 pub(super) const TEXT_LEN_MAX: usize = 2 << 20;
+const EXTENDED_LEN_MAX: usize = 1 << 20;
 
 /// A UID and a GID.
 pub(super) type Owner = (u32, u32);
@@ -38,6 +40,9 @@ pub(super) struct Unnamed {
     /// In seconds and nanoseconds.
     pub(super) accessed: (i64, i64),
     pub(super) modified: (i64, i64),
+    /// The name and value of each extended attribute that its owner could set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) extended: Vec<(Arg, Vec<u8>)>,
 }
 
 /// A copy that was made while the job ran is used only if all of this is still the same.
@@ -103,6 +108,19 @@ impl Unnamed {
     pub(super) fn has_content(&self) -> bool {
         !matches!(self.identity.origin, Origin::Linked { .. })
     }
+
+    /// The mode of its copy in a job of this account. The original may have been on a `nosuid`
+    /// mount, so the copy keeps a set-ID bit only if the user could set that.
+    pub(super) fn mode_for(&self, account: &Account) -> u32 {
+        let ((uid, gid), mut mode) = (self.owner, self.mode & 0o7777);
+        if account.uid != 0 && uid != account.uid {
+            mode &= !(libc::S_ISUID | libc::S_ISGID);
+        }
+        if account.uid != 0 && gid != account.gid && !account.groups.contains(&gid) {
+            mode &= !libc::S_ISGID;
+        }
+        mode
+    }
 }
 
 impl fmt::Display for Unnamed {
@@ -129,11 +147,16 @@ impl State {
         at_most(self.semaphores.iter().map(|it| it.values.len()).sum(), ITEMS_MAX, "semaphores")?;
         at_most(messages().count(), ITEMS_MAX, "queued messages")?;
         at_most(messages().map(|it| it.1.len()).sum(), TEXT_LEN_MAX, "bytes of queued messages")?;
+        let extended = self.files.iter().flat_map(|it| &it.extended);
+        let len = extended.map(|(name, value)| name.as_bytes().len() + value.len()).sum();
+        at_most(len, EXTENDED_LEN_MAX, "bytes in the extended attributes of deleted files")?;
         let mut seen = HashSet::new();
         for file in &self.files {
             let has_times =
                 [file.accessed, file.modified].iter().all(|it| (0..1_000_000_000).contains(&it.1));
-            ensure!(has_times && seen.insert(&file.identity), "the entry of {file} is invalid");
+            let is_valid = has_times
+                && file.extended.iter().all(|(name, _)| Attributes::is_users(name.as_bytes()));
+            ensure!(is_valid && seen.insert(&file.identity), "the entry of {file} is invalid");
             ensure!(file.len <= LEN_MAX, "{file} is larger than {} TiB", LEN_MAX >> 40);
         }
         Ok(())
@@ -153,7 +176,9 @@ impl State {
         let own = |(_, gid): Owner| {
             (account.uid, if account.groups.contains(&gid) { gid } else { account.gid })
         };
-        self.files.iter_mut().for_each(|it| it.owner = own(it.owner));
+        self.files
+            .iter_mut()
+            .for_each(|it| (it.mode, it.owner) = (it.mode_for(account), own(it.owner)));
         self.headers().for_each(|it| (it.owner, it.creator) = (own(it.owner), own(it.creator)));
         for Queue { header: Header { id, .. }, capacity, .. } in &self.queues {
             ensure!(*capacity <= capacity_max, "the message queue {id} exceeds kernel.msgmnb");

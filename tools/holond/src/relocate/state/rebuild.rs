@@ -21,6 +21,7 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{fchown, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+use xattr::FileExt;
 
 /// Where a deleted file goes if the job can write to no directory on its former path.
 const FALLBACK_DIR: &str = "/var/tmp";
@@ -175,7 +176,13 @@ impl Rebuild {
         }
         file.set_len(of.len)?;
         fchown(&file, Some(of.owner.0), Some(of.owner.1))?;
-        file.set_permissions(Permissions::from_mode(of.mode & 0o777))?;
+        // The copy may have inherited an ACL from its directory. If it has none, this fails.
+        drop(file.remove_xattr("system.posix_acl_access"));
+        for (name, value) in &of.extended {
+            file.set_xattr(path_of(name), value)?;
+        }
+        // This comes after all changes that clear the set-ID bits.
+        file.set_permissions(Permissions::from_mode(of.mode_for(&self.place.account)))?;
         let [accessed, modified] = [of.accessed, of.modified].map(|it| TimeSpec::new(it.0, it.1));
         futimens(&file, &accessed, &modified)?;
         if let Origin::Memfd { seals, .. } = of.identity.origin {

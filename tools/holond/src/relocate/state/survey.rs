@@ -7,10 +7,12 @@ use super::system_v;
 use crate::host::ipc::{self, Anchor, Kind};
 use crate::relocate::check::{link_to, pin, Candidate};
 use crate::relocate::continuity;
+use crate::relocate::copy::Attributes;
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::system_files::{is_deleted, is_replaced};
 use anyhow::{ensure, Context, Result};
 use ckpt::object::fs::DELETED_SUFFIX;
+use holon_api::arg::Arg;
 use nix::fcntl::{fcntl, FcntlArg};
 use nix::sys::memfd::{memfd_create, MFdFlags};
 use nix::sys::statfs::{self, fstatfs, FsType};
@@ -21,6 +23,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirEntryExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
+use xattr::FileExt;
 
 /// The module refuses or recreates the deleted files of these file systems.
 const NOT_COPIED: [FsType; 5] = [
@@ -101,14 +104,17 @@ fn take(place: &Place, links: &[PathBuf], is_frozen: bool) -> Result<Survey> {
 impl Survey {
     fn add(&mut self, origin: Origin, file: File) -> Result<()> {
         let data = file.metadata()?;
+        let has_own_attributes = matches!(origin, Origin::Deleted { .. } | Origin::Memfd { .. });
+        let extended = if has_own_attributes { extended(&file)? } else { Vec::new() };
         self.state.files.push(Unnamed {
             identity: Identity { number: data.ino(), born_ns: born_ns(&data), origin },
             shown: [data.dev(), data.ino()],
             len: data.len(),
-            mode: data.mode() & 0o777,
+            mode: data.mode() & 0o7777,
             owner: (data.uid(), data.gid()),
             accessed: (data.atime(), data.atime_nsec()),
             modified: (data.mtime(), data.mtime_nsec()),
+            extended,
         });
         self.files.push(file);
         Ok(())
@@ -153,6 +159,15 @@ fn used_files(links: &[PathBuf]) -> Result<BTreeMap<(u64, u64, u64), Used>> {
 
 fn open(link: &Path) -> Result<File> {
     Ok(OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOATIME).open(link)?)
+}
+
+fn extended(file: &File) -> Result<Vec<(Arg, Vec<u8>)>> {
+    // Not every file system supports them.
+    let (names, mut all) = (file.list_xattr().into_iter().flatten(), Vec::new());
+    for name in names.filter(|it| Attributes::is_users(it.as_bytes())) {
+        all.extend(file.get_xattr(&name)?.map(|value| (name.as_os_str().into(), value)));
+    }
+    Ok(all)
 }
 
 fn born_ns(data: &Metadata) -> u64 {

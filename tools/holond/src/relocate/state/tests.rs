@@ -17,6 +17,7 @@ fn file(origin: Origin) -> Unnamed {
         owner: (0, 0),
         accessed: (1, 2),
         modified: (3, 4),
+        extended: Vec::new(),
     }
 }
 
@@ -56,7 +57,9 @@ fn an_exported_state_belongs_to_its_caller() {
 
 #[test]
 fn invalid_or_oversized_state_is_refused() {
-    let changes: [fn(&mut State); 6] = [
+    let changes: [fn(&mut State); 8] = [
+        |it| it.files[0].extended.push(("security.capability".into(), Vec::new())),
+        |it| it.files[0].extended.push(("user.large".into(), vec![0; 1 << 20])),
         |it| it.files[0].modified.1 = -1,
         |it| it.files.extend(state().files),
         |it| it.files[0].len = u64::MAX,
@@ -83,4 +86,14 @@ fn an_export_has_only_what_its_user_can_read() {
         survey.files[0].set_permissions(Permissions::from_mode(mode)).expect("ours");
         assert_eq!(check_readable(&mut survey, &nobody).is_ok(), is_readable);
     }
+}
+
+#[test]
+fn a_copy_keeps_the_set_id_bits_that_its_user_could_set() {
+    let [root, nobody] = ["root", "nobody"].map(|name| account(name).expect("everywhere"));
+    let mode = |owner, of| Unnamed { mode: 0o7751, owner, ..file(Origin::Anonymous) }.mode_for(of);
+    assert_eq!(mode((nobody.uid, nobody.gid), &nobody), 0o7751);
+    assert_eq!(mode((nobody.uid, 0), &nobody), 0o5751);
+    assert_eq!(mode((0, nobody.gid), &nobody), 0o1751);
+    assert_eq!(mode((nobody.uid, nobody.gid), &root), 0o7751);
 }
