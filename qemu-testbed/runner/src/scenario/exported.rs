@@ -16,6 +16,11 @@ pub(super) fn kinds(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/exported.py rights terminal orphan address")
 }
 
+/// What a restore would refuse is not saved, and what it would change is kept.
+pub(super) fn restorable(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/restorable.py")
+}
+
 /// After a reboot into another kernel and C library, and after the reboot back.
 pub(super) fn reboot(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/exported.py save")?;
