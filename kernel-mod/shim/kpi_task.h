@@ -279,6 +279,7 @@ u64 kpi_xstate_features(void);
 #define KPI_RESTART_FUTEX 3
 #define KPI_RESTART_OTHER 4
 #define KPI_RESTART_TIMEOUT 5 /* of task/syscall_timeout.c; must be set after the registers */
+#define KPI_RESTART_TRANSFER 6 /* of task/syscall_transfer.c; likewise */
 struct kpi_restart {
 	u32 kind;
 	s32 clock; /* nanosleep */

@@ -26,12 +26,16 @@ bool kpi_holds_robust_mutex(struct task_struct *thread);
 /* own: the futex wait that restart_syscall(2) would continue, if any (task/syscall_restart.c). */
 bool kpi_restart_futex(struct kpi_restart *out);
 
-/* These two run in task work. The first updates the registers, or returns false for SIGBUS. */
+/* These three run in task work. The first updates the registers, or returns false for SIGBUS. */
 bool kapi_uncached_trap(struct kpi_trap *trap);
 /* A system call has failed on uncached memory. Returns whether to make it again. */
 bool kapi_uncached_call_failed(void);
+/* A transfer is about to continue. Returns whether it has to wait for a return home. */
+bool kapi_uncached_holds_call(const struct kpi_syscall *call);
 /* Whether a new shared mapping is uncached. With `may_begin`, it is if there is another writer. */
 bool kapi_file_maps_uncached(struct kpi_file *file, bool may_begin);
+/* The file gets a shared mapping without write permission. Its old pages are dropped afterwards. */
+int kapi_file_maps_read_only(struct kpi_file *file);
 
 /* --- at home (mm/shared_memory.c, mm/futex_agent.c) --- */
 

@@ -54,12 +54,17 @@ pub enum Restart {
     Timeout {
         /// The deadline on the monotonic clock.
         deadline_ns: u64,
+        /// It has transferred a part of its data, and is continued instead.
+        has_begun: bool,
     },
 }
 
 /// [`Restart::Timeout`] is encoded as a `poll` of this impossible length. Cluster version 8 accepts
 /// that, and never acts on it because the registers do not ask for `restart_syscall`.
 const TIMEOUT_FDS_LEN: u32 = u32::MAX;
+/// The same for a transfer that has begun. Cluster version 9 must take it for a `poll` too, or it
+/// would make the call again and repeat the data.
+const BEGUN_FDS_LEN: u32 = u32::MAX - 1;
 
 impl Record for Restart {
     const KIND: Kind = Kind::Restart;
@@ -76,7 +81,7 @@ impl Record for Restart {
                 (fds_address, deadline_ns.map(|at_ns| Deadline { clock: 1, at_ns }))
             }
             Self::Futex { address, deadline, .. } => (address, deadline),
-            Self::Timeout { deadline_ns: at_ns } => (0, Some(Deadline { clock: 1, at_ns })),
+            Self::Timeout { deadline_ns: at_ns, .. } => (0, Some(Deadline { clock: 1, at_ns })),
         };
         if address >= ADDRESS_MAX {
             return Err(Field::Address);
@@ -94,9 +99,9 @@ impl Record for Restart {
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         match *self {
             Self::None => out.u16(0),
-            Self::Timeout { deadline_ns } => {
-                let deadline_ns = Some(deadline_ns);
-                Self::Poll { fds_address: 0, fds_len: TIMEOUT_FDS_LEN, deadline_ns }.encode(out)
+            Self::Timeout { deadline_ns, has_begun } => {
+                let fds_len = if has_begun { BEGUN_FDS_LEN } else { TIMEOUT_FDS_LEN };
+                Self::Poll { fds_address: 0, fds_len, deadline_ns: Some(deadline_ns) }.encode(out)
             }
             Self::Nanosleep { deadline, remaining_address, remaining_kind } => {
                 out.u16(1)?;
@@ -150,7 +155,9 @@ fn decode_poll(reader: &mut Reader<'_>) -> Result<Restart, DecodeError> {
         None => None,
     };
     Ok(match (fds_address, fds_len, deadline_ns) {
-        (0, TIMEOUT_FDS_LEN, Some(deadline_ns)) => Restart::Timeout { deadline_ns },
+        (0, TIMEOUT_FDS_LEN | BEGUN_FDS_LEN, Some(deadline_ns)) => {
+            Restart::Timeout { deadline_ns, has_begun: fds_len == BEGUN_FDS_LEN }
+        }
         _ => Restart::Poll { fds_address, fds_len, deadline_ns },
     })
 }
@@ -177,10 +184,13 @@ mod tests {
 
     #[test]
     fn a_timeout_has_the_layout_of_a_poll() {
-        let (timeout, mut out) = (Restart::Timeout { deadline_ns: 77 }, Writer::new());
-        timeout.encode(&mut out).expect("encoded");
-        let bytes = out.into_bytes();
-        assert!(bytes.starts_with(&[2, 0]));
-        assert_eq!(Restart::decode(&mut Reader::new(&bytes)), Ok(timeout));
+        for (has_begun, low_byte) in [(false, 0xff), (true, 0xfe)] {
+            let (timeout, mut out) =
+                (Restart::Timeout { deadline_ns: 77, has_begun }, Writer::new());
+            timeout.encode(&mut out).expect("encoded");
+            let bytes = out.into_bytes();
+            assert!(bytes.starts_with(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0, low_byte, 0xff, 0xff, 0xff]));
+            assert_eq!(Restart::decode(&mut Reader::new(&bytes)), Ok(timeout));
+        }
     }
 }

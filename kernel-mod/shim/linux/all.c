@@ -139,6 +139,7 @@
 #include "task/syscall_defer.c"
 #include "task/syscall_exempt.c"
 #include "task/syscall_guard.c"
+#include "task/syscall_recvmmsg.c"
 #include "task/syscall_restart.c"
 #include "task/syscall_timeout.c"
 #include "task/syscall_transfer.c"

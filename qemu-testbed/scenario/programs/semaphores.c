@@ -6,19 +6,28 @@
 
 #include <emmintrin.h>
 #include <linux/futex.h>
+#include <net/if.h>
 #include <semaphore.h>
+#include <sys/ioctl.h>
+#include <sys/socket.h>
+#include <sys/sysinfo.h>
 #include <sys/time.h>
+#include <sys/times.h>
 #include <sys/uio.h>
 
 #define CASE_SECONDS 100
 #define ROUNDS 20
 
 static struct {
-	sem_t there, back;
+	sem_t there, back, stored;
 	pthread_mutex_t mutex;
 	volatile int counter;
 	int atomic, word;
 	char text[16];
+	struct sysinfo info;
+	struct tms times;
+	socklen_t option_len;
+	struct ifreq interface;
 } *shared;
 
 static const char *job;
@@ -249,6 +258,186 @@ static void returns(void)
 	goes_home_for(pass_path);
 }
 
+static void get_info(void)
+{
+	MUST(!sysinfo(&shared->info) && shared->info.totalram);
+}
+
+static void get_times(void)
+{
+	const long before = syscall(SYS_times, NULL);
+
+	shared->times.tms_cutime = 1;
+	MUST(syscall(SYS_times, &shared->times) >= before && !shared->times.tms_cutime);
+}
+
+static void get_option(void)
+{
+	int type;
+
+	shared->option_len = sizeof(type);
+	MUST(!getsockopt(ends[0], SOL_SOCKET, SO_TYPE, &type, &shared->option_len));
+	MUST(type == SOCK_DGRAM);
+}
+
+static void list_interfaces(void)
+{
+	struct ifconf list = { .ifc_len = sizeof(struct ifreq), .ifc_req = &shared->interface };
+
+	MUST(!ioctl(ends[0], SIOCGIFCONF, &list) && shared->interface.ifr_name[0]);
+}
+
+// Away from home, the module answers these calls in place of the kernel.
+static void answered(void)
+{
+	MUST((ends[0] = socket(AF_INET, SOCK_DGRAM, 0)) >= 0);
+	goes_home_for(get_info);
+	goes_home_for(get_times);
+	goes_home_for(get_option);
+	goes_home_for(list_interfaces);
+}
+
+// A write that has begun at home loses its buffer in a move.
+static void resumed(void)
+{
+	static char got[64 * PAGE];
+	char *buffer = memset(pages(sizeof(got), MAP_SHARED), 'x', sizeof(got));
+	int queued = 0;
+	pid_t child;
+
+	MUST(!pipe(ends) && (child = fork()) >= 0);
+	if (!child) {
+		MUST(write(ends[1], buffer, sizeof(got)) == sizeof(got));
+		_exit(0);
+	}
+	while (!ioctl(ends[0], FIONREAD, &queued) && queued < fcntl(ends[0], F_GETPIPE_SZ))
+		usleep(20000);
+	move(child, 2);
+	MUST(!close(ends[1]) && fread(got, 1, sizeof(got), fdopen(ends[0], "r")) == sizeof(got));
+	MUST(!memcmp(got, buffer, sizeof(got)));
+	reap(child);
+}
+
+// A producer at home stores the number of each round in this file, and a consumer reads it.
+static char product[32];
+
+static volatile int *map_product(int mode)
+{
+	const int fd = shm_open(product, mode, 0);
+	void *at = mmap(NULL, PAGE, PROT_READ | (mode == O_RDWR) * PROT_WRITE, MAP_SHARED, fd, 0);
+
+	MUST(at != MAP_FAILED && !close(fd));
+	return at;
+}
+
+static pid_t fork_consumer(void)
+{
+	int fd;
+
+	snprintf(product, sizeof(product), "/product-%d", getpid());
+	MUST((fd = shm_open(product, O_CREAT | O_TRUNC | O_RDWR, 0600)) >= 0);
+	MUST(!ftruncate(fd, PAGE) && !close(fd) && !sem_init(&shared->stored, 1, 0));
+	return fork_on(2);
+}
+
+// It waits for the consumer before each round. Unless `value` is given, it opens the file late.
+static void produce(pid_t consumer, volatile int *value)
+{
+	for (int round = 1; round <= ROUNDS; round++) {
+		MUST(!sem_wait(&shared->back));
+		value = value ?: map_product(O_RDWR);
+		*value = round;
+		MUST(!sem_post(&shared->stored));
+	}
+	reap(consumer);
+	MUST(!shm_unlink(product));
+}
+
+static void next_round(void)
+{
+	MUST(!sem_post(&shared->back) && !sem_wait(&shared->stored));
+}
+
+static void consume(void)
+{
+	volatile int *value = map_product(O_RDONLY);
+
+	MUST(*value == 0);
+	for (int round = 1; round <= ROUNDS; round++) {
+		next_round();
+		MUST(*value == round);
+	}
+	MUST_BE_HOME();
+}
+
+static void reader(void)
+{
+	const pid_t consumer = fork_consumer();
+
+	if (consumer) {
+		volatile int *value = map_product(O_RDWR);
+
+		MUST(!sem_post(&shared->stored));
+		return produce(consumer, value);
+	}
+	MUST(!sem_wait(&shared->stored));
+	consume();
+}
+
+static void late_writer(void)
+{
+	const pid_t consumer = fork_consumer();
+
+	if (consumer)
+		return produce(consumer, NULL);
+	consume();
+}
+
+// It has no mapping while it uses the semaphores, but its node still has the page.
+static void brief_reader(void)
+{
+	const pid_t consumer = fork_consumer();
+
+	if (consumer)
+		return produce(consumer, NULL);
+	for (int round = 1; round <= ROUNDS; round++) {
+		volatile int *value;
+
+		next_round();
+		value = map_product(O_RDONLY);
+		MUST(*value == round && !munmap((void *)value, PAGE));
+	}
+}
+
+// Futex calls alone never take it home, so it shows what a consumer sees that has to stay.
+static void futex_reader(void)
+{
+	volatile int *value;
+	pid_t consumer;
+	char byte;
+
+	MUST(!pipe(ends));
+	consumer = fork_consumer();
+	MUST(!consumer || !close(ends[1]));
+	value = map_product(consumer ? O_RDWR : O_RDONLY);
+	for (int round = 1; round <= ROUNDS; round++)
+		if (consumer) {
+			*value = round;
+			__atomic_store_n(&shared->word, round, __ATOMIC_RELEASE);
+			MUST(futex(FUTEX_WAKE, 1, NULL, 0) >= 0 && read(ends[0], &byte, 1) == 1);
+		} else {
+			while (!futex(FUTEX_WAIT, round - 1, NULL, 0))
+				;
+			MUST(errno == EAGAIN && *value == round && write(ends[1], "", 1) == 1);
+		}
+	if (consumer) {
+		reap(consumer);
+		MUST(!shm_unlink(product));
+	} else {
+		MUST_BE_AWAY();
+	}
+}
+
 static void lock_mutex(void)
 {
 	MUST(!pthread_mutex_lock(&shared->mutex));
@@ -298,7 +487,9 @@ static void lost_node(void)
 static const struct test tests[] = {
 	{ "counter", counter }, { "waits", waits }, { "travels", travels }, { "remaps", remaps },
 	{ "returns", returns }, { "robust", robust }, { "hammers", hammers },
-	{ "lost-node", lost_node },
+	{ "lost-node", lost_node }, { "answered", answered }, { "resumed", resumed },
+	{ "reader", reader }, { "late-writer", late_writer }, { "brief-reader", brief_reader },
+	{ "futex-reader", futex_reader },
 };
 
 static bool passes(const char *name)

@@ -12,7 +12,11 @@ use crate::{
     fd::file_ref::FileRef,
     fs::client,
     raw,
-    task::{current::Restart, syscall_guard::Current, Task},
+    task::{
+        current::Restart,
+        syscall_guard::{Current, Syscall},
+        Task,
+    },
 };
 
 /// Handles faults on uncached mappings. The functions run in the faulting thread, just before it
@@ -23,6 +27,9 @@ pub struct Handlers {
     pub trap: fn(&mut Trap) -> Result,
     /// A system call has failed with `EFAULT`. Returns whether to make it again.
     pub call_failed: fn() -> bool,
+    /// A transfer that a freeze has cut short is about to continue. Returns whether it must wait
+    /// for the task work that this function has added.
+    pub holds_call: fn(&Syscall) -> bool,
 }
 
 static HANDLERS: Once<Handlers> = Once::new();
@@ -48,6 +55,12 @@ pub trait UncachedOps {
     fn futex(&self, request: (u32, [u64; 4])) -> Result<u64>;
     /// Whether the accesses have taken so much time that their process should return home.
     fn is_over_budget(&self) -> bool;
+    /// Notes that it gets a shared mapping without write permission, which is cached.
+    fn map_read_only(&self) -> Result;
+    /// Whether it has such a mapping, and had another writer at the last uncached access.
+    fn reads_stores(&self) -> bool;
+    /// Whether that is so for any file of its job on this node.
+    fn job_reads_stores(&self) -> bool;
 }
 
 /// What an address in an uncached mapping refers to.
@@ -131,6 +144,25 @@ unsafe extern "C" fn kapi_uncached_trap(trap: *mut Trap) -> bool {
 #[no_mangle]
 extern "C" fn kapi_uncached_call_failed() -> bool {
     !poisoned() && HANDLERS.get().is_some_and(|it| (it.call_failed)())
+}
+
+/// # Safety
+/// `call` is valid.
+#[no_mangle]
+unsafe extern "C" fn kapi_uncached_holds_call(call: *const Syscall) -> bool {
+    // SAFETY: by the function's contract.
+    let call = unsafe { &*call };
+    !poisoned() && HANDLERS.get().is_some_and(|it| (it.holds_call)(call))
+}
+
+/// # Safety
+/// The caller has a reference to `file`.
+#[no_mangle]
+unsafe extern "C" fn kapi_file_maps_read_only(file: *mut raw::kpi_file) -> i32 {
+    // SAFETY: the caller's reference is only borrowed, since the value is not dropped.
+    let file = unsafe { FileRef::from_raw(file) }.map(ManuallyDrop::new);
+    let ops = file.as_deref().and_then(FileRef::uncached_ops).filter(|_| !poisoned());
+    ops.ok_or(Errno::EIO).and_then(UncachedOps::map_read_only).map_or_else(Errno::code, |()| 0)
 }
 
 /// # Safety

@@ -30,7 +30,7 @@ pub use crate::raw::kpi_thread_state as ThreadState;
 pub use crate::raw::{
     KPI_RESTART_FUTEX as RESTART_FUTEX, KPI_RESTART_NANOSLEEP as RESTART_NANOSLEEP,
     KPI_RESTART_NONE as RESTART_NONE, KPI_RESTART_POLL as RESTART_POLL,
-    KPI_RESTART_TIMEOUT as RESTART_TIMEOUT,
+    KPI_RESTART_TIMEOUT as RESTART_TIMEOUT, KPI_RESTART_TRANSFER as RESTART_TRANSFER,
 };
 
 /// Where in the stub's data page the command line begins.

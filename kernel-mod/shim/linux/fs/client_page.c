@@ -406,6 +406,8 @@ int holonfs_mmap(struct file *file, struct vm_area_struct *vma)
 	if (is_shared && (vma->vm_flags & VM_WRITE) && !current->in_execve)
 		rc = holonfs_may_store(file,
 				       holonfs_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
+	else if ((vma->vm_flags & (VM_MAYSHARE | VM_WRITE)) == VM_MAYSHARE)
+		rc = kapi_file_maps_read_only((struct kpi_file *)file);
 	vma->vm_ops = is_shared ? &holonfs_shared_ops : &holonfs_private_ops;
 	rc = rc ?: holonfs_drop_old_pages(inode);
 	if (!rc)

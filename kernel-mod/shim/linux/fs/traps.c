@@ -81,11 +81,8 @@ static void trap_after_call(struct callback_head *work)
 
 	if (!(current->flags & PF_EXITING) && trap_explains(call->kind, regs->ax)) {
 		regs->ax = -EREMOTE;
-		if (kapi_syscall_trapped(&call->made, call->shown, strlen(call->shown))) {
-			regs->ax = regs->orig_ax;
-			regs->ip -= SYSCALL_INSN_LEN;
-			regs->orig_ax = -1;
-		}
+		if (kapi_syscall_trapped(&call->made, call->shown, strlen(call->shown)))
+			holon_syscall_rewind(regs, regs->orig_ax);
 	}
 	kfree(call);
 	module_put(THIS_MODULE);

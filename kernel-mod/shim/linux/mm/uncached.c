@@ -22,6 +22,7 @@
 struct uncached_fault {
 	struct callback_head work;
 	unsigned long ip, address;
+	long number; /* of the call in progress; the guard clears orig_ax if it answers the call */
 	bool is_user;
 };
 
@@ -53,14 +54,19 @@ static void uncached_emulate(struct pt_regs *regs, unsigned long address)
 }
 
 /* A call that has ignored the fault, as MAP_POPULATE does, keeps its result. */
-static void uncached_repeat_call(struct pt_regs *regs)
+static void uncached_repeat_call(struct pt_regs *regs, long number)
 {
-	if (syscall_get_nr(current, regs) == -1 || syscall_get_error(current, regs) != -EFAULT ||
-	    !kapi_uncached_call_failed())
-		return;
-	regs->ax = regs->orig_ax;
-	regs->orig_ax = -1;
-	regs->ip -= SYSCALL_INSN_LEN;
+	if (number != -1 && syscall_get_error(current, regs) == -EFAULT &&
+	    kapi_uncached_call_failed())
+		holon_syscall_rewind(regs, number);
+}
+
+bool holon_uncached_holds_call(struct pt_regs *regs)
+{
+	struct kpi_syscall call;
+
+	holon_syscall_read(regs, &call);
+	return kapi_uncached_holds_call(&call);
 }
 
 static void uncached_work(struct callback_head *work)
@@ -72,7 +78,7 @@ static void uncached_work(struct callback_head *work)
 		if (fault->is_user)
 			uncached_emulate(regs, fault->address);
 		else
-			uncached_repeat_call(regs);
+			uncached_repeat_call(regs, fault->number);
 	}
 	kfree(fault);
 	module_put(THIS_MODULE);
@@ -90,7 +96,8 @@ static vm_fault_t uncached_fault(struct vm_fault *vmf)
 	if (!fault)
 		return VM_FAULT_OOM;
 	*fault = (struct uncached_fault){ .work.func = uncached_work, .ip = current_pt_regs()->ip,
-					  .address = vmf->real_address, .is_user = is_user };
+					  .address = vmf->real_address, .is_user = is_user,
+					  .number = syscall_get_nr(current, current_pt_regs()) };
 	/* The mapped file pins the module, and only an exiting task refuses work. */
 	__module_get(THIS_MODULE);
 	holon_task_work_add(current, &fault->work, TWA_RESUME);

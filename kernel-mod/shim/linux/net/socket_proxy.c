@@ -59,8 +59,10 @@ s64 holon_proxy_call(struct socket *sock, struct kpi_socket_call *call)
 {
 	const ktime_t began = call->may_wait ? ktime_get() : 0;
 	const s64 rc = kapi_socket_call(proxy_of(sock)->ctx, call);
+	const bool is_cut_short = call->action == KPI_SOCKET_SEND && rc > 0 &&
+				  rc < call->input.data.len && test_thread_flag(TIF_NOTIFY_SIGNAL);
 
-	if (began && rc == -EINTR && !task_sigpending(current))
+	if (began && (rc == -EINTR || is_cut_short) && !task_sigpending(current))
 		proxy_note_deadline(sock, call->action, began);
 	return rc;
 }

@@ -13,6 +13,7 @@
 #include "address.h"
 #include "../task/job_namespaces.h"
 #include "../task/landlock.h"
+#include "../task/syscall_resume.h"
 #include "socket.h"
 
 /*
@@ -110,22 +111,13 @@ static bool syscall_sets_async(long number, const unsigned long *args, int *on)
 	       !get_user(*on, (int __user *)args[2]);
 }
 
-/*
- * recvmmsg(2) saves the error that follows its first message in the socket, and the next call
- * returns it. No signal is pending by then, so a restart code would reach the program.
- */
+/* An error that a signal has left in a proxy would surface only in the next recvmmsg(2). */
 static void syscall_forget_interruption(unsigned int number)
 {
 	CLASS(fd, open)(number);
-	struct sock *sk;
-	int error;
 
-	if (fd_empty(open) || !holon_proxy_socket_ctx(fd_file(open)))
-		return;
-	sk = sock_from_file(fd_file(open))->sk;
-	error = READ_ONCE(sk->sk_err);
-	if (error == ERESTARTSYS || error == ERESTARTNOINTR || error == EINTR)
-		cmpxchg(&sk->sk_err, error, 0);
+	if (!fd_empty(open) && holon_proxy_socket_ctx(fd_file(open)))
+		holon_recvmmsg_clear_error(sock_from_file(fd_file(open)));
 }
 
 bool holon_socket_syscall(struct pt_regs *regs, long number, s64 *result)

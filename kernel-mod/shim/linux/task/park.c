@@ -137,6 +137,9 @@ static bool is_in_vdso(u32 tries)
 	/* We may have interrupted this call, which must not return EINTR to the program. */
 	if (syscall_get_nr(current, regs) != -1 && is_interrupted(syscall_get_error(current, regs)))
 		return false;
+	/* Nor must it return a short count. */
+	if (holon_transfer_may_be_short(regs))
+		return false;
 	/* A stopped thread cannot run on. In getrandom(2) it holds no clock value, and parks. */
 	if (needs_vdso_data(regs))
 		return syscall_get_nr(current, regs) == -1 ||
@@ -205,6 +208,7 @@ static void park_run(struct callback_head *work)
 	 */
 	if (work->next && !holon_task_work_add(current, work, TWA_SIGNAL))
 		return;
+	holon_recvmmsg_interrupted(current_pt_regs());
 	if (park->task && is_in_vdso(park->tries)) {
 		hrtimer_start(&park->retry, VDSO_PAUSE_NS(park->tries++), HRTIMER_MODE_REL);
 		return;

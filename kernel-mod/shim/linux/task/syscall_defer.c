@@ -53,7 +53,8 @@ static void deferred_replace(struct callback_head *work)
 	struct deferred_call *call = container_of(work, struct deferred_call, work);
 	struct pt_regs *regs = task_pt_regs(current);
 
-	if (!IS_ERR_VALUE(regs->ax))
+	/* Earlier work may have rewound the call. */
+	if (regs->orig_ax != -1 && !IS_ERR_VALUE(regs->ax))
 		regs->ax = call->result;
 	deferred_free(call);
 }

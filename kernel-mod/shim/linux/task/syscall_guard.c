@@ -62,7 +62,7 @@ bool holon_syscall_is_away(void)
 	return (hook == KPI_HOOK_AWAY || hook == KPI_HOOK_GUARDED) && !guard_is_helper();
 }
 
-static void guard_read_call(struct pt_regs *regs, struct kpi_syscall *call)
+void holon_syscall_read(struct pt_regs *regs, struct kpi_syscall *call)
 {
 	unsigned long args[6];
 
@@ -80,7 +80,7 @@ bool kpi_syscall_current(struct kpi_syscall *out)
 	if ((current->flags & (PF_KTHREAD | PF_USER_WORKER | PF_EXITING)) ||
 	    syscall_get_nr(current, regs) == -1 || regs->ax != -ENOSYS)
 		return false;
-	guard_read_call(regs, out);
+	holon_syscall_read(regs, out);
 	return true;
 }
 
@@ -94,7 +94,7 @@ static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 	if (hook == KPI_HOOK_NONE) {
 		holon_exempt_try();
 	} else if (!guard_is_helper()) {
-		guard_read_call(regs, &call);
+		holon_syscall_read(regs, &call);
 		action = kapi_syscall_enter(&call, hook, result);
 	}
 	if (action == KPI_SYSCALL_RUN && stat_buffer && !guard_is_helper()) {
@@ -124,8 +124,7 @@ static void guard_on_enter(void *data, struct pt_regs *regs, long number)
 		break;
 	case KPI_SYSCALL_RESTART:
 		/* The kernel ignores -ERESTARTNOINTR for a skipped call, so rewind by hand. */
-		regs->ax = regs->orig_ax;
-		regs->ip -= SYSCALL_INSN_LEN;
+		holon_syscall_rewind(regs, regs->orig_ax);
 		break;
 	default:
 		holon_timeout_enter(regs);

@@ -4,6 +4,7 @@
 #define HOLON_SYSCALL_GUARD_SHIM_H
 
 #include <linux/dcache.h>
+#include <linux/ptrace.h>
 
 #include "kpi.h"
 
@@ -12,6 +13,7 @@ struct pid_namespace;
 /* The probe is registered while anything has a reference. Only the first of these may sleep. */
 int holon_syscall_hook_get(void);
 void holon_syscall_hook_put(void);
+void holon_syscall_read(struct pt_regs *regs, struct kpi_syscall *call); /* the caller's own */
 
 /* In syscall_exempt.c. Only the last of these sleeps. */
 void holon_exempt_set_guard(bool has_guard); /* called while the probe is registered */
@@ -31,5 +33,13 @@ void __user *holon_alias_buffer(struct pt_regs *regs, long number);
 int holon_alias_result(void __user *buffer, long number);
 
 #define SYSCALL_INSN_LEN 2
+
+/* Has a call made again. Later task work and images see by orig_ax that ax is not a result. */
+static inline void holon_syscall_rewind(struct pt_regs *regs, long number)
+{
+	regs->ax = number;
+	regs->orig_ax = -1;
+	regs->ip -= SYSCALL_INSN_LEN;
+}
 
 #endif

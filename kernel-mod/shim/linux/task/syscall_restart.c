@@ -127,6 +127,11 @@ void kpi_restart_get(struct kpi_restart *out)
 		out->kind = KPI_RESTART_TIMEOUT;
 		return;
 	}
+	if (holon_transfer_may_be_short(current_pt_regs()) && holon_timeout_noted()) {
+		out->expires_ns = holon_timeout_noted();
+		out->kind = KPI_RESTART_TRANSFER;
+		return;
+	}
 	/* It may be on its way back into the call already. */
 	if (!in_restart() && current_pt_regs()->ax != __NR_restart_syscall)
 		return;
@@ -176,6 +181,10 @@ int kpi_restart_set(const struct kpi_restart *in)
 		return 0;
 	if (in->kind == KPI_RESTART_TIMEOUT) {
 		holon_timeout_set(max_t(s64, in->expires_ns, 1));
+		return 0;
+	}
+	if (in->kind == KPI_RESTART_TRANSFER) {
+		holon_timeout_note(max_t(s64, in->expires_ns, 1));
 		return 0;
 	}
 	fn = restart_fn(in->kind);

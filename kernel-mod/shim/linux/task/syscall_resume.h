@@ -3,17 +3,26 @@
 #ifndef HOLON_SYSCALL_RESUME_SHIM_H
 #define HOLON_SYSCALL_RESUME_SHIM_H
 
-#include <linux/ktime.h>
+#include <linux/hrtimer.h>
 #include <linux/ptrace.h>
+#include <linux/task_work.h>
 
 #include "kpi.h"
+
+struct socket;
 
 /* --- syscall_timeout.c. Deadlines are by the node's monotonic clock, and 0 stands for none. --- */
 
 /* When the call in which a task sleeps will time out. The caller holds the task's pi_lock. */
 ktime_t holon_timeout_of_sleeper(struct task_struct *task);
-/* Reports the deadline of an interrupted call on a proxy socket, whose timer is on another node. */
+/*
+ * Keeps the deadline of the call that the caller is returning from: one on a proxy socket, whose
+ * timer is on another node, or a transfer that has yet to be finished.
+ */
 void holon_timeout_note(ktime_t deadline);
+ktime_t holon_timeout_noted(void);
+/* Whether the kernel starts the timeout of this transfer again whenever it makes progress. */
+bool holon_timeout_is_renewed(const struct pt_regs *regs);
 /* Has a call that only the module has interrupted made again, for the rest of its time. */
 void holon_timeout_interrupted(ktime_t deadline);
 /* The deadline of the call that the caller is about to make again. */
@@ -25,9 +34,30 @@ void holon_timeout_resume(void);
 void holon_timeout_enter(struct pt_regs *regs);
 void holon_timeout_fini(void);
 
+/* Task work of the caller, with a timer that interrupts the caller's wait. It pins the module. */
+struct timed_work {
+	struct callback_head work;
+	struct hrtimer timer;
+	struct task_struct *task;
+};
+
+struct timed_work *holon_timed_work_new(task_work_func_t func);
+void holon_timed_work_free(struct timed_work *timed);
+
 /* --- syscall_transfer.c --- */
 
+/* Whether the registers could be those of a blocking transfer that was cut short. */
+bool holon_transfer_may_be_short(const struct pt_regs *regs);
 /* Has the caller finish a blocking transfer that was cut short, before it returns to user mode. */
 void holon_transfer_resume(void);
+
+/* --- syscall_recvmmsg.c --- */
+
+/* Removes the error that an interruption of recvmmsg(2) has left in a socket. */
+void holon_recvmmsg_clear_error(struct socket *socket);
+/* The same for the call that the caller is returning from, if that is one. */
+void holon_recvmmsg_interrupted(const struct pt_regs *regs);
+/* Tries to add a message to the result of that call. Returns false if its own timeout is over. */
+bool holon_recvmmsg_continue(struct socket *socket, struct pt_regs *regs, unsigned int flags);
 
 #endif

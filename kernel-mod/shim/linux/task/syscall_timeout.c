@@ -3,7 +3,8 @@
  * Resumes the calls that fail with EINTR after any wake-up (see signal(7)), and keeps their
  * timeouts. The kernel records no deadline for them, so the freeze reads it from the timer on the
  * sleeping thread's stack. The thread later makes the same call again, with unchanged arguments,
- * and a timer of the module ends that call at the old deadline.
+ * and a timer of the module ends that call at the old deadline. A call that has already transferred
+ * something cannot be made again, so syscall_transfer.c finishes it, by the same deadline.
  */
 #include <linux/file.h>
 #include <linux/hrtimer.h>
@@ -16,6 +17,7 @@
 #include <linux/tracepoint.h>
 #include <linux/uaccess.h>
 #include <linux/workqueue.h>
+#include <net/sock.h>
 #include <asm/syscall.h>
 
 #include "../net/socket.h"
@@ -81,6 +83,33 @@ static int timeout_socket_family(const struct pt_regs *regs, bool *is_proxy)
 	if (*is_proxy)
 		return holon_proxy_socket_family(fd_file(open));
 	return socket ? READ_ONCE(socket->ops)->family : 0;
+}
+
+static bool timeout_call_receives(const struct pt_regs *regs)
+{
+	return regs->orig_ax == __NR_recvfrom || regs->orig_ax == __NR_recvmmsg;
+}
+
+/* Whether a transfer uses a socket of this node that has a timeout. */
+static bool timeout_is_set(const struct pt_regs *regs)
+{
+	CLASS(fd, open)(regs->di);
+	const struct socket *socket = fd_empty(open) ? NULL : sock_from_file(fd_file(open));
+
+	if (!socket || !socket->sk || holon_proxy_socket_ctx(fd_file(open)))
+		return false;
+	if (timeout_call_receives(regs))
+		return READ_ONCE(socket->sk->sk_rcvtimeo) != MAX_SCHEDULE_TIMEOUT;
+	return READ_ONCE(socket->sk->sk_sndtimeo) != MAX_SCHEDULE_TIMEOUT;
+}
+
+/* Each message of recvmmsg(2) gets the whole timeout, as does each buffer of a Unix sender. */
+bool holon_timeout_is_renewed(const struct pt_regs *regs)
+{
+	bool is_proxy;
+
+	return regs->orig_ax == __NR_recvmmsg ||
+	       (!timeout_call_receives(regs) && timeout_socket_family(regs, &is_proxy) == AF_UNIX);
 }
 
 /* What a call returns when its time is up. */
@@ -219,10 +248,21 @@ void holon_timeout_set(ktime_t deadline)
 		timeout_put_mark(regs->orig_ax, deadline);
 }
 
-/* This mark matches no call. Unless a freeze follows, the next call removes it. */
+ktime_t holon_timeout_noted(void)
+{
+	const struct timeout_mark *mark = timeout_mark();
+
+	return mark && mark->number == -1 && mark->ip == current_pt_regs()->ip ? mark->deadline : 0;
+}
+
+/*
+ * This mark matches no call. A transfer removes it when it ends. So does the probe at the next
+ * call, which is registered while there is a proxy.
+ */
 void holon_timeout_note(ktime_t deadline)
 {
-	timeout_put_mark(-1, deadline);
+	if (deadline || holon_timeout_noted())
+		timeout_put_mark(-1, deadline);
 }
 
 static bool timeout_is_spurious_eintr(const struct pt_regs *regs)
@@ -247,6 +287,9 @@ void holon_timeout_interrupted(ktime_t deadline)
 		    (!timeout_socket_family(regs, &is_proxy) || is_proxy))
 			deadline = mark ? mark->deadline : 0;
 		holon_timeout_set(deadline);
+	} else if (holon_transfer_may_be_short(regs) && !holon_timeout_noted() &&
+		   timeout_is_set(regs)) {
+		holon_timeout_note(deadline);
 	}
 }
 
@@ -319,60 +362,73 @@ void holon_timeout_fini(void)
 	timeout_stop_probes(&timeout_stop.work);
 }
 
-/* A call in progress that has to end before its own timeout. It pins the module. */
-struct timeout_call {
-	struct callback_head work;
-	struct hrtimer timer;
-	struct task_struct *task;
-};
-
 static enum hrtimer_restart timeout_expire(struct hrtimer *timer)
 {
-	holon_task_interrupt(container_of(timer, struct timeout_call, timer)->task);
+	holon_task_interrupt(container_of(timer, struct timed_work, timer)->task);
 	return HRTIMER_NORESTART;
+}
+
+struct timed_work *holon_timed_work_new(task_work_func_t func)
+{
+	struct timed_work *timed = kmalloc(sizeof(*timed), GFP_KERNEL);
+
+	if (!timed || !try_module_get(THIS_MODULE)) {
+		kfree(timed);
+		return NULL;
+	}
+	timed->task = current;
+	init_task_work(&timed->work, func);
+	hrtimer_setup(&timed->timer, timeout_expire, CLOCK_MONOTONIC, HRTIMER_MODE_ABS);
+	return timed;
+}
+
+void holon_timed_work_free(struct timed_work *timed)
+{
+	kfree(timed);
+	module_put(THIS_MODULE);
 }
 
 /* Runs when the call has returned, before signal delivery and before a freeze. */
 static void timeout_leave(struct callback_head *work)
 {
-	struct timeout_call *call = container_of(work, struct timeout_call, work);
+	struct timed_work *call = container_of(work, struct timed_work, work);
 	const ktime_t deadline = hrtimer_get_expires(&call->timer);
 	struct pt_regs *regs = current_pt_regs();
+	bool is_over;
 
 	hrtimer_cancel(&call->timer);
-	kfree(call);
+	is_over = ktime_get() >= deadline;
 	/* A proxy socket reports this if its request has not begun to wait. */
 	if (regs->ax == -ERESTARTSYS)
 		regs->ax = -EINTR;
 	if (timeout_is_spurious_eintr(regs)) {
-		if (ktime_get() >= deadline)
+		if (is_over)
 			regs->ax = timeout_result(regs);
 		else
 			holon_timeout_set(deadline);
 		holon_timeout_resume();
+	} else if (holon_transfer_may_be_short(regs) &&
+		   (is_over || work->next || task_work_pending(current))) {
+		/* It has made progress, and then the timer or a freeze has interrupted it. */
+		holon_recvmmsg_interrupted(regs);
+		if (!holon_timeout_is_renewed(regs))
+			holon_timeout_note(deadline);
+		holon_transfer_resume();
 	}
-	module_put(THIS_MODULE);
+	holon_timed_work_free(call);
 }
 
-/* If this fails, the call waits for its whole timeout. */
+/* Ends the call in progress before its own timeout. If this fails, the call waits for all of it. */
 static void timeout_arm(ktime_t deadline)
 {
-	struct timeout_call *call;
+	struct timed_work *call = holon_timed_work_new(timeout_leave);
 
-	if (!try_module_get(THIS_MODULE))
+	if (!call)
 		return;
-	call = kmalloc(sizeof(*call), GFP_KERNEL);
-	if (call) {
-		call->task = current;
-		init_task_work(&call->work, timeout_leave);
-		hrtimer_setup(&call->timer, timeout_expire, CLOCK_MONOTONIC, HRTIMER_MODE_ABS);
-	}
-	if (call && !holon_task_work_add(current, &call->work, TWA_RESUME)) {
+	if (holon_task_work_add(current, &call->work, TWA_RESUME))
+		holon_timed_work_free(call);
+	else
 		hrtimer_start(&call->timer, deadline, HRTIMER_MODE_ABS);
-		return;
-	}
-	kfree(call);
-	module_put(THIS_MODULE);
 }
 
 void holon_timeout_enter(struct pt_regs *regs)

@@ -72,7 +72,7 @@ pub(super) struct File {
     pub(super) entry: Arc<Entry>,
     /// The ID of the open file at home, or 0 until one is needed.
     open: AtomicU64,
-    writes: bool,
+    pub(super) writes: bool,
     /// Other processes can observe that it is open at home, so its close must be synchronous.
     is_observable: bool,
     closes_one_way: bool,
@@ -296,8 +296,7 @@ impl FileOps for File {
     }
 
     fn writers(&self) -> Result<u64> {
-        let Entry { mount, handle, .. } = &*self.entry;
-        Ok(mount.request(&RequestArgs::new(Op::WRITERS, *handle, 0))?.header()?.value.get())
+        self.entry.writers()
     }
 
     fn lease(&self) -> u64 {
@@ -355,6 +354,9 @@ impl Drop for File {
         let Entry { mount, handle, was_locked, .. } = &*self.entry;
         if *self.stores_at.get_mut() != 0 {
             mount.end_stores(*handle);
+        }
+        if *self.uncached.is_mapped_read_only.get_mut() {
+            mount.read_only.remove(*handle, self.writes);
         }
         let was_locked = was_locked.load(Ordering::Acquire);
         let flags = if was_locked { lock::RELEASES } else { 0 };

@@ -179,6 +179,23 @@ impl Entry {
         self.recalls.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// Discards the cached pages, and removes them from all mappings.
+    pub(super) fn drop_pages(&self) {
+        self.invalidate_pages();
+        self.drop_old_pages();
+    }
+
+    /// Does so now if they count as old, where the recall thread would do it a little later.
+    pub(super) fn drop_old_pages(&self) {
+        self.mount.mounted.with(|sb| sb.invalidate(self.handle));
+    }
+
+    /// Asks the home how often the file is open for writing, on all nodes together.
+    pub(super) fn writers(&self) -> Result<u64> {
+        let request = RequestArgs::new(Op::WRITERS, self.handle, 0);
+        Ok(self.mount.request(&request)?.header()?.value.get())
+    }
+
     pub(super) fn is_used(&self) -> bool {
         self.inodes.load(Ordering::Acquire) != 0
     }

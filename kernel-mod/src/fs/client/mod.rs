@@ -13,6 +13,7 @@ mod mount;
 mod names;
 mod prefetch;
 mod read;
+mod read_only;
 mod recall_thread;
 #[cfg(feature = "selftest")]
 pub(super) mod selftest;

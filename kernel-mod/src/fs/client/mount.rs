@@ -52,6 +52,7 @@ pub(super) struct Mount {
     pub(super) closes: Closes,
     pub(super) lockers: super::lockers::LockOwners,
     pub(super) grace: super::mapping::Grace,
+    pub(super) read_only: super::read_only::ReadOnlyMappings,
     pub(super) mounted: Mounted,
     pub(super) busy: BusyFlags,
     /// The number of its readahead windows.
@@ -165,6 +166,7 @@ impl Mount {
             closes: Closes::default(),
             lockers: super::lockers::LockOwners::new()?,
             grace: Default::default(),
+            read_only: super::read_only::ReadOnlyMappings::new()?,
             mounted: Mounted::new()?,
             busy: BusyFlags::default(),
             windows: 0.into(),

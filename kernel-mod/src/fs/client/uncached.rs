@@ -1,7 +1,7 @@
 //! Open files whose writable shared mappings are uncached: the pages stay at home, which executes
 //! each access. To the caching rules, such a file is like a writer on the home.
 
-use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use kapi::{clock, mm::uncached::UncachedOps, Errno, Result};
 use netproto::msg::fs::{memory, Op};
@@ -28,6 +28,8 @@ pub(super) struct Uncached {
     job: AtomicU32,
     /// The state of its [`Budget`]. Concurrent accesses may count as one.
     settled_at_ns: AtomicU64,
+    /// It counts among the mount's [`super::read_only::ReadOnlyMappings`].
+    pub(super) is_mapped_read_only: AtomicBool,
 }
 
 impl Uncached {
@@ -69,7 +71,7 @@ impl UncachedOps for File {
             files_of(mount.job).fetch_sub(1, Ordering::Release);
         }
         // The home sends no recall for what this mount does.
-        self.drop_pages();
+        self.entry.drop_pages();
         mapping::contest(mount, *handle);
         Ok(())
     }
@@ -85,29 +87,44 @@ impl UncachedOps for File {
         counters::MEMORY_ACCESSES.add(1);
         let began_ns = clock::now_ns();
         let old = self.request_value(Op::MEMORY, request)?;
+        // Read-only mappings must not show anything older than this access has seen.
+        self.entry.drop_pages();
+        self.entry.mount.read_only.synchronize();
         let budget = self.uncached.budget().charged(began_ns, clock::now_ns(), net::timescale());
         self.uncached.settled_at_ns.store(budget.settled_at_ns, Ordering::Relaxed);
-        // Read-only mappings of the file must not show anything older than this access has seen.
-        self.drop_pages();
         Ok(old)
     }
 
     fn futex(&self, request: (u32, [u64; 4])) -> Result<u64> {
         counters::FUTEX_CALLS.add(1);
-        self.request_value(Op::FUTEX, request)
+        let result = self.request_value(Op::FUTEX, request);
+        // A woken waiter need not look at the word again.
+        if matches!(result, Ok(0) | Err(Errno::EAGAIN)) {
+            self.entry.mount.read_only.synchronize();
+        }
+        result
     }
 
     fn is_over_budget(&self) -> bool {
         self.uncached.budget().is_spent(clock::now_ns(), net::timescale())
     }
+
+    fn map_read_only(&self) -> Result {
+        let mappings = &self.entry.mount.read_only;
+        mappings.add(&self.entry, self.writes, &self.uncached.is_mapped_read_only)
+    }
+
+    fn reads_stores(&self) -> bool {
+        self.uncached.is_mapped_read_only.load(Ordering::Acquire)
+            && self.entry.mount.read_only.is_contested(self.entry.handle)
+    }
+
+    fn job_reads_stores(&self) -> bool {
+        self.entry.mount.read_only.is_any_contested()
+    }
 }
 
 impl File {
-    fn drop_pages(&self) {
-        self.entry.invalidate_pages();
-        self.entry.mount.mounted.with(|sb| sb.invalidate(self.entry.handle));
-    }
-
     fn request_value(&self, op: Op, (flags, args): (u32, [u64; 4])) -> Result<u64> {
         let request = RequestArgs {
             open: self.open_id()?,

@@ -3,12 +3,13 @@
 
 use alloc::vec::Vec;
 
+use ckpt::limits::VMAS_MAX;
 use kapi::{
     alloc::collected,
     fs::client,
     mm::{
         uncached::{self, Handlers, Trap},
-        vm_flags,
+        vm_flags, Mm,
     },
     task::{
         syscall_guard::{self, Action, Current},
@@ -36,7 +37,14 @@ use crate::{
 pub(super) const ACCESSIBLE: u64 = vm_flags::READ | vm_flags::WRITE | vm_flags::EXEC;
 
 pub(crate) fn register() {
-    Handlers { trap, call_failed: || return_home(Need::Required) }.register();
+    Handlers { trap, call_failed: || return_home(Need::Required), holds_call }.register();
+}
+
+/// A transfer that began at home cannot be repeated, so it must not fail on its buffer.
+fn holds_call(call: &syscall_guard::Syscall) -> bool {
+    fs::has_uncached_files(uncached::current_job())
+        && check(&Syscall { number: call.number, args: call.args }, &OwnMemory) == Some(Use::Buffer)
+        && return_home(Need::Required)
 }
 
 /// Decides on a system call. `None` if it has nothing to do with uncached memory.
@@ -88,9 +96,10 @@ fn emulate(trap: &mut Trap) -> Result {
         return Ok(());
     }
     let file = location.file.uncached_ops().ok_or(Errno::EIO)?;
-    if (file.is_over_budget() || takes_ownership(&access, trap.thread))
-        && return_home(Need::Optional)
-    {
+    let prefers_home = file.is_over_budget()
+        || takes_ownership(&access, trap.thread)
+        || file.job_reads_stores() && reads_stores();
+    if prefers_home && return_home(Need::Optional) {
         return Ok(());
     }
     if stores {
@@ -100,6 +109,14 @@ fn emulate(trap: &mut Trap) -> Result {
     instruction.complete(file.access(access.encode())?, &mut registers);
     (trap.general, trap.ip, trap.flags) = (registers.general, registers.ip, registers.flags);
     Ok(())
+}
+
+/// Whether the caller has a read-only mapping whose pages each of its accesses discards.
+#[inline(never)]
+fn reads_stores() -> bool {
+    let mappings = Mm::current().and_then(|mm| mm.vmas(VMAS_MAX).ok()).unwrap_or_default();
+    let shared = mappings.iter().filter(|it| it.flags & vm_flags::MAYSHARE != 0);
+    shared.filter_map(|it| it.file.as_ref()?.uncached_ops()).any(|it| it.reads_stores())
 }
 
 /// Whether the access looks like the locking of a robust or priority-inheriting mutex. These work

@@ -126,7 +126,10 @@ fn dump_restart(raw: &current::Restart) -> Restart {
             deadline: (raw.flags & FUTEX_HAS_TIMEOUT != 0)
                 .then(|| Deadline { clock: clock_of(raw), at_ns: raw.expires_ns }),
         },
-        current::RESTART_TIMEOUT => Restart::Timeout { deadline_ns: raw.expires_ns },
+        current::RESTART_TIMEOUT | current::RESTART_TRANSFER => Restart::Timeout {
+            deadline_ns: raw.expires_ns,
+            has_begun: raw.kind == current::RESTART_TRANSFER,
+        },
         // There is no call to restart, or it is one that then fails with `EINTR`.
         _ => Restart::None,
     }
@@ -157,8 +160,8 @@ fn restore_restart(restart: &Restart) -> current::Restart {
             raw.has_timeout = u32::from(deadline_ns.is_some());
             raw.expires_ns = deadline_ns.unwrap_or(0);
         }
-        Restart::Timeout { deadline_ns } => {
-            raw.kind = current::RESTART_TIMEOUT;
+        Restart::Timeout { deadline_ns, has_begun } => {
+            raw.kind = if has_begun { current::RESTART_TRANSFER } else { current::RESTART_TIMEOUT };
             raw.expires_ns = deadline_ns;
         }
         Restart::Futex { address, value, flags, bitset, deadline } => {

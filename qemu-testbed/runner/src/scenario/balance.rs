@@ -12,6 +12,7 @@ pub(super) mod login;
 mod pools;
 pub(super) mod ps;
 mod requests;
+mod transfers;
 
 use std::collections::BTreeSet;
 
@@ -30,6 +31,9 @@ pub(crate) const ALL: &[Scenario] = &[
     long("balance-kernel-files", kernel_files::run).packaged(),
     long("balance-forwarded", forwarded::run).packaged(),
     quick("balance-semaphores", pools::semaphores).packaged(),
+    long("balance-shared-memory", pools::shared_memory).packaged(),
+    long("balance-transfers-moved", transfers::moved).packaged(),
+    long("balance-transfers-saved", transfers::saved).packaged(),
     long("balance-pools", pools::multiprocessing).packaged(),
     long("balance-executors", pools::executors).packaged(),
     long("balance-pool-libraries", pools::libraries).packaged(),

@@ -30,6 +30,12 @@ pub(super) fn semaphores(cluster: &mut Cluster) -> Result<()> {
     start_cases(cluster, "returns robust hammers", "ok").map(drop)
 }
 
+/// Semaphores order other mappings, and all kinds of system call can have a buffer in their memory.
+pub(super) fn shared_memory(cluster: &mut Cluster) -> Result<()> {
+    start_cases(cluster, "reader late-writer brief-reader futex-reader", "ok")?;
+    start_cases(cluster, "answered resumed", "ok").map(drop)
+}
+
 /// A post that goes to a waiter on a dead node still reaches a living one.
 pub(super) fn node_killed(cluster: &mut Cluster) -> Result<()> {
     let job = start_cases(cluster, "lost-node", "waiting")?;
