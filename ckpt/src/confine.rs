@@ -98,7 +98,8 @@ impl Rights {
     }
 
     fn freeze_image(&self, frozen: &mut FreezeImage) -> Result {
-        // A process can send itself any signal. Timers and regions are made by system calls.
+        // A process can send itself any signal. Timers, regions and policies are set by system
+        // calls.
         let FreezeImage {
             freeze: _,
             pagemap: _,
@@ -106,6 +107,7 @@ impl Rights {
             signals: _,
             timers: _,
             regions: _,
+            memory_policies: _,
             threads,
             files,
             change,

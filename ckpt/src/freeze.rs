@@ -12,6 +12,7 @@ use crate::object::contents::Contents;
 use crate::object::fd::Files;
 use crate::object::hot_pages::HotPages;
 use crate::object::locks::Locks;
+use crate::object::memory_policy::MemoryPolicies;
 use crate::object::pagemap::Pagemap;
 use crate::object::regions::Regions;
 use crate::object::signal::Signals;
@@ -101,6 +102,8 @@ pub struct FreezeImage {
     pub regions: Regions,
     /// Changed pages of shared memory, and the job's address.
     pub contents: Contents,
+    /// The NUMA memory policies of its threads and mappings.
+    pub memory_policies: MemoryPolicies,
     /// The locks that the process takes again.
     pub locks: Locks,
     /// The pages to fetch before the process resumes.
@@ -120,6 +123,9 @@ impl FreezeImage {
         part.put(&self.change)?;
         part.put(&self.regions)?;
         part.put(&self.contents)?;
+        if !self.memory_policies.is_empty() {
+            part.put(&self.memory_policies)?;
+        }
         if !self.locks.is_empty() {
             part.put(&self.locks)?;
         }
@@ -145,6 +151,7 @@ impl FreezeImage {
             change: part.require()?,
             regions: part.require()?,
             contents: part.require()?,
+            memory_policies: part.take()?.unwrap_or_default(),
             locks: part.take()?.unwrap_or_default(),
             hot_pages: HotPages::default(),
         };

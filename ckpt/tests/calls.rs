@@ -5,14 +5,16 @@ mod common;
 use ckpt::calls::{Program, END, LOAD_VECTORS};
 use ckpt::freeze::Clocks;
 use ckpt::id::Pid;
+use ckpt::object::change::Span;
 use ckpt::object::fd::epoll::{Epoll, Item};
 use ckpt::object::fd::{eventfd::EventFd, path::Path, Earlier, Fd, FileKind, Files};
+use ckpt::object::memory_policy::{MemoryPolicies, Policy};
 use ckpt::object::timer::{Setting, Timer, Timers};
 use ckpt::EncodeError;
 use holon_simkit::Rng;
 
 const BASE: u64 = 0x7000_0000;
-const ENTRY_LEN: u64 = 40;
+const ENTRY_LEN: u64 = 48;
 const S: u64 = 1_000_000_000;
 
 struct Mapped(Vec<u8>, u64);
@@ -96,6 +98,25 @@ fn the_permission_to_use_amx_is_requested_again() {
         let made: Vec<_> = calls.iter().filter(|it| it[2] == 18).map(|it| it[1]).collect();
         assert_eq!(made, requests);
     }
+}
+
+#[test]
+fn memory_policies_name_the_nodes_of_the_target() {
+    let policy = |mode, nodes| Policy::portable(mode, nodes, 1).expect("portable");
+    let policies = MemoryPolicies {
+        threads: vec![(Pid(7), policy(1, 1))],
+        ranges: vec![(Span { start: 0x1000, end: 0x3000 }, policy(2, 1))],
+    };
+    let list = Mapped::of(|it| policies.bind_ranges(it, 0b110));
+    let [number, start, len, mode, mask, max_node] = list.words(list.1);
+    assert_eq!([number, start, len, mode, max_node], [237, 0x1000, 0x2000, 2, 65]);
+    assert_eq!(list.words(mask), [0b110]);
+
+    let list = Mapped::of(|it| policies.set_thread(it, Pid(7), 0b110));
+    let [_, mode, mask, max_node, _] = list.calls(238)[0];
+    assert_eq!((mode, list.words(mask), max_node), (1, [0b010], 65));
+    assert!(Mapped::of(|it| policies.set_thread(it, Pid(8), 1)).calls(238).is_empty());
+    assert!(Mapped::of(|it| policies.bind_ranges(it, 0)).calls(237).is_empty(), "without NUMA");
 }
 
 fn table(descriptions: Vec<FileKind>, fds: &[(u32, u32)]) -> Files {

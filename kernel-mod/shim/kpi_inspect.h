@@ -113,7 +113,7 @@ struct kpi_facts {
 	u32 sandboxed; /* it is alone in a sandbox of its own making */
 	u32 sandbox_shared; /* it made a sandbox that another process may be in */
 	struct kpi_sandbox sandbox;
-	u32 affinity, bound; /* to some CPUs; to some NUMA nodes */
+	u32 affinity, bound; /* a thread has a CPU mask; a NUMA memory policy */
 	u32 keyed; /* has a keyring of its own with something in it */
 	u32 controls; /* KPI_CONTROL_* */
 	struct kpi_attributes attributes;

@@ -181,12 +181,25 @@ void kpi_cpu_bounds_get(struct kpi_cpu_bounds *out); /* own */
 int kpi_cpu_bounds_set(const struct kpi_cpu_bounds *in); /* own; -EOPNOTSUPP: no CPU is within */
 u64 kpi_instruction_sets(void);
 
+/* --- NUMA memory policies (mm/memory_policy.c) --- */
+
+/* All zero for the default policy. The masks cover the first 64 NUMA nodes. */
+struct kpi_memory_policy {
+	u32 mode; /* MPOL_*, with its mode flags */
+	u32 has_home_node;
+	u64 nodes;
+	u64 allowed; /* the nodes that it could have named; undefined with mode flags */
+};
+void kpi_memory_policy_get(struct task_struct *thread, struct kpi_memory_policy *out);
+u64 kpi_numa_nodes_allowed(void); /* own: the nodes with memory in its cpuset; 0 without NUMA */
+
 /* --- mappings (mm/vma.c) --- */
 
 struct kpi_vma {
 	u64 start, end, flags, page_off;
 	struct kpi_file *file; /* a reference, or NULL */
 	u32 anon, special; /* special: the kernel's own (vDSO) */
+	struct kpi_memory_policy policy;
 };
 /* All mappings; their number, or -E2BIG with more than count_max. */
 s64 kpi_vmas(struct mm_struct *mm, struct kpi_vma *out, u64 count_max);
@@ -231,7 +244,6 @@ int kpi_mm_guard(struct mm_struct *mm, u64 *start, u64 *end);
 #define KPI_VMA_UFFD_MINOR_BIT 41
 #define KPI_VMA_SEALED_BIT 42
 #define KPI_VMA_UFFD_RWP_BIT 43
-#define KPI_VMA_POLICY_BIT 63 /* ours: mbind */
 
 #define KPI_AUXV_MAX 64
 struct kpi_mm_info {

@@ -10,6 +10,7 @@
 mod calls;
 pub mod displaced;
 pub mod files;
+mod memory_policy;
 mod own_state;
 pub mod paths;
 pub mod relatives;
@@ -141,6 +142,8 @@ pub trait Caller {
     fn is_balanced(&self) -> bool;
     /// Whether its home serves the requests that were added in cluster version 9.
     fn home_forwards(&self) -> bool;
+    /// Whether it could move to its home with a NUMA memory policy of this mode and node mask.
+    fn can_return_with_policy(&self, mode: u32, nodes: u64) -> bool;
     /// Its process ID in the job.
     fn pid(&self) -> u32;
     /// What one of its descriptors refers to.

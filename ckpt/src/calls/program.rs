@@ -1,4 +1,4 @@
-//! Lists of calls with their data, as the restorer reads them: each entry is a number and four
+//! Lists of calls with their data, as the restorer reads them: each entry is a number and five
 //! arguments, and the first that fails ends its list.
 
 use alloc::vec::Vec;
@@ -85,9 +85,9 @@ impl Program {
     }
 
     pub(crate) fn call(&mut self, number: u64, args: &[Word]) -> Result<(), EncodeError> {
-        self.entries.try_reserve(5)?;
+        self.entries.try_reserve(6)?;
         self.entries.push(Word::Is(number));
-        self.entries.extend(args.iter().copied().chain([Word::Is(0); 4]).take(4));
+        self.entries.extend(args.iter().copied().chain([Word::Is(0); 5]).take(5));
         Ok(())
     }
 

@@ -76,6 +76,8 @@ pub enum Kind {
     Regions,
     /// The changed pages of shared memory.
     Contents,
+    /// NUMA memory policies.
+    MemoryPolicies,
     /// File locks and semaphore adjustments.
     Locks,
     /// The pages of mapped files that are in use.
@@ -113,6 +115,7 @@ impl Kind {
             Self::Change => 0x0121,
             Self::Regions => 0x0122,
             Self::Contents => 0x0123,
+            Self::MemoryPolicies => 0x0124,
             Self::Locks => 0x0130,
             Self::FilePages => OPTIONAL | 0x0024,
             Self::Audit => OPTIONAL | 0x0025,

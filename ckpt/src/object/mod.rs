@@ -12,6 +12,7 @@ pub mod file_pages;
 pub mod fs;
 pub mod hot_pages;
 pub mod locks;
+pub mod memory_policy;
 pub mod mm;
 pub mod pagemap;
 pub mod process_state;

@@ -90,6 +90,7 @@ pub fn freeze_image(rng: &mut Rng) -> FreezeImage {
             times: times(rng),
         },
         pagemap,
+        memory_policies: Default::default(),
         locks: Default::default(),
         hot_pages: Default::default(),
         signals: signals(rng),

@@ -26,6 +26,7 @@
 #include "mm/futex_agent.c"
 #include "mm/insert.c"
 #include "mm/memcg.c"
+#include "mm/memory_policy.c"
 #include "mm/numa.c"
 #include "mm/oom.c"
 #include "mm/page.c"

@@ -9,6 +9,7 @@ pub(crate) mod file_pages;
 pub(crate) mod group_stop;
 pub(crate) mod layout;
 pub(crate) mod locks;
+pub(crate) mod memory_policy;
 pub(crate) mod seccomp;
 pub(crate) mod stores;
 pub(crate) mod thread;

@@ -227,7 +227,7 @@ mod tests {
             (Fact::IntervalTimer, Fact::OddTimer),
             (Fact::UserFaultFd, Fact::UserFaultMapping),
             (Fact::FileLock, Fact::MappedFileLock),
-            (Fact::Bound, Fact::BoundMapping),
+            (Fact::MemoryPolicy, Fact::BoundMapping),
             (Fact::SysvSemaphores, Fact::HugePages),
             (Fact::FileSignals, Fact::IoUringContext),
         ];

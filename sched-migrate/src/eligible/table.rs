@@ -334,11 +334,18 @@ reasons! {
             "Move it after the children that it started in the sandbox have exited.";
         Sandbox: Exec "is in a Landlock sandbox." "Start it without the sandbox.";
     }
-    R44 Bound "bound" "The process has a NUMA memory policy." {
+    R44 Bound "bound" "The process has a NUMA memory policy that the target cannot follow." {
         Affinity: Exec "is bound to some of this node's CPUs." "Start it without taskset.";
-        Bound: Both "has a NUMA memory policy." "Start it without numactl.";
-        BoundMapping: Move "has a NUMA memory policy (mbind)."
-            "Configure the program not to bind its memory.";
+        MemoryPolicy: Exec "has a NUMA memory policy." "Start it without numactl.";
+        Bound: Move "has a NUMA memory policy that selects some of this machine's NUMA nodes, or \
+            has mode flags."
+            "Start it without numactl, or with --localalloc or --interleave=all.";
+        BoundMapping: Move "has a NUMA memory policy (mbind) that selects some of this machine's \
+            NUMA nodes, or has mode flags."
+            "Turn off the program's NUMA option, such as Java's -XX:+UseNUMA.";
+        PolicyOlderNode: Move "has a NUMA memory policy, and a node that may have to restore it \
+            runs an older release."
+            "Upgrade Holon on all nodes.";
     }
     R45 Controls "controls"
     "The process is monitored by perf, or has CPU or system call controls that do not move." {

@@ -137,6 +137,7 @@ calls! {
         arch_prctl = 158, timerfd_create = 283, seccomp = 317, landlock_restrict_self = 446,
         setgroups = 116, sched_setscheduler = 144, sched_setparam = 142, sched_setattr = 314,
         sched_setaffinity = 203, ptrace = 101, process_vm_readv = 310, process_vm_writev = 311,
+        mbind = 237, set_mempolicy = 238, migrate_pages = 256, move_pages = 279,
     }
     Relatives => {
         getppid = 110, getpgrp = 111, getpgid = 121, getsid = 124, setpgid = 109, setsid = 112,
@@ -166,8 +167,8 @@ calls! {
     // These work on any node, but the process could not leave it afterwards.
     IfBalanced(Verdict::PreferHome(Cause::Pins)) => {
         mseal = 462, landlock_add_rule = 445, memfd_secret = 447, userfaultfd = 323, io_setup = 206,
-        mbind = 237, set_mempolicy = 238, modify_ldt = 154, map_shadow_stack = 453, unshare = 272,
-        chroot = 161, io_uring_register = 427,
+        modify_ldt = 154, map_shadow_stack = 453, unshare = 272, chroot = 161,
+        io_uring_register = 427,
     }
     Home(Cause::Ipc) => {
         shmget = 29, shmat = 30, shmctl = 31, semget = 64, semop = 65, semtimedop = 220,
@@ -176,7 +177,7 @@ calls! {
         mq_getsetattr = 245,
     }
     IfBalanced(Verdict::Home(Cause::OtherProcess)) => {
-        kcmp = 312, pidfd_getfd = 438, process_madvise = 440, migrate_pages = 256, move_pages = 279,
+        kcmp = 312, pidfd_getfd = 438, process_madvise = 440,
     }
     // The default for calls that are not listed; these are here only for their names.
     IfBalanced(Verdict::Home(Cause::Node)) => {

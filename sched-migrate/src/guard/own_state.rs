@@ -3,7 +3,7 @@
 
 use super::{
     calls::Call,
-    files, int, relatives, Caller, Cause, FileClass,
+    files, int, memory_policy, relatives, Caller, Cause, FileClass,
     Verdict::{self, Home, Local, PreferHome},
 };
 
@@ -34,6 +34,8 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         | Call::sched_setaffinity
         | Call::process_vm_readv
         | Call::process_vm_writev
+        | Call::migrate_pages
+        | Call::move_pages
             if first != 0 && !caller.runs_here(first) =>
         {
             Home(Cause::OtherProcess)
@@ -72,6 +74,8 @@ fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
             usize::try_from(first).is_ok_and(|count| count <= netproto::msg::fs::GROUPS_MAX)
         }
         Call::exit => !caller.leads_other_threads(),
+        Call::mbind | Call::set_mempolicy => memory_policy::stays_movable(call, args, caller),
+        Call::migrate_pages | Call::move_pages => true,
         Call::sched_setparam | Call::process_vm_readv | Call::process_vm_writev => true,
         _ => false,
     }

@@ -46,6 +46,11 @@ impl Caller for Fake<'_> {
         self.home_forwards
     }
 
+    /// Its machine has two NUMA nodes.
+    fn can_return_with_policy(&self, _mode: u32, nodes: u64) -> bool {
+        self.home_forwards && matches!(nodes & 0b11, 0 | 0b11)
+    }
+
     fn pid(&self) -> u32 {
         20
     }

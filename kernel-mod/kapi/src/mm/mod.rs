@@ -10,6 +10,7 @@ pub mod compress;
 pub mod evict;
 mod fill;
 pub mod futex_agent;
+pub mod memory_policy;
 pub mod page;
 pub mod page_fault;
 mod shared_memory;

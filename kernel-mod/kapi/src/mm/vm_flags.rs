@@ -60,8 +60,6 @@ pub const MERGEABLE: u64 = bit(raw::KPI_VMA_MERGEABLE_BIT);
 pub const SHADOW_STACK: u64 = bit(raw::KPI_VMA_SHADOW_STACK_BIT);
 /// `mseal`.
 pub const SEALED: u64 = bit(raw::KPI_VMA_SEALED_BIT);
-/// Has a NUMA policy. The shim adds this flag; it is not one of the kernel's.
-pub const POLICY: u64 = bit(raw::KPI_VMA_POLICY_BIT);
 /// Registered with userfaultfd, in any mode.
 pub const UFFD: u64 = bit(raw::KPI_VMA_UFFD_MISSING_BIT)
     | bit(raw::KPI_VMA_UFFD_WP_BIT)

@@ -8,7 +8,7 @@ use crate::{
     alloc::{boxed, default_vec, zeroed_vec},
     errno::{Errno, Result},
     fd::file_ref::FileRef,
-    mm::Mm,
+    mm::{memory_policy::MemoryPolicy, Mm},
     raw,
     task::current::{Action, SigInfo, SIGNALS},
 };
@@ -439,6 +439,7 @@ impl Mm {
                     file,
                     anon: vma.anon != 0,
                     special: vma.special != 0,
+                    policy: vma.policy,
                     keeps_lock: false,
                 });
             }
@@ -464,6 +465,8 @@ pub struct Mapping {
     pub anon: bool,
     /// The kernel has created it, as it does the vDSO.
     pub special: bool,
+    /// What `mbind` has set.
+    pub policy: MemoryPolicy,
     /// Its open file owns a lock on another node. The caller finds that out.
     pub keeps_lock: bool,
 }

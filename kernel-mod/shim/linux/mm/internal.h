@@ -57,6 +57,9 @@ struct page *holon_evictable_page(pte_t pte);
 /* Tests and clears the accessed bit of a PTE or PMD. Needs the page table lock. */
 bool holon_clear_accessed(unsigned long *entry, struct folio *folio);
 
+/* The caller holds the mmap lock. */
+void holon_vma_memory_policy(struct vm_area_struct *vma, struct kpi_memory_policy *out);
+
 /* The pool's migrate_to_ram callback. holond looks for this name in kernel stacks. */
 vm_fault_t holon_mm_fault(struct vm_fault *vmf);
 

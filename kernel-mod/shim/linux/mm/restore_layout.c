@@ -24,8 +24,9 @@ asm(".pushsection .rodata\n"
     "	mov	16(%r12), %rsi\n"
     "	mov	24(%r12), %rdx\n"
     "	mov	32(%r12), %r10\n"
-    "	xor	%r8d, %r8d\n"
-    "	add	$40, %r12\n"
+    "	mov	40(%r12), %r8\n"
+    "	xor	%r9d, %r9d\n"
+    "	add	$48, %r12\n"
     "	cmp	$-2, %rax\n"
     "	ja	3f\n" /* END */
     "	je	2f\n" /* LOAD_VECTORS */
@@ -36,7 +37,7 @@ asm(".pushsection .rodata\n"
     "	test	%rax, %rax\n"
     "	js	3f\n"
     "	jnz	1b\n"
-    "	cmpq	$435, -40(%r12)\n" /* 0 from clone3: a new thread */
+    "	cmpq	$435, -48(%r12)\n" /* 0 from clone3: a new thread */
     "	jne	1b\n"
     "	jmp	3f\n"
     "2:	mov	$-1, %eax\n" /* all enabled XSAVE components */

@@ -4,7 +4,7 @@
 #include <linux/mm.h>
 #include <linux/sched/mm.h>
 
-#include "kpi.h"
+#include "internal.h"
 
 /* Checks our bit numbers against the kernel's. A flag is 0 if its feature is configured out. */
 #define ASSERT_VM_FLAG(name) static_assert(!VM_##name || VM_##name == BIT_ULL(KPI_VMA_##name##_BIT))
@@ -131,10 +131,7 @@ static void vma_describe(struct vm_area_struct *vma, struct kpi_vma *out)
 	out->start = vma->vm_start;
 	out->end = vma->vm_end;
 	out->flags = vma->vm_flags;
-#ifdef CONFIG_NUMA
-	if (vma->vm_policy)
-		out->flags |= BIT_ULL(KPI_VMA_POLICY_BIT);
-#endif
+	holon_vma_memory_policy(vma, &out->policy);
 	out->page_off = vma->vm_pgoff;
 	out->file = vma->vm_file ? (struct kpi_file *)get_file(vma->vm_file) : NULL;
 	out->anon = vma_is_anonymous(vma);

@@ -48,7 +48,7 @@ use crate::{
         object::{
             address, copied_locks,
             fd::{dump, handle, sigio, terminal},
-            group_stop, stores, timers, usage,
+            group_stop, memory_policy, stores, timers, usage,
         },
         surrogate::signals::SIGSTOP,
         types::{
@@ -352,6 +352,7 @@ fn append_process(
         change: change_set.change,
         regions: regions(&member.snapshot)?,
         contents,
+        memory_policies: memory_policy::dump(member)?,
         locks: copied_locks::dump(tree, member)?,
         hot_pages,
     };

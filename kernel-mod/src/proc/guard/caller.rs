@@ -1,9 +1,12 @@
 //! Answers the questions of the system call table about the calling process.
 
-use ckpt::limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX, VMAS_MAX};
+use ckpt::{
+    limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX, VMAS_MAX},
+    object::memory_policy::{MemoryPolicies, Policy},
+};
 use kapi::{
     fd::file_ref::FileRef,
-    mm::Mm,
+    mm::{memory_policy, Mm},
     task::{
         syscall_guard::{self, Current, FdClass},
         Task,
@@ -26,6 +29,12 @@ const fn near(limit: usize) -> usize {
     limit - limit / 16
 }
 
+/// Whether the home of the caller's job has at least this cluster version.
+fn home_has_version(version: u32) -> bool {
+    let home = job::lock().ok().and_then(|tables| Some(tables.jobs.current()?.0.home));
+    home.and_then(net::peer).is_some_and(|(_, info, _)| info.module_version >= version)
+}
+
 /// A process away from home that is making a system call.
 pub(super) struct Guest<'a>(pub(super) &'a Current);
 
@@ -36,8 +45,12 @@ impl Caller for Guest<'_> {
 
     fn home_forwards(&self) -> bool {
         const VERSION: u32 = 9;
-        let home = job::lock().ok().and_then(|tables| Some(tables.jobs.current()?.0.home));
-        home.and_then(net::peer).is_some_and(|(_, info, _)| info.module_version >= VERSION)
+        home_has_version(VERSION)
+    }
+
+    fn can_return_with_policy(&self, mode: u32, nodes: u64) -> bool {
+        Policy::portable(mode, nodes, memory_policy::allowed_nodes()).is_some()
+            && home_has_version(MemoryPolicies::CLUSTER_VERSION)
     }
 
     fn pid(&self) -> u32 {

@@ -5,7 +5,7 @@ use super::{
     job_control, relocation,
 };
 use crate::proc::{
-    object::{copied_locks, fd, locks, seccomp},
+    object::{copied_locks, fd, locks, memory_policy, seccomp},
     types::{
         outcome::Obstacles,
         tree::{Member, ProcessTree},
@@ -39,6 +39,7 @@ pub(crate) fn check(
     } else {
         locks::check(tree, member, obstacles);
     }
+    memory_policy::check(tree, member, obstacles);
     seccomp::check(tree, member, obstacles);
     job_control::check(tree, member, obstacles);
     if tree.is_relocation {

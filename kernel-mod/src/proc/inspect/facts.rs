@@ -196,7 +196,7 @@ fn check_cpu(seen: &Facts, findings: &mut Findings<'_>) {
         (Fact::Ldt, seen.ldt != 0),
         (Fact::IoPorts, seen.io_ports != 0),
         (Fact::Affinity, seen.affinity != 0),
-        (Fact::Bound, seen.bound != 0),
+        (Fact::MemoryPolicy, seen.bound != 0),
         (Fact::Perf, has(control::PERF)),
         (Fact::Speculation, has(control::SPECULATION)),
         (Fact::TrappedInstructions, has(control::TRAPS)),

@@ -22,7 +22,7 @@ use crate::{
     job,
     proc::{
         object::{fd, usage},
-        runtime::rpc::{is_cluster_mixed, is_older},
+        runtime::rpc::{is_cluster_mixed, is_older, lowest_version},
         surrogate::record::RECORDS,
         types::{
             cause::Cause,
@@ -70,6 +70,7 @@ pub(crate) fn snapshot(
         is_relocation,
         is_at_home,
         has_older_target: !copies_state && target.map_or_else(is_cluster_mixed, is_older),
+        reader_version: lowest_version(target),
         has_surrogate: former_group.is_some(),
         ..ProcessTree::default()
     };

@@ -6,11 +6,12 @@ use ckpt::{
     calls::{Program, Start, FIRST_FREE_FD},
     freeze::Clocks,
     manifest::Memory,
+    object::memory_policy::Policy,
     EncodeError, FreezeImage, Manifest,
 };
 use kapi::{
     alloc::collected,
-    mm::Mm,
+    mm::{memory_policy, Mm},
     task::current::{CurrentTask, Stub},
     uaccess::UserSlice,
     Errno, Result,
@@ -60,6 +61,7 @@ impl FreezeInput<'_> {
         xstate_len: usize,
     ) -> core::result::Result<Vec<Start>, EncodeError> {
         let (part, mut starts) = (self.part, Vec::new());
+        let numa_nodes = memory_policy::allowed_nodes();
         starts.try_reserve_exact(part.threads.0.len() + 2)?;
         for thread in &part.threads.0 {
             starts.push(program.here());
@@ -67,12 +69,14 @@ impl FreezeInput<'_> {
             if is_first {
                 part.change.map.iter().try_for_each(|vma| program.advise(vma))?;
                 self.group.iter().try_for_each(|group| program.join(*group))?;
+                part.memory_policies.bind_ranges(program, numa_nodes)?;
                 program.regions(&part.regions)?;
                 part.files.connect(program)?;
                 part.locks.take(program)?;
                 part.files.add_watches(program)?;
                 program.timers(&part.timers, &self.now)?;
             }
+            part.memory_policies.set_thread(program, thread.id, numa_nodes)?;
             program.load_thread(thread, xstate_len)?;
             program.end(if is_first { FINISHED } else { LOADED })?;
         }
@@ -98,6 +102,12 @@ impl Lists {
         let start = program.here();
         if vdso_start != 0 {
             program.map_vdso(vdso_start).map_err(|_| Errno::ENOMEM)?;
+        }
+        // A surrogate still has the policy that the process had when it left. The helpers of its
+        // children have inherited that, and the threads would too.
+        if memory_policy::of_thread(&current.thread()?).mode != 0 {
+            let numa_nodes = memory_policy::allowed_nodes();
+            Policy::DEFAULT.set(&mut program, numa_nodes).map_err(|_| Errno::ENOMEM)?;
         }
         let has_filters = !memory.process_state.filters.is_empty();
         self.seccomp_page = has_filters.then(|| current.map_seccomp_page()).transpose()?;

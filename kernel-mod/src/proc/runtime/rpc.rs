@@ -29,6 +29,14 @@ pub(crate) fn is_cluster_mixed() -> bool {
     Slot::all().any(is_older)
 }
 
+/// The cluster version of a node, or the lowest of all nodes if none is given. A node that is down
+/// counts as running this release.
+pub(crate) fn lowest_version(node: Option<Slot>) -> u32 {
+    let peers = Slot::all().filter(|it| node.is_none_or(|node| node == *it) && net::is_up(*it));
+    let versions = peers.filter_map(net::peer).map(|(_, info, _)| info.module_version);
+    versions.fold(netproto::release::VERSION, u32::min)
+}
+
 fn args(process: GlobalPid, arg: u32) -> [u64; 2] {
     [u64::from(process.job.0) << 32 | u64::from(process.pid.0), arg.into()]
 }

@@ -64,6 +64,9 @@ pub(crate) struct ProcessTree {
     pub(crate) is_at_home: bool,
     /// The target runs the previous release, or is not known and may do so.
     pub(crate) has_older_target: bool,
+    /// The cluster version of the target. If that is not known, as for a checkpoint, any node may
+    /// have to read the image, and this is the lowest version among them.
+    pub(crate) reader_version: u32,
     /// The root has come from another node, and has its surrogate there.
     pub(crate) has_surrogate: bool,
     /// The job's own IP address, and whether that moves with the tree.

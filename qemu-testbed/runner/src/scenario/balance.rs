@@ -9,6 +9,7 @@ pub(super) mod intercepted;
 mod kernel_files;
 pub(super) mod learned;
 pub(super) mod login;
+mod memory_policies;
 mod pools;
 pub(super) mod ps;
 mod requests;
@@ -30,6 +31,7 @@ pub(crate) const ALL: &[Scenario] = &[
     quick("balance-guard", |cluster| play(cluster, "balance/guard.py")).packaged(),
     long("balance-kernel-files", kernel_files::run).packaged(),
     long("balance-forwarded", forwarded::run).packaged(),
+    long("balance-numa-policies", memory_policies::run).packaged(),
     quick("balance-semaphores", pools::semaphores).packaged(),
     long("balance-shared-memory", pools::shared_memory).packaged(),
     long("balance-transfers-moved", transfers::moved).packaged(),

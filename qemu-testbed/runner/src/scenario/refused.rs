@@ -54,7 +54,7 @@ elif what.startswith("landlock"):
     if what == "landlock-child" and os.fork() == 0:
         libc.pause()
 elif what == "numa":
-    assert ctypes.CDLL(None).syscall(238, 2, struct.pack("Q", 1), 64) == 0
+    assert ctypes.CDLL(None).syscall(238, 2 | 1 << 15, struct.pack("Q", 1), 64) == 0
 elif what == "clamp":
     attr = struct.pack("IIQiIQQQII", 56, 0, 0x38, 0, 0, 0, 0, 0, 100, 1024)
     assert ctypes.CDLL(None).syscall(314, 0, attr, 0) == 0

@@ -36,7 +36,6 @@ pub(super) fn check(snapshot: &ProcessSnapshot, context: Context<'_>, findings: 
             (Fact::ShadowStack, has(vm_flags::SHADOW_STACK)),
             (Fact::ProtectionKey, has(vm_flags::PKEY)),
             (Fact::MappingKind, mapping.file.is_none() && !mapping.anon),
-            (Fact::BoundMapping, has(vm_flags::POLICY)),
             (Fact::HugePages, has(vm_flags::HUGETLB)),
             (Fact::UserFaultMapping, has(vm_flags::UFFD)),
             (Fact::DeviceMapping, has(DEVICE) && !is_ring),
