@@ -309,3 +309,35 @@ fn a_process_that_has_just_returned_is_judged_by_its_waits_elsewhere() {
     (0..12).for_each(|_| home.run(250));
     assert_ne!(home.verdict(2), Verdict::Stays(Stay::FileBound), "its calls have ended for good");
 }
+
+#[test]
+fn the_tasks_of_a_launcher_that_was_forced_home_are_not_charged_for_that() {
+    let mut home = Node::new(0, 4);
+    home.processes.iter_mut().skip(1).for_each(|task| task.parent = 1);
+    home.balancer.forced_home(home.now, id(1));
+    (0..4).for_each(|_| home.run(250));
+    let spent_ms = |pid| home.balancer.decisions()[&id(pid)].figures.spent_ms;
+    assert_eq!([1, 2, 3, 4].map(spent_ms), [400, 0, 0, 0]);
+}
+
+#[test]
+fn a_guest_tree_of_many_light_processes_goes_home_to_be_split() {
+    let mut node = Node::new(1, 8);
+    for (process, parent) in node.processes.iter_mut().zip([0, 1, 1, 1, 1, 1, 1, 1]) {
+        (process.home, process.parent) = (0, parent);
+    }
+    node.processes.iter_mut().for_each(|it| it.run_delay = Duration::from_ms(5000));
+    for _ in 0..2 {
+        // Each is runnable for only 100 of the 250 ms.
+        let asleep = Duration::from_ms(150);
+        node.processes.iter_mut().for_each(|it| it.run_delay = it.run_delay.minus(asleep));
+        node.run(250);
+    }
+    let mut home = Node::new(0, 0);
+    home.run(0);
+    while let Some(Action::Send { id, request, .. }) = node.balancer.next_action() {
+        let reply = home.balancer.request(home.now, 1, &request);
+        node.balancer.reply(node.now, id, Some(reply));
+    }
+    assert_eq!(node.verdict(1), Verdict::Moves(Cause::Split));
+}

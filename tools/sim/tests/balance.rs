@@ -152,6 +152,58 @@ fn a_guest_tree_that_grows_is_split_by_its_home() {
     });
 }
 
+/// Lets a launcher compute until it has left node 0, and then start five tasks.
+fn launch_away(cluster: &mut Cluster, task: Program) -> ProcessId {
+    let ballast = [(); 2].map(|()| cluster.start(0, Program { pinned: true, ..ENDLESS }));
+    let launcher = cluster.start(0, ENDLESS);
+    while cluster.node_of(launcher) == Some(0) {
+        assert!(cluster.now() < 60.0, "the launcher stays at home");
+        cluster.step();
+    }
+    ballast.into_iter().for_each(|id| cluster.exec(id, Program::computing(0.0)));
+    cluster.exec(launcher, Program::shell());
+    for _ in 0..5 {
+        let shell = cluster.fork(launcher, Program::shell());
+        cluster.fork(shell, task);
+    }
+    launcher
+}
+
+#[test]
+fn tasks_spread_promptly_although_their_young_launcher_has_moved() {
+    for (mut setup, seconds) in [(Setup::new(3), 5.0), (Setup::emulated(3), 15.0)] {
+        setup.machines.iter_mut().for_each(|machine| machine.cpus = 2);
+        with_seeds(setup, |cluster| {
+            let launcher = launch_away(cluster, ENDLESS);
+            cluster.run_for(seconds);
+            assert_eq!(cluster.node_of(launcher), Some(0), "{:?}", cluster.explain(launcher));
+            cluster.run_for(seconds);
+            assert_eq!(cluster.spread().into_iter().max(), Some(2), "{:?}", causes(cluster));
+            let settled = cluster.totals.moves.len();
+            cluster.run_for(300.0);
+            assert_eq!(cluster.totals.moves[settled..], []);
+            assert_eq!(settled, 5, "{:?}", causes(cluster));
+        });
+    }
+}
+
+#[test]
+fn a_moved_launcher_of_short_tasks_returns_although_none_gets_old() {
+    with_both_costs(3, |cluster| {
+        let task = Program::computing(1.0);
+        let launcher = launch_away(cluster, task);
+        let began = cluster.now();
+        while cluster.node_of(launcher) != Some(0) {
+            assert!(cluster.now() < began + 20.0, "{:?}", cluster.explain(launcher));
+            for _ in cluster.spread().iter().sum()..5_usize {
+                cluster.fork(launcher, task);
+            }
+            cluster.step();
+        }
+        assert_eq!(causes(cluster), [Cause::Cpu, Cause::Split]);
+    });
+}
+
 #[test]
 fn guests_return_when_their_home_has_room() {
     for sleeps in [false, true] {

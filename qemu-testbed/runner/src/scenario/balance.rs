@@ -7,6 +7,7 @@ pub(super) mod files;
 mod forwarded;
 pub(super) mod intercepted;
 mod kernel_files;
+mod launcher;
 pub(super) mod learned;
 pub(super) mod login;
 mod memory_policies;
@@ -36,6 +37,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("balance-shared-memory", pools::shared_memory).packaged(),
     long("balance-transfers-moved", transfers::moved).packaged(),
     long("balance-transfers-saved", transfers::saved).packaged(),
+    long("balance-launcher", launcher::run).packaged(),
     long("balance-pools", pools::multiprocessing).packaged(),
     long("balance-executors", pools::executors).packaged(),
     long("balance-pool-libraries", pools::libraries).packaged(),

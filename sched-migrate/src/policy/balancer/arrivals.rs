@@ -91,8 +91,11 @@ impl Arrivals {
             has_changed = true;
             let members = units.get(unit.members.clone()).unwrap_or_default();
             for member in members.iter().filter(|it| !arrival.is_split || it.id == unit.id) {
+                // At home each descendant is a unit of its own, which has not moved yet.
+                let is_charged = unit.is_guest || member.id == unit.id;
+                let spent_ms = if is_charged { arrival.history.spent_ms } else { 0 };
                 if let Some(process) = processes.get_mut(&member.id) {
-                    process.adopt(now, arrival.history);
+                    process.adopt(now, History { spent_ms, ..arrival.history });
                     process.arrival_weight = Some(arrival.weight);
                 }
             }

@@ -95,13 +95,16 @@ impl Balancer {
         let stays =
             |stay, figures| Decision { unit: unit.id, verdict: Verdict::Stays(stay), figures };
 
-        let is_urgent = matches!(claim.cause, Cause::Owner | Cause::Files);
-        let is_over_budget = claim.history.spent_ms > claim.history.age_ms / AGE_PER_COST;
+        // Recalls only lead home, so they cannot repeat without a move that the budget allows. A
+        // launcher is young when it leaves, and its tasks share the CPUs of one node until it is
+        // back, so they would take minutes to pay for its first move.
+        let is_over_budget = !claim.cause.is_recall()
+            && claim.history.spent_ms > claim.history.age_ms / AGE_PER_COST;
         let obstacle = (self.is_paused.then_some(Stay::Paused))
             .or(unit.obstacle)
             .or(overlapping.map(|_| Stay::Scattered))
             .or(best_case.objection)
-            .or((is_over_budget && !is_urgent).then_some(Stay::MovedOften));
+            .or(is_over_budget.then_some(Stay::MovedOften));
         let unrated = figures(unit, &claim, None, best_case);
         if let Some(stay) = obstacle {
             return stays(stay, unrated);
@@ -299,7 +302,7 @@ fn recall(unit: &Unit, here: &Capacity, is_file_bound: bool, thrashes: bool) -> 
     } else if is_file_bound {
         Some(Cause::Files)
     } else {
-        (unit.active_members > 1 && has_grown && exceeds_node).then_some(Cause::Split)
+        (unit.is_divisible() && has_grown && exceeds_node).then_some(Cause::Split)
     }
 }
 

@@ -41,9 +41,10 @@ pub(super) struct Unit {
     pub(super) file_excess: Duration,
     pub(super) first_seen: Instant,
     pub(super) arrival_weight: Option<u64>,
-    pub(super) active_members: u64,
     parent: Option<usize>,
     own_weight: u64,
+    /// The weight of its heaviest member.
+    top_weight: u64,
     run: u64,
     home_wait: u64,
     io_calls: u64,
@@ -122,9 +123,9 @@ impl Unit {
             file_excess: process.file_excess,
             first_seen: process.first_seen,
             arrival_weight: process.arrival_weight,
-            active_members: (weight >= ONE / 2).into(),
             parent: None,
             own_weight: weight,
+            top_weight: weight,
             run: rates.run,
             home_wait,
             io_calls: rates.io_calls,
@@ -144,7 +145,6 @@ impl Unit {
             (&mut self.swap_wait, child.swap_wait),
             (&mut self.resident, child.resident),
             (&mut self.swapped, child.swapped),
-            (&mut self.active_members, child.active_members),
             (&mut self.run, child.run),
             (&mut self.home_wait, child.home_wait),
             (&mut self.io_calls, child.io_calls),
@@ -157,6 +157,7 @@ impl Unit {
         };
         self.history.age_ms = self.history.age_ms.max(child.history.age_ms);
         self.history.spent_ms = self.history.spent_ms.max(child.history.spent_ms);
+        self.top_weight = self.top_weight.max(child.top_weight);
         self.threads = self.threads.max(child.threads);
         self.file_excess = self.file_excess.max(child.file_excess);
         self.is_pinned |= child.is_pinned;
@@ -183,6 +184,11 @@ impl Unit {
     /// Whether it is rated by itself. Only the home splits a job, so a guest tree moves whole.
     pub(super) fn is_separable(&self) -> bool {
         !self.is_guest || self.parent.is_none()
+    }
+
+    /// Whether its other members together do enough work to be worth parting from the heaviest.
+    pub(super) fn is_divisible(&self) -> bool {
+        self.weight.saturating_sub(self.top_weight) >= ONE / 2
     }
 
     /// Whether it may be thrashing, which only a second sample can show.

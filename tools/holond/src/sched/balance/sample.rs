@@ -66,12 +66,15 @@ impl Sampler {
         let processes = running.filter_map(|it| {
             let id = ProcessId { job: it.job, pid: it.pid };
             let swapped = self.swapped.get(&it.host_pid).copied().unwrap_or_default();
+            let home = cluster.state().jobs.get(it.job)?.home;
+            // A placed program survives the loss of its node, which a moved one would not.
+            let is_placed = is_listed(&it.comm, &cluster.node.config.place)
+                && may_be_placed(it, home == cluster.node.own());
             Some(ProcessSample {
                 id: super::unit(id),
                 parent: it.parent,
-                home: cluster.state().jobs.get(it.job)?.home,
-                // A placed program survives the loss of its node, which a moved one would not.
-                pinned: holds.is_pinned(id) || is_listed(&it.comm, &cluster.node.config.place),
+                home,
+                pinned: holds.is_pinned(id) || is_placed,
                 has_remote_descendants: scattered.contains(&id),
                 threads: it.threads,
                 run_time: Duration::from_ns(it.run_ns),
@@ -124,6 +127,12 @@ fn is_listed(comm: &[u8], names: &[String]) -> bool {
     })
 }
 
+/// Programs are placed only from their home, and have no parent where they arrive. One that a guest
+/// has started must not hold that guest here, because its home could place the next ones.
+fn may_be_placed(process: &ProcessLoad, is_at_home: bool) -> bool {
+    is_at_home || process.parent <= 1
+}
+
 fn ancestors_of_surrogates(all: &[ProcessLoad]) -> HashSet<ProcessId> {
     let parents: HashMap<_, _> = all.iter().map(|it| ((it.job, it.pid), it.parent)).collect();
     let mut found = HashSet::new();
@@ -153,6 +162,13 @@ mod tests {
         ];
         let expected = [2, 3].map(|pid| ProcessId { job: 1, pid });
         assert_eq!(ancestors_of_surrogates(&all), HashSet::from(expected));
+    }
+
+    #[test]
+    fn a_compiler_that_a_guest_has_started_was_not_placed() {
+        let child_of = |parent| ProcessLoad { parent, ..Default::default() };
+        assert!(may_be_placed(&child_of(7), true) && may_be_placed(&child_of(1), false));
+        assert!(!may_be_placed(&child_of(7), false));
     }
 
     #[test]
