@@ -49,3 +49,39 @@ END
 cmake -B build >/dev/null
 expect "j$cluster" 'cmake --build build | grep -oE "j[0-9]+"'
 expect j11 'MAKEFLAGS=-j11 cmake --build build | grep -oE "j[0-9]+"'
+
+# Each command ends only once all have started, which takes as many jobs as there are commands.
+jobs=$((cluster + 2))
+cat >meet.sh <<END
+: >"started.\$1"
+until set -- started.*; [ \$# = $jobs ]; do sleep 0.5; done
+END
+{
+    # shellcheck disable=SC2016 # The variable is Ninja's.
+    printf 'rule meet\n  command = timeout 100 sh meet.sh $out\n'
+    seq -f 'build %g: meet' "$jobs"
+} >build.ninja
+expect met 'ninja --quiet && echo met'
+ninja_jobs() {
+    "$@" -h 2>&1 | sed -n 's/.*default=\([0-9]*\) on this system.*/\1/p'
+}
+expect 11 'ninja_jobs ninja -j 11'
+expect 2 'ninja_jobs taskset -c 0 ninja'
+expect "$(ninja_jobs /usr/bin/ninja)" 'MAKEFLAGS=--jobserver-auth=3,4 ninja_jobs ninja'
+cmake -G Ninja -B ninja-build >/dev/null
+expect /usr/bin/ninja "sed -n 's/^CMAKE_MAKE_PROGRAM:.*=//p' ninja-build/CMakeCache.txt"
+
+cat >workers.py <<'END'
+import multiprocessing, os, sys, sitecustomize, joblib
+counts = [joblib.effective_n_jobs(-1), joblib.effective_n_jobs(-2), joblib.cpu_count()]
+with joblib.Parallel(-1, "multiprocessing"):
+    counts.append(len(multiprocessing.active_children()))
+with joblib.parallel_config("threading"):
+    counts.append(joblib.effective_n_jobs(-1))
+os.environ["LOKY_MAX_CPU_COUNT"] = "1"
+print(*counts, joblib.effective_n_jobs(-1), "holon" in f"{sys.path} {sitecustomize}")
+END
+expect "$cluster $((cluster - 1)) $node $cluster $node 1 False" 'python3 workers.py'
+
+echo 'print("cores", workflow.cores)' >Snakefile
+expect "cores $cluster" 'snakemake --cores all --dry-run 2>&1 | grep -e ^cores -e Error'

@@ -4,6 +4,7 @@
 
 mod cargo;
 mod cmake;
+mod ninja;
 
 use crate::{output, run, sys};
 use holon_api::arg::Arg;
@@ -24,9 +25,14 @@ const STANDARD_PATH: [&str; 2] = ["/usr/local/bin", "/usr/bin"];
 /// Changes the environment or the arguments of a tool.
 type Adjust = fn(&mut Environment<'_>, &mut Vec<Arg>);
 
-const TOOLS: [(&str, Adjust); 4] = [
+const TOOLS: [(&str, Adjust); 5] = [
     ("cargo", |env, _| cargo::adjust(env)),
-    ("cmake", |env, argv| cmake::adjust(env, argv)),
+    ("cmake", |env, argv| {
+        // CMake would record the wrapper as the build tool, and the build directory outlives jobs.
+        env.remove_from_path(|it| is_wrapper_directory(it) && it.ends_with("ninja"));
+        cmake::adjust(env, argv);
+    }),
+    ("ninja", |env, argv| ninja::adjust(env, argv)),
     // The real one reports this variable, and still applies `--ignore` and `OMP_THREAD_LIMIT`.
     ("nproc", |env, _| env.derive("OMP_NUM_THREADS")),
     // A tool that finds a count in a variable does not look at its CPU mask.

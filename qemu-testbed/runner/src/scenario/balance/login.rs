@@ -20,7 +20,7 @@ pub(crate) const ALL: &[Scenario] = &[
 ];
 
 fn cpu_counts(cluster: &mut Cluster) -> Result<()> {
-    unpack(cluster, "parallel cmake")?;
+    unpack(cluster, "parallel cmake ninja-build python3-joblib snakemake")?;
     let script = place::repo().join("qemu-testbed/scenario/support/cpu-counts.sh");
     cluster.push(1, &script, "/var/tmp/cpu-counts.sh")?;
     play(cluster, "cpu_counts")

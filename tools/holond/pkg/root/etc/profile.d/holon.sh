@@ -2,7 +2,7 @@
 # /etc/profile resets PATH. In a Holon job whose tools count the CPUs of the cluster, this puts
 # their wrappers back.
 if [ -n "${HOLON_NPROC-}" ] && [ -d /usr/lib/holon/cpus ]; then
-    for holon_tool in nproc cmake cargo; do
+    for holon_tool in nproc ninja cmake cargo; do
         case $(command -v "$holon_tool") in
         /usr/lib/holon/cpus/*) ;;
         /*) PATH=/usr/lib/holon/cpus/$holon_tool:$PATH ;;
