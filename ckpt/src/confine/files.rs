@@ -35,6 +35,8 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         FileKind::Path(_) | FileKind::Device(_) | FileKind::Fifo(_) | FileKind::KernelFile(_) => {}
         // These refer to other descriptions of the same images.
         FileKind::Shared(_) | FileKind::PipeEnd(_) | FileKind::SocketPairEnd(_) => {}
+        // So does this, and the module opens nothing else than a pidfd for it.
+        FileKind::ReopenedPidFd(_) => {}
         // System calls create these.
         FileKind::EventFd(_)
         | FileKind::TimerFd(_)

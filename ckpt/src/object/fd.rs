@@ -165,6 +165,8 @@ file_kinds! {
     31 UnixSocket(unix::Socket),
     /// By creating an inotify instance. Since cluster version 9.
     32 Inotify(inotify::Inotify),
+    /// By opening the pidfd of a reaped process once more. Since cluster version 10.
+    37 ReopenedPidFd(pidfd::Reopened),
 }
 
 /// A description that comes earlier in a tree's image.

@@ -1,6 +1,6 @@
 //! Descriptors that refer to a process: see pidfd_open(2).
 
-use super::Description;
+use super::{Description, Earlier};
 use crate::calls::{Program, Word::Is};
 use crate::error::{DecodeError, EncodeError};
 use crate::freeze::Clocks;
@@ -79,5 +79,30 @@ impl Description for Reaped {
         let args = calls.words(&args)?;
         calls.call(CLONE3, &[args, Is(ARGS_LEN)])?;
         calls.call(WAITID, &[Is(P_PIDFD), Is(fd.into()), Is(0), Is(OPTIONS)])
+    }
+}
+
+/// A further pidfd for a process that has been reaped. Programs compare the inode numbers of two
+/// pidfds to find out whether they refer to the same process.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Reopened {
+    /// The first one.
+    pub of: Earlier,
+    /// `O_*`.
+    pub flags: u32,
+}
+
+impl Description for Reopened {
+    fn settings(&self) -> Option<(u32, Option<u64>)> {
+        Some((self.flags, None))
+    }
+
+    fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
+        self.of.encode(out)?;
+        out.u32(self.flags)
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { of: Earlier::decode(reader)?, flags: reader.u32()? })
     }
 }

@@ -81,6 +81,16 @@ impl FileRef {
         unsafe { raw::kpi_pidfd_is_reaped(self.as_raw()) }
     }
 
+    /// Opens such a pidfd again, as one that has had these flags. `EINVAL` for any other file.
+    pub fn reopen_reaped_pidfd(&self, flags: u32) -> Result<Self> {
+        const O_LARGEFILE: u32 = 0o100_000;
+        let file = if self.is_reaped_pidfd() { self.reopen() } else { Err(Errno::EINVAL) }?;
+        // Unlike `pidfd_open`, an open sets this flag.
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_flags_set(file.as_raw(), O_LARGEFILE, flags) };
+        Ok(file)
+    }
+
     /// The wait status of that process. In kernel threads only; `init` is a job's.
     pub fn pidfd_exit_status(&self, init: &Task) -> Result<u16> {
         // SAFETY: a live file, whose kind the shim checks, and a live task.

@@ -152,6 +152,7 @@ impl Rebuilt<'_> {
         let file = match kind {
             FileKind::Shared(of) => self.earlier(*of)?,
             FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
+            FileKind::ReopenedPidFd(it) => self.earlier(it.of)?.reopen_reaped_pidfd(it.flags)?,
             FileKind::Pipe(it) => pipe::open(&self.created()?, it)?,
             FileKind::Fifo(it) if self.incoming.is_confined() => {
                 confined::check_fifo(it).and_then(|()| fifo::open(it))?

@@ -20,8 +20,8 @@ use kapi::{
 use sched_migrate::{eligible::Object, table::Table};
 
 use super::{
-    fifo, handle, has_epoll, kernel_file, kind_in, kind_of, opener::Opener, path, pipe, remote,
-    replaced, socket, terminal, unix, Holder, Refusal, O_PATH,
+    fifo, handle, has_epoll, kernel_file, kind_in, kind_of, opener::Opener, path, pidfd, pipe,
+    remote, replaced, socket, terminal, unix, Holder, Refusal, O_PATH,
 };
 use crate::{
     proc::{
@@ -162,6 +162,7 @@ pub(crate) struct Frozen<'a> {
     pipes: pipe::Described,
     fifos: fifo::Described,
     pairs: socket::Described,
+    reaped: pidfd::Described,
     /// By file identity, the sockets that move with the job's address.
     sockets: Table<usize, Inet>,
 }
@@ -188,8 +189,8 @@ impl<'a> Frozen<'a> {
         exported: &'a mut Table<usize, Exported>,
         sockets: Table<usize, Inet>,
     ) -> Self {
-        let (pipes, fifos, pairs) = Default::default();
-        Self { tree, exported, places: Table::new(), pipes, fifos, pairs, sockets }
+        let (pipes, fifos, pairs, reaped) = Default::default();
+        Self { tree, exported, places: Table::new(), pipes, fifos, pairs, reaped, sockets }
     }
 
     /// The table of each process. Fails with `ESTALE` if the move has to be prepared again. May
@@ -259,11 +260,12 @@ impl<'a> Frozen<'a> {
         if let Ok(FileKind::UnixSocket(Socket { link: Link::Connection, .. })) = described {
             self.pairs.expect(unix::peer(self.tree, file).ok_or(Errno::ESTALE)?, at)?;
         }
-        described.map(Some).map_err(|it| match it {
+        let described = described.map_err(|it| match it {
             // The next inspection reports it as a blocker.
             Refusal::Blocked(_) => Errno::ESTALE,
             Refusal::Failed(errno) => errno,
-        })
+        })?;
+        self.reaped.join(self.tree, (file, at), described).map(Some)
     }
 
     #[inline(never)]

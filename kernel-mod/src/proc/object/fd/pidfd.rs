@@ -3,16 +3,19 @@
 use ckpt::{
     calls::FIRST_FREE_FD,
     object::fd::{
-        pidfd::{PidFd, Reaped},
-        FileKind, Files,
+        pidfd::{PidFd, Reaped, Reopened},
+        Earlier, FileKind, Files,
     },
 };
 use kapi::{fd::file_ref::FileRef, task::current::CurrentTask, Errno};
 use netproto::Pid;
-use sched_migrate::eligible::Fact;
+use sched_migrate::{eligible::Fact, table::Table};
 
 use super::{Holder, ObjectKind, Refusal};
-use crate::{job, proc::types::tree::Member};
+use crate::{
+    job,
+    proc::types::tree::{Member, ProcessTree},
+};
 
 const PID_FS_MAGIC: u64 = 0x5049_4446;
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK` and `O_LARGEFILE`. The other flags change its meaning.
@@ -40,6 +43,36 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
         true => Ok(FileKind::PidFd(PidFd { flags, pid })),
         false if tree.is_partial => Err(Errno::EAGAIN.into()),
         false => Err(Refusal::Blocked(Fact::PidFd)),
+    }
+}
+
+/// The first pidfd of each reaped process that an image describes, by inode number.
+#[derive(Default)]
+pub(super) struct Described(Table<u64, Earlier>);
+
+impl Described {
+    /// Turns the description of the file at the place `at` into a reference to an earlier one, if
+    /// both are pidfds of the same reaped process.
+    pub(super) fn join(
+        &mut self,
+        tree: &ProcessTree,
+        (file, at): (&FileRef, Earlier),
+        kind: FileKind,
+    ) -> kapi::Result<FileKind> {
+        /// An older node creates a process for each pidfd.
+        const FIRST_VERSION: u32 = 10;
+        let FileKind::ReapedPidFd(Reaped { flags, .. }) = kind else { return Ok(kind) };
+        let number = file.info().ino;
+        match self.0.get(number).copied() {
+            Some(of) if tree.reader_version >= FIRST_VERSION => {
+                return Ok(FileKind::ReopenedPidFd(Reopened { of, flags }))
+            }
+            Some(_) => {}
+            None => {
+                self.0.insert(number, at)?;
+            }
+        }
+        Ok(kind)
     }
 }
 
