@@ -9,6 +9,7 @@ use ckpt::object::audit::AuditIds;
 use ckpt::object::change::Span;
 use ckpt::object::creds::Creds;
 use ckpt::object::fd::inet::{Inet, STATE_LEN};
+use ckpt::object::fd::pty::DEFAULT_GROUP;
 use ckpt::object::fd::socket::End;
 use ckpt::object::fd::unix::{Endpoint, Link, Socket, SOCK_DGRAM};
 use ckpt::object::fd::{handle::Handle, Fd, FileKind, Files};
@@ -125,6 +126,16 @@ fn mutated_images_are_refused_or_confined() {
         }
     }
     assert!(accepted > 500, "only {accepted} images were accepted");
+}
+
+#[test]
+fn a_terminal_becomes_the_users() {
+    for (group, kept) in [(0, DEFAULT_GROUP), (USER, USER)] {
+        let mut images = acceptable(&mut Rng::new(1));
+        images.frozen[0].files = only(FileKind::PtyMaster(common::terminal(0, group)));
+        rights().confine(&mut images).expect("accepted");
+        assert_eq!(images.frozen[0].files, only(FileKind::PtyMaster(common::terminal(USER, kept))));
+    }
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! The descriptions that only the image of a whole job has.
 
+mod common;
+
 use ckpt::id::Pid;
 use ckpt::image::{Reader, Record, Writer};
 use ckpt::object::fd::hung_up::HungUp;
 use ckpt::object::fd::inotify::{Inotify, Watch};
+use ckpt::object::fd::pty::Slave;
 use ckpt::object::fd::socket::End;
 use ckpt::object::fd::unix::{Endpoint, Link, Socket, SOCK_DGRAM};
 use ckpt::object::fd::{Fd, FileKind, Files};
@@ -53,6 +56,8 @@ fn they_round_trip_and_damage_yields_nothing_invalid() {
     let kinds = [
         FileKind::HungUpTerminal(HungUp { flags: 2 }),
         FileKind::Inotify(Inotify { flags: 0, next_number: 4, watches, unread: bytes("") }),
+        FileKind::PtyMaster(common::terminal(0, 5)),
+        FileKind::PtySlave(Slave { flags: 2, number: 3 }),
         socket(SOCK_STREAM, Link::None, &[""]),
         socket(SOCK_STREAM, Link::Listener(5), &["s\0"]),
         socket(SOCK_STREAM, Link::Connection, &["s\0", ""]),

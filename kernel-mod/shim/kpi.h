@@ -265,6 +265,7 @@ void kpi_interface_filter_free(struct kpi_interface_filter *filter);
 #include "kpi_objects.h"
 #include "kpi_address.h"
 #include "kpi_job_control.h"
+#include "kpi_pty.h"
 #include "kpi_uncached.h"
 
 #endif

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{require, Refusal, Result, Rights};
+use crate::object::fd::pty::{Master, DEFAULT_GROUP};
 use crate::object::fd::socket::End;
 use crate::object::fd::unix::{Link, Socket, NAME_LEN_MAX, SOCK_DGRAM};
 use crate::object::fd::{FileKind, Files};
@@ -31,6 +32,9 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
             socket.confine(owner, rights.socket_buffer_max, rights.backlog_max);
             require(socket.has_valid_error(), Refusal::Invalid("socket errors"))?;
         }
+        FileKind::PtyMaster(master) => terminal(rights, master),
+        // It is opened through the master that the module has created for the same images.
+        FileKind::PtySlave(_) => {}
         // These are opened with the user's credentials.
         FileKind::Path(_) | FileKind::Device(_) | FileKind::Fifo(_) | FileKind::KernelFile(_) => {}
         // These refer to other descriptions of the same images.
@@ -49,6 +53,29 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         | FileKind::IoUring(_) => {}
     }
     Ok(())
+}
+
+/// The terminal is a new one, and its session consists of the new processes. The holder of a master
+/// can choose all of its state but the owner.
+fn terminal(rights: &Rights, master: &mut Master) {
+    let Master {
+        user,
+        group,
+        flags: _,
+        number: _,
+        mode: _,
+        session: _,
+        foreground: _,
+        settings: _,
+        size: _,
+        modes: _,
+        packet_status: _,
+        queues: _,
+    } = master;
+    *user = rights.creds.user.fs;
+    if *group != rights.creds.group.fs && !rights.creds.groups.contains(group) {
+        *group = DEFAULT_GROUP;
+    }
 }
 
 /// The module checks the user's right to a socket's inode, but copies its name, to which a receiver

@@ -19,6 +19,7 @@ pub mod kernel_file;
 pub mod path;
 pub mod pidfd;
 pub mod pipe;
+pub mod pty;
 pub mod remote;
 pub mod signalfd;
 pub mod socket;
@@ -165,6 +166,10 @@ file_kinds! {
     31 UnixSocket(unix::Socket),
     /// By creating an inotify instance. Since cluster version 9.
     32 Inotify(inotify::Inotify),
+    /// By creating a pseudoterminal. Since cluster version 10.
+    35 PtyMaster(pty::Master),
+    /// By opening the slave of such a terminal. Since cluster version 10.
+    36 PtySlave(pty::Slave),
     /// By opening the pidfd of a reaped process once more. Since cluster version 10.
     37 ReopenedPidFd(pidfd::Reopened),
 }

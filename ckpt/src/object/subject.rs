@@ -27,6 +27,16 @@ pub enum TerminalRole {
     Background,
     /// The process belongs to the terminal's foreground group.
     Foreground,
+    /// Its controlling terminal is a [`super::fd::pty::Master`] of the image, and not the job's.
+    /// Since cluster version 10.
+    Inner,
+}
+
+impl TerminalRole {
+    /// Whether the job's terminal is the controlling terminal.
+    pub fn has_jobs_terminal(self) -> bool {
+        matches!(self, Self::Background | Self::Foreground)
+    }
 }
 
 /// The image's subject.
@@ -103,6 +113,7 @@ impl Record for Subject {
             TerminalRole::None => 0,
             TerminalRole::Background => 1,
             TerminalRole::Foreground => 2,
+            TerminalRole::Inner => 3,
         })
     }
 
@@ -135,6 +146,7 @@ impl Record for Subject {
                 0 => TerminalRole::None,
                 1 => TerminalRole::Background,
                 2 => TerminalRole::Foreground,
+                3 => TerminalRole::Inner,
                 _ => return Err(DecodeError::Unknown(Field::TerminalRole)),
             },
         })

@@ -10,6 +10,7 @@ use ckpt::object::fd::io_uring::{IoUring, SETUP_FLAGS};
 use ckpt::object::fd::path::{Device, Path};
 use ckpt::object::fd::pidfd::PidFd;
 use ckpt::object::fd::pipe::{Pipe, PipeEnd};
+use ckpt::object::fd::pty::{Master, Queue, SETTINGS_LEN};
 use ckpt::object::fd::remote::Remote;
 use ckpt::object::fd::signalfd::SignalFd;
 use ckpt::object::fd::socket::{End, Pair, PairEnd};
@@ -133,4 +134,29 @@ fn end(rng: &mut Rng) -> End {
 pub(super) fn inet(rng: &mut Rng) -> Inet {
     let [state, options, unread, unsent] = [(); 4].map(|()| noise(rng));
     Inet { flags: rng.u32(), state, options, unread, unsent }
+}
+
+/// A pseudoterminal with this owner, on which a line and a half have been typed.
+pub fn terminal(user: u32, group: u32) -> Master {
+    let input = Queue {
+        unread: b"a\nb".to_vec().into(),
+        processed_len: 3,
+        line_ends: vec![2].into(),
+        columns: [1, 0],
+        modes: 1,
+    };
+    Master {
+        flags: 2,
+        number: 3,
+        user,
+        group,
+        mode: 0o620,
+        session: Pid(7),
+        foreground: Pid(8),
+        settings: vec![1; SETTINGS_LEN].into(),
+        size: [24, 80, 0, 0],
+        modes: 1,
+        packet_status: 4,
+        queues: vec![input, Queue::default()],
+    }
 }

@@ -12,7 +12,7 @@ mod values;
 
 #[allow(unused_imports, reason = "each test uses its part")]
 pub use self::{
-    fd::files,
+    fd::{files, terminal},
     images::{exec, freeze_image, live},
     memory::{flags_for, mapped_file, pagemap_in, vma_kind, vmas},
     process::subject,

@@ -81,6 +81,7 @@
 #include "fd/proxy_inode.c"
 #include "fd/proxy_ops.c"
 #include "fd/proxy_syscall.c"
+#include "fd/pty.c"
 #include "fd/serve_control.c"
 #include "fd/serve_inotify.c"
 #include "fd/serve_io.c"

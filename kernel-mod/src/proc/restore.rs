@@ -9,3 +9,4 @@ pub(crate) mod load;
 mod pages;
 mod restorer;
 mod syscalls;
+mod terminals;

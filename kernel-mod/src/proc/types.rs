@@ -9,4 +9,5 @@ pub(crate) mod process;
 pub(crate) mod saved_exec;
 pub(crate) mod sharing;
 pub(crate) mod streams;
+pub(crate) mod terminals;
 pub(crate) mod tree;

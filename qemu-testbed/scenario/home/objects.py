@@ -1,5 +1,5 @@
-"""objects.py WAY[,WAY...] [CASE...]: a job keeps its process trees, Unix sockets and inotify
-instances when its home moves, and when it is restored from a checkpoint.
+"""objects.py WAY[,WAY...] [CASE...]: a job keeps its process trees, terminals, Unix sockets and
+inotify instances when its home moves, and when it is restored from a checkpoint.
 
 This runs on node1, and compares the output of objects_job.py with that of an undisturbed run.
 """
@@ -15,7 +15,7 @@ from stage import AS_USER, PATIENCE_S, eventually
 
 PROGRAM = Path(__file__).with_name("objects_job.py").read_text()
 CASES = " ".join(sys.argv[2:]) or (
-    "trees dead_ends datagrams connections listeners inotify directory")
+    "trees dead_ends terminals sessions datagrams connections listeners inotify directory")
 CLEANUP = ExitStack()
 
 
@@ -91,6 +91,8 @@ def refusals() -> None:
         "s.bind('s'); s.listen(); c = socket(AF_UNIX); c.connect('s')": "not been accepted",
         "a, b, c = (socket(AF_UNIX, SOCK_DGRAM) for _ in 'abc'); b.bind('b'); c.bind('c');"
         "a.connect('b'); b.connect('c')": "is a socket",
+        "import fcntl, termios; fcntl.ioctl(os.openpty()[1], termios.TIOCSETD, b'\\x1b\\0\\0\\0')":
+            "line discipline",
         "libc.inotify_add_watch(libc.inotify_init(), b'/proc', 4)": "watches",
         "[os.mknod(f'{n:200}') for n in range(400)]; d = os.scandir(); next(d)": "being read",
     }

@@ -12,10 +12,13 @@ import signal
 import socket
 import struct
 import sys
+import termios
 import time
+import tty
 from socket import AF_UNIX, SO_PASSCRED, SO_PEERCRED, SOCK_DGRAM, SOCK_SEQPACKET, SOL_SOCKET
 
 LIBC = ctypes.CDLL(None)
+TIOCGPTPEER = 0x5441
 IN_CREATE, IN_OPEN, IN_ALL_EVENTS, IN_ONESHOT = 0x100, 0x20, 0xFFF, 1 << 31
 
 
@@ -86,6 +89,98 @@ def dead_ends():
     for fd in terminal, reader, writer:
         yield events(fd), os.isatty(fd), fcntl.fcntl(fd, fcntl.F_GETFL)
         yield outcome(os.read, fd, 99), outcome(os.read, fd, 99), outcome(os.write, fd, b"x")
+
+
+def read_all(fd):
+    os.set_blocking(fd, False)
+    reads = []
+    while isinstance(read := outcome(os.read, fd, 9999), bytes):
+        reads.append(read)
+    return reads
+
+
+def terminals():
+    def fill(fd):
+        os.set_blocking(fd, False)
+        sent = b""
+        while select.select([], [fd], [], 0.5)[1]:
+            block = os.urandom(700)
+            sent += block[:os.write(fd, block)]
+        return sent
+
+    def standing(fd):
+        found = os.fstat(fd)
+        return (os.ttyname(fd), found.st_mode, found.st_uid, found.st_gid, termios.tcgetattr(fd),
+                termios.tcgetwinsize(fd), fcntl.fcntl(fd, fcntl.F_GETFL))
+
+    edited, gap, full, packets, closed = (os.openpty() for _ in range(5))
+    for fd in *gap, closed[1]:
+        os.close(fd)
+    termios.tcsetwinsize(edited[0], (31, 97))
+    os.fchmod(edited[1], 0o640)
+    os.write(edited[0], b"one\nt\x16\x03o\n\x04end\x04half\x16")
+    tty.setraw(full[1])
+    sent = [fill(fd) for fd in full]
+    fcntl.ioctl(packets[0], termios.TIOCPKT, struct.pack("i", 1))
+    os.write(packets[1], b"text\n")
+    termios.tcflow(packets[1], termios.TCOOFF)
+    fcntl.ioctl(packets[1], termios.TIOCEXCL)
+    locked = os.open("/dev/ptmx", os.O_RDWR | os.O_NOCTTY)
+    slaves = edited[1], full[1], packets[1]
+    before = list(map(standing, slaves))
+    yield
+    yield [standing(fd) == it or (it, standing(fd)) for fd, it in zip(slaves, before)]
+    os.write(edited[0], b"\x7f\n")
+    yield read_all(edited[1]), b"".join(read_all(edited[0]))
+    yield [b"".join(read_all(fd)) == it for fd, it in zip(reversed(full), sent)]
+    yield read_all(packets[0]), events(packets[1]), outcome(os.open, before[2][0], os.O_RDWR)
+    yield events(closed[0]), outcome(os.read, closed[0], 9)
+    yield events(locked), outcome(fcntl.ioctl, locked, TIOCGPTPEER, os.O_RDWR)
+
+
+def sessions():
+    """The foreground group is not the leader's, and one member has given the terminal up."""
+    def member():
+        if not (child := os.fork()):
+            os.setpgrp()
+            signal.sigwait([signal.SIGINT])
+            os.write(1, f"interrupted {outcome(os.tcgetpgrp, own) == os.getpid()}\n".encode())
+            os._exit(0)
+        os.setpgid(child, child)
+        return child
+
+    def read_line():
+        line = b""
+        while not line.endswith(b"\n"):
+            line += os.read(master, 1)
+        return line
+
+    leader, master = os.forkpty()
+    if not leader:
+        os.closerange(3, 999)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTTOU])
+        own = os.open("/dev/tty", os.O_RDWR)
+        foreground = member()
+        os.tcsetpgrp(own, foreground)
+        if not (other := os.fork()):
+            fcntl.ioctl(own, termios.TIOCNOTTY)
+            os.write(1, b"%d %d\n" % (foreground, os.getpid()))
+            signal.sigwait([signal.SIGUSR1])
+            os.write(1, f"{outcome(os.open, '/dev/tty', os.O_RDWR)}\n".encode())
+            os._exit(0)
+        for child in foreground, other:
+            os.waitpid(child, 0)
+        os.write(own, b"waiting\n")
+        signal.pause()
+    foreground, other = map(int, read_line().split())
+    yield
+    yield os.tcgetpgrp(master) == foreground
+    os.kill(other, signal.SIGUSR1)
+    yield read_line()
+    os.write(master, b"\x03")
+    yield read_line().replace(b"^C", b""), read_line().replace(b"^C", b"")
+    os.close(master)
+    yield os.waitpid(leader, 0)[1]
 
 
 def bound(name, kind=socket.SOCK_STREAM):

@@ -44,7 +44,7 @@ reasons! {
         ChildGroup: Both "is in a process group or session whose leader is not part of the tree."
             "Move it separately, or wait for it to exit.";
         ChildTerminal: Move "has a controlling terminal of its own, as in tmux or script."
-            "Move it separately, or wait for it to exit.";
+            "Move that process by its own ID. A drain or a checkpoint takes the whole session.";
         ChildJobControl: Both "is in a separate process group on a controlling terminal, and the \
             move is automatic or a process outside the tree shares one of the tree's groups."
             "Move it separately, or wait for it to exit.";
@@ -430,6 +430,14 @@ reasons! {
             "Move the job when it has reset both to 0, or has ended.";
         HomeForeground: Move "has a terminal whose foreground process group has no members."
             "Move the job when a shell has taken the terminal back.";
+        HomeTerminal: Move "uses a terminal that is also open outside the job, as an attached \
+            client or a command of job exec does."
+            "Detach from tmux or screen, or let the command exit.";
+        HomeTerminalMode: Move "is a terminal with locked settings or an unusual line discipline, \
+            or one that cannot be read on this kernel."
+            "Move the job when it has closed the terminal.";
+        HomeTerminalEcho: Move "is a terminal that could not echo its input yet."
+            "Type Ctrl-Q and another key on it, and try again.";
     }
     R52 Address "address" "The job has its own IP address, which cannot move at the moment." {
         AddressSplit: Move "would be separated from the job's address, which moves only with all \

@@ -71,6 +71,12 @@ fn job_line(JobOutcome { job, user, fate }: &JobOutcome, is_prediction: bool) ->
         }
         _ => String::new(),
     };
+    let attach = match fate {
+        JobFate::Moved { attach, .. } => attach.as_slice(),
+        _ => &[],
+    };
+    let attach: String =
+        attach.iter().flat_map(|it| ["    to attach again: ", it.as_str(), "\n"]).collect();
     let fate = match fate {
         JobFate::Moved { to, .. } if is_prediction => format!("would move to {to}"),
         JobFate::Moved { to, freeze_us, .. } => {
@@ -83,7 +89,7 @@ fn job_line(JobOutcome { job, user, fate }: &JobOutcome, is_prediction: bool) ->
             format!("{} its processes on this node", tense("lost", "would lose"))
         }
     };
-    format!("  job {job} ({user}) {fate}{wait}\n")
+    format!("  job {job} ({user}) {fate}{wait}\n{attach}")
 }
 
 fn verdict(result: &DrainResult) -> String {

@@ -11,3 +11,4 @@ pub mod io;
 pub mod io_uring;
 mod provided;
 pub mod proxy;
+pub mod pty;

@@ -21,7 +21,11 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
     let is_shell = its.job_control != 0 && (its.has_tty != 0 || is_split_off);
     let is_group_split = || root.task.members_of_group(member.task.group()).outside_tree;
     let fact = match () {
-        () if its.has_tty != 0 && its.sid != roots.sid => Fact::ChildTerminal,
+        () if tree.terminals.controls(member) => return,
+        () if its.has_tty != 0 && its.sid != roots.sid => match tree.copies_state {
+            true => Fact::HomeTerminal,
+            false => Fact::ChildTerminal,
+        },
         // The terminal moves too, so job control stays local.
         () if tree.is_relocation => return,
         () if !is_shell && !has_own_group => return,

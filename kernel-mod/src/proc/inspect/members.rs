@@ -29,6 +29,7 @@ use crate::{
             copies::OpenFiles,
             file::writable_holonfs_file,
             sharing::Sharing,
+            terminals::Terminals,
             tree::{Member, ProcessTree},
         },
     },
@@ -85,6 +86,7 @@ pub(crate) fn snapshot(
     members.sharing = Sharing::of(&members.all)?;
     if copies_state {
         (members.copies_state, members.open_files) = (true, OpenFiles::of(&members.all)?);
+        members.terminals = Terminals::of(&members.all)?;
         members.sharing.unpin_all();
     }
     // Only a frozen process's epoll entries can be checked.

@@ -1,6 +1,9 @@
 //! The additional eligibility rules for moving a job's home, which must leave nothing behind.
 
-use kapi::fd::file_ref::{self, FileRef};
+use kapi::fd::{
+    file_ref::{self, FileRef},
+    pty,
+};
 use sched_migrate::eligible::{Fact, Object};
 
 use crate::proc::{
@@ -8,6 +11,7 @@ use crate::proc::{
     types::{
         outcome::Obstacles,
         sharing,
+        terminals::Inner,
         tree::{Member, ProcessTree},
     },
 };
@@ -23,7 +27,10 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
                 || fd.file.fifo().is_some() || terminal::is_carried(tree, &fd.file);
             let is_denied = snapshot.outline.facts.sandboxed != 0 && is_opened_late()
                 || terminal::is_out_of_reach(tree, member, &fd.file);
-            let fact = descriptor(tree, &fd.file).or(is_denied.then_some(Fact::HomeFile));
+            let fact = match tree.terminals.find(&fd.file) {
+                Some(inner) => inner_terminal(tree, member, &fd.file, inner),
+                None => descriptor(tree, &fd.file).or(is_denied.then_some(Fact::HomeFile)),
+            };
             fact.into_iter().for_each(|it| obstacles.add(it.about(Object::Descriptor(fd.fd))));
         }
     }
@@ -56,6 +63,37 @@ pub(crate) fn check_tree(tree: &ProcessTree) -> Option<Fact> {
     (tree.is_frozen && terminal::has_empty_foreground(tree)).then_some(Fact::HomeForeground)
 }
 
+/// Why an end of a terminal whose master is in the job cannot be recreated.
+#[inline(never)]
+fn inner_terminal(
+    tree: &ProcessTree,
+    member: &Member,
+    file: &FileRef,
+    Inner { state, files }: &Inner,
+) -> Option<Fact> {
+    // The root's helper opens the files, when it is in its Landlock sandbox again.
+    let is_sandboxed = |it: &Member| it.snapshot.outline.facts.sandboxed != 0;
+    // Only `/dev/tty` is opened by its own process, and by its path.
+    let can_reopen = || {
+        member.snapshot.outline.facts.sid.unsigned_abs() == state.session
+            && tree.terminals.controls(member)
+            && state.modes & pty::EXCLUSIVE == 0
+            && !is_sandboxed(member)
+            && file.path().is_ok_and(|path| path == b"/dev/tty")
+    };
+    let has_others = tree.is_frozen && *files != state.open_files;
+    Some(match () {
+        () if file.info().tty_has_owner != 0 => Fact::HomeSignals,
+        () if state.has_foreign_session || has_others => Fact::HomeTerminal,
+        () if tree.is_used_outside(file) => Fact::HomeTerminal,
+        () if !state.is_supported => Fact::HomeTerminalMode,
+        () if tree.is_frozen && state.has_pending_echo => Fact::HomeTerminalEcho,
+        () if is_sandboxed(tree.all.first()?) => Fact::HomeFile,
+        () if file.pty()?.role == pty::CONTROLLING && !can_reopen() => Fact::HomeFile,
+        () => return None,
+    })
+}
+
 /// This includes an open file that NFS has renamed instead of deleting it.
 fn is_deleted(file: &FileRef) -> bool {
     let info = file.info();
@@ -70,6 +108,7 @@ fn descriptor(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     match info.kind {
         _ if info.tty_has_owner != 0 && terminal::is_carried(tree, file) => Some(Fact::HomeSignals),
         _ if fd::is_recreated(tree, file) => None,
+        _ if info.is_tty != 0 && tree.copies_state => Some(Fact::HomeTerminal),
         _ if file.pipe().is_some() => tree.is_frozen.then_some(Fact::HomeFile),
         file_ref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
         file_ref::KIND_SOCKET => Some(Fact::HomeSocket),

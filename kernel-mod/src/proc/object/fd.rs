@@ -2,8 +2,8 @@
 //!
 //! A file gets to the target in one of three ways. A file of the job's file system is opened again
 //! ([`path`], [`handle`]). A kernel object that only the tree uses is created anew with the same
-//! state ([`pipe`], [`fifo`], [`socket`], [`terminal`] and the kinds in [`OBJECTS`]). Any other
-//! file stays on its node, and is used through a proxy ([`remote`]).
+//! state ([`pipe`], [`fifo`], [`socket`], [`terminal`], [`pty`] and the kinds in [`OBJECTS`]). Any
+//! other file stays on its node, and is used through a proxy ([`remote`]).
 
 pub(crate) mod copied;
 pub(crate) mod dump;
@@ -18,6 +18,7 @@ pub(crate) mod opener;
 pub(crate) mod path;
 pub(crate) mod pidfd;
 pub(crate) mod pipe;
+pub(crate) mod pty;
 pub(crate) mod remote;
 pub(crate) mod replaced;
 pub(crate) mod sigio;
@@ -115,6 +116,7 @@ pub(crate) fn is_recreated(tree: &ProcessTree, file: &FileRef) -> bool {
         || kernel_file::is_carried(tree, file)
         || terminal::is_carried(tree, file)
         || terminal::is_hung_up(tree, file)
+        || tree.terminals.find(file).is_some()
         || info.kind == file_ref::KIND_SOCKET && socket::is_private_pair(tree, file)
 }
 

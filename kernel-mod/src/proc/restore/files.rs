@@ -175,6 +175,10 @@ impl Rebuilt<'_> {
                 let second = creator.second_ends.lock().remove(end.of.group);
                 second.ok_or(Errno::EINVAL)?
             }
+            FileKind::PtyMaster(_) | FileKind::PtySlave(_) => {
+                let end = self.member.second_ends.lock().remove(self.opened.len() as u32);
+                end.ok_or(Errno::EINVAL)?
+            }
             FileKind::Remote(_) if remote::is_late(fd, kind, &self.member.manifest.files) => {
                 self.remote.next().ok_or(Errno::EINVAL)?
             }

@@ -31,6 +31,7 @@ use super::{
     incoming::{count_down, Incoming, Member, Phase},
     load,
     syscalls::{self, FreezeInput},
+    terminals,
 };
 use crate::proc::{
     object::{creds, fd, group_stop, stores, thread, timers, usage},
@@ -160,6 +161,8 @@ impl ParkedThread {
             incoming.report(Err(failure));
             return Err(Errno::EOPNOTSUPP);
         }
+        terminals::provide(current, incoming, member)
+            .inspect_err(|errno| incoming.report(Err(restore_failure(Step::Files, *errno))))?;
         // A mapping that is newer than the manifest may overlap the restorer.
         member.lists.lock().unmap(current)?;
         load::apply(current, incoming, member, part)?;

@@ -7,7 +7,7 @@ use kapi::{fd::file_ref::FileRef, fs::client, task::Task, Result};
 use netproto::{GlobalPid, Pid};
 use sched_migrate::eligible::Fact;
 
-use super::{copies::OpenFiles, process::ProcessSnapshot, sharing::Sharing};
+use super::{copies::OpenFiles, process::ProcessSnapshot, sharing::Sharing, terminals::Terminals};
 use crate::job::address::JobAddress;
 
 /// One process of a tree, with its threads and its zombie children.
@@ -51,9 +51,10 @@ pub(crate) struct ProcessTree {
     /// The target becomes the job's home, so nothing may stay behind.
     pub(crate) is_relocation: bool,
     /// In that relocation the daemon copies all local files that the job uses, with or without a
-    /// name, and its System V objects. `open_files` is empty otherwise.
+    /// name, and its System V objects. The next two are empty otherwise.
     pub(crate) copies_state: bool,
     pub(crate) open_files: OpenFiles,
+    pub(crate) terminals: Terminals,
     /// A problem with the structure of the tree, and the descendant that it concerns.
     pub(crate) structural_blocker: Option<(Fact, i32)>,
     /// The user who asked for the move. None if the root of the tree itself needs to go home.

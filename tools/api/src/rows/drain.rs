@@ -104,6 +104,9 @@ pub enum JobFate {
         /// What it has taken from the drained node's disk besides temporary files, for display.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         carries: Vec<String>,
+        /// The commands with which its user attaches to the sessions of `tmux` and `screen` in it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        attach: Vec<String>,
     },
     /// Its home is still the drained node.
     Stays {

@@ -28,6 +28,8 @@ pub(crate) const DIR: &str = "carried";
 pub(crate) const DIRECTORIES_MAX: usize = 64;
 /// The most entries of one tree. All of them are examined while the job is frozen.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
+/// The owner of the stubs that stand for files which have stayed behind: the highest valid UID.
+pub(crate) const STUB_OWNER: u32 = u32::MAX - 1;
 /// A larger working directory is carried only on request.
 const IMPLICIT_LEN_MAX: u64 = 1 << 30;
 

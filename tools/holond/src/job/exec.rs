@@ -1,5 +1,6 @@
 //! `clusterctl job exec`: starts another command in a job's namespaces on its home.
 
+use super::carried::STUB_OWNER;
 use super::session::{self, Client, Purpose, Session};
 use super::start::{self, Started};
 use super::stdio::{self, Stdio};
@@ -7,10 +8,15 @@ use super::{end, Jobs};
 use crate::cluster::record::JobState;
 use crate::host::tasks;
 use crate::host::users::Account;
+use holon_api::arg::Arg;
 use holon_api::request::RunSpec;
 use holon_api::{ApiError, Code, ProcessId};
+use nix::errno::Errno;
+use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};
+use nix::sys::stat::fstat;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
+use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
@@ -32,6 +38,11 @@ struct Table {
 impl Execs {
     fn table(&self) -> MutexGuard<'_, Table> {
         self.0.lock()
+    }
+
+    /// Whether one of them runs in a job.
+    pub(crate) fn runs_in(&self, job: u32) -> bool {
+        self.table().running.keys().any(|process| process.job == job)
     }
 
     /// The command of a session, while it runs.
@@ -60,12 +71,18 @@ pub(crate) fn start(
     if record.moving_to.is_some() {
         return Err(refuse("its home is moving".into()).fix("try again"));
     }
-    if let Some(disk) = record.disk_node.map(|slot| jobs.node.config.name(slot)) {
-        return Err(refuse(format!("it is displaced from {disk}, which has its files"))
-            .fix("try again when it has returned"));
-    }
     if record.account.uid != account.uid {
         return Err(refuse(format!("the job belongs to {}", record.account.name)));
+    }
+    if let Some(disk) = record.disk_node.map(|slot| jobs.node.config.name(slot)) {
+        if record.is_displaced() {
+            return Err(refuse(format!("it is displaced from {disk}, which has its files"))
+                .fix("try again when it has returned"));
+        }
+        if has_stayed_behind(init.pid, &spec.cwd) {
+            let why = format!("it has not taken {} along from {disk}", spec.cwd.to_lossy());
+            return Err(refuse(why).fix("add --cwd /"));
+        }
     }
     if record.checkpoints.tandem && record.holds_output() {
         let why = "it runs in tandem, and its clients would get no reply until the command exits";
@@ -100,6 +117,19 @@ pub(crate) fn start(
         table.early.clear();
     }
     spawned.map(|process| Started { process, session: session.id })
+}
+
+/// Whether a job that a drain has carried away lacks a directory. The start of a command would wait
+/// at its stub.
+fn has_stayed_behind(init_pid: i32, directory: &Arg) -> bool {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let Ok(root) = File::open(format!("/proc/{init_pid}/root")) else { return false };
+    match openat2(root, directory.as_bytes(), how).and_then(fstat) {
+        Ok(found) => found.st_uid == STUB_OWNER,
+        Err(errno) => errno == Errno::ENOENT,
+    }
 }
 
 /// Handles the exit of a command that a job's init has started.

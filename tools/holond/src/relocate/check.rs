@@ -1,8 +1,9 @@
 //! Decides whether a job's home can move to a node, without disturbing the job.
 
+use super::ordinary::objects::bound_sockets;
 use super::ordinary::plan::{self, Plan};
 use super::requests::{Blocked, Cause, OfferHome};
-use super::{displace, links, software, state, system_files, Relocator};
+use super::{displace, links, software, state, system_files, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::{cgroup, text};
@@ -57,6 +58,14 @@ impl Candidate {
         let pids = cgroup::processes(self.init.instance)
             .map_err(|error| Blocked::new(Cause::Job, error))?;
         Ok(links::of_processes(pids.into_iter().filter(|pid| *pid != self.init.pid)))
+    }
+
+    /// The paths of the files that it has open or mapped, or to which it has bound a socket.
+    pub(super) fn used_paths(&self) -> Result<Vec<PathBuf>, Blocked> {
+        let pids = cgroup::processes(self.init.instance)
+            .map_err(|error| Blocked::new(Cause::Job, error))?;
+        let bound = pids.into_iter().filter(|pid| *pid != self.init.pid).flat_map(bound_sockets);
+        Ok(self.links()?.iter().flat_map(fs::read_link).chain(bound).collect())
     }
 
     /// Lists the links for the last time. The job stays frozen for as long as they are used.
@@ -309,6 +318,7 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
         let why = format!("{name} runs an older release, which cannot take the job's files");
         return Err(Blocked::new(Cause::Target, why).fix(format!("upgrade Holon on {name}")));
     }
+    terminal::inner::check_nodes(it, job, |slot| slot == to)?;
     let files = system_files::required(it, job)?;
     it.ask_target(to, &OfferHome { record, nfs, files }, &[])?;
     if is_ordinary {

@@ -28,6 +28,7 @@ mod target;
 mod terminal;
 
 pub(crate) use source::CONCURRENT_MAX;
+pub(crate) use terminal::inner::attach_commands;
 
 use crate::cluster::Cluster;
 use crate::job::Jobs;

@@ -4,6 +4,7 @@
 //! taking input, empties the output into the log, and sends the terminal's state. An attached
 //! client is then told to attach again, and repeats the input that was not acknowledged.
 
+pub(super) mod inner;
 mod state;
 
 pub(super) use state::State;

@@ -20,7 +20,7 @@ use kapi::{
 use sched_migrate::{eligible::Object, table::Table};
 
 use super::{
-    fifo, handle, has_epoll, kernel_file, kind_in, kind_of, opener::Opener, path, pidfd, pipe,
+    fifo, handle, has_epoll, kernel_file, kind_in, kind_of, opener::Opener, path, pidfd, pipe, pty,
     remote, replaced, socket, terminal, unix, Holder, Refusal, O_PATH,
 };
 use crate::{
@@ -240,6 +240,9 @@ impl<'a> Frozen<'a> {
         }
         if kernel_file::is_carried(self.tree, file) {
             return kernel_file::describe(file, &file.info()).map(Some);
+        }
+        if let Some(end) = pty::describe(self.tree, file)? {
+            return Ok(Some(end));
         }
         if terminal::is_carried(self.tree, file) {
             return terminal::describe(file).map(Some);

@@ -1,6 +1,7 @@
 //! The terminal of a job whose home moves. The new home's daemon has created a terminal with the
 //! same name and state, so its descriptors are opened there by path. In any other move a terminal
-//! stays on its node, and is used through a proxy.
+//! stays on its node, and is used through a proxy. For the terminals that the job has created
+//! itself, see [`super::pty`].
 
 use ckpt::{
     object::{
@@ -20,6 +21,7 @@ pub(crate) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
     let is_usual = |path: &[u8]| path == TERMINAL_PATH.as_bytes() || path == b"/dev/tty";
     tree.is_relocation
         && tree.all.first().is_some_and(|root| root.task.is_controlled_by(file))
+        && tree.terminals.find(file).is_none()
         && file.path().is_ok_and(|path| is_usual(&path))
 }
 
@@ -40,27 +42,34 @@ pub(crate) fn is_out_of_reach(tree: &ProcessTree, member: &Member, file: &FileRe
         && file.path().is_ok_and(|path| path == b"/dev/tty")
 }
 
-/// Describes a file for which [`is_carried`] holds.
+/// Describes a file that is opened by its path.
 #[inline(never)]
 pub(super) fn describe(file: &FileRef) -> Result<FileKind> {
     let (path, flags) = (Bytes::from(file.path()?), file.info().flags);
     Ok(FileKind::Device(Device { path, flags: flags & super::path::FLAGS_KEPT }))
 }
 
-/// A process that has a terminal other than the root's cannot move at all.
+/// A process whose terminal is neither the root's nor an inner one cannot move at all.
 pub(crate) fn role(tree: &ProcessTree, member: &Member) -> TerminalRole {
     match member.task.terminal().filter(|_| tree.is_relocation) {
         None => TerminalRole::None,
+        Some(_) if tree.terminals.controls(member) => TerminalRole::Inner,
         Some(it) if it.foreground == member.task.group() => TerminalRole::Foreground,
         Some(_) => TerminalRole::Background,
     }
 }
 
-/// Whether the terminal's foreground process group has no living member. The restore would then
-/// leave the root's group in the foreground.
+/// Whether a terminal's foreground process group has no member. The restore would then leave the
+/// leader's group in the foreground.
 pub(crate) fn has_empty_foreground(tree: &ProcessTree) -> bool {
     let has = |wanted| tree.all.iter().any(|member| role(tree, member) == wanted);
+    let exists = |group: u32| {
+        tree.all.iter().any(|it| {
+            it.task.group() == group || it.zombies.iter().any(|z| z.leads_group && z.pid.0 == group)
+        })
+    };
     has(TerminalRole::Background) && !has(TerminalRole::Foreground)
+        || tree.terminals.iter().any(|it| it.state.session != 0 && !exists(it.state.foreground))
 }
 
 /// Puts the group of a restored process into the foreground, if it was there. The restore helper
@@ -68,6 +77,6 @@ pub(crate) fn has_empty_foreground(tree: &ProcessTree) -> bool {
 pub(crate) fn restore_foreground(task: &Task, subject: &Subject) -> Result {
     match subject.terminal {
         TerminalRole::Foreground => task.set_foreground(subject.group_pid.0),
-        TerminalRole::None | TerminalRole::Background => Ok(()),
+        TerminalRole::None | TerminalRole::Background | TerminalRole::Inner => Ok(()),
     }
 }

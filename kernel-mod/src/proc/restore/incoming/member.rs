@@ -19,6 +19,8 @@ use crate::{
 pub(crate) struct Progress {
     /// It has created the shared memory of the tree, if it is the root.
     pub(crate) has_segments: bool,
+    /// The same for the inner terminals.
+    pub(crate) has_terminals: bool,
     /// Its descriptors are in place, so later processes of the tree can share its open files.
     pub(crate) has_files: bool,
     /// Set once the system call lists of the freeze image are ready: the number of threads, other
@@ -38,7 +40,7 @@ pub(crate) struct Member {
     /// The files of the manifest, until the freeze image says which of them are still open.
     pub(crate) prepared: Mutex<Vec<Option<FileRef>>>,
     /// The second ends of the socket pairs that it has created, by the index of the first ends,
-    /// until the processes that have them take them.
+    /// until the processes that have them take them. Its ends of inner terminals wait here too.
     pub(crate) second_ends: Mutex<Table<u32, FileRef>>,
     /// Its POSIX locks, until it resumes.
     pub(crate) locks: Mutex<Vec<Detached>>,

@@ -91,7 +91,7 @@ impl<'a> Departure<'a> {
     fn pass(&mut self, is_frozen: bool) -> Result<(), Blocked> {
         let pass = Pass::new(self.job, is_frozen)?;
         let used: Vec<PathBuf> = match self.job.record.disk_node == Some(self.to) {
-            true => self.job.links()?.iter().flat_map(fs::read_link).collect(),
+            true => self.job.used_paths()?,
             false => Vec::new(),
         };
         let progress = |len| {

@@ -25,6 +25,7 @@ use crate::relocate::copy::receive::Receiver;
 use crate::relocate::copy::stored::StoredTree;
 use crate::relocate::copy::Attributes;
 use crate::relocate::digest::path_of;
+use crate::relocate::ordinary::plan::SCREEN_SOCKETS;
 use crate::relocate::{target, Relocator};
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
@@ -120,7 +121,7 @@ impl Files {
             let is_nested =
                 |it: &Directory| it.path.starts_with(&path) || path.starts_with(&it.path);
             let is_valid = it.path.as_bytes().strip_prefix(b"/").is_some_and(is_plain)
-                && !is_reserved(&path)
+                && (!is_reserved(&path) || is_partial && path == Path::new(SCREEN_SOCKETS))
                 && (is_partial || !is_temporary(&path))
                 && !directories.iter().any(is_nested);
             ensure!(is_valid, "a job cannot carry the directory {path:?}");

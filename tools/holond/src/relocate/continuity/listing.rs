@@ -91,10 +91,20 @@ impl Directory {
     }
 }
 
+/// Whether this is a record of the node's logins, or a user's session bus. `tmux` and `screen` use
+/// them for each window if they exist, so a stub would make the whole session wait.
+fn is_of_logins(path: &Path) -> bool {
+    let is_bus = path.ends_with("bus") && path.ancestors().nth(2) == Some(Path::new("/run/user"));
+    is_bus || ["/run/utmp", "/var/log/wtmp"].iter().any(|it| path == Path::new(it))
+}
+
 fn entries(path: &Path) -> Option<Vec<(Arg, Entry)>> {
     let mut all: Vec<(Arg, Entry)> = Vec::new();
     for found in fs::read_dir(path).ok()?.take(NAMES_MAX + 1) {
         let found = found.ok()?;
+        if is_of_logins(&found.path()) {
+            continue;
+        }
         let kind = found.file_type().ok()?;
         let entry = match kind.is_symlink().then(|| fs::read_link(found.path())) {
             Some(Ok(target)) if target.as_os_str().len() <= LINK_LEN_MAX => {

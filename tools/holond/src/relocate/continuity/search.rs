@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// The variables that hold a directory, or a list of them.
-const VARIABLES: [&str; 9] = [
+const VARIABLES: [&str; 10] = [
     "PATH=",
     "LD_LIBRARY_PATH=",
     "LIBRARY_PATH=",
@@ -18,6 +18,7 @@ const VARIABLES: [&str; 9] = [
     "PYTHONPATH=",
     "PERL5LIB=",
     "HOME=",
+    "XDG_RUNTIME_DIR=",
     // A shell checks these two when it starts.
     "PWD=",
     "OLDPWD=",

@@ -1,5 +1,6 @@
 //! The form of a stub on disk: an empty entry with a reserved owner, which no user can create.
 
+use crate::job::carried::STUB_OWNER;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{mkdirat, mknodat, Mode, SFlag};
 use nix::unistd::fchownat;
@@ -7,12 +8,9 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 
-/// The highest valid UID.
-const OWNER: u32 = u32::MAX - 1;
-
 /// Whether an entry with this owner is a stub.
 pub(in crate::relocate) fn is_stub(uid: u32) -> bool {
-    uid == OWNER
+    uid == STUB_OWNER
 }
 
 /// Creates a stub. This needs root's rights, and a directory that no user is changing.
@@ -25,5 +23,5 @@ pub(in crate::relocate) fn create(
         true => mkdirat(directory, name, Mode::empty())?,
         false => mknodat(directory, name, SFlag::S_IFREG, Mode::empty(), 0)?,
     }
-    Ok(fchownat(directory, name, Some(OWNER.into()), None, AtFlags::AT_SYMLINK_NOFOLLOW)?)
+    Ok(fchownat(directory, name, Some(STUB_OWNER.into()), None, AtFlags::AT_SYMLINK_NOFOLLOW)?)
 }

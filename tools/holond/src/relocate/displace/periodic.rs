@@ -68,7 +68,8 @@ fn start_returns(it: &Arc<Relocator>) {
     };
     let mut returns = it.displaced.returns.lock();
     returns.retain(|job, entry| entry.is_running || due.contains_key(job));
-    for (job, to) in due {
+    // A command of `job exec` cannot move. Attempts would use up the patience of the job's stubs.
+    for (job, to) in due.into_iter().filter(|(job, _)| !it.jobs.execs.runs_in(*job)) {
         let entry = returns.entry(job).or_default();
         if !entry.is_running && entry.not_before.is_none_or(|time| time <= Instant::now()) {
             let it = it.clone();

@@ -4,7 +4,7 @@
 //! its processes show, and [`plan`] turns that into a [`selection`] of files. Leaving a file out is
 //! safe, because it becomes a stub at which the job waits. See `docs/internals/drains.md`.
 
-mod objects;
+pub(super) mod objects;
 pub(super) mod plan;
 mod selection;
 #[cfg(test)]

@@ -21,6 +21,17 @@ pub(super) fn paths(pid: i32, link: &Path) -> Vec<(PathBuf, bool)> {
     }
 }
 
+/// The paths to which the Unix sockets of a process are bound.
+pub(in crate::relocate) fn bound_sockets(pid: i32) -> Vec<PathBuf> {
+    let is_socket = |link: &PathBuf| {
+        fs::read_link(link)
+            .is_ok_and(|it| it.as_os_str().as_encoded_bytes().starts_with(b"socket:"))
+    };
+    let entries = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let sockets = entries.map(|it| it.path()).filter(is_socket);
+    sockets.filter_map(|link| bound(pid, link.file_name()?.to_str()?.parse().ok()?)).collect()
+}
+
 fn bound(pid: i32, fd: i32) -> Option<PathBuf> {
     let socket = sys::pidfd_getfd(sys::pidfd_open(pid).ok()?.as_fd(), fd).ok()?;
     // Other families give the ioctl another meaning.

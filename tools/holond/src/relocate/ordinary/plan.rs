@@ -19,6 +19,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 pub(super) const TEMPORARY: [&str; 3] = ["/tmp", "/dev/shm", "/var/tmp"];
+/// Where `screen` has the sockets of all users. It is the only part of `/run` that is carried.
+pub(in crate::relocate) const SCREEN_SOCKETS: &str = "/run/screen";
 /// The most content of open and mapped files.
 const OPEN_LEN_MAX: u64 = 4 << 30;
 /// Each directory is a mount in the job, and an entry in its record.
@@ -46,7 +48,8 @@ impl Plan {
             true => format!("part of {}", path.display()),
             false => path.display().to_string(),
         };
-        let is_temporary = |path: &Path| TEMPORARY.iter().any(|it| path == Path::new(it));
+        let usual = || TEMPORARY.iter().chain(&[SCREEN_SOCKETS]);
+        let is_temporary = |path: &Path| usual().any(|it| path == Path::new(it));
         self.directories.iter().filter(|it| !is_temporary(it)).map(describe).collect()
     }
 
@@ -71,7 +74,7 @@ impl Plan {
 
 /// Whether a boot empties this directory.
 pub(in crate::relocate) fn is_volatile(directory: &Path) -> bool {
-    ["/tmp", "/dev/shm"].iter().any(|top| directory.starts_with(top))
+    ["/tmp", "/dev/shm", SCREEN_SOCKETS].iter().any(|top| directory.starts_with(top))
 }
 
 /// Makes the plan for a job, which is exact if that is frozen. With an `earlier` plan, the result
@@ -251,10 +254,14 @@ impl Planner<'_> {
 }
 
 fn is_of_the_node(path: &Path) -> bool {
-    is_reserved(path) || path.starts_with(RETURNED_COPIES_DIR)
+    is_reserved(path) && !path.starts_with(SCREEN_SOCKETS) || path.starts_with(RETURNED_COPIES_DIR)
 }
 
 fn directory_for<'a>(path: &'a Path, data: &Metadata) -> &'a Path {
+    // The top has to exist when the job returns, and a boot removes the users' directories.
+    if path.starts_with(SCREEN_SOCKETS) {
+        return Path::new(SCREEN_SOCKETS);
+    }
     path.parent().filter(|_| !data.is_dir()).unwrap_or(path)
 }
 

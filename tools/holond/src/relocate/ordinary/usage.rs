@@ -5,6 +5,7 @@ use crate::host::cgroup;
 use crate::relocate::check::Candidate;
 use crate::relocate::continuity;
 use crate::relocate::system_files::is_deleted;
+use crate::relocate::terminal::inner::is_master;
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -18,6 +19,19 @@ use std::path::{Path, PathBuf};
 const TEXT_LEN_MAX: u64 = 128 << 10;
 /// The variables that name directories from which a program loads code at any time.
 const CODE_VARIABLES: [&str; 4] = ["PYTHONPATH=", "PERL5LIB=", "LD_LIBRARY_PATH=", "VIRTUAL_ENV="];
+/// The files in the home directory that are read when a client attaches, or a window is opened.
+const SESSION_FILES: [&str; 10] = [
+    ".screenrc",
+    ".terminfo",
+    ".inputrc",
+    ".profile",
+    ".bash_profile",
+    ".bash_login",
+    ".bash_logout",
+    ".bashrc",
+    ".bash_aliases",
+    ".bash_history",
+];
 
 /// What the processes of a job on this node show. It is exact only if they are frozen.
 #[derive(Default)]
@@ -50,6 +64,10 @@ impl Usage {
         pids.sort_unstable();
         pids.into_iter().for_each(|pid| usage.add_process(pid));
         usage.open.remove(&log_path(job.record.job));
+        if usage.open.keys().any(|path| is_master(path)) {
+            let home = Path::new(&job.record.account.home);
+            usage.named.extend(SESSION_FILES.map(|name| home.join(name)));
+        }
         Ok(usage)
     }
 

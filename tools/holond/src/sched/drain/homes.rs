@@ -10,7 +10,7 @@ use crate::job::{lent, Jobs};
 use crate::relocate::requests::{
     Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, HAS_WORKSPACE, MOVE_TIME,
 };
-use crate::relocate::CONCURRENT_MAX;
+use crate::relocate::{attach_commands, CONCURRENT_MAX};
 use crate::rpc::CallError;
 use holon_api::request::DrainSpec;
 use holon_api::rows::{JobFate, JobOutcome, ProcessRow};
@@ -62,6 +62,8 @@ pub(super) struct Home {
     carries: Vec<String>,
     /// Why an ordinary job has to leave without its files.
     not_carried: Option<String>,
+    /// How its user attaches to the sessions of `tmux` and `screen` in it.
+    attach: Vec<String>,
 }
 
 impl Home {
@@ -84,7 +86,8 @@ impl Home {
                 true => (None, disk_node, self.carries.clone()),
                 false => (disk_node, None, Vec::new()),
             };
-        JobFate::Moved { to: name(how.to), freeze_us, displaced_from, may_wait_for, carries }
+        let (to, attach) = (name(how.to), self.attach.clone());
+        JobFate::Moved { to, freeze_us, displaced_from, may_wait_for, carries, attach }
     }
 
     /// Its line in the plan.
@@ -137,7 +140,8 @@ pub(super) fn plan(
             _ if room.is_empty() => "no other node is up and uncordoned",
             _ => "no other node takes guests and has enough free memory",
         }));
-        let mut home = Home { record, target, moves, carries: Vec::new(), not_carried: None };
+        let (carries, attach) = (Vec::new(), attach_commands(jobs, record.job));
+        let mut home = Home { record, target, moves, carries, not_carried: None, attach };
         choose(jobs, &mut home);
         if let Some((_, info, coming)) = room.iter_mut().find(|it| Ok(it.0) == home.target) {
             (info.mem_free, *coming) = (info.mem_free.saturating_sub(bytes), *coming + 1);
