@@ -1,6 +1,7 @@
 //! The command line.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{value_parser, Args, Parser, Subcommand, ValueEnum};
 
@@ -21,6 +22,10 @@ pub(crate) struct Cli {
     /// Use a guest image that has the servers and runtimes which long scenarios would unpack
     #[arg(long, global = true, env = "HOLON_TESTBED_PRELOAD")]
     pub preload: bool,
+    /// Imitate fast guests: wait before each step, and turn off their periodic writeback
+    #[arg(long, global = true, env = "HOLON_TESTBED_STEP_DELAY", value_name = "SECONDS")]
+    #[arg(default_value = "0", value_parser = crate::delay::parse)]
+    pub step_delay: Duration,
     /// The command to run
     #[command(subcommand)]
     pub command: Command,

@@ -8,6 +8,7 @@
 mod bench;
 mod build;
 mod cli;
+mod delay;
 mod demo;
 mod given;
 mod host;
@@ -56,6 +57,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
     let dir = cli.dir.unwrap_or_else(place::default_instance);
     image::choose(cli.kernel);
     image::choose_preload(cli.preload);
+    delay::choose(cli.step_delay);
     match cli.command {
         Command::Prepare(args) => prepare(&args)?,
         Command::Build(args) => build(&args)?,

@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{bail, Context, Result};
 
 use super::control::{Answer, Boot, Config, NodeState, Request, Status};
+use crate::delay;
 use crate::image::disk;
 use crate::image::disk::Image;
 use crate::node::ssh::Ssh;
@@ -120,6 +121,7 @@ impl Instance {
     }
 
     fn done(&mut self, request: &Request) -> Result<()> {
+        delay::before_step();
         match self.call(request)? {
             Answer::Failed(why) => bail!(why),
             _ => Ok(()),

@@ -11,6 +11,7 @@ use anyhow::{anyhow, bail, Context, Result};
 use super::client::Instance;
 use super::control::{Balance, Boot, Config, Encryption, NodeState};
 use super::reload;
+use crate::delay;
 use crate::image::{self, Kernel};
 use crate::node::console;
 
@@ -136,7 +137,10 @@ fn identify(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
     if boot == Boot::Warm {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64();
         let id = fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().replace('-', "");
-        ssh.sh(&format!("/usr/local/lib/testbed/identity {node} {now:.3} {id}"))?;
+        ssh.sh(&format!("/usr/local/lib/testbed/identity {node} {now:.3} {id} && sync"))?;
+    }
+    if delay::is_on() {
+        ssh.sh(delay::STOP_WRITEBACK)?;
     }
     Ok(())
 }
@@ -154,7 +158,9 @@ fn give_key(instance: &Instance, node: usize) -> Result<()> {
     let ssh = instance.ssh_unchecked(node)?;
     let (private, public) = (config.file(node, PRIVATE_KEY), config.file(node, PUBLIC_KEY));
     if let Ok(key) = fs::read(&private) {
-        let line = format!("install -d -m 700 $(dirname {KEY}) && install -m 600 /dev/stdin {KEY}");
+        let line = format!(
+            "install -d -m 700 $(dirname {KEY}) && install -m 600 /dev/stdin {KEY} && sync -f {KEY}"
+        );
         let written = ssh.feed(&line, &key)?;
         if !written.success() {
             bail!("cannot write {KEY}: {written}");
@@ -188,13 +194,13 @@ pub(crate) fn reconfigure(instance: &mut Instance, balance: Balance) -> Result<(
     await_all_members(instance)
 }
 
-/// Writes a node's `nodes.toml`.
+/// Writes a node's `nodes.toml`. Its power may be cut at any time afterwards.
 fn configure(instance: &Instance, node: usize) -> Result<()> {
     let config = &instance.config;
     if config.has_holond {
         let toml = nodes_toml(config)?;
         let ssh = instance.ssh_unchecked(node)?;
-        let line = "mkdir -p /etc/holon && cat >/etc/holon/nodes.toml";
+        let line = "mkdir -p /etc/holon && cat >/etc/holon/nodes.toml && sync -f /etc/holon";
         let written = ssh.feed(line, toml.as_bytes())?;
         if !written.success() {
             bail!("cannot write /etc/holon/nodes.toml: {written}");

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{bail, Context, Result};
 
+use crate::delay;
 use crate::given::Stopwatch;
 use crate::process::{self, quote};
 
@@ -122,6 +123,7 @@ impl Ssh {
     }
 
     fn command(&self, program: &str, port_flag: &str) -> Command {
+        delay::before_step();
         let mut command = Command::new(program);
         command.args(["-F", "none", "-i"]).arg(&self.key);
         command.arg(port_flag).arg(self.port.to_string());

@@ -26,7 +26,8 @@ impl Ledger {
         let directory = format!("/home/user/{name}");
         let line = format!(
             "rm -rf {name} {name}.plain && mkdir {name} && cp /var/tmp/ledger.py {name} && \
-             cp -r {name} {name}.plain && cd {name}.plain && python3 -S ledger.py {steps}"
+             sync -f {name} && cp -r {name} {name}.plain && \
+             cd {name}.plain && python3 -S ledger.py {steps}"
         );
         let output = cluster.sh(node, &as_user(&line))?;
         let files = cluster.sh(node, &format!("cd {directory}.plain && {DIGEST}"))?;
