@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{ensure, Context, Result};
 
 use crate::process::quote;
-use crate::support::builds::{local_digest, DIGEST, FRESH};
-use crate::support::cluster::{as_user, eventually, Cluster, Event, SOON};
+use crate::support::builds::{local_digest, Trap, DIGEST, FRESH};
+use crate::support::cluster::{as_user, Cluster, Event};
 
 /// The time limit for a build under emulation.
 const BUILD: Duration = Duration::from_secs(900);
@@ -31,11 +31,9 @@ pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
 /// A node fails during a build. Its compilers run again elsewhere, with the same result.
 pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
+    let trap = Trap::set(cluster, 3)?;
     let job = start(cluster)?;
-    eventually("a compiler on node3", SOON, || {
-        let mut all = cluster.processes(1)?.into_iter();
-        Ok(all.find(|p| p.job == job && p.node == "node3"))
-    })?;
+    trap.has_caught_a_compiler()?;
     cluster.kill(3)?;
     cluster.ended(1, job, BUILD)?;
     check(cluster, &wanted)?;

@@ -2,7 +2,8 @@
 
 use anyhow::{ensure, Result};
 
-use super::cluster::{as_user, Cluster, PROGRAMS};
+use super::cluster::{as_user, Cluster, Running, PROGRAMS};
+use crate::process::quote;
 
 /// The CPU time of the build: long enough for it to spread, and for a node to fail meanwhile.
 const BUILD_S: u32 = 25;
@@ -31,6 +32,36 @@ pub(crate) fn local_digest(cluster: &Cluster) -> Result<String> {
     }
     cluster.sh(1, &as_user(&format!("{FRESH} && cd build && make -j2 $(cat targets)")))?;
     cluster.sh(1, &as_user(&format!("{DIGEST} | tee ../build.digest")))
+}
+
+/// Freezes the first C compiler that runs on a node, so that it is still there when the node's
+/// power is cut. On a fast guest, a compiler ends sooner than the testbed can react to it.
+pub(crate) struct Trap(Running);
+
+impl Trap {
+    /// Unlike `SIGSTOP`, the cgroup freezer is invisible to the compiler's parent. An empty cgroup
+    /// counts as frozen too, and means that the compiler has exited first.
+    const SCRIPT: &str = "until pid=$(pgrep -n -x cc1) && \
+          own=$(cut -d : -f 3 /proc/$pid/cgroup) && held=/sys/fs/cgroup$own/held && \
+          mkdir -p $held && echo 1 >$held/cgroup.freeze && echo $pid >$held/cgroup.procs && \
+          until grep -qx 'frozen 1' $held/cgroup.events; do sleep 0.05; done && \
+          grep -qx 'populated 1' $held/cgroup.events; \
+        do sleep 0.05; done";
+    const LIMIT_S: u32 = 300;
+
+    /// Call this before the build starts.
+    pub(crate) fn set(cluster: &Cluster, node: usize) -> Result<Self> {
+        let line = format!("timeout {} sh -c {}", Self::LIMIT_S, quote(Self::SCRIPT));
+        cluster.begin(node, &line).map(Self)
+    }
+
+    /// Waits until a compiler is frozen.
+    pub(crate) fn has_caught_a_compiler(self) -> Result<()> {
+        let output = self.0.finish()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "no compiler has run on the node: {errors}");
+        Ok(())
+    }
 }
 
 /// Creates a program whose name is on the default list for exec placement.
