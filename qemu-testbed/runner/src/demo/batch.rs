@@ -1,17 +1,17 @@
 //! The demo's first part: a batch is started on one node and spreads by itself.
 
-use std::time::{Duration, Instant};
-
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::story::Story;
 use crate::instance::cores::Pinned;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{as_user, Cluster};
 
 /// About how much CPU time each of the four tasks takes, in seconds.
 const TASK_SECONDS: f64 = 15.0;
 /// A trial run of this length is not dominated by the time that the command takes to start.
-const TRIAL: Duration = Duration::from_secs(2);
+const TRIAL_SECONDS: f64 = 2.0;
+/// The file on node1 with the duration of the last timed command.
+const SECONDS: &str = "/home/user/batch.seconds";
 
 /// A command that computes for a while, and prints its argument and a sum that depends on it.
 fn task(iterations: u64) -> String {
@@ -19,15 +19,25 @@ fn task(iterations: u64) -> String {
     format!("awk 'BEGIN {{ {sum}; printf \"task %d: %.0f\\n\", ARGV[1], s }}'")
 }
 
+/// Wraps a command so that it also prints its duration. The guest measures that, because the
+/// testbed's own steps can take longer than the command.
+fn with_clock(line: &str) -> String {
+    format!("TIMEFORMAT=%R; {{ time {{ {line}; }} 2>&3; }} 3>&2 2>{SECONDS}")
+}
+
+fn seconds(cluster: &Cluster) -> Result<f64> {
+    let text = cluster.sh(1, &format!("cat {SECONDS}"))?;
+    text.parse().with_context(|| format!("`time` printed {text:?}"))
+}
+
 /// The number of iterations that takes about [`TASK_SECONDS`] on this host.
 fn calibrate(cluster: &Cluster) -> Result<u64> {
     let mut iterations = 1_000_000;
     loop {
-        let began = Instant::now();
-        cluster.sh(1, &format!("{} 1", task(iterations)))?;
-        let took = began.elapsed();
-        if took >= TRIAL {
-            return Ok((iterations as f64 * TASK_SECONDS / took.as_secs_f64()) as u64);
+        cluster.sh(1, &as_user(&with_clock(&format!("{} 1", task(iterations)))))?;
+        let took = seconds(cluster)?;
+        if took >= TRIAL_SECONDS {
+            return Ok((iterations as f64 * TASK_SECONDS / took) as u64);
         }
         iterations *= 3;
     }
@@ -35,8 +45,8 @@ fn calibrate(cluster: &Cluster) -> Result<u64> {
 
 /// Runs a command on node1 as the ordinary user. Returns its output and its seconds.
 fn timed(story: &mut Story, line: &str) -> Result<(String, f64)> {
-    let began = Instant::now();
-    Ok((story.user_types(1, line)?, began.elapsed().as_secs_f64()))
+    let output = story.user_types_as(1, line, &with_clock(line))?;
+    Ok((output, seconds(story.cluster())?))
 }
 
 /// Runs the same script without and with Holon. The times are shown but not checked, because they

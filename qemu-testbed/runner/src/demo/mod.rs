@@ -2,6 +2,7 @@
 //! person would type them and checks their effects. The exit status is 0 if every check passed.
 
 mod batch;
+mod failure;
 mod power_cut;
 mod story;
 mod uses;
@@ -35,9 +36,10 @@ const USES: &[Use] = &[
     ("A node is drained and powered off under a server", uses::drain),
     ("A node fails without warning", uses::death),
     ("A computation survives a power cut with its files", power_cut::survives),
+    ("No kernel printed a warning, and the module unloads", unloads),
 ];
 
-/// Runs all use cases and prints a summary.
+/// Runs the use cases until one fails, and prints a summary.
 pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
     let started = Instant::now();
     build::with_template(consent, Some(SIZE.shape()))?;
@@ -48,36 +50,38 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
 
     let mut story = Story::new(cluster);
     let mut rows = Vec::new();
+    let mut cause = None;
     for (title, run_case) in USES {
         let began = Instant::now();
         println!("\n== {title}\n");
         let before = story.verified();
         let result = run_case(&mut story);
-        if let Err(error) = &result {
-            println!("  FAILED: {error:#}");
-        }
         rows.push((*title, result.is_ok(), story.verified() - before, began.elapsed()));
+        if let Err(error) = result {
+            // The next part would replace disks and journals, and fail for the same reason.
+            cause = Some(failure::explain(story.cluster(), dir, &error));
+            break;
+        }
     }
-    let began = Instant::now();
-    let clean = checks::clean(story.cluster());
-    if let Err(error) = &clean {
-        println!("\n  FAILED: {error:#}");
-    }
-    rows.push((
-        "No kernel printed a warning, and the module unloads",
-        clean.is_ok(),
-        1,
-        began.elapsed(),
-    ));
-    story.into_cluster().down()?;
+    let stopped = story.into_cluster().down();
 
-    let width = rows.iter().map(|(title, ..)| title.len()).max().unwrap_or(0);
+    let width = USES.iter().map(|(title, _)| title.len()).max().unwrap_or(0);
     println!("\n{:width$} {:>8} {:>9} {:>8}", "", "checks", "time", "");
     for (title, good, verified, took) in &rows {
         let word = if *good { "ok" } else { "FAILED" };
         println!("{title:width$} {verified:8} {:7.1} s {word:>8}", took.as_secs_f64());
     }
+    for (title, _) in &USES[rows.len()..] {
+        println!("{title:width$} {:>27}", "not run");
+    }
     println!("Total time: {:.0} s.", started.elapsed().as_secs_f64());
-    let good = rows.iter().all(|(_, good, _, _)| *good);
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if let Some(lines) = &cause {
+        println!("\nThe demo has failed:\n  {}", lines.join("\n  "));
+    }
+    stopped.map(|()| if cause.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn unloads(story: &mut Story) -> Result<()> {
+    checks::clean(story.cluster())?;
+    story.verify("the consoles are clean, and the module has unloaded on every node", true)
 }

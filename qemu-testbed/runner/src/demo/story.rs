@@ -56,8 +56,13 @@ impl Story {
 
     /// The same as an ordinary user.
     pub(super) fn user_types(&mut self, node: usize, line: &str) -> Result<String> {
-        println!("  user@node{node}$ {line}");
-        self.shows(node, &as_user(line))
+        self.user_types_as(node, line, line)
+    }
+
+    /// Like [`Self::user_types`], but runs the command in a wrapper that is not worth showing.
+    pub(super) fn user_types_as(&mut self, node: usize, shown: &str, run: &str) -> Result<String> {
+        println!("  user@node{node}$ {shown}");
+        self.shows(node, &as_user(run))
     }
 
     fn shows(&mut self, node: usize, line: &str) -> Result<String> {

@@ -1,16 +1,19 @@
 //! The demo's use cases: migration, a drain, a node failure and a parallel build.
-
-use std::time::Duration;
+//!
+//! Guests differ in speed by a factor of fifty, so every program runs until it is told to end.
 
 use anyhow::{Context, Result};
 
 use super::story::{Begun, Story};
+use crate::support::builds::Trap;
 use crate::support::cluster::{eventually, Event, PROGRAMS, SOON};
+use crate::support::counting;
+use crate::support::pattern::Pattern;
 
-/// How long a program may run under emulation, including its moves.
-const RUN: Duration = Duration::from_secs(300);
 /// The CPU time that the example build should take, in seconds.
 const BUILD_S: u32 = 60;
+/// The output of the program that verifies its memory.
+const PATTERN: &str = "/home/user/pattern.out";
 /// Prints how many nodes are up.
 const NODES_UP: &str = "clusterctl status -o json | jq .nodes_up";
 
@@ -29,15 +32,13 @@ fn migrate(story: &mut Story, id: &str, to: usize) -> Result<()> {
     story.verify(&format!("node{watcher} sees {id} on node{to}"), there)
 }
 
-/// Checks that a counter's file is complete, in order, and written under one PID.
-fn counted(story: &mut Story, node: usize, file: &str, lines: u32) -> Result<()> {
-    let check = format!(
-        "awk 'NR == 1 {{ pid = $2 }} $1 != NR || $2 != pid {{ bad++ }} \
-         END {{ print NR, bad + 0 }}' {file}"
-    );
-    let found = story.user_types(node, &check)?;
-    let what = format!("{file} has {lines} lines, in order, all written under one PID");
-    story.verify(&what, found.trim() == format!("{lines} 0"))
+/// Ends a counter that is still counting, and checks that its file in the user's home directory is
+/// complete, in order, and written under one PID.
+fn counted(story: &mut Story, node: usize, job: u32, file: &str) -> Result<()> {
+    counting::finished(story.cluster(), node, job, &format!("/home/user/{file}"))?;
+    let pids = story.user_types(node, &format!("cut -d ' ' -f 2 {file} | uniq -c"))?;
+    let what = format!("{file} has all its lines, in order, written under one PID");
+    story.verify(&what, pids.lines().count() == 1)
 }
 
 /// Every node sees the whole cluster, a counter visits all nodes, and a process with 200 MB moves
@@ -54,27 +55,23 @@ pub(super) fn moves(story: &mut Story) -> Result<()> {
         let up = story.cluster().sh(node, NODES_UP)?;
         story.verify(&format!("node{node} sees three nodes up"), up == "3")?;
     }
-    let counter = start(story, 1, &format!("-- {PROGRAMS}/counter counter.out 15000 300000"))?;
+    let counter = start(story, 1, &format!("-- {}", counting::command("counter.out")))?;
     let id = story.cluster().find(1, counter, "counter")?;
     story.types(2, "clusterctl ps")?;
     for to in [2, 3, 1] {
         migrate(story, &id, to)?;
     }
-    story.cluster().ended(1, counter, RUN)?;
-    counted(story, 1, "counter.out", 15_000)?;
+    counted(story, 1, counter, "counter.out")?;
 
     story.say("The next process keeps verifying and rewriting a pattern in 200 MB of memory.");
-    let command = format!("-- sh -c 'exec {PROGRAMS}/pattern 200 12 >pattern.out'");
-    let job = start(story, 1, &command)?;
-    let id = story.cluster().find(1, job, "pattern")?;
-    eventually("the first round", RUN, || {
-        Ok(story.cluster().sh(1, "cat /home/user/pattern.out")?.contains("round 0").then_some(()))
-    })?;
-    migrate(story, &id, 2)?;
+    let job = start(story, 1, &Pattern::command(200, PATTERN))?;
+    let pattern = Pattern::of(story.cluster(), job, PATTERN)?;
+    migrate(story, &pattern.id, 2)?;
     story.types(1, "clusterctl ps")?;
-    story.cluster().ended(1, job, RUN)?;
-    let said = story.user_types(1, "tail -n 1 pattern.out")?;
-    story.verify("all 200 MB had the expected content in every round", said.trim() == "ok")?;
+    pattern.goes_on(story.cluster())?;
+    pattern.is_right(story.cluster())?;
+    story.user_types(1, &format!("tail -n 2 {PATTERN}"))?;
+    story.verify("all 200 MB had the expected content in every round", true)?;
     story.types(1, "clusterctl events | tail -n 4")?;
     Ok(())
 }
@@ -93,14 +90,12 @@ pub(super) fn build(story: &mut Story) -> Result<()> {
     let nodes = story.cluster().len();
     let before = ran(story, nodes)?;
     story.say(
-        "Now the same build on all nodes. node3 is powered off as soon as a compiler runs there.",
+        "Now the same build on all nodes. A compiler on node3 is held up until node3 is powered off.",
     );
     let line = "cd build && time clusterctl run -- make -j6 $(cat targets) >/dev/null";
+    let trap = Trap::set(story.cluster(), 3)?;
     let build = story.user_begins(1, line)?;
-    eventually("a compiler on node3", SOON, || {
-        let mut all = story.cluster().processes(2)?.into_iter();
-        Ok(all.find(|process| process.node == "node3"))
-    })?;
+    trap.has_caught_a_compiler()?;
     let there = story.types(2, "clusterctl ps | grep -w node3")?;
     story.cluster().kill(3)?;
     story.say("node3 has been powered off.");
@@ -147,7 +142,7 @@ fn serve(story: &mut Story) -> Result<(u32, Begun)> {
     })?;
     let requests = "until [ -e stop ]; do echo incr n; sleep 0.1; done";
     let client =
-        story.user_begins(1, &format!("{requests} | socat - TCP:localhost:7000 >replies"))?;
+        story.user_begins(1, &format!("{requests} | socat -t 60 - TCP:localhost:7000 >replies"))?;
     let id = story.cluster().find(1, job, "redis-server")?;
     migrate(story, &id, 2).map(|()| (job, client))
 }
@@ -171,7 +166,7 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
     let count = "seq 60 >numbers; until [ -e stop ]; do sleep 2; done; wc -l <numbers";
     let portable =
         start(story, 2, &format!("--portable --name count --cwd /tmp -- sh -c '{count}'"))?;
-    let job = start(story, 1, &format!("-- {PROGRAMS}/counter drain.out 8000 300000"))?;
+    let job = start(story, 1, &format!("-- {}", counting::command("drain.out")))?;
     let id = story.cluster().find(1, job, "counter")?;
     migrate(story, &id, 2)?;
     let text = story.types(1, "clusterctl drain node2; echo \"exit status $?\"")?;
@@ -183,8 +178,7 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
     story.cluster().kill(2)?;
     story.cluster().sees_up(1, 2)?;
     story.types(3, "clusterctl status; echo \"exit status $?\"")?;
-    story.cluster().ended(1, job, RUN)?;
-    counted(story, 1, "drain.out", 8000)?;
+    counted(story, 1, job, "drain.out")?;
     was_served(story, server)?;
     story.user_types(1, "cd /tmp && clusterctl job exec count -- touch stop")?;
     let log = story.user_types(1, "clusterctl job wait count && clusterctl job logs count")?;
@@ -197,12 +191,12 @@ pub(super) fn drain(story: &mut Story) -> Result<()> {
 
 /// node3 fails. One job loses a process, one is unaffected, and one is restarted on another node.
 pub(super) fn death(story: &mut Story) -> Result<()> {
-    let lost = format!("{PROGRAMS}/counter lost.out 100000 300000; echo $? >lost.status");
+    let lost = format!("{}; echo $? >lost.status", counting::idle_command("lost.out"));
     let lost = start(story, 1, &format!("-- sh -c '{lost}'"))?;
     let id = story.cluster().find(1, lost, "counter lost")?;
     migrate(story, &id, 3)?;
-    let other = start(story, 1, &format!("-- {PROGRAMS}/counter other.out 8000 300000"))?;
-    let again = format!("--on node3 --restart exec -- {PROGRAMS}/counter again.out 10000 300000");
+    let other = start(story, 1, &format!("-- {}", counting::idle_command("other.out")))?;
+    let again = format!("--on node3 --restart exec -- {}", counting::idle_command("again.out"));
     let again = start(story, 1, &again)?;
     story.cluster().find(1, again, "counter again")?;
     story.types(2, "clusterctl ps")?;
@@ -229,9 +223,7 @@ pub(super) fn death(story: &mut Story) -> Result<()> {
         .iter()
         .any(|event| event.process.as_deref() == Some(&id) && event.kind.contains("lost"));
     story.verify(&format!("an event reports {id} as lost"), named)?;
-    story.cluster().ended(1, other, RUN)?;
-    counted(story, 1, "other.out", 8000)?;
-    story.cluster().ended(1, again, RUN)?;
-    counted(story, home, "again.out", 10_000)?;
+    counted(story, 1, other, "other.out")?;
+    counted(story, home, again, "again.out")?;
     comes_back(story, 3)
 }

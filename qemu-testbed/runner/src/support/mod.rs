@@ -10,6 +10,7 @@ pub(crate) mod cluster;
 pub(crate) mod counters;
 pub(crate) mod counting;
 pub(crate) mod everyday;
+pub(crate) mod evidence;
 pub(crate) mod expected;
 pub(crate) mod files;
 pub(crate) mod homes;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{ensure, Result};
 
-use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use super::cluster::{eventually, Cluster, PROGRAMS};
 
 /// The time limit for a CPU-bound program that is moved under emulation.
 pub(crate) const RUN: Duration = Duration::from_secs(240);
@@ -22,10 +22,18 @@ pub(crate) struct Pattern {
 impl Pattern {
     /// Starts the job, and waits for its first round.
     pub(crate) fn begin(cluster: &Cluster, mib: u64, output: &'static str) -> Result<Self> {
-        let command = format!("-- sh -c 'exec {PROGRAMS}/pattern {mib} {ROUNDS} >{output}'");
-        let job = cluster.run(1, &command)?;
+        Self::of(cluster, cluster.run(1, &Self::command(mib, output))?, output)
+    }
+
+    /// The arguments of `clusterctl run -d` that start the job.
+    pub(crate) fn command(mib: u64, output: &str) -> String {
+        format!("-- sh -c 'exec {PROGRAMS}/pattern {mib} {ROUNDS} >{output}'")
+    }
+
+    /// Waits for the first round of a job that has been started.
+    pub(crate) fn of(cluster: &Cluster, job: u32, output: &'static str) -> Result<Self> {
         let pattern = Self { id: cluster.find(1, job, "pattern")?, job, output };
-        eventually("the first round", SOON, || {
+        eventually("the first round", RUN, || {
             Ok(pattern.said(cluster)?.contains("round 0").then_some(()))
         })?;
         Ok(pattern)

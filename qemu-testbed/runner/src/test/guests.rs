@@ -2,8 +2,7 @@
 //! replaced after a failure and checked for kernel warnings and leaks before it is taken down.
 
 use std::collections::VecDeque;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -20,7 +19,7 @@ use crate::instance::{ready, reuse};
 use crate::scenario::order::{self, ENCRYPTED, PLAIN, WIDE};
 use crate::support::cluster::Cluster;
 use crate::support::scenario::Scenario;
-use crate::support::{balancer, checks, soak};
+use crate::support::{balancer, checks, evidence, soak};
 use crate::ui;
 
 /// A scenario that takes longer is considered hung, and its guests are powered off to end it.
@@ -32,8 +31,6 @@ const POLL: Duration = Duration::from_secs(1);
 /// A scenario's pass is recorded only once its cluster has been found clean. A resumable run does
 /// that check after this long, which bounds what an interruption loses.
 const CHECKPOINT: Duration = Duration::from_secs(15 * 60);
-/// A node that does not deliver its journal in this time probably hangs.
-const JOURNAL_MAX: Duration = Duration::from_secs(60);
 pub(super) const SIZE: Size = Size { nodes: 3, mem_mb: 768, cpus: 2, wide: None };
 const UP: &str = "cluster-up";
 const CLEAN: &str = "guests-clean";
@@ -119,7 +116,7 @@ impl Plan {
                 let Some(mut cluster) = self.start(dir, spec, tally)? else { break };
                 let passed = self.run_on(dir, &mut cluster, &mut group, tally)?;
                 if !passed {
-                    save_evidence(&cluster, dir);
+                    evidence::save(&cluster, dir);
                 }
                 if !self.keep {
                     cluster.down()?;
@@ -235,33 +232,6 @@ fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payl
         return Err(error).context(format!("powered off after hanging for {minutes} minutes"));
     }
     result
-}
-
-/// Copies the journals, console logs and packet captures of a failed cluster to a new directory.
-fn save_evidence(cluster: &Cluster, dir: &Path) {
-    let save = || -> Result<PathBuf> {
-        let mut names = (1..).map(|number| dir.join(format!("failed-{number}")));
-        let to = names.find(|path| !path.exists()).context("no free name")?;
-        fs::create_dir_all(to.join("capture"))?;
-        for node in 1..=cluster.len() {
-            let line = "journalctl -b -o short-monotonic";
-            if let Ok(output) = cluster.capture_within(node, line, JOURNAL_MAX) {
-                fs::write(to.join(format!("node{node}.journal.log")), output.stdout)?;
-            }
-        }
-        for (subdir, extension) in [("", "log"), ("capture", "")] {
-            for entry in fs::read_dir(dir.join(subdir))?.flatten() {
-                if entry.file_name().to_string_lossy().ends_with(extension) {
-                    fs::copy(entry.path(), to.join(subdir).join(entry.file_name()))?;
-                }
-            }
-        }
-        Ok(to)
-    };
-    match save() {
-        Ok(to) => ui::note(format!("journals, consoles and captures are in {}", to.display())),
-        Err(error) => ui::note(format!("cannot save the logs of this cluster: {error:#}")),
-    }
 }
 
 #[cfg(test)]
