@@ -10,6 +10,7 @@ mod build;
 mod cli;
 mod delay;
 mod demo;
+mod environment;
 mod given;
 mod host;
 mod image;
@@ -43,6 +44,7 @@ use node::ssh::Terminal;
 use switch::Faults;
 
 fn main() -> ExitCode {
+    environment::normalize();
     let cli = Cli::parse();
     match run(cli) {
         Ok(code) => code,

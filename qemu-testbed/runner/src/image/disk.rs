@@ -11,7 +11,7 @@ use super::{extras, initramfs, root};
 use crate::build::compiler;
 use crate::place::{self, Key};
 use crate::ui::Step;
-use crate::{host, process};
+use crate::{environment, host, process};
 
 /// Counts changes of this file that change the image.
 const VERSION: &str = "3";
@@ -144,10 +144,13 @@ fn make(image: &Image, preload: bool) -> Result<()> {
     }
     fs::create_dir_all(&half_made)?;
 
-    let overlay = place::recipe().join("overlay");
-    process::output(
-        Command::new("cp").args(["-a", "--no-preserve=ownership"]).arg(overlay.join(".")).arg(root),
-    )?;
+    // The overlay's modes become those of the guest's `/`, `/etc` and `/usr`.
+    environment::with_usual_modes(&place::recipe().join("overlay"), |overlay| {
+        let mut copy = Command::new("cp");
+        process::output(
+            copy.args(["-a", "--no-preserve=ownership"]).arg(overlay.join(".")).arg(root),
+        )
+    })?;
     let ssh_dir = root.join("root/.ssh");
     fs::create_dir_all(&ssh_dir)?;
     fs::copy(ssh_key()?.with_extension("pub"), ssh_dir.join("authorized_keys"))?;

@@ -9,6 +9,7 @@ use anyhow::{bail, ensure, Context, Result};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::environment;
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
 use crate::instance::client::Instance;
@@ -198,9 +199,9 @@ impl Cluster {
         Ok(Running(command.spawn().context("run ssh")?))
     }
 
-    /// Copies a file or a directory to a node.
+    /// Copies a file or a directory to a node, where every user can read it.
     pub(crate) fn push(&self, node: usize, from: &Path, to: &str) -> Result<()> {
-        self.ssh[node - 1].push(from, to)
+        environment::with_usual_modes(from, |from| self.ssh[node - 1].push(from, to))
     }
 
     /// A list that `clusterctl` prints on a node.
