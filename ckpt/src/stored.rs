@@ -75,7 +75,7 @@ impl Images {
         Ok(())
     }
 
-    /// Resets all TCP connections, whose peers have moved on since the checkpoint.
+    /// Resets the TCP connections of the job's address, whose peers have moved on since.
     pub fn reset_connections(&mut self) {
         self.frozen.iter_mut().flat_map(|it| &mut it.contents.orphans).for_each(Vec::clear);
         for kind in self.descriptions() {

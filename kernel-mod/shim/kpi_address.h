@@ -67,7 +67,7 @@ struct kpi_inet {
 	u8 shutdown;
 	/* Cluster version 8 sends zeros for these three, and ignores them. */
 	u8 ecn_flags, has_window_clamp;
-	u8 is_confined; /* from an untrusted image, so it is created without capabilities */
+	u8 is_confined; /* it is created as the caller, without further capabilities */
 	u32 error, reuse, locks;
 	u32 send_buffer, receive_buffer;
 	u32 limit; /* the backlog of a listener, or the window clamp of a connection */
@@ -92,6 +92,7 @@ struct kpi_inet_parts {
 struct kpi_inet_dumper;
 
 bool kpi_inet_can_move(struct kpi_file *file);
+/* `address` is NULL for the sockets of the node's network. */
 int kpi_inet_dumper_new(const struct kpi_address *address, struct task_struct *init,
 			struct kpi_inet_dumper **out);
 void kpi_inet_dumper_free(struct kpi_inet_dumper *dumper);
@@ -104,5 +105,45 @@ int kpi_inet_dump_orphan(struct kpi_inet_dumper *dumper, u32 index, struct kpi_i
 bool kpi_inet_is_valid(const struct kpi_inet_parts *parts);
 int kpi_inet_restore(const struct kpi_address *address, const struct kpi_inet_parts *parts,
 		     struct kpi_file **out);
+
+/*
+ * --- sockets of the node's network (net/inet_node_dump.c, net/inet_node_restore.c) ---
+ *
+ * These are described in kapi/src/net/node_socket.rs.
+ */
+
+/* Who has one end of a TCP connection. */
+enum kpi_inet_holder {
+	KPI_INET_NOBODY, /* there is no such socket, or only its TIME_WAIT state */
+	KPI_INET_OPEN,
+	KPI_INET_CLOSED,
+	KPI_INET_UNACCEPTED,
+	KPI_INET_HALF_OPEN,
+};
+
+struct kpi_inet_end {
+	struct kpi_inet_parts parts;
+	u64 holder; /* enum kpi_inet_holder */
+	struct kpi_file *file; /* out: NULL if it is unaccepted */
+};
+
+bool kpi_inet_is_in_network_of(struct kpi_file *file, struct task_struct *init);
+bool kpi_inet_is_bound_to_device(struct kpi_file *file);
+bool kpi_inet_needs_capability(struct kpi_file *file);
+int kpi_inet_state(struct kpi_file *file, struct kpi_inet *out);
+int kpi_inet_dump_backlog(struct kpi_file *file, struct kpi_inet_parts *out);
+enum kpi_inet_holder kpi_inet_find(struct kpi_file *beside, const struct kpi_inet *names,
+				   u64 *identity);
+int kpi_inet_dump_unheld(struct kpi_file *beside, const struct kpi_inet *names,
+			 struct kpi_inet_parts *out);
+void kpi_inet_reset_on_close(void);
+
+#define KPI_INET_PORT_SET_LEN 8192
+
+int kpi_inet_end_time_wait(const u8 *ports, bool is_trusted);
+/* Returns an error, or the `deferral` for kpi_inet_finish(). */
+int kpi_inet_create(const struct kpi_inet_parts *parts, struct kpi_file **out);
+int kpi_inet_connect(struct kpi_inet_end *client, struct kpi_inet_end *server);
+void kpi_inet_finish(struct kpi_file *file, const struct kpi_inet *state, u8 deferral);
 
 #endif

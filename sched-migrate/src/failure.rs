@@ -221,6 +221,7 @@ const fn hint(errno: u16) -> &'static str {
         }
         errno::ENFILE | errno::EMFILE => ", too many files are open there",
         errno::EEXIST => ", one of the tree's PIDs is in use there",
+        errno::EADDRINUSE => ", a port or socket name of the job is in use there",
         errno::ETIME => ", the job's clock there is more than a second behind",
         _ => "",
     }

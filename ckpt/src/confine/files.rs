@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{require, Refusal, Result, Rights};
+use crate::object::fd::node_socket::{NodeSocket, Source};
 use crate::object::fd::pty::{Master, DEFAULT_GROUP};
 use crate::object::fd::socket::End;
 use crate::object::fd::unix::{Link, Socket, NAME_LEN_MAX, SOCK_DGRAM};
@@ -35,6 +36,15 @@ fn description(rights: &Rights, kind: &mut FileKind) -> Result {
         FileKind::PtyMaster(master) => terminal(rights, master),
         // It is opened through the master that the module has created for the same images.
         FileKind::PtySlave(_) => {}
+        // The module binds and connects them as the user, and only to each other. Their queues are
+        // charged to the job, and the size of a record is no more than TCP lets a user queue.
+        FileKind::NodeSocket(NodeSocket { flags: _, place: _, source }) => {
+            let Source::Here(set) = source else { return Ok(()) };
+            for socket in set.sockets_mut() {
+                socket.limit(rights.socket_buffer_max, rights.backlog_max);
+                require(socket.has_valid_error(), Refusal::Invalid("socket errors"))?;
+            }
+        }
         // These are opened with the user's credentials.
         FileKind::Path(_) | FileKind::Device(_) | FileKind::Fifo(_) | FileKind::KernelFile(_) => {}
         // These refer to other descriptions of the same images.

@@ -16,6 +16,7 @@ pub mod inet;
 pub mod inotify;
 pub mod io_uring;
 pub mod kernel_file;
+pub mod node_socket;
 pub mod path;
 pub mod pidfd;
 pub mod pipe;
@@ -166,6 +167,8 @@ file_kinds! {
     31 UnixSocket(unix::Socket),
     /// By creating an inotify instance. Since cluster version 9.
     32 Inotify(inotify::Inotify),
+    /// By creating the sockets that a whole job has in the node's network. Since version 10.
+    33 NodeSocket(node_socket::NodeSocket),
     /// By creating a pseudoterminal. Since cluster version 10.
     35 PtyMaster(pty::Master),
     /// By opening the slave of such a terminal. Since cluster version 10.

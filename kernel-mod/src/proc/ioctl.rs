@@ -241,8 +241,13 @@ fn cause_of(number: u32, user: u32, target: Option<netproto::Slot>) -> Result<Ca
     match number {
         uapi::CAUSE_ASKED => Ok(Cause::Requested { by: user, target }),
         uapi::CAUSE_BALANCING => Ok(Cause::Balancing { owner: user, target }),
-        uapi::CAUSE_RELOCATION => Ok(Cause::Relocation { by: user, copies_state: true }),
-        uapi::CAUSE_PLAIN_RELOCATION => Ok(Cause::Relocation { by: user, copies_state: false }),
+        uapi::CAUSE_RELOCATION
+        | uapi::CAUSE_PLAIN_RELOCATION
+        | uapi::CAUSE_RESETTING_RELOCATION => Ok(Cause::Relocation {
+            by: user,
+            copies_state: number != uapi::CAUSE_PLAIN_RELOCATION,
+            resets_connections: number == uapi::CAUSE_RESETTING_RELOCATION,
+        }),
         _ => Err(Errno::EINVAL),
     }
 }

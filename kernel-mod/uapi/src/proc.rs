@@ -257,6 +257,8 @@ pub const CAUSE_BALANCING: u32 = 1;
 pub const CAUSE_RELOCATION: u32 = 2;
 /// The same, but the target cannot take locks, files without a name or System V objects.
 pub const CAUSE_PLAIN_RELOCATION: u32 = 3;
+/// Like [`CAUSE_RELOCATION`], and the connections that leave the job are reset.
+pub const CAUSE_RESETTING_RELOCATION: u32 = 4;
 
 /// `EXPLAIN`.
 #[repr(C)]

@@ -46,6 +46,8 @@ pub struct Freeze {
 
 /// Writes the job's open NFS files back, and fails if that fails.
 pub const FREEZE_WRITE_BACK: u32 = 1;
+/// Saves the connections that leave the job as reset, instead of refusing.
+pub const FREEZE_RESET: u32 = 2;
 
 /// Copies the manifests and then the freeze image to a buffer. This works once.
 pub const IMAGES: u32 = iow::<Buffer>(0x72);

@@ -392,9 +392,24 @@ reasons! {
     }
     R51 HomeBound "home-bound"
     "The job's home cannot move, because the process uses something that would stay behind." {
-        HomeSocket: Move "is a socket, which belongs to the network of the present home."
-            "Move the job when the socket is closed. TCP and UDP sockets move if the job is \
-            started with --addr.";
+        HomeSocket: Move "is a socket that cannot be recreated on another home."
+            "Move the job when the socket is closed. TCP, UDP, Unix and netlink route sockets move \
+            with a job that takes its files along.";
+        HomeSocketOutside: Move "is a socket with a connection that leaves the job, or does not \
+            use a loopback address."
+            "Add --reset-connections to have the job find it reset afterwards, as after a network \
+            failure. Such connections move with a job that is started with --addr.";
+        HomeSocketAddress: Move "is a socket that is bound to an address of the present home."
+            "Have the program bind to localhost or to all addresses, or start the job with --addr.";
+        HomeSocketState: Move "is a socket with state that does not move: multicast, bound to a \
+            device, with a filter, TLS, IPsec or timestamping, or with urgent data, errors or \
+            netlink replies queued."
+            "Move the job when the socket is closed.";
+        HomeSocketRights: Move "is a socket that its user could not create, because of its port, \
+            its options or its owner."
+            "Have the program use a port above 1023, or start the job with --addr.";
+        HomeSocketOlder: Move "is a socket, which a node with the previous release cannot restore."
+            "Finish the upgrade of the cluster.";
         HomeSocketPeer: Move "is a socket that is connected to a process outside the job, or was \
             set up by another user."
             "Move the job when the socket is closed.";

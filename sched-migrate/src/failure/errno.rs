@@ -15,6 +15,7 @@ pub(super) const ENFILE: u16 = 23;
 pub(super) const EMFILE: u16 = 24;
 pub(super) const ELOOP: u16 = 40;
 pub(super) const ETIME: u16 = 62;
+pub(super) const EADDRINUSE: u16 = 98;
 pub(super) const ESTALE: u16 = 116;
 
 /// The names of errors 1 to 133 on x86-64. A dash marks an unused number.

@@ -87,6 +87,9 @@ pub enum Request {
         to: String,
         /// Only check whether it can move.
         dry_run: bool,
+        /// Reset the connections that leave the job, instead of refusing.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reset_connections: bool,
     },
     /// Save or restore a job.
     Checkpoint(CheckpointRequest),
@@ -187,6 +190,9 @@ pub enum CheckpointRequest {
     Store {
         /// The job.
         job: u32,
+        /// Reset the connections that leave the job, instead of refusing.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reset_connections: bool,
     },
     /// Continue a job from its last stored checkpoint.
     RollBack {
@@ -200,6 +206,9 @@ pub enum CheckpointRequest {
         job: u32,
         /// End the job afterwards.
         stop: bool,
+        /// Reset the connections that leave the job, instead of refusing.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reset_connections: bool,
     },
     /// Start a job from the file that comes with the frame.
     Import {
@@ -229,6 +238,9 @@ pub struct DrainSpec {
     /// Whether ordinary jobs leave with their files. By default the node's `nodes.toml` decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub carry: Option<bool>,
+    /// Reset the connections that leave a job, instead of letting it stay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reset_connections: bool,
 }
 
 /// The limits of a job's cgroup on each node.
@@ -306,6 +318,9 @@ pub struct RunSpec {
     /// Its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_cpus: bool,
+    /// Every checkpoint and move of its home resets the connections that leave it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reset_connections: bool,
     /// Where it sees its directory, if that is a copy from a client outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workspace: Option<Box<crate::workspace::WorkspaceMount>>,

@@ -318,6 +318,12 @@ pub struct RunArgs {
     /// "cpu_count_factor" under [balance] in nodes.toml.
     #[arg(long)]
     pub node_cpus: bool,
+    /// Let checkpoints and drains take the job despite connections that leave it
+    ///
+    /// After a restore or a move of its home, the job finds these connections reset, as after a
+    /// network failure. Connections between its own processes are always kept.
+    #[arg(long)]
+    pub reset_connections: bool,
     /// Run as this user, given by name or UID (root only)
     #[arg(long, value_name = "USER")]
     pub uid: Option<String>,
@@ -402,7 +408,7 @@ impl From<RestartArg> for Restart {
 #[derive(ClapArgs, Debug)]
 #[command(group = ArgGroup::new("existing")
     .conflicts_with_all(["reason", "dry_run", "timeout", "deadline", "force", "detach"])
-    .conflicts_with_all(["allow_wait", "carry", "no_carry"]))]
+    .conflicts_with_all(["allow_wait", "carry", "no_carry", "reset_connections"]))]
 pub struct DrainArgs {
     /// The node
     pub node: String,
@@ -429,6 +435,9 @@ pub struct DrainArgs {
     /// Also move jobs that use the node's disk; they wait when they need it, and return at uncordon
     #[arg(long)]
     pub allow_wait: bool,
+    /// Also move jobs with connections that leave them, and reset these connections
+    #[arg(long)]
+    pub reset_connections: bool,
     /// Finally end whatever has not moved; jobs with --restart exec start again on another node
     #[arg(long)]
     pub force: bool,

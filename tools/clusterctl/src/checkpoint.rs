@@ -17,12 +17,18 @@ use std::path::{Path, PathBuf};
 
 /// Executes `checkpoint`.
 pub(crate) fn save(args: &Args, it: &CheckpointArgs) -> Result<(), ApiError> {
-    let job = job::number(args, &it.job)?;
+    let (job, reset_connections) = (job::number(args, &it.job)?, it.reset_connections);
     match &it.to {
         Some(path) => {
-            output::outcome(args, &write_file(args, job, path, it.stop)?, |it| summary(it, path))
+            output::outcome(args, &write_file(args, job, path, it.stop, reset_connections)?, |it| {
+                summary(it, path)
+            })
         }
-        None => stored(args, CheckpointRequest::Store { job }, &format!("job {job} saved as")),
+        None => stored(
+            args,
+            CheckpointRequest::Store { job, reset_connections },
+            &format!("job {job} saved as"),
+        ),
     }
 }
 
@@ -74,6 +80,7 @@ pub(crate) fn write_file(
     job: u32,
     path: &Path,
     stop: bool,
+    reset_connections: bool,
 ) -> Result<JobSaved, ApiError> {
     let cannot_write =
         |error| ApiError::new(Code::Failure, format!("cannot write {}", path.display()), error);
@@ -83,7 +90,7 @@ pub(crate) fn write_file(
     let draft = Draft::create(path).map_err(cannot_write)?;
     // Root restores a file as its owner, and a user's job must not come back as root's.
     let owned = fchown(&draft.file, owner, None).map_err(cannot_write);
-    let request = Request::Checkpoint(CheckpointRequest::Export { job, stop });
+    let request = Request::Checkpoint(CheckpointRequest::Export { job, stop, reset_connections });
     let sent = owned.and_then(|()| client::send(&connection, &request, &[draft.file.as_raw_fd()]));
     let (is_sent, name) = (sent.is_ok(), draft.path.display());
     let saved = match sent.and_then(|()| client::receive_after_progress(&connection)) {

@@ -30,6 +30,7 @@ pub(crate) fn run(args: &Args, drain: &DrainArgs) -> Result<u8, ApiError> {
         persist: drain.deadline.is_some(),
         force,
         allow_wait,
+        reset_connections: drain.reset_connections,
         carry: (drain.carry || drain.no_carry).then_some(drain.carry),
     };
     let request = match (drain.watch, drain.cancel) {
@@ -77,6 +78,16 @@ fn job_line(JobOutcome { job, user, fate }: &JobOutcome, is_prediction: bool) ->
     };
     let attach: String =
         attach.iter().flat_map(|it| ["    to attach again: ", it.as_str(), "\n"]).collect();
+    let ports = match fate {
+        JobFate::Moved { to, ports, .. } if !ports.is_empty() => {
+            format!(
+                "    ports that {} on {to}: {}\n",
+                tense("are now", "would be"),
+                ports.join(", ")
+            )
+        }
+        _ => String::new(),
+    };
     let fate = match fate {
         JobFate::Moved { to, .. } if is_prediction => format!("would move to {to}"),
         JobFate::Moved { to, freeze_us, .. } => {
@@ -89,7 +100,7 @@ fn job_line(JobOutcome { job, user, fate }: &JobOutcome, is_prediction: bool) ->
             format!("{} its processes on this node", tense("lost", "would lose"))
         }
     };
-    format!("  job {job} ({user}) {fate}{wait}\n{attach}")
+    format!("  job {job} ({user}) {fate}{wait}\n{ports}{attach}")
 }
 
 fn verdict(result: &DrainResult) -> String {

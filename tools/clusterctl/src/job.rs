@@ -41,9 +41,13 @@ pub(crate) fn run(args: &Args, command: &JobCommand) -> Result<u8, ApiError> {
         JobCommand::Fetch { job, dir, discard } => {
             fetch(args, number(args, job)?, dir.as_deref(), *discard)?;
         }
-        JobCommand::Move { job, to, dry_run } => {
-            let request =
-                Request::JobMove { job: number(args, job)?, to: to.clone(), dry_run: *dry_run };
+        JobCommand::Move { job, to, dry_run, reset_connections } => {
+            let request = Request::JobMove {
+                job: number(args, job)?,
+                to: to.clone(),
+                dry_run: *dry_run,
+                reset_connections: *reset_connections,
+            };
             match client::ask_with_progress(args, &request)? {
                 Reply::JobMoved(it) => output::outcome(args, &it, moved)?,
                 reply => done(args, reply)?,

@@ -14,7 +14,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Stores the first checkpoint of a new job. A failure is only a warning, because the job runs, and
 /// its home keeps trying.
 pub(crate) fn wait(args: &Args, job: u32) {
-    let request = Request::Checkpoint(CheckpointRequest::Store { job });
+    let request = Request::Checkpoint(CheckpointRequest::Store { job, reset_connections: false });
     let store = || client::ask_with_progress(args, &request).map(drop);
     if let Some(why) = problem(store, || job::row(args, job, "find").ok(), RETRY_PAUSE) {
         output::note(&format!("clusterctl: job {job} has started, but is unprotected: {why}"));

@@ -338,6 +338,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         addresses: run.addresses.clone(),
         may_leave: run.may_leave,
         node_cpus: run.node_cpus,
+        reset_connections: run.reset_connections,
         workspace: None,
         login: false,
         service: None,

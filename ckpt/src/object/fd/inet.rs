@@ -1,7 +1,10 @@
-//! TCP and UDP sockets that move with their job's address.
+//! TCP and UDP sockets. As a description, one moves with its job's address.
+
+mod state;
 
 use core::ops::Range;
 
+pub use self::state::{Pending, Role};
 use super::Description;
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};

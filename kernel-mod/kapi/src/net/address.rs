@@ -197,7 +197,7 @@ impl Address {
 
     /// Recreates a socket. The gate must be closed.
     pub fn restore(&self, socket: Socket<&[u8]>) -> Result<FileRef> {
-        let parts = socket.parts()?;
+        let parts = raw_parts(&socket)?;
         let mut file = core::ptr::null_mut();
         // SAFETY: a live address, buffers that the shim only reads, and a writable pointer.
         Errno::check(unsafe {
@@ -216,22 +216,32 @@ impl Drop for Address {
 }
 
 impl Socket<&[u8]> {
-    /// Whether [`Address::restore`] accepts its state.
+    /// Whether a restore accepts its state.
     pub fn is_valid(&self) -> bool {
         // SAFETY: the buffers outlive the call, and the shim only reads them.
-        self.parts().is_ok_and(|parts| unsafe { raw::kpi_inet_is_valid(&raw const parts) })
+        raw_parts(self).is_ok_and(|parts| unsafe { raw::kpi_inet_is_valid(&raw const parts) })
     }
+}
 
-    fn parts(&self) -> Result<raw::kpi_inet_parts> {
-        let state: [u8; STATE_LEN] = self.state.try_into().map_err(|_| Errno::EINVAL)?;
-        Ok(raw::kpi_inet_parts {
-            // SAFETY: the structure has only integers.
-            state: unsafe { mem::transmute::<[u8; STATE_LEN], raw::kpi_inet>(state) },
-            options: bytes(self.options.as_ptr().cast_mut(), self.options.len())?,
-            unread: bytes(self.unread.as_ptr().cast_mut(), self.unread.len())?,
-            unsent: bytes(self.unsent.as_ptr().cast_mut(), self.unsent.len())?,
-        })
-    }
+pub(super) fn raw_state(state: &[u8]) -> Result<raw::kpi_inet> {
+    let state: [u8; STATE_LEN] = state.try_into().map_err(|_| Errno::EINVAL)?;
+    // SAFETY: the structure has only integers.
+    Ok(unsafe { mem::transmute::<[u8; STATE_LEN], raw::kpi_inet>(state) })
+}
+
+pub(super) fn state_bytes(state: raw::kpi_inet) -> Result<Vec<u8>> {
+    // SAFETY: the structure has only integers, and no padding.
+    copied_vec(&unsafe { mem::transmute::<raw::kpi_inet, [u8; STATE_LEN]>(state) })
+}
+
+/// The shim may only read its buffers.
+pub(super) fn raw_parts(socket: &Socket<&[u8]>) -> Result<raw::kpi_inet_parts> {
+    Ok(raw::kpi_inet_parts {
+        state: raw_state(socket.state)?,
+        options: bytes(socket.options.as_ptr().cast_mut(), socket.options.len())?,
+        unread: bytes(socket.unread.as_ptr().cast_mut(), socket.unread.len())?,
+        unsent: bytes(socket.unsent.as_ptr().cast_mut(), socket.unsent.len())?,
+    })
 }
 
 fn bytes(at: *mut u8, len: usize) -> Result<raw::kpi_bytes> {
@@ -250,12 +260,20 @@ pub struct Dumper<'a> {
 impl<'a> Dumper<'a> {
     /// Finds the connections that have been closed, and have more to send.
     pub fn new(address: &'a Address, init: &'a Task) -> Result<Self> {
+        Self::with(Some(address), init)
+    }
+
+    /// For a job that uses the node's network.
+    pub fn of_node(init: &'a Task) -> Result<Self> {
+        Self::with(None, init)
+    }
+
+    fn with(address: Option<&'a Address>, init: &'a Task) -> Result<Self> {
+        let address = address.map_or(core::ptr::null_mut(), |it| it.0.as_ptr());
         let options = zeroed_vec(raw::KPI_INET_OPTIONS_MAX as usize)?;
         let mut dumper = core::ptr::null_mut();
         // SAFETY: the address and the task outlive it.
-        Errno::check(unsafe {
-            raw::kpi_inet_dumper_new(address.0.as_ptr(), init.as_raw(), &raw mut dumper)
-        })?;
+        Errno::check(unsafe { raw::kpi_inet_dumper_new(address, init.as_raw(), &raw mut dumper) })?;
         NonNull::new(dumper)
             .map(|raw| Self { raw, options, address: PhantomData })
             .ok_or(Errno::EIO)
@@ -288,7 +306,7 @@ impl Drop for Dumper<'_> {
 }
 
 #[inline(never)]
-fn dump(
+pub(super) fn dump(
     options: &mut [u8],
     mut fill: impl FnMut(&mut raw::kpi_inet_parts) -> i32,
 ) -> Result<Socket<Vec<u8>>> {
@@ -305,16 +323,14 @@ fn dump(
         unread.truncate(parts.unread.len as usize);
         unsent.truncate(parts.unsent.len as usize);
         let options = options.get(..parts.options.len as usize).ok_or(Errno::EIO)?;
-        // SAFETY: the structure has only integers, and no padding.
-        let state = unsafe { mem::transmute::<raw::kpi_inet, [u8; STATE_LEN]>(parts.state) };
-        let (state, options) = (copied_vec(&state)?, copied_vec(options)?);
+        let (state, options) = (state_bytes(parts.state)?, copied_vec(options)?);
         return Ok(Socket { state, options, unread, unsent });
     }
     Err(Errno::EBUSY)
 }
 
 impl FileRef {
-    /// Whether it is a TCP or UDP socket all of whose state a [`Dumper`] gets.
+    /// Whether it is a TCP, UDP or routing socket all of whose state a [`Dumper`] gets.
     pub fn is_movable_socket(&self) -> bool {
         // SAFETY: a live file.
         unsafe { raw::kpi_inet_can_move(self.as_raw()) }

@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod interface_filter;
+pub mod node_socket;
 pub mod socket;
 pub mod socket_pair;
 pub mod stream;

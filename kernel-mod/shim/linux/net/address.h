@@ -138,7 +138,29 @@ void holon_inet_dump_addresses(const struct sock *sk, u16 family, struct kpi_ine
 int holon_inet_dump_state(struct sock *sk, struct kpi_inet_parts *out);
 
 /* inet_restore.c */
+union holon_inet_name {
+	struct sockaddr_in four;
+	struct sockaddr_in6 six;
+};
+
+/* Returns the length of the name. */
+int holon_inet_name(const struct kpi_inet *it, bool of_peer, union holon_inet_name *out);
+struct cred *holon_inet_owner_creds(const struct kpi_inet *it);
+int holon_inet_set_options(struct socket *sock, struct kpi_bytes list);
+int holon_tcp_set(struct socket *sock, int name, u32 value);
+int holon_inet_queue(struct socket *sock, u8 *data, u32 len);
 void holon_inet_repair_rest(struct sock *sk, const struct kpi_inet *it);
+
+/* inet_node_dump.c */
+/* A reference to the full, request or timewait socket with these names on the loopback, or NULL. */
+struct sock *holon_tcp_find(const struct net *net, const struct kpi_inet *names);
+
+/* netlink_route.c. `scratch` is a page of user memory. */
+bool holon_is_route_socket(const struct sock *sk);
+bool holon_route_socket_can_move(struct socket *sock);
+void holon_route_socket_state(const struct sock *sk, struct kpi_inet *out);
+int holon_route_socket_dump(struct socket *sock, u8 __user *scratch, struct kpi_inet *out);
+int holon_route_socket_restore(struct socket *sock, const struct kpi_inet *it);
 
 /* inet_option_key.c */
 struct holon_option_key {
@@ -163,10 +185,9 @@ struct holon_inet_path {
 	u8 traffic_class, hop_limit;
 };
 
-/* `routed_to` is a local address of the same family. Returns an ERR_PTR() on failure. */
+/* The destination must be an address of the namespace. Returns an ERR_PTR() on failure. */
 struct sk_buff *holon_inet_packet(const struct sock *sk, const struct holon_inet_path *path,
-				  const struct in6_addr *routed_to, struct kpi_bytes header,
-				  struct kpi_bytes data);
+				  struct kpi_bytes header, struct kpi_bytes data);
 void holon_inet_receive(struct sk_buff *skb, int interface);
 
 #endif

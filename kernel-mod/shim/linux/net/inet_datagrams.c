@@ -95,31 +95,46 @@ int holon_datagrams_dump(struct sock *sk, struct kpi_bytes *out)
 	return rc;
 }
 
-/* Nothing else can reach the socket yet, so its queue needs no lock. */
+static void datagram_unmask(struct sk_buff *skb, const struct inet_datagram *it, bool is_four)
+{
+	udp_hdr(skb)->source = it->peer_port;
+	udp_hdr(skb)->dest = it->local_port;
+	if (is_four) {
+		ip_hdr(skb)->saddr = it->path.peer.s6_addr32[3];
+		ip_hdr(skb)->daddr = it->path.local.s6_addr32[3];
+		PKTINFO_SKB_CB(skb)->ipi_spec_dst.s_addr = it->reply_from;
+	} else {
+		ipv6_hdr(skb)->saddr = it->path.peer;
+		ipv6_hdr(skb)->daddr = it->path.local;
+	}
+}
+
+/*
+ * Nothing else can reach the socket yet, so its queue needs no lock. The packet gets its addresses
+ * and ports only in that queue. They may be forged, and a firewall or raw socket must not see them.
+ */
 static int datagram_restore(struct sock *sk, const struct inet_datagram *it, struct kpi_bytes data)
 {
 	const bool is_four = ipv6_addr_v4mapped(&it->path.local);
 	const u32 queued = skb_queue_len(&sk->sk_receive_queue);
 	struct udphdr header = {
-		.source = it->peer_port,
-		.dest = it->local_port,
+		.source = htons(U16_MAX),
+		.dest = htons(U16_MAX),
 		.len = htons(sizeof(header) + data.len),
 		/* UDP_NO_CHECK6_RX may have been cleared since. */
 		.check = is_four || it->checksum ? it->checksum : CSUM_MANGLED_0,
 	};
-	/* The destination may be a broadcast address, which has no local route. */
-	struct in6_addr loopback = in6addr_loopback;
+	struct holon_inet_path path = it->path;
 	struct sk_buff *skb;
 
+	path.local = in6addr_loopback;
 	if (is_four)
-		ipv6_addr_set_v4mapped(htonl(INADDR_LOOPBACK), &loopback);
-	skb = holon_inet_packet(sk, &it->path, &loopback, HOLON_BYTES_OF(header), data);
+		ipv6_addr_set_v4mapped(htonl(INADDR_LOOPBACK), &path.local);
+	path.peer = path.local;
+	skb = holon_inet_packet(sk, &path, HOLON_BYTES_OF(header), data);
 	if (IS_ERR(skb))
 		return PTR_ERR(skb);
 	skb->tstamp = it->received_at;
-	/* The loopback interface is not in the multicast groups of the real one. */
-	if (!is_four)
-		ipv6_hdr(skb)->daddr = loopback;
 	/* A lookup could choose another socket with the same port. */
 	sock_hold(sk);
 	skb->sk = sk;
@@ -129,10 +144,7 @@ static int datagram_restore(struct sock *sk, const struct inet_datagram *it, str
 	if (skb_queue_len(&sk->sk_receive_queue) == queued)
 		return -ENOMEM;
 	skb = skb_peek_tail(&sk->sk_receive_queue);
-	if (is_four)
-		PKTINFO_SKB_CB(skb)->ipi_spec_dst.s_addr = it->reply_from;
-	else
-		ipv6_hdr(skb)->daddr = it->path.local;
+	datagram_unmask(skb, it, is_four);
 	if (it->segment_len) {
 		skb_shinfo(skb)->gso_type = SKB_GSO_UDP_L4;
 		skb_shinfo(skb)->gso_size = it->segment_len;

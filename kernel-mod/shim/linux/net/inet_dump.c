@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
-/* Reads the TCP and UDP sockets of a job with its own address, without changing them. */
+/* Reads the TCP and UDP sockets of a job, without changing them. */
+#include <linux/netlink.h>
 #include <net/ipv6.h>
 #include <net/sock_reuseport.h>
 
@@ -10,6 +11,7 @@
 #define INET_UDP_OPTION(level, name) { level, name, IPPROTO_UDP }
 /* Once a socket has a peer, the kernel changes such an option by itself or no longer uses it. */
 #define INET_UNCONNECTED_OPTION(level, name) { level, name, 0, true }
+#define ROUTE_OPTION(level, name) { level, name, 0, false, true }
 
 /*
  * Options that can be read and set again, in the order in which they must be set. Any other must be
@@ -19,7 +21,7 @@
 static const struct {
 	u16 level;
 	u8 name, only_for;
-	bool only_unconnected;
+	bool only_unconnected, only_netlink;
 } inet_options[] = {
 	INET_OPTION(SOL_IP, IP_TOS), /* it changes SO_PRIORITY too */
 	INET_OPTION(SOL_SOCKET, SO_DEBUG), INET_OPTION(SOL_SOCKET, SO_REUSEPORT),
@@ -85,6 +87,12 @@ static const struct {
 	INET_OPTION(SOL_UDP, UDP_CORK), INET_OPTION(SOL_UDP, UDP_SEGMENT),
 	INET_OPTION(SOL_UDP, UDP_GRO),
 	INET_OPTION(SOL_UDP, UDP_NO_CHECK6_RX), INET_OPTION(SOL_UDP, UDP_NO_CHECK6_TX),
+	ROUTE_OPTION(SOL_SOCKET, SO_PASSCRED), ROUTE_OPTION(SOL_NETLINK, NETLINK_PKTINFO),
+	ROUTE_OPTION(SOL_NETLINK, NETLINK_BROADCAST_ERROR),
+	ROUTE_OPTION(SOL_NETLINK, NETLINK_NO_ENOBUFS),
+	ROUTE_OPTION(SOL_NETLINK, NETLINK_LISTEN_ALL_NSID),
+	ROUTE_OPTION(SOL_NETLINK, NETLINK_CAP_ACK), ROUTE_OPTION(SOL_NETLINK, NETLINK_EXT_ACK),
+	ROUTE_OPTION(SOL_NETLINK, NETLINK_GET_STRICT_CHK),
 };
 
 struct inet_value {
@@ -102,13 +110,12 @@ struct inet_known_options {
 };
 
 struct kpi_inet_dumper {
-	struct net *net;
 	struct task_struct *init;
 	struct holon_scratch scratch;
 	struct holon_socks orphans, requests;
-	/* The options of a new socket, which the image leaves out. By [is IPv6][is TCP]. */
-	bool has_defaults[2][2];
-	struct inet_value defaults[2][2][ARRAY_SIZE(inet_options)];
+	/* The options of a new socket, which the image leaves out. By family and [is TCP]. */
+	bool has_defaults[3][2];
+	struct inet_value defaults[3][2][ARRAY_SIZE(inet_options)];
 	struct holon_option_key key; /* too large for the stack */
 	struct inet_known_options known[INET_KNOWN_OPTIONS];
 	u32 known_count;
@@ -200,7 +207,7 @@ bool kpi_inet_can_move(struct kpi_file *f)
 	bool is_plain;
 
 	if (!sock || !sk_is_inet(sock->sk))
-		return false;
+		return sock && holon_is_route_socket(sock->sk) && holon_route_socket_can_move(sock);
 	lock_sock(sock->sk);
 	is_plain = inet_is_plain(sock->sk);
 	release_sock(sock->sk);
@@ -216,6 +223,7 @@ static void inet_get_option(struct kpi_inet_dumper *dumper, struct socket *sock,
 
 	out->len = -1;
 	if ((only_for && only_for != sk->sk_protocol) ||
+	    (inet_options[index].only_netlink && sk_is_inet(sk)) ||
 	    (level == SOL_IPV6 && sk->sk_family != AF_INET6) ||
 	    (level == SOL_TCP && !sk_is_tcp(sk)) || (level == SOL_UDP && !sk_is_udp(sk)))
 		return;
@@ -235,18 +243,19 @@ static void inet_get_option(struct kpi_inet_dumper *dumper, struct socket *sock,
 
 static const struct inet_value *inet_defaults(struct kpi_inet_dumper *dumper, const struct sock *sk)
 {
-	const bool is_six = sk->sk_family == AF_INET6, is_tcp = sk_is_tcp(sk);
-	struct inet_value *values = dumper->defaults[is_six][is_tcp];
+	const int family = sk_is_inet(sk) ? sk->sk_family == AF_INET6 : 2;
+	const bool is_tcp = sk_is_tcp(sk);
+	struct inet_value *values = dumper->defaults[family][is_tcp];
 	struct socket *fresh;
 
-	if (dumper->has_defaults[is_six][is_tcp])
+	if (dumper->has_defaults[family][is_tcp])
 		return values;
-	if (sock_create_kern(dumper->net, sk->sk_family, sk->sk_type, sk->sk_protocol, &fresh))
+	if (sock_create_kern(sock_net(sk), sk->sk_family, sk->sk_type, sk->sk_protocol, &fresh))
 		return NULL;
 	for (size_t i = 0; i < ARRAY_SIZE(inet_options); i++)
 		inet_get_option(dumper, fresh, i, &values[i]);
 	sock_release(fresh);
-	dumper->has_defaults[is_six][is_tcp] = true;
+	dumper->has_defaults[family][is_tcp] = true;
 	return values;
 }
 
@@ -261,7 +270,7 @@ static int inet_read_options(struct kpi_inet_dumper *dumper, struct socket *sock
 	if (!defaults)
 		return -ENOMEM;
 	for (size_t i = 0; i < ARRAY_SIZE(inet_options); i++) {
-		if (inet_options[i].only_unconnected && inet_sk(sock->sk)->inet_dport)
+		if (inet_options[i].only_unconnected && sk_is_inet(sock->sk) && sock->sk->sk_dport)
 			continue;
 		inet_get_option(dumper, sock, i, &value);
 		if (value.len < 0 && defaults[i].len >= 0)
@@ -433,6 +442,10 @@ int holon_inet_dump_state(struct sock *sk, struct kpi_inet_parts *out)
 {
 	int rc;
 
+	if (holon_is_route_socket(sk)) {
+		holon_route_socket_state(sk, &out->state);
+		return 0;
+	}
 	lock_sock(sk);
 	out->state = (struct kpi_inet){
 		.family = sk->sk_family,
@@ -464,6 +477,8 @@ int kpi_inet_dump(struct kpi_inet_dumper *dumper, struct kpi_file *f, struct kpi
 		if (rc)
 			dumper->scratch.mm = NULL;
 	}
+	if (!rc && holon_is_route_socket(sock->sk))
+		rc = holon_route_socket_dump(sock, dumper->scratch.at, &out->state);
 	if (rc)
 		return rc;
 	out->state.user = __kuid_val(sk_uid(sock->sk));
@@ -488,13 +503,12 @@ int kpi_inet_dumper_new(const struct kpi_address *address, struct task_struct *i
 			struct kpi_inet_dumper **out)
 {
 	struct kpi_inet_dumper *dumper = kvzalloc(sizeof(*dumper), GFP_KERNEL);
-	struct net *net = holon_address_net(address);
 
 	if (!dumper)
 		return -ENOMEM;
-	dumper->net = net;
 	dumper->init = init;
-	if (holon_tcp_list(net, holon_tcp_is_sending_orphan, &dumper->orphans)) {
+	if (address && holon_tcp_list(holon_address_net(address), holon_tcp_is_sending_orphan,
+				      &dumper->orphans)) {
 		kvfree(dumper);
 		return -ENOMEM;
 	}

@@ -184,7 +184,7 @@ static struct sk_buff *handshake_packet(const struct inet_handshake *it, bool is
 		.window = htons(state->send_window >> state->send_scale),
 	};
 
-	return holon_inet_packet(it->listener, &it->path, &it->path.local, HOLON_BYTES_OF(header),
+	return holon_inet_packet(it->listener, &it->path, HOLON_BYTES_OF(header),
 				 (struct kpi_bytes){});
 }
 

@@ -67,8 +67,7 @@ static void inet_push_six(struct sk_buff *skb, const struct holon_inet_path *pat
 }
 
 struct sk_buff *holon_inet_packet(const struct sock *sk, const struct holon_inet_path *path,
-				  const struct in6_addr *routed_to, struct kpi_bytes header,
-				  struct kpi_bytes data)
+				  struct kpi_bytes header, struct kpi_bytes data)
 {
 	const bool is_four = ipv6_addr_v4mapped(&path->local);
 	const u32 paged = data.len > PAGE_SIZE / 2 ? data.len : 0;
@@ -86,7 +85,7 @@ struct sk_buff *holon_inet_packet(const struct sock *sk, const struct holon_inet
 	memcpy(skb_put(skb, linear), header.at, header.len);
 	skb->len += paged;
 	skb->data_len = paged;
-	skb_dst_set(skb, inet_local_route(sock_net(sk), routed_to));
+	skb_dst_set(skb, inet_local_route(sock_net(sk), &path->local));
 	if (!skb_dst(skb) || skb_store_bits(skb, header.len, data.at, data.len)) {
 		kfree_skb(skb);
 		return ERR_PTR(-EADDRNOTAVAIL);

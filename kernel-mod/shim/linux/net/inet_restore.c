@@ -4,6 +4,7 @@
  * yields only established connections, from which the closing states are then reached.
  */
 #include <linux/cred.h>
+#include <linux/netlink.h>
 #include <net/ipv6.h>
 
 #include "address.h"
@@ -13,12 +14,7 @@
 	 TCPF_CLOSE_WAIT | TCPF_LAST_ACK | TCPF_LISTEN | TCPF_CLOSING)
 #define INET_LOCKS_KNOWN (SOCK_BUF_LOCK_MASK | SOCK_BINDADDR_LOCK | SOCK_BINDPORT_LOCK)
 
-union inet_name {
-	struct sockaddr_in four;
-	struct sockaddr_in6 six;
-};
-
-static int inet_name_of(const struct kpi_inet *it, bool of_peer, union inet_name *out)
+int holon_inet_name(const struct kpi_inet *it, bool of_peer, union holon_inet_name *out)
 {
 	const __be16 port = (__force __be16)(of_peer ? it->peer_port : it->local_port);
 	const u8 *address = of_peer ? it->peer : it->local;
@@ -43,8 +39,8 @@ static bool inet_has_released_port(const struct kpi_inet *it)
 static int inet_restore_bind(struct socket *sock, const struct kpi_inet *it)
 {
 	const bool is_six_only = sock->sk->sk_ipv6only;
-	union inet_name name;
-	const int len = inet_name_of(it, false, &name);
+	union holon_inet_name name;
+	const int len = holon_inet_name(it, false, &name);
 	int rc;
 
 	if (!it->local_port && !(it->locks & SOCK_BINDADDR_LOCK))
@@ -59,9 +55,9 @@ static int inet_restore_bind(struct socket *sock, const struct kpi_inet *it)
 
 static int inet_restore_connect(struct socket *sock, const struct kpi_inet *it)
 {
-	union inet_name name;
+	union holon_inet_name name;
 
-	return kernel_connect(sock, (void *)&name, inet_name_of(it, true, &name), O_NONBLOCK);
+	return kernel_connect(sock, (void *)&name, holon_inet_name(it, true, &name), O_NONBLOCK);
 }
 
 static int inet_set(struct socket *sock, int level, int name, const void *value, int len)
@@ -69,7 +65,7 @@ static int inet_set(struct socket *sock, int level, int name, const void *value,
 	return do_sock_setsockopt(sock, false, level, name, KERNEL_SOCKPTR((void *)value), len);
 }
 
-static int inet_set_tcp(struct socket *sock, int name, u32 value)
+int holon_tcp_set(struct socket *sock, int name, u32 value)
 {
 	return inet_set(sock, SOL_TCP, name, &value, sizeof(value));
 }
@@ -78,10 +74,10 @@ static int inet_restore_window_clamp(struct socket *sock, const struct kpi_inet 
 {
 	if (!it->has_window_clamp || !it->limit)
 		return 0;
-	return inet_set_tcp(sock, TCP_WINDOW_CLAMP, it->limit);
+	return holon_tcp_set(sock, TCP_WINDOW_CLAMP, it->limit);
 }
 
-static int inet_restore_options(struct socket *sock, struct kpi_bytes list)
+int holon_inet_set_options(struct socket *sock, struct kpi_bytes list)
 {
 	struct holon_inet_option head;
 	int rc = 0;
@@ -93,14 +89,17 @@ static int inet_restore_options(struct socket *sock, struct kpi_bytes list)
 		if (head.len > list.len - sizeof(head) ||
 		    !holon_inet_option_moves(head.level, head.name))
 			return -EINVAL;
-		rc = inet_set(sock, head.level, head.name, list.at + sizeof(head), head.len);
+		/* An accepted socket has inherited this one, and cannot change it. */
+		if (head.level != SOL_IPV6 || head.name != IPV6_V6ONLY || !sock->sk->sk_num)
+			rc = inet_set(sock, head.level, head.name, list.at + sizeof(head),
+				      head.len);
 		list.at += sizeof(head) + head.len;
 		list.len -= sizeof(head) + head.len;
 	}
 	return rc;
 }
 
-static int inet_queue(struct socket *sock, u8 *data, u32 len)
+int holon_inet_queue(struct socket *sock, u8 *data, u32 len)
 {
 	while (len) {
 		struct msghdr msg = { .msg_flags = MSG_DONTWAIT | MSG_NOSIGNAL };
@@ -128,7 +127,7 @@ static int inet_repair_options(struct socket *sock, const struct kpi_inet *it)
 	if (it->has_timestamps)
 		options[count++].opt_code = TCPOPT_TIMESTAMP;
 	return inet_set(sock, SOL_TCP, TCP_REPAIR_OPTIONS, options, count * sizeof(*options)) ?:
-	       inet_set_tcp(sock, TCP_TIMESTAMP, it->timestamp);
+	       holon_tcp_set(sock, TCP_TIMESTAMP, it->timestamp);
 }
 
 /* Sets state that TCP_REPAIR has no option for. Without an RTT, a loss would cost a second. */
@@ -182,12 +181,12 @@ static int inet_repair_sending(struct socket *sock, const struct kpi_inet_parts 
 	struct msghdr nothing = { .msg_flags = MSG_DONTWAIT | MSG_NOSIGNAL };
 
 	/* Sending nothing makes the socket compute its segment size. */
-	return inet_set_tcp(sock, TCP_REPAIR_QUEUE, TCP_SEND_QUEUE) ?:
+	return holon_tcp_set(sock, TCP_REPAIR_QUEUE, TCP_SEND_QUEUE) ?:
 	       kernel_sendmsg(sock, &nothing, NULL, 0, 0) ?:
-	       inet_queue(sock, parts->unsent.at, it->in_flight) ?:
+	       holon_inet_queue(sock, parts->unsent.at, it->in_flight) ?:
 	       (sends_fin && !rest ? kernel_sock_shutdown(sock, SHUT_WR) : 0) ?:
-	       inet_set_tcp(sock, TCP_REPAIR, TCP_REPAIR_OFF_NO_WP) ?:
-	       inet_queue(sock, parts->unsent.at + it->in_flight, rest) ?:
+	       holon_tcp_set(sock, TCP_REPAIR, TCP_REPAIR_OFF_NO_WP) ?:
+	       holon_inet_queue(sock, parts->unsent.at + it->in_flight, rest) ?:
 	       (sends_fin && rest ? kernel_sock_shutdown(sock, SHUT_WR) : 0);
 }
 
@@ -195,11 +194,11 @@ static int inet_restore_connection(struct socket *sock, const struct kpi_inet_pa
 {
 	const struct kpi_inet *it = &parts->state;
 	struct sock *sk = sock->sk;
-	int rc = inet_set_tcp(sock, TCP_REPAIR, TCP_REPAIR_ON) ?:
-		 inet_set_tcp(sock, TCP_REPAIR_QUEUE, TCP_SEND_QUEUE) ?:
-		 inet_set_tcp(sock, TCP_QUEUE_SEQ, it->send_seq) ?:
-		 inet_set_tcp(sock, TCP_REPAIR_QUEUE, TCP_RECV_QUEUE) ?:
-		 inet_set_tcp(sock, TCP_QUEUE_SEQ, it->receive_seq) ?:
+	int rc = holon_tcp_set(sock, TCP_REPAIR, TCP_REPAIR_ON) ?:
+		 holon_tcp_set(sock, TCP_REPAIR_QUEUE, TCP_SEND_QUEUE) ?:
+		 holon_tcp_set(sock, TCP_QUEUE_SEQ, it->send_seq) ?:
+		 holon_tcp_set(sock, TCP_REPAIR_QUEUE, TCP_RECV_QUEUE) ?:
+		 holon_tcp_set(sock, TCP_QUEUE_SEQ, it->receive_seq) ?:
 		 inet_restore_bind(sock, it) ?: inet_restore_connect(sock, it) ?:
 		 inet_repair_options(sock, it);
 
@@ -208,7 +207,7 @@ static int inet_restore_connection(struct socket *sock, const struct kpi_inet_pa
 	/* inet_restore_rest() sets the real sizes, which the queues may exceed. */
 	WRITE_ONCE(sk->sk_sndbuf, INT_MAX / 2);
 	WRITE_ONCE(sk->sk_rcvbuf, INT_MAX / 2);
-	rc = inet_queue(sock, parts->unread.at, parts->unread.len);
+	rc = holon_inet_queue(sock, parts->unread.at, parts->unread.len);
 	if (rc)
 		return rc;
 	holon_inet_repair_rest(sk, it);
@@ -244,7 +243,7 @@ static int inet_restore_handshake(struct socket *sock, const struct kpi_inet *it
 static int inet_restore_tcp(struct socket *sock, const struct kpi_inet_parts *parts)
 {
 	const struct kpi_inet *it = &parts->state;
-	int rc = it->user_mss ? inet_set_tcp(sock, TCP_MAXSEG, it->user_mss) : 0;
+	int rc = it->user_mss ? holon_tcp_set(sock, TCP_MAXSEG, it->user_mss) : 0;
 
 	/* The sockets come in any order, and all had their ports at once before. */
 	sock->sk->sk_reuse = SK_FORCE_REUSE;
@@ -291,17 +290,19 @@ bool kpi_inet_is_valid(const struct kpi_inet_parts *parts)
 {
 	const struct kpi_inet *it = &parts->state;
 
+	if (it->family == AF_NETLINK)
+		return it->protocol == NETLINK_ROUTE && it->error < ERESTARTSYS;
 	return (it->family == AF_INET || it->family == AF_INET6) &&
 	       (it->protocol == IPPROTO_TCP || it->protocol == IPPROTO_UDP) &&
 	       it->state < TCP_MAX_STATES && ((1 << it->state) & INET_STATES_KNOWN) &&
 	       it->socket_state >= SS_UNCONNECTED && it->socket_state <= SS_DISCONNECTING &&
 	       it->error < ERESTARTSYS && it->in_flight <= parts->unsent.len &&
 	       it->mss_clamp <= U16_MAX && it->send_scale <= TCP_MAX_WSCALE &&
-	       it->receive_scale <= TCP_MAX_WSCALE && !(it->is_confined && parts->unread.len);
+	       it->receive_scale <= TCP_MAX_WSCALE;
 }
 
 /* The socket may have been made by root, and TCP_REPAIR needs a capability in any case. */
-static struct cred *inet_owner_creds(const struct kpi_inet *it)
+struct cred *holon_inet_owner_creds(const struct kpi_inet *it)
 {
 	struct cred *cred = prepare_creds();
 
@@ -327,15 +328,16 @@ int kpi_inet_restore(const struct kpi_address *address, const struct kpi_inet_pa
 	int rc;
 
 	/* Through an open gate, a half-restored connection would disturb the real one. */
-	if (!kpi_inet_is_valid(parts) || kpi_address_gate(address) != KPI_GATE_CLOSED)
+	if (!kpi_inet_is_valid(parts) || kpi_address_gate(address) != KPI_GATE_CLOSED ||
+	    it->family == AF_NETLINK || (it->is_confined && parts->unread.len))
 		return -EINVAL;
-	cred = inet_owner_creds(it);
+	cred = holon_inet_owner_creds(it);
 	if (!cred)
 		return -ENOMEM;
 	own = override_creds(cred);
 	rc = __sock_create(holon_address_net(address), it->family,
 			   is_tcp ? SOCK_STREAM : SOCK_DGRAM, it->protocol, &sock, false) ?:
-	     inet_restore_options(sock, parts->options) ?:
+	     holon_inet_set_options(sock, parts->options) ?:
 	     (is_tcp ? inet_restore_tcp(sock, parts) : inet_restore_udp(sock, it));
 	put_cred(revert_creds(own));
 	if (!rc) {

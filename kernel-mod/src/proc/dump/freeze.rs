@@ -435,6 +435,10 @@ impl ParkRequest {
         // With `SO_LINGER`, closing a connection behind the closed gate would block.
         let address = freezer.address.lock().clone().filter(|_| leads && self.is_in_root_process());
         address.inspect(|(address, _)| address.purge());
+        // A peer outside the job would take an orderly close for the end of the data.
+        if leads && job::has_left(freezer.root.job) {
+            current.reset_connections_on_close();
+        }
         freezer.unpark();
         if !leads {
             return AfterPark::ExitThread;

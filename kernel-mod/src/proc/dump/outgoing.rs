@@ -129,7 +129,7 @@ pub(crate) struct Outgoing {
 pub(crate) enum OutgoingKind {
     Exec(Arc<SavedExec>),
     Tree { is_adopted: bool, cause: Cause },
-    Checkpoint { by: u32 },
+    Checkpoint { cause: Cause },
 }
 
 /// The outcome of [`Outgoing::wait_to_proceed`].
@@ -155,9 +155,7 @@ impl Outgoing {
                 (Some(saved_exec), false, Cause::Requested { by: ROOT, target: None })
             }
             OutgoingKind::Tree { is_adopted, cause } => (None, is_adopted, cause),
-            OutgoingKind::Checkpoint { by } => {
-                (None, true, Cause::Relocation { by, copies_state: true })
-            }
+            OutgoingKind::Checkpoint { cause } => (None, true, cause),
         };
         let kind = if saved_exec.is_some() { ImageKind::Exec } else { ImageKind::Live };
         shared(Self {

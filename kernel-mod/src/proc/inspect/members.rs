@@ -30,7 +30,7 @@ use crate::{
             file::writable_holonfs_file,
             sharing::Sharing,
             terminals::Terminals,
-            tree::{Member, ProcessTree},
+            tree::{Member, ProcessTree, SocketRules},
         },
     },
 };
@@ -88,6 +88,7 @@ pub(crate) fn snapshot(
         (members.copies_state, members.open_files) = (true, OpenFiles::of(&members.all)?);
         members.terminals = Terminals::of(&members.all)?;
         members.sharing.unpin_all();
+        members.sockets = socket_rules(root, cause)?;
     }
     // Only a frozen process's epoll entries can be checked.
     members.sharing.is_uncertain |= members.all.iter().any(fd::has_epoll);
@@ -96,6 +97,12 @@ pub(crate) fn snapshot(
         members.sharing.unpin_writers();
     }
     Ok(members)
+}
+
+fn socket_rules(root: GlobalPid, cause: Cause) -> Result<SocketRules> {
+    let are_roots = job::lock()?.jobs.get(root.job)?.user == 0;
+    let resets_connections = matches!(cause, Cause::Relocation { resets_connections: true, .. });
+    Ok(SocketRules { resets_connections, are_roots })
 }
 
 /// Adds the processes in the tree of `scope`. `E2BIG` if they are too many.

@@ -7,7 +7,7 @@ use kapi::fd::{
 use sched_migrate::eligible::{Fact, Object};
 
 use crate::proc::{
-    object::fd::{self, copied, handle, io_uring, path, replaced, terminal},
+    object::fd::{self, copied, handle, io_uring, node_socket, path, replaced, terminal},
     types::{
         outcome::Obstacles,
         sharing,
@@ -111,6 +111,7 @@ fn descriptor(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
         _ if info.is_tty != 0 && tree.copies_state => Some(Fact::HomeTerminal),
         _ if file.pipe().is_some() => tree.is_frozen.then_some(Fact::HomeFile),
         file_ref::KIND_SOCKET if tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
+        _ if node_socket::applies_to(tree, file) => node_socket::blocker(tree, file),
         file_ref::KIND_SOCKET => Some(Fact::HomeSocket),
         _ if is_deleted(file) && !is_copied => Some(Fact::HomeDeleted),
         _ if tree.sharing.is_pinned(file) => Some(Fact::HomeLock),

@@ -79,7 +79,7 @@ fn insert(file: &OpenFile, job: JobId, previous: Option<Snapshot>) -> Result<u64
 /// [`uapi::FREEZE`].
 pub(super) fn freeze(file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::Freeze = read_arg(arg)?;
-    must_be_zero(&[call.reserved, call.flags & !uapi::FREEZE_WRITE_BACK])?;
+    must_be_zero(&[call.reserved, call.flags & !(uapi::FREEZE_WRITE_BACK | uapi::FREEZE_RESET)])?;
     with(file, |save| {
         let confinement = save.confinement.as_ref().filter(|_| save.dumped.is_none());
         let root = process_of(confinement.ok_or(Errno::EBUSY)?.job.0, call.pid)?;
@@ -95,7 +95,8 @@ fn try_freeze(
     root: GlobalPid,
     call: &mut uapi::Freeze,
 ) -> core::result::Result<(), Blocked> {
-    let freeze = Freeze::new(runtime::get().map_err(dump_failure)?, root, call.requester)?;
+    let resets = call.flags & uapi::FREEZE_RESET != 0;
+    let freeze = Freeze::new(runtime::get().map_err(dump_failure)?, root, call.requester, resets)?;
     let dumped = match freeze.dump(call.flags & uapi::FREEZE_WRITE_BACK != 0) {
         Ok(dumped) => save.dumped.insert(dumped),
         Err(failure) => return Err(freeze.refusal(failure)),

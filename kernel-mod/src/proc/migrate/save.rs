@@ -104,10 +104,11 @@ impl Freeze {
         proc: &'static Runtime,
         root: GlobalPid,
         by: u32,
+        resets_connections: bool,
     ) -> core::result::Result<Self, Blocked> {
-        let (task, init, _) =
-            check_movable(proc, root, Cause::Relocation { by, copies_state: true })?;
-        let kind = OutgoingKind::Checkpoint { by };
+        let cause = Cause::Relocation { by, copies_state: true, resets_connections };
+        let (task, init, _) = check_movable(proc, root, cause)?;
+        let kind = OutgoingKind::Checkpoint { cause };
         let outgoing =
             Outgoing::new(root, task, init, proc.next_request(), kind).map_err(dump_failure)?;
         let mut tables = wait_for_inspections(proc, root)?;

@@ -15,6 +15,7 @@ use kapi::{
 };
 use sched_migrate::{eligible::Fact, table::Table};
 
+use super::fd::node_socket;
 use crate::proc::types::tree::ProcessTree;
 
 const _: () = assert!(inet::STATE_LEN == address::STATE_LEN);
@@ -28,19 +29,28 @@ pub(crate) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     }
 }
 
+/// The network sockets that a frozen tree has open and takes along.
+#[derive(Default)]
+pub(crate) struct Open {
+    /// Those of the job's address, by file identity.
+    pub(crate) own: Table<usize, Inet>,
+    /// All others.
+    pub(crate) of_node: node_socket::dump::Dumped,
+}
+
 /// The sockets of a frozen tree.
 #[derive(Default)]
 pub(crate) struct Dumped {
-    /// By file identity.
-    pub(crate) open: Table<usize, Inet>,
+    pub(crate) open: Open,
     /// The connections that have been closed and have more to send. `None` if the address stays.
     pub(crate) orphans: Option<Vec<Inet>>,
 }
 
-/// Dumps all sockets behind the closed gate.
+/// Dumps all sockets, behind the closed gate if the job has an address.
 #[inline(never)]
 pub(crate) fn dump(tree: &ProcessTree, init: &Task) -> Result<Dumped> {
     let mut dumped = Dumped::default();
+    dumped.open.of_node = node_socket::dump::dump(tree, init)?;
     let Some(address) = tree.address.as_ref().filter(|_| tree.takes_address) else {
         return Ok(dumped);
     };
@@ -51,9 +61,9 @@ pub(crate) fn dump(tree: &ProcessTree, init: &Task) -> Result<Dumped> {
     for file in files.filter(|file| address.has(file)) {
         sorted.insert(file.identity(), file)?;
     }
-    dumped.open.reserve(sorted.len())?;
+    dumped.open.own.reserve(sorted.len())?;
     for (identity, file) in sorted.iter() {
-        dumped.open.insert(identity, inet(dumper.socket(file)?, file.info().flags))?;
+        dumped.open.own.insert(identity, inet(dumper.socket(file)?, file.info().flags))?;
     }
     dumped.orphans = Some(collected(dumper.orphans().map(|it| Ok::<_, Errno>(inet(it?, 0))))?);
     Ok(dumped)

@@ -14,6 +14,7 @@ pub(crate) mod handle;
 pub(crate) mod inotify;
 pub(crate) mod io_uring;
 pub(crate) mod kernel_file;
+pub(crate) mod node_socket;
 pub(crate) mod opener;
 pub(crate) mod path;
 pub(crate) mod pidfd;

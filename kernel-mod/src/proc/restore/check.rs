@@ -45,6 +45,11 @@ pub(crate) fn sockets(part: &FreezeImage) -> Outcome {
     let is_valid = |Inet { state, options, unread, unsent, .. }: &Inet| {
         Socket::<&[u8]> { state, options, unread, unsent }.is_valid()
     };
-    let mut all = open.chain(part.contents.orphans.iter().flatten());
+    let sets = part.files.descriptions.iter().filter_map(|kind| match kind {
+        FileKind::NodeSocket(socket) => socket.set(),
+        _ => None,
+    });
+    let of_node = sets.flat_map(|set| set.sockets());
+    let mut all = open.chain(of_node).chain(part.contents.orphans.iter().flatten());
     all.all(is_valid).then_some(()).ok_or(Failure::BadImage)
 }

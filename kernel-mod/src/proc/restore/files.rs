@@ -5,7 +5,11 @@ use alloc::vec::{self, Vec};
 use ckpt::{
     calls::FIRST_FREE_FD,
     object::{
-        fd::{unix::Socket, Earlier, FileKind, Files},
+        fd::{
+            node_socket::{NodeSocket, Source},
+            unix::Socket,
+            Earlier, FileKind, Files,
+        },
         fs::HomeFile,
         vma::Reopen,
     },
@@ -21,8 +25,8 @@ use crate::{
     proc::object::{
         creds, directory,
         fd::{
-            copied, fifo, inotify, io_uring, kernel_file, path, pipe, remote, socket, timerfd,
-            unix_restore, O_PATH,
+            copied, fifo, inotify, io_uring, kernel_file, node_socket, path, pipe, remote, socket,
+            timerfd, unix_restore, O_PATH,
         },
         locks,
     },
@@ -161,6 +165,7 @@ impl Rebuilt<'_> {
             FileKind::Inet(it) => {
                 job::address_of(self.incoming.process.job).ok_or(Errno::EINVAL)?.restore(it)?
             }
+            FileKind::NodeSocket(it) => self.node_socket(it)?,
             FileKind::IoUring(it) => io_uring::fill(self.created()?, it)?,
             FileKind::TimerFd(it) => timerfd::restore_flags(self.created()?, it)?,
             FileKind::SocketPair(pair) => {
@@ -206,6 +211,20 @@ impl Rebuilt<'_> {
             self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
         }
         Ok(first)
+    }
+
+    #[inline(never)]
+    fn node_socket(&self, saved: &NodeSocket) -> Result<FileRef> {
+        let creator = match &saved.source {
+            Source::Here(set) => {
+                let created = node_socket::restore::create(set, !self.incoming.is_confined())?;
+                *self.member.node_sockets.lock() = created;
+                self.member
+            }
+            Source::Member(index) => self.finished(*index)?.unwrap_or(self.member),
+        };
+        let file = creator.node_sockets.lock().remove(saved.place);
+        file.ok_or(Errno::EINVAL)
     }
 
     fn created(&mut self) -> Result<FileRef> {

@@ -26,6 +26,15 @@ pub(crate) struct Member {
     pub(crate) has_foreign_group: bool,
 }
 
+/// What decides about the sockets that a whole job has in the node's network.
+#[derive(Default)]
+pub(crate) struct SocketRules {
+    /// A connection to the outside is restored as reset, instead of being a blocker.
+    pub(crate) resets_connections: bool,
+    /// The job's user is root.
+    pub(crate) are_roots: bool,
+}
+
 /// A snapshot of a process tree.
 #[derive(Default)]
 pub(crate) struct ProcessTree {
@@ -73,6 +82,7 @@ pub(crate) struct ProcessTree {
     /// The job's own IP address, and whether that moves with the tree.
     pub(crate) address: Option<Arc<JobAddress>>,
     pub(crate) takes_address: bool,
+    pub(crate) sockets: SocketRules,
     /// Away from home, the process group that stands for that of the root's surrogate.
     pub(crate) former_group: Option<Pid>,
 }

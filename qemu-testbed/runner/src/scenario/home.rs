@@ -33,6 +33,13 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-address", |cluster| play(cluster, "address")),
     long("home-objects", |cluster| objects(cluster, "move,carry,checkpoint")),
     long("home-objects-ordinary", |cluster| objects(cluster, "ordinary,drain,refusals")),
+    long("home-sockets-saved", |cluster| {
+        scripts::play(cluster, "home/sockets.py move checkpoint rollback")
+    }),
+    long("home-sockets-refused", |cluster| {
+        scripts::play(cluster, "home/sockets.py outside refusals rights")
+    }),
+    long("home-sockets-drain", sockets_drain),
     long("home-upgrade", upgrade::each_node),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
@@ -53,6 +60,16 @@ fn play(cluster: &mut Cluster, cases: &str) -> Result<()> {
 fn objects(cluster: &mut Cluster, ways: &str) -> Result<()> {
     let line = script_on(cluster, 1, &format!("home/objects.py {ways}"))?;
     cluster.sh(1, &line).map(|said| println!("{said}"))
+}
+
+/// The sockets of an ordinary job work while its node is off.
+fn sockets_drain(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.sh(1, &script_on(cluster, 1, "home/sockets.py leave")?)?;
+    cluster.kill(1)?;
+    cluster.sees_up(2, 2)?;
+    cluster.sh(2, &script_on(cluster, 2, &format!("home/sockets.py finish {}", job.trim()))?)?;
+    cluster.start(1)?;
+    cluster.sh(2, "clusterctl uncordon node1").map(drop)
 }
 
 /// node1 is drained and powered off under a worker and a parallel build that were started there.

@@ -107,6 +107,9 @@ pub enum JobFate {
         /// The commands with which its user attaches to the sessions of `tmux` and `screen` in it.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         attach: Vec<String>,
+        /// The ports that are on the new home from now on, such as `tcp 127.0.0.1:8888`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        ports: Vec<String>,
     },
     /// Its home is still the drained node.
     Stays {

@@ -16,6 +16,9 @@ pub struct CheckpointArgs {
     /// End the job at the moment of the checkpoint, once FILE is safely on disk
     #[arg(long, requires = "to")]
     pub stop: bool,
+    /// Save the job despite connections that leave it; a restored job finds them reset
+    #[arg(long)]
+    pub reset_connections: bool,
 }
 
 /// The arguments of `restore`.

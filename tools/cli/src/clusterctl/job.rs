@@ -92,6 +92,9 @@ pub enum JobCommand {
         /// Check whether the job can move, without moving it
         #[arg(long)]
         dry_run: bool,
+        /// Reset the connections that leave the job, instead of refusing to move it
+        #[arg(long)]
+        reset_connections: bool,
     },
     /// Record which processes of a job run on which node, and what they wait for
     ///

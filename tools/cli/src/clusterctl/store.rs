@@ -25,6 +25,9 @@ pub enum StoreCommand {
         /// End the job at the moment of the checkpoint
         #[arg(long)]
         stop: bool,
+        /// Save the job despite connections that leave it; a restored job finds them reset
+        #[arg(long)]
+        reset_connections: bool,
     },
     /// List the copies at PLACE or, without it, the lenders that offer space
     List {

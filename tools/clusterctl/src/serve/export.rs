@@ -18,13 +18,14 @@ pub(super) fn serve(
     area: &Area,
     job: u32,
     stop: bool,
+    reset_connections: bool,
 ) -> Result<(), ApiError> {
     let failed =
         |error: io::Error| ApiError::new(Code::Failure, format!("cannot save job {job}"), error);
     let (file, name) = area.temporary_file(&format!("job-{job}-"))?.into_parts();
     let name = stop.then_some(name);
     let daemon = client::connect_to(&area.socket)?;
-    let request = Request::Checkpoint(CheckpointRequest::Export { job, stop });
+    let request = Request::Checkpoint(CheckpointRequest::Export { job, stop, reset_connections });
     client::send(&daemon, &request, &[file.as_raw_fd()])?;
     let confirmed = watch(client, &daemon).map_err(failed)?;
     let outcome = loop {

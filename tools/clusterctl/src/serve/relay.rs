@@ -25,8 +25,8 @@ pub(super) fn serve(client: &Connection, grant: &Grant, area: &Area) -> Result<(
         client.send(&Reply::Progress { line }).map_err(failed)?;
     }
     let file = match request {
-        Request::Checkpoint(CheckpointRequest::Export { job, stop }) => {
-            return export::serve(client, area, job, stop)
+        Request::Checkpoint(CheckpointRequest::Export { job, stop, reset_connections }) => {
+            return export::serve(client, area, job, stop, reset_connections)
         }
         Request::Checkpoint(CheckpointRequest::Import { .. }) => {
             let file = area.temporary_file("restore-")?.into_file();

@@ -25,9 +25,9 @@ const SPOOL: &str = "spool";
 /// Executes `store`.
 pub(crate) fn run(args: &Args, command: &StoreCommand) -> Result<(), ApiError> {
     let (outcome, what) = match command {
-        StoreCommand::Save { job, access, copy, stop } => {
+        StoreCommand::Save { job, access, copy, stop, reset_connections } => {
             let what = format!("store the job at {}", access.place);
-            (save(args, job, access, copy.as_deref(), *stop), what)
+            (save(args, job, access, copy.as_deref(), *stop, *reset_connections), what)
         }
         StoreCommand::Put { file, access, copy } => {
             let what = format!("store {} at {}", file.display(), access.place);
@@ -50,7 +50,14 @@ pub(crate) fn run(args: &Args, command: &StoreCommand) -> Result<(), ApiError> {
     outcome.map_err(|failure| failure.explain(format!("cannot {what}")))
 }
 
-fn save(args: &Args, job: &JobRef, to: &StoreAccess, name: Option<&str>, stop: bool) -> Result<()> {
+fn save(
+    args: &Args,
+    job: &JobRef,
+    to: &StoreAccess,
+    name: Option<&str>,
+    stop: bool,
+    reset_connections: bool,
+) -> Result<()> {
     if args.via.is_some() && nix::unistd::geteuid().is_root() {
         let why = "the other cluster could choose the user as whom root would restore it";
         let error = ApiError::new(Code::Refused, "cannot store the job as root", why);
@@ -66,7 +73,7 @@ fn save(args: &Args, job: &JobRef, to: &StoreAccess, name: Option<&str>, stop: b
     let key = Key::load_or_create(to.key.as_deref())?;
     let unique = jiff::Timestamp::now().as_microsecond();
     let path = paths::data(SPOOL)?.join(format!("{name}.{unique}"));
-    checkpoint::write_file(args, number, &path, stop)?;
+    checkpoint::write_file(args, number, &path, stop, reset_connections)?;
     let file = File::open(&path).map_err(Failure::at(&path))?;
     let shown = path.display();
     match stop {

@@ -35,10 +35,11 @@ pub(super) fn serve(
     let file = fds.into_iter().next().map(File::from);
     let file = file.ok_or_else(|| ApiError::new(Code::Usage, "request refused", "it has no file"));
     match request {
-        CheckpointRequest::Store { job } => {
+        CheckpointRequest::Store { job, reset_connections } => {
             let what = format!("cannot save job {job}");
             let home = savable(api, caller, job, &what)?.home;
-            let calls = (&StoreCheckpoint { job, requester: caller.uid }, &GetHomeProgress { job });
+            let request = StoreCheckpoint { job, requester: caller.uid, reset_connections };
+            let calls = (&request, &GetHomeProgress { job });
             progress::call(api, connection, home, calls, &what).map(Reply::Checkpoint)
         }
         CheckpointRequest::RollBack { job } => {
@@ -50,8 +51,8 @@ pub(super) fn serve(
             let calls = (&RollBack { job }, &GetHomeProgress { job });
             progress::call(api, connection, slot, calls, &what).map(Reply::Checkpoint)
         }
-        CheckpointRequest::Export { job, stop } => {
-            export(api, connection, caller, (job, stop), file?)
+        CheckpointRequest::Export { job, stop, reset_connections } => {
+            export(api, connection, caller, (job, stop, reset_connections), file?)
         }
         CheckpointRequest::Import { spec, only_check } => {
             import(api, connection, caller, (RunSpec { service: None, ..*spec }, only_check), file?)
@@ -70,7 +71,7 @@ fn export(
     api: &Api,
     connection: &Connection,
     caller: Caller,
-    (job, stop): (u32, bool),
+    (job, stop, reset_connections): (u32, bool, bool),
     file: File,
 ) -> Result<Reply, ApiError> {
     let what = format!("cannot save job {job}");
@@ -80,7 +81,13 @@ fn export(
     let client = account(&caller.uid.to_string())?.in_groups(credentials.gid, credentials.groups);
     let destination = Destination::new(&api.relocator, file, client)
         .map_err(|error| ApiError::new(Code::Failure, &what, format!("{error:#}")))?;
-    let request = ExportJob { job, destination: destination.id, requester: caller.uid, stop };
+    let request = ExportJob {
+        job,
+        destination: destination.id,
+        requester: caller.uid,
+        stop,
+        reset_connections,
+    };
     let calls = (&request, &GetExportProgress(destination.id));
     std::thread::scope(|scope| {
         // A client that is interrupted stops sending, and then waits for the outcome.

@@ -52,7 +52,7 @@ pub(super) fn move_home(
     connection: &Connection,
     caller: Caller,
     job: u32,
-    (to, dry_run): (&str, bool),
+    (to, dry_run, reset_connections): (&str, bool, bool),
 ) -> Result<Reply, ApiError> {
     let what = format!("cannot move job {job}");
     let record @ JobRecord { home, .. } = own_job(api, caller, job, &what)?;
@@ -67,11 +67,15 @@ pub(super) fn move_home(
     let unreached = |error: CallError| error.for_user(&what, &api.node.config.name(home));
     let refused = |stays: Blocked| stays.error;
     if dry_run {
-        let checked = api.cluster.call(home, &CheckHome { job, to: target, requester }, MOVE_TIME);
-        checked.map_err(unreached)?.map_err(refused)?;
-        return Ok(Reply::Done { note: format!("job {job} can move to {to}") });
+        let request = CheckHome { job, to: target, requester, reset_connections };
+        let checked = api.cluster.call(home, &request, MOVE_TIME).map_err(unreached)?;
+        let ports =
+            checked.map_err(refused)?.map(|it| format!(", with the ports {}", it.join(", ")));
+        let note = format!("job {job} can move to {to}{}", ports.unwrap_or_default());
+        return Ok(Reply::Done { note });
     }
-    let calls = (&MoveHome { job, to: target, requester }, &GetHomeProgress { job });
+    let request = MoveHome { job, to: target, requester, reset_connections };
+    let calls = (&request, &GetHomeProgress { job });
     progress::call(api, connection, home, calls, &what)?.map(Reply::JobMoved).map_err(refused)
 }
 

@@ -31,7 +31,7 @@ pub(super) fn require_present(api: &Api, request: &Request) -> Result<(), ApiErr
         | Request::JobMove { job, .. }
         | Request::JobFetch { job, .. }
         | Request::Checkpoint(
-            CheckpointRequest::Store { job } | CheckpointRequest::Export { job, .. },
+            CheckpointRequest::Store { job, .. } | CheckpointRequest::Export { job, .. },
         ) => *job,
         Request::Migrate { process, .. }
         | Request::Explain { process }

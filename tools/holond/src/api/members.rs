@@ -72,6 +72,7 @@ fn remove(
             persist: false,
             force: false,
             allow_wait: false,
+            reset_connections: false,
             carry: Some(false),
         };
         match drain::start(api, connection, caller, name, (spec, false))? {

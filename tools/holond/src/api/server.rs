@@ -124,8 +124,8 @@ fn answer(
         }
         Request::JobWait { job, warn } => wait(api, connection, caller, job, warn)?,
         Request::JobFetch { job, to } => super::fetch::serve(api, connection, caller, job, to)?,
-        Request::JobMove { job, to, dry_run } => {
-            jobs::move_home(api, connection, caller, job, (&to, dry_run))?
+        Request::JobMove { job, to, dry_run, reset_connections } => {
+            jobs::move_home(api, connection, caller, job, (&to, dry_run, reset_connections))?
         }
         Request::Checkpoint(it) => checkpoint::serve(api, connection, caller, it, fds)?,
         Request::Trace(spec) => return serve_trace(api, connection, caller, spec),

@@ -152,6 +152,9 @@ pub(crate) struct JobRecord {
     /// Whether its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) node_cpus: bool,
+    /// Whether checkpoints and moves of its home reset the connections that leave it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reset_connections: bool,
     /// The mount of a `--via` job, which only its first home has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) workspace: Option<Box<holon_api::workspace::WorkspaceMount>>,
@@ -400,6 +403,7 @@ pub(crate) mod tests {
             login_uid: None,
             is_login: false,
             node_cpus: false,
+            reset_connections: false,
             workspace: None,
             service: None,
             failing: None,

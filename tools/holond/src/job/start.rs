@@ -212,6 +212,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         workspace: workspace::of(spec),
         is_login: spec.login && login::is_plain(spec),
         // Workers start at home, where they would exceed limits that were chosen for fewer.
+        reset_connections: spec.reset_connections,
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
         service: spec
             .service

@@ -188,14 +188,14 @@ impl Device {
         self.explain_move(process, requester, uapi::CAUSE_ASKED)
     }
 
-    /// Like [`Self::explain`], for a migration that moves the job's home.
+    /// Like [`Self::explain`], for a migration with a [`super::relocation::cause`].
     pub(crate) fn explain_relocation(
         &self,
         process: ProcessId,
         requester: u32,
-        copies_state: bool,
+        cause: u32,
     ) -> Result<Option<Refusal>> {
-        self.explain_move(process, requester, super::relocation::cause(copies_state))
+        self.explain_move(process, requester, cause)
     }
 
     fn explain_move(

@@ -3,7 +3,7 @@
 use super::Device;
 use crate::host::sys::ioctl_record;
 use holon_api::ProcessId;
-use holon_uapi::proc::{CAUSE_PLAIN_RELOCATION, CAUSE_RELOCATION};
+use holon_uapi::proc::{CAUSE_PLAIN_RELOCATION, CAUSE_RELOCATION, CAUSE_RESETTING_RELOCATION};
 use holon_uapi::relocate as uapi;
 use nix::errno::Errno;
 use nix::Result;
@@ -29,11 +29,11 @@ pub(crate) enum Provided<'a> {
 }
 
 /// The cause of a relocation that does or does not take locks, shared memory and the like along.
-pub(crate) fn cause(copies_state: bool) -> u32 {
-    if copies_state {
-        CAUSE_RELOCATION
-    } else {
-        CAUSE_PLAIN_RELOCATION
+pub(crate) fn cause(copies_state: bool, reset_connections: bool) -> u32 {
+    match copies_state {
+        true if reset_connections => CAUSE_RESETTING_RELOCATION,
+        true => CAUSE_RELOCATION,
+        false => CAUSE_PLAIN_RELOCATION,
     }
 }
 

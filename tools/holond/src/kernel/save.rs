@@ -87,9 +87,11 @@ impl Saving {
         root: ProcessId,
         requester: u32,
         writes_to_nfs: bool,
+        reset_connections: bool,
     ) -> Result<Result<Frozen, Refusal>> {
         let mut paths = vec![0; PATHS_LEN_MAX];
-        let flags = if writes_to_nfs { uapi::FREEZE_WRITE_BACK } else { 0 };
+        let flags = if writes_to_nfs { uapi::FREEZE_WRITE_BACK } else { 0 }
+            | if reset_connections { uapi::FREEZE_RESET } else { 0 };
         let (pid, why) = (pid_of(root), room_for(&mut paths));
         let mut call = uapi::Freeze { pid, requester, flags, why, ..Default::default() };
         ioctl_record(self.0.as_fd(), uapi::FREEZE, &mut call).context("cannot freeze it")?;

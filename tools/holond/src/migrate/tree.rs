@@ -8,7 +8,7 @@ use crate::cluster::load;
 use crate::host::{ps, tasks};
 use crate::job::requests::{Prepare, SetCommand};
 use crate::kernel::blockers::Refusal;
-use crate::kernel::{relocation, Device};
+use crate::kernel::Device;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::{EventRow, Explanation, Moved, Reason};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
@@ -199,17 +199,14 @@ pub(crate) fn relocate(
     process: ProcessId,
     to: u32,
     requester: u32,
-    copies_state: bool,
+    cause: u32,
 ) -> Result<Result<Moved, Refusal>, ApiError> {
     let failed = |why: &str| ApiError::new(Code::Failure, "", why);
     let device =
         migrator.node.device.as_ref().ok_or_else(|| failed(&migrator.node.module_problem))?;
     send_command(migrator, device, process, to);
     let time = migrator.node.time(MOVE_TIME);
-    match device
-        .migrate(process, to, time, requester, relocation::cause(copies_state))
-        .map_err(|it| failed(it.desc()))?
-    {
+    match device.migrate(process, to, time, requester, cause).map_err(|it| failed(it.desc()))? {
         Ok(attempt) => outcome(migrator, attempt, ""),
         Err(why) => Ok(Err(why)),
     }

@@ -2,8 +2,8 @@
 
 use super::ordinary::objects::bound_sockets;
 use super::ordinary::plan::{self, Plan};
-use super::requests::{Blocked, Cause, OfferHome};
-use super::{displace, links, software, state, system_files, terminal, Relocator};
+use super::requests::{Blocked, Cause, LeaveHome, OfferHome};
+use super::{displace, links, ports, software, state, system_files, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::{cgroup, text};
@@ -11,7 +11,7 @@ use crate::init::portable::{below, MOUNT_TABLE};
 use crate::job::init_handle::InitHandle;
 use crate::job::{inventory, service};
 use crate::kernel::blockers::Refusal;
-use crate::kernel::Device;
+use crate::kernel::{relocation, Device};
 use crate::migrate::tree;
 use holon_api::{ProcessId, ProcessState};
 use holon_uapi::proc::ROLE_SURROGATE;
@@ -48,6 +48,11 @@ impl Candidate {
     /// The job's root directory.
     pub(super) fn root(&self) -> PathBuf {
         format!("/proc/{}/root", self.init.pid).into()
+    }
+
+    /// What the module is told about a move of its home.
+    pub(super) fn cause(&self) -> u32 {
+        relocation::cause(self.copies_state, self.record.reset_connections)
     }
 
     /// The links in `/proc` to the files and directories that the job's processes use.
@@ -95,16 +100,12 @@ impl Candidate {
     }
 }
 
-/// Makes all checks. An ordinary job is displaced unless it `takes_files`.
-pub(super) fn all(
-    it: &Relocator,
-    job: u32,
-    to: u32,
-    requester: u32,
-    takes_files: bool,
-) -> Result<Candidate, Blocked> {
+/// Makes all checks.
+pub(super) fn all(it: &Relocator, how: &LeaveHome) -> Result<Candidate, Blocked> {
+    let LeaveHome { job, to, requester, takes_files, reset_connections } = *how;
     let _checks = service::pause_checks(&it.jobs, job);
     let mut candidate = of_job(it, job, takes_files)?;
+    candidate.record.reset_connections |= reset_connections;
     if candidate.record.account.is_tenant {
         let why = "it belongs to another cluster, to which it returns when this node is cordoned";
         return Err(Blocked::new(Cause::Job, why));
@@ -130,8 +131,10 @@ pub(super) fn for_checkpoint(
     it: &Relocator,
     job: u32,
     requester: u32,
+    reset_connections: bool,
 ) -> Result<Candidate, Blocked> {
     let mut candidate = of_job(it, job, true)?;
+    candidate.record.reset_connections |= reset_connections;
     of_processes(it, &candidate, requester)?;
     add_plan(&mut candidate)?;
     Ok(candidate)
@@ -240,7 +243,7 @@ fn of_processes(it: &Relocator, job: &Candidate, requester: u32) -> Result<(), B
     let began = Instant::now();
     loop {
         let Some(head) = root_process(it, job)? else { return Ok(()) };
-        let why = job.device.explain_relocation(head, requester, job.copies_state);
+        let why = job.device.explain_relocation(head, requester, job.cause());
         match why.map_err(|errno| Blocked::new(Cause::Job, errno.desc()))? {
             None => return Ok(()),
             Some(why) if why.is_scattered() => return Ok(()),
@@ -310,7 +313,7 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
     problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
     if !record.copies_files() {
-        it.ask_target(to, &OfferHome { record, nfs, files: Vec::new() }, &[])?;
+        it.ask_target(to, &OfferHome { record, nfs, files: Vec::new(), ports: Vec::new() }, &[])?;
         return displace::check(it, job, to);
     }
     let is_ordinary = record.takes_files || record.is_carried_away();
@@ -320,7 +323,7 @@ fn of_target(it: &Relocator, job: &Candidate, to: u32) -> Result<(), Blocked> {
     }
     terminal::inner::check_nodes(it, job, |slot| slot == to)?;
     let files = system_files::required(it, job)?;
-    it.ask_target(to, &OfferHome { record, nfs, files }, &[])?;
+    it.ask_target(to, &OfferHome { record, nfs, files, ports: ports::of_job(job)? }, &[])?;
     if is_ordinary {
         displace::check(it, job, to)?;
     }

@@ -18,6 +18,7 @@ mod handover;
 mod links;
 mod ordinary;
 mod pacing;
+mod ports;
 pub(crate) mod requests;
 pub(crate) mod settle;
 mod software;

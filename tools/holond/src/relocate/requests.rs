@@ -2,6 +2,7 @@
 
 use super::copy::Op;
 use super::digest::FileDigest;
+use super::ports::{self, Port};
 use super::software::{self, Listed};
 use super::{carry, check, etc, gather, source, target, terminal, Relocator};
 use crate::cluster::record::JobRecord;
@@ -59,6 +60,9 @@ pub(crate) struct MoveHome {
     pub(crate) to: u32,
     /// The UID on whose behalf it moves, which is 0 for a drain.
     pub(crate) requester: u32,
+    /// Whether the connections that leave it are reset, instead of keeping it here.
+    #[serde(default)]
+    pub(crate) reset_connections: bool,
 }
 request!(MoveHome => Result<JobMoved, Blocked>);
 
@@ -71,13 +75,23 @@ pub(crate) struct LeaveHome {
     pub(crate) requester: u32,
     /// Whether an ordinary job takes its files along, instead of being displaced.
     pub(crate) takes_files: bool,
+    pub(crate) reset_connections: bool,
 }
 request!(LeaveHome => Result<JobMoved, Blocked>);
 
-/// Makes the checks of [`LeaveHome`]. The reply describes what an ordinary job would take along.
+/// Makes the checks of [`LeaveHome`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckLeave(pub(crate) LeaveHome);
-request!(CheckLeave => Result<Vec<String>, Blocked>);
+request!(CheckLeave => Result<Belongings, Blocked>);
+
+/// What a job would take along, for display.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Belongings {
+    /// The files of an ordinary job.
+    pub(crate) carries: Vec<String>,
+    /// The ports at which it can be reached.
+    pub(crate) ports: Vec<String>,
+}
 
 /// Waits for the end of a move for which [`LeaveHome`] has succeeded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -92,8 +106,11 @@ pub(crate) struct CheckHome {
     pub(crate) job: u32,
     pub(crate) to: u32,
     pub(crate) requester: u32,
+    #[serde(default)]
+    pub(crate) reset_connections: bool,
 }
-request!(CheckHome => Result<(), Blocked>);
+// The reply has the job's ports, if it has any. Version 9 sends and expects `null`.
+request!(CheckHome => Result<Option<Vec<String>>, Blocked>);
 
 /// Moves the results that the sender keeps for an ended job. A node sends this only to itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -117,6 +134,9 @@ pub(super) struct OfferHome {
     pub(super) nfs: Vec<NfsMount>,
     /// The system files that the job has open or mapped.
     pub(super) files: Vec<FileDigest>,
+    /// The ports that it needs in the receiver's network.
+    #[serde(default)]
+    pub(super) ports: Vec<Port>,
 }
 request!(OfferHome => (), urgent);
 
@@ -180,19 +200,16 @@ request!(BecomeHome => Option<JobRecord>, urgent);
 /// Registers the request handlers of this module.
 pub(super) fn register(relocator: &Arc<Relocator>) {
     let handlers = &relocator.cluster.handlers;
-    handlers.add(relocator, |it, MoveHome { job, to, requester }, _| {
-        Ok(source::relocate(it, job, to, requester).map_err(|stays| stays.of(job)))
+    handlers.add(relocator, |it, how: MoveHome, _| {
+        Ok(source::relocate(it, &how).map_err(|stays| stays.of(how.job)))
     });
-    handlers.add(relocator, |it, LeaveHome { job, to, requester, takes_files }, _| {
-        Ok(source::leave(it, job, to, requester, takes_files))
-    });
-    handlers.add(relocator, |it, CheckLeave(LeaveHome { job, to, requester, takes_files }), _| {
-        let checked = check::all(it, job, to, requester, takes_files);
-        Ok(checked.map(|job| job.plan.map(|plan| plan.summary()).unwrap_or_default()))
-    });
+    handlers.add(relocator, |it, how: LeaveHome, _| Ok(source::leave(it, &how)));
+    handlers.add(relocator, |it, CheckLeave(how), _| Ok(check_leave(it, &how)));
     handlers.add(relocator, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
-    handlers.add(relocator, |it, CheckHome { job, to, requester }, _| {
-        Ok(check::all(it, job, to, requester, false).map(drop).map_err(|stays| stays.of(job)))
+    handlers.add(relocator, |it, CheckHome { job, to, requester, reset_connections }, _| {
+        let how = LeaveHome { job, to, requester, takes_files: false, reset_connections };
+        let ports = check_leave(it, &how).map(|it| Some(it.ports).filter(|it| !it.is_empty()));
+        Ok(ports.map_err(|stays| stays.of(job)))
     });
     handlers.add(relocator, |it, HandOverResults { job, to }, _| {
         carry::hand_over_results(it, job, to).map_err(refusal)
@@ -220,6 +237,12 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
         terminal::receive(it, &request).map_err(refusal)
     });
     handlers.add(relocator, |it, BecomeHome(record), _| target::become_home(it, &record));
+}
+
+fn check_leave(it: &Relocator, how: &LeaveHome) -> Result<Belongings, Blocked> {
+    let job = check::all(it, how)?;
+    let ports = ports::summary(&ports::of_job(&job)?);
+    Ok(Belongings { carries: job.plan.map(|plan| plan.summary()).unwrap_or_default(), ports })
 }
 
 pub(super) fn refusal(error: anyhow::Error) -> ApiError {

@@ -5,7 +5,7 @@ use super::check::{self, Candidate, PAUSE};
 use super::copy::send::Sender;
 use super::handover::{self, source::Handover, target::CopyPacked};
 use super::pacing::{Quiet, STEP_TIME};
-use super::requests::{Blocked, Cause, CopyFiles, PrepareHome};
+use super::requests::{Blocked, Cause, CopyFiles, LeaveHome, MoveHome, PrepareHome};
 use super::settle::{self, Departure, Settled};
 use super::system_files::Provider;
 use super::{continuity, displace, etc, gather, state, terminal, Relocator};
@@ -118,13 +118,10 @@ impl Drop for Turn<'_> {
 }
 
 /// Moves the home of a job from this node to the one in slot `to`.
-pub(super) fn relocate(
-    it: &Relocator,
-    job: u32,
-    to: u32,
-    requester: u32,
-) -> Result<JobMoved, Blocked> {
-    let moved = leave(it, job, to, requester, false)?;
+pub(super) fn relocate(it: &Relocator, how: &MoveHome) -> Result<JobMoved, Blocked> {
+    let MoveHome { job, to, requester, reset_connections } = *how;
+    let moved =
+        leave(it, &LeaveHome { job, to, requester, takes_files: false, reset_connections })?;
     let began = Instant::now();
     confirm(it, job)?;
     Ok(JobMoved { total_us: moved.total_us.saturating_add(micros_since(began)), ..moved })
@@ -133,13 +130,8 @@ pub(super) fn relocate(
 /// The first half of [`relocate`], which does not wait until the files that a displaced job leaves
 /// behind are saved. One save can then serve many jobs. [`settle::tick`] or [`confirm`] ends the
 /// move, whichever comes first.
-pub(super) fn leave(
-    it: &Relocator,
-    job: u32,
-    to: u32,
-    requester: u32,
-    takes_files: bool,
-) -> Result<JobMoved, Blocked> {
+pub(super) fn leave(it: &Relocator, how: &LeaveHome) -> Result<JobMoved, Blocked> {
+    let LeaveHome { job, to, requester, .. } = *how;
     let began = Instant::now();
     if it.cluster.job(job).is_some_and(|record| record.moving_to.is_some()) {
         return Err(Blocked::new(Cause::Job, "its home is already moving"));
@@ -153,7 +145,7 @@ pub(super) fn leave(
         turn.report(format!("checking {}", it.node.config.name(to)));
         // The freeze that is next may itself be waiting for one step.
         let work = it.pacing.work(it.node.time(2 * STEP_TIME));
-        let candidate = check::all(it, job, to, requester, takes_files)?;
+        let candidate = check::all(it, how)?;
         // A cancelled drain may have left this from an earlier move.
         it.outgoing.departed.lock().remove(&job);
         let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };
@@ -398,7 +390,7 @@ impl Attempt<'_> {
         self.turn.change(|entry| entry.news = Some(news.clone()));
         std::thread::scope(|scope| {
             let migrate = move || {
-                let outcome = tree::relocate(&it.migrator, head, to, requester, job.copies_state);
+                let outcome = tree::relocate(&it.migrator, head, to, requester, job.cause());
                 drop(news.send(News::Finished(outcome)));
             };
             let spawned = std::thread::Builder::new().spawn_scoped(scope, migrate);

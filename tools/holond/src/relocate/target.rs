@@ -55,7 +55,7 @@ pub(super) struct Incoming {
 
 /// Handles [`OfferHome`].
 pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
-    let OfferHome { record, nfs, files } = offer;
+    let OfferHome { record, nfs, files, ports } = offer;
     ensure!(it.node.device.is_some(), "{}", it.node.module_problem);
     ensure!(!systemd::shutdown_has_begun(), "it is shutting down");
     // The sender may not have heard of the cordon yet.
@@ -66,6 +66,7 @@ pub(super) fn consider(it: &Relocator, offer: &OfferHome) -> Result<()> {
     own_mounts(nfs)?;
     handover::target::check_volumes(it, record)?;
     address::check_reachable(&record.addresses)?;
+    super::ports::check_free(it, ports, None)?;
     it.digests.compare(Path::new("/"), files)
 }
 

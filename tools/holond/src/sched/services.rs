@@ -180,7 +180,8 @@ impl Services {
             node.note(EventRow { kind, job, from, to, reason, ..EventRow::default() });
         };
         note(format!("{share} % of its CPUs or memory is in use"));
-        match cluster.call(node.own(), &MoveHome { job, to, requester: ROOT }, MOVE_TIME) {
+        let request = MoveHome { job, to, requester: ROOT, reset_connections: false };
+        match cluster.call(node.own(), &request, MOVE_TIME) {
             Ok(Ok(_)) => {}
             Ok(Err(blocked)) => note(format!("the handover failed: {}", blocked.error.why)),
             Err(error) => note(format!("the handover failed: {error}")),

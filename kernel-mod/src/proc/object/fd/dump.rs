@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use ckpt::{
     object::fd::{
         hung_up::HungUp,
-        inet::Inet,
         path::DIRECTORY_END,
         unix::{Link, Socket},
         Earlier, Fd as ImageFd, FileKind, Files,
@@ -25,7 +24,7 @@ use super::{
 };
 use crate::{
     proc::{
-        object::directory,
+        object::{address, directory},
         types::tree::{Member, ProcessTree},
     },
     remote_fd::{export_file, export_inotify, ExportedFile},
@@ -163,8 +162,7 @@ pub(crate) struct Frozen<'a> {
     fifos: fifo::Described,
     pairs: socket::Described,
     reaped: pidfd::Described,
-    /// By file identity, the sockets that move with the job's address.
-    sockets: Table<usize, Inet>,
+    sockets: address::Open,
 }
 
 /// What the target has done for a process before the freeze.
@@ -187,7 +185,7 @@ impl<'a> Frozen<'a> {
     pub(crate) fn new(
         tree: &'a ProcessTree,
         exported: &'a mut Table<usize, Exported>,
-        sockets: Table<usize, Inet>,
+        sockets: address::Open,
     ) -> Self {
         let (pipes, fifos, pairs, reaped) = Default::default();
         Self { tree, exported, places: Table::new(), pipes, fifos, pairs, reaped, sockets }
@@ -232,8 +230,11 @@ impl<'a> Frozen<'a> {
             return Ok(Some(FileKind::Shared(*first)));
         }
         self.places.insert(file.identity(), at)?;
-        if let Some(socket) = self.sockets.get_mut(file.identity()).map(core::mem::take) {
+        if let Some(socket) = self.sockets.own.get_mut(file.identity()).map(core::mem::take) {
             return Ok(Some(FileKind::Inet(socket)));
+        }
+        if let Some(socket) = self.sockets.of_node.describe(file, at.member) {
+            return Ok(Some(socket));
         }
         if let Some(fifo) = self.fifos.describe(Holder { member, tree: self.tree }, file)? {
             return Ok(Some(fifo));

@@ -11,7 +11,10 @@ use sched_migrate::table::Table;
 
 use crate::{
     postcopy::address_space,
-    proc::{object::locks::Detached, restore::syscalls::Lists},
+    proc::{
+        object::{fd::node_socket, locks::Detached},
+        restore::syscalls::Lists,
+    },
 };
 
 /// How far the restore of one process has come.
@@ -42,6 +45,8 @@ pub(crate) struct Member {
     /// The second ends of the socket pairs that it has created, by the index of the first ends,
     /// until the processes that have them take them. Its ends of inner terminals wait here too.
     pub(crate) second_ends: Mutex<Table<u32, FileRef>>,
+    /// Likewise, the job's sockets in the node's network, if it has created them.
+    pub(crate) node_sockets: Mutex<node_socket::restore::Created>,
     /// Its POSIX locks, until it resumes.
     pub(crate) locks: Mutex<Vec<Detached>>,
     /// The files of holonfs that it maps for writing, until it resumes.
@@ -63,6 +68,7 @@ impl Member {
             beyond_end: Mutex::new(lock_class!(c"holon-beyond-end"), Vec::new())?,
             prepared: Mutex::new(lock_class!(c"holon-prepared"), Vec::new())?,
             second_ends: Mutex::new(lock_class!(c"holon-second-ends"), Table::new())?,
+            node_sockets: Mutex::new(lock_class!(c"holon-node-sockets"), Table::new())?,
             locks: Mutex::new(lock_class!(c"holon-claimed-locks"), Vec::new())?,
             stored: Mutex::new(lock_class!(c"holon-stored-files"), Vec::new())?,
             lists: Mutex::new(lock_class!(c"holon-lists"), Lists::default())?,

@@ -51,7 +51,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         |setup: &str| format!("--portable --cwd {SHARED} -- bash -c '{setup}; exec sleep 1000'");
     let cases = [
         ("-- sleep 1000".to_owned(), "not started with --portable"),
-        (portable("exec 5<>/dev/udp/127.0.0.1/9"), "is a socket"),
+        (portable("exec 5<>/dev/udp/127.0.0.1/9"), "--reset-connections"),
         (portable("exec 5>nfs; rm nfs"), "was deleted"),
         (portable("exec 5>lock; flock 5"), "is locked"),
         (portable("mkfifo f; exec 5<>f"), "R51 home-bound"),

@@ -33,6 +33,8 @@ pub(crate) struct ExportJob {
     pub(crate) destination: u64,
     pub(crate) requester: u32,
     pub(crate) stop: bool,
+    #[serde(default)]
+    pub(crate) reset_connections: bool,
 }
 request!(ExportJob => JobSaved);
 
@@ -181,14 +183,14 @@ fn check_origin(it: &Relocator, job: u32) -> Result<(), ApiError> {
 }
 
 fn export(it: &Arc<Relocator>, request: &ExportJob, slot: u32) -> Result<JobSaved, ApiError> {
-    let (ExportJob { job, destination, requester, stop }, began) =
+    let (ExportJob { job, destination, requester, stop, reset_connections }, began) =
         (request.clone(), Instant::now());
     check_origin(it, job)?;
     let progress = |line| drop(it.exports.progress.lock().insert(destination, line));
     progress("waiting for the job".into());
     let client = Client { it: it.clone(), slot, destination };
     let mut writer = Writer::create(Box::new(client)).map_err(refusal)?;
-    let options = save::Options { audience: Audience::User, requester, stop };
+    let options = save::Options { audience: Audience::User, requester, stop, reset_connections };
     let saved = save::take(it, job, &mut writer, &mut save::Memo::default(), options, &progress);
     let saved = saved.map_err(|blocked| blocked.error)?;
     let total_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -227,7 +229,13 @@ mod tests {
         returned.restarts = 1;
         hosted.account.is_tenant = true;
         for (job, why) in [(returned, "at a lender"), (hosted, "another cluster")] {
-            let request = ExportJob { job: job.job, destination: 0, requester: 0, stop: false };
+            let request = ExportJob {
+                job: job.job,
+                destination: 0,
+                requester: 0,
+                stop: false,
+                reset_connections: false,
+            };
             it.cluster.state().jobs.merge(job);
             assert!(export(&it, &request, 0).is_err_and(|error| error.why.contains(why)));
         }

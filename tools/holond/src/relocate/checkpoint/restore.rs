@@ -21,7 +21,7 @@ use crate::init::proto::{Arrival, Portable, View};
 use crate::job::init_handle::InitHandle;
 use crate::job::{adopt, end, logout, namespaces, periodic, start, stdio};
 use crate::kernel::Device;
-use crate::relocate::{target, terminal, Relocator};
+use crate::relocate::{ports, target, terminal, Relocator};
 use anyhow::{ensure, Context, Result};
 use holon_api::request::{Restart, RunSpec};
 use holon_api::{ApiError, Code, ProcessId};
@@ -43,6 +43,7 @@ pub(crate) fn as_new_job(
     let mut saved = Saved::read(&it.digests, reader, &account, Audience::User).map_err(refused)?;
     saved.confine(&account, &caller.limits).map_err(refused)?;
     saved.check_node(it, &account)?;
+    check_ports(it, &saved, &account, None)?;
     saved.processes.check_memory(caller.resources)?;
     let spec = RunSpec {
         detach: true,
@@ -115,7 +116,24 @@ fn read_stored<'a>(
     if let Some(why) = record.account.stranger(&saved.job.node, it.node.name()) {
         return Err(namespaces::stranger(CANNOT_RESTORE, why));
     }
+    check_ports(it, &saved, &record.account, Some(record))?;
     saved.check_node(it, &record.account).map(|()| saved)
+}
+
+/// The ports of the run that the restored one `replaces` count as free.
+fn check_ports(
+    it: &Relocator,
+    saved: &Saved<'_>,
+    account: &Account,
+    replaces: Option<&JobRecord>,
+) -> Result<(), ApiError> {
+    // A sandbox has a network of its own.
+    if account.sandbox.is_some() {
+        return Ok(());
+    }
+    let fix = "stop the program that has the port, or restore the job on another node";
+    let checked = ports::check_free(it, &ports::of_images(&saved.processes.images), replaces);
+    checked.map_err(|error| refused(error).fix(fix))
 }
 
 fn refused(why: anyhow::Error) -> ApiError {

@@ -50,6 +50,8 @@ pub(crate) struct Options {
     pub(crate) requester: u32,
     /// Whether the job stays frozen, and is ended once the checkpoint is complete.
     pub(crate) stop: bool,
+    /// Whether the connections that leave the job are saved as reset, whatever its record says.
+    pub(crate) reset_connections: bool,
 }
 
 /// What earlier checkpoints have put into the same file.
@@ -108,7 +110,8 @@ pub(crate) fn hand_over(
     leave: &mut dyn FnMut(&Saved) -> Result<(), Blocked>,
 ) -> Result<Saved, Blocked> {
     let _turn = it.outgoing.wait_for_turn(job);
-    let options = Options { audience: Audience::User, requester: 0, stop: true };
+    let options =
+        Options { audience: Audience::User, requester: 0, stop: true, reset_connections: false };
     let (saved, _frozen) = retry(it, job, writer, &mut Memo::default(), options, progress)?;
     leave(&saved).map(|()| saved)
 }
@@ -125,10 +128,10 @@ fn retry(
     let mut attempts = 0;
     loop {
         progress("checking its processes".into());
-        let job = match memo.is_warm() {
+        let job = match memo.is_warm() && !options.reset_connections {
             // The freeze checks the processes too.
             true => check::of_job(it, job, true)?,
-            false => check::for_checkpoint(it, job, options.requester)?,
+            false => check::for_checkpoint(it, job, options.requester, options.reset_connections)?,
         };
         attempts += 1;
         match (Attempt { it, job, writer, memo, options, progress }).run() {
@@ -339,7 +342,10 @@ pub(in crate::relocate) fn freeze(
     let began = Instant::now();
     loop {
         let root = check::root_process(it, job)?.ok_or_else(changed)?;
-        match saving.freeze(root, requester, writes_to_nfs).map_err(failed)? {
+        match saving
+            .freeze(root, requester, writes_to_nfs, job.record.reset_connections)
+            .map_err(failed)?
+        {
             Ok(frozen) => return Ok((root, frozen)),
             Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
                 std::thread::sleep(it.node.time(PAUSE));

@@ -5,6 +5,7 @@ use super::{disk, placeholders, temporary};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store::STATE_DIR;
 use crate::host::tasks;
+use crate::relocate::requests::MoveHome;
 use crate::relocate::{source, Relocator};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
@@ -91,7 +92,8 @@ fn limit_waits(it: &Relocator) {
 }
 
 fn try_return(it: &Relocator, job: u32, to: u32) {
-    let result = source::relocate(it, job, to, ROOT);
+    let result =
+        source::relocate(it, &MoveHome { job, to, requester: ROOT, reset_connections: false });
     let is_carried = it.cluster.job(job).is_some_and(|record| record.is_carried_away());
     let mut returns = it.displaced.returns.lock();
     let (Some(last), Err(stays)) = (returns.remove(&job), result) else { return };

@@ -62,7 +62,7 @@ pub(crate) fn move_homes(jobs: &Jobs, carry: bool, end: Instant) -> Result<(), A
     let will_reboot = LazyCell::new(systemd::will_reboot);
     let may_wait = |it: &JobRecord| it.uses_home_disk() && !it.runs_again() && *will_reboot;
     let may_move = |it: &JobRecord| !it.uses_home_disk() || carry || may_wait(it);
-    let ways = |it: &JobRecord| Ways { carry, wait: may_wait(it) };
+    let ways = |it: &JobRecord| Ways { carry, wait: may_wait(it), reset: false };
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     if !ours.iter().any(may_move) {
         return Ok(());

@@ -8,7 +8,7 @@ use crate::config;
 use crate::host::mounts;
 use crate::job::{lent, Jobs};
 use crate::relocate::requests::{
-    Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, HAS_WORKSPACE, MOVE_TIME,
+    Belongings, Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, HAS_WORKSPACE, MOVE_TIME,
 };
 use crate::relocate::{attach_commands, CONCURRENT_MAX};
 use crate::rpc::CallError;
@@ -32,11 +32,14 @@ pub(super) struct Ways {
     pub(super) carry: bool,
     /// Without them, so that it waits at its next access.
     pub(super) wait: bool,
+    /// Any job may leave with its connections to the outside reset.
+    pub(super) reset: bool,
 }
 
 impl Ways {
     pub(super) fn of(spec: &DrainSpec) -> Self {
-        Self { carry: spec.carry.unwrap_or_else(config::drain_carries), wait: spec.allow_wait }
+        let carry = spec.carry.unwrap_or_else(config::drain_carries);
+        Self { carry, wait: spec.allow_wait, reset: spec.reset_connections }
     }
 
     /// The moves to try, in order. Waiting is the last resort.
@@ -44,9 +47,15 @@ impl Ways {
         let is_ordinary = record.uses_home_disk();
         let may_wait = self.wait && (record.has_log || !self.carry);
         let ways = [(true, is_ordinary && self.carry), (false, !is_ordinary || may_wait)];
-        let job = record.job;
+        let (job, requester, reset_connections) = (record.job, ROOT, self.reset);
         let to_each = |(takes_files, _)| {
-            targets.iter().map(move |&to| LeaveHome { job, to, requester: ROOT, takes_files })
+            targets.iter().map(move |&to| LeaveHome {
+                job,
+                to,
+                requester,
+                takes_files,
+                reset_connections,
+            })
         };
         ways.into_iter().filter(|(_, is_allowed)| *is_allowed).flat_map(to_each).collect()
     }
@@ -58,8 +67,7 @@ pub(super) struct Home {
     pub(super) target: Result<u32, String>,
     /// The move to the target, and then those to try if it fails.
     moves: Vec<LeaveHome>,
-    /// What an ordinary job takes along.
-    carries: Vec<String>,
+    belongings: Belongings,
     /// Why an ordinary job has to leave without its files.
     not_carried: Option<String>,
     /// How its user attaches to the sessions of `tmux` and `screen` in it.
@@ -83,17 +91,21 @@ impl Home {
         let disk_node = self.record.disk_node_at(how.to).map(name);
         let (displaced_from, may_wait_for, carries) =
             match how.takes_files || self.record.is_portable {
-                true => (None, disk_node, self.carries.clone()),
+                true => (None, disk_node, self.belongings.carries.clone()),
                 false => (disk_node, None, Vec::new()),
             };
         let (to, attach) = (name(how.to), self.attach.clone());
-        JobFate::Moved { to, freeze_us, displaced_from, may_wait_for, carries, attach }
+        let ports = self.belongings.ports.clone();
+        JobFate::Moved { to, freeze_us, displaced_from, may_wait_for, carries, attach, ports }
     }
 
     /// Its line in the plan.
     pub(super) fn line(&self, cluster: &Cluster) -> String {
         let name = |slot: &u32| cluster.node.config.name(*slot);
         let fate = match (&self.target, &self.not_carried) {
+            (Ok(slot), None) if !self.belongings.ports.is_empty() => {
+                format!("-> {}, with the ports {}", name(slot), self.belongings.ports.join(", "))
+            }
             (Ok(slot), None) => format!("-> {}", name(slot)),
             (Ok(slot), Some(why)) => format!("-> {}, without its files: {why}", name(slot)),
             (Err(reason), _) => format!("stays: {reason}"),
@@ -140,8 +152,8 @@ pub(super) fn plan(
             _ if room.is_empty() => "no other node is up and uncordoned",
             _ => "no other node takes guests and has enough free memory",
         }));
-        let (carries, attach) = (Vec::new(), attach_commands(jobs, record.job));
-        let mut home = Home { record, target, moves, carries, not_carried: None, attach };
+        let (belongings, attach) = (Belongings::default(), attach_commands(jobs, record.job));
+        let mut home = Home { record, target, moves, belongings, not_carried: None, attach };
         choose(jobs, &mut home);
         if let Some((_, info, coming)) = room.iter_mut().find(|it| Ok(it.0) == home.target) {
             (info.mem_free, *coming) = (info.mem_free.saturating_sub(bytes), *coming + 1);
@@ -181,8 +193,8 @@ fn choose(jobs: &Jobs, home: &mut Home) {
             _ => {}
         }
         match checked {
-            Ok(carries) => {
-                home.carries = carries;
+            Ok(belongings) => {
+                home.belongings = belongings;
                 return;
             }
             Err(stays) => give_up_first(&mut home.moves, stays.cause),
@@ -312,14 +324,14 @@ mod tests {
     fn a_job_waits_only_if_it_cannot_take_its_files() {
         let job = JobRecord { has_log: true, ..record(7, 0) };
         let after = |wait, cause| {
-            let mut moves = Ways { carry: true, wait }.moves(&job, &[1, 2]);
+            let mut moves = Ways { carry: true, wait, reset: false }.moves(&job, &[1, 2]);
             give_up_first(&mut moves, cause);
             moves.iter().map(|it| (it.to, it.takes_files)).collect::<Vec<_>>()
         };
         assert_eq!(after(true, Cause::Target), [(2, true), (1, false), (2, false)]);
         assert_eq!(after(true, Cause::Job), [(1, false), (2, false)]);
         assert_eq!(after(false, Cause::Job), []);
-        let neither = Ways { carry: false, wait: false };
+        let neither = Ways { carry: false, wait: false, reset: false };
         assert!(neither.moves(&job, &[1]).is_empty());
         assert_eq!(neither.moves(&JobRecord { is_portable: true, ..job }, &[1]).len(), 1);
     }

@@ -83,7 +83,8 @@ mod tests {
         cluster.state().up.insert(1);
         cluster.state().loads.insert(1, Default::default());
         assert!(homes::wait_for_others(cluster, end, &Impatient).is_ok());
-        assert!(homes::plan(&jobs, &[], &[], |_| Ways { carry: true, wait: false }).is_empty());
+        assert!(homes::plan(&jobs, &[], &[], |_| Ways { carry: true, wait: false, reset: false })
+            .is_empty());
         assert!(wait(cluster, end, &Impatient).is_err());
         let lent = leaving(cluster);
         assert!(matches!(outcomes(cluster, &lent)[0].fate, JobFate::Stays { .. }));

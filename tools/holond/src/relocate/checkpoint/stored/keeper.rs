@@ -161,7 +161,7 @@ fn store_if_due(it: &Relocator, job: u32, work: &mut Work, progress: Progress<'_
     work.follow(&record);
     let interval = own_interval(&record).filter(|_| work.next_checkpoint.is_due());
     let Some(interval) = interval else { return };
-    let Err(Blocked { error, .. }) = store_now(it, job, 0, work, progress) else { return };
+    let Err(Blocked { error, .. }) = store_now(it, job, 0, false, work, progress) else { return };
     let pause = RETRY_TIME.saturating_mul(2u32.saturating_pow(work.failures));
     work.next_checkpoint = Timer::after(pause.min(interval));
     work.failures = work.failures.saturating_add(1);
@@ -195,13 +195,19 @@ pub(super) fn store_now(
     it: &Relocator,
     job: u32,
     requester: u32,
+    reset_connections: bool,
     work: &mut Work,
     progress: Progress<'_>,
 ) -> Result<Stored, Blocked> {
     let (record, began) = (running(it, job)?, Instant::now());
     work.follow(&record);
     let stored = commit::store(&it.cluster, &record, work, progress, |chain| {
-        let options = save::Options { audience: Audience::Cluster, requester, stop: false };
+        let options = save::Options {
+            audience: Audience::Cluster,
+            requester,
+            stop: false,
+            reset_connections,
+        };
         save::take(it, job, &mut chain.writer, &mut chain.memo, options, progress)
     });
     let stored = stored.inspect_err(|blocked| record_failure(it, job, &blocked.error.why))?;

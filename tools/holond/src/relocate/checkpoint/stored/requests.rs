@@ -15,6 +15,8 @@ pub(crate) struct StoreCheckpoint {
     pub(crate) job: u32,
     /// The UID on whose behalf it is taken.
     pub(crate) requester: u32,
+    #[serde(default)]
+    pub(crate) reset_connections: bool,
 }
 request!(StoreCheckpoint => StoredCheckpoint);
 
@@ -30,10 +32,11 @@ pub(crate) fn register(relocator: &Arc<Relocator>) {
     let handlers = &relocator.cluster.handlers;
     copies::register(&relocator.cluster);
     crate::job::final_log::register(&relocator.cluster);
-    handlers.add(relocator, |it, StoreCheckpoint { job, requester }, _| {
+    handlers.add(relocator, |it, StoreCheckpoint { job, requester, reset_connections }, _| {
         let entry = it.stored.entry(job);
-        let stored =
-            entry.work(|work, progress| keeper::store_now(it, job, requester, work, progress));
+        let stored = entry.work(|work, progress| {
+            keeper::store_now(it, job, requester, reset_connections, work, progress)
+        });
         let what = format!("cannot checkpoint job {job}");
         Ok(stored.map_err(|blocked| ApiError { what, ..blocked.error })?.row(&it.node.config))
     });

@@ -128,7 +128,12 @@ impl<'a> Hosted<'a> {
 
     pub(super) fn save(&mut self, stop: bool) -> Result<TenancyReply> {
         let mut chain = self.take_chain()?;
-        let options = save::Options { audience: Audience::User, requester: 0, stop };
+        let options = save::Options {
+            audience: Audience::User,
+            requester: 0,
+            stop,
+            reset_connections: false,
+        };
         let saved =
             save::take(self.it, self.job, &mut chain.writer, &mut chain.memo, options, &|_| ());
         self.unharmed()?;

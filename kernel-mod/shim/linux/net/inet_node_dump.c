@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+/* Examines a job's sockets in the node's network, and finds the other ends of its connections. */
+#include <linux/fdtable.h>
+#include <net/inet6_hashtables.h>
+
+#include "address.h"
+
+/* NULL unless it is a TCP, UDP or routing socket. */
+static struct sock *node_sock(struct kpi_file *f)
+{
+	const struct socket *sock = holon_real_socket((struct file *)f);
+	struct sock *sk = sock ? sock->sk : NULL;
+
+	return sk && (sk_is_tcp(sk) || sk_is_udp(sk) || holon_is_route_socket(sk)) ? sk : NULL;
+}
+
+bool kpi_inet_is_in_network_of(struct kpi_file *f, struct task_struct *init)
+{
+	const struct sock *sk = node_sock(f);
+	struct net *net = sk ? holon_task_get_net(init) : NULL;
+	const bool is_same = net && net_eq(sock_net(sk), net);
+
+	if (net)
+		put_net(net);
+	return is_same;
+}
+
+bool kpi_inet_is_bound_to_device(struct kpi_file *f)
+{
+	const struct sock *sk = node_sock(f);
+
+	return sk && READ_ONCE(sk->sk_bound_dev_if);
+}
+
+bool kpi_inet_needs_capability(struct kpi_file *f)
+{
+	const struct sock *sk = node_sock(f);
+
+	if (!sk || !sk_is_inet(sk))
+		return false;
+	return (sk->sk_num && inet_port_requires_bind_service(sock_net(sk), sk->sk_num)) ||
+	       READ_ONCE(sk->sk_mark) || inet_test_bit(TRANSPARENT, sk);
+}
+
+int kpi_inet_state(struct kpi_file *f, struct kpi_inet *out)
+{
+	struct kpi_inet_parts parts = {};
+	struct sock *sk = node_sock(f);
+	const int rc = sk ? holon_inet_dump_state(sk, &parts) : -ENOTSOCK;
+
+	*out = parts.state;
+	return rc == -ENOSPC ? 0 : rc;
+}
+
+int kpi_inet_dump_backlog(struct kpi_file *f, struct kpi_inet_parts *out)
+{
+	struct holon_socks requests = {};
+	struct sock *sk = node_sock(f);
+	int rc = kpi_inet_state(f, &out->state);
+
+	if (rc || out->state.state != TCP_LISTEN)
+		return rc ?: -ESTALE;
+	rc = holon_listener_dump(sk, &requests, &out->unread);
+	holon_socks_put(&requests);
+	return rc;
+}
+
+struct sock *holon_tcp_find(const struct net *net, const struct kpi_inet *names)
+{
+	const __be16 peer_port = (__force __be16)names->peer_port;
+	const u16 port = ntohs((__force __be16)names->local_port);
+	/* An IPv4 address is the first word, or the last if it is mapped. */
+	const int word = names->family == AF_INET ? 0 : 3;
+	struct in6_addr local, peer;
+
+	memcpy(&local, names->local, sizeof(local));
+	memcpy(&peer, names->peer, sizeof(peer));
+	guard(rcu)();
+	if (names->family == AF_INET || ipv6_addr_v4mapped(&local))
+		return __inet_lookup_established(net, peer.s6_addr32[word], peer_port,
+						 local.s6_addr32[word], port, LOOPBACK_IFINDEX, 0);
+	return __inet6_lookup_established(net, &peer, peer_port, &local, port, LOOPBACK_IFINDEX, 0);
+}
+
+static enum kpi_inet_holder node_holder(struct sock *sk, u64 *identity)
+{
+	enum kpi_inet_holder holder = KPI_INET_OPEN;
+
+	if (!sk_fullsock(sk))
+		return holon_tcp_is_handshake(sk) ? KPI_INET_HALF_OPEN : KPI_INET_NOBODY;
+	/* This keeps a close from freeing the struct socket. */
+	read_lock_bh(&sk->sk_callback_lock);
+	if (sk->sk_socket)
+		*identity = (unsigned long)READ_ONCE(sk->sk_socket->file);
+	else
+		holder = sock_flag(sk, SOCK_DEAD) ? KPI_INET_CLOSED : KPI_INET_UNACCEPTED;
+	read_unlock_bh(&sk->sk_callback_lock);
+	return holder;
+}
+
+static struct sock *node_find(struct kpi_file *beside, const struct kpi_inet *names)
+{
+	const struct sock *known = node_sock(beside);
+
+	return known ? holon_tcp_find(sock_net(known), names) : NULL;
+}
+
+enum kpi_inet_holder kpi_inet_find(struct kpi_file *beside, const struct kpi_inet *names,
+				   u64 *identity)
+{
+	struct sock *sk = node_find(beside, names);
+	enum kpi_inet_holder holder;
+
+	if (!sk)
+		return KPI_INET_NOBODY;
+	holder = node_holder(sk, identity);
+	sock_gen_put(sk);
+	return holder;
+}
+
+int kpi_inet_dump_unheld(struct kpi_file *beside, const struct kpi_inet *names,
+			 struct kpi_inet_parts *out)
+{
+	struct sock *sk = node_find(beside, names);
+	int rc = -ESTALE;
+
+	if (!sk)
+		return rc;
+	if (sk_fullsock(sk) && !READ_ONCE(sk->sk_socket) && holon_tcp_is_plain(sk))
+		rc = holon_inet_dump_state(sk, out);
+	sock_gen_put(sk);
+	return rc;
+}
+
+void kpi_inet_reset_on_close(void)
+{
+	struct file *file;
+
+	for (unsigned int fd = 0; (file = fget_task_next(current, &fd)); fd++) {
+		struct sock *sk = node_sock((struct kpi_file *)file);
+
+		if (sk && sk_is_tcp(sk))
+			sock_no_linger(sk);
+		fput(file);
+	}
+}

@@ -1,0 +1,207 @@
+"""sockets.py WAY...: a job without an address keeps its sockets when its home moves, and when it is
+restored from a checkpoint.
+
+This runs on node1. `leave` drains it and prints a job, which `finish JOB` checks on another node.
+"""
+import json
+import shlex
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from stage import AS_USER, PATIENCE_S, sh
+
+PROGRAM = Path(__file__).with_name("sockets_job.py").read_text()
+CLEANUP = ExitStack()
+IN_TMP = "--portable --cwd /tmp"
+REFUSED = 5
+PRELUDE = """
+import signal
+from socket import *
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+def wait():
+    print('ready')
+    signal.sigwait([signal.SIGUSR1])
+"""
+
+
+def attempt(line: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(f"{AS_USER} {line}", shell=True, capture_output=True, text=True, cwd="/")
+
+
+def user(line: str) -> str:
+    done = attempt(line)
+    assert done.returncode == 0, f"{line[:80]}: {done.stdout}{done.stderr}"
+    return done.stdout.strip()
+
+
+def refused(words: str, reason: str) -> None:
+    done = attempt(f"clusterctl {words}")
+    said = " ".join(done.stderr.split())
+    assert done.returncode == REFUSED and reason in said, f"{words}: {done.returncode}: {said}"
+
+
+def directory() -> str:
+    path = user("mktemp -d /home/user/sockets.XXXXXX")
+    CLEANUP.callback(user, f"rm -rf {path}")
+    return path
+
+
+def launch(words: str) -> str:
+    job = user(f"clusterctl {words}").split(".")[0]
+    CLEANUP.callback(attempt, f"clusterctl job kill -s KILL {job}")
+    return job
+
+
+def log_until(job: str, word: str) -> None:
+    follow, lines = ["timeout", str(PATIENCE_S), "clusterctl", "job", "logs", "-f", job], []
+    with subprocess.Popen(follow, stdout=subprocess.PIPE, text=True) as log:
+        assert log.stdout
+        for line in log.stdout:
+            lines.append(line.rstrip())
+            if lines[-1] == word or "Error" in line:
+                break
+        log.terminate()
+    assert word in lines, "\n".join([f"job {job} has not said {word}:", *lines])
+
+
+def start(options: str, program: str = PROGRAM) -> str:
+    job = launch(f"run -d {options} -- python3 -Suc {shlex.quote(program)}")
+    log_until(job, "ready")
+    return job
+
+
+def finish(job: str) -> None:
+    user(f"clusterctl job kill -s USR1 {job}")
+    log_until(job, "done")
+
+
+def move() -> None:
+    job = start(IN_TMP)
+    assert "tcp 127.0.0.1:" in user(f"clusterctl job move {job} --to node2 --dry-run")
+    for node in "node2", "node1":
+        user(f"clusterctl job move {job} --to {node}")
+    finish(job)
+
+
+def checkpoint() -> None:
+    """The first checkpoint must leave the sockets of the running job as they were."""
+    job, store = start(f"--cwd {directory()}"), directory()
+    user(f"clusterctl checkpoint {job} --to {store}/first")
+    refused(f"restore {store}/first", "is in use on node1")
+    user(f"clusterctl checkpoint {job} --to {store}/second --stop")
+    finish(launch(f"restore {store}/second"))
+
+
+def rollback() -> None:
+    job = start(IN_TMP)
+    user(f"clusterctl checkpoint {job}")
+    user(f"clusterctl restore {job}")
+    finish(job)
+
+
+def outside() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        program = PRELUDE + f"""
+s = create_connection({server.getsockname()})
+s.recv(1, MSG_PEEK)
+wait()
+assert s.recv(9) == b'unread'
+try:
+    s.recv(9)
+except ConnectionResetError:
+    print('done')
+"""
+
+        def connected(options: str) -> tuple[str, socket.socket]:
+            job = launch(f"run -d {options} -- python3 -Suc {shlex.quote(program)}")
+            peer = CLEANUP.enter_context(server.accept()[0])
+            peer.send(b"unread")
+            log_until(job, "ready")
+            return job, peer
+
+        server.settimeout(PATIENCE_S)
+        (job, peer), store = connected(IN_TMP), directory()
+        refused(f"checkpoint {job} --to {store}/file", "--reset-connections")
+        refused(f"job move {job} --to node2", "--reset-connections")
+        user(f"clusterctl checkpoint {job} --to {store}/file --reset-connections")
+        finish(launch(f"restore {store}/file"))
+        user(f"clusterctl job move {job} --to node2 --reset-connections")
+        finish(job)
+        peer.settimeout(PATIENCE_S)
+        try:
+            raise AssertionError(f"the peer has read {peer.recv(1)!r} instead of a reset")
+        except ConnectionResetError:
+            pass
+        job, _ = connected(f"{IN_TMP} --reset-connections")
+        user(f"clusterctl checkpoint {job}")
+        user(f"clusterctl restore {job}")
+        finish(job)
+
+
+def refusals() -> None:
+    cases = {
+        "s = create_server((gethostbyname('node1'), 0))": "an address of the present home",
+        "s = socket(); s.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'lo')": "bound to a device",
+    }
+    for setup, reason in cases.items():
+        refused(f"job move {start(IN_TMP, f'{PRELUDE}{setup}; wait()')} --to node2", reason)
+    program = PRELUDE + "s = create_server(('', 7391)); wait(); print('done')"
+    job = start(IN_TMP, program)
+    user(f"clusterctl job move {job} --to node2")
+    other = start(IN_TMP, program)
+    refused(f"job move {other} --to node2", "port tcp 0.0.0.0:7391 is in use on node2")
+    finish(job)
+    finish(other)
+
+
+def rights() -> None:
+    """Root's job keeps a privileged port, and a checkpoint file does not give a user one."""
+    program = shlex.quote(PRELUDE + "s = create_server(('127.0.0.1', 791)); wait(); print('done')")
+    job, store = sh(f"clusterctl run -d {IN_TMP} -- python3 -Suc {program}").strip(), directory()
+    CLEANUP.callback(subprocess.run, ["clusterctl", "job", "kill", "-s", "KILL", job])
+    log_until(job, "ready")
+    sh(f"clusterctl job move {job} --to node2 && clusterctl job kill -s USR1 {job}")
+    log_until(job, "done")
+    floor = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+    CLEANUP.callback(floor.write_text, floor.read_text())
+    floor.write_text("700")
+    job = launch(f"run -d {IN_TMP} -- python3 -Suc {program}")
+    log_until(job, "ready")
+    user(f"clusterctl checkpoint {job} --to {store}/file")
+    floor.write_text("1024")
+    refused(f"checkpoint {job} --to {store}/other", "could not create")
+    finish(job)
+    user(f"clusterctl job wait {job}")
+    done = attempt(f"clusterctl restore {store}/file")
+    assert done.returncode != 0 and "Permission denied" in done.stderr, done.stderr
+
+
+def leave() -> None:
+    job = start(f"--cwd {user('mktemp -d /home/user/sockets.XXXXXX')}")
+    assert "ports that would be on" in sh("clusterctl drain node1 --carry --dry-run")
+    result = json.loads(sh("clusterctl drain node1 --carry -o json"))
+    outcome = next(it for it in result["jobs"] if it["job"] == int(job))
+    assert result["safe"] and any(it.startswith("udp [::1]:") for it in outcome["ports"]), result
+    CLEANUP.pop_all()
+    print(job)
+
+
+if sys.argv[1] == "finish":
+    finish(sys.argv[2])
+elif sys.argv[1] == "leave":
+    with CLEANUP:
+        leave()
+else:
+    failed = []
+    for way in sys.argv[1:]:
+        try:
+            with CLEANUP:
+                globals()[way]()
+            print(f"{way}: ok", flush=True)
+        except AssertionError as error:
+            print(f"{way}: {error}", flush=True)
+            failed.append(way)
+    sys.exit(f"failed: {failed}" if failed else 0)

@@ -1,0 +1,208 @@
+//! The ports that a job needs in its home's network, and whether they are free on this node.
+//!
+//! The module's own `bind` has the last word. This finds a conflict before the job is frozen or
+//! ended, and can name the port.
+
+use super::check::Candidate;
+use super::requests::{Blocked, Cause};
+use super::{links, Relocator};
+use crate::cluster::record::JobRecord;
+use crate::host::cgroup;
+use anyhow::{bail, Context, Result};
+use ckpt::object::fd::inet::{Inet, Role};
+use ckpt::object::fd::node_socket::Holder;
+use ckpt::object::fd::FileKind;
+use ckpt::stored::Images;
+use holon_uapi::proc::ROLE_SURROGATE;
+use procfs::net::{self, TcpState};
+use procfs::ProcError;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+/// How many ports a plan names for one job.
+const SHOWN_MAX: usize = 12;
+
+/// What a socket does with its port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Use {
+    /// It listens, or is only bound.
+    Listener,
+    Datagram,
+    /// It is an end of a TCP connection, and can share the port with others.
+    Connection,
+}
+
+/// The port of a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Port {
+    used: Use,
+    address: SocketAddr,
+}
+
+impl Port {
+    fn new(used: Use, address: SocketAddr) -> Self {
+        Self { used, address: SocketAddr::new(address.ip().to_canonical(), address.port()) }
+    }
+
+    fn conflicts_with(self, other: Self) -> bool {
+        let covers = |one: SocketAddr, other: SocketAddr| {
+            one.ip() == other.ip()
+                || one.ip().is_unspecified() && (one.is_ipv6() || other.is_ipv4())
+        };
+        self.address.port() == other.address.port()
+            && (self.used == Use::Datagram) == (other.used == Use::Datagram)
+            && (self.used, other.used) != (Use::Connection, Use::Connection)
+            && (covers(self.address, other.address) || covers(other.address, self.address))
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", if self.used == Use::Datagram { "udp" } else { "tcp" }, self.address)
+    }
+}
+
+/// An open socket of this node.
+struct Socket {
+    port: Port,
+    inode: u64,
+    uid: u32,
+}
+
+/// A kernel without IPv6 lacks those tables.
+fn both<T>(tables: [Result<Vec<T>, ProcError>; 2]) -> Result<Vec<T>> {
+    let present = tables.into_iter().filter(|it| !matches!(it, Err(ProcError::NotFound(_))));
+    let tables: Result<Vec<_>, _> = present.collect();
+    Ok(tables.context("cannot list the node's sockets")?.into_iter().flatten().collect())
+}
+
+/// This leaves out the remains of closed connections, which do not keep a job from its ports.
+fn sockets() -> Result<Vec<Socket>> {
+    let tcp = both([net::tcp(), net::tcp6()])?.into_iter().map(|it| {
+        let used = if it.state == TcpState::Listen { Use::Listener } else { Use::Connection };
+        Socket { port: Port::new(used, it.local_address), inode: it.inode, uid: it.uid }
+    });
+    let udp = both([net::udp(), net::udp6()])?.into_iter().map(|it| Socket {
+        port: Port::new(Use::Datagram, it.local_address),
+        inode: it.inode,
+        uid: it.uid,
+    });
+    Ok(tcp.chain(udp).filter(|it| it.inode != 0).collect())
+}
+
+fn socket_inodes(links: &[PathBuf]) -> HashSet<u64> {
+    let inode = |link: &PathBuf| {
+        let name = link.parent().filter(|it| it.ends_with("fd")).and(link.read_link().ok())?;
+        name.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    links.iter().filter_map(inode).collect()
+}
+
+/// The ports of those of a job's processes that are at home.
+pub(super) fn of_job(job: &Candidate) -> Result<Vec<Port>, Blocked> {
+    let own = socket_inodes(&job.links()?);
+    if own.is_empty() {
+        return Ok(Vec::new());
+    }
+    let all = sockets().map_err(|error| Blocked::new(Cause::Job, error))?;
+    let ports = all.iter().filter(|it| own.contains(&it.inode)).map(|it| it.port);
+    // A connection that uses another address is reset, and then has no port.
+    let kept = ports.filter(|it| it.used != Use::Connection || it.address.ip().is_loopback());
+    Ok(BTreeSet::from_iter(kept).into_iter().collect())
+}
+
+/// The ports of a saved job.
+pub(super) fn of_images(images: &Images) -> Vec<Port> {
+    let single = |it: &Inet| match it.role() {
+        Role::Datagram => Some(Port::new(Use::Datagram, it.local())),
+        Role::Listener | Role::Unconnected => Some(Port::new(Use::Listener, it.local())),
+        _ => None,
+    };
+    let mut ports = BTreeSet::new();
+    for kind in images.frozen.iter().flat_map(|it| &it.files.descriptions) {
+        let FileKind::NodeSocket(socket) = kind else { continue };
+        let Some(set) = socket.set() else { continue };
+        ports.extend(set.singles.iter().filter_map(single));
+        let ends = set.connections.iter().flat_map(|it| [&it.client, &it.server]);
+        let open = ends.filter(|it| it.holder == Holder::Process);
+        ports.extend(open.map(|it| Port::new(Use::Connection, it.socket.local())));
+    }
+    ports.into_iter().filter(|it| it.address.port() != 0).collect()
+}
+
+/// The ports at which others can reach a job.
+pub(super) fn summary(ports: &[Port]) -> Vec<String> {
+    let served = Vec::from_iter(ports.iter().filter(|it| it.used != Use::Connection));
+    let mut shown = Vec::from_iter(served.iter().take(SHOWN_MAX).map(ToString::to_string));
+    if served.len() > SHOWN_MAX {
+        shown.push(format!("and {} more", served.len() - SHOWN_MAX));
+    }
+    shown
+}
+
+/// Fails if a socket of this node has one of the ports, unless it is one of the job `except`.
+pub(super) fn check_free(it: &Relocator, ports: &[Port], except: Option<&JobRecord>) -> Result<()> {
+    if ports.is_empty() {
+        return Ok(());
+    }
+    let numbers: HashSet<_> = ports.iter().map(|it| it.address.port()).collect();
+    let mut taken = sockets()?;
+    taken.retain(|it| numbers.contains(&it.port.address.port()));
+    if let Some((record, init)) = except.and_then(|job| Some((job, it.jobs.inits.get(job.job)?))) {
+        let pids = cgroup::processes(init.instance)?;
+        let own = socket_inodes(&links::of_processes(pids.into_iter()));
+        // The sockets of a process on another node have no descriptor here.
+        let known = it.node.device.iter().flat_map(|it| it.processes()).flatten();
+        let is_spread = known.filter(|it| it.job == record.job).any(|it| it.role == ROLE_SURROGATE);
+        taken.retain(|it| !(own.contains(&it.inode) || is_spread && it.uid == record.account.uid));
+        // The job may have closed a socket between the two listings.
+        let remaining: HashSet<_> = sockets()?.iter().map(|it| it.inode).collect();
+        taken.retain(|it| remaining.contains(&it.inode));
+    }
+    match ports.iter().find(|port| taken.iter().any(|it| port.conflicts_with(it.port))) {
+        Some(port) => bail!("the job's port {port} is in use on {}", it.node.name()),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    fn port(used: Use, address: &str) -> Port {
+        Port::new(used, address.parse().expect("an address"))
+    }
+
+    #[test]
+    fn only_connections_share_a_port() {
+        use Use::{Connection, Datagram, Listener};
+        let cases = [
+            (port(Listener, "127.0.0.1:80"), port(Listener, "0.0.0.0:80"), true),
+            (port(Listener, "[::]:80"), port(Connection, "10.0.0.1:80"), true),
+            (port(Datagram, "[::ffff:127.0.0.1]:80"), port(Datagram, "127.0.0.1:80"), true),
+            (port(Listener, "[::1]:80"), port(Listener, "0.0.0.0:80"), false),
+            (port(Listener, "127.0.0.1:80"), port(Listener, "10.0.0.1:80"), false),
+            (port(Listener, "127.0.0.1:80"), port(Datagram, "127.0.0.1:80"), false),
+            (port(Connection, "127.0.0.1:80"), port(Connection, "127.0.0.1:80"), false),
+        ];
+        for (one, other, expected) in cases {
+            assert_eq!([one.conflicts_with(other), other.conflicts_with(one)], [expected; 2]);
+        }
+    }
+
+    #[test]
+    fn a_listener_is_found_through_its_descriptor() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let own =
+            socket_inodes(&links::of_processes([std::process::id().cast_signed()].into_iter()));
+        let all = sockets().expect("the tables");
+        let ports =
+            Vec::from_iter(all.iter().filter(|it| own.contains(&it.inode)).map(|it| it.port));
+        let name = format!("tcp {}", listener.local_addr().expect("bound"));
+        assert!(summary(&ports).contains(&name), "{ports:?}");
+    }
+}
