@@ -11,6 +11,7 @@ mod launcher;
 pub(super) mod learned;
 pub(super) mod login;
 mod memory_policies;
+mod numpy;
 mod pools;
 pub(super) mod ps;
 mod requests;
@@ -26,6 +27,7 @@ use crate::support::cluster::{as_user, eventually, Cluster, Process, SOON};
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
+use crate::support::software;
 use crate::support::tasks::{four_tasks, number_of, tasks};
 
 pub(crate) const ALL: &[Scenario] = &[
@@ -38,6 +40,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("balance-transfers-moved", transfers::moved).packaged(),
     long("balance-transfers-saved", transfers::saved).packaged(),
     long("balance-launcher", launcher::run).packaged(),
+    long("balance-numpy", numpy::run).packaged().prepared_by(software::prepare),
     long("balance-pools", pools::multiprocessing).packaged(),
     long("balance-executors", pools::executors).packaged(),
     long("balance-pool-libraries", pools::libraries).packaged(),
