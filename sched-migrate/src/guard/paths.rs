@@ -89,6 +89,27 @@ const ONLY_AT_HOME: &[&[u8]] = &[
     b"/sys/kernel/tracing",
 ];
 
+/// What monitors keep open, and no machine or kernel configuration lacks.
+const COMMON: &[&[u8]] = &[
+    b"/proc",
+    b"/proc/cpuinfo",
+    b"/proc/diskstats",
+    b"/proc/interrupts",
+    b"/proc/loadavg",
+    b"/proc/meminfo",
+    b"/proc/partitions",
+    b"/proc/softirqs",
+    b"/proc/stat",
+    b"/proc/sys/fs/file-nr",
+    b"/proc/sys/kernel/hostname",
+    b"/proc/uptime",
+    b"/proc/vmstat",
+    b"/proc/zoneinfo",
+    b"/sys/devices/system/cpu/online",
+    b"/sys/devices/system/cpu/possible",
+    b"/sys/devices/system/cpu/present",
+];
+
 /// Decides which file an absolute path stands for.
 pub fn source<'a>(path: &'a [u8], access: Access, reader: &dyn Reader) -> Source<'a> {
     let source = match process_entry(path) {
@@ -128,11 +149,13 @@ fn is_job_cgroup(path: &[u8]) -> bool {
 /// Where the cgroup hierarchy is mounted.
 pub const CGROUPS: &[u8] = b"/sys/fs/cgroup";
 
-/// The name of a file in a job's cgroup. That cgroup has another name on each home of the job.
-pub fn job_cgroup_file(path: &[u8]) -> Option<&[u8]> {
+/// The number of the job in whose cgroup a file is, and the file's name. That cgroup has another
+/// name on each home of the job.
+pub fn job_cgroup_file(path: &[u8]) -> Option<(u32, &[u8])> {
     let mut names = path.rsplit(|byte| *byte == b'/');
-    let (file, directory) = (names.next()?, names.next()?);
-    (is_within(path, CGROUPS) && directory.starts_with(b"holon-job-")).then_some(file)
+    let (file, instance) = (names.next()?, names.next()?.strip_prefix(b"holon-job-")?);
+    let job = number(instance.split(|byte| *byte == b'.').next()?)?;
+    is_within(path, CGROUPS).then_some((job, file))
 }
 
 /// An entry of a process on this node.
@@ -200,26 +223,12 @@ pub fn can_reopen(path: &[u8], writes: bool) -> bool {
     }
 }
 
-/// Whether a job's next home has this path too, whatever its hardware and its other jobs are.
-pub fn is_on_every_home(path: &[u8]) -> bool {
-    let is_directly_in = |top: &[u8]| {
-        let name = path.strip_prefix(top).and_then(|rest| rest.strip_prefix(b"/"));
-        name.is_some_and(|name| !name.contains(&b'/'))
-    };
+/// Whether the next home of `job` has this path too, whatever its hardware and its other jobs are.
+pub fn is_on_every_home(path: &[u8], job: u32) -> bool {
     match process_entry(path) {
         // A restore opens files before it has installed the descriptors.
         Some((_, entry)) => !entry.starts_with(b"fdinfo/"),
-        None => {
-            let common: [&[u8]; 6] = [
-                b"/proc",
-                b"/proc/pressure",
-                b"/proc/sys/fs",
-                b"/proc/sys/kernel",
-                b"/proc/sys/vm",
-                b"/sys/devices/system/cpu",
-            ];
-            path == b"/proc" || common.into_iter().any(is_directly_in) || is_job_cgroup(path)
-        }
+        None => COMMON.contains(&path) || job_cgroup_file(path).is_some_and(|it| it.0 == job),
     }
 }
 

@@ -119,20 +119,22 @@ fn only_substituted_relatives_are_replaced() {
 #[test]
 fn a_new_home_has_the_files_of_processes_and_of_the_jobs_cgroup() {
     let limit = b"/sys/fs/cgroup/user.slice/user-1000.slice/holon-job-7.0.scope/cpu.max";
-    assert_eq!(job_cgroup_file(limit), Some(&b"cpu.max"[..]));
-    assert!(is_on_every_home(limit));
+    assert_eq!(job_cgroup_file(limit), Some((7, &b"cpu.max"[..])));
+    assert!(is_on_every_home(limit, 7));
+    assert!(!is_on_every_home(limit, 5), "a monitor would get the figures of its own job");
     for path in ["/proc", "/proc/meminfo", "/proc/7/task/8/stat", "/sys/devices/system/cpu/online"]
     {
-        assert!(is_on_every_home(path.as_bytes()), "{path}");
+        assert!(is_on_every_home(path.as_bytes(), 7), "{path}");
     }
     for path in [
         "/proc/7/fdinfo/3",
         "/proc/irq/9/smp_affinity",
+        "/proc/pressure/cpu",
         "/sys/class/hwmon/hwmon0/temp1_input",
         "/sys/devices/system/cpu/cpu63/online",
         "/sys/fs/cgroup/system.slice/cron.service/cpu.max",
         "/home/holon-job-7.0.scope/cpu.max",
     ] {
-        assert!(!is_on_every_home(path.as_bytes()), "{path}");
+        assert!(!is_on_every_home(path.as_bytes(), 7), "{path}");
     }
 }

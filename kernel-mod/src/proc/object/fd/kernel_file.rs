@@ -29,15 +29,10 @@ const VERSION_WITHOUT: u32 = 8;
 /// The last one that would look for a file of the job's cgroup under its old path.
 const VERSION_WITHOUT_CGROUP: u32 = 9;
 
-/// An inspection does not always know the target.
-fn has_peer_with(version: u32) -> bool {
-    let mut peers = Slot::all().filter(|slot| net::is_up(*slot)).filter_map(net::peer);
-    peers.any(|(_, it, _)| it.module_version == version)
-}
-
-/// Whether every node can restore such a file.
+/// Whether every node can restore such a file. An inspection does not always know the target.
 fn is_supported() -> bool {
-    !has_peer_with(VERSION_WITHOUT)
+    let mut peers = Slot::all().filter(|slot| net::is_up(*slot)).filter_map(net::peer);
+    !peers.any(|(_, it, _)| it.module_version == VERSION_WITHOUT)
 }
 
 /// Whether it belongs to the system view.
@@ -74,8 +69,11 @@ fn path_to_reopen(file: &FileRef, info: &FileInfo) -> Option<Vec<u8>> {
 #[inline(never)]
 pub(crate) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
     let is_known = |path: Vec<u8>| {
-        paths::is_on_every_home(&path)
-            && (paths::job_cgroup_file(&path).is_none() || !has_peer_with(VERSION_WITHOUT_CGROUP))
+        let is_found = || {
+            tree.reader_version > VERSION_WITHOUT_CGROUP && file.info().kind != file_ref::KIND_DIR
+        };
+        tree.all.first().is_some_and(|it| paths::is_on_every_home(&path, it.process.job.0))
+            && (paths::job_cgroup_file(&path).is_none() || is_found())
     };
     tree.copies_state && path_to_reopen(file, &file.info()).is_some_and(is_known)
 }
@@ -142,7 +140,9 @@ pub(crate) fn open(wanted: &KernelFile) -> Result<FileRef> {
         true => sysview::open_own,
         false => FileRef::open_no_symlinks,
     };
-    let in_cgroup = paths::job_cgroup_file(&wanted.path).map(in_own_cgroup).transpose()?;
+    // In any other move, the cgroup keeps its name, and may be that of another job.
+    let in_cgroup = paths::job_cgroup_file(&wanted.path).filter(|_| job::is_arriving());
+    let in_cgroup = in_cgroup.map(|(_, name)| in_own_cgroup(name)).transpose()?;
     let name = in_cgroup.as_deref().unwrap_or(&wanted.path);
     let file = open(name, wanted.flags & path::FLAGS_KEPT, wanted.mode)?;
     if !path::is_node_local(&file.info()) {
