@@ -149,6 +149,10 @@ fn attack(words: &[String]) -> Result<BTreeMap<u8, u64>, String> {
         let len = ears.hear(&mut packet).map_err(|e| format!("hears nothing: {e}"))?;
         let heard = first(&packet[..len], from, to, port);
         let Some((port, good)) = heard.filter(|(_, good)| !is_daemons(good)) else { continue };
+        // Heartbeats alone could use up the count, or the session, before any page is on its way.
+        if total == 0 && good[KIND] == DatagramKind::Link.number() {
+            continue;
+        }
         for _ in 0..VARIANTS {
             // Keep going if the send queue is full.
             let _ = mouth.say(&udp(port, &changed(good, &mut rng)));
