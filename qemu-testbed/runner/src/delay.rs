@@ -24,13 +24,13 @@ pub(crate) fn choose(delay: Duration) {
     DELAY.get_or_init(|| delay);
 }
 
-pub(crate) fn is_on() -> bool {
-    DELAY.get().is_some_and(|delay| !delay.is_zero())
+pub(crate) fn per_step() -> Duration {
+    DELAY.get().copied().unwrap_or_default()
 }
 
 /// Precedes each command or copy in a guest, and each change of its power or links.
 pub(crate) fn before_step() {
-    thread::sleep(DELAY.get().copied().unwrap_or_default());
+    thread::sleep(per_step());
 }
 
 #[cfg(test)]

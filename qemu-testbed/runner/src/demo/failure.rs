@@ -12,19 +12,21 @@ use crate::support::{checks, evidence};
 const SHOWN_LINES: usize = 4;
 const SHOWN_CHARACTERS: usize = 200;
 
-/// Saves the cluster's logs, and returns the lines that state the cause.
-pub(super) fn explain(cluster: &mut Cluster, dir: &Path, error: &Error) -> Vec<String> {
+/// Saves the logs, and returns a few lines on the cause. There is no cluster if it did not start.
+pub(super) fn explain(mut cluster: Option<&mut Cluster>, dir: &Path, error: &Error) -> String {
     let error = format!("{error:#}");
     let mut lines = shortened(&error);
-    lines.extend(evidence::stopped_daemons(cluster));
-    let warning = checks::consoles(cluster).err().map(|warning| format!("{warning:#}"));
-    lines.extend(warning.filter(|warning| *warning != error));
-    if let Some(saved) = evidence::save(cluster, dir) {
+    if let Some(cluster) = cluster.as_deref_mut() {
+        lines.extend(evidence::failed_daemons(cluster));
+        let warning = checks::consoles(cluster).err().map(|warning| format!("{warning:#}"));
+        lines.extend(warning.filter(|warning| *warning != error));
+    }
+    if let Some(saved) = evidence::save(cluster.as_deref(), dir) {
         if fs::write(saved.join("error.txt"), error + "\n").is_ok() {
             lines.push(format!("The whole error and the nodes' logs are in {}.", saved.display()));
         }
     }
-    lines
+    format!("The demo has failed:\n  {}", lines.join("\n  "))
 }
 
 fn shortened(error: &str) -> Vec<String> {

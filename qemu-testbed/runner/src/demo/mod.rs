@@ -45,7 +45,13 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
     build::with_template(consent, Some(SIZE.shape()))?;
     let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
     let spec = Spec { size: SIZE, seed: SEED, payload, encryption, balance: Balance::All };
-    let cluster = Cluster::up_with(dir, spec)?;
+    let cluster = match Cluster::up_with(dir, spec) {
+        Ok(cluster) => cluster,
+        Err(error) => {
+            println!("\n{}", failure::explain(None, dir, &error));
+            return Ok(ExitCode::FAILURE);
+        }
+    };
     println!("\nThree nodes are up after {:.0} s.", started.elapsed().as_secs_f64());
 
     let mut story = Story::new(cluster);
@@ -59,7 +65,7 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
         rows.push((*title, result.is_ok(), story.verified() - before, began.elapsed()));
         if let Err(error) = result {
             // The next part would replace disks and journals, and fail for the same reason.
-            cause = Some(failure::explain(story.cluster(), dir, &error));
+            cause = Some(failure::explain(Some(story.cluster()), dir, &error));
             break;
         }
     }
@@ -75,8 +81,8 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
         println!("{title:width$} {:>27}", "not run");
     }
     println!("Total time: {:.0} s.", started.elapsed().as_secs_f64());
-    if let Some(lines) = &cause {
-        println!("\nThe demo has failed:\n  {}", lines.join("\n  "));
+    if let Some(cause) = &cause {
+        println!("\n{cause}");
     }
     stopped.map(|()| if cause.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -135,11 +135,11 @@ fn identify(instance: &mut Instance, node: usize, boot: Boot) -> Result<()> {
     })?;
     ssh.open_shared()?;
     if boot == Boot::Warm {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64();
+        let now = (SystemTime::now() + delay::per_step()).duration_since(UNIX_EPOCH)?.as_secs_f64();
         let id = fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().replace('-', "");
         ssh.sh(&format!("/usr/local/lib/testbed/identity {node} {now:.3} {id} && sync"))?;
     }
-    if delay::is_on() {
+    if !delay::per_step().is_zero() {
         ssh.sh(delay::STOP_WRITEBACK)?;
     }
     Ok(())

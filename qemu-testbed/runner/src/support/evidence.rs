@@ -13,7 +13,8 @@ use crate::ui;
 const JOURNAL_MAX: Duration = Duration::from_secs(60);
 
 /// Copies the journals, console logs and packet captures of a failed cluster to a new directory.
-pub(crate) fn save(cluster: &Cluster, dir: &Path) -> Option<PathBuf> {
+/// A cluster that did not start has left no journals.
+pub(crate) fn save(cluster: Option<&Cluster>, dir: &Path) -> Option<PathBuf> {
     let saved = copy(cluster, dir);
     match &saved {
         Ok(to) => ui::note(format!("journals, consoles and captures are in {}", to.display())),
@@ -22,18 +23,20 @@ pub(crate) fn save(cluster: &Cluster, dir: &Path) -> Option<PathBuf> {
     saved.ok()
 }
 
-fn copy(cluster: &Cluster, dir: &Path) -> Result<PathBuf> {
+fn copy(cluster: Option<&Cluster>, dir: &Path) -> Result<PathBuf> {
     let mut names = (1..).map(|number| dir.join(format!("failed-{number}")));
     let to = names.find(|path| !path.exists()).context("no free name")?;
     fs::create_dir_all(to.join("capture"))?;
-    for node in 1..=cluster.len() {
-        let line = "journalctl -b -o short-monotonic";
-        if let Ok(output) = cluster.capture_within(node, line, JOURNAL_MAX) {
-            fs::write(to.join(format!("node{node}.journal.log")), output.stdout)?;
+    if let Some(cluster) = cluster {
+        for node in 1..=cluster.len() {
+            let line = "journalctl -b -o short-monotonic";
+            if let Ok(output) = cluster.capture_within(node, line, JOURNAL_MAX) {
+                fs::write(to.join(format!("node{node}.journal.log")), output.stdout)?;
+            }
         }
     }
     for (subdir, extension) in [("", "log"), ("capture", "")] {
-        for entry in fs::read_dir(dir.join(subdir))?.flatten() {
+        for entry in fs::read_dir(dir.join(subdir)).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().ends_with(extension) {
                 fs::copy(entry.path(), to.join(subdir).join(entry.file_name()))?;
             }
@@ -42,13 +45,15 @@ fn copy(cluster: &Cluster, dir: &Path) -> Result<PathBuf> {
     Ok(to)
 }
 
-/// The last message of each daemon that does not run although its node does.
-pub(crate) fn stopped_daemons(cluster: &Cluster) -> Vec<String> {
-    const LINE: &str = "systemctl is-active -q holond || journalctl -q -b -t holond -o cat -n 1";
-    let last_message = |node| {
-        let output = cluster.capture_within(node, LINE, JOURNAL_MAX).ok()?;
-        let message = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        (!message.is_empty()).then(|| format!("holond is not running on node{node}: {message}"))
-    };
-    (1..=cluster.len()).filter_map(last_message).collect()
+/// The last messages of each daemon that has failed, or that systemd keeps restarting.
+pub(crate) fn failed_daemons(cluster: &Cluster) -> Vec<String> {
+    const LINE: &str = "case $(systemctl is-active holond) in failed|activating) \
+                        journalctl -q -b -t holond -o cat -n 2; esac";
+    let mut lines = Vec::new();
+    for node in 1..=cluster.len() {
+        let Ok(output) = cluster.capture_within(node, LINE, JOURNAL_MAX) else { continue };
+        let messages = String::from_utf8_lossy(&output.stdout);
+        lines.extend(messages.lines().map(|it| format!("holond has failed on node{node}: {it}")));
+    }
+    lines
 }

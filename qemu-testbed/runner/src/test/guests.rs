@@ -116,7 +116,7 @@ impl Plan {
                 let Some(mut cluster) = self.start(dir, spec, tally)? else { break };
                 let passed = self.run_on(dir, &mut cluster, &mut group, tally)?;
                 if !passed {
-                    evidence::save(&cluster, dir);
+                    evidence::save(Some(&cluster), dir);
                 }
                 if !self.keep {
                     cluster.down()?;
