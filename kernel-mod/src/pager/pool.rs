@@ -28,7 +28,8 @@ pub(crate) const LOW_WATERMARK: u64 = CHUNK_MB << 20 >> 13;
 
 /// Maximum memory, in MiB, that this node's processes may have on other nodes in total, whether
 /// swapped out or not yet fetched after a move. It starts as twice the node's memory, but at least
-/// 16384 more than that memory. The page descriptors take 1/57 of the most that was ever in use.
+/// 16384 more than that memory. The pool of page descriptors grows on demand and never shrinks.
+/// It takes 18 MiB of local memory for each GiB.
 pub(crate) static MAX_MB: AtomicU64 = AtomicU64::new(0);
 
 /// Prevents tasks that see the same shortage from adding a chunk each.
