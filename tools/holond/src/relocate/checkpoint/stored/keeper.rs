@@ -162,6 +162,7 @@ fn store_if_due(it: &Relocator, job: u32, work: &mut Work, progress: Progress<'_
     let interval = own_interval(&record).filter(|_| work.next_checkpoint.is_due());
     let Some(interval) = interval else { return };
     let Err(Blocked { error, .. }) = store_now(it, job, 0, false, work, progress) else { return };
+    record_failure(it, job, &error.why);
     let pause = RETRY_TIME.saturating_mul(2u32.saturating_pow(work.failures));
     work.next_checkpoint = Timer::after(pause.min(interval));
     work.failures = work.failures.saturating_add(1);
@@ -184,8 +185,7 @@ fn record_failure(it: &Relocator, job: u32, why: &str) {
     if !it.cluster.has_quorum() && it.node.config.nodes.len() >= NODES_MIN {
         return;
     }
-    let periodic = running(it, job).ok().filter(|record| own_interval(record).is_some());
-    if let Some(failing) = periodic.and_then(|record| record.with_failure(why)) {
+    if let Some(failing) = running(it, job).ok().and_then(|record| record.with_failure(why)) {
         it.cluster.change_job(job, |record| record.failing = Some(failing));
     }
 }
@@ -209,8 +209,7 @@ pub(super) fn store_now(
             reset_connections,
         };
         save::take(it, job, &mut chain.writer, &mut chain.memo, options, progress)
-    });
-    let stored = stored.inspect_err(|blocked| record_failure(it, job, &blocked.error.why))?;
+    })?;
     // The job gets time to run even if a checkpoint takes longer than the interval.
     let interval = record.checkpoints.interval().unwrap_or_default();
     let least =
