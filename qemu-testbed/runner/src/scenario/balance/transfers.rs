@@ -20,7 +20,7 @@ pub(super) fn moved(cluster: &mut Cluster) -> Result<()> {
 
 /// The job continues after one checkpoint, is restored from the next, and so on.
 pub(super) fn saved(cluster: &mut Cluster) -> Result<()> {
-    const ADDRESS: &str = "10.77.0.141";
+    const ADDRESS: &str = "10.77.0.113";
     const FILE: &str = "/var/tmp/transfers.checkpoint";
     let program = format!("{PROGRAMS}/transfers {TIMEOUT_S} {ADDRESS}");
     let job = cluster.run(1, &format!("--portable --cwd / --addr {ADDRESS}/24 -- {program}"))?;
