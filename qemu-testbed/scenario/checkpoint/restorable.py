@@ -104,7 +104,7 @@ step("alone")
     shown = user(f"{ON_NODE2} clusterctl job show {job.number}")
     print(shown, flush=True)
     assert "checkpoints have been failing" in shown and words in shown
-    as_other = "setpriv --reuid nobody --regid nogroup --clear-groups"
+    as_other = "setpriv --reuid nobody --regid nogroup --groups holon"
     seen = json.loads(sh(f"{as_other} clusterctl job show {job.number} -o json"))
     assert "reason" not in seen["checkpoint_failure"], seen
 
@@ -145,7 +145,7 @@ step(f"error {udp.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)}")
     job = program("tandem", source, f"--tandem --addr {ADDRESS}/24")
     proceed(job)
     fails_with(job, words)
-    is_not_stopped(job, words)
+    is_not_stopped(job, "invalid socket errors")
     assert "interrupted" not in job.log()
     proceed(job)
     job.says("error 512")
