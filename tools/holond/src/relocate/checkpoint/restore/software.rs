@@ -53,10 +53,13 @@ impl Software {
         all.retain(|it| !is_in_etc(it) || it.content.is_some());
         let is_hidden =
             |it: &SystemFile| account.sandbox.is_some() && !sandbox::shows(path_of(&it.path));
-        as_user(account, || {
-            all.retain(|it| is_in_etc(it) || is_hidden(it) || !is_installed(it, digests));
-            Ok(())
-        })?;
+        // Most drafts of a tandem job have none, and its replies wait for this.
+        if !all.is_empty() {
+            as_user(account, || {
+                all.retain(|it| is_in_etc(it) || is_hidden(it) || !is_installed(it, digests));
+                Ok(())
+            })?;
+        }
         let missing = all.into_iter().map(|it| Missing::new(reader, it)).collect::<Result<_>>()?;
         Ok(Self { missing, owner: if is_trusted { (0, 0) } else { (account.uid, account.gid) } })
     }
