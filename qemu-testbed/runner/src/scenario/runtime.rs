@@ -29,7 +29,7 @@ const fn listed(scenario: Scenario) -> Scenario {
 
 const WORK: &str = "/home/user/runtime";
 /// The time limit for some rounds, the first of which includes the program's start.
-const ROUNDS_MAX_S: u32 = 240;
+const ROUNDS_MAX_S: u32 = 360;
 
 #[derive(Clone, Copy)]
 struct Program {
@@ -78,19 +78,23 @@ fn run(cluster: &mut Cluster, programs: &[Program]) -> Result<()> {
     cluster.sh(1, &format!("chmod -R a+rX {WORK}/files"))?;
     with_software(cluster, |cluster| {
         let mut jobs = Vec::new();
-        let result =
-            programs.iter().try_for_each(|it| Job::start(cluster, *it).map(|it| jobs.push(it)));
+        // One at a time, because a start takes all the CPU time that an emulated guest can get.
+        let result: Result<()> = programs.iter().try_for_each(|program| {
+            let mut job = Job::start(cluster, *program)?;
+            job.step("start", |job| job.has_computed(cluster, job.watch(cluster, "")?));
+            jobs.push(job);
+            Ok(())
+        });
         let result = result.and_then(|()| disturb(cluster, &mut jobs, &software, &on_host));
         let cleaned = clean_up(cluster, &jobs);
         let failures: Vec<_> = jobs.into_iter().flat_map(|job| job.failures).collect();
-        ensure!(failures.is_empty(), "{}", failures.join("\n"));
+        ensure!(failures.is_empty(), "these have failed: {}", failures.join("; "));
         result.and(cleaned)
     })
 }
 
 /// A program that fails a step takes part in the later ones, and does not hold up the others.
 fn disturb(cluster: &Cluster, jobs: &mut [Job], software: &Software, dir: &Path) -> Result<()> {
-    all_compute(cluster, jobs, "start", "")?;
     for job in &mut *jobs {
         job.step("move", |job| job.migrate(cluster));
     }
@@ -102,14 +106,14 @@ fn disturb(cluster: &Cluster, jobs: &mut [Job], software: &Software, dir: &Path)
             Ok(())
         });
     }
-    all_compute(cluster, jobs, "computing after the drain", NEW_LINES)?;
+    all_compute(cluster, jobs, "computing after the drain")?;
     cluster.sh(3, "clusterctl uncordon node1")?;
     for job in &mut *jobs {
         job.step("return", |job| {
             eventually("its return", 3 * SOON, || Ok(job.is_at_node1(cluster)?.then_some(())))
         });
     }
-    all_compute(cluster, jobs, "computing after the return", NEW_LINES)?;
+    all_compute(cluster, jobs, "computing after the return")?;
     for job in &mut *jobs {
         job.step("save and restore", |job| job.save_and_restore(cluster));
         job.step("output", |job| job.finish(cluster, software, dir));
@@ -121,8 +125,8 @@ fn disturb(cluster: &Cluster, jobs: &mut [Job], software: &Software, dir: &Path)
 /// The option of `job logs` that skips what a job has printed so far.
 const NEW_LINES: &str = "-n 0";
 
-fn all_compute(cluster: &Cluster, jobs: &mut [Job], step: &str, lines: &str) -> Result<()> {
-    let watches: Result<Vec<_>> = jobs.iter().map(|job| job.watch(cluster, lines)).collect();
+fn all_compute(cluster: &Cluster, jobs: &mut [Job], step: &str) -> Result<()> {
+    let watches: Result<Vec<_>> = jobs.iter().map(|job| job.watch(cluster, NEW_LINES)).collect();
     for (job, watch) in jobs.iter_mut().zip(watches?) {
         job.step(step, |job| job.has_computed(cluster, watch));
     }
@@ -165,8 +169,13 @@ impl Job {
     fn step(&mut self, step: &str, act: impl FnOnce(&mut Self) -> Result<()>) {
         let (began, result) = (Instant::now(), act(self));
         let (name, seconds) = (self.program.name, began.elapsed().as_secs());
-        println!("{name}, {step}: {} ({seconds} s)", if result.is_ok() { "ok" } else { "FAILED" });
-        self.failures.extend(result.err().map(|error| format!("{name}, {step}: {error:#}")));
+        match result {
+            Ok(()) => println!("{name}, {step}: ok ({seconds} s)"),
+            Err(error) => {
+                println!("{name}, {step}: FAILED ({seconds} s): {error:#}");
+                self.failures.push(format!("{name}, {step}"));
+            }
+        }
     }
 
     /// Runs `clusterctl` on node1 as the job's user.
