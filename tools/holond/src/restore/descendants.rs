@@ -17,8 +17,9 @@ use nix::unistd::{getpgrp, getsid, pipe, read, setpgid, setsid, write, ForkResul
 use std::time::{Duration, Instant};
 
 /// How long a PID may still be that of a proxy or of an exiting task. Only its parent is notified
-/// when it becomes free, so the helper has to poll.
-const FREED_TIME: Duration = Duration::from_secs(2);
+/// when it becomes free, so the helper has to poll. A busy home needs seconds to run the proxy and
+/// then the init, and the source waits ten for the whole preparation.
+const FREED_TIME: Duration = Duration::from_secs(7);
 const FREED_LOOK: Duration = Duration::from_millis(2);
 
 /// Forks the helpers of all processes. Returns in each helper, with the index of its process.
@@ -202,8 +203,11 @@ pub(super) fn fork(pid: u32) -> nix::Result<ForkResult> {
     loop {
         match sys::fork_with_pid(pid.cast_signed()) {
             Err(Errno::EEXIST) if Instant::now() < end => {
-                super::proxy::ask_to_yield(pid.cast_signed());
                 std::thread::sleep(FREED_LOOK);
+                // A fork copies the address space before it fails, and would slow the proxy down.
+                while super::proxy::ask_to_yield(pid.cast_signed()) && Instant::now() < end {
+                    std::thread::sleep(FREED_LOOK);
+                }
             }
             forked => return forked,
         }

@@ -11,9 +11,10 @@ const SIGNAL: i32 = libc::SIGURG;
 const VALUE: usize = 0x686f_6c6f_6e21;
 
 /// Asks the proxy with this PID to exit. The caller has found the PID taken although it belongs to
-/// a process on another node, so its holder is a proxy or is exiting anyway.
-pub(super) fn ask_to_yield(pid: i32) {
-    let _ = sys::queue_signal(pid, SIGNAL, VALUE);
+/// a process on another node, so its holder is a proxy or is exiting anyway. Returns whether a
+/// task still has the PID.
+pub(super) fn ask_to_yield(pid: i32) -> bool {
+    sys::queue_signal(pid, SIGNAL, VALUE).is_ok()
 }
 
 /// Whether a proxy has received that request.
