@@ -71,6 +71,7 @@ fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
         _ if kernel_file::is_in_view(info) && !kernel_file::can_serve(file) => {
             Some(Fact::NodeLocalFile)
         }
+        _ if path::is_node_local(info) && file.is_polled() => Some(Fact::NodeLocalFile),
         _ if dump::can_export(file, info) => None,
         _ if info.by_program != 0 => Some(Fact::FuseFile),
         _ if path::is_node_local(info) => Some(Fact::NodeLocalFile),

@@ -50,7 +50,8 @@ pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
     let is_wanted = || match is_in_view(info) {
         // An old target refuses the image, but must not prevent a return to a new home.
         true => !can_serve(file) || is_supported(),
-        false => !can_serve(file) && is_supported(),
+        // epoll refuses the proxy of a regular file.
+        false => (!can_serve(file) || file.is_polled()) && is_supported(),
     };
     path::is_node_local(info) && is_wanted() && path_to_reopen(file, info).is_some()
 }
