@@ -34,8 +34,9 @@ impl Program<'_> {
         })
     }
 
+    /// `job kill` would reach a moved process twice: directly, and through its surrogate.
     fn signal(&mut self, name: &str) -> Result<String> {
-        self.sh(&format!("clusterctl job kill --signal {name} {}", self.job))?;
+        self.sh(&format!("kill -s {name} $(pgrep -f '^python3 .*policy_user')"))?;
         self.next_report()
     }
 
@@ -59,7 +60,7 @@ impl Drop for Program<'_> {
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let command = scripts::installed(cluster, "balance/policy_user.py")?;
     let start =
-        format!("mkdir -p {FOLDER}/job && cd {FOLDER}/job && clusterctl run -d -- {command}");
+        format!("mkdir -p {FOLDER}/job && cd {FOLDER}/job && clusterctl run -d -- env {command}");
     let mut program =
         Program { cluster, job: cluster.sh(1, &as_user(&start))?.parse()?, reports: 0 };
     program.next_report()?;
