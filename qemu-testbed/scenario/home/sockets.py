@@ -8,7 +8,7 @@ import shlex
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from stage import AS_USER, PATIENCE_S, sh
@@ -102,6 +102,13 @@ def rollback() -> None:
     finish(job)
 
 
+def is_reset(job: str, peer: socket.socket) -> None:
+    finish(job)
+    peer.settimeout(PATIENCE_S)
+    with suppress(ConnectionResetError):
+        raise AssertionError(f"the peer has read {peer.recv(1)!r} instead of a reset")
+
+
 def outside() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         program = PRELUDE + f"""
@@ -126,19 +133,15 @@ except ConnectionResetError:
         (job, peer), store = connected(IN_TMP), directory()
         refused(f"checkpoint {job} --to {store}/file", "--reset-connections")
         refused(f"job move {job} --to node2", "--reset-connections")
-        user(f"clusterctl checkpoint {job} --to {store}/file --reset-connections")
-        finish(launch(f"restore {store}/file"))
         user(f"clusterctl job move {job} --to node2 --reset-connections")
-        finish(job)
-        peer.settimeout(PATIENCE_S)
-        try:
-            raise AssertionError(f"the peer has read {peer.recv(1)!r} instead of a reset")
-        except ConnectionResetError:
-            pass
-        job, _ = connected(f"{IN_TMP} --reset-connections")
+        is_reset(job, peer)
+        job, peer = connected(IN_TMP)
+        user(f"clusterctl checkpoint {job} --to {store}/file --stop --reset-connections")
+        is_reset(launch(f"restore {store}/file"), peer)
+        job, peer = connected(f"{IN_TMP} --reset-connections")
         user(f"clusterctl checkpoint {job}")
         user(f"clusterctl restore {job}")
-        finish(job)
+        is_reset(job, peer)
 
 
 def refusals() -> None:

@@ -7,19 +7,22 @@ use super::check::Candidate;
 use super::requests::{Blocked, Cause};
 use super::{links, Relocator};
 use crate::cluster::record::JobRecord;
-use crate::host::cgroup;
+use crate::host::{cgroup, sys};
 use anyhow::{bail, Context, Result};
 use ckpt::object::fd::inet::{Inet, Role};
 use ckpt::object::fd::node_socket::Holder;
 use ckpt::object::fd::FileKind;
 use ckpt::stored::Images;
 use holon_uapi::proc::ROLE_SURROGATE;
+use nix::sys::socket::{setsockopt, sockopt};
 use procfs::net::{self, TcpState};
+use procfs::process::{FDTarget, Process};
 use procfs::ProcError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 /// How many ports a plan names for one job.
@@ -165,6 +168,22 @@ pub(super) fn check_free(it: &Relocator, ports: &[Port], except: Option<&JobReco
     match ports.iter().find(|port| taken.iter().any(|it| port.conflicts_with(it.port))) {
         Some(port) => bail!("the job's port {port} is in use on {}", it.node.name()),
         None => Ok(()),
+    }
+}
+
+/// Makes the kill of a job that will be restored reset its connections. A peer would take an
+/// orderly close for the end of the data, and its `TIME_WAIT` state would keep the port in use.
+pub(super) fn reset_when_killed(it: &Relocator, job: u32) {
+    let uses_node = it.cluster.job(job).is_some_and(|record| record.addresses.is_empty());
+    let Some(init) = it.jobs.inits.get(job).filter(|_| uses_node) else { return };
+    for pid in cgroup::processes(init.instance).into_iter().flatten() {
+        // A process that has exited has closed its sockets.
+        let (Ok(process), Ok(pidfd)) = (Process::new(pid), sys::pidfd_open(pid)) else { continue };
+        let open = process.fd().into_iter().flatten().flatten();
+        for fd in open.filter(|it| pid != init.pid && matches!(it.target, FDTarget::Socket(_))) {
+            let Ok(socket) = sys::pidfd_getfd(pidfd.as_fd(), fd.fd) else { continue };
+            let _ = setsockopt(&socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 });
+        }
     }
 }
 

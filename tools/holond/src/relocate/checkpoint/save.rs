@@ -21,7 +21,7 @@ use crate::job::{end, held_log, inits, lost_memory};
 use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::relocate::check::{self, Candidate, PAUSE};
 use crate::relocate::requests::{Blocked, Cause};
-use crate::relocate::{carry, continuity, gather, state, terminal, Relocator};
+use crate::relocate::{carry, continuity, gather, ports, state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Context, Result};
 use baseline::Baseline;
 use holon_api::ProcessId;
@@ -419,6 +419,7 @@ fn stop(it: &Relocator, job: u32, saving: Saving) {
     const KILLED: i32 = 128 + libc::SIGKILL;
     let why = Some("stopped after a checkpoint".to_owned());
     it.cluster.change_job(job, |record| record.status = record.status.or(Some(KILLED)));
+    ports::reset_when_killed(it, job);
     end::over(&it.jobs, job, JobState::Ended, why.clone());
     drop(saving);
     if let Some(session) = it.jobs.sessions.of_job(job) {

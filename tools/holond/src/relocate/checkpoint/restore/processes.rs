@@ -228,6 +228,9 @@ fn explain(failure: Failure) -> anyhow::Error {
         Failure::Helper { step: Step::Park, .. } => {
             anyhow!("a process was killed before it could run, possibly for lack of memory")
         }
+        Failure::Helper { errno, .. } if i32::from(errno) == libc::EADDRINUSE => {
+            anyhow!("one of its ports, netlink port IDs or socket names is in use on this node")
+        }
         Failure::Helper { step, errno } => {
             anyhow!("{} failed: {}", step.activity(), Errno::from_raw(errno.into()).desc())
         }

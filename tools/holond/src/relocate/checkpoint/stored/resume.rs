@@ -11,7 +11,7 @@ use crate::job::session::SessionOutput;
 use crate::job::{end, failure, periodic};
 use crate::relocate::checkpoint::file::Reader;
 use crate::relocate::checkpoint::{restore, Progress};
-use crate::relocate::Relocator;
+use crate::relocate::{ports, Relocator};
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code, EventKind, EXIT_NODE_LOST};
@@ -200,6 +200,7 @@ pub(super) fn roll_back(
         progress("ending its processes".into());
         // From here on, the exit of the command does not end the job.
         now = it.cluster.state().jobs.command_starts(own, job, now.main_pid).ok_or_else(changed)?;
+        ports::reset_when_killed(it, job);
         let note = Some("it was rolled back".into());
         let farewell = SessionOutput::Exited { status: EXIT_NODE_LOST, note, again: true };
         it.jobs.sessions.release_terminal(&it.jobs, job, Some(farewell));
