@@ -489,7 +489,7 @@ void kpi_inet_finish(struct kpi_file *f, const struct kpi_inet *it, u8 deferral)
 	sk->sk_reuse = !!it->reuse;
 	if (!(it->locks & SOCK_BINDPORT_LOCK))
 		sk->sk_userlocks &= ~SOCK_BINDPORT_LOCK;
-	/* A socket that kept its port but not its address would get the wildcard without a check. */
+	/* If it kept its port without its address, it would get the wildcard unchecked. */
 	if (is_connection && !(it->locks & (SOCK_BINDPORT_LOCK | SOCK_BINDADDR_LOCK)))
 		sk->sk_userlocks &= ~SOCK_BINDADDR_LOCK;
 	if (sk_is_tcp(sk) && sk->sk_state == TCP_LISTEN) {

@@ -77,6 +77,14 @@ static int inet_restore_window_clamp(struct socket *sock, const struct kpi_inet 
 	return holon_tcp_set(sock, TCP_WINDOW_CLAMP, it->limit);
 }
 
+/* An accepted socket has these options from its listener, and cannot change them. */
+static bool inet_has_inherited(const struct sock *sk, const struct holon_inet_option *it)
+{
+	return sk->sk_state == TCP_ESTABLISHED &&
+	       ((it->level == SOL_IPV6 && it->name == IPV6_V6ONLY) ||
+		(it->level == SOL_TCP && it->name == TCP_FASTOPEN_NO_COOKIE));
+}
+
 int holon_inet_set_options(struct socket *sock, struct kpi_bytes list)
 {
 	struct holon_inet_option head;
@@ -89,8 +97,7 @@ int holon_inet_set_options(struct socket *sock, struct kpi_bytes list)
 		if (head.len > list.len - sizeof(head) ||
 		    !holon_inet_option_moves(head.level, head.name))
 			return -EINVAL;
-		/* An accepted socket has inherited this one, and cannot change it. */
-		if (head.level != SOL_IPV6 || head.name != IPV6_V6ONLY || !sock->sk->sk_num)
+		if (!inet_has_inherited(sock->sk, &head))
 			rc = inet_set(sock, head.level, head.name, list.at + sizeof(head),
 				      head.len);
 		list.at += sizeof(head) + head.len;

@@ -59,7 +59,8 @@ int holon_route_socket_dump(struct socket *sock, u8 __user *scratch, struct kpi_
 	kernel_getsockname(sock, (void *)&own);
 	memcpy(out->local, &own.nl_pid, sizeof(own.nl_pid));
 	rc = route_socket_get(sock, NETLINK_NO_ENOBUFS, scratch, &is_quiet, sizeof(is_quiet)) ?:
-	     route_socket_get(sock, NETLINK_LIST_MEMBERSHIPS, scratch, out->peer, sizeof(out->peer));
+	     route_socket_get(sock, NETLINK_LIST_MEMBERSHIPS, scratch, out->peer,
+			      sizeof(out->peer));
 	/* The network will have changed. This error makes a subscriber read all of it again. */
 	if (!rc && !is_quiet && memchr_inv(out->peer, 0, sizeof(out->peer)))
 		out->error = ENOBUFS;
