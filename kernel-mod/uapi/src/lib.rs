@@ -52,7 +52,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (11, 0xaceb_4a5c_5c64_086e),
+            (12, 0x3980_3662_4dce_0986),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }
