@@ -90,7 +90,7 @@ pub(super) fn build(story: &mut Story) -> Result<()> {
     let nodes = story.cluster().len();
     let before = ran(story, nodes)?;
     story.say(
-        "Now the same build on all nodes. A compiler on node3 is held up until node3 is powered off.",
+        "Now the same build on all nodes. One compiler is held up on node3, which then fails.",
     );
     let line = "cd build && time clusterctl run -- make -j6 $(cat targets) >/dev/null";
     let trap = Trap::set(story.cluster(), 3)?;
