@@ -4,8 +4,8 @@ The program does one round of work for each line of its input, and prints one li
 LEAD further lines before it has answered. Its answers are passed on, followed by the number of
 rounds, from which the test derives the output of an undisturbed run.
 
-Signals reach all processes of a job, so these two are ones that programs ignore. SIGWINCH switches
-the pauses between rounds off and on again, and SIGURG ends the input.
+Signals reach all processes of a job, so these three are ones that programs ignore. SIGWINCH switches
+the pauses between rounds off, SIGCONT switches them on again, and SIGURG ends the input.
 """
 
 import signal
@@ -20,9 +20,9 @@ PAUSE_MAX_S = 2
 rests, continues = True, True
 
 
-def toggle(*_):
+def set_pace(number, _):
     global rests
-    rests = not rests
+    rests = number == signal.SIGCONT
 
 
 def finish(*_):
@@ -30,7 +30,8 @@ def finish(*_):
     continues = False
 
 
-signal.signal(signal.SIGWINCH, toggle)
+signal.signal(signal.SIGWINCH, set_pace)
+signal.signal(signal.SIGCONT, set_pace)
 signal.signal(signal.SIGURG, finish)
 lead, rounds, answers = int(sys.argv[1]), 0, 0
 with subprocess.Popen(sys.argv[2:], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:

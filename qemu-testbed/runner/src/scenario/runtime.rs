@@ -218,7 +218,7 @@ impl Job {
             }
         });
         let result = moved.and_then(|_| self.computes(cluster));
-        self.control(cluster, "job kill -s WINCH")?;
+        self.control(cluster, "job kill -s CONT")?;
         result?;
         let mut forced = cluster.events(1)?;
         forced.retain(|it| it.job == Some(self.number) && it.kind == "needs-home");
