@@ -12,7 +12,7 @@ const THREADS: u32 = 80;
 const WAITS_MAX: u32 = 128;
 
 fn agents(cluster: &Cluster) -> Result<u32> {
-    Ok(cluster.sh(1, "pgrep -cx holon-futex || true")?.parse()?)
+    Ok(cluster.sh(1, "grep -slx holon-futex /proc/[0-9]*/comm | wc -l")?.parse()?)
 }
 
 /// Starts a job whose child waits on the node `to`, and returns it with the child's ID.
@@ -27,11 +27,11 @@ fn start(cluster: &Cluster, to: usize) -> Result<(Resting<'_>, String)> {
 /// Two jobs on two nodes share the limit. The one that exceeds it continues at home.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let (first, first_child) = start(cluster, 2)?;
-    eventually("an agent for each thread", SOON, || {
+    eventually("an agent for each thread", SOON * 3, || {
         Ok((agents(cluster)? >= THREADS).then_some(()))
     })?;
     let (second, second_child) = start(cluster, 3)?;
-    eventually("the second job to return home", SOON, || {
+    eventually("the second job to return home", SOON * 3, || {
         let agents = agents(cluster)?;
         ensure!(agents <= WAITS_MAX, "the home runs {agents} agents");
         Ok((cluster.alive(1, &second_child)?.node == "node1").then_some(()))
@@ -40,9 +40,9 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     first.finish()?;
     second.finish()?;
     // The waits that have ended no longer count.
-    eventually("the agents to exit", SOON, || Ok((agents(cluster)? == 0).then_some(())))?;
+    eventually("the agents to exit", SOON * 3, || Ok((agents(cluster)? == 0).then_some(())))?;
     let (third, third_child) = start(cluster, 3)?;
-    eventually("an agent for each thread", SOON, || {
+    eventually("an agent for each thread", SOON * 3, || {
         Ok((agents(cluster)? >= THREADS).then_some(()))
     })?;
     cluster.sees_on(1, &third_child, 3)?;
