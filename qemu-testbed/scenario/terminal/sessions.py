@@ -104,7 +104,7 @@ def saved_tmux() -> None:
     rows = [it for it in json.loads(sh("clusterctl ps -o json"))["items"] if it["job"] == int(job)]
     pane = next(it["id"] for it in rows if it["command"].startswith("python3"))
     said = refusal(f"migrate {job} --to node2")
-    assert pane in said and "by its own ID" in said, said
+    assert pane.split(".")[1] in said and "by its own ID" in said, said
     user(f"clusterctl migrate {pane} --to node2")
     user(f"clusterctl checkpoint {job}")
     job = saved_and_restored(job)

@@ -44,7 +44,8 @@ reasons! {
         ChildGroup: Both "is in a process group or session whose leader is not part of the tree."
             "Move it separately, or wait for it to exit.";
         ChildTerminal: Move "has a controlling terminal of its own, as in tmux or script."
-            "Move that process by its own ID. A drain or a checkpoint takes the whole session.";
+            "Move that process by its own ID, JOB.PID. A drain or a checkpoint takes the whole \
+            session.";
         ChildJobControl: Both "is in a separate process group on a controlling terminal, and the \
             move is automatic or a process outside the tree shares one of the tree's groups."
             "Move it separately, or wait for it to exit.";

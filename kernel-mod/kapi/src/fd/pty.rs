@@ -5,7 +5,8 @@ use rust_alloc::vec::Vec;
 use super::file_ref::FileRef;
 pub use crate::raw::{
     kpi_pty_file as PtyFile, kpi_pty_state as State, KPI_PTY_CONTROLLING as CONTROLLING,
-    KPI_PTY_EXCLUSIVE as EXCLUSIVE, KPI_PTY_MASTER as MASTER, KPI_PTY_SLAVE as SLAVE,
+    KPI_PTY_EXCLUSIVE as EXCLUSIVE, KPI_PTY_LOCKED as LOCKED, KPI_PTY_MASTER as MASTER,
+    KPI_PTY_SLAVE as SLAVE,
 };
 use crate::{
     alloc::{copied_vec, zeroed_vec},

@@ -31,6 +31,8 @@ size_t holon_socket_ioctl_len(unsigned int cmd); /* of its argument; 0 unless a 
 struct sock *holon_unix_sock(struct kpi_file *f); /* NULL unless it is a Unix socket */
 struct file *holon_unix_new(u32 type);
 bool holon_unix_has_rare_state(struct sock *sk); /* which no image can hold */
+bool holon_unix_get_owner(struct file *file, struct pid_namespace *ns,
+			  struct kpi_pair_settings *out);
 /* Leaves out the owner and the creator. Returns false if it has too much unread data. */
 bool holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out);
 

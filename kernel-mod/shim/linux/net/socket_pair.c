@@ -80,8 +80,8 @@ static size_t pair_unread_len(struct sock *sk)
 }
 
 /* Only a process can be recreated as the owner, not a thread or a process group. */
-static bool pair_get_owner(struct file *file, struct pid_namespace *ns,
-			   struct kpi_pair_settings *out)
+bool holon_unix_get_owner(struct file *file, struct pid_namespace *ns,
+			  struct kpi_pair_settings *out)
 {
 	struct fown_struct *owner = file_f_owner(file);
 
@@ -128,7 +128,7 @@ int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_p
 		return -EOPNOTSUPP;
 	guard(rcu)();
 	ns = task_active_pid_ns(viewer);
-	if (!ns || !out->peer || !pair_get_owner(file, ns, &out->settings))
+	if (!ns || !out->peer || !holon_unix_get_owner(file, ns, &out->settings))
 		return -EOPNOTSUPP;
 	guard(spinlock)(&sk->sk_peer_lock);
 	/* A new pair would not have the results of fchmod(2) and fchown(2). */

@@ -58,6 +58,8 @@ int kpi_unix_info_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_
 		return -EOPNOTSUPP;
 	guard(rcu)();
 	ns = task_active_pid_ns(viewer);
+	if (ns && !holon_unix_get_owner((struct file *)f, ns, &out->end.settings))
+		return -EOPNOTSUPP;
 	guard(spinlock)(&sk->sk_peer_lock);
 	if (ns && sk->sk_peer_cred) {
 		out->end.creator = pid_nr_ns(sk->sk_peer_pid, ns);

@@ -77,7 +77,7 @@ fn inner_terminal(
     let can_reopen = || {
         member.snapshot.outline.facts.sid.unsigned_abs() == state.session
             && tree.terminals.controls(member)
-            && state.modes & pty::EXCLUSIVE == 0
+            && state.modes & (pty::EXCLUSIVE | pty::LOCKED) == 0
             && !is_sandboxed(member)
             && file.path().is_ok_and(|path| path == b"/dev/tty")
     };

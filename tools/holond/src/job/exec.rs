@@ -6,8 +6,8 @@ use super::start::{self, Started};
 use super::stdio::{self, Stdio};
 use super::{end, Jobs};
 use crate::cluster::record::JobState;
-use crate::host::tasks;
 use crate::host::users::Account;
+use crate::host::{rights, tasks};
 use holon_api::arg::Arg;
 use holon_api::request::RunSpec;
 use holon_api::{ApiError, Code, ProcessId};
@@ -79,7 +79,7 @@ pub(crate) fn start(
             return Err(refuse(format!("it is displaced from {disk}, which has its files"))
                 .fix("try again when it has returned"));
         }
-        if has_stayed_behind(init.pid, &spec.cwd) {
+        if has_stayed_behind(init.pid, &account, &spec.cwd) {
             let why = format!("it has not taken {} along from {disk}", spec.cwd.to_lossy());
             return Err(refuse(why).fix("add --cwd /"));
         }
@@ -121,15 +121,16 @@ pub(crate) fn start(
 
 /// Whether a job that a drain has carried away lacks a directory. The start of a command would wait
 /// at its stub.
-fn has_stayed_behind(init_pid: i32, directory: &Arg) -> bool {
+fn has_stayed_behind(init_pid: i32, account: &Account, directory: &Arg) -> bool {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     let Ok(root) = File::open(format!("/proc/{init_pid}/root")) else { return false };
-    match openat2(root, directory.as_bytes(), how).and_then(fstat) {
-        Ok(found) => found.st_uid == STUB_OWNER,
-        Err(errno) => errno == Errno::ENOENT,
-    }
+    let look = || match openat2(&root, directory.as_bytes(), how).and_then(fstat) {
+        Ok(found) => Ok(found.st_uid == STUB_OWNER),
+        Err(errno) => Ok(errno == Errno::ENOENT),
+    };
+    rights::as_user(account, look).unwrap_or(false)
 }
 
 /// Handles the exit of a command that a job's init has started.

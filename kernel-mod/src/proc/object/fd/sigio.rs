@@ -30,6 +30,11 @@ pub(super) fn blocker(tree: &ProcessTree, file: &FileRef, info: &FileInfo) -> Op
     if !has_sigio(info) || !applies_to(file, info) {
         return None;
     }
+    // A Unix socket on a new home gets its owner back. `screen` sets one, without `O_ASYNC`.
+    let is_recreated = tree.copies_state && file.unix_info(&tree.all.first()?.task).is_some();
+    if is_recreated && info.flags & O_ASYNC == 0 {
+        return None;
+    }
     let can_move = if is_proxy(file) {
         info.has_owner == 0
     } else {
