@@ -12,15 +12,9 @@ use crate::image::disk;
 use crate::ui::Step;
 use crate::{place, process};
 
-/// Release 0.1.0.
-const COMMIT: &str = "bdf39062";
-/// Its profile has debug information and LTO, which take much of the compile time.
-const CARGO_ARGS: &[&str] = &[
-    "--locked",
-    "--target-dir=target",
-    "--config=profile.dev.debug=false",
-    "--config=profile.dev.lto='off'",
-];
+/// Release 0.2.0.
+const COMMIT: &str = "1d2af4f2";
+const CARGO_ARGS: &[&str] = &["--locked", "--target-dir=target"];
 
 /// The tools, and the module for the guests' kernel. The cache keeps them.
 pub(crate) fn packages() -> Result<Vec<PathBuf>> {

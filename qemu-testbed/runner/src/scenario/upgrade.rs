@@ -14,6 +14,7 @@ use crate::ui::Step;
 
 const UNLOAD: &str = "systemctl stop holond && \
     for try in $(seq 60); do rmmod holon && break; sleep 0.5; done && ! test -e /sys/module/holon";
+const NO_STATE: &str = "find /var/lib/holon -mindepth 1 ! -name wireguard.key -delete";
 const FINISH: &str = "clusterctl upgrade finish";
 const COUNTER: &str = "--portable --restart exec --cwd / -- \
     perl -e '$| = 1; for (1..1e6) { print qq($_\\n); select undef, undef, undef, 0.2 }'";
@@ -24,24 +25,23 @@ pub(crate) fn build_release() -> Result<()> {
 
 /// A job of the old release runs through the whole upgrade, and the log restarts it afterwards.
 pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
-    install_old(cluster, &build::released::packages()?)?;
+    install_old(cluster, NO_STATE)?;
+    eventually("the old release to create its log", SOON, || {
+        let output = cluster.capture(1, "grep -x sealed /var/lib/holon/log-stage")?;
+        Ok(output.status.success().then_some(()))
+    })?;
     let job = cluster.run(1, COUNTER)?;
-    let (new, mut last) = (build::last()?, job);
-    for node in 1..=cluster.len() {
-        let step = Step::start(format!("upgrade node{node}"));
-        upgrade(cluster, node, &new)?;
-        last = numbers_follow(cluster, last)?;
-        has_kept_counting(cluster, job)?;
-        if node == 1 {
-            moves_both_ways(cluster, job)?;
-            let output = cluster.capture(1, FINISH)?;
-            let said = String::from_utf8_lossy(&output.stderr);
-            let is_refused =
-                output.status.code() == Some(5) && said.contains("node2 runs an older");
-            ensure!(is_refused, "`{FINISH}` in a mixed cluster: {}: {said}", output.status);
-        }
-        step.done();
-    }
+    upgrade_all(cluster, job, |_| Ok(()))?;
+    let home = home_of(cluster, job)?;
+    survives_power_cut(cluster, job, home)
+}
+
+/// The same for a cluster that began with release 0.1.0, and creates its log only afterwards.
+pub(crate) fn without_log(cluster: &mut Cluster) -> Result<()> {
+    // A node that has job numbers but no log takes itself for an upgraded one.
+    install_old(cluster, &format!("{NO_STATE} && echo 0 >/var/lib/holon/job-max"))?;
+    let job = cluster.run(1, COUNTER)?;
+    let last = upgrade_all(cluster, job, refuses_to_finish)?;
     cluster.sh(1, "! test -e /var/lib/holon/log-stage").context("it has switched unasked")?;
     let status = cluster.sh(1, "clusterctl status")?;
     ensure!(status.contains(FINISH), "the status has no reminder: {status}");
@@ -50,7 +50,43 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(home, FINISH)?;
     numbers_follow(cluster, last)?;
     has_kept_counting(cluster, job)?;
+    survives_power_cut(cluster, job, home)
+}
 
+fn refuses_to_finish(cluster: &Cluster) -> Result<()> {
+    let output = cluster.capture(1, FINISH)?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    let is_refused = output.status.code() == Some(5) && said.contains("node2");
+    ensure!(is_refused, "`{FINISH}` without node2: {}: {said}", output.status);
+    Ok(())
+}
+
+/// Returns the last job number. `without_node2` is called while that node has no module.
+fn upgrade_all(
+    cluster: &mut Cluster,
+    job: u32,
+    without_node2: fn(&Cluster) -> Result<()>,
+) -> Result<u32> {
+    let (new, mut last) = (build::last()?, job);
+    for node in 1..=cluster.len() {
+        let step = Step::start(format!("upgrade node{node}"));
+        cluster.sh(node, "clusterctl drain $(hostname)")?;
+        cluster.sh(node, UNLOAD)?;
+        if node == 2 {
+            without_node2(cluster)?;
+        }
+        install_new(cluster, node, &new)?;
+        last = numbers_follow(cluster, last)?;
+        has_kept_counting(cluster, job)?;
+        if node == 1 {
+            moves_both_ways(cluster, job)?;
+        }
+        step.done();
+    }
+    Ok(last)
+}
+
+fn survives_power_cut(cluster: &mut Cluster, job: u32, home: usize) -> Result<()> {
     cluster.kill(home)?;
     let other = home % cluster.len() + 1;
     eventually("the job to run again elsewhere", 2 * SOON, || {
@@ -62,25 +98,25 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     is_healthy(cluster)
 }
 
-fn install_old(cluster: &mut Cluster, packages: &[PathBuf]) -> Result<()> {
+/// `prepare` is the command that sets up the state of each node.
+fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
+    let packages = build::released::packages()?;
     let step = Step::start("install the previous release");
     for node in 1..=cluster.len() {
         cluster.sh(node, UNLOAD)?;
-        cluster.sh(node, "find /var/lib/holon -mindepth 1 ! -name wireguard.key -delete")?;
+        cluster.sh(node, prepare)?;
     }
     for node in 1..=cluster.len() {
-        template::install(&cluster.instance().ssh(node)?, packages)?;
+        template::install(&cluster.instance().ssh(node)?, &packages)?;
     }
     ready::start_daemons(cluster.instance())?;
     let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
-    ensure!(version == "8", "the old module has version {version}");
+    ensure!(version == "9", "the old module has version {version}");
     step.done();
     is_healthy(cluster)
 }
 
-fn upgrade(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
-    cluster.sh(node, "clusterctl drain $(hostname)")?;
-    cluster.sh(node, UNLOAD)?;
+fn install_new(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
     template::install(&cluster.instance().ssh(node)?, packages)?;
     ready::start_daemons(cluster.instance())?;
     cluster.sh(node, "sync; clusterctl uncordon $(hostname)")?;
