@@ -12,7 +12,7 @@ public class Digests {
     static long digest(long seed) {
         var random = new Random(seed);
         var map = new TreeMap<Integer, String>();
-        for (int count = 0; count < 3000; count++) {
+        for (int count = 0; count < 1000; count++) {
             map.put(random.nextInt(), Long.toHexString(random.nextLong()));
         }
         return map.hashCode();

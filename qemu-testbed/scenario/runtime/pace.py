@@ -4,8 +4,8 @@ The program does one round of work for each line of its input, and prints one li
 LEAD further lines before it has answered. Its answers are passed on, followed by the number of
 rounds, from which the test derives the output of an undisturbed run.
 
-Signals reach all processes of a job, so these three are ones that programs ignore. SIGWINCH switches
-the pauses between rounds off, SIGCONT switches them on again, and SIGURG ends the input.
+Signals reach all processes of a job, so these three are ones that programs ignore. SIGCONT switches
+pauses between the rounds on, SIGWINCH switches them off again, and SIGURG ends the input.
 """
 
 import signal
@@ -13,30 +13,17 @@ import subprocess
 import sys
 import time
 
-# The guests share the host's cores, so a program usually rests this much longer than it works.
+# The guests share the host's cores, so a program that rests does so much longer than it works.
 REST = 7
-PAUSE_MAX_S = 2
+SIGNALS = {signal.SIGWINCH, signal.SIGCONT, signal.SIGURG}
 
-rests, continues = True, True
-
-
-def set_pace(number, _):
-    global rests
-    rests = number == signal.SIGCONT
-
-
-def finish(*_):
-    global continues
-    continues = False
-
-
-signal.signal(signal.SIGWINCH, set_pace)
-signal.signal(signal.SIGCONT, set_pace)
-signal.signal(signal.SIGURG, finish)
+mode: int = signal.SIGWINCH
 lead, rounds, answers = int(sys.argv[1]), 0, 0
 with subprocess.Popen(sys.argv[2:], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
     assert program.stdin and program.stdout
-    while continues:
+    # The program has started without this mask.
+    signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+    while mode != signal.SIGURG:
         began = time.monotonic()
         while rounds <= answers + lead:
             rounds += 1
@@ -47,8 +34,12 @@ with subprocess.Popen(sys.argv[2:], stdin=subprocess.PIPE, stdout=subprocess.PIP
             break
         answers += not answer.startswith(b"#")
         print(answer.decode(), end="", flush=True)
-        if rests:
-            time.sleep(min(REST * (time.monotonic() - began), PAUSE_MAX_S))
+        end = time.monotonic() + REST * (time.monotonic() - began)
+        while mode != signal.SIGURG:
+            pause = max(end - time.monotonic(), 0) if mode == signal.SIGCONT else 0
+            if not (received := signal.sigtimedwait(SIGNALS, pause)):
+                break
+            mode = received.si_signo
     program.stdin.close()
     print(program.stdout.read().decode(), end="")
 print(f"status {program.returncode} after {rounds}")

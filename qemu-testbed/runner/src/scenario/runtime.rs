@@ -163,6 +163,10 @@ impl Job {
              clusterctl run -d -- python3 -S pace.py {lead} {command}"
         );
         let number = cluster.sh(1, &as_user(&line))?.parse()?;
+        // An emulated start lasts long enough to be balanced several times, and each new node has
+        // to translate the program again. `migrate` would pin it anyway.
+        let root = cluster.find(1, number, "python3 -S pace.py")?;
+        cluster.sh(1, &as_user(&format!("clusterctl pin {root}")))?;
         Ok(Self { program, number, failures: Vec::new() })
     }
 
@@ -183,12 +187,16 @@ impl Job {
         cluster.sh(1, &as_user(&format!("clusterctl {words} {}", self.number)))
     }
 
-    /// Waits in a guest for more answers than the program can have prepared already.
+    /// Has it work without pauses until there are more answers than it can have prepared already.
     fn watch(&self, cluster: &Cluster, lines: &str) -> Result<Running> {
         let (job, count) = (self.number, self.program.lead + 2);
         let follow = format!("timeout {ROUNDS_MAX_S} clusterctl job logs -f {lines} {job}");
-        cluster
-            .begin(3, &format!("[ $(grep -cvm {count} '^#' < <({follow} 2>/dev/null)) = {count} ]"))
+        let line = format!(
+            "clusterctl job kill -s WINCH {job}; \
+             seen=$(grep -cvm {count} '^#' < <({follow} 2>/dev/null)); \
+             clusterctl job kill -s CONT {job}; [ $seen = {count} ]"
+        );
+        cluster.begin(3, &line)
     }
 
     fn has_computed(&self, cluster: &Cluster, watch: Running) -> Result<()> {
@@ -210,16 +218,8 @@ impl Job {
     /// Moves it while it works without pauses, and checks that it can stay on the other node.
     fn migrate(&self, cluster: &Cluster) -> Result<()> {
         self.control(cluster, "job kill -s WINCH")?;
-        // The balancer may be moving it too.
-        let moved = eventually("the balancer's move to end", SOON, || {
-            match self.control(cluster, "migrate --to node2") {
-                Err(error) if error.to_string().contains("being-moved") => Ok(None),
-                result => result.map(Some),
-            }
-        });
-        let result = moved.and_then(|_| self.computes(cluster));
-        self.control(cluster, "job kill -s CONT")?;
-        result?;
+        self.control(cluster, "migrate --to node2")?;
+        self.computes(cluster)?;
         let mut forced = cluster.events(1)?;
         forced.retain(|it| it.job == Some(self.number) && it.kind == "needs-home");
         ensure!(forced.is_empty(), "it had to return home: {forced:?}");
@@ -228,6 +228,7 @@ impl Job {
 
     fn save_and_restore(&mut self, cluster: &Cluster) -> Result<()> {
         let file = format!("{WORK}/{}.ckpt", self.program.name);
+        self.control(cluster, "job kill -s WINCH")?;
         self.control(cluster, &format!("checkpoint --stop --to {file}"))?;
         let restore = format!("clusterctl restore {file} && rm {file}");
         self.number = cluster.sh(1, &as_user(&restore))?.parse()?;
