@@ -106,10 +106,11 @@ def saved_tmux() -> None:
     said = refusal(f"migrate {job} --to node2")
     assert pane.split(".")[1] in said and "by its own ID" in said, said
     user(f"clusterctl migrate {pane} --to node2")
-    user(f"clusterctl checkpoint {job}")
+    assert "--to FILE" in refusal(f"checkpoint {job}")
+    user(f"clusterctl checkpoint {job} --to {TOP}/first.ckpt")
     job = saved_and_restored(job)
     client = Client(f"job exec {job} tmux attach")
-    said = refusal(f"checkpoint {job}")
+    said = refusal(f"checkpoint {job} --to {TOP}/attached.ckpt")
     assert "also open outside the job" in said, said
     client.detach()
     job = saved_and_restored(job)
@@ -145,6 +146,8 @@ def leave() -> None:
 
 def away(sessions: dict[str, list[str]]) -> None:
     """Runs on another node, while node1 is off."""
+    # The caller's directory is a stub in the jobs.
+    os.environ["PWD"] = "/srv"
     for _, command in sessions.values():
         Client(command).detach()
     job = sessions["f"][0]

@@ -83,6 +83,11 @@ pub(crate) fn start(
             let why = format!("it has not taken {} along from {disk}", spec.cwd.to_lossy());
             return Err(refuse(why).fix("add --cwd /"));
         }
+        // Shells and `tmux` look up these two when they start, and would wait at a stub.
+        let is_directory = |entry: &Arg| {
+            ["PWD=", "OLDPWD="].iter().any(|name| entry.as_bytes().starts_with(name.as_bytes()))
+        };
+        spec.env.retain(|entry| !is_directory(entry));
     }
     if record.checkpoints.tandem && record.holds_output() {
         let why = "it runs in tandem, and its clients would get no reply until the command exits";

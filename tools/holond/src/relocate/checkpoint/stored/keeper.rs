@@ -41,7 +41,10 @@ fn runs_here(it: &Relocator, record: &JobRecord) -> bool {
 pub(super) fn running(it: &Relocator, job: u32) -> Result<JobRecord, Blocked> {
     let why = match it.cluster.job(job) {
         Some(record) if runs_here(it, &record) => return Ok(record),
-        Some(record) if record.state == JobState::Finishing => "its command has exited".into(),
+        Some(record) if record.state == JobState::Finishing => {
+            let fix = format!("`clusterctl checkpoint {job} --to FILE` saves its other processes");
+            return Err(Blocked::new(Cause::Job, "its command has exited").fix(fix));
+        }
         Some(record) if record.moving_to.is_some() => "its home is moving".into(),
         _ => format!("it is not running on {}", it.node.name()),
     };
