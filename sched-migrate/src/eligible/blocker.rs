@@ -202,6 +202,8 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/object/copied_locks.rs"),
             include_str!("../../../kernel-mod/src/proc/object/locks.rs"),
             include_str!("../../../kernel-mod/src/proc/object/stores.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/memory_policy.rs"),
+            include_str!("../../../kernel-mod/src/proc/object/fd/node_socket.rs"),
             include_str!("../../../tools/holond/src/kernel/blockers/mounts.rs"),
         );
         let names = sources.split("Fact::").skip(1);
