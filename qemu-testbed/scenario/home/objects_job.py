@@ -129,10 +129,10 @@ def terminals():
     slaves = edited[1], full[1], packets[1]
     before = list(map(standing, slaves))
     yield
-    yield [standing(fd) == it or (it, standing(fd)) for fd, it in zip(slaves, before)]
+    yield [standing(fd) == it or (it, standing(fd)) for fd, it in zip(slaves, before, strict=True)]
     os.write(edited[0], b"\x7f\n")
     yield read_all(edited[1]), b"".join(read_all(edited[0]))
-    yield [b"".join(read_all(fd)) == it for fd, it in zip(reversed(full), sent)]
+    yield [b"".join(read_all(fd)) == it for fd, it in zip(reversed(full), sent, strict=True)]
     yield read_all(packets[0]), events(packets[1]), outcome(os.open, before[2][0], os.O_RDWR)
     yield events(closed[0]), outcome(os.read, closed[0], 9)
     yield events(locked), outcome(fcntl.ioctl, locked, TIOCGPTPEER, os.O_RDWR)

@@ -64,7 +64,7 @@ def start_in_login(name: str, line: str) -> str:
 def check_steps(text: str) -> None:
     found = re.findall(r"step \d+ \w+", text)
     assert found, text
-    same(found, [step for step, _ in zip(steps(), found)])
+    same(found, [step for step, _ in zip(steps(), found, strict=False)])
 
 
 class Client(Shell):
