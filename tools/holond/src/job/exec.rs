@@ -83,11 +83,7 @@ pub(crate) fn start(
             let why = format!("it has not taken {} along from {disk}", spec.cwd.to_lossy());
             return Err(refuse(why).fix("add --cwd /"));
         }
-        // Shells and `tmux` look up these two when they start, and would wait at a stub.
-        let is_directory = |entry: &Arg| {
-            ["PWD=", "OLDPWD="].iter().any(|name| entry.as_bytes().starts_with(name.as_bytes()))
-        };
-        spec.env.retain(|entry| !is_directory(entry));
+        spec.env.retain(|entry| !names_a_working_directory(entry));
     }
     if record.checkpoints.tandem && record.holds_output() {
         let why = "it runs in tandem, and its clients would get no reply until the command exits";
@@ -122,6 +118,11 @@ pub(crate) fn start(
         table.early.clear();
     }
     spawned.map(|process| Started { process, session: session.id })
+}
+
+/// Shells and `tmux` look these directories up when they start, and would wait at a stub.
+fn names_a_working_directory(entry: &Arg) -> bool {
+    ["PWD=", "OLDPWD="].iter().any(|name| entry.as_bytes().starts_with(name.as_bytes()))
 }
 
 /// Whether a job that a drain has carried away lacks a directory. The start of a command would wait
