@@ -13,6 +13,19 @@ use serde::{Deserialize, Serialize};
 /// Longest request, in bytes of JSON: a command with all of its environment.
 pub const REQUEST_LEN_MAX: usize = 1 << 20;
 
+/// Encodes a flag as its opposite.
+mod negated {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(flag: &bool, out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_bool(!*flag)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Error> {
+        bool::deserialize(input).map(|flag| !flag)
+    }
+}
+
 /// A request from a client; each connection carries one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "kebab-case")]
@@ -69,7 +82,10 @@ pub enum Request {
         /// The job.
         job: u32,
         /// Report failing checkpoints with [`Reply::Progress`], which older clients do not expect.
-        #[serde(default)]
+        /// It is sent as `quiet: false`, because `serve` of release 0.2.0 refuses a request with an
+        /// unknown option that is true.
+        #[serde(default, rename = "quiet", with = "negated")]
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
         warn: bool,
     },
     /// Copy the directories that a job carries to the client's node.

@@ -101,4 +101,16 @@ mod tests {
         sent["spec"]["later"] = true.into();
         assert!(parse(&sent).expect_err("refused").why.contains("later"));
     }
+
+    #[test]
+    fn job_wait_works_with_the_previous_release() {
+        let old = serde_json::json!({"request": "job-wait", "job": 1});
+        assert!(matches!(parse(&old), Ok(Request::JobWait { warn: false, .. })));
+        for wanted in [false, true] {
+            let sent = serde_json::to_value(Request::JobWait { job: 1, warn: wanted });
+            let sent = sent.expect("JSON");
+            assert_eq!(unknown_key(&sent, &old), None);
+            assert!(matches!(parse(&sent), Ok(Request::JobWait { warn, .. }) if warn == wanted));
+        }
+    }
 }
