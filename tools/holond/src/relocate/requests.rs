@@ -206,9 +206,9 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, how: LeaveHome, _| Ok(source::leave(it, &how)));
     handlers.add(relocator, |it, CheckLeave(how), _| Ok(check_leave(it, &how)));
     handlers.add(relocator, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
-    handlers.add(relocator, |it, CheckHome { job, to, requester, reset_connections }, _| {
+    handlers.add(relocator, |it, CheckHome { job, to, requester, reset_connections }, envelope| {
         let how = LeaveHome { job, to, requester, takes_files: false, reset_connections };
-        let ports = check_leave(it, &how).map(|it| Some(it.ports).filter(|it| !it.is_empty()));
+        let ports = check_leave(it, &how).map(|found| ports_for(it, envelope.from, found.ports));
         Ok(ports.map_err(|stays| stays.of(job)))
     });
     handlers.add(relocator, |it, HandOverResults { job, to }, _| {
@@ -245,6 +245,13 @@ fn check_leave(it: &Relocator, how: &LeaveHome) -> Result<Belongings, Blocked> {
     Ok(Belongings { carries: job.plan.map(|plan| plan.summary()).unwrap_or_default(), ports })
 }
 
+/// The reply to [`CheckHome`] in a form that the node in `slot` can parse.
+fn ports_for(it: &Relocator, slot: u32, ports: Vec<String>) -> Option<Vec<String>> {
+    const FIRST_VERSION: u32 = 10;
+    let version = it.cluster.state().loads.get(&slot).and_then(|it| it.version.parse::<u32>().ok());
+    (!ports.is_empty() && version.is_none_or(|it| it >= FIRST_VERSION)).then_some(ports)
+}
+
 pub(super) fn refusal(error: anyhow::Error) -> ApiError {
     ApiError::new(Code::Refused, "", format!("{error:#}"))
 }
@@ -266,5 +273,21 @@ impl Relocator {
             };
             Blocked::new(Cause::Target, format!("{}: {why}", self.node.config.name(to)))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ports_for;
+    use crate::cluster::load::NodeInfo;
+
+    #[test]
+    fn the_previous_release_gets_no_ports() {
+        let it = crate::daemon::tests::daemon().relocator.clone();
+        for (version, gets_them) in [("9", false), ("10", true)] {
+            let info = NodeInfo { version: version.into(), ..NodeInfo::default() };
+            it.cluster.state().loads.insert(1, info);
+            assert_eq!(ports_for(&it, 1, vec!["tcp 0.0.0.0:80".into()]).is_some(), gets_them);
+        }
     }
 }
