@@ -211,8 +211,8 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         disk_node: None,
         workspace: workspace::of(spec),
         is_login: spec.login && login::is_plain(spec),
-        // Workers start at home, where they would exceed limits that were chosen for fewer.
         reset_connections: spec.reset_connections,
+        // Workers start at home, where they would exceed limits that were chosen for fewer.
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
         service: spec
             .service
