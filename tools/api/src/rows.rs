@@ -396,6 +396,10 @@ impl Status {
     }
 }
 
+/// The name of the [`Reason`] for a process that can move only together with its job's home,
+/// because the job has left files behind.
+pub const FILES_LEFT_BEHIND: &str = "files-left-behind";
+
 /// Whether a process can move now.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -232,7 +232,7 @@ fn receive_end(connection: &Connection, end: Option<Instant>) -> Result<Reply, A
     }
 }
 
-fn moved(it: &JobMoved) -> String {
+pub(crate) fn moved(it: &JobMoved) -> String {
     let JobMoved { job, from, to, .. } = it;
     let (downtime, total) = (text::ms(it.freeze_us), text::ms(it.total_us));
     let files = crate::table::size(it.copied_bytes);

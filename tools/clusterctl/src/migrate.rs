@@ -1,11 +1,12 @@
-//! Moves one process tree, or all process trees of a job one after another.
+//! Moves one process tree, or all process trees of a job one after another. A job whose
+//! processes cannot leave its home, because it has left files behind, moves with that home.
 
 use crate::args::{Args, Format};
 use crate::commands::{odd, processes};
 use crate::{client, output, text};
 use holon_api::id::JobOrProcess;
 use holon_api::request::{Reply, Request};
-use holon_api::rows::{List, Moved, ProcessRow};
+use holon_api::rows::{List, Moved, ProcessRow, FILES_LEFT_BEHIND};
 use holon_api::{ApiError, Code, ProcessId};
 
 /// Times that trees are looked for which a head's end has left behind.
@@ -73,6 +74,9 @@ impl Work {
             while let Some(head) = left.pop() {
                 match tree(args, head, to) {
                     Ok(one) => self.moved.push(one),
+                    Err(error) if error.code == Code::Refused && needs_its_home(args, head) => {
+                        return self.with_home(args, job, to, &now);
+                    }
                     Err(error) => self.errors.push((Some(head), error)),
                 }
                 let listed = heads(args, job, to)?;
@@ -97,11 +101,47 @@ impl Work {
         Err(ApiError::new(Code::Partial, what, why).fix("try again"))
     }
 
+    /// Moves the job's home, which takes all `heads` along.
+    fn with_home(
+        &mut self,
+        args: &Args,
+        job: u32,
+        to: &str,
+        heads: &[ProcessRow],
+    ) -> Result<(), ApiError> {
+        let request =
+            Request::JobMove { job, to: to.into(), dry_run: false, reset_connections: false };
+        let moved = match client::ask_with_progress(args, &request)? {
+            Reply::JobMoved(moved) => moved,
+            other => return Err(odd(&other)),
+        };
+        self.errors.clear();
+        self.moved.extend(heads.iter().map(|row| Moved {
+            process: row.id,
+            from: moved.from.clone(),
+            to: moved.to.clone(),
+            freeze_us: moved.freeze_us,
+            total_us: moved.total_us,
+        }));
+        if args.output != Format::Json {
+            output::print(&crate::job::moved(&moved))?;
+        }
+        Ok(())
+    }
+
     /// Programs that were placed meanwhile are left where they are: a build does so all the time.
     fn new_orphans(&self, heads: &[ProcessRow]) -> Vec<ProcessId> {
         let is_refused = |id| self.errors.iter().any(|(head, _)| *head == Some(id));
         let new = heads.iter().filter(|row| !row.has_surrogate && !is_refused(row.id));
         new.map(|row| row.id).collect()
+    }
+}
+
+/// Whether a process can move only together with its job's home.
+fn needs_its_home(args: &Args, process: ProcessId) -> bool {
+    match client::ask(args, &Request::Explain { process }) {
+        Ok(Reply::Explained(it)) => it.reasons.iter().any(|row| row.name == FILES_LEFT_BEHIND),
+        _ => false,
     }
 }
 

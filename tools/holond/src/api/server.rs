@@ -17,7 +17,7 @@ use crate::sched::balance::requests::GetDecision;
 use crate::{swap, trace, volume};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
-use holon_api::rows::List;
+use holon_api::rows::{List, FILES_LEFT_BEHIND};
 use holon_api::trace::TraceSpec;
 use holon_api::{ApiError, Code, ProcessId};
 use sched_migrate::Failure;
@@ -266,7 +266,8 @@ fn explain_on(
                 // Paths and names of descendants are for the job's owner only.
                 let why =
                     Refusal::from_numbers(Failure::Ineligible.number().into(), reasons.bits());
-                explanation.reasons = why.map(|why| why.rows()).unwrap_or_default();
+                explanation.reasons.retain(|it| it.name == FILES_LEFT_BEHIND);
+                explanation.reasons.extend(why.map(|why| why.rows()).unwrap_or_default());
             }
             if balance::is_balanced(&api.cluster, process) {
                 let decision = api.cluster.call(slot, &GetDecision { process }, QUERY_TIME);

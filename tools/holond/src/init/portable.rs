@@ -39,6 +39,8 @@ const LINKS: [(&str, &str); 2] =
 pub(crate) const PRIVATE: &str = "/.holon";
 /// The tmpfs of the job's root without the mounts on it, in which the daemon creates stubs.
 pub(crate) const WRITABLE_ROOT: &str = "/.holon/root";
+/// The listing from which the job's stubs were made, for further moves and checkpoints.
+pub(crate) const STUB_LISTING: &str = "/.holon/scratch/stubs.json";
 /// A copy of the job's mount table as the init has set it up.
 pub(crate) const MOUNT_TABLE: &str = "/.holon/scratch/mountinfo";
 

@@ -6,11 +6,12 @@ use super::outcome::{Inspection, MoveError};
 use super::{descendants, Migrator};
 use crate::cluster::load;
 use crate::host::{ps, tasks};
+use crate::init::portable::STUB_LISTING;
 use crate::job::requests::{Prepare, SetCommand};
 use crate::kernel::blockers::Refusal;
 use crate::kernel::Device;
 use crate::rpc::{CallError, QUERY_TIME};
-use holon_api::rows::{EventRow, Explanation, Moved, Reason};
+use holon_api::rows::{EventRow, Explanation, Moved, Reason, FILES_LEFT_BEHIND};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
 use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING};
 use holon_uapi::proc::{ROLE_BODY, ROLE_SURROGATE};
@@ -18,6 +19,7 @@ use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use sched_migrate::{eligible, Failure};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +28,9 @@ use std::time::{Duration, Instant};
 const TRIES_MAX: u32 = 4;
 const TRIES_MAX_FOR_PROC_FILE: u32 = 20;
 pub(super) const AGAIN_TIME: Duration = Duration::from_millis(50);
+
+const HAS_STUBS: &str =
+    "its job has only some of its first home's files, and moves only as a whole";
 
 /// How many unclaimed results are kept. The module also starts moves by itself.
 const UNWANTED_MAX: usize = 64;
@@ -328,6 +333,12 @@ fn check_target(
         let why = "its job runs in tandem, and moves only as a whole with `clusterctl job move`";
         return refuse(why.into(), Failure::Ineligible);
     }
+    if has_stubs(migrator, process.job) {
+        let error =
+            ApiError::new(Code::Refused, what, format!("{HAS_STUBS} ({FILES_LEFT_BEHIND})"))
+                .fix(format!("use `clusterctl job move {} --to {name}`", process.job));
+        return Err(MoveError::new(Failure::Ineligible, error));
+    }
     if !migrator.cluster.is_up(to) {
         return refuse(format!("{name} is down"), Failure::TargetDown);
     }
@@ -347,6 +358,16 @@ fn check_target(
     }
 }
 
+/// Whether a job of this home has stubs and no node to return to, as a restored ordinary job does.
+/// The module keeps its processes here, because holonfs would serve a stub as an empty file.
+fn has_stubs(migrator: &Migrator, job: u32) -> bool {
+    let may_have = migrator.cluster.job(job).is_some_and(|it| {
+        it.is_portable && it.disk_node.is_none() && it.home == migrator.node.own()
+    });
+    let init = migrator.jobs.inits.get(job).filter(|_| may_have);
+    init.is_some_and(|it| Path::new(&format!("/proc/{}/root{STUB_LISTING}", it.pid)).exists())
+}
+
 /// Reports whether a process that runs here could move.
 pub(crate) fn explain(
     migrator: &Arc<Migrator>,
@@ -357,7 +378,7 @@ pub(crate) fn explain(
     let Some(device) = &migrator.node.device else {
         return Err(ApiError::new(Code::NotReady, what, &migrator.node.module_problem));
     };
-    let (blockers, reasons) = match device.explain(process, requester) {
+    let (blockers, mut reasons) = match device.explain(process, requester) {
         Ok(None) => (eligible::Reasons::NONE, Vec::new()),
         Ok(Some(why)) if why.is_scattered() => {
             descendants::reasons(&migrator.cluster, device, process, requester)
@@ -366,7 +387,12 @@ pub(crate) fn explain(
         Ok(Some(why)) => return Err(why.error(&what, process)),
         Err(errno) => return Err(ApiError::new(Code::Failure, what, errno.desc())),
     };
-    let (files, movable) = (remote_file_notes(migrator, process), blockers.is_empty());
+    let stays = has_stubs(migrator, process.job);
+    if stays {
+        let text = format!("The process stays because {HAS_STUBS}. Use `clusterctl job move`.");
+        reasons.push(Reason { name: FILES_LEFT_BEHIND.into(), text });
+    }
+    let (files, movable) = (remote_file_notes(migrator, process), blockers.is_empty() && !stays);
     let node = migrator.node.name().into();
     let explanation = Explanation { process, node, movable, reasons, files, balance: None };
     Ok(Inspection::new(blockers, explanation))

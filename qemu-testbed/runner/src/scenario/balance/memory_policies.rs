@@ -11,15 +11,28 @@ const KEPT: &str = "4/0 0/0 | 4/0 0/0 4/0 3/1 2/1 1/1 5/1 4/0 4/0";
 const FOLDER: &str = "/home/user/memory-policies";
 const REPORT: &str = "USR1";
 const CHANGE: &str = "USR2";
+const HOST_PID: &str = "$(pgrep -f '^python3 .*policy_user')";
 
 /// A job that runs `policy_user.py`.
 struct Program<'a> {
     cluster: &'a Cluster,
     job: u32,
+    home: usize,
     reports: u32,
 }
 
-impl Program<'_> {
+impl<'a> Program<'a> {
+    fn start(cluster: &'a Cluster) -> Result<Self> {
+        let command = scripts::installed(cluster, "balance/policy_user.py")?;
+        let start = format!(
+            "mkdir -p {FOLDER}/job && cd {FOLDER}/job && clusterctl run -d -- env {command}"
+        );
+        let job = cluster.sh(1, &as_user(&start))?.parse()?;
+        let mut program = Self { cluster, job, home: 1, reports: 0 };
+        program.next_report()?;
+        Ok(program)
+    }
+
     fn sh(&self, line: &str) -> Result<String> {
         self.cluster.sh(1, &as_user(line))
     }
@@ -36,7 +49,7 @@ impl Program<'_> {
 
     /// `job kill` would reach a moved process twice: directly, and through its surrogate.
     fn signal(&mut self, name: &str) -> Result<String> {
-        self.sh(&format!("kill -s {name} $(pgrep -f '^python3 .*policy_user')"))?;
+        self.cluster.sh(self.home, &as_user(&format!("kill -s {name} {HOST_PID}")))?;
         self.next_report()
     }
 
@@ -53,17 +66,19 @@ impl Program<'_> {
 
 impl Drop for Program<'_> {
     fn drop(&mut self) {
-        let _ = self.sh(&format!("clusterctl job kill {}; rm -r {FOLDER}", self.job));
+        let job = self.job;
+        let _ = self
+            .sh(&format!("clusterctl job kill {job} && clusterctl job wait {job}; rm -r {FOLDER}"));
     }
 }
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let command = scripts::installed(cluster, "balance/policy_user.py")?;
-    let start =
-        format!("mkdir -p {FOLDER}/job && cd {FOLDER}/job && clusterctl run -d -- env {command}");
-    let mut program =
-        Program { cluster, job: cluster.sh(1, &as_user(&start))?.parse()?, reports: 0 };
-    program.next_report()?;
+    moved_and_restored(cluster)?;
+    changed_away_from_home(cluster)
+}
+
+fn moved_and_restored(cluster: &Cluster) -> Result<()> {
+    let mut program = Program::start(cluster)?;
     program.migrate(2)?;
     program.expect(CHANGE, "3/1")?;
     let returns = forced_returns(cluster, program.job)?;
@@ -76,6 +91,24 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     program.sh(&format!("clusterctl checkpoint {} --stop --to {FOLDER}/saved", program.job))?;
     program.job = program.sh(&format!("clusterctl restore {FOLDER}/saved"))?.parse()?;
     program.expect(REPORT, "3/1")?;
+
+    // The restored job has stubs, so its process moves only together with its home.
+    let pid = program.sh(&format!("awk '/^NSpid/ {{ print $NF }}' /proc/{HOST_PID}/status"))?;
+    let job = program.job;
+    let said = program.sh(&format!("! clusterctl migrate {job}.{pid} --to node2 2>&1"))?;
+    let advice = format!("clusterctl job move {job} --to node2");
+    ensure!(said.contains("files-left-behind") && said.contains(&advice), "it said: {said}");
+    for node in [2, 1] {
+        program.migrate(node)?;
+        program.home = node;
+        program.expect(REPORT, "3/1")?;
+    }
+    Ok(())
+}
+
+fn changed_away_from_home(cluster: &Cluster) -> Result<()> {
+    let mut program = Program::start(cluster)?;
+    program.expect(CHANGE, "3/1")?;
 
     // The surrogate keeps the policy of the main thread, which must not come back with it.
     program.migrate(2)?;

@@ -3,7 +3,7 @@
 
 use super::listing::{is_provided, Directory, Entry};
 use super::open_below;
-use crate::init::portable::{below, WRITABLE_ROOT};
+use crate::init::portable::{below, STUB_LISTING, WRITABLE_ROOT};
 use crate::relocate::check::link_to;
 use crate::relocate::copy::stub;
 use crate::relocate::digest::path_of;
@@ -18,15 +18,12 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Where the listing is kept in the job, for further moves and checkpoints.
-const LISTING: &str = "/.holon/scratch/stubs.json";
-
 /// Sets a trap of a kind on an entry, which has this path in the job.
 pub(super) type Trap<'a> = &'a dyn Fn(&File, u32, &Path) -> Result<()>;
 
 /// The listing from which [`create`] has made the stubs of the job with this root directory.
 pub(super) fn stored(root: &Path) -> Result<Vec<Directory>> {
-    match fs::read(below(root, LISTING)) {
+    match fs::read(below(root, STUB_LISTING)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         bytes => Ok(serde_json::from_slice(&bytes?)?),
     }
@@ -48,7 +45,7 @@ pub(super) fn create(root: &File, all: &[Directory], trap: Trap<'_>) -> Result<(
         let directory = open_below(if path == Path::new("/dev") { root } else { &top }, path)?;
         fill(&directory, listed, trap).with_context(|| path.display().to_string())?;
     }
-    Ok(fs::write(below(&link_to(root), LISTING), serde_json::to_vec(all)?)?)
+    Ok(fs::write(below(&link_to(root), STUB_LISTING), serde_json::to_vec(all)?)?)
 }
 
 fn fill(directory: &File, listed: &Directory, trap: Trap<'_>) -> Result<()> {
