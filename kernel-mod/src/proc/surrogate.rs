@@ -326,8 +326,12 @@ fn forward(current: &CurrentTask, record: &Record) -> Result {
             Ok(())
         };
     }
+    // A signal from the time of the move may have found no task on the body's node.
+    let has_caught_up = record.state.lock().has_caught_up;
     let outcome = loop {
         match current.surrogate_signal() {
+            SurrogateSignal::Forward(signal)
+                if has_caught_up && signals::reaches_body_directly(&signal) => {}
             SurrogateSignal::Forward(signal) => {
                 if signal.signo != signals::SIGCONT || handle_continue(record) {
                     signals::forward_from(record, &signal);
@@ -341,10 +345,13 @@ fn forward(current: &CurrentTask, record: &Record) -> Result {
             }
             // The driver kills the body when it learns of this task's exit.
             SurrogateSignal::Dying => break Err(Errno::ERESTARTNOINTR),
-            SurrogateSignal::Nothing if kapi::thread::signal_pending() => {
-                break Err(Errno::ERESTARTNOINTR)
+            SurrogateSignal::Nothing => {
+                record.state.lock().has_caught_up = true;
+                if kapi::thread::signal_pending() {
+                    break Err(Errno::ERESTARTNOINTR);
+                }
+                break Ok(());
             }
-            SurrogateSignal::Nothing => break Ok(()),
         }
     };
     current.set_signals_unblocked(false);

@@ -16,7 +16,9 @@ PARTS = [(PREFERRED, 0), (DEFAULT, 0), (LOCAL, 0), (INTERLEAVE, ALL), (BIND, ALL
          (PREFERRED_MANY, 1)]
 
 SIGNALS = [signal.SIGUSR1, signal.SIGUSR2]
-signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+# Each report ends with how often this real-time signal has arrived since the previous one.
+COUNTED = 40
+signal.pthread_sigmask(signal.SIG_BLOCK, [*SIGNALS, COUNTED])
 libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -53,7 +55,8 @@ threads = [ThreadPoolExecutor(1) for _ in range(2)]
 def report() -> str:
     assert private[:] == b"x" * len(private)
     of_threads = [policy(), *(it.submit(policy).result() for it in threads)]
-    return " ".join([*of_threads, "|", *map(policy, parts + others)])
+    arrived = next(it for it in count() if signal.sigtimedwait([COUNTED], 0) is None)
+    return " ".join([*of_threads, "|", *map(policy, parts + others), "|", str(arrived)])
 
 
 def set_portable_policies() -> None:

@@ -102,6 +102,8 @@ pub(crate) struct State {
     pub(crate) delegation: Option<Delegation>,
     /// Surrogate: the next `SIGCONT` only wakes the surrogate, and is not forwarded.
     pub(crate) swallow_continue: bool,
+    /// Surrogate: it has forwarded the signals that the process received while it was leaving.
+    pub(crate) has_caught_up: bool,
     /// Surrogate: it has to unmap the old memory.
     pub(crate) release: bool,
     /// Surrogate: post-copy still serves pages from the old memory.
@@ -166,6 +168,7 @@ impl Record {
             hidden_stop: GroupStop::None,
             delegation: None,
             swallow_continue: false,
+            has_caught_up: false,
             release: false,
             keeps_memory: false,
             memory_request: 0,

@@ -60,6 +60,16 @@ fn is_left_over(signal: &SigInfo) -> bool {
     code == SI_TIMER || code > 0 && SIGNALS.contains(&signal.signo)
 }
 
+/// Whether the body gets this signal from the init on its own node too. An init signals either a
+/// process group or all tasks on its node, and the daemon asks every node for the latter.
+///
+/// `SIGCONT` does not count, because it has to follow a `SIGSTOP` that may still be on its way.
+pub(super) fn reaches_body_directly(signal: &SigInfo) -> bool {
+    let is_from_init =
+        word(&signal.bytes, at::CODE) as i32 == SI_USER && word(&signal.bytes, at::PID) == 1;
+    is_from_init && signal.group == 0 && signal.signo != SIGCONT
+}
+
 pub(crate) fn is_from_kernel(signal: &SigInfo) -> bool {
     const SI_KERNEL: u32 = 0x80;
     word(&signal.bytes, at::CODE) == SI_KERNEL

@@ -38,7 +38,12 @@ pub(super) fn interval(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn signal_number(text: &str) -> Result<i32, String> {
+    /// The C library reserves the two below these.
+    const REAL_TIME_SIGNALS: std::ops::RangeInclusive<i32> = 34..=64;
     if let Ok(number) = text.parse::<i32>() {
+        if REAL_TIME_SIGNALS.contains(&number) {
+            return Ok(number);
+        }
         let known = nix::sys::signal::Signal::try_from(number);
         return known
             .map(|s| s as i32)
@@ -123,6 +128,7 @@ mod tests {
         assert_eq!(signal_number("KILL"), Ok(9));
         assert_eq!(signal_number("sigterm"), Ok(15));
         assert_eq!(signal_number("10"), Ok(10));
+        assert_eq!(signal_number("40"), Ok(40));
         assert!(signal_number("77").is_err() && signal_number("x").is_err());
     }
 }

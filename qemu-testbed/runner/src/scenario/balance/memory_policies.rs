@@ -11,6 +11,8 @@ const KEPT: &str = "4/0 0/0 | 4/0 0/0 4/0 3/1 2/1 1/1 5/1 4/0 4/0";
 const FOLDER: &str = "/home/user/memory-policies";
 const REPORT: &str = "USR1";
 const CHANGE: &str = "USR2";
+/// A real-time signal, which `job kill` has to deliver once wherever the process is.
+const COUNTED: u32 = 40;
 const HOST_PID: &str = "$(pgrep -f '^python3 .*policy_user')";
 
 /// A job that runs `policy_user.py`.
@@ -47,15 +49,16 @@ impl<'a> Program<'a> {
         })
     }
 
-    /// `job kill` would reach a moved process twice: directly, and through its surrogate.
+    /// This takes the path through the surrogate, and so follows any duplicate of [`COUNTED`].
     fn signal(&mut self, name: &str) -> Result<String> {
         self.cluster.sh(self.home, &as_user(&format!("kill -s {name} {HOST_PID}")))?;
         self.next_report()
     }
 
     fn expect(&mut self, signal: &str, main_thread: &str) -> Result<()> {
+        self.sh(&format!("clusterctl job kill -s {COUNTED} {}", self.job))?;
         let (found, number) = (self.signal(signal)?, self.reports - 1);
-        ensure!(found == format!("{main_thread} {KEPT}"), "report {number} is: {found}");
+        ensure!(found == format!("{main_thread} {KEPT} | 1"), "report {number} is: {found}");
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use crate::job::{end, service, Jobs};
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{JobFate, JobOutcome};
 use holon_api::ApiError;
+use holon_uapi::proc::{Kill, ROLE_SURROGATE};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -72,9 +73,25 @@ fn stop(jobs: &Arc<Jobs>, record: &JobRecord, signal: i32, name: &str) -> String
             jobs.cluster.call_each(&jobs.cluster.all_up(), &SignalJob { job, signal }, QUERY_TIME);
             format!("sent {name}")
         }
-        _ => match end::signal(jobs, job, signal) {
-            Ok(_) => format!("sent {name} to its processes on this node"),
-            Err(error) => format!("cannot send {name}: {error:#}"),
-        },
+        _ => {
+            signal_surrogates(jobs, job, signal);
+            match end::signal(jobs, job, signal) {
+                Ok(_) => format!("sent {name} to its processes on this node"),
+                Err(error) => format!("cannot send {name}: {error:#}"),
+            }
+        }
+    }
+}
+
+/// Signals the processes that will die with their surrogates on this node. A surrogate does not
+/// forward the init's signal, which comes second so that this one cannot merge into it.
+fn signal_surrogates(jobs: &Jobs, job: u32, signal: i32) {
+    let Some(device) = &jobs.node.device else { return };
+    let (signal, slot) = (signal.unsigned_abs(), jobs.node.own());
+    let known = device.processes().unwrap_or_default();
+    for it in known.iter().filter(|it| it.job == job && it.role == ROLE_SURROGATE) {
+        let pid = it.pid.unsigned_abs();
+        // It may have exited since.
+        let _ = device.kill(Kill { job, pid, signal, slot, ..Kill::default() });
     }
 }
