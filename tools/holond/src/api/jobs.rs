@@ -113,9 +113,12 @@ fn signal_all(api: &Api, job: u32, signal: i32, what: &str) -> Result<Reply, Api
     let mut told = 0;
     let mut problem = None;
     let up = api.cluster.all_up();
+    let home = api.cluster.job(job).map_or(api.node.own(), |record| record.home);
     for (slot, reply) in api.cluster.call_each(&up, &SignalJob { job, signal }, ACTION_TIME) {
         match reply {
             Ok(has) => told += u32::from(has),
+            // It has failed since it was listed, and its processes are lost with it.
+            Err(CallError::Down) if slot != home => {}
             Err(CallError::Refused(error)) => problem = Some(named(api, slot, what, error)),
             Err(error) => problem = Some(error.for_user(what, &api.node.config.name(slot))),
         }
@@ -125,7 +128,7 @@ fn signal_all(api: &Api, job: u32, signal: i32, what: &str) -> Result<Reply, Api
     }
     let note = match told {
         0 if signal == libc::SIGKILL => {
-            let home = api.cluster.job(job).map_or(api.node.own(), |record| record.home);
+            let home = api.cluster.job(job).map_or(home, |record| record.home);
             let by = if api.cluster.is_up(home) { home } else { api.node.own() };
             api.cluster
                 .call(by, &MarkKilled { job }, ACTION_TIME)
@@ -137,4 +140,22 @@ fn signal_all(api: &Api, job: u32, signal: i32, what: &str) -> Result<Reply, Api
         _ => format!("signal {signal} sent to job {job} on {told} nodes"),
     };
     Ok(Reply::Done { note })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_fails_for_a_silent_node_but_not_for_a_dead_one() {
+        let succeeds = |error: fn() -> CallError| {
+            let daemon = crate::daemon::tests::daemon();
+            let peers = move |_: u32, _: &[u8], _: &[u8]| Err(error());
+            assert!(daemon.cluster.fake_peers.set(Box::new(peers)).is_ok());
+            daemon.cluster.state().peer_up(1);
+            signal_all(&daemon.api, 3, libc::SIGTERM, "").is_ok()
+        };
+        assert!(succeeds(|| CallError::Down));
+        assert!(!succeeds(|| CallError::TimedOut));
+    }
 }

@@ -9,7 +9,7 @@ use crate::cluster::record::JobRecord;
 use crate::job::{end, list};
 use crate::migrate::executor::{self, Move, Outcome};
 use crate::migrate::requests::Migrate;
-use crate::rpc::ACTION_TIME;
+use crate::rpc::{CallError, ACTION_TIME};
 use std::time::{Duration, Instant};
 
 /// How long processes that cannot return are given to exit, and how long the fetching of memory may
@@ -84,8 +84,11 @@ fn occupied(it: &Relocator, record: &JobRecord) -> Result<Option<String>, Blocke
     let mut occupied = None;
     for (slot, reply) in it.cluster.call_each(&peers, &Vacate(record.clone()), ACTION_TIME) {
         let name = it.node.config.name(slot);
-        let is_free =
-            reply.map_err(|error| Blocked::new(Cause::Job, format!("{name}: {error}")))?;
+        let is_free = match reply {
+            // A peer that has failed since it was listed is like one that had failed before.
+            Err(CallError::Down) => true,
+            reply => reply.map_err(|error| Blocked::new(Cause::Job, format!("{name}: {error}")))?,
+        };
         occupied = occupied.or((!is_free).then_some(name));
     }
     Ok(occupied)
