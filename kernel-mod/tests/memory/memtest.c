@@ -95,6 +95,7 @@ static void loop(void)
 	RUN(many_pages(1));
 	RUN(swapped());
 	RUN(written());
+	RUN(zeroed());
 	huge();
 	RUN(race(4096, 0));
 	RUN(race(512, 20));

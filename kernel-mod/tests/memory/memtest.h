@@ -137,6 +137,7 @@ void occupied(void);
 void many_pages(int huge);
 void swapped(void);
 void written(void);
+void zeroed(void);
 
 /* huge.c: huge pages. */
 void huge_back(int none);

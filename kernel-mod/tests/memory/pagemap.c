@@ -146,3 +146,42 @@ void written(void)
 	end(s);
 	close(fd);
 }
+
+#define KSM "/sys/kernel/mm/ksm/"
+
+static u64 ksm_zero_pages(void)
+{
+	char text[32] = "";
+	int fd = open(KSM "ksm_zero_pages", O_RDONLY);
+
+	CHECK(fd >= 0 && read(fd, text, sizeof(text) - 1) > 0);
+	close(fd);
+	return strtoull(text, NULL, 0);
+}
+
+/* Pages of a private file mapping stay modified when KSM replaces them with the zero page. */
+void zeroed(void)
+{
+	const u64 n = 32, deadline = now_ns() + 60000000000ull;
+	u64 listed, before;
+	char *m;
+	int fd;
+
+	if (!put(KSM "use_zero_pages", "1")) {
+		printf("  skipped: the kernel has no KSM\n");
+		return;
+	}
+	fd = scratch(n, 0);
+	m = mmap(AT, n * PAGE, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_FIXED, fd, 0);
+	memset(m, 0, n * PAGE);
+	before = ksm_zero_pages();
+	listed = call(PLACES, 0, 0, 0, 0, NULL).arg[1];
+	CHECK(madvise(m, n * PAGE, MADV_MERGEABLE) == 0 && put(KSM "run", "1"));
+	while (ksm_zero_pages() < before + n && now_ns() < deadline)
+		usleep(20000);
+	CHECK(ksm_zero_pages() >= before + n);
+	CHECK(listed >= n && call(PLACES, 0, 0, 0, 0, NULL).arg[1] >= listed);
+	CHECK(put(KSM "run", "0") && put(KSM "use_zero_pages", "0"));
+	munmap(m, n * PAGE);
+	close(fd);
+}

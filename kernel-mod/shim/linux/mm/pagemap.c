@@ -115,6 +115,19 @@ static bool pte_maps_anon(pte_t pte)
 	return softleaf_is_swap(entry);
 }
 
+/*
+ * Whether the page may differ from what a new mapping would have there. KSM can put the zero page
+ * in place of a modified page of a file. A poisoned page is lost, and must not become a hole.
+ */
+static bool pte_is_private(pte_t pte, bool is_of_file)
+{
+	if (pte_maps_anon(pte))
+		return true;
+	if (pte_present(pte))
+		return is_of_file && is_zero_pfn(pte_pfn(pte));
+	return softleaf_is_poison_marker(softleaf_from_pte(pte));
+}
+
 /* Like pte_maps_anon(), for a huge PMD. Returns -EAGAIN if it now points to a PTE table. */
 static int pmd_maps_anon(struct mm_struct *mm, pmd_t *pmd)
 {
@@ -136,6 +149,7 @@ static int pmd_maps_anon(struct mm_struct *mm, pmd_t *pmd)
 
 static void pagemap_anon_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos, void *out)
 {
+	const bool is_of_file = !vma_is_anonymous(vma_lookup(mm, addr));
 	pmd_t *pmd = holon_find_pmd(mm, addr);
 	struct kpi_page_bitmap *bitmap = out;
 	spinlock_t *ptl;
@@ -157,7 +171,7 @@ static void pagemap_anon_range(struct mm_struct *mm, u64 addr, u64 end, u64 pos,
 		return;
 	}
 	for (; addr < end; addr += PAGE_SIZE, pte++, pos++)
-		if (pte_maps_anon(ptep_get(pte)))
+		if (pte_is_private(ptep_get(pte), is_of_file))
 			__set_bit(pos, (unsigned long *)bitmap->bits);
 	holon_pte_unlock(ptl);
 }
