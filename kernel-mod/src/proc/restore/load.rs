@@ -204,6 +204,7 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
     Ok(files)
 }
 
+/// Leaves out the arguments and the environment: see [`show_arguments`].
 #[inline(never)]
 fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
     let mm = &memory.mm;
@@ -215,10 +216,6 @@ fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
         start_brk: mm.start_brk,
         brk: mm.brk,
         start_stack: mm.start_stack,
-        arg_start: mm.arg_start,
-        arg_end: mm.arg_end,
-        env_start: mm.env_start,
-        env_end: mm.env_end,
         mmap_base: mm.mmap_base,
         mmap_legacy_base: mm.mmap_base,
         ..MmInfo::default()
@@ -228,6 +225,21 @@ fn mm_info(memory: &Memory) -> Result<Box<MmInfo>> {
         info.auxv_count += 1;
     }
     Ok(info)
+}
+
+/// Tells the kernel where the arguments and the environment are. This must follow [`apply`].
+///
+/// From then on, any user can touch those pages by reading `/proc/PID/cmdline`. Before they are
+/// inserted, that would put the zero page in their place. Before the freeze, it would wait for the
+/// source with the mmap lock held, while the source waits for a restore that needs that lock.
+#[inline(never)]
+pub(crate) fn show_arguments(current: &CurrentTask, memory: &Memory, part: &FreezeImage) -> Result {
+    let (mm, mut info) = (&memory.mm, mm_info(memory)?);
+    (info.arg_start, info.arg_end) = (mm.arg_start, mm.arg_end);
+    (info.env_start, info.env_end) = (mm.env_start, mm.env_end);
+    info.brk = part.change.brk;
+    current.set_mm_info(&info);
+    Ok(())
 }
 
 fn enter_restorer(

@@ -307,6 +307,7 @@ impl ParkedThread {
         files::verify_watches(current, &self.member, &part.files)?;
         part.regions.fully_locked.iter().for_each(|span| current.lock_fully(span.start, span.end));
         timers::finish(current, &part.timers)?;
+        load::show_arguments(current, self.member.memory()?, part)?;
         current.set_actions(part.signals.actions.iter().map(
             |&Action { handler, flags, restorer, mask }| current::Action {
                 handler,

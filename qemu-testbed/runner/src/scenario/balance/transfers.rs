@@ -8,13 +8,19 @@ use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 /// Longer than the time between two freezes, so a timeout that starts again at each never ends.
 const TIMEOUT_S: u32 = 12;
 
+/// Reads all command lines until the shell exits, which must not hold up a return.
+const READER: &str =
+    "while :; do cat /proc/[0-9]*/cmdline || :; done >/dev/null 2>&1 & trap \"kill $!\" EXIT;";
+
 /// The job keeps moving, so its network sockets are real ones and proxies in turn.
 pub(super) fn moved(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- {PROGRAMS}/transfers {TIMEOUT_S} 127.0.0.1 tcp"))?;
     let mut node = 1;
     freeze_until_ended(cluster, job, |job| {
         node = node % 3 + 1;
-        cluster.sh(1, &format!("sleep 1; clusterctl migrate {job} --to node{node}")).map(|_| job)
+        let reader = if node == 1 { READER } else { "" };
+        let script = format!("sleep 1; {reader} clusterctl migrate {job} --to node{node}");
+        cluster.sh(1, &script).map(|_| job)
     })
 }
 
