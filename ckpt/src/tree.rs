@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 
 use crate::error::{DecodeError, Field};
 use crate::id::Pid;
-use crate::image::header;
+use crate::image::{header, record::PartReader, Kind, Part};
 use crate::limits::{MEMBERS_MAX, THREADS_MAX};
 use crate::manifest::Manifest;
-use crate::object::subject::Subject;
+use crate::object::{pagemap, subject::Subject};
 
 /// The parent of a member that is an orphan. A root has it if it leaves no surrogate.
 pub const INIT: Pid = Pid(1);
@@ -27,6 +27,17 @@ pub fn parts(mut image: &[u8]) -> Result<Vec<&[u8]>, DecodeError> {
         image = rest;
     }
     Ok(parts)
+}
+
+/// Counts the ranges of all pagemaps without decoding them, which can take eight times their length
+/// in memory. A tree has at least as many pages.
+pub fn count_ranges(image: &[u8], part: Part) -> Result<usize, DecodeError> {
+    let mut count = 0;
+    for bytes in parts(image)? {
+        let payload = PartReader::new(bytes, part)?.payload_of(Kind::Pagemap)?;
+        count += payload.map_or(Ok(0), pagemap::count_ranges)?;
+    }
+    Ok(count)
 }
 
 /// Reads the manifests, and checks that they form one tree.

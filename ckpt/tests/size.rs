@@ -2,6 +2,7 @@
 
 mod common;
 
+use ckpt::image::Part;
 use ckpt::limits::{image_len_max, IMAGE_LEN_MAX, PAGE_LEN};
 use ckpt::object::pagemap::Pagemap;
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind, Vmas};
@@ -74,6 +75,20 @@ fn a_freeze_image_adds_any_number_of_runs() {
     assert!(added == scattered(2, COUNT, 4));
     let frozen = FreezeImage { pagemap: added, ..common::freeze_image(&mut Rng::new(9)) };
     assert!(FreezeImage::decode(&frozen.encode().expect("encodes")) == Ok(frozen));
+}
+
+#[test]
+fn the_ranges_of_a_tree_are_counted_without_decoding_them() {
+    const LONG: u64 = (1 << 18) + 1;
+    let mut short = scattered(0, 5, 2);
+    assert_eq!(short.push_huge(FIRST / 512, 1), Ok(true));
+    let manifests = [scattered(0, LONG, 200), short].map(|it| process(it).encode());
+    let image = manifests.map(|it| it.expect("encodes")).concat();
+    assert_eq!(tree::count_ranges(&image, Part::Manifest), Ok(LONG as usize + 6));
+    let pagemap = scattered(0, LONG, 2);
+    let frozen = FreezeImage { pagemap, ..common::freeze_image(&mut Rng::new(9)) };
+    let image = frozen.encode().expect("encodes");
+    assert_eq!(tree::count_ranges(&image, Part::FreezeImage), Ok(LONG as usize));
 }
 
 #[test]

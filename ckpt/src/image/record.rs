@@ -277,6 +277,14 @@ impl<'a> PartReader<'a> {
         Ok(None)
     }
 
+    /// Skips to the record of this kind, and returns its payload without decoding it.
+    pub(crate) fn payload_of(mut self, kind: Kind) -> Result<Option<&'a [u8]>, DecodeError> {
+        while self.next.as_ref().is_some_and(|raw| raw.kind != kind.number()) {
+            self.advance()?;
+        }
+        Ok(self.next.map(|raw| raw.payload))
+    }
+
     /// Takes the next record, which must be one of this kind.
     pub(crate) fn require<R: Record>(&mut self) -> Result<R, DecodeError> {
         self.take()?.ok_or(DecodeError::Missing(R::KIND.number()))

@@ -228,6 +228,14 @@ pub(super) fn decode(reader: &mut Reader<'_>, max: usize) -> Result<Vec<PageRang
     })
 }
 
+/// The number of ranges in both lists of an encoded pagemap.
+pub(crate) fn count_ranges(payload: &[u8]) -> Result<usize, DecodeError> {
+    let mut reader = Reader::new(payload);
+    let ranges = packed::skip(&mut reader)?;
+    let huge = if reader.remaining() == 0 { 0 } else { packed::skip(&mut reader)? };
+    Ok(ranges + huge)
+}
+
 impl Record for Pagemap {
     const KIND: Kind = Kind::Pagemap;
     // 2: huge pages.

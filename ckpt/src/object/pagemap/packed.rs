@@ -57,6 +57,19 @@ pub(super) fn decode(
     (ranges.len() > plain_max).then_some(ranges).ok_or(INVALID)
 }
 
+/// Skips a list of either form, and returns its length.
+pub(super) fn skip(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
+    const PLAIN_LEN: usize = 16;
+    if reader.clone().u32()? != MARKER {
+        let count = reader.count(usize::MAX, PLAIN_LEN, Field::Pagemap)?;
+        return reader.raw(count * PLAIN_LEN).map(|_| count);
+    }
+    reader.u32()?;
+    let count = reader.count(usize::MAX, 2, Field::Pagemap)?;
+    (0..2 * count).try_for_each(|_| take_number(reader).map(drop))?;
+    Ok(count)
+}
+
 fn put_number(mut number: u64, out: &mut Writer) -> Result<(), EncodeError> {
     loop {
         let [low, ..] = number.to_le_bytes();

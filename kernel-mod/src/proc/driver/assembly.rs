@@ -5,9 +5,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use ckpt::{
+    image::Part,
     limits::{self, THREADS_MAX},
     object::subject::ImageKind as SubjectKind,
-    tree, FreezeImage, Manifest,
+    tree, DecodeError, FreezeImage, Manifest,
 };
 use kapi::{
     alloc::{shared, Memory},
@@ -45,6 +46,13 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 /// A tree with a longer image would not fit into this node's memory.
 fn image_len_max() -> usize {
     limits::image_len_max((Memory::now().total / Mm::PAGE) as usize)
+}
+
+/// Whether the image lists more runs of pages than this node has pages. Decoding it would let the
+/// peer choose the size of an allocation.
+#[inline(never)]
+fn has_too_many_runs(image: &[u8], part: Part) -> core::result::Result<bool, DecodeError> {
+    Ok(tree::count_ranges(image, part)? as u64 > Memory::now().total / Mm::PAGE)
 }
 
 struct Assembly {
@@ -234,10 +242,15 @@ fn add_incoming(
     offer: &mut Offer,
     bytes: Vec<u8>,
 ) -> core::result::Result<(), Failure> {
-    let manifests = tree::decode(&bytes).map_err(|error| {
-        log::warn!("{}: invalid manifest from node {from}: {error}", offer.process);
+    let process = offer.process;
+    let bad = |error: DecodeError| {
+        log::warn!("{process}: invalid manifest from node {from}: {error}");
         Failure::BadImage
-    })?;
+    };
+    if has_too_many_runs(&bytes, Part::Manifest).map_err(bad)? {
+        return Err(Failure::Full);
+    }
+    let manifests = tree::decode(&bytes).map_err(bad)?;
     let subject = &manifests.first().ok_or(Failure::BadImage)?.subject;
     let kind = match subject.kind {
         SubjectKind::Live => ImageKind::Live,
@@ -317,6 +330,9 @@ fn store_freeze_image(
     let parts = tree::parts(bytes).map_err(bad)?;
     if parts.len() != incoming.members.len() {
         return Err(Failure::BadImage);
+    }
+    if has_too_many_runs(bytes, Part::FreezeImage).map_err(bad)? {
+        return Err(Failure::Full);
     }
     let mut threads = 0;
     for (member, bytes) in incoming.members.iter().zip(parts) {
