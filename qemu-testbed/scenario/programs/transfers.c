@@ -121,7 +121,7 @@ static void receive_messages(struct call *call)
 	MUST(recvmmsg(call->ends[0], headers, 1, MSG_DONTWAIT, NULL) == -1 && errno == EAGAIN);
 }
 
-enum { LATE, RENEWED, TIMED_MESSAGES, ALL_MESSAGES, NUMBER };
+enum { LATE, RENEWED, TIMED_MESSAGES, ALL_MESSAGES, NUMBER, RESET_RECEIVE, RESET_SEND };
 
 static struct call calls[] = {
 	[LATE] = { "recv that begins after a freeze", unix_pair, receive_all, true },
@@ -130,6 +130,8 @@ static struct call calls[] = {
 	[ALL_MESSAGES] = { "recvmmsg", udp_pair, receive_messages, false, 1 },
 	// This count is also what a call that has been rewound has in rax.
 	[NUMBER] = { "recv of its own number", unix_pair, receive_all, false, SYS_recvfrom },
+	[RESET_RECEIVE] = { "recv that is reset", tcp_pair, receive_all, false, 6 },
+	[RESET_SEND] = { "send that is reset", tcp_pair, send_all, false },
 	{ "recv", unix_pair, receive_all, true, 6 },
 	{ "send", unix_pair, send_all, true },
 	{ "recv of TCP", tcp_pair, receive_all, true, 6 },
@@ -221,6 +223,19 @@ static void await_timeouts(void)
 	MUST(calls[TIMED_MESSAGES].result == 1);
 }
 
+// The call returns its count, and leaves the error to the next one.
+static void reset(struct call *call)
+{
+	const struct linger at_once = { 1, 0 };
+	char byte;
+
+	if (!call->id)
+		return;
+	MUST(!setsockopt(call->ends[1], SOL_SOCKET, SO_LINGER, &at_once, sizeof(at_once)));
+	MUST(!close(call->ends[1]) && !pthread_join(call->thread, NULL));
+	MUST(recv(call->ends[0], &byte, 1, 0) == -1 && errno == ECONNRESET);
+}
+
 static void complete_others(int from_writer)
 {
 	static char buffer[LARGE];
@@ -258,5 +273,7 @@ int main(int argc, char **argv)
 	dprintf(1, "ended\n");
 	MUST(!sigwait(&go, &signo));
 	complete_others(of_writer[0]);
+	reset(&calls[RESET_RECEIVE]);
+	reset(&calls[RESET_SEND]);
 	return dprintf(1, "ok\n") < 0;
 }

@@ -27,6 +27,12 @@ bool holon_socket_family_allowed(int family, int type, int protocol);
 bool holon_socket_option_allowed(int level, int name);
 size_t holon_socket_ioctl_len(unsigned int cmd); /* of its argument; 0 unless a listed value */
 
+/*
+ * For socket_proxy_msg.c: the call has transferred data already, so a pending error belongs to the
+ * next one. The kernel has no use for this flag.
+ */
+#define HOLON_MSG_CONTINUES MSG_RST
+
 /* socket_pair.c */
 struct sock *holon_unix_sock(struct kpi_file *f); /* NULL unless it is a Unix socket */
 struct file *holon_unix_new(u32 type);

@@ -123,6 +123,13 @@ static int proxy_send_parts(struct socket *sock, struct msghdr *msg, struct prox
 	return done;
 }
 
+/* Has the holder treat the first request of a continued transfer as a later part. */
+static void proxy_note_continuation(struct kpi_socket_call *call)
+{
+	call->args[1] = !!(call->args[0] & HOLON_MSG_CONTINUES);
+	call->args[0] &= ~HOLON_MSG_CONTINUES;
+}
+
 int holon_proxy_sendmsg(struct socket *sock, struct msghdr *msg, size_t len)
 {
 	struct proxy_message *message __free(kvfree) = NULL;
@@ -138,6 +145,7 @@ int holon_proxy_sendmsg(struct socket *sock, struct msghdr *msg, size_t len)
 						  .args = { msg->msg_flags },
 						  .may_wait = !(msg->msg_flags & MSG_DONTWAIT),
 						  .input.files = message->files };
+	proxy_note_continuation(&message->call);
 	input = &message->call.input;
 	if (proxy_of(sock)->family == AF_UNIX)
 		rc = proxy_take_control(sock, msg, message);
@@ -269,6 +277,7 @@ int holon_proxy_recvmsg(struct socket *sock, struct msghdr *msg, size_t len, int
 		.may_wait = !(flags & (MSG_DONTWAIT | MSG_ERRQUEUE)) &&
 			    !(sock->type == SOCK_STREAM && (flags & MSG_OOB)),
 	};
+	proxy_note_continuation(&message->call);
 	message->control_room = 0;
 	if (msg->msg_control_is_user && msg->msg_control_user &&
 	    !(msg->msg_flags & MSG_CMSG_COMPAT))

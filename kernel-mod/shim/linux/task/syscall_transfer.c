@@ -12,10 +12,13 @@
 #include <linux/sched/signal.h>
 #include <linux/slab.h>
 #include <linux/uio.h>
+#include <net/sock.h>
+#include <net/tcp_states.h>
 #include <asm/syscall.h>
 
 #include "../fd/remote.h"
 #include "../mm/uncached.h"
+#include "../net/socket.h"
 #include "syscall_resume.h"
 #include "task_work.h"
 
@@ -120,18 +123,38 @@ static ssize_t transfer_import(const struct pt_regs *regs, struct iovec **vector
 	return import_iovec(ITER_SOURCE, header.msg_iov, header.msg_iovlen, 1, vectors, iter);
 }
 
+/* TCP leaves the error that has ended a connection pending if a call has a count to return. */
+static void transfer_keep_error(struct sock *sk, int error)
+{
+	const bool is_of_call = error == EAGAIN || error == EINTR || error == EFAULT ||
+				error == EPIPE || error == ENOTCONN || error >= ERESTARTSYS;
+
+	if (!is_of_call && sk_is_tcp(sk) && READ_ONCE(sk->sk_state) == TCP_CLOSE)
+		cmpxchg(&sk->sk_err, 0, error);
+}
+
 /* Control messages have gone with the first bytes. A socket raises no SIGPIPE after those. */
 static ssize_t transfer_once(struct file *file, struct msghdr *message, unsigned int flags)
 {
 	const bool reads = iov_iter_rw(&message->msg_iter) == READ;
 	struct socket *socket = sock_from_file(file);
+	bool is_proxy;
+	int done;
 
 	if (!socket)
 		return (reads ? vfs_iter_read : vfs_iter_write)(file, &message->msg_iter, NULL, 0);
-	if (reads)
-		return sock_recvmsg(socket, message, flags);
-	message->msg_flags = flags | MSG_NOSIGNAL;
-	return sock_sendmsg(socket, message);
+	is_proxy = holon_proxy_socket_ctx(file);
+	if (is_proxy)
+		flags |= HOLON_MSG_CONTINUES;
+	if (reads) {
+		done = sock_recvmsg(socket, message, flags);
+	} else {
+		message->msg_flags = flags | MSG_NOSIGNAL;
+		done = sock_sendmsg(socket, message);
+	}
+	if (done < 0 && !is_proxy)
+		transfer_keep_error(socket->sk, -done);
+	return done;
 }
 
 /* Returns whether something is left. After an error, the call returns the count so far. */
