@@ -156,6 +156,10 @@ def refusals() -> None:
     user(f"clusterctl job move {job} --to node2")
     other = start(IN_TMP, program)
     refused(f"job move {other} --to node2", "port tcp 0.0.0.0:7391 is in use on node2")
+    # The listener now has no descriptor on its home.
+    user(f"clusterctl migrate {other} --to node2")
+    assert "tcp 0.0.0.0:7391" in user(f"clusterctl job move {other} --to node3 --dry-run")
+    refused(f"job move {other} --to node2", "port tcp 0.0.0.0:7391 is in use on node2")
     finish(job)
     finish(other)
 

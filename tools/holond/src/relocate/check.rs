@@ -17,6 +17,7 @@ use holon_api::{ProcessId, ProcessState};
 use holon_uapi::proc::ROLE_SURROGATE;
 use sched_migrate::eligible::Reason;
 use sched_migrate::Failure;
+use std::collections::HashSet;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,8 @@ pub(super) struct Candidate {
     pub(super) frozen_links: OnceLock<Vec<PathBuf>>,
     /// Whether it takes its locks, shared memory and the like along; see [`state`].
     pub(super) copies_state: bool,
+    /// The result of [`ports::used_elsewhere`], if its home is to move.
+    pub(super) remote_sockets: HashSet<u64>,
 }
 
 impl Candidate {
@@ -116,6 +119,7 @@ pub(super) fn all(it: &Relocator, how: &LeaveHome) -> Result<Candidate, Blocked>
         state::transfer::check(&candidate)?;
     }
     add_plan(&mut candidate)?;
+    candidate.remote_sockets = ports::used_elsewhere(it, job);
     match of_target(it, &candidate, to) {
         // If the target lacks such a mount, a stub can take its place.
         Err(_) if candidate.record.takes_files && candidate.drop_unused_nfs()? => {
@@ -176,8 +180,16 @@ pub(super) fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Cand
     // The bind mount of a carried directory that is on NFS is replaced by a copy.
     nfs.retain(|nfs| !record.carried.iter().any(|it| it.path() == nfs.path()));
     let (copies_state, frozen_links) = (record.copies_files(), OnceLock::new());
-    let mut candidate =
-        Candidate { record, init, device, nfs, plan: None, frozen_links, copies_state };
+    let mut candidate = Candidate {
+        record,
+        init,
+        device,
+        nfs,
+        plan: None,
+        frozen_links,
+        copies_state,
+        remote_sockets: HashSet::new(),
+    };
     if candidate.record.uses_home_disk() {
         candidate.nfs.retain(|it| !it.is_served_here());
     }

@@ -8,6 +8,7 @@ use super::requests::{Blocked, Cause};
 use super::{links, Relocator};
 use crate::cluster::record::JobRecord;
 use crate::host::{cgroup, sys};
+use crate::rpc::{request, ACTION_TIME};
 use anyhow::{bail, Context, Result};
 use ckpt::object::fd::inet::{Inet, Role};
 use ckpt::object::fd::node_socket::Holder;
@@ -24,6 +25,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// How many ports a plan names for one job.
 const SHOWN_MAX: usize = 12;
@@ -104,14 +106,61 @@ fn socket_inodes(links: &[PathBuf]) -> HashSet<u64> {
     links.iter().filter_map(inode).collect()
 }
 
-/// The ports of those of a job's processes that are at home.
+/// Asks for the inode numbers of the sockets that a job uses on the receiver through proxies.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ListProxySockets {
+    job: u32,
+}
+request!(ListProxySockets => HashSet<u64>);
+
+/// Registers the request handler of this module.
+pub(super) fn register(relocator: &Arc<Relocator>) {
+    let handlers = &relocator.cluster.handlers;
+    handlers.add(relocator, |it, ListProxySockets { job }, _| Ok(proxy_inodes(it, job)));
+}
+
+/// A proxy has the inode number that its socket has on the holder.
+fn proxy_inodes(it: &Relocator, job: u32) -> HashSet<u64> {
+    let pids = it.jobs.inits.get(job).and_then(|init| cgroup::processes(init.instance).ok());
+    let is_proxy = |link: &PathBuf| {
+        let protocol = xattr::get_deref(link, "system.sockprotoname").ok().flatten();
+        protocol.is_some_and(|name| name == b"HOLON\0")
+    };
+    let mut links = links::of_processes(pids.into_iter().flatten());
+    // Reading the attribute of another file could wait for its server.
+    links.retain(|link| !socket_inodes(std::slice::from_ref(link)).is_empty() && is_proxy(link));
+    socket_inodes(&links)
+}
+
+/// Whether a job of this home has processes on other nodes.
+fn is_spread(it: &Relocator, job: u32) -> bool {
+    let mut known = it.node.device.iter().flat_map(|it| it.processes()).flatten();
+    known.any(|it| it.job == job && it.role == ROLE_SURROGATE)
+}
+
+/// The inode numbers of the sockets that a job uses from other nodes, which have no descriptor
+/// here. A node that does not reply adds none; that of release 0.2.0 does not know the request.
+pub(super) fn used_elsewhere(it: &Relocator, job: u32) -> HashSet<u64> {
+    if !is_spread(it, job) {
+        return HashSet::new();
+    }
+    let peers: Vec<u32> = it.cluster.state().up.iter().copied().collect();
+    let replies = it.cluster.call_each(&peers, &ListProxySockets { job }, ACTION_TIME);
+    replies.into_iter().filter_map(|(_, reply)| reply.ok()).flatten().collect()
+}
+
+/// The ports of a job of this home.
 pub(super) fn of_job(job: &Candidate) -> Result<Vec<Port>, Blocked> {
     let own = socket_inodes(&job.links()?);
-    if own.is_empty() {
+    if own.is_empty() && job.remote_sockets.is_empty() {
         return Ok(Vec::new());
     }
     let all = sockets().map_err(|error| Blocked::new(Cause::Job, error))?;
-    let ports = all.iter().filter(|it| own.contains(&it.inode)).map(|it| it.port);
+    // The number of a socket on a third node may be that of another user's socket here.
+    let user = job.record.account.uid;
+    let is_remote =
+        |it: &Socket| job.remote_sockets.contains(&it.inode) && (user == 0 || it.uid == user);
+    let ports = all.iter().filter(|it| own.contains(&it.inode) || is_remote(it)).map(|it| it.port);
     // A connection that uses another address is reset, and then has no port.
     let kept = ports.filter(|it| it.used != Use::Connection || it.address.ip().is_loopback());
     Ok(BTreeSet::from_iter(kept).into_iter().collect())
@@ -158,8 +207,7 @@ pub(super) fn check_free(it: &Relocator, ports: &[Port], except: Option<&JobReco
         let pids = cgroup::processes(init.instance)?;
         let own = socket_inodes(&links::of_processes(pids.into_iter()));
         // The sockets of a process on another node have no descriptor here.
-        let known = it.node.device.iter().flat_map(|it| it.processes()).flatten();
-        let is_spread = known.filter(|it| it.job == record.job).any(|it| it.role == ROLE_SURROGATE);
+        let is_spread = is_spread(it, record.job);
         taken.retain(|it| !(own.contains(&it.inode) || is_spread && it.uid == record.account.uid));
         // The job may have closed a socket between the two listings.
         let remaining: HashSet<_> = sockets()?.iter().map(|it| it.inode).collect();
