@@ -1,12 +1,13 @@
 //! The images of a checkpoint, and the changes that they need before they are restored.
 
+use alloc::collections::TryReserveError;
 use alloc::vec::Vec;
 
 use crate::bytes::Bytes;
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::id::JobId;
 use crate::limits::{IMAGE_LEN_MAX, THREADS_MAX};
-use crate::object::fd::FileKind;
+use crate::object::fd::{inet::Inet, FileKind};
 use crate::{tree, FreezeImage, Manifest};
 
 /// Whether both images describe one process at one moment, as those of a checkpoint do.
@@ -75,14 +76,29 @@ impl Images {
         Ok(())
     }
 
-    /// Resets the TCP connections of the job's address, whose peers have moved on since.
-    pub fn reset_connections(&mut self) {
-        self.frozen.iter_mut().flat_map(|it| &mut it.contents.orphans).for_each(Vec::clear);
+    /// Resets the TCP connections of the job's address that leave the job, because their peers
+    /// have moved on since.
+    pub fn reset_connections(&mut self) -> Result<(), TryReserveError> {
+        for orphans in self.frozen.iter_mut().flat_map(|it| &mut it.contents.orphans) {
+            orphans.retain(Inet::is_inner_connection);
+        }
         for kind in self.descriptions() {
             if let FileKind::Inet(socket) = kind {
-                socket.reset();
+                socket.reset_outer_connections()?;
             }
         }
+        Ok(())
+    }
+
+    /// Whether the job has an address and a TCP connection to itself. [`crate::confine`] resets
+    /// those too, because they are restored in repair mode.
+    pub fn has_inner_connections(&self) -> bool {
+        let is_open =
+            |kind: &FileKind| matches!(kind, FileKind::Inet(it) if it.has_inner_connection());
+        self.frozen.iter().any(|it| {
+            it.files.descriptions.iter().any(is_open)
+                || it.contents.orphans.iter().flatten().any(Inet::is_inner_connection)
+        })
     }
 
     fn descriptions(&mut self) -> impl Iterator<Item = &mut FileKind> {

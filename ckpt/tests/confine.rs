@@ -186,6 +186,42 @@ fn a_listener_keeps_its_port_and_a_connection_is_reset() {
     }
 }
 
+/// The state of a TCP socket over IPv4.
+fn tcp_state(local: [u8; 4], peer: [u8; 4], number: u8) -> Vec<u8> {
+    let mut state = vec![0; STATE_LEN];
+    state[..4].copy_from_slice(&local);
+    state[16..20].copy_from_slice(&peer);
+    (state[33], state[35], state[36], state[38], state[48]) = (80, peer[0], 2, 6, number);
+    state
+}
+
+#[test]
+fn only_a_trusted_restore_keeps_the_connections_of_a_job_to_itself() {
+    let (loopback, own, other) = ([127, 0, 0, 1], [10, 0, 0, 1], [10, 0, 0, 2]);
+    let (established, listening) = (1, 10);
+    // A `struct inet_pending`, and two bytes of data.
+    let pending = |peer| [tcp_state(own, peer, established), vec![2], vec![0; 25]].concat();
+    let queue = [pending(other), pending(own), pending(other)].concat();
+    for (state, unread, kept) in [
+        (tcp_state(loopback, loopback, established), vec![1], vec![1]),
+        (tcp_state(own, own, established), vec![1], vec![1]),
+        (tcp_state(own, other, established), vec![1], vec![]),
+        (tcp_state([0; 4], [0; 4], listening), queue, pending(own)),
+        (tcp_state([0; 4], [0; 4], listening), pending(other), vec![]),
+    ] {
+        let mut images = acceptable(&mut Rng::new(1));
+        let socket = Inet { state: state.into(), unread: unread.into(), ..Inet::default() };
+        images.frozen[0].files = only(FileKind::Inet(socket));
+        images.frozen[0].contents.orphans = None;
+        assert_eq!(images.has_inner_connections(), !kept.is_empty());
+        images.reset_connections().expect("memory");
+        let FileKind::Inet(socket) = &images.frozen[0].files.descriptions[0] else { panic!() };
+        assert_eq!(socket.unread.to_vec(), kept);
+        rights().confine(&mut images).expect("accepted");
+        assert!(!images.has_inner_connections());
+    }
+}
+
 #[test]
 fn a_socket_cannot_have_an_error_that_is_internal_to_the_kernel() {
     let invalid = Err(Refusal::Invalid("socket errors"));

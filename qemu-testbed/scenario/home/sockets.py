@@ -16,6 +16,7 @@ from stage import AS_USER, PATIENCE_S, sh
 PROGRAM = Path(__file__).with_name("sockets_job.py").read_text()
 CLEANUP = ExitStack()
 IN_TMP = "--portable --cwd /tmp"
+ADDRESS = "10.77.0.93"
 REFUSED = 5
 PRELUDE = """
 import signal
@@ -97,6 +98,30 @@ def checkpoint() -> None:
 
 def rollback() -> None:
     job = start(IN_TMP)
+    user(f"clusterctl checkpoint {job}")
+    user(f"clusterctl restore {job}")
+    finish(job)
+
+
+def address() -> None:
+    """A job with its own address keeps its connections to itself, or the checkpoint is refused."""
+    program = PRELUDE + f"""
+listener = create_server(('', 7000))
+hosts = '127.0.0.1', '{ADDRESS}'
+pairs = [(create_connection((host, 7000)), listener.accept()[0]) for host in hosts]
+for client, server in pairs:
+    client.send(b'question')
+with create_connection(('127.0.0.1', 7000)) as early:
+    early.send(b'early')
+wait()
+for client, server in pairs:
+    server.send(b'answer')
+    assert (server.recv(99), client.recv(99)) == (b'question', b'answer')
+assert listener.accept()[0].recv(99) == b'early'
+print('done')
+"""
+    job = start(f"{IN_TMP} --addr {ADDRESS}/24", program)
+    refused(f"checkpoint {job} --to {directory()}/file", "a TCP connection to itself")
     user(f"clusterctl checkpoint {job}")
     user(f"clusterctl restore {job}")
     finish(job)

@@ -34,7 +34,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-objects", |cluster| objects(cluster, "move,carry,checkpoint")),
     long("home-objects-ordinary", |cluster| objects(cluster, "ordinary,drain,refusals")),
     long("home-sockets-saved", |cluster| {
-        scripts::play(cluster, "home/sockets.py move checkpoint rollback")
+        scripts::play(cluster, "home/sockets.py move checkpoint rollback address")
     }),
     long("home-sockets-refused", |cluster| {
         scripts::play(cluster, "home/sockets.py outside refusals rights")

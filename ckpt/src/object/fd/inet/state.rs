@@ -1,6 +1,7 @@
-//! Reads and changes the fields of [`Inet::state`] that concern a socket of the node's network.
+//! Reads and changes the fields of [`Inet::state`] that concern a socket's place in its job.
 
 use alloc::collections::TryReserveError;
+use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use core::ops::Range;
 
@@ -116,6 +117,45 @@ impl Inet {
     /// Whether both it and its peer have a loopback address.
     pub fn is_on_loopback(&self) -> bool {
         self.local().ip().is_loopback() && self.peer().is_some_and(|it| it.ip().is_loopback())
+    }
+
+    /// Whether it is a TCP connection whose addresses show that both ends are in one network
+    /// namespace. That of a job's own address contains only the job.
+    pub(crate) fn is_inner_connection(&self) -> bool {
+        let own = self.local().ip();
+        let is_near = |peer: IpAddr| peer.is_loopback() || own.is_loopback() || peer == own;
+        matches!(self.role(), Role::Connecting | Role::Connection | Role::Ended)
+            && self.peer().is_some_and(|it| is_near(it.ip()))
+    }
+
+    /// Whether it is such a connection, or a listener that has yet to accept one.
+    pub(crate) fn has_inner_connection(&self) -> bool {
+        match self.role() {
+            Role::Listener => {
+                !self.pending().all(|it| it.is_ok_and(|it| !it.socket.is_inner_connection()))
+            }
+            _ => self.is_inner_connection(),
+        }
+    }
+
+    /// Like [`Self::reset`], but keeps what [`Self::has_inner_connection`] finds.
+    pub(crate) fn reset_outer_connections(&mut self) -> Result<(), TryReserveError> {
+        if self.is_inner_connection() {
+            return Ok(());
+        }
+        let (mut kept, mut start) = (Vec::<u8>::new(), 0);
+        for pending in self.pending().take_while(|_| self.role() == Role::Listener) {
+            let socket = pending?.socket;
+            let end = start + PENDING_LEN + socket.unread.len();
+            if socket.is_inner_connection() {
+                kept.try_reserve(end - start)?;
+                kept.extend_from_slice(self.unread.get(start..end).unwrap_or_default());
+            }
+            start = end;
+        }
+        self.reset();
+        self.unread = kept.into();
+        Ok(())
     }
 
     /// Whether it has been bound to an address that another node would lack.

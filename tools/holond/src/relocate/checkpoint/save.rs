@@ -24,6 +24,7 @@ use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::{carry, continuity, gather, ports, state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Context, Result};
 use baseline::Baseline;
+use ckpt::stored::Images;
 use holon_api::ProcessId;
 use nix::time::{clock_gettime, ClockId};
 use room::Room;
@@ -285,6 +286,9 @@ impl Attempt<'_> {
                     failed(error).fix("leave out --to, so that the cluster keeps the checkpoint")
                 },
             )?;
+            if !record.addresses.is_empty() && !record.reset_connections {
+                check_connections(frozen)?;
+            }
         }
         Ok(())
     }
@@ -382,6 +386,20 @@ fn check_dumpable(manifests: &[u8]) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// A user's restore of a file resets all connections of the job's address.
+fn check_connections(frozen: &Frozen) -> Result<(), Blocked> {
+    let images = Images::decode(&frozen.manifests, &frozen.freeze_image)
+        .map_err(|error| Blocked::new(Cause::Job, error))?;
+    if !images.has_inner_connections() {
+        return Ok(());
+    }
+    let why = "it has its own address and a TCP connection to itself, which a user's restore of a \
+               file would reset";
+    let fix = "leave out --to, so that the cluster keeps the checkpoint with the connection, or \
+               add --reset-connections";
+    Err(Blocked::new(Cause::Job, why).fix(fix))
 }
 
 fn clocks_of(job: &Candidate) -> Result<Clocks> {

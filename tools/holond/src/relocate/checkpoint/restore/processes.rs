@@ -43,7 +43,7 @@ impl Processes {
     pub(super) fn read(reader: &Reader, job: &sections::Job) -> Result<Self> {
         let command = job.status.is_none().then_some(job.main_pid);
         let mut this = Self::with_connections(reader, job.number, command)?;
-        this.images.reset_connections();
+        this.images.reset_connections()?;
         Ok(this)
     }
 
