@@ -189,6 +189,13 @@ def refusals() -> None:
     finish(other)
 
 
+def netlink() -> None:
+    program = PRELUDE + "s = socket(AF_NETLINK, SOCK_RAW); s.bind((7391000, 0)); wait()"
+    job, store = start(IN_TMP, program), directory()
+    user(f"clusterctl checkpoint {job} --to {store}/file")
+    refused(f"restore --check {store}/file", "netlink port ID 7391000 is in use on node1")
+
+
 def rights() -> None:
     """Root's job keeps a privileged port, and a checkpoint file does not give a user one."""
     program = shlex.quote(PRELUDE + "s = create_server(('127.0.0.1', 791)); wait(); print('done')")

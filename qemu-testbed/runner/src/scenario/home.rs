@@ -37,7 +37,7 @@ pub(crate) const ALL: &[Scenario] = &[
         scripts::play(cluster, "home/sockets.py move checkpoint rollback address")
     }),
     long("home-sockets-refused", |cluster| {
-        scripts::play(cluster, "home/sockets.py outside refusals rights")
+        scripts::play(cluster, "home/sockets.py outside refusals netlink rights")
     }),
     long("home-sockets-drain", sockets_drain),
     long("home-upgrade", upgrade::each_node),

@@ -7,7 +7,7 @@ use super::check::Candidate;
 use super::requests::{Blocked, Cause};
 use super::{links, Relocator};
 use crate::cluster::record::JobRecord;
-use crate::host::{cgroup, sys};
+use crate::host::{cgroup, sys, text};
 use crate::rpc::{request, ACTION_TIME};
 use anyhow::{bail, Context, Result};
 use ckpt::object::fd::inet::{Inet, Role};
@@ -217,6 +217,32 @@ pub(super) fn check_free(it: &Relocator, ports: &[Port], except: Option<&JobReco
         Some(port) => bail!("the job's port {port} is in use on {}", it.node.name()),
         None => Ok(()),
     }
+}
+
+/// The port IDs of this node's routing sockets.
+fn routing_ids() -> Result<HashSet<u32>> {
+    let table = text::read("/proc/net/netlink").context("cannot list the node's sockets")?;
+    let id = |line: &str| {
+        let mut fields = line.split_whitespace().skip(1);
+        let is_routing = fields.next()?.parse::<i32>() == Ok(libc::NETLINK_ROUTE);
+        fields.next().filter(|_| is_routing)?.parse::<u32>().ok()
+    };
+    Ok(table.lines().filter_map(id).collect())
+}
+
+/// Fails if a socket of this node has the port ID of a routing socket of a saved job.
+pub(super) fn check_routing_ids(it: &Relocator, images: &Images) -> Result<()> {
+    let sets = images.frozen.iter().flat_map(|it| &it.files.descriptions).filter_map(|kind| {
+        let FileKind::NodeSocket(socket) = kind else { return None };
+        socket.set()
+    });
+    let routing = sets.flat_map(|set| &set.singles).filter(|it| it.role() == Role::Routing);
+    for id in routing.map(Inet::port_id).filter(|id| *id != 0) {
+        if routing_ids()?.contains(&id) {
+            bail!("the job's netlink port ID {id} is in use on {}", it.node.name());
+        }
+    }
+    Ok(())
 }
 
 /// Makes the kill of a job that will be restored reset its connections. A peer would take an

@@ -12,6 +12,7 @@ use super::{
 use crate::bytes::Bytes;
 
 const LOCAL: Range<usize> = 0..16;
+const PORT_ID: Range<usize> = 0..4;
 const PEER: Range<usize> = 16..32;
 const LOCAL_PORT: Range<usize> = 32..34;
 const FAMILY: Range<usize> = 36..38;
@@ -112,6 +113,11 @@ impl Inet {
     /// Likewise for its peer, if it has one.
     pub fn peer(&self) -> Option<SocketAddr> {
         Some(self.name(PEER, PEER_PORT)).filter(|it| it.port() != 0)
+    }
+
+    /// The port ID of a routing socket, which is 0 if it is not bound.
+    pub fn port_id(&self) -> u32 {
+        self.get(PORT_ID)
     }
 
     /// Whether both it and its peer have a loopback address.

@@ -132,7 +132,12 @@ fn check_ports(
         return Ok(());
     }
     let fix = "stop the program that has the port, or restore the job on another node";
-    let checked = ports::check_free(it, &ports::of_images(&saved.processes.images), replaces);
+    let images = &saved.processes.images;
+    let mut checked = ports::check_free(it, &ports::of_images(images), replaces);
+    // A running job has its port IDs itself, and one with an address has its own network.
+    if replaces.is_none() && saved.job.addresses.is_empty() {
+        checked = checked.and_then(|()| ports::check_routing_ids(it, images));
+    }
     checked.map_err(|error| refused(error).fix(fix))
 }
 
