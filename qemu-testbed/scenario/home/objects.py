@@ -14,8 +14,10 @@ from pathlib import Path
 from stage import AS_USER, PATIENCE_S, eventually
 
 PROGRAM = Path(__file__).with_name("objects_job.py").read_text()
+# The child of `connections` inherits what earlier cases have opened, and `sessions` needs the last
+# close of its master.
 CASES = " ".join(sys.argv[2:]) or (
-    "trees dead_ends terminals sessions datagrams connections listeners inotify directory")
+    "trees dead_ends terminals datagrams connections sessions listeners inotify directory")
 CLEANUP = ExitStack()
 
 
