@@ -9,8 +9,7 @@ const POOL_MAX: &str = "/proc/sys/holon/postcopy/pool_max_mb";
 
 /// Starts `sparse.c` on node1, and returns the job and the ID of its process.
 fn start(cluster: &Cluster, arguments: &str) -> Result<(u32, String)> {
-    let options = "--portable --cwd $(mktemp -dp $PWD)";
-    let job = cluster.run(1, &format!("{options} -- {PROGRAMS}/sparse {arguments}"))?;
+    let job = cluster.run(1, &format!("--portable --cwd / -- {PROGRAMS}/sparse {arguments}"))?;
     eventually("the program to fill its memory", SOON, || {
         let log = cluster.sh(1, &format!("clusterctl job logs {job}"))?;
         ensure!(!log.contains("failed"), "{log}");
@@ -21,7 +20,7 @@ fn start(cluster: &Cluster, arguments: &str) -> Result<(u32, String)> {
 
 /// Has the program check its memory.
 fn finish(cluster: &Cluster, job: u32) -> Result<()> {
-    let line = format!("clusterctl job kill -s USR1 {job}; clusterctl job wait {job}");
+    let line = format!("clusterctl job kill -s USR1 {job} >&2; clusterctl job wait {job}");
     let log = cluster.sh(1, &format!("{line}; clusterctl job logs {job}"))?;
     ensure!(log == "ready\nok", "it says: {log}");
     Ok(())
@@ -48,6 +47,8 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     is_refused_by_limit(cluster, &id, 2)?;
     cluster.migrate(&id, 2)?;
     println!("the pool of node2: {}", cluster.sh(2, "cat /proc/sys/holon/postcopy/pool")?);
+    // Until then node1 has the old copy, and might refuse for lack of memory.
+    cluster.fetched(2, &id)?;
     is_refused_by_limit(cluster, &id, 1)?;
     finish(cluster, job)
 }
