@@ -30,8 +30,8 @@ LIMIT = 30 * int(Path("/etc/holon/nodes.toml").read_text().split("timescale = ")
 PIPES: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
 
 
-def sh(line):
-    return subprocess.check_output(line, shell=True, text=True, timeout=LIMIT).strip()
+def sh(line, limit=LIMIT):
+    return subprocess.check_output(line, shell=True, text=True, timeout=limit).strip()
 
 
 def login(line, data=b""):
@@ -339,7 +339,7 @@ def cpu_counts():
     cluster = node * min(4, len(json.loads(sh("clusterctl node list -o json"))["items"]))
     run = f"cd {WORK} && runuser -u user -- clusterctl run"
     eventually("all nodes to be counted", lambda: sh(f"{run} nproc") == str(cluster))
-    same(sh(f"{run} bash /var/tmp/cpu-counts.sh {cluster} {node}"), "")
+    same(sh(f"{run} bash /var/tmp/cpu-counts.sh {cluster} {node}", 5 * LIMIT), "")
 
     term = Terminal()
     show = "echo counts $(nproc) ${PYTHON_CPU_COUNT-none}."

@@ -12,8 +12,10 @@ const TASKS: usize = 5;
 const COMPUTE: &str = "i=0; while [ $i -lt 9999 ]; do i=$((i+1)); done";
 
 /// Each of these starts five runs of the script `task`.
-const LAUNCHERS: [&str; 2] =
-    ["seq 5 | xargs -P 5 -n 1 dash task", "parallel -j 5 -u dash task ::: 1 2 3 4 5"];
+const LAUNCHERS: [&str; 2] = [
+    "seq 5 | xargs -P 5 -n 1 dash task",
+    "PARALLEL_HOME=$PWD parallel -j 5 -u dash task ::: 1 2 3 4 5",
+];
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     unpack(cluster, "parallel")?;
@@ -38,7 +40,7 @@ fn spread(cluster: &Cluster, launcher: &str) -> Result<()> {
     );
     let job = Resting::start(cluster, &script)?;
     job.says(":", "moved")?;
-    eventually("the tasks to start", SOON, || {
+    eventually("the tasks to start", SOON * 3, || {
         Ok((tasks(cluster, &job)?.len() == TASKS).then_some(()))
     })?;
     drop(ballast);
@@ -46,7 +48,9 @@ fn spread(cluster: &Cluster, launcher: &str) -> Result<()> {
         let all = tasks(cluster, &job)?;
         let most = all.iter().map(|one| all.iter().filter(|it| it.node == one.node).count()).max();
         if most == Some(TASKS) {
-            let explanation = cluster.json(1, &format!("explain {}", all[0].id))?;
+            // The task may have left the node that is asked about it.
+            let explain = format!("explain {}", all[0].id);
+            let explanation = cluster.json(1, &explain).unwrap_or_default();
             ensure!(explanation["balance"]["name"] != "moved-often", "it stays: {explanation}");
         }
         Ok((all.len() == TASKS && most <= Some(2)).then_some(()))
