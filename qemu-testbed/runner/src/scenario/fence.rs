@@ -248,7 +248,7 @@ fn paused(cluster: &mut Cluster) -> Result<()> {
 /// Notes each jump of the boot clock that it lives to see.
 const WATCH: &str = "while read now _ </proc/uptime; do now=${now%.*}; \
                      [ $((now - ${last:-$now})) -lt 15 ] || echo $now >>jumps; \
-                     last=$now; touch watching; sleep 0.1; done";
+                     last=$now; :>watching; sleep 1; done";
 
 /// A node wakes up after its lease has ended, and reaches no voter. None of its restartable jobs
 /// runs again, and its other jobs continue.

@@ -78,7 +78,7 @@ fn put(cluster: &Cluster, node: usize, name: &str, text: &str) -> Result<()> {
 /// Starts `HOLD` on node1, and returns the job and its first process.
 fn hold(cluster: &Cluster, what: &str) -> Result<(u32, String)> {
     cluster.sh(1, &format!("rm -f /root/holds.{what}"))?;
-    let job = cluster.run_as_root(1, &format!("-- python3 /root/hold.py {what}"))?;
+    let job = cluster.run_as_root(1, &format!("-- python3 -S /root/hold.py {what}"))?;
     let id = cluster.find(1, job, "python3")?;
     Ok((job, id))
 }
