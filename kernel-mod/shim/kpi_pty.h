@@ -39,6 +39,7 @@ struct kpi_pty_state {
 	u8 packet_status;
 	/* The rest is not restored. */
 	bool is_supported, has_foreign_session, has_pending_echo;
+	bool lacks_scratch; /* no terminal could be opened to find out whether it is supported */
 	u32 open_files; /* of both ends, except those that were hung up */
 };
 

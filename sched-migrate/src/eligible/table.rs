@@ -452,6 +452,9 @@ reasons! {
         HomeTerminalMode: Move "is a terminal with locked settings or an unusual line discipline, \
             or one that cannot be read on this kernel."
             "Move the job when it has closed the terminal.";
+        HomeTerminalScratch: Move "is a terminal that can be read only after a trial on a new \
+            one, and the node's /dev/ptmx cannot be opened."
+            "Close other terminals or raise kernel.pty.max, and try again.";
         HomeTerminalEcho: Move "is a terminal that could not echo its input yet."
             "Type Ctrl-Q and another key on it, and try again.";
     }

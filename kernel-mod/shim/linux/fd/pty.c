@@ -124,7 +124,8 @@ static bool pty_view_fits(struct file *file, struct tty_struct *master)
 	       view->echo_tail && view->echo_tail == view->echo_head;
 }
 
-static bool pty_has_view(void)
+/* Returns -EOPNOTSUPP if the view does not fit, or else the error of the scratch terminal. */
+static int pty_try_view(void)
 {
 	static bool fits;
 	struct tty_struct *master;
@@ -132,18 +133,18 @@ static bool pty_has_view(void)
 	struct file *file;
 
 	if (READ_ONCE(fits))
-		return true;
+		return 0;
 	kpi_machine_root(&root);
 	file = file_open_root((struct path *)&root, "dev/ptmx", O_RDWR | O_NOCTTY | O_NONBLOCK, 0);
 	kpi_path_put(&root);
 	if (IS_ERR(file))
-		return false;
+		return PTR_ERR(file);
 	master = pty_master_of((struct kpi_file *)file);
 	if (master && pty_view_fits(file, master))
 		WRITE_ONCE(fits, true);
 	/* A restore may be about to need its number. */
 	__fput_sync(file);
-	return READ_ONCE(fits);
+	return READ_ONCE(fits) ? 0 : -EOPNOTSUPP;
 }
 
 static u32 pty_count_files(struct tty_struct *tty)
@@ -176,6 +177,7 @@ int kpi_pty_state_of(struct kpi_file *file, struct task_struct *viewer, struct k
 	struct tty_struct *master = pty_master_of(file), *slave;
 	const struct n_tty_view *view;
 	const struct inode *inode;
+	int rc;
 
 	if (!master)
 		return -ENOTTY;
@@ -196,7 +198,9 @@ int kpi_pty_state_of(struct kpi_file *file, struct task_struct *viewer, struct k
 	/* Only the copy of a frozen job's terminal is used, so these need no lock. */
 	memcpy(out->size, &slave->winsize, sizeof(out->size));
 	memcpy(out->settings, &slave->termios, sizeof(out->settings));
-	if (!pty_has_view() || memchr_inv(&slave->termios_locked, 0, sizeof(struct ktermios)))
+	rc = pty_try_view();
+	out->lacks_scratch = rc && rc != -EOPNOTSUPP;
+	if (rc || memchr_inv(&slave->termios_locked, 0, sizeof(struct ktermios)))
 		return 0;
 
 	CLASS(pty_disciplines, held)(master);
@@ -254,9 +258,10 @@ static int pty_peek_end(struct tty_struct *tty, struct kpi_pty_queue *out)
 int kpi_pty_peek(struct kpi_file *file, struct kpi_pty_queue *input, struct kpi_pty_queue *output)
 {
 	struct tty_struct *master = pty_master_of(file);
+	const int rc = master ? pty_try_view() : -ENOTTY;
 
-	if (!master || !pty_has_view())
-		return -ENOTTY;
+	if (rc)
+		return rc;
 
 	CLASS(pty_disciplines, held)(master);
 	if (!pty_are_ordinary(held))
@@ -405,10 +410,11 @@ int kpi_pty_restore(struct kpi_file *file, const struct kpi_pty_state *state,
 		    const struct kpi_pty_queue *input, const struct kpi_pty_queue *output)
 {
 	struct tty_struct *master = pty_master_of(file), *slave;
+	const int rc = master ? pty_try_view() : -ENOTTY;
 	struct ktermios settings;
 
-	if (!master || !pty_has_view())
-		return -EOPNOTSUPP;
+	if (rc)
+		return rc;
 	slave = master->link;
 
 	CLASS(pty_disciplines, held)(master);

@@ -86,6 +86,7 @@ fn inner_terminal(
         () if file.info().tty_has_owner != 0 => Fact::HomeSignals,
         () if state.has_foreign_session || has_others => Fact::HomeTerminal,
         () if tree.is_used_outside(file) => Fact::HomeTerminal,
+        () if state.lacks_scratch => Fact::HomeTerminalScratch,
         () if !state.is_supported => Fact::HomeTerminalMode,
         () if tree.is_frozen && state.has_pending_echo => Fact::HomeTerminalEcho,
         () if is_sandboxed(tree.all.first()?) => Fact::HomeFile,
