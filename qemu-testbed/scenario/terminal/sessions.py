@@ -41,8 +41,8 @@ def await_start(name: str) -> None:
     eventually(f"{name} to start", lambda: out.exists() and out.read_text())
 
 
-def start(name: str, line: str) -> str:
-    job = user(f"clusterctl run -d -- {line}", prepare(name))
+def start(name: str, line: str, options: str = "") -> str:
+    job = user(f"clusterctl run -d {options} -- {line}", prepare(name))
     await_start(name)
     return job
 
@@ -85,10 +85,10 @@ class Client(Shell):
         os.close(self.fd)
 
 
-def finish(job: str, name: str) -> None:
+def finish(job: str, name: str, status: int = 0) -> None:
     """Ends the computation, and with it the session and the job."""
     inside(job, f"pkill -USR1 -f '^python3 -S work.py {name}'")
-    user(f"clusterctl job wait {job}")
+    same(user(f"clusterctl job wait {job} >&2; echo $?"), str(status))
     out = TOP / name / f"{name}.out"
     eventually(f"the results of {name}", lambda: out.read_text().endswith("done\n"))
     check_steps(out.read_text())
@@ -106,8 +106,7 @@ def saved_tmux() -> None:
     said = refusal(f"migrate {job} --to node2")
     assert pane.split(".")[1] in said and "by its own ID" in said, said
     user(f"clusterctl migrate {pane} --to node2")
-    assert "--to FILE" in refusal(f"checkpoint {job}")
-    user(f"clusterctl checkpoint {job} --to {TOP}/first.ckpt")
+    user(f"clusterctl checkpoint {job}")
     job = saved_and_restored(job)
     client = Client(f"job exec {job} tmux attach")
     said = refusal(f"checkpoint {job} --to {TOP}/attached.ckpt")
@@ -128,6 +127,31 @@ def saved_script() -> None:
     job = saved_and_restored(start("c", "script -qefc 'exec python3 -S work.py c' /dev/null"))
     finish(job, "c")
     check_steps(user(f"clusterctl job logs {job}"))
+
+
+def saved_in_cluster() -> None:
+    """A job whose command has exited is rolled back, and restored after the loss of its run."""
+    line = "tmux -L stored new -d 'exec python3 -S work.py g'; exit 7"
+    job = start("g", f"sh -c {shlex.quote(line)}", "--checkpoint-every 1h")
+
+    def has_exited(run: int) -> bool:
+        row = json.loads(sh(f"clusterctl job show {job} -o json || true") or "{}")
+        return [row.get(it) for it in ("state", "restarts", "status")] == ["finishing", run, 7]
+
+    eventually("the exit", lambda: has_exited(0))
+    user(f"clusterctl checkpoint {job} && clusterctl restore {job}")
+    eventually("the rollback", lambda: has_exited(1))
+    # To the next daemon, this looks like a reboot.
+    init = Path(f"/run/holon/jobs/{job}.1.pid").read_text().strip()
+    sh("systemctl stop holond")
+    try:
+        sh(f"kill -9 {init}")
+        eventually("the end of the run", lambda: not Path("/proc", init).exists())
+    finally:
+        sh("systemctl start holond")
+    eventually("the takeover", lambda: has_exited(2))
+    check_steps(inside(job, "tmux -L stored capture-pane -p -S -"))
+    finish(job, "g", 7)
 
 
 def leave() -> None:

@@ -37,7 +37,8 @@ fn with_multiplexers(cluster: &mut Cluster, test: fn(&mut Cluster) -> Result<()>
 fn sessions_saved(cluster: &mut Cluster) -> Result<()> {
     with_multiplexers(cluster, |cluster| {
         let run = |it| play(cluster, &format!("terminal/sessions.py saved_{it}")).err();
-        let failures: Vec<_> = ["tmux", "screen", "script"].into_iter().filter_map(run).collect();
+        let cases = ["tmux", "screen", "script", "in_cluster"];
+        let failures: Vec<_> = cases.into_iter().filter_map(run).collect();
         ensure!(failures.is_empty(), "{failures:#?}");
         Ok(())
     })

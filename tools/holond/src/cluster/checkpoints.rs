@@ -46,6 +46,13 @@ pub(crate) struct Checkpoints {
     pub(crate) restored: Option<Restored>,
     /// A run that a takeover has given up after a majority had confirmed that it is over.
     pub(crate) fenced_run: Option<u32>,
+    /// A run that stays restartable and fenced although its command has exited. Release 0.2.0 drops
+    /// this, which can only make the job count as lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) surviving_run: Option<u32>,
+    /// A run whose last process has exited, so that only the write-back of its results remains.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) emptied_run: Option<u32>,
 }
 
 /// The state of a held log at one moment.
@@ -244,10 +251,25 @@ impl JobRecord {
             && self.ended.as_ref().is_none_or(|time| age(time) <= LOST_TIME)
     }
 
-    /// Whether it is finishing, and no restore is needed to reproduce its held output.
+    /// Whether it is finishing, and no restore is needed to continue its other processes or to
+    /// reproduce its held output.
     pub(crate) fn has_exited_for_good(&self) -> bool {
         self.state == JobState::Finishing
+            && !self.survives_command()
             && (!self.checkpoints.hold_output || self.checkpoints.final_log.is_some())
+    }
+
+    /// Whether it is restartable for the sake of the processes that its command has left behind.
+    pub(crate) fn survives_command(&self) -> bool {
+        self.checkpoints.surviving_run == Some(self.restarts) && self.can_be_saved()
+    }
+
+    /// Whether its run can still get a checkpoint, or be replaced by a rollback.
+    pub(crate) fn can_be_saved(&self) -> bool {
+        let is_ending = self.checkpoints.emptied_run == Some(self.restarts)
+            || self.checkpoints.final_log.is_some()
+            || self.is_lent_run();
+        self.state == JobState::Running || self.state == JobState::Finishing && !is_ending
     }
 
     pub(crate) fn committed_exit(&self) -> Option<&CommittedExit> {
@@ -274,7 +296,7 @@ impl JobRecord {
 pub(crate) enum Unprotected {
     #[error("a takeover needs a cluster of at least three nodes")]
     SmallCluster,
-    #[error("its command has exited, and its other processes are not saved")]
+    #[error("its command has exited, and its other processes would not be restored")]
     Finishing,
     #[error("it has no checkpoint yet; `clusterctl checkpoint {0}` takes one or says why not")]
     NoCheckpoint(u32),
@@ -295,9 +317,9 @@ pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Op
     let interval = job.checkpoints.interval()?;
     match job.state {
         JobState::Ended | JobState::Lost => return None,
-        JobState::Finishing => return Some(Unprotected::Finishing),
+        _ if job.has_exited_for_good() => return Some(Unprotected::Finishing),
         _ if config.nodes.len() < NODES_MIN => return Some(Unprotected::SmallCluster),
-        JobState::Starting | JobState::Running | JobState::Fenced => {}
+        JobState::Starting | JobState::Running | JobState::Finishing | JobState::Fenced => {}
     }
     let Some(last) = &job.checkpoints.last else { return Some(Unprotected::NoCheckpoint(job.job)) };
     let is_up = |slot: u32| slot == config.own || state.up.contains(&slot);

@@ -126,11 +126,12 @@ pub(crate) fn homes_know(cluster: &Arc<Cluster>, next: &BTreeSet<u32>) -> Result
     let mut homes = BTreeSet::new();
     for record in cluster.state().jobs.all().filter(|it| it.restart == Restart::Exec) {
         match record.state {
-            JobState::Starting | JobState::Running => {
+            _ if record.has_exited_for_good() => {}
+            JobState::Starting | JobState::Running | JobState::Finishing => {
                 homes.extend([record.home].into_iter().chain(record.moving_to));
             }
             JobState::Fenced => homes.extend(record.moving_to),
-            JobState::Finishing | JobState::Ended | JobState::Lost => {}
+            JobState::Ended | JobState::Lost => {}
         }
     }
     let (homes, request) = (Vec::from_iter(homes), HasVoters { slots: next.clone() });

@@ -154,6 +154,26 @@ impl JobTable {
         })
     }
 
+    /// Like [`Self::command_starts`], but also for a run whose command has left other processes.
+    pub(crate) fn run_is_replaced(
+        &mut self,
+        own: u32,
+        job: u32,
+        previous: u32,
+    ) -> Option<JobRecord> {
+        let record = self.records.get(&job)?;
+        if record.state != JobState::Finishing {
+            return self.command_starts(own, job, previous);
+        }
+        if !record.can_be_saved() || record.main_pid != previous || record.moving_to.is_some() {
+            return None;
+        }
+        self.forget_exits(job);
+        self.change_own(own, job, |r| {
+            (r.state, r.main_pid, r.status) = (JobState::Starting, 0, None);
+        })
+    }
+
     /// Records that a job's command has started. Returns the record, and the wait status if it has
     /// already exited. Returns `None` if the job has ended or has another home by now.
     pub(crate) fn command_started(

@@ -134,7 +134,7 @@ pub(crate) fn confirm_arrival(jobs: &Jobs, init: &InitHandle) {
 }
 
 /// The PIDs of the running commands that a job's init has started.
-fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
+pub(super) fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
     match init.call(&InitRequest::Commands, &[], jobs.node.time(QUERY_TIME))? {
         InitReply::Commands { pids } => Ok(pids),
         _ => anyhow::bail!("unexpected reply from the job's init"),

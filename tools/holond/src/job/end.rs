@@ -5,11 +5,12 @@ use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
 use super::restart::{self, Outcome};
 use super::{
-    address_recovery, exec, failure, fence, held, inits, lent, lost_memory, oom, service, Jobs,
+    address_recovery, adopt, exec, failure, fence, held, inits, lent, lost_memory, oom, periodic,
+    service, Jobs,
 };
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ForgetJob;
-use crate::cluster::store;
+use crate::cluster::{store, takeover};
 use crate::host::cgroup::{self, Instance};
 use crate::host::tasks;
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
@@ -86,6 +87,7 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
         address_recovery::reset_clients(jobs, job);
     }
     let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
+    let survives = restart == Outcome::Declined && has_survivors(jobs, job);
     let mut applies = false;
     jobs.cluster.change_job(job, |r| {
         applies = if restart == Outcome::Failed {
@@ -96,6 +98,7 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
         if applies {
             r.state = JobState::Finishing;
             r.status = Some(code);
+            r.checkpoints.surviving_run = survives.then_some(r.restarts);
         }
     });
     if !applies {
@@ -109,20 +112,36 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     finish_if_empty(jobs, job);
 }
 
+/// Whether a job whose command has exited has other processes that a takeover should restore. A job
+/// that holds its output stays restartable anyway, until that is released.
+fn has_survivors(jobs: &Jobs, job: u32) -> bool {
+    let is_restored = |it: JobRecord| !it.checkpoints.is_unused() && !it.checkpoints.hold_output;
+    // The init reports that it is empty after the exit, but before it replies to a later request.
+    let has_processes =
+        |init: Arc<InitHandle>| adopt::commands(jobs, &init).is_ok() && !init.is_empty();
+    jobs.cluster.job(job).is_some_and(is_restored)
+        && restart::is_wanted(jobs, job)
+        && periodic::all_know_survivors(jobs)
+        && jobs.inits.get(job).is_some_and(has_processes)
+}
+
 /// Ends a job of this home whose command has exited, if it has no process left on any node.
 pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     let ours = |r: &JobRecord| {
         r.home == jobs.node.own() && r.state == JobState::Finishing && r.moving_to.is_none()
     };
-    let is_finishing = jobs.cluster.job(job).as_ref().is_some_and(ours);
-    if !is_finishing
+    let Some(record) = jobs.cluster.job(job).filter(ours) else { return };
+    let init = jobs.inits.get(job);
+    // Processes that the fence has killed have not finished.
+    let is_unfinished =
+        || init.as_ref().is_some_and(|init| !init.is_empty()) || fence::is_revoked(jobs, job);
+    if record.runs_again() && is_unfinished()
         || jobs.address_holds.contains(job)
         || !held::release_rest(jobs, job)
         || !lent::commit_results(jobs, job)
     {
         return;
     }
-    let init = jobs.inits.get(job);
     let is_empty = || {
         if init.as_ref().is_some_and(|init| !init.is_empty()) {
             return false;
@@ -132,11 +151,40 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         !may_run_elsewhere(jobs, job)
     };
     if init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty))
-// `job wait` must not return before the results are in place.
-&& jobs.deliver_results.get().is_none_or(|deliver| deliver(job))
+        && commit_end(jobs, &record)
+        // `job wait` must not return before the results are in place.
+        && jobs.deliver_results.get().is_none_or(|deliver| deliver(job))
     {
         over(jobs, job, JobState::Ended, None);
     }
+}
+
+/// Records that the finishing run `seen` has no processes, and returns whether its job may end.
+///
+/// A rollback also empties a run, so the record decides which of the two has come first. If the run
+/// has survived its command, a majority must know of its end before anybody sees the results,
+/// because a takeover would otherwise run the job to a second end.
+fn commit_end(jobs: &Jobs, seen: &JobRecord) -> bool {
+    let (job, run) = (seen.job, Some(seen.restarts));
+    let (has_survived, has_quorum) =
+        (seen.checkpoints.surviving_run == run, jobs.cluster.has_quorum());
+    if has_survived && !has_quorum && jobs.cluster.others_may_decide(None) {
+        return false;
+    }
+    let emptied = {
+        let mut state = jobs.cluster.state();
+        let is_same = |now: &JobRecord| {
+            (now.restarts, now.state, now.moving_to) == (seen.restarts, JobState::Finishing, None)
+        };
+        match state.jobs.get(job).cloned().filter(is_same) {
+            Some(now) if now.checkpoints.emptied_run != run => {
+                state.jobs.change_own(jobs.node.own(), job, |it| it.checkpoints.emptied_run = run)
+            }
+            now => now,
+        }
+    };
+    let needs_majority = has_survived && has_quorum;
+    emptied.is_some_and(|it| !needs_majority || takeover::is_accepted(&jobs.cluster, &it))
 }
 
 /// Whether another node has processes of a job, or does not reply. A dead node has none.

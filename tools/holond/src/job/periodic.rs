@@ -11,6 +11,8 @@ use holon_api::ApiError;
 const INTERVAL_MS_MIN: u64 = 1000;
 /// The first cluster version that restores a job in a takeover.
 const VERSION_MIN: u32 = 9;
+/// The first one that fences and restores a job whose command has exited.
+const SURVIVOR_VERSION_MIN: u32 = 10;
 
 /// Checks a request for periodic checkpoints, and sets the options that it implies.
 pub(super) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
@@ -62,7 +64,16 @@ pub(crate) fn admit_again(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiErro
 
 /// A node that runs a release without checkpoints.
 pub(crate) fn older_node(jobs: &Jobs) -> Option<u32> {
-    let is_older = |version: &str| version.parse().is_ok_and(|it: u32| it < VERSION_MIN);
+    node_before(jobs, VERSION_MIN)
+}
+
+/// Whether all nodes know that a job can stay restartable after the exit of its command.
+pub(crate) fn all_know_survivors(jobs: &Jobs) -> bool {
+    node_before(jobs, SURVIVOR_VERSION_MIN).is_none()
+}
+
+fn node_before(jobs: &Jobs, first: u32) -> Option<u32> {
+    let is_older = |version: &str| version.parse().is_ok_and(|it: u32| it < first);
     let state = jobs.cluster.state();
     state.loads.iter().find(|(_, info)| is_older(&info.version)).map(|(slot, _)| *slot)
 }

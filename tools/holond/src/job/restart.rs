@@ -67,9 +67,12 @@ pub(super) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
     if !is_wanted(jobs, job) {
         return Outcome::Declined;
     }
-    let Some(record) = jobs.cluster.state().jobs.command_starts(jobs.node.own(), job, pid) else {
-        return Outcome::Declined;
+    let starting = {
+        let mut state = jobs.cluster.state();
+        let is_final = state.jobs.get(job).is_none_or(JobRecord::has_exited_for_good);
+        (!is_final).then(|| state.jobs.run_is_replaced(jobs.node.own(), job, pid)).flatten()
     };
+    let Some(record) = starting else { return Outcome::Declined };
     if record.disk_node.is_some() {
         // A displaced job has no files here to start a program from, so it needs new namespaces.
         failure::fence(jobs, job, "its command lost memory with another node");
@@ -201,6 +204,18 @@ mod tests {
         assert!(is_pending(&jobs, &current));
         assert!(!is_pending(&jobs, &JobRecord { restarts: 0, ..current.clone() }));
         assert!(!is_pending(&jobs, &JobRecord { home: 1, ..current }));
+    }
+
+    #[test]
+    fn a_partial_loss_restarts_a_finishing_job_only_if_it_survives_its_command() {
+        for (run, next) in [(None, JobState::Finishing), (Some(0), JobState::Fenced)] {
+            let jobs = jobs_with(|record| {
+                (record.state, record.disk_node) = (JobState::Finishing, Some(1));
+                record.checkpoints.surviving_run = run;
+            });
+            attempt(&jobs, 3, PID);
+            assert_eq!(state(&jobs), next);
+        }
     }
 
     #[test]

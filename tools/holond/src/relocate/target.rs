@@ -246,7 +246,7 @@ pub(super) fn become_home(
         // A client may attach as soon as the record has changed.
         terminal::serve(it, before);
         let hostname = before.hostname.clone().unwrap_or_else(|| it.node.config.name(before.home));
-        let next = JobRecord {
+        let mut next = JobRecord {
             home: own,
             restarts: before.restarts + 1,
             moves: before.moves + 1,
@@ -261,6 +261,8 @@ pub(super) fn become_home(
             taken_over: Some(now_rfc3339()),
             ..before.clone()
         };
+        let survives = before.survives_command() && before.both_fence;
+        next.checkpoints.surviving_run = survives.then_some(next.restarts);
         moving::resume_originals(it, &next);
         it.cluster.state().jobs.merge(next);
     }

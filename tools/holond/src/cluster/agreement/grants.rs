@@ -108,8 +108,8 @@ pub(super) fn record_changes(cluster: &Cluster, is_leader: bool) -> bool {
                         && it.checkpoint <= record.checkpoints.number()
                 });
         }
-        (record.home, record.state, record.moving_to)
-            == (cluster.node.own(), JobState::Running, None)
+        (record.home, record.moving_to) == (cluster.node.own(), None)
+            && record.can_be_saved()
             && record.runs_again()
             && grant.is_none_or(|it| {
                 let is_outdated = it.at.run != record.restarts || it.moving_to.is_some();

@@ -16,12 +16,12 @@ pub(super) fn obstacle(cluster: &Cluster, outcomes: &[JobOutcome]) -> Option<Str
     };
     let state = cluster.state();
     let needs_quorum = |it: &&JobRecord| match it.state {
-        _ if it.restart != Restart::Exec => false,
-        JobState::Starting | JobState::Running => {
+        _ if it.restart != Restart::Exec || it.has_exited_for_good() => false,
+        JobState::Starting | JobState::Running | JobState::Finishing => {
             state.up.contains(&it.home) || is_sent_away(it.job)
         }
         JobState::Fenced => is_sent_away(it.job),
-        JobState::Finishing | JobState::Ended | JobState::Lost => false,
+        JobState::Ended | JobState::Lost => false,
     };
     let homes: Vec<u32> = state.jobs.all().filter(needs_quorum).map(|it| it.home).collect();
     let cordoned: Vec<u32> = state.up.iter().copied().filter(|it| state.cordons.has(*it)).collect();

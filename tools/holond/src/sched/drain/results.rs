@@ -36,7 +36,7 @@ pub(super) fn wait_for_replicas(drain: &Drain<'_>) -> Result<(), ApiError> {
     }
     let end = drain.end.min(Instant::now() + cluster.node.time(REPLACE_TIME));
     let wanted = drain.candidates().iter().filter(|it| !it.info.refuses_guests).count().min(COPIES);
-    let is_pending = |it: &JobRecord| it.state == JobState::Running && it.home != drain.slot;
+    let is_pending = |it: &JobRecord| it.can_be_saved() && it.home != drain.slot;
     let news = cluster.state().jobs.watch();
     drain.progress("waiting for other nodes to take the stored checkpoints".into())?;
     while checkpoints(cluster, wanted).iter().any(is_pending) && Instant::now() < end {
@@ -55,8 +55,7 @@ fn checkpoints(cluster: &Cluster, wanted: usize) -> Vec<JobRecord> {
         let others = holders.iter().filter(|slot| **slot != own && state.up.contains(*slot));
         holders.contains(&own) && others.count() < wanted
     };
-    let live =
-        state.jobs.all().filter(|it| matches!(it.state, JobState::Running | JobState::Fenced));
+    let live = state.jobs.all().filter(|it| it.can_be_saved() || it.state == JobState::Fenced);
     live.filter(needs_us).cloned().collect()
 }
 

@@ -8,7 +8,7 @@ use super::disk::{self, Output};
 use super::share::Bounded;
 use super::state::{Chain, Work};
 use crate::cluster::checkpoints::{FileId, Stored, COPIES};
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{store, takeover, Cluster};
 use crate::host::time::{age, now_rfc3339};
@@ -198,8 +198,8 @@ fn publish_then(
         let mut state = cluster.state();
         // A move sends a copy of the record to the new home, which would miss this change.
         let is_same = |now: &JobRecord| {
-            (&now.started, now.restarts, now.state, now.moving_to)
-                == (&job.started, job.restarts, JobState::Running, None)
+            (&now.started, now.restarts, now.moving_to) == (&job.started, job.restarts, None)
+                && now.can_be_saved()
         };
         state.jobs.get(job.job).filter(|now| is_same(now))?;
         let set = |now: &mut JobRecord| {

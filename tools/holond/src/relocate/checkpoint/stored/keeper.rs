@@ -34,18 +34,19 @@ const LOG_POLL_TIME: Duration = Duration::from_millis(50);
 const ANNOUNCE_TIME: Duration = Duration::from_millis(100);
 
 fn runs_here(it: &Relocator, record: &JobRecord) -> bool {
-    record.home == it.node.own() && record.state == JobState::Running && record.moving_to.is_none()
+    record.home == it.node.own() && record.can_be_saved() && record.moving_to.is_none()
 }
 
-/// The record of a job whose command runs at this home.
+/// The record of a job that runs at this home, even if its command has exited.
 pub(super) fn running(it: &Relocator, job: u32) -> Result<JobRecord, Blocked> {
+    let has_processes = |record: &JobRecord| {
+        record.state == JobState::Running
+            || it.jobs.inits.get(job).is_some_and(|init| !init.is_empty())
+    };
     let why = match it.cluster.job(job) {
-        Some(record) if runs_here(it, &record) => return Ok(record),
-        Some(record) if record.state == JobState::Finishing => {
-            let fix = format!("`clusterctl checkpoint {job} --to FILE` saves its other processes");
-            return Err(Blocked::new(Cause::Job, "its command has exited").fix(fix));
-        }
+        Some(record) if runs_here(it, &record) && has_processes(&record) => return Ok(record),
         Some(record) if record.moving_to.is_some() => "its home is moving".into(),
+        Some(record) if record.state == JobState::Finishing => "it is ending".into(),
         _ => format!("it is not running on {}", it.node.name()),
     };
     Err(Blocked::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))

@@ -8,7 +8,7 @@ use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
 use crate::cluster::{evidence, Cluster};
-use crate::job::{failure, held};
+use crate::job::{end, failure, held};
 use crate::kernel::save::PacketMark;
 use crate::relocate::checkpoint::file::{Content, Reader, Writer};
 use crate::relocate::checkpoint::save::Saved;
@@ -249,6 +249,29 @@ fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
     assert!(!held::release_rest(&nodes.all[0].jobs, JOB) && nodes.job(0).holds_output());
     nodes.lost.lock().pop();
     assert!(held::release_rest(&nodes.all[0].jobs, JOB) && !nodes.job(0).holds_output());
+    assert!(!nodes.job(2).runs_again());
+}
+
+#[test]
+fn a_job_that_survives_its_command_is_restartable_until_a_majority_knows_of_its_end() {
+    let mut nodes = Nodes::new();
+    nodes.change_everywhere(|it| {
+        (it.state, it.status) = (JobState::Finishing, Some(7));
+        it.checkpoints.surviving_run = Some(0);
+    });
+    nodes.store(b"1").expect("stored");
+    assert_eq!(nodes.job(2).when_lost(), JobState::Fenced);
+    assert!(!JobRecord { restarts: 1, ..nodes.job(2) }.runs_again(), "no node fences that run");
+
+    nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+    end::finish_if_empty(&nodes.all[0].jobs, JOB);
+    assert_eq!(nodes.job(0).state, JobState::Finishing);
+    let pid = nodes.job(0).main_pid;
+    assert!(nodes.cluster(0).state().jobs.run_is_replaced(0, JOB, pid).is_none());
+
+    nodes.lost.lock().pop();
+    end::finish_if_empty(&nodes.all[0].jobs, JOB);
+    assert_eq!((nodes.job(0).state, nodes.job(0).status), (JobState::Ended, Some(7)));
     assert!(!nodes.job(2).runs_again());
 }
 

@@ -199,7 +199,8 @@ pub(super) fn roll_back(
     if !is_lost {
         progress("ending its processes".into());
         // From here on, the exit of the command does not end the job.
-        now = it.cluster.state().jobs.command_starts(own, job, now.main_pid).ok_or_else(changed)?;
+        now =
+            it.cluster.state().jobs.run_is_replaced(own, job, now.main_pid).ok_or_else(changed)?;
         ports::reset_when_killed(it, job);
         let note = Some("it was rolled back".into());
         let farewell = SessionOutput::Exited { status: EXIT_NODE_LOST, note, again: true };
