@@ -1,9 +1,11 @@
-"""numpy_worker.py NUMBER COUNT: one of COUNT workers that multiply matrices and check the products.
+"""numpy_worker.py COUNT: starts COUNT workers that multiply matrices and check the products.
 
-Once the file `spread` exists, it reports where it has computed the next rounds. It ends when all
-workers have done that, because an earlier end would make room for the others at home.
+They are forked after numpy has been imported, so each has the memory policy of OpenBLAS before it
+can be moved. Once the file `spread` exists, each reports where it has computed the next rounds. It
+ends when all have done that, because an earlier end would make room for the others at home.
 """
 import importlib
+import multiprocessing
 import os
 import sys
 from pathlib import Path
@@ -11,10 +13,10 @@ from pathlib import Path
 SIZE, PRODUCTS, ROUNDS = 96, 10, 20
 SLOT = Path("/proc/sys/holon/slot")
 
-number, count = map(int, sys.argv[1:])
+count = int(sys.argv[1])
 numpy = importlib.import_module("numpy")
 # Small integers make the products exact, and numpy multiplies integers without OpenBLAS.
-left, right = numpy.random.default_rng(number).integers(-99, 99, (2, SIZE, SIZE))
+left, right = (numpy.arange(2 * SIZE * SIZE) ** 2 % 199 - 99).reshape(2, SIZE, SIZE)
 expected, left, right = left @ right, left.astype(float), right.astype(float)
 
 
@@ -24,18 +26,28 @@ def compute() -> str:
     return "at home" if SLOT.read_text().strip() == os.environ["HOME_SLOT"] else "away"
 
 
-def meet(stage: str) -> None:
-    Path(f"{stage}.{number}").touch()
-    while not all(os.path.exists(f"{stage}.{other}") for other in range(count)):
+def check_policy() -> None:
+    assert " local " in Path("/proc/self/numa_maps").read_text(), "OpenBLAS has no memory policy"
+
+
+def work(number: int) -> None:
+    while not os.path.exists("spread"):
         compute()
+    places = {compute() for _ in range(ROUNDS)}
+    check_policy()
+    Path(f"measured.{number}").touch()
+    while not all(os.path.exists(f"measured.{other}") for other in range(count)):
+        compute()
+    print(" and ".join(sorted(places)))
 
 
-meet("imported")
-if number == 0:
-    print("computing", file=sys.stderr, flush=True)
-while not os.path.exists("spread"):
-    compute()
-places = {compute() for _ in range(ROUNDS)}
-assert " local " in Path("/proc/self/numa_maps").read_text(), "OpenBLAS has no memory policy"
-meet("measured")
-print(" and ".join(sorted(places)))
+compute()
+check_policy()
+context = multiprocessing.get_context("fork")
+workers = [context.Process(target=work, args=(number,)) for number in range(count)]
+for worker in workers:
+    worker.start()
+print("computing", file=sys.stderr, flush=True)
+for worker in workers:
+    worker.join()
+sys.exit(any(worker.exitcode for worker in workers))

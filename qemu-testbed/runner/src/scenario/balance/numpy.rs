@@ -17,7 +17,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         let worker = worker.replace("python3 -S", PYTHON);
         let script = format!(
             "export HOME_SLOT=$(cat /proc/sys/holon/slot); echo ready; \
-             seq 0 5 | xargs -P 6 -I % sh -c '{worker} % 6 || echo failed >&2' | sort; echo ok"
+             {{ {worker} 6 || echo failed >&2; }} | sort; echo ok"
         );
         let job = Resting::start(cluster, &script)?;
         spread(cluster, &job).with_context(|| {
@@ -33,7 +33,8 @@ fn spread(cluster: &Cluster, job: &Resting<'_>) -> Result<()> {
         let mut all = cluster.processes(1)?;
         all.retain(|it| it.job == job.job && it.command.starts_with(PYTHON));
         let on = |node| all.iter().filter(|it| it.node == node).count();
-        Ok((["node1", "node2", "node3"].map(on) == [2; 3]).then_some(()))
+        // The workers' parent waits at home.
+        Ok((["node1", "node2", "node3"].map(on) == [3, 2, 2]).then_some(()))
     })?;
     let said = job.says("touch spread", "ok")?;
     let expected = "ready\ncomputing\nat home\nat home\naway\naway\naway\naway\nok";
