@@ -19,7 +19,7 @@ use crate::cluster::store;
 use crate::host::users::Account;
 use crate::init::proto::{Arrival, Portable, View};
 use crate::job::init_handle::InitHandle;
-use crate::job::{adopt, end, logout, namespaces, periodic, start, stdio};
+use crate::job::{adopt, end, inits, logout, namespaces, periodic, start, stdio};
 use crate::kernel::Device;
 use crate::relocate::{ports, target, terminal, Relocator};
 use anyhow::{ensure, Context, Result};
@@ -172,6 +172,9 @@ fn run(
         saved.processes.start(device(it)?, saved.reader, &record.account, progress)?;
         terminal::serve(it, &record);
         adopt::confirm_arrival(&it.jobs, &init);
+        if let Some(status) = saved.job.status {
+            inits::note_exit(init.instance, pid, libc::W_EXITCODE(status, 0));
+        }
         ensure!(start::note_started(&it.jobs, job, pid), ENDED);
         Ok(())
     };
