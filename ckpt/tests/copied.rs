@@ -4,14 +4,21 @@ mod common;
 
 use ckpt::image::{Record, Writer};
 use ckpt::object::fs::Inode;
-use ckpt::object::locks::{Adjustment, FileLock, LockKind, Locks, OFFSET_MAX};
+use ckpt::object::locks::{Adjustment, FileLock, LockKind, Locks, Through, OFFSET_MAX};
 use ckpt::object::vma::{MappedFile, Reopen, Vma, VmaFlags, VmaKind};
 use ckpt::{Body, Bytes, FreezeImage, Manifest};
 use holon_simkit::Rng;
 
 fn locks(first: u64, last: u64, amount: i16) -> Locks {
+    let through = Through::Descriptor(3);
     Locks {
-        files: vec![FileLock { fd: 3, kind: LockKind::OpenFile, is_exclusive: true, first, last }],
+        files: vec![FileLock {
+            through,
+            kind: LockKind::OpenFile,
+            is_exclusive: true,
+            first,
+            last,
+        }],
         adjustments: vec![Adjustment { set: 7, index: 8, amount }],
     }
 }
@@ -33,6 +40,27 @@ fn only_valid_locks_pass() {
     for bad in [locks(6, 5, 1), locks(0, u64::MAX, 1), locks(0, 0, 0), locks(0, 0, i16::MIN)] {
         assert!(with(bad).encode().is_err());
     }
+}
+
+#[test]
+fn a_lock_of_a_mapping_gets_a_descriptor_that_nothing_else_has() {
+    let with = |kind| {
+        let mut locks = locks(5, 6, 1);
+        let mapped = FileLock { through: Through::Mapping(9), kind, ..locks.files[0] };
+        locks.files.extend([mapped, mapped]);
+        FreezeImage { locks, ..common::freeze_image(&mut Rng::new(1)) }
+    };
+    assert!(with(LockKind::Posix).encode().is_err());
+    let image = FreezeImage::decode(&with(LockKind::Whole).encode().expect("encodes"));
+    let image = image.expect("decodes");
+    assert_eq!(image, with(LockKind::Whole));
+    let mut taken = Vec::from_iter(image.files.fds.iter().map(|it| it.fd));
+    taken.push(image.files.first_unused());
+    for (_, id, fd) in image.locks.mapped(&image.files) {
+        assert!(id == 9 && !taken.contains(&fd));
+        taken.push(fd);
+    }
+    assert_eq!(taken.len(), image.files.fds.len() + 3);
 }
 
 #[test]

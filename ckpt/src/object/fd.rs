@@ -244,6 +244,11 @@ impl Files {
         (0..).zip(&self.fds).take_while(|(number, it)| it.fd == *number).map(|_| 1).sum()
     }
 
+    /// All numbers that are not descriptors, ascending.
+    pub(crate) fn unused(&self) -> impl Iterator<Item = u32> + '_ {
+        (0..u32::MAX).filter(|fd| self.group_of(*fd).is_none())
+    }
+
     /// In a manifest's table: the index of the description that was opened ahead for the descriptor
     /// `fd`, if it can stand for what that descriptor is now.
     pub fn prepared(&self, fd: u32, now: &FileKind) -> Option<usize> {

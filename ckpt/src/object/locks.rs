@@ -4,7 +4,8 @@
 use alloc::vec::Vec;
 
 use super::creds::flag;
-use crate::calls::{Program, Word::Is};
+use super::fd::Files;
+use crate::calls::{Program, Word::Is, CLOSE};
 use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 
@@ -12,6 +13,8 @@ use crate::image::{Kind, Reader, Record, Writer};
 pub const LOCKS_MAX: usize = 1 << 14;
 /// The last byte of a lock that has no end.
 pub const OFFSET_MAX: u64 = u64::MAX >> 1;
+/// Marks [`Through::Mapping`] in the encoded kind of a lock.
+const MAPPED: u8 = 0x80;
 
 /// The interface through which a lock was taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,11 +27,21 @@ pub enum LockKind {
     Whole,
 }
 
+/// How a process refers to the open file through which it holds a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Through {
+    /// It has this descriptor.
+    Descriptor(u32),
+    /// Only mappings keep the open file, and have this [ID](super::vma::Reopen::id) for it. Needs
+    /// cluster version 10.
+    Mapping(u32),
+}
+
 /// A lock on a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileLock {
-    /// A descriptor of the open file through which it is held.
-    pub fd: u32,
+    /// The open file through which it is held.
+    pub through: Through,
     /// How it was taken.
     pub kind: LockKind,
     /// Whether it is a write lock.
@@ -65,16 +78,44 @@ impl Locks {
         self.files.is_empty() && self.adjustments.is_empty()
     }
 
-    /// Adds the calls that take them. None of these waits for a rival. No descriptor of a locked
-    /// file may be closed afterwards, because that releases the POSIX locks on it.
-    pub fn take(&self, calls: &mut Program) -> Result<(), EncodeError> {
-        self.files.iter().try_for_each(|it| it.take(calls))?;
+    /// Each lock that is held through a mapping, with the ID of its open file and a temporary
+    /// descriptor for that. The lowest unused number is left to the restorer's own descriptor.
+    pub fn mapped<'a>(
+        &'a self,
+        table: &'a Files,
+    ) -> impl Iterator<Item = (&'a FileLock, u32, u32)> {
+        let mapped = self.files.iter().filter_map(|it| match it.through {
+            Through::Mapping(id) => Some((it, id)),
+            Through::Descriptor(_) => None,
+        });
+        mapped.zip(table.unused().skip(1)).map(|((lock, id), fd)| (lock, id, fd))
+    }
+
+    /// Adds the calls that take them, which need the descriptors of [`Self::mapped`] and close them.
+    /// None of these waits for a rival. No descriptor of a locked file may be closed afterwards,
+    /// because that releases the POSIX locks on it.
+    pub fn take(&self, calls: &mut Program, table: &Files) -> Result<(), EncodeError> {
+        for (lock, _, fd) in self.mapped(table) {
+            lock.take(calls, fd)?;
+            calls.call(CLOSE, &[Is(fd.into())])?;
+        }
+        for lock in &self.files {
+            if let Through::Descriptor(fd) = lock.through {
+                lock.take(calls, fd)?;
+            }
+        }
         self.adjustments.iter().try_for_each(|it| it.make(calls))
     }
 }
 
 impl FileLock {
-    fn take(&self, calls: &mut Program) -> Result<(), EncodeError> {
+    fn is_valid(&self) -> bool {
+        let has_owner =
+            self.kind != LockKind::Posix || matches!(self.through, Through::Descriptor(_));
+        has_owner && self.first <= self.last && self.last <= OFFSET_MAX
+    }
+
+    fn take(&self, calls: &mut Program, fd: u32) -> Result<(), EncodeError> {
         const FCNTL: u64 = 72;
         const FLOCK: u64 = 73;
         const F_SETLK: u64 = 6;
@@ -84,7 +125,7 @@ impl FileLock {
         const LOCK_SH: u64 = 1;
         const LOCK_EX: u64 = 2;
         const LOCK_NB: u64 = 4;
-        let fd = Is(self.fd.into());
+        let fd = Is(fd.into());
         let (mode, whole) = if self.is_exclusive { (F_WRLCK, LOCK_EX) } else { (F_RDLCK, LOCK_SH) };
         let command = match self.kind {
             LockKind::Posix => F_SETLK,
@@ -126,19 +167,23 @@ impl Record for Locks {
     const VERSION: u16 = 1;
 
     fn check(&self) -> Result<(), Field> {
-        let is_valid = self.files.iter().all(|it| it.first <= it.last && it.last <= OFFSET_MAX)
+        let is_valid = self.files.iter().all(FileLock::is_valid)
             && self.adjustments.iter().all(|it| !matches!(it.amount, 0 | i16::MIN));
         is_valid.then_some(()).ok_or(Field::Content)
     }
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         out.list(&self.files, LOCKS_MAX, Field::Content, |lock, out| {
-            out.u32(lock.fd)?;
+            let (number, flag) = match lock.through {
+                Through::Descriptor(fd) => (fd, 0),
+                Through::Mapping(id) => (id, MAPPED),
+            };
+            out.u32(number)?;
             out.u8(match lock.kind {
                 LockKind::Posix => 1,
                 LockKind::OpenFile => 2,
                 LockKind::Whole => 3,
-            })?;
+            } | flag)?;
             out.u8(lock.is_exclusive.into())?;
             out.u64(lock.first)?;
             out.u64(lock.last)
@@ -152,9 +197,13 @@ impl Record for Locks {
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let files = reader.list(LOCKS_MAX, 22, Field::Content, |reader| {
+            let (number, kind) = (reader.u32()?, reader.u8()?);
             Ok(FileLock {
-                fd: reader.u32()?,
-                kind: match reader.u8()? {
+                through: match kind & MAPPED {
+                    0 => Through::Descriptor(number),
+                    _ => Through::Mapping(number),
+                },
+                kind: match kind & !MAPPED {
                     1 => LockKind::Posix,
                     2 => LockKind::OpenFile,
                     3 => LockKind::Whole,

@@ -85,6 +85,22 @@ def mapped_lock():
         assert try_flock("kept") == "ok"
 
 
+def closed_locks():
+    """Only mappings keep these locks. A Java virtual machine has one like the first."""
+    whole, ofd, posix = create("/tmp/closed"), create("closed"), create("closed")
+    fcntl.flock(whole, fcntl.LOCK_EX)
+    fcntl.fcntl(ofd, fcntl.F_OFD_SETLK, span(fcntl.F_RDLCK, 3, 4))
+    libc.mmap(None, 4096, mmap.PROT_WRITE, mmap.MAP_SHARED, whole, 0)
+    libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_PRIVATE, ofd, 0)
+    os.close(whole)
+    os.close(ofd)
+    fcntl.lockf(posix, fcntl.LOCK_EX, 1, 50)
+    probe = create("closed")
+    while True:
+        found = [fcntl.fcntl(probe, fcntl.F_OFD_GETLK, span(fcntl.F_WRLCK, it, 1)) for it in (3, 50)]
+        yield try_flock("/tmp/closed"), [struct.unpack("hhqqq", it)[:4] for it in found]
+
+
 def mappings():
     paths = ["mapped", "/dev/shm/mapped"]
     views = [mmap.mmap(create(it), 4096, offset=4096) for it in paths]
@@ -229,8 +245,8 @@ def queue():
 
 
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-CASES = [it() for it in (worker, mapped_lock, locks, mappings, databases, deleted, deleted_program,
-                         memfds, named_semaphore, segments, semaphores, queue)]
+CASES = [it() for it in (worker, mapped_lock, closed_locks, locks, mappings, databases, deleted,
+                         deleted_program, memfds, named_semaphore, segments, semaphores, queue)]
 for current in ROUNDS:
     if current and "--at-once" not in sys.argv:
         signal.sigwait([signal.SIGUSR1])

@@ -83,7 +83,7 @@ pub(crate) fn snapshot(
         other => other?,
     }
     note_address(&mut members, root, scope, cause);
-    members.sharing = Sharing::of(&members.all)?;
+    members.sharing = Sharing::of(&members.all, copies_state)?;
     if copies_state {
         (members.copies_state, members.open_files) = (true, OpenFiles::of(&members.all)?);
         members.terminals = Terminals::of(&members.all)?;

@@ -3,7 +3,9 @@
 
 use alloc::vec::Vec;
 
-use ckpt::object::locks::{Adjustment, FileLock, LockKind, Locks as ImageLocks, LOCKS_MAX};
+use ckpt::object::locks::{
+    Adjustment, FileLock, LockKind, Locks as ImageLocks, Through, LOCKS_MAX,
+};
 use kapi::{
     alloc::collected,
     fd::{file_locks::Locks, file_ref::FileRef},
@@ -20,6 +22,9 @@ use crate::proc::types::{
     tree::{Member, ProcessTree},
 };
 
+/// The first cluster version that restores a lock which only a mapping keeps.
+const MAPPED_VERSION: u32 = 10;
+
 /// Adds a blocker for each lock that cannot be taken again, and for each file through which the
 /// process cooperates with one outside its job.
 #[inline(never)]
@@ -30,7 +35,11 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         let fact = match () {
             () if locks.has(Locks::LEASE) => Fact::FileLease,
             () if !copied::applies_to(tree, file) => Fact::HomeLock,
-            () if !tree.open_files.has_descriptor(file) => Fact::MappedFileLock,
+            () if tree.reader_version < MAPPED_VERSION
+                && tree.open_files.mapped_id(file).is_some() =>
+            {
+                Fact::MappedFileLock
+            }
             () if tree.is_frozen && !tree.sharing.is_private(file) => Fact::HomeContested,
             () => continue,
         };
@@ -78,13 +87,19 @@ pub(crate) fn dump(tree: &ProcessTree, member: &Member) -> Result<ImageLocks> {
     }
     let (mut files, mut seen) = (Vec::new(), Table::new());
     for (object, _) in &member.snapshot.outline.locks {
-        let Object::Descriptor(fd) = *object else { continue };
         let file = member.snapshot.file_of(*object).ok_or(Errno::EBADF)?;
+        // Each process that maps the open file takes its locks, since a repetition has no effect.
+        let (through, is_first) = match (*object, tree.open_files.mapped_id(file)) {
+            (Object::Descriptor(fd), _) => {
+                (Through::Descriptor(fd), tree.sharing.is_first_holder(member, file))
+            }
+            (_, Some(id)) => (Through::Mapping(id), true),
+            _ => continue,
+        };
         if seen.get(file.identity()).is_some() {
             continue;
         }
         seen.insert(file.identity(), ())?;
-        let is_first = tree.sharing.is_first_holder(member, file);
         for lock in file.inode_locks(LOCKS_MAX)? {
             let kind = match () {
                 () if lock.file != file.identity() as u64 => continue,
@@ -95,7 +110,7 @@ pub(crate) fn dump(tree: &ProcessTree, member: &Member) -> Result<ImageLocks> {
             };
             let (is_exclusive, first, last) = (lock.is_exclusive, lock.first, lock.last);
             files.try_reserve(1)?;
-            files.push(FileLock { fd, kind, is_exclusive, first, last });
+            files.push(FileLock { through, kind, is_exclusive, first, last });
         }
     }
     Ok(ImageLocks { files, adjustments: adjustments(member)? })

@@ -13,6 +13,7 @@ use ckpt::{
         fs::HomeFile,
         vma::Reopen,
     },
+    FreezeImage,
 };
 use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::CurrentTask, Errno, Result};
 
@@ -63,9 +64,10 @@ pub(crate) fn finish(
     current: &CurrentTask,
     incoming: &Incoming,
     member: &Member,
-    files: &Files,
+    part: &FreezeImage,
     control: u32,
 ) -> Result<u32> {
+    let files = &part.files;
     let mut table = Rebuilt {
         current,
         incoming,
@@ -85,7 +87,8 @@ pub(crate) fn finish(
     current.close_all();
     current.without_limits(|| {
         current.install_at(&control, number, false)?;
-        install(current, files, &table.opened)
+        install(current, files, &table.opened)?;
+        install_locked(current, incoming, part)
     })?;
     io_uring::map_all(current, &member.memory()?.vmas.0)?;
     *member.locks.lock() = locks::claim(current, member.process(), &table.opened)?;
@@ -93,6 +96,15 @@ pub(crate) fn finish(
     member.wake.wake_all();
     connect_to_others(current, incoming, member, files)?;
     install_watched(current, incoming, files).map(|()| number)
+}
+
+/// Gives the restorer descriptors for the locks that the process holds through mappings.
+#[inline(never)]
+fn install_locked(current: &CurrentTask, incoming: &Incoming, part: &FreezeImage) -> Result {
+    part.locks.mapped(&part.files).try_for_each(|(_, id, fd)| {
+        let file = incoming.adopted.lock().get(u64::from(id)).cloned();
+        current.install_at(&file.ok_or(Errno::EINVAL)?, fd, false)
+    })
 }
 
 /// Waits until all processes have their files, if this one sends to their sockets, or is about to

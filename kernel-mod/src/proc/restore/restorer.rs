@@ -192,7 +192,7 @@ impl ParkedThread {
     fn created(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, .. } = self;
         let (part, control) = (&*member.freeze_image()?, member.lists.lock().fd);
-        let control = files::finish(current, incoming, member, &part.files, control)
+        let control = files::finish(current, incoming, member, part, control)
             .inspect_err(|errno| incoming.report(Err(restore_failure(Step::Files, *errno))))?;
         member.lists.lock().fd = control;
         let (made, late) =

@@ -72,7 +72,7 @@ impl FreezeInput<'_> {
                 part.memory_policies.bind_ranges(program, numa_nodes)?;
                 program.regions(&part.regions)?;
                 part.files.connect(program)?;
-                part.locks.take(program)?;
+                part.locks.take(program, &part.files)?;
                 part.files.add_watches(program)?;
                 program.timers(&part.timers, &self.now)?;
             }

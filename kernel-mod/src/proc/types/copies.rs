@@ -58,8 +58,9 @@ impl OpenFiles {
         self.ids.get(identity).copied()
     }
 
-    pub(crate) fn has_descriptor(&self, file: &FileRef) -> bool {
-        self.id(file.identity()).is_some_and(|id| id > u32::MAX.into())
+    /// The ID of an open file that the tree has only through mappings.
+    pub(crate) fn mapped_id(&self, file: &FileRef) -> Option<u32> {
+        self.id(file.identity())?.try_into().ok()
     }
 
     pub(crate) fn usage(&self, file: &FileRef) -> Usage {

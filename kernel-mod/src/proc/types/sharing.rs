@@ -60,13 +60,16 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    pub(crate) fn of(members: &[Member]) -> Result<Self> {
+    pub(crate) fn of(members: &[Member], copies_state: bool) -> Result<Self> {
         let mut this = Self::default();
         let open = || members.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
         let mappings = || members.iter().flat_map(|it| &it.snapshot.mappings);
         let shared =
             mappings().filter(|it| it.flags & vm_flags::SHARED != 0).flat_map(|it| &it.file);
         let (files, unopened) = (this.note(open())?, this.note(shared)?);
+        if copies_state {
+            this.note_locked(members)?;
+        }
         for file in open().chain(mappings().flat_map(|it| &it.file)) {
             if let Some(refs) = this.others.get_mut(file.identity()) {
                 *refs = refs.saturating_sub(REFS_EACH);
@@ -115,6 +118,17 @@ impl Sharing {
             this.segments.push((file.clone(), len));
         }
         Ok(this)
+    }
+
+    /// A lock that is taken again must not have another holder, even if only a read-only or private
+    /// mapping keeps it.
+    #[inline(never)]
+    fn note_locked(&mut self, members: &[Member]) -> Result {
+        for Member { snapshot, .. } in members {
+            let locks = snapshot.outline.locks.iter();
+            self.note(locks.filter_map(|(object, _)| snapshot.file_of(*object)))?;
+        }
+        Ok(())
     }
 
     fn note_pinned(&mut self, members: &[Member]) -> Result {

@@ -15,8 +15,10 @@ use holon_api::request::Restart;
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::cell::LazyCell;
 use std::collections::hash_map::{Entry, HashMap};
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The most locks for one job. Each takes a descriptor of the daemon.
@@ -38,10 +40,10 @@ type Guards = HashMap<Lock, File>;
 pub(super) struct Held(Mutex<HashMap<u32, Guards>>);
 
 impl Lock {
-    /// Parses a line of `fdinfo`, such as `lock: 1: POSIX ADVISORY READ 7 08:01:12 0 EOF`.
+    /// Parses a line of `/proc/locks`, such as `1: POSIX ADVISORY READ 7 08:01:12 0 EOF`.
     fn parse(path: &Path, line: &str) -> Option<Self> {
         let words: Vec<_> = line.split_whitespace().collect();
-        let ["lock:", _, kind, _, mode, _, _, start, last] = words[..] else { return None };
+        let [_, kind, _, mode, _, _, start, last] = words[..] else { return None };
         let start: i64 = start.parse().ok()?;
         let range = match kind {
             "FLOCK" => None,
@@ -74,6 +76,16 @@ fn list_path(it: &Relocator, record: &JobRecord) -> PathBuf {
     Place::parent_of(&it.node, record).join("locks.json")
 }
 
+/// How `/proc/locks` names the file of the mapping `range`, if that is shared. A mapping keeps the
+/// locks of its open file, but has no `fdinfo`.
+fn shared_file(maps: &str, range: &str) -> Option<String> {
+    let start = range.split_once('-')?.0;
+    let is_it = |line: &&str| line.trim_start_matches('0').split('-').next() == Some(start);
+    let words: Vec<_> = maps.lines().find(is_it)?.split_whitespace().collect();
+    let [_, rights, _, device, inode, ..] = words[..] else { return None };
+    rights.ends_with('s').then(|| format!("{device}:{inode}"))
+}
+
 /// Stores the locks that a frozen job has in these directories. `links` are its links in `/proc`.
 pub(super) fn note(
     it: &Relocator,
@@ -81,18 +93,29 @@ pub(super) fn note(
     directories: &[&Path],
     links: &[PathBuf],
 ) -> Result<()> {
-    let describe = |link: &PathBuf| {
-        let infos = link.parent().filter(|it| it.ends_with("fd"))?.with_file_name("fdinfo");
+    // Reading this waits for an RCU grace period, which most jobs do not need.
+    let table = LazyCell::new(|| fs::read_to_string("/proc/locks").unwrap_or_default());
+    let locks_of = |link: &PathBuf| {
         let is_inside = |path: &PathBuf| directories.iter().any(|top| path.starts_with(top));
         let path = fs::read_link(link).ok().filter(is_inside)?;
-        Some((path, fs::read_to_string(infos.join(link.file_name()?)).ok()?))
+        let (parent, name) = (link.parent()?, link.file_name()?.to_str()?);
+        if parent.ends_with("map_files") {
+            let maps = fs::read(parent.with_file_name("maps")).ok()?;
+            let file = shared_file(&String::from_utf8_lossy(&maps), name)?;
+            let is_writable = link.symlink_metadata().ok()?.mode() & libc::S_IWUSR != 0;
+            // The module has refused the job if another process has any of these.
+            let all = table.lines().filter(|line| line.split_whitespace().any(|it| it == file));
+            let all = all.filter_map(|line| Lock::parse(&path, line));
+            return Some(Vec::from_iter(all.filter(|it| is_writable || it.is_exclusive)));
+        }
+        let infos = parent.ends_with("fd").then(|| parent.with_file_name("fdinfo"))?;
+        let info = fs::read_to_string(infos.join(name)).ok()?;
+        Some(info.lines().filter_map(|it| Lock::parse(&path, it.strip_prefix("lock:")?)).collect())
     };
     let mut all = Vec::new();
-    for (path, info) in links.iter().filter_map(describe) {
-        for lock in info.lines().filter_map(|line| Lock::parse(&path, line)) {
-            if all.len() < LOCKS_MAX && !all.contains(&lock) {
-                all.push(lock);
-            }
+    for lock in links.iter().filter_map(locks_of).flatten() {
+        if all.len() < LOCKS_MAX && !all.contains(&lock) {
+            all.push(lock);
         }
     }
     Ok(fs::write(list_path(it, record), serde_json::to_vec(&all)?)?)
@@ -162,9 +185,17 @@ mod tests {
     #[test]
     fn ranges_are_parsed_and_leases_are_left_out() {
         let parse = |line| Lock::parse(Path::new("/a"), line).map(|it| (it.is_exclusive, it.range));
-        assert_eq!(parse("lock:\t1: POSIX ADVISORY READ 7 8:1:2 4 5"), Some((false, Some((4, 2)))));
-        let rest = parse("lock:\t1: OFDLCK ADVISORY WRITE -1 8:1:2 4 EOF");
+        assert_eq!(parse("\t1: POSIX ADVISORY READ 7 8:1:2 4 5"), Some((false, Some((4, 2)))));
+        let rest = parse("\t1: OFDLCK ADVISORY WRITE -1 8:1:2 4 EOF");
         assert_eq!(rest, Some((true, Some((4, 0)))));
-        assert_eq!(parse("lock:\t1: LEASE ACTIVE READ 7 8:1:2 0 EOF"), None);
+        assert_eq!(parse("\t1: LEASE ACTIVE READ 7 8:1:2 0 EOF"), None);
+    }
+
+    #[test]
+    fn only_a_shared_mapping_names_its_file() {
+        let maps = "00400000-00401000 r--p 00000000 fe:01 7 /a\n\
+                    00401000-00402000 rw-s 00000000 fe:01 8 /b c";
+        assert_eq!(shared_file(maps, "400000-401000"), None);
+        assert_eq!(shared_file(maps, "401000-402000").as_deref(), Some("fe:01:8"));
     }
 }
