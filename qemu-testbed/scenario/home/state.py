@@ -133,6 +133,18 @@ def contested() -> None:
         assert home(job) == "node2", said
     ctl(f"job move {job} --to node1")
     assert sh(f"flock -n {path}/common true; echo $?") == "1\n"
+    written_from_another_node()
+
+
+def written_from_another_node() -> None:
+    path = directory()
+    command = "sh -c 'exec 5<>common; echo ready; exec sleep 999'"
+    writer, job = (run(path, command, options="") for _ in range(2))
+    await_line(writer, "ready")
+    await_line(job, "ready")
+    ctl(f"migrate {writer} --to node2")
+    said = " ".join(ctl(f"checkpoint {job} --to {path}/saved 2>&1; :").split())
+    assert "open for writing" in said and f"{path}/common" in said, said
 
 
 CASES = {it.__name__: it for it in (move, checkpoint, rollback, drain, contested)}

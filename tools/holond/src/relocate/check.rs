@@ -2,6 +2,7 @@
 
 use super::ordinary::objects::bound_sockets;
 use super::ordinary::plan::{self, Plan};
+use super::ordinary::writers;
 use super::requests::{Blocked, Cause, LeaveHome, OfferHome};
 use super::{displace, links, ports, software, state, system_files, terminal, Relocator};
 use crate::cluster::record::{JobRecord, JobState};
@@ -45,6 +46,8 @@ pub(super) struct Candidate {
     pub(super) copies_state: bool,
     /// The result of [`ports::used_elsewhere`], if its home is to move.
     pub(super) remote_sockets: HashSet<u64>,
+    /// The result of [`writers::written_elsewhere`], if it has a plan.
+    pub(super) written_elsewhere: Vec<PathBuf>,
 }
 
 impl Candidate {
@@ -118,7 +121,7 @@ pub(super) fn all(it: &Relocator, how: &LeaveHome) -> Result<Candidate, Blocked>
     if candidate.copies_state {
         state::transfer::check(&candidate)?;
     }
-    add_plan(&mut candidate)?;
+    add_plan(it, &mut candidate)?;
     candidate.remote_sockets = ports::used_elsewhere(it, job);
     match of_target(it, &candidate, to) {
         // If the target lacks such a mount, a stub can take its place.
@@ -140,14 +143,17 @@ pub(super) fn for_checkpoint(
     let mut candidate = of_job(it, job, true)?;
     candidate.record.reset_connections |= reset_connections;
     of_processes(it, &candidate, requester)?;
-    add_plan(&mut candidate)?;
+    add_plan(it, &mut candidate)?;
     Ok(candidate)
 }
 
 /// This lists directories, which the job's inotify instances would report if the module had not
 /// inspected them yet.
-fn add_plan(job: &mut Candidate) -> Result<(), Blocked> {
-    job.plan = job.record.takes_files.then(|| plan::make(job, None)).transpose()?;
+fn add_plan(it: &Relocator, job: &mut Candidate) -> Result<(), Blocked> {
+    if job.record.takes_files {
+        job.written_elsewhere = writers::written_elsewhere(it, job.record.job);
+        job.plan = Some(plan::make(job, None)?);
+    }
     Ok(())
 }
 
@@ -189,6 +195,7 @@ pub(super) fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Cand
         frozen_links,
         copies_state,
         remote_sockets: HashSet::new(),
+        written_elsewhere: Vec::new(),
     };
     if candidate.record.uses_home_disk() {
         candidate.nfs.retain(|it| !it.is_served_here());

@@ -90,6 +90,7 @@ impl Relocator {
         checkpoint::stored::loan::register(&relocator);
         displace::register(&relocator);
         handover::target::register(&relocator);
+        ordinary::writers::register(&relocator);
         ports::register(&relocator);
         state::transfer::register(&relocator);
         system_files::register(&relocator);

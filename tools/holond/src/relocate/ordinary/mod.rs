@@ -10,3 +10,4 @@ mod selection;
 #[cfg(test)]
 mod tests;
 mod usage;
+pub(super) mod writers;

@@ -4,7 +4,8 @@
 //! the rights of its user, who chooses them.
 
 use super::selection::{can_be_copied, stored_len, Selection};
-use super::usage::{written_by_others, Usage};
+use super::usage::Usage;
+use super::writers::written_by_others;
 use crate::host::{mounts, rights};
 use crate::init::carried::is_reserved;
 use crate::job::carried::ENTRIES_MAX;

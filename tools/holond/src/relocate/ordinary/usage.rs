@@ -1,4 +1,4 @@
-//! Reads from `/proc` which files a job uses, and which ones other processes are writing.
+//! Reads from `/proc` which files a job uses.
 
 use crate::cluster::record::log_path;
 use crate::host::cgroup;
@@ -106,56 +106,22 @@ pub(super) fn words(command_line: &[u8]) -> impl Iterator<Item = &[u8]> {
     command_line.split(|byte| *byte == 0).chain(parts).filter(|word| !word.is_empty())
 }
 
-/// The regular files in `directories` that a process outside the job has open for writing.
-pub(super) fn written_by_others(
-    job: &Candidate,
-    directories: &[PathBuf],
-) -> Result<BTreeSet<PathBuf>> {
-    let pid_of = |path: PathBuf| path.file_name()?.to_str()?.parse::<i32>().ok();
-    // In this order, a process that the job starts meanwhile does not count as another's.
-    let all: Vec<i32> = entries(Path::new("/proc")).filter_map(pid_of).collect();
-    let mut own: BTreeSet<i32> = cgroup::processes(job.init.instance)?.into_iter().collect();
-    own.insert(std::process::id().cast_signed());
-    let written = |link: PathBuf| {
-        let is_inside = |path: &PathBuf| directories.iter().any(|top| path.starts_with(top));
-        let path = target(&link).filter(|path| is_inside(path) && is_writable(&link))?;
-        // A process in another mount namespace may have a different file at that path.
-        let (theirs, ours) = (fs::metadata(link).ok()?, fs::symlink_metadata(&path).ok()?);
-        (ours.is_file() && (theirs.dev(), theirs.ino()) == (ours.dev(), ours.ino())).then_some(path)
-    };
-    let others = all.into_iter().filter(|pid| !own.contains(pid));
-    let links = |process: PathBuf| entries(&process.join("fd")).chain(shared_mappings(&process));
-    Ok(others.map(directory_of).flat_map(links).filter_map(written).collect())
-}
-
-/// The links to the files of a process's shared mappings, which need no descriptor.
-fn shared_mappings(process: &Path) -> Vec<PathBuf> {
-    let link = |line: &str| {
-        let (range, rest) = line.split_once(' ')?;
-        let (start, end) = range.split_once('-').filter(|_| rest.get(3..4) == Some("s"))?;
-        let [start, end] = [start, end].map(|it| it.trim_start_matches('0'));
-        Some(process.join(format!("map_files/{start}-{end}")))
-    };
-    let maps = fs::read(process.join("maps")).unwrap_or_default();
-    String::from_utf8_lossy(&maps).lines().filter_map(link).collect()
-}
-
-fn directory_of(pid: i32) -> PathBuf {
+pub(super) fn directory_of(pid: i32) -> PathBuf {
     format!("/proc/{pid}").into()
 }
 
 /// A process that has exited has none.
-fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
+pub(super) fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 /// `None` for a file without a name, which the module either recreates or refuses.
-fn target(link: &Path) -> Option<PathBuf> {
+pub(super) fn target(link: &Path) -> Option<PathBuf> {
     fs::read_link(link).ok().filter(|path| path.is_absolute() && !is_deleted(path))
 }
 
 /// The mode of a link in `/proc` shows how its file was opened.
-fn is_writable(link: &Path) -> bool {
+pub(super) fn is_writable(link: &Path) -> bool {
     fs::symlink_metadata(link).is_ok_and(|it| it.mode() & libc::S_IWUSR != 0)
 }
 
