@@ -3,6 +3,8 @@
 mod common;
 
 use ckpt::image::{Record, Writer};
+use ckpt::object::fd::epoll::{Epoll, Item, Source};
+use ckpt::object::fd::{Fd, FileKind, Files};
 use ckpt::object::fs::Inode;
 use ckpt::object::locks::{Adjustment, FileLock, LockKind, Locks, Through, OFFSET_MAX};
 use ckpt::object::vma::{MappedFile, Reopen, Vma, VmaFlags, VmaKind};
@@ -54,13 +56,15 @@ fn a_lock_of_a_mapping_gets_a_descriptor_that_nothing_else_has() {
     let image = FreezeImage::decode(&with(LockKind::Whole).encode().expect("encodes"));
     let image = image.expect("decodes");
     assert_eq!(image, with(LockKind::Whole));
-    let mut taken = Vec::from_iter(image.files.fds.iter().map(|it| it.fd));
-    taken.push(image.files.first_unused());
-    for (_, id, fd) in image.locks.mapped(&image.files) {
-        assert!(id == 9 && !taken.contains(&fd));
-        taken.push(fd);
-    }
-    assert_eq!(taken.len(), image.files.fds.len() + 3);
+
+    let closed = Item { fd: 7, events: 0x19, data: 0, source: Some(Source { member: 1, fd: 9 }) };
+    let table = Files {
+        descriptions: vec![FileKind::Epoll(Epoll { flags: 0, items: vec![closed] })],
+        fds: [0, 4].map(|fd| Fd { fd, group: 0, cloexec: false }).to_vec(),
+    };
+    assert_eq!(table.first_unused(), 1);
+    assert!(table.epoll_entries().map(|it| it.fd).eq([2]));
+    assert!(image.locks.mapped(&table).map(|(_, id, fd)| (id, fd)).eq([(9, 3), (9, 5)]));
 }
 
 #[test]

@@ -79,7 +79,8 @@ impl Locks {
     }
 
     /// Each lock that is held through a mapping, with the ID of its open file and a temporary
-    /// descriptor for that. The lowest unused number is left to the restorer's own descriptor.
+    /// descriptor for that. The lowest unused numbers are left to the restorer's own descriptor and
+    /// to [`Files::epoll_entries`].
     pub fn mapped<'a>(
         &'a self,
         table: &'a Files,
@@ -88,7 +89,8 @@ impl Locks {
             Through::Mapping(id) => Some((it, id)),
             Through::Descriptor(_) => None,
         });
-        mapped.zip(table.unused().skip(1)).map(|((lock, id), fd)| (lock, id, fd))
+        let watched = table.epoll_entries().filter(|it| it.item.source.is_some()).count();
+        mapped.zip(table.unused().skip(1 + watched)).map(|((lock, id), fd)| (lock, id, fd))
     }
 
     /// Adds the calls that take them, which need the descriptors of [`Self::mapped`] and close them.
