@@ -76,14 +76,23 @@ fn list_path(it: &Relocator, record: &JobRecord) -> PathBuf {
     Place::parent_of(&it.node, record).join("locks.json")
 }
 
-/// How `/proc/locks` names the file of the mapping `range`, if that is shared. A mapping keeps the
-/// locks of its open file, but has no `fdinfo`.
-fn shared_file(maps: &str, range: &str) -> Option<String> {
-    let start = range.split_once('-')?.0;
-    let is_it = |line: &&str| line.trim_start_matches('0').split('-').next() == Some(start);
-    let words: Vec<_> = maps.lines().find(is_it)?.split_whitespace().collect();
-    let [_, rights, _, device, inode, ..] = words[..] else { return None };
-    rights.ends_with('s').then(|| format!("{device}:{inode}"))
+/// By the name of each shared mapping in `map_files`, how `/proc/locks` names its file. A mapping
+/// keeps the locks of its open file, but has no `fdinfo`.
+fn shared_files(maps: &[u8]) -> HashMap<String, String> {
+    let entry = |line: &str| {
+        let words: Vec<_> = line.split_whitespace().collect();
+        let [range, rights, _, device, inode, ..] = words[..] else { return None };
+        let (start, end) = range.split_once('-').filter(|_| rights.ends_with('s'))?;
+        let [start, end] = [start, end].map(|it| it.trim_start_matches('0'));
+        Some((format!("{start}-{end}"), format!("{device}:{inode}")))
+    };
+    String::from_utf8_lossy(maps).lines().filter_map(entry).collect()
+}
+
+/// Whether a lock on a file that a job maps must be its own, since the module would otherwise have
+/// refused the job. The module does not look at the locks on root's files that the job only reads.
+fn is_own(lock: &Lock, is_writable: bool, owner: u32) -> bool {
+    is_writable || lock.is_exclusive && owner != 0
 }
 
 /// Stores the locks that a frozen job has in these directories. `links` are its links in `/proc`.
@@ -95,18 +104,21 @@ pub(super) fn note(
 ) -> Result<()> {
     // Reading this waits for an RCU grace period, which most jobs do not need.
     let table = LazyCell::new(|| fs::read_to_string("/proc/locks").unwrap_or_default());
+    let mut mapped: HashMap<PathBuf, HashMap<String, String>> = HashMap::new();
     let locks_of = |link: &PathBuf| {
         let is_inside = |path: &PathBuf| directories.iter().any(|top| path.starts_with(top));
         let path = fs::read_link(link).ok().filter(is_inside)?;
         let (parent, name) = (link.parent()?, link.file_name()?.to_str()?);
         if parent.ends_with("map_files") {
-            let maps = fs::read(parent.with_file_name("maps")).ok()?;
-            let file = shared_file(&String::from_utf8_lossy(&maps), name)?;
+            let files = mapped
+                .entry(parent.with_file_name("maps"))
+                .or_insert_with_key(|maps| shared_files(&fs::read(maps).unwrap_or_default()));
+            let file = files.get(name)?.as_str();
             let is_writable = link.symlink_metadata().ok()?.mode() & libc::S_IWUSR != 0;
-            // The module has refused the job if another process has any of these.
+            let owner = link.metadata().ok()?.uid();
             let all = table.lines().filter(|line| line.split_whitespace().any(|it| it == file));
             let all = all.filter_map(|line| Lock::parse(&path, line));
-            return Some(Vec::from_iter(all.filter(|it| is_writable || it.is_exclusive)));
+            return Some(Vec::from_iter(all.filter(|it| is_own(it, is_writable, owner))));
         }
         let infos = parent.ends_with("fd").then(|| parent.with_file_name("fdinfo"))?;
         let info = fs::read_to_string(infos.join(name)).ok()?;
@@ -195,7 +207,15 @@ mod tests {
     fn only_a_shared_mapping_names_its_file() {
         let maps = "00400000-00401000 r--p 00000000 fe:01 7 /a\n\
                     00401000-00402000 rw-s 00000000 fe:01 8 /b c";
-        assert_eq!(shared_file(maps, "400000-401000"), None);
-        assert_eq!(shared_file(maps, "401000-402000").as_deref(), Some("fe:01:8"));
+        let files = Vec::from_iter(shared_files(maps.as_bytes()));
+        assert_eq!(files, [("401000-402000".to_owned(), "fe:01:8".to_owned())]);
+    }
+
+    #[test]
+    fn a_lock_on_a_file_of_root_that_the_job_only_reads_may_be_foreign() {
+        let line = "1: FLOCK ADVISORY WRITE 7 8:1:2 0 EOF";
+        let lock = Lock::parse(Path::new("/a"), line).expect("valid");
+        assert!(is_own(&lock, true, 0) && is_own(&lock, false, 1000));
+        assert!(!is_own(&lock, false, 0));
     }
 }
