@@ -135,11 +135,13 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     // Processes that the fence has killed have not finished.
     let is_unfinished =
         || init.as_ref().is_some_and(|init| !init.is_empty()) || fence::is_revoked(jobs, job);
-    if record.runs_again() && is_unfinished()
-        || jobs.address_holds.contains(job)
-        || !held::release_rest(jobs, job)
-        || !lent::commit_results(jobs, job)
-    {
+    if record.runs_again() && is_unfinished() || jobs.address_holds.contains(job) {
+        return;
+    }
+    if restart::has_partial_loss(jobs, &record) {
+        return restart::on_partial_loss(jobs, job);
+    }
+    if !held::release_rest(jobs, job) || !lent::commit_results(jobs, job) {
         return;
     }
     let is_empty = || {

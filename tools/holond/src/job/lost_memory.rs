@@ -20,6 +20,9 @@ const EVENT_TIME: Duration = Duration::from_secs(1);
 /// handler, the process gets `SIGSEGV` instead, and a crash handler often ends with `abort`.
 const CRASH_SIGNALS: [i32; 3] = [libc::SIGBUS, libc::SIGSEGV, libc::SIGABRT];
 
+/// Stands for all processes of a job in [`HasLostMemory`]. Release 0.2.0 finds no such victim.
+pub(super) const ANY_PID: u32 = 0;
+
 /// PIDs by the run of their job, since a later run may use the same PIDs again.
 type ByRun = BTreeMap<Instance, BTreeSet<u32>>;
 
@@ -45,7 +48,8 @@ impl Victims {
 
     /// Whether a process is a victim, or becomes known as one within `time`.
     fn contains(&self, run: Instance, pid: u32, time: Duration) -> bool {
-        let is_known = |by_run: &ByRun| by_run.get(&run).is_some_and(|pids| pids.contains(&pid));
+        let is_among = |pids: &BTreeSet<u32>| pid == ANY_PID || pids.contains(&pid);
+        let is_known = |by_run: &ByRun| by_run.get(&run).is_some_and(is_among);
         let mut by_run = self.by_run();
         self.added.wait_while_for(&mut by_run, |it| !is_known(it), time);
         is_known(&by_run)
@@ -82,9 +86,11 @@ fn is_crash(status: i32) -> bool {
 /// On the home: whether a command that ended with wait status `status` is restartable, and crashed
 /// after an access to a lost page.
 pub(super) fn needs_restart(jobs: &Jobs, process: ProcessId, status: i32) -> bool {
-    if !is_crash(status) || !restart::is_wanted(jobs, process.job) {
-        return false;
-    }
+    is_crash(status) && restart::is_wanted(jobs, process.job) && is_victim_anywhere(jobs, process)
+}
+
+/// Asks all nodes. On the job's home, it takes [`EVENT_TIME`] to return `false`.
+pub(super) fn is_victim_anywhere(jobs: &Jobs, process: ProcessId) -> bool {
     let (nodes, request) = (jobs.cluster.all_up(), HasLostMemory { process });
     let replies = jobs.cluster.call_each(&nodes, &request, EVENT_TIME + QUERY_TIME);
     replies.into_iter().any(|(_, reply)| matches!(reply, Ok(true)))
@@ -111,6 +117,8 @@ mod tests {
         let known = |run| [7, 8].map(|pid| victims.contains(run, pid, Duration::ZERO));
         victims.add(FIRST, 7, |_| true);
         assert_eq!([FIRST, SECOND].map(known), [[true, false], [false, false]]);
+        let has_any = |run| victims.contains(run, ANY_PID, Duration::ZERO);
+        assert_eq!([FIRST, SECOND].map(has_any), [true, false]);
         victims.add(SECOND, 8, |run| run == SECOND);
         assert_eq!([FIRST, SECOND].map(known), [[false, false], [false, true]]);
     }

@@ -2,13 +2,14 @@
 //! node. If the home itself fails, [`crate::cluster::takeover`] restarts the job instead.
 
 use super::requests::SignalJob;
-use super::{address_recovery, end, failure, start, Jobs};
+use super::{address_recovery, end, failure, lost_memory, start, Jobs};
 use crate::cluster::peers::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::host::tasks;
 use crate::rpc::QUERY_TIME;
 use holon_api::request::Restart;
+use holon_api::ProcessId;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +110,20 @@ pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
         Outcome::Failed => end::killed(&jobs, job),
         Outcome::Declined | Outcome::Handled => {}
     });
+}
+
+/// Whether a run that has survived its command, and is empty now, needs [`on_partial_loss`] instead
+/// of an end. The exit of its last process can overtake the module's report of the loss.
+pub(super) fn has_partial_loss(jobs: &Jobs, record: &JobRecord) -> bool {
+    let job = record.job;
+    if !record.survives_command() || record.checkpoints.every_ms.is_none() {
+        return false;
+    }
+    // The wait for a report of lost memory also lets that of a lost process arrive.
+    let has_loss =
+        lost_memory::is_victim_anywhere(jobs, ProcessId { job, pid: lost_memory::ANY_PID })
+            || jobs.lost().iter().any(|(of, _)| *of == job);
+    has_loss && is_wanted(jobs, job)
 }
 
 /// Waits until the old run is over everywhere, and returns whether the command may start.

@@ -276,6 +276,20 @@ fn a_job_that_survives_its_command_is_restartable_until_a_majority_knows_of_its_
 }
 
 #[test]
+fn a_job_whose_last_process_was_lost_does_not_end() {
+    let mut nodes = Nodes::new();
+    nodes.change_everywhere(|it| {
+        (it.state, it.status) = (JobState::Finishing, Some(0));
+        it.checkpoints.surviving_run = Some(0);
+    });
+    nodes.store(b"1").expect("stored");
+    nodes.all[0].jobs.lost().insert((JOB, 18));
+    end::finish_if_empty(&nodes.all[0].jobs, JOB);
+    let job = nodes.job(0);
+    assert!(job.state != JobState::Ended && job.checkpoints.emptied_run.is_none());
+}
+
+#[test]
 fn a_failure_at_any_step_leaves_the_previous_checkpoint() {
     for step in ["WriteReplica", "AcceptRun"] {
         for is_new_file in [false, true] {
