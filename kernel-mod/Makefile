@@ -42,6 +42,9 @@ FRAME_LEN_MAX := 3136
 # The sum of the frames in a fault on a swapped page. The 16 KiB stack must also hold the system
 # call that faults and the network stack.
 FAULT_DEPTH_MAX := 7680
+# The same for the dump of a process. Below it, the stack must also hold a request of holonfs, which
+# it reaches through pointers, and the network stack.
+DUMP_DEPTH_MAX := 7680
 
 # Compilers name two of the options in different ways; only a build that calls one has to ask.
 RUSTC_OPTIONS = $(shell RUSTC_BOOTSTRAP=1 $(RUSTC) -Z help)
@@ -101,6 +104,7 @@ $(RUST_OBJ): rust
 ifeq ($(PROFILE),release)
 	sh $(SRC)/shim/probe/frames.sh $@.tmp $(FRAME_LEN_MAX)
 	sh $(SRC)/shim/probe/depth.sh $@.tmp 5rswap5owner5fault $(FAULT_DEPTH_MAX)
+	sh $(SRC)/shim/probe/depth.sh $@.tmp 5holon4proc4dump $(DUMP_DEPTH_MAX)
 else
 # Without LTO, generic functions remain whose names are too long for objtool and kallsyms.
 	nm $@.tmp | awk 'length($$3) > 400 && !seen[$$3]++ { print $$3, substr($$3, 1, 380) "_" NR }' \

@@ -70,7 +70,7 @@ const RECOUNT_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) fn inspect(
     outgoing: &Outgoing,
     freezer: &Arc<Freezer>,
-) -> core::result::Result<ProcessTree, Failure> {
+) -> core::result::Result<Box<ProcessTree>, Failure> {
     let (members, obstacles) =
         recounted(outgoing, freezer, freeze_and_snapshot(outgoing, freezer)?)?;
     obstacles.map_or(Ok(()), |obstacles| Err(outgoing.record_obstacles(&obstacles)))?;
@@ -83,8 +83,8 @@ pub(crate) fn inspect(
 fn recounted(
     outgoing: &Outgoing,
     freezer: &Arc<Freezer>,
-    mut members: ProcessTree,
-) -> core::result::Result<(ProcessTree, Option<Obstacles>), Failure> {
+    mut members: Box<ProcessTree>,
+) -> core::result::Result<(Box<ProcessTree>, Option<Obstacles>), Failure> {
     let is_counted = |reason| matches!(reason, Reason::SharedMapping | Reason::FileLock);
     let mut recounts = 0;
     loop {
@@ -113,12 +113,13 @@ fn freeze_timeout_ns() -> u64 {
 fn freeze_and_snapshot(
     outgoing: &Outgoing,
     freezer: &Arc<Freezer>,
-) -> core::result::Result<ProcessTree, Failure> {
+) -> core::result::Result<Box<ProcessTree>, Failure> {
     freezer.freeze_all(outgoing.scope(), freeze_timeout_ns()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => dump_failure(other),
     })?;
-    let mut members = outgoing.members().map(ProcessTree::frozen).map_err(dump_failure)?;
+    let mut members = outgoing.members().map_err(dump_failure)?;
+    members.is_frozen = true;
     members.were_writers_counted = outgoing.were_writers_counted.load(Ordering::Relaxed);
     discount_own_references(outgoing, &mut members);
     stores::choose_uncached(&mut members).map_err(dump_failure)?;

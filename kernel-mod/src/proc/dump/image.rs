@@ -1,7 +1,7 @@
 //! Encodes the two images of a process tree, regardless of where they go. This runs on workers,
 //! because it can take long.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use core::sync::atomic::Ordering;
 
 use ckpt::{
@@ -190,8 +190,8 @@ pub(crate) fn take_freeze_image(
 /// briefly if that is the only way to be sure of its processes, its blockers, and the files that
 /// only it uses.
 #[inline(never)]
-fn inspect(outgoing: &Outgoing) -> core::result::Result<ProcessTree, Failure> {
-    let reduced = |mut members| {
+fn inspect(outgoing: &Outgoing) -> core::result::Result<Box<ProcessTree>, Failure> {
+    let reduced = |mut members: Box<ProcessTree>| {
         frozen::note_private_files(outgoing, &members).map_err(dump_failure)?;
         dump::keep_only_opened_ahead(&mut members);
         Ok(members)
@@ -203,7 +203,7 @@ fn inspect(outgoing: &Outgoing) -> core::result::Result<ProcessTree, Failure> {
     let is_sure = |it: &ProcessTree| {
         !it.is_partial && !it.sharing.is_uncertain && blockers::first(it).is_none()
     };
-    if let Some(members) = outgoing.members().ok().filter(is_sure) {
+    if let Some(members) = outgoing.members().ok().filter(|it| is_sure(it)) {
         return reduced(members);
     }
     let began_ns = clock::now_ns();

@@ -206,7 +206,7 @@ impl Outgoing {
     }
 
     /// Inspects the process tree without freezing it.
-    pub(crate) fn members(&self) -> Result<ProcessTree> {
+    pub(crate) fn members(&self) -> Result<Box<ProcessTree>> {
         inspect_tree(self.process, &self.task, &self.init, self.cause)
     }
 
@@ -325,7 +325,7 @@ pub(crate) fn inspect_tree(
     task: &Task,
     init: &Task,
     cause: Cause,
-) -> Result<ProcessTree> {
+) -> Result<Box<ProcessTree>> {
     let mut tree = members::snapshot(root, task, init, cause, |process| {
         let tables = job::lock()?;
         Ok(tables[&RECORDS].get(process).is_some() || tables[&OUTGOING].get(process).is_some())

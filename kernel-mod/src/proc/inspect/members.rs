@@ -1,13 +1,13 @@
 //! Finds the processes of a tree, and takes their snapshots.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use ckpt::{
     limits::{MEMBERS_MAX, THREADS_MAX},
     tree::{ProcessIds, INIT},
 };
 use kapi::{
-    alloc::collected,
+    alloc::{boxed, collected},
     task::{
         relatives::{self, Relative},
         Shared, Task,
@@ -39,6 +39,9 @@ use crate::{
 type IsAway = fn(GlobalPid) -> Result<bool>;
 
 /// Inspects the tree without stopping it; `init` has the job's namespaces.
+///
+/// The result is boxed, because each caller would otherwise have copies of it on the stack during
+/// the next inspection, which can send requests to the home.
 #[inline(never)]
 pub(crate) fn snapshot(
     root: GlobalPid,
@@ -46,7 +49,7 @@ pub(crate) fn snapshot(
     init: &Task,
     cause: Cause,
     is_away: IsAway,
-) -> Result<ProcessTree> {
+) -> Result<Box<ProcessTree>> {
     let requester = match cause {
         Cause::Requested { by, .. }
         | Cause::Balancing { owner: by, .. }
@@ -60,7 +63,7 @@ pub(crate) fn snapshot(
     let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
     let (home, is_at_home) = job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away()))?;
     let target = target_of(cause, home).filter(|slot| !is_at_home || *slot != home);
-    let mut members = ProcessTree {
+    let mut members = boxed(ProcessTree {
         init: is_relocation.then(|| init.clone()),
         requester,
         former_group,
@@ -74,11 +77,12 @@ pub(crate) fn snapshot(
         reader_version: lowest_version(target),
         has_surrogate: former_group.is_some(),
         ..ProcessTree::default()
-    };
+    })?;
     let scope = if is_relocation { init } else { task };
     match add_all(&mut members, root, scope, init, is_away) {
         Err(Errno::E2BIG) if members.all.is_empty() => {
-            return Ok(ProcessTree { structural_blocker: Some((Fact::TooManyTasks, 0)), ..members })
+            members.structural_blocker = Some((Fact::TooManyTasks, 0));
+            return Ok(members);
         }
         other => other?,
     }

@@ -99,11 +99,6 @@ impl Member {
 }
 
 impl ProcessTree {
-    /// Marks the snapshot as that of a frozen tree.
-    pub(crate) fn frozen(self) -> Self {
-        Self { is_frozen: true, ..self }
-    }
-
     /// The process whose tree this is: the root, or the init if the whole job moves.
     pub(crate) fn scope(&self) -> Option<&Task> {
         self.init.as_ref().or(self.all.first().map(|root| &root.task))
