@@ -64,6 +64,10 @@ def play(job: str, number: int) -> None:
     assert log == expected, "\n".join(difflib.unified_diff(expected, log, n=0))
 
 
+def is_locked(path: str) -> bool:
+    return sh(f"flock -n {path} true; echo $?") == "1\n"
+
+
 def move() -> None:
     job = run(directory(), HOLDER)
     await_line(job, "round 0")
@@ -96,12 +100,14 @@ def rollback() -> None:
 def drain() -> None:
     """An ordinary job leaves with its state, and returns with it to the node's own files."""
     undisturbed()
-    cleanup.callback(sh, "cd /tmp; rm -f ofd wal.db* linked? /dev/shm/mapped /dev/shm/sem.named")
+    cleanup.callback(sh, "cd /tmp; rm -f ofd closed wal.db* linked?")
+    cleanup.callback(sh, "rm -f /dev/shm/mapped /dev/shm/sem.named")
     job = run(directory(), HOLDER, options="")
     await_line(job, "round 0")
     try:
         print(sh("clusterctl drain node1 --carry"), end="")
         assert home(job) != "node1"
+        eventually("the lock on the original", lambda: is_locked("/tmp/closed"))
         play(job, 1)
     finally:
         sh("clusterctl uncordon node1")
@@ -112,7 +118,8 @@ def drain() -> None:
 def contested() -> None:
     """This process stands for one outside the job that uses the same file."""
     path = directory()
-    job = run(path, "sh -c 'exec 5<>common; echo >&5; flock -s 5; echo ready; exec sleep 999'")
+    job = run(path, "sh -c 'exec 5<>common 6<>later; echo >&5; flock -s 5; "
+              'trap "flock 6; echo locked" WINCH; echo ready; sleep 999 & wait; wait\'')
     await_line(job, "ready")
 
     def assert_refused() -> None:
@@ -125,14 +132,17 @@ def contested() -> None:
     with open(f"{path}/common", "r+") as file, mmap.mmap(file.fileno(), 1):
         assert_refused()
     ctl(f"job move {job} --to node2")
+    eventually("the lock on the original", lambda: is_locked(f"{path}/common"))
+    ctl(f"job kill -s WINCH {job}")
+    await_line(job, "locked")
     # The job must not believe that it has a lock which somebody has taken in its absence.
-    with open(f"{path}/common") as file:
+    with open(f"{path}/later") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         said = ctl(f"job move {job} --to node1 2>&1; :")
         assert "has locked" in " ".join(said.split()), said
         assert home(job) == "node2", said
     ctl(f"job move {job} --to node1")
-    assert sh(f"flock -n {path}/common true; echo $?") == "1\n"
+    assert is_locked(f"{path}/common") and is_locked(f"{path}/later")
     written_from_another_node()
 
 
