@@ -103,14 +103,15 @@ fn disturb(cluster: &Cluster, jobs: &mut [Job], software: &Software, dir: &Path)
     for job in &mut *jobs {
         job.step("drain", |job| {
             ensure!(!job.is_at_node1(cluster)?, "it has not left node1");
-            Ok(())
+            job.pin(cluster)
         });
     }
     all_compute(cluster, jobs, "computing after the drain")?;
     cluster.sh(3, "clusterctl uncordon node1")?;
     for job in &mut *jobs {
         job.step("return", |job| {
-            eventually("its return", 3 * SOON, || Ok(job.is_at_node1(cluster)?.then_some(())))
+            eventually("its return", 3 * SOON, || Ok(job.is_at_node1(cluster)?.then_some(())))?;
+            job.pin(cluster)
         });
     }
     all_compute(cluster, jobs, "computing after the return")?;
@@ -163,11 +164,15 @@ impl Job {
              clusterctl run -d -- python3 -S pace.py {lead} {command}"
         );
         let number = cluster.sh(1, &as_user(&line))?.parse()?;
-        // An emulated start lasts long enough to be balanced several times, and each new node has
-        // to translate the program again. `migrate` would pin it anyway.
-        let root = cluster.find(1, number, "python3 -S pace.py")?;
-        cluster.sh(1, &as_user(&format!("clusterctl pin {root}")))?;
-        Ok(Self { program, number, failures: Vec::new() })
+        let this = Self { program, number, failures: Vec::new() };
+        this.pin(cluster).map(|()| this)
+    }
+
+    /// Under emulation, each move by the balancer would add up to a minute, because the memory is
+    /// sent slowly and the new node has to translate the program again. A new home has no pins.
+    fn pin(&self, cluster: &Cluster) -> Result<()> {
+        let root = cluster.find(1, self.number, "python3 -S pace.py")?;
+        cluster.sh(1, &as_user(&format!("clusterctl pin {root}"))).map(drop)
     }
 
     fn step(&mut self, step: &str, act: impl FnOnce(&mut Self) -> Result<()>) {
