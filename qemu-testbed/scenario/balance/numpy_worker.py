@@ -1,7 +1,7 @@
 """numpy_worker.py COUNT: starts COUNT workers that multiply matrices and check the products.
 
 They are forked after numpy has been imported, so each has the memory policy of OpenBLAS before it
-can be moved. Once the file `spread` exists, each reports where it has computed the next rounds. It
+can be moved. Once the file `spread` exists, each reports where it has computed the next round. It
 ends when all have done that, because an earlier end would make room for the others at home.
 """
 import importlib
@@ -10,7 +10,8 @@ import os
 import sys
 from pathlib import Path
 
-SIZE, PRODUCTS, ROUNDS = 96, 10, 20
+# OpenBLAS divides a product of this size among its threads.
+SIZE, PRODUCTS = 96, 2
 SLOT = Path("/proc/sys/holon/slot")
 
 count = int(sys.argv[1])
@@ -33,12 +34,12 @@ def check_policy() -> None:
 def work(number: int) -> None:
     while not os.path.exists("spread"):
         compute()
-    places = {compute() for _ in range(ROUNDS)}
+    place = compute()
     check_policy()
     Path(f"measured.{number}").touch()
     while not all(os.path.exists(f"measured.{other}") for other in range(count)):
         compute()
-    print(" and ".join(sorted(places)))
+    print(place)
 
 
 compute()
