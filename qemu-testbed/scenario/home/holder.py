@@ -97,7 +97,8 @@ def closed_locks():
     fcntl.lockf(posix, fcntl.LOCK_EX, 1, 50)
     probe = create("closed")
     while True:
-        found = [fcntl.fcntl(probe, fcntl.F_OFD_GETLK, span(fcntl.F_WRLCK, it, 1)) for it in (3, 50)]
+        asked = [span(fcntl.F_WRLCK, it, 1) for it in (3, 50)]
+        found = [fcntl.fcntl(probe, fcntl.F_OFD_GETLK, it) for it in asked]
         yield try_flock("/tmp/closed"), [struct.unpack("hhqqq", it)[:4] for it in found]
 
 
