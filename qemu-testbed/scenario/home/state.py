@@ -13,6 +13,19 @@ from pathlib import Path
 from stage import AS_USER, eventually, sh
 
 HOLDER = "python3 -S holder.py 3"
+# The files that a job with several processes shares are examined only in the freeze, and not named.
+LOCKER = """
+import fcntl, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGWINCH])
+common, later = open("common", "w+"), open("later", "w+")
+print(file=common, flush=True)
+fcntl.flock(common, fcntl.LOCK_SH)
+print("ready")
+signal.sigwait([signal.SIGWINCH])
+fcntl.flock(later, fcntl.LOCK_EX)
+print("locked")
+signal.pause()
+"""
 cleanup = ExitStack()
 
 
@@ -118,8 +131,8 @@ def drain() -> None:
 def contested() -> None:
     """This process stands for one outside the job that uses the same file."""
     path = directory()
-    job = run(path, "sh -c 'exec 5<>common 6<>later; echo >&5; flock -s 5; "
-              'trap "flock 6; echo locked" WINCH; echo ready; sleep 999 & wait; wait\'')
+    Path(path, "locker.py").write_text(LOCKER)
+    job = run(path, "python3 -Su locker.py")
     await_line(job, "ready")
 
     def assert_refused() -> None:
