@@ -93,7 +93,7 @@ impl Locks {
         mapped.zip(table.unused().skip(1 + watched)).map(|((lock, id), fd)| (lock, id, fd))
     }
 
-    /// Adds the calls that take them, which need the descriptors of [`Self::mapped`] and close them.
+    /// Adds the calls that take them, which use and close the descriptors of [`Self::mapped`].
     /// None of these waits for a rival. No descriptor of a locked file may be closed afterwards,
     /// because that releases the POSIX locks on it.
     pub fn take(&self, calls: &mut Program, table: &Files) -> Result<(), EncodeError> {

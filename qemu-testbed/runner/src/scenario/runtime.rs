@@ -17,7 +17,8 @@ use crate::support::software::{self, with_software, PYTHON};
 use crate::{place, process};
 
 pub(crate) const ALL: &[Scenario] = &[
-    listed(long("runtime-science", |cluster| run(cluster, &[NUMPY, SCIPY, SCIKIT_LEARN]))),
+    listed(long("runtime-science", |cluster| run(cluster, &[NUMPY, SCIPY]))),
+    listed(long("runtime-learning", |cluster| run(cluster, &[SCIKIT_LEARN]))),
     listed(long("runtime-data", |cluster| run(cluster, &[PANDAS, R, FFMPEG]))),
     listed(long("runtime-workers", |cluster| run(cluster, &[JOBLIB, JUPYTER]))),
     listed(long("runtime-managed", |cluster| run(cluster, &[JAVA, NODE, GO]))),
