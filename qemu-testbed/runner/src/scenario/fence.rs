@@ -250,6 +250,11 @@ const WATCH: &str = "while read now _ </proc/uptime; do now=${now%.*}; \
                      [ $((now - ${last:-$now})) -lt 15 ] || echo $now >>jumps; \
                      last=$now; :>watching; sleep 1; done";
 
+/// QEMU resets the network card to the template's MAC address when a guest resumes. Linux passes an
+/// address on to the card only if it has changed.
+const RESTORE_MAC: &str = "for it in 52:54:00:77:00:ff $(cat /sys/class/net/eth1/address); do \
+                           ip link set eth1 address $it; done";
+
 /// A node wakes up after its lease has ended, and reaches no voter. None of its restartable jobs
 /// runs again, and its other jobs continue.
 fn suspended(cluster: &mut Cluster) -> Result<()> {
@@ -270,6 +275,7 @@ fn suspended(cluster: &mut Cluster) -> Result<()> {
         [1, 2].into_iter().try_for_each(|peer| instance.link(peer, 3, down()))?;
         // At a time scale of 4, a lease lasts for 16 s.
         cluster.sh(3, &format!("[ $({running} | wc -l) = 3 ] && rtcwake -m mem -s 20"))?;
+        cluster.sh(3, RESTORE_MAC)?;
         eventually("the job without a lease to continue", SOON, || {
             Ok(cluster.sh(3, &format!("ls {top}/other/jumps")).ok())
         })?;
