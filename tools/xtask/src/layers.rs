@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::Offence;
 
 /// A crate of ours and which of ours it may use.
-const EDGES: [(&str, &[&str]); 21] = [
+const EDGES: [(&str, &[&str]); 22] = [
     ("netproto", &[]),
     ("vm-remote", &["netproto"]),
     ("ckpt", &["netproto"]),
@@ -30,8 +30,9 @@ const EDGES: [(&str, &[&str]); 21] = [
     ("holon-devtest", &["holon-simkit", "holon-uapi", "netproto"]),
     ("holon-api", &[]),
     ("holon-cli", &["holon-api"]),
-    ("holon-sync", &[]),
-    ("clusterctl", &["holon-api", "holon-cli", "holon-sync", "holon-uapi"]),
+    ("holon-filetree", &["holon-simkit"]),
+    ("holon-sync", &["holon-filetree"]),
+    ("clusterctl", &["holon-api", "holon-cli", "holon-filetree", "holon-sync", "holon-uapi"]),
     ("holon-agreement", &[]),
     ("holon-raft", &[]),
     (
@@ -40,6 +41,7 @@ const EDGES: [(&str, &[&str]); 21] = [
             "holon-agreement",
             "holon-api",
             "holon-cli",
+            "holon-filetree",
             "holon-raft",
             "holon-uapi",
             "netproto",

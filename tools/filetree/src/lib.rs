@@ -1,0 +1,19 @@
+//! Changes a user's directory so that no crash, error or concurrent program loses data.
+//!
+//! A [`Transaction`] stages new content in a hidden directory, syncs it, and then applies a list of
+//! [`Change`]s under a journal. What it replaces or removes goes to the user's [`Store`], which
+//! also holds the journal. See `docs/internals/file-transactions.md`.
+//!
+//! Every function acts with the rights of the calling thread, which must be those of the user. No
+//! function starts a thread, and dropping a value only closes descriptors.
+
+#![forbid(unsafe_code)]
+
+mod change;
+mod error;
+pub mod fs;
+pub mod names;
+
+pub use change::{Attributes, Change, Expected, New, Outcome, Problem, Staged};
+pub use error::{Error, Result};
+pub use fs::{Fs, Identity, Kind, Real, Stat, Time};
