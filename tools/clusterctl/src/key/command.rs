@@ -2,6 +2,7 @@
 
 use super::file::{self, Readers};
 use super::public::PublicKey;
+use super::settings::{refused, Settings};
 use super::{entries, sshd};
 use crate::args::key::{Grant, KeyArgs, KeyCommand};
 use crate::args::Args;
@@ -13,6 +14,9 @@ use nix::unistd::{geteuid, getgrouplist, setgid, setgroups, setuid, Gid, Group, 
 use serde::Serialize;
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
+
+/// Below a home directory, the keys of an account that is not locked.
+const KEYS: &str = ".ssh/authorized_keys";
 
 #[derive(Serialize)]
 struct KeyRow {
@@ -98,7 +102,14 @@ fn add(user: &User, path: &Path, asked: &Grant, locked: bool) -> Result<String, 
     }
     let key = PublicKey::read(path)?;
     let (fingerprint, program) = (key.fingerprint()?, program()?);
+    let settings = settings(user, asked)?;
+    settings.check_command(account)?;
     let grant = edit(user, locked, |text| {
+        // For a locked account, sshd reads only one file.
+        if !locked {
+            let warning = settings.check_files(user, &user.dir.join(KEYS), &key)?;
+            warning.inspect(|it| output::note(&format!("clusterctl: {it}")));
+        }
         let is_used = |name: &str| crate::store::is_name_used(&user.dir, name);
         entries::add(text, &program, &key, asked, is_used)
     })?;
@@ -109,6 +120,19 @@ fn add(user: &User, path: &Path, asked: &Grant, locked: bool) -> Result<String, 
     }
     let KeyRow { name, roles, .. } = KeyRow::new(grant, locked);
     Ok(format!("{name} ({fingerprint}) may {} as {account}", roles.join(" and ")))
+}
+
+/// A key that may borrow can run any command anyway, so only the others have to be refused if
+/// sshd's settings are unknown.
+fn settings(user: &User, asked: &Grant) -> Result<Settings, ApiError> {
+    Settings::of(&user.name).or_else(|why| {
+        let why = format!("sshd's settings, which can override the key's, cannot be read: {why}");
+        if !asked.may_borrow() {
+            return Err(refused(why).fix(format!("run it as root, with --user {}", user.name)));
+        }
+        output::note(&format!("clusterctl: {why}"));
+        Ok(Settings::default())
+    })
 }
 
 /// The path of this program, which sshd passes to the account's shell.
@@ -160,5 +184,5 @@ fn enter(user: &User, locked: bool) -> Result<PathBuf, ApiError> {
             ApiError::new(Code::Failure, format!("cannot act as {}", user.name), errno.desc())
         })?;
     }
-    Ok(user.dir.join(".ssh/authorized_keys"))
+    Ok(user.dir.join(KEYS))
 }

@@ -42,6 +42,10 @@ fn has_key(line: &[u8], key: &PublicKey) -> bool {
     !is_comment(line) && line.split(u8::is_ascii_whitespace).any(|it| it == key.data.as_bytes())
 }
 
+pub(super) fn contains(text: &[u8], key: &PublicKey) -> bool {
+    lines(text).any(|line| has_key(line, key))
+}
+
 fn has_name(line: &[u8], name: &str) -> bool {
     entry(line).is_some_and(|it| it.grant.name.as_deref() == Some(name))
 }

@@ -4,6 +4,7 @@ mod command;
 mod entries;
 mod file;
 mod public;
+mod settings;
 mod sshd;
 
 pub(crate) use command::run;

@@ -9,6 +9,7 @@ use holon_api::{ApiError, Code};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub(super) const PROGRAM: &str = "/usr/sbin/sshd";
 /// Outside `/etc/holon`, which is deleted when the package `holond` is purged.
 const KEYS_DIR: &str = "/etc/ssh/holon-keys";
 const SETTINGS_DIR: &str = "/etc/ssh/sshd_config.d";
@@ -54,7 +55,7 @@ pub(super) fn lock(user: &str) -> Result<(), ApiError> {
 }
 
 fn activate(user: &str, setting: &str) -> Result<(), String> {
-    let effective = output("/usr/sbin/sshd", &["-T", "-C", &format!("user={user}")])?;
+    let effective = output(PROGRAM, &["-T", "-C", &format!("user={user}")])?;
     if !effective.lines().any(|line| line.eq_ignore_ascii_case(setting)) {
         return Err(format!("sshd does not apply \"{setting}\""));
     }
@@ -62,7 +63,7 @@ fn activate(user: &str, setting: &str) -> Result<(), String> {
     output("systemctl", &["try-restart", "ssh.service"]).map(drop)
 }
 
-fn output(program: &str, args: &[&str]) -> Result<String, String> {
+pub(super) fn output(program: &str, args: &[&str]) -> Result<String, String> {
     match Command::new(program).args(args).output() {
         Ok(it) if it.status.success() => Ok(String::from_utf8_lossy(&it.stdout).into_owned()),
         Ok(it) => Err(format!("{program}: {}", String::from_utf8_lossy(&it.stderr).trim())),
