@@ -8,11 +8,13 @@ use holon_api::request::{RunSpec, WindowSize};
 use nix::pty::{openpty, OpenptyResult};
 use nix::unistd::{fchown, Gid, Uid};
 use parking_lot::Mutex;
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions, Permissions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+
+const LOG_MODE: u32 = 0o600;
 
 /// Both ends of a command's standard streams.
 pub(crate) struct Stdio {
@@ -69,10 +71,12 @@ pub(crate) fn log(job: u32, account: &Account, is_again: bool) -> Result<File> {
 
 fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    options.append(true).mode(0o600);
+    options.append(true).mode(LOG_MODE);
     if is_again {
         match options.open(path) {
-            Ok(log) if log.metadata()?.uid() == account.uid => return Ok(log),
+            Ok(log) if log.metadata()?.uid() == account.uid => {
+                return clear_set_id(path, &log.metadata()?).map(|()| log)
+            }
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -86,6 +90,24 @@ fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> 
     // After a move, the process reopens the log by path with its own credentials.
     fchown(&log, Some(Uid::from_raw(account.uid)), Some(Gid::from_raw(account.gid)))?;
     Ok(log)
+}
+
+/// Removes the set-ID bits of all logs. Called periodically, because the sandbox of a job that
+/// release 0.2.0 has started lets it set them.
+pub(crate) fn clear_set_id_of_logs() {
+    for entry in std::fs::read_dir(LOG_DIR).into_iter().flatten().flatten() {
+        let cleared = entry.metadata().and_then(|data| clear_set_id(&entry.path(), &data));
+        if let Some(error) = cleared.err().filter(|it| it.kind() != io::ErrorKind::NotFound) {
+            log::warn!("cannot check the mode of {}: {error}", entry.path().display());
+        }
+    }
+}
+
+fn clear_set_id(path: &Path, data: &Metadata) -> io::Result<()> {
+    if data.is_file() && data.mode() & (libc::S_ISUID | libc::S_ISGID) != 0 {
+        std::fs::set_permissions(path, Permissions::from_mode(LOG_MODE))?;
+    }
+    Ok(())
 }
 
 /// The streams of a command that has a client. `fds` are that client's own, if it has sent them.
@@ -185,7 +207,9 @@ mod tests {
             std::fs::read_to_string(&path).expect("read")
         };
         assert_eq!(write(false, "first\n"), "first\n");
+        std::fs::set_permissions(&path, Permissions::from_mode(0o4755)).expect("changed");
         assert_eq!(write(true, "second\n"), "first\nsecond\n");
+        assert_eq!(path.metadata().expect("a file").mode() & 0o7777, LOG_MODE);
         std::fs::remove_file(&path).expect("removed");
         assert_eq!(write(true, "elsewhere\n"), "elsewhere\n");
         std::fs::remove_file(&path).expect("removed");

@@ -179,9 +179,12 @@ fn impose_filter(manifest: &mut Manifest) {
     manifest.creds.no_new_privs = true;
     let Body::Live(memory) = &mut manifest.body else { return };
     let filter = Filter { program: seccomp::program().into(), logs: false };
-    if memory.process_state.filters.first() != Some(&filter) {
-        memory.process_state.filters.insert(0, filter);
-    }
+    // A lender with release 0.2.0 adds its own filter, so each loan would add two more.
+    let earlier = Filter { program: seccomp::earlier_program().into(), logs: false };
+    let filters = &mut memory.process_state.filters;
+    let known = filters.iter().take_while(|it| **it == filter || **it == earlier).count();
+    filters.drain(..known);
+    filters.insert(0, filter);
 }
 
 /// Splits the memory of a process at the bounds of its mappings.
