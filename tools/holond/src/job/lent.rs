@@ -1,5 +1,7 @@
 //! What a home has of a job that runs at a lender: its signals, its process list and its log.
 
+pub(crate) mod reach;
+
 use super::logs::NOTICE;
 use super::restart::STOP_SIGNALS;
 use super::{stdio, Jobs};
@@ -18,6 +20,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 const DEFAULT_INTERVAL_MS: u64 = 60_000;
@@ -47,6 +50,20 @@ pub(super) fn admit(spec: &mut RunSpec, account: &Account) -> Result<(), ApiErro
         return Ok(());
     };
     Err(ApiError::new(Code::RunFailed, "cannot start the job", why).fix(fix))
+}
+
+/// Refuses a new job with `--may-leave` that would carry one of these directories to a lender.
+pub(super) fn check_carried<'a>(
+    spec: &RunSpec,
+    account: &Account,
+    directories: impl IntoIterator<Item = &'a PathBuf>,
+) -> Result<(), ApiError> {
+    let mut directories = directories.into_iter().filter(|_| spec.may_leave);
+    directories.try_for_each(|top| reach::check(account, top)).map_err(|error| {
+        let why = format!("{error:#}, which a lender could read and change");
+        ApiError::new(Code::RunFailed, "cannot start the job", why)
+            .fix("give the job a directory of its own, or leave out --may-leave")
+    })
 }
 
 /// Whether a cordon of this node recalls its lent jobs. If no other node could restore them, that

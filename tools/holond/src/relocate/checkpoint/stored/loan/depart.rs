@@ -6,7 +6,7 @@ use crate::cluster::checkpoints::{FileId, Lent, Stored};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store;
 use crate::host::time::now_rfc3339;
-use crate::job::lent::Absence;
+use crate::job::lent::{reach, Absence};
 use crate::job::{end, inventory};
 use crate::relocate::carry::moving::sync_originals;
 use crate::relocate::carry::restore::lent::Links;
@@ -61,7 +61,7 @@ pub(super) fn lend(it: &Relocator, job: u32, offer: &Offer) -> Option<Grant> {
         if memory_bytes > offer.memory_bytes {
             return None;
         }
-        let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
+        let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.@".contains(*c);
         let lender: String = offer.lender.chars().filter(is_plain).take(NAME_LEN_MAX).collect();
         let absence = it.jobs.absences.begin(&record);
         let result = Departure { it, record, lender: &lender, absence, progress }.run();
@@ -125,6 +125,8 @@ impl Departure<'_> {
     fn run(&self) -> Result<Grant> {
         let (it, record, mut token) = (self.it, &self.record, [0; 8]);
         let sandbox = record.account.sandbox.clone().context("it has no sandbox")?;
+        // Release 0.2.0 has admitted any directory, and links may have changed since the start.
+        record.carried.iter().try_for_each(|it| reach::check(&record.account, it.path()))?;
         let packages = software::versions()?;
         File::open("/dev/urandom")?.read_exact(&mut token)?;
         let id = LoanId { job: record.job, token: u64::from_le_bytes(token) };
