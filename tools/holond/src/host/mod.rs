@@ -11,6 +11,7 @@ pub(crate) mod mounts;
 pub(crate) mod nfs_cleanup;
 pub(crate) mod proc_status;
 pub(crate) mod ps;
+pub(crate) mod restrictions;
 pub(crate) mod rights;
 pub(crate) mod seccomp;
 pub(crate) mod shortage;

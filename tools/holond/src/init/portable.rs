@@ -9,6 +9,7 @@ use super::sandbox;
 use super::scratch::Scratch;
 use super::view::{self, NONE};
 use crate::host::mounts::NfsMount;
+use crate::host::restrictions::Restrictions;
 use crate::host::sys;
 use crate::host::users::Account;
 use anyhow::{Context, Result};
@@ -90,6 +91,8 @@ pub(super) fn build(root: &Path, portable: &Portable, sandboxed: Option<&Account
     store_with(root, &SCRATCH, 0o1777, &portable.carried, &portable.scratch)?;
     if sandboxed.is_some_and(|it| it.is_tenant) {
         sandbox::lift_size_limit(&below(root, SCRATCH.path))?;
+    } else {
+        restrict_temporary(root)?;
     }
     if portable.arrival.is_some() && !portable.has_node_etc {
         match &portable.shared_etc {
@@ -131,6 +134,19 @@ pub(super) fn build(root: &Path, portable: &Portable, sandboxed: Option<&Account
     }
     sys::make_read_only(Path::new("/"), false).context("cannot make the job's root read-only")?;
     Ok(fs::write(MOUNT_TABLE, fs::read("/proc/self/mountinfo")?)?)
+}
+
+/// Keeps the job from running programs in its temporary directories if the node's own forbid that.
+fn restrict_temporary(root: &Path) -> Result<()> {
+    for (_, place) in SCRATCH.directories {
+        if Restrictions::of(Path::new(place)).mount_flags().contains(MsFlags::MS_NOEXEC) {
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+            let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags;
+            mount(NONE, &below(root, place), NONE, flags, NONE)
+                .with_context(|| format!("cannot make {place} noexec"))?;
+        }
+    }
+    Ok(())
 }
 
 fn mount_system(root: &Path, is_sandboxed: bool) -> Result<()> {
