@@ -14,6 +14,7 @@ pub mod arg;
 pub mod cpu_count;
 pub mod error;
 pub mod event;
+pub mod files;
 pub mod frame;
 pub mod id;
 pub mod loan;

@@ -33,7 +33,7 @@ pub enum LoanRequest {
 /// What a lender has room for.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Offer {
-    /// Its host name, for display.
+    /// Its host name. The cluster records the name of its ssh key instead, if that has one.
     pub lender: String,
     /// The most memory that the job may be using.
     pub memory_bytes: u64,

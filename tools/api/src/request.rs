@@ -187,7 +187,11 @@ pub enum Request {
     /// side of its socket.
     Trace(TraceSpec),
     /// Begin the session of a lender; see [`crate::loan`].
-    Loan,
+    Loan {
+        /// The name of the lender's ssh key, which `clusterctl serve` fills in.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key: Option<String>,
+    },
     /// Change the set of nodes.
     Members(crate::members::MembersRequest),
     /// Run the jobs of another cluster on this machine.
@@ -257,6 +261,9 @@ pub struct DrainSpec {
     /// Reset the connections that leave a job, instead of letting it stay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reset_connections: bool,
+    /// The jobs that share a directory do not depend on each other, so each may get its own copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub independent: bool,
 }
 
 /// The limits of a job's cgroup on each node.

@@ -241,6 +241,9 @@ pub struct CarriedRow {
     pub copy_on: Option<String>,
     /// Why the job's results were not written to the original.
     pub problem: Option<String>,
+    /// What was replaced or removed in the original, and how to recover it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changes: Option<String>,
 }
 
 /// One event.

@@ -274,7 +274,7 @@ pub struct TopArgs {
 #[derive(ClapArgs, Debug)]
 #[command(group = ArgGroup::new("existing")
     .conflicts_with_all(["reason", "dry_run", "timeout", "deadline", "force", "detach"])
-    .conflicts_with_all(["allow_wait", "carry", "no_carry", "reset_connections"]))]
+    .conflicts_with_all(["allow_wait", "independent", "carry", "no_carry", "reset_connections"]))]
 pub struct DrainArgs {
     /// The node
     pub node: String,
@@ -301,6 +301,9 @@ pub struct DrainArgs {
     /// Also move jobs that use the node's disk; they wait when they need it, and return at uncordon
     #[arg(long)]
     pub allow_wait: bool,
+    /// Give jobs that share a directory one copy each; they must not depend on each other
+    #[arg(long)]
+    pub independent: bool,
     /// Also move jobs with connections that leave them, and reset these connections
     #[arg(long)]
     pub reset_connections: bool,

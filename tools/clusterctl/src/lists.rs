@@ -173,7 +173,8 @@ fn carried(job: &JobRow, row: &holon_api::rows::CarriedRow) -> String {
             format!("\n    the results are on {node}; {fetch}\n    {why}")
         }
     };
-    format!("  carries {part}{}{of}{place}\n", row.path)
+    let changes = row.changes.as_ref().map(|it| format!("    {it}\n")).unwrap_or_default();
+    format!("  carries {part}{}{of}{place}\n{changes}", row.path)
 }
 
 /// One job with its processes.

@@ -34,7 +34,7 @@ pub(super) struct Borrower(pub(super) Connection);
 
 impl Borrower {
     pub(super) fn open(connection: Connection) -> Result<Self, ApiError> {
-        client::send(&connection, &Request::Loan, &[]).map(|()| Self(connection))
+        client::send(&connection, &Request::Loan { key: None }, &[]).map(|()| Self(connection))
     }
 
     /// The reply, or its absence, explains a failure better.

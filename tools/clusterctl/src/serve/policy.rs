@@ -30,8 +30,8 @@ pub(super) fn services(grant: &Grant) -> Vec<Service> {
 /// `holond` then checks the rights of the account.
 pub(super) fn check_request(grant: &Grant, request: &Request) -> Result<(), ApiError> {
     match request {
-        Request::Loan if grant.may_lend() => Ok(()),
-        Request::Loan => Err(Service::Shelf.refusal()),
+        Request::Loan { .. } if grant.may_lend() => Ok(()),
+        Request::Loan { .. } => Err(Service::Shelf.refusal()),
         _ if !grant.may_borrow() => Err(Service::Api.refusal()),
         Request::Status
         | Request::NodeList
@@ -63,6 +63,13 @@ pub(super) fn check_request(grant: &Grant, request: &Request) -> Result<(), ApiE
     }
 }
 
+/// Tells `holond` which key a lender has used, whatever the lender itself has said.
+pub(super) fn identify(grant: &Grant, request: &mut Request) {
+    if let Request::Loan { key } = request {
+        key.clone_from(&grant.name);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -72,7 +79,7 @@ mod tests {
         let requests = [
             Request::Run(Box::default()),
             Request::Ps,
-            Request::Loan,
+            Request::Loan { key: None },
             Request::Shutdown { timeout_ms: 0 },
         ];
         let allowed =
@@ -83,6 +90,14 @@ mod tests {
         let store = Grant { store: Some(1), ..Grant::default() };
         assert_eq!(services(&store), [Service::Store]);
         assert_eq!(allowed(store), [false; 4]);
+    }
+
+    #[test]
+    fn a_lender_cannot_choose_its_name() {
+        let grant = Grant { lend: true, name: Some("desk".into()), ..Grant::default() };
+        let mut request = Request::Loan { key: Some("node1".into()) };
+        identify(&grant, &mut request);
+        assert!(matches!(request, Request::Loan { key } if key == grant.name));
     }
 
     #[test]

@@ -5,17 +5,28 @@ use crate::attach::run;
 use crate::host::caller::Caller;
 use crate::relocate::checkpoint::stored::loan;
 use holon_api::frame::Connection;
+use holon_api::loan::LoanRequest;
 use holon_api::request::{CheckpointRequest, Reply, Request, REQUEST_LEN_MAX};
 use holon_api::{ApiError, Code};
 
 const WHAT: &str = "cannot serve the lender";
 
-pub(super) fn serve(api: &Api, connection: &Connection, caller: Caller) -> Result<(), ApiError> {
+/// The lender is recorded under the name of its `key`, which it cannot choose.
+pub(super) fn serve(
+    api: &Api,
+    connection: &Connection,
+    caller: Caller,
+    key: Option<String>,
+) -> Result<(), ApiError> {
     // A lender can read and change jobs, which a confined caller must not.
     run::credentials_of(&api.jobs, connection, caller, WHAT)?;
     let broken = |error: std::io::Error| ApiError::new(Code::Failure, WHAT, error);
     while let Some(frame) = connection.receive_within(REQUEST_LEN_MAX).map_err(broken)? {
-        let sent = match loan::relay(&api.relocator, caller.uid, frame.value, &frame.blob) {
+        let mut request: LoanRequest = frame.value;
+        if let (LoanRequest::Take(offer), Some(key)) = (&mut request, &key) {
+            offer.lender.clone_from(key);
+        }
+        let sent = match loan::relay(&api.relocator, caller.uid, request, &frame.blob) {
             Ok((reply, blob)) => connection.send_with(&Reply::Loan(reply), &blob, &[]),
             Err(error) => connection.send(&Reply::Error(error)),
         };

@@ -73,6 +73,7 @@ fn remove(
             force: false,
             allow_wait: false,
             reset_connections: false,
+            independent: false,
             carry: Some(false),
         };
         match drain::start(api, connection, caller, name, (spec, false))? {

@@ -129,7 +129,7 @@ fn answer(
         }
         Request::Checkpoint(it) => checkpoint::serve(api, connection, caller, it, fds)?,
         Request::Trace(spec) => return serve_trace(api, connection, caller, spec),
-        Request::Loan => return loan::serve(api, connection, caller),
+        Request::Loan { key } => return loan::serve(api, connection, caller, key),
         Request::Members(it) => members::serve(api, connection, caller, it)?,
         Request::Volume(it) => volume::serve(&api.cluster, connection, caller, it)?,
         Request::Tenancy(it) => return tenancy::serve(&api.relocator, connection, caller, it, fds),
@@ -194,7 +194,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::JobKill { .. }
             | Request::Tenancy(_)
             | Request::Trace(_)
-            | Request::Loan
+            | Request::Loan { .. }
             | Request::Members(_)
             | Request::Volume(_)
     )
