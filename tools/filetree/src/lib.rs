@@ -10,10 +10,29 @@
 #![forbid(unsafe_code)]
 
 mod change;
+mod codec;
+mod commit;
+mod entry;
 mod error;
 pub mod fs;
+mod inode;
+mod journal;
+mod keep;
 pub mod names;
+mod patch;
+mod plan;
+mod restore;
+mod site;
+mod staging;
+mod store;
+mod swap;
+mod transaction;
+mod tree;
+mod unsynced;
 
 pub use change::{Attributes, Change, Expected, New, Outcome, Problem, Staged};
+pub use entry::Origin;
 pub use error::{Error, Result};
 pub use fs::{Fs, Identity, Kind, Real, Stat, Time};
+pub use store::{Deposit, Kept, Recovered, Retention, Store};
+pub use transaction::{Applied, Options, Transaction};

@@ -28,7 +28,7 @@ const EDGES: [(&str, &[&str]); 22] = [
     ("kapi", &[]),
     ("holon", &["kapi", "holon-uapi", "netproto", "vm-remote", "ckpt", "sched-migrate"]),
     ("holon-devtest", &["holon-simkit", "holon-uapi", "netproto"]),
-    ("holon-api", &[]),
+    ("holon-api", &["holon-filetree"]),
     ("holon-cli", &["holon-api"]),
     ("holon-filetree", &["holon-simkit"]),
     ("holon-sync", &["holon-filetree"]),

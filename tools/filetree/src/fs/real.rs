@@ -192,7 +192,8 @@ impl Fs for Real {
 
     fn extended(&self, handle: &File) -> Result<Vec<(OsString, Vec<u8>)>> {
         let path = path_of(handle);
-        if matches!(fs::listxattr(&path, &mut [0_u8; 0][..]), Ok(0) | Err(Errno::OPNOTSUPP)) {
+        // Most inodes have none, which a buffer of one byte suffices to find out.
+        if matches!(fs::listxattr(&path, &mut [0_u8; 1][..]), Ok(0) | Err(Errno::OPNOTSUPP)) {
             return Ok(Vec::new());
         }
         let (mut names, mut value) = (vec![0_u8; EXTENDED_LEN_MAX], vec![0_u8; EXTENDED_LEN_MAX]);

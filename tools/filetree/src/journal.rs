@@ -1,0 +1,183 @@
+//! The steps of a commit, and how far it has come.
+
+use crate::change::{Attributes, Outcome, Problem};
+use crate::codec::{record, Codec, LIST_LEN_MAX};
+use crate::fs::{Identity, Stat};
+use crate::names;
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+
+/// The name in an area of the staged content with this number.
+pub(crate) fn data_name(number: usize) -> String {
+    format!("d{number}")
+}
+
+/// The name of the copy of the file that this staged content edits.
+pub(crate) fn copy_name(number: usize) -> String {
+    format!("c{number}")
+}
+
+/// Exchanges the entry at a path with a slot, which is a name in an area. Either may be absent.
+#[derive(Clone)]
+pub(crate) struct Move {
+    pub(crate) path: PathBuf,
+    pub(crate) area: usize,
+    pub(crate) slot: usize,
+    /// The moves of one round are durable before those of the next begin.
+    pub(crate) round: u32,
+    pub(crate) old: Option<Stat>,
+    pub(crate) new: Option<Stat>,
+}
+
+impl Move {
+    pub(crate) fn slot_name(&self) -> String {
+        format!("m{}", self.slot)
+    }
+
+    /// The third name of an exchange that takes three renames.
+    pub(crate) fn spare_name(&self) -> String {
+        format!("s{}", self.slot)
+    }
+
+    pub(crate) fn reversed(&self) -> Self {
+        Self { old: self.new, new: self.old, ..self.clone() }
+    }
+}
+
+/// Changes the content of an inode in place.
+pub(crate) struct Patch {
+    /// Its names.
+    pub(crate) paths: Vec<PathBuf>,
+    pub(crate) area: usize,
+    /// The staged content, which has the new bytes at their offsets.
+    pub(crate) data: usize,
+    pub(crate) old: Stat,
+    /// They put a copy of the old version at each name. An append has none.
+    pub(crate) covers: Vec<Move>,
+    /// The new bytes are those in `ranges`, and all from `kept_len` to `len`.
+    pub(crate) ranges: Vec<(u64, u64)>,
+    pub(crate) kept_len: u64,
+    pub(crate) len: u64,
+    pub(crate) attributes: Attributes,
+}
+
+/// Sets the attributes of an entry that stays.
+pub(crate) struct Description {
+    pub(crate) path: PathBuf,
+    pub(crate) old: Stat,
+    /// `None` only restores the mode of a directory that had to be unlocked.
+    pub(crate) attributes: Option<Attributes>,
+}
+
+#[derive(Default)]
+pub(crate) struct Journal {
+    pub(crate) moves: Vec<Move>,
+    pub(crate) patches: Vec<Patch>,
+    /// Each directory comes before its entries.
+    pub(crate) descriptions: Vec<Description>,
+    pub(crate) withheld: Vec<PathBuf>,
+    pub(crate) sets_aside: bool,
+}
+
+record!(Move { path, area, slot, round, old, new });
+record!(Patch { paths, area, data, old, covers, ranges, kept_len, len, attributes });
+record!(Description { path, old, attributes });
+record!(Journal { moves, patches, descriptions, withheld, sets_aside });
+
+pub(crate) fn is_valid_path(path: &Path) -> bool {
+    let path = names::as_bytes(path);
+    names::is_plain(path) && !names::components(path).any(names::is_staging)
+}
+
+impl Journal {
+    pub(crate) fn covers(&self) -> impl Iterator<Item = &Move> {
+        self.patches.iter().flat_map(|it| &it.covers)
+    }
+
+    pub(crate) fn is_valid(&self, areas: usize) -> bool {
+        let is_patch = |it: &Patch| {
+            it.area < areas
+                && !it.paths.is_empty()
+                && it.paths.iter().all(|path| is_valid_path(path))
+                && it.kept_len <= it.len.min(it.old.len)
+                && it.ranges.len() <= LIST_LEN_MAX
+                && it.ranges.iter().all(|(start, end)| start < end && *end <= it.kept_len)
+        };
+        let is_move = |it: &Move| it.area < areas && is_valid_path(&it.path);
+        let is_described = |path: &Path| path.as_os_str().is_empty() || is_valid_path(path);
+        self.moves.iter().chain(self.covers()).all(is_move)
+            && self.patches.iter().all(is_patch)
+            && self.descriptions.iter().all(|it| is_described(&it.path))
+    }
+
+    /// For the inodes that have got a name or were patched, by area, one such name.
+    pub(crate) fn placed(&self, problems: &Problems) -> HashMap<(usize, Identity), &Path> {
+        let moved = self.moves.iter().filter_map(|it| Some((it.area, it.new?, &it.path)));
+        let patched = self.patches.iter().map(|it| (it.area, it.old, &it.paths[0]));
+        let done = moved.chain(patched).filter(|(_, _, path)| !problems.contains_key(*path));
+        done.map(|(area, stat, path)| ((area, stat.identity), path.as_path())).collect()
+    }
+
+    pub(crate) fn outcome(&self, problems: &Problems) -> Outcome {
+        let placed = self.placed(problems);
+        let mut outcome = Outcome {
+            is_applied: true,
+            problems: problems.clone().into_iter().collect(),
+            withheld: self.withheld.clone(),
+            ..Outcome::default()
+        };
+        for step in self.moves.iter().filter(|it| !problems.contains_key(&it.path)) {
+            let is_gone = |old: &Stat| {
+                !old.is_directory() && !placed.contains_key(&(step.area, old.identity))
+            };
+            match (step.old.filter(is_gone), step.new) {
+                (Some(_), Some(_)) => outcome.replaced.push(step.path.clone()),
+                (Some(_), None) => outcome.removed.push(step.path.clone()),
+                (None, _) => {}
+            }
+        }
+        let patched = self.covers().map(|it| &it.path).filter(|it| !problems.contains_key(*it));
+        outcome.replaced.extend(patched.cloned());
+        outcome.replaced.sort();
+        outcome.replaced.dedup();
+        outcome.removed.sort();
+        outcome
+    }
+}
+
+pub(crate) type Problems = BTreeMap<PathBuf, Problem>;
+
+/// A part of a commit. It can be repeated from any point, provided that the earlier ones are
+/// durable and no later one has begun.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    Move,
+    Cover,
+    Patch,
+    /// Also uncovers the patched files.
+    Describe,
+    /// Only the areas are left to be emptied.
+    Done,
+}
+
+impl Phase {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Move, Self::Cover, Self::Patch, Self::Describe, Self::Done];
+}
+
+/// A transaction is committed once this record exists.
+pub(crate) struct Progress {
+    pub(crate) phase: Phase,
+    pub(crate) problems: Problems,
+}
+
+impl Codec for Progress {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.phase as usize, Vec::from_iter(self.problems.clone())).put(out);
+    }
+
+    fn get(input: &mut &[u8]) -> Option<Self> {
+        let (phase, problems) = <(usize, Vec<(PathBuf, Problem)>)>::get(input)?;
+        Some(Self { phase: *Phase::ALL.get(phase)?, problems: problems.into_iter().collect() })
+    }
+}

@@ -1,0 +1,292 @@
+//! The content of new versions, while it is assembled.
+//!
+//! Functions that return an `Option` return `None` if a file of the user's is not as it was seen.
+
+use crate::change::Staged;
+use crate::fs::{Access, Fs, Kind, Stat};
+use crate::inode;
+use crate::journal::{copy_name, data_name};
+use crate::site::Site;
+use crate::tree::{found, refusal};
+use rustix::io::Errno;
+use std::collections::{BTreeMap, HashMap};
+use std::io::Result;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub(crate) struct Content {
+    pub(crate) path: PathBuf,
+    pub(crate) area: usize,
+    pub(crate) len: u64,
+    /// From here on, the staged file has only zeros.
+    blank: u64,
+    pub(crate) base: Option<Base>,
+}
+
+/// The file at the content's path, which has the bytes below `kept_len` that are not in `ranges`.
+pub(crate) struct Base {
+    pub(crate) stat: Stat,
+    pub(crate) kept_len: u64,
+    /// From start to end. They neither overlap nor touch.
+    pub(crate) ranges: BTreeMap<u64, u64>,
+    /// The bytes that were written after its end.
+    appended: u64,
+    pub(crate) has_copy: bool,
+}
+
+impl Base {
+    fn add(&mut self, Range { mut start, end }: Range<u64>) {
+        let mut end = end.min(self.kept_len);
+        if start >= end {
+            return;
+        }
+        while let Some((&from, &to)) =
+            self.ranges.range(..=end).next_back().filter(|it| *it.1 >= start)
+        {
+            self.ranges.remove(&from);
+            (start, end) = (start.min(from), end.max(to));
+        }
+        self.ranges.insert(start, end);
+    }
+
+    /// Whether all of its bytes stay.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.ranges.is_empty() && self.kept_len == self.stat.len
+    }
+}
+
+pub(crate) struct Staging<F: Fs> {
+    contents: Vec<Option<Content>>,
+    append_min: u64,
+    /// The file that was used last.
+    open: Option<(Staged, Arc<F::Handle>)>,
+    /// By area.
+    has_links: HashMap<usize, bool>,
+}
+
+fn open_seen<F: Fs>(site: &Site<F>, path: &Path, seen: &Stat) -> Result<Option<Arc<F::Handle>>> {
+    let is_seen = |stat: Stat| stat.kind == Kind::File && stat.is_unchanged(seen);
+    if !site.top.stat(path)?.is_some_and(is_seen) {
+        return Ok(None);
+    }
+    let Some(file) = found(site.top.open(path, Access::Read))? else { return Ok(None) };
+    Ok(is_seen(site.fs.stat(&file)?).then_some(file))
+}
+
+impl<F: Fs> Staging<F> {
+    pub(crate) fn new(append_min: u64) -> Self {
+        Self { contents: Vec::new(), append_min, open: None, has_links: HashMap::new() }
+    }
+
+    pub(crate) fn get(&self, staged: Staged) -> Option<&Content> {
+        self.contents.get(staged.0)?.as_ref()
+    }
+
+    pub(crate) fn create(&mut self, site: &mut Site<F>, path: &Path) -> Result<Staged> {
+        let (staged, index) = (Staged(self.contents.len()), site.area_for(path)?);
+        let area = site.area(index)?;
+        let file = area.open(data_name(staged.0), Access::Create)?;
+        site.unsynced.add_directory(&area)?;
+        site.unsynced.add_open(&file)?;
+        self.open = Some((staged, file));
+        let content = Content { path: path.into(), area: index, len: 0, blank: 0, base: None };
+        self.contents.push(Some(content));
+        Ok(staged)
+    }
+
+    /// Opens a staged file, which the next sync then includes.
+    pub(crate) fn open(
+        &mut self,
+        site: &mut Site<F>,
+        staged: Staged,
+    ) -> Result<(Arc<F::Handle>, &mut Content)> {
+        let content =
+            self.contents.get_mut(staged.0).and_then(Option::as_mut).ok_or(Errno::BADF)?;
+        let file = match self.open.take().filter(|it| it.0 == staged) {
+            Some((_, file)) => file,
+            None => site.area(content.area)?.open(data_name(staged.0), Access::Write)?,
+        };
+        site.unsynced.add_open(&file)?;
+        self.open = Some((staged, file.clone()));
+        Ok((file, content))
+    }
+
+    pub(crate) fn seed(
+        &mut self,
+        site: &mut Site<F>,
+        staged: Staged,
+        seed: &Path,
+        seen: &Stat,
+    ) -> Result<Option<()>> {
+        if let Some(source) = open_seen(site, seed, seen)? {
+            let (file, content) = self.open(site, staged)?;
+            inode::copy_content(&site.fs, &source, &file)?;
+            (content.len, content.blank) = (seen.len, seen.len);
+            if site.fs.stat(&source)?.is_unchanged(seen) {
+                return Ok(Some(()));
+            }
+        }
+        self.discard(site, staged).map(|()| None)
+    }
+
+    pub(crate) fn has_links(&mut self, site: &Site<F>, staged: Staged) -> Result<bool> {
+        let index = self.get(staged).ok_or(Errno::BADF)?.area;
+        if let Some(known) = self.has_links.get(&index) {
+            return Ok(*known);
+        }
+        let area = site.area(index)?;
+        let has_links = match site.fs.link(area.entry(&data_name(staged.0)), area.entry("probe")) {
+            Err(error) if refusal(&error).is_some() => false,
+            linked => linked.and_then(|()| area.remove("probe")).map(|()| true)?,
+        };
+        self.has_links.insert(index, has_links);
+        Ok(has_links)
+    }
+
+    pub(crate) fn base_on(
+        &mut self,
+        site: &mut Site<F>,
+        staged: Staged,
+        seen: &Stat,
+    ) -> Result<Option<()>> {
+        let (file, content) = self.open(site, staged)?;
+        if open_seen(site, &content.path, seen)?.is_none() {
+            return self.discard(site, staged).map(|()| None);
+        }
+        site.fs.set_len(&file, seen.len)?;
+        let (stat, ranges) = (*seen, BTreeMap::new());
+        content.len = seen.len;
+        content.base =
+            Some(Base { stat, kept_len: seen.len, ranges, appended: 0, has_copy: false });
+        Ok(Some(()))
+    }
+
+    pub(crate) fn write(
+        &mut self,
+        site: &mut Site<F>,
+        staged: Staged,
+        mut offset: u64,
+        mut bytes: &[u8],
+    ) -> Result<()> {
+        let end = offset.checked_add(bytes.len() as u64).ok_or(Errno::FBIG)?;
+        let (file, content) = self.open(site, staged)?;
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        if let Some(base) = &mut content.base {
+            // An append arrives in chunks, the first of which repeats the end of the old file.
+            if base.is_whole() && offset < base.kept_len {
+                let overlap = offset..end.min(base.kept_len);
+                if let Some(old) = open_seen(site, &content.path, &base.stat)? {
+                    let old = inode::read_block(&site.fs, &old, &overlap)?;
+                    if let Some(rest) = bytes.strip_prefix(old.as_slice()) {
+                        (offset, bytes) = (overlap.end, rest);
+                    }
+                }
+            }
+            base.add(offset..end);
+            base.appended += end.saturating_sub(offset.max(base.stat.len));
+        }
+        if end > content.len {
+            site.fs.set_len(&file, end)?;
+            content.len = end;
+        }
+        inode::write_sparse(&site.fs, &file, offset, bytes, content.blank)?;
+        content.blank = content.blank.max(end);
+        Ok(())
+    }
+
+    pub(crate) fn zero(
+        &mut self,
+        site: &mut Site<F>,
+        staged: Staged,
+        range: Range<u64>,
+    ) -> Result<()> {
+        let (file, content) = self.open(site, staged)?;
+        content.base.iter_mut().for_each(|it| it.add(range.clone()));
+        inode::zero(&site.fs, &file, range.start..range.end.min(content.blank))
+    }
+
+    pub(crate) fn set_len(&mut self, site: &mut Site<F>, staged: Staged, len: u64) -> Result<()> {
+        let (file, content) = self.open(site, staged)?;
+        site.fs.set_len(&file, len)?;
+        (content.len, content.blank) = (len, content.blank.min(len));
+        if let Some(base) = content.base.as_mut().filter(|it| len < it.kept_len) {
+            base.kept_len = len;
+            base.ranges.retain(|start, end| {
+                *end = len.min(*end);
+                *start < len
+            });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn read(
+        &mut self,
+        site: &mut Site<F>,
+        staged: Staged,
+        offset: u64,
+        bytes: &mut [u8],
+    ) -> Result<Option<usize>> {
+        let (file, content) = self.open(site, staged)?;
+        let len = site.fs.read(&file, offset, bytes)?;
+        let base = content.base.as_ref().filter(|it| offset < it.kept_len);
+        let Some(base) = base else { return Ok(Some(len)) };
+        let Some(old) = open_seen(site, &content.path, &base.stat)? else { return Ok(None) };
+        let (mut next, end) = (offset, base.kept_len.min(offset + len as u64));
+        let written = base.ranges.range(..end).map(|(from, to)| (*from, *to));
+        for (from, to) in written.chain([(end, end)]) {
+            if next < from {
+                let gap = (next - offset) as usize..(from - offset) as usize;
+                site.fs.read(&old, next, &mut bytes[gap])?;
+            }
+            next = next.max(to);
+        }
+        Ok(Some(len))
+    }
+
+    pub(crate) fn discard(&mut self, site: &Site<F>, staged: Staged) -> Result<()> {
+        let content = self.contents.get_mut(staged.0).and_then(Option::take).ok_or(Errno::BADF)?;
+        self.open = None;
+        let area = site.area(content.area)?;
+        area.remove(data_name(staged.0))?;
+        area.remove(copy_name(staged.0))
+    }
+
+    /// Whether the old version is needed while this content is applied. An append with holes is not
+    /// plain, because appending would fill them.
+    pub(crate) fn needs_copy(&self, content: &Content) -> bool {
+        content.base.as_ref().is_some_and(|base| {
+            let added = content.len.saturating_sub(base.stat.len);
+            let is_plain = added == 0 || base.stat.len >= self.append_min && added <= base.appended;
+            !(base.is_whole() && is_plain)
+        })
+    }
+
+    /// Copies the old versions that are needed. One that has changed is a conflict later.
+    pub(crate) fn copy_bases(&mut self, site: &mut Site<F>) -> Result<()> {
+        for number in 0..self.contents.len() {
+            if !self.contents[number].as_ref().is_some_and(|it| self.needs_copy(it)) {
+                continue;
+            }
+            let Some(Content { path, area, base: Some(base), .. }) = &mut self.contents[number]
+            else {
+                continue;
+            };
+            if base.has_copy {
+                continue;
+            }
+            let Some(old) = open_seen(site, path, &base.stat)? else { continue };
+            let area = site.area(*area)?;
+            area.remove(copy_name(number))?;
+            let copy = area.open(copy_name(number), Access::Create)?;
+            site.unsynced.add_directory(&area)?;
+            site.unsynced.add_open(&copy)?;
+            inode::copy_content(&site.fs, &old, &copy)?;
+            inode::describe_copy(&site.fs, &old, &copy)?;
+            base.has_copy = site.fs.stat(&old)?.is_unchanged(&base.stat);
+        }
+        Ok(())
+    }
+}
