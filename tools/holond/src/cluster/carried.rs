@@ -1,7 +1,8 @@
 //! What a job's record says about the directories that the job carries.
 
-use super::record::JobRecord;
+use super::record::{JobRecord, JobState};
 use crate::config::Config;
+use crate::host::restrictions::Restrictions;
 use holon_api::arg::Arg;
 use holon_api::rows::CarriedRow;
 use serde::{Deserialize, Serialize};
@@ -22,13 +23,26 @@ pub(crate) struct Carried {
     pub(crate) copy_on: Option<u32>,
     /// Why that copy has not been written back.
     pub(crate) problem: Option<String>,
+    /// What the last write-back or rollback has replaced and removed, and how to get that back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) changes: Option<String>,
+    /// What the mount of the original forbids.
+    #[serde(default, skip_serializing_if = "Restrictions::is_none")]
+    pub(crate) restrictions: Restrictions,
 }
 
 impl Carried {
     /// An original on the node in slot `node`.
     pub(crate) fn new(path: &Path, node: u32, is_partial: bool) -> Self {
-        let path = path.as_os_str().into();
-        Self { path, node: Some(node), is_partial, copy_on: None, problem: None }
+        Self {
+            path: path.as_os_str().into(),
+            node: Some(node),
+            is_partial,
+            copy_on: None,
+            problem: None,
+            changes: None,
+            restrictions: Restrictions::default(),
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -42,6 +56,7 @@ impl Carried {
             partial: self.is_partial,
             copy_on: self.copy_on.map(|slot| config.name(slot)),
             problem: self.problem.clone(),
+            changes: self.changes.clone(),
         }
     }
 }
@@ -63,6 +78,37 @@ impl JobRecord {
     /// Whether the original of one of the job's directories is out of date.
     pub(crate) fn has_copies(&self) -> bool {
         self.carried.iter().any(|it| it.copy_on.is_some())
+    }
+
+    /// Whether the write-back of a copy has failed.
+    pub(crate) fn has_conflict(&self) -> bool {
+        self.carried.iter().any(|it| it.copy_on.is_some() && it.problem.is_some())
+    }
+
+    /// Tells the user of a job that has ended or is lost why its results are not in their original
+    /// directories, and what has been replaced or removed there.
+    pub(crate) fn results_note(&self) -> Option<String> {
+        let copies = self.carried.iter().filter(|it| it.copy_on.is_some());
+        let kept = copies.min_by_key(|it| it.problem.is_none()).map(|it| self.why_kept(it));
+        let changes =
+            |it: &Carried| Some(format!("in {}, {}", it.path().display(), it.changes.as_ref()?));
+        let all: Vec<_> = kept.into_iter().chain(self.carried.iter().filter_map(changes)).collect();
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    fn why_kept(&self, kept: &Carried) -> String {
+        let (job, path) = (self.job, kept.path().display());
+        let retry = |what| format!(", and `clusterctl files recover job-{job}` {what}");
+        let (why, retry) = match (&kept.problem, kept.node) {
+            (_, None) => ("no node has the original", String::new()),
+            (Some(problem), _) => (problem.as_str(), retry("tries again")),
+            _ if self.state == JobState::Lost => ("they may be incomplete", retry("writes them")),
+            _ => ("that will be done when its node is up", String::new()),
+        };
+        format!(
+            "its results were not written to {path} ({why}); \
+             `clusterctl job fetch {job}` gets them{retry}"
+        )
     }
 }
 

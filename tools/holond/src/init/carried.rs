@@ -2,6 +2,7 @@
 
 use super::portable::{PRIVATE, SCRATCH, SYSTEM};
 use super::view::NONE;
+use crate::host::restrictions::Restrictions;
 use crate::host::rights;
 use crate::host::users::Account;
 use anyhow::{Context, Result};
@@ -37,6 +38,9 @@ pub(crate) struct CarriedMount {
     /// Where the job sees the directory.
     pub(crate) path: Arg,
     pub(crate) source: Source,
+    /// They apply to a copy. An original has its own.
+    #[serde(default)]
+    pub(crate) restrictions: Restrictions,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -88,10 +92,12 @@ impl CarriedMount {
         let point = self.point(root)?;
         mount(Some(&link(&source)), &link(&point), NONE, MsFlags::MS_BIND, NONE)?;
         if matches!(self.source, Source::Copy(_)) {
-            // This also clears a `noexec` of the state directory.
-            let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NOSUID;
+            // This also clears a `noexec` of the state directory. The access times are the record
+            // of what the job has read.
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_STRICTATIME;
+            let flags = flags | self.restrictions.mount_flags() | MsFlags::MS_BIND;
             let mounted = self.point(root)?;
-            mount(NONE, &link(&mounted), NONE, flags | MsFlags::MS_NODEV, NONE)?;
+            mount(NONE, &link(&mounted), NONE, flags | MsFlags::MS_REMOUNT, NONE)?;
         }
         Ok(())
     }

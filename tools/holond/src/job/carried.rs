@@ -6,6 +6,7 @@ use super::Jobs;
 use crate::cluster::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store;
+use crate::host::restrictions::{protection, Restrictions};
 use crate::host::users::Account;
 use crate::host::{mounts, rights};
 use crate::init::carried::{is_reserved, CarriedMount, Source};
@@ -95,7 +96,8 @@ pub(crate) fn mount(node: &Node, record: &JobRecord, index: usize, is_copy: bool
         true => Source::Copy(Place::of(node, record, index).copy()),
         false => Source::Original(record.account.clone()),
     };
-    CarriedMount { path: record.carried[index].path.clone(), source }
+    let Carried { path, restrictions, .. } = &record.carried[index];
+    CarriedMount { path: path.clone(), source, restrictions: *restrictions }
 }
 
 /// The mounts for a command that starts from its beginning on this node.
@@ -135,18 +137,6 @@ pub(crate) fn rival(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
     others.find(|it| it.carried.iter().any(overlaps)).map(|it| it.job)
 }
 
-/// Fails if another job carries one of the directories of this new one. A rollback of either job
-/// would undo the work of the other.
-pub(super) fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
-    for path in record.carried.iter().map(Carried::path) {
-        if let Some(other) = rival(jobs, record.job, path) {
-            return Err(cant(format!("job {other} already carries files of {}", path.display()))
-                .fix("give each job a directory of its own"));
-        }
-    }
-    Ok(())
-}
-
 /// The directories that a new job carries. If its working directory is among them, this resolves
 /// the symbolic links in `spec.cwd`, which the job will not see.
 pub(super) fn choose(
@@ -171,6 +161,7 @@ pub(super) fn choose(
     // The start of the command reports a working directory that does not exist.
     if let Ok(cwd) = resolve(&cwd) {
         if !all.iter().any(|it| cwd.starts_with(it)) && needs_carrying(spec, &cwd) {
+            super::lent::check_carried(spec, account, [&cwd])?;
             let is_home = resolve(Path::new(&account.home)).is_ok_and(|it| it.starts_with(&cwd));
             let fix = "start the job in a directory of its own, or choose one with --cwd";
             let len = || measure(account, &cwd).map_err(|error| refuse(&cwd, error).fix(fix));
@@ -187,7 +178,12 @@ pub(super) fn choose(
     }
     all.sort();
     all.dedup_by(|inner, outer| inner.starts_with(outer));
-    Ok(all.iter().map(|path| Carried::new(path, jobs.node.own(), false)).collect())
+    super::lent::check_carried(spec, account, &all)?;
+    let carried = |path: &PathBuf| Carried {
+        restrictions: Restrictions::of(path),
+        ..Carried::new(path, jobs.node.own(), false)
+    };
+    Ok(all.iter().map(carried).collect())
 }
 
 /// Resolves a user's path. The links in `/proc/self` are refused, because a thread may read them
@@ -227,7 +223,12 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
             bail!("another file system is mounted at {}", point.display());
         }
     }
+    let check_flags = |path: &Path| match protection(path) {
+        Some(flag) => bail!("{} is {flag}, which a copy would not be", path.display()),
+        None => Ok(()),
+    };
     rights::as_user(account, || {
+        check_flags(top)?;
         let (mut pending, mut count, mut len) = (vec![top.to_owned()], 0, 0);
         while let Some(directory) = pending.pop() {
             let entries = fs::read_dir(&directory);
@@ -236,6 +237,7 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
                 let Ok(data) = path.symlink_metadata() else { continue };
                 (count, len) = (count + 1, len + data.blocks() * 512);
                 anyhow::ensure!(count < ENTRIES_MAX, "it has more than {ENTRIES_MAX} files");
+                check_flags(&path)?;
                 if data.is_dir() {
                     pending.push(path);
                 } else if data.is_file() {

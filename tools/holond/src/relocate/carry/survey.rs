@@ -1,7 +1,9 @@
 //! Finds the carried directories of a job that runs here, and the files that it uses in them.
 
 use crate::cluster::carried::Carried;
+use crate::host::restrictions::Restrictions;
 use crate::host::rights;
+use crate::init::portable::below;
 use crate::job::carried::Place;
 use crate::relocate::check::Candidate;
 use crate::relocate::copy::scan::{Inode, Scan};
@@ -19,8 +21,16 @@ use std::path::{Path, PathBuf};
 
 /// The directories of a portable job, or those that an ordinary one is about to take along.
 pub(in crate::relocate) fn directories(job: &Candidate) -> Vec<Carried> {
-    let Some(plan) = &job.plan else { return job.record.carried.clone() };
-    plan.directories.iter().map(|path| Carried::new(path, job.record.home, true)).collect()
+    let partial = |path: &PathBuf| Carried::new(path, job.record.home, true);
+    let mut all = match &job.plan {
+        Some(plan) => plan.directories.iter().map(partial).collect(),
+        None => job.record.carried.clone(),
+    };
+    // The mount of a copy has the restrictions of its original.
+    for carried in all.iter_mut().filter(|it| it.copy_on.is_none()) {
+        carried.restrictions = Restrictions::of(&below(&job.root(), carried.path()));
+    }
+    all
 }
 
 /// Opens one of these directories. An original is read with the rights of the job's user.

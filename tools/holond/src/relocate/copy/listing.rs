@@ -49,6 +49,9 @@ pub(crate) struct Item<C = Chunks> {
     /// Its inode number. In a private copy, this is the number of the file from which it was
     /// copied, or 0.
     pub(crate) number: u64,
+    /// The birth time of that inode in nanoseconds, if it is known. Numbers are reused at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) born: Option<u64>,
     /// The first name of the same inode, if this is a further hard link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) same_as: Option<Arg>,
@@ -81,7 +84,7 @@ impl<C> Item<C> {
             Form::Stub { is_directory } => Form::Stub { is_directory: *is_directory },
         };
         let (attributes, same_as) = (self.attributes.clone(), self.same_as.clone());
-        Ok(Item { form, attributes, number: self.number, same_as })
+        Ok(Item { form, attributes, number: self.number, born: self.born, same_as })
     }
 }
 

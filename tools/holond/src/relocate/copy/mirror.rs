@@ -4,8 +4,7 @@
 //! left over, sets the attributes and syncs.
 
 use super::listing::{is_zero, misplaced, read_fully, Chunks, Form, Item, Listing};
-use super::scan::ORIGIN;
-use super::walk::{is_change, Tree};
+use super::walk::{is_change, Tree, ORIGIN};
 use super::{stub, Attributes, BLOB_LEN_MAX, OPS_MAX, PAGE_LEN};
 use crate::host::rights;
 use crate::relocate::digest::path_of;
@@ -79,7 +78,7 @@ impl Mirror {
     /// The tree counts as empty.
     pub(crate) fn new(tree: Tree, is_private: bool) -> Self {
         let attributes = Attributes { mode: 0o700, ..Attributes::default() };
-        let top = Item { form: Form::Directory, attributes, number: 0, same_as: None };
+        let top = Item { form: Form::Directory, attributes, number: 0, born: None, same_as: None };
         Self {
             tree,
             is_private,

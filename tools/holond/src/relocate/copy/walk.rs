@@ -6,6 +6,7 @@ use crate::host::users::Account;
 use crate::init::portable::{below, Store};
 use crate::job::carried::ENTRIES_MAX;
 use anyhow::{bail, ensure, Context, Result};
+use holon_filetree::names::is_staging;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{openat2, readlinkat, AtFlags, OFlag, OpenHow, ResolveFlag};
@@ -18,6 +19,11 @@ use std::time::UNIX_EPOCH;
 use xattr::FileExt;
 use xxhash_rust::xxh3::xxh3_128;
 use zerocopy::IntoBytes;
+
+/// The extended attribute that ties a file or the top of a private copy to its original. It has
+/// that inode's number and birth time, and then its own number, which exposes a `cp -a` by root.
+/// Release 0.2.0 has stored only the first.
+pub(super) const ORIGIN: &str = "trusted.holon.origin";
 
 /// The most entries in the results of a job, which can outgrow [`ENTRIES_MAX`] in its copy.
 const RESULTS_MAX: usize = 5 * ENTRIES_MAX;
@@ -79,7 +85,7 @@ impl Tree {
         openat2(&self.top, &Path::new(".").join(path), how).map(File::from)
     }
 
-    pub(super) fn open_to_read(&self, path: &Path) -> nix::Result<File> {
+    pub(crate) fn open_to_read(&self, path: &Path) -> nix::Result<File> {
         let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         match self.open_path(path, flags | OFlag::O_NOATIME) {
             // Only its owner may read a file without a trace.
@@ -126,6 +132,8 @@ impl Tree {
             }
             match self.children(entry, is_frozen) {
                 Err(error) if !is_frozen && is_change(&error) => {}
+                // Another program has removed the directory.
+                Err(error) if error.downcast_ref() == Some(&Errno::ENOENT) => {}
                 children => all.extend(children?),
             }
             ensure!(all.len() <= max, "{place} has more than {max} files");
@@ -143,7 +151,7 @@ impl Tree {
             }
             let found = found?;
             let name = OsStr::from_bytes(found.file_name().to_bytes());
-            if name == "." || name == ".." {
+            if name == "." || name == ".." || is_staging(name.as_bytes()) {
                 continue;
             }
             match child(&directory, &parent.path, name) {
@@ -185,6 +193,28 @@ fn child(directory: &File, parent: &Path, name: &OsStr) -> Result<Entry> {
 }
 
 impl Entry {
+    /// The values for [`super::listing::Item::number`] and `born`, given all of its `attributes`.
+    pub(super) fn identity(
+        &self,
+        file: Option<&File>,
+        is_copy: bool,
+        attributes: &Attributes,
+    ) -> (u64, Option<u64>) {
+        let origin = attributes.extended.iter().find(|it| it.0.as_bytes() == ORIGIN.as_bytes());
+        let words = origin.map_or(&[][..], |(_, value)| value.as_chunks().0);
+        let (number, born) = match Vec::from_iter(words.iter().copied().map(u64::from_le_bytes))[..]
+        {
+            _ if !is_copy => {
+                let data = file.and_then(|it| it.metadata().ok());
+                (self.stat.st_ino, data.map_or(0, |it| crate::restore::inode_of(&it).born_ns))
+            }
+            [number] => (number, 0),
+            [number, born, own] if own == self.stat.st_ino => (number, born),
+            _ => (0, 0),
+        };
+        (number, Some(born).filter(|it| *it != 0))
+    }
+
     /// `file` is the entry itself, if it is of a kind that has extended attributes.
     pub(super) fn attributes(&self, file: Option<&File>) -> Result<Attributes> {
         let mut extended = Vec::new();
