@@ -1,0 +1,81 @@
+//! Property tests of transactions on a simulated file system, with faults and planted bugs.
+//!
+//! `HOLON_SIM_SEEDS` sets the number of seeds, and `HOLON_SIM_FIRST` the first. A batch of one seed
+//! prints the system calls of the trial that fails. See `docs/internals/file-simulation.md`.
+
+mod caller;
+mod calls;
+mod disk;
+mod fidelity;
+mod judge;
+mod machine;
+mod program;
+mod scenario;
+mod tree;
+mod trial;
+mod user;
+
+use holon_filetree::fs::Bug;
+use judge::Promise;
+use trial::{sweep, Coverage};
+
+const QUICK_SEEDS: u64 = 100;
+
+/// The rare cases that a batch has to reach.
+const SOMETIMES: [&str; 10] = [
+    "complete despite a fault",
+    "conflict",
+    "directory not empty",
+    "edit before recovery",
+    "fault in a retry",
+    "kept",
+    "leftover",
+    "nothing applied",
+    "set aside",
+    "withheld",
+];
+
+fn setting(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
+}
+
+#[test]
+fn a_batch_of_seeds_keeps_the_promises() {
+    let first = setting("HOLON_SIM_FIRST").unwrap_or(0);
+    let count = setting("HOLON_SIM_SEEDS").unwrap_or(QUICK_SEEDS);
+    let mut coverage = Coverage::default();
+    let mut failures = 0;
+    for seed in first..first + count {
+        if let Err(failure) = sweep(seed, None, &mut coverage) {
+            if count == 1 {
+                failure.explain();
+            }
+            println!("{failure}");
+            failures += 1;
+        }
+    }
+    println!("{count} seeds, {} trials", coverage.trials);
+    assert_eq!(failures, 0, "to see the calls, set HOLON_SIM_FIRST=SEED and HOLON_SIM_SEEDS=1");
+    let missing: Vec<_> = SOMETIMES.iter().filter(|it| !coverage.cases.contains(**it)).collect();
+    assert!(missing.is_empty() || count < QUICK_SEEDS, "never happened: {missing:?}");
+}
+
+#[test]
+fn every_planted_bug_is_found() {
+    for (bug, promise) in [
+        (Bug::TrustFailedSync, Promise::Delivered),
+        (Bug::DestroyFirst, Promise::OldOrNew),
+        (Bug::ForgetWithheld, Promise::Delivered),
+        (Bug::ForgetWithheld, Promise::NoLoss),
+        (Bug::UnsyncedData, Promise::OldOrNew),
+        (Bug::IgnoreRace, Promise::NoLoss),
+        (Bug::UnsyncedKeep, Promise::NoLoss),
+    ] {
+        let with = |seed, bug| sweep(seed, bug, &mut Coverage::default());
+        let mut failures = (0..500).filter_map(|seed| with(seed, Some(bug)).err());
+        let failure = failures.find(|it| it.broken.0 == promise);
+        let failure = failure.unwrap_or_else(|| panic!("no seed finds {bug:?} by {promise:?}"));
+        println!("{bug:?}: {failure}");
+        assert!(with(failure.seed, None).is_ok(), "seed {} fails without {bug:?}", failure.seed);
+    }
+}
