@@ -11,10 +11,24 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 pub(super) const HEADER_MAGIC: [u8; 16] = holon_api::CHECKPOINT_MAGIC;
 pub(super) const TRAILER_MAGIC: [u8; 16] = *b"\x89HolonCkptCommit";
-/// Increase this if an older release would restore a file wrongly instead of refusing it.
-pub(super) const VERSION: u32 = 1;
+/// The newest format. Add one if an older release would misread a file instead of refusing it.
+pub(super) const VERSION: u32 = Format::Pieces as u32;
 /// The total size of the sections that every node accepts, even one of cluster version 9.
 pub(super) const SECTIONS_LEN_PORTABLE: u64 = 256 << 20;
+
+/// How a file stores its sections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// In consecutive blocks. Every release reads this.
+    Whole = 1,
+    /// Large ones in pieces, so that an increment has only those that have changed.
+    Pieces = 2,
+}
+
+impl Format {
+    /// The first cluster version that reads [`Self::Pieces`].
+    pub(crate) const PIECES_VERSION: u32 = 10;
+}
 
 /// The start of the first block.
 #[repr(C)]
@@ -45,11 +59,14 @@ pub(super) struct Trailer {
     pub(super) digest: U128,
 }
 
-/// Consecutive blocks that hold `len` bytes of JSON.
+/// Where `len` bytes of JSON are. Without a `tree`, they fill consecutive blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Span {
     pub(super) block: u64,
     pub(super) len: u64,
+    /// The number of levels of lists, and the length of the top one, which is at `block`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tree: Option<(u8, u64)>,
 }
 
 /// The sections of a checkpoint, by name.

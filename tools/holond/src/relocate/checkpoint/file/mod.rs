@@ -4,12 +4,14 @@
 
 mod content;
 mod layout;
+mod pieces;
 mod read;
 #[cfg(test)]
 mod tests;
 mod write;
 
 pub(crate) use content::{Content, Extent};
+pub(crate) use layout::Format;
 pub(crate) use read::Reader;
 pub(crate) use write::{Sink, Writer};
 

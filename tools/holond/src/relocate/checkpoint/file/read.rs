@@ -3,11 +3,13 @@
 
 use super::content::Content;
 use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
-use super::{is_checkpoint, Commit, BLOCK, BLOCK_LEN};
+use super::{is_checkpoint, pieces, Commit, Format, BLOCK, BLOCK_LEN};
 use anyhow::{ensure, Context, Result};
 use serde::de::DeserializeOwned;
+use std::collections::HashMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::thread;
 use zerocopy::FromBytes;
 
@@ -38,8 +40,14 @@ pub(crate) struct Reader {
     file: File,
     len: u64,
     index: Index,
-    /// Set for a draft: the sections that the previous checkpoint of its file has too.
-    repeated: Option<Vec<String>>,
+    draft: Option<Draft>,
+}
+
+/// The sections of a checkpoint that is still being written.
+pub(super) struct Draft {
+    pub(super) json: HashMap<String, Arc<Vec<u8>>>,
+    /// Those that the previous checkpoint of its file has too.
+    pub(super) repeated: Vec<String>,
 }
 
 impl Reader {
@@ -67,7 +75,7 @@ impl Reader {
         ensure!(metadata.is_file() && is_checkpoint(&file), Defect::Foreign);
         let len = at.map_or(metadata.len(), |commit| commit.len);
         ensure!((BLOCK..=metadata.len()).contains(&len), Defect::Incomplete);
-        let mut this = Self { file, len, index: Index::new(), repeated: None };
+        let mut this = Self { file, len, index: Index::new(), draft: None };
         let (header, _) = this.record::<Header>(0)?;
         ensure!(header.version.get() <= layout::VERSION, Defect::Newer(header.version.get()));
         let last = len / BLOCK - 1;
@@ -79,24 +87,25 @@ impl Reader {
         let index_len = trailer.index_len.get();
         ensure!(index_len <= INDEX_LEN_MAX, Defect::Oversized);
         let block = last.checked_sub(index_len.div_ceil(BLOCK)).ok_or(Defect::Damaged)?;
-        this.index = this.parse(Span { block, len: index_len }).context(Defect::Damaged)?;
+        let span = Span { block, len: index_len, tree: None };
+        this.index = this.parse(span).context(Defect::Damaged)?;
         Ok((this, header, trailer.digest.get()))
     }
 
     /// See [`super::Writer::draft`].
-    pub(super) fn of_draft(file: File, len: u64, index: Index, repeated: Vec<String>) -> Self {
-        Self { file, len, index, repeated: Some(repeated) }
+    pub(super) fn of_draft(file: File, len: u64, index: Index, draft: Draft) -> Self {
+        Self { file, len, index, draft: Some(draft) }
     }
 
     /// Whether the checkpoint is still being written, so that its job exists.
     pub(crate) fn is_draft(&self) -> bool {
-        self.repeated.is_some()
+        self.draft.is_some()
     }
 
     /// Like [`Self::section`], but `None` if this is a draft and the section has been checked with
     /// the previous checkpoint.
     pub(crate) fn unchecked_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
-        let is_checked = self.repeated.iter().flatten().any(|it| it == name);
+        let is_checked = self.draft.iter().flat_map(|it| &it.repeated).any(|it| it == name);
         (!is_checked).then(|| self.section(name)).transpose()
     }
 
@@ -105,9 +114,12 @@ impl Reader {
         Ok(Commit::new(self.len, trailer.digest.get()))
     }
 
-    /// Whether a node of cluster version 9 would take it for damaged because of its size.
-    pub(crate) fn has_long_sections(&self) -> bool {
+    /// Whether a node of cluster version 9 would take it for damaged because of the size of its
+    /// sections, or refuse it because of their format.
+    pub(crate) fn needs_version_10(&self) -> bool {
+        let is_whole = |(it, _): (Header, bool)| it.version.get() <= Format::Whole as u32;
         layout::sections_len(&self.index) > layout::SECTIONS_LEN_PORTABLE
+            || !self.record(0).is_ok_and(is_whole)
     }
 
     pub(crate) fn file(&self) -> &File {
@@ -121,7 +133,10 @@ impl Reader {
     pub(crate) fn optional_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         // This is not checked earlier, so that a small node can hold a large job's replica.
         layout::check_sections(&self.index)?;
-        let parsed = self.index.get(name).map(|span| self.parse(*span)).transpose();
+        let parsed = match self.draft.as_ref().and_then(|it| it.json.get(name)) {
+            Some(json) => serde_json::from_slice(json).map(Some).map_err(anyhow::Error::from),
+            None => self.index.get(name).map(|span| self.parse(*span)).transpose(),
+        };
         parsed.with_context(|| format!("its section \"{name}\" is invalid"))
     }
 
@@ -181,11 +196,7 @@ impl Reader {
     }
 
     fn parse<T: DeserializeOwned>(&self, span: Span) -> Result<T> {
-        let position = span.block.saturating_mul(BLOCK);
-        ensure!(position.saturating_add(span.len) < self.len, Defect::Damaged);
-        let mut json = vec![0; span.len as usize];
-        self.file.read_exact_at(&mut json, position).context("cannot read it")?;
-        Ok(serde_json::from_slice(&json)?)
+        Ok(serde_json::from_slice(&pieces::load(&self.file, self.len, span)?)?)
     }
 
     /// Nothing is restored before this is known, so several CPUs compute it.

@@ -161,7 +161,7 @@ fn with_section_of(len: u64) -> Result<Reader> {
     let (_, block) = body.split_last_chunk_mut::<BLOCK_LEN>().expect("an index");
     let (trailer, _) = Trailer::read_from_prefix(last).expect("a block");
     let mut index: Index = serde_json::from_slice(&block[..trailer.index_len.get() as usize])?;
-    index.insert("pages".into(), Span { block: 1, len });
+    index.insert("pages".into(), Span { block: 1, len, tree: None });
     let json = serde_json::to_vec(&index)?;
     block[..json.len()].copy_from_slice(&json);
     let index_len = (json.len() as u64).into();
@@ -172,9 +172,9 @@ fn with_section_of(len: u64) -> Result<Reader> {
 
 #[test]
 fn long_sections_are_verified_anywhere_and_parsed_where_they_fit() -> Result<()> {
-    assert!(!with_section_of(1 << 20)?.has_long_sections());
+    assert!(!with_section_of(1 << 20)?.needs_version_10());
     let (long, too_long) = (with_section_of(257 << 20)?, with_section_of(1 << 50)?);
-    assert!(long.has_long_sections());
+    assert!(long.needs_version_10());
     long.section::<Content>("data")?;
     let error = too_long.section::<Content>("data").expect_err("no node has that much memory");
     assert!(error.to_string().contains("this node's memory allows"), "{error}");
@@ -213,6 +213,73 @@ fn fuzzed_extents_are_refused_or_read_within_bounds() -> Result<()> {
             Ok(())
         });
         accepted += u64::from(read.is_ok());
+    }
+    assert!(accepted > 0);
+    Ok(())
+}
+
+fn lines(count: usize) -> Vec<String> {
+    (0..count).map(|it| format!("entry {it} has the same long description as all others")).collect()
+}
+
+#[test]
+fn a_section_in_pieces_grows_by_its_changes_and_is_read_whole() -> Result<()> {
+    let (file, mut lines, mut all) = (tempfile::tempfile()?, lines(20_000), Vec::new());
+    let mut writer = Writer::with_format(Box::new(file.try_clone()?), Format::Pieces)?;
+    for round in 0..12 {
+        match round % 3 {
+            0 => lines.insert(round * 1000, "new".into()),
+            1 => drop(lines.remove(round * 1000)),
+            _ => lines[round * 1000].push('!'),
+        }
+        let before = writer.len();
+        writer.begin();
+        writer.section("lines", &lines)?;
+        assert_eq!(writer.draft()?.section::<Vec<String>>("lines")?, lines);
+        all.push((writer.commit()?, lines.clone()));
+        let added = writer.len() - before;
+        assert!(round == 0 || added <= 8 * BLOCK, "{added} bytes in round {round}");
+    }
+    for (commit, lines) in all {
+        let reader = Reader::open(file.try_clone()?, Some(&commit), &|_, _| ())?;
+        assert_eq!(reader.section::<Vec<String>>("lines")?, lines);
+        assert!(reader.needs_version_10());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_file_for_older_releases_has_no_pieces() -> Result<()> {
+    let (mut file, mut bytes, lines) = (tempfile::tempfile()?, Vec::new(), lines(1000));
+    let mut writer = Writer::create(Box::new(file.try_clone()?))?;
+    writer.section("lines", &lines).and_then(|()| writer.commit())?;
+    file.read_to_end(&mut bytes)?;
+    let json = serde_json::to_vec(&lines)?;
+    let index = format!(r#"{{"lines":{{"block":1,"len":{}}}}}"#, json.len());
+    assert_eq!(bytes[16..20], 1_u32.to_le_bytes());
+    assert!(bytes[BLOCK_LEN..].starts_with(&json));
+    assert!(bytes[bytes.len() - 2 * BLOCK_LEN..].starts_with(index.as_bytes()));
+    Ok(())
+}
+
+#[test]
+fn fuzzed_trees_are_refused_or_read_within_bounds() -> Result<()> {
+    let mut accepted = 0;
+    for seed in 0..rounds(5000) {
+        let mut rng = Rng::new(seed);
+        let mut number =
+            |usual: &[u64]| if rng.one_in(6) { rng.pick(&EDGES) } else { rng.pick(usual) };
+        // Each piece may lead to the list itself.
+        let piece = pieces::Piece {
+            position: number(&[0, 12, 384]).into(),
+            len: (number(&[12, 384, 768]) as u32).into(),
+        };
+        let tree = Some((number(&[1, 2, 8]) as u8, number(&[12, 24, 384])));
+        let span = Span { block: number(&[0, 1]), len: number(&[12, 384, 768]) % (1 << 20), tree };
+        let file = file_of(&piece.as_bytes().repeat(1024))?;
+        let Ok(bytes) = pieces::load(&file, 12 << 10, span) else { continue };
+        assert_eq!(bytes.len() as u64, span.len, "seed {seed}");
+        accepted += 1;
     }
     assert!(accepted > 0);
     Ok(())

@@ -2,7 +2,9 @@
 
 use super::content::{Content, ZEROS};
 use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
-use super::{Commit, Reader, BLOCK, BLOCK_LEN, BUFFER_LEN};
+use super::pieces::{self, Piece, WHOLE_LEN_MAX};
+use super::read::Draft;
+use super::{Commit, Format, Reader, BLOCK, BLOCK_LEN, BUFFER_LEN};
 use crate::host::sys::start_writeback;
 use anyhow::{ensure, Context, Result};
 use nix::sys::memfd::{memfd_create, MFdFlags};
@@ -13,6 +15,7 @@ use std::fs::File;
 use std::io::Read;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use zerocopy::{FromZeros, IntoBytes};
 
 /// From this length on, a write of its own costs less than a copy into the buffer.
@@ -52,18 +55,27 @@ pub(crate) struct Writer {
     is_indexing: bool,
     /// The sections of all checkpoints, by hash.
     sections: HashMap<u128, Span>,
+    format: Format,
+    /// The positions of the pieces of all sections, by hash.
+    pieces: HashMap<[u8; 16], u64>,
     index: Index,
     /// The index of the last commit.
     committed: Index,
-    /// The sections and images of the present checkpoint, with their positions in the file.
+    /// The images of the present checkpoint, with their positions in the file, and its sections.
     drafted: Vec<(u64, Vec<u8>)>,
+    json: HashMap<String, Arc<Vec<u8>>>,
     is_broken: bool,
 }
 
 impl Writer {
-    /// Writes the header at once, so that a scan of the directory recognizes the file.
+    /// Begins a file that every release can read.
     pub(crate) fn create(sink: Box<dyn Sink>) -> Result<Self> {
-        let (magic, version) = (layout::HEADER_MAGIC, layout::VERSION.into());
+        Self::with_format(sink, Format::Whole)
+    }
+
+    /// Writes the header at once, so that a scan of the directory recognizes the file.
+    pub(crate) fn with_format(sink: Box<dyn Sink>, format: Format) -> Result<Self> {
+        let (magic, version) = (layout::HEADER_MAGIC, (format as u32).into());
         let mut header = Header { magic, version, ..Header::new_zeroed() };
         File::open("/dev/urandom")?.read_exact(&mut header.secret)?;
         let bytes = header.as_bytes().to_vec();
@@ -76,9 +88,12 @@ impl Writer {
             blocks: HashMap::new(),
             is_indexing: true,
             sections: HashMap::new(),
+            format,
+            pieces: HashMap::new(),
             index: Index::new(),
             committed: Index::new(),
             drafted: Vec::new(),
+            json: HashMap::new(),
             is_broken: false,
         };
         this.append_span(&bytes)?;
@@ -87,6 +102,10 @@ impl Writer {
 
     pub(crate) fn len(&self) -> u64 {
         self.written + self.pending.len() as u64
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.format
     }
 
     /// Whether the sink has failed. Further checkpoints then need a new file.
@@ -104,6 +123,7 @@ impl Writer {
     pub(crate) fn begin(&mut self) {
         self.index.clear();
         self.drafted.clear();
+        self.json.clear();
     }
 
     /// Adds data to `content`, after all that it has. Only its last block may be incomplete.
@@ -141,10 +161,10 @@ impl Writer {
     pub(crate) fn section(&mut self, name: &str, value: &impl Serialize) -> Result<()> {
         let json = serde_json::to_vec(value)?;
         let hash = self.header.hash(&json);
-        let span = self.sections.get(&hash).copied().map_or_else(|| self.append_span(&json), Ok)?;
+        let span = self.sections.get(&hash).copied().map_or_else(|| self.append_tree(&json), Ok)?;
         self.sections.insert(hash, span);
         self.index.insert(name.into(), span);
-        self.drafted.push((span.block * BLOCK, json));
+        self.json.insert(name.into(), Arc::new(json));
         Ok(())
     }
 
@@ -167,7 +187,8 @@ impl Writer {
         let repeated =
             self.index.iter().filter(|(name, it)| self.committed.get(*name) == Some(*it));
         let repeated = repeated.map(|(name, _)| name.clone()).collect();
-        Ok(Reader::of_draft(file, len, self.index.clone(), repeated))
+        let draft = Draft { json: self.json.clone(), repeated };
+        Ok(Reader::of_draft(file, len, self.index.clone(), draft))
     }
 
     /// Completes the checkpoint, and makes it durable.
@@ -181,7 +202,7 @@ impl Writer {
         self.append_span(trailer.as_bytes())?;
         self.flush()?;
         // A writer is idle for most of its life.
-        (self.pending, self.drafted) = (Vec::new(), Vec::new());
+        (self.pending, self.drafted, self.json) = Default::default();
         self.with_sink(|this| this.sink.sync())?;
         Ok(Commit::new(self.written, digest.get()))
     }
@@ -215,8 +236,36 @@ impl Writer {
         number
     }
 
+    /// Appends a section. If the format allows, that is its new pieces and its top list.
+    fn append_tree(&mut self, json: &[u8]) -> Result<Span> {
+        if self.format == Format::Whole || json.len() <= BLOCK_LEN {
+            return self.append_span(json);
+        }
+        // The new pieces of all levels are packed, and the top list gets a block of its own.
+        let (start, mut packed) = (self.len(), Vec::new());
+        let (mut level, mut depth) = (Cow::Borrowed(json), 0);
+        while level.len() > WHOLE_LEN_MAX {
+            let mut list = Vec::new();
+            for piece in pieces::cut(&level) {
+                let hash = self.header.hash(piece).to_ne_bytes();
+                let position = *self.pieces.entry(hash).or_insert_with(|| {
+                    packed.extend_from_slice(piece);
+                    start + (packed.len() - piece.len()) as u64
+                });
+                let piece = Piece { position: position.into(), len: (piece.len() as u32).into() };
+                list.extend_from_slice(piece.as_bytes());
+            }
+            (level, depth) = (Cow::Owned(list), depth + 1);
+        }
+        // A list may end with zeros, and the file must have no block that consists of them.
+        packed.resize(packed.len().next_multiple_of(BLOCK_LEN), b' ');
+        self.append_span(&packed)?;
+        let top = self.append_span(&level)?;
+        Ok(Span { len: json.len() as u64, tree: Some((depth, top.len)), ..top })
+    }
+
     fn append_span(&mut self, bytes: &[u8]) -> Result<Span> {
-        let span = Span { block: self.len() / BLOCK, len: bytes.len() as u64 };
+        let span = Span { block: self.len() / BLOCK, len: bytes.len() as u64, tree: None };
         for block in bytes.chunks(BLOCK_LEN).map(padded) {
             self.digest = chain(self.digest, self.header.hash(&block));
             self.append(&block)?;

@@ -13,7 +13,7 @@ use crate::cluster::requests::UpdateJobs;
 use crate::cluster::{store, takeover, Cluster};
 use crate::host::time::{age, now_rfc3339};
 use crate::job::held;
-use crate::relocate::checkpoint::file::{Commit, Writer};
+use crate::relocate::checkpoint::file::{Commit, Format, Writer};
 use crate::relocate::checkpoint::save::Saved;
 use crate::relocate::checkpoint::Progress;
 use crate::relocate::requests::{Blocked, Cause};
@@ -129,17 +129,31 @@ fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
     let slack = if job.checkpoints.tandem { TANDEM_SLACK_LEN } else { SLACK_LEN };
     chain.seed.as_ref().or(job.checkpoints.last.as_ref()).is_some_and(|last| {
         last.file == chain.file
+            && (chain.writer.format() == Format::Whole || reads_pieces(cluster) != Some(false))
             && chain.writer.len() <= last.total_bytes.saturating_mul(2).saturating_add(slack)
             && disk::has(&cluster.node, job.job, last)
     })
+}
+
+/// Whether all other nodes that are up can restore [`Format::Pieces`], if that is known.
+fn reads_pieces(cluster: &Cluster) -> Option<bool> {
+    let (mut others, own) = (cluster.all_up(), cluster.node.own());
+    others.retain(|slot| *slot != own);
+    let state = cluster.state();
+    let version = |slot| state.loads.get(slot)?.version.parse::<u32>().ok();
+    match others.iter().filter_map(version).any(|it| it < Format::PIECES_VERSION) {
+        true => Some(false),
+        false => others.iter().all(|slot| version(slot).is_some()).then_some(true),
+    }
 }
 
 fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Chain> {
     let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
     let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
     let output = Output::open(&cluster.node, job.job, file, 0)?;
-    let writer =
-        Writer::create(Box::new(Bounded { cluster: cluster.clone(), job: job.job, output }));
+    let format = if reads_pieces(cluster) == Some(true) { Format::Pieces } else { Format::Whole };
+    let sink = Bounded { cluster: cluster.clone(), job: job.job, output };
+    let writer = Writer::with_format(Box::new(sink), format);
     let writer = writer.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?;
     Ok(Chain { file, writer, memo: Default::default(), seed: None })
 }

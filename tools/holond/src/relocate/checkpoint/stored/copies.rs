@@ -6,7 +6,7 @@ use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::load::time_for_memory;
 use crate::cluster::record::JobState;
 use crate::cluster::Cluster;
-use crate::relocate::checkpoint::file::{Commit, Reader, Sink};
+use crate::relocate::checkpoint::file::{Commit, Format, Reader, Sink};
 use crate::relocate::checkpoint::Progress;
 use crate::relocate::requests::{refusal, MOVE_TIME};
 use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
@@ -125,16 +125,15 @@ pub(super) fn relay(
         && cluster.call(from, &request, time).map_err(|error| failed(cluster, from, error))?)
 }
 
-/// Refuses a holder whose release cannot read the list of the checkpoint's pages.
+/// Refuses a holder whose release cannot read the checkpoint's sections.
 fn check_readable(cluster: &Cluster, to: u32, source: &File, stored: &Stored) -> Result<()> {
-    const LONG_SECTIONS_VERSION: u32 = 10;
     let version = cluster.state().loads.get(&to).and_then(|it| it.version.parse::<u32>().ok());
     let commit = Commit { len: stored.len, digest: stored.digest.clone() };
     let open = || Reader::open_received(source.try_clone()?, &commit);
     ensure!(
-        version.is_none_or(|it| it >= LONG_SECTIONS_VERSION)
-            || !open().is_ok_and(|reader| reader.has_long_sections()),
-        "{}: its release of Holon cannot read a checkpoint with so many runs of pages",
+        version.is_none_or(|it| it >= Format::PIECES_VERSION)
+            || !open().is_ok_and(|reader| reader.needs_version_10()),
+        "{}: its release of Holon cannot read this checkpoint; upgrade it",
         cluster.node.config.name(to)
     );
     Ok(())
