@@ -28,6 +28,7 @@ mod system_files;
 mod target;
 mod terminal;
 
+pub(crate) use copy::written::remove_leftovers as remove_write_traces;
 pub(crate) use source::CONCURRENT_MAX;
 pub(crate) use terminal::inner::attach_commands;
 

@@ -3,14 +3,16 @@
 use super::results::copy_tree;
 use super::survey::{self, Pass};
 use crate::cluster::record::{log_path, JobRecord};
+use crate::host::restrictions::Restrictions;
 use crate::init::portable::{below, CONFIGURATION, SCRATCH};
 use crate::relocate::check::Candidate;
 use crate::relocate::checkpoint::file::{Content, Reader, Writer};
 use crate::relocate::checkpoint::{Audience, Progress};
 use crate::relocate::copy::listing::{Item, Listing};
 use crate::relocate::copy::scan::{Scan, Scanner};
-use crate::relocate::copy::stored::save_content;
+use crate::relocate::copy::stored::{save_content, update_content};
 use crate::relocate::copy::walk::Tree;
+use crate::relocate::copy::written::{Follower, Outlook};
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::Relocator;
 use anyhow::{Context, Result};
@@ -43,6 +45,8 @@ pub(super) struct StoredDirectory {
     /// The name of the node that has the original.
     pub(super) node: Option<String>,
     pub(super) is_partial: bool,
+    #[serde(default, skip_serializing_if = "Restrictions::is_none")]
+    pub(super) restrictions: Restrictions,
     pub(super) entries: Entries,
 }
 
@@ -55,6 +59,7 @@ pub(super) fn entries(listing: Listing<Content>) -> Entries {
 pub(crate) struct Memo {
     scanners: HashMap<PathBuf, Scanner<Content>>,
     etc_bytes: u64,
+    log_follower: Follower<Content>,
     /// The log for the next pass, if the caller has saved it already.
     pub(crate) log: Option<Content>,
 }
@@ -64,6 +69,23 @@ pub(crate) struct Saved {
     pub(crate) log_len: u64,
     /// The size of all content.
     pub(crate) total_bytes: u64,
+}
+
+/// The files of a frozen job. Their content is in the checkpoint, and their listings are not yet.
+pub(crate) struct Listed {
+    files: StoredFiles,
+    etc_bytes: u64,
+}
+
+impl Listed {
+    /// Adds the listings, for which the job need not be frozen.
+    pub(crate) fn store(self, writer: &mut Writer) -> Result<Saved> {
+        let Self { files, etc_bytes } = self;
+        writer.section(FILES, &files)?;
+        let trees = files.directories.iter().map(|it| &it.entries).chain(&files.temporary);
+        let len = stored_len(trees.flatten().map(|(_, item)| item)) + files.log.stored_len();
+        Ok(Saved { log_len: files.log.len(), total_bytes: len + etc_bytes })
+    }
 }
 
 pub(super) fn stored_len<'a>(items: impl Iterator<Item = &'a Item<Content>>) -> u64 {
@@ -103,13 +125,10 @@ pub(in crate::relocate) fn frozen(
     memo: &mut Memo,
     audience: Audience,
     progress: Progress<'_>,
-) -> Result<Saved, Blocked> {
+) -> Result<Listed, Blocked> {
     let mut saver = Saver { it, job, writer, memo, audience, progress, read_bytes: 0 };
     let files = saver.files(&Pass::new(job, true)?, true).map_err(blocked)?;
-    writer.section(FILES, &files).map_err(blocked)?;
-    let trees = files.directories.iter().map(|it| &it.entries).chain(&files.temporary);
-    let len = stored_len(trees.flatten().map(|(_, item)| item)) + files.log.stored_len();
-    Ok(Saved { log_len: files.log.len(), total_bytes: len + memo.etc_bytes })
+    Ok(Listed { files, etc_bytes: memo.etc_bytes })
 }
 
 /// Saves the private copies and the log of a job that has ended.
@@ -126,6 +145,7 @@ pub(in crate::relocate) fn ended(
         files.directories.push(StoredDirectory {
             path: carried.path.clone(),
             node: None,
+            restrictions: Restrictions::default(),
             is_partial: carried.is_partial,
             entries: entries(listing),
         });
@@ -154,8 +174,9 @@ impl Saver<'_> {
             tree.user = Some(self.job.record.account.clone());
         }
         let scanner = self.memo.scanners.entry(key.into()).or_default();
-        scanner.scan(&tree, Scan { omits_checkpoints: true, ..scan }, &mut |file| {
-            let (content, before) = (save_content(self.writer, file)?, self.read_bytes >> 20);
+        scanner.follow(&tree, Scan { omits_checkpoints: true, ..scan }, &mut |file, earlier| {
+            let content = update_content(self.writer, file, earlier)?;
+            let before = self.read_bytes >> 20;
             self.read_bytes += content.stored_len();
             if self.read_bytes >> 20 != before {
                 (self.progress)(format!("saving its files: {} MiB", self.read_bytes >> 20));
@@ -183,6 +204,7 @@ impl Saver<'_> {
             let tree = survey::tree(it, job, &carried)?;
             let listing = pass.with_scan(&carried, |scan| self.tree(carried.path(), tree, scan))?;
             files.directories.push(StoredDirectory {
+                restrictions: Restrictions::of(&below(&job.root(), carried.path())),
                 path: carried.path,
                 node: carried.node.map(|slot| it.node.config.name(slot)),
                 is_partial: carried.is_partial,
@@ -202,7 +224,8 @@ impl Saver<'_> {
             let flags = libc::O_NONBLOCK | libc::O_NOFOLLOW;
             let log =
                 File::options().read(true).custom_flags(flags).open(path).context("its log")?;
-            files.log = save_content(self.writer, &log)?;
+            let save = |earlier| update_content(self.writer, &log, earlier);
+            files.log = self.memo.log_follower.read(&log, Outlook::Changing, save)?;
         }
         Ok(files)
     }

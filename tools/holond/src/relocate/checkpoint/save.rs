@@ -156,7 +156,8 @@ struct Noted {
     job: sections::Job,
     clocks: Clocks,
     software: software::Used,
-    files: carry::save::Saved,
+    files: carry::save::Listed,
+    state_bytes: u64,
     log: LogMark,
 }
 
@@ -242,10 +243,10 @@ impl Attempt<'_> {
         job.write_back();
         continuity::save(job, writer).map_err(failed)?;
         let (memo, audience) = (&mut self.memo.files, self.options.audience);
-        let mut files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
-        files.total_bytes += state::stored::save(job, writer, audience)?;
+        let files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
+        let state_bytes = state::stored::save(job, writer, audience)?;
         let software = self.memo.software.used(it, job)?;
-        Ok(Noted { job: describe(it, job), clocks, software, files, log })
+        Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log })
     }
 
     /// Marks the end of a held log, and saves that of a tandem job.
@@ -316,6 +317,7 @@ impl Attempt<'_> {
         let total_bytes: u64 =
             contents.chain([&manifests, &freeze_image]).map(Content::stored_len).sum();
         let processes = Processes { manifests, freeze_image, memory, clocks: noted.clocks };
+        let files = noted.files.store(writer)?;
         writer.section(sections::PROCESSES, &processes)?;
         writer.section(sections::SYSTEM_FILES, &software)?;
         writer.section(sections::JOB, &noted.job)?;
@@ -329,8 +331,8 @@ impl Attempt<'_> {
         (*progress)("syncing the checkpoint".into());
         let commit = writer.commit()?;
         let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;
-        let total_bytes = total_bytes + noted.files.total_bytes;
-        let (log_len, log, packets) = (noted.files.log_len, noted.log, frozen.packets);
+        let total_bytes = total_bytes + files.total_bytes + noted.state_bytes;
+        let (log_len, log, packets) = (files.log_len, noted.log, frozen.packets);
         Ok((Saved { commit, pause_us, total_bytes, log_len, log, packets }, processes.memory))
     }
 }

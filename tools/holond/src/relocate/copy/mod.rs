@@ -24,6 +24,7 @@ pub(super) mod stub;
 #[cfg(test)]
 mod tests;
 pub(super) mod walk;
+pub(super) mod written;
 
 use super::digest::FileDigest;
 use holon_api::arg::Arg;

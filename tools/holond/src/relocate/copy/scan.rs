@@ -8,11 +8,12 @@
 
 use super::listing::{check_repeated, Form, Item, Listing};
 use super::walk::{is_change, Entry, Tree};
+use super::written::{Earlier, Follower, Outlook};
 use super::{stub, Attributes, Kind};
 use crate::host::rights;
 use crate::relocate::checkpoint::file::is_checkpoint;
 use anyhow::{Context, Result};
-use holon_api::arg::Arg;
+use nix::errno::Errno;
 use nix::sys::stat::FileStat;
 use nix::sys::statfs::{fstatfs, BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC};
 use nix::time::{clock_gettime, ClockId};
@@ -20,8 +21,8 @@ use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::path::Path;
 
-/// The extended attribute in which a file of a private copy has the inode number of its original.
-pub(super) const ORIGIN: &str = "trusted.holon.origin";
+/// For so many seconds after its last change, a file is watched for the next one.
+const RECENT_TIME: i64 = 3600;
 
 /// A device and an inode number.
 pub(crate) type Inode = (u64, u64);
@@ -70,6 +71,14 @@ impl Version {
         Self { inode: (stat.st_dev, stat.st_ino), len: stat.st_size, changed }
     }
 
+    fn outlook(&self, now: (i64, i64), is_changing: bool) -> Outlook {
+        match is_changing {
+            true => Outlook::Changing,
+            false if self.changed.0.saturating_add(RECENT_TIME) > now.0 => Outlook::MayChange,
+            false => Outlook::Idle,
+        }
+    }
+
     /// Whether a change after the time `now` is sure to get another ctime.
     fn is_settled(&self, now: (i64, i64)) -> bool {
         // Small ext4 inodes have only seconds.
@@ -77,11 +86,15 @@ impl Version {
     }
 }
 
+/// Describes the content of a file, given what is still valid of its previous description.
+pub(crate) type Update<'a, C> = &'a mut dyn FnMut(&File, Option<Earlier<C>>) -> Result<C>;
+
 /// What the previous scan of a tree has read.
 #[derive(Default)]
 pub(crate) struct Scanner<C> {
     /// The flag tells that the file was read while its writer was paused.
     known: HashMap<Version, (Item<C>, bool)>,
+    followers: HashMap<Inode, Follower<C>>,
 }
 
 impl<C: Clone> Scanner<C> {
@@ -92,25 +105,53 @@ impl<C: Clone> Scanner<C> {
         scan: Scan<'_>,
         read: &mut dyn FnMut(&File) -> Result<C>,
     ) -> Result<Listing<C>> {
-        let now = clock_gettime(ClockId::CLOCK_REALTIME_COARSE)?;
-        let is_stub = |entry: &Entry| {
-            let is_top = entry.path.as_os_str().is_empty();
-            !is_top
-                && (scan.is_copy && stub::is_stub(entry.stat.st_uid) || !(scan.takes)(&entry.path))
-        };
-        let walk = || tree.entries_except(scan.is_frozen, &is_stub);
-        let mut entries = rights::with(tree.user.as_ref(), walk)?;
-        entries.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+        self.list(tree, scan, &walk(tree, scan)?, &mut |file, _, _| read(file))
+    }
+
+    /// Like [`Self::scan`], for a tree that is scanned again. While this scanner exists, the writes
+    /// to its large files are traced, so that only the written ranges have to be read.
+    pub(crate) fn follow(
+        &mut self,
+        tree: &Tree,
+        scan: Scan<'_>,
+        update: Update<'_, C>,
+    ) -> Result<Listing<C>> {
+        let (walked, mut followers) = (walk(tree, scan)?, std::mem::take(&mut self.followers));
+        let listing = self.list(tree, scan, &walked, &mut |file, inode, outlook| {
+            let mut follower = followers.remove(&inode).unwrap_or_default();
+            let content = follower.read(file, outlook, |earlier| update(file, earlier));
+            followers.extend(follower.is_watching().then_some((inode, follower)));
+            content
+        })?;
+        let inodes = walked.1.iter().map(|it| Version::of(&it.stat).inode);
+        self.followers = inodes.filter_map(|it| followers.remove_entry(&it)).collect();
+        Ok(listing)
+    }
+
+    fn list(
+        &mut self,
+        tree: &Tree,
+        scan: Scan<'_>,
+        (now, entries): &Walked,
+        read: &mut dyn FnMut(&File, Inode, Outlook) -> Result<C>,
+    ) -> Result<Listing<C>> {
         let (writers, device) = ((scan.writers)()?, entries[0].stat.st_dev);
         let has_exact_times = has_exact_times(tree)?;
         let mut previous = std::mem::take(&mut self.known);
+        let seen: HashSet<Inode> = previous.keys().map(|it| it.inode).collect();
         let (mut listing, mut first_names) = (Listing::<C>::new(), HashMap::<Inode, &Path>::new());
         let mut repeated_len = 0_u64;
-        for entry in &entries {
+        for entry in entries {
             let version = Version::of(&entry.stat);
-            let item = if is_stub(entry) {
+            let item = if is_stub(scan, entry) {
                 let form = Form::Stub { is_directory: entry.kind == Kind::Directory };
-                Item { form, attributes: Attributes::default(), number: 0, same_as: None }
+                Item {
+                    form,
+                    attributes: Attributes::default(),
+                    number: 0,
+                    born: None,
+                    same_as: None,
+                }
             } else if let Some(&first) = first_names.get(&version.inode) {
                 let len = entry.stat.st_blocks.cast_unsigned().saturating_mul(512);
                 repeated_len = repeated_len.saturating_add(len);
@@ -122,14 +163,30 @@ impl<C: Clone> Scanner<C> {
                 let was_paused = known
                     .as_ref()
                     .map_or_else(|| !is_quiet && (scan.is_paused)(version.inode), |it| it.1);
-                let found =
-                    known.map_or_else(|| item(tree, entry, scan, read), |it| Ok(Some(it.0)));
-                let Some(item) = found? else { continue };
+                let outlook = version.outlook(*now, !is_quiet || seen.contains(&version.inode));
+                let mut read = |file: &File| read(file, version.inode, outlook);
+                let found = match known {
+                    Some((item, _)) => Ok(Some(item)),
+                    None => open(tree, entry, scan)
+                        .and_then(|it| item(tree, entry, scan, it, &mut read)),
+                };
+                let mut item = match found {
+                    Ok(Some(item)) => item,
+                    Ok(None) => continue,
+                    // The other jobs in an original go on while this one is frozen.
+                    Err(error)
+                        if scan.is_frozen && !scan.is_copy && is_quiet && is_gone(&error) =>
+                    {
+                        let item = successor(tree, entry, scan, &mut read)?;
+                        listing.extend(item.map(|item| (entry.path.clone(), item)));
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                };
+                // A read does not change the ctime.
+                item.attributes.accessed = (entry.stat.st_atime, entry.stat.st_atime_nsec);
                 let is_exact = has_exact_times && version.inode.0 == device;
-                if is_exact
-                    && (is_quiet || was_paused)
-                    && version.is_settled((now.tv_sec(), now.tv_nsec()))
-                {
+                if is_exact && (is_quiet || was_paused) && version.is_settled(*now) {
                     self.known.insert(version, (item.clone(), was_paused));
                 }
                 if entry.kind != Kind::Directory && entry.stat.st_nlink > 1 {
@@ -143,24 +200,69 @@ impl<C: Clone> Scanner<C> {
     }
 }
 
+/// The time before a walk, and its entries in order.
+type Walked = ((i64, i64), Vec<Entry>);
+
+fn walk(tree: &Tree, scan: Scan<'_>) -> Result<Walked> {
+    let now = clock_gettime(ClockId::CLOCK_REALTIME_COARSE)?;
+    let is_still = scan.is_frozen && scan.is_copy;
+    let walk = || tree.entries_except(is_still, &|entry| is_stub(scan, entry));
+    let mut entries = rights::with(tree.user.as_ref(), walk)?;
+    entries.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+    Ok(((now.tv_sec(), now.tv_nsec()), entries))
+}
+
+fn is_stub(scan: Scan<'_>, entry: &Entry) -> bool {
+    let is_top = entry.path.as_os_str().is_empty();
+    !is_top && (scan.is_copy && stub::is_stub(entry.stat.st_uid) || !(scan.takes)(&entry.path))
+}
+
+/// Whether an entry has been removed or replaced. One that is leased is still there.
+fn is_gone(error: &anyhow::Error) -> bool {
+    use Errno::{ELOOP, ENOENT, ENOTDIR, ENXIO, ESTALE};
+    matches!(error.downcast_ref(), Some(ELOOP | ENOENT | ENOTDIR | ENXIO | ESTALE))
+}
+
+/// Describes an entry that has gone since the walk. A file that was replaced must not be missing,
+/// and a directory stays as the parent of what has been listed in it.
+fn successor<C>(
+    tree: &Tree,
+    entry: &Entry,
+    scan: Scan<'_>,
+    read: &mut dyn FnMut(&File) -> Result<C>,
+) -> Result<Option<Item<C>>> {
+    let file = match rights::with(tree.user.as_ref(), || Ok(tree.open_to_read(&entry.path)?)) {
+        Err(error) if is_gone(&error) => None,
+        file => Some(file.with_context(|| tree.shown(entry))?),
+    };
+    let is_file =
+        |it: &File| entry.kind == Kind::File && it.metadata().is_ok_and(|it| it.is_file());
+    item(tree, entry, scan, file.filter(is_file), read)
+}
+
 /// Whether the first store through a new mapping changes the ctime, which it does not on tmpfs.
 fn has_exact_times(tree: &Tree) -> Result<bool> {
     let kind = fstatfs(&tree.top)?.filesystem_type();
     Ok([EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC].contains(&kind))
 }
 
-/// Reads an entry. It is left out if it is a checkpoint, or if the running job has removed it.
+/// Opens a file or a directory, unless the running job has removed it.
+fn open(tree: &Tree, entry: &Entry, scan: Scan<'_>) -> Result<Option<File>> {
+    let open = || rights::with(tree.user.as_ref(), || tree.open(entry));
+    match matches!(entry.kind, Kind::File | Kind::Directory).then(open).transpose() {
+        Err(error) if !scan.is_frozen && is_change(&error) => Ok(None),
+        file => file,
+    }
+}
+
+/// Reads an entry. A file is left out if it is a checkpoint, or could not be opened.
 fn item<C>(
     tree: &Tree,
     entry: &Entry,
     scan: Scan<'_>,
+    file: Option<File>,
     read: &mut dyn FnMut(&File) -> Result<C>,
 ) -> Result<Option<Item<C>>> {
-    let open = || rights::with(tree.user.as_ref(), || tree.open(entry));
-    let file = match matches!(entry.kind, Kind::File | Kind::Directory).then(open).transpose() {
-        Err(error) if !scan.is_frozen && is_change(&error) => None,
-        file => file?,
-    };
     let form = match (&entry.kind, &file) {
         (Kind::File, Some(file)) if !(scan.omits_checkpoints && is_checkpoint(file)) => {
             Form::File(read(file).with_context(|| tree.shown(entry))?)
@@ -171,19 +273,64 @@ fn item<C>(
         (Kind::Special(kind, device), _) => Form::Special(*kind, *device),
     };
     let mut attributes = entry.attributes(file.as_ref())?;
-    let origin = attributes.extended.iter().find(|(name, _)| *name == Arg::from(ORIGIN));
-    let origin = origin.and_then(|(_, it)| it[..].try_into().ok()).map_or(0, u64::from_le_bytes);
+    let (number, born) = entry.identity(file.as_ref(), scan.is_copy, &attributes);
     attributes.extended.retain(|(name, _)| Attributes::is_users(name.as_bytes()));
     // An ACL can take away the permission to set the others, so it comes last.
     attributes.extended.sort_by(|one, other| other.0.as_bytes().cmp(one.0.as_bytes()));
-    let number = if scan.is_copy { origin } else { entry.stat.st_ino };
-    Ok(Some(Item { form, attributes, number, same_as: None }))
+    Ok(Some(Item { form, attributes, number, born, same_as: None }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::os::unix::fs::{FileExt, MetadataExt};
+
+    #[test]
+    fn a_neighbour_may_remove_and_replace_entries_during_a_freeze() -> Result<()> {
+        let top = tempfile::tempdir()?;
+        let path = |name| top.path().join(name);
+        std::fs::create_dir(path("directory"))?;
+        for name in ["a", "directory/file", "new", "removed", "replaced"] {
+            std::fs::write(path(name), name)?;
+        }
+        let tree = Tree::new(File::open(&top)?, top.path(), None);
+        let listing = Scanner::default().scan(&tree, Scan::ORIGINAL, &mut |file| {
+            let text = std::io::read_to_string(file)?;
+            if text == "a" {
+                std::fs::remove_dir_all(path("directory"))?;
+                std::fs::remove_file(path("removed"))?;
+                std::fs::rename(path("new"), path("replaced"))?;
+            }
+            Ok(text)
+        })?;
+        assert!(listing.keys().eq(["", "a", "directory", "replaced"].map(Path::new)));
+        assert_eq!(listing[Path::new("replaced")].form, Form::File("new".into()));
+        Ok(())
+    }
+
+    #[test]
+    fn a_file_that_is_not_read_again_gets_its_new_access_time() -> Result<()> {
+        let top = tempfile::tempdir_in("/var/tmp")?;
+        let (path, mut scanner) = (top.path().join("file"), Scanner::default());
+        std::fs::write(&path, "text")?;
+        let tree = Tree::new(File::open(&top)?, top.path(), None);
+        let mut accessed = |reads: &mut u32| {
+            let listing = scanner.scan(&tree, Scan::ORIGINAL, &mut |_| {
+                *reads += 1;
+                Ok(())
+            });
+            listing.expect("scanned")[Path::new("file")].attributes.accessed
+        };
+        // The coarse clock has to pass the file's ctime first.
+        let mut reads = 0;
+        let _ = (1..100_000).find(|scans| {
+            accessed(&mut reads);
+            reads < *scans
+        });
+        std::fs::read(&path)?;
+        assert_eq!(accessed(&mut reads), path.metadata().map(|it| (it.atime(), it.atime_nsec()))?);
+        Ok(())
+    }
 
     #[test]
     fn a_file_is_read_again_only_if_it_may_have_changed() {
