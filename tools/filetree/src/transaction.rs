@@ -107,8 +107,8 @@ impl<F: Fs> Transaction<F> {
     /// stay needs a [`crate::New::File`] with the result. It reads as the old content until it is
     /// written to.
     ///
-    /// This is [`Transaction::create_from`] if the file system has no hard links, or if new versions
-    /// are set aside, which takes all of their content.
+    /// This is [`Transaction::create_from`] if the file system has no hard links, or if new
+    /// versions are set aside, which takes all of their content.
     pub fn edit(&mut self, path: &Path, seen: &Stat) -> Result<Staged> {
         let (staged, sets_aside) = (self.create(path)?, self.options.sets_aside);
         self.stage(path, |staging, site| {

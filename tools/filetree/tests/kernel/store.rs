@@ -1,0 +1,136 @@
+//! Kept versions and recovery.
+
+use crate::rig::{as_user, mount, names, with_mounts, Rig};
+use holon_filetree::{Error, New, Options, Problem, Retention};
+use std::fs;
+use std::time::Duration;
+
+#[test]
+fn restoring_overwrites_only_on_request_and_keeps_that_too() {
+    as_user(|rig| {
+        rig.write("a/file", "first");
+        let id = rig.replace("a/file", "second");
+        let listed = rig.store.list().expect("listed");
+        assert_eq!((&listed[0].id, listed[0].files, listed[0].job), (&id, 1, Some(7)));
+        assert_eq!(listed[0].origin, Some(rig.origin()));
+        let outcome = rig.store.restore(&id, &rig.top, &[], false).expect("restored");
+        assert_eq!(outcome.problems, [("a/file".into(), Problem::Conflict)]);
+        assert_eq!(rig.read("a/file"), "second");
+        let outcome = rig.store.restore(&id, &rig.top, &["a".into()], true).expect("restored");
+        assert_eq!(rig.read("a/file"), "first");
+        assert_eq!(rig.previous(&outcome.kept.expect("kept"), "a/file"), "second");
+        fs::remove_dir_all(rig.top.join("a")).expect("removed");
+        assert!(rig.store.restore(&id, &rig.top, &[], false).expect("restored").is_complete());
+        assert_eq!(rig.read("a/file"), "first");
+        rig.store.free(&id).expect("freed");
+        for id in [&id, "..", ""] {
+            assert!(matches!(rig.store.free(id), Err(Error::Unknown(_))), "{id}");
+        }
+    });
+}
+
+#[test]
+fn expiry_takes_the_oldest_but_not_what_was_just_promised() {
+    as_user(|rig| {
+        rig.write("file", "0");
+        let ids = ["1", "2", "3"].map(|it| rig.replace("file", it));
+        let expire = |bytes, promised| {
+            let expired = rig.store.expire(&Retention { bytes, promised, ..Retention::DEFAULT });
+            Vec::from_iter(expired.expect("expired").into_iter().map(|it| it.id))
+        };
+        assert!(expire(0, Retention::DEFAULT.promised).is_empty());
+        assert_eq!(expire(rig.store.list().expect("listed")[2].bytes, Duration::ZERO), ids[..2]);
+        fs::rename(rig.kept.join(&ids[2]), rig.kept.join("1000")).expect("renamed");
+        assert_eq!(expire(u64::MAX, Retention::DEFAULT.promised), ["1000"]);
+    });
+}
+
+#[test]
+fn entries_of_the_previous_release_can_be_restored() {
+    as_user(|rig| {
+        rig.write("../earlier/444-1700000000123/a/file", "old");
+        let store = rig.store.clone().with_earlier(&rig.top.with_file_name("earlier"));
+        let kept = store.list().expect("listed").remove(0);
+        assert_eq!((kept.job, kept.time, kept.files), (Some(444), (1_700_000_000, 123_000_000), 1));
+        assert!(store.restore(&kept.id, &rig.top, &[], false).expect("restored").is_complete());
+        assert_eq!(rig.read("a/file"), "old");
+        store.free(&kept.id).expect("freed");
+        assert_eq!(store.list().expect("listed"), []);
+    });
+}
+
+#[test]
+fn a_deposit_counts_only_when_it_is_finished() {
+    as_user(|rig| {
+        let [dropped, finished] = [(); 2].map(|()| rig.store.put(rig.origin()).expect("begun"));
+        for it in [&dropped, &finished] {
+            fs::write(it.path().join("file"), "lost").expect("written");
+        }
+        let id = finished.finish().expect("finished");
+        drop(dropped);
+        assert!(rig.store.recover(None).expect("recovered").is_empty());
+        assert_eq!((rig.previous(&id, "file"), names(&rig.kept)), ("lost".into(), vec![id]));
+    });
+}
+
+#[test]
+fn recovery_ends_interrupted_transactions_in_a_renamed_top() {
+    as_user(|rig| {
+        rig.write("file", "old");
+        let [mut staged, mut applied] = [(); 2].map(|()| rig.begin(Options::all_or_nothing()));
+        rig.file(&mut staged, "file", "never");
+        let change = rig.file(&mut applied, "file", "new");
+        drop((staged, applied.apply(vec![change]).expect("applied")));
+        let top = rig.top.with_file_name("renamed");
+        fs::rename(&rig.top, &top).expect("renamed");
+        assert!(rig.store.recover(None).expect("tried").iter().all(|it| it.result.is_err()));
+        let mut all = rig.store.recover(Some(&top)).expect("recovered").into_iter();
+        let mut next = || all.next().expect("a transaction").result.expect("ended");
+        assert_eq!(next(), None);
+        assert_eq!(rig.previous(&next().and_then(|it| it.kept).expect("kept"), "file"), "old");
+        assert_eq!(names(&top), ["file"]);
+    });
+}
+
+#[test]
+fn a_damaged_journal_deletes_nothing() {
+    as_user(|rig| {
+        rig.write("file", "old");
+        let transaction = rig.begin(Options::all_or_nothing());
+        drop(transaction.apply(vec![rig.change("file", New::Removed)]).expect("applied"));
+        let id = names(&rig.kept).remove(0);
+        let path = rig.kept.join(&id).join("journal");
+        let journal = fs::read(&path).expect("read");
+        for len in 0..journal.len() {
+            fs::write(&path, &journal[..len]).expect("written");
+            assert!(rig.store.recover(None).expect("tried")[0].result.is_err());
+        }
+        fs::write(&path, journal).expect("written");
+        assert!(rig.store.recover(None).expect("recovered")[0].result.is_ok());
+        assert_eq!(rig.previous(&id, "file"), "old");
+    });
+}
+
+#[test]
+fn versions_wait_in_the_directory_while_the_store_is_full() {
+    with_mounts("store::versions_wait_in_the_directory_while_the_store_is_full", |outer| {
+        mount(&outer.kept, "256k");
+        let rig = Rig::new(outer.top.parent().expect("a parent"));
+        let old = "x".repeat(150_000);
+        rig.write("file", &old);
+        rig.write("../kept/filler", &old);
+        let id = rig.replace("file", "new");
+        for _ in 0..2 {
+            let result = rig.store.recover(None).expect("tried").remove(0).result;
+            assert!(result.expect("applied").expect("committed").leftover.is_some());
+        }
+        assert!(rig.store.list().expect("listed")[0].is_unfinished);
+        fs::create_dir(rig.top.join("into")).expect("created");
+        let outcome = rig.store.restore(&id, &rig.top.join("into"), &[], false);
+        assert!(outcome.expect("restored").is_complete() && rig.read("into/file") == old);
+        fs::remove_file(rig.kept.join("filler")).expect("removed");
+        assert_eq!(rig.store.recover(None).expect("recovered").len(), 1);
+        assert_eq!((rig.previous(&id, "file"), names(&rig.top).len()), (old, 2));
+        assert_eq!(rig.store.files(&id).expect("listed").len(), 1);
+    });
+}
