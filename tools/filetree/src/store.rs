@@ -9,7 +9,7 @@ use crate::error::{Context, Error, Result};
 use crate::fs::{Fs, Real, Rename, Stat, Time};
 use crate::journal::{Journal, Phase, Progress};
 use crate::site::Site;
-use crate::tree::{found, refusal, Tree};
+use crate::tree::{found, is_any, refusal, Tree};
 use rustix::io::Errno;
 use std::fs::DirBuilder;
 use std::io;
@@ -122,7 +122,7 @@ impl<F: Fs> Store<F> {
             for name in path.strip_prefix("/").map_err(|_| Errno::INVAL)? {
                 directory = match found(directory.directory(name))? {
                     Some(existing) => existing,
-                    None => directory.make(name).and_then(|it| directory.sync().map(|()| it))?,
+                    None => directory.make(name)?,
                 };
             }
             let stat = directory.own_stat()?;
@@ -131,6 +131,15 @@ impl<F: Fs> Store<F> {
             }
             if stat.mode & 0o077 != 0 {
                 fs.set_mode(&directory.handle, 0o700)?;
+            }
+            // Whoever has created it may have failed before its path was durable.
+            if fs.list(&directory.handle)?.is_empty() {
+                for ancestor in path.ancestors() {
+                    match Tree::at(&fs, ancestor)?.sync() {
+                        Err(it) if refusal(&it).is_some() || is_any(&it, &[Errno::ROFS]) => {}
+                        synced => synced?,
+                    }
+                }
             }
             Ok(directory)
         };
@@ -392,7 +401,8 @@ fn resume<F: Fs>(mut commit: Commit<F>) -> Result<Outcome> {
     // versions that it has moved to the store.
     site.unsynced.watch(&site.entry.directory).context("open", &site.path)?;
     site.unsynced.add_everything();
-    site.unsynced.sync().context("sync", &site.path)?;
+    // The first sync may report the error that ended that attempt. No data of it is trusted.
+    site.unsynced.sync().or_else(|_| site.unsynced.sync()).context("sync", &site.path)?;
     Ok(commit.run(true)?.finish())
 }
 
