@@ -30,6 +30,7 @@ pub(crate) fn run(args: &Args, drain: &DrainArgs) -> Result<u8, ApiError> {
         persist: drain.deadline.is_some(),
         force,
         allow_wait,
+        independent: drain.independent,
         reset_connections: drain.reset_connections,
         carry: (drain.carry || drain.no_carry).then_some(drain.carry),
     };

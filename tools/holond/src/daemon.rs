@@ -9,7 +9,7 @@ use crate::attach::{self, reattach};
 use crate::cluster::store::{self, STATE_DIR};
 use crate::cluster::{agreement, cordons, membership, Cluster};
 use crate::config::{self, Config};
-use crate::job::{adopt, failure, mirror, Jobs};
+use crate::job::{adopt, failure, mirror, writes, Jobs};
 use crate::join::Members;
 use crate::kernel::event::Event;
 use crate::kernel::{module, restart_block, Device};
@@ -133,6 +133,7 @@ pub fn run() -> Result<()> {
     }
     reattach::adopt(&daemon.jobs);
     adopt::run(&daemon.jobs);
+    writes::adopt(&daemon.jobs);
     if let Some(device) = daemon.node.device.clone() {
         for slot in device.peers_up()? {
             if daemon.node.config.node(slot).is_none() {

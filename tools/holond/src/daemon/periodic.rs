@@ -4,7 +4,7 @@ use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
-use crate::job::{end, fence, logout, logs, mirror, oom, service};
+use crate::job::{end, fence, logout, logs, mirror, oom, service, writes};
 use crate::relocate::checkpoint::stored;
 use crate::relocate::{carry, displace, settle};
 use crate::sched::{balance::Balance, placement};
@@ -94,7 +94,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
     let (mut sessions, mut poller) = (Exclusive::default(), Exclusive::default());
     let mut carrier = Exclusive::default();
-    let mut sweeper = Exclusive::default();
+    let (mut sweeper, mut recorder) = (Exclusive::default(), Exclusive::default());
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
@@ -122,6 +122,9 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
                 carrier.run(&daemon.relocator, carry::tick);
             }
             end::end_leftovers(&daemon.jobs);
+        }
+        if due.jobs || daemon.jobs.writes.is_watching() {
+            recorder.run(&daemon.jobs, writes::tick);
         }
         if count == 1 || count.is_multiple_of(SLOW_TICKS) {
             sessions.run(&daemon.jobs, |jobs| logout::reconcile(jobs));

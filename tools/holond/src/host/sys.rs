@@ -94,14 +94,14 @@ pub(crate) fn address<T>(pointer: *const T) -> u64 {
     pointer.expose_provenance() as u64
 }
 
-/// Takes over a descriptor that this process was started with.
+/// Takes over a descriptor that this process was started with, or that the kernel has sent it.
 pub(crate) fn take_fd(fd: RawFd) -> io::Result<OwnedFd> {
     nix::fcntl::fcntl(
         // SAFETY: the borrow lasts for the call; fcntl itself tells if the number is not open.
         unsafe { BorrowedFd::borrow_raw(fd) },
         nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::FD_CLOEXEC),
     )?;
-    // SAFETY: it is open, and by the contract with whoever started us it is ours alone.
+    // SAFETY: it is open, and by the contract with whoever passed it, it is ours alone.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -394,4 +394,50 @@ pub(crate) fn set_capabilities(
     // call.
     let result = unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) };
     Errno::result(result).map(drop)
+}
+
+/// Creates a fanotify group whose events carry no open files.
+pub(crate) fn fanotify_init(flags: u32) -> nix::Result<OwnedFd> {
+    // SAFETY: takes numbers only.
+    let fd = Errno::result(unsafe { libc::fanotify_init(flags, 0) })?;
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Changes a group's mark on a directory, its mount or its file system.
+pub(crate) fn fanotify_mark(
+    group: BorrowedFd<'_>,
+    flags: u32,
+    mask: u64,
+    directory: BorrowedFd<'_>,
+) -> nix::Result<()> {
+    let (group, directory) = (group.as_raw_fd(), directory.as_raw_fd());
+    // SAFETY: the kernel only reads the string, which is static.
+    let result = unsafe { libc::fanotify_mark(group, flags, mask, directory, c".".as_ptr()) };
+    Errno::result(result).map(drop)
+}
+
+/// Opens a directory with `O_PATH`, given the bytes of its `struct file_handle`.
+pub(crate) fn open_by_handle(mount: BorrowedFd<'_>, handle: &[u8]) -> nix::Result<OwnedFd> {
+    const LEN: usize = 8 + libc::MAX_HANDLE_SZ as usize;
+    #[repr(C, align(4))]
+    struct Handle([u8; LEN]);
+    let mut copy = Handle([0; LEN]);
+    copy.0.get_mut(..handle.len()).ok_or(Errno::EINVAL)?.copy_from_slice(handle);
+    let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC;
+    // SAFETY: the kernel only reads the handle, and refuses one that is longer than the buffer.
+    let fd = unsafe { libc::open_by_handle_at(mount.as_raw_fd(), (&raw mut copy).cast(), flags) };
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    Errno::result(fd).map(|fd| unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// The ID of the cgroup in which a task runs or has exited.
+pub(crate) fn cgroup_of(pidfd: BorrowedFd<'_>) -> Option<u64> {
+    // The first version of `struct pidfd_info`, which begins with the mask and the cgroup.
+    let mut info = [0_u64; 8];
+    let request = nix::request_code_readwrite!(0xff, 11, size_of_val(&info));
+    info[0] = (libc::PIDFD_INFO_CGROUPID | libc::PIDFD_INFO_EXIT).into();
+    // SAFETY: the kernel accesses only as many bytes as the request says, which the array has.
+    Errno::result(unsafe { libc::ioctl(pidfd.as_raw_fd(), request, info.as_mut_ptr()) }).ok()?;
+    (info[0] & u64::from(libc::PIDFD_INFO_CGROUPID) != 0).then_some(info[1])
 }

@@ -1,13 +1,17 @@
-//! Keeps the terminals of jobs in systemd's file descriptor store across a daemon restart.
+//! Keeps the terminals of jobs, and the watch on their files, in systemd's file descriptor store
+//! across a daemon restart.
 //!
 //! Closing the master of a terminal hangs it up, so systemd holds a copy. Descriptors that came
 //! from users are never stored, because closing one could block systemd.
 
 use crate::host::sys;
+use parking_lot::Mutex;
 use sd_notify::NotifyState;
 use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::LazyLock;
 
 const PREFIX: &str = "terminal-";
+const WATCH: &str = "writes";
 
 fn name(job: u32) -> String {
     format!("{PREFIX}{job}")
@@ -35,18 +39,37 @@ pub(crate) fn forget(job: u32) {
     }
 }
 
-/// Takes the terminals that systemd has passed to this daemon, with their jobs. Call it only once.
+/// Stores the fanotify group that records the writes of jobs. Its events queue up during a restart.
+pub(super) fn keep_watch(group: BorrowedFd<'_>) {
+    let state = [NotifyState::FdStore, NotifyState::FdName(WATCH), NotifyState::Custom("FDPOLL=0")];
+    if let Err(error) = sd_notify::notify_with_fds(&state, &[group]) {
+        log::warn!("cannot store the watch on the files of jobs with systemd: {error}");
+    }
+}
+
+/// Removes that group from the store.
+pub(super) fn forget_watch() {
+    if let Err(error) = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(WATCH)])
+    {
+        log::warn!("cannot remove the watch on the files of jobs from systemd's store: {error}");
+    }
+}
+
+/// What systemd has passed to this daemon, and nobody has taken yet.
+static PASSED: LazyLock<Mutex<Vec<(String, OwnedFd)>>> = LazyLock::new(|| {
+    let all = sd_notify::listen_fds_with_names()
+        .inspect_err(|error| log::warn!("cannot recover descriptors from systemd: {error}"));
+    let own = |(fd, name): (_, String)| Some((name, sys::take_fd(fd).ok()?));
+    Mutex::new(all.into_iter().flatten().filter_map(own).collect())
+});
+
+/// Takes the terminals that systemd has passed to this daemon, with their jobs.
 pub(crate) fn take() -> Vec<(u32, OwnedFd)> {
-    let kept = match sd_notify::listen_fds_with_names() {
-        Ok(kept) => kept,
-        Err(error) => {
-            log::warn!("cannot recover the terminals of jobs from systemd: {error}");
-            return Vec::new();
-        }
-    };
-    let terminal = |(fd, name): (_, String)| {
-        let fd = sys::take_fd(fd).ok()?;
-        Some((name.strip_prefix(PREFIX)?.parse().ok()?, fd))
-    };
-    kept.filter_map(terminal).collect()
+    let terminal = |(name, fd): (String, _)| Some((name.strip_prefix(PREFIX)?.parse().ok()?, fd));
+    PASSED.lock().extract_if(.., |(name, _)| name != WATCH).filter_map(terminal).collect()
+}
+
+/// Takes the group that [`keep_watch`] has stored.
+pub(super) fn take_watch() -> Option<OwnedFd> {
+    PASSED.lock().extract_if(.., |(name, _)| name == WATCH).last().map(|(_, fd)| fd)
 }

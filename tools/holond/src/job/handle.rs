@@ -23,6 +23,7 @@ pub(crate) struct Jobs {
     pub(crate) execs: exec::Execs,
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
+    pub(crate) writes: super::writes::Recorder,
     pub(crate) absences: super::lent::Absences,
     pub(crate) memory_victims: lost_memory::Victims,
     /// Writes back the carried directories of a job whose processes have exited. It returns false
@@ -51,6 +52,7 @@ impl Jobs {
             execs: exec::Execs::default(),
             restartables: Restartables::default(),
             commands: Commands::default(),
+            writes: super::writes::Recorder::new(&cluster.node.state_dir),
             absences: Default::default(),
             memory_victims: lost_memory::Victims::default(),
             deliver_results: Default::default(),

@@ -42,5 +42,6 @@ pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod stdio;
 pub(crate) mod streams;
+pub(crate) mod writes;
 
 pub(crate) use handle::Jobs;

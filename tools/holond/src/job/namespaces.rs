@@ -2,6 +2,7 @@
 
 use super::init_handle::InitHandle;
 use super::requests::{ReadClocks, ReadJobClocks};
+use super::writes::Scope;
 use super::{address, aliases, end, fence, inits, pids, service, Jobs};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::GetJob;
@@ -9,6 +10,7 @@ use crate::cluster::store;
 use crate::host::cgroup::Instance;
 use crate::host::clock::{self, Clocks};
 use crate::host::{mounts, shortage};
+use crate::init::carried::Source;
 use crate::init::proto::{InitConfig, InitReply, InitRequest, Portable, View};
 use crate::init::sandbox;
 use crate::restore::failed_at;
@@ -186,7 +188,20 @@ fn create(
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);
     }
+    jobs.writes.begin(record, instance, init.pid, &scope(&config.view));
     Ok(init)
+}
+
+/// The parts of this node's disk that a job with this view can change.
+fn scope(view: &View) -> Scope {
+    match view {
+        View::Own | View::Served | View::Returned(_) | View::CarriedBack(_) => Scope::Disk,
+        View::Tree | View::Displaced(_) => Scope::Originals(Vec::new()),
+        View::Portable(Portable { carried, .. }) => {
+            let originals = carried.iter().filter(|it| matches!(it.source, Source::Original(_)));
+            Scope::Originals(originals.map(|it| it.path().to_owned()).collect())
+        }
+    }
 }
 
 /// The clocks that a job's processes read on this node.

@@ -2,8 +2,10 @@
 
 use super::usage::{directory_of, entries, is_writable, target};
 use crate::host::cgroup;
+use crate::job::writes;
 use crate::relocate::check::Candidate;
 use crate::relocate::digest::path_of;
+use crate::relocate::requests::Blocked;
 use crate::relocate::Relocator;
 use crate::rpc::{request, ACTION_TIME};
 use anyhow::Result;
@@ -79,6 +81,22 @@ pub(super) fn written_by_others(
     let is_file =
         |path: &&PathBuf| is_inside(path) && path.symlink_metadata().is_ok_and(|it| it.is_file());
     Ok(here.chain(job.written_elsewhere.iter().filter(is_file).cloned()).collect())
+}
+
+/// Tells the record of writes that the job is frozen for a stored checkpoint.
+pub(in crate::relocate) fn mark_checkpoint(it: &Relocator, job: &Candidate) -> Result<(), Blocked> {
+    // The plan of the freeze has the same directories.
+    let of_plan = job.plan.as_ref().map(|plan| plan.directories.clone());
+    let tops = of_plan.unwrap_or_else(|| writes::originals(&job.record));
+    if tops.is_empty() {
+        return Ok(());
+    }
+    let mut links = job.links()?;
+    links.retain(|it| it.parent().is_some_and(|it| it.ends_with("map_files")) && is_writable(it));
+    let mut mapped: Vec<_> = links.iter().filter_map(|link| target(link)).collect();
+    mapped.retain(|path| tops.iter().any(|top| path.starts_with(top)));
+    it.jobs.writes.mark(&job.record, (job.init.instance, job.init.pid), &tops, &mapped);
+    Ok(())
 }
 
 fn links(pid: i32) -> Vec<PathBuf> {

@@ -1,0 +1,196 @@
+//! The rules of a history, and trials of the kernel's events, which need root.
+
+use super::fanotify::{self, Event, MountUsers};
+use super::history::Writer;
+use super::*;
+use crate::cluster::record::tests::record;
+use std::process::Command;
+
+fn history() -> History {
+    let mut history = History::new("now", 1);
+    (history.head.is_durable, history.head.tops) = (true, vec!["/w".into()]);
+    history.head.mounts = vec!["/".into()];
+    history.resume("boot", 1);
+    history
+}
+
+fn note(history: &mut History, path: &str, writer: Writer, now: Time) -> bool {
+    history.note(Path::new(path), path.ends_with('/'), writer, now).is_some()
+}
+
+fn author(history: &History, path: &str, changed: Time) -> Author {
+    history.author(Path::new(path), history.time_of(1, 0), changed)
+}
+
+#[test]
+fn only_the_writes_after_the_checkpoint_count() {
+    let mut history = history();
+    assert!(note(&mut history, "/w/before", Writer::Job, 5));
+    history.mark(1, 10);
+    for (path, writer) in [
+        ("/w/before", Writer::Other),
+        ("/w/job", Writer::Job),
+        ("/w/both", Writer::Job),
+        ("/w/both", Writer::Other),
+        ("/w/renamed/", Writer::Job),
+        ("/w/renamed/edited", Writer::Other),
+        ("/w/doubt", Writer::Job),
+        ("/w/doubt", Writer::Unknown),
+    ] {
+        // The clock has been set back.
+        assert!(note(&mut history, path, writer, 7), "{path}");
+    }
+    assert!(!note(&mut history, "/w/job", Writer::Job, 12), "it is stored once");
+    assert!(!note(&mut history, "/elsewhere", Writer::Other, 12));
+    for (path, expected) in [
+        ("/w/before", Author::Other),
+        ("/w/job", Author::Job),
+        ("/w/both", Author::Both),
+        ("/w/renamed/a/b", Author::Job),
+        ("/w/renamed/edited", Author::Both),
+        ("/w/doubt", Author::Unknown),
+        ("/w/without-event", Author::Unknown),
+    ] {
+        assert_eq!(author(&history, path, 12), expected, "{path}");
+    }
+}
+
+#[test]
+fn an_entry_that_was_rolled_back_is_the_users_until_the_job_writes_it_again() {
+    let mut history = history();
+    history.mark(1, 10);
+    note(&mut history, "/w/a", Writer::Job, 11);
+    note(&mut history, "/w/a", Writer::Rollback, 12);
+    assert_eq!(author(&history, "/w/a", 12), Author::Job, "the rollback may have been interrupted");
+    note(&mut history, "/w/a", Writer::Other, 13);
+    assert_eq!(author(&history, "/w/a", 13), Author::Other);
+    assert!(note(&mut history, "/w/a", Writer::Job, 14));
+    assert_eq!(author(&history, "/w/a", 14), Author::Both);
+}
+
+#[test]
+fn after_an_overflow_nothing_is_known_until_the_next_checkpoint() {
+    let overflows: [fn(&mut History); 2] = [
+        |history| history.lose(12),
+        |history| {
+            for number in 0..70_000 {
+                note(history, &format!("/w/{number}"), Writer::Job, 12);
+            }
+            assert!(history.limit() && history.count() == 0);
+        },
+    ];
+    for overflow in overflows {
+        let mut history = history();
+        history.mark(1, 10);
+        overflow(&mut history);
+        note(&mut history, "/w/a", Writer::Job, 13);
+        assert_eq!(author(&history, "/w/a", 13), Author::Unknown);
+        history.mark(1, 20);
+        note(&mut history, "/w/a", Writer::Job, 21);
+        assert_eq!(author(&history, "/w/a", 21), Author::Job);
+    }
+}
+
+#[test]
+fn a_torn_file_is_read_up_to_the_power_cut() {
+    let state = tempfile::tempdir().expect("a directory");
+    let mut journal = Journal::new(state.path(), 7, history());
+    journal.change(|history| history.mark(1, 10 * SECOND));
+    for path in ["/w/stored", "/w/torn"] {
+        let line = journal.history.note(Path::new(path), false, Writer::Job, 20 * SECOND);
+        journal.push(line);
+    }
+    journal.write();
+    let bytes = fs::read(journal.path()).expect("read");
+    fs::write(journal.path(), &bytes[..bytes.len() - 5]).expect("written");
+    let mut history = Journal::load(state.path(), 7).history;
+    history.stop_at_boot(30 * SECOND);
+    let at = |path, seconds: i64| author(&history, path, seconds * SECOND);
+    assert_eq!([at("/w/stored", 21), at("/w/stored", 31)], [Author::Job, Author::Both]);
+    assert_eq!([at("/w/torn", 20), at("/w/torn", 31)], [Author::Blind, Author::Other]);
+    assert_eq!([at("/w/torn", 15), at("/w/torn", 9)], [Author::Unknown, Author::Blind]);
+}
+
+/// A directory on a watched file system, or `None` without the rights for that.
+fn watched() -> Option<(tempfile::TempDir, Group)> {
+    let top = tempfile::tempdir_in("/dev/shm").ok()?;
+    let mut group = Group::new().ok()?;
+    group.watch(mount_of(&fanotify::mounts(), top.path())?).ok()?;
+    Some((top, group))
+}
+
+fn shell(directory: &Path, script: &str) {
+    let status = Command::new("sh").args(["-ec", script]).current_dir(directory).status();
+    assert!(status.expect("started").success());
+}
+
+#[test]
+fn the_kernel_names_the_cgroup_of_a_process_that_has_been_reaped() {
+    let Some((top, mut group)) = watched() else { return };
+    shell(top.path(), "echo >a; mv a b; mkdir c d; chmod 700 c; echo >d/e; rm -r d; : >>b");
+    let batch = group.read(|path| path.starts_with(top.path()) && path != top.path());
+    assert!(!batch.is_incomplete);
+    let own = rustix::process::pidfd_open(
+        rustix::process::getpid(),
+        rustix::process::PidfdFlags::empty(),
+    );
+    let own = crate::host::sys::cgroup_of(own.expect("a pidfd").as_fd());
+    assert!(own.is_some() && batch.events.iter().all(|it| it.cgroup == own));
+    let describe = |it: &Event| {
+        let name = it.path.strip_prefix(top.path()).expect("inside").display();
+        format!("{name}{}{}", if it.is_tree { "/" } else { "" }, if it.is_close { "?" } else { "" })
+    };
+    let seen: std::collections::BTreeSet<_> = batch.events.iter().map(describe).collect();
+    assert_eq!(Vec::from_iter(seen), ["a", "b", "b?", "c", "d", "d/"]);
+}
+
+#[test]
+fn a_mount_reveals_the_threads_that_use_it() {
+    let Some((top, _)) = watched() else { return };
+    let users = MountUsers::new([top.path().to_owned()].into_iter()).expect("a group");
+    fs::write(top.path().join("a"), "x").expect("written");
+    assert!(users.threads().contains(&nix::unistd::gettid().as_raw()));
+}
+
+#[test]
+fn a_write_back_is_the_work_of_its_job_and_a_restart_loses_nothing() {
+    let Some((top, _)) = watched() else { return };
+    let (state, tops) = (tempfile::tempdir().expect("a directory"), [top.path().to_owned()]);
+    let (recorder, jobs) = (Recorder::new(state.path()), [record(7, 0), record(8, 0)]);
+    let checkpoint =
+        Stored { number: 1, taken: crate::host::time::now_rfc3339(), ..Stored::default() };
+    // Without a reader, the last events are still queued at the restart.
+    recorder.0.has_reader.store(true, Ordering::Relaxed);
+    for job in &jobs {
+        recorder.mark(job, (Instance { job: job.job, restarts: 0 }, 0), &tops, &[]);
+    }
+    let write = |name| fs::write(top.path().join(name), "x").expect("written");
+    let guard = recorder.on_behalf_of(&jobs[0], top.path(), Purpose::WriteBack);
+    ["result", "both"].into_iter().for_each(write);
+    drop(guard);
+    ["thesis", "both"].into_iter().for_each(write);
+    let authors = |recorder: &Recorder, job| {
+        let writes = recorder.since(job, &checkpoint, top.path()).expect("recorded");
+        ["result", "both", "thesis"].map(|name| writes.of(Path::new(name), (0, 0)))
+    };
+    let restarted = Recorder::new(state.path());
+    let group = recorder.0.state.lock().group.take();
+    restarted.load(group);
+    assert_eq!(authors(&restarted, &jobs[0]), [Author::Job, Author::Both, Author::Other]);
+    assert_eq!(authors(&restarted, &jobs[1]), [Author::Other; 3]);
+    assert!(restarted.since(&jobs[0], &checkpoint, Path::new("/proc")).is_none());
+    restarted.tidy(|job, _| job == 7);
+    assert!(restarted.0.state.lock().group.is_none(), "without a run, nothing is watched");
+    assert_eq!(fs::read_dir(state.path().join(DIR)).expect("listed").count(), 1);
+}
+
+#[test]
+fn a_daemon_that_was_stopped_has_missed_events() {
+    let state = tempfile::tempdir().expect("a directory");
+    let mut journal = Journal::new(&state.path().join(DIR), 7, history());
+    note(&mut journal.history, "/w/a", Writer::Job, 5);
+    journal.change(|it| (it.head.boot, it.head.mounts) = (Some(boot_id()), vec!["/none".into()]));
+    let recorder = Recorder::new(state.path());
+    recorder.load(None);
+    assert_eq!(author(&recorder.0.state.lock().journals[&7].history, "/w/a", 5), Author::Unknown);
+}
