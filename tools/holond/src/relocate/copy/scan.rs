@@ -144,14 +144,7 @@ impl<C: Clone> Scanner<C> {
         for entry in entries {
             let version = Version::of(&entry.stat);
             let item = if is_stub(scan, entry) {
-                let form = Form::Stub { is_directory: entry.kind == Kind::Directory };
-                Item {
-                    form,
-                    attributes: Attributes::default(),
-                    number: 0,
-                    born: None,
-                    same_as: None,
-                }
+                stub_item(entry)
             } else if let Some(&first) = first_names.get(&version.inode) {
                 let len = entry.stat.st_blocks.cast_unsigned().saturating_mul(512);
                 repeated_len = repeated_len.saturating_add(len);
@@ -170,13 +163,12 @@ impl<C: Clone> Scanner<C> {
                     None => open(tree, entry, scan)
                         .and_then(|it| item(tree, entry, scan, it, &mut read)),
                 };
+                // The other jobs in an original go on while this one is frozen.
+                let is_shared = scan.is_frozen && !scan.is_copy && is_quiet;
                 let mut item = match found {
                     Ok(Some(item)) => item,
                     Ok(None) => continue,
-                    // The other jobs in an original go on while this one is frozen.
-                    Err(error)
-                        if scan.is_frozen && !scan.is_copy && is_quiet && is_gone(&error) =>
-                    {
+                    Err(error) if is_shared && is_gone(&error) => {
                         let item = successor(tree, entry, scan, &mut read)?;
                         listing.extend(item.map(|item| (entry.path.clone(), item)));
                         continue;
@@ -215,6 +207,11 @@ fn walk(tree: &Tree, scan: Scan<'_>) -> Result<Walked> {
 fn is_stub(scan: Scan<'_>, entry: &Entry) -> bool {
     let is_top = entry.path.as_os_str().is_empty();
     !is_top && (scan.is_copy && stub::is_stub(entry.stat.st_uid) || !(scan.takes)(&entry.path))
+}
+
+fn stub_item<C>(entry: &Entry) -> Item<C> {
+    let form = Form::Stub { is_directory: entry.kind == Kind::Directory };
+    Item { form, attributes: Attributes::default(), number: 0, born: None, same_as: None }
 }
 
 /// Whether an entry has been removed or replaced. One that is leased is still there.

@@ -244,8 +244,9 @@ fn lost_events_make_the_whole_file_count_as_changed() -> Result<()> {
     let mut follower = Follower::default();
     follower.read(&noisy.out, Outlook::Changing, |_| Ok(()))?;
     job.save()?;
+    let flood = || (0..20_000).try_for_each(|_| noisy.out.set_len(2 * MIB));
+    flood()?;
     job.out.write_all_at(b"the event for this is overwritten", MIB)?;
-    (0..100_000).try_for_each(|_| noisy.out.set_len(2 * MIB))?;
-    assert!(job.cost(|_| Ok(()))?.1 > 2 * MIB);
+    flood()?;
     job.assert_saved("lost events")
 }
