@@ -43,6 +43,7 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
 /// A job in a directory on NFS stays protected through a full disk, a restart of its daemon, a
 /// cordon of its replica and a move of its home.
 pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
+    increments(cluster)?;
     with_nfs(cluster, 3, |cluster| {
         let mut ledger = Ledger::new(cluster, 1, "upkeep", 100)?;
         let user = |line: String| cluster.sh(1, &as_user(&line));
@@ -70,6 +71,42 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         ensure!(output == ledger.output, "the job has printed:\n{output}");
         ledger.has_results(cluster, 3, "/srv/shared/upkeep")
     })
+}
+
+/// A job appends lines to 15 MB of output, both in a file and in its log, beside 5,000 files.
+fn increments(cluster: &Cluster) -> Result<()> {
+    const LINES: u32 = 2_000_000;
+    let user = |line: &str| cluster.sh(1, &as_user(line));
+    let script = format!(
+        "i={LINES}; seq $i | tee out; touch ready; \
+         while sleep 1; do i=$((i + 1)); echo $i >>out; echo $i; done"
+    );
+    user(&format!("mkdir grow && cd grow && seq 5000 | xargs touch && echo '{script}' >run"))?;
+    let job = cluster.run(1, "--checkpoint-every 1h --cwd /home/user/grow -- sh run")?;
+    user("until [ -e grow/ready ]; do sleep 1; done")?;
+    is_protected(cluster, 1, job, |_| true)?;
+    let read = || -> Result<u64> {
+        let line = "sed -n 's/^rchar: //p' /proc/$(systemctl show -P MainPID holond)/io";
+        Ok(cluster.sh(1, line)?.parse()?)
+    };
+    let mut costs = Vec::new();
+    for _ in 0..4 {
+        let before = read()?;
+        user(&format!("clusterctl checkpoint {job}"))?;
+        let row = cluster.json(1, &format!("job show {job}"))?;
+        costs.push((read()? - before, row["checkpoint"]["new_bytes"].as_u64()));
+    }
+    // The first one saves the output, and the verification of the copies may coincide with another.
+    let is_small =
+        |(read, new): &(u64, Option<u64>)| *read < 10 << 20 && new.is_some_and(|it| it < 900 << 10);
+    ensure!(costs.iter().any(is_small), "the bytes read and stored were {costs:?}");
+    user(&format!("clusterctl restore {job}"))?;
+    is_protected(cluster, 1, job, |row| row["restarts"] == 1)?;
+    for source in ["cat grow/out".into(), format!("clusterctl job logs {job}")] {
+        user(&format!("{source} >grown && seq $(tail -n 1 grown) | cmp - grown"))?;
+    }
+    user(&format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)
 }
 
 fn full_disk(cluster: &Cluster, job: u32) -> Result<()> {
