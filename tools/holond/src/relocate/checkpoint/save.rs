@@ -21,7 +21,7 @@ use crate::job::{end, held_log, inits, lost_memory};
 use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::relocate::check::{self, Candidate, PAUSE};
 use crate::relocate::requests::{Blocked, Cause};
-use crate::relocate::{carry, continuity, gather, ports, state, terminal, Relocator};
+use crate::relocate::{carry, continuity, gather, ordinary, ports, state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Context, Result};
 use baseline::Baseline;
 use ckpt::stored::Images;
@@ -235,6 +235,9 @@ impl Attempt<'_> {
         let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
         self.check_frozen(root, frozen)?;
         self.job.freeze_links()?;
+        if self.options.audience == Audience::Cluster {
+            ordinary::writers::mark_checkpoint(it, &self.job)?;
+        }
         let log = self.mark_log().context("cannot save its log").map_err(failed)?;
         let Self { job, writer, .. } = self;
         if let Some(state) = terminal::capture(it, root.job)? {
