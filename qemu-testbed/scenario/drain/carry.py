@@ -34,6 +34,10 @@ def log(job):
     return sh(f"clusterctl job logs {job}").splitlines()
 
 
+def status():
+    return " ".join(sh("clusterctl status 2>&1; true").split())
+
+
 def works(job):
     before = len(log(job))
     eventually(f"job {job} to write", lambda: len(log(job)) > before + 1)
@@ -158,6 +162,37 @@ def locks():
         eventually("the release", lambda: not is_locked())
 
 
+def shared():
+    """Jobs that work in one project, or append to one file at home, get no separate copies."""
+
+    def stay(jobs, directory, options=""):
+        said = " ".join(sh(f"clusterctl drain node1 {options} 2>&1; true").split())
+        assert "safe to power off: no" in said and "--independent" in said, said
+        for job, other in zip(jobs, reversed(jobs), strict=True):
+            assert f"it shares {directory} with job {other}" in said, said
+            same(show(job)["home"], "node1")
+
+    with files():
+        jobs = [start(name, WORK) for name in ("carry-one", "carry-two")]
+        stay(jobs, WORK, "--dry-run")
+        drain(jobs, "--dry-run --independent")
+        said = sh("clusterctl drain node1 --dry-run --allow-wait")
+        assert said.count("without its files: it shares") == 2 and "power off: yes" in said, said
+        for job in jobs:
+            finish(job)
+
+        # Each has the file open only for a moment, and a restart must not lose what is known.
+        jobs = [start("carry-table", HOME) for _ in range(2)]
+        sh("systemctl restart holond")
+        nodes_up = "clusterctl status -o json | jq '.nodes_up == .nodes_total'"
+        eventually("the other nodes", lambda: sh(nodes_up) == "true")
+        stay(jobs, HOME)
+        for job in jobs:
+            finish(job)
+        rows_written = len((HOME / "carry-table.out").read_text().splitlines())
+        same(rows_written, sum(len(log(job)) for job in jobs))
+
+
 def conflict():
     """A job cannot return, because its output has changed. Its waiting call fails."""
     with files():
@@ -167,12 +202,14 @@ def conflict():
         needs_the_disk(job)
         as_user("echo edited >carry-stuck.out", WORK)
         sh("clusterctl uncordon node1")
+        eventually("the warning", lambda: f"job {job} cannot return" in status())
         subprocess.run(["clusterctl", "job", "wait", str(job)], timeout=130 + LIMIT, check=False)
         *output, last = log(job)
         same(last, "carry-unused: Object is remote")
         events = sh(f"clusterctl events | grep -w {job}")
         assert "return-refused" in events and "file-unavailable" in events, events
         same((WORK / "carry-stuck.out").read_text(), "edited\n")
+        eventually("the warning", lambda: f"results of job {job} were not written" in status())
         # The results have to leave the node on which the job has ended.
         holder = show(job)["home"]
         said = sh(f"clusterctl drain {holder} 2>&1; clusterctl uncordon {holder}")

@@ -136,9 +136,9 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "rm -r /tmp/of-root").map(drop)
 }
 
-/// Ordinary jobs leave with their files, keep writing, and return.
+/// Ordinary jobs leave with their files, keep writing, and return. Those that cooperate stay.
 pub(crate) fn carry(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "drain/carry.py round_trip locks")
+    play(cluster, "drain/carry.py round_trip locks shared")
 }
 
 /// A job whose original files have changed stays away, and overwrites nothing.

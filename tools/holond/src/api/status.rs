@@ -154,6 +154,7 @@ fn alarms(
     }
     alarms.extend(replaced_nodes(api));
     alarms.extend(unprotected_jobs(api));
+    alarms.extend(crate::relocate::displace::warnings(&api.cluster));
     alarms.extend(crate::cluster::service::warnings(&api.cluster));
     alarms.extend(crate::cluster::siting::warnings(&api.cluster));
     alarms.extend(crate::volume::warnings(&api.cluster));

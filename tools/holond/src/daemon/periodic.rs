@@ -4,7 +4,7 @@ use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
 use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
 use crate::host::tasks;
-use crate::job::{end, fence, logout, logs, mirror, oom, service, writes};
+use crate::job::{end, fence, logout, logs, mirror, oom, service, stdio, writes};
 use crate::relocate::checkpoint::stored;
 use crate::relocate::{carry, displace, settle};
 use crate::sched::{balance::Balance, placement};
@@ -140,6 +140,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         }
         if count % DOUBT_TICKS == 0 {
             logs::remove_old(&daemon.jobs);
+            stdio::clear_set_id_of_logs();
         }
         monitor::tick(&daemon.swap);
         if count % WIRE_TICKS == 0 {

@@ -48,6 +48,8 @@ pub(super) struct Candidate {
     pub(super) remote_sockets: HashSet<u64>,
     /// The result of [`writers::written_elsewhere`], if it has a plan.
     pub(super) written_elsewhere: Vec<PathBuf>,
+    /// The result of [`writers::written_by`], likewise.
+    pub(super) written: Vec<PathBuf>,
 }
 
 impl Candidate {
@@ -152,6 +154,7 @@ pub(super) fn for_checkpoint(
 fn add_plan(it: &Relocator, job: &mut Candidate) -> Result<(), Blocked> {
     if job.record.takes_files {
         job.written_elsewhere = writers::written_elsewhere(it, job.record.job);
+        job.written = writers::written_by(it, job);
         job.plan = Some(plan::make(job, None)?);
     }
     Ok(())
@@ -196,6 +199,7 @@ pub(super) fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Cand
         copies_state,
         remote_sockets: HashSet::new(),
         written_elsewhere: Vec::new(),
+        written: Vec::new(),
     };
     if candidate.record.uses_home_disk() {
         candidate.nfs.retain(|it| !it.is_served_here());

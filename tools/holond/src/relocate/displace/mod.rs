@@ -15,7 +15,7 @@ mod transfer;
 
 pub(super) use disk::{persist, require_disk};
 pub(super) use periodic::State;
-pub(crate) use periodic::{save_temporary_files, tick, unsaved_temporary_files};
+pub(crate) use periodic::{save_temporary_files, tick, unsaved_temporary_files, warnings};
 pub(super) use survey::UsedFile;
 pub(super) use temporary::Uptime;
 pub(super) use transfer::{arriving, check, provide_files, register, send_content};

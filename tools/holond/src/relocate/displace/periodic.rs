@@ -4,12 +4,15 @@ use super::temporary::Store;
 use super::{disk, placeholders, temporary};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::store::STATE_DIR;
+use crate::cluster::Cluster;
 use crate::host::tasks;
 use crate::relocate::requests::MoveHome;
 use crate::relocate::{source, Relocator};
+use crate::rpc::{request, QUERY_TIME};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,6 +45,44 @@ struct Return {
     not_before: Option<Instant>,
     failures: u32,
     reason: String,
+}
+
+/// Asks a temporary home which jobs keep failing to return. Release 0.2.0 does not know this.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ListStuckJobs;
+request!(ListStuckJobs => Vec<u32>);
+
+pub(super) fn register(relocator: &Arc<Relocator>) {
+    relocator.cluster.handlers.add(relocator, |it, _: ListStuckJobs, _| {
+        let returns = it.displaced.returns.lock();
+        let stuck = returns.iter().filter(|(_, it)| it.failures >= REPORTED_FAILURE);
+        Ok(stuck.map(|(job, _)| *job).collect())
+    });
+}
+
+/// The jobs that cannot return, and those whose results cannot be written back. All users can read
+/// this, so it names no file.
+pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
+    let (mut away, mut kept) = (Vec::new(), Vec::new());
+    for record in cluster.state().jobs.all() {
+        let job = record.job;
+        if !record.state.is_over() {
+            away.extend(record.disk_node.map(|disk| (job, record.home, disk)));
+        } else if record.has_conflict() {
+            kept.push(format!(
+                "the results of job {job} were not written back: see `clusterctl job show {job}`"
+            ));
+        }
+    }
+    let mut homes = cluster.all_up();
+    homes.retain(|slot| away.iter().any(|(_, home, _)| home == slot));
+    let replies = cluster.call_each(&homes, &ListStuckJobs, QUERY_TIME);
+    let stuck: Vec<u32> = replies.into_iter().flat_map(|(_, it)| it.unwrap_or_default()).collect();
+    let describe = |(job, _, disk)| {
+        let name = cluster.node.config.name(disk);
+        format!("job {job} cannot return to {name}: see `clusterctl job move {job} --to {name}`")
+    };
+    away.into_iter().filter(|(job, ..)| stuck.contains(job)).map(describe).chain(kept).collect()
 }
 
 /// Called once a second while the node has jobs or their records change. It may block.
@@ -203,6 +244,29 @@ mod tests {
         let job = |state| JobRecord { state, disk_node: Some(0), ..record(7, 1) };
         assert!(may_return(&job(JobState::Lost), 0) && !may_return(&job(JobState::Ended), 0));
         assert!(!may_return(&job(JobState::Running), 2));
+    }
+
+    #[test]
+    fn a_job_that_cannot_return_and_results_in_conflict_are_reported() {
+        use crate::cluster::carried::Carried;
+        let daemon = crate::daemon::tests::daemon();
+        let copy = Carried { copy_on: Some(0), ..Carried::new(Path::new("/secret"), 1, true) };
+        let kept = Carried { problem: Some("/secret/a has changed".into()), ..copy.clone() };
+        for (job, carried) in [(5, copy), (6, kept)] {
+            let ended = JobRecord { state: JobState::Ended, ..record(job, 0) };
+            daemon.cluster.state().jobs.merge(JobRecord { carried: vec![carried], ..ended });
+        }
+        for (job, failures) in [(7, REPORTED_FAILURE), (8, 1)] {
+            daemon.cluster.state().jobs.merge(JobRecord { disk_node: Some(1), ..record(job, 0) });
+            let failed = Return { failures, ..Return::default() };
+            daemon.relocator.displaced.returns.lock().insert(job, failed);
+        }
+        let all = warnings(&daemon.cluster);
+        let subjects: Vec<_> = all.iter().filter_map(|it| it.split(':').next()).collect();
+        assert_eq!(
+            subjects,
+            ["job 7 cannot return to node2", "the results of job 6 were not written back"]
+        );
     }
 
     #[test]

@@ -150,6 +150,7 @@ fn update(
 
 /// Registers the request handlers of this module.
 pub(crate) fn register(relocator: &Arc<Relocator>) {
+    super::periodic::register(relocator);
     let handlers = &relocator.cluster.handlers;
     handlers.add(relocator, |it, CheckDisk { record, files }, _| {
         let find_all = |disk: Disk| files.iter().try_for_each(|file| disk.find(file).map(drop));

@@ -7,6 +7,7 @@
 pub(super) mod objects;
 pub(super) mod plan;
 mod selection;
+pub(super) mod sharing;
 #[cfg(test)]
 mod tests;
 mod usage;

@@ -6,6 +6,7 @@
 use super::selection::{can_be_copied, stored_len, Selection};
 use super::usage::Usage;
 use super::writers::written_by_others;
+use crate::host::restrictions::protection;
 use crate::host::{mounts, rights};
 use crate::init::carried::is_reserved;
 use crate::job::carried::ENTRIES_MAX;
@@ -90,7 +91,10 @@ pub(in crate::relocate) fn make(job: &Candidate, earlier: Option<&Plan>) -> Resu
 }
 
 fn survey(job: &Candidate, earlier: Option<&Plan>) -> Result<Plan> {
-    let (usage, account) = (Usage::of(job)?, &job.record.account);
+    let (mut usage, account) = (Usage::of(job)?, &job.record.account);
+    if earlier.is_none() {
+        usage.written.clone_from(&job.written);
+    }
     let point = |it: &Path| PathBuf::from(mounts::unescape(&it.to_string_lossy()));
     let points = mounts::table_of("self")?.iter().map(|it| point(&it.mount_point)).collect();
     let empty = || Plan { selection: Selection::new(points), ..Plan::default() };
@@ -138,6 +142,7 @@ impl Planner<'_> {
                 self.want(path);
             }
         }
+        usage.written.iter().for_each(|path| self.want_written(path));
         for path in &usage.searched {
             if let Some(data) = self.is_inside(path).then(|| readable(path)).flatten() {
                 self.plan.selection.add(path, &data);
@@ -182,6 +187,9 @@ impl Planner<'_> {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
             data => data?,
         };
+        if let Some(flag) = protection(path) {
+            bail!("it is {flag}, which a copy would not be");
+        }
         ensure!(can_be_copied(path, &data), "it is a device, or the job's user cannot read it");
         let directory = directory_for(path, &data);
         let width = self.plan.selection.width(directory);
@@ -224,6 +232,17 @@ impl Planner<'_> {
         }
     }
 
+    /// Takes a file that the job has written, even where no search would have found it.
+    fn want_written(&mut self, path: &Path) {
+        if self.plan.takes(path) || !self.can_carry(path) {
+            return;
+        }
+        let is_file = || path.symlink_metadata().is_ok_and(|it| it.is_file());
+        if is_file() {
+            self.want(path);
+        }
+    }
+
     /// Makes sure that a directory is, or is inside, a carried one.
     fn add_directory(&mut self, directory: &Path) -> Result<()> {
         let top = self.plan.directory_of(directory).map_or(directory, |it| it).to_owned();
@@ -254,7 +273,7 @@ impl Planner<'_> {
     }
 }
 
-fn is_of_the_node(path: &Path) -> bool {
+pub(super) fn is_of_the_node(path: &Path) -> bool {
     is_reserved(path) && !path.starts_with(SCREEN_SOCKETS) || path.starts_with(RETURNED_COPIES_DIR)
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The caller has the rights of the job's user. What that user cannot read is left out.
 
+use crate::host::restrictions::protection;
 use crate::job::carried::ENTRIES_MAX as COPIED_MAX;
 use nix::fcntl::{AtFlags, AT_FDCWD};
 use nix::unistd::{faccessat, AccessFlags};
@@ -186,5 +187,5 @@ pub(super) fn can_be_copied(path: &Path, data: &Metadata) -> bool {
     };
     // A running job may create a file of the same name again.
     let result = faccessat(AT_FDCWD, path, access, AtFlags::AT_EACCESS);
-    matches!(result, Ok(()) | Err(nix::errno::Errno::ENOENT))
+    matches!(result, Ok(()) | Err(nix::errno::Errno::ENOENT)) && protection(path).is_none()
 }

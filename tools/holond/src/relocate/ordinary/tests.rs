@@ -157,3 +157,12 @@ fn paths_are_found_inside_arguments() {
         assert!(found.contains(&word.as_bytes()), "{word}");
     }
 }
+
+#[test]
+fn a_file_that_the_job_has_written_is_taken_wherever_it_is() {
+    let files = ["home/.state/run", "results/table", "home/.state/other", "results/other"];
+    let disk = Disk::with(&files);
+    let written = [files[0], files[1], "home/removed"].map(|it| disk.path(it)).into();
+    let plan = disk.plan(&Usage { written, ..disk.usage("home", &[], &[]) }, None).expect("ok");
+    assert_eq!(disk.taken(&plan, &files), files[..2]);
+}

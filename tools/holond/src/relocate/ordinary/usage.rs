@@ -46,6 +46,8 @@ pub(super) struct Usage {
     pub(super) temporary: BTreeSet<PathBuf>,
     /// The directories in which programs look for files that are usually missing.
     pub(super) searched: Vec<PathBuf>,
+    /// The entries that the job is known to have written, the latest first.
+    pub(super) written: Vec<PathBuf>,
     /// When the job started, in seconds and nanoseconds.
     pub(super) started: (i64, i64),
 }
@@ -53,22 +55,27 @@ pub(super) struct Usage {
 impl Usage {
     pub(super) fn of(job: &Candidate) -> Result<Self> {
         let started: jiff::Timestamp = job.record.started.parse().context("its start time")?;
-        let mut usage = Self {
-            temporary: super::plan::TEMPORARY.map(PathBuf::from).into(),
-            searched: continuity::searched(job),
-            started: (started.as_second(), started.subsec_nanosecond().into()),
-            ..Self::default()
-        };
         let mut pids = cgroup::processes(job.init.instance)?;
         pids.retain(|pid| *pid != job.init.pid);
-        pids.sort_unstable();
-        pids.into_iter().for_each(|pid| usage.add_process(pid));
+        let mut usage = Self {
+            searched: continuity::searched(job),
+            started: (started.as_second(), started.subsec_nanosecond().into()),
+            ..Self::of_processes(pids)
+        };
         usage.open.remove(&log_path(job.record.job));
         if usage.open.keys().any(|path| is_master(path)) {
             let home = Path::new(&job.record.account.home);
             usage.named.extend(SESSION_FILES.map(|name| home.join(name)));
         }
         Ok(usage)
+    }
+
+    pub(super) fn of_processes(mut pids: Vec<i32>) -> Self {
+        let temporary = super::plan::TEMPORARY.map(PathBuf::from).into();
+        let mut usage = Self { temporary, ..Self::default() };
+        pids.sort_unstable();
+        pids.into_iter().for_each(|pid| usage.add_process(pid));
+        usage
     }
 
     fn add_process(&mut self, pid: i32) {

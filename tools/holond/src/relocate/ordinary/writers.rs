@@ -83,6 +83,15 @@ pub(super) fn written_by_others(
     Ok(here.chain(job.written_elsewhere.iter().filter(is_file).cloned()).collect())
 }
 
+/// The entries that a job has written last, the latest first.
+pub(in crate::relocate) fn written_by(it: &Relocator, job: &Candidate) -> Vec<PathBuf> {
+    /// Each costs a lookup in every plan.
+    const COUNT_MAX: usize = 2000;
+    let mut all = it.jobs.writes.written(&job.record);
+    all.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
+    all.into_iter().take(COUNT_MAX).map(|(path, _)| path).collect()
+}
+
 /// Tells the record of writes that the job is frozen for a stored checkpoint.
 pub(in crate::relocate) fn mark_checkpoint(it: &Relocator, job: &Candidate) -> Result<(), Blocked> {
     // The plan of the freeze has the same directories.

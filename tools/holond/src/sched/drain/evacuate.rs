@@ -2,7 +2,7 @@
 //! During a shutdown, processes that do not move are killed, so it retries until the deadline.
 
 use super::attempts::Attempts;
-use super::homes::Ways;
+use super::homes::{Separate, Ways};
 use super::observer::{Journal, Nobody, Observer};
 use super::plan::{self, Item};
 use super::run::Drain;
@@ -62,7 +62,8 @@ pub(crate) fn move_homes(jobs: &Jobs, carry: bool, end: Instant) -> Result<(), A
     let will_reboot = LazyCell::new(systemd::will_reboot);
     let may_wait = |it: &JobRecord| it.uses_home_disk() && !it.runs_again() && *will_reboot;
     let may_move = |it: &JobRecord| !it.uses_home_disk() || carry || may_wait(it);
-    let ways = |it: &JobRecord| Ways { carry, wait: may_wait(it), reset: false };
+    let separate = Separate::AsLastResort;
+    let ways = |it: &JobRecord| Ways { carry, wait: may_wait(it), reset: false, separate };
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     if !ours.iter().any(may_move) {
         return Ok(());

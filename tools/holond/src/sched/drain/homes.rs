@@ -10,12 +10,13 @@ use crate::job::{lent, Jobs};
 use crate::relocate::requests::{
     Belongings, Blocked, Cause, CheckLeave, ConfirmHome, LeaveHome, HAS_WORKSPACE, MOVE_TIME,
 };
-use crate::relocate::{attach_commands, CONCURRENT_MAX};
+use crate::relocate::{attach_commands, shared_directories, Shared, CONCURRENT_MAX};
 use crate::rpc::CallError;
 use holon_api::request::DrainSpec;
 use holon_api::rows::{JobFate, JobOutcome, ProcessRow};
 use holon_api::ApiError;
 use parking_lot::Mutex;
+use std::cell::LazyCell;
 use std::time::{Duration, Instant};
 
 /// The most nodes that one job is offered to.
@@ -34,12 +35,34 @@ pub(super) struct Ways {
     pub(super) wait: bool,
     /// Any job may leave with its connections to the outside reset.
     pub(super) reset: bool,
+    pub(super) separate: Separate,
+}
+
+/// Whether a job that shares a directory with another one may leave with a copy of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Separate {
+    Never,
+    /// If it cannot wait, because it would otherwise be killed.
+    AsLastResort,
+    /// The jobs are independent.
+    Always,
 }
 
 impl Ways {
     pub(super) fn of(spec: &DrainSpec) -> Self {
         let carry = spec.carry.unwrap_or_else(config::drain_carries);
-        Self { carry, wait: spec.allow_wait, reset: spec.reset_connections }
+        let separate = if spec.independent { Separate::Always } else { Separate::Never };
+        Self { carry, wait: spec.allow_wait, reset: spec.reset_connections, separate }
+    }
+
+    /// Keeps a job that shares a directory from leaving with a copy of it.
+    fn keep_together(self, record: &JobRecord, moves: &mut Vec<LeaveHome>) {
+        let copies = |it: &LeaveHome| it.takes_files || record.is_portable;
+        match self.separate {
+            Separate::Never => moves.retain(|it| !copies(it)),
+            Separate::AsLastResort => moves.sort_by_key(copies),
+            Separate::Always => {}
+        }
     }
 
     /// The moves to try, in order. Waiting is the last resort.
@@ -131,6 +154,7 @@ pub(super) fn plan(
     // A takeover gives a recalled job its new home.
     ours.retain(|it| !(it.is_lent_run() && lent::can_be_recalled(&jobs.cluster)));
     let mut services = siting::for_drain(&jobs.cluster);
+    let shared = LazyCell::new(|| shared_directories(jobs));
     let choose = |record: JobRecord| {
         let own = rows.iter().filter(|row| row.job == record.job);
         let bytes = own.map(|row| row.local_bytes + row.remote_bytes).sum();
@@ -141,8 +165,17 @@ pub(super) fn plan(
             Some(all) => all.iter().flatten().copied().filter(fits).take(TARGETS_MAX).collect(),
             None => rank(room.clone(), bytes),
         };
-        let moves = ways.moves(&record, &targets);
+        let mut moves = ways.moves(&record, &targets);
+        let would_copy = moves.iter().any(|it| it.takes_files || record.is_portable);
+        let may_share = would_copy && ways.separate != Separate::Always;
+        let sharing = may_share.then(|| shared.get(&record.job)).flatten().map(Shared::to_string);
+        if sharing.is_some() {
+            ways.keep_together(&record, &mut moves);
+        }
+        let not_carried = sharing.filter(|_| ways.separate == Separate::Never);
+        let remedies = not_carried.as_ref().map(|_| remedies(&record, ways));
         let target = Err(String::from(match &sites {
+            _ if not_carried.is_some() => not_carried.as_deref().unwrap_or_default(),
             Some(Err(why)) => why.as_str(),
             _ if record.workspace.is_some() => HAS_WORKSPACE,
             _ if record.uses_home_disk() && !ways.carry && !ways.wait => {
@@ -153,14 +186,29 @@ pub(super) fn plan(
             _ => "no other node takes guests and has enough free memory",
         }));
         let (belongings, attach) = (Belongings::default(), attach_commands(jobs, record.job));
-        let mut home = Home { record, target, moves, belongings, not_carried: None, attach };
+        let mut home = Home { record, target, moves, belongings, not_carried, attach };
         choose(jobs, &mut home);
+        if let (Err(why), Some(remedies)) = (&mut home.target, remedies) {
+            *why = format!("{why}; {remedies}");
+        }
         if let Some((_, info, coming)) = room.iter_mut().find(|it| Ok(it.0) == home.target) {
             (info.mem_free, *coming) = (info.mem_free.saturating_sub(bytes), *coming + 1);
         }
         home
     };
     ours.into_iter().map(choose).collect()
+}
+
+/// What lets a job leave that shares a directory. Only a detached, ordinary job can wait.
+fn remedies(record: &JobRecord, ways: Ways) -> String {
+    let first = match record.uses_home_disk() && record.has_log && !ways.wait {
+        true => "with --allow-wait they wait for this node instead",
+        false => "with --deadline the drain waits for them to end",
+    };
+    format!(
+        "separate copies would hide their changes from each other; {first}, and with \
+         --independent each takes a copy"
+    )
 }
 
 /// The best nodes for a job of this size, in order.
@@ -320,18 +368,36 @@ mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
 
+    const CARRY: Ways = Ways { carry: true, wait: false, reset: false, separate: Separate::Never };
+
+    #[test]
+    fn a_job_that_shares_a_directory_takes_no_copy_unless_it_would_be_killed() {
+        let left = |is_portable, wait, separate| {
+            let job = JobRecord { has_log: true, is_portable, ..record(7, 0) };
+            let ways = Ways { wait, separate, ..CARRY };
+            let mut moves = ways.moves(&job, &[1]);
+            ways.keep_together(&job, &mut moves);
+            moves.iter().map(|it| it.takes_files || is_portable).collect::<Vec<_>>()
+        };
+        assert!(left(false, false, Separate::Never).is_empty());
+        assert!(left(true, true, Separate::Never).is_empty(), "a portable job cannot wait");
+        assert_eq!(left(false, true, Separate::Never), [false]);
+        assert_eq!(left(false, true, Separate::AsLastResort), [false, true]);
+        assert_eq!(left(false, true, Separate::Always), [true, false]);
+    }
+
     #[test]
     fn a_job_waits_only_if_it_cannot_take_its_files() {
         let job = JobRecord { has_log: true, ..record(7, 0) };
         let after = |wait, cause| {
-            let mut moves = Ways { carry: true, wait, reset: false }.moves(&job, &[1, 2]);
+            let mut moves = Ways { wait, ..CARRY }.moves(&job, &[1, 2]);
             give_up_first(&mut moves, cause);
             moves.iter().map(|it| (it.to, it.takes_files)).collect::<Vec<_>>()
         };
         assert_eq!(after(true, Cause::Target), [(2, true), (1, false), (2, false)]);
         assert_eq!(after(true, Cause::Job), [(1, false), (2, false)]);
         assert_eq!(after(false, Cause::Job), []);
-        let neither = Ways { carry: false, wait: false, reset: false };
+        let neither = Ways { carry: false, ..CARRY };
         assert!(neither.moves(&job, &[1]).is_empty());
         assert_eq!(neither.moves(&JobRecord { is_portable: true, ..job }, &[1]).len(), 1);
     }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::cluster::checkpoints::Lent;
     use crate::cluster::record::tests::record;
-    use crate::sched::drain::homes::{self, Ways};
+    use crate::sched::drain::homes::{self, Separate, Ways};
     use crate::sched::drain::quorum;
     use holon_api::request::{Reply, Restart};
 
@@ -83,8 +83,8 @@ mod tests {
         cluster.state().up.insert(1);
         cluster.state().loads.insert(1, Default::default());
         assert!(homes::wait_for_others(cluster, end, &Impatient).is_ok());
-        assert!(homes::plan(&jobs, &[], &[], |_| Ways { carry: true, wait: false, reset: false })
-            .is_empty());
+        let ways = Ways { carry: true, wait: false, reset: false, separate: Separate::Never };
+        assert!(homes::plan(&jobs, &[], &[], |_| ways).is_empty());
         assert!(wait(cluster, end, &Impatient).is_err());
         let lent = leaving(cluster);
         assert!(matches!(outcomes(cluster, &lent)[0].fate, JobFate::Stays { .. }));
