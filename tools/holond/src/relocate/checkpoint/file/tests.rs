@@ -262,6 +262,18 @@ fn a_file_for_older_releases_has_no_pieces() -> Result<()> {
     Ok(())
 }
 
+/// Every later release has to read these bytes in this way.
+#[test]
+fn the_layout_of_a_tree_is_fixed() -> Result<()> {
+    let file = file_of(&[&[b'b'; 16][..], &[b'a'; 384]].concat())?;
+    let list = b"\x10\0\0\0\0\0\0\0\x80\x01\0\0\0\0\0\0\0\0\0\0\x10\0\0\0";
+    file.write_all_at(list, 400)?;
+    file.write_all_at(b"\x90\x01\0\0\0\0\0\0\x18\0\0\0", BLOCK)?;
+    let span = serde_json::from_str(r#"{"block":1,"len":400,"tree":[2,12]}"#)?;
+    assert_eq!(pieces::load(&file, 2 * BLOCK, span)?, [&[b'a'; 384][..], &[b'b'; 16]].concat());
+    Ok(())
+}
+
 #[test]
 fn fuzzed_trees_are_refused_or_read_within_bounds() -> Result<()> {
     let mut accepted = 0;
