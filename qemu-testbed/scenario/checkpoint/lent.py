@@ -20,6 +20,12 @@ def check_keys() -> None:
         assert "Seccomp:\t2\nSeccomp_filters:\t1\n" in status.read()
 
 
+def check_log() -> None:
+    with contextlib.suppress(PermissionError):
+        os.fchmod(1, 0o4755)
+    assert os.fstat(1).st_mode & 0o7777 == 0o600
+
+
 def look() -> None:
     assert pwd.getpwuid(os.getuid()).pw_name == "user"
     for path in ["/home/user/private", "/etc/holon", "/run/systemd", "/opt", "/sys/class"]:
@@ -59,11 +65,13 @@ def main(task: str) -> None:
     home = os.getuid()
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     check_keys()
+    check_log()
     print("started", flush=True)
     while task == "late" or os.getuid() == home:
         if signal.sigtimedwait([signal.SIGUSR1], 0.5):
             if os.getuid() == home:
                 check_keys()
+                check_log()
                 sys.exit(7)
             print("too late")
             return

@@ -42,6 +42,7 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     let last = eventually("two checkpoints from the lender", 2 * SOON, || {
         let mut row = show()?;
         ensure!(row["state"] == "lent", "{row}\n{}", report(cluster));
+        ensure!(row["lender"] == "lab", "the lender is not named after its key: {row}");
         Ok(Some(row["checkpoint"].take()).filter(|it| it["number"].as_u64() > Some(first + 1)))
     })?;
     let [new, total] = ["new_bytes", "total_bytes"].map(|field| last[field].as_u64());
@@ -64,6 +65,7 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
         "/var/tmp/lent.py",
     )?;
     cluster.sh(OUTSIDER, "touch /home/user/private")?;
+    refusals(cluster)?;
     // They must know their own UID before they leave.
     let look = start(cluster, "look")?;
     let greedy: Vec<u32> =
@@ -86,6 +88,28 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     is_clean(cluster)?;
     cluster.sh(1, "! test -e ~user/lent-allocate/result && rm -r ~user/lent-*")?;
     outsider::rejoin(cluster)
+}
+
+/// Neither a job nor a key may give a lender more than the sandbox.
+fn refusals(cluster: &Cluster) -> Result<()> {
+    let refused = |line: &str, why: &str| {
+        let said = cluster.sh(1, &as_user(&format!("! {line} 2>&1")))?;
+        ensure!(said.contains(why), "`{line}` has said: {said}");
+        Ok(())
+    };
+    for flags in ["--cwd ~", "--cwd / --carry ~", "--cwd ~/.ssh"] {
+        refused(&format!("clusterctl run -d --may-leave {flags} -- true"), "a lender could")?;
+    }
+    let key = "ssh-keygen -q -t ed25519 -N '' -C other -f .ssh/other";
+    cluster.sh(1, &as_user(&format!("{key} && cp .ssh/other.pub .ssh/authorized_keys2")))?;
+    let add = "clusterctl key add --lend .ssh/other.pub";
+    refused(add, "authorized_keys2")?;
+    // The running sshd does not read this.
+    let forced = "/etc/ssh/sshd_config.d/forced.conf";
+    cluster.sh(1, &format!("echo ForceCommand true >{forced} && chmod 644 {forced}"))?;
+    let outcome = refused(add, "ForceCommand \"true\"");
+    cluster.sh(1, &format!("rm {forced}"))?;
+    outcome
 }
 
 fn late_result(cluster: &Cluster) -> Result<()> {

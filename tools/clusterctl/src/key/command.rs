@@ -107,8 +107,9 @@ fn add(user: &User, path: &Path, asked: &Grant, locked: bool) -> Result<String, 
     let grant = edit(user, locked, |text| {
         // For a locked account, sshd reads only one file.
         if !locked {
-            let warning = settings.check_files(user, &user.dir.join(KEYS), &key)?;
-            warning.inspect(|it| output::note(&format!("clusterctl: {it}")));
+            if let Some(warning) = settings.check_files(user, &user.dir.join(KEYS), &key)? {
+                output::note(&format!("clusterctl: {warning}"));
+            }
         }
         let is_used = |name: &str| crate::store::is_name_used(&user.dir, name);
         entries::add(text, &program, &key, asked, is_used)

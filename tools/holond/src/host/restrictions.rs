@@ -2,6 +2,7 @@
 
 use nix::mount::MsFlags;
 use rustix::fs::{statvfs, statx, AtFlags, StatVfsMountFlags, StatxAttributes, StatxFlags, CWD};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -20,7 +21,9 @@ pub(crate) struct Restrictions {
 impl Restrictions {
     /// Those of the mount that has `path`, or none if the path does not exist.
     pub(crate) fn of(path: &Path) -> Self {
-        let flags = statvfs(path).map_or(StatVfsMountFlags::empty(), |it| it.f_flag);
+        // On NFS, root may be unable to search the directories below the mount point.
+        let found = path.ancestors().map(statvfs).find(|it| !matches!(it, Err(Errno::ACCESS)));
+        let flags = found.and_then(Result::ok).map_or(StatVfsMountFlags::empty(), |it| it.f_flag);
         Self {
             read_only: flags.contains(StatVfsMountFlags::RDONLY),
             no_exec: flags.contains(StatVfsMountFlags::NOEXEC),

@@ -88,7 +88,7 @@ impl Lender {
     fn refusal(&self, directory: &str, name: &str, form: Form<Content>, mode: u32) -> String {
         let item = |form: Form<Content>, mode| {
             let attributes = Attributes { mode, ..Attributes::default() };
-            Item { form, attributes, number: 0, same_as: None }
+            Item { form, attributes, number: 0, born: None, same_as: None }
         };
         let entries = [("", item(Form::Directory, 0o700)), (name, item(form, mode))];
         let directory = json!({ "path": directory, "is_partial": false, "entries": entries });
