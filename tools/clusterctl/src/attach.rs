@@ -68,7 +68,9 @@ pub(crate) fn run(args: &Args, job: u32) -> Result<u8, ApiError> {
     let why = match end {
         _ if attachment.is_detached.load(Ordering::Acquire) => "it keeps running".into(),
         Ok(Reply::Done { note }) => note,
-        Ok(Reply::Exited { status, note, .. }) => return Ok(job::ended(job, status, note)),
+        Ok(Reply::Exited { status, note, .. }) => {
+            return output::flush().map(|()| job::ended(job, status, note))
+        }
         Ok(Reply::Cut { why }) => {
             return Err(
                 ApiError::new(Code::NotReady, "lost contact with the job", why).fix("attach again")

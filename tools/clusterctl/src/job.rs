@@ -162,8 +162,10 @@ fn logs(args: &Args, job: u32, tail: Option<u64>, follow: bool) -> Result<u8, Ap
         match client::receive(&connection)? {
             (Reply::Stdout, bytes) => output::write(bytes)?,
             (Reply::Progress { line }, _) => output::note(&format!("clusterctl: {line}")),
-            (Reply::Done { .. }, _) => return Ok(0),
-            (Reply::Exited { status, note, .. }, _) => return Ok(ended(job, status, note)),
+            (Reply::Done { .. }, _) => return output::flush().map(|()| 0),
+            (Reply::Exited { status, note, .. }, _) => {
+                return output::flush().map(|()| ended(job, status, note))
+            }
             (other, _) => return Err(odd(&other)),
         }
     }

@@ -7,8 +7,11 @@ use crate::table::Room;
 use crate::terminal;
 use holon_api::rows::List;
 use holon_api::{ApiError, Code};
+use nix::errno::Errno;
+use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use serde::Serialize;
 use std::io::{ErrorKind, IsTerminal, Write};
+use std::os::fd::AsFd;
 
 /// Writes to stdout; a reader that has gone away ends us quietly.
 pub(crate) fn print(text: &str) -> Result<(), ApiError> {
@@ -25,8 +28,32 @@ pub(crate) fn write(text: impl AsRef<[u8]>) -> Result<(), ApiError> {
 }
 
 fn to_stdout(bytes: &[u8]) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush())
+    write_all(std::io::stdout().lock(), bytes)
+}
+
+/// Writes without a buffer. It also waits for a stream that another program has made non-blocking.
+pub(crate) fn write_all(stream: impl AsFd, mut bytes: &[u8]) -> std::io::Result<()> {
+    while !bytes.is_empty() {
+        match nix::unistd::write(&stream, bytes) {
+            Ok(0) => return Err(ErrorKind::WriteZero.into()),
+            Ok(len) => bytes = &bytes[len..],
+            Err(Errno::EINTR) => {}
+            Err(Errno::EAGAIN) => {
+                // The next write reports an error that lasts.
+                let mut fds = [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)];
+                let _ = poll(&mut fds, PollTimeout::NONE);
+            }
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the error that a file system such as NFS reports only when stdout is closed.
+pub(crate) fn flush() -> Result<(), ApiError> {
+    let Ok(copy) = std::io::stdout().as_fd().try_clone_to_owned() else { return Ok(()) };
+    nix::unistd::close(copy)
+        .map_err(|errno| ApiError::new(Code::Failure, "cannot write to stdout", errno.desc()))
 }
 
 /// Empties the terminal.

@@ -21,7 +21,7 @@ use holon_api::{ApiError, Code};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::stat::{umask, Mode};
 use std::ffi::OsStr;
-use std::io::{IsTerminal, Read, Write};
+use std::io::{IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -95,7 +95,11 @@ fn attend(
             // It is not had again, and that run has ended so.
             (Err(Stopped::Failed(_)), Some(status)) => return Ok(exit_status(status)),
             (Err(Stopped::NoReader), _) if args.via.is_some() && within.is_none() => {
-                return client.hang_up(args).map_err(failed);
+                return client.hang_up(args, SIGNAL_BASE + libc::SIGPIPE).map_err(failed);
+            }
+            (Err(Stopped::Unwritten(error)), _) if args.via.is_some() && within.is_none() => {
+                output::error(args, &unwritten(&error));
+                return client.hang_up(args, Code::RunFailed.status().into()).map_err(failed);
             }
             (Err(stopped), _) => {
                 let error = stopped.into_error();
@@ -116,7 +120,7 @@ fn attend(
                     }
                     Ok(0)
                 }
-                End::Exited { status, .. } => Ok(exit_status(status)),
+                End::Exited { status, .. } => Ok(client.status(args, status)),
                 End::Cut { error, .. } => Err(failed(error)),
             };
         }
@@ -159,6 +163,8 @@ struct Client {
     lost_status: Option<i32>,
     /// Since when no daemon has given the job back.
     away_since: Option<Instant>,
+    /// Why the job's stderr is being discarded.
+    stderr_error: Option<std::io::Error>,
 }
 
 impl Client {
@@ -173,6 +179,7 @@ impl Client {
             has_input: false,
             lost_status: None,
             away_since: None,
+            stderr_error: None,
         }
     }
 
@@ -203,8 +210,8 @@ impl Client {
                     pipes = streamed && self.size.is_none();
                     self.started(streamed);
                 }
-                Reply::Stdout => write(&mut std::io::stdout().lock(), &bytes)?,
-                Reply::Stderr => write(&mut std::io::stderr().lock(), &bytes)?,
+                Reply::Stdout => write(std::io::stdout().lock(), &bytes)?,
+                Reply::Stderr => self.write_stderr(&bytes)?,
                 Reply::StdinTaken => self.link.input_taken(),
                 Reply::Progress { line } => self.tell(&line),
                 Reply::Exited { status, note, again } => {
@@ -225,9 +232,30 @@ impl Client {
         }
     }
 
-    /// Hangs up on a job whose output has no reader, and waits for its end. Dying of `SIGPIPE`
-    /// instead would leave the files of a `--via` job behind.
-    fn hang_up(&self, args: &Args) -> Result<u8, ApiError> {
+    /// Few programs stop because they cannot write to stderr, so the job continues.
+    fn write_stderr(&mut self, bytes: &[u8]) -> Result<(), Stopped> {
+        if self.stderr_error.is_none() {
+            match write(std::io::stderr().lock(), bytes) {
+                Err(Stopped::Unwritten(error)) => self.stderr_error = Some(error),
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The exit status for a command that has ended with `status`, but not 0 if output is missing.
+    fn status(&self, args: &Args, status: i32) -> u8 {
+        let error = output::flush().err().or_else(|| self.stderr_error.as_ref().map(unwritten));
+        error.iter().for_each(|error| output::error(args, error));
+        match exit_status(status) {
+            0 if error.is_some() => Code::RunFailed.status(),
+            status => status,
+        }
+    }
+
+    /// Hangs up on a job whose output cannot be written, waits for its end, and returns `status`.
+    /// Exiting at once would leave the files of a `--via` job behind.
+    fn hang_up(&self, args: &Args, status: i32) -> Result<u8, ApiError> {
         let (connection, mut started) = (self.link.connection(), self.job);
         while started.is_none() {
             match client::receive(&connection)?.0 {
@@ -240,7 +268,7 @@ impl Client {
         if let Some(job) = started {
             client::ask(args, &Request::JobWait { job, warn: false })?;
         }
-        Ok(exit_status(SIGNAL_BASE + libc::SIGPIPE))
+        Ok(exit_status(status))
     }
 
     /// The job is there, and has our streams or gets them through the connection.
@@ -418,13 +446,16 @@ fn start_input(link: &Arc<Link>) {
     });
 }
 
-/// Writes to a stream of ours. If nobody reads it any more the rest is for nobody.
-fn write(stream: &mut impl Write, bytes: &[u8]) -> Result<(), Stopped> {
-    match stream.write_all(bytes).and_then(|()| stream.flush()) {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(Stopped::NoReader),
-        // A full disk is the user's to see to; the command goes on.
-        _ => Ok(()),
-    }
+fn write(stream: impl AsFd, bytes: &[u8]) -> Result<(), Stopped> {
+    output::write_all(stream, bytes).map_err(|error| match error.kind() {
+        std::io::ErrorKind::BrokenPipe => Stopped::NoReader,
+        _ => Stopped::Unwritten(error),
+    })
+}
+
+fn unwritten(error: &std::io::Error) -> ApiError {
+    ApiError::new(Code::RunFailed, "cannot write the job's output", error)
+        .fix("the output is incomplete; run the job again when it can be written")
 }
 
 /// Why there is no more output to take.
@@ -432,6 +463,8 @@ fn write(stream: &mut impl Write, bytes: &[u8]) -> Result<(), Stopped> {
 enum Stopped {
     /// Nobody reads ours.
     NoReader,
+    /// Ours has failed, for example because the disk is full.
+    Unwritten(std::io::Error),
     /// The daemon said so, or is gone.
     Failed(ApiError),
 }
@@ -447,6 +480,7 @@ impl Stopped {
     fn into_error(self) -> ApiError {
         match self {
             Self::Failed(error) => error,
+            Self::Unwritten(error) => unwritten(&error),
             Self::NoReader => {
                 let _ = sys::default_action(Signal::SIGPIPE);
                 let _ = nix::sys::signal::raise(Signal::SIGPIPE);
@@ -470,9 +504,9 @@ mod tests {
 
     #[test]
     fn nobody_reading_is_no_error_of_the_command() {
-        let (reader, mut writer) = std::io::pipe().expect("a pipe");
-        assert!(write(&mut writer, b"x").is_ok());
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        assert!(write(&writer, b"x").is_ok());
         drop(reader);
-        assert!(matches!(write(&mut writer, b"x"), Err(Stopped::NoReader)));
+        assert!(matches!(write(&writer, b"x"), Err(Stopped::NoReader)));
     }
 }

@@ -88,6 +88,34 @@ fn a_drain_goes_on_when_nobody_reads() {
 }
 
 #[test]
+fn output_that_cannot_be_written_is_a_failure() {
+    let full = || std::fs::File::options().write(true).open("/dev/full").expect("opened");
+    let daemon = StandIn::new("full");
+    let child = daemon.tool(&["run", "--", "cat"]).stdout(full()).spawn().expect("started");
+    let (connection, _) = daemon.asked();
+    started(&connection, true);
+    connection.send_with(&Reply::Stdout, b"data", &[]).expect("heard");
+    let (code, said) = outcome(child);
+    assert!(code == Some(125) && said.contains("No space left"), "{code:?}: {said}");
+
+    for (status, expected) in [(0, 125), (3, 3)] {
+        let child = daemon.tool(&["run", "--", "cat"]).stderr(full()).spawn().expect("started");
+        let (connection, _) = daemon.asked();
+        started(&connection, true);
+        connection.send_with(&Reply::Stderr, b"warning", &[]).expect("heard");
+        connection.send_with(&Reply::Stdout, b"data", &[]).expect("heard");
+        exited(&connection, status, None, false);
+        let output = child.wait_with_output().expect("ended");
+        assert_eq!((output.status.code(), &output.stdout[..]), (Some(expected), &b"data"[..]));
+    }
+
+    let child = daemon.tool(&["job", "logs", "7"]).stdout(full()).spawn().expect("started");
+    let (connection, _) = daemon.asked();
+    connection.send_with(&Reply::Stdout, b"data", &[]).expect("heard");
+    assert_eq!(outcome(child).0, Some(1));
+}
+
+#[test]
 fn a_command_that_is_too_long_is_called_so() {
     // No daemon needs to be there for that.
     let mut command = StandIn::new("long").tool(&["run", "--", "true"]);
