@@ -37,6 +37,8 @@ pub(crate) struct State {
     /// The latest load of each node whose daemon has responded, which may be old. It describes
     /// what the node offers to this one's jobs, so this node's own entry never refuses guests.
     pub(crate) loads: BTreeMap<u32, NodeInfo>,
+    /// The version that each node has last reported, even if it is down now.
+    pub(crate) versions: BTreeMap<u32, String>,
     /// How many load reports this daemon has made.
     pub(super) reports: u64,
     /// The peers that may have missed an update from this node.
@@ -113,6 +115,7 @@ impl State {
         let is_own = slot == self.own;
         if (is_own || self.up.contains(&slot)) && !self.loads.get(&slot).is_some_and(is_later) {
             info.refuses_guests &= !is_own;
+            self.versions.insert(slot, info.version.clone());
             self.loads.insert(slot, info);
         }
     }

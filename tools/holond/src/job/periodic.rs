@@ -67,15 +67,21 @@ pub(crate) fn older_node(jobs: &Jobs) -> Option<u32> {
     node_before(jobs, VERSION_MIN)
 }
 
-/// Whether all nodes know that a job can stay restartable after the exit of its command.
+/// Whether all nodes know that a job can stay restartable after the exit of its command. One that
+/// is down counts with the release that this daemon has last seen there.
 pub(crate) fn all_know_survivors(jobs: &Jobs) -> bool {
-    node_before(jobs, SURVIVOR_VERSION_MIN).is_none()
+    let state = jobs.cluster.state();
+    let mut members = state.versions.iter().filter(|it| jobs.node.config.node(*it.0).is_some());
+    !members.any(|(_, version)| is_before(version, SURVIVOR_VERSION_MIN))
+}
+
+fn is_before(version: &str, first: u32) -> bool {
+    version.parse().is_ok_and(|it: u32| it < first)
 }
 
 fn node_before(jobs: &Jobs, first: u32) -> Option<u32> {
-    let is_older = |version: &str| version.parse().is_ok_and(|it: u32| it < first);
     let state = jobs.cluster.state();
-    state.loads.iter().find(|(_, info)| is_older(&info.version)).map(|(slot, _)| *slot)
+    state.loads.iter().find(|(_, info)| is_before(&info.version, first)).map(|(slot, _)| *slot)
 }
 
 /// Whether a node is known to fence a job whose home is moving there.
@@ -96,6 +102,18 @@ mod tests {
         };
         assert!(is_admitted(3, false, false) && is_admitted(1, true, false));
         assert!(!is_admitted(3, true, false) && !is_admitted(3, false, true));
+    }
+
+    #[test]
+    fn a_node_is_not_upgraded_by_going_down() {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        for (version, knows) in [("9", false), ("10", true)] {
+            let info = load::NodeInfo { version: version.into(), ..Default::default() };
+            jobs.cluster.state().peer_up(2);
+            jobs.cluster.state().note_load(2, info);
+            jobs.cluster.state().peer_down(2, false);
+            assert_eq!(all_know_survivors(&jobs), knows);
+        }
     }
 
     #[test]
