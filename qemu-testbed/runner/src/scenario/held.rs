@@ -4,16 +4,19 @@ use anyhow::{ensure, Context, Result};
 
 use crate::place;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
-use crate::support::ledger::{is_protected, reaches, Ledger};
+use crate::support::ledger::{is_protected, is_protected_in, reaches, Ledger};
+
+const DICE: &str = "python3 -S dice.py";
 
 /// A job with `--hold-output` and one with `--tandem` are followed through a power cut of their
-/// home. Then the first is rolled back, and the second moves.
+/// home. Then the first is rolled back, and the second moves. The command of the second leaves its
+/// program behind, as a server that daemonizes does. A third job ends just before the power cut.
 pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     let script = place::repo().join("qemu-testbed/scenario/checkpoint/dice.py");
     cluster.push(1, &script, "/var/tmp/dice.py")?;
     cluster.sh(1, "sync")?;
-    let held = start(cluster, "held", "--hold-output --checkpoint-every 1h")?;
-    let tandem = start(cluster, "tandem", "--tandem")?;
+    let held = start(cluster, "held", "--hold-output --checkpoint-every 1h", DICE)?;
+    let tandem = start(cluster, "tandem", "--tandem", &format!("sh -c '{DICE} &'"))?;
     let ended = cluster.run(1, "--hold-output --cwd / -- echo last")?;
     cluster.sh(2, &format!("clusterctl job wait {ended}"))?;
     let follow = |job: u32| cluster.begin(3, &format!("clusterctl job logs -f {job}"));
@@ -22,14 +25,18 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(2, &as_user(&format!("clusterctl checkpoint {held}")))?;
     ensure!(holds_lines(cluster, held)? > before, "the checkpoint has released nothing");
     reaches(cluster, 2, tandem, 20)?;
-    let row = is_protected(cluster, 2, tandem, |it| it["checkpoint"]["number"].as_u64() > Some(8))?;
+    let row = is_protected_in(cluster, 2, tandem, "finishing", |it| {
+        it["checkpoint"]["number"].as_u64() > Some(8)
+    })?;
     println!("{}", row["checkpoint"]);
     let said = cluster.sh(1, &as_user(&format!("! clusterctl job exec {tandem} true 2>&1")))?;
     ensure!(said.contains("in tandem"), "`job exec` has said: {said}");
 
+    let brief = start(cluster, "brief", "--checkpoint-every 1h", "sh -c 'seq 1000 >result'")?;
+    cluster.sh(2, &format!("clusterctl job wait {brief}"))?;
     cluster.kill(1)?;
     is_protected(cluster, 2, held, |row| row["home"] != "node1")?;
-    let row = is_protected(cluster, 2, tandem, |row| row["home"] != "node1")?;
+    let row = is_protected_in(cluster, 2, tandem, "finishing", |row| row["home"] != "node1")?;
     let last = cluster.sh(2, &format!("clusterctl job logs {ended}"))?;
     ensure!(last == "last", "without its home, the log of an ended job is {last:?}");
     let other = if row["home"] == "node2" { "node3" } else { "node2" };
@@ -43,7 +50,10 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
         ensure!(is_same && followed.status.success(), "job {job}: {followed:?}\nof the log\n{log}");
         check_sums(&log)?;
     }
-    cluster.boot(1)
+    cluster.boot(1)?;
+    let lines = cluster.sh(1, "wc -l </home/user/brief/result")?;
+    ensure!(lines == "1000", "after the power cut, the reported result has {lines} lines");
+    Ok(())
 }
 
 /// A UDP server in tandem has its log trimmed, goes through a drain and a rollback, and exits.
@@ -88,9 +98,9 @@ fn disturb(cluster: &Cluster, server: u32, client: u32) -> Result<()> {
     check_sums(&got)
 }
 
-fn start(cluster: &Cluster, name: &str, options: &str) -> Result<u32> {
+fn start(cluster: &Cluster, name: &str, options: &str, command: &str) -> Result<u32> {
     cluster.sh(1, &as_user(&format!("mkdir -p {name} && cp /var/tmp/dice.py {name}")))?;
-    cluster.run(1, &format!("{options} --cwd /home/user/{name} -- python3 -S dice.py"))
+    cluster.run(1, &format!("{options} --cwd /home/user/{name} -- {command}"))
 }
 
 fn released(cluster: &Cluster, job: u32) -> Result<usize> {

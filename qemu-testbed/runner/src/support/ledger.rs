@@ -75,11 +75,22 @@ pub(crate) fn is_protected(
     job: u32,
     test: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
+    is_protected_in(cluster, node, job, "running", test)
+}
+
+/// Like [`is_protected`], for a job in this state.
+pub(crate) fn is_protected_in(
+    cluster: &Cluster,
+    node: usize,
+    job: u32,
+    state: &str,
+    test: impl Fn(&Value) -> bool,
+) -> Result<Value> {
     let mut row = Value::Null;
     let waited = eventually(&format!("job {job} to be protected"), 2 * SOON, || {
         row = cluster.json(node, &format!("job show {job}"))?;
         ensure!(row["state"] != "lost" && row["state"] != "ended", "job {job} is over");
-        Ok((row["state"] == "running" && row["unprotected"].is_null() && test(&row)).then_some(()))
+        Ok((row["state"] == state && row["unprotected"].is_null() && test(&row)).then_some(()))
     });
     if let Err(error) = waited {
         let events = cluster.sh(node, "clusterctl events | tail -n 20")?;

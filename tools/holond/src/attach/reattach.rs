@@ -166,6 +166,7 @@ fn had_terminal(
         return true;
     }
     let ours = jobs.sessions.add_remote(home, connection.clone());
+    jobs.sessions.note_job(ours, job);
     match jobs.cluster.call(home, &Reattach { job, session: ours, size }, QUERY_TIME) {
         Ok(Started { process, session: theirs }) => {
             told(process);
@@ -226,7 +227,9 @@ pub(crate) fn resume(
     }
     // An exit from now on finds the new session.
     let record = record()?;
-    if let Some(status) = end_of(&record) {
+    if let Some(status) =
+        end_of(&record).or(record.status.filter(|_| record.state == JobState::Finishing))
+    {
         // The job ended while no client was attached, but its last output can still be read.
         let (jobs, session) = (jobs.clone(), session.clone());
         tasks::spawn(move || session.finish(&jobs, status, None));
@@ -237,6 +240,7 @@ pub(crate) fn resume(
 /// The exit status of a job's command, if it has ended and will not be restarted.
 fn end_of(record: &JobRecord) -> Option<i32> {
     match record.state {
+        _ if record.is_unconfirmed() || record.is_delivering() => None,
         JobState::Starting | JobState::Running | JobState::Fenced => None,
         JobState::Finishing | JobState::Ended => Some(record.status.unwrap_or(EXIT_NODE_LOST)),
         JobState::Lost => Some(EXIT_NODE_LOST),
@@ -267,7 +271,9 @@ fn standing(record: Option<&JobRecord>, is_up: impl Fn(u32) -> bool) -> Standing
             Standing::Over(status, Some("its home failed".into()))
         }
         Some(status) => Standing::Over(status, None),
-        None if record.state == JobState::Running && is_there => Standing::Runs(record.home),
+        None if matches!(record.state, JobState::Running | JobState::Finishing) && is_there => {
+            Standing::Runs(record.home)
+        }
         None if record.restart == Restart::Never && !is_there => {
             Standing::Over(EXIT_NODE_LOST, Some("its home failed".into()))
         }
@@ -312,6 +318,10 @@ fn follow(
         }
         let home = match now {
             Standing::Over(status, note) => {
+                let (status, note) = match record {
+                    Some(record) if end_of(&record).is_some() => record.outcome(),
+                    _ => (status, note.map(|why| with_kept_copy(jobs, why, Some(job)))),
+                };
                 let _ = connection.send(&Reply::Exited { status, note, again: false });
                 return;
             }
@@ -320,9 +330,8 @@ fn follow(
                 Some(home)
             }
             Standing::Lost if Instant::now() > end => {
-                let note = "it was not restarted in time; see `clusterctl job list`".to_owned();
-                let (status, note) = (EXIT_NODE_LOST, Some(note));
-                let _ = connection.send(&Reply::Exited { status, note, again: false });
+                let why = "it was not restarted in time; see `clusterctl job list`";
+                let _ = connection.send(&gave_up(why));
                 return;
             }
             Standing::Lost => {
@@ -337,7 +346,12 @@ fn follow(
                     signal_main(jobs, home, job, signal);
                 }
                 // Any of these signals would kill a command that has just started.
-                Ok(RunInput::Signal { .. }) => give_up(jobs, job),
+                Ok(RunInput::Signal { .. }) => {
+                    if let Err(error) = give_up(jobs, job) {
+                        let _ = connection.send(&gave_up(error));
+                        return;
+                    }
+                }
                 Ok(RunInput::Stdin | RunInput::Resize(_)) => {}
                 Err(_) => {
                     // The client has gone, so send the signals of a terminal hangup.
@@ -351,6 +365,21 @@ fn follow(
     }
 }
 
+/// The last reply to a client that no longer waits for a restart.
+fn gave_up(why: impl std::fmt::Display) -> Reply {
+    Reply::Exited { status: EXIT_NODE_LOST, note: Some(why.to_string()), again: false }
+}
+
+/// Adds what becomes of a job's copies to the news that its home has failed.
+fn with_kept_copy(jobs: &Jobs, why: String, job: Option<u32>) -> String {
+    let record = job.and_then(|job| jobs.cluster.job(job)).filter(|it| !it.runs_again());
+    let lost = record.map(|it| JobRecord { state: JobState::Lost, ..it });
+    match lost.and_then(|it| it.results_note()) {
+        Some(note) => format!("{why}; {note}"),
+        None => why,
+    }
+}
+
 fn signal_main(jobs: &Arc<Jobs>, home: Option<u32>, job: u32, signal: i32) {
     let Some(home) = home else { return };
     if let Err(error) = jobs.cluster.call(home, &SignalMain { job, signal }, ACTION_TIME) {
@@ -359,12 +388,10 @@ fn signal_main(jobs: &Arc<Jobs>, home: Option<u32>, job: u32, signal: i32) {
 }
 
 /// Cancels the restart of a job at the user's request, unless it has already begun.
-fn give_up(jobs: &Arc<Jobs>, job: u32) {
+fn give_up(jobs: &Arc<Jobs>, job: u32) -> Result<(), CallError> {
     let home = jobs.cluster.job(job).map_or(jobs.node.own(), |record| record.home);
     let by = if jobs.cluster.is_up(home) { home } else { jobs.node.own() };
-    if let Err(error) = jobs.cluster.call(by, &MarkKilled { job }, ACTION_TIME) {
-        log::warn!("cannot cancel the restart of job {job}: {error}");
-    }
+    jobs.cluster.call(by, &MarkKilled { job }, ACTION_TIME)
 }
 
 /// Passes the client's messages to a channel until it disconnects.
@@ -383,12 +410,11 @@ fn frames(connection: &Arc<Connection>) -> Receiver<RunInput> {
 
 /// Notifies the local clients of a failed home's jobs, and waits for that node's clients to return.
 pub(crate) fn on_peer_down(jobs: &Arc<Jobs>, slot: u32) {
-    let note = Some(format!("{}, the job's home, failed", jobs.node.config.name(slot)));
-    jobs.sessions.lose_home(
-        slot,
-        None,
-        &Reply::Exited { status: EXIT_NODE_LOST, note, again: true },
-    );
+    let why = format!("{}, the job's home, failed", jobs.node.config.name(slot));
+    jobs.sessions.lose_home_with(slot, None, |job| {
+        let note = Some(with_kept_copy(jobs, why.clone(), job));
+        Reply::Exited { status: EXIT_NODE_LOST, note, again: true }
+    });
     clients_away(jobs, slot, None);
 }
 

@@ -251,6 +251,13 @@ impl JobRecord {
             && self.ended.as_ref().is_none_or(|time| age(time) <= LOST_TIME)
     }
 
+    /// Whether its checkpoint is kept although it is over. That of an ended job is the only way to
+    /// its results if the node with their copy never returns.
+    pub(crate) fn keeps_checkpoint(&self) -> bool {
+        let is_open = self.state == JobState::Ended && (self.has_copies() || self.is_unconfirmed());
+        self.can_be_revived() || is_open && self.checkpoints.last.is_some()
+    }
+
     /// Whether it is finishing, and no restore is needed to continue its other processes or to
     /// reproduce its held output.
     pub(crate) fn has_exited_for_good(&self) -> bool {

@@ -54,9 +54,11 @@ pub(super) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
 /// table. If that one stems from a failed claim, its end says nothing about the nodes in the grant.
 pub(super) fn predecessor(cluster: &Arc<Cluster>, next: &JobRecord) -> Result<Position, Unclaimed> {
     let is_before = |it: &JobRecord| {
+        // Since the caller has read it, the job may have ended, or a service been updated.
+        let must_be_seen =
+            it.is_service() || it.state == JobState::Ended || it.has_exited_for_good();
         it.restarts + u32::from(it.moving_to.is_some()) < next.restarts
-            // A service may have been updated or stopped since the caller has read it.
-            && (!it.is_service() || it.revision < next.revision)
+            && (!must_be_seen || it.revision < next.revision)
     };
     let before = cluster.job(next.job).filter(is_before).ok_or(Unclaimed::Outdated)?;
     let basis = grants::basis(cluster, &before);

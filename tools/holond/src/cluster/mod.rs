@@ -9,6 +9,7 @@ pub(crate) mod calls;
 pub(crate) mod carried;
 pub(crate) mod checkpoints;
 pub(crate) mod cordons;
+pub(crate) mod ending;
 pub(crate) mod evidence;
 pub(crate) mod guests;
 pub(crate) mod lease;

@@ -1,6 +1,7 @@
 //! The record of a job, which every node replicates.
 
 use super::checkpoints::{Checkpoints, Failing};
+use super::ending::Ending;
 use crate::config::Config;
 use crate::host::users::Account;
 use holon_api::request::{Limit, Resources, Restart, RunSpec};
@@ -91,6 +92,9 @@ pub(crate) struct JobRecord {
     /// `checkpoints`, whose new fields an older node would drop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failing: Option<Box<Failing>>,
+    /// Whether its end may be reported, and what has failed in its results.
+    #[serde(default, skip_serializing_if = "Ending::is_empty")]
+    pub(crate) ending: Ending,
     /// Whether its output goes to a log file on the home node.
     #[serde(default)]
     pub(crate) has_log: bool,
@@ -292,11 +296,12 @@ impl JobRecord {
             self.spec = None;
             self.change_service(|it| it.settings.health = None);
             // They bound the limits in a lender's checkpoint, from which a lost job can continue.
-            if !(self.checkpoints.may_leave && self.can_be_revived()) {
+            if !(self.checkpoints.may_leave && self.keeps_checkpoint()) {
                 self.limits = Vec::new();
             }
         }
-        if let (JobState::Ended, Some(last)) = (self.state, &mut self.checkpoints.last) {
+        let is_released = self.state == JobState::Ended && !self.keeps_checkpoint();
+        if let Some(last) = self.checkpoints.last.as_mut().filter(|_| is_released) {
             last.holders.clear();
         }
     }
@@ -306,6 +311,10 @@ impl JobRecord {
         // The end of the first login says nothing about the others.
         let (state, pid, status) = match self.state {
             JobState::Finishing if self.is_login => (JobState::Running, 0, None),
+            JobState::Finishing if self.is_unconfirmed() => {
+                (JobState::Running, self.main_pid, None)
+            }
+            _ if self.is_unconfirmed() => (JobState::Finishing, self.main_pid, None),
             state => (state, self.main_pid, self.status),
         };
         let policy = self.service.as_ref().map(|it| it.settings.policy.name());
@@ -407,6 +416,7 @@ pub(crate) mod tests {
             workspace: None,
             service: None,
             failing: None,
+            ending: Default::default(),
             unknown: Default::default(),
         }
     }

@@ -253,7 +253,7 @@ impl JobTable {
         let mut ended: Vec<&JobRecord> =
             self.records.values().filter(over).filter(|r| r.has_log == has_log).collect();
         // Results and checkpoints can be found only through their record.
-        ended.retain(|r| !r.has_copies() && !r.can_be_revived());
+        ended.retain(|r| !r.has_copies() && !r.can_be_revived() && !r.is_unconfirmed());
         let too_many = ended.len().saturating_sub(ENDED_MAX);
         ended.sort_by_key(|r| (r.ended.as_ref().unwrap_or(&r.started), r.job));
         let oldest: Vec<u32> = ended[..too_many].iter().map(|r| r.job).collect();

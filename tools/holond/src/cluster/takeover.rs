@@ -155,6 +155,7 @@ fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
 pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord, reason: &str) {
     let (job, home) = (record.job, record.home);
     record.state = JobState::Lost;
+    record.ending.unconfirmed_run = None;
     record.revision += 1;
     record.status = Some(holon_api::EXIT_NODE_LOST);
     record.note_end();
@@ -214,6 +215,7 @@ pub(crate) fn next_run(record: &JobRecord, home: u32) -> JobRecord {
     // The new run writes to a new log file on its new home.
     (record.has_log, record.output_dropped) = (true, false);
     (record.has_terminal, record.hostname) = (false, None);
+    record.ending = Default::default();
     record.oom_kills.clear();
     record
 }

@@ -29,7 +29,8 @@ pub(crate) struct Vote {
     pub(crate) is_fenced: bool,
     /// The voter's record, if it shows a later run or the job's end.
     pub(crate) later: Option<Box<JobRecord>>,
-    /// The voter's record, if it shows that the job's home is moving.
+    /// The voter's record, if it shows that the job's home is moving, or that its command has
+    /// exited for good.
     #[serde(default)]
     pub(crate) moving: Option<Box<JobRecord>>,
     /// The last checkpoint of the job that the voter knows of.
@@ -62,7 +63,8 @@ fn own_vote(known: Option<JobRecord>, restarts: u32, home: u32, down: Option<Dur
         return Vote { later: Some(Box::new(known)), ..Vote::default() };
     }
     let checkpoint = known.checkpoints.last.clone();
-    let moving = known.moving_to.map(|_| Box::new(known));
+    let moving =
+        (known.moving_to.is_some() || known.has_exited_for_good()).then(|| Box::new(known));
     Vote { down_ms, is_fenced, later: None, moving, checkpoint }
 }
 
@@ -79,7 +81,7 @@ pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
         if vote.is_yes(fence, begin.elapsed()) {
             yes.push(slot);
         }
-        // A majority has stored the start of a move, so this cannot miss one.
+        // A majority has stored the start of a move or a reported exit, so this cannot miss one.
         let moving = vote.moving.take().filter(|it| it.is_newer_than(record));
         if let Some(later) = vote.later.take().or(moving) {
             super::merge::take(cluster, vec![*later]);

@@ -55,13 +55,15 @@ impl Pace {
         let in_transition = state.jobs.all().filter(|it| !it.state.is_over()).any(|it| {
             it.state == JobState::Finishing || it.moving_to.is_some() || it.disk_node.is_some()
         });
-        let changed_at = if has_changed || in_transition { count } else { self.changed_at };
+        let is_confirming = state.jobs.all().any(|it| it.is_unconfirmed());
+        let changed_at =
+            if has_changed || in_transition || is_confirming { count } else { self.changed_at };
         *self = Self { generation: state.jobs.generation(), changed_at, known };
         Due {
             loads: needs_home,
             capacity: is_active,
             weights: is_slow_tick || is_active || is_stale || needs_home,
-            jobs: is_slow_tick || has_inits || has_jobs || has_changed,
+            jobs: is_slow_tick || has_inits || has_jobs || has_changed || is_confirming,
             transitions: is_slow_tick || count < changed_at + FOLLOW_UP_TICKS,
         }
     }

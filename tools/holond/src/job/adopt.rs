@@ -56,6 +56,10 @@ pub(crate) fn mark_lost(jobs: &Jobs) -> Vec<u32> {
         // Do this now, because peers ask for the job's state here before they restart it.
         jobs.cluster.state().jobs.change(*job, |r| {
             r.state = r.when_lost();
+            if r.state == JobState::Lost {
+                // The others may have missed the exit of its command.
+                r.require_confirmation();
+            }
             r.status = Some(holon_api::EXIT_NODE_LOST);
         });
     }

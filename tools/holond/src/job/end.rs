@@ -1,6 +1,11 @@
 //! Ends a job: its command exits, then its last process on any node, and then its namespaces are
 //! removed on all nodes.
 
+mod durable;
+mod report;
+
+pub(crate) use report::await_outcome;
+
 use super::init_handle::{InitEvent, InitHandle};
 use super::requests::HasProcesses;
 use super::restart::{self, Outcome};
@@ -14,8 +19,7 @@ use crate::cluster::{store, takeover};
 use crate::host::cgroup::{self, Instance};
 use crate::host::tasks;
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
-use holon_api::rows::EventRow;
-use holon_api::{EventKind, ProcessId};
+use holon_api::ProcessId;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -78,7 +82,9 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
         return service::on_exit(jobs, &record, pid, code);
     }
     let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
-    let is_victim = lost || lost_memory::needs_restart(jobs, ProcessId { job, pid }, status);
+    let is_victim = lost
+        || restart::knows_partial_loss(jobs, job)
+        || lost_memory::needs_restart(jobs, ProcessId { job, pid }, status);
     let restart = if is_victim { restart::attempt(jobs, job, pid) } else { Outcome::Declined };
     if restart == Outcome::Handled {
         return;
@@ -88,6 +94,15 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     }
     let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
     let survives = restart == Outcome::Declined && has_survivors(jobs, job);
+    // A power cut during this sync still leads to a restore. Other processes must not run on while
+    // the record lacks the exit, because a checkpoint would lack it too.
+    let is_last_chance = |it: &JobRecord| {
+        it.awaits_exit(pid) && !it.checkpoints.is_unused() && !it.checkpoints.hold_output
+    };
+    let record = jobs.cluster.job(job).filter(is_last_chance);
+    if let Some(record) = record.filter(|_| !survives && !has_processes(jobs, job)) {
+        durable::sync(jobs, &record);
+    }
     let mut applies = false;
     jobs.cluster.change_job(job, |r| {
         applies = if restart == Outcome::Failed {
@@ -99,6 +114,9 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
             r.state = JobState::Finishing;
             r.status = Some(code);
             r.checkpoints.surviving_run = survives.then_some(r.restarts);
+            if r.has_exited_for_good() {
+                r.require_confirmation();
+            }
         }
     });
     if !applies {
@@ -106,23 +124,29 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     }
     let note =
         lost.then(|| "the node that was running it failed".to_owned()).or(out_of_memory.flatten());
+    report::confirm(jobs, job, None);
     if let Some(session) = jobs.sessions.of_job(job) {
+        // Its client is to learn of the write-back, unless that has to wait for other processes.
+        if jobs.cluster.job(job).is_some_and(|it| it.has_copies()) && !has_processes(jobs, job) {
+            finish_if_empty(jobs, job);
+        }
         session.finish(jobs, code, note);
     }
     finish_if_empty(jobs, job);
 }
 
 /// Whether a job whose command has exited has other processes that a takeover should restore. A job
-/// that holds its output stays restartable anyway, until that is released.
+/// in the foreground has none, because its client is about to report its end.
 fn has_survivors(jobs: &Jobs, job: u32) -> bool {
-    let is_restored = |it: JobRecord| !it.checkpoints.is_unused() && !it.checkpoints.hold_output;
-    // The init reports that it is empty after the exit, but before it replies to a later request.
-    let has_processes =
-        |init: Arc<InitHandle>| adopt::commands(jobs, &init).is_ok() && !init.is_empty();
-    jobs.cluster.job(job).is_some_and(is_restored)
+    jobs.cluster.job(job).is_some_and(|it| it.has_log && !it.checkpoints.is_unused())
         && restart::is_wanted(jobs, job)
         && periodic::all_know_survivors(jobs)
-        && jobs.inits.get(job).is_some_and(has_processes)
+        && has_processes(jobs, job)
+}
+
+fn has_processes(jobs: &Jobs, job: u32) -> bool {
+    // The init reports that it is empty after the exit, but before it replies to a later request.
+    jobs.inits.get(job).is_some_and(|init| adopt::commands(jobs, &init).is_ok() && !init.is_empty())
 }
 
 /// Ends a job of this home whose command has exited, if it has no process left on any node.
@@ -130,18 +154,15 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     let ours = |r: &JobRecord| {
         r.home == jobs.node.own() && r.state == JobState::Finishing && r.moving_to.is_none()
     };
+    if !jobs.cluster.job(job).as_ref().is_some_and(ours) || !report::confirm(jobs, job, None) {
+        return;
+    }
     let Some(record) = jobs.cluster.job(job).filter(ours) else { return };
     let init = jobs.inits.get(job);
     // Processes that the fence has killed have not finished.
     let is_unfinished =
         || init.as_ref().is_some_and(|init| !init.is_empty()) || fence::is_revoked(jobs, job);
     if record.runs_again() && is_unfinished() || jobs.address_holds.contains(job) {
-        return;
-    }
-    if restart::has_partial_loss(jobs, &record) {
-        return restart::on_partial_loss(jobs, job);
-    }
-    if !held::release_rest(jobs, job) || !lent::commit_results(jobs, job) {
         return;
     }
     let is_empty = || {
@@ -152,13 +173,36 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         // A node that does not reply is asked again at the next tick.
         !may_run_elsewhere(jobs, job)
     };
-    if init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty))
+    if !init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty)) {
+        return;
+    }
+    if restart::has_partial_loss(jobs, &record) {
+        return restart::on_partial_loss(jobs, job);
+    }
+    if !is_durable(jobs, &record) {
+        return;
+    }
+    if held::release_rest(jobs, job)
+        && lent::commit_results(jobs, job)
         && commit_end(jobs, &record)
         // `job wait` must not return before the results are in place.
         && jobs.deliver_results.get().is_none_or(|deliver| deliver(job))
     {
-        over(jobs, job, JobState::Ended, None);
+        conclude(jobs, job, JobState::Ended, None, |_| ());
     }
+}
+
+/// Syncs the files of the empty run `seen`. If that has ever failed, the job is lost, which keeps
+/// its checkpoint and its copies.
+fn is_durable(jobs: &Arc<Jobs>, seen: &JobRecord) -> bool {
+    if seen.checkpoints.emptied_run != Some(seen.restarts) && seen.committed_exit().is_none() {
+        durable::sync(jobs, seen);
+    }
+    let is_same = |now: &JobRecord| (now.restarts, now.state) == (seen.restarts, seen.state);
+    let Some(now) = jobs.cluster.job(seen.job).filter(is_same) else { return false };
+    let Some(why) = now.sync_error() else { return true };
+    over(jobs, seen.job, JobState::Lost, Some(format!("its files cannot be synced: {why}")));
+    false
 }
 
 /// Records that the finishing run `seen` has no processes, and returns whether its job may end.
@@ -198,9 +242,23 @@ pub(crate) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
 
 /// Ends a job of this home: replicates its final state and cleans up on all nodes.
 pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<String>) {
+    conclude(jobs, job, state, reason, JobRecord::require_confirmation);
+}
+
+/// Like [`over`], but leaves it to `mark` whether a majority has yet to learn of the end.
+fn conclude(
+    jobs: &Arc<Jobs>,
+    job: u32,
+    state: JobState,
+    reason: Option<String>,
+    mark: impl FnOnce(&mut JobRecord),
+) {
     let mut first = false;
     let changed = jobs.cluster.change_job(job, |r| {
         first = note_end(r, state, |r| kill_all(&cgroup::instances_of(job, r.restarts)));
+        if first && state != JobState::Fenced {
+            mark(r);
+        }
     });
     let Some(record) = changed.filter(|_| first) else {
         return;
@@ -212,14 +270,11 @@ pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<S
     forget_logged(jobs, job, restarts);
     jobs.lost().retain(|(of, _)| *of != job);
     jobs.cluster.broadcast(ForgetJob { job, restarts });
-    let cause = if record.oom_kills.is_empty() { "" } else { ", after running out of memory" };
-    let status = record.status.map(|status| format!("status {status}{cause}"));
-    jobs.node.note(EventRow {
-        kind: event_kind(state).into(),
-        job: Some(job),
-        reason: reason.or(status),
-        ..EventRow::default()
-    });
+    if record.is_unconfirmed() {
+        report::confirm(jobs, job, reason);
+    } else {
+        report::note_event(jobs, &record, reason);
+    }
 }
 
 /// Records the end of a job, and returns `false` if it had already ended. A fenced job is killed
@@ -229,20 +284,16 @@ fn note_end(record: &mut JobRecord, state: JobState, kill: impl FnOnce(&JobRecor
         return false;
     }
     if state == JobState::Fenced {
+        if record.is_unconfirmed() {
+            (record.ending.unconfirmed_run, record.status) = (None, None);
+        } else if record.has_exited_for_good() && !record.is_service() {
+            // Its exit has been confirmed, and perhaps reported, since the caller has looked.
+            return false;
+        }
         kill(record);
     }
     record.state = state;
     true
-}
-
-fn event_kind(over: JobState) -> EventKind {
-    match over {
-        JobState::Lost => EventKind::JobLost,
-        JobState::Fenced => EventKind::JobFenced,
-        JobState::Starting | JobState::Running | JobState::Finishing | JobState::Ended => {
-            EventKind::JobEnded
-        }
-    }
 }
 
 /// Kills and cleans up the runs of a job up to `upto` on this node; later runs are left alone. No
@@ -273,6 +324,8 @@ fn forget_if(
         let is_old = slot.get().is_some_and(|init| init.instance.restarts <= upto);
         if is_old {
             slot.set(None);
+            // The job may return to this node, and must not be taken for damaged then.
+            jobs.lost().retain(|(of, _)| *of != job);
             exec::job_killed(jobs, job);
         }
         // systemd removes the cgroup of an init that has exited, but not its files.
@@ -349,7 +402,7 @@ fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
             // Its next run has begun here during the cleanup.
             return;
         }
-        if record.runs_again() && fence::is_revoked(&jobs, job) {
+        if (record.runs_again() || record.is_unconfirmed()) && fence::is_revoked(&jobs, job) {
             return failure::fence(&jobs, job, fence::REASON);
         }
         if record.is_service() {
@@ -400,10 +453,15 @@ pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
         }
         return;
     }
+    if !matches!(record.state, JobState::Ended | JobState::Lost) {
+        record.require_confirmation();
+    }
     record.state = JobState::Ended;
     record.status = Some(status);
     record.revision += 1;
+    record.note_end();
     jobs.cluster.publish(record);
+    report::confirm(jobs, job, Some("it was killed".into()));
 }
 
 /// The ID of the process in an event of the module.
@@ -431,6 +489,7 @@ pub(crate) fn finish_jobs(jobs: &Arc<Jobs>) {
     for job in finishing {
         finish_if_empty(jobs, job);
     }
+    report::confirm_overdue(jobs);
 }
 
 #[cfg(test)]
@@ -455,6 +514,15 @@ mod tests {
         assert!(killed && record.state == JobState::Fenced);
         let again = note_end(&mut record, JobState::Fenced, |_| panic!("it may run elsewhere"));
         assert!(!again);
+    }
+
+    #[test]
+    fn only_an_unconfirmed_exit_can_be_fenced() {
+        let mut record = crate::cluster::record::tests::record(3, 0);
+        (record.restart, record.state) = (holon_api::request::Restart::Exec, JobState::Finishing);
+        assert!(!note_end(&mut record, JobState::Fenced, |_| ()));
+        record.require_confirmation();
+        assert!(note_end(&mut record, JobState::Fenced, |_| ()) && record.runs_again());
     }
 
     #[test]

@@ -61,7 +61,8 @@ pub(crate) fn fence(jobs: &Arc<Jobs>, job: u32, reason: &str) {
     // The next run may begin here as soon as the record has changed.
     let session = jobs.sessions.of_job(job);
     end::over(jobs, job, JobState::Fenced, Some(reason.into()));
-    if let Some(session) = session {
+    let has_exited = jobs.cluster.job(job).is_some_and(|it| it.has_exited_for_good());
+    if let Some(session) = session.filter(|_| !has_exited) {
         session.lose(jobs, reason.into());
     }
 }

@@ -47,7 +47,7 @@ impl State {
 }
 
 fn needs_fence(record: &JobRecord) -> bool {
-    record.restart == Restart::Exec && !record.has_exited_for_good()
+    record.restart == Restart::Exec && (!record.has_exited_for_good() || record.is_unconfirmed())
 }
 
 /// Reads the lease, and ends this home's restartable jobs if it has lapsed since the last time.

@@ -6,13 +6,8 @@ use crate::cluster::checkpoints::CommittedExit;
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::takeover;
 use crate::host::time::{age, now_rfc3339};
-use crate::init::portable::below;
 use crate::kernel::save::PacketMark;
 use crate::node::Node;
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long a job keeps its address after its exit, while its last packets are unacknowledged.
@@ -41,7 +36,8 @@ pub(crate) fn release_packets(node: &Node, job: &JobRecord, upto: PacketMark) {
     }
 }
 
-/// Releases the remaining output of a finishing job, and returns whether the job may end.
+/// Releases the remaining output of a job that has no processes and whose files are synced, and
+/// returns whether the job may end.
 ///
 /// Until a majority knows of the exit, another node could restore the job and produce other output.
 pub(crate) fn release_rest(jobs: &Jobs, job: u32) -> bool {
@@ -67,27 +63,10 @@ pub(super) fn release_stopped(jobs: &Jobs, record: &JobRecord) {
     }
 }
 
-/// No checkpoint has what the job wrote last, and its last output may report that as done.
-fn sync_files(jobs: &Jobs, record: &JobRecord) -> io::Result<()> {
-    held_log::open(record.job)?.sync_data()?;
-    let Some(init) = jobs.inits.get(record.job) else { return Ok(()) };
-    let root = PathBuf::from(format!("/proc/{}/root", init.pid));
-    for carried in &record.carried {
-        let path = below(&root, carried.path());
-        nix::unistd::syncfs(
-            File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path)?,
-        )?;
-    }
-    Ok(())
-}
-
 fn commit_exit(jobs: &Jobs, record: &JobRecord) -> Option<CommittedExit> {
     let is_final = record.home == jobs.node.own() && record.state == JobState::Finishing;
     if !is_final || !jobs.cluster.has_quorum() {
         return None;
-    }
-    if let Err(error) = sync_files(jobs, record) {
-        log::warn!("cannot sync the files of job {}: {error}", record.job);
     }
     let copy = record.checkpoints.final_log;
     let copy = copy.unwrap_or_else(|| final_log::replicate(&jobs.cluster, record));

@@ -152,6 +152,21 @@ fn report_dropped(jobs: &Arc<Jobs>, job: u32, limit: u64) {
     });
 }
 
+/// Records that output of a job's terminal is missing from its log.
+pub(super) fn report_unwritten(jobs: &Jobs, job: u32, error: &io::Error) {
+    if jobs.cluster.job(job).is_none_or(|record| record.ending.log_error.is_some()) {
+        return;
+    }
+    let why = format!("cannot write {} on {}: {error}", log_path(job).display(), jobs.node.name());
+    jobs.cluster.change_job(job, |record| record.ending.log_error = Some(why.clone()));
+    jobs.node.note(EventRow {
+        kind: EventKind::OutputDropped.into(),
+        job: Some(job),
+        reason: Some(why),
+        ..EventRow::default()
+    });
+}
+
 fn jobs_with_processes_elsewhere(jobs: &Jobs) -> BTreeSet<u32> {
     let known = jobs.node.device.as_ref().and_then(|device| device.processes().ok());
     let surrogates = known.into_iter().flatten().filter(|it| it.role == ROLE_SURROGATE);

@@ -3,6 +3,7 @@
 use super::log_reader::{self, Chunk, Cursor};
 use super::session::{deliver, SessionOutput};
 use super::{end, failure, inventory, lent, lost_memory, namespaces, oom, pids, restart, Jobs};
+use crate::cluster::record::JobState;
 use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
@@ -101,6 +102,14 @@ pub(crate) struct HasLostMemory {
 }
 request!(HasLostMemory => bool);
 
+/// Tells a job's home that this run has lost a process or a page on the sender.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReportLoss {
+    pub(crate) job: u32,
+    pub(crate) run: u32,
+}
+request!(ReportLoss => ());
+
 /// Marks a killed job without processes as ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MarkKilled {
@@ -162,6 +171,16 @@ fn signal_job(jobs: &Arc<Jobs>, SignalJob { job, signal }: SignalJob) -> Result<
     end::signal(jobs, job, signal).map_err(failed)
 }
 
+fn mark_killed(jobs: &Arc<Jobs>, job: u32) -> Result<(), ApiError> {
+    end::killed(jobs, job);
+    if jobs.cluster.job(job).is_none_or(|it| it.state == JobState::Ended && !it.is_unconfirmed()) {
+        return Ok(());
+    }
+    let why = "no majority of the nodes has recorded its end, so it may be restarted";
+    Err(ApiError::new(Code::Partial, format!("cannot end job {job}"), why)
+        .fix(format!("see `clusterctl job show {job}` when `clusterctl status` shows a quorum")))
+}
+
 /// Registers the request handlers of this module.
 pub(crate) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
@@ -193,8 +212,12 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     });
     handlers
         .add(jobs, |jobs, HasLostMemory { process }, _| Ok(lost_memory::is_victim(jobs, process)));
-    handlers.add(jobs, |jobs, MarkKilled { job }, _| {
-        end::killed(jobs, job);
+    handlers.add(jobs, |jobs, MarkKilled { job }, _| mark_killed(jobs, job));
+    handlers.add(jobs, |jobs, ReportLoss { job, run }, _| {
+        if jobs.cluster.job(job).is_some_and(|it| (it.home, it.restarts) == (jobs.node.own(), run))
+        {
+            restart::on_partial_loss(jobs, job);
+        }
         Ok(())
     });
     handlers.add(jobs, |jobs, OomKilled { job, count }, envelope| {

@@ -1,13 +1,14 @@
 //! Restarts a job's command at its home, after the command or its memory was lost with another
 //! node. If the home itself fails, [`crate::cluster::takeover`] restarts the job instead.
 
-use super::requests::SignalJob;
+use super::init_handle::InitHandle;
+use super::requests::{ReportLoss, SignalJob};
 use super::{address_recovery, end, failure, lost_memory, start, Jobs};
 use crate::cluster::peers::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::host::tasks;
-use crate::rpc::QUERY_TIME;
+use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::request::Restart;
 use holon_api::ProcessId;
 use std::sync::atomic::Ordering;
@@ -101,8 +102,12 @@ pub(super) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
 /// last of them, because the next one would preserve the damage.
 pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
     let record = jobs.cluster.job(job).filter(|it| it.checkpoints.every_ms.is_some());
-    let Some(JobRecord { main_pid, .. }) = record else { return };
+    let Some(JobRecord { main_pid, home, .. }) = record else { return };
     let jobs = jobs.clone();
+    if home != jobs.node.own() {
+        tasks::spawn(move || report_loss(&jobs, job));
+        return;
+    }
     tasks::spawn(move || match attempt(&jobs, job, main_pid) {
         Outcome::Failed if is_wanted(&jobs, job) => {
             failure::fence(&jobs, job, "there is no quorum")
@@ -110,6 +115,31 @@ pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
         Outcome::Failed => end::killed(&jobs, job),
         Outcome::Declined | Outcome::Handled => {}
     });
+}
+
+/// Tells a job's home of a loss that only this node has seen.
+fn report_loss(jobs: &Jobs, job: u32) {
+    let Some(run) = jobs.inits.get(job).map(|init| init.instance.restarts) else { return };
+    let is_current = |it: &JobRecord| it.restarts == run && !it.state.is_over();
+    while let Some(record) = jobs.cluster.job(job).filter(is_current) {
+        match jobs.cluster.call(record.home, &ReportLoss { job, run }, QUERY_TIME) {
+            // Its daemon may be restarting.
+            Err(CallError::TimedOut | CallError::Busy(_)) => {
+                std::thread::sleep(jobs.node.time(POLL_TIME));
+            }
+            // Release 0.2.0 refuses the request, and a home that is down loses the run anyway.
+            _ => return,
+        }
+    }
+}
+
+/// Whether this node has heard that a job with periodic checkpoints has lost a process or a page.
+/// Its command may exit as a consequence, before [`on_partial_loss`] has replaced the run.
+pub(super) fn knows_partial_loss(jobs: &Jobs, job: u32) -> bool {
+    let has_victim = |init: Arc<InitHandle>| lost_memory::has_victim(jobs, init.instance);
+    let has_lost_process = jobs.lost().iter().any(|(of, _)| *of == job);
+    jobs.cluster.job(job).is_some_and(|it| it.checkpoints.every_ms.is_some())
+        && (has_lost_process || jobs.inits.get(job).is_some_and(has_victim))
 }
 
 /// Whether a run that has survived its command, and is empty now, needs [`on_partial_loss`] instead
@@ -122,7 +152,7 @@ pub(super) fn has_partial_loss(jobs: &Jobs, record: &JobRecord) -> bool {
     // The wait for a report of lost memory also lets that of a lost process arrive.
     let has_loss =
         lost_memory::is_victim_anywhere(jobs, ProcessId { job, pid: lost_memory::ANY_PID })
-            || jobs.lost().iter().any(|(of, _)| *of == job);
+            || knows_partial_loss(jobs, job);
     has_loss && is_wanted(jobs, job)
 }
 

@@ -9,14 +9,17 @@
 //! so a slow reader slows the writer instead of filling a buffer.
 
 mod handover;
+#[cfg(test)]
+mod tests;
 
 use super::requests::DeliverOutput;
 use super::stdio::DaemonEnds;
-use super::{fd_store, Jobs};
+use super::{end, fd_store, logs, Jobs};
 use crate::host::{sys, tasks};
 use handover::InputGate;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
+use holon_api::Code;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -78,6 +81,10 @@ pub(crate) struct Session {
     is_cut: AtomicBool,
     /// The output that is on its way to the client.
     unsent: Mutex<Vec<u8>>,
+    /// Some output of a pipe has not reached the client.
+    has_lost_output: AtomicBool,
+    /// An error in writing to the log, until it is in the job's record.
+    log_error: Mutex<Option<std::io::Error>>,
 }
 
 /// The sessions of jobs on this home, and the local clients of jobs on other homes.
@@ -96,6 +103,8 @@ pub(crate) struct Remote {
     pub(crate) home: u32,
     /// The home's ID of the session; 0 until the job has started.
     theirs: u64,
+    /// The job, if the client has reattached to it.
+    job: Option<u32>,
     /// The client.
     pub(crate) connection: Arc<Connection>,
 }
@@ -127,7 +136,7 @@ impl Sessions {
     /// Registers a client whose job has another home, and returns this node's ID of the session.
     pub(crate) fn add_remote(&self, home: u32, connection: Arc<Connection>) -> u64 {
         let id = self.number();
-        self.remotes().insert(id, Remote { home, theirs: 0, connection });
+        self.remotes().insert(id, Remote { home, theirs: 0, job: None, connection });
         id
     }
 
@@ -135,6 +144,13 @@ impl Sessions {
     pub(crate) fn note_theirs(&self, id: u64, theirs: u64) {
         if let Some(remote) = self.remotes().get_mut(&id) {
             remote.theirs = theirs;
+        }
+    }
+
+    /// Records to which job the client of the session `id` is reattaching.
+    pub(crate) fn note_job(&self, id: u64, job: u32) {
+        if let Some(remote) = self.remotes().get_mut(&id) {
+            remote.job = Some(job);
         }
     }
 
@@ -151,6 +167,16 @@ impl Sessions {
     /// Sends `reply` to the local clients of a home and drops them, without waiting for them to
     /// read it. If `life` is given, only sessions of the home's earlier daemons are affected.
     pub(crate) fn lose_home(&self, home: u32, life: Option<u64>, reply: &Reply) {
+        self.lose_home_with(home, life, |_| reply.clone());
+    }
+
+    /// Like [`Self::lose_home`], with a reply that depends on the client's job, if that is known.
+    pub(crate) fn lose_home_with(
+        &self,
+        home: u32,
+        life: Option<u64>,
+        reply: impl Fn(Option<u32>) -> Reply,
+    ) {
         let is_kept = |theirs| life.is_some_and(|life| theirs == 0 || is_of_life(life, theirs));
         let is_lost = |remote: &Remote| remote.home == home && !is_kept(remote.theirs);
         let lost: Vec<Remote> = {
@@ -160,7 +186,7 @@ impl Sessions {
             ids.iter().filter_map(|id| remotes.remove(id)).collect()
         };
         for client in lost {
-            let reply = reply.clone();
+            let reply = reply(client.job);
             tasks::spawn(move || drop(client.connection.send(&reply)));
         }
     }
@@ -285,6 +311,8 @@ pub(crate) fn begin(
         done: Mutex::new(Some(done)),
         is_cut: AtomicBool::new(false),
         unsent: Mutex::new(ours.unsent),
+        has_lost_output: AtomicBool::new(false),
+        log_error: Mutex::default(),
     });
     jobs.sessions.homes().insert(session.id, session.clone());
     if let Some(terminal) = session.terminal.as_ref().filter(|_| !session.is_exec()) {
@@ -392,7 +420,16 @@ impl Session {
                 (false, false) => continue,
             }
             let got = self.read(&mut from, &mut buffer);
-            if got == 0 || !self.emit(jobs, output, &buffer[..got]) {
+            let log_error = self.log_error.lock().take();
+            if let Some(error) = log_error {
+                logs::report_unwritten(jobs, self.job, &error);
+            }
+            if got == 0 {
+                return;
+            }
+            if !self.emit(jobs, output, &buffer[..got]) {
+                // The next session delivers the output of a terminal.
+                self.has_lost_output.fetch_or(self.terminal.is_none(), Ordering::Relaxed);
                 return;
             }
             self.unsent().clear();
@@ -413,7 +450,7 @@ impl Session {
         }
         if let Purpose::Detached(log) = &self.purpose {
             // A full disk must not block the job's terminal.
-            let _ = (&*log).write_all(&buffer[..got]);
+            *self.log_error.lock() = (&*log).write_all(&buffer[..got]).err();
         }
         got
     }
@@ -436,6 +473,21 @@ impl Session {
 
     /// Sends the remaining output of a command that has exited, and then its status.
     pub(crate) fn finish(&self, jobs: &Arc<Jobs>, status: i32, note: Option<String>) {
+        self.drain();
+        let outcome = match self.is_exec() {
+            true => Some((status, None)),
+            false => end::await_outcome(jobs, self.job, status),
+        };
+        let Some((mut status, results)) = outcome else {
+            return self
+                .lose(jobs, "its home lost the quorum before it had recorded the exit".into());
+        };
+        let mut notes = Vec::from_iter(note.into_iter().chain(results));
+        if self.has_lost_output.load(Ordering::Relaxed) {
+            notes.push("some of its output could not be delivered".into());
+            status = if status == 0 { Code::RunFailed.status().into() } else { status };
+        }
+        let note = (!notes.is_empty()).then(|| notes.join("; "));
         self.end(jobs, &SessionOutput::Exited { status, note, again: false });
     }
 
@@ -445,13 +497,18 @@ impl Session {
         self.end(jobs, &SessionOutput::Exited { status, note: Some(why), again: true });
     }
 
-    fn end(&self, jobs: &Arc<Jobs>, last: &SessionOutput) {
+    /// Waits until the remaining output has been sent.
+    fn drain(&self) {
         self.gate.abandon_if_paused();
         self.done.lock().take();
         let pumps: Vec<_> = self.pumps.lock().drain(..).collect();
         for pump in pumps {
             let _ = pump.join();
         }
+    }
+
+    fn end(&self, jobs: &Arc<Jobs>, last: &SessionOutput) {
+        self.drain();
         self.emit(jobs, last, &[]);
         self.input.lock().take();
         jobs.sessions.remove(self.id);
@@ -505,71 +562,4 @@ pub(crate) enum SessionOutput {
         #[serde(default)]
         again: bool,
     },
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_that_are_back_already_are_left_alone() {
-        let (earlier, later) = (10_000_000_000, 20_000_000_000);
-        let sessions = Sessions::new(7);
-        let connection = || {
-            let (ours, _) = std::os::unix::net::UnixStream::pair().expect("a socket pair");
-            Arc::new(Connection::new(ours))
-        };
-        let clients = [earlier + 1, later + 1, 0].map(|theirs| {
-            let ours = sessions.add_remote(2, connection());
-            sessions.note_theirs(ours, theirs);
-            ours
-        });
-        let there = || clients.map(|ours| sessions.remote(ours).is_some());
-        let reply = Reply::Cut { why: String::new() };
-        sessions.lose_home(2, Some(later), &reply);
-        assert_eq!(there(), [false, true, true]);
-        sessions.lose_home(1, None, &reply);
-        assert_eq!(there(), [false, true, true], "another home");
-        sessions.lose_home(2, None, &reply);
-        assert_eq!(there(), [false; 3], "it is down");
-    }
-
-    #[test]
-    fn a_terminal_is_told_the_end_of_input() {
-        assert_eq!(end_of_file(true), [4]);
-        assert_eq!(end_of_file(false), [4, 4]);
-    }
-
-    #[test]
-    fn a_terminal_changes_hands_without_a_gap() {
-        let pty = nix::pty::openpty(None, None).expect("a terminal");
-        let session = Session {
-            id: 1,
-            job: 3,
-            purpose: Purpose::Foreground,
-            client: Client::Peer(1, 1),
-            input: Mutex::default(),
-            gate: InputGate::default(),
-            terminal: Some(pty.master.try_clone().expect("another")),
-            at_line_start: AtomicBool::new(true),
-            pumps: Mutex::default(),
-            done: Mutex::default(),
-            is_cut: AtomicBool::new(false),
-            unsent: Mutex::default(),
-        };
-        let session = Arc::new(session);
-        let jobs = crate::daemon::tests::daemon().jobs.clone();
-        jobs.sessions.homes().insert(1, session.clone());
-        let mut program = File::from(pty.slave);
-        let mut from = File::from(pty.master);
-        let mut buffer = [0; 64];
-        program.write_all(b"one").expect("written");
-        assert_eq!(session.read(&mut from, &mut buffer), 3);
-        let ours = jobs.sessions.take_terminal(&jobs, 3).expect("there").expect("had");
-        assert_eq!(ours.unsent, b"one", "nobody has got it");
-        program.write_all(b"two").expect("written");
-        assert_eq!(session.read(&mut from, &mut buffer), 0, "that is for the next session");
-        let mut next = File::from(ours.output.expect("there"));
-        assert_eq!(next.read(&mut buffer).expect("read"), 3);
-    }
 }

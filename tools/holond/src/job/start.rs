@@ -219,6 +219,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
             .clone()
             .map(|settings| Box::new(Service { settings, ..Service::default() })),
         failing: None,
+        ending: Default::default(),
         unknown: Default::default(),
     }
 }

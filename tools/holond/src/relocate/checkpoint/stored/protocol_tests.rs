@@ -3,6 +3,7 @@
 use super::resume::{self, Missing, RESTORES_MAX};
 use super::state::Work;
 use super::{commit, disk, requests::RollBack, seed, share, sweep};
+use crate::cluster::carried::Carried;
 use crate::cluster::checkpoints::{FileId, LogMark, Stored};
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
@@ -273,6 +274,61 @@ fn a_job_that_survives_its_command_is_restartable_until_a_majority_knows_of_its_
     end::finish_if_empty(&nodes.all[0].jobs, JOB);
     assert_eq!((nodes.job(0).state, nodes.job(0).status), (JobState::Ended, Some(7)));
     assert!(!nodes.job(2).runs_again());
+}
+
+#[test]
+fn an_exit_is_reported_only_when_no_node_would_restart_the_job() {
+    let nodes = Nodes::new();
+    nodes.change_everywhere(|it| (it.state, it.is_portable) = (JobState::Running, true));
+    let (jobs, config) = (&nodes.all[0].jobs, &nodes.all[0].node.config);
+    nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+    end::main_ended(jobs, JOB, nodes.job(0).main_pid, 0);
+    let row = nodes.job(0).row(config, 0);
+    assert_eq!((&*row.state, row.status), ("running", None));
+
+    nodes.lost.lock().pop();
+    end::finish_jobs(jobs);
+    assert_eq!(nodes.job(0).row(config, 0).state, "ended");
+    assert_eq!(end::await_outcome(jobs, JOB, 0), Some((0, None)));
+    nodes.power_off(0);
+    assert!(nodes.resume(1).is_err(), "the node that has missed the exit learns of it");
+    assert!(!nodes.job(1).runs_again());
+}
+
+#[test]
+fn a_kill_is_reported_only_when_a_majority_knows_of_it() {
+    for state in [JobState::Starting, JobState::Fenced] {
+        let mut nodes = Nodes::new();
+        nodes.store(b"1").expect("stored");
+        nodes.change_everywhere(|it| it.state = state);
+        nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+        end::killed(&nodes.all[0].jobs, JOB);
+        assert!(nodes.job(0).is_unconfirmed() && nodes.files_after_sweep(0) == 1);
+        nodes.lost.lock().pop();
+        end::finish_jobs(&nodes.all[0].jobs);
+        assert!(!nodes.job(0).is_unconfirmed() && nodes.files_after_sweep(0) == 0);
+        assert_eq!(nodes.job(2).state, JobState::Ended);
+    }
+}
+
+#[test]
+fn the_checkpoint_outlasts_results_that_are_not_safe() {
+    let mut nodes = Nodes::new();
+    nodes.store(b"1").expect("stored");
+    nodes.change_everywhere(|it| {
+        (it.state, it.status, it.is_portable) = (JobState::Finishing, Some(0), true);
+        it.ending.sync_error = Some((0, "Input/output error".into()));
+    });
+    end::finish_if_empty(&nodes.all[0].jobs, JOB);
+    assert!(nodes.job(0).can_be_revived() && nodes.files_after_sweep(0) == 1);
+
+    for (copy_on, files) in [(Some(2), 1), (None, 0)] {
+        let carried = Carried { copy_on, ..Carried::new("/work".as_ref(), 0, false) };
+        let change = |it: &mut JobRecord| (it.state, it.carried) = (JobState::Ended, vec![carried]);
+        nodes.cluster(0).state().jobs.change(JOB, change);
+        assert_eq!(nodes.files_after_sweep(0), files);
+        assert_eq!(nodes.job(0).checkpoints.holders().len(), 2 * files);
+    }
 }
 
 #[test]

@@ -164,13 +164,23 @@ fn note_refusal(it: &Relocator, job: u32, why: String) {
     it.node.note(EventRow { kind, job: Some(job), object: Some(why), ..EventRow::default() });
 }
 
+/// Whether a job has ended, but the only copy of some of its results is on a node that is down.
+fn has_lost_results(cluster: &Cluster, record: &JobRecord) -> bool {
+    let is_gone = |slot| !cluster.all_up().contains(&slot);
+    record.state == JobState::Ended
+        && record.carried.iter().any(|it| it.copy_on.is_some_and(is_gone))
+}
+
 /// Replaces a run of this home, or a lost one of any home, with one from the last checkpoint.
 pub(super) fn roll_back(
     it: &Relocator,
     job: u32,
     progress: Progress<'_>,
 ) -> Result<Stored, ApiError> {
-    let current = || match it.cluster.job(job).filter(|record| record.state == JobState::Lost) {
+    let is_over = |record: &JobRecord| {
+        record.state == JobState::Lost || has_lost_results(&it.cluster, record)
+    };
+    let current = || match it.cluster.job(job).filter(is_over) {
         Some(lost) => Ok(lost),
         None => keeper::running(it, job).map_err(|blocked| blocked.error),
     };
@@ -179,9 +189,11 @@ pub(super) fn roll_back(
         refuse("the cluster has no checkpoint of it")
             .fix("`clusterctl checkpoint JOB` and `run --checkpoint-every` store one")
     })?;
-    let is_lost = before.state == JobState::Lost;
-    if is_lost {
+    if before.state == JobState::Lost {
         evidence::require_stopped(&it.cluster, &before)?;
+    }
+    let is_lost = before.state.is_over();
+    if is_lost {
         periodic::admit_again(&it.jobs, &before).map_err(|error| error.with_code(Code::Refused))?;
     }
     let reader = obtain(&it.cluster, job, &last, progress).map_err(refuse)?;
