@@ -4,49 +4,26 @@ use super::events::is_closed;
 use crate::cluster::checkpoints::Restored;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::Cluster;
-use crate::job::log_reader::{Chunk, Cursor};
+use crate::job::log_reader::{Chunk, Cursor, Gap};
 use crate::job::requests::ReadLog;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
-use holon_api::{ApiError, Code, EXIT_NODE_LOST};
+use holon_api::{ApiError, Code};
 use std::time::Duration;
 
 /// The interval for checking whether the client has gone, or a home is back.
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
-/// The last reply about a job that has ended and will not be restarted.
-fn end_of(record: &JobRecord) -> Option<Reply> {
-    let (status, note) = match record.state {
-        JobState::Ended => (record.status.unwrap_or(EXIT_NODE_LOST), kept_results(record)),
-        JobState::Lost if record.can_be_revived() => {
-            let note = format!(
-                "it was lost; `clusterctl restore {}` tries its last checkpoint",
-                record.job
-            );
-            (EXIT_NODE_LOST, Some(note))
-        }
-        JobState::Lost => (EXIT_NODE_LOST, Some("its home failed".into())),
-        JobState::Starting | JobState::Running | JobState::Finishing | JobState::Fenced => {
-            return None
-        }
-    };
-    Some(Reply::Exited { status, note, again: false })
+/// Whether a job has ended and will not be restarted.
+fn has_ended(record: &JobRecord) -> bool {
+    matches!(record.state, JobState::Ended | JobState::Lost) && !record.is_unconfirmed()
 }
 
-/// Tells the user if a job's results are not in their original directories.
-fn kept_results(record: &JobRecord) -> Option<String> {
-    let kept = record.carried.iter().find(|it| it.copy_on.is_some())?;
-    let why = match (&kept.problem, kept.node) {
-        (Some(problem), _) => problem,
-        (None, Some(_)) => "that will be done when its node is up",
-        (None, None) => "no node has the original",
-    };
-    Some(format!(
-        "its results were not written to {} ({why}); `clusterctl job fetch {}` gets them",
-        kept.path().display(),
-        record.job
-    ))
+/// The last reply about such a job.
+fn end_of(record: &JobRecord) -> Option<Reply> {
+    let (status, note) = has_ended(record).then(|| record.outcome())?;
+    Some(Reply::Exited { status, note, again: false })
 }
 
 /// The present record of the same job. Its number may have been reused.
@@ -108,7 +85,7 @@ pub(super) fn logs(
             .fix("only jobs that were started with --detach have a log"));
     }
     let (news, mut home, mut moves) = (cluster.state().jobs.watch(), job.home, job.moves);
-    let mut restored = job.checkpoints.restored;
+    let (mut restored, mut missed) = (job.checkpoints.restored, None);
     while !is_closed(connection) {
         // Read before the log, so that all output of an ended job is sent.
         let record = current(cluster, job, what)?;
@@ -138,16 +115,15 @@ pub(super) fn logs(
             _ if current(cluster, job, what)?.checkpoints.restored != restored => {}
             Ok(chunk) => {
                 cursor = chunk.next;
-                let sent = connection.send_with(&Reply::Stdout, chunk.data.as_bytes(), &[]);
-                sent.map_err(|_| client_gone(what))?;
+                missed = missed.or(send_chunk(connection, &record, &chunk, what)?);
                 // Without this, a job that keeps writing would be followed for ever.
                 if !wait && (chunk.is_last || chunk.data.as_bytes().is_empty()) {
-                    return Ok(end
-                        .filter(|_| follow)
-                        .unwrap_or(Reply::Done { note: String::new() }));
+                    let missed = missed.map(|gap| gap.to_string()).or(record.ending.log_error);
+                    let last = end.filter(|_| follow).unwrap_or(Reply::Done { note: "".into() });
+                    return missed.map_or(Ok(last), |why| Err(incomplete(what, why)));
                 }
             }
-            Err(CallError::Down) if follow && record.state == JobState::Lost => {
+            Err(CallError::Down) if follow && record.state == JobState::Lost && end.is_some() => {
                 return end.ok_or_else(|| client_gone(what));
             }
             Err(error) if is_passing(cluster, &record, &error, wait) => {
@@ -159,10 +135,37 @@ pub(super) fn logs(
     Err(client_gone(what))
 }
 
+fn incomplete(what: &str, why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::Failure, what, why).fix("redirect its output to a file to keep all of it")
+}
+
+/// Sends a part of a log. Returns a gap for which the reader has to fail once it has got the rest.
+fn send_chunk(
+    connection: &Connection,
+    record: &JobRecord,
+    chunk: &Chunk,
+    what: &str,
+) -> Result<Option<Gap>, ApiError> {
+    // Only held output is promised to be complete. Its notices must not be taken for data.
+    let missed = chunk.gap.filter(|_| record.checkpoints.hold_output);
+    if missed == Some(Gap::Trimmed) {
+        return Err(incomplete(what, Gap::Trimmed));
+    }
+    if let Some(gap) = chunk.gap {
+        let line = format!("job {}: {gap}", record.job);
+        connection.send(&Reply::Progress { line }).map_err(|_| client_gone(what))?;
+    }
+    if missed.is_none() {
+        let sent = connection.send_with(&Reply::Stdout, chunk.data.as_bytes(), &[]);
+        sent.map_err(|_| client_gone(what))?;
+    }
+    Ok(missed)
+}
+
 /// Asks the job's home or, if that fails, the node that has a copy of its final log.
 fn read(cluster: &Cluster, record: &JobRecord, request: &ReadLog) -> Result<Chunk, CallError> {
     cluster.call(record.home, request, QUERY_TIME).or_else(|error| {
-        let copy = record.checkpoints.final_log.filter(|_| end_of(record).is_some());
+        let copy = record.checkpoints.final_log.filter(|_| has_ended(record));
         copy.and_then(|it| cluster.call(it.holder?, request, QUERY_TIME).ok()).ok_or(error)
     })
 }

@@ -5,9 +5,11 @@
 
 use crate::cluster::checkpoints::LogMark;
 use crate::cluster::record::{log_path, JobRecord};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The size limit of any job's log.
@@ -16,6 +18,48 @@ pub(super) const LOG_LEN_MAX: u64 = 16 << 20;
 pub(crate) const HELD_LEN_MAX: u64 = 1 << 30;
 /// How many bytes before a mark are compared to detect that the log has been rewritten.
 const TAIL_LEN: u64 = 4096;
+
+/// The most released output that is kept for a slow reader. Every checkpoint contains it.
+const KEPT_LEN_MAX: u64 = 256 << 20;
+/// A reader counts as attached for this long after its last request.
+const ATTACHED_TIME: Duration = Duration::from_secs(120);
+/// The most readers of one log that are remembered.
+const READERS_MAX: usize = 256;
+
+/// Where an attached reader will continue.
+struct Reader {
+    /// The device and the inode of the log.
+    log: (u64, u64),
+    offset: u64,
+    seen: Instant,
+}
+
+/// Requests do not identify their reader, but each begins where its previous one has ended.
+static READERS: Mutex<Vec<Reader>> = Mutex::new(Vec::new());
+
+fn identity(log: &File) -> io::Result<(u64, u64)> {
+    log.metadata().map(|it| (it.dev(), it.ino()))
+}
+
+/// Records that a reader has left the offset `from`, and will continue at `to`.
+pub(super) fn note_reader(log: &File, from: Option<u64>, to: Option<u64>) -> io::Result<()> {
+    let (log, mut readers) = (identity(log)?, READERS.lock());
+    readers.retain(|it| it.seen.elapsed() < ATTACHED_TIME);
+    if let Some(index) = readers.iter().position(|it| it.log == log && Some(it.offset) == from) {
+        readers.remove(index);
+    }
+    let has_room = readers.iter().filter(|it| it.log == log).count() < READERS_MAX;
+    let next = to.filter(|_| has_room);
+    readers.extend(next.map(|offset| Reader { log, offset, seen: Instant::now() }));
+    Ok(())
+}
+
+/// The offset of the slowest attached reader that is not before `first`.
+fn slowest_reader(log: &File, first: u64) -> io::Result<Option<u64>> {
+    let (log, readers) = (identity(log)?, READERS.lock());
+    let attached = readers.iter().filter(|it| it.log == log && it.seen.elapsed() < ATTACHED_TIME);
+    Ok(attached.map(|it| it.offset).filter(|offset| *offset >= first).min())
+}
 
 /// Opens a job's log for reading, without waiting for a lease that its owner may hold.
 pub(crate) fn open(job: u32) -> io::Result<File> {
@@ -53,11 +97,17 @@ pub(super) fn end(log: &File, previous: LogMark) -> io::Result<LogMark> {
 }
 
 /// Like [`end`], but gives up the start of a log that is too long. That is limited to what readers
-/// have had access to since the `previous` mark.
+/// have had access to since the `previous` mark, and to what the attached ones have got.
 pub(crate) fn advance(log: &File, previous: LogMark) -> io::Result<LogMark> {
     let mut mark = end(log, previous)?;
     if mark.generation == previous.generation && previous.len > previous.start + LOG_LEN_MAX {
-        mark.start = previous.len - LOG_LEN_MAX / 2;
+        let first = previous.start.max(previous.len.saturating_sub(KEPT_LEN_MAX));
+        let slowest = slowest_reader(log, first)?.unwrap_or(u64::MAX);
+        let start = slowest.min(previous.len - LOG_LEN_MAX / 2);
+        // Each step changes the job's record, and the notice needs room before the start.
+        if start > previous.start + LOG_LEN_MAX / 2 {
+            mark.start = start;
+        }
     }
     Ok(mark)
 }

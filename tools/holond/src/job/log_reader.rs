@@ -41,6 +41,14 @@ pub(crate) enum Cursor {
 
 impl Cursor {
     pub(crate) const START: Self = Self::At { offset: 0, removed: 0, life: 0 };
+
+    /// `None` before a reader's first chunk of a held log.
+    fn held_offset(self) -> Option<u64> {
+        match self {
+            Self::Held { offset, .. } => Some(offset),
+            Self::Tail(_) | Self::At { .. } => None,
+        }
+    }
 }
 
 /// A part of a log. It is empty at the end.
@@ -50,6 +58,25 @@ pub(crate) struct Chunk {
     pub(crate) next: Cursor,
     /// It reaches up to what was the end of the log when it was read.
     pub(crate) is_last: bool,
+    /// Set if the reader has missed output since its last request. A reader of release 0.2.0 sees
+    /// only the notice in `data`.
+    #[serde(default)]
+    pub(crate) gap: Option<Gap>,
+}
+
+/// Why output is missing between two chunks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Gap {
+    #[error("this reader fell so far behind that some output was discarded")]
+    Trimmed,
+    #[error("the job has truncated its log, so output may be missing")]
+    Truncated,
+}
+
+impl Chunk {
+    fn new(bytes: &[u8], next: Cursor, is_last: bool) -> Self {
+        Self { data: Arg::from(OsStr::from_bytes(bytes)), next, is_last, gap: None }
+    }
 }
 
 /// Reads from a job's log. With `wait`, it waits briefly for more if it is at the end.
@@ -115,10 +142,13 @@ fn read_held(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> io::Result<Ch
         let chunk = read_released(&file, cursor, mark)?;
         // The bytes may have been trimmed during the read.
         let start = jobs.cluster.job(job).map(|it| it.checkpoints.released.start);
-        match start.filter(|start| *start > released.start) {
-            Some(start) => read_released(&file, cursor, LogMark { start, ..mark }),
-            None => Ok(chunk),
-        }
+        let chunk = match start.filter(|start| *start > released.start) {
+            Some(start) => read_released(&file, cursor, LogMark { start, ..mark })?,
+            None => chunk,
+        };
+        let next = chunk.next.held_offset().filter(|_| wait || !chunk.is_last);
+        held_log::note_reader(&file, cursor.held_offset(), next)?;
+        Ok(chunk)
     };
     let news = wait.then(|| jobs.cluster.state().jobs.watch());
     let chunk = once(cursor)?;
@@ -129,7 +159,8 @@ fn read_held(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> io::Result<Ch
 
 /// Reads from the part of a held log that `mark` describes.
 fn read_released(file: &File, cursor: Cursor, mark: LogMark) -> io::Result<Chunk> {
-    let nothing = Chunk { data: Arg::from(""), next: cursor, is_last: true };
+    let nothing = Chunk::new(b"", cursor, true);
+    let gap = |why| cursor.held_offset().map(|_| why);
     let offset = match cursor {
         Cursor::Tail(lines) => start_of_tail(file, mark.len, lines)?,
         // A new home may not know yet how much the old one has released.
@@ -138,9 +169,11 @@ fn read_released(file: &File, cursor: Cursor, mark: LogMark) -> io::Result<Chunk
         Cursor::At { .. } if mark.generation == 0 => 0,
         Cursor::Held { .. } | Cursor::At { .. } => {
             let next = Cursor::Held { offset: 0, generation: mark.generation };
-            return Ok(Chunk { data: Arg::from(TRUNCATED), next, is_last: mark.len == 0 });
+            let notice = Chunk::new(TRUNCATED.as_bytes(), next, mark.len == 0);
+            return Ok(Chunk { gap: gap(Gap::Truncated), ..notice });
         }
     };
+    let gap = gap(Gap::Trimmed).filter(|_| offset < mark.start);
     let (bytes, offset) = if offset < mark.start {
         (NOTICE.to_vec(), mark.start)
     } else {
@@ -152,7 +185,7 @@ fn read_released(file: &File, cursor: Cursor, mark: LogMark) -> io::Result<Chunk
         return Ok(nothing);
     }
     let next = Cursor::Held { offset, generation: mark.generation };
-    Ok(Chunk { data: Arg::from(OsStr::from_bytes(&bytes)), next, is_last: offset >= mark.len })
+    Ok(Chunk { gap, ..Chunk::new(&bytes, next, offset >= mark.len) })
 }
 
 fn watch(path: &Path) -> Option<Inotify> {
@@ -163,9 +196,11 @@ fn watch(path: &Path) -> Option<Inotify> {
 /// `removed` is the number of bytes that this daemon has cut from the start of the file.
 fn read_chunk(file: &File, cursor: Cursor, removed: u64, life: u64) -> io::Result<Chunk> {
     let len = file.metadata()?.len();
+    let mut is_behind = false;
     let offset = match cursor {
         Cursor::Tail(lines) => start_of_tail(file, len, lines)?,
         Cursor::At { offset, removed: before, life: of } if of == life => {
+            is_behind = removed.saturating_sub(before) > offset;
             offset.saturating_sub(removed.saturating_sub(before))
         }
         Cursor::At { offset, .. } | Cursor::Held { offset, .. } => offset,
@@ -177,6 +212,7 @@ fn read_chunk(file: &File, cursor: Cursor, removed: u64, life: u64) -> io::Resul
         let found = lseek(file, offset.cast_signed(), Whence::SeekData);
         found.map_or(offset, i64::cast_unsigned)
     };
+    is_behind |= offset != 0 && data_at(offset) > offset;
     let (offset, block) = (data_at(offset), file.metadata()?.blksize());
     let mut bytes =
         read_at(file, offset, len.saturating_sub(offset).min(CHUNK_LEN as u64) as usize)?;
@@ -185,8 +221,8 @@ fn read_chunk(file: &File, cursor: Cursor, removed: u64, life: u64) -> io::Resul
         bytes = NOTICE.to_vec();
         next = data_at(block);
     }
-    let data = Arg::from(OsStr::from_bytes(&bytes));
-    Ok(Chunk { data, next: Cursor::At { offset: next, removed, life }, is_last: next >= len })
+    let chunk = Chunk::new(&bytes, Cursor::At { offset: next, removed, life }, next >= len);
+    Ok(Chunk { gap: is_behind.then_some(Gap::Trimmed), ..chunk })
 }
 
 fn has_hole_after_notice(file: &File) -> io::Result<bool> {
@@ -295,6 +331,25 @@ mod tests {
         let (notice, cursor) = released(&file, cursor, mark(&file, first));
         assert_eq!(notice.as_bytes(), NOTICE);
         assert_eq!(cursor, Cursor::Held { offset: len - LOG_LEN_MAX / 2, generation: 0 });
+    }
+
+    #[test]
+    fn an_attached_reader_gets_all_held_output_or_an_error() -> io::Result<()> {
+        let (file, len) = (log(b""), 3 * LOG_LEN_MAX);
+        file.set_len(len)?;
+        let first = mark(&file, LogMark::default());
+        let at = |offset| Cursor::Held { offset, generation: 0 };
+        held_log::note_reader(&file, None, Some(10))?;
+        assert_eq!(mark(&file, first).start, 0);
+        held_log::note_reader(&file, Some(10), Some(LOG_LEN_MAX))?;
+        let second = mark(&file, first);
+        assert_eq!(second.start, LOG_LEN_MAX);
+        held_log::note_reader(&file, Some(LOG_LEN_MAX), None)?;
+        assert_eq!(mark(&file, second).start, len - LOG_LEN_MAX / 2);
+        let gap = |cursor| read_released(&file, cursor, second).expect("readable").gap;
+        let gaps = [at(LOG_LEN_MAX), at(10), Cursor::START].map(gap);
+        assert_eq!(gaps, [None, Some(Gap::Trimmed), None]);
+        Ok(())
     }
 
     #[test]
