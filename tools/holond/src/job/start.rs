@@ -147,7 +147,6 @@ fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
         jobs.cluster.state().jobs.change_own(jobs.node.own(), record.job, |r| r.name = None);
         return Err(cant(why).fix("end that job, or choose another name or address"));
     }
-    super::carried::check_unique(jobs, record)?;
     address::check_unused(jobs, record.job, &record.addresses)
 }
 
