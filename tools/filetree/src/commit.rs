@@ -112,9 +112,10 @@ impl<F: Fs> Commit<F> {
             if !progress.problems.contains_key(&step.path) {
                 let verdict = match settle(swap::run(site, step)) {
                     // The user may write to the file, but not to its directory.
-                    Ok(Some(Problem::Refused(_))) => Ok(None),
+                    Ok(Some(Problem::Refused(_))) => continue,
                     verdict => verdict,
                 };
+                progress.covered.extend(matches!(verdict, Ok(None)).then_some(step.slot));
                 note(progress, &site.path, &step.path, verdict)?;
             }
         }
@@ -137,7 +138,8 @@ impl<F: Fs> Commit<F> {
 
     fn describe(&mut self) -> Result<()> {
         let Self { site, journal, progress } = self;
-        for step in journal.covers() {
+        let covered: HashSet<_> = progress.covered.iter().copied().collect();
+        for step in journal.covers().filter(|it| covered.contains(&it.slot)) {
             let verdict = swap::run(site, &step.reversed());
             note(progress, &site.path, &step.path, verdict)?;
         }

@@ -135,20 +135,31 @@ pub(crate) fn describe<F: Fs>(fs: &F, handle: &F::Handle, wanted: &Attributes) -
     }
     let is_owner = [0, before.uid].contains(&fs.uid());
     let mut extended = Ok(());
-    if is_owner && wanted.extended.is_some() && matches!(before.kind, Kind::File | Kind::Directory)
+    if is_owner
+        && matches!(before.kind, Kind::File | Kind::Directory)
+        && !has_extended(fs, handle, wanted)
     {
         if before.mode & UNLOCKED != UNLOCKED {
             allowed(fs.set_mode(handle, before.mode | UNLOCKED))?;
         }
         extended = set_extended(fs, handle, wanted);
     }
-    if before.kind != Kind::Symlink {
+    // A change of the owner or of an ACL changes the mode too.
+    if before.kind != Kind::Symlink && fs.stat(handle)?.mode != mode {
         allowed(fs.set_mode(handle, mode))?;
     }
     if wanted.accessed.or(wanted.modified).is_some() {
         allowed(fs.set_times(handle, [wanted.accessed, wanted.modified]))?;
     }
     extended
+}
+
+/// Whether the extended attributes are known to be as wanted.
+fn has_extended<F: Fs>(fs: &F, handle: &F::Handle, wanted: &Attributes) -> bool {
+    wanted.extended.as_ref().is_none_or(|wanted| {
+        let present = fs.extended(handle);
+        present.is_ok_and(|it| it.len() == wanted.len() && it.iter().all(|it| wanted.contains(it)))
+    })
 }
 
 fn set_extended<F: Fs>(fs: &F, handle: &F::Handle, wanted: &Attributes) -> Result<()> {

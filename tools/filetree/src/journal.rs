@@ -169,15 +169,19 @@ impl Phase {
 pub(crate) struct Progress {
     pub(crate) phase: Phase,
     pub(crate) problems: Problems,
+    /// The slots of the covers that were put in place.
+    pub(crate) covered: Vec<usize>,
 }
 
 impl Codec for Progress {
     fn put(&self, out: &mut Vec<u8>) {
         (self.phase as usize, Vec::from_iter(self.problems.clone())).put(out);
+        self.covered.put(out);
     }
 
     fn get(input: &mut &[u8]) -> Option<Self> {
         let (phase, problems) = <(usize, Vec<(PathBuf, Problem)>)>::get(input)?;
-        Some(Self { phase: *Phase::ALL.get(phase)?, problems: problems.into_iter().collect() })
+        let (phase, problems) = (*Phase::ALL.get(phase)?, problems.into_iter().collect());
+        Some(Self { phase, problems, covered: Vec::get(input)? })
     }
 }

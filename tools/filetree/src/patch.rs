@@ -5,8 +5,9 @@ use crate::inode::{self, blocks, each_block, read_block};
 use crate::journal::{copy_name, data_name, Patch};
 use crate::site::Site;
 use crate::swap::{Verdict, CONFLICT};
-use crate::tree::found;
+use crate::tree::{found, Tree};
 use std::io::Result;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 struct Files<'a, F: Fs> {
@@ -17,21 +18,31 @@ struct Files<'a, F: Fs> {
     copy: Option<Arc<F::Handle>>,
 }
 
-/// Opens the inode in a slot, or else at its name: an append has no covers, and a directory may
-/// refuse them.
-fn open<F: Fs>(site: &Site<F>, patch: &Patch) -> Result<Option<Arc<F::Handle>>> {
-    let area = site.area(patch.area)?;
-    let slots = patch.covers.iter().map(|it| (&area, it.slot_name().into()));
-    for (tree, path) in slots.chain(patch.paths.iter().map(|it| (&site.top, it.clone()))) {
-        if tree.stat(&path)?.is_some_and(|it| it.identity == patch.old.identity) {
-            let (directory, name) = tree.locate(&path)?;
-            let file = inode::open_unlocked(&site.fs, directory.entry(name), Access::Write)?;
-            let stat = site.fs.stat(&file)?;
-            let is_same = (stat.identity, stat.kind) == (patch.old.identity, patch.old.kind);
-            return Ok(is_same.then_some(file));
+/// Finds the inode, unless it has lost one of its names. Each name has it, or else its slot: an
+/// append has no covers, and a directory may refuse them.
+fn find<F: Fs>(site: &Site<F>, patch: &Patch) -> Result<Option<(Tree<F>, PathBuf)>> {
+    let (area, mut place) = (site.area(patch.area)?, None);
+    for (index, path) in patch.paths.iter().enumerate() {
+        let slot = patch.covers.get(index).map(|it| (&area, it.slot_name().into()));
+        place = None;
+        for (tree, path) in slot.into_iter().chain([(&site.top, path.clone())]) {
+            if tree.stat(&path)?.is_some_and(|it| it.identity == patch.old.identity) {
+                place = Some((tree.clone(), path));
+            }
+        }
+        if place.is_none() {
+            break;
         }
     }
-    Ok(None)
+    Ok(place)
+}
+
+fn open<F: Fs>(site: &Site<F>, patch: &Patch) -> Result<Option<Arc<F::Handle>>> {
+    let Some((tree, path)) = find(site, patch)? else { return Ok(None) };
+    let (directory, name) = tree.locate(&path)?;
+    let file = inode::open_unlocked(&site.fs, directory.entry(name), Access::Write)?;
+    let stat = site.fs.stat(&file)?;
+    Ok(((stat.identity, stat.kind) == (patch.old.identity, patch.old.kind)).then_some(file))
 }
 
 /// With `is_repeated`, an earlier attempt may have written any part. All is written again, because
@@ -65,6 +76,10 @@ pub(crate) fn run<F: Fs>(site: &mut Site<F>, patch: &Patch, is_repeated: bool) -
         false => files.overwrite().map(|()| true)?,
     };
     if !is_written || site.fs.stat(&files.target)?.len != patch.len {
+        return Ok(CONFLICT);
+    }
+    // Another program may have replaced the file, so that nobody can reach the new bytes.
+    if find(site, patch)?.is_none() {
         return Ok(CONFLICT);
     }
     Ok(inode::describe(&site.fs, &files.target, &patch.attributes).map(|()| None))

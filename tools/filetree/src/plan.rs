@@ -58,6 +58,24 @@ pub(crate) fn invalid<'a, F: Fs>(sorted: &'a [Change], staging: &Staging<F>) -> 
     sorted.iter().find(|it| !is_valid(it)).or(repeated).or(excess).map(|it| it.path.as_path())
 }
 
+/// Edited content that gets a name which its inode lacks becomes a new file. Under that name, the
+/// inode would be neither the old nor the new version until its patch, or for good after a
+/// conflict.
+pub(crate) fn detach_renamed<F: Fs>(
+    site: &mut Site<F>,
+    staging: &mut Staging<F>,
+    changes: &[Change],
+) -> io::Result<()> {
+    for change in changes {
+        let New::File(staged) = change.new else { continue };
+        let base = staging.get(staged).and_then(|it| it.base.as_ref());
+        if base.is_some_and(|base| !old_of(change).is_some_and(|it| it.is_like(&base.stat))) {
+            staging.detach(site, staged)?;
+        }
+    }
+    Ok(())
+}
+
 fn folded(path: &Path) -> String {
     names::folded(names::as_bytes(path))
 }
@@ -340,14 +358,11 @@ impl<'a, F: Fs> Planner<'a, F> {
         if self.problems.contains_key(&change.path) {
             return Ok(());
         }
-        let edit = match change.new {
-            New::File(staged) => self.staging.get(staged).map(|it| (staged, it)),
-            _ => None,
-        };
-        match edit.filter(|(_, it)| it.len != seen.len || self.staging.needs_copy(it)) {
-            Some(_) if inode.identity != seen.identity => Err(Errno::XDEV.into()),
-            Some((staged, _)) => self.patch(change, staged),
-            None => {
+        match change.new {
+            New::File(staged) if self.staging.get(staged).is_some_and(Staging::<F>::is_edited) => {
+                self.patch(change, staged)
+            }
+            _ => {
                 self.describe(&change.path, inode, &change.attributes);
                 Ok(())
             }

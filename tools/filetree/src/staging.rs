@@ -50,6 +50,17 @@ impl Base {
         self.ranges.insert(start, end);
     }
 
+    /// The parts of a range that come from this file.
+    fn gaps(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        let (mut next, end) = (range.start, range.end.min(self.kept_len));
+        let mut gaps = Vec::new();
+        for (&from, &to) in self.ranges.range(..end).chain([(&end, &end)]) {
+            gaps.extend((next < from).then_some(next..from));
+            next = next.max(to);
+        }
+        gaps
+    }
+
     /// Whether all of its bytes stay.
     pub(crate) fn is_whole(&self) -> bool {
         self.ranges.is_empty() && self.kept_len == self.stat.len
@@ -234,14 +245,9 @@ impl<F: Fs> Staging<F> {
         let base = content.base.as_ref().filter(|it| offset < it.kept_len);
         let Some(base) = base else { return Ok(Some(len)) };
         let Some(old) = open_seen(site, &content.path, &base.stat)? else { return Ok(None) };
-        let (mut next, end) = (offset, base.kept_len.min(offset + len as u64));
-        let written = base.ranges.range(..end).map(|(from, to)| (*from, *to));
-        for (from, to) in written.chain([(end, end)]) {
-            if next < from {
-                let gap = (next - offset) as usize..(from - offset) as usize;
-                site.fs.read(&old, next, &mut bytes[gap])?;
-            }
-            next = next.max(to);
+        for gap in base.gaps(offset..offset + len as u64) {
+            let part = (gap.start - offset) as usize..(gap.end - offset) as usize;
+            site.fs.read(&old, gap.start, &mut bytes[part])?;
         }
         Ok(Some(len))
     }
@@ -262,6 +268,28 @@ impl<F: Fs> Staging<F> {
             let is_plain = added == 0 || base.stat.len >= self.append_min && added <= base.appended;
             !(base.is_whole() && is_plain)
         })
+    }
+
+    /// Whether the content differs from its base, or may.
+    pub(crate) fn is_edited(content: &Content) -> bool {
+        content.base.as_ref().is_some_and(|it| !it.is_whole() || content.len != it.stat.len)
+    }
+
+    /// Makes edited content a file of its own. If its base has changed, that is a conflict later.
+    pub(crate) fn detach(&mut self, site: &mut Site<F>, staged: Staged) -> Result<()> {
+        if !self.get(staged).is_some_and(Self::is_edited) {
+            return Ok(());
+        }
+        let (file, content) = self.open(site, staged)?;
+        let Some(base) = &content.base else { return Ok(()) };
+        let Some(old) = open_seen(site, &content.path, &base.stat)? else { return Ok(()) };
+        for gap in base.gaps(0..base.kept_len) {
+            inode::copy_range(&site.fs, &old, &file, gap)?;
+        }
+        if site.fs.stat(&old)?.is_unchanged(&base.stat) {
+            (content.base, content.blank) = (None, content.len);
+        }
+        Ok(())
     }
 
     /// Copies the old versions that are needed. One that has changed is a conflict later.

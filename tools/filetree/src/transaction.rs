@@ -108,7 +108,8 @@ impl<F: Fs> Transaction<F> {
     /// written to.
     ///
     /// This is [`Transaction::create_from`] if the file system has no hard links, or if new
-    /// versions are set aside, which takes all of their content.
+    /// versions are set aside, which takes all of their content. The result is also a new inode if
+    /// the changes give it a further name.
     pub fn edit(&mut self, path: &Path, seen: &Stat) -> Result<Staged> {
         let (staged, sets_aside) = (self.create(path)?, self.options.sets_aside);
         self.stage(path, |staging, site| {
@@ -212,10 +213,13 @@ impl<F: Fs> Transaction<F> {
         if let Some(path) = plan::invalid(&changes, &self.staging) {
             return Err(Error::Invalid(self.site.path.join(path)));
         }
-        self.stage("".as_ref(), |staging, site| staging.copy_bases(site).map(Some))?;
+        self.stage("".as_ref(), |staging, site| {
+            plan::detach_renamed(site, staging, &changes)?;
+            staging.copy_bases(site).map(Some)
+        })?;
         let planner = Planner::new(&mut self.site, &mut self.staging, &changes);
         let (journal, problems) = planner.plan(self.options)?;
-        let progress = Progress { phase: Phase::Move, problems };
+        let progress = Progress { phase: Phase::Move, problems, covered: Vec::new() };
         let Some(mut journal) = journal else { return Ok((None, progress)) };
         journal.withheld.clone_from(&self.withheld);
         let site = &mut self.site;

@@ -111,16 +111,30 @@ fn an_edit_reaches_other_links_and_a_replacement_does_not() {
         let path = Path::new("replaced");
         let new = transaction.create_from(path, path, &rig.stat("replaced")).expect("staged");
         transaction.write(new, 0, b"x").expect("written");
-        let changes =
-            [("edited", New::Removed), ("moved", New::File(edit)), ("replaced", New::File(new))];
+        let changes = [("edited", New::File(edit)), ("replaced", New::File(new))];
         let changes = changes.map(|(path, new)| rig.change(path, new));
         let outcome = transaction.commit(changes.into()).expect("committed");
         assert!(outcome.is_complete(), "{outcome:?}");
         assert_eq!(fs::read(outside("edited")).expect("read"), bytes[..8]);
-        assert_eq!(rig.stat("moved").identity, old.identity);
+        assert_eq!(rig.stat("edited").identity, old.identity);
         assert_eq!(rig.read("replaced"), "x123456789");
         assert_eq!(fs::read(outside("replaced")).expect("read"), b"0123456789");
-        assert_eq!(rig.previous(&outcome.kept.expect("kept"), "moved"), "0123456789");
+        assert_eq!(rig.previous(&outcome.kept.expect("kept"), "edited"), "0123456789");
+    });
+}
+
+#[test]
+fn a_file_that_is_edited_and_renamed_is_replaced() {
+    as_user(|rig| {
+        rig.write("from", "0123456789");
+        let mut transaction = rig.begin(Options::all_or_nothing());
+        let edit = transaction.edit("from".as_ref(), &rig.stat("from")).expect("staged");
+        transaction.write(edit, 4, b"ab").expect("written");
+        transaction.write(edit, 10, b"z").expect("written");
+        let changes = vec![rig.change("from", New::Removed), rig.change("to", New::File(edit))];
+        let outcome = transaction.commit(changes).expect("committed");
+        assert_eq!((rig.read("to"), names(&rig.top).len()), ("0123ab6789z".into(), 1));
+        assert_eq!(rig.previous(&outcome.kept.expect("kept"), "from"), "0123456789");
     });
 }
 
