@@ -417,20 +417,6 @@ pub(crate) fn fanotify_mark(
     Errno::result(result).map(drop)
 }
 
-/// Opens a directory with `O_PATH`, given the bytes of its `struct file_handle`.
-pub(crate) fn open_by_handle(mount: BorrowedFd<'_>, handle: &[u8]) -> nix::Result<OwnedFd> {
-    const LEN: usize = 8 + libc::MAX_HANDLE_SZ as usize;
-    #[repr(C, align(4))]
-    struct Handle([u8; LEN]);
-    let mut copy = Handle([0; LEN]);
-    copy.0.get_mut(..handle.len()).ok_or(Errno::EINVAL)?.copy_from_slice(handle);
-    let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC;
-    // SAFETY: the kernel only reads the handle, and refuses one that is longer than the buffer.
-    let fd = unsafe { libc::open_by_handle_at(mount.as_raw_fd(), (&raw mut copy).cast(), flags) };
-    // SAFETY: the descriptor is new, so nothing else owns it.
-    Errno::result(fd).map(|fd| unsafe { OwnedFd::from_raw_fd(fd) })
-}
-
 /// The ID of the cgroup in which a task runs or has exited.
 pub(crate) fn cgroup_of(pidfd: BorrowedFd<'_>) -> Option<u64> {
     // The first version of `struct pidfd_info`, which begins with the mask and the cgroup.

@@ -223,8 +223,9 @@ impl Group {
         if !self.directories.contains_key(directory) {
             let half = |at| field(directory, at).map(u32::from_ne_bytes).map(u64::from);
             let (id, mut paths) = (half(0)? | (half(4)? << 32), Vec::new());
+            let kind = u32::from_ne_bytes(field(directory, 12)?);
             for (_, point) in self.points.iter().filter(|it| it.0 == id) {
-                match resolve(point, &directory[8..]) {
+                match resolve(point, kind, &directory[16..]) {
                     Ok(path) => paths.extend(path),
                     Err(error) if is_gone(&error) => {}
                     Err(_) => return None,
@@ -242,9 +243,9 @@ fn is_gone(error: &std::io::Error) -> bool {
     error.raw_os_error().is_some_and(|it| errors.contains(&it))
 }
 
-fn resolve(point: &Path, handle: &[u8]) -> std::io::Result<Option<PathBuf>> {
+fn resolve(point: &Path, kind: u32, handle: &[u8]) -> std::io::Result<Option<PathBuf>> {
     let top = open_directory(point)?;
-    let directory = File::from(sys::open_by_handle(top.as_fd(), handle)?);
+    let directory = File::from(sys::open_by_handle(top.as_fd(), kind, handle)?);
     let path = fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd()))?;
     let (own, top) = (directory.metadata()?, top.metadata()?);
     // A directory that a bind mount does not show appears as `/`.

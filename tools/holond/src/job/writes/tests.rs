@@ -130,10 +130,7 @@ fn the_kernel_names_the_cgroup_of_a_process_that_has_been_reaped() {
     shell(top.path(), "echo >a; mv a b; mkdir c d; chmod 700 c; echo >d/e; rm -r d; : >>b");
     let batch = group.read(|path| path.starts_with(top.path()) && path != top.path());
     assert!(!batch.is_incomplete);
-    let own = rustix::process::pidfd_open(
-        rustix::process::getpid(),
-        rustix::process::PidfdFlags::empty(),
-    );
+    let own = crate::host::sys::pidfd_open(std::process::id().cast_signed());
     let own = crate::host::sys::cgroup_of(own.expect("a pidfd").as_fd());
     assert!(own.is_some() && batch.events.iter().all(|it| it.cgroup == own));
     let describe = |it: &Event| {
@@ -142,6 +139,28 @@ fn the_kernel_names_the_cgroup_of_a_process_that_has_been_reaped() {
     };
     let seen: std::collections::BTreeSet<_> = batch.events.iter().map(describe).collect();
     assert_eq!(Vec::from_iter(seen), ["a", "b", "b?", "c", "d", "d/"]);
+}
+
+#[test]
+fn a_btrfs_subvolume_is_watched_through_its_top_level() {
+    let top = tempfile::tempdir().expect("a directory");
+    let run = |script| Command::new("sh").args(["-ec", script]).current_dir(&top).output();
+    let mount = "mkdir m; truncate -s 120M disk; mkfs.btrfs disk; mount -o loop disk m; \
+                 btrfs subvolume create m/@; umount m; mount -o loop,subvol=@ disk m";
+    // This needs root and btrfs-progs.
+    if !run(mount).is_ok_and(|it| it.status.success()) {
+        return;
+    }
+    let file = top.path().join("m/a");
+    let watch = || {
+        let mut group = Group::new()?;
+        group.watch(mount_of(&fanotify::mounts(), &file).expect("a mount"))?;
+        fs::write(&file, "x")?;
+        anyhow::Ok(group.read(|_| true).events)
+    };
+    let events = watch();
+    run("umount -l m").expect("started");
+    assert!(events.expect("watched").iter().any(|it| it.path == file));
 }
 
 #[test]
