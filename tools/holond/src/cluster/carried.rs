@@ -49,6 +49,11 @@ impl Carried {
         Path::new(OsStr::from_bytes(self.path.as_bytes()))
     }
 
+    /// [`Self::changes`], with the directory.
+    pub(crate) fn changes_note(&self) -> Option<String> {
+        Some(format!("in {}, {}", self.path().display(), self.changes.as_ref()?))
+    }
+
     pub(crate) fn row(&self, config: &Config) -> CarriedRow {
         CarriedRow {
             path: self.path.to_lossy(),
@@ -90,9 +95,8 @@ impl JobRecord {
     pub(crate) fn results_note(&self) -> Option<String> {
         let copies = self.carried.iter().filter(|it| it.copy_on.is_some());
         let kept = copies.min_by_key(|it| it.problem.is_none()).map(|it| self.why_kept(it));
-        let changes =
-            |it: &Carried| Some(format!("in {}, {}", it.path().display(), it.changes.as_ref()?));
-        let all: Vec<_> = kept.into_iter().chain(self.carried.iter().filter_map(changes)).collect();
+        let changes = self.carried.iter().filter_map(Carried::changes_note);
+        let all: Vec<_> = kept.into_iter().chain(changes).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
 

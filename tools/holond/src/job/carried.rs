@@ -75,10 +75,33 @@ impl Place {
         self.copy().with_extension("baseline")
     }
 
+    /// What a commit is about to change in the baseline.
+    pub(crate) fn intent(&self) -> PathBuf {
+        self.copy().with_extension("intent")
+    }
+
+    /// The listing of a restored checkpoint, until it has become the baseline.
+    pub(crate) fn ancestor(&self) -> PathBuf {
+        self.copy().with_extension("ancestor")
+    }
+
+    /// What the last write-back or rollback has replaced and removed.
+    pub(crate) fn changes(&self) -> PathBuf {
+        self.copy().with_extension("changes")
+    }
+
+    /// When the job has last begun to work in the original, in seconds and nanoseconds.
+    pub(crate) fn used_since(&self) -> Option<(i64, i64)> {
+        let noted = fs::metadata(self.copy().with_extension("boot")).ok()?;
+        Some((noted.mtime(), noted.mtime_nsec()))
+    }
+
     /// Records that the job works in the original during this boot.
     pub(crate) fn note_use(&self) -> Result<()> {
         self.create_parent()?;
-        let _ = fs::remove_file(self.baseline());
+        for stale in [self.intent(), self.ancestor(), self.baseline()] {
+            let _ = fs::remove_file(stale);
+        }
         let boot = procfs::sys::kernel::random::boot_id()?;
         Ok(store::put(&self.parent, &format!("{}.boot", self.name), boot.as_bytes())?)
     }
@@ -126,7 +149,7 @@ pub(super) fn mounts_for_start(jobs: &Jobs, record: &JobRecord) -> Result<Vec<Ca
 }
 
 /// Another job that carries all or a part of this node's directory `path`.
-pub(crate) fn rival(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
+pub(crate) fn neighbour(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
     let overlaps = |it: &Carried| {
         let is_nested = it.path().starts_with(path) || path.starts_with(it.path());
         is_nested && !it.is_partial && it.node == Some(jobs.node.own())

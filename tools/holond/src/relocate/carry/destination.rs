@@ -1,13 +1,14 @@
 //! Receives a carried directory from a [`super::feed::Feed`].
 
 use super::baseline::Baseline;
-use super::original::{Conflict, Original};
-use super::untrusted::SET_ID;
-use super::{empty_tree, fetch, locks, remove};
+use super::fetch::Fetch;
+use super::original::{Conflict, Original, Sequel};
+use super::{empty_tree, locks, remove, replaced};
+use crate::cluster::carried::Carried;
 use crate::cluster::merge;
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
-use crate::job::carried::{rival, Place};
+use crate::job::carried::Place;
 use crate::relocate::copy::listing::{Item, Listing};
 use crate::relocate::copy::mirror::{Mirror, Need};
 use crate::relocate::copy::walk::Tree;
@@ -52,6 +53,9 @@ pub(super) struct OpenDirectory {
     pub(super) record: JobRecord,
     pub(super) index: usize,
     pub(super) purpose: Purpose,
+    /// Whether the job's user has asked for this write-back.
+    #[serde(default)]
+    pub(super) is_asked: bool,
 }
 request!(OpenDirectory => Id);
 
@@ -87,9 +91,15 @@ pub(super) struct SetBaseline {
 }
 request!(SetBaseline => ());
 
+/// Asks the node of an original what the last write-back has replaced and removed there.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct GetChanges(pub(super) JobRecord, pub(super) usize);
+request!(GetChanges => Option<String>);
+
 enum Target {
-    Plain(Box<Mirror>),
+    Copy(Box<Mirror>),
     Original(Box<Original>),
+    Fetch(Box<Fetch>),
 }
 
 struct Destination {
@@ -98,8 +108,9 @@ struct Destination {
     encoded: Vec<u8>,
     listing: Listing,
     is_exact: bool,
-    /// Set for a fetch of files that may be a lender's.
-    clears_set_id: bool,
+    is_asked: bool,
+    /// Set if a portable job is arriving, which can have a private copy after a conflict.
+    fallback: Option<(u32, u32, usize)>,
 }
 
 struct Entry {
@@ -131,9 +142,12 @@ impl Table {
     }
 
     pub(super) fn remove_abandoned(&self, is_up: impl Fn(u32) -> bool) {
-        self.entries.lock().retain(|_, it| {
-            it.destination.is_locked() || is_up(it.from) && it.used.elapsed() < IDLE_TIME
-        });
+        let is_abandoned = |_: &Id, it: &mut Entry| {
+            !it.destination.is_locked() && (!is_up(it.from) || it.used.elapsed() >= IDLE_TIME)
+        };
+        // Deleting the staged files can take long, so the table is not locked then.
+        let abandoned: Vec<_> = self.entries.lock().extract_if(is_abandoned).collect();
+        drop(abandoned);
     }
 }
 
@@ -146,11 +160,19 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
         copy(it, id, step, &envelope.blob).map_err(failure)
     });
     handlers.add(relocator, |it, CloseDirectory(id), _| {
-        let closed = it.carried.destinations.entries.lock().remove(&id);
-        if let Some(entry) = closed {
-            locks::update(it, entry.job);
+        let find = |it: &Entry| (it.job, it.destination.clone());
+        let found = it.carried.destinations.entries.lock().get(&id).map(find);
+        if let Some((job, destination)) = found {
+            // It stays in the table until it has tidied up, so that a successor waits for that.
+            *destination.lock() = None;
+            it.carried.destinations.entries.lock().remove(&id);
+            locks::update(it, job);
         }
         Ok(())
+    });
+    handlers.add(relocator, |it, GetChanges(record, index), _| {
+        let place = |carried: &Carried| Place::at(&it.node, &record, carried.path());
+        Ok(record.carried.get(index).and_then(|carried| replaced::reported(&place(carried))))
     });
     handlers.add(relocator, |it, SetBaseline { record, path }, envelope| {
         set_baseline(it, &record, path_of(&path), &envelope.blob).map_err(failure)
@@ -172,7 +194,7 @@ fn set_baseline(it: &Relocator, record: &JobRecord, path: &Path, json: &[u8]) ->
 }
 
 fn open(it: &Relocator, request: OpenDirectory, from: u32) -> Result<Id> {
-    let OpenDirectory { record, index, purpose } = request;
+    let OpenDirectory { record, index, purpose, is_asked } = request;
     ensure!(index < record.carried.len(), "invalid request");
     let (table, job) = (&it.carried.destinations, record.job);
     let is_fetch = matches!(purpose, Purpose::Fetch(..));
@@ -180,7 +202,12 @@ fn open(it: &Relocator, request: OpenDirectory, from: u32) -> Result<Id> {
     let _claim = (from != it.node.own() && !is_fetch).then(|| it.carried.claim(job));
     let target = match &purpose {
         Purpose::Fetch(path, user) => {
-            Target::Plain(Mirror::new(fetch::empty_directory(path_of(path), user)?, false).into())
+            Target::Fetch(Fetch::open(&it.node, &record, path_of(path), user)?.into())
+        }
+        // Release 0.2.0 tries this.
+        Purpose::WriteBack if record.state == JobState::Lost && !is_asked => {
+            let why = "takes the files of a lost run only on request";
+            bail!(Conflict(record.carried[index].path().into(), why.into()));
         }
         _ => {
             table.close(job, index);
@@ -188,9 +215,10 @@ fn open(it: &Relocator, request: OpenDirectory, from: u32) -> Result<Id> {
         }
     };
     let (encoded, listing) = Default::default();
-    let clears_set_id = is_fetch && record.checkpoints.lent.is_some();
+    let is_portable = purpose == Purpose::Arrival && record.is_portable_at(it.node.own());
+    let fallback = is_portable.then_some((job, record.restarts, index));
     let destination =
-        Destination { target, purpose, encoded, listing, is_exact: false, clears_set_id };
+        Destination { target, purpose, encoded, listing, is_exact: false, is_asked, fallback };
     let destination = Arc::new(Mutex::new(Some(destination)));
     let id = (it.node.life, table.last.fetch_add(1, Ordering::Relaxed));
     let index = (!is_fetch).then_some(index);
@@ -228,14 +256,10 @@ fn own_target(
             if record.disk_node.is_some() {
                 displace::require_disk(it, record)?;
             }
-            let rival = rival(&it.jobs, record.job, carried.path());
-            if let Some(other) = rival.filter(|_| !carried.is_partial) {
-                bail!("job {other} is using {}", carried.path().display());
-            }
-            return Ok(Target::Original(Original::open(&it.node, record, index)?.into()));
+            return Ok(Target::Original(Original::open(it, record, index, false)?.into()));
         }
     };
-    Ok(Target::Plain(Mirror::new(tree, true).into()))
+    Ok(Target::Copy(Mirror::new(tree).into()))
 }
 
 fn copy(it: &Relocator, id: Id, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
@@ -246,7 +270,10 @@ fn copy(it: &Relocator, id: Id, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
     let (job, shared) = shared.context("its holond was restarted during the copy")?;
     let mut slot = shared.lock();
     let mut destination = slot.take().context("the copy was given up")?;
-    let needs = destination.apply(step, blob)?;
+    let fallback = destination.fallback;
+    let needs = destination.apply(it, step, blob).inspect_err(|error| {
+        it.carried.conflicted.lock().extend(fallback.filter(|_| error.is::<Conflict>()));
+    })?;
     let is_return = destination.purpose == Purpose::Arrival
         && matches!(destination.target, Target::Original(_));
     if is_return && destination.is_exact && needs.is_empty() {
@@ -257,14 +284,7 @@ fn copy(it: &Relocator, id: Id, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
 }
 
 impl Destination {
-    fn mirror(&mut self) -> &mut Mirror {
-        match &mut self.target {
-            Target::Plain(mirror) => mirror,
-            Target::Original(original) => &mut original.mirror,
-        }
-    }
-
-    fn apply(&mut self, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
+    fn apply(&mut self, it: &Relocator, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
         match step {
             Step::List => {
                 ensure!(self.encoded.len() < LISTING_LEN_MAX, "the directory is too large");
@@ -278,15 +298,30 @@ impl Destination {
             }
             Step::Data(found) => {
                 ensure!(!found.is_empty(), "unexpected data");
-                self.mirror().write(&found, blob)?;
+                match &mut self.target {
+                    Target::Copy(mirror) => mirror.write(&found, blob)?,
+                    Target::Original(original) => original.update.write(&found, blob)?,
+                    Target::Fetch(fetch) => fetch.update.write(&found, blob)?,
+                }
             }
         }
-        let needs = self.mirror().needs();
+        let needs = match &self.target {
+            Target::Copy(mirror) => mirror.needs(),
+            Target::Original(original) => original.update.needs(),
+            Target::Fetch(fetch) => fetch.update.needs(),
+        };
         match &mut self.target {
             _ if !needs.is_empty() => {}
-            Target::Plain(mirror) => mirror.finish()?,
-            Target::Original(original) if self.is_exact => original.finish()?,
-            Target::Original(original) => original.finish().and_then(|()| original.read_ahead())?,
+            Target::Copy(mirror) => mirror.finish()?,
+            Target::Fetch(fetch) => fetch.commit(self.is_exact)?,
+            Target::Original(original) if !self.is_exact => original.update.sync()?,
+            Target::Original(original) => {
+                original.commit(it)?;
+                // A returning job is frozen, and does not wait for this.
+                if self.purpose == Purpose::WriteBack {
+                    original.close();
+                }
+            }
         }
         Ok(needs)
     }
@@ -298,23 +333,16 @@ impl Destination {
                 None => self.listing.remove(path_of(&path)),
             };
         }
-        let mut listing = self.listing.clone();
-        if self.clears_set_id {
-            listing.values_mut().for_each(|item| item.attributes.mode &= !SET_ID);
-        }
+        let listing = self.listing.clone();
+        let sequel = match self.purpose {
+            Purpose::Arrival => Sequel::GoesOn(in_use),
+            _ if self.is_asked => Sequel::Asked,
+            _ => Sequel::Ended,
+        };
         match &mut self.target {
-            Target::Original(original) => {
-                let goes_on = self.purpose == Purpose::Arrival;
-                original.begin(listing, self.is_exact, goes_on.then_some(in_use))
-            }
-            Target::Plain(mirror) => {
-                if let (Purpose::Fetch(..), Some(top)) =
-                    (&self.purpose, listing.get_mut(Path::new("")))
-                {
-                    fetch::keep_access(&mirror.tree, top)?;
-                }
-                mirror.begin(listing, self.is_exact)
-            }
+            Target::Copy(mirror) => mirror.begin(listing, self.is_exact),
+            Target::Original(original) => original.begin(listing, sequel),
+            Target::Fetch(fetch) => fetch.begin(listing),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Sends a carried directory to a node, which may be this one.
 
+use super::ancestor;
 use super::destination::{
     Changes, CloseDirectory, CopyDirectory, Id, OpenDirectory, Purpose, Step,
 };
@@ -58,7 +59,20 @@ impl<'a> Feed<'a> {
         to: u32,
         purpose: Purpose,
     ) -> Result<Self> {
-        let id = call(it, to, &OpenDirectory { record: record.clone(), index, purpose }, &[])?;
+        let request = OpenDirectory { record: record.clone(), index, purpose, is_asked: false };
+        Self::request(it, &request, tree, to)
+    }
+
+    pub(super) fn request(
+        it: &'a Relocator,
+        request: &OpenDirectory,
+        tree: Tree,
+        to: u32,
+    ) -> Result<Self> {
+        if !matches!(request.purpose, Purpose::Fetch(..)) {
+            ancestor::forward(it, &request.record, request.index, to)?;
+        }
+        let id = call(it, to, request, &[])?;
         Ok(Self { it, to, id, tree, scanner: Scanner::default(), sent: Listing::new() })
     }
 
@@ -69,7 +83,7 @@ impl<'a> Feed<'a> {
         in_use: Vec<Arg>,
         progress: &dyn Fn(u64),
     ) -> Result<()> {
-        let listing = self.scanner.scan(&self.tree, scan, &mut Chunks::of)?;
+        let listing = self.scanner.follow(&self.tree, scan, &mut Chunks::update)?;
         let removed = self.sent.keys().filter(|it| !listing.contains_key(*it));
         let changed = listing.keys().filter(|it| self.sent.get(*it) != listing.get(*it));
         let changes: Changes = removed

@@ -2,22 +2,27 @@
 
 use super::destination::Purpose;
 use super::feed::Feed;
+use super::merge::Merged;
 use super::original;
-use super::results::{copy_tree, has_ended, update};
+use super::results::{self, copy_tree, has_ended, update};
+use super::update::{Present, Update};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::host::rights;
 use crate::host::users::Account;
 use crate::job::carried::canonical;
+use crate::node::Node;
 use crate::relocate::check::link_to;
-use crate::relocate::copy::listing::Item;
-use crate::relocate::copy::scan::Scan;
+use crate::relocate::copy::listing::{misplaced, Chunks, Listing};
+use crate::relocate::copy::scan::{Scan, Scanner};
 use crate::relocate::copy::walk::Tree;
 use crate::relocate::requests::refusal;
 use crate::relocate::Relocator;
 use crate::rpc::request;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
+use holon_filetree::names::{is_staging, SET_ID};
+use holon_filetree::Origin;
 use nix::errno::Errno;
 use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};
 use nix::sys::stat::{mkdirat, Mode};
@@ -56,6 +61,21 @@ pub(crate) struct ReleaseResults {
 }
 request!(ReleaseResults => ());
 
+/// Has the receiver write back the copies that it has of a job which has ended or is lost, even if
+/// files that the job has only read have changed. The reply says what was replaced and removed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RetryWriteBack {
+    pub(crate) job: u32,
+}
+request!(RetryWriteBack => Option<String>);
+
+/// Asks how many bytes the receiver's copies of a job take.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MeasureResults {
+    pub(crate) job: u32,
+}
+request!(MeasureResults => u64);
+
 /// The bytes so far, by the node and the path of the destination.
 #[derive(Default)]
 pub(super) struct Progress(Mutex<HashMap<(u32, Arg), u64>>);
@@ -73,6 +93,10 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     handlers.add(relocator, |it, GetFetchProgress(to), envelope| {
         Ok(it.carried.fetches.0.lock().get(&(envelope.from, to)).copied())
     });
+    handlers
+        .add(relocator, |it, RetryWriteBack { job }, _| results::retry(it, job).map_err(refusal));
+    handlers
+        .add(relocator, |it, MeasureResults { job }, _| results::measure(it, job).map_err(refusal));
     handlers.add(relocator, |it, ReleaseResults { record, index, note }, _| {
         let _claim = it.carried.claim(record.job);
         update(it, &record, index, |carried| {
@@ -114,12 +138,15 @@ pub(crate) fn original_around<'a>(
 
 /// Opens the directory that a user has chosen, which must be empty or missing.
 pub(super) fn empty_directory(path: &Path, user: &Account) -> Result<Tree> {
-    rights::as_user(user, || {
+    let top = rights::as_user(user, || {
         let top = create_all(path).with_context(|| format!("cannot create {}", path.display()))?;
-        let is_empty = fs::read_dir(link_to(&top))?.next().is_none();
+        let is_own = |it: fs::DirEntry| is_staging(it.file_name().as_encoded_bytes());
+        let is_empty = fs::read_dir(link_to(&top))?.all(|it| it.is_ok_and(is_own));
         ensure!(is_empty, "{} is not empty; choose a new directory", path.display());
-        Ok(Tree::new(top, path, Some(user)))
-    })
+        Ok(top)
+    })?;
+    let path = fs::read_link(link_to(&top))?;
+    Ok(Tree::new(top, &path, Some(user)))
 }
 
 /// Creates and opens a directory. A thread may follow the links in `/proc/self` whatever its rights
@@ -135,18 +162,60 @@ fn create_all(path: &Path) -> Result<File> {
                 Err(Errno::EEXIST) => {}
                 created => created.map_err(io::Error::from)?,
             }
+            // The copy is deleted after the fetch, so the way to its files must be durable too.
+            match File::open(link_to(&directory)) {
+                Ok(parent) => parent.sync_all()?,
+                Err(_) => nix::unistd::sync(),
+            }
         }
         directory = openat2(&directory, name, how).map_err(io::Error::from)?.into();
     }
     Ok(File::open(link_to(&directory))?)
 }
 
-/// Changes the top of a listing so that the user's directory keeps its owner, and does not become
-/// more open than it is.
-pub(super) fn keep_access(tree: &Tree, top: &mut Item) -> Result<()> {
-    let (own, wanted) = (tree.top.metadata()?, &mut top.attributes);
-    (wanted.uid, wanted.gid) = (own.uid(), own.gid());
-    wanted.mode = own.mode() & (wanted.mode | 0o7700);
-    wanted.extended.clear();
-    Ok(())
+/// Writes a job's directory to an empty one of a user.
+pub(super) struct Fetch {
+    tree: Tree,
+    /// Set if the files may be a lender's.
+    clears_set_id: bool,
+    pub(super) update: Update,
+}
+
+impl Fetch {
+    pub(super) fn open(node: &Node, job: &JobRecord, path: &Path, user: &Account) -> Result<Self> {
+        let tree = empty_directory(path, user)?;
+        let origin = Origin { top: tree.place.clone(), job: Some(job.job), label: "fetch".into() };
+        let update = Update::new(node, user, origin)?;
+        Ok(Self { tree, clears_set_id: job.checkpoints.lent.is_some(), update })
+    }
+
+    pub(super) fn begin(&mut self, mut listing: Listing) -> Result<()> {
+        listing.retain(|_, item| !item.is_stub());
+        ensure!(misplaced(&listing).is_none(), "the listing is not a tree");
+        if self.clears_set_id {
+            listing.values_mut().for_each(|item| item.attributes.mode &= !SET_ID);
+        }
+        // The directory keeps its owner, and does not become more open than it is.
+        if let Some(top) = listing.get_mut(Path::new("")) {
+            let (own, wanted) = (self.tree.top.metadata()?, &mut top.attributes);
+            (wanted.uid, wanted.gid) = (own.uid(), own.gid());
+            wanted.mode = own.mode() & (wanted.mode | 0o7700);
+            wanted.extended.clear();
+        }
+        let scan = Scan { takes: &|_| false, ..Scan::ORIGINAL };
+        let mut top = Scanner::default().scan(&self.tree, scan, &mut Chunks::of)?;
+        // An entry that has appeared meanwhile is a conflict.
+        top.retain(|_, item| !item.is_stub());
+        let present = Present { listing: &top, is_torn: &|_| false, trusts_numbers: false };
+        self.update.begin(&present, &Merged { changed: listing.keys().cloned().collect(), listing })
+    }
+
+    /// Makes the files appear, durably. Unless the pass `is_exact`, the job is still writing them.
+    pub(super) fn commit(&mut self, is_exact: bool) -> Result<()> {
+        if is_exact {
+            self.update.verify()?;
+        }
+        let applied = self.update.apply()?.context("unexpected data")?;
+        self.update.require_complete(&self.update.finish(applied)?)
+    }
 }

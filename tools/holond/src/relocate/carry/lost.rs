@@ -60,6 +60,5 @@ fn save(it: &Relocator, record: &JobRecord, index: usize) -> Result<()> {
     }
     let tree = copy_tree(it, record, index)?;
     let listing = Scanner::default().scan(&tree, Scan::COPY, &mut Chunks::of)?;
-    let (user, what) = (Some(&record.account), "files of its lost run");
-    replaced::give(&it.node, record.job, (&tree, &listing), listing.keys(), user, what)
+    replaced::give(&it.node, record.job, (&tree, &listing), &record.account)
 }

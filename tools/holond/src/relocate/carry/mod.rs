@@ -1,12 +1,14 @@
 //! Copies the directories that jobs carry: to a new home, into a checkpoint and out of it, and back
 //! to their originals. `docs/internals/carried-directories.md` explains the rules.
 
+mod ancestor;
 mod baseline;
 mod destination;
 mod feed;
 pub(crate) mod fetch;
 mod locks;
 mod lost;
+mod merge;
 pub(super) mod moving;
 mod original;
 mod replaced;
@@ -15,9 +17,11 @@ mod results;
 pub(super) mod save;
 mod survey;
 mod untrusted;
+mod update;
 #[cfg(test)]
 mod write_back_tests;
 
+pub(crate) use replaced::kept_store;
 pub(crate) use results::{hand_over_results, kept_results, tick};
 
 use super::copy::walk::Tree;
@@ -39,6 +43,13 @@ pub(super) struct State {
     fetches: fetch::Progress,
     locks: locks::Held,
     failed_rescues: lost::Failures,
+    upkeep: replaced::Upkeep,
+    /// The job, the run and the index of each directory whose original a portable job has failed
+    /// to return to. The next attempt gives it a private copy.
+    conflicted: Mutex<HashSet<(u32, u32, usize)>>,
+    /// Stands in for the record of the lost run's writes.
+    #[cfg(test)]
+    fixed_writes: Mutex<Option<crate::job::writes::Writes>>,
     claimed: Mutex<HashSet<u32>>,
     released: Condvar,
 }
@@ -66,6 +77,7 @@ impl Drop for Claim<'_> {
 }
 
 pub(super) fn register(relocator: &Arc<Relocator>) {
+    ancestor::register(relocator);
     destination::register(relocator);
     fetch::register(relocator);
     results::register(relocator);

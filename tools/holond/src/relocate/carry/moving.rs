@@ -7,11 +7,11 @@ use super::destination::Purpose;
 use super::feed::{Feed, Rejected};
 use super::original::{self, Original};
 use super::survey::{self, Pass};
-use super::{empty_tree, locks, lost, remove};
+use super::{empty_tree, locks, lost, remove, replaced};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::init::carried::CarriedMount;
-use crate::job::carried::{mount, rival, Place};
+use crate::job::carried::{mount, Place};
 use crate::relocate::check::Candidate;
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::Relocator;
@@ -77,7 +77,8 @@ impl<'a> Departure<'a> {
             let place = Place::at(&self.it.node, &self.job.record, carried.path());
             // `sync_originals` makes this durable, after the downtime.
             let write = |()| {
-                Ok(fs::write(place.baseline(), serde_json::to_vec(&Baseline::of(&feed.sent))?)?)
+                let baseline = Baseline::of_departure(&feed.sent, &self.job.record);
+                Ok(fs::write(place.baseline(), serde_json::to_vec(&baseline)?)?)
             };
             place.create_parent().and_then(write).map_err(blocked)?;
         }
@@ -90,7 +91,16 @@ impl<'a> Departure<'a> {
 
     fn pass(&mut self, is_frozen: bool) -> Result<(), Blocked> {
         let pass = Pass::new(self.job, is_frozen)?;
-        let used: Vec<PathBuf> = match self.job.record.disk_node == Some(self.to) {
+        let is_return = self.feeds.iter().any(|it| it.0.node == Some(self.to));
+        let has_fallback = self.job.record.is_portable_at(self.to);
+        let blocked = |error: anyhow::Error| match error.downcast_ref() {
+            // The next attempt gives the job a private copy there.
+            Some(Rejected { is_conflict: true, .. }) if has_fallback => {
+                Blocked::new(Cause::Change, error.context("cannot copy its files")).fix("try again")
+            }
+            _ => blocked(error),
+        };
+        let used: Vec<PathBuf> = match is_return {
             true => self.job.used_paths()?,
             false => Vec::new(),
         };
@@ -149,19 +159,16 @@ pub(super) fn usable_original(
     it: &Relocator,
     record: &JobRecord,
     index: usize,
+    is_rollback: bool,
 ) -> Result<Original> {
     let carried = &record.carried[index];
     ensure!(!carried.is_partial, "the job has only a part of it");
     // Its processes may be a lender's, whose changes have to pass the checks of a write-back.
     ensure!(record.checkpoints.lent.is_none(), "the job has been at a lender");
-    if let Some(other) = rival(&it.jobs, record.job, carried.path()) {
-        anyhow::bail!("job {other} is using it");
-    }
-    let mut original = Original::open(&it.node, record, index)?;
+    let original = Original::open(it, record, index, is_rollback)?;
     // The module would expect the very same inodes there.
-    let is_nfs = fstatfs(&original.mirror.tree.top)?.filesystem_type() == NFS_SUPER_MAGIC;
+    let is_nfs = fstatfs(&original.tree.top)?.filesystem_type() == NFS_SUPER_MAGIC;
     ensure!(!is_nfs, "it is on NFS");
-    original.check()?;
     Ok(original)
 }
 
@@ -181,9 +188,14 @@ pub(in crate::relocate) fn prepare(
         let log = |why: &anyhow::Error| {
             log::info!("job {} gets a copy of {}: {why:#}", record.job, carried.path().display());
         };
+        let check = || {
+            let has_failed =
+                it.carried.conflicted.lock().contains(&(record.job, record.restarts, index));
+            ensure!(!has_failed, "its changes conflict with others");
+            usable_original(it, record, index, false)?.check_readable()
+        };
         let is_original = !record.is_portable_at(own)
-            || carried.node == Some(own)
-                && usable_original(it, record, index).inspect_err(log).is_ok();
+            || carried.node == Some(own) && check().inspect_err(log).is_ok();
         if !is_original {
             place.create_parent()?;
             empty_tree(&place.copy(), carried.path(), None)?;
@@ -200,8 +212,10 @@ pub(in crate::relocate) fn prepare(
 pub(in crate::relocate) fn after_arrival(it: &Relocator, before: &JobRecord) -> Vec<Carried> {
     let own = it.node.own();
     let here = |(index, carried): (usize, &Carried)| {
-        let copy_on = Place::of(&it.node, before, index).copy().exists().then_some(own);
-        Carried { copy_on, problem: None, ..carried.clone() }
+        let place = Place::of(&it.node, before, index);
+        let copy_on = place.copy().exists().then_some(own);
+        let changes = replaced::reported(&place).or_else(|| carried.changes.clone());
+        Carried { copy_on, problem: None, changes, ..carried.clone() }
     };
     before.carried.iter().enumerate().filter(|_| before.is_portable_at(own)).map(here).collect()
 }

@@ -2,25 +2,29 @@
 
 pub(crate) mod lent;
 
+use super::ancestor::Ancestor;
 use super::baseline::Baseline;
 use super::destination::SetBaseline;
 use super::moving::{resume_originals, usable_original};
-use super::original::{self, Original};
+use super::original::{self, Original, Sequel};
 use super::save::{stored_len, Entries, StoredFiles, ETC, FILES};
 use super::{empty_tree, remove, remove_logged};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::{log_path, JobRecord, LOG_DIR};
 use crate::cluster::store::{self, STATE_DIR};
+use crate::host::restrictions::Restrictions;
 use crate::host::rights;
 use crate::host::users::Account;
 use crate::init::carried::{is_reserved, CarriedMount};
 use crate::init::portable::{CONFIGURATION, SCRATCH};
-use crate::job::carried::{is_temporary, mount, Place, DIRECTORIES_MAX, ENTRIES_MAX};
+use crate::job::carried::{is_temporary, mount, neighbour, Place, DIRECTORIES_MAX, ENTRIES_MAX};
 use crate::job::init_handle::InitHandle;
+use crate::relocate::check::link_to;
 use crate::relocate::checkpoint::file::{Content, Reader};
 use crate::relocate::checkpoint::{Audience, Progress};
-use crate::relocate::copy::listing::{check_repeated, is_plain, misplaced, Form, Item, Listing};
-use crate::relocate::copy::mirror::Mirror;
+use crate::relocate::continuity::Continuity;
+use crate::relocate::copy::listing::{check_repeated, misplaced, Form, Item, Listing};
+use crate::relocate::copy::mirror::{Mirror, Supply};
 use crate::relocate::copy::receive::Receiver;
 use crate::relocate::copy::stored::StoredTree;
 use crate::relocate::copy::Attributes;
@@ -29,6 +33,7 @@ use crate::relocate::ordinary::plan::SCREEN_SOCKETS;
 use crate::relocate::{target, Relocator};
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
+use holon_filetree::names::is_plain;
 use nix::fcntl::{renameat2, RenameFlags, AT_FDCWD};
 use nix::sys::statvfs::{fstatvfs, statvfs};
 use std::fs::File;
@@ -39,6 +44,7 @@ struct Directory {
     path: PathBuf,
     node: Option<String>,
     is_partial: bool,
+    restrictions: Restrictions,
     listing: Listing<Content>,
 }
 
@@ -126,7 +132,8 @@ impl Files {
                 && !directories.iter().any(is_nested);
             ensure!(is_valid, "a job cannot carry the directory {path:?}");
             let listing = listing(reader, it.entries, user)?;
-            directories.push(Directory { path, node: it.node, is_partial, listing });
+            let (node, restrictions) = (it.node, it.restrictions);
+            directories.push(Directory { path, node, is_partial, restrictions, listing });
         }
         let temporary: Vec<_> =
             temporary.into_iter().map(|it| listing(reader, it, user)).collect::<Result<_>>()?;
@@ -182,28 +189,30 @@ impl Files {
         let mut record = it.cluster.job(job).context("the job has ended")?;
         let carried = |directory: &Directory| Carried {
             node: directory.node.as_ref().and_then(|name| it.node.config.slot_of(name, "").ok()),
+            restrictions: directory.restrictions,
             ..Carried::new(&directory.path, own, directory.is_partial)
         };
         let before =
             std::mem::replace(&mut record.carried, self.directories.iter().map(carried).collect());
         (0..DIRECTORIES_MAX).for_each(|index| it.carried.destinations.close(job, index));
-        let mut mounts = Vec::new();
+        let (open, mut mounts) = (Continuity::open_paths(reader)?, Vec::new());
         for (index, directory) in self.directories.iter().enumerate() {
             let shown = directory.path.display();
             progress(format!("restoring {shown}"));
             let stored = StoredTree::new(reader, &directory.listing);
-            let is_known = before.iter().any(|it| it.path() == directory.path);
+            let inside = open.iter().filter_map(|it| it.strip_prefix(&directory.path).ok());
             let placing = Placing {
                 it,
                 index,
                 listing: stored.hashed()?,
                 stored,
+                before: before.iter().find(|it| it.path() == directory.path),
+                in_use: inside.map(PathBuf::from).collect(),
                 audience: self.audience,
                 progress,
             };
-            let is_copy = placing
-                .run(&mut record, is_known)
-                .with_context(|| format!("cannot restore {shown}"))?;
+            let is_copy =
+                placing.run(&mut record).with_context(|| format!("cannot restore {shown}"))?;
             record.carried[index].copy_on = is_copy.then_some(own);
             mounts.push(mount(&it.node, &record, index, is_copy));
         }
@@ -240,24 +249,34 @@ struct Placing<'a> {
     index: usize,
     listing: Listing,
     stored: StoredTree<'a>,
+    /// The directory in the record of the previous run, if that has carried it.
+    before: Option<&'a Carried>,
+    /// The entries that the job has open.
+    in_use: Vec<PathBuf>,
     audience: Audience,
     progress: Progress<'a>,
 }
 
 impl Placing<'_> {
-    /// Returns whether the job has got a private copy. `is_known` tells whether the previous run
-    /// carried the directory, so that the node with the original can find the baseline itself.
-    fn run(&self, record: &mut JobRecord, is_known: bool) -> Result<bool> {
+    /// Returns whether the job has got a private copy.
+    fn run(&self, record: &mut JobRecord) -> Result<bool> {
         let (it, index, own) = (self.it, self.index, Some(self.it.node.own()));
         if record.account.is_tenant {
             // The path and the node's name are those of another cluster.
             record.carried[index].node = None;
-        } else if !is_known {
-            self.find_original(record)?;
+        } else {
+            if self.before.is_none() {
+                self.find_original(record)?;
+            }
+            self.restrict(record);
+            self.note_ancestor(record)?;
         }
-        let carried = &record.carried[index];
-        if carried.node == own && !carried.is_partial {
-            let Err(why) = self.roll_back(record, is_known) else { return Ok(false) };
+        let carried = record.carried[index].clone();
+        if carried.node == own && carried.is_partial && !self.is_import() {
+            // This takes the baseline now. The write-back reports an error that lasts.
+            let _ = Original::open(it, record, index, false);
+        } else if carried.node == own && !carried.is_partial {
+            let Err(why) = self.roll_back(record) else { return Ok(false) };
             let line = format!("using a private copy of {}: {why:#}", carried.path().display());
             log::info!("job {}: {line}", record.job);
             // The client of an import is told when the job has started.
@@ -273,19 +292,45 @@ impl Placing<'_> {
         copied.map(|()| true)
     }
 
+    /// Whether this is a new job from an exported checkpoint.
+    fn is_import(&self) -> bool {
+        self.audience == Audience::User && self.before.is_none()
+    }
+
+    /// Neither a lender nor an edited file can lift the restrictions of an original.
+    fn restrict(&self, record: &mut JobRecord) {
+        let is_here = record.carried[self.index].node == Some(self.it.node.own());
+        let top = is_here.then(|| original::tree(record, self.index).ok()).flatten();
+        let found = top.map(|it| Restrictions::of(&link_to(&it.top)));
+        let all = found.into_iter().chain(self.before.map(|it| it.restrictions));
+        let restrictions = &mut record.carried[self.index].restrictions;
+        *restrictions = all.fold(*restrictions, Restrictions::and);
+    }
+
+    /// Notes the checkpoint for the node of the original, unless it may be a lender's. The baseline
+    /// of a loan is taken at its departure.
+    fn note_ancestor(&self, record: &JobRecord) -> Result<()> {
+        let is_own = self.audience == Audience::Cluster
+            || self.before.is_some() && record.checkpoints.lent.is_none();
+        // A problem without a copy tells that the copy was fetched or discarded.
+        let was_in_original =
+            self.before.is_none_or(|it| it.copy_on.is_none() && it.problem.is_none());
+        if !is_own || record.carried[self.index].node.is_none() {
+            return Ok(());
+        }
+        let place = Place::of(&self.it.node, record, self.index);
+        Ancestor::new(record, &self.listing, was_in_original).map_or(Ok(()), |it| it.store(&place))
+    }
+
     /// Decides to which node the results will go, and gives that a baseline.
     fn find_original(&self, record: &mut JobRecord) -> Result<()> {
         let (it, index, own) = (self.it, self.index, self.it.node.own());
         let (place, named) = (Place::of(&it.node, record, index), record.carried[index].node);
         let (baseline, exists) =
             (Baseline::of(&self.listing), original::tree(record, index).is_ok());
-        if self.audience == Audience::Cluster && named == Some(own) && exists {
-            // An ordinary job has gone on in the original since the checkpoint.
-            return Original::open(&it.node, record, index)?.assume_baseline(&self.listing);
-        }
         baseline.store(&place)?;
         // The user may have brought the directory along with the checkpoint.
-        if named == Some(own) || exists && usable_original(it, record, index).is_ok() {
+        if named == Some(own) || exists && self.check_equal(record).is_ok() {
             record.carried[index].node = Some(own);
             return Ok(());
         }
@@ -294,25 +339,40 @@ impl Placing<'_> {
         let (request, json) = (SetBaseline { record: known, path }, serde_json::to_vec(&baseline)?);
         let is_told =
             |node: &u32| it.cluster.call_with_blob(*node, &request, &json, ACTION_TIME).is_ok();
-        record.carried[index].node = named.filter(is_told);
+        // The ancestor of a stored checkpoint is sent when that node is up.
+        record.carried[index].node = named.filter(|it| is_told(it) || !self.is_import());
         Ok(())
     }
 
-    fn fill(&self, mirror: &mut Mirror) -> Result<()> {
-        let shown = mirror.tree.place.display().to_string();
-        mirror.fill(&self.stored, &|len| {
-            (self.progress)(format!("restoring {shown}: {} MiB", len >> 20))
-        })
+    /// Fails unless a new job can use the original as it is.
+    fn check_equal(&self, record: &JobRecord) -> Result<()> {
+        // That may be another job from the same file, which would write the same results.
+        if let Some(other) = neighbour(&self.it.jobs, record.job, record.carried[self.index].path())
+        {
+            bail!("job {other} is using it");
+        }
+        usable_original(self.it, record, self.index, true)?.check_unchanged()
     }
 
-    fn roll_back(&self, record: &JobRecord, is_known: bool) -> Result<()> {
-        let mut original = usable_original(self.it, record, self.index)?;
-        // For a new job from an exported checkpoint, that has shown the original to be equal.
-        if self.audience == Audience::Cluster || is_known {
-            original.begin(self.listing.clone(), true, Some(&[]))?;
-            self.fill(&mut original.mirror)?;
-            original.finish()?;
+    fn report(&self, path: &Path, len: u64) {
+        (self.progress)(format!("restoring {}: {} MiB", path.display(), len >> 20));
+    }
+
+    /// Undoes what the job has written since the checkpoint, or fails if it cannot go on there.
+    fn roll_back(&self, record: &mut JobRecord) -> Result<()> {
+        if self.is_import() {
+            return self.check_equal(record);
         }
+        let (mut original, mut len) = (usable_original(self.it, record, self.index, true)?, 0);
+        original.begin(self.listing.clone(), Sequel::GoesOn(&self.in_use))?;
+        while let needs @ [_, ..] = &original.update.needs()[..] {
+            let (found, blob) = self.stored.collect(needs)?;
+            original.update.write(&found, &blob)?;
+            len += blob.len() as u64;
+            self.report(&original.tree.place, len);
+        }
+        original.commit(self.it)?;
+        record.carried[self.index].changes = original.close();
         Ok(())
     }
 
@@ -320,10 +380,10 @@ impl Placing<'_> {
         let user = (self.audience == Audience::User).then_some(&record.account);
         place.create_parent()?;
         remove(fresh)?;
-        let mut mirror =
-            Mirror::new(empty_tree(fresh, record.carried[self.index].path(), user)?, true);
+        let path = record.carried[self.index].path();
+        let mut mirror = Mirror::new(empty_tree(fresh, path, user)?);
         mirror.begin(self.listing.clone(), true)?;
-        self.fill(&mut mirror)?;
+        mirror.fill(&self.stored, &|len| self.report(path, len))?;
         mirror.finish()?;
         let how =
             if place.copy().exists() { RenameFlags::RENAME_EXCHANGE } else { RenameFlags::empty() };

@@ -2,10 +2,10 @@
 //!
 //! A copy is removed only when the job's record names another place for the directory.
 
-use super::destination::Purpose;
+use super::destination::{GetChanges, OpenDirectory, Purpose};
 use super::feed::{Feed, Rejected};
 use super::original::Original;
-use super::{locks, lost, remove_logged, replaced};
+use super::{ancestor, locks, lost, remove_logged, replaced};
 use crate::cluster::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
@@ -17,7 +17,7 @@ use crate::relocate::copy::walk::Tree;
 use crate::relocate::requests::refusal;
 use crate::relocate::Relocator;
 use crate::rpc::{request, ACTION_TIME, QUERY_TIME};
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ pub(super) struct Retries(Mutex<HashMap<(u32, u32), (Instant, Duration)>>);
 
 /// Whether a job has ended, and is not waiting for a restart.
 pub(super) fn has_ended(record: &JobRecord) -> bool {
-    matches!(record.state, JobState::Ended | JobState::Lost)
+    matches!(record.state, JobState::Ended | JobState::Lost) && !record.is_unconfirmed()
 }
 
 /// The ended jobs of whose results this node has the only copy.
@@ -57,13 +57,13 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     relocator.cluster.handlers.add(relocator, |it, TakeResults(record, index), _| {
         let take = || {
             let is_open = it.carried.destinations.has(record.job);
-            anyhow::ensure!(is_open, "its holond was restarted during the copy");
+            ensure!(is_open, "its holond was restarted during the copy");
             update(it, &record, index, |carried| carried.copy_on = Some(it.node.own()))
         };
         take().map_err(refusal)
     });
     let it = relocator.clone();
-    let deliver = move |job| it.carried.try_claim(job).map(|_claim| write_back(&it, job)).is_some();
+    let deliver = move |job| it.carried.try_claim(job).map(|_claim| attempt(&it, job)).is_some();
     relocator.jobs.deliver_results.get_or_init(|| Box::new(deliver));
 }
 
@@ -85,7 +85,7 @@ pub(super) fn update(
     let changed = {
         let jobs = &mut it.cluster.state().jobs;
         let is_same = jobs.get(record.job).is_some_and(|now| now.restarts == record.restarts);
-        anyhow::ensure!(is_same, "the job has been restored meanwhile");
+        ensure!(is_same, "the job has been restored meanwhile");
         jobs.change(record.job, |now| now.carried.get_mut(index).map_or((), change))
     };
     store::commit(&it.cluster).context("cannot write the job table")?;
@@ -106,16 +106,20 @@ fn deliver(
     it: &Relocator,
     (record, index): (&JobRecord, usize),
     to: u32,
-    purpose: Purpose,
+    (purpose, is_asked): (Purpose, bool),
 ) -> Result<()> {
     let is_kept = purpose == Purpose::Keep;
+    let request = OpenDirectory { record: record.clone(), index, purpose, is_asked };
     // While the feed is open, the receiver does not take a new copy for garbage.
-    let mut feed = Feed::open(it, (record, index), copy_tree(it, record, index)?, to, purpose)?;
+    let mut feed = Feed::request(it, &request, copy_tree(it, record, index)?, to)?;
     feed.pass(Scan::COPY, Vec::new(), &|_| ())?;
-    match is_kept {
-        true => Ok(it.cluster.call(to, &TakeResults(record.clone(), index), ACTION_TIME)?),
-        false => update(it, record, index, |it| (it.copy_on, it.problem) = (None, None)),
+    if is_kept {
+        return Ok(it.cluster.call(to, &TakeResults(record.clone(), index), ACTION_TIME)?);
     }
+    // Release 0.2.0 does not know the request.
+    let changes = it.cluster.call(to, &GetChanges(record.clone(), index), ACTION_TIME);
+    let changes = changes.ok().flatten();
+    update(it, record, index, |it| (it.copy_on, it.problem, it.changes) = (None, None, changes))
 }
 
 /// Moves the results that this node keeps for an ended job to the node in slot `to`.
@@ -124,45 +128,85 @@ pub(crate) fn hand_over_results(it: &Relocator, job: u32, to: u32) -> Result<()>
     let Some(record) = it.cluster.job(job).filter(has_ended) else { return Ok(()) };
     held(it, &record)
         .into_iter()
-        .try_for_each(|index| deliver(it, (&record, index), to, Purpose::Keep))
+        .try_for_each(|index| deliver(it, (&record, index), to, (Purpose::Keep, false)))
 }
 
 fn is_up(it: &Relocator, slot: u32) -> bool {
     slot == it.node.own() || it.cluster.is_up(slot)
 }
 
-/// The copies of a job that can be written back now, each with the node of its original.
+/// The copies of a job that can be written back now, each with the node of its original. Those of
+/// a lost run wait for its user, who may have started the job again.
 fn due(it: &Relocator, record: &JobRecord) -> Vec<(usize, u32)> {
     let retry = it.carried.retries.0.lock().get(&(record.job, record.restarts)).copied();
-    let is_due = retry.is_none_or(|(failed, pause)| failed.elapsed() >= pause);
+    let is_due = record.state != JobState::Lost
+        && retry.is_none_or(|(failed, pause)| failed.elapsed() >= pause);
     let all =
         held(it, record).into_iter().filter_map(|index| Some((index, record.carried[index].node?)));
     all.filter(|(_, node)| is_due && is_up(it, *node)).collect()
 }
 
-/// The caller has the job's claim, and the job has no processes.
-fn write_back(it: &Relocator, job: u32) {
+/// Writes back what is due. The caller has the job's claim, and the job has no processes.
+fn attempt(it: &Relocator, job: u32) {
     let Some(record) = it.cluster.job(job) else { return };
-    let (due, mut errors) = (due(it, &record), Vec::new());
+    // The record has the error.
+    let _ = write_back(it, &record, &due(it, &record), false);
+}
+
+/// Handles [`super::fetch::RetryWriteBack`].
+pub(super) fn retry(it: &Relocator, job: u32) -> Result<Option<String>> {
+    let _claim = it.carried.claim(job);
+    let record = it.cluster.job(job).context("the record of the job has expired")?;
+    ensure!(has_ended(&record), "the job has not ended");
+    let mut all = Vec::new();
+    for index in held(it, &record) {
+        let path = record.carried[index].path().display();
+        let node = record.carried[index].node;
+        let node = node.with_context(|| format!("no node has the original of {path}"))?;
+        ensure!(is_up(it, node), "{}, which has {path}, is down", it.node.config.name(node));
+        all.push((index, node));
+    }
+    write_back(it, &record, &all, true)?;
+    let now = it.cluster.job(job).map(|it| it.carried).unwrap_or_default();
+    let notes = all.iter().filter_map(|(index, _)| now.get(*index)?.changes_note());
+    Ok(notes.reduce(|one, other| format!("{one}; {other}")))
+}
+
+/// Handles [`super::fetch::MeasureResults`].
+pub(super) fn measure(it: &Relocator, job: u32) -> Result<u64> {
+    let record = it.cluster.job(job).context("the record of the job has expired")?;
+    held(it, &record).into_iter().map(|index| copy_tree(it, &record, index)?.space()).sum()
+}
+
+/// `due` has the index of each directory, and the node of its original.
+fn write_back(
+    it: &Relocator,
+    record: &JobRecord,
+    due: &[(usize, u32)],
+    is_asked: bool,
+) -> Result<()> {
+    let (job, mut errors) = (record.job, Vec::new());
     let note = |kind: EventKind, node: u32, reason: Option<String>| {
         let (job, to) = (Some(job), Some(it.node.config.name(node)));
         it.node.note(EventRow { kind: kind.into(), job, to, reason, ..EventRow::default() });
     };
-    for &(index, node) in &due {
-        let Err(error) = deliver(it, (&record, index), node, Purpose::WriteBack) else { continue };
+    for &(index, node) in due {
+        let delivered = deliver(it, (record, index), node, (Purpose::WriteBack, is_asked));
+        let Err(error) = delivered else { continue };
         let problem = Some(format!("{error:#}"));
         if record.carried[index].problem != problem {
             log::warn!("cannot write back the results of job {job}: {error:#}");
             // Every user can read events, so this names no file.
             note(EventKind::ResultsKept, node, Some(format!("see `clusterctl job show {job}`")));
-            if let Err(error) = update(it, &record, index, |carried| carried.problem = problem) {
+            if let Err(error) = update(it, record, index, |carried| carried.problem = problem) {
                 log::warn!("job {job}: {error:#}");
             }
         }
         errors.push(error);
     }
     if errors.is_empty() {
-        return due.first().map_or((), |(_, node)| note(EventKind::ResultsWritten, *node, None));
+        due.iter().take(1).for_each(|(_, node)| note(EventKind::ResultsWritten, *node, None));
+        return Ok(());
     }
     let is_conflict =
         |it: &anyhow::Error| it.downcast_ref().is_some_and(|it: &Rejected| it.is_conflict);
@@ -173,11 +217,15 @@ fn write_back(it: &Relocator, job: u32) {
         None => PAUSE_MIN,
     };
     retries.insert(run, (Instant::now(), pause));
+    Err(errors.swap_remove(0))
 }
 
 /// Writes back what has waited for its node, and tidies up.
 pub(crate) fn tick(it: &Arc<Relocator>) {
     it.carried.destinations.remove_abandoned(|slot| is_up(it, slot));
+    replaced::upkeep(it);
+    let is_current = |job, run| it.cluster.job(job).is_some_and(|now| now.restarts == run);
+    it.carried.conflicted.lock().retain(|(job, run, _)| is_current(*job, *run));
     let is_held = |job| it.cluster.job(job).is_some_and(|now| now.has_copy_on(it.node.own()));
     it.carried.retries.0.lock().retain(|(job, _), _| is_held(*job));
     for job in kept_results(&it.cluster) {
@@ -186,20 +234,32 @@ pub(crate) fn tick(it: &Arc<Relocator>) {
             tasks::spawn(move || {
                 let claim = it.carried.try_claim(job);
                 if claim.is_some() && it.cluster.job(job).is_some_and(|now| has_ended(&now)) {
-                    write_back(&it, job);
+                    attempt(&it, job);
                 }
             });
         }
     }
     for entry in fs::read_dir(it.node.state_dir.join(DIR)).into_iter().flatten().flatten() {
         let job = entry.file_name().to_str().and_then(|it| it.split_once('-')?.0.parse().ok());
+        job.into_iter().for_each(|job| forward_ancestors(it, job));
         if let Some(claim) = job.and_then(|job| it.carried.try_claim(job)) {
             locks::update(it, claim.1);
             tidy(it, claim.1, &entry.path());
         }
     }
     locks::update_held(it);
-    replaced::remove_expired(&it.node);
+}
+
+/// Sends the ancestors that wait here to the nodes of their originals. This needs no claim, and
+/// must not hold one while the receiver waits for its own.
+fn forward_ancestors(it: &Relocator, job: u32) {
+    let Some(record) = it.cluster.job(job) else { return };
+    for (index, carried) in record.carried.iter().enumerate().filter(|it| it.1.copy_on.is_some()) {
+        let Some(node) = carried.node.filter(|node| is_up(it, *node)) else { continue };
+        if let Err(error) = ancestor::forward(it, &record, index, node) {
+            log::debug!("job {job}: {error:#}");
+        }
+    }
 }
 
 /// Brings `directory`, which has this node's places for a job, in line with the job's record.
@@ -228,7 +288,13 @@ fn tidy(it: &Relocator, job: u32, directory: &Path) {
     }
     // A lost job can still be restored from a checkpoint.
     let is_open = |it: &Carried| it.copy_on.is_some() || record.state != JobState::Ended;
-    if !record.carried.iter().any(|it| it.copy_on == own || it.node == own && is_open(it)) {
+    let has_ancestor = |carried: &Carried| {
+        carried.copy_on.is_some()
+            && Place::at(&it.node, &record, carried.path()).ancestor().exists()
+    };
+    let is_needed =
+        |it: &Carried| it.copy_on == own || it.node == own && is_open(it) || has_ancestor(it);
+    if !record.carried.iter().any(is_needed) {
         return remove_logged(directory);
     }
     for (index, carried) in record.carried.iter().enumerate() {
@@ -236,10 +302,10 @@ fn tidy(it: &Relocator, job: u32, directory: &Path) {
         if carried.copy_on != own {
             remove_logged(&place.copy());
         }
-        let has_left = carried.copy_on.is_some() || record.state == JobState::Lost;
-        if carried.node == own && has_left && !place.baseline().exists() {
+        let is_unsettled = place.ancestor().exists() || !place.baseline().exists();
+        if carried.node == own && carried.copy_on.is_some() && is_unsettled {
             // This takes the baseline after a crash. The write-back reports an error that lasts.
-            let _ = Original::open(&it.node, &record, index);
+            let _ = Original::open(it, &record, index, false);
         }
     }
 }

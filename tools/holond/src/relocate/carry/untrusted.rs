@@ -1,52 +1,49 @@
-//! The changes that a lender, or a program from it, may not make to an original.
+//! Applies the rules for untrusted names to the results of a lender, or of a program from it.
 
+use super::merge::Merged;
 use crate::relocate::copy::listing::{Form, Item, Listing};
 use crate::relocate::digest::path_of;
-use std::path::{Component, Path, PathBuf};
+use holon_filetree::names::{self, as_bytes, Proposal, Refusal, SET_ID};
+use std::path::{Path, PathBuf};
 
-pub(super) const SET_ID: u32 = libc::S_ISUID | libc::S_ISGID;
-/// The user's tools run commands from these, outside the job's sandbox.
-const PROTECTED: [&str; 9] =
-    [".git", "git~1", ".hg", ".svn", ".jj", ".ssh", ".envrc", ".vscode", ".idea"];
-const IS_PROTECTED: &str = "is protected from a job that has been lent";
-
-/// An entry in which `wanted` must not differ from the original at `top`, and the reason.
+/// A change that must not be made to the original at `top`, and the reason.
 pub(super) fn unsafe_change<'a>(
     top: &Path,
-    present: &'a Listing,
-    wanted: &'a Listing,
-) -> Option<(&'a PathBuf, &'static str)> {
-    // Without its `.git/HEAD`, git would take a directory's own files for a repository.
-    if let Some(path) = present.keys().find(|it| !wanted.contains_key(*it) && is_protected(it)) {
-        return Some((path, IS_PROTECTED));
-    }
+    present: &Listing,
+    merged: &'a Merged,
+) -> Option<(&'a PathBuf, Refusal)> {
     let state = |item: &Item| (item.fingerprint(), item.attributes.mode & SET_ID);
-    wanted.iter().find_map(|(path, item)| {
-        let why = match &item.form {
-            _ if present.get(path).map(state) == Some(state(item)) => return None,
-            _ if item.attributes.mode & SET_ID != 0 => "would be set-ID after a loan",
-            _ if is_protected(path) => IS_PROTECTED,
-            Form::Link(target) if !stays_inside(top, &top.join(path), path_of(target)) => {
-                "would lead out of its directory after a loan"
+    merged.changed.iter().find_map(|path| {
+        let (item, name) = (merged.listing.get(path), as_bytes(path));
+        let refusal = match item.map(|it| (&it.form, it.attributes.mode)) {
+            _ if present.get(path).map(state) == item.map(state) => None,
+            Some((_, mode)) if name.is_empty() => (mode & SET_ID != 0).then_some(Refusal::SetId),
+            Some((Form::Link(target), _)) => {
+                let target = relative(top, path, path_of(target));
+                names::refusal(name, Proposal::Symlink(as_bytes(&target)))
             }
-            _ => return None,
+            // A checkpoint has no devices, and a job may well leave a socket behind.
+            Some((_, mode)) => names::refusal(name, Proposal::Mode(mode))
+                .filter(|it| *it != Refusal::Protected || !names::is_git_index(name)),
+            None => names::refusal(name, Proposal::Removal),
         };
-        Some((path, why))
+        Some((path, refusal?))
     })
 }
 
-/// Even `git status` rewrites the index, which has no commands.
-fn is_protected(path: &Path) -> bool {
-    !path.ends_with(".git/index")
-        && path.iter().any(|name| PROTECTED.iter().any(|it| name.eq_ignore_ascii_case(it)))
+/// A job sees its directory at the path of the original, so its links may name that path.
+fn relative(top: &Path, link: &Path, target: &Path) -> PathBuf {
+    let up: PathBuf = link.iter().skip(1).map(|_| "..").collect();
+    match target.strip_prefix(top) {
+        Ok(rest) if !rest.starts_with("..") => up.join(rest),
+        _ => target.into(),
+    }
 }
 
-/// A `..` after a name is not accepted, because that name could be another link.
+/// Whether the link with this absolute path points into the directory `top`.
 pub(super) fn stays_inside(top: &Path, link: &Path, target: &Path) -> bool {
-    let up = target.components().take_while(|it| *it == Component::ParentDir).count();
-    let rest: PathBuf = target.components().skip(up).collect();
-    !rest.components().any(|it| it == Component::ParentDir)
-        && link.ancestors().nth(up + 1).is_some_and(|it| it.join(rest).starts_with(top))
+    let stays = |link| names::stays_inside(as_bytes(link), as_bytes(&relative(top, link, target)));
+    link.strip_prefix(top).is_ok_and(stays)
 }
 
 #[cfg(test)]

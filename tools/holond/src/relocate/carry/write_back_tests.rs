@@ -1,28 +1,38 @@
 //! One daemon is both the node of the original and that of the copy. The job's user is `nobody`.
 
-use super::baseline::{Baseline, Sharing};
+mod merging;
+
+use super::baseline::Baseline;
 use super::destination::Purpose;
 use super::feed::Feed;
 use super::fetch::{empty_directory, original_around, FetchDirectory};
-use super::original::{self, Original};
+use super::merge::Sides;
+use super::original::{self, Original, Sequel};
 use super::restore::Files;
 use super::results::{copy_tree, tick};
 use super::save::{entries, StoredDirectory, StoredFiles, ETC, FILES};
-use super::{locks, lost};
+use super::{kept_store, locks, lost};
 use crate::cluster::carried::Carried;
-use crate::cluster::checkpoints::Lent;
+use crate::cluster::checkpoints::{Lent, Stored};
 use crate::cluster::record::{tests::record, JobRecord, JobState};
 use crate::cluster::store;
+use crate::host::restrictions::Restrictions;
+use crate::host::rights;
 use crate::host::users::account;
 use crate::job::carried::{canonical, Place};
+use crate::job::writes::{Author, Writes};
 use crate::relocate::check::link_to;
 use crate::relocate::checkpoint::file::{Reader, Writer};
 use crate::relocate::checkpoint::Audience;
 use crate::relocate::copy::listing::{Chunks, Form};
+use crate::relocate::copy::mirror::Supply;
 use crate::relocate::copy::scan::{Scan, Scanner};
 use crate::relocate::copy::stored::save_content;
+use crate::relocate::copy::walk::Tree;
 use crate::relocate::Relocator;
 use crate::rpc::ACTION_TIME;
+use holon_api::arg::Arg;
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -69,6 +79,10 @@ fn random_operations(seed: u64) -> String {
     (0..30).map(|_| operation() + "\n").collect::<String>() + "true"
 }
 
+fn first_checkpoint() -> Stored {
+    Stored { number: 1, taken: crate::host::time::now_rfc3339(), ..Stored::default() }
+}
+
 struct Bench {
     top: tempfile::TempDir,
     it: Arc<Relocator>,
@@ -98,6 +112,50 @@ impl Bench {
         self.it.cluster.job(JOB).expect("known")
     }
 
+    fn place(&self) -> Place {
+        Place::at(&self.it.node, &self.record(), &self.original)
+    }
+
+    /// The IDs of the versions that the user's store has.
+    fn kept_sets(&self) -> Vec<String> {
+        let user = self.record().account;
+        let store = kept_store(&self.it.node, &user).expect("opened");
+        let all = rights::as_user(&user, || Ok(store.list()?)).expect("listed");
+        all.into_iter().map(|it| it.id).collect()
+    }
+
+    /// The content of a file in the latest of these.
+    fn kept(&self, name: &str) -> String {
+        let (user, id) = (self.record().account, self.kept_sets().pop().expect("kept"));
+        let store = kept_store(&self.it.node, &user).expect("opened");
+        let into = self.top.path().join(sh(self.top.path(), "mktemp -d XXXXXX").trim());
+        let restored = rights::as_user(&user, || Ok(store.restore(&id, &into, &[], false)?));
+        assert!(restored.expect("restored").is_complete());
+        sh(&into, &format!("cat {name}"))
+    }
+
+    /// Stages the copy for the original, in the calling thread.
+    fn stage(&self, sequel: Sequel<'_>) -> anyhow::Result<Original> {
+        let (record, mut scanner) = (self.record(), Scanner::default());
+        let copy = copy_tree(&self.it, &record, 0)?;
+        let mut original = Original::open(&self.it, &record, 0, false)?;
+        original.begin(scanner.scan(&copy, Scan::COPY, &mut Chunks::of)?, sequel)?;
+        while !original.update.needs().is_empty() {
+            let (found, blob) = copy.collect(&original.update.needs())?;
+            original.update.write(&found, &blob)?;
+        }
+        Ok(original)
+    }
+
+    /// Restores a stored checkpoint, and returns whether the job has got a private copy.
+    fn roll_back(&self, reader: &Reader, writes: Option<Writes>) -> bool {
+        *self.it.carried.fixed_writes.lock() = writes;
+        self.it.cluster.change_job(JOB, |it| {
+            (it.restarts, it.checkpoints.last) = (it.restarts + 1, Some(first_checkpoint()));
+        });
+        self.restore(reader, Audience::Cluster).expect("restored")
+    }
+
     /// Makes the copy in two passes. Names that begin with `other` become stubs.
     fn leave(&self, between: &str) {
         let record = self.record();
@@ -108,7 +166,7 @@ impl Bench {
         feed.pass(Scan { is_frozen: false, ..scan }, Vec::new(), &|_| ()).expect("first pass");
         sh(&self.original, between);
         feed.pass(scan, Vec::new(), &|_| ()).expect("second pass");
-        Baseline::of(&feed.sent).store(&Place::of(&self.it.node, &record, 0)).expect("stored");
+        Baseline::of_departure(&feed.sent, &record).store(&self.place()).expect("stored");
         self.it.cluster.change_job(JOB, |it| it.carried[0].copy_on = Some(0));
     }
 
@@ -133,6 +191,7 @@ impl Bench {
             path: self.original.as_os_str().into(),
             node: Some("node1".into()),
             is_partial: false,
+            restrictions: Restrictions::default(),
             entries: entries(listing.expect("scanned")),
         };
         writer.section(ETC, &directory.entries).expect("written");
@@ -200,18 +259,18 @@ fn a_rollback_undoes_random_changes() {
         let bench = Bench::new(false, &random_operations(seed));
         let (reader, expected) = (bench.checkpoint(|_| ()), state(&bench.original));
         sh(&bench.original, &format!("echo mine >notes; {}", random_operations(seed + 100)));
-        assert!(!bench.restore(&reader, Audience::Cluster).expect("restored"), "seed {seed}");
+        assert!(!bench.roll_back(&reader, Some(Writes::fixed(&[], Author::Job))), "seed {seed}");
         assert_eq!(state(&bench.original), expected, "seed {seed}");
-        assert_eq!(sh(bench.top.path(), "cat holon-replaced/*/notes"), "mine\n");
+        assert_eq!(bench.kept("notes"), "mine\n");
     }
 }
 
 #[test]
 fn a_changed_original_is_left_alone_and_the_results_can_be_fetched() {
-    for change in ["echo 2 >input", "rm input", ": >new", "mv ../work ../moved"] {
+    for change in ["echo 2 >input", "rm input", ": >result.log", "mv ../work ../moved"] {
         let bench = Bench::new(false, "echo 1 >input");
         bench.leave(":");
-        sh(&bench.copy, "echo done >result");
+        sh(&bench.copy, "echo done | tee -a input result result.log");
         sh(&bench.original, change);
         assert!(bench.end().is_some() && !bench.original.join("result").exists(), "{change}");
         let (path, user) = (bench.top.path().join("fetched"), bench.record().account);
@@ -249,8 +308,16 @@ fn a_missing_temporary_file_comes_back_only_if_the_job_uses_it() {
     };
     let baseline = Baseline::of(&after("mkdir d; touch d/changed open lock"));
     let (copy, emptied) = (after("echo 1 >d/changed"), after("rm -r d open lock"));
-    let sharing = Sharing { is_volatile: true, in_use: &["open".into()] };
-    let merged = baseline.merge(&emptied, &copy, &sharing).expect("no conflict");
+    let sides = Sides {
+        baseline: &baseline,
+        original: &emptied,
+        copy: &copy,
+        sealed: &BTreeSet::new(),
+        is_volatile: true,
+        in_use: &["open".into()].into(),
+        ignores_reads: false,
+    };
+    let merged = sides.merge().expect("no conflict").listing;
     assert!(merged.keys().eq(["", "d", "d/changed", "open"].map(Path::new)));
 }
 
@@ -268,12 +335,9 @@ fn an_interrupted_write_back_is_no_conflict() {
     let bench = Bench::new(false, &random_operations(1));
     bench.leave(":");
     sh(&bench.copy, &random_operations(2));
-    let (record, expected) = (bench.record(), state(&bench.copy));
-    let copy = copy_tree(&bench.it, &record, 0).expect("there");
-    let listing = Scanner::default().scan(&copy, Scan::COPY, &mut Chunks::of).expect("scanned");
-    let mut original = Original::open(&bench.it.node, &record, 0).expect("there");
-    original.begin(listing, true, None).expect("begun");
-    assert_ne!(state(&bench.original), expected);
+    let (before, expected) = (state(&bench.original), state(&bench.copy));
+    drop(bench.stage(Sequel::Ended).expect("staged"));
+    assert_eq!(state(&bench.original), before);
     assert_eq!((bench.end(), state(&bench.original)), (None, expected));
 }
 
@@ -437,7 +501,7 @@ fn a_restart_keeps_what_the_lost_run_has_written() {
     assert!(bench.it.cluster.state().jobs.merge(next));
     store::write(&bench.it.cluster);
     tick(&bench.it);
-    assert_eq!(sh(bench.top.path(), "cat holon-replaced/*/out work/out"), "old\nnew\nold\n");
+    assert_eq!(bench.kept("out") + &sh(&bench.original, "cat out"), "old\nnew\nold\n");
     assert!(!bench.copy.exists());
 }
 

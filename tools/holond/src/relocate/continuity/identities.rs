@@ -26,7 +26,7 @@ pub(in crate::relocate) type Renumbered = (FileId, FileId);
 /// A file that a job uses, as the job sees it. Checkpoints store this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct OpenFile {
-    path: Arg,
+    pub(super) path: Arg,
     device: u64,
     inode: u64,
 }

@@ -12,6 +12,7 @@ use crate::relocate::{target, Relocator};
 use crate::rpc::request;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -102,6 +103,12 @@ impl Continuity {
         listing::check(&surroundings).context("its list of stubs is damaged")?;
         listing::confine(&mut surroundings);
         Ok(Self { files, surroundings })
+    }
+
+    /// The paths of the files that the job in a checkpoint has open or mapped.
+    pub(in crate::relocate) fn open_paths(reader: &Reader) -> Result<Vec<PathBuf>> {
+        let files: Option<Vec<OpenFile>> = reader.optional_section(IDENTITIES_SECTION)?;
+        Ok(files.into_iter().flatten().map(|it| OsString::from(it.path).into()).collect())
     }
 
     /// Applies it to a restored job that has all its files, and no process yet.

@@ -5,6 +5,7 @@ use super::{Attributes, CHUNK_LEN};
 use crate::relocate::digest::path_of;
 use anyhow::Result;
 use holon_api::arg::Arg;
+use holon_filetree::names::is_plain;
 use nix::errno::Errno;
 use nix::unistd::{lseek, Whence};
 use serde::{Deserialize, Serialize};
@@ -116,14 +117,6 @@ impl Item {
     }
 }
 
-/// Whether a path consists of file names with single slashes between them.
-pub(crate) fn is_plain(path: &[u8]) -> bool {
-    let is_name = |name: &[u8]| {
-        !matches!(name, b"" | b"." | b"..") && name.len() <= 255 && !name.contains(&0)
-    };
-    path.len() < libc::PATH_MAX as usize && path.split(|it| *it == b'/').all(is_name)
-}
-
 /// An entry that keeps a listing from being a tree: its path leaves the top, its parent is not a
 /// directory, or it is a hard link to something else than an earlier entry with the same content.
 pub(crate) fn misplaced<C: PartialEq>(listing: &Listing<C>) -> Option<&Path> {
@@ -166,20 +159,31 @@ impl Chunks {
         Ok(chunks)
     }
 
-    pub(super) fn set(&mut self, offset: u64, bytes: &[u8]) {
+    pub(crate) fn set(&mut self, offset: u64, bytes: &[u8]) {
         match is_zero(bytes) {
             true => self.hashes.remove(&offset),
             false => self.hashes.insert(offset, xxh3_128(bytes)),
         };
     }
 
-    /// Whether `other` has all of this data, as it does for a file that is partly copied.
-    pub(crate) fn is_part_of(&self, other: &Self) -> bool {
-        self.hashes.iter().all(|(offset, hash)| other.hashes.get(offset) == Some(hash))
+    /// Whether both have the same data at some offset.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.hashes.iter().any(|(offset, hash)| other.hashes.get(offset) == Some(hash))
+    }
+
+    /// Takes the length and the holes of `new`. Returns the offsets of the chunks that have to be
+    /// zeroed for that, and of those that still differ.
+    pub(crate) fn approach(&mut self, new: &Self) -> (Vec<u64>, Vec<u64>) {
+        let gone = self.hashes.keys().filter(|it| **it < new.len && !new.hashes.contains_key(it));
+        let holes = gone.copied().collect();
+        self.len = new.len;
+        self.hashes.retain(|offset, _| new.hashes.contains_key(offset));
+        let missing = new.hashes.iter().filter(|(at, hash)| self.hashes.get(at) != Some(hash));
+        (holes, missing.map(|(offset, _)| *offset).collect())
     }
 
     /// The length of the chunk at this offset.
-    pub(super) fn len_at(&self, offset: u64) -> usize {
+    pub(crate) fn len_at(&self, offset: u64) -> usize {
         CHUNK_LEN.min(self.len.saturating_sub(offset)) as usize
     }
 }

@@ -1,4 +1,5 @@
-//! Makes a directory on a disk equal to a listing, in place and any number of times.
+//! Makes a private copy equal to a listing, in place and any number of times. A directory that a
+//! user has is changed only by a transaction of [`holon_filetree`].
 //!
 //! A pass creates the missing entries, asks for the chunks that differ, and then removes what is
 //! left over, sets the attributes and syncs.
@@ -12,9 +13,9 @@ use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
 use nix::fcntl::{fallocate, FallocateFlags, OFlag};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// If more entries have changed, one sync of their file system is faster than one for each.
@@ -25,9 +26,25 @@ const RESERVE_LEN: u64 = 16 << 20;
 /// A chunk that a mirror lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Need {
-    pub(super) path: Arg,
-    pub(super) offset: u64,
-    pub(super) len: usize,
+    pub(crate) path: Arg,
+    pub(crate) offset: u64,
+    pub(crate) len: usize,
+}
+
+impl Need {
+    pub(crate) fn new(path: &Path, content: &Chunks, offset: u64) -> Self {
+        Self { path: path.as_os_str().into(), offset, len: content.len_at(offset) }
+    }
+}
+
+/// The first needs, as far as they fit into one message.
+pub(crate) fn batch(needs: &VecDeque<Need>) -> Vec<Need> {
+    let mut len = 0;
+    let fits = |need: &&Need| {
+        len += need.len;
+        len <= BLOB_LEN_MAX
+    };
+    needs.iter().take(OPS_MAX).take_while(fits).cloned().collect()
 }
 
 /// Has the content of a listing's files.
@@ -59,45 +76,39 @@ impl Supply for Tree {
 }
 
 pub(crate) struct Mirror {
-    pub(crate) tree: Tree,
-    /// Whether the tree is a private copy, which nobody else uses yet.
-    is_private: bool,
-    /// What the tree contains. The owner of the mirror updates this if others may have changed it.
-    pub(crate) present: Listing,
+    tree: Tree,
+    /// What the tree contains.
+    present: Listing,
     wanted: Listing,
     /// Whether the content must match the listing, because its source has stopped changing.
     is_exact: bool,
     needs: VecDeque<Need>,
     /// The entries that this pass has changed.
     touched: BTreeSet<PathBuf>,
-    /// The entries that any pass has created.
-    created: HashSet<PathBuf>,
 }
 
 impl Mirror {
     /// The tree counts as empty.
-    pub(crate) fn new(tree: Tree, is_private: bool) -> Self {
+    pub(crate) fn new(tree: Tree) -> Self {
         let attributes = Attributes { mode: 0o700, ..Attributes::default() };
         let top = Item { form: Form::Directory, attributes, number: 0, born: None, same_as: None };
         Self {
             tree,
-            is_private,
             present: [(PathBuf::new(), top)].into(),
             wanted: Listing::new(),
             is_exact: false,
             needs: VecDeque::new(),
             touched: BTreeSet::new(),
-            created: HashSet::new(),
         }
     }
 
     /// The entries that cannot become what `wanted` has under their names, with all below them.
-    pub(crate) fn replaced(&self, wanted: &Listing) -> BTreeSet<PathBuf> {
+    fn replaced(&self, wanted: &Listing) -> BTreeSet<PathBuf> {
         let mut all = BTreeSet::new();
         for (path, old) in &self.present {
             let mut bases = path.parent().into_iter().chain(old.same_as.as_ref().map(path_of));
             if bases.any(|it| all.contains(it))
-                || wanted.get(path).is_some_and(|new| !self.can_become(path, old, new))
+                || wanted.get(path).is_some_and(|new| !Self::can_become(old, new))
             {
                 all.insert(path.clone());
             }
@@ -105,12 +116,9 @@ impl Mirror {
         all
     }
 
-    fn can_become(&self, path: &Path, old: &Item, new: &Item) -> bool {
-        // If the job has replaced a file, other links to the old one and its readers must not see
-        // the new content.
-        let is_same_file = matches!((&old.form, &new.form), (Form::File(_), Form::File(_)))
-            && (old.number == new.number || self.created.contains(path));
-        old.same_as == new.same_as && (is_same_file || old.form == new.form)
+    fn can_become(old: &Item, new: &Item) -> bool {
+        let are_files = matches!((&old.form, &new.form), (Form::File(_), Form::File(_)));
+        old.same_as == new.same_as && (are_files || old.form == new.form)
     }
 
     /// Begins a pass.
@@ -123,7 +131,7 @@ impl Mirror {
         self.each(self.replaced(&wanted).iter().rev(), Self::remove)?;
         let entries = wanted.iter().filter(|(_, item)| !item.is_stub()).map(|(path, _)| path);
         self.each(entries, |this, path| this.prepare(path, &wanted[path]))?;
-        for (path, item) in wanted.iter().filter(|_| self.is_private) {
+        for (path, item) in &wanted {
             if let (Form::Stub { is_directory }, None) = (&item.form, self.present.get(path)) {
                 let (parent, name) = self.tree.locate(path)?;
                 stub::create(&parent, name, *is_directory)?;
@@ -170,11 +178,12 @@ impl Mirror {
             self.tree.create(path, new)?;
             self.present.insert(path.into(), new.convert(|_| Ok(Chunks::default()))?);
             self.touched.insert(path.into());
-            self.created.insert(path.into());
         }
         let old = &self.present[path];
+        // The access time of a file is the record of the job's reads.
         let is_described = old.attributes.is_like(&new.attributes)
-            && (old.number == new.number || !self.is_private);
+            && (old.number, old.born) == (new.number, new.born)
+            && (new.content().is_none() || old.attributes.accessed == new.attributes.accessed);
         let differing = new.content().filter(|_| old.form != new.form);
         if !is_described || differing.is_some() {
             self.touch(path)?;
@@ -183,21 +192,16 @@ impl Mirror {
         let (file, old) = self.open(path)?;
         if old.len != new.len {
             file.set_len(new.len)?;
-            old.len = new.len;
-            old.hashes.retain(|offset, _| *offset < new.len);
         }
-        for &offset in old.hashes.keys().filter(|it| !new.hashes.contains_key(it)) {
+        let (holes, missing) = old.approach(new);
+        for offset in holes {
             let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
             let len = new.len_at(offset);
             if fallocate(&file, punch, offset.cast_signed(), len.try_into()?).is_err() {
                 file.write_all_at(&vec![0; len], offset)?;
             }
         }
-        old.hashes.retain(|offset, _| new.hashes.contains_key(offset));
-        let missing = new.hashes.iter().filter(|(at, hash)| old.hashes.get(at) != Some(hash));
-        let need = |offset| Need { path: path.as_os_str().into(), offset, len: new.len_at(offset) };
-        let needs: Vec<_> = missing.map(|(offset, _)| need(*offset)).collect();
-        self.needs.extend(needs);
+        self.needs.extend(missing.into_iter().map(|offset| Need::new(path, new, offset)));
         Ok(())
     }
 
@@ -212,22 +216,15 @@ impl Mirror {
 
     /// The next batch of chunks. If there is none, the pass can be finished.
     pub(crate) fn needs(&self) -> Vec<Need> {
-        let mut len = 0;
-        let fits = |need: &&Need| {
-            len += need.len;
-            len <= BLOB_LEN_MAX
-        };
-        self.needs.iter().take(OPS_MAX).take_while(fits).cloned().collect()
+        batch(&self.needs)
     }
 
     /// Writes what [`Supply::collect`] has returned for that batch.
     pub(crate) fn write(&mut self, found: &[bool], mut blob: &[u8]) -> Result<()> {
         ensure!(found.len() <= self.needs.len(), "unexpected data");
-        if self.is_private {
-            let space = nix::sys::statvfs::fstatvfs(&self.tree.top)?;
-            let is_free = space.blocks_available() * space.fragment_size() >= RESERVE_LEN;
-            ensure!(is_free, "the disk is too full for a copy of {}", self.tree.place.display());
-        }
+        let space = nix::sys::statvfs::fstatvfs(&self.tree.top)?;
+        let is_free = space.blocks_available() * space.fragment_size() >= RESERVE_LEN;
+        ensure!(is_free, "the disk is too full for a copy of {}", self.tree.place.display());
         let needs: Vec<Need> = self.needs.drain(..found.len()).collect();
         let mut details = needs.iter().zip(found);
         self.each(needs.iter().map(|it| path_of(&it.path)), |this, path| {
@@ -282,13 +279,20 @@ impl Mirror {
         }
         self.each(rest.iter().rev(), Self::remove)?;
         let touched = std::mem::take(&mut self.touched);
-        for path in touched.iter().filter(|it| self.is_private && wanted[*it].content().is_some()) {
-            // The user can reach the files that a rollback has saved, and exchange them.
+        let has_origin =
+            |it: &&PathBuf| it.as_os_str().is_empty() || wanted[*it].content().is_some();
+        for path in touched.iter().filter(has_origin) {
+            // The user can reach the files of a lost run, and exchange them.
             let file =
                 rights::with(self.tree.user.as_ref(), || Ok(self.tree.open_to_read(path)?))?;
-            let number = wanted[path].number;
+            let words =
+                [wanted[path].number, wanted[path].born.unwrap_or(0), file.metadata()?.ino()];
             // Without the attribute, a write-back replaces the original instead of changing it.
-            let _ = xattr::FileExt::set_xattr(&file, ORIGIN, &number.to_le_bytes());
+            let _ = xattr::FileExt::set_xattr(
+                &file,
+                ORIGIN,
+                words.map(u64::to_le_bytes).as_flattened(),
+            );
         }
         let describe =
             |this: &mut Self, path: &Path| this.tree.describe(path, &wanted[path].attributes);

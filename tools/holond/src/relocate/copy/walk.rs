@@ -111,6 +111,11 @@ impl Tree {
         Ok(Some(xxh3_128(all.as_slice().as_bytes())))
     }
 
+    /// The bytes that its entries take on the disk. Each hard link counts.
+    pub(crate) fn space(&self) -> Result<u64> {
+        Ok(self.entries(false)?.iter().map(|it| it.stat.st_blocks.cast_unsigned() * 512).sum())
+    }
+
     /// All entries, each after its directory. Unless the job `is_frozen`, some may be missing.
     pub(super) fn entries(&self, is_frozen: bool) -> Result<Vec<Entry>> {
         self.entries_except(is_frozen, &|_| false)

@@ -8,7 +8,7 @@ use crate::job::carried::Place;
 use crate::job::lent;
 use crate::relocate::carry::baseline::Baseline;
 use crate::relocate::carry::save::{stored_len, StoredDirectory, StoredFiles, FILES};
-use crate::relocate::carry::untrusted::{stays_inside, SET_ID};
+use crate::relocate::carry::untrusted::stays_inside;
 use crate::relocate::checkpoint::file::{Content, Reader};
 use crate::relocate::checkpoint::Audience;
 use crate::relocate::copy::listing::{Form, Item};
@@ -16,6 +16,7 @@ use crate::relocate::copy::stored::StoredTree;
 use crate::relocate::digest::path_of;
 use crate::relocate::Relocator;
 use anyhow::{ensure, Result};
+use holon_filetree::names::SET_ID;
 use std::collections::HashSet;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -124,7 +125,8 @@ impl Files {
         for (directory, carried) in self.directories.iter().zip(&record.carried) {
             if carried.copy_on.is_none() {
                 let listing = StoredTree::new(reader, &directory.listing).hashed()?;
-                Baseline::of(&listing).store(&Place::at(&it.node, record, carried.path()))?;
+                let place = Place::at(&it.node, record, carried.path());
+                Baseline::of_departure(&listing, record).store(&place)?;
             }
         }
         Ok(())
