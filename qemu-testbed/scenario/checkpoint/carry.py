@@ -5,7 +5,10 @@ Runs as root on node1. The arguments name the cases.
 
 import contextlib
 import json
+import os
+import re
 import shlex
+import signal
 import subprocess
 import sys
 import time
@@ -78,10 +81,22 @@ def move(job, node):
     print(sh(f"clusterctl job move {job} --to {node}"), file=sys.stderr)
 
 
-def finish(job):
-    said = sh(f"clusterctl job kill {job} -s USR1 >/dev/null; clusterctl job wait {job}")
+def finish(job, status=0):
+    line = f"clusterctl job kill {job} -s USR1 >/dev/null; clusterctl job wait {job}"
+    said = sh(line, status=status)
     same(sh(f"clusterctl job logs {job}"), OUTPUT)
     return said
+
+
+def is_delivered(said):
+    """The second half replaces and removes files of the first, and nothing else is reported."""
+    report = r"[^;]* a write-back replaced \d+ files and removed \d+ files \(parts/[^;]*; [^;]*"
+    assert re.fullmatch(report, said) and "clusterctl files recover" in said, said
+
+
+def kept_items(job, kind):
+    items = json.loads(sh("clusterctl files list -o json"))["items"]
+    return [it for it in items if it["job"] == int(job) and it["kind"] == kind]
 
 
 def write_back():
@@ -89,13 +104,16 @@ def write_back():
     work = fresh("written")
     on("node2", f"mkdir -p {work}; echo other >{work}/journal")
     with killing(start(work)) as job:
-        has(sh("clusterctl run -d --portable -- true", work, 125), f"job {job} already carries")
+        neighbour = sh("clusterctl run -d --portable -- sh -c ': >neighbour' 2>/dev/null", work)
+        sh(f"clusterctl job wait {neighbour}")
         move(job, "node2")
         move(job, "node3")
         has(sh(f"clusterctl job show {job}"), f"carries {work} of node1")
         # The second half reaches the copy through holonfs.
         sh(f"clusterctl migrate {job} --to node2")
-        same(finish(job), "")
+        sh("echo later >neighbour", work)
+        is_delivered(finish(job))
+    same(sh("cat neighbour; rm neighbour", work), "later")
     same(sh(DIGESTS, work), FILES)
     same(on("node2", f"cat {work}/*; rm -r {work}"), "other")
 
@@ -122,9 +140,10 @@ def conflict():
     with killing(start(work)) as job:
         move(job, "node2")
         before = sh(f"echo mine >latest; {DIGESTS}", work)
+        sh(f"clusterctl job exec {job} -- cat {work}/latest")
         move(job, "node1")
         same(copies(job), ["node1"])
-        has(finish(job), f"{work}/latest has changed")
+        has(finish(job, 125), f"{work}/latest has changed")
     same(sh(DIGESTS, work), before)
     has(sh(f"clusterctl job show {job}"), f"clusterctl job fetch {job}")
     has(sh(f"clusterctl job fetch {job} {work} || true"), "is not empty")
@@ -140,7 +159,7 @@ def gone():
     with killing(start(work)) as job:
         move(job, "node2")
         sh(f"rm -r {work}")
-        has(finish(job), "job fetch")
+        has(finish(job, 125), "job fetch")
     assert not work.exists()
     sh(f"clusterctl job fetch {job} --discard")
     has(sh(f"clusterctl job fetch {job} {work} || true"), "discarded")
@@ -154,8 +173,48 @@ def exported():
     restore = "cd; clusterctl restore carried.ckpt 2>/dev/null; rm carried.ckpt"
     with killing(on("node2", restore)) as job:
         same(copies(job), ["node2"])
-        same(finish(job), "")
+        is_delivered(finish(job))
     same(sh(DIGESTS, work), FILES)
+
+
+def kept():
+    """A conflict is resolved and retried, and a removed file is recovered, all from node3."""
+    work = fresh("kept")
+    sh("echo old >removed", work)
+    with killing(start(work)) as job:
+        move(job, "node2")
+        sh(f"clusterctl job exec {job} -- sh -ec 'cd {work}; rm removed; echo job >note'")
+        sh("echo mine >note", work)
+        finish(job, 125)
+    same([(it["id"], it["node"]) for it in kept_items(job, "results")], [(f"job-{job}", "node2")])
+    has(sh(f"clusterctl files free job-{job}", status=5), "--only-copy")
+    has(sh(f"! clusterctl files recover job-{job}"), f"{work}/note")
+    sh("rm note", work)
+    on("node3", f"clusterctl files recover job-{job}")
+    same((sh("cat note; test ! -e removed", work), kept_items(job, "results")), ("job", []))
+    [name] = [it["id"] for it in kept_items(job, "versions")]
+    has(sh(f"clusterctl files list {name}"), "removed")
+    as_root = subprocess.run(["clusterctl", "files", "free", name], check=False)
+    same(as_root.returncode, 3)
+    on("node3", f"clusterctl files recover {name} removed && clusterctl files free {name}")
+    same((sh("cat removed", work), kept_items(job, "versions")), ("old", []))
+
+
+def restricted():
+    """A copy forbids what the mount of its original forbids."""
+    work, extra = fresh("noexec"), fresh("read-only")
+    sh("cp /bin/true .", work)
+    mounts = f"mount -o bind,noexec {work} {work} && mount -o bind,ro {extra} {extra}"
+    subprocess.run(mounts, shell=True, check=True)
+    try:
+        with killing(start(work, f"--carry {extra}")) as job:
+            move(job, "node2")
+            inside = f"clusterctl job exec {job} -- sh -c"
+            has(sh(f"! {inside} {work}/true"), "Permission denied")
+            has(sh(f"! {inside} 'echo >{extra}/new'"), "Read-only")
+            finish(job)
+    finally:
+        subprocess.run(["umount", "-l", work, extra], check=True)
 
 
 def refusals():
@@ -166,18 +225,89 @@ def refusals():
 
 def leave():
     """Starts two jobs for a power cut of node1. Only the first has left it by then."""
-    move(start(fresh("left"), "--portable --name left"), "node2")
     job = start(fresh("crashed"), "--checkpoint-every 1h --name crashed")
     sh(f"clusterctl checkpoint {job}; echo later >{TOP}/crashed/notes; sync")
+    sh(f"clusterctl job exec {job} -- sh -c 'echo lost >{TOP}/crashed/undone; sync'")
+    move(start(fresh("left"), "--portable --name left"), "node2")
 
 
 def after_the_boot():
     for name in ["left", "crashed"]:
         eventually(f"the results of {name}", lambda name=name: copies(name) == [None])
+    same(sh("cat notes; rm notes", f"{TOP}/crashed"), "later")
+    for name in ["left", "crashed"]:
         same(sh(DIGESTS, f"{TOP}/{name}"), FILES)
         same(sh(f"clusterctl job logs {name}"), OUTPUT)
-    same(sh(f"cat /var/lib/holon-replaced/{show('crashed')['job']}-*/notes"), "later")
+    [kept_id] = [it["id"] for it in kept_items(show("crashed")["job"], "versions")]
+    sh(f"clusterctl files recover {kept_id} undone --to {TOP}/recovered")
+    same(sh(f"cat {TOP}/recovered/undone"), "lost")
     sh(f"rm -r {TOP}")
+
+
+def replace_model(work: Path, size: str, options: str = "") -> str:
+    """Starts a job that replaces the file `model` on node2, and exits when it gets SIGUSR1."""
+    sh(f"yes old | head -c {size} >model", work)
+    script = shlex.quote("trap 'exit 0' USR1; echo ready; while sleep 1; do :; done")
+    run = f"clusterctl run -d --no-balance --portable {options}"
+    job = sh(f"{run} -- sh -c {script} 2>/dev/null", work)
+    eventually("its start", lambda: "ready" in sh(f"clusterctl job logs {job}"))
+    move(job, "node2")
+    replace = f"cd {work}; yes new | head -c {size} >next; mv next model"
+    sh(f"clusterctl job exec {job} -- sh -ec '{replace}'")
+    return job
+
+
+def has_model(work: Path, word: str, size: str) -> None:
+    sh(f"yes {word} | head -c {size} | cmp - model", work)
+
+
+def full_disk() -> None:
+    """A write-back that does not fit leaves the old version, and succeeds once there is room."""
+    disk, image = Path(TOP, "small"), "/var/tmp/small.img"
+    mount = f"mkfs.ext4 -qF {image} 32M && mount -m {image} {disk} && chown user {disk}"
+    subprocess.run(mount, shell=True, check=True)
+    try:
+        sh("mkdir work; fallocate -l 12M filler", disk)
+        work = disk / "work"
+        with killing(replace_model(work, "8M")) as job:
+            said = sh(f"clusterctl job kill {job} -s USR1; clusterctl job wait {job}", status=125)
+        has(said, "No space left")
+        has_model(work, "old", "8M")
+        same(kept_items(job, "versions"), [])
+        # The daemon's own retry may come first.
+        sh(f"rm filler; sync; clusterctl files recover job-{job} || true", disk)
+        eventually("the results", lambda: copies(job) == [None])
+        subprocess.run("sync; echo 1 >/proc/sys/vm/drop_caches", shell=True, check=True)
+        has_model(work, "new", "8M")
+        same((sh("ls -A", work), len(kept_items(job, "versions"))), ("model", 1))
+    finally:
+        subprocess.run(f"umount -l {disk}; rm {image}", shell=True, check=True)
+
+
+def stop_in_a_write_back() -> None:
+    """Stops the daemon while it stages results, so that a power cut interrupts it."""
+    work = fresh("interrupted")
+    job = replace_model(work, "32M", "--name interrupted")
+    daemon = subprocess.getoutput("systemctl show -P MainPID holond")
+    sh(f"clusterctl job kill {job} -s USR1")
+    end = time.monotonic() + 120
+    while not any(work.glob(".holon-update-*/*")):
+        assert time.monotonic() < end, "waited in vain for the write-back"
+        time.sleep(0.01)
+    os.kill(int(daemon), signal.SIGSTOP)
+    os.sync()
+    has_model(work, "old", "32M")
+
+
+def after_the_interruption() -> None:
+    work = Path(TOP, "interrupted")
+    eventually("the results", lambda: copies("interrupted") == [None])
+    has_model(work, "new", "32M")
+    same(sh("ls -A", work), "ledger.py\nmodel")
+    [kept_id] = [it["id"] for it in kept_items(show("interrupted")["job"], "versions")]
+    sh(f"clusterctl files recover {kept_id} --to {work}/previous")
+    has_model(work / "previous", "old", "32M")
+    sh(f"clusterctl files free {kept_id}; rm -r {TOP}")
 
 
 OUTPUT = sh("python3 -S ledger.py 12", fresh("plain"))

@@ -45,6 +45,9 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
     long("carry-directory", carried::directory).packaged(),
+    long("carry-kept", carried::kept).packaged(),
+    long("carry-full-disk", carried::full_disk).packaged(),
+    long("carry-interrupted", carried::interrupted).packaged(),
     long("carry-power-cut", carried::power_cut).packaged(),
     long("speed-drain", speed::run).packaged(),
 ];

@@ -10,6 +10,24 @@ pub(super) fn directory(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/carry.py refusals write_back round_trip conflict gone exported")
 }
 
+/// What was kept can be listed, delivered, recovered and freed, and a copy keeps restrictions.
+pub(super) fn kept(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/carry.py kept restricted")
+}
+
+/// A write-back to a full disk leaves the old version.
+pub(super) fn full_disk(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/carry.py full_disk")
+}
+
+/// The node of the original loses power during a write-back, which is repeated after its boot.
+pub(super) fn interrupted(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/carry.py stop_in_a_write_back")?;
+    cluster.kill(1)?;
+    cluster.boot(1)?;
+    play(cluster, "checkpoint/carry.py after_the_interruption")
+}
+
 /// Jobs end while the node of their originals is off, and their results arrive after its boot.
 pub(super) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/carry.py leave")?;
