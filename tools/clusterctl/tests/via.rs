@@ -121,6 +121,27 @@ fn the_results_come_back_if_the_output_has_no_reader() {
 }
 
 #[test]
+fn a_withheld_result_fails_the_run_and_can_be_fetched() {
+    let script = "echo data >a; echo '*.gz' >.holonignore; via run -- gzip a || echo $?; ls
+        rm .holonignore; via job fetch 7 2>&1 | grep -c 'removed.*files recover'; ls";
+    assert_eq!(play(script), "125\na\n1\na.gz\n");
+}
+
+#[test]
+fn a_job_that_has_changed_nothing_leaves_no_further_copy() {
+    let script = "touch a; for _ in 1 2 3; do via run -d -- true >/dev/null; done
+        via job fetch 7 >&2; find ../home -name a | wc -l";
+    assert_eq!(play(script), "1\n");
+}
+
+#[test]
+fn a_git_worktree_is_named_at_first_and_after_a_failure() {
+    let script = "echo 'gitdir: ../home' >.git
+        for it in true true false; do via run -- $it 2>&1 | grep -c 'outside this' || true; done";
+    assert_eq!(play(script), "1\n0\n1\n");
+}
+
+#[test]
 fn a_signal_after_the_first_output_reaches_the_job() {
     let script = "mkfifo ../out; clusterctl --via lab run -- early >../out &
         read line <../out; kill $!; wait $! || echo $?";

@@ -1,20 +1,17 @@
 //! Transfers regular files, in either direction. The receiver names the files that it wants, with
 //! a hash of each block that it has, and the sender answers with the blocks that differ.
 
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::fs::FileExt;
 
+use holon_filetree::names::as_path;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::entry::{Entry, Kind};
 use crate::error::{Context, Error, Result};
 use crate::link::Link;
-use crate::names::as_path;
 use crate::report::{Reason, Report};
-use crate::staging::Staging;
-use crate::times;
 use crate::tree::Tree;
 
 pub(crate) const BLOCK: usize = 128 << 10;
@@ -35,13 +32,13 @@ fn hash(block: &[u8]) -> Hash {
 }
 
 /// Returns false at the end of the file.
-fn read_block(file: &mut dyn Read, block: &mut Vec<u8>) -> io::Result<bool> {
+pub(crate) fn read_block(file: &mut dyn Read, block: &mut Vec<u8>) -> io::Result<bool> {
     block.clear();
     Ok(Read::take(file, BLOCK as u64).read_to_end(block)? > 0)
 }
 
 /// Hashes the blocks in the first `size` bytes.
-pub(crate) fn hashes(file: File, size: u64) -> io::Result<Vec<Hash>> {
+fn hashes(file: File, size: u64) -> io::Result<Vec<Hash>> {
     let (mut file, mut block) = (file.take(size), Vec::with_capacity(BLOCK));
     let mut hashes = Vec::new();
     while read_block(&mut file, &mut block)? {
@@ -54,15 +51,13 @@ pub(crate) fn hashes(file: File, size: u64) -> io::Result<Vec<Hash>> {
 pub(crate) struct Want {
     pub(crate) position: usize,
     hashes: Vec<Hash>,
-    /// The permissions to give it; not sent.
-    mode: u32,
 }
 
 impl Want {
     /// `basis` is the receiver's version of `entry`.
-    pub(crate) fn new(position: usize, entry: &Entry, basis: Option<File>, mode: u32) -> Self {
+    pub(crate) fn new(position: usize, entry: &Entry, basis: Option<File>) -> Self {
         let hashes = basis.and_then(|file| hashes(file, entry.size).ok()).unwrap_or_default();
-        Self { position, hashes, mode }
+        Self { position, hashes }
     }
 }
 
@@ -87,9 +82,18 @@ fn get_wants(link: &mut Link<'_>, listing: &[Entry]) -> Result<Vec<Want>> {
         let blocks = link.get_at_most(entry.size.div_ceil(BLOCK as u64) as usize)?;
         let mut hashes = vec![Hash::default(); blocks];
         hashes.iter_mut().try_for_each(|hash| link.get_raw(hash))?;
-        wants.push(Want { position, hashes, mode: 0 });
+        wants.push(Want { position, hashes });
     }
     Ok(wants)
+}
+
+/// Where received files go, one after the other.
+pub(crate) trait Sink {
+    fn begin(&mut self, entry: &Entry) -> Result<()>;
+    /// Blocks of zeros are left out, so that they become holes.
+    fn write(&mut self, entry: &Entry, offset: u64, block: &[u8]) -> Result<()>;
+    /// `len` is `None` if the peer could not read the file.
+    fn end(&mut self, position: usize, len: Option<u64>) -> Result<()>;
 }
 
 /// One side of the transfer of the files in a listing.
@@ -147,34 +151,30 @@ impl<'a, 'l> Transfer<'a, 'l> {
         Ok(true)
     }
 
-    /// Requests files. `arrived` gets the position of each, and whether the peer could read it.
-    pub(crate) fn receive(
-        mut self,
-        wants: &[Want],
-        staging: &Staging,
-        arrived: &mut dyn FnMut(usize, bool) -> Result<()>,
-    ) -> Result<()> {
+    /// Requests files, which may have `room` bytes in all.
+    pub(crate) fn receive(mut self, wants: &[Want], room: u64, sink: &mut dyn Sink) -> Result<()> {
         let listing = self.listing;
         put_wants(self.link, wants)?;
         self.set_total(wants);
         for want in wants {
             let entry = &listing[want.position];
-            let is_sent = self.receive_file(entry, want, staging)?;
-            self.count(entry, is_sent);
-            arrived(want.position, is_sent)?;
+            sink.begin(entry)?;
+            let len = self.receive_file(want, room, sink)?;
+            self.count(entry, len.is_some());
+            sink.end(want.position, len)?;
         }
         Ok(())
     }
 
-    fn receive_file(&mut self, entry: &Entry, want: &Want, staging: &Staging) -> Result<bool> {
+    fn receive_file(&mut self, want: &Want, room: u64, sink: &mut dyn Sink) -> Result<Option<u64>> {
+        let entry = &self.listing[want.position];
         let path = as_path(&entry.path);
-        let file = File::create_new(staging.path(want.position)).context("create", path)?;
         let basis = want.hashes.first().and_then(|_| self.tree.read(&entry.path).ok());
         let (mut offset, mut known) = (0, want.hashes.iter());
         loop {
             match (self.link.get()?, known.next()) {
-                (END, _) => break,
-                (UNREADABLE, _) => return Ok(false),
+                (END, _) => return Ok(Some(offset)),
+                (UNREADABLE, _) => return Ok(None),
                 (DATA, _) => {
                     self.block = self.link.get_bytes(BLOCK)?;
                     self.report.bytes += self.block.len() as u64;
@@ -195,19 +195,14 @@ impl<'a, 'l> Transfer<'a, 'l> {
                 return Err(Error::Malformed("an empty block"));
             }
             self.advance();
-            if self.done > staging.room {
-                return Err(Error::TooLarge(staging.room));
+            if self.done > room {
+                return Err(Error::TooLarge(room));
             }
-            // Blocks of zeros become holes.
             if self.block.iter().any(|byte| *byte != 0) {
-                file.write_all_at(&self.block, offset).context("write", path)?;
+                sink.write(entry, offset, &self.block)?;
             }
             offset += self.block.len() as u64;
         }
-        file.set_len(offset).context("write", path)?;
-        set_mode(&file, want.mode, path)?;
-        file.set_modified(times::to_system(entry.mtime)).context("set the time of", path)?;
-        Ok(true)
     }
 
     fn set_total(&mut self, wants: &[Want]) {
@@ -225,13 +220,5 @@ impl<'a, 'l> Transfer<'a, 'l> {
             true => self.report.files += 1,
             false => self.report.note(&entry.path, Reason::Unreadable),
         }
-    }
-}
-
-fn set_mode(file: &File, mode: u32, path: &Path) -> Result<()> {
-    match file.set_permissions(Permissions::from_mode(mode)) {
-        // The file is ours, so the file system has no modes.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        result => result.context("set the mode of", path),
     }
 }

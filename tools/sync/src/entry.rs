@@ -3,11 +3,11 @@
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
+use holon_filetree::names::{self, Proposal, Refusal, MAX_DEPTH, MAX_PATH};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{Error, Result};
 use crate::link::Link;
-use crate::names::{self, MAX_PATH};
 use crate::report::Reason;
 
 pub(crate) const MAX_ENTRIES: usize = 1_000_000;
@@ -22,6 +22,25 @@ pub(crate) struct Stamp(pub(crate) u64);
 impl Stamp {
     /// Matches no entry.
     pub(crate) const NONE: Self = Self(0);
+    /// In place of the client's stamp: the client does not take this entry, which the job has
+    /// created, so it stays in the workspace.
+    pub(crate) const WITHHELD: Self = Self(1);
+    /// In a confirmation: the next pull is to offer this change again.
+    pub(crate) const PENDING: Self = Self(2);
+
+    /// Whether this stands for a version of an entry.
+    pub(crate) fn is_version(self) -> bool {
+        self.0 > Self::PENDING.0
+    }
+
+    /// A stamp that matches neither this version, nor what a call at another `time` returns.
+    pub(crate) fn unique(self, time: i64) -> Self {
+        Self::hash(&[self.0, time as u64].map(u64::to_le_bytes))
+    }
+
+    fn hash(fields: &[[u8; 8]]) -> Self {
+        Self(xxh3_64(fields.as_flattened()).max(Self::PENDING.0 + 1))
+    }
 
     pub(crate) fn of(meta: &Metadata) -> Self {
         let mode = u64::from(meta.mode());
@@ -31,7 +50,7 @@ impl Stamp {
         let times = [meta.mtime(), meta.mtime_nsec(), meta.ctime(), meta.ctime_nsec()];
         let times = xxh3_64(times.map(i64::to_le_bytes).as_flattened());
         let fields = [mode, meta.ino(), meta.len(), times];
-        Self(xxh3_64(fields.map(u64::to_le_bytes).as_flattened()).max(1))
+        Self::hash(&fields.map(u64::to_le_bytes))
     }
 }
 
@@ -57,6 +76,8 @@ pub(crate) struct Entry {
     pub(crate) mtime: i64,
     /// On the wire always the client's: in a change, that of the version that the job was given.
     pub(crate) stamp: Stamp,
+    /// Known only on the side that has scanned it.
+    pub(crate) inode: u64,
 }
 
 impl Entry {
@@ -68,26 +89,24 @@ impl Entry {
 
     /// Why a server does not accept this entry.
     pub(crate) fn refusal_by_server(&self) -> Option<Reason> {
-        match &self.kind {
-            Kind::Symlink(target) if names::is_system_file(target) => None,
-            _ => self.refusal(),
-        }
+        self.refusal_by_client().filter(|reason| *reason != Reason::ProtectedLink)
     }
 
-    /// Why a client does not accept this entry.
+    /// Why a client does not accept this entry, wherever it is.
     pub(crate) fn refusal_by_client(&self) -> Option<Reason> {
-        self.refusal().or_else(|| match &self.kind {
-            Kind::Symlink(target) => names::protected_prefix(target).map(|_| Reason::ProtectedLink),
-            _ => None,
-        })
-    }
-
-    fn refusal(&self) -> Option<Reason> {
-        match &self.kind {
-            Kind::File if self.mode & 0o6000 != 0 => Some(Reason::SetId),
-            Kind::Symlink(to) if !names::stays_inside(&self.path, to) => Some(Reason::OutsideLink),
-            Kind::Special => Some(Reason::Special),
-            _ => None,
+        let proposal = match &self.kind {
+            Kind::File => Proposal::Mode(self.mode),
+            Kind::Symlink(target) if !names::is_system_file(target) => Proposal::Symlink(target),
+            Kind::Special => Proposal::Special,
+            // A directory loses its set-ID bits instead.
+            Kind::Removed | Kind::Directory | Kind::Symlink(_) => return None,
+        };
+        match names::refusal(&self.path, proposal)? {
+            Refusal::SetId => Some(Reason::SetId),
+            Refusal::OutsideLink => Some(Reason::OutsideLink),
+            Refusal::ProtectedLink => Some(Reason::ProtectedLink),
+            Refusal::Special => Some(Reason::Special),
+            Refusal::Invalid | Refusal::Protected => None,
         }
     }
 
@@ -113,7 +132,7 @@ impl Entry {
 
     fn get(link: &mut Link<'_>) -> Result<Self> {
         let path = link.get_bytes(MAX_PATH)?;
-        names::validate(&path)?;
+        validate(&path)?;
         let stamp = Stamp(link.get()?);
         let mode = link.get_at_most(0o7777)? as u32;
         let (kind, size, mtime) = match link.get()? {
@@ -124,7 +143,18 @@ impl Entry {
             4 => (Kind::Special, 0, 0),
             _ => return Err(Error::Malformed("an unknown type of file")),
         };
-        Ok(Self { path, kind, mode, size, mtime, stamp })
+        Ok(Self { path, kind, mode, size, mtime, stamp, inode: 0 })
+    }
+}
+
+/// Refuses a peer's path unless it is below the directory.
+pub(crate) fn validate(path: &[u8]) -> Result<()> {
+    if !names::is_plain(path) {
+        return Err(Error::Outside(names::as_path(path).into()));
+    }
+    match names::components(path).count() > MAX_DEPTH {
+        true => Err(Error::TooMany),
+        false => Ok(()),
     }
 }
 

@@ -41,6 +41,21 @@ pub enum Error {
     /// Another process has locked the workspace.
     #[error("another command is using the job's files; wait until it has ended")]
     Busy,
+    /// The account has no state directory.
+    #[error("HOME is not set; set it, or XDG_STATE_HOME")]
+    NoHome,
+    /// The results could not be put in place.
+    #[error(transparent)]
+    Update(#[from] holon_filetree::Error),
+    /// No workspace has this name.
+    #[error("there is no such workspace")]
+    NoWorkspace,
+    /// The workspace cannot be freed, because this job has not ended.
+    #[error("job {0} is still using it")]
+    InUse(String),
+    /// The workspace was not freed, because that was not asked for explicitly.
+    #[error("it has the only copy of some results")]
+    OnlyCopy,
     /// A line of `.holonignore` is invalid.
     #[error(".holonignore, line {0}: {1}")]
     Pattern(usize, &'static str),

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use glob::{MatchOptions, Pattern};
+use holon_filetree::names::{self, IGNORE_FILE};
 
 use crate::error::{Context, Error, Result};
-use crate::names::{self, IGNORE_FILE};
 
 struct Rule {
     pattern: Pattern,
@@ -53,8 +53,8 @@ impl Ignore {
         rule.is_some_and(|rule| !rule.is_exception)
     }
 
-    /// Whether the entry or a directory above it is listed.
-    pub(crate) fn covers(&self, path: &[u8], is_directory: bool) -> bool {
-        names::prefixes(path).any(|prefix| self.matches(prefix, is_directory || prefix != path))
+    /// Returns the outermost directory above the entry that is listed, or else the entry if it is.
+    pub(crate) fn covering<'p>(&self, path: &'p [u8], is_directory: bool) -> Option<&'p [u8]> {
+        names::prefixes(path).find(|prefix| self.matches(prefix, is_directory || *prefix != path))
     }
 }

@@ -1,14 +1,15 @@
 //! The server's record of which entries of a workspace equal the client's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
+
+use holon_filetree::names::{self, MAX_PATH};
 
 use crate::entry::{self, Entry, Stamp};
 use crate::error::{Context, Error, Result};
 use crate::link::Link;
-use crate::names::{self, MAX_PATH};
 
 /// The stamps that an entry had on the two sides when it was equal.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -30,6 +31,9 @@ pub(crate) struct Index {
     /// The server's [`boot_id`] at that time.
     pub(crate) boot: Vec<u8>,
     pub(crate) pairs: BTreeMap<Vec<u8>, Pair>,
+    /// The files that have a later mtime than on the client, because they have changed there since
+    /// the workspace's own results were built.
+    pub(crate) raised: BTreeMap<Vec<u8>, i64>,
 }
 
 pub(crate) fn boot_id() -> Result<Vec<u8>> {
@@ -43,7 +47,7 @@ impl Index {
         link.check_version()?;
         let key = link.get()?;
         let name = link.get_bytes(MAX_PATH)?;
-        names::validate(&name)?;
+        entry::validate(&name)?;
         if name.contains(&b'/') {
             return Err(Error::Malformed("an invalid name for the directory"));
         }
@@ -53,7 +57,7 @@ impl Index {
     /// Takes over the stamps of the previous push. A crash can change the content of a file but
     /// leave its stamp, so the server's count only within one boot.
     pub(crate) fn inherit(&mut self, previous: Self) {
-        self.pairs = previous.pairs;
+        (self.pairs, self.raised) = (previous.pairs, previous.raised);
         if previous.boot != self.boot {
             self.pairs.values_mut().for_each(|pair| pair.server = Stamp::NONE);
         }
@@ -63,12 +67,39 @@ impl Index {
         self.pairs.get(path).copied().unwrap_or_default()
     }
 
-    /// Returns the differences of a scan from the index, with the server's stamps.
+    /// Whether the workspace has results that the client has not taken.
+    pub(crate) fn has_withheld(&self) -> bool {
+        self.pairs.values().any(|pair| pair.client == Stamp::WITHHELD)
+    }
+
+    /// Whether the entry is below a protected name that the client has, such as its `.git`.
+    pub(crate) fn is_in_protected_source(&self, path: &[u8]) -> bool {
+        names::protected_prefix(path).is_some_and(|top| self.pair(top).client.is_version())
+    }
+
+    /// Release 0.2.0 has no stamp for a new entry that the client has not taken.
+    pub(crate) fn stamp_of_untaken(&self, path: &[u8]) -> Stamp {
+        match self.pair(path).client.is_version() || self.is_in_protected_source(path) {
+            true => Stamp::NONE,
+            false => Stamp::WITHHELD,
+        }
+    }
+
+    /// Returns the differences of a scan from the index, with the server's stamps. The withheld
+    /// directories above them are included, because the client lacks them.
     pub(crate) fn changes(&self, mut present: Vec<Entry>) -> Vec<Entry> {
+        // The daemon stages files there when it writes a job's results back.
+        present.retain(|entry| !names::components(&entry.path).any(names::is_staging));
         let removed = self.pairs.keys().filter(|path| entry::find(&present, path).is_none());
         let removed: Vec<Entry> =
             removed.map(|path| Entry { path: path.clone(), ..Entry::default() }).collect();
-        present.retain(|entry| self.pair(&entry.path).server != entry.stamp);
+        let differs = |entry: &Entry| self.pair(&entry.path).server != entry.stamp;
+        let above =
+            present.iter().filter(|it| differs(it)).flat_map(|it| names::prefixes(&it.path));
+        let above: BTreeSet<&[u8]> = above.collect();
+        let above = above.into_iter().filter(|path| self.pair(path).client == Stamp::WITHHELD);
+        let above: BTreeSet<Vec<u8>> = above.map(Vec::from).collect();
+        present.retain(|entry| differs(entry) || above.contains(&entry.path));
         present.extend(removed);
         present.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         present
@@ -84,7 +115,14 @@ impl Index {
         let mut bytes = Vec::<u8>::new();
         self.put(&mut Link::new(&mut io::empty(), &mut bytes))?;
         let new = path.with_extension("new");
-        fs::write(&new, bytes).and_then(|()| fs::rename(&new, path)).context("write", path)
+        let write = || {
+            let mut file = File::create(&new)?;
+            file.write_all(&bytes)?;
+            file.sync_all()?;
+            fs::rename(&new, path)?;
+            File::open(path.with_file_name("."))?.sync_all()
+        };
+        write().context("write", path)
     }
 
     fn get(link: &mut Link<'_>) -> Result<Self> {
@@ -96,7 +134,21 @@ impl Index {
             let path = link.get_bytes(MAX_PATH)?;
             pairs.push((path, Pair { client: Stamp(link.get()?), server: Stamp(link.get()?) }));
         }
-        Ok(Self { received, boot, pairs: pairs.into_iter().collect(), ..header })
+        let mut index = Self { received, boot, pairs: pairs.into_iter().collect(), ..header };
+        // An index of release 0.2.0 ends here.
+        let Ok(count) = link.get() else {
+            let untaken = index.pairs.iter().filter(|(_, pair)| pair.client == Stamp::NONE);
+            let untaken = untaken.map(|(path, pair)| {
+                (path.clone(), Pair { client: index.stamp_of_untaken(path), ..*pair })
+            });
+            let untaken: Vec<_> = untaken.collect();
+            index.pairs.extend(untaken);
+            return Ok(index);
+        };
+        for _ in 0..count {
+            index.raised.insert(link.get_bytes(MAX_PATH)?, link.get()? as i64);
+        }
+        Ok(index)
     }
 
     fn put(&self, link: &mut Link<'_>) -> Result<()> {
@@ -111,6 +163,11 @@ impl Index {
             link.put_bytes(path)?;
             link.put(pair.client.0)?;
             link.put(pair.server.0)?;
+        }
+        link.put(self.raised.len() as u64)?;
+        for (path, time) in &self.raised {
+            link.put_bytes(path)?;
+            link.put(*time as u64)?;
         }
         link.flush()
     }

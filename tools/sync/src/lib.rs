@@ -3,21 +3,27 @@
 //! A client [`push`]es its directory into a [`Workspace`] on the server, a job runs there, and the
 //! client [`pull`]s the changes. See `docs/internals/directory-transfer.md`.
 
-mod apply;
 mod content;
 mod entry;
 mod error;
+mod expiry;
 mod ignore;
 mod index;
 mod link;
+mod mapped;
+mod meanwhile;
+mod merge;
 mod mirror;
-mod names;
 mod origin;
 mod report;
+mod repository;
 mod results;
 mod scan;
+mod select;
+mod slot;
 mod sources;
-mod staging;
+mod space;
+mod state;
 #[cfg(test)]
 mod tests;
 mod times;
@@ -25,9 +31,12 @@ mod tree;
 mod workspace;
 
 pub use error::Error;
-pub use link::Link;
+pub use expiry::{JobState, Summary};
+pub use link::{Link, PULL_VERSION};
 pub use origin::check;
-pub use report::{Note, Report};
+pub use report::Report;
+pub use repository::{outside_repository, OutsideRepository};
 pub use results::pull;
 pub use sources::push;
+pub use state::state_directory;
 pub use workspace::{Workspace, Workspaces};

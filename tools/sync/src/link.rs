@@ -6,8 +6,11 @@ use lz4_flex::block as lz4;
 
 use crate::error::{Error, Result};
 
-/// Of the protocol and of the stored index.
-const VERSION: u64 = 1;
+/// Of a push, of the stored index, and of a pull with release 0.2.0.
+pub(crate) const VERSION: u64 = 1;
+
+/// The latest version of a pull. The client names it in its order, and the server chooses.
+pub const PULL_VERSION: u64 = 2;
 
 /// The most bytes in a frame, before compression.
 const FRAME: usize = 256 << 10;

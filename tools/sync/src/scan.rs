@@ -7,10 +7,11 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use holon_filetree::names::{self, as_path};
+
 use crate::entry::{Entry, Kind, Stamp, MAX_ENTRIES};
 use crate::error::{Context, Error, Result};
 use crate::ignore::Ignore;
-use crate::names::{self, as_path};
 use crate::report::{Reason, Report};
 use crate::times;
 
@@ -47,7 +48,7 @@ pub(crate) fn outside_links(root: &Path, ignore: &Ignore) -> Result<BTreeSet<Vec
     Ok(found)
 }
 
-fn can_list(root: &Path, entry: &Entry) -> bool {
+pub(crate) fn can_list(root: &Path, entry: &Entry) -> bool {
     let access = rustix::fs::Access::READ_OK | rustix::fs::Access::EXEC_OK;
     rustix::fs::access(root.join(as_path(&entry.path)), access).is_ok()
 }
@@ -66,7 +67,11 @@ pub(crate) fn workspace(root: &Path) -> Result<Vec<Entry>> {
     })
 }
 
-fn walk(root: &Path, accept: &mut dyn FnMut(&Entry) -> Result<bool>) -> Result<Vec<Entry>> {
+/// Lists the entries that `accept` selects, and enters the directories among them.
+pub(crate) fn walk(
+    root: &Path,
+    accept: &mut dyn FnMut(&Entry) -> Result<bool>,
+) -> Result<Vec<Entry>> {
     let mut listing = Vec::new();
     let mut prefixes: Vec<Vec<u8>> = vec![Vec::new()];
     while let Some(prefix) = prefixes.pop() {
@@ -104,5 +109,6 @@ fn describe(prefix: &[u8], child: &DirEntry) -> io::Result<Entry> {
         (Kind::Special, 0, 0)
     };
     let path = [prefix, child.file_name().as_bytes()].concat();
-    Ok(Entry { path, kind, mode: meta.mode() & 0o7777, size, mtime, stamp: Stamp::of(&meta) })
+    let (mode, stamp) = (meta.mode() & 0o7777, Stamp::of(&meta));
+    Ok(Entry { path, kind, mode, size, mtime, stamp, inode: meta.ino() })
 }

@@ -1,36 +1,28 @@
-//! The server's copies of clients' directories: their locks, transfers and expiry.
+//! The server's copies of clients' directories: their locks, holds and transfers.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use holon_filetree::names::{self, as_bytes};
 use rustix::fs::{flock, FlockOperation};
-use rustix::io::Errno;
 
 use crate::content::Transfer;
-use crate::entry::{self, Kind, Stamp};
+use crate::entry::{self, Entry, Kind, Stamp};
 use crate::error::{Context, Error};
 use crate::index::{boot_id, Index, Pair};
-use crate::link::Link;
-use crate::mirror::Mirror;
-use crate::names::as_path;
-use crate::report::Report;
-use crate::scan;
+use crate::link::{Link, PULL_VERSION, VERSION};
+use crate::mapped::Mapped;
+use crate::report::{Activity, Report};
+use crate::repository::{self, Weight};
+use crate::slot::{self, add_hold, holders, modified, remove_tree, Slot, HOLDS, INDEX, OLD_INDEX};
 use crate::times::{self, SECOND};
 use crate::tree::Tree;
+use crate::{expiry, mirror, scan};
 
-/// Locked while a process uses the workspace. Its mtime is the last use.
-const LOCK: &str = "lock";
-/// A directory with a file for each job whose changes have not been fetched.
-const HOLDS: &str = "jobs";
-const INDEX: &str = "index";
-const FILES: &str = "files";
-
-const DAY: i64 = 86_400 * SECOND;
-const KEEP_UNUSED: i64 = 14 * DAY;
-const KEEP_HELD: i64 = 30 * DAY;
+/// Locked while a hold is looked up or moved, so that housekeeping never makes a fetch fail.
+const GUARD: &str = ".lock";
 
 /// All workspaces of an account.
 pub struct Workspaces {
@@ -56,6 +48,7 @@ impl Workspaces {
 
     /// Opens the workspace that was last held for `job`, unless its changes have been fetched.
     pub fn find(&self, job: &str) -> Result<Option<Workspace>, Error> {
+        let _guard = self.root.exists().then(|| self.guard()).transpose()?;
         let Some(dir) = self.held_for(job) else {
             return Ok(None);
         };
@@ -71,7 +64,7 @@ impl Workspaces {
     pub fn path_of(&self, job: &str) -> Option<PathBuf> {
         let dir = self.held_for(job)?;
         let index = Index::load(&dir.join(INDEX)).ok()?;
-        Some(dir.join(FILES).join(as_path(&index.name)))
+        Some(slot::files(&dir, &index))
     }
 
     /// Reserves the workspace that contains the canonical `path`, if any, for a further job.
@@ -80,27 +73,19 @@ impl Workspaces {
         all.find(|dir| path.starts_with(dir)).map_or(Ok(()), |dir| add_hold(&dir, job))
     }
 
-    /// Removes workspaces that have long been unused. Failures are left to the next call.
-    pub fn expire(&self, is_running: &dyn Fn(&str) -> bool) {
-        let age = |dir: &Path| {
-            modified(&dir.join(LOCK)).map_or(0, |used| times::now().saturating_sub(used))
-        };
-        for dir in self.directories().into_iter().filter(|dir| age(dir) > DAY) {
-            let Ok(Some(slot)) = Slot::lock(dir) else {
-                continue;
-            };
-            let jobs = holders(&slot.dir);
-            let limit = if jobs.is_empty() { KEEP_UNUSED } else { KEEP_HELD };
-            if jobs.iter().any(|job| is_running(job.as_str())) {
-                let _ = slot.touch();
-            } else if age(&slot.dir) > limit {
-                let _ = slot.remove();
-            }
-        }
+    pub(crate) fn guard(&self) -> Result<File, Error> {
+        let path = self.root.join(GUARD);
+        let file = File::options().append(true).create(true).open(&path).context("open", &path)?;
+        flock(&file, FlockOperation::LockExclusive).context("lock", &path)?;
+        Ok(file)
     }
 
-    fn directories(&self) -> Vec<PathBuf> {
-        fs::read_dir(&self.root).into_iter().flatten().flatten().map(|dir| dir.path()).collect()
+    pub(crate) fn directories(&self) -> Vec<PathBuf> {
+        let all = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        let mut all: Vec<_> =
+            all.filter(|it| it.file_name() != GUARD).map(|it| it.path()).collect();
+        all.sort_unstable();
+        all
     }
 
     fn held_for(&self, job: &str) -> Option<PathBuf> {
@@ -112,7 +97,7 @@ impl Workspaces {
         let mut number = 0_u64;
         loop {
             let dir = self.root.join(format!("{key:016x}-{number}"));
-            DirBuilder::new().recursive(true).mode(0o700).create(&dir).context("create", &dir)?;
+            slot::create(&dir)?;
             // The first test keeps this lock from disturbing a fetch.
             if holders(&dir).is_empty() {
                 if let Some(slot) = Slot::lock(dir)?.filter(|slot| holders(&slot.dir).is_empty()) {
@@ -135,60 +120,146 @@ pub struct Workspace {
 impl Workspace {
     /// The directory in which the job runs.
     pub fn path(&self) -> PathBuf {
-        self.slot.dir.join(FILES).join(as_path(&self.index.name))
+        slot::files(&self.slot.dir, &self.index)
     }
 
-    /// Reserves the workspace for `job` until a [`send`](Self::send) has succeeded.
+    /// Reserves the workspace for `job` until a [`send`](Self::send) has delivered everything.
     pub fn hold(&self, job: &str) -> Result<(), Error> {
         add_hold(&self.slot.dir, self.job.get_or_init(|| job.to_owned()))
     }
 
+    /// The job for which it is reserved.
+    pub fn job(&self) -> Option<&str> {
+        self.job.get().map(String::as_str)
+    }
+
     /// Ends the reservation. The next push overwrites changes that were not sent.
     pub fn release(self) -> Result<(), Error> {
+        if expiry::is_empty(&self.slot.dir) {
+            let dir = self.slot.dir.clone();
+            return self.slot.remove().context("remove", &dir);
+        }
         let hold = self.job.get().map(|job| self.slot.dir.join(HOLDS).join(job));
         hold.map_or(Ok(()), |hold| remove_tree(&hold).context("remove", &hold))
     }
 
-    /// Sends the changes of the job, which must have ended, to a client that calls `pull`.
-    pub fn send(mut self, mut link: Link<'_>) -> Result<(), Error> {
-        let tree = Tree::open(&self.path())?;
-        let mut changes = self.index.changes(scan::workspace(&self.path())?);
+    /// Sends the changes of the job, whose command has exited, to a client that calls `pull` and
+    /// supports `version`. `has_ended` may wait a little for the job's other processes.
+    pub fn send(
+        mut self,
+        mut link: Link<'_>,
+        version: u64,
+        has_ended: impl FnOnce() -> bool,
+    ) -> Result<(), Error> {
+        let (path, is_current) = (self.path(), version >= PULL_VERSION);
+        let (tree, exited) = (Tree::open(&path)?, self.slot.touch()?);
+        let has_ended = has_ended();
+        self.put_header(&mut link, is_current)?;
+        let mut changes = self.index.changes(scan::workspace(&path)?);
+        let activity = match has_ended {
+            true => Activity::Ended,
+            false if changes.iter().any(|change| change.mtime > exited) => Activity::Writing,
+            false => Activity::Running,
+        };
+        let mapped = (!has_ended).then(|| Mapped::below(&path));
+        let is_mapped = |change: &Entry| mapped.as_ref().is_some_and(|it| it.contains(change));
+        let ours = changes.iter().map(|it| if is_mapped(it) { Stamp::NONE } else { it.stamp });
+        let ours: Vec<Stamp> = ours.collect();
+        let now = self.slot.touch()?;
         // The margin is for times that a process has taken from another node's clock.
-        let run = self.index.received..=self.slot.touch()? + 60 * SECOND;
-        times::date_results(&mut changes, run, self.index.pushed);
-        let stamps: Vec<Stamp> = changes.iter().map(|change| change.stamp).collect();
+        times::date_results(
+            &mut changes,
+            self.index.received..=now + 60 * SECOND,
+            self.index.pushed,
+        );
         for change in &mut changes {
             change.stamp = self.index.pair(&change.path).client;
         }
-        link.put_version()?;
-        link.put(self.index.key)?;
-        link.put(u64::from(self.index.boot != boot_id()?))?;
         entry::put_listing(&mut link, &changes)?;
+        if is_current {
+            link.put(now as u64)?;
+            link.put(activity as u64)?;
+        }
         Transfer::new(&mut link, &tree, &changes, &mut Report::default()).send()?;
 
-        for (change, server) in changes.iter().zip(stamps) {
-            let client = Stamp(link.get()?);
+        let theirs = changes.iter().map(|_| link.get().map(Stamp));
+        let mut theirs = theirs.collect::<Result<Vec<Stamp>, Error>>()?;
+        let is_held = match is_current {
+            true => link.get()? != 0,
+            false => self.interpret_earlier(&changes, &mut theirs),
+        };
+        self.record(&changes, &theirs, &ours)?;
+        // The client's next command must find the workspace unlocked.
+        match is_held || !has_ended {
+            true => drop(self),
+            false => self.release()?,
+        }
+        link.put(0)?;
+        link.flush()
+    }
+
+    fn put_header(&self, link: &mut Link<'_>, is_current: bool) -> Result<(), Error> {
+        link.put(if is_current { PULL_VERSION } else { VERSION })?;
+        link.put(self.index.key)?;
+        link.put(u64::from(self.index.boot != boot_id()?))?;
+        if is_current {
+            link.put(self.index.pushed as u64)?;
+            link.put(self.job().and_then(|job| job.parse().ok()).unwrap_or(u64::MAX))?;
+            link.put_bytes(as_bytes(&self.path()))?;
+        }
+        link.flush()
+    }
+
+    /// A client of release 0.2.0 only tells which changes it has not taken. Completes its
+    /// confirmation, and returns whether the workspace must stay reserved.
+    fn interpret_earlier(&self, changes: &[Entry], stamps: &mut [Stamp]) -> bool {
+        let mut is_held = false;
+        for (change, stamp) in changes.iter().zip(stamps).filter(|(_, it)| **it == Stamp::NONE) {
+            let top = names::protected_prefix(&change.path);
+            let weight = top
+                .filter(|_| self.index.is_in_protected_source(&change.path))
+                .map(|top| repository::weigh(top, change, !change.stamp.is_version()));
+            let is_only_copy = weight >= Some(Weight::Content);
+            is_held |= is_only_copy;
+            *stamp = if is_only_copy {
+                Stamp::PENDING
+            } else {
+                self.index.stamp_of_untaken(&change.path)
+            };
+        }
+        is_held
+    }
+
+    fn record(&mut self, changes: &[Entry], theirs: &[Stamp], ours: &[Stamp]) -> Result<(), Error> {
+        for (change, (&client, &server)) in changes.iter().zip(theirs.iter().zip(ours)) {
+            if client == Stamp::PENDING {
+                continue;
+            }
+            self.index.raised.remove(&change.path);
             match change.kind {
                 Kind::Removed => self.index.pairs.remove(&change.path),
                 _ => self.index.pairs.insert(change.path.clone(), Pair { client, server }),
             };
         }
-        if !changes.is_empty() {
-            self.index.save(&self.slot.dir.join(INDEX))?;
+        if changes.is_empty() {
+            return Ok(());
         }
-        // The client's next command must find the workspace unlocked.
-        self.release()?;
-        link.put(0)?;
-        link.flush()
+        self.index.save(&self.slot.dir.join(INDEX))?;
+        remove_tree(&self.slot.dir.join(slot::CHANGED)).context("write to", &self.slot.dir)
     }
 
     fn update(&mut self, link: &mut Link<'_>) -> Result<u64, Error> {
-        let (path, stored) = (self.path(), self.slot.dir.join(INDEX));
+        let (path, dir) = (self.path(), &self.slot.dir);
+        let (stored, old) = (dir.join(INDEX), dir.join(OLD_INDEX));
         self.index.boot = boot_id()?;
         // Without an index, all files are compared by their hashes.
-        self.index.inherit(Index::load(&stored).unwrap_or_default());
-        // What an interrupted push has done must never be sent back as the changes of a job.
-        remove_tree(&stored).context("remove", &stored)?;
+        self.index.inherit(slot::last_index(dir).unwrap_or_default());
+        // What an interrupted push has done must never be sent back as the changes of a job. The
+        // next push still has to know which results stay.
+        match fs::rename(&stored, &old) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed.or_else(|_| remove_tree(&stored)).context("remove", &stored)?,
+        }
         let open = || -> Result<_, Error> {
             fs::create_dir_all(&path).context("create", &path)?;
             Ok((Tree::open(&path)?, scan::workspace(&path)?))
@@ -198,83 +269,11 @@ impl Workspace {
             remove_tree(&path).context("remove", &path)?;
             open()
         })?;
-        let mut listing = entry::get_listing(link)?;
+        let listing = entry::get_listing(link)?;
         self.index.received = self.slot.touch()?;
-        times::date_sources(&mut listing, self.index.pushed, self.index.received);
-        let mirror = Mirror { tree: &tree, listing: &listing, index: &mut self.index };
-        let removed = mirror.run(link, present, &self.slot.dir)?;
+        let removed = mirror::update(link, (&tree, dir), &mut self.index, present, listing)?;
         self.index.save(&stored)?;
+        remove_tree(&old).context("remove", &old)?;
         Ok(removed)
     }
-}
-
-/// The locked directory that contains a workspace and its records.
-struct Slot {
-    dir: PathBuf,
-    lock: File,
-}
-
-impl Slot {
-    /// Returns `None` if another process has the lock, or has just removed the directory.
-    fn lock(dir: PathBuf) -> Result<Option<Self>, Error> {
-        let path = dir.join(LOCK);
-        let lock = File::options().write(true).create(true).truncate(false).open(&path);
-        let lock = lock.context("open", &path)?;
-        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => return Ok(None),
-            locked => locked.context("lock", &path)?,
-        }
-        let exists = lock.metadata().context("examine", &path)?.nlink() > 0;
-        Ok(exists.then_some(Self { dir, lock }))
-    }
-
-    /// Records a use, and returns the time of the file system, which may be that of an NFS server.
-    fn touch(&self) -> Result<i64, Error> {
-        let meta = self.lock.write_all_at(b"\n", 0).and_then(|()| self.lock.metadata());
-        Ok(times::modified(&meta.context("write to", &self.dir)?))
-    }
-
-    fn remove(self) -> io::Result<()> {
-        // The holds go first, or a fetch would take the missing files for a job's deletions.
-        remove_tree(&self.dir.join(HOLDS))?;
-        for child in fs::read_dir(&self.dir)? {
-            let child = child?;
-            if child.file_name() != LOCK {
-                remove_tree(&child.path())?;
-            }
-        }
-        fs::remove_file(self.dir.join(LOCK))?;
-        fs::remove_dir(&self.dir)
-    }
-}
-
-fn add_hold(dir: &Path, job: &str) -> Result<(), Error> {
-    let holds = dir.join(HOLDS);
-    fs::create_dir_all(&holds).context("create", &holds)?;
-    fs::write(holds.join(job), "").context("write to", &holds)
-}
-
-fn holders(dir: &Path) -> Vec<String> {
-    let holds = fs::read_dir(dir.join(HOLDS)).into_iter().flatten().flatten();
-    holds.filter_map(|hold| hold.file_name().into_string().ok()).collect()
-}
-
-fn modified(path: &Path) -> Option<i64> {
-    fs::metadata(path).ok().as_ref().map(times::modified)
-}
-
-/// Removes an entry if it exists, even if it contains read-only directories.
-fn remove_tree(path: &Path) -> io::Result<()> {
-    let meta = match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        meta => meta?,
-    };
-    if !meta.is_dir() {
-        return fs::remove_file(path);
-    }
-    fs::remove_dir_all(path).or_else(|_| {
-        fs::set_permissions(path, Permissions::from_mode(0o700))?;
-        fs::read_dir(path)?.try_for_each(|child| remove_tree(&child?.path()))?;
-        fs::remove_dir(path)
-    })
 }

@@ -20,8 +20,10 @@ pub(super) fn serve(client: &Connection, grant: &Grant, area: &Area) -> Result<(
     };
     let mut request = parse(&frame.value)?;
     policy::check_request(grant, &request)?;
+    policy::identify(grant, &mut request);
     area.adapt(&mut request)?;
-    if let Some(line) = warning(&request) {
+    let reminders = matches!(request, Request::Run(_)).then(|| area.reminders());
+    for line in reminders.into_iter().flatten().chain(warning(&request)) {
         client.send(&Reply::Progress { line }).map_err(failed)?;
     }
     let file = match request {

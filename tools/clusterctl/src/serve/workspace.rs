@@ -1,24 +1,33 @@
 //! The server's copy of the client's directory, and the orders that concern it.
 
 use super::spec;
-use crate::client;
 use crate::commands::odd;
 use crate::tunnel::protocol::{spec_of, Order, Origin};
+use crate::{client, table};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
 use holon_api::rows::JobRow;
 use holon_api::{ApiError, Code};
-use holon_sync::{Link, Workspace, Workspaces};
+use holon_sync::{JobState, Link, Summary, Workspace, Workspaces};
 use parking_lot::Mutex;
+use std::cell::OnceCell;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tempfile::NamedTempFile;
 
+/// How long the results wait for processes that outlive their command.
+const LINGER_TIME: Duration = Duration::from_secs(3);
+/// How long a job without processes may take to end.
+const END_TIME: Duration = Duration::from_secs(60);
+/// The status of a job that `checkpoint --stop` has ended.
+const STOPPED: i32 = 137;
+
 /// What one connection has in the account's state directory.
-pub(super) struct Area {
+pub(crate) struct Area {
     /// The path of the daemon's socket.
-    pub(super) socket: PathBuf,
+    pub(crate) socket: PathBuf,
     state: PathBuf,
     selected: Mutex<Option<(Workspace, Origin)>>,
     /// Why the last transfer has failed.
@@ -33,13 +42,40 @@ fn is_active(row: &JobRow) -> bool {
     !["ended", "lost"].contains(&&*row.state)
 }
 
+fn state_of(row: Option<&JobRow>) -> JobState {
+    match row {
+        Some(row) if is_active(row) || has_copy(row) => JobState::Active,
+        Some(row) if row.state == "lost" || row.portable && row.status == Some(STOPPED) => {
+            JobState::Saved
+        }
+        _ => JobState::Ended,
+    }
+}
+
+/// Whether the job's files are on another node, and have not been written back.
+fn has_copy(row: &JobRow) -> bool {
+    row.carried.iter().any(|it| it.copy_on.is_some())
+}
+
+fn reminder(workspace: &Summary) -> String {
+    let (name, size) = (&workspace.name, table::size(workspace.bytes));
+    let (directory, path) = (&workspace.directory, workspace.path.display());
+    let free = format!("`files free workspace-{name} --only-copy`");
+    match workspace.jobs.first() {
+        Some(job) => format!(
+            "the results of job {job} in {directory:?} ({size}) have not been fetched; get them \
+             with `job fetch {job}`, or give them up with {free}"
+        ),
+        None => format!(
+            "the unused workspace {path} ({size}) has ignored or protected results, and will be \
+             removed in 14 days; keep it with a run in {directory:?}, or remove it with {free}"
+        ),
+    }
+}
+
 impl Area {
-    pub(super) fn new(socket: &Path) -> Result<Self, ApiError> {
-        let variable =
-            |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-        let state =
-            variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
-        let state = state.ok_or_else(|| failed("HOME is not set"))?.join("holon");
+    pub(crate) fn new(socket: &Path) -> Result<Self, ApiError> {
+        let state = holon_sync::state_directory().map_err(failed)?;
         Ok(Self {
             socket: socket.into(),
             state,
@@ -77,6 +113,12 @@ impl Area {
         Ok(())
     }
 
+    /// The directory of the selected workspace.
+    pub(super) fn selected_path(&self) -> Result<PathBuf, ApiError> {
+        let path = self.selected.lock().as_ref().map(|(it, _)| it.path());
+        fs::canonicalize(path.ok_or_else(|| failed("none is selected"))?).map_err(failed)
+    }
+
     /// Reserves the selected workspace until the results of this job have been fetched.
     pub(super) fn hold(&self, job: u32) -> Result<(), ApiError> {
         let selected = self.selected.lock();
@@ -90,12 +132,42 @@ impl Area {
         carried.try_for_each(|it| self.all().hold_at(Path::new(&it.path), &job)).map_err(failed)
     }
 
+    /// What the user of a run has to be told about the account's other workspaces.
+    pub(super) fn reminders(&self) -> Vec<String> {
+        match self.selected.lock().is_some() {
+            true => self.all().reminders().iter().map(reminder).collect(),
+            false => Vec::new(),
+        }
+    }
+
+    /// Describes the account's workspaces.
+    pub(crate) fn list(&self) -> Vec<Summary> {
+        self.all().release_unchanged(&self.states());
+        self.all().list()
+    }
+
+    /// Removes a workspace. Without `only_copy`, it must have nothing that its client lacks.
+    pub(crate) fn free(&self, name: &str, only_copy: bool) -> Result<(), ApiError> {
+        use holon_sync::Error::{Busy, InUse, NoWorkspace, OnlyCopy};
+        self.all().release_unchanged(&self.states());
+        self.all().free(name, only_copy, &self.states()).map_err(|error| {
+            let (code, fix) = match error {
+                NoWorkspace => (Code::NotFound, "see `clusterctl files list`"),
+                InUse(_) => (Code::Refused, "wait for the job, or end it with `job kill`"),
+                OnlyCopy => (Code::Refused, "get them with `job fetch`, or add --only-copy"),
+                Busy => (Code::Refused, ""),
+                _ => (Code::Failure, ""),
+            };
+            ApiError::new(code, format!("cannot free workspace-{name}"), error).fix(fix)
+        })
+    }
+
     /// Carries out one order.
     pub(super) fn serve(&self, client: &Connection) -> Result<(), ApiError> {
         let order = client.receive_within::<Order>(REQUEST_LEN_MAX).map_err(failed)?;
         let Some(order) = order.map(|frame| frame.value) else { return Ok(()) };
         let is_push = matches!(order, Order::Push(_));
-        let is_transfer = is_push || matches!(order, Order::Pull);
+        let is_transfer = is_push || matches!(order, Order::Pull { .. });
         match self.execute(order, client) {
             Ok(()) => client.send(&Reply::Done { note: String::new() }).map_err(failed)?,
             Err(error) if is_transfer => *self.problem.lock() = Some(error),
@@ -104,8 +176,7 @@ impl Area {
         if is_push {
             // The client need not wait for this.
             let _ = client.socket().shutdown(std::net::Shutdown::Both);
-            self.all()
-                .expire(&|job| self.row(job).map_or(true, |it| it.as_ref().is_some_and(is_active)));
+            self.all().expire(&self.states());
         }
         Ok(())
     }
@@ -114,10 +185,18 @@ impl Area {
         let (mut input, mut output) = (client.socket(), client.socket());
         let link = Link::new(&mut input, &mut output);
         let selected = match order {
-            Order::Push(origin) => (self.all().receive(link).map_err(failed)?, origin),
+            Order::Push(origin) => {
+                self.all().release_unchanged(&self.states());
+                (self.all().receive(link).map_err(failed)?, origin)
+            }
             Order::Find { job } => (self.find(job)?, Origin::default()),
             Order::Collect { job } => (self.collect(job, client)?, Origin::default()),
-            Order::Pull => return self.take()?.send(link).map_err(failed),
+            Order::Pull { version } => {
+                let workspace = self.take()?;
+                let job = workspace.job().and_then(|job| job.parse().ok());
+                let has_ended = || job.is_none_or(|job| self.has_ended(job));
+                return workspace.send(link, version, has_ended).map_err(failed);
+            }
             Order::Discard => return self.take()?.release().map_err(failed),
             Order::Problem => return self.problem.lock().take().map_or(Ok(()), Err),
         };
@@ -129,10 +208,48 @@ impl Area {
         self.selected.lock().take().map(|(it, _)| it).ok_or_else(|| failed("none is selected"))
     }
 
-    fn row(&self, job: &str) -> Result<Option<JobRow>, ApiError> {
-        match client::ask_at(&self.socket, &Request::JobList { all: true, brief: true }, None)? {
-            Reply::Jobs(list) => Ok(list.items.into_iter().find(|it| job.parse() == Ok(it.job))),
+    fn rows(&self, brief: bool) -> Result<Vec<JobRow>, ApiError> {
+        match client::ask_at(&self.socket, &Request::JobList { all: true, brief }, None)? {
+            Reply::Jobs(list) => Ok(list.items),
             other => Err(odd(&other)),
+        }
+    }
+
+    fn row(&self, job: &str) -> Result<Option<JobRow>, ApiError> {
+        Ok(self.rows(true)?.into_iter().find(|it| job.parse() == Ok(it.job)))
+    }
+
+    /// Returns a function that looks up jobs. A job that the first list lacks may have started
+    /// since, so that list is believed only about the active ones.
+    fn states(&self) -> impl Fn(&str) -> JobState + '_ {
+        let first = OnceCell::new();
+        move |job: &str| {
+            let rows: &Vec<JobRow> = first.get_or_init(|| self.rows(true).unwrap_or_default());
+            match state_of(rows.iter().find(|it| job.parse() == Ok(it.job))) {
+                JobState::Active => JobState::Active,
+                _ => self.row(job).map_or(JobState::Active, |row| state_of(row.as_ref())),
+            }
+        }
+    }
+
+    /// Whether nothing can write to the workspace of a job whose command has exited. Even a job
+    /// without further processes ends only a moment later.
+    fn has_ended(&self, job: u32) -> bool {
+        let row = |brief| Ok(self.rows(brief)?.into_iter().find(|it| it.job == job));
+        let is_over = |row: &Result<Option<JobRow>, ApiError>| {
+            row.as_ref().is_ok_and(|row| state_of(row.as_ref()) != JobState::Active)
+        };
+        let ends_within = |limit| {
+            let request = Request::JobWait { job, warn: false };
+            let _ = client::ask_at(&self.socket, &request, Some(limit));
+            is_over(&row(true))
+        };
+        if ends_within(LINGER_TIME) {
+            return true;
+        }
+        match row(false) {
+            Ok(Some(row)) if is_active(&row) && row.processes == 0 => ends_within(END_TIME),
+            row => is_over(&row),
         }
     }
 
@@ -147,8 +264,7 @@ impl Area {
                     "wait for it with `job wait {job}`, or end it with `job kill {job}`"
                 )))
             }
-            // The job has ended on another node, and its files have not been written back.
-            Some(row) if row.carried.iter().any(|it| it.copy_on.is_some()) => Err(missing()),
+            Some(row) if has_copy(&row) => Err(missing()),
             _ => Ok(workspace),
         }
     }

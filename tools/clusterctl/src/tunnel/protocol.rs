@@ -96,8 +96,12 @@ pub(crate) enum Order {
     Find { job: u32 },
     /// Fill the empty workspace with the results that `holond` keeps of a job.
     Collect { job: u32 },
-    /// Send the changes.
-    Pull,
+    /// Send the changes. Release 0.2.0 neither sends nor reads `version`, the latest version of
+    /// that transfer which the client supports.
+    Pull {
+        #[serde(default)]
+        version: u64,
+    },
     /// Give up the changes.
     Discard,
     /// Report why a transfer has failed. Its own stream was in the middle of the data.
@@ -118,6 +122,19 @@ pub(crate) struct Origin {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_order_to_pull_works_with_the_previous_release() {
+        #[derive(Deserialize)]
+        #[serde(tag = "order", rename_all = "kebab-case")]
+        enum Earlier {
+            Pull,
+        }
+        let sent = serde_json::to_string(&Order::Pull { version: 2 }).expect("JSON");
+        assert!(matches!(serde_json::from_str(&sent), Ok(Earlier::Pull)));
+        let received = serde_json::from_str(r#"{"order": "pull"}"#);
+        assert!(matches!(received, Ok(Order::Pull { version: 0 })));
+    }
 
     #[test]
     fn the_greeting_is_found_after_a_bounded_amount_of_other_output() {

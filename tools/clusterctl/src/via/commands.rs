@@ -5,9 +5,11 @@ use crate::args::{Args, Command, ExecArgs, JobCommand, NodeCommand, RunArgs};
 use crate::commands::done;
 use crate::tunnel::protocol::{Order, Origin};
 use crate::tunnel::Session;
-use crate::{client, job, run, service, table};
+use crate::{client, job, output, run, service, table};
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, Code};
+use holon_sync::OutsideRepository;
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -81,7 +83,15 @@ fn borrow(
     holon_sync::check(&directory).map_err(|it| cant(&it))?;
     let session = client::redirect(Session::open(destination).map_err(run_failed)?);
     let origin = origin(&directory, env);
-    transfer::push(session, &directory, origin).map_err(run_failed)?;
+    let pushed = transfer::push(session, &directory, origin).map_err(run_failed)?;
+    let mut repository = holon_sync::outside_repository(&directory).filter(|it| {
+        // Many jobs that start below the top of a repository have no use for it.
+        let names_git =
+            |word: &OsString| word.to_string_lossy().split([' ', '/']).any(|it| it == "git");
+        matches!(it, OutsideRepository::Named(_)) || flags.command.iter().any(names_git)
+    });
+    let tell = |it: OutsideRepository| output::note(&format!("clusterctl: {it}"));
+    repository.take_if(|_| pushed.is_first).into_iter().for_each(tell);
     let later = format!(
         "find the job with `clusterctl --via {destination} job list --all`, and get its files with \
          `job fetch`"
@@ -91,6 +101,7 @@ fn borrow(
     if flags.detach {
         return Ok(status);
     }
+    repository.filter(|_| status != 0).into_iter().for_each(tell);
     let report = transfer::pull(session, &directory).map_err(|it| run_failed(it).fix(later))?;
     Ok(if status == 0 && !report.is_complete() { Code::RunFailed.status() } else { status })
 }
@@ -119,7 +130,12 @@ fn discard(args: &Args, session: &Session, job: u32) -> Result<(), ApiError> {
     done(args, Reply::Done { note: format!("discarded the results of job {job}") })
 }
 
-fn fetch(args: &Args, session: &Session, job: u32, dir: Option<&Path>) -> Result<u8, ApiError> {
+pub(crate) fn fetch(
+    args: &Args,
+    session: &Session,
+    job: u32,
+    dir: Option<&Path>,
+) -> Result<u8, ApiError> {
     let has_workspace = find(session, job)?;
     let default = PathBuf::from(if has_workspace { ".".into() } else { format!("job-{job}") });
     let dir = dir.unwrap_or(&default);

@@ -8,20 +8,29 @@ use holon_api::{ApiError, Code};
 use holon_sync::{Error, Link, Report};
 use std::path::Path;
 
-pub(super) fn push(session: &Session, directory: &Path, origin: Origin) -> Result<(), ApiError> {
+pub(super) fn push(
+    session: &Session,
+    directory: &Path,
+    origin: Origin,
+) -> Result<Report, ApiError> {
     let what = format!("cannot send {} to {}", directory.display(), session.destination());
     let stream = begin(session, &Order::Push(origin))?;
-    let pushed = copy(session, &stream, "sent", |link| holon_sync::push(directory, link));
-    pushed.and_then(|_| finish(session, &stream)).map_err(|it| ApiError { what, ..it })
+    let pushed =
+        copy(session, &stream, "sent", |state, link| holon_sync::push(directory, state, link));
+    let finished = pushed.and_then(|report| finish(session, &stream).map(|()| report));
+    finished.map_err(|it| ApiError { what, ..it })
 }
 
 pub(super) fn pull(session: &Session, directory: &Path) -> Result<Report, ApiError> {
     let what = format!("cannot fetch the results from {}", session.destination());
-    let stream = begin(session, &Order::Pull)?;
-    let report = copy(session, &stream, "received", |link| holon_sync::pull(directory, link))
-        .map_err(|it| ApiError { what, ..it })?;
+    let stream = begin(session, &Order::Pull { version: holon_sync::PULL_VERSION })?;
+    let report =
+        copy(session, &stream, "received", |state, link| holon_sync::pull(directory, state, link))
+            .map_err(|it| ApiError { what, ..it })?;
     // The files are here, whether or not the server still learns of it.
-    let _ = finish(session, &stream);
+    if !report.is_held {
+        let _ = finish(session, &stream);
+    }
     Ok(report)
 }
 
@@ -40,16 +49,19 @@ fn copy(
     session: &Session,
     stream: &Connection,
     verb: &'static str,
-    transfer: impl FnOnce(Link<'_>) -> Result<Report, Error>,
+    transfer: impl FnOnce(&Path, Link<'_>) -> Result<Report, Error>,
 ) -> Result<Report, ApiError> {
     let (mut input, mut output) = (stream.socket(), stream.socket());
     let mut progress = files::progress(verb);
-    let report = transfer(Link::new(&mut input, &mut output).with_progress(&mut progress));
+    let link = Link::new(&mut input, &mut output).with_progress(&mut progress);
+    let report = holon_sync::state_directory().and_then(|state| transfer(&state, link));
     let report = report.map_err(|error| match error {
         Error::Connection(_) => problem(session),
         error => ApiError::new(Code::Failure, "", error),
     })?;
-    report.notes.iter().for_each(|note| output::note(&format!("clusterctl: {note}")));
+    for line in report.messages(session.destination()) {
+        output::note(&format!("clusterctl: {line}"));
+    }
     Ok(report)
 }
 

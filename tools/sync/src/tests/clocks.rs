@@ -1,11 +1,11 @@
 //! The modification times that `make` sees.
 
 use super::rig::{mtime, set_mtime, write, Rig};
-use crate::entry::Entry;
+use crate::entry::{Entry, Kind};
 use crate::times::{self, SECOND};
 
 fn dated(seconds: [i64; 5]) -> [Entry; 5] {
-    seconds.map(|second| Entry { mtime: second * SECOND, ..Entry::default() })
+    seconds.map(|second| Entry { mtime: second * SECOND, kind: Kind::File, ..Entry::default() })
 }
 
 #[test]

@@ -11,14 +11,14 @@ use crate::report::Reason;
 use crate::tree::Tree;
 use crate::{origin, pull, push, Error, Link, Report};
 
-fn encode(script: impl FnOnce(&mut Link<'_>) -> Result<()>) -> Vec<u8> {
+pub(super) fn encode(script: impl FnOnce(&mut Link<'_>) -> Result<()>) -> Vec<u8> {
     let (mut input, mut bytes) = (io::empty(), Vec::<u8>::new());
     let mut link = Link::new(&mut input, &mut bytes);
     script(&mut link).and_then(|()| link.flush()).expect("encode");
     bytes
 }
 
-fn file(path: &str) -> Entry {
+pub(super) fn file(path: &str) -> Entry {
     Entry { path: path.into(), kind: Kind::File, mode: 0o644, size: 4, ..Entry::default() }
 }
 
@@ -35,7 +35,8 @@ fn put_files(link: &mut Link<'_>, entries: &[Entry]) -> Result<()> {
     Ok(())
 }
 
-fn from_server(rig: &Rig, changes: &[Entry]) -> Vec<u8> {
+/// The stream of a server of release 0.2.0.
+pub(super) fn from_server(rig: &Rig, changes: &[Entry]) -> Vec<u8> {
     encode(|link| {
         link.put_version()?;
         link.put(origin::key(&rig.local))?;
@@ -55,7 +56,7 @@ fn from_client(rig: &Rig, name: &str, listing: &[Entry]) -> Vec<u8> {
 }
 
 fn to_client(rig: &Rig, mut stream: &[u8]) -> Result<Report> {
-    pull(&rig.local, Link::new(&mut stream, &mut io::sink()))
+    pull(&rig.local, &rig.state(), Link::new(&mut stream, &mut io::sink()))
 }
 
 fn to_server(rig: &Rig, mut stream: &[u8]) -> Result<()> {
@@ -74,7 +75,8 @@ fn a_pull_that_is_cut_at_any_byte_changes_nothing() {
     let tree = Tree::open(&rig.local).expect("open");
     let removed = Entry { kind: Kind::Removed, stamp: tree.stamp(b"a"), ..file("a") };
     let changed = Entry { stamp: tree.stamp(b"b"), ..file("b") };
-    let stream = from_server(&rig, &[removed, changed, file("c/d")]);
+    let directory = Entry { kind: Kind::Directory, mode: 0o755, ..file("c") };
+    let stream = from_server(&rig, &[removed, changed, directory, file("c/d")]);
     let before = snapshot(&rig.local);
     for cut in 0..stream.len() {
         assert!(matches!(to_client(&rig, &stream[..cut]), Err(Error::Connection(_))), "{cut}");
@@ -83,7 +85,7 @@ fn a_pull_that_is_cut_at_any_byte_changes_nothing() {
     // A server that has missed the confirmation sends the same again.
     for removed in [1, 0] {
         let report = to_client(&rig, &stream).expect("pull");
-        assert_eq!((report.removed, report.notes.len()), (removed, 0));
+        assert_eq!((report.removed.len(), report.notes.len()), (removed, 0));
         assert_eq!([rig.read("b"), rig.read("c/d")], ["peer"; 2]);
     }
 }
@@ -116,7 +118,7 @@ fn damage_to_any_byte_spares_other_files() {
         let _ = to_server(&rig, &stream);
     }
     assert_eq!(rig.read("b"), "b");
-    assert_eq!(rig.top.path().read_dir().expect("list").count(), 2);
+    assert_eq!(rig.top.path().read_dir().expect("list").count(), 3);
 }
 
 #[test]
@@ -175,7 +177,8 @@ fn a_server_can_request_only_listed_files() {
     symlink("file", rig.local.join("link")).expect("link");
     for position in [1, 2] {
         let stream = encode(|link| [1, position, 0].into_iter().try_for_each(|n| link.put(n)));
-        let pushed = push(&rig.local, Link::new(&mut stream.as_slice(), &mut io::sink()));
+        let pushed =
+            push(&rig.local, &rig.state(), Link::new(&mut stream.as_slice(), &mut io::sink()));
         assert!(matches!(pushed, Err(Error::Malformed(_))), "{pushed:?}");
     }
 }

@@ -1,7 +1,10 @@
 //! Tests with a client and a server in temporary directories.
 
 mod clocks;
+mod earlier;
 mod faults;
+mod projects;
 mod rig;
 mod runs;
+mod withheld;
 mod workspaces;

@@ -1,15 +1,17 @@
 //! A push, a job and a pull between peers that follow the protocol.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
+use holon_filetree::names::as_path;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::rig::{chmod, mtime, notes, set_mtime, snapshot, write, Rig};
 use crate::content::BLOCK;
-use crate::names::as_path;
 use crate::report::Reason;
 use crate::{check, Error};
 
@@ -99,6 +101,84 @@ fn local_edits_during_the_run_are_kept() {
 }
 
 #[test]
+fn a_local_removal_or_rename_during_the_run_is_not_undone() {
+    let rig = Rig::new(&["deleted", "src/a.c"]);
+    let (_, back) = rig.run(|dir| {
+        fs::remove_file(rig.local.join("deleted")).expect("remove");
+        fs::rename(rig.local.join("src"), rig.local.join("lib")).expect("rename");
+        ["deleted", "src/a.c", "src/new/b.c"].iter().for_each(|name| write(dir, name, "job"));
+    });
+    let expected = ["deleted", "src/a.c", "src/new", "src/new/b.c"];
+    assert_eq!(notes(&back), expected.map(|name| (name, Reason::Gone)));
+    assert!(!back.is_complete());
+    assert_eq!(rig.read(".holon-conflicts/1/src/new/b.c"), "job");
+    rig.run(|dir| {
+        for top in [dir, rig.local.as_path()] {
+            assert!(!top.join("deleted").exists() && !top.join("src").exists(), "{top:?}");
+        }
+    });
+}
+
+#[test]
+fn what_is_replaced_or_removed_is_kept_and_removals_are_reported() {
+    let rig = Rig::new(&["old", "changed"]);
+    let back = rig.sh("rm old; echo job >changed");
+    assert!(back.is_complete() && rig.held().is_none());
+    assert_eq!([rig.kept(&back, "old"), rig.kept(&back, "changed")], ["old", "changed"]);
+    let [message] = &back.messages("lab")[..] else { panic!("{back:?}") };
+    let command = format!("files recover {}", back.kept.as_ref().expect("kept"));
+    assert!(message.contains("\"old\"") && message.contains(&command), "{message}");
+
+    let back = rig.sh("touch changed");
+    assert!(back.kept.is_none() && back.messages("lab").is_empty(), "{back:?}");
+}
+
+#[test]
+fn a_conflict_that_cannot_be_set_aside_stays_in_the_workspace() {
+    let rig = Rig::new(&["both", ".holon-conflicts"]);
+    let (_, back) = rig.run(|dir| {
+        write(&rig.local, "both", "mine");
+        write(dir, "both", "job");
+    });
+    assert!(back.is_held && !back.is_complete(), "{back:?}");
+    fs::remove_file(rig.local.join(".holon-conflicts")).expect("remove");
+    rig.pull(rig.held().expect("held"));
+    assert_eq!([rig.read("both"), rig.read(".holon-conflicts/1/both")], ["mine", "job"]);
+}
+
+#[test]
+fn stores_to_a_mapping_are_sent_and_not_overwritten() {
+    const PROGRAM: &str = "import mmap, sys
+with open('data', 'r+b') as file:
+    memory = mmap.mmap(file.fileno(), 0)
+for line in sys.stdin:
+    memory[:1] = line[:1].encode()
+    print(flush=True)";
+    let rig = Rig::new(&["data"]);
+    let mut python = Command::new("/usr/bin/python3");
+    python.args(["-Sc", PROGRAM]).current_dir(&rig.local);
+    let mut child = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("python3");
+    let mut input = child.stdin.take().expect("pipe");
+    let mut replies = BufReader::new(child.stdout.take().expect("pipe")).lines();
+    let mut store = |digit: u8| {
+        input.write_all(&[digit, b'\n']).expect("write");
+        replies.next().expect("a reply").expect("read");
+    };
+    for digit in [b'1', b'2'] {
+        store(digit);
+        rig.run(|dir| assert_eq!(fs::read(dir.join("data")).expect("read")[0], digit));
+    }
+    let (_, back) = rig.run(|dir| {
+        store(b'3');
+        write(dir, "data", "job");
+    });
+    assert_eq!(notes(&back), [("data", Reason::Conflict)]);
+    assert_eq!(rig.read("data"), "3ata");
+    drop(input);
+    assert!(child.wait().expect("wait").success());
+}
+
+#[test]
 fn hard_links_are_no_conflict() {
     let rig = Rig::new(&["a"]);
     fs::hard_link(rig.local.join("a"), rig.local.join("b")).expect("link");
@@ -127,6 +207,7 @@ fn unsafe_entries_are_refused_in_both_directions() {
     let expected = [link("abs"), setid, socket, link("up"), link("via")];
     let rig = Rig::new(&[]);
     assert_eq!(notes(&rig.run(make_unsafe_entries).1), expected);
+    assert!(rig.held().is_some(), "the set-ID file is only in the workspace");
     assert_eq!(snapshot(&rig.local).len(), 2);
 
     let rig = Rig::new(&[]);
@@ -175,7 +256,7 @@ fn ignored_paths_travel_in_neither_direction() {
 #[test]
 fn a_closed_directory_is_not_taken_for_empty() {
     let rig = Rig::new(&["dir/file"]);
-    assert_eq!(rig.run(|dir| chmod(dir, "dir", 0)).1.removed, 0);
+    assert_eq!(rig.run(|dir| chmod(dir, "dir", 0)).1.removed.len(), 0);
     assert_eq!(rig.read("dir/file"), "dir/file");
 }
 
