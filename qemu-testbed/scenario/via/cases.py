@@ -7,6 +7,7 @@ import pty
 import shlex
 import shutil
 import signal
+import struct
 import subprocess
 import sys
 import termios
@@ -61,7 +62,9 @@ def streams() -> None:
     script = "cat; mv old new; echo $(id -un) $(uname -n) ${SECRET-unset} >&2; exit 42"
     done = sh(f"SECRET=1 {job(script)}", 42, data)
     assert done.stdout == data, len(done.stdout)
-    assert done.stderr == b"user node1 unset\n", done.stderr
+    own, removal = done.stderr.decode().splitlines()
+    assert own == "user node1 unset", own
+    assert removal.startswith('clusterctl: removed, as in the workspace: "old"; '), removal
     assert list(files()) == ["new"] and Path("new").read_text() == "sent", files()
 
 
@@ -190,6 +193,49 @@ def restore() -> None:
     assert log == b"ready\nend", log
     sh(f"{VIA} job fetch {number}")
     assert Path("result").read_text() == "done"
+
+
+def lingering() -> None:
+    """A process that outlives the command writes its result on SIGUSR1."""
+    child = "trap 'echo whole >out; exit' USR1; echo half >out; while :; do sleep 1; done"
+    script = f"({child}) </dev/null >/dev/null 2>&1 & until test -s out; do sleep 1; done"
+    errors = sh(job(script, "--name lingering")).stderr
+    assert b"still has processes" in errors, errors
+    assert Path("out").read_text() == "half\n"
+    number = json.loads(sh(f"{VIA} job show lingering -o json").stdout)["job"]
+    sh(f"{VIA} job kill --signal USR1 {number} && {VIA} job wait {number}")
+    sh(f"{VIA} job fetch {number}")
+    assert Path("out").read_text() == "whole\n"
+
+
+def withheld() -> None:
+    Path("results").write_text("data")
+    Path(".holonignore").write_text("*.gz\nbuild/\n")
+    sh(job("mkdir build; echo built >build/out"))
+    done = sh(job("cat build/out; gzip results"), RUN_FAILED)
+    assert done.stdout == b"built\n", done.stdout
+    assert sorted(files()) == [".holonignore", "results"], files()
+
+
+def policy() -> None:
+    """The client never sends a request that only a node may make, so this speaks the protocol."""
+    request = json.dumps({"request": "job-fetch", "job": 1, "to": "/nonexistent"}).encode()
+    open_stream, data = 1, 2
+    messages = [(open_stream, b'"api"'), (data, struct.pack("<II", len(request), 0) + request)]
+    words = ["ssh", "lab", "clusterctl serve"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        assert server.stdin and server.stdout
+        for kind, body in messages:
+            server.stdin.write(struct.pack("<BII", kind, 1, len(body)) + body)
+        server.stdin.flush()
+        assert any(line.startswith(b"holon-serve ") for line in server.stdout)
+        reply = b""
+        while not reply.endswith(b"}"):
+            header = server.stdout.read(9)
+            assert len(header) == 9, reply
+            kind, _, count = struct.unpack("<BII", header)
+            reply += server.stdout.read(count) if kind == data else b""
+    assert b"this request works only on a node" in reply, reply
 
 
 def time_out(*_: object) -> None:

@@ -32,7 +32,7 @@ fn jobs(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "usermod -s /usr/lib/holon/bash user")?;
     authorize(cluster, CLIENT, 1, "lab", "")?;
     stays_in_a_drain(cluster)?;
-    play(cluster, "~", "interrupt terminal share unread detached restore")?;
+    play(cluster, "~", "interrupt terminal share unread detached restore lingering withheld")?;
     cluster.sh(1, "usermod -s /bin/bash user").map(drop)
 }
 
@@ -57,11 +57,15 @@ fn build(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn play(cluster: &Cluster, dir: &str, cases: &str) -> Result<()> {
+    run_cases(cluster, dir, cases)?;
+    clean(cluster)
+}
+
+fn run_cases(cluster: &Cluster, dir: &str, cases: &str) -> Result<()> {
     const SCRIPT: &str = "/var/tmp/via.py";
     cluster.push(OUTSIDER, &place::repo().join("qemu-testbed/scenario/via/cases.py"), SCRIPT)?;
     let run = as_user(&format!("python3 -S {SCRIPT} {dir} {cases}"));
-    cluster.sh(OUTSIDER, &format!("chmod a+r {SCRIPT} && {run}"))?;
-    clean(cluster)
+    cluster.sh(OUTSIDER, &format!("chmod a+r {SCRIPT} && {run}")).map(drop)
 }
 
 fn clean(cluster: &Cluster) -> Result<()> {
@@ -79,7 +83,7 @@ fn keys(cluster: &mut Cluster) -> Result<()> {
     exits(cluster, 1, &add, REFUSED)?;
     client(cluster, "ssh -n lab touch intruder", DENIED)?;
     client(cluster, "ssh -n -W node1:22 lab", SSH_FAILED)?;
-    client(cluster, "! clusterctl --via lab token create", 0)?;
+    run_cases(cluster, "~", "policy")?;
     client(cluster, "! clusterctl --via lab run --uid root -- touch ~/intruder", 0)?;
     let job = cluster.run_as_root(1, "-- sleep 100000")?;
     client(cluster, &format!("clusterctl --via lab job kill {job}"), DENIED)?;

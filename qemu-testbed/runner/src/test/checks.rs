@@ -1,6 +1,7 @@
 //! The checks that need no guest: formatting, lints, layering, unit tests and simulations.
 
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -14,6 +15,15 @@ use crate::process;
 
 /// All checks, in the order in which they run.
 pub(super) const NAMES: &[&str] = &["format", "lint", "lint-module", "scripts", "tidy", "unit"];
+
+/// The packages whose programs the tests of the directory transfer run.
+const TEST_PROGRAMS: [(&str, &str); 5] = [
+    ("git", "/usr/bin/git"),
+    ("make", "/usr/bin/make"),
+    ("cmake", "/usr/bin/cmake"),
+    ("ninja-build", "/usr/bin/ninja"),
+    ("python3", "/usr/bin/python3"),
+];
 
 /// Runs the selected checks that have no result yet.
 pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Result<()> {
@@ -32,7 +42,7 @@ pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Res
             "lint-module" => tally.note(name, None, started, lint_module(consent))?,
             "scripts" => tally.note(name, None, started, scripts::lint(consent))?,
             "tidy" => tally.note(name, None, started, tidy())?,
-            _ => tally.add(unit()?)?,
+            _ => tally.add(unit(consent)?)?,
         }
         tally.save()?;
     }
@@ -65,7 +75,10 @@ fn cargo(args: &[&str]) -> Result<()> {
 }
 
 /// Runs the workspace's tests, each of which counts as one case.
-fn unit() -> Result<Record> {
+fn unit(consent: Consent) -> Result<Record> {
+    for (package, program) in TEST_PROGRAMS {
+        host::require(package, || Path::new(program).exists(), consent)?;
+    }
     let started = Instant::now();
     let mut command = Command::new("cargo");
     command.current_dir(place::repo()).args(["test", "--workspace", "--no-fail-fast"]);
