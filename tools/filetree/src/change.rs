@@ -90,7 +90,8 @@ pub struct Change {
 pub enum Problem {
     /// Somebody else has changed the entry, and their version stays.
     Conflict,
-    /// The directory has entries that the changes do not remove, so it stays.
+    /// The directory has entries that the changes do not remove, so it stays. If something else
+    /// was to take its place, that is a conflict instead.
     NotEmpty,
     /// The file system refuses the change with this `errno`, and a retry would not help.
     Refused(i32),

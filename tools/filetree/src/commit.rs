@@ -97,8 +97,12 @@ impl<F: Fs> Commit<F> {
                     };
                     note(progress, &site.path, &step.path, verdict)?;
                 }
-                if progress.problems.contains_key(&step.path) {
-                    unplaced.extend(step.new.map(|it| it.identity));
+                if let Some((new, problem)) = step.new.zip(progress.problems.get_mut(&step.path)) {
+                    unplaced.insert(new.identity);
+                    // A caller may accept a directory that stays, but not a result that is missing.
+                    if *problem == Problem::NotEmpty {
+                        *problem = Problem::Conflict;
+                    }
                 }
             }
             site.unsynced.sync().context("sync", &site.path)?;

@@ -209,7 +209,7 @@ impl<'a, F: Fs> Planner<'a, F> {
             let is_removed =
                 |it| find(self.changes, &path.join(it)).is_some_and(|it| it.new == New::Removed);
             if !top.fs.list(&top.directory(path)?.handle)?.iter().all(is_removed) {
-                return Ok(Some(Problem::NotEmpty));
+                return Ok(Some(Problem::Conflict));
             }
         }
         Ok(None)

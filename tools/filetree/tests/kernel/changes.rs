@@ -216,6 +216,27 @@ fn a_conflict_stops_all_changes_or_is_set_aside() {
 }
 
 #[test]
+fn a_directory_with_other_entries_stays_and_blocks_its_successor() {
+    as_user(|rig| {
+        ["removed/mine", "replaced/mine"].into_iter().for_each(|it| rig.write(it, "mine"));
+        let mut transaction = rig.begin(Options::per_entry());
+        let changes = vec![
+            rig.change("removed", New::Removed),
+            rig.file(&mut transaction, "replaced", "job"),
+        ];
+        let problems = transaction.commit(changes).expect("committed").problems;
+        assert_eq!(
+            problems,
+            [("removed".into(), Problem::NotEmpty), ("replaced".into(), Problem::Conflict)]
+        );
+        assert_eq!(
+            [rig.read("replaced/mine"), rig.read(".holon-conflicts/1/replaced")],
+            ["mine", "job"]
+        );
+    });
+}
+
+#[test]
 fn of_two_transactions_at_once_the_second_has_a_conflict() {
     as_user(|rig| {
         rig.write("file", "old");
