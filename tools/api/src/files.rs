@@ -1,5 +1,7 @@
 //! The files that Holon keeps for a user, as `clusterctl files` lists, recovers and frees them.
 
+pub mod versions;
+
 use crate::arg::Arg;
 use crate::rows::List;
 use crate::{ApiError, Code};

@@ -95,6 +95,8 @@ pub enum Request {
         /// The absolute path of an empty or new directory, or `None` to discard the results.
         to: Option<Arg>,
     },
+    /// List, recover or free the files that are kept for the caller.
+    Files(crate::files::FilesRequest),
     /// Move a job's home.
     JobMove {
         /// The job.
@@ -474,6 +476,8 @@ pub enum Reply {
     Loan(crate::loan::LoanReply),
     /// To [`Request::Tenancy`], and to each further frame of its connection.
     Tenancy(crate::tenancy::TenancyReply),
+    /// To [`Request::Files`].
+    Files(crate::files::FilesReply),
     /// To [`Request::Volume`].
     Volume(crate::volume::VolumeReply),
     /// To [`Request::Events`]; with `follow`, many.

@@ -1,6 +1,7 @@
 //! The command line of `clusterctl`.
 
 mod checkpoint;
+pub mod files;
 mod job;
 pub mod key;
 mod lend;
@@ -231,6 +232,12 @@ pub enum Command {
     /// List, inspect and control jobs
     #[command(subcommand)]
     Job(JobCommand),
+    /// List, recover and free the files that Holon keeps for you
+    ///
+    /// These are the previous versions of files that a write-back, a rollback or --via has replaced
+    /// or removed, the results of jobs that were not written back, and the workspaces of --via.
+    #[command(subcommand)]
+    Files(files::FilesCommand),
     /// Manage the volumes of services
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
@@ -421,6 +428,9 @@ mod tests {
             "run -d --carry a --carry b --checkpoint-every 5m -- sim",
             "checkpoint sim --to sim.ckpt --stop",
             "restore sim.ckpt --check",
+            "files list -o json",
+            "files recover 3-1798826564 a b --to old",
+            "files free job-3 workspace-a --only-copy",
             "explain 3.17",
             "run --no-balance -- true",
             "balance -o json",

@@ -56,7 +56,7 @@ fn unreachable(error: &io::Error) -> ApiError {
             return ApiError::new(Code::NotReady, "cannot connect to holond", why)
                 .fix("as root, run `clusterctl init` or `clusterctl join TOKEN`");
         }
-        io::ErrorKind::NotFound if !Path::new("/etc/holon").exists() => {
+        io::ErrorKind::NotFound if !is_node() => {
             let why = "it is not running, because this machine is not a node";
             return ApiError::new(Code::NotReady, "cannot connect to holond", why)
                 .fix("to use a cluster from here, add `--via USER@NODE`");
@@ -68,6 +68,11 @@ fn unreachable(error: &io::Error) -> ApiError {
     };
     ApiError::new(Code::NotReady, "cannot connect to holond", why)
         .fix("start it with `systemctl start holond`; its log is `journalctl -u holond`")
+}
+
+/// Whether holond is installed on this machine.
+pub(crate) fn is_node() -> bool {
+    Path::new("/etc/holon").exists()
 }
 
 /// Whether holond is installed, but has no configuration.

@@ -44,6 +44,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
             }
         }
         Command::Job(command) => return job::run(args, command),
+        Command::Files(it) => return crate::files::run(args, it),
         Command::Migrate { process, to } => crate::migrate::run(args, *process, to)?,
         Command::Checkpoint(it) => crate::checkpoint::save(args, it)?,
         Command::Restore(it) => crate::checkpoint::restore(args, it)?,

@@ -3,9 +3,11 @@
 
 mod connection;
 mod export;
+mod files;
 mod policy;
 mod relay;
 mod spec;
 mod workspace;
 
 pub(crate) use connection::run;
+pub(crate) use workspace::Area;

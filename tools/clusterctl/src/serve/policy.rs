@@ -46,6 +46,7 @@ pub(super) fn check_request(grant: &Grant, request: &Request) -> Result<(), ApiE
         | Request::JobLogs { .. }
         | Request::JobWait { .. }
         | Request::JobFetch { to: None, .. }
+        | Request::Files(_)
         | Request::JobMove { .. }
         | Request::JobKill { .. }
         | Request::Checkpoint(_)
@@ -90,6 +91,14 @@ mod tests {
         let store = Grant { store: Some(1), ..Grant::default() };
         assert_eq!(services(&store), [Service::Store]);
         assert_eq!(allowed(store), [false; 4]);
+    }
+
+    #[test]
+    fn only_a_borrower_reaches_the_kept_files() {
+        let request = Request::Files(holon_api::files::FilesRequest::List);
+        assert!(check_request(&Grant { borrow: true, ..Grant::default() }, &request).is_ok());
+        let others = Grant { lend: true, store: Some(1), ..Grant::default() };
+        assert!(check_request(&others, &request).is_err());
     }
 
     #[test]

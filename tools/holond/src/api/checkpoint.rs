@@ -49,7 +49,13 @@ pub(super) fn serve(
             let is_homeless = record.state.is_over() && !api.cluster.is_up(record.home);
             let slot = if is_homeless { api.node.own() } else { record.home };
             let calls = (&RollBack { job }, &GetHomeProgress { job });
-            progress::call(api, connection, slot, calls, &what).map(Reply::Checkpoint)
+            let restored = progress::call(api, connection, slot, calls, &what)?;
+            let carried = api.cluster.job(job).into_iter().flat_map(|it| it.carried);
+            let is_new = |it: &Carried| record.carried.iter().all(|old| old.changes != it.changes);
+            for line in carried.filter(is_new).filter_map(|it| it.changes_note()) {
+                let _ = connection.send(&Reply::Progress { line });
+            }
+            Ok(Reply::Checkpoint(restored))
         }
         CheckpointRequest::Export { job, stop, reset_connections } => {
             export(api, connection, caller, (job, stop, reset_connections), file?)

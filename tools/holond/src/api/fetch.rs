@@ -39,7 +39,7 @@ pub(super) fn serve(
     note.map(|note| Reply::Done { note }).map_err(|error| ApiError { what, ..error })
 }
 
-fn has_ended(record: &JobRecord) -> bool {
+pub(super) fn has_ended(record: &JobRecord) -> bool {
     matches!(record.state, JobState::Ended | JobState::Lost)
 }
 
@@ -51,7 +51,7 @@ fn nothing_kept(record: &JobRecord) -> ApiError {
     ApiError::new(Code::NotFound, "", why).fix(format!("see `clusterctl job show {}`", record.job))
 }
 
-fn discard(api: &Api, record: &JobRecord) -> Result<String, ApiError> {
+pub(super) fn discard(api: &Api, record: &JobRecord) -> Result<String, ApiError> {
     if !has_ended(record) {
         return Err(ApiError::new(Code::Refused, "", "it has not ended")
             .fix(format!("end it with `clusterctl job kill {}`", record.job)));

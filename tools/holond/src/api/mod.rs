@@ -5,6 +5,7 @@ mod checkpoint;
 mod drain;
 pub(crate) mod events;
 mod fetch;
+mod files;
 mod follow;
 pub(crate) mod hidepid;
 mod jobs;
@@ -58,6 +59,7 @@ impl Api {
             members: members.clone(),
         });
         events::register(&api.cluster);
+        files::register(&api);
         api
     }
 }

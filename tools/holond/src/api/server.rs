@@ -124,6 +124,7 @@ fn answer(
         }
         Request::JobWait { job, warn } => wait(api, connection, caller, job, warn)?,
         Request::JobFetch { job, to } => super::fetch::serve(api, connection, caller, job, to)?,
+        Request::Files(it) => Reply::Files(super::files::serve(api, connection, caller, it)?),
         Request::JobMove { job, to, dry_run, reset_connections } => {
             jobs::move_home(api, connection, caller, job, (&to, dry_run, reset_connections))?
         }
@@ -187,6 +188,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::Cordon { .. }
             | Request::Undrain { .. }
             | Request::JobFetch { .. }
+            | Request::Files(_)
             | Request::JobLogs { .. }
             | Request::JobMove { .. }
             | Request::Checkpoint(_)
