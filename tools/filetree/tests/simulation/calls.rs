@@ -2,6 +2,7 @@
 
 use crate::disk::{Disk, Extended, Id, Inode, PAGE, ROOT};
 use crate::machine::{Class, Machine, Process};
+use crate::planted::Planted;
 use holon_filetree::fs::{Access, At, Bug, Rename};
 use holon_filetree::{Fs, Kind, Stat, Time};
 use rustix::io::Errno;
@@ -45,10 +46,6 @@ fn require(condition: bool, error: Errno) -> Result<()> {
 
 fn is_directory(disk: &Disk, id: Id) -> bool {
     disk.inodes[id].kind == Kind::Directory
-}
-
-fn contains(disk: &Disk, outer: Id, inner: Id) -> bool {
-    outer == inner || disk.inodes[outer].cached.entries.iter().any(|it| contains(disk, it.1, inner))
 }
 
 impl Process {
@@ -153,6 +150,9 @@ impl Process {
         let error = result.as_ref().err().and_then(Errno::from_io_error);
         require(error != Some(Errno::SRCH), Errno::SRCH)?;
         let mut disk = self.disk();
+        if self.machine.bug.is_some_and(|it| it.skips_sync(&disk, handle.id, is_whole)) {
+            return Ok(());
+        }
         let volume = disk.inodes[handle.id].volume;
         if error.is_some() {
             let chosen = |id, it: &Inode| id == handle.id || is_whole && it.volume == volume;
@@ -258,8 +258,8 @@ impl Fs for Process {
         require(how != Rename::NoReplace || target.is_none(), Errno::EXIST)?;
         let is_exchange = how == Rename::Exchange;
         require(!is_exchange || target.is_some(), Errno::NOENT)?;
-        require(!contains(&disk, source, to.0.id), Errno::INVAL)?;
-        let is_above = target.is_some_and(|it| contains(&disk, it, from.0.id));
+        require(!disk.contains(source, to.0.id), Errno::INVAL)?;
+        let is_above = target.is_some_and(|it| disk.contains(it, from.0.id));
         require(!is_above, if is_exchange { Errno::INVAL } else { Errno::NOTEMPTY })?;
         if target == Some(source) {
             return Ok(());
@@ -430,6 +430,6 @@ impl Fs for Process {
     }
 
     fn has_bug(&self, bug: Bug) -> bool {
-        self.machine.bug == Some(bug)
+        self.machine.bug == Some(Planted::Library(bug))
     }
 }

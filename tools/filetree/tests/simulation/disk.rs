@@ -122,11 +122,7 @@ impl Inode {
     }
 
     fn soil(&mut self, start: usize, end: usize) {
-        for page in start / PAGE..end.div_ceil(PAGE) {
-            if !self.dirty.contains(&page) {
-                self.dirty.push(page);
-            }
-        }
+        self.dirty.extend(start / PAGE..end.div_ceil(PAGE));
     }
 
     pub(crate) fn set_len(&mut self, len: usize) {
@@ -139,7 +135,8 @@ impl Inode {
 
     pub(crate) fn write(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
-        self.set_len(end.max(self.cached.bytes.len()));
+        self.set_len(offset.max(self.cached.bytes.len()));
+        self.cached.bytes.resize(end.max(self.cached.bytes.len()), 0);
         self.cached.bytes[offset..end].copy_from_slice(bytes);
         self.soil(offset, end);
     }
@@ -149,6 +146,8 @@ impl Inode {
     fn write_pages(&mut self, len: usize, mut succeeds: impl FnMut() -> bool) {
         self.stored.bytes.resize(len, 0);
         let len = len.min(self.cached.bytes.len());
+        self.dirty.sort_unstable();
+        self.dirty.dedup();
         for page in self.dirty.drain(..).filter(|_| succeeds()) {
             let range = (page * PAGE).min(len)..(page * PAGE + PAGE).min(len);
             self.stored.bytes[range.clone()].copy_from_slice(&self.cached.bytes[range]);
@@ -205,12 +204,12 @@ impl Disk {
         disk
     }
 
-    /// Mounts an empty file system on a new entry of the root directory.
-    pub(crate) fn mount(&mut self, name: &str, features: Features, uid: u32) {
+    /// Mounts an empty file system on a new entry of a directory.
+    pub(crate) fn mount(&mut self, parent: Id, name: &str, features: Features, uid: u32) {
         self.volumes.push(Volume { features, errors: Errors::default() });
         let id = self.allocate(self.volumes.len() - 1, Kind::Directory, 0o700, uid);
-        self.edit(vec![(ROOT, OsStr::new(name).into(), Some(id))], None);
-        self.sync(ROOT);
+        self.edit(vec![(parent, OsStr::new(name).into(), Some(id))], None);
+        self.sync(parent);
     }
 
     pub(crate) fn features(&self, id: Id) -> Features {
@@ -263,6 +262,12 @@ impl Disk {
             is_locked: false,
         });
         self.inodes.len() - 1
+    }
+
+    /// Whether `inner` is `outer` or lies below it.
+    pub(crate) fn contains(&self, outer: Id, inner: Id) -> bool {
+        outer == inner
+            || self.inodes[outer].cached.entries.iter().any(|it| self.contains(it.1, inner))
     }
 
     pub(crate) fn lookup(&self, directory: Id, name: &OsStr) -> Option<Id> {

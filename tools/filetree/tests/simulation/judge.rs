@@ -138,7 +138,13 @@ impl Judge<'_> {
                 continue;
             }
             if !has_problem(outcome, path) {
-                promise!(Delivered, found == new, "/{path} is {found:?} after {outcome:?}");
+                // Recovery also locks a read-only directory again that the cleanup had to open.
+                let is_unlocked = outcome.leftover.is_some()
+                    && tree.is_directory(path)
+                    && found
+                        == new.map(|it| Version { mode: it.mode | 0o700, ..it.clone() }).as_ref();
+                let is_new = found == new || is_unlocked;
+                promise!(Delivered, is_new, "/{path} is {found:?} after {outcome:?}");
             } else if let Some(new) = new.filter(|it| sets_aside && it.kind == Kind::File) {
                 let found = aside.as_ref().and_then(|it| it.version(path));
                 let is_there = found.is_some_and(|it| it.bytes == new.bytes);

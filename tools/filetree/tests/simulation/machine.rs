@@ -1,7 +1,7 @@
 //! A simulated machine, and the faults that it injects into system calls.
 
 use crate::disk::{Disk, Id};
-use holon_filetree::fs::Bug;
+use crate::planted::Planted;
 use holon_simkit::Rng;
 use rustix::io::Errno;
 use std::cell::{Cell, RefCell, RefMut};
@@ -70,7 +70,7 @@ pub(crate) struct Machine {
     pub(crate) rng: RefCell<Rng>,
     faults: RefCell<Faults>,
     other_program: RefCell<Option<Box<dyn FnMut()>>>,
-    pub(crate) bug: Option<Bug>,
+    pub(crate) bug: Option<Planted>,
     pub(crate) is_traced: Cell<bool>,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts a process on a new machine.
-    pub(crate) fn boot(disk: Disk, uid: u32, seed: u64, bug: Option<Bug>) -> Self {
+    pub(crate) fn boot(disk: Disk, uid: u32, seed: u64, bug: Option<Planted>) -> Self {
         let machine = Rc::new(Machine {
             disk: disk.into(),
             rng: Rng::new(seed).into(),

@@ -9,6 +9,7 @@ mod disk;
 mod fidelity;
 mod judge;
 mod machine;
+mod planted;
 mod program;
 mod scenario;
 mod tree;
@@ -17,6 +18,8 @@ mod user;
 
 use holon_filetree::fs::Bug;
 use judge::Promise;
+use planted::Planted;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use trial::{sweep, Coverage};
 
 const QUICK_SEEDS: u64 = 100;
@@ -46,7 +49,8 @@ fn a_batch_of_seeds_keeps_the_promises() {
     let mut coverage = Coverage::default();
     let mut failures = 0;
     for seed in first..first + count {
-        if let Err(failure) = sweep(seed, None, &mut coverage) {
+        let result = catch_unwind(AssertUnwindSafe(|| sweep(seed, None, &mut coverage)));
+        if let Err(failure) = result.unwrap_or_else(|_| panic!("seed {seed} has panicked")) {
             if count == 1 {
                 failure.explain();
             }
@@ -63,13 +67,17 @@ fn a_batch_of_seeds_keeps_the_promises() {
 #[test]
 fn every_planted_bug_is_found() {
     for (bug, promise) in [
-        (Bug::TrustFailedSync, Promise::Delivered),
-        (Bug::DestroyFirst, Promise::OldOrNew),
-        (Bug::ForgetWithheld, Promise::Delivered),
-        (Bug::ForgetWithheld, Promise::NoLoss),
-        (Bug::UnsyncedData, Promise::OldOrNew),
-        (Bug::IgnoreRace, Promise::NoLoss),
-        (Bug::UnsyncedKeep, Promise::NoLoss),
+        (Planted::Library(Bug::TrustFailedSync), Promise::Delivered),
+        (Planted::Library(Bug::DestroyFirst), Promise::OldOrNew),
+        (Planted::Library(Bug::ForgetWithheld), Promise::Delivered),
+        (Planted::Library(Bug::ForgetWithheld), Promise::NoLoss),
+        (Planted::Library(Bug::UnsyncedData), Promise::OldOrNew),
+        (Planted::Library(Bug::IgnoreRace), Promise::NoLoss),
+        (Planted::Library(Bug::UnsyncedKeep), Promise::NoLoss),
+        (Planted::UnsyncedJournal, Promise::Completes),
+        (Planted::UnsyncedStoreNames, Promise::NoLoss),
+        (Planted::UnsyncedTopNames, Promise::Delivered),
+        (Planted::UnsyncedVolume, Promise::Delivered),
     ] {
         let with = |seed, bug| sweep(seed, bug, &mut Coverage::default());
         let mut failures = (0..500).filter_map(|seed| with(seed, Some(bug)).err());

@@ -2,7 +2,7 @@
 
 use crate::calls::Handle;
 use crate::machine::Process;
-use crate::tree::{is_within, join, resolve, Tree, TOP};
+use crate::tree::{is_within, join, resolve, Tree, MOUNT, TOP};
 use holon_filetree::fs::{Access, Rename};
 use holon_filetree::{Fs, Kind};
 use holon_simkit::Rng;
@@ -85,7 +85,7 @@ impl Program {
             None => creates,
             Some(Kind::Symlink) if action == Mode => false,
             Some(Kind::Directory) if matches!(action, Mode | Action::Extended) => true,
-            _ if path.is_empty() => false,
+            _ if path.is_empty() || *path == MOUNT => false,
             Some(kind) => {
                 creates
                     || kind == Kind::File

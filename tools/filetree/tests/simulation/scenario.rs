@@ -1,9 +1,9 @@
 //! What a seed draws: the file systems, a tree, and what a job has made of its copy.
 
-use crate::disk::{Disk, Features, Id};
+use crate::disk::{Disk, Features, Id, ROOT};
 use crate::machine::Process;
 use crate::program::{parent, Action, Program};
-use crate::tree::{join, Tree, OUTSIDE, TOP};
+use crate::tree::{is_within, join, resolve, Tree, MOUNT, OUTSIDE, TOP};
 use holon_filetree::{Fs, Kind, Options};
 use holon_simkit::Rng;
 use std::collections::BTreeSet;
@@ -47,12 +47,16 @@ fn populate(rng: &mut Rng, features: Features, uid: u32) -> Disk {
     let mut disk = Disk::new(features, uid);
     let has_var = !rng.one_in(3);
     if has_var {
-        disk.mount("var", Features::EXT4, uid);
+        disk.mount(ROOT, "var", Features::EXT4, uid);
     }
     let fs = Process::boot(disk, uid, 0, None).observer();
     let root = fs.root().expect("the root");
     for path in [TOP, OUTSIDE].into_iter().chain((!has_var).then_some("/var")) {
         fs.make_directory((&root, path[1..].as_ref())).expect("a directory");
+    }
+    if rng.one_in(6) {
+        let top = resolve(&fs.disk(), TOP).expect("the top");
+        fs.disk().mount(top, MOUNT, features, uid);
     }
     let mut program = Program::new('b', rng.draw());
     for _ in 0..rng.between(2, 9) {
@@ -61,7 +65,8 @@ fn populate(rng: &mut Rng, features: Features, uid: u32) -> Disk {
     }
     let tree = Tree::of(&fs.disk(), TOP);
     for (path, node) in &tree.nodes {
-        if node.stat.kind == Kind::File && features.links && rng.one_in(3) {
+        let can_link = features.links && !is_within(path, MOUNT);
+        if node.stat.kind == Kind::File && can_link && rng.one_in(3) {
             let (from, to) = (join(TOP, path), join(OUTSIDE, &path.replace('/', "-")));
             let [from, to] = [&from, &to].map(|it| parent(&fs, it).expect("a parent"));
             fs.link((&from.0, from.1), (&to.0, to.1)).expect("a link");
@@ -69,7 +74,7 @@ fn populate(rng: &mut Rng, features: Features, uid: u32) -> Disk {
     }
     drop(root);
     let mut disk = fs.disk().clone();
-    disk.sync_volume(0);
+    (0..disk.volumes.len()).for_each(|it| disk.sync_volume(it));
     disk
 }
 

@@ -6,6 +6,8 @@ use holon_filetree::{Kind, Stat, Time};
 use std::collections::BTreeMap;
 
 pub(crate) const TOP: &str = "/top";
+/// The name in the top at which another file system may be mounted.
+pub(crate) const MOUNT: &str = "m";
 /// It has hard links to files of the top.
 pub(crate) const OUTSIDE: &str = "/outside";
 pub(crate) const STORE: &str = "/var/kept";

@@ -3,20 +3,20 @@
 use crate::caller::{deliver, recover};
 use crate::judge::{succeeds, Broken, Judge, Verdict};
 use crate::machine::{Fault, Injection, Process};
+use crate::planted::Planted;
 use crate::scenario::Scenario;
 use crate::user::User;
-use holon_filetree::fs::Bug;
 use holon_filetree::{Outcome, Problem};
 use holon_simkit::Rng;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-const FAULTS: [Fault; 12] = {
+const FAULTS: [Fault; 16] = {
     use Fault::{Full, Kill, LostWrite, PowerCut, Race, ReadError, WriteError};
     [
         PowerCut, PowerCut, PowerCut, Kill, Kill, WriteError, WriteError, Full, LostWrite,
-        ReadError, Race, Race,
+        ReadError, Race, Race, PowerCut, Kill, Full, LostWrite,
     ]
 };
 
@@ -50,7 +50,7 @@ impl<'a> Trial<'a> {
     fn new(
         scenario: &'a Scenario,
         step: usize,
-        bug: Option<Bug>,
+        bug: Option<Planted>,
         coverage: &'a mut Coverage,
     ) -> Self {
         let mut rng = Rng::new(!scenario.seed);
@@ -186,7 +186,11 @@ impl std::fmt::Display for Failure {
 }
 
 /// Draws a scenario and a kind of fault, and injects that at each call that it can meet.
-pub(crate) fn sweep(seed: u64, bug: Option<Bug>, coverage: &mut Coverage) -> Result<(), Failure> {
+pub(crate) fn sweep(
+    seed: u64,
+    bug: Option<Planted>,
+    coverage: &mut Coverage,
+) -> Result<(), Failure> {
     let scenario = Scenario::draw(seed);
     let fault = FAULTS[(seed % FAULTS.len() as u64) as usize];
     for step in 0.. {
