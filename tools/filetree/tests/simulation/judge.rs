@@ -26,7 +26,7 @@ pub(crate) enum Promise {
     Completes,
     /// Other entries, and outside hard links to replaced files, stay as they are.
     Untouched,
-    /// A renamed or edited file keeps its inode, and hard links stay links.
+    /// A file that is either renamed or edited keeps its inode, and hard links stay links.
     SameInode,
     /// The store has at most one version of each entry.
     OneBackup,
@@ -190,8 +190,10 @@ impl Judge<'_> {
         }
         let files = || wanted.nodes.iter().filter(|it| is_due(&it.0) && !it.1.stat.is_directory());
         for (path, new) in files().filter(|_| features.links) {
-            // What may have to be set aside is staged whole, in a new inode.
-            let is_kept = |old: &Version| !options.sets_aside || old.bytes == new.version.bytes;
+            // Changed content needs a new inode to get a new name, or to be set aside whole.
+            let is_renamed = files().any(|(at, it)| it.id == new.id && base.id(at) != Some(it.id));
+            let is_in_place = !options.sets_aside && !is_renamed;
+            let is_kept = |old: &Version| is_in_place || old.bytes == new.version.bytes;
             let is_old = base.nodes.values().any(|it| it.id == new.id && is_kept(&it.version));
             promise!(SameInode, !is_old || tree.id(path) == Some(new.id), "/{path} is a copy");
             for (other, it) in files() {
