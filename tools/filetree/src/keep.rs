@@ -53,7 +53,9 @@ impl<F: Fs> Commit<F> {
         for step in self.journal.moves.iter().chain(self.journal.covers()) {
             if let Some(it) = self.version(step.area, step.slot_name(), &step.path)? {
                 let is_raced = !step.old.is_some_and(|old| it.stat.is_like(&old));
-                if self.is_own(step, &it)? {
+                // Attributes may have been set through another name of the new inode.
+                let is_new = step.new.is_some_and(|new| new.identity == it.stat.identity);
+                if self.is_own(step, &it)? || is_new && has_name(step.area, &it.stat) {
                     let is_wanted = self.journal.sets_aside && problems.contains_key(&step.path);
                     unplaced.extend((is_wanted && !it.stat.is_directory()).then_some(it));
                 } else if !(has_name(step.area, &it.stat)
