@@ -60,8 +60,8 @@ pub(crate) struct Writes(Box<Lookup>);
 type Lookup = dyn Fn(&Path, Time) -> Author + Send + Sync;
 
 impl Writes {
-    /// Who has changed an entry that differs from the checkpoint. `changed` is its ctime, or that of
-    /// its nearest ancestor if it is missing.
+    /// Who has changed an entry that differs from the checkpoint. `changed` is its ctime, or that
+    /// of its nearest ancestor if it is missing.
     pub(crate) fn of(&self, relative: &Path, changed: (i64, i64)) -> Author {
         (self.0)(relative, changed.0.saturating_mul(SECOND).saturating_add(changed.1))
     }

@@ -221,8 +221,8 @@ impl History {
         push_limited(&mut self.head.marks, (number, self.head.floor), MARKS_MAX);
     }
 
-    /// The time of a checkpoint that was begun at `taken`. It has no mark if it was taken on another
-    /// node, and then an earlier attempt here may have had its number.
+    /// The time of a checkpoint that was begun at `taken`. It has no mark if it was taken on
+    /// another node, and then an earlier attempt here may have had its number.
     pub(super) fn time_of(&self, number: u64, taken: Time) -> Time {
         let mark = self.head.marks.iter().find(|it| it.0 == number);
         mark.map_or(taken, |(_, time)| taken.max(*time))
