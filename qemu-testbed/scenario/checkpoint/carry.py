@@ -90,7 +90,7 @@ def finish(job, status=0):
 
 def is_delivered(said):
     """The second half replaces and removes files of the first, and nothing else is reported."""
-    report = r"[^;]* a write-back replaced \d+ files and removed \d+ files \(parts/[^;]*; [^;]*"
+    report = r"[^;]* a write-back replaced \d+ files? and removed 4 files \(parts/[^;]*; [^;]*"
     assert re.fullmatch(report, said) and "clusterctl files recover" in said, said
 
 

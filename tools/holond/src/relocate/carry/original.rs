@@ -156,7 +156,7 @@ impl Original {
         remove_all(leftovers)
     }
 
-    /// Notes the present state, except for files that have changed after a boot which ended the job.
+    /// Notes the present state, except for files that have changed after a crash and a boot.
     fn assume_baseline(&mut self) -> Result<()> {
         let mut original = Listing::new();
         if !self.is_partial {

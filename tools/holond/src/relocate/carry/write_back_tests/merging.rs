@@ -279,7 +279,8 @@ fn a_checkpoint_from_before_the_departure_is_the_ancestor() {
     let reader = bench.checkpoint(|it| it.is_partial = true);
     bench.it.cluster.change_job(JOB, |it| it.checkpoints.last = Some(first_checkpoint()));
     bench.leave("echo 2 | tee state thesis");
-    assert!(bench.roll_back(&reader, Some(Writes::fixed(&[("state", Author::Job)], Author::Other))));
+    let writes = Writes::fixed(&[("state", Author::Job)], Author::Other);
+    assert!(bench.roll_back(&reader, Some(writes)));
     assert_eq!((bench.end(), bench.files()), (None, "state:1 thesis:2".into()));
 }
 
