@@ -1,6 +1,7 @@
 //! `--via` and `serve`, with stand-ins for ssh and for the daemon.
 
 use holon_api::arg::Arg;
+use holon_api::files::{FilesReply, FilesRequest};
 use holon_api::frame::{Connection, Frame};
 use holon_api::request::{Reply, Request, RunInput, RunSpec};
 use holon_api::rows::{JobRow, List};
@@ -65,10 +66,21 @@ fn answer(client: &Connection) {
         (Request::Run(spec), None) => run(client, &spec),
         (Request::JobList { .. }, _) => Reply::Jobs(List::new("JobList", Vec::<JobRow>::new())),
         (Request::JobWait { .. }, _) => Reply::Exited { status: 0, note: None, again: false },
+        (Request::Files(request), _) => Reply::Files(files(&request)),
         (Request::Checkpoint(_), Some(file)) => checkpoint(file),
         other => panic!("unexpected: {other:?}"),
     };
     let _ = client.send(&reply);
+}
+
+/// Lists nothing, and recovers one file.
+fn files(request: &FilesRequest) -> FilesReply {
+    let FilesRequest::Recover { to: Some(to), is_local: true, .. } = request else {
+        return FilesReply::Kept(List::new("KeptList", Vec::new()));
+    };
+    let touched = unprivileged("touch").arg("old").current_dir(to.to_lossy()).status();
+    assert!(touched.expect("started").success());
+    FilesReply::Done { note: String::new() }
 }
 
 /// Fills an empty file, or reports the content of another.
@@ -170,6 +182,19 @@ fn a_job_that_sees_another_path_says_so() {
 #[test]
 fn a_detached_job_that_cannot_move_says_so() {
     assert!(play("via run -d -- true 2>&1").contains("without --portable"));
+}
+
+#[test]
+fn a_workspace_is_freed_only_once_its_results_are_recovered() {
+    let script = "via run -d -- touch result >&2; id=$(via files list | grep -o '^workspace-[^ ]*')
+        via files free $id || echo $?; via files recover $id >&2; via files free $id >&2
+        ls; via files list | grep -c ^workspace- || true";
+    assert_eq!(play(script), "5\nresult\n0\n");
+}
+
+#[test]
+fn the_clusters_kept_versions_are_recovered_to_the_client() {
+    assert_eq!(play("via files recover 1 --to copy >&2; ls copy"), "old\n");
 }
 
 #[test]

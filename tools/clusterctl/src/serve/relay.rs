@@ -27,6 +27,7 @@ pub(super) fn serve(client: &Connection, grant: &Grant, area: &Area) -> Result<(
         client.send(&Reply::Progress { line }).map_err(failed)?;
     }
     let file = match request {
+        Request::Files(request) => return super::files::serve(client, area, request),
         Request::Checkpoint(CheckpointRequest::Export { job, stop, reset_connections }) => {
             return export::serve(client, area, job, stop, reset_connections)
         }

@@ -38,6 +38,8 @@ pub(crate) fn intercept(args: &Args) -> Result<Option<u8>, ApiError> {
         Command::Job(JobCommand::Fetch { job, dir, .. }) => {
             fetch(args, connect()?, job::number(args, job)?, dir.as_deref()).map(Some)
         }
+        // It connects only if it needs to.
+        Command::Files(_) => Ok(None),
         Command::Status
         | Command::Ps { .. }
         | Command::Top(_)
