@@ -93,7 +93,7 @@ impl JobRecord {
 /// this call has done so.
 pub(crate) fn confirm(cluster: &Arc<Cluster>, job: u32) -> Option<JobRecord> {
     let seen = cluster.job(job).filter(JobRecord::is_unconfirmed)?;
-    let is_final = match cluster.has_quorum() {
+    let is_final = match cluster.has_quorum() && !is_unrivalled(cluster, &seen) {
         true => takeover::is_accepted(cluster, &seen),
         false => !cluster.others_may_decide(None) && store::commit(cluster).is_ok(),
     };
@@ -102,6 +102,14 @@ pub(crate) fn confirm(cluster: &Arc<Cluster>, job: u32) -> Option<JobRecord> {
         return None;
     }
     change_unconfirmed(cluster, &seen, |it| it.ending.unconfirmed_run = None)
+}
+
+/// Whether no takeover can compete with the exit of a command on this home. In a cluster of two,
+/// none begins without the home's consent, so the exit need not wait for the other daemon.
+fn is_unrivalled(cluster: &Cluster, seen: &JobRecord) -> bool {
+    let own = cluster.node.own();
+    (seen.home, seen.state) == (own, JobState::Finishing)
+        && !cluster.state().membership.others_may_decide(&[own], &[])
 }
 
 /// A node other than the home may have ended the job without knowing of its last checkpoint, for
@@ -138,6 +146,26 @@ mod tests {
     use super::*;
     use crate::cluster::carried::Carried;
     use crate::cluster::record::tests::record;
+    use crate::daemon::tests::daemon_storing_in;
+    use crate::rpc::CallError;
+
+    #[test]
+    fn an_exit_waits_for_silent_daemons_only_if_they_could_restart_the_job() {
+        for (count, is_confirmed) in [(1, true), (2, true), (3, false)] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let cluster = daemon_storing_in(directory.path(), count, 0).cluster.clone();
+            let peers = |_: u32, _: &[u8], _: &[u8]| Err(CallError::TimedOut);
+            assert!(cluster.fake_peers.set(Box::new(peers)).is_ok());
+            for slot in 1..count {
+                cluster.state().peer_up(slot);
+            }
+            let mut job = JobRecord { state: JobState::Finishing, ..record(3, 0) };
+            job.restart = Restart::Exec;
+            job.require_confirmation();
+            cluster.state().jobs.merge(job);
+            assert_eq!(confirm(&cluster, 3).is_some(), is_confirmed, "{count} nodes");
+        }
+    }
 
     #[test]
     fn incomplete_results_are_no_success() {
