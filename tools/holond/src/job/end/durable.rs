@@ -5,14 +5,23 @@ use crate::host::{mounts, rights};
 use crate::job::carried::Place;
 use crate::job::{held_log, Jobs};
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::sync::{Arc, Weak};
 
 /// The kernel does not report a write error to a descriptor that is opened after another one has
 /// seen it. This is held from the sync until the record has the error, so no thread can miss both.
-static SYNCING: Mutex<()> = Mutex::new(());
+/// Each job has its own, because a sync can wait for a file server indefinitely.
+fn sync_lock(job: u32) -> Arc<Mutex<()>> {
+    static LOCKS: Mutex<BTreeMap<u32, Weak<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let mut all = LOCKS.lock();
+    all.retain(|_, it| it.strong_count() > 0);
+    let lock = all.get(&job).and_then(Weak::upgrade).unwrap_or_default();
+    all.insert(job, Arc::downgrade(&lock));
+    lock
+}
 
 /// Syncs what a run of this home has written. An error stays in its record, because a second
 /// attempt would find clean pages and succeed.
@@ -25,7 +34,8 @@ pub(super) fn sync(jobs: &Jobs, record: &JobRecord) {
     let mut devices = HashSet::new();
     let mut directories = directories(jobs, record);
     directories.retain(|it| it.metadata().ok().is_none_or(|it| devices.insert(it.dev())));
-    let _syncing = SYNCING.lock();
+    let lock = sync_lock(record.job);
+    let _syncing = lock.lock();
     let synced = directories.iter().map(|it| nix::unistd::syncfs(it).map_err(io::Error::from));
     let results = synced.chain(log.flatten().map(|it| it.sync_data()));
     if let Some(error) = results.fold(None, |first, it| first.or(it.err())) {
@@ -68,4 +78,16 @@ fn local_disks() -> Vec<File> {
         File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path).ok()
     };
     mounts::table_of("self").into_iter().flatten().filter(is_disk).filter_map(open).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sync_that_hangs_holds_up_only_its_own_job() {
+        let lock = sync_lock(910_001);
+        let _syncing = lock.lock();
+        assert!(sync_lock(910_001).is_locked() && !sync_lock(910_002).is_locked());
+    }
 }
