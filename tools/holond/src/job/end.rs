@@ -453,7 +453,12 @@ pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
         }
         return;
     }
-    if !matches!(record.state, JobState::Ended | JobState::Lost) {
+    if record.state == JobState::Ended {
+        // It has ended during the request, and its status may have been reported.
+        report::confirm(jobs, job, None);
+        return;
+    }
+    if record.state != JobState::Lost {
         record.require_confirmation();
     }
     record.state = JobState::Ended;
@@ -523,6 +528,16 @@ mod tests {
         assert!(!note_end(&mut record, JobState::Fenced, |_| ()));
         record.require_confirmation();
         assert!(note_end(&mut record, JobState::Fenced, |_| ()) && record.runs_again());
+    }
+
+    #[test]
+    fn a_late_kill_leaves_the_status_alone() {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        let mut ended = crate::cluster::record::tests::record(3, 0);
+        (ended.state, ended.status) = (JobState::Ended, Some(0));
+        jobs.cluster.state().jobs.merge(ended);
+        killed(&jobs, 3);
+        assert_eq!(jobs.cluster.job(3).and_then(|it| it.status), Some(0));
     }
 
     #[test]
