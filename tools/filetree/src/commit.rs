@@ -89,7 +89,8 @@ impl<F: Fs> Commit<F> {
         let mut unplaced = HashSet::new();
         for round in journal.moves.chunk_by(|a, b| a.round == b.round) {
             for step in round {
-                let is_needed = |old: Stat| step.new.is_none() && unplaced.contains(&old.identity);
+                let is_needed =
+                    |old: Stat| step.new.is_none() && unplaced.contains(&(step.area, old.identity));
                 if !progress.problems.contains_key(&step.path) {
                     let verdict = match step.old.is_some_and(is_needed) {
                         true => CONFLICT,
@@ -98,7 +99,7 @@ impl<F: Fs> Commit<F> {
                     note(progress, &site.path, &step.path, verdict)?;
                 }
                 if let Some((new, problem)) = step.new.zip(progress.problems.get_mut(&step.path)) {
-                    unplaced.insert(new.identity);
+                    unplaced.insert((step.area, new.identity));
                     // A caller may accept a directory that stays, but not a result that is missing.
                     if *problem == Problem::NotEmpty {
                         *problem = Problem::Conflict;
@@ -144,7 +145,7 @@ impl<F: Fs> Commit<F> {
         let Self { site, journal, progress } = self;
         let covered: HashSet<_> = progress.covered.iter().copied().collect();
         for step in journal.covers().filter(|it| covered.contains(&it.slot)) {
-            let verdict = swap::run(site, &step.reversed());
+            let verdict = swap::reverse(site, step);
             note(progress, &site.path, &step.path, verdict)?;
         }
         for it in journal.descriptions.iter().rev() {

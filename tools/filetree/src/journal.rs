@@ -38,10 +38,6 @@ impl Move {
     pub(crate) fn spare_name(&self) -> String {
         format!("s{}", self.slot)
     }
-
-    pub(crate) fn reversed(&self) -> Self {
-        Self { old: self.new, new: self.old, ..self.clone() }
-    }
 }
 
 /// Changes the content of an inode in place.

@@ -11,6 +11,7 @@ use crate::names::{self, CONFLICTS, STAGING_PREFIX};
 use crate::tree::{found, is_any, rename_new, Tree};
 use crate::unsynced::Unsynced;
 use rustix::io::Errno;
+use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,6 +47,8 @@ impl<F: Fs> Commit<F> {
             let present = placed.get(&(area, stat.identity)).map(|it| self.site.top.stat(it));
             matches!(present, Some(Ok(Some(it))) if it.identity == stat.identity)
         };
+        let files = self.journal.descriptions.iter().filter(|it| !it.old.is_directory());
+        let described: HashSet<_> = files.map(|it| it.old.identity).collect();
         let (mut previous, mut unplaced) = (Vec::new(), Vec::new());
         for patch in self.journal.patches.iter().filter(|it| !it.covers.is_empty()) {
             previous.extend(self.version(patch.area, copy_name(patch.data), &patch.paths[0])?);
@@ -53,10 +56,14 @@ impl<F: Fs> Commit<F> {
         for step in self.journal.moves.iter().chain(self.journal.covers()) {
             if let Some(it) = self.version(step.area, step.slot_name(), &step.path)? {
                 let is_raced = !step.old.is_some_and(|old| it.stat.is_like(&old));
+                let is_wanted = self.journal.sets_aside && problems.contains_key(&step.path);
                 // Attributes may have been set through another name of the new inode.
                 let is_new = step.new.is_some_and(|new| new.identity == it.stat.identity);
-                if self.is_own(step, &it)? || is_new && has_name(step.area, &it.stat) {
-                    let is_wanted = self.journal.sets_aside && problems.contains_key(&step.path);
+                let is_shared = || {
+                    has_name(step.area, &it.stat)
+                        || is_wanted && described.contains(&it.stat.identity)
+                };
+                if self.is_own(step, &it)? || is_new && !it.stat.is_directory() && is_shared() {
                     unplaced.extend((is_wanted && !it.stat.is_directory()).then_some(it));
                 } else if !(has_name(step.area, &it.stat)
                     || is_raced && fs.has_bug(Bug::IgnoreRace))

@@ -440,9 +440,10 @@ impl<'a, F: Fs> Planner<'a, F> {
                 self.descriptions.entry(path.into()).or_insert(relock);
             }
         }
-        // A patch sets the attributes of its inode.
-        let patched: HashSet<_> = journal.patches.iter().map(|it| it.old.identity).collect();
-        self.descriptions.retain(|_, it| !patched.contains(&it.old.identity));
+        // A patch sets the attributes of its inode. Another mount may have the same identity.
+        let version = |it: &Stat| (it.identity, it.is_directory(), it.len, it.modified);
+        let patched: HashSet<_> = journal.patches.iter().map(|it| version(&it.old)).collect();
+        self.descriptions.retain(|_, it| !patched.contains(&version(&it.old)));
         journal.descriptions = std::mem::take(&mut self.descriptions).into_values().collect();
         Ok(())
     }

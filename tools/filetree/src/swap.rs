@@ -28,6 +28,15 @@ pub(crate) fn settle(verdict: Verdict) -> Verdict {
 }
 
 pub(crate) fn run<F: Fs>(site: &mut Site<F>, step: &Move) -> Verdict {
+    perform(site, step, false)
+}
+
+/// Puts an inode back at its name after its patch.
+pub(crate) fn reverse<F: Fs>(site: &mut Site<F>, cover: &Move) -> Verdict {
+    perform(site, &Move { old: cover.new, new: cover.old, ..cover.clone() }, true)
+}
+
+fn perform<F: Fs>(site: &mut Site<F>, step: &Move, is_patched: bool) -> Verdict {
     let area = site.area(step.area)?;
     let Some((parent, name)) = found(site.top.locate(&step.path))? else {
         return if step.new.is_none() { Ok(None) } else { CONFLICT };
@@ -38,7 +47,7 @@ pub(crate) fn run<F: Fs>(site: &mut Site<F>, step: &Move) -> Verdict {
     let (name, slot, spare) = (parent.entry(name), area.entry(&slot), area.entry(&spare));
     let names = Names { fs: &site.fs, name, slot, spare };
     match (&step.old, &step.new) {
-        (Some(old), Some(new)) => names.replace(old, new),
+        (Some(old), Some(new)) => names.replace(old, new, is_patched),
         (None, Some(new)) => names.create(new),
         (Some(old), None) if old.is_directory() => names.remove_directory(old),
         (Some(old), None) => names.remove(old),
@@ -73,7 +82,7 @@ impl<F: Fs> Names<'_, F> {
         }
     }
 
-    fn replace(&self, old: &Stat, new: &Stat) -> Verdict {
+    fn replace(&self, old: &Stat, new: &Stat, is_patched: bool) -> Verdict {
         self.end_exchange()?;
         if is(self.stat(self.slot)?, new) {
             if !self.stat(self.name)?.is_some_and(|it| it.is_like(old)) {
@@ -86,7 +95,10 @@ impl<F: Fs> Names<'_, F> {
         {
             return Ok(None);
         }
-        if is(self.stat(self.name)?, new) && self.stat(self.slot)?.is_some() {
+        // After a crash, the user may have gone on to work with the new version, which then stays.
+        let present = self.stat(self.name)?;
+        let is_unused = present.is_some_and(|it| it.is_like(new)) || is_patched && is(present, new);
+        if is_unused && self.stat(self.slot)?.is_some() {
             self.exchange()?;
         }
         CONFLICT
