@@ -15,7 +15,7 @@
 
 use anyhow::{ensure, Context, Result};
 use nix::errno::Errno;
-use nix::sys::statfs::{fstatfs, EXT4_SUPER_MAGIC};
+use nix::sys::stat::{major, minor};
 use nix::unistd::{lseek, Whence};
 use parking_lot::Mutex;
 use rustix::fs::{statx, AtFlags, StatxAttributes, StatxFlags};
@@ -42,6 +42,8 @@ const BYPASSES: [&str; 5] = [
     "ext4/ext4_es_remove_extent",
 ];
 const PREFIX: &str = "holon-writes-";
+/// Has an entry for each device that the ext4 driver has mounted.
+const EXT4_MOUNTS: &str = "/sys/fs/ext4";
 const PAGE: u64 = 4096;
 /// An event has only the start of its folio, which is aligned to its size of at most this.
 const FOLIO_PAGES_MAX: u64 = 512;
@@ -195,7 +197,9 @@ impl Tracer {
             result => anyhow::bail!("cannot read all events: {result:?}"),
         }
         let is_on = fs::read(self.instance.path("tracing_on"))?.starts_with(b"1");
-        ensure!(is_on, "tracing has been turned off");
+        // `trace-cmd reset` disables the events of all instances.
+        let enabled = fs::read_to_string(self.instance.path("set_event"))?.lines().count();
+        ensure!(is_on && enabled == BYPASSES.len() + 1, "tracing has been turned off");
         Ok(String::from_utf8(bytes)?)
     }
 
@@ -223,6 +227,13 @@ impl Tracer {
 /// has been dropped by an earlier filter.
 fn wait_for_handlers() -> Result<()> {
     membarrier(MembarrierCommand::Global).context("cannot wait for a grace period")
+}
+
+/// `statfs` cannot tell. The ext2 driver has the same magic number, and 9p and holonfs report that
+/// of their server. None of them fires all the events.
+fn is_mounted_by_ext4(device: u64) -> bool {
+    let target = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
+    target.is_ok_and(|it| it.file_name().is_some_and(|it| Path::new(EXT4_MOUNTS).join(it).exists()))
 }
 
 /// Makes all folios clean. Unlike `fsync`, this waits for neither the journal nor the disk's cache.
@@ -265,10 +276,10 @@ impl Watch {
     pub(super) fn begin(file: &File, watches_max: usize) -> Option<Self> {
         let attributes = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::empty()).ok()?;
         let has_cache = !attributes.stx_attributes.contains(StatxAttributes::DAX);
-        if !has_cache || fstatfs(file).ok()?.filesystem_type() != EXT4_SUPER_MAGIC {
+        let file = file.metadata().map(|it| (it.dev(), it.ino())).ok()?;
+        if !has_cache || !is_mounted_by_ext4(file.0) {
             return None;
         }
-        let file = file.metadata().map(|it| (it.dev(), it.ino())).ok()?;
         let tracer = Tracer::shared().inspect_err(|it| log::debug!("cannot trace writes: {it:#}"));
         let (tracer, id) = (tracer.ok()?, NEXT_ID.fetch_add(1, Relaxed));
         let mut locked = tracer.lock();
@@ -304,6 +315,8 @@ impl Watch {
             Ok(_) | Err(Errno::ENXIO) => {}
             Err(error) => return Err(error.into()),
         }
+        // The event of a truncation may have been collected after the length was read.
+        let pages = pages.min(file.metadata()?.len() / PAGE);
         write_back(file).context("cannot write it to its disk")?;
         self.pages = pages;
         Ok(dirtied.map(|it| between(&it, before.min(pages))).unwrap_or_default())
@@ -352,6 +365,25 @@ mod tests {
         assert_eq!(fs::remove_dir(&path).map_err(|it| it.kind()), Err(ErrorKind::ResourceBusy));
         drop(tracer);
         assert!(!path.exists());
+        Ok(())
+    }
+
+    #[test]
+    fn a_disabled_event_is_noticed() -> Result<()> {
+        let Ok(mut tracer) = Tracer::new() else { return Ok(()) };
+        tracer.read()?;
+        tracer.instance.set(&format!("events/{DIRTIED}/enable"), "0")?;
+        assert!(tracer.read().is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn only_the_devices_of_the_ext4_driver_are_accepted() -> Result<()> {
+        // Like 9p and holonfs, this has no block device.
+        assert!(!is_mounted_by_ext4(fs::metadata("/proc")?.dev()));
+        let mounts = fs::read_to_string("/proc/self/mounts")?;
+        let is_ext4 = mounts.contains(" / ext4 ") && Path::new(EXT4_MOUNTS).exists();
+        assert!(!is_ext4 || is_mounted_by_ext4(fs::metadata("/")?.dev()));
         Ok(())
     }
 
