@@ -135,13 +135,15 @@ fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
     })
 }
 
-/// Whether all other nodes that are up can restore [`Format::Pieces`], if that is known.
+/// Whether all other nodes can restore [`Format::Pieces`], if that is known. One that is down
+/// counts with the release that this daemon has last seen there.
 fn reads_pieces(cluster: &Cluster) -> Option<bool> {
     let (mut others, own) = (cluster.all_up(), cluster.node.own());
     others.retain(|slot| *slot != own);
     let state = cluster.state();
-    let version = |slot| state.loads.get(slot)?.version.parse::<u32>().ok();
-    match others.iter().filter_map(version).any(|it| it < Format::PIECES_VERSION) {
+    let version = |slot: &u32| state.versions.get(slot)?.parse::<u32>().ok();
+    let members = state.versions.keys().filter(|it| cluster.node.config.node(**it).is_some());
+    match members.filter_map(version).any(|it| it < Format::PIECES_VERSION) {
         true => Some(false),
         false => others.iter().all(|slot| version(slot).is_some()).then_some(true),
     }
@@ -291,4 +293,20 @@ pub(super) fn repair(
     }
     ensure!(is_complete || errors.is_empty(), "{}", errors.join("; "));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reads_pieces;
+
+    #[test]
+    fn an_older_node_counts_while_it_is_down() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().peer_up(1);
+        assert_eq!(reads_pieces(&cluster), None);
+        cluster.state().versions.insert(1, "10".into());
+        assert_eq!(reads_pieces(&cluster), Some(true));
+        cluster.state().versions.insert(2, "9".into());
+        assert_eq!(reads_pieces(&cluster), Some(false));
+    }
 }

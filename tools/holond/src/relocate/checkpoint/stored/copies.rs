@@ -5,6 +5,7 @@ use super::disk::{self, Output};
 use crate::cluster::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::load::time_for_memory;
 use crate::cluster::record::JobState;
+use crate::cluster::requests::GetLoad;
 use crate::cluster::Cluster;
 use crate::relocate::checkpoint::file::{Commit, Format, Reader, Sink};
 use crate::relocate::checkpoint::Progress;
@@ -125,14 +126,20 @@ pub(super) fn relay(
         && cluster.call(from, &request, time).map_err(|error| failed(cluster, from, error))?)
 }
 
-/// Refuses a holder whose release cannot read the checkpoint's sections.
+/// Refuses a holder unless its release is known to read the checkpoint's sections.
 fn check_readable(cluster: &Cluster, to: u32, source: &File, stored: &Stored) -> Result<()> {
-    let version = cluster.state().loads.get(&to).and_then(|it| it.version.parse::<u32>().ok());
+    let is_new = |version: &str| version.parse().is_ok_and(|it: u32| it >= Format::PIECES_VERSION);
+    let is_known = cluster.state().versions.get(&to).is_some_and(|it| is_new(it));
     let commit = Commit { len: stored.len, digest: stored.digest.clone() };
     let open = || Reader::open_received(source.try_clone()?, &commit);
+    if is_known || !open().is_ok_and(|reader| reader.needs_version_10()) {
+        return Ok(());
+    }
+    // A node that has just come up has not reported its version yet.
+    let info =
+        cluster.call(to, &GetLoad, QUERY_TIME).map_err(|error| failed(cluster, to, error))?;
     ensure!(
-        version.is_none_or(|it| it >= Format::PIECES_VERSION)
-            || !open().is_ok_and(|reader| reader.needs_version_10()),
+        is_new(&info.version),
         "{}: its release of Holon cannot read this checkpoint; upgrade it",
         cluster.node.config.name(to)
     );
@@ -197,4 +204,38 @@ pub(super) fn place(
     let succeeds = |slot: &u32| provide(*slot).map_err(|it| errors.push(format!("{it:#}"))).is_ok();
     let holders = nodes.into_iter().filter(succeeds).take(COPIES).collect();
     (holders, errors)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::relocate::checkpoint::file::Writer;
+    use crate::rpc::Envelope;
+
+    #[test]
+    fn pieces_go_only_to_a_node_that_is_known_to_read_them() -> Result<()> {
+        let [cluster, peer] =
+            [0, 1].map(|it| crate::daemon::tests::daemon_in(3, it).cluster.clone());
+        // It has no module, and so reports no version.
+        let deliver = move |_: u32, request: &[u8], blob: &[u8]| -> Result<_, CallError> {
+            Ok(peer.handlers.handle(request, Envelope { from: 0, blob: blob.into() }))
+        };
+        assert!(cluster.fake_peers.set(Box::new(deliver)).is_ok());
+        cluster.state().peer_up(1);
+        for (format, version, is_sent) in [
+            (Format::Whole, None, true),
+            (Format::Pieces, None, false),
+            (Format::Pieces, Some("9"), false),
+            (Format::Pieces, Some("10"), true),
+        ] {
+            let file = tempfile::tempfile()?;
+            let mut writer = Writer::with_format(Box::new(file.try_clone()?), format)?;
+            let Commit { len, digest } = writer.commit()?;
+            cluster.state().versions.extend(version.map(|it| (1, it.to_owned())));
+            let result =
+                check_readable(&cluster, 1, &file, &Stored { len, digest, ..Stored::default() });
+            assert_eq!(result.is_ok(), is_sent, "{format:?} for {version:?}");
+        }
+        Ok(())
+    }
 }
