@@ -1,8 +1,41 @@
 //! Lists the links in `/proc` to the files and directories that processes use.
 
+use super::check::Candidate;
+use super::requests::{Blocked, Cause};
 use std::collections::HashSet;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// The links of a frozen job that lead into originals, and their targets.
+///
+/// Its images name these files by path, and other programs go on using the directories. If one of
+/// them removes, renames or replaces such a file before it is read, the copy lacks it or has
+/// another file in its place.
+pub(super) struct SharedNames(Vec<(PathBuf, PathBuf)>);
+
+impl SharedNames {
+    pub(super) fn of(job: &Candidate) -> Result<Self, Blocked> {
+        let originals = job.record.carried.iter().filter(|it| it.copy_on.is_none());
+        let planned = job.plan.iter().flat_map(|it| &it.directories).map(PathBuf::as_path);
+        let tops: Vec<&Path> = originals.map(|it| it.path()).chain(planned).collect();
+        Ok(Self::below(&tops, if tops.is_empty() { Vec::new() } else { job.links()? }))
+    }
+
+    fn below(tops: &[&Path], links: Vec<PathBuf>) -> Self {
+        let all = links.into_iter().filter_map(|it| fs::read_link(&it).ok().map(|path| (it, path)));
+        Self(all.filter(|(_, path)| tops.iter().any(|top| path.starts_with(top))).collect())
+    }
+
+    /// Fails if one of the files has lost its name since.
+    pub(super) fn check(&self) -> Result<(), Blocked> {
+        let is_lost = |link: &Path, path: &Path| fs::read_link(link).is_ok_and(|now| now != path);
+        let Some((_, path)) = self.0.iter().find(|(link, path)| is_lost(link, path)) else {
+            return Ok(());
+        };
+        let why = format!("it uses {}, which another program has moved or removed", path.display());
+        Err(Blocked::new(Cause::Change, why).fix("try again"))
+    }
+}
 
 /// A named file that has private mappings appears for only one of them. Each library has about five
 /// in every process, and several steps follow all links while the job is frozen.
@@ -37,6 +70,31 @@ fn link_name(line: &[u8], mapped: &mut HashSet<Vec<u8>>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::fd::AsRawFd;
+
+    #[test]
+    fn an_open_file_that_loses_its_name_is_noticed() -> std::io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let top = directory.path().canonicalize()?;
+        let (used, other) = (top.join("used"), top.join("other"));
+        for change in ["removed", "renamed", "replaced"] {
+            fs::write(&used, "used")?;
+            let file = fs::File::open(&used)?;
+            let link = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+            let names = || SharedNames::below(&[top.as_path()], vec![link.clone()]);
+            let before = names();
+            fs::write(&other, "other")?;
+            assert!(before.check().is_ok());
+            match change {
+                "removed" => fs::remove_file(&used)?,
+                "renamed" => fs::rename(&used, &other)?,
+                _ => fs::rename(&other, &used)?,
+            }
+            assert!(before.check().is_err_and(|it| it.cause == Cause::Change), "{change}");
+            assert!(names().check().is_ok(), "the next attempt, after it was {change}");
+        }
+        Ok(())
+    }
 
     #[test]
     fn only_repeated_private_mappings_of_a_named_file_are_left_out() {

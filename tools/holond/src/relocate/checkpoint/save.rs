@@ -20,6 +20,7 @@ use crate::host::{clock, tasks};
 use crate::job::{end, held_log, inits, lost_memory};
 use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::relocate::check::{self, Candidate, PAUSE};
+use crate::relocate::links::SharedNames;
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::{carry, continuity, gather, ordinary, ports, state, terminal, Relocator};
 use anyhow::{anyhow, ensure, Context, Result};
@@ -235,6 +236,7 @@ impl Attempt<'_> {
         let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
         self.check_frozen(root, frozen)?;
         self.job.freeze_links()?;
+        let names = SharedNames::of(&self.job)?;
         if self.options.audience == Audience::Cluster {
             ordinary::writers::mark_checkpoint(it, &self.job)?;
         }
@@ -247,6 +249,7 @@ impl Attempt<'_> {
         continuity::save(job, writer).map_err(failed)?;
         let (memo, audience) = (&mut self.memo.files, self.options.audience);
         let files = carry::save::frozen(it, job, writer, memo, audience, self.progress)?;
+        names.check()?;
         let state_bytes = state::stored::save(job, writer, audience)?;
         let software = self.memo.software.used(it, job)?;
         Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log })
