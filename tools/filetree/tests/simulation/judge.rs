@@ -6,6 +6,7 @@ use crate::scenario::Scenario;
 use crate::tree::{is_within, join, Tree, Version, OUTSIDE, STORE, TOP};
 use crate::user::{is_affected, Author, User};
 use holon_filetree::fs::Access;
+use holon_filetree::names::CONFLICTS;
 use holon_filetree::{Fs, Kind, Outcome, Store};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -228,11 +229,13 @@ impl Judge<'_> {
         let tree = self.tree(TOP);
         let (all, mut paths) = (succeeds(store.list())?, BTreeSet::new());
         let kept = if restores { self.restored(&store)? } else { self.tree(STORE) };
+        let aside = self.tree(&join(TOP, CONFLICTS));
         for it in &self.user.written {
             let (bytes, is_there) = (it.bytes.escape_ascii(), tree.contains(&it.bytes));
             let is_owed =
                 it.author != Author::Job || is_dropped && self.scenario.wanted.contains(&it.bytes);
-            promise!(NoLoss, !is_owed || is_there || kept.contains(&it.bytes), "{bytes} is lost");
+            let is_safe = is_there || kept.contains(&it.bytes) || aside.contains(&it.bytes);
+            promise!(NoLoss, !is_owed || is_safe, "{bytes} is lost");
             let is_displaced = matches!(it.author, Author::User(_)) && !is_there;
             promise!(UserWins, !is_displaced, "{bytes} is only in the store");
         }

@@ -36,7 +36,7 @@ impl Coverage {
 }
 
 struct Trial<'a> {
-    scenario: &'a Scenario,
+    scenario: &'a Rc<Scenario>,
     fs: Process,
     user: Rc<RefCell<User>>,
     rng: Rng,
@@ -48,7 +48,7 @@ struct Trial<'a> {
 impl<'a> Trial<'a> {
     /// Starts the machine, on which the user may have worked while the job was away.
     fn new(
-        scenario: &'a Scenario,
+        scenario: &'a Rc<Scenario>,
         step: usize,
         bug: Option<Planted>,
         coverage: &'a mut Coverage,
@@ -74,8 +74,8 @@ impl<'a> Trial<'a> {
     /// Makes one attempt. Returns the faults that it has met, and its outcome if it has one.
     fn attempt(&mut self, faults: &[Injection]) -> Verdict<(Vec<Fault>, Option<Outcome>)> {
         let since = self.user.borrow().touched.len();
-        let (user, fs, paths) = (self.user.clone(), self.fs.clone(), self.scenario.changed.clone());
-        let race = Box::new(move || user.borrow_mut().act(&fs, &paths));
+        let (user, fs, scenario) = (self.user.clone(), self.fs.clone(), Rc::clone(self.scenario));
+        let race = Box::new(move || user.borrow_mut().interfere(&fs, &scenario));
         let (result, faults) =
             self.fs.with_faults(faults, race, || deliver(&self.fs, self.scenario));
         self.fs.trace(format_args!("RESULT {result:?}"));
@@ -133,7 +133,7 @@ impl<'a> Trial<'a> {
         }
         while outcome.is_none() {
             if self.rng.one_in(6) {
-                self.user.borrow_mut().act(&self.fs, &self.scenario.changed);
+                self.user.borrow_mut().interfere(&self.fs, self.scenario);
                 self.coverage.note("edit before recovery", true);
             }
             if self.rng.one_in(3) {
@@ -170,7 +170,7 @@ pub(crate) struct Failure {
 impl Failure {
     /// Repeats the trial, and prints each system call.
     pub(crate) fn explain(&self) {
-        let (scenario, mut coverage) = (Scenario::draw(self.seed), Coverage::default());
+        let (scenario, mut coverage) = (Rc::new(Scenario::draw(self.seed)), Coverage::default());
         let mut trial = Trial::new(&scenario, self.injection.1, None, &mut coverage);
         println!("{scenario:?}the user has touched {:?}", trial.user.borrow().touched);
         trial.fs.machine.is_traced.set(true);
@@ -191,7 +191,7 @@ pub(crate) fn sweep(
     bug: Option<Planted>,
     coverage: &mut Coverage,
 ) -> Result<(), Failure> {
-    let scenario = Scenario::draw(seed);
+    let scenario = Rc::new(Scenario::draw(seed));
     let fault = FAULTS[(seed % FAULTS.len() as u64) as usize];
     for step in 0.. {
         let injection = (fault, step);

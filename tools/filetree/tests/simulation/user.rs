@@ -35,6 +35,8 @@ pub(crate) struct User {
     pub(crate) written: Vec<Written>,
     /// The paths at which the user has acted, in order.
     pub(crate) touched: Vec<String>,
+    /// Those at which the user has acted since the first attempt began.
+    contested: Vec<String>,
 }
 
 impl User {
@@ -44,11 +46,34 @@ impl User {
         let new = scenario.results.iter().map(|it| (it.as_bytes().into(), Author::Job));
         let written = old.chain(new).map(|(bytes, author)| Written { bytes, author });
         let written = written.filter(|it| !it.bytes.is_empty()).collect();
-        Self { program: Program::new('u', seed), written, touched: Vec::new() }
+        Self {
+            program: Program::new('u', seed),
+            written,
+            touched: Vec::new(),
+            contested: Vec::new(),
+        }
     }
 
     pub(crate) fn reseed(&mut self, seed: u64) {
         self.program.rng = holon_simkit::Rng::new(seed);
+    }
+
+    /// Makes one change while a transaction runs or awaits recovery.
+    pub(crate) fn interfere(&mut self, fs: &Process, scenario: &Scenario) {
+        let since = self.touched.len();
+        self.act(fs, &scenario.changed);
+        let paths = &self.touched[since..];
+        // Two changes of one file can fall on both sides of an exchange. They are then in two
+        // inodes, of which only one can have the name.
+        let is_repeated = |path: &str| {
+            is_affected(scenario, paths, path) && is_affected(scenario, &self.contested, path)
+        };
+        for it in &mut self.written {
+            if matches!(&it.author, Author::User(path) if is_repeated(path)) {
+                it.author = Author::Earlier;
+            }
+        }
+        self.contested.extend_from_slice(paths);
     }
 
     /// Makes one change, most often at one of the `preferred` paths.
