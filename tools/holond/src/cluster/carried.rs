@@ -21,6 +21,9 @@ pub(crate) struct Carried {
     pub(crate) is_partial: bool,
     /// The slot of the node whose private copy is up to date, or `None` if the original is.
     pub(crate) copy_on: Option<u32>,
+    /// Whether that copy is a lost run's, although the job counts as ended since it was killed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_lost: bool,
     /// Why that copy has not been written back.
     pub(crate) problem: Option<String>,
     /// What the last write-back or rollback has replaced and removed, and how to get that back.
@@ -39,6 +42,7 @@ impl Carried {
             node: Some(node),
             is_partial,
             copy_on: None,
+            is_lost: false,
             problem: None,
             changes: None,
             restrictions: Restrictions::default(),
@@ -85,6 +89,22 @@ impl JobRecord {
         self.carried.iter().any(|it| it.copy_on.is_some())
     }
 
+    /// Whether its copies may be incomplete, so that they are written back only on request.
+    pub(crate) fn has_lost_copies(&self) -> bool {
+        self.state == JobState::Lost || self.carried.iter().any(|it| it.is_lost)
+    }
+
+    /// Must be called before the node in slot `by` marks a job without processes as ended. Another
+    /// node than the home does that only if the home is down.
+    pub(crate) fn note_kill(&mut self, by: u32) {
+        let is_lost = match self.state {
+            JobState::Ended => false,
+            JobState::Running | JobState::Finishing => self.home != by,
+            JobState::Starting | JobState::Fenced | JobState::Lost => true,
+        };
+        self.carried.iter_mut().for_each(|it| it.is_lost |= is_lost && it.copy_on.is_some());
+    }
+
     /// Whether the write-back of a copy has failed.
     pub(crate) fn has_conflict(&self) -> bool {
         self.carried.iter().any(|it| it.copy_on.is_some() && it.problem.is_some())
@@ -106,7 +126,7 @@ impl JobRecord {
         let (why, retry) = match (&kept.problem, kept.node) {
             (_, None) => ("no node has the original", String::new()),
             (Some(problem), _) => (problem.as_str(), retry("tries again")),
-            _ if self.state == JobState::Lost => ("they may be incomplete", retry("writes them")),
+            _ if self.has_lost_copies() => ("they may be incomplete", retry("writes them")),
             _ => ("that will be done when its node is up", String::new()),
         };
         format!(

@@ -6,7 +6,7 @@ use super::original::{Conflict, Original, Sequel};
 use super::{empty_tree, locks, remove, replaced};
 use crate::cluster::carried::Carried;
 use crate::cluster::merge;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
 use crate::host::users::Account;
 use crate::job::carried::Place;
 use crate::relocate::copy::listing::{Item, Listing};
@@ -205,7 +205,7 @@ fn open(it: &Relocator, request: OpenDirectory, from: u32) -> Result<Id> {
             Target::Fetch(Fetch::open(&it.node, &record, path_of(path), user)?.into())
         }
         // Release 0.2.0 tries this.
-        Purpose::WriteBack if record.state == JobState::Lost && !is_asked => {
+        Purpose::WriteBack if record.has_lost_copies() && !is_asked => {
             let why = "takes the files of a lost run only on request";
             bail!(Conflict(record.carried[index].path().into(), why.into()));
         }

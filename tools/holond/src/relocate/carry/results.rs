@@ -139,8 +139,8 @@ fn is_up(it: &Relocator, slot: u32) -> bool {
 /// a lost run wait for its user, who may have started the job again.
 fn due(it: &Relocator, record: &JobRecord) -> Vec<(usize, u32)> {
     let retry = it.carried.retries.0.lock().get(&(record.job, record.restarts)).copied();
-    let is_due = record.state != JobState::Lost
-        && retry.is_none_or(|(failed, pause)| failed.elapsed() >= pause);
+    let is_due =
+        !record.has_lost_copies() && retry.is_none_or(|(failed, pause)| failed.elapsed() >= pause);
     let all =
         held(it, record).into_iter().filter_map(|index| Some((index, record.carried[index].node?)));
     all.filter(|(_, node)| is_due && is_up(it, *node)).collect()

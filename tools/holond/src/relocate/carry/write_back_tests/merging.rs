@@ -196,6 +196,22 @@ fn the_copy_of_a_lost_run_waits_for_its_user() {
 }
 
 #[test]
+fn a_kill_does_not_release_the_copy_of_a_lost_run() {
+    for state in [JobState::Fenced, JobState::Lost] {
+        let bench = Bench::new(true, "echo 1 >rows");
+        bench.leave(":");
+        sh(&bench.copy, "echo 2 >>rows");
+        bench.it.cluster.change_job(JOB, |it| it.state = state);
+        crate::job::end::killed(&bench.it.jobs, JOB);
+        assert!(bench.it.jobs.deliver_results.get().expect("registered")(JOB));
+        assert_eq!((bench.record().state, bench.files()), (JobState::Ended, "rows:1".into()));
+        assert!(bench.record().results_note().is_some_and(|it| it.contains("incomplete")));
+        bench.retry().expect("written");
+        assert_eq!(bench.files(), "rows:1 rows:2");
+    }
+}
+
+#[test]
 fn a_file_that_the_job_has_unshared_is_replaced() {
     for command in ["cp", "cp -p"] {
         let bench = Bench::new(false, "echo 1 >data; cp -al ../work ../snap");
