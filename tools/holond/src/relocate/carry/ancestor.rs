@@ -171,6 +171,8 @@ pub(super) struct Inquiry<'a> {
     started: Time,
     /// Whether the job carries the whole directory, and no other job has carried a part of it.
     is_alone: bool,
+    /// The names that the job is known to have written at some time.
+    used_names: HashSet<PathBuf>,
 }
 
 impl<'a> Inquiry<'a> {
@@ -184,12 +186,22 @@ impl<'a> Inquiry<'a> {
         let boot = (procfs::boot_time_secs()?.cast_signed(), 0);
         let since = Place::at(&it.node, record, &tree.place).used_since();
         let was_taken_here = since.map_or(record.moves == 0, |since| since <= taken);
-        let overlaps =
-            |it: &Carried| it.path().starts_with(&tree.place) || tree.place.starts_with(it.path());
-        let is_other = |it: &JobRecord| it.job != record.job && it.carried.iter().any(overlaps);
+        let (own, started) = (Some(it.node.own()), time_of(&record.started));
+        let overlaps = |it: &Carried| {
+            it.node == own
+                && (it.path().starts_with(&tree.place) || tree.place.starts_with(it.path()))
+        };
+        let is_other = |it: &JobRecord| {
+            it.job != record.job
+                && it.ended.as_deref().is_none_or(|ended| time_of(ended) >= started)
+                && it.carried.iter().any(overlaps)
+        };
         let is_shared = it.cluster.state().jobs.all().any(is_other);
+        let written = it.jobs.writes.written(record);
+        let used_names = written.iter().filter_map(|it| it.0.strip_prefix(&tree.place).ok());
         Ok(Self {
-            started: time_of(&record.started),
+            started,
+            used_names: used_names.map(PathBuf::from).collect(),
             is_alone: !is_shared && !record.carried.iter().any(|it| it.is_partial),
             ancestor,
             tree,
@@ -234,14 +246,13 @@ impl<'a> Inquiry<'a> {
             && (was_new || changed(self.tree, path) < self.taken)
     }
 
-    /// Whether the unrecorded new entries of a directory can be taken for the lost run's. A record
-    /// lacks only the last moment. Without one, the directory must have had nothing but output.
+    /// Whether the unrecorded new entries of a directory are probably the lost run's, because it
+    /// has had nothing but that job's output.
     fn is_own_directory(&self, path: &Path) -> bool {
         let entries = self.ancestor.baseline.entries.range(path.to_owned()..);
         let mut inside = entries.take_while(|it| it.0.starts_with(path)).skip(1);
         let is_output = |it: &Known| it.details.is_some_and(|it| it.modified >= self.started);
-        self.writes.is_some()
-            || self.is_alone && path.parent().is_some() && inside.all(|it| is_output(it.1))
+        self.is_alone && path.parent().is_some() && inside.all(|it| is_output(it.1))
     }
 
     pub(super) fn baseline(&self, original: &Listing) -> Baseline {
@@ -271,11 +282,14 @@ impl<'a> Inquiry<'a> {
                 continue;
             }
             let is_likely_own = author == Author::Blind;
-            let may_be_transient =
-                is_likely_own && is_new && !is_kept && path.parent().is_some_and(&mut is_own);
+            let may_be_transient = is_likely_own
+                && is_new
+                && !is_kept
+                && (self.used_names.contains(path) || path.parent().is_some_and(&mut is_own));
             occupied.extend(path.parent().filter(|_| is_new && !may_be_transient));
             if differs && ![Author::Job, Author::Other].contains(&author) {
-                let doubt = Doubt { found: Doubt::state(now), is_likely_own, may_be_transient };
+                let (found, is_unrecorded) = (Doubt::state(now), self.writes.is_none());
+                let doubt = Doubt { found, is_likely_own, may_be_transient, is_unrecorded };
                 baseline.doubts.insert(path.clone(), doubt);
             }
         }

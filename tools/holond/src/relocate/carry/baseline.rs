@@ -46,6 +46,8 @@ pub(super) struct Doubt {
     /// Whether it does so already if that run changes the entry's directory. A file that it has
     /// created and removed again leaves no other trace.
     pub(super) may_be_transient: bool,
+    /// Set if no writes were recorded at all, so that this is a mere guess.
+    pub(super) is_unrecorded: bool,
 }
 
 impl Doubt {

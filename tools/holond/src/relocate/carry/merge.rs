@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 pub(super) const HAS_CHANGED: &str = "has changed since the job left it";
 const WAS_READ: &str = "has changed since the job left it, and the job has read the old version";
 const IS_DOUBTFUL: &str = "has changed since the checkpoint, and not only by the job";
+const MAY_BE_LEFT: &str = "may be a leftover of the lost run, and is removed only on request";
 
 /// The entry that prevents a merge, and what is wrong with it.
 pub(super) type Clash = (PathBuf, &'static str);
@@ -25,8 +26,9 @@ pub(super) struct Sides<'a> {
     pub(super) is_volatile: bool,
     /// The entries that a job which goes on in the original must find as it knows them.
     pub(super) in_use: &'a BTreeSet<PathBuf>,
-    /// Whether the user has accepted that the results may come from outdated inputs.
-    pub(super) ignores_reads: bool,
+    /// Whether the user has accepted that the results may come from outdated inputs, and that
+    /// probable leftovers of a lost run are removed.
+    pub(super) is_asked: bool,
 }
 
 pub(super) struct Merged {
@@ -82,7 +84,7 @@ impl Sides<'_> {
             return Err(HAS_CHANGED);
         }
         let is_cleared = self.is_volatile && theirs.is_none();
-        let is_redone = self.is_redone(path);
+        let is_redone = self.is_redone(path)?;
         let is_ours =
             is_redone || self.baseline.differs(path, ours) || is_cleared && used.contains(path);
         let is_exempt =
@@ -105,7 +107,7 @@ impl Sides<'_> {
             Ok(Verdict::Stays)
         } else if is_ours || self.in_use.contains(path) {
             Err(if self.baseline.doubts.contains_key(path) { IS_DOUBTFUL } else { HAS_CHANGED })
-        } else if !self.ignores_reads && known.zip(ours).is_some_and(was_read) {
+        } else if !self.is_asked && known.zip(ours).is_some_and(was_read) {
             Err(WAS_READ)
         } else {
             Ok(Verdict::Stays)
@@ -113,21 +115,32 @@ impl Sides<'_> {
     }
 
     /// Whether a restored run has written an entry that the lost run has probably written.
-    fn is_redone(&self, path: &Path) -> bool {
-        let Some(doubt) = self.baseline.doubts.get(path) else { return false };
-        let entries = &self.baseline.entries;
+    fn is_redone(&self, path: &Path) -> Result<bool, &'static str> {
+        let Baseline { entries, doubts, .. } = self.baseline;
+        let Some(doubt) = doubts.get(path) else { return Ok(false) };
+        if !doubt.is_likely_own || doubt.found != Doubt::state(self.original.get(path)) {
+            return Ok(false);
+        }
         let is_written = |path: &Path| {
             let (then, ours) = (entries.get(path).and_then(|it| it.details), self.copy.get(path));
             self.baseline.differs(path, ours)
                 || then.zip(ours).is_some_and(|(then, it)| then.modified != it.attributes.modified)
         };
         let is_removed = |it: &Path| entries.contains_key(it) && !self.copy.contains_key(it);
-        let directory = path.ancestors().skip(1).find(|it| self.copy.contains_key(*it));
-        doubt.is_likely_own
-            && doubt.found == Doubt::state(self.original.get(path))
-            && (is_written(path)
-                || path.ancestors().any(is_removed)
-                || doubt.may_be_transient && directory.is_some_and(is_written))
+        if is_written(path) || path.ancestors().any(is_removed) {
+            return Ok(true);
+        }
+        // Nothing is taken out of a new directory that stays.
+        let is_transient = |it: &Path| {
+            !self.copy.contains_key(it) && doubts.get(it).is_some_and(|it| it.may_be_transient)
+        };
+        let directory = path.ancestors().find(|it| !is_transient(it));
+        let is_leftover = doubt.may_be_transient
+            && directory.is_some_and(|it| self.copy.contains_key(it) && is_written(it));
+        if is_leftover && doubt.is_unrecorded && !self.is_asked {
+            return Err(MAY_BE_LEFT);
+        }
+        Ok(is_leftover)
     }
 
     /// Decides about an entry that has the same fingerprint on both sides.

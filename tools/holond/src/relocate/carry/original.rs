@@ -280,7 +280,7 @@ impl Original {
             sealed: &self.sealed(&original)?,
             is_volatile: self.is_partial && is_volatile(&self.tree.place),
             in_use: &in_use,
-            ignores_reads: matches!(sequel, Sequel::Asked),
+            is_asked: matches!(sequel, Sequel::Asked),
         };
         let merged = sides.merge().map_err(|(path, why)| self.conflict(&path, why))?;
         self.check_safety(&original, &merged)?;

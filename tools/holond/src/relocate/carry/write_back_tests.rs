@@ -315,7 +315,7 @@ fn a_missing_temporary_file_comes_back_only_if_the_job_uses_it() {
         sealed: &BTreeSet::new(),
         is_volatile: true,
         in_use: &["open".into()].into(),
-        ignores_reads: false,
+        is_asked: false,
     };
     let merged = sides.merge().expect("no conflict").listing;
     assert!(merged.keys().eq(["", "d", "d/changed", "open"].map(Path::new)));

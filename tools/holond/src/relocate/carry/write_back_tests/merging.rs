@@ -273,20 +273,25 @@ fn without_a_record_only_what_the_restored_run_writes_is_replaced() {
     sh(&bench.original, "mkdir parts; echo 2 | tee state thesis notes parts/1; sleep 0.02");
     assert!(bench.roll_back(&reader, None));
     sh(&bench.copy, "mkdir parts; echo 3 | tee state parts/2");
-    assert_eq!((bench.end(), bench.files()), (None, "notes:2 parts/2:3 state:3 thesis:2".into()));
+    assert!(bench.end().is_some_and(|why| why.contains("parts/1 may be a leftover")));
+    assert_eq!(bench.files(), "notes:2 parts/1:2 state:2 thesis:2");
+    bench.retry().expect("written");
+    assert_eq!(bench.files(), "notes:2 parts/2:3 state:3 thesis:2");
     assert_eq!(bench.kept("state"), "2\n");
 }
 
 #[test]
 fn the_last_moment_before_a_crash_does_not_block_the_results() {
-    let bench = Bench::new(false, "mkdir text; echo 1 | tee state thesis");
+    let bench = Bench::new(false, "mkdir parts text; echo 1 | tee state thesis");
     let reader = bench.checkpoint(|_| ());
-    sh(&bench.original, "echo 2 | tee state state.new thesis text/new notes; sleep 0.02");
+    let last = "mkdir mine; echo 2 | tee state draft mine/new parts/1 thesis text/new notes";
+    sh(&bench.original, &format!("{last}; sleep 0.02"));
     let writes = Writes::fixed(&[("notes", Author::Other)], Author::Blind);
     assert!(bench.roll_back(&reader, Some(writes)));
-    sh(&bench.copy, "echo 3 >state.new; mv state.new state");
-    assert_eq!((bench.end(), bench.files()), (None, "notes:2 state:3 text/new:2 thesis:2".into()));
-    assert_eq!(bench.kept("state.new"), "2\n");
+    sh(&bench.copy, "echo 3 | tee state.new parts/2; mv state.new state");
+    let merged = "draft:2 mine/new:2 notes:2 parts/2:3 state:3 text/new:2 thesis:2";
+    assert_eq!((bench.end(), bench.files()), (None, merged.into()));
+    assert_eq!(bench.kept("parts/1"), "2\n");
 }
 
 #[test]
