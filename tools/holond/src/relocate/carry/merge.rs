@@ -29,6 +29,8 @@ pub(super) struct Sides<'a> {
     /// Whether the user has accepted that the results may come from outdated inputs, and that
     /// probable leftovers of a lost run are removed.
     pub(super) is_asked: bool,
+    /// Whether the job has had a read-only copy, in which a read does not set the access time.
+    pub(super) is_read_only: bool,
 }
 
 pub(super) struct Merged {
@@ -107,11 +109,20 @@ impl Sides<'_> {
             Ok(Verdict::Stays)
         } else if is_ours || self.in_use.contains(path) {
             Err(if self.baseline.doubts.contains_key(path) { IS_DOUBTFUL } else { HAS_CHANGED })
-        } else if !self.is_asked && known.zip(ours).is_some_and(was_read) {
+        } else if !self.is_asked && known.zip(ours).is_some_and(|it| self.may_have_read(it)) {
             Err(WAS_READ)
         } else {
             Ok(Verdict::Stays)
         }
+    }
+
+    /// A copy is mounted `strictatime`, and the daemon reads it with `O_NOATIME`. That flag does
+    /// not exist for `readlink`, so a link counts as followed once a move or a checkpoint has
+    /// scanned the copy. Listing a directory does not count, because every shell and every import
+    /// does it, and the neighbours in a shared directory keep adding entries.
+    fn may_have_read(&self, (known, ours): (&Known, &Item)) -> bool {
+        let is_later = known.details.is_some_and(|then| ours.attributes.accessed > then.accessed);
+        matches!(ours.form, Form::File(_) | Form::Link(_)) && (is_later || self.is_read_only)
     }
 
     /// Whether a restored run has written an entry that the lost run has probably written.
@@ -187,12 +198,4 @@ fn own(known: Option<&Known>, theirs: Option<&Item>, ours: &Item) -> Item {
         Access::of(theirs).apply(&mut item);
     }
     item
-}
-
-/// A copy is mounted `strictatime`, and the daemon reads it with `O_NOATIME`. That flag does not
-/// exist for `readlink`. Listing a directory does not count, because every shell and every import
-/// does it, and the neighbours in a shared directory keep adding entries.
-fn was_read((known, ours): (&Known, &Item)) -> bool {
-    matches!(ours.form, Form::File(_))
-        && known.details.is_some_and(|then| ours.attributes.accessed > then.accessed)
 }

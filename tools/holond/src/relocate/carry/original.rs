@@ -23,6 +23,7 @@ use anyhow::{Context, Result};
 use holon_filetree::{Applied, Origin};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
+use nix::mount::MsFlags;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
@@ -50,6 +51,7 @@ pub(super) struct Original {
     record: JobRecord,
     place: Place,
     is_partial: bool,
+    is_read_only: bool,
     is_rollback: bool,
     pub(super) tree: Tree,
     scanner: Scanner<Chunks>,
@@ -105,11 +107,13 @@ impl Original {
         let label = if is_rollback { "rollback" } else { "write-back" };
         let origin = Origin { top: tree.place.clone(), job: Some(record.job), label: label.into() };
         replaced::recover(it, &record.account, Some(&tree.place))?;
+        let flags = record.carried[index].restrictions.mount_flags();
         let mut this = Self {
             node: it.node.clone(),
             record: record.clone(),
             place: Place::of(&it.node, record, index),
             is_partial: record.carried[index].is_partial,
+            is_read_only: flags.contains(MsFlags::MS_RDONLY),
             is_rollback,
             tree,
             scanner: Scanner::default(),
@@ -281,6 +285,7 @@ impl Original {
             is_volatile: self.is_partial && is_volatile(&self.tree.place),
             in_use: &in_use,
             is_asked: matches!(sequel, Sequel::Asked),
+            is_read_only: self.is_read_only && !self.is_rollback,
         };
         let merged = sides.merge().map_err(|(path, why)| self.conflict(&path, why))?;
         self.check_safety(&original, &merged)?;

@@ -165,6 +165,21 @@ fn a_changed_input_is_a_conflict_until_the_user_asks() {
 }
 
 #[test]
+fn a_followed_link_and_a_read_only_file_count_as_inputs() {
+    for (name, is_read_only) in [("current", false), ("data", true)] {
+        let bench = Bench::new(false, "echo 1 >data; ln -s data current");
+        bench.leave(":");
+        let json = format!(r#"{{"read_only":{is_read_only}}}"#);
+        let restrictions: Restrictions = serde_json::from_str(&json).expect("valid");
+        bench.it.cluster.change_job(JOB, |it| it.carried[0].restrictions = restrictions);
+        sh(&bench.copy, &format!("{READ} -h -d tomorrow current"));
+        sh(&bench.original, &format!("rm {name}; echo 2 >{name}"));
+        let why = bench.end().expect("kept");
+        assert!(why.contains(&format!("{name} has changed")) && why.contains("has read"), "{why}");
+    }
+}
+
+#[test]
 fn a_conflict_can_be_resolved_and_removals_are_reported() {
     let bench = Bench::new(false, "echo 1 >gone");
     bench.leave(":");
