@@ -200,6 +200,27 @@ def kept():
     same((sh("cat removed", work), kept_items(job, "versions")), ("old", []))
 
 
+def sweep() -> None:
+    """Checkpointed jobs share a directory, and a rollback undoes only the writes of its own job."""
+    work = fresh("sweep")
+    sh("rm ledger.py; echo 1 | tee input thesis", work)
+    run = "clusterctl run -d --checkpoint-every 1h -- sh -c 'cat input >$0; exec sleep 1000'"
+    with contextlib.ExitStack() as stack:
+        jobs = {}
+        for name in "ab":
+            jobs[name] = stack.enter_context(killing(sh(f"{run} {name} 2>/dev/null", work)))
+        eventually("their output", lambda: sh("cat a b || true", work) == "1\n1")
+        for job in jobs.values():
+            sh(f"clusterctl checkpoint {job}")
+        for name, job in jobs.items():
+            sh(f"clusterctl job exec {job} -- sh -ec 'cd {work}; echo 2 | tee -a {name} {name}2'")
+        sh("echo 2 | tee -a thesis notes", work)
+        sh(f"clusterctl restore {jobs['a']}")
+        same(copies(jobs["a"]), [None])
+        same(sh("echo $(grep . *)", work), "a:1 b:1 b:2 b2:2 input:1 notes:2 thesis:1 thesis:2")
+        has(sh(f"clusterctl job show {jobs['a']}"), "(a2)")
+
+
 def restricted():
     """A copy forbids what the mount of its original forbids."""
     work, extra = fresh("noexec"), fresh("read-only")

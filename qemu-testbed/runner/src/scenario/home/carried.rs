@@ -10,9 +10,10 @@ pub(super) fn directory(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/carry.py refusals write_back round_trip conflict gone exported")
 }
 
-/// What was kept can be listed, delivered, recovered and freed, and a copy keeps restrictions.
+/// What was kept can be listed, delivered, recovered and freed, and a copy keeps restrictions. One
+/// job of a sweep is rolled back alone.
 pub(super) fn kept(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "checkpoint/carry.py kept restricted")
+    play(cluster, "checkpoint/carry.py kept restricted sweep")
 }
 
 /// A write-back to a full disk leaves the old version.
