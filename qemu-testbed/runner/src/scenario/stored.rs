@@ -67,7 +67,13 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         user(format!("clusterctl job move {job} --to {replica} && clusterctl restore {job}"))?;
         println!("{}", user(format!("clusterctl checkpoint {job}"))?);
         cannot_write()?;
-        let output = Ledger::finish(cluster, 1, job)?;
+        // NFS has no record of writes, so the first run's leftovers are removed only on request.
+        reaches(cluster, 1, job, 1)?;
+        let end = format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job} 2>&1");
+        let said = user(format!("{end} || test $? = 125"))?;
+        ensure!(said.contains("may be a leftover"), "`job wait` has said: {said}");
+        user(format!("clusterctl files recover job-{job}"))?;
+        let output = user(format!("clusterctl job logs {job}"))?;
         ensure!(output == ledger.output, "the job has printed:\n{output}");
         ledger.has_results(cluster, 3, "/srv/shared/upkeep")
     })

@@ -442,7 +442,10 @@ pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
     let Some(mut record) = jobs.cluster.job(job) else { return };
     let status = SIGNAL_BASE + libc::SIGKILL;
     if record.home == jobs.node.own() && !record.state.is_over() {
-        jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(status)));
+        jobs.cluster.change_job(job, |r| {
+            r.status = r.status.or(Some(status));
+            r.note_kill(jobs.node.own());
+        });
         over(jobs, job, JobState::Ended, Some("it was killed".into()));
         // A client is still waiting if the command was about to be restarted. That of a finishing
         // job is getting the rest of its output, and then the command's own status.
@@ -461,6 +464,7 @@ pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
     if record.state != JobState::Lost {
         record.require_confirmation();
     }
+    record.note_kill(jobs.node.own());
     record.state = JobState::Ended;
     record.status = Some(status);
     record.revision += 1;
