@@ -157,10 +157,16 @@ impl Judge<'_> {
 
     /// Checks the outcome of an attempt that has met no fault.
     pub(crate) fn completed(&self, outcome: &Outcome) -> Verdict {
+        let Scenario { base, wanted, .. } = self.scenario;
+        // A renamed file keeps its old name if the new one is in conflict.
+        let is_held = |path: &str| {
+            let names = wanted.nodes.iter().filter(|it| Some(it.1.id) == base.id(path));
+            names.flat_map(|it| Path::new(it.0).ancestors()).any(|it| self.is_affected(text(it)))
+        };
         let is_related = |path: &str| {
             let mut below = self.scenario.changed.iter().filter(|it| is_within(it, path));
             self.user.touched.iter().any(|it| is_within(it, path))
-                || below.any(|it| self.is_affected(it))
+                || below.any(|it| self.is_affected(it) || is_held(it))
         };
         for (path, problem) in &outcome.problems {
             // Nothing can be put below a directory that could not be made.
