@@ -176,7 +176,7 @@ def shared():
         jobs = [start(name, WORK) for name in ("carry-one", "carry-two")]
         stay(jobs, WORK, "--dry-run")
         drain(jobs, "--dry-run --independent")
-        said = sh("clusterctl drain node1 --dry-run --allow-wait")
+        said = sh("clusterctl drain node1 --dry-run --allow-wait 2>&1")
         assert said.count("without its files: it shares") == 2 and "power off: yes" in said, said
         for job in jobs:
             finish(job)
