@@ -103,11 +103,16 @@ fn footprint(jobs: &Jobs, record: &JobRecord, nfs: &[PathBuf]) -> Option<Footpri
     let being_written = usage.open.iter().filter(|(_, is_written)| **is_written);
     let mut written = jobs.writes.written(record);
     written.extend(being_written.map(|(path, _)| (path.clone(), i64::MAX)));
-    written.retain(|(path, _)| is_copied(path));
+    written.retain(|(path, _)| is_copied(path) && !is_in_system_directory(path));
     let used = usage.named.iter().chain(&open).filter(|it| is_copied(it)).cloned().collect();
     let started = record.started.parse::<jiff::Timestamp>().unwrap_or_default();
     let started = started.as_millisecond().saturating_mul(1_000_000);
     Some(Footprint { job: record.job, started, projects, written, used, open })
+}
+
+/// No job carries such a file. Every `tmux` and `screen` appends to `/var/log/wtmp`, for example.
+fn is_in_system_directory(path: &Path) -> bool {
+    path.parent().is_some_and(is_of_the_node)
 }
 
 fn waits_for_user(pid: i32) -> bool {
@@ -224,6 +229,13 @@ mod tests {
         assert!(compare(&[writing(4, &["own.out"]), reader(6)]).is_empty(), "a finished input");
         let watcher = Footprint { job: 5, open: ["/home/anna/in".into()].into(), ..reader(0) };
         assert_eq!(compare(&[writing(4, &["in/task"]), watcher]).len(), 2);
+    }
+
+    #[test]
+    fn the_record_of_logins_is_no_shared_file() {
+        let all = ["/var/log/wtmp", "/var/log/app/out", "/tmp/a", "/var/tmp/a", "/home/anna/a"];
+        let found = all.map(|it| is_in_system_directory(Path::new(it)));
+        assert_eq!(found, [true, false, false, false, false]);
     }
 
     #[test]
