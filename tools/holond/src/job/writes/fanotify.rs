@@ -19,8 +19,8 @@ const LOCAL: [&str; 8] = ["ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "zfs",
 const FLAGS: u32 =
     libc::FAN_CLOEXEC | libc::FAN_NONBLOCK | libc::FAN_REPORT_TID | libc::FAN_REPORT_DFID_NAME;
 const CONTENT: u64 = libc::FAN_MODIFY | libc::FAN_CLOSE_WRITE;
-const CHANGES: u64 =
-    CONTENT | libc::FAN_ATTRIB | libc::FAN_CREATE | libc::FAN_DELETE | libc::FAN_MOVE;
+const RENAMES: u64 = libc::FAN_MOVE | libc::FAN_RENAME;
+const CHANGES: u64 = CONTENT | libc::FAN_ATTRIB | libc::FAN_CREATE | libc::FAN_DELETE | RENAMES;
 /// More than the kernel queues by default, so that a read gets all that precedes it, and yet ends.
 const BATCH_MAX: usize = 20_000;
 const DIRECTORIES_MAX: usize = 4096;
@@ -60,6 +60,8 @@ pub(super) fn mount_of<'a>(all: &'a [Mount], path: &Path) -> Option<&'a Mount> {
 #[derive(Debug)]
 pub(super) struct Event {
     pub(super) path: PathBuf,
+    /// The former path of a renamed entry, once for each mount that shows it.
+    pub(super) from: Vec<PathBuf>,
     /// Whether a directory was renamed or removed, which concerns all that was below it.
     pub(super) is_tree: bool,
     /// Whether the file was merely closed. That is the only sign of a store through a mapping.
@@ -83,6 +85,8 @@ struct Raw<'a> {
     pidfd: Option<OwnedFd>,
     /// The ID of the file system followed by the handle of the directory, and the name in that.
     entry: Option<(&'a [u8], &'a [u8])>,
+    /// The same before a rename.
+    from: Option<(&'a [u8], &'a [u8])>,
 }
 
 fn field<const LEN: usize>(bytes: &[u8], at: usize) -> Option<[u8; LEN]> {
@@ -106,14 +110,22 @@ fn parse<'a>(bytes: &mut &'a [u8]) -> Option<Raw<'a>> {
         if record[0] == libc::FAN_EVENT_INFO_TYPE_PIDFD {
             let fd = Some(i32::from_ne_bytes(field(body, 0)?)).filter(|fd| *fd >= 0);
             raw.pidfd = fd.and_then(|fd| sys::take_fd(fd).ok());
-        } else if record[0] == libc::FAN_EVENT_INFO_TYPE_DFID_NAME {
-            let handle_len = u32::from_ne_bytes(field(body, 8)?) as usize;
-            let (directory, name) = body.split_at_checked(16 + handle_len)?;
-            raw.entry = Some((directory, name.split(|byte| *byte == 0).next()?));
+        } else if record[0] == libc::FAN_EVENT_INFO_TYPE_OLD_DFID_NAME {
+            raw.from = Some(parse_entry(body)?);
+        } else if record[0] == libc::FAN_EVENT_INFO_TYPE_DFID_NAME
+            || record[0] == libc::FAN_EVENT_INFO_TYPE_NEW_DFID_NAME
+        {
+            raw.entry = Some(parse_entry(body)?);
         }
         records = rest;
     }
     Some(raw)
+}
+
+fn parse_entry(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    let handle_len = u32::from_ne_bytes(field(body, 8)?) as usize;
+    let (directory, name) = body.split_at_checked(16 + handle_len)?;
+    Some((directory, name.split(|byte| *byte == 0).next()?))
 }
 
 /// Passes the queued events to `take`, and returns false if some could not be read.
@@ -192,22 +204,20 @@ impl Group {
         let is_read = read_all(&file, |raw| {
             let has = |bits| raw.mask & bits != 0;
             batch.is_incomplete |= has(libc::FAN_Q_OVERFLOW);
-            let is_renamed = has(libc::FAN_ONDIR) && has(libc::FAN_MOVE);
+            let is_renamed = has(libc::FAN_ONDIR) && has(RENAMES);
             if is_renamed || self.directories.len() >= DIRECTORIES_MAX {
                 self.directories.clear();
             }
             // A change of a link count has no name, but comes with an event that has.
-            let Some((directory, name)) = raw.entry else { return };
-            let Some(parents) = self.paths(directory) else {
+            let Some(entry) = raw.entry else { return };
+            let from = raw.from.map_or(Some(Vec::new()), |it| self.paths_of_entry(it));
+            let Some((paths, from)) = self.paths_of_entry(entry).zip(from) else {
                 batch.is_incomplete = true;
                 return;
             };
-            let paths = parents.iter().map(|parent| match name {
-                b"." => parent.clone(),
-                name => parent.join(OsStr::from_bytes(name)),
-            });
-            batch.events.extend(paths.filter(|path| is_wanted(path)).map(|path| Event {
+            batch.events.extend(paths.into_iter().filter(|it| is_wanted(it)).map(|path| Event {
                 path,
+                from: from.clone(),
                 is_tree: is_renamed || has(libc::FAN_ONDIR) && has(libc::FAN_DELETE),
                 is_close: raw.mask == libc::FAN_CLOSE_WRITE,
                 thread: raw.thread,
@@ -216,6 +226,14 @@ impl Group {
         });
         batch.is_incomplete |= !is_read;
         batch
+    }
+
+    fn paths_of_entry(&mut self, (directory, name): (&[u8], &[u8])) -> Option<Vec<PathBuf>> {
+        let paths = self.paths(directory)?.iter().map(|parent| match name {
+            b"." => parent.clone(),
+            name => parent.join(OsStr::from_bytes(name)),
+        });
+        Some(paths.collect())
     }
 
     /// A directory that has been removed has no path. The event of its removal covers its entries.

@@ -186,6 +186,43 @@ impl History {
         is_news.then(|| Line::Entry(path.as_os_str().into(), entry))
     }
 
+    /// Notes that the job has renamed an entry, and returns the lines to store. What others have
+    /// written stays theirs under the new name, which a rollback would otherwise remove.
+    pub(super) fn inherit(&mut self, from: &[PathBuf], to: &Path, now: Time) -> Vec<Line> {
+        if from.is_empty() || !self.head.is_durable || !self.covers(to) {
+            return Vec::new();
+        }
+        let is_own = |it: &Entry| it.own[0] > 0 || it.tree[0] > 0;
+        if !from.iter().any(|it| self.covers(it) || self.entries.get(it).is_some_and(is_own)) {
+            // No checkpoint has it, and its writers were not recorded.
+            return self.note(to, true, Writer::Unknown, now).into_iter().collect();
+        }
+        let mut moved: Vec<(PathBuf, Entry)> = Vec::new();
+        for old in from {
+            for above in old.ancestors().skip(1).filter_map(|it| self.entries.get(it)) {
+                moved.push((to.into(), Entry { tree: above.tree, ..Entry::default() }));
+            }
+            for (path, entry) in self.entries.range(old.clone()..) {
+                let Ok(rest) = path.strip_prefix(old) else { break };
+                moved.push((to.iter().chain(rest).collect(), *entry));
+            }
+        }
+        let mut lines = Vec::new();
+        for (path, source) in moved {
+            let before = self.entries.get(&path).copied().unwrap_or_default();
+            let join = |[job, other, unknown]: Times, theirs: Times| {
+                [job, other.max(theirs[1]), unknown.max(theirs[2])]
+            };
+            let (own, tree) = (join(before.own, source.own), join(before.tree, source.tree));
+            let entry = Entry { own, tree, ..before };
+            if entry != before {
+                self.insert(&path, entry);
+                lines.push(Line::Entry(path.as_os_str().into(), entry));
+            }
+        }
+        lines
+    }
+
     /// Forgets the oldest entries if there are too many, and returns whether it has.
     pub(super) fn limit(&mut self) -> bool {
         if self.len <= LEN_MAX {

@@ -78,6 +78,8 @@ impl State {
         }
         for event in &batch.events {
             let Some(cause) = self.cause(event) else { continue };
+            // A write-back renames what the daemon has staged without a guard.
+            let is_delegate = self.delegates.iter().any(|it| it.0 == event.thread);
             for (job, journal) in self.recording() {
                 let writer = match cause {
                     Cause::Job(it) if it == job => Writer::Job,
@@ -85,6 +87,11 @@ impl State {
                     Cause::Unknown => Writer::Unknown,
                     _ => Writer::Other,
                 };
+                if writer == Writer::Job && !is_delegate {
+                    for line in journal.history.inherit(&event.from, &event.path, now) {
+                        journal.push(Some(line));
+                    }
+                }
                 let line = journal.history.note(&event.path, event.is_tree, writer, now);
                 journal.push(line);
             }

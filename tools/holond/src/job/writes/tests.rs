@@ -56,6 +56,30 @@ fn only_the_writes_after_the_checkpoint_count() {
 }
 
 #[test]
+fn what_the_user_has_written_stays_theirs_when_the_job_renames_it() {
+    let mut history = history();
+    note(&mut history, "/w/old", Writer::Other, 5);
+    history.mark(1, 10);
+    for path in ["/w/task", "/w/in/task", "/w/added/"] {
+        note(&mut history, path, Writer::Other, 11);
+    }
+    note(&mut history, "/staged", Writer::Job, 11);
+    for (from, to, path, expected) in [
+        ("/w/task", "/w/a", "/w/a", Author::Both),
+        ("/w/in", "/w/b/", "/w/b/task", Author::Both),
+        ("/w/in", "/w/c/", "/w/c/other", Author::Job),
+        ("/w/added/task", "/w/d", "/w/d", Author::Both),
+        ("/w/old", "/w/e", "/w/e", Author::Job),
+        ("/staged", "/w/f", "/w/f", Author::Job),
+        ("/inbox", "/w/g", "/w/g", Author::Unknown),
+    ] {
+        history.inherit(&[from.into()], Path::new(to), 12);
+        note(&mut history, to, Writer::Job, 12);
+        assert_eq!(author(&history, path, 12), expected, "{path}");
+    }
+}
+
+#[test]
 fn an_entry_that_was_rolled_back_is_the_users_until_the_job_writes_it_again() {
     let mut history = history();
     history.mark(1, 10);
@@ -139,6 +163,8 @@ fn the_kernel_names_the_cgroup_of_a_process_that_has_been_reaped() {
     };
     let seen: std::collections::BTreeSet<_> = batch.events.iter().map(describe).collect();
     assert_eq!(Vec::from_iter(seen), ["a", "b", "b?", "c", "d", "d/"]);
+    let (old, new) = (top.path().join("a"), top.path().join("b"));
+    assert!(batch.events.iter().any(|it| it.path == new && it.from.contains(&old)));
 }
 
 #[test]
