@@ -169,6 +169,10 @@ impl Recorder {
         if let Some(journal) = state.journals.get_mut(&record.job) {
             journal.change(|history| history.head.run = run_of(instance, init));
         }
+        // A run that is restored, has returned or is adopted can be rolled back without a new mark.
+        if record.checkpoints.last.is_some() && record.checkpoints.every_ms.is_none() {
+            state.watch_workers(record.job);
+        }
     }
 
     /// Notes that a job is frozen for its next stored checkpoint, which has the originals `tops`.

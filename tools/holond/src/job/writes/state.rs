@@ -4,7 +4,7 @@ use super::fanotify::{self, Event, Group, Mount, MountUsers};
 use super::history::{path_of, Time, Writer};
 use super::journal::Journal;
 use super::Purpose;
-use crate::host::cgroup;
+use crate::host::{cgroup, sys};
 use crate::init::carried::is_reserved;
 use crate::init::portable::below;
 use crate::job::fd_store;
@@ -14,6 +14,7 @@ use std::fs;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// The ID of the cgroup in which kernel threads run.
 const ROOT_CGROUP: u64 = 1;
@@ -21,6 +22,13 @@ const ROOT_CGROUP: u64 = 1;
 const WORKER: &str = "holon-tree\n";
 /// The only part of `/run` that a job may carry.
 const SCREEN_SOCKETS: &str = "/run/screen";
+/// Each takes one of the fanotify groups of root, which has 128 by default for all its programs.
+const MOUNT_USERS_MAX: usize = 64;
+
+/// It identifies the daemon's threads even after they have exited.
+static OWN_CGROUP: LazyLock<Option<u64>> = LazyLock::new(|| {
+    sys::cgroup_of(sys::pidfd_open(std::process::id().cast_signed()).ok()?.as_fd())
+});
 
 pub(super) fn read_clock(clock: ClockId) -> Time {
     let time = clock_gettime(clock).map(std::time::Duration::from).unwrap_or_default();
@@ -125,8 +133,8 @@ impl State {
                 None => Cause::Other,
             },
         };
-        let is_daemon = || Path::new(&format!("/proc/self/task/{}", event.thread)).exists();
-        (!(event.is_close && (cause == Cause::Unknown || is_daemon()))).then_some(cause)
+        let is_daemon = event.cgroup == *OWN_CGROUP;
+        (!(event.is_close && (cause == Cause::Unknown || is_daemon))).then_some(cause)
     }
 
     fn job_of(&mut self, id: u64) -> Option<u32> {
@@ -152,7 +160,9 @@ impl State {
             Some(name) if !name.starts_with("holon-") && !name.starts_with("kworker/") => {
                 Cause::Other
             }
-            _ => Cause::Unknown,
+            Some(_) => Cause::Unknown,
+            // A worker exits with its job, which may be just after a write.
+            None => self.workers.get(&thread).map_or(Cause::Unknown, |job| Cause::Job(*job)),
         }
     }
 
@@ -161,7 +171,9 @@ impl State {
     pub(super) fn watch_workers(&mut self, job: u32) {
         let Some(head) = self.journals.get(&job).map(|it| &it.history.head) else { return };
         let Some(run) = head.run.filter(|_| !self.mount_users.contains_key(&job)) else { return };
-        if !head.mounts.is_empty() {
+        // The rest is left for the jobs that may be rolled back.
+        let count_max = if head.is_durable { MOUNT_USERS_MAX } else { MOUNT_USERS_MAX / 2 };
+        if !head.mounts.is_empty() && self.mount_users.len() < count_max {
             let root = format!("/proc/{}/root", run.init);
             let points = head.mounts.iter().chain(&head.tops);
             let users = MountUsers::new(points.map(|it| below(Path::new(&root), path_of(it))));
@@ -199,5 +211,28 @@ impl State {
             None => Group::new().inspect(|it| fd_store::keep_watch(it.file.as_fd()))?,
         };
         Ok(self.group.insert(group))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_that_has_exited_is_still_recognised() {
+        let (thread, mut state) = (i32::MAX, State::default());
+        let closed = |cgroup| Event {
+            path: "/w/a".into(),
+            from: Vec::new(),
+            is_tree: false,
+            is_close: true,
+            thread,
+            cgroup,
+        };
+        assert_eq!(state.cause(&closed(*OWN_CGROUP)), None);
+        assert_eq!(state.cause(&closed(Some(u64::MAX))), Some(Cause::Other));
+        assert_eq!(state.kernel_thread(thread), Cause::Unknown);
+        state.workers.insert(thread, 7);
+        assert_eq!(state.kernel_thread(thread), Cause::Job(7));
     }
 }
