@@ -181,6 +181,13 @@ def shared():
         for job in jobs:
             finish(job)
 
+        sleeper = "clusterctl run -d --portable -- sleep 1000"
+        jobs = [int(as_user(sleeper, WORK)) for _ in range(2)]
+        said = " ".join(sh(f"clusterctl job move {jobs[0]} --to node2 --dry-run 2>&1").split())
+        assert f"warning: it shares {WORK} with job {jobs[1]}" in said, said
+        for job in jobs:
+            sh(f"clusterctl job kill {job}; clusterctl job wait {job}; true")
+
         # Each has the file open only for a moment, and a restart must not lose what is known.
         jobs = [start("carry-table", HOME) for _ in range(2)]
         sh("systemctl restart holond")

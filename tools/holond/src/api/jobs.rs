@@ -6,7 +6,10 @@ use crate::host::caller::Caller;
 use crate::job::requests::{MarkKilled, SignalJob};
 use crate::job::restart::STOP_SIGNALS;
 use crate::job::service::change::{self, StopService};
-use crate::relocate::requests::{Blocked, CheckHome, GetHomeProgress, MoveHome, MOVE_TIME};
+use crate::job::writes;
+use crate::relocate::requests::{
+    Blocked, CheckHome, GetHomeProgress, GetSharing, MoveHome, MOVE_TIME,
+};
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
@@ -66,6 +69,16 @@ pub(super) fn move_home(
     let (target, requester) = (api.node.config.slot_of(to, &what)?, caller.uid);
     let unreached = |error: CallError| error.for_user(&what, &api.node.config.name(home));
     let refused = |stays: Blocked| stays.error;
+    if !writes::originals(&record).is_empty() {
+        if let Ok(Some(shared)) = api.cluster.call(home, &GetSharing { job }, ACTION_TIME) {
+            let line = format!(
+                "warning: {shared}; once job {job} works in a copy, they no longer see each \
+                 other's changes"
+            );
+            // The move continues if the client has disconnected.
+            let _ = connection.send(&Reply::Progress { line });
+        }
+    }
     if dry_run {
         let request = CheckHome { job, to: target, requester, reset_connections };
         let checked = api.cluster.call(home, &request, MOVE_TIME).map_err(unreached)?;

@@ -127,6 +127,13 @@ pub(crate) struct GetHomeProgress {
 }
 request!(GetHomeProgress => Option<String>);
 
+/// Asks a job's home what it shares there with other jobs. Release 0.2.0 does not know this.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetSharing {
+    pub(crate) job: u32,
+}
+request!(GetSharing => Option<String>);
+
 /// Asks whether the receiver could be the home of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct OfferHome {
@@ -213,6 +220,9 @@ pub(super) fn register(relocator: &Arc<Relocator>) {
     });
     handlers.add(relocator, |it, HandOverResults { job, to }, _| {
         carry::hand_over_results(it, job, to).map_err(refusal)
+    });
+    handlers.add(relocator, |it, GetSharing { job }, _| {
+        Ok(super::shared_directories(&it.jobs).get(&job).map(ToString::to_string))
     });
     handlers.add(relocator, |it, GetHomeProgress { job }, _| {
         Ok(it.stored.progress(job).or_else(|| it.outgoing.progress(job)))
