@@ -206,7 +206,7 @@ pub struct JobRow {
     /// Whether a lender may run it.
     #[serde(skip_serializing_if = "is_default")]
     pub may_leave: bool,
-    /// While its state is `lent`, the name that its lender has given.
+    /// While its state is `lent`, the name of its lender's key, or else the lender's host name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lender: Option<String>,
     /// How often its home has moved.

@@ -66,6 +66,7 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     )?;
     cluster.sh(OUTSIDER, "touch /home/user/private")?;
     refusals(cluster)?;
+    works_in_a_groups_directory(cluster)?;
     // They must know their own UID before they leave.
     let look = start(cluster, "look")?;
     let greedy: Vec<u32> =
@@ -110,6 +111,14 @@ fn refusals(cluster: &Cluster) -> Result<()> {
     let outcome = refused(add, "ForceCommand \"true\"");
     cluster.sh(1, &format!("rm {forced}"))?;
     outcome
+}
+
+/// There, `cp -a` sets the set-group-ID bit of each directory.
+fn works_in_a_groups_directory(cluster: &Cluster) -> Result<()> {
+    let directory = "/home/user/lent-group";
+    cluster.sh(1, &as_user(&format!("mkdir -m 2775 {directory} && mkdir {directory}/a")))?;
+    let job = cluster.run(1, &format!("--may-leave --cwd {directory} -- cp -a a b"))?;
+    cluster.sh(1, &format!("clusterctl job wait {job} && test -g {directory}/b")).map(drop)
 }
 
 fn late_result(cluster: &Cluster) -> Result<()> {

@@ -69,7 +69,7 @@ pub(crate) fn program() -> Vec<u8> {
     encode(instructions(&CHMOD_I386, &CHMOD_X86_64))
 }
 
-/// The filter of release 0.2.0, which allows more than [`program`].
+/// The filter that allows set-ID bits, which is also that of release 0.2.0.
 pub(crate) fn earlier_program() -> Vec<u8> {
     encode(instructions(&[], &[]))
 }
@@ -85,9 +85,12 @@ fn encode(instructions: Vec<sock_filter>) -> Vec<u8> {
 }
 
 /// Applies the filter to the calling thread.
-pub(crate) fn install() -> nix::Result<()> {
+pub(crate) fn install(allows_set_id: bool) -> nix::Result<()> {
     nix::sys::prctl::set_no_new_privs()?;
-    let mut all = instructions(&CHMOD_I386, &CHMOD_X86_64);
+    let mut all = match allows_set_id {
+        true => instructions(&[], &[]),
+        false => instructions(&CHMOD_I386, &CHMOD_X86_64),
+    };
     let program = libc::sock_fprog { len: all.len() as u16, filter: all.as_mut_ptr() };
     // A process with speculation controls could not be saved.
     let (mode, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW);
@@ -104,8 +107,8 @@ mod tests {
     fn keys_and_io_uring_are_missing() {
         // SAFETY: With these arguments, none of the calls below accesses memory.
         let call = |number| Errno::result(unsafe { libc::syscall(number, 0_u64, 0_u64, 0_u64) });
-        let filtered = move || {
-            install().expect("accepted");
+        let filtered = move |allows_set_id| {
+            install(allows_set_id).expect("accepted");
             let denied = [
                 libc::SYS_add_key,
                 libc::SYS_request_key,
@@ -117,7 +120,9 @@ mod tests {
             assert_eq!(denied.map(call), [Err(Errno::ENOSYS); 6]);
             assert!(call(libc::SYS_getpid).is_ok());
         };
-        std::thread::spawn(filtered).join().expect("no panic");
+        for allows_set_id in [false, true] {
+            std::thread::spawn(move || filtered(allows_set_id)).join().expect("no panic");
+        }
     }
 
     #[test]
@@ -125,7 +130,7 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let filtered = || {
             let file = tempfile::NamedTempFile::new().expect("a file");
-            install().expect("accepted");
+            install(false).expect("accepted");
             let denied = Err(Some(libc::EPERM));
             for (mode, expected) in [(0o4755, denied), (0o2755, denied), (0o1755, Ok(()))] {
                 let wanted = std::fs::Permissions::from_mode(mode);

@@ -114,10 +114,6 @@ fn become_command(
     for cap in (0..64).filter(|cap| spec.denied.capabilities & (1 << cap) != 0) {
         sys::bounding_drop(cap).map_err(at(SpawnStep::User))?;
     }
-    // The init does not have the filter, because each restore would then add the saved one to it.
-    if is_sandboxed {
-        seccomp::install().map_err(at(SpawnStep::User))?;
-    }
     let groups: Vec<Gid> = spec.groups.iter().map(|g| Gid::from_raw(*g)).collect();
     setgroups(&groups).map_err(at(SpawnStep::User))?;
     setgid(Gid::from_raw(spec.gid)).map_err(at(SpawnStep::User))?;
@@ -127,9 +123,20 @@ fn become_command(
     }
     let cwd: OsString = spec.run.cwd.clone().into();
     nix::unistd::chdir(cwd.as_os_str()).map_err(at(SpawnStep::Directory))?;
+    // The init does not have the filter, because each restore would then add the saved one to it.
+    if is_sandboxed {
+        seccomp::install(needs_set_id(spec)).map_err(at(SpawnStep::User))?;
+    }
     let mut env = spec.run.env.clone();
     Environment(&mut env).add_wrappers();
     exec(&spec.run.argv, &env).map_err(at(SpawnStep::Exec))
+}
+
+/// Whether this is a job's first command, and the working directory is set-group-ID. New
+/// directories inherit the bit there, and `cp -a` and `chmod` pass it on. No lender has had a part
+/// in this command, and what comes back from one gets the full filter.
+fn needs_set_id(spec: &SpawnSpec) -> bool {
+    spec.run.may_leave && nix::sys::stat::stat(".").is_ok_and(|it| it.st_mode & libc::S_ISGID != 0)
 }
 
 /// Also starts a new audit session. A kernel without audit support lacks the file.

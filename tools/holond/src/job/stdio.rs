@@ -92,8 +92,8 @@ fn open_log(path: &Path, account: &Account, is_again: bool) -> io::Result<File> 
     Ok(log)
 }
 
-/// Removes the set-ID bits of all logs. Called periodically, because the sandbox of a job that
-/// release 0.2.0 has started lets it set them.
+/// Removes the set-ID bits of all logs. Called periodically, because the sandbox lets a job set
+/// them if release 0.2.0 has started it, or if it has begun in a set-group-ID directory.
 pub(crate) fn clear_set_id_of_logs() {
     for entry in std::fs::read_dir(LOG_DIR).into_iter().flatten().flatten() {
         let cleared = entry.metadata().and_then(|data| clear_set_id(&entry.path(), &data));
