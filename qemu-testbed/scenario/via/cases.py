@@ -199,7 +199,7 @@ def lingering() -> None:
     """A process that outlives the command writes its result on SIGUSR1."""
     child = "trap 'echo whole >out; exit' USR1; echo half >out; while :; do sleep 1; done"
     script = f"({child}) </dev/null >/dev/null 2>&1 & until test -s out; do sleep 1; done"
-    errors = sh(job(script, "--name lingering")).stderr
+    errors = sh(job(script, "--name lingering"), RUN_FAILED).stderr
     assert b"still has processes" in errors, errors
     assert Path("out").read_text() == "half\n"
     number = json.loads(sh(f"{VIA} job show lingering -o json").stdout)["job"]

@@ -56,6 +56,12 @@ pub enum Error {
     /// The workspace was not freed, because that was not asked for explicitly.
     #[error("it has the only copy of some results")]
     OnlyCopy,
+    /// A push would overwrite a result that has stayed in the workspace.
+    #[error(
+        "{0:?} is no longer ignored, and would overwrite an earlier job's result; move yours away \
+         so that the next run brings that back, or give it up with `files free`"
+    )]
+    Withheld(PathBuf),
     /// A line of `.holonignore` is invalid.
     #[error(".holonignore, line {0}: {1}")]
     Pattern(usize, &'static str),

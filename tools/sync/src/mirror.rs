@@ -43,6 +43,7 @@ pub(crate) fn update(
     let rules = find(&listing, IGNORE_FILE.as_bytes()).map(|entry| entry.stamp);
     let known = Some(index.pair(IGNORE_FILE.as_bytes()).client).filter(|it| it.is_version());
     if rules != known {
+        spare_withheld(index, &present, &listing)?;
         // The next pull offers these again, and the client may now take them.
         let withheld = index.pairs.values_mut().filter(|pair| pair.client == Stamp::WITHHELD);
         withheld.for_each(|pair| pair.server = Stamp::NONE);
@@ -55,6 +56,17 @@ pub(crate) fn update(
     Mirror { tree, listing: &listing, index, incoming, file: None }
         .fill(link, &present, scratch)?;
     Ok((before - present.len()) as u64)
+}
+
+/// Fails if a path that the client has ceased to ignore would overwrite a result that it never got.
+fn spare_withheld(index: &Index, present: &[Entry], listing: &[Entry]) -> Result<()> {
+    let is_overwritten = |old: &&Entry| {
+        find(listing, &old.path).is_some_and(|new| old.kind != new.kind || old.kind == Kind::File)
+            && names::prefixes(&old.path).any(|it| index.pair(it).client == Stamp::WITHHELD)
+            && names::protected_prefix(&old.path).is_none()
+    };
+    let first = present.iter().find(is_overwritten);
+    first.map_or(Ok(()), |old| Err(Error::Withheld(as_path(&old.path).into())))
 }
 
 /// Removes what the client neither has nor has left here, and returns the rest.

@@ -30,6 +30,8 @@ pub struct Report {
     pub(crate) leftover: Option<String>,
     /// Whether the hold is kept because a result could not be brought back.
     pub(crate) is_withheld: bool,
+    /// Whether the job has changed a protected entry that the next push restores.
+    pub(crate) is_undone: bool,
     pub(crate) activity: Activity,
     /// The job and the path of its workspace, unless the server is of release 0.2.0.
     pub(crate) workspace: Option<(u64, PathBuf)>,
@@ -57,7 +59,8 @@ impl Report {
             )
         };
         !self.is_withheld
-            && self.activity != Activity::Writing
+            && !self.is_undone
+            && self.activity == Activity::Ended
             && self.notes.iter().all(is_harmless)
     }
 

@@ -12,7 +12,7 @@ use crate::entry::{Entry, Kind};
 pub(crate) enum Weight {
     /// Even a command that only reads, such as `git status`, makes it.
     Cache,
-    /// It has none of the user's work, like what `git fetch` or `git config` writes.
+    /// It has none of the user's work, like what `git config` writes.
     Minor,
     /// The workspace has the only copy.
     Content,
@@ -37,9 +37,15 @@ pub(crate) fn weigh(top: &[u8], change: &Entry, is_new: bool) -> Weight {
             // A submodule or a worktree that the job has added has new branches, but no new work.
             let is_added = is_new && matches!(first, b"modules" | b"worktrees") && name != b"stash";
             let is_index = name == b"index" || name.starts_with(b"sharedindex.");
+            let is_work = is_new && parts.contains(&&b"objects"[..])
+                || after_refs.is_some_and(|kind| *kind != b"remotes")
+                || matches!(name, b"packed-refs" | b"MERGE_HEAD");
             match is_history && !is_added {
                 true => Weight::History,
-                false if is_index || name.ends_with(b".lock") => Weight::Cache,
+                false if is_index || name == b"FETCH_HEAD" || name.ends_with(b".lock") => {
+                    Weight::Cache
+                }
+                false if is_work => Weight::Content,
                 false => Weight::Minor,
             }
         }

@@ -4,17 +4,21 @@
 //! that may be ignored. If the destination is withheld, the source must not be given up.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::Path;
 
-use holon_filetree::names;
+use holon_filetree::names::{self, as_bytes, as_path};
 
 use crate::entry::{find, Entry, Kind, Stamp};
 use crate::error::Result;
 use crate::ignore::Ignore;
 use crate::report::{Reason, Report};
 use crate::repository::{self, Weight};
-use crate::scan;
 use crate::tree::Tree;
+use crate::{scan, times};
+
+/// The extensions of files into which a job may pack others.
+const ARCHIVES: [&str; 9] = ["7z", "bz2", "gz", "lz4", "tar", "tgz", "xz", "zip", "zst"];
 
 /// What becomes of one change.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,6 +84,7 @@ impl Selector<'_> {
             } else if let Some(top) = source.filter(|top| !self.is_in_added_module(top, path)) {
                 let weight = repository::weigh(top, change, !change.stamp.is_version());
                 gravest = gravest.max(weight);
+                report.is_undone |= weight > Weight::Cache && !self.may_register_module(top, path);
                 if weight > Weight::Cache && noted.insert(top) {
                     report.note(top, Reason::Protected);
                 }
@@ -102,7 +107,7 @@ impl Selector<'_> {
             };
             fates.push(Fate::Stays);
             if matches!(change.kind, Kind::File | Kind::Symlink(_)) {
-                destinations.push((path, withheld == path && self.is_new(path)));
+                destinations.push((change, withheld == path && self.is_new(path)));
             }
         }
         let restraint = match gravest {
@@ -146,6 +151,13 @@ impl Selector<'_> {
         })
     }
 
+    /// Whether this is the configuration of a repository with submodules. `git submodule update
+    /// --init` writes to it in every run, because each push restores the client's.
+    fn may_register_module(&self, top: &[u8], path: &[u8]) -> bool {
+        path == [top, b"/config"].concat()
+            && self.tree.stamp(&[top, b"modules"].concat()) != Stamp::NONE
+    }
+
     fn exits(&self) -> Result<BTreeSet<Vec<u8>>> {
         match self.changes.iter().any(|change| matches!(change.kind, Kind::Symlink(_))) {
             true => scan::outside_links(self.dir, self.ignore),
@@ -154,20 +166,33 @@ impl Selector<'_> {
     }
 
     /// Whether the content of a file that the job has removed may be in a withheld result. Builds
-    /// write to their ignored directories all the time, so there the name must suggest it.
-    fn may_have_moved(&self, fates: &[Fate], destinations: &[(&[u8], bool)]) -> bool {
-        let is_file = |path| self.tree.metadata(path).ok().flatten().is_some_and(|it| it.is_file());
+    /// write to their ignored directories all the time, so there the result must suggest it,
+    /// unless the server would delete it.
+    fn may_have_moved(&self, fates: &[Fate], destinations: &[(&Entry, bool)]) -> bool {
+        let (mut removed, mut by_time, mut by_type) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         let taken = self.changes.iter().zip(fates).filter(|(_, fate)| **fate == Fate::Taken);
-        let removed = taken.map(|(it, _)| it).filter(|it| it.kind == Kind::Removed);
-        let removed: BTreeSet<&[u8]> =
-            removed.filter(|it| is_file(&it.path)).map(|it| names::split(&it.path).1).collect();
+        for (change, _) in taken.filter(|(it, _)| it.kind == Kind::Removed) {
+            let local = self.tree.metadata(&change.path).ok().flatten();
+            let Some(local) = local.filter(fs::Metadata::is_file) else { continue };
+            removed.insert(names::split(&change.path).1);
+            by_time.insert((local.len(), times::modified(&local)));
+            by_type.insert((local.len(), as_path(&change.path).extension()));
+        }
+        let is_suspect = |result: &Entry| {
+            let (name, extension) =
+                (names::split(&result.path).1, as_path(&result.path).extension());
+            let ends = (1..=name.len()).filter(|end| matches!(name.get(*end), None | Some(b'.')));
+            let is_copy = by_time.contains(&(result.size, result.mtime))
+                || by_type.contains(&(result.size, extension));
+            ends.into_iter().any(|end| removed.contains(&name[..end]))
+                || is_copy && result.size > 0
+                || extension.is_some_and(|it| ARCHIVES.iter().any(|archive| it == *archive))
+        };
         !removed.is_empty()
-            && destinations.iter().any(|(path, is_loose)| {
-                let name = names::split(path).1;
-                let ends =
-                    (1..=name.len()).filter(|end| matches!(name.get(*end), None | Some(b'.')));
-                *is_loose || ends.into_iter().any(|end| removed.contains(&name[..end]))
-            })
+            && destinations
+                .iter()
+                .any(|(result, is_loose)| *is_loose || !self.server_keeps || is_suspect(result))
     }
 }
 
@@ -175,9 +200,21 @@ impl Selector<'_> {
 /// further links could change what a path resolves to.
 fn refusal(change: &Entry, exits: &BTreeSet<Vec<u8>>) -> Option<Reason> {
     change.refusal_by_client().or_else(|| match &change.kind {
-        Kind::Symlink(target) if !names::is_system_file(target) => names::components(target)
+        Kind::Symlink(target) if names::is_system_file(target) => system_link_refusal(target),
+        Kind::Symlink(target) => names::components(target)
             .any(|name| exits.contains(&name.to_ascii_lowercase()))
             .then_some(Reason::OutsideLink),
         _ => None,
     })
+}
+
+/// A link into `/usr` may lead only to an installed file. That tree has links to other places, a
+/// directory would let further links reach them, and the client's repository may be in it too.
+fn system_link_refusal(target: &[u8]) -> Option<Reason> {
+    if names::protected_prefix(target).is_some() {
+        return Some(Reason::ProtectedLink);
+    }
+    let mut existing = as_path(target).ancestors().flat_map(fs::canonicalize);
+    let is_inside = existing.next().is_some_and(|it| names::is_system_file(as_bytes(&it.join(""))));
+    (!is_inside || as_path(target).is_dir()).then_some(Reason::OutsideLink)
 }

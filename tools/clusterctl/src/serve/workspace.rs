@@ -38,6 +38,18 @@ fn failed(why: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::Failure, "cannot use the workspace in the cluster", why)
 }
 
+/// Workspaces with results do not expire to make room, so the user has to free them.
+fn push_failed(error: holon_sync::Error) -> ApiError {
+    use holon_sync::Error::{File, TooLarge};
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    let is_full = match &error {
+        File(_, _, cause) => matches!(cause.kind(), StorageFull | QuotaExceeded),
+        other => matches!(other, TooLarge(_)),
+    };
+    let advice = "; `files list` shows your workspaces, and `files free` removes one";
+    failed(format!("{error}{}", if is_full { advice } else { "" }))
+}
+
 fn is_active(row: &JobRow) -> bool {
     !["ended", "lost"].contains(&&*row.state)
 }
@@ -187,7 +199,7 @@ impl Area {
         let selected = match order {
             Order::Push(origin) => {
                 self.all().release_unchanged(&self.states());
-                (self.all().receive(link).map_err(failed)?, origin)
+                (self.all().receive(link).map_err(push_failed)?, origin)
             }
             Order::Find { job } => (self.find(job)?, Origin::default()),
             Order::Collect { job } => (self.collect(job, client)?, Origin::default()),
@@ -282,5 +294,18 @@ impl Area {
         }
         workspace.hold(&job.to_string()).map_err(failed)?;
         Ok(workspace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_push_to_a_full_disk_says_how_to_free_workspaces() {
+        use holon_sync::Error::{File, TooLarge, TooMany};
+        let full = File("write", "a".into(), std::io::ErrorKind::StorageFull.into());
+        let advises = |error| push_failed(error).why.contains("files free");
+        assert_eq!([full, TooLarge(0), TooMany].map(advises), [true, true, false]);
     }
 }

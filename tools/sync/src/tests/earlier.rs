@@ -112,7 +112,9 @@ fn its_server_gets_no_confirmation_if_a_result_is_withheld() {
     assert_eq!((report.is_held, numbers), (false, vec![0, 0]));
 
     let stamp = Tree::open(&rig.local).expect("open").stamp(b"a");
-    let changes = [Entry { kind: Kind::Removed, stamp, ..file("a") }, file("a.gz")];
-    let (report, numbers) = sent(&rig.local, from_server(&rig, &changes), &rig.state());
-    assert_eq!((report.is_held, numbers, rig.read("a")), (true, vec![0], "a".into()));
+    for result in ["a.gz", "b.gz/any"] {
+        let changes = [Entry { kind: Kind::Removed, stamp, ..file("a") }, file(result)];
+        let (report, numbers) = sent(&rig.local, from_server(&rig, &changes), &rig.state());
+        assert_eq!((report.is_held, numbers, rig.read("a")), (true, vec![0], "a".into()));
+    }
 }

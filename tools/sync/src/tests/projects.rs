@@ -23,7 +23,22 @@ fn git_commands_that_only_read_are_quiet() {
     }
     let back = rig.sh("git config a.b c; git fetch -q . other:refs/remotes/up/other; touch built");
     assert_eq!(notes(&back), [(".git", Reason::Protected)]);
-    assert!(back.is_complete() && rig.held().is_none() && rig.local.join("built").exists());
+    assert!(!back.is_complete() && rig.held().is_none() && rig.local.join("built").exists());
+}
+
+#[test]
+fn an_added_file_or_a_tag_is_kept_there() {
+    let cases = [
+        ("echo job >new; git add new; rm new", "git show :new"),
+        ("git tag light", "git tag"),
+        ("git tag -m text annotated", "git tag"),
+    ];
+    for (script, proof) in cases {
+        let rig = repository();
+        assert!(!rig.sh(script).is_complete(), "{script}");
+        rig.push();
+        assert_ne!(sh(&rig.held().expect("held").path(), proof), "", "{script}");
+    }
 }
 
 #[test]

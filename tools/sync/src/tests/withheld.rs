@@ -3,9 +3,9 @@
 use std::io;
 
 use super::faults::encode;
-use super::rig::{notes, sh, write, Rig};
+use super::rig::{connect, notes, sh, write, Rig};
 use crate::report::Reason;
-use crate::{origin, Link};
+use crate::{origin, push, Error, Link};
 
 fn ignoring(files: &[&str], rules: &str) -> Rig {
     let rig = Rig::new(files);
@@ -19,6 +19,9 @@ fn a_file_that_was_moved_to_an_ignored_result_is_not_removed() {
         ("gzip results.csv", "results.csv.gz"),
         ("tar czf all.gz --remove-files results.csv", "all.gz"),
         ("mkdir cache; mv results.csv cache", "cache/results.csv"),
+        ("mkdir cache; mv results.csv cache/old", "cache/old"),
+        ("mkdir cache; cp results.csv cache/1.csv; rm results.csv", "cache/1.csv"),
+        ("mkdir cache; tar cf cache/all.tar --remove-files results.csv", "cache/all.tar"),
     ];
     for (script, result) in cases {
         let rig = ignoring(&["results.csv"], "*.gz\ncache/\n");
@@ -71,6 +74,28 @@ fn a_job_that_removes_its_ignored_directory_leaves_the_clients_alone() {
     rig.sh("mkdir build; touch build/mine");
     assert!(rig.sh("rm -r build").messages("lab").is_empty());
     assert_eq!(rig.read("build/mine"), "build/mine");
+}
+
+#[test]
+fn a_file_that_is_no_longer_ignored_does_not_overwrite_a_result() {
+    let rig = ignoring(&["out/model"], "out/\n");
+    rig.sh("mkdir out; echo trained >out/model");
+    write(&rig.local, ".holonignore", "");
+    let (_, received) =
+        connect(|link| push(&rig.local, &rig.state(), link), |link| rig.server.receive(link));
+    assert!(matches!(received, Err(Error::Withheld(_))));
+    sh(&rig.local, "mv out/model out/mine");
+    assert!(rig.sh("true").is_complete());
+    assert_eq!(rig.read("out/model"), "trained\n");
+}
+
+#[test]
+fn a_link_into_usr_may_lead_only_to_a_file() {
+    let rig = Rig::new(&[]);
+    let back = rig.sh("ln -s /usr/bin/env file; ln -s /usr/missing dangling; ln -s /usr/lib dir
+        ln -s /usr/src/project/.git/config config");
+    assert_eq!(notes(&back), [("config", Reason::ProtectedLink), ("dir", Reason::OutsideLink)]);
+    assert_eq!(sh(&rig.local, "ls"), "dangling\nfile\n");
 }
 
 #[test]

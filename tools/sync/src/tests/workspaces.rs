@@ -241,7 +241,8 @@ fn results_of_remaining_processes_can_be_fetched_later() {
             }
             false
         });
-        assert_eq!(report.is_complete(), !is_writing);
+        assert!(!report.is_complete());
+        assert_eq!(report.messages("lab")[0].contains("are writing"), is_writing);
         assert!(report.messages("lab")[0].contains("job 7 still has processes"), "{report:?}");
         write(&path, "out", "whole");
         assert!(rig.pull(rig.held().expect("held")).is_complete());
