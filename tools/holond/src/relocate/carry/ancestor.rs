@@ -98,6 +98,15 @@ pub(super) fn time_of(text: &str) -> Time {
     text.parse().map_or((0, 0), |it: Timestamp| (it.as_second(), it.subsec_nanosecond().into()))
 }
 
+/// Whether an entry was created before `time`. Without a birth time, its mtime has to tell.
+fn is_older(tree: &Tree, path: &Path, time: Time) -> bool {
+    let stat = || Ok(tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?.metadata()?);
+    let Ok(data) = rights::with(tree.user.as_ref(), stat) else { return false };
+    let born = data.created().ok().and_then(|it| Timestamp::try_from(it).ok());
+    let born = born.map(|it| (it.as_second(), i64::from(it.subsec_nanosecond())));
+    born.unwrap_or((data.mtime(), data.mtime_nsec())) < time
+}
+
 /// The ctime of an entry, or that of its nearest ancestor if it is missing.
 pub(super) fn changed(tree: &Tree, path: &Path) -> Time {
     let stat = |path| tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).ok()?.metadata().ok();
@@ -163,6 +172,8 @@ pub(super) struct Inquiry<'a> {
     tree: &'a Tree,
     writes: Option<Writes>,
     stubs: HashSet<&'a Path>,
+    /// The numbers of the inodes whose content the checkpoint has.
+    numbers: HashSet<u64>,
     taken: Time,
     /// The lost run has written nothing after this.
     end: Time,
@@ -199,8 +210,10 @@ impl<'a> Inquiry<'a> {
         let is_shared = it.cluster.state().jobs.all().any(is_other);
         let written = it.jobs.writes.written(record);
         let used_names = written.iter().filter_map(|it| it.0.strip_prefix(&tree.place).ok());
+        let details = ancestor.baseline.entries.values().filter_map(|it| it.details);
         Ok(Self {
             started,
+            numbers: details.map(|it| it.identity.0).collect(),
             used_names: used_names.map(PathBuf::from).collect(),
             is_alone: !is_shared && !record.carried.iter().any(|it| it.is_partial),
             ancestor,
@@ -246,6 +259,22 @@ impl<'a> Inquiry<'a> {
             && (was_new || changed(self.tree, path) < self.taken)
     }
 
+    /// Whether an entry is older than the checkpoint, which nevertheless lacks it. The job has then
+    /// moved it here, as from the name of a stub, and nothing could bring it back.
+    fn is_foreign(&self, path: &Path, now: &Item, author: Author) -> bool {
+        let may_be_moved = match (author, self.ancestor.baseline.entries.get(path)) {
+            // A checkpoint that was taken in a copy may lack the numbers.
+            (Author::Job, Some(known)) => {
+                !now.is_directory() && known.details.is_some_and(|it| it.identity.0 != 0)
+            }
+            (Author::Job, None) => true,
+            // With an earlier ctime, a crash has undone its removal.
+            (Author::Blind, None) => changed(self.tree, path) >= self.taken,
+            _ => false,
+        };
+        may_be_moved && !self.numbers.contains(&now.number) && is_older(self.tree, path, self.taken)
+    }
+
     /// Whether the unrecorded new entries of a directory are probably the lost run's, because it
     /// has had nothing but that job's output.
     fn is_own_directory(&self, path: &Path) -> bool {
@@ -270,19 +299,29 @@ impl<'a> Inquiry<'a> {
             let is_new = known.is_none() && now.is_some();
             let is_touched = known.zip(now).is_some_and(|(known, now)| is_touched(known, now));
             let differs = then.differs(path, now);
+            let mut is_foreign = false;
             let author = match now {
                 _ if !differs && !is_touched => continue,
                 Some(now) if now.is_stub() => Author::Other,
                 _ if differs && self.is_stale(path, original) => Author::Job,
-                _ => self.author(path),
+                _ => {
+                    let author = self.author(path);
+                    is_foreign = now.is_some_and(|now| self.is_foreign(path, now, author));
+                    if is_foreign {
+                        Author::Unknown
+                    } else {
+                        author
+                    }
+                }
             };
             let is_kept = is_new && occupied.contains(path.as_path());
             if author == Author::Job && !is_kept {
                 baseline.set(path, now.map(Known::of));
                 continue;
             }
-            let is_likely_own = author == Author::Blind;
-            let may_be_transient = is_likely_own
+            // The restored run may move the same file again, from another carried directory.
+            let is_likely_own = author == Author::Blind || is_foreign && is_new;
+            let may_be_transient = author == Author::Blind
                 && is_new
                 && !is_kept
                 && (self.used_names.contains(path) || path.parent().is_some_and(&mut is_own));

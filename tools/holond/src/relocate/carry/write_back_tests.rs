@@ -32,12 +32,14 @@ use crate::relocate::copy::walk::Tree;
 use crate::relocate::Relocator;
 use crate::rpc::ACTION_TIME;
 use holon_api::arg::Arg;
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 const JOB: u32 = 3;
 
@@ -88,10 +90,13 @@ struct Bench {
     it: Arc<Relocator>,
     original: PathBuf,
     copy: PathBuf,
+    /// The time of the checkpoint to which it rolls back. At first, it precedes all files.
+    taken: Timestamp,
 }
 
 impl Bench {
     fn new(is_partial: bool, script: &str) -> Self {
+        let taken = Timestamp::now() - Duration::from_secs(1);
         // Not `/tmp`, in which a missing file is no conflict.
         let top = tempfile::tempdir_in("/var/tmp").expect("a directory");
         fs::set_permissions(&top, Permissions::from_mode(0o777)).expect("opened");
@@ -105,7 +110,7 @@ impl Bench {
         let job = JobRecord { account, carried, is_portable: true, ..record(JOB, 0) };
         let copy = Place::of(&it.node, &job, 0).copy();
         it.cluster.state().jobs.merge(job);
-        Self { top, it, original, copy }
+        Self { top, it, original, copy, taken }
     }
 
     fn record(&self) -> JobRecord {
@@ -151,7 +156,8 @@ impl Bench {
     fn roll_back(&self, reader: &Reader, writes: Option<Writes>) -> bool {
         *self.it.carried.fixed_writes.lock() = writes;
         self.it.cluster.change_job(JOB, |it| {
-            (it.restarts, it.checkpoints.last) = (it.restarts + 1, Some(first_checkpoint()));
+            let last = Stored { taken: self.taken.to_string(), ..first_checkpoint() };
+            (it.restarts, it.checkpoints.last) = (it.restarts + 1, Some(last));
         });
         self.restore(reader, Audience::Cluster).expect("restored")
     }

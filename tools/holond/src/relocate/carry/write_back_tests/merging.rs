@@ -268,6 +268,22 @@ fn a_rollback_undoes_only_what_the_job_has_written() {
 }
 
 #[test]
+fn a_rollback_removes_nothing_that_it_cannot_bring_back() {
+    let files = "mkdir box; echo 1 | tee box/a state task; echo 2 >update";
+    let mut bench = Bench::new(true, &format!("{files}; echo 3 >own"));
+    let reader = bench.checkpoint(|it| {
+        it.is_partial = true;
+        it.entries.retain(|it| [&b""[..], b"state", b"own"].contains(&it.0.as_bytes()));
+    });
+    bench.taken = Timestamp::now();
+    bench.it.cluster.change_job(JOB, |it| it.carried.clear());
+    let moves = "mv box crate; mv task done; mv update state; mv own moved";
+    sh(&bench.original, &format!("sleep 0.1; mkdir done; {moves}; echo 4 >done/junk"));
+    assert!(bench.roll_back(&reader, Some(Writes::fixed(&[], Author::Job))));
+    assert_eq!((bench.end(), bench.files()), (None, "crate/a:1 done/task:1 own:3 state:2".into()));
+}
+
+#[test]
 fn an_entry_with_a_doubtful_author_is_not_rolled_back() {
     for author in [Author::Both, Author::Unknown] {
         let bench = Bench::new(false, "echo 1 >state");
