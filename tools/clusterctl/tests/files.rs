@@ -1,6 +1,6 @@
 //! `clusterctl files` on a machine without a daemon.
 
-use holon_filetree::{Origin, Real, Store};
+use holon_filetree::{Options, Origin, Real, Store, Transaction};
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
@@ -82,6 +82,20 @@ fn a_recovery_to_a_directory_replaces_nothing() {
     assert_eq!(home.texts("copy"), ["old", "old"]);
     assert_eq!(home.status(&format!("recover {} --to work", home.id)), Some(4));
     assert_eq!(home.texts("work"), ["new", "new"]);
+}
+
+#[test]
+fn an_update_that_is_running_is_not_reported_as_recovered() {
+    let home = Home::new();
+    let store = Store::open(Real::current(), &home.top.join(".local/state/holon/kept"));
+    let origin = Origin { top: home.top.join("work"), job: None, label: "running".into() };
+    let begun = Transaction::begin(&store.expect("opened"), origin, Options::per_entry());
+    let mut transaction = begun.expect("begun");
+    transaction.create("notes".as_ref()).expect("staged");
+    let running = home.items("list").into_iter().find(|it| it["id"] != home.id).expect("listed");
+    let id = running["id"].as_str().expect("text");
+    assert_eq!(home.status(&format!("recover {id}")), Some(5));
+    assert_eq!(home.status(&format!("recover {id} --to copy")), Some(4));
 }
 
 #[test]

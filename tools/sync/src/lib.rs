@@ -38,5 +38,5 @@ pub use report::Report;
 pub use repository::{outside_repository, OutsideRepository};
 pub use results::pull;
 pub use sources::push;
-pub use state::state_directory;
+pub use state::{lock_kept_versions, state_directory};
 pub use workspace::{Workspace, Workspaces};

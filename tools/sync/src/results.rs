@@ -157,6 +157,7 @@ impl Pull<'_> {
         // A source that was edited once more is newer than the results anyway.
         outcome.problems.retain(|(path, _)| !touched.contains(path));
         merge.conclude(outcome, &self.changes, &mut self.stamps, &mut self.report);
+        let _turn = state::lock_kept_versions(state);
         // The next pull tries again.
         let _ = store.expire(&Retention::DEFAULT);
         Ok(())

@@ -1,7 +1,7 @@
 //! The account's state directory, in which a client keeps the versions that results have replaced.
 
 use std::env;
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -27,12 +27,21 @@ pub(crate) fn kept_versions(state: &Path) -> Result<Store<Real>, Error> {
     Ok(Store::open(Real::current(), &path.canonicalize().context("open", &path)?)?)
 }
 
+/// Waits until no other process examines or recovers the store in the directory `state`. Either
+/// locks the entries of interrupted pulls, which a recovery would take for running ones.
+/// `None` if there can be no lock, because a full disk must not prevent `files free`.
+pub fn lock_kept_versions(state: &Path) -> Option<File> {
+    let file = File::create(state.join(KEPT).join("lock")).ok()?;
+    file.lock().is_ok().then_some(file)
+}
+
 /// Completes a pull into `dir` that a crash has interrupted.
 pub(crate) fn recover(state: &Path, dir: &Path) -> Result<Vec<Outcome>, Error> {
     if !state.join(KEPT).exists() {
         return Ok(Vec::new());
     }
-    let recovered = kept_versions(state)?.recover(Some(dir))?.into_iter();
+    let (store, _turn) = (kept_versions(state)?, lock_kept_versions(state));
+    let recovered = store.recover(Some(dir))?.into_iter();
     let outcomes = recovered.filter_map(|it| it.result.transpose());
     // Each recovery finds an update again whose previous versions do not fit in the store.
     let news = |outcome: Outcome| match outcome.leftover {
@@ -40,4 +49,24 @@ pub(crate) fn recover(state: &Path, dir: &Path) -> Result<Vec<Outcome>, Error> {
         leftover => Outcome { leftover, ..Outcome::default() },
     };
     Ok(outcomes.map(|it| it.map(news)).collect::<Result<_, _>>()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn a_recovery_waits_while_the_store_is_examined() {
+        let top = tempfile::tempdir().expect("a directory");
+        kept_versions(top.path()).expect("created");
+        let turn = lock_kept_versions(top.path()).expect("locked");
+        std::thread::scope(|scope| {
+            let recovery = scope.spawn(|| recover(top.path(), top.path()).is_ok());
+            std::thread::sleep(Duration::from_millis(50));
+            let has_waited = !recovery.is_finished();
+            drop(turn);
+            assert!(has_waited && recovery.join().expect("no panic"));
+        });
+    }
 }

@@ -38,7 +38,10 @@ fn failed(request: &FilesRequest, error: &Error) -> ApiError {
 impl Versions<'_> {
     /// Carries out a request. A directory that it names must exist, and its path must have no
     /// symbolic links.
-    pub fn answer(&self, request: &FilesRequest) -> Result<FilesReply, ApiError> {
+    ///
+    /// `turn` keeps recoveries of the store waiting, which would pass over a transaction that is
+    /// being examined. It is dropped before files are copied.
+    pub fn answer<T>(&self, request: &FilesRequest, turn: T) -> Result<FilesReply, ApiError> {
         let failed = |error| failed(request, &error);
         let all = self.store.list().map_err(failed)?;
         let named = || {
@@ -52,7 +55,7 @@ impl Versions<'_> {
             }
             FilesRequest::Show { .. } => return self.show(request, named()?),
             FilesRequest::Recover { paths, to, .. } => {
-                self.recover(request, named()?, paths, to.as_ref())?
+                self.recover(request, named()?, paths, to.as_ref(), turn)?
             }
             FilesRequest::Free { id, .. } => {
                 self.store.free(&named()?.id).map_err(failed)?;
@@ -96,23 +99,30 @@ impl Versions<'_> {
         Ok(FilesReply::Entries(List::new("KeptFileList", entries.collect())))
     }
 
-    fn recover(
+    fn recover<T>(
         &self,
         request: &FilesRequest,
         kept: &Kept,
         paths: &[Arg],
         to: Option<&Arg>,
+        turn: T,
     ) -> Result<String, ApiError> {
         let failed = |error| failed(request, &error);
         let top = kept.origin.as_ref().map(|it| it.top.as_path());
         let into = to.map(|it| as_path(it.as_bytes())).or(top).ok_or_else(|| {
             request.error(Code::Usage, "its directory is not known").fix("name one with --to DIR")
         })?;
+        let mut is_whole = !kept.is_unfinished;
         if kept.is_unfinished {
             // Otherwise the rest of that update would be applied to the recovered files.
             for recovered in self.store.recover(top).map_err(failed)? {
+                is_whole |= recovered.id == kept.id;
                 drop(recovered.result.map_err(failed)?);
             }
+        }
+        // It is running, or its directory is gone. In that case, a copy is all that can be had.
+        if !is_whole && to.is_none() {
+            return Err(failed(Error::Busy(kept.id.clone())));
         }
         let files = self.store.files(&kept.id).map_err(failed)?;
         let only: Vec<_> = paths.iter().map(|it| relative(as_path(it.as_bytes()), top)).collect();
@@ -121,8 +131,14 @@ impl Versions<'_> {
             let error = request.error(Code::NotFound, format!("it has no {}", path.display()));
             return Err(error.fix(format!("see `clusterctl files list {}`", kept.id)));
         }
+        drop(turn);
         let outcome = self.store.restore(&kept.id, into, &only, to.is_none()).map_err(failed)?;
-        self.describe(request, into, &outcome)
+        let note = self.describe(request, into, &outcome)?;
+        if !is_whole {
+            let why = "its update has not finished, so files may be missing";
+            return Err(request.error(Code::Partial, why).fix("try again later"));
+        }
+        Ok(note)
     }
 
     fn describe(

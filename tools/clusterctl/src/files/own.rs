@@ -6,6 +6,7 @@ use holon_api::files::{FilesReply, FilesRequest, KeptRow};
 use holon_api::{ApiError, Code};
 use holon_filetree::names::as_path;
 use holon_filetree::Store;
+use holon_sync::{lock_kept_versions, state_directory};
 
 pub(super) fn list() -> Result<Vec<KeptRow>, ApiError> {
     match answer(FilesRequest::List)? {
@@ -22,5 +23,6 @@ pub(super) fn answer(mut request: FilesRequest) -> Result<FilesReply, ApiError> 
         let what = format!("cannot create {}", path.display());
         *to = real.map_err(|it| ApiError::new(Code::Failure, what, it))?.as_os_str().into();
     }
-    Versions { store: &store, node: &host_name() }.answer(&request)
+    let turn = state_directory().ok().and_then(|it| lock_kept_versions(&it));
+    Versions { store: &store, node: &host_name() }.answer(&request, turn)
 }

@@ -11,7 +11,7 @@ use crate::host::users::Account;
 use crate::job::carried::canonical;
 use crate::node::Node;
 use crate::relocate::carry::fetch::{MeasureResults, RetryWriteBack};
-use crate::relocate::carry::kept_store;
+use crate::relocate::carry::{kept_lock, kept_store};
 use crate::rpc::{request, CallError, Request, ACTION_TIME};
 use anyhow::{Context, Result};
 use holon_api::files::versions::Versions;
@@ -67,8 +67,9 @@ fn answer(
         let what = || format!("cannot create {} on {}", path.display(), node.name());
         *to = create_directory(user, path).with_context(what)?.as_os_str().into();
     }
-    let store = kept_store(node, user)?;
-    rights::as_user(user, || Ok(Versions { store: &store, node: node.name() }.answer(&request)))
+    let (store, lock) = (kept_store(node, user)?, kept_lock(user));
+    let (versions, turn) = (Versions { store: &store, node: node.name() }, lock.lock());
+    rights::as_user(user, || Ok(versions.answer(&request, turn)))
 }
 
 /// Creates a directory if it is missing, and returns its path without symbolic links.

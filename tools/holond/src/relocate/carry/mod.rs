@@ -21,7 +21,7 @@ mod update;
 #[cfg(test)]
 mod write_back_tests;
 
-pub(crate) use replaced::kept_store;
+pub(crate) use replaced::{kept_lock, kept_store};
 pub(crate) use results::{hand_over_results, kept_results, tick};
 
 use super::copy::walk::Tree;

@@ -16,9 +16,11 @@ use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_filetree::{Origin, Outcome, Real, Recovered, Retention, Store};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{lchown, DirBuilderExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Beside the state directory, which users cannot enter. It has a store for each UID, and the
@@ -52,6 +54,13 @@ pub(crate) fn kept_store(node: &Node, user: &Account) -> Result<Store> {
     let path = create().with_context(|| format!("cannot write to {}", parent.display()))?;
     let store = rights::as_user(user, || Ok(Store::open(Real::acting_as(user.uid), &path)?))?;
     Ok(store.with_earlier(path.parent().unwrap_or(&parent)))
+}
+
+/// The lock under which a user's store is examined or recovered. Either locks the entries of
+/// interrupted transactions, which a simultaneous recovery would take for running ones.
+pub(crate) fn kept_lock(user: &Account) -> Arc<Mutex<()>> {
+    static ALL: Mutex<BTreeMap<u32, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    ALL.lock().entry(user.uid).or_default().clone()
 }
 
 fn note_event(node: &Node, job: u32, reason: String) {
@@ -106,6 +115,8 @@ pub(super) fn reported(place: &Place) -> Option<String> {
 /// those in `top`.
 pub(super) fn recover(it: &Relocator, user: &Account, top: Option<&Path>) -> Result<()> {
     let (store, mut first_error) = (kept_store(&it.node, user)?, Ok(()));
+    let lock = kept_lock(user);
+    let _turn = lock.lock();
     for Recovered { origin, result, .. } in rights::as_user(user, || Ok(store.recover(top)?))? {
         let record = origin.job.and_then(|job| it.cluster.job(job));
         match (result, record) {
@@ -186,6 +197,8 @@ fn tidy_store(it: &Relocator, uid: u32) -> Result<()> {
     let user = of_job.map_or_else(|| account(&uid.to_string()), Ok);
     let user = user.map_err(|error| anyhow::anyhow!(error.why))?;
     let (recovered, store) = (recover(it, &user, None), kept_store(&it.node, &user)?);
+    let lock = kept_lock(&user);
+    let _turn = lock.lock();
     rights::as_user(&user, || Ok(store.expire(&Retention::DEFAULT)?))?;
     recovered
 }
