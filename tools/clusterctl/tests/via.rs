@@ -193,6 +193,13 @@ fn a_workspace_is_freed_only_once_its_results_are_recovered() {
 }
 
 #[test]
+fn a_workspace_without_a_job_is_only_named() {
+    let script = "via run -- true; id=$(via files list | grep -o '^workspace-[^ ]*')
+        via files recover $id --to copy 2>&1 | grep -c 'it is the directory'";
+    assert_eq!(play(script), "1\n");
+}
+
+#[test]
 fn the_clusters_kept_versions_are_recovered_to_the_client() {
     assert_eq!(play("via files recover 1 --to copy >&2; ls copy"), "old\n");
 }
