@@ -33,7 +33,9 @@ pub(crate) fn heard(cluster: &Cluster, from: u32, hello: &Hello) {
     if updates.any(|(_, update)| cluster.state().cordons.is_news(own, update)) {
         add_unmet(cluster);
     }
-    if !hello.left.contains(&own) && cluster.state().unaware.remove(&from) {
+    let is_over = !hello.left.contains(&own) && cluster.state().unaware.remove(&from);
+    // Its records precede the hello, and may have ends that it has reported without a majority.
+    if is_over && store::commit(cluster).is_ok() {
         save(cluster);
     }
 }
@@ -79,6 +81,7 @@ fn save(cluster: &Cluster) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::tests::record;
     use crate::cluster::{peers, votes};
     use crate::daemon::tests::{daemon_in, daemon_storing_in};
 
@@ -96,7 +99,9 @@ mod tests {
         assert_eq!(abstains(&start(None)), [false, false]);
         let drained = start(Some("fan"));
         let hello = peers::own_hello(&drained, 1);
+        drained.state().jobs.merge(record(7, 1));
         heard(&drained, 1, &hello);
+        assert!(store::is_current(&drained), "the next daemon would vote without its records");
         heard(&drained, 2, &Hello { left: vec![0], ..hello });
         assert_eq!(abstains(&start(None)), [false, true]);
         fs::write(dir.path().join(FILE), "[").expect("written");
