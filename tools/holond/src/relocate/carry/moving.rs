@@ -13,6 +13,7 @@ use crate::cluster::record::JobRecord;
 use crate::init::carried::CarriedMount;
 use crate::job::carried::{mount, Place};
 use crate::relocate::check::Candidate;
+use crate::relocate::links::SharedNames;
 use crate::relocate::requests::{Blocked, Cause};
 use crate::relocate::Relocator;
 use anyhow::{ensure, Result};
@@ -72,7 +73,9 @@ impl<'a> Departure<'a> {
 
     /// Completes the copies while the job is frozen, and notes how it leaves the originals.
     pub(in crate::relocate) fn finish(&mut self) -> Result<(), Blocked> {
+        let names = SharedNames::of(self.job)?;
         self.pass(true)?;
+        names.check()?;
         for (carried, feed) in self.feeds.iter().filter(|it| it.0.copy_on.is_none()) {
             let place = Place::at(&self.it.node, &self.job.record, carried.path());
             // `sync_originals` makes this durable, after the downtime.
