@@ -26,7 +26,7 @@ pub type Time = (i64, i64);
 pub struct Identity {
     /// The inode number.
     pub number: u64,
-    /// The birth time, or zero if the file system has none.
+    /// The birth time, or zero if the file system has none that lasts.
     pub born: Time,
 }
 
@@ -86,6 +86,7 @@ impl Stat {
     }
 }
 
+/// What a transaction is to expect has to come from [`Real::stat_of`] instead.
 impl From<&Metadata> for Stat {
     fn from(meta: &Metadata) -> Self {
         let born = meta.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use holon_filetree::names::{self, as_path};
-use holon_filetree::{Attributes, Change, Expected, New, Outcome, Staged, Stat, Transaction};
+use holon_filetree::{Attributes, Change, Expected, New, Outcome, Staged, Transaction};
 use rustix::fs::{Mode, OFlags};
 
 use crate::content::{self, Sink};
@@ -138,19 +138,20 @@ impl<'a> Merge<'a> {
             Kind::Symlink(target) => New::Symlink(as_path(target).into()),
             Kind::Removed | Kind::Special => New::Removed,
         };
-        let (local, step) = match self.tree.metadata(&change.path) {
-            Ok(local) => {
+        let (seen, local, step) = match self.tree.state(&change.path) {
+            Ok(state) => {
+                let (seen, local) = state.unzip();
                 let step = self.decide(position, change, (local.as_ref(), &new), arrivals)?;
-                (local, step)
+                (seen, local, step)
             }
-            Err(error) => (None, Step::Refuse(Reason::Failed(error.kind()))),
+            Err(error) => (None, None, Step::Refuse(Reason::Failed(error.kind()))),
         };
         let attributes = self.attributes(change, local.as_ref());
         let (expected, new, stamp) = match step {
             Step::Done(stamp) => return Ok(stamp),
             Step::Apply | Step::Describe => {
                 let new = if matches!(step, Step::Describe) { New::Same } else { new };
-                let expected = local.as_ref().map(Stat::from).into();
+                let expected = Expected::from(seen);
                 self.applied.push((position, arrivals.files.get(&position).map_or(0, |it| it.1)));
                 (expected, new, Stamp::NONE)
             }
@@ -255,13 +256,13 @@ impl<'a> Merge<'a> {
     pub(crate) fn changes(&mut self, touches: Touches) -> (Vec<Change>, BTreeSet<PathBuf>) {
         let mut touched = BTreeSet::new();
         for path in touches.paths.iter().filter(|_| self.restraint != Restraint::All) {
-            let Ok(Some(local)) = self.tree.metadata(path) else { continue };
+            let Ok(Some((seen, local))) = self.tree.state(path) else { continue };
             let path = PathBuf::from(as_path(path));
             let attributes = Attributes {
                 modified: Some(times::to_pair(touches.time.max(times::modified(&local)))),
                 ..Attributes::with_mode(local.mode() & 0o7777)
             };
-            let expected = Expected::Entry((&local).into());
+            let expected = Expected::Entry(seen);
             self.planned.entry(path.clone()).or_insert_with(|| {
                 touched.insert(path.clone());
                 Change { path, expected, new: New::Same, attributes }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use holon_filetree::fs::Access;
 use holon_filetree::names::{self, as_path};
-use holon_filetree::{Fs, Real};
+use holon_filetree::{Fs, Real, Stat};
 use rustix::fs::{Mode, OFlags, CWD};
 
 use crate::entry::Stamp;
@@ -45,10 +45,23 @@ impl Tree {
 
     /// Returns `None` if there is no such entry.
     pub(crate) fn metadata(&self, path: &[u8]) -> io::Result<Option<Metadata>> {
+        self.examine(path, |_, meta| meta)
+    }
+
+    /// The metadata, and the same state in the form that a transaction expects.
+    pub(crate) fn state(&self, path: &[u8]) -> io::Result<Option<(Stat, Metadata)>> {
+        self.examine(path, |handle, meta| (Real::stat_of(handle, &meta), meta))
+    }
+
+    fn examine<T>(
+        &self,
+        path: &[u8],
+        convert: impl FnOnce(&File, Metadata) -> T,
+    ) -> io::Result<Option<T>> {
         use io::ErrorKind::{NotADirectory, NotFound};
         match self.at(path, |at| self.fs.open(at, Access::Path)) {
             Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
-            opened => opened?.metadata().map(Some),
+            opened => opened.and_then(|it| Ok(Some(convert(&it, it.metadata()?)))),
         }
     }
 

@@ -3,17 +3,21 @@
 use super::{Access, At, Fs, Rename, Stat, Time};
 use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Uid, CWD};
 use rustix::io::{Errno, ReadWriteFlags};
+use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{ErrorKind, IoSlice, Result};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// The kernel's limit for the value of an extended attribute, and for the list of their names.
 const EXTENDED_LEN_MAX: usize = 64 << 10;
+const OVERLAYFS_SUPER_MAGIC: fs::FsWord = 0x794c_7630;
+/// For how long a device is known not to be an overlay. An unmount frees its number.
+const DEVICE_TIME: Duration = Duration::from_secs(1);
 
 /// The kernel's file systems, with the rights of the calling thread.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +35,33 @@ impl Real {
     pub fn acting_as(uid: u32) -> Self {
         Self { uid }
     }
+
+    /// What [`Fs::stat`] makes of the metadata of this handle.
+    pub fn stat_of(handle: &File, meta: &Metadata) -> Stat {
+        let mut stat = Stat::from(meta);
+        // The first rename or link copies an inode to the upper layer, where it is born again.
+        if stat.identity.born != (0, 0) && is_overlay(handle, meta.dev()) {
+            stat.identity.born = (0, 0);
+        }
+        stat
+    }
+}
+
+fn is_overlay(handle: &File, device: u64) -> bool {
+    thread_local! {
+        // On NFS, each `fstatfs` asks the server.
+        static OTHER: Cell<Option<(u64, Instant)>> = const { Cell::new(None) };
+    }
+    let is_known =
+        |(other, since): (u64, Instant)| other == device && since.elapsed() < DEVICE_TIME;
+    if fs::major(device) != 0 || OTHER.get().is_some_and(is_known) {
+        return false;
+    }
+    let is_overlay = fs::fstatfs(handle).is_ok_and(|it| it.f_type == OVERLAYFS_SUPER_MAGIC);
+    if !is_overlay {
+        OTHER.set(Some((device, Instant::now())));
+    }
+    is_overlay
 }
 
 /// Most calls that set attributes refuse an `O_PATH` descriptor, but accept this path, which leads
@@ -60,7 +91,7 @@ impl Fs for Real {
     }
 
     fn stat(&self, handle: &File) -> Result<Stat> {
-        Ok((&handle.metadata()?).into())
+        Ok(Self::stat_of(handle, &handle.metadata()?))
     }
 
     fn volume(&self, handle: &File) -> Result<(u64, u64)> {

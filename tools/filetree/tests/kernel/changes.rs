@@ -321,3 +321,39 @@ fn a_full_mount_inside_the_tree_loses_nothing() {
         assert_eq!(rig.previous(&outcome.kept.expect("kept"), "small/model"), "old");
     });
 }
+
+#[test]
+fn entries_in_the_lower_layer_of_an_overlay_are_no_conflicts() {
+    with_mounts("changes::entries_in_the_lower_layer_of_an_overlay_are_no_conflicts", |rig| {
+        let layers = rig.top.with_file_name("layers");
+        mount(&layers, "1m");
+        for name in ["lower/gone", "upper", "work"] {
+            fs::create_dir_all(layers.join(name)).expect("created");
+        }
+        for name in ["lower/file", "lower/gone/file"] {
+            fs::write(layers.join(name), "old").expect("written");
+        }
+        // Their copies get later birth times.
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        let at = layers.display();
+        let options =
+            format!("lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/work,userxattr");
+        let options = std::ffi::CString::new(options).expect("a string");
+        let flags = rustix::mount::MountFlags::empty();
+        if rustix::mount::mount("overlay", &rig.top, "overlay", flags, options.as_c_str()).is_err()
+        {
+            return eprintln!("skipped, because overlays are not available");
+        }
+        let mut transaction = rig.begin(Options::all_or_nothing());
+        let changes = vec![
+            rig.file(&mut transaction, "file", "new"),
+            rig.change("gone", New::Removed),
+            rig.change("gone/file", New::Removed),
+        ];
+        let outcome = transaction.commit(changes).expect("committed");
+        assert!(outcome.is_complete() && outcome.leftover.is_none(), "{outcome:?}");
+        assert_eq!(names(&rig.top), ["file"]);
+        assert_eq!(rig.read("file"), "new");
+        assert_eq!(rig.previous(&outcome.kept.expect("kept"), "file"), "old");
+    });
+}

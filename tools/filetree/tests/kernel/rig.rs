@@ -1,6 +1,9 @@
 //! A directory and a store.
 
-use holon_filetree::{Attributes, Change, New, Options, Origin, Real, Stat, Store, Transaction};
+use holon_filetree::{
+    Attributes, Change, Fs, New, Options, Origin, Real, Stat, Store, Transaction,
+};
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{geteuid, Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use std::fs::{self, Permissions};
@@ -98,7 +101,9 @@ impl Rig {
     }
 
     pub(crate) fn find(&self, path: impl AsRef<Path>) -> Option<Stat> {
-        fs::symlink_metadata(self.top.join(path)).ok().map(|it| Stat::from(&it))
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let handle = rustix::fs::open(self.top.join(path), flags, Mode::empty()).ok()?;
+        Real::current().stat(&handle.into()).ok()
     }
 
     pub(crate) fn stat(&self, path: &str) -> Stat {
