@@ -359,16 +359,28 @@ impl<F: Fs> Store<F> {
         free().context("delete", &path)?.map(drop).ok_or_else(|| Error::Busy(id.into()))
     }
 
+    /// When the transaction of an entry has ended, or else completed its last phase.
+    fn ended(&self, id: &str) -> Option<Time> {
+        let record = |name: &str| self.directory.stat(Path::new(id).join(name)).ok().flatten();
+        record(SIZE).or_else(|| record(PROGRESS)).map(|it| it.modified)
+    }
+
     /// Deletes the entries that `retention` no longer covers, and returns them. If one cannot be
     /// deleted, the others still are.
     pub fn expire(&self, retention: &Retention) -> Result<Vec<Kept>> {
         let (all, now) = (self.list()?, self.directory.fs.now().0);
         let mut total = all.iter().map(|it| it.bytes).fold(0, u64::saturating_add);
         let mut expired = Ok(Vec::new());
+        let since =
+            |time: Time| Duration::from_secs(now.saturating_sub(time.0).try_into().unwrap_or(0));
         for kept in all {
-            let age = Duration::from_secs(now.saturating_sub(kept.time.0).try_into().unwrap_or(0));
+            let age = since(kept.time);
             let is_excess = total > retention.bytes && kept.files > 0;
             if age < retention.promised || age <= retention.age && !is_excess {
+                continue;
+            }
+            // A recovery may have displaced the versions long after the transaction began.
+            if self.ended(&kept.id).is_some_and(|it| since(it) < retention.promised) {
                 continue;
             }
             match self.free(&kept.id) {

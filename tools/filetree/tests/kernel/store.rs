@@ -41,6 +41,10 @@ fn expiry_takes_the_oldest_but_not_what_was_just_promised() {
         assert!(expire(0, Retention::DEFAULT.promised).is_empty());
         assert_eq!(expire(rig.store.list().expect("listed")[2].bytes, Duration::ZERO), ids[..2]);
         fs::rename(rig.kept.join(&ids[2]), rig.kept.join("1000")).expect("renamed");
+        // It began long ago, but has only just ended.
+        assert!(expire(u64::MAX, Retention::DEFAULT.promised).is_empty());
+        let size = fs::File::open(rig.kept.join("1000/size")).expect("opened");
+        size.set_modified(std::time::UNIX_EPOCH).expect("changed");
         assert_eq!(expire(u64::MAX, Retention::DEFAULT.promised), ["1000"]);
     });
 }
