@@ -118,13 +118,16 @@ pub(super) fn recover(it: &Relocator, user: &Account, top: Option<&Path>) -> Res
     let lock = kept_lock(user);
     let _turn = lock.lock();
     for Recovered { origin, result, .. } in rights::as_user(user, || Ok(store.recover(top)?))? {
+        // The user can write any origin to the store.
         let record = origin.job.and_then(|job| it.cluster.job(job));
+        let record = record.filter(|record| record.account.uid == user.uid);
+        let what = if origin.label == "rollback" { "rollback" } else { "write-back" };
         match (result, record) {
             (Err(error), _) => first_error = first_error.and(Err(error.into())),
             // One with a leftover comes again.
             (Ok(Some(outcome)), Some(record)) if outcome.leftover.is_none() => {
                 let place = Place::at(&it.node, &record, &origin.top);
-                report(&it.node, (record.job, &place), &origin.label, &outcome);
+                report(&it.node, (record.job, &place), what, &outcome);
             }
             _ => {}
         }

@@ -11,7 +11,7 @@ use super::original::{self, Original, Sequel};
 use super::restore::Files;
 use super::results::{copy_tree, tick};
 use super::save::{entries, StoredDirectory, StoredFiles, ETC, FILES};
-use super::{kept_store, locks, lost};
+use super::{kept_store, locks, lost, replaced};
 use crate::cluster::carried::Carried;
 use crate::cluster::checkpoints::{Lent, Stored};
 use crate::cluster::record::{tests::record, JobRecord, JobState};
@@ -526,4 +526,30 @@ fn the_original_stays_locked_until_the_write_back() {
     assert_eq!(attempt(), "taken\n");
     assert_eq!(bench.end(), None);
     assert_eq!(attempt(), "");
+}
+
+#[test]
+fn a_recovery_does_not_trust_the_origin_in_a_journal() {
+    use holon_filetree::{Attributes, Change, New, Options, Origin, Transaction};
+    let bench = Bench::new(false, "touch one two");
+    bench.leave(":");
+    let user = bench.record().account;
+    let store = kept_store(&bench.it.node, &user).expect("opened");
+    let recover_removal = |name: &str| {
+        let origin = Origin { top: bench.original.clone(), job: Some(JOB), label: "forged".into() };
+        let interrupt = || {
+            let transaction = Transaction::begin(&store, origin, Options::all_or_nothing())?;
+            let (expected, attributes) =
+                (transaction.stat(name.as_ref())?.into(), Attributes::default());
+            let change = Change { path: name.into(), expected, new: New::Removed, attributes };
+            Ok(transaction.apply(vec![change])?)
+        };
+        drop(rights::as_user(&user, interrupt).expect("applied"));
+        replaced::recover(&bench.it, &user, None).expect("recovered");
+        replaced::reported(&bench.place()).expect("reported")
+    };
+    let first = recover_removal("one");
+    assert!(first.starts_with("a write-back removed 1 file (one)"), "{first}");
+    drop(bench.it.cluster.state().jobs.change(JOB, |job| job.account.uid = 1234));
+    assert_eq!(recover_removal("two"), first);
 }
