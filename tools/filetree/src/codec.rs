@@ -10,10 +10,22 @@ use std::path::PathBuf;
 
 /// The most elements of a list.
 pub(crate) const LIST_LEN_MAX: usize = 4_000_000;
+/// The most memory for all lists of a record. An element can be 50 times as large as its encoding.
+const ROOM: usize = 1 << 30;
+
+/// What remains to be decoded, and the memory that remains for it.
+pub(crate) struct Input<'a> {
+    bytes: &'a [u8],
+    room: usize,
+}
+
+pub(crate) fn decode<T: Codec>(bytes: &[u8]) -> Option<T> {
+    T::get(&mut Input { bytes, room: ROOM })
+}
 
 pub(crate) trait Codec: Sized {
     fn put(&self, out: &mut Vec<u8>);
-    fn get(input: &mut &[u8]) -> Option<Self>;
+    fn get(input: &mut Input<'_>) -> Option<Self>;
 }
 
 /// Encodes the fields of a structure in this order.
@@ -24,7 +36,7 @@ macro_rules! record {
                 $($crate::codec::Codec::put(&self.$field, out);)*
             }
 
-            fn get(input: &mut &[u8]) -> Option<Self> {
+            fn get(input: &mut $crate::codec::Input<'_>) -> Option<Self> {
                 Some(Self { $($field: $crate::codec::Codec::get(input)?),* })
             }
         }
@@ -41,7 +53,7 @@ macro_rules! via {
                 convert(self).put(out);
             }
 
-            fn get(input: &mut &[u8]) -> Option<Self> {
+            fn get(input: &mut Input<'_>) -> Option<Self> {
                 <$other>::get(input).and_then($get)
             }
         }
@@ -58,10 +70,10 @@ impl Codec for u64 {
         out.push(rest as u8);
     }
 
-    fn get(input: &mut &[u8]) -> Option<Self> {
+    fn get(input: &mut Input<'_>) -> Option<Self> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
-            let byte = input.split_off_first()?;
+            let byte = input.bytes.split_off_first()?;
             value |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
                 return Some(value);
@@ -77,9 +89,9 @@ impl Codec for OsString {
         out.extend(self.as_bytes());
     }
 
-    fn get(input: &mut &[u8]) -> Option<Self> {
+    fn get(input: &mut Input<'_>) -> Option<Self> {
         let len = usize::get(input)?;
-        Some(Self::from_vec(input.split_off(..len)?.to_vec()))
+        Some(Self::from_vec(input.bytes.split_off(..len)?.to_vec()))
     }
 }
 
@@ -89,9 +101,14 @@ impl<T: Codec> Codec for Vec<T> {
         self.iter().for_each(|it| it.put(out));
     }
 
-    fn get(input: &mut &[u8]) -> Option<Self> {
+    fn get(input: &mut Input<'_>) -> Option<Self> {
         let len = usize::get(input).filter(|it| *it <= LIST_LEN_MAX)?;
-        (0..len).map(|_| T::get(input)).collect()
+        input.room = input.room.checked_sub(len * size_of::<T>())?;
+        let mut all = Vec::with_capacity(len);
+        for _ in 0..len {
+            all.push(T::get(input)?);
+        }
+        Some(all)
     }
 }
 
@@ -101,7 +118,7 @@ impl<T: Codec> Codec for Option<T> {
         self.iter().for_each(|it| it.put(out));
     }
 
-    fn get(input: &mut &[u8]) -> Option<Self> {
+    fn get(input: &mut Input<'_>) -> Option<Self> {
         Some(if bool::get(input)? { Some(T::get(input)?) } else { None })
     }
 }
@@ -112,7 +129,7 @@ impl<A: Codec, B: Codec> Codec for (A, B) {
         self.1.put(out);
     }
 
-    fn get(input: &mut &[u8]) -> Option<Self> {
+    fn get(input: &mut Input<'_>) -> Option<Self> {
         Some((A::get(input)?, B::get(input)?))
     }
 }
@@ -158,3 +175,16 @@ via!(
 record!(Identity { number, born });
 record!(Stat { identity, kind, mode, uid, gid, len, space, modified, changed });
 record!(Attributes { mode, owner, accessed, modified, extended });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_lists_share_one_limit_on_memory() {
+        let mut bytes = Vec::new();
+        vec![vec![0_u64; 100]; 3].put(&mut bytes);
+        let get = |room| Vec::<Vec<u64>>::get(&mut Input { bytes: &bytes, room });
+        assert_eq!([get(3000).is_some(), get(2000).is_some()], [true, false]);
+    }
+}

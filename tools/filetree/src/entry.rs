@@ -1,6 +1,6 @@
 //! The directory of one transaction in a store, and the records in it.
 
-use crate::codec::{record, Codec};
+use crate::codec::{decode, record, Codec};
 use crate::fs::{Access, Fs, Identity, Kind, Rename, Time};
 use crate::tree::{found, is_any, Tree};
 use rustix::io::Errno;
@@ -54,7 +54,7 @@ pub(crate) fn read<F: Fs, T: Codec>(directory: &Tree<F>, name: &str) -> Result<O
     }
     let mut bytes = vec![0; stat.len as usize];
     directory.fs.read(&file, 0, &mut bytes)?;
-    let value = bytes.strip_prefix(MAGIC).and_then(|mut it| T::get(&mut it));
+    let value = bytes.strip_prefix(MAGIC).and_then(decode);
     value.map(Some).ok_or_else(|| damaged(name))
 }
 

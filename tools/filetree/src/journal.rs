@@ -1,7 +1,7 @@
 //! The steps of a commit, and how far it has come.
 
 use crate::change::{Attributes, Outcome, Problem};
-use crate::codec::{record, Codec, LIST_LEN_MAX};
+use crate::codec::{record, Codec, Input, LIST_LEN_MAX};
 use crate::fs::{Identity, Stat};
 use crate::names;
 use std::collections::{BTreeMap, HashMap};
@@ -175,7 +175,7 @@ impl Codec for Progress {
         self.covered.put(out);
     }
 
-    fn get(input: &mut &[u8]) -> Option<Self> {
+    fn get(input: &mut Input<'_>) -> Option<Self> {
         let (phase, problems) = <(usize, Vec<(PathBuf, Problem)>)>::get(input)?;
         let (phase, problems) = (*Phase::ALL.get(phase)?, problems.into_iter().collect());
         Some(Self { phase, problems, covered: Vec::get(input)? })
