@@ -17,6 +17,19 @@ pub(crate) fn copy_name(number: usize) -> String {
     format!("c{number}")
 }
 
+/// The name of the link that shows whether a file system has hard links.
+pub(crate) const PROBE: &str = "probe";
+
+/// Whether an area can have an entry of this name. NFS renames a file that is removed while open.
+pub(crate) fn is_name_in_area(name: &[u8]) -> bool {
+    match name {
+        [b'c' | b'd' | b'm' | b's', number @ ..] => {
+            !number.is_empty() && number.iter().all(u8::is_ascii_digit)
+        }
+        _ => name == PROBE.as_bytes() || name.starts_with(b".nfs"),
+    }
+}
+
 /// Exchanges the entry at a path with a slot, which is a name in an area. Either may be absent.
 #[derive(Clone)]
 pub(crate) struct Move {

@@ -6,6 +6,7 @@
 use crate::codec::record;
 use crate::entry::{damaged, Entry, AREAS};
 use crate::fs::{Fs, Identity};
+use crate::journal::is_name_in_area;
 use crate::names::{self, STAGING_PREFIX};
 use crate::tree::{found, is_any, is_locked, refusal, Tree, UNLOCKED};
 use crate::unsynced::Unsynced;
@@ -242,11 +243,10 @@ impl<F: Fs> Site<F> {
         for place in self.places.clone() {
             let mut unsynced = Unsynced::new(&self.fs);
             self.in_parent(&place, |parent| {
-                found(parent.directory(&place.name))?
-                    .iter()
-                    .try_for_each(|it| unsynced.watch(it))?;
+                let area = found(parent.directory(&place.name))?;
+                area.iter().try_for_each(|it| unsynced.watch(it))?;
                 unsynced.add_directory(parent)?;
-                parent.remove(&place.name)
+                area.map_or(Ok(()), |area| remove_area(parent, &place.name, &area))
             })?;
             unsynced.sync()?;
         }
@@ -256,4 +256,19 @@ impl<F: Fs> Site<F> {
     pub(crate) fn close_and_take(mut self) -> Result<Entry<F>> {
         self.close().map(|_| self.entry)
     }
+}
+
+/// Whoever may write to `parent` can rename another directory to the area's name, even one whose
+/// files only this user can delete. So a directory with any other names than an area's stays.
+fn remove_area<F: Fs>(parent: &Tree<F>, name: &str, area: &Tree<F>) -> Result<()> {
+    let (fs, stat) = (&area.fs, area.own_stat()?);
+    if is_locked(fs, &stat) {
+        fs.set_mode(&area.handle, stat.mode | UNLOCKED)?;
+    }
+    let entries = fs.list(&area.handle)?;
+    if !entries.iter().all(|it| is_name_in_area(it.as_encoded_bytes())) {
+        return Ok(());
+    }
+    entries.iter().try_for_each(|it| area.remove(it))?;
+    found(fs.remove_directory(parent.entry(name))).map(drop)
 }

@@ -5,7 +5,7 @@
 use crate::change::Staged;
 use crate::fs::{Access, Fs, Kind, Stat};
 use crate::inode;
-use crate::journal::{copy_name, data_name};
+use crate::journal::{copy_name, data_name, PROBE};
 use crate::site::Site;
 use crate::tree::{found, refusal};
 use rustix::io::Errno;
@@ -147,9 +147,9 @@ impl<F: Fs> Staging<F> {
             return Ok(*known);
         }
         let area = site.area(index)?;
-        let has_links = match site.fs.link(area.entry(&data_name(staged.0)), area.entry("probe")) {
+        let has_links = match site.fs.link(area.entry(&data_name(staged.0)), area.entry(PROBE)) {
             Err(error) if refusal(&error).is_some() => false,
-            linked => linked.and_then(|()| area.remove("probe")).map(|()| true)?,
+            linked => linked.and_then(|()| area.remove(PROBE)).map(|()| true)?,
         };
         self.has_links.insert(index, has_links);
         Ok(has_links)

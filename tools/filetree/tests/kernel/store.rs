@@ -138,3 +138,17 @@ fn versions_wait_in_the_directory_while_the_store_is_full() {
         assert_eq!(rig.store.files(&id).expect("listed").len(), 1);
     });
 }
+
+#[test]
+fn a_directory_that_has_taken_the_name_of_an_area_is_not_deleted() {
+    as_user(|rig| {
+        let mut transaction = rig.begin(Options::all_or_nothing());
+        transaction.create("file".as_ref()).expect("staged");
+        let area = names(&rig.top).remove(0);
+        rig.write("private/thesis", "text");
+        fs::rename(rig.top.join(&area), rig.top.join("elsewhere")).expect("renamed");
+        fs::rename(rig.top.join("private"), rig.top.join(&area)).expect("renamed");
+        transaction.abort().expect("aborted");
+        assert_eq!(rig.read(&format!("{area}/thesis")), "text");
+    });
+}
