@@ -170,6 +170,7 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-hold-output", held::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
+        long("upgrade-results", upgrade::results::run).prepared_by(upgrade::build_release),
         long("upgrade-without-log", upgrade::without_log).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),
         long("pipe-node-killed", pipe_node_killed::run),

@@ -1,6 +1,8 @@
 //! Upgrades a cluster from the packages of the previous release, one node at a time, as the guide
 //! describes it.
 
+pub(super) mod results;
+
 use std::path::PathBuf;
 
 use anyhow::{ensure, Context, Result};
@@ -26,10 +28,7 @@ pub(crate) fn build_release() -> Result<()> {
 /// A job of the old release runs through the whole upgrade, and the log restarts it afterwards.
 pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     install_old(cluster, NO_STATE)?;
-    eventually("the old release to create its log", SOON, || {
-        let output = cluster.capture(1, "grep -x sealed /var/lib/holon/log-stage")?;
-        Ok(output.status.success().then_some(()))
-    })?;
+    has_log(cluster)?;
     let job = cluster.run(1, COUNTER)?;
     upgrade_all(cluster, job, |_| Ok(()))?;
     let home = home_of(cluster, job)?;
@@ -114,6 +113,13 @@ fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
     ensure!(version == "9", "the old module has version {version}");
     step.done();
     is_healthy(cluster)
+}
+
+fn has_log(cluster: &Cluster) -> Result<()> {
+    eventually("the old release to create its log", SOON, || {
+        let output = cluster.capture(1, "grep -x sealed /var/lib/holon/log-stage")?;
+        Ok(output.status.success().then_some(()))
+    })
 }
 
 fn install_new(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
