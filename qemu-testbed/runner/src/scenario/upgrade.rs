@@ -12,11 +12,9 @@ use crate::image::template;
 use crate::instance::ready;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
+use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
 use crate::ui::Step;
 
-const UNLOAD: &str = "systemctl stop holond && \
-    for try in $(seq 60); do rmmod holon && break; sleep 0.5; done && ! test -e /sys/module/holon";
-const NO_STATE: &str = "find /var/lib/holon -mindepth 1 ! -name wireguard.key -delete";
 const FINISH: &str = "clusterctl upgrade finish";
 const COUNTER: &str = "--portable --restart exec --cwd / -- \
     perl -e '$| = 1; for (1..1e6) { print qq($_\\n); select undef, undef, undef, 0.2 }'";
@@ -97,31 +95,6 @@ fn survives_power_cut(cluster: &mut Cluster, job: u32, home: usize) -> Result<()
     is_healthy(cluster)
 }
 
-/// `prepare` is the command that sets up the state of each node.
-fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
-    let packages = build::released::packages()?;
-    let step = Step::start("install the previous release");
-    for node in 1..=cluster.len() {
-        cluster.sh(node, UNLOAD)?;
-        cluster.sh(node, prepare)?;
-    }
-    for node in 1..=cluster.len() {
-        template::install(&cluster.instance().ssh(node)?, &packages)?;
-    }
-    ready::start_daemons(cluster.instance())?;
-    let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
-    ensure!(version == "9", "the old module has version {version}");
-    step.done();
-    is_healthy(cluster)
-}
-
-fn has_log(cluster: &Cluster) -> Result<()> {
-    eventually("the old release to create its log", SOON, || {
-        let output = cluster.capture(1, "grep -x sealed /var/lib/holon/log-stage")?;
-        Ok(output.status.success().then_some(()))
-    })
-}
-
 fn install_new(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
     template::install(&cluster.instance().ssh(node)?, packages)?;
     ready::start_daemons(cluster.instance())?;
@@ -140,15 +113,6 @@ fn moves_both_ways(cluster: &Cluster, job: u32) -> Result<()> {
         counting::finished(cluster, from, counter, file)?;
     }
     Ok(())
-}
-
-fn is_healthy(cluster: &Cluster) -> Result<()> {
-    (1..=cluster.len()).try_for_each(|node| {
-        eventually(&format!("node{node}'s status to report no problem"), SOON, || {
-            Ok(cluster.capture(node, "clusterctl status")?.status.success().then_some(()))
-        })
-        .or_else(|_| cluster.sh(node, "clusterctl status").map(drop))
-    })
 }
 
 /// Checks that each node gets a job number from a quorum, and returns the last one.

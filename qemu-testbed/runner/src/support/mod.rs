@@ -26,6 +26,7 @@ pub(crate) mod packages;
 pub(crate) mod pattern;
 pub(crate) mod postgres;
 pub(crate) mod redis;
+pub(crate) mod released;
 pub(crate) mod resting;
 pub(crate) mod restored;
 pub(crate) mod scenario;

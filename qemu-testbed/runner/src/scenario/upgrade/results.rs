@@ -9,7 +9,6 @@
 
 use anyhow::{ensure, Context, Result};
 
-use super::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
 use crate::build;
 use crate::image::template;
 use crate::instance::control::Boot;
@@ -17,6 +16,7 @@ use crate::instance::ready;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::ledger::{is_protected, reaches};
 use crate::support::outsider::{authorize, revoke};
+use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
 use crate::ui::Step;
 
 const TOP: &str = "/home/user/upgrade";

@@ -1,0 +1,47 @@
+//! Puts the previous release on the guests, for the scenarios that upgrade from it.
+
+use anyhow::{ensure, Result};
+
+use super::cluster::{eventually, Cluster, SOON};
+use crate::build;
+use crate::image::template;
+use crate::instance::ready;
+use crate::ui::Step;
+
+pub(crate) const UNLOAD: &str = "systemctl stop holond && \
+    for try in $(seq 60); do rmmod holon && break; sleep 0.5; done && ! test -e /sys/module/holon";
+pub(crate) const NO_STATE: &str = "find /var/lib/holon -mindepth 1 ! -name wireguard.key -delete";
+
+/// `prepare` is the command that sets up the state of each node.
+pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
+    let packages = build::released::packages()?;
+    let step = Step::start("install the previous release");
+    for node in 1..=cluster.len() {
+        cluster.sh(node, UNLOAD)?;
+        cluster.sh(node, prepare)?;
+    }
+    for node in 1..=cluster.len() {
+        template::install(&cluster.instance().ssh(node)?, &packages)?;
+    }
+    ready::start_daemons(cluster.instance())?;
+    let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
+    ensure!(version == "9", "the old module has version {version}");
+    step.done();
+    is_healthy(cluster)
+}
+
+pub(crate) fn has_log(cluster: &Cluster) -> Result<()> {
+    eventually("the old release to create its log", SOON, || {
+        let output = cluster.capture(1, "grep -x sealed /var/lib/holon/log-stage")?;
+        Ok(output.status.success().then_some(()))
+    })
+}
+
+pub(crate) fn is_healthy(cluster: &Cluster) -> Result<()> {
+    (1..=cluster.len()).try_for_each(|node| {
+        eventually(&format!("node{node}'s status to report no problem"), SOON, || {
+            Ok(cluster.capture(node, "clusterctl status")?.status.success().then_some(()))
+        })
+        .or_else(|_| cluster.sh(node, "clusterctl status").map(drop))
+    })
+}
