@@ -116,6 +116,19 @@ fn output_that_cannot_be_written_is_a_failure() {
 }
 
 #[test]
+fn a_follower_that_has_missed_output_fails() {
+    let daemon = StandIn::new("behind");
+    let child = daemon.tool(&["job", "logs", "-f", "7"]).spawn().expect("started");
+    let (connection, _) = daemon.asked();
+    connection.send_with(&Reply::Stdout, b"half a li", &[]).expect("heard");
+    let error = ApiError::new(Code::Failure, "cannot read the log", "some output was discarded");
+    connection.send(&Reply::Error(error)).expect("heard");
+    let Output { status, stdout, stderr } = child.wait_with_output().expect("ended");
+    assert_eq!((status.code(), &stdout[..]), (Some(1), &b"half a li"[..]));
+    assert!(String::from_utf8_lossy(&stderr).contains("discarded"));
+}
+
+#[test]
 fn a_command_that_is_too_long_is_called_so() {
     // No daemon needs to be there for that.
     let mut command = StandIn::new("long").tool(&["run", "--", "true"]);

@@ -205,3 +205,63 @@ fn is_passing(
         _ => is_following,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::log_reader::tests::BusyLog;
+    use parking_lot::Mutex;
+    use std::os::unix::net::UnixStream;
+    use std::sync::Arc;
+
+    /// More than a log keeps without a reader.
+    fn output() -> Vec<u8> {
+        let filler = "x".repeat(994);
+        (0..20_000).map(|line| format!("{line:05}{filler}\n")).collect::<String>().into_bytes()
+    }
+
+    /// Follows a job that has printed [`output`], and that ends once all of it has been read.
+    /// Returns the client's standard output and the last reply.
+    fn follow_slowly(daemon_restarts: bool) -> (Vec<u8>, Result<Reply, ApiError>) {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let mut job = JobRecord { has_log: true, ..crate::cluster::record::tests::record(3, 0) };
+        job.checkpoints.hold_output = true;
+        cluster.state().jobs.merge(job.clone());
+        let log = Mutex::new(BusyLog::new(&output()));
+        let home = Arc::new((cluster.clone(), log, daemon_restarts));
+        cluster.handlers.add(&home, |home, ReadLog { job, cursor, wait }, _| {
+            let (cluster, log, restarts) = &**home;
+            let chunk = log.lock().read(cursor, wait, *restarts);
+            if chunk.is_last {
+                let end = |it: &mut JobRecord| (it.state, it.status) = (JobState::Ended, Some(0));
+                cluster.state().jobs.change(job, end);
+            }
+            Ok(chunk)
+        });
+        let (server, client) = UnixStream::pair().expect("a pair");
+        let reader = std::thread::spawn(move || {
+            let (client, mut got) = (Connection::new(client), Vec::new());
+            while let Some(frame) = client.receive::<Reply>().expect("valid") {
+                assert!(matches!(frame.value, Reply::Stdout), "{:?}", frame.value);
+                got.extend_from_slice(&frame.blob);
+            }
+            got
+        });
+        let last = logs(&cluster, &Connection::new(server), &job, (Cursor::START, true), "");
+        (reader.join().expect("no panic"), last)
+    }
+
+    #[test]
+    fn a_slow_follower_gets_all_held_output() {
+        let (got, last) = follow_slowly(false);
+        assert!(got == output(), "it has got {} bytes", got.len());
+        assert!(matches!(last, Ok(Reply::Exited { status: 0, .. })), "{last:?}");
+    }
+
+    #[test]
+    fn a_follower_that_misses_held_output_fails_without_a_notice_in_its_data() {
+        let (got, last) = follow_slowly(true);
+        assert!(!got.is_empty() && output().starts_with(&got), "it has got {} bytes", got.len());
+        assert_eq!(last.err(), Some(incomplete("", Gap::Trimmed)));
+    }
+}

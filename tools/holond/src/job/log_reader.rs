@@ -146,15 +146,19 @@ fn read_held(jobs: &Jobs, job: u32, cursor: Cursor, wait: bool) -> io::Result<Ch
             Some(start) => read_released(&file, cursor, LogMark { start, ..mark })?,
             None => chunk,
         };
-        let next = chunk.next.held_offset().filter(|_| wait || !chunk.is_last);
-        held_log::note_reader(&file, cursor.held_offset(), next)?;
-        Ok(chunk)
+        note_progress(&file, cursor, &chunk, wait).map(|()| chunk)
     };
     let news = wait.then(|| jobs.cluster.state().jobs.watch());
     let chunk = once(cursor)?;
     let Some(news) = news.filter(|_| chunk.data.as_bytes().is_empty()) else { return Ok(chunk) };
     let _ = news.recv_timeout(Duration::from_millis(WAIT_MS.into()));
     once(chunk.next)
+}
+
+/// Keeps the output after `chunk` for its reader, unless that will not ask again.
+fn note_progress(file: &File, cursor: Cursor, chunk: &Chunk, wait: bool) -> io::Result<()> {
+    let next = chunk.next.held_offset().filter(|_| wait || !chunk.is_last);
+    held_log::note_reader(file, cursor.held_offset(), next)
 }
 
 /// Reads from the part of a held log that `mark` describes.
@@ -258,7 +262,7 @@ fn start_of_tail(file: &File, len: u64, mut lines: u64) -> io::Result<u64> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::cluster::checkpoints::Restored;
     use std::io::Write;
@@ -281,6 +285,28 @@ mod tests {
 
     fn mark(file: &File, previous: LogMark) -> LogMark {
         held_log::advance(file, previous).expect("readable")
+    }
+
+    /// A held log that gets a checkpoint and is trimmed before each request of its slow reader.
+    pub(crate) struct BusyLog {
+        file: File,
+        mark: LogMark,
+    }
+
+    impl BusyLog {
+        pub(crate) fn new(bytes: &[u8]) -> Self {
+            Self { file: log(bytes), mark: LogMark::default() }
+        }
+
+        /// The reader is not remembered if the daemon `restarts` after the request.
+        pub(crate) fn read(&mut self, cursor: Cursor, wait: bool, restarts: bool) -> Chunk {
+            self.mark = crate::job::logs::trim_held(&self.file, self.mark).expect("trimmed");
+            let chunk = read_released(&self.file, cursor, self.mark).expect("readable");
+            if !restarts {
+                note_progress(&self.file, cursor, &chunk, wait).expect("noted");
+            }
+            chunk
+        }
     }
 
     #[test]

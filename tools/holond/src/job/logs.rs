@@ -112,7 +112,7 @@ fn cut_held(jobs: &Arc<Jobs>, record: &JobRecord) -> io::Result<()> {
 }
 
 /// Frees the bytes before the start of `mark`, and returns the next mark.
-fn trim_held(log: &File, mark: LogMark) -> io::Result<LogMark> {
+pub(super) fn trim_held(log: &File, mark: LogMark) -> io::Result<LogMark> {
     if mark.start != 0 && held_log::extends(log, mark)? {
         take_out(log, mark.start, PUNCH)?;
         log.write_all_at(NOTICE, 0)?;
