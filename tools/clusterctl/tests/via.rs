@@ -140,6 +140,16 @@ fn a_withheld_result_fails_the_run_and_can_be_fetched() {
 }
 
 #[test]
+fn a_stash_fails_the_run_and_changes_no_local_file() {
+    let script = "git init -q; git config user.name a; git config user.email a@example.org
+        echo old >a; git add a; git commit -qm first; echo edited >a; echo new >untracked
+        state() { find . -name .holon-conflicts -prune -o -type f -exec cksum {} + | sort; }
+        state >../before; via run -- git stash -qu 2>../said || echo $?; state | diff ../before -
+        grep -c 'only in the workspace' ../said; find ../home -path '*/.git/refs/stash' | wc -l";
+    assert_eq!(play(script), "125\n1\n1\n");
+}
+
+#[test]
 fn a_job_that_has_changed_nothing_leaves_no_further_copy() {
     let script = "touch a; for _ in 1 2 3; do via run -d -- true >/dev/null; done
         via job fetch 7 >&2; find ../home -name a | wc -l";
