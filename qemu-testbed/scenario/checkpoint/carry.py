@@ -221,6 +221,26 @@ def sweep() -> None:
         has(sh(f"clusterctl job show {jobs['a']}"), "(a2)")
 
 
+def common_input() -> None:
+    """Checkpointed jobs carry a common directory, and read it in their copies on one node."""
+    common, works = fresh("common"), [fresh("reader-a"), fresh("reader-b")]
+    state = "stat -c '%n %i %y' *; cat input"
+    before = sh(f"echo data >input; {state}", common)
+    options = f"--checkpoint-every 1h --carry {common}"
+    with contextlib.ExitStack() as stack:
+        jobs = [stack.enter_context(killing(start(work, options))) for work in works]
+        for job, work in zip(jobs, works, strict=True):
+            sh(f"clusterctl checkpoint {job}")
+            move(job, "node2")
+            same(copies(job), ["node2", "node2"])
+            sh(f"clusterctl job exec {job} -- cp {common}/input {work}/result")
+        for job, work in zip(jobs, works, strict=True):
+            finish(job)
+            same(sh("cat result; rm result", work), "data")
+            same(sh(DIGESTS, work), FILES)
+    same(sh(state, common), before)
+
+
 def restricted():
     """A copy forbids what the mount of its original forbids."""
     work, extra = fresh("noexec"), fresh("read-only")
