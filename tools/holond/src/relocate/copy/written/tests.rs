@@ -10,6 +10,7 @@ use crate::relocate::copy::stored::update_content;
 use crate::relocate::copy::walk::Tree;
 use holon_simkit::Rng;
 use nix::fcntl::{fallocate, FallocateFlags};
+use nix::sys::memfd::{memfd_create, MFdFlags};
 use nix::sys::mman::{mmap, MapFlags, ProtFlags};
 use nix::sys::statfs::{statfs, EXT4_SUPER_MAGIC};
 use parking_lot::Mutex;
@@ -60,7 +61,9 @@ struct Job {
 
 impl Job {
     fn new(files: usize, output_len: u64) -> Result<Self> {
-        let (top, stored) = (tempfile::tempdir_in("/var/tmp")?, tempfile::tempfile_in("/var/tmp")?);
+        let top = tempfile::tempdir_in("/var/tmp")?;
+        // On a disk, each of the hundreds of commits would wait for the file system's journal.
+        let stored = File::from(memfd_create(c"checkpoints", MFdFlags::MFD_CLOEXEC)?);
         for index in 0..files {
             std::fs::write(top.path().join(format!("{}-input", index * 7)), "text")?;
         }
