@@ -57,6 +57,7 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
             Ok(())
         };
         cannot_write()?;
+        user(format!("echo mine >{}/notes", ledger.directory))?;
         full_disk(cluster, job)?;
         cluster.sh(1, "systemctl restart holond")?;
         let replica = first["nodes"][1].as_str().unwrap_or_default();
@@ -72,7 +73,13 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         let end = format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job} 2>&1");
         let said = user(format!("{end} || test $? = 125"))?;
         ensure!(said.contains("may be a leftover"), "`job wait` has said: {said}");
-        user(format!("clusterctl files recover job-{job}"))?;
+        let said = user(format!("clusterctl files recover job-{job} 2>&1"))?;
+        // The first run may have been stopped before it could rename `latest.new`. Nothing tells
+        // that from a file of the user's, so both have to stay, and to be named.
+        let doubtful = "grep -qx mine notes && { ! rm latest.new 2>/dev/null || echo latest.new; }";
+        let left = user(format!("cd {} && {doubtful} && rm notes", ledger.directory))?;
+        let names = if left.is_empty() { "(notes) was" } else { "(latest.new, notes) were" };
+        ensure!(said.contains(&format!("{names} left alone")), "`files recover` has said: {said}");
         let output = user(format!("clusterctl job logs {job}"))?;
         ensure!(output == ledger.output, "the job has printed:\n{output}");
         ledger.has_results(cluster, 3, "/srv/shared/upkeep")

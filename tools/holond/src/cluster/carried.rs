@@ -26,7 +26,8 @@ pub(crate) struct Carried {
     pub(crate) is_lost: bool,
     /// Why that copy has not been written back.
     pub(crate) problem: Option<String>,
-    /// What the last write-back or rollback has replaced and removed, and how to get that back.
+    /// What the last write-back or rollback has replaced and removed, how to get that back, and
+    /// what it has left alone in doubt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) changes: Option<String>,
     /// What the mount of the original forbids.

@@ -79,7 +79,7 @@ impl CarriedMount {
         Ok(directory)
     }
 
-    pub(super) fn mount(&self, root: &Path) -> Result<()> {
+    pub(crate) fn mount(&self, root: &Path) -> Result<()> {
         self.bind(root).with_context(|| format!("cannot mount {}", self.path().display()))
     }
 

@@ -90,6 +90,11 @@ impl Place {
         self.copy().with_extension("changes")
     }
 
+    /// What a write-back has left alone, although a lost run may have changed it.
+    pub(crate) fn doubts(&self) -> PathBuf {
+        self.copy().with_extension("doubts")
+    }
+
     /// When the job has last begun to work in the original, in seconds and nanoseconds.
     pub(crate) fn used_since(&self) -> Option<(i64, i64)> {
         let noted = fs::metadata(self.copy().with_extension("boot")).ok()?;

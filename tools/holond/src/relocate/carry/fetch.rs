@@ -207,7 +207,8 @@ impl Fetch {
         // An entry that has appeared meanwhile is a conflict.
         top.retain(|_, item| !item.is_stub());
         let present = Present { listing: &top, is_torn: &|_| false, trusts_numbers: false };
-        self.update.begin(&present, &Merged { changed: listing.keys().cloned().collect(), listing })
+        let changed = listing.keys().cloned().collect();
+        self.update.begin(&present, &Merged { listing, changed, doubtful: Vec::new() })
     }
 
     /// Makes the files appear, durably. Unless the pass `is_exact`, the job is still writing them.

@@ -38,6 +38,8 @@ pub(super) struct Merged {
     pub(super) listing: Listing,
     /// The entries that have to be written, described or removed for that.
     pub(super) changed: BTreeSet<PathBuf>,
+    /// The entries that stay different from the copy, although a lost run may be their author.
+    pub(super) doubtful: Vec<PathBuf>,
 }
 
 enum Verdict {
@@ -55,7 +57,8 @@ impl Sides<'_> {
             copy.iter().filter(|it| self.is_volatile && baseline.differs(it.0, Some(it.1)));
         let used = written.map(|it| it.0).chain(self.in_use).flat_map(|it| it.ancestors());
         let used: BTreeSet<&Path> = used.collect();
-        let mut merged = Merged { listing: original.clone(), changed: BTreeSet::new() };
+        let mut merged =
+            Merged { listing: original.clone(), changed: BTreeSet::new(), doubtful: Vec::new() };
         for path in paths.collect::<BTreeSet<_>>() {
             match self.judge(path, &used).map_err(|why| (path.clone(), why))? {
                 Verdict::Stays => continue,
@@ -67,6 +70,11 @@ impl Sides<'_> {
         if let Some(path) = misplaced(&merged.listing) {
             return Err((path.into(), HAS_CHANGED));
         }
+        let differs = |path: &&PathBuf| {
+            merged.listing.get(*path).map(Item::fingerprint)
+                != copy.get(*path).map(Item::fingerprint)
+        };
+        merged.doubtful = baseline.doubts.keys().filter(differs).cloned().collect();
         // The commit would otherwise leave its own time on these.
         let parents = merged.changed.iter().filter_map(|it| it.parent());
         let parents = parents.filter(|it| merged.listing.get(*it).is_some_and(Item::is_directory));

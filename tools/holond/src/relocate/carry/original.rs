@@ -60,6 +60,8 @@ pub(super) struct Original {
     guessed: Option<Baseline>,
     pub(super) update: Update,
     intent: Intent,
+    /// See [`Merged::doubtful`].
+    doubtful: Vec<PathBuf>,
     /// Between the commit and [`Self::close`].
     applied: Option<Applied>,
 }
@@ -121,6 +123,7 @@ impl Original {
             guessed: None,
             update: Update::new(&it.node, &record.account, origin)?,
             intent: Intent::new(),
+            doubtful: Vec::new(),
             applied: None,
         };
         this.find_baseline(it)?;
@@ -291,6 +294,7 @@ impl Original {
         self.check_safety(&original, &merged)?;
         let intended = |path: &PathBuf| (path.as_os_str().into(), copy.get(path).map(Known::of));
         self.intent = merged.changed.iter().map(intended).collect();
+        self.doubtful.clone_from(&merged.doubtful);
         let present = Present {
             listing: &original,
             is_torn: &|path| baseline.is_torn(path),
@@ -303,9 +307,14 @@ impl Original {
     /// Ends the last pass. Its changes are then durable.
     pub(super) fn commit(&mut self, it: &Relocator) -> Result<()> {
         self.update.verify()?;
-        if self.intent.is_empty() {
-            return Ok(());
+        if !self.intent.is_empty() {
+            self.apply(it)?;
         }
+        replaced::report_doubts((self.record.job, &self.place), &self.doubtful);
+        Ok(())
+    }
+
+    fn apply(&mut self, it: &Relocator) -> Result<()> {
         if let Some(guessed) = self.guessed.take() {
             self.baseline = guessed;
             self.baseline.store(&self.place)?;

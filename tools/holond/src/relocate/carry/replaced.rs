@@ -29,7 +29,9 @@ const DIR: &str = "holon-replaced";
 /// How often the stores are tidied, apart from the start of the daemon.
 const UPKEEP_TIME: Duration = Duration::from_secs(600);
 /// How many of the removed files a report names.
-const NAMES_MAX: usize = 3;
+const REMOVED_NAMES_MAX: usize = 3;
+/// How many of the doubtful files it names. No command lists the others.
+const DOUBTFUL_NAMES_MAX: usize = 20;
 
 /// When the stores were last tidied.
 #[derive(Default)]
@@ -75,6 +77,18 @@ fn advice(id: Option<&String>) -> String {
     }
 }
 
+/// The first `max` paths in parentheses, after a space.
+fn names(all: &[PathBuf], max: usize) -> String {
+    let shown = |path: &PathBuf| printable(path.display().to_string());
+    let mut names: Vec<_> = all.iter().take(max).map(shown).collect();
+    names.extend((all.len() > max).then(|| "...".into()));
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", names.join(", "))
+    }
+}
+
 /// Reports what a write-back or a rollback has replaced and removed, and returns the text for the
 /// job's record. The place keeps that, in case the record cannot be changed at once.
 pub(super) fn report(
@@ -95,20 +109,36 @@ pub(super) fn report(
     let advice = advice(kept.as_ref());
     // Every user can read events, so this names no file.
     note_event(node, job, format!("a {what} {summary}; {advice}"));
-    let shown = |path: &PathBuf| printable(path.display().to_string());
-    let mut names: Vec<_> = removed.iter().take(NAMES_MAX).map(shown).collect();
-    names.extend((removed.len() > NAMES_MAX).then(|| "...".into()));
-    let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
-    let text = format!("a {what} {summary}{names}; {advice}");
+    let text = format!("a {what} {summary}{}; {advice}", names(removed, REMOVED_NAMES_MAX));
     if let Err(error) = baseline::put(place, &place.changes(), &text) {
         log::warn!("job {job}: {error:#}");
     }
     Some(text)
 }
 
-/// The result of the last [`report`] for a place.
+/// Reports the entries that a write-back has left alone, although a lost run may have changed them.
+/// This has a file of its own, because a recovery makes its [`report`] without a merge.
+pub(super) fn report_doubts((job, place): (u32, &Place), doubtful: &[PathBuf]) {
+    let (count, names) = (doubtful.len(), names(doubtful, DOUBTFUL_NAMES_MAX));
+    let (what, them) = match count {
+        0 => return,
+        1 => (format!("1 file{names} was"), "it"),
+        _ => (format!("{count} files{names} were"), "them"),
+    };
+    let text = format!(
+        "{what} left alone, because it is not known whether the lost run or another program has \
+         created, changed or removed {them}"
+    );
+    if let Err(error) = baseline::put(place, &place.doubts(), &text) {
+        log::warn!("job {job}: {error:#}");
+    }
+}
+
+/// The results of the last [`report`] and [`report_doubts`] for a place.
 pub(super) fn reported(place: &Place) -> Option<String> {
-    baseline::load(&place.changes()).ok().flatten()
+    let load = |path: PathBuf| baseline::load::<String>(&path).ok().flatten();
+    let all = [place.changes(), place.doubts()].into_iter().filter_map(load);
+    all.reduce(|one, other| format!("{one}; {other}"))
 }
 
 /// Completes a user's interrupted transactions, or deletes what they have staged: all of them, or

@@ -197,7 +197,7 @@ fn attributes(item: &Item) -> Attributes {
 
 impl<'a> Planner<'a> {
     fn run(mut self) -> Result<()> {
-        let (Merged { listing, changed }, present) = (self.merged, self.present.listing);
+        let (Merged { listing, changed, .. }, present) = (self.merged, self.present.listing);
         // All names of an inode change together. The item is that of a name that has changed.
         let mut groups = BTreeMap::<&Path, (&Item, Vec<&Path>)>::new();
         for path in changed {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::relocate::carry::fetch::{MeasureResults, RetryWriteBack};
 use crate::relocate::carry::moving;
-use nix::mount::{mount, MsFlags};
+use nix::mount::{mount, umount2, MntFlags, MsFlags};
 use nix::sched::{unshare, CloneFlags};
 
 /// The copy is not mounted `strictatime` here.
@@ -44,21 +44,73 @@ impl Bench {
     }
 }
 
-/// Runs `check` with an original of 20 MiB that only its own thread sees.
-fn on_small_disk(script: &'static str, check: fn(&Bench)) {
-    let bench = Bench::new(false, ":");
+/// Runs `work` in a thread whose mounts no other thread sees.
+fn with_own_mounts(work: impl FnOnce() + Send) {
     let work = || {
         unshare(CloneFlags::CLONE_NEWNS).expect("the tests run as root");
         let none: Option<&str> = None;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private");
+        work();
+    };
+    std::thread::scope(|scope| scope.spawn(work).join()).expect("no panic");
+}
+
+fn sh_as_root(directory: &Path, script: &str) {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output();
+    let output = output.expect("sh");
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Unmounts a file system that all threads see.
+struct Mounted(PathBuf);
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = umount2(&self.0, MntFlags::MNT_DETACH);
+    }
+}
+
+/// Runs `check` with an original of 20 MiB that only its own thread sees.
+fn on_small_disk(script: &'static str, check: fn(&Bench)) {
+    let bench = Bench::new(false, ":");
+    with_own_mounts(|| {
         let options = format!("size=20m,mode=755,uid={}", bench.record().account.uid);
         mount(Some("tmpfs"), &bench.original, Some("tmpfs"), MsFlags::empty(), Some(&*options))
             .expect("mounted");
         sh(&bench.original, script);
         bench.leave(":");
         check(&bench);
-    };
-    std::thread::scope(|scope| scope.spawn(work).join()).expect("no panic");
+    });
+}
+
+/// The original is ext4 on a thin device, whose pool runs full. Writes then succeed and read back
+/// correctly, and only the first `fsync` tells that they are not on the disk.
+#[test]
+fn after_a_failed_sync_the_copy_stays_and_a_retry_writes_it_anew() {
+    let bench = Bench::new(false, "mkdir ../pool");
+    let top = bench.top.path();
+    let _mounted = [bench.original.clone(), top.join("pool")].map(Mounted);
+    // Only the free blocks are holes, so that the journal of ext4 goes on working.
+    let setup = "mount -t tmpfs -o size=17m,huge=never pool pool; truncate -s 16M pool/disk
+        mkfs.ext4 -q -b 4096 -E lazy_itable_init=0 pool/disk; fallocate -l 16M pool/disk
+        mount -o loop pool/disk work; rmdir work/lost+found; chown nobody:nogroup work
+        fstrim work";
+    sh_as_root(top, setup);
+    sh(&bench.original, "echo old >model; sync -f .");
+    bench.leave(":");
+    let expected = sh(&bench.copy, "seq 100000 >next; mv next model; cksum <model");
+    sh_as_root(top, "! cat /dev/zero >pool/filler");
+    let why = bench.end().expect("kept");
+    assert!(why.contains("sync the new files"), "{why}");
+    assert!(bench.retry().is_err());
+    assert_eq!(sh(&bench.original, "cat model"), "old\n");
+    assert_eq!(sh(&bench.copy, "cksum <model"), expected);
+
+    sh_as_root(top, "rm pool/filler");
+    bench.retry().expect("written");
+    assert!(!bench.record().has_copies());
+    assert_eq!(sh(&bench.original, "dd if=model iflag=direct bs=1M | cksum"), expected);
+    assert_eq!(bench.kept("model"), "old\n");
 }
 
 #[test]
@@ -148,6 +200,25 @@ fn the_jobs_of_a_sweep_share_a_directory() {
 }
 
 #[test]
+fn the_second_job_from_one_checkpoint_file_does_not_wait_for_the_first() {
+    for (name, files) in [("second", "first:1 input:0 second:2"), ("first", "first:1 input:0")] {
+        let bench = Bench::new(false, "echo 0 >input");
+        let (it, reader) = (&bench.it, bench.checkpoint(|_| ()));
+        it.cluster.change_job(JOB, |it| it.carried.clear());
+        let first = JobRecord { job: JOB + 1, state: JobState::Running, ..bench.record() };
+        let stored = Files::read(&reader, &first.account, Audience::User).expect("valid");
+        it.cluster.state().jobs.merge(first);
+        stored.place(it, &reader, JOB + 1, &drop).expect("restored");
+        assert!(!it.cluster.job(JOB + 1).expect("known").has_copies());
+        assert!(bench.restore(&reader, Audience::User).expect("restored"));
+        sh(&bench.original, "echo 1 >first");
+        sh(&bench.copy, &format!("echo 2 >{name}"));
+        let is_conflict = bench.end().map(|why| why.contains("first has changed"));
+        assert_eq!((is_conflict, bench.files()), ((name == "first").then_some(true), files.into()));
+    }
+}
+
+#[test]
 fn a_changed_input_is_a_conflict_until_the_user_asks() {
     let bench = Bench::new(true, "echo old >src; touch -d 2020-01-01 src");
     bench.leave(":");
@@ -162,6 +233,26 @@ fn a_changed_input_is_a_conflict_until_the_user_asks() {
         .call(0, &MeasureResults { job: JOB }, ACTION_TIME)
         .is_ok_and(|it| it > 0));
     assert_eq!((bench.retry(), bench.files()), (Ok(None), "out:old src:new".into()));
+}
+
+#[test]
+fn a_read_through_the_mount_of_a_copy_is_noticed() {
+    for (script, is_read) in [("cat src >out", true), ("ls -l >/dev/null; echo 1 >out", false)] {
+        let bench = Bench::new(false, "echo old >src; touch -d 2020-01-01 src");
+        bench.leave(":");
+        let copy = crate::job::carried::mount(&bench.it.node, &bench.record(), 0, true);
+        with_own_mounts(|| {
+            // The mount of the state directory need not keep access times.
+            let setup = "mount --bind holon holon; mount -o remount,bind,noatime holon";
+            sh_as_root(bench.top.path(), setup);
+            copy.mount(Path::new("/")).expect("mounted");
+            sh(&bench.original, script);
+        });
+        sh(&bench.original, "echo new >src");
+        let why = bench.end();
+        assert_eq!(why.as_ref().map(|it| it.contains("has read")), is_read.then_some(true));
+        assert_eq!(bench.files(), if is_read { "src:new" } else { "out:1 src:new" }, "{why:?}");
+    }
 }
 
 #[test]
@@ -309,6 +400,40 @@ fn without_a_record_only_what_the_restored_run_writes_is_replaced() {
     bench.retry().expect("written");
     assert_eq!(bench.files(), "notes:2 parts/2:3 state:3 thesis:2");
     assert_eq!(bench.kept("state"), "2\n");
+}
+
+#[test]
+fn a_doubtful_entry_that_stays_is_named() {
+    for script in ["echo 3 >latest.new; mv latest.new latest", ":"] {
+        let bench = Bench::new(false, "echo 1 | tee latest gone");
+        let reader = bench.checkpoint(|_| ());
+        sh(&bench.original, "rm gone; : >latest.new; sleep 0.02");
+        assert!(bench.roll_back(&reader, None));
+        sh(&bench.copy, script);
+        sh(&bench.original, "sleep 0.02; : >later");
+        assert_eq!(bench.end(), None);
+        assert_eq!(sh(&bench.original, "echo *"), "later latest latest.new\n");
+        let note = bench.record().results_note().expect("told");
+        assert!(note.contains("2 files (gone, latest.new) were left alone"), "{note}");
+        assert_eq!(note.contains("replaced 1 file"), script != ":", "{note}");
+    }
+}
+
+#[test]
+fn a_file_that_is_written_while_the_home_is_cut_off_stays_or_conflicts() {
+    for (is_recorded, is_both) in [(true, false), (true, true), (false, false), (false, true)] {
+        let bench = Bench::new(false, ":");
+        let reader = bench.checkpoint(|_| ());
+        // The restore cannot reach the original.
+        sh(bench.top.path(), "echo 1 >work/result; mv work away; sleep 0.02");
+        let writes = Writes::fixed(&[("notes", Author::Other)], Author::Job);
+        assert!(bench.roll_back(&reader, is_recorded.then_some(writes)));
+        sh(bench.top.path(), "sleep 0.02; mv away work; echo mine >work/notes");
+        sh(&bench.copy, if is_both { "echo 2 | tee result notes" } else { "echo 2 >result" });
+        let is_conflict = bench.end().map(|why| why.contains("notes has changed"));
+        let files = if is_both { "notes:mine result:1" } else { "notes:mine result:2" };
+        assert_eq!((is_conflict, bench.files()), (is_both.then_some(true), files.into()));
+    }
 }
 
 #[test]
