@@ -198,6 +198,8 @@ pub enum Request {
     Members(crate::members::MembersRequest),
     /// Run the jobs of another cluster on this machine.
     Tenancy(crate::tenancy::TenancyRequest),
+    /// Show or change a service.
+    Service(crate::service::ServiceRequest),
     /// List or change the volumes.
     Volume(crate::volume::VolumeRequest),
     /// The daemon's and the module's versions.
@@ -478,6 +480,8 @@ pub enum Reply {
     Tenancy(crate::tenancy::TenancyReply),
     /// To [`Request::Files`].
     Files(crate::files::FilesReply),
+    /// To [`Request::Service`].
+    Service(crate::service::ServiceReply),
     /// To [`Request::Volume`].
     Volume(crate::volume::VolumeReply),
     /// To [`Request::Events`]; with `follow`, many.

@@ -1,6 +1,7 @@
 //! The settings and the state of a service. Job records store the settings.
 
 use crate::arg::Arg;
+use crate::request::RunSpec;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::path::{Component, Path, PathBuf};
@@ -33,6 +34,116 @@ pub struct ServiceSpec {
     pub stop_timeout_ms: u64,
     /// The UID of the caller. The daemon sets it.
     pub started_by: u32,
+    /// The names of the services that must work before each of its runs begins.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<String>,
+    /// The names of the services whose node it shares.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<String>,
+    /// The names of the services whose nodes it avoids.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub apart: Vec<String>,
+}
+
+impl ServiceSpec {
+    /// The settings that name other services.
+    pub fn relations(&self) -> [(Setting, &[String]); 3] {
+        [(Setting::After, &self.after), (Setting::With, &self.with), (Setting::Apart, &self.apart)]
+    }
+}
+
+/// A request of `clusterctl service`, for root or for the user who has started the service.
+///
+/// A change gets the reply `Started` when a majority has stored it, and `Done` when it has taken
+/// effect. Each may follow any number of `Progress`. A client that disconnects cancels nothing.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "kebab-case")]
+pub enum ServiceRequest {
+    /// Returns [`ServiceReply::Settings`].
+    Settings {
+        /// The service's job.
+        job: u32,
+    },
+    /// Creates a service, or replaces its settings. If these fail, the cluster returns to the last
+    /// ones that have worked. The reply may be [`ServiceReply::Outdated`] instead of `Started`.
+    Apply {
+        /// All settings.
+        spec: Box<RunSpec>,
+        /// The settings that they were derived from, or `None` for a new service.
+        basis: Option<Basis>,
+    },
+    /// Stops or starts a service, or begins or ends its maintenance.
+    SetMode {
+        /// The service's job.
+        job: u32,
+        /// The new mode.
+        mode: Mode,
+    },
+    /// Begins a new run of a service, which becomes [`Mode::Active`].
+    Restart {
+        /// The service's job.
+        job: u32,
+    },
+    /// Ends a service for good.
+    Remove {
+        /// The service's job.
+        job: u32,
+    },
+}
+
+/// Identifies one version of a service's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Basis {
+    /// The service's job.
+    pub job: u32,
+    /// Grows with each change of the settings.
+    pub version: u32,
+}
+
+/// A reply to a [`ServiceRequest`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "service", rename_all = "kebab-case")]
+pub enum ServiceReply {
+    /// The present settings.
+    Settings {
+        /// They include the variables. `uid` has the name of the user, and `on` is not set.
+        spec: Box<RunSpec>,
+        /// Their version.
+        basis: Basis,
+    },
+    /// Another update, or the creation of the service, has come first, and nothing was changed. The
+    /// client has to look the service up again, and to apply its changes to the new settings.
+    Outdated,
+}
+
+/// What the cluster does for a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    /// It keeps it running.
+    #[default]
+    Active,
+    /// It only reserves its name, addresses and volumes.
+    Stopped,
+    /// It provides its namespaces, addresses and volumes, but neither checks it nor starts its
+    /// command.
+    Maintenance,
+}
+
+impl Mode {
+    /// As in the JSON output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Stopped => "stopped",
+            Self::Maintenance => "maintenance",
+        }
+    }
+
+    /// Whether it is the default.
+    pub fn is_active(&self) -> bool {
+        *self == Self::Active
+    }
 }
 
 /// A setting that only the daemon can check, in the order of its checks.
@@ -43,6 +154,12 @@ pub enum Setting {
     Name,
     /// The first home.
     On,
+    /// The services that start before it.
+    After,
+    /// The services whose node it shares.
+    With,
+    /// The services whose nodes it avoids.
+    Apart,
     /// The volumes.
     Volume,
     /// The user.
@@ -156,6 +273,24 @@ pub struct ServiceRow {
     pub volumes: Vec<String>,
     /// Its further temporary directories.
     pub scratch: Vec<PathBuf>,
+    /// What the cluster does for it. Clients of release 0.2.0 cannot decode further values of
+    /// `health`, which is `stopping` if it is stopped, and `unchecked` during maintenance.
+    pub mode: Mode,
+    /// See [`ServiceSpec::after`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<String>,
+    /// See [`ServiceSpec::with`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<String>,
+    /// See [`ServiceSpec::apart`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub apart: Vec<String>,
+    /// The service that its next run is waiting for, and why, as in "db, which is stopped".
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
+    /// Why its latest update was rolled back, if it was.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rolled_back: Option<String>,
 }
 
 /// Whether the paths are equal, or one is below the other.

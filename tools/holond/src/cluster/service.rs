@@ -3,8 +3,9 @@
 mod paths;
 
 use super::record::{JobRecord, JobState};
+use super::table::JobTable;
 use super::Cluster;
-use holon_api::service::{Health, ServiceRow, ServiceSpec, Setting, Weight};
+use holon_api::service::{Health, Mode, ServiceRow, ServiceSpec, Setting, Weight};
 pub(crate) use paths::check_paths;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -35,6 +36,8 @@ pub(crate) struct Service {
     pub(crate) repeatable_run: Option<u32>,
     /// Whether it ends with its current run.
     pub(crate) is_stopping: bool,
+    #[serde(skip_serializing_if = "Mode::is_active")]
+    pub(crate) mode: Mode,
 }
 
 impl Service {
@@ -82,6 +85,11 @@ impl Service {
             measured: self.measured,
             volumes: self.settings.volumes.clone(),
             scratch: self.settings.scratch.clone(),
+            mode: self.mode,
+            after: self.settings.after.clone(),
+            with: self.settings.with.clone(),
+            apart: self.settings.apart.clone(),
+            ..ServiceRow::default()
         }
     }
 }
@@ -96,6 +104,16 @@ impl JobRecord {
         self.service.as_deref().filter(|_| !matches!(self.state, JobState::Ended | JobState::Lost))
     }
 
+    /// Whether it is a service that its user has stopped. It is fenced until it is started again.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.live_service().is_some_and(|it| it.mode == Mode::Stopped && !it.is_stopping)
+    }
+
+    /// Whether it is a service whose checks and restarts are paused.
+    pub(crate) fn is_in_maintenance(&self) -> bool {
+        self.live_service().is_some_and(|it| it.mode == Mode::Maintenance && !it.is_stopping)
+    }
+
     /// Changes the service, if it is one.
     pub(crate) fn change_service(&mut self, change: impl FnOnce(&mut Service)) {
         if let Some(service) = &mut self.service {
@@ -107,6 +125,19 @@ impl JobRecord {
     pub(crate) fn volumes(&self) -> &[String] {
         self.service.as_ref().map(|it| it.settings.volumes.as_slice()).unwrap_or_default()
     }
+}
+
+/// The live service that `name` means in the `after`, `with` or `apart` of `of`: one that the same
+/// user has started, or else one of root. Among several, one that runs as the same user wins.
+pub(crate) fn named<'a>(table: &'a JobTable, of: &JobRecord, name: &str) -> Option<&'a JobRecord> {
+    let user = of.service.as_ref()?.settings.started_by;
+    let rank = |it: &'a JobRecord| {
+        let owner = it.live_service()?.settings.started_by;
+        let is_meant = it.name.as_deref() == Some(name) && [user, 0].contains(&owner);
+        is_meant.then_some(((owner == user, it.account.uid == of.account.uid, it.job), it))
+    };
+    let others = table.all().filter(|it| it.job != of.job);
+    others.filter_map(rank).max_by_key(|it| it.0).map(|it| it.1)
 }
 
 /// Why a node cannot run a service.
