@@ -23,8 +23,8 @@ use values::{duration_ms, interval};
 pub use checkpoint::{CheckpointArgs, RestoreArgs, RestoreOptions};
 pub use job::{ExecArgs, JobCommand, JobFilter, TraceArgs};
 pub use lend::LendArgs;
-pub use run::{RestartArg, RunArgs};
-pub use service::ServiceArgs;
+pub use run::{EnvArgs, RestartArg, RunArgs};
+pub use service::{ApplyArgs, ServiceArgs, ServiceCommand, TargetArgs};
 
 /// The environment variable with which a shell asks `clusterctl` to complete a command line.
 pub const COMPLETE_VARIABLE: &str = "HOLON_COMPLETE";
@@ -95,7 +95,7 @@ pub enum Command {
     ///
     /// With --file, --restart always or --restart on-failure, the job is a service. It is detached
     /// and portable, and runs until `clusterctl job kill`. Running it again under the same name
-    /// updates it.
+    /// replaces all of its settings. See also `clusterctl service`.
     Run(Box<RunArgs>),
     /// Start your shell as a balanced job, so that all commands in it can use the cluster
     ///
@@ -238,6 +238,9 @@ pub enum Command {
     /// or removed, the results of jobs that were not written back, and the workspaces of --via.
     #[command(subcommand)]
     Files(files::FilesCommand),
+    /// Create, change, stop and start services, which the cluster keeps running
+    #[command(subcommand)]
+    Service(ServiceCommand),
     /// Manage the volumes of services
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
@@ -431,6 +434,12 @@ mod tests {
             "files list -o json",
             "files recover 3-1798826564 a b --to old",
             "files free job-3 workspace-a --only-copy",
+            "run --env A --env B=1 --env-file - -- true",
+            "service apply -f db.toml --env PASSWORD --unset env.A",
+            "service apply web --after db --restart on-failure -- server --port 7",
+            "service show db --file --secrets -o json",
+            "service stop db --no-wait",
+            "service maintenance db off",
             "explain 3.17",
             "run --no-balance -- true",
             "balance -o json",
@@ -459,6 +468,10 @@ mod tests {
             "run --portable x",
             "run -d --checkpoint-every 0 x",
             "checkpoint 3 --stop",
+            "service apply",
+            "service apply web --restart never",
+            "service show db --secrets",
+            "service maintenance db",
             "run --addr 192.0.2.7 x",
             "drain n --cancel --watch",
             "drain n --cancel --force",

@@ -73,6 +73,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
         Command::Node(NodeCommand::Remove { node }) => crate::members::remove(args, node)?,
         Command::Store(it) => crate::store::run(args, it)?,
         Command::Lend(it) => crate::lend::run(args, it)?,
+        Command::Service(it) => crate::service::execute(args, it)?,
         Command::Volume(it) => crate::volume::run(args, it)?,
         Command::Key(it) => crate::key::run(args, it)?,
         Command::Version => version(args)?,

@@ -6,6 +6,7 @@ use crate::{client, plain};
 use clap::{Arg, Command};
 use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate};
 use holon_api::request::{Reply, Request};
+use holon_api::rows::JobRow;
 use std::path::Path;
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ fn annotate_argument(argument: Arg) -> Arg {
     let name = argument.get_value_names().and_then(|names| names.first());
     let candidates: fn() -> Vec<CompletionCandidate> = match name.map(|name| name.as_str()) {
         Some("NODE") => nodes,
-        Some("JOB") => jobs,
+        Some("JOB") => || jobs(|_| true),
+        Some("SERVICE") => || jobs(|row| row.service.is_some()),
         Some("JOB.PID" | "JOB[.PID]") => processes,
         _ => return argument,
     };
@@ -46,11 +48,11 @@ fn nodes() -> Vec<CompletionCandidate> {
     list.items.iter().map(|row| candidate(row.name.clone(), &crate::lists::state(row))).collect()
 }
 
-fn jobs() -> Vec<CompletionCandidate> {
+fn jobs(is_wanted: fn(&JobRow) -> bool) -> Vec<CompletionCandidate> {
     let request = Request::JobList { all: false, brief: true };
     let Some(Reply::Jobs(list)) = ask(&request) else { return Vec::new() };
     let mut all = Vec::new();
-    for row in list.items {
+    for row in list.items.into_iter().filter(is_wanted) {
         let values = std::iter::once(row.job.to_string()).chain(row.name);
         all.extend(values.map(|value| candidate(value, &row.command)));
     }

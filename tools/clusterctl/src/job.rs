@@ -72,7 +72,7 @@ fn fetch(args: &Args, job: u32, dir: Option<&Path>, discard: bool) -> Result<(),
     done(args, client::ask_with_progress(args, &request)?)
 }
 
-fn list(args: &Args, all: bool, brief: bool) -> Result<List<JobRow>, ApiError> {
+pub(crate) fn list(args: &Args, all: bool, brief: bool) -> Result<List<JobRow>, ApiError> {
     match client::ask(args, &Request::JobList { all, brief })? {
         Reply::Jobs(list) => Ok(list),
         other => Err(odd(&other)),
@@ -108,12 +108,15 @@ pub(crate) fn is_service(args: &Args, job: u32) -> bool {
     list(args, false, true).is_ok_and(|list| list.items.iter().any(is_it))
 }
 
+pub(crate) fn is_live(row: &JobRow) -> bool {
+    !["ended", "lost"].contains(&&*row.state)
+}
+
 /// Finds the caller's latest job with this name or, if it has none, that of the only user who has.
-fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiError> {
+pub(crate) fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiError> {
     let what = format!("cannot find job {name}");
     let mut found: Vec<&JobRow> =
         all.iter().filter(|row| row.name.as_deref() == Some(name)).collect();
-    let is_live = |row: &JobRow| !["ended", "lost"].contains(&&*row.state);
     // Root starts services as other users, and its earlier attempts must not hide them.
     if caller == 0 && found.iter().any(|row| row.service.is_some() && is_live(row)) {
         found.retain(|row| is_live(row));
@@ -144,7 +147,7 @@ pub(crate) fn row(args: &Args, job: u32, verb: &str) -> Result<JobRow, ApiError>
     })
 }
 
-fn show(args: &Args, job: u32) -> Result<(), ApiError> {
+pub(crate) fn show(args: &Args, job: u32) -> Result<(), ApiError> {
     let row = row(args, job, "show")?;
     if args.output == Format::Json {
         return output::json(&row);

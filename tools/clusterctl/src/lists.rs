@@ -1,9 +1,9 @@
-//! The tables of `ps`, `node list` and `job list`.
+//! The tables of `ps`, `node list`, `job list` and `service list`.
 
 use crate::table::{left, loose, render, right, size, Column, Room};
 use crate::text;
 use holon_api::rows::{JobRow, NodeRow, ProcessRow, StoredCheckpoint, WaitsFor};
-use holon_api::service::Weight;
+use holon_api::service::{Mode, ServiceRow, Weight};
 use holon_api::NodeState;
 
 const WAITS_FOR: &str = "WAITS FOR";
@@ -45,6 +45,22 @@ const JOBS: &[Column<JobRow>] = &[
     right("PROCESSES", |row| row.processes.to_string()),
     loose("COMMAND", |row| row.command.clone()),
 ];
+
+const SERVICES: &[Column<JobRow>] = &[
+    left("NAME", |row| row.name.clone().unwrap_or_else(|| "-".into())),
+    right("JOB", |row| row.job.to_string()),
+    left("USER", |row| row.user.clone()),
+    left("STATE", |row| row.state.clone()),
+    left("HEALTH", |row| health(row).unwrap_or("-").into()),
+    left("HOME", |row| if row.state == "stopped" { "-".into() } else { row.home.clone() }),
+    right("RESTARTS", |row| row.restarts.to_string()),
+    loose("ADDRESSES", |row| joined(row.addresses.iter().map(|it| it.addr()))),
+    loose("VOLUMES", |row| joined(row.service.iter().flat_map(|it| &it.volumes))),
+];
+
+fn joined(all: impl Iterator<Item = impl ToString>) -> String {
+    all.map(|it| it.to_string()).reduce(|all, it| all + "," + &it).unwrap_or_else(|| "-".into())
+}
 
 /// The node's state, with its cordon.
 pub(crate) fn state(row: &NodeRow) -> String {
@@ -98,10 +114,29 @@ pub(crate) fn jobs(rows: &[JobRow], room: Room) -> String {
     render(columns.filter(|column| has_health || column.head != "HEALTH"), rows, room)
 }
 
+/// The table of `service list`, followed by what needs attention.
+pub(crate) fn services(rows: &[JobRow], room: Room) -> String {
+    let mut out = render(SERVICES, rows, room);
+    for row in rows {
+        let name = row.name.clone().unwrap_or_else(|| format!("job {}", row.job));
+        out.extend(row.service.iter().flat_map(remarks).map(|it| format!("{name}: {it}\n")));
+    }
+    out
+}
+
+fn remarks(service: &ServiceRow) -> impl Iterator<Item = String> {
+    let waits = service.waits_for.as_ref().map(|it| format!("waits for {it}"));
+    let update = service.rolled_back.as_ref().map(|it| format!("update rolled back: {it}"));
+    waits.into_iter().chain(update)
+}
+
 /// The health of a service, while it is known.
 fn health(row: &JobRow) -> Option<&'static str> {
-    let is_known = !["ended", "lost", "home-down"].contains(&&*row.state);
-    row.service.as_ref().filter(|_| is_known).map(|it| it.health.name())
+    let is_known = !["ended", "lost", "home-down", "stopped"].contains(&&*row.state);
+    row.service.as_ref().filter(|_| is_known).map(|it| match it.mode {
+        Mode::Maintenance => it.mode.name(),
+        Mode::Active | Mode::Stopped => it.health.name(),
+    })
 }
 
 /// The lines of `job show` about a service.
@@ -122,7 +157,11 @@ fn service(row: &JobRow) -> String {
     ];
     let volumes = service.volumes.iter().map(|name| format!("volume {name} at /vol/{name}"));
     let scratch = service.scratch.iter().map(|it| format!("scratch directory {}", it.display()));
-    let lines = lines.into_iter().flatten().chain(volumes).chain(scratch);
+    let after = service.after.iter().map(|it| format!("starts after {it}"));
+    let with = service.with.iter().map(|it| format!("runs with {it}"));
+    let apart = service.apart.iter().map(|it| format!("runs apart from {it}"));
+    let lines = lines.into_iter().flatten().chain(remarks(service)).chain(volumes).chain(scratch);
+    let lines = lines.chain(after).chain(with).chain(apart);
     lines.fold(String::new(), |all, line| all + "  " + &line + "\n")
 }
 

@@ -11,6 +11,7 @@ mod client;
 mod commands;
 mod complete;
 mod drain;
+mod env;
 mod files;
 mod former;
 mod job;

@@ -11,7 +11,7 @@
 use crate::args::{Args, ExecArgs, RunArgs};
 use crate::link::Link;
 use crate::terminal::Raw;
-use crate::{client, output, protect, service, signals, sys, trace};
+use crate::{client, env, output, protect, service, signals, sys, trace};
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
 use holon_api::request::{
@@ -42,9 +42,14 @@ pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
     if service::is_meant(run) {
         return service::run(args, run).map(|()| 0);
     }
-    // This comes first, so that the thread which writes a trace inherits the mask.
+    // Ctrl-C has to work while this waits for stdin.
+    let variables = env::of_flags(&run.env)?;
+    // This comes early, so that the thread which writes a trace inherits the mask.
     let wanted = signals::block();
     let mut spec = spec(run)?;
+    for it in variables {
+        Environment(&mut spec.env).set(&it.name, it.value);
+    }
     match &run.trace {
         None => attend(args, run, spec, wanted, None),
         Some(path) => trace::around(args, path, run.trace_interval, |id| {

@@ -8,8 +8,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The states that `job list` shows.
-const STATES: [&str; 8] =
-    ["starting", "running", "lent", "finishing", "ended", "lost", "fenced", "home-down"];
+const STATES: [&str; 9] =
+    ["starting", "running", "lent", "finishing", "ended", "lost", "fenced", "home-down", "stopped"];
 
 /// The subcommands of `job`.
 #[derive(Subcommand, Debug)]

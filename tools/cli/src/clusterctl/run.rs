@@ -1,7 +1,7 @@
 //! The options of `clusterctl run`.
 
 use super::service::ServiceArgs;
-use super::values::{cpu_percent, memory_bytes, period_ms, sample_ms};
+use super::values::{cpu_percent, memory_bytes, period_ms, sample_ms, variable_or_name};
 use super::TRACE_INTERVAL;
 use clap::{ArgAction, Args, ValueEnum};
 use holon_api::id::job_name;
@@ -100,6 +100,9 @@ pub struct RunArgs {
     /// Start in DIR instead of the current directory
     #[arg(long, value_name = "DIR")]
     pub cwd: Option<PathBuf>,
+    /// Further variables.
+    #[command(flatten)]
+    pub env: EnvArgs,
     /// Give the job a terminal even if stdin, stdout or stderr is not one
     ///
     /// With --detach, `clusterctl job attach` connects to that terminal.
@@ -118,6 +121,20 @@ pub struct RunArgs {
     /// The command and its arguments
     #[arg(required_unless_present = "file", trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<OsString>,
+}
+
+/// The options that set variables.
+#[derive(Args, Clone, Debug, Default)]
+pub struct EnvArgs {
+    /// Set a variable; NAME alone takes its value from your environment; may be repeated
+    ///
+    /// Every user of this machine can read a command line, so give a secret only by its name. A
+    /// service does not inherit your environment, and a job with --via inherits little of it.
+    #[arg(long = "env", value_name = "NAME[=VALUE]", value_parser = variable_or_name)]
+    pub variables: Vec<String>,
+    /// Set the variables in FILE, which has lines of NAME=VALUE; - is stdin; may be repeated
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub env_files: Vec<PathBuf>,
 }
 
 /// The restart policies.

@@ -94,6 +94,18 @@ pub fn variable(text: &str) -> Result<String, String> {
     is_valid.then(|| text.into()).ok_or_else(|| "expected NAME=VALUE".into())
 }
 
+/// The name of a variable whose value is given elsewhere.
+pub fn variable_name(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+    let is_valid = !text.is_empty() && text.chars().all(is_allowed);
+    is_valid.then(|| text.into()).ok_or_else(|| "expected the name of a variable".into())
+}
+
+pub(super) fn variable_or_name(text: &str) -> Result<String, String> {
+    let entry = variable(text).or_else(|_| variable_name(text));
+    entry.map_err(|_| "expected NAME or NAME=VALUE".into())
+}
+
 pub(super) fn weight(text: &str) -> Result<Weight, String> {
     text.split(',').try_fold(Weight::default(), |all, part| match part.split_once('=') {
         Some(("cpu", value)) => Ok(Weight { cpu_percent: cpu_percent(value)?, ..all }),

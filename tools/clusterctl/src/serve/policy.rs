@@ -49,6 +49,7 @@ pub(super) fn check_request(grant: &Grant, request: &Request) -> Result<(), ApiE
         | Request::Files(_)
         | Request::JobMove { .. }
         | Request::JobKill { .. }
+        | Request::Service(_)
         | Request::Checkpoint(_)
         | Request::Migrate { .. }
         | Request::Explain { .. }

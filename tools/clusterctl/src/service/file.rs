@@ -1,30 +1,29 @@
-//! Reads the file of `run -f`. Its values go through the same parsers as those of the flags.
+//! Reads the file of a service. Its values go through the same parsers as those of the flags.
 
-use crate::args::values::{cpu_percent, failure_count, memory_bytes, service_time_ms, variable};
-use crate::args::{RestartArg, RunArgs};
+use super::settings::{shell, Settings, OPTIONAL_KEYS};
+use crate::args::values::{
+    cpu_percent, failure_count, memory_bytes, service_time_ms, variable, variable_name,
+};
+use crate::env;
 use holon_api::arg::Arg;
-use holon_api::service::{check_scratch, Setting, Weight};
-use holon_api::text::{decode, line_at};
-use holon_api::{ApiError, Code};
+use holon_api::id::job_name;
+use holon_api::service::{check_scratch, HealthCheck, Policy, Setting, Weight};
+use holon_api::text::line_at;
+use holon_api::ApiError;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 use toml::Spanned;
 
-const LEN_MAX: u64 = 64 << 10;
-const KEYS: &str = "name, command, uid, cwd, env, restart, addr, volume, scratch, health, weight, \
-                    memory, cpus, on, balance or stop_timeout";
+/// The line of each setting that the daemon may refuse.
+pub(super) type Lines = BTreeMap<Setting, usize>;
 
-/// The options that a file sets.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ServiceFile {
-    pub(super) run: RunArgs,
-    /// The command of the health check.
-    pub(super) check: Option<Vec<Arg>>,
-    /// The line of each setting that the daemon may refuse.
-    pub(super) lines: BTreeMap<Setting, usize>,
+    pub(super) path: PathBuf,
+    pub(super) text: String,
+    /// Whether the nodes may have a user with this name.
+    pub(super) is_user: fn(&str) -> bool,
 }
 
 /// What is wrong, at which byte of the file.
@@ -77,6 +76,10 @@ impl Item<'_> {
         values.iter().map(|value| Self { value, ..self }.parse(&mut parser)).collect()
     }
 
+    fn flag(self) -> Result<bool, Mistake> {
+        self.value.get_ref().as_bool().ok_or_else(|| self.mistake("expected true or false"))
+    }
+
     fn table(self) -> Result<Vec<Self>, Mistake> {
         let table = self.value.get_ref().as_table();
         table.map(items).ok_or_else(|| self.mistake("expected a table, as in { key = value }"))
@@ -88,44 +91,7 @@ impl Item<'_> {
         if words.first().is_none_or(|it| it.as_bytes().trim_ascii().is_empty()) {
             return Err(self.mistake("it is empty"));
         }
-        Ok(self.value.get_ref().as_str().map_or(words, super::shell))
-    }
-}
-
-pub(super) fn read(path: &Path) -> Result<ServiceFile, ApiError> {
-    let unreadable =
-        |why| ApiError::new(Code::Usage, format!("cannot read {}", path.display()), why);
-    let mut bytes = Vec::new();
-    let len = File::open(path).and_then(|file| file.take(LEN_MAX + 1).read_to_end(&mut bytes));
-    if len.map_err(|error| unreadable(error.to_string()))? as u64 > LEN_MAX {
-        return Err(unreadable(format!("it is larger than {} KiB", LEN_MAX >> 10)));
-    }
-    let is_user = |name: &str| matches!(nix::unistd::User::from_name(name), Ok(Some(_)));
-    parse(&bytes, is_user).map_err(|(line, why)| {
-        ApiError::new(Code::Usage, format!("{}, line {line}", path.display()), why)
-            .fix("correct the file; nothing was started or changed")
-    })
-}
-
-/// The error has the line of the first mistake.
-pub(super) fn parse(
-    bytes: &[u8],
-    is_user: fn(&str) -> bool,
-) -> Result<ServiceFile, (usize, String)> {
-    let text = decode(bytes).map_err(|(line, why)| (line, why.to_owned()))?;
-    let located = |Mistake(offset, why)| (line_at(text.as_bytes(), offset), why);
-    let table = DeTable::parse(&text).map_err(|error| {
-        located(Mistake(error.span().map_or(0, |it| it.start), error.message().into()))
-    })?;
-    let mut file = ServiceFile::default();
-    items(table.get_ref()).into_iter().try_for_each(|it| file.set(it, is_user)).map_err(located)?;
-    let offsets = items(table.get_ref()).into_iter().filter_map(setting_at);
-    file.lines = offsets.map(|(setting, at)| (setting, line_at(text.as_bytes(), at))).collect();
-    file.run.restart.get_or_insert(RestartArg::Always);
-    match (&file.run.name, file.run.command.is_empty()) {
-        (None, _) => Err((1, "the key name is missing".into())),
-        (_, true) => Err((1, "the key command is missing".into())),
-        _ => Ok(file),
+        Ok(self.value.get_ref().as_str().map_or(words, shell))
     }
 }
 
@@ -140,6 +106,9 @@ fn setting_at(item: Item<'_>) -> Option<(Setting, usize)> {
         "scratch" => Setting::Scratch,
         "cwd" => Setting::Cwd,
         "command" => Setting::Command,
+        "after" => Setting::After,
+        "with" => Setting::With,
+        "apart" => Setting::Apart,
         "health" => {
             let command = item.table().ok()?.into_iter().find(|it| it.key == "command")?;
             return Some((Setting::HealthCommand, command.value.span().start));
@@ -150,68 +119,126 @@ fn setting_at(item: Item<'_>) -> Option<(Setting, usize)> {
 }
 
 impl ServiceFile {
-    fn set(&mut self, item: Item<'_>, is_user: fn(&str) -> bool) -> Result<(), Mistake> {
-        let run = &mut self.run;
+    /// With `is_remote`, the file is for another cluster, whose users this machine does not know.
+    pub(super) fn read(path: &Path, is_remote: bool) -> Result<Self, ApiError> {
+        let is_user: fn(&str) -> bool = match is_remote {
+            true => |_| true,
+            false => |name| matches!(nix::unistd::User::from_name(name), Ok(Some(_))),
+        };
+        Ok(Self { path: path.into(), text: env::read_text(path)?, is_user })
+    }
+
+    fn line(&self, offset: usize) -> usize {
+        line_at(self.text.as_bytes(), offset)
+    }
+
+    fn error(&self, Mistake(offset, why): Mistake) -> ApiError {
+        env::mistake(&self.path, self.line(offset), &why)
+    }
+
+    fn missing(&self, key: &str) -> ApiError {
+        self.error(Mistake(0, format!("the key {key} is missing")))
+    }
+
+    fn table(&self) -> Result<Spanned<DeTable<'_>>, ApiError> {
+        DeTable::parse(&self.text).map_err(|error| {
+            self.error(Mistake(error.span().map_or(0, |it| it.start), error.message().into()))
+        })
+    }
+
+    /// The name of its service.
+    pub(super) fn name(&self) -> Result<String, ApiError> {
+        let table = self.table()?;
+        let item = items(table.get_ref()).into_iter().find(|it| it.key == "name");
+        item.ok_or_else(|| self.missing("name"))?.parse(job_name).map_err(|it| self.error(it))
+    }
+
+    /// Changes the settings that the file mentions. The error has the line of the first mistake.
+    pub(super) fn apply(&self, settings: &mut Settings) -> Result<Lines, ApiError> {
+        let table = self.table()?;
+        let all = items(table.get_ref());
+        all.iter().try_for_each(|it| self.set(settings, *it)).map_err(|it| self.error(it))?;
+        match (&settings.run.name, settings.run.argv.is_empty()) {
+            (None, _) => return Err(self.missing("name")),
+            (_, true) => return Err(self.missing("command")),
+            _ => {}
+        }
+        let offsets = all.into_iter().filter_map(setting_at);
+        Ok(offsets.map(|(setting, at)| (setting, self.line(at))).collect())
+    }
+
+    fn set(&self, settings: &mut Settings, item: Item<'_>) -> Result<(), Mistake> {
+        let Settings { run, service, health, env, secrets } = settings;
         match item.key {
-            "name" => run.name = Some(item.parse(holon_api::id::job_name)?),
-            "command" => run.command = item.command()?.into_iter().map(Into::into).collect(),
+            "name" => run.name = Some(item.parse(job_name)?),
+            "command" => run.argv = item.command()?,
             "uid" => {
                 let user = run.uid.insert(item.text()?);
-                if user.parse::<u32>().is_err() && !is_user(user) {
+                if user.parse::<u32>().is_err() && !(self.is_user)(user) {
                     return Err(item.mistake(&format!("this node has no user {user:?}")));
                 }
             }
-            "cwd" => run.cwd = Some(item.parse(absolute)?),
+            "cwd" => run.cwd = item.parse(absolute)?,
             "env" => {
                 for it in item.table()? {
-                    run.service.env.push(it.parse(|text| variable(&format!("{}={text}", it.key)))?);
+                    let entry = it.parse(|text| variable(&format!("{}={text}", it.key)))?;
+                    env.extend(entry.split_once('=').map(|(a, b)| (a.to_owned(), b.to_owned())));
                 }
             }
-            "restart" => run.restart = Some(item.parse(policy)?),
+            "env_file" => {
+                let read = |path: &str| {
+                    let directory = self.path.parent().unwrap_or(Path::new(""));
+                    env::of_file(&directory.join(path)).map_err(|error| error.to_string())
+                };
+                settings.set_variables(item.list(read)?.into_iter().flatten().collect());
+            }
+            "secrets" => secrets.extend(item.list(variable_name)?),
+            "restart" => service.policy = item.parse(policy)?,
             "addr" => {
                 let expected = "expected an address and its prefix length, as in 192.0.2.7/24";
                 run.addresses = item.list(|text| text.parse().map_err(|_| expected.to_owned()))?;
             }
-            "volume" => run.service.volumes = item.list(holon_api::volume::name)?,
+            "volume" => service.volumes = item.list(holon_api::volume::name)?,
             "scratch" => {
-                let all = &mut run.service.scratch;
+                let all = &mut service.scratch;
+                all.clear();
                 item.list(|it| check_scratch(Path::new(it), all).map(|()| all.push(it.into())))?;
             }
-            "health" => self.set_health(item)?,
-            "weight" => run.service.weight = Some(weight(item)?),
-            "memory" => run.memory = Some(item.parse(memory_bytes)?),
-            "cpus" => run.cpus = Some(item.parse(cpu_percent)?),
+            "health" => set_health(health, item)?,
+            "weight" => set_weight(&mut service.weight, item)?,
+            "memory" => run.resources.memory_bytes = Some(item.parse(memory_bytes)?),
+            "cpus" => run.resources.cpu_percent = Some(item.parse(cpu_percent)?),
             "on" => run.on = Some(item.text()?),
-            "balance" => {
-                let value = item.value.get_ref().as_bool();
-                run.no_balance = !value.ok_or_else(|| item.mistake("expected true or false"))?;
+            "balance" => run.balance = (!item.flag()?).then_some(false),
+            "reset_connections" => run.reset_connections = item.flag()?,
+            "after" => service.after = item.list(job_name)?,
+            "with" => service.with = item.list(job_name)?,
+            "apart" => service.apart = item.list(job_name)?,
+            "stop_timeout" => service.stop_timeout_ms = item.parse(service_time_ms)?,
+            _ => {
+                let keys = format!("name, command, on, env_file, secrets, {OPTIONAL_KEYS}");
+                return Err(item.unknown(&keys));
             }
-            "stop_timeout" => run.service.stop_timeout = Some(item.parse(service_time_ms)?),
-            _ => return Err(item.unknown(KEYS)),
         }
         Ok(())
     }
-
-    fn set_health(&mut self, table: Item<'_>) -> Result<(), Mistake> {
-        let options = &mut self.run.service;
-        for item in table.table()? {
-            match item.key {
-                "command" => self.check = Some(item.command()?),
-                "every" => options.health_every = Some(item.parse(service_time_ms)?),
-                "timeout" => options.health_timeout = Some(item.parse(service_time_ms)?),
-                "failures" => options.health_failures = Some(item.parse(failure_count)?),
-                "grace" => options.health_grace = Some(item.parse(service_time_ms)?),
-                _ => {
-                    return Err(item.unknown("command, every, timeout, failures or grace in health"))
-                }
-            }
-        }
-        self.check.is_some().then_some(()).ok_or_else(|| table.mistake("it has no command"))
-    }
 }
 
-fn weight(table: Item<'_>) -> Result<Weight, Mistake> {
-    let mut weight = Weight::default();
+fn set_health(health: &mut HealthCheck, table: Item<'_>) -> Result<(), Mistake> {
+    for item in table.table()? {
+        match item.key {
+            "command" => health.argv = item.command()?,
+            "every" => health.every_ms = item.parse(service_time_ms)?,
+            "timeout" => health.timeout_ms = item.parse(service_time_ms)?,
+            "failures" => health.failures = item.parse(failure_count)?,
+            "grace" => health.grace_ms = item.parse(service_time_ms)?,
+            _ => return Err(item.unknown("command, every, timeout, failures or grace in health")),
+        }
+    }
+    (!health.argv.is_empty()).then_some(()).ok_or_else(|| table.mistake("it has no command"))
+}
+
+fn set_weight(weight: &mut Weight, table: Item<'_>) -> Result<(), Mistake> {
     for item in table.table()? {
         match item.key {
             "cpu" => weight.cpu_percent = item.parse(cpu_percent)?,
@@ -219,17 +246,14 @@ fn weight(table: Item<'_>) -> Result<Weight, Mistake> {
             _ => return Err(item.unknown("cpu or memory in weight")),
         }
     }
-    Ok(weight)
+    Ok(())
 }
 
-fn policy(text: &str) -> Result<RestartArg, String> {
-    match text {
-        "always" => Ok(RestartArg::Always),
-        "on-failure" => Ok(RestartArg::OnFailure),
-        _ => Err("expected \"always\" or \"on-failure\"".into()),
-    }
+fn policy(text: &str) -> Result<Policy, String> {
+    let found = [Policy::Always, Policy::OnFailure].into_iter().find(|it| it.name() == text);
+    found.ok_or_else(|| "expected \"always\" or \"on-failure\"".into())
 }
 
-fn absolute(text: &str) -> Result<PathBuf, String> {
+fn absolute(text: &str) -> Result<Arg, String> {
     text.starts_with('/').then(|| text.into()).ok_or_else(|| "expected an absolute path".into())
 }

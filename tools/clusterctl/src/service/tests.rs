@@ -1,8 +1,12 @@
 //! Tests of service files and flags.
 
+use super::file::ServiceFile;
 use super::*;
 use crate::args::Command;
 use clap::Parser;
+use holon_api::arg::Arg;
+use holon_api::service::{Setting, Weight};
+use std::fs;
 
 const FILE: &str = r#"name = "db"
 command = ["server", "--port", 7]
@@ -17,11 +21,47 @@ command = "ping"
 every = "2s"
 "#;
 
+fn command(line: &str) -> Command {
+    Args::try_parse_from(format!("clusterctl {line}").split(' ')).expect("valid").command
+}
+
+/// Reads the flags, with a file `db.toml` that has the `content`, and `db.env` beside it.
+fn with_change<T>(mut flags: RunArgs, content: Option<&[u8]>, work: impl Fn(Change) -> T) -> T {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [file, variables] = ["db.toml", "db.env"].map(|name| directory.path().join(name));
+    fs::write(&variables, "PASSWORD=s3cr3t\n").expect("written");
+    flags.env.env_files.fill(variables);
+    flags.service.file = content.map(|it| fs::write(&file, it).map(|()| file).expect("written"));
+    work(Change::read(flags, true).expect("readable"))
+}
+
 fn request(flags: &str, file: Option<&[u8]>) -> Result<RunSpec, ApiError> {
-    let args = Args::try_parse_from(format!("clusterctl run {flags}").split(' ')).expect("valid");
-    let Command::Run(run) = args.command else { panic!("not run") };
+    let Command::Run(run) = command(&format!("run {flags}")) else { panic!("not run") };
     assert!(is_meant(&run));
-    spec(*run, file.map(|it| file::parse(it, |_| true).expect("valid")).unwrap_or_default())
+    with_change(*run, file, |it| Ok(it.for_run()?.0))
+}
+
+fn applied(old: Option<&RunSpec>, flags: &str, file: Option<&str>) -> Result<RunSpec, ApiError> {
+    let line = format!("service apply db {flags}");
+    let Command::Service(ServiceCommand::Apply(options)) = command(line.trim()) else {
+        panic!("not apply")
+    };
+    let flags = RunArgs { name: Some("db".into()), ..options.flags() };
+    with_change(flags, file.map(str::as_bytes), |it| Ok(it.for_apply(old.cloned(), &options)?.0))
+}
+
+fn change_of(text: &str, flags: RunArgs) -> Change {
+    let file = ServiceFile { path: "db.toml".into(), text: text.into(), is_user: |_| false };
+    Change { flags, file: Some(file), variables: Vec::new() }
+}
+
+/// A service in which no setting has its default.
+fn elaborate() -> RunSpec {
+    let flags = "--env-file db.env --uid 7 --cwd /vol/pg --memory 1.1G --cpus 0.07 --no-balance \
+                 --reset-connections --scratch /run/db --after a --with b --apart c \
+                 --stop-timeout 1500ms --health-timeout 2m --health-failures 9 --health-grace 1h \
+                 --env a.b=\t\u{9b}\"\\ --env SCRIPT=\n'''\"\"\"\\\n";
+    applied(None, flags, Some(FILE)).expect("valid")
 }
 
 #[test]
@@ -64,12 +104,14 @@ fn a_mistake_is_reported_with_its_line() {
         ("4G", "4X", 6),
         ("env.A", "name", 7),
         ("env.A = \"1\"", "uid = \"stranger\"", 7),
+        ("env.A = \"1\"", "env_file = \"/nonexistent\"", 7),
+        ("env.A = \"1\"", "after = [\"a b\"]", 7),
         ("command = \"ping\"", "", 9),
         ("2s", "0s", 11),
     ] {
-        let (found, why) =
-            file::parse(FILE.replace(good, bad).as_bytes(), |_| false).expect_err(bad);
-        assert_eq!(found, line, "{why}");
+        let change = change_of(&FILE.replace(good, bad), RunArgs::default());
+        let error = change.for_run().expect_err(bad);
+        assert_eq!(error.what, format!("db.toml, line {line}"), "{error}");
     }
 }
 
@@ -77,20 +119,72 @@ fn a_mistake_is_reported_with_its_line() {
 fn the_packaged_files_are_valid() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../holond/pkg/root/usr/share/holon");
     for name in ["nginx", "postgresql", "redis"] {
-        let bytes = std::fs::read(format!("{directory}/services/{name}.toml")).expect("packaged");
-        assert_eq!(request("-f it", Some(&bytes)).expect("valid").name.as_deref(), Some(name));
+        let bytes = fs::read(format!("{directory}/services/{name}.toml")).expect("packaged");
+        let spec = request("-f it", Some(&bytes)).expect("valid");
+        assert_eq!(spec.name.as_deref(), Some(name));
+        let text = print::file(&Settings::of(spec.clone()), false).expect("text");
+        assert_eq!(request("-f it", Some(text.as_bytes())), Ok(spec), "{text}");
     }
 }
 
 #[test]
 fn a_refusal_by_the_daemon_gets_the_line_of_its_key() {
-    let lines = file::parse(FILE.as_bytes(), |_| true).expect("valid").lines;
-    let service = ServiceArgs { file: Some("db.toml".into()), ..ServiceArgs::default() };
-    let flags = RunArgs { service, name: Some("other".into()), ..RunArgs::default() };
+    let change = change_of(FILE, RunArgs { name: Some("other".into()), ..RunArgs::default() });
+    let (_, lines) = change.for_run().expect("valid");
     let what = |setting: Setting| {
-        locate(ApiError::new(Code::RunFailed, "no", "").about(setting), &flags, &lines).what
+        change.locate(ApiError::new(Code::RunFailed, "no", "").about(setting), &lines).what
     };
     assert_eq!(what(Setting::Volume), "db.toml, line 5: no");
     assert_eq!(what(Setting::HealthCommand), "db.toml, line 10: no");
     assert_eq!([Setting::Name, Setting::Cwd].map(what), ["no", "no"]);
+}
+
+#[test]
+fn an_update_keeps_what_it_does_not_mention() {
+    let old = elaborate();
+    assert_eq!(applied(Some(&old), "", None).as_ref(), Ok(&old));
+    assert_eq!(applied(Some(&old), "", Some(FILE)).as_ref(), Ok(&old));
+
+    let mut wanted = old.clone();
+    let service = wanted.service.as_mut().expect("a service");
+    service.weight = Weight { cpu_percent: 200, memory_bytes: 4 << 30 };
+    service.health.as_mut().expect("a check").every_ms = 5000;
+    service.volumes.clear();
+    let new = applied(Some(&old), "--weight cpu=2", Some("volume = []\nhealth.every = 5"));
+    assert_eq!(new, Ok(wanted));
+}
+
+#[test]
+fn every_optional_key_can_be_unset() {
+    let (old, keys) = (elaborate(), settings::OPTIONAL_KEYS.replace(" or", ","));
+    let flags: String = keys.split(", ").map(|key| format!("--unset {key} ")).collect();
+    let plain = applied(None, "-- x", None).expect("valid");
+    assert_eq!(applied(Some(&old), &(flags + "-- x"), None).as_ref(), Ok(&plain));
+    assert_eq!(applied(Some(&old), "--replace -- x", None), Ok(plain));
+    let env = applied(Some(&old), "--unset env.PASSWORD", None).expect("valid").env;
+    assert_eq!(env.len(), old.env.len() - 2, "the secret or its mark is left: {env:?}");
+}
+
+#[test]
+fn an_incomplete_service_is_refused() {
+    let code = |old, flags| applied(old, flags, None).expect_err(flags).code;
+    let old = applied(None, "-- x", None).expect("valid");
+    assert_eq!(code(None, "--memory 1G"), Code::NotFound);
+    for flags in ["--replace", "--unset command", "--health-every 2s"] {
+        assert_eq!(code(Some(&old), flags), Code::Usage, "{flags}");
+    }
+}
+
+#[test]
+fn a_printed_file_gives_the_same_settings_and_shows_no_secret() {
+    let old = elaborate();
+    let print = |has_secrets| print::file(&Settings::of(old.clone()), has_secrets).expect("text");
+    let (whole, text) = (print(true), print(false));
+    assert_eq!(crate::plain::lines(&whole), whole);
+    assert_eq!(applied(None, "", Some(&whole)).as_ref(), Ok(&old), "{whole}");
+    assert!(!text.contains("s3cr3t"), "{text}");
+    assert_eq!(applied(Some(&old), "", Some(&text)).as_ref(), Ok(&old));
+    assert!(applied(None, "", Some(&text)).expect_err("no secret").why.contains("PASSWORD"));
+    assert_eq!(applied(None, "--env-file db.env", Some(&text)).as_ref(), Ok(&old));
+    assert_eq!(applied(None, "", Some(&format!("env_file = 'db.env'\n{text}"))), Ok(old));
 }

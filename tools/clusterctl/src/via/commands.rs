@@ -5,7 +5,7 @@ use crate::args::{Args, Command, ExecArgs, JobCommand, NodeCommand, RunArgs};
 use crate::commands::done;
 use crate::tunnel::protocol::{Order, Origin};
 use crate::tunnel::Session;
-use crate::{client, job, output, run, service, table};
+use crate::{client, env, job, output, run, service, table};
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, Code};
 use holon_sync::OutsideRepository;
@@ -18,13 +18,12 @@ pub(crate) fn intercept(args: &Args) -> Result<Option<u8>, ApiError> {
     let Some(destination) = args.via.as_deref() else { return Ok(None) };
     let connect = || Session::open(destination).map(client::redirect);
     match &args.command {
+        Command::Run(flags) if service::is_meant(flags) => connect().map(|_| None),
         Command::Run(flags) => {
             let mut flags = RunArgs::clone(flags);
-            let env = std::mem::take(&mut flags.service.env);
-            match service::is_meant(&flags) {
-                true => connect().map(|_| None),
-                false => borrow(args, destination, &flags, env).map(Some),
-            }
+            let variables = env::of_flags(&std::mem::take(&mut flags.env))?;
+            let entries = variables.iter().map(|it| format!("{}={}", it.name, it.value));
+            borrow(args, destination, &flags, entries.collect()).map(Some)
         }
         Command::Job(JobCommand::Exec(it)) => {
             connect().map_err(run_failed)?;
@@ -56,6 +55,7 @@ pub(crate) fn intercept(args: &Args) -> Result<Option<u8>, ApiError> {
         | Command::Mem(_)
         | Command::Blast { .. }
         | Command::Job(_)
+        | Command::Service(_)
         | Command::Version => connect().map(|_| None),
         _ => {
             Err(ApiError::new(Code::Usage, "cannot use --via", "this command works only on a node")
