@@ -2,7 +2,7 @@
 
 use holon_uapi::event;
 use kapi::Result;
-use netproto::{Kind, Message, Slot};
+use netproto::{msg::eviction::Eviction, Kind, Message, Slot};
 use zerocopy::IntoBytes;
 
 use crate::{
@@ -37,8 +37,26 @@ pub(super) fn message(message: Message) {
         emit(event::MESSAGE, u32::from(message.from.get()), &message.payload);
     } else if message.kind == Kind::LEASE_LAPSED {
         fence::kill_guests(message.from);
+    } else if message.kind == Kind::EVICT {
+        evict(&message);
+    } else if message.kind == Kind::EVICTED {
+        if let Ok(eviction) = Eviction::decode(&message.payload) {
+            emit(event::EVICTED, u32::from(message.from.get()), &eviction.token.to_ne_bytes());
+        }
     } else {
         stats::RX_UNKNOWN_KIND.add(1);
+    }
+}
+
+/// Kills a job for a peer that is about to restart it, and confirms that.
+#[inline(never)]
+fn evict(message: &Message) {
+    let Ok(eviction) = Eviction::decode(&message.payload) else { return };
+    if fence::evict(eviction.job).is_ok() {
+        let (job, slot) = (eviction.job.0, message.from);
+        log::warn!("job {job} is evicted by the node in slot {slot}, because holond does not work");
+        // The peer asks again if it gets no reply.
+        let _ = net::send(slot, Kind::EVICTED.class(), Kind::EVICTED, &[&eviction.encode()]);
     }
 }
 

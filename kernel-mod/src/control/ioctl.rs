@@ -13,7 +13,12 @@ use kapi::{
     uaccess::{self, UserSlice},
     Errno, Result,
 };
-use netproto::{lease::VoterSet, limits::SLOT_COUNT, Class, Kind, PeerInfo, PeerState, Slot};
+use netproto::{
+    lease::VoterSet,
+    limits::SLOT_COUNT,
+    msg::eviction::{self, Eviction},
+    Class, JobId, Kind, PeerInfo, PeerState, Slot,
+};
 use zerocopy::IntoBytes;
 
 use crate::{
@@ -40,6 +45,7 @@ pub(crate) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::PEER_REMOVE, "peer_remove", ADMIN, peer_remove),
     Ioctl::new(uapi::LEASE, "lease", ADMIN, lease),
     Ioctl::new(uapi::JOB_FENCE, "job_fence", ADMIN, fence::set),
+    Ioctl::new(uapi::EVICT, "evict", ADMIN, evict),
 ];
 
 fn slot_of(number: u32) -> Result<Slot> {
@@ -95,7 +101,19 @@ fn lease(_file: &OpenFile, arg: u64) -> Result<u64> {
     }
     let status = net::lease::set_voters(sets, lease.departed)?;
     (lease.is_held, lease.lapses) = (u32::from(status.is_held), status.lapses);
+    lease.evictions = fence::evictions();
     uaccess::write(arg, &lease).map(|()| 0)
+}
+
+fn evict(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let request: uapi::Evict = read_arg(arg)?;
+    let slot = slot_of(request.slot)?;
+    let (_, info, _) = net::peer(slot).ok_or(Errno::ENOENT)?;
+    if info.module_version < eviction::VERSION {
+        return Err(Errno::EOPNOTSUPP);
+    }
+    let payload = Eviction { token: request.token, job: JobId(request.job) }.encode();
+    net::send(slot, Kind::EVICT.class(), Kind::EVICT, &[&payload]).map(|()| 0).map_err(errno_of)
 }
 
 /// Copies as many entries as fit to user space, and reports their total number.

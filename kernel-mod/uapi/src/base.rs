@@ -35,6 +35,8 @@ pub const PEER_REMOVE: u32 = iow::<u32>(0x08);
 pub const LEASE: u32 = iowr::<Lease>(0x09);
 /// Takes a [`JobFence`]. Fails with `ENOTCONN` before [`CONFIG`].
 pub const JOB_FENCE: u32 = iow::<JobFence>(0x0a);
+/// Takes an [`Evict`]. Fails with `EOPNOTSUPP` if the peer's release is too old.
+pub const EVICT: u32 = iow::<Evict>(0x0b);
 
 /// A measurement of the transport; only in modules built with the self-tests.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -211,6 +213,8 @@ pub struct Lease {
     pub is_held: u32,
     /// On return, how often it has ended since the module was loaded.
     pub lapses: u64,
+    /// On return, how often peers have asked for an eviction since then.
+    pub evictions: u64,
 }
 
 /// Determines whether the module kills a job before other nodes can restart it.
@@ -224,6 +228,21 @@ pub struct JobFence {
     /// On the job's home, [`FENCE_ON`] fails with `ENOLCK` unless the lease is held and this is the
     /// current [`Lease::lapses`].
     pub lapses: u64,
+    /// Likewise, the current [`Lease::evictions`].
+    pub evictions: u64,
+}
+
+/// Asks a peer's module to kill a restartable job whose home it is, as a lapse of its lease would.
+/// The event [`crate::event::EVICTED`] confirms that.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+pub struct Evict {
+    /// The peer.
+    pub slot: u32,
+    /// The job, which need not be registered there.
+    pub job: u32,
+    /// Is returned in the event.
+    pub token: u64,
 }
 
 /// The job is killed when its home loses the lease, or the session with this node.
@@ -270,8 +289,9 @@ const _: () = {
     assert!(size_of::<List>() == 16);
     assert!(size_of::<Peer>() == 152);
     assert!(size_of::<Send>() == 24);
-    assert!(size_of::<Lease>() == 152);
-    assert!(size_of::<JobFence>() == 16);
+    assert!(size_of::<Lease>() == 160);
+    assert!(size_of::<JobFence>() == 24);
+    assert!(size_of::<Evict>() == 16);
     assert!(size_of::<Quiesce>() == 272);
     assert!(size_of::<Counter>() == 40);
 };

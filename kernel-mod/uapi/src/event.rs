@@ -10,6 +10,8 @@ pub const PEER_UP: u16 = 1;
 pub const PEER_DOWN: u16 = 2;
 /// The payload is a message from the daemon of the node in `slot`.
 pub const MESSAGE: u16 = 3;
+/// The node in `slot` has evicted a job. The payload is the request's token, a `u64`.
+pub const EVICTED: u16 = 4;
 
 /// Set in [`Header::flags`] if events before this one were dropped.
 pub const FLAG_LOST: u16 = 1;

@@ -52,7 +52,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (12, 0x3980_3662_4dce_0986),
+            (12, 0x87c9_76e6_cf8c_43e9),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

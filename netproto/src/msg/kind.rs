@@ -3,7 +3,7 @@
 use core::fmt;
 
 #[cfg(doc)]
-use super::{file, fs, migrate, page, rswap, space, stream, surrogate};
+use super::{eviction, file, fs, migrate, page, rswap, space, stream, surrogate};
 use crate::event::Class;
 
 /// The type of a reliable message. The transport also delivers kinds that it does not know, and
@@ -46,6 +46,10 @@ kinds! {
     0x0101 DAEMON: Bulk,
     /// The sender has killed the restartable jobs whose home it is. There is no payload.
     0x0110 LEASE_LAPSED: Control,
+    /// Asks a job's home to kill it: [`eviction::Eviction`].
+    0x0111 EVICT: Control,
+    /// The home has done so: [`eviction::Eviction`].
+    0x0112 EVICTED: Control,
 
     /// A chunk of the manifest: [`migrate::Prepare`].
     0x0201 MIGRATE_PREPARE: Bulk,

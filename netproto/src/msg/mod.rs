@@ -5,6 +5,7 @@
 //! `transport.send(now, slot, P::KIND.class(), P::KIND, &[&payload.encode(), data])`.
 
 mod check;
+pub mod eviction;
 pub mod file;
 pub mod file_batch;
 pub mod fs;

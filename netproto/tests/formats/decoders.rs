@@ -2,6 +2,7 @@
 //! re-encoded message.
 
 use netproto::fault_reply::{self, FaultReply, Fragment, Subject};
+use netproto::msg::eviction::Eviction;
 use netproto::msg::file::{Cancel, Event, Ref, Reply, Request, Status};
 use netproto::msg::fs;
 use netproto::msg::hello::Hello;
@@ -243,6 +244,10 @@ fn swap(kind: Kind, bytes: &[u8]) -> Read {
 
 fn other(kind: u16, bytes: &[u8]) -> Read {
     match kind {
+        _ if [Kind::EVICT, Kind::EVICTED].contains(&Kind(kind)) => {
+            let it = Eviction::decode(bytes).ok()?;
+            Some((vec![it.token, it.job.0.into()], it.encode().to_vec()))
+        }
         _ if kind == Done::KIND.0 => {
             let it = Done::decode(bytes).ok()?;
             Some((vec![it.space.0], it.encode().to_vec()))

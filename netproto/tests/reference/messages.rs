@@ -122,6 +122,7 @@ const BATCH_REPLY: &[Field] =
     &[field(0, 8, Any), field(8, 8, Zero), BATCH_COUNT, field(18, 2, Zero), field(20, 4, Zero)];
 const REASON: &[Field] = &[field(0, 8, Any), field(8, 2, Any), field(10, 6, Zero)];
 const NUMBER: &[Field] = &[field(0, 8, Any)];
+const EVICTION: &[Field] = &[field(0, 8, Any), field(8, 4, Any), field(12, 4, Zero)];
 const RECALL: &[Field] =
     &[field(0, 8, Any), field(8, 8, Any), field(16, 8, Any), field(24, 8, Bits(15))];
 const NUMBERS: &[Field] = &[field(0, 8, Any), field(8, 8, Any)];
@@ -141,6 +142,8 @@ const fn message(
 
 /// Each format's kind, name, header length, fields and validator.
 pub(crate) const MESSAGES: &[(u16, Format)] = &[
+    message(0x0111, "EVICT", 16, EVICTION, nothing),
+    message(0x0112, "EVICTED", 16, EVICTION, nothing),
     message(
         0x0201,
         "MIGRATE_PREPARE",

@@ -31,7 +31,7 @@ pub fn kill_all(ns: &PidNs) {
 /// This value owns the pointer.
 pub struct Fence(NonNull<raw::kpi_fence>);
 
-// SAFETY: the only operation is dropping it, which any task may do.
+// SAFETY: any task may trip or drop it.
 unsafe impl Send for Fence {}
 // SAFETY: as above.
 unsafe impl Sync for Fence {}
@@ -45,6 +45,12 @@ impl Fence {
             raw::kpi_fence_new(init.as_raw(), ns.0.as_ptr(), lapses, &raw mut fence)
         })?;
         NonNull::new(fence).map(Self).ok_or(Errno::EIO)
+    }
+
+    /// Does to this job alone what a lapse would do. Does not sleep.
+    pub fn trip(&self) {
+        // SAFETY: we own it, and it holds references to all that it acts on.
+        unsafe { raw::kpi_fence_trip(self.0.as_ptr()) }
     }
 }
 

@@ -187,6 +187,15 @@ int kpi_fence_new(struct task_struct *init, struct pid_namespace *ns, u64 lapses
 	return 0;
 }
 
+void kpi_fence_trip(struct kpi_fence *fence)
+{
+	scoped_guard(spinlock_irqsave, &fence_lock) {
+		kpi_kill(fence->init);
+		holon_address_fence(fence->net);
+	}
+	kpi_fence_kill_all(fence->ns);
+}
+
 void kpi_fence_free(struct kpi_fence *fence)
 {
 	scoped_guard(spinlock_irqsave, &fence_lock)

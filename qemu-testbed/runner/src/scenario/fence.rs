@@ -35,11 +35,13 @@ def call(expected, direction, number, data):
 def remove(expected, slot):
     call(expected, 1, 8, struct.pack("I", slot))
 def lease(expected, slots=2**64 - 1, size=3, reserved=0, count=1):
-    data = struct.pack("QII", slots, size, reserved) * 8 + struct.pack("QI12x", 0, count)
-    return struct.unpack("<140xIQ", call(expected, 3, 9, data))
-def fence(expected, job, flags, lapses):
-    call(expected, 1, 10, struct.pack("IIQ", job, flags, lapses))
-is_held, lapses = lease("ok")
+    data = struct.pack("QII", slots, size, reserved) * 8 + struct.pack("QI20x", 0, count)
+    return struct.unpack("<140xIQQ", call(expected, 3, 9, data))
+def fence(expected, job, flags, lapses, missed=0):
+    call(expected, 1, 10, struct.pack("IIQQ", job, flags, lapses, evictions + missed))
+def evict(expected, slot):
+    call(expected, 1, 11, struct.pack("IIQ", slot, job, 0))
+is_held, lapses, evictions = lease("ok")
 assert is_held
 remove("ENOENT", 63)
 remove("EINVAL", 64)
@@ -52,13 +54,17 @@ lease("EINVAL", reserved=1)
 fence("ENOENT", job + 1000, 1, lapses)
 fence("EINVAL", job, 2, lapses)
 fence("ENOLCK", job, 1, lapses + 1)
+fence("ENOLCK", job, 1, lapses, missed=1)
+evict("ENOENT", 63)
+evict("EINVAL", 64)
 os.seteuid(65534)
+evict("EPERM", 63)
 remove("EPERM", 63)
 lease("EPERM")
 fence("EPERM", job, 0, 0)
 os.seteuid(0)
-assert lease("ok") == (1, lapses)
-assert lease("ok", slots=0) == (0, lapses + 1)
+assert lease("ok") == (1, lapses, evictions)
+assert lease("ok", slots=0) == (0, lapses + 1, evictions)
 "#;
 
 fn down() -> Faults {

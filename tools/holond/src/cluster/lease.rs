@@ -1,6 +1,7 @@
 //! Tells the module which voters uphold this node's lease, and collects the evidence that another
 //! node's lease has lapsed. See `docs/internals/fencing.md`.
 
+pub(crate) mod eviction;
 pub(crate) mod unaware;
 
 use super::peers::FENCE_TIME;

@@ -2,6 +2,7 @@
 
 use super::Daemon;
 use crate::attach::{input, reattach};
+use crate::cluster::lease::eviction;
 use crate::cluster::listener::{Listener, Superseded};
 use crate::cluster::peers;
 use crate::cluster::record::JobRecord;
@@ -48,6 +49,7 @@ pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
         Event::PeerUp(slot) => peers::on_peer_up(&daemon.cluster, slot),
         Event::PeerDown(slot, reason) => on_peer_down(daemon, slot, reason),
         Event::Message(slot, part) => daemon.cluster.on_fragment(slot, &part),
+        Event::Evicted(slot, token) => eviction::confirmed(slot, token),
         Event::Restore(restore) => {
             let daemon = daemon.clone();
             tasks::spawn(move || namespaces::restore(&daemon.jobs, &restore));

@@ -1,14 +1,15 @@
 //! Has the module fence the restartable jobs, and records what it has done when the lease lapsed.
 //!
 //! The module knows a job only once it has an init, but other nodes can restart it as soon as it
-//! has a record. A lapse therefore also revokes the runs that are still being started.
+//! has a record. A lapse therefore also revokes the runs that are still being started. So does
+//! an eviction, for services: the count does not tell which one the peer has meant.
 
 use super::init_handle::InitHandle;
 use super::{failure, Jobs};
 use crate::cluster::lease;
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
-use crate::kernel::lease::Status;
+use crate::kernel::lease::{Counts, Status};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::request::Restart;
 use nix::errno::Errno;
@@ -25,20 +26,29 @@ pub(crate) struct Fences(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The module's count of lapses when it was last read.
-    lapses: Option<u64>,
-    /// The jobs that the module fences, each with the count at which that began.
+    /// The module's counts when they were last read.
+    counts: Option<Counts>,
+    /// The jobs that the module fences, each with the count of lapses at which that began.
     armed: HashMap<u32, u64>,
     /// The job and run number of each live record of this home that has been without a lease.
-    revoked: BTreeSet<(u32, u32)>,
+    revoked: Runs,
 }
 
+/// Jobs with their run numbers.
+type Runs = BTreeSet<(u32, u32)>;
+
 impl State {
-    /// Takes the lease's status and this home's restartable runs. Returns whether it has lapsed.
-    fn observe(&mut self, status: Status, runs: BTreeSet<(u32, u32)>) -> bool {
-        let has_lapsed = self.lapses.replace(status.lapses).is_some_and(|it| it != status.lapses);
+    /// Takes the lease's status, this home's restartable runs, and those of them that are services
+    /// being started. Returns whether there has been a lapse or an eviction.
+    fn observe(&mut self, status: Status, runs: Runs, starting: Runs) -> bool {
+        let now = status.counts;
+        let before = self.counts.replace(now).unwrap_or(now);
+        let has_lapsed = before.lapses != now.lapses;
         self.revoked = if has_lapsed || !status.is_held { runs } else { &self.revoked & &runs };
-        has_lapsed
+        if before.evictions != now.evictions {
+            self.revoked.extend(starting);
+        }
+        before != now
     }
 
     fn is_revoked(&self, job: u32) -> bool {
@@ -56,15 +66,20 @@ fn catch_up(jobs: &Arc<Jobs>) -> MutexGuard<'_, State> {
     let Some(status) = lease::refresh(&jobs.cluster) else { return state };
     let is_ours = |it: &&JobRecord| it.home == jobs.node.own() && !it.state.is_over();
     let run = |it: &JobRecord| it.runs_again().then_some((it.job, it.restarts));
-    let runs = jobs.cluster.state().jobs.all().filter(is_ours).filter_map(run).collect();
-    if state.observe(status, runs) {
+    let is_starting = |it: &&JobRecord| it.is_service() && it.state == JobState::Starting;
+    let (runs, starting) = {
+        let table = &jobs.cluster.state().jobs;
+        let ours = || table.all().filter(is_ours);
+        (ours().filter_map(run).collect(), ours().filter(is_starting).filter_map(run).collect())
+    };
+    if state.observe(status, runs, starting) {
         state.revoked.iter().for_each(|(job, _)| end(jobs, *job));
     }
     state
 }
 
 fn end(jobs: &Arc<Jobs>, job: u32) {
-    log::warn!("job {job} is fenced, because this node's lease has lapsed");
+    log::warn!("job {job} is fenced, because other nodes may restart it");
     let jobs = jobs.clone();
     tasks::spawn(move || {
         // Another thread may have been faster, and the next run may have begun here.
@@ -87,10 +102,10 @@ fn arm_locked(jobs: &Jobs, state: &mut State, job: u32) -> Result<()> {
     const NO_LEASE: &str = "no quorum: too few nodes have answered this node's heartbeats";
     let Some(device) = &jobs.node.device else { return Ok(()) };
     ensure!(!state.is_revoked(job), NO_LEASE);
-    let lapses = state.lapses.unwrap_or(0);
-    match device.job_fence(job, Some(lapses)) {
+    let counts = state.counts.unwrap_or_default();
+    match device.job_fence(job, Some(counts)) {
         // Without a transport, no other node learns of the job.
-        Ok(()) | Err(Errno::ENOTCONN) => state.armed.insert(job, lapses),
+        Ok(()) | Err(Errno::ENOTCONN) => state.armed.insert(job, counts.lapses),
         Err(Errno::ENOLCK) => bail!(NO_LEASE),
         Err(errno) => return Err(errno).context("the module cannot fence the job"),
     };
@@ -101,7 +116,8 @@ fn arm_locked(jobs: &Jobs, state: &mut State, job: u32) -> Result<()> {
 pub(crate) fn is_revoked(jobs: &Arc<Jobs>, job: u32) -> bool {
     let state = catch_up(jobs);
     // An arriving job is killed too, although this node is not its home yet.
-    let was_killed = state.armed.get(&job).zip(state.lapses).is_some_and(|(then, now)| *then < now);
+    let was_killed =
+        state.armed.get(&job).zip(state.counts).is_some_and(|(then, now)| *then < now.lapses);
     was_killed || state.is_revoked(job)
 }
 
@@ -141,26 +157,40 @@ mod tests {
     use super::*;
 
     fn held(lapses: u64) -> Status {
-        Status { is_held: true, lapses }
+        Status { is_held: true, counts: Counts { lapses, evictions: 0 } }
+    }
+
+    fn observe(state: &mut State, status: Status, runs: &[(u32, u32)]) -> bool {
+        state.observe(status, runs.iter().copied().collect(), Runs::new())
     }
 
     #[test]
     fn a_run_does_not_continue_under_the_next_lease() {
-        let mut state = State::default();
-        assert!(!state.observe(held(3), [(7, 0)].into()), "those lapses preceded this daemon");
+        let state = &mut State::default();
+        assert!(!observe(state, held(3), &[(7, 0)]), "those lapses preceded this daemon");
         assert!(!state.is_revoked(7));
-        assert!(state.observe(held(4), [(7, 0)].into()));
-        assert!(!state.observe(held(4), [(7, 0), (8, 0)].into()));
+        assert!(observe(state, held(4), &[(7, 0)]));
+        assert!(!observe(state, held(4), &[(7, 0), (8, 0)]));
         assert!(state.is_revoked(7) && !state.is_revoked(8));
-        state.observe(held(4), [(7, 1)].into());
+        observe(state, held(4), &[(7, 1)]);
         assert!(!state.is_revoked(7), "a takeover may return the job to this node");
     }
 
     #[test]
     fn a_run_that_was_claimed_without_a_lease_does_not_start() {
-        let mut state = State::default();
-        state.observe(Status { is_held: false, lapses: 1 }, [(7, 2)].into());
-        state.observe(held(1), [(7, 2)].into());
+        let state = &mut State::default();
+        observe(state, Status { is_held: false, ..held(1) }, &[(7, 2)]);
+        observe(state, held(1), &[(7, 2)]);
         assert!(state.is_revoked(7));
+    }
+
+    #[test]
+    fn an_eviction_revokes_only_the_services_that_are_being_started() {
+        let (state, runs) = (&mut State::default(), [(7, 2), (8, 0)]);
+        let evicted = Status { is_held: true, counts: Counts { lapses: 0, evictions: 1 } };
+        assert!(!state.observe(held(0), runs.into(), [(7, 2)].into()) && !state.is_revoked(7));
+        assert!(state.observe(evicted, runs.into(), [(7, 2)].into()));
+        assert!(!observe(state, evicted, &runs));
+        assert!(state.is_revoked(7) && !state.is_revoked(8));
     }
 }

@@ -15,6 +15,8 @@ pub(crate) enum Event {
     PeerDown(u32, Down),
     /// A message fragment from a peer's daemon.
     Message(u32, Vec<u8>),
+    /// A peer's module has carried out the eviction with this token.
+    Evicted(u32, u64),
     /// The module needs a restore helper.
     Restore(EvRestore),
     /// A migration has finished or failed.
@@ -108,6 +110,7 @@ fn one(head: &Header, payload: &[u8]) -> Option<Event> {
             return Some(Event::PeerDown(slot, Down::from_number(down.reason.get())));
         }
         uapi::MESSAGE => return Some(Event::Message(slot, payload.to_vec())),
+        uapi::EVICTED => return Some(Event::Evicted(slot, u64::read_from_bytes(payload).ok()?)),
         memory::PAGE_LOST => {
             let (lost, _) = memory::PageLost::read_from_prefix(payload).ok()?;
             let (access, reason) = (Some(Access::from(&lost)), lost.reason.get());

@@ -12,8 +12,16 @@ use zerocopy::FromZeros;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Status {
     pub(crate) is_held: bool,
-    /// How often it has ended since the module was loaded.
+    pub(crate) counts: Counts,
+}
+
+/// How often the module has killed jobs, or would have, since it was loaded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    /// The lease has ended.
     pub(crate) lapses: u64,
+    /// A peer has asked for the end of one job.
+    pub(crate) evictions: u64,
 }
 
 /// When the module has last heard from a node.
@@ -33,14 +41,21 @@ impl Device {
             (to.slots, to.size) = (from.slots, from.size);
         }
         ioctl_record(self.as_fd(), uapi::LEASE, &mut record)?;
-        Ok(Status { is_held: record.is_held != 0, lapses: record.lapses })
+        let counts = Counts { lapses: record.lapses, evictions: record.evictions };
+        Ok(Status { is_held: record.is_held != 0, counts })
     }
 
-    /// Has the module fence a job under the lease that follows so many `lapses`, or not at all.
-    pub(crate) fn job_fence(&self, job: u32, lapses: Option<u64>) -> nix::Result<()> {
-        let flags = if lapses.is_some() { uapi::FENCE_ON } else { 0 };
-        let mut record = uapi::JobFence { job, flags, lapses: lapses.unwrap_or(0) };
+    /// Has the module fence a job if its counts are still these, or not at all.
+    pub(crate) fn job_fence(&self, job: u32, counts: Option<Counts>) -> nix::Result<()> {
+        let flags = if counts.is_some() { uapi::FENCE_ON } else { 0 };
+        let Counts { lapses, evictions } = counts.unwrap_or_default();
+        let mut record = uapi::JobFence { job, flags, lapses, evictions };
         ioctl_record(self.as_fd(), uapi::JOB_FENCE, &mut record).map(drop)
+    }
+
+    /// Asks a peer's module to kill a job. [`super::event::Event::Evicted`] returns the token.
+    pub(crate) fn evict(&self, slot: u32, job: u32, token: u64) -> nix::Result<()> {
+        ioctl_record(self.as_fd(), uapi::EVICT, &mut uapi::Evict { slot, job, token }).map(drop)
     }
 
     pub(crate) fn heard(&self, slot: u32) -> anyhow::Result<Heard> {
