@@ -16,6 +16,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
+use std::sync::mpsc::channel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,8 @@ const STARTING_PAUSE: Duration = Duration::from_millis(500);
 const READ_TIME: Duration = Duration::from_millis(100);
 const READ_LEN_MAX: u64 = 1 << 20;
 const OUTPUT_LEN_MAX: usize = 1024;
+/// How long a failed check waits for the job's log.
+const LOG_TIME: Duration = Duration::from_millis(250);
 
 /// The health checks on this node.
 #[derive(Default)]
@@ -122,6 +125,7 @@ fn key(record: &JobRecord) -> (u32, u32, u32) {
 fn is_watched(record: &JobRecord) -> bool {
     record.state == JobState::Running
         && record.moving_to.is_none()
+        && !record.is_in_maintenance()
         && record.service.as_ref().is_some_and(|it| !it.is_stopping)
 }
 
@@ -185,19 +189,30 @@ fn examine(jobs: &Arc<Jobs>, record: &JobRecord, check: &HealthCheck) {
     let counted = jobs.checks.table.lock().watches.get_mut(&key(record)).map(count);
     let Some((after, misses)) = counted else { return };
     if after != before {
-        log::info!("job {job} is {}", after.name());
         jobs.cluster.change_job(job, |it| it.change_service(|it| it.health = after));
+        log::info!("job {job} is {}", after.name());
     }
     let Some(error) = result.err().filter(|_| misses > 0) else { return };
     let why = format!("its health check failed: {error:#}");
-    // Only the job's user may see the output. A full disk must not prevent the restart.
-    if let Ok(mut log) = stdio::log(job, &record.account, true) {
-        let text = format!("holon: job {job}: {why}\n{}", String::from_utf8_lossy(&output));
-        let _ = writeln!(log, "{}", text.trim_end());
-    }
+    let text = format!("holon: job {job}: {why}\n{}", String::from_utf8_lossy(&output));
+    write_log(jobs, record, text);
     if misses >= check.failures {
         runs::fail(jobs, record, why);
     }
+}
+
+/// Appends to the job's log, which only its user may read. A disk that is full or hangs must not
+/// hold up the next check or the restart.
+fn write_log(jobs: &Jobs, record: &JobRecord, text: String) {
+    let (job, account, (writing, written)) = (record.job, record.account.clone(), channel::<()>());
+    tasks::spawn(move || {
+        if let Ok(mut log) = stdio::log(job, &account, true) {
+            let _ = writeln!(log, "{}", text.trim_end());
+        }
+        drop(writing);
+    });
+    // The text should precede the output of the next run.
+    let _ = written.recv_timeout(jobs.node.time(LOG_TIME));
 }
 
 fn execute(
