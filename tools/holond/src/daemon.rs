@@ -7,7 +7,7 @@ pub(crate) mod periodic;
 use crate::api::{listener, Api};
 use crate::attach::{self, reattach};
 use crate::cluster::store::{self, STATE_DIR};
-use crate::cluster::{agreement, cordons, membership, Cluster};
+use crate::cluster::{agreement, cordons, membership, vitals, Cluster};
 use crate::config::{self, Config};
 use crate::job::{adopt, failure, mirror, writes, Jobs};
 use crate::join::Members;
@@ -161,6 +161,7 @@ pub fn run() -> Result<()> {
 /// Starts the threads that need no module, and serves clients.
 fn serve(daemon: &Arc<Daemon>) -> Result<()> {
     agreement::start(&daemon.cluster)?;
+    vitals::start(&daemon.cluster)?;
     daemon.members.start()?;
     volume::start(&daemon.cluster)?;
     crate::relocate::checkpoint::tenancy::remove_abandoned(&daemon.relocator);

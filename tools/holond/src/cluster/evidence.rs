@@ -2,11 +2,11 @@
 //! and for a lost job, which may never have been fenced.
 
 use super::agreement::{self, grants};
-use super::lease::{self, Reach};
+use super::lease::{self, eviction, Reach};
 use super::record::{JobRecord, JobState};
 use super::requests::{AbandonArrival, ForgetJob, GetJob, UpdateJobs};
 use super::takeover::{self, Unclaimed};
-use super::{merge, Cluster};
+use super::{merge, vitals, Cluster};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_agreement::{Position, JOB_NUMBER_MAX};
 use holon_api::{ApiError, Code};
@@ -37,7 +37,7 @@ pub(super) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
             log::info!("job {job} was started without a quorum, and waits for its home");
             return None;
         }
-        lease::confirm_fenced(cluster, home, Reach::of(&gone)).then_some(())?;
+        is_fenced(cluster, home, &gone).then_some(())?;
     }
     if let Some((grant, granted)) = grant.zip(granted) {
         if gone.is_service() && !grant.leads_to(&grants::position(&gone)) {
@@ -48,6 +48,18 @@ pub(super) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
         gone.checkpoints.learn(granted.checkpoints.last);
     }
     Some(gone)
+}
+
+/// Whether a node's module has ended the runs of a job that it had before this call. A node that
+/// has only lost its daemon keeps its lease, so a service is evicted from it.
+fn is_fenced(cluster: &Arc<Cluster>, slot: u32, record: &JobRecord) -> bool {
+    let is_evictable = record.is_service()
+        && vitals::has_failed(cluster, slot)
+        && !cluster.state().membership.changes_hands(slot);
+    match is_evictable {
+        true => eviction::evict(cluster, slot, record.job),
+        false => lease::confirm_fenced(cluster, slot, Reach::of(record)),
+    }
 }
 
 /// What the claim of the run `next` names as being over. Usually that is the record in the job
@@ -71,7 +83,7 @@ pub(super) fn predecessor(cluster: &Arc<Cluster>, next: &JobRecord) -> Result<Po
     let are_stopped =
         grant.holders().zip(grant.at.run..).all(|(slot, run)| match can_answer(cluster, slot) {
             true => has_stopped(cluster, slot, &before, run).unwrap_or(false),
-            false => lease::confirm_fenced(cluster, slot, Reach::of(&before)),
+            false => is_fenced(cluster, slot, &before),
         });
     are_stopped.then_some(grant.at).ok_or(Unclaimed::Contested)
 }
@@ -122,9 +134,11 @@ pub(crate) fn close_move(cluster: &Arc<Cluster>, record: &JobRecord, to: u32) ->
     Some(())
 }
 
-/// Whether a node is up, and no earlier machine in its slot may be running its jobs.
+/// Whether a node's daemon works, and no earlier machine in its slot may be running its jobs.
 fn can_answer(cluster: &Cluster, slot: u32) -> bool {
-    cluster.all_up().contains(&slot) && !cluster.state().membership.changes_hands(slot)
+    cluster.is_up(slot)
+        && !vitals::has_failed(cluster, slot)
+        && !cluster.state().membership.changes_hands(slot)
 }
 
 /// Fails unless no node can still be running a lost job.

@@ -3,6 +3,7 @@
 
 use super::record::JobRecord;
 use super::requests::GetLoad;
+use super::vitals::{self, Stall};
 use super::Cluster;
 use crate::rpc::QUERY_TIME;
 use procfs::{Current, LoadAverage, Meminfo};
@@ -37,6 +38,9 @@ pub(crate) struct NodeInfo {
     pub(crate) life: u64,
     /// Orders that daemon's reports, which can overtake each other.
     pub(crate) number: u64,
+    /// Why its daemon makes no progress.
+    #[serde(default)]
+    pub(crate) stall: Option<Stall>,
 }
 
 /// Reads the figures that come from `/proc`; those that cannot be read are zero.
@@ -150,6 +154,7 @@ pub(crate) fn poll_predecessor(cluster: &Arc<Cluster>) {
 pub(crate) fn info(cluster: &Cluster) -> NodeInfo {
     let counts = cluster.node.device.as_ref().and_then(|d| d.counts().ok()).unwrap_or_default();
     let (measured, version) = (measure(), cluster.node.module_version());
+    let stall = vitals::stall(cluster);
     let mut state = cluster.state();
     state.reports += 1;
     NodeInfo {
@@ -160,6 +165,7 @@ pub(crate) fn info(cluster: &Cluster) -> NodeInfo {
         refuses_guests: state.refusal.is_some(),
         life: cluster.node.life,
         number: state.reports,
+        stall,
         ..measured
     }
 }

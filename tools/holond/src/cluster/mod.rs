@@ -29,6 +29,7 @@ pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod takeover;
 pub(crate) mod verdict;
+pub(crate) mod vitals;
 mod votes;
 
 use crate::node::Node;

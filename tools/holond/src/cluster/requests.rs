@@ -12,10 +12,10 @@ use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Returns the receiver's load and capacity.
+/// Returns the receiver's load and capacity. A node that does not answer may lose its services.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetLoad;
-request!(GetLoad => NodeInfo);
+request!(GetLoad => NodeInfo, urgent);
 
 /// Reports the sender's load, because it has begun or ceased to take guests.
 #[derive(Clone, Debug, Serialize, Deserialize)]

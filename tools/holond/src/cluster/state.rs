@@ -7,6 +7,7 @@ use super::membership::{Member, Membership};
 use super::record::JobRecord;
 use super::requests::UpdateJobs;
 use super::table::JobTable;
+use super::vitals::Vitals;
 use super::Cluster;
 use crate::config::{Config, Shared};
 use crate::host::cgroup::Instance;
@@ -37,6 +38,8 @@ pub(crate) struct State {
     /// The latest load of each node whose daemon has responded, which may be old. It describes
     /// what the node offers to this one's jobs, so this node's own entry never refuses guests.
     pub(crate) loads: BTreeMap<u32, NodeInfo>,
+    /// Whether this daemon and the homes of services make progress.
+    pub(crate) vitals: Vitals,
     /// The version that each node has last reported, even if it is down now.
     pub(crate) versions: BTreeMap<u32, String>,
     /// How many load reports this daemon has made.
@@ -103,6 +106,7 @@ impl State {
             self.left.insert(slot);
         }
         self.loads.remove(&slot);
+        self.vitals.forget(slot);
         self.membership.forget(slot);
         self.shared.remove(&slot);
         self.synced.remove(&slot);
@@ -110,13 +114,17 @@ impl State {
     }
 
     /// Records a node's load, unless the node is down or a later report has overtaken this one.
+    /// A stalled daemon counts as silent, so that it gets no work and decides nothing.
     pub(crate) fn note_load(&mut self, slot: u32, mut info: NodeInfo) {
         let is_later = |known: &NodeInfo| known.life == info.life && known.number > info.number;
         let is_own = slot == self.own;
         if (is_own || self.up.contains(&slot)) && !self.loads.get(&slot).is_some_and(is_later) {
             info.refuses_guests &= !is_own;
             self.versions.insert(slot, info.version.clone());
-            self.loads.insert(slot, info);
+            match info.stall {
+                None => self.loads.insert(slot, info),
+                Some(_) => self.loads.remove(&slot),
+            };
         }
     }
 

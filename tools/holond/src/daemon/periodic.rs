@@ -2,7 +2,7 @@
 
 use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
-use crate::cluster::{load, peers, store, takeover, verdict, Cluster};
+use crate::cluster::{load, peers, store, takeover, verdict, vitals, Cluster};
 use crate::host::tasks;
 use crate::job::{end, fence, logout, logs, mirror, oom, service, stdio, writes};
 use crate::relocate::checkpoint::stored;
@@ -98,6 +98,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
         std::thread::sleep(TICK_TIME);
+        vitals::note_tick(&daemon.cluster);
         fence::review(&daemon.jobs);
         let due = pace.due(&daemon.jobs, count);
         if !store::is_current(&daemon.cluster) {

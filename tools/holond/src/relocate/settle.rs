@@ -9,7 +9,7 @@ use super::displace::Uptime;
 use super::requests::BecomeHome;
 use super::{displace, handover, target, Relocator};
 use crate::cluster::record::{log_path, JobRecord, JobState};
-use crate::cluster::{merge, store};
+use crate::cluster::{merge, store, vitals};
 use crate::host::tasks;
 use crate::job::session::SessionOutput;
 use crate::job::{end, failure, inits};
@@ -117,7 +117,12 @@ fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Set
         }
     }
     moving::sync_originals(it, record);
-    match it.cluster.call(to, &BecomeHome(record.clone()), ACTION_TIME) {
+    // The takeover evicts a service from a new home whose daemon has failed.
+    let reply = match record.is_service() && record.runs_again() {
+        true if vitals::has_failed(&it.cluster, to) => Err(CallError::Down),
+        _ => it.cluster.call(to, &BecomeHome(record.clone()), ACTION_TIME),
+    };
+    match reply {
         Ok(Some(next)) => {
             merge::take(&it.cluster, vec![next]);
             store::write(&it.cluster);
