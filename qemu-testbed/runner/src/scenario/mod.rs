@@ -48,6 +48,7 @@ mod runtime;
 mod same;
 mod saving;
 mod service;
+mod service_commands;
 mod siting;
 mod sockets;
 mod source_killed;
