@@ -114,16 +114,16 @@ impl State {
     }
 
     /// Records a node's load, unless the node is down or a later report has overtaken this one.
-    /// A stalled daemon counts as silent, so that it gets no work and decides nothing.
+    /// A stalled or crashing daemon counts as silent, so that it gets no work and decides nothing.
     pub(crate) fn note_load(&mut self, slot: u32, mut info: NodeInfo) {
         let is_later = |known: &NodeInfo| known.life == info.life && known.number > info.number;
         let is_own = slot == self.own;
         if (is_own || self.up.contains(&slot)) && !self.loads.get(&slot).is_some_and(is_later) {
             info.refuses_guests &= !is_own;
             self.versions.insert(slot, info.version.clone());
-            match info.stall {
-                None => self.loads.insert(slot, info),
-                Some(_) => self.loads.remove(&slot),
+            match info.stall.is_some() || self.vitals.keeps_crashing(slot) {
+                true => self.loads.remove(&slot),
+                false => self.loads.insert(slot, info),
             };
         }
     }

@@ -124,6 +124,12 @@ impl Vitals {
         self.watches.get(&slot).is_some_and(|it| Instant::now() < it.failed_until)
     }
 
+    /// Whether a failed peer's daemon answers at times, but never lives for long.
+    pub(super) fn keeps_crashing(&self, slot: u32) -> bool {
+        let has_restarted = |it: &Watch| it.life.is_some_and(|(_, is_new)| is_new);
+        self.has_failed(slot) && self.watches.get(&slot).is_some_and(has_restarted)
+    }
+
     pub(super) fn forget(&mut self, slot: u32) {
         self.watches.remove(&slot);
     }
@@ -349,6 +355,19 @@ mod tests {
         cluster.state().peer_down(1, false);
         assert!(!has_failed(&cluster, 1));
         assert_eq!(doubt(&cluster.state(), 1), Some(Fault::Down));
+    }
+
+    #[test]
+    fn the_greeting_of_a_daemon_that_keeps_crashing_does_not_count() {
+        let (cluster, now) = (daemon().cluster.clone(), Instant::now());
+        let mut state = cluster.state();
+        state.peer_up(1);
+        for is_new in [false, true] {
+            let (life, failed_until) = (Some((1, is_new)), now + PATIENCE);
+            state.vitals.watches.insert(1, Watch { life, failed_until, ..Watch::new(now) });
+            state.note_load(1, alive(2));
+            assert_eq!(state.loads.contains_key(&1), !is_new);
+        }
     }
 
     #[test]
