@@ -290,7 +290,7 @@ pub(crate) struct Exec {
 #[derive(Debug, Args)]
 pub(crate) struct Link {
     /// Node at one end of the link
-    #[arg(required_unless_present = "clear", requires = "b")]
+    #[arg(required_unless_present_any = ["clear", "filter_macs"], requires = "b")]
     pub a: Option<NodeName>,
     /// Node at the other end
     pub b: Option<NodeName>,
@@ -318,6 +318,9 @@ pub(crate) struct Link {
     /// Bandwidth limit in Mbit/s; 0 means unlimited
     #[arg(long, value_name = "M", default_value_t = 0)]
     pub rate: u64,
+    /// On all links, drop the frames from and to any MAC address but the nodes' own
+    #[arg(long, conflicts_with_all = ["a", "b", "clear"])]
+    pub filter_macs: bool,
     /// Remove all faults from all links
     #[arg(long, conflicts_with_all = ["a", "b"])]
     pub clear: bool,

@@ -222,7 +222,7 @@ fn start(dir: &Path, NodeName(node): NodeName, fresh: bool) -> Result<()> {
 fn link(dir: &Path, args: &cli::Link) -> Result<()> {
     let mut instance = Instance::open(dir)?;
     let (Some(NodeName(a)), Some(NodeName(b))) = (args.a, args.b) else {
-        return instance.link_clear();
+        return if args.filter_macs { instance.filter_macs() } else { instance.link_clear() };
     };
     if a == b {
         bail!("a link needs two different nodes");

@@ -11,6 +11,9 @@ use super::fault::{self, Direction, Faults};
 /// A port is a node's index, from 0.
 pub type Port = usize;
 
+/// An Ethernet address.
+pub type Mac = [u8; 6];
+
 const ETHERNET_HEADER: usize = 14;
 
 /// A frame that is under way.
@@ -29,7 +32,9 @@ struct Flight {
 pub(crate) struct Fabric {
     ports: usize,
     directions: Vec<Direction>,
-    learnt: HashMap<[u8; 6], Port>,
+    learnt: HashMap<Mac, Port>,
+    /// The only address of each port, or nothing if addresses are learnt.
+    admitted: Vec<Mac>,
     flights: BinaryHeap<Reverse<Flight>>,
     serial: u64,
 }
@@ -40,7 +45,8 @@ impl Fabric {
         let directions = (0..ports * ports)
             .map(|index| Direction::new(seed, index / ports, index % ports))
             .collect();
-        Self { ports, directions, learnt: HashMap::new(), flights: BinaryHeap::new(), serial: 0 }
+        let (learnt, flights) = (HashMap::new(), BinaryHeap::new());
+        Self { ports, directions, learnt, admitted: Vec::new(), flights, serial: 0 }
     }
 
     /// The direction from one port to another.
@@ -48,8 +54,19 @@ impl Fabric {
         &mut self.directions[from * self.ports + to]
     }
 
-    /// Takes all faults away.
+    /// From now on, drops the frames from and to any address but those of the ports.
+    pub(crate) fn admit_only(&mut self, macs: Vec<Mac>) {
+        self.admitted = macs;
+    }
+
+    fn admits(&self, from: Port, target: Mac, source: Mac) -> bool {
+        let is_known = target[0] & 1 == 1 || self.admitted.contains(&target);
+        self.admitted.is_empty() || (is_known && self.admitted.get(from) == Some(&source))
+    }
+
+    /// Takes all faults away, and the filter.
     pub(crate) fn clear(&mut self) {
+        self.admitted.clear();
         for direction in &mut self.directions {
             direction.set(Faults::default());
         }
@@ -80,6 +97,9 @@ impl Fabric {
         let Some((target, source)) = addresses(frame) else {
             return;
         };
+        if !self.admits(from, target, source) {
+            return;
+        }
         if source[0] & 1 == 0 {
             self.learnt.insert(source, from);
         }
@@ -137,7 +157,7 @@ impl Fabric {
     }
 }
 
-fn addresses(frame: &[u8]) -> Option<([u8; 6], [u8; 6])> {
+fn addresses(frame: &[u8]) -> Option<(Mac, Mac)> {
     if frame.len() < ETHERNET_HEADER {
         return None;
     }
@@ -170,6 +190,22 @@ mod tests {
         assert_eq!(send(&mut fabric, 0, 0, &frame(2, 1, 0)), [1]);
         fabric.unplug(1);
         assert_eq!(send(&mut fabric, 0, 0, &frame(2, 1, 0)), [1, 2]);
+    }
+
+    #[test]
+    fn a_filter_drops_unknown_sources_and_destinations() {
+        let mut fabric = Fabric::new(2, 1);
+        assert_eq!(send(&mut fabric, 0, 1, &frame(1, 9, 0)), [0]);
+        fabric.admit_only(vec![[2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]]);
+        for (to, from) in [(9, 1), (2, 9), (2, 2)] {
+            assert!(send(&mut fabric, 0, 0, &frame(to, from, 0)).is_empty(), "{from} to {to}");
+        }
+        let mut broadcast = frame(0, 1, 0);
+        broadcast[..6].fill(0xff);
+        assert_eq!(send(&mut fabric, 0, 0, &broadcast), [1]);
+        assert_eq!(send(&mut fabric, 0, 0, &frame(2, 1, 0)), [1]);
+        fabric.clear();
+        assert_eq!(send(&mut fabric, 0, 0, &frame(9, 1, 0)), [1]);
     }
 
     #[test]

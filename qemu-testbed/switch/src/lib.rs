@@ -17,13 +17,14 @@ use anyhow::{anyhow, Result};
 use mio::Waker;
 use serde::{Deserialize, Serialize};
 
-pub use fabric::Port;
+pub use fabric::{Mac, Port};
 pub use fault::{Counters, Faults};
 
 /// What the supervisor asks of the switch.
 #[derive(Debug)]
 enum Command {
     Set { from: Port, to: Port, faults: Faults },
+    AdmitOnly(Vec<Mac>),
     Clear,
     Reseed(u64),
     Report(Sender<Vec<LinkReport>>),
@@ -69,7 +70,12 @@ impl Switch {
         self.send(Command::Set { from, to, faults })
     }
 
-    /// Takes all faults away.
+    /// Drops the frames from and to any address but these, of which each port has one.
+    pub fn admit_only(&self, macs: Vec<Mac>) -> Result<()> {
+        self.send(Command::AdmitOnly(macs))
+    }
+
+    /// Takes all faults away, and the filter.
     pub fn clear(&self) -> Result<()> {
         self.send(Command::Clear)
     }

@@ -167,6 +167,7 @@ impl Loop {
         while let Ok(command) = self.inbox.try_recv() {
             match command {
                 Command::Set { from, to, faults } => self.fabric.direction(from, to).set(faults),
+                Command::AdmitOnly(macs) => self.fabric.admit_only(macs),
                 Command::Clear => self.fabric.clear(),
                 Command::Reseed(seed) => self.fabric.reseed(seed),
                 Command::Report(reply) => {

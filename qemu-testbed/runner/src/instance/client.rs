@@ -79,7 +79,12 @@ impl Instance {
         self.done(&Request::Link { from, to, faults })
     }
 
-    /// Takes all faults away.
+    /// Drops the frames from and to any MAC address but the nodes' own.
+    pub(crate) fn filter_macs(&mut self) -> Result<()> {
+        self.done(&Request::FilterMacs)
+    }
+
+    /// Takes all faults away, and that filter.
     pub(crate) fn link_clear(&mut self) -> Result<()> {
         self.done(&Request::LinkClear)
     }

@@ -158,7 +158,9 @@ pub(crate) enum Request {
     Resume { node: usize },
     /// Set the faults from one node to another.
     Link { from: usize, to: usize, faults: Faults },
-    /// Take all faults away.
+    /// Drop the frames from and to any MAC address but the nodes' own.
+    FilterMacs,
+    /// Take all faults away, and that filter.
     LinkClear,
     /// Restart the random number generators of all links.
     Reseed { seed: u64 },

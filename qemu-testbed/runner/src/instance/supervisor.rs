@@ -86,6 +86,11 @@ impl Supervisor {
                 let (from, to) = (self.index(from)?, self.index(to)?);
                 self.switch.set(from, to, faults)?;
             }
+            Request::FilterMacs => {
+                // As the guests' `identity` script sets them.
+                let macs = (1..).map(|node| [0x52, 0x54, 0, 0x77, 0, node]);
+                self.switch.admit_only(macs.take(self.config.nodes).collect())?;
+            }
             Request::LinkClear => self.switch.clear()?,
             Request::Reseed { seed } => self.switch.reseed(seed)?,
             Request::Status => return Ok(Answer::Status(self.status()?)),
