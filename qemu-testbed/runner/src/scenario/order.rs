@@ -8,8 +8,9 @@ use super::{
     failed_return, failover, far_memory, fence, files, hand_off, held, home, impostor, install,
     job, join, kill_mid_move, lend, lend_home, limits, load_killed, memory, moves, node_killed,
     pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights, runtime,
-    same, saving, service, siting, sockets, source_killed, speed, store, stored, suite, swap,
-    tandem_redis, terminal, threads, tree, trust, upgrade, vfork_refused, via, volume, wireguard,
+    same, saving, service, service_commands, service_network, siting, sockets, source_killed,
+    speed, store, stored, suite, swap, tandem_redis, terminal, threads, tree, trust, upgrade,
+    vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -130,7 +131,9 @@ const ORDER: &[&[Scenario]] = &[
     fence::ALL,
     home::ALL,
     service::ALL,
+    service_commands::ALL,
     &[
+        long("service-network", service_network::run).packaged(),
         long("service-placement", siting::run).packaged(),
         long("volume-disk", volume::disk),
         long("volume-mirror", volume::mirror),
