@@ -15,6 +15,7 @@ mod members;
 mod migrate;
 mod progress;
 pub(crate) mod server;
+mod services;
 pub(crate) mod status;
 
 use crate::cluster::Cluster;

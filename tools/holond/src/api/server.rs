@@ -132,6 +132,7 @@ fn answer(
         Request::Trace(spec) => return serve_trace(api, connection, caller, spec),
         Request::Loan { key } => return loan::serve(api, connection, caller, key),
         Request::Members(it) => members::serve(api, connection, caller, it)?,
+        Request::Service(it) => super::services::serve(api, connection, caller, it)?,
         Request::Volume(it) => volume::serve(&api.cluster, connection, caller, it)?,
         Request::Tenancy(it) => return tenancy::serve(&api.relocator, connection, caller, it, fds),
         Request::Version => version(api),
@@ -198,6 +199,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
             | Request::Trace(_)
             | Request::Loan { .. }
             | Request::Members(_)
+            | Request::Service(_)
             | Request::Volume(_)
     )
 }

@@ -4,5 +4,5 @@ pub(crate) mod input;
 pub(crate) mod reattach;
 pub(crate) mod requests;
 pub(crate) mod run;
-mod service;
+pub(crate) mod service;
 pub(crate) mod stand_in;

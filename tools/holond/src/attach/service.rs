@@ -1,29 +1,31 @@
-//! `clusterctl run` for a service: starts it or updates the one with its name, and waits until it
-//! works.
+//! Creates, updates and controls services for a client, and waits for the result.
+
+mod outcome;
 
 use super::requests::StartJob;
 use super::run::{home_named, not_started};
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
+use crate::cluster::service::require_upgraded;
 use crate::cluster::{agreement, siting};
 use crate::host::users::Account;
-use crate::job::service::change::{self, UpdateService};
-use crate::job::service::{check_claims, prepare};
+use crate::job::service::change::{ask_until_stored, UpdateService, Updated};
+use crate::job::service::control::ControlService;
+use crate::job::service::{check_claims, check_relations, prepare};
 use crate::job::Jobs;
 use crate::rpc::ACTION_TIME;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
-use holon_api::service::{Health, Setting};
-use holon_api::{ApiError, Code, ProcessId};
+use holon_api::service::{Basis, Mode, ServiceReply, Setting};
+use holon_api::{ApiError, Code};
+pub(crate) use outcome::Waiter;
 use std::time::{Duration, Instant};
 
 const CANNOT_START: &str = "cannot start the service";
+const OUTDATED: Reply = Reply::Service(ServiceReply::Outdated);
 /// The timeout of a start, which includes taking and mounting the volumes.
 const START_TIME: Duration = ACTION_TIME.saturating_mul(4);
-/// A service without a health check works if it has run for this long.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
-const PROGRESS_TIME: Duration = Duration::from_secs(10);
 
-/// Serves the request of the user `caller`.
+/// Serves `clusterctl run` of the user `caller`: starts a service, or updates the one with its name.
 pub(super) fn serve(
     jobs: &Jobs,
     connection: &Connection,
@@ -31,31 +33,89 @@ pub(super) fn serve(
     (caller, account): (u32, Account),
 ) -> Result<(), ApiError> {
     agreement::require(&jobs.cluster)?;
-    let (job, since) = match existing(jobs, &spec, caller, &account)? {
+    if spec.service.iter().flat_map(|it| it.relations()).any(|(_, names)| !names.is_empty()) {
+        require_upgraded(&jobs.cluster, CANNOT_START)?;
+    }
+    let reply = match existing(jobs, &spec, caller, &account)? {
         Some(job) => {
-            let home = jobs.cluster.job(job).map(|it| jobs.node.config.name(it.home));
-            if let Some(on) = spec.on.as_ref().filter(|_| spec.on != home) {
-                let line =
-                    format!("an update moves nothing; use `clusterctl job move {job} --to {on}`");
-                let _ = connection.send(&Reply::Progress { line });
+            let waiter = Waiter::new(jobs, connection, job);
+            let updated =
+                update(jobs, &waiter, &UpdateService { job, spec, account, basis: None })?;
+            match updated.mode {
+                Mode::Stopped => control(jobs, connection, job, (Mode::Active, false))?,
+                _ => waiter.finish(&updated)?,
             }
-            let updated = change::ask_update(jobs, &UpdateService { job, spec, account })?;
-            let effect = if updated.needs_restart { "restarting it" } else { "no restart needed" };
-            let line = match updated.keys.is_empty() {
-                true => format!("job {job} is up to date"),
-                false => format!("job {job}: changed {}; {effect}", updated.keys.join(", ")),
-            };
-            let _ = connection.send(&Reply::Progress { line });
-            (job, updated.since)
         }
-        None => (start(jobs, spec, account)?, (0, 0)),
+        None => create(jobs, connection, spec, account)?,
     };
-    // It has no command between two runs, so the reply names its init.
-    let process = ProcessId { job, pid: 1 };
-    let _ = connection.send(&Reply::Started { job, process, streamed: false });
-    let note = wait(jobs, connection, job, since)?;
-    let _ = connection.send(&Reply::Done { note });
+    let _ = connection.send(&reply);
     Ok(())
+}
+
+/// Serves `clusterctl service apply`. The user `caller` may change the service in `basis`.
+pub(crate) fn apply(
+    jobs: &Jobs,
+    connection: &Connection,
+    (spec, basis): (RunSpec, Option<Basis>),
+    (caller, account): (u32, Account),
+) -> Result<Reply, ApiError> {
+    require_upgraded(&jobs.cluster, "cannot apply the settings")?;
+    agreement::require(&jobs.cluster)?;
+    let Some(Basis { job, version }) = basis else {
+        return match existing(jobs, &spec, caller, &account)? {
+            Some(_) => Ok(OUTDATED),
+            None => create(jobs, connection, spec, account),
+        };
+    };
+    let mut waiter = Waiter::new(jobs, connection, job);
+    waiter.await_turn()?;
+    let updated =
+        update(jobs, &waiter, &UpdateService { job, spec, account, basis: Some(version) })?;
+    if updated.is_outdated {
+        waiter.await_version_after(version);
+        return Ok(OUTDATED);
+    }
+    waiter.finish(&updated)
+}
+
+/// Sets the mode of a service that the caller may change, and restarts it if the flag says so.
+pub(crate) fn control(
+    jobs: &Jobs,
+    connection: &Connection,
+    job: u32,
+    (mode, restarts): (Mode, bool),
+) -> Result<Reply, ApiError> {
+    let what = match mode {
+        _ if restarts => format!("cannot restart job {job}"),
+        Mode::Active => format!("cannot start job {job}"),
+        Mode::Stopped => format!("cannot stop job {job}"),
+        Mode::Maintenance => format!("cannot begin the maintenance of job {job}"),
+    };
+    require_upgraded(&jobs.cluster, &what)?;
+    let ends_run = jobs.cluster.job(job).filter(|_| restarts).map(|it| it.restarts);
+    let request = ControlService { job, mode: Some(mode), ends_run };
+    Waiter::new(jobs, connection, job).finish(&ask_until_stored(jobs, job, &request, &what)?)
+}
+
+/// Has an update stored, and tells the client what it changes.
+fn update(jobs: &Jobs, waiter: &Waiter<'_>, request: &UpdateService) -> Result<Updated, ApiError> {
+    let UpdateService { job, ref spec, .. } = *request;
+    let home = jobs.cluster.job(job).map(|it| jobs.node.config.name(it.home));
+    if let Some(on) = spec.on.as_ref().filter(|_| spec.on != home) {
+        waiter.tell(format!("an update moves nothing; use `clusterctl job move {job} --to {on}`"));
+    }
+    let updated = ask_until_stored(jobs, job, request, &format!("cannot update job {job}"))?;
+    let effect = match updated.mode {
+        _ if !updated.needs_restart => "no restart needed",
+        Mode::Active => "restarting it",
+        Mode::Stopped | Mode::Maintenance => "this takes effect when it is started",
+    };
+    match updated.keys.is_empty() {
+        _ if updated.is_outdated => {}
+        true => waiter.tell(format!("job {job} is up to date")),
+        false => waiter.tell(format!("job {job}: changed {}; {effect}", updated.keys.join(", "))),
+    }
+    Ok(updated)
 }
 
 /// The service that a request updates. One that is stopping is waited for, and then replaced.
@@ -84,57 +144,20 @@ fn existing(
     }
 }
 
-fn start(jobs: &Jobs, mut spec: RunSpec, account: Account) -> Result<u32, ApiError> {
+fn create(
+    jobs: &Jobs,
+    connection: &Connection,
+    mut spec: RunSpec,
+    account: Account,
+) -> Result<Reply, ApiError> {
     prepare(jobs, &mut spec, &account)?;
     let new = crate::job::start::record(jobs, 0, &spec, &account);
     check_claims(jobs, &new)?;
+    check_relations(jobs, &new)?;
     let only = spec.on.as_ref().map(|name| home_named(jobs, name)).transpose();
     let home =
         siting::for_settings(&jobs.cluster, &new, only.map_err(|it| it.about(Setting::On))?)?;
     let started = jobs.cluster.call(home, &StartJob { spec, account, session: 0 }, START_TIME);
-    Ok(started.map_err(|error| not_started(jobs, home, CANNOT_START, error))?.process.job)
-}
-
-/// Waits until a record that is not older than `since` shows that the service works or has failed.
-fn wait(jobs: &Jobs, client: &Connection, job: u32, since: (u32, u32)) -> Result<String, ApiError> {
-    let failed = |why: &str| ApiError::new(Code::RunFailed, format!("job {job} has failed"), why);
-    let news = jobs.cluster.state().jobs.watch();
-    let (began, mut told) = (Instant::now(), Instant::now());
-    let mut running_since = None;
-    loop {
-        let mut step = "a node to start it";
-        let record = jobs.cluster.job(job).filter(|it| (it.restarts, it.revision) >= since);
-        if let Some(JobRecord { service: Some(service), state, status, home, .. }) = record {
-            let home = jobs.node.config.name(home);
-            let is_running = state == JobState::Running;
-            running_since = is_running.then(|| running_since.unwrap_or_else(Instant::now));
-            let is_settled =
-                running_since.is_some_and(|it| it.elapsed() >= jobs.node.time(SETTLE_TIME));
-            match (state, service.health_in(state)) {
-                (JobState::Ended, _) if status == Some(0) => {
-                    return Ok(format!("job {job} has ended"))
-                }
-                (JobState::Ended | JobState::Lost, _) => return Err(failed("it was stopped")),
-                (_, Health::Healthy) => return Ok(format!("job {job} is healthy on {home}")),
-                (_, Health::Unchecked) if is_settled => {
-                    return Ok(format!("job {job} runs on {home}"))
-                }
-                (JobState::Running, _) => step = "its health check to pass",
-                (_, Health::Failing) => {
-                    return Err(failed(&service.last_failure.unwrap_or_default()).fix(format!(
-                        "see `clusterctl job logs {job}`; it is restarted until you correct it or \
-                         run `clusterctl job kill {job}`"
-                    )));
-                }
-                _ => {}
-            }
-        }
-        if told.elapsed() >= PROGRESS_TIME {
-            told = Instant::now();
-            let line = format!("job {job}: waiting for {step} ({} s)", began.elapsed().as_secs());
-            let gone = |error| ApiError::new(Code::Cancelled, "the client has disconnected", error);
-            client.send(&Reply::Progress { line }).map_err(gone)?;
-        }
-        let _ = news.recv_timeout(SETTLE_TIME);
-    }
+    let job = started.map_err(|error| not_started(jobs, home, CANNOT_START, error))?.process.job;
+    Waiter::new(jobs, connection, job).finish(&Updated::default())
 }

@@ -294,7 +294,7 @@ impl JobRecord {
     pub(crate) fn drop_unneeded(&mut self) {
         if matches!(self.state, JobState::Ended | JobState::Lost) {
             self.spec = None;
-            self.change_service(|it| it.settings.health = None);
+            self.change_service(|it| (it.settings.health, it.history.fallback) = (None, None));
             // They bound the limits in a lender's checkpoint, from which a lost job can continue.
             if !(self.checkpoints.may_leave && self.keeps_checkpoint()) {
                 self.limits = Vec::new();
@@ -317,6 +317,8 @@ impl JobRecord {
             _ if self.is_unconfirmed() => (JobState::Finishing, self.main_pid, None),
             state => (state, self.main_pid, self.status),
         };
+        let is_at_rest = state == JobState::Fenced && self.is_stopped();
+        let name = if is_at_rest { "stopped" } else { state.name() };
         let policy = self.service.as_ref().map(|it| it.settings.policy.name());
         JobRow {
             job: self.job,
@@ -326,7 +328,7 @@ impl JobRecord {
             restart: policy.unwrap_or(self.restart.name()).into(),
             service: self.service.as_ref().map(|it| it.row(state)),
             balance: self.balance,
-            state: self.lender().map_or(state.name(), |_| "lent").into(),
+            state: self.lender().map_or(name, |_| "lent").into(),
             may_leave: self.checkpoints.may_leave,
             lender: self.lender().map(String::from),
             processes,

@@ -1,18 +1,25 @@
 //! The part of a job's record that makes it a service.
 
+mod history;
+mod order;
 mod paths;
 
 use super::record::{JobRecord, JobState};
-use super::table::JobTable;
-use super::Cluster;
+use super::{load, Cluster};
+pub(crate) use history::{History, Verdict};
 use holon_api::service::{Health, Mode, ServiceRow, ServiceSpec, Setting, Weight};
+use holon_api::{ApiError, Code};
+pub(crate) use order::{check_order, is_held, named, waits_for};
 pub(crate) use paths::check_paths;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// After this many failures in a row, another node gets its turn.
 const TRIES_PER_NODE: u32 = 3;
 const BACK_OFF_MAX_S: u64 = 30;
+/// The first cluster version whose nodes keep modes, rollbacks and relations between services.
+const LIFE_CYCLE_VERSION: u32 = 10;
 
 /// A service's settings and what has become of its recent runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +45,22 @@ pub(crate) struct Service {
     pub(crate) is_stopping: bool,
     #[serde(skip_serializing_if = "Mode::is_active")]
     pub(crate) mode: Mode,
+    /// Whether its current run lacks an update that was made during maintenance.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_restart: bool,
+    #[serde(skip_serializing_if = "History::is_empty")]
+    pub(crate) history: History,
+    /// Why clients cannot reach the address of its current run. Its home keeps this up to date.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) link_problem: Option<String>,
 }
 
 impl Service {
+    pub(crate) fn new(settings: ServiceSpec) -> Self {
+        let history = History { is_untried: true, ..History::default() };
+        Self { settings, history, ..Self::default() }
+    }
+
     /// Counts a failed run. A node on which it could not even start gets no second try.
     pub(crate) fn note_failure(&mut self, home: u32, has_started: bool, why: String) {
         self.failures = self.failures.saturating_add(1);
@@ -68,7 +88,9 @@ impl Service {
     /// Its health, given the state of its job.
     pub(crate) fn health_in(&self, state: JobState) -> Health {
         match state {
-            _ if self.is_stopping => Health::Stopping,
+            _ if self.is_stopping || self.mode == Mode::Stopped => Health::Stopping,
+            JobState::Running if self.link_problem.is_some() => Health::Failing,
+            JobState::Running if self.mode == Mode::Maintenance => Health::Unchecked,
             JobState::Running if self.settings.health.is_none() => Health::Unchecked,
             JobState::Running => self.health,
             _ if self.failures > 0 => Health::Failing,
@@ -89,6 +111,7 @@ impl Service {
             after: self.settings.after.clone(),
             with: self.settings.with.clone(),
             apart: self.settings.apart.clone(),
+            rolled_back: self.history.rolled_back().map(String::from),
             ..ServiceRow::default()
         }
     }
@@ -127,19 +150,6 @@ impl JobRecord {
     }
 }
 
-/// The live service that `name` means in the `after`, `with` or `apart` of `of`: one that the same
-/// user has started, or else one of root. Among several, one that runs as the same user wins.
-pub(crate) fn named<'a>(table: &'a JobTable, of: &JobRecord, name: &str) -> Option<&'a JobRecord> {
-    let user = of.service.as_ref()?.settings.started_by;
-    let rank = |it: &'a JobRecord| {
-        let owner = it.live_service()?.settings.started_by;
-        let is_meant = it.name.as_deref() == Some(name) && [user, 0].contains(&owner);
-        is_meant.then_some(((owner == user, it.account.uid == of.account.uid, it.job), it))
-    };
-    let others = table.all().filter(|it| it.job != of.job);
-    others.filter_map(rank).max_by_key(|it| it.0).map(|it| it.1)
-}
-
 /// Why a node cannot run a service.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Problem {
@@ -154,14 +164,57 @@ impl Problem {
     }
 }
 
-/// The lines of `clusterctl status` about services that keep failing.
+/// Fails if a node is known to have a release that would drop a service's mode, its fallback or its
+/// relations. A node that is down counts with the release that this daemon has last seen there.
+pub(crate) fn require_upgraded(cluster: &Arc<Cluster>, what: &str) -> Result<(), ApiError> {
+    let older = || {
+        let (up, state) = (cluster.all_up(), cluster.state());
+        let is_older =
+            |slot: &u32| match state.versions.get(slot).and_then(|it| it.parse::<u32>().ok()) {
+                Some(LIFE_CYCLE_VERSION..) => false,
+                version => version.is_some() || up.contains(slot),
+            };
+        let slots = cluster.node.config.nodes.iter().map(|it| it.slot);
+        slots.filter(|slot| *slot != cluster.node.own()).find(is_older)
+    };
+    if older().is_some() {
+        load::refresh_loads(cluster);
+    }
+    let Some(name) = older().map(|slot| cluster.node.config.name(slot)) else { return Ok(()) };
+    let why = format!("{name} runs an older release, or has not reported its release");
+    Err(ApiError::new(Code::Refused, what, why).fix(format!(
+        "upgrade {name} and start its holond; until then, use `clusterctl run -f` and \
+         `clusterctl job kill`"
+    )))
+}
+
+/// The problems of `clusterctl status` about services that cannot be reached or have to wait.
 pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
+    let state = cluster.state();
     let describe = |record: &JobRecord| {
-        let service = record.live_service()?;
-        let (job, count) = (record.job, service.failures);
-        (count > 1 && service.health_in(record.state) != Health::Healthy).then(|| {
-            format!("job {job} has failed {count} times in a row; see `clusterctl job show {job}`")
-        })
+        let (job, service) = (record.job, record.live_service()?);
+        if let Some(other) = waits_for(&state, record) {
+            return Some(format!("job {job} waits for {other}; {}", other.fix()));
+        }
+        let why = service.link_problem.as_ref().filter(|_| record.state == JobState::Running)?;
+        Some(format!("job {job} cannot be reached at its address: {why}"))
+    };
+    state.jobs.all().filter_map(describe).collect()
+}
+
+/// The notes of `clusterctl status` about services that are in maintenance or were rolled back.
+pub(crate) fn notes(cluster: &Cluster) -> Vec<String> {
+    let describe = |record: &JobRecord| {
+        let (job, service) = (record.job, record.live_service()?);
+        let name = record.name.clone().unwrap_or_else(|| job.to_string());
+        if record.is_in_maintenance() {
+            return Some(format!(
+                "service {name} is neither checked nor restarted until \
+                 `clusterctl service maintenance {name} off`"
+            ));
+        }
+        let why = service.history.rolled_back()?;
+        Some(format!("the latest update of service {name} was rolled back; it failed {why}"))
     };
     cluster.state().jobs.all().filter_map(describe).collect()
 }

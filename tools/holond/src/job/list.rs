@@ -5,6 +5,8 @@ use super::requests::SurveyProcesses;
 use super::Jobs;
 use crate::cluster::checkpoints::unprotected;
 use crate::cluster::record::JobState;
+use crate::cluster::service::waits_for;
+use crate::cluster::vitals;
 use crate::host::ps;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{JobRow, List, ProcessRow};
@@ -84,6 +86,10 @@ pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool, brief: bool) -> List<JobRow> {
         let home_is_up = record.home == jobs.node.own() || state.up.contains(&record.home);
         if !home_is_up && !record.state.is_over() {
             row.state = "home-down".into();
+        }
+        if let Some(service) = &mut row.service {
+            vitals::correct(&state, record.home, service);
+            service.waits_for = waits_for(&state, record).map(|it| it.to_string());
         }
         row.unprotected = unprotected(&state, &jobs.node.config, record).map(|it| it.to_string());
         list.items.push(row);

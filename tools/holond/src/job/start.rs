@@ -213,10 +213,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         reset_connections: spec.reset_connections,
         // Workers start at home, where they would exceed limits that were chosen for fewer.
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
-        service: spec
-            .service
-            .clone()
-            .map(|settings| Box::new(Service { settings, ..Service::default() })),
+        service: spec.service.clone().map(Service::new).map(Box::new),
         failing: None,
         ending: Default::default(),
         unknown: Default::default(),
@@ -246,13 +243,20 @@ pub(crate) fn start_record(
     let job = record.job;
     let account = record.command_account();
     let is_attended = client.is_some();
-    service::begin_run(jobs, record)?;
+    let without_command = Started { process: ProcessId { job, pid: 0 }, session: 0 };
+    if !service::begin_run(jobs, record)? {
+        return Ok(without_command);
+    }
     logout::protect(jobs, record);
     let (Stdio { command, ours }, purpose) =
         streams(jobs, record, &spec, is_attended, fds).map_err(|e| cant(format!("{e:#}")))?;
     let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
     crate::volume::attach(&jobs.cluster, record, init.instance, init.pid)
         .map_err(|e| cant(format!("{e:#}")))?;
+    if record.is_in_maintenance() {
+        note_started(jobs, job, 0);
+        return Ok(without_command);
+    }
     set_env(jobs, &mut spec, record);
     let session = purpose
         .map(|purpose| session::begin(jobs, job, client.unwrap_or(Client::Nobody), ours, purpose))

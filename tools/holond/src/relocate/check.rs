@@ -167,6 +167,9 @@ pub(super) fn of_job(it: &Relocator, job: u32, takes_files: bool) -> Result<Cand
     let Some((mut record, init)) = record.zip(it.jobs.inits.get(job)) else {
         return Err(refuse(&format!("it is not running on {}", it.node.name())));
     };
+    if record.is_in_maintenance() && record.main_pid == 0 {
+        return Err(refuse("it is in maintenance without its command; start or stop the service"));
+    }
     record.takes_files = takes_files && record.uses_home_disk();
     if !record.is_portable && !record.has_log {
         has_no_client(it, &record, &init).map_err(refuse)?;

@@ -16,6 +16,11 @@ const VOLUMES: &str = "/vol";
 /// The directories that each run gets anew.
 const FRESH: [&str; 5] = ["/tmp", "/var/tmp", "/dev", "/proc", "/sys"];
 const HIDDEN: &str = "is outside the service's volumes, the NFS mounts, /usr, /opt and /etc";
+/// The programs, without their version numbers, whose first operand is a script.
+const INTERPRETERS: [&str; 9] =
+    ["sh", "bash", "dash", "perl", "python", "ruby", "node", "php", "java"];
+/// The options after which that still holds for all of them.
+const PLAIN_OPTIONS: [&str; 2] = ["-u", "-w"];
 
 /// Checks that a service would find its directory and its programs on this node.
 pub(crate) fn check_paths(spec: &RunSpec, account: &Account) -> Result<(), Problem> {
@@ -40,6 +45,18 @@ fn may_exist(path: &Path, mounts: &[PathBuf], exists: fn(&Path) -> bool) -> bool
     path.components().any(|it| it == Component::ParentDir)
         || mounts.iter().any(|it| overlap(path, it))
         || is_of_node(path) && (exists(path) || path.ancestors().any(leads_to_volume))
+}
+
+/// The script in a command that runs an interpreter. Other arguments need not be paths.
+fn script(argv: &[Arg]) -> Option<PathBuf> {
+    let program = path_of(argv.first()?);
+    let name = program.file_name()?.to_str()?;
+    let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let mut words = argv.iter().skip(1).filter(|it| !PLAIN_OPTIONS.contains(&&*it.to_lossy()));
+    if !INTERPRETERS.contains(&name) || name == "java" && words.next()?.as_bytes() != b"-jar" {
+        return None;
+    }
+    words.next().filter(|it| !matches!(it.as_bytes().first(), Some(b'-' | b'+'))).map(path_of)
 }
 
 fn check(spec: &RunSpec, nfs: Vec<PathBuf>) -> Result<(), Problem> {
@@ -69,6 +86,19 @@ fn check(spec: &RunSpec, nfs: Vec<PathBuf>) -> Result<(), Problem> {
         Err(Problem::new(setting, format!("{} {why}", name.display())))
     };
     find(&spec.argv, &lasting, Setting::Command)?;
+    // Some interpreters add a suffix to the name or search `PATH`, so only the place is examined.
+    let is_hidden = |it: &PathBuf| {
+        let path = cwd.join(it);
+        !is_of_node(&path)
+            && !may_exist(&path, &lasting, Path::exists)
+            && !search.iter().any(|dir| is_of_node(&dir.join(it)) && dir.join(it).exists())
+    };
+    if let Some(script) = script(&spec.argv).filter(is_hidden) {
+        let (path, cwd) = (cwd.join(&script), cwd.display());
+        let start = script.is_relative().then(|| format!("the service starts in {cwd}, and "));
+        let why = format!("{}{} {HIDDEN}", start.unwrap_or_default(), path.display());
+        return Err(Problem::new(Setting::Command, why));
+    }
     // The command may create the program of the check.
     settings.health.iter().try_for_each(|it| find(&it.argv, &all, Setting::HealthCommand))
 }
@@ -89,11 +119,19 @@ mod tests {
             ("/", "/vol/other/server", Some(Setting::Command)),
             ("/", "/tmp/server", Some(Setting::Command)),
             ("/", "./server", Some(Setting::Command)),
+            ("/", "perl app.pl", Some(Setting::Command)),
+            ("/", "sh -u /home/ann/app.sh", Some(Setting::Command)),
+            ("/vol/db", "sh app.sh", None),
+            ("/", "sh /nfs/app.sh", None),
+            ("/", "sh /opt/app.sh", None),
+            ("/", "sh -c /home/ann/app.sh", None),
+            ("/", "sh env", None),
+            ("/", "env /home/ann", None),
             ("/home", "sh", Some(Setting::Cwd)),
             ("/opt/no-such-directory", "sh", Some(Setting::Cwd)),
         ] {
             let spec = RunSpec {
-                argv: vec![program.into()],
+                argv: program.split(' ').map(Arg::from).collect(),
                 cwd: cwd.into(),
                 env: vec!["PATH=/usr/bin:/bin".into()],
                 service: Some(ServiceSpec { volumes: vec!["db".into()], ..ServiceSpec::default() }),

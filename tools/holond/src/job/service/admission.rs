@@ -2,6 +2,7 @@
 
 use crate::cluster::agreement;
 use crate::cluster::record::JobRecord;
+use crate::cluster::service::check_order;
 use crate::host::users::Account;
 use crate::init::scratch::Scratch;
 use crate::job::start::cant;
@@ -14,6 +15,8 @@ use holon_api::ApiError;
 const SPEC_LEN_MAX: usize = 16 << 10;
 /// The most volumes, and the most scratch directories.
 const MOUNTS_MAX: usize = 16;
+/// The most names in each of `after`, `with` and `apart`.
+const RELATIONS_MAX: usize = 16;
 
 /// Like [`prepare`], on the service's home.
 pub(crate) fn admit(jobs: &Jobs, spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
@@ -59,6 +62,26 @@ pub(crate) fn check_claims(jobs: &Jobs, new: &JobRecord) -> Result<(), ApiError>
     }
     address::check_unused(jobs, new.job, &new.addresses).map_err(|it| it.about(Setting::Addr))?;
     crate::volume::admit(&jobs.cluster, new).map_err(|it| it.about(Setting::Volume))
+}
+
+/// Checks the names of other services in a new record.
+pub(crate) fn check_relations(jobs: &Jobs, new: &JobRecord) -> Result<(), ApiError> {
+    let Some(settings) = new.service.as_ref().map(|it| &it.settings) else { return Ok(()) };
+    for (setting, names) in settings.relations() {
+        if names.len() > RELATIONS_MAX {
+            let why = format!("it names more than {RELATIONS_MAX} other services");
+            return Err(cant(why).about(setting));
+        }
+        for name in names {
+            holon_api::id::job_name(name).map_err(|why| cant(why).about(setting))?;
+        }
+    }
+    if let Some(name) = settings.apart.iter().find(|it| settings.with.contains(it)) {
+        let why = format!("it cannot be both with {name} and apart from it");
+        return Err(cant(why).about(Setting::Apart));
+    }
+    let checked = check_order(&jobs.cluster.state().jobs, new);
+    checked.map_err(|why| cant(why).fix("see `clusterctl service list`").about(Setting::After))
 }
 
 fn check_settings(settings: &ServiceSpec) -> Result<(), ApiError> {

@@ -1,5 +1,7 @@
-//! Updates and stops services. The home makes the change or, if it is down, the client's node.
+//! Updates services and ends them for good. The home makes each change. If it does not answer, the
+//! lowest node that does takes its place, so that two changes never start from the same record.
 
+use super::control::{control, ControlService};
 use super::runs;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
@@ -10,7 +12,7 @@ use crate::host::users::Account;
 use crate::job::{end, quota, rivals, start, Jobs};
 use crate::rpc::{request, Request, ACTION_TIME};
 use holon_api::request::RunSpec;
-use holon_api::service::{Health, Setting};
+use holon_api::service::{Health, Mode, Setting};
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -18,6 +20,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const RETRY_TIME: Duration = Duration::from_millis(250);
+/// Exceeds the number of changes that a home makes to a record between being cut off and fencing
+/// the run. Its record must not supersede what another node has changed meanwhile.
+const REVISION_LEAD: u32 = 1 << 12;
+/// The keys that describe what a run holds, so that their change cannot wait for its end.
+const HELD_KEYS: [&str; 4] = ["uid", "addr", "volume", "scratch"];
 
 /// Replaces the settings of a service. The reply is `None` while it is starting or moving.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -25,10 +32,14 @@ pub(crate) struct UpdateService {
     pub(crate) job: u32,
     pub(crate) spec: RunSpec,
     pub(crate) account: Account,
+    /// The version that the settings were derived from. Only such an update is rolled back.
+    #[serde(default)]
+    pub(crate) basis: Option<u32>,
 }
 request!(UpdateService => Option<Updated>);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Updated {
     /// The keys whose values have changed.
     pub(crate) keys: Vec<String>,
@@ -37,6 +48,11 @@ pub(crate) struct Updated {
     pub(crate) since: (u32, u32),
     /// Whether a majority has stored that record.
     pub(crate) is_stored: bool,
+    /// The version of the settings in that record, and its mode.
+    pub(crate) version: u32,
+    pub(crate) mode: Mode,
+    /// Whether nothing was changed, because another update has come first.
+    pub(crate) is_outdated: bool,
 }
 
 impl Updated {
@@ -44,12 +60,20 @@ impl Updated {
     pub(super) fn add(&mut self, mut next: Self) {
         next.keys.retain(|key| !self.has(key));
         self.keys.append(&mut next.keys);
-        self.needs_restart |= next.needs_restart;
-        (self.since, self.is_stored) = (next.since, next.is_stored);
+        next.needs_restart |= self.needs_restart;
+        *self = Self { keys: std::mem::take(&mut self.keys), ..next };
     }
 
     fn has(&self, key: &str) -> bool {
         self.keys.iter().any(|it| it == key)
+    }
+
+    /// Has a majority store the changed record, and completes the reply.
+    pub(super) fn store(self, jobs: &Jobs, record: &JobRecord) -> Self {
+        let service = record.service.as_deref();
+        let (version, mode) = service.map(|it| (it.history.version, it.mode)).unwrap_or_default();
+        let is_stored = takeover::is_accepted(&jobs.cluster, record);
+        Self { since: (record.restarts, record.revision), is_stored, version, mode, ..self }
     }
 }
 
@@ -67,6 +91,17 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     handlers
         .add(jobs, |jobs, request: UpdateService, envelope| update(jobs, request, envelope.from));
     handlers.add(jobs, |jobs, StopService { job }, _| Ok(stop(jobs, job)));
+    handlers.add(jobs, |jobs, request: ControlService, _| control(jobs, &request));
+}
+
+/// The node that changes the record of a service with this home.
+fn keeper(jobs: &Jobs, home: u32) -> u32 {
+    let (own, state) = (jobs.node.own(), jobs.cluster.state());
+    let works = |slot: &u32| state.loads.contains_key(slot) && !state.vitals.has_failed(*slot);
+    match home == own || works(&home) {
+        true => home,
+        false => state.loads.keys().copied().filter(works).fold(own, u32::min),
+    }
 }
 
 /// Sends one of these requests, and repeats it until the service can be changed.
@@ -80,7 +115,7 @@ pub(crate) fn ask<T>(
     while Instant::now() < limit {
         let record = jobs.cluster.job(job).filter(|it| it.live_service().is_some());
         let home = record.ok_or_else(|| ApiError::new(Code::NotFound, what, "it has ended"))?.home;
-        let slot = if jobs.cluster.is_up(home) { home } else { jobs.node.own() };
+        let slot = keeper(jobs, home);
         match jobs.cluster.call(slot, request, ACTION_TIME) {
             Ok(Some(reply)) => return Ok(reply),
             Ok(None) => std::thread::sleep(jobs.node.time(RETRY_TIME)),
@@ -94,17 +129,21 @@ pub(crate) fn ask<T>(
         .fix(format!("try again; see `clusterctl job show {job}`")))
 }
 
-/// Repeats an update until a majority has stored it, because a takeover may come first.
-pub(crate) fn ask_update(jobs: &Jobs, request: &UpdateService) -> Result<Updated, ApiError> {
-    let (job, mut all) = (request.job, Updated::default());
-    let limit = Instant::now() + jobs.node.time(ACTION_TIME);
+/// Repeats a change until a majority has stored it, because a takeover may come first.
+pub(crate) fn ask_until_stored(
+    jobs: &Jobs,
+    job: u32,
+    request: &impl Request<Reply = Option<Updated>>,
+    what: &str,
+) -> Result<Updated, ApiError> {
+    let (mut all, limit) = (Updated::default(), Instant::now() + jobs.node.time(ACTION_TIME));
     let why = loop {
-        match ask(jobs, job, request, &format!("cannot update job {job}")) {
+        match ask(jobs, job, request, what) {
             Ok(reply) => all.add(reply),
             Err(error) if all.keys.is_empty() => return Err(error),
             Err(error) => break error.why,
         }
-        if all.is_stored {
+        if all.is_stored || all.is_outdated {
             return Ok(all);
         }
         if Instant::now() >= limit {
@@ -117,17 +156,44 @@ pub(crate) fn ask_update(jobs: &Jobs, request: &UpdateService) -> Result<Updated
 }
 
 /// Whether this node can change a record. A start or a move would go on with its own copy.
-fn is_changeable(jobs: &Jobs, record: &JobRecord) -> bool {
+pub(super) fn is_changeable(jobs: &Jobs, record: &JobRecord) -> bool {
     let is_settled = record.state == JobState::Running || runs::is_ending(record);
     record.moving_to.is_none()
         && (record.state == JobState::Fenced || is_settled && record.home == jobs.node.own())
 }
 
+/// Whether a service has no run. A home that only this node cannot reach would keep running it, as
+/// would the target of a move.
+pub(super) fn is_homeless(jobs: &Jobs, seen: &JobRecord) -> bool {
+    let is_gone = || {
+        keeper(jobs, seen.home) != seen.home
+            && takeover::confirm_gone(&jobs.cluster, seen).is_some()
+    };
+    seen.moving_to.is_none() && (seen.state == JobState::Fenced || is_gone())
+}
+
+/// Connected nodes are not enough to restart a service: their daemons have to answer too.
+pub(super) fn require_quorum(jobs: &Jobs) -> Result<(), ApiError> {
+    match jobs.cluster.has_quorum() && agreement::sync(&jobs.cluster).is_ok() {
+        true => Ok(()),
+        false => Err(start::cant("there is no quorum").fix("see `clusterctl status`")),
+    }
+}
+
 /// Changes a record, unless it has changed since it was `seen`.
-fn amend(jobs: &Jobs, seen: &JobRecord, change: impl FnOnce(&mut JobRecord)) -> Option<JobRecord> {
+pub(super) fn amend(
+    jobs: &Jobs,
+    seen: &JobRecord,
+    change: impl FnOnce(&mut JobRecord),
+) -> Option<JobRecord> {
     let mut state = jobs.cluster.state();
     state.jobs.get(seen.job).filter(|now| *now == seen)?;
-    let record = state.jobs.change(seen.job, change)?;
+    let record = state.jobs.change(seen.job, |it| {
+        if it.home != jobs.node.own() {
+            it.revision = it.revision.saturating_add(REVISION_LEAD);
+        }
+        change(it);
+    })?;
     drop(state);
     jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
     Some(record)
@@ -135,15 +201,21 @@ fn amend(jobs: &Jobs, seen: &JobRecord, change: impl FnOnce(&mut JobRecord)) -> 
 
 pub(super) fn stop(jobs: &Arc<Jobs>, job: u32) -> Option<bool> {
     let seen = jobs.cluster.job(job).filter(|it| it.live_service().is_some())?;
-    // A home that only this node cannot reach would keep running it, as would the target of a move.
-    let is_gone =
-        || !jobs.cluster.is_up(seen.home) && takeover::confirm_gone(&jobs.cluster, &seen).is_some();
-    let is_homeless = seen.moving_to.is_none() && (seen.state == JobState::Fenced || is_gone());
+    let is_homeless = is_homeless(jobs, &seen);
     if !is_homeless && !is_changeable(jobs, &seen) {
         return None;
     }
-    let record = amend(jobs, &seen, |it| it.change_service(|it| it.is_stopping = true))?;
-    if !is_homeless && seen.service.as_ref().is_some_and(|it| !it.is_stopping) {
+    // Otherwise the exit of its command ends the run.
+    let ends_run = !is_homeless && runs::lacks_command(&seen);
+    let record = amend(jobs, &seen, |it| {
+        it.change_service(|it| it.is_stopping = true);
+        if ends_run {
+            runs::mark_ending(it);
+        }
+    })?;
+    if ends_run {
+        runs::finish_later(jobs, record.clone(), "it was removed");
+    } else if !is_homeless && seen.service.as_ref().is_some_and(|it| !it.is_stopping) {
         let jobs = jobs.clone();
         tasks::spawn(move || runs::enforce_stop(&jobs, &seen));
     }
@@ -163,48 +235,73 @@ fn update(
     request: UpdateService,
     from: u32,
 ) -> Result<Option<Updated>, ApiError> {
-    let UpdateService { job, mut spec, account } = request;
-    let Some(seen) = jobs.cluster.job(job).filter(|it| is_changeable(jobs, it)) else {
+    let UpdateService { job, mut spec, account, basis } = request;
+    let Some(seen) = jobs.cluster.job(job) else { return Ok(None) };
+    let is_homeless = is_homeless(jobs, &seen);
+    if seen.live_service().is_none() || !is_homeless && !is_changeable(jobs, &seen) {
         return Ok(None);
-    };
-    // Connected nodes are not enough to restart it: their daemons have to answer too.
-    if !jobs.cluster.has_quorum() || agreement::sync(&jobs.cluster).is_err() {
-        return Err(start::cant("there is no quorum").fix("see `clusterctl status`"));
     }
+    require_quorum(jobs)?;
     super::admit(jobs, &mut spec, &account)?;
     let mut new = start::record(jobs, job, &spec, &account);
     (new.started, new.home) = (seen.started.clone(), seen.home);
-    super::check_claims(jobs, &new)?;
-    let over_quota =
-        quota::problem(jobs.cluster.state().jobs.all().filter(|it| it.job != job), &account, &new);
-    if let Some(why) = over_quota.or_else(|| rivals::problem(jobs, &new)) {
-        return Err(start::cant(why));
-    }
-    if let Some(why) = account.stranger(&jobs.node.config.name(from), jobs.node.name()) {
-        return Err(start::cant(why).about(Setting::Uid));
-    }
     let mut updated = compare(&seen, &new).unwrap_or_default();
+    let version = seen.service.as_ref().map(|it| it.history.version);
+    // A repeated request finds its own settings.
+    if basis.is_some() && basis != version && !updated.keys.is_empty() {
+        return Ok(Some(Updated { is_outdated: true, ..Updated::default() }));
+    }
+    check_update(jobs, &new, from)?;
+    let is_running = seen.state == JobState::Running && !is_homeless;
+    let is_deferred = is_running && seen.is_in_maintenance();
+    if let Some(key) = HELD_KEYS.iter().find(|key| is_deferred && updated.has(key)) {
+        return Err(start::cant(format!("its {key} cannot change during maintenance"))
+            .fix("stop the service, apply the change, and begin the maintenance again"));
+    }
     if updated.needs_restart {
         // A service that works must not be stopped for settings that no node can run.
         siting::for_settings(&jobs.cluster, &new, None)?;
-    } else if seen.state == JobState::Running && updated.has("health") {
+    } else if is_running && updated.has("health") {
         check_paths(&spec, &account).map_err(|it| start::cant(it.why).about(it.setting))?;
     }
-    let ends_run = updated.needs_restart && seen.state == JobState::Running;
+    let ends_run = updated.needs_restart && is_running && !is_deferred;
     let change = |it: &mut JobRecord| {
+        note_update(it, &updated, basis.is_some());
         apply(it, new, &updated);
         if ends_run {
             runs::mark_ending(it);
+        } else if is_homeless {
+            (it.state, it.main_pid) = (JobState::Fenced, 0);
         }
     };
     let Some(record) = amend(jobs, &seen, change) else { return Ok(None) };
-    updated.since = (record.restarts, record.revision);
-    updated.is_stored = takeover::is_accepted(&jobs.cluster, &record);
+    updated = updated.store(jobs, &record);
     if ends_run {
-        let (jobs, limit) = (jobs.clone(), runs::stop_time(jobs, &record));
-        tasks::spawn(move || runs::finish(&jobs, &record, "it was updated", limit));
+        runs::finish_later(jobs, record, "it was updated");
     }
     Ok(Some(updated))
+}
+
+/// Checks the record with the settings that the node in slot `from` has sent.
+fn check_update(jobs: &Jobs, new: &JobRecord, from: u32) -> Result<(), ApiError> {
+    super::check_claims(jobs, new)?;
+    super::check_relations(jobs, new)?;
+    let is_other = |it: &&JobRecord| it.job != new.job;
+    let over_quota =
+        quota::problem(jobs.cluster.state().jobs.all().filter(is_other), &new.account, new);
+    if let Some(why) = over_quota.or_else(|| rivals::problem(jobs, new)) {
+        return Err(start::cant(why));
+    }
+    let stranger = new.account.stranger(&jobs.node.config.name(from), jobs.node.name());
+    stranger.map_or(Ok(()), |why| Err(start::cant(why).about(Setting::Uid)))
+}
+
+/// Prepares a record for [`apply`]. Settings that can make a run fail are untried from now on.
+pub(super) fn note_update(record: &mut JobRecord, updated: &Updated, may_roll_back: bool) {
+    if updated.needs_restart || updated.has("health") {
+        let fallback = record.fallback().filter(|_| may_roll_back);
+        record.change_service(|it| (it.history.is_untried, it.history.fallback) = (true, fallback));
+    }
 }
 
 /// What differs between the settings of two services.
@@ -230,6 +327,10 @@ pub(super) fn compare(old: &JobRecord, new: &JobRecord) -> Option<Updated> {
         ("weight", before.weight != after.weight),
         ("balance", old_run.balance != new_run.balance),
         ("stop_timeout", before.stop_timeout_ms != after.stop_timeout_ms),
+        ("reset_connections", old.reset_connections != new.reset_connections),
+        ("after", before.after != after.after),
+        ("with", before.with != after.with),
+        ("apart", before.apart != after.apart),
     ];
     let keys = at_start.iter().chain(&at_once).filter(|it| it.1).map(|it| it.0.into()).collect();
     Some(Updated { keys, needs_restart: at_start.iter().any(|it| it.1), ..Updated::default() })
@@ -240,6 +341,8 @@ pub(super) fn apply(record: &mut JobRecord, new: JobRecord, updated: &Updated) {
     let Some(fresh) = new.service.filter(|_| !updated.keys.is_empty()) else { return };
     record.change_service(|service| {
         service.settings = fresh.settings;
+        service.history.version = service.history.version.wrapping_add(1);
+        service.needs_restart |= updated.needs_restart && service.mode == Mode::Maintenance;
         service.forget_failures();
         service.repeatable_run.take_if(|_| updated.needs_restart);
         service.stays |= updated.needs_restart;
@@ -252,4 +355,5 @@ pub(super) fn apply(record: &mut JobRecord, new: JobRecord, updated: &Updated) {
     (record.account, record.login_uid, record.limits) = (new.account, new.login_uid, new.limits);
     (record.spec, record.command) = (new.spec, new.command);
     (record.addresses, record.resources) = (new.addresses, new.resources);
+    record.reset_connections = new.reset_connections;
 }

@@ -2,14 +2,22 @@
 
 mod admission;
 pub(crate) mod change;
+pub(crate) mod control;
 mod health;
 mod runs;
 #[cfg(test)]
 mod tests;
+mod trial;
 
 pub(super) use admission::admit;
-pub(crate) use admission::{check_claims, prepare, scratch};
+pub(crate) use admission::{check_claims, check_relations, prepare, scratch};
+pub(crate) use health::pause_checks;
 pub(super) use health::Checks;
-pub(crate) use health::{pause_checks, tick};
 pub(super) use runs::{begin_run, on_exit, resume_end};
-pub(crate) use runs::{hand_back, start_failed};
+pub(crate) use runs::{fail, hand_back, start_failed};
+
+/// Looks after the services of this home. Called every second.
+pub(crate) fn tick(jobs: &std::sync::Arc<super::Jobs>) {
+    health::tick(jobs);
+    trial::tick(jobs);
+}

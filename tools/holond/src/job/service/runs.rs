@@ -1,10 +1,12 @@
 //! Begins and ends the runs of a service on its home. A takeover starts the next one.
 
+use super::{pause_checks, trial};
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::service::waits_for;
 use crate::cluster::{agreement, takeover};
 use crate::host::{systemd, tasks};
 use crate::job::start::{self, cant};
-use crate::job::{end, failure, oom, stdio, Jobs};
+use crate::job::{adopt, end, failure, oom, stdio, Jobs};
 use crate::rpc::QUERY_TIME;
 use anyhow::{ensure, Context};
 use holon_api::service::{Health, Policy};
@@ -17,21 +19,30 @@ use std::time::{Duration, Instant};
 const FAILED_EXIT_TIME: Duration = Duration::from_secs(2);
 const POLL_TIME: Duration = Duration::from_millis(100);
 
-/// Prepares the start of a job's command in new namespaces.
-pub(crate) fn begin_run(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
+/// Prepares the start of a job's command in new namespaces. Returns `false` if it has fenced the
+/// job instead, because that is a service which is stopped or has to wait for another one.
+pub(crate) fn begin_run(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<bool, ApiError> {
     // It usually gets the same PID as that of the last run on this node.
     jobs.cluster.state().jobs.forget_exits(record.job);
-    let Some(service) = &record.service else { return Ok(()) };
+    let Some(service) = &record.service else { return Ok(true) };
     if service.is_stopping {
         return Err(cant("it has been stopped"));
     }
     if record.restarts == 0 && !takeover::is_accepted(&jobs.cluster, record) {
         return Err(cant("no majority of the nodes has stored it").fix("see `clusterctl status`"));
     }
+    let wait = waits_for(&jobs.cluster.state(), record).map(|it| format!("it waits for {it}"));
+    if let Some(reason) = wait.or_else(|| record.is_stopped().then(|| "it is stopped".into())) {
+        failure::fence(jobs, record.job, &reason);
+        return Ok(false);
+    }
     jobs.cluster.state().jobs.change_own(jobs.node.own(), record.job, |it| {
-        it.change_service(|it| (it.health, it.stays) = (Health::Starting, false));
+        it.change_service(|it| {
+            (it.health, it.link_problem) = (Health::Starting, None);
+            (it.stays, it.needs_restart) = (false, false);
+        });
     });
-    Ok(())
+    Ok(true)
 }
 
 /// Whether a thread of the home is ending the run in this record.
@@ -85,6 +96,7 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
         std::thread::sleep(POLL_TIME);
     }
     send(libc::SIGKILL);
+    let is_rolled_back = current().is_some() && trial::roll_back(jobs, job);
     let is_drained = || jobs.cluster.state().cordons.is_drained(jobs.node.own());
     while current().is_some_and(|it| began.elapsed() < it.back_off()) && !is_drained() {
         std::thread::sleep(POLL_TIME);
@@ -102,9 +114,18 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
             jobs.cluster.change_job(job, |it| it.status = it.status.or(Some(terminated)));
             end::over(jobs, job, JobState::Ended, None);
         }
+        Some(_) if is_rolled_back => {
+            failure::fence(jobs, job, &format!("{reason}; its update was rolled back"));
+        }
         Some(_) => failure::fence(jobs, job, reason),
         None => {}
     }
+}
+
+/// Like [`finish`], in the background, for a run that a user has ended.
+pub(super) fn finish_later(jobs: &Arc<Jobs>, run: JobRecord, reason: &'static str) -> bool {
+    let jobs = jobs.clone();
+    tasks::spawn(move || finish(&jobs, &run, reason, stop_time(&jobs, &run)))
 }
 
 /// Whether a job still has its init here, and thus the lease, but could not be granted another run.
@@ -143,7 +164,7 @@ pub(super) fn cancel_end(record: &mut JobRecord, run: &JobRecord) -> bool {
     let is_wanted = is_ending(record)
         && (record.restarts, &record.spec, &record.account)
             == (run.restarts, &run.spec, &run.account)
-        && record.service.as_ref().is_some_and(|it| !it.is_stopping);
+        && record.service.as_ref().is_some_and(|it| !it.is_stopping && it.mode.is_active());
     if is_wanted {
         record.change_service(|it| (it.ending_run, it.health) = (None, Health::Starting));
     }
@@ -153,15 +174,19 @@ pub(super) fn cancel_end(record: &mut JobRecord, run: &JobRecord) -> bool {
 /// Goes on with a stop or with the end of a run that the previous daemon has begun. Returns whether
 /// that takes care of the run.
 pub(crate) fn resume_end(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
-    let (jobs, run) = (jobs.clone(), record.clone());
     if is_ending(record) {
-        let reason = "holond restarted while the run was ending";
-        return tasks::spawn(move || finish(&jobs, &run, reason, stop_time(&jobs, &run)));
+        return finish_later(jobs, record.clone(), "holond restarted while the run was ending");
     }
     if record.service.as_ref().is_some_and(|it| it.is_stopping) {
+        let (jobs, run) = (jobs.clone(), record.clone());
         tasks::spawn(move || enforce_stop(&jobs, &run));
     }
-    false
+    lacks_command(record)
+}
+
+/// Whether a run continues without its command, as it does only for maintenance.
+pub(super) fn lacks_command(record: &JobRecord) -> bool {
+    record.is_service() && record.state == JobState::Running && record.main_pid == 0
 }
 
 /// Kills a stopped service whose command does not exit in time.
@@ -177,8 +202,12 @@ pub(super) fn enforce_stop(jobs: &Jobs, run: &JobRecord) {
     }
 }
 
-/// Counts a failure of the run that was `seen`, and ends it in the background.
-pub(super) fn fail(jobs: &Arc<Jobs>, seen: &JobRecord, why: String) {
+/// Counts a failure of the run that was `seen`, and ends it in the background. Nothing ends a
+/// run during maintenance.
+pub(crate) fn fail(jobs: &Arc<Jobs>, seen: &JobRecord, why: String) {
+    if seen.state == JobState::Running && seen.is_in_maintenance() {
+        return;
+    }
     let (has_started, note) =
         (seen.state == JobState::Running, format!("on {}: {why}", jobs.node.name()));
     let count = |it: &mut JobRecord| {
@@ -201,10 +230,14 @@ pub(crate) fn start_failed(jobs: &Arc<Jobs>, record: &JobRecord, error: &ApiErro
 /// Handles the exit of a service's command with the status `code`.
 pub(crate) fn on_exit(jobs: &Arc<Jobs>, record: &JobRecord, pid: u32, code: i32) {
     let Some(service) = record.service.as_ref().filter(|_| record.awaits_exit(pid)) else { return };
+    if record.is_in_maintenance() {
+        return on_exit_in_maintenance(jobs, record, code);
+    }
     // Servers also exit with status 0 at the `SIGTERM` of a shutdown.
     let is_done =
         code == 0 && service.settings.policy == Policy::OnFailure && !systemd::shutdown_is_near();
-    let why = format!("its command exited with status {code}");
+    let has_forked = code == 0 && !service.is_stopping && has_leftovers(jobs, record.job);
+    let why = describe_exit(record, code, has_forked);
     if !is_done && !service.is_stopping {
         let was_killed = code == end::status_code(libc::SIGKILL);
         let cause = was_killed.then(|| oom::collect(jobs, record.job)).flatten();
@@ -213,10 +246,51 @@ pub(crate) fn on_exit(jobs: &Arc<Jobs>, record: &JobRecord, pid: u32, code: i32)
     let note = |it: &mut JobRecord| {
         it.status = Some(code);
         it.change_service(|it| it.is_stopping = true);
+        if has_forked {
+            let why = format!("on {}: {why}", jobs.node.name());
+            it.change_service(|it| it.note_failure(record.home, true, why));
+        }
     };
     if claim_end(jobs, record, note) {
         finish(jobs, record, &why, stop_time(jobs, record));
     }
+}
+
+/// Keeps the run for `job exec`, unless the maintenance has ended since the record was `seen`.
+fn on_exit_in_maintenance(jobs: &Arc<Jobs>, seen: &JobRecord, code: i32) {
+    let (job, pid) = (seen.job, seen.main_pid);
+    log::info!("job {job}: its command exited with status {code} during maintenance");
+    let now = jobs.cluster.change_job(job, |it| {
+        if it.restarts == seen.restarts && it.awaits_exit(pid) && it.is_in_maintenance() {
+            it.main_pid = 0;
+        }
+    });
+    if let Some(now) = now.filter(|it| it.restarts == seen.restarts && !it.is_in_maintenance()) {
+        on_exit(jobs, &now, pid, code);
+    }
+}
+
+/// Whether a job has processes, although its init runs no command, check or `job exec`.
+fn has_leftovers(jobs: &Arc<Jobs>, job: u32) -> bool {
+    let Some(init) = jobs.inits.get(job) else { return false };
+    let _checks = pause_checks(jobs, job);
+    // The init reports that it is empty before it replies to a later request.
+    adopt::commands(jobs, &init).is_ok_and(|pids| pids.is_empty()) && !init.is_empty()
+}
+
+/// Names the likely mistake, if there is one. Other users can read this, so it quotes no argument.
+pub(super) fn describe_exit(record: &JobRecord, code: i32, has_forked: bool) -> String {
+    let is_in_home = |word: &str| ["/home/", "/root/", "~/"].iter().any(|it| word.starts_with(it));
+    let mut words = record.command.split(|c: char| c.is_whitespace() || "'\"=".contains(c));
+    let hint = if has_forked {
+        " and left processes behind; a service must stay in the foreground, so turn off the \
+         server's option to daemonize"
+    } else if (1..128).contains(&code) && words.any(is_in_home) {
+        "; it names a home directory, which a service sees only if that is on NFS"
+    } else {
+        ""
+    };
+    format!("its command exited with status {code}{hint}")
 }
 
 /// Stops a restartable job so that another node restarts it. A service gets up to `limit` to exit.

@@ -1,10 +1,11 @@
 //! Tests of what becomes of a service's record.
 
-use super::{change, health, runs};
+use super::{change, control, health, runs, trial};
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::service::{is_held, require_upgraded, Service, Verdict};
 use crate::job::{address, end, start, Jobs};
 use holon_api::request::{Restart, RunSpec};
-use holon_api::service::{Health, Policy, ServiceSpec};
+use holon_api::service::{Health, Mode, Policy, ServiceSpec};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -169,5 +170,138 @@ fn the_record_alone_says_whether_a_command_may_be_repeated() {
         let mut stored = jobs.cluster.job(JOB).and_then(|it| it.service).expect("a service");
         stored.note_failure(seen.home, false, "cannot fork".into());
         assert_eq!([0, 1].map(|run| stored.may_repeat(run)), [has_started, false]);
+    }
+}
+
+fn service_of(jobs: &Jobs) -> Service {
+    *jobs.cluster.job(JOB).and_then(|it| it.service).expect("a service")
+}
+
+/// Gives the running service another directory, and lets a run with it begin on this node.
+fn update_to(jobs: &Jobs, cwd: &str, may_roll_back: bool) -> JobRecord {
+    let mut new = service(jobs, Policy::Always, "192.0.2.7/24");
+    new.spec.as_mut().expect("a command").cwd = cwd.into();
+    let change = |it: &mut JobRecord| {
+        let updated = change::compare(it, &new).expect("services");
+        change::note_update(it, &updated, may_roll_back);
+        change::apply(it, new, &updated);
+        (it.restarts, it.state, it.main_pid) = (it.restarts + 1, JobState::Running, PID);
+    };
+    jobs.cluster.change_job(JOB, change).expect("ours")
+}
+
+/// Lets the command fail, and returns the directory of the next run.
+fn cwd_after_failure(jobs: &Arc<Jobs>) -> String {
+    end::main_ended(jobs, JOB, PID, 1 << 8);
+    assert_eq!(outcome(jobs).0, JobState::Fenced);
+    jobs.cluster.job(JOB).and_then(|it| it.spec).expect("a command").cwd.to_lossy()
+}
+
+#[test]
+fn a_failed_update_returns_to_the_last_settings_that_have_worked() {
+    let (jobs, _) = running(Policy::Always);
+    trial::pass(&jobs, &update_to(&jobs, "/good", true));
+    update_to(&jobs, "/bad", true);
+    // The record is all that a new home has.
+    let json = serde_json::to_string(&update_to(&jobs, "/worse", true)).expect("encoded");
+    let jobs = crate::daemon::tests::daemon().jobs.clone();
+    jobs.cluster.state().jobs.merge(serde_json::from_str(&json).expect("decoded"));
+    let history = service_of(&jobs).history;
+    assert_eq!([1, 2].map(|it| history.verdict(it)), [Verdict::Replaced, Verdict::OnTrial]);
+    assert_eq!(cwd_after_failure(&jobs), "/good");
+    let history = service_of(&jobs).history;
+    let undone = [1, 2, 3, 4].map(|it| matches!(history.verdict(it), Verdict::Undone(_)));
+    assert_eq!(undone, [false, true, true, false]);
+}
+
+#[test]
+fn settings_that_have_worked_or_came_from_run_are_not_rolled_back() {
+    let (jobs, _) = running(Policy::Always);
+    trial::pass(&jobs, &update_to(&jobs, "/good", true));
+    assert_eq!(cwd_after_failure(&jobs), "/good");
+    update_to(&jobs, "/bad", false);
+    assert_eq!(cwd_after_failure(&jobs), "/bad");
+    update_to(&jobs, "/worse", true);
+    assert_eq!(service_of(&jobs).history.fallback, None, "/bad has never worked");
+}
+
+#[test]
+fn a_rollback_takes_no_address_from_another_job() {
+    let (jobs, old) = running(Policy::Always);
+    update_to(&jobs, "/bad", true);
+    jobs.cluster.change_job(JOB, |it| it.addresses.clear());
+    jobs.cluster.state().jobs.merge(JobRecord { job: JOB + 1, name: Some("other".into()), ..old });
+    assert_eq!(cwd_after_failure(&jobs), "/bad");
+    assert_eq!(service_of(&jobs).history.verdict(1), Verdict::Kept);
+}
+
+#[test]
+fn a_stopped_service_keeps_its_record_and_gets_no_run() {
+    let (jobs, _) = running(Policy::Always);
+    let stop = |it: &mut JobRecord| assert!(control::set_mode(it, Mode::Stopped, false));
+    let ending = jobs.cluster.change_job(JOB, stop).expect("ours");
+    // Its home has failed before the run was over, so a takeover follows.
+    assert!(!is_held(&jobs.cluster.state(), &ending));
+    let next = crate::cluster::takeover::next_run(&ending, ending.home);
+    jobs.cluster.state().jobs.merge(next.clone());
+    assert_eq!(runs::begin_run(&jobs, &next), Ok(false));
+    let mut stopped = jobs.cluster.job(JOB).expect("known");
+    assert!(is_held(&jobs.cluster.state(), &stopped) && stopped.spec.is_some());
+    assert_eq!(stopped.row(&jobs.node.config, 0).state, "stopped");
+    assert!(address::check_unused(&jobs, JOB + 1, &stopped.addresses).is_err());
+    assert!(!control::set_mode(&mut stopped, Mode::Active, false));
+    assert!(!is_held(&jobs.cluster.state(), &stopped));
+}
+
+#[test]
+fn maintenance_keeps_the_run_and_ends_with_a_restart_only_if_one_is_needed() {
+    let is_restarted = |during: &dyn Fn(&Arc<Jobs>, &JobRecord)| {
+        let (jobs, _) = running(Policy::Always);
+        let begin = |it: &mut JobRecord| assert!(!control::set_mode(it, Mode::Maintenance, false));
+        during(&jobs, &jobs.cluster.change_job(JOB, begin).expect("ours"));
+        let mut record = jobs.cluster.job(JOB).expect("known");
+        assert_eq!((record.state, service_of(&jobs).history.fallback), (JobState::Running, None));
+        control::set_mode(&mut record, Mode::Active, false)
+    };
+    assert!(!is_restarted(&|jobs, it| runs::fail(jobs, it, "its link is down".into())));
+    assert!(is_restarted(&|jobs, _| end::main_ended(jobs, JOB, PID, 0)));
+    assert!(is_restarted(&|jobs, _| drop(update_to(jobs, "/new", true))));
+}
+
+#[test]
+fn a_service_without_its_command_can_be_removed() {
+    let (jobs, _) = running(Policy::Always);
+    jobs.cluster.change_job(JOB, |it| assert!(!control::set_mode(it, Mode::Maintenance, false)));
+    end::main_ended(&jobs, JOB, PID, 0);
+    assert_eq!(change::stop(&jobs, JOB), Some(false), "there is no quorum");
+    assert_eq!(outcome(&jobs), (JobState::Ended, 0));
+}
+
+#[test]
+fn a_change_by_another_node_outlasts_what_the_cut_off_home_has_recorded() {
+    let (jobs, record) = running(Policy::Always);
+    let elsewhere = JobRecord { home: 1, restarts: 1, state: JobState::Fenced, ..record };
+    jobs.cluster.state().jobs.merge(elsewhere.clone());
+    let changed = change::amend(&jobs, &elsewhere, |_| ()).expect("unchanged");
+    assert!(changed.is_newer_than(&JobRecord { revision: 20, ..elsewhere.clone() }));
+    assert_eq!(change::amend(&jobs, &elsewhere, |_| ()), None, "a rival change");
+}
+
+#[test]
+fn an_exit_names_the_first_mistakes() {
+    let (_, mut record) = running(Policy::Always);
+    assert!(runs::describe_exit(&record, 0, true).contains("must stay in the foreground"));
+    for (path, is_named) in [("/home/ann/app.pl", true), ("/vol/home/app.pl", false)] {
+        record.command = format!("sh -c 'perl {path}'");
+        assert_eq!(runs::describe_exit(&record, 2, false).contains("home directory"), is_named);
+    }
+}
+
+#[test]
+fn modes_and_rollbacks_need_every_node_upgraded() {
+    let cluster = crate::daemon::tests::daemon().cluster.clone();
+    for (version, is_allowed) in [("9", false), ("10", true)] {
+        cluster.state().versions.insert(1, version.into());
+        assert_eq!(require_upgraded(&cluster, "").is_ok(), is_allowed);
     }
 }
