@@ -1,5 +1,6 @@
 //! The cluster configuration, `/etc/holon/nodes.toml`: the list of nodes and their settings.
 
+mod addresses;
 mod balance;
 mod change;
 mod check;
@@ -17,6 +18,7 @@ mod text;
 mod wait;
 
 use crate::wireguard::{Network, PublicKey};
+pub(crate) use addresses::JobInterface;
 use balance::BalanceConfig;
 pub use check::check;
 pub(crate) use check::{note_read, note_told};
@@ -30,7 +32,7 @@ pub(crate) use shared::{differences, Members, Shared};
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 pub(crate) use wait::await_file;
 
@@ -75,6 +77,10 @@ pub(crate) struct Config {
     pub(crate) place: Vec<String>,
     /// The ranges from which any user may take addresses for jobs.
     pub(crate) job_addresses: Vec<ipnet::IpNet>,
+    /// The kind of interface that carries a job's addresses.
+    pub(crate) job_interface: JobInterface,
+    /// The program that brings a service's addresses to this node.
+    pub(crate) address_hook: Option<PathBuf>,
     /// Which jobs are balanced.
     pub(crate) balance: BalanceConfig,
     /// Remote memory.

@@ -23,6 +23,8 @@ impl Change {
             network,
             place,
             job_addresses,
+            job_interface,
+            address_hook,
             balance,
             memory,
             metrics,
@@ -48,6 +50,12 @@ impl Change {
         }
         if *job_addresses != new.job_addresses {
             change.restart.push("job_addresses".into());
+        }
+        if *job_interface != new.job_interface {
+            change.restart.push("job_interface".into());
+        }
+        if *address_hook != new.address_hook {
+            change.restart.push("address_hook".into());
         }
         if *balance != new.balance {
             change.restart.push("[balance]".into());

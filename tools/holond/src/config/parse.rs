@@ -6,7 +6,7 @@ use super::hosting::Hosting;
 use super::list::NodeList;
 use super::memory::MemoryConfig;
 use super::table::{Lined, Source, Table};
-use super::{lint, metrics, text, Config, Encryption, NodeConfig};
+use super::{addresses, lint, metrics, text, Config, Encryption, NodeConfig};
 use super::{MODULE_PORT, PORT, PRIVILEGED_END, TIMESCALE_MAX};
 use super::{SHUTDOWN_DRAIN_MAX_S, SHUTDOWN_DRAIN_S};
 use crate::wireguard::{Network, PublicKey};
@@ -43,6 +43,8 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
     let mtu = mtu(&mut source, &mut holon);
     let place = place(&mut source, &mut holon);
     let job_addresses = job_addresses(&mut source, &mut holon);
+    let job_interface = addresses::interface(&mut source, &mut holon);
+    let address_hook = addresses::hook(&mut source, &mut holon);
     let network = network(&mut source, &mut holon);
     let joined = holon.value::<bool>(&mut source, "joined", "true or false").filter(|it| it.value);
     // Only validate these here. They are read again at each drain or shutdown.
@@ -83,6 +85,8 @@ pub(super) fn parse(text: &str, hostname: &str) -> Result<Config, Faults> {
             mistakes,
             place,
             job_addresses,
+            job_interface,
+            address_hook,
             balance,
             memory,
             metrics,

@@ -55,7 +55,8 @@ impl Instance {
 }
 
 /// The name of an instance's scope.
-fn scope(instance: Instance) -> String {
+/// The name of an instance's unit in systemd.
+pub(crate) fn scope(instance: Instance) -> String {
     format!("holon-job-{instance}.scope")
 }
 

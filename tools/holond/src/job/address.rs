@@ -1,23 +1,37 @@
 //! The IP addresses of a job that has its own: who may have which, and the interface that carries
 //! them on each node.
 //!
-//! Each node's interface has its own MAC address. With a common one, the idle interface would take
-//! the frames of clients on the same node, and would move the address in the switches' tables.
+//! The interface has a different MAC address on each node. With a common one, the idle interface
+//! would take the frames of clients on the same node, and would move the address in the switches'
+//! tables.
+
+mod hook;
+mod local;
+mod watch;
 
 use super::Jobs;
 use crate::cluster::record::{JobRecord, JobState};
+use crate::config::JobInterface;
+use crate::node::Node;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::request::RunSpec;
 use holon_api::{ApiError, Code};
 use ipnet::IpNet;
+use nix::net::if_::InterfaceFlags;
 use nix::sched::{setns, CloneFlags};
 use std::fs::{self, File};
 use std::net::IpAddr;
 use std::process::Command;
+use std::time::{Duration, Instant};
+pub(crate) use watch::watch;
 
 /// The name of the interface in the job.
 const INTERFACE: &str = "job0";
 const ADDRESSES_MAX: usize = 8;
+/// The ipvlan interfaces of one parent cannot share an address, and that of a job's previous stay on
+/// this node lasts until the module has relayed its packets, for up to 15 s.
+const RELEASE_TIME: Duration = Duration::from_secs(20);
+const RELEASE_POLL_TIME: Duration = Duration::from_millis(100);
 
 /// Checks that a user may start a job with the addresses that it asks for.
 pub(super) fn check(jobs: &Jobs, spec: &RunSpec, uid: u32) -> Result<(), ApiError> {
@@ -98,19 +112,37 @@ fn parent<'a>(own: &'a [(String, IpNet)], addresses: &[IpNet]) -> Result<&'a str
     Ok(name)
 }
 
+/// The flags of an interface in this thread's network namespace, if it exists.
+fn flags_of(name: &str) -> Result<Option<InterfaceFlags>> {
+    let mut all = nix::ifaddrs::getifaddrs().context("cannot list the interfaces")?;
+    Ok(all.find(|it| it.interface_name == name).map(|it| it.flags))
+}
+
+fn check_carrier(name: &str) -> Result<()> {
+    let flags = flags_of(name)?.unwrap_or(InterfaceFlags::empty());
+    ensure!(flags.contains(InterfaceFlags::IFF_UP), "{name} is down; run `ip link set {name} up`");
+    let is_running = flags.contains(InterfaceFlags::IFF_RUNNING);
+    ensure!(is_running, "{name} has no carrier; see `ip link show {name}`");
+    Ok(())
+}
+
 fn ip(args: &[&str]) -> Result<String> {
-    let line = || format!("`ip {}`", args.join(" "));
-    let output = Command::new("ip").args(args).env("LC_ALL", "C").output();
-    let output = output.with_context(|| format!("cannot run {}; install iproute2", line()))?;
+    run("ip", args)
+}
+
+fn run(program: &str, args: &[&str]) -> Result<String> {
+    let line = || format!("`{program} {}`", args.join(" "));
+    let output = Command::new(program).args(args).env("LC_ALL", "C").output();
+    let output = output.with_context(|| format!("cannot run {}", line()))?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{} failed: {}", line(), said.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Fails if this node cannot give a job these addresses.
+/// Fails if this node cannot give a job these addresses, or their link does not work.
 pub(crate) fn check_reachable(addresses: &[IpNet]) -> Result<()> {
     if !addresses.is_empty() {
-        parent(&interfaces()?, addresses)?;
+        check_carrier(parent(&interfaces()?, addresses)?)?;
     }
     Ok(())
 }
@@ -138,23 +170,42 @@ fn gateways(parent: &str, addresses: &[IpNet]) -> Result<Vec<IpAddr>> {
 
 /// Gives the network namespace of a job's init its interface. The job must be registered with the
 /// module, which keeps the interface silent on all nodes but one.
-pub(super) fn connect(init_pid: i32, addresses: &[IpNet]) -> Result<()> {
+pub(super) fn connect(node: &Node, init_pid: i32, addresses: &[IpNet]) -> Result<()> {
     let own = interfaces()?;
     let parent = parent(&own, addresses)?;
     let (gateways, pid) = (gateways(parent, addresses)?, init_pid.to_string());
-    let macvlan = ["type", "macvlan", "mode", "bridge"];
-    ip(&[["link", "add", "link", parent, "name", INTERFACE, "netns", &pid].as_slice(), &macvlan]
-        .concat())?;
-    let namespace = File::open(format!("/proc/{pid}/ns/net")).context("the job's init has gone")?;
-    // Only this thread, and the commands that it runs, enter the namespace.
-    let inside = || {
-        setns(&namespace, CloneFlags::CLONE_NEWNET).context("cannot enter the job's network")?;
-        configure(addresses, &gateways)
+    let (kind, mode, patience) = match node.config.job_interface {
+        JobInterface::Macvlan => ("macvlan", "bridge", Duration::ZERO),
+        JobInterface::Ipvlan => ("ipvlan", "l2", node.time(RELEASE_TIME)),
     };
-    std::thread::scope(|scope| scope.spawn(inside).join()).ok().context("a thread has panicked")?
+    let add = ["link", "add", "link", parent, "name", INTERFACE, "netns", &pid];
+    ip(&[add.as_slice(), &["type", kind, "mode", mode]].concat())?;
+    inside(init_pid, || configure(addresses, &gateways, Instant::now() + patience))
 }
 
-fn configure(addresses: &[IpNet], gateways: &[IpAddr]) -> Result<()> {
+/// Calls `act` in the network namespace of a job's init.
+fn inside<T: Send>(init_pid: i32, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    let path = format!("/proc/{init_pid}/ns/net");
+    let namespace = File::open(path).context("the job's init has gone")?;
+    // Only this thread, and the commands that it runs, enter the namespace.
+    let enter = || {
+        setns(&namespace, CloneFlags::CLONE_NEWNET).context("cannot enter the job's network")?;
+        act()
+    };
+    std::thread::scope(|scope| scope.spawn(enter).join()).ok().context("a thread has panicked")?
+}
+
+fn set_sysctl(name: &str, value: &str) -> Result<()> {
+    let path = format!("/proc/sys/net/{name}");
+    match fs::write(&path, value) {
+        // The kernel may lack IPv6 or Multipath TCP.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        other => other.with_context(|| format!("cannot write {path}")),
+    }
+}
+
+/// Sets up the job's interface. An address that is refused is tried again until `limit`.
+fn configure(addresses: &[IpNet], gateways: &[IpAddr], limit: Instant) -> Result<()> {
     // The interface announces itself when it comes up. It takes no address from its MAC address or
     // from a router, because those would not move. Nor would Multipath TCP, which Go programs use
     // if it is available.
@@ -165,17 +216,15 @@ fn configure(addresses: &[IpNet], gateways: &[IpAddr]) -> Result<()> {
         (format!("ipv6/conf/{INTERFACE}/addr_gen_mode"), "1"),
         ("mptcp/enabled".into(), "0"),
     ];
-    for (name, value) in settings {
-        let path = format!("/proc/sys/net/{name}");
-        match fs::write(&path, value) {
-            // The kernel may lack IPv6 or Multipath TCP.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            other => other.with_context(|| format!("cannot write {path}"))?,
-        }
-    }
+    settings.iter().try_for_each(|(name, value)| set_sysctl(name, value))?;
     for address in addresses {
         let flag = if address.addr().is_ipv6() { ["nodad"].as_slice() } else { &["brd", "+"] };
-        ip(&[&["address", "add", &address.to_string(), "dev", INTERFACE], flag].concat())?;
+        let text = address.to_string();
+        let add = [&["address", "add", &text, "dev", INTERFACE], flag].concat();
+        while let Err(error) = ip(&add) {
+            ensure!(Instant::now() < limit, error);
+            std::thread::sleep(RELEASE_POLL_TIME);
+        }
     }
     ip(&["link", "set", "lo", "up"])?;
     ip(&["link", "set", INTERFACE, "up"])?;
@@ -188,7 +237,7 @@ fn configure(addresses: &[IpNet], gateways: &[IpAddr]) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn nets(all: &[&str]) -> Vec<IpNet> {
+    pub(super) fn nets(all: &[&str]) -> Vec<IpNet> {
         all.iter().map(|it| it.parse().expect("a network")).collect()
     }
 
@@ -198,6 +247,12 @@ mod tests {
         assert!(is_allowed(&ranges, ip("192.0.2.200"), 1000));
         assert!(!is_allowed(&ranges, ip("192.0.2.1"), 1000));
         assert!(is_allowed(&[], ip("192.0.2.1"), 0));
+    }
+
+    #[test]
+    fn an_interface_that_is_not_up_is_named_with_a_remedy() {
+        let error = check_carrier("no-such-link").expect_err("missing").to_string();
+        assert!(error.contains("`ip link set no-such-link up`"), "{error}");
     }
 
     #[test]

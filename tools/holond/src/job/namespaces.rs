@@ -174,7 +174,7 @@ fn create(
     let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
     let init = inits::make(&config, account.uid, jobs.node.time(ACTION_TIME), news)?;
     let connect = |()| match config.has_network {
-        true => address::connect(init.pid, &record.addresses),
+        true => address::connect(&jobs.node, init.pid, &record.addresses),
         false if config.sandboxed.is_some() => sandbox::start_loopback(init.pid),
         false => Ok(()),
     };
