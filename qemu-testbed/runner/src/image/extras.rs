@@ -108,6 +108,22 @@ pub(crate) fn bytecode(package: &str, directory: &str, modules: &str) -> Result<
     Ok(path)
 }
 
+/// The file `/mnt/result` of a shell script that is too slow for a guest. It runs once, on the
+/// host, in a guest root that has the files of the packages in `/mnt`.
+pub(crate) fn result_of(packages: &str, script: &str) -> Result<PathBuf> {
+    let (root, bundle) = (root::ensure()?, bundle(packages)?);
+    let path = bundle.with_extension(format!("{}.result", Key::default().add(script).finish()));
+    let _lock = place::lock("extras-result")?;
+    if !path.exists() {
+        let part = path.with_extension("part");
+        process::output(Command::new("dpkg-deb").arg("-x").arg(&bundle).arg(&part))?;
+        run_in(&root.path, &part, script)?;
+        fs::rename(part.join("result"), &path)?;
+        fs::remove_dir_all(part)?;
+    }
+    Ok(path)
+}
+
 /// Runs a shell script on the host, in a guest root that has `directory` mounted on `/mnt`.
 fn run_in(root: &Path, directory: &Path, script: &str) -> Result<()> {
     let enter = r#"mount --bind "$1" "$0/mnt"; chroot "$0" sh -ec "$2""#;

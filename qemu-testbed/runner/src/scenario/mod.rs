@@ -49,6 +49,7 @@ mod same;
 mod saving;
 mod service;
 mod service_commands;
+mod service_faults;
 mod service_network;
 mod siting;
 mod sockets;

@@ -12,6 +12,7 @@ use crate::image::template;
 use crate::instance::ready;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
+use crate::support::postgres::database::{self, Database, Fault};
 use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
 use crate::ui::Step;
 
@@ -48,6 +49,76 @@ pub(crate) fn without_log(cluster: &mut Cluster) -> Result<()> {
     numbers_follow(cluster, last)?;
     has_kept_counting(cluster, job)?;
     survives_power_cut(cluster, job, home)
+}
+
+pub(crate) fn prepare_service() -> Result<()> {
+    build_release().and_then(|()| database::prepare())
+}
+
+/// The old release creates PostgreSQL and its mirror, which the new one then treats as its own.
+pub(crate) fn with_service(cluster: &mut Cluster) -> Result<()> {
+    const STEPS: &[Fault] = &[
+        ("upgrade node1", |db| upgrade_under_load(db, 1)),
+        ("move the database between the releases", service_moves_both_ways),
+        ("upgrade node2", |db| upgrade_under_load(db, 2)),
+        ("upgrade node3", |db| upgrade_under_load(db, 3)),
+        ("change the /etc of the database's home", sees_current_etc),
+        ("stop and start the database", stop_and_start),
+        ("cut the database's home off", cut_home_off),
+    ];
+    install_old(cluster, NO_STATE)?;
+    has_log(cluster)?;
+    database::survives(cluster, "run --on node2", STEPS)
+}
+
+fn upgrade_under_load(db: &mut Database<'_>, node: usize) -> Result<()> {
+    db.cluster.sh(node, "clusterctl drain $(hostname) --timeout 6m")?;
+    db.cluster.sh(node, UNLOAD)?;
+    install_new(db.cluster, node, &build::last()?)?;
+    has_first_instance(db)
+}
+
+/// Only node1 has the new release. The old one would restart a stopped service.
+fn service_moves_both_ways(db: &mut Database<'_>) -> Result<()> {
+    for (from, to) in [(2, 1), (1, 2)] {
+        db.cluster.sh(from, &format!("clusterctl job move postgresql --to node{to}"))?;
+        let output = db.cluster.capture(1, "timeout 200 clusterctl service stop postgresql")?;
+        let is_refused = String::from_utf8_lossy(&output.stderr).contains("upgrade");
+        ensure!(is_refused && !output.status.success(), "`service stop` on node{to}: {output:?}");
+        has_first_instance(db)?;
+    }
+    Ok(())
+}
+
+fn has_first_instance(db: &Database<'_>) -> Result<()> {
+    db.writes()?;
+    let row = db.row()?;
+    ensure!(db.instances() == 1 && row["restarts"] == 0, "the database was restarted: {row}");
+    Ok(())
+}
+
+/// Its last move came from the old release, whose moves take a copy of `/etc` along.
+fn sees_current_etc(db: &mut Database<'_>) -> Result<()> {
+    let line = "touch /etc/added && clusterctl job exec postgresql cat /etc/added && rm /etc/added";
+    db.cluster.sh(db.nodes()?.0, line).map(drop)
+}
+
+fn stop_and_start(db: &mut Database<'_>) -> Result<()> {
+    let job = db.row()?["job"].clone();
+    db.restarts(|db| {
+        db.clusterctl("service stop postgresql")?;
+        ensure!(db.query("select 1").is_err(), "the stopped database has answered");
+        is_healthy(db.cluster)?;
+        db.clusterctl("service start postgresql").map(drop)
+    })?;
+    ensure!(db.row()?["job"] == job, "the service has lost its number {job}");
+    Ok(())
+}
+
+fn cut_home_off(db: &mut Database<'_>) -> Result<()> {
+    let (home, _) = db.nodes()?;
+    db.fails_over(|db| db.isolate(home, true))?;
+    db.isolate(home, false)
 }
 
 fn refuses_to_finish(cluster: &Cluster) -> Result<()> {

@@ -1,5 +1,10 @@
 //! PostgreSQL on a mirror of node1 and node2, and its clients on node3.
 
+mod clients;
+pub(crate) mod database;
+
+use std::thread;
+
 use anyhow::{anyhow, ensure, Context, Result};
 use serde::Deserialize;
 
@@ -9,7 +14,7 @@ use super::scripts::play_on;
 
 /// The commands of `docs/guide/postgresql.md`, without the address and the password.
 const CREATE: &str = "clusterctl volume create postgresql --mirror node1,node2 --size";
-const RUN: &str = "clusterctl run -f /usr/share/holon/services/postgresql.toml";
+const RUN: &str = "clusterctl service apply -f /usr/share/holon/services/postgresql.toml";
 
 /// The modes of `client.py`.
 #[derive(Clone, Copy, Debug)]
@@ -32,19 +37,23 @@ pub(crate) struct Seen {
 
 /// Does what the installation of the packages would do.
 pub(crate) fn install(cluster: &Cluster) -> Result<()> {
-    for node in 1..=3 {
+    let install = |node| {
         unpack_on(cluster, node, "postgresql-17")?;
         unpack_on(cluster, node, "drbd-utils")?;
         let add = "groupadd -g 543 postgres && useradd -r -u 543 -g 543 postgres && sync";
-        cluster.sh(node, &format!("id postgres || {{ {add}; }}"))?;
-    }
-    Ok(())
+        cluster.sh(node, &format!("id postgres || {{ {add}; }}")).map(drop)
+    };
+    thread::scope(|scope| {
+        let threads = [1, 2, 3].map(|node| scope.spawn(move || install(node)));
+        threads.into_iter().try_for_each(|it| it.join().ok().context("a thread has panicked")?)
+    })
 }
 
 /// Creates the volume and the service, and returns the node on which that runs.
 pub(crate) fn start(cluster: &Cluster) -> Result<usize> {
     cluster.sh(1, &format!("{CREATE} 512M"))?;
-    cluster.sh(1, &format!("{RUN} --addr 10.77.0.120/24 --env POSTGRES_PASSWORD=testbed"))?;
+    let options = "--addr 10.77.0.120/24 --env POSTGRES_PASSWORD";
+    cluster.sh(1, &format!("POSTGRES_PASSWORD=testbed {RUN} {options}"))?;
     home(cluster)
 }
 

@@ -58,6 +58,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("netproto/src/lease", &["job-fence-"]),
     ("netproto/src/link/", TRANSPORT),
     ("qemu-testbed/guest/software/", &["runtime-"]),
+    ("qemu-testbed/scenario/database/", &["service-fault-", "upgrade-service"]),
     ("qemu-testbed/scenario/runtime/", &["runtime-"]),
     ("qemu-testbed/scenario/files/twins", &["files-twins", "files-long-twins", "balance-files"]),
     ("qemu-testbed/scenario/home/", &["home-"]),
