@@ -15,7 +15,8 @@ use crate::support::scenario::{long, Scenario};
 pub(crate) const ALL: &[Scenario] = &[
     prepared(long("service-fault-full", |it| survives(it, &[FULL_DISK, LOST_INTERFACE]))),
     prepared(long("service-fault-hung", |it| survives(it, &[DEAD_DAEMON, HUNG_DISK]))),
-    prepared(long("service-fault-absent", |it| survives(it, &[LONG_ABSENCE, HUNG_STANDBY]))),
+    prepared(long("service-fault-absent", |it| survives(it, &[LONG_ABSENCE]))),
+    prepared(long("service-fault-standby", |it| survives(it, &[HUNG_STANDBY]))),
     prepared(long("service-fault-power", |it| survives(it, &[RESTORED_DISK, POWER_CUT]))),
 ];
 
@@ -86,17 +87,13 @@ fn dead_daemon(db: &mut Database<'_>) -> Result<()> {
         db.cluster.sh(home, "systemctl stop holond")?;
         is_doubted(db, home)
     })?;
-    db.blames(home)?;
     db.cluster.sh(home, "systemctl start holond").map(drop)
 }
 
 /// The packaged health check writes nothing, and keeps passing.
 fn hung_disk(db: &mut Database<'_>) -> Result<()> {
     let (home, _) = db.nodes()?;
-    with_hung_disk(db, home, |db| {
-        db.fails_over(|db| is_doubted(db, home))?;
-        db.blames(home)
-    })
+    with_hung_disk(db, home, |db| db.fails_over(|db| is_doubted(db, home)))
 }
 
 /// Every commit waits for that disk until its copy is given up.
@@ -111,22 +108,29 @@ fn with_hung_disk(
     node: usize,
     act: impl FnOnce(&mut Database<'_>) -> Result<()>,
 ) -> Result<()> {
-    // The kernel would report the tasks that wait for the disk, which fails the check of consoles.
+    // Both kernels would report the tasks that wait for it, which fails the check of the consoles.
     const WARN_TIME: &str = "kernel.hung_task_timeout_secs";
+    let set = |cluster: &Cluster, seconds: &str| {
+        let line = format!("sysctl {WARN_TIME}={seconds}");
+        (1..=2).try_for_each(|node| cluster.sh(node, &line).map(drop))
+    };
     let before = db.cluster.sh(node, &format!("sysctl -n {WARN_TIME}"))?;
-    db.cluster.sh(node, &format!("sysctl {WARN_TIME}=0 && fsfreeze -f /"))?;
+    set(db.cluster, "0")?;
+    db.cluster.sh(node, "fsfreeze -f /")?;
     // A failure leaves it frozen, so that the report shows the state under the fault.
     act(db)?;
-    db.cluster.sh(node, &format!("fsfreeze -u / && sysctl {WARN_TIME}={before}")).map(drop)
+    db.cluster.sh(node, "fsfreeze -u /")?;
+    set(db.cluster, &before)
 }
 
-/// Waits until the service is no longer shown as healthy, which must not take a failover.
+/// Waits until the service is no longer shown as healthy, which must not take a failover, and until
+/// `status` names its home.
 fn is_doubted(db: &Database<'_>, home: usize) -> Result<()> {
     let row = eventually("the database to lose its health", 3 * SOON, || {
         Ok(Some(db.row()?).filter(|it| it["service"]["health"] != "healthy"))
     })?;
     ensure!(row["home"] == format!("node{home}"), "it was healthy until it had left: {row}");
-    Ok(())
+    db.blames(home)
 }
 
 /// While its former home is cut off, the service is replaced, and the cluster forgets it.
@@ -162,7 +166,6 @@ fn long_absence(db: &mut Database<'_>) -> Result<()> {
 }
 
 /// The standby returns from a snapshot of its virtual machine's disk, and then runs the database.
-/// The replicated log is idle between the snapshot and the power cut, so it shows no rollback.
 fn restored_disk(db: &mut Database<'_>) -> Result<()> {
     let (home, standby) = db.nodes()?;
     let [disk, snapshot] =
