@@ -179,7 +179,8 @@ fn restored_disk(db: &mut Database<'_>) -> Result<()> {
     // Unlike pgbench's, these blocks are not written again during the outage, nor by a recovery.
     db.query("create table once as select generate_series(1, 10000) as n")?;
     db.query("checkpoint")?;
-    db.writes()?;
+    // These take several seconds. A snapshot from the last one would pass for a crashed disk.
+    (0..4).try_for_each(|_| db.writes())?;
     db.cluster.kill(standby)?;
     fs::rename(&snapshot, &disk)?;
     db.cluster.instance().start(standby, Boot::Cold)?;
