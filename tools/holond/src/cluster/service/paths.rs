@@ -96,7 +96,8 @@ fn check(spec: &RunSpec, nfs: Vec<PathBuf>) -> Result<(), Problem> {
     if let Some(script) = script(&spec.argv).filter(is_hidden) {
         let (path, cwd) = (cwd.join(&script), cwd.display());
         let start = script.is_relative().then(|| format!("the service starts in {cwd}, and "));
-        let why = format!("{}{} {HIDDEN}", start.unwrap_or_default(), path.display());
+        let (start, path) = (start.unwrap_or_default(), path.display());
+        let why = format!("{start}{path} {HIDDEN}; a service does not see the node's own /home");
         return Err(Problem::new(Setting::Command, why));
     }
     // The command may create the program of the check.
