@@ -51,6 +51,7 @@ mod service;
 mod service_commands;
 mod service_faults;
 mod service_network;
+mod service_updates;
 mod siting;
 mod sockets;
 mod source_killed;
