@@ -149,6 +149,7 @@ pub fn run() -> Result<()> {
         mirror::search_after_restart(&daemon.jobs, &daemon.jobs.inits.jobs());
         daemon.balance.start()?;
         daemon.services.start()?;
+        crate::job::address::watch(&daemon.jobs)?;
         owner.watch(&daemon.balance)?;
         let reader = daemon.clone();
         std::thread::Builder::new()
@@ -164,6 +165,7 @@ fn serve(daemon: &Arc<Daemon>) -> Result<()> {
     vitals::start(&daemon.cluster)?;
     daemon.members.start()?;
     volume::start(&daemon.cluster)?;
+    volume::start_probes(&daemon.jobs)?;
     crate::relocate::checkpoint::tenancy::remove_abandoned(&daemon.relocator);
     let worker = daemon.clone();
     std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;

@@ -44,6 +44,9 @@ pub(super) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
             // The record is that of a failed claim, which may have lost to an update or a stop.
             (gone.service, gone.spec) = (granted.service, granted.spec);
             (gone.account, gone.command) = (granted.account, granted.command);
+            (gone.addresses, gone.resources) = (granted.addresses, granted.resources);
+            (gone.limits, gone.login_uid) = (granted.limits, granted.login_uid);
+            gone.reset_connections = granted.reset_connections;
         }
         gone.checkpoints.learn(granted.checkpoints.last);
     }
