@@ -8,9 +8,9 @@ use super::{
     failed_return, failover, far_memory, fence, files, hand_off, held, home, impostor, install,
     job, join, kill_mid_move, lend, lend_home, limits, load_killed, memory, moves, node_killed,
     pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights, runtime,
-    same, saving, service, service_commands, service_network, siting, sockets, source_killed,
-    speed, store, stored, suite, swap, tandem_redis, terminal, threads, tree, trust, upgrade,
-    vfork_refused, via, volume, wireguard,
+    same, saving, service, service_commands, service_faults, service_network, service_updates,
+    siting, sockets, source_killed, speed, store, stored, suite, swap, tandem_redis, terminal,
+    threads, tree, trust, upgrade, vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -131,7 +131,9 @@ const ORDER: &[&[Scenario]] = &[
     fence::ALL,
     home::ALL,
     service::ALL,
+    service_faults::ALL,
     service_commands::ALL,
+    service_updates::ALL,
     &[
         long("service-network", service_network::run).packaged(),
         long("service-placement", siting::run).packaged(),
@@ -173,6 +175,7 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-hold-output", held::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
+        long("upgrade-service", upgrade::with_service).prepared_by(upgrade::prepare_service),
         long("upgrade-results", upgrade::results::run).prepared_by(upgrade::build_release),
         long("upgrade-without-log", upgrade::without_log).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),
