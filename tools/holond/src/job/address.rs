@@ -28,8 +28,8 @@ pub(crate) use watch::watch;
 /// The name of the interface in the job.
 const INTERFACE: &str = "job0";
 const ADDRESSES_MAX: usize = 8;
-/// The ipvlan interfaces of one parent cannot share an address, and that of a job's previous stay on
-/// this node lasts until the module has relayed its packets, for up to 15 s.
+/// The ipvlan interfaces of one parent cannot share an address, and that of a job's previous stay
+/// on this node lasts until the module has relayed its packets, for up to 15 s.
 const RELEASE_TIME: Duration = Duration::from_secs(20);
 const RELEASE_POLL_TIME: Duration = Duration::from_millis(100);
 
