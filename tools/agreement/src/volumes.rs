@@ -23,8 +23,31 @@ pub struct Volume {
     pub epoch: u32,
     /// The node whose copy of a mirror may lack writes.
     pub stale: Option<u32>,
-    /// Rises with each change.
+    /// Rises with each change, except of `stamps`.
     pub revision: u64,
+    /// For each copy of a mirror, a stamp that it is known to have. A copy with an earlier one was
+    /// restored from a snapshot, which DRBD cannot tell from a crash.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stamps: BTreeMap<u32, Stamp>,
+    /// Whether the owner has it for an administrator, so that no job can take it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_repair: bool,
+}
+
+/// A counter that the owner keeps raising in a block of the volume, so that it dates each copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The [`Volume::epoch`] in which it was written.
+    pub epoch: u32,
+    /// Rises within the epoch.
+    pub count: u64,
+    /// Where the block is on the device. With 0 there is none, and any content is accepted.
+    pub offset: u64,
+}
+
+impl Stamp {
+    /// Marks a copy whose writes were given up for an older copy. Only `Replace` overwrites it.
+    pub const GIVEN_UP: Self = Self { epoch: u32::MAX, count: u64::MAX, offset: 0 };
 }
 
 /// The devices of a volume.
@@ -103,7 +126,7 @@ pub struct Change {
 }
 
 /// What happens to a volume. An `epoch` or `revision` is the one that the proposer has read, and
-/// `by` is the proposer.
+/// `by` is the proposer. The variants after `Remove` need cluster version 10.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the other fields are those of `Volume`")]
 pub enum Action {
@@ -121,6 +144,16 @@ pub enum Action {
     Replace { revision: u64, old: u32, new: Replica, secret: String },
     /// Forgets the volume.
     Remove { epoch: u32 },
+    /// Records a stamp that the owner's copy has, and the other one too if `is_shared`.
+    Stamp { by: u32, epoch: u32, stamp: Stamp, is_shared: bool },
+    /// Makes the copy on `node` the only current one, even if it `is_older` than the other.
+    Accept { revision: u64, node: u32, is_older: bool },
+    /// Raises the size that each copy of a mirror needs.
+    Grow { bytes: u64 },
+    /// Makes a node the owner without a job.
+    Open { epoch: u32, node: u32, is_repair: bool },
+    /// Ends a repair.
+    Close { epoch: u32 },
 }
 
 /// Why a change had no effect.
@@ -145,6 +178,10 @@ pub enum Refusal {
     NoCopy,
     #[error("the volume has no other current copy")]
     LastCopy,
+    #[error("it is mounted for repair; end that with `clusterctl volume unmount`")]
+    InRepair,
+    #[error("a volume cannot shrink; copy its files to a smaller one instead")]
+    Smaller,
 }
 
 fn require(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
@@ -182,6 +219,8 @@ impl Volumes {
                 epoch: 1,
                 stale: None,
                 revision: 0,
+                stamps: BTreeMap::new(),
+                is_in_repair: false,
             },
             _ => return Err(Refusal::Unknown),
         };
@@ -206,6 +245,7 @@ impl Volume {
             Action::Take { epoch, node, job, run } => {
                 require(self.file_system.is_some(), Refusal::Unformatted)?;
                 require(is_granted(runs, node, job, run), Refusal::NotGranted)?;
+                require(!self.is_in_repair, Refusal::InRepair)?;
                 require(self.is_current_on(node), Refusal::NoCopy)?;
                 // A proposal that was repeated after a timeout finds its own effect.
                 let after = (epoch.checked_add(1), node, Some(job));
@@ -223,29 +263,103 @@ impl Volume {
                 require(by == self.node, Refusal::NotOwner)?;
                 require(revision == self.revision, Refusal::Changed)?;
                 self.stale = None;
+                if let Some(latest) =
+                    self.stamps.values().copied().filter(|it| *it != Stamp::GIVEN_UP).max()
+                {
+                    self.record(latest, true);
+                }
             }
             Action::Replace { revision, old, ref new, ref secret } => {
-                require(self.file_system.is_some(), Refusal::Unformatted)?;
                 require(revision == self.revision, Refusal::Changed)?;
-                let kept = self.survivor_of(old)?;
-                require(kept.node != new.node, Refusal::LastCopy)?;
-                if self.node == old {
-                    self.pass_to(kept.node, None)?;
-                }
-                self.stale = Some(new.node);
-                if let Storage::Mirror(mirror) = &mut self.storage {
-                    (mirror.replicas, mirror.secret) = ([kept, new.clone()], secret.clone());
-                }
+                self.replace(old, new, secret)?;
             }
             Action::Remove { epoch } => require(epoch == self.epoch, Refusal::Changed)?,
+            Action::Stamp { by, epoch, stamp, is_shared } => {
+                require((by, epoch) == (self.node, self.epoch), Refusal::NotOwner)?;
+                self.record(stamp, is_shared);
+                // It comes every few seconds, and must not defeat other proposals.
+                return Ok(());
+            }
+            Action::Accept { revision, node, is_older } => {
+                require(revision == self.revision, Refusal::Changed)?;
+                self.accept(node, is_older)?;
+            }
+            Action::Grow { bytes } => {
+                if let Storage::Mirror(mirror) = &mut self.storage {
+                    require(bytes >= mirror.bytes, Refusal::Smaller)?;
+                    mirror.bytes = bytes;
+                }
+            }
+            Action::Open { epoch, node, is_repair } => {
+                require(epoch == self.epoch, Refusal::Changed)?;
+                self.open(node, is_repair)?;
+            }
+            Action::Close { epoch } => {
+                require(epoch == self.epoch, Refusal::Changed)?;
+                self.is_in_repair = false;
+            }
         }
         self.revision = self.revision.wrapping_add(1);
         Ok(())
     }
 
+    fn replace(&mut self, old: u32, new: &Replica, secret: &str) -> Result<(), Refusal> {
+        require(self.file_system.is_some(), Refusal::Unformatted)?;
+        let kept = self.survivor_of(old)?;
+        require(kept.node != new.node, Refusal::LastCopy)?;
+        if self.node == old {
+            self.pass_to(kept.node, None)?;
+        }
+        self.stale = Some(new.node);
+        self.stamps.remove(&old);
+        // What is in the new copy's place must not pass for it, if its node fails before the wipe.
+        self.stamps.extend(self.stamps.get(&kept.node).map(|stamp| (new.node, *stamp)));
+        if let Storage::Mirror(mirror) = &mut self.storage {
+            (mirror.replicas, mirror.secret) = ([kept, new.clone()], secret.into());
+        }
+        Ok(())
+    }
+
+    /// A copy that has missed the first stamp gets it too, because nothing is known about its age.
+    fn record(&mut self, stamp: Stamp, is_shared: bool) {
+        let Some((own, peer)) = self.storage.sides(self.node) else { return };
+        for (node, has_it) in [(own.node, true), (peer.node, is_shared)] {
+            let known = self.stamps.entry(node).or_insert(stamp);
+            if has_it {
+                *known = stamp.max(*known);
+            }
+        }
+    }
+
+    fn accept(&mut self, node: u32, is_older: bool) -> Result<(), Refusal> {
+        require(self.file_system.is_some(), Refusal::Unformatted)?;
+        let other = self.storage.sides(node).ok_or(Refusal::NoCopy)?.1.node;
+        require(is_older || self.is_current_on(node), Refusal::NoCopy)?;
+        self.pass_to(node, None)?;
+        self.stale = Some(other);
+        if is_older {
+            let any = Stamp { epoch: self.epoch, ..Stamp::default() };
+            self.stamps = [(node, any), (other, Stamp::GIVEN_UP)].into();
+        }
+        Ok(())
+    }
+
+    fn open(&mut self, node: u32, is_repair: bool) -> Result<(), Refusal> {
+        require(self.file_system.is_some(), Refusal::Unformatted)?;
+        require(self.is_current_on(node), Refusal::NoCopy)?;
+        require(!self.is_in_repair || (is_repair && node == self.node), Refusal::InRepair)?;
+        self.pass_to(node, None)?;
+        self.is_in_repair = is_repair;
+        if is_repair {
+            // The administrator may move the stamp, or write a backup over it.
+            self.record(Stamp { epoch: self.epoch, ..Stamp::default() }, self.stale.is_none());
+        }
+        Ok(())
+    }
+
     fn pass_to(&mut self, node: u32, job: Option<u32>) -> Result<(), Refusal> {
         self.epoch = self.epoch.checked_add(1).ok_or(Refusal::Changed)?;
-        (self.node, self.job) = (node, job);
+        (self.node, self.job, self.is_in_repair) = (node, job, false);
         Ok(())
     }
 

@@ -72,6 +72,39 @@ pub enum VolumeRequest {
         /// Whether data on its device may be destroyed.
         overwrite: bool,
     },
+    /// Continues a mirror on one copy.
+    Accept {
+        /// The volume.
+        name: String,
+        /// The node with that copy.
+        node: String,
+        /// Whether the copy may lack writes.
+        older: bool,
+    },
+    /// Enlarges one.
+    Grow {
+        /// The volume.
+        name: String,
+        /// The new size of the copies that are files.
+        bytes: Option<u64>,
+    },
+    /// Reads an image of this node's copy of a mirror, as a series of [`VolumeReply::Data`].
+    Backup {
+        /// The volume.
+        name: String,
+    },
+    /// Makes one writable on this node, and keeps services away from it.
+    Mount {
+        /// The volume.
+        name: String,
+        /// The absolute path at which it is mounted, if at all.
+        directory: Option<String>,
+    },
+    /// Undoes [`Self::Mount`].
+    Unmount {
+        /// The volume.
+        name: String,
+    },
     /// Asks whether this node's copy of a mirror may continue without the other.
     FencePeer {
         /// The volume.
@@ -87,6 +120,8 @@ pub enum VolumeReply {
     List(List<VolumeRow>),
     /// The answer to [`VolumeRequest::FencePeer`].
     MayContinue(bool),
+    /// The frame's blob is the part of an image at this offset.
+    Data(u64),
 }
 
 /// One volume.
@@ -97,9 +132,9 @@ pub struct VolumeRow {
     pub name: String,
     /// `disk` or `mirror`.
     pub kind: String,
-    /// `creating`, `ok` or `degraded`.
+    /// `creating`, `ok`, `degraded`, or `repair` while `volume mount` has it.
     pub state: String,
-    /// Why it is degraded.
+    /// Why it is not `ok`.
     pub problem: Option<String>,
     /// The node that may write to it.
     pub node: String,

@@ -1,4 +1,4 @@
-//! `volume`: creates, lists and removes the volumes of services.
+//! `volume`: manages the volumes of services.
 
 use crate::args::volume::VolumeCommand;
 use crate::args::Args;
@@ -7,7 +7,11 @@ use crate::table::{left, loose, render, right, Column};
 use crate::{client, output};
 use holon_api::request::{Reply, Request};
 use holon_api::volume::{VolumeReply, VolumeRequest, VolumeRow, VolumeSpec};
-use holon_api::ApiError;
+use holon_api::{ApiError, Code};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 const COLUMNS: &[Column<VolumeRow>] = &[
     left("NAME", |row| row.name.clone()),
@@ -37,6 +41,22 @@ pub(crate) fn run(args: &Args, command: &VolumeCommand) -> Result<(), ApiError> 
             new: new.clone(),
             overwrite: *overwrite,
         },
+        VolumeCommand::Accept { name, node, older } => {
+            VolumeRequest::Accept { name: name.clone(), node: node.clone(), older: *older }
+        }
+        VolumeCommand::Grow { name, size } => {
+            VolumeRequest::Grow { name: name.clone(), bytes: *size }
+        }
+        VolumeCommand::Backup { name, file } => return backup(args, name, file),
+        VolumeCommand::Mount { name, directory, .. } => {
+            let directory = directory.as_deref().map(std::path::absolute).transpose();
+            let directory = directory.map_err(|why| {
+                ApiError::new(Code::Failure, format!("cannot mount volume {name}"), why)
+            })?;
+            let directory = directory.map(|it| it.display().to_string());
+            VolumeRequest::Mount { name: name.clone(), directory }
+        }
+        VolumeCommand::Unmount { name } => VolumeRequest::Unmount { name: name.clone() },
     };
     match client::ask_with_progress(args, &Request::Volume(request))? {
         Reply::Volume(VolumeReply::List(list)) => output::list(args, &list, |rows, room| {
@@ -45,4 +65,33 @@ pub(crate) fn run(args: &Args, command: &VolumeCommand) -> Result<(), ApiError> 
         }),
         other => done(args, other),
     }
+}
+
+/// Saves an image as a sparse file, which gets its name only when it is complete and durable.
+fn backup(args: &Args, name: &str, path: &Path) -> Result<(), ApiError> {
+    let failed = |why: io::Error| {
+        ApiError::new(Code::Failure, format!("cannot write {}", path.display()), why)
+    };
+    if path.symlink_metadata().is_ok() {
+        return Err(failed(io::Error::other("it exists")).fix("choose another name"));
+    }
+    let directory = path.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+    let image = tempfile::NamedTempFile::with_prefix_in(".holon-backup-", directory);
+    let (image, connection) = (image.map_err(failed)?, client::connect(args)?);
+    client::send(&connection, &Request::Volume(VolumeRequest::Backup { name: name.into() }), &[])?;
+    let last = loop {
+        match client::receive(&connection)? {
+            (Reply::Volume(VolumeReply::Data(offset)), bytes) => {
+                image.as_file().write_all_at(&bytes, offset).map_err(failed)?;
+            }
+            (Reply::Progress { line }, _) => output::note(&line),
+            (other, _) => break other,
+        }
+    };
+    if matches!(last, Reply::Done { .. }) {
+        image.as_file().sync_all().map_err(failed)?;
+        image.persist_noclobber(path).map_err(|it| failed(it.error))?;
+        File::open(directory).and_then(|it| it.sync_all()).map_err(failed)?;
+    }
+    done(args, last)
 }

@@ -116,6 +116,69 @@ pub(crate) fn disk_error(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
+/// A mirror grows and is backed up under its service, and is repaired without it. Its files are
+/// restored from an earlier state: first only the owner's, then both.
+pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
+    const BACKUP: &str = "/var/tmp/data.backup";
+    const OLD: &str = "/var/tmp/data.old";
+    (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
+    cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 16M")?;
+    let job = start(cluster)?;
+    refused(cluster, 3, "clusterctl volume grow data --size 8M", "cannot shrink")?;
+    cluster.sh(3, "clusterctl volume grow data --size 40M")?;
+    cluster.sh(1, "clusterctl job exec writer -- fallocate -l 20M /vol/data/large")?;
+
+    let (backup, lines) =
+        (format!("clusterctl volume backup data {BACKUP}"), synced(cluster, 1, job)?);
+    refused(cluster, 1, &backup, "run this on node2")?;
+    cluster.sh(2, &format!("{backup} && e2fsck -p -E journal_only {BACKUP}; [ -s {BACKUP} ]"))?;
+    let ledger = cluster.sh(2, &format!("debugfs -R 'cat ledger' {BACKUP}"))?;
+    ensure!(ledger.starts_with(&lines), "the backup has {ledger:?} instead of {lines:?}");
+    is_whole(cluster)?;
+
+    let mount = "clusterctl volume mount data /mnt";
+    refused(cluster, 1, mount, "service stop")?;
+    cluster.sh(1, "clusterctl service stop writer")?;
+    (1..=2).try_for_each(|node| cluster.sh(node, &format!("cp {IMAGE} {OLD}")).map(drop))?;
+    cluster.sh(1, &format!("{mount} && echo repaired >/mnt/note"))?;
+    refused(cluster, 2, mount, "volume unmount data")?;
+    cluster.sh(3, "clusterctl volume unmount data")?;
+
+    // Without its file, the daemon cannot start the copy again too early.
+    let restore = |node| {
+        let down = "drbdsetup down $(basename /run/holon/volumes/*.res .res)";
+        let swap = format!("cp {OLD} {OLD}.2 && rm {IMAGE} && {down} && mv {OLD}.2 {IMAGE}");
+        cluster.sh(node, &swap)
+    };
+    restore(1)?;
+    succeeds(cluster, 1, "journalctl -u holond | grep 'restored from an older state; refilling'")?;
+    is_whole(cluster)?;
+    let check = "e2fsck -fn $device >&2 && debugfs -R 'cat note' $device";
+    let read = format!("device=$(clusterctl volume mount data --device) && {check}");
+    let read = format!("{read} && clusterctl volume unmount data >&2");
+    ensure!(cluster.sh(1, &read)? == "repaired", "the restored copy was not refilled");
+
+    cluster.sh(
+        2,
+        &format!("rm {IMAGE} && drbdsetup down $(basename /run/holon/volumes/*.res .res)"),
+    )?;
+    restore(1)?;
+    cluster.sh(2, &format!("mv {OLD} {IMAGE}"))?;
+    succeeds(cluster, 3, "clusterctl volume list | grep 'on node1 was restored'")?;
+    refused(cluster, 1, mount, "restored")?;
+    refused(cluster, 3, "clusterctl volume accept data node1", "--older")?;
+    cluster.sh(3, "clusterctl volume accept data node1 --older")?;
+    refused(cluster, 3, "clusterctl status", "volume replace data node2 node2 --overwrite")?;
+    cluster.sh(3, "clusterctl volume replace data node2 node2 --overwrite")?;
+    is_whole(cluster)?;
+    cluster.sh(1, "clusterctl service start writer")?;
+    finish(cluster, job)?;
+    (1..=2).try_for_each(|node| {
+        has_lines(cluster, node, IMAGE, &lines)?;
+        cluster.sh(node, &format!("rm -f {IMAGE} {OLD} {BACKUP}")).map(drop)
+    })
+}
+
 /// One byte amid a device is data, and a creation that fails leaves nothing behind.
 fn create_after_refusals(cluster: &Cluster, device: &str) -> Result<()> {
     let create = format!("clusterctl volume create data --mirror node1,node2:{device}");

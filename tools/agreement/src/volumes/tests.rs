@@ -85,3 +85,64 @@ fn only_older_keys_of_the_same_volume_are_preempted() {
     assert_eq!(next_step(own, &[old, own, new]), Step::GiveUp(new));
     assert_eq!(next_step(own, &[foreign]), Step::GiveUp(foreign));
 }
+
+fn stamp(count: u64, is_shared: bool) -> Action {
+    Action::Stamp { by: 0, epoch: 1, stamp: Stamp { epoch: 1, count, offset: 4096 }, is_shared }
+}
+
+fn counts(volumes: &Volumes) -> Vec<(u32, u64)> {
+    volumes.get("v").expect("exists").stamps.iter().map(|(node, it)| (*node, it.count)).collect()
+}
+
+#[test]
+fn a_copy_must_have_each_stamp_that_has_reached_it() {
+    let mut volumes = mirror();
+    let new = Replica { node: 2, path: None };
+    for (action, expected) in [
+        (stamp(3, false), [(0, 3), (1, 3)]),
+        (stamp(5, true), [(0, 5), (1, 5)]),
+        (stamp(4, true), [(0, 5), (1, 5)]),
+        (EXCLUDE, [(0, 5), (1, 5)]),
+        (stamp(8, false), [(0, 8), (1, 5)]),
+        (Action::Include { by: 0, revision: 3 }, [(0, 8), (1, 8)]),
+        (Action::Replace { revision: 4, old: 0, new, secret: "b".into() }, [(1, 8), (2, 8)]),
+    ] {
+        assert_eq!(apply(&mut volumes, action.clone()), Ok(()), "{action:?}");
+        assert_eq!(counts(&volumes), expected, "{action:?}");
+    }
+    assert_eq!(apply(&mut volumes, stamp(9, true)), Err(Refusal::NotOwner));
+}
+
+#[test]
+fn an_older_copy_is_accepted_only_as_such_and_the_newer_one_is_kept() {
+    let (mut volumes, accept) =
+        (mirror(), |is_older| Action::Accept { revision: 3, node: 1, is_older });
+    apply(&mut volumes, EXCLUDE).expect("excluded");
+    assert_eq!(apply(&mut volumes, accept(false)), Err(Refusal::NoCopy));
+    assert_eq!(apply(&mut volumes, accept(true)), Ok(()));
+    let stamp = Stamp { epoch: 2, count: 1, offset: 4096 };
+    apply(&mut volumes, Action::Stamp { by: 1, epoch: 2, stamp, is_shared: true }).expect("owner");
+    let volume = volumes.get("v").expect("exists");
+    assert_eq!((volume.node, volume.stale), (1, Some(0)));
+    assert_eq!(volume.stamps, [(0, Stamp::GIVEN_UP), (1, stamp)].into());
+}
+
+#[test]
+fn no_job_and_no_other_node_takes_a_volume_that_is_in_repair() {
+    let (mut volumes, take) = (mirror(), Action::Take { epoch: 2, node: 1, job: 7, run: 1 });
+    let open = |epoch, node| Action::Open { epoch, node, is_repair: true };
+    assert_eq!(apply(&mut volumes, open(1, 0)), Ok(()));
+    assert_eq!(apply(&mut volumes, take.clone()), Err(Refusal::InRepair));
+    assert_eq!(apply(&mut volumes, open(2, 1)), Err(Refusal::InRepair));
+    assert_eq!(apply(&mut volumes, Action::Close { epoch: 1 }), Err(Refusal::Changed));
+    assert_eq!(apply(&mut volumes, Action::Close { epoch: 2 }), Ok(()));
+    assert_eq!(apply(&mut volumes, take), Ok(()));
+    assert_eq!(apply(&mut volumes, open(2, 0)), Err(Refusal::Changed));
+}
+
+#[test]
+fn a_mirror_does_not_shrink() {
+    let mut volumes = mirror();
+    let results = [9, 9, 8].map(|bytes| apply(&mut volumes, Action::Grow { bytes }));
+    assert_eq!(results, [Ok(()), Ok(()), Err(Refusal::Smaller)]);
+}

@@ -3,6 +3,7 @@
 use super::values::memory_bytes;
 use clap::{ArgGroup, Args, Subcommand};
 use holon_api::volume::{name, Location, FORMATS};
+use std::path::PathBuf;
 
 /// The subcommands of `volume`.
 #[derive(Debug, Subcommand)]
@@ -28,6 +29,47 @@ pub enum VolumeCommand {
         /// Destroy any data on the new device
         #[arg(long)]
         overwrite: bool,
+    },
+    /// Continue a mirror on one copy, because the other one is lost (root only)
+    Accept {
+        /// The volume
+        name: String,
+        /// The node with the remaining copy
+        node: String,
+        /// Accept it although it is known to lack writes
+        #[arg(long)]
+        older: bool,
+    },
+    /// Enlarge a volume, even while it is in use (root only)
+    Grow {
+        /// The volume
+        name: String,
+        /// The new size of a mirror's files, such as 20G; devices are used to their end
+        #[arg(long, value_parser = memory_bytes)]
+        size: Option<u64>,
+    },
+    /// Save an image of a mirror at one instant, on the node with its standby copy (root only)
+    Backup {
+        /// The volume
+        name: String,
+        /// The new file
+        file: PathBuf,
+    },
+    /// Mount the volume of a stopped service on this node, for repair (root only)
+    Mount {
+        /// The volume
+        name: String,
+        /// The mount point
+        #[arg(required_unless_present = "device")]
+        directory: Option<PathBuf>,
+        /// Only make its device writable and print the path, as for fsck
+        #[arg(long, conflicts_with = "directory")]
+        device: bool,
+    },
+    /// End a repair, so that a service can use the volume again (root only)
+    Unmount {
+        /// The volume
+        name: String,
     },
 }
 

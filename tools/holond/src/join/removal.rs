@@ -25,10 +25,10 @@ impl Members {
                 .fix("run this on another node; on the last one, run `holond reset`"));
         }
         agreement::sync(&self.cluster)?;
-        if let Some(name) = volume::on_node(&self.cluster, slot).first() {
-            return Err(refused(format!("it has a copy of the volume {name}"))
-                .fix("see `clusterctl volume replace` and `clusterctl volume remove`"));
-        }
+        volume::check_departure(&self.cluster, slot).map_err(|why| {
+            refused(format!("{why:#}"))
+                .fix("see `clusterctl volume replace` and `clusterctl volume remove`")
+        })?;
         let is_up = self.cluster.is_up(slot);
         if let Some(job) = self.running_job(|it| is_up && it.disk_node == Some(slot)) {
             return Err(refused(format!("job {job} depends on its disk"))
@@ -56,6 +56,7 @@ impl Members {
             self.await_absence(slot)?;
         }
         self.check_removal(slot)?;
+        volume::give_up_copies(cluster, slot).map_err(failed)?;
         progress(format!("taking away the vote of {name}"));
         self.change(|nodes| {
             // Two nodes that remove each other must not leave an empty cluster.

@@ -3,7 +3,8 @@
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{agreement, Cluster};
 use crate::host::turns::Turns;
-use anyhow::{bail, ensure, Result};
+use crate::rpc::ACTION_TIME;
+use anyhow::{bail, ensure, Context, Result};
 use holon_agreement::volumes::{self, Action, Change, Storage, Volume};
 use holon_agreement::{Entry, Outcome};
 use holon_api::rows::EventRow;
@@ -24,6 +25,26 @@ pub(super) struct Named {
     pub(super) volume: Volume,
 }
 
+/// The cluster version that has the log entries for stamps, growth and repair.
+const CARE_VERSION: u32 = 10;
+
+/// Fails unless every node can apply those entries. A stamp in the log shows that they all could.
+pub(super) fn require_upgrade(cluster: &Cluster) -> Result<()> {
+    if agreement::read(cluster, |it| it.volumes.all().any(|(_, it)| !it.stamps.is_empty())) {
+        return Ok(());
+    }
+    let (config, versions) = (&cluster.node.config, cluster.state().versions.clone());
+    for slot in config.nodes.iter().map(|it| it.slot).filter(|slot| *slot != config.own) {
+        let version = versions.get(&slot).and_then(|it| it.parse::<u32>().ok());
+        ensure!(
+            version >= Some(CARE_VERSION),
+            "{} is not known to run this release; start it, or upgrade it",
+            config.name(slot)
+        );
+    }
+    Ok(())
+}
+
 pub(super) fn all(cluster: &Cluster) -> Vec<Named> {
     agreement::read(cluster, |agreed| {
         let valid = agreed.volumes.all().filter(|(name, _)| holon_api::volume::name(name).is_ok());
@@ -32,7 +53,9 @@ pub(super) fn all(cluster: &Cluster) -> Vec<Named> {
 }
 
 pub(super) fn find(cluster: &Cluster, name: &str) -> Result<Named, ApiError> {
-    all(cluster).into_iter().find(|it| it.name == name).ok_or_else(|| {
+    let volume = agreement::read(cluster, |it| it.volumes.get(name).cloned());
+    let volume = volume.filter(|_| holon_api::volume::name(name).is_ok());
+    volume.map(|volume| Named { name: name.into(), volume }).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("cannot use volume {name}"), "it does not exist")
             .fix("see `clusterctl volume list`, or create it with `clusterctl volume create`")
     })
@@ -61,6 +84,9 @@ impl Named {
 
     /// Marks the copy on `node` as stale.
     pub(super) fn exclude(&self, cluster: &Cluster, node: u32) -> Result<()> {
+        if self.volume.stale.is_none() && node != cluster.node.own() {
+            super::stamp::record_last_shared(cluster, self)?;
+        }
         self.propose(cluster, Action::Exclude { by: cluster.node.own(), node })?;
         if self.volume.stale.is_none() {
             self.note(cluster, EventKind::VolumeDegraded, node);
@@ -75,10 +101,33 @@ impl Named {
         cluster.node.note(event);
     }
 
+    /// The command that makes the copy on `node` the only current one, for use in a message.
+    pub(super) fn accept_command(&self, cluster: &Cluster, node: u32, is_older: bool) -> String {
+        let (node, flag) = (cluster.node.config.name(node), if is_older { " --older" } else { "" });
+        format!("`clusterctl volume accept {} {node}{flag}`", self.name)
+    }
+
+    /// Explains why no service can have the volume during a repair.
+    pub(super) fn in_repair(&self, cluster: &Cluster) -> String {
+        let (node, name) = (cluster.node.config.name(self.volume.node), &self.name);
+        format!("it is mounted on {node}; end that with `clusterctl volume unmount {name}`")
+    }
+
     /// The lock that serializes this node's work on the volume's devices.
     pub(super) fn turn(&self) -> Arc<Mutex<()>> {
         static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
         TURNS.of(self.volume.id)
+    }
+
+    /// Calls `act` during the volume's turn, with every change that was committed before that.
+    pub(super) fn during_turn<T>(
+        cluster: &Cluster,
+        name: &str,
+        act: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let turn = latest(cluster, name)?.turn();
+        let _turn = turn.try_lock_for(cluster.node.time(ACTION_TIME)).context("it is busy")?;
+        act(&mut latest(cluster, name)?)
     }
 
     /// The device that has the file system.
@@ -121,6 +170,12 @@ impl Named {
         let alive =
             state.jobs.all().filter(|it| !it.state.is_over() || it.state == JobState::Fenced);
         alive.filter(|it| it.volumes().contains(&self.name)).map(|it| it.job).collect()
+    }
+
+    /// A service that has the volume, and has not been stopped.
+    pub(super) fn active_user(&self, cluster: &Cluster) -> Option<u32> {
+        let is_idle = |it: JobRecord| it.is_stopped() && it.state == JobState::Fenced;
+        self.users(cluster).into_iter().find(|job| !cluster.job(*job).is_some_and(is_idle))
     }
 
     pub(super) fn permits(&self, record: &JobRecord) -> bool {

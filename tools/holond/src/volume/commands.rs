@@ -3,11 +3,13 @@
 use super::catalog::{self, Named};
 use super::drbd::Data;
 use super::requests::{
-    FindDisk, FormatMirror, FreeDevices, GetMirrors, InitializeReplica, InspectReplica,
-    ReleaseVolume, ScanDevice, TestReservation,
+    AcceptReplica, EndRepair, ExtendReplica, FindDisk, FormatMirror, FreeDevices, GetMirrors,
+    GrowFileSystem, InitializeReplica, InspectReplica, MeasureReplica, ReleaseVolume, ScanDevice,
+    TestReservation,
 };
 use super::reservation::Disk;
-use super::{create, device, handler, list};
+use super::{backup, create, device, handler, list, owner, repair};
+use crate::cluster::record::JobState;
 use crate::cluster::{agreement, Cluster};
 use crate::host::caller::{permission, Caller};
 use crate::host::users;
@@ -47,6 +49,17 @@ pub(crate) fn serve(
         VolumeRequest::Replace { name, old, new, overwrite } => {
             ("replace a copy of", name, command.replace(name, old, new, *overwrite).map(done))
         }
+        VolumeRequest::Accept { name, node, older } => {
+            ("accept a copy of", name, command.accept(name, node, *older).map(done))
+        }
+        VolumeRequest::Grow { name, bytes } => ("grow", name, command.grow(name, *bytes).map(done)),
+        VolumeRequest::Backup { name } => {
+            ("back up", name, backup::send(cluster, connection, name).map(done))
+        }
+        VolumeRequest::Mount { name, directory } => {
+            ("mount", name, repair::begin(cluster, name, directory.as_deref()).map(done))
+        }
+        VolumeRequest::Unmount { name } => ("unmount", name, command.unmount(name).map(done)),
         VolumeRequest::FencePeer { name } => {
             let answer = handler::may_continue(cluster, name);
             ("resume", name, answer.map(|it| Reply::Volume(VolumeReply::MayContinue(it))))
@@ -63,6 +76,10 @@ fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(bytes)
+}
+
+pub(super) fn new_secret() -> Result<String> {
+    Ok(hex::encode(random::<24>()?))
 }
 
 /// Fails if two copies are on one node, or on one disk that both nodes can reach.
@@ -109,6 +126,10 @@ impl Command<'_> {
 
     fn name(&self, slot: u32) -> String {
         self.cluster.node.config.name(slot)
+    }
+
+    fn is_alive(&self, slot: u32) -> bool {
+        slot == self.cluster.node.own() || owner::is_alive(self.cluster, slot)
     }
 
     fn call<R: Request>(&self, slot: u32, request: &R, time: Duration) -> Result<R::Reply> {
@@ -211,7 +232,7 @@ impl Command<'_> {
             !all.any(|it| matches!(it, Storage::Mirror(it) if it.number == *number))
         };
         let number = { NUMBERS }.find(is_free).context("a cluster can have at most 64 mirrors")?;
-        Ok(Mirror { number, secret: hex::encode(random::<24>()?), bytes, replicas: [a, b] })
+        Ok(Mirror { number, secret: new_secret()?, bytes, replicas: [a, b] })
     }
 
     fn initialize(&self, named: &Named, node: u32) -> Result<()> {
@@ -263,9 +284,9 @@ impl Command<'_> {
         device::file_system(path)
     }
 
-    /// Waits until the owner has unmounted the volume, unless that node is down.
+    /// Waits until the owner has unmounted the volume, unless that node has failed.
     fn release(&self, named: &Named) -> Result<()> {
-        match self.cluster.all_up().contains(&named.volume.node) {
+        match self.is_alive(named.volume.node) {
             true => self.call(
                 named.volume.node,
                 &ReleaseVolume { name: named.name.clone() },
@@ -293,6 +314,7 @@ impl Command<'_> {
         if let Some(job) = named.users(self.cluster).first() {
             bail!("job {job} uses it; end that with `clusterctl job kill {job}`");
         }
+        ensure!(!named.volume.is_in_repair, named.in_repair(self.cluster));
         self.release(&named)?;
         self.forget(&named)?;
         if named.volume.file_system.is_none() {
@@ -306,10 +328,13 @@ impl Command<'_> {
         let (config, named) = (&self.cluster.node.config, catalog::latest(self.cluster, name)?);
         let volume = &named.volume;
         let Storage::Mirror(mirror) = &volume.storage else { bail!("it is not a mirror") };
-        // A node that has left the cluster has no name any more.
+        // A node that has left the cluster has no name any more, and its successor may have it.
         let departed =
             mirror.replicas.iter().map(|it| it.node).find(|it| config.node(*it).is_none());
-        let slot = config.slot_of(old, "").or_else(|error| departed.ok_or(error))?;
+        let slot = match config.slot_of(old, "") {
+            Ok(slot) if volume.storage.sides(slot).is_some() => slot,
+            found => departed.map_or(found, Ok)?,
+        };
         let kept = volume.survivor_of(slot)?;
         ensure!(config.slot_of(&to.node, "")? != kept.node, "{} has the other copy", to.node);
         let status = self.call(kept.node, &GetMirrors, ACTION_TIME)?.remove(name);
@@ -321,8 +346,11 @@ impl Command<'_> {
                 self.name(kept.node)
             ));
         }
-        if volume.node == slot {
-            if let Some(job) = named.users(self.cluster).first() {
+        // A failed owner is fenced by its lease, and the new epoch and secret bar its writes.
+        if volume.node == slot && self.is_alive(slot) {
+            let is_running =
+                |job: &u32| self.cluster.job(*job).is_some_and(|it| it.state != JobState::Fenced);
+            if let Some(job) = named.users(self.cluster).into_iter().find(is_running) {
                 bail!("job {job} uses it on {old}; move that with `clusterctl job move`");
             }
             self.release(&named)?;
@@ -335,11 +363,74 @@ impl Command<'_> {
             self.scan(new.node, path)?;
             ensure!(self.inspect(name, to, overwrite)?.0 == new, RENAMED);
         }
-        let (node, secret) = (new.node, hex::encode(random::<24>()?));
+        let (node, secret) = (new.node, new_secret()?);
         let action = Action::Replace { revision: volume.revision, old: slot, new, secret };
         named.propose(self.cluster, action)?;
         self.initialize(&named, node)?;
         Ok(format!("the copy on {} is catching up; see `clusterctl volume list`", self.name(node)))
+    }
+
+    fn accept(&self, name: &str, node: &str, may_be_older: bool) -> Result<String> {
+        let slot = self.cluster.node.config.slot_of(node, "")?;
+        catalog::require_upgrade(self.cluster)?;
+        let request = AcceptReplica { name: name.into(), may_be_older };
+        let other = match self.call(slot, &request, FORMAT_TIME)? {
+            true => "is kept as it is until you replace it",
+            false => "catches up when it returns",
+        };
+        Ok(format!("volume {name} continues on {node}; the other copy {other}"))
+    }
+
+    /// Each step can be repeated, so the same command completes an interrupted growth.
+    fn grow(&self, name: &str, bytes: Option<u64>) -> Result<String> {
+        let named = catalog::latest(self.cluster, name)?;
+        let volume = &named.volume;
+        catalog::require_upgrade(self.cluster)?;
+        ensure!(volume.file_system.is_some(), Refusal::Unformatted);
+        ensure!(!volume.is_in_repair, named.in_repair(self.cluster));
+        match &volume.storage {
+            Storage::Mirror(mirror) => self.extend(&named, mirror, bytes)?,
+            Storage::Disk { .. } => {
+                ensure!(bytes.is_none(), "--size applies only to files; enlarge the disk instead");
+            }
+        }
+        self.progress("growing the file system".into());
+        let size = self.call(volume.node, &GrowFileSystem { name: name.into() }, FORMAT_TIME)?;
+        Ok(format!("volume {name} has {} MiB", size >> 20))
+    }
+
+    fn extend(&self, named: &Named, mirror: &Mirror, bytes: Option<u64>) -> Result<()> {
+        let (name, volume) = (&named.name, &named.volume);
+        let is_larger = bytes.is_none_or(|it| it >= mirror.bytes);
+        ensure!(is_larger, "it has {} MiB, and {}", mirror.bytes >> 20, Refusal::Smaller);
+        let has_file = mirror.replicas.iter().any(|it| it.path.is_none());
+        ensure!(!has_file || bytes.is_some(), "give its new size with --size");
+        ensure!(has_file || bytes.is_none(), "--size applies only to copies without a device");
+        let status = self.call(volume.node, &GetMirrors, ACTION_TIME)?.remove(name);
+        let is_whole = volume.stale.is_none() && status.is_some_and(|it| it.is_in_sync());
+        ensure!(is_whole, "it is degraded; wait until `clusterctl volume list` shows it as ok");
+        let (least, mut most) = (bytes.unwrap_or(mirror.bytes), bytes.unwrap_or(u64::MAX));
+        for Replica { node, .. } in &mirror.replicas {
+            let request = MeasureReplica { name: name.clone(), bytes: least };
+            most = most.min(self.call(*node, &request, ACTION_TIME)?);
+            ensure!(most >= least, "the device on {} is too small; enlarge it", self.name(*node));
+        }
+        named.propose(self.cluster, Action::Grow { bytes: most })?;
+        mirror.replicas.iter().try_for_each(|it| {
+            self.progress(format!("extending the copy on {}", self.name(it.node)));
+            self.call(it.node, &ExtendReplica { name: name.clone() }, FORMAT_TIME)
+        })
+    }
+
+    fn unmount(&self, name: &str) -> Result<String> {
+        let named = catalog::latest(self.cluster, name)?;
+        let (node, epoch) = (named.volume.node, named.volume.epoch);
+        ensure!(named.volume.is_in_repair, "`clusterctl volume mount` has not mounted it");
+        match self.is_alive(node) {
+            true => self.call(node, &EndRepair { name: name.into() }, FORMAT_TIME)?,
+            false => named.propose(self.cluster, Action::Close { epoch })?,
+        }
+        Ok(format!("services can use volume {name} again"))
     }
 }
 

@@ -1,5 +1,6 @@
 //! What each node does to its own devices when a volume is created or removed.
 
+use super::backing;
 use super::catalog::{self, Named};
 use super::drbd::{self, Resource};
 use super::requests::InspectReplica;
@@ -65,7 +66,7 @@ pub(super) fn inspect_disk(cluster: &Cluster, path: &str, spec: &VolumeSpec) -> 
 pub(super) fn inspect_replica(request: &InspectReplica) -> Result<Option<(String, u64)>> {
     let found = request.path.as_ref().map(|path| inspect(path, request.overwrite)).transpose()?;
     if found.is_none() && !request.overwrite {
-        let image = drbd::backing(&request.name, None);
+        let image = backing::path(&request.name, None);
         ensure!(!std::fs::exists(&image)?, "{image} holds data of an earlier volume; {OVERWRITE}");
     }
     drbd::load()?;
@@ -95,7 +96,7 @@ pub(super) fn initialize_replica(cluster: &Cluster, name: &str, id: u32) -> Resu
         keeper::stop_removed(cluster)?;
         let resource = Resource::of(&cluster.node.config, named).context(Refusal::NoCopy)?;
         resource.initialize()?;
-        resource.start()
+        resource.start(true)
     })
 }
 
@@ -140,11 +141,12 @@ pub(super) fn free(cluster: &Cluster, name: &str, volume: &Volume) -> Result<()>
     let Storage::Disk { path } = &volume.storage else {
         crate::cluster::agreement::sync(cluster)?;
         keeper::stop_removed(cluster)?;
+        backing::forget_size(volume.id);
         let is_file =
             volume.storage.sides(cluster.node.own()).is_some_and(|it| it.0.path.is_none());
         if is_file && volume.file_system.is_none() && catalog::find(cluster, name).is_err() {
             // The creation may have failed before it made the file.
-            let _ = std::fs::remove_file(drbd::backing(name, None));
+            let _ = std::fs::remove_file(backing::path(name, None));
         }
         return Ok(());
     };

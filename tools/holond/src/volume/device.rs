@@ -61,6 +61,13 @@ pub(super) fn open(path: &str) -> Result<File> {
     Ok(file)
 }
 
+/// Opens a copy's device or file for reading, and drops its cached blocks, which DRBD bypasses.
+pub(super) fn open_copy(path: &str) -> Result<File> {
+    let file = File::open(path).with_context(|| format!("cannot open {path}"))?;
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    Ok(file)
+}
+
 pub(super) fn size(mut file: &File) -> io::Result<u64> {
     file.seek(SeekFrom::End(0))
 }
@@ -133,8 +140,13 @@ pub(super) fn format(path: &str, kind: &str) -> Result<()> {
 
 /// Reads the superblock of ext4 or XFS.
 pub(super) fn file_system(path: &str) -> Result<FileSystem> {
+    file_system_in(&open(path)?, path)
+}
+
+/// The same for a device or an image that is open.
+pub(super) fn file_system_in(file: &File, path: &str) -> Result<FileSystem> {
     let mut block = [0; BLOCK];
-    open(path)?.read_exact_at(&mut block, 0).with_context(|| format!("cannot read {path}"))?;
+    file.read_exact_at(&mut block, 0).with_context(|| format!("cannot read {path}"))?;
     // The type, its magic number, and the offsets of that and of the UUID.
     let known: [(&str, &[u8], usize, usize); 2] =
         [("xfs", b"XFSB", 0, 32), ("ext4", b"\x53\xef", 1080, 1128)];

@@ -1,25 +1,19 @@
 //! Configures this node's side of a mirror, and reads its state.
 
+use super::backing::Backing;
 use super::catalog::{Named, RUN_DIR};
 use super::device::{self, run};
 use super::netlink::{self, Link};
+use super::stamp;
 use crate::config::Config;
 use anyhow::{ensure, Context, Result};
 use holon_agreement::volumes::{FileSystem, Mirror, Replica, Storage};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, DirBuilder, File};
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const PROC: &str = "/proc/drbd";
-/// The files of mirrors. They are outside the state directory, which a purge or a reset removes.
-const IMAGES: &str = "/var/lib/holon-volumes";
-
-/// The device or file of a copy.
-pub(super) fn backing(name: &str, path: Option<&str>) -> String {
-    path.map_or_else(|| format!("{IMAGES}/{name}.img"), Into::into)
-}
 
 /// What DRBD knows about the data of one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +37,9 @@ pub(super) struct Status {
     pub(super) own: Data,
     pub(super) peer: Data,
     pub(super) unsynced_kib: u64,
+    /// Its own copy is amid a resynchronization, and thus not the image of any instant.
+    #[serde(default)]
+    pub(super) is_torn: bool,
 }
 
 impl Status {
@@ -67,6 +64,7 @@ impl Status {
             peer_is_primary: peer_role == "Primary",
             // The letter of the protocol comes first, unless the resource stands alone.
             is_suspended: words.find(|word| word.len() > 1)?.starts_with('s'),
+            is_torn: own == "Inconsistent",
             own: data(own),
             peer: data(peer),
             unsynced_kib: words.find_map(|word| word.strip_prefix("oos:"))?.parse().ok()?,
@@ -175,48 +173,63 @@ impl<'a> Resource<'a> {
         stop(&self.named.file("res"))
     }
 
-    /// Calls `act` with the copy's block device.
-    fn with_disk(&self, act: impl FnOnce(&str) -> Result<()>) -> Result<()> {
-        if let Some(path) = &self.own.path {
-            return act(path);
-        }
-        let image = backing(&self.named.name, None);
-        let args = ["-f", "--show", "--nooverlap", "--direct-io=on", "--sector-size=512", &image];
-        let disk = run("losetup", &args)?;
-        let result = act(&disk);
-        // The kernel defers this until DRBD has closed the device.
-        result.and(run("losetup", &["--detach", &disk]).map(drop))
+    /// The copy's device or file.
+    pub(super) fn backing(&self) -> Backing {
+        Backing::new(self.named, self.own.path.as_deref())
     }
 
     /// Destroys the copy's data, and writes new metadata.
     pub(super) fn initialize(&self) -> Result<()> {
         self.stop()?;
-        match &self.own.path {
-            Some(path) => device::wipe(path)?,
-            None => {
-                let image = backing(&self.named.name, None);
-                allocate(&image, self.mirror.bytes)
-                    .inspect_err(|_| drop(fs::remove_file(&image)))
-                    .with_context(|| format!("cannot allocate {image}"))?;
-            }
-        }
-        let minor = self.mirror.number.to_string();
-        self.with_disk(|disk| {
+        let (backing, minor) = (self.backing(), self.mirror.number.to_string());
+        backing.erase(self.mirror.bytes)?;
+        backing.with_device(None, |disk| {
             run("drbdmeta", &["--force", &minor, "v08", disk, "internal", "create-md"]).map(drop)
-        })
+        })?;
+        stamp::forget_verdict(self.named);
+        Ok(())
     }
 
-    /// Attaches the disk unless that has happened, and starts to connect. It must be disconnected.
-    pub(super) fn start(&self) -> Result<()> {
+    /// Attaches the disk unless that has happened, and starts to connect if it `may_connect`. It
+    /// must be disconnected.
+    pub(super) fn start(&self, may_connect: bool) -> Result<()> {
         load()?;
         if self.status().is_none() {
+            let backing = self.backing();
+            let limit = backing.size_before_growth()?;
+            let attached = backing.with_device(limit, |disk| self.attach(disk));
             // A resource without its disk would look as if that had failed.
-            self.with_disk(|disk| self.attach(disk)).inspect_err(|_| drop(self.stop()))?;
+            attached.inspect_err(|_| drop(self.stop()))?;
+            if limit.is_some() {
+                self.expose_growth().and_then(|()| self.resize())?;
+            }
         }
         let link = self.link();
-        log::info!("volume {}: connecting to {}", self.named.name, link.peer);
         self.named.write_file("link", &serde_json::to_string(&link)?)?;
+        if !may_connect {
+            return Ok(());
+        }
+        log::info!("volume {}: connecting to {}", self.named.name, link.peer);
         link.connect(&self.named.label(), self.config.timescale)
+    }
+
+    /// Gives the disk of the running copy the size of its device or file.
+    pub(super) fn expose_growth(&self) -> Result<()> {
+        let text = fs::read_to_string(self.named.file("res"))?;
+        let disk = text.split_once("disk \"").and_then(|(_, rest)| rest.split('"').next());
+        self.backing().expose(disk.context("its configuration names no disk")?)
+    }
+
+    /// Moves the metadata to the end of the disk, and grows to the size of the smaller copy. The
+    /// new part needs no resynchronization, for the same reason as a new mirror.
+    pub(super) fn resize(&self) -> Result<()> {
+        self.setup(&["resize", "--assume-clean=yes"])
+    }
+
+    /// The size of the running mirror, which excludes the metadata.
+    pub(super) fn size(&self) -> Result<u64> {
+        let sectors = fs::read_to_string(format!("/sys/block/drbd{}/size", self.mirror.number))?;
+        Ok(sectors.trim().parse::<u64>()? * 512)
     }
 
     fn attach(&self, disk: &str) -> Result<()> {
@@ -277,19 +290,6 @@ resource {label} {{
     }
 }
 
-fn allocate(image: &str, bytes: u64) -> Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(IMAGES)?;
-    // A loop device may still have the old file open.
-    let _ = fs::remove_file(image);
-    let file = File::create_new(image)?;
-    let space = rustix::fs::fstatvfs(&file)?;
-    let free = space.f_bavail.saturating_mul(space.f_frsize);
-    ensure!(bytes < free, "only {} MiB are free", free >> 20);
-    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
-    file.sync_all()?;
-    Ok(Path::new(IMAGES).ancestors().take(2).try_for_each(|it| File::open(it)?.sync_all())?)
-}
-
 /// The files of the resources that this node has started.
 pub(super) fn started() -> Vec<PathBuf> {
     let files = fs::read_dir(RUN_DIR).into_iter().flatten().flatten().map(|it| it.path());
@@ -340,6 +340,8 @@ mod tests {
             epoch: 1,
             stale,
             revision: 0,
+            stamps: [].into(),
+            is_in_repair: false,
         };
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         let named = Named { name: "data".into(), volume };

@@ -2,9 +2,9 @@
 
 use super::catalog::{self, Named};
 use super::drbd::{self, Data, Resource, Status};
-use super::{device, owner};
+use super::{device, owner, recovery, repair, stamp};
 use crate::cluster::{agreement, Cluster};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use holon_agreement::volumes::Action;
 use holon_api::EventKind;
 use std::collections::HashMap;
@@ -14,11 +14,14 @@ use std::time::{Duration, Instant};
 const PERIOD: Duration = Duration::from_secs(1);
 /// The pause between attempts to start or connect a mirror.
 const RETRY_TIME: Duration = Duration::from_secs(10);
+/// The same while the other node's daemon has yet to vouch for its stale copy.
+const ASK_TIME: Duration = Duration::from_secs(2);
 
 /// What the thread remembers about a volume.
 #[derive(Default)]
 struct History {
-    started: Option<Instant>,
+    /// The earliest time of the next attempt to start or connect it.
+    retry_at: Option<Instant>,
     error: String,
 }
 
@@ -74,10 +77,16 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
     }
     let turn = named.turn();
     let Some(_turn) = turn.try_lock() else { return Ok(()) };
-    if user.is_some() && !device::is_busy(&named.device()) {
+    // A repair may have begun since `named` was read.
+    let latest = catalog::find(cluster, &named.name)?.volume;
+    let is_in_repair = latest.is_in_repair && latest.node == own;
+    if user.is_some() && !is_in_repair && !device::is_busy(&named.device()) {
         owner::demote(cluster, named)?;
     }
     let Some(resource) = Resource::of(&cluster.node.config, named) else { return Ok(()) };
+    if stamp::is_restored(named) && resource.is(|it| !it.is_primary) {
+        resource.stop()?;
+    }
     // `named` was read before this, as `Action::Include` requires.
     let status = resource.status().filter(|_| resource.is_configured());
     if let Some(status) = status.filter(|_| volume.node == own) {
@@ -87,33 +96,51 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
                 named.propose(cluster, Action::Include { by: own, revision: volume.revision })?;
                 named.note(cluster, EventKind::VolumeSynced, node);
             }
+            (Some(node), _) if status.is_connected && status.peer == Data::Behind => {
+                stamp::require_of(cluster, named, node)?;
+            }
             _ => {}
         }
+    }
+    let is_listening = status.is_some_and(|it| !it.is_connected && !it.is_standalone);
+    if is_listening && recovery::distrusts(named, resource.peer) && !cluster.is_up(resource.peer) {
+        resource.disconnect()?;
     }
     let needs_start = status.is_none_or(|it| match it.own {
         // Its metadata may still call a failed disk up to date, so the log must know better first.
         Data::Failed => volume.stale == Some(own) && !it.is_primary,
         _ => it.is_standalone && cluster.is_up(resource.peer),
     });
-    if needs_start && history.started.is_none_or(|at| at.elapsed() > RETRY_TIME) {
+    if needs_start && history.retry_at.is_none_or(|at| at < Instant::now()) {
         // Waiting for the log, as after a boot, does not count as an attempt.
-        if catalog::latest(cluster, &named.name)?.volume != *volume {
+        let latest = catalog::latest(cluster, &named.name)?;
+        if (latest.volume.id, latest.volume.revision) != (volume.id, volume.revision) {
             return Ok(());
         }
-        let result = restart(&resource, volume.stale == Some(own));
-        history.started = Some(Instant::now());
-        return result;
+        let result = restart(cluster, &latest, &resource);
+        let pause = if matches!(result, Ok(false)) { ASK_TIME } else { RETRY_TIME };
+        history.retry_at = Some(Instant::now() + pause);
+        return result.map(drop);
+    }
+    if status.is_some_and(Status::is_in_sync) && volume.node == own && user.is_none() {
+        repair::give_first_stamp(cluster, named)?;
     }
     Ok(())
 }
 
-fn restart(resource: &Resource<'_>, is_stale: bool) -> Result<()> {
+/// Returns whether the copy is connecting.
+fn restart(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<bool> {
     resource.disconnect()?;
-    if is_stale && resource.is(|it| !it.is_primary) {
+    if !named.volume.is_current_on(cluster.node.own()) && resource.is(|it| !it.is_primary) {
         // Its disk may have failed or been replaced.
         resource.stop()?;
     }
-    resource.start()
+    match recovery::start(cluster, named, resource) {
+        Err(error) if error.is::<stamp::Restored>() => {
+            recovery::renew(cluster, named, resource).context(error).map(|()| true)
+        }
+        result => result,
+    }
 }
 
 /// Whether the stale copy is current again. The owner's disk may have failed since then, and can be

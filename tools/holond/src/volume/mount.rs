@@ -49,14 +49,18 @@ fn remember_failure(marker: &Path, sync: impl FnOnce() -> Result<()>) -> Result<
 }
 
 /// Mounts a file system without attaching it anywhere, which replays its journal.
-pub(super) fn detached(path: &str, kind: &str) -> Result<OwnedFd> {
+/// If it `may_exist`, this can be a second mount of it.
+pub(super) fn detached(path: &str, kind: &str, may_exist: bool) -> Result<OwnedFd> {
     let attempt = || {
         let context = mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
         mount::fsconfig_set_string(&context, "source", path)?;
         if kind == "ext4" {
             mount::fsconfig_set_string(&context, "errors", "remount-ro")?;
         }
-        mount::fsconfig_create_exclusive(&context)?;
+        match may_exist {
+            true => mount::fsconfig_create(&context)?,
+            false => mount::fsconfig_create_exclusive(&context)?,
+        }
         let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
         mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
     };

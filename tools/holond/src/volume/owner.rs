@@ -6,11 +6,12 @@ use super::drbd::{Data, Resource, Status};
 use super::mount::{self, Target};
 use super::requests::ReleaseVolume;
 use super::reservation::Disk;
+use super::{probe, recovery, stamp};
 use crate::cluster::record::JobRecord;
-use crate::cluster::{agreement, takeover, Cluster};
+use crate::cluster::{agreement, takeover, vitals, Cluster};
 use crate::host::cgroup::{self, Instance};
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
-use anyhow::{ensure, Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 use holon_agreement::volumes::{is_granted, Action, Refusal};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +21,8 @@ use std::{fs, io};
 const UNMOUNT_TIME: Duration = Duration::from_secs(20);
 /// How long a copy that has just been started waits for the other one.
 const CONNECT_TIME: Duration = Duration::from_secs(15);
+/// Stands for the run while this node has a volume without a job. No job has this number.
+const NO_JOB: Instance = Instance { job: 0, restarts: 0 };
 
 /// Why this node could not mount the volumes after their owner has gone.
 pub(crate) fn problem_here(cluster: &Cluster, names: &[String]) -> Option<String> {
@@ -27,6 +30,9 @@ pub(crate) fn problem_here(cluster: &Cluster, names: &[String]) -> Option<String
         let Ok(named) = catalog::find(cluster, name) else {
             return Some(format!("volume {name} does not exist"));
         };
+        if named.volume.is_in_repair {
+            return Some(format!("volume {name}: {}", named.in_repair(cluster)));
+        }
         check(cluster, &named).err().map(|why| format!("volume {name}: {why}"))
     })
 }
@@ -34,14 +40,16 @@ pub(crate) fn problem_here(cluster: &Cluster, names: &[String]) -> Option<String
 fn check(cluster: &Cluster, named: &Named) -> Result<()> {
     ensure!(named.volume.file_system.is_some(), Refusal::Unformatted);
     ensure!(named.volume.is_current_on(cluster.node.own()), Refusal::NoCopy);
+    ensure!(!probe::is_hung(cluster, named), "its disk does not answer; see `dmesg`");
     match Resource::of(&cluster.node.config, named) {
         Some(resource) => {
+            ensure!(!stamp::is_restored(named), stamp::Restored);
             ensure!(resource.is(Status::has_data), "the node's copy is stopped or behind");
             ensure!(
                 resource.is(|it| resource.is_complete(it.own)),
-                "the copy on {} may be newer; start that node, or give its copy up with \
-                 `clusterctl volume replace`",
-                cluster.node.config.name(resource.peer)
+                "the copy on {} may be newer; start that node, or continue without it with {}",
+                cluster.node.config.name(resource.peer),
+                named.accept_command(cluster, cluster.node.own(), false)
             );
         }
         None => ensure!(fs::exists(named.device())?, "{} is missing", named.device()),
@@ -84,31 +92,25 @@ fn attach_one(
     let turn = named.turn();
     let _turn = turn.try_lock_for(cluster.node.time(ACTION_TIME)).context("it is busy")?;
     ensure!(named.permits(record), "it belongs to another user");
+    ensure!(!named.volume.is_in_repair, named.in_repair(cluster));
     if let Some(other) = named.volume.job.filter(|job| *job != record.job) {
         // The record of a job that has just started may not have arrived yet.
         let is_new = cluster.job(other).is_none()
             && agreement::read(cluster, |it| it.runs.get(other).is_some());
         ensure!(!is_new && !named.users(cluster).contains(&other), "job {other} uses it");
     }
-    await_unmount(cluster, &named)?;
-    await_previous_owner(cluster, &named)?;
-    check(cluster, &named)?;
-
     let (epoch, node) = (named.volume.epoch, cluster.node.own());
-    named
-        .propose(cluster, Action::Take { epoch, node, job: record.job, run: instance.restarts })?;
-    named.volume.epoch += 1;
-    named.write_file("user", &format!("{instance} {}", named.volume.epoch))?;
-    let (path, taken) = (named.device(), start.elapsed());
-    match Resource::of(&cluster.node.config, &named) {
-        Some(resource) => promote(cluster, &named, &resource)?,
-        None => named.identify(&path).and_then(|_| Disk::open(&path)?.take(named.key()))?,
-    }
-    // This also drops the blocks that were cached while another node could write.
-    let kind = named.identify(&path)?;
+    let action = Action::Take { epoch, node, job: record.job, run: instance.restarts };
+    take(cluster, &mut named, instance, action)?;
+    let taken = start.elapsed();
+    let kind = make_writable(cluster, &named)?;
     let writable = start.elapsed();
-    let mount = mount::detached(&path, &kind)?;
+    let mount = mount::detached(&named.device(), &kind, false)?;
     mount::adopt_if_empty(&mount, &record.account)?;
+    if named.volume.stamps.is_empty() {
+        // This fails during an upgrade, after which the probe logs the first stamp.
+        let _ = stamp::renew(cluster, &named, &mount);
+    }
     target.insert(name, &mount)?;
     log::info!(
         "volume {name}: mounted for job {instance} in {:.1?} (taken after {taken:.1?}, writable \
@@ -118,6 +120,53 @@ fn attach_one(
     Ok(())
 }
 
+/// Takes a volume that no service is using, and returns the type of its file system. The caller has
+/// its turn. Unless it `is_repair`, the keeper releases the volume after that turn.
+pub(super) fn open(cluster: &Cluster, named: &mut Named, is_repair: bool) -> Result<String> {
+    catalog::require_upgrade(cluster)?;
+    if let Some(job) = named.active_user(cluster) {
+        bail!("job {job} uses it; stop that with `clusterctl service stop`");
+    }
+    let (previous, epoch, node) = (named.volume.node, named.volume.epoch, cluster.node.own());
+    let is_reopened = is_repair && previous == node;
+    ensure!(!named.volume.is_in_repair || is_reopened, named.in_repair(cluster));
+    ensure!(named.volume.is_current_on(node), "this node has no current copy of it");
+    if previous != node && is_alive(cluster, previous) {
+        // A service may just have started there, and must not lose it by force.
+        cluster.call(previous, &ReleaseVolume { name: named.name.clone() }, ACTION_TIME)?;
+    }
+    take(cluster, named, NO_JOB, Action::Open { epoch, node, is_repair })?;
+    make_writable(cluster, named)
+}
+
+/// Makes this node the owner in the log, with an `action` that raises the epoch.
+fn take(cluster: &Cluster, named: &mut Named, instance: Instance, action: Action) -> Result<()> {
+    await_unmount(cluster, named)?;
+    await_previous_owner(cluster, named)?;
+    check(cluster, named)?;
+    // A virtual machine can be restored with its memory, in which the copy is running.
+    stamp::verify(cluster, named)?;
+    named.propose(cluster, action)?;
+    named.volume.epoch += 1;
+    named.write_file("user", &format!("{instance} {}", named.volume.epoch))
+}
+
+/// Promotes the copy or preempts the reservation, and returns the type of the file system.
+fn make_writable(cluster: &Cluster, named: &Named) -> Result<String> {
+    let path = named.device();
+    match Resource::of(&cluster.node.config, named) {
+        Some(resource) => promote(cluster, named, &resource)?,
+        None => named.identify(&path).and_then(|_| Disk::open(&path)?.take(named.key()))?,
+    }
+    // This also drops the blocks that were cached while another node could write.
+    named.identify(&path)
+}
+
+/// Whether a node is worth waiting for. Its kernel, and thus DRBD, can outlive its daemon or disk.
+pub(super) fn is_alive(cluster: &Cluster, slot: u32) -> bool {
+    cluster.is_up(slot) && !vitals::has_failed(cluster, slot)
+}
+
 /// Lets the previous owner write what it has not synced. Safety does not depend on it.
 fn await_previous_owner(cluster: &Cluster, named: &Named) -> Result<()> {
     let (previous, name) = (named.volume.node, &named.name);
@@ -125,17 +174,17 @@ fn await_previous_owner(cluster: &Cluster, named: &Named) -> Result<()> {
     let is_demoted = || resource.as_ref().map(|it| it.is(|it| !it.peer_is_primary));
     if let Some(resource) = &resource {
         if resource.status().is_none() {
-            resource.start()?;
+            recovery::start(cluster, named, resource)?;
         }
         // After a power loss, DRBD has to compare the copies first.
         let is_stale = !named.volume.is_current_on(cluster.node.own());
         wait(cluster.node.time(CONNECT_TIME), || {
             is_stale
-                || !cluster.is_up(resource.peer)
+                || !is_alive(cluster, resource.peer)
                 || resource.is(|it| resource.is_complete(it.own))
         });
     }
-    if previous != cluster.node.own() && cluster.is_up(previous) && is_demoted() != Some(true) {
+    if previous != cluster.node.own() && is_alive(cluster, previous) && is_demoted() != Some(true) {
         let request = ReleaseVolume { name: name.clone() };
         if let Err(error) = cluster.call(previous, &request, ACTION_TIME) {
             log::warn!("volume {name}: taking it by force from its last owner: {error}");
@@ -149,7 +198,7 @@ fn await_previous_owner(cluster: &Cluster, named: &Named) -> Result<()> {
 fn promote(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
     let attempt = || {
         if resource
-            .is(|it| it.peer_is_primary || (it.is_connected && !cluster.is_up(resource.peer)))
+            .is(|it| it.peer_is_primary || (it.is_connected && !is_alive(cluster, resource.peer)))
         {
             resource.disconnect()?;
         }
@@ -187,7 +236,7 @@ pub(super) fn evict(cluster: &Cluster, named: &Named, instance: Instance) -> Res
 }
 
 /// Waits until this node has no mount of the volume, and releases it. The caller has its turn.
-fn await_unmount(cluster: &Cluster, named: &Named) -> Result<()> {
+pub(super) fn await_unmount(cluster: &Cluster, named: &Named) -> Result<()> {
     let path = named.device();
     let is_free = || wait(cluster.node.time(UNMOUNT_TIME), || !device::is_busy(&path));
     if !is_free() {
@@ -222,6 +271,8 @@ pub(crate) fn release(cluster: &Cluster, names: &[String]) -> Result<()> {
         let named = catalog::find(cluster, name)?;
         let turn = named.turn();
         let _turn = turn.try_lock_for(cluster.node.time(UNMOUNT_TIME)).context("it is busy")?;
+        let named = catalog::find(cluster, name)?;
+        ensure!(!named.volume.is_in_repair, named.in_repair(cluster));
         await_unmount(cluster, &named)?;
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! The requests about volumes between daemons.
 
 use super::drbd::{Resource, Status};
-use super::{catalog, create, device, owner};
+use super::{catalog, create, device, grow, owner, recovery, repair, stamp};
 use crate::cluster::Cluster;
 use crate::rpc::request;
 use holon_agreement::volumes::{FileSystem, Volume};
@@ -81,6 +81,56 @@ request!(FreeDevices => ());
 pub(super) struct GetMirrors;
 request!(GetMirrors => BTreeMap<String, Status>);
 
+/// Asks for the mirrors whose copy on the receiver was restored from an older state.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetRestored;
+request!(GetRestored => Vec<String>);
+
+/// Has the receiver compare its copy with the log. Returns its state, unless it is stopped or was
+/// restored.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct VerifyReplica {
+    pub(super) name: String,
+}
+request!(VerifyReplica => Option<Status>);
+
+/// Makes the receiver's copy the only current one. Returns whether it lacks writes.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct AcceptReplica {
+    pub(super) name: String,
+    pub(super) may_be_older: bool,
+}
+request!(AcceptReplica => bool);
+
+/// Returns the size to which the receiver's copy can grow. For a file, that is `bytes`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct MeasureReplica {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+}
+request!(MeasureReplica => u64);
+
+/// Gives the receiver's copy the size that the log has.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ExtendReplica {
+    pub(super) name: String,
+}
+request!(ExtendReplica => ());
+
+/// Has the owner grow the mirror and the file system. Returns the size of the latter.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GrowFileSystem {
+    pub(super) name: String,
+}
+request!(GrowFileSystem => u64);
+
+/// Has the owner unmount a volume that is in repair, and give it back to services.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct EndRepair {
+    pub(super) name: String,
+}
+request!(EndRepair => ());
+
 fn reply<T>(cluster: &Cluster, result: anyhow::Result<T>) -> Result<T, ApiError> {
     result.map_err(|error| ApiError::new(Code::Refused, cluster.node.name(), format!("{error:#}")))
 }
@@ -116,4 +166,17 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
         });
         Ok(running.collect())
     });
+    handlers.add(cluster, |it, GetRestored, _| {
+        Ok(catalog::all(it).into_iter().filter(stamp::is_restored).map(|it| it.name).collect())
+    });
+    handlers.add(cluster, |it, VerifyReplica { name }, _| reply(it, recovery::vouch(it, &name)));
+    handlers.add(cluster, |it, AcceptReplica { name, may_be_older }, _| {
+        reply(it, recovery::accept(it, &name, may_be_older))
+    });
+    handlers.add(cluster, |it, MeasureReplica { name, bytes }, _| {
+        reply(it, grow::measure(it, &name, bytes))
+    });
+    handlers.add(cluster, |it, ExtendReplica { name }, _| reply(it, grow::extend(it, &name)));
+    handlers.add(cluster, |it, GrowFileSystem { name }, _| reply(it, grow::finish(it, &name)));
+    handlers.add(cluster, |it, EndRepair { name }, _| reply(it, repair::end(it, &name)));
 }

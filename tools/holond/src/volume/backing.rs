@@ -1,0 +1,195 @@
+//! The device or file that holds a copy of a mirror.
+//!
+//! DRBD's metadata is at the end of it, and moves only some time after it has been enlarged. Each
+//! node therefore records the size at which it has last seen the metadata. After a crash in
+//! between, it attaches the copy through a loop device of that size.
+
+use super::catalog::Named;
+use super::device::{self, run};
+use crate::cluster::store::{self, STATE_DIR};
+use crate::host::sys;
+use anyhow::{ensure, Context, Result};
+use std::fs::{self, DirBuilder, File};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::{Path, PathBuf};
+
+/// The files of mirrors. They are outside the state directory, which a purge or a reset removes.
+const IMAGES: &str = "/var/lib/holon-volumes";
+
+/// The last whole block is `meta_data_on_disk`, with one of these magic numbers at this offset.
+const BLOCK: u64 = 4096;
+const MAGIC_AT: u64 = 60;
+const MAGICS: [u32; 2] = [0x8374_026b, 0x8374_026c];
+
+const LOOP_SET_STATUS64: u32 = 0x4c04;
+const LOOP_GET_STATUS64: u32 = 0x4c05;
+const LOOP_SET_CAPACITY: u32 = 0x4c07;
+/// The length of `loop_info64` in words, and the index of its `lo_sizelimit`.
+const LOOP_INFO_WORDS: usize = 29;
+const SIZE_LIMIT: usize = 4;
+
+/// The device or file of a copy.
+pub(super) fn path(name: &str, device: Option<&str>) -> String {
+    device.map_or_else(|| format!("{IMAGES}/{name}.img"), Into::into)
+}
+
+fn record_name(id: u32) -> String {
+    format!("volume-{id:08x}.size")
+}
+
+pub(super) fn forget_size(id: u32) {
+    // It is missing if the copy has never run.
+    let _ = fs::remove_file(Path::new(STATE_DIR).join(record_name(id)));
+}
+
+pub(super) struct Backing {
+    pub(super) path: String,
+    is_file: bool,
+    /// The directory and the name of the file with the recorded size.
+    record: (PathBuf, String),
+}
+
+impl Backing {
+    pub(super) fn new(named: &Named, device: Option<&str>) -> Self {
+        let record = (STATE_DIR.into(), record_name(named.volume.id));
+        Self { path: path(&named.name, device), is_file: device.is_none(), record }
+    }
+
+    /// Calls `act` with a block device for the copy, or for its first `limit` bytes.
+    pub(super) fn with_device(
+        &self,
+        limit: Option<u64>,
+        act: impl FnOnce(&str) -> Result<()>,
+    ) -> Result<()> {
+        if !self.is_file && limit.is_none() {
+            return act(&self.path);
+        }
+        let limit = limit.map(|bytes| format!("--sizelimit={bytes}"));
+        let mut args = vec!["-f", "--show", "--nooverlap", "--direct-io=on"];
+        args.extend(self.is_file.then_some("--sector-size=512"));
+        args.extend(limit.as_deref().into_iter().chain([self.path.as_str()]));
+        let disk = run("losetup", &args)?;
+        let result = act(&disk);
+        // The kernel defers this until DRBD has closed the device.
+        result.and(run("losetup", &["--detach", &disk]).map(drop))
+    }
+
+    /// Gives a `disk` from [`Self::with_device`] the present size of the copy.
+    pub(super) fn expose(&self, disk: &str) -> Result<()> {
+        if disk == self.path {
+            return Ok(());
+        }
+        let (file, mut info) = (File::open(disk)?, [0u64; LOOP_INFO_WORDS]);
+        sys::ioctl_record(file.as_fd(), LOOP_GET_STATUS64, &mut info)?;
+        if std::mem::take(&mut info[SIZE_LIMIT]) != 0 {
+            sys::ioctl_record(file.as_fd(), LOOP_SET_STATUS64, &mut info)?;
+        }
+        sys::ioctl_record(file.as_fd(), LOOP_SET_CAPACITY, &mut ())?;
+        Ok(())
+    }
+
+    /// Destroys the data. A file gets the size `bytes`.
+    pub(super) fn erase(&self, bytes: u64) -> Result<()> {
+        if !self.is_file {
+            return device::wipe(&self.path);
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(IMAGES)?;
+        // A loop device may still have the old file open.
+        let _ = fs::remove_file(&self.path);
+        File::create_new(&self.path)?;
+        self.allocate(bytes).inspect_err(|_| drop(fs::remove_file(&self.path)))?;
+        Ok(Path::new(IMAGES).ancestors().take(2).try_for_each(|it| File::open(it)?.sync_all())?)
+    }
+
+    /// The size of a device, or `bytes` if a file can get that size.
+    pub(super) fn room(&self, bytes: u64) -> Result<u64> {
+        let file = File::open(&self.path)?;
+        let size = device::size(&file)?;
+        if !self.is_file {
+            return Ok(size);
+        }
+        let space = rustix::fs::fstatvfs(&file)?;
+        let free = space.f_bavail.saturating_mul(space.f_frsize);
+        ensure!(bytes <= size || bytes - size < free, "only {} MiB are free", free >> 20);
+        Ok(bytes)
+    }
+
+    fn allocate(&self, bytes: u64) -> Result<()> {
+        let allocate = || -> Result<()> {
+            self.room(bytes)?;
+            let file = File::options().write(true).open(&self.path)?;
+            rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+            Ok(file.sync_all()?)
+        };
+        allocate().with_context(|| format!("cannot allocate {}", self.path))
+    }
+
+    /// Enlarges a file to `bytes`.
+    pub(super) fn extend(&self, bytes: u64) -> Result<()> {
+        self.record_size()?;
+        if self.is_file {
+            self.allocate(bytes)?;
+        }
+        Ok(())
+    }
+
+    fn recorded_size(&self) -> Option<u64> {
+        fs::read_to_string(self.record.0.join(&self.record.1)).ok()?.parse().ok()
+    }
+
+    /// Records the present size, if the metadata is at the end.
+    pub(super) fn record_size(&self) -> Result<()> {
+        let file = device::open_copy(&self.path)?;
+        let size = device::size(&file)?;
+        if self.recorded_size() != Some(size) && has_metadata(&file, size) {
+            store::put(&self.record.0, &self.record.1, size.to_string().as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// The earlier size, if the metadata has not followed a growth.
+    pub(super) fn size_before_growth(&self) -> Result<Option<u64>> {
+        let file = device::open_copy(&self.path)?;
+        let has_moved = has_metadata(&file, device::size(&file)?);
+        Ok(self.recorded_size().filter(|size| !has_moved && has_metadata(&file, *size)))
+    }
+}
+
+fn has_metadata(file: &File, size: u64) -> bool {
+    let (mut magic, block) = ([0; 4], (size / BLOCK).saturating_sub(1) * BLOCK);
+    file.read_exact_at(&mut magic, block + MAGIC_AT).is_ok()
+        && MAGICS.contains(&u32::from_be_bytes(magic))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_metadata_is_found_after_each_step_of_a_growth() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("image").display().to_string();
+        let file = File::create(&path).expect("a file");
+        let backing =
+            Backing { path, is_file: true, record: (directory.path().into(), "size".into()) };
+        let write_metadata = |blocks: u64| {
+            let at = (blocks - 1) * BLOCK + MAGIC_AT;
+            file.write_all_at(&MAGICS[1].to_be_bytes(), at).expect("written");
+        };
+        let limit = || backing.size_before_growth().expect("readable");
+        file.set_len(4 * BLOCK + 700).expect("resized");
+        write_metadata(4);
+        assert_eq!(limit(), None);
+        for blocks in [6, 8] {
+            backing.extend(blocks * BLOCK).expect("extended");
+            assert_eq!(limit(), Some(4 * BLOCK + 700));
+        }
+        write_metadata(8);
+        assert_eq!(limit(), None);
+        backing.extend(9 * BLOCK).expect("extended");
+        assert_eq!(limit(), Some(8 * BLOCK));
+        assert!(backing.extend(u64::MAX / 2).is_err());
+        assert_eq!(device::size(&file).expect("a size"), 9 * BLOCK);
+    }
+}

@@ -1,0 +1,172 @@
+//! Keeps stamping each mounted volume, and fails the service of one that does not take the write.
+//!
+//! All I/O is done by one thread for each volume, so that a hung disk delays nothing else.
+
+use super::catalog::{self, Named};
+use super::drbd::{Data, Resource, Status};
+use super::{mount, owner, stamp};
+use crate::cluster::record::JobState;
+use crate::cluster::{agreement, Cluster};
+use crate::host::cgroup::Instance;
+use crate::host::tasks;
+use crate::init::portable::below;
+use crate::job::{service, Jobs};
+use anyhow::Result;
+use holon_agreement::volumes::{Stamp, Storage};
+use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The intervals of stamps, of their log entries, and of the checks of a copy. The first two bound
+/// the age of a snapshot that passes for a crashed copy, so `timescale` does not apply.
+const STAMP_TIME: Duration = Duration::from_millis(500);
+const RECORD_TIME: Duration = Duration::from_secs(3);
+const CHECK_TIME: Duration = Duration::from_secs(5);
+/// Longer than the 42 s after which DRBD drops a peer whose disk hangs.
+const HUNG_TIME: Duration = Duration::from_secs(60);
+/// The errors of a file system that has been aborted or shut down.
+const FATAL: [i32; 3] = [libc::EIO, libc::EROFS, libc::ESHUTDOWN];
+
+/// For the ID of each volume that has a thread, when its present write began.
+static WRITES: Mutex<BTreeMap<u32, Option<Instant>>> = Mutex::new(BTreeMap::new());
+
+pub(super) fn is_hung(cluster: &Cluster, named: &Named) -> bool {
+    let began = WRITES.lock().get(&named.volume.id).copied().flatten();
+    began.is_some_and(|it| it.elapsed() >= cluster.node.time(HUNG_TIME))
+}
+
+pub(crate) fn start_probes(jobs: &Arc<Jobs>) -> Result<()> {
+    let (jobs, changes) = (jobs.clone(), agreement::watch(&jobs.cluster));
+    let run = move || loop {
+        let volumes = catalog::all(&jobs.cluster);
+        volumes.iter().filter(|it| is_here(&jobs.cluster, it)).for_each(|it| supervise(&jobs, it));
+        if !(volumes.is_empty() && changes.recv().is_ok()) {
+            std::thread::sleep(STAMP_TIME);
+        }
+    };
+    std::thread::Builder::new().name("volume-probes".into()).spawn(run)?;
+    Ok(())
+}
+
+fn is_here(cluster: &Cluster, named: &Named) -> bool {
+    let (own, volume) = (cluster.node.own(), &named.volume);
+    volume.file_system.is_some() && (volume.node == own || volume.storage.sides(own).is_some())
+}
+
+fn supervise(jobs: &Arc<Jobs>, named: &Named) {
+    let (cluster, id) = (&jobs.cluster, named.volume.id);
+    let is_watched = WRITES.lock().contains_key(&id);
+    if !is_watched {
+        WRITES.lock().entry(id).or_default();
+        let (jobs, name) = (jobs.clone(), named.name.clone());
+        if !tasks::spawn(move || watch(&jobs, &name, id)) {
+            WRITES.lock().remove(&id);
+        }
+    }
+    // A suspended mirror waits for the log, and no other node has what a degraded one has.
+    let resource = Resource::of(&cluster.node.config, named);
+    let is_stale = |it: &Resource<'_>| named.volume.stale == Some(it.peer);
+    if resource.is_some_and(|it| is_stale(&it) || it.is(|it| it.is_suspended)) {
+        if let Some(Some(began)) = WRITES.lock().get_mut(&id) {
+            *began = Instant::now();
+        }
+    }
+    if let Some((run, _)) = owner::user(named).filter(|_| is_hung(cluster, named)) {
+        fail(jobs, run, format!("its volume {} does not complete writes", named.name));
+    }
+}
+
+fn fail(jobs: &Arc<Jobs>, run: Instance, why: String) {
+    let record = jobs.cluster.job(run.job).filter(|it| {
+        (it.home, it.restarts, it.state) == (jobs.node.own(), run.restarts, JobState::Running)
+    });
+    if let Some(record) = record.filter(|it| !it.is_in_maintenance()) {
+        let jobs = jobs.clone();
+        // The job table may be on the same disk.
+        tasks::spawn(move || service::fail(&jobs, &record, why));
+    }
+}
+
+fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
+    let cluster = &jobs.cluster;
+    let is_due = |at: Option<Instant>, time| at.is_none_or(|it| it.elapsed() >= time);
+    let (mut recorded_at, mut checked_at, mut unrecorded) = (None, None, None);
+    // The thread that waits for the log has a second reference.
+    let recording = Arc::new(());
+    let find = || catalog::find(cluster, name).ok().filter(|it| it.volume.id == id);
+    while let Some(named) = find().filter(|it| is_here(cluster, it)) {
+        unrecorded = probe(jobs, &named).map(|it| (named.clone(), it)).or(unrecorded);
+        let is_time = is_due(recorded_at, RECORD_TIME) && Arc::strong_count(&recording) == 1;
+        if let Some((named, (stamp, is_shared))) = unrecorded.take_if(|_| is_time) {
+            let (cluster, recording) = (cluster.clone(), recording.clone());
+            tasks::spawn(move || {
+                // The next stamp takes its place.
+                let _ = stamp::record(&cluster, &named, stamp, is_shared);
+                drop(recording);
+            });
+            recorded_at = Some(Instant::now());
+        }
+        if is_due(checked_at, CHECK_TIME) {
+            check_copy(cluster, &named);
+            checked_at = Some(Instant::now());
+        }
+        std::thread::sleep(STAMP_TIME);
+    }
+    WRITES.lock().remove(&id);
+}
+
+/// Stamps a volume that a service has here. For a mirror, returns the stamp and whether it has
+/// reached the other copy.
+fn probe(jobs: &Arc<Jobs>, named: &Named) -> Option<(Stamp, bool)> {
+    let (volume, own) = (&named.volume, jobs.node.own());
+    let (run, epoch) = owner::user(named).filter(|(_, epoch)| *epoch == volume.epoch)?;
+    let init = jobs.inits.get(run.job).filter(|it| it.instance == run)?;
+    let resource = Resource::of(&jobs.node.config, named);
+    let has_peer = |it: Status| it.is_connected && it.peer != Data::Failed;
+    let is_shared = || resource.as_ref().is_some_and(|it| it.is(has_peer));
+    let known = volume.stamps.get(&own).filter(|it| it.epoch == epoch);
+    let (last, was_shared) = (Stamp { epoch, ..known.copied().unwrap_or_default() }, is_shared());
+    WRITES.lock().insert(volume.id, Some(Instant::now()));
+    let result = top(named, init.pid)
+        .and_then(|top| top.map(|top| stamp::write(top, volume.id, last)).transpose());
+    WRITES.lock().insert(volume.id, None);
+    let stamp = match result {
+        Ok(stamp) => stamp?,
+        Err(error) if error.raw_os_error().is_some_and(|it| FATAL.contains(&it)) => {
+            fail(jobs, run, format!("its volume {} has failed: {error}", named.name));
+            return None;
+        }
+        // The file is gone and the volume is full, say. Other data may now be in its block.
+        Err(_) => Stamp { epoch, count: last.count.saturating_add(1), offset: 0 },
+    };
+    matches!(volume.storage, Storage::Mirror(_)).then(|| (stamp, was_shared && is_shared()))
+}
+
+/// The top directory of the volume in a job, if it is mounted there.
+fn top(named: &Named, init_pid: i32) -> io::Result<Option<File>> {
+    let root = PathBuf::from(format!("/proc/{init_pid}/root"));
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let top = rustix::fs::open(below(&root, mount::mount_point(&named.name)), flags, Mode::empty());
+    let (Ok(top), Ok(device)) = (top.map(File::from), fs::metadata(named.device())) else {
+        return Ok(None);
+    };
+    Ok((top.metadata()?.dev() == device.rdev()).then_some(top))
+}
+
+/// Finds an idle copy that was restored together with the memory of its machine, and has thus not
+/// been started since. The keeper acts on the verdict, and reports a disk that cannot be read.
+fn check_copy(cluster: &Cluster, named: &Named) {
+    let resource = Resource::of(&cluster.node.config, named);
+    let Some(resource) = resource.filter(|it| it.is(Status::has_data)) else { return };
+    let _ = resource.backing().record_size();
+    let is_idle = resource.is(|it| !it.is_primary && !it.peer_is_primary);
+    if is_idle && stamp::is_older(cluster, named, &resource).unwrap_or(false) {
+        let _ = Named::during_turn(cluster, &named.name, |it| stamp::verify(cluster, it));
+    }
+}

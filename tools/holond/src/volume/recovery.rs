@@ -1,0 +1,145 @@
+//! Keeps restored copies away from their peers, and gives up copies that are restored or lost.
+
+use super::catalog::{self, Named};
+use super::commands::new_secret;
+use super::drbd::{Data, Resource, Status};
+use super::requests::{GetMirrors, VerifyReplica};
+use super::{owner, stamp};
+use crate::cluster::lease::{self, Reach};
+use crate::cluster::Cluster;
+use crate::rpc::{ACTION_TIME, QUERY_TIME};
+use anyhow::{bail, ensure, Context, Result};
+use holon_agreement::volumes::{Action, Refusal, Stamp};
+use holon_api::EventKind;
+use std::sync::Arc;
+
+/// Whether the other copy must be verified before it connects. A resynchronization would give it
+/// the latest stamp, and its DRBD connects by itself if the machine was restored with its memory.
+pub(super) fn distrusts(named: &Named, peer: u32) -> bool {
+    named.volume.stale == Some(peer) && named.volume.stamps.contains_key(&peer)
+}
+
+fn ask(cluster: &Cluster, named: &Named, peer: u32) -> Result<Option<Status>> {
+    let name = cluster.node.config.name(peer);
+    ensure!(owner::is_alive(cluster, peer), "{name} does not answer");
+    let reply = cluster.call(peer, &VerifyReplica { name: named.name.clone() }, QUERY_TIME);
+    reply.with_context(|| format!("cannot ask {name} about its copy"))
+}
+
+/// The answer to [`VerifyReplica`].
+pub(super) fn vouch(cluster: &Cluster, name: &str) -> Result<Option<Status>> {
+    let named = catalog::latest(cluster, name)?;
+    let status = Resource::of(&cluster.node.config, &named).and_then(|it| it.status());
+    if status.is_none_or(|it| it.is_primary || it.own == Data::Failed) {
+        return Ok(status);
+    }
+    match stamp::verify(cluster, &named) {
+        Err(error) if error.is::<stamp::Restored>() => Ok(None),
+        result => result.map(|()| status),
+    }
+}
+
+/// Starts this node's copy unless it was restored, and returns whether it is connecting. `named`
+/// must be up to date, and the copy disconnected.
+pub(super) fn start(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<bool> {
+    if !resource.is(|it| it.is_primary || it.own == Data::Failed) {
+        stamp::verify(cluster, named)?;
+    }
+    let may_connect = !distrusts(named, resource.peer)
+        || ask(cluster, named, resource.peer).is_ok_and(|it| it.is_some_and(|it| !it.is_primary));
+    resource.start(may_connect).map(|()| may_connect)
+}
+
+/// Replaces this node's restored copy with an empty one, if the other node has the data.
+pub(super) fn renew(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
+    let own = cluster.node.own();
+    resource.stop()?;
+    ensure!(named.volume.stamps.get(&own) != Some(&Stamp::GIVEN_UP), "it has been given up");
+    named.volume.survivor_of(own)?;
+    ensure!(ask(cluster, named, resource.peer)?.is_some_and(Status::has_data), Refusal::LastCopy);
+    log::warn!("volume {}: this copy was restored from an older state; refilling it", named.name);
+    give_up(cluster, named, own)?;
+    // The resource must have the new secret.
+    let named = catalog::find(cluster, &named.name)?;
+    let resource = Resource::of(&cluster.node.config, &named).context(Refusal::NoCopy)?;
+    resource.initialize()?;
+    resource.start(true)
+}
+
+/// Makes the copy on `node` stale and locks it out, and passes the volume to the other node.
+fn give_up(cluster: &Cluster, named: &Named, node: u32) -> Result<()> {
+    let volume = &named.volume;
+    let new = volume.storage.sides(node).context(Refusal::NoCopy)?.0.clone();
+    let (revision, secret) = (volume.revision, new_secret()?);
+    named.propose(cluster, Action::Replace { revision, old: node, new, secret })?;
+    if volume.stale.is_none() {
+        named.note(cluster, EventKind::VolumeDegraded, node);
+    }
+    Ok(())
+}
+
+fn on_node(cluster: &Cluster, slot: u32) -> impl Iterator<Item = Named> {
+    catalog::all(cluster).into_iter().filter(move |it| it.volume.storage.sides(slot).is_some())
+}
+
+/// Fails unless the mirrors can do without a node: each of its copies is stale or down, and the
+/// other one is current and running.
+pub(crate) fn check_departure(cluster: &Cluster, slot: u32) -> Result<()> {
+    for Named { name, volume } in on_node(cluster, slot) {
+        let is_in_use = volume.is_current_on(slot) && cluster.is_up(slot);
+        ensure!(!is_in_use, "it has a copy of the volume {name}");
+        let kept = volume.survivor_of(slot).ok();
+        let mirrors = kept.and_then(|it| cluster.call(it.node, &GetMirrors, ACTION_TIME).ok());
+        let is_kept = mirrors.is_some_and(|it| it.get(&name).is_some_and(|it| it.has_data()));
+        ensure!(is_kept, "it has a copy of the volume {name}, and no other one is available");
+    }
+    Ok(())
+}
+
+/// Gives up the copies of a node that has passed [`check_departure`].
+pub(crate) fn give_up_copies(cluster: &Cluster, slot: u32) -> Result<()> {
+    on_node(cluster, slot).try_for_each(|named| give_up(cluster, &named, slot))
+}
+
+/// Makes this node's copy the only current one. Returns whether it is known to lack writes.
+pub(super) fn accept(cluster: &Arc<Cluster>, name: &str, may_be_older: bool) -> Result<bool> {
+    Named::during_turn(cluster, name, |named| {
+        let (node, volume) = (cluster.node.own(), &named.volume);
+        let resource = Resource::of(&cluster.node.config, named).context("it has no copy")?;
+        ensure!(!resource.is(|it| it.is_primary), "its copy is in use already");
+        check_absent(cluster, named, resource.peer)?;
+        resource.stop()?;
+        let is_older = match stamp::verify(cluster, named) {
+            Err(error) if error.is::<stamp::Restored>() => true,
+            result => result.map(|()| !volume.is_current_on(node))?,
+        };
+        ensure!(!is_older || may_be_older, "its copy lacks writes; add --older to do without them");
+        resource.start(false)?;
+        let is_whole = resource.is(|it| !it.is_torn && it.own != Data::Failed);
+        ensure!(is_whole, "its copy was catching up, and is unusable; restore a backup");
+        named.propose(cluster, Action::Accept { revision: volume.revision, node, is_older })?;
+        stamp::forget_verdict(named);
+        named.note(cluster, EventKind::VolumeDegraded, resource.peer);
+        // DRBD records that this copy is up to date and the other one is not.
+        resource.setup(&["primary", "--force"])?;
+        resource.demote()?;
+        Ok(is_older)
+    })
+}
+
+/// Fails if the other copy can be used, or may still be in use.
+fn check_absent(cluster: &Arc<Cluster>, named: &Named, peer: u32) -> Result<()> {
+    let name = cluster.node.config.name(peer);
+    if !cluster.is_up(peer) {
+        let is_fenced = cluster.node.config.node(peer).is_none()
+            || lease::confirm_fenced(cluster, peer, Reach::Home);
+        ensure!(is_fenced, "a quorum has not confirmed that {name} is down; try again");
+        return Ok(());
+    }
+    let status = ask(cluster, named, peer).context("start holond there, or turn it off")?;
+    let is_usable = |it: Status| it.has_data() && named.volume.is_current_on(peer);
+    if status.is_some_and(|it| it.is_primary || is_usable(it)) {
+        bail!("the copy on {name} is available; see `clusterctl volume list`");
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Lends a volume to the administrator while its service is stopped.
+
+use super::catalog::{self, Named};
+use super::drbd::Resource;
+use super::{device, mount, owner, stamp};
+use crate::cluster::Cluster;
+use anyhow::{ensure, Context, Result};
+use holon_agreement::volumes::Action;
+use rustix::mount::{move_mount, MoveMountFlags};
+use std::path::Path;
+
+/// Makes a volume writable on this node, and mounts it if there is a `directory`. Returns a note,
+/// or else the path of the device.
+pub(super) fn begin(cluster: &Cluster, name: &str, directory: Option<&str>) -> Result<String> {
+    if let Some(path) = directory.map(Path::new) {
+        ensure!(path.is_absolute() && path.is_dir(), "{} is not a directory", path.display());
+    }
+    let mut has_opened = false;
+    let result = Named::during_turn(cluster, name, |named| {
+        let (path, epoch) = (named.device(), named.volume.epoch);
+        ensure!(!named.volume.is_in_repair || !device::is_busy(&path), named.in_repair(cluster));
+        let kind = owner::open(cluster, named, true);
+        has_opened = named.volume.epoch != epoch && !named.volume.is_in_repair;
+        let kind = kind?;
+        let Some(directory) = directory else { return Ok(path) };
+        let mount = mount::detached(&path, &kind, false).context("try --device, and fsck")?;
+        let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
+        move_mount(&mount, "", rustix::fs::CWD, directory, flags)?;
+        Ok(format!(
+            "mounted {name} at {directory}; end that with `clusterctl volume unmount {name}`"
+        ))
+    });
+    if result.is_err() && has_opened {
+        // If this fails too, `volume list` shows the repair.
+        let _ = end(cluster, name);
+    }
+    result
+}
+
+/// Undoes [`begin`].
+pub(super) fn end(cluster: &Cluster, name: &str) -> Result<()> {
+    Named::during_turn(cluster, name, |named| {
+        let (volume, path) = (&named.volume, named.device());
+        ensure!(volume.is_in_repair && volume.node == cluster.node.own(), "it is not mounted here");
+        if device::is_busy(&path) {
+            device::run("umount", &["--all-targets", &path]).context("it is still in use")?;
+        }
+        if let Err(error) = stamp_once(cluster, named) {
+            log::warn!("volume {name} has no stamp until a service mounts it: {error:#}");
+        }
+        owner::await_unmount(cluster, named)?;
+        named.propose(cluster, Action::Close { epoch: volume.epoch })
+    })
+}
+
+/// Stamps a mirror that this node has promoted, and not mounted.
+fn stamp_once(cluster: &Cluster, named: &Named) -> Result<()> {
+    let (resource, path) = (Resource::of(&cluster.node.config, named), named.device());
+    if resource.is_some_and(|it| it.is(|it| it.is_primary && !it.is_suspended)) {
+        stamp::renew(cluster, named, mount::detached(&path, &named.identify(&path)?, false)?)?;
+    }
+    Ok(())
+}
+
+/// Stamps an idle mirror that only a release without stamps has used. The caller has its turn.
+pub(super) fn give_first_stamp(cluster: &Cluster, named: &Named) -> Result<()> {
+    let is_unstamped = named.volume.job.is_some() && named.volume.stamps.is_empty();
+    let is_idle = || named.active_user(cluster).is_none();
+    if is_unstamped && is_idle() && catalog::require_upgrade(cluster).is_ok() {
+        let mut named = named.clone();
+        owner::open(cluster, &mut named, false)?;
+        stamp_once(cluster, &named)?;
+    }
+    Ok(())
+}
