@@ -140,6 +140,7 @@ const ORDER: &[&[Scenario]] = &[
         long("volume-disk", volume::disk),
         long("volume-mirror", volume::mirror),
         long("volume-io-error", volume::disk_error),
+        long("volume-care", volume::care),
         long("service-handover", failover::handover).packaged(),
         long("service-postgresql", failover::postgresql).packaged(),
         long("join-grow", join::grow),
