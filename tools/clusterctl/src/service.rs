@@ -15,7 +15,7 @@ use holon_api::frame::Connection;
 use holon_api::id::JobRef;
 use holon_api::request::{Reply, Request, RunSpec};
 use holon_api::rows::{JobRow, List};
-use holon_api::service::{Basis, Mode, ServiceReply, ServiceRequest};
+use holon_api::service::{Basis, Health, Mode, ServiceReply, ServiceRequest, ServiceRow};
 use holon_api::{ApiError, Code};
 use settings::Settings;
 
@@ -146,8 +146,13 @@ fn show_file(args: &Args, service: &JobRef, has_secrets: bool) -> Result<(), Api
 /// because root's command and secrets would be merged with whatever that user has set.
 fn own(args: &Args, name: &str) -> Result<Option<(RunSpec, Basis)>, ApiError> {
     let (caller, mut found) = (client::uid(), Vec::new());
-    let is_candidate =
-        |row: &&JobRow| row.name.as_deref() == Some(name) && (caller == 0 || row.uid == caller);
+    // The daemon waits for the end of one that is being removed, and then creates a new one.
+    let is_leaving = |it: &ServiceRow| it.health == Health::Stopping && it.mode != Mode::Stopped;
+    let is_candidate = |row: &&JobRow| {
+        row.name.as_deref() == Some(name)
+            && (caller == 0 || row.uid == caller)
+            && !row.service.as_ref().is_some_and(is_leaving)
+    };
     for row in list(args, true)?.items.iter().filter(is_candidate) {
         found.push(stored(args, row.job)?);
     }
