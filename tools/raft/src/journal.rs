@@ -7,11 +7,12 @@ use crate::format::{Entry, Position, Snapshot, Vote};
 use crate::rollback::Writes;
 use crate::{LogName, NodeId};
 use parking_lot::Mutex;
+use rustix::fs::{fallocate, FallocateFlags};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,6 +20,9 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) const FILE: &str = "journal";
 /// A separate file, because a line that was never synced could leave a hole in the journal.
 pub(crate) const COMMITTED: &str = "committed";
+const DRAFT: &str = "journal.new";
+/// The space that is allocated beyond the end, so that a node with a full disk stays in the log.
+const RESERVE_LEN: u64 = 4 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Record {
@@ -132,6 +136,7 @@ impl Journal {
         File::open(&self.dir)?.sync_all()?;
         if intact == lines.len() {
             self.file = File::options().append(true).open(path).ok();
+            self.top_up();
         }
         Ok(())
     }
@@ -147,17 +152,29 @@ impl Journal {
     }
 
     fn store(&mut self, records: Vec<Record>) -> io::Result<()> {
-        let shrinks = matches!(records[..], [Record::Purge(_), ..]);
-        let Some(mut file) = self.file.take().filter(|_| !shrinks) else {
+        if self.file.is_none() || matches!(records[..], [Record::Purge(_), ..]) {
             let mut content = self.content.clone();
-            content.apply(records);
-            return self.replace(content);
-        };
+            content.apply(records.clone());
+            match self.replace(content) {
+                // The old file still has its reserve, and can shrink later.
+                Err(error) if self.file.is_some() && is_full(&error) => {}
+                result => return result.inspect_err(|_| self.file = None),
+            }
+        }
+        let mut file = self.file.take().ok_or(ErrorKind::NotFound)?;
         file.write_all(&line(&records)?).map_err(|error| self.failed(&error))?;
         file.sync_data().map_err(|error| self.failed(&error))?;
         self.file = Some(file);
         self.content.apply(records);
+        self.top_up();
         Ok(())
+    }
+
+    /// Renews the reserve, unless the disk is full.
+    fn top_up(&self) {
+        if let Some(file) = &self.file {
+            let _ = file.metadata().and_then(|it| preallocate(file, it.len(), RESERVE_LEN));
+        }
     }
 
     /// Notes the last committed entry, without a sync: a node that forgets it learns it again.
@@ -193,34 +210,57 @@ impl Journal {
             let _ = fs::copy(self.dir.join(FILE), self.dir.join("journal.discarded"));
         }
         let writes = self.content.writes.clone();
+        self.file = None;
         self.replace(Content { id: NodeId::random(slot), writes, ..Content::default() })
     }
 
+    /// Keeps `file` if the new one cannot be written.
     fn replace(&mut self, content: Content) -> io::Result<()> {
+        let draft = self.dir.join(DRAFT);
+        let file = self.write_draft(&content).map_err(|error| {
+            let _ = fs::remove_file(&draft);
+            self.failed(&error)
+        })?;
         self.file = None;
-        self.file = Some(self.create(&content).map_err(|error| self.failed(&error))?);
-        self.content = content;
+        fs::rename(draft, self.dir.join(FILE))
+            .and_then(|()| File::open(&self.dir)?.sync_all())
+            .map_err(|error| self.failed(&error))?;
+        (self.file, self.content) = (Some(file), content);
         Ok(())
     }
 
-    fn create(&self, content: &Content) -> io::Result<File> {
+    fn write_draft(&self, content: &Content) -> io::Result<File> {
         if !self.dir.exists() {
             // Entries contain the environments of jobs.
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             File::open(self.dir.join(".."))?.sync_all()?;
         }
-        let temporary = self.dir.join("journal.new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&line(&content.records())?)?;
-        file.sync_data()?;
-        fs::rename(temporary, self.dir.join(FILE))?;
-        File::open(&self.dir)?.sync_all()?;
-        Ok(file)
+        let (mut file, line) = (File::create(self.dir.join(DRAFT))?, line(&content.records())?);
+        file.write_all(&line)?;
+        match preallocate(&file, line.len() as u64, RESERVE_LEN) {
+            // A file that works is not given up for one without a reserve.
+            Err(error) if self.file.is_some() && is_full(&error) => Err(error),
+            _ => file.sync_data().map(|()| file),
+        }
     }
 
     fn failed(&self, error: &io::Error) -> io::Error {
-        io::Error::other(format!("cannot write {}: {error}", self.dir.join(FILE).display()))
+        let path = self.dir.join(FILE);
+        io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
     }
+}
+
+/// Allocates the space for a file of `len` bytes to grow by `reserve`, unless half of that is left.
+/// Its length does not change.
+pub fn preallocate(file: &File, len: u64, reserve: u64) -> io::Result<()> {
+    if file.metadata()?.blocks() * 512 < len + reserve / 2 {
+        fallocate(file, FallocateFlags::KEEP_SIZE, 0, len + reserve)?;
+    }
+    Ok(())
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 fn checksum(json: &[u8]) -> String {

@@ -7,6 +7,7 @@ use crate::store::{State, Store};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::StorageError;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -64,6 +65,22 @@ fn a_torn_commit_is_only_forgotten() {
     fs::write(dir.path().join(COMMITTED), [0; 40]).unwrap();
     journal.content.committed = None;
     assert_eq!(open().content, journal.content);
+}
+
+#[test]
+fn a_full_disk_only_delays_the_compaction() {
+    let dir = directory();
+    let (path, mut journal) = (dir.path().join(FILE), Journal::open(dir.path(), 0).unwrap());
+    let space = || fs::metadata(&path).unwrap().blocks();
+    let lines = || fs::read_to_string(&path).unwrap().lines().count();
+    let allocated = space();
+    std::os::unix::fs::symlink("/dev/full", dir.path().join("journal.new")).unwrap();
+    STORED.iter().for_each(|json| journal.write(records(json)).unwrap());
+    journal.write(records(&STORED[5].replace('x', &"x".repeat(1 << 20)))).unwrap();
+    assert_eq!((space(), lines()), (allocated, STORED.len() + 2));
+    assert_eq!(Journal::open(dir.path(), 0).unwrap().content, journal.content);
+    journal.write(records(STORED[0])).unwrap();
+    assert_eq!(lines(), 1);
 }
 
 struct Builder;
