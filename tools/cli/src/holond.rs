@@ -47,6 +47,16 @@ pub enum Command {
         #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
         without: Vec<String>,
     },
+    /// Tell this node the new addresses of the others, after all have moved to another network
+    ///
+    /// First change `addr` in the nodes.toml of each node, and restart holond there. Then run this
+    /// command on one of them. It restarts holond, which passes the addresses on as soon as it has
+    /// a quorum. A cluster whose nodes are listed by hand does not need it.
+    SetAddress {
+        /// A node and its IP address. Without a port, the port stays the same
+        #[arg(value_name = "NODE=ADDR[:PORT]", required = true)]
+        addresses: Vec<String>,
+    },
     /// Stop Holon and forget the cluster, so that this machine can start or join another
     ///
     /// It fails while jobs are running here. The configuration, the key, the records and the logs

@@ -104,6 +104,9 @@ fn main() -> ExitCode {
         Some(Command::User(UserCommand::ForceMembership { without })) => {
             holond::join::force::force_membership(without)
         }
+        Some(Command::User(UserCommand::SetAddress { addresses })) => {
+            holond::join::address::set(addresses)
+        }
         Some(Command::User(UserCommand::Reset)) => holond::join::enrol::reset(),
         Some(Command::Enrol) => holond::join::enrol::run(),
         Some(Command::FencePeer { volume }) => return holond::volume::fence_peer(volume),

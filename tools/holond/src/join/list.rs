@@ -101,17 +101,23 @@ impl Members {
             if ours.version > after {
                 self.replace(after, ours)?;
             }
-        } else if self.with_own_file(ours.clone()) != ours {
+        } else if self.with_local_changes(logged.clone(), &ours) != logged {
             self.change(|nodes| {
-                *nodes = self.with_own_file(nodes.clone());
+                *nodes = self.with_local_changes(nodes.clone(), &ours);
                 Ok(())
             })?;
         }
         Ok(())
     }
 
-    /// Updates this node's entry from its nodes.toml, which the administrator may have edited.
-    fn with_own_file(&self, mut nodes: Nodes) -> Nodes {
+    /// Applies what the administrator has changed here: this node's entry in its nodes.toml, and
+    /// the addresses that `holond set-address` has put into `ours`.
+    pub(super) fn with_local_changes(&self, mut nodes: Nodes, ours: &Nodes) -> Nodes {
+        if ours.version == nodes.version {
+            for it in &mut nodes.list {
+                it.addr = ours.get(it.slot).map_or(it.addr, |known| known.addr);
+            }
+        }
         let own = self.node.config.own_node();
         for it in nodes.list.iter_mut().filter(|it| it.slot == own.slot) {
             (it.name, it.addr) = (own.name.clone(), own.outer);

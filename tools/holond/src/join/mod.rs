@@ -1,5 +1,6 @@
 //! Forms a cluster, and changes its nodes while it runs. See `docs/internals/joining.md`.
 
+pub mod address;
 mod admission;
 pub mod enrol;
 pub mod force;

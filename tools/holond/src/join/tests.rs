@@ -156,3 +156,32 @@ fn a_hand_written_list_is_never_changed() {
         [members.adopt(&nodes(2)), members.create_token(9).map(drop), members.check_removal(1)];
     assert_eq!(results.map(|it| it.map_err(|error| error.code)), [Err(Code::Refused); 3]);
 }
+
+#[test]
+fn addresses_that_were_set_here_are_proposed_until_a_newer_list_arrives() {
+    let config = founder().1;
+    let edit = |all: &[&str]| {
+        let all = Vec::from_iter(all.iter().map(ToString::to_string));
+        super::address::edit(&config, nodes(3), &all)
+    };
+    for (text, why) in [
+        ("node2", "is not NODE=ADDR"),
+        ("node9=192.0.2.9", "no node is named"),
+        ("node2=nowhere", "is not an IP address"),
+        ("node2=192.0.2.9:0", "is not an IP address"),
+        ("node2=192.0.2.3", "already has the address"),
+        ("node2=127.0.0.1", "loopback"),
+        ("node1=192.0.2.9", "is this node"),
+    ] {
+        let error = edit(&[text]).expect_err(why).to_string();
+        assert!(error.contains(why), "{error}");
+    }
+    let ours = edit(&["node2=192.0.2.3", "node3=198.51.100.3:99"]).expect("valid");
+    let addresses = Vec::from_iter(ours.list.iter().map(|it| it.addr.to_string()));
+    assert_eq!(addresses, ["192.0.2.1:7788", "192.0.2.3:7788", "198.51.100.3:99"]);
+
+    let node = Arc::new(Node::new(config, Err("no module".into()), "/nowhere".as_ref()));
+    let members = Members::new(&crate::job::Jobs::new(&crate::cluster::Cluster::new(&node)));
+    assert_eq!(members.with_local_changes(nodes(3), &ours), ours);
+    assert_eq!(members.with_local_changes(nodes(4), &ours), nodes(4));
+}
