@@ -1,25 +1,34 @@
-//! Lets the jobs that arrive with the same `/etc` share one copy of it.
+//! The `/etc` that a job sees after a move. A service sees that of its new home, so that a reload
+//! finds the present configuration. Any other job gets a copy of the old one.
 //!
-//! The first of them gets a copy in a tmpfs of its own, and the others mount that tmpfs too. It is
-//! mounted nowhere outside these jobs, so it goes away with the last one. Its files have their
-//! original owners and modes, and thus show each user what the original did.
+//! Jobs that arrive with the same `/etc` share that copy. The first of them gets it in a tmpfs of
+//! its own, and the others mount that tmpfs too. It is mounted nowhere outside these jobs, so it
+//! goes away with the last one. Its files have their original owners and modes, and thus show each
+//! user what the original did.
 
 use super::check::Candidate;
 use super::copy::walk::Tree;
 use super::requests::{Blocked, Cause};
-use crate::init::portable::CONFIGURATION;
+use crate::host::sys;
+use crate::init::portable::{below, CONFIGURATION, MOUNT_TABLE};
 use crate::job::init_handle::InitHandle;
+use crate::job::Jobs;
 use anyhow::{anyhow, Context, Result};
 use nix::sched::{setns, unshare, CloneFlags};
 use parking_lot::Mutex;
-use rustix::mount::{open_tree, OpenTreeFlags};
+use rustix::fs::CWD;
+use rustix::mount::{self, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::fs;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
+
 /// Identifies a state of the `/etc` that a job sees.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Version {
     home: u32,
     inodes: [u64; 2],
@@ -71,21 +80,57 @@ impl Shared {
             let note = |error: &anyhow::Error| {
                 log::info!("cannot share the /etc of job {}: {error:#}", init.instance.job);
             };
-            clone_store(init.pidfd()).inspect_err(note).ok()
+            // The kernel clones only mounts of the caller's namespace.
+            let clone = || Ok(mount::open_tree(CWD, CONFIGURATION.path, CLONE)?);
+            in_namespace_of(init.pidfd(), clone).inspect_err(note).ok()
         })
     }
 }
 
-/// The kernel clones only mounts of the caller's namespace, so a thread enters that of the init.
-fn clone_store(init: BorrowedFd<'_>) -> Result<OwnedFd> {
-    let clone = || -> Result<OwnedFd> {
+/// Gives this node's `/etc` to the services that release 0.2.0 has moved here with a copy.
+pub(crate) fn replace_copies(jobs: &Jobs) {
+    let mut ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    ours.retain(|it| it.is_service() && it.account.sandbox.is_none());
+    for init in ours.iter().filter_map(|it| jobs.inits.get(it.job)) {
+        if let Err(error) = replace_copy(init.pid, init.pidfd()) {
+            log::warn!("job {} keeps its copy of /etc: {error:#}", init.instance.job);
+        }
+    }
+}
+
+/// The copy stays mounted underneath, so that the files which are open there keep their paths.
+fn replace_copy(pid: i32, init: BorrowedFd<'_>) -> Result<()> {
+    let process = PathBuf::from(format!("/proc/{pid}"));
+    let root = process.join("root");
+    if !below(&root, CONFIGURATION.path).join("etc").exists() {
+        return Ok(());
+    }
+    let etc = mount::open_tree(CWD, "/etc", CLONE | OpenTreeFlags::AT_RECURSIVE)?;
+    sys::make_read_only(Path::new(&format!("/proc/self/fd/{}", etc.as_raw_fd())), true)?;
+    in_namespace_of(init, || {
+        mount::move_mount(&etc, "", CWD, "/etc", MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+        Ok(mount::mount_change(
+            "/etc",
+            MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
+        )?)
+    })?;
+    // A move would take the new mount for one that the job has made.
+    fs::write(below(&root, MOUNT_TABLE), fs::read(process.join("mountinfo"))?)?;
+    in_namespace_of(init, || Ok(mount::unmount(CONFIGURATION.path, UnmountFlags::DETACH)?))
+}
+
+/// Does `work` on a thread that has entered the mount namespace of an init.
+fn in_namespace_of<T: Send>(
+    init: BorrowedFd<'_>,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> Result<T> {
+    let enter = || {
         unshare(CloneFlags::CLONE_FS)?;
         setns(init, CloneFlags::CLONE_NEWNS)?;
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        Ok(open_tree(rustix::fs::CWD, CONFIGURATION.path, flags)?)
+        work()
     };
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().spawn_scoped(scope, clone)?;
+        let thread = std::thread::Builder::new().spawn_scoped(scope, enter)?;
         thread.join().map_err(|_| anyhow!("a thread has panicked"))?
     })
 }

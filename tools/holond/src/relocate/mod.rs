@@ -29,6 +29,7 @@ mod target;
 mod terminal;
 
 pub(crate) use copy::written::remove_leftovers as remove_write_traces;
+pub(crate) use etc::replace_copies as replace_etc_copies;
 pub(crate) use ordinary::sharing::{shared_directories, Shared};
 pub(crate) use source::CONCURRENT_MAX;
 pub(crate) use terminal::inner::attach_commands;

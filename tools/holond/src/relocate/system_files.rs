@@ -118,10 +118,12 @@ pub(super) fn describe(it: &Relocator, path: &Path, pinned: &File) -> Result<Use
     used.map_err(|error| Blocked::new(Cause::Job, error))
 }
 
+fn is_configuration(path: &Path) -> bool {
+    CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1))
+}
+
 /// The digests of the files that a node must have to become the job's home.
 pub(super) fn required(it: &Relocator, job: &Candidate) -> Result<Vec<FileDigest>, Blocked> {
-    let is_configuration =
-        |path: &Path| CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1));
     let files = list(it, job)?.into_iter().map(|(file, _)| file);
     let files = files.filter(|it| !can_be_copied(it) && !is_configuration(it.path()));
     Ok(files.filter_map(|it| it.digest()).collect())
@@ -145,7 +147,13 @@ impl<'a> Provider<'a> {
     /// In the freeze this makes a request only if the job has opened further files.
     pub(super) fn provide(&mut self) -> Result<Vec<FileDigest>, Blocked> {
         let (all, job) = (list(self.it, self.job)?, self.job.record.job);
-        let is_new = |file: &UsedFile| can_be_copied(file) && !self.provided.contains_key(file);
+        // A service gets the new home's `/etc`, which may differ.
+        let may_differ =
+            |it: &UsedFile| self.job.record.is_service() && is_configuration(it.path());
+        let is_new = |file: &UsedFile| {
+            (can_be_copied(file) || may_differ(file) && file.may_be_copied())
+                && !self.provided.contains_key(file)
+        };
         let new: Vec<_> = all.iter().filter(|(file, _)| is_new(file)).collect();
         if !new.is_empty() {
             let files = new.iter().map(|(file, _)| file.clone()).collect();

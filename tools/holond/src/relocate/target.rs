@@ -88,7 +88,7 @@ pub(super) fn own_mounts(wanted: &[NfsMount]) -> Result<Vec<NfsMount>> {
 }
 
 /// Creates the job's namespaces and an empty log, in place of those of an earlier attempt. Returns
-/// `etc` if the job has got an existing copy of that.
+/// a version if the job needs no copy of `/etc`.
 pub(super) fn prepare(
     it: &Relocator,
     record: JobRecord,
@@ -105,6 +105,7 @@ pub(super) fn prepare(
     // A restarted daemon would kill an init for which it has no record.
     store::commit(&it.cluster).context("cannot write the job table")?;
     stdio::log(job, &record.account, false)?;
+    let etc = etc.filter(|_| !record.is_service());
     let (mut view, mut mount) = (view(it, &record, nfs)?, None);
     if let View::Portable(portable) = &mut view {
         mount = etc.and_then(|version| it.etc.mount(version));
@@ -134,7 +135,7 @@ pub(super) fn prepare(
             etc,
         })),
     );
-    Ok(shared)
+    Ok(shared.or(record.is_service().then(etc::Version::default)))
 }
 
 /// Has a job's init allocate the pages of its files in memory.
@@ -197,7 +198,7 @@ pub(super) fn portable_view(
         nfs,
         log,
         carried,
-        has_node_etc: false,
+        has_node_etc: record.is_service(),
         shared_etc: None,
         will_return,
         arrival,
