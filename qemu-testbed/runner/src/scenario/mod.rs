@@ -52,6 +52,7 @@ mod service_commands;
 mod service_faults;
 mod service_network;
 mod service_updates;
+mod service_nodes;
 mod siting;
 mod sockets;
 mod source_killed;

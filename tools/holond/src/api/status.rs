@@ -1,7 +1,10 @@
 //! Collects the state of all nodes and the alarms, for `clusterctl status` and `node list`.
 
+mod services;
+
 use super::Api;
 use crate::cluster::checkpoints::unprotected;
+use crate::cluster::condition::GetCondition;
 use crate::cluster::cordons::CordonUpdate;
 use crate::cluster::lease::unaware;
 use crate::cluster::requests::GetLoad;
@@ -11,7 +14,7 @@ use crate::rpc::QUERY_TIME;
 use crate::wireguard::Handshake;
 use holon_api::rows::{ConfigRow, EncryptionRow, ModuleRow, NodeRow, Status};
 use holon_api::{NodeState, API_VERSION};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// A row for each node, including those that are down.
@@ -83,7 +86,8 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
 fn notes(api: &Api) -> Vec<String> {
     let finish = "all nodes are upgraded: run `clusterctl upgrade finish` to enable services and \
                   volumes; after that, no node can go back to 0.1.0";
-    Vec::from_iter(crate::cluster::agreement::awaits_finish(&api.cluster).then(|| finish.into()))
+    let finish = crate::cluster::agreement::awaits_finish(&api.cluster).then(|| finish.into());
+    finish.into_iter().chain(crate::cluster::service::notes(&api.cluster)).collect()
 }
 
 fn module_row(api: &Api) -> ModuleRow {
@@ -109,7 +113,9 @@ fn alarms(
         alarms.push(format!("{} cannot connect to other nodes: {}", api.node.name(), problem.text));
     }
     if !api.cluster.has_quorum() {
-        alarms.push(no_quorum(api));
+        let moved = "; if their addresses have changed, see `holond help set-address`";
+        let is_alone = api.node.config.joined && api.cluster.all_up().len() == 1;
+        alarms.push(no_quorum(api) + if is_alone { moved } else { "" });
     }
     for row in other_configs(api) {
         let differences = row.differences.join("; ");
@@ -149,15 +155,27 @@ fn alarms(
             row.name, row.version
         ));
     }
-    if let Some(problem) = crate::cluster::agreement::status(&api.cluster).problem {
-        alarms.push(format!("the replicated log on {} has a problem: {problem}", api.node.name()));
-    }
+    alarms.extend(reported(api, nodes));
     alarms.extend(replaced_nodes(api));
     alarms.extend(unprotected_jobs(api));
     alarms.extend(crate::relocate::displace::warnings(&api.cluster));
+    alarms.extend(crate::cluster::vitals::warnings(&api.cluster));
     alarms.extend(crate::cluster::service::warnings(&api.cluster));
     alarms.extend(crate::cluster::siting::warnings(&api.cluster));
     alarms.extend(crate::volume::warnings(&api.cluster));
+    alarms
+}
+
+/// The problems of each node that responds, and then their effects on services.
+fn reported(api: &Api, nodes: &[NodeRow]) -> Vec<String> {
+    let up = nodes.iter().filter(|it| it.state == NodeState::Up).map(|it| it.slot);
+    let replies = api.cluster.call_each(&Vec::from_iter(up), &GetCondition, QUERY_TIME);
+    let (mut alarms, mut takeovers) = (Vec::new(), BTreeMap::new());
+    for condition in replies.into_iter().filter_map(|(_, reply)| reply.ok()) {
+        alarms.extend(condition.alarms);
+        takeovers.extend(condition.takeovers);
+    }
+    alarms.extend(services::alarms(&api.cluster, nodes, &takeovers));
     alarms
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod agreement;
 pub(crate) mod calls;
 pub(crate) mod carried;
 pub(crate) mod checkpoints;
+pub(crate) mod condition;
 pub(crate) mod cordons;
 pub(crate) mod ending;
 pub(crate) mod evidence;
@@ -54,6 +55,8 @@ pub(crate) struct Cluster {
     /// Held while this node's cordon is stored or passed to the module. Taken before `state`.
     admitting: Mutex<()>,
     state: Mutex<State>,
+    /// No other lock is taken under this one.
+    notes: Mutex<condition::Notes>,
     listener: OnceLock<Arc<dyn Listener>>,
     /// Answers encoded requests in place of the peers.
     #[cfg(test)]
@@ -72,6 +75,7 @@ impl Cluster {
             recording: Mutex::default(),
             admitting: Mutex::default(),
             state: Mutex::new(State::new(&node.config)),
+            notes: Mutex::default(),
             listener: OnceLock::new(),
             #[cfg(test)]
             fake_peers: OnceLock::new(),
@@ -79,6 +83,7 @@ impl Cluster {
         requests::register(&cluster);
         agreement::register(&cluster);
         lease::register(&cluster);
+        condition::register(&cluster);
         cluster
     }
 

@@ -40,6 +40,9 @@ pub(crate) struct Site {
     pub(crate) load: Weight,
     /// For each offer, why the node cannot take it.
     pub(crate) problems: Vec<Option<Problem>>,
+    /// Such a node is the last resort.
+    #[serde(default)]
+    pub(crate) has_full_disk: bool,
 }
 
 /// Nodes for a service, best first, or why there is none.
@@ -148,6 +151,9 @@ fn survey(cluster: &Arc<Cluster>, applicants: &mut [Applicant]) -> Vec<Node> {
             let (size, load) = (amount(site.size), amount(site.load));
             nodes.push(Node { slot, size, load, ..Node::default() });
             for (applicant, problem) in applicants.iter_mut().zip(site.problems) {
+                if site.has_full_disk && !applicant.service.failed_on.contains(&slot) {
+                    applicant.service.failed_on.push(slot);
+                }
                 match problem {
                     Some(why) => drop(applicant.problems.insert(slot, why)),
                     None => applicant.service.suitable.push(slot),
@@ -196,7 +202,8 @@ fn plan(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) -> Vec<Vec<
 }
 
 fn is_homeless(record: &JobRecord, up: &[u32]) -> bool {
-    record.state == JobState::Fenced || (!record.state.is_over() && !up.contains(&record.home))
+    let is_stranded = !record.state.is_over() && !up.contains(&record.home);
+    (record.state == JobState::Fenced || is_stranded) && !record.is_stopped()
 }
 
 /// The best home for a service with new settings. `record` has them, and the job number 0 if the
@@ -223,9 +230,8 @@ pub(crate) fn for_settings(
 /// The homes for the next run of a service. It is planned with all others that need one, so that
 /// concurrent takeovers do not choose the same room.
 pub(crate) fn for_takeover(cluster: &Arc<Cluster>, record: &JobRecord) -> Homes {
-    let is_stopping = record.service.as_ref().is_some_and(|it| it.is_stopping);
-    let Some(applicant) = Applicant::of(record).filter(|_| !is_stopping) else {
-        // The takeover only ends the job, which any node can do.
+    let Some(applicant) = Applicant::of(record).filter(|_| should_run(record)) else {
+        // The takeover only ends the job or its run, which any node can do.
         return Ok(vec![cluster.node.own()]);
     };
     let up = cluster.all_up();
@@ -261,19 +267,33 @@ pub(crate) fn for_handover(
     policy::handover(own, &nodes, &services).map(|(index, to)| (ours[index].job, to))
 }
 
-/// A line for each service that has no place, or would have none after the loss of its home.
+/// Whether a record is of a service that the cluster has to keep running.
+pub(crate) fn should_run(record: &JobRecord) -> bool {
+    record.live_service().is_some_and(|it| !it.is_stopping) && !record.is_stopped()
+}
+
+/// Why no node can take each service that needs a home, by job.
+pub(crate) fn unplaced(cluster: &Arc<Cluster>) -> BTreeMap<u32, Problem> {
+    let up = cluster.all_up();
+    let mut all = applicants(cluster, |it| should_run(it) && is_homeless(it, &up));
+    survey(cluster, &mut all);
+    all.retain(|it| it.service.suitable.is_empty());
+    let problem = |it: &Applicant| {
+        let setting = it.problems.values().filter_map(|it| it.setting).max();
+        Some((it.job, Problem::new(setting, it.homes(cluster, &[]).err()?)))
+    };
+    all.iter().filter_map(problem).collect()
+}
+
+/// A line for each service that would have no place after the loss of its home.
 pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
     let up = cluster.all_up();
-    let mut all = applicants(cluster, |it| it.live_service().is_some_and(|it| !it.is_stopping));
+    let mut all = applicants(cluster, |it| should_run(it) && !is_homeless(it, &up));
     let nodes = survey(cluster, &mut all);
     let (mut lines, mut by_home) = (Vec::new(), BTreeMap::<u32, Vec<Applicant>>::new());
     for mut it in all {
-        if !cluster.job(it.job).is_some_and(|record| is_homeless(&record, &up)) {
-            it.leave_home();
-            by_home.entry(it.service.home).or_default().push(it);
-        } else if let (true, Err(why)) = (it.service.suitable.is_empty(), it.homes(cluster, &[])) {
-            lines.push(format!("{} has no place to run: {why}", label(&it)));
-        }
+        it.leave_home();
+        by_home.entry(it.service.home).or_default().push(it);
     }
     for (home, services) in by_home {
         let others: Vec<u32> = up.iter().copied().filter(|slot| *slot != home).collect();
@@ -293,16 +313,18 @@ pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
                     memory >> 20
                 ),
             };
-            lines.push(format!("{} has no place if {name} fails: {why}", label(it)));
+            let label = label(it.job, it.offer.spec.name.as_deref());
+            lines.push(format!("{label} has no place if {name} fails: {why}"));
         }
     }
     lines
 }
 
-fn label(applicant: &Applicant) -> String {
-    match &applicant.offer.spec.name {
-        Some(name) => format!("service {name} (job {})", applicant.job),
-        None => format!("job {}", applicant.job),
+/// How `clusterctl status` refers to a service.
+pub(crate) fn label(job: u32, name: Option<&str>) -> String {
+    match name {
+        Some(name) => format!("service {name} (job {job})"),
+        None => format!("job {job}"),
     }
 }
 
@@ -317,13 +339,14 @@ mod tests {
 
     /// node1 has no module. Its two peers have one CPU each, and take any service.
     fn cluster() -> Arc<Cluster> {
-        cluster_with(|_| None)
+        cluster_with(|_| None, None)
     }
 
-    fn cluster_with(problem: fn(u32) -> Option<Problem>) -> Arc<Cluster> {
+    fn cluster_with(problem: fn(u32) -> Option<Problem>, full: Option<u32>) -> Arc<Cluster> {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         let peers = move |slot: u32, _: &[u8], _: &[u8]| {
-            let site = Site { size: cpu(100), load: cpu(0), problems: vec![problem(slot); 3] };
+            let (problems, has_full_disk) = (vec![problem(slot); 3], full == Some(slot));
+            let site = Site { size: cpu(100), load: cpu(0), problems, has_full_disk };
             Ok(serde_json::to_vec(&Ok::<_, ()>(site)).expect("JSON"))
         };
         assert!(cluster.fake_peers.set(Box::new(peers)).is_ok());
@@ -348,10 +371,17 @@ mod tests {
         let fenced = |job| JobRecord { state: JobState::Fenced, ..record(job, 0) };
         let lost = [4, 5].map(|job| add(&cluster, fenced(job), None));
         assert_eq!(lost.map(|it| for_takeover(&cluster, &it)), [Ok(vec![1, 2]), Ok(vec![2, 1])]);
-        assert!(warnings(&cluster).is_empty());
+        assert!(warnings(&cluster).is_empty() && unplaced(&cluster).is_empty());
         cluster.state().up.clear();
-        let line = "job 4 has no place to run: node2, node3: down; node1: no module";
-        assert_eq!(warnings(&cluster)[0], line);
+        assert_eq!(unplaced(&cluster)[&4].why, "node2, node3: down; node1: no module");
+    }
+
+    #[test]
+    fn a_home_with_a_full_disk_is_the_last_resort() {
+        let cluster = cluster_with(|_| None, Some(1));
+        let mut lost = add(&cluster, JobRecord { state: JobState::Fenced, ..record(4, 1) }, None);
+        lost.change_service(|it| it.stays = true);
+        assert_eq!(for_takeover(&cluster, &lost), Ok(vec![2, 1]));
     }
 
     #[test]
@@ -369,12 +399,11 @@ mod tests {
     #[test]
     fn a_refusal_names_the_setting_that_the_best_node_objects_to() {
         use holon_api::service::Setting;
-        let cluster = cluster_with(|slot| {
-            Some(Problem::new(
-                if slot == 1 { Setting::Command } else { Setting::Volume },
-                "missing",
-            ))
-        });
+        let problem = |slot| {
+            let setting = if slot == 1 { Setting::Command } else { Setting::Volume };
+            Some(Problem::new(setting, "missing"))
+        };
+        let cluster = cluster_with(problem, None);
         let service = add(&cluster, record(4, 1), None);
         let blamed = |only| for_settings(&cluster, &service, only).expect_err("refused").setting;
         assert_eq!([None, Some(2)].map(blamed), [Setting::Command, Setting::Volume].map(Some));

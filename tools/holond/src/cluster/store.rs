@@ -6,8 +6,10 @@ use super::Cluster;
 use crate::host::time::now_rfc3339;
 use anyhow::Context;
 use holon_agreement::is_ahead;
+use rustix::fs::{flock, renameat_with, FlockOperation, RenameFlags, CWD};
+use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -18,6 +20,8 @@ const NUMBER_MAX: &str = "job-max";
 const MEMBERS: &str = "members.json";
 /// The file with the time since which the table has all running jobs of this home.
 const WHOLE_SINCE: &str = "jobs-whole-since";
+/// By this much, and by its own size, the table can grow on a full disk.
+const RESERVE_LEN: u64 = 256 << 10;
 
 /// Which version of the job table was last written, to avoid rewriting an unchanged one.
 #[derive(Default)]
@@ -56,8 +60,12 @@ pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
     if kept.is_ok() {
         (written.generation, written.last_number) = (generation, Some(last_number));
     }
-    if let Err(error) = &kept {
-        log::warn!("cannot write the job table in {}: {error}", dir.display());
+    let problem = kept.as_ref().err();
+    let problem =
+        problem.map(|it| format!("cannot write the job table in {}: {it}", dir.display()));
+    cluster.notes.lock().table.clone_from(&problem);
+    if let Some(problem) = problem {
+        log::warn!("{problem}");
         // The next daemon must not take a job that the table lacks for one that has ended.
         let _ = fs::remove_file(dir.join(WHOLE_SINCE)).and_then(|()| sync(dir));
     }
@@ -77,10 +85,41 @@ fn put_table(
         None => written.last_number,
     };
     if derived != Some(last_number) {
-        put(dir, NUMBER_MAX, last_number.to_string().as_bytes())?;
+        exchange(dir, NUMBER_MAX, last_number.to_string().as_bytes())?;
         written.number_file = Some(last_number);
     }
-    records.map_or(Ok(()), |records| put(dir, RECORDS, &serde_json::to_vec(records)?))
+    records.map_or(Ok(()), |records| exchange(dir, RECORDS, &serde_json::to_vec(records)?))
+}
+
+/// Like [`put`], but also works on a full disk, because it overwrites a spare file and then swaps
+/// the two. The text may get trailing spaces.
+fn exchange(dir: &Path, name: &str, text: &[u8]) -> std::io::Result<()> {
+    let (path, len) = (dir.join(name), text.len() as u64);
+    let spare = path.with_extension("spare");
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    let mut file = options.open(&spare)?;
+    // A reader may have opened it before the previous swap.
+    flock(&file, FlockOperation::LockExclusive)?;
+    // Truncating it frees the reserve too.
+    let mut excess = file.metadata()?.len().saturating_sub(len);
+    if excess > RESERVE_LEN {
+        file.set_len(len)?;
+        excess = 0;
+    }
+    file.write_all(&[text, &vec![b' '; excess as usize]].concat())?;
+    let reserve = |file: &File| holon_raft::preallocate(file, len, len + RESERVE_LEN);
+    // This fails if the disk is full already, or if the file system cannot do it.
+    let _ = reserve(&file);
+    file.sync_all()?;
+    drop(file);
+    match renameat_with(CWD, &spare, CWD, &path, RenameFlags::EXCHANGE) {
+        Err(Errno::NOENT | Errno::INVAL) => fs::rename(&spare, &path)?,
+        swapped => swapped?,
+    }
+    sync(dir)?;
+    let _ = options.open(&spare).and_then(|next| reserve(&next));
+    Ok(())
 }
 
 /// Replaces a file atomically, so that it has its old or its new content after a power failure.
@@ -135,6 +174,8 @@ pub(crate) fn write_members(dir: &Path, member: &Member) -> anyhow::Result<()> {
 /// Loads the job table and the last job number that the previous daemon stored.
 pub(crate) fn load(cluster: &Cluster) {
     let dir = &cluster.node.state_dir;
+    // Until the last swap is durable, the spare file may still be the real one after a power cut.
+    let _ = sync(dir);
     let last_number = fs::read_to_string(dir.join(NUMBER_MAX)).unwrap_or_default();
     let (records, is_whole) = read_from(dir);
     let whole_since = whole_since(dir, is_whole);
@@ -168,8 +209,13 @@ pub(crate) fn whole_from_now(dir: &Path) -> String {
 }
 
 fn read_from(dir: &Path) -> (Vec<JobRecord>, bool) {
-    match fs::read(dir.join(RECORDS)) {
-        Ok(bytes) => parse(&bytes),
+    let mut bytes = Vec::new();
+    let read = File::open(dir.join(RECORDS)).and_then(|mut file| {
+        flock(&file, FlockOperation::LockShared)?;
+        file.read_to_end(&mut bytes)
+    });
+    match read {
+        Ok(_) => parse(&bytes),
         Err(_) => (Vec::new(), false),
     }
 }
@@ -235,6 +281,29 @@ mod tests {
         assert_eq!(stored(Some(2), 2), "1");
         assert_eq!(stored(Some(1), 2), "2", "its record was forgotten");
         assert_eq!(stored(None, 3), "3", "it was granted to another node");
+    }
+
+    #[test]
+    fn a_table_that_shrinks_and_grows_needs_no_new_space() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir_in("/dev/shm").expect("made");
+        let store = |count: u32| {
+            let records = Vec::from_iter((1..=count).map(|job| record(job, 0)));
+            exchange(dir.path(), RECORDS, &serde_json::to_vec(&records).expect("JSON"))
+                .expect("written");
+            assert_eq!(read_from(dir.path()), (records, true));
+            let files = fs::read_dir(dir.path()).expect("listed").flatten();
+            let files = files.flat_map(|it| it.metadata()).map(|it| (it.ino(), it.blocks()));
+            std::collections::BTreeSet::from_iter(files)
+        };
+        let allocated = store(9);
+        for count in [20, 1, 2, 40] {
+            assert_eq!(store(count), allocated);
+        }
+        store(2000);
+        store(1);
+        store(1);
+        assert!(fs::metadata(dir.path().join(RECORDS)).expect("there").len() < RESERVE_LEN);
     }
 
     #[test]

@@ -111,6 +111,14 @@ impl JobTable {
         Some(changed)
     }
 
+    /// Counts the claim of a service's run as a failed start. The caller goes on to fence the run,
+    /// and a second new revision would let this record overtake that of a rival who has won.
+    pub(crate) fn note_failed_claim(&mut self, claimed: &JobRecord, why: String) {
+        if let Some(record) = self.records.get_mut(&claimed.job).filter(|it| *it == claimed) {
+            record.change_service(|it| it.note_failure(claimed.home, false, why));
+        }
+    }
+
     /// Handles the exit of a command on its home, and returns whether it was the job's first
     /// process. If its start has not been recorded yet, the exit is saved until then.
     pub(crate) fn command_ended(&mut self, own: u32, job: u32, pid: u32, status: i32) -> bool {
@@ -246,6 +254,16 @@ impl JobTable {
     pub(crate) fn alive_at(&self, home: u32) -> Vec<JobRecord> {
         let alive = |r: &&JobRecord| r.home == home && !r.state.is_over();
         self.records.values().filter(alive).cloned().collect()
+    }
+
+    /// Whether so many jobs have ended since this one was started that its own end may have been
+    /// forgotten.
+    pub(crate) fn may_have_forgotten(&self, record: &JobRecord) -> bool {
+        let is_later = |it: &&JobRecord| {
+            matches!(it.state, JobState::Ended | JobState::Lost)
+                && *it.ended.as_ref().unwrap_or(&it.started) >= record.started
+        };
+        self.records.values().filter(is_later).count() >= ENDED_MAX
     }
 
     fn forget_old(&mut self, has_log: bool) {

@@ -10,17 +10,19 @@
 //! The new home collects the evidence itself, and starts the command only when the log has granted
 //! it the run. A cluster that has no log yet holds [`votes`] instead.
 
-use super::agreement::{self, grants};
+use super::agreement;
+use super::agreement::grants::{self, is_revoked};
 use super::lease::{self, Reach};
 use super::peers::FENCE_TIME;
 use super::record::{JobRecord, JobState};
 use super::requests::{ResumeJob, Resumption, TakeOver, UpdateJobs};
 use super::state::State;
-use super::{evidence, load, reconcile, siting, votes, Cluster};
+use super::{evidence, load, reconcile, service, siting, vitals, votes, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use crossbeam_channel::{after, never, select};
 use holon_api::rows::EventRow;
+use holon_api::EventKind;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,6 +45,8 @@ pub(crate) fn tick(cluster: &Arc<Cluster>) {
     if is_decider(cluster) {
         review(cluster);
         reconcile::homes(cluster);
+    } else {
+        cluster.notes.lock().takeovers.clear();
     }
 }
 
@@ -85,6 +89,7 @@ fn choose(state: &mut State, mut due: Vec<JobRecord>) -> Vec<JobRecord> {
 
 fn review(cluster: &Arc<Cluster>) {
     let due = due(cluster);
+    cluster.notes.lock().takeovers.retain(|job, _| due.iter().any(|it| it.job == *job));
     let chosen = choose(&mut cluster.state(), due);
     for record in chosen {
         let job = record.job;
@@ -119,22 +124,32 @@ fn decider(cluster: &Cluster) -> Option<u32> {
     voters.into_iter().find(|slot| state.loads.contains_key(slot))
 }
 
-/// The jobs that are fenced, or whose home this node has missed for long enough.
+/// The jobs that are fenced, or whose home this node has missed for long enough. A service that
+/// is stopped or has to wait is among them only if it is to be removed.
 pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
     let mut records: Vec<JobRecord> = {
         let state = cluster.state();
         let is_down = |home: u32| home != state.own && !state.up.contains(&home);
-        let is_stranded =
-            |r: &&JobRecord| r.state == JobState::Fenced || (!r.state.is_over() && is_down(r.home));
+        let is_stranded = |r: &&JobRecord| {
+            r.state == JobState::Fenced
+                || (!r.state.is_over() && is_down(r.home))
+                || vitals::is_abandoned(&state, r)
+        };
         state.jobs.all().filter(is_stranded).cloned().collect()
     };
+    records.retain(|it| !is_held(cluster, it) || grants::seems_revoked(cluster, it));
     let fence = cluster.node.time(FENCE_TIME);
     records.retain(|record| match record.state {
         JobState::Fenced => true,
+        _ if vitals::is_abandoned(&cluster.state(), record) => true,
         _ if cluster.uses_log() => lease::seems_fenced(cluster, record.home, Reach::of(record)),
         _ => cluster.home_down_for(record.home).is_some_and(|down| down >= fence),
     });
     records
+}
+
+fn is_held(cluster: &Cluster, record: &JobRecord) -> bool {
+    service::is_held(&cluster.state(), record)
 }
 
 fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
@@ -144,10 +159,28 @@ fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
         }
     } else if let Some(to) = record.moving_to {
         evidence::close_move(cluster, record, to);
+    } else if is_revoked(cluster, record) {
+        retire(cluster, record);
+    } else if is_held(cluster, record) {
+        // Only this node's copy of the log has lacked its grant.
     } else if record.checkpoints.is_unused() {
         propose(cluster, record);
     } else {
         propose_restore(cluster, record);
+    }
+}
+
+/// Ends a job whose record has outlived its grant.
+fn retire(cluster: &Arc<Cluster>, record: &JobRecord) {
+    let Some(mut record) = confirm_gone(cluster, record) else { return };
+    let (job, from) = (Some(record.job), Some(cluster.node.config.name(record.home)));
+    (record.state, record.ending.unconfirmed_run) = (JobState::Ended, None);
+    record.status = record.status.or(Some(holon_api::EXIT_NODE_LOST));
+    record.revision += 1;
+    record.note_end();
+    if cluster.publish(record) {
+        let (kind, reason) = (EventKind::JobEnded.into(), Some(Unclaimed::Revoked.to_string()));
+        cluster.node.note(EventRow { kind, job, from, reason, ..EventRow::default() });
     }
 }
 
@@ -163,7 +196,7 @@ pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord, reason: &st
         return;
     }
     cluster.node.note(EventRow {
-        kind: holon_api::EventKind::JobLost.into(),
+        kind: EventKind::JobLost.into(),
         job: Some(job),
         from: Some(cluster.node.config.name(home)),
         reason: Some(reason.into()),
@@ -189,8 +222,12 @@ fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
         log::info!("asking {} to take over job {job}", cluster.node.config.name(home));
         inform(cluster, home, record);
         match cluster.call(home, &TakeOver { record: next_run(record, home) }, ACTION_TIME) {
-            Ok(()) => return,
-            Err(error) => log::info!("the takeover of job {job} failed: {error}"),
+            Ok(()) => return drop(cluster.notes.lock().takeovers.remove(&job)),
+            Err(error) => {
+                log::info!("the takeover of job {job} failed: {error}");
+                let why = format!("{}: {error}", cluster.node.config.name(home));
+                cluster.notes.lock().takeovers.insert(job, why);
+            }
         }
     }
 }
@@ -283,6 +320,7 @@ pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
 /// a move or a checkpoint. This node has the record already.
 pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     match cluster.uses_log() {
+        true if record.state == JobState::Fenced && is_revoked(cluster, record) => false,
         true => grants::claim(cluster, grants::basis(cluster, record), record),
         false => votes::is_accepted(cluster, record),
     }
@@ -295,6 +333,8 @@ pub(crate) enum Unclaimed {
     Outdated,
     #[error("another node may still be running it")]
     Contested,
+    #[error("it has ended while a node with an old record of it was away")]
+    Revoked,
     /// Only in this case is the run in the job table, and has to be ended.
     #[error("a majority did not accept its new home")]
     Unaccepted,
@@ -303,6 +343,11 @@ pub(crate) enum Unclaimed {
 /// Obtains the right to start the run in `record` here. The caller has confirmed that the previous
 /// run is over.
 pub(crate) fn claim(cluster: &Arc<Cluster>, record: &JobRecord) -> Result<(), Unclaimed> {
+    // Only its user continues a job that is known to have ended.
+    let before = cluster.job(record.job).filter(|it| !grants::has_ended(it));
+    if before.is_some_and(|it| is_revoked(cluster, &it)) {
+        return Err(Unclaimed::Revoked);
+    }
     let after = cluster.uses_log().then(|| evidence::predecessor(cluster, record)).transpose()?;
     if !cluster.state().jobs.merge(record.clone()) {
         return Err(Unclaimed::Outdated);
@@ -319,6 +364,7 @@ mod tests {
     use super::*;
     use crate::cluster::checkpoints::Stored;
     use crate::cluster::record::tests::record;
+    use holon_api::service::Mode;
 
     #[test]
     fn jobs_that_no_node_takes_do_not_starve_others() {
@@ -375,6 +421,17 @@ mod tests {
         let restored = crate::cluster::checkpoints::Restored { run: 0, number: 0, log_len: 0 };
         (job.checkpoints.restored, job.main_pid) = (Some(restored), 0);
         assert_eq!(restorers(&cluster, &job), [1, 0, 2]);
+    }
+
+    #[test]
+    fn a_stopped_service_is_not_due() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        for (job, mode) in [(1, Mode::Stopped), (2, Mode::Active)] {
+            let mut record = JobRecord { state: JobState::Fenced, ..record(job, 0) };
+            record.service.get_or_insert_default().mode = mode;
+            cluster.state().jobs.merge(record);
+        }
+        assert_eq!(Vec::from_iter(due(&cluster).iter().map(|it| it.job)), [2]);
     }
 
     #[test]

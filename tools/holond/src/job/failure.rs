@@ -7,6 +7,7 @@
 
 use super::session::SessionOutput;
 use super::{end, service, start, Jobs};
+use crate::cluster::condition;
 use crate::cluster::listener::Superseded;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ResumeJob;
@@ -113,6 +114,9 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError
     end::forget(jobs, job, record.restarts).map_err(|error| refuse(&format!("{error:#}")))?;
     takeover::claim(&jobs.cluster, record).map_err(|why| {
         if why == Unclaimed::Unaccepted {
+            let cause = condition::defect(&jobs.cluster).unwrap_or_else(|| why.to_string());
+            let cause = format!("on {}: {cause}", jobs.node.name());
+            jobs.cluster.state().jobs.note_failed_claim(record, cause);
             end::over(jobs, job, record.when_lost(), Some(why.to_string()));
         }
         refuse(&why.to_string())
@@ -134,6 +138,10 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, proposed: JobRecord) -> Result<(), Ap
     }
     // The coordinator may have missed an update.
     let mut record = takeover::next_run(&before, jobs.node.own());
+    // After a failed claim, `before` has the service of the last grant, which knows nothing of it.
+    if let Some(seen) = proposed.service.filter(|_| proposed.revision == record.revision) {
+        record.change_service(|it| it.failed_on = seen.failed_on);
+    }
     // Like any restarted job, it uses the disk of its new home.
     if record.disk_node.take().is_some() {
         (record.is_portable, record.carried) = (false, Vec::new());
@@ -194,4 +202,26 @@ pub(crate) fn on_superseded(jobs: &Arc<Jobs>, run: Superseded) {
             session.lose(&jobs, format!("restarted on {}", jobs.node.config.name(run.home)));
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+    use crate::cluster::service::Service;
+
+    #[test]
+    fn a_node_that_cannot_store_its_claim_is_tried_last() {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        let service = Some(Box::new(Service { stays: true, ..Service::default() }));
+        let restart = holon_api::request::Restart::Exec;
+        let fenced = JobRecord { state: JobState::Fenced, restart, service, ..record(3, 0) };
+        jobs.cluster.state().jobs.merge(fenced.clone());
+        claim(&jobs, &takeover::next_run(&fenced, 0)).expect_err("it has no disk");
+        let after = jobs.cluster.job(3).expect("known");
+        let service = after.service.expect("a service");
+        assert_eq!((after.state, service.stays), (JobState::Fenced, false));
+        assert_eq!(service.failed_on, [0]);
+        assert!(service.last_failure.is_some_and(|it| it.contains("cannot write the job table")));
+    }
 }

@@ -3,6 +3,7 @@
 
 mod meter;
 
+use crate::cluster::condition;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::{check_paths, Problem};
@@ -12,7 +13,7 @@ use crate::host::systemd;
 use crate::job::{address, Jobs};
 use crate::relocate::requests::{MoveHome, MOVE_TIME};
 use crate::volume;
-use anyhow::{ensure, Result};
+use anyhow::{anyhow, ensure, Result};
 use holon_api::rows::EventRow;
 use holon_api::service::{Setting, Weight};
 use holon_api::EventKind;
@@ -58,6 +59,7 @@ impl Services {
     }
 
     pub(crate) fn start(self: &Arc<Self>) -> std::io::Result<()> {
+        crate::relocate::replace_etc_copies(&self.jobs);
         let services = self.clone();
         std::thread::Builder::new().name("siting".into()).spawn(move || services.run()).map(drop)
     }
@@ -66,7 +68,8 @@ impl Services {
         let (size, memory) = meter::size_and_used_memory();
         let load = Amount { memory, ..self.node.lock().series.present() };
         let problems = offers.iter().map(|it| self.check(it, from).err());
-        Site { size: weight(size), load: weight(load), problems: problems.collect() }
+        let has_full_disk = condition::full_directory(&self.jobs.cluster).is_some();
+        Site { size: weight(size), load: weight(load), problems: problems.collect(), has_full_disk }
     }
 
     fn check_open(&self, offer: &Offer) -> Result<()> {
@@ -77,7 +80,7 @@ impl Services {
         ensure!(!cluster.state().cordons.has(node.own()), "cordoned");
         let is_guest = offer.home != Some(node.own());
         ensure!(!is_guest || cluster.state().refusal.is_none(), "takes no guests");
-        Ok(())
+        condition::defect(cluster).map_or(Ok(()), |why| Err(anyhow!(why)))
     }
 
     fn check(&self, offer: &Offer, from: u32) -> Result<(), Problem> {

@@ -1,9 +1,9 @@
 //! Enters job records into the log as grants, and merges the log's grants into the job table.
 
-use super::{propose, read, unavailable};
+use super::{is_open, propose, read, sync, unavailable};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{merge, store, Cluster};
-use holon_agreement::{Claim, Entry, Grant, Outcome, Position};
+use holon_agreement::{Claim, Entry, Grant, Outcome, Position, JOB_NUMBER_MAX};
 use holon_api::ApiError;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ pub(crate) fn position(record: &JobRecord) -> Position {
     Position { started: record.started.clone(), run, revision, home }
 }
 
-fn has_ended(record: &JobRecord) -> bool {
+pub(crate) fn has_ended(record: &JobRecord) -> bool {
     matches!(record.state, JobState::Ended | JobState::Lost)
 }
 
@@ -32,6 +32,28 @@ fn has_command(record: &JobRecord) -> bool {
 pub(crate) fn of(cluster: &Cluster, record: &JobRecord) -> Option<Grant> {
     let grant = read(cluster, |agreed| agreed.runs.get(record.job).cloned());
     grant.filter(|it| it.at.started >= record.started)
+}
+
+/// Whether the log shows that the job has ended, although this record does not. Such records come
+/// from nodes that have been away.
+pub(crate) fn is_revoked(cluster: &Cluster, record: &JobRecord) -> bool {
+    seems_revoked(cluster, record) && sync(cluster).is_ok() && seems_revoked(cluster, record)
+}
+
+/// Like [`is_revoked`], from this node's copy of the log.
+///
+/// A grant is dropped only after its job has ended and has left the job table. A service has one
+/// before its first run. Any other job gets it just after its start or, if its number is not from
+/// the log, when its home has a quorum again.
+pub(crate) fn seems_revoked(cluster: &Cluster, record: &JobRecord) -> bool {
+    match of(cluster, record) {
+        Some(grant) => decode(&grant).is_some_and(|it| {
+            it.started == record.started && it.state == JobState::Ended && !it.keeps_checkpoint()
+        }),
+        None if !is_open(cluster) => false,
+        None if record.is_service() => true,
+        None => record.job <= JOB_NUMBER_MAX && cluster.state().jobs.may_have_forgotten(record),
+    }
 }
 
 pub(super) fn entry(after: Position, record: &JobRecord) -> Result<Entry, ApiError> {

@@ -1,7 +1,8 @@
 //! Connects [`holon_raft`] to the state machine, to the other daemons, and to the quorum queries.
 
-use super::{founding, raft, read, status};
+use super::{founding, raft, read, status, unavailable};
 use crate::cluster::membership::Voters;
+use crate::cluster::vitals::{self, Stall};
 use crate::cluster::Cluster;
 use crate::rpc::request;
 use anyhow::{ensure, Context};
@@ -23,7 +24,16 @@ request!(LogMessage => String, urgent);
 
 pub(crate) fn register(cluster: &Arc<Cluster>) {
     let handlers = &cluster.handlers;
-    handlers.add(cluster, |it, LogMessage, envelope| Ok(raft(it)?.handle(&envelope.blob)));
+    handlers.add(cluster, |it, LogMessage, envelope| match is_hung(it) {
+        true => Err(unavailable(Stall::Disk)),
+        false => Ok(raft(it)?.handle(&envelope.blob)),
+    });
+}
+
+/// A node whose disk hangs keeps out of the log. As its leader, it would answer checks but commit
+/// nothing.
+fn is_hung(cluster: &Cluster) -> bool {
+    vitals::stall(cluster) == Some(Stall::Disk)
 }
 
 /// The result of the entries that this node has applied.
@@ -76,7 +86,8 @@ impl Network for Peers {
     }
 
     fn call(&self, slot: u32, message: &[u8], timeout: Duration) -> Option<String> {
-        self.0.upgrade()?.call_with_blob(slot, &LogMessage, message, timeout).ok()
+        let cluster = self.0.upgrade().filter(|it| !is_hung(it))?;
+        cluster.call_with_blob(slot, &LogMessage, message, timeout).ok()
     }
 }
 

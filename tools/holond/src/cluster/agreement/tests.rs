@@ -194,3 +194,40 @@ fn a_takeover_finds_the_last_checkpoint_in_the_log() {
     assert_eq!((before.checkpoints.number(), &*before.command), (4, "true"));
     takeover::claim(&next, &takeover::next_run(&before, 2)).expect("granted");
 }
+
+#[test]
+fn a_service_without_a_grant_is_ended_instead_of_restarted() {
+    let nodes = Nodes::new();
+    let (mut old, node) = (nodes.add_job(JobState::Fenced), nodes.get(0));
+    (old.service, old.revision) = (Some(Box::default()), 1);
+    node.state().jobs.merge(old.clone());
+    assert_eq!(takeover::claim(&node, &takeover::next_run(&old, 0)), Err(Unclaimed::Revoked));
+    assert!(!takeover::is_accepted(&node, &old), "a change must not renew its grant");
+    crate::cluster::load::refresh_loads(&node);
+    eventually("its end", || {
+        takeover::tick(&node);
+        node.job(JOB).is_some_and(|it| it.state == JobState::Ended)
+    });
+}
+
+#[test]
+fn another_job_needs_a_grant_once_its_end_may_have_been_forgotten() {
+    let nodes = Nodes::new();
+    let (old, node) = (nodes.add_job(JobState::Fenced), nodes.get(1));
+    assert!(!grants::is_revoked(&node, &old));
+    for job in 100..400 {
+        node.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(job, 1) });
+    }
+    assert_eq!(takeover::claim(&node, &takeover::next_run(&old, 1)), Err(Unclaimed::Revoked));
+}
+
+#[test]
+fn a_higher_revision_from_the_old_home_does_not_undo_an_end() {
+    let nodes = Nodes::new();
+    let (job, node) = (nodes.add_job(JobState::Fenced), nodes.get(1));
+    let ended = JobRecord { state: JobState::Ended, revision: 1, ..job.clone() };
+    assert!(takeover::is_accepted(&node, &ended));
+    let old = JobRecord { revision: 5, ..job };
+    node.state().jobs.merge(old.clone());
+    assert_eq!(takeover::claim(&node, &takeover::next_run(&old, 1)), Err(Unclaimed::Revoked));
+}
