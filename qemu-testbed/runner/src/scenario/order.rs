@@ -8,9 +8,9 @@ use super::{
     failed_return, failover, far_memory, fence, files, hand_off, held, home, impostor, install,
     job, join, kill_mid_move, lend, lend_home, limits, load_killed, memory, moves, node_killed,
     pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights, runtime,
-    same, saving, service, service_commands, service_faults, service_network, service_updates,
-    siting, sockets, source_killed, speed, store, stored, suite, swap, tandem_redis, terminal,
-    threads, tree, trust, upgrade, vfork_refused, via, volume, wireguard,
+    same, saving, service, service_commands, service_faults, service_network, service_nodes,
+    service_updates, siting, sockets, source_killed, speed, store, stored, suite, swap,
+    tandem_redis, terminal, threads, tree, trust, upgrade, vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -137,6 +137,7 @@ const ORDER: &[&[Scenario]] = &[
     &[
         long("service-network", service_network::run).packaged(),
         long("service-placement", siting::run).packaged(),
+        long("service-nodes", service_nodes::run).packaged(),
         long("volume-disk", volume::disk),
         long("volume-mirror", volume::mirror),
         long("volume-io-error", volume::disk_error),
