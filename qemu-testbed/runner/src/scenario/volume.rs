@@ -121,6 +121,8 @@ pub(crate) fn disk_error(cluster: &mut Cluster) -> Result<()> {
 pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     const BACKUP: &str = "/var/tmp/data.backup";
     const OLD: &str = "/var/tmp/data.old";
+    const DOWN: &str = "drbdsetup down $(basename /run/holon/volumes/*.res .res)";
+    let since = cluster.sh(2, "date +%s")?;
     (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
     cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 16M")?;
     let job = start(cluster)?;
@@ -136,6 +138,13 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     ensure!(ledger.starts_with(&lines), "the backup has {ledger:?} instead of {lines:?}");
     is_whole(cluster)?;
 
+    // A copy that has merely been stopped is not taken for a restored one.
+    cluster.sh(2, &format!("systemctl stop holond && {DOWN}"))?;
+    succeeds(cluster, 1, "clusterctl volume list -o json | grep '\"stale\": *\"node2'")?;
+    cluster.sh(2, "systemctl start holond")?;
+    is_whole(cluster)?;
+    cluster.sh(2, &format!("! journalctl -u holond --since @{since} | grep refilling"))?;
+
     let mount = "clusterctl volume mount data /mnt";
     refused(cluster, 1, mount, "service stop")?;
     cluster.sh(1, "clusterctl service stop writer")?;
@@ -146,8 +155,7 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
 
     // Without its file, the daemon cannot start the copy again too early.
     let restore = |node| {
-        let down = "drbdsetup down $(basename /run/holon/volumes/*.res .res)";
-        let swap = format!("cp {OLD} {OLD}.2 && rm {IMAGE} && {down} && mv {OLD}.2 {IMAGE}");
+        let swap = format!("cp {OLD} {OLD}.2 && rm {IMAGE} && {DOWN} && mv {OLD}.2 {IMAGE}");
         cluster.sh(node, &swap)
     };
     restore(1)?;
@@ -158,10 +166,7 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     let read = format!("{read} && clusterctl volume unmount data >&2");
     ensure!(cluster.sh(1, &read)? == "repaired", "the restored copy was not refilled");
 
-    cluster.sh(
-        2,
-        &format!("rm {IMAGE} && drbdsetup down $(basename /run/holon/volumes/*.res .res)"),
-    )?;
+    cluster.sh(2, &format!("rm {IMAGE} && {DOWN}"))?;
     restore(1)?;
     cluster.sh(2, &format!("mv {OLD} {IMAGE}"))?;
     succeeds(cluster, 3, "clusterctl volume list | grep 'on node1 was restored'")?;

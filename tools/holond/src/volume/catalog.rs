@@ -84,9 +84,6 @@ impl Named {
 
     /// Marks the copy on `node` as stale.
     pub(super) fn exclude(&self, cluster: &Cluster, node: u32) -> Result<()> {
-        if self.volume.stale.is_none() && node != cluster.node.own() {
-            super::stamp::record_last_shared(cluster, self)?;
-        }
         self.propose(cluster, Action::Exclude { by: cluster.node.own(), node })?;
         if self.volume.stale.is_none() {
             self.note(cluster, EventKind::VolumeDegraded, node);

@@ -1,7 +1,7 @@
 //! DRBD's fence-peer handler, during which a primary without its peer completes no write.
 
-use super::catalog;
 use super::drbd::Resource;
+use super::{catalog, stamp};
 use crate::cluster::Cluster;
 use anyhow::{Context, Result};
 use holon_agreement::volumes::Refusal;
@@ -47,7 +47,8 @@ pub(super) fn may_continue(cluster: &Cluster, name: &str) -> Result<bool> {
     let is_waiting = || resource.is(|it| it.is_primary && it.is_suspended);
     let turn = if is_waiting() { turn.try_lock_for(time) } else { None };
     // Even if the copy is stale already, this defeats an `Include` that is on its way.
-    match named.exclude(cluster, resource.peer) {
+    let exclude = |()| named.exclude(cluster, resource.peer);
+    match stamp::record_last_shared(cluster, &named).and_then(exclude) {
         Err(error) if error.is::<Refusal>() => {
             log::warn!("volume {name} stays suspended: {error}");
             return Ok(false);

@@ -101,7 +101,12 @@ fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
     let recording = Arc::new(());
     let find = || catalog::find(cluster, name).ok().filter(|it| it.volume.id == id);
     while let Some(named) = find().filter(|it| is_here(cluster, it)) {
-        unrecorded = probe(jobs, &named).map(|it| (named.clone(), it)).or(unrecorded);
+        match (&unrecorded, probe(jobs, &named)) {
+            // The other copy has gone, and the log needs its last stamp before it returns.
+            (Some((_, (_, true))), Some((_, false))) => recorded_at = None,
+            (_, Some(stamp)) => unrecorded = Some((named.clone(), stamp)),
+            (_, None) => {}
+        }
         let is_time = is_due(recorded_at, RECORD_TIME) && Arc::strong_count(&recording) == 1;
         if let Some((named, (stamp, is_shared))) = unrecorded.take_if(|_| is_time) {
             let (cluster, recording) = (cluster.clone(), recording.clone());

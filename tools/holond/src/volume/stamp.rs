@@ -140,9 +140,12 @@ pub(super) fn renew(cluster: &Cluster, named: &Named, top: impl AsFd) -> Result<
     record(cluster, named, stamp, resource.is(Status::is_in_sync))
 }
 
-/// Logs the last stamp of a peer that is about to be excluded. The one in this node's copy may not
-/// have reached it, but was written only after the one before it had.
+/// Logs the last stamp of a lost peer, before any write has completed without it. The one in this
+/// node's copy may not have reached it, but was written only after the one before it had.
 pub(super) fn record_last_shared(cluster: &Cluster, named: &Named) -> Result<()> {
+    if named.volume.stale.is_some() {
+        return Ok(());
+    }
     let own = || {
         let known = named.volume.stamps.get(&cluster.node.own()).filter(|it| it.offset != 0)?;
         let path = Resource::of(&cluster.node.config, named)?.backing().path;
