@@ -320,7 +320,6 @@ pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
 /// a move or a checkpoint. This node has the record already.
 pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
     match cluster.uses_log() {
-        true if record.state == JobState::Fenced && is_revoked(cluster, record) => false,
         true => grants::claim(cluster, grants::basis(cluster, record), record),
         false => votes::is_accepted(cluster, record),
     }

@@ -94,10 +94,23 @@ pub(crate) fn basis(cluster: &Cluster, record: &JobRecord) -> Position {
     grant.map(|it| it.at).filter(|at| at.precedes(&own)).unwrap_or(own)
 }
 
+/// Whether a claim of this record must not create a grant. That holds for a service, unless it is
+/// new, or runs and cannot have been forgotten: a forced membership can lose a recent grant.
+fn needs_grant(cluster: &Cluster, record: &JobRecord) -> bool {
+    record.live_service().is_some_and(|service| match record.state {
+        JobState::Starting => record.restarts > 0 || service.ending_run.is_some(),
+        JobState::Running => cluster.state().jobs.may_have_forgotten(record),
+        _ => true,
+    })
+}
+
 /// Makes a record of this node's table the job's grant. Returns whether that is known to be done.
 pub(crate) fn claim(cluster: &Cluster, after: Position, record: &JobRecord) -> bool {
     // After a power failure, this node's word on the job must supersede the grant.
-    if store::commit(cluster).is_err() {
+    // A disk can hang for longer than the job is remembered, so the check comes afterwards.
+    if store::commit(cluster).is_err()
+        || needs_grant(cluster, record) && is_revoked(cluster, record)
+    {
         return false;
     }
     let JobRecord { job, restarts, .. } = *record;

@@ -211,6 +211,19 @@ fn a_service_without_a_grant_is_ended_instead_of_restarted() {
 }
 
 #[test]
+fn neither_a_late_claim_nor_a_returning_home_renews_the_grant_of_a_service() {
+    let nodes = Nodes::new();
+    let node = nodes.get(0);
+    let old = JobRecord { service: Some(Box::default()), ..record(JOB, 0) };
+    assert!(!grants::claim(&node, grants::position(&old), &takeover::next_run(&old, 0)));
+    for job in 100..400 {
+        node.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(job, 1) });
+    }
+    assert!(!takeover::is_accepted(&node, &old));
+    assert!(takeover::is_accepted(&node, &JobRecord { state: JobState::Starting, ..old }));
+}
+
+#[test]
 fn another_job_needs_a_grant_once_its_end_may_have_been_forgotten() {
     let nodes = Nodes::new();
     let (old, node) = (nodes.add_job(JobState::Fenced), nodes.get(1));
