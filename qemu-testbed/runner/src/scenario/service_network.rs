@@ -11,10 +11,11 @@ const START: &str = "timeout 200 clusterctl run --name db --restart always --on 
 const PING: &str = "for it in 10.78.0.7 fd78::7; do timeout 5 redis-cli -h $it ping || exit; done";
 /// Succeeds on a node that has neither an interface nor a route for a service.
 const IS_CLEAN: &str = "! { ip -br link; ip route; ip -6 route; } | grep holon-";
-/// Puts a node into the service's network, which is apart from the cluster's traffic.
+/// Puts a node into the service's network, which is apart from the cluster's traffic. As after
+/// `ifup`, its IPv6 address is unusable until it has been checked for duplicates.
 const IFUP: &str = "n=$(uname -n); n=${n#node}; ip link add link eth1 name lan type vlan id 78; \
                     ip link set lan up && ip address replace 10.78.0.$n/24 dev lan && \
-                    ip address replace fd78::$n/64 dev lan nodad";
+                    ip address replace fd78::$n/64 dev lan";
 const HOOK: &str = "/var/tmp/claim";
 
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {

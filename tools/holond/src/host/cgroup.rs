@@ -54,7 +54,6 @@ impl Instance {
     }
 }
 
-/// The name of an instance's scope.
 /// The name of an instance's unit in systemd.
 pub(crate) fn scope(instance: Instance) -> String {
     format!("holon-job-{instance}.scope")

@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 const CHECK_TIME: Duration = Duration::from_secs(1);
 /// A link may be down for this long, which covers a renegotiation, or `ifdown` and `ifup`.
 const FLAP_TIME: Duration = Duration::from_secs(10);
+/// The longest pause between two attempts to set up a veth pair.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Starts the thread.
 pub(crate) fn watch(jobs: &Arc<Jobs>) -> std::io::Result<()> {
@@ -62,8 +64,7 @@ struct Stay {
     /// During an update, the record already has those of the next run.
     addresses: Vec<IpNet>,
     checked: Option<Instant>,
-    /// What the veth pair was last set up for, and whether that has worked.
-    routed: Option<(Vec<Pair>, bool)>,
+    routing: Option<Routing>,
     /// Whether systemd was told to delete the veth pair.
     is_bound: bool,
     hook: Hook,
@@ -85,7 +86,7 @@ impl Stay {
             init,
             addresses,
             checked: None,
-            routed: None,
+            routing: None,
             is_bound: false,
             hook,
             may_repair: false,
@@ -119,15 +120,15 @@ impl Stay {
     }
 
     /// Sets up the veth pair, unless this daemon or an earlier one has. A failure affects only the
-    /// clients on this node, and is not retried until the node's addresses change.
+    /// clients on this node.
     fn route(&mut self, pairs: Vec<Pair>) {
         let (instance, pid) = (self.init.instance, self.init.pid);
-        let (old, has_worked) = self.routed.get_or_insert_with(|| (pairs.clone(), true));
-        if *old == pairs && (!*has_worked || pairs.is_empty() || local::is_routed(pid, &pairs)) {
+        let routing = self.routing.get_or_insert_with(|| Routing::new(pairs.clone()));
+        if !routing.is_due(&pairs, Instant::now(), || local::is_routed(pid, &pairs)) {
             return;
         }
         let made = local::connect(pid, &pairs);
-        self.routed = Some((pairs, made.is_ok()));
+        routing.note(pairs, made.is_ok(), Instant::now());
         if let Err(error) = made {
             log::warn!("this node cannot reach the address of job {}: {error:#}", instance.job);
         }
@@ -157,6 +158,8 @@ impl Stay {
             bail!("it has lost its interface {INTERFACE}");
         }
         log::info!("job {job} has lost its interface; creating it again");
+        // The veth pair could not be set up without it, and need not wait for its next attempt.
+        self.routing = None;
         // The namespace must keep its gate meanwhile.
         jobs.inits.with(job, |slot| {
             ensure!(slot.get().is_some_and(|it| it.pid == pid), "its run has ended");
@@ -183,6 +186,35 @@ fn has_other_place(jobs: &Jobs, record: &JobRecord) -> bool {
     !record.is_in_maintenance()
         && jobs.cluster.has_quorum()
         && siting::for_drain(&jobs.cluster).get(&record.job).is_some_and(Result::is_ok)
+}
+
+/// Decides when to set up the veth pair.
+struct Routing {
+    /// What it was last set up for.
+    pairs: Vec<Pair>,
+    /// When that has failed, and the pause until the next attempt. The kernel refuses a route whose
+    /// source is missing, or is an IPv6 address that is still being checked for duplicates.
+    failure: Option<(Instant, Duration)>,
+}
+
+impl Routing {
+    fn new(pairs: Vec<Pair>) -> Self {
+        Self { pairs, failure: None }
+    }
+
+    fn is_due(&self, pairs: &[Pair], now: Instant, is_routed: impl FnOnce() -> bool) -> bool {
+        match self.failure {
+            _ if self.pairs != pairs => true,
+            Some((at, pause)) => now >= at + pause,
+            None => !pairs.is_empty() && !is_routed(),
+        }
+    }
+
+    fn note(&mut self, pairs: Vec<Pair>, has_worked: bool, now: Instant) {
+        let last = self.failure.filter(|_| self.pairs == pairs);
+        let pause = last.map_or(CHECK_TIME, |(_, pause)| RETRY_TIME_MAX.min(pause * 2));
+        (self.pairs, self.failure) = (pairs, (!has_worked).then_some((now, pause)));
+    }
 }
 
 /// Decides when the loss of its link ends a run. That helps only if another node has the link.
@@ -221,6 +253,23 @@ mod tests {
         let start = Instant::now();
         let mut outage = Outage::new(start, FLAP_TIME);
         (0..600).find(|at| outage.ends_run(start + Duration::from_secs(*at), || has_place(*at)))
+    }
+
+    #[test]
+    fn a_route_that_is_refused_is_tried_again_until_it_works() {
+        let pairs: Vec<Pair> = vec![([192, 0, 2, 7].into(), [192, 0, 2, 1].into())];
+        let (start, mut routing) = (Instant::now(), Routing::new(pairs.clone()));
+        let (mut attempts, mut is_routed) = (Vec::new(), false);
+        for second in 0..600 {
+            let now = start + Duration::from_secs(second);
+            if routing.is_due(&pairs, now, || is_routed) {
+                attempts.push(second);
+                is_routed = second > 150;
+                routing.note(pairs.clone(), is_routed, now);
+            }
+        }
+        assert_eq!(attempts, [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+        assert!(routing.is_due(&[], start, || true), "the node has lost its address");
     }
 
     #[test]
