@@ -8,6 +8,8 @@ use netproto::Instant;
 
 use super::log::{self, Ticket, JOB, VOLUME_ID};
 use super::machine::Run;
+use super::stamps::Keeper;
+use super::vitals::Vitals;
 use super::world::World;
 use super::{Bug, Medium, MS, SECOND};
 
@@ -23,6 +25,8 @@ enum Step {
         voter: usize,
         silent: usize,
     },
+    Evict(Position),
+    /// The job table is being written, after which the claim is proposed.
     Claim(Position),
     Claimed(Ticket),
     Taken(Ticket),
@@ -45,9 +49,21 @@ pub(super) struct Daemon {
     /// The proposal of DRBD's handler, with the count of connections at its call.
     exclusion: Option<(Ticket, u64)>,
     inclusion: Option<Ticket>,
+    pub(super) keeper: Keeper,
+    pub(super) vitals: Vitals,
 }
 
-fn slot(node: usize) -> u32 {
+impl Daemon {
+    pub(super) fn claims(&self) -> bool {
+        matches!(self.step, Step::Claim(_))
+    }
+
+    pub(super) fn starts(&self) -> bool {
+        matches!(self.step, Step::Start)
+    }
+}
+
+pub(super) fn slot(node: usize) -> u32 {
     u32::try_from(node).expect("few")
 }
 
@@ -59,7 +75,14 @@ impl World {
             }
             self.exclude_peer(node);
             self.include_peer(node);
+            if self.options.lasting.is_some() {
+                self.keep_copy(node);
+            }
+            if self.drbd.is_down[node] {
+                return;
+            }
         }
+        self.poll(node);
         if self.now_ns < self.machines[node].daemon.next_at_ns {
             return;
         }
@@ -87,6 +110,7 @@ impl World {
             Step::Ask { after, asked, voter, silent } => {
                 self.ask(node, after, asked, voter, silent)
             }
+            Step::Evict(after) => self.evict(node, &after).then_some(Step::Claim(after)),
             Step::Claim(after) => self.claim(node, after),
             Step::Claimed(ticket) => match self.result(node, ticket) {
                 None => Some(step),
@@ -114,6 +138,10 @@ impl World {
                 false => (self.now_ns < until_ns).then_some(step),
             },
             Step::Start => self.start(node),
+            Step::Watch if self.outage_ends_run(node) => {
+                self.note("link failed", node);
+                None
+            }
             Step::Watch => self.machines[node].run.filter(|it| !it.is_dead).map(|_| step),
         }
     }
@@ -124,10 +152,22 @@ impl World {
         if !self.has_quorum(node) || (is_stale && !(self.is_faulty && self.rng.one_in(10))) {
             return None;
         }
+        if !self.is_chosen(node) {
+            return None;
+        }
+        if self.log.is_revoked() {
+            let (_, record) = self.old_record.clone().filter(|(absent, _)| *absent == node)?;
+            self.count("old record refused");
+            return self.has_bug(Bug::ClaimWithoutGrant).then_some(Step::Claim(record));
+        }
         let after = self.log.grant();
         let home = after.home as usize;
+        if self.has_failed(node, home) {
+            return Some(Step::Evict(after));
+        }
         if self.can_call(node, home) {
-            let is_over = self.machines[home].run.is_none_or(|it| it.number != after.run);
+            let is_over = self.machines[home].run.is_none_or(|it| it.number != after.run)
+                && self.hung_for(home).is_none();
             return is_over.then_some(Step::Claim(after));
         }
         Some(Step::Ask { after, asked: self.machines[node].clock, voter: 0, silent: 0 })
@@ -153,6 +193,11 @@ impl World {
     }
 
     fn claim(&mut self, node: usize, after: Position) -> Option<Step> {
+        let checks = !self.has_bug(Bug::GrantCheckedEarly) && !self.has_bug(Bug::ClaimWithoutGrant);
+        if checks && self.log.is_revoked() {
+            self.note("late claim dropped", node);
+            return None;
+        }
         let (number, lapses) = (after.run + 1, self.machines[node].lease()?);
         self.machines[node].run =
             Some(Run { number, lapses, lapsed_at_ns: None, has_started: false, is_dead: false });
@@ -214,6 +259,7 @@ impl World {
                 self.machines[node].daemon.exclusion = None;
             }
         } else if self.drbd.is_suspended(node) {
+            self.record_last_shared(node);
             let entry = log::change(Action::Exclude { by: slot(node), node: slot(1 - node) });
             let ticket = self.propose(node, entry);
             self.machines[node].daemon.exclusion = Some((ticket, self.drbd.connections));

@@ -8,7 +8,7 @@ use super::machine::Machine;
 use super::world::{Promise, Violation, World};
 use super::{Options, SECOND};
 
-const FAULT_TIME_MAX: u64 = 20 * SECOND;
+pub(super) const FAULT_TIME_MAX: u64 = 20 * SECOND;
 /// The time for the last faults and entries to pass, and for the service to return.
 const RECOVERY_TIME: u64 = 2 * FAULT_TIME_MAX;
 
@@ -27,6 +27,23 @@ pub(super) enum Fault {
     },
     /// Only DRBD's connection is cut.
     Replication,
+    /// The state disk is full, but the journal and the job table have their reserves.
+    Full(usize),
+    /// Writes to the journal and the job table fail.
+    Unwritable(usize),
+    /// The disk with the node's state and its copy of a mirror completes nothing.
+    Hung {
+        node: usize,
+        since_ns: u64,
+    },
+    /// The link to the service's clients is down.
+    Interface(usize),
+}
+
+impl Fault {
+    pub(super) fn between(from: u64, to: u64) -> Vec<Self> {
+        vec![Self::Cut { from, to }, Self::Cut { from: to, to: from }]
+    }
 }
 
 /// The result of a run that has kept the promises.
@@ -41,6 +58,13 @@ pub struct Outcome {
 impl World {
     pub(super) fn suffers(&self, fault: Fault) -> bool {
         self.faults.iter().any(|(it, _)| *it == fault)
+    }
+
+    pub(super) fn hung_for(&self, node: usize) -> Option<u64> {
+        self.faults.iter().find_map(|(fault, _)| match *fault {
+            Fault::Hung { node: it, since_ns } if it == node => Some(self.now_ns - since_ns),
+            _ => None,
+        })
     }
 
     pub(super) fn is_awake(&self, node: usize) -> bool {
@@ -60,16 +84,20 @@ impl World {
         reaches(one, other) && reaches(other, one)
     }
 
+    /// Whether the modules of two nodes can exchange messages.
+    pub(super) fn is_connected(&self, node: usize, peer: usize) -> bool {
+        let knows = |one: usize, other| self.machines[one].silence(other).is_none();
+        self.are_linked(node, peer) && knows(node, peer) && knows(peer, node)
+    }
+
     /// Whether a node's daemon gets a reply from that of `peer`.
     pub(super) fn can_call(&self, node: usize, peer: usize) -> bool {
-        let knows = |one: usize, other| self.machines[one].silence(other).is_none();
-        let is_connected = self.are_linked(node, peer) && knows(node, peer) && knows(peer, node);
-        node == peer || (is_connected && !self.suffers(Fault::Daemon(peer)))
+        node == peer || (self.is_connected(node, peer) && !self.suffers(Fault::Daemon(peer)))
     }
 
     pub(super) fn inject_at(&mut self, node: usize) {
         let (own, some) = (1 << node, self.rng.below(1 << self.options.nodes));
-        let between = |from, to| vec![Fault::Cut { from, to }, Fault::Cut { from: to, to: from }];
+        let between = Fault::between;
         let (name, faults) = match self.rng.below(20) {
             0 => ("total power cut", (0..self.options.nodes).map(Fault::Power).collect()),
             1 | 2 => ("power cut", vec![Fault::Power(node)]),
@@ -91,12 +119,38 @@ impl World {
         };
         let end_ns = self.now_ns + self.rng.below(FAULT_TIME_MAX);
         self.note(name, (node, &faults));
+        self.begin(faults, end_ns);
+    }
+
+    pub(super) fn begin(&mut self, faults: Vec<Fault>, end_ns: u64) {
         for fault in faults {
             if let Fault::Power(node) = fault {
                 self.release(node);
+                if let Some(is_down) = self.drbd.is_down.get_mut(node) {
+                    *is_down = self.options.lasting.is_some();
+                }
             }
             self.faults.push((fault, end_ns));
         }
+    }
+
+    /// Injects short faults until about this time.
+    pub(super) fn run_with_faults(&mut self, end_ns: u64) {
+        while self.now_ns < end_ns && self.broken.is_none() {
+            let pause = self.rng.below(2 * self.options.fault_every_s.unwrap_or(1) * SECOND);
+            self.run_for(pause);
+            if self.is_faulty && self.broken.is_none() {
+                let victims = [self.log.grant().home as usize, self.rng.index(self.options.nodes)];
+                let node = self.rng.pick(&victims);
+                self.inject_at(node);
+            }
+        }
+    }
+
+    /// Stops packet loss, slow commits and new faults.
+    pub(super) fn calm_down(&mut self) {
+        self.is_faulty = false;
+        self.net.heal(0);
     }
 
     pub(super) fn end_faults(&mut self) {
@@ -116,20 +170,20 @@ impl World {
 /// A promise was broken.
 pub fn try_run(seed: u64, options: Options) -> Result<Outcome, Violation> {
     let mut world = World::new(seed, options);
-    while world.now_ns < options.seconds * SECOND && world.broken.is_none() {
-        let pause = world.rng.below(2 * options.fault_every_s.unwrap_or(1) * SECOND);
-        world.run_for(pause);
-        if world.is_faulty && world.broken.is_none() {
-            let victims = [world.log.grant().home as usize, world.rng.index(options.nodes)];
-            let node = world.rng.pick(&victims);
-            world.inject_at(node);
-        }
+    if let Some(lasting) = options.lasting {
+        world.endure(lasting);
+    } else {
+        world.run_with_faults(options.seconds * SECOND);
+        world.calm_down();
     }
-    world.is_faulty = false;
-    world.net.heal(0);
     world.run_for(RECOVERY_TIME);
     let works = world.answered_at_ns == world.now_ns && world.log.volume().stale.is_none();
-    world.require(Promise::Recovery, works);
+    if world.old_record.is_some() {
+        world.require(Promise::NoReturn, world.log.is_revoked());
+    } else if !world.has_lost_last_copy() {
+        world.require(Promise::NoLoss, world.drbd.has_gap == [false; 2]);
+        world.require(Promise::Recovery, works);
+    }
     let mut trace = Trace::new();
     trace.note(world.story.as_bytes());
     match world.broken {

@@ -7,12 +7,15 @@ use holon_agreement::volumes::{Action, Change, FileSystem, Mirror, Replica, Stor
 use holon_agreement::{Agreed, Claim, Entry, Grant, Outcome, Position};
 use holon_simkit::Agenda;
 
+use super::faults::Fault;
 use super::world::World;
 use super::{Bug, Medium, MS, SECOND};
 
 pub(super) const JOB: u32 = 1;
 pub(super) const VOLUME_ID: u32 = 7;
 const VOLUME: &str = "data";
+/// The record in the grant of a service that was removed.
+const ENDED: &str = "ended";
 const PATIENCE: u64 = 3 * SECOND;
 
 /// A proposal whose result is awaited.
@@ -64,14 +67,38 @@ impl Log {
     }
 
     pub(super) fn grant(&self) -> Position {
-        self.agreed.runs.get(JOB).expect("it never ends").at.clone()
+        self.agreed.runs.get(JOB).map(|it| it.at.clone()).unwrap_or_default()
+    }
+
+    /// Whether the log shows that the service has ended.
+    pub(super) fn is_revoked(&self) -> bool {
+        self.agreed.runs.get(JOB).is_none_or(|it| it.record == ENDED)
+    }
+
+    pub(super) fn end(&mut self) {
+        let after = self.grant();
+        let at = Position { revision: after.revision + 1, ..after.clone() };
+        let grant = Grant { at, record: ENDED.into(), ..Grant::default() };
+        let entry = Entry::Claim(Box::new(Claim { job: JOB, after, grant }));
+        assert_eq!(self.agreed.apply(&entry), Outcome::Done);
+    }
+
+    pub(super) fn forget(&mut self) {
+        assert_eq!(self.agreed.apply(&Entry::Forget { job: JOB, at: self.grant() }), Outcome::Done);
     }
 }
 
 impl World {
     pub(super) fn has_quorum(&self, node: usize) -> bool {
         let count = self.options.nodes;
-        (0..count).filter(|peer| self.can_call(node, *peer)).count() * 2 > count
+        let votes = |peer: &usize| self.can_call(node, *peer) && self.has_journal(*peer);
+        self.has_journal(node) && (0..count).filter(votes).count() * 2 > count
+    }
+
+    fn has_journal(&self, node: usize) -> bool {
+        let is_full = self.suffers(Fault::Unwritable(node))
+            || (self.has_bug(Bug::NoReserve) && self.suffers(Fault::Full(node)));
+        !is_full && self.hung_for(node).is_none()
     }
 
     pub(super) fn propose(&mut self, node: usize, entry: Entry) -> Ticket {
@@ -101,12 +128,18 @@ impl World {
                     "inclusion"
                 }
                 Entry::Volume(Change { action: Action::Exclude { .. }, .. }) => "exclusion",
+                Entry::Volume(Change { action: Action::Replace { .. }, .. }) => "replacement",
+                Entry::Volume(Change { action: Action::Stamp { .. }, .. }) => "stamp",
                 Entry::Volume(_) => "take",
                 _ => "claim",
             };
             let is_done = self.log.agreed.apply(&entry) == Outcome::Done;
             self.log.is_done.insert(number, is_done);
-            self.note(&format!("{kind} {}", if is_done { "done" } else { "refused" }), &entry);
+            let what = format!("{kind} {}", if is_done { "done" } else { "refused" });
+            match kind {
+                "stamp" => self.count(&what),
+                _ => self.note(&what, &entry),
+            }
         }
     }
 }

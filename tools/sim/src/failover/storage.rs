@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use holon_agreement::volumes::Stamp;
+
 use super::SECOND;
 
 const RESYNC_TIME: u64 = 5 * SECOND;
@@ -41,12 +43,24 @@ enum Role {
     Alone,
 }
 
+/// An earlier state of a copy.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Snapshot {
+    last_write: u64,
+    pub(super) stamp: Stamp,
+}
+
 /// A mirror on the nodes 0 and 1.
 #[derive(Default)]
 pub(super) struct Drbd {
     roles: [Role; 2],
-    /// The last write that each copy has, together with all earlier ones.
+    /// The last write that DRBD takes each copy to have, together with all earlier ones.
     pub(super) copies: [u64; 2],
+    /// Whether a copy lacks some of those, which no resynchronization sends again.
+    pub(super) has_gap: [bool; 2],
+    pub(super) stamps: [Stamp; 2],
+    /// Whether a copy waits for its daemon to start it.
+    pub(super) is_down: [bool; 2],
     connected_at_ns: Option<u64>,
     /// DRBD ignores a handler's answer if it has reconnected since the question.
     pub(super) connections: u64,
@@ -54,6 +68,7 @@ pub(super) struct Drbd {
 
 impl Drbd {
     pub(super) fn tick(&mut self, now_ns: u64, has_link: bool) {
+        let has_link = has_link && self.is_down == [false; 2];
         let is_primary = |node: usize| self.roles[node] != Role::Secondary;
         let objects = |node| is_primary(node) && (is_primary(1 - node) || self.is_behind(node));
         match self.connected_at_ns {
@@ -64,10 +79,47 @@ impl Drbd {
                     self.roles.map(|it| if it == Role::Alone { Role::Primary } else { it });
             }
             Some(since) if now_ns > since + RESYNC_TIME => {
-                self.copies = [self.copies[0].max(self.copies[1]); 2];
+                if let Some(node) = (0..2).find(|node| self.is_behind(*node)) {
+                    self.copies[node] = self.copies[1 - node];
+                    self.stamps[node] = self.stamps[1 - node];
+                    self.has_gap[node] |= self.has_gap[1 - node];
+                }
             }
             Some(_) => {}
         }
+    }
+
+    /// Takes the place of `tick` while a node's disk hangs. It neither connects nor resynchronizes,
+    /// and a primary drops it when its writes are overdue.
+    pub(super) fn hang(&mut self, node: usize, has_link: bool, is_overdue: bool) {
+        if !has_link || (is_overdue && self.roles[1 - node] != Role::Secondary) {
+            self.connected_at_ns = None;
+        }
+    }
+
+    pub(super) fn snapshot(&self, node: usize) -> Option<Snapshot> {
+        Some(Snapshot { last_write: *self.copies.get(node)?, stamp: self.stamps[node] })
+    }
+
+    /// DRBD takes the snapshot for the copy that has just crashed.
+    pub(super) fn restore(&mut self, node: usize, snapshot: Snapshot) {
+        self.has_gap[node] = snapshot.last_write < self.copies[node];
+        self.stamps[node] = snapshot.stamp;
+    }
+
+    pub(super) fn empty(&mut self, node: usize) {
+        (self.copies[node], self.has_gap[node], self.stamps[node]) = Default::default();
+    }
+
+    /// Writes the next stamp.
+    pub(super) fn stamp(&mut self, node: usize, epoch: u32) -> Stamp {
+        let last = self.stamps[node];
+        let count = if last.epoch == epoch { last.count + 1 } else { 1 };
+        self.stamps[node] = Stamp { epoch, count, offset: 4096 };
+        if self.is_connected() {
+            self.stamps[1 - node] = self.stamps[node];
+        }
+        self.stamps[node]
     }
 
     fn is_behind(&self, node: usize) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use holon_agreement::Position;
 use holon_simkit::{Net, Rng};
 use netproto::lease::LEASE;
 
@@ -12,7 +13,9 @@ use super::machine::Machine;
 use super::storage::{Disk, Drbd};
 use super::{Bug, Medium, Options, MS, SECOND};
 
-const TICK: u64 = 20 * MS;
+pub(super) const TICK: u64 = 20 * MS;
+/// The time after which DRBD drops a peer whose disk hangs.
+const DROP_TIME: u64 = 42 * SECOND;
 /// The datagrams that wait for a paused node.
 const RECEIVED_MAX: usize = 64;
 
@@ -26,6 +29,11 @@ pub enum Promise {
     OneWriter,
     /// A mount finds every acknowledged write.
     NoLoss,
+    /// During a lasting fault, the service answers within a bounded time if a working node has a
+    /// quorum and a current copy.
+    Answer,
+    /// A service that was removed never runs again.
+    NoReturn,
     /// After the faults, the service works and both copies of a mirror are current.
     Recovery,
 }
@@ -57,10 +65,12 @@ pub(super) struct World {
     pub(super) broken: Option<Promise>,
     /// When the service last answered a client.
     pub(super) answered_at_ns: u64,
+    /// Once the service is removed, the node that has missed that, and its record.
+    pub(super) old_record: Option<(usize, Position)>,
     /// The number and the node of the latest run that has executed.
     last_run: (u32, usize),
     /// The epoch of each node's mount.
-    mounts: BTreeMap<usize, u32>,
+    pub(super) mounts: BTreeMap<usize, u32>,
     last_mount: u32,
     writes: u64,
 }
@@ -88,6 +98,7 @@ impl World {
             seen: BTreeMap::new(),
             broken: None,
             answered_at_ns: 0,
+            old_record: None,
             last_run: (0, 0),
             mounts: BTreeMap::new(),
             last_mount: 0,
@@ -99,7 +110,7 @@ impl World {
         self.options.bug == Some(bug)
     }
 
-    fn count(&mut self, what: &str) {
+    pub(super) fn count(&mut self, what: &str) {
         *self.seen.entry(what.into()).or_default() += 1;
     }
 
@@ -126,9 +137,16 @@ impl World {
                 }
             }
             self.commit();
-            let has_link = self.are_linked(0, 1) && !self.suffers(Fault::Replication);
-            self.drbd.tick(self.now_ns, has_link);
+            self.replicate();
             (0..self.options.nodes).for_each(|node| self.drive(node));
+        }
+    }
+
+    fn replicate(&mut self) {
+        let has_link = self.are_linked(0, 1) && !self.suffers(Fault::Replication);
+        match (0..2).find_map(|node| Some((node, self.hung_for(node)?))) {
+            Some((node, ns)) => self.drbd.hang(node, has_link, ns >= DROP_TIME),
+            None => self.drbd.tick(self.now_ns, has_link),
         }
     }
 
@@ -143,7 +161,8 @@ impl World {
             machine.drive_transport(node, self.now_ns, &mut self.net, &mut self.rng);
             self.fence(node);
             self.serve(node);
-            if !self.suffers(Fault::Daemon(node)) {
+            // Each step of a daemon needs the log or the job table, and thus its disk.
+            if !self.suffers(Fault::Daemon(node)) && self.hung_for(node).is_none() {
                 self.drive_daemon(node);
             }
         }
@@ -171,20 +190,27 @@ impl World {
         let has_written = self.write(node);
         let Machine { run, clock, excused_until, .. } = self.machines[node];
         let Some(run) = run.filter(|it| it.has_started && !it.is_dead) else { return };
+        self.require(Promise::NoReturn, self.old_record.is_none());
+        let is_usable = self.hung_for(node).is_none() && !self.suffers(Fault::Interface(node));
         if run.number > self.last_run.0 {
             self.last_run = (run.number, node);
         }
         if self.last_run != (run.number, node) {
             self.count("old run after a frozen clock");
             self.require(Promise::OneRun, clock <= excused_until);
-        } else if has_written || self.options.medium == Medium::None {
+        } else if is_usable && (has_written || self.options.medium == Medium::None) {
             self.answered_at_ns = self.now_ns;
         }
     }
 
-    fn may_write(&self, node: usize) -> bool {
+    pub(super) fn may_write(&self, node: usize) -> bool {
         match self.options.medium {
-            Medium::Mirror => self.drbd.accepts(node),
+            Medium::Mirror => {
+                let waits_for = |it: usize| {
+                    self.hung_for(it).is_some() && (it == node || self.drbd.is_connected())
+                };
+                self.drbd.accepts(node) && !(0..2).any(waits_for)
+            }
             Medium::Disk | Medium::None => self.disk.accepts(node),
         }
     }
@@ -212,7 +238,10 @@ impl World {
         }
         self.note("mount", (node, epoch));
         match self.options.medium {
-            Medium::Mirror => self.require(Promise::NoLoss, self.drbd.copies[node] == self.writes),
+            Medium::Mirror => {
+                let is_whole = self.drbd.copies[node] == self.writes && !self.drbd.has_gap[node];
+                self.require(Promise::NoLoss, is_whole);
+            }
             Medium::Disk | Medium::None => {
                 self.require(Promise::OneWriter, epoch > self.last_mount)
             }
