@@ -8,6 +8,7 @@ use anyhow::{ensure, Context, Result};
 
 use crate::instance::control::Boot;
 use crate::instance::ready;
+use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::postgres::database::{self, add_vlan, Database, Fault, ADDRESS, VLAN};
 use crate::support::scenario::{long, Scenario};
@@ -30,6 +31,8 @@ const RESTORED_DISK: Fault = ("fault: a restored disk", restored_disk);
 const POWER_CUT: Fault = ("fault: a power cut of all nodes", power_cut);
 
 const FILLER: &str = "/var/tmp/filler";
+const HOOK: &str = "/etc/holon/notify";
+const NOTIFIED: &str = "/run/notified";
 
 const fn prepared(scenario: Scenario) -> Scenario {
     scenario.packaged().prepared_by(database::prepare)
@@ -83,11 +86,35 @@ fn lost_interface(db: &mut Database<'_>) -> Result<()> {
 /// The server goes on answering, so it has to be ended without its daemon.
 fn dead_daemon(db: &mut Database<'_>) -> Result<()> {
     let (home, _) = db.nodes()?;
+    install_hook(db.cluster)?;
     db.fails_over(|db| {
         db.cluster.sh(home, "systemctl stop holond")?;
         is_doubted(db, home)
     })?;
-    db.cluster.sh(home, "systemctl start holond").map(drop)
+    db.cluster.sh(home, "systemctl start holond")?;
+    db.settles()?;
+    has_notified(db.cluster, &format!("postgresql node{home} node{}", 3 - home))
+}
+
+fn install_hook(cluster: &Cluster) -> Result<()> {
+    let script = quote(&format!(
+        "#!/bin/sh\n[ $HOLON_EVENT != service-failover ] || \
+         echo $HOLON_SERVICE $HOLON_FROM $HOLON_TO >>{NOTIFIED}"
+    ));
+    let install = format!(":>{NOTIFIED} && echo {script} | install -m 755 /dev/stdin {HOOK}");
+    (1..=3).try_for_each(|node| cluster.sh(node, &install).map(drop))
+}
+
+/// Checks that the hook has run for exactly this failover, on one node, and removes it.
+fn has_notified(cluster: &Cluster, failover: &str) -> Result<()> {
+    let read = |node| cluster.sh(node, &format!("cat {NOTIFIED}"));
+    let lines = eventually("the hook to hear of the failover", 2 * SOON, || {
+        let mut lines = (1..=3).map(read).collect::<Result<Vec<_>>>()?;
+        lines.retain(|it| !it.is_empty());
+        Ok(Some(lines).filter(|it| !it.is_empty()))
+    })?;
+    ensure!(lines == [failover], "the hook has heard {lines:?} instead of {failover:?}");
+    (1..=3).try_for_each(|node| cluster.sh(node, &format!("rm {HOOK} {NOTIFIED}")).map(drop))
 }
 
 /// The packaged health check writes nothing, and keeps passing.
