@@ -34,6 +34,9 @@ enum Command {
         /// The volume's name.
         volume: String,
     },
+    /// Write the stamps of a mounted volume. Run by the daemon.
+    #[command(hide = true)]
+    Stamp,
     /// Create a job's namespaces and become its PID 1. Run by the daemon.
     #[command(hide = true)]
     JobInit {
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         Some(Command::User(UserCommand::Reset)) => holond::join::enrol::reset(),
         Some(Command::Enrol) => holond::join::enrol::run(),
         Some(Command::FencePeer { volume }) => return holond::volume::fence_peer(volume),
+        Some(Command::Stamp) => holond::volume::write_stamps(),
         Some(Command::TakeDown) => holond::wireguard::take_down(),
         Some(Command::Ended) => holond::lifecycle::teardown::ended(),
         Some(Command::Shutdown) => holond::lifecycle::shutdown::run(),

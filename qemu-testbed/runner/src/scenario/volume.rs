@@ -62,6 +62,9 @@ pub(crate) fn mirror(cluster: &mut Cluster) -> Result<()> {
 
     isolate_node1(cluster, true)?;
     let taken_over = writes(cluster, 2, job).and_then(|()| {
+        // The suspended mirror must not keep the old daemon from exiting.
+        let pid = cluster.sh(1, "systemctl show -P MainPID holond")?;
+        cluster.sh(1, &format!("systemctl restart holond && [ ! -e /proc/{pid} ]"))?;
         refused(cluster, 3, "clusterctl status", "volume data is degraded")?;
         refused(cluster, 3, "clusterctl volume replace data node2 node3", "no other current copy")
     });

@@ -20,6 +20,7 @@ mod repair;
 mod requests;
 mod reservation;
 mod stamp;
+mod stamper;
 
 pub(crate) use catalog::{admit, on_node};
 pub(crate) use commands::serve;
@@ -32,3 +33,4 @@ pub(crate) use owner::{attach, problem_here, release};
 pub(crate) use probe::start_probes;
 pub(crate) use recovery::{check_departure, give_up_copies};
 pub(crate) use requests::register;
+pub use stamper::write_stamps;

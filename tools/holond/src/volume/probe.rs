@@ -1,25 +1,21 @@
 //! Keeps stamping each mounted volume, and fails the service of one that does not take the write.
 //!
-//! All I/O is done by one thread for each volume, so that a hung disk delays nothing else.
+//! Each volume has a thread that waits for its I/O, so that a hung disk delays nothing else.
 
 use super::catalog::{self, Named};
 use super::drbd::{Data, Resource, Status};
-use super::{mount, owner, stamp};
+use super::stamper::{Order, Stamper};
+use super::{owner, stamp};
 use crate::cluster::record::JobState;
 use crate::cluster::{agreement, Cluster};
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
-use crate::init::portable::below;
 use crate::job::{service, Jobs};
 use anyhow::Result;
 use holon_agreement::volumes::{Stamp, Storage};
 use parking_lot::Mutex;
-use rustix::fs::{Mode, OFlags};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -99,9 +95,10 @@ fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
     let (mut recorded_at, mut checked_at, mut unrecorded) = (None, None, None);
     // The thread that waits for the log has a second reference.
     let recording = Arc::new(());
+    let mut stamper = Stamper::default();
     let find = || catalog::find(cluster, name).ok().filter(|it| it.volume.id == id);
     while let Some(named) = find().filter(|it| is_here(cluster, it)) {
-        match (&unrecorded, probe(jobs, &named)) {
+        match (&unrecorded, probe(jobs, &named, &mut stamper)) {
             // The other copy has gone, and the log needs its last stamp before it returns.
             (Some((_, (_, true))), Some((_, false))) => recorded_at = None,
             (_, Some(stamp)) => unrecorded = Some((named.clone(), stamp)),
@@ -128,7 +125,7 @@ fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
 
 /// Stamps a volume that a service has here. For a mirror, returns the stamp and whether it has
 /// reached the other copy.
-fn probe(jobs: &Arc<Jobs>, named: &Named) -> Option<(Stamp, bool)> {
+fn probe(jobs: &Arc<Jobs>, named: &Named, stamper: &mut Stamper) -> Option<(Stamp, bool)> {
     let (volume, own) = (&named.volume, jobs.node.own());
     let (run, epoch) = owner::user(named).filter(|(_, epoch)| *epoch == volume.epoch)?;
     let init = jobs.inits.get(run.job).filter(|it| it.instance == run)?;
@@ -138,12 +135,13 @@ fn probe(jobs: &Arc<Jobs>, named: &Named) -> Option<(Stamp, bool)> {
     let known = volume.stamps.get(&own).filter(|it| it.epoch == epoch);
     let (last, was_shared) = (Stamp { epoch, ..known.copied().unwrap_or_default() }, is_shared());
     WRITES.lock().insert(volume.id, Some(Instant::now()));
-    let result = top(named, init.pid)
-        .and_then(|top| top.map(|top| stamp::write(top, volume.id, last)).transpose());
+    let (name, device) = (named.name.clone(), named.device());
+    let result = stamper.write(&Order { init_pid: init.pid, name, device, id: volume.id, last });
     WRITES.lock().insert(volume.id, None);
     let stamp = match result {
         Ok(stamp) => stamp?,
-        Err(error) if error.raw_os_error().is_some_and(|it| FATAL.contains(&it)) => {
+        Err(code) if FATAL.contains(&code) => {
+            let error = io::Error::from_raw_os_error(code);
             fail(jobs, run, format!("its volume {} has failed: {error}", named.name));
             return None;
         }
@@ -151,17 +149,6 @@ fn probe(jobs: &Arc<Jobs>, named: &Named) -> Option<(Stamp, bool)> {
         Err(_) => Stamp { epoch, count: last.count.saturating_add(1), offset: 0 },
     };
     matches!(volume.storage, Storage::Mirror(_)).then(|| (stamp, was_shared && is_shared()))
-}
-
-/// The top directory of the volume in a job, if it is mounted there.
-fn top(named: &Named, init_pid: i32) -> io::Result<Option<File>> {
-    let root = PathBuf::from(format!("/proc/{init_pid}/root"));
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let top = rustix::fs::open(below(&root, mount::mount_point(&named.name)), flags, Mode::empty());
-    let (Ok(top), Ok(device)) = (top.map(File::from), fs::metadata(named.device())) else {
-        return Ok(None);
-    };
-    Ok((top.metadata()?.dev() == device.rdev()).then_some(top))
 }
 
 /// Finds an idle copy that was restored together with the memory of its machine, and has thus not
