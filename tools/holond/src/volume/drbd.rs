@@ -201,7 +201,8 @@ impl<'a> Resource<'a> {
             // A resource without its disk would look as if that had failed.
             attached.inspect_err(|_| drop(self.stop()))?;
             if limit.is_some() {
-                self.expose_growth().and_then(|()| self.resize())?;
+                // This only moves the metadata. DRBD refuses `--assume-clean` before it connects.
+                self.expose_growth().and_then(|()| self.setup(&["resize"]))?;
             }
         }
         let link = self.link();
