@@ -2,7 +2,7 @@
 
 use super::catalog::{self, Named};
 use super::drbd::{Resource, Status};
-use super::{device, mount, owner};
+use super::{device, mount, owner, stamp};
 use crate::cluster::Cluster;
 use crate::host::sys;
 use crate::rpc::ACTION_TIME;
@@ -50,8 +50,8 @@ pub(super) fn finish(cluster: &Cluster, name: &str) -> Result<u64> {
         let (path, volume) = (named.device(), &named.volume);
         ensure!(volume.node == cluster.node.own() && !volume.is_in_repair, Refusal::Changed);
         let is_taken = owner::user(named).is_some_and(|(_, epoch)| epoch == volume.epoch);
-        let kind = match volume.file_system.as_ref().filter(|_| is_taken && device::is_busy(&path))
-        {
+        let is_mounted = is_taken && device::is_busy(&path);
+        let kind = match volume.file_system.as_ref().filter(|_| is_mounted) {
             Some(file_system) => file_system.kind.clone(),
             None => owner::open(cluster, named, false)?,
         };
@@ -63,7 +63,13 @@ pub(super) fn finish(cluster: &Cluster, name: &str) -> Result<u64> {
             ensure!(has_grown, "DRBD has not grown; see `dmesg`, and run the command again");
         }
         let mount = mount::detached(&path, &kind, true)?;
-        fill(&mount, &path, &kind).context("cannot grow the file system (see `dmesg`)")
+        let size =
+            fill(&mount, &path, &kind).context("cannot grow the file system (see `dmesg`)")?;
+        if !is_mounted {
+            // No probe does this, and a snapshot from before the growth must not pass.
+            stamp::renew(cluster, named, &mount).context("it has grown, but has no new stamp")?;
+        }
+        Ok(size)
     })
 }
 

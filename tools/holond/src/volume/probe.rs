@@ -101,7 +101,14 @@ fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
         match (&unrecorded, probe(jobs, &named, &mut stamper)) {
             // The other copy has gone, and the log needs its last stamp before it returns.
             (Some((_, (_, true))), Some((_, false))) => recorded_at = None,
-            (_, Some(stamp)) => unrecorded = Some((named.clone(), stamp)),
+            (_, Some(stamp)) => {
+                // The file was replaced. Once its old block is reused, both copies look restored.
+                let known = named.volume.stamps.get(&cluster.node.own());
+                if known.is_some_and(|it| it.offset != stamp.0.offset) {
+                    recorded_at = None;
+                }
+                unrecorded = Some((named.clone(), stamp));
+            }
             (_, None) => {}
         }
         let is_time = is_due(recorded_at, RECORD_TIME) && Arc::strong_count(&recording) == 1;

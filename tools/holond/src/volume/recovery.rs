@@ -4,7 +4,7 @@ use super::catalog::{self, Named};
 use super::commands::new_secret;
 use super::drbd::{Data, Resource, Status};
 use super::requests::{GetMirrors, VerifyReplica};
-use super::{owner, stamp};
+use super::{owner, repair, stamp};
 use crate::cluster::lease::{self, Reach};
 use crate::cluster::Cluster;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
@@ -122,6 +122,12 @@ pub(super) fn accept(cluster: &Arc<Cluster>, name: &str, may_be_older: bool) -> 
         named.note(cluster, EventKind::VolumeDegraded, resource.peer);
         // DRBD records that this copy is up to date and the other one is not.
         resource.setup(&["primary", "--force"])?;
+        if is_older {
+            // Without a later stamp, the copy that was given up would pass for its replacement.
+            if let Err(error) = repair::stamp_once(cluster, &catalog::find(cluster, name)?) {
+                log::warn!("volume {name} has no stamp until a service mounts it: {error:#}");
+            }
+        }
         resource.demote()?;
         Ok(is_older)
     })

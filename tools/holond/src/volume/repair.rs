@@ -54,7 +54,7 @@ pub(super) fn end(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 /// Stamps a mirror that this node has promoted, and not mounted.
-fn stamp_once(cluster: &Cluster, named: &Named) -> Result<()> {
+pub(super) fn stamp_once(cluster: &Cluster, named: &Named) -> Result<()> {
     let (resource, path) = (Resource::of(&cluster.node.config, named), named.device());
     if resource.is_some_and(|it| it.is(|it| it.is_primary && !it.is_suspended)) {
         stamp::renew(cluster, named, mount::detached(&path, &named.identify(&path)?, false)?)?;
