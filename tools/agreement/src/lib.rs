@@ -1,4 +1,4 @@
-//! The state machine of Holon's replicated log: job numbers, runs, volumes and nodes.
+//! The state machine of Holon's replicated log: job numbers, runs, volumes, nodes and notices.
 //!
 //! It does no I/O and reads no clock, so the daemon and the simulator run the same code. The JSON
 //! of [`Entry`] and [`Agreed`] is a stored format, and what an entry does must never change.
@@ -7,6 +7,7 @@
 
 mod machine;
 pub mod nodes;
+pub mod notices;
 pub mod runs;
 pub mod volumes;
 

@@ -1,6 +1,7 @@
 //! The entries of the log, and the state that results from them.
 
 use crate::nodes::{self, Nodes};
+use crate::notices::{self, Notices};
 use crate::runs::{Claim, Position, Runs};
 use crate::volumes::{self, Volumes};
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ pub struct Agreed {
     pub volumes: Volumes,
     /// The nodes of a cluster that was formed with `clusterctl init`.
     pub nodes: Nodes,
+    /// What has been reported, and what awaits the administrator's hook.
+    #[serde(default, skip_serializing_if = "Notices::is_unused")]
+    pub notices: Notices,
 }
 
 /// A change of the agreed state. It may take effect long after its proposer has stopped waiting.
@@ -58,6 +62,8 @@ pub enum Entry {
     Volume(volumes::Change),
     /// Changes the list of nodes.
     Node(nodes::Change),
+    /// Changes the notices. It needs cluster version 10 on all nodes.
+    Notice(notices::Change),
 }
 
 /// The result of an entry.
@@ -102,6 +108,7 @@ impl Agreed {
             Entry::Node(change) => {
                 self.nodes.apply(change).err().map_or(Outcome::Done, Outcome::Node)
             }
+            Entry::Notice(change) => done_if(self.notices.apply(change)),
         }
     }
 }

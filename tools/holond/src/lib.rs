@@ -13,6 +13,7 @@
 //! | `api` | `Api` | the socket of `clusterctl` |
 //! | `join` | `Members` | tokens, and changes of the list of nodes |
 //! | `metrics` | | the HTTP endpoint for Prometheus |
+//! | `notify` | | events of services, and the administrator's hook |
 //! | `lifecycle` | | shutdown of the machine, removal of Holon |
 //! | `sched` | `Placement`, `Balance`, `Drains` | exec placement, load balancing, drains |
 //! | `relocate` | `Relocator` | moving the home of a job |
@@ -46,6 +47,7 @@ pub mod lifecycle;
 mod metrics;
 mod migrate;
 mod node;
+mod notify;
 #[cfg(test)]
 mod released_tests;
 mod relocate;

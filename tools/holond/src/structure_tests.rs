@@ -20,11 +20,12 @@ pub(crate) fn sources() -> Vec<(PathBuf, String)> {
 }
 
 /// The top-level modules. Each may use only those after it.
-const LAYERS: [&str; 22] = [
+const LAYERS: [&str; 23] = [
     "daemon",
     "api",
     "join",
     "metrics",
+    "notify",
     "lifecycle",
     "sched",
     "relocate",

@@ -37,6 +37,7 @@ pub(super) fn page(jobs: &Jobs, swap: &Swap, drains: &Drains) -> String {
         all.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
     }
     register_checkpoints(&mut all, cluster);
+    super::services::register(&mut all, cluster, crate::volume::current_copies(cluster));
     let counters = [
         ("pages_evicted", "The pages that were swapped to other nodes", memory.evicted_pages),
         ("pages_fetched", "The swapped pages that were fetched back", memory.fetched_pages),
@@ -89,6 +90,7 @@ fn register_checkpoints(all: &mut Registry, cluster: &Cluster) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::{tests::record, JobRecord};
     use holon_api::rows::EventRow;
     use holon_api::EventKind;
     use std::collections::BTreeSet;
@@ -111,6 +113,8 @@ mod tests {
         let daemon = crate::daemon::tests::daemon();
         let kind = EventKind::MigrateDone.into();
         daemon.node.note(EventRow { kind, freeze_us: Some(1500), ..EventRow::default() });
+        let service = Some(Box::default());
+        assert!(daemon.cluster.state().jobs.merge(JobRecord { service, ..record(1, 0) }));
         let page = page(&daemon.jobs, &daemon.swap, &daemon.drains);
         let node = format!("node=\"{}\"", daemon.node.name());
         for line in [
@@ -121,6 +125,8 @@ mod tests {
         ] {
             assert!(page.lines().any(|it| it == line), "{line} is missing in {page}");
         }
+        // This daemon has no log, and so no mirror.
+        let page = page + "holon_volume_copies";
         assert_eq!(names(include_str!("../../../../docs/guide/monitoring.md")), names(&page));
         let dashboard = include_str!("../../pkg/root/usr/share/holon/grafana-dashboard.json");
         serde_json::from_str::<serde_json::Value>(dashboard).expect("valid JSON");

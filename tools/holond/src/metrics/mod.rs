@@ -2,6 +2,7 @@
 
 mod collect;
 mod http;
+mod services;
 
 use crate::job::Jobs;
 use crate::sched::drain::operation::Drains;
