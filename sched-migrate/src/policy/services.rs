@@ -4,6 +4,7 @@ mod series;
 #[cfg(test)]
 mod tests;
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
@@ -79,9 +80,32 @@ impl Node {
     }
 }
 
+/// The wish of a service to share the node of another one, or to avoid it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bond {
+    /// The other service's job.
+    pub job: u32,
+    /// Whether they belong together.
+    pub is_with: bool,
+    /// The slot of the other service, unless it has no place yet.
+    pub at: Option<u32>,
+}
+
+impl Bond {
+    /// Whether a home in this slot would go against it.
+    #[must_use]
+    pub fn is_broken_at(&self, slot: u32) -> bool {
+        self.at.is_some_and(|at| (at == slot) != self.is_with)
+    }
+}
+
 /// A service that needs a home.
 #[derive(Debug, Clone, Default)]
 pub struct Service {
+    /// Its job.
+    pub job: u32,
+    /// Its wishes about other services.
+    pub bonds: Vec<Bond>,
     /// Its measured use, or its weight.
     pub need: Amount,
     /// The slots of the nodes that can run it.
@@ -96,6 +120,18 @@ pub struct Service {
     pub is_claim: bool,
 }
 
+impl Service {
+    /// How many of its bonds a home in this slot would break.
+    #[must_use]
+    pub fn breaches(&self, slot: u32) -> usize {
+        self.bonds.iter().filter(|bond| bond.is_broken_at(slot)).count()
+    }
+
+    fn works_on(&self, slot: u32) -> bool {
+        self.suitable.contains(&slot) && !self.failed_on.contains(&slot)
+    }
+}
+
 /// A node that can run a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Choice {
@@ -105,13 +141,21 @@ pub struct Choice {
     pub has_room: bool,
 }
 
-fn rank(nodes: &[Node], service: &Service) -> Vec<Choice> {
+/// `all` has the services that are planned with this one.
+fn rank(nodes: &[Node], service: &Service, all: &[Service]) -> Vec<Choice> {
     let Service { need, home, stays, .. } = *service;
+    // The first of a group chooses for those that will follow it.
+    let open = service.bonds.iter().filter(|bond| bond.is_with && bond.at.is_none());
+    let followers: Vec<_> =
+        open.filter_map(|bond| all.iter().find(|it| it.job == bond.job)).collect();
+    let total = followers.iter().fold(need, |sum, it| sum.plus(it.need));
     let mut nodes: Vec<_> = nodes.iter().filter(|it| service.suitable.contains(&it.slot)).collect();
     nodes.sort_by_key(|node| {
         let failure = service.failed_on.iter().position(|slot| *slot == node.slot);
-        let (leaves, share) = (node.slot != home, node.share_with(need) / SHARE_STEP);
-        (failure, stays && leaves, !node.has_room(need), share, node.services, leaves)
+        let (leaves, share) = (node.slot != home, node.share_with(total) / SHARE_STEP);
+        let left_behind = followers.iter().filter(|it| !it.works_on(node.slot)).count();
+        let breaches = service.breaches(node.slot) + left_behind;
+        (failure, breaches, stays && leaves, !node.has_room(total), share, node.services, leaves)
     });
     nodes.iter().map(|node| Choice { slot: node.slot, has_room: node.has_room(need) }).collect()
 }
@@ -126,15 +170,30 @@ pub fn plan(mut nodes: Vec<Node>, services: &[Service]) -> Vec<Vec<Choice>> {
     let mut order: Vec<_> = services.iter().zip(&mut plans).collect();
     order
         .sort_by_key(|(it, _)| (it.is_claim, !it.stays, it.suitable.len(), Reverse(size(it.need))));
+    let mut placed = BTreeMap::new();
     for (service, choices) in order {
-        *choices = rank(&nodes, service);
+        let mut service = service.clone();
+        for bond in &mut service.bonds {
+            bond.at = bond.at.or(placed.get(&bond.job).copied());
+        }
+        *choices = rank(&nodes, &service, services);
         let first = choices.first().map(|it| it.slot);
+        placed.extend(first.map(|slot| (service.job, slot)));
         if let Some(node) = nodes.iter_mut().find(|node| Some(node.slot) == first) {
             node.reserve(service.need);
             node.load = node.load.plus(service.need);
         }
     }
     plans
+}
+
+/// The best node on which a running service would break fewer bonds than on its home. Such moves
+/// come to rest, because each lowers the number of broken bonds.
+#[must_use]
+pub fn remedy(nodes: &[Node], service: &Service) -> Option<Choice> {
+    let limit = service.breaches(service.home);
+    let helps = |it: &Choice| service.works_on(it.slot) && service.breaches(it.slot) < limit;
+    rank(nodes, service, &[]).into_iter().find(helps)
 }
 
 /// Chooses the move that best relieves an overloaded node. Each of its services comes with what it
@@ -152,9 +211,8 @@ pub fn handover(
         let need = service.need.combine(*used, u64::max);
         for to in nodes.iter().filter(|to| to.slot != from.slot && to.has_room(need)) {
             let worst = left.max(to.share_with(need));
-            let works =
-                service.suitable.contains(&to.slot) && !service.failed_on.contains(&to.slot);
-            if works && worst <= limit {
+            let keeps_bonds = service.breaches(to.slot) <= service.breaches(from.slot);
+            if service.works_on(to.slot) && keeps_bonds && worst <= limit {
                 // Of moves that help equally, the one with less memory is shorter.
                 moves.push((worst / SHARE_STEP, used.memory, to.share_with(need), index, to.slot));
             }

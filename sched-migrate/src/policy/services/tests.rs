@@ -47,12 +47,55 @@ fn other_work_repels_a_service_but_leaves_room() {
 fn a_restart_stays_until_it_has_failed_there() {
     let order = |stays, failed_on| {
         let nodes = [node(0, 95), node(1, 50), node(2, 0), node(3, 0)];
-        let choices = rank(&nodes, &Service { stays, failed_on, ..service(10) });
+        let choices = rank(&nodes, &Service { stays, failed_on, ..service(10) }, &[]);
         choices.iter().map(|it| it.slot).collect::<Vec<_>>()
     };
     assert_eq!(order(false, vec![]), [2, 1, 0]);
     assert_eq!(order(true, vec![]), [0, 2, 1]);
     assert_eq!(order(true, vec![0, 2]), [1, 0, 2]);
+}
+
+/// A service of this size, with one bond.
+fn bound(job: u32, need: u64, other: u32, is_with: bool, at: Option<u32>) -> Service {
+    Service { job, bonds: vec![Bond { job: other, is_with, at }], ..service(need) }
+}
+
+#[test]
+fn a_bond_outweighs_room_and_the_old_home_but_never_keeps_a_service_down() {
+    let nodes = [node(0, 0), node(1, 95), node(2, 50)];
+    let with = Service { stays: true, ..bound(1, 10, 2, true, Some(1)) };
+    let home = |service: Service| homes(&nodes, &[service]).first().expect("a home").0;
+    assert_eq!(home(with.clone()), 1);
+    assert_eq!(home(Service { failed_on: vec![1], ..with.clone() }), 0);
+    assert_eq!(home(Service { suitable: vec![2], ..with }), 2);
+    let apart = bound(1, 10, 2, false, Some(0));
+    assert_eq!(home(apart.clone()), 2);
+    assert_eq!(home(Service { suitable: vec![0], ..apart }), 0);
+}
+
+#[test]
+fn a_group_goes_where_all_of_it_can_run_and_fits() {
+    let pair = |is_with| [bound(1, 40, 2, is_with, None), bound(2, 40, 1, is_with, None)];
+    let nodes = [node(0, 0), node(1, 90), node(2, 90)];
+    assert_eq!(homes(&nodes, &pair(false)), [(0, true), (1, false)]);
+    let [mut a, mut b] = pair(true);
+    (a.suitable, b.suitable) = (vec![0, 2], vec![1, 2]);
+    assert_eq!(homes(&nodes, &[a, b]), [(2, false), (2, false)]);
+    let nodes = [node(0, 30), Node { load: cpu(70), ..node(1, 0) }];
+    assert_eq!(homes(&nodes, &pair(true)), [(1, true), (1, true)]);
+}
+
+#[test]
+fn a_move_breaks_no_bond_and_may_mend_one() {
+    let nodes = [node(1, 0), node(2, 10)];
+    let relief = |is_with, at| {
+        let service = bound(1, 50, 2, is_with, Some(at));
+        handover(&node(0, 100), &nodes, &[(service, cpu(50))]).map(|it| it.1)
+    };
+    assert_eq!([relief(true, 0), relief(false, 1)], [None, Some(2)]);
+    let mend = |is_with, at| remedy(&nodes, &bound(1, 5, 2, is_with, Some(at))).map(|it| it.slot);
+    assert_eq!([mend(true, 2), mend(false, 0)], [Some(2), Some(1)]);
+    assert_eq!([mend(true, 0), mend(false, 1), mend(true, 3)], [None; 3]);
 }
 
 #[test]
