@@ -163,6 +163,7 @@ pub fn run() -> Result<()> {
 fn serve(daemon: &Arc<Daemon>) -> Result<()> {
     agreement::start(&daemon.cluster)?;
     vitals::start(&daemon.cluster)?;
+    crate::notify::start(&daemon.cluster)?;
     daemon.members.start()?;
     volume::start(&daemon.cluster)?;
     volume::start_probes(&daemon.jobs)?;

@@ -54,6 +54,8 @@ pub(crate) struct Cluster {
     recording: Mutex<()>,
     /// Held while this node's cordon is stored or passed to the module. Taken before `state`.
     admitting: Mutex<()>,
+    /// Held while a takeover chooses a home. Taken before `state`.
+    intents: Mutex<siting::Intents>,
     state: Mutex<State>,
     /// No other lock is taken under this one.
     notes: Mutex<condition::Notes>,
@@ -74,6 +76,7 @@ impl Cluster {
             written: Mutex::default(),
             recording: Mutex::default(),
             admitting: Mutex::default(),
+            intents: Mutex::default(),
             state: Mutex::new(State::new(&node.config)),
             notes: Mutex::default(),
             listener: OnceLock::new(),

@@ -1,14 +1,19 @@
 //! Chooses homes for services, by applying `sched_migrate::policy::services` to the job records and
 //! to what the nodes report. Every function here may call other nodes.
 
+mod bonds;
+mod relations;
+
 use super::record::{JobRecord, JobState};
 use super::service::{Problem, Service};
 use super::Cluster;
 use crate::host::users::Account;
 use crate::rpc::{request, QUERY_TIME};
+pub(crate) use bonds::{for_bonds, Intents};
 use holon_api::request::RunSpec;
 use holon_api::service::Weight;
 use holon_api::{ApiError, Code};
+pub(crate) use relations::check_relations;
 use sched_migrate::policy::services::{self as policy, Amount, Choice, Node};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +84,8 @@ impl Applicant {
         let (spec, account) = (record.spec.as_deref()?.clone(), record.account.clone());
         let offer = Offer { spec, account, volumes: record.volumes().to_vec(), home: Some(home) };
         let service = policy::Service {
+            job: record.job,
+            bonds: Vec::new(),
             need: need(record)?,
             suitable: Vec::new(),
             failed_on: state.failed_on.clone(),
@@ -94,6 +101,8 @@ impl Applicant {
         let home = self.service.home;
         self.service.suitable.retain(|slot| *slot != home);
         self.problems.remove(&home);
+        // The other services leave too.
+        self.service.bonds.iter_mut().for_each(|it| it.at = it.at.filter(|at| *at != home));
     }
 
     fn homes(&self, cluster: &Cluster, choices: &[Choice]) -> Homes {
@@ -127,11 +136,12 @@ fn why_closed(cluster: &Cluster, slot: u32) -> Option<&'static str> {
     }
 }
 
-/// Finds the suitable nodes of each applicant, and returns the nodes that have replied.
+/// Finds the bonds and suitable nodes of each applicant, and returns the nodes that have replied.
 fn survey(cluster: &Arc<Cluster>, applicants: &mut [Applicant]) -> Vec<Node> {
     if applicants.is_empty() {
         return Vec::new();
     }
+    bonds::bind(cluster, applicants, None);
     let (mut open, mut closed, mut nodes) = (Vec::new(), BTreeMap::new(), Vec::new());
     for slot in cluster.node.config.nodes.iter().map(|it| it.slot) {
         match why_closed(cluster, slot) {
@@ -185,12 +195,21 @@ fn with_services(
 }
 
 fn plan(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) -> Vec<Vec<Choice>> {
-    let mut plans = vec![Vec::new(); applicants.len()];
+    let mut plans = vec![Vec::<Choice>::new(); applicants.len()];
     for viewer in applicants.iter().map(|it| it.owner).collect::<BTreeSet<_>>() {
+        // Root comes first, and the services of others follow its choices.
+        let chosen = applicants
+            .iter()
+            .zip(&plans)
+            .filter_map(|(it, plan)| Some((it.job, plan.first()?.slot)));
+        let chosen = BTreeMap::from_iter(chosen);
         let all = applicants.iter().zip(&mut plans);
         let seen: Vec<_> =
             all.filter(|(it, _)| it.owner == viewer || !it.service.is_claim).collect();
-        let services: Vec<_> = seen.iter().map(|(it, _)| it.service.clone()).collect();
+        let mut services: Vec<_> = seen.iter().map(|(it, _)| it.service.clone()).collect();
+        for bond in services.iter_mut().flat_map(|it| &mut it.bonds) {
+            bond.at = bond.at.or(chosen.get(&bond.job).copied());
+        }
         let ranked = policy::plan(with_services(cluster, nodes, applicants, viewer), &services);
         for ((applicant, plan), choices) in seen.into_iter().zip(ranked) {
             if applicant.owner == viewer {
@@ -199,6 +218,13 @@ fn plan(cluster: &Cluster, nodes: &[Node], applicants: &[Applicant]) -> Vec<Vec<
         }
     }
     plans
+}
+
+/// The nodes that are up, and are not about to lose their services for a fault.
+fn working_nodes(cluster: &Cluster) -> Vec<u32> {
+    let mut up = cluster.all_up();
+    up.retain(|slot| !super::vitals::has_failed(cluster, *slot));
+    up
 }
 
 fn is_homeless(record: &JobRecord, up: &[u32]) -> bool {
@@ -217,6 +243,7 @@ pub(crate) fn for_settings(
     // A service is no guest on a node that its user has chosen.
     applicant.offer.home = only.or((record.job != 0).then_some(record.home));
     let nodes = survey(cluster, std::slice::from_mut(&mut applicant));
+    bonds::bind(cluster, std::slice::from_mut(&mut applicant), Some(record));
     let is_wanted = |slot: &u32| only.is_none_or(|it| it == *slot);
     applicant.service.suitable.retain(is_wanted);
     applicant.problems.retain(|slot, _| is_wanted(slot));
@@ -224,7 +251,11 @@ pub(crate) fn for_settings(
     // The node that has passed the most checks is the one that was meant to run it.
     let setting = applicant.problems.values().filter_map(|it| it.setting).max();
     let refusal = |why| ApiError::new(Code::RunFailed, "cannot place the service", why);
-    applicant.homes(cluster, choices).map(|it| it[0]).map_err(|why| refusal(why).about(setting))
+    let homes = applicant.homes(cluster, choices).map_err(|why| refusal(why).about(setting))?;
+    match record.job {
+        0 => bonds::first_home(cluster, &applicant, &homes),
+        _ => Ok(homes[0]),
+    }
 }
 
 /// The homes for the next run of a service. It is planned with all others that need one, so that
@@ -234,14 +265,19 @@ pub(crate) fn for_takeover(cluster: &Arc<Cluster>, record: &JobRecord) -> Homes 
         // The takeover only ends the job or its run, which any node can do.
         return Ok(vec![cluster.node.own()]);
     };
-    let up = cluster.all_up();
+    let up = working_nodes(cluster);
     let mut all = applicants(cluster, |it| it.job != record.job && is_homeless(it, &up));
     all.retain(|it| it.owner == applicant.owner || !it.service.is_claim);
     all.truncate(OFFERS_MAX - 1);
     let index = all.partition_point(|it| it.job < record.job);
     all.insert(index, applicant);
     let nodes = survey(cluster, &mut all);
-    all[index].homes(cluster, &plan(cluster, &nodes, &all)[index])
+    // Each takeover has its own figures, so only its partners' actual choices keep a bond.
+    let mut intents = cluster.intents.lock();
+    intents.apply(cluster, &mut all[index]);
+    let choices = &plan(cluster, &nodes, &all)[index];
+    intents.note(record, choices);
+    all[index].homes(cluster, choices)
 }
 
 /// Other homes for each service of this node, by job.
@@ -285,12 +321,13 @@ pub(crate) fn unplaced(cluster: &Arc<Cluster>) -> BTreeMap<u32, Problem> {
     all.iter().filter_map(problem).collect()
 }
 
-/// A line for each service that would have no place after the loss of its home.
+/// A line for each service that is in the wrong place, or would have none after its home's loss.
 pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
     let up = cluster.all_up();
     let mut all = applicants(cluster, |it| should_run(it) && !is_homeless(it, &up));
     let nodes = survey(cluster, &mut all);
-    let (mut lines, mut by_home) = (Vec::new(), BTreeMap::<u32, Vec<Applicant>>::new());
+    let mut lines = bonds::warnings(cluster, &nodes, &all);
+    let mut by_home = BTreeMap::<u32, Vec<Applicant>>::new();
     for mut it in all {
         it.leave_home();
         by_home.entry(it.service.home).or_default().push(it);
@@ -338,11 +375,14 @@ mod tests {
     }
 
     /// node1 has no module. Its two peers have one CPU each, and take any service.
-    fn cluster() -> Arc<Cluster> {
+    pub(super) fn cluster() -> Arc<Cluster> {
         cluster_with(|_| None, None)
     }
 
-    fn cluster_with(problem: fn(u32) -> Option<Problem>, full: Option<u32>) -> Arc<Cluster> {
+    pub(super) fn cluster_with(
+        problem: fn(u32) -> Option<Problem>,
+        full: Option<u32>,
+    ) -> Arc<Cluster> {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         let peers = move |slot: u32, _: &[u8], _: &[u8]| {
             let (problems, has_full_disk) = (vec![problem(slot); 3], full == Some(slot));

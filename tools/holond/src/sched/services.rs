@@ -49,6 +49,12 @@ fn is_settled(record: &JobRecord) -> bool {
         && record.service.as_ref().is_some_and(|it| !it.is_stopping)
 }
 
+fn rest_after_move(watched: &mut BTreeMap<Instance, Watched>, job: u32) {
+    for (run, it) in watched {
+        it.rest = it.rest.max(if run.job == job { KEPT } else { WINDOW });
+    }
+}
+
 impl Services {
     pub(crate) fn new(jobs: &Arc<Jobs>) -> Arc<Self> {
         let services = Arc::new(Self { jobs: jobs.clone(), node: Mutex::default() });
@@ -114,6 +120,7 @@ impl Services {
                 let change = if is_overloaded { "begun" } else { "ended" };
                 log::info!("an overload of this node has {change}: {share} % is in use");
             }
+            self.mend_bond(&mut watched);
             if is_overloaded {
                 self.relieve(&mut watched, size);
             }
@@ -173,9 +180,7 @@ impl Services {
         let ready = watched.iter().filter(|(run, it)| it.rest == 0 && self.may_move(run.job));
         let uses = ready.map(|(run, it)| (run.job, it.meter.series.present())).collect();
         let Some((job, to)) = siting::for_handover(cluster, &uses) else { return };
-        for (run, it) in watched {
-            it.rest = it.rest.max(if run.job == job { KEPT } else { WINDOW });
-        }
+        rest_after_move(watched, job);
         let share = self.node.lock().series.present().share_of(size);
         let note = |reason| {
             let (from, to) = (Some(node.name().into()), Some(node.config.name(to)));
@@ -183,11 +188,27 @@ impl Services {
             node.note(EventRow { kind, job, from, to, reason, ..EventRow::default() });
         };
         note(format!("{share} % of its CPUs or memory is in use"));
-        let request = MoveHome { job, to, requester: ROOT, reset_connections: false };
-        match cluster.call(node.own(), &request, MOVE_TIME) {
-            Ok(Ok(_)) => {}
-            Ok(Err(blocked)) => note(format!("the handover failed: {}", blocked.error.why)),
-            Err(error) => note(format!("the handover failed: {error}")),
+        if let Err(why) = self.hand_over(job, to) {
+            note(format!("the handover failed: {why}"));
         }
+    }
+
+    /// Hands over a service that is not where its `with` or `apart` wants it, if that helps.
+    fn mend_bond(&self, watched: &mut BTreeMap<Instance, Watched>) {
+        let ready = watched.iter().filter(|(run, it)| it.rest == 0 && self.may_move(run.job));
+        let ready = ready.map(|(run, _)| run.job).collect();
+        let Some((job, to)) = siting::for_bonds(&self.jobs.cluster, &ready) else { return };
+        rest_after_move(watched, job);
+        let name = self.jobs.node.config.name(to);
+        log::info!("job {job}: moving to {name} because of `with` or `apart`");
+        if let Err(why) = self.hand_over(job, to) {
+            log::warn!("job {job}: cannot move to {name}: {why}");
+        }
+    }
+
+    fn hand_over(&self, job: u32, to: u32) -> Result<(), String> {
+        let request = MoveHome { job, to, requester: ROOT, reset_connections: false };
+        let reply = self.jobs.cluster.call(self.jobs.node.own(), &request, MOVE_TIME);
+        reply.map_err(|error| error.to_string())?.map(drop).map_err(|blocked| blocked.error.why)
     }
 }

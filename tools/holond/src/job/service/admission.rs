@@ -80,6 +80,7 @@ pub(crate) fn check_relations(jobs: &Jobs, new: &JobRecord) -> Result<(), ApiErr
         let why = format!("it cannot be both with {name} and apart from it");
         return Err(cant(why).about(Setting::Apart));
     }
+    crate::cluster::siting::check_relations(&jobs.cluster, new)?;
     let checked = check_order(&jobs.cluster.state().jobs, new);
     checked.map_err(|why| cant(why).fix("see `clusterctl service list`").about(Setting::After))
 }
