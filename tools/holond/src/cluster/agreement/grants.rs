@@ -107,10 +107,13 @@ fn needs_grant(cluster: &Cluster, record: &JobRecord) -> bool {
 /// Makes a record of this node's table the job's grant. Returns whether that is known to be done.
 pub(crate) fn claim(cluster: &Cluster, after: Position, record: &JobRecord) -> bool {
     // After a power failure, this node's word on the job must supersede the grant.
-    // A disk can hang for longer than the job is remembered, so the check comes afterwards.
-    if store::commit(cluster).is_err()
-        || needs_grant(cluster, record) && is_revoked(cluster, record)
-    {
+    if store::commit(cluster).is_err() {
+        return false;
+    }
+    // A disk can hang for longer than the job is remembered, so this check comes afterwards. This
+    // node's copy of the log then still has the grant, and has to catch up first.
+    if needs_grant(cluster, record) && (sync(cluster).is_err() || seems_revoked(cluster, record)) {
+        log::info!("job {}: the log does not confirm that it still has a grant", record.job);
         return false;
     }
     let JobRecord { job, restarts, .. } = *record;

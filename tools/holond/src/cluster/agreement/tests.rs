@@ -224,6 +224,33 @@ fn neither_a_late_claim_nor_a_returning_home_renews_the_grant_of_a_service() {
 }
 
 #[test]
+fn an_outdated_copy_of_the_log_is_no_proof_of_a_grant() {
+    let nodes = Nodes::new();
+    let (late, others) = (nodes.get(0), [1, 2].map(|slot| (slot, nodes.get(slot))));
+    let service = Some(Box::default());
+    let old = JobRecord { state: JobState::Starting, service, ..record(JOB, 0) };
+    assert!(takeover::is_accepted(&late, &old));
+    for (slot, other) in &others {
+        for (cluster, peer) in [(&late, *slot), (other, 0)] {
+            cluster.state().peer_down(peer, false);
+            peer_changed(cluster, peer);
+        }
+    }
+    let at = grants::position(&old);
+    let forget = || propose(&others[0].1, Entry::Forget { job: JOB, at: at.clone() });
+    eventually("the grant to be dropped", || forget().is_ok());
+    std::thread::scope(|scope| {
+        let claim = scope.spawn(|| grants::claim(&late, at.clone(), &takeover::next_run(&old, 0)));
+        std::thread::sleep(Duration::from_millis(200));
+        for (slot, other) in &others {
+            peers::on_peer_up(other, 0);
+            peers::on_peer_up(&late, *slot);
+        }
+        assert!(!claim.join().expect("no panic"));
+    });
+}
+
+#[test]
 fn another_job_needs_a_grant_once_its_end_may_have_been_forgotten() {
     let nodes = Nodes::new();
     let (old, node) = (nodes.add_job(JobState::Fenced), nodes.get(1));
