@@ -45,10 +45,11 @@ fn no_service(what: &str) -> ApiError {
 
 /// The record of a service that the user `caller` may inspect and change. Running as the same user
 /// is not enough, because root starts the services of many under one account, such as `nobody`.
+/// Nor is the UID, which may belong to somebody else on this node.
 fn started_by(api: &Api, caller: u32, job: u32, what: &str) -> Result<JobRecord, ApiError> {
     let record = api.cluster.job(job).ok_or_else(|| no_service(what))?;
     let starter = record.live_service().ok_or_else(|| no_service(what))?.settings.started_by;
-    if caller != 0 && caller != starter {
+    if caller != 0 && (caller != starter || !record.account.is_of(caller)) {
         return Err(ApiError::new(Code::Permission, what, "another user has started the service")
             .fix("run the command as that user or as root"));
     }
@@ -95,14 +96,16 @@ mod tests {
     #[test]
     fn only_root_and_the_user_who_started_a_service_see_its_variables() {
         let daemon = crate::daemon::tests::daemon();
-        for (job, starter) in [(3, 1000), (4, 0)] {
+        let name = crate::host::users::user_name(1000);
+        for (job, starter, name) in [(3, 1000, &*name), (4, 0, &*name), (5, 1000, "a stranger")] {
             let (spec, service) = (Some(Box::default()), Some(Box::default()));
             let mut record = JobRecord { spec, service, ..record(job, 0) };
-            record.account.uid = 1000;
+            (record.account.uid, record.account.name) = (1000, name.into());
             record.change_service(|it| it.settings.started_by = starter);
             daemon.cluster.state().jobs.merge(record);
         }
         let seen = |job| [0, 1000, 1001].map(|uid| settings(&daemon.api, uid, job).is_ok());
         assert_eq!([seen(3), seen(4)], [[true, true, false], [true, false, false]]);
+        assert_eq!(seen(5), [true, false, false], "its UID is another user's on this node");
     }
 }
