@@ -102,7 +102,11 @@ pub(super) fn kill(api: &Arc<Api>, job: u32, signal: i32, what: &str) -> Result<
     if !STOP_SIGNALS.contains(&signal) || !api.cluster.job(job).is_some_and(|it| it.is_service()) {
         return signal_all(api, job, signal, what);
     }
-    let is_stored = change::ask(&api.jobs, job, &StopService { job }, what)?;
+    let is_stored = change::ask(&api.jobs, job, &StopService { job }, what).or_else(|error| {
+        // If the service has no run, a takeover can end it before the request is repeated.
+        let has_ended = api.cluster.job(job).is_some_and(|it| it.state == JobState::Ended);
+        has_ended.then_some(true).ok_or(error)
+    })?;
     if let Some(home) = api.cluster.job(job).filter(|it| !it.state.is_over()).map(|it| it.home) {
         let sent = api.cluster.call(home, &SignalJob { job, signal }, ACTION_TIME);
         // Its init may have gone during the call.
@@ -158,6 +162,15 @@ fn signal_all(api: &Api, job: u32, signal: i32, what: &str) -> Result<Reply, Api
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_removal_of_a_service_succeeds_if_a_takeover_has_completed_it() {
+        let daemon = crate::daemon::tests::daemon();
+        let (state, service) = (JobState::Ended, Some(Box::default()));
+        let ended = JobRecord { state, service, ..crate::cluster::record::tests::record(3, 0) };
+        daemon.cluster.state().jobs.merge(ended);
+        assert!(kill(&daemon.api, 3, libc::SIGTERM, "").is_ok());
+    }
 
     #[test]
     fn a_signal_fails_for_a_silent_node_but_not_for_a_dead_one() {
