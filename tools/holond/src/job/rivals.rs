@@ -66,6 +66,13 @@ pub(super) fn problem(jobs: &Jobs, record: &JobRecord) -> Option<String> {
         name: record.name.clone(),
         addresses: record.addresses.iter().map(|it| it.addr()).collect(),
     };
+    // A service that is stopped or between two runs has no home that would answer for it.
+    let rests =
+        |it: &&JobRecord| it.is_service() && it.state == JobState::Fenced && it.job != record.job;
+    let resting = jobs.cluster.state().jobs.all().filter(rests).find_map(|it| request.conflict(it));
+    if let Some(rival) = resting {
+        return Some(rival.why);
+    }
     let end = Instant::now() + jobs.node.time(WAIT_TIME);
     loop {
         let replies = jobs.cluster.call_each(&jobs.cluster.all_up(), &request, QUERY_TIME);
@@ -115,6 +122,19 @@ mod tests {
         assert!(is_refused(&nightly(8, 0), nightly(7, 1), JobState::Ended), "it does not wait");
         assert!(!is_refused(&nightly(7, 0), nightly(8, 1), JobState::Ended));
         assert!(is_refused(&nightly(7, 0), nightly(8, 1), JobState::Running));
+    }
+
+    #[test]
+    fn a_stopped_service_keeps_its_name() {
+        let jobs = daemon_in(3, 0).jobs.clone();
+        let (state, service) = (JobState::Fenced, Some(Box::default()));
+        let stopped = JobRecord { state, service, ..nightly(7, 1) };
+        jobs.cluster.state().jobs.merge(stopped.clone());
+        assert_eq!(
+            problem(&jobs, &nightly(8, 0)).as_deref(),
+            Some("job 7 is already named nightly")
+        );
+        assert_eq!(problem(&jobs, &stopped), None, "its own update");
     }
 
     #[test]

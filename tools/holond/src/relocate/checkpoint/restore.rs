@@ -151,7 +151,9 @@ pub(in crate::relocate) fn device(it: &Relocator) -> Result<&Device> {
 
 /// The saved name, unless the original job or another one still has it.
 fn unused_name(it: &Relocator, saved: &Saved<'_>) -> Option<String> {
-    let has_it = |other: &JobRecord| !other.state.is_over() && other.name == saved.job.name;
+    let has_it = |other: &JobRecord| {
+        (!other.state.is_over() || other.live_service().is_some()) && other.name == saved.job.name
+    };
     let is_used = it.cluster.state().jobs.all().any(has_it);
     saved.job.name.clone().filter(|_| !is_used)
 }
