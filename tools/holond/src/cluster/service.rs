@@ -3,23 +3,21 @@
 mod history;
 mod order;
 mod paths;
+mod upgrade;
 
 use super::record::{JobRecord, JobState};
-use super::{load, Cluster};
+use super::Cluster;
 pub(crate) use history::{History, Verdict};
 use holon_api::service::{Health, Mode, ServiceRow, ServiceSpec, Setting, Weight};
-use holon_api::{ApiError, Code};
 pub(crate) use order::{check_order, is_held, named, waits_for};
 pub(crate) use paths::check_paths;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 use std::time::Duration;
+pub(crate) use upgrade::{note_upgrade, require_upgraded};
 
 /// After this many failures in a row, another node gets its turn.
 const TRIES_PER_NODE: u32 = 3;
 const BACK_OFF_MAX_S: u64 = 30;
-/// The first cluster version whose nodes keep modes, rollbacks and relations between services.
-const LIFE_CYCLE_VERSION: u32 = 10;
 
 /// A service's settings and what has become of its recent runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,30 +160,6 @@ impl Problem {
     pub(crate) fn new(setting: impl Into<Option<Setting>>, why: impl std::fmt::Display) -> Self {
         Self { setting: setting.into(), why: format!("{why:#}") }
     }
-}
-
-/// Fails if a node is known to have a release that would drop a service's mode, its fallback or its
-/// relations. A node that is down counts with the release that this daemon has last seen there.
-pub(crate) fn require_upgraded(cluster: &Arc<Cluster>, what: &str) -> Result<(), ApiError> {
-    let older = || {
-        let (up, state) = (cluster.all_up(), cluster.state());
-        let is_older =
-            |slot: &u32| match state.versions.get(slot).and_then(|it| it.parse::<u32>().ok()) {
-                Some(LIFE_CYCLE_VERSION..) => false,
-                version => version.is_some() || up.contains(slot),
-            };
-        let slots = cluster.node.config.nodes.iter().map(|it| it.slot);
-        slots.filter(|slot| *slot != cluster.node.own()).find(is_older)
-    };
-    if older().is_some() {
-        load::refresh_loads(cluster);
-    }
-    let Some(name) = older().map(|slot| cluster.node.config.name(slot)) else { return Ok(()) };
-    let why = format!("{name} runs an older release, or has not reported its release");
-    Err(ApiError::new(Code::Refused, what, why).fix(format!(
-        "upgrade {name} and start its holond; until then, use `clusterctl run -f` and \
-         `clusterctl job kill`"
-    )))
 }
 
 /// The problems of `clusterctl status` about services that cannot be reached or have to wait.

@@ -20,4 +20,5 @@ pub(crate) use runs::{fail, hand_back, start_failed};
 pub(crate) fn tick(jobs: &std::sync::Arc<super::Jobs>) {
     health::tick(jobs);
     trial::tick(jobs);
+    crate::cluster::service::note_upgrade(&jobs.cluster);
 }

@@ -2,7 +2,7 @@
 
 use super::{change, control, health, runs, trial};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::service::{is_held, require_upgraded, Service, Verdict};
+use crate::cluster::service::{is_held, Service, Verdict};
 use crate::job::{address, end, start, Jobs};
 use holon_api::request::{Restart, RunSpec};
 use holon_api::service::{Health, Mode, Policy, ServiceSpec};
@@ -294,14 +294,5 @@ fn an_exit_names_the_first_mistakes() {
     for (path, is_named) in [("/home/ann/app.pl", true), ("/vol/home/app.pl", false)] {
         record.command = format!("sh -c 'perl {path}'");
         assert_eq!(runs::describe_exit(&record, 2, false).contains("home directory"), is_named);
-    }
-}
-
-#[test]
-fn modes_and_rollbacks_need_every_node_upgraded() {
-    let cluster = crate::daemon::tests::daemon().cluster.clone();
-    for (version, is_allowed) in [("9", false), ("10", true)] {
-        cluster.state().versions.insert(1, version.into());
-        assert_eq!(require_upgraded(&cluster, "").is_ok(), is_allowed);
     }
 }
