@@ -338,11 +338,21 @@ fn forget_if(
         if !is_old && old.is_empty() {
             return Ok(());
         }
-        let is_empty = clear_away(&old, jobs.node.time(ACTION_TIME));
-        if let Some(device) = jobs.node.device.as_ref().filter(|_| is_free) {
-            // This fails with `ENOENT` if the module has already seen the init exit.
-            let _ = device.job_del(job);
+        let unregister = || {
+            if let Some(device) = jobs.node.device.as_ref().filter(|_| is_free) {
+                // This fails with `ENOENT` if the module has already seen the init exit.
+                let _ = device.job_del(job);
+            }
+        };
+        if jobs.cluster.job(job).is_some_and(|it| it.is_service()) {
+            kill_all(&old);
+            // Processes that wait for a hung disk must not keep the address from the next run.
+            if !old.iter().all(|it| cgroup::wait_empty(*it, jobs.node.time(QUERY_TIME))) {
+                unregister();
+            }
         }
+        let is_empty = clear_away(&old, jobs.node.time(ACTION_TIME));
+        unregister();
         anyhow::ensure!(
             is_empty,
             "processes of job {job} on {} were killed but have not exited",
