@@ -57,7 +57,7 @@ pub(super) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
 /// has only lost its daemon keeps its lease, so a service is evicted from it.
 fn is_fenced(cluster: &Arc<Cluster>, slot: u32, record: &JobRecord) -> bool {
     let is_evictable = record.is_service()
-        && vitals::has_failed(cluster, slot)
+        && vitals::still_fails(cluster, slot)
         && !cluster.state().membership.changes_hands(slot);
     match is_evictable {
         true => eviction::evict(cluster, slot, record.job),

@@ -104,7 +104,7 @@ pub(crate) fn refresh_loads(cluster: &Arc<Cluster>) {
 }
 
 /// Polls some nodes, and drops the load of those that do not respond. Returns whether any did.
-fn poll(cluster: &Arc<Cluster>, slots: &[u32]) -> bool {
+pub(super) fn poll(cluster: &Arc<Cluster>, slots: &[u32]) -> bool {
     let replies = cluster.call_each(slots, &GetLoad, QUERY_TIME);
     let has_reply = replies.iter().any(|(_, reply)| reply.is_ok());
     let mut state = cluster.state();

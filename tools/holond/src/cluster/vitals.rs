@@ -5,8 +5,9 @@
 //! depend on these times, because an [eviction](super::lease::eviction) is confirmed.
 
 use super::load::{self, NodeInfo};
-use super::record::JobRecord;
+use super::record::{JobRecord, JobState};
 use super::requests::GetLoad;
+use super::service::waits_for;
 use super::state::State;
 use super::Cluster;
 use holon_api::service::{Health, ServiceRow};
@@ -140,10 +141,22 @@ pub(crate) fn has_failed(cluster: &Cluster, slot: u32) -> bool {
     cluster.state().vitals.has_failed(slot)
 }
 
+/// Like [`has_failed`], but asks the node once more, for a caller that is about to end a run there.
+/// The verdict outlasts a daemon's return by up to a round, in which the node can get new runs.
+pub(crate) fn still_fails(cluster: &Arc<Cluster>, slot: u32) -> bool {
+    has_failed(cluster, slot) && {
+        load::poll(cluster, &[slot]);
+        !cluster.state().loads.contains_key(&slot)
+    }
+}
+
 /// Whether a job is a service that has to leave its failed home. One in maintenance stays, because
-/// a move could interrupt its repair.
+/// a move could interrupt its repair. So does one whose next run would only wait for another.
 pub(crate) fn is_abandoned(state: &State, record: &JobRecord) -> bool {
-    is_checked(record) && state.vitals.has_failed(record.home)
+    let evicted = || JobRecord { state: JobState::Fenced, ..record.clone() };
+    is_checked(record)
+        && state.vitals.has_failed(record.home)
+        && (record.moving_to.is_some() || waits_for(state, &evicted()).is_none())
 }
 
 fn is_checked(record: &JobRecord) -> bool {
@@ -355,6 +368,43 @@ mod tests {
         cluster.state().peer_down(1, false);
         assert!(!has_failed(&cluster, 1));
         assert_eq!(doubt(&cluster.state(), 1), Some(Fault::Down));
+    }
+
+    fn make_failed(cluster: &Cluster, slot: u32) {
+        let (mut state, now) = (cluster.state(), Instant::now());
+        state.peer_up(slot);
+        let watch = Watch { failed_until: now + PATIENCE, ..Watch::new(now) };
+        state.vitals.watches.insert(slot, watch);
+    }
+
+    #[test]
+    fn a_daemon_that_has_returned_since_the_last_poll_loses_no_run() {
+        let still_fails_with = |reply: Option<NodeInfo>| {
+            let cluster = daemon().cluster.clone();
+            let reply = reply.map(|it| serde_json::to_vec(&Ok::<_, ()>(it)).expect("encodable"));
+            let peers = move |_: u32, _: &[u8], _: &[u8]| reply.clone().ok_or(CallError::TimedOut);
+            assert!(cluster.fake_peers.set(Box::new(peers)).is_ok());
+            assert!(!still_fails(&cluster, 1));
+            make_failed(&cluster, 1);
+            still_fails(&cluster, 1)
+        };
+        assert!(still_fails_with(None));
+        assert!(still_fails_with(Some(NodeInfo { stall: Some(Stall::Disk), ..alive(1) })));
+        assert!(!still_fails_with(Some(alive(2))));
+    }
+
+    #[test]
+    fn a_service_stays_on_a_failed_home_until_its_prerequisite_works_elsewhere() {
+        let cluster = daemon().cluster.clone();
+        add_service(&cluster, 1);
+        make_failed(&cluster, 1);
+        let mut web = JobRecord { service: Some(Box::default()), ..record(8, 1) };
+        web.change_service(|it| it.settings.after = vec!["db".into()]);
+        let mut state = cluster.state();
+        state.jobs.change(7, |it| (it.name, it.main_pid) = (Some("db".into()), 2));
+        assert!(!is_abandoned(&state, &web));
+        state.jobs.change(7, |it| it.home = 0);
+        assert!(is_abandoned(&state, &web));
     }
 
     #[test]

@@ -119,7 +119,7 @@ fn hand_over(it: &Relocator, record: &JobRecord, to: u32, freeze_us: u64) -> Set
     moving::sync_originals(it, record);
     // The takeover evicts a service from a new home whose daemon has failed.
     let reply = match record.is_service() && record.runs_again() {
-        true if vitals::has_failed(&it.cluster, to) => Err(CallError::Down),
+        true if vitals::still_fails(&it.cluster, to) => Err(CallError::Down),
         _ => it.cluster.call(to, &BecomeHome(record.clone()), ACTION_TIME),
     };
     match reply {
