@@ -5,7 +5,7 @@ mod common;
 use holon_sim::failover::{run, try_run, Bug, Lasting, Medium, Options, Promise};
 
 /// The rare cases that the batch has to reach.
-const SOMETIMES: [&str; 21] = [
+const SOMETIMES: [&str; 23] = [
     "a place in DeadDaemon",
     "a place in FullDisk",
     "a place in HungDisk",
@@ -15,9 +15,11 @@ const SOMETIMES: [&str; 21] = [
     "claim refused",
     "copy emptied",
     "evicted",
+    "evicted during its start",
     "exclusion refused",
     "fenced without daemon",
     "inclusion refused",
+    "link failed",
     "newer key found",
     "old mount cannot write",
     "old record refused",
@@ -32,7 +34,7 @@ const SOMETIMES: [&str; 21] = [
 #[test]
 fn a_batch_of_seeds_keeps_the_promises() {
     let options = |seed| format!("{:#?}", Options::draw(seed));
-    common::batch(100, &[107, 146, 170], &SOMETIMES, run, |outcome| outcome.seen, options);
+    common::batch(100, &[107, 112, 146, 170], &SOMETIMES, run, |outcome| outcome.seen, options);
 }
 
 /// Fails unless some seed breaks the promise with the bug, and keeps all promises without it.
@@ -76,7 +78,7 @@ fn every_bug_in_the_handling_of_a_lasting_fault_is_found() {
         (Bug::TimeoutWithoutFence, Lasting::DeadDaemon, Medium::None, Promise::OneRun),
         (Bug::EvictionForgotten, Lasting::DeadDaemon, Medium::None, Promise::OneRun),
     ] {
-        find(bug, promise, |it| Options { medium, ..it }.with(lasting));
+        find(bug, promise, |it| Options { nodes: 3, medium, ..it }.with(lasting));
     }
 }
 

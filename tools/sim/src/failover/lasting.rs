@@ -17,7 +17,13 @@ const NEVER: u64 = u64::MAX;
 impl World {
     /// Takes the cluster through a lasting fault, up to its repair.
     pub(super) fn endure(&mut self, lasting: Lasting) {
+        // A short fault would usually move the service before the lasting one has to.
+        let is_alone = self.rng.coin();
         self.run_with_faults(OVERLAP_TIME);
+        if is_alone {
+            self.calm_down();
+            self.run_for(FAULT_TIME_MAX);
+        }
         let node = self.choose_victim(lasting);
         let (record, snapshot) = (self.log.grant(), self.drbd.snapshot(node));
         let mut faults = self.faults_of(lasting, node);

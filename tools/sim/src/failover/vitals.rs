@@ -1,4 +1,4 @@
-//! How daemons judge nodes: their polls of each other, placement, and the watch of a service's link.
+//! How daemons judge nodes: their polls of each other, placement, and the watch of the link.
 
 use holon_agreement::Position;
 
