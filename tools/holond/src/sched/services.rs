@@ -169,7 +169,8 @@ impl Services {
     }
 
     fn may_move(&self, job: u32) -> bool {
-        let spec = self.jobs.cluster.job(job).filter(is_settled).and_then(|it| it.spec);
+        let record = self.jobs.cluster.job(job).filter(is_settled);
+        let spec = record.filter(|it| !it.is_in_maintenance()).and_then(|it| it.spec);
         spec.is_some_and(|it| self.jobs.node.config.balance.applies(it.balance.or(Some(true))))
             && !super::balance::is_held(job)
     }
