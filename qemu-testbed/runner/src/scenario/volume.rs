@@ -164,6 +164,10 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     restore(1)?;
     succeeds(cluster, 1, "journalctl -u holond | grep 'restored from an older state; refilling'")?;
     is_whole(cluster)?;
+    let open = "exec 3<>$(clusterctl volume mount data --device)";
+    let before = stamp(cluster)?;
+    refused(cluster, 1, &format!("{open}; clusterctl volume unmount data"), "has the device open")?;
+    ensure!(stamp(cluster)? == before, "the device was mounted while a program had it open");
     let check = "e2fsck -fn $device >&2 && debugfs -R 'cat note' $device";
     let read = format!("device=$(clusterctl volume mount data --device) && {check}");
     let read = format!("{read} && clusterctl volume unmount data >&2");
@@ -185,6 +189,11 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
         has_lines(cluster, node, IMAGE, &lines)?;
         cluster.sh(node, &format!("rm -f {IMAGE} {OLD} {BACKUP}")).map(drop)
     })
+}
+
+/// The stamp in node1's copy.
+fn stamp(cluster: &Cluster) -> Result<String> {
+    cluster.sh(1, &format!("debugfs -c -R 'cat lost+found/holon-stamp' {IMAGE} | grep -a ^holon"))
 }
 
 /// One byte amid a device is data, and a creation that fails leaves nothing behind.

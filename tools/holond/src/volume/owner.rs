@@ -195,7 +195,7 @@ fn await_previous_owner(cluster: &Cluster, named: &Named) -> Result<()> {
     Ok(())
 }
 
-fn promote(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
+pub(super) fn promote(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
     let attempt = || {
         if resource
             .is(|it| it.peer_is_primary || (it.is_connected && !is_alive(cluster, resource.peer)))

@@ -45,8 +45,16 @@ pub(super) fn end(cluster: &Cluster, name: &str) -> Result<()> {
         if device::is_busy(&path) {
             device::run("umount", &["--all-targets", &path]).context("it is still in use")?;
         }
-        if let Err(error) = stamp_once(cluster, named) {
-            log::warn!("volume {name} has no stamp until a service mounts it: {error:#}");
+        let resource = Resource::of(&cluster.node.config, named);
+        if let Some(resource) = resource.filter(|it| it.is(|it| it.is_primary && !it.is_suspended))
+        {
+            // A mount would disturb a program such as `dd`, which opens the device without claiming
+            // it. DRBD refuses this until that has closed it.
+            resource.demote()?;
+            let promoted = owner::promote(cluster, named, &resource);
+            if let Err(error) = promoted.and_then(|()| stamp_once(cluster, named)) {
+                log::warn!("volume {name} has no stamp until a service mounts it: {error:#}");
+            }
         }
         owner::await_unmount(cluster, named)?;
         named.propose(cluster, Action::Close { epoch: volume.epoch })
