@@ -11,7 +11,7 @@ use crate::host::sys;
 use anyhow::{ensure, Context, Result};
 use std::fs::{self, DirBuilder, File};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The files of mirrors. They are outside the state directory, which a purge or a reset removes.
@@ -21,6 +21,13 @@ const IMAGES: &str = "/var/lib/holon-volumes";
 const BLOCK: u64 = 4096;
 const MAGIC_AT: u64 = 60;
 const MAGICS: [u32; 2] = [0x8374_026b, 0x8374_026c];
+/// The offset of its flags, and `MDF_FULL_SYNC | MDF_AL_DISABLED`, which are set during a move.
+const FLAGS_AT: u64 = 56;
+const MOVING: u32 = 0x108;
+/// The activity log precedes it. `create-md` starts each block of that with these bytes: a magic
+/// number, transaction 0, the checksum and `AL_TR_INITIALIZED`. The rest is zero.
+const LOG_BLOCKS: u64 = 8;
+const EMPTY_TRANSACTION: &[u8] = b"\x69\xcb\x65\xa2\0\0\0\0\x70\x9c\xc6\x51\xff\xff";
 
 const LOOP_SET_STATUS64: u32 = 0x4c04;
 const LOOP_GET_STATUS64: u32 = 0x4c05;
@@ -156,10 +163,41 @@ impl Backing {
     }
 }
 
+fn last_block(size: u64) -> u64 {
+    (size / BLOCK).saturating_sub(1) * BLOCK
+}
+
+fn metadata_field(file: &File, size: u64, at: u64) -> Option<u32> {
+    let mut bytes = [0; 4];
+    file.read_exact_at(&mut bytes, last_block(size) + at).ok()?;
+    Some(u32::from_be_bytes(bytes))
+}
+
 fn has_metadata(file: &File, size: u64) -> bool {
-    let (mut magic, block) = ([0; 4], (size / BLOCK).saturating_sub(1) * BLOCK);
-    file.read_exact_at(&mut magic, block + MAGIC_AT).is_ok()
-        && MAGICS.contains(&u32::from_be_bytes(magic))
+    metadata_field(file, size, MAGIC_AT).is_some_and(|it| MAGICS.contains(&it))
+}
+
+/// Gives a stopped copy an empty activity log, if a crash has interrupted the move of its metadata.
+///
+/// DRBD writes the new superblock before the log, and `drbdmeta apply-al` refuses a crashed primary
+/// without one. The log's content does not matter, because the flags cause a full resynchronization.
+pub(super) fn complete_move(disk: &str) -> Result<()> {
+    let file = device::open_copy(disk)?;
+    let size = device::size(&file)?;
+    let is_moving = metadata_field(&file, size, FLAGS_AT).is_some_and(|it| it & MOVING == MOVING);
+    if is_moving && has_metadata(&file, size) {
+        let start = last_block(size).checked_sub(LOG_BLOCKS * BLOCK).context("it is too small")?;
+        let mut block = EMPTY_TRANSACTION.to_vec();
+        block.resize(BLOCK as usize, 0);
+        overwrite(disk, start, &block.repeat(LOG_BLOCKS as usize))?;
+    }
+    Ok(())
+}
+
+fn overwrite(disk: &str, at: u64, bytes: &[u8]) -> Result<()> {
+    let file = File::options().write(true).custom_flags(libc::O_EXCL).open(disk);
+    let written = file.and_then(|it| it.write_all_at(bytes, at).and_then(|()| it.sync_all()));
+    written.with_context(|| format!("cannot write to {disk}"))
 }
 
 #[cfg(test)]
@@ -191,5 +229,23 @@ mod tests {
         assert_eq!(limit(), Some(8 * BLOCK));
         assert!(backing.extend(u64::MAX / 2).is_err());
         assert_eq!(device::size(&file).expect("a size"), 9 * BLOCK);
+    }
+
+    #[test]
+    fn only_an_interrupted_move_gets_a_new_activity_log() {
+        let cases = [(0x11b_u32, MAGICS[1], true), (0x1b, MAGICS[1], false), (0x11b, 7, false)];
+        for (flags, magic, is_written) in cases {
+            let image = tempfile::NamedTempFile::new().expect("a file");
+            let mut expected = vec![7; 12 * 4096 + 700];
+            let fields = [flags.to_be_bytes(), magic.to_be_bytes()].concat();
+            expected[11 * 4096 + 56..][..8].copy_from_slice(&fields);
+            fs::write(image.path(), &expected).expect("written");
+            complete_move(&image.path().display().to_string()).expect("completed");
+            for block in expected[3 * 4096..11 * 4096].chunks_mut(4096).filter(|_| is_written) {
+                block.fill(0);
+                block[..EMPTY_TRANSACTION.len()].copy_from_slice(EMPTY_TRANSACTION);
+            }
+            assert!(fs::read(image.path()).expect("read") == expected, "{flags:x} {magic:x}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Configures this node's side of a mirror, and reads its state.
 
-use super::backing::Backing;
+use super::backing::{self, Backing};
 use super::catalog::{Named, RUN_DIR};
 use super::device::{self, run};
 use super::netlink::{self, Link};
@@ -235,6 +235,7 @@ impl<'a> Resource<'a> {
 
     fn attach(&self, disk: &str) -> Result<()> {
         self.check_content(disk, device::file_system(disk))?;
+        backing::complete_move(disk)?;
         self.named.write_file("res", &self.text(disk))?;
         ["new-resource", "new-minor", "attach"].into_iter().try_for_each(|it| self.admin(it))
     }
