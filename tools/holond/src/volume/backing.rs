@@ -109,6 +109,26 @@ impl Backing {
         Ok(Path::new(IMAGES).ancestors().take(2).try_for_each(|it| File::open(it)?.sync_all())?)
     }
 
+    /// Empties a restored copy in place, with `create` for its metadata. The superblock of the file
+    /// system goes last: until then, a node that has crashed finds a restored copy and starts over.
+    pub(super) fn recycle(
+        &self,
+        bytes: u64,
+        create: impl FnOnce(&str) -> Result<()>,
+    ) -> Result<()> {
+        if self.is_file {
+            self.allocate(bytes)?;
+        }
+        self.with_device(None, |disk| {
+            ensure!(!device::is_busy(disk), "{disk} is mounted or otherwise in use");
+            // A loop device may be left from before the allocation.
+            self.expose(disk)?;
+            create(disk)?;
+            File::open(disk)?.sync_all()?;
+            overwrite(disk, 0, &[0; BLOCK as usize])
+        })
+    }
+
     /// The size of a device, or `bytes` if a file can get that size.
     pub(super) fn room(&self, bytes: u64) -> Result<u64> {
         let file = File::open(&self.path)?;
@@ -247,5 +267,18 @@ mod tests {
             }
             assert!(fs::read(image.path()).expect("read") == expected, "{flags:x} {magic:x}");
         }
+    }
+
+    #[test]
+    fn a_restored_copy_stays_recognizable_until_it_has_new_metadata() {
+        let image = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(image.path(), b"XFSB".repeat(2048)).expect("written");
+        let path = image.path().display().to_string();
+        let is_copy = || device::file_system_in(image.as_file(), "").is_ok();
+        let backing = Backing { path, is_file: false, record: Default::default() };
+        assert!(backing.recycle(0, |_| anyhow::bail!("a power cut")).is_err());
+        assert!(is_copy());
+        backing.recycle(0, |_| Ok(())).expect("emptied");
+        assert!(!is_copy());
     }
 }

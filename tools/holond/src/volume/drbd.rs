@@ -181,13 +181,23 @@ impl<'a> Resource<'a> {
     /// Destroys the copy's data, and writes new metadata.
     pub(super) fn initialize(&self) -> Result<()> {
         self.stop()?;
-        let (backing, minor) = (self.backing(), self.mirror.number.to_string());
+        let backing = self.backing();
         backing.erase(self.mirror.bytes)?;
-        backing.with_device(None, |disk| {
-            run("drbdmeta", &["--force", &minor, "v08", disk, "internal", "create-md"]).map(drop)
-        })?;
+        backing.with_device(None, |disk| self.create_metadata(disk))?;
         stamp::forget_verdict(self.named);
         Ok(())
+    }
+
+    /// The same for a restored copy that is stopped. No crash leaves it without metadata.
+    pub(super) fn recycle(&self) -> Result<()> {
+        self.backing().recycle(self.mirror.bytes, |disk| self.create_metadata(disk))?;
+        stamp::forget_verdict(self.named);
+        Ok(())
+    }
+
+    fn create_metadata(&self, disk: &str) -> Result<()> {
+        let minor = self.mirror.number.to_string();
+        run("drbdmeta", &["--force", &minor, "v08", disk, "internal", "create-md"]).map(drop)
     }
 
     /// Attaches the disk unless that has happened, and starts to connect if it `may_connect`. It

@@ -62,7 +62,7 @@ pub(super) fn renew(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -
     // The resource must have the new secret.
     let named = catalog::find(cluster, &named.name)?;
     let resource = Resource::of(&cluster.node.config, &named).context(Refusal::NoCopy)?;
-    resource.initialize()?;
+    resource.recycle()?;
     resource.start(true)
 }
 
