@@ -12,6 +12,7 @@ const WRITER: &str = "cd /vol/data; while n=$((n + 1)); echo $HOLON_EPOCH $n >>l
     sync ledger .; do echo synced $HOLON_EPOCH $n; sleep 0.5; done";
 const ISCSI: &str = "/var/tmp/iscsi.sh";
 const IMAGE: &str = "/var/lib/holon-volumes/data.img";
+const DOWN: &str = "drbdsetup down $(basename /run/holon/volumes/*.res .res)";
 
 /// The owner of an iSCSI disk is paused amid its writes, and resumes after the takeover.
 pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
@@ -103,6 +104,9 @@ pub(crate) fn disk_error(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(2, &format!("chattr -i {FILE} && drbdsetup down {label}"))?;
     succeeds(cluster, 2, "clusterctl status 2>&1 | grep 'the copy on node1 may be newer'")?;
     ensure!(synced(cluster, 2, job)?.is_empty(), "the service has run on the stale copy");
+    // The waiting service is no obstacle to replacing its owner's copy. Only the target is refused.
+    let replace = "clusterctl volume replace data node1 node3:/dev/null";
+    refused(cluster, 2, replace, "not a block device")?;
 
     cluster.boot(1)?;
     let epoch = |lines: &str| lines.lines().last()?.split(' ').next()?.parse::<u32>().ok();
@@ -124,7 +128,6 @@ pub(crate) fn disk_error(cluster: &mut Cluster) -> Result<()> {
 pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     const BACKUP: &str = "/var/tmp/data.backup";
     const OLD: &str = "/var/tmp/data.old";
-    const DOWN: &str = "drbdsetup down $(basename /run/holon/volumes/*.res .res)";
     let since = cluster.sh(2, "date +%s")?;
     (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
     cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 16M")?;
@@ -140,13 +143,7 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     let ledger = cluster.sh(2, &format!("debugfs -R 'cat ledger' {BACKUP}"))?;
     ensure!(ledger.starts_with(&lines), "the backup has {ledger:?} instead of {lines:?}");
     is_whole(cluster)?;
-
-    // A copy that has merely been stopped is not taken for a restored one.
-    cluster.sh(2, &format!("systemctl stop holond && {DOWN}"))?;
-    succeeds(cluster, 1, "clusterctl volume list -o json | grep '\"stale\": *\"node2'")?;
-    cluster.sh(2, "systemctl start holond")?;
-    is_whole(cluster)?;
-    cluster.sh(2, &format!("! journalctl -u holond --since @{since} | grep refilling"))?;
+    restart_standby(cluster, &since)?;
 
     let mount = "clusterctl volume mount data /mnt";
     refused(cluster, 1, mount, "service stop")?;
@@ -179,10 +176,11 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     succeeds(cluster, 3, "clusterctl volume list | grep 'on node1 was restored'")?;
     refused(cluster, 1, mount, "restored")?;
     refused(cluster, 3, "clusterctl volume accept data node1", "--older")?;
-    cluster.sh(3, "clusterctl volume accept data node1 --older")?;
+    stamps_anew(cluster, "accept data node1 --older")?;
     refused(cluster, 3, "clusterctl status", "volume replace data node2 node2 --overwrite")?;
     cluster.sh(3, "clusterctl volume replace data node2 node2 --overwrite")?;
     is_whole(cluster)?;
+    stamps_anew(cluster, "grow data --size 44M")?;
     cluster.sh(1, "clusterctl service start writer")?;
     finish(cluster, job)?;
     (1..=2).try_for_each(|node| {
@@ -191,9 +189,29 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
+/// A copy that has merely been stopped is not taken for a restored one. Its file is enlarged, as by
+/// a growth that was interrupted before the metadata moved.
+fn restart_standby(cluster: &Cluster, since: &str) -> Result<()> {
+    succeeds(cluster, 2, &format!("grep -x $(stat -c %s {IMAGE}) /var/lib/holon/volume-*.size"))?;
+    cluster.sh(2, &format!("systemctl stop holond && {DOWN} && truncate -s +1M {IMAGE}"))?;
+    succeeds(cluster, 1, "clusterctl volume list -o json | grep '\"stale\": *\"node2'")?;
+    cluster.sh(2, "systemctl start holond")?;
+    is_whole(cluster)?;
+    let trouble = "grep -e refilling -e 'drbdsetup resize.*failed'";
+    cluster.sh(2, &format!("! journalctl -u holond --since @{since} | {trouble}")).map(drop)
+}
+
 /// The stamp in node1's copy.
 fn stamp(cluster: &Cluster) -> Result<String> {
     cluster.sh(1, &format!("debugfs -c -R 'cat lost+found/holon-stamp' {IMAGE} | grep -a ^holon"))
+}
+
+/// Runs a subcommand of `volume`, after which no earlier snapshot may pass for node1's copy.
+fn stamps_anew(cluster: &Cluster, command: &str) -> Result<()> {
+    let before = stamp(cluster)?;
+    cluster.sh(3, &format!("clusterctl volume {command}"))?;
+    ensure!(stamp(cluster)? != before, "`volume {command}` has left the stamp at {before}");
+    Ok(())
 }
 
 /// One byte amid a device is data, and a creation that fails leaves nothing behind.

@@ -146,3 +146,15 @@ fn a_mirror_does_not_shrink() {
     let results = [9, 9, 8].map(|bytes| apply(&mut volumes, Action::Grow { bytes }));
     assert_eq!(results, [Ok(()), Ok(()), Err(Refusal::Smaller)]);
 }
+
+#[test]
+fn an_owner_whose_copy_was_replaced_loses_the_volume() {
+    for node in [0, 2] {
+        let (mut volumes, new) = (mirror(), Replica { node, path: None });
+        let replace = Action::Replace { revision: 2, old: 0, new, secret: "b".into() };
+        assert_eq!(apply(&mut volumes, replace), Ok(()));
+        assert_eq!(apply(&mut volumes, EXCLUDE), Err(Refusal::NotOwner));
+        assert_eq!(apply(&mut volumes, Action::Take { epoch: 2, node: 1, job: 7, run: 1 }), Ok(()));
+        assert_eq!(volumes.get("v").expect("exists").stale, Some(node));
+    }
+}

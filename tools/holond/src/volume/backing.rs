@@ -200,7 +200,7 @@ fn has_metadata(file: &File, size: u64) -> bool {
 /// Gives a stopped copy an empty activity log, if a crash has interrupted the move of its metadata.
 ///
 /// DRBD writes the new superblock before the log, and `drbdmeta apply-al` refuses a crashed primary
-/// without one. The log's content does not matter, because the flags cause a full resynchronization.
+/// without one. Its content does not matter, because the flags cause a full resynchronization.
 pub(super) fn complete_move(disk: &str) -> Result<()> {
     let file = device::open_copy(disk)?;
     let size = device::size(&file)?;

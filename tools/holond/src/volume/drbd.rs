@@ -329,7 +329,7 @@ pub(crate) fn shut_down() {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use holon_agreement::volumes::Volume;
 
@@ -337,8 +337,8 @@ mod tests {
         FileSystem { kind: "ext4".into(), uuid: uuid.into() }
     }
 
-    /// Calls `act` with node 0's side of a mirror that `node` owns.
-    fn with_mirror<T>(node: u32, stale: Option<u32>, act: impl FnOnce(&Resource<'_>) -> T) -> T {
+    /// A mirror on nodes 0 and 1 that `node` owns.
+    pub(in crate::volume) fn mirror(node: u32, stale: Option<u32>) -> Named {
         let replicas = [0, 1].map(|node| Replica { node, path: None });
         let mirror = Mirror { number: 290, secret: "hush".into(), bytes: 1, replicas };
         let (storage, file_system) = (Storage::Mirror(mirror), Some(ext4("own")));
@@ -355,8 +355,13 @@ mod tests {
             stamps: [].into(),
             is_in_repair: false,
         };
+        Named { name: "data".into(), volume }
+    }
+
+    /// Calls `act` with node 0's side of a [`mirror`].
+    fn with_mirror<T>(node: u32, stale: Option<u32>, act: impl FnOnce(&Resource<'_>) -> T) -> T {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
-        let named = Named { name: "data".into(), volume };
+        let named = mirror(node, stale);
         act(&Resource::of(&cluster.node.config, &named).expect("a copy"))
     }
 

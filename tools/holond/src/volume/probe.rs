@@ -102,9 +102,7 @@ fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
             // The other copy has gone, and the log needs its last stamp before it returns.
             (Some((_, (_, true))), Some((_, false))) => recorded_at = None,
             (_, Some(stamp)) => {
-                // The file was replaced. Once its old block is reused, both copies look restored.
-                let known = named.volume.stamps.get(&cluster.node.own());
-                if known.is_some_and(|it| it.offset != stamp.0.offset) {
+                if has_moved(&named, cluster.node.own(), stamp.0) {
                     recorded_at = None;
                 }
                 unrecorded = Some((named.clone(), stamp));
@@ -128,6 +126,11 @@ fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
         std::thread::sleep(STAMP_TIME);
     }
     WRITES.lock().remove(&id);
+}
+
+/// Whether the stamp's file was replaced. Once its old block is reused, both copies look restored.
+fn has_moved(named: &Named, own: u32, stamp: Stamp) -> bool {
+    named.volume.stamps.get(&own).is_some_and(|it| it.offset != stamp.offset)
 }
 
 /// Stamps a volume that a service has here. For a mirror, returns the stamp and whether it has
@@ -167,5 +170,19 @@ fn check_copy(cluster: &Cluster, named: &Named) {
     let is_idle = resource.is(|it| !it.is_primary && !it.peer_is_primary);
     if is_idle && stamp::is_older(cluster, named, &resource).unwrap_or(false) {
         let _ = Named::during_turn(cluster, &named.name, |it| stamp::verify(cluster, it));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volume::drbd::tests::mirror;
+
+    #[test]
+    fn a_stamp_that_has_left_its_block_is_noticed() {
+        let (mut named, known) = (mirror(0, None), Stamp { epoch: 1, count: 1, offset: 4096 });
+        named.volume.stamps.insert(0, known);
+        let later = [4096, 8192, 0].map(|offset| Stamp { count: 2, offset, ..known });
+        assert_eq!(later.map(|it| has_moved(&named, 0, it)), [false, true, true]);
     }
 }

@@ -85,14 +85,24 @@ fn on_node(cluster: &Cluster, slot: u32) -> impl Iterator<Item = Named> {
 /// Fails unless the mirrors can do without a node: each of its copies is stale or down, and the
 /// other one is current and running.
 pub(crate) fn check_departure(cluster: &Cluster, slot: u32) -> Result<()> {
-    for Named { name, volume } in on_node(cluster, slot) {
-        let is_in_use = volume.is_current_on(slot) && cluster.is_up(slot);
-        ensure!(!is_in_use, "it has a copy of the volume {name}");
-        let kept = volume.survivor_of(slot).ok();
-        let mirrors = kept.and_then(|it| cluster.call(it.node, &GetMirrors, ACTION_TIME).ok());
-        let is_kept = mirrors.is_some_and(|it| it.get(&name).is_some_and(|it| it.has_data()));
-        ensure!(is_kept, "it has a copy of the volume {name}, and no other one is available");
-    }
+    on_node(cluster, slot).try_for_each(|named| {
+        check_spare(&named, slot, cluster.is_up(slot), |node| {
+            let mirrors = cluster.call(node, &GetMirrors, ACTION_TIME);
+            mirrors.is_ok_and(|it| it.get(&named.name).is_some_and(|it| it.has_data()))
+        })
+    })
+}
+
+fn check_spare(
+    named: &Named,
+    slot: u32,
+    is_up: bool,
+    has_data: impl FnOnce(u32) -> bool,
+) -> Result<()> {
+    let Named { name, volume } = named;
+    ensure!(!is_up || !volume.is_current_on(slot), "it has a copy of the volume {name}");
+    let is_kept = volume.survivor_of(slot).is_ok_and(|it| has_data(it.node));
+    ensure!(is_kept, "it has a copy of the volume {name}, and no other one is available");
     Ok(())
 }
 
@@ -148,4 +158,26 @@ fn check_absent(cluster: &Arc<Cluster>, named: &Named, peer: u32) -> Result<()> 
         bail!("the copy on {name} is available; see `clusterctl volume list`");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volume::drbd::tests::mirror;
+
+    #[test]
+    fn a_node_leaves_with_a_stale_or_absent_copy_if_the_other_one_runs() {
+        for (stale, is_up, expected) in [
+            (Some(1), true, true),
+            (Some(1), false, true),
+            (None, false, true),
+            (None, true, false),
+            (Some(0), false, false),
+        ] {
+            let named = mirror(0, stale);
+            let result = check_spare(&named, 1, is_up, |node| node == 0);
+            assert_eq!(result.is_ok(), expected, "{stale:?} {is_up}");
+            assert!(check_spare(&named, 1, is_up, |_| false).is_err());
+        }
+    }
 }
