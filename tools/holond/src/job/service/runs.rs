@@ -233,9 +233,10 @@ pub(crate) fn on_exit(jobs: &Arc<Jobs>, record: &JobRecord, pid: u32, code: i32)
     if record.is_in_maintenance() {
         return on_exit_in_maintenance(jobs, record, code);
     }
+    let is_on_trial = service.history.fallback.is_some() && service.health != Health::Healthy;
+    let may_end = service.settings.policy == Policy::OnFailure && !is_on_trial;
     // Servers also exit with status 0 at the `SIGTERM` of a shutdown.
-    let is_done =
-        code == 0 && service.settings.policy == Policy::OnFailure && !systemd::shutdown_is_near();
+    let is_done = code == 0 && may_end && !systemd::shutdown_is_near();
     let has_forked = code == 0 && !service.is_stopping && has_leftovers(jobs, record.job);
     let why = describe_exit(record, code, has_forked);
     if !is_done && !service.is_stopping {

@@ -215,6 +215,22 @@ fn a_failed_update_returns_to_the_last_settings_that_have_worked() {
 }
 
 #[test]
+fn an_update_that_exits_with_0_before_it_was_healthy_is_rolled_back() {
+    for (health, wanted) in
+        [(Health::Starting, (JobState::Fenced, true)), (Health::Healthy, (JobState::Ended, false))]
+    {
+        let (jobs, _) = running(Policy::Always);
+        trial::pass(&jobs, &update_to(&jobs, "/good", true));
+        update_to(&jobs, "/bad", true);
+        jobs.cluster.change_job(JOB, |it| {
+            it.change_service(|it| (it.settings.policy, it.health) = (Policy::OnFailure, health));
+        });
+        end::main_ended(&jobs, JOB, PID, 0);
+        assert_eq!((outcome(&jobs).0, service_of(&jobs).history.undone.is_some()), wanted);
+    }
+}
+
+#[test]
 fn settings_that_have_worked_or_came_from_run_are_not_rolled_back() {
     let (jobs, _) = running(Policy::Always);
     trial::pass(&jobs, &update_to(&jobs, "/good", true));
