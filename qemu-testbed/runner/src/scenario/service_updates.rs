@@ -1,4 +1,5 @@
-//! Concurrent updates of a service, and the rollback of one whose client and home are gone.
+//! Concurrent updates of a service, and the rollback of one whose client and home are gone. Also
+//! `with`, `apart` and the gauges of services.
 
 use anyhow::{ensure, Context, Result};
 use serde_json::Value;
@@ -43,5 +44,56 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     eventually("node3 to show it as stopped", SOON, || {
         Ok((cluster.json(3, "service show app")?["state"] == "stopped").then_some(()))
     })?;
-    cluster.sh(3, &format!("{SERVICE} start app && {SERVICE} remove app")).map(drop)
+    cluster.sh(3, &format!("{SERVICE} start app"))?;
+    bonds(cluster)?;
+    gauges(cluster)?;
+    let remove = ["near", "far", "app"].map(|name| format!("{SERVICE} remove {name}"));
+    cluster.sh(3, &remove.join(" && ")).map(drop)
+}
+
+/// Starts `near` with `app`, and `far` apart from it.
+fn bonds(cluster: &Cluster) -> Result<()> {
+    let home = |name: &str| -> Result<String> {
+        let row = cluster.json(3, &format!("service show {name}"))?;
+        row["home"].as_str().map(String::from).with_context(|| row.to_string())
+    };
+    let refuses = |words: &str, why: &str| -> Result<()> {
+        let output = cluster.capture(3, &format!("{SERVICE} apply {words}"))?;
+        let is_named = String::from_utf8_lossy(&output.stderr).contains(why);
+        ensure!(!output.status.success() && is_named, "apply {words}: {output:?}");
+        Ok(())
+    };
+    let app = home("app")?;
+    refuses(&format!("far --apart app --on {app} -- sleep 1d"), "must be apart from")?;
+    cluster.sh(3, &format!("{SERVICE} apply near --with app -- sleep 1d"))?;
+    cluster.sh(3, &format!("{SERVICE} apply far --apart app -- sleep 1d"))?;
+    let (near, far) = (home("near")?, home("far")?);
+    ensure!(near == app && far != app, "app is on {app}, near on {near} and far on {far}");
+    refuses("far --with near", "`apart` separates them")
+}
+
+fn gauges(cluster: &Cluster) -> Result<()> {
+    const PAGE: &str = "timeout 10 bash -c 'exec 3<>/dev/tcp/127.0.0.1/9788 && \
+                        printf \"GET /metrics HTTP/1.0\\r\\n\\r\\n\" >&3 && cat <&3'";
+    let configure = |change: &str| {
+        cluster.sh(3, &format!("{change} /etc/holon/nodes.toml && systemctl restart holond"))?;
+        cluster.sees_up(3, cluster.len())
+    };
+    configure("printf '[metrics]\\nlisten = \"127.0.0.1:9788\"\\n' >>")?;
+    let wanted = [
+        ("holon_service_up{", "service=\"app\"", " 1"),
+        ("holon_service_up{", "service=\"far\"", " 1"),
+        ("holon_service_failures{", "service=\"near\"", " 0"),
+        ("holon_disk_problem{", "node=\"node3\"", " 0"),
+    ];
+    let mut page = String::new();
+    let waited = eventually("the gauges", SOON, || {
+        page = String::from_utf8_lossy(&cluster.capture(3, PAGE)?.stdout).into_owned();
+        let is_shown = |(name, label, value): (&str, &str, &str)| {
+            page.lines().any(|it| it.starts_with(name) && it.contains(label) && it.ends_with(value))
+        };
+        Ok(wanted.into_iter().all(is_shown).then_some(()))
+    });
+    waited.context(page)?;
+    configure("sed -i '/^.metrics/,$d'")
 }
