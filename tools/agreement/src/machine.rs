@@ -51,6 +51,14 @@ pub enum Entry {
     NextVoters(BTreeSet<u32>),
     /// Replaces the grant of a job.
     Claim(Box<Claim>),
+    /// A claim that cannot revive a job, however late it is. It needs cluster version 10 on all
+    /// nodes; an older one would ignore a mere field of [`Claim`], and apply it differently.
+    Renew {
+        /// The position of the grant in which the claimant has found that the job has not ended.
+        seen: Position,
+        /// What replaces that grant, and no other.
+        claim: Box<Claim>,
+    },
     /// Drops the grant of a job that has ended.
     Forget {
         /// The job's number.
@@ -101,6 +109,7 @@ impl Agreed {
                 Outcome::Done
             }
             Entry::Claim(claim) => done_if(self.runs.claim(claim)),
+            Entry::Renew { seen, claim } => done_if(self.runs.renew(seen, claim)),
             Entry::Forget { job, at } => done_if(self.runs.forget(*job, at)),
             Entry::Volume(change) => {
                 self.volumes.apply(change, &self.runs).err().map_or(Outcome::Done, Outcome::Volume)

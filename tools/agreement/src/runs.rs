@@ -94,6 +94,11 @@ impl Runs {
         is_valid
     }
 
+    /// Like [`Self::claim`], but only while the grant is the one that the claimant has `seen`.
+    pub(crate) fn renew(&mut self, seen: &Position, claim: &Claim) -> bool {
+        self.get(claim.job).is_some_and(|grant| grant.at == *seen) && self.claim(claim)
+    }
+
     pub(crate) fn forget(&mut self, job: u32, at: &Position) -> bool {
         self.get(job).is_some_and(|grant| grant.at == *at) && self.0.remove(&job).is_some()
     }
@@ -123,6 +128,17 @@ mod tests {
         assert!(!runs.claim(&claim([1, 7, 2], [2, 8, 2])), "the loser's end is not the winner's");
         assert!(!runs.claim(&claim([3, 9, 0], [3, 9, 0])), "the old home has restarted in place");
         assert!(runs.claim(&claim([1, 3, 1], [2, 4, 2])));
+    }
+
+    #[test]
+    fn a_renewal_revives_no_job_that_has_ended_meanwhile() {
+        let (first, end) = (claim([0, 1, 0], [0, 1, 0]), claim([0, 1, 0], [0, 2, 0]));
+        let (mut runs, late) = (Runs::default(), claim([0, 5, 0], [1, 6, 1]));
+        let seen = &first.grant.at;
+        assert!(runs.claim(&first) && runs.clone().renew(seen, &late));
+        assert!(runs.claim(&end) && !runs.renew(seen, &late));
+        assert!(runs.forget(7, &end.grant.at) && !runs.renew(seen, &late));
+        assert!(runs.claim(&late), "stored claims keep their meaning");
     }
 
     #[test]

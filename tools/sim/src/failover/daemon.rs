@@ -193,18 +193,15 @@ impl World {
     }
 
     fn claim(&mut self, node: usize, after: Position) -> Option<Step> {
-        let checks = !self.has_bug(Bug::GrantCheckedEarly) && !self.has_bug(Bug::ClaimWithoutGrant);
-        if checks && self.log.is_revoked() {
-            self.note("late claim dropped", node);
-            return None;
-        }
         let (number, lapses) = (after.run + 1, self.machines[node].lease()?);
         self.machines[node].run =
             Some(Run { number, lapses, lapsed_at_ns: None, has_started: false, is_dead: false });
         // A daemon's own job table keeps it from making the same claim twice.
         let revision = self.log.proposals;
         let at = Position { run: number, revision, home: slot(node), ..Position::default() };
-        Some(Step::Claimed(self.propose(node, log::claim(after, at))))
+        let is_blind = self.has_bug(Bug::GrantCheckedEarly) || self.has_bug(Bug::ClaimWithoutGrant);
+        let entry = if is_blind { log::claim(after, at) } else { log::renewal(after, at) };
+        Some(Step::Claimed(self.propose(node, entry)))
     }
 
     fn take(&mut self, node: usize) -> Option<Step> {

@@ -41,6 +41,12 @@ pub(super) fn claim(after: Position, at: Position) -> Entry {
     Entry::Claim(Box::new(Claim { job: JOB, after, grant: Grant { at, ..Grant::default() } }))
 }
 
+/// A claim by a node that has seen the grant at `after`.
+pub(super) fn renewal(after: Position, at: Position) -> Entry {
+    let (seen, grant) = (after.clone(), Grant { at, ..Grant::default() });
+    Entry::Renew { seen, claim: Box::new(Claim { job: JOB, after, grant }) }
+}
+
 impl Log {
     /// The log of a cluster that has lost power while the service ran on its first node.
     pub(super) fn new(medium: Medium) -> Self {

@@ -57,7 +57,7 @@ pub enum Bug {
     RestoreUnnoticed,
     /// A node without a record of the service's end takes it over.
     ClaimWithoutGrant,
-    /// The grant is looked for only before the job table is written, which can take any time.
+    /// Only the daemon looks for the grant, and any time can pass before its claim takes effect.
     GrantCheckedEarly,
     /// A home that cannot write its job table remains the first choice.
     FailedClaimStays,

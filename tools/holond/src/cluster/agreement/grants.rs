@@ -2,7 +2,7 @@
 
 use super::{is_open, propose, read, sync, unavailable};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::{merge, store, Cluster};
+use crate::cluster::{merge, service, store, Cluster};
 use holon_agreement::{Claim, Entry, Grant, Outcome, Position, JOB_NUMBER_MAX};
 use holon_api::ApiError;
 use std::sync::Arc;
@@ -47,13 +47,17 @@ pub(crate) fn is_revoked(cluster: &Cluster, record: &JobRecord) -> bool {
 /// the log, when its home has a quorum again.
 pub(crate) fn seems_revoked(cluster: &Cluster, record: &JobRecord) -> bool {
     match of(cluster, record) {
-        Some(grant) => decode(&grant).is_some_and(|it| {
-            it.started == record.started && it.state == JobState::Ended && !it.keeps_checkpoint()
-        }),
+        Some(grant) => shows_end(&grant, record),
         None if !is_open(cluster) => false,
         None if record.is_service() => true,
         None => record.job <= JOB_NUMBER_MAX && cluster.state().jobs.may_have_forgotten(record),
     }
+}
+
+fn shows_end(grant: &Grant, record: &JobRecord) -> bool {
+    decode(grant).is_some_and(|it| {
+        it.started == record.started && it.state == JobState::Ended && !it.keeps_checkpoint()
+    })
 }
 
 pub(super) fn entry(after: Position, record: &JobRecord) -> Result<Entry, ApiError> {
@@ -94,26 +98,49 @@ pub(crate) fn basis(cluster: &Cluster, record: &JobRecord) -> Position {
     grant.map(|it| it.at).filter(|at| at.precedes(&own)).unwrap_or(own)
 }
 
-/// Whether a claim of this record must not create a grant. That holds for a service, unless it is
-/// new, or runs and cannot have been forgotten: a forced membership can lose a recent grant.
+/// Whether a claim of this record must not create a grant. That holds for a service, unless it has
+/// none and is new, or runs and cannot have been forgotten: a forced membership can lose a grant.
 fn needs_grant(cluster: &Cluster, record: &JobRecord) -> bool {
-    record.live_service().is_some_and(|service| match record.state {
+    let had_one = record.live_service().map(|service| match record.state {
         JobState::Starting => record.restarts > 0 || service.ending_run.is_some(),
         JobState::Running => cluster.state().jobs.may_have_forgotten(record),
         _ => true,
-    })
+    });
+    had_one.is_some_and(|had_one| had_one || of(cluster, record).is_some())
+}
+
+/// Ties a claim to the grant that was `seen`, if all nodes can apply that.
+pub(super) fn renewal(cluster: &Cluster, seen: Position, entry: Entry) -> Entry {
+    match entry {
+        Entry::Claim(claim) if service::older_node(cluster).is_none() => {
+            Entry::Renew { seen, claim }
+        }
+        entry => entry,
+    }
+}
+
+/// Proposes a claim, unless it would revive a service.
+fn enter(cluster: &Cluster, after: Position, record: &JobRecord) -> Result<Outcome, ApiError> {
+    let entry = entry(after, record)?;
+    if !needs_grant(cluster, record) {
+        return propose(cluster, entry);
+    }
+    // An outdated copy of the log may lack the grant, or still have it.
+    sync(cluster)?;
+    while let Some(seen) = of(cluster, record).filter(|it| !shows_end(it, record)) {
+        let outcome = propose(cluster, renewal(cluster, seen.at.clone(), entry.clone()))?;
+        // A claim that came in between, as of another thread of the home, need not be a rival.
+        if outcome == Outcome::Done || of(cluster, record).is_some_and(|it| it.at == seen.at) {
+            return Ok(outcome);
+        }
+    }
+    Err(unavailable("it shows that the service has ended"))
 }
 
 /// Makes a record of this node's table the job's grant. Returns whether that is known to be done.
 pub(crate) fn claim(cluster: &Cluster, after: Position, record: &JobRecord) -> bool {
     // After a power failure, this node's word on the job must supersede the grant.
     if store::commit(cluster).is_err() {
-        return false;
-    }
-    // A disk can hang for longer than the job is remembered, so this check comes afterwards. This
-    // node's copy of the log then still has the grant, and has to catch up first.
-    if needs_grant(cluster, record) && (sync(cluster).is_err() || seems_revoked(cluster, record)) {
-        log::info!("job {}: the log does not confirm that it still has a grant", record.job);
         return false;
     }
     let JobRecord { job, restarts, .. } = *record;
@@ -125,7 +152,7 @@ pub(crate) fn claim(cluster: &Cluster, after: Position, record: &JobRecord) -> b
             && it.at.revision >= record.revision
             && it.checkpoint >= record.checkpoints.number()
     };
-    match entry(after, record).and_then(|entry| propose(cluster, entry)) {
+    match enter(cluster, after, record) {
         Ok(Outcome::Done) => return true,
         Ok(_) if of(cluster, record).is_some_and(includes_it) => return true,
         Ok(_) => log::info!("job {job}: the log has a record that supersedes run {restarts}"),

@@ -224,6 +224,28 @@ fn neither_a_late_claim_nor_a_returning_home_renews_the_grant_of_a_service() {
 }
 
 #[test]
+fn a_claim_is_tied_to_its_grant_once_all_nodes_can_apply_that() {
+    let nodes = Nodes::new();
+    let (node, service) = (nodes.get(0), Some(Box::default()));
+    let old = JobRecord { state: JobState::Starting, service, ..record(JOB, 0) };
+    let (at, next) = (grants::position(&old), takeover::next_run(&old, 0));
+    let claim_among = |cluster: &Cluster, version: &str| {
+        cluster.state().versions.extend([(1, "10".into()), (2, version.into())]);
+        grants::renewal(cluster, at.clone(), grants::entry(at.clone(), &next).expect("encoded"))
+    };
+    // Nothing else changes the versions that this node knows.
+    let directory = tempfile::tempdir().expect("created");
+    let lone = crate::daemon::tests::daemon_storing_in(directory.path(), 3, 0);
+    assert!(matches!(claim_among(&lone.cluster, "9"), Entry::Claim(_)));
+    let late = claim_among(&lone.cluster, "10");
+    assert!(takeover::is_accepted(&node, &old));
+    assert_eq!(propose(&node, late.clone()).ok(), Some(Outcome::Done));
+    let forget = Entry::Forget { job: JOB, at: grants::position(&next) };
+    assert_eq!(propose(&node, forget).ok(), Some(Outcome::Done));
+    assert_eq!(propose(&node, late).ok(), Some(Outcome::Superseded));
+}
+
+#[test]
 fn an_outdated_copy_of_the_log_is_no_proof_of_a_grant() {
     let nodes = Nodes::new();
     let (late, others) = (nodes.get(0), [1, 2].map(|slot| (slot, nodes.get(slot))));

@@ -41,15 +41,20 @@ pub(crate) fn note_upgrade(cluster: &Arc<Cluster>) {
     }
 }
 
+/// The slot of a node that may still run 0.2.0, even one that is down. It asks no other node.
+pub(crate) fn older_node(cluster: &Cluster) -> Option<u32> {
+    let may_be_older = |(slot, version): &(u32, Option<u32>)| {
+        version.is_some() || cluster.is_up(*slot) || !cluster.node.state_dir.join(MARK).exists()
+    };
+    doubtful(cluster).into_iter().find(may_be_older).map(|(slot, _)| slot)
+}
+
 /// Fails unless all nodes are known to have been upgraded, including those that are down.
 pub(crate) fn require_upgraded(cluster: &Arc<Cluster>, what: &str) -> Result<(), ApiError> {
     if !doubtful(cluster).is_empty() {
         load::refresh_loads(cluster);
     }
-    let may_be_older = |(slot, version): &(u32, Option<u32>)| {
-        version.is_some() || cluster.is_up(*slot) || !cluster.node.state_dir.join(MARK).exists()
-    };
-    let Some((slot, _)) = doubtful(cluster).into_iter().find(may_be_older) else { return Ok(()) };
+    let Some(slot) = older_node(cluster) else { return Ok(()) };
     let name = cluster.node.config.name(slot);
     let why = format!("{name} runs an older release, or has not reported its release");
     Err(ApiError::new(Code::Refused, what, why).fix(format!(
