@@ -99,7 +99,8 @@ fn updates(cluster: &Cluster, job: &str) -> Result<()> {
 fn order(cluster: &Cluster) -> Result<()> {
     service(cluster, "apply web --after db -- sleep 100000")?;
     fails(cluster, "apply db --after web", 125, "web")?;
-    let list = service(cluster, &format!("stop web && {SERVICE} stop db && {SERVICE} list"))?;
+    service(cluster, &format!("stop web && {SERVICE} stop db"))?;
+    let list = service(cluster, "list")?;
     let is_stopped = |line: &&str| line.split_whitespace().nth(3) == Some("stopped");
     ensure!(list.lines().filter(is_stopped).count() == 2, "{list}");
     cluster.sh(1, "clusterctl status")?;
