@@ -130,9 +130,9 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     const OLD: &str = "/var/tmp/data.old";
     let since = cluster.sh(2, "date +%s")?;
     (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
-    cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 16M")?;
+    cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 20M")?;
     let job = start(cluster)?;
-    refused(cluster, 3, "clusterctl volume grow data --size 8M", "cannot shrink")?;
+    refused(cluster, 3, "clusterctl volume grow data --size 16M", "cannot shrink")?;
     cluster.sh(3, "clusterctl volume grow data --size 40M")?;
     cluster.sh(1, "clusterctl job exec writer -- fallocate -l 20M /vol/data/large")?;
 
