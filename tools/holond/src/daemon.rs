@@ -166,7 +166,7 @@ fn serve(daemon: &Arc<Daemon>) -> Result<()> {
     crate::notify::start(&daemon.cluster)?;
     daemon.members.start()?;
     volume::start(&daemon.cluster)?;
-    volume::start_probes(&daemon.jobs)?;
+    volume::start_probes(&daemon.cluster, daemon.jobs.clone())?;
     crate::relocate::checkpoint::tenancy::remove_abandoned(&daemon.relocator);
     let worker = daemon.clone();
     std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;

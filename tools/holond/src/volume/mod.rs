@@ -30,7 +30,7 @@ pub(crate) use keeper::start;
 pub(crate) use list::{current_copies, warnings};
 pub(crate) use mount::{mount_point, sync};
 pub(crate) use owner::{attach, problem_here, release};
-pub(crate) use probe::start_probes;
+pub(crate) use probe::{start_probes, Users};
 pub(crate) use recovery::{check_departure, give_up_copies};
 pub(crate) use requests::register;
 pub use stamper::write_stamps;

@@ -6,11 +6,9 @@ use super::catalog::{self, Named};
 use super::drbd::{Data, Resource, Status};
 use super::stamper::{Order, Stamper};
 use super::{owner, stamp};
-use crate::cluster::record::JobState;
 use crate::cluster::{agreement, Cluster};
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
-use crate::job::{service, Jobs};
 use anyhow::Result;
 use holon_agreement::volumes::{Stamp, Storage};
 use parking_lot::Mutex;
@@ -32,16 +30,26 @@ const FATAL: [i32; 3] = [libc::EIO, libc::EROFS, libc::ESHUTDOWN];
 /// For the ID of each volume that has a thread, when its present write began.
 static WRITES: Mutex<BTreeMap<u32, Option<Instant>>> = Mutex::new(BTreeMap::new());
 
+/// The runs of services on this node, which have its volumes mounted.
+pub(crate) trait Users: Clone + Send + 'static {
+    /// The PID of the run's init, whose mount namespace has the volumes.
+    fn init_pid(&self, run: Instance) -> Option<i32>;
+    /// Ends the run as a failure, without waiting.
+    fn fail(&self, run: Instance, why: String);
+}
+
 pub(super) fn is_hung(cluster: &Cluster, named: &Named) -> bool {
     let began = WRITES.lock().get(&named.volume.id).copied().flatten();
     began.is_some_and(|it| it.elapsed() >= cluster.node.time(HUNG_TIME))
 }
 
-pub(crate) fn start_probes(jobs: &Arc<Jobs>) -> Result<()> {
-    let (jobs, changes) = (jobs.clone(), agreement::watch(&jobs.cluster));
+pub(crate) fn start_probes(cluster: &Arc<Cluster>, users: impl Users) -> Result<()> {
+    let (cluster, changes) = (cluster.clone(), agreement::watch(cluster));
     let run = move || loop {
-        let volumes = catalog::all(&jobs.cluster);
-        volumes.iter().filter(|it| is_here(&jobs.cluster, it)).for_each(|it| supervise(&jobs, it));
+        let volumes = catalog::all(&cluster);
+        for named in volumes.iter().filter(|it| is_here(&cluster, it)) {
+            supervise(&cluster, &users, named);
+        }
         if !(volumes.is_empty() && changes.recv().is_ok()) {
             std::thread::sleep(STAMP_TIME);
         }
@@ -55,13 +63,13 @@ fn is_here(cluster: &Cluster, named: &Named) -> bool {
     volume.file_system.is_some() && (volume.node == own || volume.storage.sides(own).is_some())
 }
 
-fn supervise(jobs: &Arc<Jobs>, named: &Named) {
-    let (cluster, id) = (&jobs.cluster, named.volume.id);
+fn supervise(cluster: &Arc<Cluster>, users: &impl Users, named: &Named) {
+    let id = named.volume.id;
     let is_watched = WRITES.lock().contains_key(&id);
     if !is_watched {
         WRITES.lock().entry(id).or_default();
-        let (jobs, name) = (jobs.clone(), named.name.clone());
-        if !tasks::spawn(move || watch(&jobs, &name, id)) {
+        let (cluster, users, name) = (cluster.clone(), users.clone(), named.name.clone());
+        if !tasks::spawn(move || watch(&cluster, &users, &name, id)) {
             WRITES.lock().remove(&id);
         }
     }
@@ -74,23 +82,11 @@ fn supervise(jobs: &Arc<Jobs>, named: &Named) {
         }
     }
     if let Some((run, _)) = owner::user(named).filter(|_| is_hung(cluster, named)) {
-        fail(jobs, run, format!("its volume {} does not complete writes", named.name));
+        users.fail(run, format!("its volume {} does not complete writes", named.name));
     }
 }
 
-fn fail(jobs: &Arc<Jobs>, run: Instance, why: String) {
-    let record = jobs.cluster.job(run.job).filter(|it| {
-        (it.home, it.restarts, it.state) == (jobs.node.own(), run.restarts, JobState::Running)
-    });
-    if let Some(record) = record.filter(|it| !it.is_in_maintenance()) {
-        let jobs = jobs.clone();
-        // The job table may be on the same disk.
-        tasks::spawn(move || service::fail(&jobs, &record, why));
-    }
-}
-
-fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
-    let cluster = &jobs.cluster;
+fn watch(cluster: &Arc<Cluster>, users: &impl Users, name: &str, id: u32) {
     let is_due = |at: Option<Instant>, time| at.is_none_or(|it| it.elapsed() >= time);
     let (mut recorded_at, mut checked_at, mut unrecorded) = (None, None, None);
     // The thread that waits for the log has a second reference.
@@ -98,7 +94,7 @@ fn watch(jobs: &Arc<Jobs>, name: &str, id: u32) {
     let mut stamper = Stamper::default();
     let find = || catalog::find(cluster, name).ok().filter(|it| it.volume.id == id);
     while let Some(named) = find().filter(|it| is_here(cluster, it)) {
-        match (&unrecorded, probe(jobs, &named, &mut stamper)) {
+        match (&unrecorded, probe(cluster, users, &named, &mut stamper)) {
             // The other copy has gone, and the log needs its last stamp before it returns.
             (Some((_, (_, true))), Some((_, false))) => recorded_at = None,
             (_, Some(stamp)) => {
@@ -135,24 +131,29 @@ fn has_moved(named: &Named, own: u32, stamp: Stamp) -> bool {
 
 /// Stamps a volume that a service has here. For a mirror, returns the stamp and whether it has
 /// reached the other copy.
-fn probe(jobs: &Arc<Jobs>, named: &Named, stamper: &mut Stamper) -> Option<(Stamp, bool)> {
-    let (volume, own) = (&named.volume, jobs.node.own());
+fn probe(
+    cluster: &Cluster,
+    users: &impl Users,
+    named: &Named,
+    stamper: &mut Stamper,
+) -> Option<(Stamp, bool)> {
+    let (volume, own) = (&named.volume, cluster.node.own());
     let (run, epoch) = owner::user(named).filter(|(_, epoch)| *epoch == volume.epoch)?;
-    let init = jobs.inits.get(run.job).filter(|it| it.instance == run)?;
-    let resource = Resource::of(&jobs.node.config, named);
+    let init_pid = users.init_pid(run)?;
+    let resource = Resource::of(&cluster.node.config, named);
     let has_peer = |it: Status| it.is_connected && it.peer != Data::Failed;
     let is_shared = || resource.as_ref().is_some_and(|it| it.is(has_peer));
     let known = volume.stamps.get(&own).filter(|it| it.epoch == epoch);
     let (last, was_shared) = (Stamp { epoch, ..known.copied().unwrap_or_default() }, is_shared());
     WRITES.lock().insert(volume.id, Some(Instant::now()));
     let (name, device) = (named.name.clone(), named.device());
-    let result = stamper.write(&Order { init_pid: init.pid, name, device, id: volume.id, last });
+    let result = stamper.write(&Order { init_pid, name, device, id: volume.id, last });
     WRITES.lock().insert(volume.id, None);
     let stamp = match result {
         Ok(stamp) => stamp?,
         Err(code) if FATAL.contains(&code) => {
             let error = io::Error::from_raw_os_error(code);
-            fail(jobs, run, format!("its volume {} has failed: {error}", named.name));
+            users.fail(run, format!("its volume {} has failed: {error}", named.name));
             return None;
         }
         // The file is gone and the volume is full, say. Other data may now be in its block.

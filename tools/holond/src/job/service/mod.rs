@@ -8,6 +8,7 @@ mod runs;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod volumes;
 
 pub(super) use admission::admit;
 pub(crate) use admission::{check_claims, check_relations, prepare, scratch};
