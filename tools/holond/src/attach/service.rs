@@ -25,7 +25,7 @@ const OUTDATED: Reply = Reply::Service(ServiceReply::Outdated);
 /// The timeout of a start, which includes taking and mounting the volumes.
 const START_TIME: Duration = ACTION_TIME.saturating_mul(4);
 
-/// Serves `clusterctl run` of the user `caller`: starts a service, or updates the one with its name.
+/// Serves `clusterctl run` for `caller`: starts a service, or updates the one with its name.
 pub(super) fn serve(
     jobs: &Jobs,
     connection: &Connection,
