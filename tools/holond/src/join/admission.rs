@@ -215,7 +215,8 @@ pub(super) fn add(
     is_reserved: impl Fn(u32) -> bool,
 ) -> Result<Option<u32>, ApiError> {
     let Application { name, addr, key, version, .. } = application.clone();
-    if !are_compatible(version, VERSION) {
+    // The log may have entries that an older release cannot apply.
+    if version < VERSION || !are_compatible(version, VERSION) {
         let why = format!("this machine has cluster version {version}, and the cluster {VERSION}");
         return Err(refused(why).fix("install the release of Holon that the nodes have"));
     }

@@ -96,6 +96,15 @@ fn slots_are_reused_as_late_as_possible() {
 }
 
 #[test]
+fn a_machine_may_be_newer_than_the_cluster_but_not_older() {
+    let joins = |version| {
+        add(&mut nodes(1), &Application { version, ..machine(2) }, true, |_| false).is_ok()
+    };
+    let own = netproto::release::VERSION;
+    assert_eq!([own - 1, own, own + 1].map(joins), [false, true, true]);
+}
+
+#[test]
 fn a_machine_that_does_not_fit_is_refused() {
     let at = |ip: [u8; 4]| Application { addr: (ip, 7788).into(), ..machine(3) };
     for (application, why) in [
