@@ -1,7 +1,7 @@
 //! Lends a volume to the administrator while its service is stopped.
 
 use super::catalog::{self, Named};
-use super::drbd::Resource;
+use super::drbd::{Resource, Status};
 use super::{device, mount, owner, stamp};
 use crate::cluster::Cluster;
 use anyhow::{ensure, Context, Result};
@@ -17,6 +17,12 @@ pub(super) fn begin(cluster: &Cluster, name: &str, directory: Option<&str>) -> R
     }
     let mut has_opened = false;
     let result = Named::during_turn(cluster, name, |named| {
+        let resource = Resource::of(&cluster.node.config, named);
+        if resource.is_some_and(|it| would_excuse_absent_copy(named, it.status())) {
+            // The promotion makes that copy stale.
+            owner::open(cluster, named, false)?;
+            *named = catalog::latest(cluster, name)?;
+        }
         let (path, epoch) = (named.device(), named.volume.epoch);
         ensure!(!named.volume.is_in_repair || !device::is_busy(&path), named.in_repair(cluster));
         let kind = owner::open(cluster, named, true);
@@ -35,6 +41,13 @@ pub(super) fn begin(cluster: &Cluster, name: &str, directory: Option<&str>) -> R
         let _ = end(cluster, name);
     }
     result
+}
+
+/// A repair waives the stamps of all copies that are not stale. One that is away needs its stamp,
+/// because it may return from a snapshot.
+fn would_excuse_absent_copy(named: &Named, status: Option<Status>) -> bool {
+    let volume = &named.volume;
+    volume.stale.is_none() && !volume.is_in_repair && !status.is_some_and(Status::is_in_sync)
 }
 
 /// Undoes [`begin`].
@@ -80,4 +93,21 @@ pub(super) fn give_first_stamp(cluster: &Cluster, named: &Named) -> Result<()> {
         stamp_once(cluster, &named)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volume::drbd::tests::mirror;
+
+    #[test]
+    fn an_absent_copy_must_be_stale_before_a_repair() {
+        let whole = "0: cs:Connected ro:Secondary/Secondary ds:UpToDate/UpToDate C r----- oos:0";
+        let alone = "0: cs:WFConnection ro:Secondary/Unknown ds:UpToDate/DUnknown C r----- oos:0";
+        let states = [whole, alone, ""].map(|text| Status::parse(text, 0));
+        for (stale, expected) in [(None, [false, true, true]), (Some(1), [false; 3])] {
+            let named = mirror(0, stale);
+            assert_eq!(states.map(|it| would_excuse_absent_copy(&named, it)), expected);
+        }
+    }
 }
