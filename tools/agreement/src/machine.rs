@@ -35,6 +35,9 @@ pub struct Agreed {
     /// What has been reported, and what awaits the administrator's hook.
     #[serde(default, skip_serializing_if = "Notices::is_unused")]
     pub notices: Notices,
+    /// The lowest cluster version that can apply all entries so far, unless every version can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version_min: Option<u32>,
 }
 
 /// A change of the agreed state. It may take effect long after its proposer has stopped waiting.
@@ -74,6 +77,21 @@ pub enum Entry {
     Notice(notices::Change),
 }
 
+impl Entry {
+    /// The cluster version that has added this kind of entry, unless the log has always had it.
+    fn version(&self) -> Option<u32> {
+        use volumes::Action::{Accept, Close, Grow, Open, Stamp};
+        let is_recent = match self {
+            Self::Volume(change) => matches!(
+                change.action,
+                Stamp { .. } | Accept { .. } | Grow { .. } | Open { .. } | Close { .. }
+            ),
+            other => matches!(other, Self::Renew { .. } | Self::Notice(_)),
+        };
+        is_recent.then_some(10)
+    }
+}
+
 /// The result of an entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
@@ -93,6 +111,7 @@ impl Agreed {
     /// Applies a committed entry.
     pub fn apply(&mut self, entry: &Entry) -> Outcome {
         let done_if = |is_done| if is_done { Outcome::Done } else { Outcome::Superseded };
+        self.version_min = self.version_min.max(entry.version());
         match entry {
             Entry::Open { .. } if self.is_open => Outcome::Superseded,
             Entry::Open { last_job } => {
@@ -135,6 +154,21 @@ mod tests {
         assert_eq!(assigned, [JOB_NUMBER_MAX, 1, 5, 6, 7].map(Outcome::JobNumber));
         agreed.apply(&Entry::Open { last_job: 3 });
         assert_eq!(agreed.last_job, 7, "a second leader has opened the log too");
+    }
+
+    #[test]
+    fn only_a_new_kind_of_entry_shuts_older_versions_out() {
+        let mut agreed = Agreed::default();
+        let entries = [
+            Entry::JobNumber(1),
+            Entry::Notice(notices::Change::Listen(0, true)),
+            Entry::JobNumber(2),
+        ];
+        let versions = entries.map(|entry| {
+            agreed.apply(&entry);
+            agreed.version_min
+        });
+        assert_eq!(versions, [None, Some(10), Some(10)]);
     }
 
     #[test]

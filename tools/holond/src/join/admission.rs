@@ -163,6 +163,10 @@ impl Members {
             log::info!("{from} has claimed a token");
             return Ok(Welcome::default());
         }
+        // An entry that it cannot decode would stop its copy of the log.
+        if Some(application.version) < agreement::read(&self.cluster, |it| it.version_min) {
+            return Err(other_release(application.version));
+        }
         let read = || -> anyhow::Result<_> { joined::settings_of(&std::fs::read(config::PATH)?) };
         let settings = read().map_err(|error| {
             failed(format!("{} cannot read its nodes.toml: {error:#}", self.node.name()))
@@ -206,6 +210,11 @@ impl Members {
     }
 }
 
+fn other_release(version: u32) -> ApiError {
+    refused(format!("this machine has cluster version {version}, and the cluster {VERSION}"))
+        .fix("install the release of Holon that the nodes have")
+}
+
 /// Adds a machine to a list, and returns its slot. Returns `None` if an interrupted attempt has
 /// already added it.
 pub(super) fn add(
@@ -215,10 +224,8 @@ pub(super) fn add(
     is_reserved: impl Fn(u32) -> bool,
 ) -> Result<Option<u32>, ApiError> {
     let Application { name, addr, key, version, .. } = application.clone();
-    // The log may have entries that an older release cannot apply.
-    if version < VERSION || !are_compatible(version, VERSION) {
-        let why = format!("this machine has cluster version {version}, and the cluster {VERSION}");
-        return Err(refused(why).fix("install the release of Holon that the nodes have"));
+    if !are_compatible(version, VERSION) {
+        return Err(other_release(version));
     }
     let is_it = |it: &Listing| it.key == key && it.name == name && it.addr == addr && !it.leaving;
     if nodes.list.iter().any(is_it) {

@@ -96,12 +96,12 @@ fn slots_are_reused_as_late_as_possible() {
 }
 
 #[test]
-fn a_machine_may_be_newer_than_the_cluster_but_not_older() {
+fn a_machine_may_have_the_previous_or_the_next_release() {
     let joins = |version| {
         add(&mut nodes(1), &Application { version, ..machine(2) }, true, |_| false).is_ok()
     };
     let own = netproto::release::VERSION;
-    assert_eq!([own - 1, own, own + 1].map(joins), [false, true, true]);
+    assert_eq!([own - 2, own - 1, own, own + 1].map(joins), [false, true, true, true]);
 }
 
 #[test]
