@@ -42,7 +42,7 @@ codes! {
     Permission 9 "permission denied"
     Cancelled 10 "cancelled"
     Unhealthy 11 "status: the cluster has a problem, which the output describes"
-    RunFailed 125 "run: Holon could not start the command, or lost contact with it"
+    RunFailed 125 "run, service: Holon could not start the command, or lost contact with it"
     RunNotExecutable 126 "run: the command cannot be executed"
     RunNotFound 127 "run: the command was not found"
 }

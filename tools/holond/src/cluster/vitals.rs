@@ -213,7 +213,7 @@ pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
         let version = state.versions.get(&record.home).and_then(|it| it.parse::<u32>().ok());
         let outlook = match version.is_some_and(|it| it < netproto::msg::eviction::VERSION) {
             true => "that node's release keeps it there".into(),
-            false => format!("it moves after {patience} s if another node can take it"),
+            false => format!("it moves after {patience} s if another node can start it"),
         };
         let fix = match fault {
             Fault::Stalled(Stall::Disk) => "repair the disk",

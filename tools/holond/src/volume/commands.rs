@@ -312,7 +312,7 @@ impl Command<'_> {
     fn remove(&self, name: &str) -> Result<String> {
         let named = catalog::latest(self.cluster, name)?;
         if let Some(job) = named.users(self.cluster).first() {
-            bail!("job {job} uses it; end that with `clusterctl job kill {job}`");
+            bail!("job {job} uses it; remove that with `clusterctl service remove {job}`");
         }
         ensure!(!named.volume.is_in_repair, named.in_repair(self.cluster));
         self.release(&named)?;

@@ -190,7 +190,7 @@ impl<'a> Waiter<'a> {
             (JobState::Running, _) => wait("its health check to pass"),
             (_, Health::Failing) if !is_on_trial => Err(failed(failure).fix(format!(
                 "see `clusterctl job logs {job}`; it is restarted until you correct it or run \
-                 `clusterctl job kill {job}`"
+                 `clusterctl service stop {job}`"
             ))),
             _ => match waits_for(&self.jobs.cluster.state(), record) {
                 // That would last until the user runs another command.
