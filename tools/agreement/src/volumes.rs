@@ -307,6 +307,8 @@ impl Volume {
         require(self.file_system.is_some(), Refusal::Unformatted)?;
         let kept = self.survivor_of(old)?;
         require(kept.node != new.node, Refusal::LastCopy)?;
+        // The new copy would inherit a waived stamp, with which any old content passes.
+        require(!self.is_in_repair || self.node == old, Refusal::InRepair)?;
         if self.node == old {
             self.pass_to(kept.node, None)?;
         }

@@ -141,6 +141,16 @@ fn no_job_and_no_other_node_takes_a_volume_that_is_in_repair() {
 }
 
 #[test]
+fn a_copy_is_not_refilled_from_one_that_is_in_repair() {
+    for (old, expected) in [(1, Err(Refusal::InRepair)), (0, Ok(()))] {
+        let (mut volumes, new) = (mirror(), Replica { node: old, path: None });
+        apply(&mut volumes, Action::Open { epoch: 1, node: 0, is_repair: true }).expect("opened");
+        let replace = Action::Replace { revision: 3, old, new, secret: "b".into() };
+        assert_eq!(apply(&mut volumes, replace), expected);
+    }
+}
+
+#[test]
 fn a_mirror_does_not_shrink() {
     let mut volumes = mirror();
     let results = [9, 9, 8].map(|bytes| apply(&mut volumes, Action::Grow { bytes }));
