@@ -91,7 +91,9 @@ fn set_up(cluster: &Cluster) -> Result<()> {
         "timeout 300 clusterctl run --name fill --restart on-failure --on node1 --uid postgres \
          --volume postgresql -- sh -c 'cd /vol/postgresql && tar -xf {ARCHIVE} && sync -f .'"
     );
-    cluster.sh(1, &format!("job=$({fill}) && clusterctl job wait $job --timeout 5m")).map(drop)
+    cluster.sh(1, &format!("job=$({fill}) && clusterctl job wait $job --timeout 5m"))?;
+    // A job cannot move to a node whose /usr/local lacks a file.
+    cluster.sh(1, &format!("rm {ARCHIVE}")).map(drop)
 }
 
 fn tear_down(cluster: &Cluster) -> Result<()> {
@@ -107,7 +109,7 @@ fn tear_down(cluster: &Cluster) -> Result<()> {
     ensure!(sums[0].ends_with(&format!(" {}", 60 << 20)), "the image is too short: {sums:?}");
     ensure!(sums[0] == sums[1], "the mirror is in sync, but its copies differ");
     cluster.sh(3, "clusterctl volume remove postgresql")?;
-    let remove = format!("rm -f {IMAGE} {ARCHIVE} {VLAN_UNIT} {VLAN_LINK} && ip link del {VLAN}");
+    let remove = format!("rm -f {IMAGE} {VLAN_UNIT} {VLAN_LINK} && ip link del {VLAN}");
     (1..=3).try_for_each(|node| cluster.sh(node, &remove).map(drop))
 }
 
