@@ -19,6 +19,7 @@ pub mod frame;
 pub mod id;
 pub mod loan;
 pub mod members;
+pub mod options;
 pub mod request;
 pub mod rows;
 pub mod service;

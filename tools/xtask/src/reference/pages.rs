@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use holon_api::options::{RunOption, EXCLUDED, IMPLIED};
 use holon_api::EventKind;
 use holon_cli::clusterctl;
 use holon_packages::settings;
@@ -31,6 +32,14 @@ const COMMANDS: &str = "\
 
 These commands work on any node; [security](../guide/security.md) describes who may use them.
 Each accepts `--help`, and `-o json` for output that scripts can parse.
+";
+
+const COMBINATIONS: &str = "\
+## Combinations of the options of run
+
+A *service* is a job with `--file`, `--restart always` or `--restart on-failure`. Only it accepts
+the options under \"Services\" in `clusterctl run --help`. An exclusion also applies to the options
+that imply one of its two, but those of `--balance` and `--via` do not apply to a service.
 ";
 
 const EVENTS: &str = "\
@@ -91,12 +100,22 @@ fn command_page() -> String {
     [
         COMMANDS,
         &table(heads, commands::of(clusterctl::command())),
+        COMBINATIONS,
+        &table(["option", "implies"], IMPLIED.map(|(one, other)| [option(one), option(other)])),
+        &table(
+            ["option", "excludes", "reason"],
+            EXCLUDED.map(|(one, other, why)| [option(one), option(other), why.into()]),
+        ),
         "## holond\n\nRun these commands as root. They act on the local node.\n",
         &table(heads, commands::of(holon_cli::holond::command())),
         "## Exit codes of clusterctl\n",
         &table(["code", "meaning"], clusterctl::exit_codes().into_iter().map(Into::into)),
     ]
     .join("\n")
+}
+
+fn option(option: RunOption) -> String {
+    Some(option.name()).filter(|it| it.starts_with('-')).map_or(option.name().into(), code)
 }
 
 fn event_page() -> String {
