@@ -20,17 +20,13 @@ up to date. The manual pages `clusterctl`, `holond` and `nodes.toml` describe ev
 ";
 
 const INDEX_END: &str = "\
-These pages are not generated:
-
-- [Differences from one machine](differences.md)
-- [Rules and limits](rules.md)
-- [Performance](performance.md)
+The other pages of the reference are in the [index of the manual](../README.md).
 ";
 
 const COMMANDS: &str = "\
 ## clusterctl
 
-These commands work on any node; [security](../guide/security.md) describes who may use them.
+These commands work on any node; [security](security.md) describes who may use them.
 Each accepts `--help`, and `-o json` for output that scripts can parse.
 ";
 
@@ -72,7 +68,7 @@ Root can write to these files in `/proc/sys/holon`. A value lasts until the modu
 to make it permanent, use [nodes.toml](nodes-toml.md) if it has a key for it. Times are multiplied
 by `timescale`. All other files in the directory are read-only status and counters.
 
-`postcopy/` concerns [the memory that follows a moved process](../internals/migration.md),
+`postcopy/` concerns [the memory that follows a moved process](../internals/remote-memory.md),
 `swap/` concerns [pages that are evicted to other nodes](../internals/remote-memory.md), and
 `tree/` concerns [holonfs](../internals/holonfs.md).
 ";
