@@ -9,7 +9,7 @@ use crate::support::network::without_loss;
 use crate::support::packages::unpack_on;
 use crate::support::postgres::{self, Client};
 
-/// Follows `docs/guide/postgresql.md`: a new cluster, a drain, and a power cut.
+/// Follows `docs/guide/services.md`: a new cluster, a drain, and a power cut.
 pub(super) fn postgresql(cluster: &mut Cluster) -> Result<()> {
     postgres::install(cluster)?;
     joining::unconfigure(cluster)?;

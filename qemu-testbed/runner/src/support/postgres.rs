@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::packages::unpack_on;
 use super::scripts::play_on;
 
-/// The commands of `docs/guide/postgresql.md`, without the address and the password.
+/// The commands of `docs/guide/services.md`, without the address and the password.
 const CREATE: &str = "clusterctl volume create postgresql --mirror node1,node2 --size";
 const RUN: &str = "clusterctl service apply -f /usr/share/holon/services/postgresql.toml";
 
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_guide_has_the_tested_commands() {
-        let guide = include_str!("../../../../docs/guide/postgresql.md");
+        let guide = include_str!("../../../../docs/guide/services.md");
         assert!(guide.contains(CREATE) && guide.contains(RUN));
     }
 }
