@@ -1,6 +1,6 @@
 """Runs a suite outside a job and in jobs, and fails if an outcome differs. Run it as root on node1.
 
-docs/internals/compatibility.md describes the runs. The counts go to standard output and the
+docs/internals/testing.md describes the runs. The counts go to standard output and the
 problems to standard error. Each result is also appended to /var/tmp/compare.log as soon as it is
 known.
 """

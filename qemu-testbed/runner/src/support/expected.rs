@@ -85,7 +85,7 @@ pub(crate) const CASES: &[(&str, &str)] = &[
 mod tests {
     use super::*;
 
-    const PAGE: &str = "docs/internals/compatibility.md";
+    const PAGE: &str = "docs/internals/testing.md";
     const BEGIN: &str = "<!-- generated from qemu-testbed/runner/src/support/expected.rs -->\n";
     const END: &str = "<!-- end of the generated table -->\n";
 
