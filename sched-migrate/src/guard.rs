@@ -140,8 +140,6 @@ pub enum FileClass {
 pub trait Caller {
     /// Whether its job is balanced.
     fn is_balanced(&self) -> bool;
-    /// Whether its home serves the requests that were added in cluster version 9.
-    fn home_forwards(&self) -> bool;
     /// Whether it could move to its home with a NUMA memory policy of this mode and node mask.
     fn can_return_with_policy(&self, mode: u32, nodes: u64) -> bool;
     /// Its process ID in the job.
@@ -186,8 +184,6 @@ pub trait Caller {
         let mut bytes = [0; 8];
         self.read(address, &mut bytes).then(|| u64::from_le_bytes(bytes))
     }
-    /// Reads a NUL-terminated string of its memory. None if it does not fit.
-    fn string<'a>(&self, address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]>;
 }
 
 /// Decides where a call runs, when it enters the kernel.
@@ -198,7 +194,7 @@ pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         return verdict;
     }
     let verdict = match call.class() {
-        Class::Sysinfo if caller.home_forwards() && !caller.is_sandboxed() => {
+        Class::Sysinfo if !caller.is_sandboxed() => {
             Verdict::Forward(Forward::Sysinfo).if_balanced(caller)
         }
         Class::Local | Class::Sysinfo => Verdict::Local,
@@ -207,8 +203,7 @@ pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         Class::Relatives => relatives::check(call, args, caller),
         Class::Ring => ring::check(call, args, caller),
         Class::Sockets => sockets::check(call, args, caller),
-        Class::Ticks if caller.home_forwards() => Verdict::Forward(Forward::Ticks),
-        Class::Ticks => unknown.if_balanced(caller),
+        Class::Ticks => Verdict::Forward(Forward::Ticks),
         Class::IfBalanced(verdict) => verdict.if_balanced(caller),
         Class::PreferHome(cause) => Verdict::PreferHome(cause),
         Class::Home(cause) => Verdict::Home(cause),

@@ -11,9 +11,6 @@ use netproto::{
 
 use super::transport::{now, Inner, Net, Transport, NET};
 
-/// The first cluster version with [`Kind::LEASE_LAPSED`].
-const VERSION_MIN: u32 = 9;
-
 /// What the timer was last told, and how many jobs it had killed by then.
 #[derive(Default)]
 pub(super) struct Published {
@@ -81,7 +78,7 @@ fn publish(inner: &mut Inner) -> Status {
 fn announce_lapse(transport: &mut Transport) {
     let kind = Kind::LEASE_LAPSED;
     for slot in Slot::all() {
-        if transport.peer(slot).is_none_or(|peer| peer.module_version < VERSION_MIN) {
+        if transport.peer(slot).is_none() {
             continue;
         }
         let sent = transport.send(now(), slot, kind.class(), kind, &[]);

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use kapi::{alloc::copied_vec, task::Task, Errno, Result};
 use netproto::{
     msg::{
-        file::{Op, Request, Sender, Terminal},
+        file::{Op, Request, Terminal},
         process::SignalRequest,
     },
     GlobalPid, Slot,
@@ -50,10 +50,6 @@ fn serve(from: Slot, header: Request, data: &[u8]) -> Option<Result> {
     let process = GlobalPid::new((arg0 >> 32) as u32, arg0 as u32);
     let empty = |()| (0, Vec::new());
     Some(match op {
-        Op::KILL => Sender::read_from_bytes(data).map_err(|_| Errno::EPROTO).and_then(|sender| {
-            let kill = move || Signal::serve_older(process, arg1 as u32, sender).map(empty);
-            reply_from_worker(from, header, kill)
-        }),
         Op::SIGNAL => {
             SignalRequest::read_from_bytes(data).map_err(|_| Errno::EPROTO).and_then(|request| {
                 let signal = Signal { to: process, number: arg1 as u32, request };

@@ -18,7 +18,7 @@ use kapi::{
 use netproto::{
     limits::CHUNK_LEN_MAX,
     msg::{
-        file::{Event, Flags, Op, CONTROL_VERSION},
+        file::{Event, Flags, Op},
         stream::Ready,
     },
     FileId, JobId, Slot,
@@ -35,7 +35,7 @@ use super::{
     state::{files, FILES},
     stream_proxy::Endpoint,
 };
-use crate::net::{self, session::Session};
+use crate::net::session::Session;
 
 /// Among the flags of a file: `O_NONBLOCK` has been changed on a proxy, and not on the file itself.
 pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
@@ -161,7 +161,6 @@ pub(super) struct Client {
     pub(super) session: Session,
     pub(super) file: FileId,
     pub(super) info: Info,
-    pub(super) has_old_holder: bool,
     /// The open file may have users other than this proxy.
     pub(super) is_shared: AtomicBool,
     /// The job that uses it, or 0.
@@ -190,7 +189,6 @@ impl Client {
                 session,
                 file,
                 info,
-                has_old_holder: is_old(session),
                 is_shared: false.into(),
                 job: 0.into(),
                 endpoint,
@@ -345,7 +343,7 @@ impl Client {
         };
         let mut request = self.request(op, len as u64, offset);
         let flags = || if blocking.is_nowait { O_NONBLOCK } else { 0 };
-        if blocking.follows_holder && !self.has_old_holder && !self.has_own_nonblock(flags) {
+        if blocking.follows_holder && !self.has_own_nonblock(flags) {
             request.flags = Flags::AS_FILE;
         } else if blocking.is_nowait {
             request.flags = Flags::NOWAIT;
@@ -392,12 +390,6 @@ impl Client {
         // The holder would report data that has been read under a lease.
         self.endpoint.flush()?;
         files()?.calls.poll(self.request(Op::POLL, events.into(), 0), self, events)
-    }
-
-    /// Sends the poll that a restored epoll instance will need, to a holder without `POLL_MANY`.
-    pub(super) fn prefetch_poll(self: &Arc<Self>, events: u32) -> Result<Pending<'static>> {
-        self.state.lock().is_for_restore = true;
-        self.send_poll(events)
     }
 
     /// Precedes a `POLL_MANY` for a new client, because an event can overtake the reply.
@@ -462,11 +454,6 @@ impl Client {
         }
         response != Err(Errno::ERESTARTSYS)
     }
-}
-
-#[inline(never)]
-pub(super) fn is_old(holder: Session) -> bool {
-    net::peer(holder.slot).is_none_or(|(_, info, _)| info.module_version < CONTROL_VERSION)
 }
 
 impl Drop for Client {

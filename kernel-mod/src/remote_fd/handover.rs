@@ -23,7 +23,7 @@ use netproto::{
 
 use super::{
     calls::{self, session_with},
-    client::{is_old, Client, NONBLOCK_CHANGED},
+    client::{Client, NONBLOCK_CHANGED},
     proxy_file::proxy_and_client,
     served_file::Traffic,
     state::{files, FILES},
@@ -148,12 +148,8 @@ pub(crate) fn import_files(all: &[FileImport]) -> Result<Vec<FileRef>> {
     while let Some((first, _)) = all.iter().zip(&taken).find(|(_, file)| file.is_none()) {
         let (holder, session) = (first.holder, session_with(first.holder)?);
         let wanted = collected(all.iter().filter(|it| it.holder == holder).copied().map(Ok))?;
-        let imported = match is_old(session) {
-            true => import_singly(session, &wanted)?,
-            false => {
-                open_many(session, &wanted).and_then(|it| poll_many(session, &it).map(|()| it))?
-            }
-        };
+        let imported = open_many(session, &wanted)?;
+        poll_many(session, &imported)?;
         let places = all.iter().zip(&mut taken).filter(|(it, _)| it.holder == holder);
         places.zip(imported).for_each(|((_, place), it)| *place = Some(it.proxy));
     }
@@ -228,22 +224,6 @@ fn poll_many(session: Session, all: &[Imported]) -> Result {
         }
     }
     Ok(())
-}
-
-/// For a holder of cluster version 8. The requests are at least in flight together.
-#[inline(never)]
-fn import_singly(session: Session, all: &[FileImport]) -> Result<Vec<Imported>> {
-    let opens = collected(all.iter().map(|it| files()?.calls.open(session, it.file)))?;
-    let imported = collected(
-        all.iter()
-            .zip(opens)
-            .map(|(import, open)| Imported::new(session, import, &open.wait(Mode::Killable)?.1)),
-    )?;
-    let watched = imported.iter().filter(|it| it.epoll_events != 0);
-    let polls = collected(watched.map(|it| it.client.prefetch_poll(it.epoll_events)))?;
-    // If one has failed, `epoll_ctl` repeats it.
-    polls.into_iter().for_each(|poll| drop(poll.wait(Mode::Killable)));
-    Ok(imported)
 }
 
 fn local(import: &FileImport) -> Result<FileRef> {

@@ -193,7 +193,7 @@ impl Operations for ProxyFile {
         // Messages about one file arrive in order, so any reply confirms at least the release. The
         // close of a socket or terminal can linger, and the calls that depend on it wait for it.
         let lingers = matches!(client.info.kind, Kind::Socket | Kind::Terminal);
-        let op = if lingers || client.has_old_holder { Op::FSTAT } else { Op::AWAIT_CLOSE };
+        let op = if lingers { Op::FSTAT } else { Op::AWAIT_CLOSE };
         let _ = files()
             .and_then(|it| it.calls.call(client.request(op, 0, 0), &[], WaitPolicy::Killable));
     }
@@ -214,14 +214,7 @@ impl Operations for ProxyFile {
         job::current_job().is_some_and(|(_, home)| home == self.0.session.slot)
     }
 
-    fn has_old_holder(&self) -> bool {
-        self.0.has_old_holder
-    }
-
     fn control(&self, control: u32, arg: u64, out: &mut [u8]) -> Result<u64> {
-        if self.0.has_old_holder {
-            return Err(Errno::EOPNOTSUPP);
-        }
         let request = self.0.request(Op::CONTROL, control.into(), arg);
         let (value, data) = match Control(control) {
             Control::RESIZE_PIPE => self.call_restarting(request)?,
@@ -233,7 +226,7 @@ impl Operations for ProxyFile {
 
     fn reopen(&self, flags: u32) -> Result<FileRef> {
         let (Self(client), id) = (self, random_id());
-        if client.has_old_holder || !client.is_pipe() && !client.is_seekable() {
+        if !client.is_pipe() && !client.is_seekable() {
             return Err(Errno::EOPNOTSUPP);
         }
         let request = client.request(Op::REOPEN, flags.into(), id.0);
@@ -250,10 +243,7 @@ impl Operations for ProxyFile {
 
     fn shares_flags(&self, proxy: &FileRef) -> bool {
         let Self(client) = self;
-        client.is_shared.load(Ordering::Relaxed)
-            && !client.has_old_holder
-            && !client.is_lost()
-            && !proxy.is_proxy_alias()
+        client.is_shared.load(Ordering::Relaxed) && !client.is_lost() && !proxy.is_proxy_alias()
     }
 
     fn change_flags(&self, proxy: &FileRef, mask: u32, flags: u32) -> Result<u32> {

@@ -36,8 +36,7 @@ impl Op {
     /// For file 0: the parent of a process. `arg0` = its job in the upper half, its PID in the
     /// lower. Result: a PID.
     pub const PARENT: Self = Self(10);
-    /// For file 0: `kill`. `arg0` as for [`Self::PARENT`], `arg1` = signal, data = a [`Sender`].
-    pub const KILL: Self = Self(11);
+    // Cluster version 8 used 11, which must not be reused.
     /// For file 0: the controlling terminal of a surrogate. `arg0` as for [`Self::PARENT`]. The
     /// data of the reply is a [`Terminal`].
     pub const TERMINAL: Self = Self(12);
@@ -47,7 +46,7 @@ impl Op {
     pub const DELEGATE_FOREGROUND: Self = Self(14);
     /// Likewise: sends `SIGTTIN` or `SIGTTOU` (`arg1`) to the rest of the surrogate's group.
     pub const STOP_GROUP: Self = Self(15);
-    /// For file 0, since version 9: by how many ns the tick counter is ahead of the monotonic clock
+    /// For file 0: by how many ns the tick counter is ahead of the monotonic clock
     /// of the job in the upper half of `arg0`. The data of the reply is a little-endian `i64`.
     pub const TICKS: Self = Self(48);
     /// Executes the [`Control`] `arg0` with the argument `arg1`.
@@ -58,10 +57,6 @@ impl Op {
     /// Replies once the file has been closed, if the last reference to it has been released.
     pub const AWAIT_CLOSE: Self = Self(18);
 }
-
-/// The cluster version that has added [`Op::CONTROL`], [`Op::REOPEN`], [`Op::AWAIT_CLOSE`] and
-/// [`Flags::AS_FILE`].
-pub const CONTROL_VERSION: u32 = 9;
 
 /// An operation that the kernel implements outside of a file's own operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,7 +96,7 @@ pub struct Terminal {
 
 impl Terminal {
     /// As `arg1` of [`Op::TERMINAL`]: reply only after the masters that were released earlier have
-    /// been closed. Cluster version 8 ignores it.
+    /// been closed.
     pub const AFTER_CLOSES: u32 = 1;
     /// Stands for the process group of the surrogate, which may have another ID on the body's node.
     pub const SURROGATES_GROUP: u32 = u32::MAX;

@@ -1,5 +1,5 @@
 //! Requests about many files at once, with which a frozen process gets its proxies. They name file
-//! 0, and exist since [`super::file::CONTROL_VERSION`].
+//! 0.
 
 use alloc::{collections::TryReserveError, vec::Vec};
 

@@ -1,4 +1,4 @@
-//! Requests about a process on another node, which need cluster version [`VERSION`].
+//! Requests about a process on another node.
 //!
 //! They are requests for file 0, and name the process as [`Op::PARENT`] does.
 
@@ -7,9 +7,6 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::file::{Op, Sender};
 use crate::id::GlobalPid;
-
-/// The first cluster version that has these requests.
-pub const VERSION: u32 = 9;
 
 impl Op {
     /// Sends the signal `arg1`, with the results of `kill`. The data is a [`SignalRequest`].

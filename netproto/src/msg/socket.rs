@@ -74,20 +74,6 @@ impl Action {
     pub const FLUSH: Self = Self(13);
     /// Arguments: the mode, owner and group of its inode. -1 leaves one unchanged.
     pub const SET_ATTRIBUTES: Self = Self(14);
-
-    /// The cluster version that a node needs for this request, unless any will do. An older node
-    /// would reject it, or ignore an argument and do something else.
-    #[must_use]
-    pub fn version_needed(self, [first, second, third]: [i32; 3]) -> Option<u32> {
-        const MSG_PEEK: i32 = 2;
-        let is_new = match self {
-            Self::FLUSH | Self::SET_ATTRIBUTES => true,
-            Self::BIND | Self::CONNECT | Self::SEND => third != 0,
-            Self::RECEIVE => first & MSG_PEEK != 0 && second != 0 || third > 1,
-            _ => false,
-        };
-        is_new.then_some(9)
-    }
 }
 
 /// The fixed part of a request or reply. A reply uses only `flags`.
@@ -121,7 +107,7 @@ pub struct Fields {
     /// The arguments of the action.
     pub args: [I32; 3],
     /// In a reply, the `MSG_*` flags of a received message. In a request, the caller's PID in the
-    /// job or 0, which cluster version 8 ignores.
+    /// job or 0.
     pub flags: U32,
     /// The most data that the reply may have.
     pub data_room: U16,
@@ -251,23 +237,6 @@ mod tests {
     fn is_accepted(message: &Message<'_>) -> bool {
         let bytes = message.encode().expect("memory");
         Message::decode(&bytes).inspect(|decoded| assert_eq!(decoded, message)).is_ok()
-    }
-
-    #[test]
-    fn version_8_gets_only_the_requests_that_it_understands() {
-        for (action, args, needed) in [
-            (Action::FLUSH, [0; 3], Some(9)),
-            (Action::SET_ATTRIBUTES, [0o600, -1, -1], Some(9)),
-            (Action::BIND, [0, 0, 1], Some(9)),
-            (Action::RECEIVE, [2, 100, 1], Some(9)),
-            (Action::RECEIVE, [0, 0, 3], Some(9)),
-            (Action::RECEIVE, [2, 0, 1], None),
-            (Action::RECEIVE, [0, 100, 1], None),
-            (Action::SEND, [0, 1, 0], None),
-            (Action::CREATE, [2, 1, 6], None),
-        ] {
-            assert_eq!(action.version_needed(args), needed, "{action:?} with {args:?}");
-        }
     }
 
     #[test]

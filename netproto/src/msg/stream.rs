@@ -1,4 +1,4 @@
-//! The messages that save a proxy socket its round trips. They exist since cluster version 9.
+//! The messages that save a proxy socket its round trips.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{transmute, FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

@@ -61,9 +61,6 @@ reasons! {
         SharedWriters: Move
             "is a writable shared mapping of a file that a process outside the tree can write to."
             "Move a common ancestor of these processes, or wait until the others have closed it.";
-        SharedOlderNode: Move
-            "shares memory with a process outside the tree, and the target runs an older release."
-            "Upgrade Holon on the target, or move a common ancestor of these processes.";
         SharedOutside: Move "is shared memory that a process outside the tree also uses."
             "Move a common ancestor of all processes that share it.";
         SharedOpen: Move "is shared memory that is also open as a descriptor, and was created away \
@@ -79,8 +76,6 @@ reasons! {
             "Move the process when the descriptor is closed.";
         AddressBalanced: Move "is a socket of the job's address, whose clients could notice a move."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
-        SocketBalanced: Move "is a socket."
-            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R09 Epoll "epoll"
     "An epoll instance is shared with a process that would stay behind, or has an entry that \
@@ -90,14 +85,9 @@ reasons! {
         EpollStale: Move "is an epoll instance that watches a file by a descriptor that has been \
             closed or reused, and that only a process outside the tree has open."
             "Have the program remove a descriptor with EPOLL_CTL_DEL before it closes it.";
-        EpollDisabled: Move "is an epoll instance with a one-shot entry that has fired, for a \
-            socket, pipe, terminal, pidfd or inotify instance."
-            "Upgrade Holon on all nodes, or move the process when it has rearmed that entry.";
         EpollSignals: Move "is an epoll instance that watches a signalfd, and that several \
             processes have open."
             "Move the process when the others have closed the instance.";
-        EpollBalanced: Move "is an epoll instance."
-            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R10 Notify "file-watch"
     "The process watches files with fanotify or dnotify, or has created an inotify instance away \
@@ -106,8 +96,6 @@ reasons! {
             "Close it before the exec, or mark it close-on-exec.";
         InotifyAway: Move "is an inotify instance that was created away from the job's home."
             "Move the process when the descriptor is closed.";
-        InotifyBalanced: Move "is an inotify instance."
-            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
         Fanotify: Both "is a fanotify group." "Move the process when the descriptor is closed.";
         Dnotify: Both "is a directory set up to send signals (dnotify)."
             "Move the process when the descriptor is closed.";
@@ -144,8 +132,6 @@ reasons! {
         IoUringState: Move "is an io_uring instance with a polling thread, a single issuer, \
             registered resources or settings, or the tree has more than 16 MiB of queues."
             "Configure the program not to use io_uring.";
-        IoUringBalanced: Move "is an io_uring instance."
-            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R16 Traced "traced" "The process is being traced, or traces another process." {
         Traced: Both "is being traced with ptrace." "Detach the debugger or tracer.";
@@ -233,8 +219,6 @@ reasons! {
         PidFd: Both "is a pidfd that refers to a thread or to a process outside the tree, or that \
             such a process also has open."
             "Move a common ancestor of these processes, or wait until the descriptor is closed.";
-        PidFdBalanced: Move "is a pidfd."
-            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R31 FileLock "file-lock" "The process holds a lease, or a file lock that cannot move." {
         FileLock: Exec "holds a file lock or lease."
@@ -247,8 +231,6 @@ reasons! {
             "Move a common ancestor of the processes that share it.";
         MappedFileLock: Move "is a mapping that keeps a locked file open."
             "Move the process after the lock has been released.";
-        LockBalanced: Move "holds a file lock."
-            "Upgrade Holon on all nodes so that the balancer moves it, or use clusterctl migrate.";
     }
     R32 Async "async-io"
     "The process has io_uring workers, or gets I/O signals that cannot be forwarded." {

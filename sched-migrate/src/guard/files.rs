@@ -71,8 +71,6 @@ pub enum FileType {
 pub struct Descriptor {
     /// The type of its file.
     pub kind: FileType,
-    /// It is a proxy for a file on a node of cluster version 8.
-    pub has_old_holder: bool,
     /// It is a proxy whose status flags are those of the holder's file.
     pub shares_flags: bool,
     /// A proxy for such a file forwards the ioctl in question.
@@ -122,15 +120,9 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
             FileClass::Remote => Home(Cause::FileOperation),
             _ => Local,
         },
-        Call::statfs if caller.home_forwards() => forward(Request::Statfs),
-        Call::fstatfs if caller.home_forwards() => forward(Request::Fstatfs),
-        Call::statfs if is_selinux(args[0], caller) => Local,
-        Call::statfs | Call::fstatfs => unsupported(caller),
-        Call::fchmod | Call::fchown
-            if type_of(first, caller) == Some(FileType::Socket) && caller.home_forwards() =>
-        {
-            Local
-        }
+        Call::statfs => forward(Request::Statfs),
+        Call::fstatfs => forward(Request::Fstatfs),
+        Call::fchmod | Call::fchown if type_of(first, caller) == Some(FileType::Socket) => Local,
         // The rest concern attributes. Those with a path use the descriptor if the path is empty.
         _ if is_regular(first) => Local,
         _ => unless_remote(&[first], caller),
@@ -164,9 +156,6 @@ fn unless_remote(fds: &[u32], caller: &dyn Caller) -> Verdict {
 fn status_flags(fd: u32, request: Request, caller: &dyn Caller) -> Verdict {
     match caller.descriptor(fd, None) {
         Some(it) if it.shares_flags => forward(request),
-        Some(it) if it.has_old_holder && request != Request::GetFlags => {
-            PreferHome(Cause::FileOperation).if_balanced(caller)
-        }
         _ => Local,
     }
 }
@@ -174,9 +163,8 @@ fn status_flags(fd: u32, request: Request, caller: &dyn Caller) -> Verdict {
 /// A lock is taken away from home only if the process can return with it.
 fn lock(fd: u32, caller: &dyn Caller) -> Verdict {
     match (caller.file(fd), type_of(fd, caller)) {
-        (_, None) | (FileClass::Holonfs, Some(FileType::Regular)) => Local,
-        (FileClass::RemoteRegular | FileClass::Holonfs, _) if caller.home_forwards() => Local,
-        (FileClass::Holonfs | FileClass::Local, _) => PreferHome(Cause::Pins).if_balanced(caller),
+        (_, None) | (FileClass::RemoteRegular | FileClass::Holonfs, _) => Local,
+        (FileClass::Local, _) => PreferHome(Cause::Pins).if_balanced(caller),
         _ => unsupported(caller),
     }
 }
@@ -217,7 +205,6 @@ fn ioctl(fd: u32, request: u32, caller: &dyn Caller) -> Verdict {
         _ if class == FileClass::Remote && sockets::bypasses_proxy(request) => Home(Cause::Network),
         (_, FIONBIO) => status_flags(fd, Request::SetNonblocking, caller),
         (FileType::Regular, FIONREAD) => forward(Request::Unread),
-        (FileType::Terminal, FIONREAD) if file.has_old_holder => unsupported(caller),
         (_, TCGETS | TCGETS2 | TIOCGPGRP | TIOCGWINSZ | FIONCLEX | FIOCLEX) => Local,
         // Those of terminals fail with `ENOTTY` on other files, except perhaps on devices.
         _ if file.forwards_ioctl && file.kind != FileType::Device || !caller.is_balanced() => Local,
@@ -277,14 +264,7 @@ fn fcntl(fd: u32, command: u32, arg: u64, caller: &dyn Caller) -> Verdict {
 
 fn pipe_size(fd: u32, request: Request, caller: &dyn Caller) -> Verdict {
     match caller.descriptor(fd, None).filter(|it| it.kind == FileType::Pipe) {
-        Some(it) if it.has_old_holder => unsupported(caller),
         Some(_) if is_remote(caller.file(fd)) => forward(request),
         _ => Local,
     }
-}
-
-/// libselinux looks for its file system whenever `ls`, `cp` or `sed` starts, and what it finds is a
-/// property of the kernel.
-fn is_selinux(path: u64, caller: &dyn Caller) -> bool {
-    matches!(caller.string(path, &mut [0; 32]), Some(b"/sys/fs/selinux" | b"/selinux"))
 }

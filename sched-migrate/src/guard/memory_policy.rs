@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn an_older_home_takes_back_only_the_default_policy() {
-        let older = Fake { home_forwards: false, ..MOVED };
+        let older = Fake { has_older_home: true, ..MOVED };
         assert_eq!(check(&syscall("set_mempolicy", &[]), &older), Local);
         assert_eq!(check(&syscall("set_mempolicy", &[PREFERRED]), &older), PreferHome(Cause::Pins));
     }

@@ -59,8 +59,7 @@ fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
         // Execute-only memory takes a protection key.
         Call::mprotect => args[2] != PROT_EXEC,
         Call::pkey_mprotect => args[2] != PROT_EXEC && matches!(fourth, 0 | u32::MAX),
-        // An older home would forget which keys are allocated, and refuses some epoll entries.
-        Call::pkey_alloc | Call::epoll_create | Call::epoll_create1 => caller.home_forwards(),
+        Call::pkey_alloc | Call::epoll_create | Call::epoll_create1 => true,
         // `ARCH_SET_CPUID`, `ARCH_ENABLE_TAGGED_ADDR` and `ARCH_SHSTK_ENABLE`.
         Call::arch_prctl => !matches!(first, 0x1012 | 0x4002 | 0x5001),
         // `CLOCK_REALTIME_ALARM` and `CLOCK_BOOTTIME_ALARM`.
@@ -126,7 +125,6 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
     const VM: u64 = 0x100;
     const FS: u64 = 0x200;
     const FILES: u64 = 0x400;
-    const PIDFD: u64 = 0x1000;
     const VFORK: u64 = 0x4000;
     const PARENT: u64 = 0x8000;
     const THREAD: u64 = 0x1_0000;
@@ -138,13 +136,11 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
         VFORK => !caller.is_sandboxed(),
         _ => flags & (FS | FILES) == FS | FILES,
     };
-    // An older home cannot restore a pidfd once its process has been reaped.
-    let may_block = flags & PIDFD != 0 && !caller.home_forwards();
     if flags & !KNOWN != 0 {
         Home(Cause::Node)
     } else if flags & PARENT != 0 && !caller.has_parent_here() {
         relatives::check(Call::clone, &[flags, 0, 0, 0, 0, 0], caller)
-    } else if !is_ordinary || may_block || caller.is_near_task_limit() {
+    } else if !is_ordinary || caller.is_near_task_limit() {
         pins(caller)
     } else {
         Local

@@ -120,10 +120,6 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         | Call::tgkill
         | Call::rt_tgsigqueueinfo => Local,
         Call::pidfd_open if !is_id(first) || first == caller.pid() => Local,
-        // An older home cannot restore a pidfd once its process has been reaped.
-        Call::pidfd_open if caller.runs_here(first) && !caller.home_forwards() => {
-            pins.if_balanced(caller)
-        }
         Call::pidfd_open if caller.runs_here(first) => forward(Request::Open(first)),
         Call::getpriority | Call::setpriority if first == PRIO_PROCESS => of_self(second),
         Call::ioprio_get | Call::ioprio_set if first == IOPRIO_WHO_PROCESS => of_self(second),

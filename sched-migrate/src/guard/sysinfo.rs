@@ -30,7 +30,7 @@ pub fn parse(meminfo: &[u8], loadavg: &[u8]) -> Option<Sysinfo> {
 mod tests {
     use super::super::{
         check,
-        tests::{syscall, Fake, MOVED, UNBALANCED},
+        tests::{syscall, MOVED, UNBALANCED},
         Forward, Verdict,
     };
     use super::*;
@@ -56,6 +56,5 @@ mod tests {
         let call = syscall("sysinfo", &[]);
         assert_eq!(check(&call, &MOVED), Verdict::Forward(Forward::Sysinfo));
         assert_eq!(check(&call, &UNBALANCED), Verdict::Local);
-        assert_eq!(check(&call, &Fake { home_forwards: false, ..MOVED }), Verdict::Local);
     }
 }

@@ -6,8 +6,7 @@ use super::{
 /// Process 20, which has moved here alone. Its child 21 runs here too.
 pub(super) struct Fake<'a> {
     pub(super) is_balanced: bool,
-    pub(super) home_forwards: bool,
-    pub(super) path: &'static str,
+    pub(super) has_older_home: bool,
     /// Starts at address 0.
     pub(super) memory: &'a [u8],
     pub(super) queue: &'a [RingRequest],
@@ -19,8 +18,7 @@ pub(super) struct Fake<'a> {
 
 pub(super) const MOVED: Fake<'_> = Fake {
     is_balanced: true,
-    home_forwards: true,
-    path: "/home",
+    has_older_home: false,
     memory: &[],
     queue: &[],
     fs_type: None,
@@ -42,13 +40,9 @@ impl Caller for Fake<'_> {
         self.is_balanced
     }
 
-    fn home_forwards(&self) -> bool {
-        self.home_forwards
-    }
-
     /// Its machine has two NUMA nodes.
     fn can_return_with_policy(&self, _mode: u32, nodes: u64) -> bool {
-        self.home_forwards && matches!(nodes & 0b11, 0 | 0b11)
+        !self.has_older_home && matches!(nodes & 0b11, 0 | 0b11)
     }
 
     fn pid(&self) -> u32 {
@@ -66,7 +60,7 @@ impl Caller for Fake<'_> {
     }
 
     fn descriptor(&self, fd: u32, ioctl: Option<u32>) -> Option<files::Descriptor> {
-        files::tests::descriptor(self, fd, ioctl)
+        files::tests::descriptor(fd, ioctl)
     }
 
     fn file_flags(&self, fd: u32) -> u32 {
@@ -137,12 +131,6 @@ impl Caller for Fake<'_> {
         let rest = usize::try_from(address).ok().and_then(|at| self.memory.get(at..));
         rest.and_then(|it| it.get(..buffer.len())).map(|it| buffer.copy_from_slice(it)).is_some()
     }
-
-    fn string<'a>(&self, _address: u64, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
-        let room = buffer.get_mut(..self.path.len())?;
-        room.copy_from_slice(self.path.as_bytes());
-        Some(room)
-    }
 }
 
 pub(super) fn syscall(name: &str, given: &[u64]) -> Syscall {
@@ -193,18 +181,13 @@ fn the_calls_of_ordinary_programs_stay() {
 }
 
 #[test]
-fn a_pidfd_of_a_local_process_needs_no_return_to_a_current_home() {
+fn a_pidfd_of_a_local_process_needs_no_return() {
     assert!(matches!(in_any_job("pidfd_open", &[21], &[]), Verdict::Forward(_)));
-    let older = Fake { home_forwards: false, ..MOVED };
-    assert_eq!(check(&syscall("pidfd_open", &[21]), &older), PreferHome(Cause::Pins));
 }
 
 #[test]
-fn only_a_current_home_tells_its_ticks() {
+fn the_home_tells_its_ticks() {
     assert_eq!(in_any_job("times", &[], &[]), Verdict::Forward(Forward::Ticks));
-    let times = syscall("times", &[]);
-    assert_eq!(check(&times, &Fake { home_forwards: false, ..MOVED }), Home(Cause::Node));
-    assert_eq!(check(&times, &Fake { home_forwards: false, ..UNBALANCED }), Local);
 }
 
 #[test]

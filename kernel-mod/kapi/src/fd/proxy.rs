@@ -50,8 +50,6 @@ pub trait Operations: Send + Sync {
     fn kind(&self) -> Kind;
     /// Whether the holder is the home of the caller's job.
     fn is_on_home(&self) -> bool;
-    /// Whether the holder is too old for [`Self::control`] and [`Self::reopen`].
-    fn has_old_holder(&self) -> bool;
     /// Executes [`FileRef::control`] on the holder.
     fn control(&self, control: u32, arg: u64, out: &mut [u8]) -> Result<u64>;
     /// Opens the remote file again, and returns a proxy for the new open file.

@@ -4,7 +4,7 @@
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use kapi::{clock, mm::uncached::UncachedOps, Errno, Result};
-use netproto::msg::fs::{memory, Op};
+use netproto::msg::fs::Op;
 use vm_remote::uncached::Budget;
 
 use super::{calls::RequestArgs, file::File, inode::Entry, mapping};
@@ -59,10 +59,6 @@ impl UncachedOps for File {
         let Entry { mount, handle, .. } = &*self.entry;
         if self.uncached.is_enabled() {
             return Ok(());
-        }
-        let home = net::peer(mount.home).ok_or(Errno::EIO)?.1;
-        if home.module_version < memory::VERSION {
-            return Err(Errno::ENODEV);
         }
         self.request_value(Op::UNCACHE, Default::default())?;
         // It has to be counted before another thread can map it.

@@ -13,10 +13,7 @@ use sched_migrate::eligible::{Fact, Object};
 use super::freeze::Freezer;
 use crate::{
     job, net,
-    proc::{
-        runtime::rpc::is_cluster_mixed,
-        types::{outcome::Obstacles, tree::ProcessTree},
-    },
+    proc::types::{outcome::Obstacles, tree::ProcessTree},
 };
 
 /// How long a job gets to accept the connections that are waiting, times the time scale.
@@ -35,7 +32,7 @@ pub(crate) fn drain(freezer: &Freezer, job: JobId, root: &Task) {
     let until_ns = clock::now_ns() + current::nanos(DRAIN_TIME * net::timescale());
     let is_empty = |it: address::Backlog| it.handshakes | it.unaccepted | it.datagrams == 0;
     // A handshake with a SYN cookie cannot be seen, but takes about as long as the others.
-    let needs_empty = is_cluster_mixed() || address.gate.has_sent_cookies();
+    let needs_empty = address.gate.has_sent_cookies();
     let is_ready = || match needs_empty {
         true => is_empty(address.gate.backlog()),
         false => address.gate.backlog_can_move(),
@@ -63,15 +60,9 @@ pub(crate) fn close(freezer: &Freezer, tree: &ProcessTree) -> Result<(), Obstacl
 pub(crate) fn check_backlog(tree: &ProcessTree) -> Result<(), Obstacles> {
     let address = tree.address.as_ref().filter(|_| tree.takes_address);
     let Some((address, root)) = address.zip(tree.scope()) else { return Ok(()) };
-    let is_empty = |it: address::Backlog| it.unaccepted | it.datagrams == 0;
-    // The previous release ignores the queues of listeners and UDP sockets.
-    let can_move = match tree.has_older_target {
-        true => is_empty(address.gate.backlog()),
-        // A client with a cookie may count as connected, and be waiting for room in the queue.
-        false if address.gate.has_sent_cookies() && address.gate.backlog().unaccepted != 0 => false,
-        false => address.gate.backlog_can_move(),
-    };
-    if can_move && !address.gate.has_strays(root) {
+    // A client with a cookie may count as connected, and be waiting for room in the queue.
+    let may_be_waiting = address.gate.has_sent_cookies() && address.gate.backlog().unaccepted != 0;
+    if !may_be_waiting && address.gate.backlog_can_move() && !address.gate.has_strays(root) {
         return Ok(());
     }
     let mut obstacles = Obstacles::default();

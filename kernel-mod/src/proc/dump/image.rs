@@ -18,11 +18,8 @@ use kapi::{
     task::{current, Facts, Fd},
     Errno, Result,
 };
-use netproto::{
-    msg::{fs::memory, migrate::ImageKind},
-    AttemptId, Epoch, Pid, Slot, SpaceId,
-};
-use sched_migrate::{eligible::Fact, Failure};
+use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, Pid, Slot, SpaceId};
+use sched_migrate::Failure;
 
 use super::{
     freeze::Command,
@@ -45,7 +42,7 @@ use crate::{
         },
         surrogate::record::{self, Role, RECORDS},
         types::{
-            outcome::{dump_failure, Obstacles},
+            outcome::dump_failure,
             tree::{Member, ProcessTree},
         },
     },
@@ -135,7 +132,6 @@ pub(crate) fn manifests(
     let out = match outgoing.kind {
         ImageKind::Live => {
             let tree = inspect(outgoing)?;
-            check_target(outgoing, plan.target, &tree)?;
             prepare_live(outgoing, plan, &tree)
         }
         ImageKind::Exec => prepare_exec(outgoing, plan),
@@ -149,20 +145,6 @@ pub(crate) fn manifests(
     // From here on, its references are released however the attempt ends.
     *outgoing.dump.lock() = Some(out);
     Ok(bytes)
-}
-
-/// Refuses a tree whose image the target is too old for.
-#[inline(never)]
-fn check_target(
-    outgoing: &Outgoing,
-    target: Slot,
-    tree: &ProcessTree,
-) -> core::result::Result<(), Failure> {
-    let is_older = || net::peer(target).is_some_and(|it| it.1.module_version < memory::VERSION);
-    if tree.sharing.uncached.is_empty() || !is_older() {
-        return Ok(());
-    }
-    Err(outgoing.record_obstacles(&Obstacles::of(Fact::SharedOlderNode, 0)))
 }
 
 /// Refuses manifests with more runs of pages than the target's release can read.

@@ -43,11 +43,6 @@ impl Caller for Guest<'_> {
         syscall_guard::is_guarded()
     }
 
-    fn home_forwards(&self) -> bool {
-        const VERSION: u32 = 9;
-        home_has_version(VERSION)
-    }
-
     fn can_return_with_policy(&self, mode: u32, nodes: u64) -> bool {
         Policy::portable(mode, nodes, memory_policy::allowed_nodes()).is_some()
             && home_has_version(MemoryPolicies::CLUSTER_VERSION)
@@ -144,9 +139,5 @@ impl Caller for Guest<'_> {
 
     fn read(&self, address: u64, buffer: &mut [u8]) -> bool {
         uaccess::UserSlice::new(address, buffer.len()).read_into(buffer).is_ok()
-    }
-
-    fn string<'b>(&self, address: u64, buffer: &'b mut [u8]) -> Option<&'b [u8]> {
-        self.0.string(address, buffer)
     }
 }

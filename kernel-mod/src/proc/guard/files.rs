@@ -34,7 +34,6 @@ pub(super) fn descriptor(fd: u32, ioctl: Option<u32>) -> Option<Descriptor> {
     };
     Some(Descriptor {
         kind,
-        has_old_holder: remote.is_some_and(|it| it.has_old_holder()),
         shares_flags: remote.is_some_and(|it| it.shares_flags(&file)),
         forwards_ioctl: ioctl.is_some_and(|cmd| match kind {
             FileType::Socket => control::socket_forwards_ioctl(cmd),

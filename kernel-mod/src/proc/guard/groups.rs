@@ -55,7 +55,6 @@ pub(super) fn ids_of_root(root: &Record) -> Result<Ids> {
     };
     let substitutes = Ids { group: group.into(), session: ckpt::tree::INIT.0.into() };
     let ids = match known.map_or_else(|| rpc::query_ids(origin, root.process), Ok) {
-        Err(_) if rpc::is_older(origin) => return Ok(substitutes),
         // The surrogate is gone, and the root is about to be killed.
         Err(Errno::ESRCH | Errno::EIO) => substitutes,
         other => other?,

@@ -16,9 +16,6 @@ use sched_migrate::guard::{
 use super::{calling_program, hold_path, relatives::serve_parent, root_of};
 use crate::{job, net, proc::runtime::rpc};
 
-/// The first cluster version in which a home serves its `/proc`.
-const SERVES_PROC: u32 = 9;
-
 /// The policy of the system view, and the task that it is applied to.
 pub(crate) struct KernelFiles;
 
@@ -34,8 +31,7 @@ impl Reader for KernelFiles {
     fn can_read_home_proc(&self) -> bool {
         let home = job::lock().ok().and_then(|tables| Some(tables.jobs.current()?.0.home));
         // The home knows nothing of a sandbox, which may forbid inspecting other processes.
-        sysview::caller().is_plain
-            && home.and_then(net::peer).is_some_and(|(_, it, _)| it.module_version >= SERVES_PROC)
+        sysview::caller().is_plain && home.and_then(net::peer).is_some()
     }
 }
 

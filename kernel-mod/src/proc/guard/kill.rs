@@ -72,12 +72,6 @@ impl Signal {
         Self { to: GlobalPid::new(self.to.job.0, id), request, ..*self }
     }
 
-    /// Serves a `kill` from a node of cluster version 8.
-    pub(crate) fn serve_older(to: GlobalPid, number: u32, sender: Sender) -> Result {
-        let info = signals::info_bytes(SI_USER, 0, sender.uid.get(), 0);
-        Self::to_process(to, number, sender, info).raise().map_err(missing_if_moving)
-    }
-
     /// The signal of the caller's system call. `info` is the address of its `siginfo_t`.
     #[inline(never)]
     pub(super) fn of_call(

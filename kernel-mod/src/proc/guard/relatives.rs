@@ -133,7 +133,7 @@ impl Call<'_> {
     /// The setting belongs to a thread, and the surrogate stands only for the main one.
     fn set_death_signal(&self, signal: u32) -> Action {
         let Some(body) = self.body() else { return Action::Run };
-        if !self.current.ids().is_main_thread || rpc::is_older(body.peer().0) {
+        if !self.current.ids().is_main_thread {
             return self.at_home();
         }
         self.defer(move |_| {
@@ -143,8 +143,7 @@ impl Call<'_> {
     }
 
     fn signal(&self, target: Target, number: u32, info: Option<u64>) -> Action {
-        let (caller, is_kill) =
-            (self.process, matches!((target, info), (Target::Process(_), None)));
+        let caller = self.process;
         // A surrogate on this node forwards the signal itself.
         let is_local = match target {
             Target::Process(id) | Target::Thread { id, .. } => search::find(self.other(id)).is_ok(),
@@ -155,7 +154,7 @@ impl Call<'_> {
             return Action::Run;
         }
         // Another node could not apply a security module's rules.
-        if !self.current.rights().is_plain || !is_kill && rpc::is_cluster_mixed() {
+        if !self.current.rights().is_plain {
             return match (self.at_home(), target) {
                 (Action::Run, Target::Group(group @ 1..)) => {
                     self.with_group(group, |here| self.run_with(0, here.wrapping_neg()))
@@ -170,10 +169,8 @@ impl Call<'_> {
 
     fn id(&self, of: Membership, pid: u32) -> Action {
         let process = self.other(pid);
-        let is_known = || search::find(process).is_ok() && groups::root_without_ids().is_none();
         match pid as i32 {
             ..=1 => Action::Run,
-            _ if !is_known() && rpc::is_cluster_mixed() => self.at_home(),
             _ => self.defer(move |_| {
                 let ids = groups::ids_anywhere(process)?;
                 Ok(if of == Membership::Group { ids.group.get() } else { ids.session.get() })
@@ -190,9 +187,8 @@ impl Call<'_> {
         // Descendants get the signals of the old group only while the surrogate is in it.
         let is_alone =
             body.task.relatives(THREADS_MAX).is_ok_and(|all| all.iter().all(|it| it.is.pid == pid));
-        let can_follow = is_alone && !rpc::is_older(body.peer().0);
         let follow = || park::request(&Task::current_thread()?, shared(Leader { body, of })?);
-        if can_follow && follow().is_ok() {
+        if is_alone && follow().is_ok() {
             return Action::Run;
         }
         self.if_balanced(Verdict::PreferHome(Cause::JobControl))
@@ -201,7 +197,6 @@ impl Call<'_> {
     /// Calls `then` with the ID that a process group has on this node.
     fn with_group(&self, group: u32, then: impl FnOnce(u32) -> Action) -> Action {
         match groups::root_without_ids() {
-            Some(root) if rpc::is_older(root.peer().0) => self.at_home(),
             Some(root) => {
                 self.defer(move |_| groups::ids_of_root(&root).and(Err(Errno::ERESTARTNOINTR)))
             }

@@ -88,10 +88,8 @@ pub(crate) fn check_move(
     // The home serves the segments that are attached, and every other use of a System V object
     // takes a process there.
     let (tree, seen) = (context.tree, &snapshot.outline.facts);
-    let serves_segments = tree.is_at_home && !tree.is_relocation;
-    let keeps_all = serves_segments && !tree.lacks_forwarding;
-    let is_copied = tree.copies_state;
-    check_job(seen, SystemV { serves_segments, keeps_all, is_copied }, &mut findings);
+    let keeps_all = tree.is_at_home && !tree.is_relocation;
+    check_job(seen, keeps_all || tree.copies_state, &mut findings);
     // The exit of the old task would apply the adjustments, and so release a lock that is held.
     let keeps_task = context.member.parent.0 == 0
         && tree.leaves_surrogate_at_home()
@@ -117,7 +115,7 @@ pub(crate) fn reasons_at_exec(
     check_outline(outline, false, &mut findings);
     check_directory(outline, &mut findings);
     if !is_set_id {
-        check_job(&outline.facts, SystemV::default(), &mut findings);
+        check_job(&outline.facts, false, &mut findings);
     }
     obstacles.reasons
 }
@@ -210,21 +208,13 @@ fn check_cpu(seen: &Facts, findings: &mut Findings<'_>) {
     findings.note(Object::Process, &facts);
 }
 
-/// Which of the job's System V objects may stay behind on this node.
-#[derive(Clone, Copy, Default)]
-struct SystemV {
-    serves_segments: bool,
-    keeps_all: bool,
-    /// The target gets copies of them instead.
-    is_copied: bool,
-}
-
-/// Any process of the job may use this state later, so it blocks all of them.
-fn check_job(seen: &Facts, node: SystemV, findings: &mut Findings<'_>) {
+/// Any process of the job may use this state later, so it blocks all of them. With `keeps_sysv`,
+/// the System V objects stay behind on the home, or the target gets copies of them.
+fn check_job(seen: &Facts, keeps_sysv: bool, findings: &mut Findings<'_>) {
     let facts = [
-        (Fact::SysvSemaphores, seen.sysv_semaphores != 0 && !node.keeps_all && !node.is_copied),
-        (Fact::SysvQueues, seen.sysv_queues != 0 && !node.keeps_all && !node.is_copied),
-        (Fact::SysvMemory, seen.sysv_memory != 0 && !node.serves_segments && !node.is_copied),
+        (Fact::SysvSemaphores, seen.sysv_semaphores != 0 && !keeps_sysv),
+        (Fact::SysvQueues, seen.sysv_queues != 0 && !keeps_sysv),
+        (Fact::SysvMemory, seen.sysv_memory != 0 && !keeps_sysv),
         (Fact::PosixQueues, seen.posix_queues != 0),
         (Fact::Hostname, seen.hostname_changed != 0),
         (Fact::NamespaceSysctl, seen.sysctl_changed != 0),

@@ -22,7 +22,7 @@ use crate::{
     job,
     proc::{
         object::{fd, usage},
-        runtime::rpc::{is_cluster_mixed, is_older, lowest_version},
+        runtime::rpc::lowest_version,
         surrogate::record::RECORDS,
         types::{
             cause::Cause,
@@ -68,12 +68,9 @@ pub(crate) fn snapshot(
         requester,
         former_group,
         is_automatic,
-        lacks_forwarding: is_automatic
-            && target.is_some_and(|it| it != home && (is_older(it) || is_older(home))),
-        returns_home: target == Some(home) && !is_older(home),
+        returns_home: target == Some(home),
         is_relocation,
         is_at_home,
-        has_older_target: !copies_state && target.map_or_else(is_cluster_mixed, is_older),
         reader_version: lowest_version(target),
         has_surrogate: former_group.is_some(),
         ..ProcessTree::default()
@@ -197,7 +194,7 @@ fn add(
         return Ok(());
     }
     let place = process_ids(root, first);
-    let is_whole_job = tree.is_relocation && !tree.has_older_target;
+    let is_whole_job = tree.is_relocation;
     let is_group_leaderless = !is_whole_job && is_group_leaderless(tree, &place, all);
     if process != root {
         let forker = place.parent;

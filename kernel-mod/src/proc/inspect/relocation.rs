@@ -54,10 +54,8 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
 
 /// Finds a blocker that concerns the whole job instead of one process.
 pub(crate) fn check_tree(tree: &ProcessTree) -> Option<Fact> {
-    // The old home's cleanup would kill whatever has stayed behind. The previous release restores
-    // only the root's tree.
-    let scope = if tree.has_older_target { &tree.all.first()?.task } else { tree.scope()? };
-    if scope.has_others_in_job() {
+    // The old home's cleanup would kill whatever has stayed behind.
+    if tree.scope()?.has_others_in_job() {
         return Some(Fact::HomeSplit);
     }
     (tree.is_frozen && terminal::has_empty_foreground(tree)).then_some(Fact::HomeForeground)

@@ -63,19 +63,11 @@ struct Holder<'a> {
     tree: &'a ProcessTree,
 }
 
-impl Holder<'_> {
-    fn may_go_to_older_node(self) -> bool {
-        self.tree.has_older_target
-    }
-}
-
 /// A kind of kernel object that no proxy can stand for.
 struct ObjectKind {
     matches: fn(&FileRef, &FileInfo) -> bool,
     /// The blocker if a process that stays behind has it open too.
     shared: Fact,
-    /// The blocker for an automatic move that [lacks forwarding](ProcessTree::lacks_forwarding).
-    automatic: Option<Fact>,
     describe: fn(Holder<'_>, &FileRef) -> Result<FileKind, Refusal>,
 }
 
@@ -145,16 +137,14 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
             obstacles.add(Fact::NodeLocalFile.about(Object::Descriptor(fd.fd)));
         }
         // An inotify instance stays where it is, and a process returns there to change it.
-        if fd.file.is_inotify() && (tree.lacks_forwarding || !tree.is_at_home) {
-            let fact = if tree.is_at_home { Fact::InotifyBalanced } else { Fact::InotifyAway };
-            obstacles.add(fact.about(Object::Descriptor(fd.fd)));
+        if fd.file.is_inotify() && !tree.is_at_home {
+            obstacles.add(Fact::InotifyAway.about(Object::Descriptor(fd.fd)));
         }
         let Some(kind) = kind_in(tree, &fd.file, &info) else { continue };
-        let fact = match kind.automatic.filter(|_| tree.lacks_forwarding) {
-            Some(fact) => fact,
-            None if tree.is_used_outside(&fd.file) => kind.shared,
-            None if fd.file.is_polled() && !tree.all.iter().any(has_epoll) => kind.shared,
-            None => match (kind.describe)(Holder { member, tree }, &fd.file) {
+        let fact = match () {
+            () if tree.is_used_outside(&fd.file) => kind.shared,
+            () if fd.file.is_polled() && !tree.all.iter().any(has_epoll) => kind.shared,
+            () => match (kind.describe)(Holder { member, tree }, &fd.file) {
                 Err(Refusal::Blocked(fact)) => fact,
                 // The dump reports any other failure.
                 Ok(_) | Err(Refusal::Failed(_)) => continue,

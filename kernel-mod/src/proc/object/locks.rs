@@ -50,7 +50,6 @@ fn blocker(tree: &ProcessTree, member: &Member, file: &FileRef, locks: Locks) ->
     let is_regular = file.info().kind == file_ref::KIND_REGULAR;
     Some(match () {
         () if locks.has(Locks::LEASE) => Fact::FileLease,
-        () if tree.lacks_forwarding => Fact::LockBalanced,
         () if locks.has(Locks::FIXED_OWNER) => Fact::LockedKind,
         // Locks on forwarded files and on directories can follow a process only to its home.
         () if is_proxy(file) && tree.returns_home => return None,

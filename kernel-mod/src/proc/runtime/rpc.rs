@@ -5,7 +5,7 @@ use kapi::{task::Task, Errno, Result};
 use netproto::{
     msg::{
         file::{Op, Terminal},
-        process::{self, Ids, Scope, SignalRequest, StatFields},
+        process::{Ids, SignalRequest, StatFields},
     },
     GlobalPid, Slot,
 };
@@ -15,19 +15,6 @@ use crate::{
     net,
     remote_fd::{call_node, WaitPolicy},
 };
-
-/// Whether a connected node runs the previous release.
-#[inline(never)]
-pub(crate) fn is_older(slot: Slot) -> bool {
-    Some(slot) != net::own_slot()
-        && net::is_up(slot)
-        && net::peer(slot).is_some_and(|(_, info, _)| info.module_version < process::VERSION)
-}
-
-/// Whether any does.
-pub(crate) fn is_cluster_mixed() -> bool {
-    Slot::all().any(is_older)
-}
 
 /// The cluster version of a node, or the lowest of all nodes if none is given. A node that is down
 /// counts as running this release.
@@ -62,9 +49,6 @@ pub(crate) fn query_parent(slot: Slot, process: GlobalPid) -> Result<u32> {
 
 /// The group and session of a process or surrogate on the node `slot`.
 pub(crate) fn query_ids(slot: Slot, process: GlobalPid) -> Result<Ids> {
-    if is_older(slot) {
-        return Err(Errno::ESRCH);
-    }
     let (_, data) = call_node(slot, Op::IDS, args(process, 0), &[], WaitPolicy::Timed)?;
     Ids::read_from_bytes(&data).map_err(|_| Errno::EPROTO)
 }
@@ -82,10 +66,5 @@ pub(crate) fn change_surrogate(slot: Slot, process: GlobalPid, op: Op, arg: u32)
 
 /// Sends a signal on the node `slot`, with the results of `kill`.
 pub(crate) fn signal(slot: Slot, to: GlobalPid, signal: u32, request: &SignalRequest) -> Result {
-    let (op, data) = match (is_older(slot), request.scope) {
-        (false, _) => (Op::SIGNAL, request.as_bytes()),
-        (true, Scope::PROCESS) => (Op::KILL, request.sender.as_bytes()),
-        (true, _) => return Err(Errno::ESRCH),
-    };
-    call_node(slot, op, args(to, signal), data, WaitPolicy::Timed).map(drop)
+    call_node(slot, Op::SIGNAL, args(to, signal), request.as_bytes(), WaitPolicy::Timed).map(drop)
 }

@@ -51,11 +51,8 @@ pub(crate) struct ProcessTree {
     pub(crate) were_writers_counted: bool,
     /// Nobody has asked for the move, so the processes must not notice it.
     pub(crate) is_automatic: bool,
-    /// The move is automatic, and its target or the home is too old to forward a balanced job's
-    /// calls on sockets, locks and the like. Each such call would bring the tree back.
-    pub(crate) lacks_forwarding: bool,
-    /// The target is the home, and recent enough to take back what no other node can: a removed
-    /// working directory, and locks on forwarded files and directories.
+    /// The target is the home, which can take back what no other node can: a removed working
+    /// directory, and locks on forwarded files and directories.
     pub(crate) returns_home: bool,
     /// The target becomes the job's home, so nothing may stay behind.
     pub(crate) is_relocation: bool,
@@ -72,8 +69,6 @@ pub(crate) struct ProcessTree {
     pub(crate) takes_stores: bool,
     /// This node is the job's home.
     pub(crate) is_at_home: bool,
-    /// The target runs the previous release, or is not known and may do so.
-    pub(crate) has_older_target: bool,
     /// The cluster version of the target. If that is not known, as for a checkpoint, any node may
     /// have to read the image, and this is the lowest version among them.
     pub(crate) reader_version: u32,

@@ -23,7 +23,7 @@ use netproto::{
 use super::rights::{open_passed, pass, with_job};
 use crate::{
     job,
-    net::{self, session::Session},
+    net::session::Session,
     remote_fd::{
         calls::{self, ReplyData, RequestArgs, WaitPolicy},
         client::Client,
@@ -93,9 +93,6 @@ fn perform(
     send: impl FnOnce(RequestArgs, &[u8], WaitPolicy) -> Result<ReplyData>,
 ) -> Result<Outcome> {
     let action = Action(call.action as u16);
-    if action.version_needed(call.args).is_some_and(|it| is_older(session, it)) {
-        return Err(Errno::EOPNOTSUPP);
-    }
     let job = acting_job(session, proxy_job, call);
     let exported = collected(call.files.iter().map(pass))?;
     let encoded = encode(call, job, &collected(exported.iter().map(|(passed, _)| Ok(*passed)))?)?;
@@ -113,11 +110,6 @@ fn perform(
         other => other,
     })?;
     decode(session, job, action, &bytes).map(|outcome| Outcome { value, ..outcome })
-}
-
-#[inline(never)]
-fn is_older(session: Session, version: u32) -> bool {
-    net::peer(session.slot).is_some_and(|(_, info, _)| info.module_version < version)
 }
 
 /// The job whose init acts for the caller. A proxy can reach a process of no job, or of one that

@@ -3,9 +3,6 @@
 //! [`Op::MEMORY`]: super::Op::MEMORY
 //! [`Op::FUTEX`]: super::Op::FUTEX
 
-/// The first cluster version that has these operations and uncached mappings.
-pub const VERSION: u32 = 9;
-
 /// What an [`Access`] does with its operand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Update {

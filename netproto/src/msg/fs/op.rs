@@ -117,7 +117,7 @@ impl Op {
     /// Value: the number of open files that can write to the file.
     pub const WRITERS: Self = Self(45);
     /// Declares that the open file's shared mappings are uncached, which ends [`Self::MAP`] access
-    /// for the mount. Fails with `ENODEV` unless the file is in memory. Since cluster version 9.
+    /// for the mount. Fails with `ENODEV` unless the file is in memory.
     pub const UNCACHE: Self = Self(60);
     /// Executes an [`Access`] on such a file. Value: the previous value.
     pub const MEMORY: Self = Self(61);

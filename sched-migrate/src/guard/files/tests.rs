@@ -10,14 +10,9 @@ use super::{
 };
 
 const TCSETS: u32 = 0x5402;
-const OLD_HOME: Fake<'_> = Fake { home_forwards: false, ..MOVED };
 
 /// The descriptors of a [`Fake`]. The home holds all its remote files.
-pub(in crate::guard) fn descriptor(
-    fake: &Fake<'_>,
-    fd: u32,
-    ioctl: Option<u32>,
-) -> Option<Descriptor> {
+pub(in crate::guard) fn descriptor(fd: u32, ioctl: Option<u32>) -> Option<Descriptor> {
     let (kind, is_remote) = match u64::from(fd) {
         TERMINAL => (FileType::Terminal, true),
         PIPE | SIGNALLING => (FileType::Pipe, true),
@@ -29,8 +24,7 @@ pub(in crate::guard) fn descriptor(
     };
     Some(Descriptor {
         kind,
-        has_old_holder: is_remote && !fake.home_forwards,
-        shares_flags: is_remote && fake.home_forwards,
+        shares_flags: is_remote,
         forwards_ioctl: matches!(ioctl, Some(TCSETS | FIONREAD)),
     })
 }
@@ -88,16 +82,6 @@ fn a_proxy_takes_only_locks_with_an_absolute_range() {
     assert_eq!(check(&call, &Fake { memory, ..UNBALANCED }), forward(Request::RelativeLock));
     assert_eq!(in_any_job("fcntl", &[LOG, 6, 0], &[1, 0, 0, 0]), Local);
     assert_eq!(in_any_job("fcntl", &[FILE, 6, 0], memory), Local);
-}
-
-#[test]
-fn an_old_home_gets_no_new_requests() {
-    let old = |name, args: &[u64]| check(&syscall(name, args), &OLD_HOME);
-    assert_eq!(old("fcntl", &[PIPE, 3]), Local);
-    assert_eq!(old("fcntl", &[PIPE, 4]), PreferHome(Cause::FileOperation));
-    assert_eq!(old("fcntl", &[PIPE, 1032]), Home(Cause::FileOperation));
-    assert_eq!(old("statfs", &[]), Home(Cause::FileOperation));
-    assert_eq!(check(&syscall("statfs", &[]), &Fake { path: "/selinux", ..OLD_HOME }), Local);
 }
 
 #[test]

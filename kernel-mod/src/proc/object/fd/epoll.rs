@@ -19,7 +19,7 @@ use kapi::{
 };
 use sched_migrate::{eligible::Fact, table::Table};
 
-use super::{eventfd, is_named, signalfd, timerfd, Holder, ObjectKind, Refusal};
+use super::{is_named, signalfd, Holder, ObjectKind, Refusal};
 
 /// The most entries of closed descriptors in an instance. Each takes a search of the whole tree.
 const CLOSED_MAX: usize = 256;
@@ -29,7 +29,6 @@ const ALWAYS_WATCHED: u32 = 0x18;
 pub(super) static KIND: ObjectKind = ObjectKind {
     matches: |file, info| is_named(file, info, b"[eventpoll]"),
     shared: Fact::Epoll,
-    automatic: Some(Fact::EpollBalanced),
     describe,
 };
 
@@ -69,9 +68,6 @@ impl<'a> Entries<'a> {
             Some(open) => &open.file,
             None => self.find_closed(&item)?,
         };
-        if item.is_disabled() && !stays_quiet(watched) && holder.may_go_to_older_node() {
-            return Err(Refusal::Blocked(Fact::EpollDisabled));
-        }
         // A signalfd reports the signals of the process that has added it, which is not recorded.
         // A child that has just inherited the instance can be ruled out, because it watches none.
         if (signalfd::KIND.matches)(watched, &watched.info()) && has_other_watcher(holder, instance)
@@ -89,7 +85,7 @@ impl<'a> Entries<'a> {
 
     fn find_closed(&mut self, item: &Item) -> Result<&'a FileRef, Refusal> {
         let refusal = Refusal::Blocked(Fact::EpollStale);
-        if self.closed.len() == CLOSED_MAX || self.holder.may_go_to_older_node() {
+        if self.closed.len() == CLOSED_MAX {
             return Err(refusal);
         }
         let found = (0..).zip(&self.holder.tree.all).find_map(|(member, process)| {
@@ -108,14 +104,6 @@ fn has_other_watcher(Holder { member, tree }: Holder<'_>, file: &FileRef) -> boo
     let others =
         tree.all.iter().filter(|it| it.process != member.process && it.task.watches_signals());
     others.flat_map(|it| &it.snapshot.outline.fds).any(|fd| fd.file.identity() == file.identity())
-}
-
-/// Whether the file never reports [`ALWAYS_WATCHED`], so that cluster version 8 can recreate a
-/// disabled entry for it.
-fn stays_quiet(file: &FileRef) -> bool {
-    let info = file.info();
-    let kinds = [&KIND, &eventfd::KIND, &signalfd::KIND, &timerfd::KIND];
-    kinds.iter().any(|kind| (kind.matches)(file, &info))
 }
 
 /// Corrects the entries that the restorer has added, and closes their spare descriptors.

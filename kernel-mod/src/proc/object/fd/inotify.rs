@@ -18,12 +18,8 @@ use sched_migrate::eligible::Fact;
 use super::{Holder, ObjectKind, Refusal};
 use crate::job;
 
-pub(super) static KIND: ObjectKind = ObjectKind {
-    matches: |file, _| file.is_inotify(),
-    shared: Fact::HomeFile,
-    automatic: None,
-    describe,
-};
+pub(super) static KIND: ObjectKind =
+    ObjectKind { matches: |file, _| file.is_inotify(), shared: Fact::HomeFile, describe };
 
 fn describe(holder: Holder<'_>, file: &FileRef) -> core::result::Result<FileKind, Refusal> {
     // The daemon inspects a job before it copies the files.

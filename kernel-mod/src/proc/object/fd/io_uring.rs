@@ -30,7 +30,6 @@ const REGIONS: [u64; 3] = [0, 0x8000, 0x1_0000];
 pub(super) static KIND: ObjectKind = ObjectKind {
     matches: |file, info| is_named(file, info, b"[io_uring]"),
     shared: Fact::IoUring,
-    automatic: Some(Fact::IoUringBalanced),
     describe,
 };
 

@@ -15,25 +15,16 @@ use kapi::{
     fs::{client, sysview},
     Errno, Result,
 };
-use netproto::Slot;
 use sched_migrate::guard::paths;
 
 use super::{handle, path, Holder, O_PATH};
 use crate::{
-    job, net,
+    job,
     proc::types::tree::{Member, ProcessTree},
 };
 
-/// The last cluster version whose images cannot describe such a file.
-const VERSION_WITHOUT: u32 = 8;
-/// The last one that would look for a file of the job's cgroup under its old path.
+/// The last cluster version that would look for a file of the job's cgroup under its old path.
 const VERSION_WITHOUT_CGROUP: u32 = 9;
-
-/// Whether every node can restore such a file. An inspection does not always know the target.
-fn is_supported() -> bool {
-    let mut peers = Slot::all().filter(|slot| net::is_up(*slot)).filter_map(net::peer);
-    !peers.any(|(_, it, _)| it.module_version == VERSION_WITHOUT)
-}
 
 /// Whether it belongs to the system view.
 pub(crate) fn is_in_view(info: &FileInfo) -> bool {
@@ -47,12 +38,8 @@ pub(crate) fn can_serve(file: &FileRef) -> bool {
 
 /// Whether [`describe`] handles the file.
 pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
-    let is_wanted = || match is_in_view(info) {
-        // An old target refuses the image, but must not prevent a return to a new home.
-        true => !can_serve(file) || is_supported(),
-        // epoll refuses the proxy of a regular file.
-        false => (!can_serve(file) || file.is_polled()) && is_supported(),
-    };
+    // epoll refuses the proxy of a regular file.
+    let is_wanted = || is_in_view(info) || !can_serve(file) || file.is_polled();
     path::is_node_local(info) && is_wanted() && path_to_reopen(file, info).is_some()
 }
 

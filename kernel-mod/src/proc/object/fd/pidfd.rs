@@ -21,17 +21,13 @@ const PID_FS_MAGIC: u64 = 0x5049_4446;
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK` and `O_LARGEFILE`. The other flags change its meaning.
 const FLAGS_KNOWN: u32 = 3 | 0o2000 | 0o4000 | 0o100_000;
 
-pub(super) static KIND: ObjectKind = ObjectKind {
-    matches: |_, info| info.magic == PID_FS_MAGIC,
-    shared: Fact::PidFd,
-    automatic: Some(Fact::PidFdBalanced),
-    describe,
-};
+pub(super) static KIND: ObjectKind =
+    ObjectKind { matches: |_, info| info.magic == PID_FS_MAGIC, shared: Fact::PidFd, describe };
 
 fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind, Refusal> {
     let Holder { member, tree } = holder;
     let (flags, pid) = (file.info().flags, Pid(file.pidfd_process(&member.task)));
-    if file.is_reaped_pidfd() && flags & !FLAGS_KNOWN == 0 && !holder.may_go_to_older_node() {
+    if file.is_reaped_pidfd() && flags & !FLAGS_KNOWN == 0 {
         if !tree.is_frozen {
             return Err(Errno::EAGAIN.into());
         }

@@ -9,7 +9,6 @@ use super::{is_named, Holder, ObjectKind, Refusal};
 pub(super) static KIND: ObjectKind = ObjectKind {
     matches: |file, info| is_named(file, info, b"[signalfd]"),
     shared: Fact::SignalFd,
-    automatic: None,
     describe,
 };
 

@@ -55,7 +55,6 @@ pub(super) fn is_private_pair(tree: &ProcessTree, file: &FileRef) -> bool {
 pub(super) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     match () {
         () if !file.describe().can_serve => Some(Fact::SocketFamily),
-        () if tree.lacks_forwarding => Some(Fact::SocketBalanced),
         () if !tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
         () if tree.is_automatic => Some(Fact::AddressBalanced),
         () => address::blocker(tree, file),

@@ -15,7 +15,6 @@ const READS_MAX: usize = 1000;
 pub(super) static KIND: ObjectKind = ObjectKind {
     matches: |file, info| is_named(file, info, b"[timerfd]"),
     shared: Fact::TimerFd,
-    automatic: None,
     describe,
 };
 

@@ -31,7 +31,6 @@ const LOGS: [&[u8]; 3] =
 pub(super) static KIND: ObjectKind = ObjectKind {
     matches: |file, _| Task::current().is_ok_and(|viewer| file.unix_info(&viewer).is_some()),
     shared: Fact::HomeFile,
-    automatic: None,
     describe,
 };
 
